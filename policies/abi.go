@@ -31,7 +31,7 @@ const (
 	abortModule = "env"
 
 	exportMemory     = "memory"
-	exportMark       = "permitd_abi_v1"
+	exportABIMarker  = "permitd_abi_v1"
 	exportEvaluate   = "evaluate"
 	exportConfigure  = "configure"
 	exportInitialize = "_initialize"
@@ -52,11 +52,11 @@ const (
 	// logLinesMax is how many lines one call may log.
 	logLinesMax = 8
 	// detailMax limits the text of a fault.
-	detailMax = 256
-	reserved  = "permitd."
+	detailMax      = 256
+	reservedPrefix = "permitd."
 )
 
-// request is what a policy is told about a request for permits.
+// request is what a policy can read about a request for permits.
 type request struct {
 	// semaphore, client, holder and id reach the policy as the attributes permitd.semaphore and so on.
 	semaphore, client, holder, id string
@@ -71,7 +71,7 @@ type request struct {
 	// now is what now_ms returns. Default: the time of the call.
 	now time.Time
 
-	// The policy is not told the following fields.
+	// The policy cannot read the following fields.
 
 	// wants are the permits that the request wants of all its semaphores.
 	wants []engine.Want
@@ -104,8 +104,8 @@ func CheckAttributes(attributes map[string]string) error {
 			return invalid("attributes", "the value of %q has %d bytes; at most %d", key, len(value), attributeValueMax)
 		case !utf8.ValidString(key) || !utf8.ValidString(value):
 			return invalid("attributes", "%q is not UTF-8", key)
-		case strings.HasPrefix(key, reserved):
-			return invalid("attributes", "%q: only the server sets keys that begin with %s", key, reserved)
+		case strings.HasPrefix(key, reservedPrefix):
+			return invalid("attributes", "%q: only the server sets keys that begin with %s", key, reservedPrefix)
 		}
 	}
 	return nil
@@ -128,8 +128,8 @@ const (
 
 var phaseNames = [...]string{"the start", "configure", "evaluate"}
 
-// call is what an instance does now. begin runs before the module does, the host functions while it does, and answer
-// after it.
+// call is the state of an instance's current call. begin resets it before the module runs, the host functions use it
+// while the module runs, and answer reads it afterwards.
 type call struct {
 	*deadline
 	phase   phase
@@ -140,7 +140,7 @@ type call struct {
 	// keys are the sorted keys of all attributes. They are listed only when the module asks for them.
 	keys    []string
 	effects effects
-	// fault says why a host function ended the call.
+	// fault is the reason why a host function ended the call.
 	fault *Fault
 
 	stdout, stderr stream
@@ -207,23 +207,25 @@ func (c *call) answer(n int64) Answer {
 	return a
 }
 
-// ended is the panic with which a host function ends a call. wazero turns it into an error; call.fault has the reason.
-type ended struct{}
+// abortedByHost is the panic with which a host function ends a call. wazero turns it into an error; call.fault has the
+// reason.
+type abortedByHost struct{}
 
-func (ended) Error() string { return "ended by the host" }
+func (abortedByHost) Error() string { return "ended by the host" }
 
-func (c *call) end(kind, detail string) {
+// abortCall stops the module with a fault. It does not return.
+func (c *call) abortCall(kind, detail string) {
 	c.fault = &Fault{kind, printable([]byte(detail), detailMax)}
-	panic(ended{})
+	panic(abortedByHost{})
 }
 
 // hostFunction is a function that modules may import.
 type hostFunction struct {
-	name string
-	of   wasm.FuncType
-	call func(*call, api.Memory, []uint64)
-	// from is the earliest phase in which the function may be called.
-	from phase
+	name     string
+	funcType wasm.FuncType
+	call     func(*call, api.Memory, []uint64)
+	// firstPhase is the earliest phase in which the function may be called.
+	firstPhase phase
 }
 
 var hostFunctions = []hostFunction{
@@ -239,7 +241,7 @@ var hostFunctions = []hostFunction{
 	{"set_cost", signature("iiI", ""), setCost, evaluating},
 }
 
-// signature has an i for each i32 and an I for each i64.
+// signature builds a function type from strings with an i for each i32 and an I for each i64.
 func signature(params, results string) wasm.FuncType {
 	types := strings.NewReplacer("i", string([]byte{wasm.I32}), "I", string([]byte{wasm.I64}))
 	return wasm.FuncType{Params: types.Replace(params), Results: types.Replace(results)}
@@ -249,15 +251,15 @@ func signature(params, results string) wasm.FuncType {
 func (c *call) memoryAt(memory api.Memory, pointer, length uint64) []byte {
 	b, ok := memory.Read(uint32(pointer), uint32(length))
 	if !ok && uint32(length) > 0 {
-		c.end(FaultBadPointer, "")
+		c.abortCall(FaultBadPointer, "")
 	}
 	return b
 }
 
 func i32(n int) uint64 { return uint64(uint32(int32(n))) }
 
-// fill copies a value if it fits, and returns its length in any case.
-func fill(buffer []byte, value string) uint64 {
+// copyIfFits copies a value if it fits, and returns its length in any case.
+func copyIfFits(buffer []byte, value string) uint64 {
 	if len(value) <= len(buffer) {
 		copy(buffer, value)
 	}
@@ -272,7 +274,7 @@ func attrGet(c *call, memory api.Memory, stack []uint64) {
 		return
 	}
 	if value, ok := c.attribute(string(key)); ok {
-		stack[0] = fill(buffer, value)
+		stack[0] = copyIfFits(buffer, value)
 	}
 }
 
@@ -286,7 +288,7 @@ func attrsAll(c *call, memory api.Memory, stack []uint64) {
 }
 
 func configGet(c *call, memory api.Memory, stack []uint64) {
-	stack[0] = fill(c.memoryAt(memory, stack[0], stack[1]), c.config)
+	stack[0] = copyIfFits(c.memoryAt(memory, stack[0], stack[1]), c.config)
 }
 
 func setReason(c *call, memory api.Memory, stack []uint64) {
@@ -313,13 +315,13 @@ func nowMS(c *call, _ api.Memory, stack []uint64) { stack[0] = uint64(c.now) }
 
 func (c *call) attribute(key string) (string, bool) {
 	switch key {
-	case reserved + "client":
+	case reservedPrefix + "client":
 		return c.request.client, true
-	case reserved + "holder":
+	case reservedPrefix + "holder":
 		return c.request.holder, true
-	case reserved + "request_id":
+	case reservedPrefix + "request_id":
 		return c.request.id, true
-	case reserved + "semaphore":
+	case reservedPrefix + "semaphore":
 		return c.request.semaphore, true
 	}
 	value, ok := c.request.attributes[key]
@@ -329,7 +331,10 @@ func (c *call) attribute(key string) (string, bool) {
 // attributesSize is how many bytes appendAttributes writes.
 func (c *call) attributesSize() int {
 	if c.keys == nil {
-		own := []string{reserved + "client", reserved + "holder", reserved + "request_id", reserved + "semaphore"}
+		own := []string{
+			reservedPrefix + "client", reservedPrefix + "holder",
+			reservedPrefix + "request_id", reservedPrefix + "semaphore",
+		}
 		c.keys = slices.AppendSeq(own, maps.Keys(c.request.attributes))
 		slices.Sort(c.keys)
 	}
@@ -369,54 +374,54 @@ func printable(text []byte, limit int) string {
 	return b.String()
 }
 
-// serve gives a runtime the functions that a module imports.
-func serve(ctx context.Context, r wazero.Runtime, m *wasm.Module) error {
+// instantiateImports gives a runtime the functions that a module imports.
+func instantiateImports(ctx context.Context, r wazero.Runtime, m *wasm.Module) error {
 	imports := map[string]bool{}
 	for _, i := range m.Imports {
 		imports[i.Module] = true
 	}
 	if imports[wasiModule] {
-		if err := serveWASI(ctx, r); err != nil {
+		if err := instantiateWASI(ctx, r); err != nil {
 			return err
 		}
 	}
 	if imports[hostModule] {
-		if err := serveFunctions(ctx, r, hostModule, hostFunctions); err != nil {
+		if err := instantiateHostModule(ctx, r, hostModule, hostFunctions); err != nil {
 			return err
 		}
 	}
 	if imports[abortModule] {
-		return serveFunctions(ctx, r, abortModule, envFunctions)
+		return instantiateHostModule(ctx, r, abortModule, envFunctions)
 	}
 	return nil
 }
 
-func serveFunctions(ctx context.Context, r wazero.Runtime, module string, functions []hostFunction) error {
+func instantiateHostModule(ctx context.Context, r wazero.Runtime, module string, functions []hostFunction) error {
 	builder := r.NewHostModuleBuilder(module)
 	for _, f := range functions {
-		params, results := []api.ValueType(f.of.Params), []api.ValueType(f.of.Results)
-		builder.NewFunctionBuilder().WithGoModuleFunction(f.checked(), params, results).Export(f.name)
+		params, results := []api.ValueType(f.funcType.Params), []api.ValueType(f.funcType.Results)
+		builder.NewFunctionBuilder().WithGoModuleFunction(f.withChecks(), params, results).Export(f.name)
 	}
 	_, err := builder.Instantiate(ctx)
 	return err
 }
 
-// checked checks the deadline before each call of a host function: a function without loops can make 20,000 calls in a
-// row.
-func (f hostFunction) checked() api.GoModuleFunction {
+// withChecks checks the deadline before each call of a host function: a function without loops can make 20,000 calls in
+// a row.
+func (f hostFunction) withChecks() api.GoModuleFunction {
 	return api.GoModuleFunc(func(ctx context.Context, module api.Module, stack []uint64) {
 		c := callOf(ctx)
 		c.checkTime()
-		if c.phase < f.from {
-			c.end(FaultBadCall, f.name+" in "+phaseNames[c.phase])
+		if c.phase < f.firstPhase {
+			c.abortCall(FaultBadCall, f.name+" in "+phaseNames[c.phase])
 		}
 		f.call(c, module.Memory(), stack)
 	})
 }
 
 func (c *call) checkTime() {
-	if c.over.Load() {
-		c.end(FaultTimeout, "stopped in "+phaseNames[c.phase])
+	if c.expired.Load() {
+		c.abortCall(FaultTimeout, "stopped in "+phaseNames[c.phase])
 	}
 }
 
@@ -428,9 +433,9 @@ var wasiLengths = map[string]int{
 	"random_get": 1, "fd_write": 2, "fd_read": 2, "fd_pwrite": 2, "fd_pread": 2, "fd_readdir": 2, "poll_oneoff": 2,
 }
 
-// serveWASI provides wazero's WASI, without files, environment, arguments, a real clock or real randomness. Each call
-// checks the deadline first.
-func serveWASI(ctx context.Context, r wazero.Runtime) error {
+// instantiateWASI provides wazero's WASI, without files, environment, arguments, a real clock or real randomness. Each
+// call checks the deadline first.
+func instantiateWASI(ctx context.Context, r wazero.Runtime) error {
 	listen := func(d api.FunctionDefinition) experimental.FunctionListener {
 		name := d.ExportNames()[0]
 		length, hasLength := wasiLengths[name]
@@ -441,7 +446,7 @@ func serveWASI(ctx context.Context, r wazero.Runtime) error {
 			c.checkTime()
 			if hasLength && uint32(params[length]) > wasiLengthMax {
 				detail := fmt.Sprintf("%s with a length of %d; at most %d", name, uint32(params[length]), wasiLengthMax)
-				c.end(FaultBadCall, detail)
+				c.abortCall(FaultBadCall, detail)
 			}
 		})
 	}

@@ -12,9 +12,9 @@ func BenchmarkEvaluate(b *testing.B) {
 	for _, language := range languages {
 		module := guest(b, language, "gold")
 		h, _ := newHost(b, Config{})
-		put(b, h, "gold", module)
+		mustPut(b, h, "gold", module)
 		for _, isolation := range []string{IsolationPooled, IsolationFresh} {
-			binding := &engine.Binding{Name: "gold", Isolation: isolation, Timeout: patient}
+			binding := &engine.Binding{Name: "gold", Isolation: isolation, Timeout: generousTimeout}
 			b.Run(language+"/"+isolation, func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
@@ -27,7 +27,7 @@ func BenchmarkEvaluate(b *testing.B) {
 		b.Run(language+"/parallel", func(b *testing.B) {
 			b.RunParallel(func(pb *testing.PB) {
 				for pb.Next() {
-					if a, _ := h.askPolicy(&engine.Binding{Name: "gold", Timeout: patient}, q, false); a.Weight != 1 {
+					if a, _ := h.askPolicy(&engine.Binding{Name: "gold", Timeout: generousTimeout}, q, false); a.Weight != 1 {
 						b.Errorf("got %v, want the weight 1", a)
 					}
 				}
@@ -39,8 +39,8 @@ func BenchmarkEvaluate(b *testing.B) {
 // BenchmarkEvaluateNumeric is the policy that may take 2 µs: numbers in, a number out.
 func BenchmarkEvaluateNumeric(b *testing.B) {
 	h, _ := newHost(b, Config{})
-	put(b, h, "p", answers(2))
-	semaphores := []engine.Semaphore{sem("p", "")}
+	mustPut(b, h, "p", constantPolicy(2))
+	semaphores := []engine.Semaphore{semaphoreWith("p", "")}
 	a := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: 1}}}
 	b.ReportAllocs()
 	for b.Loop() {
@@ -55,8 +55,8 @@ func BenchmarkInstantiate(b *testing.B) {
 	for _, language := range languages {
 		module := guest(b, language, "gold")
 		h, _ := newHost(b, Config{})
-		put(b, h, "gold", module)
-		r := h.running("gold", "")
+		mustPut(b, h, "gold", module)
+		r := h.acquireLoadedRunner("gold", "")
 		b.Run(language, func(b *testing.B) {
 			for b.Loop() {
 				i, _, err := r.program.instantiate("")
@@ -76,7 +76,7 @@ func BenchmarkUpload(b *testing.B) {
 	for _, again := range []bool{false, true} {
 		b.Run(map[bool]string{false: "new", true: "again"}[again], func(b *testing.B) {
 			for b.Loop() {
-				put(b, h, "gold", goGuest(b, "gold"))
+				mustPut(b, h, "gold", goGuest(b, "gold"))
 				if !again {
 					if err := h.Delete(b.Context(), "gold", Change{}); err != nil {
 						b.Fatal(err)
@@ -90,10 +90,10 @@ func BenchmarkUpload(b *testing.B) {
 // BenchmarkLead is how long a new leader needs until a Go policy answers.
 func BenchmarkLead(b *testing.B) {
 	first, s := newHost(b, Config{})
-	put(b, first, "gold", goGuest(b, "gold"))
+	mustPut(b, first, "gold", goGuest(b, "gold"))
 	s.bind("db", engine.Binding{Name: "gold"}, engine.Binding{})
 	for b.Loop() {
-		h := idleHost(b, Config{})
+		h := newFollowerHost(b, Config{})
 		if err := h.Lead(b.Context(), s); err != nil {
 			b.Fatal(err)
 		}
@@ -119,8 +119,8 @@ func BenchmarkSwaps(b *testing.B) {
 func BenchmarkWeighByTable(b *testing.B) {
 	h, _ := newHost(b, Config{})
 	weights := builtins["builtin:weights"]
-	put(b, h, "p", weights.module)
-	semaphores := []engine.Semaphore{sem("p", "")}
+	mustPut(b, h, "p", weights.module)
+	semaphores := []engine.Semaphore{semaphoreWith("p", "")}
 	semaphores[0].Definition.Policy.Config = weights.Config
 	a := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: 1}}, Attributes: weights.Attributes}
 	b.ReportAllocs()

@@ -24,8 +24,8 @@ type definer struct {
 	template bool
 }
 
-// named reports whether one of the bindings names a version.
-func named(uses []use, sum string) bool {
+// isPinned reports whether one of the bindings names a version.
+func isPinned(uses []use, sum string) bool {
 	return slices.ContainsFunc(uses, func(u use) bool { return u.Version != "" && strings.HasPrefix(sum, u.Version) })
 }
 
@@ -44,7 +44,7 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 		for i, b := range []engine.Binding{d.Policy, d.Shadow} {
 			if b.Name != "" {
 				bound := Use{Semaphore: name, Version: b.Version, Shadow: i == 1, Template: template}
-				uses[b.Name] = append(uses[b.Name], use{bound, b.Config, changedAt})
+				uses[b.Name] = append(uses[b.Name], use{Use: bound, config: b.Config, changedAt: changedAt})
 			}
 		}
 	}
@@ -81,10 +81,10 @@ func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
 	if err := checkBindingFields(b); err != nil {
 		return err
 	}
-	if _, err := h.leading(); err != nil {
+	if _, err := h.leaderStore(); err != nil {
 		return err
 	}
-	r, err := h.runner(ctx, b.Name, b.Version)
+	r, err := h.acquireRunner(ctx, b.Name, b.Version)
 	if err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func checkBindingFields(b engine.Binding) error {
 
 // checkConfig refuses a configuration with which the module does not start, in the module's own words if it logs any.
 func (p *program) checkConfig(config string) error {
-	i, logs, err := p.instantiatePatiently(config)
+	i, logs, err := p.instantiateWithRetry(config)
 	if err == nil {
 		i.close()
 		return nil

@@ -54,8 +54,8 @@ func (s *suspects) find(who caller) *suspect {
 	return nil
 }
 
-// blame notes a fault. From now on the caller has only so many calls under way.
-func (s *suspects) blame(who caller, slots int) *suspect {
+// recordFault notes a fault. From now on the caller may have at most slots calls under way.
+func (s *suspects) recordFault(who caller, slots int) *suspect {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -94,7 +94,7 @@ type breaker struct {
 	timeouts [breakerTimeouts]time.Time
 	// next is the index of the oldest entry in timeouts.
 	next      int
-	open      time.Duration
+	openFor   time.Duration
 	until     time.Time
 	probing   bool
 	lastCrash time.Time
@@ -104,14 +104,15 @@ type breaker struct {
 func (b *breaker) refuses(now time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.open > 0 && (now.Before(b.until) || b.probing)
+	return b.openFor > 0 && (now.Before(b.until) || b.probing)
 }
 
-// allow reports whether a call may be made, and whether it is a probe. After a probe, ended or crashed must be called.
+// allow reports whether a call may be made, and whether it is a probe. After a probe, recordResult or recordCrash must
+// be called.
 func (b *breaker) allow(now time.Time) (allowed, probe bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.open == 0 {
+	if b.openFor == 0 {
 		return true, false
 	}
 	if now.Before(b.until) || b.probing {
@@ -121,9 +122,9 @@ func (b *breaker) allow(now time.Time) (allowed, probe bool) {
 	return true, true
 }
 
-// crashed closes the breaker, and keeps it closed for breakerWindow. On a busy machine, a call that is about to crash
-// may run out of time before it says so. A timeout soon after a crash is therefore probably another crash.
-func (b *breaker) crashed(now time.Time) {
+// recordCrash closes the breaker, and keeps it closed for breakerWindow. On a busy machine, a call that is about to
+// crash may run out of time before it traps. A timeout soon after a crash is therefore probably another crash.
+func (b *breaker) recordCrash(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.lastCrash = now
@@ -133,12 +134,12 @@ func (b *breaker) crashed(now time.Time) {
 // close lets calls through again, and forgets earlier timeouts. mu is held.
 func (b *breaker) close() {
 	b.probing = false
-	b.open = 0
+	b.openFor = 0
 	b.timeouts = [breakerTimeouts]time.Time{}
 }
 
-// ended notes a call that answered or timed out. Calls that began before the breaker opened change nothing.
-func (b *breaker) ended(now time.Time, timedOut, probe bool) {
+// recordResult notes a call that answered or timed out. Calls that began before the breaker opened change nothing.
+func (b *breaker) recordResult(now time.Time, timedOut, probe bool) {
 	if !timedOut && !probe {
 		return
 	}
@@ -148,16 +149,16 @@ func (b *breaker) ended(now time.Time, timedOut, probe bool) {
 	case now.Sub(b.lastCrash) <= breakerWindow:
 	case probe && timedOut:
 		b.probing = false
-		b.open = min(2*b.open, breakerOpenMax)
-		b.until = now.Add(b.open)
+		b.openFor = min(2*b.openFor, breakerOpenMax)
+		b.until = now.Add(b.openFor)
 	case probe:
 		b.close()
-	case b.open == 0:
+	case b.openFor == 0:
 		b.timeouts[b.next] = now
 		b.next = (b.next + 1) % breakerTimeouts
 		if oldest := b.timeouts[b.next]; !oldest.IsZero() && now.Sub(oldest) <= breakerWindow {
-			b.open = breakerOpenMin
-			b.until = now.Add(b.open)
+			b.openFor = breakerOpenMin
+			b.until = now.Add(b.openFor)
 		}
 	}
 }

@@ -30,23 +30,24 @@ type builtin struct {
 
 var builtins = map[string]*builtin{
 	"builtin:weights": newBuiltin("weights", Builtin{
-		"Multiplies a request's permits by a factor for each value of an attribute. 0 denies.",
-		"attribute tier\ngold 1\nsilver 2\n* 4",
-		map[string]string{"tier": "silver"},
+		Summary:    "Multiplies a request's permits by a factor for each value of an attribute. 0 denies.",
+		Config:     "attribute tier\ngold 1\nsilver 2\n* 4",
+		Attributes: map[string]string{"tier": "silver"},
 	}),
 	"builtin:size": newBuiltin("size", Builtin{
-		"Weighs a request by an attribute divided by a number. With a budget's name as a third word, sets its cost instead.",
-		"bytes 1000",
-		map[string]string{"bytes": "2500"},
+		Summary: "Weighs a request by an attribute divided by a number. " +
+			"With a budget's name as a third word, sets its cost instead.",
+		Config:     "bytes 1000",
+		Attributes: map[string]string{"bytes": "2500"},
 	}),
 	"builtin:hours": newBuiltin("hours", Builtin{
-		"Denies requests outside office hours, or makes them weigh more.",
-		"utc +60\nopen 1-5 08:00-18:00\noutside times 3", nil,
+		Summary: "Denies requests outside office hours, or makes them weigh more.",
+		Config:  "utc +60\nopen 1-5 08:00-18:00\noutside times 3",
 	}),
 	"builtin:shares": newBuiltin("shares", Builtin{
-		"Denies or delays a request for more than its tenant's percentage of the free permits.",
-		"attribute tenant\nacme 50\n* 5\nover priority -20",
-		map[string]string{"tenant": "other"},
+		Summary:    "Denies or delays a request for more than its tenant's percentage of the free permits.",
+		Config:     "attribute tenant\nacme 50\n* 5\nover priority -20",
+		Attributes: map[string]string{"tenant": "other"},
 	}),
 }
 
@@ -56,7 +57,8 @@ func newBuiltin(file string, about Builtin) *builtin {
 		panic(err)
 	}
 	report := Report{SHA256: fmt.Sprintf("%x", sha256.Sum256(module)), ABI: abiVersion, Size: len(module)}
-	return &builtin{about, module, &record{Versions: []Version{{Report: report}}, builtin: &about}}
+	r := &record{Versions: []Version{{Report: report}}, builtin: &about}
+	return &builtin{Builtin: about, module: module, record: r}
 }
 
 // BuiltinModule returns the module of a policy such as builtin:weights, or nil if there is none of that name.

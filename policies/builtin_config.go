@@ -131,6 +131,8 @@ func (r *configReader) readRow(words []string, percent bool) {
 	}
 }
 
+// readHours reads a line of builtin:hours. It splits an open line at midnight and at the end of Sunday, and each part
+// takes one of the module's 32 plain lines. So "open Fri-Sun 22:00-06:00" takes three.
 func (r *configReader) readHours(words []string) {
 	if words[0] == "open" && len(words) == 3 {
 		spans := openSpans(words[1], words[2])

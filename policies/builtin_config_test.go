@@ -28,12 +28,15 @@ func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 		{"weights", "attribute a # why\n9 2 # double", "", "allow 12"},
 		{"size", "a 3 # each", "", "allow 3"},
 	} {
-		b := engine.Binding{Name: "builtin:" + c.policy, Config: c.config, Timeout: patient}
+		b := engine.Binding{Name: "builtin:" + c.policy, Config: c.config, Timeout: generousTimeout}
 		err := h.CheckBinding(t.Context(), engine.Binding{Name: b.Name, Config: b.Config})
-		a, _ := h.askPolicy(&b, question{6, 100, 100, "a=9", c.now, ""}.request(t), false)
-		if warnings := ReadBuiltinConfig(b.Name, b.Config, isTokens).Warnings; err != nil || a.String() != c.want || warnings != nil {
-			t.Errorf("%s with %q at %q: got %q, %v and the warnings %q; want %q and no warnings",
-				c.policy, c.config, c.now, a, err, warnings, c.want)
+		q := question{requested: 6, limit: 100, available: 100, attribute: "a=9", now: c.now}
+		a, _ := h.askPolicy(&b, q.request(t), false)
+		if err != nil || a.String() != c.want {
+			t.Errorf("%s with %q at %q: got %q, %v; want %q", c.policy, c.config, c.now, a, err, c.want)
+		}
+		if warnings := ReadBuiltinConfig(b.Name, b.Config, isTokens).Warnings; warnings != nil {
+			t.Errorf("%s with %q: got the warnings %q, want none", c.policy, c.config, warnings)
 		}
 	}
 	for _, line := range []string{"open Mon-Fry 8:00-9:00", "open T 8:00-9:00", "open Mon 8:00-8:00", "open Mon 25:00-8:00", "utc +02:60"} {

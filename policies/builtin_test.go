@@ -22,7 +22,7 @@ func TestBuiltinPoliciesRunTheirExamplesAndCannotBeChanged(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "line 12: what is this; expected") {
 			t.Errorf(`%s: got %v, want an error with "line 12: what is this; expected"`, name, err)
 		}
-		_, _, replaced := h.Put(t.Context(), name, answers(1), Change{})
+		_, _, replaced := h.Put(t.Context(), name, constantPolicy(1), Change{})
 		pinned := h.CheckBinding(t.Context(), engine.Binding{Name: name, Config: b.Config, Version: b.record.Versions[0].SHA256})
 		for i, err := range []error{replaced, pinned, h.Delete(t.Context(), name, Change{})} {
 			if !errors.Is(err, semaphore.ErrInvalid) {
@@ -39,7 +39,7 @@ func TestBuiltinPoliciesRunTheirExamplesAndCannotBeChanged(t *testing.T) {
 func TestAnUploadWithTheNameOfABuiltinPolicyKeepsIt(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{Engine: Interpreter})
-	put(t, h, "p", answers(7))
+	mustPut(t, h, "p", constantPolicy(7))
 	b := engine.Binding{Name: "builtin:size", Config: "bytes 1"}
 	s.values[policyPrefix+b.Name] = s.values[policyPrefix+"p"]
 	if err := h.Lead(t.Context(), s); err != nil || ask(h, b, 1).Weight != 7 {
@@ -85,10 +85,10 @@ func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
 	for _, language := range languages {
 		t.Run(language, func(t *testing.T) {
 			h, s := newHost(t, Config{Engine: Interpreter})
-			put(t, h, "double", guest(t, language, "estimate"))
+			mustPut(t, h, "double", guest(t, language, "estimate"))
 			semaphores := []engine.Semaphore{
-				s.bind("a", engine.Binding{Name: "double", Timeout: patient}, engine.Binding{}),
-				s.bind("b", engine.Binding{Name: "builtin:size", Config: "bytes 1 tokens", Timeout: patient}, engine.Binding{}),
+				s.bind("a", engine.Binding{Name: "double", Timeout: generousTimeout}, engine.Binding{}),
+				s.bind("b", engine.Binding{Name: "builtin:size", Config: "bytes 1 tokens", Timeout: generousTimeout}, engine.Binding{}),
 			}
 			for _, c := range []struct {
 				bytes      string

@@ -71,7 +71,7 @@ func newProgram(engine Engine, dir string, m *wasm.Module, interruptible []byte)
 		}
 	}
 	p.runtime = wazero.NewRuntimeWithConfig(ctx, runtimeConfig(engine, p.cache))
-	if err := serve(ctx, p.runtime, m); err != nil {
+	if err := instantiateImports(ctx, p.runtime, m); err != nil {
 		return nil, err
 	}
 	p.compiled, err = p.runtime.CompileModule(ctx, interruptible)
@@ -153,7 +153,7 @@ func (c *compiler) set(sum string, done bool) {
 func (c *compiler) compile(ctx context.Context, sum string, m *wasm.Module, interruptible []byte) (*program, error) {
 	dir := filepath.Join(c.dir.path, sum)
 	for failed := false; ; {
-		if err := c.fill(ctx, sum, dir, interruptible); err != nil {
+		if err := c.ensureCompiled(ctx, sum, dir, interruptible); err != nil {
 			return nil, err
 		}
 		p, err := c.load(sum, dir, m, interruptible)
@@ -164,8 +164,8 @@ func (c *compiler) compile(ctx context.Context, sum string, m *wasm.Module, inte
 	}
 }
 
-// fill has a child process compile a module, unless it is compiled already.
-func (c *compiler) fill(ctx context.Context, sum, dir string, interruptible []byte) error {
+// ensureCompiled has a child process compile a module, unless it is compiled already.
+func (c *compiler) ensureCompiled(ctx context.Context, sum, dir string, interruptible []byte) error {
 	if c.has(sum) {
 		return nil
 	}
@@ -200,9 +200,9 @@ func (c *compiler) load(sum, dir string, m *wasm.Module, interruptible []byte) (
 	return p, nil
 }
 
-// keep removes the code of all modules except these. While a module is being compiled it does nothing: the next change
-// calls it again.
-func (c *compiler) keep(sums map[string]bool) error {
+// removeAllExcept removes the code of all modules except these. While a module is being compiled it does nothing: the
+// next change calls it again.
+func (c *compiler) removeAllExcept(sums map[string]bool) error {
 	select {
 	case c.childSlot <- struct{}{}:
 	default:
@@ -223,16 +223,17 @@ func (c *compiler) keep(sums map[string]bool) error {
 
 // Limits of the child that compiles.
 const (
-	// compileTimeMax is wall-clock time. It is long, because the child has a low priority.
-	compileTimeMax = time.Minute
+	// compileTimeout is wall-clock time. It is long, because the child has a low priority. Running out of it is not
+	// the module's fault.
+	compileTimeout = time.Minute
 	// compileBytesMax limits the address space, of which Go reserves 1.2 GiB at its start.
 	compileBytesMax = 3 << 30
 	compileWorkers  = 2
 )
 
-// compileWorkMax is how much processor time it may take to compile a module. Ordinary modules take about a second for
-// each megabyte.
-func compileWorkMax(size int) time.Duration { return time.Duration(3+2*size>>20) * time.Second }
+// compileCPUTimeMax is how much processor time it may take to compile a module. Ordinary modules take about a second
+// for each megabyte.
+func compileCPUTimeMax(size int) time.Duration { return time.Duration(3+2*size>>20) * time.Second }
 
 // childCommand is the first argument of a process that compiles a module. The second is the directory for the code.
 const childCommand = "compile-policy"
@@ -255,7 +256,7 @@ func CompileChild() {
 	}
 	module, err := io.ReadAll(os.Stdin)
 	cache, cacheErr := wazero.NewCompilationCacheWithDir(os.Args[2])
-	if err := errors.Join(err, cacheErr, limitChild(compileWorkMax(len(module)))); err != nil {
+	if err := errors.Join(err, cacheErr, limitChild(compileCPUTimeMax(len(module)))); err != nil {
 		fmt.Println(err)
 		os.Exit(childBroken)
 	}
@@ -279,7 +280,7 @@ func compileInChild(ctx context.Context, dir string, interruptible []byte) error
 	if err != nil {
 		return err
 	}
-	limited, cancel := context.WithTimeout(ctx, compileTimeMax)
+	limited, cancel := context.WithTimeout(ctx, compileTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(limited, self, childCommand, dir)
 	// Without GORACE, a build with -race would sleep a second before it exits.
@@ -294,26 +295,27 @@ func compileInChild(ctx context.Context, dir string, interruptible []byte) error
 		return ctx.Err()
 	}
 	line, _, _ := bytes.Cut(output, []byte("\n")) // the rest is a stack trace
-	late := limited.Err() != nil
-	return childFailure(cmd.ProcessState, compileWorkMax(len(interruptible)), late, err, printable(line, detailMax))
+	timedOut := limited.Err() != nil
+	cpuTimeMax := compileCPUTimeMax(len(interruptible))
+	return childFailure(cmd.ProcessState, cpuTimeMax, timedOut, err, printable(line, detailMax))
 }
 
-// childFailure says why a module was not compiled: because of the module, or because the machine is too busy.
-func childFailure(child *os.ProcessState, workMax time.Duration, late bool, err error, message string) error {
+// childFailure returns why a module was not compiled: because of the module, or because the machine is too busy.
+func childFailure(child *os.ProcessState, cpuTimeMax time.Duration, timedOut bool, err error, message string) error {
 	if child == nil {
 		return fmt.Errorf("start the compiler process: %w", err)
 	}
 	worked := child.SystemTime() + child.UserTime()
 	switch code := child.ExitCode(); {
-	case worked >= workMax*9/10:
+	case worked >= cpuTimeMax*9/10:
 		return refuse(
-			StageCompile, fmt.Sprintf("more than %v of processor time", workMax), "less",
+			StageCompile, fmt.Sprintf("more than %v of processor time", cpuTimeMax), "less",
 			"less nesting and smaller functions compile faster",
 		)
-	case late:
+	case timedOut:
 		return errorf(ErrBusy,
 			"this machine is too busy: compiling the module got %v of processor time in %v. Retry when the load is lower",
-			worked.Round(time.Millisecond), compileTimeMax)
+			worked.Round(time.Millisecond), compileTimeout)
 	case code == childRefused:
 		return refuse(StageCompile, message, "a valid module", "check it with wasm-validate")
 	case code != childBroken:
@@ -342,7 +344,7 @@ func newPrivateDir(parent string) (*privateDir, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &privateDir{path, hold(path)}, nil
+	return &privateDir{path, tryLockDir(path)}, nil
 }
 
 func (d *privateDir) remove() error {
@@ -360,7 +362,7 @@ func removeLeftOver(parent string) {
 		if info, err := os.Stat(path); err != nil || !info.IsDir() || time.Since(info.ModTime()) < time.Minute {
 			continue
 		}
-		if lock := hold(path); lock != nil {
+		if lock := tryLockDir(path); lock != nil {
 			_ = os.RemoveAll(path) // what cannot be removed is left to the system
 			_ = lock.Close()
 		}

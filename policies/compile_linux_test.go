@@ -40,7 +40,7 @@ func TestACompileBombIsRefusedAndHarmsNobody(t *testing.T) {
 	testenv.Long(t)
 	// Not parallel: it measures the memory of the whole process.
 	h, _ := newHost(t, Config{Engine: Compiler})
-	put(t, h, "p", moody())
+	mustPut(t, h, "p", faultInjectingPolicy())
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	refused := make(chan error, 1)
@@ -58,7 +58,7 @@ func TestACompileBombIsRefusedAndHarmsNobody(t *testing.T) {
 			if grown := int64(after.HeapInuse) - int64(before.HeapInuse); grown > 64<<20 {
 				t.Errorf("%d bytes more are in use, want at most 64 MiB", grown)
 			}
-			put(t, h, "other", answers(5))
+			mustPut(t, h, "other", constantPolicy(5))
 			return
 		default:
 		}
@@ -75,7 +75,7 @@ func TestABusyMachineIsNotTheModulesFault(t *testing.T) {
 	if err := child.Run(); err != nil {
 		t.Fatal(err)
 	}
-	err := childFailure(child.ProcessState, compileWorkMax(0), true, errors.New("killed"), "")
+	err := childFailure(child.ProcessState, compileCPUTimeMax(0), true, errors.New("killed"), "")
 	if !errors.Is(err, ErrBusy) || !strings.Contains(err.Error(), "too busy") {
 		t.Errorf(`got %v, want ErrBusy with "too busy"`, err)
 	}
@@ -85,12 +85,12 @@ func TestDamagedCodeIsMadeAnewAndThatOfDeletedPoliciesRemoved(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	h, _ := newHost(t, Config{Dir: dir, Engine: Compiler})
-	put(t, h, "p", moody())
+	mustPut(t, h, "p", faultInjectingPolicy())
 	if files := truncate(t, dir); files != 1 {
 		t.Errorf("got %d files of compiled code, want 1", files)
 	}
-	put(t, h, "p", answers(1))
-	put(t, h, "p", moody())
+	mustPut(t, h, "p", constantPolicy(1))
+	mustPut(t, h, "p", faultInjectingPolicy())
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
 		t.Errorf("got %v, want the weight 3", a)
 	}
@@ -123,7 +123,7 @@ func TestWithoutAPlaceForTemporaryFilesPoliciesRunInterpreted(t *testing.T) {
 	// Not parallel: it sets where temporary directories are.
 	t.Setenv("TMPDIR", filepath.Join(t.TempDir(), "missing"))
 	h, _ := newHost(t, Config{Engine: Compiler})
-	put(t, h, "p", moody())
+	mustPut(t, h, "p", faultInjectingPolicy())
 	if a := ask(h, engine.Binding{Name: "p"}, 1); h.engine != Interpreter || a.Weight != 3 {
 		t.Errorf("got the %s and %v, want the interpreter and the weight 3", h.engine, a)
 	}
@@ -143,7 +143,7 @@ func TestWithAFullTemporaryFolderAnUploadRunsInterpreted(t *testing.T) {
 	}
 	h, _ := newHost(t, Config{Engine: Compiler, Log: slog.Default()})
 
-	put(t, h, "p", moody())
+	mustPut(t, h, "p", faultInjectingPolicy())
 
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
 		t.Errorf("got %v, want the weight 3", a)
@@ -200,7 +200,7 @@ func TestWhereMachineCodeIsForbiddenPoliciesRunInterpreted(t *testing.T) {
 	if got := strings.TrimSpace(string(out)); err != nil || got != string(Interpreter) {
 		t.Errorf("where machine code is forbidden: got %q, %v; want the interpreter", got, err)
 	}
-	if h := idleHost(t, Config{Engine: Compiler}); h.engine != Compiler {
+	if h := newFollowerHost(t, Config{Engine: Compiler}); h.engine != Compiler {
 		t.Errorf("where machine code is allowed: got the %s, want the compiler", h.engine)
 	}
 }
@@ -212,7 +212,7 @@ func TestAModuleCompilesUnderLowerLimitsAndWithoutTheProgramsFile(t *testing.T) 
 			t.Fatal(err)
 		}
 		h, _ := newHost(t, Config{Engine: Compiler})
-		put(t, h, "p", moody())
+		mustPut(t, h, "p", faultInjectingPolicy())
 		return
 	}
 	testenv.Need(t, "sh", "nice")

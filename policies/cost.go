@@ -13,7 +13,7 @@ func costGet(c *call, memory api.Memory, stack []uint64) {
 	stack[0] = uint64(c.request.costIn(c.budgetAt(memory, stack[0], stack[1])))
 }
 
-// costIn returns what the request says it costs in a budget. The default is 1.
+// costIn returns the cost that the request declares in a budget. The default is 1.
 func (q *request) costIn(budget string) int64 {
 	if cost, named := q.cost[budget]; named {
 		return cost
@@ -27,7 +27,7 @@ func setCost(c *call, memory api.Memory, stack []uint64) {
 	}
 	c.effects.cost[c.budgetAt(memory, stack[0], stack[1])] = int64(stack[2])
 	if len(c.effects.cost) > semaphore.BudgetsMax {
-		c.end(FaultBadCall, fmt.Sprintf("set_cost for more than %d budgets", semaphore.BudgetsMax))
+		c.abortCall(FaultBadCall, fmt.Sprintf("set_cost for more than %d budgets", semaphore.BudgetsMax))
 	}
 }
 
@@ -36,7 +36,7 @@ func (c *call) budgetAt(memory api.Memory, pointer, length uint64) string {
 	name := c.memoryAt(memory, pointer, length)
 	if len(name) == 0 || len(name) > semaphore.BudgetNameMax {
 		detail := fmt.Sprintf("the name of a budget has 1 to %d bytes, not %d", semaphore.BudgetNameMax, len(name))
-		c.end(FaultBadCall, detail)
+		c.abortCall(FaultBadCall, detail)
 	}
 	return printable(name, semaphore.BudgetNameMax)
 }

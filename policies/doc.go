@@ -6,7 +6,7 @@
 // guests/ has examples in Go, C, Rust and AssemblyScript, and what each language needs. A module exports its memory as
 // "memory", and
 //
-//	permitd_abi_v1 : () -> ()     never called; it says for which version the module was written
+//	permitd_abi_v1 : () -> ()     never called; it marks the version of the ABI that the module uses
 //	evaluate       : (requested, limit, available, waiting i64) -> i64
 //	configure      : () -> i32    optional; called once in each instance; 0: the configuration is fine
 //	_initialize    : () -> ()     optional; called once in each instance, before anything else
@@ -26,8 +26,8 @@
 //	set_priority : (i32) -> ()                           instead of the request's; clamped to -100 … 100
 //	set_ttl_ms   : (i64) -> ()                           instead of the request's;
 //	                                                     clamped to what the semaphore allows, 0: as if not called
-//	cost_get     : (budget, len i32) -> i64              what the request says it costs in a budget;
-//	                                                     1 if it says nothing
+//	cost_get     : (budget, len i32) -> i64              the request's cost in a budget;
+//	                                                     1 if it declares none
 //	set_cost     : (budget, len i32, cost i64) -> ()     instead of the request's estimate, 0 … 2^53;
 //	                                                     up to 8 budgets in each call
 //	log          : (level, ptr, len i32) -> ()           8 lines in each call, of 512 bytes; also in configure
@@ -43,9 +43,9 @@
 //
 // # Limits
 //
-// A module has 8 MiB, 16 MiB of memory and 50 ms to answer. When it fails, the semaphore's binding says what becomes of
-// the request. A crash affects no other request. After five timeouts in ten seconds for one user of one semaphore, it
-// is not asked about that user's requests there for a second, then two, and so on up to a minute.
+// A module has 8 MiB, 16 MiB of memory and 50 ms to answer. When it fails, the semaphore's binding decides what becomes
+// of the request. A crash affects no other request. After five timeouts in ten seconds for one user of one semaphore,
+// it is not asked about that user's requests there for a second, then two, and so on up to a minute.
 //
 // # How it works
 //
@@ -55,6 +55,10 @@
 // as that is done. retention.go decides which versions an upload deletes.
 //
 // The built-in policies are modules of guests/c that are embedded in the program instead of stored.
+//
+// For each request, a worker of the engine calls Host.Weigh (weigh.go). Host.askPolicy finds the runner of the bound
+// version (host.go). runner.answer checks the caller's circuit breaker (breaker.go), and takes a slot and an instance
+// (runner.go). instance.run has wazero call evaluate (instance.go), which may call back into abi.go.
 //
 // A Host has policies, and a policy has versions. A runner runs one version, in several instances: each serves one call
 // at a time. A runner is closed after its version was replaced and its last call has ended. Each answer goes into the

@@ -13,15 +13,15 @@ import (
 // Evaluate tries a policy with an invented request, which counts neither for its metrics nor for its breaker. Errors:
 // invalid, ErrUnknown, ErrUnknownVersion, ErrUnavailable.
 func (h *Host) Evaluate(ctx context.Context, name string, q Question) (Answer, error) {
-	if _, err := h.leading(); err != nil {
+	if _, err := h.leaderStore(); err != nil {
 		return Answer{}, err
 	}
-	r, err := h.runner(ctx, name, q.Version)
+	r, err := h.acquireRunner(ctx, name, q.Version)
 	if err != nil {
 		return Answer{}, err
 	}
 	defer r.release()
-	return h.try(ctx, r.program, q)
+	return h.evaluateOnce(ctx, r.program, q)
 }
 
 // EvaluateModule tries a module without storing it. Errors: *Refusal, invalid.
@@ -31,27 +31,27 @@ func (h *Host) EvaluateModule(ctx context.Context, module []byte, q Question) (A
 		return Answer{}, err
 	}
 	defer p.close()
-	return h.try(ctx, p, q)
+	return h.evaluateOnce(ctx, p, q)
 }
 
-// try evaluates a question in a new instance.
-func (h *Host) try(ctx context.Context, p *program, q Question) (Answer, error) {
+// evaluateOnce evaluates a question in a new instance.
+func (h *Host) evaluateOnce(ctx context.Context, p *program, q Question) (Answer, error) {
 	r, err := q.request()
 	if err != nil {
 		return Answer{}, err
 	}
 	select {
-	case h.tries <- struct{}{}:
+	case h.evaluateSlots <- struct{}{}:
 	case <-ctx.Done():
 		return Answer{}, ctx.Err()
 	}
-	defer func() { <-h.tries }()
-	i, logs, err := p.instantiatePatiently(q.Config)
+	defer func() { <-h.evaluateSlots }()
+	i, logs, err := p.instantiateWithRetry(q.Config)
 	if err != nil {
 		return Answer{Decision: Failed, Fault: err.(*Fault), Logs: logs}, nil
 	}
 	defer i.close()
-	a, _ := i.answer(r, patience)
+	a, _ := i.answer(r, startAndTrialTimeout)
 	a.Logs = append(logs, a.Logs...)
 	a.Warnings = ReadBuiltinConfig(p.builtin, q.Config, nil).Warnings
 	a.Refused = refusal(r, &a)

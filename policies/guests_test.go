@@ -76,17 +76,17 @@ func TestExamplesAnswerTheSameInAllLanguages(t *testing.T) {
 			t.Run(example.name+" in "+language, func(t *testing.T) {
 				t.Parallel()
 				h, _ := newHost(t, Config{})
-				put(t, h, "p", guest(t, language, example.name))
+				mustPut(t, h, "p", guest(t, language, example.name))
 				for config, questions := range example.questions {
 					for _, c := range questions {
-						if a, _ := h.askPolicy(&engine.Binding{Name: "p", Config: config, Timeout: patient}, c.request(t), false); a.String() != c.want {
+						if a, _ := h.askPolicy(&engine.Binding{Name: "p", Config: config, Timeout: generousTimeout}, c.request(t), false); a.String() != c.want {
 							t.Errorf("%+v: got %q, want %q", c, a, c.want)
 						}
 					}
 				}
 				for _, config := range example.wrong {
 					a, err := h.Evaluate(t.Context(), "p", Question{Config: config})
-					if err != nil || kind(a) != FaultBadResult || len(a.Logs) == 0 {
+					if err != nil || faultKind(a) != FaultBadResult || len(a.Logs) == 0 {
 						t.Errorf("the invalid configuration %q: got %v, %v and the log %v; want bad_result and a log line",
 							config, a, err, a.Logs)
 					}
@@ -207,8 +207,8 @@ const (
 
 func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 	t.Parallel()
-	r := running(t, goGuest(t, "moody"))
-	healthy := &engine.Binding{Timeout: patient}
+	r := newTestRunner(t, goGuest(t, "moody"))
+	healthy := &engine.Binding{Timeout: generousTimeout}
 	for n, want := range map[int64]string{
 		goExit: FaultExit, goPanic: FaultExit + FaultTrap, goLoop: FaultTimeout, goRecurse: FaultTimeout, goLeak: "",
 		goBlock: FaultTimeout + FaultExit + FaultTrap, goSleep: FaultTimeout + FaultExit + FaultTrap, // not an hour
@@ -222,7 +222,7 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 		if want == "" && a.Weight != 7 {
 			t.Errorf("%d: got %v, want the weight 7", n, a)
 		}
-		if want != "" && (kind(a) == "" || !strings.Contains(want, kind(a))) {
+		if want != "" && (faultKind(a) == "" || !strings.Contains(want, faultKind(a))) {
 			t.Errorf("%d: got %v, want a fault among %q", n, a, want)
 		}
 		if a := r.evaluate(healthy, &request{requested: 1}); a.Weight != 7 {
@@ -231,7 +231,7 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 	}
 	t.Run("output and the cause of a crash are kept", func(t *testing.T) {
 		for n, want := range map[int64]string{goPanic: "panic: on demand", goMemory: "out of memory (a policy has 16 MiB): fatal error: out of memory", goStack: "stack overflow"} {
-			slow := &engine.Binding{Timeout: 10 * patient} // Go needs seconds of processor time to overflow its stack
+			slow := &engine.Binding{Timeout: 10 * generousTimeout} // Go needs seconds of processor time to overflow its stack
 			if a := r.evaluate(slow, &request{requested: n}); !strings.Contains(a.String(), want) || len(a.Logs) > logLinesMax {
 				t.Errorf("want %q: %v, %v", want, a, a.Logs)
 			}
@@ -254,7 +254,7 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 
 func TestAGoPolicyKeepsItsInstanceUnlessItLeaks(t *testing.T) {
 	t.Parallel()
-	r := running(t, goGuest(t, "hungry"))
+	r := newTestRunner(t, goGuest(t, "hungry"))
 	for name, c := range map[string]struct {
 		requested int64
 		replaced  bool
@@ -265,7 +265,7 @@ func TestAGoPolicyKeepsItsInstanceUnlessItLeaks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			instances := 0
 			for call := range 600 {
-				a := r.evaluate(&engine.Binding{Config: name, Timeout: patient}, &request{requested: c.requested})
+				a := r.evaluate(&engine.Binding{Config: name, Timeout: generousTimeout}, &request{requested: c.requested})
 				if a.Fault != nil {
 					t.Fatalf("call %d: got %v, want an answer", call, a)
 				}
@@ -286,7 +286,7 @@ func TestALargeGoPolicyIsTaken(t *testing.T) {
 	t.Parallel()
 	module := goGuest(t, "large")
 	h, _ := newHost(t, Config{})
-	p := put(t, h, "p", module)
+	p := mustPut(t, h, "p", module)
 	t.Logf("%d bytes, compiled in %d ms", len(module), p.Versions[0].CompileMS)
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
 		t.Errorf("got %v, want the weight 1", a)
@@ -302,8 +302,8 @@ func TestSwapsOfGoPoliciesUnderLoadLeaveNothingBehind(t *testing.T) {
 func swapUnderLoad(t testing.TB, swaps int) {
 	h, _ := newHost(t, Config{Slots: 4}) // each may keep an instance of some MiB
 	modules := [][]byte{goGuest(t, "gold"), goGuest(t, "moody")}
-	put(t, h, "p", modules[1])
-	put(t, h, "p", modules[0])
+	mustPut(t, h, "p", modules[1])
+	mustPut(t, h, "p", modules[0])
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
@@ -320,14 +320,15 @@ func swapUnderLoad(t testing.TB, swaps int) {
 		})
 	}
 	for n := range swaps {
-		put(t, h, "p", modules[(n+1)%2])
+		mustPut(t, h, "p", modules[(n+1)%2])
 	}
 	stop()
 	all.Wait()
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	failures := h.Metrics()["p"].Failures
-	if delete(failures, FaultOverloaded); len(failures) > 0 && !racing { // interpreted and raced, an answer may take too long
+	delete(failures, FaultOverloaded)
+	if len(failures) > 0 && !racing { // interpreted and raced, an answer may take too long
 		t.Errorf("got the faults %v, want none but overloaded", failures)
 	}
 	if grown := int64(after.HeapInuse) - int64(before.HeapInuse); grown > min(64, 6*int64(swaps))<<20 || len(h.policies["p"].versions) != 1 {

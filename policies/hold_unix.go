@@ -8,8 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hold locks a directory until the process ends or the file is closed. It returns nil if another process has locked it.
-func hold(path string) *os.File {
+// tryLockDir locks a directory until the process ends or the file is closed. It returns nil if another process has
+// locked it.
+func tryLockDir(path string) *os.File {
 	dir, err := os.Open(path)
 	if err != nil {
 		return nil

@@ -15,8 +15,8 @@ import (
 
 // Config configures a Host. The zero value is ready to use.
 type Config struct {
-	// Engine says how modules run. Default: Compiler. If the compiler does not work on this system, New logs a warning
-	// and uses Interpreter.
+	// Engine selects how modules run. Default: Compiler. If the compiler does not work on this system, New logs a
+	// warning and uses Interpreter.
 	Engine Engine
 	// Dir is where the host creates its directory for compiled code. Default: the system's directory for temporary
 	// files.
@@ -29,8 +29,8 @@ type Config struct {
 
 // Times of loading.
 const (
-	// loadWait is how long a request waits for a policy that is being loaded.
-	loadWait = 3 * time.Second
+	// loadTimeout is how long a request waits for a policy that is being loaded.
+	loadTimeout = 3 * time.Second
 	// loadRetryDelay is the time until a version that could not be loaded is tried again.
 	loadRetryDelay = 30 * time.Second
 )
@@ -42,21 +42,21 @@ type Host struct {
 	compiler *compiler
 	slots    int
 	log      *slog.Logger
-	// tries has an element for each Evaluate under way.
-	tries chan struct{}
-	// shadows has an element for each shadow that is being asked.
-	shadows chan struct{}
-	// ctx ends with Close.
-	ctx  context.Context
-	end  context.CancelFunc
-	work sync.WaitGroup
+	// evaluateSlots has an element for each Evaluate under way.
+	evaluateSlots chan struct{}
+	// shadowSlots has an element for each shadow that is being asked.
+	shadowSlots chan struct{}
+	// ctx ends with Close, which calls cancel and then waits for work.
+	ctx    context.Context
+	cancel context.CancelFunc
+	work   sync.WaitGroup
 
 	decisions decisionLog
 	// warnedAt is when a fault was last written to log, in Unix seconds.
 	warnedAt atomic.Int64
 
-	// changing is held while the store is changed, so that the version written last is the one that runs.
-	changing sync.Mutex
+	// changeMu is held while the store is changed, so that the version written last is the one that runs.
+	changeMu sync.Mutex
 
 	// mu guards the fields that follow.
 	mu sync.RWMutex
@@ -65,41 +65,41 @@ type Host struct {
 	// ledAt is when Lead was last called.
 	ledAt    time.Time
 	policies map[string]*policy
-	// known is closed while policies is what the store has.
-	known  chan struct{}
-	closed bool
+	// reloaded is open from the start of Lead until the policies have been read from the store, and then closed.
+	reloaded chan struct{}
+	closed   bool
 }
 
 // policy is what the host knows of a policy.
 type policy struct {
 	*record
 	// versions is keyed by the module's SHA-256.
-	versions map[string]*loaded
+	versions map[string]*loadedVersion
 	meter    *meter
 }
 
-// loaded is a version that is running, is being loaded, or could not be loaded.
-type loaded struct {
+// loadedVersion is a version that is running, is being loaded, or could not be loaded.
+type loadedVersion struct {
 	// runner is nil until the version runs.
 	runner *runner
 	// done is closed when loading has ended.
 	done chan struct{}
 	err  error
-	// at is when err was set.
-	at time.Time
+	// failedAt is when err was set.
+	failedAt time.Time
 }
 
 // New returns a host. Check, EvaluateModule and Replay work at once, and the other methods after Lead. A server.Server
 // calls Lead and Close for its host. The program must call CompileChild first in main.
 func New(cfg Config) (*Host, error) {
 	h := &Host{
-		engine:   cfg.Engine,
-		slots:    cfg.Slots,
-		log:      cfg.Log,
-		tries:    make(chan struct{}, 2),
-		shadows:  make(chan struct{}, 64),
-		policies: map[string]*policy{},
-		known:    make(chan struct{}),
+		engine:        cfg.Engine,
+		slots:         cfg.Slots,
+		log:           cfg.Log,
+		evaluateSlots: make(chan struct{}, 2),
+		shadowSlots:   make(chan struct{}, 64),
+		policies:      map[string]*policy{},
+		reloaded:      make(chan struct{}),
 	}
 	if h.slots == 0 {
 		h.slots = max(4, 2*runtime.GOMAXPROCS(0))
@@ -110,12 +110,13 @@ func New(cfg Config) (*Host, error) {
 	if h.engine != Interpreter {
 		h.engine = Compiler
 		var err error
-		if h.compiler, err = newCompiler(cfg.Dir); err != nil {
+		h.compiler, err = newCompiler(cfg.Dir)
+		if err != nil {
 			h.log.Warn("policies run interpreted, which is slower: the compiler does not work here", "error", err)
 			h.engine = Interpreter
 		}
 	}
-	h.ctx, h.end = context.WithCancel(context.Background())
+	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h, nil
 }
 
@@ -129,12 +130,12 @@ func (h *Host) Close() error {
 	h.closed = true
 	var ended []*runner
 	for _, p := range h.policies {
-		ended = append(ended, p.end(nil)...)
+		ended = append(ended, p.removeVersions(nil)...)
 	}
 	h.policies = map[string]*policy{}
 	h.mu.Unlock()
-	h.end()
-	release(ended)
+	h.cancel()
+	releaseAll(ended)
 	h.work.Wait()
 	if h.compiler == nil {
 		return nil
@@ -142,8 +143,8 @@ func (h *Host) Close() error {
 	return h.compiler.dir.remove()
 }
 
-// end removes the versions that are not kept, and returns their runners, which the caller must release.
-func (p *policy) end(keep func(sum string) bool) (ended []*runner) {
+// removeVersions removes the versions that are not kept, and returns their runners, which the caller must release.
+func (p *policy) removeVersions(keep func(sum string) bool) (ended []*runner) {
 	for sum, l := range p.versions {
 		if keep != nil && keep(sum) {
 			continue
@@ -156,7 +157,7 @@ func (p *policy) end(keep func(sum string) bool) (ended []*runner) {
 	return ended
 }
 
-func release(runners []*runner) {
+func releaseAll(runners []*runner) {
 	for _, r := range runners {
 		r.release()
 	}
@@ -173,8 +174,8 @@ func (h *Host) background(work func()) bool {
 	return true
 }
 
-// leading returns the store, once there is one.
-func (h *Host) leading() (Store, error) {
+// leaderStore returns the store. The error is engine.ErrNotLeader before Lead, and engine.ErrClosed after Close.
+func (h *Host) leaderStore() (Store, error) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	switch {
@@ -190,8 +191,8 @@ func (h *Host) leading() (Store, error) {
 // the policies. It loads those that semaphores are bound to; the others are loaded when they are needed. Versions that
 // ran here before go on running. The errors are those of the store. A policy that cannot be loaded is only logged.
 func (h *Host) Lead(ctx context.Context, s Store) error {
-	h.forget(s)
-	if err := h.learn(ctx, s); err != nil {
+	h.beginReload(s)
+	if err := h.reload(ctx, s); err != nil {
 		return fmt.Errorf("read the policies: %w", err)
 	}
 	uses, err := readUses(ctx, s)
@@ -206,11 +207,13 @@ func (h *Host) Lead(ctx context.Context, s Store) error {
 					continue
 				}
 				seen[u.Version] = true
-				if r, err := h.runner(ctx, name, u.Version); err == nil {
+				r, err := h.acquireRunner(ctx, name, u.Version)
+				switch {
+				case err == nil:
 					r.release()
-				} else if ctx.Err() != nil {
+				case ctx.Err() != nil:
 					return ctx.Err()
-				} else {
+				default:
 					h.log.Error("a semaphore has a policy that cannot run",
 						"semaphore", u.Semaphore, "policy", name, "error", err)
 				}
@@ -220,32 +223,32 @@ func (h *Host) Lead(ctx context.Context, s Store) error {
 	return nil
 }
 
-// forget makes requests wait until the policies have been read again.
-func (h *Host) forget(s Store) {
+// beginReload makes requests wait until the policies have been read again.
+func (h *Host) beginReload(s Store) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.store = s
 	h.ledAt = time.Now()
-	if h.isKnown() {
-		h.known = make(chan struct{})
+	if h.isReloaded() {
+		h.reloaded = make(chan struct{})
 	}
 }
 
-// isKnown reports whether the policies have been read. mu is held.
-func (h *Host) isKnown() bool {
+// isReloaded reports whether the policies have been read. mu is held.
+func (h *Host) isReloaded() bool {
 	select {
-	case <-h.known:
+	case <-h.reloaded:
 		return true
 	default:
 		return false
 	}
 }
 
-// learn reads the policies. Versions that still exist go on running. Those that could not be loaded are tried again:
+// reload reads the policies. Versions that still exist go on running. Those that could not be loaded are tried again:
 // the reason may have been that there was no leader.
-func (h *Host) learn(ctx context.Context, s Store) error {
-	h.changing.Lock()
-	defer h.changing.Unlock()
+func (h *Host) reload(ctx context.Context, s Store) error {
+	h.changeMu.Lock()
+	defer h.changeMu.Unlock()
 	records, err := readAllRecords(ctx, s)
 	if err != nil {
 		return err
@@ -254,41 +257,42 @@ func (h *Host) learn(ctx context.Context, s Store) error {
 	h.mu.Lock()
 	for name, p := range h.policies {
 		if records[name] == nil {
-			ended = append(ended, p.end(nil)...)
+			ended = append(ended, p.removeVersions(nil)...)
 			delete(h.policies, name)
 			h.decisions.drop(name)
 		}
 	}
 	for name, r := range records {
-		p := h.set(name, r)
-		ended = append(ended, p.end(func(sum string) bool { return r.has(sum) && p.versions[sum].err == nil })...)
+		p := h.setRecord(name, r)
+		keep := func(sum string) bool { return r.has(sum) && p.versions[sum].err == nil }
+		ended = append(ended, p.removeVersions(keep)...)
 	}
-	if !h.isKnown() {
-		close(h.known)
+	if !h.isReloaded() {
+		close(h.reloaded)
 	}
 	h.mu.Unlock()
-	release(ended)
+	releaseAll(ended)
 	return nil
 }
 
-// set notes the record of a policy. mu is held.
-func (h *Host) set(name string, r *record) *policy {
+// setRecord notes the record of a policy. mu is held.
+func (h *Host) setRecord(name string, r *record) *policy {
 	p := h.policies[name]
 	if p == nil {
-		p = &policy{versions: map[string]*loaded{}, meter: newMeter()}
+		p = &policy{versions: map[string]*loadedVersion{}, meter: newMeter()}
 		h.policies[name] = p
 	}
 	p.record = r
 	return p
 }
 
-// running returns the runner of a version, or nil if it does not run. The caller must release it. "" is the version in
-// use.
-func (h *Host) running(name, version string) *runner {
+// acquireLoadedRunner returns the runner of a version, or nil if it does not run. The caller must release it. The
+// version "" is the active one.
+func (h *Host) acquireLoadedRunner(name, version string) *runner {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	p := h.policies[name]
-	if p == nil || !h.isKnown() {
+	if p == nil || !h.isReloaded() {
 		return nil
 	}
 	sum, _ := p.find(version)
@@ -300,13 +304,13 @@ func (h *Host) running(name, version string) *runner {
 	return l.runner
 }
 
-// runner is like running, but loads the version if necessary.
-func (h *Host) runner(ctx context.Context, name, version string) (*runner, error) {
+// acquireRunner is like acquireLoadedRunner, but loads the version if necessary.
+func (h *Host) acquireRunner(ctx context.Context, name, version string) (*runner, error) {
 	for {
-		if r := h.running(name, version); r != nil {
+		if r := h.acquireLoadedRunner(name, version); r != nil {
 			return r, nil
 		}
-		wait, err := h.load(name, version)
+		wait, err := h.startLoading(name, version)
 		if err != nil {
 			return nil, err
 		}
@@ -318,55 +322,56 @@ func (h *Host) runner(ctx context.Context, name, version string) (*runner, error
 	}
 }
 
-// load starts to load a version unless that is under way, and returns a channel that is closed when it is done.
-func (h *Host) load(name, version string) (wait <-chan struct{}, err error) {
+// startLoading starts to load a version unless that is under way, and returns a channel that is closed when it is done.
+func (h *Host) startLoading(name, version string) (wait <-chan struct{}, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	p := h.policies[name]
 	switch {
 	case h.closed:
 		return nil, engine.ErrClosed
-	case !h.isKnown():
-		return h.known, nil
+	case !h.isReloaded():
+		return h.reloaded, nil
 	case p == nil:
-		return nil, unknown(name)
+		return nil, errUnknownPolicy(name)
 	}
 	sum, err := p.find(version)
 	if err != nil {
 		return nil, err
 	}
 	l := p.versions[sum]
-	if l != nil && l.err != nil && time.Since(l.at) < loadRetryDelay {
+	if l != nil && l.err != nil && time.Since(l.failedAt) < loadRetryDelay {
 		return nil, l.err
 	}
 	if l == nil || l.err != nil {
-		l = &loaded{done: make(chan struct{})}
+		l = &loadedVersion{done: make(chan struct{})}
 		p.versions[sum] = l
 		s := h.store
-		h.work.Go(func() { h.start(s, name, sum, l) })
+		h.work.Go(func() { h.loadVersion(s, name, sum, l) })
 	}
 	return l.done, nil
 }
 
-// start loads a version. If it is not compiled yet, it is interpreted at first, since it takes seconds to compile a
-// module of Go.
-func (h *Host) start(s Store, name, sum string, l *loaded) {
-	first := h.engine
-	if first == Compiler && !h.compiler.has(sum) {
-		first = Interpreter
+// loadVersion loads a version. If it is not compiled yet, it is interpreted at first, since it takes seconds to compile
+// a module of Go.
+func (h *Host) loadVersion(s Store, name, sum string, l *loadedVersion) {
+	firstEngine := h.engine
+	if firstEngine == Compiler && !h.compiler.has(sum) {
+		firstEngine = Interpreter
 	}
 	module, err := readModule(h.ctx, s, name, sum)
 	if err == nil {
-		err = h.run(first, name, sum, module, l)
+		err = h.startRunner(firstEngine, name, sum, module, l)
 	}
 	h.mu.Lock()
 	l.err = err
-	l.at = time.Now()
+	l.failedAt = time.Now()
 	h.mu.Unlock()
 	close(l.done)
-	if err == nil && first != h.engine {
-		for err = ErrBusy; errors.Is(err, ErrBusy); {
-			err = h.run(h.engine, name, sum, module, l)
+	if err == nil && firstEngine != h.engine {
+		err = h.startRunner(h.engine, name, sum, module, l)
+		for errors.Is(err, ErrBusy) { // The machine was too busy to compile the module in time.
+			err = h.startRunner(h.engine, name, sum, module, l)
 		}
 	}
 	if err != nil && h.ctx.Err() == nil {
@@ -374,10 +379,10 @@ func (h *Host) start(s Store, name, sum string, l *loaded) {
 	}
 }
 
-// run runs a version from now on. If it ran already, the new runner replaces the old one. A version that was dropped
-// meanwhile is not run.
-func (h *Host) run(by Engine, name, sum string, module []byte, l *loaded) error {
-	program, err := h.compile(h.ctx, by, sum, module)
+// startRunner runs a version from now on. If it ran already, the new runner replaces the old one. A version that was
+// dropped meanwhile is not run.
+func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l *loadedVersion) error {
+	program, err := h.compile(h.ctx, engineKind, sum, module)
 	if err != nil {
 		return err
 	}
@@ -385,7 +390,7 @@ func (h *Host) run(by Engine, name, sum string, module []byte, l *loaded) error 
 		program.builtin = name
 	}
 	run := newRunner(sum, program, h.slots, h.background)
-	if old := h.running(name, sum); old != nil {
+	if old := h.acquireLoadedRunner(name, sum); old != nil {
 		run.warm(old)
 		old.release()
 	}
@@ -421,7 +426,7 @@ func (h *Host) warm(run *runner, name string, uses []use) error {
 			)
 		}
 	}
-	if old := h.running(name, ""); old != nil {
+	if old := h.acquireLoadedRunner(name, ""); old != nil {
 		run.warm(old)
 		old.release()
 	}
@@ -438,30 +443,30 @@ func (h *Host) install(name string, r *record, run *runner, uses []use) {
 		run.release()
 		return
 	}
-	p := h.set(name, r)
+	p := h.setRecord(name, r)
 	run.meter = p.meter
-	ended := p.end(func(sum string) bool {
-		return sum != run.sum && r.has(sum) && named(uses, sum)
+	ended := p.removeVersions(func(sum string) bool {
+		return sum != run.sum && r.has(sum) && isPinned(uses, sum)
 	})
-	p.versions[run.sum] = &loaded{runner: run, done: done}
+	p.versions[run.sum] = &loadedVersion{runner: run, done: done}
 	h.mu.Unlock()
-	release(ended)
+	releaseAll(ended)
 }
 
-// drop ends a deleted policy.
-func (h *Host) drop(name string) {
+// unload ends a deleted policy.
+func (h *Host) unload(name string) {
 	h.mu.Lock()
 	var ended []*runner
 	if p := h.policies[name]; p != nil {
-		ended = p.end(nil)
+		ended = p.removeVersions(nil)
 		delete(h.policies, name)
 		h.decisions.drop(name)
 	}
 	if b := builtins[name]; b != nil {
-		h.set(name, b.record)
+		h.setRecord(name, b.record)
 	}
 	h.mu.Unlock()
-	release(ended)
+	releaseAll(ended)
 }
 
 // describe returns all that is known about a policy.

@@ -19,6 +19,7 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// tryPut uploads a module, and returns the policy, whether it was created, and the error.
 func tryPut(t *testing.T, h *Host, name string, module []byte, c Change) (Policy, bool, error) {
 	t.Helper()
 	return h.Put(t.Context(), name, module, c)
@@ -29,15 +30,21 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 	h, s := newHost(t, Config{})
 	var sums []string
 	for n := range int64(7) {
-		p := put(t, h, "p", answers(n+1))
+		p := mustPut(t, h, "p", constantPolicy(n+1))
 		sums = append(sums, p.Versions[0].SHA256)
 		if p.Rev != n+1 || p.State != "ready" {
 			t.Errorf("got the rev %d and the state %s, want %d and ready", p.Rev, p.State, n+1)
 		}
-		if p.Versions[0].By != "test" || p.Versions[0].Memory != 1<<16 || p.Versions[0].ABI != 1 {
-			t.Errorf("got %+v, want a version by test with 65536 bytes of memory and ABI 1", p.Versions[0])
+		active := p.Versions[0]
+		if active.By != "test" {
+			t.Errorf("got a version by %q, want test", active.By)
+		}
+		if active.Memory != 1<<16 || active.ABI != 1 {
+			t.Errorf("got %d bytes of memory and the ABI %d, want 65536 and 1", active.Memory, active.ABI)
 		}
 	}
+
+	// The last five uploads are kept, the newest first.
 	kept := func(p Policy) (sums []string) {
 		for _, v := range p.Versions {
 			sums = append(sums, v.SHA256)
@@ -50,12 +57,20 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 	if err != nil || !slices.Equal(kept(p), want) {
 		t.Errorf("kept %v, want %v; %v", kept(p), want, err)
 	}
-	if slices.Sort(want); !slices.Equal(s.modules(), want) {
+	slices.Sort(want)
+	if !slices.Equal(s.modules(), want) {
 		t.Errorf("the store has %v, want %v", s.modules(), want)
 	}
-	for _, version := range []string{sums[0], sums[3][:7], sums[3][1:], sums[3] + "0"} {
+
+	// A rollback needs a kept version, named by at least its first eight digits.
+	for name, version := range map[string]string{
+		"a deleted version":    sums[0],
+		"too few digits":       sums[3][:7],
+		"not the first digits": sums[3][1:],
+		"one digit too many":   sums[3] + "0",
+	} {
 		if _, err := h.Revert(t.Context(), "p", version, Change{}); !errors.Is(err, ErrUnknownVersion) {
-			t.Errorf("back to %q: got %v, want %v", version, err, ErrUnknownVersion)
+			t.Errorf("%s: got %v, want %v", name, err, ErrUnknownVersion)
 		}
 	}
 	p, err = h.Revert(t.Context(), "p", sums[3][:8], Change{By: "anna", IfRev: 7})
@@ -71,8 +86,8 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 4 {
 		t.Errorf("got %v, want the weight 4", a)
 	}
-	if module, err := h.Module(t.Context(), "p", ""); err != nil || !bytes.Equal(module, answers(4)) {
-		t.Errorf("got the module %x, %v; want %x", module, err, answers(4))
+	if module, err := h.Module(t.Context(), "p", ""); err != nil || !bytes.Equal(module, constantPolicy(4)) {
+		t.Errorf("got the module %x, %v; want %x", module, err, constantPolicy(4))
 	}
 	if _, err := h.Revert(t.Context(), "q", sums[3], Change{}); !errors.Is(err, ErrUnknown) {
 		t.Errorf("got %v, want %v", err, ErrUnknown)
@@ -82,14 +97,14 @@ func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 func TestABindingMayNameAVersion(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
-	first := put(t, h, "p", answers(1)).Versions[0].SHA256
+	first := mustPut(t, h, "p", constantPolicy(1)).Versions[0].SHA256
 	b := engine.Binding{Name: "p", Version: first}
 	if err := h.CheckBinding(t.Context(), b); err != nil {
 		t.Error(err)
 	}
 	s.bind("db", b, engine.Binding{})
 	for n := range int64(VersionsKept + 1) {
-		put(t, h, "p", answers(n+2))
+		mustPut(t, h, "p", constantPolicy(n+2))
 		if a := ask(h, b, 1); a.Weight != 1 {
 			t.Errorf("got %v, want the weight 1", a)
 		}
@@ -106,40 +121,51 @@ func TestABindingMayNameAVersion(t *testing.T) {
 func TestConditionsOfAChangeAreKept(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	mismatch := func(what string, err error) {
+	assertMismatch := func(what string, err error) {
 		t.Helper()
 		if !errors.Is(err, semaphore.ErrRevMismatch) {
 			t.Errorf("%s: got %v, want %v", what, err, semaphore.ErrRevMismatch)
 		}
 	}
-	_, _, err := tryPut(t, h, "p", answers(1), Change{IfRev: 3})
-	mismatch("a revision of what is not there", err)
-	p, created, err := tryPut(t, h, "p", answers(1), Change{IfAbsent: true})
+
+	_, _, err := tryPut(t, h, "p", constantPolicy(1), Change{IfRev: 3})
+	assertMismatch("IfRev for a policy that does not exist", err)
+
+	p, created, err := tryPut(t, h, "p", constantPolicy(1), Change{IfAbsent: true})
 	if err != nil || !created {
 		t.Errorf("the first upload: got %+v, %v, created %v; want it created", p, err, created)
 	}
-	if again, created, err := tryPut(t, h, "p", answers(1), Change{IfAbsent: true}); err != nil || created || again.Rev != p.Rev {
-		t.Errorf("the repeated upload: got %+v, %v, created %v; want the existing revision %d",
-			again, err, created, p.Rev)
+
+	again, created, err := tryPut(t, h, "p", constantPolicy(1), Change{IfAbsent: true})
+	if err != nil {
+		t.Fatalf("the repeated upload: %v", err)
 	}
-	_, _, err = tryPut(t, h, "p", answers(2), Change{IfAbsent: true})
-	mismatch("there is one", err)
-	_, _, err = tryPut(t, h, "p", answers(1), Change{IfRev: p.Rev + 1})
-	mismatch("a revision that there has not been", err)
-	_, _, err = tryPut(t, h, "p", answers(2), Change{IfRev: p.Rev + 1})
-	mismatch("the same for another module", err)
+	if created || again.Rev != p.Rev {
+		t.Errorf("the repeated upload: got the revision %d, created %v; want %d, false", again.Rev, created, p.Rev)
+	}
+
+	_, _, err = tryPut(t, h, "p", constantPolicy(2), Change{IfAbsent: true})
+	assertMismatch("IfAbsent with another module", err)
+	_, _, err = tryPut(t, h, "p", constantPolicy(1), Change{IfRev: p.Rev + 1})
+	assertMismatch("a future revision with the same module", err)
+	_, _, err = tryPut(t, h, "p", constantPolicy(2), Change{IfRev: p.Rev + 1})
+	assertMismatch("a future revision with another module", err)
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
-		t.Errorf("got %v, want the weight 1", a)
+		t.Errorf("after the refused uploads: got %v, want the weight 1", a)
 	}
-	mismatch("a deletion", h.Delete(t.Context(), "p", Change{IfRev: p.Rev + 1}))
+
+	err = h.Delete(t.Context(), "p", Change{IfRev: p.Rev + 1})
+	assertMismatch("a deletion with a future revision", err)
 	if err := h.Delete(t.Context(), "p", Change{IfRev: p.Rev}); err != nil {
 		t.Error(err)
 	}
 	if err := h.Delete(t.Context(), "p", Change{}); !errors.Is(err, ErrUnknown) {
-		t.Errorf("got %v, want %v", err, ErrUnknown)
+		t.Errorf("a second deletion: got %v, want %v", err, ErrUnknown)
 	}
-	if p := put(t, h, "p", answers(1)); p.Rev != 3 {
-		t.Errorf("got the revision %d after a deletion, want 3", p.Rev)
+
+	recreated := mustPut(t, h, "p", constantPolicy(1))
+	if recreated.Rev != 3 {
+		t.Errorf("got the revision %d after a deletion, want 3", recreated.Rev)
 	}
 }
 
@@ -147,28 +173,43 @@ func TestNamesAndSizesAreBounded(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{Engine: Interpreter})
 	for _, name := range []string{"", strings.Repeat("x", 201), "a\nb", "\xff", "a\u202eb"} {
-		if _, _, err := tryPut(t, h, name, answers(1), Change{}); !errors.Is(err, semaphore.ErrInvalid) {
+		if _, _, err := tryPut(t, h, name, constantPolicy(1), Change{}); !errors.Is(err, semaphore.ErrInvalid) {
 			t.Errorf("%q: got %v, want %v", name, err, semaphore.ErrInvalid)
 		}
 	}
+
 	_, _, err := h.Put(t.Context(), "p", make([]byte, 9<<20), Change{})
-	if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != "limits" {
+	if mustBeError[*Refusal](t, err).Stage != "limits" {
 		t.Errorf("9 MiB: got %v, want a refusal at the stage limits", err)
 	}
-	put(t, h, "p", answers(1))
-	for size, kept := range map[int]int{0: 2, ModulesMax / 2: 2, ModulesMax: 0} {
-		put(t, h, "q", answers(1))
-		s.values[policyPrefix+"large"] = fmt.Sprintf(`{"versions":[{"sha256":"x","size":%d}]}`, size)
-		if p, _, err := tryPut(t, h, "q", answers(2), Change{}); len(p.Versions) != kept || kept == 0 && !errors.Is(err, ErrTooMany) {
-			t.Errorf("beside %d bytes: got %d versions, %v; want %d (ErrTooMany if 0)",
-				size, len(p.Versions), err, kept)
+
+	mustPut(t, h, "p", constantPolicy(1))
+	for _, c := range []struct {
+		name         string
+		otherBytes   int // the size of another policy's module
+		wantVersions int
+		wantErr      error
+	}{
+		{name: "an empty store", otherBytes: 0, wantVersions: 2},
+		{name: "a half full store", otherBytes: ModulesMax / 2, wantVersions: 2},
+		{name: "a full store", otherBytes: ModulesMax, wantErr: ErrTooMany},
+	} {
+		mustPut(t, h, "q", constantPolicy(1))
+		s.values[policyPrefix+"large"] = fmt.Sprintf(`{"versions":[{"sha256":"x","size":%d}]}`, c.otherBytes)
+
+		p, _, err := tryPut(t, h, "q", constantPolicy(2), Change{})
+
+		if !errors.Is(err, c.wantErr) || len(p.Versions) != c.wantVersions {
+			t.Errorf("%s: got %d versions, %v; want %d, %v", c.name, len(p.Versions), err, c.wantVersions, c.wantErr)
 		}
 		delete(s.values, policyPrefix+"large")
 	}
+
+	// With p and q, these copies of p make PoliciesMax policies.
 	for n := range PoliciesMax - 2 {
 		s.values[fmt.Sprint(policyPrefix, n)] = s.values[policyPrefix+"p"]
 	}
-	if _, _, err := tryPut(t, h, "one more", answers(1), Change{}); !errors.Is(err, ErrTooMany) {
+	if _, _, err := tryPut(t, h, "one more", constantPolicy(1), Change{}); !errors.Is(err, ErrTooMany) {
 		t.Errorf("got %v, want %v", err, ErrTooMany)
 	}
 }
@@ -176,22 +217,27 @@ func TestNamesAndSizesAreBounded(t *testing.T) {
 func TestABoundPolicyIsNotDeleted(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
-	put(t, h, "p", answers(1))
+	mustPut(t, h, "p", constantPolicy(1))
 	s.bind("db", engine.Binding{Name: "p"}, engine.Binding{})
 	s.bind("gpu", engine.Binding{}, engine.Binding{Name: "p"})
-	if p, err := h.Get(t.Context(), "p"); err != nil || fmt.Sprint(p.UsedBy) != "[{db  false false} {gpu  true false}]" {
-		t.Errorf("got the uses %+v, %v; want db, and gpu as a shadow", p.UsedBy, err)
+	wantUses := []Use{{Semaphore: "db"}, {Semaphore: "gpu", Shadow: true}}
+	if p, err := h.Get(t.Context(), "p"); err != nil || !slices.Equal(p.UsedBy, wantUses) {
+		t.Errorf("got the uses %+v, %v; want %+v", p.UsedBy, err, wantUses)
 	}
-	if err := h.Delete(t.Context(), "p", Change{}); !errors.Is(err, ErrInUse) || !strings.Contains(err.Error(), `"db"`) {
+
+	err := h.Delete(t.Context(), "p", Change{})
+	if !errors.Is(err, ErrInUse) || !strings.Contains(err.Error(), `"db"`) {
 		t.Errorf("deleting a bound policy: got %v, want ErrInUse that names db", err)
 	}
+
 	s.bind("db", engine.Binding{}, engine.Binding{})
 	s.bind("gpu", engine.Binding{}, engine.Binding{})
-	if err := h.Delete(t.Context(), "p", Change{}); err != nil || len(s.modules()) != 0 {
+	err = h.Delete(t.Context(), "p", Change{})
+	if err != nil || len(s.modules()) != 0 {
 		t.Errorf("deleting an unbound policy: got %v and the stored modules %v, want no error and no modules",
 			err, s.modules())
 	}
-	if a := ask(h, engine.Binding{Name: "p"}, 1); kind(a) != FaultNotLoaded {
+	if a := ask(h, engine.Binding{Name: "p"}, 1); faultKind(a) != FaultNotLoaded {
 		t.Errorf("got %v, want the fault %s", a, FaultNotLoaded)
 	}
 }
@@ -199,47 +245,63 @@ func TestABoundPolicyIsNotDeleted(t *testing.T) {
 func TestAnUploadIsDatedAfterAllStoredVersions(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
-	first := put(t, h, "p", counting()).Versions[0].At
-	s.values[policyPrefix+"p"] = strings.Replace(s.values[policyPrefix+"p"], first.Format(time.RFC3339Nano), "2999-01-01T00:00:00Z", 1)
-	put(t, h, "p", moody())
-	p, err := h.AddVersion(t.Context(), "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const64(7)} }), Change{})
+	// The first upload seems to come from a leader whose clock was far ahead.
+	uploadedAt := mustPut(t, h, "p", countingPolicy()).Versions[0].At.Format(time.RFC3339Nano)
+	s.values[policyPrefix+"p"] = strings.Replace(s.values[policyPrefix+"p"], uploadedAt, "2999-01-01T00:00:00Z", 1)
+
+	mustPut(t, h, "p", faultInjectingPolicy())
+	p, err := h.AddVersion(t.Context(), "p", constantPolicy(7), Change{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
 	var got []string
 	for _, v := range p.Versions {
-		got = append(got, v.At.Format("2006 05.000"))
+		got = append(got, v.At.Format(time.RFC3339Nano))
 	}
-	if want := "[2999 00.001 2999 00.000 2999 00.002]"; fmt.Sprint(got) != want {
-		t.Errorf("the second, first and third upload: got the dates %v (error: %v), want %s", got, err, want)
+	want := []string{
+		"2999-01-01T00:00:00.001Z", // the second upload, which is active
+		"2999-01-01T00:00:00Z",     // the first
+		"2999-01-01T00:00:00.002Z", // the third
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got the dates %v, want %v", got, want)
 	}
 }
 
 func TestADamagedModuleIsReplacedByTheNextUpload(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
-	sum := put(t, h, "p", answers(1)).Versions[0].SHA256
-	put(t, h, "p", answers(2))
+	sum := mustPut(t, h, "p", constantPolicy(1)).Versions[0].SHA256
+	mustPut(t, h, "p", constantPolicy(2))
 	s.values[modulePrefix+sum+"/000"] = "damaged"
-	if _, err := h.Revert(t.Context(), "p", sum, Change{}); err == nil || !strings.Contains(err.Error(), "upload it again") {
+
+	_, err := h.Revert(t.Context(), "p", sum, Change{})
+	if err == nil || !strings.Contains(err.Error(), "upload it again") {
 		t.Errorf(`back to a damaged module: got %v, want an error with "upload it again"`, err)
 	}
-	put(t, h, "p", answers(1))
-	if module, err := h.Module(t.Context(), "p", sum); err != nil || !bytes.Equal(module, answers(1)) {
-		t.Errorf("after the next upload: got the module %x, %v; want %x", module, err, answers(1))
+
+	mustPut(t, h, "p", constantPolicy(1))
+	if module, err := h.Module(t.Context(), "p", sum); err != nil || !bytes.Equal(module, constantPolicy(1)) {
+		t.Errorf("after the next upload: got the module %x, %v; want %x", module, err, constantPolicy(1))
 	}
 }
 
 func TestALargeModuleIsStoredInPieces(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{Engine: Interpreter})
-	module := Cat(answers(1), Section(0, Text("notes"), bytes.Repeat([]byte("x"), 3*pieceMax)))
-	put(t, h, "p", module)
+	module := Cat(constantPolicy(1), Section(0, Text("notes"), bytes.Repeat([]byte("x"), 3*pieceMax)))
+	mustPut(t, h, "p", module)
 	if s.changes < 5 {
 		t.Errorf("the module was stored in %d changes, want at least 5", s.changes)
 	}
 	if stored, err := h.Module(t.Context(), "p", ""); err != nil || !bytes.Equal(stored, module) {
 		t.Errorf("got a module of %d bytes, %v; want the same %d bytes as uploaded", len(stored), err, len(module))
 	}
+
+	// The next change removes pieces that belong to no policy.
 	s.values[modulePrefix+strings.Repeat("0", 64)+"/000"] = "of an upload that did not come to its end"
-	put(t, h, "q", answers(1))
+	mustPut(t, h, "q", constantPolicy(1))
 	if len(s.modules()) != 2 {
 		t.Errorf("the store has the modules %v, want 2", s.modules())
 	}
@@ -248,13 +310,14 @@ func TestALargeModuleIsStoredInPieces(t *testing.T) {
 func TestANewLeaderRunsWhatIsBoundAndWhatWasUploadedMeanwhile(t *testing.T) {
 	t.Parallel()
 	first, s := newHost(t, Config{})
-	put(t, first, "p", answers(1))
-	put(t, first, "q", answers(2))
+	mustPut(t, first, "p", constantPolicy(1))
+	mustPut(t, first, "q", constantPolicy(2))
 	s.bind("db", engine.Binding{Name: "p"}, engine.Binding{})
 
-	second := idleHost(t, Config{})
+	second := newFollowerHost(t, Config{})
 	asked := make(chan Answer)
-	go func() { asked <- ask(second, engine.Binding{Name: "p"}, 1) }() // the engine may be quicker than whoever calls Lead
+	// A request can arrive before Lead is called, and must wait for it.
+	go func() { asked <- ask(second, engine.Binding{Name: "p"}, 1) }()
 	if _, err := second.List(t.Context()); !errors.Is(err, engine.ErrNotLeader) {
 		t.Errorf("got %v, want %v", err, engine.ErrNotLeader)
 	}
@@ -265,13 +328,18 @@ func TestANewLeaderRunsWhatIsBoundAndWhatWasUploadedMeanwhile(t *testing.T) {
 		t.Errorf("got %v, want the weight 1", a)
 	}
 	list, err := second.List(t.Context())
-	if err != nil || len(list) != 2 || list[0].State != "ready" || list[1].State != "idle" {
-		t.Errorf("got %+v, %v; want two policies, ready and idle", list, err)
+	if err != nil || len(list) != 2 {
+		t.Fatalf("got %+v, %v; want two policies", list, err)
+	}
+	if list[0].State != "ready" || list[1].State != "idle" {
+		t.Errorf("the bound policy is %s and the other %s, want ready and idle", list[0].State, list[1].State)
 	}
 	if a := ask(second, engine.Binding{Name: "q"}, 1); a.Weight != 2 {
 		t.Errorf("got %v, want the weight 2", a)
 	}
-	put(t, second, "p", answers(3))
+
+	// The first host leads again, after the second has replaced p and deleted q.
+	mustPut(t, second, "p", constantPolicy(3))
 	if err := second.Delete(t.Context(), "q", Change{}); err != nil {
 		t.Error(err)
 	}
@@ -281,28 +349,28 @@ func TestANewLeaderRunsWhatIsBoundAndWhatWasUploadedMeanwhile(t *testing.T) {
 	if a := ask(first, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
 		t.Errorf("got %v, want the weight 3", a)
 	}
-	if a := ask(first, engine.Binding{Name: "q"}, 1); kind(a) != FaultNotLoaded {
+	if a := ask(first, engine.Binding{Name: "q"}, 1); faultKind(a) != FaultNotLoaded {
 		t.Errorf("got %v, want the fault %s", a, FaultNotLoaded)
 	}
 }
 
-// deposed is the store of a replica that has just ceased to lead.
-type deposed struct{ *memory }
+// deposedStore is the store of a replica that has just ceased to lead.
+type deposedStore struct{ *memoryStore }
 
-func (d deposed) Read(ctx context.Context, prefix string) (map[string]string, error) {
+func (d deposedStore) Read(ctx context.Context, prefix string) (map[string]string, error) {
 	if strings.HasPrefix(prefix, modulePrefix) {
 		return nil, engine.ErrNotLeader
 	}
-	return d.memory.Read(ctx, prefix)
+	return d.memoryStore.Read(ctx, prefix)
 }
 
 func TestAPolicyThatWasLoadedWhenTheLeaderChangedIsLoadedAgain(t *testing.T) {
 	t.Parallel()
 	first, s := newHost(t, Config{})
-	put(t, first, "p", answers(1))
+	mustPut(t, first, "p", constantPolicy(1))
 	s.bind("db", engine.Binding{Name: "p"}, engine.Binding{})
-	second := idleHost(t, Config{})
-	for _, store := range []Store{deposed{s}, s} {
+	second := newFollowerHost(t, Config{})
+	for _, store := range []Store{deposedStore{s}, s} {
 		if err := second.Lead(t.Context(), store); err != nil {
 			t.Fatal(err)
 		}
@@ -315,24 +383,25 @@ func TestAPolicyThatWasLoadedWhenTheLeaderChangedIsLoadedAgain(t *testing.T) {
 func TestAPolicyIsInterpretedUntilItIsCompiled(t *testing.T) {
 	t.Parallel()
 	first, s := newHost(t, Config{})
-	put(t, first, "p", moody())
+	mustPut(t, first, "p", faultInjectingPolicy())
 	s.bind("db", engine.Binding{Name: "p"}, engine.Binding{})
-	second := idleHost(t, Config{Engine: Compiler})
-	second.compiler.childSlot <- struct{}{} // somebody else's upload
+	second := newFollowerHost(t, Config{Engine: Compiler})
+	second.compiler.childSlot <- struct{}{} // Another upload occupies the compiler.
 	if err := second.Lead(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}
 	if a := ask(second, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
 		t.Errorf("got %v, want the weight 3", a)
 	}
-	interpreted := second.running("p", "")
+	interpreted := second.acquireLoadedRunner("p", "")
 	interpreted.release()
+
 	<-second.compiler.childSlot
 	testenv.Await(t, "the compiled module runs", func() ([]any, bool) {
 		if a := ask(second, engine.Binding{Name: "p"}, 1); a.Weight != 3 {
 			t.Errorf("got %v, want the weight 3", a)
 		}
-		now := second.running("p", "")
+		now := second.acquireLoadedRunner("p", "")
 		now.release()
 		list, err := second.List(t.Context())
 		return []any{list, err}, now != interpreted
@@ -343,13 +412,16 @@ func TestAPolicyIsInterpretedUntilItIsCompiled(t *testing.T) {
 func TestAModuleThatRefusesABoundConfigurationIsNotPutToWork(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
-	put(t, h, "p", answers(1))
+	mustPut(t, h, "p", constantPolicy(1))
 	s.bind("db", engine.Binding{Name: "p", Config: "x"}, engine.Binding{})
-	wantsNone := configured(2, func(m *Builder) []byte {
-		return Cat(Const32(0), Const32(0), Call(imported(m, hostModule, "config_get")))
+	refusesAnyConfig := policyWithConfigure(2, func(m *Builder) []byte {
+		return Cat(Const32(0), Const32(0), Call(addImport(m, hostModule, "config_get")))
 	})
-	_, _, err := tryPut(t, h, "p", wantsNone, Change{})
-	if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != StageInstantiate || !strings.Contains(refusal.Want, `"db"`) {
+
+	_, _, err := tryPut(t, h, "p", refusesAnyConfig, Change{})
+
+	refusal := mustBeError[*Refusal](t, err)
+	if refusal.Stage != StageInstantiate || !strings.Contains(refusal.Want, `"db"`) {
 		t.Errorf("got %v, want a refusal at the stage instantiate that names db", err)
 	}
 	if a := ask(h, engine.Binding{Name: "p", Config: "x"}, 1); a.Weight != 1 {
@@ -360,19 +432,34 @@ func TestAModuleThatRefusesABoundConfigurationIsNotPutToWork(t *testing.T) {
 func TestADryRunLeavesNothingBehind(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
-	if report, err := h.Check(t.Context(), moody()); err != nil || report.Size != len(moody()) || len(s.values) != 0 {
-		t.Errorf("got %+v, %v and the store %v; want the size %d and an empty store",
-			report, err, s.values, len(moody()))
+	module := faultInjectingPolicy()
+
+	report, err := h.Check(t.Context(), module)
+	if err != nil || report.Size != len(module) {
+		t.Errorf("Check: got %+v, %v; want the size %d", report, err, len(module))
 	}
-	put(t, h, "p", moody())
+	if len(s.values) != 0 {
+		t.Errorf("after Check, the store has %v, want nothing", s.values)
+	}
+
+	mustPut(t, h, "p", faultInjectingPolicy())
 	for range breakerTimeouts + 1 {
-		if a, err := h.Evaluate(t.Context(), "p", Question{Requested: askTrap}); err != nil || kind(a) != FaultTrap || a.EvaluateNS == 0 {
-			t.Errorf("got %v, %v after %d ns; want a trap and its duration", a, err, a.EvaluateNS)
+		a, err := h.Evaluate(t.Context(), "p", Question{Requested: triggerTrap})
+		if err != nil || faultKind(a) != FaultTrap {
+			t.Errorf("got %v, %v; want a trap", a, err)
+		}
+		if a.EvaluateNS == 0 {
+			t.Error("the trap has no duration")
 		}
 	}
-	if a, err := h.Evaluate(t.Context(), "p", Question{}); err != nil || a.Weight != 3 || len(h.Metrics()["p"].Calls) != 0 {
-		t.Errorf("got %v, %v and the metrics %+v; want the weight 3 and no calls counted", a, err, h.Metrics())
+	a, err := h.Evaluate(t.Context(), "p", Question{})
+	if err != nil || a.Weight != 3 {
+		t.Errorf("after the traps: got %v, %v; want the weight 3", a, err)
 	}
+	if calls := h.Metrics()["p"].Calls; len(calls) != 0 {
+		t.Errorf("the metrics count the calls %v, want none", calls)
+	}
+
 	if _, err := h.Evaluate(t.Context(), "q", Question{}); !errors.Is(err, ErrUnknown) {
 		t.Errorf("got %v, want %v", err, ErrUnknown)
 	}
@@ -383,35 +470,47 @@ func TestADryRunLeavesNothingBehind(t *testing.T) {
 
 func TestAModuleCanBeTriedWithoutAServer(t *testing.T) {
 	t.Parallel()
+	invalidModule := policyOf(func(*Builder) [][]byte { return [][]byte{Add64} }) // The addition has no operands.
 	for _, e := range []Engine{Compiler, Interpreter} {
-		h := idleHost(t, Config{Engine: e})
-		if a, err := h.EvaluateModule(t.Context(), moody(), Question{}); err != nil || a.Weight != 3 {
-			t.Errorf("%s: got %v, %v; want the weight 3", e, a, err)
-		}
-		_, err := h.Check(t.Context(), policyOf(func(*Builder) [][]byte { return [][]byte{Add64} }))
-		if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != StageCompile || strings.Contains(refusal.Got, "\n") {
-			t.Errorf("%s: got %v, want a refusal in one line at the stage compile", e, err)
-		}
+		t.Run(string(e), func(t *testing.T) {
+			h := newFollowerHost(t, Config{Engine: e})
+
+			a, err := h.EvaluateModule(t.Context(), faultInjectingPolicy(), Question{})
+			if err != nil || a.Weight != 3 {
+				t.Errorf("got %v, %v; want the weight 3", a, err)
+			}
+
+			_, err = h.Check(t.Context(), invalidModule)
+			refusal := mustBeError[*Refusal](t, err)
+			if refusal.Stage != StageCompile || strings.Contains(refusal.Got, "\n") {
+				t.Errorf("got %v, want a refusal in one line at the stage compile", err)
+			}
+		})
 	}
 }
 
 func TestABindingIsChecked(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", answers(1))
+	mustPut(t, h, "p", constantPolicy(1))
 	for field, b := range map[string]engine.Binding{
-		"config": {Name: "p", Config: strings.Repeat("x", semaphore.ConfigMax+1)}, "timeout": {Name: "p", Timeout: time.Millisecond},
-		"on_fault": {Name: "p", OnFault: "shrug"}, "isolation": {Name: "p", Isolation: "solitary"},
+		"config":    {Name: "p", Config: strings.Repeat("x", semaphore.ConfigMax+1)},
+		"timeout":   {Name: "p", Timeout: time.Millisecond},
+		"on_fault":  {Name: "p", OnFault: "shrug"},
+		"isolation": {Name: "p", Isolation: "solitary"},
 	} {
-		if err, _ := errors.AsType[*engine.Error](h.CheckBinding(t.Context(), b)); err == nil || err.Field != field {
+		err := h.CheckBinding(t.Context(), b)
+		if mustBeError[*engine.Error](t, err).Field != field {
 			t.Errorf("got %v, want an error in the field %s", err, field)
 		}
 	}
 	if err := h.CheckBinding(t.Context(), engine.Binding{Name: "q"}); !errors.Is(err, ErrUnknown) {
 		t.Errorf("got %v, want %v", err, ErrUnknown)
 	}
-	right := engine.Binding{Name: "p", Config: "{}", OnFault: OnFaultUnavailable, Timeout: TimeoutMin, Isolation: IsolationFresh}
-	if err := h.CheckBinding(t.Context(), right); err != nil {
+	valid := engine.Binding{
+		Name: "p", Config: "{}", OnFault: OnFaultUnavailable, Timeout: TimeoutMin, Isolation: IsolationFresh,
+	}
+	if err := h.CheckBinding(t.Context(), valid); err != nil {
 		t.Error(err)
 	}
 }
@@ -420,25 +519,25 @@ func TestAfterAnUploadEveryNewRequestSeesTheNewModule(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", answers(1))
-	first := h.running("p", "")
+	mustPut(t, h, "p", constantPolicy(1))
+	first := h.acquireLoadedRunner("p", "")
 	first.release()
-	var newest atomic.Int64 // modules answer 1, 2, 3 …
+	var newest atomic.Int64 // This is the weight that the last uploaded module returns.
 	var all sync.WaitGroup
 	ctx, stop := context.WithCancel(t.Context())
 	for range 4 {
 		all.Go(func() {
 			for ctx.Err() == nil {
 				least := newest.Load()
-				if a := ask(h, engine.Binding{Name: "p"}, 1); kind(a) != FaultOverloaded && a.Weight < least {
+				if a := ask(h, engine.Binding{Name: "p"}, 1); faultKind(a) != FaultOverloaded && a.Weight < least {
 					t.Errorf("got %v, want a weight of at least %d, as the last upload gives", a, least)
 				}
-				runtime.Gosched() // or each step of an upload waits for a time slice
+				runtime.Gosched() // Otherwise each step of an upload waits for a time slice.
 			}
 		})
 	}
 	for n := range int64(30) {
-		put(t, h, "p", answers(n+2))
+		mustPut(t, h, "p", constantPolicy(n+2))
 		newest.Store(n + 2)
 	}
 	stop()
@@ -457,10 +556,10 @@ func TestUploadsDeletionsAndCallsOfTheSameModuleAtOnce(t *testing.T) {
 		all.Go(func() {
 			name := string(rune('a' + n%3))
 			for range 5 {
-				if _, _, err := tryPut(t, h, name, moody(), Change{}); err != nil {
+				if _, _, err := tryPut(t, h, name, faultInjectingPolicy(), Change{}); err != nil {
 					t.Errorf("put: %v", err)
 				}
-				if a := ask(h, engine.Binding{Name: name}, 1); kind(a) != FaultNotLoaded && a.Weight != 3 {
+				if a := ask(h, engine.Binding{Name: name}, 1); faultKind(a) != FaultNotLoaded && a.Weight != 3 {
 					t.Errorf("got %v, want the weight 3 or the fault not_loaded", a)
 				}
 				if err := h.Delete(t.Context(), name, Change{}); err != nil && !errors.Is(err, ErrUnknown) {
@@ -470,25 +569,33 @@ func TestUploadsDeletionsAndCallsOfTheSameModuleAtOnce(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if list, err := h.List(t.Context()); err != nil || len(list) != 0 || len(s.modules()) != 0 || len(h.policies) != len(builtins) {
-		t.Errorf("got the list %v, the stored modules %v, the policies in memory %v, %v; want only built-in policies",
-			list, s.modules(), h.policies, err)
+	if list, err := h.List(t.Context()); err != nil || len(list) != 0 {
+		t.Errorf("got the list %v, %v; want it empty", list, err)
+	}
+	if modules := s.modules(); len(modules) != 0 {
+		t.Errorf("the store has the modules %v, want none", modules)
+	}
+	if len(h.policies) != len(builtins) {
+		t.Errorf("the host has the policies %v, want only the built-in ones", h.policies)
 	}
 }
 
 func TestAClosedHostRefuses(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
-	put(t, h, "p", answers(1))
-	r := h.running("p", "")
+	mustPut(t, h, "p", constantPolicy(1))
+	r := h.acquireLoadedRunner("p", "")
 	r.release()
-	if err := h.Close(); err != nil || r.refs.Load() != 0 {
+
+	err := h.Close()
+
+	if err != nil || r.refs.Load() != 0 {
 		t.Errorf("Close: got %v and %d references to the runner, want no error and 0", err, r.refs.Load())
 	}
-	if a := ask(h, engine.Binding{Name: "p"}, 1); kind(a) != FaultNotLoaded {
+	if a := ask(h, engine.Binding{Name: "p"}, 1); faultKind(a) != FaultNotLoaded {
 		t.Errorf("got %v, want the fault %s", a, FaultNotLoaded)
 	}
-	if _, _, err := tryPut(t, h, "q", answers(1), Change{}); !errors.Is(err, engine.ErrClosed) {
+	if _, _, err := tryPut(t, h, "q", constantPolicy(1), Change{}); !errors.Is(err, engine.ErrClosed) {
 		t.Errorf("got %v, want %v", err, engine.ErrClosed)
 	}
 	if len(s.modules()) != 1 {

@@ -21,27 +21,27 @@ const (
 	instanceAgeMax  = 10 * time.Minute
 	// instanceBytesMax is the size from which an instance that has grown is suspected of a leak. See mayHaveLeaked.
 	instanceBytesMax = memoryMax / 2
-	// stackKept is the longest evaluation after which an instance keeps its stack.
-	stackKept = time.Millisecond
+	// keepStackTimeMax is the longest evaluation after which an instance keeps its stack.
+	keepStackTimeMax = time.Millisecond
 )
 
-// patience bounds the start of an instance (the start function, _initialize and configure together), and evaluations
-// that no request waits for. Go starts in 5 ms, or 50 when it is interpreted, but a busy machine may need much longer.
-// Tests raise it.
-var patience = 2 * time.Second
+// startAndTrialTimeout bounds the start of an instance (the start function, _initialize and configure together), and
+// evaluations that no request waits for. Go starts in 5 ms, or 50 when it is interpreted, but a busy machine may need
+// much longer. Tests raise it.
+var startAndTrialTimeout = 2 * time.Second
 
 // instance is a module with its own memory, for one goroutine at a time. After any error it must be closed: wazero
 // would let us go on, but the module was stopped half-way, and its memory may be inconsistent.
 type instance struct {
-	module   api.Module
-	evaluate api.Function
-	config   string
-	call     call
-	stack    [4]uint64
-	uses     int
-	born     time.Time
-	// bornSize is the size of the memory at the start, in bytes.
-	bornSize uint32
+	module    api.Module
+	evaluate  api.Function
+	config    string
+	call      call
+	stack     [4]uint64
+	uses      int
+	createdAt time.Time
+	// initialSize is the size of the memory at the start, in bytes.
+	initialSize uint32
 	// stackTop is the stack pointer at the start. See stackExhausted.
 	stackTop int32
 	// interpreted is set if the interpreter runs the instance.
@@ -50,9 +50,9 @@ type instance struct {
 
 // instantiate makes an instance for a configuration. The error is a *Fault. It also returns what the module logged.
 func (p *program) instantiate(config string) (*instance, []LogLine, error) {
-	i := &instance{config: config, born: time.Now(), interpreted: p.cache == nil}
+	i := &instance{config: config, createdAt: time.Now(), interpreted: p.cache == nil}
 	config = ReadBuiltinConfig(p.builtin, config, nil).Plain
-	i.call = call{deadline: newDeadline(patience), request: &request{}, config: config}
+	i.call = call{deadline: newDeadline(startAndTrialTimeout), request: &request{}, config: config}
 	i.call.stdout = stream{call: &i.call, level: levelInfo}
 	i.call.stderr = stream{call: &i.call, level: levelError}
 	err := i.start(p)
@@ -69,8 +69,8 @@ func (p *program) instantiate(config string) (*instance, []LogLine, error) {
 	return i, i.call.effects.logs, nil
 }
 
-// instantiatePatiently tries again after a timeout: a machine that is busy for a moment says nothing about the module.
-func (p *program) instantiatePatiently(config string) (*instance, []LogLine, error) {
+// instantiateWithRetry tries again after a timeout: the machine may only have been busy for a moment.
+func (p *program) instantiateWithRetry(config string) (*instance, []LogLine, error) {
 	i, logs, err := p.instantiate(config)
 	if fault, ok := errors.AsType[*Fault](err); ok && fault.Kind == FaultTimeout {
 		return p.instantiate(config)
@@ -105,13 +105,15 @@ func (i *instance) start(p *program) (err error) {
 		}
 	}
 	i.evaluate = i.module.ExportedFunction(exportEvaluate)
-	i.bornSize = i.module.Memory().Size()
+	i.initialSize = i.module.Memory().Size()
 	return nil
 }
 
 // run evaluates a request. Afterwards call.effects has what the module set. After a fault the instance must be closed.
-// late: the instance had been closed before, by the deadline of an earlier call which had just answered.
-func (i *instance) run(r *request, now time.Time, timeout time.Duration) (answer int64, fault *Fault, late bool) {
+// closedEarlier is true if the instance was already closed, by the deadline of an earlier call which had just answered.
+func (i *instance) run(
+	r *request, now time.Time, timeout time.Duration,
+) (answer int64, fault *Fault, closedEarlier bool) {
 	c := &i.call
 	c.begin(r, now)
 	i.stack = [...]uint64{uint64(r.requested), uint64(r.limit), uint64(r.available), uint64(r.waiting)}
@@ -122,8 +124,8 @@ func (i *instance) run(r *request, now time.Time, timeout time.Duration) (answer
 	c.flush()
 	if err != nil {
 		exit, isExit := errors.AsType[*sys.ExitError](err)
-		late = isExit && c.fault == nil && inTime && byDeadline(exit)
-		return 0, i.faultOf(err), late
+		closedEarlier = isExit && c.fault == nil && inTime && byDeadline(exit)
+		return 0, i.faultOf(err), closedEarlier
 	}
 	answer = int64(i.stack[0])
 	if answer < answerDeny {
@@ -132,10 +134,10 @@ func (i *instance) run(r *request, now time.Time, timeout time.Duration) (answer
 	return answer, nil, false
 }
 
-// answer has the module weigh a request. A fault is an Answer, too. late is as in run.
-func (i *instance) answer(r *request, timeout time.Duration) (a Answer, late bool) {
+// answer has the module weigh a request. A fault is an Answer, too. closedEarlier is as in run.
+func (i *instance) answer(r *request, timeout time.Duration) (a Answer, closedEarlier bool) {
 	began := time.Now()
-	answer, fault, late := i.run(r, began, timeout)
+	answer, fault, closedEarlier := i.run(r, began, timeout)
 	took := time.Since(began)
 	if fault != nil {
 		a = Answer{Decision: Failed, Fault: fault, Logs: i.call.effects.logs}
@@ -144,27 +146,27 @@ func (i *instance) answer(r *request, timeout time.Duration) (a Answer, late boo
 	}
 	a.EvaluateNS = took.Nanoseconds()
 	// Deep recursion can grow the stack to 50 MB. A new function starts with a small one.
-	if took > stackKept && fault == nil {
+	if took > keepStackTimeMax && fault == nil {
 		i.evaluate = i.module.ExportedFunction(exportEvaluate)
 	}
-	return a, late
+	return a, closedEarlier
 }
 
-// spent reports whether an instance must not be used again.
-func (i *instance) spent(now time.Time) bool {
-	stopped := i.module.IsClosed() || i.call.over.Load()
-	tooOld := i.uses >= instanceUsesMax || now.Sub(i.born) >= instanceAgeMax
+// mustRetire reports whether an instance must not be used again.
+func (i *instance) mustRetire(now time.Time) bool {
+	stopped := i.module.IsClosed() || i.call.expired.Load()
+	tooOld := i.uses >= instanceUsesMax || now.Sub(i.createdAt) >= instanceAgeMax
 	// If the module declares its own maximum, wazero enforces that, and outOfMemory would never be set.
 	tooLarge := i.mayHaveLeaked() && (i.call.effects.outOfMemory || i.declaresMemoryMax())
 	return stopped || tooOld || tooLarge
 }
 
 // mayHaveLeaked reports whether earlier calls have left the instance with less than half of its memory. A module that
-// collects garbage can stay like that for ever, so the instance is kept. But if a call fails in it, that may not be
-// the fault of the request.
+// collects garbage can stay like that for ever, as one in Go with a table of 3 MiB does, so the instance is kept. But
+// if a call fails in it, that may not be the fault of the request.
 func (i *instance) mayHaveLeaked() bool {
 	size := i.module.Memory().Size()
-	return size > i.bornSize && size >= instanceBytesMax
+	return size > i.initialSize && size >= instanceBytesMax
 }
 
 func (i *instance) declaresMemoryMax() bool {
@@ -183,15 +185,15 @@ func byDeadline(exit *sys.ExitError) bool {
 // channel; a context for each call would cost ten allocations. The context of the request is not used: a client that
 // leaves would close the instance.
 type deadline struct {
-	done  chan struct{}
-	over  atomic.Bool
-	timer *time.Timer
+	done    chan struct{}
+	expired atomic.Bool
+	timer   *time.Timer
 }
 
 func newDeadline(after time.Duration) *deadline {
 	d := &deadline{done: make(chan struct{})}
 	d.timer = time.AfterFunc(after, func() {
-		d.over.Store(true)
+		d.expired.Store(true)
 		close(d.done)
 	})
 	return d
@@ -204,16 +206,16 @@ func (d *deadline) start(after time.Duration) { d.timer.Reset(after) }
 func (d *deadline) stop() bool {
 	inTime := d.timer.Stop()
 	if !inTime {
-		d.over.Store(true)
+		d.expired.Store(true)
 	}
 	return inTime
 }
 
-// With Done, Err, Deadline and call.Value a call is a context, from which host functions get the call.
+// Done, Err, Deadline and call.Value make a call a context.Context. Host functions get the call from that context.
 func (d *deadline) Done() <-chan struct{} { return d.done }
 
 func (d *deadline) Err() error {
-	if d.over.Load() {
+	if d.expired.Load() {
 		return context.DeadlineExceeded
 	}
 	return nil

@@ -24,7 +24,7 @@ func weigh(t *testing.T, h *Host, s engine.Semaphore, a engine.Acquire, permits 
 
 func awaitShadows(t *testing.T, h *Host) {
 	t.Helper()
-	testenv.Await(t, "no shadow is being asked", func() (int, bool) { return len(h.shadows), len(h.shadows) == 0 })
+	testenv.Await(t, "no shadow is being asked", func() (int, bool) { return len(h.shadowSlots), len(h.shadowSlots) == 0 })
 }
 
 func decisions(t *testing.T, h *Host, name string, f LogFilter) (all []Decision) {
@@ -34,7 +34,9 @@ func decisions(t *testing.T, h *Host, name string, f LogFilter) (all []Decision)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if all, more = append(all, page...), next; more {
+		all = append(all, page...)
+		more = next
+		if more {
 			f.Before = page[len(page)-1].ID
 		}
 	}
@@ -45,12 +47,12 @@ func TestALoggedDecisionHasTheWholeInputAndCanBeAskedAgain(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
 	module := policyOf(func(m *Builder) [][]byte { // the weight depends on the time
-		now, setReason := imported(m, hostModule, "now_ms"), imported(m, hostModule, "set_reason")
+		now, setReason := addImport(m, hostModule, "now_ms"), addImport(m, hostModule, "set_reason")
 		m.Data(0, "because")
 		return [][]byte{Const32(0), Const32(7), Call(setReason), Call(now)}
 	})
-	sum := put(t, h, "p", module).Versions[0].SHA256
-	s := sem("p", "")
+	sum := mustPut(t, h, "p", module).Versions[0].SHA256
+	s := semaphoreWith("p", "")
 	s.Definition.Policy.Config, s.Definition.Policy.Timeout = "c", TimeoutMax
 	a := engine.Acquire{
 		ID: "lease1", Holder: engine.Holder{Name: "job", Principal: "ci"}, Attributes: map[string]string{"a": "b"}, Cost: map[string]int64{"tokens": 5},
@@ -69,21 +71,26 @@ func TestALoggedDecisionHasTheWholeInputAndCanBeAskedAgain(t *testing.T) {
 	}
 	time.Sleep(2 * time.Millisecond)
 	again, err := h.Replay(t.Context(), module, logged)
-	if err != nil || again[0].Weight != answer.Weight || !strings.HasPrefix(again[0].Refused, "policy_failed") || again[0].Refused != answer.Refused {
-		t.Errorf("logged %#v, replayed %#v, %v; want the same weight and the same refusal policy_failed",
-			answer, again, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if again[0].Weight != answer.Weight {
+		t.Errorf("replayed the weight %d, want the logged %d", again[0].Weight, answer.Weight)
+	}
+	if !strings.HasPrefix(again[0].Refused, "policy_failed") || again[0].Refused != answer.Refused {
+		t.Errorf("replayed the refusal %q and logged %q, want the same policy_failed", again[0].Refused, answer.Refused)
 	}
 }
 
 func TestFaultsOutliveTheLastThousandDecisions(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", moody())
-	if _, err := weigh(t, h, sem("p", ""), engine.Acquire{ID: "crash"}, askTrap); !errors.Is(err, ErrFailed) {
+	mustPut(t, h, "p", faultInjectingPolicy())
+	if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{ID: "crash"}, triggerTrap); !errors.Is(err, ErrFailed) {
 		t.Fatalf("got %v, want %v", err, ErrFailed)
 	}
 	for n := range DecisionsKept + 5 {
-		if _, err := weigh(t, h, sem("p", ""), engine.Acquire{ID: fmt.Sprint(n)}, 1); err != nil {
+		if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{ID: fmt.Sprint(n)}, 1); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -92,7 +99,11 @@ func TestFaultsOutliveTheLastThousandDecisions(t *testing.T) {
 		t.Errorf("got %d decisions from %s back to %s, want %d from 1004 back to 5",
 			len(all), all[0].Request.RequestID, all[len(all)-1].Request.RequestID, DecisionsKept)
 	}
-	if faults := decisions(t, h, "p", LogFilter{Faults: true}); len(faults) != 1 || faults[0].Request.RequestID != "crash" || faults[0].OnFault != OnFaultDeny {
+	faults := decisions(t, h, "p", LogFilter{Faults: true})
+	if len(faults) != 1 {
+		t.Fatalf("got the faults %+v, want one", faults)
+	}
+	if faults[0].Request.RequestID != "crash" || faults[0].OnFault != OnFaultDeny {
 		t.Errorf("got the faults %+v, want only the request crash, with on_fault deny", faults)
 	}
 	if err := h.Delete(t.Context(), "p", Change{}); err != nil || h.decisions.bytes != 0 {
@@ -103,12 +114,12 @@ func TestFaultsOutliveTheLastThousandDecisions(t *testing.T) {
 func TestDenialsOutliveTheLastThousandDecisions(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const64(3), Local(0), Sub64} })) // It denies 4.
-	if _, err := weigh(t, h, sem("p", ""), engine.Acquire{ID: "denied"}, 4); !errors.Is(err, ErrDenied) {
+	mustPut(t, h, "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const64(3), Local(0), Sub64} })) // It denies 4.
+	if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{ID: "denied"}, 4); !errors.Is(err, ErrDenied) {
 		t.Fatalf("got %v, want %v", err, ErrDenied)
 	}
 	for range DecisionsKept {
-		if _, err := weigh(t, h, sem("p", ""), engine.Acquire{}, 1); err != nil {
+		if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{}, 1); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -157,7 +168,7 @@ func TestTheLogStaysWithinItsMemoryAndSparesSmallPolicies(t *testing.T) {
 func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 	t.Parallel()
 	h, store := newHost(t, Config{})
-	old := put(t, h, "p", answers(4)).Versions[0].SHA256
+	old := mustPut(t, h, "p", constantPolicy(4)).Versions[0].SHA256
 	expect := func(when string, calls, differences int) {
 		t.Helper()
 		p, err := h.Get(t.Context(), "p")
@@ -174,14 +185,14 @@ func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 		}
 	}
 	for _, config := range []string{"first", "second"} {
-		s := store.bind("db", engine.Binding{}, engine.Binding{Name: "p", Config: config, Timeout: patient})
+		s := store.bind("db", engine.Binding{}, engine.Binding{Name: "p", Config: config, Timeout: generousTimeout})
 		expect("before "+config, 0, 0)
 		if _, err := weigh(t, h, s, engine.Acquire{}, 1); err != nil {
 			t.Fatal(err)
 		}
 		expect("after "+config, 1, 1)
 	}
-	put(t, h, "p", answers(1))
+	mustPut(t, h, "p", constantPolicy(1))
 	expect("with a new version", 0, 0)
 	if logged := decisions(t, h, "p", LogFilter{Differences: true, Version: old[:8]}); len(logged) != 2 || logged[0].Enforced.Weight != 1 {
 		t.Errorf("differences of the old version: got %+v, want 2, the newest with the enforced weight 1", logged)
@@ -213,18 +224,18 @@ func TestAShadowsCallsAndFaultsAreNotCountedAsEnforced(t *testing.T) {
 func TestCrashesFailOnlyTheirOwnRequests(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Slots: 4})
-	put(t, h, "p", moody())
-	r := h.running("p", "")
+	mustPut(t, h, "p", faultInjectingPolicy())
+	r := h.acquireLoadedRunner("p", "")
 	defer r.release()
-	r.slotWait = patient
+	r.slotTimeout = generousTimeout
 	var jobs sync.WaitGroup
 	for range 30 {
 		jobs.Go(func() {
 			for range 10 {
-				if _, err := weigh(t, h, sem("p", ""), engine.Acquire{}, askTrap); !errors.Is(err, ErrFailed) {
+				if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{}, triggerTrap); !errors.Is(err, ErrFailed) {
 					t.Errorf("a crash: got %v, want %v", err, ErrFailed)
 				}
-				if _, err := weigh(t, h, sem("p", ""), engine.Acquire{}, 1); err != nil {
+				if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{}, 1); err != nil {
 					t.Errorf("a sound request of the same user: %v", err)
 				}
 			}
@@ -241,17 +252,17 @@ func TestCrashesFailOnlyTheirOwnRequests(t *testing.T) {
 func TestTimeoutsOpenTheBreakerOnlyForTheirSemaphoreAndUser(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", moody())
+	mustPut(t, h, "p", faultInjectingPolicy())
 	ask := func(semaphore, user string, permits int64, timeout time.Duration) string {
 		a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: timeout}, &request{semaphore: semaphore, client: user, requested: permits}, false)
-		return kind(a)
+		return faultKind(a)
 	}
-	for n := 0; ask("db", "bad", askLoop, time.Millisecond) != FaultBreakerOpen; n++ {
+	for n := 0; ask("db", "bad", triggerLoop, time.Millisecond) != FaultBreakerOpen; n++ {
 		if n == 100 {
 			t.Fatal("the breaker does not open")
 		}
 	}
-	if otherUser, otherSemaphore := ask("db", "good", 1, patient), ask("api", "bad", 1, patient); otherUser != "" || otherSemaphore != "" {
+	if otherUser, otherSemaphore := ask("db", "good", 1, generousTimeout), ask("api", "bad", 1, generousTimeout); otherUser != "" || otherSemaphore != "" {
 		t.Errorf("got the fault %q for another user and %q for another semaphore, want none", otherUser, otherSemaphore)
 	}
 }

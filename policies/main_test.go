@@ -29,7 +29,7 @@ var sharedCode string
 
 func TestMain(m *testing.M) {
 	CompileChild()
-	patience = patient
+	startAndTrialTimeout = generousTimeout
 	var err error
 	if sharedCode, err = os.MkdirTemp("", "permitd-code-"); err != nil {
 		panic(err)
@@ -40,15 +40,15 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// memory is a Store, and what the leader's engine has of semaphores.
-type memory struct {
+// memoryStore is a Store in memory. It also stands in for the semaphores of the leader's engine.
+type memoryStore struct {
 	mu         sync.Mutex
 	values     map[string]string
 	semaphores map[string]engine.Definition
 	changes    int
 }
 
-func (m *memory) Read(ctx context.Context, prefix string) (map[string]string, error) {
+func (m *memoryStore) Read(ctx context.Context, prefix string) (map[string]string, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	found := map[string]string{}
@@ -60,7 +60,7 @@ func (m *memory) Read(ctx context.Context, prefix string) (map[string]string, er
 	return found, ctx.Err()
 }
 
-func (m *memory) Change(ctx context.Context, next func(read func(string) string) ([]engine.Entry, error)) error {
+func (m *memoryStore) Change(ctx context.Context, next func(read func(string) string) ([]engine.Entry, error)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if ctx.Err() != nil {
@@ -72,13 +72,15 @@ func (m *memory) Change(ctx context.Context, next func(read func(string) string)
 	}
 	size := 0
 	for _, e := range entries {
-		if size += len(e.Value); size > engine.BatchMax {
+		size += len(e.Value)
+		if size > engine.BatchMax {
 			panic("the batch is too large")
 		}
 		if m.values == nil {
 			m.values = map[string]string{}
 		}
-		if m.values[e.Key] = e.Value; e.Value == "" {
+		m.values[e.Key] = e.Value
+		if e.Value == "" {
 			delete(m.values, e.Key)
 		}
 	}
@@ -86,7 +88,9 @@ func (m *memory) Change(ctx context.Context, next func(read func(string) string)
 	return nil
 }
 
-func (m *memory) Semaphores(_ context.Context, _, after string, count int) (list []engine.Semaphore, more bool, err error) {
+func (m *memoryStore) Semaphores(
+	_ context.Context, _, after string, count int,
+) (list []engine.Semaphore, more bool, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(m.semaphores)) {
@@ -98,7 +102,7 @@ func (m *memory) Semaphores(_ context.Context, _, after string, count int) (list
 }
 
 // bind declares a semaphore.
-func (m *memory) bind(name string, policy, shadow engine.Binding) engine.Semaphore {
+func (m *memoryStore) bind(name string, policy, shadow engine.Binding) engine.Semaphore {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.semaphores == nil {
@@ -108,8 +112,8 @@ func (m *memory) bind(name string, policy, shadow engine.Binding) engine.Semapho
 	return engine.Semaphore{Name: name, Definition: m.semaphores[name], Status: engine.Status{Available: 10}}
 }
 
-// modules are the SHA-256 of the modules it has.
-func (m *memory) modules() []string {
+// modules returns the SHA-256 of each stored module, sorted.
+func (m *memoryStore) modules() []string {
 	pieces, _ := m.Read(context.Background(), modulePrefix)
 	sums := map[string]bool{}
 	for key := range pieces {
@@ -118,8 +122,8 @@ func (m *memory) modules() []string {
 	return slices.Sorted(maps.Keys(sums))
 }
 
-// idleHost is a host that does not lead, closed at the end of the test.
-func idleHost(t testing.TB, cfg Config) *Host {
+// newFollowerHost returns a host that does not lead. It is closed at the end of the test.
+func newFollowerHost(t testing.TB, cfg Config) *Host {
 	t.Helper()
 	if cfg.Engine == "" && racing {
 		cfg.Engine = Interpreter
@@ -136,18 +140,18 @@ func idleHost(t testing.TB, cfg Config) *Host {
 	return h
 }
 
-// newHost is a host that leads.
-func newHost(t testing.TB, cfg Config) (*Host, *memory) {
+// newHost returns a host that leads, and its store.
+func newHost(t testing.TB, cfg Config) (*Host, *memoryStore) {
 	t.Helper()
-	h, s := idleHost(t, cfg), &memory{}
+	h, s := newFollowerHost(t, cfg), &memoryStore{}
 	if err := h.Lead(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}
 	return h, s
 }
 
-// put uploads a module that is expected to be taken.
-func put(t testing.TB, h *Host, name string, module []byte) Policy {
+// mustPut uploads a module, and ends the test if it is refused.
+func mustPut(t testing.TB, h *Host, name string, module []byte) Policy {
 	t.Helper()
 	if test, ok := t.(*testing.T); ok && h.compiler != nil && len(module) > 1<<20 {
 		shareCode(test, h, module)
@@ -169,22 +173,33 @@ func shareCode(t *testing.T, h *Host, module []byte) {
 	}
 }
 
-// patient is a timeout where an answer is expected, on however busy a machine.
-const patient = time.Minute
+// generousTimeout is a timeout where an answer is expected, on however busy a machine.
+const generousTimeout = time.Minute
 
-// ask asks for n of 10 permits. Only endless code has the usual timeout.
+// ask returns a policy's answer to a request for n of 10 permits. If the binding has no timeout, triggerLoop gets the
+// default one, and all other requests get generousTimeout.
 func ask(h *Host, b engine.Binding, n int64) Answer {
-	if b.Timeout == 0 && n != askLoop {
-		b.Timeout = patient
+	if b.Timeout == 0 && n != triggerLoop {
+		b.Timeout = generousTimeout
 	}
 	a, _ := h.askPolicy(&b, &request{semaphore: "db", requested: n, limit: 10, available: 10}, false)
 	return a
 }
 
-// kind is the kind of an answer's fault.
-func kind(a Answer) string {
+// faultKind returns the kind of an answer's fault, or "" if it has none.
+func faultKind(a Answer) string {
 	if a.Fault == nil {
 		return ""
 	}
 	return a.Fault.Kind
+}
+
+// mustBeError returns err as an error of the type E, and ends the test if it is nil or of another type.
+func mustBeError[E error](t *testing.T, err error) E {
+	t.Helper()
+	typed, ok := errors.AsType[E](err)
+	if !ok {
+		t.Fatalf("got the error %v, want a %T", err, typed)
+	}
+	return typed
 }

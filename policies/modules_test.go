@@ -4,28 +4,28 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
-// policyOf is a policy whose evaluate has this code; build adds what it needs before.
+// policyOf returns a module whose evaluate has the code that build returns. build can also add imports and data.
 func policyOf(build func(m *Builder) [][]byte) []byte {
 	m := &Builder{Memories: [][]byte{{0, 1}}}
 	code := build(m)
-	return finish(m, m.Func(Int64+Int64+Int64+Int64, Int64, code...))
+	return finishPolicy(m, m.Func(Int64+Int64+Int64+Int64, Int64, code...))
 }
 
-// finish exports what every policy exports.
-func finish(m *Builder, evaluate int) []byte {
+// finishPolicy exports what every policy exports.
+func finishPolicy(m *Builder, evaluate int) []byte {
 	m.Export(exportMemory, 2, 0)
-	m.Export(exportMark, 0, m.Func("", ""))
+	m.Export(exportABIMarker, 0, m.Func("", ""))
 	m.Export(exportEvaluate, 0, evaluate)
 	return m.Bytes()
 }
 
-// answers is a policy that always answers n.
-func answers(n int64) []byte {
+// constantPolicy is a policy that always answers n.
+func constantPolicy(n int64) []byte {
 	return policyOf(func(*Builder) [][]byte { return [][]byte{Const64(n)} })
 }
 
-// imported adds an import that we serve.
-func imported(m *Builder, module, name string) int {
+// addImport imports a function of the host, and returns the function's index.
+func addImport(m *Builder, module, name string) int {
 	of, ok := importable(module, name)
 	if !ok {
 		panic(name)
@@ -33,37 +33,42 @@ func imported(m *Builder, module, name string) int {
 	return m.Import(module, name, of.Params, of.Results)
 }
 
-// when runs code if n permits are requested.
-func when(n int64, code ...[]byte) []byte {
+// ifRequested runs code if n permits are requested.
+func ifRequested(n int64, code ...[]byte) []byte {
 	return Cat(Local(0), Const64(n), []byte{0x51, 0x04, 0x40}, Cat(code...), End) // i64.eq, if
 }
 
 // Numbers of permits that make modules misbehave. The trial of an upload asks for fewer.
 const (
-	askLoop = 2_000_001 + iota
-	askTrap
-	askBadResult
+	triggerLoop = 2_000_001 + iota
+	triggerTrap
+	triggerBadResult
 )
 
-// moody answers 3, unless it is asked for one of the numbers above.
-func moody() []byte {
+// faultInjectingPolicy answers 3, unless it is asked for one of the numbers above.
+func faultInjectingPolicy() []byte {
 	return policyOf(func(*Builder) [][]byte {
-		return [][]byte{when(askLoop, Forever), when(askTrap, Unreachable), when(askBadResult, Const64(-2), Return), Const64(3)}
+		return [][]byte{
+			ifRequested(triggerLoop, Forever),
+			ifRequested(triggerTrap, Unreachable),
+			ifRequested(triggerBadResult, Const64(-2), Return),
+			Const64(3),
+		}
 	})
 }
 
-// onAsk is a policy that runs code if askTrap permits are requested, and answers 1.
-func onAsk(code func(m *Builder) []byte) []byte {
-	return policyOf(func(m *Builder) [][]byte { return [][]byte{when(askTrap, code(m)), Const64(1)} })
+// onTriggerTrap is a policy that runs code if triggerTrap permits are requested, and answers 1.
+func onTriggerTrap(code func(m *Builder) []byte) []byte {
+	return policyOf(func(m *Builder) [][]byte { return [][]byte{ifRequested(triggerTrap, code(m)), Const64(1)} })
 }
 
-// onLoop is the same with askLoop, for which ask is not patient.
-func onLoop(code func(m *Builder) []byte) []byte {
-	return policyOf(func(m *Builder) [][]byte { return [][]byte{when(askLoop, code(m)), Const64(1)} })
+// onTriggerLoop is like onTriggerTrap for triggerLoop, which ask sends with the default timeout.
+func onTriggerLoop(code func(m *Builder) []byte) []byte {
+	return policyOf(func(m *Builder) [][]byte { return [][]byte{ifRequested(triggerLoop, code(m)), Const64(1)} })
 }
 
-// counting denies each third request that an instance gets.
-func counting() []byte {
+// countingPolicy denies each third request that an instance gets.
+func countingPolicy() []byte {
 	return policyOf(func(m *Builder) [][]byte {
 		m.Globals = [][]byte{Cat([]byte(Int64), []byte{1}, Const64(0), End)}
 		get, set := []byte{0x23, 0}, []byte{0x24, 0}
@@ -77,10 +82,21 @@ func counting() []byte {
 	})
 }
 
-// configured is a policy whose configure has this code.
-func configured(evaluate int64, code func(m *Builder) []byte) []byte {
+// policyWithConfigure is a policy whose configure has this code, and whose evaluate returns a constant.
+func policyWithConfigure(evaluate int64, code func(m *Builder) []byte) []byte {
 	m := &Builder{Memories: [][]byte{{0, 1}}}
 	configure := code(m)
 	m.Export(exportConfigure, 0, m.Func("", Int32, configure))
-	return finish(m, m.Func(Int64+Int64+Int64+Int64, Int64, Const64(evaluate)))
+	return finishPolicy(m, m.Func(Int64+Int64+Int64+Int64, Int64, Const64(evaluate)))
+}
+
+// setEffects returns code that sets the reason "because", a priority and a TTL.
+func setEffects(m *Builder, priority, ttlMS int64) []byte {
+	const reason = "because"
+	m.Data(0, reason)
+	return Cat(
+		Const32(0), Const32(int64(len(reason))), Call(addImport(m, hostModule, "set_reason")),
+		Const32(priority), Call(addImport(m, hostModule, "set_priority")),
+		Const64(ttlMS), Call(addImport(m, hostModule, "set_ttl_ms")),
+	)
 }

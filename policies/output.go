@@ -87,7 +87,7 @@ type stream struct {
 
 // Write logs each complete line. It gives up at the deadline, since one call of fd_write can name gigabytes.
 func (s *stream) Write(text []byte) (int, error) {
-	for rest := text; len(rest) > 0 && !s.call.over.Load(); {
+	for rest := text; len(rest) > 0 && !s.call.expired.Load(); {
 		part, after, complete := bytes.Cut(rest, []byte("\n"))
 		s.line = append(s.line, part[:min(len(part), logLineMax-len(s.line))]...)
 		if complete {
@@ -124,7 +124,7 @@ var envFunctions = []hostFunction{
 
 func console(method string, level int32) hostFunction {
 	write := func(c *call, memory api.Memory, stack []uint64) { c.log(level, []byte(stringAt(memory, stack[0]))) }
-	return hostFunction{"console." + method, signature("i", ""), write, starting}
+	return hostFunction{name: "console." + method, funcType: signature("i", ""), call: write, firstPhase: starting}
 }
 
 // abort reports a failed assertion or a thrown error.
@@ -138,7 +138,7 @@ func abort(c *call, memory api.Memory, stack []uint64) {
 	} else if line == 1 && column == 1 { // the compiler's stack check, whose strings are not readable
 		text = stackOverflow
 	}
-	c.end(FaultTrap, text)
+	c.abortCall(FaultTrap, text)
 }
 
 // stringAt reads the beginning of an AssemblyScript string, which is UTF-16 and has its length in bytes before it.
@@ -156,8 +156,8 @@ func stringAt(memory api.Memory, address uint64) string {
 	return string(utf16.Decode(units))
 }
 
-// linearMemory is the memory of an instance. It enforces memoryMax in place of wazero, which would not tell us that it
-// refused to grow.
+// linearMemory is the memory of an instance. It enforces memoryMax in place of wazero, which would not report that it
+// refused to grow. Rust and AssemblyScript then trap without a message, so only this shows that they ran out of memory.
 type linearMemory struct {
 	call  *call
 	bytes []byte

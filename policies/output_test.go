@@ -27,21 +27,24 @@ func TestAFaultSaysWhyRustOrAssemblyScriptCrashed(t *testing.T) {
 		}
 		for _, by := range []Engine{Compiler, Interpreter} {
 			h, _ := newHost(t, Config{Engine: by})
-			put(t, h, "p", module)
+			mustPut(t, h, "p", module)
 			for permits, want := range faults {
 				a := ask(h, engine.Binding{Name: "p"}, permits)
-				if !strings.Contains(a.String(), want) || language == "assemblyscript" && a.Logs[0].Text != fmt.Sprint("asked for ", permits) {
-					t.Errorf("%s, %s, want %q: %v, %v", language, by, want, a, a.Logs)
+				if !strings.Contains(a.String(), want) {
+					t.Errorf("%s, %s: got %q, want %q in it", language, by, a, want)
+				}
+				if wantLog := fmt.Sprint("asked for ", permits); language == "assemblyscript" && a.Logs[0].Text != wantLog {
+					t.Errorf("%s, %s: got the log %v, want %q first", language, by, a.Logs, wantLog)
 				}
 			}
 		}
 	}
 }
 
-// printing is a policy that writes to standard error and then runs some code, if askTrap permits are requested.
+// printing is a policy that writes to standard error and then runs some code, if triggerTrap permits are requested.
 func printing(text string, then []byte) []byte {
-	return onAsk(func(m *Builder) []byte {
-		write := imported(m, wasiModule, "fd_write")
+	return onTriggerTrap(func(m *Builder) []byte {
+		write := addImport(m, wasiModule, "fd_write")
 		m.Data(0, string(binary.LittleEndian.AppendUint32([]byte{16, 0, 0, 0}, uint32(len(text)))))
 		m.Data(16, text)
 		return Cat(Const32(2), Const32(0), Const32(1), Const32(8), Call(write), Drop, then)
@@ -52,8 +55,8 @@ func TestOutputIsBoundedAndNeverReachesTheCaller(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
 	noise := strings.Repeat("\x1b[2J"+strings.Repeat("x", 2000)+"\r\n", 12)
-	put(t, h, "p", printing(noise+"\nthread '<unnamed>' (1) panicked at src/lib.rs:3:5:\nthe secret\nnote: run with `RUST_BACKTRACE=1`\n", Unreachable))
-	_, err := weigh(t, h, sem("p", ""), engine.Acquire{}, askTrap)
+	mustPut(t, h, "p", printing(noise+"\nthread '<unnamed>' (1) panicked at src/lib.rs:3:5:\nthe secret\nnote: run with `RUST_BACKTRACE=1`\n", Unreachable))
+	_, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{}, triggerTrap)
 	if e, ok := errors.AsType[*engine.Error](err); !ok || e.Detail != `the policy "p" failed: trap` || e.Reason != "" {
 		t.Errorf(`the caller got %#v, want only: the policy "p" failed: trap`, err)
 	}
@@ -70,10 +73,10 @@ func TestAPanicThatOutlastsTheTimeoutIsStillACrash(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
 	for _, text := range []string{"panic: slowly\n", "panic: "} {
-		put(t, h, "p", printing(text, Forever))
+		mustPut(t, h, "p", printing(text, Forever))
 		got, want := "", "trap: "+strings.TrimSpace(text)
 		for n := 0; n < 20 && got != want; n++ { // time is what is tested: on a busy machine, it may be over before it has printed anything
-			got = ask(h, engine.Binding{Name: "p", Timeout: 100 * time.Millisecond}, askTrap).String()
+			got = ask(h, engine.Binding{Name: "p", Timeout: 100 * time.Millisecond}, triggerTrap).String()
 		}
 		if got != want {
 			t.Errorf("after %q: got %q, want %q", text, got, want)
@@ -83,7 +86,7 @@ func TestAPanicThatOutlastsTheTimeoutIsStillACrash(t *testing.T) {
 
 func TestARefusalNamesWasmBindgen(t *testing.T) {
 	t.Parallel()
-	h := idleHost(t, Config{Engine: Interpreter})
+	h := newFollowerHost(t, Config{Engine: Interpreter})
 	for _, exports := range []int{0, 1561} {
 		_, err := h.Check(t.Context(), policyOf(func(m *Builder) [][]byte {
 			describe := m.Import("__wbindgen_placeholder__", "__wbindgen_describe", Int32, "")
@@ -100,8 +103,8 @@ func TestARefusalNamesWasmBindgen(t *testing.T) {
 
 func TestErrorsAndWarningsAreKeptBeforeOtherLines(t *testing.T) {
 	t.Parallel()
-	module := configured(1, func(m *Builder) []byte {
-		log := imported(m, hostModule, "log")
+	module := policyWithConfigure(1, func(m *Builder) []byte {
+		log := addImport(m, hostModule, "log")
 		m.Data(0, "abcdefghijkl")
 		var code []byte
 		for at, level := range []int64{1, 0, 0, 0, 0, 0, 0, 0, 3, 0, 2} {
@@ -120,13 +123,13 @@ func TestErrorsAndWarningsAreKeptBeforeOtherLines(t *testing.T) {
 func TestTheDepthOfTheManualWorksInterpretedAndAFaultBeyondItSaysWhy(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
-	put(t, h, "p", policyOf(func(m *Builder) [][]byte { // It is as many calls deep as askTrap is exceeded, and two more.
+	mustPut(t, h, "p", policyOf(func(m *Builder) [][]byte { // It is as many calls deep as triggerTrap is exceeded, and two more.
 		down := m.Func(Int64, "", Local(0), IfZero64, Return, End, Local(0), Const64(1), Sub64, Call(m.Next()))
-		return [][]byte{when(askTrap+1998, Const64(1998), Call(down)), when(askTrap+1999, Const64(1999), Call(down)), Const64(1)}
+		return [][]byte{ifRequested(triggerTrap+1998, Const64(1998), Call(down)), ifRequested(triggerTrap+1999, Const64(1999), Call(down)), Const64(1)}
 	}))
 
-	within := ask(h, engine.Binding{Name: "p"}, askTrap+1998)
-	beyond := ask(h, engine.Binding{Name: "p"}, askTrap+1999)
+	within := ask(h, engine.Binding{Name: "p"}, triggerTrap+1998)
+	beyond := ask(h, engine.Binding{Name: "p"}, triggerTrap+1999)
 
 	if within.Weight != 1 {
 		t.Errorf("2,000 calls deep: got %v, want the weight 1", within)

@@ -35,8 +35,8 @@ const (
 	revKey = policyPrefix
 	// pieceMax limits a stored piece of a module, in bytes.
 	pieceMax = 256 << 10
-	// sumMin is the fewest digits of a SHA-256 that name a version.
-	sumMin = 8
+	// hashDigitsMin is the fewest digits of a SHA-256 that name a version.
+	hashDigitsMin = 8
 )
 
 // record is a policy as the store has it.
@@ -56,7 +56,7 @@ func (r *record) find(version string) (string, error) {
 	}
 	found := ""
 	for _, v := range r.Versions {
-		if len(version) >= sumMin && strings.HasPrefix(v.SHA256, version) {
+		if len(version) >= hashDigitsMin && strings.HasPrefix(v.SHA256, version) {
 			if found != "" {
 				return "", errorf(ErrUnknownVersion, "several versions begin with %s: give more digits", version)
 			}
@@ -66,15 +66,15 @@ func (r *record) find(version string) (string, error) {
 	if found == "" {
 		return "", errorf(ErrUnknownVersion,
 			"the policy has no version %.64q. It keeps the last %d at most; name one by at least %d digits of its SHA-256",
-			version, VersionsKept, sumMin)
+			version, VersionsKept, hashDigitsMin)
 	}
 	return found, nil
 }
 
-// dated returns an upload with its date. A version that is stored already keeps its date and its user. A new one is
-// dated after all others, even if an earlier leader's clock was ahead. Only these dates tell a rollback from an
+// withUploadTime returns an upload with its date. A version that is stored already keeps its date and its user. A new
+// one is dated after all others, even if an earlier leader's clock was ahead. Only these dates tell a rollback from an
 // upgrade.
-func (r *record) dated(v Version) Version {
+func (r *record) withUploadTime(v Version) Version {
 	for _, old := range r.Versions {
 		if old.SHA256 == v.SHA256 {
 			return Version{Report: v.Report, At: old.At, By: old.By}
@@ -131,7 +131,7 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	if err := semaphore.ValidText("name", name, 1, semaphore.NameMax); err != nil {
 		return Policy{}, false, err
 	}
-	s, err := h.leading()
+	s, err := h.leaderStore()
 	if err != nil {
 		return Policy{}, false, err
 	}
@@ -139,10 +139,10 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	if err != nil {
 		return Policy{}, false, err
 	}
-	h.changing.Lock()
-	defer h.changing.Unlock()
+	h.changeMu.Lock()
+	defer h.changeMu.Unlock()
 	run := newRunner(report.SHA256, program, h.slots, h.background)
-	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
+	version := Version{Report: report, At: time.Now().UTC().Truncate(time.Millisecond), By: c.By}
 	plan, err := h.admit(ctx, s, name, run, version)
 	if err != nil {
 		run.release()
@@ -192,19 +192,19 @@ func (h *Host) finishUpload(ctx context.Context, s Store, records map[string]*re
 	var ended []*runner
 	h.mu.Lock()
 	for name, r := range records {
-		ended = append(ended, h.set(name, r).end(r.has)...)
+		ended = append(ended, h.setRecord(name, r).removeVersions(r.has)...)
 	}
 	h.mu.Unlock()
-	release(ended)
+	releaseAll(ended)
 	for _, warning := range plan.warnings {
 		h.log.Warn("an upload deleted a version of a policy for lack of room", "detail", warning)
 	}
-	h.tidy(ctx, s)
+	h.removeUnusedModules(ctx, s)
 }
 
 // CheckPut is a dry run of Put, with the same errors.
 func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report, error) {
-	s, err := h.leading()
+	s, err := h.leaderStore()
 	if err := cmp.Or(semaphore.ValidText("name", name, 1, semaphore.NameMax), err); err != nil {
 		return Report{}, err
 	}
@@ -221,7 +221,7 @@ func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report
 // AddVersion stores a module of an existing policy for bindings that name its version; the version in use stays. The
 // next Put may drop it if nothing is bound to it by then. Errors: those of Put, ErrUnknown.
 func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Change) (Policy, error) {
-	s, err := h.leading()
+	s, err := h.leaderStore()
 	if err != nil {
 		return Policy{}, err
 	}
@@ -229,13 +229,13 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	if err != nil {
 		return Policy{}, err
 	}
-	h.changing.Lock()
-	defer h.changing.Unlock()
+	h.changeMu.Lock()
+	defer h.changeMu.Unlock()
 	p, err := h.Get(ctx, name)
 	if err != nil || slices.ContainsFunc(p.Versions, func(v Version) bool { return v.SHA256 == report.SHA256 }) {
 		return p, err
 	}
-	version := Version{report, time.Now().UTC().Truncate(time.Millisecond), c.By}
+	version := Version{Report: report, At: time.Now().UTC().Truncate(time.Millisecond), By: c.By}
 	plan, err := readAndPlan(ctx, s, name, version, false)
 	if err != nil {
 		return Policy{}, err
@@ -276,7 +276,7 @@ func (h *Host) Revert(ctx context.Context, name, version string, c Change) (Poli
 // Module returns a version of a policy as it was uploaded. version is at least the first 8 digits of its SHA-256, or ""
 // for the version in use.
 func (h *Host) Module(ctx context.Context, name, version string) ([]byte, error) {
-	s, err := h.leading()
+	s, err := h.leaderStore()
 	if err != nil {
 		return nil, err
 	}
@@ -286,7 +286,7 @@ func (h *Host) Module(ctx context.Context, name, version string) ([]byte, error)
 	}
 	r := records[name]
 	if r == nil {
-		return nil, unknown(name)
+		return nil, errUnknownPolicy(name)
 	}
 	sum, err := r.find(version)
 	if err != nil {
@@ -323,7 +323,7 @@ func writeVersion(
 			// Another leader may have removed the pieces, which no policy had yet.
 			return nil, errLeaderChanged
 		}
-		old, err := decode(name, read(policyPrefix+name))
+		old, err := decodeRecord(name, read(policyPrefix+name))
 		if err != nil {
 			return nil, err
 		}
@@ -339,7 +339,7 @@ func writeVersion(
 		for name, versions := range plan.after {
 			records[name] = &record{Versions: versions}
 		}
-		return replace(read, records)
+		return replaceRecords(read, records)
 	})
 	return records, err
 }
@@ -347,7 +347,7 @@ func writeVersion(
 // checkUnchanged returns errLeaderChanged if a policy that the plan changes is no longer as it was read.
 func checkUnchanged(read func(string) string, plan *uploadPlan) error {
 	for name := range plan.after {
-		now, err := decode(name, read(policyPrefix+name))
+		now, err := decodeRecord(name, read(policyPrefix+name))
 		if err != nil || now.revision() != plan.before[name].revision() {
 			return errLeaderChanged
 		}
@@ -355,8 +355,9 @@ func checkUnchanged(read func(string) string, plan *uploadPlan) error {
 	return nil
 }
 
-// replace makes the entries that replace some records, and gives those the next revision. A nil record is deleted.
-func replace(read func(string) string, records map[string]*record) ([]engine.Entry, error) {
+// replaceRecords makes the entries that replace some records, and gives those the next revision. A nil record is
+// deleted.
+func replaceRecords(read func(string) string, records map[string]*record) ([]engine.Entry, error) {
 	last, _ := strconv.ParseInt(read(revKey), 10, 64) // "": there was none
 	entries := []engine.Entry{{Key: revKey, Value: strconv.FormatInt(last+1, 10)}}
 	for _, name := range slices.Sorted(maps.Keys(records)) {
@@ -374,8 +375,8 @@ func replace(read func(string) string, records map[string]*record) ([]engine.Ent
 	return entries, nil
 }
 
-// decode returns nil where there is no record.
-func decode(name, value string) (*record, error) {
+// decodeRecord returns nil where there is no record.
+func decodeRecord(name, value string) (*record, error) {
 	if value == "" {
 		return nil, nil
 	}
@@ -390,12 +391,12 @@ func decode(name, value string) (*record, error) {
 // Delete removes a policy that no semaphore is bound to. Errors: ErrUnknown, ErrInUse, rev_mismatch, and those of the
 // engine.
 func (h *Host) Delete(ctx context.Context, name string, c Change) error {
-	s, err := h.leading()
+	s, err := h.leaderStore()
 	if err != nil {
 		return err
 	}
-	h.changing.Lock()
-	defer h.changing.Unlock()
+	h.changeMu.Lock()
+	defer h.changeMu.Unlock()
 	uses, err := readUses(ctx, s)
 	if err != nil {
 		return err
@@ -410,30 +411,31 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 			return nil, errBuiltin(name)
 		}
 		if value == "" || name == "" {
-			return nil, unknown(name)
+			return nil, errUnknownPolicy(name)
 		}
-		if old, err := decode(name, value); err == nil { // a damaged record may go
+		if old, err := decodeRecord(name, value); err == nil { // a damaged record may go
 			if err := c.check(old); err != nil {
 				return nil, err
 			}
 		}
-		return replace(read, map[string]*record{name: nil})
+		return replaceRecords(read, map[string]*record{name: nil})
 	}); err != nil {
 		return err
 	}
-	h.drop(name)
-	h.tidy(ctx, s)
+	h.unload(name)
+	h.removeUnusedModules(ctx, s)
 	return nil
 }
 
-// tidy removes modules that no policy has: those of dropped versions, and the pieces of unfinished uploads.
-func (h *Host) tidy(ctx context.Context, s Store) {
+// removeUnusedModules removes modules that no policy has: those of dropped versions, and the pieces of unfinished
+// uploads.
+func (h *Host) removeUnusedModules(ctx context.Context, s Store) {
 	sums, err := dropUnused(ctx, s)
 	if err == nil && h.compiler != nil {
 		for _, b := range builtins {
 			sums[b.record.Versions[0].SHA256] = true
 		}
-		err = h.compiler.keep(sums)
+		err = h.compiler.removeAllExcept(sums)
 	}
 	if err != nil {
 		h.log.Warn("modules that no policy has were not all removed; the next change of a policy tries again",
@@ -452,7 +454,7 @@ func dropUnused(ctx context.Context, s Store) (used map[string]bool, err error) 
 		if key == revKey {
 			continue
 		}
-		r, err := decode(strings.TrimPrefix(key, policyPrefix), value)
+		r, err := decodeRecord(strings.TrimPrefix(key, policyPrefix), value)
 		if err != nil {
 			return nil, err // it is not known which modules it has
 		}
@@ -506,14 +508,15 @@ func readRecords(ctx context.Context, s Store) (map[string]*record, error) {
 	records := map[string]*record{}
 	for key, value := range values {
 		name := strings.TrimPrefix(key, policyPrefix)
-		if r, err := decode(name, value); name != "" && err == nil {
+		if r, err := decodeRecord(name, value); name != "" && err == nil {
 			records[name] = r
 		}
 	}
 	return records, nil
 }
 
-// List returns the uploaded policies, by name.
+// List returns the uploaded policies, by name. It leaves out the built-in ones, on which a program that copies or
+// deletes every listed policy would fail.
 func (h *Host) List(ctx context.Context) ([]Policy, error) {
 	all, err := h.ListAll(ctx)
 	return slices.DeleteFunc(all, func(p Policy) bool { return p.Builtin != nil }), err
@@ -521,7 +524,7 @@ func (h *Host) List(ctx context.Context) ([]Policy, error) {
 
 // ListAll is List with the built-in policies.
 func (h *Host) ListAll(ctx context.Context) ([]Policy, error) {
-	s, err := h.leading()
+	s, err := h.leaderStore()
 	if err != nil {
 		return nil, err
 	}
@@ -550,9 +553,9 @@ func (h *Host) Get(ctx context.Context, name string) (Policy, error) {
 	if at, found := slices.BinarySearchFunc(list, name, byName); found {
 		return list[at], nil
 	}
-	return Policy{}, unknown(name)
+	return Policy{}, errUnknownPolicy(name)
 }
 
-func unknown(name string) error {
+func errUnknownPolicy(name string) error {
 	return errorf(ErrUnknown, "there is no policy %q; `permitd policy ls --all` lists them", name)
 }

@@ -46,7 +46,7 @@ func planUpload(
 		p.after[name] = []Version{v}
 		return p, p.makeRoom()
 	}
-	v = r.dated(v)
+	v = r.withUploadTime(v)
 	if !activate {
 		p.after[name] = append(slices.Clone(r.Versions), v)
 		return p, p.makeRoom()
@@ -63,7 +63,7 @@ func planUpload(
 // replaceActive activates v. Of the other versions, which begin with the active one, it keeps those that are pinned,
 // and as many more as VersionsKept and the room allow.
 func (p *uploadPlan) replaceActive(name string, v Version, others []Version) error {
-	isUnpinned := func(old Version) bool { return !named(p.uses[name], old.SHA256) }
+	isUnpinned := func(old Version) bool { return !isPinned(p.uses[name], old.SHA256) }
 	p.after[name] = append([]Version{v}, slices.DeleteFunc(slices.Clone(others), isUnpinned)...)
 	if err := p.makeRoom(); err != nil {
 		return err
@@ -139,7 +139,7 @@ func (p *uploadPlan) deletable() (all []oldVersion) {
 	for _, name := range slices.Sorted(maps.Keys(p.before)) {
 		versions := p.versions(name)
 		for i, v := range versions {
-			if v.At.Before(versions[0].At) && !named(p.uses[name], v.SHA256) {
+			if v.At.Before(versions[0].At) && !isPinned(p.uses[name], v.SHA256) {
 				all = append(all, oldVersion{Version: v, policy: name, position: i})
 			}
 		}

@@ -178,11 +178,11 @@ func TestEveryUploadThat011AcceptsIsAccepted(t *testing.T) {
 func TestAVersionThatMakesRoomIsGoneFromTheStoreAndTheHost(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{Engine: Interpreter})
-	old := put(t, h, "other", answers(1)).Versions[0]
-	active := put(t, h, "other", answers(2)).Versions[0]
+	old := mustPut(t, h, "other", constantPolicy(1)).Versions[0]
+	active := mustPut(t, h, "other", constantPolicy(2)).Versions[0]
 	s.values[policyPrefix+"large"] = fmt.Sprintf(`{"versions":[{"sha256":"x","size":%d}]}`, ModulesMax-2*old.Size)
 
-	p := put(t, h, "p", answers(3))
+	p := mustPut(t, h, "p", constantPolicy(3))
 
 	if got := strings.Join(p.Warnings, "\n"); !strings.Contains(got, old.SHA256[:12]+` of the policy "other"`) {
 		t.Errorf("got the warnings %q, want one about %.12s", got, old.SHA256)

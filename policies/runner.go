@@ -14,9 +14,9 @@ import (
 
 // Limits of a runner.
 const (
-	timeoutUsual = 50 * time.Millisecond
-	// slotWaitMax is long enough to sit out a burst of crashes or timeouts.
-	slotWaitMax = 2 * time.Second
+	defaultCallTimeout = 50 * time.Millisecond
+	// defaultSlotTimeout is long enough to sit out a burst of crashes or timeouts.
+	defaultSlotTimeout = 2 * time.Second
 	// idleMax limits the number of idle instances, and idleBytesMax their memory.
 	idleMax      = 64
 	idleBytesMax = 64 << 20
@@ -37,8 +37,8 @@ type runner struct {
 
 	// slots has an element for each call under way.
 	slots chan struct{}
-	// slotWait is slotWaitMax, except in tests.
-	slotWait time.Duration
+	// slotTimeout is defaultSlotTimeout, except in tests.
+	slotTimeout time.Duration
 
 	// mu guards the fields that follow.
 	mu sync.Mutex
@@ -53,18 +53,19 @@ type runner struct {
 // newRunner returns a runner with one reference.
 func newRunner(sum string, p *program, slots int, background func(func()) bool) *runner {
 	r := &runner{
-		sum:        sum,
-		program:    p,
-		meter:      newMeter(),
-		background: background,
-		slots:      make(chan struct{}, slots),
-		slotWait:   slotWaitMax,
-		busy:       map[string]int{},
+		sum:         sum,
+		program:     p,
+		meter:       newMeter(),
+		background:  background,
+		slots:       make(chan struct{}, slots),
+		slotTimeout: defaultSlotTimeout,
+		busy:        map[string]int{},
 	}
 	r.refs.Store(1)
 	return r
 }
 
+// release drops a reference, and closes the runner if that was the last.
 func (r *runner) release() {
 	if r.refs.Add(-1) > 0 {
 		return
@@ -79,51 +80,53 @@ func (r *runner) release() {
 	r.program.close()
 }
 
-// answer evaluates a request for a binding. A fault is an Answer, too.
-func (r *runner) answer(b *engine.Binding, q *request, shadow bool) Answer {
-	who := caller{q.semaphore, q.client, shadow}
-	own := r.suspects.find(who)
-	if own != nil {
-		if own.refuses(time.Now()) {
-			return failed(FaultBreakerOpen)
+// answer evaluates a request for a binding, once the caller's circuit breaker and the slots allow it. A fault is an
+// Answer, too. A caller with recent faults can wait twice: for one of its own slots, and then for one of the runner's.
+func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
+	who := caller{semaphore: req.semaphore, user: req.client, shadow: shadow}
+	suspect := r.suspects.find(who) // It is nil unless the caller has had a fault lately.
+	if suspect != nil {
+		if suspect.refuses(time.Now()) {
+			return faultAnswer(FaultBreakerOpen)
 		}
-		if !r.enter(own.slots) {
-			return failed(FaultOverloaded)
+		if !r.acquireSlot(suspect.slots) {
+			return faultAnswer(FaultOverloaded)
 		}
-		defer leave(own.slots)
+		defer releaseSlot(suspect.slots)
 	}
-	if !r.enter(r.slots) {
-		return failed(FaultOverloaded)
+	if !r.acquireSlot(r.slots) {
+		return faultAnswer(FaultOverloaded)
 	}
-	defer leave(r.slots)
+	defer releaseSlot(r.slots)
 	allowed, probe := true, false
-	own = r.suspects.find(who) // The breaker may have opened while this call waited.
-	if own != nil {
-		allowed, probe = own.allow(time.Now())
+	suspect = r.suspects.find(who) // The breaker may have opened while this call waited.
+	if suspect != nil {
+		allowed, probe = suspect.allow(time.Now())
 	}
 	if !allowed {
-		return failed(FaultBreakerOpen)
+		return faultAnswer(FaultBreakerOpen)
 	}
-	a := r.evaluate(b, q)
+	a := r.evaluate(b, req)
 	if a.Fault != nil {
-		own = r.suspects.blame(who, max(1, cap(r.slots)/2))
+		suspect = r.suspects.recordFault(who, max(1, cap(r.slots)/2))
 	}
 	if a.Fault != nil && a.Fault.Kind != FaultTimeout {
-		own.crashed(time.Now())
-	} else if own != nil {
-		own.ended(time.Now(), a.Fault != nil, probe)
+		suspect.recordCrash(time.Now())
+	} else if suspect != nil {
+		suspect.recordResult(time.Now(), a.Fault != nil, probe)
 	}
 	return a
 }
 
-// enter takes one of the slots. The time that it waits does not count as the policy's.
-func (r *runner) enter(slots chan struct{}) bool {
+// acquireSlot takes one of the slots, or returns false after slotTimeout. The time that it waits does not count as the
+// policy's.
+func (r *runner) acquireSlot(slots chan struct{}) bool {
 	select {
 	case slots <- struct{}{}:
 		return true
 	default:
 	}
-	timer := time.NewTimer(r.slotWait)
+	timer := time.NewTimer(r.slotTimeout)
 	defer timer.Stop()
 	select {
 	case slots <- struct{}{}:
@@ -133,22 +136,23 @@ func (r *runner) enter(slots chan struct{}) bool {
 	}
 }
 
-func leave(slots chan struct{}) { <-slots }
+func releaseSlot(slots chan struct{}) { <-slots }
 
 // evaluate asks an instance. It asks again in a new instance if earlier calls may have spoiled the answer: the deadline
-// of the previous one has just closed the instance, or they have leaked its memory.
-func (r *runner) evaluate(b *engine.Binding, q *request) Answer {
+// of the previous one has just closed the instance, or they have leaked its memory. A call has no effect outside its
+// instance, so it can be repeated. Other faults get no second try, which would double their cost.
+func (r *runner) evaluate(b *engine.Binding, req *request) Answer {
 	fresh := b.Isolation == IsolationFresh
 	for retried := false; ; retried = true {
-		i, logs, err := r.take(b.Config, fresh || retried)
+		i, logs, err := r.takeInstance(b.Config, fresh || retried)
 		if err != nil {
 			fault, _ := errors.AsType[*Fault](err)
 			return Answer{Decision: Failed, Fault: fault, Logs: logs}
 		}
-		suspect := i.mayHaveLeaked()
-		a, late := i.answer(q, cmp.Or(b.Timeout, timeoutUsual))
-		spoiled := late || (suspect && (a.Fault != nil || i.call.effects.outOfMemory))
-		r.giveBack(i, a.Fault == nil && !fresh)
+		mayHaveLeaked := i.mayHaveLeaked()
+		a, closedEarlier := i.answer(req, cmp.Or(b.Timeout, defaultCallTimeout))
+		spoiled := closedEarlier || (mayHaveLeaked && (a.Fault != nil || i.call.effects.outOfMemory))
+		r.returnInstance(i, a.Fault == nil && !fresh)
 		if fresh {
 			r.prepareNext(b.Config)
 		}
@@ -158,9 +162,9 @@ func (r *runner) evaluate(b *engine.Binding, q *request) Answer {
 	}
 }
 
-// take returns an idle instance for a configuration, or a new one; with fresh, one that was never used. Call giveBack
-// afterwards. With an error it returns what the module logged.
-func (r *runner) take(config string, fresh bool) (*instance, []LogLine, error) {
+// takeInstance returns an idle instance for a configuration, or a new one; with fresh, one that was never used. Call
+// returnInstance afterwards. With an error it returns what the module logged.
+func (r *runner) takeInstance(config string, fresh bool) (*instance, []LogLine, error) {
 	if i := r.takeIdle(config, fresh); i != nil {
 		return i, nil, nil
 	}
@@ -181,8 +185,8 @@ func (r *runner) takeIdle(config string, fresh bool) *instance {
 		if i.config != config || (fresh && i.uses > 0) {
 			continue
 		}
-		r.remove(at)
-		if i.spent(time.Now()) {
+		r.removeIdle(at)
+		if i.mustRetire(time.Now()) {
 			i.close()
 			continue
 		}
@@ -192,8 +196,8 @@ func (r *runner) takeIdle(config string, fresh bool) *instance {
 	return nil
 }
 
-// giveBack ends the use of an instance. Only a healthy one is kept.
-func (r *runner) giveBack(i *instance, healthy bool) {
+// returnInstance ends the use of an instance. Only a healthy one is kept.
+func (r *runner) returnInstance(i *instance, healthy bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.busy[i.config]--
@@ -204,18 +208,18 @@ func (r *runner) giveBack(i *instance, healthy bool) {
 		i.close()
 		return
 	}
-	r.add(i)
+	r.addIdle(i)
 }
 
 // prepare makes an idle instance.
 func (r *runner) prepare(config string) error {
-	i, _, err := r.program.instantiatePatiently(config)
+	i, _, err := r.program.instantiateWithRetry(config)
 	if err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.add(i)
+	r.addIdle(i)
 	return nil
 }
 
@@ -231,24 +235,24 @@ func (r *runner) prepareNext(config string) {
 	}
 }
 
-// add keeps an instance for later calls, and closes instances that are too old or too many. mu is held.
-func (r *runner) add(i *instance) {
+// addIdle keeps an instance for later calls, and closes instances that are too old or too many. mu is held.
+func (r *runner) addIdle(i *instance) {
 	now := time.Now()
-	if r.closed || i.spent(now) {
+	if r.closed || i.mustRetire(now) {
 		i.close()
 		return
 	}
 	r.idle = append(r.idle, i)
 	r.idleBytes += int(i.module.Memory().Size())
-	for len(r.idle) > idleMax || r.idleBytes > idleBytesMax || r.idle[0].spent(now) {
+	for len(r.idle) > idleMax || r.idleBytes > idleBytesMax || r.idle[0].mustRetire(now) {
 		oldest := r.idle[0]
-		r.remove(0)
+		r.removeIdle(0)
 		oldest.close()
 	}
 }
 
-// remove removes an idle instance from the list. mu is held.
-func (r *runner) remove(at int) {
+// removeIdle removes an idle instance from the list. mu is held.
+func (r *runner) removeIdle(at int) {
 	r.idleBytes -= int(r.idle[at].module.Memory().Size())
 	r.idle = slices.Delete(r.idle, at, at+1)
 }
@@ -266,10 +270,10 @@ func (r *runner) warm(like *runner) {
 	for config, n := range counts {
 		for range min(n, cap(r.slots)) {
 			if r.prepare(config) != nil {
-				break // perhaps the binding with this configuration has just changed
+				break // Perhaps the binding with this configuration has just changed.
 			}
 		}
 	}
 }
 
-func failed(kind string) Answer { return Answer{Decision: Failed, Fault: &Fault{Kind: kind}} }
+func faultAnswer(kind string) Answer { return Answer{Decision: Failed, Fault: &Fault{Kind: kind}} }

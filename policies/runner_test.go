@@ -2,42 +2,50 @@ package policies
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/tetratelabs/wazero/api"
+	"github.com/tetratelabs/wazero/sys"
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
-// running is the runner of a policy, held for a test.
-func running(t *testing.T, module []byte) *runner {
+// newTestRunner uploads a module and returns its runner, which has two slots and is held until the test ends.
+func newTestRunner(t *testing.T, module []byte) *runner {
 	t.Helper()
 	h, _ := newHost(t, Config{Slots: 2})
-	put(t, h, "p", module)
-	r := h.running("p", "")
+	mustPut(t, h, "p", module)
+	r := h.acquireLoadedRunner("p", "")
 	t.Cleanup(r.release)
 	return r
 }
 
-func take(t *testing.T, r *runner, config string) *instance {
+// mustTakeInstance returns an idle or a new instance for a configuration.
+func mustTakeInstance(t *testing.T, r *runner, config string) *instance {
 	t.Helper()
-	i, _, err := r.take(config, false)
+	i, _, err := r.takeInstance(config, false)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return i
 }
 
+// askRunner returns a runner's answer to a request for n permits.
+func askRunner(r *runner, n int64, timeout time.Duration) Answer {
+	return r.answer(&engine.Binding{Timeout: timeout}, &request{requested: n}, false)
+}
+
 func TestAnInstanceIsUsedAgainForItsConfigurationOnly(t *testing.T) {
 	t.Parallel()
-	r := running(t, answers(1))
-	first := take(t, r, "a")
-	r.giveBack(first, true)
-	other, again := take(t, r, "b"), take(t, r, "a")
+	r := newTestRunner(t, constantPolicy(1))
+	first := mustTakeInstance(t, r, "a")
+	r.returnInstance(first, true)
+	other, again := mustTakeInstance(t, r, "b"), mustTakeInstance(t, r, "a")
 	if other == first || again != first {
 		t.Errorf("got the instance %p for a, %p for b, %p for a again; want the same for a, and another for b",
 			first, other, again)
@@ -46,55 +54,57 @@ func TestAnInstanceIsUsedAgainForItsConfigurationOnly(t *testing.T) {
 
 func TestSpentInstancesAreNotUsedAgain(t *testing.T) {
 	t.Parallel()
-	r := running(t, answers(1))
+	r := newTestRunner(t, constantPolicy(1))
 	for name, spend := range map[string]func(i *instance){
 		"uses": func(i *instance) { i.uses = instanceUsesMax },
-		"age":  func(i *instance) { i.born = i.born.Add(-instanceAgeMax) },
+		"age":  func(i *instance) { i.createdAt = i.createdAt.Add(-instanceAgeMax) },
 		"memory": func(i *instance) {
 			i.module.Memory().Grow(memoryMax / 2 >> 16)
 			i.module.Memory().Grow(memoryMax / 2 >> 16)
 		},
 		"closed": func(i *instance) { i.close() },
 	} {
-		i := take(t, r, "")
+		i := mustTakeInstance(t, r, "")
 		spend(i)
-		r.giveBack(i, true)
-		if next := take(t, r, ""); next == i {
+		r.returnInstance(i, true)
+		if next := mustTakeInstance(t, r, ""); next == i {
 			t.Errorf("%s: used again", name)
 		}
 	}
-	i := take(t, r, "")
-	r.giveBack(i, true)
+	i := mustTakeInstance(t, r, "")
+	r.returnInstance(i, true)
 	i.close()
-	if next := take(t, r, ""); next == i {
+	if next := mustTakeInstance(t, r, ""); next == i {
 		t.Error("closed while idle: used again")
 	}
 }
 
-// leaking takes 3 MiB more in each call, and answers 1. If it gets no memory, it runs some code instead.
-func leaking(memory, withoutMemory []byte) []byte {
+// leakingPolicy takes 3 MiB more in each call with triggerTrap, and answers 1. If it gets no memory, it runs the code
+// withoutMemory. memory is the encoded declaration of its memory.
+func leakingPolicy(memory, withoutMemory []byte) []byte {
 	return policyOf(func(m *Builder) [][]byte {
 		m.Memories = [][]byte{memory}
 		return [][]byte{
-			when(askTrap, Const32(3<<20>>16), Grow, Extend, Const64(1), Add64, IfZero64, withoutMemory, End), Const64(1),
+			ifRequested(triggerTrap, Const32(3<<20>>16), Grow, Extend, Const64(1), Add64, IfZero64, withoutMemory, End),
+			Const64(1),
 		}
 	})
 }
 
 func TestNoRequestFailsBecauseEarlierOnesLeaked(t *testing.T) {
 	t.Parallel()
-	unlimited := []byte{0, 1}
+	unlimited := []byte{0, 1} // It has one page and no maximum.
 	limited := Cat([]byte{1, 1}, Uint(12<<20>>16))
 	deny := Cat(Const64(-1), Return)
 	for name, module := range map[string][]byte{
-		"it crashes without memory":     leaking(unlimited, Unreachable),
-		"it denies without memory":      leaking(unlimited, deny),
-		"it declares a smaller maximum": leaking(limited, deny),
+		"it crashes without memory":     leakingPolicy(unlimited, Unreachable),
+		"it denies without memory":      leakingPolicy(unlimited, deny),
+		"it declares a smaller maximum": leakingPolicy(limited, deny),
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := running(t, module)
+			r := newTestRunner(t, module)
 			for call := range 20 {
-				a := r.evaluate(&engine.Binding{Timeout: patient}, &request{requested: askTrap})
+				a := r.evaluate(&engine.Binding{Timeout: generousTimeout}, &request{requested: triggerTrap})
 
 				if a.Weight != 1 {
 					t.Fatalf("call %d: got %v, want the weight 1", call, a)
@@ -106,11 +116,11 @@ func TestNoRequestFailsBecauseEarlierOnesLeaked(t *testing.T) {
 
 func TestIdleInstancesAreBoundedByNumberAndMemory(t *testing.T) {
 	t.Parallel()
-	large := running(t, policyOf(func(m *Builder) [][]byte {
+	large := newTestRunner(t, policyOf(func(m *Builder) [][]byte {
 		m.Memories = [][]byte{Cat([]byte{0}, Uint(instanceBytesMax>>16))}
 		return [][]byte{Const64(1)}
 	}))
-	small := running(t, answers(1))
+	small := newTestRunner(t, constantPolicy(1))
 	for n := range idleMax + 5 {
 		if err := small.prepare(fmt.Sprint(n)); err != nil {
 			t.Fatal(err)
@@ -123,56 +133,77 @@ func TestIdleInstancesAreBoundedByNumberAndMemory(t *testing.T) {
 		t.Errorf("got %d idle instances of 8 MiB and %d small ones, want %d and %d",
 			len(large.idle), len(small.idle), idleBytesMax/instanceBytesMax, idleMax)
 	}
+
+	// Returning the newest instance closes all others, which are too old by now.
 	for _, i := range small.idle[:idleMax-1] {
-		i.born = i.born.Add(-instanceAgeMax)
+		i.createdAt = i.createdAt.Add(-instanceAgeMax)
 	}
-	if small.giveBack(take(t, small, fmt.Sprint(idleMax+4)), true); len(small.idle) != 1 {
+	small.returnInstance(mustTakeInstance(t, small, fmt.Sprint(idleMax+4)), true)
+	if len(small.idle) != 1 {
 		t.Errorf("got %d idle instances after ten minutes, want 1", len(small.idle))
 	}
 }
 
-// closedLate is a module that seems open to whoever looks.
+// closedLate is a module that reports that it is open, even after it was closed.
 type closedLate struct{ api.Module }
 
 func (closedLate) IsClosed() bool { return false }
 
 func TestAnInstanceThatIsClosedAfterItsLastAnswerCostsNoRequest(t *testing.T) {
 	t.Parallel()
-	r := running(t, moody())
-	i := take(t, r, "")
-	r.giveBack(i, true)
-	i.module = closedLate{i.module} // what the deadline of an earlier call does, just after the pool has looked
-	if err := i.module.CloseWithExitCode(t.Context(), 0xefffffff); err != nil {
+	r := newTestRunner(t, faultInjectingPolicy())
+	i := mustTakeInstance(t, r, "")
+	r.returnInstance(i, true)
+	// The deadline of an earlier call closes the instance just after the pool has checked that it is open.
+	i.module = closedLate{i.module}
+	if err := i.module.CloseWithExitCode(t.Context(), sys.ExitCodeDeadlineExceeded); err != nil {
 		t.Fatal(err)
 	}
-	if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
+	if a := askRunner(r, 1, generousTimeout); a.Weight != 3 {
 		t.Errorf("got %v, want the weight 3", a)
 	}
 }
 
-// Code may answer at the very moment at which its deadline passes. Then the answer counts, but the next call must not get the instance.
+// Code may answer at the very moment at which its deadline passes. Then the answer counts, but the next call must not
+// get the instance.
 func TestAnInstanceWhoseDeadlineHasPassedIsNotUsedAgain(t *testing.T) {
 	t.Parallel()
-	r := running(t, answers(3))
-	i := take(t, r, "")
+	r := newTestRunner(t, constantPolicy(3))
+	i := mustTakeInstance(t, r, "")
 	fired, finish := make(chan struct{}), make(chan struct{})
-	i.call.deadline = &deadline{done: make(chan struct{}), timer: time.AfterFunc(0, func() { close(fired); <-finish })}
-	testenv.Receive(t, "the timer fires", fired) // the timer is not done yet
-	if i.call.stop() || i.call.Err() == nil || !i.spent(time.Now()) {
-		t.Errorf("after the deadline: got the error %v; want an error, a failed stop and a spent instance",
-			i.call.Err())
+	// The deadline's timer has fired, but its function has not yet marked the deadline as expired.
+	timer := time.AfterFunc(0, func() {
+		close(fired)
+		<-finish
+	})
+	i.call.deadline = &deadline{done: make(chan struct{}), timer: timer}
+	testenv.Receive(t, "the timer fires", fired)
+
+	inTime := i.call.stop()
+
+	if inTime {
+		t.Error("stop reports that the call ended in time")
+	}
+	if i.call.Err() == nil {
+		t.Error("the call's context has no error")
+	}
+	if !i.mustRetire(time.Now()) {
+		t.Error("the instance may be used again")
 	}
 	close(finish)
-	if r.giveBack(i, true); len(r.idle) > 0 && r.idle[len(r.idle)-1] == i {
+	r.returnInstance(i, true)
+	if len(r.idle) > 0 && r.idle[len(r.idle)-1] == i {
 		t.Error("the instance is kept")
 	}
+
+	// With a timeout of 1 ns, real calls race with their deadline.
 	for n := range 200 {
-		a := r.answer(&engine.Binding{Timeout: time.Nanosecond}, &request{requested: 1}, false)
-		if kind(a) != FaultTimeout && kind(a) != FaultBreakerOpen && a.Weight != 3 {
+		a := askRunner(r, 1, time.Nanosecond)
+		if faultKind(a) != FaultTimeout && faultKind(a) != FaultBreakerOpen && a.Weight != 3 {
 			t.Fatalf("round %d: got %v, want a timeout, an open breaker or the weight 3", n, a)
 		}
-		r.suspects = suspects{}
-		if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
+		r.suspects = suspects{} // This resets the breaker.
+		if a := askRunner(r, 1, generousTimeout); a.Weight != 3 {
 			t.Fatalf("round %d, after the short timeout: got %v, want the weight 3", n, a)
 		}
 	}
@@ -180,10 +211,10 @@ func TestAnInstanceWhoseDeadlineHasPassedIsNotUsedAgain(t *testing.T) {
 
 func TestGoodCallsSucceedBetweenTraps(t *testing.T) {
 	t.Parallel()
-	r := running(t, moody())
-	b := &engine.Binding{Timeout: patient}
+	r := newTestRunner(t, faultInjectingPolicy())
+	b := &engine.Binding{Timeout: generousTimeout}
 	for n := range 1000 {
-		if a := r.evaluate(b, &request{requested: askTrap}); kind(a) != FaultTrap {
+		if a := r.evaluate(b, &request{requested: triggerTrap}); faultKind(a) != FaultTrap {
 			t.Fatalf("round %d: got %v, want a trap", n, a)
 		}
 		if a := r.evaluate(b, &request{requested: 1}); a.Weight != 3 {
@@ -194,20 +225,20 @@ func TestGoodCallsSucceedBetweenTraps(t *testing.T) {
 
 func TestAnOverloadedPolicySaysSoInTime(t *testing.T) {
 	t.Parallel()
-	r := running(t, moody())
-	r.slotWait = time.Millisecond
+	r := newTestRunner(t, faultInjectingPolicy())
+	r.slotTimeout = time.Millisecond
 	for range cap(r.slots) {
 		r.slots <- struct{}{}
 	}
 	for range 2 * breakerTimeouts {
-		if a := r.answer(&engine.Binding{}, &request{requested: 1}, false); kind(a) != FaultOverloaded {
+		if a := askRunner(r, 1, defaultCallTimeout); faultKind(a) != FaultOverloaded {
 			t.Errorf("got %v, want the fault %s", a, FaultOverloaded)
 		}
 	}
 	for range cap(r.slots) {
 		<-r.slots
 	}
-	if a := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false); a.Weight != 3 {
+	if a := askRunner(r, 1, generousTimeout); a.Weight != 3 {
 		t.Errorf("overload counts for the breaker: got %v, want the weight 3", a)
 	}
 }
@@ -217,7 +248,8 @@ func TestAPolicyThatCountsIsStableInFreshInstances(t *testing.T) {
 	for isolation, want := range map[string]int{IsolationPooled: 10, IsolationFresh: 0} {
 		// A fresh call prepares an instance in the background. On the same host, that could join the pool at any time.
 		h, _ := newHost(t, Config{})
-		if p := put(t, h, "p", counting()); fmt.Sprint(p.Versions[0].Warnings) != "["+WarningNondeterministic+"]" {
+		p := mustPut(t, h, "p", countingPolicy())
+		if !slices.Equal(p.Versions[0].Warnings, []string{WarningNondeterministic}) {
 			t.Errorf("got the warnings %v, want only %s", p.Versions[0].Warnings, WarningNondeterministic)
 		}
 		denied := 0
@@ -235,8 +267,8 @@ func TestAPolicyThatCountsIsStableInFreshInstances(t *testing.T) {
 func TestFreshInstancesArePreparedAhead(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", counting())
-	r := h.running("p", "")
+	mustPut(t, h, "p", countingPolicy())
+	r := h.acquireLoadedRunner("p", "")
 	defer r.release()
 	for range 10 {
 		ask(h, engine.Binding{Name: "p", Isolation: IsolationFresh}, 1)
@@ -251,8 +283,8 @@ func TestFreshInstancesArePreparedAhead(t *testing.T) {
 func TestManyGoroutinesShareFourSlots(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Slots: 4})
-	put(t, h, "p", policyOf(func(m *Builder) [][]byte { // answers with the first byte of n
-		get := imported(m, hostModule, "attr_get")
+	mustPut(t, h, "p", policyOf(func(m *Builder) [][]byte { // It returns the first byte of the attribute n.
+		get := addImport(m, hostModule, "attr_get")
 		m.Data(0, "n")
 		return [][]byte{Const32(0), Const32(1), Const32(64), Const32(8), Call(get), Drop, Const32(64), Load8, Extend}
 	}))
@@ -261,54 +293,67 @@ func TestManyGoroutinesShareFourSlots(t *testing.T) {
 		all.Go(func() {
 			for i := range 50 {
 				letter := string(rune('a' + (n+i)%26))
-				b := &engine.Binding{Name: "p", Isolation: []string{IsolationPooled, IsolationFresh}[i%2], Timeout: patient}
-				a, _ := h.askPolicy(b, &request{requested: 1, limit: 1, attributes: map[string]string{"n": letter}}, false)
-				if kind(a) != FaultOverloaded && a.Weight != int64(letter[0]) {
+				isolation := []string{IsolationPooled, IsolationFresh}[i%2]
+				b := &engine.Binding{Name: "p", Isolation: isolation, Timeout: generousTimeout}
+				req := &request{requested: 1, limit: 1, attributes: map[string]string{"n": letter}}
+				a, _ := h.askPolicy(b, req, false)
+				if faultKind(a) != FaultOverloaded && a.Weight != int64(letter[0]) {
 					t.Errorf("asked with %s: got %v, want the weight %d", letter, a, letter[0])
 				}
 			}
 		})
 	}
 	all.Wait()
-	r := h.running("p", "")
+	r := h.acquireLoadedRunner("p", "")
 	defer r.release()
 	if len(r.busy) > 0 || len(r.slots) > 0 {
 		t.Errorf("%v instances are busy and %d slots taken, want none", r.busy, len(r.slots))
 	}
 }
 
+// These constants name the arguments of breaker.recordResult.
+const (
+	timedOut, answered      = true, false
+	probeCall, ordinaryCall = true, false
+)
+
 func TestTheBreakerOpensDoublesAndCloses(t *testing.T) {
 	t.Parallel()
 	var b breaker
 	at := time.Unix(1000, 0)
 	for n := range breakerTimeouts - 1 {
-		b.ended(at.Add(time.Duration(n)*time.Second), true, false)
+		b.recordResult(at.Add(time.Duration(n)*time.Second), timedOut, ordinaryCall)
 	}
 	if allowed, probe := b.allow(at); !allowed || probe {
-		t.Fatal("four faults opened it")
+		t.Fatalf("after four timeouts: got allowed %v, probe %v; want an ordinary call", allowed, probe)
 	}
+
+	// The fifth timeout opens the breaker, and each probe that times out doubles the time.
 	at = at.Add(5 * time.Second)
-	b.ended(at, true, false)
-	for _, open := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
-		if allowed, _ := b.allow(at.Add(open*time.Second - 1)); allowed {
-			t.Fatalf("a call before %d s", open)
+	b.recordResult(at, timedOut, ordinaryCall)
+	for _, seconds := range []int{1, 2, 4, 8, 16, 32, 60, 60} {
+		openFor := time.Duration(seconds) * time.Second
+		if allowed, _ := b.allow(at.Add(openFor - time.Nanosecond)); allowed {
+			t.Fatalf("a call is allowed before %v have passed", openFor)
 		}
-		at = at.Add(open * time.Second)
-		b.ended(at, false, false) // a late answer of a call from before changes nothing
+		at = at.Add(openFor)
+		b.recordResult(at, answered, ordinaryCall) // A late answer of an earlier call changes nothing.
 		if allowed, probe := b.allow(at); !allowed || !probe {
-			t.Fatalf("no call after %d s", open)
+			t.Fatalf("after %v: got allowed %v, probe %v; want a probe", openFor, allowed, probe)
 		}
 		if allowed, _ := b.allow(at); allowed {
-			t.Fatal("a second call beside the probe")
+			t.Fatal("a second call is allowed beside the probe")
 		}
-		b.ended(at, true, true)
+		b.recordResult(at, timedOut, probeCall)
 	}
+
+	// A probe that is answered closes the breaker, and the earlier timeouts no longer count.
 	at = at.Add(time.Minute)
 	b.allow(at)
-	b.ended(at, false, true)
-	b.ended(at, true, false)
+	b.recordResult(at, answered, probeCall)
+	b.recordResult(at, timedOut, ordinaryCall)
 	if allowed, probe := b.allow(at); !allowed || probe {
-		t.Fatal("an answer did not close it, or earlier faults still count")
+		t.Fatalf("after one more timeout: got allowed %v, probe %v; want an ordinary call", allowed, probe)
 	}
 }
 
@@ -317,8 +362,8 @@ func TestTimeoutsFarApartDoNotOpenTheBreaker(t *testing.T) {
 	var b breaker
 	at := time.Unix(1000, 0)
 	for range 50 {
-		b.ended(at, true, false)
-		at = at.Add(2600 * time.Millisecond) // four in 10 s
+		b.recordResult(at, timedOut, ordinaryCall)
+		at = at.Add(2600 * time.Millisecond) // That makes four timeouts in 10 s.
 	}
 	if allowed, _ := b.allow(at); !allowed {
 		t.Error("the breaker is open after four timeouts in 10 s, want it closed")
@@ -331,15 +376,20 @@ func TestTimeoutsSoonAfterACrashDoNotOpenTheBreaker(t *testing.T) {
 	at := time.Unix(1000, 0)
 	opensAt := func(at time.Time) bool {
 		for range breakerTimeouts {
-			b.ended(at, true, false)
+			b.recordResult(at, timedOut, ordinaryCall)
 		}
 		return b.refuses(at)
 	}
 	if !opensAt(at) {
 		t.Fatal("timeouts alone do not open it")
 	}
-	if b.crashed(at); opensAt(at) || opensAt(at.Add(breakerWindow)) {
-		t.Error("it is open after a crash")
+	b.recordCrash(at)
+
+	if opensAt(at) {
+		t.Error("timeouts open it right after a crash")
+	}
+	if opensAt(at.Add(breakerWindow)) {
+		t.Error("timeouts open it at the end of the window after a crash")
 	}
 	if !opensAt(at.Add(breakerWindow + 1)) {
 		t.Error("timeouts do not count again later")
@@ -348,12 +398,12 @@ func TestTimeoutsSoonAfterACrashDoNotOpenTheBreaker(t *testing.T) {
 
 func TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests(t *testing.T) {
 	t.Parallel()
-	r := running(t, moody())
+	r := newTestRunner(t, faultInjectingPolicy())
 	for range 2 * breakerTimeouts {
-		crash := r.answer(&engine.Binding{Timeout: patient}, &request{requested: askTrap}, false)
-		slow := r.answer(&engine.Binding{Timeout: time.Millisecond}, &request{requested: askLoop}, false)
-		sound := r.answer(&engine.Binding{Timeout: patient}, &request{requested: 1}, false)
-		if kind(crash) != FaultTrap || kind(slow) != FaultTimeout || sound.Weight != 3 {
+		crash := askRunner(r, triggerTrap, generousTimeout)
+		slow := askRunner(r, triggerLoop, time.Millisecond)
+		sound := askRunner(r, 1, generousTimeout)
+		if faultKind(crash) != FaultTrap || faultKind(slow) != FaultTimeout || sound.Weight != 3 {
 			t.Fatalf("got %q, %q and %q; want a trap, a timeout and the weight 3", crash, slow, sound)
 		}
 	}

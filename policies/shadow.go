@@ -11,7 +11,7 @@ import (
 
 // This file compares a shadow with the policy that decides. An operator wants to know what a new policy would change
 // before it can refuse anybody. So a semaphore may have a second policy, its shadow, which is asked about the same
-// requests in the background. Its answers are only recorded.
+// requests in the background, so that it cannot delay them. Its answers are only recorded.
 //
 // Say the policy of uploads gives a request the weight 3, and the shadow gives it 5. The request takes 3 permits, and
 // the decision log counts a difference of the kind OtherWeight. If uploads has only 4 permits, the server would have
@@ -47,12 +47,12 @@ type shadowed struct {
 // many calls are under way, it does nothing. The caller must not use q afterwards.
 func (h *Host) askShadow(b engine.Binding, q *request, enforced Answer) {
 	select {
-	case h.shadows <- struct{}{}:
+	case h.shadowSlots <- struct{}{}:
 	default:
 		return
 	}
 	if !h.background(func() {
-		defer func() { <-h.shadows }()
+		defer func() { <-h.shadowSlots }()
 		a, sum := h.askPolicy(&b, q, true)
 		if s := q.shadowed; s != nil {
 			enforced.Refused = s.refusal(s.semaphore.Definition.Policy, q, &enforced)
@@ -67,7 +67,7 @@ func (h *Host) askShadow(b engine.Binding, q *request, enforced Answer) {
 			p.meter.differed(kind)
 		}
 	}) {
-		<-h.shadows
+		<-h.shadowSlots
 	}
 }
 
@@ -90,7 +90,8 @@ func (a *Answer) refuses() bool {
 	return a.Decision == Denied || a.Decision == Failed || a.Refused != ""
 }
 
-// difference returns the kind of difference between two answers to a request, or "" if they have the same effect.
+// difference returns the kind of difference between two answers to a request, or "" if they have the same effect. An
+// answer that the server would refuse counts as a denial: a script that checks for WouldDeny would overlook a new kind.
 func difference(q *request, enforced, shadow *Answer) string {
 	switch {
 	case shadow.Decision == Failed:
@@ -147,7 +148,14 @@ func (p *policyLog) lastDifferences(matches func(*entry) bool) []Difference {
 	for e := p.differences.first; e != nil; e = e.next {
 		if q := e.request; matches(e) {
 			at := q.now.UTC().Truncate(time.Millisecond)
-			found = append(found, Difference{at, q.semaphore, q.holder, e.difference, *e.enforced, e.answer})
+			found = append(found, Difference{
+				At:        at,
+				Semaphore: q.semaphore,
+				Holder:    q.holder,
+				Kind:      e.difference,
+				Decided:   *e.enforced,
+				Shadow:    e.answer,
+			})
 		}
 	}
 	return found[max(0, len(found)-differencesMax):]

@@ -47,7 +47,7 @@ overflow-checks = true # an overflow is a fault, not a wrong weight
 // only a compiler.
 type Starter struct {
 	Files map[string][]byte // Files has the content for each relative path, which is written with slashes.
-	Needs string            // Needs tells people which tools the build needs.
+	Needs string            // Needs names the tools that the build needs, for people.
 	Build string            // Build is a shell command that writes policy.wasm.
 }
 
@@ -108,5 +108,5 @@ func NewStarter(language string) (Starter, error) {
 	if language == "rust" {
 		files["Cargo.toml"] = []byte(starterCargo)
 	}
-	return Starter{files, s.needs, s.build}, nil
+	return Starter{Files: files, Needs: s.needs, Build: s.build}, nil
 }

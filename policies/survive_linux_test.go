@@ -45,10 +45,10 @@ func stopsInTime(t *testing.T, name string, endless func() Answer) {
 		a := endless()
 		took, pause := threadTime(thread)-began, paused()
 		t.Logf("%s: stopped after %v of processor time, %v by the clock; held up the collector for %v", name, took, time.Duration(a.EvaluateNS), pause)
-		if kind(a) != FaultTimeout {
+		if faultKind(a) != FaultTimeout {
 			t.Fatalf("%s: got %v, want the fault %s", name, a, FaultTimeout)
 		}
-		if took <= 2*timeoutUsual && pause <= 100*time.Millisecond {
+		if took <= 2*defaultCallTimeout && pause <= 100*time.Millisecond {
 			return
 		}
 	}
@@ -135,21 +135,21 @@ func TestCodeWithoutLoopsStopsAtItsDeadlineAndDoesNotHoldUpTheCollector(t *testi
 		"stores on the way down": func(m *Builder) []byte { return deep(m, 200_000, stores, nil) },
 		"stores on the way back": func(m *Builder) []byte { return deep(m, 200_000, nil, stores) },
 		"attributes in a row": func(m *Builder) []byte {
-			all := imported(m, hostModule, "attrs_all")
+			all := addImport(m, hostModule, "attrs_all")
 			return bytes.Repeat(Call(m.Func("", "", bytes.Repeat(Cat(Const32(0), Const32(60_000), Call(all), Drop), 5000))), 100)
 		},
 		"WASI in a row": func(m *Builder) []byte {
-			random := imported(m, wasiModule, "random_get")
+			random := addImport(m, wasiModule, "random_get")
 			return bytes.Repeat(Call(m.Func("", "", bytes.Repeat(Cat(Const32(0), Const32(60_000), Call(random), Drop), 5000))), 100)
 		},
 	} {
-		put(t, h, name, onLoop(code))
+		mustPut(t, h, name, onTriggerLoop(code))
 		attributes := map[string]string{}
 		for i := range 15 {
 			attributes[strings.Repeat("k", i+1)] = strings.Repeat("v", attributeValueMax)
 		}
 		stopsInTime(t, name, func() Answer {
-			a, _ := h.askPolicy(&engine.Binding{Name: name}, &request{requested: askLoop, limit: 1, attributes: attributes}, false)
+			a, _ := h.askPolicy(&engine.Binding{Name: name}, &request{requested: triggerLoop, limit: 1, attributes: attributes}, false)
 			return a
 		})
 	}
@@ -158,7 +158,7 @@ func TestCodeWithoutLoopsStopsAtItsDeadlineAndDoesNotHoldUpTheCollector(t *testi
 func TestAnInstanceDoesNotKeepTheStackOfADeepRecursion(t *testing.T) {
 	// Not parallel: it measures the memory of the whole process.
 	h, _ := newHost(t, Config{Engine: Compiler})
-	put(t, h, "p", onLoop(func(m *Builder) []byte { return deep(m, 300_000, nil, nil) }))
+	mustPut(t, h, "p", onTriggerLoop(func(m *Builder) []byte { return deep(m, 300_000, nil, nil) }))
 	inUse := func() int64 {
 		runtime.GC()
 		var m runtime.MemStats
@@ -167,7 +167,7 @@ func TestAnInstanceDoesNotKeepTheStackOfADeepRecursion(t *testing.T) {
 	}
 	before := inUse()
 	for range 3 {
-		if a := ask(h, engine.Binding{Name: "p", Timeout: time.Minute}, askLoop); a.Weight != 1 {
+		if a := ask(h, engine.Binding{Name: "p", Timeout: time.Minute}, triggerLoop); a.Weight != 1 {
 			t.Fatalf("got %v, want the weight 1", a)
 		}
 		if grown := inUse() - before; grown > 8<<20 {
@@ -183,11 +183,11 @@ func TestWASIDoesNoLongWorkInOneGo(t *testing.T) {
 		"random_get": Cat(Const32(0), Const32(16<<20)), "fd_write": Cat(Const32(1), Const32(0), Const32(2<<20), Const32(0)),
 		"poll_oneoff": Cat(Const32(0), Const32(8<<20), Const32(150_000), Const32(0)),
 	} {
-		put(t, h, name, onAsk(func(m *Builder) []byte {
+		mustPut(t, h, name, onTriggerTrap(func(m *Builder) []byte {
 			m.Memories = [][]byte{{0, 0x80, 0x02}}
-			return Cat(args, Call(imported(m, wasiModule, name)), Drop)
+			return Cat(args, Call(addImport(m, wasiModule, name)), Drop)
 		}))
-		if a := ask(h, engine.Binding{Name: name}, askTrap); kind(a) != FaultBadCall {
+		if a := ask(h, engine.Binding{Name: name}, triggerTrap); faultKind(a) != FaultBadCall {
 			t.Errorf("%s: got %v, want the fault %s", name, a, FaultBadCall)
 		}
 	}
@@ -197,19 +197,22 @@ func TestAModuleThatMisbehavesFails(t *testing.T) {
 	t.Parallel()
 	for _, e := range []Engine{Compiler, Interpreter} {
 		h, _ := newHost(t, Config{Engine: e})
-		put(t, h, "moody", moody())
-		put(t, h, "recursive", onLoop(func(m *Builder) []byte { return Cat(Const64(60), Call(doubling(m)), Drop) }))
+		mustPut(t, h, "moody", faultInjectingPolicy())
+		mustPut(t, h, "recursive", onTriggerLoop(func(m *Builder) []byte { return Cat(Const64(60), Call(doubling(m)), Drop) }))
 		for _, c := range []struct {
 			name string
 			n    int64
 			want string
 		}{
-			{"moody", askLoop, FaultTimeout}, {"moody", askTrap, FaultTrap}, {"moody", askBadResult, FaultBadResult}, {"recursive", askLoop, FaultTimeout},
+			{"moody", triggerLoop, FaultTimeout}, {"moody", triggerTrap, FaultTrap}, {"moody", triggerBadResult, FaultBadResult}, {"recursive", triggerLoop, FaultTimeout},
 		} {
 			a := ask(h, engine.Binding{Name: c.name}, c.n)
-			if kind(a) != c.want || strings.Contains(a.String(), "stack") || strings.Contains(a.String(), ".go:") || !clean(a.String()) {
-				t.Errorf("%s, asked for %d: got %q, want the fault %s, printable and without a stack trace",
-					e, c.n, a, c.want)
+			if faultKind(a) != c.want {
+				t.Errorf("%s, asked for %d: got %q, want the fault %s", e, c.n, a, c.want)
+			}
+			hasStackTrace := strings.Contains(a.String(), "stack") || strings.Contains(a.String(), ".go:")
+			if hasStackTrace || !isPrintable(a.String()) {
+				t.Errorf("%s, asked for %d: got %q, want it printable and without a stack trace", e, c.n, a)
 			}
 		}
 		if a := ask(h, engine.Binding{Name: "moody"}, 1); a.Weight != 3 {
@@ -222,8 +225,8 @@ func TestAModuleThatEndsItselfFails(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
 	for code, want := range map[int64]string{0: "exit: exit code 0", 3: "exit: exit code 3", 0xefffffff: "exit: exit code 4026531839"} {
-		put(t, h, "p", onAsk(func(m *Builder) []byte { return Cat(Const32(code), Call(imported(m, wasiModule, "proc_exit"))) }))
-		if a := ask(h, engine.Binding{Name: "p"}, askTrap); a.String() != want {
+		mustPut(t, h, "p", onTriggerTrap(func(m *Builder) []byte { return Cat(Const32(code), Call(addImport(m, wasiModule, "proc_exit"))) }))
+		if a := ask(h, engine.Binding{Name: "p"}, triggerTrap); a.String() != want {
 			t.Errorf("exit code %d: got %q, want %q", code, a, want)
 		}
 		if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
@@ -236,9 +239,9 @@ func TestAnEndlessLoopOpensTheBreakerAndLeavesNoGoroutine(t *testing.T) {
 	// Not parallel: it counts goroutines.
 	before := runtime.NumGoroutine()
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", moody())
+	mustPut(t, h, "p", faultInjectingPolicy())
 	for range 100 {
-		ask(h, engine.Binding{Name: "p"}, askLoop)
+		ask(h, engine.Binding{Name: "p"}, triggerLoop)
 	}
 	failures := h.Metrics()["p"].Failures
 	if n := failures[FaultTimeout]; n < breakerTimeouts || n > breakerTimeouts+2 || n+failures[FaultBreakerOpen] != 100 {
@@ -254,9 +257,9 @@ func TestAnEndlessLoopOpensTheBreakerAndLeavesNoGoroutine(t *testing.T) {
 func TestEndlessLoopsAtTheStartAreRefused(t *testing.T) {
 	testenv.Long(t)
 	// Not parallel: it shortens the time for which each loop keeps a core busy.
-	usual := patience
-	defer func() { patience = usual }()
-	h := idleHost(t, Config{})
+	usual := startAndTrialTimeout
+	defer func() { startAndTrialTimeout = usual }()
+	h := newFollowerHost(t, Config{})
 	for name, c := range map[string]struct {
 		module []byte
 		stage  string
@@ -269,13 +272,13 @@ func TestEndlessLoopsAtTheStartAreRefused(t *testing.T) {
 			m.Export(exportInitialize, 0, m.Func("", "", Forever))
 			return [][]byte{Const64(1)}
 		}), StageInstantiate},
-		"configure": {configured(1, func(*Builder) []byte { return Cat(Forever, Const32(0)) }), StageInstantiate},
+		"configure": {policyWithConfigure(1, func(*Builder) []byte { return Cat(Forever, Const32(0)) }), StageInstantiate},
 		"evaluate":  {policyOf(func(*Builder) [][]byte { return [][]byte{Forever, Const64(1)} }), StageEvaluate},
 		"a trap":    {policyOf(func(*Builder) [][]byte { return [][]byte{Unreachable} }), StageEvaluate},
 	} {
-		patience = 2 * time.Second // to get past the start, also on a slow machine
+		startAndTrialTimeout = 2 * time.Second // to get past the start, also on a slow machine
 		if c.stage == StageInstantiate {
-			patience = 50 * time.Millisecond
+			startAndTrialTimeout = 50 * time.Millisecond
 		}
 		_, err := h.Check(t.Context(), c.module)
 		if refusal, _ := errors.AsType[*Refusal](err); refusal == nil || refusal.Stage != c.stage {
@@ -287,18 +290,19 @@ func TestEndlessLoopsAtTheStartAreRefused(t *testing.T) {
 func TestMemoryGrowsToItsCapAndNoFurther(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", onAsk(func(*Builder) []byte { return Cat(Const32(16), Grow, Extend, Const64(2), Add64, Return) })) // pages before, or -1, plus 2
+	mustPut(t, h, "p", onTriggerTrap(func(*Builder) []byte { return Cat(Const32(16), Grow, Extend, Const64(2), Add64, Return) })) // pages before, or -1, plus 2
 	most := int64(0)
 	for range 40 {
-		a := ask(h, engine.Binding{Name: "p"}, askTrap)
-		if most = max(most, a.Weight); a.Fault != nil || a.Weight > memoryMax>>16 {
+		a := ask(h, engine.Binding{Name: "p"}, triggerTrap)
+		most = max(most, a.Weight)
+		if a.Fault != nil || a.Weight > memoryMax>>16 {
 			t.Fatalf("got %v, want a weight (the pages of memory plus 2) of at most %d", a, memoryMax>>16)
 		}
 	}
 	if most < 100 {
 		t.Errorf("the memory grew to %d pages, want at least 100", most)
 	}
-	put(t, h, "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const32(math.MaxUint32), Grow, Extend, Const64(2), Add64} }))
+	mustPut(t, h, "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const32(math.MaxUint32), Grow, Extend, Const64(2), Add64} }))
 	if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != 1 {
 		t.Errorf("a memory of 4 GiB: got %v, want the weight 1", a)
 	}

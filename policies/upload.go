@@ -72,7 +72,7 @@ func (h *Host) build(ctx context.Context, module []byte) (*program, Report, erro
 		return nil, report, err
 	}
 	report.CompileMS = time.Since(began).Milliseconds()
-	if err := p.try(&report); err != nil {
+	if err := p.runTrial(&report); err != nil {
 		p.close()
 		return nil, report, err
 	}
@@ -164,7 +164,7 @@ func importable(module, name string) (wasm.FuncType, bool) {
 	}
 	for _, f := range map[string][]hostFunction{hostModule: hostFunctions, abortModule: envFunctions}[module] {
 		if f.name == name {
-			return f.of, true
+			return f.funcType, true
 		}
 	}
 	return wasm.FuncType{}, false
@@ -184,7 +184,7 @@ func importableFrom(module string) string {
 	return fmt.Sprintf("functions of %s, %s, or %s.abort", hostModule, wasiModule, abortModule)
 }
 
-// importHint says what usually causes an import that does not exist.
+// importHint returns what usually causes an import that does not exist.
 func importHint(i wasm.Import) string {
 	switch {
 	case i.Module == "gojs" || i.Module == "go":
@@ -211,7 +211,7 @@ var exportsWanted = []struct {
 	hint     string
 }{
 	{
-		exportMark, signature("", ""), true,
+		exportABIMarker, signature("", ""), true,
 		"export an empty function with this name: it says for which ABI the module was written",
 	},
 	{exportEvaluate, signature("IIII", "I"), true, "requested, limit, available and waiting in, the weight out"},
@@ -258,8 +258,8 @@ type trial struct {
 	last   *Fault
 }
 
-// try tries the module in two instances, and completes the report.
-func (p *program) try(report *Report) error {
+// runTrial tries the module in two instances, and completes the report.
+func (p *program) runTrial(report *Report) error {
 	t := &trial{program: p, report: report, answers: map[int]string{}}
 	for range 2 {
 		if err := t.askInstance(); err != nil {
@@ -271,7 +271,7 @@ func (p *program) try(report *Report) error {
 		return nil
 	}
 	if t.faults == len(t.took) {
-		return refused(StageEvaluate, t.last, "an answer to some of the trial's requests")
+		return trialRefusal(StageEvaluate, t.last, "an answer to some of the trial's requests")
 	}
 	if t.faults > 0 {
 		report.Warnings = append(report.Warnings, WarningFaults+": "+t.last.Error())
@@ -285,7 +285,7 @@ func (p *program) try(report *Report) error {
 }
 
 // askInstance makes all requests twice in a new instance, the second time in reverse order, which shows whether the
-// answers depend on the number of calls.
+// answers depend on the number of calls. In the same order, a module that denies each third call would seem stable.
 func (t *trial) askInstance() error {
 	i, err := t.start()
 	defer func() {
@@ -304,7 +304,7 @@ func (t *trial) askInstance() error {
 		i.close()
 		if fault.Kind == FaultTimeout {
 			i = nil
-			return refused(StageEvaluate, fault, "an answer in "+patience.String())
+			return trialRefusal(StageEvaluate, fault, "an answer in "+startAndTrialTimeout.String())
 		}
 		i, err = t.start()
 	}
@@ -315,19 +315,19 @@ func (t *trial) askInstance() error {
 // error.
 func (t *trial) start() (*instance, error) {
 	began := time.Now()
-	i, _, err := t.program.instantiatePatiently("")
+	i, _, err := t.program.instantiateWithRetry("")
 	t.report.InstantiateUS = time.Since(began).Microseconds()
 	fault, _ := errors.AsType[*Fault](err)
 	if fault == nil || fault.Kind == FaultBadResult {
 		return i, nil
 	}
-	return nil, refused(StageInstantiate, fault, "an instance in "+patience.String())
+	return nil, trialRefusal(StageInstantiate, fault, "an instance in "+startAndTrialTimeout.String())
 }
 
 // trySample evaluates the sample request with the index at, and notes how long it took and whether its answer has
 // changed.
 func (t *trial) trySample(i *instance, at int, r *request) *Fault {
-	a, _ := i.answer(r, patience)
+	a, _ := i.answer(r, startAndTrialTimeout)
 	t.took = append(t.took, a.EvaluateNS)
 	a.EvaluateNS = 0
 	a.Logs = nil
@@ -344,7 +344,7 @@ func (t *trial) trySample(i *instance, at int, r *request) *Fault {
 	return a.Fault
 }
 
-func refused(stage string, f *Fault, want string) *Refusal {
+func trialRefusal(stage string, f *Fault, want string) *Refusal {
 	return refuse(stage, f.Error(), want, "permitd policy eval runs it with requests of your own")
 }
 

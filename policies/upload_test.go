@@ -22,7 +22,7 @@ func TestAModuleWhoseConstructorsNeverRunGetsAWarning(t *testing.T) {
 		"a reactor":            {setWeight, exportInitialize, 7, false},
 		"called by evaluate":   {setWeight, exportEvaluate, 7, false},
 	} {
-		p := put(t, h, name, policyOf(func(m *Builder) (code [][]byte) {
+		p := mustPut(t, h, name, policyOf(func(m *Builder) (code [][]byte) {
 			m.Data(0, "\x01")
 			constructors := m.Func("", "", c.constructors)
 			m.Export("__wasm_call_ctors", 0, constructors)
@@ -46,12 +46,12 @@ func TestAModuleWhoseConstructorsNeverRunGetsAWarning(t *testing.T) {
 func TestAVersionKeepsWhenAndByWhomItWasUploaded(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	first := put(t, h, "p", answers(1)).Versions[0]
-	second := put(t, h, "p", answers(2)).Versions[0]
+	first := mustPut(t, h, "p", constantPolicy(1)).Versions[0]
+	second := mustPut(t, h, "p", constantPolicy(2)).Versions[0]
 	if _, err := h.Revert(t.Context(), "p", first.SHA256, Change{By: "oncall"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := h.Put(t.Context(), "p", answers(2), Change{By: "import"}); err != nil {
+	if _, _, err := h.Put(t.Context(), "p", constantPolicy(2), Change{By: "import"}); err != nil {
 		t.Fatal(err)
 	}
 	p, err := h.Get(t.Context(), "p")

@@ -2,8 +2,8 @@ package policies
 
 import (
 	"errors"
-	"fmt"
 	"math"
+	"reflect"
 	"testing"
 	"time"
 
@@ -13,105 +13,188 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
-// sem is a semaphore of limit 10 with a policy.
-func sem(policy, shadow string) engine.Semaphore {
+// semaphoreWith returns a semaphore with 8 of 10 permits available, and with a policy and a shadow unless they are "".
+func semaphoreWith(policy, shadow string) engine.Semaphore {
 	s := engine.Semaphore{Name: "db", Status: engine.Status{Available: 8, Waiting: 2}}
 	s.Definition = engine.Definition{Limit: 10, TTLMax: time.Hour}
 	if policy != "" {
-		s.Definition.Policy = engine.Binding{Name: policy, Timeout: patient}
+		s.Definition.Policy = engine.Binding{Name: policy, Timeout: generousTimeout}
 	}
 	if shadow != "" {
-		s.Definition.Shadow = engine.Binding{Name: shadow, Timeout: patient}
+		s.Definition.Shadow = engine.Binding{Name: shadow, Timeout: generousTimeout}
 	}
 	return s
 }
 
-// says is a policy that answers n and sets a priority and a TTL.
-func says(n, priority, ttl int64) []byte {
-	return policyOf(func(m *Builder) [][]byte {
-		m.Data(0, "because")
-		setReason, setPriority, setTTL := imported(m, hostModule, "set_reason"), imported(m, hostModule, "set_priority"), imported(m, hostModule, "set_ttl_ms")
-		return [][]byte{Const32(0), Const32(7), Call(setReason), Const32(priority), Call(setPriority), Const64(ttl), Call(setTTL), Const64(n)}
-	})
+// policyWithEffects returns a policy that calls setEffects and answers n.
+func policyWithEffects(n, priority, ttlMS int64) []byte {
+	return policyOf(func(m *Builder) [][]byte { return [][]byte{setEffects(m, priority, ttlMS), Const64(n)} })
 }
 
 func TestARequestIsWeighedByThePoliciesOfItsSemaphores(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "four", answers(4))
-	put(t, h, "none", answers(0))
-	put(t, h, "huge", answers(math.MaxInt64))
-	put(t, h, "soon", says(2, 5, 20_000))
-	put(t, h, "late", says(3, -7, 10_000))
-	put(t, h, "no", says(-1, 0, 0))
-	put(t, h, "available", policyOf(func(*Builder) [][]byte { return [][]byte{Local(0), Const64(100), Mul64, Local(2), Add64} }))
+	mustPut(t, h, "four", constantPolicy(4))
+	mustPut(t, h, "none", constantPolicy(answerNone))
+	mustPut(t, h, "huge", constantPolicy(math.MaxInt64))
+	mustPut(t, h, "soon", policyWithEffects(2, 5, 20_000))
+	mustPut(t, h, "late", policyWithEffects(3, -7, 10_000))
+	mustPut(t, h, "no", policyWithEffects(answerDeny, 0, 0))
+	mustPut(t, h, "echo", policyOf(func(*Builder) [][]byte { // It returns 100 * requested + available.
+		return [][]byte{Local(0), Const64(100), Mul64, Local(2), Add64}
+	}))
+	// requestFor returns a request for 3 permits of one semaphore for each policy, and these semaphores.
+	requestFor := func(policies []string) (engine.Acquire, []engine.Semaphore) {
+		acquire := engine.Acquire{Priority: 1, TTL: time.Minute}
+		var semaphores []engine.Semaphore
+		for _, name := range policies {
+			semaphores = append(semaphores, semaphoreWith(name, ""))
+			acquire.Wants = append(acquire.Wants, engine.Want{Semaphore: "db", Permits: 3})
+		}
+		return acquire, semaphores
+	}
+
+	type outcome struct {
+		weights  []int // 0 leaves the requested permits
+		priority int
+		ttl      time.Duration
+		policy   string
+	}
 	for _, c := range []struct {
+		name     string
 		policies []string
 		allFree  bool
-		want     string // weights, priority, TTL, or the kind of the error
+		want     outcome
 	}{
-		{[]string{"four"}, false, "[4] 1 1m0s four"},
-		{[]string{"none"}, false, "[0] 1 1m0s none"},
-		{[]string{"huge"}, false, "policy_failed "},
-		{[]string{"", "soon"}, false, "[0 2] 5 20s soon"},
-		{[]string{"late"}, false, "[3] -7 10s late"},
-		{[]string{"soon", "late"}, false, "[2 3] 5 10s soon"},
-		{[]string{"soon", "no"}, false, "denied_by_policy because"},
-		{[]string{"available"}, false, "[308] 1 1m0s available"},
-		{[]string{"available"}, true, "[808] 1 1m0s available"},
-		{[]string{"unheard-of"}, false, "policy_unavailable "},
+		{
+			name:     "a weight",
+			policies: []string{"four"},
+			want:     outcome{weights: []int{4}, priority: 1, ttl: time.Minute, policy: "four"},
+		},
+		{
+			name:     "no opinion",
+			policies: []string{"none"},
+			want:     outcome{weights: []int{0}, priority: 1, ttl: time.Minute, policy: "none"},
+		},
+		{
+			name:     "only the second semaphore has a policy",
+			policies: []string{"", "soon"},
+			want:     outcome{weights: []int{0, 2}, priority: 5, ttl: 20 * time.Second, policy: "soon"},
+		},
+		{
+			name:     "a policy lowers the priority",
+			policies: []string{"late"},
+			want:     outcome{weights: []int{3}, priority: -7, ttl: 10 * time.Second, policy: "late"},
+		},
+		{
+			name:     "the highest priority and the shortest TTL count",
+			policies: []string{"soon", "late"},
+			want:     outcome{weights: []int{2, 3}, priority: 5, ttl: 10 * time.Second, policy: "soon"},
+		},
+		{
+			name:     "the policy sees the requested and the available permits",
+			policies: []string{"echo"},
+			want:     outcome{weights: []int{308}, priority: 1, ttl: time.Minute, policy: "echo"},
+		},
+		{
+			name:     "a request for all free permits asks for the available ones",
+			policies: []string{"echo"},
+			allFree:  true,
+			want:     outcome{weights: []int{808}, priority: 1, ttl: time.Minute, policy: "echo"},
+		},
 	} {
-		a := engine.Acquire{AllFree: c.allFree, Priority: 1, TTL: time.Minute}
-		var semaphores []engine.Semaphore
-		for _, name := range c.policies {
-			semaphores = append(semaphores, sem(name, ""))
-			a.Wants = append(a.Wants, engine.Want{Semaphore: "db", Permits: 3})
-		}
-		weighed, err := h.Weigh(a, semaphores)
-		var weights []int
-		for _, w := range weighed.Wants {
-			weights = append(weights, w.Weight)
-		}
-		got := fmt.Sprint(weights, weighed.Priority, weighed.TTL, " ", weighed.Policy.Name)
-		if e, ok := errors.AsType[*engine.Error](err); ok {
-			got = e.Kind + " " + e.Reason
-		} else if !weighed.Weighed || len(weighed.Policy.SHA256) != 64 || a.Wants[0].Weight != 0 {
-			t.Errorf("%v: got %+v from %+v; want it weighed, with a SHA-256, and the original without a weight",
-				c.policies, weighed, a)
-		}
-		if got != c.want {
-			t.Errorf("%v: %s, want %s; %v", c.policies, got, c.want, err)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			acquire, semaphores := requestFor(c.policies)
+			acquire.AllFree = c.allFree
+
+			weighed, err := h.Weigh(acquire, semaphores)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			got := outcome{priority: weighed.Priority, ttl: weighed.TTL, policy: weighed.Policy.Name}
+			for _, w := range weighed.Wants {
+				got.weights = append(got.weights, w.Weight)
+			}
+			if !reflect.DeepEqual(got, c.want) {
+				t.Errorf("got %+v, want %+v", got, c.want)
+			}
+			if !weighed.Weighed || len(weighed.Policy.SHA256) != 64 {
+				t.Errorf("got Weighed %v and the SHA-256 %q, want true and 64 digits",
+					weighed.Weighed, weighed.Policy.SHA256)
+			}
+			if weight := acquire.Wants[0].Weight; weight != 0 {
+				t.Errorf("the original request has the weight %d, want it unchanged", weight)
+			}
+		})
 	}
-	wrong := engine.Acquire{Wants: []engine.Want{{Permits: 1}}, Attributes: map[string]string{"permitd.client": "root"}}
-	if _, err := h.Weigh(wrong, []engine.Semaphore{sem("four", "")}); !errors.Is(err, semaphore.ErrInvalid) {
-		t.Errorf("got %v, want %v", err, semaphore.ErrInvalid)
+
+	for _, c := range []struct {
+		name                 string
+		policies             []string
+		wantKind, wantReason string
+	}{
+		{name: "a weight out of range", policies: []string{"huge"}, wantKind: "policy_failed"},
+		{name: "a denial", policies: []string{"soon", "no"}, wantKind: "denied_by_policy", wantReason: "because"},
+		{name: "an unknown policy", policies: []string{"unheard-of"}, wantKind: "policy_unavailable"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			_, err := h.Weigh(requestFor(c.policies))
+
+			got := mustBeError[*engine.Error](t, err)
+			if got.Kind != c.wantKind || got.Reason != c.wantReason {
+				t.Errorf("got %s with the reason %q, want %s with %q", got.Kind, got.Reason, c.wantKind, c.wantReason)
+			}
+		})
 	}
+
+	t.Run("a reserved attribute", func(t *testing.T) {
+		acquire, semaphores := requestFor([]string{"four"})
+		acquire.Attributes = map[string]string{"permitd.client": "root"}
+
+		_, err := h.Weigh(acquire, semaphores)
+
+		if !errors.Is(err, semaphore.ErrInvalid) {
+			t.Errorf("got %v, want %v", err, semaphore.ErrInvalid)
+		}
+	})
 }
 
 func TestTheBindingSaysWhatAFaultMeans(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "p", moody())
-	a := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: askTrap}}}
+	mustPut(t, h, "p", faultInjectingPolicy())
+	a := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: triggerTrap}}}
+	// weigh has the policy trap under an on_fault, and checks the request if it is let through.
 	weigh := func(onFault string) error {
-		s := sem("p", "")
+		s := semaphoreWith("p", "")
 		s.Definition.Policy.OnFault = onFault
 		weighed, err := h.Weigh(a, []engine.Semaphore{s})
-		if err == nil && (weighed.Wants[0].Weight != 0 || weighed.Wants[0].Note.Fault == "") {
+		if err != nil {
+			return err
+		}
+		if weighed.Wants[0].Weight != 0 || weighed.Wants[0].Note.Fault == "" {
 			t.Errorf("on_fault %q: got %+v, want no weight and a note of the fault", onFault, weighed)
 		}
-		return err
+		return nil
 	}
-	for onFault, want := range map[string]error{"": ErrFailed, OnFaultDeny: ErrFailed, OnFaultUnavailable: ErrUnavailable, OnFaultAllow: nil} {
+	for onFault, want := range map[string]error{
+		"":                 ErrFailed,
+		OnFaultDeny:        ErrFailed,
+		OnFaultUnavailable: ErrUnavailable,
+		OnFaultAllow:       nil,
+	} {
 		if err := weigh(onFault); !errors.Is(err, want) {
-			t.Errorf("%q: %v, want %v", onFault, err, want)
+			t.Errorf("on_fault %q: got %v, want %v", onFault, err, want)
 		}
 	}
-	r := h.running("p", "")
+
+	// Timeouts that are dated an hour ahead keep the breaker open for the rest of the test.
+	r := h.acquireLoadedRunner("p", "")
 	defer r.release()
 	for range breakerTimeouts {
-		r.suspects.blame(caller{semaphore: "db"}, 1).ended(time.Now().Add(time.Hour), true, false)
+		s := r.suspects.recordFault(caller{semaphore: "db"}, 1)
+		s.recordResult(time.Now().Add(time.Hour), timedOut, ordinaryCall)
 	}
 	if err := weigh(""); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("with an open breaker, which closes by itself: got %v, want %v", err, ErrUnavailable)
@@ -124,61 +207,81 @@ func TestTheBindingSaysWhatAFaultMeans(t *testing.T) {
 func TestAShadowIsComparedAndChangesNothing(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	put(t, h, "four", answers(4))
-	put(t, h, "no", answers(-1))
-	put(t, h, "shadow", policyOf(func(*Builder) [][]byte { // denies 1, fails on 2, else 4
-		return [][]byte{when(1, Const64(-1), Return), when(2, Unreachable), Const64(4)}
+	mustPut(t, h, "four", constantPolicy(4))
+	mustPut(t, h, "no", constantPolicy(-1))
+	mustPut(t, h, "shadow", policyOf(func(*Builder) [][]byte { // It denies 1 permit, traps on 2, and else returns 4.
+		return [][]byte{ifRequested(1, Const64(-1), Return), ifRequested(2, Unreachable), Const64(4)}
 	}))
-	differs := func() (n uint64) {
+	countDifferences := func() (n uint64) {
 		for _, count := range h.Metrics()["shadow"].Differs {
 			n += count
 		}
 		return n
 	}
+	// The cases with a difference come first, so the index of a case is also that of its difference.
 	for i, c := range []struct {
-		policy  string
-		permits int
-		kind    string
+		name           string
+		policy         string
+		permits        int
+		wantErr        error
+		wantDifference string
 	}{
-		{"four", 1, WouldDeny},
-		{"four", 2, WouldFail},
-		{"no", 3, WouldAllow},
-		{"", 3, OtherWeight},
-		{"", 1, WouldDeny},
-		{"four", 3, ""},
-		{"no", 1, ""},
-		{"", 4, ""},
+		{name: "the shadow denies", policy: "four", permits: 1, wantDifference: WouldDeny},
+		{name: "the shadow traps", policy: "four", permits: 2, wantDifference: WouldFail},
+		{name: "only the policy denies", policy: "no", permits: 3, wantErr: ErrDenied, wantDifference: WouldAllow},
+		{name: "no policy, and another weight", permits: 3, wantDifference: OtherWeight},
+		{name: "no policy, and the shadow denies", permits: 1, wantDifference: WouldDeny},
+		{name: "both give the same weight", policy: "four", permits: 3},
+		{name: "both deny", policy: "no", permits: 1, wantErr: ErrDenied},
+		{name: "no policy, and the requested weight", permits: 4},
 	} {
-		weighed, err := h.Weigh(engine.Acquire{Wants: []engine.Want{{Permits: c.permits}}}, []engine.Semaphore{sem(c.policy, "shadow")})
-		if (err != nil) != (c.policy == "no") || err == nil && weighed.Policy.Name != c.policy {
-			t.Errorf(`%+v: got %+v, %v; want the answer of the enforced policy, an error only from "no"`, c, weighed, err)
+		acquire := engine.Acquire{Wants: []engine.Want{{Permits: c.permits}}}
+
+		weighed, err := h.Weigh(acquire, []engine.Semaphore{semaphoreWith(c.policy, "shadow")})
+
+		if !errors.Is(err, c.wantErr) {
+			t.Errorf("%s: got %v, want %v", c.name, err, c.wantErr)
 		}
-		testenv.Await(t, fmt.Sprint("the shadow is counted for case ", i), func() (any, bool) {
+		if err == nil && weighed.Policy.Name != c.policy {
+			t.Errorf("%s: weighed by the policy %q, want %q", c.name, weighed.Policy.Name, c.policy)
+		}
+		testenv.Await(t, c.name+": the shadow's call is counted", func() (any, bool) {
 			m := h.Metrics()["shadow"]
-			return m, m.calls() == uint64(i+1) && (c.kind == "" || differs() == uint64(i+1))
+			return m, m.calls() == uint64(i+1) && (c.wantDifference == "" || countDifferences() == uint64(i+1))
 		})
-		if p, err := h.Get(t.Context(), "shadow"); err != nil || c.kind != "" && p.Differences[i].Kind != c.kind {
-			t.Errorf("%+v: got the differences %+v, %v; want the kind %q at index %d", c, p.Differences, err, c.kind, i)
+		p, err := h.Get(t.Context(), "shadow")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if c.wantDifference != "" && p.Differences[i].Kind != c.wantDifference {
+			t.Errorf("%s: got the difference %q, want %q", c.name, p.Differences[i].Kind, c.wantDifference)
 		}
 	}
-	if n := differs(); n != 5 {
+	if n := countDifferences(); n != 5 {
 		t.Errorf("got %d differences, want 5", n)
 	}
+
+	// Faults as a shadow do not affect the requests that the same policy decides.
 	for range 2 * breakerTimeouts {
-		h.askShadow(engine.Binding{Name: "shadow", Timeout: patient}, &request{requested: 2}, Answer{})
+		h.askShadow(engine.Binding{Name: "shadow", Timeout: generousTimeout}, &request{requested: 2}, Answer{})
 	}
 	awaitShadows(t, h)
 	if a := ask(h, engine.Binding{Name: "shadow"}, 3); a.Weight != 4 {
-		t.Errorf("faults as a shadow keep others from being asked: got %v, want the weight 4", a)
+		t.Errorf("after faults as a shadow: got %v, want the weight 4", a)
 	}
+
+	// Only the last differencesMax differences are listed.
+	sum := h.policies["shadow"].Versions[0].SHA256
 	for range 30 {
-		h.decisions.add(&engine.Binding{Name: "shadow"}, h.policies["shadow"].Versions[0].SHA256, &request{}, &Answer{Decision: Allowed}, &Answer{Decision: Denied})
+		shadow, enforced := &Answer{Decision: Allowed}, &Answer{Decision: Denied}
+		h.decisions.add(&engine.Binding{Name: "shadow"}, sum, &request{}, shadow, enforced)
 	}
 	if p, err := h.Get(t.Context(), "shadow"); err != nil || len(p.Differences) != differencesMax {
 		t.Errorf("got %d differences, %v; want %d", len(p.Differences), err, differencesMax)
 	}
 }
 
+// calls returns the number of calls, whatever their decision.
 func (m Metrics) calls() (n uint64) {
 	for _, count := range m.Calls {
 		n += count

@@ -218,7 +218,7 @@ func Parse(binary []byte) (*Module, error) {
 			break
 		}
 		last = place(id)
-		s := section{id, r.at - len(content), r.at}
+		s := section{id: id, start: r.at - len(content), end: r.at}
 		m.sections = append(m.sections, s)
 		r.refusal = m.parse(s)
 	}
@@ -245,18 +245,19 @@ func checkHeader(binary []byte) *Refusal {
 	switch {
 	case len(binary) > SizeMax:
 		got := fmt.Sprintf("%d bytes", len(binary))
-		return &Refusal{StageLimits, got, fmt.Sprintf("at most %d", SizeMax), "strip symbols and debug information"}
+		hint := "strip symbols and debug information"
+		return &Refusal{Stage: StageLimits, Got: got, Want: fmt.Sprintf("at most %d", SizeMax), Hint: hint}
 	case bytes.HasPrefix(binary, []byte(core)):
 		return nil
 	case bytes.HasPrefix(binary, []byte(component)):
 		hint := "build for wasm32-unknown-unknown or wasip1, not for wasip2"
-		return &Refusal{StageHeader, "a component", "a core module", hint}
+		return &Refusal{Stage: StageHeader, Got: "a component", Want: "a core module", Hint: hint}
 	case len(binary) == 0:
-		return &Refusal{StageHeader, "nothing", "a WebAssembly module", "is the file empty?"}
+		return &Refusal{Stage: StageHeader, Got: "nothing", Want: "a WebAssembly module", Hint: "is the file empty?"}
 	}
 	got := fmt.Sprintf("%x", binary[:min(len(binary), 8)])
 	hint := "upload the .wasm file itself, not its text form and not an archive"
-	return &Refusal{StageHeader, got, fmt.Sprintf("%x", core), hint}
+	return &Refusal{Stage: StageHeader, Got: got, Want: fmt.Sprintf("%x", core), Hint: hint}
 }
 
 func (m *Module) parse(s section) *Refusal {
@@ -407,7 +408,7 @@ func (m *Module) parseGlobals(r *reader) {
 
 func (m *Module) parseExports(r *reader) {
 	for range r.count("exports", exportsMax) {
-		e := Export{r.name(), Kind(r.byte()), r.u32()}
+		e := Export{Name: r.name(), Kind: Kind(r.byte()), index: r.u32()}
 		if e.Kind == Global {
 			m.checkGlobal(r, e.index)
 		}
@@ -497,7 +498,7 @@ func (m *Module) parseCode(r *reader) {
 		start := r.at
 		r.at += size
 		in := &reader{bytes: r.bytes[:r.at], at: start}
-		m.bodies = append(m.bodies, body{start, parseLocals(in, i), r.at})
+		m.bodies = append(m.bodies, body{start: start, code: parseLocals(in, i), end: r.at})
 		if !in.ok() {
 			r.refusal = in.refusal
 			return

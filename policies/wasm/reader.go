@@ -48,7 +48,7 @@ func (r *reader) left() int { return len(r.bytes) - r.at }
 
 func (r *reader) refuse(stage, got, want, hint string) {
 	if r.refusal == nil {
-		r.refusal = &Refusal{stage, got, want, hint}
+		r.refusal = &Refusal{Stage: stage, Got: got, Want: want, Hint: hint}
 		r.at = len(r.bytes)
 	}
 }

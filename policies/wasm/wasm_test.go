@@ -112,8 +112,15 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			if r := refusalOf(c.binary); r == nil || r.Stage != c.stage || !strings.Contains(r.Got, c.got) || r.Want == "" {
-				t.Errorf("got %v, want a refusal at the stage %s that names %q and what it expected", r, c.stage, c.got)
+			r := refusalOf(c.binary)
+			if r == nil {
+				t.Fatal("the module is accepted")
+			}
+			if r.Stage != c.stage || !strings.Contains(r.Got, c.got) {
+				t.Errorf("got %v, want a refusal at the stage %s that names %q", r, c.stage, c.got)
+			}
+			if r.Want == "" {
+				t.Errorf("the refusal %v does not name what it expected", r)
 			}
 		})
 	}
@@ -270,9 +277,12 @@ func TestTicksCountInAGlobalBehindThoseOfTheModule(t *testing.T) {
 			t.Fatal(err)
 		}
 		again, err := Parse(out)
-		if ticks := bytes.Count(out, tick(uint32(len(globals)))); err != nil || int(again.globals) != len(globals)+1 || ticks != 2 {
-			t.Errorf("%d globals became %d, with %d ticks, %v; want one more global and 2 ticks",
-				len(globals), again.globals, ticks, err)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if ticks := bytes.Count(out, tick(uint32(len(globals)))); int(again.globals) != len(globals)+1 || ticks != 2 {
+			t.Errorf("%d globals became %d, with %d ticks; want one more global and 2 ticks",
+				len(globals), again.globals, ticks)
 		}
 		i, err := r.InstantiateWithConfig(ctx, out, wazero.NewModuleConfig().WithName(""))
 		if err != nil {
