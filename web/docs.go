@@ -97,7 +97,8 @@ func handleDocs(mux *http.ServeMux) {
 	}
 }
 
-// redirect leaves its address relative, which [http.RedirectHandler] would make absolute.
+// redirect leaves its address relative, which [http.RedirectHandler] would make absolute. It is temporary, because a
+// browser would remember a permanent one after a rollback, when its target does not exist.
 func redirect(to string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Location", to)
@@ -167,7 +168,8 @@ type passage struct {
 	Page    string `json:"page"`
 	Heading string `json:"heading"`
 	Text    string `json:"text"`
-	// Cited has the words with which other pages link here.
+	// Cited has the words with which other pages link here. They distinguish the explanation of a thing from a mere
+	// mention, without a list of keywords to keep. If a word finds the wrong passage, put it into the right one's heading.
 	Cited string `json:"cited"`
 }
 

@@ -28,7 +28,8 @@ var files embed.FS
 const (
 	pagePolicy = "default-src 'none'; script-src 'self'; connect-src 'self'; " +
 		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-	docsPolicy     = pagePolicy + "style-src 'self'; img-src 'self'"
+	docsPolicy = pagePolicy + "style-src 'self'; img-src 'self'"
+	// explorerPolicy allows inline styles, which Swagger UI needs. No other page does, so they keep the stricter policy.
 	explorerPolicy = pagePolicy + "style-src 'self' 'unsafe-inline'; img-src 'self' data:"
 	consolePolicy  = "default-src 'none'; script-src 'self' 'sha256-%s'; style-src 'self'; " +
 		"img-src 'self' data:; font-src 'self'; " +

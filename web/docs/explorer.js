@@ -16,6 +16,7 @@ const spec = await (await fetch("../openapi.json")).json()
 spec.servers = [{url: new URL("..", location.href).href.replace(/\/$/, "")}]
 spec.tags = tags.map((name) => ({name}))
 for (const operation of Object.values(spec.paths).flatMap(Object.values)) {
+	// The tag changes here and not in the OpenAPI document, because generated clients name their classes after the document's tags.
 	if (operation.deprecated) operation.tags = ["deprecated"]
 	// Only one type of body is offered, because Swagger UI would fill a form with invented values instead of the example.
 	const content = operation.requestBody?.content ?? {}
