@@ -162,7 +162,7 @@ func (s Status) Detail() StatusDetail { return *cmp.Or(s.StatusDetail, &StatusDe
 
 // Semaphore reads a semaphore.
 func (c *Client) Semaphore(ctx context.Context, name string) (Semaphore, error) {
-	return answer[Semaphore](ctx, c, http.MethodGet, path("semaphores", name, "", nil), nil, nil)
+	return doJSON[Semaphore](ctx, c, http.MethodGet, path("semaphores", name, "", nil), nil, nil)
 }
 
 // Semaphores yields the semaphores whose names start with prefix, sorted by name. The sequence ends after an error.
@@ -180,12 +180,12 @@ func (c *Client) BriefSemaphores(ctx context.Context, prefix string) iter.Seq2[S
 // semaphore's Rev. If it is IfAbsent, Put succeeds only if there is no such semaphore. Otherwise the error is a
 // *Problem of the kind rev_mismatch. An ifRev of 0 sets no condition.
 func (c *Client) Put(ctx context.Context, name string, d Definition, ifRev int64) (Semaphore, error) {
-	return answer[Semaphore](ctx, c, http.MethodPut, path("semaphores", name, "", nil), condition(ifRev), d)
+	return doJSON[Semaphore](ctx, c, http.MethodPut, path("semaphores", name, "", nil), condition(ifRev), d)
 }
 
 // Patch changes fields of a definition, by their JSON names. "+5" changes a number by 5.
 func (c *Client) Patch(ctx context.Context, name string, fields map[string]any) (Semaphore, error) {
-	return answer[Semaphore](ctx, c, http.MethodPatch, path("semaphores", name, "", nil), nil, fields)
+	return doJSON[Semaphore](ctx, c, http.MethodPatch, path("semaphores", name, "", nil), nil, fields)
 }
 
 // Delete removes a semaphore. If it has holders, Delete fails unless breaking is set. Then their leases end, and they
@@ -248,7 +248,7 @@ func (c *Client) Leases(ctx context.Context, f LeaseFilter) iter.Seq2[LeaseInfo,
 // still at work, so prefer Revoke. id is the lease's ID, not its Secret.
 func (c *Client) Break(ctx context.Context, semaphore, id, reason string) (LeaseInfo, error) {
 	to := path("semaphores", semaphore, "/leases/"+escapedID(id), nil)
-	return answer[LeaseInfo](ctx, c, http.MethodDelete, to, nil, map[string]string{"reason": reason})
+	return doJSON[LeaseInfo](ctx, c, http.MethodDelete, to, nil, map[string]string{"reason": reason})
 }
 
 // Revoke tells the holder of a lease to stop, and why. The lease is not renewed any more; its permits are free when it
@@ -256,7 +256,7 @@ func (c *Client) Break(ctx context.Context, semaphore, id, reason string) (Lease
 // a LeaseInfo without a Fence.
 func (c *Client) Revoke(ctx context.Context, semaphore, id, reason string) (LeaseInfo, error) {
 	to := path("semaphores", semaphore, "/leases/"+escapedID(id)+"/revoke", nil)
-	return answer[LeaseInfo](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
+	return doJSON[LeaseInfo](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
 // Promotion is a request right after Promote.
@@ -272,7 +272,7 @@ type Promotion struct {
 // *Problem of the kind unknown_lease. A server or a leader before 0.11 answers with the kind not_found.
 func (c *Client) Promote(ctx context.Context, semaphore, id, reason string) (Promotion, error) {
 	to := path("semaphores", semaphore, "/waiters/"+escapedID(id)+"/promote", nil)
-	return answer[Promotion](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
+	return doJSON[Promotion](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
 // escapedID returns the ID of a lease for a path. Of a whole lease string it drops the secret, which proxies would log.
@@ -398,7 +398,7 @@ type Node struct {
 
 // Nodes reads the nodes as the leader sees them.
 func (c *Client) Nodes(ctx context.Context) (Nodes, error) {
-	return answer[Nodes](ctx, c, http.MethodGet, "/v1/nodes", nil, nil)
+	return doJSON[Nodes](ctx, c, http.MethodGet, "/v1/nodes", nil, nil)
 }
 
 // ServerNodes is one server's answer to NodesOfEach.
@@ -443,7 +443,7 @@ func (c *Client) NodesOfEach(ctx context.Context) iter.Seq2[ServerNodes, error] 
 // never come back with their data: what they alone had stored is lost.
 func (c *Client) Recover(ctx context.Context, without []string, reason string) (Nodes, error) {
 	body := map[string]any{"without": without, "reason": reason}
-	return answer[Nodes](ctx, c, http.MethodPost, "/v1/nodes/recover", nil, body)
+	return doJSON[Nodes](ctx, c, http.MethodPost, "/v1/nodes/recover", nil, body)
 }
 
 // Ready returns nil if the server can grant permits, or a *Problem that says what is missing.
@@ -467,7 +467,7 @@ func (c *Client) NewToken(ctx context.Context, semaphores, scopes []string, ttl 
 		Scopes     []string `json:"scopes,omitempty"`
 		TTL        string   `json:"ttl,omitempty"`
 	}{semaphores, scopes, duration(ttl)}
-	return answer[Token](ctx, c, http.MethodPost, "/v1/tokens", nil, body)
+	return doJSON[Token](ctx, c, http.MethodPost, "/v1/tokens", nil, body)
 }
 
 // Report is what the server found out about a module.
@@ -549,7 +549,7 @@ func (c *Client) CheckPolicy(ctx context.Context, name string, module io.Reader)
 // RevertPolicy puts a stored version to work again.
 func (c *Client) RevertPolicy(ctx context.Context, name, sha256 string) (Policy, error) {
 	body := map[string]string{"sha256": sha256}
-	return answer[Policy](ctx, c, http.MethodPut, path("policies", name, "", nil), nil, body)
+	return doJSON[Policy](ctx, c, http.MethodPut, path("policies", name, "", nil), nil, body)
 }
 
 // DeletePolicy removes a policy that no semaphore uses.
@@ -557,8 +557,8 @@ func (c *Client) DeletePolicy(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodDelete, path("policies", name, "", nil), nil, nil, nil)
 }
 
-// answer reads a single thing.
-func answer[T any](ctx context.Context, c *Client, method, path string, header http.Header, body any) (T, error) {
+// doJSON reads a single thing.
+func doJSON[T any](ctx context.Context, c *Client, method, path string, header http.Header, body any) (T, error) {
 	var t T
 	err := c.do(ctx, method, path, header, body, &t)
 	return t, err

@@ -64,7 +64,7 @@ type ToppedUp struct {
 // A server or a leader before 0.11 answers with the kind not_found. A leader of 0.11 refuses a Key or a Reason with the
 // status 400, and names it in Problem.Field.
 func (c *Client) TopUp(ctx context.Context, semaphore string, t TopUp) (ToppedUp, error) {
-	return answer[ToppedUp](ctx, c, http.MethodPost, path("semaphores", semaphore, "/topup", nil), nil, t)
+	return doJSON[ToppedUp](ctx, c, http.MethodPost, path("semaphores", semaphore, "/topup", nil), nil, t)
 }
 
 // Balances yields the balances of the tenants of a semaphore, sorted by name. A tenant has a balance from its first

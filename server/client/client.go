@@ -82,7 +82,7 @@ type Client struct {
 	tls     *tls.Config
 	log     *slog.Logger
 	channel *channel
-	warned  *warned
+	warned  *loggedWarnings
 	*system
 
 	// ca takes the place of tls. It is nil without Config.CAFile.
@@ -102,8 +102,8 @@ type simulation interface {
 	PermitdSimulation() (now func() time.Duration, dial dialFunc)
 }
 
-// warned are the server's warnings that were logged.
-type warned struct {
+// loggedWarnings are the server's warnings that were logged.
+type loggedWarnings struct {
 	mu    sync.Mutex
 	texts []string
 }
@@ -162,7 +162,7 @@ func New(cfg Config) (*Client, error) {
 		c.now, c.dial = s.PermitdSimulation()
 	}
 	c.channel = newChannel(c)
-	c.warned = &warned{}
+	c.warned = &loggedWarnings{}
 	return c, nil
 }
 

@@ -30,7 +30,7 @@ func newScript(t *testing.T) *script {
 func (s *script) acquire() *Lease {
 	l := &Lease{channel: s.ch, name: "db", request: Request{Wait: waitMax}, answer: make(chan error, 1), done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancelCause(s.t.Context())
-	if err := s.ch.begin(l); err != nil {
+	if err := s.ch.track(l); err != nil {
 		s.t.Fatal(err)
 	}
 	return l
@@ -155,7 +155,7 @@ func TestAReleaseThatOvertakesAnAttachIsNoLoss(t *testing.T) {
 	for _, answer := range []string{`{"type":"lost","id":"a","reason":"released"}`, `{"type":"refused","ref":"1","status":410,"kind":"lease_released"}`} {
 		s := newScript(t)
 		l := s.hold()
-		s.ch.giveBack(l)
+		s.ch.cancelOrRelease(l)
 		s.hear("%s", answer)
 		if err := l.Release(); err != nil {
 			t.Error(err)
@@ -197,9 +197,9 @@ func TestAServerThatAnnouncedItsRestartIsDialledOftenForAMinute(t *testing.T) {
 	for hint, want := range map[int]time.Duration{20: 100 * ms, 900: 900 * ms} { // the second has many clients
 		s := newScript(t)
 		s.hear(`{"type":"draining","reconnect_after_ms":%d}`, hint)
-		for _, want := range []time.Duration{want, want, redialMax} {
+		for _, want := range []time.Duration{want, want, redialDelayMax} {
 			s.now += 25 * time.Second
-			if got := s.ch.redialAfter(redialMax); got != want {
+			if got := s.ch.redialAfter(redialDelayMax); got != want {
 				t.Errorf("told %d ms, it pauses for %v, want %v", hint, got, want)
 			}
 		}
@@ -226,7 +226,7 @@ func TestAReleaseAfterTheValidityReportsTheLoss(t *testing.T) {
 	s := newScript(t)
 	l := s.hold()
 	s.now += time.Minute
-	s.ch.giveBack(l)
+	s.ch.cancelOrRelease(l)
 	s.ch.checkDeadlines(l, s.now)
 	if err := l.Release(); !errors.Is(err, ErrLost) {
 		t.Errorf("Release: got %v, want ErrLost", err)
@@ -237,7 +237,7 @@ func TestRenewalsThatWereNotReadYetCountForARelease(t *testing.T) {
 	s := newScript(t)
 	l := s.hold()
 	s.now += 30 * time.Second
-	s.ch.giveBack(l)
+	s.ch.cancelOrRelease(l)
 	s.hear(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":120000}`)
 	s.hear(`{"type":"released","ref":"-1"}`)
 	if err := l.Release(); err != nil {
@@ -268,7 +268,7 @@ func TestARevokedLeaseIsKeptUntilItsHolderReleasesIt(t *testing.T) {
 	if sent := s.sent(); !strings.Contains(sent, "attach") || strings.Contains(sent, "release") {
 		t.Errorf("sent %s, want an attach and no release", sent)
 	}
-	s.ch.giveBack(l)
+	s.ch.cancelOrRelease(l)
 	s.hear(`{"type":"released","ref":"-1"}`)
 	if sent, err := s.sent(), l.Release(); !strings.Contains(sent, "release") || !errors.Is(err, ErrRevoked) {
 		t.Errorf("sent %s and got %v, want a release and ErrRevoked", sent, err)
@@ -282,7 +282,7 @@ func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
 		l, waiter := s.hold(), s.acquire()
 		l.Settle(map[string]int64{"tokens": 0})
 		l.Backoff(time.Second)
-		s.ch.giveBack(l)
+		s.ch.cancelOrRelease(l)
 		s.sent()
 		waiter.request.Cost = map[string]int64{"tokens": 5}
 		s.ch.resume(l, s.now) // as after a reconnect
@@ -299,8 +299,8 @@ func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
 func TestAReleaseTimesOutAndGoesOnInTheBackground(t *testing.T) {
 	s := newScript(t)
 	l := s.hold()
-	s.ch.giveBack(l)
-	s.now += answerTimeMax
+	s.ch.cancelOrRelease(l)
+	s.now += confirmTimeout
 	s.ch.checkDeadlines(l, s.now)
 	if err := l.Release(); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("Release: got %v, want ErrUnavailable", err)

@@ -64,7 +64,7 @@ func (c *Client) History(ctx context.Context, semaphore string, since, until tim
 	}
 	items := []HistoryEntry{}
 	for {
-		page, err := answer[struct {
+		page, err := doJSON[struct {
 			History
 			Next string `json:"next"`
 		}](ctx, c, http.MethodGet, path("semaphores", semaphore, "/history", query), nil, nil)

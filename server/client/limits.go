@@ -83,12 +83,12 @@ type Refill struct {
 // Refill fills budgets of a semaphore and cancels their debt. If there is no such budget, the error is a *Problem of
 // the kind bad_request.
 func (c *Client) Refill(ctx context.Context, name string, which Refill) (Semaphore, error) {
-	return answer[Semaphore](ctx, c, http.MethodPost, path("semaphores", name, "/refill", nil), nil, which)
+	return doJSON[Semaphore](ctx, c, http.MethodPost, path("semaphores", name, "/refill", nil), nil, which)
 }
 
 // RefillTemplate is Refill for all semaphores of a template.
 func (c *Client) RefillTemplate(ctx context.Context, pattern string, which Refill) (Template, error) {
-	return answer[Template](ctx, c, http.MethodPost, path("templates", pattern, "/refill", nil), nil, which)
+	return doJSON[Template](ctx, c, http.MethodPost, path("templates", pattern, "/refill", nil), nil, which)
 }
 
 // Obstacle says why a request waits.
@@ -183,7 +183,7 @@ type NameCount struct {
 
 // Template reads a template. If there is none, the error is a *Problem of the kind unknown_template.
 func (c *Client) Template(ctx context.Context, pattern string) (Template, error) {
-	return answer[Template](ctx, c, http.MethodGet, path("templates", pattern, "", nil), nil, nil)
+	return doJSON[Template](ctx, c, http.MethodGet, path("templates", pattern, "", nil), nil, nil)
 }
 
 // Templates yields all templates, sorted by pattern. The sequence ends after an error.
@@ -193,12 +193,12 @@ func (c *Client) Templates(ctx context.Context) iter.Seq2[Template, error] {
 
 // PutTemplate creates or replaces a template, which applies to existing semaphores at once. ifRev is as for Put.
 func (c *Client) PutTemplate(ctx context.Context, pattern string, d Definition, ifRev int64) (Template, error) {
-	return answer[Template](ctx, c, http.MethodPut, path("templates", pattern, "", nil), condition(ifRev), d)
+	return doJSON[Template](ctx, c, http.MethodPut, path("templates", pattern, "", nil), condition(ifRev), d)
 }
 
 // PatchTemplate changes fields of a template, as Patch does for a semaphore.
 func (c *Client) PatchTemplate(ctx context.Context, pattern string, fields map[string]any) (Template, error) {
-	return answer[Template](ctx, c, http.MethodPatch, path("templates", pattern, "", nil), nil, fields)
+	return doJSON[Template](ctx, c, http.MethodPatch, path("templates", pattern, "", nil), nil, fields)
 }
 
 // DeleteTemplate removes a template. No lease ends because of it.
@@ -232,10 +232,10 @@ type PauseChange struct {
 // a *Problem of the kind not_found.
 func (c *Client) PauseAll(ctx context.Context, pattern, reason string) (PauseAllResult, error) {
 	to := path("templates", pattern, "/pause-all", nil)
-	return answer[PauseAllResult](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
+	return doJSON[PauseAllResult](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
 // ResumeAll is the reverse of PauseAll. It also ends the pauses that others have set.
 func (c *Client) ResumeAll(ctx context.Context, pattern string) (PauseAllResult, error) {
-	return answer[PauseAllResult](ctx, c, http.MethodPost, path("templates", pattern, "/resume-all", nil), nil, nil)
+	return doJSON[PauseAllResult](ctx, c, http.MethodPost, path("templates", pattern, "/resume-all", nil), nil, nil)
 }

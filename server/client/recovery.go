@@ -32,5 +32,5 @@ func (c *Client) Health(ctx context.Context) (Health, error) {
 // ResumeGrants ends the pause that follows a loss of data, if there is one. Limits may be exceeded if holders of lost
 // leases are still at work. It needs the scope operate, and may be repeated.
 func (c *Client) ResumeGrants(ctx context.Context, reason string) (Nodes, error) {
-	return answer[Nodes](ctx, c, http.MethodPost, "/v1/nodes/resume", nil, map[string]any{"reason": reason})
+	return doJSON[Nodes](ctx, c, http.MethodPost, "/v1/nodes/resume", nil, map[string]any{"reason": reason})
 }

@@ -24,17 +24,17 @@ import (
 const (
 	// redirectsMax is the limit of net/http.
 	redirectsMax = 10
-	// missingRouteMax is how long a waiter retries a proxy's 404 at a URL that has worked. Some proxies drop the route
+	// missingRouteTimeout is how long a waiter retries a proxy's 404 at a URL that has worked. Some proxies drop the route
 	// to a server while it restarts.
-	missingRouteMax = 30 * time.Second
+	missingRouteTimeout = 30 * time.Second
 
-	checkProxy = "check the URL, and pass the headers that a sign-in proxy needs, " +
+	proxyAdvice = "check the URL, and pass the headers that a sign-in proxy needs, " +
 		"as with PERMITD_HEADERS, one header on each line"
-	checkWebSockets = "a proxy may block WebSockets: make it pass WebSockets on"
+	webSocketAdvice = "a proxy may block WebSockets: make it pass WebSockets on"
 )
 
 var errForeignResponse = errors.New(
-	"invalid response from the server: it is not permitd's answer to this request; " + checkProxy,
+	"invalid response from the server: it is not permitd's answer to this request; " + proxyAdvice,
 )
 
 // follow sends a request, and follows the redirects that keep its method. After a 301, 302 or 303, net/http would turn
@@ -152,11 +152,11 @@ func refusalOf(response *http.Response, body []byte) *Problem {
 	} else if p.Status == http.StatusRequestHeaderFieldsTooLarge {
 		p.Detail += "; the token or a header is too long"
 	} else if isHandshake && p.Kind == "unexpected" && p.Status < http.StatusBadGateway {
-		p.Detail += "; " + checkWebSockets
+		p.Detail += "; " + webSocketAdvice
 	}
 	wantsSignIn := p.Status == http.StatusUnauthorized || p.Status == http.StatusForbidden
 	if p.Kind == "unexpected" && (p.Status < http.StatusBadRequest || wantsSignIn) {
-		p.Detail += "; " + checkProxy
+		p.Detail += "; " + proxyAdvice
 	}
 	return p
 }

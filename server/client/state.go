@@ -112,7 +112,7 @@ func (ch *channel) deliver(l *Lease, now time.Duration) {
 	case l.isLease():
 		ch.expire(l)
 	default: // No work has begun, so the grant can be undone.
-		ch.answer(l, &LostError{Reason: "expired", Detail: notRenewed})
+		ch.answer(l, &LostError{Reason: "expired", Detail: notRenewedDetail})
 		ch.withdraw(l)
 	}
 }
@@ -161,7 +161,7 @@ func (ch *channel) releaseLate(l *Lease) {
 	if !mayStillBeHeld && !hasUsage {
 		return
 	}
-	_ = ch.add(&Lease{ // This fails only after close, when nothing can be sent any more.
+	_ = ch.trackLocked(&Lease{ // This fails only after close, when nothing can be sent any more.
 		Grant: l.Grant, call: l.call, usage: l.usage, ctx: l.ctx, cancel: l.cancel, done: make(chan struct{}),
 		request: Request{Wait: max(cleanupTime, l.ttl()), ExclusiveKey: l.request.ExclusiveKey},
 		state:   stateReleasingLate, renewalsEnded: true, until: never,
@@ -177,7 +177,7 @@ func (ch *channel) expire(l *Lease) {
 		ch.releaseLate(l)
 		ch.forget(l)
 	} else {
-		ch.lose(l, "expired", notRenewed)
+		ch.lose(l, "expired", notRenewedDetail)
 	}
 }
 

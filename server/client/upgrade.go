@@ -14,13 +14,13 @@ type UpgradeStatus struct {
 
 // UpgradeStatus returns the cluster's storage format.
 func (c *Client) UpgradeStatus(ctx context.Context) (UpgradeStatus, error) {
-	return answer[UpgradeStatus](ctx, c, http.MethodGet, "/v1/upgrade", nil, nil)
+	return doJSON[UpgradeStatus](ctx, c, http.MethodGet, "/v1/upgrade", nil, nil)
 }
 
 // FinishUpgrade switches the cluster to the newest storage format, for good. It is refused while a server runs an older
 // release.
 func (c *Client) FinishUpgrade(ctx context.Context) (UpgradeStatus, error) {
-	return answer[UpgradeStatus](ctx, c, http.MethodPost, "/v1/upgrade/finish", nil, nil)
+	return doJSON[UpgradeStatus](ctx, c, http.MethodPost, "/v1/upgrade/finish", nil, nil)
 }
 
 // RotateSecret replaces the cluster's signing secret: all signed tokens end, and leases stay. It needs an operate token

@@ -83,7 +83,7 @@ type WhyAction struct {
 // Why explains why requests wait. text is the id of a request, a semaphore, a holder or a part of one; "" asks for the
 // longest waits. It is no error if nothing matches. The server must be 0.5 or newer.
 func (c *Client) Why(ctx context.Context, text string) (WhyAnswer, error) {
-	return answer[WhyAnswer](ctx, c, http.MethodGet, "/v1/why?"+url.Values{"q": {text}}.Encode(), nil, nil)
+	return doJSON[WhyAnswer](ctx, c, http.MethodGet, "/v1/why?"+url.Values{"q": {text}}.Encode(), nil, nil)
 }
 
 // Pause says who paused a semaphore or a template, when and why.

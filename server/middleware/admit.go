@@ -25,7 +25,7 @@ const (
 )
 
 // admit waits for a request's turn, and gives its ticket a lease or a place under the local limit.
-func (l *Limiter) admit(t *ticket) (err error) {
+func (l *Limiter) admit(t *requestState) (err error) {
 	select {
 	case l.waiting <- struct{}{}:
 		defer func() { <-l.waiting }()
@@ -48,17 +48,17 @@ func (l *Limiter) admit(t *ticket) (err error) {
 	defer func() {
 		t.report.Wait = time.Since(began)
 		if err == nil && t.report.Wait > halfCloseWait {
-			err = t.body.catchUp(&l.buffered)
+			err = t.body.checkCallerLeft(&l.buffered)
 		}
 	}()
-	if !l.down.Load() {
+	if !l.bypassed.Load() {
 		for err = l.acquire(t); l.cutToBurst(t.acquire.Cost, err); {
 			err = l.acquire(t)
 		}
 		if (l.cfg.LocalLimit == 0 && !l.cfg.DryRun) || !client.IsUnavailable(err) {
 			return err
 		}
-		if !l.down.Swap(true) && !l.cfg.DryRun {
+		if !l.bypassed.Swap(true) && !l.cfg.DryRun {
 			l.logFallback(t, err)
 		}
 	}
@@ -78,7 +78,7 @@ func (l *Limiter) admit(t *ticket) (err error) {
 	return err
 }
 
-func (l *Limiter) logFallback(t *ticket, cause error) {
+func (l *Limiter) logFallback(t *requestState, cause error) {
 	if t.consumes {
 		l.logging.Do(func() { l.cfg.Log.Warn("permitd is unavailable; letting all requests pass", "error", cause) })
 	} else {
@@ -90,7 +90,7 @@ func (l *Limiter) logFallback(t *ticket, cause error) {
 
 // acquire waits in permitd's queue, but for permitd itself only as long as UnavailableAfter. It may fail and still
 // leave a lease in the ticket.
-func (l *Limiter) acquire(t *ticket) (err error) {
+func (l *Limiter) acquire(t *requestState) (err error) {
 	caller := t.request.Context()
 	// The lease's context derives from ctx, and outlives the caller.
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(caller))
@@ -136,7 +136,7 @@ func (l *Limiter) acquire(t *ticket) (err error) {
 // sendUntilAnswered outlasts an outage until ctx ends. The client gives up on the server when the request's Wait is
 // over, which with NoWait is at once. A request that can go on without permitd, or that has a Timeout of its own, is
 // not sent again.
-func (l *Limiter) sendUntilAnswered(ctx context.Context, t *ticket, request client.Request) error {
+func (l *Limiter) sendUntilAnswered(ctx context.Context, t *requestState, request client.Request) error {
 	retries := l.cfg.LocalLimit == 0 && !l.cfg.DryRun && request.Timeout == 0
 	waitEnd := time.Now().Add(request.Wait)
 	for {
@@ -155,7 +155,7 @@ func (l *Limiter) sendUntilAnswered(ctx context.Context, t *ticket, request clie
 }
 
 // send makes one acquire or consume, and puts its result into the ticket.
-func (l *Limiter) send(ctx context.Context, t *ticket, request client.Request) (err error) {
+func (l *Limiter) send(ctx context.Context, t *requestState, request client.Request) (err error) {
 	if t.consumes {
 		consumed, err := l.cfg.Client.Consume(ctx, t.semaphore, request)
 		t.balances = enforcedBudgets(consumed.Budgets, consumed.Trial)
@@ -163,7 +163,7 @@ func (l *Limiter) send(ctx context.Context, t *ticket, request client.Request) (
 	}
 	t.lease, err = l.cfg.Client.Acquire(ctx, t.semaphore, request)
 	if err == nil && len(l.cfg.Estimate) > 0 {
-		l.trialBursts.learn(t)
+		l.trialBursts.record(t)
 	}
 	return err
 }
@@ -194,7 +194,7 @@ func (l *Limiter) probe() {
 			return
 		}
 	}
-	if l.down.Swap(false) {
+	if l.bypassed.Swap(false) {
 		l.logging.Do(func() { l.cfg.Log.Info("permitd is available again") })
 	}
 }

@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	// bufferMax is how many bytes of a request body are read ahead.
-	bufferMax = 1 << 20
-	// socketsMax is about how many bytes the sockets of a connection hold.
-	socketsMax = 8 << 20
+	// readAheadBytesMax is how many bytes of a request body are read ahead.
+	readAheadBytesMax = 1 << 20
+	// socketBytesMax is about how many bytes the sockets of a connection hold.
+	socketBytesMax = 8 << 20
 	// bodyTimeout is how long a body that fits the buffer may take to arrive. For any other body, it is the longest
 	// wait for the next bytes.
 	bodyTimeout = time.Minute
@@ -29,7 +29,7 @@ const (
 // response has begun.
 var ErrIncompleteBody = errors.New("the request body did not arrive completely")
 
-// requestBody reads a body ahead of the handler, by up to bufferMax: net/http notices that a caller has left only once
+// requestBody reads a body ahead of the handler, by up to readAheadBytesMax: net/http notices that a caller has left only once
 // it has read the whole body. What has arrived is available at once, so a streamed body still streams.
 type requestBody struct {
 	// source is the original request. net/http writes to its Trailer while the body is read.
@@ -50,9 +50,9 @@ type requestBody struct {
 	// duplex means that the response has begun, so the caller may pause.
 	duplex  bool
 	stalled bool
-	// extra is how many bytes the buffer may have beyond bufferMax.
+	// extra is how many bytes the buffer may have beyond readAheadBytesMax.
 	extra int
-	// uncount takes what catchUp has read out of the limiter's total. It may be nil.
+	// uncount takes what checkCallerLeft has read out of the limiter's total. It may be nil.
 	uncount func()
 }
 
@@ -95,7 +95,7 @@ func (b *requestBody) await() error {
 		return nil
 	}
 	b.start()
-	if b.source.ContentLength < 0 || b.source.ContentLength > bufferMax {
+	if b.source.ContentLength < 0 || b.source.ContentLength > readAheadBytesMax {
 		return nil
 	}
 	select {
@@ -124,7 +124,7 @@ func (b *requestBody) fill(filled func()) {
 		b.buffer.Write(chunk[:n])
 		b.err = err
 		b.changed.Broadcast()
-		for err == nil && b.buffer.Len() > bufferMax+b.extra && !b.closed {
+		for err == nil && b.buffer.Len() > readAheadBytesMax+b.extra && !b.closed {
 			filled() // a body that an outer middleware decompresses is longer than its Content-Length
 			b.changed.Wait()
 		}
@@ -133,28 +133,28 @@ func (b *requestBody) fill(filled func()) {
 	}
 }
 
-// catchUp returns an error if the caller has left behind a body that fills the buffer. Its close shows only after the
+// checkCallerLeft returns an error if the caller has left behind a body that fills the buffer. Its close shows only after the
 // bytes that the sockets still hold, so those are read first. They count in total until Close, and are not read if that
-// could pass callsMax.
-func (b *requestBody) catchUp(total *atomic.Int64) error {
+// could pass bufferedBytesMax.
+func (b *requestBody) checkCallerLeft(total *atomic.Int64) error {
 	b.mu.Lock()
-	full := b.buffer.Len() > bufferMax
+	full := b.buffer.Len() > readAheadBytesMax
 	b.mu.Unlock()
 	if !full {
 		return nil
 	}
-	defer total.Add(-socketsMax)
-	if total.Add(socketsMax) > callsMax {
+	defer total.Add(-socketBytesMax)
+	if total.Add(socketBytesMax) > bufferedBytesMax {
 		return nil
 	}
-	b.setExtra(socketsMax)
+	b.setExtra(socketBytesMax)
 	defer b.setExtra(0)
 	defer time.AfterFunc(halfCloseWait, func() { b.setExtra(0) }).Stop()
 	b.mu.Lock()
-	for b.err == nil && b.buffer.Len() <= bufferMax+b.extra {
+	for b.err == nil && b.buffer.Len() <= readAheadBytesMax+b.extra {
 		b.changed.Wait()
 	}
-	grown := int64(b.buffer.Len() - bufferMax)
+	grown := int64(b.buffer.Len() - readAheadBytesMax)
 	total.Add(grown)
 	b.uncount = sync.OnceFunc(func() { total.Add(-grown) })
 	b.mu.Unlock()

@@ -47,7 +47,7 @@ func (l *Limiter) answerGateway(w http.ResponseWriter, call *http.Request) {
 	if call.ContentLength != 0 { // A gateway may announce a body that it does not send, and net/http would wait for it.
 		w.Header().Set("Connection", "close")
 	}
-	t := &ticket{semaphore: l.cfg.Semaphore, consumes: true}
+	t := &requestState{semaphore: l.cfg.Semaphore, consumes: true}
 	if l.cfg.Observe != nil {
 		defer func() { l.cfg.Observe(t.report) }()
 	}

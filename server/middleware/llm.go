@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	// callMax is the largest JSON request that is read whole, in bytes.
-	callMax = 64 << 20
-	// callsMax limits the bytes of all such requests that wait, and of uploads that have waited. The first bufferMax
+	// callBytesMax is the largest JSON request that is read whole, in bytes.
+	callBytesMax = 64 << 20
+	// bufferedBytesMax limits the bytes of all such requests that wait, and of uploads that have waited. The first readAheadBytesMax
 	// bytes of each do not count.
-	callsMax = 256 << 20
+	bufferedBytesMax = 256 << 20
 )
 
 // burstInDetail finds the burst in a refusal of release 0.3, which has no field for it.
@@ -53,7 +53,7 @@ func (l *Limiter) parseCosts() (err error) {
 
 // readCall takes model, deployment and cost from a request to a model API, as far as they are needed. It fails if the
 // body is too large, does not arrive, or names two models.
-func (l *Limiter) readCall(t *ticket) (err error) {
+func (l *Limiter) readCall(t *requestState) (err error) {
 	r := t.request
 	attributes := t.acquire.Attributes
 	if len(l.tokenBudgets) > 0 {
@@ -77,7 +77,7 @@ func (l *Limiter) readCall(t *ticket) (err error) {
 	}
 	call, err := usage.ReadCall(cleaned, &callReader{ticket: t, total: &l.buffered, began: time.Now()})
 	read := len(call.Body)
-	t.least.Input = call.Estimate.Input
+	t.leastTokens.Input = call.Estimate.Input
 	if err == nil && askForUsage {
 		t.hideUsage = call.AskForUsage()
 	}
@@ -112,16 +112,16 @@ func (l *Limiter) lacksDeployment(attributes map[string]string) bool {
 }
 
 // waiveTokens notes that a request is expected to use no tokens.
-func (l *Limiter) waiveTokens(t *ticket) {
+func (l *Limiter) waiveTokens(t *requestState) {
 	for _, budget := range l.tokenBudgets {
-		t.free = true
+		t.usesNoTokens = true
 		t.acquire.Cost[budget] = 0
 	}
 }
 
 // callReader bounds the time and the memory that reading a whole request takes.
 type callReader struct {
-	ticket *ticket
+	ticket *requestState
 	// total counts the buffered bytes of all tickets.
 	total *atomic.Int64
 	began time.Time
@@ -130,17 +130,17 @@ type callReader struct {
 
 func (c *callReader) Read(p []byte) (int, error) {
 	switch {
-	case c.read >= callMax:
-		detail := fmt.Sprintf("the request has more than %d MiB of JSON", callMax>>20)
+	case c.read >= callBytesMax:
+		detail := fmt.Sprintf("the request has more than %d MiB of JSON", callBytesMax>>20)
 		return 0, &refusal{http.StatusRequestEntityTooLarge, "too_large", detail}
-	case c.read > bufferMax && c.total.Load() > callsMax:
+	case c.read > readAheadBytesMax && c.total.Load() > bufferedBytesMax:
 		return 0, client.ErrOverloaded
-	case time.Since(c.began) > bodyTimeout*time.Duration(1+c.read/bufferMax):
+	case time.Since(c.began) > bodyTimeout*time.Duration(1+c.read/readAheadBytesMax):
 		return 0, ErrIncompleteBody
 	}
-	n, err := c.ticket.body.Read(p[:min(len(p), callMax-c.read)])
+	n, err := c.ticket.body.Read(p[:min(len(p), callBytesMax-c.read)])
 	c.read += n
-	if c.read > bufferMax {
+	if c.read > readAheadBytesMax {
 		c.ticket.buffered += int64(n)
 		c.total.Add(int64(n))
 	}
@@ -174,11 +174,11 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 
 // completeUsage adds to the amounts found in a response what is known without them. It returns the budgets that a
 // successful response, or one that delivered output, should have told of. t.report.Cost must have the estimates.
-func (l *Limiter) completeUsage(t *ticket, used map[string]int64, status int) (missing []string) {
-	failed := t.unsent() || (!t.cut && status >= http.StatusMultipleChoices)
+func (l *Limiter) completeUsage(t *requestState, used map[string]int64, status int) (missing []string) {
+	failed := t.unsent() || (!t.aborted && status >= http.StatusMultipleChoices)
 	for _, budget := range l.tokenBudgets {
 		_, found := used[budget]
-		usedNothing := (failed || t.free) && !found
+		usedNothing := (failed || t.usesNoTokens) && !found
 		if usedNothing || usage.Free(t.request.Method) { // A GET may show the usage of an earlier call.
 			used[budget] = 0
 		}
@@ -187,12 +187,12 @@ func (l *Limiter) completeUsage(t *ticket, used map[string]int64, status int) (m
 		if _, found := used[s.Budget]; found || failed {
 			continue
 		}
-		if !t.cut || t.least.Output > 0 {
+		if !t.aborted || t.leastTokens.Output > 0 {
 			missing = append(missing, s.Budget)
 		}
 		// A model that failed did not write the rest of its maximum output.
 		stopped := t.modelFailed && l.cfg.Estimate[s.Budget] != ""
-		if least := s.Part.Of(t.least); s.Part != "" && (stopped || least > t.report.Cost[s.Budget]) {
+		if least := s.Part.Of(t.leastTokens); s.Part != "" && (stopped || least > t.report.Cost[s.Budget]) {
 			used[s.Budget] = least
 		}
 	}

@@ -32,9 +32,9 @@ import (
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
-// lateResponseWait bounds how long a release waits for the status of a handler that returned without one. Echo writes a
+// lateResponseTimeout bounds how long a release waits for the status of a handler that returned without one. Echo writes a
 // handler's error only when all middleware has returned.
-const lateResponseWait = time.Second
+const lateResponseTimeout = time.Second
 
 // Config says what each HTTP request acquires. Zero fields take the default that their comment names.
 type Config struct {
@@ -134,7 +134,7 @@ type Limiter struct {
 	tokenBudgets []string
 	askForUsage  bool
 	trialBursts  trialBursts
-	// buffered is the number of bytes that count against callsMax.
+	// buffered is the number of bytes that count against bufferedBytesMax.
 	buffered atomic.Int64
 
 	// holds ends when EndOverloadHolds calls endHolds.
@@ -143,9 +143,9 @@ type Limiter struct {
 	// kept is what KeptPermits returns.
 	kept atomic.Int64
 
-	// down says that permitd is bypassed.
-	down    atomic.Bool
-	probing atomic.Bool
+	// bypassed says that permitd is bypassed.
+	bypassed atomic.Bool
+	probing  atomic.Bool
 	// queueing says that the latest news about a waiting request was its place in the queue, and not an outage.
 	queueing atomic.Bool
 	// stopping says that Wait was called.
@@ -156,8 +156,8 @@ type Limiter struct {
 	logging stall.Log
 }
 
-// ticket is the state of one HTTP request.
-type ticket struct {
+// requestState is the state of one HTTP request.
+type requestState struct {
 	// request is the request as the handler gets it.
 	request  *http.Request
 	body     *requestBody
@@ -168,8 +168,8 @@ type ticket struct {
 	acquire   client.Request
 	// buffered is this ticket's part of Limiter.buffered.
 	buffered int64
-	// free means that the request is expected to use no tokens.
-	free bool
+	// usesNoTokens means that the request is expected to use no tokens.
+	usesNoTokens bool
 	// hideUsage means that the caller did not ask for its stream's usage.
 	hideUsage bool
 
@@ -181,18 +181,18 @@ type ticket struct {
 	lease *client.Lease
 	// local means that the request has a place under the local limit.
 	local bool
-	// cut means that the request ended before its work did.
-	cut bool
+	// aborted means that the request ended before its work did.
+	aborted bool
 
-	// least is what a call to a model has cost at least.
-	least usage.Tokens
+	// leastTokens is what a call to a model has cost at least.
+	leastTokens usage.Tokens
 	// modelFailed means that the model's reply has ended in an error.
 	modelFailed bool
 	// retryDelay is the delay that the body of the response asks for.
 	retryDelay time.Duration
 }
 
-func (t *ticket) unsent() bool { return t.exchange.Result == exchange.Unsent }
+func (t *requestState) unsent() bool { return t.exchange.Result == exchange.Unsent }
 
 // New checks a configuration. It does not contact the server.
 func New(cfg Config) (*Limiter, error) {
@@ -242,7 +242,7 @@ func (l *Limiter) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		l.active.Add(1)
 		defer l.active.Done()
-		t := &ticket{semaphore: l.cfg.Semaphore}
+		t := &requestState{semaphore: l.cfg.Semaphore}
 		ctx, cancel := context.WithCancelCause(exchange.With(r.Context(), &t.exchange))
 		defer cancel(nil)
 		t.request, t.body = readAhead(ctx, r)
@@ -271,7 +271,7 @@ func (l *Limiter) Wait() {
 }
 
 // enter reports whether a request goes on to the handler, and otherwise answers it.
-func (l *Limiter) enter(t *ticket, w http.ResponseWriter) bool {
+func (l *Limiter) enter(t *requestState, w http.ResponseWriter) bool {
 	r := t.request
 	if l.pass.match(r) {
 		t.report.Outcome = Passed
@@ -283,7 +283,7 @@ func (l *Limiter) enter(t *ticket, w http.ResponseWriter) bool {
 	switch err := l.admit(t); {
 	case err != nil:
 		var no refusal
-		if no, t.report.Outcome = l.explain(t, err); !l.cfg.DryRun || t.report.Outcome == Left {
+		if no, t.report.Outcome = l.refusalFor(t, err); !l.cfg.DryRun || t.report.Outcome == Left {
 			no.send(w, r.URL.Path, err)
 			return false
 		}
@@ -306,18 +306,18 @@ func (l *Limiter) enter(t *ticket, w http.ResponseWriter) bool {
 
 // finish cleans up after a request. It frees the permit in the background: the end of the response is not sent until
 // the handler returns.
-func (l *Limiter) finish(t *ticket, w *responseWriter, panicked bool) {
+func (l *Limiter) finish(t *requestState, w *responseWriter, panicked bool) {
 	_ = t.body.Close()
 	if form := t.request.MultipartForm; form != nil && form != t.body.source.MultipartForm {
 		_ = form.RemoveAll() // net/http knows only the temporary files of its own request
 	}
-	t.cut = w.cutShort(panicked)
-	if t.report.Outcome == Served && (t.cut || t.unsent()) {
+	t.aborted = w.cutShort(panicked)
+	if t.report.Outcome == Served && (t.aborted || t.unsent()) {
 		t.report.Outcome = Aborted
 	}
 	used := w.finish()
 	gatewayFailed := w.status == http.StatusBadGateway || w.status == http.StatusGatewayTimeout
-	mayWorkOn := !t.unsent() && (t.cut || w.hijacked || gatewayFailed)
+	mayWorkOn := !t.unsent() && (t.aborted || w.hijacked || gatewayFailed)
 	l.active.Go(func() {
 		if t.lease != nil || (!t.unsent() && t.report.Outcome != Passed) {
 			l.settle(t, w, used)
@@ -343,7 +343,7 @@ func (l *Limiter) finish(t *ticket, w *responseWriter, panicked bool) {
 }
 
 // release gives back a request's lease or its place under the local limit, if it has either.
-func (l *Limiter) release(t *ticket) {
+func (l *Limiter) release(t *requestState) {
 	if t.local {
 		<-l.local
 	} else if t.lease != nil {
@@ -355,12 +355,12 @@ func (l *Limiter) release(t *ticket) {
 
 // settle reports the cost of a response, and gives cost and backoff to the lease. A request under the local limit, or
 // one that a dry run let through, has no lease.
-func (l *Limiter) settle(t *ticket, w *responseWriter, used map[string]int64) {
+func (l *Limiter) settle(t *requestState, w *responseWriter, used map[string]int64) {
 	if served := t.body.source.Context().Done(); served != nil {
 		select {
 		case <-w.begun:
 		case <-served:
-		case <-time.After(lateResponseWait):
+		case <-time.After(lateResponseTimeout):
 		}
 	}
 	status := http.StatusOK
@@ -391,7 +391,7 @@ func (l *Limiter) settle(t *ticket, w *responseWriter, used map[string]int64) {
 }
 
 // estimates returns what a request has paid at its grant, or would have paid, in the budgets that Config names.
-func (l *Limiter) estimates(t *ticket) map[string]int64 {
+func (l *Limiter) estimates(t *requestState) map[string]int64 {
 	cost := map[string]int64{}
 	maps.Copy(cost, t.acquire.Cost)
 	if t.lease == nil {

@@ -150,7 +150,7 @@ func TestAnUploadMayBeSlowButMayStallOnlyOnceTheResponseHasBegun(t *testing.T) {
 				_ = caller.Close()
 			}()
 			r, body := readAhead(t.Context(), httptest.NewRequest("POST", "/", source))
-			w := &responseWriter{ResponseWriter: httptest.NewRecorder(), ticket: &ticket{request: r, body: body}, begun: make(chan struct{})}
+			w := &responseWriter{ResponseWriter: httptest.NewRecorder(), ticket: &requestState{request: r, body: body}, begun: make(chan struct{})}
 			if err := body.await(); err != nil {
 				t.Fatal(err)
 			}
@@ -203,12 +203,12 @@ func TestReadingAWholeRequestIsBounded(t *testing.T) {
 		read   int
 		others int64
 		age    time.Duration
-	}{413: {read: callMax - 1}, 429: {read: bufferMax, others: callsMax}, 400: {age: 2 * bodyTimeout}} {
-		l, ticket := &Limiter{}, &ticket{}
+	}{413: {read: callBytesMax - 1}, 429: {read: readAheadBytesMax, others: bufferedBytesMax}, 400: {age: 2 * bodyTimeout}} {
+		l, ticket := &Limiter{}, &requestState{}
 		ticket.request, ticket.body = readAhead(t.Context(), httptest.NewRequest("POST", "/", strings.NewReader("more")))
 		l.buffered.Store(before.others)
 		_, err := io.ReadAll(&callReader{ticket: ticket, total: &l.buffered, began: time.Now().Add(-before.age), read: before.read})
-		if no, _ := l.explain(ticket, err); no.status != status || l.buffered.Load()-ticket.buffered != before.others {
+		if no, _ := l.refusalFor(ticket, err); no.status != status || l.buffered.Load()-ticket.buffered != before.others {
 			t.Errorf("got the refusal %+v and %d buffered bytes of others, want status %d and %d bytes",
 				no, l.buffered.Load()-ticket.buffered, status, before.others)
 		}
@@ -246,11 +246,11 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 		others          int64         // bytes that other requests have buffered
 		leaves, noticed bool
 	}{
-		{size: 3 * bufferMax, others: callsMax - bufferMax, leaves: true},
-		{size: 3 * bufferMax, leaves: true, noticed: true},
-		{size: 3 * bufferMax},
-		{size: 3 * bufferMax, pause: time.Second},
-		{size: 2 * socketsMax, leaves: true},
+		{size: 3 * readAheadBytesMax, others: bufferedBytesMax - readAheadBytesMax, leaves: true},
+		{size: 3 * readAheadBytesMax, leaves: true, noticed: true},
+		{size: 3 * readAheadBytesMax},
+		{size: 3 * readAheadBytesMax, pause: time.Second},
+		{size: 2 * socketBytesMax, leaves: true},
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			ctx, leave := context.WithCancel(t.Context())
@@ -269,12 +269,12 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 			var total atomic.Int64
 			total.Store(test.others)
 			began := time.Now()
-			if err := body.catchUp(&total); (err != nil) != test.noticed || time.Since(began) > halfCloseWait+closeWait {
+			if err := body.checkCallerLeft(&total); (err != nil) != test.noticed || time.Since(began) > halfCloseWait+closeWait {
 				t.Errorf("%+v: catchUp returned %v after %v, want an error exactly if noticed, within %v",
 					test, err, time.Since(began), halfCloseWait+closeWait)
 			}
-			if counted := total.Load() - test.others; (counted >= 2*bufferMax) != (test.others == 0) {
-				t.Errorf("%+v: %d bytes are counted, want at least %d exactly if others is 0", test, counted, 2*bufferMax)
+			if counted := total.Load() - test.others; (counted >= 2*readAheadBytesMax) != (test.others == 0) {
+				t.Errorf("%+v: %d bytes are counted, want at least %d exactly if others is 0", test, counted, 2*readAheadBytesMax)
 			}
 			if n, err := io.Copy(io.Discard, r.Body); int(n) != test.size || err != nil {
 				t.Errorf("%+v: read %d bytes, %v, want %d and no error", test, n, err, test.size)
@@ -302,11 +302,11 @@ func TestNoPathMakesACallFree(t *testing.T) {
 	} {
 		tokens := map[string]string{"tokens": "llm"}
 		for _, cfg := range []Config{{Estimate: tokens}, {Used: tokens, Request: client.Request{Cost: map[string]int64{"tokens": 9}}}} {
-			l, ticket := &Limiter{cfg: cfg}, &ticket{acquire: client.Request{Attributes: map[string]string{}}}
+			l, ticket := &Limiter{cfg: cfg}, &requestState{acquire: client.Request{Attributes: map[string]string{}}}
 			ticket.request, ticket.body = readAhead(t.Context(), httptest.NewRequest("POST", test.path, strings.NewReader(test.body)))
-			if err := errors.Join(l.parseCosts(), l.readCall(ticket)); err != nil || ticket.free != test.free || (ticket.acquire.Cost["tokens"] == 0) != test.free {
+			if err := errors.Join(l.parseCosts(), l.readCall(ticket)); err != nil || ticket.usesNoTokens != test.free || (ticket.acquire.Cost["tokens"] == 0) != test.free {
 				t.Errorf("%+v: got free %v, cost %v, error %v, want free %v, tokens unless free, and no error",
-					test, ticket.free, ticket.acquire.Cost, err, test.free)
+					test, ticket.usesNoTokens, ticket.acquire.Cost, err, test.free)
 			}
 		}
 	}

@@ -20,7 +20,7 @@ func (l *Limiter) EndOverloadHolds() { l.endHolds() }
 func (l *Limiter) KeptPermits() int { return int(l.kept.Load()) }
 
 // keepsPermit reports whether a request that has ended keeps its permit because of an overload.
-func (l *Limiter) keepsPermit(t *ticket, w *responseWriter) bool {
+func (l *Limiter) keepsPermit(t *requestState, w *responseWriter) bool {
 	enabled := l.cfg.OverloadHold > 0 && !l.cfg.DryRun && l.holds.Err() == nil
 	if !enabled || t.exchange.Permit == nil {
 		return false
@@ -38,7 +38,7 @@ func (l *Limiter) keepsPermit(t *ticket, w *responseWriter) bool {
 }
 
 // keepThenRelease releases a request's permit after a random time, or when the lease or all holds end.
-func (l *Limiter) keepThenRelease(t *ticket) {
+func (l *Limiter) keepThenRelease(t *requestState) {
 	// The lease refers to the ticket, which must not keep the body and the connection in memory.
 	t.request = nil
 	t.body = nil
@@ -56,7 +56,7 @@ func (l *Limiter) keepThenRelease(t *ticket) {
 }
 
 // permits returns how many permits a request has of its own semaphore. A place under the local limit counts as one.
-func (t *ticket) permits() int64 {
+func (t *requestState) permits() int64 {
 	if t.local {
 		return 1
 	}

@@ -34,9 +34,9 @@ type refusal struct {
 
 func (r *refusal) Error() string { return r.detail }
 
-// explain returns the refusal and the outcome for an error of admit. What is wrong with permitd or the configuration is
+// refusalFor returns the refusal and the outcome for an error of admit. What is wrong with permitd or the configuration is
 // logged, and not told to callers.
-func (l *Limiter) explain(t *ticket, err error) (refusal, Outcome) {
+func (l *Limiter) refusalFor(t *requestState, err error) (refusal, Outcome) {
 	if own, ok := errors.AsType[*refusal](err); ok {
 		return *own, Invalid
 	}

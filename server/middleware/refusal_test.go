@@ -18,7 +18,7 @@ func TestCallersAreNotToldTheCommandsOfOperators(t *testing.T) {
 		"0 of 1000000 permits of db are in use, 2 requests wait; it is paused":                            "db grants nothing now; it is paused",
 		"db has the limit 1000000, and the request takes 2000000 permits; raise it with `permitd resize`": "db cannot grant 2000000 permits to one request",
 	} {
-		got, _ := new(Limiter).explain(nil, &client.Problem{Status: http.StatusLocked, Kind: "no_permit", Detail: detail})
+		got, _ := new(Limiter).refusalFor(nil, &client.Problem{Status: http.StatusLocked, Kind: "no_permit", Detail: detail})
 		if got.detail != want {
 			t.Errorf("got %q, want %q", got.detail, want)
 		}

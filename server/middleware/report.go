@@ -52,10 +52,10 @@ func (l *Limiter) Waiting() int { return len(l.waiting) }
 
 // Bypassing reports whether requests currently run without a permit because permitd was unavailable. That happens only
 // with LocalLimit or DryRun.
-func (l *Limiter) Bypassing() bool { return l.down.Load() }
+func (l *Limiter) Bypassing() bool { return l.bypassed.Load() }
 
 // warn logs each message, which must be a constant, at most once in logEvery.
-func (l *Limiter) warn(t *ticket, message string, args ...any) {
+func (l *Limiter) warn(t *requestState, message string, args ...any) {
 	if limit, _ := l.logs.LoadOrStore(message, &throttle{}); limit.(*throttle).allow(logEvery) {
 		log := l.cfg.Log.With("semaphore", t.semaphore)
 		l.logging.Do(func() { log.Warn(message, args...) })

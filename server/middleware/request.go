@@ -193,7 +193,7 @@ func (l *Limiter) isHeader(attribute string) bool {
 }
 
 // prepare fills in what a request acquires, or returns why the request is refused.
-func (l *Limiter) prepare(t *ticket) error {
+func (l *Limiter) prepare(t *requestState) error {
 	t.acquire = l.describe(t.request)
 	if err := l.readCall(t); err != nil {
 		return err

@@ -35,7 +35,7 @@ func isOverload(status int) bool {
 // responseWriter watches a response pass.
 type responseWriter struct {
 	http.ResponseWriter
-	ticket  *ticket
+	ticket  *requestState
 	sources []usage.Source
 	// meter is nil until the final status is written.
 	meter    *usage.Meter
@@ -138,13 +138,13 @@ func (w *responseWriter) finish() map[string]int64 {
 	}
 	t := w.ticket
 	seen := meter.Seen()
-	t.least = usage.Tokens{Input: max(t.least.Input, seen.Input), Output: seen.Output}
+	t.leastTokens = usage.Tokens{Input: max(t.leastTokens.Input, seen.Input), Output: seen.Output}
 	t.modelFailed = meter.Failed()
 	t.retryDelay = retryDelay(w.overloadBody)
 	if t.retryDelay == 0 && !usage.Free(t.request.Method) { // A GET may show the error of an earlier call.
 		t.retryDelay = min(meter.Delay(), backoffMax)
 	}
-	return meter.Finish(w.Header(), t.cut)
+	return meter.Finish(w.Header(), t.aborted)
 }
 
 // retryDelay reads the delay in the start of a body, which may be compressed with gzip. 0: there is none.

@@ -34,12 +34,12 @@ type trialBursts struct {
 type burstOwner struct{ semaphore, tenant string }
 
 // ownerOf needs mu.
-func (b *trialBursts) ownerOf(t *ticket) burstOwner {
+func (b *trialBursts) ownerOf(t *requestState) burstOwner {
 	return burstOwner{t.semaphore, t.acquire.Attributes[b.shareBy[t.semaphore]]}
 }
 
 // cut lowers the estimated costs of a request to the bursts that the last grant to its tenant named.
-func (b *trialBursts) cut(t *ticket, estimated map[string]string) {
+func (b *trialBursts) cut(t *requestState, estimated map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for name, burst := range b.bursts[b.ownerOf(t)] {
@@ -49,8 +49,8 @@ func (b *trialBursts) cut(t *ticket, estimated map[string]string) {
 	}
 }
 
-// learn notes the bursts of a request's lease, or that the trial is over.
-func (b *trialBursts) learn(t *ticket) {
+// record notes the bursts of a request's lease, or that the trial is over.
+func (b *trialBursts) record(t *requestState) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	trial := t.lease.Trial

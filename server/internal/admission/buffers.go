@@ -19,8 +19,8 @@ const (
 	buffersDivisor = 16
 )
 
-// uploadWaitMax is how long an upload waits for those before it.
-const uploadWaitMax = time.Minute
+// uploadWaitTimeout is how long an upload waits for those before it.
+const uploadWaitTimeout = time.Minute
 
 // Buffers counts by user the bytes of large messages that are half received or half sent: the client decides how long
 // that takes.
@@ -67,7 +67,7 @@ func (b *Buffers) AwaitUpload(ctx context.Context, bytes int64) (release func(),
 	uploads := b.uploads
 	bytes = min(bytes, int64(b.quota.Limit))
 	b.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, uploadWaitMax)
+	ctx, cancel := context.WithTimeout(ctx, uploadWaitTimeout)
 	defer cancel()
 	if uploads.Acquire(ctx, bytes) != nil {
 		return nil, tooManyRequests("other large definitions or modules are being uploaded; try again later")

@@ -8,14 +8,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unheardMax is how long the other end may fail to acknowledge data. The system's own limit is a quarter of an hour.
-const unheardMax = 25 * time.Second
+// unacknowledgedTimeout is how long the other end may fail to acknowledge data. The system's own limit is a quarter of an hour.
+const unacknowledgedTimeout = 25 * time.Second
 
 // LimitSilence ends a connection whose other end has vanished while something was being sent to it.
 func LimitSilence(c net.Conn) {
 	control(c, func(fd int) {
 		// If this fails, the system's limit applies.
-		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(unheardMax.Milliseconds()))
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(unacknowledgedTimeout.Milliseconds()))
 	})
 }
 

@@ -22,7 +22,7 @@ import (
 // Real gateways are tested in deploy/tests/platforms.
 
 // forwardAuth starts a proxy on which each name that begins with api allows two requests a day.
-func forwardAuth(t *testing.T, changes ...func(*Config)) *rig {
+func forwardAuth(t *testing.T, changes ...func(*Config)) *fixture {
 	r := start(t, "", noWait, func(c *Config) {
 		c.ForwardAuth, c.Upstream, c.Semaphore = true, nil, "api"
 		for _, change := range changes {
@@ -37,14 +37,14 @@ func twoADay() client.Definition {
 	return client.Definition{Limit: 1, Limits: &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "2/24h"}}}}
 }
 
-// about returns the headers with which a gateway asks about a request such as "GET /".
-func about(request, address string) string {
+// forwardedHeaders returns the headers with which a gateway asks about a request such as "GET /".
+func forwardedHeaders(request, address string) string {
 	method, uri, _ := strings.Cut(request, " ")
 	return fmt.Sprintf("X-Forwarded-Method: %s\nX-Forwarded-Uri: %s\nX-Forwarded-For: %s\n", method, uri, address)
 }
 
-// answers sends a call such as "GET /" with these lines of headers, and checks the status.
-func (r *rig) answers(status int, call, headers string) (http.Header, string) {
+// expectRawStatus sends a call such as "GET /" with these lines of headers, and checks the status.
+func (r *fixture) expectRawStatus(status int, call, headers string) (http.Header, string) {
 	r.Helper()
 	conn := must(net.Dial("tcp", strings.TrimPrefix(r.url, "http://")))
 	defer func() { _ = conn.Close() }()
@@ -62,7 +62,7 @@ func TestForwardAuthAnswersWithTheRateLimitHeadersAndHoldsNoPermit(t *testing.T)
 	t.Parallel()
 	r := forwardAuth(t, func(c *Config) { c.Request.Cost = map[string]int64{"requests": 1} })
 	for i, status := range []int{200, 200, 429} {
-		header, _ := r.answers(status, "GET /", about("POST /orders", "192.0.2.1"))
+		header, _ := r.expectRawStatus(status, "GET /", forwardedHeaders("POST /orders", "192.0.2.1"))
 		left := max(0, 1-i)
 		if !strings.HasPrefix(header.Get("RateLimit"), fmt.Sprintf(`"requests";a=%d;r=%[1]d;`, left)) ||
 			header.Get("RateLimit-Policy") != `"requests";q=2;w=86400` || (header.Get("Retry-After") != "") != (status == 429) {
@@ -92,31 +92,31 @@ func TestNothingFromTheEndUserBecomesAKeyACostAnAddressOrARoute(t *testing.T) {
 	} {
 		for n, status := range []int{200, 200, 429} {
 			invented := fmt.Sprintf("X-Forwarded-For: 198.51.100.%d\nX-Real-Ip: 198.51.100.%[1]d\nForwarded: for=198.51.100.%[1]d\n", n)
-			r.answers(status, test.call, test.headers+invented+about(test.request, fmt.Sprintf("203.0.113.%d, 192.0.2.%d", n, i)))
+			r.expectRawStatus(status, test.call, test.headers+invented+forwardedHeaders(test.request, fmt.Sprintf("203.0.113.%d, 192.0.2.%d", n, i)))
 		}
 	}
-	r.answers(200, "POST /orders", about("GET /health?verbose", "192.0.2.0"))
+	r.expectRawStatus(200, "POST /orders", forwardedHeaders("GET /health?verbose", "192.0.2.0"))
 	r.awaitMetrics(`requests_total{outcome="passed"} 1`)
 }
 
 func TestACallThatDoesNotDescribeItsRequestIsRefusedEvenOnARouteThatPasses(t *testing.T) {
 	t.Parallel()
 	r := forwardAuth(t, func(c *Config) { c.Pass = []string{"/"} })
-	valid := about("GET /", "192.0.2.1")
+	valid := forwardedHeaders("GET /", "192.0.2.1")
 	tests := map[string]string{
-		strings.Replace(valid, "Method", "Other", 1): "X-Forwarded-Method",
-		strings.Replace(valid, "Uri", "Other", 1):    "X-Forwarded-Uri",
-		strings.Replace(valid, "-For:", "-To:", 1):   "X-Forwarded-For",
-		"X-Forwarded-Method: OPTIONS\n" + valid:      "X-Forwarded-Method",
-		"X-Forwarded-Uri: /health\n" + valid:         "X-Forwarded-Uri",
-		about("GET ", "192.0.2.1"):                   "X-Forwarded-Uri",
-		about("GET orders", "192.0.2.1"):             "X-Forwarded-Uri",
-		about("GET /%zz", "192.0.2.1"):               "X-Forwarded-Uri",
-		about("GET /", "192.0.2.1,"):                 "X-Forwarded-For",
-		about("GET /", "192.0.2.1, unknown"):         "X-Forwarded-For",
+		strings.Replace(valid, "Method", "Other", 1):    "X-Forwarded-Method",
+		strings.Replace(valid, "Uri", "Other", 1):       "X-Forwarded-Uri",
+		strings.Replace(valid, "-For:", "-To:", 1):      "X-Forwarded-For",
+		"X-Forwarded-Method: OPTIONS\n" + valid:         "X-Forwarded-Method",
+		"X-Forwarded-Uri: /health\n" + valid:            "X-Forwarded-Uri",
+		forwardedHeaders("GET ", "192.0.2.1"):           "X-Forwarded-Uri",
+		forwardedHeaders("GET orders", "192.0.2.1"):     "X-Forwarded-Uri",
+		forwardedHeaders("GET /%zz", "192.0.2.1"):       "X-Forwarded-Uri",
+		forwardedHeaders("GET /", "192.0.2.1,"):         "X-Forwarded-For",
+		forwardedHeaders("GET /", "192.0.2.1, unknown"): "X-Forwarded-For",
 	}
 	for headers, says := range tests {
-		if _, body := r.answers(400, "GET /", headers); !strings.Contains(body, says) {
+		if _, body := r.expectRawStatus(400, "GET /", headers); !strings.Contains(body, says) {
 			t.Errorf("with the headers %q: got %s, want it to contain %q", headers, body, says)
 		}
 	}
@@ -132,7 +132,7 @@ func TestTheAddressesOfOneNetworkShareALimit(t *testing.T) {
 		{"192.0.2.1", "192.0.2.1:4711", "::ffff:192.0.2.1"},
 	} {
 		for i, status := range []int{200, 200, 429} {
-			r.answers(status, "GET /", about("GET /", addresses[i]))
+			r.expectRawStatus(status, "GET /", forwardedHeaders("GET /", addresses[i]))
 		}
 	}
 }
@@ -149,20 +149,20 @@ func TestForwardAuthHasTenantsPoliciesAndHashedSecrets(t *testing.T) {
 	}, 0))
 	for key, statuses := range map[string][]int{"abc": {200, 429}, "other": {200, 200, 429}} {
 		for _, status := range statuses {
-			r.answers(status, "GET /", about("GET /", "192.0.2.1")+"X-Size: 1\nX-Api-Key: "+key+"\n")
+			r.expectRawStatus(status, "GET /", forwardedHeaders("GET /", "192.0.2.1")+"X-Size: 1\nX-Api-Key: "+key+"\n")
 		}
 	}
-	r.answers(403, "GET /", about("GET /", "192.0.2.1")+"X-Size: large\n")
+	r.expectRawStatus(403, "GET /", forwardedHeaders("GET /", "192.0.2.1")+"X-Size: large\n")
 }
 
 func TestForwardAuthWaitsIfToldToAndADryRunRefusesNothing(t *testing.T) {
 	t.Parallel()
-	valid := about("GET /", "192.0.2.1")
+	valid := forwardedHeaders("GET /", "192.0.2.1")
 	r := forwardAuth(t, func(c *Config) { c.Request.Wait, c.MaxWaiting = 24*time.Hour, 1 })
-	r.answers(200, "GET /", valid)
-	r.answers(200, "GET /", valid)
+	r.expectRawStatus(200, "GET /", valid)
+	r.expectRawStatus(200, "GET /", valid)
 	var waiter sync.WaitGroup
-	waiter.Go(func() { r.answers(200, "GET /", valid) })
+	waiter.Go(func() { r.expectRawStatus(200, "GET /", valid) })
 	testenv.AwaitEqual(t, "one request too many is limited", http.StatusTooManyRequests, func() int {
 		if r.status("api").Waiting == 0 {
 			return 0
@@ -178,14 +178,14 @@ func TestForwardAuthWaitsIfToldToAndADryRunRefusesNothing(t *testing.T) {
 
 	r = forwardAuth(t, func(c *Config) { c.DryRun = true })
 	for _, headers := range []string{valid, valid, valid, ""} {
-		r.answers(200, "GET /", headers)
+		r.expectRawStatus(200, "GET /", headers)
 	}
 	r.awaitMetrics(`requests_total{outcome="no_permit"} 1`, `requests_total{outcome="invalid"} 1`)
 }
 
 func TestAnOutageIs503OrLetsAllPassAndNeverLooksLikeALimit(t *testing.T) {
 	t.Parallel()
-	valid := about("GET /", "192.0.2.1")
+	valid := forwardedHeaders("GET /", "192.0.2.1")
 	frozen := must(net.Listen("tcp", "127.0.0.1:0"))
 	t.Cleanup(func() { _ = frozen.Close() })
 	unanswered := must(client.New(client.Config{URL: "http://" + frozen.Addr().String()}))
@@ -194,15 +194,15 @@ func TestAnOutageIs503OrLetsAllPassAndNeverLooksLikeALimit(t *testing.T) {
 		r := forwardAuth(t, func(c *Config) { c.Client, c.LocalLimit, c.UnavailableAfter = unanswered, localLimit, time.Millisecond })
 		var callers sync.WaitGroup
 		for range 20 {
-			callers.Go(func() { r.answers(status, "GET /", valid) })
+			callers.Go(func() { r.expectRawStatus(status, "GET /", valid) })
 		}
 		callers.Wait()
 	}
 	r := forwardAuth(t, func(c *Config) { c.Client, c.MaxWaiting = unanswered, 1 })
 	var first sync.WaitGroup
-	first.Go(func() { r.answers(503, "GET /", valid) })
+	first.Go(func() { r.expectRawStatus(503, "GET /", valid) })
 	r.awaitMetrics("waiting 1")
-	r.answers(503, "GET /", valid)
+	r.expectRawStatus(503, "GET /", valid)
 	_ = frozen.Close()
 	unanswered.Close()
 	first.Wait()
@@ -243,7 +243,7 @@ func TestARequestThatWaitsForNoBudgetStillWaitsForTheServer(t *testing.T) {
 				c.UnavailableAfter = time.Hour
 			}, test.change)
 			for _, status := range test.want {
-				r.answers(status, "GET /", about("GET /", "192.0.2.1"))
+				r.expectRawStatus(status, "GET /", forwardedHeaders("GET /", "192.0.2.1"))
 			}
 		})
 	}
@@ -251,7 +251,7 @@ func TestARequestThatWaitsForNoBudgetStillWaitsForTheServer(t *testing.T) {
 
 func TestASecondAPIKeyGivesNoFreshAllowance(t *testing.T) {
 	t.Parallel()
-	call := about("GET /", "192.0.2.1")
+	call := forwardedHeaders("GET /", "192.0.2.1")
 	headers := func(c *Config) { c.Headers = []string{"X-Api-Key", "Accept"} }
 	byTenant := forwardAuth(t, headers)
 	limits := &client.Limits{ShareBudgets: map[string]map[string]client.Budget{"*": twoADay().Budgets}}
@@ -270,11 +270,11 @@ func TestASecondAPIKeyGivesNoFreshAllowance(t *testing.T) {
 		{",real,,", 429},
 	} {
 		withKey := call + "X-Api-Key: " + test.key + "\n"
-		byTenant.answers(test.status, "GET /", withKey)
-		byName.answers(test.status, "GET /", withKey)
-		dryRun.answers(200, "GET /", withKey)
+		byTenant.expectRawStatus(test.status, "GET /", withKey)
+		byName.expectRawStatus(test.status, "GET /", withKey)
+		dryRun.expectRawStatus(200, "GET /", withKey)
 	}
-	byTenant.answers(429, "GET /", call+"X-Api-Key:\nX-Api-Key: real\nX-Api-Key: real\n")
+	byTenant.expectRawStatus(429, "GET /", call+"X-Api-Key:\nX-Api-Key: real\nX-Api-Key: real\n")
 }
 
 func TestForwardAuthAnnouncesOnlyEnforcedLimits(t *testing.T) {
@@ -282,7 +282,7 @@ func TestForwardAuthAnnouncesOnlyEnforcedLimits(t *testing.T) {
 	alone := forwardAuth(t, func(c *Config) { c.Semaphore = "trial" })
 	both := forwardAuth(t, func(c *Config) { c.Request.Also = map[string]int{"trial": 1} })
 	for _, test := range []struct {
-		*rig
+		*fixture
 		policy   string
 		statuses []int
 	}{
@@ -292,7 +292,7 @@ func TestForwardAuthAnnouncesOnlyEnforcedLimits(t *testing.T) {
 		stricter := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "1/24h"}}}
 		must(test.client.Put(t.Context(), "trial", client.Definition{ObserveOnly: true, Limits: stricter}, 0))
 		for i, status := range test.statuses {
-			header, _ := test.answers(status, "GET /", about("GET /", "192.0.2.1"))
+			header, _ := test.expectRawStatus(status, "GET /", forwardedHeaders("GET /", "192.0.2.1"))
 			if got := header.Get("RateLimit-Policy"); got != test.policy {
 				t.Errorf("call %d: got the policy %q, want %q", i, got, test.policy)
 			}
@@ -304,7 +304,7 @@ func TestARefusalDoesNotShowTheLimitOfAPureRate(t *testing.T) {
 	t.Parallel()
 	r := forwardAuth(t)
 	must(r.client.Put(t.Context(), "api", client.Definition{Paused: true, Limits: twoADay().Limits}, 0))
-	_, got := r.answers(429, "GET /", about("GET /", "192.0.2.1"))
+	_, got := r.expectRawStatus(429, "GET /", forwardedHeaders("GET /", "192.0.2.1"))
 	if !strings.Contains(got, "paused") || strings.Contains(got, "1000000") {
 		t.Errorf("got %s, want the pause and no limit", got)
 	}
@@ -325,7 +325,7 @@ func TestTheLocalLimitEndsWhenAnOutageTurnsIntoADeletedRoute(t *testing.T) {
 				c.Client = behind
 				c.LocalLimit = 1
 			})
-			r.expect(http.StatusOK, "GET", r.url, "")
+			r.expectStatus(http.StatusOK, "GET", r.url, "")
 			status.Store(deleted)
 			testenv.AwaitEqual(t, "requests are refused", http.StatusServiceUnavailable, func() int {
 				response := must(send(t.Context(), "GET", r.url, ""))

@@ -47,7 +47,7 @@ func TestAStreamWithoutUsagePaysItsInputAndTheOutputThatPassed(t *testing.T) {
 		if strings.HasPrefix(end, "left") {
 			<-r.Context().Done()
 		}
-	}), llm)
+	}), withModelLimits)
 	for of := range deltas {
 		for name, end := range ends {
 			body := fmt.Sprintf(`{"model":"%s-%s","max_tokens":%s,"input":%q}`, of, name, end.maximum, strings.Repeat("x", 200))
@@ -71,10 +71,10 @@ func TestAnthropicsCompactionIsChargedOnce(t *testing.T) {
 	t.Parallel()
 	const usage = `"usage":{"input_tokens":20,"iterations":[{"input_tokens":1000,"cache_read_input_tokens":200,"output_tokens":30,"type":"compaction"},` +
 		`{"type":"message","input_tokens":20,"output_tokens":4},{"type":"compaction","cache_creation_input_tokens":5000}],"output_tokens":4}`
-	r := start(t, serve(t, scripted), llm)
-	r.expect(200, "POST", r.url, `{"model":"whole",`+usage+`}`)
+	r := start(t, serve(t, scripted), withModelLimits)
+	r.expectStatus(200, "POST", r.url, `{"model":"whole",`+usage+`}`)
 	r.expectSpent("svc/whole", 6254)
-	r.expect(200, "POST", r.url+"?Content-Type=application/x-ndjson", `{"model":"stream"}`+"\n"+`{"type":"message_start","message":{`+usage+"}}\n"+
+	r.expectStatus(200, "POST", r.url+"?Content-Type=application/x-ndjson", `{"model":"stream"}`+"\n"+`{"type":"message_start","message":{`+usage+"}}\n"+
 		`{"type":"message_delta",`+usage+"}\n"+`{"type":"message_delta","usage":{"output_tokens":5,"iterations":null}}`+"\n")
 	r.expectSpent("svc/stream", 6255)
 }
@@ -141,7 +141,7 @@ func TestADelayInTheTextOfAnErrorBacksOffAndOneInAModelsTextDoesNot(t *testing.T
 		r.awaitFree("svc//" + name)
 		backoff := time.Duration(r.status("svc//"+name).BackoffMS) * time.Millisecond
 		if test.backsOff && backoff.Round(5*time.Minute) == 10*time.Minute {
-			r.expect(429, "POST", r.url+"/"+name, "")
+			r.expectStatus(429, "POST", r.url+"/"+name, "")
 		} else if test.backsOff || backoff != 0 {
 			t.Errorf("%s: got a backoff of %v, want about 10m if it backs off (%v), or else none",
 				name, backoff, test.backsOff)

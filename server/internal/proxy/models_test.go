@@ -20,7 +20,7 @@ func acceptWebSocket(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (r *rig) dial(path string) (status int) {
+func (r *fixture) dial(path string) (status int) {
 	ws, response, err := websocket.DefaultDialer.DialContext(r.Context(), "ws"+strings.TrimPrefix(r.url, "http")+path, nil)
 	if response == nil {
 		r.Fatal(err)
@@ -35,8 +35,8 @@ func TestAWebSocketToAModelIsCountedAndLoggedAsMissingUsage(t *testing.T) {
 	for _, used := range []map[string]string{{"tokens": "llm"}, nil} {
 		log := must(os.Create(filepath.Join(t.TempDir(), "log")))
 		t.Cleanup(func() { _ = log.Close() })
-		r := start(t, serve(t, acceptWebSocket), llm, func(c *Config) { c.Used, c.Log = used, slog.New(slog.NewTextHandler(log, nil)) })
-		r.expect(400, "GET", r.url+"/v1/responses", "")
+		r := start(t, serve(t, acceptWebSocket), withModelLimits, func(c *Config) { c.Used, c.Log = used, slog.New(slog.NewTextHandler(log, nil)) })
+		r.expectStatus(400, "GET", r.url+"/v1/responses", "")
 		r.awaitMetrics(`requests_total{outcome="served"} 1`, `missing_usage_total{budget="tokens"} 0`)
 		if status := r.dial("/v1/responses"); status != 101 {
 			t.Fatalf("the WebSocket handshake got status %d, want 101", status)
@@ -50,7 +50,7 @@ func TestAWebSocketToAModelIsCountedAndLoggedAsMissingUsage(t *testing.T) {
 
 func TestARefusedWebSocketGets426WithoutWaitingUnlessItsRoutePasses(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, acceptWebSocket), llm, func(c *Config) { c.RefuseWebSockets, c.Pass = true, []string{"GET /events"} })
+	r := start(t, serve(t, acceptWebSocket), withModelLimits, func(c *Config) { c.RefuseWebSockets, c.Pass = true, []string{"GET /events"} })
 	if refused, passed := r.dial("/v1/responses"), r.dial("/events"); refused != 426 || passed != 101 {
 		t.Errorf("WebSockets got %d on a limited route and %d on a passed one, want 426 and 101", refused, passed)
 	}
@@ -79,7 +79,7 @@ func TestAStreamThatReportsAnErrorPaysTheCountsSeen(t *testing.T) {
 		if w.(http.Flusher).Flush(); r.URL.Path == "/cut" {
 			panic(http.ErrAbortHandler)
 		}
-	}), llm)
+	}), withModelLimits)
 	for name, test := range tests {
 		for _, end := range []string{"/closed", "/cut"} {
 			if response, err := send(t.Context(), "POST", r.url+end+"?of="+name, `{"max_tokens":32000,"model":"`+name+end+`"}`); err == nil {
@@ -96,9 +96,9 @@ func TestABudgetOfOutputLimitsCallersThatNameNoMaximum(t *testing.T) {
 	r := start(t, serve(t, scripted), noWait, func(c *Config) {
 		c.Estimate, c.Used = map[string]string{"tokens": "llm:output"}, map[string]string{"tokens": "llm:output"}
 	})
-	r.expect(200, "POST", r.url, `{"usage":{"completion_tokens":100000}}`)
+	r.expectStatus(200, "POST", r.url, `{"usage":{"completion_tokens":100000}}`)
 	r.awaitFree("svc")
-	r.expect(429, "POST", r.url, `{}`)
+	r.expectStatus(429, "POST", r.url, `{}`)
 }
 
 func TestAzuresDeploymentNamesTheSemaphore(t *testing.T) {
@@ -109,18 +109,18 @@ func TestAzuresDeploymentNamesTheSemaphore(t *testing.T) {
 		"/openai/deployments/a/chat/completions": "a", "/deployments/b/embeddings": "b", "/OpenAI//Deployments/x/../c/embeddings": "c",
 		"/openai/v1/responses": "in-body",
 	} {
-		r.expect(200, "POST", r.url+path, `{"model":"in-body"}`)
+		r.expectStatus(200, "POST", r.url+path, `{"model":"in-body"}`)
 		r.expectSpent("svc/"+name, 1)
 	}
 	r = start(t, serve(t, scripted), byDeployment, func(c *Config) { c.Request.Attributes = map[string]string{"deployment": "fixed"} })
-	r.expect(200, "POST", r.url+"/openai/deployments/a/embeddings", `{"model":"m"}`)
+	r.expectStatus(200, "POST", r.url+"/openai/deployments/a/embeddings", `{"model":"m"}`)
 	r.expectSpent("svc/fixed", 1)
 }
 
 func TestTheAlertsNameMetricsThatTheProxyHas(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), llm)
-	_, metrics := r.expect(200, "GET", r.admin+"/metrics", "")
+	r := start(t, serve(t, scripted), withModelLimits)
+	_, metrics := r.expectStatus(200, "GET", r.admin+"/metrics", "")
 	names := regexp.MustCompile(`permitd_proxy_\w+`).FindAllString(string(must(os.ReadFile("../../../deploy/prometheus/permitd.rules.yml"))), -1)
 	if len(names) == 0 {
 		t.Error("no alert is about the proxy")

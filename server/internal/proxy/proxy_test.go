@@ -38,17 +38,17 @@ func serve(t *testing.T, handler http.HandlerFunc) string {
 	return server.URL
 }
 
-// rig is a proxy and a permitd, on which each name that begins with svc has 1 permit and 100,000 tokens.
-type rig struct {
+// fixture is a proxy and a permitd, on which each name that begins with svc has 1 permit and 100,000 tokens.
+type fixture struct {
 	*testing.T
 	url, admin string
 	client     *client.Client
 	signals    chan os.Signal
 }
 
-func start(t *testing.T, upstream string, changes ...func(*Config)) *rig {
+func start(t *testing.T, upstream string, changes ...func(*Config)) *fixture {
 	listener, admin := must(net.Listen("tcp", "127.0.0.1:0")), must(net.Listen("tcp", "127.0.0.1:0"))
-	r := &rig{t, "http://" + listener.Addr().String(), "http://" + admin.Addr().String(), permitdtest.Start(t).Client, make(chan os.Signal, 4)}
+	r := &fixture{t, "http://" + listener.Addr().String(), "http://" + admin.Addr().String(), permitdtest.Start(t).Client, make(chan os.Signal, 4)}
 	limits := &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "1/24h", Burst: 100_000}}}
 	must(r.client.PutTemplate(t.Context(), "svc*", client.Definition{Limit: 1, BackoffMax: "1h", Limits: limits}, 0))
 	cfg := Config{
@@ -69,13 +69,13 @@ func start(t *testing.T, upstream string, changes ...func(*Config)) *rig {
 	return r
 }
 
-func llm(c *Config) {
+func withModelLimits(c *Config) {
 	c.NameBy, c.Estimate, c.Used = "model", map[string]string{"tokens": "llm"}, map[string]string{"tokens": "llm"}
 }
 
 func noWait(c *Config) { c.Request.Wait = client.NoWait }
 
-func (r *rig) stop() {
+func (r *fixture) stop() {
 	r.signals <- os.Interrupt
 	r.signals <- os.Interrupt
 }
@@ -84,7 +84,7 @@ func send(ctx context.Context, method, url, body string) (*http.Response, error)
 	return (&http.Transport{DisableKeepAlives: true, DialContext: dial}).RoundTrip(must(http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))))
 }
 
-func (r *rig) expect(status int, method, url, body string) (http.Header, string) {
+func (r *fixture) expectStatus(status int, method, url, body string) (http.Header, string) {
 	r.Helper()
 	response := must(send(r.Context(), method, url, body))
 	text, _ := io.ReadAll(response.Body)
@@ -94,11 +94,11 @@ func (r *rig) expect(status int, method, url, body string) (http.Header, string)
 	return response.Header, string(text)
 }
 
-func (r *rig) status(name string) client.Status {
+func (r *fixture) status(name string) client.Status {
 	return must(r.client.Semaphore(r.Context(), name)).Status
 }
 
-func (r *rig) awaitFree(name string) {
+func (r *fixture) awaitFree(name string) {
 	r.Helper()
 	testenv.Await(r.T, name+" is free", func() (client.Status, bool) {
 		status := r.status(name)
@@ -106,7 +106,7 @@ func (r *rig) awaitFree(name string) {
 	})
 }
 
-func (r *rig) expectSpent(name string, want int64) {
+func (r *fixture) expectSpent(name string, want int64) {
 	r.Helper()
 	r.awaitFree(name)
 	if got := 100_000 - r.status(name).Balances["tokens"]; got != want {
@@ -114,11 +114,11 @@ func (r *rig) expectSpent(name string, want int64) {
 	}
 }
 
-func (r *rig) awaitMetrics(lines ...string) {
+func (r *fixture) awaitMetrics(lines ...string) {
 	r.Helper()
 	for _, line := range lines {
 		testenv.AwaitText(r.T, "\npermitd_proxy_"+line+"\n", func() string {
-			_, text := r.expect(200, "GET", r.admin+"/metrics", "")
+			_, text := r.expectStatus(200, "GET", r.admin+"/metrics", "")
 			return text
 		})
 	}
@@ -143,7 +143,7 @@ func TestARequestWhoseCallerLeftKeepsItsPermitUntilSomethingEndsIt(t *testing.T)
 				}
 			}), func(c *Config) { c.Request.Wait = 100 * time.Millisecond })
 			_, _ = send(ctx, "POST", r.url, "")
-			r.expect(429, "POST", r.url, "")
+			r.expectStatus(429, "POST", r.url, "")
 			switch end {
 			case "response", "silent stream":
 				close(respond)
@@ -172,14 +172,14 @@ func TestNoGraceFollowsAFinalEventOrARefusedConnection(t *testing.T) {
 	// The port of an open connection refuses others. That of a closed listener can be reused, or live on in a forked child.
 	conn := must(net.Dial("tcp", strings.TrimPrefix(upstream, "http://")))
 	defer func() { _ = conn.Close() }()
-	r, unreached := start(t, upstream, grace), start(t, "http://"+conn.LocalAddr().String(), grace, llm)
+	r, unreached := start(t, upstream, grace), start(t, "http://"+conn.LocalAddr().String(), grace, withModelLimits)
 	for _, event := range []string{"[DONE]", `{"type":"message_stop"}`, `{"type":"response.completed"}`} {
 		response := must(send(t.Context(), "POST", r.url, event))
 		must(io.ReadFull(response.Body, make([]byte, len(event)+8)))
 		_ = response.Body.Close()
 		r.awaitFree("svc")
 	}
-	unreached.expect(502, "POST", unreached.url, `{"max_tokens":99}`)
+	unreached.expectStatus(502, "POST", unreached.url, `{"max_tokens":99}`)
 	unreached.expectSpent("svc/default", 0)
 }
 
@@ -201,7 +201,7 @@ func scripted(w http.ResponseWriter, r *http.Request) {
 
 func TestEachEndOfAModelCallHasItsCost(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), llm)
+	r := start(t, serve(t, scripted), withModelLimits)
 	const used = `"usage":{"prompt_tokens":7},`
 	for model, test := range map[string]struct {
 		path, fields string
@@ -213,31 +213,31 @@ func TestEachEndOfAModelCallHasItsCost(t *testing.T) {
 		"behind-image": {"/", `"images":["` + strings.Repeat("A", 2<<20) + `"],`, 200, 100},
 	} {
 		body := `{` + test.fields + `"max_tokens":99,"model":"` + model + `"}`
-		if _, got := r.expect(test.status, "POST", r.url+test.path, body); test.status == 200 && got != body {
+		if _, got := r.expectStatus(test.status, "POST", r.url+test.path, body); test.status == 200 && got != body {
 			t.Errorf("%s: the body has changed", model)
 		}
 		r.expectSpent("svc/"+model, test.cost)
 	}
-	r.expect(200, "GET", r.url, `{`+used+`"id":"an earlier response"}`)
-	r.expect(200, "OPTIONS", r.url, "")
+	r.expectStatus(200, "GET", r.url, `{`+used+`"id":"an earlier response"}`)
+	r.expectStatus(200, "OPTIONS", r.url, "")
 	r.expectSpent("svc/default", 0)
-	r.expect(400, "POST", r.url, `{"model":"a","model":"b"}`)
+	r.expectStatus(400, "POST", r.url, `{"model":"a","model":"b"}`)
 	r.awaitMetrics(`missing_usage_total{budget="tokens"} 3`, `cost_total{budget="tokens"} 100407`, `requests_total{outcome="invalid"} 1`, "wait_seconds_count 9")
-	r.expect(200, "POST", r.url, `{"model":"\u202e`+strings.Repeat("x", 300)+`"}`)
+	r.expectStatus(200, "POST", r.url, `{"model":"\u202e`+strings.Repeat("x", 300)+`"}`)
 	if err := r.client.DeleteTemplate(t.Context(), "svc*"); err != nil {
 		t.Fatal(err)
 	}
-	r.expect(404, "POST", r.url, `{"model":"invented"}`)
+	r.expectStatus(404, "POST", r.url, `{"model":"invented"}`)
 }
 
 func TestEachModelBacksOffByItself(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), llm, noWait)
+	r := start(t, serve(t, scripted), withModelLimits, noWait)
 	for status, header := range map[int]string{429: "retry-after-ms=600000", 503: "retry-after=600", 529: "retry-after=600"} {
 		body := fmt.Sprintf(`{"model":"%d"}`, status)
-		r.expect(status, "POST", fmt.Sprintf("%s?status=%d&%s", r.url, status, header), body)
+		r.expectStatus(status, "POST", fmt.Sprintf("%s?status=%d&%s", r.url, status, header), body)
 		r.awaitFree(fmt.Sprint("svc/", status))
-		if h, text := r.expect(429, "POST", r.url, body); must(strconv.Atoi(h.Get("Retry-After"))) < 300 || !strings.Contains(h.Get("RateLimit"), "tokens") {
+		if h, text := r.expectStatus(429, "POST", r.url, body); must(strconv.Atoi(h.Get("Retry-After"))) < 300 || !strings.Contains(h.Get("RateLimit"), "tokens") {
 			t.Errorf("after a %d: got %v and %s, want a Retry-After of at least 300, and tokens in RateLimit",
 				status, h, text)
 		}
@@ -253,24 +253,24 @@ func TestAnErrorOfAnEchoHandlerBacksOff(t *testing.T) {
 		c.Response().Header().Set("Retry-After", "600")
 		return echo.ErrTooManyRequests
 	})
-	r.expect(429, "GET", serve(t, e.ServeHTTP), "")
+	r.expectStatus(429, "GET", serve(t, e.ServeHTTP), "")
 	r.awaitFree("svc")
-	r.expect(429, "GET", r.url, "")
+	r.expectStatus(429, "GET", r.url, "")
 }
 
 func TestADryRunAndAPassedRouteNeverWaitOrRefuse(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), llm, func(c *Config) {
+	r := start(t, serve(t, scripted), withModelLimits, func(c *Config) {
 		c.DryRun, c.NoStreamUsage, c.Request.Wait, c.Pass = true, true, time.Hour, []string{"GET /health"}
 	})
 	must(r.client.Acquire(t.Context(), "svc/default", client.Request{}))
 	for _, body := range []string{`{"model":"free","stream":true}`, `{"usage":{"prompt_tokens":7}}`, `{"model":"a","model":"b"}`, `no JSON`} {
-		if _, got := r.expect(200, "POST", r.url+"/chat/completions", body); got != body {
+		if _, got := r.expectStatus(200, "POST", r.url+"/chat/completions", body); got != body {
 			t.Errorf("the body %s became %s, want it unchanged", body, got)
 		}
 	}
-	r.expect(200, "GET", r.url+"/health", "")
-	r.expect(200, "GET", r.admin+"/readyz", "")
+	r.expectStatus(200, "GET", r.url+"/health", "")
+	r.expectStatus(200, "GET", r.admin+"/readyz", "")
 	for outcome, n := range map[string]int{"served": 1, "no_permit": 2, "invalid": 1, "passed": 1} {
 		r.awaitMetrics(fmt.Sprintf(`requests_total{outcome=%q} %d`, outcome, n))
 	}
@@ -303,21 +303,21 @@ func TestAHashedKeyNamesItsSemaphoreAndMayNotComeTwice(t *testing.T) {
 
 func TestCountingTokensCostsNone(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), llm)
+	r := start(t, serve(t, scripted), withModelLimits)
 	const vertex = "/v1/projects/p/locations/l/publishers/anthropic/models/count-tokens:rawPredict"
 	for _, path := range []string{"/v1/messages/count_tokens", "/v1/responses/input_tokens", "/v1beta/models/m:countTokens", vertex} {
-		r.expect(200, "POST", r.url+path, `{"model":"m","input":"some text to count"}`)
+		r.expectStatus(200, "POST", r.url+path, `{"model":"m","input":"some text to count"}`)
 		r.expectSpent("svc/m", 0)
 	}
-	r.expect(200, "POST", r.url+"/chat;/messages/count_tokens", `{"model":"m","usage":{"prompt_tokens":7}}`) // it was a call after all
+	r.expectStatus(200, "POST", r.url+"/chat;/messages/count_tokens", `{"model":"m","usage":{"prompt_tokens":7}}`) // it was a call after all
 	r.expectSpent("svc/m", 7)
 	r.awaitMetrics(`requests_total{outcome="served"} 5`, `missing_usage_total{budget="tokens"} 0`)
 }
 
 func TestUsageIsAskedForHoweverThePathIsSpelt(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), llm)
-	if _, got := r.expect(200, "POST", r.url+"/v1/chat/completions/", `{"stream":true}`); !strings.Contains(got, "include_usage") {
+	r := start(t, serve(t, scripted), withModelLimits)
+	if _, got := r.expectStatus(200, "POST", r.url+"/v1/chat/completions/", `{"stream":true}`); !strings.Contains(got, "include_usage") {
 		t.Errorf("the upstream got %s, want include_usage in it", got)
 	}
 }
@@ -326,7 +326,7 @@ func TestTheMiddlewareFindsUsageBehindACompressor(t *testing.T) {
 	t.Parallel()
 	r := start(t, serve(t, scripted))
 	limiter := must(middleware.New(middleware.Config{Client: r.client, Semaphore: "svc", Used: map[string]string{"tokens": "json:used"}}))
-	r.expect(200, "POST", serve(t, func(w http.ResponseWriter, r *http.Request) {
+	r.expectStatus(200, "POST", serve(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Encoding", "br") // as compressors do before they call their handler
 		limiter.Handler(http.HandlerFunc(scripted)).ServeHTTP(w, r)
 	}), `{"used":7}`)
@@ -346,12 +346,12 @@ func TestNoCallerGetsAnHTTP2TunnelPastTheLimit(t *testing.T) {
 
 func TestABudgetThatCountsAnotherCostIsNotReportedWithItsEstimate(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), llm)
+	r := start(t, serve(t, scripted), withModelLimits)
 	limits := &client.Limits{Budgets: map[string]client.Budget{"hourly": {Rate: "1000/1h", Counts: "tokens"}}}
 	must(r.client.Put(t.Context(), "svc/m", client.Definition{Limit: 1, Limits: limits}, 0))
-	r.expect(200, "POST", r.url, `{"model":"m","max_tokens":99,"usage":{"prompt_tokens":7}}`)
+	r.expectStatus(200, "POST", r.url, `{"model":"m","max_tokens":99,"usage":{"prompt_tokens":7}}`)
 	r.awaitMetrics(`cost_total{budget="tokens"} 7`, `requests_total{outcome="served"} 1`)
-	if _, text := r.expect(200, "GET", r.admin+"/metrics", ""); strings.Contains(text, "hourly") {
+	if _, text := r.expectStatus(200, "GET", r.admin+"/metrics", ""); strings.Contains(text, "hourly") {
 		t.Error("hourly is reported, though the proxy cannot know what it was charged in the end")
 	}
 }

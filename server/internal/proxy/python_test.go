@@ -40,7 +40,7 @@ func TestFourSDKsPayWhatTheyUsedAndShowWhyTheyAreRefused(t *testing.T) {
 	if err := cmd.Start(); err != nil || !lines.Scan() {
 		t.Fatal("the stand-in has not started: ", err)
 	}
-	r := start(t, lines.Text(), llm, noWait)
+	r := start(t, lines.Text(), withModelLimits, noWait)
 	must(r.client.Acquire(t.Context(), "svc/busy", client.Request{}))
 	for fmt.Fprintln(in, r.url); lines.Scan(); {
 		r.expectSpent("svc/"+lines.Text(), 3500)
@@ -64,9 +64,9 @@ func TestGunicornAndUvicornStayWithinTheLimitWhileCallersTimeOut(t *testing.T) {
 			}
 			_, _ = listener.Close(), cmd.ExtraFiles[0].Close()
 			r := start(t, "http://"+listener.Addr().String(), func(c *Config) { c.Semaphore, c.Request.Limit, c.Pass = "reports", 2, []string{"GET /health"} })
-			r.expect(200, "GET", r.url+"/health", "")
+			r.expectStatus(200, "GET", r.url+"/health", "")
 			if server == "gunicorn" {
-				if h, _ := r.expect(308, "POST", r.url+"/report", ""); h.Get("Location") != r.url+"/report/" {
+				if h, _ := r.expectStatus(308, "POST", r.url+"/report", ""); h.Get("Location") != r.url+"/report/" {
 					t.Errorf("got the Location %q, want %q", h.Get("Location"), r.url+"/report/")
 				}
 			}
@@ -79,7 +79,7 @@ func TestGunicornAndUvicornStayWithinTheLimitWhileCallersTimeOut(t *testing.T) {
 					callers.Go(func() { _, _ = send(ctx, "POST", r.url+"/report/", "") })
 				}
 				callers.Wait()
-				_, counts := r.expect(200, "GET", r.url+"/health", "")
+				_, counts := r.expectStatus(200, "GET", r.url+"/health", "")
 				done := 0
 				must(fmt.Sscan(counts, &most, &done))
 				return done, done >= 6

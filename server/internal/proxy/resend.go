@@ -11,17 +11,17 @@ import (
 )
 
 const (
-	// keptMax is how many bytes of a request body are kept, so that it can be sent again.
-	keptMax     = 4 << 20
-	attemptsMax = 20
+	// keptBytesMax is how many bytes of a request body are kept, so that it can be sent again.
+	keptBytesMax = 4 << 20
+	attemptsMax  = 20
 	// attemptGap is how much the pause grows with each attempt.
 	attemptGap = 5 * time.Millisecond
 )
 
-// unprocessed matches the errors of net/http which prove that the upstream has not processed a request: HTTP/2's GOAWAY
+// unprocessedError matches the errors of net/http which prove that the upstream has not processed a request: HTTP/2's GOAWAY
 // and REFUSED_STREAM (RFC 9113, section 8.7), and a connection that was retired before the request was written. They
 // are not exported.
-var unprocessed = regexp.MustCompile(
+var unprocessedError = regexp.MustCompile(
 	`^http2: Transport: cannot retry err \[[^\]]*(graceful shutdown GOAWAY|REFUSED_STREAM)` +
 		`|^net/http: cannot rewind body`)
 
@@ -47,7 +47,7 @@ func (s resender) RoundTrip(r *http.Request) (*http.Response, error) {
 		out := *r
 		out.Body = io.NopCloser(&keptReader{body: body}) // ReverseProxy closes the source
 		response, err := s.transport.RoundTrip(&out)
-		wasUnprocessed := err != nil && unprocessed.MatchString(err.Error())
+		wasUnprocessed := err != nil && unprocessedError.MatchString(err.Error())
 		if !wasUnprocessed || attempt == attemptsMax || r.Context().Err() != nil || !body.whole() {
 			return response, err
 		}
@@ -55,7 +55,7 @@ func (s resender) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// keptBody remembers what was read of a request body, until that is more than keptMax.
+// keptBody remembers what was read of a request body, until that is more than keptBytesMax.
 type keptBody struct {
 	// mu is needed because a transport may still read after its RoundTrip has returned.
 	mu     sync.Mutex
@@ -68,7 +68,7 @@ type keptBody struct {
 func (b *keptBody) whole() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.read <= keptMax
+	return b.read <= keptBytesMax
 }
 
 // keptReader reads a keptBody from its start.
@@ -89,7 +89,7 @@ func (r *keptReader) Read(p []byte) (n int, err error) {
 	default:
 		n, err = b.source.Read(p)
 		b.read += int64(n)
-		if b.read <= keptMax {
+		if b.read <= keptBytesMax {
 			b.kept = append(b.kept, p[:n]...)
 		} else {
 			b.kept = nil

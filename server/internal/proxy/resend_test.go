@@ -34,7 +34,7 @@ func (c h2Conn) send(kind, flags byte, stream uint32, payload []byte) {
 	_, _ = c.Write(append(binary.BigEndian.AppendUint32(head, stream), payload...))
 }
 
-func words(values ...uint32) []byte { return must(binary.Append(nil, binary.BigEndian, values)) }
+func bigEndian(values ...uint32) []byte { return must(binary.Append(nil, binary.BigEndian, values)) }
 
 // serveH2 starts an HTTP/2 upstream that reads whole requests. It calls reject for the first few, and answers the others with the
 // length of their body and the number of x in it.
@@ -44,9 +44,9 @@ func serveH2(t *testing.T, few int64, reject func(c h2Conn, stream uint32)) (url
 	server.EnableHTTP2 = true
 	server.Config.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){"h2": func(_ *http.Server, conn *tls.Conn, _ http.Handler) {
 		c, bodies := h2Conn{conn}, map[uint32][]byte{}
-		_, _ = io.CopyN(io.Discard, c, 24)                                 // the client's preface
-		c.send(frameSettings, 0, 0, append([]byte{0, 4}, words(1<<30)...)) // the window of each stream
-		c.send(frameWindow, 0, 0, words(1<<30))
+		_, _ = io.CopyN(io.Discard, c, 24)                                     // the client's preface
+		c.send(frameSettings, 0, 0, append([]byte{0, 4}, bigEndian(1<<30)...)) // the window of each stream
+		c.send(frameWindow, 0, 0, bigEndian(1<<30))
 		for head := make([]byte, 9); ; {
 			if _, err := io.ReadFull(c, head); err != nil {
 				return
@@ -75,9 +75,9 @@ func serveH2(t *testing.T, few int64, reject func(c h2Conn, stream uint32)) (url
 func TestAPostIsSentAgainOnlyIfTheUpstreamSaysThatItHasNotProcessedIt(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	retire := func(c h2Conn, _ uint32) { c.send(frameGoAway, 0, 0, words(0, 0)) }
+	retire := func(c h2Conn, _ uint32) { c.send(frameGoAway, 0, 0, bigEndian(0, 0)) }
 	reset := func(code uint32) func(h2Conn, uint32) {
-		return func(c h2Conn, stream uint32) { c.send(frameReset, 0, stream, words(code)) }
+		return func(c h2Conn, stream uint32) { c.send(frameReset, 0, stream, bigEndian(code)) }
 	}
 	for name, test := range map[string]struct {
 		reject         func(h2Conn, uint32)
@@ -86,16 +86,16 @@ func TestAPostIsSentAgainOnlyIfTheUpstreamSaysThatItHasNotProcessedIt(t *testing
 	}{
 		"retired":           {retire, 100_000, 200, 3, 1},
 		"refused":           {reset(codeRefused), 10, 200, 3, 1},
-		"too long to keep":  {retire, keptMax + 1, 502, 1, 0},
+		"too long to keep":  {retire, keptBytesMax + 1, 502, 1, 0},
 		"protocol error":    {reset(codeProtocol), 10, 502, 1, 1},
 		"internal error":    {reset(codeInternal), 10, 502, 1, 1},
 		"closed":            {func(c h2Conn, _ uint32) { _ = c.Close() }, 10, 502, 1, 1},
-		"accepted and lost": {func(c h2Conn, stream uint32) { c.send(frameGoAway, 0, 0, words(stream, 0)); _ = c.Close() }, 10, 502, 1, 1},
+		"accepted and lost": {func(c h2Conn, stream uint32) { c.send(frameGoAway, 0, 0, bigEndian(stream, 0)); _ = c.Close() }, 10, 502, 1, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			upstream, arrived := serveH2(t, 2, test.reject)
-			r := start(t, upstream, llm)
-			if _, got := r.expect(test.status, "POST", r.url, strings.Repeat("x", test.size)); test.status == 200 && got != fmt.Sprint(test.size, test.size) {
+			r := start(t, upstream, withModelLimits)
+			if _, got := r.expectStatus(test.status, "POST", r.url, strings.Repeat("x", test.size)); test.status == 200 && got != fmt.Sprint(test.size, test.size) {
 				t.Errorf("the upstream reported the body sizes %s, want %d for both", got, test.size)
 			}
 			if r.expectSpent("svc/default", test.cost); arrived.Load() != test.arrivals {
@@ -105,7 +105,7 @@ func TestAPostIsSentAgainOnlyIfTheUpstreamSaysThatItHasNotProcessedIt(t *testing
 	}
 	upstream, arrived := serveH2(t, 1000, reset(codeRefused))
 	r := start(t, upstream)
-	if r.expect(502, "POST", r.url, "x"); arrived.Load() != attemptsMax {
+	if r.expectStatus(502, "POST", r.url, "x"); arrived.Load() != attemptsMax {
 		t.Errorf("a request that is always refused arrived %d times", arrived.Load())
 	}
 }
@@ -119,7 +119,7 @@ func TestAnIdempotencyKeyDoesNotMakeTheProxyRepeatAPost(t *testing.T) {
 			panic(http.ErrAbortHandler)
 		}
 	}), func(c *Config) { c.IdleTimeout = 0 })
-	r.expect(200, "GET", r.url, "") // net/http repeats only on a connection that was used before
+	r.expectStatus(200, "GET", r.url, "") // net/http repeats only on a connection that was used before
 	if got := (rawRequest{line: "POST /", headers: "Idempotency-Key: k\nContent-Length: 0\n"}).transcript(r.url); !strings.HasPrefix(got, "502") || arrived.Load() != 1 {
 		t.Errorf("the request arrived %d times and got %q, want once and status 502", arrived.Load(), got)
 	}

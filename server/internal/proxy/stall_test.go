@@ -136,6 +136,6 @@ func TestTheMiddlewareFreesPermitsWhileItsLogBlocks(t *testing.T) {
 		cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 		cfg.Used = map[string]string{"tokens": "header:X-Missing"}
 	})
-	r.expect(http.StatusOK, "GET", r.url, "")
+	r.expectStatus(http.StatusOK, "GET", r.url, "")
 	r.awaitFree("svc")
 }

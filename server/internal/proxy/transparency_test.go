@@ -119,7 +119,7 @@ func TestExchangesLookTheSameDirectlyAndThroughProxyAndMiddleware(t *testing.T) 
 	temporary := t.TempDir()
 	t.Setenv("TMPDIR", temporary)
 	direct, host := serve(t, mirror), func(c *Config) { c.PreserveHost = true }
-	r, models := start(t, direct, host), start(t, direct, host, llm)
+	r, models := start(t, direct, host), start(t, direct, host, withModelLimits)
 	limiter := must(middleware.New(middleware.Config{Client: r.client, Semaphore: "svc"}))
 	ways := map[string]string{
 		"proxy": r.url, "middleware": serve(t, limiter.Handler(http.HandlerFunc(mirror)).ServeHTTP), "llm": models.url,

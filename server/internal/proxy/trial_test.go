@@ -15,7 +15,7 @@ import (
 
 // startTwin returns a rig whose models and tenants have budgets that do not refill during a test, and the URL of its permitd. The path of a
 // call is its tenant.
-func startTwin(t *testing.T, observes bool, burst int64, change func(*Config)) (r *rig, permitd string) {
+func startTwin(t *testing.T, observes bool, burst int64, change func(*Config)) (r *fixture, permitd string) {
 	server := permitdtest.Start(t)
 	limits := &client.Limits{
 		Budgets:      map[string]client.Budget{"tokens": {Rate: "1/24h", Burst: 2 * burst}},
@@ -34,7 +34,7 @@ func TestATrialBehindTheProxyCountsWhatAnEnforcedTwinRefuses(t *testing.T) {
 		change func(*Config)
 	}{
 		"requests":    {3, func(c *Config) { c.NameBy = "model" }},
-		"model calls": {2000, llm},
+		"model calls": {2000, withModelLimits},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -51,7 +51,7 @@ func TestATrialBehindTheProxyCountsWhatAnEnforcedTwinRefuses(t *testing.T) {
 					used += random.IntN(1500)
 				}
 				call := fmt.Sprintf(`{"model":%q,"max_tokens":%d,"usage":{"completion_tokens":%d}}`, model, 1+random.IntN(1000), used)
-				trial.expect(http.StatusOK, "POST", trial.url+tenant, call)
+				trial.expectStatus(http.StatusOK, "POST", trial.url+tenant, call)
 				response := must(send(t.Context(), "POST", twin.url+tenant, call))
 				must(io.ReadAll(response.Body))
 				demand += used
@@ -77,7 +77,7 @@ func TestATrialBehindTheProxyCountsWhatAnEnforcedTwinRefuses(t *testing.T) {
 			}
 			for metric, want := range map[string]int{"cost_total": demand, "cost_over_limit_total": unpaid} {
 				testenv.AwaitText(t, fmt.Sprintf("\npermitd_%s{budget=\"tokens\",semaphore=\"svc/*\"} %d\n", metric, want), func() string {
-					_, text := trial.expect(http.StatusOK, "GET", permitd+"/metrics", "")
+					_, text := trial.expectStatus(http.StatusOK, "GET", permitd+"/metrics", "")
 					return text
 				})
 			}
@@ -87,7 +87,7 @@ func TestATrialBehindTheProxyCountsWhatAnEnforcedTwinRefuses(t *testing.T) {
 
 func TestATrialCutsAnEstimateToTheBurstOnceTheProxyKnowsIt(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), noWait, llm)
+	r := start(t, serve(t, scripted), noWait, withModelLimits)
 	define := func(largeBurst int64, observes bool) {
 		limits := &client.Limits{ShareBudgets: map[string]map[string]client.Budget{
 			"*":      {"own": {Rate: "1/24h", Burst: 5000, Counts: "tokens"}},
@@ -99,7 +99,7 @@ func TestATrialCutsAnEstimateToTheBurstOnceTheProxyKnowsIt(t *testing.T) {
 	expectEstimates := func(tenant string, estimates ...int) { // A reply without usage pays its estimate.
 		t.Helper()
 		for _, estimate := range estimates {
-			r.expect(http.StatusOK, "POST", r.url+tenant, `{"model":"m","max_tokens":8192}`)
+			r.expectStatus(http.StatusOK, "POST", r.url+tenant, `{"model":"m","max_tokens":8192}`)
 			total += estimate
 			r.awaitMetrics(fmt.Sprint(`cost_total{budget="tokens"} `, total))
 			r.awaitFree("svc/m")

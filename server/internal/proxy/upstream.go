@@ -60,7 +60,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer context.AfterFunc(ctx, func() { // a lost permit and a stop end it, too
 			defer context.AfterFunc(e.Permit, cancel)()
 			defer context.AfterFunc(u.stopped, cancel)()
-			u.runOn(detached, begun)
+			u.awaitFinish(detached, begun)
 			cancel()
 		})()
 		ctx = detached
@@ -86,7 +86,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	reverse.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
 		result = exchange.Unsent
-		if sent.Load() && !unprocessed.MatchString(err.Error()) {
+		if sent.Load() && !unprocessedError.MatchString(err.Error()) {
 			result = exchange.Failed
 		}
 		e.TimedOut = os.IsTimeout(err)
@@ -96,9 +96,9 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.Result = result
 }
 
-// runOn returns when a request whose caller has left is to be cancelled. Most services work on whether or not anybody
+// awaitFinish returns when a request whose caller has left is to be cancelled. Most services work on whether or not anybody
 // listens, and only their response shows that they are done. A request whose body is incomplete fails by itself.
-func (u *upstream) runOn(ctx context.Context, begun <-chan struct{}) {
+func (u *upstream) awaitFinish(ctx context.Context, begun <-chan struct{}) {
 	select {
 	case <-begun:
 		return

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	logWaitMax  = 100 * time.Millisecond
+	logTimeout  = 100 * time.Millisecond
 	logCallsMax = 16
 )
 
@@ -31,7 +31,7 @@ func (l *Log) Do(log func()) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(logWaitMax):
+	case <-time.After(logTimeout):
 	}
 }
 

@@ -100,7 +100,7 @@ func (r *reader) offerStop(f *finding, holder string, l *engine.LeaseInfo) {
 	}
 	text := "To stop " + holder
 	if len(others) > 0 {
-		text += ", which also holds " + list(others)
+		text += ", which also holds " + listText(others)
 	}
 	command := cmdline.Format("revoke", f.Semaphore, l.ID)
 	revoke := Action{Kind: "revoke_lease", Semaphore: f.Semaphore, ID: l.ID, Text: text, Command: command}
@@ -121,7 +121,7 @@ func (r *reader) offerStops(f *finding, leases []*engine.LeaseInfo, lacking int)
 	for _, l := range leases {
 		switch {
 		case l.Age < f.sem.Definition.MinHold:
-			hindrance = "min_hold keeps each permit taken for " + span(f.sem.Definition.MinHold) + " after its grant"
+			hindrance = "min_hold keeps each permit taken for " + durationText(f.sem.Definition.MinHold) + " after its grant"
 		case l.Revoked:
 			lacking -= f.frees(l)
 		case !r.mayRevoke(l):
@@ -166,7 +166,7 @@ func (r *reader) explainRevoked(f *finding, leases []*engine.LeaseInfo) {
 		return
 	}
 	l := leases[i]
-	f.say("The lease of %s is revoked, and ends within %s.", l.Holder.Name, span(l.EndsIn))
+	f.say("The lease of %s is revoked, and ends within %s.", l.Holder.Name, durationText(l.EndsIn))
 	if l.Kept {
 		r.sayBreak(f, l)
 	} else {
@@ -183,11 +183,11 @@ func (r *reader) explainUnconnected(f *finding, leases []*engine.LeaseInfo) {
 	l := leases[0]
 	f.say("%s has no connection, so it learns of a revoke only when it renews.", l.Holder.Name)
 	if !l.Revoked && l.EndsIn != engine.Never {
-		f.say("Its lease has %s left.", span(l.EndsIn))
+		f.say("Its lease has %s left.", durationText(l.EndsIn))
 	}
 	r.sayBreak(f, l)
 	if others := len(leases) - 1; others > 0 {
-		f.say("%s no connection either.", count(others, "more of these holders has", "more of these holders have"))
+		f.say("%s no connection either.", countText(others, "more of these holders has", "more of these holders have"))
 	}
 }
 

@@ -24,13 +24,13 @@ func (s *scene) crowd(r *rand.Rand) string {
 	s.put("s0", d)
 	for free := d.Limit; free > 0; {
 		weight := min(free, 1+r.IntN(2)*r.IntN(4))
-		s.ask("job", fmt.Sprint("s0=", weight), tenant(sceneTenants[r.IntN(2)]))
-		s.after(time.Minute)
+		s.acquire("job", fmt.Sprint("s0=", weight), tenant(sceneTenants[r.IntN(2)]))
+		s.advance(time.Minute)
 		free -= weight
 	}
-	id := s.ask("large", fmt.Sprint("s0=", 2+r.IntN(5)), tenant("t2"))
+	id := s.acquire("large", fmt.Sprint("s0=", 2+r.IntN(5)), tenant("t2"))
 	if r.IntN(2) == 0 {
-		s.ask("rival", "s0", tenant("t1"))
+		s.acquire("rival", "s0", tenant("t1"))
 	}
 	return id
 }
@@ -88,7 +88,7 @@ func TestNoMoreHoldersAreStoppedThanNeeded(t *testing.T) {
 		}
 		if len(e.Steps) == 1 && len(e.Actions) > 1 {
 			several++
-			s.check(nil, s.follow(e.Actions))
+			s.must(nil, s.follow(e.Actions))
 			if s.obstacle(id) != "" {
 				t.Fatalf("crowd %d: the request still waits, want it granted after this advice:\n%s", seed, textOf(answer))
 			}
@@ -106,10 +106,10 @@ func TestTheFewestHoldersAreStoppedAndOfEqualOnesTheOldest(t *testing.T) {
 			s := newScene(t)
 			s.put("gpu", engine.Definition{Limit: 8, ShareBy: shareBy})
 			for _, weight := range c.held {
-				s.ask("job", "gpu="+string(weight), tenant("acme"))
+				s.acquire("job", "gpu="+string(weight), tenant("acme"))
 			}
-			id := s.ask("large", "gpu="+c.wanted, tenant("beta"))
-			s.ask("rival", "gpu", tenant("acme"))
+			id := s.acquire("large", "gpu="+c.wanted, tenant("beta"))
+			s.acquire("rival", "gpu", tenant("acme"))
 			var stopped []string
 			for _, a := range s.why(id).Items[0].Actions {
 				stopped = append(stopped, a.ID)
@@ -139,7 +139,7 @@ func TestAForecastOffersTheRefillThatLetsACallerThrough(t *testing.T) {
 		s := newScene(t)
 		s.put("mail", engine.Definition{ShareBy: "tenant", Limits: &c.limits})
 		try := func() bool {
-			_, granted := s.state.HeldLease(s.ask("mailer", "mail", tenant("acme"), cost(c.cost), func(a *engine.Acquire) { a.Wait = 0 }))
+			_, granted := s.state.HeldLease(s.acquire("mailer", "mail", tenant("acme"), cost(c.cost), func(a *engine.Acquire) { a.Wait = 0 }))
 			return granted
 		}
 		if !try() || try() {
@@ -175,10 +175,10 @@ func TestADeadlockIsHedgedOnlyIfANestingIsGuessedFromAName(t *testing.T) {
 		s := newScene(t)
 		s.put("a", engine.Definition{Limit: 1})
 		s.put("b", engine.Definition{Limit: 1})
-		outer := []string{s.ask("left", "a"), s.ask("right", "b")}
+		outer := []string{s.acquire("left", "a"), s.acquire("right", "b")}
 		clear(outer[known:])
-		s.ask("left", "b", nestedIn(outer[0]))
-		got := textOf(s.why(s.ask("right", "a", nestedIn(outer[1]))))
+		s.acquire("left", "b", nestedIn(outer[0]))
+		got := textOf(s.why(s.acquire("right", "a", nestedIn(outer[1]))))
 		if !strings.Contains(got, "is a deadlock") || strings.Contains(got, "If their") != (known < 2) {
 			t.Errorf("%d known: got %q, want a deadlock, with \"If their\" only if fewer than 2 are known", known, got)
 		}
@@ -206,11 +206,11 @@ func TestABreakIsNamedWhereARevokeMayFreeNothing(t *testing.T) {
 		s.asker = cmp.Or(c.asker, s.asker)
 		s.put("deploy", engine.Definition{Limit: 1, MinHold: c.minHold})
 		s.put("db", engine.Definition{Limit: 1})
-		lease := s.ask("runner", "deploy db", func(a *engine.Acquire) { a.Keep = c.connected })
+		lease := s.acquire("runner", "deploy db", func(a *engine.Acquire) { a.Keep = c.connected })
 		if c.revoked {
-			s.check(s.state.Revoke(s.now, "deploy", lease, ""))
+			s.must(s.state.Revoke(s.now, "deploy", lease, ""))
 		}
-		e := s.why(s.ask("next", "deploy")).Items[0]
+		e := s.why(s.acquire("next", "deploy")).Items[0]
 		got := regexp.MustCompile(unheard+"|`.*`|told to stop").FindAllString(e.Steps[0].Text, -1)
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, want %q in: %s", name, got, c.want, e.Steps[0].Text)
@@ -225,10 +225,10 @@ func TestCommandsForOneWaiterAndTopUpsAreNamedButAreNoActions(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	s.put("api", engine.Definition{Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"tokens": {Amount: 100, Window: "day"}}}})
-	s.check(s.state.TopUp(s.now, "api", semaphore.TopUp{Budget: "tokens", Amount: 50}))
+	s.must(s.state.TopUp(s.now, "api", semaphore.TopUp{Budget: "tokens", Amount: 50}))
 	s.state.EmptyBudgets()
-	s.ask("runaway", "api", cost(10))
-	s.ask("other", "api", cost(10))
+	s.acquire("runaway", "api", cost(10))
+	s.acquire("other", "api", cost(10))
 	answer := s.why("runaway")
 	for _, want := range []string{"`permitd promote api id1`", "`permitd revoke api id1`", "`permitd topup api tokens AMOUNT`"} {
 		if !strings.Contains(textOf(answer), want) {
@@ -251,11 +251,11 @@ func TestAReservationUnderATenantsCapIsExplained(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	s.put("db", engine.Definition{Limit: 1, ShareBy: "tenant", ShareMax: 1})
-	held := s.ask("holder", "db", tenant("acme"))
-	s.ask("backlog", "db", tenant("acme"))
-	urgent := s.ask("urgent", "db", tenant("acme"))
+	held := s.acquire("holder", "db", tenant("acme"))
+	s.acquire("backlog", "db", tenant("acme"))
+	urgent := s.acquire("urgent", "db", tenant("acme"))
 	_, _, err := s.state.Promote(s.now, "db", urgent)
-	s.check(nil, err)
+	s.must(nil, err)
 	s.state.Away(s.now, urgent)
 	s.release(held)
 	if got := textOf(s.why("backlog")); !strings.Contains(got, "1 is reserved for urgent") || strings.Contains(got, "passed over") {

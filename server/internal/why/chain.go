@@ -93,15 +93,15 @@ func (r *reader) examine(w *waiter) *finding {
 	for _, want := range w.Wants {
 		f.Permits[want.Semaphore] = want.Weight
 	}
-	f.say("%s has waited %s for %s.", f.Holder, span(w.Waited), wanted(w.Wants))
+	f.say("%s has waited %s for %s.", f.Holder, durationText(w.Waited), wantsText(w.Wants))
 	if w.Promoted {
 		f.say("An operator has promoted it.")
 	}
 	if w.Away && w.Promoted {
-		f.say("Its client is not connected, and its place is kept for at most %s.", span(semaphore.PlaceKept))
+		f.say("Its client is not connected, and its place is kept for at most %s.", durationText(semaphore.PlaceKept))
 	} else if w.Away {
 		f.say("Its client is not connected, so it is passed over, and loses its place within %s.",
-			span(semaphore.PlaceKept))
+			durationText(semaphore.PlaceKept))
 	}
 	if f.sem == nil {
 		f.say("It also needs a semaphore that your token may not read, and waits for that.")
@@ -121,37 +121,37 @@ func (r *reader) examine(w *waiter) *finding {
 	shareWaits := w.Ahead == 0 && heldByShare
 	switch {
 	case o.Cause == semaphore.CausePaused:
-		r.paused(f)
+		r.explainPaused(f)
 	case o.Cause == semaphore.CauseRecovering:
-		r.recovering(f)
+		r.explainRecovering(f)
 	case o.Cause == semaphore.CauseBackoff:
 		f.sayBackoff()
 	case o.Cause == semaphore.CauseRevoking:
-		r.superseding(f)
+		r.explainSuperseding(f)
 	case w.Behind != "" && !shareWaits:
-		r.queued(f)
+		r.explainQueued(f)
 	case o.Cause == semaphore.CauseShare:
-		r.atCap(f)
+		r.explainShareCap(f)
 	case o.Cause == semaphore.CauseBudget:
-		r.shortOfBudget(f)
+		r.explainBudget(f)
 	case o.Cause == semaphore.CauseReserved:
-		r.reserved(f)
+		r.explainReserved(f)
 		// If enough permits are available, only the client's absence keeps the request waiting.
 	case f.sem.Status.Available < f.Permits[f.Semaphore] && !f.sem.Definition.ObserveOnly:
-		r.shortOfPermits(f)
+		r.explainPermits(f)
 	}
 	return f
 }
 
-// follow makes another waiter the next step. If that has just left the queue, next is nil.
-func (r *reader) follow(f *finding, id string) {
+// setNextWaiter makes another waiter the next step. If that has just left the queue, next is nil.
+func (r *reader) setNextWaiter(f *finding, id string) {
 	f.next = r.waiter(id)
 	if f.next == nil {
 		f.say("The queue has just moved: ask again.")
 	}
 }
 
-func (r *reader) paused(f *finding) {
+func (r *reader) explainPaused(f *finding) {
 	f.sayPause()
 	d := &f.sem.Definition
 	if d.Paused {
@@ -169,7 +169,7 @@ func (r *reader) paused(f *finding) {
 	}
 }
 
-func (r *reader) recovering(f *finding) {
+func (r *reader) explainRecovering(f *finding) {
 	f.ForMS = f.sem.Status.Resting.Milliseconds()
 	if f.sem.Status.Resting == 0 {
 		f.say("The leader has just changed. For a few seconds, %s waits for those who were in its queue to come back.",
@@ -185,9 +185,9 @@ func (r *reader) recovering(f *finding) {
 	r.offer(f, resume, r.asker.MayUseAll(nil) == nil)
 }
 
-// queued is for a request whose turn has not come.
-func (r *reader) queued(f *finding) {
-	r.follow(f, f.waiter.Behind)
+// explainQueued is for a request whose turn has not come.
+func (r *reader) explainQueued(f *finding) {
+	r.setNextWaiter(f, f.waiter.Behind)
 	if f.next == nil {
 		return
 	}
@@ -195,12 +195,12 @@ func (r *reader) queued(f *finding) {
 	weight := f.Permits[f.Semaphore]
 	turn := first + " is ahead of it"
 	if f.Ahead > 1 {
-		turn = count(f.Ahead, "request is", "requests are") + " ahead of it, and " + first + " is next"
+		turn = countText(f.Ahead, "request is", "requests are") + " ahead of it, and " + first + " is next"
 	}
 	lacksPermits := f.Cause == semaphore.CausePermits || f.Cause == semaphore.CauseReserved
 	switch {
 	case lacksPermits && f.sem.Status.Available >= weight && weightOf(&f.next.WaiterInfo, f.Semaphore) > weight:
-		f.say("%s, but %s.", f.free(), turn)
+		f.say("%s, but %s.", f.freeText(), turn)
 		r.offerRemoval(f, "To remove ", f.Semaphore)
 	case len(f.Permits) > 1:
 		f.say("At %s, %s.", f.Semaphore, turn)
@@ -209,9 +209,9 @@ func (r *reader) queued(f *finding) {
 	}
 }
 
-// reserved is for a request that has to leave permits or tokens to an older one.
-func (r *reader) reserved(f *finding) {
-	r.follow(f, f.waiter.ReservedFor)
+// explainReserved is for a request that has to leave permits or tokens to an older one.
+func (r *reader) explainReserved(f *finding) {
+	r.setNextWaiter(f, f.waiter.ReservedFor)
 	if f.next == nil {
 		return
 	}
@@ -222,31 +222,31 @@ func (r *reader) reserved(f *finding) {
 	case f.Cause == semaphore.CauseBudget:
 		f.say("Some of it is reserved for %s.", f.next.Holder.Name)
 	case f.Cause == semaphore.CausePermits, f.Cause == semaphore.CauseShare:
-		f.say("Of the permits that become free, %s reserved for %s.", count(weight, "is", "are"), f.next.Holder.Name)
+		f.say("Of the permits that become free, %s reserved for %s.", countText(weight, "is", "are"), f.next.Holder.Name)
 	case f.Budget != "":
 		f.say("The budget %s of %s is reserved for %s.", f.Budget, f.Semaphore, f.next.Holder.Name)
 	default:
-		f.say("%s, but %s reserved for %s.", f.free(), count(min(weight, available), "is", "are"), f.next.Holder.Name)
+		f.say("%s, but %s reserved for %s.", f.freeText(), countText(min(weight, available), "is", "are"), f.next.Holder.Name)
 	}
 	r.offerRemoval(f, "To remove ", f.Semaphore)
 }
 
-func (r *reader) shortOfBudget(f *finding) {
+func (r *reader) explainBudget(f *finding) {
 	f.sayBudget()
 	r.offerRefill(f, f.Budget, f.Share, f.waiter.OwnBudget)
 	if f.waiter.ReservedFor != "" {
-		r.reserved(f)
+		r.explainReserved(f)
 	}
 }
 
-func (r *reader) shortOfPermits(f *finding) {
+func (r *reader) explainPermits(f *finding) {
 	d, st := &f.sem.Definition, &f.sem.Status
 	weight := f.Permits[f.Semaphore]
-	leases := r.inTheWay(f, anyLease)
+	leases := r.collectHolders(f, anyLease)
 	f.sayFull()
 	f.outer = r.waitingHolder(f, leases, d.EnabledSlots())
 	if f.outer != nil {
-		r.follow(f, r.nestedIn(f.outer))
+		r.setNextWaiter(f, r.nestedIn(f.outer))
 		return
 	}
 	untaken := d.Limit - st.InUse - st.Cooling
@@ -256,40 +256,40 @@ func (r *reader) shortOfPermits(f *finding) {
 		r.offerEnabling(f)
 	}
 	if f.waiter.ReservedFor != "" {
-		r.reserved(f)
+		r.explainReserved(f)
 	}
 }
 
-func (r *reader) atCap(f *finding) {
-	leases := r.inTheWay(f, func(l *engine.LeaseInfo) bool { return heldOf(l, f.Semaphore).Share == f.Share })
+func (r *reader) explainShareCap(f *finding) {
+	leases := r.collectHolders(f, func(l *engine.LeaseInfo) bool { return heldOf(l, f.Semaphore).Share == f.Share })
 	f.say("%s may have %s at a time, and this request would exceed that cap.",
-		f.shareName(f.Share), count(f.ShareMax, "permit", "permits"))
+		f.shareName(f.Share), countText(f.ShareMax, "permit", "permits"))
 	if len(leases) > 0 {
-		f.say("Its permits are held by %s.", f.holders(len(leases)))
+		f.say("Its permits are held by %s.", f.holdersText(len(leases)))
 	} else if d := f.sem.Definition.MinHold; d > 0 {
-		f.say("Its permits were released, but min_hold keeps each taken for %s after its grant.", span(d))
+		f.say("Its permits were released, but min_hold keeps each taken for %s after its grant.", durationText(d))
 	}
 	f.outer = r.waitingHolder(f, leases, f.ShareMax)
 	if f.outer != nil {
-		r.follow(f, r.nestedIn(f.outer))
+		r.setNextWaiter(f, r.nestedIn(f.outer))
 		return
 	}
 	r.offerStops(f, leases, f.share(f.Share).Permits+f.Permits[f.Semaphore]-f.ShareMax)
 	if f.waiter.ReservedFor != "" {
-		r.reserved(f)
+		r.explainReserved(f)
 	}
 }
 
-func (r *reader) superseding(f *finding) {
+func (r *reader) explainSuperseding(f *finding) {
 	f.say("It supersedes earlier leases of its group, which are revoked, and end within %s.",
-		span(f.waiter.Obstacle.For))
-	r.inTheWay(f, func(l *engine.LeaseInfo) bool { return l.Revoked && userOf(&l.Holder) == userOf(&f.waiter.Holder) })
+		durationText(f.waiter.Obstacle.For))
+	r.collectHolders(f, func(l *engine.LeaseInfo) bool { return l.Revoked && userOf(&l.Holder) == userOf(&f.waiter.Holder) })
 }
 
 func anyLease(*engine.LeaseInfo) bool { return true }
 
-// inTheWay returns up to a page of the leases of f's semaphore that match, and makes the oldest its Holders.
-func (r *reader) inTheWay(f *finding, matches func(*engine.LeaseInfo) bool) (found []*engine.LeaseInfo) {
+// collectHolders returns up to a page of the leases of f's semaphore that match, and makes the oldest its Holders.
+func (r *reader) collectHolders(f *finding, matches func(*engine.LeaseInfo) bool) (found []*engine.LeaseInfo) {
 	for l := range r.leases(f.Semaphore) {
 		if matches(l) {
 			found = append(found, l)

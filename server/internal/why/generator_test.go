@@ -40,7 +40,7 @@ func (s *scene) generate(r *rand.Rand) {
 		name, earlier := sceneSemaphores[r.IntN(5)%4], fmt.Sprint("id", 1+r.IntN(s.asked+1))
 		switch n := r.IntN(100); {
 		case n < 78:
-			s.call(r, name, earlier)
+			s.randomAcquire(r, name, earlier)
 		case n < 91: // it may be no lease, which is as good
 			_, _ = s.state.ReleaseWith(s.now, semaphore.Ref{ID: earlier}, 0, semaphore.Usage{Backoff: time.Duration(r.IntN(4)/3) * time.Minute})
 		case n < 92:
@@ -54,10 +54,10 @@ func (s *scene) generate(r *rand.Rand) {
 		default:
 			s.state.Rest(s.now + time.Hour)
 		}
-		s.later(time.Duration(1+r.IntN(20)) * time.Second)
+		s.advanceWithPolls(time.Duration(1+r.IntN(20)) * time.Second)
 	}
 	if r.IntN(3) == 0 {
-		s.later(sceneMinHold - time.Minute)
+		s.advanceWithPolls(sceneMinHold - time.Minute)
 	}
 	s.asker = []*auth.Principal{auth.Everyone, auth.Everyone, operatorOf("s0", "s2", "s3")}[r.IntN(3)]
 }
@@ -88,11 +88,11 @@ func (s *scene) define(r *rand.Rand, name string) {
 		return
 	}
 	_, _, err := s.state.PutTemplate(s.now, time.Now(), "s3*", d, engine.Condition{}, "ops")
-	s.check(nil, err)
+	s.must(nil, err)
 }
 
-// call makes a request as one of the kinds of programs do, and waits in one of the ways that the API has.
-func (s *scene) call(r *rand.Rand, name, earlier string) {
+// randomAcquire makes a request as one of the kinds of programs do, and waits in one of the ways that the API has.
+func (s *scene) randomAcquire(r *rand.Rand, name, earlier string) {
 	wants := fmt.Sprint(name, "=", 1+r.IntN(3)/2+r.IntN(5)/4*2)
 	if other := sceneSemaphores[1+r.IntN(3)]; name != "s0" && other != name && r.IntN(3) == 0 {
 		wants += " " + other
@@ -113,7 +113,7 @@ func (s *scene) call(r *rand.Rand, name, earlier string) {
 	}
 	s.programs[id] = program
 	way := r.IntN(12)
-	s.ask(holder, wants, tenant(sceneTenants[r.IntN(3)]), cost(r.Int64N(60)), nestedIn(nested), func(a *engine.Acquire) {
+	s.acquire(holder, wants, tenant(sceneTenants[r.IntN(3)]), cost(r.Int64N(60)), nestedIn(nested), func(a *engine.Acquire) {
 		a.Priority, a.Holder.Principal, a.Holder.Address = r.IntN(3), "anonymous", "127.0.0.1"
 		switch way {
 		case 0:
@@ -135,10 +135,10 @@ func (s *scene) call(r *rand.Rand, name, earlier string) {
 	}
 }
 
-// later lets time pass, in which those who poll ask again every 10 seconds, and at its end.
-func (s *scene) later(d time.Duration) {
+// advanceWithPolls lets time pass, in which those who poll ask again every 10 seconds, and at its end.
+func (s *scene) advanceWithPolls(d time.Duration) {
 	for ; d > 0; d -= 10 * time.Second {
-		s.after(min(d, 10*time.Second))
+		s.advance(min(d, 10*time.Second))
 		for _, a := range s.pollers {
 			if _, waits := s.state.Waiter(s.now, a.ID); waits {
 				first := a.ID
@@ -152,7 +152,7 @@ func (s *scene) later(d time.Duration) {
 
 func (s *scene) setPaused(name string, paused bool) {
 	_, ofTemplate, err := s.state.SetPaused(s.now, time.Now(), name, paused, engine.Condition{}, "ops")
-	s.check(nil, err)
+	s.must(nil, err)
 	if !ofTemplate {
 		s.edit(name, func(d *engine.Definition) { d.Paused = paused })
 	}
@@ -169,7 +169,7 @@ func (s *scene) disable(name string, slots ...string) {
 func (s *scene) run(line string) error {
 	flags := pflag.NewFlagSet("permitd", pflag.ContinueOnError)
 	share, common, slots := flags.String("share", "", ""), flags.Bool("common", false, ""), flags.String("disabled-slots", "", "")
-	s.check(nil, flags.Parse(strings.Fields(line)[1:]))
+	s.must(nil, flags.Parse(strings.Fields(line)[1:]))
 	verb, name, last := flags.Arg(0), flags.Arg(1), flags.Arg(2)
 	if verb == "nodes" && name == "resume" {
 		s.state.EndRest(s.now)
@@ -317,7 +317,7 @@ func TestTheCommandsOfAStepRemoveItsObstacleAndChangeNothingElse(t *testing.T) {
 			})
 		}
 		before := s.obstacle(id)
-		s.later(3 * time.Second)
+		s.advanceWithPolls(3 * time.Second)
 		if len(actions) == 0 || s.obstacle(id) != before {
 			return nil // time alone has changed the scene
 		}
@@ -386,9 +386,9 @@ func (s *scene) remedy(e Explanation) error {
 	case len(e.Actions) > 0, len(s.state.Revoked()) > 0:
 		return s.follow(e.Actions[:min(1, len(e.Actions))])
 	case last.ForMS > 0:
-		s.after(time.Duration(last.ForMS+1) * time.Millisecond)
+		s.advance(time.Duration(last.ForMS+1) * time.Millisecond)
 	case strings.Contains(last.Text, "min_hold"), last.Away:
-		s.after(sceneMinHold)
+		s.advance(sceneMinHold)
 	case strings.Contains(last.Text, "could go to another"):
 		s.release(last.Holders[0].ID)
 	default:
@@ -425,13 +425,13 @@ func TestWithoutWaitersWhySaysWhatATryWouldMeet(t *testing.T) {
 		s.asker = auth.Everyone
 		for i := range s.asked {
 			if id := fmt.Sprint("id", i+1); s.obstacle(id) != "" {
-				s.check(s.state.Revoke(s.now, "", id, ""))
+				s.must(s.state.Revoke(s.now, "", id, ""))
 			}
 		}
 		for _, name := range sceneSemaphores {
 			note := s.why(name).Note
 			promised := strings.Contains(note, "would be granted") && !blocked.MatchString(note)
-			_, granted := s.state.HeldLease(s.ask("try", name, tenant("t1"), func(a *engine.Acquire) { a.Wait = 0 }))
+			_, granted := s.state.HeldLease(s.acquire("try", name, tenant("t1"), func(a *engine.Acquire) { a.Wait = 0 }))
 			outcomes[granted]++
 			if granted != promised || !granted && strings.Count(note, ".") < 3 {
 				t.Fatalf("seed %d: granted is %v after %q, want %v, and at least 3 sentences for a refusal",

@@ -27,9 +27,9 @@ func (r *reader) describe(text string, foundWaiters bool) []string {
 	case text == "":
 		return []string{"No request waits. If callers are refused, `permitd why NAME` says what a request for that semaphore would meet."}
 	case sem != nil: // under the template *, each holder name is a semaphore, too
-		notes = append(notes, r.holds(text), r.forecast(sem))
+		notes = append(notes, r.describeHeld(text), r.forecast(sem))
 	case notes[0] == "":
-		notes = append(notes, cmp.Or(r.holds(text), r.noMatch(text)))
+		notes = append(notes, cmp.Or(r.describeHeld(text), r.noMatch(text)))
 	}
 	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
 }
@@ -56,7 +56,7 @@ func (r *reader) useOfPattern(text string) string {
 		}
 	}
 	if held != nil {
-		subject := count(permits, "permit is", "permits are")
+		subject := countText(permits, "permit is", "permits are")
 		sentences = append(sentences, fmt.Sprintf("%s held in %s.", subject, namesOf(text, held)))
 	}
 	if throttled != nil {
@@ -76,9 +76,9 @@ func (r *reader) noMatch(text string) string {
 	return note + "If it gave no holder name, ask by its semaphore."
 }
 
-// holds describes the oldest lease that a text names; "" if there is none. Often a request has been granted since it
+// describeHeld describes the oldest lease that a text names; "" if there is none. Often a request has been granted since it
 // was seen waiting.
-func (r *reader) holds(text string) string {
+func (r *reader) describeHeld(text string) string {
 	for l := range r.leases("") {
 		hasID := l.ID == text || l.FirstID == text
 		if !hasID && !strings.Contains(strings.ToLower(l.Holder.Name), strings.ToLower(text)) {
@@ -90,7 +90,7 @@ func (r *reader) holds(text string) string {
 		}
 		held = r.visible(held)
 		if len(held) > 0 {
-			return fmt.Sprintf("%s does not wait. It has held %s for %s.", l.Holder.Name, wanted(held), span(l.Age))
+			return fmt.Sprintf("%s does not wait. It has held %s for %s.", l.Holder.Name, wantsText(held), durationText(l.Age))
 		}
 	}
 	return ""
@@ -103,7 +103,7 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	d, st := &sem.Definition, &sem.Status
 	f.sayPause()
 	if st.Available == 0 && d.EnabledSlots() > 0 && !d.ObserveOnly {
-		r.inTheWay(f, anyLease)
+		r.collectHolders(f, anyLease)
 		f.sayFull()
 	}
 	if st.Resting > 0 {
@@ -134,7 +134,7 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 		}
 	}
 	for _, b := range st.Detail.Budgets {
-		f.say("The budget %s %s.", b.Name, outlook(b))
+		f.say("The budget %s %s.", b.Name, refillText(b))
 		// A share's budget may have the same name.
 		throttles := b.Name == st.Throttled && b.Refill > 0 && !f.hasShareBudgets()
 		if isSpent(b) || throttles {
@@ -179,7 +179,7 @@ func (r *reader) sayShares(f *finding) {
 		}
 		for _, b := range cmp.Or(sh.Budgets, &semaphore.Report{}).Budgets {
 			if isSpent(b) || (b.Name == f.sem.Status.Throttled && b.Refill > 0) {
-				text := fmt.Sprintf("%s has its own budget %s, which %s.", f.shareName(sh.Name), b.Name, outlook(b))
+				text := fmt.Sprintf("%s has its own budget %s, which %s.", f.shareName(sh.Name), b.Name, refillText(b))
 				found = append(found, shortage{b.Balance, text, sh.Name, b.Name})
 			}
 		}
@@ -196,10 +196,10 @@ func (r *reader) sayShares(f *finding) {
 	}
 }
 
-// outlook writes "has 0 left, and gets more in 3h".
-func outlook(b semaphore.BudgetStatus) string {
+// refillText writes "has 0 left, and gets more in 3h".
+func refillText(b semaphore.BudgetStatus) string {
 	if b.Refill == 0 || (!isSpent(b) && b.Budget.Window == "") { // the next token of a rate is no news
-		return balance(b)
+		return balanceText(b)
 	}
-	return balance(b) + ", and gets more in " + span(b.Refill)
+	return balanceText(b) + ", and gets more in " + durationText(b.Refill)
 }

@@ -21,7 +21,7 @@ func (r *reader) observed(text string, sem *engine.Semaphore) string {
 		return strings.TrimSpace(sem.Name + " only observes. " + r.observedByTemplate(sem.Template))
 	}
 	o := sem.Status.Observed
-	return sem.Name + " only observes. " + heldBack(o, mostOften(o.Top, "the "+sem.Definition.ShareBy+" "))
+	return sem.Name + " only observes. " + heldBackText(o, mostOften(o.Top, "the "+sem.Definition.ShareBy+" "))
 }
 
 // observedByTemplate returns "" unless the asker sees all names of the template, since the counts list some.
@@ -31,7 +31,7 @@ func (r *reader) observedByTemplate(pattern string) string {
 	}
 	t, err := r.source.Template(r.ctx, pattern)
 	if !errors.Is(err, semaphore.ErrUnknownTemplate) {
-		r.note(err)
+		r.recordError(err)
 	}
 	if t.Observed == nil {
 		return ""
@@ -40,7 +40,7 @@ func (r *reader) observedByTemplate(pattern string) string {
 	if shares := t.Observed.TopShares; shares != nil {
 		top += ", by " + mostOften(shares, "the "+t.Definition.ShareBy+" ")
 	}
-	return "The template " + pattern + " observes all its names together. " + heldBack(t.Observed, top)
+	return "The template " + pattern + " observes all its names together. " + heldBackText(t.Observed, top)
 }
 
 // mostOften writes "the tenant acme (2) and the tenant beta (1)". owner comes before each name.
@@ -49,13 +49,13 @@ func mostOften(top []semaphore.NameCount, owner string) string {
 	for _, t := range top[:min(len(top), sharesMax)] {
 		names = append(names, fmt.Sprintf("%s%s (%d)", owner, t.Name, t.Count))
 	}
-	return list(names)
+	return listText(names)
 }
 
-// heldBack writes "In the last 3h it would have held back 312 of 9100 requests", why, and whose: top is from mostOften.
-func heldBack(o *semaphore.Observation, top string) string {
+// heldBackText writes "In the last 3h it would have held back 312 of 9100 requests", why, and whose: top is from mostOften.
+func heldBackText(o *semaphore.Observation, top string) string {
 	text := fmt.Sprintf("In the last %s it would have held back %d of %s",
-		span(o.For), o.OverLimit, count(int(o.Requests), "request", "requests"))
+		durationText(o.For), o.OverLimit, countText(int(o.Requests), "request", "requests"))
 	var causes []string
 	for _, c := range [][2]string{
 		{semaphore.CausePermits, "the permits"},
@@ -68,7 +68,7 @@ func heldBack(o *semaphore.Observation, top string) string {
 		}
 	}
 	if causes != nil {
-		text += ": " + list(causes)
+		text += ": " + listText(causes)
 	}
 	if top != "" {
 		text += ". Most often over the limit: " + top

@@ -18,12 +18,12 @@ func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 	s := newScene(t)
 	s.put("api", engine.Definition{Limit: 3, ShareBy: "tenant", ShareMax: 2, ObserveOnly: true})
 	_, _, err := s.state.PutTemplate(s.now, time.Time{}, "sms/*", engine.Definition{Limits: &semaphore.Limits{Budgets: tokens()}, ShareBy: "tenant", ObserveOnly: true}, engine.Condition{}, "")
-	s.check(nil, err)
+	s.must(nil, err)
 	for _, name := range []string{"acme", "acme", "acme", "acme", "beta"} {
-		s.ask("job", "api", tenant(name))
-		s.ask("job", "sms/"+name, cost(50), tenant(name))
+		s.acquire("job", "api", tenant(name))
+		s.acquire("job", "sms/"+name, cost(50), tenant(name))
 	}
-	s.after(time.Second)
+	s.advance(time.Second)
 	expect := func(text, want string) {
 		t.Helper()
 		if got := s.why(text).Note; got != want {
@@ -43,14 +43,14 @@ func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 	expect("sms/new", "sms/new only observes. "+ofTemplate+" "+ofUnused)
 
 	s.edit("api", func(d *engine.Definition) { d.Paused = true })
-	s.ask("job", "api")
+	s.acquire("job", "api")
 	expect("api", ofAPI+" To serve job next, run `permitd promote api id11`. To remove the request, run `permitd revoke api id11`.")
 
 	s.asker = operatorOf("sms/new")
 	expect("sms/new", "sms/new only observes. "+ofUnused)
 
 	s.asker = operatorOf("sms/beta")
-	s.check(nil, s.state.DeleteTemplate(s.now, "sms/*", engine.Condition{}))
+	s.must(nil, s.state.DeleteTemplate(s.now, "sms/*", engine.Condition{}))
 	if got := s.why("sms/beta").Note; !strings.Contains(got, "Its template is deleted, so a new one must pass a limit.") {
 		t.Errorf("why sms/beta: got %q, want it to say that the template is deleted, and a limit is needed", got)
 	}

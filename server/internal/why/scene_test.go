@@ -56,14 +56,14 @@ func (s *scene) Waiter(_ context.Context, id string) (semaphore.WaiterDetail, er
 	return w, nil
 }
 
-func (s *scene) check(_ any, err error) {
+func (s *scene) must(_ any, err error) {
 	s.Helper()
 	if err != nil {
 		s.Fatal(err)
 	}
 }
 
-func (s *scene) after(d time.Duration) {
+func (s *scene) advance(d time.Duration) {
 	for end := s.now + d; s.now < end; s.state.Expire(s.now) {
 		s.now = min(end, max(s.now, s.state.Next()))
 	}
@@ -73,7 +73,7 @@ func (s *scene) put(name string, d engine.Definition) {
 	s.Helper()
 	d.TTL = 24 * time.Hour
 	_, _, err := s.state.Put(s.now, time.Now().Add(-3*time.Hour), name, d, engine.Condition{}, "ops")
-	s.check(nil, err)
+	s.must(nil, err)
 }
 
 func (s *scene) edit(name string, change func(*engine.Definition)) {
@@ -82,8 +82,8 @@ func (s *scene) edit(name string, change func(*engine.Definition)) {
 	s.put(name, d)
 }
 
-// ask makes a request, such as "gpu=3 licence", and returns its id.
-func (s *scene) ask(holder, wants string, change ...func(*engine.Acquire)) string {
+// acquire makes a request, such as "gpu=3 licence", and returns its id.
+func (s *scene) acquire(holder, wants string, change ...func(*engine.Acquire)) string {
 	s.asked++
 	a := engine.Acquire{ID: fmt.Sprint("id", s.asked), Holder: engine.Holder{Name: holder}, Wait: 24 * time.Hour}
 	for want := range strings.FieldsSeq(wants) {
@@ -121,12 +121,12 @@ func tokens() map[string]semaphore.Budget {
 	return map[string]semaphore.Budget{"tokens": {Amount: 100, Per: time.Hour}}
 }
 
-func (s *scene) release(id string) { s.check(s.state.Release(s.now, semaphore.Ref{ID: id}, 0)) }
+func (s *scene) release(id string) { s.must(s.state.Release(s.now, semaphore.Ref{ID: id}, 0)) }
 
 func (s *scene) why(text string) Answer {
 	s.Helper()
 	answer, err := Explain(s.Context(), s, s.asker, text)
-	s.check(nil, err)
+	s.must(nil, err)
 	return answer
 }
 

@@ -42,8 +42,8 @@ type wait struct {
 	since time.Duration
 }
 
-// note keeps the first error. A semaphore that was deleted meanwhile has empty listings.
-func (r *reader) note(err error) {
+// recordError keeps the first error. A semaphore that was deleted meanwhile has empty listings.
+func (r *reader) recordError(err error) {
 	if r.err == nil && !errors.Is(err, semaphore.ErrUnknownSemaphore) {
 		r.err = err
 	}
@@ -52,7 +52,7 @@ func (r *reader) note(err error) {
 // waiter returns the waiter with an id; nil if there is none that the asker sees.
 func (r *reader) waiter(id string) *waiter {
 	w, err := r.source.Waiter(r.ctx, id)
-	r.note(err)
+	r.recordError(err)
 	all := len(w.Wants)
 	w.Wants = r.visible(w.Wants)
 	if r.err != nil || len(w.Wants) == 0 {
@@ -71,7 +71,7 @@ func (r *reader) semaphore(name string) *engine.Semaphore {
 		return nil
 	}
 	sem, err := r.source.Semaphore(r.ctx, name)
-	r.note(err)
+	r.recordError(err)
 	if err != nil {
 		return nil
 	}
@@ -85,7 +85,7 @@ func (r *reader) leases(name string) iter.Seq[*engine.LeaseInfo] {
 		filter := engine.LeaseFilter{Semaphore: name, Count: pageSize}
 		for range searchMax / pageSize {
 			page, more, err := r.source.Leases(r.ctx, filter)
-			r.note(err)
+			r.recordError(err)
 			for i := range page {
 				filter.After = page[i].Fence
 				if !page[i].Cooling && !yield(&page[i]) {
@@ -104,7 +104,7 @@ func (r *reader) semaphores(prefix string) iter.Seq[*engine.Semaphore] {
 	return func(yield func(*engine.Semaphore) bool) {
 		for after := ""; ; {
 			page, more, err := r.source.Semaphores(r.ctx, prefix, after, pageSize)
-			r.note(err)
+			r.recordError(err)
 			for i := range page {
 				after = page[i].Name
 				if r.asker.Sees(after) && !yield(&page[i]) {
@@ -135,7 +135,7 @@ func (r *reader) scanQueue(name string, most int, visit func(*engine.WaiterInfo)
 	var last engine.WaiterInfo
 	for {
 		page, err := r.source.WaitersAfter(r.ctx, name, last, pageSize)
-		r.note(err)
+		r.recordError(err)
 		for i := range page {
 			w := &page[i]
 			w.Wants = r.visible(w.Wants)

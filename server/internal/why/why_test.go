@@ -33,121 +33,121 @@ var examples = map[string]func(s *scene){
 	"pattern": func(s *scene) {
 		for _, name := range []string{"deploy/a", "deploy/b", "deploy/c", "deploy/d", "deploy/e", "deploy/f", "deploy/g", "deployed"} {
 			s.put(name, engine.Definition{Limit: 1})
-			s.ask("job", name)
+			s.acquire("job", name)
 		}
 		s.put("deploy/idle", engine.Definition{Limit: 1})
-		s.ask("hotfix", "deploy/b")
+		s.acquire("hotfix", "deploy/b")
 		s.put("key/a", engine.Definition{Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"tokens": {Amount: 10, Per: semaphore.ForecastMax, Burst: 10_000}}}})
-		s.release(s.ask("first", "key/a", cost(10_000)))
-		s.ask("second", "key/a", cost(10_000))
+		s.release(s.acquire("first", "key/a", cost(10_000)))
+		s.acquire("second", "key/a", cost(10_000))
 	},
 	"reserved": func(s *scene) {
 		s.put("gpu", engine.Definition{Limit: 4})
 		s.put("licence", engine.Definition{Limit: 1})
 		for range 3 {
-			id := s.ask("render", "licence")
-			s.after(4 * time.Minute)
+			id := s.acquire("render", "licence")
+			s.advance(4 * time.Minute)
 			s.release(id)
 		}
-		s.ask("render-7", "licence")
-		s.after(155 * time.Minute)
-		s.ask("big-job", "gpu=3 licence")
-		s.after(5 * time.Minute)
-		s.ask("my-job", "gpu=2")
+		s.acquire("render-7", "licence")
+		s.advance(155 * time.Minute)
+		s.acquire("big-job", "gpu=3 licence")
+		s.advance(5 * time.Minute)
+		s.acquire("my-job", "gpu=2")
 	},
 	"queue": func(s *scene) {
 		s.put("gpu", engine.Definition{Limit: 6})
 		for i := range 5 {
-			s.ask(fmt.Sprint("train-", i), "gpu")
-			s.after(25 * time.Minute)
+			s.acquire(fmt.Sprint("train-", i), "gpu")
+			s.advance(25 * time.Minute)
 		}
-		s.ask("big-job", "gpu=4")
-		s.ask("other-job", "gpu=4")
-		s.ask("my-job", "gpu")
+		s.acquire("big-job", "gpu=4")
+		s.acquire("other-job", "gpu=4")
+		s.acquire("my-job", "gpu")
 	},
 	"budget": func(s *scene) {
 		s.put("llm", engine.Definition{Limits: &semaphore.Limits{Budgets: tokens()}})
-		s.check(s.state.ReleaseWith(s.now, semaphore.Ref{ID: s.ask("first", "llm")}, 0, semaphore.Usage{Used: map[string]int64{"tokens": 150}}))
-		s.ask("big-job", "llm", cost(80))
-		s.ask("my-job", "llm", cost(1))
+		s.must(s.state.ReleaseWith(s.now, semaphore.Ref{ID: s.acquire("first", "llm")}, 0, semaphore.Usage{Used: map[string]int64{"tokens": 150}}))
+		s.acquire("big-job", "llm", cost(80))
+		s.acquire("my-job", "llm", cost(1))
 	},
 	"reserved-budget": func(s *scene) {
 		s.put("llm", engine.Definition{Limits: &semaphore.Limits{Budgets: tokens()}})
 		s.put("licence", engine.Definition{Limit: 1})
-		s.ask("render-7", "licence")
-		s.ask("first", "llm", cost(70))
-		s.ask("big-job", "llm licence", cost(30))
-		s.ask("my-job", "llm", cost(60))
+		s.acquire("render-7", "licence")
+		s.acquire("first", "llm", cost(70))
+		s.acquire("big-job", "llm licence", cost(30))
+		s.acquire("my-job", "llm", cost(60))
 	},
 	"shares": func(s *scene) {
 		s.put("ci", engine.Definition{Limit: 4, ShareBy: "tenant", ShareMax: 2})
 		s.put("llm", engine.Definition{ShareBy: "tenant", Limits: &semaphore.Limits{ShareBudgets: map[string]map[string]semaphore.Budget{"*": tokens()}}})
 		for i := range 3 {
-			s.ask(fmt.Sprint("build-", i), "ci", tenant("acme"))
+			s.acquire(fmt.Sprint("build-", i), "ci", tenant("acme"))
 		}
-		s.after(time.Second)
-		s.ask("chat-1", "llm", tenant("Beta & Co"), cost(90))
-		s.ask("chat-2", "llm", tenant("Beta & Co"), cost(90))
+		s.advance(time.Second)
+		s.acquire("chat-1", "llm", tenant("Beta & Co"), cost(90))
+		s.acquire("chat-2", "llm", tenant("Beta & Co"), cost(90))
 	},
 	"closed": func(s *scene) {
 		s.put("db", engine.Definition{Limit: 1, Paused: true, Pause: semaphore.Pause{Reason: "disk replacement"}})
 		s.put("-it's", engine.Definition{Limit: 1, Limits: &semaphore.Limits{DisabledSlots: []string{"0"}}})
-		s.ask("my-job", "db")
-		s.ask("odd-job", "-it's")
+		s.acquire("my-job", "db")
+		s.acquire("odd-job", "-it's")
 	},
 	"timed": func(s *scene) {
 		s.put("api", engine.Definition{Limit: 1, Limits: &semaphore.Limits{BackoffMax: new(time.Hour)}})
-		s.check(s.state.ReleaseWith(s.now, semaphore.Ref{ID: s.ask("first", "api")}, 0, semaphore.Usage{Backoff: time.Hour}))
-		s.ask("caller", "api")
+		s.must(s.state.ReleaseWith(s.now, semaphore.Ref{ID: s.acquire("first", "api")}, 0, semaphore.Usage{Backoff: time.Hour}))
+		s.acquire("caller", "api")
 		s.put("reboot", engine.Definition{Limit: 1, MinHold: time.Hour})
-		s.release(s.ask("node-1", "reboot"))
-		s.ask("node-2", "reboot")
+		s.release(s.acquire("node-1", "reboot"))
+		s.acquire("node-2", "reboot")
 		s.put("deploy", engine.Definition{Limit: 1})
-		s.ask("commit-1", "deploy", superseding)
-		s.ask("commit-2", "deploy", superseding)
+		s.acquire("commit-1", "deploy", superseding)
+		s.acquire("commit-2", "deploy", superseding)
 		s.put("db", engine.Definition{Limit: 1})
-		s.check(s.state.Revoke(s.now, "db", s.ask("backup", "db"), ""))
-		s.ask("migration", "db")
+		s.must(s.state.Revoke(s.now, "db", s.acquire("backup", "db"), ""))
+		s.acquire("migration", "db")
 	},
 	"recovering": func(s *scene) {
 		s.put("db", engine.Definition{Limit: 1})
 		s.state.Rest(s.now + time.Hour)
-		s.ask("my-job", "db")
+		s.acquire("my-job", "db")
 	},
 	"nested": func(s *scene) {
 		for _, name := range []string{"a", "b", "c", "d"} {
 			s.put(name, engine.Definition{Limit: 1})
 		}
 		s.put("pool", engine.Definition{Limit: 2})
-		s.ask("left", "a")
-		s.ask("right", "b")
-		twice, worker := s.ask("twice", "c"), s.ask("worker", "pool")
-		s.ask("other", "pool")
-		s.after(time.Second)
-		s.ask("left", "b")
-		s.ask("right", "a")
-		s.ask("twice", "c", nestedIn(twice))
-		s.ask("worker", "pool", nestedIn(worker))
+		s.acquire("left", "a")
+		s.acquire("right", "b")
+		twice, worker := s.acquire("twice", "c"), s.acquire("worker", "pool")
+		s.acquire("other", "pool")
+		s.advance(time.Second)
+		s.acquire("left", "b")
+		s.acquire("right", "a")
+		s.acquire("twice", "c", nestedIn(twice))
+		s.acquire("worker", "pool", nestedIn(worker))
 	},
 	"same-name": func(s *scene) {
 		for _, name := range []string{"a", "b", "backup"} {
 			s.put(name, engine.Definition{Limit: 1})
 		}
-		s.ask("nightly", "backup")
-		s.ask("nightly", "backup")
-		a, b := s.ask("host sh", "a", nestedIn("none")), s.ask("host sh", "b", nestedIn("none"))
-		s.ask("host sh", "b", nestedIn(a))
-		s.ask("host sh", "a", nestedIn("unknown,"+b))
+		s.acquire("nightly", "backup")
+		s.acquire("nightly", "backup")
+		a, b := s.acquire("host sh", "a", nestedIn("none")), s.acquire("host sh", "b", nestedIn("none"))
+		s.acquire("host sh", "b", nestedIn(a))
+		s.acquire("host sh", "a", nestedIn("unknown,"+b))
 	},
 	"stops": func(s *scene) {
 		s.put("gpu", engine.Definition{Limit: 5})
 		s.put("licence", engine.Definition{Limit: 1})
-		s.ask("small", "gpu")
-		s.ask("large", "gpu=4 licence")
-		s.ask("my-job", "gpu=4")
+		s.acquire("small", "gpu")
+		s.acquire("large", "gpu=4 licence")
+		s.acquire("my-job", "gpu=4")
 		s.put("reboot", engine.Definition{Limit: 1, MinHold: time.Hour})
-		s.ask("node-1", "reboot")
-		s.ask("node-2", "reboot")
+		s.acquire("node-1", "reboot")
+		s.acquire("node-2", "reboot")
 	},
 	"tenants": func(s *scene) {
 		daily := func(n int64) map[string]semaphore.Budget {
@@ -157,27 +157,27 @@ var examples = map[string]func(s *scene){
 			limits := &semaphore.Limits{Budgets: daily(common), ShareBudgets: map[string]map[string]semaphore.Budget{"*": daily(100)}}
 			s.put(name, engine.Definition{ShareBy: "tenant", Limits: limits})
 		}
-		s.ask("chat-1", "short", tenant("acme"), cost(100))
-		s.ask("chat-2", "short", tenant("beta"), cost(100))
-		s.ask("chat-3", "ample", cost(100))
-		s.ask("chat-4", "ample", cost(100))
-		s.ask("chat-5", "idle", tenant("acme"), cost(100))
+		s.acquire("chat-1", "short", tenant("acme"), cost(100))
+		s.acquire("chat-2", "short", tenant("beta"), cost(100))
+		s.acquire("chat-3", "ample", cost(100))
+		s.acquire("chat-4", "ample", cost(100))
+		s.acquire("chat-5", "idle", tenant("acme"), cost(100))
 	},
 	"idle": func(s *scene) {
 		s.put("db", engine.Definition{Limit: 1})
-		s.ask("backup", "db")
+		s.acquire("backup", "db")
 		s.put("mails", engine.Definition{Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"daily": {Amount: 1, Window: "day"}}}})
-		s.ask("mailer", "mails", func(a *engine.Acquire) { a.Consume = true })
+		s.acquire("mailer", "mails", func(a *engine.Acquire) { a.Consume = true })
 		_, _, err := s.state.PutTemplate(s.now, time.Now().Add(-time.Hour), "ci/*", engine.Definition{Limit: 1, Paused: true}, engine.Condition{}, "ops")
-		s.check(nil, err)
+		s.must(nil, err)
 	},
 	"long": func(s *scene) {
 		for i := range 12 {
 			s.put(fmt.Sprint("s", i), engine.Definition{Limit: 1})
-			s.ask(fmt.Sprint("job-", i), fmt.Sprint("s", i))
+			s.acquire(fmt.Sprint("job-", i), fmt.Sprint("s", i))
 		}
 		for i := range 11 {
-			s.ask(fmt.Sprint("job-", i), fmt.Sprint("s", i+1))
+			s.acquire(fmt.Sprint("job-", i), fmt.Sprint("s", i+1))
 		}
 	},
 }
@@ -188,7 +188,7 @@ func TestTheSentences(t *testing.T) {
 	datadriven.RunTest(t, "testdata/sentences", func(t *testing.T, d *datadriven.TestData) string {
 		s, pattern := newScene(t), ""
 		examples[d.Cmd](s)
-		s.after(20 * time.Minute)
+		s.advance(20 * time.Minute)
 		if d.MaybeScanArgs(t, "token", &pattern) {
 			s.asker = operatorOf(pattern)
 		}
@@ -204,12 +204,12 @@ func TestTheLastOfManyWaitersIsFoundInShortListings(t *testing.T) {
 	s := newScene(t)
 	s.put("db", engine.Definition{Limit: 600})
 	for i := range 600 + 4*pageSize {
-		s.ask(fmt.Sprint("job-", i), "db", func(a *engine.Acquire) { a.Priority = i % 3 })
+		s.acquire(fmt.Sprint("job-", i), "db", func(a *engine.Acquire) { a.Priority = i % 3 })
 	}
 	for i := range 2 * pageSize {
 		s.put(fmt.Sprint("b", i), engine.Definition{Limit: 1})
 	}
-	id := s.ask("needle", "db", func(a *engine.Acquire) { a.Priority = -1 })
+	id := s.acquire("needle", "db", func(a *engine.Acquire) { a.Priority = -1 })
 	if all := s.why("job"); all.Matches != 4*pageSize || len(all.Items) != 1 {
 		t.Errorf("got %d matches and %d explanations, want %d and 1", all.Matches, len(all.Items), 4*pageSize)
 	}
@@ -224,7 +224,7 @@ func TestAWaiterThatIsAwayIsNotBlamedOnHolders(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	s.put("db", engine.Definition{Limit: 1})
-	holder, id := s.ask("holder", "db"), s.ask("my-job", "db")
+	holder, id := s.acquire("holder", "db"), s.acquire("my-job", "db")
 	s.state.Away(s.now, id)
 	s.release(holder)
 	const want = "my-job has waited 0ms for db. Its client is not connected, so it is passed over, and loses its place within 15s.\n" +
@@ -239,9 +239,9 @@ func TestALeaseOfSeveralSemaphoresIsFoundAtTheCapOfItsShare(t *testing.T) {
 	s := newScene(t)
 	s.put("a", engine.Definition{Limit: 5})
 	s.put("db", engine.Definition{Limit: 5})
-	holder := s.ask("holder", "a db", tenant("acme"))
+	holder := s.acquire("holder", "a db", tenant("acme"))
 	s.edit("db", func(d *engine.Definition) { d.ShareBy, d.ShareMax = "tenant", 1 })
-	answer := s.why(s.ask("my-job", "db", tenant("acme")))
+	answer := s.why(s.acquire("my-job", "db", tenant("acme")))
 	if step := answer.Items[0].Steps[0]; step.Cause != "share" || len(step.Holders) != 1 || step.Holders[0].ID != holder {
 		t.Errorf("got %q, want the cause share, with %s as the only holder", textOf(answer), holder)
 	}
@@ -257,12 +257,12 @@ func TestProgramsWithoutAHolderNameAreNotTakenForOneThatWaitsForItself(t *testin
 		s := newScene(t)
 		s.put("db", engine.Definition{Limit: 1})
 		s.put("gpu", engine.Definition{Limit: 1})
-		s.ask(holder, "db", unnamed)
-		s.ask("bob", "gpu")
-		s.ask("bob", "db")
+		s.acquire(holder, "db", unnamed)
+		s.acquire("bob", "gpu")
+		s.acquire("bob", "db")
 		// With a name of its own, the holder of db would be in a deadlock with bob at gpu.
 		for _, wanted := range []string{"gpu", "db"} {
-			got := textOf(s.why(s.ask(holder, wanted, unnamed)))
+			got := textOf(s.why(s.acquire(holder, wanted, unnamed)))
 			if strings.Contains(got, "deadlock") || !strings.Contains(got, "To stop") {
 				t.Errorf("%s at %s: got %q, want advice to stop the holder, and no deadlock", user, wanted, got)
 			}
@@ -284,14 +284,14 @@ func TestOnlyTheUserOfALeaseCanSayThatItsHolderWaits(t *testing.T) {
 			s := newScene(t)
 			s.put("gpu", engine.Definition{Limit: 1})
 			s.put("db", engine.Definition{Limit: 1})
-			s.ask("bystander", "db")
-			lease := s.ask("training", "gpu", as("anna", ""))
+			s.acquire("bystander", "db")
+			lease := s.acquire("training", "gpu", as("anna", ""))
 			if byID {
-				s.ask("upload", "db", as(c.user, c.realm), nestedIn(lease))
+				s.acquire("upload", "db", as(c.user, c.realm), nestedIn(lease))
 			} else {
-				s.ask("training", "db", as(c.user, c.realm))
+				s.acquire("training", "db", as(c.user, c.realm))
 			}
-			got := textOf(s.why(s.ask("my-job", "gpu")))
+			got := textOf(s.why(s.acquire("my-job", "gpu")))
 			if strings.Contains(got, "training is waiting itself") != c.believed || strings.Contains(got, "revoke db") != c.believed {
 				t.Errorf("%+v, by id %v: got %q, want the holder's own wait and \"revoke db\" exactly if it is believed",
 					c, byID, got)

@@ -17,8 +17,8 @@ func (f *finding) say(format string, args ...any) {
 	f.sentences = append(f.sentences, fmt.Sprintf(format, args...))
 }
 
-// wanted writes "gpu", "2 permits of gpu" or "gpu=3 and licence".
-func wanted(wants []engine.Want) string {
+// wantsText writes "gpu", "2 permits of gpu" or "gpu=3 and licence".
+func wantsText(wants []engine.Want) string {
 	if len(wants) == 1 && wants[0].Weight > 1 {
 		return fmt.Sprintf("%d permits of %s", wants[0].Weight, wants[0].Semaphore)
 	}
@@ -29,11 +29,11 @@ func wanted(wants []engine.Want) string {
 			names[i] += fmt.Sprint("=", want.Weight)
 		}
 	}
-	return list(names)
+	return listText(names)
 }
 
-// free writes "All 4 are free" or "1 of 4 is free", and names the semaphore if the request has several.
-func (f *finding) free() string {
+// freeText writes "All 4 are free" or "1 of 4 is free", and names the semaphore if the request has several.
+func (f *finding) freeText() string {
 	free, limit := f.sem.Status.Available, f.sem.Definition.Limit
 	of := ""
 	if len(f.Permits) > 1 {
@@ -52,15 +52,15 @@ func (f *finding) free() string {
 	return fmt.Sprintf("%d of %d%s are free", free, limit, of)
 }
 
-// holders writes "render-7, for 3h; 4m is usual" or "a for 3h, b for 1h, c for 5m and 7 more".
-func (f *finding) holders(total int) string {
+// holdersText writes "render-7, for 3h; 4m is usual" or "a for 3h, b for 1h, c for 5m and 7 more".
+func (f *finding) holdersText(total int) string {
 	format := "%s for %s"
 	if total == 1 {
 		format = "%s, for %s"
 	}
 	var parts []string
 	for _, h := range f.Holders {
-		parts = append(parts, fmt.Sprintf(format, h.Holder, span(time.Duration(h.AgeMS)*time.Millisecond)))
+		parts = append(parts, fmt.Sprintf(format, h.Holder, durationText(time.Duration(h.AgeMS)*time.Millisecond)))
 	}
 	if total == pageSize { // a share's leases are not counted further
 		parts = append(parts, "many more")
@@ -68,9 +68,9 @@ func (f *finding) holders(total int) string {
 		parts = append(parts, fmt.Sprint(total-len(parts), " more"))
 	}
 	if usual := f.sem.Status.UsualHold; usual > 0 {
-		return list(parts) + "; " + span(usual) + " is usual"
+		return listText(parts) + "; " + durationText(usual) + " is usual"
 	}
-	return list(parts)
+	return listText(parts)
 }
 
 // shareName writes "The tenant acme" for share_by tenant.
@@ -81,8 +81,8 @@ func (f *finding) shareName(share string) string {
 	return "The " + f.sem.Definition.ShareBy + " " + share
 }
 
-// balance writes "has 40 left" or "is 17 in debt".
-func balance(b semaphore.BudgetStatus) string {
+// balanceText writes "has 40 left" or "is 17 in debt".
+func balanceText(b semaphore.BudgetStatus) string {
 	if b.Balance < 0 {
 		return fmt.Sprintf("is %d in debt", -b.Balance)
 	}
@@ -101,42 +101,42 @@ func (f *finding) sayBudget() {
 		f.say("%s has its own budget %s.", f.shareName(f.Share), b.Name)
 		budget = "that"
 	}
-	refill := "refills enough in about " + span(w.Obstacle.For)
+	refill := "refills enough in about " + durationText(w.Obstacle.For)
 	if w.Obstacle.For >= semaphore.ForecastMax {
 		refill = "refills too slowly to wait for"
 	}
-	f.say("It needs %d of %s, which %s and %s.", cost, budget, balance(b), refill)
+	f.say("It needs %d of %s, which %s and %s.", cost, budget, balanceText(b), refill)
 	if w.Obstacle.Lost {
 		f.say("The budget was emptied after a loss of data.")
 	}
 }
 
-// sayFull says where the permits of a semaphore are. Call inTheWay first.
+// sayFull says where the permits of a semaphore are. Call collectHolders first.
 func (f *finding) sayFull() {
 	d, st := &f.sem.Definition, &f.sem.Status
 	if len(f.Holders) > 0 {
-		f.say("%s (%d of %d) is held by %s.", f.Semaphore, st.InUse, d.Limit, f.holders(st.Leases))
+		f.say("%s (%d of %d) is held by %s.", f.Semaphore, st.InUse, d.Limit, f.holdersText(st.Leases))
 	}
 	if st.OverCommitted > 0 {
 		f.say("The limit was lowered, and nothing is granted until the use fits.")
 	}
 	if st.Cooling > 0 {
 		f.say("%s released, but min_hold keeps each permit of %s taken for %s after its grant.",
-			count(st.Cooling, "permit was", "permits were"), f.Semaphore, span(d.MinHold))
+			countText(st.Cooling, "permit was", "permits were"), f.Semaphore, durationText(d.MinHold))
 	}
 	if disabled := d.Limit - d.EnabledSlots(); disabled > 0 {
-		f.say("%s disabled.", count(disabled, "slot is", "slots are"))
+		f.say("%s disabled.", countText(disabled, "slot is", "slots are"))
 	}
 }
 
 func (f *finding) sayBackoff() {
 	f.say("%s grants nothing for another %s, because a holder asked for a backoff when it released.",
-		f.Semaphore, span(f.sem.Status.Backoff))
+		f.Semaphore, durationText(f.sem.Status.Backoff))
 }
 
 func (f *finding) sayResting() {
 	f.say("Nothing is granted for another %s: the nodes lost data, and the leases that may be missing must end first.",
-		span(f.sem.Status.Resting))
+		durationText(f.sem.Status.Resting))
 }
 
 // sayPause says whether a semaphore is paused, and whether it has no enabled slot.
@@ -154,7 +154,7 @@ func pauseSentence(name string, p semaphore.Pause) string {
 	if p.At == 0 {
 		return name + " is paused; permitd events may show by whom."
 	}
-	text := fmt.Sprintf("%s was paused %s ago", name, span(time.Since(time.UnixMilli(p.At))))
+	text := fmt.Sprintf("%s was paused %s ago", name, durationText(time.Since(time.UnixMilli(p.At))))
 	if p.By != "" && p.By != auth.Everyone.Name {
 		text += " by " + p.By
 	}
@@ -186,7 +186,7 @@ func (f *finding) sayCycle(cycle []*finding) {
 	const crosswise = "So %s wait for each other. %s: ask for all semaphores in one request."
 	switch {
 	case len(names) > 1:
-		f.say(crosswise, list(names), verdict)
+		f.say(crosswise, listText(names), verdict)
 	case leases > 1:
 		f.say(crosswise, "jobs with the name "+names[0], verdict)
 	default:
@@ -201,26 +201,26 @@ func namesOf(pattern string, names []string) string {
 	if len(names) > namesMax {
 		shown = append(names[:namesMax:namesMax], fmt.Sprint(len(names)-namesMax, " more"))
 	}
-	return fmt.Sprintf("%s of %s: %s", count(len(names), "name", "names"), pattern, list(shown))
+	return fmt.Sprintf("%s of %s: %s", countText(len(names), "name", "names"), pattern, listText(shown))
 }
 
-// list writes "a, b and c".
-func list(parts []string) string {
+// listText writes "a, b and c".
+func listText(parts []string) string {
 	if last := len(parts) - 1; last > 0 {
 		return strings.Join(parts[:last], ", ") + " and " + parts[last]
 	}
 	return strings.Join(parts, "")
 }
 
-func count(n int, one, many string) string {
+func countText(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}
 	return fmt.Sprint(n, " ", many)
 }
 
-// span writes a duration no more exactly than an operator needs it: 250ms, 45s, 4m12s, 20m, 3h5m, 2d4h.
-func span(d time.Duration) string {
+// durationText writes a duration no more exactly than an operator needs it: 250ms, 45s, 4m12s, 20m, 3h5m, 2d4h.
+func durationText(d time.Duration) string {
 	switch {
 	case d >= 48*time.Hour:
 		return parse.FormatAge(d)
