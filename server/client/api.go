@@ -466,7 +466,7 @@ func (c *Client) NewToken(ctx context.Context, semaphores, scopes []string, ttl 
 		Semaphores []string `json:"semaphores,omitzero"`
 		Scopes     []string `json:"scopes,omitempty"`
 		TTL        string   `json:"ttl,omitempty"`
-	}{semaphores, scopes, duration(ttl)}
+	}{Semaphores: semaphores, Scopes: scopes, TTL: duration(ttl)}
 	return doJSON[Token](ctx, c, http.MethodPost, "/v1/tokens", nil, body)
 }
 

@@ -102,7 +102,7 @@ type simulation interface {
 	PermitdSimulation() (now func() time.Duration, dial dialFunc)
 }
 
-// loggedWarnings are the server's warnings that were logged.
+// loggedWarnings has the server's warnings that were logged.
 type loggedWarnings struct {
 	mu    sync.Mutex
 	texts []string
@@ -173,7 +173,8 @@ func (c *Client) Close() {
 	c.http.CloseIdleConnections()
 }
 
-// path is that of a named thing, "semaphores" or "policies". Proxies resolve dots, whatever their escape.
+// path returns the URL path of a named resource. kind is its collection, such as "semaphores" or "policies". A name that
+// consists of dots goes into the query, because proxies resolve dots in a path, whatever their escape.
 func path(kind, name, rest string, query url.Values) string {
 	segment := url.PathEscape(name)
 	if name == "." || name == ".." || name == "-" {

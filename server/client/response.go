@@ -1,6 +1,6 @@
 package client
 
-// This file tells permitd's response to a request from whatever else a reverse proxy may send: a redirect, a sign-in
+// This file distinguishes permitd's response from whatever else a reverse proxy may send: a redirect, a sign-in
 // page, or an error page of its own. It goes by status and body, because proxies drop headers, and no release has one
 // that names permitd.
 

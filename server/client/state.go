@@ -33,7 +33,7 @@ import (
 //	releasingLate  the release is answered, or its deadline passes               done           forget
 //
 // Otherwise the end of a connection changes no state, and neither does a temporary refusal. Three things can happen to
-// any Lease that is not held yet. An unreadable message withdraws it (failWaiters), and so does a wait in vain
+// any Lease that is not held yet. An unreadable message withdraws it (failWaiters), and so does an overdue answer
 // (checkDeadlines). A connection error that no retry can mend ends it (handleDisconnect). A request that was never sent
 // needs no cancel, so withdraw ends it at once. Only releaseLate makes a Lease in the state releasingLate.
 //
@@ -112,7 +112,7 @@ func (ch *channel) deliver(l *Lease, now time.Duration) {
 	case l.isLease():
 		ch.expire(l)
 	default: // No work has begun, so the grant can be undone.
-		ch.answer(l, &LostError{Reason: "expired", Detail: notRenewedDetail})
+		ch.answer(l, &LostError{Reason: endExpired, Detail: notRenewedDetail})
 		ch.withdraw(l)
 	}
 }
@@ -150,7 +150,7 @@ func (ch *channel) withdraw(l *Lease) {
 // releaseLate releases a lease that was lost, if the servers may still hold it or have yet to learn what it used. A
 // copy of the lease carries that release, so that the program's Release need not wait for it.
 func (ch *channel) releaseLate(l *Lease) {
-	if l.lost != nil && l.lost.Reason == "moved" { // The lease belongs to another holder.
+	if l.lost != nil && l.lost.Reason == endMoved { // The lease belongs to another holder.
 		return
 	}
 	// The client trusts a lease for at most graceMax without a connection, but the server may keep it for its whole
@@ -177,12 +177,11 @@ func (ch *channel) expire(l *Lease) {
 		ch.releaseLate(l)
 		ch.forget(l)
 	} else {
-		ch.lose(l, "expired", notRenewedDetail)
+		ch.lose(l, endExpired, notRenewedDetail)
 	}
 }
 
-// lose tells the program that a lease has ended, and forgets the lease. The first reason for a loss is the one that is
-// reported.
+// lose reports the end of a lease to the program, and forgets the lease. Only the first reason for a loss counts.
 func (ch *channel) lose(l *Lease, reason, detail string) {
 	l.lost = cmp.Or(l.lost, &LostError{Reason: reason, Detail: detail})
 	l.cancel(l.lost)

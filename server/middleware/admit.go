@@ -52,7 +52,8 @@ func (l *Limiter) admit(t *requestState) (err error) {
 		}
 	}()
 	if !l.bypassed.Load() {
-		for err = l.acquire(t); l.cutToBurst(t.acquire.Cost, err); {
+		err = l.acquire(t)
+		for l.cutToBurst(t.acquire.Cost, err) {
 			err = l.acquire(t)
 		}
 		if (l.cfg.LocalLimit == 0 && !l.cfg.DryRun) || !client.IsUnavailable(err) {

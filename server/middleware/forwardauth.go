@@ -56,7 +56,8 @@ func (l *Limiter) answerGateway(w http.ResponseWriter, call *http.Request) {
 		t.report.Outcome = Invalid
 		l.warn(t, "a call does not describe the original request; check the gateway's configuration", "error", err)
 		if !l.cfg.DryRun {
-			(&refusal{http.StatusBadRequest, "bad_request", err.Error()}).send(w, "", nil)
+			refused := refusal{status: http.StatusBadRequest, kind: "bad_request", detail: err.Error()}
+			refused.send(w, "", nil)
 		}
 		return
 	}

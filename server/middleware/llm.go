@@ -132,7 +132,7 @@ func (c *callReader) Read(p []byte) (int, error) {
 	switch {
 	case c.read >= callBytesMax:
 		detail := fmt.Sprintf("the request has more than %d MiB of JSON", callBytesMax>>20)
-		return 0, &refusal{http.StatusRequestEntityTooLarge, "too_large", detail}
+		return 0, &refusal{status: http.StatusRequestEntityTooLarge, kind: "too_large", detail: detail}
 	case c.read > readAheadBytesMax && c.total.Load() > bufferedBytesMax:
 		return 0, client.ErrOverloaded
 	case time.Since(c.began) > bodyTimeout*time.Duration(1+c.read/readAheadBytesMax):
@@ -145,7 +145,7 @@ func (c *callReader) Read(p []byte) (int, error) {
 		c.total.Add(int64(n))
 	}
 	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok { // of an outer middleware
-		return n, &refusal{http.StatusRequestEntityTooLarge, "too_large", tooLarge.Error()}
+		return n, &refusal{status: http.StatusRequestEntityTooLarge, kind: "too_large", detail: tooLarge.Error()}
 	} else if err != nil && !errors.Is(err, io.EOF) {
 		return n, ErrIncompleteBody
 	}

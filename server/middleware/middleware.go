@@ -143,7 +143,7 @@ type Limiter struct {
 	// kept is what KeptPermits returns.
 	kept atomic.Int64
 
-	// bypassed says that permitd is bypassed.
+	// bypassed is true while permitd is unavailable, and requests go on without it.
 	bypassed atomic.Bool
 	probing  atomic.Bool
 	// queueing says that the latest news about a waiting request was its place in the queue, and not an outage.
@@ -219,10 +219,12 @@ func New(cfg Config) (*Limiter, error) {
 	}
 	l.holds, l.endHolds = context.WithCancel(context.Background())
 	var err error
-	if l.headers, err = parseHeaders(cfg.Headers, cfg.SecretHeaders); err != nil {
+	l.headers, err = parseHeaders(cfg.Headers, cfg.SecretHeaders)
+	if err != nil {
 		return nil, err
 	}
-	if l.pass, err = parseRoutes(cfg.Pass); err != nil {
+	l.pass, err = parseRoutes(cfg.Pass)
+	if err != nil {
 		return nil, err
 	}
 	if header := strings.ToLower(cfg.NameBy); l.isHeader(header) {
@@ -282,12 +284,14 @@ func (l *Limiter) enter(t *requestState, w http.ResponseWriter) bool {
 	}
 	switch err := l.admit(t); {
 	case err != nil:
-		var no refusal
-		if no, t.report.Outcome = l.refusalFor(t, err); !l.cfg.DryRun || t.report.Outcome == Left {
-			no.send(w, r.URL.Path, err)
+		refused, outcome := l.refusalFor(t, err)
+		t.report.Outcome = outcome
+		if !l.cfg.DryRun || outcome == Left {
+			refused.send(w, r.URL.Path, err)
 			return false
 		}
-		l.warn(t, "dry run: a request would have waited or been refused", "status", no.status, "reason", no.detail)
+		l.warn(t, "dry run: a request would have waited or been refused",
+			"status", refused.status, "reason", refused.detail)
 	case t.local:
 		t.report.Outcome = Local
 		t.exchange.Permit = context.Background()

@@ -26,7 +26,7 @@ var (
 // ollamaRoute matches the paths whose clients expect an error as a string.
 var ollamaRoute = regexp.MustCompile(`^/api/(chat|generate|embed|embeddings|show|tags|ps)$`)
 
-// refusal is what a caller is told of a request that got no permit.
+// refusal is the response to a request that got no permit.
 type refusal struct {
 	status       int
 	kind, detail string
@@ -35,7 +35,7 @@ type refusal struct {
 func (r *refusal) Error() string { return r.detail }
 
 // refusalFor returns the refusal and the outcome for an error of admit. What is wrong with permitd or the configuration is
-// logged, and not told to callers.
+// logged, and not sent to callers.
 func (l *Limiter) refusalFor(t *requestState, err error) (refusal, Outcome) {
 	if own, ok := errors.AsType[*refusal](err); ok {
 		return *own, Invalid
@@ -50,22 +50,26 @@ func (l *Limiter) refusalFor(t *requestState, err error) (refusal, Outcome) {
 	}
 	detail = largestLimitInUse.ReplaceAllString(detail, "$1 grants nothing now")
 	detail = largestLimitExceeded.ReplaceAllString(detail, "cannot grant $1 permits to one request")
-	unavailable := refusal{http.StatusServiceUnavailable, "unavailable", "the concurrency limiter is unavailable"}
+	unavailable := refusal{
+		status: http.StatusServiceUnavailable,
+		kind:   "unavailable",
+		detail: "the concurrency limiter is unavailable",
+	}
 	switch {
 	case p.Cause == causeRecovering && t.consumes: // A 429 would tell the end user that it has called too often.
 		l.warn(t, "permitd grants nothing while it recovers", "error", err)
 	case errors.Is(err, client.ErrNoPermit), errors.Is(err, client.ErrOverloaded):
-		return refusal{http.StatusTooManyRequests, p.Kind, detail}, NoPermit
+		return refusal{status: http.StatusTooManyRequests, kind: p.Kind, detail: detail}, NoPermit
 	case errors.Is(err, client.ErrDenied), errors.Is(err, client.ErrSuperseded):
-		return refusal{p.Status, p.Kind, detail}, Denied
+		return refusal{status: p.Status, kind: p.Kind, detail: detail}, Denied
 	case p.Status == http.StatusUnprocessableEntity:
-		return refusal{p.Status, p.Kind, detail}, Invalid
+		return refusal{status: p.Status, kind: p.Kind, detail: detail}, Invalid
 	case errors.Is(err, ErrIncompleteBody), errors.Is(err, usage.ErrTwoModels):
-		return refusal{http.StatusBadRequest, "bad_request", detail}, Invalid
+		return refusal{status: http.StatusBadRequest, kind: "bad_request", detail: detail}, Invalid
 	case errors.Is(err, client.ErrUnknownSemaphore) && l.cfg.NameBy != "" && p.Semaphore == t.semaphore:
 		l.warn(t, "a request names a semaphore that is neither declared nor covered by a template")
 		detail := "no limit is defined for this " + l.cfg.NameBy + ": there is no semaphore " + t.semaphore
-		return refusal{http.StatusNotFound, p.Kind, detail}, Denied
+		return refusal{status: http.StatusNotFound, kind: p.Kind, detail: detail}, Denied
 	case t.request.Context().Err() != nil:
 		return unavailable, Left
 	case l.cfg.DryRun:

@@ -231,10 +231,11 @@ func (l *Limiter) semaphoreFor(attributes map[string]string) string {
 func (l *Limiter) checkHeaders(r *http.Request) error {
 	if l.cfg.RefuseWebSockets && strings.Contains(strings.ToLower(r.Header.Get("Upgrade")), "websocket") {
 		detail := "this service accepts no WebSockets: send the request over HTTP"
-		return &refusal{http.StatusUpgradeRequired, "websocket_refused", detail}
+		return &refusal{status: http.StatusUpgradeRequired, kind: "websocket_refused", detail: detail}
 	}
 	if name := l.cfg.NameBy; l.isHeader(name) && len(r.Header.Values(name)) > 1 {
-		return &refusal{http.StatusBadRequest, "bad_request", "the request has the header " + name + " twice"}
+		detail := "the request has the header " + name + " twice"
+		return &refusal{status: http.StatusBadRequest, kind: "bad_request", detail: detail}
 	}
 	return nil
 }
@@ -244,7 +245,7 @@ func (l *Limiter) checkAPIKeys(r *http.Request) error {
 	for _, h := range l.headers {
 		if len(h.apiKeys(r)) > 1 {
 			detail := "the header " + h.name + " has different values: send one key"
-			return &refusal{http.StatusBadRequest, "bad_request", detail}
+			return &refusal{status: http.StatusBadRequest, kind: "bad_request", detail: detail}
 		}
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 // burstsMax is the number of semaphores and tenants whose bursts are remembered. Beyond it, all are learned anew.
 const burstsMax = 10_000
 
-// enforcedBudgets returns the budgets of an answer that callers may be told of. Polite callers would obey one that only
+// enforcedBudgets returns the budgets of an answer that callers may see. Polite callers would obey one that only
 // observes.
 func enforcedBudgets(all map[string]client.Balance, trial *client.Trial) map[string]client.Balance {
 	if trial != nil {
@@ -26,7 +26,7 @@ func enforcedBudgets(all map[string]client.Balance, trial *client.Trial) map[str
 // use.
 type trialBursts struct {
 	mu sync.Mutex
-	// shareBy has the attribute that tells the tenants of each semaphore apart.
+	// shareBy has the attribute that names the tenant, for each semaphore.
 	shareBy map[string]string
 	bursts  map[burstOwner]map[string]int64
 }

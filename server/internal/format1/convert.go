@@ -106,7 +106,7 @@ func convert(from *snapshot) (*State, error) {
 	for _, l := range from.leases {
 		from.fence = max(from.fence, l.fence)
 	}
-	c := &converter{state, from, map[string]definition{}, map[slot]bool{}}
+	c := &converter{State: state, from: from, definitions: map[string]definition{}, taken: map[slot]bool{}}
 	if err := errors.Join(c.addSemaphores(), c.addLeases(), c.addCooling(), c.addPolicies()); err != nil {
 		return nil, err
 	}

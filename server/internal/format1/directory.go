@@ -212,7 +212,7 @@ func (d *decoder) slots() (slots []int) {
 
 // lease reads a lease, and the time of its last change.
 func (d *decoder) lease(now time.Duration) (l lease, changed time.Duration) {
-	l.attempt = attempt{d.string(), d.string(), d.string()}
+	l.attempt = attempt{semaphore: d.string(), id: d.string(), nonce: d.string()}
 	l.owner = d.version()
 	l.slots = d.slots()
 	l.fence = d.int()

@@ -38,7 +38,7 @@ type Limit struct {
 func New() *Limit { return newLimit(os.DirFS("/")) }
 
 func newLimit(root fs.FS) *Limit {
-	l := &Limit{root, debug.SetMemoryLimit(-1), map[string]int64{}}
+	l := &Limit{root: root, own: debug.SetMemoryLimit(-1), mapped: map[string]int64{}}
 	for _, r := range rlimits {
 		l.mapped[r.name], _ = numberAfter(root, "proc/self/status", r.usage)
 	}

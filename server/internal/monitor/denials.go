@@ -46,7 +46,7 @@ func (d *Denials) Sample(m *Monitor) {
 		if passed != o.passed {
 			o.passedAt = now
 		}
-		next[label] = outcomes{denied, passed, o.deniedAt, o.passedAt}
+		next[label] = outcomes{denied: denied, passed: passed, deniedAt: o.deniedAt, passedAt: o.passedAt}
 	}
 	d.byLabel.Store(&next)
 }

@@ -88,7 +88,7 @@ var semaphoreGauges = []semaphoreGauge{
 }
 
 func gaugeOf(name, help string, value func(*engine.Semaphore) float64) semaphoreGauge {
-	return semaphoreGauge{desc("semaphore_"+name, help, "semaphore"), value, false}
+	return semaphoreGauge{desc: desc("semaphore_"+name, help, "semaphore"), value: value}
 }
 
 func desc(name, help string, labels ...string) *prometheus.Desc {

@@ -121,7 +121,7 @@ type tallies map[string]tally
 func (ts tallies) of(label string) tally {
 	if ts[label] == nil {
 		// The counters start at 0, or a rate would miss their first increase.
-		ts[label] = tally{{acquiresTotal, "granted"}: 0, {lostTotal, "expired"}: 0}
+		ts[label] = tally{{acquiresTotal, "granted"}: 0, {lostTotal, rules.EndExpired}: 0}
 	}
 	return ts[label]
 }
@@ -159,7 +159,7 @@ func New(cfg Config) *Monitor {
 	build.Set(1)
 	m.groups.of(otherSemaphores)
 	// The counters start at 0, or a rate would miss their first increase.
-	for _, reason := range []string{"released", "expired", "broken", "deleted"} {
+	for _, reason := range []string{rules.EndReleased, rules.EndExpired, rules.EndBroken, rules.EndDeleted} {
 		m.releases.WithLabelValues(reason)
 	}
 	for _, reason := range []string{"cold_start", "handover", "silence", "unreachable"} {
@@ -295,13 +295,13 @@ func (m meter) Refused(semaphore, kind string) {
 func (m meter) Ended(semaphore, reason string, held time.Duration) {
 	m.releases.WithLabelValues(reason).Inc()
 	m.holds.Observe(held.Seconds())
-	if reason == "released" {
+	if reason == rules.EndReleased {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.of(semaphore)[series{lostTotal, reason}]++
-	if reason == "expired" {
+	if reason == rules.EndExpired {
 		m.expired[semaphore]++
 	}
 }

@@ -30,7 +30,7 @@ func compareRanked[T any](a, b Ranked[T]) int {
 // Offer adds an item if its score is among the highest.
 func (r *Ranking[T]) Offer(name string, score float64, item T) {
 	r.Offered++
-	entry := Ranked[T]{name, score, item}
+	entry := Ranked[T]{Name: name, score: score, Item: item}
 	if r.Size == 0 || (r.full && compareRanked(entry, r.entries[r.Size-1]) >= 0) {
 		return
 	}

@@ -82,7 +82,8 @@ func (l Lines) Blanks() (paths [][]string) {
 
 func (l Lines) note(path []string, line int, value *yaml.Node) {
 	value = cmp.Or(value.Alias, value)
-	l[pathKey(path)] = position{line, isNull(value), value.Kind == yaml.ScalarNode && value.Value == ""}
+	blank := value.Kind == yaml.ScalarNode && value.Value == ""
+	l[pathKey(path)] = position{line: line, null: isNull(value), blank: blank}
 }
 
 func pathKey(path []string) string { return strings.Join(path, "\x00") }

@@ -208,7 +208,7 @@ func explainPing(text string) string {
 		"If the upstream is only busy, start the proxy with GODEBUG=http2client=0, so that it uses HTTP/1.1"
 }
 
-// streamLog takes the lines of ReverseProxy, which tell why a response was cut off after it had begun.
+// streamLog takes the lines of ReverseProxy, which report why a response was cut off after it had begun.
 type streamLog struct{ log *slog.Logger }
 
 func (l streamLog) Write(line []byte) (int, error) {

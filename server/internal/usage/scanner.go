@@ -44,6 +44,7 @@ type scanner struct {
 	isKey bool
 }
 
+// container is an object or an array that has begun and not yet ended.
 type container struct {
 	object     bool
 	pathLength int
@@ -123,7 +124,7 @@ func (s *scanner) push(object bool) {
 		s.tooDeep++
 		return
 	}
-	s.open = append(s.open, container{object, len(s.path), s.offset})
+	s.open = append(s.open, container{object: object, pathLength: len(s.path), start: s.offset})
 	s.isKey = object
 	if object {
 		s.path = append(s.path, '.')
@@ -152,7 +153,7 @@ func (s *scanner) endToken(end int) {
 		}
 		s.path = append(s.path[:s.open[len(s.open)-1].pathLength+1], key...)
 	default:
-		s.visit(value{s.path, s.token, s.start, end, s.inString})
+		s.visit(value{path: s.path, text: s.token, start: s.start, end: end, quoted: s.inString})
 	}
 	s.token = s.token[:0]
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
-// finding is a Step in the making.
+// finding is a Step that is being built, with what the reader has looked up for it.
 type finding struct {
 	Step
 	waiter *waiter
@@ -136,7 +136,7 @@ func (r *reader) examine(w *waiter) *finding {
 		r.explainBudget(f)
 	case o.Cause == semaphore.CauseReserved:
 		r.explainReserved(f)
-		// If enough permits are available, only the client's absence keeps the request waiting.
+	// If enough permits are available, only the client's absence keeps the request waiting.
 	case f.sem.Status.Available < f.Permits[f.Semaphore] && !f.sem.Definition.ObserveOnly:
 		r.explainPermits(f)
 	}

@@ -180,7 +180,7 @@ func (r *reader) sayShares(f *finding) {
 		for _, b := range cmp.Or(sh.Budgets, &semaphore.Report{}).Budgets {
 			if isSpent(b) || (b.Name == f.sem.Status.Throttled && b.Refill > 0) {
 				text := fmt.Sprintf("%s has its own budget %s, which %s.", f.shareName(sh.Name), b.Name, refillText(b))
-				found = append(found, shortage{b.Balance, text, sh.Name, b.Name})
+				found = append(found, shortage{left: b.Balance, text: text, share: sh.Name, budget: b.Name})
 			}
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// say appends a sentence to the text of the step.
 func (f *finding) say(format string, args ...any) {
 	f.sentences = append(f.sentences, fmt.Sprintf(format, args...))
 }
@@ -212,6 +213,7 @@ func listText(parts []string) string {
 	return strings.Join(parts, "")
 }
 
+// countText writes "1 permit" or "2 permits".
 func countText(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one

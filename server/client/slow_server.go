@@ -1,6 +1,6 @@
 package client
 
-// This file says how long a client waits for a slow server. deploy/clients/PROTOCOL.md has the rule for all languages.
+// This file decides how long a client waits for a slow server. deploy/clients/PROTOCOL.md has the rule for all languages.
 //
 // Say the leader of 10,000 clients is killed. For seconds the other servers are slow to welcome, to attach and to
 // renew, and so look frozen. If the clients moved on, each would add a handshake, and the leases would expire in the
