@@ -163,9 +163,9 @@ func TestALateAttemptOverRESTDoesNotSupersedeTheOneThatWaits(t *testing.T) {
 		},
 		"a balancer that sends it twice": func(w *world) *client.Client {
 			var once sync.Once
-			return w.client("anna", "b", w.repeating(func() (delay, patience time.Duration) {
-				once.Do(func() { delay, patience = 5*time.Second, time.Second })
-				return delay, patience
+			return w.client("anna", "b", w.repeating(func() (delay, timeout time.Duration) {
+				once.Do(func() { delay, timeout = 5*time.Second, time.Second })
+				return delay, timeout
 			}))
 		},
 	} {
@@ -179,12 +179,14 @@ func TestALateAttemptOverRESTDoesNotSupersedeTheOneThatWaits(t *testing.T) {
 	}
 }
 
-// repeating is a load balancer that may send a copy of a request after a delay, and gives that copy up after a patience, unless it is 0.
-func (w *world) repeating(choose func() (delay, patience time.Duration)) func(http.RoundTripper) http.RoundTripper {
+// repeating is a load balancer that sends a copy of a POST after a delay, and gives that copy up after a timeout. With a
+// timeout of 0 it sends no copy.
+func (w *world) repeating(choose func() (delay, timeout time.Duration)) func(http.RoundTripper) http.RoundTripper {
 	return func(next http.RoundTripper) http.RoundTripper {
 		return testio.RoundTripperFunc(func(r *http.Request) (*http.Response, error) {
-			if delay, patience := choose(); r.Method == http.MethodPost && patience > 0 {
-				ctx, cancel := context.WithTimeout(w.t.Context(), delay+patience)
+			delay, timeout := choose()
+			if r.Method == http.MethodPost && timeout > 0 {
+				ctx, cancel := context.WithTimeout(w.t.Context(), delay+timeout)
 				second := r.Clone(ctx)
 				second.Body, _ = r.GetBody() // never fails for bytes
 				time.AfterFunc(delay, func() {

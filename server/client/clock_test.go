@@ -36,24 +36,26 @@ func (s *script) acquire() *Lease {
 	return l
 }
 
-func (s *script) hear(format string, args ...any) {
+// receive hands the channel a message from the server.
+func (s *script) receive(format string, args ...any) {
 	s.t.Helper()
 	if err := s.ch.handleMessage(s.ch.conn, fmt.Appendf(nil, format, args...)); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// ping is answered after a while by a leader whose clock shows that then.
+// ping sends a ping, lets the time after pass, and receives a pong in which the leader's clock is at shown.
 func (s *script) ping(after, shown time.Duration) {
 	s.ch.mu.Lock()
 	s.ch.ping()
 	s.ch.mu.Unlock()
 	s.now += after
-	s.hear(`{"type":"pong","ref":"ping","clock_ms":%d}`, shown.Milliseconds())
+	s.receive(`{"type":"pong","ref":"ping","clock_ms":%d}`, shown.Milliseconds())
 }
 
+// granted receives the grant of the first request, in which the leader's clock is at shown.
 func (s *script) granted(shown, validity time.Duration) {
-	s.hear(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":30000,"validity_ms":%d,"clock_ms":%d}`, validity.Milliseconds(), shown.Milliseconds())
+	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":30000,"validity_ms":%d,"clock_ms":%d}`, validity.Milliseconds(), shown.Milliseconds())
 }
 
 func near(got, want time.Duration) bool { return (got - want).Abs() <= 50*time.Millisecond }
@@ -68,7 +70,7 @@ func TestAValidityCountsFromWhenTheMessageWasSent(t *testing.T) {
 		t.Errorf("validity after the grant: got %v, want about 25s", got)
 	}
 	s.now += 10 * time.Second
-	s.hear(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":112000}`)
+	s.receive(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":112000}`)
 	if got := l.Validity(); !near(got, 27*time.Second) {
 		t.Errorf("validity after the renewal: got %v, want about 27s", got)
 	}
@@ -80,15 +82,18 @@ func TestARenewalThatIsReadAfterALongSleepIsNotBelieved(t *testing.T) {
 	l := s.acquire()
 	s.granted(100*time.Second, 28*time.Second)
 	s.now += time.Hour
-	s.hear(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":110000}`)
+	s.receive(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":110000}`)
 	if l.Validity() != 0 {
 		t.Error("a lease is trusted that others may have")
 	}
 	s.ch.mu.Lock()
 	s.ch.checkDeadlines(l, s.now)
 	s.ch.mu.Unlock()
-	if l.lost == nil || l.lost.Reason != "expired" || l.ctx.Err() == nil {
-		t.Error("its holder was not told")
+	if l.lost == nil || l.lost.Reason != "expired" {
+		t.Errorf("got the loss %v, want the reason expired", l.lost)
+	}
+	if l.ctx.Err() == nil {
+		t.Error("the context of the expired lease has not ended")
 	}
 }
 
@@ -103,7 +108,7 @@ func TestTheClockOfANewLeaderMayBeBehind(t *testing.T) {
 		t.Fatal("it was not asked how old the message is: ", err)
 	default:
 	}
-	s.hear(`{"type":"pong","ref":"ping","clock_ms":1000000}`)
+	s.receive(`{"type":"pong","ref":"ping","clock_ms":1000000}`)
 	if err := testenv.Receive(t, "the request is answered", l.answer); err != nil || !near(l.Validity(), 28*time.Second) {
 		t.Errorf("after the pong: got %v and a validity of %v, want no error and about 28s", err, l.Validity())
 	}
@@ -125,7 +130,7 @@ func TestALeaseIsTrustedNoLongerThanItOutlivesItsConnection(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
 	l := s.acquire()
-	s.hear(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
+	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
 	const most = 570 * time.Second // of the ten minutes for which it outlives its connection
 	if got := l.Validity(); got > most {
 		t.Errorf("got a validity of %v, want at most %v", got, most)
@@ -141,10 +146,10 @@ func TestRenewalsAloneKeepAShortLease(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
 	l := s.acquire()
-	s.hear(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":2000,"validity_ms":1650,"clock_ms":100000}`)
+	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":2000,"validity_ms":1650,"clock_ms":100000}`)
 	for i := range 15 { // 10 s without a pong
 		s.now += 666 * time.Millisecond
-		s.hear(`{"type":"renewed","id":"a","validity_ms":1650,"clock_ms":%d}`, 100_000+666*(i+1))
+		s.receive(`{"type":"renewed","id":"a","validity_ms":1650,"clock_ms":%d}`, 100_000+666*(i+1))
 		if left := l.Validity(); left < 1600*time.Millisecond {
 			t.Fatalf("validity after renewal %d: got %v, want at least 1.6s", i+1, left)
 		}
@@ -156,7 +161,7 @@ func TestAReleaseThatOvertakesAnAttachIsNoLoss(t *testing.T) {
 		s := newScript(t)
 		l := s.hold()
 		s.ch.cancelOrRelease(l)
-		s.hear("%s", answer)
+		s.receive("%s", answer)
 		if err := l.Release(); err != nil {
 			t.Error(err)
 		}
@@ -196,7 +201,7 @@ func TestAServerThatAnnouncedItsRestartIsDialledOftenForAMinute(t *testing.T) {
 	const ms = time.Millisecond
 	for hint, want := range map[int]time.Duration{20: 100 * ms, 900: 900 * ms} { // the second has many clients
 		s := newScript(t)
-		s.hear(`{"type":"draining","reconnect_after_ms":%d}`, hint)
+		s.receive(`{"type":"draining","reconnect_after_ms":%d}`, hint)
 		for _, want := range []time.Duration{want, want, redialDelayMax} {
 			s.now += 25 * time.Second
 			if got := s.ch.redialAfter(redialDelayMax); got != want {
@@ -238,8 +243,8 @@ func TestRenewalsThatWereNotReadYetCountForARelease(t *testing.T) {
 	l := s.hold()
 	s.now += 30 * time.Second
 	s.ch.cancelOrRelease(l)
-	s.hear(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":120000}`)
-	s.hear(`{"type":"released","ref":"-1"}`)
+	s.receive(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":120000}`)
+	s.receive(`{"type":"released","ref":"-1"}`)
 	if err := l.Release(); err != nil {
 		t.Error(err)
 	}
@@ -251,7 +256,7 @@ func TestAGrantThatIsReadAfterItsEndIsNotHandedOut(t *testing.T) {
 	l := s.acquire()
 	s.now += time.Minute
 	s.granted(100*time.Second, 28*time.Second)
-	s.hear(`{"type":"pong","ref":"ping","clock_ms":160000}`)
+	s.receive(`{"type":"pong","ref":"ping","clock_ms":160000}`)
 	if err := testenv.Receive(t, "the request is answered", l.answer); !errors.Is(err, ErrLost) {
 		t.Errorf("got the answer %v, want ErrLost", err)
 	}
@@ -260,7 +265,7 @@ func TestAGrantThatIsReadAfterItsEndIsNotHandedOut(t *testing.T) {
 func TestARevokedLeaseIsKeptUntilItsHolderReleasesIt(t *testing.T) {
 	s := newScript(t)
 	l := s.hold()
-	s.hear(`{"type":"revoked","id":"a","detail":"deploy","validity_ms":28000,"clock_ms":100000}`)
+	s.receive(`{"type":"revoked","id":"a","detail":"deploy","validity_ms":28000,"clock_ms":100000}`)
 	if err := context.Cause(l.Context()); !errors.Is(err, ErrRevoked) || !near(l.Validity(), 28*time.Second) {
 		t.Errorf("got the cause %v and a validity of %v, want ErrRevoked and about 28s", err, l.Validity())
 	}
@@ -269,7 +274,7 @@ func TestARevokedLeaseIsKeptUntilItsHolderReleasesIt(t *testing.T) {
 		t.Errorf("sent %s, want an attach and no release", sent)
 	}
 	s.ch.cancelOrRelease(l)
-	s.hear(`{"type":"released","ref":"-1"}`)
+	s.receive(`{"type":"released","ref":"-1"}`)
 	if sent, err := s.sent(), l.Release(); !strings.Contains(sent, "release") || !errors.Is(err, ErrRevoked) {
 		t.Errorf("sent %s and got %v, want a release and ErrRevoked", sent, err)
 	}
@@ -305,7 +310,7 @@ func TestAReleaseTimesOutAndGoesOnInTheBackground(t *testing.T) {
 	if err := l.Release(); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("Release: got %v, want ErrUnavailable", err)
 	}
-	s.hear(`{"type":"released","ref":"-1"}`)
+	s.receive(`{"type":"released","ref":"-1"}`)
 	if err := l.Release(); err != nil {
 		t.Error(err)
 	}
@@ -315,7 +320,7 @@ func TestATimeoutReportsOnlyARefusalThatStillHolds(t *testing.T) {
 	for since, step := range map[string]func(*script){
 		"nothing": func(*script) {},
 		"a place in the queue": func(s *script) {
-			s.hear(`{"type":"waiting","ref":"1"}`)
+			s.receive(`{"type":"waiting","ref":"1"}`)
 			s.ch.resume(s.ch.leases["1"], s.now)
 		},
 		"a new connection": func(s *script) {
@@ -326,7 +331,7 @@ func TestATimeoutReportsOnlyARefusalThatStillHolds(t *testing.T) {
 	} {
 		s := newScript(t)
 		l := s.acquire()
-		s.hear(`{"type":"refused","ref":"1","status":429,"kind":"too_many_requests"}`)
+		s.receive(`{"type":"refused","ref":"1","status":429,"kind":"too_many_requests"}`)
 		step(s)
 		if err := s.ch.timeOut(l); errors.Is(err, ErrUnavailable) != (since != "nothing") {
 			t.Errorf("after %s: got %v, want ErrUnavailable: %t", since, err, since != "nothing")
@@ -339,10 +344,10 @@ func TestAPongExtendsOnlyTheLeasesThatAreAttachedToItsConnection(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
 	l := s.acquire()
-	s.hear(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
+	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
 	s.ch.conn = &connection{more: make(chan struct{}, 1), ended: make(chan struct{})}
 	s.ch.resume(l, s.now)
-	s.hear(`{"type":"refused","ref":"1","status":503,"kind":"no_leader"}`)
+	s.receive(`{"type":"refused","ref":"1","status":503,"kind":"no_leader"}`)
 	for minute := range time.Duration(10) {
 		s.ping(time.Minute, 160*time.Second+minute*time.Minute)
 	}

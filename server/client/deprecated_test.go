@@ -49,9 +49,14 @@ func TestChannelsAndHoldsOfRelease5a33b60Work(t *testing.T) {
 		t.Error(err)
 	}
 	next, err := ch.Acquire(ctx, "db", client.Ask{Ticket: p.Ticket})
-	if err != nil || next.Release(ctx) != nil || next.Reason() != "" || h.Reason() != "" {
-		t.Fatalf("Acquire with the ticket: got %+v, %v; want a hold that can be released, and neither hold lost",
-			next, err)
+	if err != nil {
+		t.Fatal("Acquire with the ticket:", err)
+	}
+	if err := next.Release(ctx); err != nil {
+		t.Fatal("Release:", err)
+	}
+	if next.Reason() != "" || h.Reason() != "" {
+		t.Fatalf("the two holds were lost for the reasons %q and %q, want neither lost", h.Reason(), next.Reason())
 	}
 
 	moved, err := other.Attach(ctx, "db", h.Capability, 0)

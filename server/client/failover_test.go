@@ -140,7 +140,8 @@ func TestAWaitOverRESTOutlastsARollingRestart(t *testing.T) {
 				status := http.StatusOK
 				if r.Method == http.MethodPost {
 					time.Sleep(waits)
-					if calls++; calls <= 4 {
+					calls++
+					if calls <= 4 {
 						status = http.StatusServiceUnavailable
 					}
 				}

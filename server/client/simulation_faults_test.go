@@ -74,11 +74,11 @@ func (s *simulation) inject(random *rand.Rand, kind, host, server string, d time
 	case "fill memory":
 		s.fillMemory(d / 2)
 	case "edit template":
-		defer s.note(kind, "", "")()
+		defer s.recordFault(kind, "", "")()
 		d := client.Definition{Limit: pick(random, 2, 3), MinHold: pick(random, "", "1s")}
 		_, _ = s.operator.PutTemplate(s.t.Context(), template, d, 0) // it may fail during another fault
 	case "delete template":
-		defer s.note(kind, "", "")()
+		defer s.recordFault(kind, "", "")()
 		_ = s.operator.DeleteTemplate(s.t.Context(), template) // likewise
 	case "freeze", "isolate":
 		s.disturbNetwork(kind, "", server, d)
@@ -88,7 +88,7 @@ func (s *simulation) inject(random *rand.Rand, kind, host, server string, d time
 }
 
 func (s *simulation) disturbNetwork(kind, host, server string, d time.Duration) {
-	defer s.note(kind, host, server)()
+	defer s.recordFault(kind, host, server)()
 	switch kind {
 	case "stall to":
 		for _, server := range s.servers {
@@ -124,7 +124,7 @@ func (s *simulation) restart(kind, server string, d time.Duration) {
 		return
 	}
 	defer s.occupy(server, false)
-	defer s.note(kind, "", server)()
+	defer s.recordFault(kind, "", server)()
 	if kind == "kill" {
 		s.kill(server)
 	} else {
@@ -160,7 +160,7 @@ func (s *simulation) fillMemory(d time.Duration) {
 		return
 	}
 	defer s.occupy("memory", false)
-	defer s.note("fill memory", "", "")()
+	defer s.recordFault("fill memory", "", "")()
 	ballast := client.Definition{Limit: 1, ShareBy: "tenant", Limits: &client.Limits{ShareOverrides: map[string]int{}}}
 	for i := range 400 { // about a sixteenth of memoryBytes
 		ballast.ShareOverrides[fmt.Sprint(i)] = 1
@@ -191,8 +191,8 @@ func (s *simulation) occupy(what string, busy bool) bool {
 	return changed
 }
 
-// note enters a fault into the books. Call the result when it is over.
-func (s *simulation) note(kind, host, server string) (end func()) {
+// recordFault records the beginning of a fault. Call the result when it is over.
+func (s *simulation) recordFault(kind, host, server string) (end func()) {
 	f := &fault{kind: kind, host: host, server: server, began: time.Now()}
 	s.books.Lock()
 	defer s.books.Unlock()

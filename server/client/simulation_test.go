@@ -130,7 +130,12 @@ func simulate(w *world, seed uint64) {
 	w.must(w.operator.PutTemplate(w.t.Context(), template, client.Definition{Limit: 2}, 0))
 	for name, servers := range map[string]string{"anna": "a,b,c", "ben": pick(random, w.servers...), "cleo": pick(random, "b,c,a", "c,a", "b")} {
 		balancer := w.repeating(repeats(seed + uint64(name[0])))
-		s.hosts[name] = &host{w.client(name, servers, balancer), name, servers, balancer(w.transport(name))}
+		s.hosts[name] = &host{
+			Client:  w.client(name, servers, balancer),
+			name:    name,
+			servers: servers,
+			rest:    balancer(w.transport(name)),
+		}
 	}
 
 	checkQueue := func() {}
@@ -159,7 +164,7 @@ func simulate(w *world, seed uint64) {
 	callers.Wait()
 	checkQueue()
 	time.Sleep(calmTime)
-	s.checkBooks()
+	s.checkOutcome()
 	if w.t.Failed() {
 		for _, fault := range s.faults {
 			w.t.Log(fault)
@@ -168,10 +173,10 @@ func simulate(w *world, seed uint64) {
 }
 
 // repeats has a balancer send every fifth request twice.
-func repeats(seed uint64) func() (delay, patience time.Duration) {
+func repeats(seed uint64) func() (delay, timeout time.Duration) {
 	var mu sync.Mutex
 	random := rand.New(rand.NewPCG(seed, 0))
-	return func() (delay, patience time.Duration) {
+	return func() (delay, timeout time.Duration) {
 		mu.Lock()
 		defer mu.Unlock()
 		if random.IntN(5) > 0 {
@@ -181,6 +186,7 @@ func repeats(seed uint64) func() (delay, patience time.Duration) {
 	}
 }
 
+// costOf returns a cost of 1 for one budget, and of 0 for the others.
 func costOf(budget string) map[string]int64 {
 	cost := map[string]int64{"exact": 0, "loose": 0, "consumed": 0}
 	cost[budget] = 1
@@ -197,7 +203,8 @@ func (s *simulation) keepCalling(random *rand.Rand, job string, hosts []string) 
 			next.way, next.semaphore, next.Request = last.way, last.semaphore, last.Request
 		}
 		s.do(next, upTo(random, pick(random, s.pace, 4*s.pace)))
-		if last = next; len(hosts) > 1 && (last.worked || s.awaitCancel(last)) {
+		last = next
+		if len(hosts) > 1 && (last.worked || s.awaitCancel(last)) {
 			turn++
 		} else {
 			time.Sleep(upTo(random, s.pace))
@@ -295,7 +302,8 @@ func (s *simulation) do(c *call, work time.Duration) {
 		}
 	default:
 		var l *client.Lease
-		if l, c.err = by.Acquire(ctx, c.semaphore, c.Request); c.err == nil {
+		l, c.err = by.Acquire(ctx, c.semaphore, c.Request)
+		if c.err == nil {
 			s.work(l.Context(), c, l.Grant, work)
 			c.err = context.Cause(l.Context())
 			c.unconfirmed = client.IsUnavailable(l.Release()) // it goes on in the background

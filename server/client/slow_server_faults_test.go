@@ -1,7 +1,7 @@
 package client_test
 
 // This file combines faults of the client's own server, of the next server in its list, and of the node. Virtual time
-// has no CPU, so only `make bench` shows what patience gains in a crowd.
+// has no CPU, so only `make bench` shows what staying with a slow server gains in a crowd.
 
 import (
 	"context"
@@ -103,16 +103,16 @@ func TestHoldersWorkOnThroughSeveralFaults(t *testing.T) {
 		request client.Request
 		outage  outage
 	}{
-		{run(20 * s), outage{"b,c,a", "killed", "frozen", 4 * s}},
-		{run(20 * s), outage{"b,c,a", "stopped", "frozen", 2 * s}},
-		{run(20 * s), outage{"b,c,a", "frozen", "frozen", 0}},
-		{run(30 * s), outage{"a,b,c", "frozen", "frozen", 4 * s}},
-		{run(30 * s), outage{"b,a,c", "killed", "isolated", 4 * s}},
-		{run(10 * s), outage{"b,c,a", "frozen", "frozen", 0}},
-		{library(10 * s), outage{"b,c,a", "killed", "frozen", 4 * s}},
-		{library(10 * s), outage{"a,b,c", "frozen", "frozen", 0}},
-		{library(10 * s), outage{"b,c,a", "isolated", "isolated", 0}},
-		{library(3 * s), outage{"b,c,a", "frozen", "frozen", 0}},
+		{run(20 * s), outage{servers: "b,c,a", own: "killed", next: "frozen", stall: 4 * s}},
+		{run(20 * s), outage{servers: "b,c,a", own: "stopped", next: "frozen", stall: 2 * s}},
+		{run(20 * s), outage{servers: "b,c,a", own: "frozen", next: "frozen"}},
+		{run(30 * s), outage{servers: "a,b,c", own: "frozen", next: "frozen", stall: 4 * s}},
+		{run(30 * s), outage{servers: "b,a,c", own: "killed", next: "isolated", stall: 4 * s}},
+		{run(10 * s), outage{servers: "b,c,a", own: "frozen", next: "frozen"}},
+		{library(10 * s), outage{servers: "b,c,a", own: "killed", next: "frozen", stall: 4 * s}},
+		{library(10 * s), outage{servers: "a,b,c", own: "frozen", next: "frozen"}},
+		{library(10 * s), outage{servers: "b,c,a", own: "isolated", next: "isolated"}},
+		{library(3 * s), outage{servers: "b,c,a", own: "frozen", next: "frozen"}},
 	} {
 		name := fmt.Sprintf("TTL %v, stop grace %v, %+v", test.request.TTL, test.request.StopGrace, test.outage)
 		t.Run(name, func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// hold acquires a permit of db with a new client on a host.
 func (w *world) hold(host, servers string, ttl time.Duration) *client.Lease {
 	lease, err := w.client(host, servers, nil).Acquire(w.t.Context(), "db", client.Request{Limit: 1000, TTL: ttl})
 	w.must(lease, err)

@@ -71,6 +71,7 @@ type process struct {
 	killed atomic.Bool // its goroutines are still ending, but reach nobody
 }
 
+// inWorld runs a test against a simulated cluster, in virtual time.
 func inWorld(t *testing.T, test func(w *world)) { inWorldWithMemory(t, 0, test) }
 
 func inWorldWithMemory(t *testing.T, maxBytes int, test func(w *world)) {
@@ -109,7 +110,7 @@ func (w *world) start(name string) *process {
 	w.must(tokens, err)
 	p, l := &process{name: name}, &listener{w: w, name: name, accepted: make(chan net.Conn, 1000), closed: make(chan struct{})}
 	p.Server, err = server.New(server.Config{
-		Engine: engine.Config{Nodes: []engine.Node{distantNode{w.node, w, p}}, Now: w.now, MaxBytes: w.maxBytes},
+		Engine: engine.Config{Nodes: []engine.Node{distantNode{Node: w.node, w: w, server: p}}, Now: w.now, MaxBytes: w.maxBytes},
 		Tokens: tokens, Advertise: name + ":1",
 		DialReplica: func(ctx context.Context, network, address string) (net.Conn, error) {
 			if p.killed.Load() {
@@ -166,7 +167,7 @@ func (w *world) client(name, servers string, balancer func(http.RoundTripper) ht
 	if balancer != nil {
 		transport = balancer(transport)
 	}
-	transport = simulatedTransport{transport, w, name}
+	transport = simulatedTransport{RoundTripper: transport, world: w, host: name}
 	c, err := client.New(client.Config{
 		URL: strings.ReplaceAll(servers, ",", ":1,") + ":1", Token: users[name], HTTP: &http.Client{Transport: transport}, Log: slog.New(slog.DiscardHandler),
 	})
@@ -260,8 +261,8 @@ func (w *world) dialer(from string) func(context.Context, string, string) (net.C
 		}
 		w.streams = append(slices.DeleteFunc(w.streams, func(s *stream) bool { return s.err != nil }), out, in)
 		w.dials[out.route]++
-		w.listeners[to].accepted <- &socket{w, out, in}
-		return &socket{w, in, out}, nil
+		w.listeners[to].accepted <- &socket{w: w, in: out, out: in}
+		return &socket{w: w, in: in, out: out}, nil
 	}
 }
 
@@ -371,7 +372,8 @@ func (c *socket) tryRead(b []byte) (n int, retry time.Time, err error) {
 		c.w.misled[s.to] = now
 	}
 	n = copy(b, p.data)
-	if p.data = p.data[n:]; len(p.data) == 0 {
+	p.data = p.data[n:]
+	if len(p.data) == 0 {
 		s.packets = s.packets[1:]
 	}
 	return n, now, nil

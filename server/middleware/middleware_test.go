@@ -72,22 +72,28 @@ func TestAClientsNetworkIsItsIPv4AddressOrItsSlash64(t *testing.T) {
 func TestOnlyTrustedProxiesNameTheClient(t *testing.T) {
 	balancers := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
 	for _, test := range []struct {
-		trusted               []netip.Prefix
-		peer, forwarded, want string
+		name                     string
+		trusted                  []netip.Prefix
+		peer, forwarded          string
+		wantAddress, wantNetwork string
 	}{
-		{nil, "10.0.0.1:80", "192.0.2.7", "10.0.0.1 10.0.0.1"},
-		{nil, "[::ffff:10.0.0.1]:80", "192.0.2.7", "::ffff:10.0.0.1 10.0.0.1"},
-		{balancers, "10.0.0.1:80", "198.51.100.1, 192.0.2.7, 10.0.0.2", "192.0.2.7 192.0.2.7"},
-		{balancers, "10.0.0.1:80", "[2001:db8::7]:4711", "2001:db8::7 2001:db8::/64"},
-		{balancers, "10.0.0.1:80", "192.0.2.7, unknown", "10.0.0.1 10.0.0.1"},
-		{balancers, "10.0.0.1:80", "", "10.0.0.1 10.0.0.1"},
-		{balancers, "192.0.2.7:80", "198.51.100.1", "192.0.2.7 192.0.2.7"},
+		{"nobody is trusted", nil, "10.0.0.1:80", "192.0.2.7", "10.0.0.1", "10.0.0.1"},
+		{"a mapped IPv4 peer", nil, "[::ffff:10.0.0.1]:80", "192.0.2.7", "::ffff:10.0.0.1", "10.0.0.1"},
+		{"two balancers", balancers, "10.0.0.1:80", "198.51.100.1, 192.0.2.7, 10.0.0.2", "192.0.2.7", "192.0.2.7"},
+		{"IPv6 with a port", balancers, "10.0.0.1:80", "[2001:db8::7]:4711", "2001:db8::7", "2001:db8::/64"},
+		{"an invalid entry", balancers, "10.0.0.1:80", "192.0.2.7, unknown", "10.0.0.1", "10.0.0.1"},
+		{"an empty header", balancers, "10.0.0.1:80", "", "10.0.0.1", "10.0.0.1"},
+		{"an untrusted peer", balancers, "192.0.2.7:80", "198.51.100.1", "192.0.2.7", "192.0.2.7"},
 	} {
-		r := &http.Request{RemoteAddr: test.peer, URL: &url.URL{}, Header: http.Header{"X-Forwarded-For": {test.forwarded}}}
-		a := (&Limiter{cfg: Config{TrustedProxies: test.trusted}}).attributes(r)
-		if got := a["client_address"] + " " + a["client_network"]; got != test.want {
-			t.Errorf("peer %s with X-Forwarded-For %q, trusting %v: got the address and network %q, want %q",
-				test.peer, test.forwarded, test.trusted, got, test.want)
+		l := &Limiter{cfg: Config{TrustedProxies: test.trusted}}
+		header := http.Header{"X-Forwarded-For": {test.forwarded}}
+
+		attributes := l.attributes(&http.Request{RemoteAddr: test.peer, URL: &url.URL{}, Header: header})
+
+		address, network := attributes["client_address"], attributes["client_network"]
+		if address != test.wantAddress || network != test.wantNetwork {
+			t.Errorf("%s: got the address %q and the network %q, want %q and %q",
+				test.name, address, network, test.wantAddress, test.wantNetwork)
 		}
 	}
 }
@@ -161,9 +167,14 @@ func TestAnUploadMayBeSlowButMayStallOnlyOnceTheResponseHasBegun(t *testing.T) {
 			_ = source.Close()
 			time.Sleep(4 * test.pause)
 			synctest.Wait()
-			if errors.Is(err, ErrIncompleteBody) != test.aborted || w.cutShort(false) != test.aborted || !test.aborted && string(text) != "xxx" {
-				t.Errorf("%s: got %q, %v, aborted %v, want aborted %v (ErrIncompleteBody if so, or else \"xxx\")",
-					name, text, err, w.cutShort(false), test.aborted)
+			if errors.Is(err, ErrIncompleteBody) != test.aborted {
+				t.Errorf("%s: got the error %v; want ErrIncompleteBody: %v", name, err, test.aborted)
+			}
+			if got := w.cutShort(false); got != test.aborted {
+				t.Errorf("%s: cutShort returned %v, want %v", name, got, test.aborted)
+			}
+			if !test.aborted && string(text) != "xxx" {
+				t.Errorf("%s: got the body %q, want xxx", name, text)
 			}
 		})
 	}
@@ -183,34 +194,57 @@ func TestNoSpellingOfAPathMakesAnotherRoutePass(t *testing.T) {
 		},
 	} {
 		for _, request := range requests {
-			if method, target, _ := strings.Cut(request, " "); pass.match(httptest.NewRequest(method, target, nil)) != want {
-				t.Errorf("%s passes: %v", request, !want)
+			method, target, _ := strings.Cut(request, " ")
+			if got := pass.match(httptest.NewRequest(method, target, nil)); got != want {
+				t.Errorf("%s: match returned %v, want %v", request, got, want)
 			}
 		}
 	}
 }
 
 func TestAnEstimateIsCutToTheBurstThatRelease03Names(t *testing.T) {
-	l, cost := &Limiter{cfg: Config{Estimate: map[string]string{"a": "llm", "b": "llm"}}}, map[string]int64{"a": 90, "b": 90}
-	err := &client.Problem{Kind: "cost_exceeds_burst", Budget: "a", Detail: "the budget a of s has the burst 50, and the request costs 90"}
-	if !l.cutToBurst(cost, err) || l.cutToBurst(cost, err) || cost["a"] != 50 || cost["b"] != 90 {
-		t.Errorf("got the cost %v, want a:50 and b:90, with only the first call reporting a cut", cost)
+	l := &Limiter{cfg: Config{Estimate: map[string]string{"a": "llm", "b": "llm"}}}
+	cost := map[string]int64{"a": 90, "b": 90}
+	err := &client.Problem{
+		Kind:   "cost_exceeds_burst",
+		Budget: "a",
+		Detail: "the budget a of s has the burst 50, and the request costs 90",
+	}
+
+	first := l.cutToBurst(cost, err)
+	second := l.cutToBurst(cost, err)
+
+	if !first || second {
+		t.Errorf("two calls returned %v and %v, want a cut only in the first", first, second)
+	}
+	if diff := cmp.Diff(map[string]int64{"a": 50, "b": 90}, cost); diff != "" {
+		t.Errorf("cost (-want +got):\n%s", diff)
 	}
 }
 
 func TestReadingAWholeRequestIsBounded(t *testing.T) {
-	for status, before := range map[int]struct {
-		read   int
-		others int64
-		age    time.Duration
-	}{413: {read: callBytesMax - 1}, 429: {read: readAheadBytesMax, others: bufferedBytesMax}, 400: {age: 2 * bodyTimeout}} {
+	for name, test := range map[string]struct {
+		read       int   // bytes of this request that were read before
+		others     int64 // bytes that other requests have buffered
+		age        time.Duration
+		wantStatus int
+	}{
+		"too large":      {read: callBytesMax - 1, wantStatus: 413},
+		"memory is full": {read: readAheadBytesMax, others: bufferedBytesMax, wantStatus: 429},
+		"too slow":       {age: 2 * bodyTimeout, wantStatus: 400},
+	} {
 		l, ticket := &Limiter{}, &requestState{}
 		ticket.request, ticket.body = readAhead(t.Context(), httptest.NewRequest("POST", "/", strings.NewReader("more")))
-		l.buffered.Store(before.others)
-		_, err := io.ReadAll(&callReader{ticket: ticket, total: &l.buffered, began: time.Now().Add(-before.age), read: before.read})
-		if no, _ := l.refusalFor(ticket, err); no.status != status || l.buffered.Load()-ticket.buffered != before.others {
-			t.Errorf("got the refusal %+v and %d buffered bytes of others, want status %d and %d bytes",
-				no, l.buffered.Load()-ticket.buffered, status, before.others)
+		l.buffered.Store(test.others)
+		reader := &callReader{ticket: ticket, total: &l.buffered, began: time.Now().Add(-test.age), read: test.read}
+
+		_, err := io.ReadAll(reader)
+
+		if refused, _ := l.refusalFor(ticket, err); refused.status != test.wantStatus {
+			t.Errorf("%s: got the refusal %+v, want the status %d", name, refused, test.wantStatus)
+		}
+		if got := l.buffered.Load() - ticket.buffered; got != test.others {
+			t.Errorf("%s: got %d buffered bytes of others, want %d", name, got, test.others)
 		}
 	}
 }
@@ -223,7 +257,8 @@ func TestTheLocalLimitEndsWhenPermitdIsBackEvenWithoutRequests(t *testing.T) {
 		if ready.Load() {
 			return
 		}
-		if w.WriteHeader(http.StatusServiceUnavailable); r.URL.Path == "/readyz" {
+		w.WriteHeader(http.StatusServiceUnavailable)
+		if r.URL.Path == "/readyz" {
 			ready.Store(true)
 			probed <- struct{}{}
 		}
@@ -259,7 +294,8 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 			go func() {
 				_, _ = caller.Write(make([]byte, test.size))
 				time.Sleep(test.pause)
-				if _ = caller.Close(); test.leaves {
+				_ = caller.Close()
+				if test.leaves {
 					time.AfterFunc(closeWait/2, leave)
 				}
 			}()
@@ -270,7 +306,7 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 			total.Store(test.others)
 			began := time.Now()
 			if err := body.checkCallerLeft(&total); (err != nil) != test.noticed || time.Since(began) > halfCloseWait+closeWait {
-				t.Errorf("%+v: catchUp returned %v after %v, want an error exactly if noticed, within %v",
+				t.Errorf("%+v: checkCallerLeft returned %v after %v, want an error exactly if noticed, within %v",
 					test, err, time.Since(began), halfCloseWait+closeWait)
 			}
 			if counted := total.Load() - test.others; (counted >= 2*readAheadBytesMax) != (test.others == 0) {
@@ -279,7 +315,8 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 			if n, err := io.Copy(io.Discard, r.Body); int(n) != test.size || err != nil {
 				t.Errorf("%+v: read %d bytes, %v, want %d and no error", test, n, err, test.size)
 			}
-			if _ = errors.Join(body.Close(), body.Close()); total.Load() != test.others {
+			_ = errors.Join(body.Close(), body.Close())
+			if total.Load() != test.others {
 				t.Errorf("%+v: %d bytes stay counted, want %d", test, total.Load(), test.others)
 			}
 		})
@@ -304,9 +341,18 @@ func TestNoPathMakesACallFree(t *testing.T) {
 		for _, cfg := range []Config{{Estimate: tokens}, {Used: tokens, Request: client.Request{Cost: map[string]int64{"tokens": 9}}}} {
 			l, ticket := &Limiter{cfg: cfg}, &requestState{acquire: client.Request{Attributes: map[string]string{}}}
 			ticket.request, ticket.body = readAhead(t.Context(), httptest.NewRequest("POST", test.path, strings.NewReader(test.body)))
-			if err := errors.Join(l.parseCosts(), l.readCall(ticket)); err != nil || ticket.usesNoTokens != test.free || (ticket.acquire.Cost["tokens"] == 0) != test.free {
-				t.Errorf("%+v: got free %v, cost %v, error %v, want free %v, tokens unless free, and no error",
-					test, ticket.usesNoTokens, ticket.acquire.Cost, err, test.free)
+
+			err := errors.Join(l.parseCosts(), l.readCall(ticket))
+
+			if err != nil {
+				t.Errorf("%+v: %v", test, err)
+			}
+			if ticket.usesNoTokens != test.free {
+				t.Errorf("%+v: usesNoTokens is %v, want %v", test, ticket.usesNoTokens, test.free)
+			}
+			// A missing cost is not 0, since the server then charges 1.
+			if cost, found := ticket.acquire.Cost["tokens"]; test.free && !found || (cost == 0) != test.free {
+				t.Errorf("%+v: got the cost %v, want 0 tokens exactly if the call is free", test, ticket.acquire.Cost)
 			}
 		}
 	}

@@ -87,8 +87,11 @@ func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
 		who := login(t, a, issue(t, a, "team", time.Hour), "")
-		if who.Name != "guest" || who.Issuer != "team" || who.Realm != "team" || who.Sees("team/b") {
-			t.Errorf("got %+v, want the name guest, the issuer and realm team, and no access to team/b", who)
+		if who.Name != "guest" || who.Issuer != "team" || who.Realm != "team" {
+			t.Errorf("got %+v, want the name guest, and the issuer and realm team", who)
+		}
+		if who.Sees("team/b") {
+			t.Errorf("%+v sees team/b", who)
 		}
 		for _, widen := range []func(*auth.Principal){
 			func(p *auth.Principal) { p.Scopes = []string{auth.ScopeOperate} },
@@ -146,7 +149,7 @@ func TestReplacingTheFileRevokesAndNarrowsTokensInUse(t *testing.T) {
 func TestABadFileIsExplainedAndChangesNothing(t *testing.T) {
 	var tokens auth.Tokens
 	expect(t, "", tokens.Replace([]byte(admin+team)))
-	for text, says := range map[string]string{
+	for text, want := range map[string]string{
 		"":            "empty",
 		admin + admin: "line 2: token 2: this sha256 is given twice",
 		"- {name: a, sha256: abc, scopes: [read]}":      "64 hexadecimal digits",
@@ -156,8 +159,12 @@ func TestABadFileIsExplainedAndChangesNothing(t *testing.T) {
 		entry("a", "scopes: [read], semaphore: [db]"):   "semaphore",
 		entry(`"a\u202eb"`, "scopes: [read]"):           "name must be",
 	} {
-		if err := tokens.Replace([]byte(text)); err == nil || !strings.Contains(err.Error(), says) || tokens.Count() != 2 {
-			t.Errorf("%q: got %v and %d tokens, want %q", text, err, tokens.Count(), says)
+		err := tokens.Replace([]byte(text))
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want an error with %q", text, err, want)
+		}
+		if got := tokens.Count(); got != 2 {
+			t.Errorf("%q: got %d tokens, want the 2 from before", text, got)
 		}
 	}
 }

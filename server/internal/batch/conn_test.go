@@ -34,12 +34,16 @@ func burst(t *testing.T, c *Conn, sizes []int) {
 	}
 	for piece := make([]byte, 512); got.Len() < want.Len(); {
 		n, err := c.Read(piece)
-		if got.Write(piece[:n]); err != nil {
+		got.Write(piece[:n])
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if !bytes.Equal(got.Bytes(), want.Bytes()) || c.in != nil || c.out != nil {
-		t.Fatal("the bytes differ, or a buffer is kept: ", sizes)
+	if !bytes.Equal(got.Bytes(), want.Bytes()) {
+		t.Fatalf("frames of the sizes %v: the bytes read differ from those written", sizes)
+	}
+	if c.in != nil || c.out != nil {
+		t.Fatalf("frames of the sizes %v: a buffer is kept", sizes)
 	}
 }
 

@@ -43,7 +43,11 @@ func TestTheJournalsClockCountsOnlyWithinOneBoot(t *testing.T) {
 		bootID     string
 		now, pause time.Duration
 		leases     int
-	}{{bootID, 0, 0, 2}, {bootID, later, 0, 1}, {"another", later, time.Hour, 2}} {
+	}{
+		{bootID: bootID, leases: 2},
+		{bootID: bootID, now: later, leases: 1},
+		{bootID: "another", now: later, pause: time.Hour, leases: 2},
+	} {
 		if s, err := readDirectory(dir, c.bootID, c.now); err != nil || s.Leases != c.leases || s.Pause != c.pause {
 			t.Errorf("boot %q at %v: got %+v, %v; want %d leases and a pause of %v",
 				c.bootID, c.now, s, err, c.leases, c.pause)
@@ -131,7 +135,10 @@ func TestAJournalContinuesInASecondFile(t *testing.T) {
 
 func TestEveryLeaseThatMayBeHeldSurvivesAMerge(t *testing.T) {
 	held := func(name, id string, fence, revision int64, slots ...int) lease {
-		return lease{attempt: attempt{name, id, "n"}, slots: slots, fence: fence, revision: revision, left: time.Minute, info: "{}"}
+		return lease{
+			attempt: attempt{semaphore: name, id: id, nonce: "n"},
+			slots:   slots, fence: fence, revision: revision, left: time.Minute, info: "{}",
+		}
 	}
 	node := func(complete bool, leases ...lease) *snapshot {
 		s := newSnapshot()
@@ -184,7 +191,8 @@ func TestMalformedRedisRecordsAreNoticed(t *testing.T) {
 		"never 7":                                      true,
 	} {
 		r := &redisReader{snapshot: newSnapshot()}
-		if r.addSemaphore("db", map[string]string{"lease:a": record}); r.malformed != malformed {
+		r.addSemaphore("db", map[string]string{"lease:a": record})
+		if r.malformed != malformed {
 			t.Errorf("%q: malformed is %v, want %v", record, r.malformed, malformed)
 		}
 	}

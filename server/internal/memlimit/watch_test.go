@@ -17,15 +17,24 @@ func TestLowMemoryDoesNotFlap(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		readings, i, told := []int{69, 70, 69, 71, 60, 59, 69, 90, 91}, -1, ""
-		watch(ctx, slog.New(slog.DiscardHandler), func() int { return 100 }, func() int {
-			if i++; i == len(readings)-1 {
+		readings := []int{69, 70, 69, 71, 60, 59, 69, 90, 91}
+		i := -1
+		limit := func() int { return 100 }
+		nextReading := func() int {
+			i++
+			if i == len(readings)-1 {
 				stop()
 			}
 			return readings[i]
-		}, func(low bool) { told += fmt.Sprint(readings[i], low, "; ") }, func() { told += "shed" })
-		if want := "70 true; 59 false; 90 true; shed"; told != want {
-			t.Errorf("reports (percent in use, low): got %q, want %q", told, want)
+		}
+		var reports string
+		onChange := func(low bool) { reports += fmt.Sprint(readings[i], low, "; ") }
+		onShed := func() { reports += "shed" }
+
+		watch(ctx, slog.New(slog.DiscardHandler), limit, nextReading, onChange, onShed)
+
+		if want := "70 true; 59 false; 90 true; shed"; reports != want {
+			t.Errorf("reports (percent in use, low): got %q, want %q", reports, want)
 		}
 	})
 }
@@ -35,14 +44,14 @@ func TestALimitThatChangesIsFollowed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		ctx, stop := context.WithTimeout(t.Context(), 5*time.Second)
 		defer stop()
-		file, limits, told := &fstest.MapFile{}, []string{"2000000000", "1000000000", "2000000000"}, ""
+		file, limits, reports := &fstest.MapFile{}, []string{"2000000000", "1000000000", "2000000000"}, ""
 		l := newLimit(fstest.MapFS{"proc/self/cgroup": {Data: []byte("0::/\n")}, "sys/fs/cgroup/memory.max": file})
 		watch(ctx, slog.New(slog.DiscardHandler), func() int {
 			file.Data, limits = []byte(limits[0]), limits[1:]
 			return l.Apply()
-		}, func() int { return 700e6 }, func(low bool) { told += fmt.Sprint(low, debug.SetMemoryLimit(-1), "; ") }, nil)
-		if want := "true 900000000; false 1800000000; "; told != want {
-			t.Errorf("reports (low, limit): got %q, want %q", told, want)
+		}, func() int { return 700e6 }, func(low bool) { reports += fmt.Sprint(low, debug.SetMemoryLimit(-1), "; ") }, nil)
+		if want := "true 900000000; false 1800000000; "; reports != want {
+			t.Errorf("reports (low, limit): got %q, want %q", reports, want)
 		}
 	})
 }

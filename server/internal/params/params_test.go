@@ -26,7 +26,8 @@ type request struct {
 type size string
 
 func (s *size) UnmarshalJSON(value []byte) error {
-	if *s = size(params.Unquote(value)); *s != "small" && *s != "large" {
+	*s = size(params.Unquote(value))
+	if *s != "small" && *s != "large" {
 		return params.ValueError("small or large")
 	}
 	return nil

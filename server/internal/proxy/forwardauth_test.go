@@ -64,10 +64,15 @@ func TestForwardAuthAnswersWithTheRateLimitHeadersAndHoldsNoPermit(t *testing.T)
 	for i, status := range []int{200, 200, 429} {
 		header, _ := r.expectRawStatus(status, "GET /", forwardedHeaders("POST /orders", "192.0.2.1"))
 		left := max(0, 1-i)
-		if !strings.HasPrefix(header.Get("RateLimit"), fmt.Sprintf(`"requests";a=%d;r=%[1]d;`, left)) ||
-			header.Get("RateLimit-Policy") != `"requests";q=2;w=86400` || (header.Get("Retry-After") != "") != (status == 429) {
-			t.Errorf("call %d: got the headers %v, want %d of 2 daily requests left, and Retry-After only with 429",
-				i, header, left)
+		wantLimit := fmt.Sprintf(`"requests";a=%d;r=%[1]d;`, left)
+		if got := header.Get("RateLimit"); !strings.HasPrefix(got, wantLimit) {
+			t.Errorf("call %d: got RateLimit %q, want the prefix %q", i, got, wantLimit)
+		}
+		if got, want := header.Get("RateLimit-Policy"), `"requests";q=2;w=86400`; got != want {
+			t.Errorf("call %d: got RateLimit-Policy %q, want %q", i, got, want)
+		}
+		if got := header.Get("Retry-After"); (got != "") != (status == 429) {
+			t.Errorf("call %d: got Retry-After %q with the status %d, want it exactly with 429", i, got, status)
 		}
 		if inUse := r.status("api").InUse; inUse != 0 {
 			t.Errorf("%d permits are held, want 0", inUse)

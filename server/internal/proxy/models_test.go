@@ -76,7 +76,8 @@ func TestAStreamThatReportsAnErrorPaysTheCountsSeen(t *testing.T) {
 		for _, event := range tests[r.URL.Query().Get("of")].events {
 			fmt.Fprintf(w, "data: %s\n\n", event)
 		}
-		if w.(http.Flusher).Flush(); r.URL.Path == "/cut" {
+		w.(http.Flusher).Flush()
+		if r.URL.Path == "/cut" {
 			panic(http.ErrAbortHandler)
 		}
 	}), withModelLimits)

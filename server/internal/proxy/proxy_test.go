@@ -32,6 +32,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+// serve starts an upstream, and returns its URL.
 func serve(t *testing.T, handler http.HandlerFunc) string {
 	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
@@ -46,9 +47,16 @@ type fixture struct {
 	signals    chan os.Signal
 }
 
+// start starts a permitd and a proxy in front of upstream. changes adjust the proxy's configuration.
 func start(t *testing.T, upstream string, changes ...func(*Config)) *fixture {
 	listener, admin := must(net.Listen("tcp", "127.0.0.1:0")), must(net.Listen("tcp", "127.0.0.1:0"))
-	r := &fixture{t, "http://" + listener.Addr().String(), "http://" + admin.Addr().String(), permitdtest.Start(t).Client, make(chan os.Signal, 4)}
+	r := &fixture{
+		T:       t,
+		url:     "http://" + listener.Addr().String(),
+		admin:   "http://" + admin.Addr().String(),
+		client:  permitdtest.Start(t).Client,
+		signals: make(chan os.Signal, 4),
+	}
 	limits := &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "1/24h", Burst: 100_000}}}
 	must(r.client.PutTemplate(t.Context(), "svc*", client.Definition{Limit: 1, BackoffMax: "1h", Limits: limits}, 0))
 	cfg := Config{
@@ -69,12 +77,14 @@ func start(t *testing.T, upstream string, changes ...func(*Config)) *fixture {
 	return r
 }
 
+// withModelLimits gives each model a semaphore, and charges the tokens of its calls.
 func withModelLimits(c *Config) {
 	c.NameBy, c.Estimate, c.Used = "model", map[string]string{"tokens": "llm"}, map[string]string{"tokens": "llm"}
 }
 
 func noWait(c *Config) { c.Request.Wait = client.NoWait }
 
+// stop sends two signals, so that the proxy does not wait for its requests.
 func (r *fixture) stop() {
 	r.signals <- os.Interrupt
 	r.signals <- os.Interrupt
@@ -84,12 +94,13 @@ func send(ctx context.Context, method, url, body string) (*http.Response, error)
 	return (&http.Transport{DisableKeepAlives: true, DialContext: dial}).RoundTrip(must(http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))))
 }
 
+// expectStatus sends a request, checks the status, and returns the headers and the body of the response.
 func (r *fixture) expectStatus(status int, method, url, body string) (http.Header, string) {
 	r.Helper()
 	response := must(send(r.Context(), method, url, body))
 	text, _ := io.ReadAll(response.Body)
 	if response.StatusCode != status {
-		r.Errorf("%s %s %.80s: %s %.200s", method, url, body, response.Status, text)
+		r.Errorf("%s %s %.80s: got %s %.200s, want %d", method, url, body, response.Status, text, status)
 	}
 	return response.Header, string(text)
 }
@@ -106,6 +117,7 @@ func (r *fixture) awaitFree(name string) {
 	})
 }
 
+// expectSpent waits until a semaphore is free, and checks how many tokens it was charged.
 func (r *fixture) expectSpent(name string, want int64) {
 	r.Helper()
 	r.awaitFree(name)
@@ -114,6 +126,7 @@ func (r *fixture) expectSpent(name string, want int64) {
 	}
 }
 
+// awaitMetrics waits until the proxy's metrics have these lines, which lack the prefix permitd_proxy_.
 func (r *fixture) awaitMetrics(lines ...string) {
 	r.Helper()
 	for _, line := range lines {
@@ -193,7 +206,8 @@ func scripted(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	}
 	w.WriteHeader(must(strconv.Atoi(cmp.Or(w.Header().Get("Status"), "200"))))
-	if _, _ = w.Write(body); r.URL.Path == "/cut" {
+	_, _ = w.Write(body)
+	if r.URL.Path == "/cut" {
 		w.(http.Flusher).Flush()
 		panic(http.ErrAbortHandler)
 	}

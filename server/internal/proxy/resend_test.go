@@ -51,8 +51,12 @@ func serveH2(t *testing.T, few int64, reject func(c h2Conn, stream uint32)) (url
 			if _, err := io.ReadFull(c, head); err != nil {
 				return
 			}
-			payload, kind, flags, stream := make([]byte, binary.BigEndian.Uint32(head)>>8), head[3], head[4], binary.BigEndian.Uint32(head[5:])
-			if _, _ = io.ReadFull(c, payload); kind == frameData {
+			length := binary.BigEndian.Uint32(head) >> 8
+			kind, flags := head[3], head[4]
+			stream := binary.BigEndian.Uint32(head[5:])
+			payload := make([]byte, length)
+			_, _ = io.ReadFull(c, payload)
+			if kind == frameData {
 				bodies[stream] = append(bodies[stream], payload...)
 			}
 			switch {
@@ -76,6 +80,11 @@ func TestAPostIsSentAgainOnlyIfTheUpstreamSaysThatItHasNotProcessedIt(t *testing
 	t.Parallel()
 	testenv.Long(t)
 	retire := func(c h2Conn, _ uint32) { c.send(frameGoAway, 0, 0, bigEndian(0, 0)) }
+	hangUp := func(c h2Conn, _ uint32) { _ = c.Close() }
+	acceptAndHangUp := func(c h2Conn, stream uint32) {
+		c.send(frameGoAway, 0, 0, bigEndian(stream, 0))
+		_ = c.Close()
+	}
 	reset := func(code uint32) func(h2Conn, uint32) {
 		return func(c h2Conn, stream uint32) { c.send(frameReset, 0, stream, bigEndian(code)) }
 	}
@@ -84,29 +93,32 @@ func TestAPostIsSentAgainOnlyIfTheUpstreamSaysThatItHasNotProcessedIt(t *testing
 		size, status   int
 		arrivals, cost int64
 	}{
-		"retired":           {retire, 100_000, 200, 3, 1},
-		"refused":           {reset(codeRefused), 10, 200, 3, 1},
-		"too long to keep":  {retire, keptBytesMax + 1, 502, 1, 0},
-		"protocol error":    {reset(codeProtocol), 10, 502, 1, 1},
-		"internal error":    {reset(codeInternal), 10, 502, 1, 1},
-		"closed":            {func(c h2Conn, _ uint32) { _ = c.Close() }, 10, 502, 1, 1},
-		"accepted and lost": {func(c h2Conn, stream uint32) { c.send(frameGoAway, 0, 0, bigEndian(stream, 0)); _ = c.Close() }, 10, 502, 1, 1},
+		"retired":           {reject: retire, size: 100_000, status: 200, arrivals: 3, cost: 1},
+		"refused":           {reject: reset(codeRefused), size: 10, status: 200, arrivals: 3, cost: 1},
+		"too long to keep":  {reject: retire, size: keptBytesMax + 1, status: 502, arrivals: 1, cost: 0},
+		"protocol error":    {reject: reset(codeProtocol), size: 10, status: 502, arrivals: 1, cost: 1},
+		"internal error":    {reject: reset(codeInternal), size: 10, status: 502, arrivals: 1, cost: 1},
+		"closed":            {reject: hangUp, size: 10, status: 502, arrivals: 1, cost: 1},
+		"accepted and lost": {reject: acceptAndHangUp, size: 10, status: 502, arrivals: 1, cost: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			upstream, arrived := serveH2(t, 2, test.reject)
 			r := start(t, upstream, withModelLimits)
-			if _, got := r.expectStatus(test.status, "POST", r.url, strings.Repeat("x", test.size)); test.status == 200 && got != fmt.Sprint(test.size, test.size) {
+			_, got := r.expectStatus(test.status, "POST", r.url, strings.Repeat("x", test.size))
+			if test.status == 200 && got != fmt.Sprint(test.size, test.size) {
 				t.Errorf("the upstream reported the body sizes %s, want %d for both", got, test.size)
 			}
-			if r.expectSpent("svc/default", test.cost); arrived.Load() != test.arrivals {
+			r.expectSpent("svc/default", test.cost)
+			if arrived.Load() != test.arrivals {
 				t.Errorf("the request arrived %d times, want %d", arrived.Load(), test.arrivals)
 			}
 		})
 	}
 	upstream, arrived := serveH2(t, 1000, reset(codeRefused))
 	r := start(t, upstream)
-	if r.expectStatus(502, "POST", r.url, "x"); arrived.Load() != attemptsMax {
-		t.Errorf("a request that is always refused arrived %d times", arrived.Load())
+	r.expectStatus(502, "POST", r.url, "x")
+	if arrived.Load() != attemptsMax {
+		t.Errorf("a request that is always refused arrived %d times, want %d", arrived.Load(), attemptsMax)
 	}
 }
 
@@ -120,7 +132,8 @@ func TestAnIdempotencyKeyDoesNotMakeTheProxyRepeatAPost(t *testing.T) {
 		}
 	}), func(c *Config) { c.IdleTimeout = 0 })
 	r.expectStatus(200, "GET", r.url, "") // net/http repeats only on a connection that was used before
-	if got := (rawRequest{line: "POST /", headers: "Idempotency-Key: k\nContent-Length: 0\n"}).transcript(r.url); !strings.HasPrefix(got, "502") || arrived.Load() != 1 {
+	got := (rawRequest{line: "POST /", headers: "Idempotency-Key: k\nContent-Length: 0\n"}).transcript(r.url)
+	if !strings.HasPrefix(got, "502") || arrived.Load() != 1 {
 		t.Errorf("the request arrived %d times and got %q, want once and status 502", arrived.Load(), got)
 	}
 }

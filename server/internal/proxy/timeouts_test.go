@@ -120,8 +120,14 @@ func TestATimeoutCancelsTheUpstreamRequestAndFreesItsPermitExactlyWhenItIsDue(t 
 				case <-time.After(time.Minute):
 				}
 				synctest.Wait()
-				if took, got, next := time.Since(began), <-status, statusOf(t.Context(), proxy); took != test.due || got != test.status || next != http.StatusOK {
-					t.Errorf("cancelled after %v; the caller got %d, and the next one %d", took, got, next)
+				if took := time.Since(began); took != test.due {
+					t.Errorf("the request was cancelled after %v, want %v", took, test.due)
+				}
+				if got := <-status; got != test.status {
+					t.Errorf("the caller got the status %d, want %d", got, test.status)
+				}
+				if got := statusOf(t.Context(), proxy); got != http.StatusOK {
+					t.Errorf("the next caller got the status %d, want 200", got)
 				}
 			})
 		})

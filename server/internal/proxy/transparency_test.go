@@ -82,7 +82,8 @@ func (q rawRequest) transcript(url string) string {
 	if !strings.Contains(q.headers, "Expect") {
 		text += q.body
 	}
-	if fmt.Fprint(conn, text); q.halfClose {
+	fmt.Fprint(conn, text)
+	if q.halfClose {
 		_ = conn.CloseWrite()
 	}
 	var seen strings.Builder

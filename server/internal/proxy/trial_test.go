@@ -72,8 +72,14 @@ func TestATrialBehindTheProxyCountsWhatAnEnforcedTwinRefuses(t *testing.T) {
 			for _, c := range append(o.Top, o.TopShares...) {
 				over[c.Name] = c.Count
 			}
-			if !maps.Equal(over, refused) || o.Requests != calls || len(o.ByCause) != 2 {
-				t.Errorf("the trial has seen %+v, and the twin refused %v; both budgets should be causes", o, refused)
+			if !maps.Equal(over, refused) {
+				t.Errorf("the trial counts %v over the limit, but the twin refused %v", over, refused)
+			}
+			if o.Requests != calls {
+				t.Errorf("the trial has seen %d requests, want %d", o.Requests, calls)
+			}
+			if len(o.ByCause) != 2 {
+				t.Errorf("got the causes %v, want both budgets", o.ByCause)
 			}
 			for metric, want := range map[string]int{"cost_total": demand, "cost_over_limit_total": unpaid} {
 				testenv.AwaitText(t, fmt.Sprintf("\npermitd_%s{budget=\"tokens\",semaphore=\"svc/*\"} %d\n", metric, want), func() string {

@@ -3,6 +3,7 @@ package usage
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -36,7 +37,8 @@ func TestUsageIsFoundHoweverAResponseIsSplit(t *testing.T) {
 		for _, size := range []int{1 + len(test.body)/1000, len(test.body)} {
 			m := NewMeter(io.Discard, http.Header{"Content-Type": {test.contentType}}, "", sources, true)
 			for part := range slices.Chunk([]byte(test.body), size) {
-				if _, _ = m.Write(part); max(len(m.line), len(m.held), len(m.scanner.token), len(m.scanner.path)) > heldMax {
+				_, _ = m.Write(part)
+				if max(len(m.line), len(m.held), len(m.scanner.token), len(m.scanner.path)) > heldMax {
 					t.Fatal("the buffer is not bounded")
 				}
 			}
@@ -93,7 +95,8 @@ func TestOnlyTheEventWithNothingButUsageIsHidden(t *testing.T) {
 			for part := range slices.Chunk([]byte(strings.ReplaceAll(before+hidden+after, "\n", newline)), size) {
 				_, _ = m.Write(part)
 			}
-			if m.Finish(nil, false); out.String() != strings.ReplaceAll(before+after, "\n", newline) || !m.Final() {
+			m.Finish(nil, false)
+			if out.String() != strings.ReplaceAll(before+after, "\n", newline) || !m.Final() {
 				t.Errorf("%q in parts of %d: got %q, final %v; want all but the event %q, and final",
 					newline, size, strings.ReplaceAll(out.String(), "x", ""), m.Final(), hidden)
 			}
@@ -102,26 +105,91 @@ func TestOnlyTheEventWithNothingButUsageIsHidden(t *testing.T) {
 }
 
 func TestARequestGivesItsModelAndAnEstimate(t *testing.T) {
-	const gemini, twice = "/v1beta/models/g:generateContent", "twice"
-	for _, test := range []struct{ path, body, want string }{
-		{"", `{"messages":[{"role":"user","content":"12345678"}],"model":"a\/b","max_tokens":10,"n":2}`, "a/b {2 20}"},
-		{"", `{"input":[{"text":"\u00fc\u00fc1"},{"image_url":{"url":"data:image/png;base64,AAAA"}}],"max_output_tokens":7}`, " {2 7}"},
-		{"", `{"content":[{"source":{"data":"AAAAAAAA"}},{"source":{"data":"a plain text"}}]}`, " {3 0}"},
-		{"", "\ufeff" + `{"model":"m","prompt":"1234","images":["AAAAAAAA"],"options":{"num_predict":-1}}`, "m {1 0}"},
-		{"", `{"input":[[1,2],[3]],"model":null,"metadata":{"model":"x"}}`, " {3 0}"},
-		{gemini, `{"model":"models/g","generationConfig":{"maxOutputTokens":5}}`, "g {1 5}"},
-		{gemini, `{"instances":[{"prompt":"12345678","image":{"bytesBase64Encoded":"AAAAAAAA"}}]}`, "g {2 0}"},
-		{gemini, `{"parts":[{"text":"12345678","thought_signature":"AAAAAAAA","thoughtSignature":"AAAA"}]}`, "g {2 0}"},
-		{gemini, `{"text":"12345678","continuationToken":"AAAAAAAA","continuation_token":"AAAAAAAA"}`, "g {2 0}"},
-		{gemini, `{"text":"12345678","video":{"encodedVideo":"AAAAAAAA"},"voice_sample_audio":"AAAA"}`, "g {2 0}"},
-		{"", `{"citations":[{"cited_text":"12345678","encrypted_index":"AAAAAAAA"}]}`, " {2 0}"},
-		{gemini, `{"model":"h"}`, twice},
-		{"", `{"model":"a","M\u006fdel":"b"}`, twice},
-		{"", `--boundary`, " {1 0}"},
+	const gemini = "/v1beta/models/g:generateContent"
+	for name, test := range map[string]struct {
+		path, body string
+		wantModel  string
+		wantTokens Tokens
+		wantErr    error
+	}{
+		"OpenAI chat with two choices": {
+			body:       `{"messages":[{"role":"user","content":"12345678"}],"model":"a\/b","max_tokens":10,"n":2}`,
+			wantModel:  "a/b",
+			wantTokens: Tokens{Input: 2, Output: 20},
+		},
+		"escapes count once, and an inline image not at all": {
+			body:       `{"input":[{"text":"\u00fc\u00fc1"},{"image_url":{"url":"data:image/png;base64,AAAA"}}],"max_output_tokens":7}`,
+			wantTokens: Tokens{Input: 2, Output: 7},
+		},
+		"base64 data does not count, but plain text does": {
+			body:       `{"content":[{"source":{"data":"AAAAAAAA"}},{"source":{"data":"a plain text"}}]}`,
+			wantTokens: Tokens{Input: 3},
+		},
+		"Ollama after a byte order mark": {
+			body:       "\ufeff" + `{"model":"m","prompt":"1234","images":["AAAAAAAA"],"options":{"num_predict":-1}}`,
+			wantModel:  "m",
+			wantTokens: Tokens{Input: 1},
+		},
+		"token arrays, and a model that is not at the top": {
+			body:       `{"input":[[1,2],[3]],"model":null,"metadata":{"model":"x"}}`,
+			wantTokens: Tokens{Input: 3},
+		},
+		"Gemini names its model twice alike": {
+			path:       gemini,
+			body:       `{"model":"models/g","generationConfig":{"maxOutputTokens":5}}`,
+			wantModel:  "g",
+			wantTokens: Tokens{Input: 1, Output: 5},
+		},
+		"an inline image of Imagen": {
+			path:       gemini,
+			body:       `{"instances":[{"prompt":"12345678","image":{"bytesBase64Encoded":"AAAAAAAA"}}]}`,
+			wantModel:  "g",
+			wantTokens: Tokens{Input: 2},
+		},
+		"thought signatures": {
+			path:       gemini,
+			body:       `{"parts":[{"text":"12345678","thought_signature":"AAAAAAAA","thoughtSignature":"AAAA"}]}`,
+			wantModel:  "g",
+			wantTokens: Tokens{Input: 2},
+		},
+		"continuation tokens": {
+			path:       gemini,
+			body:       `{"text":"12345678","continuationToken":"AAAAAAAA","continuation_token":"AAAAAAAA"}`,
+			wantModel:  "g",
+			wantTokens: Tokens{Input: 2},
+		},
+		"inline video and audio": {
+			path:       gemini,
+			body:       `{"text":"12345678","video":{"encodedVideo":"AAAAAAAA"},"voice_sample_audio":"AAAA"}`,
+			wantModel:  "g",
+			wantTokens: Tokens{Input: 2},
+		},
+		"encrypted citations": {
+			body:       `{"citations":[{"cited_text":"12345678","encrypted_index":"AAAAAAAA"}]}`,
+			wantTokens: Tokens{Input: 2},
+		},
+		"path and body name two models": {
+			path:    gemini,
+			body:    `{"model":"h"}`,
+			wantErr: ErrTwoModels,
+		},
+		"the body names two models": {
+			body:    `{"model":"a","M\u006fdel":"b"}`,
+			wantErr: ErrTwoModels,
+		},
+		"no JSON": {
+			body:       `--boundary`,
+			wantTokens: Tokens{Input: 1},
+		},
 	} {
 		c, err := ReadCall(test.path, iotest.OneByteReader(strings.NewReader(test.body)))
-		if got := fmt.Sprint(c.Model, " ", c.Estimate); (err != nil) != (test.want == twice) || err == nil && got != test.want {
-			t.Errorf("%s: got %q, %v; want %q", test.body, got, err, test.want)
+
+		if !errors.Is(err, test.wantErr) {
+			t.Errorf("%s: got the error %v, want %v", name, err, test.wantErr)
+		}
+		if err == nil && (c.Model != test.wantModel || c.Estimate != test.wantTokens) {
+			t.Errorf("%s: got the model %q and %+v, want %q and %+v",
+				name, c.Model, c.Estimate, test.wantModel, test.wantTokens)
 		}
 	}
 }

@@ -152,8 +152,14 @@ func TestAForecastOffersTheRefillThatLetsACallerThrough(t *testing.T) {
 		s.asker = operatorOf("mail")
 		note := s.why("mail").Note
 		offered := regexp.MustCompile("permitd refill[^`]+").FindAllString(note, -1)
-		if !slices.Equal(offered, []string{c.want}) || s.run(c.want) != nil || !try() {
-			t.Errorf("want %s, and a grant after it: %s", c.want, note)
+		if !slices.Equal(offered, []string{c.want}) {
+			t.Errorf("got the commands %q, want only %s: %s", offered, c.want, note)
+		}
+		if err := s.run(c.want); err != nil {
+			t.Errorf("%s: %v", c.want, err)
+		}
+		if !try() {
+			t.Errorf("got no grant after %s", c.want)
 		}
 	}
 }

@@ -408,7 +408,14 @@ func TestFollowingTheExplanationsEndsTheWait(t *testing.T) {
 		s.asker = auth.Everyone
 		for round := 0; s.obstacle(id) != ""; round++ {
 			answer := s.why(id)
-			if err := s.remedy(answer.Items[0]); err != nil || round > 4*s.asked || strings.Contains(fmt.Sprint(answer.Items[0].Actions), "break") {
+			err := s.remedy(answer.Items[0])
+			if round > 4*s.asked {
+				err = errors.Join(err, errors.New("the advice does not end the wait"))
+			}
+			if strings.Contains(fmt.Sprint(answer.Items[0].Actions), "break") {
+				err = errors.Join(err, errors.New("an action breaks a lease"))
+			}
+			if err != nil {
 				return errors.Join(err, fmt.Errorf("in round %d:\n%safter the beginning", round, textOf(answer)))
 			}
 		}

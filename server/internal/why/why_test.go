@@ -214,9 +214,14 @@ func TestTheLastOfManyWaitersIsFoundInShortListings(t *testing.T) {
 		t.Errorf("got %d matches and %d explanations, want %d and 1", all.Matches, len(all.Items), 4*pageSize)
 	}
 	steps := s.why("NEED").Items[0].Steps
-	if steps[0].ID != id || steps[0].Ahead != 4*pageSize || len(steps[1].Holders) != holdersMax || s.largest != pageSize {
-		t.Errorf("got the steps %+v and listings of up to %d, want %s behind %d, then %d holders, and listings of %d",
-			steps, s.largest, id, 4*pageSize, holdersMax, pageSize)
+	if steps[0].ID != id || steps[0].Ahead != 4*pageSize {
+		t.Errorf("got the first step %+v, want %s behind %d", steps[0], id, 4*pageSize)
+	}
+	if got := len(steps[1].Holders); got != holdersMax {
+		t.Errorf("got %d holders in the second step, want %d", got, holdersMax)
+	}
+	if s.largest != pageSize {
+		t.Errorf("got listings of up to %d, want %d", s.largest, pageSize)
 	}
 }
 

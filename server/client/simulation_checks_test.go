@@ -13,8 +13,9 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// queueUp has a waiter of each host queue behind the operator, who holds all permits. Without faults each would be served in its turn,
-// whatever becomes of the template. The result ends the operator's lease, and checks that they are.
+// queueUp lets the operator take all permits, and then queues one waiter for each of some random hosts. The function
+// that it returns releases the operator's lease, and checks that the waiters are served in order, whatever has become
+// of the template.
 func (s *simulation) queueUp(random *rand.Rand) (check func()) {
 	ctx := s.t.Context()
 	held, err := s.operator.Grant(ctx, queued, client.Request{Permits: 2, TTL: client.Forever})
@@ -33,7 +34,8 @@ func (s *simulation) queueUp(random *rand.Rand) (check func()) {
 		})
 		time.Sleep(20 * latency)
 	}
-	time.Sleep(5 * time.Second) // a new leader's clock resumes at the last write, so it cannot order those who arrived after that
+	// A new leader's clock resumes at the last write, so it cannot order those who arrived after that.
+	time.Sleep(5 * time.Second)
 	return func() {
 		time.Sleep(15 * time.Second) // until all have reconnected
 		s.must(s.operator.Release(ctx, held.Secret, 0))
@@ -44,8 +46,9 @@ func (s *simulation) queueUp(random *rand.Rand) (check func()) {
 	}
 }
 
-// awaitCancel waits for as long as a client takes to leave a stalled connection. It reports whether the cancel of c must have arrived
-// by then: that connection was silent, new ones have worked, and no earlier fault has made the client more patient.
+// awaitCancel waits for as long as a client takes to leave a stalled connection. It reports whether the cancel of c
+// must have arrived by then: that connection was silent, new ones have worked, and no earlier fault has lengthened the
+// client's timeouts.
 func (s *simulation) awaitCancel(c *call) bool {
 	time.Sleep(2500 * time.Millisecond)
 	s.mu.Lock()
@@ -54,20 +57,34 @@ func (s *simulation) awaitCancel(c *call) bool {
 	if misled {
 		return false
 	}
-	faults := s.faultsBetween(c.ended.Add(-10*time.Second), time.Now(), func(f *fault) bool { return f.host == c.by.name || f.concernsServers() })
-	return len(faults) == 0 || len(faults) == 1 && strings.HasPrefix(faults[0].kind, "stall") && faults[0].began.Before(c.ended)
+	affectsCaller := func(f *fault) bool { return f.host == c.by.name || f.concernsServers() }
+	faults := s.faultsBetween(c.ended.Add(-10*time.Second), time.Now(), affectsCaller)
+	if len(faults) == 0 {
+		return true
+	}
+	onlyAnEarlierStall := len(faults) == 1 && strings.HasPrefix(faults[0].kind, "stall") && faults[0].began.Before(c.ended)
+	return onlyAnEarlierStall
 }
 
-// missedServer returns a server that would have answered a try which failed as unavailable before its time was over; or "".
+// missedServer returns a server that would have answered c, if c is a try that failed as unavailable before its time
+// was over. Otherwise it returns "".
 func (s *simulation) missedServer(c *call) string {
-	const answerLate, recently, slowWelcome = 15 * time.Second, 6 * time.Second, 4500 * time.Millisecond
-	if c.way != "acquire" || c.Wait != client.NoWait || !client.IsUnavailable(c.err) || c.timedOut() || c.ended.Sub(c.began) >= answerLate {
+	const (
+		lateAnswerTimeout = 15 * time.Second
+		recently          = 6 * time.Second
+		slowWelcome       = 4500 * time.Millisecond
+	)
+	isTry := c.way == "acquire" && c.Wait == client.NoWait
+	failedEarly := client.IsUnavailable(c.err) && !c.timedOut() && c.ended.Sub(c.began) < lateAnswerTimeout
+	if !isTry || !failedEarly {
 		return ""
 	}
 	for server := range strings.SplitSeq(c.by.servers, ",") {
+		affectsRoute := func(f *fault) bool { return f.server == server || f.host == c.by.name }
 		var delay time.Duration
-		for _, f := range s.faultsBetween(c.ended.Add(-recently), c.ended, func(f *fault) bool { return f.server == server || f.host == c.by.name }) {
-			if delay += f.ended.Sub(f.began); f.kind == "kill" || f.kind == "restart" {
+		for _, f := range s.faultsBetween(c.ended.Add(-recently), c.ended, affectsRoute) {
+			delay += f.ended.Sub(f.began)
+			if f.kind == "kill" || f.kind == "restart" {
 				delay += slowWelcome
 			}
 		}
@@ -91,7 +108,8 @@ func (s *simulation) mayBeLate(c *call, from, to time.Time) bool {
 // exempt reports whether an attempt of c, or its cancel, may have come over a minute late.
 func (s *simulation) exempt(c *call) bool { return s.mayBeLate(c, c.began, c.ended.Add(veryLate)) }
 
-func (s *simulation) checkBooks() {
+// checkOutcome checks all calls and semaphores at the end of a simulation.
+func (s *simulation) checkOutcome() {
 	if !slices.ContainsFunc(s.calls, func(c *call) bool { return c.worked }) {
 		s.t.Error("nobody has worked")
 	}
@@ -109,16 +127,21 @@ func (s *simulation) checkBooks() {
 	}
 }
 
-// isHarmed reports whether the error of a call is more than a full semaphore, full memory, a bad connection or a deleted template explain.
+// isHarmed reports whether the error of a call is more than a full semaphore, full memory, a bad connection or a
+// deleted template explain.
 func (c *call) isHarmed() bool {
 	if lost, ok := errors.AsType[*client.LostError](c.err); ok {
 		return lost.Reason != "expired" && lost.Reason != "disconnected"
 	}
 	p, refused := errors.AsType[*client.Problem](c.err)
 	deleted := c.semaphore == templated && errors.Is(c.err, client.ErrUnknownSemaphore)
-	return refused && !slices.Contains([]string{"no_permit", "lease_expired", "too_many_requests"}, p.Kind) && !client.IsUnavailable(c.err) && !deleted
+	if !refused || deleted || client.IsUnavailable(c.err) {
+		return false
+	}
+	return !slices.Contains([]string{"no_permit", "lease_expired", "too_many_requests"}, p.Kind)
 }
 
+// checkLeases checks that nobody waits any more, and that each remaining lease has a known excuse.
 func (s *simulation) checkLeases(name string) {
 	if waiting := s.status(name).Waiting; waiting > 0 {
 		s.t.Errorf("%d requests still wait for %s, want none", waiting, name)
@@ -126,17 +149,21 @@ func (s *simulation) checkLeases(name string) {
 	for l, err := range s.operator.Leases(s.t.Context(), client.LeaseFilter{Semaphore: name}) {
 		s.must(l, err)
 		calls := slices.DeleteFunc(slices.Clone(s.calls), func(c *call) bool { return c.Holder != l.Holder })
-		answerLost := calls[0].way == "grant" && !calls[0].worked      // REST has no cancel
-		lostWithKey := slices.ContainsFunc(calls, func(c *call) bool { // another may have the lease by now, so it is not released late
+		// REST has no cancel.
+		answerLost := calls[0].way == "grant" && !calls[0].worked
+		// Another call may have such a lease by now, so the client does not release it late.
+		lostWithKey := slices.ContainsFunc(calls, func(c *call) bool {
 			outage := s.callsEnd.Sub(c.ended) > 10*time.Minute
 			return c.Key != "" && c.worked && (c.err != nil || c.unconfirmed && outage)
 		})
-		if !calls[0].longLived() || !answerLost && !lostWithKey && !slices.ContainsFunc(calls, s.exempt) {
+		excused := answerLost || lostWithKey || slices.ContainsFunc(calls, s.exempt)
+		if !calls[0].longLived() || !excused {
 			s.t.Errorf("a permit is taken by nobody since %s: %v", clock(l.GrantedAt), calls)
 		}
 	}
 }
 
+// checkCost checks that each budget was charged for all calls that worked, and for none that cannot have been granted.
 func (s *simulation) checkCost(name string) {
 	for _, budget := range []string{"exact", "loose", "consumed"} {
 		var least, most int64
