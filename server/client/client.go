@@ -173,8 +173,8 @@ func (c *Client) Close() {
 	c.http.CloseIdleConnections()
 }
 
-// path returns the URL path of a named resource. kind is its collection, such as "semaphores" or "policies". A name that
-// consists of dots goes into the query, because proxies resolve dots in a path, whatever their escape.
+// path returns the URL path of a named resource. kind is its collection, such as "semaphores" or "policies". A name
+// that consists of dots goes into the query, because proxies resolve dots in a path, whatever their escape.
 func path(kind, name, rest string, query url.Values) string {
 	segment := url.PathEscape(name)
 	if name == "." || name == ".." || name == "-" {

@@ -24,8 +24,8 @@ import (
 const (
 	// redirectsMax is the limit of net/http.
 	redirectsMax = 10
-	// missingRouteTimeout is how long a waiter retries a proxy's 404 at a URL that has worked. Some proxies drop the route
-	// to a server while it restarts.
+	// missingRouteTimeout is how long a waiter retries a proxy's 404 at a URL that has worked. Some proxies drop the
+	// route to a server while it restarts.
 	missingRouteTimeout = 30 * time.Second
 
 	proxyAdvice = "check the URL, and pass the headers that a sign-in proxy needs, " +

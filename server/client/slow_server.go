@@ -1,6 +1,7 @@
 package client
 
-// This file decides how long a client waits for a slow server. deploy/clients/PROTOCOL.md has the rule for all languages.
+// This file decides how long a client waits for a slow server. deploy/clients/PROTOCOL.md has the rule for all
+// languages.
 //
 // Say the leader of 10,000 clients is killed. For seconds the other servers are slow to welcome, to attach and to
 // renew, and so look frozen. If the clients moved on, each would add a handshake, and the leases would expire in the
@@ -12,7 +13,8 @@ import "time"
 const (
 	// newServerTimeoutMax is the longest time for which a new server counts as busy rather than frozen.
 	newServerTimeoutMax = 5 * time.Second
-	// waiterServerTimeout leaves a waiter time for another server within the 4 s for which a new leader keeps its place.
+	// waiterServerTimeout leaves a waiter time for another server within the 4 s for which a new leader keeps its
+	// place.
 	waiterServerTimeout = 2500 * time.Millisecond
 	// failoverTime is how slow a change of leader can make a healthy server.
 	failoverTime = 3 * time.Second
@@ -80,8 +82,8 @@ func (l *Lease) stopGrace() time.Duration {
 	return min(max(0, l.request.StopGrace), l.ttl()/3)
 }
 
-// awaitHolderDelay delays the dial after a server's shutdown if the client only holds leases, so that clients whose callers
-// wait get through first. A call or a release ends the delay.
+// awaitHolderDelay delays the dial after a server's shutdown if the client only holds leases, so that clients whose
+// callers wait get through first. A call or a release ends the delay.
 func (ch *channel) awaitHolderDelay() {
 	for delay := ch.holderDelayLeft(); delay > 0; delay = ch.holderDelayLeft() {
 		select {

@@ -24,43 +24,43 @@ const (
 	halfCloseWait = 250 * time.Millisecond
 )
 
-// admit waits for a request's turn, and gives its ticket a lease or a place under the local limit.
-func (l *Limiter) admit(t *requestState) (err error) {
+// admit waits for a request's turn, and gives it a lease or a place under the local limit.
+func (l *Limiter) admit(s *requestState) (err error) {
 	select {
 	case l.waiting <- struct{}{}:
 		defer func() { <-l.waiting }()
 	default:
 		// No budget holds the others back, and an outage must not look like a rate limit.
-		if t.consumes && !l.queueing.Load() {
+		if s.consumes && !l.queueing.Load() {
 			return fmt.Errorf("%w: as many requests as --max-waiting allows have no answer yet", client.ErrUnavailable)
 		}
 		return fmt.Errorf("%w: the proxy's --max-waiting (MaxWaiting in the middleware) is reached",
 			client.ErrOverloaded)
 	}
-	defer func() { l.buffered.Add(-t.buffered) }()
-	if err := t.body.await(); err != nil {
+	defer func() { l.buffered.Add(-s.buffered) }()
+	if err := s.body.await(); err != nil {
 		return err
 	}
-	if err := l.prepare(t); err != nil {
+	if err := l.prepare(s); err != nil {
 		return err
 	}
 	began := time.Now()
 	defer func() {
-		t.report.Wait = time.Since(began)
-		if err == nil && t.report.Wait > halfCloseWait {
-			err = t.body.checkCallerLeft(&l.buffered)
+		s.report.Wait = time.Since(began)
+		if err == nil && s.report.Wait > halfCloseWait {
+			err = s.body.checkCallerLeft(&l.buffered)
 		}
 	}()
 	if !l.bypassed.Load() {
-		err = l.acquire(t)
-		for l.cutToBurst(t.acquire.Cost, err) {
-			err = l.acquire(t)
+		err = l.acquire(s)
+		for l.cutToBurst(s.acquire.Cost, err) {
+			err = l.acquire(s)
 		}
 		if (l.cfg.LocalLimit == 0 && !l.cfg.DryRun) || !client.IsUnavailable(err) {
 			return err
 		}
 		if !l.bypassed.Swap(true) && !l.cfg.DryRun {
-			l.logFallback(t, err)
+			l.logFallback(s, err)
 		}
 	}
 	if !l.probing.Swap(true) {
@@ -69,18 +69,18 @@ func (l *Limiter) admit(t *requestState) (err error) {
 	if l.cfg.LocalLimit == 0 {
 		return client.ErrUnavailable
 	}
-	if t.consumes { // Its end cannot be seen, so it cannot be counted.
-		t.local = true
+	if s.consumes { // Its end cannot be seen, so it cannot be counted.
+		s.local = true
 		return nil
 	}
-	t.body.start()
-	err = l.acquireLocal(t.request.Context(), began.Add(l.cfg.Request.Wait))
-	t.local = err == nil
+	s.body.start()
+	err = l.acquireLocal(s.request.Context(), began.Add(l.cfg.Request.Wait))
+	s.local = err == nil
 	return err
 }
 
-func (l *Limiter) logFallback(t *requestState, cause error) {
-	if t.consumes {
+func (l *Limiter) logFallback(s *requestState, cause error) {
+	if s.consumes {
 		l.logging.Do(func() { l.cfg.Log.Warn("permitd is unavailable; letting all requests pass", "error", cause) })
 	} else {
 		l.logging.Do(func() {
@@ -90,9 +90,9 @@ func (l *Limiter) logFallback(t *requestState, cause error) {
 }
 
 // acquire waits in permitd's queue, but for permitd itself only as long as UnavailableAfter. It may fail and still
-// leave a lease in the ticket.
-func (l *Limiter) acquire(t *requestState) (err error) {
-	caller := t.request.Context()
+// leave a lease in the request's state.
+func (l *Limiter) acquire(s *requestState) (err error) {
+	caller := s.request.Context()
 	// The lease's context derives from ctx, and outlives the caller.
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(caller))
 	timeout := time.AfterFunc(l.cfg.UnavailableAfter, func() { cancel(client.ErrUnavailable) })
@@ -102,13 +102,13 @@ func (l *Limiter) acquire(t *requestState) (err error) {
 	var stopWatching func() bool
 	watchCaller := func() {
 		watching.Do(func() {
-			t.body.start()
+			s.body.start()
 			stopWatching = context.AfterFunc(caller, func() { cancel(caller.Err()) })
 		})
 	}
 	defer time.AfterFunc(halfCloseWait, watchCaller).Stop()
 
-	request := t.acquire
+	request := s.acquire
 	var reached atomic.Bool
 	request.Waiting = func(w client.Waiting) {
 		watchCaller()
@@ -123,25 +123,25 @@ func (l *Limiter) acquire(t *requestState) (err error) {
 			timeout.Reset(l.cfg.UnavailableAfter)
 		}
 	}
-	err = l.sendUntilAnswered(ctx, t, request)
+	err = l.sendUntilAnswered(ctx, s, request)
 	watching.Do(func() {})
 	if stopWatching != nil && !stopWatching() {
 		return caller.Err()
 	}
-	if err != nil || t.consumes {
+	if err != nil || s.consumes {
 		return err
 	}
-	return t.lease.Context().Err() // at the moment of the grant
+	return s.lease.Context().Err() // at the moment of the grant
 }
 
 // sendUntilAnswered outlasts an outage until ctx ends. The client gives up on the server when the request's Wait is
 // over, which with NoWait is at once. A request that can go on without permitd, or that has a Timeout of its own, is
 // not sent again.
-func (l *Limiter) sendUntilAnswered(ctx context.Context, t *requestState, request client.Request) error {
+func (l *Limiter) sendUntilAnswered(ctx context.Context, s *requestState, request client.Request) error {
 	retries := l.cfg.LocalLimit == 0 && !l.cfg.DryRun && request.Timeout == 0
 	waitEnd := time.Now().Add(request.Wait)
 	for {
-		err := l.send(ctx, t, request)
+		err := l.send(ctx, s, request)
 		if !retries || !client.IsUnavailable(err) || time.Now().Before(waitEnd) {
 			return err
 		}
@@ -155,16 +155,16 @@ func (l *Limiter) sendUntilAnswered(ctx context.Context, t *requestState, reques
 	}
 }
 
-// send makes one acquire or consume, and puts its result into the ticket.
-func (l *Limiter) send(ctx context.Context, t *requestState, request client.Request) (err error) {
-	if t.consumes {
-		consumed, err := l.cfg.Client.Consume(ctx, t.semaphore, request)
-		t.balances = enforcedBudgets(consumed.Budgets, consumed.Trial)
+// send makes one acquire or consume, and puts its result into the request's state.
+func (l *Limiter) send(ctx context.Context, s *requestState, request client.Request) (err error) {
+	if s.consumes {
+		consumed, err := l.cfg.Client.Consume(ctx, s.semaphore, request)
+		s.balances = enforcedBudgets(consumed.Budgets, consumed.Trial)
 		return err
 	}
-	t.lease, err = l.cfg.Client.Acquire(ctx, t.semaphore, request)
+	s.lease, err = l.cfg.Client.Acquire(ctx, s.semaphore, request)
 	if err == nil && len(l.cfg.Estimate) > 0 {
-		l.trialBursts.record(t)
+		l.trialBursts.record(s)
 	}
 	return err
 }

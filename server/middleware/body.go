@@ -29,8 +29,8 @@ const (
 // response has begun.
 var ErrIncompleteBody = errors.New("the request body did not arrive completely")
 
-// requestBody reads a body ahead of the handler, by up to readAheadBytesMax: net/http notices that a caller has left only once
-// it has read the whole body. What has arrived is available at once, so a streamed body still streams.
+// requestBody reads a body ahead of the handler, by up to readAheadBytesMax: net/http notices that a caller has left
+// only once it has read the whole body. What has arrived is available at once, so a streamed body still streams.
 type requestBody struct {
 	// source is the original request. net/http writes to its Trailer while the body is read.
 	source *http.Request
@@ -133,9 +133,9 @@ func (b *requestBody) fill(filled func()) {
 	}
 }
 
-// checkCallerLeft returns an error if the caller has left behind a body that fills the buffer. Its close shows only after the
-// bytes that the sockets still hold, so those are read first. They count in total until Close, and are not read if that
-// could pass bufferedBytesMax.
+// checkCallerLeft returns an error if the caller has left behind a body that fills the buffer. Its close shows only
+// after the bytes that the sockets still hold, so those are read first. They count in total until Close, and are not
+// read if that could pass bufferedBytesMax.
 func (b *requestBody) checkCallerLeft(total *atomic.Int64) error {
 	b.mu.Lock()
 	full := b.buffer.Len() > readAheadBytesMax

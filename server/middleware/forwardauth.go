@@ -47,24 +47,24 @@ func (l *Limiter) answerGateway(w http.ResponseWriter, call *http.Request) {
 	if call.ContentLength != 0 { // A gateway may announce a body that it does not send, and net/http would wait for it.
 		w.Header().Set("Connection", "close")
 	}
-	t := &requestState{semaphore: l.cfg.Semaphore, consumes: true}
+	s := &requestState{semaphore: l.cfg.Semaphore, consumes: true}
 	if l.cfg.Observe != nil {
-		defer func() { l.cfg.Observe(t.report) }()
+		defer func() { l.cfg.Observe(s.report) }()
 	}
 	original, err := forwardedRequest(call)
 	if err != nil {
-		t.report.Outcome = Invalid
-		l.warn(t, "a call does not describe the original request; check the gateway's configuration", "error", err)
+		s.report.Outcome = Invalid
+		l.warn(s, "a call does not describe the original request; check the gateway's configuration", "error", err)
 		if !l.cfg.DryRun {
 			refused := refusal{status: http.StatusBadRequest, kind: "bad_request", detail: err.Error()}
 			refused.send(w, "", nil)
 		}
 		return
 	}
-	t.request, t.body = readAhead(call.Context(), original)
-	if l.enter(t, w) {
-		t.report.Cost = l.estimates(t)
-		ratelimit.SetHeaders(w.Header(), t.balances)
+	s.request, s.body = readAhead(call.Context(), original)
+	if l.enter(s, w) {
+		s.report.Cost = l.estimates(s)
+		ratelimit.SetHeaders(w.Header(), s.balances)
 	}
 }
 

@@ -21,8 +21,8 @@ import (
 const (
 	// callBytesMax is the largest JSON request that is read whole, in bytes.
 	callBytesMax = 64 << 20
-	// bufferedBytesMax limits the bytes of all such requests that wait, and of uploads that have waited. The first readAheadBytesMax
-	// bytes of each do not count.
+	// bufferedBytesMax limits the bytes of all such requests that wait, and of uploads that have waited. The first
+	// readAheadBytesMax bytes of each do not count.
 	bufferedBytesMax = 256 << 20
 )
 
@@ -42,9 +42,9 @@ func (l *Limiter) parseCosts() (err error) {
 		l.tokenBudgets = append(l.tokenBudgets, budget)
 	}
 	l.used, err = usage.ParseSources(l.cfg.Used)
-	for _, s := range l.used {
-		if s.Part != "" {
-			l.tokenBudgets = append(l.tokenBudgets, s.Budget)
+	for _, source := range l.used {
+		if source.Part != "" {
+			l.tokenBudgets = append(l.tokenBudgets, source.Budget)
 			l.askForUsage = !l.cfg.NoStreamUsage
 		}
 	}
@@ -53,19 +53,19 @@ func (l *Limiter) parseCosts() (err error) {
 
 // readCall takes model, deployment and cost from a request to a model API, as far as they are needed. It fails if the
 // body is too large, does not arrive, or names two models.
-func (l *Limiter) readCall(t *requestState) (err error) {
-	r := t.request
-	attributes := t.acquire.Attributes
+func (l *Limiter) readCall(s *requestState) (err error) {
+	r := s.request
+	attributes := s.acquire.Attributes
 	if len(l.tokenBudgets) > 0 {
-		t.acquire.Cost = map[string]int64{}
-		maps.Copy(t.acquire.Cost, l.cfg.Request.Cost)
+		s.acquire.Cost = map[string]int64{}
+		maps.Copy(s.acquire.Cost, l.cfg.Request.Cost)
 	}
 	cleaned := path.Clean("/" + r.URL.Path) // the attribute may be cut
 	if name := usage.Deployment(cleaned); name != "" && l.lacksDeployment(attributes) {
 		attributes["deployment"] = sanitize(name)
 	}
 	if usage.Free(r.Method) {
-		l.waiveTokens(t)
+		l.waiveTokens(s)
 		return nil
 	}
 	askForUsage := l.askForUsage && usage.OmitsUsage(cleaned)
@@ -75,13 +75,13 @@ func (l *Limiter) readCall(t *requestState) (err error) {
 	if !askForUsage && !counts && len(l.cfg.Estimate) == 0 && l.cfg.NameBy != "model" && !modelIsDeployment {
 		return nil
 	}
-	call, err := usage.ReadCall(cleaned, &callReader{ticket: t, total: &l.buffered, began: time.Now()})
+	call, err := usage.ReadCall(cleaned, &callReader{state: s, total: &l.buffered, began: time.Now()})
 	read := len(call.Body)
-	t.leastTokens.Input = call.Estimate.Input
+	s.leastTokens.Input = call.Estimate.Input
 	if err == nil && askForUsage {
-		t.hideUsage = call.AskForUsage()
+		s.hideUsage = call.AskForUsage()
 	}
-	if t.hideUsage && r.ContentLength > 0 {
+	if s.hideUsage && r.ContentLength > 0 {
 		r.ContentLength += int64(len(call.Body) - read)
 		r.Header.Set("Content-Length", strconv.FormatInt(r.ContentLength, 10))
 	}
@@ -89,7 +89,7 @@ func (l *Limiter) readCall(t *requestState) (err error) {
 		r.Body = struct {
 			io.Reader
 			io.Closer
-		}{io.MultiReader(bytes.NewReader(call.Body), t.body), t.body}
+		}{io.MultiReader(bytes.NewReader(call.Body), s.body), s.body}
 	}
 	if call.Model != "" && !l.isHeader("model") {
 		attributes["model"] = sanitize(call.Model)
@@ -98,10 +98,10 @@ func (l *Limiter) readCall(t *requestState) (err error) {
 		attributes["deployment"] = sanitize(call.Model)
 	}
 	for budget, part := range l.cfg.Estimate {
-		t.acquire.Cost[budget] = max(1, usage.Part(part).Of(call.Estimate)) // a cost of 0 would pass an empty budget
+		s.acquire.Cost[budget] = max(1, usage.Part(part).Of(call.Estimate)) // a cost of 0 would pass an empty budget
 	}
 	if counts && !call.Streams {
-		l.waiveTokens(t)
+		l.waiveTokens(s)
 	}
 	return err
 }
@@ -112,17 +112,17 @@ func (l *Limiter) lacksDeployment(attributes map[string]string) bool {
 }
 
 // waiveTokens notes that a request is expected to use no tokens.
-func (l *Limiter) waiveTokens(t *requestState) {
+func (l *Limiter) waiveTokens(s *requestState) {
 	for _, budget := range l.tokenBudgets {
-		t.usesNoTokens = true
-		t.acquire.Cost[budget] = 0
+		s.usesNoTokens = true
+		s.acquire.Cost[budget] = 0
 	}
 }
 
 // callReader bounds the time and the memory that reading a whole request takes.
 type callReader struct {
-	ticket *requestState
-	// total counts the buffered bytes of all tickets.
+	state *requestState
+	// total counts the buffered bytes of all requests.
 	total *atomic.Int64
 	began time.Time
 	read  int
@@ -138,10 +138,10 @@ func (c *callReader) Read(p []byte) (int, error) {
 	case time.Since(c.began) > bodyTimeout*time.Duration(1+c.read/readAheadBytesMax):
 		return 0, ErrIncompleteBody
 	}
-	n, err := c.ticket.body.Read(p[:min(len(p), callBytesMax-c.read)])
+	n, err := c.state.body.Read(p[:min(len(p), callBytesMax-c.read)])
 	c.read += n
 	if c.read > readAheadBytesMax {
-		c.ticket.buffered += int64(n)
+		c.state.buffered += int64(n)
 		c.total.Add(int64(n))
 	}
 	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok { // of an outer middleware
@@ -174,26 +174,27 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 
 // completeUsage adds to the amounts found in a response what is known without them. It returns the budgets that a
 // successful response, or one that delivered output, should have told of. t.report.Cost must have the estimates.
-func (l *Limiter) completeUsage(t *requestState, used map[string]int64, status int) (missing []string) {
-	failed := t.unsent() || (!t.aborted && status >= http.StatusMultipleChoices)
+func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status int) (missing []string) {
+	failed := s.unsent() || (!s.aborted && status >= http.StatusMultipleChoices)
 	for _, budget := range l.tokenBudgets {
 		_, found := used[budget]
-		usedNothing := (failed || t.usesNoTokens) && !found
-		if usedNothing || usage.Free(t.request.Method) { // A GET may show the usage of an earlier call.
+		usedNothing := (failed || s.usesNoTokens) && !found
+		if usedNothing || usage.Free(s.request.Method) { // A GET may show the usage of an earlier call.
 			used[budget] = 0
 		}
 	}
-	for _, s := range l.used {
-		if _, found := used[s.Budget]; found || failed {
+	for _, source := range l.used {
+		if _, found := used[source.Budget]; found || failed {
 			continue
 		}
-		if !t.aborted || t.leastTokens.Output > 0 {
-			missing = append(missing, s.Budget)
+		if !s.aborted || s.leastTokens.Output > 0 {
+			missing = append(missing, source.Budget)
 		}
 		// A model that failed did not write the rest of its maximum output.
-		stopped := t.modelFailed && l.cfg.Estimate[s.Budget] != ""
-		if least := s.Part.Of(t.leastTokens); s.Part != "" && (stopped || least > t.report.Cost[s.Budget]) {
-			used[s.Budget] = least
+		stopped := s.modelFailed && l.cfg.Estimate[source.Budget] != ""
+		least := source.Part.Of(s.leastTokens)
+		if source.Part != "" && (stopped || least > s.report.Cost[source.Budget]) {
+			used[source.Budget] = least
 		}
 	}
 	slices.Sort(missing)

@@ -32,8 +32,8 @@ import (
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
-// lateResponseTimeout bounds how long a release waits for the status of a handler that returned without one. Echo writes a
-// handler's error only when all middleware has returned.
+// lateResponseTimeout bounds how long a release waits for the status of a handler that returned without one. Echo
+// writes a handler's error only when all middleware has returned.
 const lateResponseTimeout = time.Second
 
 // Config says what each HTTP request acquires. Zero fields take the default that their comment names.
@@ -166,7 +166,7 @@ type requestState struct {
 
 	semaphore string
 	acquire   client.Request
-	// buffered is this ticket's part of Limiter.buffered.
+	// buffered is this request's part of Limiter.buffered.
 	buffered int64
 	// usesNoTokens means that the request is expected to use no tokens.
 	usesNoTokens bool
@@ -192,7 +192,7 @@ type requestState struct {
 	retryDelay time.Duration
 }
 
-func (t *requestState) unsent() bool { return t.exchange.Result == exchange.Unsent }
+func (s *requestState) unsent() bool { return s.exchange.Result == exchange.Unsent }
 
 // New checks a configuration. It does not contact the server.
 func New(cfg Config) (*Limiter, error) {
@@ -244,22 +244,22 @@ func (l *Limiter) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		l.active.Add(1)
 		defer l.active.Done()
-		t := &requestState{semaphore: l.cfg.Semaphore}
-		ctx, cancel := context.WithCancelCause(exchange.With(r.Context(), &t.exchange))
+		s := &requestState{semaphore: l.cfg.Semaphore}
+		ctx, cancel := context.WithCancelCause(exchange.With(r.Context(), &s.exchange))
 		defer cancel(nil)
-		t.request, t.body = readAhead(ctx, r)
-		response := &responseWriter{ResponseWriter: w, ticket: t, sources: l.used, begun: make(chan struct{})}
+		s.request, s.body = readAhead(ctx, r)
+		response := &responseWriter{ResponseWriter: w, state: s, sources: l.used, begun: make(chan struct{})}
 		response.outerEncoding = w.Header().Get("Content-Encoding")
 		panicked := true
-		defer func() { l.finish(t, response, panicked) }()
-		if !l.enter(t, response) {
-			t.exchange.Result = exchange.Unsent
+		defer func() { l.finish(s, response, panicked) }()
+		if !l.enter(s, response) {
+			s.exchange.Result = exchange.Unsent
 			return
 		}
-		if permit := t.exchange.Permit; permit != nil {
+		if permit := s.exchange.Permit; permit != nil {
 			defer context.AfterFunc(permit, func() { cancel(context.Cause(permit)) })()
 		}
-		next.ServeHTTP(response, t.request)
+		next.ServeHTTP(response, s.request)
 		panicked = false
 	})
 }
@@ -273,34 +273,34 @@ func (l *Limiter) Wait() {
 }
 
 // enter reports whether a request goes on to the handler, and otherwise answers it.
-func (l *Limiter) enter(t *requestState, w http.ResponseWriter) bool {
-	r := t.request
+func (l *Limiter) enter(s *requestState, w http.ResponseWriter) bool {
+	r := s.request
 	if l.pass.match(r) {
-		t.report.Outcome = Passed
+		s.report.Outcome = Passed
 		return true
 	}
 	if usage.InBody(l.used) {
 		r.Header = r.Header.Clone()
 	}
-	switch err := l.admit(t); {
+	switch err := l.admit(s); {
 	case err != nil:
-		refused, outcome := l.refusalFor(t, err)
-		t.report.Outcome = outcome
+		refused, outcome := l.refusalFor(s, err)
+		s.report.Outcome = outcome
 		if !l.cfg.DryRun || outcome == Left {
 			refused.send(w, r.URL.Path, err)
 			return false
 		}
-		l.warn(t, "dry run: a request would have waited or been refused",
+		l.warn(s, "dry run: a request would have waited or been refused",
 			"status", refused.status, "reason", refused.detail)
-	case t.local:
-		t.report.Outcome = Local
-		t.exchange.Permit = context.Background()
-	case l.cfg.DryRun, t.consumes:
-		t.report.Outcome = Served
-		t.exchange.Permit = context.Background()
+	case s.local:
+		s.report.Outcome = Local
+		s.exchange.Permit = context.Background()
+	case l.cfg.DryRun, s.consumes:
+		s.report.Outcome = Served
+		s.exchange.Permit = context.Background()
 	default:
-		t.report.Outcome = Served
-		t.exchange.Permit = t.lease.Context()
+		s.report.Outcome = Served
+		s.exchange.Permit = s.lease.Context()
 	}
 	if usage.InBody(l.used) {
 		r.Header.Set("Accept-Encoding", "identity")
@@ -310,57 +310,57 @@ func (l *Limiter) enter(t *requestState, w http.ResponseWriter) bool {
 
 // finish cleans up after a request. It frees the permit in the background: the end of the response is not sent until
 // the handler returns.
-func (l *Limiter) finish(t *requestState, w *responseWriter, panicked bool) {
-	_ = t.body.Close()
-	if form := t.request.MultipartForm; form != nil && form != t.body.source.MultipartForm {
+func (l *Limiter) finish(s *requestState, w *responseWriter, panicked bool) {
+	_ = s.body.Close()
+	if form := s.request.MultipartForm; form != nil && form != s.body.source.MultipartForm {
 		_ = form.RemoveAll() // net/http knows only the temporary files of its own request
 	}
-	t.aborted = w.cutShort(panicked)
-	if t.report.Outcome == Served && (t.aborted || t.unsent()) {
-		t.report.Outcome = Aborted
+	s.aborted = w.cutShort(panicked)
+	if s.report.Outcome == Served && (s.aborted || s.unsent()) {
+		s.report.Outcome = Aborted
 	}
 	used := w.finish()
 	gatewayFailed := w.status == http.StatusBadGateway || w.status == http.StatusGatewayTimeout
-	mayWorkOn := !t.unsent() && (t.aborted || w.hijacked || gatewayFailed)
+	mayWorkOn := !s.unsent() && (s.aborted || w.hijacked || gatewayFailed)
 	l.active.Go(func() {
-		if t.lease != nil || (!t.unsent() && t.report.Outcome != Passed) {
-			l.settle(t, w, used)
+		if s.lease != nil || (!s.unsent() && s.report.Outcome != Passed) {
+			l.settle(s, w, used)
 		}
 		if l.cfg.Observe != nil {
-			l.cfg.Observe(t.report)
+			l.cfg.Observe(s.report)
 		}
-		keeps := l.keepsPermit(t, w)
-		if keeps && t.lease != nil {
+		keeps := l.keepsPermit(s, w)
+		if keeps && s.lease != nil {
 			// The hold replaces the backoff that settle has asked for.
-			t.lease.Backoff(0)
+			s.lease.Backoff(0)
 		}
-		if mayWorkOn && (t.local || t.lease != nil) {
+		if mayWorkOn && (s.local || s.lease != nil) {
 			time.Sleep(l.cfg.AbortGrace)
 		}
 		if keeps {
 			// The hold has a goroutine of its own, which does not refer to the response.
-			l.active.Go(func() { l.keepThenRelease(t) })
+			l.active.Go(func() { l.keepThenRelease(s) })
 			return
 		}
-		l.release(t)
+		l.release(s)
 	})
 }
 
 // release gives back a request's lease or its place under the local limit, if it has either.
-func (l *Limiter) release(t *requestState) {
-	if t.local {
+func (l *Limiter) release(s *requestState) {
+	if s.local {
 		<-l.local
-	} else if t.lease != nil {
-		if err := t.lease.Release(); err != nil {
-			l.warn(t, "a lease did not end cleanly", "error", err)
+	} else if s.lease != nil {
+		if err := s.lease.Release(); err != nil {
+			l.warn(s, "a lease did not end cleanly", "error", err)
 		}
 	}
 }
 
 // settle reports the cost of a response, and gives cost and backoff to the lease. A request under the local limit, or
 // one that a dry run let through, has no lease.
-func (l *Limiter) settle(t *requestState, w *responseWriter, used map[string]int64) {
-	if served := t.body.source.Context().Done(); served != nil {
+func (l *Limiter) settle(s *requestState, w *responseWriter, used map[string]int64) {
+	if served := s.body.source.Context().Done(); served != nil {
 		select {
 		case <-w.begun:
 		case <-served:
@@ -371,40 +371,40 @@ func (l *Limiter) settle(t *requestState, w *responseWriter, used map[string]int
 	select {
 	case <-w.begun:
 		status = w.status
-		if t.lease != nil && !t.unsent() && t.exchange.Result != exchange.Failed { // or the response is our own
-			t.lease.Backoff(cmp.Or(w.backoff, t.retryDelay))
+		if s.lease != nil && !s.unsent() && s.exchange.Result != exchange.Failed { // or the response is our own
+			s.lease.Backoff(cmp.Or(w.backoff, s.retryDelay))
 		}
 	default:
 	}
-	t.report.Cost = l.estimates(t)
-	t.report.MissingUsage = l.completeUsage(t, used, status)
+	s.report.Cost = l.estimates(s)
+	s.report.MissingUsage = l.completeUsage(s, used, status)
 	if w.hijacked && len(l.tokenBudgets) > 0 {
-		missing := slices.Concat(t.report.MissingUsage, l.tokenBudgets)
-		t.report.MissingUsage = slices.Compact(slices.Sorted(slices.Values(missing)))
-		l.warn(t,
+		missing := slices.Concat(s.report.MissingUsage, l.tokenBudgets)
+		s.report.MissingUsage = slices.Compact(slices.Sorted(slices.Values(missing)))
+		l.warn(s,
 			"a WebSocket has no usage, so its tokens were not charged; --refuse-websockets makes callers use HTTP",
-			"path", t.acquire.Attributes["path"], "budgets", t.report.MissingUsage)
-	} else if t.report.MissingUsage != nil {
-		l.warn(t, "a response has no usage, so its request pays the estimate",
-			"path", t.acquire.Attributes["path"], "budgets", t.report.MissingUsage)
+			"path", s.acquire.Attributes["path"], "budgets", s.report.MissingUsage)
+	} else if s.report.MissingUsage != nil {
+		l.warn(s, "a response has no usage, so its request pays the estimate",
+			"path", s.acquire.Attributes["path"], "budgets", s.report.MissingUsage)
 	}
-	if t.lease != nil {
-		t.lease.Settle(used)
+	if s.lease != nil {
+		s.lease.Settle(used)
 	}
-	maps.Copy(t.report.Cost, used)
+	maps.Copy(s.report.Cost, used)
 }
 
 // estimates returns what a request has paid at its grant, or would have paid, in the budgets that Config names.
-func (l *Limiter) estimates(t *requestState) map[string]int64 {
+func (l *Limiter) estimates(s *requestState) map[string]int64 {
 	cost := map[string]int64{}
-	maps.Copy(cost, t.acquire.Cost)
-	if t.lease == nil {
+	maps.Copy(cost, s.acquire.Cost)
+	if s.lease == nil {
 		return cost
 	}
-	for _, permits := range t.lease.Permits {
+	for _, permits := range s.lease.Permits {
 		// A budget of another name may count one of ours, and is then settled too.
 		for budget, amount := range permits.Cost {
-			if _, named := t.acquire.Cost[budget]; named || l.cfg.Used[budget] != "" {
+			if _, named := s.acquire.Cost[budget]; named || l.cfg.Used[budget] != "" {
 				cost[budget] = amount
 			}
 		}

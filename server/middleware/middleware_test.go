@@ -156,7 +156,7 @@ func TestAnUploadMayBeSlowButMayStallOnlyOnceTheResponseHasBegun(t *testing.T) {
 				_ = caller.Close()
 			}()
 			r, body := readAhead(t.Context(), httptest.NewRequest("POST", "/", source))
-			w := &responseWriter{ResponseWriter: httptest.NewRecorder(), ticket: &requestState{request: r, body: body}, begun: make(chan struct{})}
+			w := &responseWriter{ResponseWriter: httptest.NewRecorder(), state: &requestState{request: r, body: body}, begun: make(chan struct{})}
 			if err := body.await(); err != nil {
 				t.Fatal(err)
 			}
@@ -233,17 +233,17 @@ func TestReadingAWholeRequestIsBounded(t *testing.T) {
 		"memory is full": {read: readAheadBytesMax, others: bufferedBytesMax, wantStatus: 429},
 		"too slow":       {age: 2 * bodyTimeout, wantStatus: 400},
 	} {
-		l, ticket := &Limiter{}, &requestState{}
-		ticket.request, ticket.body = readAhead(t.Context(), httptest.NewRequest("POST", "/", strings.NewReader("more")))
+		l, state := &Limiter{}, &requestState{}
+		state.request, state.body = readAhead(t.Context(), httptest.NewRequest("POST", "/", strings.NewReader("more")))
 		l.buffered.Store(test.others)
-		reader := &callReader{ticket: ticket, total: &l.buffered, began: time.Now().Add(-test.age), read: test.read}
+		reader := &callReader{state: state, total: &l.buffered, began: time.Now().Add(-test.age), read: test.read}
 
 		_, err := io.ReadAll(reader)
 
-		if refused, _ := l.refusalFor(ticket, err); refused.status != test.wantStatus {
+		if refused, _ := l.refusalFor(state, err); refused.status != test.wantStatus {
 			t.Errorf("%s: got the refusal %+v, want the status %d", name, refused, test.wantStatus)
 		}
-		if got := l.buffered.Load() - ticket.buffered; got != test.others {
+		if got := l.buffered.Load() - state.buffered; got != test.others {
 			t.Errorf("%s: got %d buffered bytes of others, want %d", name, got, test.others)
 		}
 	}
@@ -339,20 +339,20 @@ func TestNoPathMakesACallFree(t *testing.T) {
 	} {
 		tokens := map[string]string{"tokens": "llm"}
 		for _, cfg := range []Config{{Estimate: tokens}, {Used: tokens, Request: client.Request{Cost: map[string]int64{"tokens": 9}}}} {
-			l, ticket := &Limiter{cfg: cfg}, &requestState{acquire: client.Request{Attributes: map[string]string{}}}
-			ticket.request, ticket.body = readAhead(t.Context(), httptest.NewRequest("POST", test.path, strings.NewReader(test.body)))
+			l, state := &Limiter{cfg: cfg}, &requestState{acquire: client.Request{Attributes: map[string]string{}}}
+			state.request, state.body = readAhead(t.Context(), httptest.NewRequest("POST", test.path, strings.NewReader(test.body)))
 
-			err := errors.Join(l.parseCosts(), l.readCall(ticket))
+			err := errors.Join(l.parseCosts(), l.readCall(state))
 
 			if err != nil {
 				t.Errorf("%+v: %v", test, err)
 			}
-			if ticket.usesNoTokens != test.free {
-				t.Errorf("%+v: usesNoTokens is %v, want %v", test, ticket.usesNoTokens, test.free)
+			if state.usesNoTokens != test.free {
+				t.Errorf("%+v: usesNoTokens is %v, want %v", test, state.usesNoTokens, test.free)
 			}
 			// A missing cost is not 0, since the server then charges 1.
-			if cost, found := ticket.acquire.Cost["tokens"]; test.free && !found || (cost == 0) != test.free {
-				t.Errorf("%+v: got the cost %v, want 0 tokens exactly if the call is free", test, ticket.acquire.Cost)
+			if cost, found := state.acquire.Cost["tokens"]; test.free && !found || (cost == 0) != test.free {
+				t.Errorf("%+v: got the cost %v, want 0 tokens exactly if the call is free", test, state.acquire.Cost)
 			}
 		}
 	}

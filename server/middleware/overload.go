@@ -20,9 +20,9 @@ func (l *Limiter) EndOverloadHolds() { l.endHolds() }
 func (l *Limiter) KeptPermits() int { return int(l.kept.Load()) }
 
 // keepsPermit reports whether a request that has ended keeps its permit because of an overload.
-func (l *Limiter) keepsPermit(t *requestState, w *responseWriter) bool {
+func (l *Limiter) keepsPermit(s *requestState, w *responseWriter) bool {
 	enabled := l.cfg.OverloadHold > 0 && !l.cfg.DryRun && l.holds.Err() == nil
-	if !enabled || t.exchange.Permit == nil {
+	if !enabled || s.exchange.Permit == nil {
 		return false
 	}
 	select {
@@ -31,37 +31,37 @@ func (l *Limiter) keepsPermit(t *requestState, w *responseWriter) bool {
 		return false
 	}
 	// The proxy has written this response itself. Only its timeout says something about the upstream's load.
-	if t.unsent() || t.exchange.Result == exchange.Failed {
-		return t.exchange.TimedOut
+	if s.unsent() || s.exchange.Result == exchange.Failed {
+		return s.exchange.TimedOut
 	}
 	return isOverload(w.status)
 }
 
 // keepThenRelease releases a request's permit after a random time, or when the lease or all holds end.
-func (l *Limiter) keepThenRelease(t *requestState) {
-	// The lease refers to the ticket, which must not keep the body and the connection in memory.
-	t.request = nil
-	t.body = nil
-	permits := t.permits()
+func (l *Limiter) keepThenRelease(s *requestState) {
+	// The lease refers to the request's state, which must not keep the body and the connection in memory.
+	s.request = nil
+	s.body = nil
+	permits := s.permits()
 	kept := l.kept.Add(permits)
-	l.warn(t, "the upstream is overloaded, so the permits of refused requests are kept for a while",
+	l.warn(s, "the upstream is overloaded, so the permits of refused requests are kept for a while",
 		"kept", kept, "for_up_to", l.cfg.OverloadHold)
 	select {
 	case <-time.After(rand.N(l.cfg.OverloadHold)):
 	case <-l.holds.Done():
-	case <-t.exchange.Permit.Done():
+	case <-s.exchange.Permit.Done():
 	}
 	l.kept.Add(-permits)
-	l.release(t)
+	l.release(s)
 }
 
 // permits returns how many permits a request has of its own semaphore. A place under the local limit counts as one.
-func (t *requestState) permits() int64 {
-	if t.local {
+func (s *requestState) permits() int64 {
+	if s.local {
 		return 1
 	}
-	for _, permits := range t.lease.Permits {
-		if permits.Semaphore == t.semaphore {
+	for _, permits := range s.lease.Permits {
+		if permits.Semaphore == s.semaphore {
 			return int64(permits.Weight)
 		}
 	}

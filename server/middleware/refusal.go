@@ -34,9 +34,9 @@ type refusal struct {
 
 func (r *refusal) Error() string { return r.detail }
 
-// refusalFor returns the refusal and the outcome for an error of admit. What is wrong with permitd or the configuration is
-// logged, and not sent to callers.
-func (l *Limiter) refusalFor(t *requestState, err error) (refusal, Outcome) {
+// refusalFor returns the refusal and the outcome for an error of admit. What is wrong with permitd or the configuration
+// is logged, and not sent to callers.
+func (l *Limiter) refusalFor(s *requestState, err error) (refusal, Outcome) {
 	if own, ok := errors.AsType[*refusal](err); ok {
 		return *own, Invalid
 	}
@@ -56,8 +56,8 @@ func (l *Limiter) refusalFor(t *requestState, err error) (refusal, Outcome) {
 		detail: "the concurrency limiter is unavailable",
 	}
 	switch {
-	case p.Cause == causeRecovering && t.consumes: // A 429 would tell the end user that it has called too often.
-		l.warn(t, "permitd grants nothing while it recovers", "error", err)
+	case p.Cause == causeRecovering && s.consumes: // A 429 would tell the end user that it has called too often.
+		l.warn(s, "permitd grants nothing while it recovers", "error", err)
 	case errors.Is(err, client.ErrNoPermit), errors.Is(err, client.ErrOverloaded):
 		return refusal{status: http.StatusTooManyRequests, kind: p.Kind, detail: detail}, NoPermit
 	case errors.Is(err, client.ErrDenied), errors.Is(err, client.ErrSuperseded):
@@ -66,16 +66,16 @@ func (l *Limiter) refusalFor(t *requestState, err error) (refusal, Outcome) {
 		return refusal{status: p.Status, kind: p.Kind, detail: detail}, Invalid
 	case errors.Is(err, ErrIncompleteBody), errors.Is(err, usage.ErrTwoModels):
 		return refusal{status: http.StatusBadRequest, kind: "bad_request", detail: detail}, Invalid
-	case errors.Is(err, client.ErrUnknownSemaphore) && l.cfg.NameBy != "" && p.Semaphore == t.semaphore:
-		l.warn(t, "a request names a semaphore that is neither declared nor covered by a template")
-		detail := "no limit is defined for this " + l.cfg.NameBy + ": there is no semaphore " + t.semaphore
+	case errors.Is(err, client.ErrUnknownSemaphore) && l.cfg.NameBy != "" && p.Semaphore == s.semaphore:
+		l.warn(s, "a request names a semaphore that is neither declared nor covered by a template")
+		detail := "no limit is defined for this " + l.cfg.NameBy + ": there is no semaphore " + s.semaphore
 		return refusal{status: http.StatusNotFound, kind: p.Kind, detail: detail}, Denied
-	case t.request.Context().Err() != nil:
+	case s.request.Context().Err() != nil:
 		return unavailable, Left
 	case l.cfg.DryRun:
-		l.warn(t, "cannot acquire permits; passing requests on in a dry run", "error", err)
+		l.warn(s, "cannot acquire permits; passing requests on in a dry run", "error", err)
 	default:
-		l.warn(t, "cannot acquire permits; answering 503", "error", err)
+		l.warn(s, "cannot acquire permits; answering 503", "error", err)
 	}
 	return unavailable, Unavailable
 }

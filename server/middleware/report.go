@@ -55,9 +55,9 @@ func (l *Limiter) Waiting() int { return len(l.waiting) }
 func (l *Limiter) Bypassing() bool { return l.bypassed.Load() }
 
 // warn logs each message, which must be a constant, at most once in logEvery.
-func (l *Limiter) warn(t *requestState, message string, args ...any) {
+func (l *Limiter) warn(s *requestState, message string, args ...any) {
 	if limit, _ := l.logs.LoadOrStore(message, &throttle{}); limit.(*throttle).allow(logEvery) {
-		log := l.cfg.Log.With("semaphore", t.semaphore)
+		log := l.cfg.Log.With("semaphore", s.semaphore)
 		l.logging.Do(func() { log.Warn(message, args...) })
 	}
 }
@@ -66,6 +66,6 @@ func (l *Limiter) warn(t *requestState, message string, args ...any) {
 type throttle struct{ last atomic.Pointer[time.Time] }
 
 func (t *throttle) allow(period time.Duration) bool {
-	last := t.last.Load()
-	return (last == nil || time.Since(*last) >= period) && t.last.CompareAndSwap(last, new(time.Now()))
+	last := s.last.Load()
+	return (last == nil || time.Since(*last) >= period) && s.last.CompareAndSwap(last, new(time.Now()))
 }

@@ -193,20 +193,20 @@ func (l *Limiter) isHeader(attribute string) bool {
 }
 
 // prepare fills in what a request acquires, or returns why the request is refused.
-func (l *Limiter) prepare(t *requestState) error {
-	t.acquire = l.describe(t.request)
-	if err := l.readCall(t); err != nil {
+func (l *Limiter) prepare(s *requestState) error {
+	s.acquire = l.describe(s.request)
+	if err := l.readCall(s); err != nil {
 		return err
 	}
-	if err := l.checkHeaders(t.request); err != nil {
+	if err := l.checkHeaders(s.request); err != nil {
 		return err
 	}
-	t.semaphore = l.semaphoreFor(t.acquire.Attributes)
-	if err := l.checkAPIKeys(t.request); err != nil {
+	s.semaphore = l.semaphoreFor(s.acquire.Attributes)
+	if err := l.checkAPIKeys(s.request); err != nil {
 		return err
 	}
 	if len(l.cfg.Estimate) > 0 {
-		l.trialBursts.cut(t, l.cfg.Estimate)
+		l.trialBursts.cut(s, l.cfg.Estimate)
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func isOverload(status int) bool {
 // responseWriter watches a response pass.
 type responseWriter struct {
 	http.ResponseWriter
-	ticket  *requestState
+	state   *requestState
 	sources []usage.Source
 	// meter is nil until the final status is written.
 	meter    *usage.Meter
@@ -54,8 +54,8 @@ type responseWriter struct {
 }
 
 func (w *responseWriter) WriteHeader(status int) {
-	if status == http.StatusContinue && w.ticket.body.expectsContinue() { // the first read sends it, too
-		w.ticket.body.startAfter(func() { w.ResponseWriter.WriteHeader(status) })
+	if status == http.StatusContinue && w.state.body.expectsContinue() { // the first read sends it, too
+		w.state.body.startAfter(func() { w.ResponseWriter.WriteHeader(status) })
 		return
 	}
 	if status >= http.StatusOK {
@@ -73,13 +73,13 @@ func (w *responseWriter) begin(status int) {
 	if isOverload(status) {
 		w.backoff = retryAfter(w.Header())
 	}
-	// Once begun is closed, a hold may take the request and its body out of the ticket.
+	// Once begun is closed, a hold may clear the fields request and body of the state.
 	defer close(w.begun)
-	t := w.ticket
-	t.body.allowPauses()
-	w.meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, t.hideUsage)
+	s := w.state
+	s.body.allowPauses()
+	w.meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, s.hideUsage)
 	// Without this, net/http would first wait for the rest of the body, and discard it.
-	if t.request.ProtoMajor == 1 && !t.body.complete() {
+	if s.request.ProtoMajor == 1 && !s.body.complete() {
 		w.Header().Set("Connection", "close")
 	}
 }
@@ -111,40 +111,40 @@ func (w *responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter 
 // CloseNotify is for frameworks that assert http.CloseNotifier, as Gin does for streams.
 func (w *responseWriter) CloseNotify() <-chan bool {
 	closed := make(chan bool, 1)
-	context.AfterFunc(w.ticket.request.Context(), func() { closed <- true })
+	context.AfterFunc(w.state.request.Context(), func() { closed <- true })
 	return closed
 }
 
 // cutShort reports whether the request ended before its work did. A caller that leaves after the last byte or event
 // cuts nothing.
 func (w *responseWriter) cutShort(panicked bool) bool {
-	switch t := w.ticket; {
-	case t.exchange.Result != exchange.Unknown:
-		return t.exchange.Result == exchange.Failed
+	switch s := w.state; {
+	case s.exchange.Result != exchange.Unknown:
+		return s.exchange.Result == exchange.Failed
 	case w.meter != nil && w.meter.Final():
 		return false
 	default:
-		return panicked || t.body.timedOut() ||
-			(t.request.Context().Err() != nil && w.Header().Get("Content-Length") != strconv.FormatInt(w.written, 10))
+		return panicked || s.body.timedOut() ||
+			(s.request.Context().Err() != nil && w.Header().Get("Content-Length") != strconv.FormatInt(w.written, 10))
 	}
 }
 
-// finish ends the response, and returns the amounts found in it, by budget. The ticket gets what else the body has
-// told.
+// finish ends the response, and returns the amounts found in it, by budget. The request's state gets what else the body
+// has told.
 func (w *responseWriter) finish() map[string]int64 {
 	meter := w.meter
 	if meter == nil {
 		meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, false)
 	}
-	t := w.ticket
+	s := w.state
 	seen := meter.Seen()
-	t.leastTokens = usage.Tokens{Input: max(t.leastTokens.Input, seen.Input), Output: seen.Output}
-	t.modelFailed = meter.Failed()
-	t.retryDelay = retryDelay(w.overloadBody)
-	if t.retryDelay == 0 && !usage.Free(t.request.Method) { // A GET may show the error of an earlier call.
-		t.retryDelay = min(meter.Delay(), backoffMax)
+	s.leastTokens = usage.Tokens{Input: max(s.leastTokens.Input, seen.Input), Output: seen.Output}
+	s.modelFailed = meter.Failed()
+	s.retryDelay = retryDelay(w.overloadBody)
+	if s.retryDelay == 0 && !usage.Free(s.request.Method) { // A GET may show the error of an earlier call.
+		s.retryDelay = min(meter.Delay(), backoffMax)
 	}
-	return meter.Finish(w.Header(), t.aborted)
+	return meter.Finish(w.Header(), s.aborted)
 }
 
 // retryDelay reads the delay in the start of a body, which may be compressed with gzip. 0: there is none.

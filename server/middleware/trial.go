@@ -34,35 +34,35 @@ type trialBursts struct {
 type burstOwner struct{ semaphore, tenant string }
 
 // ownerOf needs mu.
-func (b *trialBursts) ownerOf(t *requestState) burstOwner {
-	return burstOwner{t.semaphore, t.acquire.Attributes[b.shareBy[t.semaphore]]}
+func (b *trialBursts) ownerOf(s *requestState) burstOwner {
+	return burstOwner{s.semaphore, s.acquire.Attributes[b.shareBy[s.semaphore]]}
 }
 
 // cut lowers the estimated costs of a request to the bursts that the last grant to its tenant named.
-func (b *trialBursts) cut(t *requestState, estimated map[string]string) {
+func (b *trialBursts) cut(s *requestState, estimated map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for name, burst := range b.bursts[b.ownerOf(t)] {
+	for name, burst := range b.bursts[b.ownerOf(s)] {
 		if estimated[name] != "" {
-			t.acquire.Cost[name] = min(t.acquire.Cost[name], burst)
+			s.acquire.Cost[name] = min(s.acquire.Cost[name], burst)
 		}
 	}
 }
 
 // record notes the bursts of a request's lease, or that the trial is over.
-func (b *trialBursts) record(t *requestState) {
+func (b *trialBursts) record(s *requestState) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	trial := t.lease.Trial
+	trial := s.lease.Trial
 	if trial == nil {
-		delete(b.bursts, b.ownerOf(t))
-		delete(b.shareBy, t.semaphore)
+		delete(b.bursts, b.ownerOf(s))
+		delete(b.shareBy, s.semaphore)
 		return
 	}
 	if b.bursts == nil || len(b.bursts) >= burstsMax {
 		b.shareBy = map[string]string{}
 		b.bursts = map[burstOwner]map[string]int64{}
 	}
-	b.shareBy[t.semaphore] = trial.ShareBy
-	b.bursts[b.ownerOf(t)] = trial.Bursts
+	b.shareBy[s.semaphore] = trial.ShareBy
+	b.bursts[b.ownerOf(s)] = trial.Bursts
 }

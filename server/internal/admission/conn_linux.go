@@ -8,7 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unacknowledgedTimeout is how long the other end may fail to acknowledge data. The system's own limit is a quarter of an hour.
+// unacknowledgedTimeout is how long the other end may fail to acknowledge data. The system's own limit is a quarter of
+// an hour.
 const unacknowledgedTimeout = 25 * time.Second
 
 // LimitSilence ends a connection whose other end has vanished while something was being sent to it.

@@ -18,9 +18,9 @@ const (
 	attemptGap = 5 * time.Millisecond
 )
 
-// unprocessedError matches the errors of net/http which prove that the upstream has not processed a request: HTTP/2's GOAWAY
-// and REFUSED_STREAM (RFC 9113, section 8.7), and a connection that was retired before the request was written. They
-// are not exported.
+// unprocessedError matches the errors of net/http which prove that the upstream has not processed a request: HTTP/2's
+// GOAWAY and REFUSED_STREAM (RFC 9113, section 8.7), and a connection that was retired before the request was written.
+// They are not exported.
 var unprocessedError = regexp.MustCompile(
 	`^http2: Transport: cannot retry err \[[^\]]*(graceful shutdown GOAWAY|REFUSED_STREAM)` +
 		`|^net/http: cannot rewind body`)

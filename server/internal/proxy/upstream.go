@@ -96,8 +96,9 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.Result = result
 }
 
-// awaitFinish returns when a request whose caller has left is to be cancelled. Most services work on whether or not anybody
-// listens, and only their response shows that they are done. A request whose body is incomplete fails by itself.
+// awaitFinish returns when a request whose caller has left is to be cancelled. Most services work on whether or not
+// anybody listens, and only their response shows that they are done. A request whose body is incomplete fails by
+// itself.
 func (u *upstream) awaitFinish(ctx context.Context, begun <-chan struct{}) {
 	select {
 	case <-begun:

@@ -121,7 +121,8 @@ func (r *reader) offerStops(f *finding, leases []*engine.LeaseInfo, lacking int)
 	for _, l := range leases {
 		switch {
 		case l.Age < f.sem.Definition.MinHold:
-			hindrance = "min_hold keeps each permit taken for " + durationText(f.sem.Definition.MinHold) + " after its grant"
+			hindrance = "min_hold keeps each permit taken for " +
+				durationText(f.sem.Definition.MinHold) + " after its grant"
 		case l.Revoked:
 			lacking -= f.frees(l)
 		case !r.mayRevoke(l):

@@ -226,7 +226,8 @@ func (r *reader) explainReserved(f *finding) {
 	case f.Budget != "":
 		f.say("The budget %s of %s is reserved for %s.", f.Budget, f.Semaphore, f.next.Holder.Name)
 	default:
-		f.say("%s, but %s reserved for %s.", f.freeText(), countText(min(weight, available), "is", "are"), f.next.Holder.Name)
+		f.say("%s, but %s reserved for %s.",
+			f.freeText(), countText(min(weight, available), "is", "are"), f.next.Holder.Name)
 	}
 	r.offerRemoval(f, "To remove ", f.Semaphore)
 }
@@ -283,7 +284,9 @@ func (r *reader) explainShareCap(f *finding) {
 func (r *reader) explainSuperseding(f *finding) {
 	f.say("It supersedes earlier leases of its group, which are revoked, and end within %s.",
 		durationText(f.waiter.Obstacle.For))
-	r.collectHolders(f, func(l *engine.LeaseInfo) bool { return l.Revoked && userOf(&l.Holder) == userOf(&f.waiter.Holder) })
+	r.collectHolders(f, func(l *engine.LeaseInfo) bool {
+		return l.Revoked && userOf(&l.Holder) == userOf(&f.waiter.Holder)
+	})
 }
 
 func anyLease(*engine.LeaseInfo) bool { return true }

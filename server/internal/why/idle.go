@@ -76,8 +76,8 @@ func (r *reader) noMatch(text string) string {
 	return note + "If it gave no holder name, ask by its semaphore."
 }
 
-// describeHeld describes the oldest lease that a text names; "" if there is none. Often a request has been granted since it
-// was seen waiting.
+// describeHeld describes the oldest lease that a text names; "" if there is none. Often a request has been granted
+// since it was seen waiting.
 func (r *reader) describeHeld(text string) string {
 	for l := range r.leases("") {
 		hasID := l.ID == text || l.FirstID == text
@@ -90,7 +90,8 @@ func (r *reader) describeHeld(text string) string {
 		}
 		held = r.visible(held)
 		if len(held) > 0 {
-			return fmt.Sprintf("%s does not wait. It has held %s for %s.", l.Holder.Name, wantsText(held), durationText(l.Age))
+			return fmt.Sprintf("%s does not wait. It has held %s for %s.",
+				l.Holder.Name, wantsText(held), durationText(l.Age))
 		}
 	}
 	return ""

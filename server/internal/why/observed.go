@@ -52,7 +52,8 @@ func mostOften(top []semaphore.NameCount, owner string) string {
 	return listText(names)
 }
 
-// heldBackText writes "In the last 3h it would have held back 312 of 9100 requests", why, and whose: top is from mostOften.
+// heldBackText writes "In the last 3h it would have held back 312 of 9100 requests", why, and whose: top is from
+// mostOften.
 func heldBackText(o *semaphore.Observation, top string) string {
 	text := fmt.Sprintf("In the last %s it would have held back %d of %s",
 		durationText(o.For), o.OverLimit, countText(int(o.Requests), "request", "requests"))
