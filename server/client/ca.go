@@ -25,6 +25,9 @@ func newTransport(config *tls.Config) *http.Transport {
 }
 
 // caFile is a transport that trusts the certificate authorities which a file has now. It is safe for concurrent use.
+//
+// A changed file gets a new transport. A verifier of our own would have to turn off the standard check, and would not
+// get the host if that is an IP address.
 type caFile struct {
 	// path is absolute, since the program may change its directory.
 	path string

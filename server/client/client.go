@@ -97,7 +97,8 @@ type system struct {
 }
 
 // simulation is a transport of Config.HTTP with which permitd's own tests put a client on virtual time. It is no part
-// of the API.
+// of the API. The client reads the boot clock, which testing/synctest does not fake. The conformance suite cannot reach
+// this package's test hooks or its internal packages, and a field of Config would have to stay for ever.
 type simulation interface {
 	PermitdSimulation() (now func() time.Duration, dial dialFunc)
 }

@@ -17,7 +17,7 @@ var (
 )
 
 // parseHeaders reads Config.Headers. Its errors quote nothing of the text, since any part of a malformed line may be a
-// secret.
+// secret. The field is a text with lines, because a map would make Config incomparable, and values may contain commas.
 func parseHeaders(text string, hasToken bool) (http.Header, error) {
 	headers := http.Header{}
 	for line := range strings.Lines(strings.TrimPrefix(text, "\ufeff")) {

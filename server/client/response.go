@@ -41,6 +41,9 @@ var errForeignResponse = errors.New(
 // a change into a GET, which succeeds and changes nothing. The secret headers are dropped for good once a redirect
 // leaves the server. So is the token once a redirect goes from https to http, where net/http would compare only the
 // hosts.
+//
+// A change is not sent again to the new address. A 302 or 303 may mean that it was made, or lead to a sign-in page. And
+// a URL with http would go on sending the token in plain text unnoticed.
 func (c *Client) follow(request *http.Request, secret http.Header) (*http.Response, error) {
 	following := *c.http
 	current := request.URL

@@ -100,6 +100,7 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 	for budget, part := range l.cfg.Estimate {
 		s.acquire.Cost[budget] = max(1, usage.Part(part).Of(call.Estimate)) // a cost of 0 would pass an empty budget
 	}
+	// A count of tokens pays no estimate. Agents count before each call, and would pay their input twice.
 	if counts && !call.Streams {
 		l.waiveTokens(s)
 	}

@@ -26,6 +26,10 @@ var unprocessedError = regexp.MustCompile(
 		`|^net/http: cannot rewind body`)
 
 // resender sends a request again if an HTTP/2 upstream says that it has not processed it.
+//
+// Request.GetBody is no alternative. With it, net/http also repeats a POST after a PROTOCOL_ERROR, and after any broken
+// connection if the POST has an Idempotency-Key. Such a request may have been processed, and would run twice on one
+// permit.
 type resender struct{ transport http.RoundTripper }
 
 // RoundTrip changes r, which is ReverseProxy's own copy of the request.

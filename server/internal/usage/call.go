@@ -102,7 +102,8 @@ func Deployment(path string) string {
 }
 
 // ReadCall reads the body of a request for a cleaned path until its JSON document ends, or it proves to be none. An
-// error is that of body, or ErrTwoModels; the call then still has its Body.
+// error is that of body, or ErrTwoModels; the call then still has its Body. It cannot stop earlier, because
+// OpenAI's SDK sends the model after the messages, and a second model can stand anywhere.
 func ReadCall(path string, body io.Reader) (*Call, error) {
 	c := &Call{}
 	var s scanner

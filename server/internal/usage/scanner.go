@@ -26,6 +26,9 @@ type value struct {
 
 // scanner reports the values of JSON objects and arrays that arrive in pieces, in constant memory. It does not
 // validate, and stops at a document that is neither.
+//
+// A decoder, even that of jsontext, keeps a whole string in memory, and one image in a reply can have many megabytes.
+// It also pulls from a reader, which would take a goroutine and a pipe for each response.
 type scanner struct {
 	visit   func(value)
 	stopped bool
