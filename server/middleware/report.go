@@ -66,6 +66,6 @@ func (l *Limiter) warn(s *requestState, message string, args ...any) {
 type throttle struct{ last atomic.Pointer[time.Time] }
 
 func (t *throttle) allow(period time.Duration) bool {
-	last := s.last.Load()
-	return (last == nil || time.Since(*last) >= period) && s.last.CompareAndSwap(last, new(time.Now()))
+	last := t.last.Load()
+	return (last == nil || time.Since(*last) >= period) && t.last.CompareAndSwap(last, new(time.Now()))
 }

@@ -222,7 +222,8 @@ func (r *reader) explainReserved(f *finding) {
 	case f.Cause == semaphore.CauseBudget:
 		f.say("Some of it is reserved for %s.", f.next.Holder.Name)
 	case f.Cause == semaphore.CausePermits, f.Cause == semaphore.CauseShare:
-		f.say("Of the permits that become free, %s reserved for %s.", countText(weight, "is", "are"), f.next.Holder.Name)
+		f.say("Of the permits that become free, %s reserved for %s.",
+			countText(weight, "is", "are"), f.next.Holder.Name)
 	case f.Budget != "":
 		f.say("The budget %s of %s is reserved for %s.", f.Budget, f.Semaphore, f.next.Holder.Name)
 	default:
