@@ -557,7 +557,7 @@ func (c *Client) DeletePolicy(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodDelete, path("policies", name, "", nil), nil, nil, nil)
 }
 
-// doJSON reads a single thing.
+// doJSON sends one request, with body as JSON unless it is nil, and returns the decoded response.
 func doJSON[T any](ctx context.Context, c *Client, method, path string, header http.Header, body any) (T, error) {
 	var t T
 	err := c.do(ctx, method, path, header, body, &t)

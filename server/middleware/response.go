@@ -130,7 +130,7 @@ func (w *responseWriter) cutShort(panicked bool) bool {
 }
 
 // finish ends the response, and returns the amounts found in it, by budget. The request's state gets what else the body
-// has told.
+// contained.
 func (w *responseWriter) finish() map[string]int64 {
 	meter := w.meter
 	if meter == nil {
