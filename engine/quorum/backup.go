@@ -29,7 +29,7 @@ func (t *Reign) Snapshot() Image {
 	h := t.r.history
 	state := maps.Clone(h.state)
 	state[keyChecksum] = h.checksum.entry(h.newest()).Value
-	cluster := label{nodes: t.r.list, format: t.format}.String()
+	cluster := label{nodes: t.r.nodeList, format: t.format}.String()
 	return Image{Record{Cluster: cluster, Remembers: true, Last: h.newest()}, state}
 }
 

@@ -18,9 +18,17 @@ const keyChecksum = "checksum"
 const (
 	scrubAfter = 5 * time.Second // scrubAfter is the pause at the start of a reign, and after an interrupted scrub.
 	scrubEvery = time.Hour       // scrubEvery is the pause after a scrub that found no damage.
-	// scrubStallMax is how long there may be no commit before a scrub gives way to writes.
-	scrubStallMax = heartbeatEvery + 3*tickEvery
+	// scrubStallTimeout is how long there may be no commit before a scrub gives way to writes.
+	scrubStallTimeout = heartbeatEvery + 3*tickEvery
 )
+
+// integrity is what a link knows of damage to its node's state. Replica.mu guards it.
+type integrity struct {
+	damage    error     // damage is what was found wrong with the state, or nil.
+	damagedAt Last      // damagedAt is the batch that the damaged state ended with.
+	scrubAt   time.Time // scrubAt is when the state is verified next.
+	scrubbing bool      // scrubbing is set while it is being verified.
+}
 
 // checksum covers a whole state. It is the sum of its entries' hashes, so a change costs only the hashes of the old and
 // the new value.
@@ -58,7 +66,7 @@ func (c checksum) entry(last Last) Entry {
 }
 
 // verify removes the checksum from a state that was read from a node with this record, and returns an ErrDamaged unless
-// the state is intact. Where the checksum says nothing, check, if not nil, judges each entry.
+// the state is intact. A mismatch has two excuses. If one applies, check, if not nil, judges each entry instead.
 func verify(state map[string]string, record Record, check func(key, value string) error) (checksum, error) {
 	stored := state[keyChecksum]
 	delete(state, keyChecksum)
@@ -70,13 +78,14 @@ func verify(state map[string]string, record Record, check func(key, value string
 	var count int
 	// Both stay 0 if the checksum is missing.
 	_, _ = fmt.Sscan(stored, &term, &count)
-	current := stored != "" && term == record.Last.Term
-	switch {
-	case !record.Remembers && (!current || count != len(state)):
-		// The node is known to lack entries, which a cold start allows for.
-	case !current && parseLabel(record.Cluster).format == oldestFormat && len(state) > 0:
-		// The last leader's release wrote no checksums.
-	default:
+	writtenInLastTerm := stored != "" && term == record.Last.Term
+	hasAllEntries := writtenInLastTerm && count == len(state)
+
+	// A cold start allows for a node that is known to lack entries.
+	knownIncomplete := !record.Remembers && !hasAllEntries
+	// The last leader's release wrote no checksums.
+	predatesChecksums := !writtenInLastTerm && parseLabel(record.Cluster).format == oldestFormat && len(state) > 0
+	if !knownIncomplete && !predatesChecksums {
 		return sum, fmt.Errorf("%w (checksum mismatch)", ErrDamaged)
 	}
 	for key, value := range state {
@@ -92,7 +101,7 @@ func verify(state map[string]string, record Record, check func(key, value string
 func (l *link) verifyChecksum(state map[string]string) (checksum, bool) {
 	r := l.r
 	r.mu.Lock()
-	record := Record{Cluster: l.record.Cluster, Last: l.last, Remembers: l.remembers}
+	record := Record{Cluster: l.record.Cluster, Last: l.last, Remembers: l.ballot.remembers}
 	r.mu.Unlock()
 	sum, err := verify(state, record, r.cfg.Check)
 	if err == nil {
@@ -101,9 +110,9 @@ func (l *link) verifyChecksum(state map[string]string) (checksum, bool) {
 	r.cfg.Log.Warn("a node is damaged", "node", l.node.Name(), "error", err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	l.damage = err
-	l.damagedAt = l.last
-	l.remembers = false
+	l.integrity.damage = err
+	l.integrity.damagedAt = l.last
+	l.ballot.remembers = false
 	l.record.Remembers = false
 	l.updateStatus()
 	signal(l.wake)
@@ -113,18 +122,18 @@ func (l *link) verifyChecksum(state map[string]string) (checksum, bool) {
 // markIfDamaged marks the record of a damaged node as having lost data, until somebody has written to the node. The
 // lock is held.
 func (l *link) markIfDamaged(record Record) Record {
-	if record.Last != l.damagedAt {
-		l.damage = nil
+	if record.Last != l.integrity.damagedAt {
+		l.integrity.damage = nil
 	}
 	// A node whose last batch is unreadable must not pass for an empty one.
 	if record.Last == (Last{}) {
-		l.damage = nil
-		l.damagedAt = Last{}
+		l.integrity.damage = nil
+		l.integrity.damagedAt = Last{}
 		if record.Remembers || record.Leader != "" || record.Longest > 0 {
-			l.damage = fmt.Errorf("%w (the number of its last write is unreadable)", ErrDamaged)
+			l.integrity.damage = fmt.Errorf("%w (the number of its last write is unreadable)", ErrDamaged)
 		}
 	}
-	record.Remembers = record.Remembers && l.damage == nil
+	record.Remembers = record.Remembers && l.integrity.damage == nil
 	return record
 }
 
@@ -134,9 +143,9 @@ func noIntactCopyError(links []*link) error {
 	var names []string
 	var damage error
 	for _, l := range links {
-		if l.damage != nil {
+		if l.integrity.damage != nil {
 			names = append(names, l.node.Name())
-			damage = l.damage
+			damage = l.integrity.damage
 		}
 	}
 	if damage == nil {
@@ -152,13 +161,13 @@ var errScrubInterrupted = errors.New("the node is needed for writes")
 func (l *link) scrub(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()
-	if !l.canScrub() || time.Now().Before(l.scrubAt) || l.otherLinkIsReading() {
+	if !l.canScrub() || time.Now().Before(l.integrity.scrubAt) || l.otherLinkIsReading() {
 		r.mu.Unlock()
 		return nil
 	}
 	p := r.reign.vote
-	l.scrubbing = true
-	l.scrubAt = time.Now().Add(scrubAfter)
+	l.integrity.scrubbing = true
+	l.integrity.scrubAt = time.Now().Add(scrubAfter)
 	r.mu.Unlock()
 
 	state, err := readState(ctx, conn, p, true, func(read func() error) error {
@@ -168,7 +177,7 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 		if !spare {
 			return errScrubInterrupted
 		}
-		return l.timed(read)
+		return l.callWithTimeout(read)
 	})
 	intact := false
 	if err == nil {
@@ -177,9 +186,9 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	l.scrubbing = false
+	l.integrity.scrubbing = false
 	if intact {
-		l.scrubAt = time.Now().Add(scrubEvery)
+		l.integrity.scrubAt = time.Now().Add(scrubEvery)
 	}
 	if errors.Is(err, errScrubInterrupted) {
 		return nil
@@ -187,12 +196,13 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 	return err
 }
 
-// canScrub says whether the node takes this replica's writes, and a quorum does so without it. The lock is held.
+// canScrub reports whether the node takes this replica's writes, and a quorum does so without it. The lock is held.
 func (l *link) canScrub() bool {
 	t := l.r.reign
 	takesWrites := func(o *link) bool {
-		return o.votedTerm == t.vote.Term && o.acknowledged >= t.first && o.remembers && !o.loading
+		inTerm := o.ballot.term == t.vote.Term && o.acknowledged >= t.termStartBatch
+		return inTerm && o.ballot.remembers && !o.loading
 	}
-	redundant := t != nil && takesWrites(l) && l.r.count(takesWrites) > l.r.quorum
-	return redundant && len(l.calls) == 0 && time.Since(t.progressAt) < scrubStallMax
+	redundant := t != nil && takesWrites(l) && l.r.countLinks(takesWrites) > l.r.quorum
+	return redundant && len(l.calls) == 0 && time.Since(t.progressAt) < scrubStallTimeout
 }

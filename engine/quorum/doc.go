@@ -49,7 +49,7 @@
 //     than its own was offered meanwhile, it gives way. It does not give way to the same offer twice, since that
 //     replica may be dead.
 //  5. It takes the newest state that is left, on a voter or in its own memory. If it knows of a newer one,
-//     Reign.Outdated says so. If it knows a secret that was rotated later than the state's, that one signs (loss.go).
+//     Reign.Outdated is set. If it knows a secret that was rotated later than the state's, that one signs (loss.go).
 //  6. Unless nothing shows that there ever was a state, or the pause can be skipped, its first batch pauses grants. The
 //     pause is the longest TTL in the reports, in the voters' states and in what the candidate saw itself, and seven
 //     days at most.
@@ -82,7 +82,7 @@
 // Batches can be lost without a pause if all who saw them report too late. The candidate then skips the pause because
 // it never knew their leader, or it is new itself and takes empty nodes for a first start.
 //
-//  1. The leader and its followers tell each other of the skips, losses and pauses that they know (Replica.MergeSkips).
+//  1. The leader and its followers exchange the skips, losses and pauses that they know (Replica.MergeSkips).
 //     A node that remembers takes no reports, so this goes over their own connections.
 //  2. A replica that saw another leader commit in the terms of a skip marks that skip as owing a pause. A replica that
 //     sees a commit which cannot follow the last one that it saw adds a loss that owes a pause (loss.go). It
@@ -94,9 +94,10 @@
 //
 // # The other files
 //
-//   - quorum.go has Replica. node.go says what a node must do, and memory.go is the simplest such node.
+//   - quorum.go has Replica. node.go defines what a node must do, and memory.go is the simplest such node.
+//   - link_status.go has the status of a node, and what is logged about it.
 //   - failover.go and fastpath.go have the signals that delay an election or start it early.
-//   - checksum.go finds damaged states. label.go says which cluster a node belongs to, and format.go upgrades its
+//   - checksum.go finds damaged states. label.go marks which cluster a node belongs to, and format.go upgrades its
 //     storage format.
 //   - move.go, rename.go and restore.go change a cluster that is out of service, with the calls in offline.go.
 //   - backup.go writes and reads backup files.

@@ -57,17 +57,17 @@ func (r *Replica) awaitReason(ctx context.Context) election.Reason {
 		r.campaigning = reason != election.Wait
 		return reason != election.Wait
 	}
-	r.wait(ctx, time.Hour, due)
+	r.waitUntil(ctx, time.Hour, due)
 	if reason != election.Wait && s.Cold() && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() {
 		// If a rival begins meanwhile, due sets the reason to Wait.
-		r.wait(ctx, rand.N(coldStartJitter), func() bool { return !due() })
+		r.waitUntil(ctx, rand.N(coldStartJitter), func() bool { return !due() })
 	}
 	return reason
 }
 
-// wait returns when cond holds, the timeout has passed or ctx has ended. It calls cond with the lock held. If this
+// waitUntil returns when cond holds, the timeout has passed or ctx has ended. It calls cond with the lock held. If this
 // replica leads, wait also writes its heartbeats.
-func (r *Replica) wait(ctx context.Context, timeout time.Duration, cond func() bool) {
+func (r *Replica) waitUntil(ctx context.Context, timeout time.Duration, cond func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	tick := time.NewTicker(tickEvery)
@@ -88,8 +88,8 @@ func (r *Replica) wait(ctx context.Context, timeout time.Duration, cond func() b
 	}
 }
 
-// count counts the links that match. The lock is held.
-func (r *Replica) count(match func(*link) bool) (n int) {
+// countLinks counts the links that match. The lock is held.
+func (r *Replica) countLinks(match func(*link) bool) (n int) {
 	for _, l := range r.links {
 		if match(l) {
 			n++
@@ -101,7 +101,7 @@ func (r *Replica) count(match func(*link) bool) (n int) {
 // offerWait returns how long a replica that offers a newer state goes first, from when an election can be won. After an
 // outage that has waited for an operator, a few more seconds matter less than that state. The lock is held.
 func (r *Replica) offerWait() time.Duration {
-	if r.count((*link).givenUp) > 0 {
+	if r.countLinks((*link).givenUp) > 0 {
 		return recoverWait
 	}
 	return election.Timeout
@@ -113,9 +113,9 @@ func (r *Replica) snapshot() election.Snapshot {
 		ID:             r.cfg.ID,
 		Nodes:          make([]election.Node, len(r.links)),
 		Own:            election.Batch(r.history.newest()),
-		OwnLongest:     r.history.longest(),
-		Newest:         election.Batch(r.newest),
-		Longest:        r.longest,
+		OwnLongest:     r.history.longestTTL(),
+		Newest:         election.Batch(r.newestSeen),
+		Longest:        r.longestTTL,
 		CampaignTerm:   r.campaignTerm,
 		SinceCampaign:  time.Since(r.campaignedAt),
 		FailedTerms:    r.failedTerms,
@@ -167,10 +167,10 @@ func (l *link) snapshot() election.Node {
 		SinceChange:    time.Since(l.changedAt),
 		Latency:        l.status.Latency,
 		Ballot: election.Ballot{
-			Term:      l.votedTerm,
-			Remembers: l.remembers,
+			Term:      l.ballot.term,
+			Remembers: l.ballot.remembers,
 			Last:      election.Batch(l.last),
-			InHistory: inHistory && l.damage == nil,
+			InHistory: inHistory && l.integrity.damage == nil,
 		},
 	}
 }
@@ -238,7 +238,7 @@ func (r *Replica) nextTerm() int64 {
 		clocks = append(clocks, l.record.Time.Unix())
 	}
 	slices.Sort(clocks)
-	seen := election.LastTerm(max(r.highestTerm, r.campaignTerm, r.newest.Term), r.skips)
+	seen := election.LastTerm(max(r.highestTerm, r.campaignTerm, r.newestSeen.Term), r.recoveryLog)
 	return max(seen+1, clocks[len(clocks)/2])
 }
 
@@ -246,28 +246,28 @@ func (r *Replica) nextTerm() int64 {
 // others, and stays in its term unless one of those votes.
 func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Plan, won bool) {
 	r.mu.Lock()
-	inTerm := func(l *link) bool { return r.reign != nil && l.votedTerm == r.reign.vote.Term }
+	inTerm := func(l *link) bool { return r.reign != nil && l.ballot.term == r.reign.vote.Term }
 	outsideTerm := filter(r.links, func(l *link) bool { return !inTerm(l) })
 	insideTerm := filter(r.links, inTerm)
 	r.mu.Unlock()
 
-	voted := func(l *link) bool { return l.votedTerm == p.Term }
-	undecided := func(l *link) bool { return l.up && l.requestedTerm == p.Term && !voted(l) }
+	voted := func(l *link) bool { return l.ballot.term == p.Term }
+	undecided := func(l *link) bool { return l.up && l.ballot.requestedTerm == p.Term && !voted(l) }
 	r.requestVotes(outsideTerm, p)
 	if len(insideTerm) > 0 {
 		returned := false
-		r.wait(ctx, election.StepTimeout, func() bool {
-			returned = r.count(voted) > 0
-			return returned || r.count(undecided) == 0
+		r.waitUntil(ctx, election.StepTimeout, func() bool {
+			returned = r.countLinks(voted) > 0
+			return returned || r.countLinks(undecided) == 0
 		})
 		if !returned {
 			return election.Plan{}, false
 		}
 		r.requestVotes(insideTerm, p)
 	}
-	r.wait(ctx, election.StepTimeout, func() bool {
+	r.waitUntil(ctx, election.StepTimeout, func() bool {
 		plan, won = election.PlanTakeover(r.snapshot())
-		return won || r.count(undecided) == 0
+		return won || r.countLinks(undecided) == 0
 	})
 	return plan, won
 }
@@ -276,7 +276,7 @@ func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Pl
 func (r *Replica) requestVotes(links []*link, p Promise) {
 	r.mu.Lock()
 	for _, l := range links {
-		l.requestedTerm = p.Term
+		l.ballot.requestedTerm = p.Term
 	}
 	r.mu.Unlock()
 	for _, l := range links {
@@ -299,7 +299,7 @@ func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 		roundTrip = min(roundTrip, l.status.Latency)
 	}
 	r.mu.Unlock()
-	r.wait(ctx, coldStartWait-roundTrip, func() bool { return false })
+	r.waitUntil(ctx, coldStartWait-roundTrip, func() bool { return false })
 }
 
 // confirmVotes is step 3: it asks all voters whether they still hold their vote.
@@ -309,7 +309,7 @@ func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Pla
 	if plan.Cold { // Each voter answers twice.
 		timeout *= 2
 	}
-	r.wait(ctx, timeout, func() bool {
+	r.waitUntil(ctx, timeout, func() bool {
 		var lost bool
 		confirmed, lost = r.checkConfirmations(p, plan)
 		return lost || confirmed
@@ -331,8 +331,8 @@ func (r *Replica) requestConfirmations(p Promise, plan election.Plan) {
 // checkConfirmations reports whether all voters have confirmed their votes, or one vote is lost. The lock is held.
 func (r *Replica) checkConfirmations(p Promise, plan election.Plan) (confirmed, lost bool) {
 	voters := r.linksTo(plan.Voters...)
-	lost = slices.ContainsFunc(voters, func(l *link) bool { return l.votedTerm != p.Term })
-	pending := slices.ContainsFunc(voters, func(l *link) bool { return l.confirmedTerm != p.Term })
+	lost = slices.ContainsFunc(voters, func(l *link) bool { return l.ballot.term != p.Term })
+	pending := slices.ContainsFunc(voters, func(l *link) bool { return l.ballot.confirmedTerm != p.Term })
 	return !lost && !pending, lost
 }
 
@@ -348,7 +348,7 @@ func (r *Replica) finalPlan(p Promise, plan election.Plan, knownOffer int64) (fi
 }
 
 // snapshotOfVoters returns a snapshot in which exactly the voters of the plan have voted. They have confirmed their
-// votes, and a node that voted later has not. What a voter said as it confirmed counts even if it has lost its data
+// votes, and a node that voted later has not. What a voter returned as it confirmed counts even if it has lost its data
 // since. The lock is held.
 func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snapshot {
 	s := r.snapshot()
@@ -360,8 +360,8 @@ func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snaps
 			named, _ := parseLeader(l.record.Leader)
 			n.Ballot.Term = p.Term
 			n.Ballot.Contradicts = r.history.contradicts(l.last, named.ID == r.cfg.ID)
-			n.Longest = max(l.record.Longest, l.confirmed.Longest)
-			n.Report = l.record.Report.merge(l.confirmed.Report).forElection()
+			n.Longest = max(l.record.Longest, l.ballot.confirmed.Longest)
+			n.Report = l.record.Report.merge(l.ballot.confirmed.Report).forElection()
 		}
 	}
 	return s
@@ -372,7 +372,7 @@ func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snaps
 func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	r.busyVote = p
 	defer func() { r.busyVote = Promise{} }()
-	r.longest = max(r.longest, plan.Longest)
+	r.longestTTL = max(r.longestTTL, plan.Longest)
 	r.sawState = r.sawState || plan.Lost
 	if r.reign != nil && (plan.Cold || plan.Source != "") {
 		r.reign.end("its state was not the newest, or the nodes have lost theirs")
@@ -382,7 +382,7 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	baseAt := r.cfg.Now()
 	if plan.Source != "" {
 		source := r.linksTo(plan.Source)[0]
-		baseAt = source.votedAt
+		baseAt = source.ballot.votedAt
 		read := r.readFrom(ctx, source, p)
 		if read == nil {
 			return
@@ -407,7 +407,8 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	}
 	if plan.SkipsPause {
 		r.history.tenure = tenure
-		r.skips = election.MergeSkips(r.skips, []Skip{{Leader: r.cfg.ID, Since: tenure.since, Term: p.Term}})
+		skipped := Skip{Leader: r.cfg.ID, Since: tenure.since, Term: p.Term}
+		r.recoveryLog = election.MergeSkips(r.recoveryLog, []Skip{skipped})
 	}
 	r.history.loss = lost
 	r.becomeLeader(p, plan, base.Clock-baseAt)
@@ -420,9 +421,9 @@ func (r *Replica) readFrom(ctx context.Context, source *link, p Promise) (read *
 	defer r.mu.Lock()
 	var arrived *history // The link sets it under the lock, perhaps after the timeout.
 	source.enqueue(source.fetchState(p, func(h *history) { arrived = h }))
-	r.wait(ctx, readStateTimeout, func() bool {
+	r.waitUntil(ctx, readStateTimeout, func() bool {
 		read = arrived
-		return read != nil || source.votedTerm != p.Term || source.damage != nil
+		return read != nil || source.ballot.term != p.Term || source.integrity.damage != nil
 	})
 	return read
 }

@@ -27,7 +27,7 @@ const (
 func (l *link) candidateHeartbeat(ctx context.Context, conn Conn) error {
 	l.r.mu.Lock()
 	p := l.r.busyVote
-	due := p.Term != 0 && l.votedTerm == p.Term && time.Since(l.putAt) >= heartbeatEvery
+	due := p.Term != 0 && l.ballot.term == p.Term && time.Since(l.putAt) >= heartbeatEvery
 	l.r.mu.Unlock()
 	if due { // rule: a candidate that reads the state is not silent
 		return l.putPart(ctx, conn, p, nil)
@@ -37,13 +37,13 @@ func (l *link) candidateHeartbeat(ctx context.Context, conn Conn) error {
 
 // putPart writes the next part of a reload.
 func (l *link) putPart(ctx context.Context, conn Conn, p Promise, part []Entry) error {
-	err := l.timed(func() error { return conn.Put(ctx, p, l.parts, part) })
-	l.parts++
+	err := l.callWithTimeout(func() error { return conn.Put(ctx, p, l.partsWritten, part) })
+	l.partsWritten++
 	l.putAt = time.Now()
 	return err
 }
 
-// SetSolo tells the other replicas whether none of them is connected to this one. After some seconds of that, one of
+// SetSolo stores on the nodes whether no other replica is connected to this one. After some seconds of that, one of
 // them takes over. A reign that never calls it is never replaced for this reason.
 func (t *Reign) SetSolo(solo bool) {
 	t.r.mu.Lock()
@@ -63,7 +63,7 @@ func (t *Reign) leaderEntry() Entry {
 	return Entry{KeyLeader, value}
 }
 
-// watchLeader notes for how long a node has said the same about the leader. record is about to replace l.record. The
+// watchLeader notes for how long a node has had the same KeyLeader. record is about to replace l.record. The
 // lock is held.
 func (l *link) watchLeader(record Record) {
 	if record.Leader != l.record.Leader || l.status.State == "down" {

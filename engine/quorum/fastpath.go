@@ -49,8 +49,8 @@ func (l *link) pollSoon() {
 	}
 }
 
-// Suspect tells that the leader's port refuses connections, within a second after a connection to it has ended. Unless
-// the leader keeps writing (see Reign.Reassure), an election starts after about 200 ms.
+// Suspect records that the leader's port refuses connections, within a second after a connection to it has ended.
+// Unless the leader keeps writing (see Reign.Reassure), an election starts after about 200 ms.
 func (r *Replica) Suspect(leader Leader) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -80,5 +80,5 @@ func (t *Reign) Reassure() {
 func (r *Replica) Stalled() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.count(func(l *link) bool { return l.up && l.polledAt.Sub(r.progressAt) > stalledAfter }) >= r.quorum
+	return r.countLinks(func(l *link) bool { return l.up && l.polledAt.Sub(r.progressAt) > stalledAfter }) >= r.quorum
 }

@@ -72,7 +72,8 @@ func (t *Reign) upgradeEmbedded() {
 // chooseFormat sets the label for an election. A reign in an older format cannot continue under it. The lock is held.
 func (r *Replica) chooseFormat() {
 	format := cmp.Or(r.format, newestFormat)
-	r.cluster = Cluster{Name: label{nodes: r.list, format: format}.String(), Formerly: r.list, Durable: r.cfg.Durable}
+	name := label{nodes: r.nodeList, format: format}.String()
+	r.cluster = Cluster{Name: name, Formerly: r.nodeList, Durable: r.cfg.Durable}
 	if r.reign != nil && r.reign.format != format {
 		r.reign.end("the storage format was upgraded")
 	}
@@ -83,7 +84,7 @@ func (r *Replica) chooseFormat() {
 func (l *link) cluster() Cluster {
 	c := l.r.cluster
 	if format := parseLabel(l.record.Cluster).format; format < parseLabel(c.Name).format {
-		c.Formerly = label{nodes: l.r.list, format: format}.String()
+		c.Formerly = label{nodes: l.r.nodeList, format: format}.String()
 	}
 	return c
 }
@@ -113,7 +114,7 @@ func (r *Replica) fail(err error) {
 	close(r.failed)
 }
 
-// lockedOut says whether the node's label refuses this replica for good.
+// lockedOut reports whether the node's label refuses this replica for good.
 func (l *link) lockedOut() bool {
 	return !l.up && (errors.Is(l.err, ErrNewerFormat) || errors.Is(l.err, ErrMoved))
 }

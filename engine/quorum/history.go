@@ -10,6 +10,12 @@ import (
 // is reloaded.
 const historyBytesMax = 16 << 20
 
+// These estimate what Go needs to keep a batch and an entry, beyond the keys and values.
+const (
+	batchOverheadBytes = 80
+	entryOverheadBytes = 32
+)
+
 // history is the state as a leader has it, and the latest of the batches that made it.
 type history struct {
 	state    map[string]string
@@ -42,8 +48,8 @@ func (h *history) newest() Last {
 	return h.batches[len(h.batches)-1].last
 }
 
-// longest returns the longest TTL in the state.
-func (h *history) longest() time.Duration { return millis.Parse(h.state[KeyLongest]) }
+// longestTTL returns the longest TTL in the state.
+func (h *history) longestTTL() time.Duration { return millis.Parse(h.state[KeyLongest]) }
 
 // add applies a batch to the state, and drops the oldest batches beyond historyBytesMax.
 func (h *history) add(last Last, entries []Entry) {
@@ -52,9 +58,9 @@ func (h *history) add(last Last, entries []Entry) {
 		h.checksum.replace(e.Key, h.state[e.Key], e.Value)
 		applyEntries(h.state, entries[i:i+1])
 	}
-	b := batch{last, entries, 80, h.checksum}
+	b := batch{last: last, entries: entries, bytes: batchOverheadBytes, checksum: h.checksum}
 	for _, e := range entries {
-		b.bytes += 32 + len(e.Key) + len(e.Value)
+		b.bytes += entryOverheadBytes + len(e.Key) + len(e.Value)
 	}
 	h.batches = append(h.batches, b)
 	h.bytes += b.bytes
@@ -116,7 +122,7 @@ func (h *history) parts(bytesMax int) [][]Entry {
 // merger makes one write of several batches. It reuses its buffers, to save allocations.
 type merger struct {
 	entries []Entry
-	index   map[string]int // index says where in entries each key is.
+	index   map[string]int // index has the position of each key in entries.
 }
 
 // merge takes as many of the batches as fit into a write of bytesMax, one at least, and keeps the last change of each

@@ -56,7 +56,7 @@ func parseLabel(name string) label {
 	if !versioned || err != nil {
 		return label{nodes: name, format: oldestFormat}
 	}
-	return label{nodes, format, labelStatus(status)}
+	return label{nodes: nodes, format: format, status: labelStatus(status)}
 }
 
 func (l label) String() string {

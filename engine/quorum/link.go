@@ -5,14 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"runtime"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/bulk"
-	"github.com/permitd/permitd/engine/internal/errno"
 )
 
 const (
@@ -20,10 +17,6 @@ const (
 	pollEvery = 250 * time.Millisecond
 	// answerTimeout is how long a node may take for each answer.
 	answerTimeout = 2 * time.Second
-	// warnEvery is how often at most the log gets a warning about a node, or the same reason for an election.
-	warnEvery = time.Minute
-	// reasonsMax is how many reasons why a node stays down are logged in each warnEvery.
-	reasonsMax = 3
 	// busyPollTrips is the number of round trips to a node between two polls, while writes are waiting.
 	busyPollTrips = 10
 )
@@ -37,45 +30,40 @@ type link struct {
 	extraPoll *time.Timer   // extraPoll fires for a poll between the regular ones; see pollSoon.
 
 	// Only the link's goroutine uses these fields.
-	merger   merger      // merger makes one write of several batches.
-	deadline *time.Timer // deadline ends the connection when an answer does not come.
-	parts    int         // parts counts the parts of a reload that were written since the vote.
-	putAt    time.Time   // putAt is when the last part was written, or else when the node voted.
+	merger       merger      // merger makes one write of several batches.
+	deadline     *time.Timer // deadline ends the connection when an answer does not come.
+	partsWritten int         // partsWritten counts the parts of a reload that were written since the vote.
+	putAt        time.Time   // putAt is when the last part was written, or else when the node voted.
 
-	// Replica.mu guards all fields from here on.
-	up          bool       // up says that the node is connected, and that record was read since.
-	record      Record     // record is what the node said last.
+	// Replica.mu guards all fields from here on. These are what polls and failed calls have shown.
+	up          bool       // up is set if the node is connected, and record was read since.
+	record      Record     // record is the last one that the node returned.
 	polledAt    time.Time  // polledAt is when record was read.
 	changedAt   time.Time  // changedAt is when record last showed a new batch, vote, offer or part of a reload.
 	leaderSince time.Time  // leaderSince is when record.Leader last changed.
 	err         error      // err is why the last connection ended. A successful write clears it.
 	unwritable  error      // unwritable is an ErrUnwritable, until the node takes a batch.
-	status      NodeStatus // status is what people are told. Its Name never changes, and needs no lock.
-	warned      string     // warned is the warning that was logged last, while it lasts.
-	warnedAt    time.Time  // warnedAt is when that warning was logged.
-	wasUp       bool       // wasUp says that the status has been "up", after which its changes are logged.
-	listedTwice bool       // listedTwice says that another node of the list is the same store.
+	listedTwice bool       // listedTwice is set if another node of the list is the same store.
+	status      NodeStatus // status is what operators see. Its Name never changes, and needs no lock.
 
-	// loggedReason is the last reason that was logged for the present outage.
-	loggedReason string
-	// reasons counts those that were logged since reasonsSince.
-	reasons      int
-	reasonsSince time.Time
+	// These are how far the replication has come.
+	last         Last  // last is the node's newest batch, as of its vote and this replica's writes since.
+	acknowledged int64 // acknowledged is the number of the newest batch that it took in the present term.
+	loading      bool  // loading is set while it is being reloaded.
 
-	requestedTerm int64         // requestedTerm is the term in which the node is asked for its vote on this connection.
-	votedTerm     int64         // votedTerm is the term in which it voted for this replica on this connection, or 0.
+	ballot    ballot
+	integrity integrity
+	logged    logHistory
+}
+
+// ballot is the state of a node's vote for this replica. A vote counts only on the connection on which it was given.
+type ballot struct {
+	requestedTerm int64         // requestedTerm is the term in which the node is asked for its vote, or 0.
+	term          int64         // term is the one in which it voted for this replica, or 0.
 	votedAt       time.Duration // votedAt is when it voted, by Config.Now.
-	remembers     bool          // remembers says that it had lost nothing when it voted, or was reloaded since.
-	last          Last          // last is its newest batch, as of its vote and this replica's writes since.
+	remembers     bool          // remembers is set if it had lost nothing when it voted, or was reloaded since.
 	confirmedTerm int64         // confirmedTerm is the last term in which it confirmed its vote.
-	confirmed     Record        // confirmed is what record was then.
-	loading       bool          // loading says that it is being reloaded.
-	acknowledged  int64         // acknowledged is the number of the newest batch that it took in the present term.
-
-	damage    error     // damage is what was found wrong with its state, or nil.
-	damagedAt Last      // damagedAt is the batch that the damaged state ended with.
-	scrubAt   time.Time // scrubAt is when its state is verified next.
-	scrubbing bool      // scrubbing says that its state is being verified.
+	confirmed     Record        // confirmed is what link.record was then.
 }
 
 // call is a step of an election that the link's goroutine runs. An error ends the connection.
@@ -126,20 +114,25 @@ func (l *link) serve(ctx context.Context) error {
 				err = l.poll(ctx, conn)
 			}
 		case <-poll.C:
-			if l.skipPollForWrite() {
-				continue
-			}
-			if err = l.poll(ctx, conn); err == nil {
-				err = l.candidateHeartbeat(ctx, conn)
-			}
-			if err == nil {
-				err = l.scrub(ctx, conn)
+			if !l.skipPollForWrite() {
+				err = l.routinePoll(ctx, conn)
 			}
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
 	}
 	return cmp.Or(context.Cause(ctx), err)
+}
+
+// routinePoll polls the node, and then does the background work that is due.
+func (l *link) routinePoll(ctx context.Context, conn Conn) error {
+	if err := l.poll(ctx, conn); err != nil {
+		return err
+	}
+	if err := l.candidateHeartbeat(ctx, conn); err != nil {
+		return err
+	}
+	return l.scrub(ctx, conn)
 }
 
 // skipPollForWrite reports whether a routine poll is left out because a write is waiting. It would delay that write by
@@ -167,8 +160,8 @@ func (l *link) skipPollForWrite() bool {
 // otherLinkIsReading reports whether writes to another node are held up by a poll or a scrub. The lock is held, and
 // this replica leads.
 func (l *link) otherLinkIsReading() bool {
-	scrubbing := func(o *link) bool { return o.scrubbing }
-	return time.Since(l.r.reign.busyPollAt) < l.status.Latency || l.r.count(scrubbing) > 0
+	scrubbing := func(o *link) bool { return o.integrity.scrubbing }
+	return time.Since(l.r.reign.busyPollAt) < l.status.Latency || l.r.countLinks(scrubbing) > 0
 }
 
 // markDisconnected notes that the connection has ended: the node's part in the present term is over.
@@ -176,27 +169,27 @@ func (l *link) markDisconnected(err error) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	l.up = false
-	l.requestedTerm = 0
-	l.votedTerm = 0
+	l.ballot.requestedTerm = 0
+	l.ballot.term = 0
 	l.loading = false
 	l.err = err
 	if errors.Is(err, ErrUnwritable) && l.unwritable == nil {
 		l.r.cfg.Log.Warn("node is down", "node", l.node.Name(), "reason", err)
 		l.unwritable = err
 	}
-	if errors.Is(err, bulk.ErrDropped) && time.Since(l.warnedAt) >= warnEvery {
+	if errors.Is(err, bulk.ErrDropped) && time.Since(l.logged.warnedAt) >= warnEvery {
 		l.r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", err)
-		l.warnedAt = time.Now()
+		l.logged.warnedAt = time.Now()
 	}
 	l.updateStatus()
 	l.r.updateLeader()
-	if l.lockedOut() && l.r.count((*link).lockedOut) >= l.r.quorum {
+	if l.lockedOut() && l.r.countLinks((*link).lockedOut) >= l.r.quorum {
 		l.r.fail(fmt.Errorf("%s: %w", l.node.Name(), err))
 	}
 }
 
-// timed makes a call to the node, ends the connection if that exceeds answerTimeout, and records the latency.
-func (l *link) timed(do func() error) error {
+// callWithTimeout makes a call to the node, ends the connection if that exceeds answerTimeout, and records the latency.
+func (l *link) callWithTimeout(do func() error) error {
 	l.deadline.Reset(answerTimeout)
 	began := time.Now()
 	err := do()
@@ -218,14 +211,14 @@ func (l *link) poll(ctx context.Context, conn Conn) error {
 // readRecord reads the node's record, and takes note of it.
 func (l *link) readRecord(ctx context.Context, conn Conn) error {
 	var record Record
-	err := l.timed(func() (err error) {
+	err := l.callWithTimeout(func() (err error) {
 		record, err = conn.Record(ctx)
 		return err
 	})
-	if err == nil {
-		err = parseLabel(record.Cluster).check(l.r.list)
-	}
 	if err != nil {
+		return err
+	}
+	if err := parseLabel(record.Cluster).check(l.r.nodeList); err != nil {
 		return err
 	}
 	l.r.mu.Lock()
@@ -236,7 +229,7 @@ func (l *link) readRecord(ctx context.Context, conn Conn) error {
 	return nil
 }
 
-// observe remembers what a record says. The lock is held.
+// observe updates the link and the replica from a record that the node has just returned. The lock is held.
 func (l *link) observe(record Record) {
 	r := l.r
 	l.polledAt = time.Now()
@@ -281,37 +274,6 @@ func (l *link) observe(record Record) {
 	r.updateLeader()
 }
 
-// withSharedServer returns the record's warning, with one more if another node is on the same server. The lock is held.
-func (l *link) withSharedServer(record Record) string {
-	for _, other := range l.r.links {
-		if other != l && other.up && record.Server != "" && other.record.Server == record.Server {
-			warning := record.Warning + "; it is on the same server as " + other.node.Name() + ", so they fail together"
-			return strings.TrimPrefix(warning, "; ")
-		}
-	}
-	return record.Warning
-}
-
-// logWarnings logs what is wrong with a node that works. record is about to replace l.record. The lock is held.
-func (l *link) logWarnings(record Record) {
-	r := l.r
-	if record.Warning == "" {
-		l.warned = ""
-	} else if record.Warning != l.warned && time.Since(l.warnedAt) >= warnEvery {
-		r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", record.Warning)
-		l.warned = record.Warning
-		l.warnedAt = time.Now()
-	}
-	firstPoll := l.record.Time.IsZero()
-	volatile := !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable
-	if firstPoll && len(r.links) == 1 && volatile {
-		r.cfg.Log.Warn("the only node may lose data in a restart or a failover. If a server stops at about that time, "+
-			"grants pause for the longest TTL in use. If all servers stop and no data is left, permitd starts empty "+
-			"and without a pause, so permits may be held twice. To avoid both, use three nodes, "+
-			"or one that has no replica, appendonly yes and appendfsync always", "node", l.node.Name())
-	}
-}
-
 // enqueue has the node's goroutine make a call of an election.
 func (l *link) enqueue(c call) {
 	select {
@@ -335,7 +297,7 @@ func (l *link) requestVote(p Promise) call {
 		}
 		var record Record
 		var at time.Duration
-		err := l.timed(func() (err error) {
+		err := l.callWithTimeout(func() (err error) {
 			record, err = conn.Promise(ctx, p, cluster)
 			at = l.r.cfg.Now()
 			return err
@@ -353,14 +315,14 @@ func (l *link) requestVote(p Promise) call {
 		if !record.Remembers && p.Term <= l.r.confirmedTerm { // rule: a node that is out joins before the votes are confirmed or not at all
 			return fmt.Errorf("%w: it rejoins in the next term", ErrForgot)
 		}
-		l.votedTerm = p.Term
-		l.votedAt = at
-		l.remembers = record.Remembers
+		l.ballot.term = p.Term
+		l.ballot.votedAt = at
+		l.ballot.remembers = record.Remembers
 		l.last = record.Last
 		l.acknowledged = 0
-		l.parts = 0
+		l.partsWritten = 0
 		l.putAt = time.Now()
-		if l.damage != nil {
+		if l.integrity.damage != nil {
 			// Without a last batch, no election chooses the damaged state.
 			l.last = Last{}
 		}
@@ -378,7 +340,7 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 				return err
 			}
 		}
-		err := l.timed(func() error {
+		err := l.callWithTimeout(func() error {
 			_, _, _, err := conn.Read(ctx, p, "", true)
 			return err
 		})
@@ -387,8 +349,8 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 		}
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
-		l.confirmedTerm = p.Term
-		l.confirmed = l.record
+		l.ballot.confirmedTerm = p.Term
+		l.ballot.confirmed = l.record
 		signal(l.r.wake)
 		return nil
 	}
@@ -397,11 +359,11 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 // fetchState returns a call that reads the node's state. Unless that is damaged, done gets it, with the lock held.
 func (l *link) fetchState(p Promise, done func(*history)) call {
 	return func(ctx context.Context, conn Conn) error {
-		state, err := readState(ctx, conn, p, l.remembers, func(read func() error) error {
+		state, err := readState(ctx, conn, p, l.ballot.remembers, func(read func() error) error {
 			if err := l.candidateHeartbeat(ctx, conn); err != nil {
 				return err
 			}
-			return l.timed(read)
+			return l.callWithTimeout(read)
 		})
 		if err != nil {
 			return err
@@ -419,7 +381,7 @@ func (l *link) fetchState(p Promise, done func(*history)) call {
 }
 
 // readState reads a node's whole state. aroundPage is called for each page, and must call read or fail. remembered is
-// what the node said when it voted.
+// Record.Remembers as of the vote.
 func readState(
 	ctx context.Context, conn Conn, p Promise, remembered bool, aroundPage func(read func() error) error,
 ) (map[string]string, error) {
@@ -457,14 +419,14 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()
 	t := r.reign
-	if t == nil || l.votedTerm != t.vote.Term {
+	if t == nil || l.ballot.term != t.vote.Term {
 		r.mu.Unlock()
 		return nil
 	}
 	p := t.vote
 	partBytes, _ := l.record.writeBounds()
 	missing, ok := r.history.after(l.last)
-	if !ok || !l.remembers {
+	if !ok || !l.ballot.remembers {
 		parts := r.history.parts(partBytes)
 		last := r.history.newest()
 		l.loading = true
@@ -479,7 +441,7 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 	last, entries := l.merger.merge(missing, partBytes)
 	r.mu.Unlock()
 
-	err := l.timed(func() error { return conn.Write(ctx, p, l.last, last, entries) })
+	err := l.callWithTimeout(func() error { return conn.Write(ctx, p, l.last, last, entries) })
 	if err != nil {
 		return err
 	}
@@ -508,16 +470,16 @@ func (l *link) reload(ctx context.Context, conn Conn, t *Reign, p Promise, parts
 			return errors.New("leadership ended before the node was in sync")
 		}
 	}
-	err := l.timed(func() error { return conn.End(ctx, p, l.parts, last) })
-	l.parts = 0
+	err := l.callWithTimeout(func() error { return conn.End(ctx, p, l.partsWritten, last) })
+	l.partsWritten = 0
 	if err != nil {
 		return err
 	}
 	r.mu.Lock()
 	l.loading = false
-	l.remembers = true
+	l.ballot.remembers = true
 	l.record.Remembers = true
-	l.damage = nil
+	l.integrity.damage = nil
 	l.updateStatus()
 	r.mu.Unlock()
 	l.acknowledge(t, p, last)
@@ -545,86 +507,6 @@ func (l *link) acknowledge(t *Reign, p Promise, last Last) {
 	if t.resigned {
 		signal(l.r.wake)
 	}
-}
-
-// describe returns the State and the Reason of the node's status. The lock is held.
-func (l *link) describe() (state, reason string) {
-	switch {
-	case l.listedTwice:
-		return "out", "it is listed twice, under two names"
-	case l.unwritable != nil && (l.up || errors.Is(l.err, ErrUnwritable)):
-		return "down", l.unwritable.Error()
-	case !l.up:
-		return "down", describeError(l.err)
-	case l.loading:
-		return "loading", "it lost its data or was too far behind"
-	case l.damage != nil:
-		return "out", l.damage.Error()
-	case l.r.snapshot().MayBeForeign(l.snapshot()):
-		return "out", "it is empty, so it may be the wrong store: waiting for " + l.record.Unheard +
-			" to answer; take a host that is gone out of the list"
-	case !l.record.Remembers && l.record.Left:
-		return "out", "it is the old primary: its address has moved, and DNS still gives this server the old one"
-	case !l.record.Remembers && l.record.Last == Last{}:
-		return "out", "it is empty"
-	case !l.record.Remembers && l.record.FailsOver:
-		return "out", "it failed over, was moved or restarted, and may lack the last changes"
-	case !l.record.Remembers:
-		return "out", "it was restarted or failed over, or somebody deleted something, and may lack the last changes"
-	case l.r.reign != nil && l.votedTerm == 0:
-		return "out", describeError(l.err)
-	}
-	return "up", l.record.Warning
-}
-
-// updateStatus brings the status up to date, and wakes whoever may have waited for it. The lock is held.
-func (l *link) updateStatus() {
-	state, reason := l.describe()
-	if state != l.status.State {
-		l.status.Since = time.Now()
-		// Until the node has been up, Ready tells what is wrong. A failed write has its own warning.
-		if l.wasUp && l.unwritable == nil {
-			l.r.cfg.Log.Info("node is "+state, "node", l.node.Name(), "reason", reason)
-		}
-		l.wasUp = l.wasUp || state == "up"
-		l.loggedReason = ""
-	} else if state == "down" && l.wasUp && l.unwritable == nil {
-		l.logNewReason(reason)
-	}
-	l.status.State = state
-	l.status.Reason = reason
-	signal(l.r.wake)
-}
-
-// logNewReason logs why a node stays down. An outage often begins with no more than a closed connection, and only a
-// later attempt shows what to correct, such as a password. The lock is held.
-func (l *link) logNewReason(reason string) {
-	if time.Since(l.reasonsSince) >= warnEvery {
-		l.reasons = 0
-		l.reasonsSince = time.Now()
-	}
-	if reason != l.loggedReason && l.reasons < reasonsMax {
-		l.r.cfg.Log.Warn("node is still down", "node", l.node.Name(), "reason", reason)
-		l.loggedReason = reason
-		l.reasons++
-	}
-}
-
-// describeError says in few words what went wrong with a connection.
-func describeError(err error) string {
-	if err == nil {
-		return "not connected yet"
-	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Sprintf("no answer within %v", answerTimeout)
-	}
-	if cause := errno.Of(err); cause != 0 {
-		return cause.Error()
-	}
-	if dns, ok := errors.AsType[*net.DNSError](err); ok && dns.IsNotFound {
-		return "unknown host " + dns.Name
-	}
-	return err.Error()
 }
 
 // signal wakes the one goroutine that waits for c, now or when it next receives. It never blocks.

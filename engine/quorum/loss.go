@@ -11,7 +11,7 @@ import (
 )
 
 // After a loss of data, the state that survives may be older than what a running replica has seen. This file saves the
-// one thing that even a follower has, which is the secret, and tells the operator and the leader about the rest.
+// one thing that even a follower has, which is the secret, and reports the rest to the operator and the leader.
 
 // keyFence has the last fence that the leader's state machine gave out.
 const keyFence = "fence"
@@ -27,7 +27,7 @@ func (r *Replica) recordLoss(plan election.Plan) []Entry {
 	return append(entries, Entry{KeyIncomplete, "1"})
 }
 
-// recoveryAdvice says what an operator can do for a recovery that waits for nodes, or returns "". The lock is held.
+// recoveryAdvice returns what an operator can do for a recovery that waits for nodes, or returns "". The lock is held.
 func (r *Replica) recoveryAdvice() string {
 	var missing []string
 	for _, l := range r.links {
@@ -36,7 +36,7 @@ func (r *Replica) recoveryAdvice() string {
 		}
 	}
 	quorumAnswers := len(r.links)-len(missing) >= r.quorum
-	hadData := r.sawState || r.count(func(l *link) bool { return l.record.Report.Seen }) > 0
+	hadData := r.sawState || r.countLinks(func(l *link) bool { return l.record.Report.Seen }) > 0
 	switch {
 	case !quorumAnswers && len(r.givenUp) > 0:
 		return "a recovery needs most nodes to answer, so first start an empty Redis at the address of a lost one"
@@ -95,7 +95,7 @@ func (r *Replica) learnSecret(secret string) {
 	r.secret = cmp.Or(secret, r.secret)
 }
 
-// loss says what a state may lack after a cold start. The methods of Reign explain the fields.
+// loss describes what a state may lack after a cold start. The methods of Reign explain the fields.
 type loss struct {
 	outdated       time.Time
 	lostAll        bool
@@ -154,7 +154,7 @@ func (r *Replica) dateOf(plan election.Plan) time.Time {
 	if plan.Source == "" {
 		return r.history.writtenAt
 	}
-	return r.newestAt.Add(-max(0, r.newest.Clock-plan.Base.Clock))
+	return r.newestSeenAt.Add(-max(0, r.newestSeen.Clock-plan.Base.Clock))
 }
 
 // commitPoint is how far a leader has come on a quorum of the nodes.
@@ -163,7 +163,7 @@ type commitPoint struct {
 	number int64 // number is that of a committed batch.
 	secret string
 
-	longest time.Duration // longest is the longest TTL in the state.
+	longestTTL time.Duration // longestTTL is the longest TTL in the state.
 	// lostFrom is the first term in which that state can be lost. No pause that was known by then makes up for it.
 	lostFrom int64
 }
@@ -191,7 +191,7 @@ func (r *Replica) watchCommits(record Record) {
 	point := commitPoint{term: term, number: record.Last.Number, secret: secret}
 	for _, l := range current {
 		point.number = min(point.number, l.record.Last.Number)
-		point.longest = max(point.longest, l.record.Longest)
+		point.longestTTL = max(point.longestTTL, l.record.Longest)
 	}
 	if record.Promised.Replica != r.cfg.ID { // rule: a follower looks for a loss on the nodes
 		r.checkForLoss(point, leader.Announce)
@@ -206,8 +206,8 @@ func (r *Replica) checkForLoss(point commitPoint, leader string) {
 		r.cfg.Log.Warn("data was lost, and the cluster went on without it. Unless grants were paused, permits may be held twice: "+
 			"stop the jobs that `permitd ps` does not list, and import your definitions again",
 			"leader", leader)
-		r.mergeSkips(election.MissedLoss(r.lastCommit.lostFrom, r.lastCommit.longest))
+		r.mergeSkips(election.MissedLoss(r.lastCommit.lostFrom, r.lastCommit.longestTTL))
 	}
-	point.lostFrom = election.LastTerm(point.term, r.skips) + 1
+	point.lostFrom = election.LastTerm(point.term, r.recoveryLog) + 1
 	r.lastCommit = point
 }

@@ -32,7 +32,7 @@ var skipConfirmation = mutation.Mutant{
 	Name: "all voters still hold their vote",
 	File: "election.go",
 	Old:  "l.enqueue(l.confirmVote(p, plan.Cold))",
-	New:  "if MUTANT { l.confirmedTerm = p.Term } else { l.enqueue(l.confirmVote(p, plan.Cold)) }",
+	New:  "if MUTANT { l.ballot.confirmedTerm = p.Term } else { l.enqueue(l.confirmVote(p, plan.Cold)) }",
 }
 
 // TestModelFailsWithoutARule shows that the search can fail. With -v it prints each history.

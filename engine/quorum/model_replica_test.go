@@ -183,8 +183,8 @@ func (d *driver) call(s step, conn Conn) (e event) {
 	case write:
 		run(l.replicate)
 		if t := d.r.reign; t != nil {
-			for _, w := range t.takeCommitted(nil) {
-				w.committed()
+			for _, callback := range t.takeCommitted(nil) {
+				callback.run()
 			}
 		}
 	}
@@ -258,10 +258,10 @@ func (d *driver) clearLeftovers() {
 		return
 	}
 	for _, l := range d.r.links {
-		l.confirmed = Record{}
-		l.confirmedTerm = 0
-		if l.votedTerm == 0 {
-			l.remembers = false
+		l.ballot.confirmed = Record{}
+		l.ballot.confirmedTerm = 0
+		if l.ballot.term == 0 {
+			l.ballot.remembers = false
 			l.last = Last{}
 			l.acknowledged = 0
 		}
@@ -289,7 +289,7 @@ func (d *driver) save(hashes replicaHashes) *replicaState {
 	view := r.snapshot()
 	s := &replicaState{
 		notes: d.notes, saved: d.layout.save(r), hashes: hashes, ready: d.readySteps(view),
-		campaignTerm: view.CampaignTerm, reignTerm: view.ReignTerm, serves: d.serves(), skips: r.skips,
+		campaignTerm: view.CampaignTerm, reignTerm: view.ReignTerm, serves: d.serves(), skips: r.recoveryLog,
 	}
 	for n, node := range view.Nodes {
 		if node.Up {

@@ -33,15 +33,15 @@ var ignoredFields = []string{
 	// These never change, or are buffers.
 	"Replica.stop", "Replica.spawn", "Replica.newSecret", "link.merger",
 	// These follow from the rest of the state, or from the notes of the checker.
-	"link.calls", "waiter.committed", "batch.entries",
+	"link.calls", "commitCallback.run", "batch.entries",
 	// These decide only when a replica polls, campaigns or gives up, and the search tries every moment for that.
 	"Replica.jitter", "Replica.failedTerms", "Replica.blockedAt", "Replica.fastPollsSince", "Replica.leader",
-	"link.err", "link.requestedTerm", "link.changedAt", "link.leaderSince", "link.putAt",
+	"link.err", "ballot.requestedTerm", "link.changedAt", "link.leaderSince", "link.putAt",
 	// This decides when a peer is forgotten, which takes a minute.
 	"peer.notedAt",
 	// These are for the log and for the state machine.
 	"Replica.reasonLoggedAt", "Reign.state", "Reign.why",
-	"link.wasUp", "link.loggedReason", "link.reasons", "link.reasonsSince",
+	"logHistory.wasUp", "logHistory.downReason", "logHistory.reasons", "logHistory.reasonsSince",
 }
 
 // layout has, for each struct, the indexes of the fields that are part of the state.

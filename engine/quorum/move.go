@@ -101,13 +101,17 @@ type move struct {
 }
 
 // oldLabel returns the label of the old list with a status.
-func (m *move) oldLabel(status labelStatus) label { return label{m.oldList, m.format, status} }
+func (m *move) oldLabel(status labelStatus) label {
+	return label{nodes: m.oldList, format: m.format, status: status}
+}
 
 // These are the labels of step 1, of step 1 on a renamed node, of step 3 and of step 4.
 func (m *move) movingLabel() label  { return m.oldLabel(statusMoving(m.destination)) }
 func (m *move) renamedLabel() label { return m.oldLabel(statusRenamed(m.destination)) }
 func (m *move) movedLabel() label   { return m.oldLabel(statusMoved(m.destination)) }
-func (m *move) finalLabel() label   { return label{m.newList, m.format, statusInService} }
+func (m *move) finalLabel() label {
+	return label{nodes: m.newList, format: m.format, status: statusInService}
+}
 
 // isLockedOut reports whether a node has passed step 1 of this move, and no later step that changes its label.
 func (m *move) isLockedOut(node *member) bool {

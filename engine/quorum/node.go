@@ -14,7 +14,7 @@ type Entry struct{ Key, Value string }
 
 // Keys of the state that every replica reads with a node's record.
 const (
-	// KeyLeader has what the leader says of itself: the term in which its reign began, its ID, the cluster's secret and
+	// KeyLeader describes the leader: the term in which its reign began, its ID, the cluster's secret and
 	// Config.Announce.
 	KeyLeader = "leader"
 	// KeyLongest has the longest TTL in use, in milliseconds. The leader's state machine writes it. During a rest it
@@ -73,7 +73,7 @@ type Record struct {
 	Leader string
 	// Longest is the value of KeyLongest.
 	Longest time.Duration
-	// Report is what replicas have told the node since it lost data; see Reporter.
+	// Report is what replicas have reported to the node since it lost data; see Reporter.
 	Report Report
 	// Time is the node's clock.
 	Time time.Time
@@ -100,11 +100,11 @@ type Record struct {
 	// Left says that a replica has left this server, and put it out, because the node's address led to another one.
 	// Whoever still gets here probably has a stale address. A reload ends that.
 	Left bool
-	// HostsDown counts the failing hosts among those that say where the node is, such as Sentinels.
+	// HostsDown counts the failing hosts among those that locate the node, such as Sentinels.
 	HostsDown int
 	// Unheard lists, for people, the hosts that have yet to confirm that this server is the node.
 	Unheard string
-	// Warning says, for people, what is wrong with the node although it works.
+	// Warning explains, for people, what is wrong with the node although it works.
 	Warning string
 }
 
@@ -131,7 +131,7 @@ type Conn interface {
 	// Record reads the node's record.
 	Record(ctx context.Context) (Record, error)
 	// Promise has the node accept p alone from now on, and drops a half-done reload. It fails with ErrRefused if a
-	// promise of the same term or a later one was made before; the record tells which. The name of the cluster is
+	// promise of the same term or a later one was made before; the record shows which. The name of the cluster is
 	// written to a node that belongs to none or to c.Formerly, and ErrOtherCluster is the answer of one that belongs to
 	// another. A durable node that was restarted and remembered before goes on remembering.
 	Promise(ctx context.Context, p Promise, c Cluster) (Record, error)
@@ -140,7 +140,7 @@ type Conn interface {
 	// process.
 
 	// Read returns a page of the state. Begin with the cursor "", and pass next until that is "". remembers is as in
-	// Record. With check it returns no entries and only says whether the node remembers.
+	// Record. With check it returns no entries and only reports whether the node remembers.
 	Read(
 		ctx context.Context, p Promise, cursor string, check bool,
 	) (page []Entry, next string, remembers bool, err error)

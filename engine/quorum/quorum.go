@@ -22,7 +22,7 @@ type Config struct {
 	// ID names the replica, in one word. If the state machine writes KeyFollowers, it must be new at each Open: a
 	// restarted replica cannot vouch for what it did before. Default: a random text.
 	ID string
-	// Announce says how others reach this replica. It is part of KeyLeader while this replica leads.
+	// Announce is the address at which others reach this replica. It is part of KeyLeader while this replica leads.
 	Announce string
 	// Lead is required. It is called once for each reign of this replica, and returns soon after Reign.Done.
 	Lead func(*Reign)
@@ -42,8 +42,8 @@ type Config struct {
 	// AnnounceFunc, if set, replaces Announce as a reign begins, when the nodes are connected. It must not block or
 	// call the Replica.
 	AnnounceFunc func() string
-	// Check says whether an entry is readable. It is asked about states that have no valid checksum. Default: all are
-	// readable.
+	// Check reports whether an entry is readable. It is asked about states that have no valid checksum. Default: all
+	// are readable.
 	Check func(key, value string) error
 	// Seed returns the first state of a new cluster, with times on a clock that is 0 when it returns. The elected
 	// replica calls it when no node has a state; each node takes all of it or nothing. An error stops the replica.
@@ -75,16 +75,27 @@ type NodeStatus struct {
 }
 
 const (
-	// leaderSilenceMax is how long the nodes may show no new batch before Leader stops naming the leader.
-	leaderSilenceMax = 3 * time.Second
+	// leaderSilenceTimeout is how long the nodes may show no new batch before Leader stops naming the leader.
+	leaderSilenceTimeout = 3 * time.Second
 	// laggardsTimeout is how long a leader that stops waits for the slower nodes to take its last batch.
 	laggardsTimeout = 20 * time.Millisecond
 )
 
 // Replica elects a leader among the replicas that use the same nodes, and may become it. Safe for concurrent use.
+//
+// Invariants, each with what checks it:
+//
+//   - A batch commits only once a quorum has both it and the first batch of the present term. Reign.advanceCommit
+//     enforces that (TestAnOldBatchDoesNotCommitByItself, TestAReloadAcknowledgesOnlyWhatItCopied).
+//   - While a quorum keeps its data, every later leader has each committed batch (TestSimulation, make model-check).
+//   - On the same condition, no leader's clock is ahead of that of an earlier leader (TestSimulation).
+//   - No commit callback runs after Reign.Done is closed (TestSimulation).
+//   - After a loss of data, grants pause for the longest TTL that a replica or a node reports, up to seven days. The
+//     exceptions are that the peers vouch for the last leader's state, or that an operator shortens or ends the pause
+//     (TestSimulationOfDataLoss, make model-check).
 type Replica struct {
 	cfg        Config             // cfg has its defaults filled in.
-	list       string             // list names the nodes as their label does; see listName.
+	nodeList   string             // nodeList names the nodes as their label does; see listName.
 	failed     chan struct{}      // failed is closed when failure is set.
 	quorum     int                // quorum is the number of nodes that make a majority.
 	links      []*link            // links has one link for each node, in the order of Config.Nodes.
@@ -99,7 +110,7 @@ type Replica struct {
 	// reasonLoggedAt is when each reason to campaign was last logged. Only the goroutine that holds elections uses it.
 	reasonLoggedAt map[election.Reason]time.Time
 
-	mu            sync.Mutex    // mu guards the fields below, and those of links and reigns that say so.
+	mu            sync.Mutex    // mu guards the fields below, and the marked ones of links and reigns.
 	cluster       Cluster       // cluster is what the last election labelled the nodes with.
 	format        int           // format is the newest storage format that a node has shown, or 0.
 	failure       error         // failure is why the replica has stopped.
@@ -115,22 +126,23 @@ type Replica struct {
 	peers map[string]peer
 	// commits has the latest terms in which this replica saw a commit, in the order in which it first saw them.
 	commits []election.Commit
-	// skips has the latest losses and pauses that this replica knows of. It is replaced, and not changed, once returned.
-	skips []Skip
+	// recoveryLog has the latest skipped pauses, missed losses and committed pauses that this replica knows of. A Skip
+	// can be any of the three. The slice is replaced, and not changed, once returned.
+	recoveryLog []Skip
 
 	// highestTerm is the largest term in which any node was seen to vote.
 	highestTerm int64
-	// newest is the newest batch that any node has shown.
-	newest Last
-	// newestAt is when that batch was first seen.
-	newestAt time.Time
+	// newestSeen is the newest batch that any node has shown.
+	newestSeen Last
+	// newestSeenAt is when that batch was first seen.
+	newestSeenAt time.Time
 	// lastCommit is the last commit that this replica has seen; see watchCommits.
 	lastCommit commitPoint
-	// longest is the longest TTL in the newest state that this replica has seen; see observeState.
-	longest time.Duration
+	// longestTTL is the longest TTL in the newest state that this replica has seen; see observeState.
+	longestTTL time.Duration
 	// sawState says that the nodes have had a state. A first start that no node has taken does not count.
 	sawState bool
-	// failedTerms counts the terms seen since newest. Elections back off by it.
+	// failedTerms counts the terms seen since newestSeen. Elections back off by it.
 	failedTerms int
 	// progressAt is when a node last showed a new batch.
 	progressAt time.Time
@@ -186,7 +198,7 @@ func open(cfg Config, run func(*Replica, context.Context)) (*Replica, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	r := &Replica{
 		cfg:           cfg,
-		list:          list,
+		nodeList:      list,
 		quorum:        len(cfg.Nodes)/2 + 1,
 		stop:          stop,
 		failed:        make(chan struct{}),
@@ -229,7 +241,7 @@ func (r *Replica) Close() {
 	r.goroutines.Wait()
 }
 
-// handOver tells the others that this replica does not lead any more.
+// handOver deletes KeyLeader and ends the reign, if this replica leads, so that the others campaign at once.
 func (r *Replica) handOver() {
 	r.mu.Lock()
 	t := r.reign
@@ -254,8 +266,8 @@ func (r *Replica) handOver() {
 
 // awaitLaggards gives the slower nodes a moment to take the last batch. The next leader would have to reload them.
 func (r *Replica) awaitLaggards(t *Reign) {
-	lags := func(l *link) bool { return l.votedTerm == t.vote.Term && l.last != r.history.newest() }
-	r.wait(context.Background(), laggardsTimeout, func() bool { return r.count(lags) == 0 })
+	lags := func(l *link) bool { return l.ballot.term == t.vote.Term && l.last != r.history.newest() }
+	r.waitUntil(context.Background(), laggardsTimeout, func() bool { return r.countLinks(lags) == 0 })
 }
 
 // Leader is the replica that a quorum of the nodes names, as long as it writes, and a channel that is closed when that
@@ -279,7 +291,7 @@ func (r *Replica) updateLeader() {
 	next := r.leader
 	if t := r.reign; t != nil && t.leads {
 		next = Leader{Term: t.firstTerm, ID: r.cfg.ID, Announce: t.announce, Self: true}
-	} else if r.failure != nil || time.Since(r.progressAt) > leaderSilenceMax {
+	} else if r.failure != nil || time.Since(r.progressAt) > leaderSilenceTimeout {
 		next = Leader{}
 	} else if named, secret, ok := r.leaderOnNodes(); ok || next.Self {
 		next = named
@@ -357,8 +369,8 @@ func (r *Replica) Nodes() []NodeStatus {
 	return nodes
 }
 
-// Ready returns nil once a leader is known. If ctx ends first, the error says why there is none, and what is wrong with
-// each node. Ready fails at once if no quorum is possible without an operator.
+// Ready returns nil once a leader is known. If ctx ends first, the error explains why there is none, and what is wrong
+// with each node. Ready fails at once if no quorum is possible without an operator.
 func (r *Replica) Ready(ctx context.Context) error {
 	poll := time.NewTicker(pollEvery)
 	defer poll.Stop()
@@ -381,7 +393,7 @@ func (r *Replica) Ready(ctx context.Context) error {
 	}
 }
 
-// explainNoLeader tells why there is no leader, and whether only a person can help.
+// explainNoLeader returns why there is no leader, and whether only a person can help.
 func (r *Replica) explainNoLeader() (needsOperator bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

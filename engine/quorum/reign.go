@@ -27,30 +27,30 @@ type Reign struct {
 	format      int               // format is the storage format.
 	why         string            // why is the cause of the election; see Why.
 	state       map[string]string // state is a copy of the state as the reign began.
-	loss        loss              // loss says what state may lack.
-	announce    string            // announce says how others reach this leader.
+	loss        loss              // loss describes what state may lack.
+	announce    string            // announce is the address at which others reach this leader.
 	clockOffset time.Duration     // clockOffset is how far the leader's clock is ahead of Config.Now.
 	wake        chan struct{}     // wake signals that a batch was committed, or that the reign is over.
 	done        chan struct{}     // done is closed when the reign is over.
 
 	// Replica.mu guards all fields from here on.
-	vote        Promise       // vote is what the nodes have given for the present term.
-	first       int64         // first is the number of the first batch of the present term.
-	progressAt  time.Time     // progressAt is when a batch was last committed, or a part of a reload arrived.
-	busyPollAt  time.Time     // busyPollAt is when a link last delayed a write to poll; links take turns at that.
-	committed   int64         // committed is the number of the newest batch that a quorum has.
-	waiting     []waiter      // waiting is in the order of the batches.
-	leads       bool          // leads says that the first batch is committed.
-	resigned    bool          // resigned says that the last batch is written.
-	ended       bool          // ended says that the reign is over.
-	solo        bool          // solo says that no other replica is connected; see SetSolo.
-	pausedUntil time.Duration // pausedUntil is when grants may resume, on the leader's clock, or 0.
+	vote           Promise          // vote is what the nodes have given for the present term.
+	termStartBatch int64            // termStartBatch is the number of the first batch of the present term.
+	progressAt     time.Time        // progressAt is when a batch was last committed, or a part of a reload arrived.
+	busyPollAt     time.Time        // busyPollAt is when a link last delayed a write to poll; links take turns at that.
+	committed      int64            // committed is the number of the newest batch that a quorum has.
+	callbacks      []commitCallback // callbacks has those not yet run, in the order of the batches.
+	leads          bool             // leads says that the first batch is committed.
+	resigned       bool             // resigned says that the last batch is written.
+	ended          bool             // ended says that the reign is over.
+	solo           bool             // solo says that no other replica is connected; see SetSolo.
+	pausedUntil    time.Duration    // pausedUntil is when grants may resume, on the leader's clock, or 0.
 }
 
-// waiter waits for a batch to be committed.
-type waiter struct {
-	number    int64  // number is that of the batch.
-	committed func() // committed is called once a quorum has the batch.
+// commitCallback is the function that Write was given with a batch.
+type commitCallback struct {
+	number int64  // number is that of the batch.
+	run    func() // run is called once a quorum has the batch.
 }
 
 // Term is the present term.
@@ -74,7 +74,7 @@ func (t *Reign) Time() time.Time {
 	return clocks[len(clocks)/2]
 }
 
-// Why says what the election was for: the leader before had stopped (handover), it was silent or unreachable, or the
+// Why returns what the election was for: the leader before had stopped (handover), it was silent or unreachable, or the
 // nodes had lost their state or never had one (cold_start).
 func (t *Reign) Why() string { return t.why }
 
@@ -117,15 +117,15 @@ func (t *Reign) Full() bool {
 	r := t.r
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	full := r.count(func(l *link) bool { return l.up && l.record.Full })
-	return full > 0 && r.count(func(l *link) bool { return l.up })-full < r.quorum
+	full := r.countLinks(func(l *link) bool { return l.up && l.record.Full })
+	return full > 0 && r.countLinks(func(l *link) bool { return l.up })-full < r.quorum
 }
 
 // LowMemory reports that a node is at or near its memory limit.
 func (t *Reign) LowMemory() bool {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
-	return t.r.count(func(l *link) bool { return l.up && (l.record.Full || l.record.LowMemory) }) > 0
+	return t.r.countLinks(func(l *link) bool { return l.up && (l.record.Full || l.record.LowMemory) }) > 0
 }
 
 // Clock is the leader's clock. It is never ahead of that of an earlier leader.
@@ -153,10 +153,10 @@ func (t *Reign) write(batch []Entry, committed func()) {
 	t.r.noteFollowers(batch)
 	t.r.history.add(last, batch)
 	if committed != nil {
-		t.waiting = append(t.waiting, waiter{last.Number, committed})
+		t.callbacks = append(t.callbacks, commitCallback{number: last.Number, run: committed})
 	}
 	for _, l := range t.r.links {
-		if l.votedTerm == t.vote.Term {
+		if l.ballot.term == t.vote.Term {
 			signal(l.wake)
 		}
 	}
@@ -166,7 +166,7 @@ func (t *Reign) write(batch []Entry, committed func()) {
 func (t *Reign) advanceCommit() {
 	acknowledged := make([]int64, 0, 16)
 	for _, l := range t.r.links {
-		if l.votedTerm == t.vote.Term {
+		if l.ballot.term == t.vote.Term {
 			acknowledged = append(acknowledged, l.acknowledged)
 		}
 	}
@@ -175,7 +175,7 @@ func (t *Reign) advanceCommit() {
 	}
 	slices.Sort(acknowledged)
 	number := acknowledged[len(acknowledged)-t.r.quorum]
-	if number < t.first { // rule: old batches do not commit by themselves
+	if number < t.termStartBatch { // rule: old batches do not commit by themselves
 		return
 	}
 	if number <= t.committed {
@@ -186,17 +186,18 @@ func (t *Reign) advanceCommit() {
 	}
 	t.committed = number
 	t.r.history.tenure.committedAt = t.r.cfg.Now()
-	longest := t.r.history.longest()
-	t.r.checkForLoss(commitPoint{term: t.vote.Term, number: number, secret: t.r.secret, longest: longest}, t.announce)
+	longest := t.r.history.longestTTL()
+	point := commitPoint{term: t.vote.Term, number: number, secret: t.r.secret, longestTTL: longest}
+	t.r.checkForLoss(point, t.announce)
 	t.r.noteCommit(t.vote, longest)
 	t.progressAt = time.Now()
 	signal(t.wake)
 }
 
-// notifyWaiters calls the callbacks of committed batches, without the lock, until the reign is over.
-func (t *Reign) notifyWaiters() {
+// runCommitCallbacks calls the callbacks of committed batches, without the lock, until the reign is over.
+func (t *Reign) runCommitCallbacks() {
 	defer close(t.done)
-	var ready []waiter
+	var ready []commitCallback
 	for range t.wake {
 		t.r.mu.Lock()
 		ready = t.takeCommitted(ready[:0])
@@ -205,22 +206,22 @@ func (t *Reign) notifyWaiters() {
 		if ended {
 			return
 		}
-		for _, w := range ready {
-			w.committed()
+		for _, callback := range ready {
+			callback.run()
 		}
 		// The callbacks may keep much memory alive.
 		clear(ready)
 	}
 }
 
-// takeCommitted moves the waiters whose batches are committed to the end of ready. The lock is held.
-func (t *Reign) takeCommitted(ready []waiter) []waiter {
+// takeCommitted moves the callbacks whose batches are committed to the end of ready. The lock is held.
+func (t *Reign) takeCommitted(ready []commitCallback) []commitCallback {
 	n := 0
-	for n < len(t.waiting) && t.waiting[n].number <= t.committed {
+	for n < len(t.callbacks) && t.callbacks[n].number <= t.committed {
 		n++
 	}
-	ready = append(ready, t.waiting[:n]...)
-	t.waiting = slices.Delete(t.waiting, 0, n)
+	ready = append(ready, t.callbacks[:n]...)
+	t.callbacks = slices.Delete(t.callbacks, 0, n)
 	return ready
 }
 
@@ -233,7 +234,7 @@ func (t *Reign) end(why string) {
 		t.r.cfg.Log.Info("this replica is no longer the leader", "term", t.vote.Term, "reason", why)
 	}
 	t.ended = true
-	t.waiting = nil
+	t.callbacks = nil
 	t.r.reign = nil
 	t.r.updateLeader()
 	signal(t.wake)
@@ -265,7 +266,7 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 	t := r.newReign(p, plan, clockOffset)
 	r.reign = t
 	for _, l := range r.links {
-		l.scrubAt = time.Now().Add(scrubAfter)
+		l.integrity.scrubAt = time.Now().Add(scrubAfter)
 	}
 	predecessor, _ := parseLeader(r.history.state[KeyLeader])
 	r.notePeers(predecessor.ID)
@@ -282,7 +283,7 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 	first = append(first, Entry{KeyRests, formatMillis(t.pausedUntil)}, Entry{KeySecret, r.secret})
 	t.beginTerm(p, first, t.startServing)
 	t.state = maps.Clone(r.history.state)
-	r.spawn(t.notifyWaiters)
+	r.spawn(t.runCommitCallbacks)
 }
 
 // newReign returns a reign that has written nothing yet. The lock is held.
@@ -317,7 +318,7 @@ func (r *Replica) newReign(p Promise, plan election.Plan, clockOffset time.Durat
 // beginTerm writes the first batch of a term: the entries, and the leader's name. The lock is held.
 func (t *Reign) beginTerm(p Promise, entries []Entry, committed func()) {
 	t.vote = p
-	t.first = t.r.history.newest().Number + 1
+	t.termStartBatch = t.r.history.newest().Number + 1
 	t.write(append(entries, t.leaderEntry()), committed)
 }
 
@@ -358,8 +359,8 @@ func (t *Reign) startServing() {
 	})
 }
 
-// pauseEnd returns until when nothing may be granted: for the planned pause from clock on, or longer if the state says
-// so. It returns 0 if grants may begin now.
+// pauseEnd returns until when nothing may be granted: for the planned pause from clock on, or longer if the state has
+// a later end. It returns 0 if grants may begin now.
 func (r *Replica) pauseEnd(clock time.Duration, plan election.Plan) time.Duration {
 	until := max(millis.Parse(r.history.state[KeyRests]), clock+plan.Pause)
 	if plan.Lost { // rule: a damaged end of the pause does not stop grants for years

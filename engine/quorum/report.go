@@ -17,7 +17,7 @@ import (
 // a snapshot of the node, must not give up a node in a later loss.
 const givenUpLasts = 4 * time.Second
 
-// Report is what replicas have told a node that does not remember. The zero value says nothing.
+// Report is what replicas have reported to a node that does not remember. The zero value is no report.
 type Report struct {
 	// Seen says that the cluster has had a state, so this is no first start.
 	Seen bool
@@ -98,37 +98,37 @@ func (l *link) givenUp() bool {
 	return slices.Contains(l.r.givenUp, l.status.Name) || slices.ContainsFunc(l.r.links, reportsGivenUp)
 }
 
-// observeState notes what a node's record says about the state, which this replica may have to report later. The lock
+// observeState notes what a node's record shows of the state, which this replica may have to report later. The lock
 // is held.
 //
 // Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may
 // be an old snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.
 func (r *Replica) observeState(record Record) {
 	heldNewest := r.snapshot().HoldsNewest()
-	newer := record.Last.Compare(r.newest) > 0
+	newer := record.Last.Compare(r.newestSeen) > 0
 	if newer {
-		r.newest = record.Last
-		r.newestAt = time.Now()
+		r.newestSeen = record.Last
+		r.newestSeenAt = time.Now()
 		r.failedTerms = 0
 		r.sawState = true
 	}
 	if newer && record.Remembers && !r.snapshot().Cold() { // rule: a TTL that is no longer in use does not lengthen the pause
-		r.longest = 0
+		r.longestTTL = 0
 	}
 	if newer || record.Remembers {
-		r.longest = max(r.longest, record.Longest)
+		r.longestTTL = max(r.longestTTL, record.Longest)
 	}
 	if heldNewest { // rule: a leader has seen its own batches, also those that no poll has shown
-		r.longest = max(r.longest, r.history.longest())
+		r.longestTTL = max(r.longestTTL, r.history.longestTTL())
 	}
 }
 
-// sendReport tells a node that has lost data what this replica has seen, unless the node knows that already.
+// sendReport sends what this replica has seen to a node that has lost data, unless the node has that already.
 func (l *link) sendReport(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()
 	record := l.record
-	report := Report{Seen: r.sawState, Longest: r.longest, Newest: r.newest.Term}
+	report := Report{Seen: r.sawState, Longest: r.longestTTL, Newest: r.newestSeen.Term}
 	report.Seen = report.Seen || record.Report.Seen // This replica may have started after the loss.
 	report.WitnessTerm = record.Promised.Term
 	report.Witnesses = r.cfg.ID
@@ -144,7 +144,7 @@ func (l *link) sendReport(ctx context.Context, conn Conn) error {
 	reporter, ok := conn.(Reporter)
 	isNews := report.Seen && record.Report.merge(report) != record.Report
 	if ok && isNews && !record.Remembers { // rule: every replica reports to the nodes that lost data
-		return l.timed(func() error { return reporter.Report(ctx, report, r.cfg.Durable) })
+		return l.callWithTimeout(func() error { return reporter.Report(ctx, report, r.cfg.Durable) })
 	}
 	return nil
 }

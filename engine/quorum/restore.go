@@ -89,7 +89,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 		s.promise.Term = max(s.promise.Term, backup.Record.Last.Term)
 	}
 	format = cmp.Or(format, newestFormat)
-	if err := s.relabel(members, label{list, format, statusRestoring}); err != nil {
+	if err := s.relabel(members, label{nodes: list, format: format, status: statusRestoring}); err != nil {
 		return done, err
 	}
 	if cfg.Backup == nil {

@@ -77,8 +77,8 @@ func (r *Replica) tenure() election.Tenure {
 	}
 }
 
-// Goodbye is what a follower that stops tells its leader, in place of the reports that it can no longer make. Callers
-// only pass it on, as JSON, from Replica.Retire to Reign.Dismiss.
+// Goodbye is what a follower that stops sends to its leader, in place of the reports that it can no longer make.
+// Callers only pass it on, as JSON, from Replica.Retire to Reign.Dismiss.
 type Goodbye struct {
 	// ID names the follower.
 	ID string `json:"id"`
@@ -103,7 +103,7 @@ func (r *Replica) Retire() *Goodbye {
 	}
 	r.retired = true
 	rivalTerm := election.RivalTerm(r.cfg.ID, r.commits, election.Vote{Term: r.leader.Term, Replica: r.leader.ID})
-	return &Goodbye{ID: r.cfg.ID, Leader: r.leader.ID, RivalTerm: rivalTerm, Newest: r.newest.Term}
+	return &Goodbye{ID: r.cfg.ID, Leader: r.leader.ID, RivalTerm: rivalTerm, Newest: r.newestSeen.Term}
 }
 
 // Dismiss takes a follower's goodbye. From the next commit on, a cold start can skip its pause without that follower's
@@ -149,8 +149,8 @@ func (r *Replica) awaitPeers(ctx context.Context, p Promise, plan election.Plan)
 	}
 	setBusy(p)
 	defer setBusy(Promise{})
-	r.wait(ctx, election.ReconnectWait, func() bool {
-		lostVote := r.count(func(l *link) bool { return l.votedTerm == p.Term }) == 0
+	r.waitUntil(ctx, election.ReconnectWait, func() bool {
+		lostVote := r.countLinks(func(l *link) bool { return l.ballot.term == p.Term }) == 0
 		return lostVote || !r.snapshotOfVoters(p, plan).AwaitsPeers()
 	})
 }
@@ -168,15 +168,15 @@ func (r *Replica) MergeSkips(heard []Skip) []Skip {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mergeSkips(heard...)
-	return r.skips
+	return r.recoveryLog
 }
 
 // mergeSkips is MergeSkips with the lock held.
 func (r *Replica) mergeSkips(heard ...Skip) {
-	r.skips = election.MergeSkips(r.skips, heard)
-	r.commits = election.Charge(r.skips, r.commits)
+	r.recoveryLog = election.MergeSkips(r.recoveryLog, heard)
+	r.commits = election.RecordHiddenCommits(r.recoveryLog, r.commits)
 	serves := r.reign != nil && r.reign.leads && !r.reign.resigned
-	if serves && election.Owed(r.skips) > 0 { // rule: a hidden loss causes a pause
+	if serves && election.Owed(r.recoveryLog) > 0 { // rule: a hidden loss causes a pause
 		r.reign.pauseLate()
 	}
 }
@@ -190,8 +190,8 @@ func (t *Reign) pauseLate() {
 	r := t.r
 	r.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
 		"stop the jobs that `permitd ps` does not list, and import your definitions again")
-	plan := election.PlanLatePause(r.snapshot(), r.skips)
-	paid := election.Paused(election.LastTerm(t.vote.Term, r.skips), election.Owed(r.skips))
+	plan := election.PlanLatePause(r.snapshot(), r.recoveryLog)
+	paid := election.Paused(election.LastTerm(t.vote.Term, r.recoveryLog), election.Owed(r.recoveryLog))
 	entries := append(r.recordLoss(plan), Entry{KeyRests, formatMillis(r.pauseEnd(t.Clock(), plan))})
 	t.write(entries, func() {
 		r.mu.Lock()

@@ -661,7 +661,8 @@ func (n *node) report(report quorum.Report) (isReporter bool) {
 	n.Helper()
 	n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
 		var reporter quorum.Reporter
-		if reporter, isReporter = c.(quorum.Reporter); isReporter {
+		reporter, isReporter = c.(quorum.Reporter)
+		if isReporter {
 			return reporter.Report(ctx, report, n.cluster.Durable)
 		}
 		return nil

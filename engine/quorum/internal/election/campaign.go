@@ -38,7 +38,7 @@ const (
 	failedTermsMax = 4
 )
 
-// Reason says, for the log, why a replica campaigns.
+// Reason explains, for the log, why a replica campaigns.
 type Reason string
 
 // ShouldCampaign returns one of these reasons.
@@ -55,7 +55,7 @@ const (
 	LeaderSilent      Reason = "the election timeout has passed"
 )
 
-// ShouldCampaign says why the replica should start an election now, or returns Wait.
+// ShouldCampaign returns why the replica should start an election now, or Wait.
 func ShouldCampaign(s Snapshot) Reason {
 	if s.Retired { // rule: a replica that has said goodbye does not campaign
 		return Wait

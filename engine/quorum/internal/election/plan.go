@@ -10,7 +10,7 @@ import (
 // LongestMax is the longest TTL that a lease can have. A larger value on a node is damage.
 const LongestMax = 7 * 24 * time.Hour
 
-// Plan says how a candidate takes over.
+// Plan describes how a candidate takes over.
 type Plan struct {
 	// Voters names, in sorted order, the nodes whose votes decide. Each must confirm its vote.
 	Voters []string
@@ -25,7 +25,7 @@ type Plan struct {
 	SkipsPause bool
 	// Lost says that this is any other cold start but the first start: committed batches may be missing.
 	Lost bool
-	// Doubt says, for the log, why a cold start counts as a loss.
+	// Doubt explains, for the log, why a cold start counts as a loss.
 	Doubt string
 	// Outdated says that a state newer than Base is known. Either this replica saw one, or it uses the state in its
 	// memory although another replica offered a newer one.
@@ -79,7 +79,8 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 	return plan, true
 }
 
-// PlanLatePause plans the pause that the skips owe. The leader keeps its state, so only the fields from Lost on are set.
+// PlanLatePause plans the pause that the skips owe. The leader keeps its state, so only the fields from Lost on
+// are set.
 func PlanLatePause(s Snapshot, skips []Skip) Plan {
 	owed := min(Owed(skips), LongestMax)
 	return Plan{Lost: true, Longest: max(owed, s.OwnLongest), Pause: s.pauseFor(owed)}

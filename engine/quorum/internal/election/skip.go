@@ -35,12 +35,12 @@ type Skip struct {
 // afterAllTerms is the Since of a skip that hides no commit.
 const afterAllTerms = math.MaxInt64
 
-// MissedLoss says that commits with this longest TTL were lost, in this term or a later one.
+// MissedLoss returns an entry which records that commits with this longest TTL were lost, in this term or a later one.
 func MissedLoss(term int64, longest time.Duration) Skip {
 	return Skip{Since: afterAllTerms, Term: term, Owed: max(longest, time.Millisecond)}
 }
 
-// Paused says that a pause for this TTL was committed, after all losses up to this term.
+// Paused returns an entry which records that a pause for this TTL was committed, after all losses up to this term.
 func Paused(term int64, longest time.Duration) Skip {
 	return Skip{Since: afterAllTerms, Term: term, Paid: longest}
 }
@@ -76,9 +76,9 @@ func MergeSkips(known, heard []Skip) []Skip {
 	return merged[max(0, len(merged)-skipsMax):]
 }
 
-// Charge raises Skip.Owed for each commit that a skip has hidden. It returns the other commits, so that each counts
-// once. The commits are in the order in which they were seen.
-func Charge(skips []Skip, commits []Commit) (others []Commit) {
+// RecordHiddenCommits raises Skip.Owed for each commit that a skip has hidden. It returns the other commits, so that
+// each counts once. The commits are in the order in which they were seen.
+func RecordHiddenCommits(skips []Skip, commits []Commit) (others []Commit) {
 	for i, c := range commits {
 		at := slices.IndexFunc(skips, func(skip Skip) bool { return skip.hides(c, commits[i+1:]) })
 		if at < 0 {

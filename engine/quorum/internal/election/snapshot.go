@@ -1,10 +1,13 @@
 // Package election makes the decisions of a leader election, as pure functions that need no lock, clock or network.
 // Package quorum takes a Snapshot, asks, and acts. Its documentation numbers the steps.
 //
-//   - ShouldCampaign says whether a replica starts an election now, and why. While a quorum remembers, a wrong answer
-//     costs only time. In a cold start it can cost committed batches, because the winner decides which state survives.
-//   - PlanTakeover says whether the votes suffice, whose state is used, and how long grants pause. Safety rests on it.
-//   - Charge says whether a pause was wrongly skipped, and PlanLatePause how the leader makes up for that.
+//   - ShouldCampaign decides whether a replica starts an election now, and why. While a quorum remembers, a wrong
+//     answer costs only time. In a cold start it can cost committed batches, because the winner decides which state
+//     survives.
+//   - PlanTakeover decides whether the votes suffice, whose state is used, and how long grants pause. Safety rests on
+//     it.
+//   - RecordHiddenCommits finds out whether a pause was wrongly skipped. PlanLatePause decides how the leader makes up
+//     for that.
 package election
 
 import (
@@ -30,7 +33,7 @@ type Vote struct {
 	Replica string
 }
 
-// Report is what running replicas have told a node that lost data.
+// Report is what running replicas have reported to a node that lost data.
 type Report struct {
 	Seen    bool          // Seen says that the cluster has had a state.
 	Longest time.Duration // Longest is the longest TTL in the newest state that any of them has seen.
@@ -51,7 +54,7 @@ type Snapshot struct {
 	Own Batch
 	// OwnLongest is the longest TTL in that state.
 	OwnLongest time.Duration
-	// Tenure tells of the time in which this replica wrote that state. Only a candidate needs it.
+	// Tenure describes the time in which this replica wrote that state. Only a candidate needs it.
 	Tenure Tenure
 	// Newest is the newest batch that any node has shown to this replica, even if it is lost by now.
 	Newest Batch

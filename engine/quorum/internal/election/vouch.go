@@ -35,8 +35,8 @@ type Tenure struct {
 	Peers []string
 }
 
-// doubt says, for the log, why a known replica may have committed a batch that the state in memory lacks. It returns ""
-// if none can have.
+// doubt explains, for the log, why a known replica may have committed a batch that the state in memory lacks. It
+// returns "" if none can have.
 func (s Snapshot) doubt(voters []Node) string {
 	return cmp.Or(s.dispute(voters), s.missingReport())
 }

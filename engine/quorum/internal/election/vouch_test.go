@@ -90,12 +90,12 @@ func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
 		{"no leases", []Commit{{Vote: Vote{20, "X"}}}, time.Millisecond},
 	} {
 		skips := []Skip{{Leader: "A", Since: 10, Term: 30}}
-		others := Charge(skips, test.saw)
+		others := RecordHiddenCommits(skips, test.saw)
 		if got := Owed(skips); got != test.want {
 			t.Errorf("%s: %v are owed, want %v", test.name, got, test.want)
 		}
 		later := []Skip{{Leader: "A", Since: 10, Term: 30}}
-		Charge(later, others)
+		RecordHiddenCommits(later, others)
 		if got := Owed(later); got != 0 {
 			t.Errorf("%s: %v are owed a second time, want nothing", test.name, got)
 		}

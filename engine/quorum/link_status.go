@@ -1,0 +1,144 @@
+package quorum
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/errno"
+)
+
+// This file has what operators see of a node: its NodeStatus, and the lines in the log.
+
+const (
+	// warnEvery is how often at most the log gets a warning about a node, or the same reason for an election.
+	warnEvery = time.Minute
+	// reasonsMax is how many reasons why a node stays down are logged in each warnEvery.
+	reasonsMax = 3
+)
+
+// logHistory is what was logged about a node, so that the log does not repeat it.
+type logHistory struct {
+	wasUp bool // wasUp is set once the status has been "up". Only then are its changes logged.
+
+	warning  string    // warning is the one that was logged last, while it lasts.
+	warnedAt time.Time // warnedAt is when that was.
+
+	downReason   string    // downReason is the last reason that was logged for the present outage.
+	reasons      int       // reasons counts those that were logged since reasonsSince.
+	reasonsSince time.Time // reasonsSince begins anew after each warnEvery.
+}
+
+// describe returns the State and the Reason of the node's status. The lock is held.
+func (l *link) describe() (state, reason string) {
+	switch {
+	case l.listedTwice:
+		return "out", "it is listed twice, under two names"
+	case l.unwritable != nil && (l.up || errors.Is(l.err, ErrUnwritable)):
+		return "down", l.unwritable.Error()
+	case !l.up:
+		return "down", describeError(l.err)
+	case l.loading:
+		return "loading", "it lost its data or was too far behind"
+	case l.integrity.damage != nil:
+		return "out", l.integrity.damage.Error()
+	case l.r.snapshot().MayBeForeign(l.snapshot()):
+		return "out", "it is empty, so it may be the wrong store: waiting for " + l.record.Unheard +
+			" to answer; take a host that is gone out of the list"
+	case !l.record.Remembers && l.record.Left:
+		return "out", "it is the old primary: its address has moved, and DNS still gives this server the old one"
+	case !l.record.Remembers && l.record.Last == Last{}:
+		return "out", "it is empty"
+	case !l.record.Remembers && l.record.FailsOver:
+		return "out", "it failed over, was moved or restarted, and may lack the last changes"
+	case !l.record.Remembers:
+		return "out", "it was restarted or failed over, or somebody deleted something, and may lack the last changes"
+	case l.r.reign != nil && l.ballot.term == 0:
+		return "out", describeError(l.err)
+	}
+	return "up", l.record.Warning
+}
+
+// updateStatus brings the status up to date, and wakes whoever may have waited for it. The lock is held.
+func (l *link) updateStatus() {
+	state, reason := l.describe()
+	if state != l.status.State {
+		l.status.Since = time.Now()
+		// Until the node has been up, Ready returns what is wrong. A failed write has its own warning.
+		if l.logged.wasUp && l.unwritable == nil {
+			l.r.cfg.Log.Info("node is "+state, "node", l.node.Name(), "reason", reason)
+		}
+		l.logged.wasUp = l.logged.wasUp || state == "up"
+		l.logged.downReason = ""
+	} else if state == "down" && l.logged.wasUp && l.unwritable == nil {
+		l.logNewReason(reason)
+	}
+	l.status.State = state
+	l.status.Reason = reason
+	signal(l.r.wake)
+}
+
+// logNewReason logs why a node stays down. An outage often begins with no more than a closed connection, and only a
+// later attempt shows what to correct, such as a password. The lock is held.
+func (l *link) logNewReason(reason string) {
+	if time.Since(l.logged.reasonsSince) >= warnEvery {
+		l.logged.reasons = 0
+		l.logged.reasonsSince = time.Now()
+	}
+	if reason != l.logged.downReason && l.logged.reasons < reasonsMax {
+		l.r.cfg.Log.Warn("node is still down", "node", l.node.Name(), "reason", reason)
+		l.logged.downReason = reason
+		l.logged.reasons++
+	}
+}
+
+// describeError returns a short text for the error that ended a connection.
+func describeError(err error) string {
+	if err == nil {
+		return "not connected yet"
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Sprintf("no answer within %v", answerTimeout)
+	}
+	if cause := errno.Of(err); cause != 0 {
+		return cause.Error()
+	}
+	if dns, ok := errors.AsType[*net.DNSError](err); ok && dns.IsNotFound {
+		return "unknown host " + dns.Name
+	}
+	return err.Error()
+}
+
+// withSharedServer returns the record's warning, with one more if another node is on the same server. The lock is held.
+func (l *link) withSharedServer(record Record) string {
+	for _, other := range l.r.links {
+		if other != l && other.up && record.Server != "" && other.record.Server == record.Server {
+			warning := record.Warning + "; it is on the same server as " + other.node.Name() + ", so they fail together"
+			return strings.TrimPrefix(warning, "; ")
+		}
+	}
+	return record.Warning
+}
+
+// logWarnings logs what is wrong with a node that works. record is about to replace l.record. The lock is held.
+func (l *link) logWarnings(record Record) {
+	r := l.r
+	if record.Warning == "" {
+		l.logged.warning = ""
+	} else if record.Warning != l.logged.warning && time.Since(l.logged.warnedAt) >= warnEvery {
+		r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", record.Warning)
+		l.logged.warning = record.Warning
+		l.logged.warnedAt = time.Now()
+	}
+	firstPoll := l.record.Time.IsZero()
+	volatile := !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable
+	if firstPoll && len(r.links) == 1 && volatile {
+		r.cfg.Log.Warn("the only node may lose data in a restart or a failover. If a server stops at about that time, "+
+			"grants pause for the longest TTL in use. If all servers stop and no data is left, permitd starts empty "+
+			"and without a pause, so permits may be held twice. To avoid both, use three nodes, "+
+			"or one that has no replica, appendonly yes and appendfsync always", "node", l.node.Name())
+	}
+}
