@@ -11,8 +11,8 @@ import (
 
 // These tests are about replicas that stop, start or find the address late, at about the time of a loss of data.
 
-// leaves has a follower say goodbye and stop. The leader then lists no followers.
-func (p *player) leaves(leader *player, alter ...func(*quorum.Goodbye)) {
+// retireAndStop has a follower say goodbye and stop. The leader then lists no followers.
+func (p *scriptedReplica) retireAndStop(leader *scriptedReplica, alter ...func(*quorum.Goodbye)) {
 	p.s.Helper()
 	goodbye := p.Retire()
 	if goodbye == nil {
@@ -21,93 +21,93 @@ func (p *player) leaves(leader *player, alter ...func(*quorum.Goodbye)) {
 	for _, change := range alter {
 		change(goodbye)
 	}
-	leader.last.Dismiss(*goodbye)
+	leader.lastReign.Dismiss(*goodbye)
 	synctest.Wait()
-	p.dies()
-	leader.lists()
+	p.crash()
+	leader.listFollowers()
 }
 
 func TestAFollowerThatSaidGoodbyeNeedNotVouch(t *testing.T) {
 	t.Run("one node", func(t *testing.T) {
-		play(t, func(s *stage) {
-			leader, follower, failOver := s.pair()
-			follower.leaves(leader.player)
+		runScenario(t, func(s *scenario) {
+			leader, follower, failOver := s.startLeaderAndFollower()
+			follower.retireAndStop(leader.scriptedReplica)
 			failOver()
-			s.expectSkip(leader.player)
+			s.expectSkippedPause(leader.scriptedReplica)
 		})
 	})
 	t.Run("three nodes, and it led before the leader took over", func(t *testing.T) {
-		play(t, func(s *stage) {
-			former, leader := s.live("former"), s.live("leader")
-			former.cut(all...)
+		runScenario(t, func(s *scenario) {
+			former, leader := s.startReplica("former"), s.startReplica("leader")
+			former.disconnect(all...)
 			time.Sleep(5 * time.Second)
 			leader.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
-			leader.lists("former")
-			former.mend(all...)
+			leader.listFollowers("former")
+			former.reconnect(all...)
 			time.Sleep(time.Second)
-			former.leaves(leader)
+			former.retireAndStop(leader)
 			s.wipe(all...)
-			s.expectSkip(leader)
+			s.expectSkippedPause(leader)
 		})
 	})
 }
 
 func TestAGoodbyeDoesNotCountWithoutEveryCondition(t *testing.T) {
-	for name, stop := range map[string]func(leader, follower server){
-		"no commit follows": func(leader, follower server) {
+	for name, stop := range map[string]func(leader, follower oneNodeReplica){
+		"no commit follows": func(leader, follower oneNodeReplica) {
 			leader.hold("write", a)
-			follower.leaves(leader.player)
+			follower.retireAndStop(leader.scriptedReplica)
 		},
-		"it was meant for another leader": func(leader, follower server) {
-			follower.leaves(leader.player, func(g *quorum.Goodbye) { g.Leader = "other" })
+		"it was meant for another leader": func(leader, follower oneNodeReplica) {
+			follower.retireAndStop(leader.scriptedReplica, func(g *quorum.Goodbye) { g.Leader = "other" })
 		},
-		"the follower saw a newer term": func(leader, follower server) {
-			follower.leaves(leader.player, func(g *quorum.Goodbye) { g.Newest++ })
+		"the follower saw a newer term": func(leader, follower oneNodeReplica) {
+			follower.retireAndStop(leader.scriptedReplica, func(g *quorum.Goodbye) { g.Newest++ })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(s *stage) {
-				leader, follower, failOver := s.pair()
+			runScenario(t, func(s *scenario) {
+				leader, follower, failOver := s.startLeaderAndFollower()
 				stop(leader, follower)
 				failOver()
-				leader.mend(a)
-				s.expectLoss(time.Hour)
+				leader.reconnect(a)
+				s.expectPauseAfterLoss(time.Hour)
 			})
 		})
 	}
 }
 
 func TestAFollowerThatLedOnAnotherPrimaryStaysAPeer(t *testing.T) {
-	play(t, func(s *stage) {
-		leader, follower := s.twoPrimaries()
+	runScenario(t, func(s *scenario) {
+		leader, follower := s.splitAcrossTwoPrimaries()
 		follower.moveTo(a)
 		time.Sleep(3 * time.Second)
-		follower.leaves(leader.player)
+		follower.retireAndStop(leader.scriptedReplica)
 		s.wipe(a)
-		s.expectLoss(time.Hour)
+		s.expectPauseAfterLoss(time.Hour)
 	})
 }
 
 func TestAReplicaThatSaidGoodbyeNeverLeads(t *testing.T) {
-	play(t, func(s *stage) {
-		leader, follower, _ := s.pair()
+	runScenario(t, func(s *scenario) {
+		leader, follower, _ := s.startLeaderAndFollower()
 		follower.Retire()
-		leader.dies()
+		leader.crash()
 		time.Sleep(10 * time.Second)
-		if follower.leads() {
+		if follower.isLeading() {
 			s.Error("the follower leads after its goodbye, want no leader")
 		}
 	})
 }
 
 func TestNeitherALeaderNorACandidateSaysGoodbye(t *testing.T) {
-	play(t, func(s *stage) {
-		leader, follower, _ := s.pair()
+	runScenario(t, func(s *scenario) {
+		leader, follower, _ := s.startLeaderAndFollower()
 		if got := leader.Retire(); got != nil {
 			s.Errorf("the leader says %+v, want no goodbye", got)
 		}
 		follower.hold("check", a)
-		leader.dies()
+		leader.crash()
 		for record(s.T, s.nodes[a]).Promised.Replica != "follower" {
 			time.Sleep(10 * time.Millisecond)
 		}
@@ -118,13 +118,13 @@ func TestNeitherALeaderNorACandidateSaysGoodbye(t *testing.T) {
 }
 
 func TestALeaderKeepsGoodbyesForAMinute(t *testing.T) {
-	play(t, func(s *stage) {
-		leader := s.serve("leader")
+	runScenario(t, func(s *scenario) {
+		leader := s.startOnOneNode("leader")
 		for i := range 10 {
 			id := fmt.Sprint("follower", i)
-			leader.lists(id)
-			leader.last.Dismiss(quorum.Goodbye{ID: id, Leader: "leader"})
-			leader.lists()
+			leader.listFollowers(id)
+			leader.lastReign.Dismiss(quorum.Goodbye{ID: id, Leader: "leader"})
+			leader.listFollowers()
 			time.Sleep(25 * time.Second)
 		}
 		if got := leader.PeersKept(); got != 3 {
@@ -134,7 +134,7 @@ func TestALeaderKeepsGoodbyesForAMinute(t *testing.T) {
 }
 
 // moveAddress has node b take over from a, which stays writable but is put out. These replicas find b at once.
-func (s *stage) moveAddress(servers ...server) {
+func (s *scenario) moveAddress(servers ...oneNodeReplica) {
 	s.nodes[b].Restart(s.nodes[a].Snapshot())
 	s.nodes[a].DeleteKey(quorum.KeySecret)
 	for _, p := range servers {
@@ -145,19 +145,19 @@ func (s *stage) moveAddress(servers ...server) {
 func TestANewReplicaWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T) {
 	for _, stale := range []time.Duration{9 * time.Second, 59 * time.Second} {
 		t.Run(stale.String(), func(t *testing.T) {
-			play(t, func(s *stage) {
-				leader, follower, _ := s.pair()
+			runScenario(t, func(s *scenario) {
+				leader, follower, _ := s.startLeaderAndFollower()
 				s.moveAddress(leader, follower)
-				s.expectSkip(leader.player)
+				s.expectSkippedPause(leader.scriptedReplica)
 				leader.write(quorum.Entry{"x", "newer"})
-				fresh := s.serve("fresh")
+				fresh := s.startOnOneNode("fresh")
 				fresh.address.left.Store(s.nodes[a])
 				time.Sleep(stale - 3*time.Second)
-				if fresh.leads() {
+				if fresh.isLeading() {
 					s.Error("the new replica leads on the old primary, want it to wait")
 				}
 				fresh.moveTo(b)
-				if got := s.expectPause(0); got != leader.player || s.nodes[b].State()["x"] != "newer" {
+				if got := s.expectPause(0); got != leader.scriptedReplica || s.nodes[b].State()["x"] != "newer" {
 					s.Errorf("%s leads with x=%s, want the leader with x=newer", got.name, s.nodes[b].State()["x"])
 				}
 			})
@@ -175,14 +175,14 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 		"the last leader is still on": {left: true, want: time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(s *stage) {
-				leader, follower, _ := s.pair()
+			runScenario(t, func(s *scenario) {
+				leader, follower, _ := s.startLeaderAndFollower()
 				if test.left {
 					leader.address.left.Store(s.nodes[a])
 					follower.address.left.Store(s.nodes[a])
 				}
 				if test.leaderDies {
-					leader.dies()
+					leader.crash()
 				}
 				s.moveAddress()
 				began := time.Now()
@@ -197,32 +197,33 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 	}
 }
 
-// exchange has a follower and the leader tell each other of the losses and pauses that they know. With a new pause, the
-// leader's reign ends.
-func (p *player) exchange(leader *player) {
-	p.mend(all...)
+// exchangeSkips has a follower and the leader tell each other of the losses and pauses that they know. With a new
+// pause, the leader's reign ends.
+func (p *scriptedReplica) exchangeSkips(leader *scriptedReplica) {
+	p.reconnect(all...)
 	p.MergeSkips(leader.MergeSkips(p.MergeSkips(nil)))
 }
 
 // expectNoNewPause has the operator end the pause, and then the replica come back.
-func (s *stage) expectNoNewPause(returning *player) {
+func (s *scenario) expectNoNewPause(returning *scriptedReplica) {
 	s.Helper()
 	leader := s.onlyLeader()
-	leader.last.EndRest()
+	leader.lastReign.EndRest()
 	leader.write(quorum.Entry{Key: quorum.KeyIncomplete})
-	returning.exchange(leader)
-	if state := s.expectPause(0).last.State(); !leader.leads() || s.nodes[a].State()[quorum.KeyIncomplete] != "" {
+	returning.exchangeSkips(leader)
+	state := s.expectPause(0).lastReign.State()
+	if !leader.isLeading() || s.nodes[a].State()[quorum.KeyIncomplete] != "" {
 		s.Errorf("got a new reign with %v, want the budgets to stay as they are", state)
 	}
 }
 
 // missLoss has the nodes lose a lease of an hour while all who saw it are cut off.
-func (s *stage) missLoss() (leader, follower *player) {
-	leader, follower = s.live("leader"), s.live("follower")
+func (s *scenario) missLoss() (leader, follower *scriptedReplica) {
+	leader, follower = s.startReplica("leader"), s.startReplica("follower")
 	leader.write(ttl(time.Hour))
-	s.reconnect()
-	leader.cut(all...)
-	follower.cut(all...)
+	s.awaitReconnects()
+	leader.disconnect(all...)
+	follower.disconnect(all...)
 	s.wipe(all...)
 	return leader, follower
 }
@@ -230,15 +231,15 @@ func (s *stage) missLoss() (leader, follower *player) {
 func TestALossThatPassedForAFirstStartCausesOnePause(t *testing.T) {
 	for _, first := range []string{"leader", "follower"} {
 		t.Run("the "+first+" comes back first", func(t *testing.T) {
-			play(t, func(s *stage) {
+			runScenario(t, func(s *scenario) {
 				early, late := s.missLoss()
 				if first == "follower" {
 					early, late = late, early
 				}
-				fresh := s.live("fresh")
+				fresh := s.startReplica("fresh")
 				s.expectPause(0)
-				early.exchange(fresh)
-				s.expectLoss(time.Hour)
+				early.exchangeSkips(fresh)
+				s.expectPauseAfterLoss(time.Hour)
 				s.expectNoNewPause(late)
 			})
 		})
@@ -246,42 +247,42 @@ func TestALossThatPassedForAFirstStartCausesOnePause(t *testing.T) {
 }
 
 func TestAReplicaThatMissedAColdStartPausesOnlyForALongerTTL(t *testing.T) {
-	play(t, func(s *stage) {
-		leader, early, late := s.live("leader"), s.live("early"), s.live("late")
+	runScenario(t, func(s *scenario) {
+		leader, early, late := s.startReplica("leader"), s.startReplica("early"), s.startReplica("late")
 		leader.write(ttl(time.Minute))
 		time.Sleep(time.Minute) // The secret survives, so the loss shows only by the smaller number of batches.
-		early.cut(all...)
-		late.cut(all...)
+		early.disconnect(all...)
+		late.disconnect(all...)
 		leader.hold("record", c)
-		s.reconnect()
+		s.awaitReconnects()
 		leader.write(ttl(time.Hour))
-		leader.let("record", c) // The leader's last poll does not show the lease.
-		leader.cut(all...)
+		leader.deliverHeld("record", c) // The leader's last poll does not show the lease.
+		leader.disconnect(all...)
 		s.wipe(all...)
-		early.mend(all...)
-		s.expectLoss(time.Minute)
+		early.reconnect(all...)
+		s.expectPauseAfterLoss(time.Minute)
 		s.expectNoNewPause(late)
-		leader.exchange(early)
-		s.expectLoss(time.Hour)
+		leader.exchangeSkips(early)
+		s.expectPauseAfterLoss(time.Hour)
 	})
 }
 
 func TestEachLossThatPassedForAFirstStartCausesItsOwnPause(t *testing.T) {
 	for name, termsAhead := range map[string]int64{"terms follow the clock": 0, "the first terms ran ahead": 1000} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(s *stage) {
+			runScenario(t, func(s *scenario) {
 				s.term += termsAhead
-				s.before()
-				witness := s.enter("witness")
+				s.seedOldValue()
+				witness := s.startManualReplica("witness")
 				for i := range 2 {
-					witness.cut(all...)
+					witness.disconnect(all...)
 					s.wipe(all...)
-					fresh := s.live(fmt.Sprint("fresh", i))
-					witness.exchange(fresh)
-					s.expectLoss(30 * time.Second)
-					witness.exchange(fresh)
-					s.reconnect()
-					fresh.dies()
+					fresh := s.startReplica(fmt.Sprint("fresh", i))
+					witness.exchangeSkips(fresh)
+					s.expectPauseAfterLoss(30 * time.Second)
+					witness.exchangeSkips(fresh)
+					s.awaitReconnects()
+					fresh.crash()
 				}
 			})
 		})
@@ -290,42 +291,42 @@ func TestEachLossThatPassedForAFirstStartCausesItsOwnPause(t *testing.T) {
 
 // The pause that the witness knows of has a larger term than all that come after it.
 func TestAPauseDoesNotPayForALaterLossInASmallerTerm(t *testing.T) {
-	play(t, func(s *stage) {
-		witness := s.enter("witness")
+	runScenario(t, func(s *scenario) {
+		witness := s.startManualReplica("witness")
 		known := witness.MergeSkips([]quorum.Skip{{Term: s.term + 1000, Paid: time.Hour}})
-		s.before()
-		s.reconnect()
-		witness.cut(all...)
+		s.seedOldValue()
+		s.awaitReconnects()
+		witness.disconnect(all...)
 		s.wipe(all...)
-		fresh := s.live("fresh")
-		witness.exchange(fresh)
-		if got := s.expectLoss(30 * time.Second).last.Term(); got <= known[0].Term {
+		fresh := s.startReplica("fresh")
+		witness.exchangeSkips(fresh)
+		if got := s.expectPauseAfterLoss(30 * time.Second).lastReign.Term(); got <= known[0].Term {
 			s.Errorf("got the term %d, want one above that of the pause, %d", got, known[0].Term)
 		}
 	})
 }
 
 func TestAReplicaThatMissedALossPausesWhenItIsElectedItself(t *testing.T) {
-	play(t, func(s *stage) {
+	runScenario(t, func(s *scenario) {
 		_, follower := s.missLoss()
-		fresh := s.live("fresh")
+		fresh := s.startReplica("fresh")
 		fresh.Close()
-		fresh.dead = true
-		follower.mend(all...)
-		s.expectLoss(time.Hour)
+		fresh.stopped = true
+		follower.reconnect(all...)
+		s.expectPauseAfterLoss(time.Hour)
 	})
 }
 
 func TestAReplicaThatPausesForALossDoesNotWarnThatItMissedIt(t *testing.T) {
-	play(t, func(s *stage) {
-		var log logbook
-		leader := s.live("leader")
-		s.join("follower", quorum.Open, log.attach)
+	runScenario(t, func(s *scenario) {
+		var log warningCounter
+		leader := s.startReplica("leader")
+		s.openReplica("follower", quorum.Open, log.attach)
 		leader.write(ttl(time.Hour))
-		s.reconnect()
-		leader.dies()
+		s.awaitReconnects()
+		leader.crash()
 		s.wipe(all...)
-		s.expectLoss(time.Hour)
+		s.expectPauseAfterLoss(time.Hour)
 		if got := log.lossWarnings.Load(); got != 0 {
 			s.Errorf("got %d warnings, want none", got)
 		}
@@ -333,8 +334,8 @@ func TestAReplicaThatPausesForALossDoesNotWarnThatItMissedIt(t *testing.T) {
 }
 
 func TestAReplicaThatMissedARestoreOrAMoveCausesNoPause(t *testing.T) {
-	for name, offline := range map[string]func(s *stage) error{
-		"a restore": func(s *stage) error {
+	for name, offline := range map[string]func(s *scenario) error{
+		"a restore": func(s *scenario) error {
 			s.wipe(all...)
 			_, err := quorum.Restore(s.Context(), quorum.RestoreConfig{
 				Nodes: s.wired(nil), Check: readable, Salvage: true,
@@ -342,19 +343,19 @@ func TestAReplicaThatMissedARestoreOrAMoveCausesNoPause(t *testing.T) {
 			})
 			return err
 		},
-		"a move": func(s *stage) error {
+		"a move": func(s *scenario) error {
 			return quorum.Move(s.Context(), quorum.MoveConfig{From: s.wired(nil), To: s.wired(nil)})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(s *stage) {
-				old := s.live("old")
+			runScenario(t, func(s *scenario) {
+				old := s.startReplica("old")
 				old.write(ttl(time.Hour))
-				old.cut(all...)
+				old.disconnect(all...)
 				if err := offline(s); err != nil {
 					s.Fatal(err)
 				}
-				s.live("next")
+				s.startReplica("next")
 				s.expectNoNewPause(old)
 			})
 		})

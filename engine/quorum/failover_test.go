@@ -14,26 +14,34 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// distant is a round-trip time, give or take a tenth. A page of the state takes perPage more.
-func distant(rtt, perPage time.Duration) quorumtest.Fault {
+// latency delays each call by a round-trip time, give or take a tenth. A new connection takes two round trips more, and
+// a page of the state takes perPage more.
+func latency(rtt, perPage time.Duration) quorumtest.Fault {
 	return func(_ context.Context, op string, deliver func() error) error {
 		time.Sleep(rtt*4/10 + rand.N(rtt/5))
-		defer time.Sleep(rtt/2 + map[string]time.Duration{"connect": 2 * rtt, "read": perPage}[op])
+		replyDelay := rtt / 2
+		switch op {
+		case "connect":
+			replyDelay += 2 * rtt
+		case "read":
+			replyDelay += perPage
+		}
+		defer time.Sleep(replyDelay)
 		return deliver()
 	}
 }
 
-// delayed makes a replica's nodes distant.
-func delayed(rtt, perPage time.Duration) func(*quorum.Config) {
+// withLatency puts the latency on a replica's calls to all nodes.
+func withLatency(rtt, perPage time.Duration) func(*quorum.Config) {
 	return func(cfg *quorum.Config) {
 		for _, node := range cfg.Nodes {
-			node.(*quorumtest.Wire).Set(distant(rtt, perPage))
+			node.(*quorumtest.Wire).Set(latency(rtt, perPage))
 		}
 	}
 }
 
-// reportTo sends the reigns of several replicas to one channel.
-func reportTo(reigns chan *quorum.Reign) func(*quorum.Config) {
+// sendReignsTo sends the reigns of several replicas to one channel.
+func sendReignsTo(reigns chan *quorum.Reign) func(*quorum.Config) {
 	return func(cfg *quorum.Config) {
 		cfg.Lead = func(reign *quorum.Reign) {
 			reigns <- reign
@@ -42,7 +50,8 @@ func reportTo(reigns chan *quorum.Reign) func(*quorum.Config) {
 	}
 }
 
-func ballast(n int) (entries []quorum.Entry) {
+// fillerEntries returns n entries, which only make the state large.
+func fillerEntries(n int) (entries []quorum.Entry) {
 	for i := range n {
 		entries = append(entries, quorum.Entry{Key: "ballast/" + strconv.Itoa(i), Value: "x"})
 	}
@@ -62,30 +71,37 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 	testenv.Long(t)
 	const ms = time.Millisecond
 	for _, test := range []struct {
-		rtt, perPage  time.Duration
-		entries, left int
-		within        time.Duration
+		name               string
+		rtt, perPage       time.Duration
+		entries, followers int
+		within             time.Duration
 	}{
-		{40 * ms, 0, 100_000, 2, 4 * time.Second},
-		{150 * ms, 0, 20_000, 1, 7 * time.Second},
-		{150 * ms, 0, 20_000, 2, 7 * time.Second},
-		{150 * ms, 0, 20_000, 5, 7 * time.Second},
-		{10 * ms, time.Second, 10_000, 2, 15 * time.Second}, // reading takes longer than any replica waits in silence
+		{name: "a very large state", rtt: 40 * ms, entries: 100_000, followers: 2, within: 4 * time.Second},
+		{name: "one distant follower", rtt: 150 * ms, entries: 20_000, followers: 1, within: 7 * time.Second},
+		{name: "two distant followers", rtt: 150 * ms, entries: 20_000, followers: 2, within: 7 * time.Second},
+		{name: "five distant followers", rtt: 150 * ms, entries: 20_000, followers: 5, within: 7 * time.Second},
+		{
+			name: "reading takes longer than the election timeout",
+			rtt:  10 * ms, perPage: time.Second, entries: 10_000, followers: 2, within: 15 * time.Second,
+		},
 	} {
-		t.Run(fmt.Sprint(test.rtt, " ", test.entries, " entries ", test.left, " left"), func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				c, reigns := newCluster(t, 3), make(chan *quorum.Reign, 100)
+				c := newCluster(t, 3)
+				reigns := make(chan *quorum.Reign, 100)
 				old := c.start("old")
 				defer old.Close()
-				reign := old.leads(t)
-				write(t, reign, ballast(test.entries)...)
-				for i := range test.left {
-					defer c.start(fmt.Sprint("r", i), delayed(test.rtt, test.perPage), reportTo(reigns)).Close()
+				reign := old.awaitReign(t)
+				write(t, reign, fillerEntries(test.entries)...)
+				for i := range test.followers {
+					defer c.start(fmt.Sprint("r", i), withLatency(test.rtt, test.perPage), sendReignsTo(reigns)).Close()
 					time.Sleep(rand.N(250 * ms))
 				}
 				time.Sleep(2 * time.Second)
+
 				old.cutOffNodeByNode(reign) // So one node must be reloaded, too.
 				killed := time.Now()
+
 				select {
 				case next := <-reigns:
 					t.Log(time.Since(killed))
@@ -95,7 +111,8 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 				case <-time.After(test.within):
 					t.Fatal("no leader within", test.within)
 				}
-				if time.Sleep(5 * time.Second); len(reigns) > 0 {
+				time.Sleep(5 * time.Second)
+				if len(reigns) > 0 {
 					t.Error("the new leader was replaced")
 				}
 			})
@@ -105,28 +122,36 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 
 func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		c, reigns := newCluster(t, 3), make(chan *quorum.Reign, 100)
+		c := newCluster(t, 3)
+		reigns := make(chan *quorum.Reign, 100)
 		for _, name := range []string{"a", "b"} {
-			defer c.start(name, reportTo(reigns)).Close()
+			defer c.start(name, sendReignsTo(reigns)).Close()
 			time.Sleep(2 * time.Second)
 		}
 		reign := <-reigns
-		for range 2 { // outages
+		for range 2 { // A leader that is reached again makes room for a second round of attempts.
 			reign.SetSolo(false)
-			if time.Sleep(time.Minute); len(reigns) > 0 {
+			time.Sleep(time.Minute)
+			if len(reigns) > 0 {
 				t.Fatal("a leader that is reached was replaced")
 			}
-			for range 2 { // each replica tries
+
+			// Each of the two replicas takes over once from a leader that nobody reaches.
+			for range 2 {
 				reign.SetSolo(true)
-				if time.Sleep(5 * time.Second); len(reigns) != 1 {
+				time.Sleep(5 * time.Second)
+				if len(reigns) != 1 {
 					t.Fatalf("%d replicas took over, want 1", len(reigns))
 				}
-				if reign = <-reigns; reign.Why() != "unreachable" {
+				reign = <-reigns
+				if reign.Why() != "unreachable" {
 					t.Errorf("the cause of the election is %q, want unreachable", reign.Why())
 				}
 			}
+
 			reign.SetSolo(true)
-			if time.Sleep(time.Minute); len(reigns) > 0 {
+			time.Sleep(time.Minute)
+			if len(reigns) > 0 {
 				t.Fatal("replicas that do not reach each other go on taking turns")
 			}
 		}
@@ -138,20 +163,25 @@ func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
 		c := newCluster(t, 3)
 		a := c.start("a")
 		defer a.Close()
-		reign, b := a.leads(t), c.start("b")
+		reign := a.awaitReign(t)
+		b := c.start("b")
 		defer b.Close()
 		time.Sleep(2 * time.Second)
 		leader, _ := b.Leader()
+
 		b.Suspect(leader)
 		reign.Reassure()
-		if time.Sleep(time.Minute); len(b.terms) > 0 {
+		time.Sleep(time.Minute)
+		if len(b.reigns) > 0 {
 			t.Fatal("a leader that writes was replaced")
 		}
+
 		for _, wire := range a.wires {
 			wire.Set(quorumtest.Silence)
 		}
 		b.Suspect(leader)
-		if time.Sleep(300 * time.Millisecond); len(b.terms) == 0 {
+		time.Sleep(300 * time.Millisecond)
+		if len(b.reigns) == 0 {
 			t.Error("a dead leader was not replaced")
 		}
 	})
@@ -159,11 +189,12 @@ func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
 
 func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		c, reigns := newCluster(t, 3), make(chan *quorum.Reign, 100)
+		c := newCluster(t, 3)
+		reigns := make(chan *quorum.Reign, 100)
 		old := c.start("old")
-		old.leads(t)
-		for i := range 3 { // each is nearest to another node
-			r := c.start(fmt.Sprint("r", i), reportTo(reigns))
+		old.awaitReign(t)
+		for i := range 3 { // Each replica is nearest to another node, and so gets one vote.
+			r := c.start(fmt.Sprint("r", i), sendReignsTo(reigns))
 			defer r.Close()
 			for n, wire := range r.wires {
 				wire.Set(func(_ context.Context, op string, deliver func() error) error {
@@ -175,8 +206,11 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 			}
 		}
 		time.Sleep(2 * time.Second)
+
 		old.Close()
-		if time.Sleep(500 * time.Millisecond); len(reigns) != 1 {
+		time.Sleep(500 * time.Millisecond)
+
+		if len(reigns) != 1 {
 			t.Errorf("%d leaders, want 1", len(reigns))
 		}
 	})
@@ -186,50 +220,55 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 	const ms = time.Millisecond
 	for _, test := range []struct {
+		name           string
 		leaders        int
 		rtt            time.Duration
-		sending, reply time.Duration // of a part, as with a large state; the node shows it in between
+		sending, reply time.Duration // These delay each part of a reload, before and after the node takes it.
 	}{
-		{2, 40 * ms, 0, 900 * ms},
-		{2, 150 * ms, 0, 900 * ms},
-		{2, 2 * ms, 900 * ms, 0},
-		{3, 40 * ms, 900 * ms, 0},
-		{3, 150 * ms, 900 * ms, 0},
+		{name: "two leaders with slow replies", leaders: 2, rtt: 40 * ms, reply: 900 * ms},
+		{name: "two distant leaders with slow replies", leaders: 2, rtt: 150 * ms, reply: 900 * ms},
+		{name: "two near leaders that send slowly", leaders: 2, rtt: 2 * ms, sending: 900 * ms},
+		{name: "three leaders that send slowly", leaders: 3, rtt: 40 * ms, sending: 900 * ms},
+		{name: "three distant leaders that send slowly", leaders: 3, rtt: 150 * ms, sending: 900 * ms},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
-			c := newCluster(t, 3)
-			reigns := make(chan *quorum.Reign, 100)
-			slowReload := func(ctx context.Context, op string, deliver func() error) error {
-				if op == "put" {
-					time.Sleep(test.sending)
-					defer time.Sleep(test.reply)
+		t.Run(test.name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				c := newCluster(t, 3)
+				reigns := make(chan *quorum.Reign, 100)
+				slowReload := func(ctx context.Context, op string, deliver func() error) error {
+					if op == "put" {
+						time.Sleep(test.sending)
+						defer time.Sleep(test.reply)
+					}
+					return latency(test.rtt, 0)(ctx, op, deliver)
 				}
-				return distant(test.rtt, 0)(ctx, op, deliver)
-			}
-			var former []*replica
-			for i := range test.leaders {
-				r := c.start(fmt.Sprint("r", i), reportTo(reigns))
-				defer r.Close()
-				write(t, <-reigns, ballast(6000)...)
-				for _, w := range r.wires {
-					w.Set(quorumtest.Silence)
+				var former []*replica
+				for i := range test.leaders {
+					r := c.start(fmt.Sprint("r", i), sendReignsTo(reigns))
+					defer r.Close()
+					write(t, <-reigns, fillerEntries(6000)...)
+					for _, w := range r.wires {
+						w.Set(quorumtest.Silence)
+					}
+					former = append(former, r)
 				}
-				former = append(former, r)
-			}
-			time.Sleep(5 * time.Second)
-			for _, node := range c.nodes {
-				node.Restart(quorum.Snapshot{})
-			}
-			for _, r := range former {
-				for _, w := range r.wires {
-					w.Set(slowReload)
+				time.Sleep(5 * time.Second)
+
+				for _, node := range c.nodes {
+					node.Restart(quorum.Snapshot{})
 				}
-			}
-			select {
-			case <-reigns:
-			case <-time.After(30 * time.Second):
-				t.Errorf("%v: nobody leads: %+v", test, former[0].Nodes())
-			}
+				for _, r := range former {
+					for _, w := range r.wires {
+						w.Set(slowReload)
+					}
+				}
+
+				select {
+				case <-reigns:
+				case <-time.After(30 * time.Second):
+					t.Errorf("nobody leads after 30s: %+v", former[0].Nodes())
+				}
+			})
 		})
 	}
 }
@@ -240,9 +279,9 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 		c := newCluster(t, 3)
 		old := c.start("old")
 		defer old.Close()
-		reign := old.leads(t)
-		write(t, reign, ballast(10_000)...)
-		next := c.start("next", delayed(rtt, perPage))
+		reign := old.awaitReign(t)
+		write(t, reign, fillerEntries(10_000)...)
+		next := c.start("next", withLatency(rtt, perPage))
 		defer next.Close()
 		time.Sleep(2 * time.Second)
 
@@ -256,9 +295,9 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 			return deliver()
 		})
 		time.Sleep(5 * time.Second)
-		next.wires[2].Set(distant(rtt/5, perPage))
+		next.wires[2].Set(latency(rtt/5, perPage))
 
-		reign = next.leads(t)
+		reign = next.awaitReign(t)
 		if took := time.Since(killed); took > 15*time.Second {
 			t.Errorf("the failover took %v, want at most 15s, which is enough to read the state once", took)
 		}
@@ -266,6 +305,6 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 		// The late node has joined, so the leader can do without another one.
 		time.Sleep(5 * time.Second)
 		next.wires[0].Set(quorumtest.Silence)
-		write(t, reign, ballast(1)...)
+		write(t, reign, fillerEntries(1)...)
 	})
 }

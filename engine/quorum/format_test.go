@@ -34,7 +34,7 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 		nodes.nodes[a].Forget()
 		r := nodes.start("r")
 		defer r.Close()
-		old := r.leads(t)
+		old := r.awaitReign(t)
 		follower := nodes.start("follower")
 		defer follower.Close()
 		expect := func(format int, name string) {
@@ -50,9 +50,12 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 		expect(2, "a b c")
 		r.wires[c].Set(quorumtest.Silence)
 		old.Upgrade()
-		if next := r.leads(t); old.Format() != 2 || next.Format() != 6 || next.State()["lease"] != "held" || next.RestsUntil() != 0 {
-			t.Errorf("format %d, then %d with state %v and pause until %v; want 2, then 6 with lease=held and no pause",
-				old.Format(), next.Format(), next.State(), next.RestsUntil())
+		next := r.awaitReign(t)
+		if old.Format() != 2 || next.Format() != 6 {
+			t.Errorf("format %d, then %d; want 2, then 6", old.Format(), next.Format())
+		}
+		if next.State()["lease"] != "held" || next.RestsUntil() != 0 {
+			t.Errorf("state %v, pause until %v; want lease=held and no pause", next.State(), next.RestsUntil())
 		}
 		r.wires[c].Set(nil)
 		expect(6, "a b c; format 6")
@@ -74,9 +77,9 @@ func TestAnUpgradeTakesAlongNodesOfEachOlderFormat(t *testing.T) {
 		}
 		r := nodes.start("r", func(cfg *quorum.Config) { cfg.Nodes[c].(*quorumtest.Wire).Set(quorumtest.Silence) })
 		defer r.Close()
-		old := r.leads(t)
+		old := r.awaitReign(t)
 		old.Upgrade()
-		if next := r.leads(t); old.Format() != 3 || next.Format() != 6 {
+		if next := r.awaitReign(t); old.Format() != 3 || next.Format() != 6 {
 			t.Errorf("format %d, then %d; want 3, then 6", old.Format(), next.Format())
 		}
 		r.wires[c].Set(nil)
@@ -133,7 +136,8 @@ func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
 						<-r.Failed()
 						return
 					}
-					if reign := r.leads(t); reign.State()["lease"] != "held" || len(damaged) == 1 && reign.RestsUntil() != 0 {
+					reign := r.awaitReign(t)
+					if reign.State()["lease"] != "held" || len(damaged) == 1 && reign.RestsUntil() != 0 {
 						t.Errorf("state %v, pause until %v; want lease=held, and no pause if only one node is damaged",
 							reign.State(), reign.RestsUntil())
 					}
@@ -153,7 +157,7 @@ func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 3)
 		first := nodes.start("first")
-		reign := first.leads(t)
+		reign := first.awaitReign(t)
 		time.Sleep(time.Second)
 		first.wires[c].Set(quorumtest.Silence)
 		write(t, reign, heldLease...)
@@ -163,7 +167,7 @@ func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 		defer next.Close()
 		time.Sleep(20 * time.Second)
 		next.wires[b].Set(nil)
-		if state := next.leads(t).State(); state["lease"] != "held" {
+		if state := next.awaitReign(t).State(); state["lease"] != "held" {
 			t.Errorf("the next leader has the state %v, want lease=held", state)
 		}
 	})
@@ -188,7 +192,7 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 			first.Close()
 			next := nodes.start("next", seeded)
 			defer next.Close()
-			if state := next.leads(t).State(); state["lease"] != "held" || (calls == 1) != (filled > 0) {
+			if state := next.awaitReign(t).State(); state["lease"] != "held" || (calls == 1) != (filled > 0) {
 				t.Errorf("%d nodes were filled: %v after %d calls; want lease=held, and a single call exactly if a node was filled",
 					filled, state, calls)
 			}

@@ -16,160 +16,167 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// TestSimulationOfDataLoss wipes nodes at any moment, while replicas crash, stop, start and find the address late. It checks the promise in
-// doc.go, and learns what a replica has seen by listening on its connections. It also knows every grant that was committed, and so whether
-// a pause may be skipped or must come late.
+// TestSimulationOfDataLoss wipes nodes at any moment, while replicas crash, stop, start and find the address late. It
+// checks the promise in doc.go, and learns what a replica has seen by listening on its connections. It also knows every
+// grant that was committed, and so whether a pause may be skipped or must come late.
 func TestSimulationOfDataLoss(t *testing.T) {
 	testenv.Long(t)
 	var paused, skipped, goodbyes, stale, missed int
 	eachSeed(t, func(t *testing.T, seed uint64) {
-		q := simulateLoss(t, seed)
-		paused += q.owed
-		skipped += q.skipped
-		goodbyes += q.goodbyes
-		stale += q.stale
-		missed += q.missed
+		checker := simulateLoss(t, seed)
+		paused += checker.pausesOwed
+		skipped += checker.pausesSkipped
+		goodbyes += checker.goodbyes
+		stale += checker.staleStarts
+		missed += checker.missedGrants
 	})
 	t.Logf("%d cold starts owed a pause, and %d skipped it", paused, skipped)
-	t.Logf("%d followers said goodbye, %d replicas had a stale address, and %d grants were lost in a first start", goodbyes, stale, missed)
+	t.Logf("%d followers said goodbye, %d replicas had a stale address, and %d grants were lost in a first start",
+		goodbyes, stale, missed)
 	seeds := int(simSeeds.Count)
 	if seeds >= 10 && (skipped < seeds/2 || paused < seeds/2) {
 		t.Errorf("%d cold starts paused and %d skipped the pause, want at least %d of each", paused, skipped, seeds/2)
 	}
 }
 
-// inquest knows the true order of the states, and what each replica has seen of them.
-type inquest struct {
+// lossChecker knows the true order of the states, and what each replica has seen of them.
+type lossChecker struct {
 	t *testing.T
 
-	mu        sync.Mutex
-	order     map[quorum.Last]int // order numbers the batches as they first reach a node.
-	witnesses []*witness
-	allowed   time.Time // allowed is when grants may begin, unless data is lost again.
-	owed      int       // owed counts the cold starts that had to pause.
-	trace     []string
+	mu          sync.Mutex
+	order       map[quorum.Last]int // order numbers the batches as they first reach a node.
+	replicas    []*watchedReplica
+	pausedUntil time.Time // pausedUntil is when grants may begin, unless data is lost again.
+	pausesOwed  int       // pausesOwed counts the cold starts that had to pause.
+	trace       []string
 
-	grants    map[string]*witness // grants has the leaders of the committed grants that no loss has been declared for, by key.
-	lastGrant int
-	skipped   int // skipped counts the cold starts that skipped the pause.
+	// grants has the leaders of the committed grants that no loss has been declared for, by key.
+	grants        map[string]*watchedReplica
+	lastGrant     int
+	pausesSkipped int // pausesSkipped counts the cold starts that skipped the pause.
 
-	unpaid map[string]*witness // unpaid has the grants that a first start has lost, as grants has them, until a pause comes.
+	// unpaid has the grants that a first start has lost, as grants has them, until a pause comes.
+	unpaid map[string]*watchedReplica
 
-	goodbyes, stale, missed int // These count what the test logs.
+	goodbyes     int // goodbyes counts the followers that said goodbye.
+	staleStarts  int // staleStarts counts the replicas that started with a stale address.
+	missedGrants int // missedGrants counts the grants that a first start has lost.
 }
 
-// witness is one run of a replica.
-type witness struct {
+// watchedReplica is one run of a replica, with what the checker knows of it.
+type watchedReplica struct {
 	*replica
-	cut   []bool    // cut says which nodes it does not reach.
-	since time.Time // since is when it began to reach a majority. It is zero if it does not.
-	seen  []sighting
+	disconnected       []bool    // disconnected is set for each node that it does not reach.
+	reachesQuorumSince time.Time // reachesQuorumSince is when it began to reach a majority. It is zero if it does not.
+	seen               []seenState
 
-	listed map[string]time.Time // listed says when it last listed each of its followers.
-	reign  *quorum.Reign        // reign is its last one.
-	ledAt  time.Time            // ledAt is when that began.
+	listedAt map[string]time.Time // listedAt has when it last listed each of its followers.
+	reign    *quorum.Reign        // reign is its last one.
+	ledAt    time.Time            // ledAt is when that began.
 
 	oldPrimary *quorum.Memory // oldPrimary is where the address of its only node leads before staleUntil.
 	staleUntil time.Time
 }
 
-// sighting is a state that was newer than all that the witness had seen before.
-type sighting struct {
+// seenState is a state that was newer than all that the replica had seen before.
+type seenState struct {
 	at      time.Time
 	last    quorum.Last
 	longest time.Duration
 }
 
-func (q *inquest) note(format string, args ...any) {
-	q.trace = append(q.trace, time.Now().Format("04:05.000 ")+fmt.Sprintf(format, args...))
+func (lc *lossChecker) note(format string, args ...any) {
+	lc.trace = append(lc.trace, time.Now().Format("04:05.000 ")+fmt.Sprintf(format, args...))
 }
 
-// tap is a node whose connections tell the inquest what passes.
-type tap struct {
+// watchedNode is a node as one replica reaches it. Its connections report all records and writes to the checker.
+type watchedNode struct {
 	quorum.Node
-	q *inquest
-	w *witness
+	checker *lossChecker
+	replica *watchedReplica
 }
 
-type tappedConn struct {
+type watchedConn struct {
 	quorum.Conn
-	tap
+	watchedNode
 }
 
-func (t tap) Connect(ctx context.Context) (quorum.Conn, error) {
-	if time.Now().Before(t.w.staleUntil) {
-		conn, err := t.w.oldPrimary.Connect(ctx)
+func (t watchedNode) Connect(ctx context.Context) (quorum.Conn, error) {
+	if time.Now().Before(t.replica.staleUntil) {
+		conn, err := t.replica.oldPrimary.Connect(ctx)
 		return staleConn{conn, t}, err
 	}
 	conn, err := t.Node.Connect(ctx)
-	return tappedConn{conn, t}, err
+	return watchedConn{conn, t}, err
 }
 
 // staleConn leads to a primary that the other replicas have left.
 type staleConn struct {
 	quorum.Conn
-	tap
+	watchedNode
 }
 
 func (c staleConn) Record(ctx context.Context) (quorum.Record, error) {
-	if !time.Now().Before(c.w.staleUntil) {
-		return quorum.Record{}, errCut
+	if !time.Now().Before(c.replica.staleUntil) {
+		return quorum.Record{}, errDisconnected
 	}
 	record, err := c.Conn.Record(ctx)
 	record.Left = true
-	return shared(record, err)
+	return markShared(record, err)
 }
 
 func (c staleConn) Promise(_ context.Context, p quorum.Promise, _ quorum.Cluster) (quorum.Record, error) {
-	c.q.t.Errorf("%s campaigns on the old primary, want it to wait for the new address", p.Replica)
-	return quorum.Record{}, errCut
+	c.checker.t.Errorf("%s campaigns on the old primary, want it to wait for the new address", p.Replica)
+	return quorum.Record{}, errDisconnected
 }
 
-func (c tappedConn) Record(ctx context.Context) (quorum.Record, error) {
-	return c.see(c.Conn.Record(ctx))
+func (c watchedConn) Record(ctx context.Context) (quorum.Record, error) {
+	return c.noteRecord(c.Conn.Record(ctx))
 }
 
 // Promise counts as a sighting, because a vote shows a candidate the node's state as a poll does.
-func (c tappedConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
-	return c.see(c.Conn.Promise(ctx, p, cluster))
+func (c watchedConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
+	return c.noteRecord(c.Conn.Promise(ctx, p, cluster))
 }
 
-// see notes the state that a node shows to the witness, and passes the answer on.
-func (t tap) see(record quorum.Record, err error) (quorum.Record, error) {
-	t.q.mu.Lock()
-	defer t.q.mu.Unlock()
-	seen := t.w.seen
-	if err == nil && record.Remembers && (len(seen) == 0 || t.q.order[record.Last] > t.q.order[seen[len(seen)-1].last]) {
-		t.w.seen = append(seen, sighting{time.Now(), record.Last, record.Longest})
+// noteRecord notes the state that a node shows to the replica, and passes the answer on.
+func (t watchedNode) noteRecord(record quorum.Record, err error) (quorum.Record, error) {
+	t.checker.mu.Lock()
+	defer t.checker.mu.Unlock()
+	seen := t.replica.seen
+	isNewer := len(seen) == 0 || t.checker.order[record.Last] > t.checker.order[seen[len(seen)-1].last]
+	if err == nil && record.Remembers && isNewer {
+		t.replica.seen = append(seen, seenState{at: time.Now(), last: record.Last, longest: record.Longest})
 	}
-	return shared(record, err)
+	return markShared(record, err)
 }
 
-func (c tappedConn) Report(ctx context.Context, report quorum.Report, durable bool) error {
+func (c watchedConn) Report(ctx context.Context, report quorum.Report, durable bool) error {
 	return c.Conn.(quorum.Reporter).Report(ctx, report, durable)
 }
 
-func (c tappedConn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
-	c.q.number(last)
+func (c watchedConn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
+	c.checker.noteBatch(last)
 	return c.Conn.Write(ctx, p, prev, last, batch)
 }
 
-func (c tappedConn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {
-	c.q.number(last)
+func (c watchedConn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {
+	c.checker.noteBatch(last)
 	return c.Conn.End(ctx, p, parts, last)
 }
 
-func (q *inquest) number(last quorum.Last) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.order[last] == 0 {
-		q.order[last] = len(q.order) + 1
+// noteBatch gives a batch its place in the true order, unless it has one.
+func (lc *lossChecker) noteBatch(last quorum.Last) {
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
+	if lc.order[last] == 0 {
+		lc.order[last] = len(lc.order) + 1
 	}
 }
 
-// owedPause returns the longest TTL in the newest state that the witness saw before the term. If it saw several states while the cold
-// start was waiting, any of them may count.
-func (w *witness) owedPause(term int64, began time.Time) time.Duration {
+// owedPause returns the longest TTL in the newest state that the replica saw before the term. If it saw several states
+// while the cold start was waiting, any of them may count.
+func (w *watchedReplica) owedPause(term int64, began time.Time) time.Duration {
 	var owed time.Duration
 	for _, s := range w.seen {
 		switch {
@@ -182,166 +189,174 @@ func (w *witness) owedPause(term int64, began time.Time) time.Duration {
 	return owed
 }
 
-// check is called as a reign begins.
-func (q *inquest) check(leader *witness, name string, reign *quorum.Reign) {
+// checkPause checks that a reign which begins pauses for as long as is owed.
+func (lc *lossChecker) checkPause(leader *watchedReplica, name string, reign *quorum.Reign) {
 	pause, term := pauseOf(reign), reign.Term()
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.note("%s leads in term %d after %s, and pauses for %v", name, term, reign.Why(), pause)
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
+	lc.note("%s leads in term %d after %s, and pauses for %v", name, term, reign.Why(), pause)
 	leader.reign = reign
 	leader.ledAt = time.Now()
-	q.trackUnpaid(reign)
+	lc.trackUnpaid(reign)
 	if reign.SkippedPause() {
-		q.checkSkip(leader, reign)
+		lc.checkSkip(leader, reign)
 	} else if reign.Why() == "cold_start" {
-		maps.DeleteFunc(q.grants, func(key string, _ *witness) bool { return reign.State()[key] == "" })
-		began := time.Now().Add(-time.Second - 100*time.Millisecond) // The votes came a few round trips before the second.
+		maps.DeleteFunc(lc.grants, func(key string, _ *watchedReplica) bool { return reign.State()[key] == "" })
+		// The votes came a few round trips before the second that a cold start waits.
+		began := time.Now().Add(-time.Second - 100*time.Millisecond)
 		var owed time.Duration
-		for _, w := range q.witnesses {
-			if !w.since.IsZero() && w.since.Before(began) {
+		for _, w := range lc.replicas {
+			if !w.reachesQuorumSince.IsZero() && w.reachesQuorumSince.Before(began) {
 				owed = max(owed, w.owedPause(term, began))
 			}
 		}
 		if owed > 0 {
-			q.owed++
+			lc.pausesOwed++
 		}
-		q.allowed = began.Add(owed)
+		lc.pausedUntil = began.Add(owed)
 	}
-	if owed := time.Until(q.allowed); pause < owed {
-		q.t.Errorf("%s pauses for %v in term %d, but %v are owed", name, pause, term, owed)
+	if owed := time.Until(lc.pausedUntil); pause < owed {
+		lc.t.Errorf("%s pauses for %v in term %d, but %v are owed", name, pause, term, owed)
 	}
 }
 
 // trackUnpaid notes the grants that a reign has lost by taking the nodes for new, and those that it makes up for.
-func (q *inquest) trackUnpaid(reign *quorum.Reign) {
+func (lc *lossChecker) trackUnpaid(reign *quorum.Reign) {
 	state := reign.State()
 	if state[quorum.KeyIncomplete] != "" {
-		clear(q.unpaid)
+		clear(lc.unpaid)
 	} else if reign.Why() == "cold_start" && !reign.SkippedPause() {
-		q.missed += len(q.grants)
-		maps.Copy(q.unpaid, q.grants)
+		lc.missedGrants += len(lc.grants)
+		maps.Copy(lc.unpaid, lc.grants)
 	}
-	maps.DeleteFunc(q.unpaid, func(key string, _ *witness) bool { return state[key] != "" })
+	maps.DeleteFunc(lc.unpaid, func(key string, _ *watchedReplica) bool { return state[key] != "" })
 }
 
-// checkSkip allows a skipped pause to hide only the grants of a stranger: a replica that the leader did not list within a minute, and
-// that did not reach the nodes in time.
-func (q *inquest) checkSkip(leader *witness, reign *quorum.Reign) {
-	q.skipped++
-	for key, by := range q.grants {
+// checkSkip allows a skipped pause to hide only the grants of a stranger: a replica that the leader did not list within
+// a minute, and that did not reach the nodes in time.
+func (lc *lossChecker) checkSkip(leader *watchedReplica, reign *quorum.Reign) {
+	lc.pausesSkipped++
+	for key, by := range lc.grants {
 		if reign.State()[key] != "" {
 			continue
 		}
-		known := by == leader || time.Since(leader.listed[by.name]) < time.Minute
-		inTime := !by.since.IsZero() && time.Since(by.since) > 1100*time.Millisecond
+		known := by == leader || time.Since(leader.listedAt[by.name]) < time.Minute
+		inTime := !by.reachesQuorumSince.IsZero() && time.Since(by.reachesQuorumSince) > 1100*time.Millisecond
 		if known || inTime {
-			q.t.Errorf("%s skips the pause without %s of %s, which it knew: %t, and which was in time: %t",
+			lc.t.Errorf("%s skips the pause without %s of %s, which it knew: %t, and which was in time: %t",
 				leader.name, key, by.name, known, inTime)
 		}
-		q.note("the skip hides %s of %s", key, by.name)
-		delete(q.grants, key)
+		lc.note("the skip hides %s of %s", key, by.name)
+		delete(lc.grants, key)
 	}
 }
 
-// listFollowers stores which other replicas reach the nodes. Those stand for the ones that are connected to the leader, and
-// exchange their skips with it. If one of them has seen an unpaid grant lost, the reign must commit nothing more.
-func (q *inquest) listFollowers(leader *witness, reign *quorum.Reign) {
-	q.mu.Lock()
+// listFollowers stores which other replicas reach the nodes. Those stand for the ones that are connected to the leader,
+// and exchange their skips with it. If one of them has seen an unpaid grant lost, the reign must commit nothing more.
+func (lc *lossChecker) listFollowers(leader *watchedReplica, reign *quorum.Reign) {
+	lc.mu.Lock()
 	var names []string
-	var informed []*witness
-	for _, w := range q.witnesses {
-		if w != leader && !w.since.IsZero() {
-			names = append(names, w.name)
-			if followed, _ := w.Leader(); followed.Announce == "http://"+leader.name {
-				w.MergeSkips(reign.MergeSkips(w.MergeSkips(nil)))
-				if !slices.Contains(w.cut, true) && time.Since(w.since) > time.Second && time.Since(leader.ledAt) > time.Second {
-					informed = append(informed, w)
-				}
-			}
+	var informed []*watchedReplica
+	for _, w := range lc.replicas {
+		if w == leader || w.reachesQuorumSince.IsZero() {
+			continue
+		}
+		names = append(names, w.name)
+		if followed, _ := w.Leader(); followed.Announce != "http://"+leader.name {
+			continue
+		}
+		w.MergeSkips(reign.MergeSkips(w.MergeSkips(nil)))
+		reachesAll := !slices.Contains(w.disconnected, true)
+		hadTimeToPoll := time.Since(w.reachesQuorumSince) > time.Second && time.Since(leader.ledAt) > time.Second
+		if reachesAll && hadTimeToPoll {
+			informed = append(informed, w)
 		}
 	}
-	q.mu.Unlock()
+	lc.mu.Unlock()
 	reign.Write([]quorum.Entry{{Key: quorum.KeyFollowers, Value: strings.Join(names, " ")}}, func() {
-		q.mu.Lock()
-		defer q.mu.Unlock()
+		lc.mu.Lock()
+		defer lc.mu.Unlock()
 		for _, name := range names {
-			leader.listed[name] = time.Now()
+			leader.listedAt[name] = time.Now()
 		}
-		for key, by := range q.unpaid {
+		for key, by := range lc.unpaid {
 			if by == leader || slices.Contains(informed, by) {
-				q.t.Errorf("a first start has lost %s of %s, which is back; %s goes on, want a pause", key, by.name, leader.name)
+				lc.t.Errorf("a first start has lost %s of %s, which is back; %s goes on, want a pause",
+					key, by.name, leader.name)
 			}
 		}
 	})
 }
 
 // grant writes a lease under a key of its own, and notes when that is committed.
-func (q *inquest) grant(leader *witness, reign *quorum.Reign, lasts time.Duration) {
-	q.mu.Lock()
-	q.lastGrant++
-	key := fmt.Sprint("grant/", q.lastGrant)
-	q.mu.Unlock()
+func (lc *lossChecker) grant(leader *watchedReplica, reign *quorum.Reign, lasts time.Duration) {
+	lc.mu.Lock()
+	lc.lastGrant++
+	key := fmt.Sprint("grant/", lc.lastGrant)
+	lc.mu.Unlock()
 	reign.Write([]quorum.Entry{ttl(lasts), {Key: key, Value: "1"}}, func() {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		q.grants[key] = leader
+		lc.mu.Lock()
+		defer lc.mu.Unlock()
+		lc.grants[key] = leader
 	})
 }
 
-// lead grants leases of changing lengths. As the engine does, it keeps the longest TTL during a pause, which it soon ends.
-func (q *inquest) lead(w *witness, name string, reign *quorum.Reign, random *rand.Rand) {
-	q.check(w, name, reign)
+// lead grants leases of changing lengths. As the engine does, it keeps the longest TTL during a pause, which it soon
+// ends.
+func (lc *lossChecker) lead(w *watchedReplica, name string, reign *quorum.Reign, random *rand.Rand) {
+	lc.checkPause(w, name, reign)
 	reign.Write([]quorum.Entry{{Key: quorum.KeyIncomplete}}, nil)
 	for {
-		q.listFollowers(w, reign)
+		lc.listFollowers(w, reign)
 		select {
 		case <-time.After(time.Duration(random.IntN(1500)) * time.Millisecond):
 		case <-reign.Done():
 			return
 		}
 		if pauseOf(reign) == 0 {
-			q.grant(w, reign, time.Duration(1+random.IntN(100))*time.Minute)
+			lc.grant(w, reign, time.Duration(1+random.IntN(100))*time.Minute)
 		} else if random.IntN(3) == 0 {
-			q.release(name + " resumes")
+			lc.clearOwedPause(name + " resumes")
 			reign.EndRest()
 		}
 	}
 }
 
-// release notes that no pause is owed any more. After a loss, the next cold start decides anew.
-func (q *inquest) release(why string) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.note("%s", why)
-	q.allowed = time.Time{}
+// clearOwedPause notes that no pause is owed any more. After a loss, the next cold start decides anew.
+func (lc *lossChecker) clearOwedPause(why string) {
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
+	lc.note("%s", why)
+	lc.pausedUntil = time.Time{}
 }
 
-// connect cuts a witness off from some nodes, or lets it reach them again.
-func (q *inquest) connect(w *witness, reaches bool, nodes ...int) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.note("%s reaches %v: %t", w.name, nodes, reaches)
+// setReachable cuts a replica off from some nodes, or lets it reach them again.
+func (lc *lossChecker) setReachable(w *watchedReplica, reaches bool, nodes ...int) {
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
+	lc.note("%s reaches %v: %t", w.name, nodes, reaches)
 	for _, n := range nodes {
-		w.cut[n] = !reaches
+		w.disconnected[n] = !reaches
 	}
-	if reached := slices.DeleteFunc(slices.Clone(w.cut), func(cut bool) bool { return cut }); len(reached) <= len(w.cut)/2 {
-		w.since = time.Time{}
-	} else if w.since.IsZero() || !reaches {
-		w.since = time.Now().Add(max(0, time.Until(w.staleUntil)))
+	reached := slices.DeleteFunc(slices.Clone(w.disconnected), func(cut bool) bool { return cut })
+	if len(reached) <= len(w.disconnected)/2 {
+		w.reachesQuorumSince = time.Time{}
+	} else if w.reachesQuorumSince.IsZero() || !reaches {
+		w.reachesQuorumSince = time.Now().Add(max(0, time.Until(w.staleUntil)))
 	}
 }
 
 // sayGoodbye has a follower tell its leader that it stops. It reports false if the replica is no follower.
-func (q *inquest) sayGoodbye(w *witness) bool {
+func (lc *lossChecker) sayGoodbye(w *watchedReplica) bool {
 	goodbye := w.Retire()
 	if goodbye == nil {
 		return false
 	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.note("%s says %+v", w.name, *goodbye)
-	q.goodbyes++
-	for _, leader := range q.witnesses {
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
+	lc.note("%s says %+v", w.name, *goodbye)
+	lc.goodbyes++
+	for _, leader := range lc.replicas {
 		if leader.reign != nil { // A goodbye is resent to the next leader, so any may get it.
 			leader.reign.Dismiss(*goodbye)
 		}
@@ -349,12 +364,17 @@ func (q *inquest) sayGoodbye(w *witness) bool {
 	return true
 }
 
-// start starts a replica whose calls take up to 5 ms each way. For the time stale, it finds a copy of the only node as it is now.
-func (q *inquest) start(c *cluster, name string, seed uint64, stale time.Duration) *witness {
-	w := &witness{cut: make([]bool, c.size), staleUntil: time.Now().Add(stale), listed: map[string]time.Time{}}
-	w.since = w.staleUntil
+// start starts a replica whose calls take up to 5 ms each way. For the time stale, it finds a copy of the only node as
+// it is now.
+func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Duration) *watchedReplica {
+	w := &watchedReplica{
+		disconnected: make([]bool, c.size),
+		staleUntil:   time.Now().Add(stale),
+		listedAt:     map[string]time.Time{},
+	}
+	w.reachesQuorumSince = w.staleUntil
 	if stale > 0 {
-		q.stale++
+		lc.staleStarts++
 		w.oldPrimary = quorum.NewMemory("old")
 		w.oldPrimary.Restart(c.nodes[0].Snapshot())
 		w.oldPrimary.DeleteKey(quorum.KeySecret)
@@ -364,84 +384,95 @@ func (q *inquest) start(c *cluster, name string, seed uint64, stale time.Duratio
 			wire := node.(*quorumtest.Wire)
 			wire.Set(func(_ context.Context, _ string, deliver func() error) error {
 				time.Sleep(rand.N(5 * time.Millisecond))
-				q.mu.Lock()
-				cut := w.cut[n]
-				q.mu.Unlock()
+				lc.mu.Lock()
+				cut := w.disconnected[n]
+				lc.mu.Unlock()
 				if cut {
-					return errCut
+					return errDisconnected
 				}
 				defer time.Sleep(rand.N(5 * time.Millisecond))
 				return deliver()
 			})
-			wire.Node = tap{wire.Node, q, w}
+			wire.Node = watchedNode{Node: wire.Node, checker: lc, replica: w}
 		}
 		random := rand.New(rand.NewPCG(seed, 1))
-		cfg.Lead = func(reign *quorum.Reign) { q.lead(w, name, reign, random) }
+		cfg.Lead = func(reign *quorum.Reign) { lc.lead(w, name, reign, random) }
 	})
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.note("%s starts, with a stale address for %v", name, stale)
-	q.witnesses = append(q.witnesses, w)
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
+	lc.note("%s starts, with a stale address for %v", name, stale)
+	lc.replicas = append(lc.replicas, w)
 	return w
 }
 
-func simulateLoss(t *testing.T, seed uint64) *inquest {
+// simulateLoss injects 60 random faults, and returns the checker that has followed each reign meanwhile.
+func simulateLoss(t *testing.T, seed uint64) *lossChecker {
 	r := rand.New(rand.NewPCG(seed, 0))
 	c := newCluster(t, []int{1, 1, 3, 3, 5}[r.IntN(5)])
-	q := &inquest{t: t, order: map[quorum.Last]int{}, grants: map[string]*witness{}, unpaid: map[string]*witness{}}
-	every := r.Perm(c.size)
-	running := make([]*witness, 2+r.IntN(2))
-	for i := range running {
-		running[i] = q.start(c, fmt.Sprint("r", i), r.Uint64(), 0)
+	checker := &lossChecker{
+		t:      t,
+		order:  map[quorum.Last]int{},
+		grants: map[string]*watchedReplica{},
+		unpaid: map[string]*watchedReplica{},
 	}
-	old := make([]quorum.Snapshot, c.size)
-	crashes := r.IntN(2) == 0 // A replica that has crashed forces a pause for a minute, so only half of the runs have any.
+	allNodes := r.Perm(c.size)
+	running := make([]*watchedReplica, 2+r.IntN(2))
+	for i := range running {
+		running[i] = checker.start(c, fmt.Sprint("r", i), r.Uint64(), 0)
+	}
+	snapshots := make([]quorum.Snapshot, c.size)
+	// A replica that has crashed forces a pause for a minute, so only half of the runs have any.
+	crashes := r.IntN(2) == 0
 	deploys := rand.New(rand.NewPCG(seed, 2))
+	// replace stops replica i without a handover, and starts a new one, which may have a stale address.
 	replace := func(i, step int, seed uint64) {
-		q.connect(running[i], false, every...)
+		checker.setReachable(running[i], false, allNodes...)
 		running[i].Close()
 		var stale time.Duration
 		if c.size == 1 && deploys.IntN(3) == 0 {
 			stale = time.Duration(1+deploys.IntN(9)) * time.Second
 		}
-		running[i] = q.start(c, fmt.Sprintf("r%d-%d", i, step), seed, stale)
+		running[i] = checker.start(c, fmt.Sprintf("r%d-%d", i, step), seed, stale)
 	}
+
 	for step := range 60 {
-		time.Sleep(time.Duration(r.IntN(2)*r.IntN(3000)) * time.Millisecond) // Every other fault comes together with the last one.
+		// Every other fault comes together with the last one.
+		time.Sleep(time.Duration(r.IntN(2)*r.IntN(3000)) * time.Millisecond)
 		i, n := r.IntN(len(running)), r.IntN(c.size)
 		switch r.IntN(10) {
 		case 0:
-			q.connect(running[i], false, n)
+			checker.setReachable(running[i], false, n)
 		case 1:
-			q.connect(running[i], false, every...)
+			checker.setReachable(running[i], false, allNodes...)
 		case 2, 3, 4:
-			q.connect(running[i], true, every...)
-		case 5, 6:
+			checker.setReachable(running[i], true, allNodes...)
+		case 5, 6: // The replica crashes, or a deploy may replace it.
 			if crashes {
 				replace(i, step, r.Uint64())
 				continue
 			}
-			if deploys.IntN(2) == 0 && q.sayGoodbye(running[i]) {
+			if deploys.IntN(2) == 0 && checker.sayGoodbye(running[i]) {
 				replace(i, step, deploys.Uint64())
 			}
 			time.Sleep(5 * time.Second)
 		case 7:
-			old[n] = c.nodes[n].Snapshot()
-		default:
+			snapshots[n] = c.nodes[n].Snapshot()
+		default: // All nodes lose data, or all but one.
 			lost := r.Perm(c.size)[r.IntN(2):]
 			empty := r.IntN(3) > 0
-			q.release(fmt.Sprintf("%v lose their data, all of it: %t", lost, empty))
+			checker.clearOwedPause(fmt.Sprintf("%v lose their data, all of it: %t", lost, empty))
 			for _, n := range lost {
 				if empty {
 					c.nodes[n].Forget()
 				} else {
-					c.nodes[n].Restart(old[n])
+					c.nodes[n].Restart(snapshots[n])
 				}
 			}
 		}
 	}
+
 	for _, w := range running {
-		q.connect(w, true, every...)
+		checker.setReachable(w, true, allNodes...)
 	}
 	time.Sleep(15 * time.Second)
 	for _, w := range running {
@@ -453,7 +484,7 @@ func simulateLoss(t *testing.T, seed uint64) *inquest {
 		w.Close()
 	}
 	if t.Failed() {
-		t.Log(strings.Join(q.trace, "\n"))
+		t.Log(strings.Join(checker.trace, "\n"))
 	}
-	return q
+	return checker
 }

@@ -30,7 +30,8 @@ func (c *cluster) wired(fault quorumtest.Fault) (nodes []quorum.Node) {
 	return nodes
 }
 
-// serve runs a replica for a while, has it write the entries, and returns its reign; nil and the reason if it does not get to lead.
+// serve runs a replica for a while, has it write the entries, and returns its reign; nil and the reason if it does not
+// get to lead.
 func (c *cluster) serve(entries ...quorum.Entry) (*quorum.Reign, error) {
 	return c.serveWith(func(cfg *quorum.Config) { cfg.Check = readable }, entries...)
 }
@@ -43,7 +44,7 @@ func (c *cluster) serveWith(option func(*quorum.Config), entries ...quorum.Entry
 	if err := r.Ready(ctx); err != nil {
 		return nil, err
 	}
-	reign := r.leads(c.t)
+	reign := r.awaitReign(c.t)
 	write(c.t, reign, entries...)
 	time.Sleep(2 * time.Second) // all nodes catch up
 	return reign, nil
@@ -74,7 +75,8 @@ var (
 func killedAfter(changes int) quorumtest.Fault {
 	return func(_ context.Context, op string, deliver func() error) error {
 		if op == "promise" || op == "put" || op == "end" {
-			if changes--; changes < 0 {
+			changes--
+			if changes < 0 {
 				return errKilled
 			}
 		}
@@ -95,7 +97,8 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 					from, to := nodes.subset(lists[0]), nodes.subset(lists[1])
 					first := from.mustServe(heldLease...)
 					err := move(from, to, killedAfter(steps))
-					if done = err == nil; !done && !errors.Is(err, errKilled) {
+					done = err == nil
+					if !done && !errors.Is(err, errKilled) {
 						t.Fatalf("move killed after %d steps: %v, want success or errKilled", steps, err)
 					}
 					between := "" // what was committed between the two runs
@@ -113,10 +116,12 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 					next := to.mustServe()
 					state := next.State()
 					if state["lease"] != "held" || state["between"] != between {
-						t.Errorf("after %d steps: got %v, want the lease held, and %q as the one that served in between", steps, state, between)
+						t.Errorf("after %d steps: got %v, want the lease held, and %q as the one that served in between",
+							steps, state, between)
 					}
 					if state[quorum.KeySecret] != first.State()[quorum.KeySecret] {
-						t.Errorf("after %d steps: got the secret %q, want %q", steps, state[quorum.KeySecret], first.State()[quorum.KeySecret])
+						t.Errorf("after %d steps: got the secret %q, want %q",
+							steps, state[quorum.KeySecret], first.State()[quorum.KeySecret])
 					}
 					if next.RestsUntil() != 0 {
 						t.Errorf("after %d steps: got a rest until %v, want none", steps, next.RestsUntil())
@@ -125,7 +130,8 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 						t.Errorf("after %d steps: got the term %d, want more than %d", steps, next.Term(), first.Term())
 					}
 					if next.Clock() > first.Clock() {
-						t.Errorf("after %d steps: got the clock %v, want at most %v", steps, next.Clock(), first.Clock())
+						t.Errorf("after %d steps: got the clock %v, want at most %v",
+							steps, next.Clock(), first.Clock())
 					}
 					if _, err := from.serve(); err == nil {
 						t.Errorf("after %d steps the old list serves", steps)
@@ -142,7 +148,7 @@ func TestAMoveStopsTheLeaderAndDoesWithoutADeadNode(t *testing.T) {
 		from, to := nodes.subset("abc"), nodes.subset("abd")
 		r := from.start("old")
 		defer r.Close()
-		reign := r.leads(t)
+		reign := r.awaitReign(t)
 		write(t, reign, heldLease...)
 		time.Sleep(time.Second)
 		cfg := quorum.MoveConfig{From: from.wired(nil), To: to.wired(nil)}
@@ -237,7 +243,8 @@ func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {
 				node.SetKey("other", "garbage")
 			}
 			restored, err := nodes.restore(killedAfter(steps))
-			if done = err == nil; done && !restored.Salvaged || !done && !errors.Is(err, errKilled) {
+			done = err == nil
+			if done && !restored.Salvaged || !done && !errors.Is(err, errKilled) {
 				t.Fatalf("restore killed after %d steps = %+v, %v; want Salvaged or errKilled", steps, restored, err)
 			}
 			if reign, err := nodes.serve(); err == nil && reign.RestsUntil() == 0 {
@@ -247,9 +254,11 @@ func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {
 				t.Fatal(err)
 			}
 			reign := nodes.mustServe()
-			if state := reign.State(); state["lease"] != "held" || state["other"] != "" || (reign.RestsUntil()-reign.Clock()).Round(time.Minute) != 5*time.Hour {
-				t.Errorf("after %d steps: state %v, pause %v; want lease=held, no key other, and 5h",
-					steps, state, reign.RestsUntil()-reign.Clock())
+			if state := reign.State(); state["lease"] != "held" || state["other"] != "" {
+				t.Errorf("after %d steps: state %v, want lease=held and no key other", steps, state)
+			}
+			if pause := pauseOf(reign); pause.Round(time.Minute) != 5*time.Hour {
+				t.Errorf("after %d steps: pause %v, want 5h", steps, pause)
 			}
 		})
 	}
@@ -264,7 +273,7 @@ func TestThePauseOfARestoreOutlivesALossOfAllData(t *testing.T) {
 			t.Fatal(err)
 		}
 		leader := nodes.start("leader")
-		leader.leads(t)
+		leader.awaitReign(t)
 		next := nodes.start("next")
 		defer next.Close()
 		time.Sleep(time.Second)
@@ -272,7 +281,7 @@ func TestThePauseOfARestoreOutlivesALossOfAllData(t *testing.T) {
 		for _, node := range nodes.nodes {
 			node.Restart(quorum.Snapshot{})
 		}
-		reign := next.leads(t)
+		reign := next.awaitReign(t)
 		if left := reign.RestsUntil() - reign.Clock(); left < restored.Wait-time.Minute {
 			t.Errorf("the next leader pauses for %v, want %v", max(0, left), restored.Wait)
 		}
@@ -284,7 +293,7 @@ func TestARestoreIsRefusedWhileAServerRuns(t *testing.T) {
 		nodes := newCluster(t, 3)
 		r := nodes.start("r")
 		defer r.Close()
-		r.leads(t)
+		r.awaitReign(t)
 		if _, err := nodes.restore(killedAfter(0)); !errors.Is(err, quorum.ErrInUse) {
 			t.Errorf("restore while a replica leads: %v, want ErrInUse", err)
 		}

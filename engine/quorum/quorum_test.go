@@ -35,9 +35,9 @@ func newCluster(t *testing.T, size int) *cluster {
 // replica is a quorum.Replica with its own wires to the nodes.
 type replica struct {
 	*quorum.Replica
-	name  string
-	wires []*quorumtest.Wire
-	terms chan *quorum.Reign // its reigns
+	name   string
+	wires  []*quorumtest.Wire
+	reigns chan *quorum.Reign // its reigns
 }
 
 func (c *cluster) start(name string, options ...func(*quorum.Config)) *replica {
@@ -45,7 +45,7 @@ func (c *cluster) start(name string, options ...func(*quorum.Config)) *replica {
 }
 
 func (c *cluster) open(name string, open func(quorum.Config) (*quorum.Replica, error), options []func(*quorum.Config)) *replica {
-	r := &replica{name: name, terms: make(chan *quorum.Reign, 100)}
+	r := &replica{name: name, reigns: make(chan *quorum.Reign, 100)}
 	cfg := quorum.Config{ID: name, Announce: "http://" + name, Now: func() time.Duration { return time.Since(c.began) + time.Hour }}
 	for _, node := range c.nodes {
 		w := quorumtest.NewWire(node)
@@ -53,7 +53,7 @@ func (c *cluster) open(name string, open func(quorum.Config) (*quorum.Replica, e
 		cfg.Nodes = append(cfg.Nodes, w)
 	}
 	cfg.Lead = func(term *quorum.Reign) {
-		r.terms <- term
+		r.reigns <- term
 		<-term.Done()
 	}
 	for _, o := range options {
@@ -66,11 +66,11 @@ func (c *cluster) open(name string, open func(quorum.Config) (*quorum.Replica, e
 	return r
 }
 
-// leads waits for the replica's next reign.
-func (r *replica) leads(t *testing.T) *quorum.Reign {
+// awaitReign waits for the replica's next reign.
+func (r *replica) awaitReign(t *testing.T) *quorum.Reign {
 	t.Helper()
 	select {
-	case term := <-r.terms:
+	case term := <-r.reigns:
 		return term
 	case <-time.After(time.Minute):
 		t.Fatalf("%s does not lead: %+v", r.name, r.Nodes())
@@ -97,7 +97,7 @@ func TestTheFirstStart(t *testing.T) {
 				r := newCluster(t, size).start("r1")
 				defer r.Close()
 				began := time.Now()
-				term := r.leads(t)
+				term := r.awaitReign(t)
 				write(t, term, quorum.Entry{"x", "1"})
 				if took := time.Since(began); took > most {
 					t.Errorf("it took %v, want at most %v", took, most)
@@ -139,7 +139,8 @@ func TestReplicasThatStartTogetherAgreeSoon(t *testing.T) {
 			took += time.Since(c.began)
 		})
 	}
-	if took /= starts; took > 1300*time.Millisecond { // one alone takes 1.1 s
+	took /= starts
+	if took > 1300*time.Millisecond { // one alone takes 1.1 s
 		t.Errorf("it took %v on average, want at most 1.3s", took)
 	}
 }
@@ -149,7 +150,7 @@ func TestAReplicaThatHearsLateLeavesTheLeaderAlone(t *testing.T) {
 		c := newCluster(t, 3)
 		leader := c.start("leader")
 		defer leader.Close()
-		reign := leader.leads(t)
+		reign := leader.awaitReign(t)
 		late := c.start("late")
 		defer late.Close()
 		for _, w := range late.wires {
@@ -185,7 +186,7 @@ func TestTheNextLeader(t *testing.T) {
 				c := newCluster(t, 3)
 				first := c.start("first")
 				defer first.Close()
-				term := first.leads(t)
+				term := first.awaitReign(t)
 				write(t, term, quorum.Entry{"x", "1"})
 				second := c.start("second")
 				defer second.Close()
@@ -196,7 +197,7 @@ func TestTheNextLeader(t *testing.T) {
 				clock := term.Clock()
 				began := time.Now()
 				test.end(first)
-				next := second.leads(t)
+				next := second.awaitReign(t)
 				if took := time.Since(began); took > test.most {
 					t.Errorf("the takeover took %v, want at most %v", took, test.most)
 				}
@@ -226,7 +227,7 @@ func TestANodeThatFailsSlowsNobody(t *testing.T) {
 		c := newCluster(t, 3)
 		r := c.start("r1")
 		defer r.Close()
-		term := r.leads(t)
+		term := r.awaitReign(t)
 		time.Sleep(5 * time.Second)
 		expect := func(state, reason string) {
 			t.Helper()
@@ -331,14 +332,14 @@ func TestDurableNodesRememberAfterARestart(t *testing.T) {
 		c := newCluster(t, 3)
 		durable := func(cfg *quorum.Config) { cfg.Durable = true }
 		first := c.start("first", durable)
-		write(t, first.leads(t), quorum.Entry{"x", "1"}, quorum.Entry{quorum.KeyLongest, "30000"})
+		write(t, first.awaitReign(t), quorum.Entry{"x", "1"}, quorum.Entry{quorum.KeyLongest, "30000"})
 		first.Close()
 		for _, node := range c.nodes {
 			node.Restart(node.Snapshot())
 		}
 		second := c.start("second", durable)
 		defer second.Close()
-		if term := second.leads(t); term.RestsUntil() != 0 || term.State()["x"] != "1" {
+		if term := second.awaitReign(t); term.RestsUntil() != 0 || term.State()["x"] != "1" {
 			t.Errorf("rests until %v, state %v; want no pause and x=1", term.RestsUntil(), term.State())
 		}
 	})
@@ -348,14 +349,14 @@ func TestTheNextLeaderRestsToo(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		first := c.start("first")
-		write(t, first.leads(t), quorum.Entry{quorum.KeyLongest, "30000"})
+		write(t, first.awaitReign(t), quorum.Entry{quorum.KeyLongest, "30000"})
 		first.Close()
 		for _, node := range c.nodes {
 			node.Restart(node.Snapshot())
 		}
 		for rests := 30 * time.Second; rests > 0; rests -= 10 * time.Second {
 			next := c.start(fmt.Sprint("with-", rests))
-			term := next.leads(t)
+			term := next.awaitReign(t)
 			if left := term.RestsUntil() - term.Clock(); left > rests+5*time.Second || left < rests-time.Second {
 				t.Errorf("%v are left, want %v", left, rests)
 			}
@@ -369,7 +370,7 @@ func TestAPauseOutlivesASecondLossOfAllData(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		leader := c.start("first")
-		write(t, leader.leads(t), quorum.Entry{quorum.KeyLongest, "30000"})
+		write(t, leader.awaitReign(t), quorum.Entry{quorum.KeyLongest, "30000"})
 		for _, name := range []string{"second", "third"} {
 			next := c.start(name)
 			time.Sleep(time.Second)
@@ -377,7 +378,7 @@ func TestAPauseOutlivesASecondLossOfAllData(t *testing.T) {
 			for _, node := range c.nodes {
 				node.Restart(quorum.Snapshot{})
 			}
-			term := next.leads(t)
+			term := next.awaitReign(t)
 			if left := term.RestsUntil() - term.Clock(); left < 29*time.Second {
 				t.Errorf("the %s leader pauses for %v, want 30s", name, max(0, left))
 			}

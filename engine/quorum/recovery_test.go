@@ -16,33 +16,33 @@ import (
 // These tests are about which data survives a loss, and what the operator is told.
 
 // loseAll has node a die, and the others lose their data. It returns when all election timeouts have long passed.
-func (s *stage) loseAll() {
-	for _, p := range s.players {
-		p.cut(a)
+func (s *scenario) loseAll() {
+	for _, p := range s.replicas {
+		p.disconnect(a)
 	}
 	s.wipe(b, c)
 	time.Sleep(10 * time.Second)
 }
 
 // giveUp is the operator's command to go on without node a.
-func (p *player) giveUp() error {
+func (p *scriptedReplica) giveUp() error {
 	ctx, cancel := context.WithTimeout(p.s.Context(), 20*time.Second)
 	defer cancel()
 	return p.Recover(ctx, []string{"a"})
 }
 
-func (p *player) mustGiveUp() {
+func (p *scriptedReplica) mustGiveUp() {
 	p.s.Helper()
 	if err := p.giveUp(); err != nil {
 		p.s.Fatal(err)
 	}
 }
 
-func (s *stage) expectNoLeader() {
+func (s *scenario) expectNoLeader() {
 	s.Helper()
 	time.Sleep(10 * time.Second)
-	for _, p := range s.players {
-		if p.leads() {
+	for _, p := range s.replicas {
+		if p.isLeading() {
 			s.Errorf("got the leader %s, want all to wait for node a", p.name)
 		}
 	}
@@ -50,28 +50,29 @@ func (s *stage) expectNoLeader() {
 
 func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 	for i, name := range []string{"leader", "follower", "fresh replica"} {
-		for late := time.Duration(0); late <= 4500*time.Millisecond; late += 900 * time.Millisecond { // The others wait for five seconds.
+		// The others wait for five seconds.
+		for late := time.Duration(0); late <= 4500*time.Millisecond; late += 900 * time.Millisecond {
 			t.Run(fmt.Sprintf("the %s does, and the leader is %v late", name, late), func(t *testing.T) {
-				play(t, func(s *stage) {
-					leader := s.live("leader")
+				runScenario(t, func(s *scenario) {
+					leader := s.startReplica("leader")
 					leader.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
-					s.live("follower")
+					s.startReplica("follower")
 					s.loseAll()
 					s.wipe(a) // The fresh replica must see no state before it is cut off.
-					s.join("fresh", quorum.Open).cut(a)
+					s.openReplica("fresh", quorum.Open).disconnect(a)
 					time.Sleep(10 * time.Second)
-					leader.cut(b, c)
+					leader.disconnect(b, c)
 					time.AfterFunc(late, func() {
-						leader.roads[b].close(false)
-						leader.roads[c].close(false)
+						leader.gates[b].reset(false)
+						leader.gates[c].reset(false)
 					})
-					s.players[i].mustGiveUp()
-					s.reconnect() // Recover can return just before Config.Lead is called.
-					if !leader.leads() {
+					s.replicas[i].mustGiveUp()
+					s.awaitReconnects() // Recover can return just before Config.Lead is called.
+					if !leader.isLeading() {
 						s.Fatal("got another leader, want the one that has the state")
 					}
 					s.expectOutdated(leader, time.Time{})
-					s.expect("new", b, c)
+					s.expectNextLeaderHas("new", b, c)
 				})
 			})
 		}
@@ -80,16 +81,16 @@ func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 
 // The nodes stay connected, and the offer comes shortly before the follower's election timeout.
 func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
-	play(t, func(s *stage) {
-		leader := s.live("leader")
-		s.live("follower")
+	runScenario(t, func(s *scenario) {
+		leader := s.startReplica("leader")
+		s.startReplica("follower")
 		leader.hold("report", all...)
 		leader.hold("promise", all...)
 		for _, node := range s.nodes {
 			node.DeleteKey(quorum.KeySecret)
 		}
 		time.Sleep(time.Second)
-		leader.let("report", all...)
+		leader.deliverHeld("report", all...)
 		time.Sleep(1490 * time.Millisecond)
 		if got := record(s.T, s.nodes[a]).Promised.Replica; got != "leader" {
 			s.Errorf("got a vote for the %s, want it to wait for the replica that offers its state", got)
@@ -98,21 +99,21 @@ func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
 }
 
 func TestARecoveryGoesOnWithoutTheOfferOfADeadReplica(t *testing.T) {
-	play(t, func(s *stage) {
-		leader := s.live("leader")
+	runScenario(t, func(s *scenario) {
+		leader := s.startReplica("leader")
 		leader.write(ttl(time.Hour))
-		follower := s.live("follower")
+		follower := s.startReplica("follower")
 		s.loseAll()
-		leader.dies()
+		leader.crash()
 		follower.mustGiveUp()
 		s.expectPause(time.Hour)
 	})
 }
 
 func TestANodeIsGivenUpForOneRecoveryOnly(t *testing.T) {
-	play(t, func(s *stage) {
-		s.live("leader")
-		follower := s.live("follower")
+	runScenario(t, func(s *scenario) {
+		s.startReplica("leader")
+		follower := s.startReplica("follower")
 		s.loseAll()
 		follower.mustGiveUp()
 		s.loseAll()
@@ -121,22 +122,22 @@ func TestANodeIsGivenUpForOneRecoveryOnly(t *testing.T) {
 }
 
 func TestARecoveryThatFailedGivesUpNothingLater(t *testing.T) {
-	play(t, func(s *stage) {
-		leader, follower := s.live("leader"), s.live("follower")
+	runScenario(t, func(s *scenario) {
+		leader, follower := s.startReplica("leader"), s.startReplica("follower")
 		s.loseAll()
-		leader.cut(b)
-		follower.cut(b)
+		leader.disconnect(b)
+		follower.disconnect(b)
 		if err := follower.giveUp(); err == nil || !strings.Contains(err.Error(), "first start an empty Redis") {
 			s.Fatalf("got %v from a recovery with one node, want the advice to start another", err)
 		}
 		time.Sleep(4 * time.Second)
-		leader.mend(b)
+		leader.reconnect(b)
 		s.expectNoLeader()
 	})
 }
 
-// snapshot returns a function that restarts all nodes with what they have now.
-func (s *stage) snapshot() (rollBack func()) {
+// saveNodes returns a function that restarts all nodes with what they have now.
+func (s *scenario) saveNodes() (rollBack func()) {
 	var kept []quorum.Snapshot
 	for _, node := range s.nodes {
 		kept = append(kept, node.Snapshot())
@@ -148,9 +149,9 @@ func (s *stage) snapshot() (rollBack func()) {
 	}
 }
 
-func (p *player) rotate(secret string) {
+func (p *scriptedReplica) rotate(secret string) {
 	p.write()
-	p.last.ReplaceSecret(secret)
+	p.lastReign.ReplaceSecret(secret)
 	time.Sleep(time.Second)
 }
 
@@ -164,16 +165,16 @@ func TestTheSecretThatWasRotatedLaterSignsAfterALoss(t *testing.T) {
 		"leases after the rotation": {"X", "B,A:400", "B,X:500"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(s *stage) {
-				leader := s.live("leader")
+			runScenario(t, func(s *scenario) {
+				leader := s.startReplica("leader")
 				leader.write(quorum.Entry{"fence", "500"})
 				leader.rotate(test.stored)
-				rollBack := s.snapshot()
+				rollBack := s.saveNodes()
 				leader.rotate(test.known)
-				s.live("follower")
-				leader.dies()
+				s.startReplica("follower")
+				leader.crash()
 				rollBack()
-				if got := s.expectPause(0).last.State()[quorum.KeySecret]; got != test.want {
+				if got := s.expectPause(0).lastReign.State()[quorum.KeySecret]; got != test.want {
 					s.Errorf("got the secret %q, want %q", got, test.want)
 				}
 			})
@@ -182,16 +183,16 @@ func TestTheSecretThatWasRotatedLaterSignsAfterALoss(t *testing.T) {
 }
 
 func TestAFollowerTakesTheEarlierSecretOfAWinnerThatKnewNoOther(t *testing.T) {
-	play(t, func(s *stage) {
-		leader := s.live("leader")
+	runScenario(t, func(s *scenario) {
+		leader := s.startReplica("leader")
 		leader.rotate("A")
-		rollBack := s.snapshot()
+		rollBack := s.saveNodes()
 		leader.rotate("B,A:900")
-		follower := s.enter("follower")
+		follower := s.startManualReplica("follower")
 		time.Sleep(time.Second)
-		leader.dies()
+		leader.crash()
 		rollBack()
-		s.join("restarted", quorum.Open)
+		s.openReplica("restarted", quorum.Open)
 		s.expectPause(0)
 		if got := follower.Secret(); got != "A" {
 			s.Errorf("got the secret %q, want A", got)
@@ -199,10 +200,11 @@ func TestAFollowerTakesTheEarlierSecretOfAWinnerThatKnewNoOther(t *testing.T) {
 	})
 }
 
-// expectOutdated checks from when a leader says that its state is. It allows for the heartbeats of a leader that is cut off.
-func (s *stage) expectOutdated(leader *player, want time.Time) {
+// expectOutdated checks from when a leader says that its state is. It allows for the heartbeats of a leader that is cut
+// off.
+func (s *scenario) expectOutdated(leader *scriptedReplica, want time.Time) {
 	s.Helper()
-	if got := leader.last.Outdated(); got.Sub(want).Abs() > 2*time.Second {
+	if got := leader.lastReign.Outdated(); got.Sub(want).Abs() > 2*time.Second {
 		s.Errorf("got a state that is outdated since %v, want %v", got, want)
 	}
 }
@@ -210,19 +212,19 @@ func (s *stage) expectOutdated(leader *player, want time.Time) {
 func TestAFormerLeaderSaysFromWhenItsOutdatedStateIs(t *testing.T) {
 	for name, interrupted := range map[string]bool{"at once": false, "after a reload that failed": true} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(s *stage) {
-				first, second := s.live("first"), s.live("second")
-				first.cut(all...)
+			runScenario(t, func(s *scenario) {
+				first, second := s.startReplica("first"), s.startReplica("second")
+				first.disconnect(all...)
 				deposed := time.Now()
 				time.Sleep(5 * time.Second)
-				first.mend(all...)
+				first.reconnect(all...)
 				time.Sleep(time.Minute)
-				second.dies()
+				second.crash()
 				s.wipe(all...)
 				if interrupted {
 					first.hold("end", all...)
 					time.Sleep(5 * time.Second)
-					first.mend(all...)
+					first.reconnect(all...)
 				}
 				s.expectOutdated(s.expectPause(0), deposed)
 				s.wipe(all...) // This time it has the newest state.
@@ -233,49 +235,49 @@ func TestAFormerLeaderSaysFromWhenItsOutdatedStateIs(t *testing.T) {
 }
 
 func TestAnOfferShowsAFormerLeaderThatItsStateIsOutdated(t *testing.T) {
-	play(t, func(s *stage) {
+	runScenario(t, func(s *scenario) {
 		_, second := s.twoLeaders()
 		deposed := time.Now().Add(-5 * time.Second)
-		second.mend(a, b)
+		second.reconnect(a, b)
 		s.expectOutdated(s.expectPause(time.Hour), deposed)
 	})
 }
 
 func TestOnlyTheReplicaThatLedLastRulesOutAnOldSecret(t *testing.T) {
-	play(t, func(s *stage) {
+	runScenario(t, func(s *scenario) {
 		_, second := s.twoLeaders()
-		second.mend(a, b)
-		if !s.expectPause(time.Hour).last.SecretMayBeOld() {
+		second.reconnect(a, b)
+		if !s.expectPause(time.Hour).lastReign.SecretMayBeOld() {
 			s.Error("a former leader rules out an old secret, want it to doubt a state that it knows to be outdated")
 		}
 		s.wipe(all...)
-		if s.expectPause(time.Hour).last.SecretMayBeOld() {
+		if s.expectPause(time.Hour).lastReign.SecretMayBeOld() {
 			s.Error("the last leader doubts its secret, want it to rule out an old one")
 		}
 	})
 }
 
 func TestAFollowerSaysFromWhenASnapshotIs(t *testing.T) {
-	play(t, func(s *stage) {
-		leader := s.live("leader")
-		rollBack := s.snapshot()
+	runScenario(t, func(s *scenario) {
+		leader := s.startReplica("leader")
+		rollBack := s.saveNodes()
 		taken := time.Now()
 		time.Sleep(time.Minute)
-		s.live("follower")
-		leader.dies()
+		s.startReplica("follower")
+		leader.crash()
 		rollBack()
 		s.expectOutdated(s.expectPause(0), taken)
 	})
 }
 
-// logbook counts the warnings that permits may be held twice.
-type logbook struct{ lossWarnings atomic.Int64 }
+// warningCounter counts the warnings that permits may be held twice.
+type warningCounter struct{ lossWarnings atomic.Int64 }
 
-func (l *logbook) attach(cfg *quorum.Config) {
+func (l *warningCounter) attach(cfg *quorum.Config) {
 	cfg.Log = slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelWarn}))
 }
 
-func (l *logbook) Write(line []byte) (int, error) {
+func (l *warningCounter) Write(line []byte) (int, error) {
 	if bytes.Contains(line, []byte("permits may be held twice")) {
 		l.lossWarnings.Add(1)
 	}
@@ -284,33 +286,33 @@ func (l *logbook) Write(line []byte) (int, error) {
 
 func TestAFormerLeaderWarnsOnceOfALossThatItMissed(t *testing.T) {
 	for name, test := range map[string]struct {
-		meanwhile func(s *stage, rollBack func())
+		meanwhile func(s *scenario, rollBack func())
 		want      int64
 	}{
-		"a failover":                           {func(s *stage, _ func()) { s.live("next") }, 0},
-		"rotations":                            {func(s *stage, _ func()) { s.live("next").rotate("C,B:900") }, 0},
-		"a loss from which it recovers itself": {func(s *stage, _ func()) { s.wipe(all...) }, 0},
-		"a fresh start that has written more batches": {func(s *stage, _ func()) {
+		"a failover":                           {func(s *scenario, _ func()) { s.startReplica("next") }, 0},
+		"rotations":                            {func(s *scenario, _ func()) { s.startReplica("next").rotate("C,B:900") }, 0},
+		"a loss from which it recovers itself": {func(s *scenario, _ func()) { s.wipe(all...) }, 0},
+		"a fresh start that has written more batches": {func(s *scenario, _ func()) {
 			s.wipe(all...)
-			s.live("next")
+			s.startReplica("next")
 			time.Sleep(time.Minute)
 		}, 1},
-		"a start from a snapshot": {func(s *stage, rollBack func()) {
+		"a start from a snapshot": {func(s *scenario, rollBack func()) {
 			rollBack()
-			s.live("next")
+			s.startReplica("next")
 		}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(s *stage) {
-				var log logbook
-				former := s.join("former", quorum.Open, log.attach)
+			runScenario(t, func(s *scenario) {
+				var log warningCounter
+				former := s.openReplica("former", quorum.Open, log.attach)
 				time.Sleep(3 * time.Second)
-				rollBack := s.snapshot()
+				rollBack := s.saveNodes()
 				time.Sleep(20 * time.Second)
-				former.cut(all...)
+				former.disconnect(all...)
 				test.meanwhile(s, rollBack)
 				time.Sleep(3 * time.Second)
-				former.mend(all...)
+				former.reconnect(all...)
 				s.expectPause(0)
 				if got := log.lossWarnings.Load(); got != test.want {
 					s.Errorf("got %d warnings, want %d", got, test.want)

@@ -61,19 +61,28 @@ func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testin
 					from.nodes[2].Restart(from.nodes[2].Snapshot())
 				}
 				err := rename(from, to, killedAfter(steps))
-				if done = err == nil; !done && !errors.Is(err, errKilled) {
+				done = err == nil
+				if !done && !errors.Is(err, errKilled) {
 					t.Fatalf("%s, move killed after %d steps: %v, want success or errKilled", list, steps, err)
 				}
 				_, errOld := from.serve()
 				if _, errNew := to.serveRenamed(); errOld == nil && errNew == nil {
 					t.Errorf("%s, after %d steps: both lists serve", list, steps)
 				}
-				if err := rename(from, to, nil); (err != nil) != done || done && !strings.Contains(err.Error(), "has succeeded before") {
-					t.Fatalf("%s, move repeated after %d steps: %v; want success, or 'has succeeded before' if it had (%t)",
-						list, steps, err, done)
+				err = rename(from, to, nil)
+				if !done && err != nil {
+					t.Fatalf("%s, move repeated after %d steps: %v, want success", list, steps, err)
 				}
-				if next, err := to.serveRenamed(); err != nil || next.State()["lease"] != "held" || next.RestsUntil() != 0 {
-					t.Errorf("%s, after %d steps: the lease is lost, or grants pause: %v", list, steps, err)
+				if done && (err == nil || !strings.Contains(err.Error(), "has succeeded before")) {
+					t.Fatalf("%s, move repeated after its success: %v, want 'has succeeded before'", list, err)
+				}
+				next, err := to.serveRenamed()
+				if err != nil {
+					t.Fatalf("%s, after %d steps: the new list does not serve: %v", list, steps, err)
+				}
+				if next.State()["lease"] != "held" || next.RestsUntil() != 0 {
+					t.Errorf("%s, after %d steps: state %v, pause until %v; want lease=held and no pause",
+						list, steps, next.State(), next.RestsUntil())
 				}
 				if _, err := from.serve(); err == nil {
 					t.Errorf("%s, after %d steps: the old list serves", list, steps)
@@ -93,7 +102,8 @@ func TestARenameRefusesWhatMayNotBeTheOldNodes(t *testing.T) {
 		},
 		"what is left of a move that was taken back": func(nodes *cluster) (string, string) {
 			from := nodes.subset("abc")
-			cfg := quorum.MoveConfig{From: from.wired(killedAfter(3)), To: aliases(nodes.subset("def").wired(nil))} // it dies after the copy
+			// it dies after the copy
+			cfg := quorum.MoveConfig{From: from.wired(killedAfter(3)), To: aliases(nodes.subset("def").wired(nil))}
 			if err := quorum.Move(nodes.t.Context(), cfg); !errors.Is(err, errKilled) || nodes.nodes[5].State()["lease"] != "held" {
 				nodes.t.Fatalf("the copy is not complete: %v", err)
 			}

@@ -1,378 +1,167 @@
 package quorum_test
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"maps"
-	"slices"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
-	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
-// Each schedule here is the reason for a rule of the protocol: without the rule it breaks a guarantee, and make mutate sees that it does.
-// Replicas hold elections when the schedule says so, and messages arrive when it lets them. Time stands still but for sleeps.
-
-const a, b, c = 0, 1, 2 // the nodes
-
-var all = []int{a, b, c}
-
-// stage is where a schedule is played.
-type stage struct {
-	*testing.T
-	*cluster
-	term    int64
-	players []*player
-}
-
-func play(t *testing.T, schedule func(*stage)) {
-	t.Helper()
-	testenv.VirtualTime(t, func(t *testing.T) {
-		s := &stage{T: t, cluster: newCluster(t, 3), term: time.Now().Unix()}
-		defer func() {
-			for _, p := range s.players {
-				p.dies()
-			}
-		}()
-		schedule(s)
-	})
-}
-
-// player is a replica that holds elections by hand, unless it lives.
-type player struct {
-	*replica
-	s     *stage
-	roads []*road // to the nodes
-	last  *quorum.Reign
-	dead  bool
-}
-
-// enter starts a replica that does nothing by itself, and does not wait in a cold start.
-func (s *stage) enter(name string) *player {
-	return s.join(name, quorum.OpenByHand, func(cfg *quorum.Config) { cfg.Hasty = true })
-}
-
-func (s *stage) join(name string, open func(quorum.Config) (*quorum.Replica, error), options ...func(*quorum.Config)) *player {
-	p := &player{s: s}
-	for range all {
-		p.roads = append(p.roads, &road{held: map[string]*held{}})
-	}
-	p.replica = s.open(name, open, append(options, func(cfg *quorum.Config) {
-		for i := range cfg.Nodes {
-			cfg.Nodes[i].(*quorumtest.Wire).Set(p.roads[i].pass)
-		}
-	}))
-	s.players = append(s.players, p)
-	synctest.Wait()
-	return p
-}
-
-// elect has the player hold an election in a new term. It returns when that is over or waits for messages that are held.
-func (p *player) elect() {
-	p.s.term++
-	go p.Elect(p.s.Context(), p.s.term)
-	synctest.Wait()
-}
-
-// electAfter has a node promise before the others, so that it is reloaded if it is out.
-func (p *player) electAfter(first int) {
-	others := slices.DeleteFunc(slices.Clone(all), func(n int) bool { return n == first })
-	p.hold("promise", others...)
-	p.elect()
-	p.let("promise", others...)
-}
-
-// leads says whether the player leads, as far as it knows.
-func (p *player) leads() bool {
-	for len(p.terms) > 0 {
-		p.last = <-p.terms
-	}
-	if p.last == nil {
-		return false
-	}
-	select {
-	case <-p.last.Done():
-		return false
-	default:
-		return true
-	}
-}
-
-// write sends a batch. The result becomes true when it is committed.
-func (p *player) write(entries ...quorum.Entry) (committed *bool) {
-	p.s.Helper()
-	if !p.leads() {
-		p.s.Fatalf("%s does not lead: %+v", p.name, p.Nodes())
-	}
-	committed = new(bool)
-	p.last.Write(entries, func() { *committed = true })
-	synctest.Wait()
-	return committed
-}
-
-// dies ends the player without a word to the nodes. What is on its way is lost.
-func (p *player) dies() {
-	if !p.dead {
-		p.dead = true
-		p.cut(all...)
-		p.Close()
-	}
-}
-
-// cut loses all messages to some nodes from now on, and those that are held.
-func (p *player) cut(nodes ...int) {
-	for _, n := range nodes {
-		p.roads[n].close(true)
-	}
-}
-
-// mend ends a cut. The player is connected when it returns.
-func (p *player) mend(nodes ...int) {
-	for _, n := range nodes {
-		p.roads[n].close(false)
-	}
-	p.s.reconnect()
-}
-
-// hold keeps messages of a kind to some nodes on their way until let.
-func (p *player) hold(op string, nodes ...int) {
-	for _, n := range nodes {
-		p.roads[n].hold(op)
-	}
-}
-
-func (p *player) let(op string, nodes ...int) {
-	for _, n := range nodes {
-		if held := p.roads[n].leave(op); held != nil { // else the road was cut
-			close(held.arrive)
-		}
-		synctest.Wait()
-	}
-}
-
-// reconnect gives the replicas time to connect again to nodes that they have lost.
-func (s *stage) reconnect() {
-	time.Sleep(300 * time.Millisecond)
-	synctest.Wait()
-}
-
-// road is the way from a replica to a node.
-type road struct {
-	mu   sync.Mutex
-	cut  bool
-	held map[string]*held // by kind of message
-}
-
-// held messages arrive or are lost.
-type held struct {
-	arrive chan struct{} // one for each; closed: all
-	lost   chan struct{}
-}
-
-var errCut = errors.New("connection reset")
-
-func (r *road) pass(ctx context.Context, op string, deliver func() error) error {
-	r.mu.Lock()
-	cut, held := r.cut, r.held[op]
-	r.mu.Unlock()
-	if cut {
-		return errCut
-	}
-	if held == nil {
-		return deliver()
-	}
-	answer := make(chan error, 1)
-	go func() {
-		select {
-		case <-held.arrive:
-			answer <- deliver()
-		case <-held.lost:
-			answer <- errCut
-		}
-	}()
-	select {
-	case err := <-answer:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func (r *road) hold(op string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.held[op] = &held{make(chan struct{}), make(chan struct{})}
-}
-
-// leave holds messages of this kind no more, but for those that are held already.
-func (r *road) leave(op string) *held {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	h := r.held[op]
-	delete(r.held, op)
-	return h
-}
-
-func (r *road) close(cut bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.cut = cut
-	for _, held := range r.held {
-		close(held.lost)
-	}
-	clear(r.held)
-}
-
-// before has a replica commit x=old on all nodes, and die.
-func (s *stage) before() {
-	p := s.enter("before")
-	p.elect()
-	if !*p.write(quorum.Entry{"x", "old"}, quorum.Entry{quorum.KeyLongest, "30000"}) {
-		s.Fatal("not committed")
-	}
-	p.dies()
-}
-
-// expect checks that the next leader, which reaches the nodes given, has x.
-func (s *stage) expect(x string, nodes ...int) {
-	s.Helper()
-	for _, p := range s.players {
-		p.dies()
-	}
-	next := s.enter("next")
-	for _, n := range all {
-		if !slices.Contains(nodes, n) {
-			next.cut(n)
-		}
-	}
-	next.elect()
-	if !next.leads() {
-		s.Fatalf("no leader: %+v", next.Nodes())
-	}
-	if got := next.last.State()["x"]; got != x {
-		s.Errorf("x=%q is the state of the next leader, %q was committed", got, x)
-	}
-}
+// Each schedule here is the reason for a rule of the protocol: without the rule it breaks a guarantee, and make mutate
+// sees that it does. scenario_test.go has the helpers. A comment such as "on a and c" names the nodes that get a batch.
 
 func TestAPromiseForgottenBeforeItsConfirmationDoesNotCount(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
-		first, second := s.enter("first"), s.enter("second")
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
+		first, second := s.startManualReplica("first"), s.startManualReplica("second")
+
+		// Node a votes for the second replica in a later term, and forgets that.
 		first.hold("promise", all...)
 		first.elect()
 		second.hold("promise", b, c)
-		second.elect() // a promises
+		second.elect()
 		s.nodes[a].Forget()
-		first.let("promise", a, b, c)
+
+		// So the first replica still wins the earlier term.
+		first.deliverHeld("promise", a, b, c)
 		first.hold("write", b)
-		if !*first.write(quorum.Entry{"x", "new"}) { // on a and c
-			s.Fatal("not committed")
-		}
-		second.let("promise", b)
-		if second.leads() {
+		first.mustCommit(quorum.Entry{"x", "new"}) // on a and c
+
+		// With the vote of b, the second replica seems to have a quorum.
+		second.deliverHeld("promise", b)
+		if second.isLeading() {
 			s.Error("the second replica leads with a promise that was forgotten")
 		}
-		second.let("promise", c)
-		s.expect("new", all...)
+		second.deliverHeld("promise", c)
+		s.expectNextLeaderHas("new", all...)
 	})
 }
 
 func TestALeaderThatWasReplacedCannotFillAnEmptiedNode(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
-		first, second := s.enter("first"), s.enter("second")
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
+		first, second := s.startManualReplica("first"), s.startManualReplica("second")
 		first.hold("promise", c)
 		first.elect() // with a and b
-		second.cut(a)
+		second.disconnect(a)
 		second.elect()
-		if !*second.write(quorum.Entry{"x", "new"}) { // on b and c
-			s.Fatal("not committed")
-		}
+		second.mustCommit(quorum.Entry{"x", "new"}) // on b and c
+
+		// Node c forgets its vote for the second replica, and so accepts the late request of the first.
 		s.nodes[c].Forget()
-		first.let("promise", c) // which c does not refuse any more
-		if *first.write(quorum.Entry{"x", "other"}) {
+		first.deliverHeld("promise", c)
+		committed := first.write(quorum.Entry{"x", "other"})
+		if *committed {
 			s.Error("two leaders commit")
 		}
-		s.expect("new", a, b)
+		s.expectNextLeaderHas("new", a, b)
 	})
 }
 
 func TestAWriteThatComesAfterAnotherPromiseIsRefused(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
-		first, second := s.enter("first"), s.enter("second")
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
+		first, second := s.startManualReplica("first"), s.startManualReplica("second")
 		first.elect()
 		first.hold("write", all...)
 		written := first.write(quorum.Entry{"x", "new"})
+
+		// The nodes vote for the second replica before that batch arrives.
 		second.hold("write", all...)
 		second.elect()
-		first.let("write", all...)
+		first.deliverHeld("write", all...)
+
 		if *written {
 			s.Error("a batch was committed that the next leader does not have")
 		}
-		second.let("write", all...)
-		if !second.leads() {
-			s.Error("not elected")
+		second.deliverHeld("write", all...)
+		if !second.isLeading() {
+			s.Error("the second replica does not lead, want it to")
 		}
 	})
 }
 
 func TestALateWriteOfADeadConnectionIsRefused(t *testing.T) {
-	play(t, func(s *stage) {
-		p := s.enter("leader")
+	runScenario(t, func(s *scenario) {
+		p := s.startManualReplica("leader")
 		p.elect()
 		p.hold("write", a)
 		p.write(quorum.Entry{"x", "late"})
-		time.Sleep(3 * time.Second) // the connection is given up
-		late := p.roads[a].leave("write")
+		time.Sleep(3 * time.Second) // The connection times out, with the write still on its way.
+		late := p.gates[a].stopHolding("write")
 		p.elect()
 		p.write(quorum.Entry{"x", "new"})
-		close(late.arrive)
+
+		close(late.deliver)
 		synctest.Wait()
+
 		if x := s.nodes[a].State()["x"]; x != "new" {
-			s.Errorf("x=%q on the node that got the late write", x)
+			s.Errorf("x=%q on the node that got the late write, want new", x)
 		}
 	})
 }
 
 func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
+	// Each interrupt comes while the leader's message for one step of the reload of node c is held.
+	tests := []struct {
+		name            string
+		interrupt       func(s *scenario, leader *scriptedReplica, step string)
+		reloadedByOther bool
+	}{
+		{name: "connection lost", interrupt: func(_ *scenario, leader *scriptedReplica, _ string) {
+			leader.disconnect(c)
+			leader.reconnect(c)
+		}},
+		{name: "emptied", interrupt: func(s *scenario, leader *scriptedReplica, step string) {
+			s.nodes[c].Forget()
+			leader.deliverHeld(step, c)
+			s.awaitReconnects()
+		}},
+		{name: "restarted", interrupt: func(s *scenario, leader *scriptedReplica, step string) {
+			s.nodes[c].Restart(s.nodes[c].Snapshot())
+			leader.deliverHeld(step, c)
+			s.awaitReconnects()
+		}},
+		{name: "leader dies", interrupt: func(_ *scenario, leader *scriptedReplica, _ string) {
+			leader.crash()
+		}},
+		{name: "replaced meanwhile", interrupt: func(s *scenario, leader *scriptedReplica, step string) {
+			s.startManualReplica("other").elect()
+			leader.deliverHeld(step, c)
+		}, reloadedByOther: true},
+	}
 	for _, step := range []string{"put", "end"} {
-		for name, interrupt := range map[string]func(*stage, *player){
-			"connection lost":    func(_ *stage, p *player) { p.cut(c); p.mend(c) },
-			"emptied":            func(s *stage, p *player) { s.nodes[c].Forget(); p.let(step, c); s.reconnect() },
-			"restarted":          func(s *stage, p *player) { s.nodes[c].Restart(s.nodes[c].Snapshot()); p.let(step, c); s.reconnect() },
-			"leader dies":        func(s *stage, p *player) { p.dies() },
-			"replaced meanwhile": func(s *stage, p *player) { s.enter("other").elect(); p.let(step, c) },
-		} {
-			t.Run(step+" "+name, func(t *testing.T) {
-				play(t, func(s *stage) {
-					s.before()
+		for _, test := range tests {
+			t.Run(step+" "+test.name, func(t *testing.T) {
+				runScenario(t, func(s *scenario) {
+					s.seedOldValue()
 					s.nodes[c].Forget()
-					p := s.enter("leader")
-					p.hold(step, c)
-					p.electAfter(c)
+					leader := s.startManualReplica("leader")
+					leader.hold(step, c)
+					leader.electWithFirstVoter(c)
 					var large []quorum.Entry
 					for i := range 2 * quorum.MergeMax {
 						large = append(large, quorum.Entry{fmt.Sprint(i), "value"})
 					}
-					if !*p.write(large...) {
-						s.Fatal("not committed")
-					}
-					interrupt(s, p)
-					if name != "replaced meanwhile" && record(s.T, s.nodes[c]).Remembers {
+					leader.mustCommit(large...)
+
+					test.interrupt(s, leader, step)
+
+					if !test.reloadedByOther && record(s.T, s.nodes[c]).Remembers {
 						s.Error("the node remembers after half a reload")
 					}
-					next := s.enter("next")
-					next.electAfter(c)
+
+					// The next leader's reload must not mix with what is left of that one.
+					next := s.startManualReplica("next")
+					next.electWithFirstVoter(c)
 					next.write(quorum.Entry{"x", "new"})
-					if !maps.Equal(s.nodes[c].State(), s.nodes[a].State()) || len(s.nodes[c].State()) < len(large) {
-						s.Errorf("%d entries, want %d", len(s.nodes[c].State()), len(s.nodes[a].State()))
+					got, want := s.nodes[c].State(), s.nodes[a].State()
+					if !maps.Equal(got, want) || len(got) < len(large) {
+						s.Errorf("node c has %d entries, want the %d of node a, and %d at least",
+							len(got), len(want), len(large))
 					}
 				})
 			})
@@ -381,77 +170,77 @@ func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
 }
 
 func TestTwoReplicasAtAFirstStart(t *testing.T) {
-	play(t, func(s *stage) {
-		first, second := s.join("first", quorum.OpenByHand), s.enter("second")
-		first.elect() // and waits for a second
+	runScenario(t, func(s *scenario) {
+		first, second := s.openReplica("first", quorum.OpenByHand), s.startManualReplica("second")
+		first.elect() // Its cold start now waits a second for reports.
 		second.elect()
-		if !*second.write(quorum.Entry{"x", "new"}) {
-			s.Fatal("not committed")
-		}
+		second.mustCommit(quorum.Entry{"x", "new"})
 		time.Sleep(2 * time.Second)
-		if first.leads() {
+		if first.isLeading() {
 			s.Error("both lead")
 		}
-		s.expect("new", all...)
+		s.expectNextLeaderHas("new", all...)
 	})
 }
 
 func TestAColdStartNeedsAllNodes(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
-		p := s.enter("leader")
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
+		p := s.startManualReplica("leader")
 		p.hold("write", c)
 		p.elect()
-		if !*p.write(quorum.Entry{"x", "new"}) { // on a and b
-			s.Fatal("not committed")
-		}
-		p.dies()
+		p.mustCommit(quorum.Entry{"x", "new"}) // on a and b
+		p.crash()
 		s.nodes[a].Forget()
-		fresh := s.enter("fresh")
-		fresh.cut(b)
+		fresh := s.startManualReplica("fresh")
+		fresh.disconnect(b)
 		fresh.elect()
-		if fresh.leads() {
+		if fresh.isLeading() {
 			s.Error("it leads without the node that remembers")
 		}
-		s.expect("new", all...)
+		s.expectNextLeaderHas("new", all...)
 	})
 }
 
-// Two replicas that had asked for promises in vain broke each other's connections like this for ever.
+// A node refuses the old term, which ends the connection. Two candidates could so keep each other from winning for
+// ever.
 func TestANodeThatWasAwayIsNotAskedForAnElectionThatIsOver(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
-		p := s.enter("loser")
-		p.cut(b, c)
-		s.reconnect()
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
+		p := s.startManualReplica("loser")
+		p.disconnect(b, c)
+		s.awaitReconnects()
 		p.elect()
-		s.enter("winner").elect()
-		p.roads[b].close(false)
-		s.reconnect()
+		s.startManualReplica("winner").elect()
+
+		p.reconnect(b)
+
 		if n := p.Nodes()[b]; n.State == "down" {
 			s.Errorf("the connection broke again: %+v", n)
 		}
 	})
 }
 
-// Its state and that of the others have the same last batch, but theirs have a hole.
+// Node a has the same last batch as the others, but they have lost the key x.
 func TestANodeThatWasGivenUpIsReloadedWhenItReturns(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
 		s.nodes[b].DeleteKey("x")
 		s.nodes[c].DeleteKey("x")
-		p := s.enter("leader")
-		p.cut(a)
+		p := s.startManualReplica("leader")
+		p.disconnect(a)
 		done := make(chan error)
 		go func() { done <- p.Recover(s.Context(), []string{"a"}) }()
 		synctest.Wait()
 		p.elect()
-		if err := <-done; err != nil || !p.leads() {
+		if err := <-done; err != nil || !p.isLeading() {
 			s.Fatalf("not recovered: %v", err)
 		}
-		p.mend(a)
+
+		p.reconnect(a)
 		p.elect()
 		p.write()
+
 		if !maps.Equal(s.nodes[a].State(), s.nodes[b].State()) {
 			s.Errorf("a has %v, b has %v", s.nodes[a].State(), s.nodes[b].State())
 		}
@@ -462,82 +251,82 @@ func TestANodeThatWasGivenUpIsReloadedWhenItReturns(t *testing.T) {
 func TestALivingLeaderStopsAColdStart(t *testing.T) {
 	for name, lost := range map[string][]int{"a quorum is emptied": {a, b}, "all are emptied": all} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(s *stage) {
-				s.before()
-				old := s.join("old", quorum.Open)
+			runScenario(t, func(s *scenario) {
+				s.seedOldValue()
+				old := s.openReplica("old", quorum.Open)
 				time.Sleep(5 * time.Second)
 				old.hold("write", c)
-				if !*old.write(quorum.Entry{"x", "new"}) {
-					s.Fatal("not committed")
-				}
+				old.mustCommit(quorum.Entry{"x", "new"})
+
 				for _, n := range lost {
 					s.nodes[n].Forget()
 				}
-				fresh := s.join("fresh", quorum.OpenByHand)
+				fresh := s.openReplica("fresh", quorum.OpenByHand)
 				fresh.elect()
 				time.Sleep(5 * time.Second)
-				if fresh.leads() || !old.leads() {
-					s.Errorf("fresh leads: %v, old leads: %v", fresh.leads(), old.leads())
+
+				if fresh.isLeading() || !old.isLeading() {
+					s.Errorf("fresh leads: %v, old leads: %v; want only old to lead",
+						fresh.isLeading(), old.isLeading())
 				}
-				if rests := old.last.RestsUntil() - old.last.Clock(); rests < 20*time.Second {
-					s.Errorf("it may grant in %v", rests)
+				if pause := pauseOf(old.lastReign); pause < 20*time.Second {
+					s.Errorf("the pause is %v, want 20s or more", pause)
 				}
-				s.expect("new", all...)
+				s.expectNextLeaderHas("new", all...)
 			})
 		})
 	}
 }
 
 func TestADeletedKeyIsNoticed(t *testing.T) {
-	// a alone has the newest batch, so everything depends on it
-	prepare := func(s *stage) *player {
-		s.before()
-		p := s.enter("leader")
+	// prepare returns a candidate that reaches a and b. Of those two, only a has the newest batch.
+	prepare := func(s *scenario) *scriptedReplica {
+		s.seedOldValue()
+		p := s.startManualReplica("leader")
 		p.elect()
-		p.cut(b)
-		if !*p.write(quorum.Entry{"x", "new"}) {
-			s.Fatal("not committed")
-		}
-		p.dies()
-		next := s.enter("next")
-		next.cut(c)
+		p.disconnect(b)
+		p.mustCommit(quorum.Entry{"x", "new"})
+		p.crash()
+		next := s.startManualReplica("next")
+		next.disconnect(c)
 		return next
 	}
 	t.Run("before a promise", func(t *testing.T) {
-		play(t, func(s *stage) {
+		runScenario(t, func(s *scenario) {
 			next := prepare(s)
 			s.nodes[a].DeleteKey("x")
 			next.elect()
-			if next.leads() {
-				s.Error("it leads")
+			if next.isLeading() {
+				s.Error("it leads with the vote of a node that has lost a key")
 			}
 		})
 	})
 	for _, op := range []string{"check", "read"} {
 		t.Run("before a "+op, func(t *testing.T) {
-			play(t, func(s *stage) {
+			runScenario(t, func(s *scenario) {
 				next := prepare(s)
 				next.hold(op, a)
 				next.elect()
 				s.nodes[a].DeleteKey("x")
-				next.let(op, a)
-				if next.leads() {
-					s.Error("it leads")
+				next.deliverHeld(op, a)
+				if next.isLeading() {
+					s.Error("it leads with the vote of a node that has lost a key")
 				}
-				next.mend(c) // which has the newest batch, too
+				next.reconnect(c) // Node c has the newest batch too.
 				next.elect()
-				if !next.leads() || next.last.State()["x"] != "new" {
+				if !next.isLeading() || next.lastReign.State()["x"] != "new" {
 					s.Error("a batch was lost")
 				}
 			})
 		})
 	}
 	t.Run("before a write", func(t *testing.T) {
-		play(t, func(s *stage) {
+		runScenario(t, func(s *scenario) {
 			next := prepare(s)
 			next.elect()
 			s.nodes[a].DeleteKey("x")
-			if *next.write(quorum.Entry{"y", "new"}) {
+			committed := next.write(quorum.Entry{"y", "new"})
+			if *committed {
 				s.Error("a batch is committed on a node that has forgotten")
 			}
 		})
@@ -546,83 +335,96 @@ func TestADeletedKeyIsNoticed(t *testing.T) {
 
 // The schedule of figure 8 in the paper on Raft.
 func TestAnOldBatchDoesNotCommitByItself(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
-		first, second := s.enter("first"), s.enter("second")
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
+		first, second := s.startManualReplica("first"), s.startManualReplica("second")
+
+		// The first replica gets a batch onto a alone. It is too large to share a write with a later batch.
 		first.elect()
 		first.hold("write", b, c)
-		large := []quorum.Entry{{"x", "new"}} // fills a write
+		large := []quorum.Entry{{"x", "new"}}
 		for i := range quorum.MergeMax - 1 {
 			large = append(large, quorum.Entry{fmt.Sprint(i), "value"})
 		}
-		written := first.write(large...) // on a
-		second.cut(a)
+		written := first.write(large...)
+
+		// The second replica gets a batch of a later term onto b alone.
+		second.disconnect(a)
 		second.hold("write", c)
-		second.elect() // its first batch is on b alone
-		second.dies()
-		first.cut(b, c)
-		first.mend(c)
+		second.elect()
+		second.crash()
+
+		// The first replica wins a third term with a and c. Node c gets the old batch, but not the first of that term.
+		first.disconnect(b, c)
+		first.reconnect(c)
 		first.hold("write", c)
-		first.elect()                                     // with a, which has its first batch
-		first.roads[c].held["write"].arrive <- struct{}{} // the large one
+		first.elect()
+		first.gates[c].held["write"].deliver <- struct{}{}
 		synctest.Wait()
-		if s.nodes[c].State()["x"] != "new" || !first.leads() {
-			s.Fatal("it is not on a quorum")
+		if s.nodes[c].State()["x"] != "new" || !first.isLeading() {
+			s.Fatal("the old batch is not on a quorum, or its leader has stepped down")
 		}
+
 		if *written {
-			s.Error("it is committed, though b has a newer one")
+			s.Error("the old batch is committed, though b has a newer one")
 		}
-		s.expect("old", b, c)
+		s.expectNextLeaderHas("old", b, c)
 	})
 }
 
 func TestAKeyThatIsDeletedAndMadeAgainInOneWrite(t *testing.T) {
-	play(t, func(s *stage) {
-		p := s.enter("leader")
+	runScenario(t, func(s *scenario) {
+		p := s.startManualReplica("leader")
 		p.elect()
 		p.write(quorum.Entry{"gone", "1"}, quorum.Entry{"back", "1"})
+
+		// While a write to c is held, two more batches queue up. Its link merges those into one write.
 		p.hold("write", c)
 		p.write()
 		p.write(quorum.Entry{"gone", "2"}, quorum.Entry{"back", ""})
 		p.write(quorum.Entry{"gone", ""}, quorum.Entry{"back", "2"})
-		p.let("write", c)
+		p.deliverHeld("write", c)
 		if state := s.nodes[c].State(); state["gone"] != "" || state["back"] != "2" {
-			s.Errorf("%v", state)
+			s.Errorf("node c has %v, want back=2 and no key gone", state)
 		}
 	})
 }
 
-// Nodes that have lost everything may promise a term twice. Batches of the two leaders then have the same terms and numbers.
+// Nodes that have lost everything may promise a term twice. Batches of the two leaders then have the same terms and
+// numbers.
 func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
-	play(t, func(s *stage) {
-		old := s.enter("old")
+	runScenario(t, func(s *scenario) {
+		old := s.startManualReplica("old")
 		old.elect()
 		time.Sleep(100 * time.Millisecond)
 		old.write(quorum.Entry{"x", "old"})
 		old.write(quorum.Entry{"y", "old"})
-		old.cut(all...)
+
+		// The nodes forget all, and give the same term to a fresh replica.
+		old.disconnect(all...)
 		for _, n := range all {
 			s.nodes[n].Forget()
 		}
 		s.term--
-		fresh := s.enter("fresh")
+		fresh := s.startManualReplica("fresh")
 		fresh.elect()
-		if !*fresh.write(quorum.Entry{"x", "new"}) {
-			s.Fatal("not committed")
-		}
-		fresh.dies()
+		fresh.mustCommit(quorum.Entry{"x", "new"})
+		fresh.crash()
 		time.Sleep(5 * time.Second)
-		old.mend(all...)
+
+		old.reconnect(all...)
 		old.elect() // This reign only stores the pause for the batches that were lost.
 		old.elect()
-		if !old.leads() || old.last.State()["x"] != "new" {
-			s.Errorf("old leads: %v, with the state %v", old.leads(), old.last.State())
+		if !old.isLeading() || old.lastReign.State()["x"] != "new" {
+			s.Errorf("old leads: %v, with the state %v; want it to lead with x=new",
+				old.isLeading(), old.lastReign.State())
 		}
-		s.expect("new", all...)
+		s.expectNextLeaderHas("new", all...)
 	})
 }
 
-// After a term was promised twice, the former leader's batches look newer than those of its successor, so a cold start takes the wrong state.
+// After a term was promised twice, the former leader's batches look newer than those of its successor, so a cold start
+// takes the wrong state.
 func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 	for _, test := range []struct {
 		name        string
@@ -634,44 +436,47 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 		{name: "only one node has it", oldSnapshot: true, oldDies: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			play(t, func(s *stage) {
-				old := s.enter("old")
+			runScenario(t, func(s *scenario) {
+				old := s.startManualReplica("old")
 				old.elect()
-				time.Sleep(100 * time.Millisecond) // on virtual time, both leaders would otherwise write at the same nanosecond of their reigns
+				// In virtual time, both leaders would otherwise write at the same nanosecond of their reigns.
+				time.Sleep(100 * time.Millisecond)
 				for range 10 {
-					old.write(quorum.Entry{quorum.KeyLongest, "30000"})
+					old.write(ttl(30 * time.Second))
 				}
-				time.Sleep(time.Second) // it polls the nodes, and sees its own batches there
-				old.cut(all...)
-				snapshot := s.nodes[0].Snapshot()
+				time.Sleep(time.Second) // It polls the nodes, and sees its own batches there.
+				old.disconnect(all...)
+				snapshot := s.nodes[a].Snapshot()
+
+				// The nodes forget all, and give the same term to a fresh replica, which grants a lease of an hour.
 				for _, n := range all {
 					s.nodes[n].Forget()
 				}
 				s.term--
-				fresh := s.enter("fresh")
+				fresh := s.startManualReplica("fresh")
 				fresh.elect()
-				if !*fresh.write(quorum.Entry{quorum.KeyLongest, "3600000"}) {
-					s.Fatal("not committed")
-				}
-				fresh.dies()
+				fresh.mustCommit(ttl(time.Hour))
+				fresh.crash()
+
+				// All nodes restart, so the next election is a cold start.
 				for _, n := range all {
 					s.nodes[n].Restart(s.nodes[n].Snapshot())
 				}
 				if test.oldSnapshot {
-					s.nodes[0].Restart(snapshot)
+					s.nodes[a].Restart(snapshot)
 				}
 				time.Sleep(5 * time.Second)
 				next := old
 				if test.oldDies {
-					old.dies()
-					next = s.enter("next")
+					old.crash()
+					next = s.startManualReplica("next")
 				}
-				next.mend(all...)
+				next.reconnect(all...)
 				next.elect()
-				if !next.leads() {
+				if !next.isLeading() {
 					s.Fatal("nobody leads")
 				}
-				if left := next.last.RestsUntil() - next.last.Clock(); left < 59*time.Minute {
+				if left := pauseOf(next.lastReign); left < 59*time.Minute {
 					s.Errorf("the pause is %v, want 1h", left)
 				}
 			})
@@ -680,56 +485,54 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 }
 
 func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
-	play(t, func(s *stage) {
-		leader := s.enter("leader")
+	runScenario(t, func(s *scenario) {
+		leader := s.startManualReplica("leader")
 		leader.elect()
-		leader.write(quorum.Entry{quorum.KeyLongest, "3600000"})
-		snapshot := s.nodes[0].Snapshot()
-		leader.write(quorum.Entry{quorum.KeyLongest, "30000"})
+		leader.write(ttl(time.Hour))
+		snapshot := s.nodes[a].Snapshot()
+		leader.write(ttl(30 * time.Second))
 		time.Sleep(time.Second)
 		for _, n := range all {
 			s.nodes[n].Restart(snapshot)
 		}
 		time.Sleep(time.Second)
 		leader.elect()
-		if !leader.leads() {
+		if !leader.isLeading() {
 			s.Fatal("nobody leads")
 		}
-		if left := leader.last.RestsUntil() - leader.last.Clock(); left < 29*time.Second || left > 30*time.Second {
+		if left := pauseOf(leader.lastReign); left < 29*time.Second || left > 30*time.Second {
 			s.Errorf("the pause is %v, want 30s", left)
 		}
 	})
 }
 
 func TestALaterTermBeatsALongerHistory(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
-		first, second := s.enter("first"), s.enter("second")
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
+		first, second := s.startManualReplica("first"), s.startManualReplica("second")
 		first.elect()
-		first.cut(b, c)
+		first.disconnect(b, c)
 		for range 10 {
 			first.write(quorum.Entry{"x", "uncommitted"}) // on a
 		}
-		first.dies()
-		second.cut(a)
+		first.crash()
+		second.disconnect(a)
 		second.elect()
-		if !*second.write(quorum.Entry{"x", "new"}) {
-			s.Fatal("not committed")
-		}
-		s.expect("new", a, b)
+		second.mustCommit(quorum.Entry{"x", "new"})
+		s.expectNextLeaderHas("new", a, b)
 	})
 }
 
 func TestAReloadAcknowledgesOnlyWhatItCopied(t *testing.T) {
-	play(t, func(s *stage) {
-		s.before()
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
 		s.nodes[c].Forget()
-		p := s.enter("first")
+		p := s.startManualReplica("first")
 		p.hold("end", c)
-		p.electAfter(c)
+		p.electWithFirstVoter(c)
 		p.hold("write", b, c)
 		committed := p.write(quorum.Entry{"x", "new"}) // on a
-		p.let("end", c)
+		p.deliverHeld("end", c)
 		if *committed {
 			s.Error("a batch is committed that only one node has")
 		}

@@ -32,181 +32,207 @@ func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 	})
 }
 
-// ledger is what was committed. Each batch of the simulation appends an entry to a log in the state, of which the last entries are
-// kept.
-type ledger struct {
-	t        *testing.T
-	careless bool // a quorum may lose its memory
-	began    time.Time
-	ballast  []quorum.Entry // makes the state several pages long
+// commitChecker records all that was committed, and checks each leader against it. Each batch of the simulation appends
+// an entry to a log in the state, of which the last keptEntries are kept.
+type commitChecker struct {
+	t             *testing.T
+	mayLoseQuorum bool // mayLoseQuorum is set in runs where a quorum may lose its data.
+	began         time.Time
+	filler        []quorum.Entry // filler makes the state several pages long.
 
 	mu      sync.Mutex
-	entries map[int]string          // by position
-	length  int                     // of the log
-	ahead   map[int64]time.Duration // by term, of leaders that committed something: their clock compared with the true time
-	allowed time.Time               // no grants before
-	latest  time.Time               // when an entry was committed
-	commits int
-	trace   []string
-	cold    int // starts after a quorum had lost its memory
+	entries map[int]string // entries is the committed log, by position.
+	length  int            // length is that of the log.
+	// clockOffsets is how far each leader's clock was ahead of the true time, by term.
+	clockOffsets map[int64]time.Duration
+	pausedUntil  time.Time // pausedUntil is when the last leader's pause ends.
+	lastCommitAt time.Time // lastCommitAt is when an entry was last committed.
+	commits      int
+	trace        []string
+	coldStarts   int // coldStarts counts the reigns that began with a pause.
 }
 
 const (
-	kept    = 20               // entries
-	longest = 30 * time.Second // TTL
-	calm    = 5 * time.Second  // before the first fault
+	keptEntries  = 20
+	simulatedTTL = 30 * time.Second
+	warmUp       = 5 * time.Second // warmUp passes before the first fault.
 )
 
 // note adds to what is printed when the simulation fails.
-func (l *ledger) note(format string, args ...any) {
-	l.trace = append(l.trace, time.Now().Format("04:05.000000 ")+fmt.Sprintf(format, args...))
+func (c *commitChecker) note(format string, args ...any) {
+	c.trace = append(c.trace, time.Now().Format("04:05.000000 ")+fmt.Sprintf(format, args...))
 }
 
-func position(i int) string { return fmt.Sprintf("log/%d", i) }
+func logKey(i int) string { return fmt.Sprintf("log/%d", i) }
 
-// reign is a leader as the ledger sees it.
-type reign struct {
+// checkedReign is a quorum.Reign with the state, the length of the log and the end of the pause as it began.
+type checkedReign struct {
 	*quorum.Reign
-	state   map[string]string
-	length  int
-	allowed time.Time
-	commits int
+	state       map[string]string
+	length      int
+	pausedUntil time.Time
+	commits     int
 }
 
 // lead appends to the log and checks that all is there that was committed earlier.
-func (l *ledger) lead(term *quorum.Reign, name string) {
-	r := &reign{Reign: term, state: term.State(), allowed: time.Now().Add(term.RestsUntil() - term.Clock())}
+func (c *commitChecker) lead(reign *quorum.Reign, name string) {
+	pausedUntil := time.Now().Add(reign.RestsUntil() - reign.Clock())
+	r := &checkedReign{Reign: reign, state: reign.State(), pausedUntil: pausedUntil}
 	r.length, _ = strconv.Atoi(r.state["length"])
 	if r.length == 0 {
-		term.Write(l.ballast, nil)
-	} else if len(r.state) < len(l.ballast) {
-		l.t.Errorf("term %d has only %d entries, want at least %d", term.Term(), len(r.state), len(l.ballast))
+		reign.Write(c.filler, nil)
+	} else if len(r.state) < len(c.filler) {
+		c.t.Errorf("term %d has only %d entries, want at least %d", reign.Term(), len(r.state), len(c.filler))
 	}
-	term.SetSolo(term.Term()%4 == 0) // others then replace a leader that is writing
+	reign.SetSolo(reign.Term()%4 == 0) // Others then replace a leader that is writing.
 	for i := r.length; ; i++ {
-		id := fmt.Sprintf("%s in %d", name, term.Term())
-		batch := []quorum.Entry{{"length", strconv.Itoa(i + 1)}, {position(i), id}, {position(i - kept), ""}, {quorum.KeyLongest, "30000"}}
+		id := fmt.Sprintf("%s in %d", name, reign.Term())
+		batch := []quorum.Entry{
+			{"length", strconv.Itoa(i + 1)},
+			{logKey(i), id},
+			{logKey(i - keptEntries), ""},
+			ttl(simulatedTTL),
+		}
 		committed := make(chan struct{})
-		term.Write(batch, func() {
-			l.commit(r, i, id)
+		reign.Write(batch, func() {
+			c.checkCommit(r, i, id)
 			close(committed)
 		})
-		if rand.IntN(3) > 0 { // else write on without waiting
+		if rand.IntN(3) > 0 { // One time in three, it writes on without waiting for the commit.
 			select {
 			case <-time.After(200 * time.Millisecond): // Requests keep coming while nothing commits.
 			case <-committed:
-			case <-term.Done():
+			case <-reign.Done():
 				return
 			}
 		}
 		select {
 		case <-time.After(time.Duration(rand.IntN(100)) * time.Millisecond):
-		case <-term.Done():
+		case <-reign.Done():
 			return
 		}
 	}
 }
 
-// commit checks that no other leader has committed something else in this place, or in one before.
-func (l *ledger) commit(r *reign, i int, id string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// checkCommit checks that no other leader has committed something else in this place, or in one before.
+func (c *commitChecker) checkCommit(r *checkedReign, i int, id string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	select {
 	case <-r.Done():
-		l.t.Errorf("term %d: committed after Done", r.Term())
+		c.t.Errorf("term %d: committed after Done", r.Term())
 	default:
 	}
-	if r.commits++; r.commits == 1 {
-		l.takeOver(r)
+	r.commits++
+	if r.commits == 1 {
+		c.checkTakeover(r)
 	}
-	l.commits++
-	l.note("term %d commits entry %d", r.Term(), i)
-	l.enter(r, i, id)
-	l.latest = time.Now()
+	c.commits++
+	c.note("term %d commits entry %d", r.Term(), i)
+	c.recordEntry(r, i, id)
+	c.lastCommitAt = time.Now()
+	c.checkClock(r)
+}
+
+// checkClock checks that the leader's clock is not ahead of an earlier leader's. A lost state may have had a slower
+// clock, which the pause makes up for.
+func (c *commitChecker) checkClock(r *checkedReign) {
 	ahead := r.Clock() - time.Duration(time.Now().UnixNano())
-	for term, other := range l.ahead {
-		if term < r.Term() && ahead > other && !l.careless { // what was lost may have had a slower clock; RestsUntil makes up for it
-			l.t.Errorf("the clock of term %d is %v ahead of that of term %d", r.Term(), ahead-other, term)
+	for term, other := range c.clockOffsets {
+		if !c.mayLoseQuorum && term < r.Term() && ahead > other {
+			c.t.Errorf("the clock of term %d is %v ahead of that of term %d", r.Term(), ahead-other, term)
 		}
 	}
-	l.ahead[r.Term()] = ahead
+	c.clockOffsets[r.Term()] = ahead
 }
 
-// takeOver checks what a leader took over, now that it has committed something: until then it may have been replaced already.
-func (l *ledger) takeOver(r *reign) {
-	l.note("term %d began with %d entries", r.Term(), r.length)
+// checkTakeover checks what a leader took over, now that it has committed something: until then it may have been
+// replaced already.
+func (c *commitChecker) checkTakeover(r *checkedReign) {
+	c.note("term %d began with %d entries", r.Term(), r.length)
 	if r.RestsUntil() > 0 {
-		l.cold++
-		if !l.careless && r.allowed.After(l.began.Add(longest+calm)) { // else a leader was replaced during the first start
-			l.t.Errorf("term %d rests though a quorum remembered", r.Term())
+		c.coldStarts++
+		// A leader that is replaced during the first start causes a pause too.
+		fromFirstStart := !r.pausedUntil.After(c.began.Add(simulatedTTL + warmUp))
+		if !c.mayLoseQuorum && !fromFirstStart {
+			c.t.Errorf("term %d pauses though a quorum remembered", r.Term())
 		}
-		if r.length < l.length && r.allowed.Before(l.latest.Add(longest-time.Second)) {
-			l.t.Errorf("term %d may grant in %v, %v after an entry that it has lost", r.Term(), time.Until(r.allowed), time.Since(l.latest))
+		if r.length < c.length && r.pausedUntil.Before(c.lastCommitAt.Add(simulatedTTL-time.Second)) {
+			c.t.Errorf("term %d may grant in %v, %v after an entry that it has lost",
+				r.Term(), time.Until(r.pausedUntil), time.Since(c.lastCommitAt))
 		}
-		maps.DeleteFunc(l.entries, func(i int, _ string) bool { return i >= r.length-kept })
-		l.length = r.length
+		maps.DeleteFunc(c.entries, func(i int, _ string) bool { return i >= r.length-keptEntries })
+		c.length = r.length
 	}
-	if time.Now().Before(l.allowed) && r.allowed.Before(l.allowed.Add(-time.Millisecond)) {
-		l.t.Errorf("term %d may grant %v earlier than the last one", r.Term(), l.allowed.Sub(r.allowed))
+	if time.Now().Before(c.pausedUntil) && r.pausedUntil.Before(c.pausedUntil.Add(-time.Millisecond)) {
+		c.t.Errorf("term %d may grant %v earlier than the last one", r.Term(), c.pausedUntil.Sub(r.pausedUntil))
 	}
-	l.allowed = r.allowed
-	for i := max(0, r.length-kept); i < r.length; i++ {
-		l.enter(r, i, r.state[position(i)]) // committed with the first batch of the term
+	c.pausedUntil = r.pausedUntil
+	for i := max(0, r.length-keptEntries); i < r.length; i++ {
+		c.recordEntry(r, i, r.state[logKey(i)]) // The first batch of the term has committed these.
 	}
 }
 
-func (l *ledger) committed() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.commits
+func (c *commitChecker) commitCount() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.commits
 }
 
-// awaitKnown waits until every replica has seen that the cluster has a state, which split votes can delay beyond calm. To a replica
-// that never saw one, nodes that all forgot look like those of a new cluster, and guarantees.md promises no pause.
-func (l *ledger) awaitKnown() {
-	for l.committed() == 0 {
-		if time.Since(l.began) > time.Minute {
-			l.t.Error("nothing is committed without any fault")
+// awaitStateSeenByAll waits until every replica has seen that the cluster has a state, which split votes can delay
+// beyond warmUp. To a replica that never saw one, nodes that all forgot look like those of a new cluster, and
+// guarantees.md promises no pause.
+func (c *commitChecker) awaitStateSeenByAll() {
+	for c.commitCount() == 0 {
+		if time.Since(c.began) > time.Minute {
+			c.t.Error("nothing is committed without any fault")
 			return
 		}
 		time.Sleep(time.Second)
 	}
-	time.Sleep(time.Second) // replicas poll four times as often
+	time.Sleep(time.Second) // Replicas poll four times as often.
 }
 
-func (l *ledger) enter(r *reign, i int, id string) {
-	if old, ok := l.entries[i]; ok && old != id {
-		l.t.Errorf("term %d commits %q as entry %d, where %q was committed before", r.Term(), id, i, old)
+// recordEntry records a committed entry, and checks that its position had no other before.
+func (c *commitChecker) recordEntry(r *checkedReign, i int, id string) {
+	if old, ok := c.entries[i]; ok && old != id {
+		c.t.Errorf("term %d commits %q as entry %d, where %q was committed before", r.Term(), id, i, old)
 	}
-	l.entries[i], l.length = id, max(l.length, i+1)
+	c.entries[i], c.length = id, max(c.length, i+1)
 }
 
-// weather is the state of the network between one replica and one node.
-type weather struct {
-	mu   sync.Mutex
-	r    *rand.Rand
-	cut  bool
-	slow time.Duration // at most, each way
-	lose float64
-	rtt  time.Duration // in any weather
+// linkFaults is the state of the network between one replica and one node.
+type linkFaults struct {
+	mu           sync.Mutex
+	random       *rand.Rand
+	disconnected bool
+	delayMax     time.Duration // delayMax bounds the random delay in each direction.
+	lossRate     float64       // lossRate is the share of the messages that is lost in each direction.
+	rtt          time.Duration // rtt is the round trip without any fault.
 }
 
-func (w *weather) change(cut bool, slow time.Duration, lose float64) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.cut, w.slow, w.lose = cut, slow, lose
+func (f *linkFaults) set(disconnected bool, delayMax time.Duration, lossRate float64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.disconnected = disconnected
+	f.delayMax = delayMax
+	f.lossRate = lossRate
 }
 
-func (w *weather) draw() (there, back time.Duration, arrives, answered bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	random := func() time.Duration { return time.Duration(w.r.Int64N(int64(w.slow + 50*time.Microsecond))) }
-	return w.rtt/2 + random(), w.rtt/2 + random(), !w.cut && w.r.Float64() >= w.lose, !w.cut && w.r.Float64() >= w.lose
+// draw chooses the fate of one call: its delay in each direction, and whether the request and the answer arrive.
+func (f *linkFaults) draw() (there, back time.Duration, arrives, answered bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delay := func() time.Duration {
+		return f.rtt/2 + time.Duration(f.random.Int64N(int64(f.delayMax+50*time.Microsecond)))
+	}
+	passes := func() bool { return !f.disconnected && f.random.Float64() >= f.lossRate }
+	return delay(), delay(), passes(), passes()
 }
 
-// fault delays, loses and delivers late, as the weather is.
-func (w *weather) fault(ctx context.Context, op string, deliver func() error) error {
-	there, back, arrives, answered := w.draw()
+// fault is a quorumtest.Fault. It delays or loses a call, and may deliver it after the caller has given up.
+func (f *linkFaults) fault(ctx context.Context, op string, deliver func() error) error {
+	there, back, arrives, answered := f.draw()
 	answer := make(chan error, 1)
 	if arrives {
 		go func() {
@@ -226,13 +252,172 @@ func (w *weather) fault(ctx context.Context, op string, deliver func() error) er
 	}
 }
 
-// strandLeader has the leader write on to node n alone, which the others do not reach. As soon as a successor has committed, that one
-// is cut off. The next election then chooses between the longer history on n and the later term on the other nodes.
-func strandLeader(replicas []*replica, sky [][]*weather, n int) {
+// simulation is one run of TestSimulation: three replicas, the nodes, and the network between them.
+type simulation struct {
+	*cluster
+	random    *rand.Rand
+	checker   *commitChecker
+	log       warningCounter
+	replicas  [3]*replica
+	links     [3][]*linkFaults  // links is indexed by replica, then by node.
+	snapshots []quorum.Snapshot // snapshots has an old state of each node, from which it may restart.
+	started   int               // started counts the replicas, which gives each a new ID.
+}
+
+// simulate injects 150 random faults. The checker follows each commit meanwhile.
+func simulate(t *testing.T, seed uint64) {
+	s := newSimulation(t, seed)
+	checker := s.checker
+	time.Sleep(warmUp)
+	if checker.mayLoseQuorum {
+		checker.awaitStateSeenByAll()
+	}
+
+	for range 150 {
+		time.Sleep(time.Duration(s.random.IntN(800)) * time.Millisecond)
+		s.injectFault()
+	}
+
+	for i := range s.replicas {
+		s.heal(i)
+	}
+	time.Sleep(15 * time.Second)
+	commits := checker.commitCount()
+	time.Sleep(5 * time.Second)
+	if checker.commitCount() <= commits {
+		t.Errorf("nothing is committed after the faults: %v", s.replicas[0].Nodes())
+	}
+	for _, r := range s.replicas {
+		r.Close()
+	}
+	time.Sleep(time.Minute) // Late messages arrive.
+	if got := s.log.lossWarnings.Load(); got > 0 && !checker.mayLoseQuorum {
+		t.Errorf("got %d warnings of a loss, want none while a quorum remembers", got)
+	}
+	if t.Failed() {
+		t.Log(strings.Join(checker.trace, "\n"))
+	}
+	t.Logf("%d nodes, a quorum may lose data: %t, %d commits, %d reigns, %d cold starts",
+		s.size, checker.mayLoseQuorum, checker.commits, len(checker.clockOffsets), checker.coldStarts)
+}
+
+// newSimulation chooses a cluster by the seed, and starts its replicas.
+func newSimulation(t *testing.T, seed uint64) *simulation {
+	random := rand.New(rand.NewPCG(seed, 0))
+	size := []int{3, 3, 5}[random.IntN(3)]
+	s := &simulation{cluster: newCluster(t, size), random: random, snapshots: make([]quorum.Snapshot, size)}
+	s.checker = &commitChecker{
+		t:             t,
+		began:         time.Now(),
+		entries:       map[int]string{},
+		clockOffsets:  map[int64]time.Duration{},
+		mayLoseQuorum: random.IntN(4) == 0,
+	}
+	if seed%8 == 0 {
+		s.checker.filler = fillerEntries(6000)
+	}
+	rtt := []time.Duration{0, 0, 0, 40, 150}[seed%5] * time.Millisecond
+	for i := range s.replicas {
+		for range size {
+			linkRandom := rand.New(rand.NewPCG(seed, random.Uint64()))
+			link := &linkFaults{random: linkRandom, delayMax: time.Millisecond, rtt: rtt}
+			s.links[i] = append(s.links[i], link)
+		}
+		s.startReplica(i)
+	}
+	return s
+}
+
+func (s *simulation) startReplica(i int) {
+	s.started++
+	s.replicas[i] = s.start(fmt.Sprintf("r%d-%d", i, s.started), func(cfg *quorum.Config) {
+		for n, node := range cfg.Nodes {
+			node.(*quorumtest.Wire).Set(s.links[i][n].fault)
+		}
+		cfg.Lead = func(reign *quorum.Reign) { s.checker.lead(reign, cfg.ID) }
+		s.log.attach(cfg)
+	})
+}
+
+// isolate cuts replica i off from all nodes.
+func (s *simulation) isolate(i int) {
+	for _, link := range s.links[i] {
+		link.set(true, 0, 0)
+	}
+}
+
+// heal ends all faults between replica i and the nodes.
+func (s *simulation) heal(i int) {
+	for _, link := range s.links[i] {
+		link.set(false, time.Millisecond, 0)
+	}
+}
+
+// injectFault does one random thing to a random replica i, a random node n, or the link between them.
+func (s *simulation) injectFault() {
+	random := s.random
+	i, n := random.IntN(len(s.replicas)), random.IntN(s.size)
+	switch random.IntN(13) {
+	case 0, 1: // One link breaks, or gets slow and loses messages.
+		s.links[i][n].set(random.IntN(2) == 0, time.Duration(random.IntN(600))*time.Millisecond, random.Float64()/5)
+	case 2:
+		s.isolate(i)
+	case 3: // The replica is frozen or slow.
+		for _, link := range s.links[i] {
+			link.set(false, time.Duration(random.IntN(3000))*time.Millisecond, 0)
+		}
+	case 4, 5, 6:
+		s.heal(i)
+	case 7: // The replica crashes, and a new one starts.
+		if s.checker.mayLoseQuorum {
+			return // The new one could not report the leases that the nodes lose.
+		}
+		s.isolate(i)
+		s.replicas[i].Close()
+		s.heal(i)
+		s.startReplica(i)
+	case 8:
+		s.snapshots[n] = s.nodes[n].Snapshot()
+	case 9: // All nodes lose data, or all but one.
+		for n := range s.size - random.IntN(2) {
+			if s.checker.mayLoseQuorum {
+				s.nodes[n].Restart(s.snapshots[n])
+			}
+		}
+	case 10:
+		s.strandLeader(n)
+	default:
+		s.loseData(n)
+	}
+}
+
+// loseData has node n lose all or some of its data, unless the run needs it for a quorum that keeps its data.
+func (s *simulation) loseData(n int) {
+	if !s.checker.mayLoseQuorum && s.remembering(n) < s.size/2+1 {
+		return
+	}
+	s.checker.mu.Lock()
+	s.checker.note("node %d forgets: %+v", n, record(s.t, s.nodes[n]))
+	s.checker.mu.Unlock()
+	switch s.random.IntN(3) {
+	case 0:
+		s.nodes[n].Forget()
+	case 1:
+		s.nodes[n].Restart(s.snapshots[n])
+	case 2:
+		s.nodes[n].DeleteKey("length")
+	}
+}
+
+// strandLeader has the leader write on to node n alone, which the others do not reach. As soon as a successor has
+// committed, that one is cut off. The next election then chooses between the longer history on n and the later term on
+// the other nodes.
+func (s *simulation) strandLeader(n int) {
+	replicas := s.replicas[:]
 	reach := func(reaches func(replica, node int) bool) {
-		for i := range sky {
-			for node, w := range sky[i] {
-				w.change(!reaches(i, node), time.Millisecond, 0)
+		for i, links := range s.links {
+			for node, link := range links {
+				link.set(!reaches(i, node), time.Millisecond, 0)
 			}
 		}
 	}
@@ -254,121 +439,4 @@ func strandLeader(replicas []*replica, sky [][]*weather, n int) {
 func (r *replica) isLeader() bool {
 	leader, _ := r.Leader()
 	return leader.Self
-}
-
-func simulate(t *testing.T, seed uint64) {
-	r := rand.New(rand.NewPCG(seed, 0))
-	size := []int{3, 3, 5}[r.IntN(3)]
-	c := newCluster(t, size)
-	l := &ledger{t: t, began: time.Now(), entries: map[int]string{}, ahead: map[int64]time.Duration{}, careless: r.IntN(4) == 0}
-	rtt := []time.Duration{0, 0, 0, 40, 150}[seed%5] * time.Millisecond
-	if seed%8 == 0 {
-		l.ballast = ballast(6000)
-	}
-	var replicas []*replica
-	var sky [][]*weather
-	var log logbook
-	started := 0
-	start := func(i int) {
-		started++
-		replicas[i] = c.start(fmt.Sprintf("r%d-%d", i, started), func(cfg *quorum.Config) {
-			for n, node := range cfg.Nodes {
-				node.(*quorumtest.Wire).Set(sky[i][n].fault)
-			}
-			cfg.Lead = func(term *quorum.Reign) { l.lead(term, cfg.ID) }
-			log.attach(cfg)
-		})
-	}
-	for i := range 3 {
-		replicas = append(replicas, nil)
-		sky = append(sky, nil)
-		for range size {
-			sky[i] = append(sky[i], &weather{r: rand.New(rand.NewPCG(seed, r.Uint64())), slow: time.Millisecond, rtt: rtt})
-		}
-		start(i)
-	}
-	old := make([]quorum.Snapshot, size)
-	time.Sleep(calm)
-	if l.careless {
-		l.awaitKnown()
-	}
-	for range 150 {
-		time.Sleep(time.Duration(r.IntN(800)) * time.Millisecond)
-		i, n := r.IntN(len(replicas)), r.IntN(size)
-		switch r.IntN(13) {
-		case 0, 1: // a link gets bad
-			sky[i][n].change(r.IntN(2) == 0, time.Duration(r.IntN(600))*time.Millisecond, r.Float64()/5)
-		case 2: // a replica is cut off
-			for _, w := range sky[i] {
-				w.change(true, 0, 0)
-			}
-		case 3: // a replica is paused, or slow
-			for _, w := range sky[i] {
-				w.change(false, time.Duration(r.IntN(3000))*time.Millisecond, 0)
-			}
-		case 4, 5, 6: // all is good again
-			for _, w := range sky[i] {
-				w.change(false, time.Millisecond, 0)
-			}
-		case 7: // a replica is killed, and started anew
-			if l.careless {
-				continue // it would not know what it has forgotten
-			}
-			for _, w := range sky[i] {
-				w.change(true, 0, 0)
-			}
-			replicas[i].Close()
-			for _, w := range sky[i] {
-				w.change(false, time.Millisecond, 0)
-			}
-			start(i)
-		case 8:
-			old[n] = c.nodes[n].Snapshot()
-		case 9: // all nodes lose their memory, or all but one
-			for n := range size - r.IntN(2) {
-				if l.careless {
-					c.nodes[n].Restart(old[n])
-				}
-			}
-		case 10:
-			strandLeader(replicas, sky, n)
-		default: // a node loses its memory, or some of it
-			if !l.careless && c.remembering(n) < size/2+1 {
-				continue
-			}
-			l.mu.Lock()
-			l.note("node %d forgets: %+v", n, record(t, c.nodes[n]))
-			l.mu.Unlock()
-			switch r.IntN(3) {
-			case 0:
-				c.nodes[n].Forget()
-			case 1:
-				c.nodes[n].Restart(old[n])
-			case 2:
-				c.nodes[n].DeleteKey("length")
-			}
-		}
-	}
-	for i := range replicas {
-		for _, w := range sky[i] {
-			w.change(false, time.Millisecond, 0)
-		}
-	}
-	time.Sleep(15 * time.Second)
-	commits := l.committed()
-	time.Sleep(5 * time.Second)
-	if l.committed() <= commits {
-		t.Errorf("nothing is committed after the faults: %v", replicas[0].Nodes())
-	}
-	for _, r := range replicas {
-		r.Close()
-	}
-	time.Sleep(time.Minute) // late messages
-	if got := log.lossWarnings.Load(); got > 0 && !l.careless {
-		t.Errorf("got %d warnings of a loss, want none while a quorum remembers", got)
-	}
-	if t.Failed() {
-		t.Log(strings.Join(l.trace, "\n"))
-	}
-	t.Log(size, "nodes, careless", l.careless, "commits", l.commits, "reigns", len(l.ahead), "cold starts", l.cold)
 }

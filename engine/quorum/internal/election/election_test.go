@@ -15,7 +15,8 @@ var (
 	newer = Batch{Term: 6, Number: 3}
 )
 
-// rank orders the states of these tests without Batch.Compare. The older one has more batches, of a leader that wrote on to a minority.
+// rank orders the states of these tests without Batch.Compare. The older one has more batches, of a leader that wrote
+// on to a minority.
 var rank = map[Batch]int{{}: 0, older: 1, newer: 2}
 
 // triples yields every cluster of three nodes of these kinds, in one order.

@@ -1,0 +1,290 @@
+package quorum_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// This file lets a test fix the order of events in a cluster of three nodes. The test can start each election, and
+// hold, deliver or drop the messages between each replica and each node. Time passes only in sleeps.
+
+// These are the indexes of the three nodes.
+const a, b, c = 0, 1, 2
+
+var all = []int{a, b, c}
+
+// scenario is a test with its three nodes, and the replicas that it has started.
+type scenario struct {
+	*testing.T
+	*cluster
+	term     int64 // term is that of the last election that the test started.
+	replicas []*scriptedReplica
+}
+
+// runScenario runs a schedule on a new cluster, in virtual time.
+func runScenario(t *testing.T, schedule func(*scenario)) {
+	t.Helper()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := &scenario{T: t, cluster: newCluster(t, 3), term: time.Now().Unix()}
+		defer func() {
+			for _, p := range s.replicas {
+				p.crash()
+			}
+		}()
+		schedule(s)
+	})
+}
+
+// scriptedReplica is a replica whose messages to the nodes the test controls.
+type scriptedReplica struct {
+	*replica
+	s         *scenario
+	gates     []*gate       // gates has one gate for each node.
+	lastReign *quorum.Reign // lastReign is its latest reign, as of the last call of isLeading.
+	stopped   bool
+}
+
+// startManualReplica starts a replica that does nothing by itself, and does not wait in a cold start.
+func (s *scenario) startManualReplica(name string) *scriptedReplica {
+	return s.openReplica(name, quorum.OpenByHand, func(cfg *quorum.Config) { cfg.Hasty = true })
+}
+
+// startReplica starts a replica that holds elections by itself, and gives it the time to lead or to see the leader.
+func (s *scenario) startReplica(name string) *scriptedReplica {
+	p := s.openReplica(name, quorum.Open)
+	time.Sleep(3 * time.Second)
+	return p
+}
+
+// openReplica starts a replica with open, and puts a gate between it and each node.
+func (s *scenario) openReplica(
+	name string, open func(quorum.Config) (*quorum.Replica, error), options ...func(*quorum.Config),
+) *scriptedReplica {
+	p := &scriptedReplica{s: s}
+	for range all {
+		p.gates = append(p.gates, &gate{held: map[string]*heldMessages{}})
+	}
+	p.replica = s.open(name, open, append(options, func(cfg *quorum.Config) {
+		for i := range cfg.Nodes {
+			cfg.Nodes[i].(*quorumtest.Wire).Set(p.gates[i].intercept)
+		}
+	}))
+	s.replicas = append(s.replicas, p)
+	synctest.Wait()
+	return p
+}
+
+// elect has the replica hold an election in a new term. It returns when that is over or waits for messages that are
+// held.
+func (p *scriptedReplica) elect() {
+	p.s.term++
+	go p.Elect(p.s.Context(), p.s.term)
+	synctest.Wait()
+}
+
+// electWithFirstVoter holds an election in which one node votes before the others, so that it is reloaded if it is out.
+func (p *scriptedReplica) electWithFirstVoter(first int) {
+	others := slices.DeleteFunc(slices.Clone(all), func(n int) bool { return n == first })
+	p.hold("promise", others...)
+	p.elect()
+	p.deliverHeld("promise", others...)
+}
+
+// isLeading reports whether the replica leads, as far as it knows.
+func (p *scriptedReplica) isLeading() bool {
+	for len(p.reigns) > 0 {
+		p.lastReign = <-p.reigns
+	}
+	if p.lastReign == nil {
+		return false
+	}
+	select {
+	case <-p.lastReign.Done():
+		return false
+	default:
+		return true
+	}
+}
+
+// write sends a batch. The result becomes true when it is committed.
+func (p *scriptedReplica) write(entries ...quorum.Entry) (committed *bool) {
+	p.s.Helper()
+	if !p.isLeading() {
+		p.s.Fatalf("%s does not lead: %+v", p.name, p.Nodes())
+	}
+	committed = new(bool)
+	p.lastReign.Write(entries, func() { *committed = true })
+	synctest.Wait()
+	return committed
+}
+
+// mustCommit sends a batch, and ends the test unless that is committed at once.
+func (p *scriptedReplica) mustCommit(entries ...quorum.Entry) {
+	p.s.Helper()
+	committed := p.write(entries...)
+	if !*committed {
+		p.s.Fatalf("the batch of %s is not committed, want it to be: %+v", p.name, p.Nodes())
+	}
+}
+
+// crash stops the replica without a handover. Its held messages are lost.
+func (p *scriptedReplica) crash() {
+	if !p.stopped {
+		p.stopped = true
+		p.disconnect(all...)
+		p.Close()
+	}
+}
+
+// disconnect loses all messages to some nodes from now on, and those that are held.
+func (p *scriptedReplica) disconnect(nodes ...int) {
+	for _, n := range nodes {
+		p.gates[n].reset(true)
+	}
+}
+
+// reconnect undoes disconnect. The replica is connected when it returns.
+func (p *scriptedReplica) reconnect(nodes ...int) {
+	p.allowReconnect(nodes...)
+	p.s.awaitReconnects()
+}
+
+// allowReconnect undoes disconnect, and lets no time pass.
+func (p *scriptedReplica) allowReconnect(nodes ...int) {
+	for _, n := range nodes {
+		p.gates[n].reset(false)
+	}
+}
+
+// hold delays the messages of a kind to some nodes until deliverHeld. The kinds are those of quorumtest.Fault, such as
+// "promise" for a vote, "check" for its confirmation, and "put" and "end" for a reload.
+func (p *scriptedReplica) hold(op string, nodes ...int) {
+	for _, n := range nodes {
+		p.gates[n].hold(op)
+	}
+}
+
+// deliverHeld delivers the held messages of a kind, node by node, and holds no more of them.
+func (p *scriptedReplica) deliverHeld(op string, nodes ...int) {
+	for _, n := range nodes {
+		held := p.gates[n].stopHolding(op)
+		if held != nil { // A disconnect may have dropped them.
+			close(held.deliver)
+		}
+		synctest.Wait()
+	}
+}
+
+// awaitReconnects gives the replicas time to connect again to nodes that they have lost.
+func (s *scenario) awaitReconnects() {
+	time.Sleep(300 * time.Millisecond)
+	synctest.Wait()
+}
+
+// gate passes, holds or drops the messages from one replica to one node.
+type gate struct {
+	mu           sync.Mutex
+	disconnected bool
+	held         map[string]*heldMessages // by kind of message
+}
+
+// heldMessages decides what becomes of the held messages of one kind.
+type heldMessages struct {
+	deliver chan struct{} // deliver delivers one message for each value, and all when it is closed.
+	drop    chan struct{} // drop drops all when it is closed.
+}
+
+var errDisconnected = errors.New("connection reset")
+
+// intercept is the quorumtest.Fault of the gate.
+func (g *gate) intercept(ctx context.Context, op string, deliver func() error) error {
+	g.mu.Lock()
+	disconnected, held := g.disconnected, g.held[op]
+	g.mu.Unlock()
+	if disconnected {
+		return errDisconnected
+	}
+	if held == nil {
+		return deliver()
+	}
+	answer := make(chan error, 1)
+	go func() {
+		select {
+		case <-held.deliver:
+			answer <- deliver()
+		case <-held.drop:
+			answer <- errDisconnected
+		}
+	}()
+	select {
+	case err := <-answer:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (g *gate) hold(op string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.held[op] = &heldMessages{deliver: make(chan struct{}), drop: make(chan struct{})}
+}
+
+// stopHolding lets later messages of this kind pass. It returns those that are held already, and stay so.
+func (g *gate) stopHolding(op string) *heldMessages {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	h := g.held[op]
+	delete(g.held, op)
+	return h
+}
+
+// reset drops the held messages, and sets whether later ones are dropped too.
+func (g *gate) reset(disconnected bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.disconnected = disconnected
+	for _, held := range g.held {
+		close(held.drop)
+	}
+	clear(g.held)
+}
+
+// seedOldValue has a replica commit x=old and a longest TTL of 30s on all nodes, and crash.
+func (s *scenario) seedOldValue() {
+	p := s.startManualReplica("before")
+	p.elect()
+	p.mustCommit(quorum.Entry{"x", "old"}, quorum.Entry{quorum.KeyLongest, "30000"})
+	p.crash()
+}
+
+// expectNextLeaderHas crashes all replicas and elects a new one, which reaches only these nodes. Its key x must have
+// this value.
+func (s *scenario) expectNextLeaderHas(x string, nodes ...int) {
+	s.Helper()
+	for _, p := range s.replicas {
+		p.crash()
+	}
+	next := s.startManualReplica("next")
+	for _, n := range all {
+		if !slices.Contains(nodes, n) {
+			next.disconnect(n)
+		}
+	}
+	next.elect()
+	if !next.isLeading() {
+		s.Fatalf("no leader: %+v", next.Nodes())
+	}
+	if got := next.lastReign.State()["x"]; got != x {
+		s.Errorf("the next leader has x=%q, want the committed %q", got, x)
+	}
+}
