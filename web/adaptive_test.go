@@ -36,7 +36,7 @@ func TestTheRecipeForALimitThatAdaptsKeepsOnlyThePermitOfARefusedCall(t *testing
 	r := newReader(t, build(t))
 	r.save("docs/adaptive-limit.md", "adaptive.py")
 
-	got := strings.TrimSpace(r.try(0, adaptiveCalls))
+	got := strings.TrimSpace(r.mustRun(0, adaptiveCalls))
 
 	if want := "error 500\nerror 503\nerror 429\none is kept"; got != want {
 		t.Errorf("got %q, want %q", got, want)

@@ -10,15 +10,15 @@ import (
 func serveOddNames(t *testing.T) *permitd {
 	t.Helper()
 	s := serve(t)
-	s.asks("PUT", "semaphores/llm", `{"limit":2,"share_by":"tenant","policy":{"name":"builtin:size","config":"rows 1"},
+	s.mustRequest("PUT", "semaphores/llm", `{"limit":2,"share_by":"tenant","policy":{"name":"builtin:size","config":"rows 1"},
 		"share_budgets":{"*":{"tokens":{"quota":500,"per":"day"}}}}`)
 	reversed := "attr.tenant=" + url.QueryEscape("a\u202emc")
-	s.asks("POST", "semaphores/llm/acquire", "ttl=1h&holder=one&"+reversed)
-	s.asks("POST", "semaphores/llm/acquire", "ttl=1h&"+url.Values{
+	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=1h&holder=one&"+reversed)
+	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=1h&"+url.Values{
 		"holder": {"مرحبا، يا عالم 👩‍💻"}, "attr.tenant": {"שלום עולם"}, "attr.טור": {"7"},
 	}.Encode())
-	s.waits("semaphores/llm/acquire", "wait=10m&holder=two&"+reversed)
-	s.asks("POST", "semaphores/llm/refill", url.Values{"share": {"a\u202emc"}}.Encode())
+	s.enqueueWaiters("semaphores/llm/acquire", "wait=10m&holder=two&"+reversed)
+	s.mustRequest("POST", "semaphores/llm/refill", url.Values{"share": {"a\u202emc"}}.Encode())
 	return s
 }
 
@@ -33,15 +33,15 @@ func TestDirectionControlsShowAsEscapesInEveryView(t *testing.T) {
 		"events":    {path: "events"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v := opens(t, s.url+"/#/"+c.path)
+			v := openTab(t, s.url+"/#/"+c.path)
 			if c.click != "" {
-				v.clicks(c.click)
+				v.click(c.click)
 			}
 
-			v.sees(`a\u202emc`)
+			v.waitForText(`a\u202emc`)
 
 			v.screenshot(name + ".png")
-			shown := v.says(`document.body.outerHTML + [...document.querySelectorAll("input")].map(input => input.value)`)
+			shown := v.evalText(`document.body.outerHTML + [...document.querySelectorAll("input")].map(input => input.value)`)
 			if before, _, found := strings.Cut(shown, "\u202e"); found {
 				t.Errorf("got U+202E after %q, want none in the page", before[max(0, len(before)-100):])
 			}
@@ -51,11 +51,11 @@ func TestDirectionControlsShowAsEscapesInEveryView(t *testing.T) {
 
 func TestHebrewMovesNoTextAroundIt(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serveOddNames(t).url+"/#/policies/builtin:size")
-	v.sees("(1 of 2 free")
+	v := openTab(t, serveOddNames(t).url+"/#/policies/builtin:size")
+	v.waitForText("(1 of 2 free")
 
 	// This lists the words in the order in which they are drawn, from the left.
-	got := v.says(`(() => {
+	got := v.evalText(`(() => {
 		const request = [...document.querySelectorAll(".decisions dd")].find(e => e.textContent.includes("שלום"))
 		const texts = document.createTreeWalker(request, NodeFilter.SHOW_TEXT), words = []
 		while (texts.nextNode()) {

@@ -34,8 +34,8 @@ import (
 // What the console promises is tried here as people use it: in Chromium, with a real server. A page that writes anything to the browser's
 // console, or that breaks its content policy, fails its test.
 
-// patience is how long a test waits for what it expects. Nothing takes so long, but machines may be busy.
-const patience = time.Minute
+// waitTimeout is how long a test waits for what it expects. Nothing takes so long, but machines may be busy.
+const waitTimeout = time.Minute
 
 var errDown = errors.New("connection refused")
 
@@ -88,20 +88,20 @@ func (p *permitd) start(change ...func(*server.Config)) {
 		served.Wait()
 	})
 	p.t.Cleanup(p.stop)
-	ctx, cancel := context.WithTimeout(p.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), waitTimeout)
 	defer cancel()
 	if err := s.Ready(ctx); err != nil {
 		p.t.Fatal(err)
 	}
 }
 
-// asks sends a request, which must succeed. What is to be deleted may be gone already, and the server may stop meanwhile.
-func (p *permitd) asks(method, path, body string) string {
+// mustRequest sends a request, which must succeed. What is to be deleted may be gone already, and the server may stop meanwhile.
+func (p *permitd) mustRequest(method, path, body string) string {
 	p.t.Helper()
-	return p.asksWith(testenv.HTTP, method, path, body)
+	return p.mustRequestWith(testenv.HTTP, method, path, body)
 }
 
-func (p *permitd) asksWith(c *http.Client, method, path, body string) string {
+func (p *permitd) mustRequestWith(c *http.Client, method, path, body string) string {
 	p.t.Helper()
 	r, err := http.NewRequestWithContext(p.t.Context(), method, p.url+"/v1/"+path, strings.NewReader(body))
 	if err != nil {
@@ -130,15 +130,15 @@ func (p *permitd) asksWith(c *http.Client, method, path, body string) string {
 // breaksAll breaks the leases that REST and stopped programs have left.
 func (p *permitd) breaksAll(name string) {
 	p.t.Helper()
-	for _, id := range regexp.MustCompile(`"id":"(\w+)"`).FindAllStringSubmatch(p.asks("GET", "semaphores/"+name+"/leases", ""), -1) {
-		p.asks("DELETE", "semaphores/"+name+"/leases/"+id[1], "")
+	for _, id := range regexp.MustCompile(`"id":"(\w+)"`).FindAllStringSubmatch(p.mustRequest("GET", "semaphores/"+name+"/leases", ""), -1) {
+		p.mustRequest("DELETE", "semaphores/"+name+"/leases/"+id[1], "")
 	}
 }
 
-// waits has requests wait in line until the test ends.
-func (p *permitd) waits(path string, bodies ...string) {
+// enqueueWaiters has requests wait in line until the test ends.
+func (p *permitd) enqueueWaiters(path string, bodies ...string) {
 	for _, body := range bodies {
-		go p.asksWith(http.DefaultClient, "POST", path, body) // which has no deadline
+		go p.mustRequestWith(http.DefaultClient, "POST", path, body) // which has no deadline
 	}
 }
 
@@ -182,8 +182,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// view is a tab of the browser.
-type view struct {
+// browserTab is a tab of the browser.
+type browserTab struct {
 	t     testing.TB
 	ctx   context.Context
 	close func()
@@ -195,8 +195,8 @@ var browsersOwn = regexp.MustCompile(`favicon.ico|/v1/|WebSocket connection to|5
 // retryDuringShutdown is what the library logs if it reconnects to a restarting server before that has closed its port.
 const retryDuringShutdown = "permitd: draining: this server is shutting down; retry; retrying"
 
-// opens opens an address in a new tab, with storage and a cache of its own.
-func opens(t testing.TB, address string) *view {
+// openTab opens an address in a new tab, with storage and a cache of its own.
+func openTab(t testing.TB, address string) *browserTab {
 	t.Helper()
 	testenv.Extended(t)
 	browser, err := chromium()
@@ -206,7 +206,7 @@ func opens(t testing.TB, address string) *view {
 		t.Fatalf("starting Chromium: %v", err)
 	}
 	ctx, cancel := chromedp.NewContext(browser, chromedp.WithNewBrowserContext())
-	v := &view{t, ctx, cancel}
+	v := &browserTab{t: t, ctx: ctx, close: cancel}
 	var reading sync.WaitGroup
 	t.Cleanup(reading.Wait)
 	t.Cleanup(cancel)
@@ -222,22 +222,22 @@ func opens(t testing.TB, address string) *view {
 		}
 	})
 	focused := command(emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true})
-	v.does(size(1280), theme("light"), focused, chromedp.Navigate(address))
+	v.runActions(size(1280), theme("light"), focused, chromedp.Navigate(address))
 	return v
 }
 
-func (v *view) does(actions ...chromedp.Action[chromedp.Void]) {
+func (v *browserTab) runActions(actions ...chromedp.Action[chromedp.Void]) {
 	v.t.Helper()
-	ctx, cancel := context.WithTimeout(v.ctx, patience)
+	ctx, cancel := context.WithTimeout(v.ctx, waitTimeout)
 	defer cancel()
 	if err := chromedp.Do(ctx, actions...); err != nil {
 		const files = `performance.getEntries().filter(e => e.responseEnd).map(e => e.name + " after " + Math.round(e.responseEnd) + " ms").join("\n")`
-		v.t.Fatalf("%v\nThe page has loaded:\n%s\nIt says:\n%s", err, v.says(files), v.says("document.body.innerText"))
+		v.t.Fatalf("%v\nThe page has loaded:\n%s\nIt says:\n%s", err, v.evalText(files), v.evalText("document.body.innerText"))
 	}
 }
 
-// says returns the text that an expression gives.
-func (v *view) says(expression string) string {
+// evalText returns the text that an expression gives.
+func (v *browserTab) evalText(expression string) string {
 	v.t.Helper()
 	text, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](expression))
 	if err != nil {
@@ -246,53 +246,53 @@ func (v *view) says(expression string) string {
 	return text
 }
 
-func (v *view) number(expression string) float64 {
+func (v *browserTab) evalNumber(expression string) float64 {
 	v.t.Helper()
-	n, err := strconv.ParseFloat(v.says("String("+expression+")"), 64)
+	n, err := strconv.ParseFloat(v.evalText("String("+expression+")"), 64)
 	if err != nil {
 		v.t.Fatal(err)
 	}
 	return n
 }
 
-// until waits until a condition holds. It may fail meanwhile, while the page is loaded for instance.
-func (v *view) until(condition string) {
+// waitUntil waits until a condition holds. It may fail meanwhile, while the page is loaded for instance.
+func (v *browserTab) waitUntil(condition string) {
 	v.t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(50 * time.Millisecond) {
 		holds, err := chromedp.Run(v.ctx, chromedp.Evaluate[bool]("Boolean("+condition+")"))
 		if err == nil && holds {
 			return
 		}
 		if time.Now().After(end) {
-			v.t.Fatalf("never %s (error: %v)\nThe page says:\n%s", condition, err, v.says("document.body.innerText"))
+			v.t.Fatalf("never %s (error: %v)\nThe page says:\n%s", condition, err, v.evalText("document.body.innerText"))
 		}
 	}
 }
 
-// sees waits until the page shows all texts.
-func (v *view) sees(texts ...string) {
+// waitForText waits until the page shows all texts.
+func (v *browserTab) waitForText(texts ...string) {
 	v.t.Helper()
 	for _, text := range texts {
-		v.until(fmt.Sprintf("document.body.innerText.includes(%q)", text))
+		v.waitUntil(fmt.Sprintf("document.body.innerText.includes(%q)", text))
 	}
 }
 
-// clicks clicks a button or link by what stands on it.
-func (v *view) clicks(text string) {
+// click clicks a button or link by what stands on it.
+func (v *browserTab) click(text string) {
 	v.t.Helper()
 	path := fmt.Sprintf(`//*[self::button or self::a][normalize-space()=%q]`, text)
 	v.reaches(fmt.Sprintf("document.evaluate(%q, document, null, XPathResult.FIRST_ORDERED_NODE_TYPE).singleNodeValue", path))
 }
 
-// clicksOn clicks what a selector finds first.
-func (v *view) clicksOn(selector string) {
+// clickSelector clicks what a selector finds first.
+func (v *browserTab) clickSelector(selector string) {
 	v.t.Helper()
 	v.reaches(fmt.Sprintf("document.querySelector(%q)", selector))
 }
 
 // reaches clicks an element as soon as a pointer would hit it: not while a dialog that closes still covers it. One script looks and clicks,
 // so that no update moves the element in between.
-func (v *view) reaches(element string) {
+func (v *browserTab) reaches(element string) {
 	v.t.Helper()
 	const click = `(e => {
 		e.scrollIntoView({block: "nearest"})
@@ -301,33 +301,33 @@ func (v *view) reaches(element string) {
 		if (hit) e.click()
 		return hit
 	})(%s)`
-	v.until(fmt.Sprintf(click, element))
+	v.waitUntil(fmt.Sprintf(click, element))
 }
 
-// presses presses a key that is a command. Those are not heard while a dialog is open.
-func (v *view) presses(key string) {
+// pressKey presses a key that is a command. Those are not heard while a dialog is open.
+func (v *browserTab) pressKey(key string) {
 	v.t.Helper()
-	v.until(`!document.querySelector("dialog")`)
+	v.waitUntil(`!document.querySelector("dialog")`)
 	const event = `void document.activeElement.dispatchEvent(new KeyboardEvent("keydown", {key: %q, bubbles: true}))`
-	v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(event, key)))
+	v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(event, key)))
 }
 
-// types types into a field of a form.
-func (v *view) types(field, text string) {
+// typeInto types into a field of a form.
+func (v *browserTab) typeInto(field, text string) {
 	v.t.Helper()
 	input := chromedp.CSS(fmt.Sprintf("[name=%q]", field))
-	v.does(chromedp.SetValue(input, ""), chromedp.SendKeys(input, text))
+	v.runActions(chromedp.SetValue(input, ""), chromedp.SendKeys(input, text))
 }
 
-// drops drags a file into the page.
-func (v *view) drops(file string) {
+// dropFile drags a file into the page.
+func (v *browserTab) dropFile(file string) {
 	v.t.Helper()
 	const zone = `document.querySelector(".drop").getBoundingClientRect()`
 	drag := input.DispatchDragEventParams{
-		X: v.number(zone+".x") + 20, Y: v.number(zone+".y") + 20, Data: &input.DragData{Files: []string{file}, DragOperationsMask: 1},
+		X: v.evalNumber(zone+".x") + 20, Y: v.evalNumber(zone+".y") + 20, Data: &input.DragData{Files: []string{file}, DragOperationsMask: 1},
 	}
 	for _, drag.Type = range []input.DispatchDragEventType{"dragEnter", "dragOver", "drop"} {
-		v.does(command(input.DispatchDragEvent, drag))
+		v.runActions(command(input.DispatchDragEvent, drag))
 	}
 }
 
@@ -364,12 +364,12 @@ func command[P any](c cdp.Command[P, cdp.Empty], params P) chromedp.Action[chrom
 //go:embed testdata/axe.min.js
 var axe string
 
-// accessible lets axe-core judge the page.
-func (v *view) accessible(name string) {
+// assertAccessible lets axe-core judge the page.
+func (v *browserTab) assertAccessible(name string) {
 	v.t.Helper()
 	const run = `axe.run({resultTypes: ["violations"]}).then(
 		r => r.violations.flatMap(v => v.nodes.map(n => v.id + ": " + n.target + " " + n.failureSummary)).join("\n"))`
-	v.does(chromedp.Evaluate[chromedp.Void]("if (!window.axe) {" + axe + "}"))
+	v.runActions(chromedp.Evaluate[chromedp.Void]("if (!window.axe) {" + axe + "}"))
 	if found, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](run, chromedp.EvalAwaitPromise)); err != nil || found != "" {
 		v.t.Errorf("%s: want no accessibility violations, got the error %v and these:\n%s", name, err, found)
 	}
@@ -377,27 +377,27 @@ func (v *view) accessible(name string) {
 
 // pictures writes what the page looks like in both themes, on a desk and on a phone, as artefacts: go test -artifacts. Each theme and
 // each size must be accessible, and must not scroll sideways.
-func (v *view) pictures(name string) {
+func (v *browserTab) pictures(name string) {
 	v.t.Helper()
 	for _, width := range []int64{1280, 390} {
 		for _, colours := range []string{"light", "dark"} {
-			v.does(size(width), theme(colours))
-			if wide := v.number("document.documentElement.scrollWidth"); wide > float64(width) {
+			v.runActions(size(width), theme(colours))
+			if wide := v.evalNumber("document.documentElement.scrollWidth"); wide > float64(width) {
 				v.t.Errorf("%s scrolls sideways: it has %v px, the window %d", name, wide, width)
 			}
 			v.screenshot(fmt.Sprintf("%s-%d-%s.png", name, width, colours))
 			if (width == 1280) == (colours == "light") {
-				v.accessible(fmt.Sprint(name, width, colours))
+				v.assertAccessible(fmt.Sprint(name, width, colours))
 			}
 		}
 	}
-	v.does(size(1280), theme("light"))
+	v.runActions(size(1280), theme("light"))
 }
 
 func keepsArtifacts() bool { return flag.Lookup("test.artifacts").Value.String() == "true" }
 
 // screenshot writes an artefact, if go test keeps them.
-func (v *view) screenshot(file string) {
+func (v *browserTab) screenshot(file string) {
 	v.t.Helper()
 	if !keepsArtifacts() {
 		return

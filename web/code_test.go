@@ -36,14 +36,14 @@ func TestEveryExampleFileHasItsNameAsACaption(t *testing.T) {
 func TestCodeIsColouredAndKeepsItsText(t *testing.T) {
 	t.Parallel()
 	docs := serve(t).url + "/docs/"
-	v := opens(t, docs)
+	v := openTab(t, docs)
 	for _, name := range []string{"java", "python", "forward-auth", "security"} {
-		v.does(chromedp.Navigate(docs + name))
+		v.runActions(chromedp.Navigate(docs + name))
 		for _, b := range blocksOf(readPage(t, "docs/"+name+".md")) {
 			if strings.Contains(b.note, ".") {
 				const coloured = `[...document.querySelectorAll("figure pre code")].some(code => code.textContent === %q &&
 					[...code.querySelectorAll("span")].some(span => getComputedStyle(span).color !== getComputedStyle(code).color))`
-				v.until(fmt.Sprintf(coloured, b.text))
+				v.waitUntil(fmt.Sprintf(coloured, b.text))
 			}
 		}
 	}
@@ -53,13 +53,13 @@ func TestCodeIsColouredAndKeepsItsText(t *testing.T) {
 func TestTheManualCopiesOverPlainHTTPWithAHostName(t *testing.T) {
 	t.Parallel()
 	s := serve(t, func(c *server.Config) { c.LocalOnly = false })
-	v := opens(t, strings.Replace(s.url, "127.0.0.1", hostName, 1)+"/docs/tutorial")
-	v.until(`!navigator.clipboard`)
+	v := openTab(t, strings.Replace(s.url, "127.0.0.1", hostName, 1)+"/docs/tutorial")
+	v.waitUntil(`!navigator.clipboard`)
 	// All tabs have one clipboard, so the test reads what the copy event takes, and keeps it from the clipboard.
-	v.does(chromedp.Evaluate[chromedp.Void](`addEventListener("copy", event => {
+	v.runActions(chromedp.Evaluate[chromedp.Void](`addEventListener("copy", event => {
 		window.copied = event.target.value.slice(event.target.selectionStart, event.target.selectionEnd)
 		event.preventDefault()
 	})`))
-	v.does(chromedp.Focus(chromedp.CSS("pre:has(.language-console) + button")), chromedp.KeyEvent(kb.Enter)) // A click from a script may not copy.
-	testenv.AwaitEqual(t, "the copied text", "permitd serve", func() string { return v.says(`String(window.copied)`) })
+	v.runActions(chromedp.Focus(chromedp.CSS("pre:has(.language-console) + button")), chromedp.KeyEvent(kb.Enter)) // A click from a script may not copy.
+	testenv.AwaitEqual(t, "the copied text", "permitd serve", func() string { return v.evalText(`String(window.copied)`) })
 }

@@ -118,17 +118,17 @@ func blocksOf(source []byte) (blocks []block) {
 	return blocks
 }
 
-// reader does what a page says.
-type reader struct {
-	t            *testing.T
-	dir          string
-	env          []string
-	ports, names portMap       // from the documentation's ports to free ones, and back
-	in           io.Writer     // of the shell
-	out          <-chan string // its lines
-	patience     time.Duration // for each command
-	server       *exec.Cmd
-	seen         map[string]int // how many bytes of each other terminal's output the page has shown
+// manualRunner does what a page says.
+type manualRunner struct {
+	t              *testing.T
+	dir            string
+	env            []string
+	ports, names   portMap       // from the documentation's ports to free ones, and back
+	in             io.Writer     // of the shell
+	out            <-chan string // its lines
+	commandTimeout time.Duration // for each command
+	server         *exec.Cmd
+	seen           map[string]int // how many bytes of each other terminal's output the page has shown
 }
 
 // portMap replaces whole numbers only, since the random name of a directory may contain the digits of a port.
@@ -149,13 +149,13 @@ func TestOnlyWholePortsAreReplaced(t *testing.T) {
 }
 
 // asDocumented returns output as a server on the usual port would have printed it.
-func (r *reader) asDocumented(output string) string {
+func (r *manualRunner) asDocumented(output string) string {
 	return r.names.Replace(strings.ReplaceAll(output, r.ports.Replace(" --url http://127.0.0.1:7707"), ""))
 }
 
-func newReader(t *testing.T, bin string) *reader {
+func newReader(t *testing.T, bin string) *manualRunner {
 	testenv.Need(t, "bash")
-	r := &reader{t: t, dir: t.TempDir(), ports: portMap{}, names: portMap{}, patience: testenv.Patience, seen: map[string]int{}}
+	r := &manualRunner{t: t, dir: t.TempDir(), ports: portMap{}, names: portMap{}, commandTimeout: testenv.Patience, seen: map[string]int{}}
 	for _, port := range []string{"7707", "7708", "7709", "9090", "8000", "8080", "8081", "6381", "6382", "6383", "6384"} {
 		_, free, _ := net.SplitHostPort(testenv.Address(t))
 		r.ports[port], r.names[free] = free, port
@@ -178,7 +178,7 @@ func newReader(t *testing.T, bin string) *reader {
 }
 
 // start starts a process and all its children in a group, which ends with the test, also if that is killed. The channel has the lines of its output.
-func (r *reader) start(command string) (*exec.Cmd, io.Writer, <-chan string) {
+func (r *manualRunner) start(command string) (*exec.Cmd, io.Writer, <-chan string) {
 	cmd := exec.Command("bash", "-c", "{ read -r <&3; kill -KILL 0; } & exec 3<&-; exec "+command)
 	alive, hold, err := os.Pipe()
 	if err != nil {
@@ -225,9 +225,9 @@ func (r *reader) start(command string) (*exec.Cmd, io.Writer, <-chan string) {
 
 // readUntil returns a command's output up to the line that contains end. If that does not come in time, it fails with all that a person would
 // look at.
-func (r *reader) readUntil(end, command string, lines <-chan string) (said string) {
+func (r *manualRunner) readUntil(end, command string, lines <-chan string) (said string) {
 	r.t.Helper()
-	for late := time.After(r.patience); ; {
+	for late := time.After(r.commandTimeout); ; {
 		select {
 		case line, open := <-lines:
 			if !open {
@@ -238,13 +238,13 @@ func (r *reader) readUntil(end, command string, lines <-chan string) (said strin
 				return said
 			}
 		case <-late:
-			r.t.Fatalf("$ %s\nis not done after %v:\n%s\n%s", command, r.patience, tail(said), r.logs())
+			r.t.Fatalf("$ %s\nis not done after %v:\n%s\n%s", command, r.commandTimeout, tail(said), r.logs())
 		}
 	}
 }
 
 // logs returns the ends of the server's log and of the other terminals.
-func (r *reader) logs() (text string) {
+func (r *manualRunner) logs() (text string) {
 	for _, pattern := range []string{"*log", ".*.terminal"} {
 		files, _ := filepath.Glob(filepath.Join(r.dir, pattern)) // the pattern is valid
 		for _, file := range files {
@@ -270,13 +270,13 @@ start_nodes() {
 	for port; do await "redis-cli -p $port ping" || return; done
 }`
 
-func (r *reader) openShell() {
+func (r *manualRunner) openShell() {
 	_, r.in, r.out = r.start("bash")
 	r.run(shellFunctions)
 }
 
 // followFile does all that a page says.
-func (r *reader) followFile(file string) {
+func (r *manualRunner) followFile(file string) {
 	r.t.Helper()
 	source, err := os.ReadFile(file)
 	if err != nil {
@@ -287,7 +287,7 @@ func (r *reader) followFile(file string) {
 	}
 }
 
-func (r *reader) follow(b block) {
+func (r *manualRunner) follow(b block) {
 	r.t.Helper()
 	switch {
 	case b.note == "unchecked":
@@ -296,14 +296,14 @@ func (r *reader) follow(b block) {
 	case b.language == "console":
 		for _, step := range strings.Split("\n"+b.text, "\n$ ")[1:] {
 			command, want := cutCommand(step)
-			if got := r.try(b.line, command); !fits(got, want, b.varies()) {
+			if got := r.mustRun(b.line, command); !fits(got, want, b.varies()) {
 				r.t.Errorf("line %d: $ %s\n%s\nthe documentation has\n%s", b.line, command, got, want)
 			}
 		}
 	case b.language == "test" && strings.HasPrefix(b.text, " visit "):
 		r.visit(strings.Fields(b.text)[1])
 	case b.language == "messages":
-		r.talk(b)
+		r.playChannelMessages(b)
 	case b.note != "":
 		if b.language == "sh" {
 			r.needToolsOf(b.text)
@@ -316,9 +316,9 @@ func (r *reader) follow(b block) {
 			r.t.Fatal(err)
 		}
 	case b.language == "test", b.language == "sh" && serves.MatchString(b.text):
-		r.try(b.line, b.text)
+		r.mustRun(b.line, b.text)
 	case b.language == "sh":
-		r.try(b.line, "failed=0; trap 'failed=$?' ERR\n"+b.text+"trap - ERR; test $failed = 0")
+		r.mustRun(b.line, "failed=0; trap 'failed=$?' ERR\n"+b.text+"trap - ERR; test $failed = 0")
 	case b.language == "nginx":
 		r.proxy(b.text)
 	case slices.Contains([]string{"go", "html", "js", "python"}, b.language):
@@ -331,7 +331,7 @@ var serves = regexp.MustCompile(`^permitd( serve| --|$)`)
 var toolCall = regexp.MustCompile(`\b(curl|make|start_nodes|redis-server|redis-cli|java|javac|mvn|python|pytest|pip|node|npm)3?(?: |$)`)
 
 // needToolsOf skips the rest of the page if the script calls a program that is not installed.
-func (r *reader) needToolsOf(script string) {
+func (r *manualRunner) needToolsOf(script string) {
 	r.t.Helper()
 	for _, call := range toolCall.FindAllStringSubmatch(script, -1) {
 		switch tool := call[1]; tool {
@@ -356,7 +356,7 @@ func cutCommand(step string) (command, output string) {
 }
 
 // otherTerminal starts a block's command in the background, if it has one, and waits for the block's output.
-func (r *reader) otherTerminal(b block) {
+func (r *manualRunner) otherTerminal(b block) {
 	r.t.Helper()
 	name, want := strings.Fields(b.note)[0][1:], b.text
 	log := filepath.Join(r.dir, "."+name+".terminal")
@@ -364,15 +364,16 @@ func (r *reader) otherTerminal(b block) {
 		var command string
 		command, want = cutCommand(step)
 		// With job control the command gets SIGINT as in a terminal, but leaves the group that ends with the test.
-		pid := r.try(b.line, fmt.Sprintf("set -m; %s >%s 2>&1 & %s=$!; set +m; disown; echo $%[3]s", command, log, name))
+		pid := r.mustRun(b.line, fmt.Sprintf("set -m; %s >%s 2>&1 & %s=$!; set +m; disown; echo $%[3]s", command, log, name))
 		r.t.Cleanup(func() { _ = exec.Command("bash", "-c", "kill -KILL -"+pid).Run() }) // it may have ended
 		r.seen[name] = 0
 	}
-	for deadline := time.Now().Add(r.patience); ; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(r.commandTimeout); ; time.Sleep(20 * time.Millisecond) {
 		all, _ := os.ReadFile(log) // it may not exist yet
 		got := ""
 		for _, line := range append([]string{""}, strings.SplitAfter(string(all[r.seen[name]:]), "\n")...) {
-			if got += line; fits(r.asDocumented(got), want, b.varies()) {
+			got += line
+			if fits(r.asDocumented(got), want, b.varies()) {
 				r.seen[name] += len(got)
 				return
 			}
@@ -383,8 +384,8 @@ func (r *reader) otherTerminal(b block) {
 	}
 }
 
-// try runs a command that must end well, and returns what it prints.
-func (r *reader) try(line int, command string) string {
+// mustRun runs a command that must end well, and returns what it prints.
+func (r *manualRunner) mustRun(line int, command string) string {
 	r.t.Helper()
 	r.needToolsOf(command)
 	var got string
@@ -397,7 +398,8 @@ func (r *reader) try(line int, command string) string {
 			r.serve("permitd serve")
 		}
 		var code string
-		if got, code = r.run(r.ports.Replace(command)); code != "0" {
+		got, code = r.run(r.ports.Replace(command))
+		if code != "0" {
 			r.t.Errorf("line %d: $ %s ended with %s, want 0\n%s", line, command, code, got)
 		}
 	}
@@ -427,8 +429,8 @@ func fits(got, want string, numbersVary bool) bool {
 	return plain(got) == plain(want)
 }
 
-// talk plays a conversation over the lease channel.
-func (r *reader) talk(b block) {
+// playChannelMessages plays a conversation over the lease channel.
+func (r *manualRunner) playChannelMessages(b block) {
 	r.serve("permitd serve")
 	dialer := websocket.Dialer{Subprotocols: []string{"permitd.v1"}}
 	ws, _, err := dialer.Dial(r.ports.Replace("ws://127.0.0.1:7707/v1/ws"), nil)
@@ -436,7 +438,7 @@ func (r *reader) talk(b block) {
 		r.t.Fatal(err)
 	}
 	defer func() { _ = ws.Close() }()
-	_ = ws.SetReadDeadline(time.Now().Add(r.patience)) // a read fails if this does
+	_ = ws.SetReadDeadline(time.Now().Add(r.commandTimeout)) // a read fails if this does
 	for line := range strings.Lines(b.text) {
 		who, message, _ := strings.Cut(strings.TrimSpace(line), " ")
 		if who == "→" {
@@ -457,7 +459,7 @@ func (r *reader) talk(b block) {
 }
 
 // proxy starts nginx with these locations.
-func (r *reader) proxy(locations string) {
+func (r *manualRunner) proxy(locations string) {
 	testenv.Need(r.t, "nginx", "curl")
 	config := "daemon off; pid nginx.pid; error_log stderr; events {} http { access_log off;\n"
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
@@ -472,10 +474,10 @@ func (r *reader) proxy(locations string) {
 }
 
 // run types a command into the shell. Its variables stay.
-func (r *reader) run(command string) (said, code string) {
+func (r *manualRunner) run(command string) (said, code string) {
 	const end = "\x01 ended with "
 	if computes.MatchString(command) {
-		r.patience = 10 * testenv.Patience // for the rest of the page, since the command may go on in the background
+		r.commandTimeout = 10 * testenv.Patience // for the rest of the page, since the command may go on in the background
 	}
 	if _, err := fmt.Fprintf(r.in, "{ %s\n} </dev/null\nprintf '\\001 ended with %%d\\n' $?\n", command); err != nil {
 		r.t.Fatal(err)
@@ -488,11 +490,11 @@ func (r *reader) run(command string) (said, code string) {
 var computes = regexp.MustCompile(`\b(go|make|mvn|npm|pip|python|java) |release\.sh`)
 
 // stopServer stops the page's server, if it has one.
-func (r *reader) stopServer() {
+func (r *manualRunner) stopServer() {
 	if r.server != nil {
 		_ = r.server.Process.Signal(syscall.SIGTERM)
 		server := r.server.Process
-		defer time.AfterFunc(r.patience, func() { _ = server.Signal(syscall.SIGQUIT) }).Stop() // it logs what it does
+		defer time.AfterFunc(r.commandTimeout, func() { _ = server.Signal(syscall.SIGQUIT) }).Stop() // it logs what it does
 		if err := r.server.Wait(); err != nil {
 			r.t.Errorf("the server before ended with %v\n%s", err, r.logs())
 		}
@@ -501,7 +503,7 @@ func (r *reader) stopServer() {
 }
 
 // serve starts a server instead of the one before, and waits until it grants permits.
-func (r *reader) serve(command string) (said string) {
+func (r *manualRunner) serve(command string) (said string) {
 	r.stopServer()
 	var out <-chan string
 	r.server, _, out = r.start(command + " 2>>log")

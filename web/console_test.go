@@ -33,22 +33,22 @@ import (
 	"github.com/permitd/permitd/server"
 )
 
-// fills gives a server what a busy one has.
-func fills(p *permitd) {
+// populate gives a server what a busy one has.
+func populate(p *permitd) {
 	for name, definition := range map[string]string{
 		"nightly-exports": `{"limit":3,"ttl":"1s","ttl_max":"1s"}`, "ci/builds": `{"limit":31}`, "gpu-a100": `{"limit":8}`,
 		"db-primary":          `{"limit":10,"hold_max":"1h"}`,
 		"payments:stripe-api": `{"limit":25,"min_hold":"5m"}`, "browser-pool": `{"limit":64}`, "crawler-egress": `{"limit":5000}`,
 		"search-reindex-elastic-customer-documents": `{"limit":6}`, "thumbnails": `{"limit":48}`, "licence-matlab": `{"limit":5}`, "backup": `{"limit":1}`,
 	} {
-		p.asks("PUT", "semaphores/"+strings.ReplaceAll(name, "/", "%2F"), definition)
+		p.mustRequest("PUT", "semaphores/"+strings.ReplaceAll(name, "/", "%2F"), definition)
 	}
 	take := func(name string, holders ...string) {
 		for _, holder := range holders {
-			p.asks("POST", "semaphores/"+name+"/acquire", "ttl=10m&holder="+holder)
+			p.mustRequest("POST", "semaphores/"+name+"/acquire", "ttl=10m&holder="+holder)
 		}
 	}
-	p.asks("POST", "semaphores/nightly-exports/acquire", "permits=3&ttl=0&holder=exporter")
+	p.mustRequest("POST", "semaphores/nightly-exports/acquire", "permits=3&ttl=0&holder=exporter")
 	take("ci%2Fbuilds", "runner-1&permits=20", "runner-2&permits=11")
 	take("gpu-a100", "train&permits=8")
 	take("db-primary", "import-worker-3", "report-weekly&permits=3", "api-7c9f&permits=2", "anna@laptop", "api-55d1&permits=2", "api-90ab")
@@ -60,119 +60,119 @@ func fills(p *permitd) {
 	take("backup", "nas")
 	take("payments:stripe-api", "checkout&permits=9")
 	for range 3 {
-		p.asks("POST", "release", "lease="+strings.Split(p.asks("POST", "semaphores/payments:stripe-api/acquire", "permits=4"), `"`)[3])
+		p.mustRequest("POST", "release", "lease="+strings.Split(p.mustRequest("POST", "semaphores/payments:stripe-api/acquire", "permits=4"), `"`)[3])
 	}
-	p.asks("PATCH", "semaphores/ci%2Fbuilds", `{"limit":24}`)
-	p.asks("PATCH", "semaphores/backup", `{"paused":true}`)
-	p.waits("semaphores/backup/acquire", "wait=10m&holder=offsite", "wait=10m&holder=tape")
-	p.waits("semaphores/nightly-exports/acquire", "wait=10m&holder=a", "wait=10m&holder=b", "wait=10m&holder=c")
-	p.waits("semaphores/ci%2Fbuilds/acquire", "wait=10m", "wait=10m", "wait=10m")
-	p.waits("semaphores/db-primary/acquire",
+	p.mustRequest("PATCH", "semaphores/ci%2Fbuilds", `{"limit":24}`)
+	p.mustRequest("PATCH", "semaphores/backup", `{"paused":true}`)
+	p.enqueueWaiters("semaphores/backup/acquire", "wait=10m&holder=offsite", "wait=10m&holder=tape")
+	p.enqueueWaiters("semaphores/nightly-exports/acquire", "wait=10m&holder=a", "wait=10m&holder=b", "wait=10m&holder=c")
+	p.enqueueWaiters("semaphores/ci%2Fbuilds/acquire", "wait=10m", "wait=10m", "wait=10m")
+	p.enqueueWaiters("semaphores/db-primary/acquire",
 		"wait=10m&permits=3&holder=nightly-sync", "wait=10m&holder=api-7c9f", "wait=10m&permits=2&priority=2&holder=checkout-eu-2")
 }
 
 func TestEveryPageIsAccessibleInBothThemesAndSizes(t *testing.T) {
 	t.Parallel()
 	s := serveOn(t, []engine.Node{quorum.NewMemory("permits-redis-0.permits.svc.cluster.local:6379")})
-	fills(s)
-	p := opens(t, s.url)
-	p.sees("nightly-exports", "stalled")
+	populate(s)
+	p := openTab(t, s.url)
+	p.waitForText("nightly-exports", "stalled")
 	p.pictures("overview")
-	p.does(chromedp.Navigate(s.url + "/#/semaphores/db-primary"))
-	p.sees("Full.", "Queue", "Last 15 minutes")
+	p.runActions(chromedp.Navigate(s.url + "/#/semaphores/db-primary"))
+	p.waitForText("Full.", "Queue", "Last 15 minutes")
 	p.pictures("semaphore")
-	p.does(chromedp.Navigate(s.url + "/#/leases"))
-	p.sees("lena@ws-14")
+	p.runActions(chromedp.Navigate(s.url + "/#/leases"))
+	p.waitForText("lena@ws-14")
 	p.pictures("leases")
-	p.does(chromedp.Navigate(s.url + "/#/events"))
-	p.sees("changed the semaphore")
+	p.runActions(chromedp.Navigate(s.url + "/#/events"))
+	p.waitForText("changed the semaphore")
 	p.pictures("events")
-	p.does(chromedp.Navigate(s.url + "/#/nodes"))
-	p.sees("It works.", "when you opened this page") // the chart has two values
+	p.runActions(chromedp.Navigate(s.url + "/#/nodes"))
+	p.waitForText("It works.", "when you opened this page") // the chart has two values
 	p.pictures("nodes")
-	p.does(chromedp.Navigate(s.url + "/#/policies"))
-	p.sees("There is no policy yet")
-	p.does(chromedp.SetUploadFiles(chromedp.CSS("[type=file]"), []string{abs(t, "../policies/guests/c/gold.wasm")}))
-	p.sees("is stored", "Versions of gold")
-	p.clicks("Shadow…")
-	p.until(`document.querySelector("dialog[open]")`)
-	p.does(chromedp.SetValue(chromedp.CSS("select"), "licence-matlab"))
-	p.clicks("Run the shadow")
-	p.sees("decided 0 of 0 requests differently")
+	p.runActions(chromedp.Navigate(s.url + "/#/policies"))
+	p.waitForText("There is no policy yet")
+	p.runActions(chromedp.SetUploadFiles(chromedp.CSS("[type=file]"), []string{abs(t, "../policies/guests/c/gold.wasm")}))
+	p.waitForText("is stored", "Versions of gold")
+	p.click("Shadow…")
+	p.waitUntil(`document.querySelector("dialog[open]")`)
+	p.runActions(chromedp.SetValue(chromedp.CSS("select"), "licence-matlab"))
+	p.click("Run the shadow")
+	p.waitForText("decided 0 of 0 requests differently")
 	for range 3 {
-		s.asks("POST", "semaphores/licence-matlab/acquire", "ttl=10m")
+		s.mustRequest("POST", "semaphores/licence-matlab/acquire", "ttl=10m")
 	}
-	p.sees("3 requests")
-	p.does(chromedp.SetUploadFiles(chromedp.CSS("[type=file]"), []string{abs(t, "web.go")}))
-	p.sees("web.go was refused")
-	p.clicks("Ask the policy")
+	p.waitForText("3 requests")
+	p.runActions(chromedp.SetUploadFiles(chromedp.CSS("[type=file]"), []string{abs(t, "web.go")}))
+	p.waitForText("web.go was refused")
+	p.click("Ask the policy")
 	p.pictures("policies")
-	s.waits("semaphores/playground/hold", "limit=3&holder=curl@laptop")
-	p.does(chromedp.Navigate(s.url + "/#/try"))
-	p.sees("curl@laptop")
-	p.clicks("Take a permit")
-	p.sees("You hold slot")
-	p.clicks("Take another")
-	p.sees("You hold slot 1 and 2")
-	p.clicks("Take another")
-	p.sees("You wait.")
+	s.enqueueWaiters("semaphores/playground/hold", "limit=3&holder=curl@laptop")
+	p.runActions(chromedp.Navigate(s.url + "/#/try"))
+	p.waitForText("curl@laptop")
+	p.click("Take a permit")
+	p.waitForText("You hold slot")
+	p.click("Take another")
+	p.waitForText("You hold slot 1 and 2")
+	p.click("Take another")
+	p.waitForText("You wait.")
 	p.pictures("tryit")
 }
 
 func TestANewcomerTakesAPermitAndSeesItComeBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	v := opens(t, s.url)
-	v.sees("There is no semaphore yet")
-	v.clicks("Try it")
-	v.clicks("Take a permit")
-	v.sees("You hold slot 0.")
-	v.clicks("Overview")
-	v.sees("playground", "1 of 3")
-	v.clicks("Try it")
-	second := opens(t, s.url+"/#/try")
-	second.clicks("Take a permit")
-	second.sees("You hold slot 1.")
-	v.sees("Another tab", "1 of 3 permits is free.")
+	v := openTab(t, s.url)
+	v.waitForText("There is no semaphore yet")
+	v.click("Try it")
+	v.click("Take a permit")
+	v.waitForText("You hold slot 0.")
+	v.click("Overview")
+	v.waitForText("playground", "1 of 3")
+	v.click("Try it")
+	second := openTab(t, s.url+"/#/try")
+	second.click("Take a permit")
+	second.waitForText("You hold slot 1.")
+	v.waitForText("Another tab", "1 of 3 permits is free.")
 	second.close()
-	v.sees("2 of 3 permits are free.")
+	v.waitForText("2 of 3 permits are free.")
 }
 
 func TestTheProgramsOfTheTryItPageTakeAPermit(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "curl", "../deploy/clients/.venv/bin/python")
 	s := serve(t)
-	v := opens(t, s.url+"/#/try")
+	v := openTab(t, s.url+"/#/try")
 	env := append(os.Environ(), "PYTHONPATH="+abs(t, "../deploy/clients/python"),
 		"PATH="+build(t)+":"+abs(t, "../deploy/clients/.venv/bin")+":"+os.Getenv("PATH"))
 	shell := func(program string) func() {
 		expectSafeToCopy(t, "Try it", program)
-		return runs(t, env, "sh", "-c", program)
+		return startCommand(t, env, "sh", "-c", program)
 	}
 	for language, start := range map[string]func(program string) (stop func()){
 		"permitd run": shell,
 		"curl":        shell,
-		"Python":      func(program string) func() { return runs(t, env, "env", "python3", "-c", program) },
+		"Python":      func(program string) func() { return startCommand(t, env, "env", "python3", "-c", program) },
 		"Go": func(program string) func() {
 			file := filepath.Join(t.TempDir(), "main.go")
 			if err := os.WriteFile(file, fmt.Appendf(nil, goProgram, program), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			return runs(t, env, "go", "run", file)
+			return startCommand(t, env, "go", "run", file)
 		},
 		"JavaScript": func(program string) func() {
-			tab := opens(t, s.url+"/#/nodes")
+			tab := openTab(t, s.url+"/#/nodes")
 			program = regexp.MustCompile(`import (\S+) from (\S+)`).ReplaceAllString(program, "const $1 = await import($2)")
-			tab.does(chromedp.Evaluate[chromedp.Void]("(async () => {" + strings.ReplaceAll(program, "console.log", "void ") + "})()"))
+			tab.runActions(chromedp.Evaluate[chromedp.Void]("(async () => {" + strings.ReplaceAll(program, "console.log", "void ") + "})()"))
 			return tab.close
 		},
 	} {
-		v.clicks(language)
-		stop := start(v.says(`document.querySelector("[role=tabpanel]").textContent`))
-		v.sees("2 of 3 permits are free.")
+		v.click(language)
+		stop := start(v.evalText(`document.querySelector("[role=tabpanel]").textContent`))
+		v.waitForText("2 of 3 permits are free.")
 		stop()
 		s.breaksAll("playground") // what was killed before it could release
-		v.sees("3 of 3 permits are free.")
+		v.waitForText("3 of 3 permits are free.")
 	}
 }
 
@@ -193,8 +193,8 @@ func main() {
 }
 `
 
-// runs starts a command that goes on until it is stopped.
-func runs(t *testing.T, env []string, command string, args ...string) (stop func()) {
+// startCommand starts a command that goes on until it is stopped.
+func startCommand(t *testing.T, env []string, command string, args ...string) (stop func()) {
 	t.Helper()
 	cmd := exec.Command(command, args...)
 	cmd.Env, cmd.SysProcAttr = env, &syscall.SysProcAttr{Setpgid: true}
@@ -219,121 +219,121 @@ func TestAnOperatorSeesWhatIsWrongAndMendsIt(t *testing.T) {
 	lost := quorumtest.NewWire(quorum.NewMemory("redis-3"))
 	s := serveOn(t, []engine.Node{quorum.NewMemory("redis-1"), quorum.NewMemory("redis-2"), lost})
 	lost.Set(quorumtest.FailWrites(errDown))
-	s.asks("PUT", "semaphores/exports", `{"limit":3,"ttl":"1s","ttl_max":"1s"}`)
-	s.asks("POST", "semaphores/exports/acquire", "ttl=0&holder=hangs")
-	s.asks("POST", "semaphores/exports/acquire", "ttl=0&permits=2&holder=works")
-	s.waits("semaphores/exports/acquire", "wait=10m&holder=next")
-	v := opens(t, s.url)
-	v.sees("redis-3", "connection refused. One more loss stops all grants.", "2 of 3 nodes", "stalled")
+	s.mustRequest("PUT", "semaphores/exports", `{"limit":3,"ttl":"1s","ttl_max":"1s"}`)
+	s.mustRequest("POST", "semaphores/exports/acquire", "ttl=0&holder=hangs")
+	s.mustRequest("POST", "semaphores/exports/acquire", "ttl=0&permits=2&holder=works")
+	s.enqueueWaiters("semaphores/exports/acquire", "wait=10m&holder=next")
+	v := openTab(t, s.url)
+	v.waitForText("redis-3", "connection refused. One more loss stops all grants.", "2 of 3 nodes", "stalled")
 	v.pictures("trouble")
-	v.clicks("See the nodes")
-	v.sees("Quorum 2 of 3: one more loss stops all grants.", "down: does not answer", "this server")
+	v.click("See the nodes")
+	v.waitForText("Quorum 2 of 3: one more loss stops all grants.", "down: does not answer", "this server")
 	v.pictures("nodes-down")
 	lost.Set(nil)
-	v.sees("All nodes work.")
+	v.waitForText("All nodes work.")
 
-	v.clicks("Overview")
-	v.clicks("See who holds it")
-	v.until(`document.querySelector("tbody tr").innerText.includes("hangs")`) // who has held longest is the first
-	v.clicksOn(`[aria-label="Revoke the lease of hangs"]`)
-	v.clicks("Break it at once instead…")
-	v.sees("Break this lease?")
-	v.until(`document.activeElement.textContent === "Cancel"`)
+	v.click("Overview")
+	v.click("See who holds it")
+	v.waitUntil(`document.querySelector("tbody tr").innerText.includes("hangs")`) // who has held longest is the first
+	v.clickSelector(`[aria-label="Revoke the lease of hangs"]`)
+	v.click("Break it at once instead…")
+	v.waitForText("Break this lease?")
+	v.waitUntil(`document.activeElement.textContent === "Cancel"`)
 	v.pictures("break")
-	v.types("reason", "it hangs")
-	v.clicks("Break the lease")
-	v.until(`!document.querySelector("dialog") && !document.body.innerText.includes("hangs")`)
-	v.clicks("Resize…")
-	v.types("limit", "1")
-	v.sees("no grants until", "nobody is cut off")
+	v.typeInto("reason", "it hangs")
+	v.click("Break the lease")
+	v.waitUntil(`!document.querySelector("dialog") && !document.body.innerText.includes("hangs")`)
+	v.click("Resize…")
+	v.typeInto("limit", "1")
+	v.waitForText("no grants until", "nobody is cut off")
 	v.pictures("resize")
-	v.clicks("Resize it")
-	v.sees("over the limit")
-	v.clicks("Pause grants")
-	v.clicksOn("dialog .main")
-	s.waits("semaphores/exports/acquire", "wait=10m&holder=later")
-	v.sees("Paused: 1 waits.")
+	v.click("Resize it")
+	v.waitForText("over the limit")
+	v.click("Pause grants")
+	v.clickSelector("dialog .main")
+	s.enqueueWaiters("semaphores/exports/acquire", "wait=10m&holder=later")
+	v.waitForText("Paused: 1 waits.")
 	v.pictures("paused")
-	v.clicks("Overview")
-	v.sees("1 waits, and nobody gets a permit until grants are resumed.")
-	v.clicks("Events")
-	v.sees("it hangs", "changed the semaphore")
+	v.click("Overview")
+	v.waitForText("1 waits, and nobody gets a permit until grants are resumed.")
+	v.click("Events")
+	v.waitForText("it hangs", "changed the semaphore")
 }
 
 func TestAnOperatorChangesShares(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.asks("PUT", "semaphores/reports", `{"limit":10,"share_by":"tenant","share_max":8}`)
-	v := opens(t, s.url+"/#/semaphores/reports")
-	v.sees("tenant", "8 permits")
+	s.mustRequest("PUT", "semaphores/reports", `{"limit":10,"share_by":"tenant","share_max":8}`)
+	v := openTab(t, s.url+"/#/semaphores/reports")
+	v.waitForText("tenant", "8 permits")
 	for _, share := range []struct{ by, most, shown string }{{"user", "5", "5 permits"}, {"", "0", "Free."}} {
-		v.clicks("Edit…")
-		v.types("share_by", share.by)
-		v.types("share_max", share.most)
-		v.clicks("Save the settings")
-		v.until(`!document.querySelector("dialog")`)
-		v.sees(share.shown)
+		v.click("Edit…")
+		v.typeInto("share_by", share.by)
+		v.typeInto("share_max", share.most)
+		v.click("Save the settings")
+		v.waitUntil(`!document.querySelector("dialog")`)
+		v.waitForText(share.shown)
 	}
-	v.until(`!/share_by|share_max/.test(document.body.innerText)`)
+	v.waitUntil(`!/share_by|share_max/.test(document.body.innerText)`)
 }
 
 func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.asks("PUT", "semaphores/db", `{"limit":100}`)
-	v := opens(t, s.url+"/#/policies")
-	v.sees("There is no policy yet")
-	v.drops(abs(t, "web.go"))
-	v.sees("web.go was refused", "Upload the .wasm file itself")
-	v.drops(abs(t, "../policies/guests/c/gold.wasm"))
-	v.sees("is stored", "a call", "It is not bound")
-	first := v.says(`document.querySelector(".versions .mono").textContent`)
-	v.clicks("Ask the policy")
-	v.sees("2 permits, TTL 5 s")
+	s.mustRequest("PUT", "semaphores/db", `{"limit":100}`)
+	v := openTab(t, s.url+"/#/policies")
+	v.waitForText("There is no policy yet")
+	v.dropFile(abs(t, "web.go"))
+	v.waitForText("web.go was refused", "Upload the .wasm file itself")
+	v.dropFile(abs(t, "../policies/guests/c/gold.wasm"))
+	v.waitForText("is stored", "a call", "It is not bound")
+	first := v.evalText(`document.querySelector(".versions .mono").textContent`)
+	v.click("Ask the policy")
+	v.waitForText("2 permits, TTL 5 s")
 	shadow := func() {
-		v.clicksOn("article .main")
-		v.types("timeout", "500ms") // the machine may be busy
-		v.clicks("Run the shadow")
-		v.sees("Each new request is compared.")
+		v.clickSelector("article .main")
+		v.typeInto("timeout", "500ms") // the machine may be busy
+		v.click("Run the shadow")
+		v.waitForText("Each new request is compared.")
 	}
 	shadow()
-	s.asks("POST", "semaphores/db/acquire", "holder=anna")
-	v.sees("It would have decided 1 of 1 request differently", "anna")
+	s.mustRequest("POST", "semaphores/db/acquire", "holder=anna")
+	v.waitForText("It would have decided 1 of 1 request differently", "anna")
 	enforce := func() {
-		v.clicksOn(".comparison .main")
-		v.submits("Enforce the version")
-		v.sees("decides on db")
+		v.clickSelector(".comparison .main")
+		v.submitDialog("Enforce the version")
+		v.waitForText("decides on db")
 	}
 	enforce()
-	if held := s.asks("POST", "semaphores/db/acquire", ""); !strings.Contains(held, `"weight":2`) {
+	if held := s.mustRequest("POST", "semaphores/db/acquire", ""); !strings.Contains(held, `"weight":2`) {
 		t.Errorf("the policy does not decide: %s", held)
 	}
 
-	v.drops(abs(t, "../policies/guests/rust/gold.wasm"))
-	v.until(`document.querySelectorAll(".versions li").length === 2`)
-	v.sees("is stored, but not active")
-	v.until(`document.querySelector(".versions li").innerText.startsWith("` + first + `")`)
-	if now := s.asks("GET", "semaphores/db", ""); strings.Contains(now, `"version"`) {
+	v.dropFile(abs(t, "../policies/guests/rust/gold.wasm"))
+	v.waitUntil(`document.querySelectorAll(".versions li").length === 2`)
+	v.waitForText("is stored, but not active")
+	v.waitUntil(`document.querySelector(".versions li").innerText.startsWith("` + first + `")`)
+	if now := s.mustRequest("GET", "semaphores/db", ""); strings.Contains(now, `"version"`) {
 		t.Errorf("an upload has pinned the binding: %s", now)
 	}
-	v.clicksOn("article .main")
-	v.clicks("Run the shadow")
-	v.sees("as a shadow")
+	v.clickSelector("article .main")
+	v.click("Run the shadow")
+	v.waitForText("as a shadow")
 	enforce()
-	v.until(`document.querySelector(".versions li:last-child").innerText.startsWith("` + first + `")`)
-	v.until(`document.querySelector(".versions li").innerText.includes("decides on db")`)
-	second := v.says(`document.querySelector(".versions .mono").textContent`)
-	v.until(`document.querySelector("[role=status] h3").innerText.endsWith("` + second + ` is stored, and decides on db")`)
+	v.waitUntil(`document.querySelector(".versions li:last-child").innerText.startsWith("` + first + `")`)
+	v.waitUntil(`document.querySelector(".versions li").innerText.includes("decides on db")`)
+	second := v.evalText(`document.querySelector(".versions .mono").textContent`)
+	v.waitUntil(`document.querySelector("[role=status] h3").innerText.endsWith("` + second + ` is stored, and decides on db")`)
 	v.screenshot("versions.png")
-	v.clicks("Roll back to it…")
-	v.submits("Roll back for all")
+	v.click("Roll back to it…")
+	v.submitDialog("Roll back for all")
 	v.hasActive(first, first)
-	v.clicks("Pin…")
-	v.submits("Pin the version")
+	v.click("Pin…")
+	v.submitDialog("Pin the version")
 	v.hasActive(first, pinnedTo(second))
-	v.reads("article h3", "gold "+second+" is stored, and decides on db")
-	v.clicks("Events")
-	v.sees("uploaded "+first, "uploaded "+second+" as inactive", "switched from "+first+" to "+second)
+	v.waitForElementTexts("article h3", "gold "+second+" is stored, and decides on db")
+	v.click("Events")
+	v.waitForText("uploaded "+first, "uploaded "+second+" as inactive", "switched from "+first+" to "+second)
 	v.pictures("policy-events")
 }
 
@@ -341,44 +341,44 @@ func TestUpdatesDoNotGetInTheWay(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for _, name := range []string{"a", "b", "c"} {
-		s.asks("PUT", "semaphores/"+name, `{"limit":1}`)
-		s.asks("POST", "semaphores/"+name+"/acquire", "ttl=10m")
+		s.mustRequest("PUT", "semaphores/"+name, `{"limit":1}`)
+		s.mustRequest("POST", "semaphores/"+name+"/acquire", "ttl=10m")
 	}
-	s.waits("semaphores/a/acquire", "wait=10m")
-	v := opens(t, s.url+"/#/?sort=-Waiting")
+	s.enqueueWaiters("semaphores/a/acquire", "wait=10m")
+	v := openTab(t, s.url+"/#/?sort=-Waiting")
 	const first = `document.querySelector("tbody a.row").textContent`
-	v.until(first + ` === "a"`)
+	v.waitUntil(first + ` === "a"`)
 	strip := `document.querySelector(".strip").getBoundingClientRect()`
-	v.does(chromedp.MouseEvent(chromedp.MouseMoved, v.number(strip+".x")+3, v.number(strip+".y")+7))
-	v.sees("Slot 0 anonymous@127.0.0.1")
-	v.does(chromedp.MouseEvent(chromedp.MouseMoved, 3, 3))
-	v.does(chromedp.Focus(chromedp.CSS("tbody a.row")))
-	s.waits("semaphores/c/acquire", "wait=10m", "wait=10m")
-	v.sees("moved: sort again")
-	v.until(first + ` === "a" && document.activeElement.textContent === "a"`)
-	v.does(chromedp.KeyEvent(kb.ArrowDown))
-	v.until(`document.activeElement.textContent === "b"`)
-	v.clicksOn(".head .actions button") // sort again
-	v.until(first + ` === "c"`)
-	v.does(chromedp.Focus(chromedp.CSS("tbody a.row")), chromedp.KeyEvent(kb.Enter))
-	v.sees("Semaphores / c")
+	v.runActions(chromedp.MouseEvent(chromedp.MouseMoved, v.evalNumber(strip+".x")+3, v.evalNumber(strip+".y")+7))
+	v.waitForText("Slot 0 anonymous@127.0.0.1")
+	v.runActions(chromedp.MouseEvent(chromedp.MouseMoved, 3, 3))
+	v.runActions(chromedp.Focus(chromedp.CSS("tbody a.row")))
+	s.enqueueWaiters("semaphores/c/acquire", "wait=10m", "wait=10m")
+	v.waitForText("moved: sort again")
+	v.waitUntil(first + ` === "a" && document.activeElement.textContent === "a"`)
+	v.runActions(chromedp.KeyEvent(kb.ArrowDown))
+	v.waitUntil(`document.activeElement.textContent === "b"`)
+	v.clickSelector(".head .actions button") // sort again
+	v.waitUntil(first + ` === "c"`)
+	v.runActions(chromedp.Focus(chromedp.CSS("tbody a.row")), chromedp.KeyEvent(kb.Enter))
+	v.waitForText("Semaphores / c")
 
-	v.clicks("Resize…")
-	v.types("limit", "7")
-	s.asks("PATCH", "semaphores/c", `{"limit":3}`)
-	v.until(`document.querySelector(".facts dd").textContent === "3" && document.activeElement.value === "7"`)
-	v.does(chromedp.KeyEvent(kb.Escape))
+	v.click("Resize…")
+	v.typeInto("limit", "7")
+	s.mustRequest("PATCH", "semaphores/c", `{"limit":3}`)
+	v.waitUntil(`document.querySelector(".facts dd").textContent === "3" && document.activeElement.value === "7"`)
+	v.runActions(chromedp.KeyEvent(kb.Escape))
 
-	v.presses("p")
-	v.sees("Paused at")
-	v.presses("p")
-	v.sees("Live")
+	v.pressKey("p")
+	v.waitForText("Paused at")
+	v.pressKey("p")
+	v.waitForText("Live")
 	s.stop()
-	v.sees("Stale since")
-	v.until(`document.querySelector("main.stale")`)
+	v.waitForText("Stale since")
+	v.waitUntil(`document.querySelector("main.stale")`)
 	v.pictures("stale")
 	s.start()
-	v.sees("Live")
+	v.waitForText("Live")
 }
 
 func TestAThousandSemaphoresAndTenThousandLeases(t *testing.T) {
@@ -399,18 +399,18 @@ func TestAThousandSemaphoresAndTenThousandLeases(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	v := opens(t, s.url)
-	v.sees("1–60 of 1,000")
-	v.presses("/")
-	v.does(chromedp.KeyEvent("job-777"))
-	v.sees("1 has “job-777” in the name")
-	v.does(chromedp.KeyEvent(kb.Enter))
-	v.sees("10 leases hold 10 permits")
-	v.clicks("Leases")
-	v.sees("10,000 in all")
-	v.presses("/")
-	v.does(chromedp.KeyEvent("worker-123"))
-	v.sees("10 with “worker-123”")
+	v := openTab(t, s.url)
+	v.waitForText("1–60 of 1,000")
+	v.pressKey("/")
+	v.runActions(chromedp.KeyEvent("job-777"))
+	v.waitForText("1 has “job-777” in the name")
+	v.runActions(chromedp.KeyEvent(kb.Enter))
+	v.waitForText("10 leases hold 10 permits")
+	v.click("Leases")
+	v.waitForText("10,000 in all")
+	v.pressKey("/")
+	v.runActions(chromedp.KeyEvent("worker-123"))
+	v.waitForText("10 with “worker-123”")
 }
 
 func TestWhoMayOnlyLookSeesNoButtons(t *testing.T) {
@@ -424,37 +424,37 @@ func TestWhoMayOnlyLookSeesNoButtons(t *testing.T) {
 	}
 	s := serve(t, func(c *server.Config) { c.Tokens, c.LocalOnly = tokens, false })
 	s.token = "ops-token"
-	s.asks("PUT", "semaphores/db", `{"limit":1}`)
-	s.asks("POST", "semaphores/db/acquire", "holder=anna&ttl=10m")
-	v := opens(t, s.url)
-	v.sees("This server requires a token")
+	s.mustRequest("PUT", "semaphores/db", `{"limit":1}`)
+	s.mustRequest("POST", "semaphores/db/acquire", "holder=anna&ttl=10m")
+	v := openTab(t, s.url)
+	v.waitForText("This server requires a token")
 	v.pictures("token")
-	v.types("token", "guest-token")
-	v.clicks("Use the token")
-	v.sees("guest", "1 in all")
+	v.typeInto("token", "guest-token")
+	v.click("Use the token")
+	v.waitForText("guest", "1 in all")
 	const buttons = `[...document.querySelectorAll("main button:not(.sort, .row)")].map(b => b.textContent).join()`
 	for page, text := range map[string]string{"#/semaphores/db": "anna", "#/leases": "anna", "#/policies": "There is no policy yet", "#/": "1 in all"} {
-		v.does(chromedp.Evaluate[chromedp.Void](`location.hash = "` + page + `"`))
-		v.sees(text)
-		if found := v.says(buttons); found != "" {
+		v.runActions(chromedp.Evaluate[chromedp.Void](`location.hash = "` + page + `"`))
+		v.waitForText(text)
+		if found := v.evalText(buttons); found != "" {
 			t.Errorf("%s has the buttons %s, want none", page, found)
 		}
 	}
-	v.clicks("Try it")
-	v.sees("Not allowed")
-	v.does(chromedp.Evaluate[chromedp.Void](`sessionStorage.token = "job-token"`), chromedp.Reload())
-	v.clicks("Overview")
-	v.sees("Not allowed")
+	v.click("Try it")
+	v.waitForText("Not allowed")
+	v.runActions(chromedp.Evaluate[chromedp.Void](`sessionStorage.token = "job-token"`), chromedp.Reload())
+	v.click("Overview")
+	v.waitForText("Not allowed")
 	v.pictures("not-allowed")
 	for _, page := range []string{"leases", "nodes", "policies", "policies/gold", "events", "semaphores/db", "semaphores/db?view=history"} {
-		v.clicks("Try it")
-		v.sees("you need the scope “read”")
-		v.does(chromedp.Evaluate[chromedp.Void](`location.hash = "#/` + page + `"`))
-		v.sees("does not have the scope read")
+		v.click("Try it")
+		v.waitForText("you need the scope “read”")
+		v.runActions(chromedp.Evaluate[chromedp.Void](`location.hash = "#/` + page + `"`))
+		v.waitForText("does not have the scope read")
 	}
-	v.clicks("Try it")
-	v.clicks("Take a permit")
-	v.until(`document.querySelector(".answer").innerText.trim() === "You hold slot 0."`) // It cannot know how many are free.
+	v.click("Try it")
+	v.click("Take a permit")
+	v.waitUntil(`document.querySelector(".answer").innerText.trim() === "You hold slot 0."`) // It cannot know how many are free.
 	v.pictures("try-without-read")
 }
 
@@ -470,30 +470,30 @@ func TestItWorksBelowAPathWithNamesOfAnyCharacters(t *testing.T) {
 		r.Out.Host = r.In.Host
 	}}))
 	t.Cleanup(proxy.Close)
-	v := opens(t, proxy.URL+"/below/")
-	v.sees("There is no semaphore yet", "Live")
+	v := openTab(t, proxy.URL+"/below/")
+	v.waitForText("There is no semaphore yet", "Live")
 	for _, name := range []string{`a/b c?d=e&f#%2F"<i>'é🦊`, "..", strings.Repeat("long-", 40)} {
-		v.clicks("Overview")
-		v.does(chromedp.Evaluate[chromedp.Void](`document.querySelector(".bar .logo").click()`))
-		v.clicks("New semaphore")
-		v.types("name", name)
-		v.clicks("Make the semaphore")
-		v.until(fmt.Sprintf(`document.title === %q + " · permitd"`, name))
-		v.clicks("Resize…")
-		v.types("limit", "5")
-		v.clicks("Resize it")
-		v.sees("Free.")
-		v.until(`document.querySelector(".facts dd").textContent === "5"`)
+		v.click("Overview")
+		v.runActions(chromedp.Evaluate[chromedp.Void](`document.querySelector(".bar .logo").click()`))
+		v.click("New semaphore")
+		v.typeInto("name", name)
+		v.click("Make the semaphore")
+		v.waitUntil(fmt.Sprintf(`document.title === %q + " · permitd"`, name))
+		v.click("Resize…")
+		v.typeInto("limit", "5")
+		v.click("Resize it")
+		v.waitForText("Free.")
+		v.waitUntil(`document.querySelector(".facts dd").textContent === "5"`)
 	}
-	v.clicks("Overview")
-	v.sees("long-long")
+	v.click("Overview")
+	v.waitForText("long-long")
 	v.pictures("long-names")
-	v.presses("/")
-	v.does(chromedp.KeyEvent("nothing"))
-	v.sees("No name has “nothing” in it")
+	v.pressKey("/")
+	v.runActions(chromedp.KeyEvent("nothing"))
+	v.waitForText("No name has “nothing” in it")
 	s.stop()
-	v.does(chromedp.Evaluate[chromedp.Void](`location.hash = "#/semaphores/new"`))
-	v.sees("Not connected")
+	v.runActions(chromedp.Evaluate[chromedp.Void](`location.hash = "#/semaphores/new"`))
+	v.waitForText("Not connected")
 }
 
 func TestTheLibrariesAreThoseOfNpm(t *testing.T) {
@@ -521,16 +521,16 @@ func TestTheLibrariesAreThoseOfNpm(t *testing.T) {
 func BenchmarkConsole(b *testing.B) {
 	s := serve(b)
 	var paints []float64
-	var v *view
+	var v *browserTab
 	for range 5 {
-		v = opens(b, s.url)
-		v.sees("There is no semaphore yet")
-		v.until(`performance.getEntriesByName("first-contentful-paint").length`)
-		paints = append(paints, v.number(`performance.getEntriesByName("first-contentful-paint")[0].startTime`))
+		v = openTab(b, s.url)
+		v.waitForText("There is no semaphore yet")
+		v.waitUntil(`performance.getEntriesByName("first-contentful-paint").length`)
+		paints = append(paints, v.evalNumber(`performance.getEntriesByName("first-contentful-paint")[0].startTime`))
 	}
 	slices.Sort(paints)
 	b.Log("paints", paints)
-	transferred := v.number(`[...performance.getEntriesByType("navigation"), ...performance.getEntriesByType("resource")].reduce(
+	transferred := v.evalNumber(`[...performance.getEntriesByType("navigation"), ...performance.getEntriesByType("resource")].reduce(
 		(sum, r) => sum + r.transferSize, 0)`)
 
 	const rows, wanted = 60, 10 * time.Second
@@ -538,21 +538,21 @@ func BenchmarkConsole(b *testing.B) {
 	var working sync.WaitGroup
 	for i := range rows {
 		name := fmt.Sprintf("semaphores/row-%02d", i)
-		s.asks("PUT", name, `{"limit":20}`)
+		s.mustRequest("PUT", name, `{"limit":20}`)
 		working.Go(func() {
 			for tick := time.NewTicker(100 * time.Millisecond); ; {
-				lease := s.asks("POST", name+"/acquire", "ttl=10m&permits=7")
+				lease := s.mustRequest("POST", name+"/acquire", "ttl=10m&permits=7")
 				select {
 				case <-tick.C:
 				case <-stop:
 					return
 				}
-				s.asks("POST", "release", "lease="+strings.Split(lease, `"`)[3])
+				s.mustRequest("POST", "release", "lease="+strings.Split(lease, `"`)[3])
 				<-tick.C
 			}
 		})
 	}
-	v.sees("60 in all")
+	v.waitForText("60 in all")
 	busy := func() float64 {
 		metrics, err := chromedp.Call(v.ctx, performance.GetMetrics, cdp.Empty{})
 		if err != nil {
@@ -565,7 +565,7 @@ func BenchmarkConsole(b *testing.B) {
 		}
 		return 0
 	}
-	v.does(command(performance.Enable, performance.EnableParams{TimeDomain: performance.EnableTimeDomainThreadTicks}))
+	v.runActions(command(performance.Enable, performance.EnableParams{TimeDomain: performance.EnableTimeDomainThreadTicks}))
 	for b.Loop() {
 		before, begun := busy(), time.Now()
 		time.Sleep(wanted)

@@ -200,7 +200,9 @@ func searchText() []byte {
 			if i == 0 {
 				cited[id] += cited[p.Path]
 			}
-			passages = append(passages, passage{id, p.Title, plain(h[2]), plain(texts[i]), plain(cited[id])})
+			passages = append(passages, passage{
+				Link: id, Page: p.Title, Heading: plain(h[2]), Text: plain(texts[i]), Cited: plain(cited[id]),
+			})
 		}
 	}
 	encoded, err := json.Marshal(passages)

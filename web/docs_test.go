@@ -13,34 +13,34 @@ import (
 func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	v := opens(t, s.url+"/docs/")
-	v.sees("Documentation", "Start", "Concepts", "Guides", "APIs and languages", "Deploying", "Maintenance", "When it fails", "Reference")
+	v := openTab(t, s.url+"/docs/")
+	v.waitForText("Documentation", "Start", "Concepts", "Guides", "APIs and languages", "Deploying", "Maintenance", "When it fails", "Reference")
 	v.pictures("docs")
 	const commandAndOutput = `[document.querySelector("kbd"), document.querySelector("kbd").parentNode].map(e => getComputedStyle(e))`
-	v.until(`(([command, output]) => command.color !== output.color && command.fontWeight !== output.fontWeight)(` + commandAndOutput + `)`)
-	copied := v.says(`getSelection().selectAllChildren(document.querySelector("kbd").parentNode), getSelection().toString()`)
+	v.waitUntil(`(([command, output]) => command.color !== output.color && command.fontWeight !== output.fontWeight)(` + commandAndOutput + `)`)
+	copied := v.evalText(`getSelection().selectAllChildren(document.querySelector("kbd").parentNode), getSelection().toString()`)
 	if !strings.HasPrefix(copied, "permitd ") || strings.Contains(copied, "\n$ ") {
 		t.Errorf("a copy has prompts:\n%s", copied)
 	}
-	v.clicks("Next: Tutorial")
-	v.sees("Previous: What permitd is")
-	v.clicksOn("#menu details:last-of-type summary")
-	v.clicksOn(`nav a[href="commands"]`)
-	v.sees("PERMITD_LISTEN")
+	v.click("Next: Tutorial")
+	v.waitForText("Previous: What permitd is")
+	v.clickSelector("#menu details:last-of-type summary")
+	v.clickSelector(`nav a[href="commands"]`)
+	v.waitForText("PERMITD_LISTEN")
 	v.pictures("docs-commands")
 	const broken = `[...document.querySelectorAll("td code")].filter(c => !c.innerText.includes(" ") && c.offsetHeight > 30).map(c => c.innerText).join()`
-	if names := v.says(broken); names != "" {
+	if names := v.evalText(broken); names != "" {
 		t.Errorf("a table breaks the names %s", names)
 	}
-	v.clicks("Console")
-	v.sees("There is no semaphore yet")
+	v.click("Console")
+	v.waitForText("There is no semaphore yet")
 	v.pictures("empty")
 }
 
 func TestTheCopyButtonCopiesAFileWholeAndOfATranscriptOnlyTheCommands(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serve(t).url+"/docs/tutorial")
-	v.does(chromedp.Evaluate[chromedp.Void](`void (navigator.clipboard.writeText = async text => window.copied = text)`))
+	v := openTab(t, serve(t).url+"/docs/tutorial")
+	v.runActions(chromedp.Evaluate[chromedp.Void](`void (navigator.clipboard.writeText = async text => window.copied = text)`))
 	blocks := blocksOf(readPage(t, "docs/tutorial.md"))
 	script := blocks[slices.IndexFunc(blocks, func(b block) bool { return b.note == "export.sh" })]
 	const consume = "permitd consume emails"
@@ -49,8 +49,8 @@ func TestTheCopyButtonCopiesAFileWholeAndOfATranscriptOnlyTheCommands(t *testing
 		"pre:has(.language-sh) + button":      script.text,
 		"#limit-a-rate ~ div ~ div button":    consume + "\n" + consume + "\n" + consume + `; echo "exit $?"`,
 	} {
-		v.clicksOn(button)
-		if got := v.says("window.copied"); got != want {
+		v.clickSelector(button)
+		if got := v.evalText("window.copied"); got != want {
 			t.Errorf("%s copies %q, want %q", button, got, want)
 		}
 	}
@@ -59,16 +59,16 @@ func TestTheCopyButtonCopiesAFileWholeAndOfATranscriptOnlyTheCommands(t *testing
 func TestEveryPictureLoadsAndHasATextAlternative(t *testing.T) {
 	t.Parallel()
 	docs := serve(t).url + "/docs/"
-	v := opens(t, docs)
+	v := openTab(t, docs)
 	var shown []string
 	for name, p := range manual() {
 		if !strings.Contains(string(p.Body), "<img") {
 			continue
 		}
-		v.does(chromedp.Navigate(docs + p.Path))
+		v.runActions(chromedp.Navigate(docs + p.Path))
 		const pictures = `[...document.querySelectorAll("article img")]`
-		v.until(pictures + `.every(img => img.naturalWidth > 0 && img.alt.endsWith("."))`)
-		shown = append(shown, strings.Fields(v.says(pictures+`.map(img => "docs/" + img.getAttribute("src")).join(" ")`))...)
+		v.waitUntil(pictures + `.every(img => img.naturalWidth > 0 && img.alt.endsWith("."))`)
+		shown = append(shown, strings.Fields(v.evalText(pictures+`.map(img => "docs/" + img.getAttribute("src")).join(" ")`))...)
 		if keepsArtifacts() {
 			v.pictures(name)
 		}
@@ -82,15 +82,15 @@ func TestEveryPictureLoadsAndHasATextAlternative(t *testing.T) {
 
 func TestAPhoneShowsTheTextFirstAndEveryTableWhole(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serve(t).url+"/docs/")
-	v.does(size(375))
-	if top := v.number(`document.querySelector("article").offsetTop`); top > 160 {
+	v := openTab(t, serve(t).url+"/docs/")
+	v.runActions(size(375))
+	if top := v.evalNumber(`document.querySelector("article").offsetTop`); top > 160 {
 		t.Errorf("the text begins at %v px", top)
 	}
-	v.clicksOn("#menu > summary")
-	v.clicks("Which limit do you need?")
-	v.until(`location.pathname === "/docs/limits" && document.querySelector(".turn")`)
-	if label := v.says(`getComputedStyle(document.querySelector("tbody td:nth-child(4)"), "::before").content`); !strings.HasPrefix(label, `"etcd's mutex`) {
+	v.clickSelector("#menu > summary")
+	v.click("Which limit do you need?")
+	v.waitUntil(`location.pathname === "/docs/limits" && document.querySelector(".turn")`)
+	if label := v.evalText(`getComputedStyle(document.querySelector("tbody td:nth-child(4)"), "::before").content`); !strings.HasPrefix(label, `"etcd's mutex`) {
 		t.Errorf("the cell about etcd has the label %s", label)
 	}
 	// Each page's text is put into this page, which is much faster than loading them all.
@@ -104,7 +104,7 @@ func TestAPhoneShowsTheTextFirstAndEveryTableWhole(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if text := v.says(fmt.Sprintf(tooWide, body)); text != "" {
+		if text := v.evalText(fmt.Sprintf(tooWide, body)); text != "" {
 			t.Errorf("%s: this is wider than the screen:\n%s", name, text)
 		}
 	}
@@ -112,7 +112,7 @@ func TestAPhoneShowsTheTextFirstAndEveryTableWhole(t *testing.T) {
 
 func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serve(t).url+"/docs/")
+	v := openTab(t, serve(t).url+"/docs/")
 	for query, want := range map[string]string{
 		"websocket":              "channel#websocket-lease-channel",
 		"mutex":                  "limits#a-distributed-lock-or-mutex",
@@ -138,9 +138,9 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"fencin":                 "leases#fencing-tokens", // half typed
 	} {
 		const paste = `void Object.assign(document.querySelector("[name=search]"), {value: %q}).dispatchEvent(new Event("input"))`
-		v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(paste, query)))
-		v.sees("Results for “" + query + "”")
-		if got := v.says(`document.querySelector("#found a").getAttribute("href")`); got != want {
+		v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(paste, query)))
+		v.waitForText("Results for “" + query + "”")
+		if got := v.evalText(`document.querySelector("#found a").getAttribute("href")`); got != want {
 			t.Errorf("%q finds %s first, want %s", query, got, want)
 		}
 	}
@@ -148,23 +148,23 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 
 func TestTheSearchFindsASettingAndSaysWhenNothingMatches(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serve(t).url+"/docs/")
-	v.types("search", "<b>xqzzyxq")
-	v.sees("“<b>xqzzyxq”")
-	v.types("search", "xqzzyxq")
-	v.sees("Nothing matches")
-	v.types("search", "debt_max")
-	v.sees("Results for “debt_max”")
+	v := openTab(t, serve(t).url+"/docs/")
+	v.typeInto("search", "<b>xqzzyxq")
+	v.waitForText("“<b>xqzzyxq”")
+	v.typeInto("search", "xqzzyxq")
+	v.waitForText("Nothing matches")
+	v.typeInto("search", "debt_max")
+	v.waitForText("Results for “debt_max”")
 	v.pictures("docs-search")
-	v.clicksOn("#found a")
-	v.until(`location.hash && !document.querySelector("article").hidden`)
-	v.sees("debt_max")
+	v.clickSelector("#found a")
+	v.waitUntil(`location.hash && !document.querySelector("article").hidden`)
+	v.waitForText("debt_max")
 }
 
 func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 	t.Parallel()
 	docs := serve(t).url + "/docs/"
-	v := opens(t, docs)
+	v := openTab(t, docs)
 	for old, want := range map[string]string{
 		"cron":                             "/docs/scripts#a-cron-job-on-ten-machines",
 		"cron#rerunning-a-job-that-failed": "/docs/scripts#rerunning-a-job-that-failed",
@@ -181,8 +181,8 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 		"overload#too-many-balances":       "/docs/alerts#too-many-balances",
 		"install":                          "/docs/#installing",
 	} {
-		v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+old)))
-		v.until(fmt.Sprintf(`location.pathname + location.hash === %q && document.querySelector(":target").getBoundingClientRect().top < 400`, want))
+		v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+old)))
+		v.waitUntil(fmt.Sprintf(`location.pathname + location.hash === %q && document.querySelector(":target").getBoundingClientRect().top < 400`, want))
 	}
 }
 
@@ -190,14 +190,14 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 func TestTheExplorerSendsARequestToItsServer(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.asks("POST", "semaphores/explored/acquire", "limit=3")
-	v := opens(t, s.url+"/docs/explorer")
-	v.clicksOn(`.opblock-get .opblock-summary-path[data-path="/v1/semaphores"]`)
-	v.clicks("Try it out")
-	v.clicks("Execute")
-	v.sees(`"name": "explored"`)
+	s.mustRequest("POST", "semaphores/explored/acquire", "limit=3")
+	v := openTab(t, s.url+"/docs/explorer")
+	v.clickSelector(`.opblock-get .opblock-summary-path[data-path="/v1/semaphores"]`)
+	v.click("Try it out")
+	v.click("Execute")
+	v.waitForText(`"name": "explored"`)
 	elsewhere := `performance.getEntriesByType("resource").map(r => r.name).filter(url => !url.startsWith(location.origin)).join()`
-	if urls := strings.TrimSpace(v.says(elsewhere)); urls != "" {
+	if urls := strings.TrimSpace(v.evalText(elsewhere)); urls != "" {
 		t.Errorf("the explorer asked for %s", urls)
 	}
 }

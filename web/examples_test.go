@@ -181,10 +181,12 @@ func TestTheScriptsForNewcomersStopAndSayWhyWhenTheyAreRefused(t *testing.T) {
 	for file, name := range map[string]string{"../README.md": "exports", "docs/tutorial.md": "database"} {
 		r := newReader(t, bin)
 		r.save(file, "export.sh", "/acquire", "/acquire -d wait=0")
-		said := r.try(0, "permitd acquire "+name+`=5 --limit 5 --ttl 1h >/dev/null; sh export.sh; echo "exit $?"`)
-		saysWhy := strings.Contains(said, "5 of 5 permits of "+name+" are in use")
-		if !saysWhy || !strings.HasSuffix(said, "exit 1") || strings.Contains(said, "exporting") {
-			t.Errorf("%s: on a full semaphore, the script says\n%s", file, said)
+		said := r.mustRun(0, "permitd acquire "+name+`=5 --limit 5 --ttl 1h >/dev/null; sh export.sh; echo "exit $?"`)
+		if want := "5 of 5 permits of " + name + " are in use"; !strings.Contains(said, want) {
+			t.Errorf("%s: on a full semaphore, got\n%s\nwant %q in it", file, said, want)
+		}
+		if !strings.HasSuffix(said, "exit 1") || strings.Contains(said, "exporting") {
+			t.Errorf("%s: on a full semaphore, got\n%s\nwant exit 1 without exporting", file, said)
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 
 func TestTheExplorerBeginsWithAcquireAndItsExamplesWorkAsTheyAre(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serve(t).url+"/docs/explorer")
-	v.until(`[...document.querySelectorAll(".opblock")].map(o => +o.matches(".opblock-deprecated")).join("").match(/^0+1+$/)`)
+	v := openTab(t, serve(t).url+"/docs/explorer")
+	v.waitUntil(`[...document.querySelectorAll(".opblock")].map(o => +o.matches(".opblock-deprecated")).join("").match(/^0+1+$/)`)
 	for _, route := range []struct{ id, answer string }{
 		{"leases-semaphores-acquire", `"ttl_ms": 300000`},
 		{"leases-renew", `"ttl_ms": 300000`},
@@ -18,25 +18,25 @@ func TestTheExplorerBeginsWithAcquireAndItsExamplesWorkAsTheyAre(t *testing.T) {
 	} {
 		block := "#operations-" + route.id
 		for _, button := range []string{".opblock-summary-control", ".try-out__btn", ".execute"} {
-			v.clicksOn(block + " " + button)
+			v.clickSelector(block + " " + button)
 		}
-		v.until(fmt.Sprintf(`document.querySelector("%s .live-responses-table").innerText.includes(%q)`, block, route.answer))
+		v.waitUntil(fmt.Sprintf(`document.querySelector("%s .live-responses-table").innerText.includes(%q)`, block, route.answer))
 	}
-	v.until(`document.querySelector(".opblock").id === "operations-leases-semaphores-acquire"`) // also once it has been opened
-	v.clicksOn("#operations-leases-hold .opblock-summary-control")
-	v.until(`document.querySelector("#operations-leases-hold .responses-wrapper") && !document.querySelector("#operations-leases-hold .try-out__btn")`)
+	v.waitUntil(`document.querySelector(".opblock").id === "operations-leases-semaphores-acquire"`) // also once it has been opened
+	v.clickSelector("#operations-leases-hold .opblock-summary-control")
+	v.waitUntil(`document.querySelector("#operations-leases-hold .responses-wrapper") && !document.querySelector("#operations-leases-hold .try-out__btn")`)
 }
 
 func TestTheExplorerFollowsTheTheme(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serve(t).url+"/docs/explorer")
-	v.clicksOn(".opblock-summary-control")
-	v.clicksOn(".try-out__btn")
+	v := openTab(t, serve(t).url+"/docs/explorer")
+	v.clickSelector(".opblock-summary-control")
+	v.clickSelector(".try-out__btn")
 	const textIsBright = `getComputedStyle(document.querySelector(".opblock-tag")).color.match(/\d+/)[0] > 128`
 	for _, colours := range []string{"dark", "light"} {
-		v.does(theme(colours))
-		v.until(fmt.Sprintf(`getComputedStyle(document.getElementById("swagger")).colorScheme.startsWith(%q)`, colours))
-		v.until(fmt.Sprintf("%s === %t", textIsBright, colours == "dark"))
+		v.runActions(theme(colours))
+		v.waitUntil(fmt.Sprintf(`getComputedStyle(document.getElementById("swagger")).colorScheme.startsWith(%q)`, colours))
+		v.waitUntil(fmt.Sprintf("%s === %t", textIsBright, colours == "dark"))
 		v.screenshot("explorer-" + colours + ".png")
 	}
 }

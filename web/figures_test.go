@@ -93,17 +93,17 @@ func replay(t *testing.T, s *permitd, answers map[string]string) string {
 	return proxy.URL
 }
 
-// reads waits until the elements that a selector finds have some texts.
-func (v *view) reads(selector string, want ...string) {
+// waitForElementTexts waits until the elements that a selector finds have some texts.
+func (v *browserTab) waitForElementTexts(selector string, want ...string) {
 	v.t.Helper()
 	texts := fmt.Sprintf(`[...document.querySelectorAll(%q)].map(e => e.innerText).join(" | ")`, selector)
-	testenv.AwaitEqual(v.t, selector, strings.Join(want, " | "), func() string { return v.says(texts) })
+	testenv.AwaitEqual(v.t, selector, strings.Join(want, " | "), func() string { return v.evalText(texts) })
 }
 
 // showsNoLimitMax also looks into what is folded away.
-func (v *view) showsNoLimitMax() {
+func (v *browserTab) showsNoLimitMax() {
 	v.t.Helper()
-	v.until(`!/1,?000,?000|of 1M/.test(document.body.textContent)`)
+	v.waitUntil(`!/1,?000,?000|of 1M/.test(document.body.textContent)`)
 }
 
 func TestTheFiguresAreThoseOfAKnownScene(t *testing.T) {
@@ -111,13 +111,13 @@ func TestTheFiguresAreThoseOfAKnownScene(t *testing.T) {
 	testenv.Extended(t)
 	s := serve(t)
 	for name, definition := range knownSemaphores {
-		s.asks("PUT", "semaphores/"+name, definition)
+		s.mustRequest("PUT", "semaphores/"+name, definition)
 	}
-	v := opens(t, replay(t, s, playKnownScene(t)))
-	v.reads("a.row", "api", "backup", "mail", "sms")
-	v.reads("td:nth-child(7)", "5", "0", "1", "0") // Grants/s
-	v.reads(".rate", "requests 5/s", "requests 120/min", "requests 2/h")
-	v.until(`document.querySelector(".spark .in-use").getBBox().height === 20`)
+	v := openTab(t, replay(t, s, playKnownScene(t)))
+	v.waitForElementTexts("a.row", "api", "backup", "mail", "sms")
+	v.waitForElementTexts("td:nth-child(7)", "5", "0", "1", "0") // Grants/s
+	v.waitForElementTexts(".rate", "requests 5/s", "requests 120/min", "requests 2/h")
+	v.waitUntil(`document.querySelector(".spark .in-use").getBBox().height === 20`)
 	v.showsNoLimitMax()
 
 	const noteDrawnTexts = `{
@@ -125,40 +125,40 @@ func TestTheFiguresAreThoseOfAKnownScene(t *testing.T) {
 		window.drawn = new Set()
 		CanvasRenderingContext2D.prototype.fillText = function (text, x, y) { drawn.add(text), fillText.call(this, text, x, y) }
 	}`
-	v.does(chromedp.Evaluate[chromedp.Void](noteDrawnTexts))
+	v.runActions(chromedp.Evaluate[chromedp.Void](noteDrawnTexts))
 	for name, want := range map[string]struct{ figures, chart []string }{
 		"api":  {[]string{"5/s", "3/s", "5/s"}, []string{"grants 5/s", "refusals 3/s", "rate 5/s", "6/s"}},
 		"mail": {[]string{"60/min", "0/min", "120/min"}, []string{"grants 60/min", "rate 120/min", "200/min"}},
 		"sms":  {[]string{"2", "3", "2/h"}, []string{"grants 0 in 5 s", "1 in 5 s"}},
 	} {
-		v.clicks(name)
-		v.reads(".figures div:not(:last-child) dd", want.figures...)
+		v.click(name)
+		v.waitForElementTexts(".figures div:not(:last-child) dd", want.figures...)
 		for _, text := range want.chart {
-			testenv.AwaitText(t, "|"+text+"|", func() string { return v.says(`["", ...drawn, ""].join("|")`) })
+			testenv.AwaitText(t, "|"+text+"|", func() string { return v.evalText(`["", ...drawn, ""].join("|")`) })
 		}
 		v.showsNoLimitMax()
 		if keepsArtifacts() {
 			v.pictures(name)
 		}
-		v.clicks("Overview")
+		v.click("Overview")
 	}
 
-	s.asks("POST", "semaphores/backup/acquire", "ttl=1h&holder=nightly")
-	v.clicks("backup")
-	v.sees("nightly", "Usually held\n1 min 20 s")
-	v.presses("p") // The console's clock stands still, so the test can set it.
+	s.mustRequest("POST", "semaphores/backup/acquire", "ttl=1h&holder=nightly")
+	v.click("backup")
+	v.waitForText("nightly", "Usually held\n1 min 20 s")
+	v.pressKey("p") // The console's clock stands still, so the test can set it.
 	const passes = `void import("./live.js").then(({now}) => now.value += %d * 1000)`
-	v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(passes, 75)))
-	v.until(`document.querySelector("td.at-2").innerText.includes("min")`)
-	v.reads("td.odd", "")
-	v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(passes, 800)))
-	v.reads("td.odd", "usually 1 min 20 s")
+	v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(passes, 75)))
+	v.waitUntil(`document.querySelector("td.at-2").innerText.includes("min")`)
+	v.waitForElementTexts("td.odd", "")
+	v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(passes, 800)))
+	v.waitForElementTexts("td.odd", "usually 1 min 20 s")
 	v.pictures("backup")
 }
 
 func TestARateIsTrueAfterALateTickAndFromAnOlderLeader(t *testing.T) {
 	t.Parallel()
-	v := opens(t, serve(t).url)
+	v := openTab(t, serve(t).url)
 	const figures = `import("./rates.js").then(({grantRates, lately, rateLines, rateOf}) => {
 		const rate = rateOf({rate: "5/1s"})
 		const history = {at: ["2026-03-01T03:00:00Z", "2026-03-01T03:00:08Z"], %s}
@@ -179,10 +179,10 @@ func TestTheOverviewTellsAnEnforcedPolicyFromAShadow(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	const binding = `{"name":"builtin:size","config":"gigabytes 80"}`
-	s.asks("PUT", "semaphores/both", `{"limit":8,"policy":`+binding+`,"shadow":{"name":"builtin:size","config":"gigabytes 40"}}`)
-	s.asks("PUT", "semaphores/enforced", `{"limit":8,"policy":`+binding+`}`)
-	s.asks("PUT", "semaphores/shadowed", `{"limit":8,"shadow":`+binding+`}`)
-	v := opens(t, s.url+"/#/?sort=Name")
-	v.reads("td.policy", "builtin:size\nshadow builtin:size", "builtin:size", "shadow builtin:size")
+	s.mustRequest("PUT", "semaphores/both", `{"limit":8,"policy":`+binding+`,"shadow":{"name":"builtin:size","config":"gigabytes 40"}}`)
+	s.mustRequest("PUT", "semaphores/enforced", `{"limit":8,"policy":`+binding+`}`)
+	s.mustRequest("PUT", "semaphores/shadowed", `{"limit":8,"shadow":`+binding+`}`)
+	v := openTab(t, s.url+"/#/?sort=Name")
+	v.waitForElementTexts("td.policy", "builtin:size\nshadow builtin:size", "builtin:size", "shadow builtin:size")
 	v.pictures("policies")
 }

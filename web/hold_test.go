@@ -75,14 +75,20 @@ func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
 			edit := strings.NewReplacer(
 				"http://127.0.0.1:7707", front.URL, "range(3)", "range(12)", "timeout=2,", "timeout=60,", `print("step", step)`, `print("step", step); clock[0] += 5`,
 			)
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			defer cancel()
 			out, err := exec.CommandContext(ctx, python, "-u", "-c", ownClock+edit.Replace(restExample(t, "python renew.py"))).CombinedOutput()
 			said := string(out)
-			if strings.Count(said, "step ") != c.steps || !strings.HasSuffix(said, c.last+"\n") || (err == nil) != (c.steps == 12) || int(renewals.Load()) != c.renewals {
-				t.Errorf("after %d renewals it ended with %v, and said:\n%s", renewals.Load(), err, said)
+			if strings.Count(said, "step ") != c.steps || !strings.HasSuffix(said, c.last+"\n") {
+				t.Errorf("got the output\n%s\nwant %d steps, and %q at the end", said, c.steps, c.last)
 			}
-			if held := s.asks("GET", "leases", ""); !strings.Contains(held, `"items":[]`) {
+			if wantSuccess := c.steps == 12; (err == nil) != wantSuccess {
+				t.Errorf("the script ended with %v, want success = %t", err, wantSuccess)
+			}
+			if got := int(renewals.Load()); got != c.renewals {
+				t.Errorf("got %d renewals, want %d", got, c.renewals)
+			}
+			if held := s.mustRequest("GET", "leases", ""); !strings.Contains(held, `"items":[]`) {
 				t.Errorf("the lease was not released: %s", held)
 			}
 		})
@@ -106,7 +112,8 @@ func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing
 			dir, working := t.TempDir(), make(chan struct{})
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if features := r.Header.Get("Permitd-Features"); r.Method != http.MethodPost || r.ContentLength != 0 || features != "revoke" {
-					t.Errorf("a %s with %d bytes and the features %q", r.Method, r.ContentLength, features)
+					t.Errorf("got a %s with %d bytes and the features %q, want an empty POST with revoke",
+						r.Method, r.ContentLength, features)
 				}
 				say := func(text string) {
 					_, _ = fmt.Fprint(w, text)
@@ -141,8 +148,12 @@ func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing
 			began, _ := out.ReadString('\n')
 			close(working)
 			rest, _ := io.ReadAll(out) // until all processes of the work have ended
-			if err := cmd.Wait(); began != "working\n" || len(rest) > 0 || err == nil {
-				t.Errorf("the work said %q and %q, and the script ended with %v", began, rest, err)
+			err = cmd.Wait()
+			if began != "working\n" || len(rest) > 0 {
+				t.Errorf("the work printed %q and then %q, want one line \"working\"", began, rest)
+			}
+			if err == nil {
+				t.Error("the script succeeded, want it to fail")
 			}
 		})
 	}
@@ -183,7 +194,7 @@ func TestTheManualsHoldScriptStopsItsWorkAndFreesItsPermitAfterKill9(t *testing.
 				t.Fatal(err)
 			}
 			testenv.AwaitText(t, "stopped", said)
-			testenv.AwaitText(t, `"items":[]`, func() string { return s.asks("GET", "leases", "") })
+			testenv.AwaitText(t, `"items":[]`, func() string { return s.mustRequest("GET", "leases", "") })
 		})
 	}
 }

@@ -37,7 +37,7 @@ func resolve(t *testing.T, inBrowser, onCommandLine func(*incident)) {
 			}}
 			i.permitd = serveOn(t, []engine.Node{quorum.NewMemory("redis-1"), i.majority[0], i.majority[1]})
 			i.env = append(os.Environ(), "PATH="+path, "PERMITD_URL="+i.url)
-			i.asks("PUT", "templates/deploy%2F*", "limit=1&ttl_max=2h")
+			i.mustRequest("PUT", "templates/deploy%2F*", "limit=1&ttl_max=2h")
 			operate(i)
 			i.enter("permitd run deploy/shop --wait 1m -- true") // This comes after all who waited.
 		})
@@ -75,23 +75,23 @@ func (i *incident) advised(text, verb string) string {
 // block starts a command that takes deploy/shop as runner-7, and then three jobs that wait for it.
 func (i *incident) block(holder string) {
 	i.t.Helper()
-	runs(i.t, i.env, "sh", "-c", holder)
+	startCommand(i.t, i.env, "sh", "-c", holder)
 	i.await("permitd ps deploy/shop", "runner-7")
 	for n := range 3 {
-		runs(i.t, i.env, "sh", "-c", fmt.Sprintf("permitd run deploy/shop --holder build-%d -- true", n))
+		startCommand(i.t, i.env, "sh", "-c", fmt.Sprintf("permitd run deploy/shop --holder build-%d -- true", n))
 	}
-	testenv.AwaitText(i.t, `"waiting":3`, func() string { return i.asks("GET", "semaphores/deploy%2Fshop", "") })
+	testenv.AwaitText(i.t, `"waiting":3`, func() string { return i.mustRequest("GET", "semaphores/deploy%2Fshop", "") })
 }
 
 // openLongestWait opens the console, and in it the first row. Another semaphore has a shorter wait.
-func (i *incident) openLongestWait() *view {
+func (i *incident) openLongestWait() *browserTab {
 	i.t.Helper()
-	i.asks("POST", "semaphores/db/acquire", "limit=1&ttl=1h")
-	i.waits("semaphores/db/acquire", "wait=10m")
-	v := opens(i.t, i.url)
-	v.sees("4 waiting")
-	v.clicksOn("tbody a.row")
-	v.sees("Semaphores / deploy/shop", "3 wait", "runner-7")
+	i.mustRequest("POST", "semaphores/db/acquire", "limit=1&ttl=1h")
+	i.enqueueWaiters("semaphores/db/acquire", "wait=10m")
+	v := openTab(i.t, i.url)
+	v.waitForText("4 waiting")
+	v.clickSelector("tbody a.row")
+	v.waitForText("Semaphores / deploy/shop", "3 wait", "runner-7")
 	return v
 }
 
@@ -120,17 +120,17 @@ func TestAnOperatorFreesTheStuckPermitOfADeadRunner(t *testing.T) {
 	resolve(t, func(i *incident) {
 		i.block(dies)
 		v := i.openLongestWait()
-		v.clicks("build-0")
-		v.sees("only when it renews", "permitd break deploy/shop")
+		v.click("build-0")
+		v.waitForText("only when it renews", "permitd break deploy/shop")
 		v.pictures("why")
-		v.clicks("Close")
-		v.clicks("Revoke…")
-		v.sees("only when it renews", "free in 1 h 5", "break the lease")
+		v.click("Close")
+		v.click("Revoke…")
+		v.waitForText("only when it renews", "free in 1 h 5", "break the lease")
 		v.pictures("revoke")
-		v.clicks("Break it at once instead…")
-		v.sees("the limit is exceeded")
-		v.types("reason", "the runner is gone")
-		v.clicks("Break the lease")
+		v.click("Break it at once instead…")
+		v.waitForText("the limit is exceeded")
+		v.typeInto("reason", "the runner is gone")
+		v.click("Break the lease")
 	}, func(i *incident) {
 		i.block(dies)
 		advice := i.enter("permitd why")
@@ -150,12 +150,12 @@ func TestAnOperatorStopsAHolderThatHangs(t *testing.T) {
 	resolve(t, func(i *incident) {
 		i.block(hangs)
 		v := i.openLongestWait()
-		v.sees("renew while their holders are connected")
-		v.clicks("build-0")
-		v.sees("is held by runner-7", "To stop that holder")
-		v.clicksOn(".why dd button")
-		v.types("reason", "it hangs")
-		v.clicksOn("dialog .main")
+		v.waitForText("renew while their holders are connected")
+		v.click("build-0")
+		v.waitForText("is held by runner-7", "To stop that holder")
+		v.clickSelector(".why dd button")
+		v.typeInto("reason", "it hangs")
+		v.clickSelector("dialog .main")
 	}, func(i *incident) {
 		i.block(hangs)
 		advice := i.enter("permitd why")
@@ -169,30 +169,30 @@ func TestAnOperatorStopsAHolderThatHangs(t *testing.T) {
 func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 	t.Parallel()
 	resolve(t, func(i *incident) {
-		earlier := opens(i.t, i.url)
-		earlier.sees("deploy/*", "3 of 3 nodes")
+		earlier := openTab(i.t, i.url)
+		earlier.waitForText("deploy/*", "3 of 3 nodes")
 		i.setMajorityDown(true)
 		i.await("permitd health", "quorum_unavailable")
-		later := opens(i.t, i.url)
-		for _, v := range []*view{earlier, later} {
-			v.sees("No quorum", "This server cannot grant or renew. It can use 1 of 3 nodes, and needs 2. If it alone is cut off", "redis-2", "redis-3", "connection refused")
+		later := openTab(i.t, i.url)
+		for _, v := range []*browserTab{earlier, later} {
+			v.waitForText("No quorum", "This server cannot grant or renew. It can use 1 of 3 nodes, and needs 2. If it alone is cut off", "redis-2", "redis-3", "connection refused")
 		}
 		earlier.pictures("stale")
 		later.pictures("outage")
 		for _, page := range []string{"Leases", "Policies", "Events"} {
-			later.clicks(page)
-			later.until(fmt.Sprintf("document.title.startsWith(%q)", page))
-			later.sees("Waiting for the nodes", "redis-2")
+			later.click(page)
+			later.waitUntil(fmt.Sprintf("document.title.startsWith(%q)", page))
+			later.waitForText("Waiting for the nodes", "redis-2")
 		}
-		later.clicks("Nodes")
-		later.sees("down: does not answer")
+		later.click("Nodes")
+		later.waitForText("down: does not answer")
 		later.pictures("nodes")
-		later.clicks("What to do")
-		later.until(`document.querySelector("#node-failure:target")`)
-		later.sees("Start the node again")
+		later.click("What to do")
+		later.waitUntil(`document.querySelector("#node-failure:target")`)
+		later.waitForText("Start the node again")
 		i.setMajorityDown(false)
-		earlier.sees("Live", "3 of 3 nodes")
-		earlier.until(`!document.querySelector(".outage, .stale")`)
+		earlier.waitForText("Live", "3 of 3 nodes")
+		earlier.waitUntil(`!document.querySelector(".outage, .stale")`)
 	}, func(i *incident) {
 		i.setMajorityDown(true)
 		i.await("permitd health", "quorum_unavailable")
@@ -205,22 +205,22 @@ func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 func TestTheOverviewShowsTheWarningOfARecovery(t *testing.T) {
 	t.Parallel()
 	const nodes = `{"quorum":1,"items":[{"name":"redis-1","state":"up"}],"warning":"the data is from yesterday"}`
-	v := opens(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
-	v.sees("data was lost", "The data is from yesterday.")
+	v := openTab(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
+	v.waitForText("data was lost", "The data is from yesterday.")
 }
 
 func TestTheOverviewShowsTheFilesThatServersCannotUse(t *testing.T) {
 	t.Parallel()
 	const nodes = `{"quorum":1,"items":[{"name":"redis-1","state":"up"}],
 		"unusable_files":[{"flag":"--tokens"},{"server":"http://10.0.0.2:7707","flag":"--declare"}]}`
-	v := opens(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
-	v.sees("This server", "--tokens unusable", "http://10.0.0.2:7707", "--declare unusable", "Its log says why.")
+	v := openTab(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
+	v.waitForText("This server", "--tokens unusable", "http://10.0.0.2:7707", "--declare unusable", "Its log says why.")
 }
 
 func TestThePageOfNodesShowsThePauseOfARecovery(t *testing.T) {
 	t.Parallel()
 	const nodes = `{"quorum":1,"resting_ms":3600000,"items":[{"name":"redis-1","state":"up","since":"2026-01-01T00:00:00Z","latency_ms":1}]}`
-	v := opens(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
-	v.clicks("Nodes")
-	v.sees("Nothing is granted until", "earlier leases must end first")
+	v := openTab(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
+	v.click("Nodes")
+	v.waitForText("Nothing is granted until", "earlier leases must end first")
 }

@@ -63,7 +63,7 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 	}
 	checkoutBin, releaseBin, dist := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "dist")
 	pinned := filepath.Join(root, ".ci/requirements.txt") // also for what the pages install
-	newProject := func(t *testing.T) *reader {
+	newProject := func(t *testing.T) *manualRunner {
 		r := newReader(t, checkoutBin)
 		r.env = append(r.env, "SRC="+root, "BIN="+releaseBin, "DIST="+dist, "GOWORK=off", "PYTHONPATH=", "PIP_COMPILE=false",
 			"JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC", "npm_config_audit=false", "npm_config_update_notifier=false",
@@ -85,7 +85,7 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 		grep -q wazero permitd_0.0.1_*/THIRD_PARTY_NOTICES.txt
 		` + useRelease)
 	machine.serve(releaseBin + "/permitd serve")
-	machine.try(0, "permitd run exports --limit 1 -- true")
+	machine.mustRun(0, "permitd run exports --limit 1 -- true")
 
 	t.Run(filepath.Base(installPage), func(t *testing.T) {
 		t.Parallel()
@@ -149,7 +149,7 @@ func splitSection(t *testing.T, file string, headings ...string) (inside, outsid
 }
 
 // followAll does what some blocks of a page say.
-func (r *reader) followAll(file string, blocks []block) {
+func (r *manualRunner) followAll(file string, blocks []block) {
 	r.t.Helper()
 	r.t.Log("following", file) // failures name only the line
 	for _, b := range blocks {
@@ -158,7 +158,7 @@ func (r *reader) followAll(file string, blocks []block) {
 }
 
 // script runs each line as a command that must end well. It starts no server, so it works before the program is installed.
-func (r *reader) script(text string) {
+func (r *manualRunner) script(text string) {
 	r.t.Helper()
 	for command := range strings.Lines(text) {
 		if said, code := r.run(command); code != "0" {

@@ -54,11 +54,11 @@ func TestEveryReleasedHeadingHasAPlaceAndNoStub(t *testing.T) {
 func TestTheBrowserFollowsEveryReleasedHeadingThatMoved(t *testing.T) {
 	t.Parallel()
 	docs := serve(t).url + "/docs/"
-	v := opens(t, docs)
+	v := openTab(t, docs)
 	for _, h := range releasedHeadings(t) {
 		if h.old != h.now {
-			v.does(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+h.old)))
-			v.until(fmt.Sprintf(`location.href === %q && document.querySelector(":target")`, docs+h.now))
+			v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+h.old)))
+			v.waitUntil(fmt.Sprintf(`location.href === %q && document.querySelector(":target")`, docs+h.now))
 		}
 	}
 }

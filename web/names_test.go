@@ -10,9 +10,9 @@ import (
 )
 
 // showsWhole waits until a table has a text, and nothing covers or clips its last letter.
-func (v *view) showsWhole(text string) {
+func (v *browserTab) showsWhole(text string) {
 	v.t.Helper()
-	v.until(fmt.Sprintf(`[...document.querySelectorAll("td bdi")].filter(e => e.textContent === %q).some(e => {
+	v.waitUntil(fmt.Sprintf(`[...document.querySelectorAll("td bdi")].filter(e => e.textContent === %q).some(e => {
 		e.scrollIntoView({block: "center"})
 		const last = new Range()
 		last.selectNodeContents(e.firstChild)
@@ -34,13 +34,13 @@ func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 	endless := strings.Repeat("W", 200)
 	s := serve(t)
 	for _, name := range []string{north, south, endless} {
-		s.asks("PUT", "semaphores/"+name, "limit=1&share_by=tenant")
-		s.asks("POST", "semaphores/"+name+"/acquire", "ttl=1h&attr.tenant=acme-international-holdings&holder="+holder)
+		s.mustRequest("PUT", "semaphores/"+name, "limit=1&share_by=tenant")
+		s.mustRequest("POST", "semaphores/"+name+"/acquire", "ttl=1h&attr.tenant=acme-international-holdings&holder="+holder)
 	}
-	s.asks("PATCH", "semaphores/"+north, `{"paused":true,"pause_reason":"`+reason+`"}`)
-	s.waits("semaphores/"+north+"/acquire", "wait=10m&holder="+endless[:128])
-	s.asks("PUT", "semaphores/"+url.PathEscape(long), "limit=1")
-	v := opens(t, s.url)
+	s.mustRequest("PATCH", "semaphores/"+north, `{"paused":true,"pause_reason":"`+reason+`"}`)
+	s.enqueueWaiters("semaphores/"+north+"/acquire", "wait=10m&holder="+endless[:128])
+	s.mustRequest("PUT", "semaphores/"+url.PathEscape(long), "limit=1")
+	v := openTab(t, s.url)
 	for _, page := range []struct {
 		name, path string
 		whole      []string
@@ -51,13 +51,13 @@ func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 		{"history", "semaphores/" + north + "?view=history", []string{holder}},
 		{"overview", "", []string{north, south, long}},
 	} {
-		v.does(chromedp.Navigate(s.url + "/#/" + page.path))
+		v.runActions(chromedp.Navigate(s.url + "/#/" + page.path))
 		for _, width := range []int64{390, 800, 1120, 1280} {
-			v.does(size(width))
+			v.runActions(size(width))
 			for _, text := range page.whole {
 				v.showsWhole(text)
 			}
-			if got := v.number("document.documentElement.scrollWidth"); got > float64(width) {
+			if got := v.evalNumber("document.documentElement.scrollWidth"); got > float64(width) {
 				t.Errorf("%s is %v px wide, want at most %d", page.name, got, width)
 			}
 			v.screenshot(fmt.Sprintf("names-%s-%d.png", page.name, width))
@@ -66,6 +66,6 @@ func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 
 	const shortened = `document.querySelector("td a[href$=WWW] bdi")`
 	const box = shortened + ".getBoundingClientRect()"
-	v.does(chromedp.MouseEvent(chromedp.MouseMoved, v.number(box+".x")+5, v.number(box+".y")+5))
-	v.until(fmt.Sprintf("%s.title === %q", shortened, endless))
+	v.runActions(chromedp.MouseEvent(chromedp.MouseMoved, v.evalNumber(box+".x")+5, v.evalNumber(box+".y")+5))
+	v.waitUntil(fmt.Sprintf("%s.title === %q", shortened, endless))
 }

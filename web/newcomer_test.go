@@ -33,7 +33,7 @@ func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
 }
 
 // save writes one file of a page, with the replacements of a strings.Replacer.
-func (r *reader) save(page, name string, replacements ...string) {
+func (r *manualRunner) save(page, name string, replacements ...string) {
 	for _, b := range blocksOf(readPage(r.t, page)) {
 		if b.note == name {
 			b.text = strings.NewReplacer(replacements...).Replace(b.text)
@@ -51,15 +51,15 @@ func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 			t.Parallel()
 			r := newReader(t, build(t))
 			r.save(page, strings.Fields(command)[1])
-			r.try(0, "lease=$(permitd acquire exports=5 --limit 5 --ttl 1h)")
+			r.mustRun(0, "lease=$(permitd acquire exports=5 --limit 5 --ttl 1h)")
 			const onceItWaits = "until permitd line exports | grep -q .; do sleep 0.1; done; "
-			got := r.try(0, command+" & "+onceItWaits+`permitd release "$lease" >/dev/null; wait $!`)
+			got := r.mustRun(0, command+" & "+onceItWaits+`permitd release "$lease" >/dev/null; wait $!`)
 			if got != "exporting" {
 				t.Errorf("after a wait, got %q, want exporting", got)
 			}
 
 			r.save(page, strings.Fields(command)[1], `"1h"`, `"0s"`)
-			got = r.try(0, "permitd acquire exports=5 --ttl 1h >/dev/null; "+command+`; echo "exit $?"`)
+			got = r.mustRun(0, "permitd acquire exports=5 --ttl 1h >/dev/null; "+command+`; echo "exit $?"`)
 			if !strings.Contains(got, "5 of 5 permits") || !strings.HasSuffix(got, "exit 1") {
 				t.Errorf("after a refusal, got %q, want the reason and exit 1", got)
 			}
@@ -84,7 +84,7 @@ func TestTheWebSocketExamplesFailIfTheOtherSideCloses(t *testing.T) {
 	r := newReader(t, build(t))
 	for page, command := range webSocketExamples {
 		r.save(page, strings.Fields(command)[1], "127.0.0.1:7707", proxy.Listener.Addr().String())
-		got := r.try(0, command+`; echo "exit $?"`)
+		got := r.mustRun(0, command+`; echo "exit $?"`)
 		if !strings.Contains(got, "Error: no connection to permitd") || !strings.HasSuffix(got, "exit 1") {
 			t.Errorf("%s: got %q, want the reason and exit 1", command, got)
 		}
@@ -95,8 +95,8 @@ func TestThePythonHolderStopsItsWorkWhenItLosesThePermit(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, build(t))
 	r.save("docs/channel.md", "hold.py", "sleep(1)", "sleep(3600)")
-	r.try(0, "python -u hold.py >hold.log 2>&1 & until grep -qs exporting hold.log; do sleep 0.1; done")
-	got := r.try(0, `permitd break exports "$(permitd ps | cut -f 2)" --yes; ! wait $! && cat hold.log`)
+	r.mustRun(0, "python -u hold.py >hold.log 2>&1 & until grep -qs exporting hold.log; do sleep 0.1; done")
+	got := r.mustRun(0, `permitd break exports "$(permitd ps | cut -f 2)" --yes; ! wait $! && cat hold.log`)
 	if !strings.Contains(got, `"reason":"broken"`) {
 		t.Errorf("got %q, want it to end with the reason of the loss", got)
 	}

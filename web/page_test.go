@@ -18,7 +18,7 @@ import (
 )
 
 // visit opens an example page of the documentation in several tabs.
-func (r *reader) visit(page string) {
+func (r *manualRunner) visit(page string) {
 	r.t.Helper()
 	site := r.ports.Replace("http://localhost:8000/")
 	if _, err := os.Stat(filepath.Join(r.dir, "backend.go")); err != nil { // nothing serves it yet
@@ -47,52 +47,52 @@ func (r *reader) visit(page string) {
 }
 
 // waitThroughRestart fills the waiting room, restarts permitd, and lets the waiters come back in reverse order.
-func (r *reader) waitThroughRestart(site string) {
+func (r *manualRunner) waitThroughRestart(site string) {
 	r.t.Helper()
-	player := opens(r.t, site+"?name=player")
-	player.sees("You may play.")
+	player := openTab(r.t, site+"?name=player")
+	player.waitForText("You may play.")
 	r.checkCaps(player)
 	for i := range 4 {
-		opens(r.t, fmt.Sprint(site, "?name=player", i)).sees("You may play.")
+		openTab(r.t, fmt.Sprint(site, "?name=player", i)).waitForText("You may play.")
 	}
 	place := func(i int) string { return fmt.Sprintf("You are number %d.", i+1) }
-	waiters := make([]*view, 3)
+	waiters := make([]*browserTab, 3)
 	for i := range waiters {
-		waiters[i] = opens(r.t, fmt.Sprint(site, "?name=waiter", i))
-		waiters[i].sees(place(i))
-		waiters[i].does(chromedp.Evaluate[chromedp.Void](`window.realFetch = fetch; window.failures = 0
+		waiters[i] = openTab(r.t, fmt.Sprint(site, "?name=waiter", i))
+		waiters[i].waitForText(place(i))
+		waiters[i].runActions(chromedp.Evaluate[chromedp.Void](`window.realFetch = fetch; window.failures = 0
 			void (window.fetch = async () => (failures++, new Response("no token", {status: 502})))`))
 	}
 
-	r.try(0, "permitd serve --tokens tokens.yaml --allow-origin http://localhost:8000")
+	r.mustRun(0, "permitd serve --tokens tokens.yaml --allow-origin http://localhost:8000")
 	for _, waiter := range slices.Backward(waiters) {
-		waiter.until(fmt.Sprint("failures > ", waiter.number("failures"))) // The backend fails while permitd is up.
-		waiter.sees("Reconnecting")
-		waiter.does(chromedp.Evaluate[chromedp.Void](`void (window.fetch = realFetch)`))
-		waiter.sees(place(0))
+		waiter.waitUntil(fmt.Sprint("failures > ", waiter.evalNumber("failures"))) // The backend fails while permitd is up.
+		waiter.waitForText("Reconnecting")
+		waiter.runActions(chromedp.Evaluate[chromedp.Void](`void (window.fetch = realFetch)`))
+		waiter.waitForText(place(0))
 	}
 	for i, waiter := range waiters {
-		waiter.sees(place(i))
+		waiter.waitForText(place(i))
 	}
-	player.sees("You may play.")
+	player.waitForText("You may play.")
 
 	player.close()
-	waiters[0].sees("You may play.")
+	waiters[0].waitForText("You may play.")
 	for i, waiter := range waiters[1:] {
-		waiter.sees(place(i))
+		waiter.waitForText(place(i))
 	}
 
-	r.try(0, "permitd edit game --max-waiters 1")
-	opens(r.t, site+"?name=latecomer").sees("The room is full.")
+	r.mustRun(0, "permitd edit game --max-waiters 1")
+	openTab(r.t, site+"?name=latecomer").waitForText("The room is full.")
 }
 
 // checkCaps asks for more than the page does, with the token of a visitor who has a seat, while other seats are free.
-func (r *reader) checkCaps(player *view) {
+func (r *manualRunner) checkCaps(player *browserTab) {
 	r.t.Helper()
-	player.does(chromedp.Evaluate[chromedp.Void](`void fetch("token" + location.search).then(a => a.json()).then(a => window.own = a.token)`))
-	player.until("window.own")
+	player.runActions(chromedp.Evaluate[chromedp.Void](`void fetch("token" + location.search).then(a => a.json()).then(a => window.own = a.token)`))
+	player.waitUntil("window.own")
 	for request, want := range map[string]string{"game": "no_permit", "game=4": "at most 1", "game --ttl 1h": "30s"} {
-		got, code := r.run(fmt.Sprintf("permitd acquire %s --wait 0 --token-file <(echo %s)", request, player.says("own")))
+		got, code := r.run(fmt.Sprintf("permitd acquire %s --wait 0 --token-file <(echo %s)", request, player.evalText("own")))
 		if code == "0" || !strings.Contains(got, want) {
 			r.t.Errorf("acquire %s: got the exit code %s and %q, want a refusal with %q", request, code, got, want)
 		}
@@ -100,28 +100,28 @@ func (r *reader) checkCaps(player *view) {
 }
 
 // editByName does what the guide to the editor lock lists: the page names the holder, and asks for the lock again after Back.
-func (r *reader) editByName(site string) {
+func (r *manualRunner) editByName(site string) {
 	r.t.Helper()
 	const locked = `document.querySelector("textarea").disabled`
-	anna := opens(r.t, site+"?name=Anna")
-	anna.sees("You may edit.")
-	ben := opens(r.t, site+"?name=Ben")
-	ben.sees("Anna is editing.")
-	ben.until(locked)
+	anna := openTab(r.t, site+"?name=Anna")
+	anna.waitForText("You may edit.")
+	ben := openTab(r.t, site+"?name=Ben")
+	ben.waitForText("Anna is editing.")
+	ben.waitUntil(locked)
 
-	anna.does(chromedp.Evaluate[chromedp.Void]("void (window.notReloaded = true)"), chromedp.Navigate(r.ports.Replace("http://localhost:8000/")))
-	ben.sees("You may edit.")
+	anna.runActions(chromedp.Evaluate[chromedp.Void]("void (window.notReloaded = true)"), chromedp.Navigate(r.ports.Replace("http://localhost:8000/")))
+	ben.waitForText("You may edit.")
 
-	anna.does(chromedp.Evaluate[chromedp.Void]("history.back()"))
-	anna.sees("Ben is editing.")
-	anna.until(locked)
-	if anna.says("String(window.notReloaded)") != "true" {
+	anna.runActions(chromedp.Evaluate[chromedp.Void]("history.back()"))
+	anna.waitForText("Ben is editing.")
+	anna.waitUntil(locked)
+	if anna.evalText("String(window.notReloaded)") != "true" {
 		r.t.Error("Back loaded the page again, so the back/forward cache was not tested")
 	}
 
 	ben.close()
-	anna.sees("You may edit.")
-	anna.until("!" + locked)
+	anna.waitForText("You may edit.")
+	anna.waitUntil("!" + locked)
 	anna.close()
 }
 
@@ -178,17 +178,17 @@ func serveReactApp(t *testing.T) (s *permitd, site string) {
 func TestTheReactHookHoldsItsLockOnlyWhileMountedUnderStrictMode(t *testing.T) {
 	t.Parallel()
 	s, site := serveReactApp(t)
-	anna, ben := opens(t, site), opens(t, site)
-	show := func(v *view, script, want string) {
+	anna, ben := openTab(t, site), openTab(t, site)
+	show := func(v *browserTab, script, want string) {
 		t.Helper()
-		v.until("window.show")
-		v.does(chromedp.Evaluate[chromedp.Void](script))
-		v.sees(want)
+		v.waitUntil("window.show")
+		v.runActions(chromedp.Evaluate[chromedp.Void](script))
+		v.waitForText(want)
 	}
 	await := func(name, list string, want int) {
 		t.Helper()
 		testenv.AwaitEqual(t, "the number of "+list+" of "+name, want, func() int {
-			return strings.Count(s.asks("GET", "semaphores/"+name+"/"+list, ""), `"id":`)
+			return strings.Count(s.mustRequest("GET", "semaphores/"+name+"/"+list, ""), `"id":`)
 		})
 	}
 
@@ -201,13 +201,13 @@ func TestTheReactHookHoldsItsLockOnlyWhileMountedUnderStrictMode(t *testing.T) {
 
 	show(ben, `show("a")`, "waiting")
 	show(anna, `show("b")`, "editing b")
-	ben.sees("editing a")
+	ben.waitForText("editing a")
 
-	lost := ben.says("lease.id")
+	lost := ben.evalText("lease.id")
 	s.breaksAll("a")
-	ben.until(fmt.Sprintf("lease && lease.id !== %q", lost))
+	ben.waitUntil(fmt.Sprintf("lease && lease.id !== %q", lost))
 
-	s.asks("POST", "semaphores/c/acquire", "limit=2&ttl=1h")
+	s.mustRequest("POST", "semaphores/c/acquire", "limit=2&ttl=1h")
 	show(ben, `show("c")`, "limit_mismatch")
 	show(ben, `show("b")`, "waiting")
 	show(ben, `show()`, "unmounted")

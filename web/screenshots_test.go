@@ -43,11 +43,11 @@ func newScene(t *testing.T) *scene {
 		s.waiters.Wait()
 		s.client.Close()
 	})
-	s.asks("PUT", "semaphores/db", `{"limit":10,"description":"connections of batch jobs"}`)
-	s.asks("PUT", "semaphores/gpu", `{"limit":8,"policy":{"name":"builtin:size","config":"gigabytes 80"}}`)
-	s.asks("PUT", "semaphores/deploy%2Fshop", `{"limit":1}`)
-	s.asks("PUT", "semaphores/staging", `{"slots":["red","green","blue"]}`)
-	s.asks("PUT", "semaphores/llm", `{"budgets":{"tokens":{"rate":"2M/1m"}}}`)
+	s.mustRequest("PUT", "semaphores/db", `{"limit":10,"description":"connections of batch jobs"}`)
+	s.mustRequest("PUT", "semaphores/gpu", `{"limit":8,"policy":{"name":"builtin:size","config":"gigabytes 80"}}`)
+	s.mustRequest("PUT", "semaphores/deploy%2Fshop", `{"limit":1}`)
+	s.mustRequest("PUT", "semaphores/staging", `{"slots":["red","green","blue"]}`)
+	s.mustRequest("PUT", "semaphores/llm", `{"budgets":{"tokens":{"rate":"2M/1m"}}}`)
 	return s
 }
 
@@ -74,7 +74,7 @@ func (s *scene) play(duration time.Duration) {
 	for range duration / step {
 		lease := s.hold("db", "import", 1+random.IntN(9))
 		for range random.IntN(8) {
-			s.asks("POST", "semaphores/llm/consume", "cost.tokens=2000")
+			s.mustRequest("POST", "semaphores/llm/consume", "cost.tokens=2000")
 		}
 		time.Sleep(step)
 		if err := lease.Release(); err != nil {
@@ -84,14 +84,14 @@ func (s *scene) play(duration time.Duration) {
 }
 
 // shoot writes the top of the page into the manual's pictures, if the flag -screenshots asks for that.
-func (v *view) shoot(name string, height int64) {
+func (v *browserTab) shoot(name string, height int64) {
 	v.t.Helper()
 	if *sceneTime == 0 {
 		return
 	}
-	v.does(window(1280, height))
+	v.runActions(window(1280, height))
 	time.Sleep(6 * time.Second) // The charts get a sample every five seconds.
-	ctx, cancel := context.WithTimeout(v.ctx, patience)
+	ctx, cancel := context.WithTimeout(v.ctx, waitTimeout)
 	defer cancel()
 	png, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
 	if err == nil {
@@ -106,7 +106,7 @@ func (v *view) shoot(name string, height int64) {
 func TestTheSceneOfTheScreenshotsShowsWhatTheManualSays(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
-	v := opens(t, s.url)
+	v := openTab(t, s.url)
 	s.hold("gpu", "training", 6)
 	s.hold("staging", "build-1041", 1)
 	s.play(*sceneTime)
@@ -115,22 +115,22 @@ func TestTheSceneOfTheScreenshotsShowsWhatTheManualSays(t *testing.T) {
 	s.hold("db", "invoices", 2)
 	s.hold("db", "backup", 1)
 	s.hold("deploy/shop", "build-1040", 1)
-	s.asks("POST", "semaphores/llm/consume", `{"cost":{"tokens":1400000}}`)
+	s.mustRequest("POST", "semaphores/llm/consume", `{"cost":{"tokens":1400000}}`)
 	s.queue("db", "weekly-report", 3)
-	v.sees("10 of 10", "deploy/shop", "llm")
+	v.waitForText("10 of 10", "deploy/shop", "llm")
 	s.queue("db", "cleanup", 1)
 	v.shoot("overview", 390)
 
-	v.does(chromedp.Navigate(s.url + "/#/semaphores/db"))
-	v.sees("Full.", "nightly-export", "backup", "weekly-report", "cleanup")
+	v.runActions(chromedp.Navigate(s.url + "/#/semaphores/db"))
+	v.waitForText("Full.", "nightly-export", "backup", "weekly-report", "cleanup")
 	v.shoot("semaphore", 645)
 
-	v.clicks("Try it")
-	v.clicks("Take a permit")
-	v.sees("You hold slot 0.")
+	v.click("Try it")
+	v.click("Take a permit")
+	v.waitForText("You hold slot 0.")
 	s.hold("playground", "curl", 1)
 	s.hold("playground", "Browser tab", 1)
 	s.queue("playground", "python", 1)
-	v.sees("All 3 permits are taken, and 1 waits.")
+	v.waitForText("All 3 permits are taken, and 1 waits.")
 	v.shoot("try", 480)
 }

@@ -49,7 +49,8 @@ func TestEveryMessageThatTroubleshootingQuotesIsProvokedByATest(t *testing.T) {
 	printed := slices.Concat(outputsOf(page), outputsOf(read("testdata/transcripts/troubleshooting-messages.md")))
 	for _, p := range provokedInGo {
 		_, body, _ := strings.Cut(read("../"+p.file), "\nfunc "+p.test+"(")
-		if body, _, _ = strings.Cut(body, "\n}\n"); !strings.Contains(body, p.check) {
+		body, _, _ = strings.Cut(body, "\n}\n")
+		if !strings.Contains(body, p.check) {
 			t.Errorf("%s has no %s that checks for %s", p.file, p.test, p.check)
 		}
 		printed = append(printed, p.message)

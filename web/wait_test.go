@@ -84,7 +84,7 @@ func TestTheManualsRetryScriptLeavesNoPermitTaken(t *testing.T) {
 			if want := "importing\nreleased\n"; err != nil || string(out) != want {
 				t.Errorf("got %q and %v, want %q", out, err, want)
 			}
-			if held := s.asks("GET", "leases", ""); !strings.Contains(held, `"items":[]`) {
+			if held := s.mustRequest("GET", "leases", ""); !strings.Contains(held, `"items":[]`) {
 				t.Errorf("got the leases %s, want none", held)
 			}
 		})

@@ -84,9 +84,9 @@ var rows = slices.Concat([]row{
 
 // soakRow comes after all others, since it takes about as long as they do together.
 var soakRow = row{
-	"soak",
-	"full speed, fsync: a server's fifth minute beside a younger one's third, in turns",
-	(*bench).soak,
+	name:    "soak",
+	what:    "full speed, fsync: a server's fifth minute beside a younger one's third, in turns",
+	measure: (*bench).soak,
 }
 
 func allRows() []row { return slices.Concat(rows, overloadRows, []row{soakRow}, peerRows) }

@@ -29,10 +29,10 @@ var (
 )
 
 const (
-	nodes    = 3
-	replicas = 3
-	workers  = 16
-	calmMax  = time.Minute // for everything to work again after the last fault; seconds, unless the machine is very busy
+	nodes           = 3
+	replicas        = 3
+	workers         = 16
+	recoveryTimeout = time.Minute // for everything to work again after the last fault; seconds, unless the machine is very busy
 )
 
 // semaphores are the limits of what clients use, by name.
@@ -76,16 +76,16 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	defer cancel()
 	var work sync.WaitGroup
 	for i := range workers {
-		work.Go(func() { w.work(ctx, dice(i), i) })
+		work.Go(func() { w.work(ctx, newRand(i), i) })
 	}
 	for i, faults := range kinds {
-		work.Go(func() { w.suffer(ctx, dice(workers+i), faults) })
+		work.Go(func() { w.injectFaults(ctx, newRand(workers+i), faults) })
 	}
 	work.Go(func() { w.runJobs(ctx) })
 	work.Wait()
 	w.judgeWork()
-	w.recovers()
-	w.empties()
+	w.awaitRecovery()
+	w.awaitIdle()
 	w.keptBallast()
 	t.Logf("%d leases, %v", len(w.history.leases), w.history.failures)
 	if len(w.history.leases) == 0 {
@@ -96,8 +96,8 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	}
 }
 
-// dice are random numbers that only depend on the seed.
-func dice(stream int) *rand.Rand { return rand.New(rand.NewPCG(*seed, uint64(stream))) }
+// newRand returns random numbers that depend only on the seed.
+func newRand(stream int) *rand.Rand { return rand.New(rand.NewPCG(*seed, uint64(stream))) }
 
 var user = regexp.MustCompile(`replica\d`)
 
@@ -152,7 +152,7 @@ func (w *world) startReplicas() {
 	}
 	w.fronts = strings.Join(addrs, ",")
 	w.roaming = w.newClient(w.fronts)
-	w.recovers()
+	w.awaitRecovery()
 }
 
 func (w *world) newClient(url string) *client.Client {
@@ -164,10 +164,10 @@ func (w *world) newClient(url string) *client.Client {
 	return c
 }
 
-// recovers waits until everybody can get all permits through each replica.
-func (w *world) recovers() {
+// awaitRecovery waits until everybody can get all permits through each replica.
+func (w *world) awaitRecovery() {
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(w.t.Context(), calmMax)
+	ctx, cancel := context.WithTimeout(w.t.Context(), recoveryTimeout)
 	defer cancel()
 	for name, limit := range semaphores {
 		for _, r := range w.replicas {
@@ -181,12 +181,12 @@ func (w *world) recovers() {
 			}
 		}
 	}
-	w.tell("all permits can be had from all replicas, after %v", time.Since(began).Round(time.Millisecond))
+	w.logEvent("all permits can be had from all replicas, after %v", time.Since(began).Round(time.Millisecond))
 }
 
-// empties waits until nothing is in use and nobody in line. The places of clients that are gone are kept for 15 s.
-func (w *world) empties() {
-	ctx, cancel := context.WithTimeout(w.t.Context(), calmMax)
+// awaitIdle waits until nothing is in use and nobody in line. The places of clients that are gone are kept for 15 s.
+func (w *world) awaitIdle() {
+	ctx, cancel := context.WithTimeout(w.t.Context(), recoveryTimeout)
 	defer cancel()
 	for name := range semaphores {
 		for {
@@ -203,8 +203,8 @@ func (w *world) empties() {
 	}
 }
 
-// tell adds a line to the story.
-func (w *world) tell(format string, args ...any) {
+// logEvent adds a line to the story.
+func (w *world) logEvent(format string, args ...any) {
 	w.t.Logf("%7.3f s  "+format, append([]any{w.now().Seconds()}, args...)...)
 }
 

@@ -13,56 +13,56 @@ import (
 )
 
 const (
-	ttlMin    = 2 * time.Second
-	waitMax   = 2 * time.Second
-	answerMax = 5 * time.Second // for a request over REST
-	tries     = 3               // for a request over REST, each at any replica
+	ttlMin         = 2 * time.Second
+	waitMax        = 2 * time.Second
+	requestTimeout = 5 * time.Second // for a request over REST
+	tries          = 3               // for a request over REST, each at any replica
 )
 
 // work takes permits again and again, over the lease channel or over REST.
-func (w *world) work(ctx context.Context, dice *rand.Rand, id int) {
+func (w *world) work(ctx context.Context, rng *rand.Rand, id int) {
 	for n := 0; ctx.Err() == nil; n++ {
-		name := slices.Sorted(maps.Keys(semaphores))[dice.IntN(len(semaphores))]
+		name := slices.Sorted(maps.Keys(semaphores))[rng.IntN(len(semaphores))]
 		limit := semaphores[name]
 		request := client.Request{
-			Permits: 1 + dice.IntN(min(limit, 3)), Limit: limit, Wait: within(dice, waitMax), TTL: ttlMin + within(dice, ttlMin),
+			Permits: 1 + rng.IntN(min(limit, 3)), Limit: limit, Wait: within(rng, waitMax), TTL: ttlMin + within(rng, ttlMin),
 			Key: "chaos-" + strconv.Itoa(id) + "-" + strconv.Itoa(n),
 		}
 		l := lease{semaphore: name, holder: id, asked: w.now()}
-		hold := within(dice, 50*time.Millisecond)
-		if dice.IntN(20) == 0 {
-			hold = within(dice, 2*ttlMin) // which takes renewals
+		hold := within(rng, 50*time.Millisecond)
+		if rng.IntN(20) == 0 {
+			hold = within(rng, 2*ttlMin) // which takes renewals
 		}
 		take := w.overREST
 		isStrict := name == strict
-		if isStrict || dice.IntN(2) == 0 {
-			take, request.ReleaseOnDisconnect = w.overChannel, !isStrict && dice.IntN(3) == 0
-			if dice.IntN(2) == 0 {
+		if isStrict || rng.IntN(2) == 0 {
+			take, request.ReleaseOnDisconnect = w.overChannel, !isStrict && rng.IntN(3) == 0
+			if rng.IntN(2) == 0 {
 				request.Key = ""
 			}
 		}
 		if isStrict {
-			request.TTL, request.Timeout = time.Hour, within(dice, 2*waitMax)
+			request.TTL, request.Timeout = time.Hour, within(rng, 2*waitMax)
 		}
-		if err := take(dice, l, request, hold); err != nil {
+		if err := take(rng, l, request, hold); err != nil {
 			if isStrict && (errors.Is(err, client.ErrSuperseded) || kind(err) == "lost: moved") {
 				w.t.Errorf("a late attempt harmed a live request of client %d: %v", id, err)
 			}
 			w.history.fail(kind(err))
-			time.Sleep(within(dice, 50*time.Millisecond))
+			time.Sleep(within(rng, 50*time.Millisecond))
 		}
 	}
 }
 
-func within(dice *rand.Rand, most time.Duration) time.Duration {
-	return 1 + time.Duration(dice.Int64N(int64(most)))
+func within(rng *rand.Rand, most time.Duration) time.Duration {
+	return 1 + time.Duration(rng.Int64N(int64(most)))
 }
 
-func (w *world) anyone(dice *rand.Rand) *client.Client {
-	if dice.IntN(2) == 0 {
+func (w *world) anyone(rng *rand.Rand) *client.Client {
+	if rng.IntN(2) == 0 {
 		return w.roaming
 	}
-	return w.replicas[dice.IntN(len(w.replicas))].remote
+	return w.replicas[rng.IntN(len(w.replicas))].remote
 }
 
 // granted notes the answer of a server.
@@ -74,10 +74,10 @@ func (l *lease) granted(now time.Duration, g client.Grant) {
 }
 
 // overChannel holds a lease as programs do that use our client, and believes what that says.
-func (w *world) overChannel(dice *rand.Rand, l lease, request client.Request, hold time.Duration) error {
-	from := w.anyone(dice)
+func (w *world) overChannel(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error {
+	from := w.anyone(rng)
 	if request.ReleaseOnDisconnect { // which keeps the limit only where servers alone end connections
-		from = w.replicas[dice.IntN(len(w.replicas))].client
+		from = w.replicas[rng.IntN(len(w.replicas))].client
 	}
 	held, err := from.Acquire(w.t.Context(), l.semaphore, request)
 	if err != nil {
@@ -96,9 +96,9 @@ func (w *world) overChannel(dice *rand.Rand, l lease, request client.Request, ho
 
 // overREST holds a lease that it renews itself. It counts the validity from the question on, so that an answer which is read late
 // does no harm. Some leases are never given back.
-func (w *world) overREST(dice *rand.Rand, l lease, request client.Request, hold time.Duration) error {
+func (w *world) overREST(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error {
 	var granted client.Grant
-	err := w.ask(dice, &l, func(ctx context.Context, c *client.Client) (g client.Grant, err error) {
+	err := w.ask(rng, &l, func(ctx context.Context, c *client.Client) (g client.Grant, err error) {
 		granted, err = c.Grant(ctx, l.semaphore, request)
 		return granted, err
 	})
@@ -111,18 +111,18 @@ func (w *world) overREST(dice *rand.Rand, l lease, request client.Request, hold 
 		time.Sleep(min(end-w.now(), ttlMin/4))
 		w.use(l)
 		if w.now() < end {
-			_ = w.ask(dice, &l, func(ctx context.Context, c *client.Client) (client.Grant, error) {
+			_ = w.ask(rng, &l, func(ctx context.Context, c *client.Client) (client.Grant, error) {
 				return c.Renew(ctx, granted.Secret, 0)
 			}) // as long as it is valid
 		}
 	}
-	if dice.IntN(20) == 0 {
+	if rng.IntN(20) == 0 {
 		w.history.add(l)
 		return nil
 	}
 	l.until = min(l.until, w.now())
 	w.history.add(l)
-	return w.ask(dice, &l, func(ctx context.Context, c *client.Client) (client.Grant, error) {
+	return w.ask(rng, &l, func(ctx context.Context, c *client.Client) (client.Grant, error) {
 		_, err := c.Release(ctx, granted.Secret, 0)
 		return client.Grant{}, err
 	})
@@ -130,12 +130,12 @@ func (w *world) overREST(dice *rand.Rand, l lease, request client.Request, hold 
 
 // ask makes the same request until it is answered, a few times, and notes how long the lease is valid. What is answered only when the
 // lease was not valid any more does not count.
-func (w *world) ask(dice *rand.Rand, l *lease, do func(context.Context, *client.Client) (client.Grant, error)) (err error) {
+func (w *world) ask(rng *rand.Rand, l *lease, do func(context.Context, *client.Client) (client.Grant, error)) (err error) {
 	for range tries {
-		ctx, cancel := context.WithTimeout(w.t.Context(), answerMax)
+		ctx, cancel := context.WithTimeout(w.t.Context(), requestTimeout)
 		sent := w.now()
 		var g client.Grant
-		g, err = do(ctx, w.anyone(dice))
+		g, err = do(ctx, w.anyone(rng))
 		cancel()
 		if err == nil && (l.until == 0 || w.now() < l.until) {
 			l.until = max(l.until, sent+time.Duration(g.ValidityMS)*time.Millisecond)

@@ -28,11 +28,11 @@ func (w *world) use(l lease) {
 func (w *world) runJobs(ctx context.Context) {
 	codes := map[int]int{}
 	for ctx.Err() == nil {
-		limit, cancel := context.WithTimeout(w.t.Context(), calmMax)
+		limit, cancel := context.WithTimeout(w.t.Context(), recoveryTimeout)
 		job := exec.CommandContext(limit, os.Args[0], "run", "two", "--limit", "2", "--url", w.fronts, "--ttl", ttlMin.String(),
 			"--wait", waitMax.String(), "-c", "while "+judge.ShellWork+"; do sleep 0.02; done & sleep 1")
 		job.Env = append(os.Environ(), "WORK="+w.workFile("two"))
-		job.WaitDelay = answerMax
+		job.WaitDelay = requestTimeout
 		said, err := job.CombinedOutput()
 		cancel()
 		code := job.ProcessState.ExitCode()
@@ -42,7 +42,7 @@ func (w *world) runJobs(ctx context.Context) {
 		}
 		codes[code]++
 	}
-	w.tell("exit codes of permitd run: %v", codes)
+	w.logEvent("exit codes of permitd run: %v", codes)
 }
 
 func (w *world) judgeWork() {
@@ -51,6 +51,6 @@ func (w *world) judgeWork() {
 		if err != nil {
 			w.t.Error(err)
 		}
-		w.tell("the judge saw %d holders of %s work", holders, name)
+		w.logEvent("the judge saw %d holders of %s work", holders, name)
 	}
 }

@@ -142,9 +142,9 @@ func (m *managed) awaitGrants() {
 		promised := fmt.Sprint(m.primary.Do("HMGET", "permitd:state", ".promised"))
 		return promised, strings.Contains(promised, run)
 	})
-	// The TTL makes a pause last for longer than calmMax.
+	// The TTL makes a pause last for longer than recoveryTimeout.
 	for _, r := range m.w.replicas {
-		ctx, cancel := context.WithTimeout(m.w.t.Context(), calmMax)
+		ctx, cancel := context.WithTimeout(m.w.t.Context(), recoveryTimeout)
 		lease, err := r.client.Acquire(ctx, "probe", client.Request{Limit: 1, TTL: time.Hour})
 		cancel()
 		if err == nil {
@@ -154,7 +154,7 @@ func (m *managed) awaitGrants() {
 			m.w.t.Fatalf("%s after the fault: got %v, want a grant and its release, without a pause", r.name, err)
 		}
 	}
-	m.w.tell("all replicas grant again after %v", time.Since(began).Round(time.Millisecond))
+	m.w.logEvent("all replicas grant again after %v", time.Since(began).Round(time.Millisecond))
 }
 
 // faults are what such a service does now and then. None of them may make grants pause. In one of them, some replicas
@@ -178,9 +178,9 @@ func (m *managed) faults(dnsLag time.Duration) []fault {
 			m.primary.Pause()
 			return "the primary is silent before it is replaced", failOver(0, 0)
 		},
-		func(w *world, dice *mathrand.Rand) (string, func()) {
+		func(w *world, rng *mathrand.Rand) (string, func()) {
 			m.primary.Kill()
-			first := dice.IntN(len(w.replicas))
+			first := rng.IntN(len(w.replicas))
 			what := fmt.Sprintf("replica%d will find the new primary %v before the others; the old is down", first, dnsLag)
 			return what, failOver(dnsLag, first)
 		},

@@ -77,7 +77,8 @@ func (r *replica) start() {
 	}
 	defer func() { _ = log.Close() }()
 	program := os.Args[0]
-	if r.starts++; *mixed && r.starts%2 == 1 {
+	r.starts++
+	if *mixed && r.starts%2 == 1 {
 		if program, err = released.Last.Program(); err != nil {
 			r.w.t.Error(err)
 		}
@@ -95,8 +96,8 @@ func (r *replica) start() {
 
 // end sends a signal and waits for the end of the process.
 func (r *replica) end(with syscall.Signal) {
-	defer time.AfterFunc(calmMax, func() {
-		r.w.t.Errorf("%s goes on %v after the signal %v", r.name, calmMax, with)
+	defer time.AfterFunc(recoveryTimeout, func() {
+		r.w.t.Errorf("%s goes on %v after the signal %v", r.name, recoveryTimeout, with)
 		r.signal(syscall.SIGQUIT) // it logs what it does
 	}).Stop()
 	r.signal(with)

@@ -21,7 +21,7 @@ import (
 	"github.com/permitd/permitd/server/command"
 )
 
-const patience = testenv.Patience
+const waitTimeout = testenv.Patience
 
 var (
 	releases = released.All
@@ -63,7 +63,7 @@ func must[T any](v T, err error) T {
 // run runs a program to its end, checks the exit code and returns the output.
 func run(t *testing.T, code int, program string, args ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	return runIn(ctx, t, code, program, args...)
 }
@@ -77,7 +77,7 @@ func compile(t *testing.T, program string, args ...string) {
 func runIn(ctx context.Context, t *testing.T, code int, program string, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.WaitDelay = patience // for children that keep its output open
+	cmd.WaitDelay = waitTimeout // for children that keep its output open
 	out, err := cmd.CombinedOutput()
 	if cmd.ProcessState.ExitCode() != code {
 		t.Fatalf("%s %q: %v, want exit code %d\n%s", program, args, err, code, out)
@@ -102,7 +102,8 @@ func launch(t *testing.T, program string, args ...string) *server {
 	testenv.NoError(t, cmd.Start())
 	s.kill = sync.OnceFunc(func() { _, _, _ = cmd.Process.Kill(), cmd.Wait(), log.Close() })
 	t.Cleanup(func() {
-		if s.kill(); t.Failed() {
+		s.kill()
+		if t.Failed() {
 			t.Logf("%s %q:\n%s", program, args, s.log())
 		}
 	})

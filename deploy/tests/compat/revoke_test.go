@@ -17,7 +17,7 @@ func refusesFinally(t *testing.T, url string, program ...string) {
 	t.Helper()
 	s := &server{t: t, url: url}
 	s.request("PUT "+semaphores+"closed", "limit=1&paused=true")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	var out strings.Builder
 	cmd := exec.CommandContext(ctx, program[0], program[1:]...)

@@ -66,7 +66,8 @@ func newTerminal(t *testing.T, program string) *terminal {
 	testenv.NoError(t, os.Symlink(program, filepath.Join(dir, "permitd")))
 	testenv.NoError(t, os.WriteFile(filepath.Join(dir, "gold.wasm"), []byte(guest(released.Last, "c/gold.wasm")), 0o600))
 	url := start(t, program, "--data=:memory:").url
-	return &terminal{t, dir, append(os.Environ(), "PERMITD_URL="+url, "PATH="+dir+":"+os.Getenv("PATH"))}
+	env := append(os.Environ(), "PERMITD_URL="+url, "PATH="+dir+":"+os.Getenv("PATH"))
+	return &terminal{t: t, dir: dir, env: env}
 }
 
 // outcome is what a script can learn from a command.
@@ -82,7 +83,7 @@ func (o outcome) String() string {
 func (o outcome) warns() bool { return strings.Contains(o.stderr, "permitd: warning:") }
 
 func (term *terminal) run(command string) outcome {
-	ctx, cancel := context.WithTimeout(term.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(term.t.Context(), waitTimeout)
 	defer cancel()
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, "sh", "-c", command)
@@ -90,11 +91,11 @@ func (term *terminal) run(command string) outcome {
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // It has no terminal, as under cron.
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = patience
+	cmd.WaitDelay = waitTimeout
 	if err := cmd.Run(); cmd.ProcessState == nil || ctx.Err() != nil {
 		term.t.Fatalf("%s did not start, or did not end in time: %v\n%s%s", command, err, &stdout, &stderr)
 	}
-	return outcome{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+	return outcome{code: cmd.ProcessState.ExitCode(), stdout: stdout.String(), stderr: stderr.String()}
 }
 
 // differences lists what has changed for a script, in the words with which the script file accepts it.

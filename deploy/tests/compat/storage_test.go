@@ -335,7 +335,7 @@ func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testi
 		for i := range 4 { // killed during the start, and right after reading the old data
 			s := launch(t, current, data.flags(confirm)...)
 			time.Sleep(time.Duration(i) * 10 * time.Millisecond)
-			for end := time.Now().Add(patience); i == 3; time.Sleep(200 * time.Microsecond) {
+			for end := time.Now().Add(waitTimeout); i == 3; time.Sleep(200 * time.Microsecond) {
 				if log := s.log(); strings.Contains(log, "migrating") || strings.Contains(log, "msg=ready") {
 					break
 				} else if time.Now().After(end) {

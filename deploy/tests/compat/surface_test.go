@@ -37,7 +37,7 @@ func (c *channel) exchange(message, answer string) document {
 	if message != "" {
 		testenv.NoError(c.t, c.conn.WriteMessage(websocket.TextMessage, []byte(message)))
 	}
-	testenv.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(patience)))
+	testenv.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(waitTimeout)))
 	var last []byte
 	for {
 		_, text, err := c.conn.ReadMessage()
@@ -204,7 +204,8 @@ func TestAnswersMessagesAndMetricsHaveAllThatAReleaseHad(t *testing.T) {
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		var exceptions []*regexp.Regexp
 		for line := range strings.Lines(string(must(os.ReadFile("testdata/0.1-exceptions.txt")))) {
-			if line = strings.TrimSpace(line); r == released.V01 && line != "" && line[0] != '#' {
+			line = strings.TrimSpace(line)
+			if r == released.V01 && line != "" && line[0] != '#' {
 				exceptions = append(exceptions, regexp.MustCompile(line))
 			}
 		}

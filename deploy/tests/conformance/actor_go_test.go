@@ -58,7 +58,7 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 			}
 			ctx, cancel := context.WithCancel(context.Background())
 			working, release := context.WithCancel(alive)
-			j = &goJob{o, cancel, make(chan *client.Lease, 1), working.Done(), release}
+			j = &goJob{order: o, cancel: cancel, lease: make(chan *client.Lease, 1), end: working.Done(), release: release}
 			jobs[o.As] = j
 			work.Go(func() { j.hold(ctx, from) })
 		case "consume":

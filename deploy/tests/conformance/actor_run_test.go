@@ -74,7 +74,7 @@ func underRun(t *testing.T, env ...string) *actor {
 
 func runArguments(connect, acquire order) []string {
 	r := acquire.Request
-	args := []string{"run", acquire.Semaphore, "--stop-grace", patience.String(), fmt.Sprint("--supersede-holders=", r.SupersedeHolders)}
+	args := []string{"run", acquire.Semaphore, "--stop-grace", waitTimeout.String(), fmt.Sprint("--supersede-holders=", r.SupersedeHolders)}
 	for flag, value := range map[string]string{
 		"--url": connect.URL, "--token": connect.Token, "--ca": connect.CA, "--wait": r.Wait, "--ttl": r.TTL, "--limit": strconv.Itoa(r.Limit),
 		"--supersede": r.Supersede, "--timeout": r.Timeout, "--key": r.Key, "--headers": headerLines(connect.Headers),

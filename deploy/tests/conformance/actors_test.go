@@ -26,8 +26,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// patience bounds each wait of a test, so that a client which hangs fails its own scenario only.
-const patience = testenv.Patience
+// waitTimeout bounds each wait of a test, so that a client which hangs fails its own scenario only.
+const waitTimeout = testenv.Patience
 
 // actor uses a client in some language as it is told. deploy/clients/README.md has the protocol.
 type actor struct {
@@ -150,7 +150,7 @@ var askCount atomic.Int64
 func (a *actor) ask(c order) *ask {
 	a.mu.Lock()
 	c.As = fmt.Sprint(askCount.Add(1))
-	k := &ask{a, c.As, make(chan event, 1000)}
+	k := &ask{actor: a, as: c.As, events: make(chan event, 1000)}
 	a.asks[c.As] = k
 	a.mu.Unlock()
 	a.order(c)
@@ -195,7 +195,7 @@ func (a *actor) close(client string) {
 // wait waits until something is told. Another end is none to wait beyond.
 func (k *ask) wait(is string) (event, bool) {
 	var e event
-	for timeout := time.After(patience + *length); ; {
+	for timeout := time.After(waitTimeout + *length); ; {
 		select {
 		case e = <-k.events:
 			if e.Is == is || e.Is != "waiting" && e.Is != "unreachable" {
@@ -394,7 +394,7 @@ func newTabIn(t *testing.T, browser context.Context) *tab {
 		t.Fatal(err)
 	}
 	p.run(chromedp.Navigate(pages.URL))
-	p.run(chromedp.Poll[chromedp.Void]("globalThis.page", chromedp.WithPollingTimeout(patience)))
+	p.run(chromedp.Poll[chromedp.Void]("globalThis.page", chromedp.WithPollingTimeout(waitTimeout)))
 	p.do = func(c order) {
 		text, err := json.Marshal(c)
 		if err != nil {

@@ -136,12 +136,15 @@ func readOverLimit(t *testing.T, a *actor) {
 	s.await("api", 0, 0)
 	a.connect("anna", s.url, "")
 	// Java's Consumed is a record, and one more component would break the patterns that match it.
-	consumeTells := !strings.Contains(t.Name(), "/Java_")
+	consumeReportsOverLimit := !strings.Contains(t.Name(), "/Java_")
 	for _, want := range []bool{false, false, true} {
 		consumed := a.ask(order{Do: "consume", Client: "anna", Semaphore: "api"}).expect("consumed")
 		granted := a.acquire("anna", "api", client.Request{}).expect("granted")
-		if consumeTells && consumed.OverLimit != want || granted.OverLimit != want {
-			t.Errorf("%+v and %+v, want over_limit %v", consumed, granted, want)
+		if consumeReportsOverLimit && consumed.OverLimit != want {
+			t.Errorf("the consume: got %+v, want over_limit %v", consumed, want)
+		}
+		if granted.OverLimit != want {
+			t.Errorf("the grant: got %+v, want over_limit %v", granted, want)
 		}
 	}
 }

@@ -129,8 +129,8 @@ func (p *permitd) end(with syscall.Signal) {
 	if p.process == nil {
 		return
 	}
-	defer time.AfterFunc(patience, func() {
-		p.t.Errorf("the server goes on %v after the signal %q", patience, with)
+	defer time.AfterFunc(waitTimeout, func() {
+		p.t.Errorf("the server goes on %v after the signal %q", waitTimeout, with)
 		p.signal(syscall.SIGQUIT) // it logs what it does
 	}).Stop()
 	_ = p.process.Wait() // a killed process ends with an error
@@ -371,7 +371,7 @@ func noticeNoRestart(t *testing.T, a *actor) {
 func (p *permitd) metrics() string {
 	connect := func(_ context.Context, _, addr string) (net.Conn, error) { return dial(p.t, addr) }
 	transport := &http.Transport{DialContext: connect, DisableKeepAlives: true}
-	answer, err := (&http.Client{Transport: transport, Timeout: patience}).Get(p.url + "/metrics")
+	answer, err := (&http.Client{Transport: transport, Timeout: waitTimeout}).Get(p.url + "/metrics")
 	if err != nil {
 		p.t.Fatal(err)
 	}

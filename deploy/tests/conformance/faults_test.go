@@ -71,7 +71,7 @@ func keepTheLimit(t *testing.T, a *actor) {
 		jobs++
 		name := fmt.Sprint(jobs)
 		a.order(order{Do: "connect", Client: name, URL: l.url, Token: token, CA: ca})
-		return a.work(name, "gpu", client.Request{Limit: 2, TTL: patience}, file)
+		return a.work(name, "gpu", client.Request{Limit: 2, TTL: waitTimeout}, file)
 	}
 	older, newer := next(), next()
 	older.expect("granted")

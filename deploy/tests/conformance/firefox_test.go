@@ -123,7 +123,7 @@ func dialFirefox(profile string) (*websocket.Conn, error) {
 	var server struct {
 		Port int `json:"ws_port"`
 	}
-	for deadline := time.Now().Add(2 * patience); server.Port == 0; time.Sleep(100 * time.Millisecond) {
+	for deadline := time.Now().Add(2 * waitTimeout); server.Port == 0; time.Sleep(100 * time.Millisecond) {
 		text, err := os.ReadFile(filepath.Join(profile, "WebDriverBiDiServer.json"))
 		if err = errors.Join(err, json.Unmarshal(text, &server)); err != nil && time.Now().After(deadline) {
 			return nil, err
@@ -175,7 +175,7 @@ func (f *firefox) call(method string, params message) (bidiResult, error) {
 			return m.Result, fmt.Errorf("%s failed: %s", method, m.Message)
 		}
 		return m.Result, nil
-	case <-time.After(2 * patience):
+	case <-time.After(2 * waitTimeout):
 		return bidiResult{}, fmt.Errorf("got no answer to %s from Firefox", method)
 	}
 }

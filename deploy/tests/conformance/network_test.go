@@ -267,7 +267,8 @@ func fakeServer(t *testing.T, answer func(message) message) (url string) {
 			if ws.ReadJSON(&m) != nil || reply["last"] == true {
 				return
 			}
-			if reply = (message{"type": "pong"}); m["type"] != "ping" {
+			reply = message{"type": "pong"}
+			if m["type"] != "ping" {
 				reply = answer(m)
 			}
 			reply["ref"] = m["ref"]

@@ -130,7 +130,7 @@ func (p *permitd) stall(a *actor, r request, work string) stalledCall {
 	first.awaitStalled(p.t, acquireSizeMin)
 	first.down.Store(true)
 	second.restore()
-	return stalledCall{k, first, second}
+	return stalledCall{ask: k, first: first, second: second}
 }
 
 // arrive delivers the first attempt, and waits for the server's answer to it.

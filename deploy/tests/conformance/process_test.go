@@ -131,7 +131,7 @@ func (p *actorProcess) Write(text []byte) (int, error) {
 
 // stop ends the orders, upon which the process must exit with 0.
 func (p *actorProcess) stop() error {
-	defer time.AfterFunc(patience, func() { _ = p.cmd.Process.Kill() }).Stop()
+	defer time.AfterFunc(waitTimeout, func() { _ = p.cmd.Process.Kill() }).Stop()
 	_ = p.in.Close()
 	<-p.eof
 	if err := p.cmd.Wait(); err != nil {

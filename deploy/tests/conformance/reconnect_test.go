@@ -161,7 +161,7 @@ func returnAfterBrokenConnections(t *testing.T, a *actor) {
 	a.request("emil", "gpu", request{Wait: "0ms"}).failsAs("no_permit")
 }
 
-// askMuteServers makes a try that is never answered. With 15 s for each of its servers, it would outlast the test's patience.
+// askMuteServers makes a try that is never answered. With 15 s for each of its servers, it would outlast waitTimeout.
 func askMuteServers(t *testing.T, a *actor) *ask {
 	mute := scriptedServer(t, func(p *peer) {
 		p.welcome()

@@ -90,7 +90,8 @@ func (c *crowd) try(a *actor, name string) {
 	for ; !c.over.Load(); time.Sleep(20 * time.Millisecond) {
 		k := a.acquire(name, strings.Fields(name)[0], client.Request{Limit: 1, Wait: client.NoWait})
 		e, ok := k.wait("granted")
-		if begun(); ok {
+		begun()
+		if ok {
 			a.order(order{Do: "release", As: k.as})
 			e, ok = k.wait("released")
 		}

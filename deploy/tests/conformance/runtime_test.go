@@ -20,7 +20,7 @@ import (
 func succeeds(t *testing.T, dir string, env []string, name string, args ...string) string {
 	t.Helper()
 	testenv.Need(t, name)
-	ctx, cancel := context.WithTimeout(t.Context(), 5*patience) // tsc needs many seconds of CPU
+	ctx, cancel := context.WithTimeout(t.Context(), 5*waitTimeout) // tsc needs many seconds of CPU
 	defer cancel()
 	program := exec.CommandContext(ctx, must(filepath.Abs(name)), args...)
 	program.Dir, program.Env, program.WaitDelay = dir, environment(env...), time.Second

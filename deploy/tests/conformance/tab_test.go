@@ -77,7 +77,7 @@ func TestATabThatWasAsleepDoesNotBelieveInALeaseThatHasEnded(t *testing.T) {
 	k := sleeper.acquire("anna", "editor", client.Request{Limit: 1, TTL: 2 * time.Second})
 	k.expect("granted")
 	sleeper.run(chromedp.Evaluate[chromedp.Void](`void setInterval(() => { if (page.validity("` + k.as + `") > 0) edited = Date.now() }, 1)`))
-	sleeper.run(chromedp.Poll[chromedp.Void]("globalThis.edited", chromedp.WithPollingTimeout(patience)))
+	sleeper.run(chromedp.Poll[chromedp.Void]("globalThis.edited", chromedp.WithPollingTimeout(waitTimeout)))
 	sleeper.turn(page.SetWebLifecycleStateStateFrozen)
 	time.Sleep(3 * time.Second) // for renewals that the page reads when it wakes up
 	s.end(syscall.SIGKILL)

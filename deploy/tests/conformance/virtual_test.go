@@ -194,8 +194,8 @@ func (b *bubble) serve(t *testing.T, addr string, args []string) *virtualServer 
 		defer close(served)
 		_ = s.Serve(listener) // which fails after SIGKILL
 	}()
-	return &virtualServer{t, listener, sync.OnceFunc(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+	return &virtualServer{t: t, listener: listener, stop: sync.OnceFunc(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
 		err := s.Shutdown(ctx)
 		<-served

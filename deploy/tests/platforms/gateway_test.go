@@ -212,15 +212,25 @@ func (g gateway) testLimit(c caller) {
 	const request, key = "POST /orders?page=2", "X-Api-Key: honest\n"
 	for range 2 {
 		header, text := c.want(http.StatusOK, request, key, "a body")
-		if text != request+" a body" || (header.Get("RateLimit") != "") != g.limitOnSuccess || header.Get("Retry-After") != "" {
-			c.t.Errorf("got %q with the headers %v, want %q, no Retry-After, and RateLimit present = %t",
-				text, header, request+" a body", g.limitOnSuccess)
+		if want := request + " a body"; text != want {
+			c.t.Errorf("got %q, want %q", text, want)
+		}
+		if present := header.Get("RateLimit") != ""; present != g.limitOnSuccess {
+			c.t.Errorf("got the headers %v, want RateLimit present = %t", header, g.limitOnSuccess)
+		}
+		if got := header.Get("Retry-After"); got != "" {
+			c.t.Errorf("got Retry-After %q, want none", got)
 		}
 	}
 	header, _ := c.want(http.StatusTooManyRequests, request, key, "a body")
-	if len(header.Get("Retry-After")) != len("43200") || !strings.Contains(header.Get("RateLimit"), ";r=0;") ||
-		!strings.Contains(header.Get("RateLimit-Policy"), ";q=2;w=86400") {
-		c.t.Errorf("got %v, want a Retry-After of five digits, RateLimit r=0 and RateLimit-Policy q=2;w=86400", header)
+	if got := header.Get("Retry-After"); len(got) != len("43200") {
+		c.t.Errorf("got Retry-After %q, want five digits", got)
+	}
+	if got := header.Get("RateLimit"); !strings.Contains(got, ";r=0;") {
+		c.t.Errorf("got RateLimit %q, want r=0", got)
+	}
+	if got := header.Get("RateLimit-Policy"); !strings.Contains(got, ";q=2;w=86400") {
+		c.t.Errorf("got RateLimit-Policy %q, want q=2;w=86400", got)
 	}
 	c.want(http.StatusOK, "GET /health", key, "")
 }

@@ -180,7 +180,7 @@ contexts: [{name: test, context: {cluster: test, user: test}}]
 clusters: [{name: test, cluster: {server: "https://%s", certificate-authority: apiserver.crt}}]
 users: [{name: test, user: {token: %s}}]`, address, token))
 	testenv.Await(t, "the API server is ready", func() (string, bool) {
-		said, err := (&namespace{t, config, "default"}).kubectl("get", "--raw", "/readyz")
+		said, err := (&namespace{t: t, config: config, name: "default"}).kubectl("get", "--raw", "/readyz")
 		return said, err == nil
 	})
 	return config
@@ -193,7 +193,7 @@ type namespace struct {
 
 // newNamespace makes a namespace in which whatever breaks the strictest standard of pod security is an error.
 func newNamespace(t *testing.T, config string) *namespace {
-	n := &namespace{t, config, strings.ToLower(rand.Text())}
+	n := &namespace{t: t, config: config, name: strings.ToLower(rand.Text())}
 	n.must("create", "namespace", n.name)
 	n.must("label", "namespace", n.name, "pod-security.kubernetes.io/warn=restricted")
 	return n
@@ -222,8 +222,11 @@ func (n *namespace) mustRefuse(args ...string) {
 	n.t.Helper()
 	before := n.get("deployment/permitd", "{.spec}")
 	said, err := n.kubectl(args...)
-	if err == nil || !strings.Contains(said, "field is immutable") || n.get("deployment/permitd", "{.spec}") != before {
+	if err == nil || !strings.Contains(said, "field is immutable") {
 		n.t.Fatalf("kubectl %s was not refused: %v\n%s", strings.Join(args, " "), err, said)
+	}
+	if after := n.get("deployment/permitd", "{.spec}"); after != before {
+		n.t.Fatalf("kubectl %s changed the deployment from\n%s\nto\n%s", strings.Join(args, " "), before, after)
 	}
 }
 

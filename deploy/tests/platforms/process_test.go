@@ -20,7 +20,7 @@ type process struct {
 // start starts a command. Its output is shown if the test fails.
 func start(t *testing.T, cmd *exec.Cmd) *process {
 	t.Helper()
-	p := &process{t, cmd, filepath.Join(t.TempDir(), "log")}
+	p := &process{t: t, cmd: cmd, logFile: filepath.Join(t.TempDir(), "log")}
 	file, err := os.Create(p.logFile)
 	if err != nil {
 		t.Fatal(err)

@@ -24,13 +24,14 @@ func TestABackupOfEitherStoreIsRestoredOnTheOther(t *testing.T) {
 			store = append(store, "--recovery-pause-max", "0s") // which is not for restores
 		}
 		s.restart(current, store...)
-		s.refuses("other")
+		s.assertRefuses("other")
 		expect(t, 0, "", "nodes", "resume", "--yes", "--url", s.url)
-		s.holds(held)
-		s.refuses("api") // its quota is empty
+		s.assertHolds(held)
+		s.assertRefuses("api") // its quota is empty
 	}
 	info, err := os.Stat(file)
-	if testenv.NoError(t, err); info.Mode() != 0o600 {
+	testenv.NoError(t, err)
+	if info.Mode() != 0o600 {
 		t.Errorf("the backup has the mode %v, want -rw-------", info.Mode())
 	}
 	testenv.NoError(t, os.Truncate(file, info.Size()-1))
@@ -57,7 +58,7 @@ func TestABackupDuringAnUpgradeCanStillBeRolledBack(t *testing.T) {
 		expect(t, 0, "saved", "backup", file, "--url", a.url)
 		expect(t, 0, "restored", "restore", file, "--redis", nodes[1].Addr, "--yes")
 		a.restart(old, "--redis", nodes[1].Addr)
-		a.holds(held)
+		a.assertHolds(held)
 	}
 }
 
@@ -76,7 +77,7 @@ func TestRedisSnapshotsAreRestoredAtNewAddresses(t *testing.T) {
 	expect(t, 64, "nothing was done", "restore", "--redis", fresh[0].Addr)
 	expect(t, 0, "nothing is granted for 1h", "restore", "--redis", list(fresh...))
 	s.restart(current, "--redis", list(fresh...))
-	s.holds(held)
+	s.assertHolds(held)
 }
 
 func TestABackupIsRestoredOnOneSurvivingNodeAndTwoNewOnes(t *testing.T) {
@@ -88,5 +89,5 @@ func TestABackupIsRestoredOnOneSurvivingNodeAndTwoNewOnes(t *testing.T) {
 	s.stop()
 	expect(t, 0, "no server may use the old list again", "restore", file, "--redis", list(nodes[2:]...), "--yes")
 	s.restart(current, "--redis", list(nodes[2:]...))
-	s.holds(held)
+	s.assertHolds(held)
 }

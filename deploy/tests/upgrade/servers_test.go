@@ -104,7 +104,8 @@ type server struct {
 func newServer(t *testing.T) *server {
 	s := &server{t: t, url: "http://" + testenv.Address(t), log: filepath.Join(t.TempDir(), "log")}
 	t.Cleanup(func() {
-		if s.stop(); t.Failed() {
+		s.stop()
+		if t.Failed() {
 			t.Log(s.url, s.logged())
 		}
 	})
@@ -197,8 +198,8 @@ func grant(t *testing.T, c *client.Client, semaphore string) client.Grant {
 	return g
 }
 
-// refuses checks that the semaphore grants nothing now.
-func (s *server) refuses(semaphore string) {
+// assertRefuses checks that the semaphore grants nothing now.
+func (s *server) assertRefuses(semaphore string) {
 	s.t.Helper()
 	_, err := connect(s.t, s.url).Grant(s.t.Context(), semaphore, client.Request{Limit: 1, Wait: client.NoWait})
 	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != "no_permit" {
@@ -206,14 +207,14 @@ func (s *server) refuses(semaphore string) {
 	}
 }
 
-// holds checks that the lease can be renewed, and that nobody else gets its permit.
-func (s *server) holds(g client.Grant) {
+// assertHolds checks that the lease can be renewed, and that nobody else gets its permit.
+func (s *server) assertHolds(g client.Grant) {
 	s.t.Helper()
 	renewed, err := connect(s.t, s.url).Renew(s.t.Context(), g.Secret, 0)
 	if err != nil || renewed.Fence != g.Fence {
 		s.t.Fatalf("renewing: got the fence %d and the error %v, want the fence %d", renewed.Fence, err, g.Fence)
 	}
-	s.refuses(g.Permits[0].Semaphore)
+	s.assertRefuses(g.Permits[0].Semaphore)
 }
 
 // startLoad gives each server a client that holds a lease throughout, and three that compete for one permit. They check that no lease
@@ -259,7 +260,7 @@ func startLoad(t *testing.T, servers ...*server) (progress func()) {
 				return grants[i].Load(), grants[i].Load() >= goal
 			})
 			testenv.NoError(t, context.Cause(kept[i].Context()))
-			s.refuses(fmt.Sprint("kept", i))
+			s.assertRefuses(fmt.Sprint("kept", i))
 		}
 	}
 }
