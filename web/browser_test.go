@@ -95,7 +95,8 @@ func (p *permitd) start(change ...func(*server.Config)) {
 	}
 }
 
-// mustRequest sends a request, which must succeed. What is to be deleted may be gone already, and the server may stop meanwhile.
+// mustRequest sends a request, which must succeed. What is to be deleted may be gone already, and the server may stop
+// meanwhile.
 func (p *permitd) mustRequest(method, path, body string) string {
 	p.t.Helper()
 	return p.mustRequestWith(testenv.HTTP, method, path, body)

@@ -25,7 +25,7 @@ var provokedInGo = []struct{ message, file, test, check string }{
 	{quorum.ErrDamaged.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrDamaged"},
 	{"denies everybody", "server/command/tests/policy_show_test.go", "TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody", "denies everybody"},
 	{"policy_failed", "server/rest_policies_test.go", "TestAPolicyWeighsRequests", `"policy_failed"`},
-	{"policy_unavailable", "policies/weigh_test.go", "TestARequestIsWeighedByThePoliciesOfItsSemaphores", `"policy_unavailable "`},
+	{"policy_unavailable", "policies/weigh_test.go", "TestARequestIsWeighedByThePoliciesOfItsSemaphores", `"policy_unavailable"`},
 	{policies.FaultTrap, "policies/runner_test.go", "TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests", "FaultTrap"},
 	{policies.FaultTimeout, "policies/runner_test.go", "TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests", "FaultTimeout"},
 	{policies.FaultOverloaded, "policies/runner_test.go", "TestAnOverloadedPolicySaysSoInTime", "FaultOverloaded"},
