@@ -13,17 +13,18 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// A State keeps its queues and its records up to date step by step, through the calls in the table in serve.go. The audit finds a
-// forgotten call: it makes all of them for everything, and that must change nothing.
+// A State keeps its queues and its records up to date step by step, through the calls in the table in serve.go. The
+// audit finds a forgotten call: it makes all of them for everything, and that must change nothing.
 
-// fillerPrefix begins the names of semaphores that only make a sweep take several slices. No call uses them, so the audit skips them.
+// fillerPrefix begins the names of semaphores that only make a sweep take several slices. No call uses them, so the
+// audit skips them.
 const fillerPrefix = "filler"
 
 // takeAudited is Take for tests. It applies the changes to records, audits the state, and returns the events.
 func takeAudited(t testing.TB, s *State, records map[string]string) []Event {
 	t.Helper()
 	changes, events := s.Take()
-	keep(records, changes)
+	applyChanges(records, changes)
 	events = slices.Clone(events) // the audit calls Take again
 	if err := audit(s, records); err != nil {
 		t.Fatalf("audit at %v: %v", s.now, err)
@@ -40,22 +41,24 @@ func nextLeader(t testing.TB, old *State, now time.Duration, records map[string]
 	if err := s.Load(now, 0, records); err != nil {
 		t.Fatal(err)
 	}
-	// Load adapts the balances that a sweep had not reached to their new budgets. It need not write them, because the next Load
-	// adapts them in the same way. The audit cannot tell that from a forgotten write, so they are written here.
+	// Load adapts the balances that a sweep had not reached to their new budgets. It need not write them, because the
+	// next Load adapts them in the same way. The audit cannot tell that from a forgotten write, so they are written
+	// here.
 	if old.ledger.Next() <= old.now+slicePause {
 		markAllBalances(s)
 	}
 	return s
 }
 
-// wallClock returns what SetTime has told a state about now. Seen from long ago, its stored date lies ahead by an exact time.
+// wallClock returns the wall clock at now, as SetTime has passed it to a state. Seen from long ago, its stored date
+// lies ahead by an exact time.
 func wallClock(s *State, now time.Duration, records map[string]string) time.Time {
 	const longAgo = 100 * 365 * 24 * time.Hour
 	date, _ := strconv.ParseInt(records[budget.DateKey], 10, 64) // none: 0
 	return time.Unix(date, 0).Add(longAgo - s.CalendarAhead(now-longAgo))
 }
 
-// audit returns an error if recomputing the queues tells anybody anything, or if writing all records anew changes one.
+// audit returns an error if recomputing the queues emits an event, or if writing all records anew changes one.
 func audit(s *State, records map[string]string) error {
 	var semaphores []*semaphore
 	s.semaphores.Scan(func(name string, sem *semaphore) bool {
@@ -83,7 +86,8 @@ func audit(s *State, records map[string]string) error {
 	return compareRecords(records, changes)
 }
 
-// recomputeQueues makes each call that may wake a waiter, and returns an error if that mends an alarm, a reservation or an order.
+// recomputeQueues makes each call that may wake a waiter, and returns an error if that mends an alarm, a reservation or
+// an order.
 func recomputeQueues(s *State, semaphores []*semaphore) error {
 	var queued []*semaphore
 	for _, sem := range semaphores {
@@ -121,15 +125,16 @@ func recomputeQueues(s *State, semaphores []*semaphore) error {
 	return nil
 }
 
-// The state lags behind on purpose in three cases. Recomputing could serve a waiter earlier then, so the queues are not audited.
+// The state lags behind on purpose in three cases. Recomputing could serve a waiter earlier then, so the queues are not
+// audited.
 
 // followsOldTemplate is the first case: the sweep after the change of a template has yet to reach a semaphore.
 func followsOldTemplate(s *State, sem *semaphore) bool {
 	return !sem.declared && sem.generation != s.templates.generation
 }
 
-// hasSlowerRefillElsewhere is the second case: the first request waits for a refill here, with an alarm, and another of its
-// semaphores has become slower since. It moves there when its queue is next served. See RATIONALE.md.
+// hasSlowerRefillElsewhere is the second case: the first request waits for a refill here, with an alarm, and another of
+// its semaphores has become slower since. It moves there when its queue is next served. See RATIONALE.md.
 func hasSlowerRefillElsewhere(s *State, sem *semaphore) bool {
 	r := sem.firstCandidate()
 	if r == nil || len(r.semaphores) == 1 || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
@@ -140,8 +145,8 @@ func hasSlowerRefillElsewhere(s *State, sem *semaphore) bool {
 	return elsewhere >= 0 && r.semaphores[elsewhere] != sem && s.shortage(sem, r) != "" && (ready <= s.now || ready == Never || scheduleOf(sem).alarm <= ready)
 }
 
-// isNoLongerShort is the third case: refills have ended the shortage of a budget, which changes the order of the shares. The
-// semaphore notices that when it is next used.
+// isNoLongerShort is the third case: refills have ended the shortage of a budget, which changes the order of the
+// shares. The semaphore notices that when it is next used.
 func isNoLongerShort(s *State, sem *semaphore) bool {
 	if sem.shares == nil || !sem.shares.budgetShort {
 		return false
@@ -189,12 +194,12 @@ func (old schedule) covers(fresh schedule) bool {
 // markAllRecords has the next Take write the records of semaphores, leases and balances.
 func markAllRecords(s *State, semaphores []*semaphore) {
 	for _, sem := range semaphores {
-		s.changeSemaphore(sem)
-		s.changeUsage(sem)
+		s.markSemaphoreDirty(sem)
+		s.markUsageDirty(sem)
 	}
 	for _, r := range s.requests {
 		if r.state >= stateHeld {
-			s.change(r)
+			s.markLeaseDirty(r)
 		}
 	}
 	markAllBalances(s)
@@ -210,7 +215,8 @@ func markAllBalances(s *State) {
 func compareRecords(stored map[string]string, written []Change) error {
 	fresh := make(map[string]bool, len(written))
 	for _, c := range written {
-		if fresh[c.Key] = true; !sameRecord(c.Key, stored[c.Key], c.Value) {
+		fresh[c.Key] = true
+		if !sameRecord(c.Key, stored[c.Key], c.Value) {
 			return fmt.Errorf("the record %q is out of date\nstored: %s\nnow:    %s", c.Key, showRecord(stored[c.Key]), showRecord(c.Value))
 		}
 	}

@@ -22,17 +22,23 @@ func (w *workload) spend(c client) bool {
 	return e.Granted != nil
 }
 
-// checkBalance spends all that a client has, which must be so much.
+// checkBalance checks that a client has exactly want tokens, by spending them all.
 func (w *workload) checkBalance(c client, want int64) {
 	w.Helper()
-	if c.cost = want; !w.spend(c) {
-		w.Errorf("%.60v has less", c)
+	c.cost = want
+	gotAll := w.spend(c)
+	c.cost = 1
+	gotMore := w.spend(c)
+
+	if !gotAll {
+		w.Errorf("%.60v has fewer than %d tokens", c, want)
 	}
-	if c.cost = 1; w.spend(c) {
-		w.Errorf("%.60v has more than %d", c, want)
+	if gotMore {
+		w.Errorf("%.60v has more than %d tokens", c, want)
 	}
 }
 
+// balanceRecords counts the stored balances of shares and of unloaded names.
 func (w *workload) balanceRecords() (n int) {
 	for key := range w.records {
 		if strings.HasPrefix(key, budget.RecordPrefix) {
@@ -42,55 +48,66 @@ func (w *workload) balanceRecords() (n int) {
 	return n
 }
 
-// eachOwner runs a test with clients that are shares, names of a template, and shares of such names. Three names may be in use.
-func eachOwner(t *testing.T, test func(w *workload, define func(map[string]Budget), owner func(int) client)) {
+// forEachOwnerKind runs a test for each kind of owner that a balance can have. In the test, define gives all owners
+// these budgets through the template api*, and owner returns the client of the owner i, whose requests cost 60 tokens.
+// At most three names may be in use at a time.
+func forEachOwnerKind(t *testing.T, test func(w *workload, define func(map[string]Budget), owner func(int) client)) {
 	t.Parallel()
-	for _, kind := range []string{"share", "name", "share of a name"} {
-		t.Run(kind, func(t *testing.T) {
+	perShare := func(budgets map[string]Budget) Definition {
+		return Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": budgets}}}
+	}
+	perName := func(budgets map[string]Budget) Definition { return Definition{Limits: &Limits{Budgets: budgets}} }
+	tenantClient := func(i int) client {
+		suffixes := []string{"", "\t\x00\xff", strings.Repeat("x", 999)} // Some names are odd or long.
+		return client{name: fmt.Sprint(i, suffixes[i%3]), cost: 60}
+	}
+	nameClient := func(i int) client { return client{semaphores: []string{fmt.Sprint("api/", i)}, cost: 60} }
+
+	for _, kind := range []struct {
+		name       string
+		definition func(map[string]Budget) Definition
+		owner      func(int) client
+	}{
+		{"share", perShare, tenantClient},
+		{"name", perName, nameClient},
+		{"share of a name", perShare, nameClient},
+	} {
+		t.Run(kind.name, func(t *testing.T) {
 			w := newWorkload(t)
 			w.state = New(3)
-			test(w, func(budgets map[string]Budget) {
-				d := Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": budgets}}}
-				if kind == "name" {
-					d = Definition{Limits: &Limits{Budgets: budgets}}
-				}
-				w.define("api*", d)
-			}, func(i int) client {
-				if kind == "share" {
-					return client{name: fmt.Sprint(i, []string{"", "\t\x00\xff", strings.Repeat("x", 999)}[i%3]), cost: 60}
-				}
-				return client{semaphores: []string{fmt.Sprint("api/", i)}, cost: 60}
-			})
+			define := func(budgets map[string]Budget) { w.define("api*", kind.definition(budgets)) }
+			test(w, define, kind.owner)
 		})
 	}
 }
 
 func TestIdleBalancesLastUntilTheyAreFull(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(rate(100, 100*time.Hour, 0))
 		for i := range 2 * sliceMax {
 			w.spend(owner(i))
 		}
-		if e := w.answer(Acquire{Wants: []Want{{Semaphore: "lock", Permits: 1}}, Limit: 1}); e.Granted == nil {
-			w.Errorf("an unrelated lock: %v", e.Failed)
+		e := w.answer(Acquire{Wants: []Want{{Semaphore: "lock", Permits: 1}}, Limit: 1})
+		if e.Granted == nil {
+			w.Errorf("an unrelated lock got %v, want a grant", e.Failed)
 		}
 		if _, created := w.state.Quotas(); created.Used != 1 {
-			w.Errorf("%d count against the limit of semaphores", created.Used)
+			w.Errorf("%d count against the limit of semaphores, want only the lock", created.Used)
 		}
 		w.run(2 * time.Hour)
 		w.failover()
 		for i := range 2 * sliceMax {
-			w.checkBalance(owner(i), 42)
+			w.checkBalance(owner(i), 100-60+2) // One token refills each hour.
 		}
 		w.run(101 * time.Hour)
 		if memory, _ := w.state.Quotas(); memory.Used != 0 || w.balanceRecords() != 0 {
-			w.Errorf("%d bytes and %d records are left", memory.Used, w.balanceRecords())
+			w.Errorf("%d bytes and %d records are left, want none", memory.Used, w.balanceRecords())
 		}
 	})
 }
 
 func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(rate(100, 100*time.Hour, 0))
 		for i := range 2 * sliceMax {
 			w.spend(owner(i))
@@ -98,7 +115,7 @@ func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 		w.run(2 * time.Hour)
 		define(rate(100, 100*time.Minute, 0))
 		w.run(10*time.Minute + time.Second)
-		w.checkBalance(owner(99), 52)
+		w.checkBalance(owner(99), 100-60+2+10) // Two hours refill at the old rate, and ten minutes at the new.
 
 		w.state.EmptyBudgets()
 		w.failover()
@@ -114,8 +131,9 @@ func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 		if err := w.state.DeleteTemplate(w.now, "api*", Condition{}); err != nil {
 			w.Fatal(err)
 		}
-		if w.run(2 * time.Second); w.balanceRecords() != 0 {
-			w.Errorf("%d records outlive their template", w.balanceRecords())
+		w.run(2 * time.Second)
+		if w.balanceRecords() != 0 {
+			w.Errorf("%d records outlive their template, want none", w.balanceRecords())
 		}
 	})
 }
@@ -153,7 +171,7 @@ func TestAnotherShareByResetsTheSharesOfUnloadedNames(t *testing.T) {
 }
 
 func TestIdleQuotasAreFullInTheNextWindow(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(map[string]Budget{"daily": {Amount: 100, Window: "day", Counts: "tokens"}})
 		for i := range 10 {
 			w.spend(owner(i))
@@ -167,7 +185,7 @@ func TestIdleQuotasAreFullInTheNextWindow(t *testing.T) {
 }
 
 func TestAChangedQuotaKeepsWhatWasSpentIfTheLeaderChangesInItsSweep(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(map[string]Budget{"tokens": {Amount: 100, Window: "day"}})
 		for i := range 2 * sliceMax {
 			w.spend(owner(i))
@@ -189,7 +207,8 @@ func TestARefusalBlamesALossOfDataUntilTheRefill(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.spend(c)
-	if after := w.answer(c.request(0)).Refused.Obstacle; !before.Lost || after.Lost {
+	after := w.answer(c.request(0)).Refused.Obstacle
+	if !before.Lost || after.Lost {
 		t.Errorf("the obstacle is %+v and then %+v, want Lost only in the first", before, after)
 	}
 }
@@ -199,28 +218,32 @@ func TestOfTwoEmptyBudgetsWithOneNameTheSlowerIsReported(t *testing.T) {
 	w := newWorkload(t)
 	w.define("api", Definition{Limits: &Limits{Budgets: rate(1, time.Second, 0)}})
 	w.define("tenant", Definition{Limits: &Limits{Budgets: rate(1, time.Hour, 0)}})
-	told := w.answer(client{semaphores: []string{"api", "tenant"}, cost: 1}.request(0)).Granted.Report.Budgets
-	if len(told) != 1 || told[0].Refill != time.Hour {
-		t.Errorf("the grant reports the budgets %+v, want only the one that refills in 1h", told)
+	got := w.answer(client{semaphores: []string{"api", "tenant"}, cost: 1}.request(0)).Granted.Report.Budgets
+	if len(got) != 1 || got[0].Refill != time.Hour {
+		t.Errorf("the grant reports the budgets %+v, want only the one that refills in 1h", got)
 	}
 }
 
 func TestBalancesCountAsMemory(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		w.state.created.Limit = 1000
 		w.state.LimitMemory(100_000)
 		define(rate(100, 100*time.Hour, 0))
 		for i := range 300 {
 			a := owner(i).request(0)
 			a.Consume = true
-			if e := w.answer(a); e.Failed != nil {
-				if i < 150 || !errors.Is(e.Failed, ErrOverloaded) { // 200 fit the whole memory, and balances get three quarters
-					w.Errorf("balance %d: %v", i, e.Failed)
+			e := w.answer(a)
+			if e.Failed != nil {
+				if !errors.Is(e.Failed, ErrOverloaded) {
+					w.Errorf("balance %d got %v, want ErrOverloaded", i, e.Failed)
+				}
+				if i < 150 { // 200 fit the whole memory, and balances get three quarters.
+					w.Errorf("%d balances were admitted, want at least 150", i)
 				}
 				return
 			}
 		}
-		w.Error("all were admitted")
+		w.Error("all 300 balances were admitted, want a refusal")
 	})
 }
 
@@ -232,11 +255,16 @@ func TestManyIdleNamesAreShelvedAndCanStillBeRead(t *testing.T) {
 	for i := range idleMany + 100 {
 		w.spend(client{semaphores: []string{fmt.Sprint(i)}, cost: 60})
 	}
-	if w.run(idleKept); w.balanceRecords() != 100 {
+	w.run(idleKept)
+	if w.balanceRecords() != 100 {
 		t.Errorf("%d names were unloaded, want 100", w.balanceRecords())
 	}
-	if sem, err := w.state.Semaphore(w.now, fmt.Sprint(idleMany+50)); err != nil || sem.Status.Detail.Budgets[0].Balance != 40 {
-		t.Errorf("the name has the details %+v, %v, want a balance of 40", sem.Status.Detail, err)
+	sem, err := w.state.Semaphore(w.now, fmt.Sprint(idleMany+50))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := sem.Status.Detail.Budgets[0].Balance; got != 40 {
+		t.Errorf("the name has a balance of %d, want 40", got)
 	}
 }
 
@@ -259,8 +287,14 @@ func TestAListingLeavesOutTheIdleNamesOfADeletedTemplate(t *testing.T) {
 	}
 	list, _ := w.state.AllSemaphores(w.now, "", "", names)
 	loaded, _ := w.state.Semaphores(w.now, "", "", names)
-	if len(list) > idleMany || len(list) < len(loaded) || w.balanceRecords() == 0 {
-		t.Errorf("%d names are listed, while %d are loaded and %d have only a balance", len(list), len(loaded), w.balanceRecords())
+	if w.balanceRecords() == 0 {
+		t.Error("no balance is left that the listing could find, want the sweep to be unfinished")
+	}
+	if len(list) > idleMany {
+		t.Errorf("%d names are listed, want at most the %d that were not unloaded", len(list), idleMany)
+	}
+	if len(list) < len(loaded) {
+		t.Errorf("%d names are listed, want at least the %d that are loaded", len(list), len(loaded))
 	}
 }
 
@@ -282,9 +316,10 @@ func TestFormat3StoresNoBalancesAndNoSupersededRequests(t *testing.T) {
 	t.Parallel()
 	w := newScripted()
 	w.do(t, "format 3", "template * limit=1 rate=1/24h", "a: acquire a", "b: acquire b", "c: acquire c", "after 2h")
-	told := w.do(t, "d: acquire d", "old: acquire a wait=1h supersede=g key=old", "new: acquire a wait=1h supersede=g")
-	if !strings.HasPrefix(told, "d < too_many_semaphores") {
-		t.Errorf("the callers were told %q, want too_many_semaphores for d first", told)
+	got := w.do(t, "d: acquire d",
+		"old: acquire a wait=1h supersede=g key=old", "new: acquire a wait=1h supersede=g")
+	if !strings.HasPrefix(got, "d < too_many_semaphores") {
+		t.Errorf("the callers got %q, want too_many_semaphores for d first", got)
 	}
 	if w.records[leasePrefix+"old"]+w.records[budget.RecordPrefix+"a"] != "" {
 		t.Errorf("the records are %q, want none for the request old or the balance of a", w.records)
@@ -327,33 +362,41 @@ func TestAConsumeWithoutAKeyLeavesOnlyTheBalance(t *testing.T) {
 	}
 }
 
-// invent has new owners spend until one is refused, and returns that refusal.
-func (w *workload) invent(owner func(int) client) *Error {
+// spendUntilRefused has new owners spend until one is refused, and returns that refusal.
+func (w *workload) spendUntilRefused(owner func(int) client) *Error {
 	for i := range 1000 {
 		a := owner(i).request(0)
 		a.Consume = true
-		if e := w.answer(a); e.Failed != nil {
+		e := w.answer(a)
+		if e.Failed != nil {
 			return e.Failed
 		}
 	}
-	w.Fatal("all were admitted")
+	w.Fatal("all 1000 owners were admitted, want a refusal")
 	return nil
 }
 
 var monthly = map[string]Budget{"tokens": {Amount: 1000, Window: "month"}}
 
 func TestInventedOwnersOfBalancesKeepOnlyNewOnesOut(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		w.state.LimitMemory(100_000)
 		w.define("db", Definition{Limit: 1})
 		define(monthly)
-		refusal := w.invent(owner)
-		if !errors.Is(refusal, ErrOverloaded) || !strings.Contains(refusal.Detail, "balances") || strings.Contains(refusal.Detail, "release some") {
-			w.Errorf("the refusal is %q", refusal)
+		refusal := w.spendUntilRefused(owner)
+		if !errors.Is(refusal, ErrOverloaded) {
+			w.Errorf("the refusal is %q, want ErrOverloaded", refusal)
+		}
+		if !strings.Contains(refusal.Detail, "balances") {
+			w.Errorf("the refusal is %q, want it to blame the balances", refusal)
+		}
+		if strings.Contains(refusal.Detail, "release some") {
+			w.Errorf("the refusal is %q, want no advice to release, which frees no balance", refusal)
 		}
 		w.checkBalance(owner(0), 940)
-		if e := w.answer(client{semaphores: []string{"db"}}.request(0)); e.Granted == nil {
-			w.Errorf("another semaphore: %v", e.Failed)
+		e := w.answer(client{semaphores: []string{"db"}}.request(0))
+		if e.Granted == nil {
+			w.Errorf("another semaphore got %v, want a grant", e.Failed)
 		}
 		if _, err := w.state.RefillTemplate(w.now, "api*", Refill{}); err != nil {
 			w.Fatal(err)
@@ -365,7 +408,7 @@ func TestInventedOwnersOfBalancesKeepOnlyNewOnesOut(t *testing.T) {
 
 // An earlier release let balances fill the whole limit.
 func TestKnownOwnersAreServedByALeaderThatLoadsTooManyBalances(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(monthly)
 		for i := range 300 {
 			w.spend(owner(i))
@@ -377,8 +420,9 @@ func TestKnownOwnersAreServedByALeaderThatLoadsTooManyBalances(t *testing.T) {
 			w.Fatal(err)
 		}
 		w.checkBalance(owner(0), 940)
-		if e := w.answer(owner(5000).request(0)); !errors.Is(e.Failed, ErrOverloaded) {
-			w.Errorf("a new owner: %+v", e)
+		e := w.answer(owner(5000).request(0))
+		if !errors.Is(e.Failed, ErrOverloaded) {
+			w.Errorf("a new owner got %+v, want ErrOverloaded", e)
 		}
 	})
 }
@@ -388,9 +432,11 @@ func TestAShareThatTheDefinitionNamesIsNeverNew(t *testing.T) {
 	w := newWorkload(t)
 	w.state.LimitMemory(100_000)
 	w.define("api", Definition{ShareBy: "tenant", Limits: &Limits{
-		ShareBudgets: map[string]map[string]Budget{"*": monthly, "acme": monthly}, ShareOverrides: map[string]int{"beta": 5},
+		ShareBudgets:   map[string]map[string]Budget{"*": monthly, "acme": monthly},
+		ShareOverrides: map[string]int{"beta": 5},
 	}})
-	if err := w.invent(func(i int) client { return client{name: fmt.Sprint(i), cost: 1} }); !strings.Contains(err.Detail, "permitd refill api") {
+	err := w.spendUntilRefused(func(i int) client { return client{name: fmt.Sprint(i), cost: 1} })
+	if !strings.Contains(err.Detail, "permitd refill api") {
 		t.Errorf("the refusal is %q, want it to suggest `permitd refill api`", err)
 	}
 	w.checkBalance(client{name: "acme"}, 1000)
@@ -398,24 +444,27 @@ func TestAShareThatTheDefinitionNamesIsNeverNew(t *testing.T) {
 }
 
 func TestAQuotaCountsAsEmptiedUntilItsNextWindow(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(map[string]Budget{"tokens": {Amount: 100, Window: "day"}})
 		w.spend(owner(0))
 		w.state.EmptyBudgets()
 		for _, want := range []bool{true, false} {
 			w.failover()
 			name := owner(0).request(0).Wants[0].Semaphore
-			if sem, template := w.state.Preview(w.now, name), w.state.Templates()[0]; sem.Status.Emptied != want || template.Emptied != want {
-				w.Errorf("%v and %v, want %v", sem.Status.Emptied, template.Emptied, want)
+			if got := w.state.Preview(w.now, name).Status.Emptied; got != want {
+				w.Errorf("at %v the name has Emptied %v, want %v", w.now, got, want)
+			}
+			if got := w.state.Templates()[0].Emptied; got != want {
+				w.Errorf("at %v the template has Emptied %v, want %v", w.now, got, want)
 			}
 			w.run(24 * time.Hour)
 		}
 	})
 }
 
-// A full budget pays a cost until it is spent. What the next caller is told is compared with arithmetic that cannot overflow.
+// A full budget pays a cost until it is spent. The next caller's wait is compared with arithmetic that cannot overflow.
 func TestExtremeRatesAndCostsAreRefusedForTheirBudgetWithTheRightWait(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		amounts, owners := []int64{1, 10_000, AmountMax}, 0
 		for _, amount := range amounts {
 			for _, per := range []time.Duration{time.Millisecond, time.Hour, budget.PeriodMax} {
@@ -431,9 +480,12 @@ func TestExtremeRatesAndCostsAreRefusedForTheirBudgetWithTheRightWait(t *testing
 	})
 }
 
+// checkExtreme empties the client's budget b. It then checks that a request with this cost is refused, and that its
+// wait is the time in which b refills the cost.
 func (w *workload) checkExtreme(c client, b Budget, cost int64) {
 	exact := new(big.Int).Mul(big.NewInt(cost), big.NewInt(int64(b.Per)))
-	exact.Add(exact, big.NewInt(b.Amount-1)).Div(exact, big.NewInt(b.Amount))
+	exact.Add(exact, big.NewInt(b.Amount-1)) // The division rounds up.
+	exact.Div(exact, big.NewInt(b.Amount))
 	want := budget.PeriodMax
 	if exact.IsInt64() {
 		want = min(want, time.Duration(exact.Int64()))
@@ -442,13 +494,17 @@ func (w *workload) checkExtreme(c client, b Budget, cost int64) {
 	w.spend(c)
 	c.cost = cost
 	for _, when := range []string{"before", "after"} {
-		no := w.answer(c.request(0)).Refused
-		if no == nil || no.Obstacle.Cause != CauseBudget || no.Obstacle.Budget != "tokens" {
-			w.Fatalf("%+v at a cost of %d, %s a failover: got %+v, want a refusal by the budget tokens", b, cost, when, no)
+		refusal := w.answer(c.request(0)).Refused
+		situation := fmt.Sprintf("%+v at a cost of %d, %s a failover", b, cost, when)
+		if refusal == nil {
+			w.Fatalf("%s: got no refusal, want one", situation)
 		}
-		if no.RetryAfter != want || no.Estimate.Expected != want {
-			w.Fatalf("%+v at a cost of %d, %s a failover: got a retry after %v and the estimate %v, want %v for both",
-				b, cost, when, no.RetryAfter, no.Estimate.Expected, want)
+		if got := refusal.Obstacle; got.Cause != CauseBudget || got.Budget != "tokens" {
+			w.Fatalf("%s: got the obstacle %+v, want the budget tokens", situation, got)
+		}
+		if refusal.RetryAfter != want || refusal.Estimate.Expected != want {
+			w.Fatalf("%s: got a retry after %v and the estimate %v, want %v for both",
+				situation, refusal.RetryAfter, refusal.Estimate.Expected, want)
 		}
 		w.failover()
 	}
@@ -456,14 +512,15 @@ func (w *workload) checkExtreme(c client, b Budget, cost int64) {
 
 // The record of a busy rate is charged 100 ms of its refill in advance, which at this rate is far more than any debt.
 func TestTheFastestRateIsFullAgainAfterAFailover(t *testing.T) {
-	eachOwner(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(rate(AmountMax, time.Millisecond, 0))
 		w.spend(owner(0))
 		w.spend(owner(0))
 		w.failover()
 		w.run(budget.PrepayMax + time.Millisecond)
-		if left := w.answer(owner(0).request(0)).Granted.Report.Budgets[0].Balance; left != AmountMax-owner(0).cost {
-			w.Errorf("%d are left", left)
+		left := w.answer(owner(0).request(0)).Granted.Report.Budgets[0].Balance
+		if want := AmountMax - owner(0).cost; left != want {
+			w.Errorf("%d tokens are left, want %d", left, want)
 		}
 	})
 }

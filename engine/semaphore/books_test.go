@@ -2,14 +2,20 @@ package semaphore
 
 import (
 	"cmp"
+	"iter"
 	"math"
 	"time"
 )
 
-// The model's own books for rates, quotas, share budgets and backoffs. They follow the manual, and share no code with the rules.
+// The model's own books for rates, quotas, share budgets and backoffs. They follow the manual, and share no code with
+// the rules.
 
-// bounds is a value that the books may not know exactly. For example, they do not know whether a full balance has been dropped.
+// bounds is a value that the books may not know exactly. For example, they do not know whether a full balance has been
+// dropped.
 type bounds[T float64 | time.Duration] struct{ least, most T }
+
+// exactly returns the bounds of a number of tokens that is known.
+func exactly(n float64) bounds[float64] { return bounds[float64]{least: n, most: n} }
 
 const roundingError = 1e-6 // tokens
 
@@ -53,18 +59,23 @@ func (a *account) capacity() float64 { return float64(cmp.Or(a.Burst, a.Amount))
 func (a *account) debtMax() float64  { return cmp.Or(float64(a.DebtMax), a.capacity()) }
 func (a *account) mayBeFull() bool   { return a.balance.most >= a.capacity()-roundingError }
 func (a *account) window() int64     { return map[string]int64{"hour": 3600, "day": 24 * 3600}[a.Window] }
+func (a *account) isQuota() bool     { return a.Window != "" }
 func (a *account) fill()             { a.balance = a.full() }
 
 // full returns up to where refills and refunds go. A quota keeps a higher balance that an ended top-up has left.
 func (a *account) full() bounds[float64] {
-	if a.Window == "" {
-		return bounds[float64]{a.capacity(), a.capacity()}
+	if !a.isQuota() {
+		return exactly(a.capacity())
 	}
-	return bounds[float64]{max(a.capacity()+a.raise.least, a.balance.least), max(a.capacity()+a.raise.most, a.balance.most)}
+	return bounds[float64]{
+		least: max(a.capacity()+a.raise.least, a.balance.least),
+		most:  max(a.capacity()+a.raise.most, a.balance.most),
+	}
 }
 
-func (a *account) forget() {
-	if a.Window != "" {
+// markUnknown widens the bounds to every balance that the budget can have.
+func (a *account) markUnknown() {
+	if a.isQuota() {
 		a.raise = bounds[float64]{0, a.book.toppedUp}
 	}
 	a.balance = bounds[float64]{math.Inf(-1), a.capacity() + a.raise.most}
@@ -72,17 +83,23 @@ func (a *account) forget() {
 
 // add changes both bounds, up to what is full and down to the largest debt.
 func (a *account) add(least, most float64) {
-	clamp := func(before, n, full float64) float64 { return max(min(before, -a.debtMax()), min(full, before+n)) }
-	a.balance = bounds[float64]{clamp(a.balance.least, least, a.full().least), clamp(a.balance.most, most, a.full().most)}
+	changed := func(before, n, full float64) float64 {
+		floor := min(before, -a.debtMax()) // A debt that is larger already stays.
+		return max(floor, min(full, before+n))
+	}
+	full := a.full()
+	a.balance.least = changed(a.balance.least, least, full.least)
+	a.balance.most = changed(a.balance.most, most, full.most)
 }
 
-// topUp enters a top-up, and reports whether the books allow the part of it that the state says it has added.
+// topUp enters a top-up, and reports whether the books allow the part of it that the state has added.
 func (a *account) topUp(amount, added int64) bool {
 	asked, n := float64(amount), float64(added)
-	if a.Window == "" {
+	if !a.isQuota() {
 		a.add(asked, asked)
 		return 0 <= added && added <= amount
 	}
+	// A negative amount takes back no more than earlier top-ups have added.
 	allowed := max(asked, -a.raise.most) <= n && n <= max(asked, -a.raise.least)
 	a.book.toppedUp += max(0, n)
 	a.raise = bounds[float64]{max(0, a.raise.least+n), a.raise.most + n}
@@ -92,14 +109,15 @@ func (a *account) topUp(amount, added int64) bool {
 
 // openWindow moves a quota to the window around a date.
 func (a *account) openWindow(date int64) {
-	if a.Window != "" {
-		a.windowEnd = date - (date+zoneOffsets[a.Zone])%a.window() + a.window()
+	if a.isQuota() {
+		elapsed := (date + zoneOffsets[a.Zone]) % a.window()
+		a.windowEnd = date - elapsed + a.window()
 	}
 }
 
 // takeOver carries a balance over to a new budget. A quota keeps what was spent, and anything else its balance.
 func (a *account) takeOver(old *account) {
-	if old.Window != "" && a.Window != "" {
+	if old.isQuota() && a.isQuota() {
 		more := float64(a.Amount - old.Amount)
 		a.balance = bounds[float64]{old.balance.least + more, old.balance.most + more}
 		if a.Window == old.Window && a.Zone == old.Zone {
@@ -107,25 +125,31 @@ func (a *account) takeOver(old *account) {
 		}
 		return
 	}
-	a.balance = bounds[float64]{}
-	if a.Window != "" { // it has whole tokens only
+	a.balance = exactly(0)
+	if a.isQuota() { // it has whole tokens only
 		a.add(math.Floor(old.balance.least-roundingError), math.Floor(old.balance.most+roundingError))
 	} else {
 		a.add(old.balance.least, old.balance.most)
 	}
 }
 
-// observe reports whether the books allow a balance that the state has shown in whole tokens, and narrows them down to it.
-func (a *account) observe(status BudgetStatus) bool {
+// narrowTo reports whether the books allow a balance that the state has shown in whole tokens, and narrows them down to
+// it.
+func (a *account) narrowTo(status BudgetStatus) bool {
 	shown, raise := float64(status.Balance), float64(status.TopUp)
 	if raise < a.raise.least || raise > a.raise.most {
 		return false
 	}
-	a.raise = bounds[float64]{raise, raise}
-	if shown > a.balance.most+roundingError || shown+1 < a.balance.least-roundingError || a.Window != "" && shown < a.balance.least {
+	a.raise = exactly(raise)
+	// The state rounds down, so a rate may have up to one token more than is shown. A quota has whole tokens only.
+	if shown > a.balance.most+roundingError || shown+1 < a.balance.least-roundingError {
 		return false
 	}
-	if a.balance = (bounds[float64]{max(a.balance.least, shown), min(a.balance.most, shown+1)}); a.Window != "" {
+	if a.isQuota() && shown < a.balance.least {
+		return false
+	}
+	a.balance = bounds[float64]{least: max(a.balance.least, shown), most: min(a.balance.most, shown+1)}
+	if a.isQuota() {
 		a.balance.most = shown
 	}
 	return true
@@ -139,7 +163,8 @@ func (b *book) define(d Definition, date int64) {
 			name, a := accountName{tenant, budget}, &account{Budget: defined, book: b}
 			a.fill()
 			a.openWindow(date)
-			if old := b.accounts[name]; old != nil && (tenant == "" || d.ShareBy == b.ShareBy) {
+			sameOwner := tenant == "" || d.ShareBy == b.ShareBy // Another ShareBy makes new shares.
+			if old := b.accounts[name]; old != nil && sameOwner {
 				a.takeOver(old)
 				if old.mayBeFull() && b.mayDrop(name) {
 					a.balance.most = max(a.balance.most, a.capacity())
@@ -163,24 +188,25 @@ func (b *book) define(d Definition, date int64) {
 // mayDrop reports whether the state may drop a balance once it is full.
 func (b *book) mayDrop(name accountName) bool { return name.tenant != "" || isTemplateName(b.name) }
 
-// forgetAccounts is for a change after which any balance is right.
-func (b *book) forgetAccounts() {
+// markAccountsUnknown is for a change after which any balance is right.
+func (b *book) markAccountsUnknown() {
 	for _, a := range b.accounts {
-		a.forget()
+		a.markUnknown()
 	}
 }
 
 // failOver loses up to 100 ms of the refill of rates that were consumed without a key.
 func (b *book) failOver() {
 	for _, a := range b.accounts {
-		if b.mayHavePrepaid && a.Window == "" {
+		if b.mayHavePrepaid && !a.isQuota() {
 			a.balance.least -= math.Floor(float64(a.Amount) * float64(100*time.Millisecond) / float64(a.Per))
 		}
 	}
 	b.mayHavePrepaid = false
 }
 
-// refill lets the time from one instant to another pass, at which the calendar shows a date. A backoff stops the semaphore's rates.
+// refill lets the time from one instant to another pass, at which the calendar shows a date. A backoff stops the
+// semaphore's rates.
 func (b *book) refill(from, to time.Duration, date int64) {
 	for name, a := range b.accounts {
 		tokens := func(backoffUntil time.Duration) float64 {
@@ -189,66 +215,100 @@ func (b *book) refill(from, to time.Duration, date int64) {
 			}
 			return float64(a.Amount) * float64(max(0, to-max(from, backoffUntil))) / float64(a.Per)
 		}
-		if a.Window == "" {
+		if !a.isQuota() {
 			a.add(tokens(b.backoffUntil.most), tokens(b.backoffUntil.least))
 		} else if date >= a.windowEnd {
-			a.raise = bounds[float64]{}
-			a.balance = bounds[float64]{a.capacity(), a.capacity()}
+			a.raise = exactly(0)
+			a.balance = exactly(a.capacity())
 			a.openWindow(date)
-			if to <= b.unsweptUntil { // The name may get this quota only in the new window, and then carries its old balance over.
-				a.forget()
+			if to <= b.unsweptUntil {
+				// The name may get this quota only in the new window, and then carries its old balance over.
+				a.markUnknown()
 			}
 		}
 	}
 }
 
 // costs yields the accounts that a request pays, with what it pays to each.
-func (b *book) costs(r *order) func(yield func(accountName, int64) bool) {
+func (b *book) costs(r *modelRequest) iter.Seq2[accountName, int64] {
 	return func(yield func(accountName, int64) bool) {
 		for name, a := range b.accounts {
 			cost, named := r.Cost[cmp.Or(a.Counts, name.budget)]
 			if !named {
 				cost = 1
 			}
-			if (name.tenant == "" || name.tenant == r.tenant()) && !yield(name, cost) {
+			applies := name.tenant == "" || name.tenant == r.tenant()
+			if applies && !yield(name, cost) {
 				return
 			}
 		}
 	}
 }
 
-// unpaid reports whether a budget or a backoff surely stops a request, and whether one may. With own, only the tenant's budgets count.
-func (b *book) unpaid(r *order, now time.Duration, own bool) (surely, maybe bool) {
+// mayPayFromFullBucket reports whether one of the accounts that a request pays may be full.
+func (b *book) mayPayFromFullBucket(r *modelRequest) bool {
+	for name := range b.costs(r) {
+		if b.accounts[name].mayBeFull() {
+			return true
+		}
+	}
+	return false
+}
+
+// charge takes the cost of a granted request from its accounts, and returns that cost by budget.
+func (b *book) charge(r *modelRequest) map[string]int64 {
+	charged := map[string]int64{}
+	for name, cost := range b.costs(r) {
+		charged[name.budget] = cost
+		b.accounts[name].add(-float64(cost), -float64(cost))
+	}
+	b.mayHavePrepaid = b.mayHavePrepaid || r.mayBePrepaid()
+	return charged
+}
+
+// blockedByBudgetOrBackoff reports whether a budget or a backoff surely stops a request, and whether one may. With own,
+// only the tenant's budgets count.
+func (b *book) blockedByBudgetOrBackoff(r *modelRequest, now time.Duration, own bool) (surely, maybe bool) {
 	if !own {
 		surely, maybe = now < b.backoffUntil.least, now < b.backoffUntil.most
 	}
 	if b.observes(r) {
 		return surely, maybe
 	}
-	surelyShort, maybeShort := b.short(r, own)
+	surelyShort, maybeShort := b.blockedByBudget(r, own)
 	return surely || surelyShort, maybe || maybeShort
 }
 
-// short is unpaid for the budgets alone, whether or not they are enforced.
-func (b *book) short(r *order, own bool) (surely, maybe bool) {
+// blockedByBudget is blockedByBudgetOrBackoff for the budgets alone, whether or not they are enforced.
+func (b *book) blockedByBudget(r *modelRequest, own bool) (surely, maybe bool) {
 	for name, cost := range b.costs(r) {
-		if a := b.accounts[name]; (cost > 0 || a.DebtMax > 0) && (!own || name.tenant != "") {
-			surely, maybe = surely || a.balance.most+roundingError < float64(cost), maybe || a.balance.least < float64(cost)
+		a := b.accounts[name]
+		if own && name.tenant == "" {
+			continue
 		}
+		if cost <= 0 && a.DebtMax <= 0 { // A request that costs nothing waits for a debt only if DebtMax is set.
+			continue
+		}
+		surely = surely || a.balance.most+roundingError < float64(cost)
+		maybe = maybe || a.balance.least < float64(cost)
 	}
 	return surely, maybe
 }
 
-// correct replaces what a lease was charged by what it used; nil refunds everything. Unless sure, the report may not count.
-func (b *book) correct(l *holding, charged, used map[string]int64, sure bool) {
-	for name := range b.costs(l.order) {
+// correct replaces what a lease was charged by what it used; nil refunds everything. Unless sure, the report may not
+// count.
+func (b *book) correct(l *modelLease, charged, used map[string]int64, sure bool) {
+	for name := range b.costs(l.request) {
 		a := b.accounts[name]
 		paid, wasCharged := charged[name.budget]
 		cost, reported := used[cmp.Or(a.Counts, name.budget)]
-		if !wasCharged || !reported && used != nil || a.Window != "" && l.date < a.windowEnd-a.window() {
+		leftOutOfReport := used != nil && !reported
+		windowIsOver := a.isQuota() && l.date < a.windowEnd-a.window()
+		if !wasCharged || leftOutOfReport || windowIsOver {
 			continue
 		}
-		if refund := float64(paid - cost); sure {
+		refund := float64(paid - cost)
+		if sure {
 			a.add(refund, refund)
 		} else {
 			a.add(min(0, refund), max(0, refund))

@@ -12,7 +12,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// Package budget counts the tokens. This file tells it which budgets apply to whom.
+// Package budget counts the tokens. This file decides which budgets apply to whom.
 //
 // A semaphore holds its own balance, which is part of its usage record. The ledger keeps the balances that outlive
 // their owners: that of a share under shareKey, and that of an idle name of a template under the name.
@@ -37,7 +37,7 @@ func (s *State) rulesOfKey(key string) budget.Rules {
 	lost := int64(0)
 	if sem, ok := s.semaphores.Get(name); ok {
 		d = &sem.def
-		lost = sem.lost
+		lost = sem.dataLossUnix
 	} else if t := s.templates.match(name); t != nil {
 		d = &t.Definition
 		lost = t.Lost
@@ -59,7 +59,7 @@ func (s *State) rules(budgets map[string]Budget, lost int64) budget.Rules {
 
 // defineBudgets applies the definition of a semaphore to its own balance.
 func (s *State) defineBudgets(sem *semaphore) {
-	s.ledger.Define(&sem.budgets, s.rules(sem.def.LimitsOrNone().Budgets, sem.lost), sem.def.BackoffMax())
+	s.ledger.Define(&sem.budgets, s.rules(sem.def.LimitsOrNone().Budgets, sem.dataLossUnix), sem.def.BackoffMax())
 }
 
 // noBalance is that of each share without budgets. It is never changed.
@@ -71,7 +71,7 @@ func (s *State) shareBalance(sem *semaphore, share string) *budget.Balance {
 	if len(budgets) == 0 {
 		return &noBalance
 	}
-	return s.ledger.Open(shareKey(sem.name, share), s.rules(budgets, sem.lost))
+	return s.ledger.Open(shareKey(sem.name, share), s.rules(budgets, sem.dataLossUnix))
 }
 
 // charge takes the cost of r, which is being granted, from one of its balances, and adds it to p.Cost.
@@ -149,7 +149,7 @@ func (s *State) nextLedgerWork() time.Duration {
 	return s.ledger.Next()
 }
 
-// SetTime tells what the wall clock shows at now, for calendar quotas. Call it before Load, and then about once a
+// SetTime records what the wall clock shows at now, for calendar quotas. Call it before Load, and then about once a
 // second. Until then, the leader's clock counts from 1970.
 func (s *State) SetTime(now time.Duration, wall time.Time) {
 	moved := s.ledger.SetTime(now, wall)

@@ -8,7 +8,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// This file says whether a request fits into a semaphore, now (shortage) or ever (unservable, unaffordable). Say the
+// This file decides whether a request fits into a semaphore, now (shortage) or ever (unservable, unaffordable). Say the
 // limit is 10, 5 permits are in use, 1 is cooling and 2 are reserved for an older request. Then 4 are available, and a
 // younger request has room for 2. One that wants 3 waits with CauseReserved, one that wants 5 with CausePermits, and
 // one that wants 11 is refused.
@@ -102,7 +102,7 @@ func (sem *semaphore) unweighable(a *Acquire) *Error {
 	return nil
 }
 
-// unservable says why a request for these permits can never be served; nil if it can.
+// unservable returns why a request for these permits can never be served; nil if it can.
 func (sem *semaphore) unservable(p *Permits, several bool) *Error {
 	d := &sem.def
 	tooHeavy := func(limit int, why string) *Error {
@@ -141,7 +141,7 @@ func (sem *semaphore) unservable(p *Permits, several bool) *Error {
 	return nil
 }
 
-// unaffordable says why a share can never pay a cost, by the smallest budget that it exceeds; nil if it can.
+// unaffordable returns why a share can never pay a cost, by the smallest budget that it exceeds; nil if it can.
 func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree bool) (err *Error) {
 	if sem.def.ObserveOnly && !allFree {
 		return nil

@@ -16,8 +16,8 @@ import (
 const (
 	// causeCheckInterval is the time from the end of one check to the start of the next.
 	causeCheckInterval = 2 * time.Second
-	// causeSlicePause bounds the work to 25,000 waiters a second. It is longer than slicePause, because the checks go on
-	// for as long as anybody waits.
+	// causeSlicePause bounds the work to 25,000 waiters a second. It is longer than slicePause, because the checks go
+	// on for as long as anybody waits.
 	causeSlicePause = 10 * time.Millisecond
 )
 
@@ -84,8 +84,8 @@ func (s *State) checkDueCauses() {
 			if !take(sem, e) {
 				return false
 			}
-			if e.r.blockedAt() == sem && causeOf(s.obstacle(sem, e.r)) != e.r.waiter.toldCause {
-				s.tellPosition(e.r)
+			if e.r.blockedAt() == sem && causeOf(s.obstacle(sem, e.r)) != e.r.waiter.lastCause {
+				s.emitPosition(e.r)
 			}
 			return true
 		})

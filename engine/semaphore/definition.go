@@ -147,7 +147,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	if d.ObserveOnly != old.ObserveOnly {
 		s.updateShareCandidates(sem)
 	}
-	s.changeSemaphore(sem) // defineBudgets has marked the usage record, which also has the idle slots.
+	s.markSemaphoreDirty(sem) // defineBudgets has marked the usage record, which also has the idle slots.
 	s.updateReservations(sem)
 	s.markPending(sem)
 	s.setAlarm(&sem.alarm, s.now)
@@ -213,10 +213,10 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 		s.reject(e.r, unknownSemaphore(name))
 	}
 	for _, e := range sem.ends.Items() {
-		s.end(e.r, EndDeleted)
+		s.endLease(e.r, EndDeleted)
 	}
 	for _, e := range sem.cool.Items() {
-		s.cooled(e.r, sem)
+		s.endCooldown(e.r, sem)
 	}
 	s.dropShareBalances(sem)
 	s.retireRev(name, sem.rev)

@@ -1,7 +1,19 @@
 // Package semaphore has the rules of counting semaphores: who gets permits, in what order, and for how long.
 //
 // It is plain data and functions. State is owned by one goroutine, the leader's loop. Nothing here reads a clock: each
-// call is told the time, which is the leader's clock, a duration that only grows and goes on with the next leader.
+// call is passed the time, which is the leader's clock, a duration that only grows and goes on with the next leader.
+//
+// # How a request becomes a lease
+//
+//  1. The leader calls State.Acquire. If the request is new and one of its semaphores has a policy, Acquire returns
+//     true, and neither queues nor grants it. This package runs no policy.
+//  2. A worker of the leader runs the policy (Host.Weigh in package policies), which denies the request or sets its
+//     weight, cost, TTL and priority. In a later round, leader.continueAfterPolicy calls Acquire again, with Weighed
+//     set.
+//  3. State.grantOrEnqueue grants the request, refuses it, or queues it. Without a policy, the first call does that.
+//  4. State.Take returns the changed records, which the leader stores, and the events, which it sends to the callers.
+//
+// The comment of State lists what holds between any two calls.
 //
 // # How the next grant is chosen
 //
@@ -33,20 +45,21 @@
 //     nothing meanwhile (failover.go).
 //   - A sweep applies a changed template to the semaphores in memory, 250 at a time, so that grants go on in between
 //     (template.go). A semaphore that is used before its turn is changed at once.
-//   - A date is a time of the wall clock, in Unix seconds. Only calendar quotas need one, to tell their window
+//   - A date is a time of the wall clock, in Unix seconds. Only calendar quotas need one, to find their window
 //     (State.SetTime). All other times at which something is due are on the leader's clock.
 //
 // # Where the other parts are
 //
-// request.go has the states of a request, and repetition.go says what a caller gets that asks again. find.go finds a
+// request.go has the states of a request, and repetition.go lists what a caller gets that asks again. find.go finds a
 // semaphore by its name, and idle.go takes unused ones out of the memory.
 //
 // An operator can put a waiter before all others (promote.go), and add to a balance (topup.go) or fill it (refill.go).
 // topup_keys.go makes a top-up safe to repeat.
 //
-// queue.go has the waiters of a semaphore, and bundle.go makes step 6 cheap for many subqueues. messages.go has what
-// callers send and hear, and status.go what operators see. Waiters hear their position (position.go) and why they wait
-// (cause.go). A grant makes a lease (lease.go), which is remembered for a while after its end (ended.go).
+// queue.go has the waiters of a semaphore, and bundle.go moves many candidates to another semaphore at once.
+// messages.go has what callers send and receive, and status.go what operators see. Waiters are sent their position
+// (position.go) and why they wait (cause.go). A grant makes a lease (lease.go), which is remembered for a while after
+// its end (ended.go).
 //
 // What the next leader needs is written by record.go and read by load.go; failover.go keeps the order of the waiters.
 // The parts that know no request are packages under engine/internal: definition, budget, slots, tombstone, observation

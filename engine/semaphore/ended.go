@@ -26,19 +26,24 @@ const (
 	// endRemoved means that the request was revoked before its grant. It occurs only in records, from format 5.
 	endRemoved = "removed"
 
-	// endConsumedOverLimit is endConsumed for a request over an observed limit. It occurs only in records, from format 6.
+	// endConsumedOverLimit is endConsumed for a request over an observed limit. It occurs only in records, from format
+	// 6.
 	endConsumedOverLimit = "consumed over the limit"
 )
 
 // endings numbers the ways to end for tombstones, which are stored: only append to it.
-var endings = []string{EndReleased, EndExpired, EndBroken, EndDeleted, endConsumed, endSuperseded, endRemoved, endConsumedOverLimit}
+var endings = []string{
+	EndReleased, EndExpired, EndBroken, EndDeleted, endConsumed, endSuperseded, endRemoved, endConsumedOverLimit,
+}
 
-func (r *request) wasConsumed() bool { return r.how == endConsumed || r.how == endConsumedOverLimit }
+func (r *request) wasConsumed() bool {
+	return r.endCause == endConsumed || r.endCause == endConsumedOverLimit
+}
 
 // retire remembers as much of a lease that has just ended as is needed.
 func (s *State) retire(r *request) {
 	// A tombstone says all that anybody will ask, but has no room for a reason.
-	hasReason := r.how == EndBroken || (r.how == EndExpired && r.reason != "")
+	hasReason := r.endCause == EndBroken || (r.endCause == EndExpired && r.reason != "")
 	if s.format >= storage.FormatTombstones && !hasReason && r.group == nil && !r.awaitsUsage {
 		s.forget(r)
 		return
@@ -50,7 +55,7 @@ func (s *State) retire(r *request) {
 // trimEnded drops what an ended lease is no longer needed for: its permits once they have cooled, everything once it is
 // forgotten.
 func (s *State) trimEnded(r *request) {
-	s.change(r)
+	s.markLeaseDirty(r)
 	if slices.ContainsFunc(r.cooling, func(slots Slots) bool { return len(slots) > 0 }) {
 		return
 	}
@@ -60,7 +65,7 @@ func (s *State) trimEnded(r *request) {
 	}
 	if r.state == stateForgotten {
 		s.remove(r)
-	} else if r.how != EndBroken && !r.awaitsUsage { // a repeated Break is answered as the first
+	} else if r.endCause != EndBroken && !r.awaitsUsage { // a repeated Break is answered as the first
 		r.lease = nil
 		r.semaphores = nil
 		r.cooling = nil
@@ -87,13 +92,13 @@ func (s *State) addTombstone(r *request) {
 	if r.key.name != "" {
 		key = tombstone.Hash(r.key.principal, r.key.name)
 	}
-	t := tombstone.Tombstone{Fingerprint: uint32(r.fingerprint), Ending: uint8(slices.Index(endings, r.how))}
+	t := tombstone.Tombstone{Fingerprint: uint32(r.fingerprint), Ending: uint8(slices.Index(endings, r.endCause))}
 	s.tombstones.Add(s.now, r.memory.User(), tombstone.Hash(r.id), key, t)
 }
 
-// gone is the error for a lease that has ended.
-func (r *request) gone() *Error {
-	switch r.how {
+// leaseEndedError is the error for a lease that has ended.
+func (r *request) leaseEndedError() *Error {
+	switch r.endCause {
 	case EndReleased, endConsumed, endConsumedOverLimit:
 		return &Error{Kind: ErrReleased.Kind, Detail: "the lease was released"}
 	case endSuperseded:

@@ -18,10 +18,10 @@ type Estimate struct {
 	Most time.Duration `json:"most"`
 }
 
-// holds is for how many seconds the leases of a semaphore or a share were held lately. Later leases count more, by the
-// formulas for an exponentially weighted mean and variance in T. Finch, "Incremental calculation of weighted mean and
-// variance" (2009).
-type holds struct {
+// holdStats is for how many seconds the leases of a semaphore or a share were held lately. Later leases count more, by
+// the formulas for an exponentially weighted mean and variance in T. Finch, "Incremental calculation of weighted mean
+// and variance" (2009).
+type holdStats struct {
 	count          int
 	mean, variance float64
 }
@@ -33,7 +33,7 @@ const (
 	holdsWeight = 1.0 / 16
 )
 
-func (h *holds) add(held time.Duration) {
+func (h *holdStats) add(held time.Duration) {
 	h.count++
 	alpha := max(holdsWeight, 1/float64(h.count))
 	off := held.Seconds() - h.mean
@@ -42,16 +42,16 @@ func (h *holds) add(held time.Duration) {
 }
 
 // usual is what few leases exceed.
-func (h *holds) usual() float64 { return h.mean + 2*math.Sqrt(h.variance) }
+func (h *holdStats) usual() float64 { return h.mean + 2*math.Sqrt(h.variance) }
 
 // rotation is some permits that pass from holder to holder: all of a semaphore, or those of one share.
 type rotation struct {
 	permits float64
-	held    holds
+	held    holdStats
 	holders *btree.Map[int64, *request] // holders are sorted by their grants.
 }
 
-// estimate says how long it may take until holders have released enough for r, which has so many ahead.
+// estimate returns how long it may take until holders have released enough for r, which has so many ahead.
 func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 	if sem.holdTimes.count < holdsFirst || sem.closed() {
 		return Estimate{}
@@ -62,7 +62,7 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 		weight = float64(own.total.weight) / float64(own.Len())
 	}
 	need := float64(ahead)*weight + float64(p.Weight)
-	from := rotation{float64(sem.def.EnabledSlots()), sem.holdTimes, &sem.holders}
+	from := rotation{permits: float64(sem.def.EnabledSlots()), held: sem.holdTimes, holders: &sem.holders}
 	if sem.shares == nil {
 		return from.estimate(s.now, need, weight)
 	}
@@ -124,7 +124,7 @@ func (sh *share) demand() int {
 	return sh.permits + min(sh.subqueue.total.weight, sh.shares.sem.shareRoom(sh.name))
 }
 
-// estimate says when so many permits will have been released, by leases of a usual weight.
+// estimate returns when so many permits will have been released, by leases of a usual weight.
 //
 // Say 20 jobs of 10 s have just begun. If jobs vary a lot, one ends every 0.5 s. If they do not, all end in 10 s. So
 // the steadier the hold times are, the more the age of the holder counts whose turn it is.

@@ -65,7 +65,7 @@ func (s *State) raiseFence(r *request) {
 	old := r.lease.Fence
 	oldCooling := r.coolingEntry()
 	s.fence++
-	s.edit(r).Fence = s.fence
+	s.unscheduleAndClone(r).Fence = s.fence
 	s.schedule(r)
 	reindex := func(byFence *btree.Map[int64, *request]) {
 		if _, found := byFence.Delete(old); found {

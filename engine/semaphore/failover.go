@@ -41,7 +41,7 @@ type longWaiters struct {
 	Through time.Duration `json:"t"`
 }
 
-// handover is what a semaphore tells the next leader about its waiters, and what the last leader told it.
+// handover is what a semaphore stores about its waiters for the next leader, and what it has loaded from the last.
 type handover struct {
 	// waitedLately says that somebody has waited within about waitedLatelyKept. It is stored.
 	waitedLately bool
@@ -64,7 +64,7 @@ func (h *handover) stopWaiting() {
 	h.until = 0
 }
 
-// Gather says whether the waiters of the last leader are still coming in. Meanwhile semaphores that had waiters grant
+// Gather sets whether the waiters of the last leader are still coming in. Meanwhile semaphores that had waiters grant
 // nothing, and no wait for them ends.
 func (s *State) Gather(gathering bool) {
 	s.gathering = gathering
@@ -87,7 +87,7 @@ func (s *State) Premature(a *Acquire) bool {
 	})
 }
 
-// Drain tells that the leader's replica is sending its clients away. Long waiters that are cancelled from now on are
+// Drain records that the leader's replica is sending its clients away. Long waiters that are cancelled from now on are
 // expected back.
 func (s *State) Drain() { s.draining = true }
 
@@ -100,7 +100,7 @@ func (s *State) awaitsFormerWaiters(sem *semaphore, r *request) bool {
 		return true
 	}
 	// Formats before 4 do not count who is back. They hold back only the requests that arrived under this leader.
-	return s.now < sem.handover.until && (s.format >= storage.FormatWaiterCounts || r.arrival >= s.loaded)
+	return s.now < sem.handover.until && (s.format >= storage.FormatWaiterCounts || r.arrival >= s.loadedAt)
 }
 
 // byArrival returns the entry of r in queue.recent. Unlike waiter.entry, it ignores the priority.
@@ -110,7 +110,7 @@ func (r *request) byArrival() entry { return entry{at: r.arrival, sequence: r.se
 func (s *State) countWaiter(sem *semaphore, r *request) {
 	if !sem.handover.waitedLately {
 		sem.handover.waitedLately = true
-		s.changeSemaphore(sem)
+		s.markSemaphoreDirty(sem)
 		s.setAlarm(&sem.alarm, s.now+waitedLatelyKept)
 	}
 	if r.state == stateAway || s.format < storage.FormatWaiterCounts {
@@ -163,7 +163,7 @@ func (s *State) countLong(sem *semaphore, r *request, n int) {
 		}
 	}
 	sem.queue.long += n
-	s.changeUsage(sem)
+	s.markUsageDirty(sem)
 }
 
 // shareBlocks reports whether the cap or the budgets of its own share keep r from being served within ReturnMax.
@@ -192,7 +192,7 @@ func (s *State) setSelfBlocked(sh *share, selfBlocked bool) {
 			n = -n
 		}
 		sh.shares.sem.queue.long += n
-		s.changeUsage(sh.shares.sem)
+		s.markUsageDirty(sh.shares.sem)
 	}
 	sh.selfBlocked = selfBlocked
 }
@@ -232,11 +232,11 @@ func (s *State) expireHandover(sem *semaphore) {
 		s.setAlarm(&sem.alarm, sem.handover.until)
 	} else if sem.handover.until > 0 {
 		sem.handover.stopWaiting()
-		s.changeUsage(sem)
+		s.markUsageDirty(sem)
 	}
 	if sem.handover.waitedLately && sem.queue == emptyQueue && s.now >= sem.usedAt+waitedLatelyKept {
 		sem.handover.waitedLately = false
-		s.changeSemaphore(sem)
+		s.markSemaphoreDirty(sem)
 	} else if sem.handover.waitedLately {
 		s.setAlarm(&sem.alarm, s.now+waitedLatelyKept)
 	}

@@ -46,7 +46,8 @@ func drawLimits(random dice) (Definition, []client) {
 // drawBudget returns one budget of so many tokens a second.
 func drawBudget(random dice, amount int64) map[string]Budget {
 	name, b := "tokens", Budget{Amount: amount, Per: time.Second, Burst: pick[int64](random, 300, 1000)}
-	if b.DebtMax = pick[int64](random, 0, 5000); random.oneIn(3) {
+	b.DebtMax = pick[int64](random, 0, 5000)
+	if random.oneIn(3) {
 		name, b.Counts = "other", "tokens"
 	}
 	return map[string]Budget{name: b}
@@ -78,7 +79,11 @@ func appetiteOf(d Definition, c client) appetite {
 	common, _ := perSecond(d.Limits.Budgets)
 	own, _ := perSecond(ownBudgets(d, c.name))
 	leases := cmp.Or(d.Limits.ShareOverrides[c.name], d.ShareMax, d.Limit) / c.weight
-	return appetite{float64(c.weight) * taken / float64(d.EnabledSlots()), float64(c.cost) / common, min(float64(leases)/taken, own/float64(c.cost))}
+	return appetite{
+		permits: float64(c.weight) * taken / float64(d.EnabledSlots()),
+		tokens:  float64(c.cost) / common,
+		most:    min(float64(leases)/taken, own/float64(c.cost)),
+	}
 }
 
 // scarcest returns which part of the scarcest resource is used by so many grants a second.
@@ -107,7 +112,10 @@ func (w *workload) checkRate(budgets map[string]Budget, clients ...client) {
 	balance, at := burst, time.Duration(0)
 	for _, g := range w.grants {
 		if i := slices.IndexFunc(clients, func(c client) bool { return c.name == g.client }); i >= 0 && burst > 0 {
-			if balance, at = min(burst, balance+rate*(g.at-at).Seconds())-float64(clients[i].cost), g.at; balance < -1e-3 {
+			refilled := min(burst, balance+rate*(g.at-at).Seconds())
+			balance = refilled - float64(clients[i].cost)
+			at = g.at
+			if balance < -1e-3 {
 				w.Fatalf("%+v exceeds %+v by %v", g, budgets, -balance)
 			}
 		}
@@ -260,7 +268,8 @@ func TestSimulationOfAdvice(t *testing.T) {
 	misses := uint64(0)
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		d, clients := drawLimits(random)
-		if d.MinHold = pick(random, 0, 0, time.Minute); random.oneIn(3) {
+		d.MinHold = pick(random, 0, 0, time.Minute)
+		if random.oneIn(3) {
 			drawSeveral(random, &d, clients)
 		}
 		w := newWorkload(t)
@@ -278,7 +287,8 @@ func TestSimulationOfAdvice(t *testing.T) {
 		w.run(time.Duration(random.IntN(1000)) * time.Millisecond)
 		if err := w.judgeAdvice(pick(random, clients...)); err != nil {
 			t.Log(err)
-			if misses++; misses > simSeeds.Count/100 {
+			misses++
+			if misses > simSeeds.Count/100 {
 				t.Fail()
 			}
 		}
@@ -306,7 +316,8 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 		leases := map[string]*Lease{} // by key
 		call := func(a Acquire) (told string) {
 			w.acquireThen(a, func(e Event) {
-				if told = verdict(e); e.Granted != nil {
+				told = verdict(e)
+				if e.Granted != nil {
 					leases[a.Key] = e.Granted
 				}
 			})

@@ -59,7 +59,8 @@ func (a *Acquire) fingerprint(weighed bool) uint64 {
 	return hash.Sum64()&^1 | bit
 }
 
-// isRepeatedBy reports whether a has the parameters of r. It compares the half of the fingerprints that tombstones keep.
+// isRepeatedBy reports whether a has the parameters of r. It compares the half of the fingerprints that tombstones
+// keep.
 func (r *request) isRepeatedBy(a *Acquire) bool {
 	return uint32(a.fingerprint(r.fingerprint&1 == 1)) == uint32(r.fingerprint)
 }

@@ -14,10 +14,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// TestSimulationOfEveryFeature draws operations at random. After each, the audit and the model check the state. Twice in a run,
-// everybody who waits must be served although newcomers keep the semaphores busy.
+// TestSimulationOfEveryFeature draws operations at random. After each, the audit and the model check the state. Twice
+// in a run, everybody who waits must be served although newcomers keep the semaphores busy.
 //
-// To add a feature, add a line to operations, or draw it in drawDefinition or drawOrder. A new field also needs a line in edits.
+// To add a feature, add a line to operations, or draw it in drawDefinition or drawRequest. A new field also needs a
+// line in edits.
 func TestSimulationOfEveryFeature(t *testing.T) {
 	testenv.Long(t)
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
@@ -30,7 +31,7 @@ func TestSimulationOfEveryFeature(t *testing.T) {
 		for range 2 {
 			for range 300 {
 				pick(random, g.operations...)(g)
-				g.hear()
+				g.drainEvents()
 			}
 			g.checkNobodyStarves()
 		}
@@ -93,7 +94,7 @@ type generator struct {
 	features   map[string]bool
 	names      []string
 	templates  map[string]Definition
-	ended      []*holding // without a report of usage
+	ended      []*modelLease // without a report of usage
 	calls      int
 
 	// These stay the same in a run, so the books need not know when a sweep reaches a name.
@@ -103,7 +104,8 @@ type generator struct {
 func newGenerator(t *testing.T, random dice) *generator {
 	g := &generator{
 		model: model{
-			T: t, state: New(createdMax), records: map[string]string{}, now: time.Minute, books: map[string]*book{}, held: map[string]*holding{},
+			T: t, state: New(createdMax), records: map[string]string{}, now: time.Minute,
+			books: map[string]*book{}, held: map[string]*modelLease{},
 			wallOffset: time.Duration(time.Date(2026, 3, 1, 23, 57, 0, 0, time.UTC).UnixNano()),
 		},
 		random: random, features: map[string]bool{}, templates: map[string]Definition{},
@@ -118,7 +120,7 @@ func newGenerator(t *testing.T, random dice) *generator {
 	if random.oneIn(8) {
 		g.state.SetFormat(3)
 	}
-	g.tellTime()
+	g.syncWallClock()
 	for _, name := range g.names {
 		g.books[name] = &book{name: name, orphaned: isTemplateName(name), Definition: Definition{Limit: limitOnUse}}
 	}
@@ -132,8 +134,8 @@ func newGenerator(t *testing.T, random dice) *generator {
 	return g
 }
 
-// putFillers declares semaphores that no request names. One has a quota, so that the state always keeps the latest date. The
-// others make the first slice of a template's sweep end before it reaches a name.
+// putFillers declares semaphores that no request names. One has a quota, so that the state always keeps the latest
+// date. The others make the first slice of a template's sweep end before it reaches a name.
 func (g *generator) putFillers() {
 	d := Definition{Limits: &Limits{Budgets: map[string]Budget{"tokens": {Amount: 1, Window: "day"}}}}
 	for i := 0; i == 0 || g.has("long sweeps") && i < sliceMax; i++ {
@@ -141,7 +143,7 @@ func (g *generator) putFillers() {
 		g.succeeded(err, ErrUpgradeRequired)
 		d = Definition{Limit: 1}
 	}
-	g.hear()
+	g.drainEvents()
 }
 
 // has reports whether this run has a feature.
@@ -167,7 +169,7 @@ func (g *generator) succeeded(err error, expected ...error) bool {
 func (g *generator) drawBook() *book { return g.books[pick(g.random, g.names...)] }
 
 // drawLease returns nil if none is held.
-func (g *generator) drawLease() *holding {
+func (g *generator) drawLease() *modelLease {
 	if len(g.held) == 0 {
 		return nil
 	}
@@ -181,7 +183,8 @@ func (g *generator) newID() string {
 
 // Definitions.
 
-// drawDefinition returns a definition for a name or a pattern. A quick one is open, and its budgets refill within seconds.
+// drawDefinition returns a definition for a name or a pattern. A quick one is open, and its budgets refill within
+// seconds.
 func (g *generator) drawDefinition(name string, quick bool) Definition {
 	n := g.random.IntN
 	l := &Limits{BackoffMax: &g.backoffMax, Budgets: map[string]Budget{}}
@@ -257,13 +260,14 @@ func (g *generator) drawSlots(d *Definition, disableAll bool) {
 
 func (g *generator) noteDefinition(name string, d Definition) {
 	text, _ := json.Marshal(d)
-	g.note("put %s %s", name, text)
+	g.logStep("put %s %s", name, text)
 }
 
 // define enters a definition in the books. After a loss of data, a new budget may begin empty.
 func (g *generator) define(b *book, d Definition) {
-	if b.define(d, g.date); g.lostData || b.orphaned {
-		b.forgetAccounts()
+	b.define(d, g.date)
+	if g.lostData || b.orphaned {
+		b.markAccountsUnknown()
 	}
 }
 
@@ -281,7 +285,7 @@ func (g *generator) put(name string, d Definition) {
 		g.define(b, d)
 		b.declared, b.orphaned, b.ownPause = true, false, nil
 	}
-	g.hear()
+	g.drainEvents()
 }
 
 func (g *generator) putTemplate() {
@@ -291,20 +295,20 @@ func (g *generator) putTemplate() {
 
 func (g *generator) setTemplate(pattern string, d Definition) {
 	if slices.ContainsFunc(g.names, func(name string) bool { return g.books[name].ownPause != nil }) {
-		g.pass(sweepTime) // an exemption from a pause ends only if the sweep sees the template without that pause
+		g.passTime(sweepTime) // an exemption from a pause ends only if the sweep sees the template without that pause
 	}
 	g.noteDefinition(pattern, d)
 	if _, _, err := g.state.PutTemplate(g.now, time.Time{}, pattern, d, Condition{}, ""); g.succeeded(err, ErrUpgradeRequired) {
 		g.templates[pattern] = d
 		g.followTemplates()
 	}
-	g.hear()
+	g.drainEvents()
 }
 
 func (g *generator) deleteTemplate() {
-	g.pass(sweepTime) // a name without a template keeps the definition that it has, so it must have the latest
+	g.passTime(sweepTime) // a name without a template keeps the definition that it has, so it must have the latest
 	pattern := pick(g.random, patterns...)
-	g.note("delete %s", pattern)
+	g.logStep("delete %s", pattern)
 	if g.succeeded(g.state.DeleteTemplate(g.now, pattern, Condition{}), ErrUnknownTemplate) {
 		delete(g.templates, pattern)
 		g.followTemplates()
@@ -317,33 +321,36 @@ func (g *generator) endTrial(b *book) {
 	if !b.orphaned || !b.ObserveOnly || b.ownPause != nil {
 		return
 	}
-	g.hear()
-	g.pass(sweepTime)
-	r := g.newOrder(pick(g.random, tenantNames...), 1)
+	g.drainEvents()
+	g.passTime(sweepTime)
+	r := g.newRequest(pick(g.random, tenantNames...), 1)
 	r.Wants = []Want{{Semaphore: b.name, Permits: 1}}
 	r.Limit = limitOnUse
 	g.define(b, Definition{Limit: limitOnUse})
-	g.acquireOrder(r)
+	g.sendAcquire(r)
 }
 
-// followTemplates enters a change of the templates in the books. In a long sweep, it is open when each balance gets its new budget.
+// followTemplates enters a change of the templates in the books. In a long sweep, it is open when each balance gets its
+// new budget.
 func (g *generator) followTemplates() {
 	for _, b := range g.books {
 		if !isTemplateName(b.name) || b.declared {
 			continue
 		}
-		if g.inherit(b); g.has("long sweeps") {
-			b.forgetAccounts()
+		g.inherit(b)
+		if g.has("long sweeps") {
+			b.markAccountsUnknown()
 			g.sweepUntil = g.now + sweepTime
 			b.unsweptUntil = g.sweepUntil
 		}
 	}
 }
 
-// catchUp comes before an operation that changes the books of a name. If the sweep has yet to reach the name, the operation first applies
-// the changed template, which may serve or refuse waiters. Inspecting the name does the same, so the model can judge the two steps apart.
+// catchUp comes before an operation that changes the books of a name. If the sweep has yet to reach the name, the
+// operation first applies the changed template, which may serve or refuse waiters. Inspecting the name does the same,
+// so the model can judge the two steps apart.
 func (g *generator) catchUp(b *book) {
-	if g.now < b.unsweptUntil && slices.ContainsFunc(g.waiting, func(r *order) bool { return r.wants(b.name) }) {
+	if g.now < b.unsweptUntil && slices.ContainsFunc(g.waiting, func(r *modelRequest) bool { return r.wants(b.name) }) {
 		g.inspectBook(b)
 	}
 }
@@ -377,7 +384,7 @@ func (g *generator) inherit(b *book) {
 func (g *generator) pause() {
 	b, paused := g.drawBook(), g.random.oneIn(2)
 	g.catchUp(b)
-	g.note("pause %s: %v", b.name, paused)
+	g.logStep("pause %s: %v", b.name, paused)
 	_, done, err := g.state.SetPaused(g.now, time.Time{}, b.name, paused, Condition{}, "")
 	if g.succeeded(err, ErrUpgradeRequired) && done && (paused || b.Paused) {
 		b.ownPause = &paused
@@ -388,13 +395,15 @@ func (g *generator) pause() {
 func (g *generator) delete() {
 	b, breaking := g.drawBook(), g.random.oneIn(2)
 	g.catchUp(b)
-	g.note("delete %s, break: %v", b.name, breaking)
+	g.logStep("delete %s, break: %v", b.name, breaking)
 	if !g.succeeded(g.state.Delete(g.now, b.name, Condition{}, breaking), ErrUnknownSemaphore, ErrInUse) {
 		return
 	}
-	g.away = slices.DeleteFunc(g.away, func(r *order) bool { return r.promotedAt > 0 && r.wants(b.name) }) // The promotion may be gone.
+	// The promotion may be gone.
+	g.away = slices.DeleteFunc(g.away, func(r *modelRequest) bool { return r.promotedAt > 0 && r.wants(b.name) })
 	returnsToTemplate := b.declared && !breaking && g.templateOf(b.name) != ""
-	if b.declared = false; !returnsToTemplate {
+	b.declared = false
+	if !returnsToTemplate {
 		*b = book{name: b.name, Definition: Definition{Limit: limitOnUse}} // without MinHold, so nothing cools
 		g.dropCooled()
 		g.handleEvents()
@@ -406,44 +415,48 @@ func (g *generator) delete() {
 
 // The end of a run.
 
-// checkNobodyStarves checks that everybody who waits is served while newcomers keep each semaphore busy. Leases are released one at
-// a time, so a request for several permits or semaphores is served only if the state saves up for it.
+// checkNobodyStarves checks that everybody who waits is served while newcomers keep each semaphore busy. Leases are
+// released one at a time, so a request for several permits or semaphores is served only if the state saves up for it.
 func (g *generator) checkNobodyStarves() {
-	const patience = 2 * time.Minute // between two of them
+	const progressTimeout = 2 * time.Minute // This is the longest time between two of their grants.
 	g.openEverything()
 	for range 3 {
-		g.acquireOrder(g.drawOrder())
+		g.sendAcquire(g.drawRequest())
 	}
 	last, progress := g.now, g.now
-	old := func() []*order {
-		return slices.DeleteFunc(slices.Clone(g.waiting), func(r *order) bool { return r.Arrival > last })
+	old := func() []*modelRequest {
+		return slices.DeleteFunc(slices.Clone(g.waiting), func(r *modelRequest) bool { return r.Arrival > last })
 	}
 	for left := len(old()); left > 0; {
 		g.keepBusy()
 		g.releaseOldest()
-		if g.pass(time.Second); len(old()) < left {
+		g.passTime(time.Second)
+		if len(old()) < left {
 			left, progress = len(old()), g.now
-		} else if g.now > progress+patience {
+		} else if g.now > progress+progressTimeout {
 			g.Fatalf("these starve: %v", old())
 		}
 	}
 }
 
-// releaseOldest releases the oldest lease that has permits of an enforced limit, and all older ones. Semaphores that only observe grant
-// to every newcomer, so their leases would otherwise pile up in front of those that somebody waits for.
+// releaseOldest releases the oldest lease that has permits of an enforced limit, and all older ones. Semaphores that
+// only observe grant to every newcomer, so their leases would otherwise pile up in front of those that somebody waits
+// for.
 func (g *generator) releaseOldest() {
 	for enforced := false; !enforced && len(g.held) > 0; {
-		first := slices.MinFunc(slices.Collect(maps.Values(g.held)), func(a, b *holding) int { return int(a.Fence - b.Fence) })
-		enforced = g.any(first.order, func(_ Want, b *book) bool { return !b.ObserveOnly })
+		first := slices.MinFunc(slices.Collect(maps.Values(g.held)), func(a, b *modelLease) int {
+			return int(a.Fence - b.Fence)
+		})
+		enforced = g.anySemaphore(first.request, func(_ Want, b *book) bool { return !b.ObserveOnly })
 		_, err := g.state.Release(g.now, Ref{ID: first.ID}, 0)
 		g.succeeded(err)
-		g.hear()
+		g.drainEvents()
 	}
 }
 
 // openEverything declares each semaphore anew that is closed or takes minutes to refill.
 func (g *generator) openEverything() {
-	g.note("everybody must be served")
+	g.logStep("everybody must be served")
 	for _, name := range g.names {
 		b := g.books[name]
 		for b.closed() || slices.ContainsFunc(slices.Collect(maps.Values(b.accounts)), func(a *account) bool { return a.Per != time.Second }) {
@@ -455,10 +468,10 @@ func (g *generator) openEverything() {
 // keepBusy sees to it that a small request waits for each semaphore alone.
 func (g *generator) keepBusy() {
 	for _, name := range g.names {
-		if !slices.ContainsFunc(g.waiting, func(r *order) bool { return len(r.Wants) == 1 && r.wants(name) }) {
-			r := g.newOrder(pick(g.random, tenantNames...), 3)
+		if !slices.ContainsFunc(g.waiting, func(r *modelRequest) bool { return len(r.Wants) == 1 && r.wants(name) }) {
+			r := g.newRequest(pick(g.random, tenantNames...), 3)
 			r.Wants = []Want{{Semaphore: name, Permits: 1}}
-			g.acquireOrder(r)
+			g.sendAcquire(r)
 		}
 	}
 }

@@ -39,26 +39,30 @@ func (g *group) revokedUntil() time.Duration {
 	return last.at
 }
 
-// member is r in group.members, and holder is r in group.holders.
-func (r *request) member() entry { return entry{at: r.arrival, sequence: r.sequence, r: r} }
-func (r *request) holder() entry { return entry{sequence: r.lease.Fence, r: r} }
+// memberEntry is r in group.members, and holder is r in group.holders.
+func (r *request) memberEntry() entry { return entry{at: r.arrival, sequence: r.sequence, r: r} }
+func (r *request) holderEntry() entry { return entry{sequence: r.lease.Fence, r: r} }
 
 // joinGroup makes r a member of the group with this name, unless that is "".
 func (s *State) joinGroup(r *request, name string) {
 	if name == "" {
 		return
 	}
-	k := groupKey{name, r.lease.Holder.owner(), strings.Join(r.lease.semaphoreNames(), "\x00")}
+	k := groupKey{
+		name:       name,
+		principal:  r.lease.Holder.owner(),
+		semaphores: strings.Join(r.lease.semaphoreNames(), "\x00"),
+	}
 	if s.groups[k] == nil {
 		s.groups[k] = &group{groupKey: k, members: newRequestSet(), holders: newRequestSet(), revoked: newRequestSet()}
 	}
 	r.group = s.groups[k]
-	r.group.members.Set(r.member())
+	r.group.members.Set(r.memberEntry())
 }
 
 func (s *State) leaveGroup(r *request) {
 	if g := r.group; g != nil {
-		g.members.Delete(r.member())
+		g.members.Delete(r.memberEntry())
 		if g.members.Len() == 0 {
 			delete(s.groups, g.groupKey)
 		}
@@ -93,14 +97,14 @@ func (s *State) endSuperseded(r *request) {
 func (s *State) endWaiter(r *request, how, reason string, err *Error) {
 	s.endPromotion(r)
 	if r.state != stateAway {
-		s.fail(r.caller, err)
+		s.fail(r.latestAcquireID, err)
 	}
 	if r.inQueue() {
 		s.dequeue(r)
 	}
 	s.stopAlarm(&r.waiter.timeout)
 	r.state = stateEnded
-	r.how = how
+	r.endCause = how
 	r.reason = reason
 	r.endedAt = s.now
 	r.waiter = nil
@@ -112,7 +116,7 @@ func (s *State) endWaiter(r *request, how, reason string, err *Error) {
 
 // storesEnd reports whether the format has the way in which r ended.
 func (s *State) storesEnd(r *request) bool {
-	return r.how != endSuperseded || s.format >= storage.FormatSuperseded
+	return r.endCause != endSuperseded || s.format >= storage.FormatSuperseded
 }
 
 // outdated reports whether the group of r has a newer request.
@@ -147,7 +151,7 @@ func (s *State) supersedeIfDue(r *request) bool {
 	}
 	s.stopSparing(r)
 	if r.state == stateDeferred {
-		s.wait(r, r.waiter.deadline-s.now)
+		s.restartWaitTimer(r, r.waiter.deadline-s.now)
 	}
 	return true
 }
@@ -187,7 +191,7 @@ func (s *State) supersedeHolders(r *request) {
 			s.revoke(e.r, r.group.tookOver())
 		} else {
 			e.r.reason = r.group.tookOver()
-			s.end(e.r, EndBroken)
+			s.endLease(e.r, EndBroken)
 		}
 	}
 }

@@ -46,10 +46,10 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	if !unloadEarly {
 		until = max(until, sem.budgets.FullAt())
 	}
-	waitersMayReturn := sem.handover.hadWaiters && s.now < s.loaded+ReturnMax
+	waitersMayReturn := sem.handover.hadWaiters && s.now < s.loadedAt+ReturnMax
 	switch {
 	case sem.orphaned && waitersMayReturn:
-		s.setAlarm(&sem.alarm, s.loaded+ReturnMax)
+		s.setAlarm(&sem.alarm, s.loadedAt+ReturnMax)
 	case sem.orphaned && !sem.needed():
 		s.dropShareBalances(sem)
 		s.drop(sem)

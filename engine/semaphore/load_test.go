@@ -73,9 +73,10 @@ func TestOtherClientsDoNotEvictAReleasedKey(t *testing.T) {
 	for i := range EndedMax + 1000 {
 		id := fmt.Sprint(i)
 		w.Acquire(w.now, Acquire{ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}})
-		if w.Cancel(w.now, id, false); i%1000 == 0 {
+		w.Cancel(w.now, id, false)
+		if i%1000 == 0 {
 			changes, _ := w.Take()
-			keep(w.records, changes)
+			applyChanges(w.records, changes)
 		}
 	}
 	w.do(t, "new leader", "after 59s")
@@ -95,9 +96,16 @@ func TestADamagedRecordIsReportedAndKept(t *testing.T) {
 		w.records[key] = value + "x"
 		s := New(1)
 		err := s.Load(w.now, 0, w.records)
-		if changes, _ := s.Take(); !errors.Is(err, ErrDamaged) || CheckRecord(key, value+"x") == nil || slices.ContainsFunc(changes, func(c Change) bool { return c.Value == "" }) {
-			t.Errorf("damaged %s: got %v, from CheckRecord %v, and the changes %v, want ErrDamaged, an error and no deletion",
-				key, err, CheckRecord(key, value+"x"), changes)
+		changes, _ := s.Take()
+
+		if !errors.Is(err, ErrDamaged) {
+			t.Errorf("damaged %s: Load returns %v, want ErrDamaged", key, err)
+		}
+		if CheckRecord(key, value+"x") == nil {
+			t.Errorf("damaged %s: CheckRecord returns nil, want an error", key)
+		}
+		if slices.ContainsFunc(changes, func(c Change) bool { return c.Value == "" }) {
+			t.Errorf("damaged %s: got the changes %v, want no deletion", key, changes)
 		}
 		w.records[key] = value
 	}
@@ -112,7 +120,8 @@ func TestFormat2HasOnlyTheRecordsOfItsRelease(t *testing.T) {
 			t.Errorf("%s: got %q, want it to suggest `permitd upgrade finish`", call, got)
 		}
 	}
-	if w.do(t, "after 1s"); len(w.records) != 4 || w.records["l/a"] == "" {
+	w.do(t, "after 1s")
+	if len(w.records) != 4 || w.records["l/a"] == "" {
 		t.Errorf("the records are %q, want 4 with l/a among them", w.records)
 	}
 }

@@ -140,11 +140,11 @@ type Acquire struct {
 	// Arrival gives a request its place in the queue back, as after a refusal or a failover. It is when the request
 	// first joined the queue, on the leader's clock: copy it from a Waiting or a Refusal. Default: now.
 	Arrival time.Duration `json:"arrival,omitempty"`
-	// Told is when the client was last sent that Arrival, or Never if it has been waiting ever since. Arrival is ignored
-	// once both Told and the start of this leader are more than PlaceValid ago.
+	// Told is when the client was last sent that Arrival, or Never if it has been waiting ever since. Arrival is
+	// ignored once both Told and the start of this leader are more than PlaceValid ago.
 	Told time.Duration `json:"told,omitempty"`
-	// Weighed says that the policy was asked, so Weight, Cost, TTL and Priority have its decision. Policy is the version
-	// that decided.
+	// Weighed says that the policy was asked, so Weight, Cost, TTL and Priority have its decision. Policy is the
+	// version that decided.
 	Weighed bool    `json:"weighed,omitempty"`
 	Policy  Version `json:"policy,omitzero"`
 }
@@ -293,9 +293,9 @@ type Event struct {
 	// event may be told as soon as that batch is committed, and its lease has no Fence. With 0 the event waits for its
 	// own batch.
 	Prepaid int64
-	// Withheld says that the call repeats a lease which it cannot have during State.Rest, and that its Wait is not over.
-	// The State does not keep the call. After Waiting, make it again from time to time with what is left of its Wait, but
-	// at least 1 ns. After Refused, make it again with a new ID.
+	// Withheld says that the call repeats a lease which it cannot have during State.Rest, and that its Wait is not
+	// over. The State does not keep the call. After Waiting, make it again from time to time with what is left of its
+	// Wait, but at least 1 ns. After Refused, make it again with a new ID.
 	Withheld bool
 }
 

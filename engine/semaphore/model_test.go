@@ -12,8 +12,9 @@ import (
 	"time"
 )
 
-// model believes only what a state tells through its exported methods, and judges each grant and each wait by the manual.
-// generator_test.go draws the operations, and books_test.go keeps the balances.
+// model is an independent account of what a state should do. It sees only the state's exported methods and events, and
+// judges each grant and each wait by the manual. generator_test.go draws the operations, and books_test.go keeps the
+// balances.
 type model struct {
 	*testing.T
 	state   *State
@@ -25,14 +26,15 @@ type model struct {
 	date       int64         // the latest that the wall clock has shown, in Unix seconds
 
 	books   map[string]*book
-	waiting []*order // in the order of the queue
-	away    []*order // their clients may come back
-	held    map[string]*holding
-	cooling []*holding // each with the permits that cool of one semaphore
+	waiting []*modelRequest // in the order of the queue
+	away    []*modelRequest // their clients may come back
+	held    map[string]*modelLease
+	cooling []*modelLease // each with the permits that cool of one semaphore
 	fence   int64
 
-	// arriving is a request that is being made during a sweep. The state applies the templates first, which may serve younger ones.
-	arriving *order
+	// arriving is a request that is being made during a sweep. The state applies the templates first, which may serve
+	// younger ones.
+	arriving *modelRequest
 
 	lostData      bool
 	sweepUntil    time.Duration // the sweep after the change of a template may last until then
@@ -41,21 +43,21 @@ type model struct {
 	refillUntil   time.Duration // up to this instant the oldest waiter has waited for a refill or a backoff
 }
 
-// order is a request that has no lease yet.
-type order struct {
+// modelRequest is what the model knows of a request.
+type modelRequest struct {
 	Acquire
 	refusals   int
 	promotedAt time.Duration // It is 0 unless an operator has promoted the request.
 }
 
-// holding is a lease.
-type holding struct {
+// modelLease is what the model knows of a lease.
+type modelLease struct {
 	Lease
-	order *order
-	date  int64 // of the grant
+	request *modelRequest
+	date    int64 // of the grant
 
-	heard  bool // a caller may be using it, so a cancel leaves it alone
-	undone bool // its call was cancelled, so its permits do not cool
+	mayBeInUse bool // a caller may be using it, so a cancel leaves it alone
+	undone     bool // its call was cancelled, so its permits do not cool
 
 	confirmed bool // It was renewed or attached under this leader.
 	takenOver bool // Another call has asked for it, and is not answered yet.
@@ -63,46 +65,50 @@ type holding struct {
 	cancelledCall string // The lease has outlasted the cancel of this call, because another caller may have it.
 }
 
-func (r *order) tenant() string { return r.Holder.Principal }
+func (r *modelRequest) tenant() string { return r.Holder.Principal }
 
-func (r *order) mayBePrepaid() bool { return r.Consume && r.Key == "" }
+func (r *modelRequest) mayBePrepaid() bool { return r.Consume && r.Key == "" }
 
 // rank orders the queue.
-func (r *order) rank() time.Duration {
+func (r *modelRequest) rank() time.Duration {
 	if r.promotedAt > 0 {
 		return -time.Hour - r.promotedAt
 	}
 	return r.Arrival - time.Duration(r.Priority)*PriorityStep
 }
 
-func (r *order) wants(name string) bool {
+func (r *modelRequest) wants(name string) bool {
 	return slices.ContainsFunc(r.Wants, func(w Want) bool { return w.Semaphore == name })
 }
 
-func (r *order) String() string {
-	return fmt.Sprintf("{%s %v of %s, cost %v, rank %v, wait %v, key %q, group %q}", r.ID, r.Wants, r.tenant(), r.Cost, r.rank(), r.Wait, r.Key, r.Supersede)
+func (r *modelRequest) String() string {
+	return fmt.Sprintf("{%s %v of %s, cost %v, rank %v, wait %v, key %q, group %q}",
+		r.ID, r.Wants, r.tenant(), r.Cost, r.rank(), r.Wait, r.Key, r.Supersede)
 }
 
 func (b *book) closed() bool { return b.Paused || len(b.LimitsOrNone().DisabledSlots) == b.Limit }
 
-func (b *book) observes(r *order) bool { return b.ObserveOnly && !r.AllFree }
+func (b *book) observes(r *modelRequest) bool { return b.ObserveOnly && !r.AllFree }
 
 func (b *book) shareLimit(tenant string) int {
 	return cmp.Or(b.LimitsOrNone().ShareOverrides[tenant], b.ShareMax, LimitMax)
 }
 
-// note adds a line to what a failure prints.
-func (m *model) note(format string, args ...any) {
+// logStep adds a line to what a failure prints.
+func (m *model) logStep(format string, args ...any) {
 	m.log = append(m.log, fmt.Sprint(m.now, " ")+fmt.Sprintf(format, args...))
 }
 
-func (m *model) enqueue(r *order) {
-	i, _ := slices.BinarySearchFunc(m.waiting, r.rank(), func(other *order, rank time.Duration) int { return cmp.Compare(other.rank(), rank) })
+func (m *model) enqueue(r *modelRequest) {
+	i, _ := slices.BinarySearchFunc(m.waiting, r.rank(), func(other *modelRequest, rank time.Duration) int {
+		return cmp.Compare(other.rank(), rank)
+	})
 	m.waiting = slices.Insert(m.waiting, i, r)
 }
 
-func (m *model) dequeue(id string) *order {
-	i := slices.IndexFunc(m.waiting, func(r *order) bool { return r.ID == id })
+// dequeue takes the waiter with this ID out of the queue and returns it, or nil if there is none.
+func (m *model) dequeue(id string) *modelRequest {
+	i := slices.IndexFunc(m.waiting, func(r *modelRequest) bool { return r.ID == id })
 	if i < 0 {
 		return nil
 	}
@@ -111,8 +117,8 @@ func (m *model) dequeue(id string) *order {
 	return r
 }
 
-// pass lets time pass as the leader's loop does: the state is called only when it has asked for that.
-func (m *model) pass(d time.Duration) {
+// passTime lets time pass as the leader's loop does: the state is called only when it has asked for that.
+func (m *model) passTime(d time.Duration) {
 	for end := m.now + d; m.now < end; {
 		next := min(end, max(m.now, m.state.Next()))
 		if oldest := m.oldest(); oldest != nil && m.mayLackTokens(oldest) {
@@ -120,7 +126,7 @@ func (m *model) pass(d time.Duration) {
 		}
 		m.advance(next)
 		m.state.Expire(m.now)
-		m.hear()
+		m.drainEvents()
 	}
 }
 
@@ -133,10 +139,13 @@ func (m *model) advance(to time.Duration) {
 	m.now = to
 }
 
-// hear takes in what the state has told, and then does what is due at once, as the leader does. Call it after each call of the state.
-func (m *model) hear() {
-	for m.handleEvents(); m.state.Next() <= m.now; m.handleEvents() {
+// drainEvents checks the state's events, and then runs what is due at once, as the leader does. Call it after each call
+// of the state.
+func (m *model) drainEvents() {
+	m.handleEvents()
+	for m.state.Next() <= m.now {
 		m.state.Expire(m.now)
+		m.handleEvents()
 	}
 	if m.orderly() {
 		m.checkNothingIdles()
@@ -144,20 +153,21 @@ func (m *model) hear() {
 }
 
 func (m *model) handleEvents() {
-	m.forgetWhatIsUnsure()
+	m.markUncertainBalances()
 	m.dropCooled()
 	for _, e := range takeAudited(m, m.state, m.records) {
 		m.handle(e)
 	}
 }
 
-// forgetWhatIsUnsure gives up on the balances that depend on whether the state has dropped them, which it does not tell. After a loss
-// of data, a balance that was dropped comes back empty or full. A name without a template takes its balances and its backoff with it.
-func (m *model) forgetWhatIsUnsure() {
+// markUncertainBalances gives up on the balances that depend on whether the state has dropped them, which it does not
+// report. After a loss of data, a balance that was dropped comes back empty or full. A name without a template takes
+// its balances and its backoff with it.
+func (m *model) markUncertainBalances() {
 	for _, b := range m.books {
 		for name, a := range b.accounts {
-			if b.orphaned || m.lostData && b.mayDrop(name) {
-				a.forget()
+			if b.orphaned || (m.lostData && b.mayDrop(name)) {
+				a.markUnknown()
 			}
 		}
 		if b.orphaned {
@@ -167,13 +177,16 @@ func (m *model) forgetWhatIsUnsure() {
 }
 
 func (m *model) dropCooled() {
-	m.cooling = slices.DeleteFunc(m.cooling, func(l *holding) bool { return l.Granted+m.books[l.Permits[0].Semaphore].MinHold <= m.now })
+	m.cooling = slices.DeleteFunc(m.cooling, func(l *modelLease) bool {
+		return l.Granted+m.books[l.Permits[0].Semaphore].MinHold <= m.now
+	})
 }
 
 // free notes that a lease has given permits back.
-func (m *model) free(l *holding, permits ...Permits) {
+func (m *model) free(l *modelLease, permits ...Permits) {
 	for _, p := range permits {
-		m.cooling = append(m.cooling, &holding{Lease: Lease{Granted: l.Granted, Permits: []Permits{p}}, order: l.order})
+		part := Lease{Granted: l.Granted, Permits: []Permits{p}}
+		m.cooling = append(m.cooling, &modelLease{Lease: part, request: l.request})
 	}
 	m.dropCooled()
 }
@@ -181,88 +194,95 @@ func (m *model) free(l *holding, permits ...Permits) {
 func (m *model) handle(e Event) {
 	switch {
 	case e.Granted != nil && e.Granted.Replayed:
-		m.grantedAgain(e.ID, e.Granted)
+		m.checkReplay(e.ID, e.Granted)
 	case e.Granted != nil:
-		m.note("  %s is granted", e.ID)
-		m.granted(m.dequeue(e.ID), *e.Granted)
+		m.logStep("  %s is granted", e.ID)
+		m.checkGrant(m.dequeue(e.ID), *e.Granted)
 	case e.Ended != nil && e.Ended.Why != EndMoved:
-		m.note("  %s is %s", e.Ended.Lease.ID, e.Ended.Why)
+		m.logStep("  %s is %s", e.Ended.Lease.ID, e.Ended.Why)
 		l := m.held[e.Ended.Lease.ID]
 		delete(m.held, l.ID)
 		if !l.undone {
 			m.free(l, l.Permits...)
 		}
 	case e.Refused != nil:
-		m.note("  %s is refused", e.ID)
-		m.refused(m.dequeue(e.ID))
+		m.logStep("  %s is refused", e.ID)
+		m.handleRefusal(m.dequeue(e.ID))
 	case e.Failed != nil:
-		m.note("  %s fails: %v", e.ID, e.Failed)
-		if r := m.dequeue(e.ID); r != nil && !m.mayFail(r, e.Failed) {
+		m.logStep("  %s fails: %v", e.ID, e.Failed)
+		r := m.dequeue(e.ID)
+		if r != nil && !m.mayFail(r, e.Failed) {
 			m.Fatalf("%v could be served, and got: %v", r, e.Failed)
 		}
 	}
 }
 
 // withholds reports whether a repetition must not get the lease.
-func (m *model) withholds(l *holding) bool { return m.now < m.restUntil && !l.confirmed }
+func (m *model) withholds(l *modelLease) bool { return m.now < m.restUntil && !l.confirmed }
 
-// grantedAgain checks the answer to a repetition. Only a takeover gets a new fence.
-func (m *model) grantedAgain(caller string, told *Lease) {
-	l := m.held[told.ID]
+// checkReplay checks the answer to a repetition. Only a takeover gets a new fence.
+func (m *model) checkReplay(caller string, got *Lease) {
+	l := m.held[got.ID]
 	switch {
-	case l == nil || l.order.ID != caller:
-		m.Fatalf("%s is granted again to %s, but is not held, or by a later attempt", told.ID, caller)
+	case l == nil || l.request.ID != caller:
+		m.Fatalf("%s is granted again to %s, but is not held, or by a later attempt", got.ID, caller)
 	case m.withholds(l):
-		m.Fatalf("%s is granted again to %s in a rest, although its holder has not shown up", told.ID, caller)
-	case l.takenOver && told.Fence <= m.fence, !l.takenOver && told.Fence != l.Fence:
-		m.Fatalf("%s had the fence %d and gets %d after %d; a takeover: %v", l.ID, l.Fence, told.Fence, m.fence, l.takenOver)
+		m.Fatalf("%s is granted again to %s in a rest, although its holder has not shown up", got.ID, caller)
+	case l.takenOver && got.Fence <= m.fence:
+		m.Fatalf("the takeover of %s got the fence %d, want more than %d", l.ID, got.Fence, m.fence)
+	case !l.takenOver && got.Fence != l.Fence:
+		m.Fatalf("the repetition of %s got the fence %d, want %d as before", l.ID, got.Fence, l.Fence)
 	}
 	l.takenOver = false
-	l.Fence = told.Fence
-	m.fence = max(m.fence, told.Fence)
+	l.Fence = got.Fence
+	m.fence = max(m.fence, got.Fence)
 }
 
-// refused keeps a request with a key, whose client may poll. From its second refusal on, it reserves what it needs.
-func (m *model) refused(r *order) {
+// handleRefusal keeps a request with a key, whose client may poll. From its second refusal on, it reserves what it
+// needs.
+func (m *model) handleRefusal(r *modelRequest) {
 	if r.Key == "" {
 		return
 	}
 	m.away = append(m.away, r)
 	m.reserveIfPromoted(r)
-	if r.refusals++; r.refusals > 1 {
+	r.refusals++
+	if r.refusals > 1 {
 		m.disorderUntil = max(m.disorderUntil, m.now+PlaceKept+1)
 	}
 }
 
-// reserveIfPromoted is for a request whose client has gone. If it is promoted, it holds others back while its place is kept.
-func (m *model) reserveIfPromoted(r *order) {
+// reserveIfPromoted is for a request whose client has gone. If it is promoted, it holds others back while its place is
+// kept.
+func (m *model) reserveIfPromoted(r *modelRequest) {
 	if r.promotedAt > 0 {
 		m.disorderUntil = max(m.disorderUntil, m.now+PlaceKept+1)
 	}
 }
 
-func (m *model) mayFail(r *order, err error) bool {
+// mayFail reports whether the manual allows this error for r.
+func (m *model) mayFail(r *modelRequest, err error) bool {
 	switch {
 	case errors.Is(err, ErrSuperseded):
 		return r.Supersede != ""
 	case errors.Is(err, ErrUpgradeRequired):
 		return r.Consume
 	case errors.Is(err, ErrUnknownSemaphore), errors.Is(err, ErrTooMany):
-		return m.any(r, func(_ Want, b *book) bool { return !b.declared })
+		return m.anySemaphore(r, func(_ Want, b *book) bool { return !b.declared })
 	case errors.Is(err, ErrTooManyWaiters):
-		return m.any(r, func(_ Want, b *book) bool { return b.MaxWaiters > 0 })
+		return m.anySemaphore(r, func(_ Want, b *book) bool { return b.MaxWaiters > 0 })
 	}
-	return m.hopeless(r)
+	return m.unservable(r)
 }
 
-// any reports whether something is true of a semaphore of a request.
-func (m *model) any(r *order, is func(w Want, b *book) bool) bool {
+// anySemaphore reports whether something is true of one of the semaphores of a request.
+func (m *model) anySemaphore(r *modelRequest, is func(w Want, b *book) bool) bool {
 	return slices.ContainsFunc(r.Wants, func(w Want) bool { return is(w, m.books[w.Semaphore]) })
 }
 
-// anyEnforced is any for the semaphores whose limits hold r back.
-func (m *model) anyEnforced(r *order, is func(w Want, b *book) bool) bool {
-	return m.any(r, func(w Want, b *book) bool { return !b.observes(r) && is(w, b) })
+// anyEnforced is anySemaphore for the semaphores whose limits hold r back.
+func (m *model) anyEnforced(r *modelRequest, is func(w Want, b *book) bool) bool {
+	return m.anySemaphore(r, func(w Want, b *book) bool { return !b.observes(r) && is(w, b) })
 }
 
 // taken lists the permits of a semaphore that are held or cool. Share is the tenant, whatever the definition says.
@@ -270,7 +290,7 @@ func (m *model) taken(name string) (list []Permits) {
 	for _, l := range slices.AppendSeq(slices.Clone(m.cooling), maps.Values(m.held)) {
 		for _, p := range l.Permits {
 			if p.Semaphore == name {
-				p.Share = l.order.tenant()
+				p.Share = l.request.tenant()
 				list = append(list, p)
 			}
 		}
@@ -282,52 +302,61 @@ func (m *model) taken(name string) (list []Permits) {
 func (m *model) room(b *book, tenant string) (all, share int) {
 	all, share = b.Limit, b.shareLimit(tenant)
 	for _, p := range m.taken(b.name) {
-		if all -= p.Weight; p.Share == tenant {
+		all -= p.Weight
+		if p.Share == tenant {
 			share -= p.Weight
 		}
 	}
 	return all, share
 }
 
-// hopeless reports whether a request can never be served.
-func (m *model) hopeless(r *order) bool {
-	return len(r.Wants) > 1 && m.any(r, func(_ Want, b *book) bool { return b.ShareBy != "" }) || m.anyEnforced(r, func(w Want, b *book) bool {
+// unservable reports whether a request can never be served.
+func (m *model) unservable(r *modelRequest) bool {
+	hasShares := func(_ Want, b *book) bool { return b.ShareBy != "" }
+	if len(r.Wants) > 1 && m.anySemaphore(r, hasShares) {
+		return true
+	}
+	return m.anyEnforced(r, func(w Want, b *book) bool {
 		for name, cost := range b.costs(r) {
 			if float64(cost) > b.accounts[name].capacity() {
 				return true
 			}
 		}
+		// While all slots are disabled, requests wait as in a pause.
 		enabled := cmp.Or(b.Limit-len(b.LimitsOrNone().DisabledSlots), b.Limit)
 		return w.Permits > min(enabled, b.shareLimit(r.tenant()))
 	})
 }
 
-func (m *model) lacksTokens(r *order) bool {
-	return m.any(r, func(_ Want, b *book) bool {
-		surely, _ := b.unpaid(r, m.now, false)
+// lacksTokens reports whether a budget or a backoff surely holds r back.
+func (m *model) lacksTokens(r *modelRequest) bool {
+	return m.anySemaphore(r, func(_ Want, b *book) bool {
+		surely, _ := b.blockedByBudgetOrBackoff(r, m.now, false)
 		return surely
 	})
 }
 
-func (m *model) mayLackTokens(r *order) bool {
-	return m.any(r, func(_ Want, b *book) bool {
-		_, maybe := b.unpaid(r, m.now, false)
+// mayLackTokens reports whether a budget or a backoff may hold r back.
+func (m *model) mayLackTokens(r *modelRequest) bool {
+	return m.anySemaphore(r, func(_ Want, b *book) bool {
+		_, maybe := b.blockedByBudgetOrBackoff(r, m.now, false)
 		return maybe
 	})
 }
 
 // fits reports whether a request is surely within all limits, also if no disabled slot is among those that are taken.
-func (m *model) fits(r *order) bool {
-	return !m.mayLackTokens(r) && !m.any(r, func(w Want, b *book) bool {
+func (m *model) fits(r *modelRequest) bool {
+	return !m.mayLackTokens(r) && !m.anySemaphore(r, func(w Want, b *book) bool {
 		all, share := m.room(b, r.tenant())
-		return b.closed() || !b.observes(r) && w.Permits > min(all-len(b.LimitsOrNone().DisabledSlots), share)
+		room := min(all-len(b.LimitsOrNone().DisabledSlots), share)
+		return b.closed() || (!b.observes(r) && w.Permits > room)
 	})
 }
 
 // oldest returns the first waiter of semaphores that are open and have no shares, or nil.
-func (m *model) oldest() *order {
+func (m *model) oldest() *modelRequest {
 	for _, r := range m.waiting {
-		if !m.any(r, func(_ Want, b *book) bool { return b.closed() || b.ShareBy != "" }) {
+		if !m.anySemaphore(r, func(_ Want, b *book) bool { return b.closed() || b.ShareBy != "" }) {
 			return r
 		}
 	}
@@ -336,15 +365,18 @@ func (m *model) oldest() *order {
 
 // orderly reports whether only the limits and the queue decide who is served now.
 func (m *model) orderly() bool {
-	return m.now >= max(m.restUntil, m.sweepUntil, m.disorderUntil) && !slices.ContainsFunc(m.waiting, func(r *order) bool { return r.SupersedeHolders })
+	if m.now < max(m.restUntil, m.sweepUntil, m.disorderUntil) {
+		return false
+	}
+	return !slices.ContainsFunc(m.waiting, func(r *modelRequest) bool { return r.SupersedeHolders })
 }
 
-// granted checks a grant, and enters it in the books.
-func (m *model) granted(r *order, l Lease) {
-	prepaid := r != nil && r.mayBePrepaid() && l.Fence == 0
+// checkGrant checks a grant, and enters it in the books.
+func (m *model) checkGrant(r *modelRequest, l Lease) {
 	if r == nil {
 		m.Fatalf("got %+v, want no grant that nobody asked for", l)
 	}
+	prepaid := r.mayBePrepaid() && l.Fence == 0
 	if l.Fence <= m.fence && !prepaid {
 		m.Fatalf("%v got the fence %d, want more than %d", r, l.Fence, m.fence)
 	}
@@ -354,10 +386,9 @@ func (m *model) granted(r *order, l Lease) {
 	if m.lacksTokens(r) {
 		m.Fatalf("%v got %+v, want no grant beyond a budget", r, l)
 	}
-	oldest := m.oldest()
-	protected := m.orderly() && oldest != nil && oldest.rank() < r.rank() && !m.mayLackTokens(oldest) && m.now > m.refillUntil
-	overLimit := false
-	overflows := false // a full bucket does not wait for another request's permits
+
+	protected := m.protectedFrom(r) // This must be decided before the grant is in the books.
+	overLimit, paidFromFullBucket := false, false
 	for _, p := range l.Permits {
 		b := m.books[p.Semaphore]
 		if b.observes(r) && p.Slots[0].First >= b.Limit {
@@ -366,28 +397,22 @@ func (m *model) granted(r *order, l Lease) {
 			continue
 		}
 		m.checkPermits(b, r, p)
-		charged := map[string]int64{}
-		for name, cost := range b.costs(r) {
-			a := b.accounts[name]
-			overflows, charged[name.budget] = overflows || a.mayBeFull(), cost
-			a.add(-float64(cost), -float64(cost))
-		}
-		b.mayHavePrepaid = b.mayHavePrepaid || r.mayBePrepaid()
+		paidFromFullBucket = paidFromFullBucket || b.mayPayFromFullBucket(r)
+		charged := b.charge(r)
 		if !maps.Equal(p.Cost, charged) {
 			m.Fatalf("%v was charged %v at %s, want %v", r, p.Cost, b.name, charged)
 		}
 	}
 	if l.OverLimit != overLimit {
-		m.Fatalf("%v got %+v, whose mark does not go with its slots", r, l)
+		m.Fatalf("%v got %+v, want OverLimit to be %v, as its slots show", r, l, overLimit)
 	}
-	held := &holding{Lease: l, order: r, date: m.date}
-	m.fence, m.held[l.ID] = max(m.fence, l.Fence), held
+	held := &modelLease{Lease: l, request: r, date: m.date}
+	m.held[l.ID] = held
+	m.fence = max(m.fence, l.Fence)
+
 	m.checkNobodyIsOvertaken(r)
-	if protected && (m.lacksTokens(oldest) && !overflows || m.anyEnforced(oldest, func(w Want, b *book) bool {
-		all, _ := m.room(b, "")
-		return r.wants(b.name) && all < w.Permits
-	})) {
-		m.Fatalf("%v took what the oldest waiter needs: %v", r, oldest)
+	if protected != nil {
+		m.checkReservationsAreKept(protected, r, paidFromFullBucket)
 	}
 	if r.Consume {
 		delete(m.held, l.ID)
@@ -395,13 +420,45 @@ func (m *model) granted(r *order, l Lease) {
 	}
 }
 
-// checkOverLimit checks permits whose slots lie beyond the limit: a limit is in their way, they are free of charge, and their slots are their own.
-func (m *model) checkOverLimit(b *book, r *order, p Permits) {
+// protectedFrom returns the oldest waiter if a grant to r must leave it all that it needs, and otherwise nil. A waiter
+// that may be waiting for a refill or a backoff reserves less.
+func (m *model) protectedFrom(r *modelRequest) *modelRequest {
+	oldest := m.oldest()
+	if !m.orderly() || oldest == nil || oldest.rank() >= r.rank() {
+		return nil
+	}
+	if m.mayLackTokens(oldest) || m.now <= m.refillUntil {
+		return nil
+	}
+	return oldest
+}
+
+// checkReservationsAreKept checks that a grant has left the oldest waiter its tokens and its permits. The tokens of a
+// full bucket are exempt, since such a bucket serves others while the oldest waits for permits.
+func (m *model) checkReservationsAreKept(oldest, granted *modelRequest, paidFromFullBucket bool) {
+	if m.lacksTokens(oldest) && !paidFromFullBucket {
+		m.Fatalf("%v took tokens that the oldest waiter needs: %v", granted, oldest)
+	}
+	tookPermits := m.anyEnforced(oldest, func(w Want, b *book) bool {
+		free, _ := m.room(b, "")
+		return granted.wants(b.name) && free < w.Permits
+	})
+	if tookPermits {
+		m.Fatalf("%v took permits that the oldest waiter needs: %v", granted, oldest)
+	}
+}
+
+// checkOverLimit checks permits whose slots lie beyond the limit: a limit is in their way, they are free of charge, and
+// their slots are their own.
+func (m *model) checkOverLimit(b *book, r *modelRequest, p Permits) {
 	all, share := m.room(b, r.tenant())
-	_, unpaid := b.short(r, false)
-	overlaps := slices.ContainsFunc(m.taken(b.name), func(other Permits) bool { return other.Slots.Overlaps(p.Slots) })
+	_, unpaid := b.blockedByBudget(r, false)
+	overlaps := slices.ContainsFunc(m.taken(b.name), func(other Permits) bool {
+		return other.Slots.Overlaps(p.Slots)
+	})
 	if p.Weight <= min(all, share) && !unpaid {
-		m.Fatalf("%v got %+v over the limit of %+v, want it within: %d are free, and %d for the tenant", r, p, b.Definition, all, share)
+		m.Fatalf("%v got %+v over the limit of %+v, want it within: %d are free, and %d for the tenant",
+			r, p, b.Definition, all, share)
 	}
 	if b.closed() {
 		m.Fatalf("%v got %+v, want no grant of the closed %+v", r, p, b.Definition)
@@ -414,78 +471,114 @@ func (m *model) checkOverLimit(b *book, r *order, p Permits) {
 	}
 }
 
-func (m *model) checkPermits(b *book, r *order, p Permits) {
-	if unpaid, _ := b.short(r, false); unpaid {
+// checkPermits checks permits that were granted within the limits of a semaphore.
+func (m *model) checkPermits(b *book, r *modelRequest, p Permits) {
+	if unpaid, _ := b.blockedByBudget(r, false); unpaid {
 		m.Fatalf("%v got %+v beyond a budget, without the mark", r, p)
 	}
-	if all, share := m.room(b, r.tenant()); b.closed() || p.Weight > min(all, share) {
-		m.Fatalf("%v got %d permits of %s, which has %d free, %d for the tenant, and is closed: %v", r, p.Weight, b.name, all, share, b.closed())
+	if b.closed() {
+		m.Fatalf("%v got %+v, want no grant of the closed %+v", r, p, b.Definition)
 	}
-	got := slices.Clone(p.SlotNames)
+	if all, share := m.room(b, r.tenant()); p.Weight > min(all, share) {
+		m.Fatalf("%v got %d permits of %s, which has %d free, and %d for the tenant", r, p.Weight, b.name, all, share)
+	}
+	m.checkSlots(b, r, p)
+}
+
+// checkSlots checks that each permit has a slot that exists and is enabled, and that nobody else holds or cools.
+func (m *model) checkSlots(b *book, r *modelRequest, p Permits) {
+	listed, disabled := b.LimitsOrNone().Slots, b.LimitsOrNone().DisabledSlots
+	names := slices.Clone(p.SlotNames)
 	for n := range p.Slots.All() {
-		if len(b.LimitsOrNone().Slots) == 0 && n < b.Limit {
-			got = append(got, strconv.Itoa(n))
+		if len(listed) == 0 && n < b.Limit { // Without a list, a slot's number is its name.
+			names = append(names, strconv.Itoa(n))
 		}
 	}
-	wrong := len(got) != p.Weight || slices.ContainsFunc(got, func(slot string) bool {
-		return slices.Contains(b.LimitsOrNone().DisabledSlots, slot) || len(b.LimitsOrNone().Slots) > 0 && !slices.Contains(b.LimitsOrNone().Slots, slot)
-	})
-	for _, other := range m.taken(b.name) {
-		wrong = wrong || other.Slots.Overlaps(p.Slots) || slices.ContainsFunc(got, func(slot string) bool { return slices.Contains(other.SlotNames, slot) })
+	if len(names) != p.Weight {
+		m.Fatalf("%v got %+v with the valid slots %q, want %d of them", r, p, names, p.Weight)
 	}
-	if wrong {
-		m.Fatalf("%v got the slots of %+v of %+v, beside %+v", r, p, b.Limits, m.taken(b.name))
+	for _, name := range names {
+		if slices.Contains(disabled, name) {
+			m.Fatalf("%v got the slot %q of %s, want none of the disabled %q", r, name, b.name, disabled)
+		}
+		if len(listed) > 0 && !slices.Contains(listed, name) {
+			m.Fatalf("%v got the slot %q of %s, want one of %q", r, name, b.name, listed)
+		}
+	}
+	for _, other := range m.taken(b.name) {
+		otherHas := func(name string) bool { return slices.Contains(other.SlotNames, name) }
+		if slices.ContainsFunc(names, otherHas) || other.Slots.Overlaps(p.Slots) {
+			m.Fatalf("%v got %+v, want none of the slots of %+v", r, p, other)
+		}
 	}
 }
 
-// checkNobodyIsOvertaken checks that no older waiter needs only semaphores that r was granted. One that supersedes holders is passed
-// over while they stop. Between tenants, only a promoted waiter counts as older.
-func (m *model) checkNobodyIsOvertaken(r *order) {
+// checkNobodyIsOvertaken checks that no older waiter needs only semaphores that r was granted.
+func (m *model) checkNobodyIsOvertaken(r *modelRequest) {
 	for _, older := range m.waiting {
-		contained := !m.any(older, func(_ Want, b *book) bool {
-			otherTenant := b.ShareBy != "" && older.tenant() != r.tenant()
-			return !r.wants(b.name) || otherTenant && (older.promotedAt == 0 || !m.orderly() || m.mayWaitForOwnLimit(b, older))
-		})
-		if contained && older.rank() < r.rank() && !older.SupersedeHolders && older != m.arriving {
+		if older.rank() >= r.rank() || older == m.arriving {
+			continue
+		}
+		if older.SupersedeHolders { // It is passed over while the holders stop.
+			continue
+		}
+		if !m.anySemaphore(older, func(_ Want, b *book) bool { return m.mayPass(b, r, older) }) {
 			m.Fatalf("%v overtook %v, which needs nothing else", r, older)
 		}
 	}
 }
 
+// mayPass reports whether b, one of the semaphores of an older waiter, is a reason to serve r first.
+func (m *model) mayPass(b *book, r, older *modelRequest) bool {
+	if !r.wants(b.name) {
+		return true
+	}
+	if b.ShareBy == "" || older.tenant() == r.tenant() {
+		return false
+	}
+	// Between tenants, only a promoted waiter counts as older.
+	return older.promotedAt == 0 || !m.orderly() || m.mayWaitForOwnLimit(b, older)
+}
+
 // mayWaitForOwnLimit reports whether the cap or a budget of its tenant may hold a request back.
-func (m *model) mayWaitForOwnLimit(b *book, r *order) bool {
+func (m *model) mayWaitForOwnLimit(b *book, r *modelRequest) bool {
 	_, room := m.room(b, r.tenant())
-	_, unpaid := b.unpaid(r, m.now, true)
+	_, unpaid := b.blockedByBudgetOrBackoff(r, m.now, true)
 	return unpaid || room < r.Wants[0].Permits
 }
 
-// checkNothingIdles checks that the oldest waiter does not fit, and that in each queue somebody who may be first does not.
+// checkNothingIdles checks that the oldest waiter does not fit, and that in each queue somebody who may be first does
+// not.
 func (m *model) checkNothingIdles() {
 	if r := m.oldest(); r != nil && m.fits(r) {
 		m.Fatalf("the oldest waiter fits: %v", r)
 	}
-	if i := slices.IndexFunc(m.waiting, m.hopeless); i >= 0 {
+	if i := slices.IndexFunc(m.waiting, m.unservable); i >= 0 {
 		m.Fatalf("%v waits in vain", m.waiting[i])
 	}
+	mayBeBlocked := func(r *modelRequest) bool { return len(r.Wants) > 1 || !m.fits(r) }
 	for _, b := range m.books {
-		if heads := m.heads(b); len(heads) > 0 && !slices.ContainsFunc(heads, func(r *order) bool { return len(r.Wants) > 1 || !m.fits(r) }) {
+		heads := m.heads(b)
+		if len(heads) > 0 && !slices.ContainsFunc(heads, mayBeBlocked) {
 			m.Fatalf("%s idles, and whoever is first fits: %v", b.name, heads)
 		}
 	}
 }
 
 // heads returns the first waiter of a semaphore, or that of each share which is not at a limit of its own.
-func (m *model) heads(b *book) (heads []*order) {
+func (m *model) heads(b *book) (heads []*modelRequest) {
 	seen := map[string]bool{}
 	for _, r := range m.waiting {
 		switch {
 		case !r.wants(b.name) || seen[r.tenant()]:
 		case b.ShareBy == "":
-			return []*order{r}
+			return []*modelRequest{r}
 		default:
 			seen[r.tenant()] = true
 			_, room := m.room(b, r.tenant())
-			if unpaid, _ := b.unpaid(r, m.now, true); b.observes(r) || room >= r.Wants[0].Permits && !unpaid {
+			unpaid, _ := b.blockedByBudgetOrBackoff(r, m.now, true)
+			withinOwnLimits := room >= r.Wants[0].Permits && !unpaid
+			if withinOwnLimits || b.observes(r) {
 				heads = append(heads, r)
 			}
 		}
@@ -501,8 +594,14 @@ func (m *model) checkStatus(b *book, sem Semaphore) {
 		taken[p.Share] += p.Weight
 	}
 	free, _ := m.room(b, "")
-	if s.InUse+s.Cooling != b.Limit-free || s.Available+s.Disabled-s.OverCommitted != free || sem.Definition.Paused != b.Paused {
-		m.Fatalf("%s shows %+v of %+v, but the tenants have %v of %+v", b.name, s, sem.Definition, taken, b.Definition)
+	if s.InUse+s.Cooling != b.Limit-free {
+		m.Fatalf("%s shows %+v, want %d permits in use or cooling: the tenants have %v", b.name, s, b.Limit-free, taken)
+	}
+	if s.Available+s.Disabled-s.OverCommitted != free {
+		m.Fatalf("%s shows %+v, want %d free permits of %+v", b.name, s, free, b.Definition)
+	}
+	if sem.Definition.Paused != b.Paused {
+		m.Fatalf("%s shows Paused as %v, want %v", b.name, sem.Definition.Paused, b.Paused)
 	}
 	if s.Backoff < b.backoffUntil.least-m.now || s.Backoff > max(0, b.backoffUntil.most-m.now) {
 		m.Fatalf("%s shows a backoff of %v, but it ends at %+v", b.name, s.Backoff, b.backoffUntil)
@@ -519,15 +618,17 @@ func (m *model) checkStatus(b *book, sem Semaphore) {
 	}
 }
 
+// checkBalances compares the balances that the state shows with the books, and narrows the books down to them.
 func (m *model) checkBalances(b *book, tenant string, shown []BudgetStatus) {
 	for _, status := range shown {
-		if a := b.accounts[accountName{tenant, status.Name}]; a == nil || !a.observe(status) {
+		a := b.accounts[accountName{tenant, status.Name}]
+		if a == nil || !a.narrowTo(status) {
 			m.Fatalf("%s shows %+v for the tenant %q, but the books have %+v", b.name, status, tenant, a)
 		}
 	}
 }
 
-// printLog is for a failed test.
+// printLog logs the last operations, for a test that has failed.
 func (m *model) printLog() {
 	const lines = 40
 	m.Logf("the last operations:\n%s", strings.Join(m.log[max(0, len(m.log)-lines):], "\n"))

@@ -13,7 +13,7 @@ import (
 var bookkeeping = map[string][]string{
 	".": {
 		"markPending", "markAllPending", "updateReservations", "reviseReservations", "updateCandidate", "updateBundle", "updateShareCandidates",
-		"wakeSparing", "chooseShareOrder", "change", "changeUsage", "changeSemaphore", "Redefine",
+		"wakeSparing", "chooseShareOrder", "markLeaseDirty", "markUsageDirty", "markSemaphoreDirty", "Redefine",
 		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveForPromoted", "requeue",
 		"addTopUpKey", "trimTopUpKeys", "dropTopUpKey", "dropAllTopUpKeys",
 		"startCauseChecks", "stopCauseChecks", "checkDueCauses",
@@ -119,7 +119,7 @@ var planted = []struct {
 		"a resize wakes no waiter", "definition.go",
 		"s.reviseBudgets(sem,",
 		"grown := old; grown.Limit = d.Limit\n" +
-			"if MUTANT && d.Limit > old.Limit && definition.Equal(grown, &d) { s.changeSemaphore(sem); return }; s.reviseBudgets(sem,",
+			"if MUTANT && d.Limit > old.Limit && definition.Equal(grown, &d) { s.markSemaphoreDirty(sem); return }; s.reviseBudgets(sem,",
 		[]suite{{Dir: ".", Run: "EveryFeature"}},
 	},
 	{
@@ -153,7 +153,7 @@ var planted = []struct {
 	},
 	{
 		"withheld: a lease stays withheld after the rest", "repetition.go",
-		"stateHeld && s.resting() > 0", "stateHeld && (MUTANT || s.resting() > 0)", suitesOfWithholding,
+		"stateHeld && s.restRemaining() > 0", "stateHeld && (MUTANT || s.restRemaining() > 0)", suitesOfWithholding,
 	},
 	{
 		"withheld: a renewal confirms nothing", "lease.go",
@@ -169,7 +169,7 @@ var planted = []struct {
 	},
 	{
 		"withheld: a resent call waits for its own lease", "repetition.go",
-		"e.Withheld && a.ID != r.caller {", "e.Withheld && (MUTANT || a.ID != r.caller) {", suitesOfWithholding,
+		"e.Withheld && a.ID != r.latestAcquireID {", "e.Withheld && (MUTANT || a.ID != r.latestAcquireID) {", suitesOfWithholding,
 	},
 	{
 		"withheld: a grant that nobody heard of stays", "repetition.go",
@@ -237,7 +237,7 @@ var planted = []struct {
 	},
 	{
 		"a grant that ended unseen keeps its key", "lease.go",
-		"undelivered := r.cutOff", "undelivered := !MUTANT && r.cutOff", suitesOfCalls,
+		"undelivered := r.releasedByConnection", "undelivered := !MUTANT && r.releasedByConnection", suitesOfCalls,
 	},
 	{
 		"the next leader forgets that a lease was heard of", "load.go",
@@ -257,7 +257,7 @@ var planted = []struct {
 	},
 	{
 		"hanging up on a later attempt undoes the lease of an earlier one", "request.go",
-		"&& keep && r.lease.Attach > 1", "&& !MUTANT && keep && r.lease.Attach > 1", suitesOfCalls,
+		"&& keepPlace && r.lease.Attach > 1", "&& !MUTANT && keepPlace && r.lease.Attach > 1", suitesOfCalls,
 	},
 	{
 		"a takeover lowers the tombstone of a cancel", "call.go",

@@ -70,8 +70,15 @@ func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
 		if refused == 0 || refused == calls {
 			t.Fatalf("%s: the twin refused %d of %d calls, so the test shows little", definition, refused, calls)
 		}
-		if observing.paid != twin.paid || observing.paid+observing.unpaid != demand || twin.unpaid != 0 {
-			t.Errorf("%s: of %d tokens, %d count as paid and %d as unpaid; the twin has %d and %d", definition, demand, observing.paid, observing.unpaid, twin.paid, twin.unpaid)
+		if observing.paid != twin.paid {
+			t.Errorf("%s: %d tokens count as paid, want %d as for the twin", definition, observing.paid, twin.paid)
+		}
+		if observing.paid+observing.unpaid != demand {
+			t.Errorf("%s: %d tokens count as paid and %d as unpaid, want %d in all",
+				definition, observing.paid, observing.unpaid, demand)
+		}
+		if twin.unpaid != 0 {
+			t.Errorf("%s: the twin has %d unpaid tokens, want none", definition, twin.unpaid)
 		}
 		if !strings.Contains(definition, "share_by") {
 			clear(byTenant)
@@ -130,8 +137,11 @@ func TestUnpaidCostCountsALateReportAndIsNeverRefunded(t *testing.T) {
 		"c: acquire api cost=20", "cancel c",
 		"d: acquire api cost=100", "after 31s", "release d used=300")
 	sem, _ := w.Semaphore(w.now, "api")
-	if left := sem.Status.Detail.Budgets; w.paid != 8 || w.unpaid != 301 || left[0].Balance != 2 || left[1].Balance != 2 {
-		t.Errorf("%d tokens count as paid and %d as unpaid, and the budgets are %+v", w.paid, w.unpaid, left)
+	if w.paid != 8 || w.unpaid != 301 {
+		t.Errorf("%d tokens count as paid and %d as unpaid, want 8 and 301", w.paid, w.unpaid)
+	}
+	if left := sem.Status.Detail.Budgets; left[0].Balance != 2 || left[1].Balance != 2 {
+		t.Errorf("the budgets are %+v, want a balance of 2 in both", left)
 	}
 }
 

@@ -14,14 +14,17 @@ import (
 
 // Requests.
 
-func (g *generator) drawOrder() *order {
-	n, tenant := g.random.IntN, pick(g.random, tenantNames...)
-	r := g.newOrder(tenant, pick[int64](g.random, 0, 1, 3, 5, 7, 9))
-	for _, i := range g.random.Perm(len(g.names))[:1+n(7)/3] {
-		r.Wants = append(r.Wants, Want{Semaphore: g.names[i], Permits: 1 + n(5)/3})
+// drawRequest returns a random request, with some of the features that this run has.
+func (g *generator) drawRequest() *modelRequest {
+	tenant := pick(g.random, tenantNames...)
+	r := g.newRequest(tenant, pick[int64](g.random, 0, 1, 3, 5, 7, 9))
+	shuffled := g.random.Perm(len(g.names))
+	count := pick(g.random, 1, 1, 1, 2, 2, 2, 3)
+	for _, i := range shuffled[:count] {
+		r.Wants = append(r.Wants, Want{Semaphore: g.names[i], Permits: pick(g.random, 1, 1, 1, 2, 2)})
 	}
 	if g.draws("short waits", 2) {
-		r.Wait = time.Duration(n(4)) * time.Second
+		r.Wait = time.Duration(g.random.IntN(4)) * time.Second
 	}
 	if g.draws("keys", 2) {
 		r.Key = r.ID
@@ -41,20 +44,25 @@ func (g *generator) drawOrder() *order {
 	case g.draws("consume", 5):
 		r.Consume = true
 	case g.draws("all_free", 10):
-		r.Wants, r.Wait, r.AllFree = []Want{{Semaphore: r.Wants[0].Semaphore}}, 0, true
+		r.AllFree = true
+		r.Wants = []Want{{Semaphore: r.Wants[0].Semaphore}}
+		r.Wait = 0
 	case r.Wait > 0 && g.draws("groups", 4):
-		r.Supersede, r.SupersedeHolders, r.Revocable = "main", g.random.oneIn(2), g.random.oneIn(2)
+		r.Supersede = "main"
+		r.SupersedeHolders = g.random.oneIn(2)
+		r.Revocable = g.random.oneIn(2)
 	}
-	if !g.any(r, func(w Want, _ *book) bool { return isTemplateName(w.Semaphore) }) {
+	if !g.anySemaphore(r, func(w Want, _ *book) bool { return isTemplateName(w.Semaphore) }) {
 		r.Limit = limitOnUse
 	}
 	return r
 }
 
-// newOrder returns a request that lacks its Wants. Each has an arrival of its own, which it keeps when it is repeated.
-func (g *generator) newOrder(tenant string, cost int64) *order {
-	g.pass(1)
-	return &order{Acquire: Acquire{
+// newRequest returns a request that lacks its Wants. Each has an arrival of its own, which it keeps when it is
+// repeated.
+func (g *generator) newRequest(tenant string, cost int64) *modelRequest {
+	g.passTime(1)
+	return &modelRequest{Acquire: Acquire{
 		ID: g.newID(), Wait: WaitMax, Arrival: g.now, Told: Never, Cost: tokens(cost),
 		Holder: Holder{Principal: tenant}, Attributes: map[string]string{"tenant": tenant},
 	}}
@@ -62,17 +70,19 @@ func (g *generator) newOrder(tenant string, cost int64) *order {
 
 func (g *generator) acquire() {
 	if len(g.waiting) < 25 {
-		g.acquireOrder(g.drawOrder())
+		g.sendAcquire(g.drawRequest())
 	}
 }
 
-func (g *generator) acquireOrder(r *order) {
-	g.note("acquire %v", r)
-	if g.enqueue(r); g.now < g.sweepUntil {
+// sendAcquire puts a request in the model's queue, sends it to the state, and checks the answers.
+func (g *generator) sendAcquire(r *modelRequest) {
+	g.logStep("acquire %v", r)
+	g.enqueue(r)
+	if g.now < g.sweepUntil {
 		g.arriving = r
 	}
 	g.state.Acquire(g.now, r.Acquire)
-	g.hear()
+	g.drainEvents()
 	g.arriving = nil
 }
 
@@ -81,20 +91,22 @@ func (g *generator) comeBack() {
 	if len(g.away) == 0 {
 		return
 	}
-	g.pass(1)
+	g.passTime(1)
 	r := g.away[0]
-	if g.away = g.away[1:]; r.Key != "" {
+	g.away = g.away[1:]
+	if r.Key != "" {
 		g.nextAttempt(r)
 	}
 	if r.promotedAt > 0 && (g.now >= r.promotedAt+PlaceValid || r.Supersede != "") {
 		return // The model does not know whether the promotion has lapsed, or was superseded meanwhile.
 	}
-	g.acquireOrder(r)
+	g.sendAcquire(r)
 }
 
 // nextAttempt prepares a request with a key for being made again.
-func (g *generator) nextAttempt(r *order) {
-	if r.ID = g.newID(); r.Call.ID != "" {
+func (g *generator) nextAttempt(r *modelRequest) {
+	r.ID = g.newID()
+	if r.Call.ID != "" {
 		r.Call.Attempt++
 	}
 }
@@ -102,18 +114,18 @@ func (g *generator) nextAttempt(r *order) {
 // repeat makes a request that waits or holds again, with its key. The earlier attempt of a call then arrives once more.
 func (g *generator) repeat() {
 	var earlier Acquire
-	if l := g.drawLease(); l != nil && l.order.Key != "" && g.random.oneIn(2) {
+	if l := g.drawLease(); l != nil && l.request.Key != "" && g.random.oneIn(2) {
 		if g.withholds(l) {
-			g.repeatInVain(l)
+			g.repeatWithheld(l)
 			return
 		}
-		earlier = l.order.Acquire
-		g.nextAttempt(l.order)
-		g.note("repeat %s as %s", l.ID, l.order.ID)
-		g.state.Acquire(g.now, l.order.Acquire)
-		l.heard = l.heard || earlier.Call.ID == ""
-		g.hear()
-	} else if i := slices.IndexFunc(g.waiting, func(r *order) bool { return r.Key != "" }); i >= 0 {
+		earlier = l.request.Acquire
+		g.nextAttempt(l.request)
+		g.logStep("repeat %s as %s", l.ID, l.request.ID)
+		g.state.Acquire(g.now, l.request.Acquire)
+		l.mayBeInUse = l.mayBeInUse || earlier.Call.ID == ""
+		g.drainEvents()
+	} else if i := slices.IndexFunc(g.waiting, func(r *modelRequest) bool { return r.Key != "" }); i >= 0 {
 		r := g.waiting[i]
 		for _, w := range r.Wants {
 			g.catchUp(g.books[w.Semaphore])
@@ -123,42 +135,42 @@ func (g *generator) repeat() {
 		}
 		earlier = r.Acquire
 		g.nextAttempt(r)
-		g.acquireOrder(r)
+		g.sendAcquire(r)
 	}
 	g.arriveLate(earlier)
 }
 
-// repeatInVain repeats a lease that is withheld, which must change nothing.
-func (g *generator) repeatInVain(l *holding) {
-	again := *l.order
+// repeatWithheld repeats a lease that is withheld, which must change nothing.
+func (g *generator) repeatWithheld(l *modelLease) {
+	again := *l.request
 	if again.AllFree { // It would be refused, and the model knows only refusals of requests in the queue.
 		return
 	}
 	g.nextAttempt(&again)
 	again.Wait = WaitMax
-	g.note("repeat %s in vain as %s", l.ID, again.ID)
+	g.logStep("repeat %s in vain as %s", l.ID, again.ID)
 	before, _ := g.state.HeldLease(l.ID)
 	g.state.Acquire(g.now, again.Acquire)
 	if after, held := g.state.HeldLease(l.ID); held && !cmp.Equal(before, after) {
 		g.Fatalf("a repetition in a rest changed the lease: %s", cmp.Diff(before, after))
 	}
-	g.hear()
+	g.drainEvents()
 }
 
 // takeOver has an exclusive call take over a lease that does not keep its key from others.
 func (g *generator) takeOver() {
 	l := g.drawLease()
-	if l == nil || l.order.Key == "" || l.order.ExclusiveKey || l.Revoked || g.withholds(l) {
+	if l == nil || l.request.Key == "" || l.request.ExclusiveKey || l.Revoked || g.withholds(l) {
 		return
 	}
-	l.order.ID = g.newID()
-	l.order.Call = Call{ID: "call of " + l.order.ID, Attempt: 1}
-	l.order.ExclusiveKey = true
-	l.heard = true
+	l.request.ID = g.newID()
+	l.request.Call = Call{ID: "call of " + l.request.ID, Attempt: 1}
+	l.request.ExclusiveKey = true
+	l.mayBeInUse = true
 	l.takenOver = true
-	g.note("%s takes %s over", l.order.ID, l.ID)
-	g.state.Acquire(g.now, l.order.Acquire)
-	g.hear()
+	g.logStep("%s takes %s over", l.request.ID, l.ID)
+	g.state.Acquire(g.now, l.request.Acquire)
+	g.drainEvents()
 }
 
 // checkOlderThan compares the search for old leases with a filter of all leases.
@@ -181,54 +193,71 @@ func (g *generator) arriveLate(a Acquire) {
 		return
 	}
 	a.ID = g.newID()
-	g.note("attempt %+v arrives late as %s", a.Call, a.ID)
+	g.logStep("attempt %+v arrives late as %s", a.Call, a.ID)
 	g.state.Acquire(g.now, a)
 }
 
-// cancel ends a wait, or gives back a lease as if its client had never heard of it.
+// cancel ends a wait, or gives back a lease as if its client had never received it.
 func (g *generator) cancel() {
-	if l := g.drawLease(); l != nil && g.random.oneIn(3) {
-		if !l.heard {
-			g.correct(l, nil, true)
-			l.undone = l.order.Call.ID != ""
-		}
-		g.cancelOrder(l.order)
-		l.cancelledCall = l.order.Call.ID
-		if g.hear(); !l.heard && g.held[l.ID] != nil {
-			g.Fatalf("%s outlasts a cancel, although nobody has heard of it", l.ID)
-		}
+	l := g.drawLease()
+	if l != nil && g.random.oneIn(3) {
+		g.cancelLease(l)
 	} else if len(g.waiting) > 3 {
-		r := g.dequeue(pick(g.random, g.waiting...).ID)
-		if !g.draws("revoked waiters", 2) {
-			g.cancelOrder(r)
-			return
-		}
-		g.note("revoke %s", r.ID)
-		_, err := g.state.Revoke(g.now, "", r.ID, "")
-		g.succeeded(err)
+		g.cancelWaiter()
 	}
 }
 
-func (g *generator) cancelOrder(r *order) {
-	if g.note("cancel %s", r.ID); r.Call.ID == "" {
+// cancelLease cancels the call that was granted l. That refunds and ends the lease, unless somebody may be using it.
+func (g *generator) cancelLease(l *modelLease) {
+	if !l.mayBeInUse {
+		g.correct(l, nil, true)
+		l.undone = l.request.Call.ID != ""
+	}
+	g.sendCancel(l.request)
+	l.cancelledCall = l.request.Call.ID
+	g.drainEvents()
+	if !l.mayBeInUse && g.held[l.ID] != nil {
+		g.Fatalf("%s outlasts a cancel, although nobody has received it", l.ID)
+	}
+}
+
+// cancelWaiter has a random waiter cancelled by its client, or revoked by an operator.
+func (g *generator) cancelWaiter() {
+	r := g.dequeue(pick(g.random, g.waiting...).ID)
+	if !g.draws("revoked waiters", 2) {
+		g.sendCancel(r)
+		return
+	}
+	g.logStep("revoke %s", r.ID)
+	_, err := g.state.Revoke(g.now, "", r.ID, "")
+	g.succeeded(err)
+}
+
+// sendCancel cancels a request. If it names a Call, its cancelled attempt then arrives, sometimes at a new leader.
+func (g *generator) sendCancel(r *modelRequest) {
+	g.logStep("cancel %s", r.ID)
+	if r.Call.ID == "" {
 		g.state.Cancel(g.now, r.ID, false)
 		return
 	}
 	g.succeeded(g.state.CancelCall(g.now, r.Holder, r.Key, r.Call.ID))
-	if g.hear(); g.random.oneIn(8) {
+	g.drainEvents()
+	if g.random.oneIn(8) {
 		g.failOver()
 	}
 	g.arriveLate(r.Acquire)
 }
 
+// goAway has the client of a random waiter lose its replica, or hang up.
 func (g *generator) goAway() {
 	if len(g.waiting) == 0 {
 		return
 	}
 	r := g.dequeue(pick(g.random, g.waiting...).ID)
-	g.note("%s goes away", r.ID)
+	g.logStep("%s goes away", r.ID)
 	g.reserveIfPromoted(r)
-	if g.away = append(g.away, r); g.random.oneIn(2) {
+	g.away = append(g.away, r)
+	if g.random.oneIn(2) {
 		g.state.Away(g.now, r.ID)
 	} else {
 		g.state.Cancel(g.now, r.ID, true)
@@ -237,12 +266,14 @@ func (g *generator) goAway() {
 
 // Leases.
 
-func (g *generator) correct(l *holding, used map[string]int64, sure bool) {
+// correct enters a lease's usage in the books of all its semaphores. See book.correct.
+func (g *generator) correct(l *modelLease, used map[string]int64, sure bool) {
 	for _, p := range l.Permits {
 		g.books[p.Semaphore].correct(l, p.Cost, used, sure)
 	}
 }
 
+// release releases a random lease once or twice, sometimes with a report of usage or a backoff.
 func (g *generator) release() {
 	l := g.drawLease()
 	if l == nil {
@@ -258,20 +289,22 @@ func (g *generator) release() {
 		for _, p := range l.Permits {
 			b := g.books[p.Semaphore]
 			until := g.now + min(u.Backoff, b.BackoffMax())
-			b.backoffUntil = bounds[time.Duration]{max(b.backoffUntil.least, until), max(b.backoffUntil.most, until)}
+			b.backoffUntil.least = max(b.backoffUntil.least, until)
+			b.backoffUntil.most = max(b.backoffUntil.most, until)
 		}
 	}
 	u.Unfinished = g.draws("unfinished jobs", 4)
-	g.note("release %s %+v", l.ID, u)
-	for range 1 + g.random.IntN(2) { // it counts once
+	g.logStep("release %s %+v", l.ID, u)
+	for range 1 + g.random.IntN(2) { // A second release must change nothing.
 		_, err := g.state.ReleaseWith(g.now, Ref{ID: l.ID}, 0, u)
 		g.succeeded(err)
-		if g.hear(); g.draws("failovers within a release", 40) {
+		g.drainEvents()
+		if g.draws("failovers within a release", 40) {
 			g.failOver()
 		}
 	}
 	if u.Unfinished {
-		g.arriveLate(l.order.Acquire)
+		g.arriveLate(l.request.Acquire)
 	}
 }
 
@@ -281,7 +314,7 @@ func (g *generator) shrink() {
 	if l == nil || len(l.Permits) > 1 || l.Permits[0].Weight == 1 {
 		return
 	}
-	g.note("shrink %s", l.ID)
+	g.logStep("shrink %s", l.ID)
 	_, err := g.state.Release(g.now, Ref{ID: l.ID}, 1)
 	g.succeeded(err)
 	kept, rest := l.Permits[0], l.Permits[0]
@@ -292,6 +325,7 @@ func (g *generator) shrink() {
 	g.free(l, rest)
 }
 
+// alterLease renews, attaches, revokes, breaks or disconnects a random lease.
 func (g *generator) alterLease() {
 	l := g.drawLease()
 	if l == nil {
@@ -299,17 +333,18 @@ func (g *generator) alterLease() {
 	}
 	var err error
 	ref, verb := Ref{ID: l.ID}, pick(g.random, "renew", "attach", "revoke", "break", "disconnect")
-	switch g.note("%s %s", verb, l.ID); verb {
+	g.logStep("%s %s", verb, l.ID)
+	switch verb {
 	case "renew":
 		_, err = g.state.Renew(g.now, ref, pick(g.random, 0, 3*time.Second))
 		l.confirmed = l.confirmed || err == nil
 	case "attach":
-		if l.cancelledCall != "" && l.cancelledCall == l.order.Call.ID {
+		if l.cancelledCall != "" && l.cancelledCall == l.request.Call.ID {
 			return // A call that was cancelled makes no further attempt.
 		}
-		ref.Call = l.order.Call
+		ref.Call = l.request.Call
 		_, err = g.state.Attach(g.now, ref)
-		l.heard = true
+		l.mayBeInUse = true
 		l.confirmed = l.confirmed || err == nil
 	case "revoke":
 		_, err = g.state.Revoke(g.now, "", l.ID, "")
@@ -329,8 +364,9 @@ func (g *generator) reportLate() {
 		return
 	}
 	l, used := g.ended[len(g.ended)-1], tokens(pick[int64](g.random, 0, 12))
-	if g.ended = g.ended[:len(g.ended)-1]; g.held[l.ID] == nil {
-		g.note("late report of %s: %v", l.ID, used)
+	g.ended = g.ended[:len(g.ended)-1]
+	if g.held[l.ID] == nil {
+		g.logStep("late report of %s: %v", l.ID, used)
 		g.correct(l, used, false)
 		_, err := g.state.ReleaseWith(g.now, Ref{ID: l.ID}, 0, Usage{Used: used})
 		g.succeeded(err, ErrBroken, ErrExpired, ErrUnknownLease)
@@ -339,27 +375,30 @@ func (g *generator) reportLate() {
 
 // Operators, clocks and leaders.
 
+// wait lets up to 5 s pass.
 func (g *generator) wait() {
-	g.pass(time.Duration(g.random.IntN(pick(g.random, 3, 1500, 1500, 5000))) * time.Millisecond)
+	g.passTime(time.Duration(g.random.IntN(pick(g.random, 3, 1500, 1500, 5000))) * time.Millisecond)
 }
 
 // idle lets over an hour pass in which nobody waits, so that unused semaphores and full balances are dropped.
 func (g *generator) idle() {
-	g.note("idle")
+	g.logStep("idle")
 	for len(g.waiting) > 0 {
 		g.state.Cancel(g.now, g.dequeue(g.waiting[0].ID).ID, false)
-		g.hear()
+		g.drainEvents()
 	}
 	g.away = nil
-	g.pass(UnusedKept + time.Minute)
+	g.passTime(UnusedKept + time.Minute)
 }
 
 func (g *generator) inspect() { g.inspectBook(g.drawBook()) }
 
+// inspectBook compares the status of a semaphore with its book. Only an idle one that is not declared may be unknown.
 func (g *generator) inspectBook(b *book) {
-	g.note("inspect %s", b.name)
+	g.logStep("inspect %s", b.name)
 	sem, err := g.state.Semaphore(g.now, b.name)
-	if g.hear(); g.succeeded(err, ErrUnknownSemaphore) {
+	g.drainEvents()
+	if g.succeeded(err, ErrUnknownSemaphore) {
 		g.checkStatus(b, sem)
 	} else if b.declared || len(g.taken(b.name)) > 0 {
 		g.Fatal(err)
@@ -368,16 +407,19 @@ func (g *generator) inspectBook(b *book) {
 
 // refill fills budgets of a name or of its template.
 func (g *generator) refill() {
-	b, which := g.drawBook(), Refill{Budget: pick(g.random, "", "", "tokens", "own"), Share: pick(g.random, "", "", "1")}
+	b := g.drawBook()
+	which := Refill{Budget: pick(g.random, "", "", "tokens", "own"), Share: pick(g.random, "", "", "1")}
 	g.catchUp(b)
 	filled, ahead := []*book{b}, g.state.CalendarAhead(g.now) > 0
 	var err error
 	if pattern := g.templateOf(b.name); pattern != "" && g.random.oneIn(2) {
-		g.note("refill %s %+v", pattern, which)
-		filled = slices.DeleteFunc(slices.Collect(maps.Values(g.books)), func(b *book) bool { return b.declared || g.templateOf(b.name) != pattern })
+		g.logStep("refill %s %+v", pattern, which)
+		filled = slices.DeleteFunc(slices.Collect(maps.Values(g.books)), func(b *book) bool {
+			return b.declared || g.templateOf(b.name) != pattern
+		})
 		_, err = g.state.RefillTemplate(g.now, pattern, which)
 	} else {
-		g.note("refill %s %+v", b.name, which)
+		g.logStep("refill %s %+v", b.name, which)
 		_, err = g.state.Refill(g.now, b.name, which)
 	}
 	if !g.succeeded(err, ErrInvalid, ErrUnknownSemaphore, ErrTooMany) {
@@ -388,7 +430,9 @@ func (g *generator) refill() {
 	}
 	for _, b := range filled {
 		for name, a := range b.accounts {
-			if (which.Budget == "" || which.Budget == name.budget) && (which.Share == "" || which.Share == name.tenant) {
+			budgetMatches := which.Budget == "" || which.Budget == name.budget
+			shareMatches := which.Share == "" || which.Share == name.tenant
+			if budgetMatches && shareMatches {
 				a.fill()
 			}
 		}
@@ -398,26 +442,33 @@ func (g *generator) refill() {
 // topUp adds to a balance, or takes a top-up back.
 func (g *generator) topUp() {
 	b := g.drawBook()
-	name := pick(g.random, accountName{"", "tokens"}, accountName{"", "second"}, accountName{pick(g.random, tenantNames...), "own"})
+	own := accountName{tenant: pick(g.random, tenantNames...), budget: "own"}
+	name := pick(g.random, accountName{budget: "tokens"}, accountName{budget: "second"}, own)
 	t := TopUp{Budget: name.budget, Share: name.tenant, Amount: pick[int64](g.random, 1, 8, 100, -5, -100)}
 	g.catchUp(b)
-	g.note("top up %s %+v", b.name, t)
+	g.logStep("top up %s %+v", b.name, t)
 	result, err := g.state.TopUp(g.now, b.name, t)
 	a := b.accounts[name]
 	if !g.succeeded(err, ErrInvalid, ErrUnknownSemaphore, ErrTooMany) {
-		if errors.Is(err, ErrInvalid) && a != nil && (t.Amount > 0 || a.Window != "") {
+		valid := a != nil && (t.Amount > 0 || a.isQuota()) // Only a quota's top-up can be taken back.
+		if valid && errors.Is(err, ErrInvalid) {
 			g.Fatalf("got %v, want a top-up of %+v", err, a)
 		}
 		return
 	}
-	if !a.topUp(t.Amount, result.Added) || !a.observe(result.Status) {
-		g.Fatalf("the top-up gives %+v, but the books have %+v", result, a)
+	addedIsAllowed := a.topUp(t.Amount, result.Added)
+	if !addedIsAllowed {
+		g.Fatalf("the top-up of %d adds %d, but the books have %+v", t.Amount, result.Added, a)
+	}
+	balanceIsAllowed := a.narrowTo(result.Status)
+	if !balanceIsAllowed {
+		g.Fatalf("the top-up leaves %+v, but the books have %+v", result.Status, a)
 	}
 }
 
 // promote puts a waiter first.
 func (g *generator) promote() {
-	g.pass(1)
+	g.passTime(1)
 	if len(g.waiting) == 0 {
 		return
 	}
@@ -428,72 +479,79 @@ func (g *generator) promote() {
 	if g.dequeue(r.ID) == nil {
 		return
 	}
-	g.note("promote %s", r.ID)
+	g.logStep("promote %s", r.ID)
 	r.promotedAt = g.now
 	g.enqueue(r)
 	_, _, err := g.state.Promote(g.now, r.Wants[0].Semaphore, r.ID)
 	g.succeeded(err)
 }
 
-// rewindCalendar brings the windows of all quotas back from the future. What a quota has then depends on the window in which it was
-// last used.
+// rewindCalendar brings the windows of all quotas back from the future. What a quota has then depends on the window in
+// which it was last used.
 func (g *generator) rewindCalendar() {
 	g.date = int64((g.now + g.wallOffset) / time.Second)
 	for _, b := range g.books {
 		for _, a := range b.accounts {
-			if a.openWindow(g.date); a.Window != "" {
-				a.forget()
+			a.openWindow(g.date)
+			if a.isQuota() {
+				a.markUnknown()
 			}
 		}
 	}
 }
 
+// setClock has the wall clock jump forwards or back.
 func (g *generator) setClock() {
 	jump := pick(g.random, 20*time.Minute, time.Hour, 24*time.Hour, -20*time.Minute, -2*time.Hour)
-	g.note("the wall clock jumps by %v", jump)
+	g.logStep("the wall clock jumps by %v", jump)
 	g.wallOffset += jump
-	g.tellTime()
+	g.syncWallClock()
 }
 
-func (g *generator) tellTime() {
+// syncWallClock passes the model's wall clock to the books and to the state.
+func (g *generator) syncWallClock() {
 	g.advance(g.now)
 	g.state.SetTime(g.now, time.Unix(0, int64(g.now+g.wallOffset)))
 }
 
+// rest stops all grants for 3 s, and sometimes ends that early.
 func (g *generator) rest() {
-	g.note("rest")
+	g.logStep("rest")
 	g.restUntil = g.now + 3*time.Second
 	g.state.Rest(g.restUntil)
-	if g.wait(); g.random.oneIn(2) {
+	g.wait()
+	if g.random.oneIn(2) {
 		g.restUntil = g.now
 		g.state.EndRest(g.now)
 	}
 }
 
+// loseData empties all budgets, as a leader does after a loss of data.
 func (g *generator) loseData() {
 	if !g.has("losses of data") {
 		return
 	}
-	g.note("data is lost")
+	g.logStep("data is lost")
 	g.state.EmptyBudgets()
 	g.lostData = true
 	for _, b := range g.books {
 		for _, a := range b.accounts {
-			// A rate keeps the debt of its last use, even if refills have paid that off: the lost grants may have spent them.
+			// A rate keeps the debt of its last use, even if refills have paid that off: the lost grants may have spent
+			// them.
 			a.balance = bounds[float64]{min(-a.debtMax(), a.balance.least), min(0, a.balance.most)}
-			a.raise = bounds[float64]{}
+			a.raise = exactly(0)
 		}
 	}
 }
 
 // failOver has a new leader load the records. Most waiters come back while it gathers them, and the others later.
 func (g *generator) failOver() {
-	g.pass(1)
-	g.note("failover")
+	g.passTime(1)
+	g.logStep("failover")
 	if g.random.oneIn(3) { // the old leader sends a client away first
 		g.state.Drain()
 		g.goAway()
-		g.hear()
+		g.drainEvents()
 	}
 	before, _, _ := g.state.Leases(g.now, "", "", 0, 0, 1000)
 	g.checkOlderThan(before)
@@ -506,21 +564,24 @@ func (g *generator) failOver() {
 	}
 	after, _, _ := g.state.Leases(g.now, "", "", 0, 0, 1000)
 	g.checkOlderThan(after)
-	if diff := cmp.Diff(before, after, cmpopts.IgnoreFields(Lease{}, "Report", "FirstID")); diff != "" && !g.has("long sweeps") {
+	diff := cmp.Diff(before, after, cmpopts.IgnoreFields(Lease{}, "Report", "FirstID"))
+	if diff != "" && !g.has("long sweeps") {
 		g.Fatalf("the next leader has other leases: %s", diff)
 	}
 	returning := g.waiting
-	g.waiting, g.restUntil, g.disorderUntil = nil, 0, max(g.disorderUntil, g.now+ReturnMax)
+	g.waiting = nil
+	g.restUntil = 0
+	g.disorderUntil = max(g.disorderUntil, g.now+ReturnMax)
 	g.state.Gather(true)
 	g.random.Shuffle(len(returning), func(i, j int) { returning[i], returning[j] = returning[j], returning[i] })
 	for _, r := range returning {
 		if g.draws("late returns", 8) {
 			g.away = append(g.away, r)
 		} else {
-			g.acquireOrder(r)
+			g.sendAcquire(r)
 		}
 	}
-	g.pass(time.Duration(g.random.IntN(150)) * time.Millisecond)
+	g.passTime(time.Duration(g.random.IntN(150)) * time.Millisecond)
 	g.state.Gather(false)
-	g.hear()
+	g.drainEvents()
 }

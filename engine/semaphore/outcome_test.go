@@ -81,7 +81,8 @@ func TestATenantAtItsOwnLimitLeavesTheCommonRateToOthers(t *testing.T) {
 		for i := range 20 {
 			w.submit(client{semaphores: []string{"api", fmt.Sprint("tenant/", i)}, cost: 1, hold: time.Hour}, 2)
 		}
-		if w.run(200 * time.Millisecond); len(w.grants) != 20 {
+		w.run(200 * time.Millisecond)
+		if len(w.grants) != 20 {
 			t.Errorf("%s: %d tenants were served, want all 20", name, len(w.grants))
 		}
 	}
@@ -128,13 +129,15 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 		var poll func()
 		poll = func() {
 			w.acquireThen(a, func(e Event) {
-				if granted = e.Granted != nil; e.Refused != nil {
+				granted = e.Granted != nil
+				if e.Refused != nil {
 					w.after(time.Second, poll)
 				}
 			})
 		}
 		poll()
-		if w.run(5 * time.Minute); !granted {
+		w.run(5 * time.Minute)
+		if !granted {
 			t.Errorf("%s: the request still waits, want it granted", name)
 		}
 	}
@@ -214,7 +217,8 @@ func TestLateTimersLoseNoTokens(t *testing.T) {
 			w.late = late
 			w.define("api", d)
 			w.start(c)
-			if w.run(time.Second); len(w.grants) < least {
+			w.run(time.Second)
+			if len(w.grants) < least {
 				t.Errorf("%d grants with timers that are %v late", len(w.grants), late)
 			}
 			w.checkRate(rate(1000, time.Second, 1+10), c)

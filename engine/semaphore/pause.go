@@ -92,7 +92,7 @@ func (s *State) inherited(sem *semaphore, t *Template) Definition {
 	default:
 		sem.ownPause = nil
 		s.indexException(sem)
-		s.changeSemaphore(sem)
+		s.markSemaphoreDirty(sem)
 	}
 	return d
 }

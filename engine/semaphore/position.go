@@ -8,15 +8,15 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// This file tells a caller where it stands, and decides no grant. A request with 200 waiters ahead hears that number,
+// This file sends a waiter its position, and decides no grant. A request with 200 waiters ahead gets that number,
 // why the first one waits, and an estimate. It hears again once the number has fallen to 180 or risen to 220: telling
 // everybody of each grant would cost a walk of the queue each time.
 
 const (
-	// tellEvery is how often the waiters are told their new positions.
-	tellEvery = time.Second
-	// retryMax bounds Refusal.RetryAfter for want of permits, since most leases are released before they end.
-	retryMax = 5 * time.Second
+	// positionInterval is how often the waiters are sent their new positions.
+	positionInterval = time.Second
+	// retryAfterMax bounds Refusal.RetryAfter for want of permits, since most leases are released before they end.
+	retryAfterMax = 5 * time.Second
 )
 
 // position is how many waiters are before a request: those of its own share, and those of all shares. Without shares
@@ -70,7 +70,7 @@ func (r *request) blockedAt() *semaphore {
 	return r.awaitedAsHead()
 }
 
-// obstacle says why r cannot have a semaphore now.
+// obstacle returns why r cannot have a semaphore now.
 func (s *State) obstacle(sem *semaphore, r *request) Obstacle {
 	if r.state == stateDeferred {
 		return Obstacle{Cause: CauseRevoking, Semaphore: sem.name, For: r.group.revokedUntil() - s.now}
@@ -100,7 +100,7 @@ func (s *State) obstacle(sem *semaphore, r *request) Obstacle {
 		}
 		o.Budget = short.Name()
 		o.For = min(ready-s.now, budget.PeriodMax)
-		o.Lost = sem.lost > 0 && short.Lost(s.now)
+		o.Lost = sem.dataLossUnix > 0 && short.Lost(s.now)
 	}
 	return o
 }
@@ -119,7 +119,7 @@ func (s *State) outlook(sem *semaphore, r *request, ahead int) (o Obstacle, e Es
 	if timed == 0 || sem.room(r) < (ahead+1)*r.permits(sem).Weight { // Otherwise no holder is in its way.
 		e = s.estimate(sem, r, ahead)
 	}
-	if e != (Estimate{}) || sem.timeDecides(o) || timed > retryMax {
+	if e != (Estimate{}) || sem.timeDecides(o) || timed > retryAfterMax {
 		e = Estimate{max(e.Expected, timed), max(e.Most, timed)}
 	}
 	return o, e, timed
@@ -130,23 +130,24 @@ func (sem *semaphore) timeDecides(o Obstacle) bool {
 	return o.Cause == CauseBudget || o.Cause == CauseBackoff || sem.cooling > 0 || sem.inUse == 0
 }
 
-func (s *State) tellPosition(r *request) {
+// emitPosition sends a waiter its position, its obstacle and an estimate of its wait.
+func (s *State) emitPosition(r *request) {
 	sem := r.blockedAt()
 	p := sem.positionOf(r)
-	r.waiter.told = p
+	r.waiter.lastPosition = p
 	w := &Waiting{
 		Ahead:      p.ahead,
 		AheadTotal: new(p.total),
 		Paused:     sem.closed(),
-		Resting:    s.resting(),
+		Resting:    s.restRemaining(),
 		Arrival:    r.arrival,
 	}
 	w.Obstacle, w.Estimate, _ = s.outlook(sem, r, p.ahead)
-	r.waiter.toldCause = causeOf(w.Obstacle)
-	s.tell(Event{ID: r.caller, Waiting: w})
+	r.waiter.lastCause = causeOf(w.Obstacle)
+	s.emit(Event{ID: r.latestAcquireID, Waiting: w})
 }
 
-// refuse tells r, which is not in the queue, that a semaphore had no permit for it in time.
+// refuse emits the refusal of r, which is not in the queue: a semaphore had no permit for it in time.
 func (s *State) refuse(r *request, sem *semaphore) {
 	no := &Refusal{
 		Semaphore: sem.name,
@@ -157,7 +158,7 @@ func (s *State) refuse(r *request, sem *semaphore) {
 		Cooling:   sem.cooling,
 		Disabled:  len(sem.def.LimitsOrNone().DisabledSlots),
 		Paused:    sem.closed(),
-		Resting:   s.resting(),
+		Resting:   s.restRemaining(),
 		Returning: s.awaitsFormerWaiters(sem, r),
 		Arrival:   r.arrival,
 	}
@@ -168,16 +169,16 @@ func (s *State) refuse(r *request, sem *semaphore) {
 	no.Obstacle, no.Estimate, timed = s.outlook(sem, r, no.Ahead)
 	no.RetryAfter = cmp.Or(no.Resting, no.Obstacle.For)
 	if no.RetryAfter == 0 && (timed == 0 || !sem.timeDecides(no.Obstacle)) {
-		no.RetryAfter = min(sem.nextFree()-s.now, retryMax)
+		no.RetryAfter = min(sem.nextFree()-s.now, retryAfterMax)
 	}
 	no.RetryAfter = max(no.RetryAfter, timed)
 	s.noteRefusal(sem, r, no)
-	s.tell(Event{ID: r.caller, Refused: no})
+	s.emit(Event{ID: r.latestAcquireID, Refused: no})
 }
 
-// positionUpdate is a pass over a queue that tells waiters their new position, if it has moved by a tenth. It takes
+// positionUpdate is a pass over a queue that sends waiters their new position, if it has moved by a tenth. It takes
 // sliceMax waiters at a time. The queue may change between two slices, so the counts of a pass only choose who is told,
-// and tellPosition counts anew.
+// and emitPosition counts anew.
 type positionUpdate struct {
 	// needed says that waiters may have moved since the last pass began.
 	needed bool
@@ -203,7 +204,7 @@ func (t *tally) next(began time.Duration) int {
 	return t.n - 1
 }
 
-// schedulePositionUpdate has a pass begin within tellEvery. The queue must not be empty.
+// schedulePositionUpdate has a pass begin within positionInterval. The queue must not be empty.
 func (s *State) schedulePositionUpdate(sem *semaphore) {
 	sem.queue.update.needed = true
 	s.setAlarm(&sem.alarm, sem.nextUpdate())
@@ -215,7 +216,7 @@ func (sem *semaphore) nextUpdate() time.Duration {
 	case u.next.r != nil:
 		return u.at
 	case u.needed:
-		return sem.toldAt + tellEvery
+		return sem.positionsSentAt + positionInterval
 	}
 	return Never
 }
@@ -226,7 +227,7 @@ func (s *State) updatePositions(sem *semaphore) {
 	from := u.next
 	if from.r == nil {
 		from, _ = sem.queue.present.Min()
-		sem.toldAt = s.now
+		sem.positionsSentAt = s.now
 		if sem.queue.present.Len() > sliceMax && s.awaitsFormerWaiters(sem, from.r) {
 			// While a long queue comes back to a new leader, each pass would tell nearly everybody. So the pass stays
 			// needed.
@@ -243,8 +244,8 @@ func (s *State) updatePositions(sem *semaphore) {
 			return false
 		}
 		counted := sem.countPassed(e.r)
-		if e.r.waiter.told.isOutdatedBy(counted) && e.r.blockedAt() == sem {
-			s.tellPosition(e.r)
+		if e.r.waiter.lastPosition.isOutdatedBy(counted) && e.r.blockedAt() == sem {
+			s.emitPosition(e.r)
 		}
 		return true
 	})
@@ -252,12 +253,12 @@ func (s *State) updatePositions(sem *semaphore) {
 
 // countPassed adds r to the tallies of the pass, and returns its position by them.
 func (sem *semaphore) countPassed(r *request) position {
-	total := sem.queue.update.passed.next(sem.toldAt)
+	total := sem.queue.update.passed.next(sem.positionsSentAt)
 	switch {
 	case sem.shares == nil:
 		return position{total, total}
 	case r.state == stateDeferred: // It is not in the subqueue of its share.
 		return position{sem.ahead(r), total}
 	}
-	return position{r.waiter.subqueue.share.passed.next(sem.toldAt), total}
+	return position{r.waiter.subqueue.share.passed.next(sem.positionsSentAt), total}
 }

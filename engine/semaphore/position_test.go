@@ -60,7 +60,7 @@ func (room *waitingRoom) ask(v *visitor) {
 
 func (room *waitingRoom) listen() {
 	changes, events := room.Take()
-	keep(room.records, changes)
+	applyChanges(room.records, changes)
 	for _, e := range events {
 		i := slices.IndexFunc(room.visitors, func(v *visitor) bool { return v.ID == e.ID })
 		switch {
@@ -273,8 +273,8 @@ func TestGrantsAndArrivalsDoNotWalkTheQueue(t *testing.T) {
 		room.join(fmt.Sprint(i), 0, "game")
 	}
 	game, _ := room.semaphores.Get("game")
-	if got := game.nextUpdate(); got != Never || game.toldAt != 0 {
-		t.Errorf("got passes at %v and %v, want none for waiters that join at the end", game.toldAt, got)
+	if got := game.nextUpdate(); got != Never || game.positionsSentAt != 0 {
+		t.Errorf("got passes at %v and %v, want none for waiters that join at the end", game.positionsSentAt, got)
 	}
 	room.messages = 0
 	for range 10 {

@@ -77,7 +77,8 @@ func TestSimulationOfBusyRates(t *testing.T) {
 					w.release(e.Granted, Usage{Used: tokens(random.Int64N(30))})
 				}
 			default:
-				if a.Consume = true; w.answer(a).Prepaid > 0 {
+				a.Consume = true
+				if w.answer(a).Prepaid > 0 {
 					prepaid++
 				}
 			}

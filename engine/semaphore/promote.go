@@ -63,13 +63,13 @@ func (s *State) Promote(now time.Duration, semaphore, id string) (l Lease, grant
 		r:           r,
 	}
 	sem.promotions = append(sem.promotions, p)
-	s.changeSemaphore(sem)
+	s.markSemaphoreDirty(sem)
 	s.requeue(r, p)
 
 	lease := r.lease
 	s.servePending()
 	if r.inQueue() && r.state != stateAway {
-		s.tellPosition(r)
+		s.emitPosition(r)
 	}
 	return *lease, r.state >= stateHeld, nil
 }
@@ -131,7 +131,7 @@ func (s *State) resumePromotion(r *request, a *Acquire) *promotion {
 			}
 			p.r = r
 			p.Until = 0
-			s.changeSemaphore(sem)
+			s.markSemaphoreDirty(sem)
 			return p
 		}
 	}
@@ -142,7 +142,7 @@ func (s *State) resumePromotion(r *request, a *Acquire) *promotion {
 func (s *State) keepPromotion(p *promotion) {
 	p.r = nil
 	p.Until = s.now + PlaceValid
-	s.changeSemaphore(p.sem)
+	s.markSemaphoreDirty(p.sem)
 	s.setAlarm(&p.sem.alarm, p.Until)
 }
 
@@ -156,7 +156,7 @@ func (s *State) endPromotion(r *request) {
 
 func (s *State) dropPromotion(p *promotion) {
 	p.sem.promotions = slices.DeleteFunc(p.sem.promotions, func(other *promotion) bool { return other == p })
-	s.changeSemaphore(p.sem)
+	s.markSemaphoreDirty(p.sem)
 }
 
 // expirePromotions drops the promotions whose requests have not come back in time.

@@ -24,10 +24,10 @@ type waiter struct {
 	// waitsFor is an index in request.semaphores. The request is a candidate at that semaphore once it is the head of
 	// its subqueue.
 	waitsFor int
-	// told is the position that the caller heard last.
-	told position
-	// toldCause is the cause that the caller heard last.
-	toldCause cause
+	// lastPosition is the position that the caller was sent last.
+	lastPosition position
+	// lastCause is the cause that the caller heard last.
+	lastCause cause
 	// deadline is the end of the latest call's own wait. The timeout of a deferred request may be later.
 	deadline time.Duration
 	// timeout ends the wait, or the time for which the place is kept.
@@ -196,7 +196,7 @@ func (s *State) dequeue(r *request) {
 		} else {
 			s.schedulePositionUpdate(sem)
 		}
-		s.used(sem)
+		s.touch(sem)
 	}
 	r.state = stateNew
 	for _, sem := range r.semaphores {
@@ -207,8 +207,9 @@ func (s *State) dequeue(r *request) {
 // requestSet has requests in the order of entry.before. To delete one, pass the same entry with which it was set.
 type requestSet = *btree.BTreeG[entry]
 
-// entry is a request with its sort key in one requestSet. Each set says what the key means: for example, waiter.entry
-// is a position in a queue, and request.ends the end of a lease. No two entries of a set may have the same key.
+// entry is a request with its sort key in one requestSet. Each set defines what the key means: for example,
+// waiter.entry is a position in a queue, and request.endEntry the end of a lease. No two entries of a set may have the
+// same key.
 type entry struct {
 	at       time.Duration
 	sequence int64

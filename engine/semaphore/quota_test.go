@@ -18,7 +18,8 @@ func TestReleasedLeasesCountAsMemoryWhileTheyAreRemembered(t *testing.T) {
 			calls++
 			s.Acquire(now, Acquire{ID: fmt.Sprint(calls), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 101, Holder: Holder{Principal: user}})
 			_, err := s.Release(now, Ref{ID: fmt.Sprint(calls)}, 0)
-			if s.Take(); err != nil {
+			s.Take()
+			if err != nil {
 				break
 			}
 		}
@@ -76,8 +77,9 @@ func TestFullNodesRefuseTheHeaviestUserFirst(t *testing.T) {
 	}
 	take("heavy")
 	s.RefuseNew(full)
-	if heavy, light := take("heavy"), take("light"); heavy != 0 || light < 70 || light > 100 {
-		t.Errorf("the heavy user got %d, the light one %d", heavy, light)
+	heavy, light := take("heavy"), take("light")
+	if heavy != 0 || light < 70 || light > 100 {
+		t.Errorf("the heavy user got %d, the light one %d, want 0, and 70 to 100", heavy, light)
 	}
 }
 

@@ -22,7 +22,7 @@ func (s *State) EmptyBudgets() {
 		s.setTemplateLoss(t, s.recentLoss())
 	}
 	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
-		sem.lost = s.recentLoss() // Empty has marked the record
+		sem.dataLossUnix = s.recentLoss() // Empty has marked the record
 		return true
 	})
 	s.markAllPending()
@@ -173,7 +173,7 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 
 func (s *State) refill(sem *semaphore, f Refill) {
 	if f.endsLoss(&sem.def) {
-		sem.lost = 0 // The Fill below marks the record.
+		sem.dataLossUnix = 0 // The Fill below marks the record.
 	}
 	switch {
 	case f.Common:

@@ -106,7 +106,8 @@ func (sem *semaphore) payableAt(
 			if b.ReadyAt(need) == 0 { // After a top-up, a quota may hold both although they exceed its capacity.
 				continue
 			}
-			if need > burst && slices.Contains(older.waiter.reservations, reservation{sem, of, true}) {
+			firm := reservation{sem: sem, resource: of, firm: true}
+			if need > burst && slices.Contains(older.waiter.reservations, firm) {
 				return Never, b
 			}
 		}
@@ -165,7 +166,8 @@ func (sem *semaphore) appendCostReservations(
 		if from := due - b.RefillTime(); from > now {
 			next = min(next, from)
 		} else {
-			list = append(list, reservation{sem, resource{kind: ofBudget, budget: b.Name()}, firm})
+			of := resource{kind: ofBudget, budget: b.Name()}
+			list = append(list, reservation{sem: sem, resource: of, firm: firm})
 		}
 	}
 	return list, next
@@ -246,7 +248,8 @@ func (s *State) promotedReservations(r *request) (reservations []reservation) {
 func (s *State) shareBudgetReservations(sem *semaphore, r *request, firm bool) (reservations []reservation) {
 	share := r.permits(sem).Share
 	for b := range s.shareBalance(sem, share).Buckets {
-		reservations = append(reservations, reservation{sem, resource{ofShareBudget, b.Name(), share}, firm})
+		of := resource{kind: ofShareBudget, budget: b.Name(), share: share}
+		reservations = append(reservations, reservation{sem: sem, resource: of, firm: firm})
 	}
 	return reservations
 }

@@ -26,7 +26,7 @@ func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseIn
 	if r := s.findWaiter(semaphore, id); r != nil {
 		return s.revokeWaiter(r, reason), nil
 	}
-	r, err := s.held(Ref{ID: s.latestID(id), Semaphore: semaphore})
+	r, err := s.findHeld(Ref{ID: s.latestID(id), Semaphore: semaphore})
 	if err != nil {
 		return LeaseInfo{}, err
 	}
@@ -55,7 +55,7 @@ func removedError(reason string) *Error {
 }
 
 func (s *State) revoke(r *request, reason string) {
-	l := s.edit(r)
+	l := s.unscheduleAndClone(r)
 	l.Revoked = true
 	l.Final = true
 	l.RevokeReason = reason
@@ -68,7 +68,7 @@ func (s *State) revoke(r *request, reason string) {
 		s.countTTL(l.TTL, 1)
 	}
 	s.schedule(r)
-	s.tell(Event{Revoked: l})
+	s.emit(Event{Revoked: l})
 }
 
 // Revoked returns the revoked leases that have not ended, by fence, for a replica that may have missed the events.

@@ -161,7 +161,7 @@ func (w *scripted) run(t *testing.T, line string) {
 	case "format":
 		w.SetFormat(int(first[0] - '0'))
 		w.semaphores.Scan(func(_ string, sem *semaphore) bool { // only a script changes the format under a leader
-			w.changeSemaphore(sem)
+			w.markSemaphoreDirty(sem)
 			return true
 		})
 	case "data":
@@ -195,7 +195,8 @@ func (w *scripted) run(t *testing.T, line string) {
 	case "clock":
 		var wall time.Time
 		wall, err = time.Parse(time.RFC3339, first)
-		if w.SetTime(w.now, wall); w.CalendarAhead(w.now) > 0 {
+		w.SetTime(w.now, wall)
+		if w.CalendarAhead(w.now) > 0 {
 			w.print("windows are %v ahead", w.CalendarAhead(w.now))
 		}
 	case "refill":

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// This file chooses the next grant. The package comment has the steps, and capacity.go says whether a request fits.
+// This file chooses the next grant. The package comment has the steps, and capacity.go decides whether a request fits.
 //
 // Say db has 4 permits, all in use, and its candidates want 3 and 1, in this order. A release of 2 marks db as pending,
 // and serve looks at the first candidate. That one does not fit, so serve stops: if the second could overtake, small
@@ -30,9 +30,9 @@ import (
 //	the time or a balance, before the order of shares is used    chooseShareOrder
 //	the definition of share budgets, or a template               ledger.Redefine
 //
-//	a field of semaphoreRecord                                   changeSemaphore
-//	a field of usageRecord: idle slots, long waiters             changeUsage
-//	a field of leaseRecord                                       change
+//	a field of semaphoreRecord                                   markSemaphoreDirty
+//	a field of usageRecord: idle slots, long waiters             markUsageDirty
+//	a field of leaseRecord                                       markLeaseDirty
 //	any balance                                                  none: package budget marks its record
 //
 // The audit in audit_test.go finds a call that is missing, and make mutate one that no test needs.

@@ -50,7 +50,7 @@ type share struct {
 	turn turn
 	// tag is how many seconds of the semaphore the share has used. See share_tags.go.
 	tag       float64
-	holdTimes holds
+	holdTimes holdStats
 	// passed counts the share's waiters for a positionUpdate.
 	passed tally
 	// selfBlocked says that the share's first request cannot be served soon. See State.shareBlocks.
@@ -303,7 +303,7 @@ func (s *State) recountShares(sem *semaphore, rename bool) {
 			r.lease = new(*r.lease)
 			r.lease.Permits = slices.Clone(r.lease.Permits)
 			r.lease.Permits[i].Share = shareName(&sem.def, &r.lease.Holder, r.attributes)
-			s.change(r)
+			s.markLeaseDirty(r)
 		}
 		s.countShare(sem, r, r.taken(i))
 	}

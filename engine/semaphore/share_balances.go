@@ -71,7 +71,7 @@ func (s *State) ShareBalances(
 		// The share without a name needs a cursor too, and no name sorts before this one.
 		entry := ShareBalance{Cursor: max(share, "\x01")}
 		entry.Share, entry.Hashed = strings.CutPrefix(share, shareSeparator)
-		add(entry, s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.lost)))
+		add(entry, s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.dataLossUnix)))
 	}
 	return list, nil
 }
@@ -157,5 +157,6 @@ func (s *State) listedShareKey(semaphore string, d *Definition, share string) st
 
 // listedShareBalance is shareBalance for such a name.
 func (s *State) listedShareBalance(sem *semaphore, share string) *budget.Balance {
-	return s.ledger.Open(s.listedShareKey(sem.name, &sem.def, share), s.rules(sem.def.BudgetsOf(share), sem.lost))
+	key := s.listedShareKey(sem.name, &sem.def, share)
+	return s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.dataLossUnix))
 }

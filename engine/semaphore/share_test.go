@@ -79,7 +79,7 @@ func TestSimulationOfWhoHasTheFewestPermits(t *testing.T) {
 			tried := ""
 			switch n := random.IntN(10); {
 			case n < 5:
-				r := &asking{fmt.Sprint(i), string(rune('a' + random.IntN(4))), 1 + random.IntN(3)}
+				r := &asking{id: fmt.Sprint(i), tenant: string(rune('a' + random.IntN(4))), weight: 1 + random.IntN(3)}
 				a := Acquire{
 					ID: r.id, Wants: []Want{{Semaphore: "db", Permits: r.weight}}, Attributes: map[string]string{"tenant": r.tenant},
 					Wait: time.Duration(n) * time.Hour, TTL: time.Hour,
@@ -88,7 +88,8 @@ func TestSimulationOfWhoHasTheFewestPermits(t *testing.T) {
 					m.toBack(r.tenant)
 				}
 				m.inLine = append(m.inLine, r)
-				if s.Acquire(0, a); n == 0 {
+				s.Acquire(0, a)
+				if n == 0 {
 					tried = r.id
 				}
 			case n < 8 && len(m.held) > 0:
@@ -202,8 +203,11 @@ func TestEstimatesAreHonest(t *testing.T) {
 		}
 	}
 	t.Logf("%d waits of %v in all, told %v, %d longer", waits, took, expected, longer)
-	if ratio := float64(expected) / float64(took); waits < 1000 || ratio < 0.8 || ratio > 1.25 {
-		t.Errorf("%d waits took %.2f times as long as they were told", waits, 1/ratio)
+	if waits < 1000 {
+		t.Errorf("got %d waits, want at least 1000", waits)
+	}
+	if ratio := float64(expected) / float64(took); ratio < 0.8 || ratio > 1.25 {
+		t.Errorf("the estimates were %.2f times the real waits, want 0.8 to 1.25", ratio)
 	}
 	if longer*10 > waits {
 		t.Errorf("%d of %d waits took longer than the most that they were told", longer, waits)

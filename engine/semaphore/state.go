@@ -17,16 +17,35 @@ import (
 
 // State is all semaphores of a cluster, with their leases and queues. It is not safe for concurrent use.
 //
-// What a call changes and whom it concerns is collected for Take. Each call first does what has become due, see Expire.
+// The records that a call changes and the events that it emits are collected for Take. Each call first does what has
+// become due, see Expire.
+//
+// # Invariants
+//
+// Parentheses name the test code that checks each. TestSimulationOfEveryFeature runs the model (model_test.go) and the
+// audit (audit_test.go) after each of its operations.
+//
+//   - No slot is held or cooling twice. A grant fits the limit, its share's cap and the budgets, unless the semaphore
+//     only observes (model.checkPermits, model.checkOverLimit). Use may exceed a limit that was lowered afterwards.
+//   - Each grant and each takeover by another job gets a larger fence than all before, except that a prepaid consume
+//     has the fence 0 (model.checkGrant, model.checkReplay).
+//   - No new lease is granted before restUntil (model.checkGrant).
+//   - Between calls, no waiter is left that could be served (recomputeQueues, model.checkNothingIdles). A queue may lag
+//     in three cases: a sweep has yet to reach it, another semaphore of its first request has become slower, or
+//     refills have ended a shortage that ordered its shares.
+//   - The changes from Take keep every stored record current (compareRecords). Only a prepaid rate is stored with less
+//     than its balance, and never with more (auditRates).
+//   - A Lease that a call has published, in an event or a result, never changes afterwards, so other goroutines may
+//     read it. A change goes to a copy, see unscheduleAndClone (TestAPublishedLeaseNeverChanges).
 type State struct {
-	// now is the latest time that a call has told.
+	// now is the latest time that a call has passed in.
 	now time.Duration
 	// late is how long ago the alarm that is firing was due, up to budget.LateMax. Otherwise it is 0.
 	late time.Duration
 	// restUntil is the time before which nothing is granted. See Rest.
 	restUntil time.Duration
-	// loaded is when this leader began.
-	loaded time.Duration
+	// loadedAt is when this leader began.
+	loadedAt time.Duration
 	// promotedAt is promotion.At of the latest promotion.
 	promotedAt time.Duration
 	format     int
@@ -99,7 +118,7 @@ type State struct {
 
 	// fence is the last fence that was given out.
 	fence int64
-	// ttls says how many held leases have each TTL.
+	// ttls counts the held leases by their TTL.
 	ttls     btree.Map[time.Duration, int]
 	events   []Event
 	changes  changes
@@ -161,7 +180,7 @@ func (s *State) needsFormat(format int, feature string) error {
 		s.format, feature)}
 }
 
-// Term tells that the same leader goes on in a later term: fences are at least term<<21 from now on.
+// Term records that the same leader goes on in a later term: fences are at least term<<21 from now on.
 func (s *State) Term(term int64) { s.fence = max(s.fence, term<<21-1) }
 
 // Rest has nothing granted before until, whatever is free. It is for a state that may lack leases after a loss of data,
@@ -173,7 +192,7 @@ func (s *State) Rest(until time.Duration) {
 	s.setAlarm(&s.restOver, until)
 }
 
-// EndRest ends the time of Rest early, and tells those who still wait.
+// EndRest ends the time of Rest early, and sends those who still wait their positions.
 func (s *State) EndRest(now time.Duration) {
 	if s.restUntil <= now {
 		return
@@ -183,7 +202,7 @@ func (s *State) EndRest(now time.Duration) {
 	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
 		sem.queue.present.Scan(func(e entry) bool {
 			if e.r.blockedAt() == sem {
-				s.tellPosition(e.r)
+				s.emitPosition(e.r)
 			}
 			return true
 		})
@@ -191,10 +210,11 @@ func (s *State) EndRest(now time.Duration) {
 	})
 }
 
-func (s *State) resting() time.Duration { return max(0, s.restUntil-s.now) }
+// restRemaining returns for how long Rest still stops all grants.
+func (s *State) restRemaining() time.Duration { return max(0, s.restUntil-s.now) }
 
 // Expire does whatever is due: ends leases and waits, gives up places that were kept, frees permits that have cooled,
-// tells those who wait how far they have come, and forgets ended leases and unused semaphores.
+// sends waiters their new positions, and forgets ended leases and unused semaphores.
 func (s *State) Expire(now time.Duration) {
 	s.now = max(s.now, now)
 	for {
@@ -236,8 +256,8 @@ func (s *State) Next() time.Duration {
 // Change is a record that has changed; "" as its value deletes it.
 type Change struct{ Key, Value string }
 
-// Take returns what has changed since the last call, and what to tell, in order. Both hold until the next call of
-// State.
+// Take returns the records that have changed since the last Take, and the events in their order. Both slices are valid
+// until the next call of State.
 func (s *State) Take() (changes []Change, events []Event) {
 	events = s.events
 	s.events = s.events[:0]
@@ -247,7 +267,8 @@ func (s *State) Take() (changes []Change, events []Event) {
 // Batch returns the number of the changes that the last Take returned. The first have the number 1.
 func (s *State) Batch() int64 { return s.changes.batch }
 
-func (s *State) tell(e Event) { s.events = append(s.events, e) }
+// emit queues an event for Take.
+func (s *State) emit(e Event) { s.events = append(s.events, e) }
 
-// fail tells a call that its request was refused.
-func (s *State) fail(id string, err *Error) { s.tell(Event{ID: id, Failed: err}) }
+// fail emits an error for the call with this ID.
+func (s *State) fail(id string, err *Error) { s.emit(Event{ID: id, Failed: err}) }

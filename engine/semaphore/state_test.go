@@ -64,7 +64,8 @@ func work(t *testing.T, limits map[string]int, jobs ...*job) time.Duration {
 		if _, err := s.Release(now, Ref{ID: fmt.Sprintf("%d/%d", i, jobs[i].times)}, 0); err != nil {
 			t.Fatal(err)
 		}
-		if jobs[i].times--; jobs[i].times > 0 {
+		jobs[i].times--
+		if jobs[i].times > 0 {
 			requestPermits(i)
 		}
 	}
@@ -177,14 +178,14 @@ func TestNamesUsedOnceLeaveNothing(t *testing.T) { // redisson 4100, 6302
 		}
 		if i%100 == 0 {
 			changes, _ := s.Take()
-			keep(records, changes)
+			applyChanges(records, changes)
 		}
 	}
 	for s.Next() != Never {
 		s.Expire(s.Next())
 	}
 	changes, _ := s.Take()
-	keep(records, changes)
+	applyChanges(records, changes)
 	if len(records) != 2 || records[longestKey] != "0" {
 		t.Errorf("the records %.500v are left, want 2, with 0 at %q", records, longestKey)
 	}
@@ -240,8 +241,8 @@ func TestParametersOutOfRangeAreRefused(t *testing.T) {
 	}
 }
 
-// keep applies changes to records.
-func keep(records map[string]string, changes []Change) {
+// applyChanges applies changes to records.
+func applyChanges(records map[string]string, changes []Change) {
 	for _, c := range changes {
 		if c.Value == "" {
 			delete(records, c.Key)

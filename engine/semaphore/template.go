@@ -294,7 +294,7 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 func (s *State) referTo(sem *semaphore, shared *definition.Shared) {
 	if shared != sem.shared {
 		sem.shared = s.definitions.Hold(shared, sem.shared)
-		s.changeSemaphore(sem)
+		s.markSemaphoreDirty(sem)
 	}
 }
 
@@ -311,8 +311,8 @@ func (s *State) fromTemplate(name string) *semaphore {
 		return nil
 	}
 	sem := s.newSemaphore(name, t.Definition)
-	if sem.lost != t.Lost {
-		sem.lost = t.Lost
+	if sem.dataLossUnix != t.Lost {
+		sem.dataLossUnix = t.Lost
 		sem.budgets = budget.Balance{}
 		s.defineBudgets(sem)
 	}

@@ -81,7 +81,8 @@ func TestAnOldDefinitionIsStoredUntilItsLastNameHasLeftIt(t *testing.T) {
 	w.deliver()
 	w.failover() // in the middle of the sweep
 	w.checkHeld(last, 5, 3, false)
-	if w.run(time.Second); len(w.sharedRecords()) != 1 {
+	w.run(time.Second)
+	if len(w.sharedRecords()) != 1 {
 		t.Errorf("after the sweep the shared definitions are %v, want one", w.sharedRecords())
 	}
 	if err := w.state.DeleteTemplate(w.now, "m/*", Condition{}); err != nil {
@@ -90,7 +91,8 @@ func TestAnOldDefinitionIsStoredUntilItsLastNameHasLeftIt(t *testing.T) {
 	w.run(time.Second)
 	w.failover()
 	w.checkHeld(last, 7, 4, false)
-	if w.run(25 * time.Hour); len(w.sharedRecords()) != 0 {
+	w.run(25 * time.Hour)
+	if len(w.sharedRecords()) != 0 {
 		t.Errorf("after the last lease the shared definitions are %v, want none", w.sharedRecords())
 	}
 }
@@ -115,7 +117,8 @@ func TestTheFirstLeaderOfFormat5ReplacesTheCopiesOfATemplate(t *testing.T) {
 		w.failover()
 		w.checkHeld("m/0", 5, 100, false)
 		w.checkHeld("m/1", 5, 100, true)
-		if w.run(time.Second); len(w.records[semaphorePrefix+"m/0"]) > 100 || len(w.sharedRecords()) != 1 {
+		w.run(time.Second)
+		if len(w.records[semaphorePrefix+"m/0"]) > 100 || len(w.sharedRecords()) != 1 {
 			t.Errorf("format 5 has the record %q and the shared definitions %v, want at most 100 bytes and one",
 				w.records[semaphorePrefix+"m/0"], w.sharedRecords())
 		}
@@ -134,11 +137,13 @@ func TestLeasesOfANameOutliveTheLossOfItsSharedDefinition(t *testing.T) {
 	delete(w.records, key)
 	w.failover()
 	w.checkHeld("m/0", 5, 3, false)
-	if w.deliver(); w.records[key] != before[key] {
+	w.deliver()
+	if w.records[key] != before[key] {
 		t.Error("the definition is not stored again")
 	}
 	w.records = map[string]string{key: before[key]}
-	if w.failover(); len(w.sharedRecords()) != 0 {
+	w.failover()
+	if len(w.sharedRecords()) != 0 {
 		t.Error("a definition without names is kept")
 	}
 }

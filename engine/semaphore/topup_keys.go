@@ -15,8 +15,8 @@ import (
 // record, in the same batch as the amount. The record belongs to no semaphore, and so outlives a deletion.
 //
 // A key must go when its amount is lost, or the webhook could not be replayed. EmptyBudgets drops all keys. A leader of
-// release 0.11 leaves their records alone when it empties the budgets, but it changes the record emptiedKey. So each key
-// is stored with that value, and Load drops the keys that have another.
+// release 0.11 leaves their records alone when it empties the budgets, but it changes the record emptiedKey. So each
+// key is stored with that value, and Load drops the keys that have another.
 
 const (
 	// TopUpKeyKept is how long the key of a top-up is remembered, on the leader's clock.

@@ -11,7 +11,7 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// workload runs clients against a state on virtual time. It sees only what they are told.
+// workload runs clients against a state on virtual time. It sees only their events.
 type workload struct {
 	*testing.T
 	state   *State
@@ -75,7 +75,8 @@ func rate(amount int64, per time.Duration, burst int64) map[string]Budget {
 // define declares a semaphore, or with a * in the name a template.
 func (w *workload) define(name string, d Definition) {
 	var err error
-	if d.TTL = 24 * time.Hour; strings.Contains(name, "*") {
+	d.TTL = 24 * time.Hour
+	if strings.Contains(name, "*") {
 		_, _, err = w.state.PutTemplate(w.now, time.Time{}, name, d, Condition{}, "")
 	} else {
 		_, _, err = w.state.Put(w.now, time.Time{}, name, d, Condition{}, "")
@@ -102,19 +103,23 @@ func (w *workload) run(d time.Duration) {
 				do()
 				w.deliver()
 			}
-		} else if w.now = max(w.now, min(timer, end)); timer > end {
-			return
+		} else {
+			w.now = max(w.now, min(timer, end))
+			if timer > end {
+				return
+			}
 		}
 		w.state.Expire(w.now)
 	}
 }
 
+// deliver stores the state's changes, and schedules the callbacks of its events.
 func (w *workload) deliver() {
 	changes, events := w.state.Take()
-	keep(w.records, changes)
+	applyChanges(w.records, changes)
 	for _, e := range events {
-		if hear := w.callers[e.ID]; hear != nil {
-			w.after(0, func() { hear(e) })
+		if onEvent := w.callers[e.ID]; onEvent != nil {
+			w.after(0, func() { onEvent(e) })
 		}
 	}
 	// Only simulations are audited. Other tests have thousands of waiters or names, where that would take minutes.
@@ -141,13 +146,13 @@ func (c client) request(wait time.Duration) Acquire {
 	return a
 }
 
-func (w *workload) acquireThen(a Acquire, hear func(Event)) {
+func (w *workload) acquireThen(a Acquire, onEvent func(Event)) {
 	a.ID = fmt.Sprint("r", len(w.callers))
-	w.callers[a.ID] = hear
+	w.callers[a.ID] = onEvent
 	w.state.Acquire(w.now, a)
 }
 
-// answer returns the last that a call is told before any time passes.
+// answer returns the last event that a call gets before any time passes.
 func (w *workload) answer(a Acquire) Event {
 	var last Event
 	w.acquireThen(a, func(e Event) { last = e })
@@ -168,7 +173,7 @@ func (w *workload) job(c client, done func()) {
 			w.Fatalf("%+v: %v", c, e.Failed)
 		}
 		if e.Granted != nil {
-			w.grants = append(w.grants, served{c.name, w.now, c.hold})
+			w.grants = append(w.grants, served{client: c.name, at: w.now, hold: c.hold})
 			w.after(c.hold, func() {
 				w.release(e.Granted, Usage{})
 				done()

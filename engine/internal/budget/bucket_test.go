@@ -8,8 +8,14 @@ func TestBucketsAreExact(t *testing.T) {
 	for range 1000 { // looking often loses no fraction
 		slow = slow.refilled(slow.At + 1)
 	}
-	if at := slow.reaches(4); slow.Balance != 3 || at != 1334 || slow.refilled(at).Balance != 4 || slow.refilled(at-1).Balance != 3 {
-		t.Errorf("%+v reaches 4 at %d, want a balance of 3 that becomes 4 exactly at 1334", slow, at)
+	if slow.Balance != 3 {
+		t.Errorf("got %+v, want a balance of 3", slow)
+	}
+	if at := slow.reaches(4); at != 1334 {
+		t.Errorf("%+v reaches 4 at %d, want 1334", slow, at)
+	}
+	if before, after := slow.refilled(1333).Balance, slow.refilled(1334).Balance; before != 3 || after != 4 {
+		t.Errorf("the balance is %d at 1333 and %d at 1334, want 3 and 4", before, after)
 	}
 	large := bucket{Balance: -AmountMax, rule: &rule{Budget: Budget{Amount: AmountMax, Per: 1e6}}}
 	if got := large.refilled(PeriodMax).Balance; got != AmountMax {

@@ -42,7 +42,8 @@ func (h *host) failover() {
 	h.Ledger = NewLedger(Host{
 		Now: func() time.Duration { return h.now }, Memory: &h.memory, Rules: func(string) Rules { return h.rules },
 		Store: func(key, value string) {
-			if h.records[key] = value; value == "" {
+			h.records[key] = value
+			if value == "" {
 				delete(h.records, key)
 			}
 		},
@@ -165,7 +166,8 @@ func TestEachChangeOfACallersBalanceMarksTheCallersRecord(t *testing.T) {
 		func() { h.SetTime(0, time.Unix(0, 0)); h.Rewind(own) },
 	} {
 		marked = false
-		if change(); !marked || h.memory.Used() != 0 {
+		change()
+		if !marked || h.memory.Used() != 0 {
 			t.Errorf("change %d: marked is %v, and the ledger keeps %d bytes", i, marked, h.memory.Used())
 		}
 	}
@@ -179,7 +181,8 @@ func TestUsageBeyondTheLargestDebtOrFromAnEarlierWindowIsNotCharged(t *testing.T
 	h.want("acme", -50)
 	h.run(day)
 	late := h.correct("acme", 0, 10, 40, 0)
-	if h.want("acme", 100); beyond != 50 || late != 30 {
+	h.want("acme", 100)
+	if beyond != 50 || late != 30 {
 		t.Errorf("not charged: %d beyond the debt and %d that came late, want 50 and 30", beyond, late)
 	}
 }
@@ -193,11 +196,13 @@ func TestABalanceTakesMemoryAndARecordUntilItIsFull(t *testing.T) {
 		h.charge(fmt.Sprint(i), 60)
 	}
 	h.failover()
-	if h.run(59 * time.Second); len(h.records) != owners || h.memory.UsedBy("anna") < owners*balanceBytes {
+	h.run(59 * time.Second)
+	if len(h.records) != owners || h.memory.UsedBy("anna") < owners*balanceBytes {
 		t.Errorf("got %d records and the memory %+v, want %d and at least %d bytes for anna",
 			len(h.records), h.memory.Status(), owners, owners*balanceBytes)
 	}
-	if h.run(2 * time.Second); len(h.records)+h.memory.Used() != 0 || h.Next() != never {
+	h.run(2 * time.Second)
+	if len(h.records)+h.memory.Used() != 0 || h.Next() != never {
 		t.Errorf("%d records and %d bytes are left, and work is due at %v", len(h.records), h.memory.Used(), h.Next())
 	}
 }
@@ -214,7 +219,8 @@ func TestAChangedQuotaKeepsWhatWasSpentWhereverItsSweepStops(t *testing.T) {
 	h.Redefine()
 	h.Expire()
 	h.failover()
-	if maps.DeleteFunc(before, func(key, value string) bool { return key == DateKey || h.records[key] == value }); len(before) != sliceMax {
+	maps.DeleteFunc(before, func(key, value string) bool { return key == DateKey || h.records[key] == value })
+	if len(before) != sliceMax {
 		t.Errorf("one slice changed %d records, want %d", len(before), sliceMax)
 	}
 	for i := range 2 * sliceMax {
@@ -241,7 +247,8 @@ func TestAfterALossNewBucketsBeginEmpty(t *testing.T) {
 	h.run(LossKept)
 	h.want("new", 1000)
 	h.define(Budget{Amount: 100, Window: "day"})
-	if h.want("new", 0); !h.bucket("new").Lost(h.now) {
+	h.want("new", 0)
+	if !h.bucket("new").Lost(h.now) {
 		t.Error("the quota does not blame the loss")
 	}
 	h.run(day)
@@ -276,8 +283,15 @@ func TestARecordHasTheBytesOfFormat4(t *testing.T) {
 	if got := hex.EncodeToString([]byte(record)); got != want {
 		t.Errorf("the record is %s, want %s", got, want)
 	}
-	if cut := record[:len(record)-1]; CheckRecord(record) != nil || CheckRecord(cut) == nil || h.Load("b/acme", cut) == nil {
-		t.Error("a record that is cut off is not told from a whole one")
+	if err := CheckRecord(record); err != nil {
+		t.Errorf("CheckRecord of the whole record: got %v, want nil", err)
+	}
+	cut := record[:len(record)-1]
+	if err := CheckRecord(cut); err == nil {
+		t.Error("CheckRecord of a record that is cut off: got nil, want an error")
+	}
+	if err := h.Load("b/acme", cut); err == nil {
+		t.Error("Load of a record that is cut off: got nil, want an error")
 	}
 }
 

@@ -128,7 +128,8 @@ func BenchmarkAdd(b *testing.B) {
 				entries[n] = *lease(fmt.Sprint("db-", n%names), n)
 			}
 			for n := 1; b.Loop(); n++ {
-				if l.Add(&entries[n%len(entries)]); n%len(entries) == 0 {
+				l.Add(&entries[n%len(entries)])
+				if n%len(entries) == 0 {
 					l.Trim(at(0))
 					for range l.Changes() {
 					}

@@ -25,7 +25,10 @@ func TestFrequentNamesAreFoundAmongManyInBoundedMemory(t *testing.T) {
 	if o.Top[0] != (NameCount{"acme", 500}) {
 		t.Errorf("got %v as the most frequent name, want acme with 500", o.Top[0])
 	}
-	if len(c.names) != trackedMax || len(o.Top) != listedMax || o.Top[1].Count != 1 || len(o.Top[1].Name) != nameMax {
-		t.Errorf("%d names are kept, and the top is %+v", len(c.names), o.Top)
+	if len(c.names) != trackedMax || len(o.Top) != listedMax {
+		t.Errorf("%d names are kept and %d listed, want %d and %d", len(c.names), len(o.Top), trackedMax, listedMax)
+	}
+	if second := o.Top[1]; second.Count != 1 || len(second.Name) != nameMax {
+		t.Errorf("got %+v as the second name, want the count 1 and a name of %d bytes", second, nameMax)
 	}
 }

@@ -128,7 +128,7 @@ type Charge struct {
 // Charge counts n for user, whether or not the quota admits it.
 func (q *Quota) Charge(user string, n int) Charge {
 	q.add(user, n)
-	return Charge{q, user, n}
+	return Charge{quota: q, user: user, amount: n}
 }
 
 func (q *Quota) add(user string, n int) {

@@ -12,7 +12,7 @@ func TestEachGreedyUserLeavesRoomForLighterOnes(t *testing.T) {
 			t.Errorf("user %d got %d, want %d", i, got, want)
 		}
 	}
-	want := QuotaStatus{8000, 9000, "0", 8000}
+	want := QuotaStatus{Limit: 8000, Used: 9000, Heaviest: "0", HeaviestUsed: 8000}
 	if got := q.Status(); got != want {
 		t.Errorf("Status = %+v, want %+v", got, want)
 	}
@@ -38,14 +38,17 @@ func TestAFrozenQuotaKeepsItsLastRoomFromTheCulprit(t *testing.T) {
 		q.Charge("heavy", had)
 		q.Freeze("heavy")
 		got := [2]int{fill(&q, "heavy"), fill(&q, "light")}
-		if q.Freeze("heavy"); got != want || q.Admits("light", 1) {
+		q.Freeze("heavy")
+		if got != want || q.Admits("light", 1) {
 			t.Errorf("frozen at %d: %v more, want %v", had, got, want)
 		}
-		if q.Freeze("light"); q.blames("heavy") {
+		q.Freeze("light")
+		if q.blames("heavy") {
 			t.Error("the first culprit is still blamed")
 		}
 		q.Freeze("")
-		if fill(&q, "heavy"); q.Used() < q.Limit {
+		fill(&q, "heavy")
+		if q.Used() < q.Limit {
 			t.Errorf("%d are in use after the end of the freeze", q.Used())
 		}
 	}
@@ -56,17 +59,20 @@ func TestAChargeOfAPartCountsInTheWholeUntilItIsReleased(t *testing.T) {
 	part := PartOf(&whole)
 	whole.Charge("anna", 1)
 	c := part.Charge("anna", 10)
-	if c.Resize(20); part.Used() != 20 || whole.UsedBy("anna") != 21 {
+	c.Resize(20)
+	if part.Used() != 20 || whole.UsedBy("anna") != 21 {
 		t.Errorf("the part has %+v and the whole %+v, want 20 used in the part and 21 by anna in the whole",
 			part.Status(), whole.Status())
 	}
-	if Move(&c, &other); part.Used() != 0 || whole.Used() != 1 || other.UsedBy("anna") != 20 {
+	Move(&c, &other)
+	if part.Used() != 0 || whole.Used() != 1 || other.UsedBy("anna") != 20 {
 		t.Errorf("after a move the part has %+v, the whole %+v and the other %+v, want 0, 1 and anna's 20 used",
 			part.Status(), whole.Status(), other.Status())
 	}
 	c.Release()
 	c.Resize(5)
-	if Move(&c, &whole); whole.Used() != 1 || other.Used()+len(other.byUser)+len(part.byUser) != 0 {
+	Move(&c, &whole)
+	if whole.Used() != 1 || other.Used()+len(other.byUser)+len(part.byUser) != 0 {
 		t.Errorf("after the release the whole has %+v, the other %+v with the users %v, and the part the users %v, "+
 			"want 1 used in the whole and nothing else", whole.Status(), other.Status(), other.byUser, part.byUser)
 	}

@@ -17,7 +17,8 @@ const endings = 3
 type records map[string]string
 
 func (r records) store(key, value string) {
-	if r[key] = value; value == "" {
+	r[key] = value
+	if value == "" {
 		delete(r, key)
 	}
 }
@@ -41,11 +42,14 @@ func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) 
 	first := NewSet(&memory, stored.store)
 	stone := func(i int) Tombstone { return Tombstone{uint32(i), uint8(i % endings)} }
 	for i := range count {
-		if first.Add(time.Duration(i)*step, "anna", Hash(fmt.Sprint("id", i)), Hash("anna", fmt.Sprint("key", i)), stone(i)); i%10 == 0 {
+		id, key := Hash(fmt.Sprint("id", i)), Hash("anna", fmt.Sprint("key", i))
+		first.Add(time.Duration(i)*step, "anna", id, key, stone(i))
+		if i%10 == 0 {
 			first.Flush()
 		}
 	}
-	if first.Flush(); memory.UsedBy("anna") != count*Bytes {
+	first.Flush()
+	if memory.UsedBy("anna") != count*Bytes {
 		t.Errorf("the memory is %+v, want %d bytes used by anna", memory.Status(), count*Bytes)
 	}
 	next := stored.load(t)
@@ -54,11 +58,16 @@ func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) 
 		for i := range count {
 			byID, _ := set.Find(Hash(fmt.Sprint("id", i)))
 			byKey, ok := set.Find(Hash("anna", fmt.Sprint("key", i)))
-			if _, foreign := set.Find(Hash("bert", fmt.Sprint("key", i))); !ok || foreign || byID != stone(i) || byKey != stone(i) {
-				t.Fatalf("tombstone %d is %v by its ID and %v by its key; another principal finds it: %v", i, byID, byKey, foreign)
+			if !ok || byID != stone(i) || byKey != stone(i) {
+				t.Fatalf("tombstone %d is %v by its ID and %v by its key (found: %v), want %v",
+					i, byID, byKey, ok, stone(i))
+			}
+			if _, found := set.Find(Hash("bert", fmt.Sprint("key", i))); found {
+				t.Fatalf("another principal finds tombstone %d, want only anna to find it", i)
 			}
 		}
-		if set.Expire(Kept + count*step); set.index.hashes()+len(stored) != 0 {
+		set.Expire(Kept + count*step)
+		if set.index.hashes()+len(stored) != 0 {
 			t.Errorf("%d hashes and %d records are left, want none", set.index.hashes(), len(stored))
 		}
 	}
@@ -73,8 +82,15 @@ func TestARecordThatIsCutOffOrHasAnUnknownEndingIsRefused(t *testing.T) {
 	set.Add(0, "", Hash("id"), 0, Tombstone{Ending: endings - 1})
 	set.Flush()
 	record := stored["e/000000000000"]
-	if CheckRecord(record, endings) != nil || CheckRecord(record, endings-1) == nil || CheckRecord(record[1:], endings) == nil {
-		t.Errorf("%q is not told from damaged ones", record)
+
+	if err := CheckRecord(record, endings); err != nil {
+		t.Errorf("the whole record %q: got %v, want nil", record, err)
+	}
+	if err := CheckRecord(record, endings-1); err == nil {
+		t.Error("a record with an unknown ending: got nil, want an error")
+	}
+	if err := CheckRecord(record[1:], endings); err == nil {
+		t.Error("a record that is cut off: got nil, want an error")
 	}
 }
 
