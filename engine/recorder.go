@@ -20,7 +20,8 @@ const ActsPrefix = "h/a/"
 const (
 	timelineKey = "h/timeline"
 	// unsavedKey has the end of the first lease that is not stored yet. A new leader that finds it knows that the
-	// history has a gap.
+	// history has a gap. With the time of the last save instead, an idle leader would have to keep saving, or every
+	// crash would report a gap. The marker is in the batch that ends the first unsaved lease.
 	unsavedKey = "h/unsaved"
 
 	saveAfter = 3 * time.Second

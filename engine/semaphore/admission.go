@@ -159,6 +159,8 @@ func (s *State) admit(a *Acquire, size int) *Error {
 // admitBalances returns an error if a request would add a balance for which there is no room. Nobody can release a
 // balance, and a monthly quota keeps it for weeks. So callers who invent shares or names must not use up the memory of
 // all others.
+//
+// Dropping the oldest balance instead would give its owner a second quota.
 func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 	if a.Told == Never || s.balances.Admits(a.Holder.Principal, 1) {
 		return nil

@@ -75,6 +75,9 @@ func (s *State) shareBalance(sem *semaphore, share string) *budget.Balance {
 }
 
 // charge takes the cost of r, which is being granted, from one of its balances, and adds it to p.Cost.
+//
+// The cost is taken no earlier. Waiters that had taken their tokens would spend them later, together with those that
+// had refilled meanwhile, and that would exceed the burst.
 func (s *State) charge(b *budget.Balance, r *request, p *Permits) {
 	user := r.lease.Holder.Principal
 	if !r.storesOnlyBalances() {
@@ -142,6 +145,8 @@ func (s *State) ownBalances(yield func(*budget.Balance) bool) {
 
 // nextLedgerWork returns when the ledger is due. It waits for a sweep of the templates, which would restart its own
 // sweep again and again.
+//
+// The ledger sets no alarm, so that package budget needs to know nothing of the state's alarms.
 func (s *State) nextLedgerWork() time.Duration {
 	if s.templates.sweep.set {
 		return Never

@@ -27,7 +27,8 @@ type holdStats struct {
 }
 
 const (
-	// holdsFirst is how many leases must have ended before there is an estimate.
+	// holdsFirst is how many leases must have ended before there is an estimate, or a usual hold time in a
+	// status. That time helps an operator to tell a stuck holder from a slow one.
 	holdsFirst = 3
 	// holdsWeight is the weight of the latest lease in the mean.
 	holdsWeight = 1.0 / 16

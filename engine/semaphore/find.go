@@ -53,6 +53,8 @@ func (s *State) findOrReload(name string) (*semaphore, bool) {
 
 // findOrPreview is findOrReload, and also returns a preview of an unused name, for which added is false. It returns nil
 // if no template matches. An unused name with a * is more likely a mistyped pattern, so it is not found either.
+//
+// Reading must not add the name, or a reader could fill the memory, and each read would write records.
 func (s *State) findOrPreview(name string) (sem *semaphore, added bool) {
 	sem, added = s.findOrReload(name)
 	if !added && ValidName(name) == nil && !strings.Contains(name, "*") {

@@ -182,6 +182,8 @@ func (s *State) stopSparing(r *request) {
 
 // supersedeHolders revokes the leases of r's group, and breaks those whose holders would not understand that. It does
 // nothing while r has to wait for the end of a pause.
+//
+// r then waits for those leases even if permits are free, because its caller wants the old work to be over.
 func (s *State) supersedeHolders(r *request) {
 	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
 		return

@@ -17,6 +17,9 @@ import (
 // semaphore is dropped, and only its balance of 70 stays in the ledger. Its next request makes the semaphore again from
 // the template and that balance (find.go).
 //
+// An idle name is not unloaded at once, because loading it again writes three records, and operators expect to find a
+// name that was just used in the lists.
+//
 // To evict is to unload a semaphore before its time, because a new request needs the room. An orphan is a semaphore
 // whose template was deleted. Nothing could make it again, so it stays while it is needed, and is then dropped at once.
 

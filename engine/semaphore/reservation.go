@@ -173,10 +173,12 @@ func (sem *semaphore) appendCostReservations(
 	return list, next
 }
 
-// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. Most callers never
-// call again, so r must have come back after an earlier refusal. It reserves the budgets of its share, and the common
-// resources only if it is the first candidate. A request for one permit of one semaphore reserves no permit, since the
-// next one that gets free is enough for it.
+// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. r must have come back
+// after an earlier refusal: clients send keys unasked and most never call again, so each would hold up the queue for
+// PlaceKept.
+//
+// r reserves the budgets of its share, and the common resources only if it is the first candidate. A request for one
+// permit of one semaphore reserves no permit, since the next one that gets free is enough for it.
 func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	sem := r.blockedAt()
 	if !r.waiter.timedOutBefore || r.state != stateWaiting || sem.closed() {
@@ -197,7 +199,8 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	return reservations
 }
 
-// reserveForPromoted updates the reservations of the promoted requests that are away from the queue of a semaphore.
+// reserveForPromoted updates the reservations of the promoted requests that are away from the queue of a semaphore. A
+// top-up or a refund can end their waits early, so this is done whenever the queue is served.
 func (s *State) reserveForPromoted(sem *semaphore) {
 	sem.queue.away.Scan(func(e entry) bool {
 		if !e.r.promoted() { // Promoted requests come first.
@@ -210,11 +213,14 @@ func (s *State) reserveForPromoted(sem *semaphore) {
 
 // promotedReservations returns what is reserved for a promoted request that is away. Unlike another poller, it reserves
 // from its first gap on, also one permit, and its cost firmly. Otherwise whatever gets free in a gap would go to the
-// backlog.
+// backlog, and an operator has decided that this request matters more than an idle permit. It also reserves room under
+// its share's cap, or that share's own backlog would pass it.
 //
 // It reserves permits only if budgets and backoff let it be served while its place is kept: for a rate that refills in
 // 5 s, but not for a quota that is hours away. While its own share holds it back for longer, it reserves only within
 // that share.
+//
+// It does not wait for the refill to reserve, or a request that costs nothing could take the permit just before.
 func (s *State) promotedReservations(r *request) (reservations []reservation) {
 	deferred := r.waiter.awaitsRevoked && r.group.revoked.Len() > 0
 	if deferred || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {

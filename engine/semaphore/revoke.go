@@ -8,7 +8,8 @@ import (
 )
 
 // graceMax is how long a client trusts a lease without a TTL after it has lost its connection, and with it the news of
-// a revoke.
+// a revoke. So a revoke gives such a lease at least this long, or its permit could get free while the holder still
+// works. A holder that is connected releases at once anyway.
 const graceMax = 10 * time.Minute
 
 // Revoke asks the holder of a lease to stop. The lease is not renewed any more, and keeps its permits until it is

@@ -311,6 +311,9 @@ func (s *State) recountShares(sem *semaphore, rename bool) {
 
 // displaced returns the waiter that has to make room for r in a full queue: the last one of the share with the most
 // waiters. It returns nil without shares, or if the share of r would then have more waiters than that one.
+//
+// A fixed part of MaxWaiters for each share would refuse a lone tenant although the queue has room. And if new shares
+// could exceed MaxWaiters, the queue would have no bound.
 func (sem *semaphore) displaced(r *request) *request {
 	if sem.shares.count() == 0 {
 		return nil

@@ -147,6 +147,9 @@ func hashedShareKey(semaphore, share string) string {
 
 // listedShareKey is shareKey for a name that an operator may have copied from a list. A tenant's real name can look
 // like a hash too. So a hash stands for another name only while a list shows it.
+//
+// A tenant that is named after the digest of its API key has no balance until it spends, and a top-up must still reach
+// it.
 func (s *State) listedShareKey(semaphore string, d *Definition, share string) string {
 	hashed := hashedShareKey(semaphore, share)
 	if _, named := d.LimitsOrNone().ShareBudgets[share]; !named && s.ledger.Find(hashed) != nil {

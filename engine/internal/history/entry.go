@@ -45,6 +45,9 @@ func (e *Entry) texts() [7]*string {
 
 // appendEntry encodes how e differs from the entry before it. A text is 0 if it is the same, or else 1 + the length of
 // the common prefix, and the rest. This is a part of the storage format.
+//
+// Neighbouring leases share most fields, so an entry takes about 40 bytes without a compressor, and can be appended to
+// a chunk.
 func appendEntry(b []byte, e, prev *Entry) []byte {
 	end := e.End.UnixMilli()
 	revoked := int64(0)

@@ -3,6 +3,9 @@
 //
 // Each semaphore has a series of chunks, one record each. Only the newest chunk grows, and only the oldest is dropped.
 // Chunks are decoded when somebody asks. Times in integers are Unix milliseconds.
+//
+// In one log for all, a busy semaphore would push out the others within seconds. A record for each lease would make
+// every election read 100,000 more keys. Chunks of 1 KB are few, and cheap to rewrite while they grow.
 package history
 
 import (
@@ -151,7 +154,8 @@ func (l *Log) shrink(s *series, bytes int, before int64) {
 	}
 }
 
-// Trim enforces the overall limits, at the expense of the largest series.
+// Trim enforces the overall limits, at the expense of the largest series. The engine calls it only when it stores new
+// leases, so while no lease ends, old ones stay for longer than 30 days.
 func (l *Log) Trim(now time.Time) {
 	if len(l.series) > seriesMax {
 		l.trimNames()

@@ -13,6 +13,9 @@ const (
 
 // Timeline says when leases were recorded, and turns the leader's clock, which stands still while nobody leads, into
 // wall time. Its JSON is a part of the storage format.
+//
+// It keeps a table of clock readings, because "now minus its age" would move the start of a lease by the length of
+// every outage that it lived through.
 type Timeline struct {
 	Began  time.Time `json:"began"`
 	Gaps   []Gap     `json:"gaps"`
