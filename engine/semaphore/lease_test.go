@@ -10,6 +10,7 @@ import (
 func TestAPublishedLeaseNeverChanges(t *testing.T) {
 	t.Parallel()
 	const (
+		// A grant with a Report publishes a copy of its own, so only the cases about costs have a budget.
 		plain    = "put db limit=2"
 		withRate = "put db limit=2 rate=100/1h"
 	)
@@ -23,10 +24,10 @@ func TestAPublishedLeaseNeverChanges(t *testing.T) {
 		{"partial release", plain, []string{"release a keep=1"}},
 		{"disconnect with grace", plain, []string{"leave a grace=1s"}},
 		{"revoke", plain, []string{"revoke a"}},
-		{"takeover by another job", plain, []string{"b: acquire db=2 cost=5 tenant=acme key=k call=y#1 exclusive"}},
+		{"takeover by another job", plain, []string{"b: acquire db=2 tenant=acme key=k call=y#1 exclusive"}},
 		{"new share_by", plain, []string{"put db limit=2 share_by=tenant"}},
-		{"usage report", withRate, []string{"release a used=1"}},
-		{"late usage report", withRate, []string{"break a", "release a used=1"}},
+		{"usage report", withRate, []string{"release a used=5"}},
+		{"late usage report", withRate, []string{"break a", "release a used=5"}},
 		{"refund", withRate, []string{"cancel a"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -55,7 +56,6 @@ func newStateWithLease(t *testing.T, definition string) (*scripted, *Lease) {
 		ID:         "a",
 		Key:        "k",
 		Wants:      []Want{{Semaphore: "db", Permits: 2}},
-		Cost:       tokens(5),
 		Attributes: map[string]string{"tenant": "acme"},
 	})
 	events := takeAudited(t, w.State, w.records)
