@@ -96,7 +96,7 @@ func (s *State) balanceToTopUp(sem *semaphore, t TopUp) *budget.Balance {
 
 // repeatedTopUp answers a top-up whose key is known, and changes nothing. sem is nil if it was deleted since.
 func (s *State) repeatedTopUp(sem *semaphore, t TopUp) ToppedUp {
-	const warning = "nothing was added, because this top-up was already applied with the same key"
+	const warning = "nothing was changed, because this top-up was already applied with the same key"
 	if sem != nil {
 		for _, status := range s.statusOf(s.balanceToTopUp(sem, t)) {
 			if status.Name == t.Budget {

@@ -89,9 +89,14 @@ func PauseMissed(pattern string, paused bool, within, overlapping Names) (warnin
 		warnings = append(warnings, fmt.Sprintf("%s under %s: %s; `%s` includes them",
 			state, pattern, names, cmdline.Format(verb+" --all", pattern)))
 	}
-	if names := overlapping.String(); names != "" {
-		const text = "%s under %s: %s; --all leaves a template alone that also matches other names, so %s it yourself"
-		warnings = append(warnings, fmt.Sprintf(text, state, pattern, names, verb))
+	const leftAlone = "%s under %s: %s; --all leaves a template alone that also matches other names, so %s"
+	if len(overlapping.Shown) > 0 {
+		names := Names{Shown: overlapping.Shown}
+		warnings = append(warnings, fmt.Sprintf(leftAlone, state, pattern, names, verb+" it yourself"))
+	}
+	if overlapping.Hidden {
+		advice := "ask somebody with more rights to " + verb + " it"
+		warnings = append(warnings, fmt.Sprintf(leftAlone, state, pattern, Names{Hidden: true}, advice))
 	}
 	return warnings
 }

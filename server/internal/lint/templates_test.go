@@ -1,0 +1,34 @@
+package lint
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+func TestAUserIsAskedToPauseOnlyTemplatesThatTheTokenMayRead(t *testing.T) {
+	t.Parallel()
+	const (
+		leftAlone = "; --all leaves a template alone that also matches other names, so "
+		ofShown   = "still granting under eu/*: the template */db" + leftAlone + "pause it yourself"
+		ofHidden  = "still granting under eu/*: some that your token may not read" + leftAlone +
+			"ask somebody with more rights to pause it"
+	)
+	shown := []string{"the template */db"}
+	for _, c := range []struct {
+		name        string
+		overlapping Names
+		want        []string
+	}{
+		{"none", Names{}, nil},
+		{"shown", Names{Shown: shown}, []string{ofShown}},
+		{"hidden", Names{Hidden: true}, []string{ofHidden}},
+		{"both", Names{Shown: shown, Hidden: true}, []string{ofShown, ofHidden}},
+	} {
+		got := PauseMissed("eu/*", true, Names{}, c.overlapping)
+
+		if diff := cmp.Diff(c.want, got); diff != "" {
+			t.Errorf("%s: warnings (-want +got):\n%s", c.name, diff)
+		}
+	}
+}
