@@ -83,6 +83,19 @@ func (t *Tokens) entriesOf(name string) []*Principal {
 	return t.byName[name]
 }
 
+// EntryError is the error of one invalid entry of a tokens file.
+type EntryError struct {
+	// Line is the line in the file, and Number the position among the entries. Both begin at 1.
+	Line, Number int
+	Err          error
+}
+
+func (e *EntryError) Error() string {
+	return fmt.Sprintf("line %d: token %d: %v", e.Line, e.Number, e.Err)
+}
+
+func (e *EntryError) Unwrap() error { return e.Err }
+
 // parseTokensFile returns the file's principals by the hashes of their tokens. The error names every invalid entry.
 func parseTokensFile(text []byte) (map[[sha256.Size]byte]*Principal, error) {
 	var entries []struct {
@@ -117,7 +130,7 @@ func parseTokensFile(text []byte) (map[[sha256.Size]byte]*Principal, error) {
 		}
 		if err != nil {
 			field, _, _ := strings.Cut(err.Error(), " ") // An error about one field begins with its name.
-			errs = errors.Join(errs, fmt.Errorf("line %d: token %d: %w", lines.Of(strconv.Itoa(i), field), i+1, err))
+			errs = errors.Join(errs, &EntryError{Line: lines.Of(strconv.Itoa(i), field), Number: i + 1, Err: err})
 		}
 		byHash[p.hash] = p
 	}

@@ -29,9 +29,10 @@ func NewAcquire() *cobra.Command {
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			semaphore, err := cli.ReadWants(args, &request)
-			if err == nil {
-				request.Attributes, err = cli.ReadAttributes(attributes)
+			if err != nil {
+				return err
 			}
+			request.Attributes, err = cli.ReadAttributes(attributes)
 			if err != nil {
 				return err
 			}
@@ -63,9 +64,9 @@ func acquireAndPrint(
 	// Without a key, a lease whose answer was lost would be granted again.
 	request.Key = cmp.Or(request.Key, rand.Text())
 	signals := holdSignals(ctx)
-	stop := cli.ShowWait(cmd, describeWait(semaphore, &request))
+	hideWait := cli.ShowWait(cmd, describeWait(semaphore, &request))
 	g, err := grantWithRetries(signals.ctx, c, semaphore, request, privateKey)
-	stop()
+	hideWait()
 	if err == nil {
 		err = signals.write(func() error { return printGrant(r, cmd, g) })
 	}
@@ -108,7 +109,7 @@ func giveBack(ctx context.Context, c *client.Client, semaphore string, r client.
 }
 
 // grantWithRetries asks for a lease, and goes on asking until the wait is over if the server cannot be reached or has
-// no quorum. privateKey says that no other process has the request's key.
+// no quorum. privateKey is true if no other process has the request's key.
 func grantWithRetries(
 	ctx context.Context, c *client.Client, semaphore string, r client.Request, privateKey bool,
 ) (client.Grant, error) {
@@ -161,7 +162,7 @@ func printGrant(r *cli.Remote, cmd *cobra.Command, g client.Grant) error {
 	return err
 }
 
-// describeWait writes "2 of gpu, up to 5m". A request that supersedes holders may outlast its wait.
+// describeWait returns a text like "2 of gpu, up to 5m". A request that supersedes holders may outlast its wait.
 func describeWait(semaphore string, r *client.Request) string {
 	if r.Wait <= 0 || r.SupersedeHolders {
 		return cli.DescribeWants(semaphore, r)

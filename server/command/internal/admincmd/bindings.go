@@ -53,7 +53,7 @@ func bindingDetails(ctx context.Context, c *client.Client, b *client.Binding) (r
 	return rows
 }
 
-// describeVersion says which version a binding runs, and whether it is pinned. It names the active version only if the
+// describeVersion returns which version a binding runs, and whether it is pinned. It names the active version only if the
 // token may read it.
 func describeVersion(ctx context.Context, c *client.Client, b *client.Binding) string {
 	if b.Version == "" && policies.BuiltinModule(b.Name) != nil {
@@ -74,7 +74,7 @@ func describeVersion(ctx context.Context, c *client.Client, b *client.Binding) s
 	return fmt.Sprintf("%.12s, pinned; the active version is %.12s", b.Version, active)
 }
 
-// addBinding adds a binding with its settings, or says that there is none.
+// addBinding adds a binding with its settings, or a line that there is none.
 func (rows *Details) addBinding(ctx context.Context, c *client.Client, label string, b *client.Binding) {
 	if b == nil {
 		rows.Add(label, "none")
@@ -104,7 +104,7 @@ func bindingChanges(
 	return rows
 }
 
-// BindAndExplain applies the patch of a binding, and tells a person what runs now and what ran before.
+// BindAndExplain applies the patch of a binding, and shows a person what runs now and what ran before.
 func BindAndExplain(
 	ctx context.Context,
 	cmd *cobra.Command,

@@ -25,9 +25,10 @@ func NewConsume() *cobra.Command {
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			semaphore, err := cli.ReadWants(args, &request)
-			if err == nil {
-				request.Attributes, err = cli.ReadAttributes(attributes)
+			if err != nil {
+				return err
 			}
+			request.Attributes, err = cli.ReadAttributes(attributes)
 			if err != nil {
 				return err
 			}

@@ -86,7 +86,7 @@ func addDefinitionFlags(cmd *cobra.Command) definitionFields {
 	return fields
 }
 
-// explainExpiry says what --expires-in has done, since its name suggests a temporary limit.
+// explainExpiry prints what --expires-in has done, since its name suggests a temporary limit.
 func (f definitionFields) explainExpiry(cmd *cobra.Command, _ []string) {
 	text, _ := f["expires_in"].(string)
 	if d, err := parse.Duration(text); err == nil && d > 0 {
@@ -161,9 +161,10 @@ func (f definitionFields) definition(cmd *cobra.Command, args []string) (d clien
 			"LIMIT is missing: give the number of permits, name them with --slots, or set a --budget or a --rate")
 	}
 	text, err := json.Marshal(f)
-	if err == nil {
-		err = json.Unmarshal(text, &d)
+	if err != nil {
+		return d, err
 	}
+	err = json.Unmarshal(text, &d)
 	return d, err
 }
 

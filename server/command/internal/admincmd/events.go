@@ -68,7 +68,7 @@ func NewEvents() *cobra.Command {
 	return cmd
 }
 
-// describeAction says what an event of the type policy_put did, with the old and the new version.
+// describeAction returns what an event of the type policy_put did, with the old and the new version.
 func describeAction(e *client.Event) string {
 	switch {
 	case e.Action == "uploaded_inactive":

@@ -291,7 +291,7 @@ func waitsFor(st *client.Status) string {
 	return strings.TrimSpace(b.Cause + " " + b.Budget + b.Share)
 }
 
-// describeThrottling says which budget is short, and for how long if somebody waits.
+// describeThrottling returns which budget is short, and for how long if somebody waits.
 func describeThrottling(st *client.Status) string {
 	if st.ShortMS >= 1000 {
 		return st.Throttled + " for " + parse.FormatAge(cli.Millis(st.ShortMS))

@@ -95,7 +95,7 @@ func setAllPaused(r *cli.Remote, cmd *cobra.Command, pattern string, paused bool
 	})
 }
 
-// describePauseChange says what was paused, or what was resumed and whose pause that has ended.
+// describePauseChange returns what was paused, or what was resumed and whose pause that has ended.
 func describePauseChange(change client.PauseChange, paused bool) string {
 	name := change.Semaphore
 	if change.Template != "" {

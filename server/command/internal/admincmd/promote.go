@@ -42,7 +42,7 @@ func NewPromote() *cobra.Command {
 	return cmd
 }
 
-// printPromotion says that a promoted request was granted, or why it still waits.
+// printPromotion prints that a promoted request was granted, or why it still waits.
 func printPromotion(ctx context.Context, out io.Writer, c *client.Client, p client.Promotion) error {
 	holder := parse.Printable(p.Holder)
 	if p.Granted {

@@ -78,14 +78,17 @@ func endCommand(
 						errors.New("nothing was done: the request no longer waits; permitd ps shows if it was granted"))
 				}
 				l, err := end(c, ctx, args[0], args[1], reason)
-				if err == nil && r.JSON {
+				if err != nil {
+					return err
+				}
+				if r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), l)
 				}
-				if err == nil && cmd.Name() == "revoke" && cli.IsTerminal(cmd.OutOrStdout()) {
+				if cmd.Name() == "revoke" && cli.IsTerminal(cmd.OutOrStdout()) {
 					s, _ := c.Semaphore(ctx, args[0]) // The token may lack the scope read.
 					printRevoked(cmd.OutOrStdout(), &l, args[0], s.Definition.MinHold)
 				}
-				return err
+				return nil
 			})
 		},
 	}
@@ -95,7 +98,7 @@ func endCommand(
 	return cmd
 }
 
-// printRevoked says when the permits of a revoked lease are free at the latest, and how to have them sooner.
+// printRevoked prints when the permits of a revoked lease are free at the latest, and how to have them sooner.
 func printRevoked(out io.Writer, l *client.LeaseInfo, semaphore, minHold string) {
 	holder := parse.Printable(l.Holder)
 	if l.EndsInMS == nil { // Every revoked lease has an end, so this was a waiter.
@@ -116,7 +119,7 @@ func printRevoked(out io.Writer, l *client.LeaseInfo, semaphore, minHold string)
 	}
 }
 
-// breakQuestion says whose lease it is that will end.
+// breakQuestion returns the question that names the holder whose lease will end.
 func breakQuestion(ctx context.Context, c *client.Client, semaphore, id string) (string, error) {
 	// The id may be a whole lease string.
 	id, _, _ = strings.Cut(id, ".")

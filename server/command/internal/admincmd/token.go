@@ -1,13 +1,11 @@
 package admincmd
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,6 +14,7 @@ import (
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // NewToken returns the command permitd token, with its subcommands.
@@ -57,29 +56,14 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 			if ttl > 0 {
 				return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
 					t, err := c.NewToken(ctx, semaphores, scopes, ttl)
-					if err == nil {
-						fmt.Fprintln(cmd.OutOrStdout(), t.Token)
+					if err != nil {
+						return err
 					}
-					return err
+					fmt.Fprintln(cmd.OutOrStdout(), t.Token)
+					return nil
 				})
 			}
-			token := rand.Text()
-			hash := fmt.Sprintf("%x", sha256.Sum256([]byte(token)))
-			entry, err := yaml.Marshal([]tokenEntry{{args[0], hash, scopes, semaphores}})
-			if err != nil {
-				return err
-			}
-			if _, err := server.ReadTokens(entry); err != nil {
-				_, problem, _ := strings.Cut(err.Error(), "token 1: ") // The user has written no file with lines.
-				return errors.New(cmp.Or(problem, err.Error()))
-			}
-			_, err = cmd.OutOrStdout().Write(entry)
-			if cli.IsTerminal(cmd.ErrOrStderr()) {
-				fmt.Fprint(cmd.ErrOrStderr(), "The token, which is shown only now: ")
-			}
-			// Redirected to a file, the token stands alone, as --token-file needs it.
-			fmt.Fprintln(cmd.ErrOrStderr(), token)
-			return err
+			return printNewToken(cmd, tokenEntry{Name: args[0], Scopes: scopes, Semaphores: semaphores})
 		},
 	}
 	cmd.Flags().StringSliceVar(&scopes, "scopes", []string{"lease"},
@@ -89,6 +73,30 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 	cmd.Flags().DurationVar(&ttl, "ttl", 0, "create a signed token that expires after this time")
 	r.AddConnectionFlags(cmd)
 	return cmd
+}
+
+// printNewToken makes a random token. It prints the entry with that token's hash to stdout, and the token to stderr.
+func printNewToken(cmd *cobra.Command, entry tokenEntry) error {
+	token := rand.Text()
+	entry.SHA256 = fmt.Sprintf("%x", sha256.Sum256([]byte(token)))
+	text, err := yaml.Marshal([]tokenEntry{entry})
+	if err != nil {
+		return err
+	}
+	_, err = server.ReadTokens(text)
+	if invalid, ok := errors.AsType[*auth.EntryError](err); ok {
+		return invalid.Err // The user has written no file, so a line number would confuse.
+	}
+	if err != nil {
+		return err
+	}
+	_, err = cmd.OutOrStdout().Write(text)
+	if cli.IsTerminal(cmd.ErrOrStderr()) {
+		fmt.Fprint(cmd.ErrOrStderr(), "The token, which is shown only now: ")
+	}
+	// Redirected to a file, the token stands alone, as --token-file needs it.
+	fmt.Fprintln(cmd.ErrOrStderr(), token)
+	return err
 }
 
 func newRotateSecret() *cobra.Command {
@@ -105,10 +113,12 @@ func newRotateSecret() *cobra.Command {
 			}
 			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
 				err := c.RotateSecret(ctx)
-				if err == nil {
-					fmt.Fprintln(cmd.OutOrStdout(), "replaced: all signed tokens have ended. Take a new backup, since a restore brings its secret back")
+				if err != nil {
+					return cli.ExplainOlderRelease(err, "upgrade all servers, then run `permitd upgrade finish`")
 				}
-				return cli.ExplainOlderRelease(err, "upgrade all servers, then run `permitd upgrade finish`")
+				fmt.Fprintln(cmd.OutOrStdout(),
+					"replaced: all signed tokens have ended. Take a new backup, since a restore brings its secret back")
+				return nil
 			})
 		},
 	}

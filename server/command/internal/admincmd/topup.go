@@ -91,7 +91,7 @@ func explainNegativeAmount(_ *cobra.Command, err error) error {
 }
 
 // sendTopUp sends a top-up without a key once, and retries one with a key until ctx ends. If any attempt may have been
-// applied, the error says so.
+// applied, the error mentions that.
 func sendTopUp(
 	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, t client.TopUp,
 ) (client.ToppedUp, error) {
@@ -130,7 +130,8 @@ func topUpUnanswered(err error) bool {
 // topUpMayWorkLater is false for a proxy's 404, which more likely means a wrong URL.
 func topUpMayWorkLater(err error) bool { return releaseMayWorkLater(err) && !cli.IsNotFound(err) }
 
-// explainRefusedTopUp rewords the answer of a release that lacks the route, or the fields key and reason.
+// explainRefusedTopUp rewords the answer of a release that lacks the route, or the fields key and reason. Such a
+// release marks an unknown field only by the wording of its answer.
 func explainRefusedTopUp(err error, name string) error {
 	p, ok := errors.AsType[*client.Problem](err)
 	if ok && strings.HasPrefix(p.Detail, "unknown field") {

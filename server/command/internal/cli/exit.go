@@ -32,7 +32,7 @@ const (
 	ExitNotFound = 127
 )
 
-// exitError is an error that says how the process ends.
+// exitError is an error with an exit code.
 type exitError struct {
 	code int
 	// err is nil if no message is printed.
@@ -51,7 +51,7 @@ func (e *exitError) Unwrap() error { return e.err }
 // ExitWith returns an error that ends the process with code. If err is nil, no message is printed.
 func ExitWith(code int, err error) error { return &exitError{code, err} }
 
-// HasExitCode reports whether an error already says how the process ends.
+// HasExitCode reports whether an error already has an exit code.
 func HasExitCode(err error) bool {
 	_, ok := errors.AsType[*exitError](err)
 	return ok

@@ -88,7 +88,7 @@ func refusedBy(err error) string {
 	return ""
 }
 
-// connectionFailure says briefly why no server has answered, and begins with the cause.
+// connectionFailure explains briefly why no server has answered, and begins with the cause.
 func connectionFailure(err error) string {
 	if address := refusedBy(err); address == ListenDefault {
 		return "connection refused; " + serveHint
@@ -113,7 +113,7 @@ func didYouMean(parent *cobra.Command, typed string) string {
 	return ""
 }
 
-// flagHint says what to do about an unknown flag. name lacks the dashes.
+// flagHint returns advice on an unknown flag. name lacks the dashes.
 func flagHint(cmd *cobra.Command, args []string, name string) string {
 	if cmd.Name() == "run" && cmd.Flags().NArg() > 1 && !slices.Contains(args, "--") && !cmd.Flags().Changed("shell") {
 		return "\nput -- before the command: permitd run NAME [flags] -- COMMAND"
@@ -127,7 +127,7 @@ func flagHint(cmd *cobra.Command, args []string, name string) string {
 	return cmp.Or(didYouMean(flags, "--"+name), "; "+cmd.CommandPath()+" --help lists the flags")
 }
 
-// creationHint says how to create the semaphore that a request has asked for.
+// creationHint returns advice on how to create the semaphore that a request has asked for.
 func creationHint(cmd *cobra.Command, name string) string {
 	switch {
 	case cmd.Name() == "consume":

@@ -14,7 +14,7 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// Progress tells people what a request waits for, once that takes longer than a second.
+// Progress shows what a request waits for, once that takes longer than a second.
 type Progress struct {
 	what  string
 	to    io.Writer
@@ -28,11 +28,11 @@ type Progress struct {
 	// logged is the last text that was printed as a line of its own.
 	logged   string
 	loggedAt time.Time
-	// loggedErr says that there was no connection at loggedAt.
+	// loggedErr is true if there was no connection at loggedAt.
 	loggedErr bool
-	// visible says that the terminal shows a status line, which Clear removes.
+	// visible is true while the terminal shows a status line, which Clear removes.
 	visible bool
-	// keyUsed says that another run used the key at some time.
+	// keyUsed is true if another run used the key at some time.
 	keyUsed bool
 }
 
@@ -87,7 +87,7 @@ func (p *Progress) WaitedForKey() bool {
 	return p.keyUsed
 }
 
-// describe says what the request waits for, and why. The caller holds mu.
+// describe returns what the request waits for, and why. The caller holds mu.
 func (p *Progress) describe() string {
 	text := "waiting for " + p.what
 	switch {
@@ -122,7 +122,7 @@ func (p *Progress) describe() string {
 	return parse.Printable(text)
 }
 
-// DescribeRecoveryPause says why nothing is granted for a while.
+// DescribeRecoveryPause explains why nothing is granted for a while.
 func DescribeRecoveryPause(ms int64) string {
 	return "nothing is granted for another " + parse.FormatAge(Millis(ms)) +
 		": the nodes lost their data, and earlier leases must end first"

@@ -42,7 +42,7 @@ type Remote struct {
 	JSON bool
 }
 
-// AddConnectionFlags adds the flags that say which server to call, and as whom. Add the command's own flags first.
+// AddConnectionFlags adds the flags that choose the server and the token. Add the command's own flags first.
 func (r *Remote) AddConnectionFlags(cmd *cobra.Command) {
 	r.Log = WarningLog(WarnerOf(cmd))
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
@@ -69,7 +69,7 @@ func (r *Remote) AddOutputFlags(cmd *cobra.Command) {
 	r.AddConnectionFlags(cmd)
 }
 
-// NewClient makes a client as the flags say.
+// NewClient returns a client that the flags configure.
 func (r *Remote) NewClient() (*client.Client, error) {
 	cfg := client.Config{URL: r.URL, TokenFile: r.tokenFile, Headers: r.headers, CAFile: r.ca, Log: r.Log}
 	if r.tokenFile == "" {

@@ -13,7 +13,7 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// AddRequestFlags adds the flags that say what to ask for.
+// AddRequestFlags adds the flags that describe a request for permits.
 func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
 	flags.IntVar(&r.Limit, "limit", 0,
 		"create the semaphore with this limit if it does not exist")

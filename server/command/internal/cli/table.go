@@ -58,7 +58,7 @@ func printTableWithin(out io.Writer, titles []string, rows [][]string, room int)
 	return err
 }
 
-// tableLayout says how a table appears on a terminal.
+// tableLayout is how a table appears on a terminal.
 type tableLayout struct {
 	titles []string
 	// widths has the width of each column, or 0 for one that is left out.
@@ -67,9 +67,10 @@ type tableLayout struct {
 }
 
 // layOut fits a table into room columns. It narrows the gaps and drops empty columns, and then shortens the widest
-// free text. If the rows would wrap even so, it leaves the table whole.
+// free text. If the rows would wrap even so, it leaves the table whole: names and ids are never cut, and
+// shortening the rest would then only hide it.
 func layOut(titles []string, rows [][]string, room int) tableLayout {
-	whole := tableLayout{titles, make([]int, len(titles)), 2}
+	whole := tableLayout{titles: titles, widths: make([]int, len(titles)), gap: 2}
 	for _, row := range append([][]string{titles}, rows...) {
 		for i, cell := range row {
 			whole.widths[i] = max(whole.widths[i], utf8.RuneCountInString(cell))
@@ -78,7 +79,7 @@ func layOut(titles []string, rows [][]string, room int) tableLayout {
 	if room == 0 || len(rows) == 0 || whole.width() <= room {
 		return whole
 	}
-	tight := tableLayout{titles, slices.Clone(whole.widths), 1}
+	tight := tableLayout{titles: titles, widths: slices.Clone(whole.widths), gap: 1}
 	for most := room; most > 0; most-- {
 		for i, title := range titles {
 			if isEmptyColumn(rows, i) {

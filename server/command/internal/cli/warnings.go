@@ -17,7 +17,7 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// Warn tells of input that is accepted, but probably not what was meant.
+// Warn prints a warning about input that is accepted, but probably not what was meant.
 func Warn(cmd *cobra.Command, format string, args ...any) {
 	out := cmd.ErrOrStderr()
 	label := "permitd: warning:"

@@ -55,7 +55,7 @@ type definitionEntry struct {
 	// callerLimits is for lint.CallerLimitsLifted, and nil unless the entry needs that warning.
 	callerLimits map[string]int
 
-	// verdicts has what the server said of each definition that prefetch tried. It is nil unless prefetch has loaded
+	// verdicts has the server's answer to each definition that prefetch tried. It is nil unless prefetch has loaded
 	// the entry.
 	verdicts map[client.Definition]error
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/permitd/permitd/server/internal/callopt"
 )
 
-// Importer makes a server have what a file says. It is not safe for concurrent use.
+// Importer applies a file to a server. It is not safe for concurrent use.
 type Importer struct {
 	// Lower allows the import to lower limits.
 	Lower bool
@@ -41,7 +41,7 @@ func (im *Importer) ForwardWarning(text string) {
 // prunes reports whether the file is the whole truth about a name or a pattern.
 func (im *Importer) prunes(name string) bool { return im.Prune && strings.HasPrefix(name, im.Prefix) }
 
-// Import leaves alone what a file does not name, unless it prunes. A limit that may not be lowered is told once all
+// Import leaves alone what a file does not name, unless it prunes. A limit that may not be lowered is reported once all
 // else is done. With any other problem that can be found beforehand, nothing is changed. The error is a *Problems, or
 // one of the client.
 func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error {
@@ -63,7 +63,7 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 		return err
 	}
 	switch {
-	case problems.all != nil:
+	case problems.all != nil: // Nothing is changed.
 	case im.DryRun:
 		im.preview(ctx, c, f, stored, entries)
 	default:
@@ -72,10 +72,10 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 	if problems.all == nil && im.Prune {
 		// Removals are planned only now, because a semaphore may have come into use during the changes.
 		removals, err := im.planRemovals(ctx, c, f, entries)
-		if err == nil {
-			err = im.remove(ctx, c, removals)
-		}
 		if err != nil {
+			return err
+		}
+		if err := im.remove(ctx, c, removals); err != nil {
 			return err
 		}
 	}

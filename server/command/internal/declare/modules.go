@@ -27,6 +27,7 @@ type module struct {
 	Pinned [][]byte `yaml:"pinned,omitempty"`
 }
 
+// versionDigitsMin is the length of the shortest prefix of a hash that names a version.
 const versionDigitsMin = 8
 
 func versionOf(wasm []byte) string { return fmt.Sprintf("%x", sha256.Sum256(wasm)) }
@@ -39,7 +40,7 @@ type bindingChecker struct {
 }
 
 func newBindingChecker(c *client.Client, f *File) *bindingChecker {
-	return &bindingChecker{c, f.Policies, map[client.Binding]error{}}
+	return &bindingChecker{client: c, modules: f.Policies, checked: map[client.Binding]error{}}
 }
 
 // find returns the module of a binding. What the file lacks is read from the server, and a pinned version is added to

@@ -16,13 +16,15 @@ import (
 // normalize returns a definition as the server would answer with it, or the *client.Problem with which it would refuse.
 func normalize(d client.Definition) (normal client.Definition, err error) {
 	text, err := json.Marshal(d)
-	if err == nil {
-		text, err = server.NormalizeDefinition(text)
+	if err != nil {
+		return normal, err
 	}
-	if err == nil {
-		err = json.Unmarshal(text, &normal)
+	text, err = server.NormalizeDefinition(text)
+	if err != nil {
+		return normal, asProblem(err)
 	}
-	return normal, asProblem(err)
+	err = json.Unmarshal(text, &normal)
+	return normal, err
 }
 
 // asProblem turns an error of the rules into the server's answer.
@@ -59,7 +61,7 @@ func settings(d client.Definition) string {
 	return strings.Join(diff.Settings(defaults(), canonical(d)), ", ")
 }
 
-// withoutDefaults leaves out what need not be said, so that an exported file stays readable.
+// withoutDefaults clears the fields that have their defaults, so that an exported file stays readable.
 func withoutDefaults(d client.Definition) client.Definition {
 	fields := reflect.ValueOf(&d).Elem()
 	usual := reflect.ValueOf(defaults())

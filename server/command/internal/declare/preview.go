@@ -14,9 +14,9 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
-// What import says before it changes anything: the dry run, and its warnings.
+// What import prints before it changes anything: the dry run, and its warnings.
 
-// preview tells what apply would do.
+// preview reports what apply would do.
 func (im *Importer) preview(
 	ctx context.Context, c *client.Client, f *File, stored map[string]client.Policy, entries []*definitionEntry,
 ) {

@@ -15,7 +15,7 @@ type Problems struct {
 	// Failure is the first problem that is not the file's fault: the token lacks a right, or the server is unavailable.
 	// It may be nil.
 	Failure error
-	// OnlyLimits tells that the file is valid, and that all problems are limits which were not allowed to go down.
+	// OnlyLimits is true if the file is valid, and all problems are limits which were not allowed to go down.
 	OnlyLimits bool
 
 	file *File

@@ -16,7 +16,7 @@ type removal struct {
 	section, name string
 	definition    client.Definition
 	balances      map[string]int64
-	// skipReason says why it stays. It is "" if it is removed.
+	// skipReason is why it stays. It is "" if it is removed.
 	skipReason string
 	// next is the template that takes over, or nil if there is none.
 	next *client.Template
@@ -35,7 +35,7 @@ func (im *Importer) CheckNotEmpty(f *File) error {
 		"the file is empty of semaphores and templates, so --prune would remove them all; use permitd delete for that")
 }
 
-// reasonToKeep says why a semaphore, called subject, must not be pruned; "" if it may.
+// reasonToKeep returns why a semaphore, called subject, must not be pruned, or "" if it may.
 func reasonToKeep(s *client.Semaphore, subject string) string {
 	switch {
 	case s.Status.InUse+s.Status.Cooling > 0:
@@ -120,7 +120,7 @@ func (im *Importer) planRemovals(
 	return removals, nil
 }
 
-// remove makes the removals, or in a dry run tells them.
+// remove makes the removals, or in a dry run reports them.
 func (im *Importer) remove(ctx context.Context, c *client.Client, removals []removal) error {
 	for _, r := range removals {
 		name := displayName(r.section, r.name)

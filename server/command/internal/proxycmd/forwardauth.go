@@ -42,7 +42,7 @@ func (o *proxyOptions) parseForwardAuth(cmd *cobra.Command) error {
 	return nil
 }
 
-// warnOfNoLimit says when --forward-auth lets all requests pass. It is silent about a semaphore that it cannot read, as
+// warnOfNoLimit warns if --forward-auth lets all requests pass. It is silent about a semaphore that it cannot read, as
 // with a token that has only the scope lease. The server then warns at the first request.
 func (o *proxyOptions) warnOfNoLimit(cmd *cobra.Command) {
 	cfg := &o.cfg

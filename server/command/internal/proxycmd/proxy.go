@@ -30,7 +30,7 @@ import (
 // definitionTimeout is how long the start waits for the definitions that --overload-hold warns of.
 const definitionTimeout = 5 * time.Second
 
-// proxyOptions is what the flags of proxy say.
+// proxyOptions has the flags of proxy.
 type proxyOptions struct {
 	cli.Remote
 	cfg                           proxy.Config
@@ -336,7 +336,7 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	return nil
 }
 
-// announcement says where the proxy listens, and what it does. admin may be nil.
+// announcement returns where the proxy listens, and what it does. admin may be nil.
 func (o *proxyOptions) announcement(listener, admin net.Listener) string {
 	work := "answering a gateway with the budgets"
 	if !o.cfg.ForwardAuth {

@@ -49,8 +49,9 @@ func findProgram(name string) (string, error) {
 	return "", cli.ExitWith(cli.ExitCannotRun, err)
 }
 
-// jobEnvironment tells the command what a run holds for it. wants are the NAME[=PERMITS] of the command line; the
-// variables of the second one end in _2, and so on. Those of a permitd run around this one are dropped.
+// jobEnvironment returns the job's variables, which describe what a run holds. wants are the NAME[=PERMITS] of the
+// command line. The variables of the second one end in _2, and so on, because names such as a/b and a-b would map to
+// the same variable. Those of a permitd run around this one are dropped.
 func jobEnvironment(run outerRun, wants []string) []string {
 	own := []string{
 		"PERMITD_FENCE=" + strconv.FormatInt(run.Fence, 10),

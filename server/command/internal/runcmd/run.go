@@ -25,7 +25,7 @@ import (
 	"github.com/permitd/permitd/server/internal/job"
 )
 
-// runOptions is what the flags of run say.
+// runOptions has the flags of run, and the state of one run.
 type runOptions struct {
 	cli.Remote
 	request client.Request
@@ -44,9 +44,9 @@ type runOptions struct {
 	keepDaemons   bool
 	// outer has the runs around this one, the innermost first.
 	outer []outerRun
-	// nestingNotice says that one of them holds some of the wanted permits. It is empty once the user has been told.
+	// nestingNotice is the notice that one of them holds some of the wanted permits. It is empty once it was printed.
 	nestingNotice string
-	// messages takes what run itself says, so that a stalled stderr holds up no renewal and no release.
+	// messages queues run's own output, so that a stalled stderr holds up no renewal and no release.
 	messages *cli.LogQueue
 }
 
@@ -194,7 +194,7 @@ func (r *runOptions) validate() error {
 	return nil
 }
 
-// run is permitd run, from the permit to the end of the command.
+// run checks the command line, and then runs the job under a new lease or under that of an outer run.
 func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
 	semaphore, err := cli.ReadWants(names, &r.request)
 	if err != nil {
@@ -274,7 +274,7 @@ func defaultHolder(program string) string {
 	return strings.ToValidUTF8(holder[:min(len(holder), semaphore.HolderMax)], "")
 }
 
-// execute runs the job to its end, notes its report in the lease, and returns how run ends. unfinished says that
+// execute runs the job to its end, notes its report in the lease, and returns how run ends. unfinished is true if
 // SIGTERM has cut the job short, so that another run with the same key should do it again.
 func (r *runOptions) execute(
 	cmd *cobra.Command, c *client.Client, lease *client.Lease, wants []string, spec job.Spec, signals chan os.Signal,
@@ -367,7 +367,7 @@ func (r *runOptions) finish(err error) error {
 	return err
 }
 
-// waitForPermits waits for the permits. A signal ends that.
+// waitForPermits acquires the lease, and shows the progress meanwhile. A signal ends the wait with a signalError.
 func (r *runOptions) waitForPermits(
 	ctx context.Context, c *client.Client, semaphore string, signals <-chan os.Signal, stderr io.Writer,
 ) (*client.Lease, error) {
@@ -416,7 +416,7 @@ func (r *runOptions) acquireError(err error, waitedForKey bool) error {
 		return cli.WithExitCode(err)
 	}
 	if r.quiet {
-		// The exit code says it.
+		// The exit code is enough.
 		err = nil
 	}
 	return cli.ExitWith(r.busyCode, err)

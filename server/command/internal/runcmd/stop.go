@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -38,8 +37,14 @@ const (
 	// termMarginMax is the longest time by which SIGTERM precedes the end of the validity. Whatever its TTL, a lease is
 	// valid for at most 9.5 minutes at a time.
 	termMarginMax = 9 * time.Minute
-	// diagnosisTimeout is how long the server may take to say why it is not ready.
+	// diagnosisTimeout is how long the server may take to report why it is not ready.
 	diagnosisTimeout = time.Second
+)
+
+// The client reports these reasons for a lost lease, besides the causes of its end that package semaphore names.
+const (
+	lostRevoked      = "revoked"
+	lostDisconnected = "disconnected"
 )
 
 // stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and
@@ -57,7 +62,7 @@ func (r *runOptions) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 // ttlOf returns the TTL on which the margins are based. --key may have taken over a lease without one.
 func ttlOf(lease *client.Lease) time.Duration { return cmp.Or(cli.Millis(lease.TTLMS), time.Minute) }
 
-// warnOfShortGrace tells a person who has passed --stop-grace that a job may get less time when its lease is lost.
+// warnOfShortGrace warns a person who has passed --stop-grace that a job may get less time when its lease is lost.
 func (r *runOptions) warnOfShortGrace(cmd *cobra.Command, ttl time.Duration) {
 	grace := min(ttl/3, termMarginMax)
 	cutShort := r.stopGrace > grace && r.onLost == "term"
@@ -97,8 +102,8 @@ func (r *runOptions) supervise(
 		suspended := expired || time.Since(lastPoll) > 10*pollInterval
 		lastPoll = time.Now().Round(0)
 		cause, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
-		if cause != nil && !slices.Contains([]string{"expired", "moved", "revoked", "disconnected"}, cause.Reason) {
-			// A person has freed the permits, so there is time to end well.
+		if cause != nil && freedByPerson(cause) {
+			// The permits are free already, so haste gains nothing, and the job gets time to end well.
 			left = ttl/3 + killMargin
 		}
 		if !lost && (cause != nil || expired || left <= termMargin) {
@@ -143,7 +148,16 @@ func (r *runOptions) supervise(
 	}
 }
 
-// handleLoss does what --on-lost says, and describes it.
+// freedByPerson reports whether somebody has released or broken a lost lease, or deleted its semaphore.
+func freedByPerson(loss *client.LostError) bool {
+	switch loss.Reason {
+	case semaphore.EndExpired, semaphore.EndMoved, lostRevoked, lostDisconnected:
+		return false
+	}
+	return true
+}
+
+// handleLoss carries out --on-lost, and returns a description of what it did.
 func (r *runOptions) handleLoss(j *job.Job, timeLeft bool) string {
 	switch {
 	case r.onLost == "ignore":
@@ -158,7 +172,7 @@ func (r *runOptions) handleLoss(j *job.Job, timeLeft bool) string {
 	return "stopping the command"
 }
 
-// reportLoss tells the user that the lease is lost, and what that means.
+// reportLoss prints that the lease is lost, and what that means.
 func (r *runOptions) reportLoss(
 	stderr io.Writer, c *client.Client, lease *client.Lease, cause *client.LostError, suspended bool, action string,
 ) {
@@ -166,7 +180,7 @@ func (r *runOptions) reportLoss(
 	left := lease.Validity()
 	switch {
 	case r.quiet:
-	case cause != nil && cause.Reason != "expired":
+	case cause != nil && cause.Reason != semaphore.EndExpired:
 		cli.PrintNotice(stderr, "%v; %s", cause, action)
 	case lease.Expiring():
 		cli.PrintNotice(stderr, "the lease could not be renewed and ends in %s; %s; "+
@@ -179,7 +193,7 @@ func (r *runOptions) reportLoss(
 	default:
 		ctx, cancel := context.WithTimeout(callopt.WithStrict(context.Background()), diagnosisTimeout)
 		defer cancel()
-		// The server's own reason says more than a connection that was closed.
+		// The server's own reason explains more than a connection that was closed.
 		readyErr := c.Ready(ctx)
 		switch {
 		case ctx.Err() != nil:

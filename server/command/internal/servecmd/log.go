@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"log/slog"
-	"strings"
 
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
@@ -20,15 +19,25 @@ func (s *serveOptions) logger(w io.Writer) *slog.Logger {
 	return slog.New(slog.NewTextHandler(w, nil))
 }
 
-// quietStartHandler is a log that leaves out what a lone server says at every start: that it has elected itself, and is
-// ready.
+// quietStartHandler is a log that leaves out the lines about elections, since a lone server elects itself at every
+// start. It keeps all warnings.
 type quietStartHandler struct{ slog.Handler }
 
 func (h quietStartHandler) Handle(ctx context.Context, r slog.Record) error {
-	if r.Level == slog.LevelInfo && (r.Message == "ready" || strings.HasPrefix(r.Message, "this replica ")) {
+	if r.Level == slog.LevelInfo && isAboutElection(r) {
 		return nil
 	}
 	return h.Handler.Handle(ctx, r)
+}
+
+// isAboutElection reports whether a record has the attribute term, with which package quorum logs a change of leader.
+func isAboutElection(r slog.Record) bool {
+	for attr := range r.Attrs {
+		if attr.Key == "term" {
+			return true
+		}
+	}
+	return false
 }
 
 // durationAsText writes 1.5s, where JSON would have nanoseconds without a unit.

@@ -157,9 +157,10 @@ func (s *storeOptions) restore(ctx context.Context, cfg quorum.RestoreConfig, ou
 	} else if cfg.Nodes, err = s.redisNodes("--redis", s.redis, s.prefix); err == nil {
 		done, err = quorum.Restore(ctx, cfg)
 	}
-	if declined := cli.HasExitCode(err); declined {
+	if cli.HasExitCode(err) { // The user has declined.
 		return err
-	} else if err != nil {
+	}
+	if err != nil {
 		return withStoreExitCode(err)
 	}
 	fmt.Fprintf(out, "restored: nothing is granted for %s after the next start\n", parse.FormatDuration(done.Wait))

@@ -171,7 +171,7 @@ func (s *serveOptions) openNodes() (nodes []engine.Node, err error) {
 	return s.redisNodes("--redis", s.redis, s.prefix)
 }
 
-// serveUntilStopped serves until ctx ends, and tells people and systemd when the server is ready. It returns an error
+// serveUntilStopped serves until ctx ends, and notifies people and systemd when the server is ready. It returns an error
 // if the server ends by itself.
 func (s *serveOptions) serveUntilStopped(
 	ctx context.Context, srv *server.Server, l net.Listener, stdout *cli.LogQueue, log *slog.Logger,
@@ -221,7 +221,9 @@ func (s *serveOptions) serveUntilStopped(
 		select {
 		case <-ready:
 			ready = nil
-			log.Info("ready")
+			if !s.isInteractive(s.stderr) { // A person sees it from the command to try.
+				log.Info("ready")
+			}
 			s.stderr.Flush()
 			fmt.Fprintln(stdout, tryIt)
 		case <-ctx.Done():

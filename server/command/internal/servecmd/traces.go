@@ -18,7 +18,8 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// startTraces sends spans to where OpenTelemetry's variables say; nil if nowhere. The SDK reads the others by itself.
+// startTraces sends spans to the endpoint in OpenTelemetry's variables. It returns nil if there is none. The SDK reads
+// the other variables by itself.
 func startTraces(ctx context.Context, version string) (*trace.TracerProvider, error) {
 	if !tracesWanted() {
 		return nil, nil
@@ -37,6 +38,7 @@ func startTraces(ctx context.Context, version string) (*trace.TracerProvider, er
 	return trace.NewTracerProvider(trace.WithBatcher(exporter), trace.WithResource(about)), nil
 }
 
+// tracesFlushMax is how long a shutdown waits for the collector.
 const tracesFlushMax = 500 * time.Millisecond
 
 // stopTraces sends the spans that are left, unless the collector is slow or down.
