@@ -55,29 +55,29 @@ func TestAnInterruptedAcquireGivesBackWhatItHasNotPrinted(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			// Time itself is tested: on a busy machine, acquire may rightly say that its second was too short.
-			said := testenv.Await(t, "acquire ends in silence", func() (string, bool) {
+			printed := testenv.Await(t, "acquire ends in silence", func() (string, bool) {
 				permitd(t, "", "delete", name, "--break", "--yes", "--url", server)
-				ok(t, "create", name, "1", "--quota", "tokens=1000/month", "--url", server)
+				mustRun(t, "create", name, "1", "--quota", "tokens=1000/month", "--url", server)
 				front, granted := withholdGrant(t, server)
 				j := newScript(t, front, "exec env --default-signal "+test.env+" $P acquire "+name+" --ttl 1h --cost tokens=800 "+test.flags)
-				var said testio.Buffer
-				j.Stdout, j.Stderr = &said, &said
+				var printed testio.Buffer
+				j.Stdout, j.Stderr = &printed, &printed
 				j.start(false)
 				testenv.Receive(t, "the grant", granted)
 				for _, s := range test.signals {
-					j.check(j.Process.Signal(s))
+					j.must(j.Process.Signal(s))
 				}
-				if want := test.signals[len(test.signals)-1]; ended(t, j.Cmd).Signal() != want {
+				if want := test.signals[len(test.signals)-1]; awaitEnd(t, j.Cmd).Signal() != want {
 					t.Errorf("acquire ended with %v, want the signal %v", j.ProcessState, want)
 				}
-				return said.String(), !strings.Contains(said.String(), "may stay taken")
+				return printed.String(), !strings.Contains(printed.String(), "may stay taken")
 			})
-			expectEqual(t, "the output", said, "")
-			if kept := ok(t, "ps", name, "--url", server) != ""; kept != test.keeps {
+			expectEqual(t, "the output", printed, "")
+			if kept := mustRun(t, "ps", name, "--url", server) != ""; kept != test.keeps {
 				t.Errorf("the lease is kept: got %v, want %v", kept, test.keeps)
 			}
 			if !test.keeps {
-				expectContains(t, "the refund", ok(t, "get", name, "--url", server), "tokens=1000\n")
+				expectContains(t, "the refund", mustRun(t, "get", name, "--url", server), "tokens=1000\n")
 			}
 		})
 	}
@@ -124,11 +124,11 @@ func TestAnAcquireThatIsInterruptedInItsSecondPollReservesNothingAndCountsOnce(t
 	testenv.Await(t, "acquire ends in silence", func() (string, bool) {
 		tries++
 		gpu = "gpu" + strconv.Itoa(tries)
-		ok(t, "acquire", gpu, "--limit", "2", "--ttl", "1h", "--url", url)
+		mustRun(t, "acquire", gpu, "--limit", "2", "--ttl", "1h", "--url", url)
 		before := acquiresCounted(t, url)
-		cmd := process(t, "acquire", gpu+"=2", "--wait", "1h", "--url", shortenFirstPoll(t, url))
-		var said testio.Buffer
-		cmd.Stderr = &said
+		cmd := newProcess(t, "acquire", gpu+"=2", "--wait", "1h", "--url", shortenFirstPoll(t, url))
+		var printed testio.Buffer
+		cmd.Stderr = &printed
 		err := cmd.Start()
 		if err != nil {
 			t.Fatal(err)
@@ -137,15 +137,15 @@ func TestAnAcquireThatIsInterruptedInItsSecondPollReservesNothingAndCountsOnce(t
 		awaitOutput(t, "\twaits\t", "line", gpu, "--url", url)
 
 		_ = cmd.Process.Signal(syscall.SIGTERM)
-		ended(t, cmd)
+		awaitEnd(t, cmd)
 
 		counted = acquiresCounted(t, url) - before - 1
-		return said.String(), said.String() == ""
+		return printed.String(), printed.String() == ""
 	})
 	if counted != 1 {
 		t.Errorf("the metrics count the interrupted poll %d times, want once", counted)
 	}
-	expectEqual(t, "the queue", ok(t, "line", gpu, "--url", url), "")
+	expectEqual(t, "the queue", mustRun(t, "line", gpu, "--url", url), "")
 	permitd(t, "", "acquire", gpu, "--wait", "0", "--url", url).expectCode(t, "a try for the free permit", 0)
 }
 
@@ -154,7 +154,7 @@ func TestAcquireGivesBackALeaseThatItCannotPrint(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	for name, want := range map[string]string{"full": "exit status 69", "closed": "exit status 141", "blocked": "signal: terminated"} {
 		t.Run(name, func(t *testing.T) {
-			cmd := process(t, "acquire", name, "--limit", "1", "--ttl", "1h", "--url", url)
+			cmd := newProcess(t, "acquire", name, "--limit", "1", "--ttl", "1h", "--url", url)
 			reader, writer := newPipe(t)
 			var err error
 			switch name {
@@ -173,7 +173,7 @@ func TestAcquireGivesBackALeaseThatItCannotPrint(t *testing.T) {
 				awaitOutput(t, name, "ps", "--url", url)
 				_ = cmd.Process.Signal(syscall.SIGTERM)
 			}
-			ended(t, cmd)
+			awaitEnd(t, cmd)
 			expectEqual(t, "the end of acquire", cmd.ProcessState.String(), want)
 			awaitFree(t, url, name)
 		})
@@ -183,9 +183,9 @@ func TestAcquireGivesBackALeaseThatItCannotPrint(t *testing.T) {
 func TestOnlyARenewWithJSONFailsIfItCannotPrint(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url))
+	lease := strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url))
 	j := newScript(t, url, `for flag in "" --json; do $P renew `+lease+` $flag >/dev/full 2>said; echo $?; done`)
-	codes, _ := output(t, j.Cmd)
+	codes, _ := combinedOutput(t, j.Cmd)
 	expectEqual(t, "the exit codes without and with --json", codes, "0\n69\n")
 }
 
@@ -198,14 +198,14 @@ func TestASignalEndsAcquireWhileItsStderrIsStalled(t *testing.T) {
 		<-r.Context().Done()
 		return true
 	})
-	cmd := process(t, "acquire", "db", "--url", silent)
+	cmd := newProcess(t, "acquire", "db", "--url", silent)
 	_, cmd.Stderr = stalledPipe(t)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	testenv.Receive(t, "the request", asked)
 	_ = cmd.Process.Signal(syscall.SIGTERM)
-	if ended(t, cmd).Signal() != syscall.SIGTERM {
+	if awaitEnd(t, cmd).Signal() != syscall.SIGTERM {
 		t.Errorf("acquire ended with %v, want SIGTERM", cmd.ProcessState)
 	}
 }
@@ -241,21 +241,21 @@ func TestACancelledStepOfTheManualLeavesNoProcess(t *testing.T) {
 	for _, step := range ciSteps(t) {
 		url := serve(t, "--data", inMemory)
 		for _, name := range []string{"deploy/shop", "deploy/db"} {
-			ok(t, "create", name, "1", "--ttl-max", "2h", "--url", url)
-			ok(t, "acquire", name, "--ttl", "1h", "--url", url)
+			mustRun(t, "create", name, "1", "--ttl-max", "2h", "--url", url)
+			mustRun(t, "acquire", name, "--ttl", "1h", "--url", url)
 		}
 		j := newScript(t, url, "PATH=$PWD:$PATH RUNNER_TEMP=$PWD CI_JOB_URL=job-80 exec bash -e step")
-		j.write("step", step)
-		j.write("permitd", "#!/bin/sh\nexec $P \"$@\"")
-		j.write("deploy.sh", "#!/bin/sh\necho >deploying; exec sleep 1000")
+		j.writeFile("step", step)
+		j.writeFile("permitd", "#!/bin/sh\nexec $P \"$@\"")
+		j.writeFile("deploy.sh", "#!/bin/sh\necho >deploying; exec sleep 1000")
 		j.start(false)
 		if strings.Contains(step, "permitd") {
 			awaitOutput(t, "waits", "line", regexp.MustCompile(`deploy/\w+`).FindString(step), "--url", url)
 		} else {
-			j.await("deploying")
+			j.awaitFile("deploying")
 		}
-		j.check(errors.Join(j.Process.Signal(syscall.SIGINT), j.Process.Signal(syscall.SIGTERM)))
-		ended(t, j.Cmd)
+		j.must(errors.Join(j.Process.Signal(syscall.SIGINT), j.Process.Signal(syscall.SIGTERM)))
+		awaitEnd(t, j.Cmd)
 		if syscall.Kill(-j.Process.Pid, syscall.SIGKILL) == nil {
 			t.Errorf("got a process that outlived the cancelled step %q, want none", step)
 		}

@@ -27,11 +27,11 @@ func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url := "--url=" + serve(t, "--data", inMemory)
-	ok(t, "create", "api", "--share-by", "tenant", "--share-budget", "*:tokens=1/366d,burst=100", url)
+	mustRun(t, "create", "api", "--share-by", "tenant", "--share-budget", "*:tokens=1/366d,burst=100", url)
 	expectRun(t, 0, "no tenant of api has spent", "", "balances", "api", url)
 	const balancesShown = 20
 	for i := range balancesShown + 2 {
-		ok(t, "consume", "api", "--attr", fmt.Sprint("tenant=c", i), "--cost", fmt.Sprint("tokens=", 50+i), url)
+		mustRun(t, "consume", "api", "--attr", fmt.Sprint("tenant=c", i), "--cost", fmt.Sprint("tokens=", 50+i), url)
 	}
 	shown := screenOf(t, "balances", "api", url)
 	if !strings.HasPrefix(shown, "TENANT LEFT BALANCE FULL\nc21 29% tokens=29 tokens=100\nc20 30% ") ||
@@ -39,10 +39,10 @@ func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 		t.Errorf("balances on a terminal: got\n%s\nwant c21 (29%%), c20 (30%%) up to c2 (48%%), then a hint at --all",
 			shown)
 	}
-	if all, piped := screenOf(t, "balances", "api", "--all", url), ok(t, "balances", "api", url); !strings.Contains(all, "c0 50%") || strings.Count(piped, "\n") != 22 {
+	if all, piped := screenOf(t, "balances", "api", "--all", url), mustRun(t, "balances", "api", url); !strings.Contains(all, "c0 50%") || strings.Count(piped, "\n") != 22 {
 		t.Errorf("balances: got with --all\n%s\nand in a pipe\n%s\nwant c0 at 50%% and 22 rows", all, piped)
 	}
-	expectEqual(t, "the balance of c1", ok(t, "balances", "api", "c1", url), "c1\t49%\ttokens=49\ttokens=100\n")
+	expectEqual(t, "the balance of c1", mustRun(t, "balances", "api", "c1", url), "c1\t49%\ttokens=49\ttokens=100\n")
 	expectRun(t, 64, "TENANT is empty", "", "balances", "api", "", url)
 	expectRun(t, 64, "there is no semaphore", "", "balances", "ipa", url)
 }
@@ -51,30 +51,30 @@ func TestBalancesOfAPatternListsTheTemplateUnlessASemaphoreHasThatName(t *testin
 	t.Parallel()
 	url := "--url=" + serve(t, "--data", inMemory)
 	expectRun(t, 64, "there is no semaphore", "", "balances", "api/*", url)
-	ok(t, "template", "put", "api/*", "--rate", "4/366d", url)
+	mustRun(t, "template", "put", "api/*", "--rate", "4/366d", url)
 	expectRun(t, 0, "no semaphore of the template api/*", "", "balances", "api/*", url)
 	for _, name := range []string{"api/acme", "api/beta", "api/beta"} {
-		ok(t, "consume", name, url)
+		mustRun(t, "consume", name, url)
 	}
 	const want = "NAME LEFT BALANCE FULL\napi/beta 50% requests=2 requests=4\napi/acme 75% requests=3 requests=4"
 	if got := screenOf(t, "balances", "api/*", url); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
-	ok(t, "consume", "api/*", url)
+	mustRun(t, "consume", "api/*", url)
 	expectRun(t, 0, "no tenant of api/* has spent", "", "balances", "api/*", url)
 }
 
 func TestATerminalCountsIdleNamesAndShowsRatesWhilePipesListAll(t *testing.T) {
 	t.Parallel()
 	url := "--url=" + serve(t, "--data", inMemory)
-	ok(t, "template", "put", "key/*", "--rate", "2/24h", url)
-	ok(t, "template", "put", "lock/*", "1", url)
-	ok(t, "create", "plans", "--share-by", "tenant", "--share-quota", "*:calls=5/day", url)
+	mustRun(t, "template", "put", "key/*", "--rate", "2/24h", url)
+	mustRun(t, "template", "put", "lock/*", "1", url)
+	mustRun(t, "create", "plans", "--share-by", "tenant", "--share-quota", "*:calls=5/day", url)
 	for _, name := range []string{"key/a", "key/b", "key/c", "key/spent", "key/spent"} {
-		ok(t, "consume", name, url)
+		mustRun(t, "consume", name, url)
 	}
 	expectRun(t, 75, "too little left", "", "consume", "key/spent", url)
-	ok(t, "acquire", "key/held", "--ttl", "1h", url)
+	mustRun(t, "acquire", "key/held", "--ttl", "1h", url)
 	for command, want := range map[string]string{
 		"ls": "SEMAPHORE LIMIT IN_USE FREE WAITING OLDEST_WAIT STATE RATE LEFT\n" +
 			"key/* (3 idle) - 0 - 0 0s ok requests=2/24h\n" +
@@ -88,19 +88,19 @@ func TestATerminalCountsIdleNamesAndShowsRatesWhilePipesListAll(t *testing.T) {
 		}
 	}
 	expectContains(t, "ls key/", screenOf(t, "ls", "key/", url), "key/b - 0")
-	if piped := ok(t, "ls", url); !strings.Contains(piped, "key/b\t1000000\t0\t1000000\t0\t0s\tok\trequests=2/24h\trequests=1\n") ||
+	if piped := mustRun(t, "ls", url); !strings.Contains(piped, "key/b\t1000000\t0\t1000000\t0\t0s\tok\trequests=2/24h\trequests=1\n") ||
 		!strings.HasSuffix(piped, "plans\t1000000\t0\t1000000\t0\t0s\tok\t\t\n") {
 		t.Errorf("ls in a pipe: got %q, want key/b with the limit 1000000 and its budget, and last plans without a budget",
 			piped)
 	}
-	expectEqual(t, "template ls in a pipe", ok(t, "template", "ls", url), "key/*\t1000000\t\nlock/*\t1\t\n")
+	expectEqual(t, "template ls in a pipe", mustRun(t, "template", "ls", url), "key/*\t1000000\t\nlock/*\t1\t\n")
 }
 
 func TestARefillOfOverAYearIsNotToldAsAboutAYear(t *testing.T) {
 	t.Parallel()
 	url := "--url=" + serve(t, "--data", inMemory)
-	ok(t, "create", "api", "--rate", "1/366d,burst=10k", url)
-	ok(t, "consume", "api", "--cost", "requests=10k", url)
+	mustRun(t, "create", "api", "--rate", "1/366d,burst=10k", url)
+	mustRun(t, "consume", "api", "--cost", "requests=10k", url)
 	expectRun(t, 75, "its budget \"requests\"; it refills too slowly to wait for; fill it with `permitd refill`", "", "consume", "api", "--cost", "requests=10k", url)
 }
 
@@ -117,6 +117,7 @@ console.log(JSON.stringify(JSON.parse(readFileSync(0)).map(fields => {
 func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "node")
+	// An input is a text that is given both to a flag and to a field of the console's form.
 	type input struct{ flag, field, text string }
 	var inputs []input
 	for flag, texts := range map[string][]string{
@@ -129,13 +130,16 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 		"quota": {"daily=20k/day,zone=Asia/Tokyo,counts=chars", "a=5/ month,debt_max=1G", "a=5/week", "a=5/day,burst=1", "a=0.5/day", "a=5", "5/day"},
 	} {
 		for _, text := range texts {
-			inputs = append(inputs, input{flag, flag + "s", text})
+			inputs = append(inputs, input{flag: flag, field: flag + "s", text: text})
 			for _, share := range []string{"*:", "eu:acme corp:"} {
-				inputs = append(inputs, input{"share-" + flag, "share_" + flag + "s", share + strings.ReplaceAll(text, "\n", "\n"+share)})
+				ofShare := share + strings.ReplaceAll(text, "\n", "\n"+share)
+				inputs = append(inputs, input{flag: "share-" + flag, field: "share_" + flag + "s", text: ofShare})
 			}
 		}
 	}
-	inputs = append(inputs, input{"rate", "budgets", "500/1m,burst=20"}, input{"share-budget", "share_budgets", "a=5/s"})
+	inputs = append(inputs,
+		input{flag: "rate", field: "budgets", text: "500/1m,burst=20"},
+		input{flag: "share-budget", field: "share_budgets", text: "a=5/s"})
 
 	var forms []map[string]string
 	for _, in := range inputs {
@@ -168,9 +172,15 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = answer.Body.Close()
-		if flags, form := definitionOf(args[1]), definitionOf(fmt.Sprint("form", i)); flags != form || strings.Contains(in.text, "500/1m") && form == "" {
-			t.Errorf("--%s %q makes %q, and the console %q; want the same, valid for 500/1m",
-				in.flag, in.text, flags, form)
+
+		fromFlags := definitionOf(args[1])
+		fromForm := definitionOf(fmt.Sprint("form", i))
+		if fromFlags != fromForm {
+			t.Errorf("--%s %q makes %q, and the console %q; want the same", in.flag, in.text, fromFlags, fromForm)
+		}
+		// Two refusals are the same too, so some inputs must be known to be valid.
+		if strings.Contains(in.text, "500/1m") && fromForm == "" {
+			t.Errorf("--%s %q was refused, want a definition", in.flag, in.text)
 		}
 	}
 }

@@ -41,7 +41,7 @@ type frontProxy struct {
 func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "nginx", "haproxy", "curl")
-	direct := playBehind(t, frontProxy{start: func(_ *testing.T, server string) string { return "http://" + server }})
+	direct := runScenarioBehind(t, frontProxy{start: func(_ *testing.T, server string) string { return "http://" + server }})
 	for _, command := range commandsThatCallAServer(newRoot()) {
 		if !direct.commands[command] {
 			t.Errorf("%s calls a server, so add it to the scenario in behind_scenario_test.go", command)
@@ -56,7 +56,7 @@ func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if diff := cmp.Diff(direct.results, playBehind(t, proxy).results); diff != "" {
+			if diff := cmp.Diff(direct.results, runScenarioBehind(t, proxy).results); diff != "" {
 				t.Errorf("results (-direct +proxied):\n%s", diff)
 			}
 		})

@@ -37,7 +37,7 @@ type proxyScenario struct {
 	results  []string        // They must be the same behind each proxy.
 }
 
-func playBehind(t *testing.T, proxy frontProxy) *proxyScenario {
+func runScenarioBehind(t *testing.T, proxy frontProxy) *proxyScenario {
 	dir := t.TempDir()
 	address := testenv.Address(t)
 	token := permitd(t, "", "token", "new", "ops", "--scopes", "lease,read,operate")
@@ -71,32 +71,32 @@ func (s *proxyScenario) startServer() {
 func (s *proxyScenario) manageDefinitions() {
 	for _, name := range []string{"ci/linux", "a//b/", "a/../b", "50% of a+b?c#d;e", "%2F", "größe", ".."} {
 		s.vars["name"] = name
-		s.same(0, "create $name 2")
-		s.same(0, "resize $name +1")
-		s.same(0, "ls $name")
-		s.same(0, "delete $name --yes")
+		s.runAndRecord(0, "create $name 2")
+		s.runAndRecord(0, "resize $name +1")
+		s.runAndRecord(0, "ls $name")
+		s.runAndRecord(0, "delete $name --yes")
 	}
-	s.same(cli.ExitUsage, "get ci/linux")
-	s.same(0, "create ci/linux 1")
-	s.same(0, "edit ci/linux --description builds")
-	s.same(0, "pause ci/linux")
-	s.same(cli.ExitNoPermit, "acquire ci/linux --wait 0")
-	s.same(0, "resume ci/linux")
+	s.runAndRecord(cli.ExitUsage, "get ci/linux")
+	s.runAndRecord(0, "create ci/linux 1")
+	s.runAndRecord(0, "edit ci/linux --description builds")
+	s.runAndRecord(0, "pause ci/linux")
+	s.runAndRecord(cli.ExitNoPermit, "acquire ci/linux --wait 0")
+	s.runAndRecord(0, "resume ci/linux")
 	s.find("builds", "get ci/linux")
 
 	s.vars["etag"] = s.find(`(?i)etag: (".*")`, "curl --compressed $url/v1/semaphores/ci%2Flinux")
 	s.find("HTTP/1.1 200", "curl -X PATCH -H If-Match:$etag -d description=first $url/v1/semaphores/ci%2Flinux")
 	s.find("HTTP/1.1 412", "curl -X PATCH -H If-Match:$etag -d description=second $url/v1/semaphores/ci%2Flinux")
 
-	s.same(0, "template put api/* --rate 1/24h")
-	s.same(0, "template edit api/* --rate 2/24h")
-	s.same(0, "template refill api/*")
-	s.same(0, "template ls")
+	s.runAndRecord(0, "template put api/* --rate 1/24h")
+	s.runAndRecord(0, "template edit api/* --rate 2/24h")
+	s.runAndRecord(0, "template refill api/*")
+	s.runAndRecord(0, "template ls")
 	s.find("2/", "template get api/*")
-	testenv.WriteFile(s.T, s.vars["dir"]+"/limits.yaml", s.same(0, "export"))
-	s.same(0, "template rm api/* --yes")
-	s.same(0, "import $dir/limits.yaml")
-	s.same(0, "export")
+	testenv.WriteFile(s.T, s.vars["dir"]+"/limits.yaml", s.runAndRecord(0, "export"))
+	s.runAndRecord(0, "template rm api/* --yes")
+	s.runAndRecord(0, "import $dir/limits.yaml")
+	s.runAndRecord(0, "export")
 }
 
 // sendLargeRequests exceeds the default limits of proxies for a header, a URL and the headers of an answer.
@@ -126,15 +126,15 @@ func (s *proxyScenario) usePolicies() {
 	module := slices.Concat([]byte(readFile(s.T, guests+"c/gold.wasm")), binary.AppendUvarint([]byte{0}, padding), make([]byte, padding))
 	testenv.WriteFile(s.T, filepath.Join(s.vars["dir"], "gold.wasm"), string(module))
 	s.find(versionOf(module), "policy put gold $dir/gold.wasm")
-	s.same(0, "create ci/weighed 100")
-	s.same(0, "policy shadow ci/weighed gold")
-	s.same(0, "policy bind ci/weighed gold --timeout 500ms")
-	s.same(0, "run ci/weighed=4 --attr tier=gold --quiet -- printenv PERMITD_SLOTS")
+	s.runAndRecord(0, "create ci/weighed 100")
+	s.runAndRecord(0, "policy shadow ci/weighed gold")
+	s.runAndRecord(0, "policy bind ci/weighed gold --timeout 500ms")
+	s.runAndRecord(0, "run ci/weighed=4 --attr tier=gold --quiet -- printenv PERMITD_SLOTS")
 	s.await("ci/weighed", "policy log gold")
 	s.find("gold", "policy ls")
 	s.find(versionOf(module)[:8], "policy versions gold")
-	s.same(0, "delete ci/weighed --yes")
-	s.same(0, "policy rm gold --yes")
+	s.runAndRecord(0, "delete ci/weighed --yes")
+	s.runAndRecord(0, "policy rm gold --yes")
 }
 
 func (s *proxyScenario) takePermits() {
@@ -145,7 +145,7 @@ func (s *proxyScenario) takePermits() {
 	s.vars["id"] = s.find(`"id": "(\w+)"`, "line ci/linux --json")
 	s.find("Promoted ben", "promote ci/linux $id --reason urgent")
 	s.find("anna", "why ci/linux")
-	s.same(0, "release $lease")
+	s.runAndRecord(0, "release $lease")
 	s.awaitExitOf(waiter, 0)
 	s.vars["id"] = s.find(`"id": "(\w+)"`, "ps ci/linux --json")
 	s.find("", "break ci/linux $id --yes --reason gone")
@@ -159,17 +159,17 @@ func (s *proxyScenario) takePermits() {
 	s.find("", "revoke ci/linux $id --yes")
 	s.awaitExitOf(job, cli.ExitLost)
 
-	s.same(0, "create ci/rate --share-by tenant --share-budget *:calls=1/24h")
-	s.same(0, "consume ci/rate --attr tenant=a/b")
+	s.runAndRecord(0, "create ci/rate --share-by tenant --share-budget *:calls=1/24h")
+	s.runAndRecord(0, "consume ci/rate --attr tenant=a/b")
 	s.find(`(?is)HTTP/1.1 429.*ratelimit: "calls";a=0`, `curl -d {"attributes":{"tenant":"a/b"}} $url/v1/semaphores/ci%2Frate/consume`)
 	s.find("a/b", "balances ci/rate a/b")
 	s.find("Added 1 ", "topup ci/rate calls 1 --share a/b")
-	s.same(0, "consume ci/rate --attr tenant=a/b")
-	s.same(0, "refill ci/rate")
+	s.runAndRecord(0, "consume ci/rate --attr tenant=a/b")
+	s.runAndRecord(0, "refill ci/rate")
 
 	s.vars["service"] = newCountingService(s.T, 1).url
 	proxy := s.start("proxy ci/linux --listen 127.0.0.1:0 --unavailable-after 1m --upstream $service")
-	proxyExpect(s.T, http.StatusOK, announced.FindStringSubmatch(s.awaitOutputOf(proxy, "permits of"))[1], nil)
+	expectStatus(s.T, http.StatusOK, announcedURL.FindStringSubmatch(s.awaitOutputOf(proxy, "permits of"))[1], nil)
 	terminate(s.T, proxy)
 
 	for _, step := range []string{"pre-reboot", "steady-state"} {
@@ -199,8 +199,8 @@ func (s *proxyScenario) abandonWaits() {
 	if !s.proxy.hidesHangUps {
 		s.await(`^(.*\taway\t.*\n)*$`, "line ci/linux") // A request with a key keeps its place, but gets no permit.
 	}
-	s.same(0, "release $lease")
-	s.same(0, "run ci/linux --wait 1m --quiet -- echo next")
+	s.runAndRecord(0, "release $lease")
+	s.runAndRecord(0, "run ci/linux --wait 1m --quiet -- echo next")
 }
 
 // abandonPermits kills the holders whose leases end with their connections.
@@ -243,14 +243,14 @@ func (s *proxyScenario) meetFaultyProxies() {
 		"create ci/other 2 --url $faulty/apache-defaults": "rewrites or refuses the %2F",
 	} {
 		cmd := s.start(command)
-		code := ended(s.T, cmd).ExitStatus()
+		code := awaitEnd(s.T, cmd).ExitStatus()
 		if got := fmt.Sprint(cmd.Stderr); code == 0 || !strings.Contains(got, want) {
 			s.Errorf("%s: got the exit code %d and %q, want a failure with %q", command, code, got, want)
 		}
 	}
 	s.vars["lease"] = s.find(`\S+`, "acquire ci/linux --ttl 1h")
-	s.same(0, "release $lease --url $faulty/restarting")
-	s.same(0, "ls ci/linux --url $faulty/moved")
+	s.runAndRecord(0, "release $lease --url $faulty/restarting")
+	s.runAndRecord(0, "ls ci/linux --url $faulty/moved")
 }
 
 func (s *proxyScenario) manageCluster() {
@@ -262,14 +262,14 @@ func (s *proxyScenario) manageCluster() {
 	s.find("(?s)HTTP/1.1 200.*<html", "curl $url/")
 	s.find("(?s)HTTP/1.1 200.*<html", "curl --location $url/docs")
 	s.find("up", "nodes")
-	s.same(cli.ExitUsage, "nodes recover --without r2 --yes")
+	s.runAndRecord(cli.ExitUsage, "nodes recover --without r2 --yes")
 	s.find("up", "nodes resume --yes")
-	s.same(0, "upgrade status")
-	s.same(0, "upgrade finish")
+	s.runAndRecord(0, "upgrade status")
+	s.runAndRecord(0, "upgrade finish")
 	s.find(`\S+`, "token new --ttl 1m")
-	s.same(0, "token rotate-secret --yes")
+	s.runAndRecord(0, "token rotate-secret --yes")
 	s.find("", "backup $dir/backup")
-	ok(s.T, "restore", s.vars["dir"]+"/backup", "--data", s.vars["dir"]+"/restored")
+	mustRun(s.T, "restore", s.vars["dir"]+"/backup", "--data", s.vars["dir"]+"/restored")
 }
 
 // restartServer has a holder and a waiter outlast a restart.
@@ -282,7 +282,7 @@ func (s *proxyScenario) restartServer() {
 	s.vars["id"] = s.find(`"id": "(\w+)"`, "line ci/linux --json")
 	s.find("Promoted ben", "promote ci/linux $id --reason urgent")
 	terminate(s.T, s.server)
-	if ended(s.T, s.start("health")) == 0 {
+	if awaitEnd(s.T, s.start("health")) == 0 {
 		s.Error("health without a server: got the exit code 0, want a failure")
 	}
 	s.startServer()
@@ -310,7 +310,7 @@ func (s *proxyScenario) command(command string) *exec.Cmd {
 	} else {
 		found, _, _ := newRoot().Find(args) // An unknown command fails when it runs.
 		s.commands[found.CommandPath()] = true
-		cmd = process(s.T, args...)
+		cmd = newProcess(s.T, args...)
 		cmd.Env = append(cmd.Env, "PERMITD_URL="+s.vars["url"], "PERMITD_TOKEN="+s.vars["token"], "PERMITD_HEADERS="+signInHeader)
 	}
 	cmd.Stdout, cmd.Stderr = &testio.Buffer{}, &testio.Buffer{}
@@ -337,7 +337,7 @@ func (s *proxyScenario) kill(cmd *exec.Cmd) {
 // awaitExitOf returns the output of a process, which must end with this code.
 func (s *proxyScenario) awaitExitOf(cmd *exec.Cmd, want int) string {
 	s.Helper()
-	if got := ended(s.T, cmd).ExitStatus(); got != want {
+	if got := awaitEnd(s.T, cmd).ExitStatus(); got != want {
 		s.Errorf("%.80q: got the exit code %d, want %d\n%s%s", cmd.Args[1:], got, want, cmd.Stdout, cmd.Stderr)
 	}
 	return fmt.Sprint(cmd.Stdout)
@@ -350,8 +350,8 @@ func (s *proxyScenario) awaitOutputOf(cmd *exec.Cmd, text string) string {
 
 var dateAndTime = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d`)
 
-// same runs a command whose whole output must be the same behind each proxy, and returns that output.
-func (s *proxyScenario) same(code int, command string) string {
+// runAndRecord runs a command whose whole output must be the same behind each proxy, and returns that output.
+func (s *proxyScenario) runAndRecord(code int, command string) string {
 	s.Helper()
 	cmd := s.start(command)
 	out := s.awaitExitOf(cmd, code)
@@ -378,7 +378,7 @@ func (s *proxyScenario) await(pattern, command string) string {
 	var match []string
 	testenv.Await(s.T, command+" prints "+pattern, func() (string, bool) {
 		cmd := s.start(command)
-		code := ended(s.T, cmd).ExitStatus()
+		code := awaitEnd(s.T, cmd).ExitStatus()
 		match = regexp.MustCompile(pattern).FindStringSubmatch(fmt.Sprint(cmd.Stdout))
 		return fmt.Sprint(cmd.Stdout, cmd.Stderr), code == 0 && match != nil
 	})

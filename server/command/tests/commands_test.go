@@ -14,15 +14,15 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// Each step is a command, and what its output has in it.
+// Each step has a command, its exit code, and a part of its output. LEASE stands for the latest lease.
 func TestSemaphoresAndLeasesFromTheCommandLine(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	lease := ""
 	for _, step := range []struct {
-		args string
-		code int
-		says string
+		args     string
+		code     int
+		wantText string
 	}{
 		{"create db 3 --ttl 1m --description tests", 0, "db\t3\t0\t3\t0\t0s\tok\n"},
 		{"create db 4", 78, "db exists already"},
@@ -62,24 +62,25 @@ func TestSemaphoresAndLeasesFromTheCommandLine(t *testing.T) {
 		if args[0] == "nodes" && args[1] == "recover" || args[0] == "token" { // flags follow the subcommand
 			r = permitd(t, "", append(args, "--url", url)...)
 		}
-		r.expectOutput(t, step.args, step.code, step.says)
+		r.expectOutput(t, step.args, step.code, step.wantText)
 		if args[0] == "acquire" && r.code == 0 {
 			lease = strings.TrimSpace(r.out)
 		}
 	}
 }
 
-// move exports what one server has, imports it at another, twice, and returns what that has told the first time.
-func move(t *testing.T, from string) string {
+// exportAndImport exports what one server has, and imports it twice at a new one. It returns the output of the first
+// import.
+func exportAndImport(t *testing.T, from string) string {
 	t.Helper()
 	to := serve(t, "--data", inMemory)
-	file := ok(t, "export", "--url", from)
+	file := mustRun(t, "export", "--url", from)
 	first := permitd(t, file, "import", "-", "--url", to)
 	first.expectCode(t, "import of the export", 0)
-	if r := permitd(t, file, "import", "-", "--url", to); r.out != "" || r.code != 0 {
-		t.Errorf("the second time changed something: %+v", r)
-	}
-	if _, again, _ := strings.Cut(ok(t, "export", "--url", to), "\n"); !strings.HasSuffix(file, again) {
+	second := permitd(t, file, "import", "-", "--url", to)
+	second.expectCode(t, "the second import", 0)
+	expectEqual(t, "the changes of the second import", second.out, "")
+	if _, again, _ := strings.Cut(mustRun(t, "export", "--url", to), "\n"); !strings.HasSuffix(file, again) {
 		t.Errorf("export after the import: got\n%s\nwant\n%s", again, file)
 	}
 	return first.out
@@ -88,38 +89,40 @@ func move(t *testing.T, from string) string {
 func TestWhatIsExportedCanBeImported(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "db", "3", "--min-hold", "1s", "--url", url)
-	ok(t, "create", "a b/c: ü", "1", "--ttl", "5m", "--url", url)
-	ok(t, "acquire", "used", "--limit", "1", "--url", url)
-	expectEqual(t, "import of the export", move(t, url), "declared a b/c: ü\ndeclared db\n")
+	mustRun(t, "create", "db", "3", "--min-hold", "1s", "--url", url)
+	mustRun(t, "create", "a b/c: ü", "1", "--ttl", "5m", "--url", url)
+	mustRun(t, "acquire", "used", "--limit", "1", "--url", url)
+	expectEqual(t, "import of the export", exportAndImport(t, url), "declared a b/c: ü\ndeclared db\n")
 }
 
 func TestPoliciesAreExportedWithTheirModules(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "db", "3", "--url", url)
-	ok(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
-	ok(t, "policy", "bind", "db", "gold", "--url", url)
-	expectEqual(t, "import of the export", move(t, url), "uploaded the policy gold\ndeclared db\n")
+	mustRun(t, "create", "db", "3", "--url", url)
+	mustRun(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
+	mustRun(t, "policy", "bind", "db", "gold", "--url", url)
+	expectEqual(t, "import of the export", exportAndImport(t, url), "uploaded the policy gold\ndeclared db\n")
 }
 
 func TestAnImportTellsAllProblemsWithTheirLines(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "db", "3", "--url", url)
-	for _, test := range []struct{ file, says string }{
+	mustRun(t, "create", "db", "3", "--url", url)
+	for _, test := range []struct{ file, wantText string }{
 		{"semaphores:\n  db:\n    limit: x\n    tll: 5\n", `line 3: limit must be an integer, not "x"`},
 		{"semaphores:\n  db:\n    limit: 3\n    tll: 5\n", "line 4: unknown field tll"},
 		{"semaphores:\n  a: {limit: 0}\n  b:\n    limit: 1\n    ttl: soon\n", "line 5: b: bad_request: ttl"},
 		{"semaphores: [", "line 1"},
 	} {
-		permitd(t, test.file, "import", "-", "--url", url).expectStderr(t, test.file, cli.ExitData, test.says)
+		permitd(t, test.file, "import", "-", "--url", url).expectStderr(t, test.file, cli.ExitData, test.wantText)
 	}
 	r := permitd(t, "semaphores:\n  a: {limit: 1}\n  b: {limit: 0}\n  c: {limit: 1, ttl: 1ms}\n  db: {limit: 2}\npolicies:\n  p: {module: x}\n", "import", "-", "--url", url)
-	if r.code != cli.ExitData || strings.Count(r.stderr, "\n") != 4 || r.out != "" {
-		t.Errorf("import: got %+v, want exit code %d, 4 lines on stderr and no output", r, cli.ExitData)
+	r.expectCode(t, "import", cli.ExitData)
+	expectEqual(t, "the output of import", r.out, "")
+	if strings.Count(r.stderr, "\n") != 4 {
+		t.Errorf("import: got %q on stderr, want 4 lines", r.stderr)
 	}
-	if list := ok(t, "ls", "--url", url); list != "db\t3\t0\t3\t0\t0s\tok\n" {
+	if list := mustRun(t, "ls", "--url", url); list != "db\t3\t0\t3\t0\t0s\tok\n" {
 		t.Errorf("a file with errors has changed something: %q", list)
 	}
 }
@@ -127,16 +130,16 @@ func TestAnImportTellsAllProblemsWithTheirLines(t *testing.T) {
 func TestAnImportKeepsPausesAndLargerLimits(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "db", "3", "--url", url)
-	ok(t, "pause", "db", "--url", url)
+	mustRun(t, "create", "db", "3", "--url", url)
+	mustRun(t, "pause", "db", "--url", url)
 	const file = "semaphores:\n  db:\n    ttl: 1m\n    limit: 2\n  x: {limit: 1}\n"
 	r := permitd(t, file, "import", "-", "--url", url)
 	r.expectStderr(t, "import", cli.ExitData, "line 4: db: the limit stays 3")
 	expectEqual(t, "import", r.out, "changed db\ndeclared x\n")
-	if r := permitd(t, file, "import", "-", "--lower", "--url", url); r.out != "changed db\n" || r.code != 0 {
-		t.Errorf("import --lower: got %+v, want exit code 0 and the output %q", r, "changed db\n")
-	}
-	expectEqual(t, "ls", ok(t, "ls", "--url", url), "db\t2\t0\t2\t0\t0s\tpaused\nx\t1\t0\t1\t0\t0s\tok\n")
+	r = permitd(t, file, "import", "-", "--lower", "--url", url)
+	r.expectCode(t, "import --lower", 0)
+	expectEqual(t, "import --lower", r.out, "changed db\n")
+	expectEqual(t, "ls", mustRun(t, "ls", "--url", url), "db\t2\t0\t2\t0\t0s\tpaused\nx\t1\t0\t1\t0\t0s\tok\n")
 }
 
 func TestPoliciesFromTheCommandLine(t *testing.T) {
@@ -144,9 +147,9 @@ func TestPoliciesFromTheCommandLine(t *testing.T) {
 	const gold = "../../../policies/guests/c/gold.wasm"
 	url := serve(t, "--data", inMemory)
 	for _, step := range []struct {
-		args string
-		code int
-		says string
+		args     string
+		code     int
+		wantText string
 	}{
 		{"policy check " + gold, 0, "sha256"},
 		{"policy check main_test.go", 65, "header"},
@@ -172,17 +175,23 @@ func TestPoliciesFromTheCommandLine(t *testing.T) {
 		{"policy rm gold --yes --url URL", 0, ""},
 	} {
 		r := permitd(t, "", strings.Fields(strings.ReplaceAll(step.args, "URL", url))...)
-		r.expectOutput(t, step.args, step.code, step.says)
+		r.expectOutput(t, step.args, step.code, step.wantText)
 	}
 }
 
 func TestJSONIsThatOfTheAPI(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
+	mustRun(t, "create", "db", "1", "--url", url)
+
+	text := mustRun(t, "ls", "--json", "--url", url)
+
 	var got []struct{ Name string }
-	ok(t, "create", "db", "1", "--url", url)
-	if err := json.Unmarshal([]byte(ok(t, "ls", "--json", "--url", url)), &got); err != nil || len(got) != 1 || got[0].Name != "db" {
-		t.Errorf("ls --json: got %+v, %v; want only db", got, err)
+	if err := json.Unmarshal([]byte(text), &got); err != nil {
+		t.Fatalf("ls --json: got %q: %v", text, err)
+	}
+	if len(got) != 1 || got[0].Name != "db" {
+		t.Errorf("ls --json: got %+v, want only db", got)
 	}
 }
 
@@ -194,8 +203,8 @@ func TestAnEmptyPolicyRemovesNone(t *testing.T) {
 func TestBreakAsksWhoseLeaseShallEnd(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "acquire", "db", "--limit", "1", "--holder", "anna", "--url", url)
-	id := strings.Fields(ok(t, "ps", "db", "--url", url))[1]
+	mustRun(t, "acquire", "db", "--limit", "1", "--holder", "anna", "--url", url)
+	id := strings.Fields(mustRun(t, "ps", "db", "--url", url))[1]
 	keys, terminal, err := pty.Open()
 	if err != nil {
 		t.Fatal(err)
@@ -206,9 +215,9 @@ func TestBreakAsksWhoseLeaseShallEnd(t *testing.T) {
 	}
 	var out testio.Buffer
 	code := command.Run(t.Context(), []string{"break", "db", id, "--url", url}, terminal, &out, &out)
-	if said := out.String(); code != 0 || !strings.HasPrefix(said, "End the lease of anna at 127.0.0.1, who has had db for ") {
+	if printed := out.String(); code != 0 || !strings.HasPrefix(printed, "End the lease of anna at 127.0.0.1, who has had db for ") {
 		t.Errorf("break: got exit code %d and %q, want 0 and a question about the lease of anna at 127.0.0.1",
-			code, said)
+			code, printed)
 	}
 }
 
@@ -218,9 +227,9 @@ func TestWatchPrintsWhatHasChanged(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	out, code := &testio.Buffer{}, make(chan int)
 	go func() { code <- command.Run(ctx, []string{"watch", "--every", "10ms", "--url", url}, nil, out, out) }()
-	ok(t, "create", "a", "1", "--url", url)
+	mustRun(t, "create", "a", "1", "--url", url)
 	testenv.AwaitEqual(t, "the first is shown", "a\t1\t0\t1\t0\t0s\tok\n", out.String)
-	ok(t, "pause", "a", "--url", url)
+	mustRun(t, "pause", "a", "--url", url)
 	testenv.Await(t, "the change is shown", func() (string, bool) {
 		text := out.String()
 		return text, strings.HasSuffix(text, "ok\na\t1\t0\t1\t0\t0s\tpaused\n")
@@ -233,7 +242,7 @@ func TestWatchPrintsWhatHasChanged(t *testing.T) {
 
 func TestHelpNamesEachFlagWithItsVariable(t *testing.T) {
 	t.Parallel()
-	help := ok(t, "serve", "--help")
+	help := mustRun(t, "serve", "--help")
 	for _, what := range []string{"--tokens", "$PERMITD_TLS_CERT", "SIGHUP"} {
 		if !strings.Contains(help, what) {
 			t.Errorf("%s is missing in\n%s", what, help)
@@ -245,11 +254,11 @@ func TestShellsCompleteNames(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for _, name := range []string{"exports", "editors", "mails"} {
-		ok(t, "create", name, "1", "--url", url)
+		mustRun(t, "create", name, "1", "--url", url)
 	}
 	expectCompletion(t, "editors\nexports\n:4\n", "resize", "--url", url, "e")
 	expectCompletion(t, ":4\n", "resize", "--url", testenv.Address(t), "e")
-	if !strings.Contains(ok(t, "completion", "bash"), "permitd") {
+	if !strings.Contains(mustRun(t, "completion", "bash"), "permitd") {
 		t.Error("there is no script for bash")
 	}
 }

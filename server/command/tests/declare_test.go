@@ -14,16 +14,10 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-func expectRun(t *testing.T, code int, says, in string, args ...string) {
+// exportOf returns the export of a server, without the comment in its first line.
+func exportOf(t *testing.T, url string) string {
 	t.Helper()
-	if r := permitd(t, in, args...); r.code != code || !strings.Contains(r.out+r.stderr, says) {
-		t.Errorf("%q: %+v; want %d and %q", args, r, code, says)
-	}
-}
-
-func exported(t *testing.T, url string) string {
-	t.Helper()
-	_, file, _ := strings.Cut(ok(t, "export", "--url", url), "\n")
+	_, file, _ := strings.Cut(mustRun(t, "export", "--url", url), "\n")
 	return file
 }
 
@@ -34,25 +28,26 @@ func TestAnExportHasEveryPinnedVersion(t *testing.T) {
 	for i := range policies.VersionsKept + 1 {
 		wasm, name := append(policies.BuiltinModule("builtin:size"), 0, 2, 1, byte('a'+i)), fmt.Sprint("s", i) // with a custom section
 		expectRun(t, 0, "", string(wasm), "policy", "put", "p", "-", "--url", url)
-		ok(t, "create", name, "5", "--url", url)
-		ok(t, "policy", "bind", name, "p", "--version", versionOf(wasm)[:8], "--config", "bytes 1", "--url", url)
+		mustRun(t, "create", name, "5", "--url", url)
+		mustRun(t, "policy", "bind", name, "p", "--version", versionOf(wasm)[:8], "--config", "bytes 1", "--url", url)
 	}
-	ok(t, "policy", "shadow", "s0", "p", "--config", "bytes 2", "--url", url)
-	ok(t, "policy", "put", "p", "../../../policies/guests/c/weights.wasm", "--url", url) // accepts none of these configurations
+	mustRun(t, "policy", "shadow", "s0", "p", "--config", "bytes 2", "--url", url)
+	mustRun(t, "policy", "put", "p", "../../../policies/guests/c/weights.wasm", "--url", url) // accepts none of these configurations
 	expectRun(t, 0, "left out the shadow of s0", "", "export", "--url", url)
-	if told := move(t, url); strings.Count(told, "uploaded version") != policies.VersionsKept+1 {
-		t.Errorf("import of the export: got %q, want %d uploaded versions", told, policies.VersionsKept+1)
+	printed := exportAndImport(t, url)
+	if strings.Count(printed, "uploaded version") != policies.VersionsKept+1 {
+		t.Errorf("import of the export: got %q, want %d uploaded versions", printed, policies.VersionsKept+1)
 	}
 }
 
 func TestARefusedImportChangesNothing(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "policy", "put", "used", "../../../policies/guests/c/gold.wasm", "--url", url)
+	mustRun(t, "policy", "put", "used", "../../../policies/guests/c/gold.wasm", "--url", url)
 	expectRun(t, 0, "", "semaphores: {db: {limit: 1, policy: {name: used}}}", "import", "-", "--url", url)
-	before := exported(t, url)
+	before := exportOf(t, url)
 	size := "{module: !!binary " + base64.StdEncoding.EncodeToString(policies.BuiltinModule("builtin:size")) + "}"
-	for document, says := range map[string]string{
+	for document, wantText := range map[string]string{
 		"semaphores: {z: {limit: 1, policy: {name: a, version: 01234567}}}": "line 4: z: neither the file nor the server has version 01234567",
 		"semaphores: {z: {limit: 1, policy: {name: a, config: bytes}}}":     "line 1: bytes; expected",
 		"semaphores: {z: {limit: 1, shadow: {name: a, on_fault: no}}}":      "on_fault",
@@ -64,8 +59,8 @@ func TestARefusedImportChangesNothing(t *testing.T) {
 		"policies: {used: " + size + "}":                                    `configuration of the semaphore "db"`,
 		"policies: {'builtin:size': " + size + "}":                          "is built in",
 	} {
-		expectRun(t, cli.ExitData, says, "policies: {a: "+size+"}\nsemaphores: {a: {limit: 1}}\n---\n"+document, "import", "-", "--url", url)
-		if exported(t, url) != before {
+		expectRun(t, cli.ExitData, wantText, "policies: {a: "+size+"}\nsemaphores: {a: {limit: 1}}\n---\n"+document, "import", "-", "--url", url)
+		if exportOf(t, url) != before {
 			t.Fatalf("%.80s changed something", document)
 		}
 	}
@@ -74,7 +69,7 @@ func TestARefusedImportChangesNothing(t *testing.T) {
 func TestTemplatesBudgetsAndSlotsAreDeclaredAndExported(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
+	mustRun(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
 	expectRun(t, 0, "declared the template deploy/*", `semaphores:
   llm:
     limit: 050
@@ -91,14 +86,14 @@ templates:
 	for _, want := range []string{"limit: 50", "rate: 2000000/24h", "burst: 1000", "backoff_max: 5m", `"010": 25`, `"no":`, `- "1e3"`, `- "null"`, "hold_max: 30m"} {
 		expectRun(t, 0, want, "", "export", "--url", url)
 	}
-	move(t, url)
+	exportAndImport(t, url)
 	expectRun(t, cli.ExitUsage, "policy_in_use", "", "policy", "rm", "gold", "--yes", "--url", url)
 	expectRun(t, 0, `"weight": 2`, "", "acquire", "deploy/web", "--json", "--url", url)
 	expectRun(t, 0, `"tokens": 3`, "", "acquire", "llm", "--attr", "bytes=9", "--json", "--url", url)
 
-	before := exported(t, url)
+	before := exportOf(t, url)
 	expectRun(t, cli.ExitData, "the limit stays 3", "semaphores: {no: {slots: [010]}}", "import", "-", "--url", url)
-	if after := exported(t, url); after != before {
+	if after := exportOf(t, url); after != before {
 		t.Errorf("slots were removed or enabled:\n%s", after)
 	}
 	expectRun(t, 0, "changed no", "semaphores: {no: {slots: [1e3, 010, null], disabled_slots: []}}", "import", "-", "--url", url)
@@ -118,7 +113,7 @@ func TestAnEmptyListOfSemaphoresMakesNoToken(t *testing.T) {
 	t.Parallel()
 	expectRun(t, cli.ExitUsage, "--semaphores is empty", "", "token", "new", "ci", "--semaphores", "")
 	expectRun(t, cli.ExitUsage, "permitd: scopes must be", "", "token", "new", "ci", "--scopes", "raed")
-	tokens := testenv.TempFile(t, "\n"+ok(t, "token", "new", "ci")+"  semaphores:\n")
+	tokens := testenv.TempFile(t, "\n"+mustRun(t, "token", "new", "ci")+"  semaphores:\n")
 	expectRun(t, cli.ExitConfiguration, "line 5: token 1: semaphores must be", "", "serve", "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", tokens)
 }
 
@@ -129,11 +124,11 @@ func TestFilesFromWindowsWork(t *testing.T) {
 		return testenv.TempFile(t, "\xff\xfe"+strings.Join(strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), ""), "\x00")+"\x00")
 	}
 	made := permitd(t, "", "token", "new", "010", "--scopes", "read")
-	url := serve(t, "--data", inMemory, "--tokens", utf16File(ok(t, "token", "new", "first")+"---\n"+made.out),
+	url := serve(t, "--data", inMemory, "--tokens", utf16File(mustRun(t, "token", "new", "first")+"---\n"+made.out),
 		"--declare", utf16File("semaphores:\n  db: {limit: 1}\n"))
 	token := utf16File(made.stderr)
 	awaitOutput(t, "db\t", "ls", "--token-file", token, "--url", url)
-	ok(t, "ls", "--token", "\ufeff"+strings.TrimSpace(made.stderr)+"\r", "--url", url)
+	mustRun(t, "ls", "--token", "\ufeff"+strings.TrimSpace(made.stderr)+"\r", "--url", url)
 	expectRun(t, cli.ExitForbidden, "a token is needed", "semaphores: {db: {limit: 1}}", "import", "-", "--url", url)
 	expectRun(t, cli.ExitForbidden, "the token of 010", "", "pause", "db", "--token-file", token, "--url", url)
 }

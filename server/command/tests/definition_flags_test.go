@@ -24,12 +24,12 @@ func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
 `
 	url := serve(t, "--data", inMemory)
 	for _, file := range []string{file, strings.NewReplacer("5000", "5k", "9000", "9K").Replace(file)} {
-		if err := validate(t, compileImportSchema(t), file); err != nil {
+		if err := validateWithSchema(t, compileImportSchema(t), file); err != nil {
 			t.Error(err)
 		}
 		expectRun(t, 0, "", file, "import", "-", "--url", url)
 	}
-	expectEqual(t, "export", strings.TrimSpace(exported(t, url)), strings.TrimSpace(file))
+	expectEqual(t, "export", strings.TrimSpace(exportOf(t, url)), strings.TrimSpace(file))
 }
 
 func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
@@ -37,9 +37,9 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	lease, config := "", testenv.TempFile(t, "open Mon-Sun 0:00-24:00\nutc +2")
 	for _, step := range []struct {
-		args string
-		code int
-		says string
+		args     string
+		code     int
+		wantText string
 	}{
 		{"create llm", 64, "LIMIT is missing"},
 		{"create llm 5 --budget tokens=many", 64, "the rate must be"},
@@ -115,7 +115,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		id, _, _ := strings.Cut(lease, ".")
 		args := strings.Fields(strings.NewReplacer("LEASE", lease, "ID", id, "CONFIG", config).Replace(step.args))
 		r := permitd(t, "", append(args, "--url", url)...)
-		r.expectOutput(t, step.args, step.code, step.says)
+		r.expectOutput(t, step.args, step.code, step.wantText)
 		if args[0] == "acquire" && r.code == 0 {
 			lease = strings.TrimSpace(r.out)
 		}

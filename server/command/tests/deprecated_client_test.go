@@ -12,8 +12,8 @@ import (
 func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 	t.Parallel()
 	ctx, url := t.Context(), serve(t, "--listen", "127.0.0.1:0", "--data", inMemory)
-	ok(t, "create", "db", "9", "--url", url)
-	ok(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
+	mustRun(t, "create", "db", "9", "--url", url)
+	mustRun(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
 	c, err := client.New(client.Config{URL: url})
 	if err != nil {
 		t.Fatal(err)

@@ -13,14 +13,14 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	before, dir := serve(t, "--data", inMemory), filepath.Join(t.TempDir(), "data")
-	okAll(t, before, "create api --quota monthly=1000/month --quota second=10/month", "create plain 1", "create rated --rate 10/h",
+	mustRunAll(t, before, "create api --quota monthly=1000/month --quota second=10/month", "create plain 1", "create rated --rate 10/h",
 		"create tenants --share-by tenant --share-quota *:calls=5/month", "template put key/* --quota calls=7/month", "template put job/* 1")
-	expectRun(t, 0, "permitd refill --all", ok(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "0s")
+	expectRun(t, 0, "permitd refill --all", mustRun(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "0s")
 	url := serve(t, "--data", dir)
 	wantEmptied := func(want string) {
 		t.Helper()
 		var names []string
-		for line := range strings.Lines(ok(t, "ls", "--url", url) + ok(t, "template", "ls", "--url", url)) {
+		for line := range strings.Lines(mustRun(t, "ls", "--url", url) + mustRun(t, "template", "ls", "--url", url)) {
 			if strings.Contains(line, "quota emptied") {
 				names = append(names, strings.Fields(line)[0])
 			}
@@ -38,18 +38,18 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	expectRun(t, 0, "warning: a loss of data has emptied the quotas of later until their next window; permitd refill later fills", "", "create", "later", "--quota", "calls=1/month", "--url", url)
 	expectRun(t, 0, "until their next window; permitd template refill 'key/*' fills", "", "template", "edit", "key/*", "--ttl", "1m", "--url", url)
 
-	okAll(t, url, "refill api monthly", "refill tenants --share acme")
+	mustRunAll(t, url, "refill api monthly", "refill tenants --share acme")
 	wantEmptied("api later tenants key/*")
-	okAll(t, url, "refill api second", "consume api --cost second=10") // spent is not emptied
+	mustRunAll(t, url, "refill api second", "consume api --cost second=10") // spent is not emptied
 	wantEmptied("later tenants key/*")
 
 	for _, args := range []string{"refill", "refill --all api", "refill --all --share acme"} {
 		expectRun(t, cli.ExitUsage, "", "", append(strings.Fields(args), "--url", url)...)
 	}
 	const all = "refilled the template key/*\nrefilled api\nrefilled later\nrefilled rated\nrefilled tenants\n"
-	expectEqual(t, "refill --all", ok(t, "refill", "--all", "--url", url), all)
+	expectEqual(t, "refill --all", mustRun(t, "refill", "--all", "--url", url), all)
 	wantEmptied("")
-	okAll(t, url, "consume key/new --cost calls=7", "consume tenants --attr tenant=beta --cost calls=5", "consume rated --cost requests=10")
+	mustRunAll(t, url, "consume key/new --cost calls=7", "consume tenants --attr tenant=beta --cost calls=5", "consume rated --cost requests=10")
 	expectRun(t, 0, `"key/*"`, "", "refill", "--all", "--json", "--url", url)
 }
 
@@ -57,10 +57,10 @@ func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	const renamed = "semaphores: {renamed: {budgets: {requests: {quota: 10, per: month}}}}"
-	okAll(t, url, "create renamed --quota calls=10/month", "create deleted --rate 10/24h", "create unused --rate 10/24h", "create kind --rate 10/24h",
+	mustRunAll(t, url, "create renamed --quota calls=10/month", "create deleted --rate 10/24h", "create unused --rate 10/24h", "create kind --rate 10/24h",
 		"create tenants --share-by tenant --share-quota *:calls=5/month", "template put key/* --quota calls=7/month",
 		"create key/own --quota calls=9/month", "consume renamed --cost calls=3", "consume deleted", "consume key/own")
-	for _, c := range [][2]string{
+	for _, c := range []struct{ command, wantWarning string }{
 		{"import - --dry-run", "renamed may have used some of the quota calls"},
 		{"import -", "renamed has used 3 of the quota calls; that is forgotten"},
 		{"delete deleted --yes", "deleted has used 1 of the budget requests"},
@@ -75,9 +75,10 @@ func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
 		{"template rm key/b* --yes", ""},
 		{"template rm key/* --yes", "key/* may have used some of the quota calls"},
 	} {
-		r := permitd(t, renamed, append(strings.Fields(c[0]), "--url", url)...)
-		if r.code != 0 || !strings.Contains(r.stderr, c[1]) || c[1] == "" && strings.Contains(r.stderr, "forgotten") {
-			t.Errorf("%s: %+v, want %q", c[0], r, c[1])
+		r := permitd(t, renamed, append(strings.Fields(c.command), "--url", url)...)
+		r.expectStderr(t, c.command, 0, c.wantWarning)
+		if c.wantWarning == "" {
+			expectAbsent(t, c.command, r.stderr, "forgotten")
 		}
 	}
 }
@@ -85,7 +86,7 @@ func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
 func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "template put key/* --quota calls=7/month", "consume key/spent")
+	mustRunAll(t, url, "template put key/* --quota calls=7/month", "consume key/spent")
 	for file, want := range map[string]int{
 		"semaphores: {key/spent: {limit: 1}}":                                 1,
 		"templates: {key/s*: {limit: 1}}":                                     1,
@@ -101,7 +102,7 @@ func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
 func TestRestoreRefusesInputThatIsNoWholeBackup(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	backup, dir := ok(t, "backup", "-", "--url", serve(t, "--data", inMemory)), t.TempDir()
+	backup, dir := mustRun(t, "backup", "-", "--url", serve(t, "--data", inMemory)), t.TempDir()
 	for _, in := range []string{"", "semaphores: {}", backup[:len(backup)-5]} {
 		expectRun(t, cli.ExitConfiguration, "standard input", in, "restore", "-", "--data", dir)
 	}

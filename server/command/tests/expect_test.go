@@ -1,6 +1,7 @@
 package tests
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -31,6 +32,20 @@ func (r result) expectOutput(t *testing.T, what string, code int, text string) {
 	}
 }
 
+// expectSilence checks that standard error is empty.
+func (r result) expectSilence(t *testing.T, what string) {
+	t.Helper()
+	if r.stderr != "" {
+		t.Errorf("%s: got %q on stderr, want nothing", what, r.stderr)
+	}
+}
+
+// expectRun runs a command with in as its input. It checks the exit code, and that either output contains a text.
+func expectRun(t *testing.T, code int, text, in string, args ...string) {
+	t.Helper()
+	permitd(t, in, args...).expectOutput(t, fmt.Sprintf("%q", args), code, text)
+}
+
 func expectEqual(t *testing.T, what, got, want string) {
 	t.Helper()
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -43,6 +58,16 @@ func expectContains(t *testing.T, what, got string, parts ...string) {
 	for _, part := range parts {
 		if !strings.Contains(got, part) {
 			t.Errorf("%s: got\n%s\nwant it to contain %q", what, got, part)
+		}
+	}
+}
+
+// expectAbsent checks that a text contains none of the parts.
+func expectAbsent(t *testing.T, what, got string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if strings.Contains(got, part) {
+			t.Errorf("%s: got\n%s\nwant it not to contain %q", what, got, part)
 		}
 	}
 }

@@ -81,8 +81,11 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 	t.Parallel()
 	paths := fieldsOf(reflect.TypeFor[client.Definition]())
 	for _, path := range fieldsOf(reflect.TypeFor[semaphore.Definition]()) {
-		if last := path[len(path)-1]; last != "amount" && last != "window" && !slices.ContainsFunc(paths, func(p []string) bool { return slices.Equal(p, path) }) {
-			t.Errorf("the client lacks the engine's field %q", path) // those two are written rate, or quota and per
+		if last := path[len(path)-1]; last == "amount" || last == "window" {
+			continue // The client writes these two as rate, or as quota and per.
+		}
+		if !slices.ContainsFunc(paths, func(p []string) bool { return slices.Equal(p, path) }) {
+			t.Errorf("the client lacks the engine's field %q", path)
 		}
 	}
 
@@ -126,10 +129,16 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 	expect := func(way string, c *client.Client, want client.Definition) {
 		t.Helper()
 		s, err := c.Semaphore(t.Context(), "all")
-		template, unread := c.Template(t.Context(), "all/*")
-		if diff := cmp.Diff([]client.Definition{want, want}, []client.Definition{s.Definition, template.Definition}); diff != "" || err != nil || unread != nil {
-			t.Fatalf("%s: reading the semaphore: %v, the template: %v; definitions (-want +got):\n%s",
-				way, err, unread, diff)
+		if err != nil {
+			t.Fatalf("%s: reading the semaphore: %v", way, err)
+		}
+		template, err := c.Template(t.Context(), "all/*")
+		if err != nil {
+			t.Fatalf("%s: reading the template: %v", way, err)
+		}
+		got := []client.Definition{s.Definition, template.Definition}
+		if diff := cmp.Diff([]client.Definition{want, want}, got); diff != "" {
+			t.Fatalf("%s: the semaphore and the template (-want +got):\n%s", way, diff)
 		}
 	}
 	c := connect(url)
@@ -142,7 +151,7 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 		expect("PUT", c, want)
 	}
 	put()
-	file := ok(t, "export", "--url", url)
+	file := mustRun(t, "export", "--url", url)
 	shown := showDefinitions(t, url)
 	for _, path := range paths {
 		field, second := strings.Join(path, "."), values(path)[1]
@@ -167,7 +176,7 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 	other := serve(t, "--data", inMemory)
 	expectRun(t, 0, "declared all", file, "import", "-", "--url", other)
 	expect("export and import", connect(other), want)
-	imports(t, other, file, "", "--dry-run", "--exit-code")
+	expectImport(t, other, file, "", "--dry-run", "--exit-code")
 }
 
 // statusLines matches the lines of permitd get that can change although a field is not shown.
@@ -177,7 +186,7 @@ var statusLines = regexp.MustCompile(`(?m)^(free|paused_at|balance|share|changed
 func showDefinitions(t *testing.T, url string) [2]string {
 	t.Helper()
 	return [2]string{
-		statusLines.ReplaceAllString(ok(t, "get", "all", "--url", url), ""),
-		statusLines.ReplaceAllString(ok(t, "template", "get", "all/*", "--url", url), ""),
+		statusLines.ReplaceAllString(mustRun(t, "get", "all", "--url", url), ""),
+		statusLines.ReplaceAllString(mustRun(t, "template", "get", "all/*", "--url", url), ""),
 	}
 }

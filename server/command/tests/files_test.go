@@ -37,8 +37,8 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 	const redis = " --redis rediss://127.0.0.1:0 "
 	tested := map[string]bool{}
 	for _, c := range []struct {
-		line, says string
-		code       int
+		line, wantText string
+		code           int
 	}{
 		{"policy check HUGE", "more than 8 MiB", cli.ExitData},
 		{"policy eval HUGE", "more than 8 MiB", cli.ExitData},
@@ -77,9 +77,9 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		r := permitd(t, "- {expect: {weight: 1}}", args...)
 		runtime.ReadMemStats(&after)
-		if allocated := after.TotalAlloc - before.TotalAlloc; r.code != c.code || !strings.Contains(r.stderr, c.says) || allocated > 100<<20 {
-			t.Errorf("%s: got %+v with %d bytes allocated, want exit code %d and %q with at most 100 MiB",
-				c.line, r, allocated, c.code, c.says)
+		r.expectStderr(t, c.line, c.code, c.wantText)
+		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > 100<<20 {
+			t.Errorf("%s: %d bytes were allocated, want at most 100 MiB", c.line, allocated)
 		}
 	}
 	namesFile := regexp.MustCompile(`^(PEM |YAML )?file\b`)
@@ -99,9 +99,9 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 
 func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 	t.Parallel()
-	for size, says := range map[int]string{policies.ModuleMax: "header: the module has 7878", policies.ModuleMax + 1: "standard input: too large"} {
-		if r := permitd(t, strings.Repeat("x", size), "policy", "check", "-"); r.code != cli.ExitData || !strings.Contains(r.stderr, says) {
-			t.Errorf("policy check of %d bytes: got %+v, want exit code %d and %q", size, r, cli.ExitData, says)
+	for size, wantText := range map[int]string{policies.ModuleMax: "header: the module has 7878", policies.ModuleMax + 1: "standard input: too large"} {
+		if r := permitd(t, strings.Repeat("x", size), "policy", "check", "-"); r.code != cli.ExitData || !strings.Contains(r.stderr, wantText) {
+			t.Errorf("policy check of %d bytes: got %+v, want exit code %d and %q", size, r, cli.ExitData, wantText)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 func serveDeployments(t *testing.T) (url string) {
 	t.Helper()
 	url = serve(t, "--data", inMemory)
-	okAll(t, url, "template put deploy/* 9", "template put deploy/eu/* 9", "create deploy/db 9", "template put ci/* 9")
+	mustRunAll(t, url, "template put deploy/* 9", "template put deploy/eu/* 9", "create deploy/db 9", "template put ci/* 9")
 	return url
 }
 
@@ -68,7 +68,7 @@ func TestAPauseOfATemplateNamesWhatItHasNotReached(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			url := serveDeployments(t)
-			okAll(t, url, c.setUp...)
+			mustRunAll(t, url, c.setUp...)
 
 			r := runLine(t, url, c.command)
 
@@ -81,7 +81,7 @@ func TestAPauseCountsWhatItHasNotReachedBeyondTenNames(t *testing.T) {
 	t.Parallel()
 	url := serveDeployments(t)
 	for i := range 12 {
-		okAll(t, url, fmt.Sprintf("create deploy/n%02d 1", i))
+		mustRunAll(t, url, fmt.Sprintf("create deploy/n%02d 1", i))
 	}
 
 	r := runLine(t, url, "pause deploy/*")
@@ -114,23 +114,23 @@ func TestAFreezeLetsOneHotfixThroughAndLeavesNoTrace(t *testing.T) {
 		expectEqual(t, "granting after "+step.command, grantingNames(t, url), step.granting)
 	}
 
-	okAll(t, url, "pause deploy/*")
+	mustRunAll(t, url, "pause deploy/*")
 	expectEqual(t, "granting after a plain pause", grantingNames(t, url), "ci/web deploy/db deploy/eu/web")
-	okAll(t, url, "resume deploy/*")
+	mustRunAll(t, url, "resume deploy/*")
 	expectEqual(t, "granting after a plain resume", grantingNames(t, url), everything)
-	expectContains(t, "the audit log", ok(t, "events", "deploy/shop", "--url", url), "reason for the pause: freeze")
+	expectContains(t, "the audit log", mustRun(t, "events", "deploy/shop", "--url", url), "reason for the pause: freeze")
 }
 
 func TestAFreezeFailsAndLeavesAnOverlappingTemplateAlone(t *testing.T) {
 	t.Parallel()
 	url := serveDeployments(t)
-	okAll(t, url, "template put */production 9", "acquire deploy/production")
+	mustRunAll(t, url, "template put */production 9", "acquire deploy/production")
 
 	r := runLine(t, url, "pause deploy/* --all")
 
 	r.expectStderr(t, "pause", cli.ExitConfiguration, "still granting under deploy/*: the template */production;")
 	expectEqual(t, "granting", grantingNames(t, url), "ci/web")
-	okAll(t, url, "acquire --wait 0 ci/production", "acquire --wait 0 deploy/production")
+	mustRunAll(t, url, "acquire --wait 0 ci/production", "acquire --wait 0 deploy/production")
 }
 
 func TestAFreezeNeedsATemplate(t *testing.T) {
@@ -169,7 +169,7 @@ func TestAFreezeShowsOnlyNamesThatTheTokenMayRead(t *testing.T) {
 			}
 			url := serve(t, "--data", inMemory, "--tokens", file)
 			for _, line := range []string{"template put deploy/* 1", "template put */production 1", "create deploy/db 1"} {
-				okAll(t, url, line+" --token admin")
+				mustRunAll(t, url, line+" --token admin")
 			}
 
 			r := runLine(t, url, c.command+" --json --token user")

@@ -41,7 +41,7 @@ func TestEveryCommandHasAnExampleWithFlagsThatExist(t *testing.T) {
 
 func TestTheTopHelpPageLeavesOutTheFlagsOfTheServerWhichStillWork(t *testing.T) {
 	t.Parallel()
-	if help := ok(t, "--help"); strings.Contains(help, "--redis") || !strings.Contains(help, "permitd serve --help") {
+	if help := mustRun(t, "--help"); strings.Contains(help, "--redis") || !strings.Contains(help, "permitd serve --help") {
 		t.Errorf("--help: got\n%s\nwant a pointer to permitd serve --help, and no --redis", help)
 	}
 	permitd(t, "", "--log-format", "xml").expectStderr(t, "--log-format xml", cli.ExitConfiguration, "must be text or json")
@@ -51,9 +51,9 @@ func TestWhatPeopleGuessWorks(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for _, step := range []struct {
-		args string
-		code int
-		says string
+		args     string
+		code     int
+		wantText string
 	}{
 		{"create api --rate 10/24h", 0, "\tok\trequests=10/24h\trequests=10\n"},
 		{"consume api", 0, ""},
@@ -77,7 +77,7 @@ func TestWhatPeopleGuessWorks(t *testing.T) {
 		{"get db", 64, "there is no semaphore db"},
 	} {
 		r := permitd(t, "", append(strings.Fields(step.args), "--url", url)...)
-		r.expectOutput(t, step.args, step.code, step.says)
+		r.expectOutput(t, step.args, step.code, step.wantText)
 	}
 }
 
@@ -85,12 +85,12 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "llm", "2", "--budget", "tokens=9/s", "--quota", "daily=99/day,counts=tokens", "--url", url)
-	ok(t, "create", "stage", "--slots", "blue,green", "--url", url)
-	ok(t, "template", "put", "user/*", "--rate", "1/s", "--url", url)
-	id, _, _ := strings.Cut(ok(t, "acquire", "stage", "--holder", "job", "--url", url), ".")
+	mustRun(t, "create", "llm", "2", "--budget", "tokens=9/s", "--quota", "daily=99/day,counts=tokens", "--url", url)
+	mustRun(t, "create", "stage", "--slots", "blue,green", "--url", url)
+	mustRun(t, "template", "put", "user/*", "--rate", "1/s", "--url", url)
+	id, _, _ := strings.Cut(mustRun(t, "acquire", "stage", "--holder", "job", "--url", url), ".")
 	module := policies.BuiltinModule("builtin:size")
-	ok(t, "policy", "put", "gold", testenv.TempFile(t, string(module)), "--url", url)
+	mustRun(t, "policy", "put", "gold", testenv.TempFile(t, string(module)), "--url", url)
 	version := versionOf(module)[:12] + "\n:4\n"
 	for typed, want := range map[string]string{
 		"revoke URL stage ":                      id + "\tjob\n:4\n",
@@ -121,7 +121,7 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 func expectCompletion(t *testing.T, want string, typed ...string) {
 	t.Helper()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		if got := ok(t, append([]string{"__complete"}, typed...)...); got != want {
+		if got := mustRun(t, append([]string{"__complete"}, typed...)...); got != want {
 			t.Errorf("%q is completed as %q, want %q", typed, got, want)
 		}
 	})

@@ -22,7 +22,7 @@ func TestHistoryListsAllPagesTheOldestFirst(t *testing.T) {
 		_, _ = io.Copy(io.Discard, answer.Body)
 		_ = answer.Body.Close()
 	}
-	rows := strings.Split(strings.TrimSpace(ok(t, "history", "db", "--since", "1h", "--url", url)), "\n")
+	rows := strings.Split(strings.TrimSpace(mustRun(t, "history", "db", "--since", "1h", "--url", url)), "\n")
 	if len(rows) != 1001 || !strings.Contains(rows[0], "\tjob-0\t") || !strings.Contains(rows[1000], "\tjob-1000\t") {
 		t.Errorf("got %d rows from %q to %q, want 1001 from job-0 to job-1000", len(rows), rows[0], rows[len(rows)-1])
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// imports checks all that an import prints to stdout, and returns its warnings.
-func imports(t *testing.T, url, file, want string, flags ...string) string {
+// expectImport imports a file, and checks that this succeeds and prints exactly want. It returns the warnings.
+func expectImport(t *testing.T, url, file, want string, flags ...string) string {
 	t.Helper()
 	r := permitd(t, file, append([]string{"import", "-", "--url", url}, flags...)...)
 	if r.code != 0 || r.out != want {
@@ -30,15 +30,8 @@ func imports(t *testing.T, url, file, want string, flags ...string) string {
 
 func versionOf(wasm []byte) string { return fmt.Sprintf("%x", sha256.Sum256(wasm)) }
 
-func okAll(t *testing.T, url string, commands ...string) {
-	t.Helper()
-	for _, command := range commands {
-		ok(t, append(strings.Fields(command), "--url", url)...)
-	}
-}
-
-// intercept returns the URL of a proxy that shows each request to see before it passes it on.
-func intercept(t *testing.T, url string, see func(*http.Request)) string {
+// startInterceptor returns the URL of a proxy that shows each request to see before it passes it on.
+func startInterceptor(t *testing.T, url string, see func(*http.Request)) string {
 	target, _ := neturl.Parse(url)
 	proxy := httputil.NewSingleHostReverseProxy(target)
 	proxy.Transport = &http.Transport{DisableKeepAlives: true}
@@ -50,6 +43,7 @@ func intercept(t *testing.T, url string, see func(*http.Request)) string {
 	return front.URL
 }
 
+// everyField is a file that sets the fields of a definition, in unusual spellings.
 const everyField = `semaphores:
   llm:
     ttl: 120 s
@@ -78,12 +72,16 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url, size := serve(t, "--data", inMemory), policies.BuiltinModule("builtin:size")
-	okAll(t, url, "create llm 5", "acquire short --limit 1 --ttl 1h")
+	mustRunAll(t, url, "create llm 5", "acquire short --limit 1 --ttl 1h")
 	file := everyField + "policies: {p: {module: !!binary " + base64.StdEncoding.EncodeToString(size) + "}}"
-	before := exported(t, url)
+	before := exportOf(t, url)
 	lines := strings.Split(permitd(t, file, "import", "-", "--dry-run", "--url", url).out, "\n")
-	if events := ok(t, "events", "--url", url); exported(t, url) != before || strings.Count(events, "\tanonymous\t") != 1 || len(lines) != 6 {
-		t.Fatalf("it changed something, or did not tell five changes: %d lines, %s", len(lines), events)
+	expectEqual(t, "the export after the dry run", exportOf(t, url), before)
+	if events := mustRun(t, "events", "--url", url); strings.Count(events, "\tanonymous\t") != 1 {
+		t.Fatalf("got the audit log\n%s\nwant only the user's action that created llm", events)
+	}
+	if len(lines) != 6 {
+		t.Fatalf("got %q, want five lines and the empty rest", lines)
 	}
 	for i, want := range []string{
 		"would upload the policy p: version none → " + versionOf(size)[:12],
@@ -96,19 +94,19 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 			t.Errorf("%s\nwant %s", lines[i], want)
 		}
 	}
-	warnings := imports(t, url, file, "uploaded the policy p\ndeclared gpu\nchanged llm\nchanged short\ndeclared the template jobs/*\n")
+	warnings := expectImport(t, url, file, "uploaded the policy p\ndeclared gpu\nchanged llm\nchanged short\ndeclared the template jobs/*\n")
 	if warnings != "" {
 		t.Errorf("import: got the warnings %q, want none", warnings)
 	}
-	events := strings.Replace(ok(t, "events", "--url", url), "share_max 0 →", "share_max none →", 1)
+	events := strings.Replace(mustRun(t, "events", "--url", url), "share_max 0 →", "share_max none →", 1)
 	for change := range strings.SplitSeq(strings.TrimPrefix(lines[2], "would change llm: "), ", ") {
 		if !strings.Contains(events, change) {
 			t.Errorf("the audit log lacks %q: %s", change, events)
 		}
 	}
-	expectEqual(t, "import --dry-run --prune", imports(t, url, file, "", "--dry-run", "--prune"),
+	expectEqual(t, "import --dry-run --prune", expectImport(t, url, file, "", "--dry-run", "--prune"),
 		"permitd: nothing would change\n")
-	imports(t, url, ok(t, "export", "--url", url), "", "--dry-run", "--prune")
+	expectImport(t, url, mustRun(t, "export", "--url", url), "", "--dry-run", "--prune")
 	expectRun(t, cli.ExitData, "the limit stays 1000000", "semaphores: {llm: {limit: 1}}", "import", "-", "--dry-run", "--url", url)
 }
 
@@ -119,7 +117,7 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	const bound = `{limit: 1, policy: {name: "builtin:size", config: b 1, timeout: 500ms}, shadow: {name: "builtin:size", config: b 2}}`
 	const file = "semaphores: {ci/kept: {limit: 1}, other: {limit: 1}}"
 	expectRun(t, 0, "", "semaphores: {ci/kept: "+bound+", other: "+bound+"}", "import", "-", "--url", url)
-	okAll(t, url, "create ci/old 3", "create outside 1", "create ci/held 1", "acquire ci/held --ttl 1h", "create ci/paused 1", "pause ci/paused",
+	mustRunAll(t, url, "create ci/old 3", "create outside 1", "create ci/held 1", "acquire ci/held --ttl 1h", "create ci/paused 1", "pause ci/paused",
 		"create ci/awaited 1 --disabled-slots 0", "consume ci/created --limit 1", "acquire ci/kept --ttl 1h",
 		"template put ci/old/* 2", "consume ci/old/idle", "template put ci/busy/* 1", "acquire ci/busy/1 --ttl 1h", "create ci/busy/own 2",
 		"template put ci/one/* 1", "pause ci/one/1", "template put ci/all/* 1", "pause ci/all/*", "template put c*x 1")
@@ -127,16 +125,16 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	go func() { waiter <- permitd(t, "", "acquire", "ci/awaited", "--wait", "1h", "--url", url) }()
 	awaitOutput(t, "\twaits\t", "line", "ci/awaited", "--url", url)
 
-	before := exported(t, url)
-	for flags, says := range map[string]string{"--prefix=ci/": "needs --prune", "--prune --prefix=": "needs --prune", "--prune --prefix=ci/*": "without a *"} {
-		expectRun(t, cli.ExitUsage, says, file, append([]string{"import", "-", "--url", url}, strings.Fields(flags)...)...)
+	before := exportOf(t, url)
+	for flags, wantText := range map[string]string{"--prefix=ci/": "needs --prune", "--prune --prefix=": "needs --prune", "--prune --prefix=ci/*": "without a *"} {
+		expectRun(t, cli.ExitUsage, wantText, file, append([]string{"import", "-", "--url", url}, strings.Fields(flags)...)...)
 	}
 	for _, empty := range []string{"", "# permitd export\n", "semaphores: {}\ntemplates:"} {
 		expectRun(t, cli.ExitData, "the file is empty", empty, "import", "-", "--prune", "--url", url)
 	}
 	expectRun(t, cli.ExitData, `no semaphore or template under "out"`, file, "import", "-", "--prune", "--prefix", "out", "--url", url)
 	expectRun(t, cli.ExitData, "with its unit", "semaphores: {ci/kept: {limit: 1, ttl: 5}}", "import", "-", "--prune", "--url", url)
-	dry := imports(t, url, file, `would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, policy.timeout 500ms → none, shadow.config "b 2" → none, shadow.name builtin:size → none
+	dry := expectImport(t, url, file, `would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, policy.timeout 500ms → none, shadow.config "b 2" → none, shadow.name builtin:size → none
 would skip ci/awaited: it is awaited
 would remove ci/busy/own: limit 2 → the template ci/busy/* (limit 1)
 would skip ci/held: it is held
@@ -147,7 +145,7 @@ would skip the template ci/busy/*: ci/busy/1 is held
 would remove the template ci/old/*: limit 2
 would skip the template ci/one/*: ci/one/1 is paused
 `, "--prune", "--prefix", "ci/", "--dry-run")
-	if exported(t, url) != before {
+	if exportOf(t, url) != before {
 		t.Fatal("something was changed")
 	}
 
@@ -163,14 +161,14 @@ would skip the template ci/one/*: ci/one/1 is paused
 	if strings.Count(r.out, "skipped ") != 6 || strings.Count(r.out, "removed ") != 3 {
 		t.Errorf("got %s, want 6 skipped and 3 removed", r.out)
 	}
-	after := ok(t, "export", "--all", "--url", url)
+	after := mustRun(t, "export", "--all", "--url", url)
 	for text, count := range map[string]int{"ci/old": 0, "ci/busy/own": 0, "builtin:size": 2, "outside": 1, "ci/created": 1, "c*x": 1, "ci/held": 1} {
 		if strings.Count(after, text) != count {
 			t.Errorf("the export has %q %d times, want %d:\n%s", text, strings.Count(after, text), count, after)
 		}
 	}
 	expectRun(t, 0, "semaphore_deleted\tci/old\t\timport --prune (limit 3)", "", "events", "--url", url)
-	okAll(t, url, "edit ci/awaited --disabled-slots=")
+	mustRunAll(t, url, "edit ci/awaited --disabled-slots=")
 	(<-waiter).expectCode(t, "the waiter", 0)
 }
 
@@ -182,20 +180,20 @@ func TestARestrictedTokenPrunesOnlyItsOwnNames(t *testing.T) {
 	const file = "semaphores: {ci/a: {limit: 1}, ci/b: {limit: 1}, db: {limit: 1}}\ntemplates: {'*': {limit: 1}}"
 	expectRun(t, 0, "", file, "import", "-", "--url", url, "--token", admin.stderr)
 	expectRun(t, cli.ExitForbidden, "not for the semaphore db", file, "import", "-", "--prune", "--url", url, "--token", ci.stderr)
-	imports(t, url, "semaphores: {ci/a: {limit: 1}}", "removed ci/b\n", "--prune", "--token", ci.stderr)
+	expectImport(t, url, "semaphores: {ci/a: {limit: 1}}", "removed ci/b\n", "--prune", "--token", ci.stderr)
 }
 
 func TestWhatHappensDuringAnImportIsNotUndone(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "create db 1", "create old 1")
-	meanwhile := sync.OnceFunc(func() { okAll(t, url, "pause db", "pause old") })
-	front := intercept(t, url, func(r *http.Request) {
+	mustRunAll(t, url, "create db 1", "create old 1")
+	meanwhile := sync.OnceFunc(func() { mustRunAll(t, url, "pause db", "pause old") })
+	front := startInterceptor(t, url, func(r *http.Request) {
 		if r.Header.Get("If-Match") == `"1"` {
 			meanwhile()
 		}
 	})
-	imports(t, front, "semaphores: {db: {limit: 2}}", "changed db\nskipped old: it is paused\n", "--prune")
+	expectImport(t, front, "semaphores: {db: {limit: 2}}", "changed db\nskipped old: it is paused\n", "--prune")
 	expectRun(t, 0, "db\t2\t0\t2\t0\t0s\tpaused", "", "ls", "--url", url)
 }
 
@@ -203,12 +201,12 @@ func TestNothingInAFileIsSilentlyIgnored(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	const size = `{name: "builtin:size", config: bytes 1}`
-	imports(t, url, "semaphores: {db: {limit: 1, paused: true, policy: "+size+"}}\ntemplates: {jobs/*: {limit: 1}}", "declared db\ndeclared the template jobs/*\n")
-	imports(t, url, "semaphores: {db: {limit: 1}}", "")
-	imports(t, url, "semaphores: {db: {limit: 1, policy: null}}", "changed db\n")
-	okAll(t, url, "pause jobs/paused")
+	expectImport(t, url, "semaphores: {db: {limit: 1, paused: true, policy: "+size+"}}\ntemplates: {jobs/*: {limit: 1}}", "declared db\ndeclared the template jobs/*\n")
+	expectImport(t, url, "semaphores: {db: {limit: 1}}", "")
+	expectImport(t, url, "semaphores: {db: {limit: 1, policy: null}}", "changed db\n")
+	mustRunAll(t, url, "pause jobs/paused")
 	expectRun(t, 0, "limit 1, paused", "semaphores: {jobs/paused: {limit: 1}}", "import", "-", "--dry-run", "--url", url)
-	for entry, says := range map[string]string{
+	for entry, wantText := range map[string]string{
 		"db: {limit: 1, paused: false}":                                "db: it stays paused",
 		"a: {limit: 1, max_waiters: 0}":                                "a: max_waiters is 0, which does not mean none",
 		"a: {limit: 1, hold_max: }":                                    "a: hold_max is blank",
@@ -220,7 +218,7 @@ func TestNothingInAFileIsSilentlyIgnored(t *testing.T) {
 		"a: {limit: 1, policy: " + size + ", shadow: " + size + "}":    "a: the shadow is ignored",
 		"a: {limit: 1, shadow: {name: 'builtin:size', config: b 1 t}}": `a: builtin:size, line 1 (b 1 t): there is no budget "t"`,
 	} {
-		expectRun(t, 0, "warning: line 2: "+says, "semaphores:\n  "+entry, "import", "-", "--dry-run", "--url", url)
+		expectRun(t, 0, "warning: line 2: "+wantText, "semaphores:\n  "+entry, "import", "-", "--dry-run", "--url", url)
 	}
 }
 
@@ -228,9 +226,9 @@ func TestATemplateThatIsRenamedKeepsWhatItsNamesHaveSpent(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	const slow = ": {budgets: {calls: {rate: 1/300d}}}}"
-	imports(t, url, "templates: {key/*"+slow, "declared the template key/*\n")
-	okAll(t, url, "consume key/a", "create key/own --budget calls=1/300d", "consume key/own")
-	imports(t, url, "templates: {key*"+slow, "declared the template key*\nremoved key/own → the template key* (limit 1000000)\n"+
+	expectImport(t, url, "templates: {key/*"+slow, "declared the template key/*\n")
+	mustRunAll(t, url, "consume key/a", "create key/own --budget calls=1/300d", "consume key/own")
+	expectImport(t, url, "templates: {key*"+slow, "declared the template key*\nremoved key/own → the template key* (limit 1000000)\n"+
 		"removed the template key/* → the template key* (limit 1000000)\n", "--prune")
 	for _, name := range []string{"key/a", "key/own"} {
 		expectRun(t, cli.ExitNoPermit, "has too little left", "", "consume", name, "--url", url)
@@ -241,30 +239,30 @@ func TestAnImportThatChangesNothingIsNoAct(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	expectRun(t, 0, "declared llm", everyField, "import", "-", "--url", url)
-	front := intercept(t, url, func(r *http.Request) {
+	front := startInterceptor(t, url, func(r *http.Request) {
 		if r.Method != http.MethodGet && r.Header.Get("If-Match") != fmt.Sprintf(`"%d"`, int64(math.MaxInt64)) { // which only checks
 			t.Errorf("got %s %s, want only requests that read or check", r.Method, r.URL)
 		}
 	})
-	imports(t, front, everyField, "", "--prune")
+	expectImport(t, front, everyField, "", "--prune")
 }
 
 func TestAChangeThatDeclaresANameSaysSo(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "acquire made --limit 1")
+	mustRunAll(t, url, "acquire made --limit 1")
 	expectRun(t, 0, "made is declared now, so import --prune removes it", "", "pause", "made", "--url", url)
-	if r := permitd(t, "", "resume", "made", "--url", url); r.code != 0 || r.stderr != "" {
-		t.Errorf("resume: got %+v, want exit code 0 and nothing on stderr", r)
-	}
+	r := permitd(t, "", "resume", "made", "--url", url)
+	r.expectCode(t, "resume", 0)
+	r.expectSilence(t, "resume")
 }
 
 func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "template put ci/* 1", "pause ci/*", "template put db/* 1")
+	mustRunAll(t, url, "template put ci/* 1", "pause ci/*", "template put db/* 1")
 	const ends = "takes from the template ci/* are no longer paused"
-	for file, says := range map[string]string{
+	for file, wantText := range map[string]string{
 		"semaphores: {ci/a: {limit: 1}}":                "permitd resume ci/a",
 		"semaphores: {ci/a: {limit: 1, paused: false}}": "permitd resume ci/a",
 		"semaphores: {ci/a: {limit: 1, paused: true}}":  "",
@@ -277,8 +275,11 @@ func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {
 		"templates: {db/a/*: {limit: 1}}":               "",
 	} {
 		r := permitd(t, file, "import", "-", "--dry-run", "--url", url)
-		if r.code != 0 || !strings.Contains(r.stderr, says) || strings.Contains(r.stderr, "paused") != (says != "") {
-			t.Errorf("%s: got %+v, want exit code 0 and %q (if that is empty, no warning about a pause)", file, r, says)
+		r.expectStderr(t, file, 0, wantText)
+		if wantText == "" {
+			expectAbsent(t, file, r.stderr, "paused")
+		} else {
+			expectContains(t, file, r.stderr, "paused")
 		}
 	}
 }
@@ -286,16 +287,16 @@ func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {
 func TestPruneLooksAtTemplatesAfterTheChanges(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "create db 1", "template put held/* 1", "template put paused/* 1", "template put old/* 1", "acquire old/a/1 --ttl 1h")
-	meanwhile := sync.OnceFunc(func() { okAll(t, url, "acquire held/1 --ttl 1h", "pause paused/*") })
-	front := intercept(t, url, func(r *http.Request) {
+	mustRunAll(t, url, "create db 1", "template put held/* 1", "template put paused/* 1", "template put old/* 1", "acquire old/a/1 --ttl 1h")
+	meanwhile := sync.OnceFunc(func() { mustRunAll(t, url, "acquire held/1 --ttl 1h", "pause paused/*") })
+	front := startInterceptor(t, url, func(r *http.Request) {
 		if r.Header.Get("If-Match") == `"1"` {
 			meanwhile()
 		}
 	})
 	const file = "semaphores: {db: {limit: 2}}\ntemplates: {old/a/*: {limit: 1}}"
 	expectRun(t, 0, "would remove the template old/*", file, "import", "-", "--prune", "--dry-run", "--url", url)
-	imports(t, front, file, `changed db
+	expectImport(t, front, file, `changed db
 declared the template old/a/*
 skipped the template held/*: held/1 is held
 removed the template old/*
@@ -308,10 +309,10 @@ func TestPruneTellsOfANewLimitAndOfALostBalance(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	const quota = "{budgets: {calls: {quota: 10, per: month}}}"
 	expectRun(t, 0, "", "semaphores: {h/big: {limit: 50}, full: "+quota+", spent: "+quota+"}", "import", "-", "--url", url)
-	okAll(t, url, "consume spent --cost calls=3")
-	said := imports(t, url, "templates: {h/*: {limit: 1}}",
+	mustRunAll(t, url, "consume spent --cost calls=3")
+	printed := expectImport(t, url, "templates: {h/*: {limit: 1}}",
 		"declared the template h/*\nremoved full\nremoved h/big → the template h/* (limit 1)\nremoved spent\n", "--prune")
-	if !strings.Contains(said, "spent has used 3 of the quota calls") || strings.Count(said, "quota") != 1 {
-		t.Errorf("import --prune: got %q, want one warning about quotas: that spent has used 3 calls", said)
+	if !strings.Contains(printed, "spent has used 3 of the quota calls") || strings.Count(printed, "quota") != 1 {
+		t.Errorf("import --prune: got %q, want one warning about quotas: that spent has used 3 calls", printed)
 	}
 }

@@ -18,15 +18,15 @@ func TestADefinitionThatEditsMadeLargeCanBeExportedAndImported(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "llm", "5", "--share-by", "tenant", "--url", url)
+	mustRun(t, "create", "llm", "5", "--share-by", "tenant", "--url", url)
 	for part := range 10 { // each is below the limit of an ordinary request
 		args := []string{"edit", "llm", "--url", url}
 		for i := range semaphore.ShareOverridesMax / 10 {
 			args = append(args, "--share-budget", fmt.Sprintf("%0200d:tokens=5M/1m", part*100+i))
 		}
-		ok(t, args...)
+		mustRun(t, args...)
 	}
-	expectEqual(t, "import of the export", move(t, url), "declared llm\n")
+	expectEqual(t, "import of the export", exportAndImport(t, url), "declared llm\n")
 }
 
 func TestAFileNamesAModuleBesideIt(t *testing.T) {
@@ -36,8 +36,8 @@ func TestAFileNamesAModuleBesideIt(t *testing.T) {
 	file := testenv.WriteFile(t, filepath.Join(dir, "permitd.yaml"), "policies:\n  p: {file: p.wasm}\nsemaphores:\n  db: {limit: 9, policy: {name: p, config: bytes 1}}\n")
 	imported := serve(t, "--data", inMemory)
 	expectRun(t, cli.ExitData, "line 2: p: open "+dir, "", "import", file, "--url", imported)
-	for entry, says := range map[string]string{"{file: permitd.yaml}": "a .wasm file", "{file: p.wasm, module: x}": "either file", "{}": "either file"} {
-		expectRun(t, cli.ExitData, says, "policies: {p: "+entry+"}", "import", "-", "--url", imported)
+	for entry, wantText := range map[string]string{"{file: permitd.yaml}": "a .wasm file", "{file: p.wasm, module: x}": "either file", "{}": "either file"} {
+		expectRun(t, cli.ExitData, wantText, "policies: {p: "+entry+"}", "import", "-", "--url", imported)
 	}
 	module := testenv.WriteFile(t, filepath.Join(dir, "p.wasm"), string(size))
 	expectRun(t, 0, "uploaded the policy p\ndeclared db", "", "import", file, "--url", imported)
@@ -56,14 +56,14 @@ func TestDeclareLowersALimitOnlyIfThatIsAllowed(t *testing.T) {
 	testenv.Long(t)
 	file := testenv.TempFile(t, "semaphores: {db: {limit: 10}}")
 	keeps, lowers := serve(t, "--data", inMemory, "--declare", file), serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
-	lists := func(url, text string) {
+	awaitListed := func(url, text string) {
 		awaitOutput(t, text, "ls", "--url", url)
 	}
-	lists(keeps, "db\t10")
-	lists(lowers, "db\t10")
+	awaitListed(keeps, "db\t10")
+	awaitListed(lowers, "db\t10")
 	testenv.WriteFile(t, file, "semaphores: {db: {limit: 5}, new: {limit: 1}}")
-	lists(lowers, "db\t5")
-	lists(keeps, "db\t10\t0\t10\t0\t0s\tok\nnew")
+	awaitListed(lowers, "db\t5")
+	awaitListed(keeps, "db\t10\t0\t10\t0\t0s\tok\nnew")
 	expectRun(t, cli.ExitConfiguration, "--declare-lower needs --declare", "", "serve", "--declare-lower")
 }
 
@@ -80,7 +80,7 @@ func TestADryRunNeedsOnlyTheScopeRead(t *testing.T) {
 	for _, c := range []struct {
 		file, flags string
 		code        int
-		says        string
+		wantText    string
 	}{
 		{"semaphores: {db: {limit: 5, ttl: 30 s}}", "--dry-run --exit-code", 0, "nothing would change"},
 		{"semaphores: {db: {limit: 6}}", "--dry-run", 0, "would change db: limit 5 → 6"},
@@ -99,7 +99,7 @@ func TestADryRunNeedsOnlyTheScopeRead(t *testing.T) {
 		{"semaphores: {db: {limit: 5}}", "", cli.ExitForbidden, "the scope operate"},
 		{"semaphores: {db: {limit: 5}}", "--exit-code", cli.ExitUsage, "needs --dry-run"},
 	} {
-		expectRun(t, c.code, c.says, c.file, append([]string{"import", "-", "--url", url, "--token", reader.stderr}, strings.Fields(c.flags)...)...)
+		expectRun(t, c.code, c.wantText, c.file, append([]string{"import", "-", "--url", url, "--token", reader.stderr}, strings.Fields(c.flags)...)...)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestATeamsImportEndsNoPauseThatItsTokenCannotSee(t *testing.T) {
 func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	for fields, says := range map[string]string{
+	for fields, wantText := range map[string]string{
 		"share_max: ":                   "share_max is blank",
 		"budgets: ":                     "budgets is blank",
 		`policy: {name: ""}`:            "policy.name is blank",
@@ -133,8 +133,9 @@ func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {
 		`description: "", policy: null`: "",
 	} {
 		r := permitd(t, "semaphores: {a: {limit: 5, share_by: t, "+fields+"}}", "import", "-", "--dry-run", "--url", url)
-		if r.code != 0 || !strings.Contains(r.stderr, says) || (r.stderr == "") != (says == "") {
-			t.Errorf("%s: got %+v, want exit code 0 and the warning %q (none if that is empty)", fields, r, says)
+		r.expectStderr(t, fields, 0, wantText)
+		if wantText == "" {
+			r.expectSilence(t, fields)
 		}
 	}
 }
@@ -142,8 +143,8 @@ func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {
 func TestAnchorsAndTheEscapesOfJSONAreRead(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	imports(t, url, "x-defaults: &usual {limit: 2, ttl: 1m}\nsemaphores: {db: {<<: *usual, limit: 3}}", "declared db\n")
-	imports(t, url, `{"$schema": "s", "semaphores": {"ci\/a": {"limit": 1, "description": "\uD83D\ude00 \\/ \\ud83d\u00e9"}}}`, "declared ci/a\n")
+	expectImport(t, url, "x-defaults: &usual {limit: 2, ttl: 1m}\nsemaphores: {db: {<<: *usual, limit: 3}}", "declared db\n")
+	expectImport(t, url, `{"$schema": "s", "semaphores": {"ci\/a": {"limit": 1, "description": "\uD83D\ude00 \\/ \\ud83d\u00e9"}}}`, "declared ci/a\n")
 	expectRun(t, 0, `description  😀 \/ \ud83dé`, "", "get", "ci/a", "--url", url)
 	expectRun(t, 0, "ttl          1m", "", "get", "db", "--url", url)
 }
@@ -161,7 +162,7 @@ func TestUsersTextStaysTextInEveryOutput(t *testing.T) {
 		}
 	}
 	var got struct{ Definition struct{ Description string } }
-	if err := json.Unmarshal([]byte(ok(t, "get", "db", "--json", "--url", url)), &got); err != nil || got.Definition.Description != text {
+	if err := json.Unmarshal([]byte(mustRun(t, "get", "db", "--json", "--url", url)), &got); err != nil || got.Definition.Description != text {
 		t.Errorf("get --json: got the description %q, %v; want %q", got.Definition.Description, err, text)
 	}
 }
@@ -169,12 +170,12 @@ func TestUsersTextStaysTextInEveryOutput(t *testing.T) {
 func TestACostMayEndInAMultiplierAndBreakTakesAWholeLeaseString(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "create llm --quota tokens=5k/month")
-	lease := strings.TrimSpace(ok(t, "acquire", "llm", "--cost", "tokens=1.5k", "--ttl", "1h", "--url", url))
+	mustRunAll(t, url, "create llm --quota tokens=5k/month")
+	lease := strings.TrimSpace(mustRun(t, "acquire", "llm", "--cost", "tokens=1.5k", "--ttl", "1h", "--url", url))
 	expectRun(t, 0, "tokens=3500", "", "get", "llm", "--url", url)
 	expectRun(t, cli.ExitUsage, "pass --yes", "", "break", "llm", lease, "--url", url) // it has found the lease to ask about
 	expectRun(t, 0, "", "", "break", "llm", lease, "--yes", "--url", url)
-	if leases := ok(t, "ps", "llm", "--url", url); leases != "" {
+	if leases := mustRun(t, "ps", "llm", "--url", url); leases != "" {
 		t.Errorf("after break: got the leases %q, want none", leases)
 	}
 }

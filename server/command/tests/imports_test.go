@@ -25,9 +25,10 @@ func TestImportsGoOneWay(t *testing.T) {
 		batch, textfile = "server/internal/batch", "server/internal/textfile"
 		stall           = "server/internal/stall"
 	)
-	packages := list(t)
+	packages := listDependencies(t)
 	for name, deps := range packages {
-		if strings.HasPrefix(name, own+"server/internal/") && (slices.Contains(deps, own+"server") || slices.Contains(deps, own+"server/command")) {
+		dependsUpward := slices.Contains(deps, own+"server") || slices.Contains(deps, own+"server/command")
+		if strings.HasPrefix(name, own+"server/internal/") && dependsUpward {
 			t.Errorf("%s depends on server or command", name)
 		}
 	}
@@ -68,7 +69,8 @@ func TestImportsGoOneWay(t *testing.T) {
 			if name == "server/client" && shared {
 				continue
 			}
-			if dep != own+name && slices.ContainsFunc(forbidden, func(f string) bool { return strings.HasPrefix(dep+"/", strings.TrimSuffix(f, "/")+"/") }) {
+			includesDep := func(tree string) bool { return strings.HasPrefix(dep+"/", strings.TrimSuffix(tree, "/")+"/") }
+			if dep != own+name && slices.ContainsFunc(forbidden, includesDep) {
 				t.Errorf("%s depends on %s, but must not", name, dep)
 			}
 		}
@@ -90,7 +92,7 @@ func TestTheCommandsDoNotImportEachOther(t *testing.T) {
 		"policycmd": {"cli", "declare", "admincmd"},
 		"tree":      {"cli", "declare", "admincmd", "policycmd", "proxycmd", "runcmd", "servecmd"},
 	}
-	packages := list(t)
+	packages := listDependencies(t)
 	for name := range allowed {
 		if packages[internal+name] == nil {
 			t.Errorf("there is no package %s", name)
@@ -117,8 +119,8 @@ func TestTheRootHasOneGoFile(t *testing.T) {
 	}
 }
 
-// list returns what each package depends on, tests aside.
-func list(t *testing.T) map[string][]string {
+// listDependencies returns what each package depends on, tests aside.
+func listDependencies(t *testing.T) map[string][]string {
 	t.Helper()
 	cmd := testenv.Command("go", "list", "-json=ImportPath,Deps", "./...")
 	cmd.Dir = "../../.."

@@ -17,7 +17,7 @@ func TestACommandLeavesNothingInMemory(t *testing.T) {
 	const calls, wantKB = 50, 50
 	before := liveKB()
 	for range calls {
-		ok(t, "version")
+		mustRun(t, "version")
 	}
 	if gotKB := (liveKB() - before) / calls; gotKB > wantKB {
 		t.Errorf("each call left %d KB in memory, want at most %d", gotKB, wantKB)

@@ -8,21 +8,21 @@ import (
 func TestTheLineShowsSharesAndCosts(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "llm", "1", "--share-by", "tenant", "--budget", "tokens=100/1m", "--url", url)
-	lease := strings.TrimSpace(ok(t, "acquire", "llm", "--ttl", "1h", "--url", url))
+	mustRun(t, "create", "llm", "1", "--share-by", "tenant", "--budget", "tokens=100/1m", "--url", url)
+	lease := strings.TrimSpace(mustRun(t, "acquire", "llm", "--ttl", "1h", "--url", url))
 	done := make(chan result)
 	go func() {
 		done <- permitd(t, "", "acquire", "llm", "--attr", "tenant=acme", "--cost", "tokens=7", "--wait", "5m", "--url", url)
 	}()
 	awaitOutput(t, "\twaits\tacme\ttokens=7\tllm\t", "line", "llm", "--url", url)
-	ok(t, "release", lease, "--url", url)
+	mustRun(t, "release", lease, "--url", url)
 	(<-done).expectCode(t, "the waiter", 0)
 }
 
 func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	run := func(args ...string) string { return ok(t, append(args, "--url", url)...) }
+	run := func(args ...string) string { return mustRun(t, append(args, "--url", url)...) }
 	poll := func() {
 		permitd(t, "", "acquire", "db", "--key", "k", "--holder", "poller", "--wait", "1ms", "--url", url).expectCode(t, "a poll", 75)
 	}
@@ -33,7 +33,7 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 	id := row[len(row)-1]
 	poll()
 	expectContains(t, "why", run("why", "poller"), "`permitd promote db "+id+"`", "`permitd revoke db "+id+"`")
-	expectContains(t, "the completion", ok(t, "__complete", "promote", "--url", url, "db", ""), id+"\tpoller\n")
+	expectContains(t, "the completion", mustRun(t, "__complete", "promote", "--url", url, "db", ""), id+"\tpoller\n")
 	expectContains(t, "promote", run("promote", "db", id), "Promoted poller.\n", "An operator has promoted it.", "is held by backup")
 	poll()
 	expectContains(t, "line --json", run("line", "db", "--json"), `"first_id": "`+id, `"promoted": true`)
@@ -48,11 +48,11 @@ func TestTheIDInTheLineStillBreaksTheLeaseOfAPoller(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	poll := []string{"acquire", "db", "--key", "k", "--wait", "1ms", "--ttl", "1h", "--url", url}
-	lease := ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url)
+	lease := mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url)
 	permitd(t, "", poll...).expectCode(t, "a poll", 75)
-	row := strings.Fields(ok(t, "line", "db", "--url", url))
-	ok(t, "release", strings.TrimSpace(lease), "--url", url)
-	ok(t, poll...)
-	ok(t, "break", "db", row[len(row)-1], "--yes", "--url", url)
-	expectEqual(t, "the leases", ok(t, "ps", "db", "--url", url), "")
+	row := strings.Fields(mustRun(t, "line", "db", "--url", url))
+	mustRun(t, "release", strings.TrimSpace(lease), "--url", url)
+	mustRun(t, poll...)
+	mustRun(t, "break", "db", row[len(row)-1], "--yes", "--url", url)
+	expectEqual(t, "the leases", mustRun(t, "ps", "db", "--url", url), "")
 }

@@ -54,7 +54,7 @@ func stalledPipe(t *testing.T) (reader, writer *os.File) {
 // startWithOutput starts permitd with one file as its stdout and stderr.
 func startWithOutput(t *testing.T, output *os.File, args ...string) *exec.Cmd {
 	t.Helper()
-	cmd := process(t, args...)
+	cmd := newProcess(t, args...)
 	cmd.Stdout = output
 	cmd.Stderr = output
 	if err := cmd.Start(); err != nil {
@@ -90,7 +90,7 @@ func TestServeAndProxyOutliveTheReaderOfTheirOutput(t *testing.T) {
 			url, front, admin := testenv.Address(t), testenv.Address(t), testenv.Address(t)
 			server := startWithOutput(t, output, "serve", "--listen", url, "--data", inMemory, "--log-requests")
 			awaitExit(t, 0, "health", "--url", url)
-			ok(t, "create", "api", "1", "--budget", "tokens=1000/s", "--url", url)
+			mustRun(t, "create", "api", "1", "--budget", "tokens=1000/s", "--url", url)
 
 			// The proxy warns of the missing header while it holds the only permit.
 			proxy := startWithOutput(t, output, "proxy", "api", "--url", url, "--listen", front,
@@ -106,7 +106,7 @@ func TestServeAndProxyOutliveTheReaderOfTheirOutput(t *testing.T) {
 				})
 			}
 			second := startWithOutput(t, output, "serve", "--listen", url, "--data", inMemory)
-			if ended(t, second).ExitStatus() != cli.ExitConfiguration {
+			if awaitEnd(t, second).ExitStatus() != cli.ExitConfiguration {
 				t.Errorf("a server whose port is taken ended with %v, want %d", second.ProcessState, cli.ExitConfiguration)
 			}
 			terminate(t, proxy)
@@ -118,12 +118,12 @@ func TestServeAndProxyOutliveTheReaderOfTheirOutput(t *testing.T) {
 func TestAClosedPipeEndsOtherCommandsAndJobs(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "job", "1", "--url", url)
+	mustRun(t, "create", "job", "1", "--url", url)
 	reader, output := stalledPipe(t)
 	_ = reader.Close()
 	for _, args := range [][]string{{"ls"}, {"run", "job", "-c", "echo lost; exit 0"}} {
 		cmd := startWithOutput(t, output, append(args, "--url", url)...)
-		status := ended(t, cmd)
+		status := awaitEnd(t, cmd)
 		if status.Signal() != syscall.SIGPIPE && status.ExitStatus() != 128+int(syscall.SIGPIPE) {
 			t.Errorf("%s ended with %v, want SIGPIPE", args[0], cmd.ProcessState)
 		}
@@ -133,19 +133,19 @@ func TestAClosedPipeEndsOtherCommandsAndJobs(t *testing.T) {
 func TestRunFreesItsPermitWhileItsStderrIsStalledAndLosesNoMessage(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "job", "1", "--url", url)
+	mustRun(t, "create", "job", "1", "--url", url)
 	reader, output := stalledPipe(t)
 	// The server warns of the unknown budget before the job, and run complains of the report after it.
 	cmd := startWithOutput(t, output, "run", "job", "--cost", "x=2", "--url", url, "-c", "echo what >$PERMITD_REPORT")
 	awaitOutput(t, "released", "history", "job", "--url", url)
 	_ = output.Close()
-	said, _ := io.ReadAll(reader)
+	printed, _ := io.ReadAll(reader)
 	for _, want := range []string{"permitd: warning:", "permitd: $PERMITD_REPORT:"} {
-		if !strings.Contains(string(said), want) {
-			t.Errorf("run said %q, want %q in it", strings.TrimSpace(string(said)), want)
+		if !strings.Contains(string(printed), want) {
+			t.Errorf("run said %q, want %q in it", strings.TrimSpace(string(printed)), want)
 		}
 	}
-	if ended(t, cmd) != 0 {
+	if awaitEnd(t, cmd) != 0 {
 		t.Errorf("run ended with %v, want 0", cmd.ProcessState)
 	}
 }
@@ -153,12 +153,12 @@ func TestRunFreesItsPermitWhileItsStderrIsStalledAndLosesNoMessage(t *testing.T)
 func TestRunFinishesItsJobAndFreesItsPermitAfterItsStderrWasClosed(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "job", "1", "--url", url)
+	mustRun(t, "create", "job", "1", "--url", url)
 	reader, output := newPipe(t)
 	_ = reader.Close()
 	const job = "echo what >$PERMITD_REPORT; exit 3"
 	cmd := startWithOutput(t, output, "run", "job", "--cost", "x=2", "--url", url, "-c", job)
-	if ended(t, cmd).ExitStatus() != 3 {
+	if awaitEnd(t, cmd).ExitStatus() != 3 {
 		t.Fatalf("run ended with %v, want the job's 3", cmd.ProcessState)
 	}
 	awaitOutput(t, "released", "history", "job", "--url", url)
@@ -168,7 +168,7 @@ func TestSIGTERMEndsARunThatOnlyWaitsForItsStderr(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	_, output := stalledPipe(t)
-	ok(t, "create", "job", "1", "--url", url)
+	mustRun(t, "create", "job", "1", "--url", url)
 	cmd := startWithOutput(t, output, "run", "job", "--url", url, "-c", "echo what >$PERMITD_REPORT")
 	awaitOutput(t, "released", "history", "job", "--url", url)
 	// The signal is repeated, because run ignores it until it has heard that its permit is free.
@@ -177,7 +177,7 @@ func TestSIGTERMEndsARunThatOnlyWaitsForItsStderr(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}()
-	if ended(t, cmd).Signal() != syscall.SIGTERM {
+	if awaitEnd(t, cmd).Signal() != syscall.SIGTERM {
 		t.Errorf("run ended with %v, want SIGTERM", cmd.ProcessState)
 	}
 }
@@ -185,7 +185,7 @@ func TestSIGTERMEndsARunThatOnlyWaitsForItsStderr(t *testing.T) {
 func TestTheGoClientConnectsAndAcquiresWhileItsLogBlocks(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "job", "1", "--url", url)
+	mustRun(t, "create", "job", "1", "--url", url)
 	unread, log := io.Pipe()
 	// The client warns of the first server, which is down, and then of the unknown budget.
 	urls := testenv.Address(t) + "," + url
@@ -232,9 +232,9 @@ func TestAServerThatStopsWritesAllLeaseLinesToASteadyReader(t *testing.T) {
 		for i := range 10 {
 			acquire = append(acquire, fmt.Sprint("db/", i))
 		}
-		ok(t, "template", "put", "db/*", "1", "--url", url)
+		mustRun(t, "template", "put", "db/*", "1", "--url", url)
 		for range leases / 10 {
-			ok(t, "release", strings.TrimSpace(ok(t, acquire...)), "--url", url)
+			mustRun(t, "release", strings.TrimSpace(mustRun(t, acquire...)), "--url", url)
 		}
 		stop()
 		testenv.Receive(t, "the server exits", exited)

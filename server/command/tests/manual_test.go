@@ -66,7 +66,7 @@ func TestTheTablesOfTheManualAreThoseOfTheProgram(t *testing.T) {
 func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "create api 1 --rate 1/s", "template put key/* 1")
+	mustRunAll(t, url, "create api 1 --rate 1/s", "template put key/* 1")
 	answer, err := testenv.HTTP.Get(url + "/metrics")
 	if err != nil {
 		t.Fatal(err)
@@ -142,7 +142,7 @@ func commandTables() map[string]string {
 			for _, alias := range cmd.Aliases {
 				use += ", or `" + alias + "`"
 			}
-			tables[table] += row(use, sentence(cmd.Short))
+			tables[table] += tableRow(use, helpAsSentence(cmd.Short))
 		}
 		for _, sub := range cmd.Commands() {
 			add(sub, link)
@@ -153,7 +153,7 @@ func commandTables() map[string]string {
 			table = "commands: " + strings.TrimSuffix(cmd.GroupID, ":")
 		}
 		if tables[table] == "" {
-			tables[table] = header("command", "what it does")
+			tables[table] = tableHeader("command", "what it does")
 		}
 		add(cmd, "")
 	}
@@ -177,7 +177,7 @@ var (
 )
 
 func flagTable(flags, except *pflag.FlagSet) string {
-	table := header("flag", "meaning")
+	table := tableHeader("flag", "meaning")
 	flags.VisitAll(func(f *pflag.Flag) {
 		if f.Hidden || except.Lookup(f.Name) != nil {
 			return
@@ -190,11 +190,11 @@ func flagTable(flags, except *pflag.FlagSet) string {
 		for _, variable := range f.Annotations["environment"] {
 			names, usage = names+", `"+variable+"`", strings.TrimSuffix(usage, " ($"+variable+")")
 		}
-		meaning := sentence(defaultInWords.ReplaceAllString(usage, ". Default: $1"))
+		meaning := helpAsSentence(defaultInWords.ReplaceAllString(usage, ". Default: $1"))
 		if !slices.Contains([]string{"", "0", "0s", "false", "[]"}, f.DefValue) {
 			meaning += " Default: `" + zeroUnits.Replace(f.DefValue) + "`."
 		}
-		table += row(names, meaning)
+		table += tableRow(names, meaning)
 	})
 	return table
 }
@@ -221,20 +221,20 @@ func metricTables(t *testing.T) map[string]string {
 			case strings.HasPrefix(name, "proxy_"):
 				table = "metrics of the proxy"
 			}
-			rows[table] = append(rows[table], row("`permitd_"+name+"`", sentence(help)))
+			rows[table] = append(rows[table], tableRow("`permitd_"+name+"`", helpAsSentence(help)))
 		}
 	}
 	tables := map[string]string{}
 	for table, list := range rows {
 		slices.Sort(list)
-		tables[table] = header("metric", "meaning") + strings.Join(list, "")
+		tables[table] = tableHeader("metric", "meaning") + strings.Join(list, "")
 	}
 	return tables
 }
 
-func header(left, right string) string { return row(left, right) + "|---|---|\n" }
+func tableHeader(left, right string) string { return tableRow(left, right) + "|---|---|\n" }
 
-func row(left, right string) string {
+func tableRow(left, right string) string {
 	escape := strings.NewReplacer("|", `\|`).Replace
 	return "| " + escape(left) + " | " + escape(right) + " |\n"
 }
@@ -242,8 +242,8 @@ func row(left, right string) string {
 // codeInHelp matches what help texts cannot mark as code: flags, URLs, paths, 'quotations', and words with = or _ in them.
 var codeInHelp = regexp.MustCompile(`--[a-z][a-z-]*|[a-z+]+://([\w.]*\w)?|\B/[\w/]+|\B'[^']+'|\B:\w+:?|\w+=[^ ,;]*[^ ,;.:]|[a-z]+_[a-z_.]*[a-z]`)
 
-// sentence turns a help text into Markdown that begins with a capital and ends with a period.
-func sentence(help string) string {
+// helpAsSentence turns a help text into Markdown that begins with a capital and ends with a period.
+func helpAsSentence(help string) string {
 	text := codeInHelp.ReplaceAllString(strings.TrimSuffix(help, "."), "`$0`")
 	return strings.ToUpper(text[:1]) + text[1:] + "."
 }

@@ -64,9 +64,9 @@ func behindNginx(t *testing.T) (url string, through *http.Client) {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	testenv.WriteFile(t, filepath.Join(dir, "nginx.conf"), fmt.Sprintf(nginxConf, strings.TrimPrefix(url, "http://")))
-	said := &testio.Buffer{}
+	printed := &testio.Buffer{}
 	cmd := exec.Command(binary, "-p", dir, "-c", "nginx.conf", "-e", "stderr")
-	cmd.Dir, cmd.Stderr = dir, said
+	cmd.Dir, cmd.Stderr = dir, printed
 	if err := cmd.Start(); err != nil {
 		t.Fatalf("%v: make tools installs it", err)
 	}
@@ -74,7 +74,7 @@ func behindNginx(t *testing.T) (url string, through *http.Client) {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		if t.Failed() {
-			t.Log(said)
+			t.Log(printed)
 		}
 	})
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -92,8 +92,8 @@ func behindNginx(t *testing.T) (url string, through *http.Client) {
 	return url, &http.Client{Timeout: testenv.Patience, Transport: transport}
 }
 
-// post sends a form through nginx.
-func post(ctx context.Context, c *http.Client, path, form string) (*http.Response, error) {
+// postForm sends a form through nginx.
+func postForm(ctx context.Context, c *http.Client, path, form string) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://x"+path, strings.NewReader(form))
 	if err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func TestAHoldStreamThroughNginxIsHeardAtOnceAndEndsWithItsClient(t *testing.T) 
 	url, nginx := behindNginx(t)
 	hold := func() (line *bufio.Scanner, leave func()) {
 		ctx, cancel := context.WithTimeout(t.Context(), testenv.Patience)
-		response, err := post(ctx, nginx, "/v1/semaphores/db/hold", "limit=1&wait=1h")
+		response, err := postForm(ctx, nginx, "/v1/semaphores/db/hold", "limit=1&wait=1h")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -136,9 +136,9 @@ func TestAHoldStreamThroughNginxIsHeardAtOnceAndEndsWithItsClient(t *testing.T) 
 func TestNginxThatGivesUpLeavesNoSecondRequestBehind(t *testing.T) {
 	t.Parallel()
 	url, nginx := behindNginx(t)
-	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url))
+	lease := strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url))
 	for _, verb := range []string{"acquire", "hold"} {
-		response, err := post(t.Context(), nginx, "/hasty/v1/semaphores/db/"+verb, "wait=1m")
+		response, err := postForm(t.Context(), nginx, "/hasty/v1/semaphores/db/"+verb, "wait=1m")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -147,10 +147,10 @@ func TestNginxThatGivesUpLeavesNoSecondRequestBehind(t *testing.T) {
 		if response.StatusCode == http.StatusOK && verb == "acquire" || strings.Contains(string(text), "granted") {
 			t.Errorf("%s: got %s %s, want no grant", verb, response.Status, text)
 		}
-		testenv.AwaitEqual(t, "nobody waits", "", func() string { return ok(t, "line", "db", "--url", url) })
+		testenv.AwaitEqual(t, "nobody waits", "", func() string { return mustRun(t, "line", "db", "--url", url) })
 	}
-	ok(t, "release", lease, "--url", url)
-	if !free(t, url, "db") {
+	mustRun(t, "release", lease, "--url", url)
+	if !isFree(t, url, "db") {
 		t.Error("somebody got the permit who is gone")
 	}
 }

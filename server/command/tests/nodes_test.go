@@ -15,7 +15,7 @@ func TestARecoveryThroughAFollowerKeepsTheFormerLeadersLeases(t *testing.T) {
 	a, b, c := redistest.Start(t), redistest.Start(t), redistest.Start(t)
 	list := strings.Join([]string{a.Addr, b.Addr, c.Addr}, ",")
 	leader := serve(t, "--redis", list)
-	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", leader))
+	lease := strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", leader))
 	follower := serve(t, "--redis", list)
 	awaitExit(t, 0, "health", "--url", follower)
 	a.Kill()

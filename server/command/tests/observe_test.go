@@ -2,7 +2,6 @@ package tests
 
 import (
 	"fmt"
-	"io"
 	"strings"
 	"testing"
 
@@ -10,58 +9,17 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// shell runs commands against a server of its own.
-type shell struct {
-	*testing.T
-	url string
-}
-
-func newShell(t *testing.T) shell {
-	t.Parallel()
-	return shell{t, serve(t, "--data", inMemory)}
-}
-
-// says runs a command, which must work and print each text. It must not print those that begin with an exclamation mark.
-func (s shell) says(command string, texts ...string) {
-	s.Helper()
-	s.ends(0, "", command, texts...)
-}
-
-// ends is says with an exit code and an input.
-func (s shell) ends(code int, in, command string, texts ...string) {
-	s.Helper()
-	r := permitd(s.T, in, append(strings.Fields(command), "--url", s.url)...)
-	for _, text := range texts {
-		if text, unwanted := strings.CutPrefix(text, "!"); strings.Contains(r.out+r.stderr, text) == unwanted {
-			s.Errorf("permitd %s: %+v; %q is unwanted: %v", command, r, text, unwanted)
-		}
-	}
-	if r.code != code {
-		s.Fatalf("permitd %s: %+v, want the exit code %d", command, r, code)
-	}
-}
-
-func (s shell) metrics() string {
-	response, err := testenv.HTTP.Get(s.url + "/metrics")
-	if err != nil {
-		s.Fatal(err)
-	}
-	defer func() { _ = response.Body.Close() }()
-	text, _ := io.ReadAll(response.Body) // a part would lack what the test looks for
-	return string(text)
-}
-
 func TestALimitIsTriedAndThenEnforced(t *testing.T) {
 	s := newShell(t)
-	s.says("create api 1 --rate 2/day --share-by tenant --observe-only", "observing")
-	s.says("consume api --json", "!over_limit")
-	s.says("acquire api --ttl 1h --json", "!over_limit")
-	s.says("acquire api --ttl 1h --attr tenant=acme --json", `"over_limit": true`)
-	s.says("consume api --cost requests=0 --attr tenant=acme --json", `"over_limit": true`)
-	s.says("ls", "observing", "!above its limit")
-	s.says("get api", "observing    yes", "2 of 4 requests")
-	s.says("why api", "api only observes", "2 of 4 requests", "the tenant acme (2)")
-	s.says("ps api --json", `"over_limit": true`)
+	s.expectOutput("create api 1 --rate 2/day --share-by tenant --observe-only", "observing")
+	s.expectOutput("consume api --json", "!over_limit")
+	s.expectOutput("acquire api --ttl 1h --json", "!over_limit")
+	s.expectOutput("acquire api --ttl 1h --attr tenant=acme --json", `"over_limit": true`)
+	s.expectOutput("consume api --cost requests=0 --attr tenant=acme --json", `"over_limit": true`)
+	s.expectOutput("ls", "observing", "!above its limit")
+	s.expectOutput("get api", "observing    yes", "2 of 4 requests")
+	s.expectOutput("why api", "api only observes", "2 of 4 requests", "the tenant acme (2)")
+	s.expectOutput("ps api --json", `"over_limit": true`)
 	metrics := s.metrics()
 	for _, line := range []string{
 		`permitd_over_limit_total{cause="budget",semaphore="api"} 1`, `permitd_over_limit_total{cause="permits",semaphore="api"} 1`,
@@ -72,19 +30,19 @@ func TestALimitIsTriedAndThenEnforced(t *testing.T) {
 			t.Errorf("the metrics lack %s", line)
 		}
 	}
-	s.ends(cli.ExitUsage, "", "edit api --min-hold 1s", "cannot be combined with min_hold")
-	s.ends(cli.ExitUsage, "", "edit api --observe-only false", "write --observe-only=false")
-	s.says("edit api --observe-only=false", "above its limit", "!observing", "!warning")
-	s.ends(75, "", "consume api")
+	s.expectExit(cli.ExitUsage, "", "edit api --min-hold 1s", "cannot be combined with min_hold")
+	s.expectExit(cli.ExitUsage, "", "edit api --observe-only false", "write --observe-only=false")
+	s.expectOutput("edit api --observe-only=false", "above its limit", "!observing", "!warning")
+	s.expectExit(cli.ExitNoPermit, "", "consume api")
 }
 
 func TestATrialTellsATenantsOwnBudgetFromTheCommonOne(t *testing.T) {
 	s := newShell(t)
-	s.says("create api --rate 2/day --share-by tenant --share-budget *:requests=1/day --observe-only")
+	s.expectOutput("create api --rate 2/day --share-by tenant --share-budget *:requests=1/day --observe-only")
 	for _, tenant := range []string{"acme", "acme", "acme", "beta", "gamma"} {
-		s.says("consume api --attr tenant=" + tenant)
+		s.expectOutput("consume api --attr tenant=" + tenant)
 	}
-	s.says("why api", "1 for a budget of the semaphore and 2 for a tenant's own budget")
+	s.expectOutput("why api", "1 for a budget of the semaphore and 2 for a tenant's own budget")
 	if line := `permitd_over_limit_total{cause="share_budget",semaphore="api"} 2`; !strings.Contains(s.metrics(), line+"\n") {
 		t.Errorf("the metrics lack %s", line)
 	}
@@ -92,76 +50,76 @@ func TestATrialTellsATenantsOwnBudgetFromTheCommonOne(t *testing.T) {
 
 func TestReplacingADefinitionSaysThatItEndsObservingOrEnforcing(t *testing.T) {
 	s := newShell(t)
-	s.says("create api 1 --observe-only")
-	s.says("template put sms/* 1 --observe-only", "observing    yes", "0 of 0 requests")
-	s.says("template ls", "observing")
-	s.ends(0, ok(t, "export", "--url", s.url), "import - --dry-run", "nothing would change", "!warning")
+	s.expectOutput("create api 1 --observe-only")
+	s.expectOutput("template put sms/* 1 --observe-only", "observing    yes", "0 of 0 requests")
+	s.expectOutput("template ls", "observing")
+	s.expectExit(0, mustRun(t, "export", "--url", s.url), "import - --dry-run", "nothing would change", "!warning")
 	const file = "semaphores: {api: {limit: 1}}\ntemplates: {sms/*: {limit: 1}}"
-	s.ends(0, file, "import - --dry-run", "would change api: observe_only true → none", "api only observed, and is enforced", "sms/* only observed, and is enforced")
-	s.ends(0, file, "import -", "line 1: api: api only observed", "line 2: sms/*: sms/* only observed", "!warning: api only")
-	s.says("ls", "!observing")
+	s.expectExit(0, file, "import - --dry-run", "would change api: observe_only true → none", "api only observed, and is enforced", "sms/* only observed, and is enforced")
+	s.expectExit(0, file, "import -", "line 1: api: api only observed", "line 2: sms/*: sms/* only observed", "!warning: api only")
+	s.expectOutput("ls", "!observing")
 	const trial = "semaphores: {api: {limit: 1, observe_only: true}, new: {limit: 1, observe_only: true}}\ntemplates: {sms/*: {limit: 1, observe_only: true}}"
 	for _, command := range []string{"import - --dry-run", "import -"} {
-		s.ends(0, trial, command, "api was enforced, and only observes", "sms/* was enforced, and only observes", "!new was enforced")
+		s.expectExit(0, trial, command, "api was enforced, and only observes", "sms/* was enforced, and only observes", "!new was enforced")
 	}
-	s.says("template put sms/* 1", "sms/* only observed, and is enforced")
+	s.expectOutput("template put sms/* 1", "sms/* only observed, and is enforced")
 }
 
 func TestEveryWayIntoATrialNamesWhatIsNoLongerEnforced(t *testing.T) {
 	s := newShell(t)
-	s.says("create partner 2 --quota daily=9/day --share-by tenant --share-max 1")
-	s.says("edit partner --rate 3/1m --observe-only", "no longer enforced: the limit of 2, the quota daily of 9, the cap of each tenant\n")
-	s.says("edit partner --rate 4/1m", "!warning")
-	s.says("create fresh 1 --observe-only", "!warning")
+	s.expectOutput("create partner 2 --quota daily=9/day --share-by tenant --share-max 1")
+	s.expectOutput("edit partner --rate 3/1m --observe-only", "no longer enforced: the limit of 2, the quota daily of 9, the cap of each tenant\n")
+	s.expectOutput("edit partner --rate 4/1m", "!warning")
+	s.expectOutput("create fresh 1 --observe-only", "!warning")
 
-	s.says("template put api/* --rate 5/1m")
-	s.says("create api/one 1 --observe-only", "api/one was enforced", "no longer enforced: the budget requests of 5/1m\n")
-	s.says("template put api/eu/* 1 --observe-only", "no longer enforced: the budget requests of 5/1m\n", "!callers")
-	s.says("template put api/us/* 3")
-	s.says("create api/two 4")
-	s.says("create api/three 5")
-	s.says("template edit api/* --observe-only", "no longer enforced: the budget requests of 5/1m\n")
-	s.says("template rm api/us/* --yes", "no longer enforced: the limit of 3\n")
-	s.says("delete api/two --yes", "no longer enforced: the limit of 4\n")
-	s.ends(0, "templates: {api/*: {limit: 1, observe_only: true}}", "import - --lower --prune --prefix api/", "no longer enforced: the limit of 5\n")
+	s.expectOutput("template put api/* --rate 5/1m")
+	s.expectOutput("create api/one 1 --observe-only", "api/one was enforced", "no longer enforced: the budget requests of 5/1m\n")
+	s.expectOutput("template put api/eu/* 1 --observe-only", "no longer enforced: the budget requests of 5/1m\n", "!callers")
+	s.expectOutput("template put api/us/* 3")
+	s.expectOutput("create api/two 4")
+	s.expectOutput("create api/three 5")
+	s.expectOutput("template edit api/* --observe-only", "no longer enforced: the budget requests of 5/1m\n")
+	s.expectOutput("template rm api/us/* --yes", "no longer enforced: the limit of 3\n")
+	s.expectOutput("delete api/two --yes", "no longer enforced: the limit of 4\n")
+	s.expectExit(0, "templates: {api/*: {limit: 1, observe_only: true}}", "import - --lower --prune --prefix api/", "no longer enforced: the limit of 5\n")
 
-	s.says("acquire job/a --limit 1 --ttl 1h")
-	s.says("create job/declared 1")
+	s.expectOutput("acquire job/a --limit 1 --ttl 1h")
+	s.expectOutput("create job/declared 1")
 	const (
 		file   = "templates: {job/*: {limit: 9, observe_only: true}}"
 		lifted = "no longer enforced: any limit that callers pass for its names, as with --limit, the limit of 1 on job/a\n"
 	)
-	s.ends(0, file, "import - --dry-run", lifted)
-	s.ends(0, file, "import -", lifted, "!warning: the new template") // The server's warning is not repeated.
-	s.ends(0, file, "import -", "!warning")
-	s.says("template rm job/* --yes", "!warning")
-	s.ends(75, "", "acquire job/a --limit 1 --wait 0")
-	s.says("template put job/* 9 --observe-only", lifted)
+	s.expectExit(0, file, "import - --dry-run", lifted)
+	s.expectExit(0, file, "import -", lifted, "!warning: the new template") // The server's warning is not repeated.
+	s.expectExit(0, file, "import -", "!warning")
+	s.expectOutput("template rm job/* --yes", "!warning")
+	s.expectExit(cli.ExitNoPermit, "", "acquire job/a --limit 1 --wait 0")
+	s.expectOutput("template put job/* 9 --observe-only", lifted)
 }
 
 func TestAChangeOfABusyNameDoesNotBringItsDeletedTrialBack(t *testing.T) {
 	s := newShell(t)
-	s.says("template put job/* 5 --rate 1/day --observe-only")
+	s.expectOutput("template put job/* 5 --rate 1/day --observe-only")
 	for _, name := range []string{"job/a", "job/b", "job/c", "job/d"} {
-		s.says("acquire --ttl 1h " + name)
+		s.expectOutput("acquire --ttl 1h " + name)
 	}
-	s.says("template rm job/* --yes")
+	s.expectOutput("template rm job/* --yes")
 
-	s.says("resize job/a 2", "!observing", "!1/24h")
-	s.says("acquire job/a --ttl 1h --wait 0")
-	s.ends(75, "", "acquire job/a --wait 0")
+	s.expectOutput("resize job/a 2", "!observing", "!1/24h")
+	s.expectOutput("acquire job/a --ttl 1h --wait 0")
+	s.expectExit(cli.ExitNoPermit, "", "acquire job/a --wait 0")
 
-	s.says("resize job/b +1", "job/b\t6\t", "!observing")
-	s.says("edit job/c --observe-only=false", "job/c\t5\t", "1/24h", "!observing")
+	s.expectOutput("resize job/b +1", "job/b\t6\t", "!observing")
+	s.expectOutput("edit job/c --observe-only=false", "job/c\t5\t", "1/24h", "!observing")
 
-	s.ends(cli.ExitUsage, "", "edit job/d --description nightly", "limit")
-	s.ends(75, "", "acquire job/d --limit 1 --wait 0")
+	s.expectExit(cli.ExitUsage, "", "edit job/d --description nightly", "limit")
+	s.expectExit(cli.ExitNoPermit, "", "acquire job/d --limit 1 --wait 0")
 }
 
 func TestDeletingANameOfATemplateWarnsExactlyIfItsQuotaIsRefilled(t *testing.T) {
 	s := newShell(t)
-	s.says("template put sms/* 1 --quota requests=1/month")
-	s.says("delete sms/unused --yes", "!warning")
+	s.expectOutput("template put sms/* 1 --quota requests=1/month")
+	s.expectOutput("delete sms/unused --yes", "!warning")
 	for _, test := range []struct {
 		name, flags        string
 		declared, refilled bool
@@ -170,16 +128,16 @@ func TestDeletingANameOfATemplateWarnsExactlyIfItsQuotaIsRefilled(t *testing.T) 
 		{"sms/b", "", true, false},
 		{"sms/c", " --break", true, true},
 	} {
-		s.says("consume " + test.name)
+		s.expectOutput("consume " + test.name)
 		if test.declared {
-			s.says("resize " + test.name + " 2")
+			s.expectOutput("resize " + test.name + " 2")
 		}
-		warning, code := "!warning", 75
+		warning, code := "!warning", cli.ExitNoPermit
 		if test.refilled {
 			warning, code = "has used 1 of the quota requests; that is forgotten, because "+test.name+" is deleted", 0
 		}
-		s.says("delete --yes "+test.name+test.flags, warning)
-		s.ends(code, "", "consume --wait 0 "+test.name)
+		s.expectOutput("delete --yes "+test.name+test.flags, warning)
+		s.expectExit(code, "", "consume --wait 0 "+test.name)
 	}
 }
 
@@ -187,100 +145,100 @@ func TestANameStartsFromItsTemplateWhetherOrNotItWasUsed(t *testing.T) {
 	for _, used := range []bool{false, true} {
 		t.Run(map[bool]string{false: "unused", true: "used"}[used], func(t *testing.T) {
 			s := newShell(t)
-			s.says("template put deploy/* 1 --hold-max 1h")
-			ok(t, "policy", "bind", "deploy/*", "builtin:size", "--config", "bytes 10", "--timeout", "500ms", "--url", s.url)
+			s.expectOutput("template put deploy/* 1 --hold-max 1h")
+			mustRun(t, "policy", "bind", "deploy/*", "builtin:size", "--config", "bytes 10", "--timeout", "500ms", "--url", s.url)
 			for _, name := range []string{"a", "b", "c", "d"} {
 				if used {
-					s.says("consume --attr bytes=1 deploy/" + name)
+					s.expectOutput("consume --attr bytes=1 deploy/" + name)
 				}
-				s.says("get deploy/"+name, "builtin:size", "deploy/*")
-				s.says("ps deploy/" + name)
-				s.says("line deploy/" + name)
+				s.expectOutput("get deploy/"+name, "builtin:size", "deploy/*")
+				s.expectOutput("ps deploy/" + name)
+				s.expectOutput("line deploy/" + name)
 			}
-			s.says("resize deploy/a +1", "no longer follows the template")
-			s.says("get deploy/a", "limit        2", "builtin:size", "hold_max     1h")
-			s.says("create deploy/b 2 --hold-max 2h", "deploy/b drops these settings of its template: policy.config", "policy.name builtin:size", "!hold_max")
-			s.ends(0, "semaphores: {deploy/c: {limit: 1}}", "import - --dry-run", "deploy/c drops these settings of its template: hold_max 1h")
-			s.says("delete deploy/d --yes")
-			s.ends(cli.ExitUsage, "", "resize deploy/x* 2", "there is no template deploy/x*")
+			s.expectOutput("resize deploy/a +1", "no longer follows the template")
+			s.expectOutput("get deploy/a", "limit        2", "builtin:size", "hold_max     1h")
+			s.expectOutput("create deploy/b 2 --hold-max 2h", "deploy/b drops these settings of its template: policy.config", "policy.name builtin:size", "!hold_max")
+			s.expectExit(0, "semaphores: {deploy/c: {limit: 1}}", "import - --dry-run", "deploy/c drops these settings of its template: hold_max 1h")
+			s.expectOutput("delete deploy/d --yes")
+			s.expectExit(cli.ExitUsage, "", "resize deploy/x* 2", "there is no template deploy/x*")
 		})
 	}
 }
 
 func TestSlotsAreDisabledAndEnabledOneByOne(t *testing.T) {
 	s := newShell(t)
-	s.says("create gpu 4")
-	s.says("acquire gpu=3 --ttl 1h")
-	s.says("edit gpu --disabled-slots 2", "1 disabled but still held", "!warning")
-	s.says("edit gpu --disabled-slots +3,+3", "1 disabled, 1 disabled but still held", "!warning")
-	s.says("get gpu", "disabled     2,3\n", "still_held   the disabled slot 2\n", "!slot 3")
-	s.says("why gpu", "2 slots are disabled")
-	s.says("edit gpu --disabled-slots -2", "!still held", "!warning")
-	s.says("edit gpu --disabled-slots 1", "the slot 3 is enabled again")
-	s.ends(cli.ExitUsage, "", "edit gpu --disabled-slots +2,3", `"3" has no sign`)
-	s.ends(cli.ExitUsage, "", "edit gpu --disabled-slots -9", `there is no slot "9"`)
-	s.says("get gpu", "disabled     1\n")
+	s.expectOutput("create gpu 4")
+	s.expectOutput("acquire gpu=3 --ttl 1h")
+	s.expectOutput("edit gpu --disabled-slots 2", "1 disabled but still held", "!warning")
+	s.expectOutput("edit gpu --disabled-slots +3,+3", "1 disabled, 1 disabled but still held", "!warning")
+	s.expectOutput("get gpu", "disabled     2,3\n", "still_held   the disabled slot 2\n", "!slot 3")
+	s.expectOutput("why gpu", "2 slots are disabled")
+	s.expectOutput("edit gpu --disabled-slots -2", "!still held", "!warning")
+	s.expectOutput("edit gpu --disabled-slots 1", "the slot 3 is enabled again")
+	s.expectExit(cli.ExitUsage, "", "edit gpu --disabled-slots +2,3", `"3" has no sign`)
+	s.expectExit(cli.ExitUsage, "", "edit gpu --disabled-slots -9", `there is no slot "9"`)
+	s.expectOutput("get gpu", "disabled     1\n")
 
-	s.says("template put lab/* --slots a,-a,b --disabled-slots a")
-	s.says("template edit lab/* --disabled-slots +b", "disabled     a,b\n")
-	s.says("template edit lab/* --disabled-slots -a", "disabled     -a\n", "the slot b is enabled again")
+	s.expectOutput("template put lab/* --slots a,-a,b --disabled-slots a")
+	s.expectOutput("template edit lab/* --disabled-slots +b", "disabled     a,b\n")
+	s.expectOutput("template edit lab/* --disabled-slots -a", "disabled     -a\n", "the slot b is enabled again")
 }
 
 func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
 	testenv.Long(t)
 	s := newShell(t)
-	s.says("template put api/*/v1 --rate 9/24h --observe-only")
-	s.says("edit api/acme/v1 --rate 1/24h")
-	s.says("edit api/beta/v1 --rate 1/24h --observe-only=false")
-	s.says("create api/other 1 --observe-only")
-	s.says("consume api/plain/v1")
-	s.says("template edit api/*/v1 --rate 8/24h", "!unlimited")
+	s.expectOutput("template put api/*/v1 --rate 9/24h --observe-only")
+	s.expectOutput("edit api/acme/v1 --rate 1/24h")
+	s.expectOutput("edit api/beta/v1 --rate 1/24h --observe-only=false")
+	s.expectOutput("create api/other 1 --observe-only")
+	s.expectOutput("consume api/plain/v1")
+	s.expectOutput("template edit api/*/v1 --rate 8/24h", "!unlimited")
 	const enforce = "edit --observe-only=false api/acme/v1"
 	const enforced = "templates: {api/*/v1: {budgets: {requests: {rate: 8/24h}}}}\n"
-	s.ends(0, enforced, "import - --dry-run", "api/acme/v1 stays unlimited", "!beta", "!other", "!plain")
-	s.ends(0, enforced+"semaphores: {api/acme/v1: {limit: 1}}", "import - --dry-run --lower", "!stays unlimited")
-	s.says("template edit api/*/v1 --observe-only=false", "api/acme/v1 stays unlimited", "`permitd "+enforce+"`", "!beta", "!other", "!plain")
-	s.says(enforce)
-	s.says("consume api/acme/v1")
-	s.ends(cli.ExitNoPermit, "", "consume api/acme/v1")
+	s.expectExit(0, enforced, "import - --dry-run", "api/acme/v1 stays unlimited", "!beta", "!other", "!plain")
+	s.expectExit(0, enforced+"semaphores: {api/acme/v1: {limit: 1}}", "import - --dry-run --lower", "!stays unlimited")
+	s.expectOutput("template edit api/*/v1 --observe-only=false", "api/acme/v1 stays unlimited", "`permitd "+enforce+"`", "!beta", "!other", "!plain")
+	s.expectOutput(enforce)
+	s.expectOutput("consume api/acme/v1")
+	s.expectExit(cli.ExitNoPermit, "", "consume api/acme/v1")
 
-	s.says("template put job/* 1 --observe-only")
+	s.expectOutput("template put job/* 1 --observe-only")
 	var file strings.Builder
 	for i := range 300 {
 		fmt.Fprintf(&file, "  job/%03d: {limit: 2, observe_only: true}\n", i)
 	}
 	for _, command := range []string{"import - --dry-run", "import -"} {
-		s.ends(0, "templates: {job/*: {limit: 1}}\nsemaphores:\n"+file.String(), command, "job/009 stays", "!job/010 stays", "in all, 300 names of job/*")
+		s.expectExit(0, "templates: {job/*: {limit: 1}}\nsemaphores:\n"+file.String(), command, "job/009 stays", "!job/010 stays", "in all, 300 names of job/*")
 	}
 }
 
 func TestTheWarningsOfATrialNameNoSemaphoreToATokenThatMayNotRead(t *testing.T) {
 	t.Parallel()
 	entry := permitd(t, "", "token", "new", "blind", "--scopes", "lease,operate")
-	s := shell{t, serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, entry.out))}
+	s := shell{T: t, url: serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, entry.out))}
 	token := " --token " + entry.stderr
-	s.says("acquire job/secret --limit 1 --ttl 1h" + token)
-	s.says("template put job/* 5 --observe-only"+token, "no longer enforced", "!secret")
-	s.says("resize job/secret 2" + token)
-	s.says("template edit job/* --observe-only=false"+token, "still only observe", "!secret")
-	s.says("template put *secret* 77 --budget hidden=1/h" + token)
-	s.says("pause *secret*" + token)
-	s.says("template put a/longer/prefix/* 5 --observe-only"+token, "takes names from another template", "!secret", "!of 77", "!hidden")
+	s.expectOutput("acquire job/secret --limit 1 --ttl 1h" + token)
+	s.expectOutput("template put job/* 5 --observe-only"+token, "no longer enforced", "!secret")
+	s.expectOutput("resize job/secret 2" + token)
+	s.expectOutput("template edit job/* --observe-only=false"+token, "still only observe", "!secret")
+	s.expectOutput("template put *secret* 77 --budget hidden=1/h" + token)
+	s.expectOutput("pause *secret*" + token)
+	s.expectOutput("template put a/longer/prefix/* 5 --observe-only"+token, "takes names from another template", "!secret", "!of 77", "!hidden")
 }
 
 func TestResizingAPureRateWarnsThatTheRateStays(t *testing.T) {
 	s := newShell(t)
-	s.says("create sms --rate 2/h")
-	s.says("pause sms", "!warning")
-	s.ends(cli.ExitNoPermit, "", "consume sms", "is paused", "!1000000")
-	s.says("resize sms 10", "sms keeps its rate, and now also has a limit of 10 at a time", "requests=2/1h")
-	s.says("resize sms 11", "!warning")
-	s.says("resize sms none", "sms\t1000000\t", "requests=2/1h", "!warning")
-	s.says("create lock 1")
-	s.ends(cli.ExitUsage, "", "resize lock none", "limit")
-	s.says("template put mail/* --share-by tenant --share-budget *:calls=2/h")
-	s.says("resize mail/a 10", "mail/a keeps its rate")
-	s.says("edit mail/b 10 --share-budget *:calls=3/h", "!keeps its rate")
-	s.says("resize mail/* 10", "mail/* keeps its rate", "`permitd resize 'mail/*' none` removes")
-	s.says("resize mail/* none", "limit        1000000\n")
+	s.expectOutput("create sms --rate 2/h")
+	s.expectOutput("pause sms", "!warning")
+	s.expectExit(cli.ExitNoPermit, "", "consume sms", "is paused", "!1000000")
+	s.expectOutput("resize sms 10", "sms keeps its rate, and now also has a limit of 10 at a time", "requests=2/1h")
+	s.expectOutput("resize sms 11", "!warning")
+	s.expectOutput("resize sms none", "sms\t1000000\t", "requests=2/1h", "!warning")
+	s.expectOutput("create lock 1")
+	s.expectExit(cli.ExitUsage, "", "resize lock none", "limit")
+	s.expectOutput("template put mail/* --share-by tenant --share-budget *:calls=2/h")
+	s.expectOutput("resize mail/a 10", "mail/a keeps its rate")
+	s.expectOutput("edit mail/b 10 --share-budget *:calls=3/h", "!keeps its rate")
+	s.expectOutput("resize mail/* 10", "mail/* keeps its rate", "`permitd resize 'mail/*' none` removes")
+	s.expectOutput("resize mail/* none", "limit        1000000\n")
 }

@@ -125,7 +125,7 @@ func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			url := serve(t, "--data", inMemory)
-			okAll(t, url, c.setUp...)
+			mustRunAll(t, url, c.setUp...)
 
 			r := runLine(t, url, c.command)
 
@@ -140,8 +140,8 @@ func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 func TestARenewalBeyondHoldMaxWarns(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "create db 1 --hold-max 1ms")
-	lease := strings.TrimSpace(ok(t, "acquire", "db", "--ttl", "30m", "--url", url))
+	mustRunAll(t, url, "create db 1 --hold-max 1ms")
+	lease := strings.TrimSpace(mustRun(t, "acquire", "db", "--ttl", "30m", "--url", url))
 
 	r := awaitResult(t, "a warning", func(r result) bool { return r.stderr != "" }, "renew", lease, "--url", url)
 

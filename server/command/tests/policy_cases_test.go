@@ -17,7 +17,7 @@ const guests = "../../../policies/guests/"
 func TestTheStartersPassTheirCases(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	ok(t, "policy", "new", dir)
+	mustRun(t, "policy", "new", dir)
 	for _, language := range []string{"c", "assemblyscript"} { // the manual's test runs that of Go, and rust_test.go that of Rust
 		expectRun(t, 0, "3 of 3 cases passed", "", "policy", "test", guests+language+"/starter.wasm", filepath.Join(dir, "cases.yaml"))
 	}
@@ -30,7 +30,7 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 	for _, c := range []struct {
 		module, cases string
 		code          int
-		said          string
+		printed       string
 	}{
 		{gold, `
 - {attributes: {tier: gold}, expect: {priority: 10}}
@@ -65,8 +65,8 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 {"answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}}`, 0, "1 of 1"},
 		{guests + "c/gold.c", "- expect: {weight: 1}", cli.ExitData, "header"},
 	} {
-		if r := permitd(t, c.cases, "policy", "test", c.module, "-"); r.code != c.code || !strings.Contains(r.out+r.stderr, c.said) {
-			t.Errorf("%s\nwant %d and %q: %+v", c.cases, c.code, c.said, r)
+		if r := permitd(t, c.cases, "policy", "test", c.module, "-"); r.code != c.code || !strings.Contains(r.out+r.stderr, c.printed) {
+			t.Errorf("%s\nwant %d and %q: %+v", c.cases, c.code, c.printed, r)
 		}
 	}
 }
@@ -123,8 +123,8 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 	run("still pinned to version "+old+": db.", "policy", "put", "p", "--version", version)
 }
 
-// recursive writes a policy that calls a function once more for each permit, and returns its path.
-func recursive(t *testing.T) string {
+// writeRecursivePolicy writes a policy that calls a function once more for each permit, and returns its path.
+func writeRecursivePolicy(t *testing.T) string {
 	t.Helper()
 	const i64 = wasmtest.Int64
 	m := &wasmtest.Builder{Memories: [][]byte{{0, 1}}}
@@ -148,7 +148,7 @@ func TestACaseThatOnlyWorksCompiledPassesWithAWarning(t *testing.T) {
 - {name: shallow, permits: 1500, limit: 5000, timeout: 500ms, expect: {weight: 1}}
 - {name: deep, permits: 2500, limit: 5000, timeout: 500ms, expect: {weight: 1}}`
 
-	r := permitd(t, cases, "policy", "test", recursive(t), "-")
+	r := permitd(t, cases, "policy", "test", writeRecursivePolicy(t), "-")
 
 	if r.code != 0 || r.out != "2 of 2 cases passed\n" {
 		t.Errorf("got %+v, want the exit code 0 and two passes", r)

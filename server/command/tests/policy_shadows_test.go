@@ -9,23 +9,23 @@ func TestAnUnchangedPolicyPassesItsLogWhileAShadowIsBound(t *testing.T) {
 	t.Parallel()
 	const url, starter = "--url", guests + "c/starter.wasm"
 	server := serve(t, "--data", inMemory)
-	ok(t, "create", "db", "50", "--share-by", "user", "--share-max", "2", url, server)
-	ok(t, "policy", "put", "p", starter, url, server)
-	ok(t, "policy", "bind", "db", "p", "--timeout", "500ms", url, server)
-	version := strings.Fields(ok(t, "policy", "put", "p", guests+"c/size.wasm", "--inactive", url, server))[1]
-	ok(t, "policy", "shadow", "db", "p", "--version", version, "--config", "rows 1", "--timeout", "500ms", url, server)
+	mustRun(t, "create", "db", "50", "--share-by", "user", "--share-max", "2", url, server)
+	mustRun(t, "policy", "put", "p", starter, url, server)
+	mustRun(t, "policy", "bind", "db", "p", "--timeout", "500ms", url, server)
+	version := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--inactive", url, server))[1]
+	mustRun(t, "policy", "shadow", "db", "p", "--version", version, "--config", "rows 1", "--timeout", "500ms", url, server)
 	differences := func(want string) result {
 		want = "the shadow of db differed on " + want + " requests since 20"
-		says := func(r result) bool { return strings.Contains(r.stderr, want) }
-		return awaitResult(t, want, says, "policy", "log", "p", "--differences", "--json", url, server)
+		wantText := func(r result) bool { return strings.Contains(r.stderr, want) }
+		return awaitResult(t, want, wantText, "policy", "log", "p", "--differences", "--json", url, server)
 	}
 	differences("0 of 0")
-	ok(t, "acquire", "db", "--attr", "rows=7", url, server)
+	mustRun(t, "acquire", "db", "--attr", "rows=7", url, server)
 	ofShadow := differences("1 of 1").out
 	if !strings.Contains(ofShadow, "gives at most 2 permits") {
 		t.Errorf("the cap would refuse the request: %s", ofShadow)
 	}
-	for module, log := range map[string]string{starter: ok(t, "policy", "log", "p", "--json", url, server), guests + "c/size.wasm": ofShadow} {
+	for module, log := range map[string]string{starter: mustRun(t, "policy", "log", "p", "--json", url, server), guests + "c/size.wasm": ofShadow} {
 		if r := permitd(t, log, "policy", "test", module, "-"); r.code != 0 || !strings.Contains(r.out, "1 of 1 cases passed") {
 			t.Errorf("policy test %s: got %+v, want exit code 0 and 1 of 1 cases passed", module, r)
 		}

@@ -24,7 +24,7 @@ func TestAnOperatorSeesWhichPolicyRunsAndWhatRanBefore(t *testing.T) {
 	first := versionOf(policies.BuiltinModule("builtin:size"))
 	second := versionOf(policies.BuiltinModule("builtin:weights"))
 	names := strings.NewReplacer(first[:12], "FIRST", second[:12], "SECOND")
-	piped := func(args ...string) string { return names.Replace(ok(t, append(args, "--url", url)...)) }
+	piped := func(args ...string) string { return names.Replace(mustRun(t, append(args, "--url", url)...)) }
 	shown := func(args ...string) string { return names.Replace(onTerminal(t, append(args, "--url", url)...)) }
 	expect := func(got, pattern string) {
 		t.Helper()
@@ -74,7 +74,7 @@ shadow was p
 	terminate(t, leader)
 	url = serve(t, "--data", dir)
 	var events []client.Event
-	if err := json.Unmarshal([]byte(ok(t, "events", "--json", "--url", url)), &events); err != nil {
+	if err := json.Unmarshal([]byte(mustRun(t, "events", "--json", "--url", url)), &events); err != nil {
 		t.Fatal(err)
 	}
 	var got [][3]string
@@ -95,10 +95,10 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	upload := func(file string) string {
-		return strings.Fields(ok(t, "policy", "put", "p", guests+file, "--url", url))[1][:12]
+		return strings.Fields(mustRun(t, "policy", "put", "p", guests+file, "--url", url))[1][:12]
 	}
 	first, second := upload("c/starter.wasm"), upload("c/gold.wasm")
-	ok(t, "create", "db", "9", "--url", url)
+	mustRun(t, "create", "db", "9", "--url", url)
 	for _, step := range []struct{ before, version, want string }{
 		{"shadow db p", first, "until you bind the policy: permitd policy bind NAME p"},
 		{"bind db p", second, ""},
@@ -106,11 +106,14 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 		{"bind db p --version " + second, first, "run `permitd policy bind db p --version " + first + " --keep-settings`"},
 		{"bind db p --version " + second, second, "because version " + second + " decides already"},
 	} {
-		ok(t, strings.Fields("policy "+step.before+" --url "+url)...)
+		mustRun(t, strings.Fields("policy "+step.before+" --url "+url)...)
 		got := permitd(t, "", "policy", "put", "p", "--version", step.version, "--url", url)
-		warned := strings.Contains(got.stderr, "changes no decision")
-		if got.code != 0 || warned != (step.want != "") || !strings.Contains(got.stderr, step.want) {
-			t.Errorf("after policy %s: got %+v, want exit code 0 and the warning %q", step.before, got, step.want)
+		what := "after policy " + step.before
+		got.expectStderr(t, what, 0, step.want)
+		if step.want == "" {
+			expectAbsent(t, what, got.stderr, "changes no decision")
+		} else {
+			expectContains(t, what, got.stderr, "changes no decision")
 		}
 	}
 }
@@ -118,9 +121,9 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "create db 9", "template put jobs* 9")
-	active := strings.Fields(ok(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[1][:12]
-	canary := strings.Fields(ok(t, "policy", "put", "p", guests+"c/starter.wasm", "--inactive", "--url", url))[1]
+	mustRunAll(t, url, "create db 9", "template put jobs* 9")
+	active := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[1][:12]
+	canary := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/starter.wasm", "--inactive", "--url", url))[1]
 	file := filepath.Join(t.TempDir(), "config")
 	if err := os.WriteFile(file, []byte("rows 7"), 0o600); err != nil {
 		t.Fatal(err)
@@ -163,11 +166,13 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 				args = append(args, values.Replace(word))
 			}
 			got := permitd(t, "", append(args, name, "p", "--url", url)...)
-			if got.code != step.code || !strings.Contains(got.stderr, step.stderr) || step.stderr == "" && got.stderr != "" {
-				t.Errorf("%s of %s: got %+v, want exit code %d and the message %q", step.line, name, got, step.code, step.stderr)
+			what := step.line + " of " + name
+			got.expectStderr(t, what, step.code, step.stderr)
+			if step.stderr == "" {
+				got.expectSilence(t, what)
 			}
 			var after struct{ Definition client.Definition }
-			if err := json.Unmarshal([]byte(ok(t, strings.Fields(get+" --json --url "+url)...)), &after); err != nil {
+			if err := json.Unmarshal([]byte(mustRun(t, strings.Fields(get+" --json --url "+url)...)), &after); err != nil {
 				t.Fatal(err)
 			}
 			want := []*client.Binding{step.policy, step.shadow}
@@ -185,9 +190,9 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 func TestARefusedActivationSaysWhatToDoAndNothingElse(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	old := strings.Fields(ok(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[1][:12]
-	active := strings.Fields(ok(t, "policy", "put", "p", guests+"c/starter.wasm", "--url", url))[1]
-	okAll(t, url, "create db 9", "policy bind db p --config new")
+	old := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[1][:12]
+	active := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/starter.wasm", "--url", url))[1]
+	mustRunAll(t, url, "create db 9", "policy bind db p --config new")
 	expectAt(t, url, "policy put p --version "+old, 65, "nothing was changed, because version "+old+
 		` refuses the configuration of the semaphore "db" (bad_result: configure answered 1). `+
 		"First pin each such binding: permitd policy bind NAME p --version "+old+" --keep-settings --config CONFIG")
@@ -207,7 +212,7 @@ func TestAnActivationWarnsBeforeItRunsOrElseFromItsAnswer(t *testing.T) {
 		t.Fatal(err)
 	}
 	put := []string{"policy", "put", "p", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}
-	version := strings.Fields(ok(t, append(put, guests+"c/starter.wasm", "--token", "blind")...))[1]
+	version := strings.Fields(mustRun(t, append(put, guests+"c/starter.wasm", "--token", "blind")...))[1]
 	// The reader's activation is refused, so its warning cannot have come from the answer.
 	for token, code := range map[string]int{"blind": 0, "reader": 77} {
 		got := permitd(t, "", append(put, "--version", version, "--token", token)...)
@@ -221,13 +226,13 @@ func TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t) // The server samples every five seconds.
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "db", "9", "--url", url)
-	ok(t, "policy", "bind", "db", "builtin:size", "--config", "rows 1", "--timeout", "500ms", "--url", url)
+	mustRun(t, "create", "db", "9", "--url", url)
+	mustRun(t, "policy", "bind", "db", "builtin:size", "--config", "rows 1", "--timeout", "500ms", "--url", url)
 	for range 3 {
 		permitd(t, "", "acquire", "db", "--attr", "rows=many", "--url", url).expectCode(t, "acquire", 77)
 	}
 	testenv.AwaitText(t, "  denies everybody\n", func() string { return onTerminal(t, "ls", "--url", url) })
-	expectEqual(t, "piped ls", ok(t, "ls", "--url", url), "db\t9\t0\t9\t0\t0s\tok\n")
+	expectEqual(t, "piped ls", mustRun(t, "ls", "--url", url), "db\t9\t0\t9\t0\t0s\tok\n")
 }
 
 func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
@@ -237,15 +242,15 @@ func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
 		t.Fatal(err)
 	}
 	as := []string{"--token", "secret", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}
-	ok(t, append(as, "create", "db", "1")...)
-	ok(t, append(as, "policy", "put", "p", guests+"c/starter.wasm")...)
+	mustRun(t, append(as, "create", "db", "1")...)
+	mustRun(t, append(as, "policy", "put", "p", guests+"c/starter.wasm")...)
 	want := "policy       p\n  version    follows the active version\n  on_fault   deny\n"
 	if got := onTerminal(t, append(as, "policy", "bind", "db", "p")...); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 
 	// The server keeps the settings of the policy, but those of a shadow would have to be read.
-	ok(t, append(as, "policy", "bind", "db", "p", "--config", "mine")...)
+	mustRun(t, append(as, "policy", "bind", "db", "p", "--config", "mine")...)
 	expectContains(t, "bind", onTerminal(t, append(as, "policy", "bind", "db", "p", "--keep-settings")...), "mine")
 	permitd(t, "", append(as, "policy", "shadow", "db", "p", "--keep-settings")...).expectCode(t, "shadow", 77)
 }
@@ -259,7 +264,7 @@ func TestPolicyLsNamesASemaphoreOnceAndTellsAShadowFromAnEnforcedPolicy(t *testi
 		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
 	for want, got := range map[string]string{
-		"\ta,b,c\t":                             ok(t, "policy", "ls", "--all", "--url", url),
+		"\ta,b,c\t":                             mustRun(t, "policy", "ls", "--all", "--url", url),
 		" a,b (shadow),c (enforced and shadow)": onTerminal(t, "policy", "ls", "--url", url),
 	} {
 		if !strings.Contains(got, want) {

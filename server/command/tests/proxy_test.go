@@ -36,9 +36,10 @@ import (
 
 // countingService is an upstream that counts its own requests.
 type countingService struct {
-	url                  string
-	limit                int64
-	active, total, above atomic.Int64
+	url   string
+	limit int64
+	// active counts the running requests, total all, and above those that began above the limit.
+	active, total, aboveLimit atomic.Int64
 }
 
 func newCountingService(t *testing.T, limit int64) *countingService {
@@ -49,9 +50,10 @@ func newCountingService(t *testing.T, limit int64) *countingService {
 	return s
 }
 
+// ServeHTTP behaves as the path asks. Any other path gets its URI, the length of its body and its headers back.
 func (s *countingService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.active.Add(1) > s.limit {
-		s.above.Add(1)
+		s.aboveLimit.Add(1)
 	}
 	s.total.Add(1)
 	defer s.active.Add(-1)
@@ -74,9 +76,7 @@ func (s *countingService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	case "/socket":
 		if ws, err := (&websocket.Upgrader{}).Upgrade(w, r, nil); err == nil {
-			for text := ""; ws.ReadJSON(&text) == nil && ws.WriteJSON(text) == nil; {
-			}
-			_ = ws.Close()
+			echoMessages(ws)
 		}
 	case "/busy":
 		w.Header().Set("Retry-After", "600")
@@ -90,27 +90,56 @@ func (s *countingService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// proxy starts permitd proxy for the semaphore "svc".
-func (s *countingService) proxy(t *testing.T, url string, args ...string) (*exec.Cmd, string) {
-	cmd := process(t, append([]string{"proxy", "svc", "--limit", fmt.Sprint(s.limit), "--listen", "127.0.0.1:0", "--upstream", s.url, "--url", url}, args...)...)
-	return cmd, announced.FindStringSubmatch(started(t, cmd))[1]
+// echoMessages sends each message back until the connection fails, and then closes it.
+func echoMessages(ws *websocket.Conn) {
+	defer func() { _ = ws.Close() }()
+	for {
+		var text string
+		if err := ws.ReadJSON(&text); err != nil {
+			return
+		}
+		if err := ws.WriteJSON(text); err != nil {
+			return
+		}
+	}
 }
 
-func proxyCall(ctx context.Context, url string, body io.Reader) (*http.Response, error) {
+// startProxy starts permitd proxy for the semaphore "svc", and returns its process and its URL.
+func (s *countingService) startProxy(t *testing.T, url string, args ...string) (*exec.Cmd, string) {
+	cmd := newProcess(t, append([]string{"proxy", "svc", "--limit", fmt.Sprint(s.limit), "--listen", "127.0.0.1:0", "--upstream", s.url, "--url", url}, args...)...)
+	return cmd, announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
+}
+
+// postOnNewConnection sends a POST on a new connection.
+func postOnNewConnection(ctx context.Context, url string, body io.Reader) (*http.Response, error) {
 	r, _ := http.NewRequestWithContext(ctx, http.MethodPost, url, body)
 	return (&http.Transport{DisableKeepAlives: true, DisableCompression: true}).RoundTrip(r)
 }
 
-func proxyExpect(t *testing.T, status int, url string, body io.Reader) *http.Response {
+// expectStatus sends a POST, and ends the test unless the response has this status. Its body stays open.
+func expectStatus(t *testing.T, status int, url string, body io.Reader) *http.Response {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testenv.Patience) // also for reading the body
 	t.Cleanup(cancel)
-	r, err := proxyCall(ctx, url, body)
+	r, err := postOnNewConnection(ctx, url, body)
 	if err != nil || r.StatusCode != status {
 		t.Fatalf("%s: want %d, got %v %v", url, status, r, err)
 	}
 	t.Cleanup(func() { _ = r.Body.Close() })
 	return r
+}
+
+// expectEcho checks that a message comes back over a WebSocket.
+func expectEcho(t *testing.T, ws *websocket.Conn) {
+	t.Helper()
+	if err := ws.WriteJSON("hello"); err != nil {
+		t.Fatalf("writing to the WebSocket: %v", err)
+	}
+	var got string
+	if err := ws.ReadJSON(&got); err != nil {
+		t.Fatalf("reading from the WebSocket: %v", err)
+	}
+	expectEqual(t, "the echo", got, "hello")
 }
 
 func awaitNoLeases(t *testing.T, url string) {
@@ -122,13 +151,13 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 	t.Parallel()
 	redis := redistest.Start(t).Addr
 	leader, first := startServer(t, "--listen", "127.0.0.1:0", "--redis", redis)
-	ok(t, "acquire", "warmup", "--limit", "1", "--wait", "5m", "--ttl", "5s", "--url", first)
+	mustRun(t, "acquire", "warmup", "--limit", "1", "--wait", "5m", "--ttl", "5s", "--url", first)
 	_, second := startServer(t, "--listen", "127.0.0.1:0", "--redis", redis)
 	service := newCountingService(t, 6)
 	flags := []string{"--ttl", "8s", "--upstream-timeout", "500ms", "--abort-grace", "1s"}
-	doomed, a := service.proxy(t, first+","+second, flags...)
-	_, b := service.proxy(t, first+","+second, flags...)
-	proxyExpect(t, 200, a+"/stream", nil) // held until its proxy is killed
+	doomed, a := service.startProxy(t, first+","+second, flags...)
+	_, b := service.startProxy(t, first+","+second, flags...)
+	expectStatus(t, 200, a+"/stream", nil) // held until its proxy is killed
 
 	outcomes := []struct {
 		path   string
@@ -141,15 +170,19 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 		callers.Go(func() {
 			for i := caller / 2; ctx.Err() == nil; i++ {
 				o := &outcomes[i%len(outcomes)]
-				r, err := proxyCall(ctx, []string{a, b}[caller%2]+o.path, nil)
+				r, err := postOnNewConnection(ctx, []string{a, b}[caller%2]+o.path, nil)
 				if err != nil {
 					time.Sleep(100 * time.Millisecond)
-				} else if _ = r.Body.Close(); r.StatusCode == o.status {
+					continue
+				}
+				_ = r.Body.Close()
+				if r.StatusCode == o.status {
 					o.seen.Add(1)
 				}
 			}
 		})
 	}
+	// All outcomes must occur at first, again without the leader, and again without one of the proxies.
 	for _, victim := range []*exec.Cmd{leader, doomed, nil} {
 		for i := range outcomes {
 			outcomes[i].seen.Store(0)
@@ -167,31 +200,32 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 	stop()
 	callers.Wait()
 	awaitNoLeases(t, second)
-	if service.above.Load() > 0 || service.active.Load() > 0 {
-		t.Errorf("%d of %d requests were above the limit, and %d still run", service.above.Load(), service.total.Load(), service.active.Load())
+	if service.aboveLimit.Load() > 0 || service.active.Load() > 0 {
+		t.Errorf("%d of %d requests were above the limit, and %d still run", service.aboveLimit.Load(), service.total.Load(), service.active.Load())
 	}
 }
 
 func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	_, proxy := newCountingService(t, 1).proxy(t, url, "--wait", "0", "--token", "permitd-only")
-	got, _ := io.ReadAll(proxyExpect(t, 200, proxy+"/a%2Fb//c?x=1;y", strings.NewReader(strings.Repeat("x", 3<<20))).Body)
-	if text := string(got); !strings.HasPrefix(text, "/a%2Fb//c?x=1;y 3145728 ") || !strings.Contains(text, "For:[127.0.0.1]") || strings.Contains(text, "permitd-only") {
-		t.Errorf("the upstream got %q, want the URL unchanged, 3 MiB, forwarded for 127.0.0.1, without permitd-only",
-			text)
+	_, proxy := newCountingService(t, 1).startProxy(t, url, "--wait", "0", "--token", "permitd-only")
+	got, _ := io.ReadAll(expectStatus(t, 200, proxy+"/a%2Fb//c?x=1;y", strings.NewReader(strings.Repeat("x", 3<<20))).Body)
+	if want := "/a%2Fb//c?x=1;y 3145728 "; !strings.HasPrefix(string(got), want) {
+		t.Errorf("the upstream got %q, want the URI and the length %q", got, want)
 	}
+	expectContains(t, "the upstream's request", string(got), "For:[127.0.0.1]")
+	expectAbsent(t, "the upstream's request", string(got), "permitd-only")
 	awaitNoLeases(t, url)
 
 	body, send := io.Pipe()
-	lines := bufio.NewScanner(proxyExpect(t, 200, proxy+"/duplex", io.MultiReader(strings.NewReader("0\n"), body)).Body)
+	lines := bufio.NewScanner(expectStatus(t, 200, proxy+"/duplex", io.MultiReader(strings.NewReader("0\n"), body)).Body)
 	for i := range 3 { // each line is sent only when the one before has come back
 		if !lines.Scan() || lines.Text() != fmt.Sprint(i) {
 			t.Fatalf("got the echo %q, %v; want %d", lines.Text(), lines.Err(), i)
 		}
 		fmt.Fprintln(send, i+1)
 	}
-	if proxyExpect(t, 429, proxy, nil).Header.Get("Retry-After") == "" {
+	if expectStatus(t, 429, proxy, nil).Header.Get("Retry-After") == "" {
 		t.Error("no Retry-After")
 	}
 	_ = send.Close()
@@ -201,8 +235,8 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 	t.Parallel()
 	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
-	_, proxy := service.proxy(t, url, "--wait", "1h", "--max-waiting", "1")
-	held := strings.TrimSpace(ok(t, "acquire", "svc", "--limit", "1", "--ttl", "1h", "--url", url))
+	_, proxy := service.startProxy(t, url, "--wait", "1h", "--max-waiting", "1")
+	held := strings.TrimSpace(mustRun(t, "acquire", "svc", "--limit", "1", "--ttl", "1h", "--url", url))
 	full := strings.Repeat("x", 1<<20)
 	for _, rest := range []string{
 		"\r\n", "Content-Length: 1048576\r\n\r\n" + full,
@@ -214,7 +248,7 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 		}
 		fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: svc\r\n", rest)
 		awaitOutput(t, "waits", "line", "svc", "--url", url)
-		refusal, err := io.ReadAll(proxyExpect(t, 429, proxy, nil).Body)
+		refusal, err := io.ReadAll(expectStatus(t, 429, proxy, nil).Body)
 		for _, want := range []string{`"kind":"no_permit"`, "too many requests, waiters or semaphores", "--max-waiting"} {
 			if !strings.Contains(string(refusal), want) {
 				t.Errorf("the refusal lacks %s: %s, %v", want, refusal, err)
@@ -222,12 +256,13 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 		}
 		_ = conn.Close()
 		testenv.Await(t, "it has left the queue", func() (string, bool) {
-			line := ok(t, "line", "svc", "--url", url)
+			line := mustRun(t, "line", "svc", "--url", url)
 			return line, !strings.Contains(line, "waits")
 		})
 	}
-	ok(t, "release", held, "--url", url)
-	if proxyExpect(t, 200, proxy, nil); service.total.Load() != 1 {
+	mustRun(t, "release", held, "--url", url)
+	expectStatus(t, 200, proxy, nil)
+	if service.total.Load() != 1 {
 		t.Errorf("the upstream got %d requests, want 1", service.total.Load())
 	}
 }
@@ -235,15 +270,15 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 func TestALostLeaseOrAStalledCallerCancelsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
 	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
-	_, proxy := service.proxy(t, url, "--send-timeout", "1s", "--ttl", "1h")
+	_, proxy := service.startProxy(t, url, "--send-timeout", "1s", "--ttl", "1h")
 	for _, how := range []string{"break", "revoke"} {
-		r := proxyExpect(t, 200, proxy+"/stream", nil)
-		ok(t, how, "svc", strings.Fields(ok(t, "ps", "svc", "--url", url))[1], "--yes", "--url", url)
+		r := expectStatus(t, 200, proxy+"/stream", nil)
+		mustRun(t, how, "svc", strings.Fields(mustRun(t, "ps", "svc", "--url", url))[1], "--yes", "--url", url)
 		if _, err := io.ReadAll(r.Body); err == nil || errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("%s: the response is not cut: %v", how, err)
 		}
 	}
-	proxyExpect(t, 200, proxy+"/flood", nil)
+	expectStatus(t, 200, proxy+"/flood", nil)
 	awaitNoLeases(t, url)
 	testenv.AwaitEqual(t, "the upstream is idle", 0, service.active.Load)
 }
@@ -252,7 +287,7 @@ func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	for _, second := range []bool{false, true} {
-		cmd, proxy := newCountingService(t, 1).proxy(t, url, "--wait", "0")
+		cmd, proxy := newCountingService(t, 1).startProxy(t, url, "--wait", "0")
 		ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
 		if err != nil {
 			t.Fatal(err)
@@ -260,18 +295,19 @@ func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
 		_ = ws.SetReadDeadline(time.Now().Add(testenv.Patience)) // a read fails if this does
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		testenv.Await(t, "it accepts no more", func() (*http.Response, bool) {
-			r, err := proxyCall(t.Context(), proxy, nil)
+			r, err := postOnNewConnection(t.Context(), proxy, nil)
 			return r, err != nil
 		})
-		if text := ""; ws.WriteJSON("hello") != nil || ws.ReadJSON(&text) != nil || text != "hello" || free(t, url, "svc") {
-			t.Error("the WebSocket or its permit has ended")
+		expectEcho(t, ws)
+		if isFree(t, url, "svc") {
+			t.Error("the permit is free while the WebSocket is open")
 		}
 		if second {
 			_ = cmd.Process.Signal(syscall.SIGTERM)
 		} else {
 			_ = ws.Close()
 		}
-		if status := ended(t, cmd); status != 0 || !free(t, url, "svc") {
+		if status := awaitEnd(t, cmd); status != 0 || !isFree(t, url, "svc") {
 			t.Errorf("second SIGTERM %t: the proxy ended with %v, want exit status 0 and svc free",
 				second, cmd.ProcessState)
 		}
@@ -283,18 +319,18 @@ func TestWithoutPermitdAProxyAnswers503OrUsesItsLocalLimit(t *testing.T) {
 	t.Parallel()
 	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", ":memory:")
 	service := newCountingService(t, 1)
-	_, strict := service.proxy(t, url, "--unavailable-after", "100ms", "--wait", "1h")
-	_, lenient := service.proxy(t, url, "--unavailable-after", "1s", "--wait", "0", "--local-limit", "1")
-	_, mistaken := service.proxy(t, url, "--limit", "0", "--local-limit", "1", "--unavailable-after", "1m")
-	proxyExpect(t, 503, mistaken, nil) // an unknown semaphore is no outage
+	_, strict := service.startProxy(t, url, "--unavailable-after", "100ms", "--wait", "1h")
+	_, lenient := service.startProxy(t, url, "--unavailable-after", "1s", "--wait", "0", "--local-limit", "1")
+	_, mistaken := service.startProxy(t, url, "--limit", "0", "--local-limit", "1", "--unavailable-after", "1m")
+	expectStatus(t, 503, mistaken, nil) // an unknown semaphore is no outage
 	_ = server.Process.Signal(syscall.SIGSTOP)
 	_, _ = syscall.Wait4(server.Process.Pid, nil, syscall.WUNTRACED, nil) // until it has stopped
-	proxyExpect(t, 503, strict, nil)
-	proxyExpect(t, 200, lenient+"/stream", nil)
-	proxyExpect(t, 429, lenient, nil)
+	expectStatus(t, 503, strict, nil)
+	expectStatus(t, 200, lenient+"/stream", nil)
+	expectStatus(t, 429, lenient, nil)
 	_ = server.Process.Signal(syscall.SIGCONT)
 	testenv.Await(t, "permits come from permitd again", func() (string, bool) {
-		r, err := proxyCall(t.Context(), lenient, nil)
+		r, err := postOnNewConnection(t.Context(), lenient, nil)
 		return fmt.Sprint(r, err), err == nil && r.StatusCode == 200
 	})
 }
@@ -306,12 +342,12 @@ func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
 	if r := permitd(t, "semaphores: {svc: "+definition+", job: "+definition+"}", "import", "-", "--url", url); r.code != 0 {
 		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
-	_, proxy := newCountingService(t, 1).proxy(t, url, "--cost", "tokens=800", "--used", "tokens=json:usage.total")
-	proxyExpect(t, 200, proxy+"/usage", nil)
-	proxyExpect(t, 200, proxy+"/usage", nil) // fits only after the refund
-	proxyExpect(t, 429, proxy+"/busy", nil)
+	_, proxy := newCountingService(t, 1).startProxy(t, url, "--cost", "tokens=800", "--used", "tokens=json:usage.total")
+	expectStatus(t, 200, proxy+"/usage", nil)
+	expectStatus(t, 200, proxy+"/usage", nil) // fits only after the refund
+	expectStatus(t, 429, proxy+"/busy", nil)
 	for _, line := range []string{"used tokens=100", "used tokens=100", "backoff 10m"} {
-		ok(t, "run", "job", "--cost", "tokens=800", "--wait", "0", "--url", url, "-c", "echo "+line+" >> $PERMITD_REPORT")
+		mustRun(t, "run", "job", "--cost", "tokens=800", "--wait", "0", "--url", url, "-c", "echo "+line+" >> $PERMITD_REPORT")
 	}
 	awaitNoLeases(t, url)
 	c, _ := client.New(client.Config{URL: url})
@@ -335,24 +371,22 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	upstream.StartTLS()
 	t.Cleanup(upstream.Close)
 	service.url = upstream.URL
-	untrusting, proxy := service.proxy(t, url)
-	proxyExpect(t, 502, proxy, nil)
+	untrusting, proxy := service.startProxy(t, url)
+	expectStatus(t, 502, proxy, nil)
 
-	cmd := process(t, untrusting.Args[1:]...)
+	cmd := newProcess(t, untrusting.Args[1:]...)
 	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+testenv.TempFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
-	proxy = announced.FindStringSubmatch(started(t, cmd))[1]
-	if got, _ := io.ReadAll(proxyExpect(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
+	proxy = announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
+	if got, _ := io.ReadAll(expectStatus(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
 		t.Errorf("the upstream got %q, want the path / and a body of 5 bytes", got)
 	}
-	_ = proxyExpect(t, 200, proxy+"/stream", nil).Body.Close()
+	_ = expectStatus(t, 200, proxy+"/stream", nil).Body.Close()
 	ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_ = ws.SetReadDeadline(time.Now().Add(testenv.Patience)) // a read fails if this does
-	if text := ""; ws.WriteJSON("hello") != nil || ws.ReadJSON(&text) != nil || text != "hello" {
-		t.Error("the WebSocket does not echo")
-	}
+	expectEcho(t, ws)
 	_ = ws.Close()
 	awaitNoLeases(t, url)
 	testenv.AwaitEqual(t, "the upstream is idle", 0, service.active.Load)
@@ -364,14 +398,19 @@ func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
 	if r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`, "import", "-", "--url", url); r.code != 0 {
 		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
-	_, proxy := service.proxy(t, url, "--local-limit", "1", "--unavailable-after", "5m")
+	_, proxy := service.startProxy(t, url, "--local-limit", "1", "--unavailable-after", "5m")
 	for _, test := range []struct {
 		bytes, status int
-		says          string
+		wantText      string
 	}{{2, 200, "/ 2 "}, {3, 422, "weight_exceeds_limit"}, {10_001, 403, "denied_by_policy"}} {
-		r := proxyExpect(t, test.status, proxy, strings.NewReader(strings.Repeat("x", test.bytes)))
-		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), test.says) || r.Header.Get("Retry-After") != "" || service.total.Load() != 1 {
-			t.Errorf("%d bytes: %s %v; %d requests at the upstream", test.bytes, body, r.Header, service.total.Load())
+		r := expectStatus(t, test.status, proxy, strings.NewReader(strings.Repeat("x", test.bytes)))
+		body, _ := io.ReadAll(r.Body)
+
+		what := fmt.Sprint(test.bytes, " bytes")
+		expectContains(t, what, string(body), test.wantText)
+		expectEqual(t, what+": Retry-After", r.Header.Get("Retry-After"), "")
+		if total := service.total.Load(); total != 1 {
+			t.Errorf("%s: the upstream has got %d requests, want only the first", what, total)
 		}
 	}
 }
@@ -391,18 +430,18 @@ func TestTheMiddlewareWorksInEcho(t *testing.T) {
 	e.POST("/error", func(echo.Context) error { return echo.ErrTeapot })
 	server := httptest.NewServer(e)
 	t.Cleanup(server.Close)
-	stream := proxyExpect(t, 200, server.URL+"/stream", nil)
-	proxyExpect(t, 429, server.URL+"/error", nil)
+	stream := expectStatus(t, 200, server.URL+"/stream", nil)
+	expectStatus(t, 429, server.URL+"/error", nil)
 	_ = stream.Body.Close()
 	awaitNoLeases(t, url)
-	proxyExpect(t, 418, server.URL+"/error", strings.NewReader("unread"))
+	expectStatus(t, 418, server.URL+"/error", strings.NewReader("unread"))
 	awaitNoLeases(t, url)
 }
 
 func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 	t.Parallel()
 	service := newCountingService(t, 1)
-	for flag, says := range map[string]string{
+	for flag, wantText := range map[string]string{
 		"--upstream=": "http or https URL", "--upstream=http://a:b@" + service.url[7:]: "credentials", "--listen=" + service.url[7:]: "own address",
 		"--used=tokens=usage": "json:usage.total_tokens", "--used=tokens=json:a..b": "invalid source", "--header=X-A: b": "name of a header",
 		"--header=Path": "built-in", "--local-limit=-1": "local-limit", "--max-waiting=0": "above 0", "--ttl=1ms": "ttl", "--key=k": "unknown flag",
@@ -412,27 +451,27 @@ func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 		"--trusted-proxies=cdn": "neither an address nor a CIDR",
 	} {
 		r := permitd(t, "", "proxy", "svc", "--listen", "127.0.0.1:0", "--url", service.url, "--upstream", service.url, flag)
-		r.expectStderr(t, flag, cli.ExitUsage, says)
+		r.expectStderr(t, flag, cli.ExitUsage, wantText)
 	}
 }
 
 func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 	t.Parallel()
 	url, log := serve(t, "--data", ":memory:"), &testio.Buffer{}
-	ok(t, "create", "svc", "9", "--budget", "tokens=1000/1s", "--url", url)
-	cmd := process(t, "proxy", "svc", "--listen=127.0.0.1:0", "--url", url, "--upstream", newCountingService(t, 9).url, "--dry-run", "--wait=1s",
+	mustRun(t, "create", "svc", "9", "--budget", "tokens=1000/1s", "--url", url)
+	cmd := newProcess(t, "proxy", "svc", "--listen=127.0.0.1:0", "--url", url, "--upstream", newCountingService(t, 9).url, "--dry-run", "--wait=1s",
 		"--local-limit=0", "--no-stream-usage", "--attr=path=/", "--used=a=json:a,b=json:b", "--max-waiting=5", "--max-waiting=6",
 		"--cost=tokn=llm", "--used=tokems=json:usage.total")
 	cmd.Stderr = log
-	proxy := announced.FindStringSubmatch(started(t, cmd))[1]
+	proxy := announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
 	for range 3 {
-		_, _ = io.ReadAll(proxyExpect(t, 200, proxy+"/usage", nil).Body)
+		_, _ = io.ReadAll(expectStatus(t, 200, proxy+"/usage", nil).Body)
 	}
 	_ = cmd.Process.Signal(syscall.SIGTERM)
-	ended(t, cmd)
-	for _, says := range []string{"--wait", "--local-limit", "--no-stream-usage", "--attr path", "literally", "--max-waiting", "tokn", "tokems"} {
-		if n := strings.Count(log.String(), says); n != 1 {
-			t.Errorf("the log has %q %d times, want once:\n%s", says, n, log)
+	awaitEnd(t, cmd)
+	for _, wantText := range []string{"--wait", "--local-limit", "--no-stream-usage", "--attr path", "literally", "--max-waiting", "tokn", "tokems"} {
+		if n := strings.Count(log.String(), wantText); n != 1 {
+			t.Errorf("the log has %q %d times, want once:\n%s", wantText, n, log)
 		}
 	}
 }
@@ -440,7 +479,7 @@ func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 func TestOverloadHoldWarnsAtTheStartOfABackoffThatItTurnsOff(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "create plain 4", "create rated 4 --rate 10/1s", "create backs 4 --backoff-max 1m",
+	mustRunAll(t, url, "create plain 4", "create rated 4 --rate 10/1s", "create backs 4 --backoff-max 1m",
 		"create never 4 --rate 10/1s --backoff-max 0", "template put api/* 4 --rate 10/1s")
 	for name, test := range map[string]struct{ args, url, warning string }{
 		"no backoff":            {args: "plain", url: url},
@@ -455,12 +494,12 @@ func TestOverloadHoldWarnsAtTheStartOfABackoffThatItTurnsOff(t *testing.T) {
 	} {
 		log := &testio.Buffer{}
 		flags := "proxy --overload-hold 1m --listen 127.0.0.1:0 --upstream http://" + testenv.Address(t)
-		cmd := process(t, strings.Fields(flags+" --url "+test.url+" "+test.args)...)
+		cmd := newProcess(t, strings.Fields(flags+" --url "+test.url+" "+test.args)...)
 		cmd.Stderr = log
 
-		started(t, cmd)
+		startAndReadLine(t, cmd)
 		_ = cmd.Process.Signal(syscall.SIGTERM)
-		ended(t, cmd)
+		awaitEnd(t, cmd)
 
 		if text := log.String(); !strings.Contains(text, test.warning) {
 			t.Errorf("%s: got the log %q, want the warning %q", name, text, test.warning)
@@ -482,23 +521,23 @@ func TestANegativeOverloadHoldIsRefused(t *testing.T) {
 func TestAKilledProxyFreesItsPermitsWithReleaseOnDisconnect(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	cmd, proxy := newCountingService(t, 1).proxy(t, url, "--release-on-disconnect", "--ttl", "1h")
-	proxyExpect(t, 200, proxy+"/stream", nil)
+	cmd, proxy := newCountingService(t, 1).startProxy(t, url, "--release-on-disconnect", "--ttl", "1h")
+	expectStatus(t, 200, proxy+"/stream", nil)
 	_ = cmd.Process.Kill()
-	ok(t, "acquire", "svc", "--wait", "1m", "--url", url)
+	mustRun(t, "acquire", "svc", "--wait", "1m", "--url", url)
 }
 
 func TestWithAnAbortGraceACallerThatLeavesCancelsItsRequest(t *testing.T) {
 	t.Parallel()
 	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
-	_, proxy := service.proxy(t, url, "--abort-grace", "1h")
+	_, proxy := service.startProxy(t, url, "--abort-grace", "1h")
 	ctx, leave := context.WithCancel(t.Context())
-	go func() { _, _ = proxyCall(ctx, proxy+"/hang", nil) }()
+	go func() { _, _ = postOnNewConnection(ctx, proxy+"/hang", nil) }()
 	testenv.AwaitEqual(t, "it runs", 1, service.active.Load)
 	leave()
 	left := time.Now()
 	testenv.AwaitEqual(t, "it is cancelled", 0, service.active.Load)
-	if time.Since(left) >= 5*time.Minute || free(t, url, "svc") {
+	if time.Since(left) >= 5*time.Minute || isFree(t, url, "svc") {
 		t.Error("the request ran on, or its permit was not kept")
 	}
 }
@@ -507,13 +546,13 @@ func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 	t.Parallel()
 	data, listen, service := t.TempDir(), testenv.Address(t), newCountingService(t, 1)
 	server, url := startServer(t, "--listen", listen, "--data", data)
-	_, proxy := service.proxy(t, url, "--ttl", "5m")
+	_, proxy := service.startProxy(t, url, "--ttl", "5m")
 	ctx, leave := context.WithCancel(t.Context())
-	go func() { _, _ = proxyCall(ctx, proxy+"/hang", nil) }()
+	go func() { _, _ = postOnNewConnection(ctx, proxy+"/hang", nil) }()
 	testenv.AwaitEqual(t, "it runs", 1, service.active.Load)
 	leave()
 	_ = server.Process.Signal(syscall.SIGTERM)
-	ended(t, server)
+	awaitEnd(t, server)
 	startServer(t, "--listen", listen, "--data", data)
 	if r := permitd(t, "", "acquire", "svc", "--wait", "1s", "--url", url); r.code != cli.ExitNoPermit || service.active.Load() != 1 {
 		t.Errorf("acquire after the restart: got %+v with %d requests at the upstream, want exit code %d with 1",
@@ -524,7 +563,7 @@ func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 func TestBehindTrustedProxiesEachCallerHasOneAllowance(t *testing.T) {
 	t.Parallel()
 	url, upstream := serve(t, "--data", inMemory), newCountingService(t, 9).url
-	ok(t, "template", "put", "*", "--rate", "2/24h", "--url", url)
+	mustRun(t, "template", "put", "*", "--rate", "2/24h", "--url", url)
 	// The first caller invents the beginning of the header. The last request comes from a second caller.
 	chains := []string{"198.51.100.1, 192.0.2.7", "198.51.100.2, 192.0.2.7", "10.0.0.9, 192.0.2.7", "192.0.2.8"}
 	for args, want := range map[string]string{
@@ -535,9 +574,9 @@ func TestBehindTrustedProxiesEachCallerHasOneAllowance(t *testing.T) {
 		"e --forward-auth": "[200 200 429 429]",
 	} {
 		const common = "proxy --name-by client_network --wait 0 --unavailable-after 1m --listen 127.0.0.1:0 --url "
-		cmd := process(t, strings.Fields(common+url+" "+args)...)
+		cmd := newProcess(t, strings.Fields(common+url+" "+args)...)
 		cmd.Env = append(cmd.Env, "PERMITD_TRUSTED_PROXIES=127.0.0.1,10.0.0.0/8") // It is only for serve.
-		proxy := announced.FindStringSubmatch(started(t, cmd))[1]
+		proxy := announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
 		var statuses []int
 		for _, chain := range chains {
 			r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, proxy, nil)
@@ -578,10 +617,10 @@ func TestForwardAuthRefusesFlagsThatItCannotHonourWithTheReason(t *testing.T) {
 func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "lock", "1", "--url", url)
-	ok(t, "template", "put", "api/*", "--rate", "1/1h", "--url", url)
-	ok(t, "template", "put", "job/*", "1", "--url", url)
-	for args, says := range map[string]string{
+	mustRun(t, "create", "lock", "1", "--url", url)
+	mustRun(t, "template", "put", "api/*", "--rate", "1/1h", "--url", url)
+	mustRun(t, "template", "put", "job/*", "1", "--url", url)
+	for args, wantText := range map[string]string{
 		"api --name-by client_network": "",
 		"api/a --local-limit 1":        "any --local-limit lets all requests pass",
 		"lock":                         "lock has no budget",
@@ -590,13 +629,13 @@ func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 		"api":                          "api is not defined",
 	} {
 		log := &testio.Buffer{}
-		cmd := process(t, strings.Fields("proxy --forward-auth --listen 127.0.0.1:0 --unavailable-after 1m --url "+url+" "+args)...)
+		cmd := newProcess(t, strings.Fields("proxy --forward-auth --listen 127.0.0.1:0 --unavailable-after 1m --url "+url+" "+args)...)
 		cmd.Stderr = log
-		started(t, cmd)
+		startAndReadLine(t, cmd)
 		_ = cmd.Process.Signal(syscall.SIGTERM)
-		ended(t, cmd)
-		if text := log.String(); !strings.Contains(text, says) || strings.Contains(text, "warning") != (says != "") {
-			t.Errorf("%s: got the log %q, want the warning %q (none if that is empty)", args, text, says)
+		awaitEnd(t, cmd)
+		if text := log.String(); !strings.Contains(text, wantText) || strings.Contains(text, "warning") != (wantText != "") {
+			t.Errorf("%s: got the log %q, want the warning %q (none if that is empty)", args, text, wantText)
 		}
 	}
 }
@@ -604,14 +643,14 @@ func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 func TestForwardAuthAnswers503WhileGrantsPauseAfterALossOfData(t *testing.T) {
 	t.Parallel()
 	before := serve(t, "--data", inMemory)
-	okAll(t, before, "template put api/* --rate 100/1s")
+	mustRunAll(t, before, "template put api/* --rate 100/1s")
 	dir := t.TempDir() + "/data"
-	expectRun(t, 0, "", ok(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "1h")
+	expectRun(t, 0, "", mustRun(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "1h")
 	url := serve(t, "--data", dir)
 	awaitExit(t, 0, "health", "--url", url)
 	for _, flag := range []string{"--wait=0", "--wait=50ms", "--local-limit=1"} {
-		proxy := process(t, "proxy", "api/a", "--forward-auth", "--unavailable-after", "1m", "--listen", "127.0.0.1:0", "--url", url, flag)
-		call, err := http.NewRequest(http.MethodGet, announced.FindStringSubmatch(started(t, proxy))[1], nil)
+		proxy := newProcess(t, "proxy", "api/a", "--forward-auth", "--unavailable-after", "1m", "--listen", "127.0.0.1:0", "--url", url, flag)
+		call, err := http.NewRequest(http.MethodGet, announcedURL.FindStringSubmatch(startAndReadLine(t, proxy))[1], nil)
 		if err != nil {
 			t.Fatal(err)
 		}

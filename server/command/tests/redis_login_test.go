@@ -55,7 +55,7 @@ func TestRedisPasswordsThatLastASecondCostNoLease(t *testing.T) {
 	var log testio.Buffer
 	addr := testenv.Address(t)
 	url := "http://" + addr
-	server := process(t, "--listen", addr, "--redis", login.url(0))
+	server := newProcess(t, "--listen", addr, "--redis", login.url(0))
 	server.Stderr = &log
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
@@ -72,12 +72,12 @@ func TestRedisPasswordsThatLastASecondCostNoLease(t *testing.T) {
 	}
 	for i := range 4 {
 		login.rotate(fmt.Sprint("s3cret-", i))
-		ok(t, "run", "db", "--wait", "1m", "--url", url, "--", "sleep", "1")
+		mustRun(t, "run", "db", "--wait", "1m", "--url", url, "--", "sleep", "1")
 	}
 
 	login.save("s3cret-")
 	login.closeConnections()
-	ok(t, "run", "db", "--wait", "1m", "--url", url, "--", "true")
+	mustRun(t, "run", "db", "--wait", "1m", "--url", url, "--", "true")
 	const warning = "fell back on the last login that Redis accepted"
 	nodes := awaitOutput(t, warning, "nodes", "--json", "--url", url)
 	testenv.AwaitText(t, warning, log.String)
@@ -95,15 +95,15 @@ func TestRedisLoginFilesWorkInMoveAndRestore(t *testing.T) {
 	login := newRotatingLogin(t)
 	server, url := startServer(t, "--redis", login.url(0))
 	awaitExit(t, 0, "health", "--url", url)
-	ok(t, "create", "kept", "1", "--url", url)
+	mustRun(t, "create", "kept", "1", "--url", url)
 	backup := filepath.Join(t.TempDir(), "backup")
-	ok(t, "backup", backup, "--url", url)
+	mustRun(t, "backup", backup, "--url", url)
 	_ = server.Process.Signal(syscall.SIGTERM)
-	ended(t, server)
+	awaitEnd(t, server)
 
 	login.rotate("s3cret-second")
-	ok(t, "move", "--redis", login.url(0), "--to-redis", login.url(1))
-	ok(t, "restore", backup, "--yes", "--redis", login.url(2))
+	mustRun(t, "move", "--redis", login.url(0), "--to-redis", login.url(1))
+	mustRun(t, "restore", backup, "--yes", "--redis", login.url(2))
 	for _, database := range []int{1, 2} {
 		awaitOutput(t, "kept", "ls", "--url", serve(t, "--redis", login.url(database)))
 	}

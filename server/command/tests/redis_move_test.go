@@ -14,11 +14,11 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-func refusedMove(t *testing.T, says string, args ...string) {
+// expectMoveRefused runs permitd move, which must refuse with a message that contains a text.
+func expectMoveRefused(t *testing.T, wantText string, args ...string) {
 	t.Helper()
-	if r := permitd(t, "", append([]string{"move"}, args...)...); r.code != cli.ExitConfiguration || !strings.Contains(r.stderr, says) {
-		t.Errorf("move %v: %+v, want %q", args, r, says)
-	}
+	r := permitd(t, "", append([]string{"move"}, args...)...)
+	r.expectStderr(t, "move "+strings.Join(args, " "), cli.ExitConfiguration, wantText)
 }
 
 func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
@@ -32,38 +32,38 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	old[0].Kill()
 	var log testio.Buffer
 	addr := testenv.Address(t)
-	server := process(t, "--listen", addr, "--redis", list(old))
+	server := newProcess(t, "--listen", addr, "--redis", list(old))
 	server.Stderr = &log
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
 	testenv.AwaitText(t, "msg=ready", log.String)
 	c := &redisCluster{url: "http://" + addr}
-	lease := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", c.url))
+	lease := strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", c.url))
 	testenv.Await(t, "the first dead Sentinel shows", func() (string, bool) {
 		const warning = "cannot ask 1 of its 3 Sentinels ("
-		nodes := ok(t, "nodes", "--url", c.url)
+		nodes := mustRun(t, "nodes", "--url", c.url)
 		return nodes, strings.Count(nodes, "\tup\t") == 3 && strings.Count(nodes, warning+old[0].Addr+": connection refused)") == 3
 	})
-	name, _, _ := strings.Cut(ok(t, "nodes", "--url", c.url), "\t")
+	name, _, _ := strings.Cut(mustRun(t, "nodes", "--url", c.url), "\t")
 	c.awaitMetric(t, fmt.Sprintf("permitd_node_hosts_down{node=%q} 1", name))
 	old[1].Kill()
 
 	before := master.Do("HGET", "permitd:state", ".cluster")
-	expectContains(t, "move --dry-run", ok(t, "move", "--redis", list(old), "--to-redis", list(next), "--dry-run"),
+	expectContains(t, "move --dry-run", mustRun(t, "move", "--redis", list(old), "--to-redis", list(next), "--dry-run"),
 		"ready to move")
 	if after := master.Do("HGET", "permitd:state", ".cluster"); after != before {
 		t.Errorf("a dry run changed %v to %v", before, after)
 	}
-	ok(t, "move", "--redis", list(old), "--to-redis", list(next)) // the old server is left running
+	mustRun(t, "move", "--redis", list(old), "--to-redis", list(next)) // the old server is left running
 	awaitExit(t, cli.ExitUnavailable, "health", "--url", c.url)
 	url := serve(t, "--redis", list(next))
 	awaitExit(t, 0, "health", "--url", url)
 	if r := permitd(t, "", "acquire", "db", "--wait", "0", "--url", url); r.code != cli.ExitNoPermit {
 		t.Errorf("while the permit is held: %+v", r)
 	}
-	ok(t, "release", lease, "--url", url)
-	ok(t, "run", "db", "--url", url, "--", "true")
+	mustRun(t, "release", lease, "--url", url)
+	mustRun(t, "run", "db", "--url", url, "--", "true")
 }
 
 // This has a single node. Three nodes on one server are warned of first, and a node's next warning waits for a minute.
@@ -73,7 +73,7 @@ func TestRedisSentinelThatIsDeadIsLogged(t *testing.T) {
 	sentinels[0].Kill()
 	var log testio.Buffer
 	node := "redis+sentinel://" + redistest.Hosts(sentinels) + "/main"
-	server := process(t, "--listen", "127.0.0.1:0", "--redis", node, "--accept-failover-risk")
+	server := newProcess(t, "--listen", "127.0.0.1:0", "--redis", node, "--accept-failover-risk")
 	server.Stderr = &log
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
@@ -93,7 +93,7 @@ func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 	server, url := startServer(t, "--redis", old)
 	awaitThreeNodesUp(t, url)
 	_ = server.Process.Signal(syscall.SIGTERM)
-	ended(t, server)
+	awaitEnd(t, server)
 	sentinel.Kill()
 	for db := range 3 {
 		original.Do("EVAL", "redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], KEYS[1], 'DB', ARGV[1] + 3)", 1, "permitd:state", db)
@@ -104,36 +104,36 @@ func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	other.Restart()
-	refusedMove(t, "was restarted, failed over or copied", "--redis", old, "--to-redis", databases(other, 0), "--durable-nodes")
-	refusedMove(t, "cannot be told from copies", "--redis", old, "--to-redis", databases(other, 0), "--dry-run")
-	refusedMove(t, "has another database", "--redis", old, "--to-redis", databases(original, 3))
-	refusedMove(t, "has another database", "--redis", old, "--to-redis", databases(original, 0), "--to-redis-prefix", "copy")
+	expectMoveRefused(t, "was restarted, failed over or copied", "--redis", old, "--to-redis", databases(other, 0), "--durable-nodes")
+	expectMoveRefused(t, "cannot be told from copies", "--redis", old, "--to-redis", databases(other, 0), "--dry-run")
+	expectMoveRefused(t, "has another database", "--redis", old, "--to-redis", databases(original, 3))
+	expectMoveRefused(t, "has another database", "--redis", old, "--to-redis", databases(original, 0), "--to-redis-prefix", "copy")
 	twice := fmt.Sprintf("%[1]s,localhost:%[2]s,%[1]s/9", original.Addr, original.Port())
 	if r := permitd(t, "", "move", "--redis", old, "--to-redis", twice); r.code == 0 || !strings.Contains(r.stderr, "2 of the old nodes must answer") {
 		t.Errorf("one node under two names: %+v", r)
 	}
-	ok(t, "move", "--redis", old, "--to-redis", databases(original, 0))
+	mustRun(t, "move", "--redis", old, "--to-redis", databases(original, 0))
 }
 
 func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testing.T) {
 	t.Parallel()
 	dir, node := t.TempDir(), redistest.Start(t)
 	serve(t, "--data", dir)
-	if out := ok(t, "move", "--data", dir, "--to-redis", node.Addr, "--dry-run"); !strings.Contains(out, "the old one was not checked") || node.Do("DBSIZE") != int64(0) {
+	if out := mustRun(t, "move", "--data", dir, "--to-redis", node.Addr, "--dry-run"); !strings.Contains(out, "the old one was not checked") || node.Do("DBSIZE") != int64(0) {
 		t.Errorf("move --dry-run: got %q and %v keys in Redis, want %q and none",
 			out, node.Do("DBSIZE"), "the old one was not checked")
 	}
 	url := serve(t, "--redis", node.Addr)
 	awaitExit(t, 0, "health", "--url", url)
-	ok(t, "create", "db", "1", "--url", url)
-	refusedMove(t, "choose an unused node", "--data", dir, "--to-redis", node.Addr, "--dry-run")
-	refusedMove(t, "is in use by", "--redis", node.Addr, "--to-data", dir, "--dry-run")
+	mustRun(t, "create", "db", "1", "--url", url)
+	expectMoveRefused(t, "choose an unused node", "--data", dir, "--to-redis", node.Addr, "--dry-run")
+	expectMoveRefused(t, "is in use by", "--redis", node.Addr, "--to-data", dir, "--dry-run")
 	fresh := filepath.Join(dir, "new")
-	ok(t, "move", "--redis", node.Addr, "--to-data", fresh, "--dry-run")
+	mustRun(t, "move", "--redis", node.Addr, "--to-data", fresh, "--dry-run")
 	if _, err := os.Stat(fresh); err == nil {
 		t.Error("a dry run created the new store")
 	}
-	ok(t, "run", "db", "--url", url, "--", "true")
+	mustRun(t, "run", "db", "--url", url, "--", "true")
 }
 
 func TestRedisDataMovesToAPrefixWithAHashTagAndIsBackedUpAndRestoredThere(t *testing.T) {
@@ -152,24 +152,24 @@ func TestRedisDataMovesToAPrefixWithAHashTagAndIsBackedUpAndRestoredThere(t *tes
 		awaitExit(t, 0, "health", "--url", url)
 		work(url)
 		_ = server.Process.Signal(syscall.SIGTERM)
-		ended(t, server)
+		awaitEnd(t, server)
 	}
 	serveUntil([]string{"--redis", redis.Addr}, func(url string) {
-		lease = strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url))
+		lease = strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url))
 	})
 
-	refusedMove(t, "has its hash tag in the URL", append(tagged, "--to-redis", "redis+cluster://"+redis.Addr)...)
-	ok(t, "move", "--redis", redis.Addr, "--to-redis", restricted, "--to-redis-prefix", "{permitd}")
+	expectMoveRefused(t, "has its hash tag in the URL", append(tagged, "--to-redis", "redis+cluster://"+redis.Addr)...)
+	mustRun(t, "move", "--redis", redis.Addr, "--to-redis", restricted, "--to-redis-prefix", "{permitd}")
 	backup := filepath.Join(t.TempDir(), "backup")
 	serveUntil(tagged, func(url string) {
-		ok(t, "renew", lease, "--url", url)
-		ok(t, "backup", backup, "--url", url)
+		mustRun(t, "renew", lease, "--url", url)
+		mustRun(t, "backup", backup, "--url", url)
 	})
 
 	redis.Do("FLUSHALL")
-	ok(t, append([]string{"restore", backup, "--yes"}, tagged...)...)
+	mustRun(t, append([]string{"restore", backup, "--yes"}, tagged...)...)
 	serveUntil(tagged, func(url string) {
-		ok(t, "renew", lease, "--url", url)
+		mustRun(t, "renew", lease, "--url", url)
 	})
 	if keys := fmt.Sprint(redis.Do("KEYS", "*")); keys != "[{permitd}:state]" {
 		t.Errorf("got the keys %s, want only {permitd}:state", keys)

@@ -46,14 +46,14 @@ func TestATopUpIsSentOnlyOnce(t *testing.T) {
 func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "template", "put", "api/*", "--quota", "tokens=200/month", "--rate", "5/300d", "--url", url)
-	ok(t, "create", "llm", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--url", url)
-	ok(t, "create", "both", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--quota", "tokens=90/month", "--url", url)
-	before := exported(t, url)
+	mustRun(t, "template", "put", "api/*", "--quota", "tokens=200/month", "--rate", "5/300d", "--url", url)
+	mustRun(t, "create", "llm", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--url", url)
+	mustRun(t, "create", "both", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--quota", "tokens=90/month", "--url", url)
+	before := exportOf(t, url)
 	for _, step := range []struct {
-		args string
-		code int
-		says string
+		args     string
+		code     int
+		wantText string
 	}{
 		{"topup api/acme tokens", 64, "usage: permitd topup NAME BUDGET AMOUNT"},
 		{"topup api/acme tokens 0", 64, "at least 1"},
@@ -74,18 +74,18 @@ func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
 		{"topup llm tokens 5 --share *", 64, "one tenant"},
 		{"topup both tokens 5", 0, "tenants of both also have their own budget tokens"},
 	} {
-		expectRun(t, step.code, step.says, "", append(strings.Fields(step.args), "--url", url)...)
+		expectRun(t, step.code, step.wantText, "", append(strings.Fields(step.args), "--url", url)...)
 	}
-	expectEqual(t, "the export", exported(t, url), before)
+	expectEqual(t, "the export", exportOf(t, url), before)
 }
 
 func TestWhatWasUsedOfARemovedQuotaCountsItsTopUp(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for name, removal := range map[string]string{"changed": "import -", "deleted": "delete deleted --yes"} {
-		ok(t, "create", name, "5", "--quota", "tokens=200/month", "--url", url)
-		ok(t, "topup", name, "tokens", "50", "--url", url)
-		ok(t, "consume", name, "--cost", "tokens=30", "--url", url)
+		mustRun(t, "create", name, "5", "--quota", "tokens=200/month", "--url", url)
+		mustRun(t, "topup", name, "tokens", "50", "--url", url)
+		mustRun(t, "consume", name, "--cost", "tokens=30", "--url", url)
 		expectRun(t, 0, name+" has used 30 of the quota tokens", "semaphores: {changed: {limit: 5}}",
 			append(strings.Fields(removal), "--url", url)...)
 	}

@@ -43,7 +43,7 @@ var changingCommands = []string{
 
 func TestARedirectThatWouldDropAChangeFailsAndNamesTheNewAddress(t *testing.T) {
 	server := serve(t, "--data", ":memory:")
-	ok(t, "create", "db", "2", "--url", server)
+	mustRun(t, "create", "db", "2", "--url", server)
 	for _, status := range []int{301, 302, 303, 307, 308} {
 		front := inFrontOf(t, server, func(w http.ResponseWriter, r *http.Request) bool {
 			http.Redirect(w, r, server+r.RequestURI, status)
@@ -123,7 +123,7 @@ func TestTheAnswerToAnotherRequestIsNoSuccess(t *testing.T) {
 
 func TestErrorsNameAProxyThatRewritesOrRefusesAnEscapedSlash(t *testing.T) {
 	server := serve(t, "--data", ":memory:")
-	ok(t, "create", "ci/linux", "2", "--url", server)
+	mustRun(t, "create", "ci/linux", "2", "--url", server)
 	rewriting := inFrontOf(t, server, func(_ http.ResponseWriter, r *http.Request) bool {
 		r.URL.RawPath = ""
 		return false
@@ -176,7 +176,7 @@ func TestReleaseAndAcquireOutlastARestartButRenewDoesNot(t *testing.T) {
 	}
 	expectAt(t, restarting(404), "acquire db --limit 1 --wait 1h", cli.ExitUsage, "404")
 	for _, status := range []int{0, 502, 404} {
-		lease := ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--wait", "0", "--url", server)
+		lease := mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--wait", "0", "--url", server)
 		expectAt(t, restarting(502), "renew "+lease, cli.ExitUnavailable, "502")
 		expectAt(t, restarting(403), "release "+lease, cli.ExitForbidden, "403")
 		expectAt(t, restarting(status), "release "+lease, 0, "")
@@ -198,7 +198,7 @@ func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
 		{"--timeout 1m", 100, 0, 50 * time.Second},
 		{"--timeout 0", 0, cli.ExitUsage, 0},
 	} {
-		lease := ok(t, "acquire", "db", "--limit", "9", "--ttl", "1h", "--url", server)
+		lease := mustRun(t, "acquire", "db", "--limit", "9", "--ttl", "1h", "--url", server)
 		var requests atomic.Int64
 		front := inFrontOf(t, server, func(w http.ResponseWriter, _ *http.Request) bool {
 			w.Header().Set("Connection", "close") // Virtual time stands still while a connection is open.

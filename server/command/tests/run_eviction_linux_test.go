@@ -32,15 +32,15 @@ func TestALaterRunWithTheSameKeyRepeatsOnlyAJobThatSIGTERMCutShort(t *testing.T)
 	} {
 		t.Run(name, func(t *testing.T) {
 			url := serve(t, "--data", inMemory)
-			first, input, _ := keyed(t, url, stoppableJob(test.onSignal))
+			first, input, _ := startKeyedRun(t, url, stoppableJob(test.onSignal))
 			err := errors.Join(first.Process.Signal(test.signal), input.Close())
 			if err != nil {
 				t.Fatal(err)
 			}
-			ended(t, first)
+			awaitEnd(t, first)
 			codes := make(chan int, 1)
 
-			stderr := alsoKeyed(t, url, codes, "--wait=0", "-c", "exit 42")
+			stderr := startRivalRun(t, url, codes, "--wait=0", "-c", "exit 42")
 
 			got := testenv.Receive(t, "the second run ends", codes)
 			if got != test.want {
@@ -54,19 +54,19 @@ func TestAWaitingRunReplacesAnEvictedOneOnceItsJobIsGone(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	gone := filepath.Join(t.TempDir(), "gone")
-	first, input, fence := keyed(t, url, stoppableJob("touch "+gone+"; exit 1"))
+	first, input, fence := startKeyedRun(t, url, stoppableJob("touch "+gone+"; exit 1"))
 	err := first.Process.Signal(syscall.SIGTERM)
 	if err != nil {
 		t.Fatal(err)
 	}
 	codes := make(chan int, 1)
-	stderr := alsoKeyed(t, url, codes, "-E", "0", "-c",
+	stderr := startRivalRun(t, url, codes, "-E", "0", "-c",
 		`[ -e `+gone+` ] || exit 1; [ "$PERMITD_FENCE" -gt `+strings.TrimSpace(fence)+` ] || exit 2; exit 42`)
 	testenv.AwaitText(t, `the key "v42" is in use by first`, stderr.String)
 
 	_ = input.Close()
 
-	ended(t, first)
+	awaitEnd(t, first)
 	got := testenv.Receive(t, "the second run ends", codes)
 	if got != 42 {
 		t.Errorf("got the exit code %d, want 42 (0: the command did not run, 1: it ran too early, 2: its fence is no larger)", got)
@@ -89,21 +89,21 @@ while [ -e rollback ]; do sleep 0.05; done`
 	for mode, want := range map[string]string{"mixed": "begun\ndone\n", "all": "begun\n"} {
 		t.Run(mode, func(t *testing.T) {
 			j := newTestJob(t, url, "--kill-mode", mode, "--", "sh", "deploy")
-			j.write("deploy", deploy)
-			j.write("rollback", rollback)
+			j.writeFile("deploy", deploy)
+			j.writeFile("rollback", rollback)
 			j.start(false)
-			work := j.await("work.pid")
+			work := j.awaitFile("work.pid")
 
 			// The script's trap waits for its child, so this order has the effect of signalling both in one instant.
-			j.check(syscall.Kill(j.await("script.pid"), syscall.SIGTERM))
-			j.check(syscall.Kill(work, syscall.SIGTERM))
-			j.await("log")
-			j.check(syscall.Kill(j.await("supervisor.pid"), syscall.SIGTERM))
-			j.check(j.Process.Signal(syscall.SIGTERM))
-			ended(t, j.Cmd)
+			j.must(syscall.Kill(j.awaitFile("script.pid"), syscall.SIGTERM))
+			j.must(syscall.Kill(work, syscall.SIGTERM))
+			j.awaitFile("log")
+			j.must(syscall.Kill(j.awaitFile("supervisor.pid"), syscall.SIGTERM))
+			j.must(j.Process.Signal(syscall.SIGTERM))
+			awaitEnd(t, j.Cmd)
 
 			log, err := os.ReadFile(filepath.Join(j.Dir, "log"))
-			j.check(err)
+			j.must(err)
 			expectEqual(t, "the log of the rollback", string(log), want)
 		})
 	}

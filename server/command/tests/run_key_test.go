@@ -17,19 +17,19 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// keyed starts a run with the key v42 that works until its input is closed, and returns the first line of its job.
-func keyed(t *testing.T, url, script string) (cmd *exec.Cmd, input io.Closer, line string) {
+// startKeyedRun starts a run with the key v42 that works until its input is closed, and returns the first line of its job.
+func startKeyedRun(t *testing.T, url, script string) (cmd *exec.Cmd, input io.Closer, line string) {
 	t.Helper()
-	cmd = process(t, "run", "migrate", "--limit", "5", "--key", "v42", "--ttl", "1h", "--stop-grace", "1h", "--holder", "first", "--url", url, "-c", script)
+	cmd = newProcess(t, "run", "migrate", "--limit", "5", "--key", "v42", "--ttl", "1h", "--stop-grace", "1h", "--holder", "first", "--url", url, "-c", script)
 	input, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return cmd, input, started(t, cmd)
+	return cmd, input, startAndReadLine(t, cmd)
 }
 
-// alsoKeyed runs the same request in this process, and sends its exit code.
-func alsoKeyed(t *testing.T, url string, codes chan<- int, args ...string) (stderr *testio.Buffer) {
+// startRivalRun starts another run with the key v42 in this process. Its exit code is sent to codes.
+func startRivalRun(t *testing.T, url string, codes chan<- int, args ...string) (stderr *testio.Buffer) {
 	stderr = &testio.Buffer{}
 	args = append([]string{"run", "migrate", "--limit", "5", "--key", "v42", "--ttl", "1h", "--url", url}, args...)
 	go func() {
@@ -44,29 +44,29 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 	t.Parallel()
 	address, data := testenv.Address(t), t.TempDir()
 	server, url := startServer(t, "--listen", address, "--data", data)
-	first, input, _ := keyed(t, url, "echo $$; cat")
+	first, input, _ := startKeyedRun(t, url, "echo $$; cat")
 	const others = 29
 	codes := make(chan int, others)
-	var said []*testio.Buffer
+	var printed []*testio.Buffer
 	for range others {
-		said = append(said, alsoKeyed(t, url, codes, "-E", "3", "--", "false"))
+		printed = append(printed, startRivalRun(t, url, codes, "-E", "3", "--", "false"))
 	}
-	for _, stderr := range said {
+	for _, stderr := range printed {
 		testenv.AwaitText(t, `the key "v42" is in use by first, which may still be working; its lease `, stderr.String)
 		testenv.AwaitText(t, "unless it is renewed, and `permitd break` ends it if its machine is known to be dead", stderr.String)
 	}
 	_ = server.Process.Kill()
-	ended(t, server)
+	awaitEnd(t, server)
 	startServer(t, "--listen", address, "--data", data)
 	for _, patience := range []string{"--wait=0", "--wait=100ms"} {
 		try := make(chan int, 1)
-		stderr := alsoKeyed(t, url, try, patience, "--", "false")
+		stderr := startRivalRun(t, url, try, patience, "--", "false")
 		if code := <-try; code != cli.ExitNoPermit || !strings.Contains(stderr.String(), "key_in_use") {
 			t.Errorf("%s: got exit code %d and %q, want %d and key_in_use", patience, code, stderr, cli.ExitNoPermit)
 		}
 	}
 	_ = input.Close()
-	if status := ended(t, first); status != 0 {
+	if status := awaitEnd(t, first); status != 0 {
 		t.Error("the first run ended with", status.ExitStatus())
 	}
 	for range others {
@@ -74,19 +74,19 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 			t.Errorf("a waiting run exited with %d, want 3", code)
 		}
 	}
-	expectContains(t, "a waiting run", said[0].String(), "has ended, so the command was not run again")
+	expectContains(t, "a waiting run", printed[0].String(), "has ended, so the command was not run again")
 }
 
 func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	first, _, line := keyed(t, url, "trap '' TERM; echo $$ $PERMITD_FENCE; exec sleep 600")
+	first, _, line := startKeyedRun(t, url, "trap '' TERM; echo $$ $PERMITD_FENCE; exec sleep 600")
 	job, fence, _ := strings.Cut(line, " ")
 	_ = first.Process.Signal(syscall.SIGKILL)
-	ended(t, first)
+	awaitEnd(t, first)
 	testenv.Await(t, "a try takes over", func() (*testio.Buffer, bool) { // the server may not have seen the connection end yet
 		try := make(chan int, 1)
-		stderr := alsoKeyed(t, url, try, "--wait=0", "-c", `[ "$PERMITD_FENCE" -gt `+fence+` ]`)
+		stderr := startRivalRun(t, url, try, "--wait=0", "-c", `[ "$PERMITD_FENCE" -gt `+fence+` ]`)
 		code := <-try
 		if code == 1 {
 			t.Fatal("the second job has no larger fence than", fence)
@@ -108,13 +108,18 @@ func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
 func TestARetryWithTheKeyOfAFailedRunIsToldWhatToDo(t *testing.T) {
 	t.Parallel()
 	url, codes := serve(t, "--data", inMemory), make(chan int, 1)
-	alsoKeyed(t, url, codes, "--", "false")
+	startRivalRun(t, url, codes, "--", "false")
 	<-codes
-	stderr := alsoKeyed(t, url, codes, "--", "true")
-	code, said := <-codes, stderr.String()
-	if code != cli.ExitLost || !strings.HasPrefix(said, "permitd: lease_released: the lease was released; acquire a new lease") ||
-		!strings.HasSuffix(said, `The key "v42" was used within the last minute, so the command was not run: wait a minute, or pass another --key`+"\n") {
-		t.Errorf("got exit code %d and %q, want %d, lease_released and the advice to wait or pass another --key",
-			code, said, cli.ExitLost)
+	stderr := startRivalRun(t, url, codes, "--", "true")
+	code := <-codes
+
+	if code != cli.ExitLost {
+		t.Errorf("got exit code %d, want %d", code, cli.ExitLost)
+	}
+	const cause = "permitd: lease_released: the lease was released; acquire a new lease"
+	const advice = `The key "v42" was used within the last minute, so the command was not run: ` +
+		"wait a minute, or pass another --key\n"
+	if got := stderr.String(); !strings.HasPrefix(got, cause) || !strings.HasSuffix(got, advice) {
+		t.Errorf("got %q, want it to begin with %q and end with %q", got, cause, advice)
 	}
 }

@@ -32,11 +32,12 @@ type testJob struct {
 	t *testing.T
 }
 
+// newTestJob prepares a run, in its own session, for the only permit of a semaphore that has the test's name.
 func newTestJob(t *testing.T, url string, args ...string) testJob {
-	j := testJob{process(t, append([]string{"run", t.Name(), "--limit", "1", "--url", url}, args...)...), t}
+	j := testJob{Cmd: newProcess(t, append([]string{"run", t.Name(), "--limit", "1", "--url", url}, args...)...), t: t}
 	j.Dir, j.SysProcAttr = t.TempDir(), &syscall.SysProcAttr{Setsid: true}
 	j.needToolsOf(strings.Join(args, " "))
-	j.write("worker", slowWorker)
+	j.writeFile("worker", slowWorker)
 	return j
 }
 
@@ -51,22 +52,23 @@ func (j testJob) needToolsOf(script string) {
 	}
 }
 
-func (j testJob) check(err error) {
+func (j testJob) must(err error) {
 	j.t.Helper()
 	if err != nil {
 		j.t.Fatal(err)
 	}
 }
 
-func (j testJob) write(name, text string) {
+// writeFile creates an executable file in the job's directory.
+func (j testJob) writeFile(name, text string) {
 	j.needToolsOf(text)
 	syscall.ForkLock.RLock() // a parallel test's fork would keep the file busy
 	defer syscall.ForkLock.RUnlock()
-	j.check(os.WriteFile(filepath.Join(j.Dir, name), []byte(text), 0o755))
+	j.must(os.WriteFile(filepath.Join(j.Dir, name), []byte(text), 0o755))
 }
 
-// await waits for a file, and returns the number in it.
-func (j testJob) await(name string) int {
+// awaitFile waits for a file, and returns the number in it.
+func (j testJob) awaitFile(name string) int {
 	j.t.Helper()
 	var text []byte
 	testenv.Await(j.t, "the job has written "+name, func() ([]os.DirEntry, bool) {
@@ -78,13 +80,27 @@ func (j testJob) await(name string) int {
 	return n
 }
 
+// expectNothingLeft checks, after run has ended, that its workers have ended too and that its permit is free.
+func (j testJob) expectNothingLeft(url string, workers ...int) {
+	j.t.Helper()
+	for _, pid := range workers {
+		if isAlive(pid) {
+			j.t.Errorf("run has ended, but the worker %d has not", pid)
+		}
+	}
+	if !isFree(j.t, url, j.t.Name()) {
+		j.t.Error("run has ended, but its permit is not free")
+	}
+}
+
+// start starts the run. On a terminal, it returns the writer of that terminal's input.
 func (j testJob) start(onTerminal bool) (keyboard io.Writer) {
 	if !onTerminal {
-		j.check(j.Start())
+		j.must(j.Start())
 		return nil
 	}
 	terminal, err := pty.Start(j.Cmd)
-	j.check(err)
+	j.must(err)
 	j.t.Cleanup(func() { _ = terminal.Close() })
 	return terminal
 }
@@ -98,41 +114,41 @@ func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
 				j := newTestJob(t, url, "--ttl", "10m", "--stop-grace", "3m", "-c",
 					"echo $$ > shell.pid; setsid -f sh worker orphan; timeout 200 sh worker grouped; exit 3")
 				keyboard := j.start(onTerminal)
-				workers := []int{j.await("orphan.pid"), j.await("grouped.pid")}
+				workers := []int{j.awaitFile("orphan.pid"), j.awaitFile("grouped.pid")}
 				switch how {
 				case "term":
-					j.check(j.Process.Signal(syscall.SIGTERM))
+					j.must(j.Process.Signal(syscall.SIGTERM))
 				case "interrupt":
 					if onTerminal {
 						fmt.Fprint(keyboard, "\x03")
 					} else {
-						j.check(j.Process.Signal(syscall.SIGINT))
+						j.must(j.Process.Signal(syscall.SIGINT))
 					}
 				case "kill9":
-					j.check(j.Process.Kill())
+					j.must(j.Process.Kill())
 				case "killgroup":
-					j.check(syscall.Kill(-j.Process.Pid, syscall.SIGKILL))
+					j.must(syscall.Kill(-j.Process.Pid, syscall.SIGKILL))
 				case "crash":
-					j.check(syscall.Kill(j.await("shell.pid"), syscall.SIGKILL))
+					j.must(syscall.Kill(j.awaitFile("shell.pid"), syscall.SIGKILL))
 				default:
-					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
 				}
-				j.await("orphan.signalled")
-				j.await("grouped.signalled")
-				if how != "break" && free(t, url, t.Name()) {
+				j.awaitFile("orphan.signalled")
+				j.awaitFile("grouped.signalled")
+				if how != "break" && isFree(t, url, t.Name()) {
 					t.Error("the permit is free while the workers run")
 				}
-				j.write("finish", "")
-				status := ended(t, j.Cmd)
-				if !strings.HasPrefix(how, "kill") && (alive(workers[0]) || alive(workers[1]) || !free(t, url, t.Name())) {
-					t.Error("run has ended, but a worker or the lease has not")
+				j.writeFile("finish", "")
+				status := awaitEnd(t, j.Cmd)
+				if !strings.HasPrefix(how, "kill") { // A killed run cannot wait for its job.
+					j.expectNothingLeft(url, workers...)
 				}
 				if (how == "break" || how == "revoke") != (status.ExitStatus() == cli.ExitLost) {
 					t.Errorf("%s: run ended with %v, want exit status %d after break and revoke only",
 						how, j.ProcessState, cli.ExitLost)
 				}
-				j.await("orphan.finished")
-				j.await("grouped.finished")
+				j.awaitFile("orphan.finished")
+				j.awaitFile("grouped.finished")
 			})
 		}
 	}
@@ -163,23 +179,23 @@ func TestInMixedModeHelpersAreSignalledOnceTheCommandHasExited(t *testing.T) {
 		for _, onTerminal := range []bool{false, true} {
 			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
 				j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "3m", "-c", "trap '' HUP; exec sh provisioner")
-				j.write("provisioner", provisioner)
-				j.write("helper", helper)
+				j.writeFile("provisioner", provisioner)
+				j.writeFile("helper", helper)
 				j.start(onTerminal)
-				j.await("provisioner.pid")
-				j.check(syscall.Kill(j.await("orphan.ready"), syscall.SIGSTOP))
+				j.awaitFile("provisioner.pid")
+				j.must(syscall.Kill(j.awaitFile("orphan.ready"), syscall.SIGSTOP))
 				switch how {
 				case "term":
-					j.check(j.Process.Signal(syscall.SIGTERM))
+					j.must(j.Process.Signal(syscall.SIGTERM))
 				case "kill9":
-					j.check(j.Process.Kill())
+					j.must(j.Process.Kill())
 				default:
-					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
 				}
-				j.await("state")
-				j.await("grouped.signalled")
-				j.await("orphan.signalled")
-				if status := ended(t, j.Cmd); (how == "break" || how == "revoke") != (status.ExitStatus() == cli.ExitLost) {
+				j.awaitFile("state")
+				j.awaitFile("grouped.signalled")
+				j.awaitFile("orphan.signalled")
+				if status := awaitEnd(t, j.Cmd); (how == "break" || how == "revoke") != (status.ExitStatus() == cli.ExitLost) {
 					t.Errorf("%s: run ended with %v, want exit status %d after break and revoke only",
 						how, j.ProcessState, cli.ExitLost)
 				}
@@ -192,15 +208,15 @@ func TestInMixedModeCtrlCReachesTheWholeGroup(t *testing.T) {
 	t.Parallel()
 	j := newTestJob(t, serve(t, "--data", inMemory), "--kill-mode", "mixed", "--stop-grace", "3m", "-c",
 		"trap : INT; setsid -f sh helper orphan; sh helper grouped; echo > question; until [ -e orphan.answer -o ! -e worker ]; do sleep 0.05; done")
-	j.write("helper", helper)
+	j.writeFile("helper", helper)
 	keyboard := j.start(true)
-	j.await("orphan.ready")
-	j.await("grouped.ready")
+	j.awaitFile("orphan.ready")
+	j.awaitFile("grouped.ready")
 	fmt.Fprint(keyboard, "\x03")
-	j.await("grouped.signalled")
-	j.await("orphan.answer")
-	j.await("orphan.signalled")
-	ended(t, j.Cmd)
+	j.awaitFile("grouped.signalled")
+	j.awaitFile("orphan.answer")
+	j.awaitFile("orphan.signalled")
+	awaitEnd(t, j.Cmd)
 }
 
 func TestMixedModeMovesNoDeadline(t *testing.T) {
@@ -210,11 +226,11 @@ func TestMixedModeMovesNoDeadline(t *testing.T) {
 		t.Run(how, func(t *testing.T) {
 			j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "100ms", "-c", "setsid -f sh worker orphan; exec sh worker command")
 			j.start(false)
-			workers := []int{j.await("orphan.pid"), j.await("command.pid")}
+			workers := []int{j.awaitFile("orphan.pid"), j.awaitFile("command.pid")}
 			if how == "kill9" {
-				j.check(j.Process.Kill())
+				j.must(j.Process.Kill())
 			} else {
-				ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+				mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
 			}
 			awaitGone(t, workers[0])
 			awaitGone(t, workers[1])
@@ -229,10 +245,10 @@ func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
 		t.Run(s.String(), func(t *testing.T) {
 			j := newTestJob(t, url, "--ttl", "4s", "--stop-grace", grace, "-c", "timeout 200 sh worker a; echo done")
 			j.start(false)
-			worker := j.await("a.pid")
-			j.check(j.Process.Signal(s))
-			ok(t, "acquire", t.Name(), "--wait", "1m", "--url", url)
-			if alive(worker) {
+			worker := j.awaitFile("a.pid")
+			j.must(j.Process.Signal(s))
+			mustRun(t, "acquire", t.Name(), "--wait", "1m", "--url", url)
+			if isAlive(worker) {
 				t.Error("the worker runs beside the next holder")
 			}
 		})
@@ -242,17 +258,17 @@ func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
 func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	t.Parallel()
 	j := newTestJob(t, serve(t, "--data", ":memory:"), "--ttl", "3s", "-c", "sh worker a; echo done")
-	said := &testio.Buffer{}
-	j.Stderr = said
+	printed := &testio.Buffer{}
+	j.Stderr = printed
 	j.start(false)
-	worker := j.await("a.pid")
-	j.check(j.Process.Signal(syscall.SIGSTOP))
+	worker := j.awaitFile("a.pid")
+	j.must(j.Process.Signal(syscall.SIGSTOP))
 	awaitGone(t, worker)
-	j.check(j.Process.Signal(syscall.SIGCONT))
-	if status := ended(t, j.Cmd); status.ExitStatus() != cli.ExitLost {
+	j.must(j.Process.Signal(syscall.SIGCONT))
+	if status := awaitEnd(t, j.Cmd); status.ExitStatus() != cli.ExitLost {
 		t.Errorf("run ended with %v, want exit status %d", j.ProcessState, cli.ExitLost)
 	}
-	if got := said.String(); !strings.Contains(got, "stopping the command") || strings.Contains(got, "hold_max") {
+	if got := printed.String(); !strings.Contains(got, "stopping the command") || strings.Contains(got, "hold_max") {
 		t.Errorf("got %q, want a reason other than hold_max", got)
 	}
 }
@@ -262,16 +278,16 @@ func TestWhatASuccessfulCommandLeavesMayFinishUnderItsPermit(t *testing.T) {
 	url := serve(t, "--data", ":memory:")
 	j := newTestJob(t, url, "--stop-grace", "3m", "-c", "echo $$ > shell.pid; echo > left.signalled; sh worker left &")
 	j.start(false)
-	shell := j.await("shell.pid")
+	shell := j.awaitFile("shell.pid")
 	awaitGone(t, shell)
-	if free(t, url, t.Name()) {
+	if isFree(t, url, t.Name()) {
 		t.Error("the permit is free while the worker runs")
 	}
-	j.write("finish", "")
-	if status := ended(t, j.Cmd); status != 0 {
+	j.writeFile("finish", "")
+	if status := awaitEnd(t, j.Cmd); status != 0 {
 		t.Fatalf("run ended with %v, want exit status 0", j.ProcessState)
 	}
-	j.await("left.finished")
+	j.awaitFile("left.finished")
 }
 
 func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
@@ -280,12 +296,12 @@ func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
 	for _, onTerminal := range []bool{false, true} {
 		j := newTestJob(t, url, "-c", "setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done")
 		j.start(onTerminal)
-		if status := ended(t, j.Cmd); status != 0 || !free(t, url, t.Name()) {
+		if status := awaitEnd(t, j.Cmd); status != 0 || !isFree(t, url, t.Name()) {
 			t.Errorf("run ended with %v, want exit status 0 and the semaphore free", j.ProcessState)
 		}
-		j.write("a.signalled", "")
-		j.write("finish", "")
-		j.await("a.finished")
+		j.writeFile("a.signalled", "")
+		j.writeFile("finish", "")
+		j.awaitFile("a.finished")
 	}
 }
 
@@ -298,10 +314,10 @@ func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
 		t.Log(err)
 		testenv.Missing(t, "root with CAP_SYS_ADMIN")
 	}
-	if status := ended(t, j.Cmd); status.ExitStatus() != 128+int(syscall.SIGUSR1) {
+	if status := awaitEnd(t, j.Cmd); status.ExitStatus() != 128+int(syscall.SIGUSR1) {
 		t.Errorf("run ended with %v, want exit status 128+SIGUSR1", j.ProcessState)
 	}
-	j.await("a.finished")
+	j.awaitFile("a.finished")
 }
 
 func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.T) {
@@ -317,15 +333,15 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 	var stderr testio.Buffer
 	j.Stderr = &stderr
 	input, err := j.StdinPipe()
-	j.check(err)
-	pid := started(t, j.Cmd)
-	j.check(j.Process.Signal(syscall.SIGTERM))
+	j.must(err)
+	pid := startAndReadLine(t, j.Cmd)
+	j.must(j.Process.Signal(syscall.SIGTERM))
 	testenv.AwaitText(t, "not permitted to signal process "+pid+" (sh)", stderr.String)
-	if free(t, url, t.Name()) {
+	if isFree(t, url, t.Name()) {
 		t.Error("the permit is free")
 	}
-	j.check(input.Close())
-	if status := ended(t, j.Cmd); status.Signal() != syscall.SIGTERM {
+	j.must(input.Close())
+	if status := awaitEnd(t, j.Cmd); status.Signal() != syscall.SIGTERM {
 		t.Errorf("run ended with %v, want SIGTERM", j.ProcessState)
 	}
 }
@@ -344,18 +360,18 @@ func TestRunStartsWhatAShellStarts(t *testing.T) {
 		{`"$@" -- ./foreign; echo $?`, "permitd: ./foreign: exec format error\n126\n"},
 	} {
 		j := newTestJob(t, url)
-		j.write("plain", "echo plain $1\n")
-		j.write(oddName, "echo odd")
-		j.write("foreign", "\x7fELF\x00\x00")
+		j.writeFile("plain", "echo plain $1\n")
+		j.writeFile(oddName, "echo odd")
+		j.writeFile("foreign", "\x7fELF\x00\x00")
 		j.Path, j.Args = "/bin/sh", append([]string{"sh", "-c", test.script, "sh"}, j.Args...)
-		if out, err := output(t, j.Cmd); err != nil || out != test.want {
+		if out, err := combinedOutput(t, j.Cmd); err != nil || out != test.want {
 			t.Errorf("%s: got %q, %v; want %q", test.script, out, err, test.want)
 		}
 	}
 }
 
-// output is CombinedOutput with a deadline.
-func output(t *testing.T, cmd *exec.Cmd) (string, error) {
+// combinedOutput is CombinedOutput with a deadline.
+func combinedOutput(t *testing.T, cmd *exec.Cmd) (string, error) {
 	defer killIfLate(t, cmd, "end")()
 	cmd.WaitDelay = testenv.Patience // a child may keep the output open
 	out, err := cmd.CombinedOutput()
@@ -365,9 +381,9 @@ func output(t *testing.T, cmd *exec.Cmd) (string, error) {
 func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	cmd := process(t, "run", "gpu=2", "db", "memory=3", "--limit", "4", "--url", url, "-c", "env | grep -E '^PERMITD_(SEM|SLOT)' | LC_ALL=C sort")
+	cmd := newProcess(t, "run", "gpu=2", "db", "memory=3", "--limit", "4", "--url", url, "-c", "env | grep -E '^PERMITD_(SEM|SLOT)' | LC_ALL=C sort")
 	cmd.Env = append(cmd.Env, "PERMITD_SLOT_NAME=outer", "PERMITD_SLOTS_4=outer")
-	out, err := output(t, cmd)
+	out, err := combinedOutput(t, cmd)
 	want := "SEMAPHORE=gpu SEMAPHORE_2=db SEMAPHORE_3=memory SLOT=0 SLOTS=0,1 SLOTS_2=0 SLOTS_3=0,1,2 SLOT_2=0 SLOT_3=0 "
 	if got := strings.NewReplacer("PERMITD_", "", "\n", " ").Replace(out); got != want {
 		t.Errorf("got the variables %.300q, %v; want %q", got, err, want)
@@ -381,8 +397,8 @@ func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
 
 func TestAnUnknownKillModeIsRefused(t *testing.T) {
 	t.Parallel()
-	cmd := process(t, "run", "db", "--url", serve(t, "--data", inMemory), "--kill-mode", "process", "--", "true")
-	if out, _ := output(t, cmd); cmd.ProcessState.ExitCode() != cli.ExitUsage || !strings.Contains(out, "--kill-mode must be all or mixed") {
+	cmd := newProcess(t, "run", "db", "--url", serve(t, "--data", inMemory), "--kill-mode", "process", "--", "true")
+	if out, _ := combinedOutput(t, cmd); cmd.ProcessState.ExitCode() != cli.ExitUsage || !strings.Contains(out, "--kill-mode must be all or mixed") {
 		t.Errorf("got %v and %q, want exit status %d and that --kill-mode must be all or mixed",
 			cmd.ProcessState, out, cli.ExitUsage)
 	}

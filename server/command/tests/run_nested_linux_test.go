@@ -62,11 +62,11 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 			t.Parallel()
 			named := strings.NewReplacer("NAME", fmt.Sprint("s", i)).Replace
 			j := newScript(t, url, named(test.script)+"; printf $?")
-			j.write("show", "echo $PERMITD_FENCE $PERMITD_SLOTS $PERMITD_HOLDER $PERMITD_REPORT ${PERMITD_LEASE_IDS%%,*}")
-			j.write("plain", "echo plain $1")
-			j.write("daemon", "echo >on; while [ -e on ]; do sleep 0.05; done")
-			j.write("foreign", "\x7fELF\x00\x00")
-			got, err := output(t, j.Cmd)
+			j.writeFile("show", "echo $PERMITD_FENCE $PERMITD_SLOTS $PERMITD_HOLDER $PERMITD_REPORT ${PERMITD_LEASE_IDS%%,*}")
+			j.writeFile("plain", "echo plain $1")
+			j.writeFile("daemon", "echo >on; while [ -e on ]; do sleep 0.05; done")
+			j.writeFile("foreign", "\x7fELF\x00\x00")
+			got, err := combinedOutput(t, j.Cmd)
 			if want := named(test.want); err != nil || (got != want && !strings.HasSuffix(got, " "+want)) {
 				t.Errorf("got %q and %v, want the output and exit code %q", got, err, want)
 			}
@@ -77,8 +77,8 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 func TestACopiedEnvironmentHasNoSecretAndSharesNoPermit(t *testing.T) {
 	t.Parallel()
 	url := strings.Replace(serve(t, "--data", inMemory), "//", "//anna:hunter2@", 1)
-	outer := process(t, "run", "db=2", "--limit", "2", "--url", url, "-c", `echo "$_PERMITD_RUNS"; exec sleep 1000`)
-	variable := started(t, outer)
+	outer := newProcess(t, "run", "db=2", "--limit", "2", "--url", url, "-c", `echo "$_PERMITD_RUNS"; exec sleep 1000`)
+	variable := startAndReadLine(t, outer)
 	var runs []struct{ ID string }
 	if err := json.Unmarshal([]byte(variable), &runs); err != nil || len(runs) != 1 {
 		t.Fatalf("got %s (%v), want one run", variable, err)
@@ -88,14 +88,14 @@ func TestACopiedEnvironmentHasNoSecretAndSharesNoPermit(t *testing.T) {
 	}
 	j := newScript(t, url, "$run db --reentrant --wait 0 -q -- true; echo $?")
 	j.Env = append(j.Env, "_PERMITD_RUNS="+variable)
-	got, _ := output(t, j.Cmd)
+	got, _ := combinedOutput(t, j.Cmd)
 	expectEqual(t, "the exit code", got, "75\n")
 }
 
 func TestAJobWithTooManySlotsForTheVariableStillStarts(t *testing.T) {
 	t.Parallel()
 	j := newScript(t, serve(t, "--data", inMemory), `$run outer -- $P run --limit 10000 a=10000 b=10000 c=10000 -- $run --reentrant outer -c 'echo $PERMITD_SLOTS'`)
-	got, _ := output(t, j.Cmd)
+	got, _ := combinedOutput(t, j.Cmd)
 	expectEqual(t, "the slots of the outer run", got, "0\n")
 }
 
@@ -110,13 +110,13 @@ func TestANestedRunThatWaitsNamesTheFlag(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			j := newScript(t, url, test.script+" 2>said")
-			j.write("inner", `echo $$ >inner.pid; exec $run "$@" -- true`)
+			j.writeFile("inner", `echo $$ >inner.pid; exec $run "$@" -- true`)
 			j.start(false)
-			inner := j.await("inner.pid")
+			inner := j.awaitFile("inner.pid")
 			defer func() { _ = syscall.Kill(inner, syscall.SIGKILL) }() // A kept daemon would outlive the test.
-			j.await("said")
-			said := readFile(t, filepath.Join(j.Dir, "said"))
-			expectContains(t, "the inner run", said, "run around this one holds permits", test.cause)
+			j.awaitFile("said")
+			printed := readFile(t, filepath.Join(j.Dir, "said"))
+			expectContains(t, "the inner run", printed, "run around this one holds permits", test.cause)
 		})
 	}
 }
@@ -139,29 +139,29 @@ func TestARunWaitsForTheSharersThatItsCommandLeaves(t *testing.T) {
 				prefix := map[bool]string{false: "timeout 200", true: "nohup"}[onTerminal]
 				j := newScript(t, url, fmt.Sprintf("TMPDIR=. exec $P run %s --limit 1 --keep-daemons "+
 					"--ttl 10m --stop-grace 3m -- sh launcher '%s' 2>said", t.Name(), prefix))
-				j.write("launcher", launcher)
+				j.writeFile("launcher", launcher)
 				j.start(onTerminal)
-				build := j.await("build.pid")
+				build := j.awaitFile("build.pid")
 				testenv.AwaitText(t, fmt.Sprintf("waiting for sh (%d), which shares its permits", build), func() string {
 					return readFile(t, filepath.Join(j.Dir, "said"))
 				})
 				switch how {
 				case "finish":
-					j.write("build.signalled", "by the test")
+					j.writeFile("build.signalled", "by the test")
 				case "term":
-					j.check(j.Process.Signal(syscall.SIGTERM))
+					j.must(j.Process.Signal(syscall.SIGTERM))
 				case "kill9":
-					j.check(j.Process.Kill())
+					j.must(j.Process.Kill())
 				default:
-					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
 				}
-				j.await("build.signalled")
-				if free(t, url, t.Name()) {
+				j.awaitFile("build.signalled")
+				if isFree(t, url, t.Name()) {
 					t.Error("the permit is free while the build runs")
 				}
-				j.write("finish", "")
-				j.await("build.finished")
-				ended(t, j.Cmd)
+				j.writeFile("finish", "")
+				j.awaitFile("build.finished")
+				awaitEnd(t, j.Cmd)
 				expectEqual(t, "the end of run", j.ProcessState.String(), want)
 				if left, _ := filepath.Glob(j.Dir + "/permitd-*"); len(left) > 0 {
 					t.Errorf("got the temporary files %q, want none", left)
@@ -177,9 +177,9 @@ func TestTheRosterDropsSharersThatHaveEnded(t *testing.T) {
 	j := newScript(t, serve(t, "--data", inMemory), `TMPDIR=. $run db -c '
 		$run db --reentrant -c "echo \$\$ >first"
 		$run db --reentrant -c "echo \$\$ >second; cat permitd-roster-*"'`)
-	roster, _ := output(t, j.Cmd)
+	roster, _ := combinedOutput(t, j.Cmd)
 	for sharer, want := range map[string]bool{"first": false, "second": true} {
-		pid := j.await(sharer)
+		pid := j.awaitFile(sharer)
 		if got := strings.Contains(roster, fmt.Sprintf(`"%d":`, pid)); got != want {
 			t.Errorf("the roster %q lists the %s sharer, %d: got %v, want %v", roster, sharer, pid, got, want)
 		}
@@ -198,9 +198,9 @@ func TestAReentrantRunThatComesTooLateTakesItsOwnPermit(t *testing.T) {
 				echo $PERMITD_FENCE >outer; cp kept $TMPDIR/permitd-roster-*; echo >go; sh late & cat done'`,
 	} {
 		j := newScript(t, url, "mkfifo done; export TMPDIR=$PWD; "+strings.ReplaceAll(script, "NAME", name))
-		j.write("late", `until [ -e go -o ! -e worker ]; do sleep 0.05; done
+		j.writeFile("late", `until [ -e go -o ! -e worker ]; do sleep 0.05; done
 			$run `+name+` --reentrant -c '[ $PERMITD_FENCE -gt $(cat outer) ] && echo own || echo shared' >done`)
-		got, _ := output(t, j.Cmd)
+		got, _ := combinedOutput(t, j.Cmd)
 		expectEqual(t, "the permit after the outer run has "+name, got, "own\n")
 	}
 }
@@ -221,33 +221,33 @@ func TestAKeptDaemonIsNeitherSignalledNorAwaitedButAllOthersAre(t *testing.T) {
 				j := newTestJob(t, url, "--keep-daemons", "--ttl", "10m", "--stop-grace", "3m", "-c",
 					"trap '' HUP; echo $PPID > supervisor.pid; echo $$ > shell.pid; "+
 						"setsid -f sh daemon; timeout 200 sh worker grouped; exit 3")
-				j.write("daemon", sharedDaemon)
+				j.writeFile("daemon", sharedDaemon)
 				j.start(onTerminal)
-				j.await("daemon.pid")
-				worker := j.await("grouped.pid")
+				j.awaitFile("daemon.pid")
+				worker := j.awaitFile("grouped.pid")
 				switch how {
 				case "crash":
-					j.check(syscall.Kill(j.await("shell.pid"), syscall.SIGKILL))
+					j.must(syscall.Kill(j.awaitFile("shell.pid"), syscall.SIGKILL))
 				case "term":
-					j.check(j.Process.Signal(syscall.SIGTERM))
+					j.must(j.Process.Signal(syscall.SIGTERM))
 				case "kill9":
-					j.check(j.Process.Kill())
+					j.must(j.Process.Kill())
 				default:
-					ok(t, how, t.Name(), strings.Fields(ok(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
 				}
-				j.await("grouped.signalled")
-				if free(t, url, t.Name()) {
+				j.awaitFile("grouped.signalled")
+				if isFree(t, url, t.Name()) {
 					t.Error("the permit is free while the worker runs")
 				}
-				j.write("finish", "")
-				ended(t, j.Cmd)
-				if how != "kill9" && (alive(worker) || !free(t, url, t.Name())) {
-					t.Error("run has ended, but the worker or the lease has not")
+				j.writeFile("finish", "")
+				awaitEnd(t, j.Cmd)
+				if how != "kill9" { // A killed run cannot wait for its job.
+					j.expectNothingLeft(url, worker)
 				}
-				j.await("grouped.finished")
-				awaitGone(t, j.await("supervisor.pid"))
-				j.write("question", "")
-				j.await("daemon.answer")
+				j.awaitFile("grouped.finished")
+				awaitGone(t, j.awaitFile("supervisor.pid"))
+				j.writeFile("question", "")
+				j.awaitFile("daemon.answer")
 				if _, err := os.Stat(filepath.Join(j.Dir, "daemon.signalled")); err == nil {
 					t.Error("the daemon got a signal")
 				}
@@ -265,14 +265,14 @@ func TestACommandThatStartsASessionIsNoDaemon(t *testing.T) {
 			j := newTestJob(t, url, "--keep-daemons", "--ttl", "10m", "--stop-grace", "3m", "--",
 				"setsid", "sh", "-c", "sh worker child & exec sh worker command")
 			j.start(true)
-			j.await("child.pid")
-			j.await("command.pid")
-			j.check(j.Process.Signal(s))
-			j.await("child.signalled")
-			j.await("command.signalled")
-			j.write("finish", "")
-			j.await("child.finished")
-			j.await("command.finished")
+			j.awaitFile("child.pid")
+			j.awaitFile("command.pid")
+			j.must(j.Process.Signal(s))
+			j.awaitFile("child.signalled")
+			j.awaitFile("command.signalled")
+			j.writeFile("finish", "")
+			j.awaitFile("child.finished")
+			j.awaitFile("command.finished")
 		})
 	}
 }
@@ -282,7 +282,7 @@ func TestACommandThatStartsASessionSharesPermits(t *testing.T) {
 	j := newScript(t, serve(t, "--data", inMemory),
 		`$run db=2 --keep-daemons -- setsid sh -c '$run db --reentrant --wait 0 -q -- true; exit $?'; echo $? >code`)
 	j.start(true)
-	if code := j.await("code"); code != 0 {
+	if code := j.awaitFile("code"); code != 0 {
 		t.Errorf("got the exit code %d, want 0", code)
 	}
 }

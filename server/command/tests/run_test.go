@@ -23,8 +23,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// ended tells how a process ended.
-func ended(t *testing.T, cmd *exec.Cmd) syscall.WaitStatus {
+// awaitEnd waits for a process to end, and returns its status.
+func awaitEnd(t *testing.T, cmd *exec.Cmd) syscall.WaitStatus {
 	t.Helper()
 	defer killIfLate(t, cmd, "end")()
 	if err := cmd.Wait(); err != nil && cmd.ProcessState == nil {
@@ -39,19 +39,19 @@ func terminate(t *testing.T, cmd *exec.Cmd) {
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	if ended(t, cmd) != 0 {
+	if awaitEnd(t, cmd) != 0 {
 		t.Fatalf("after SIGTERM: got %v, want exit status 0", cmd.ProcessState)
 	}
 }
 
-// started starts permitd run and waits until its command has written a line, which is returned.
-func started(t *testing.T, cmd *exec.Cmd) string {
+// startAndReadLine starts a process, and returns the first line of its output.
+func startAndReadLine(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
 	out, err := cmd.StdoutPipe()
-	if err == nil {
-		err = cmd.Start()
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	defer killIfLate(t, cmd, "write a line")()
@@ -62,8 +62,9 @@ func started(t *testing.T, cmd *exec.Cmd) string {
 	return strings.TrimSpace(line)
 }
 
-func free(t *testing.T, url, name string) bool {
-	return strings.Contains(ok(t, "ls", name, "--url", url), name+"\t1\t0\t1\t")
+// isFree reports whether a semaphore has the limit 1, and that permit is free.
+func isFree(t *testing.T, url, name string) bool {
+	return strings.Contains(mustRun(t, "ls", name, "--url", url), name+"\t1\t0\t1\t")
 }
 
 func awaitFree(t *testing.T, url, name string) {
@@ -74,7 +75,7 @@ func awaitFree(t *testing.T, url, name string) {
 func TestRunHoldsAPermitWhileTheCommandRuns(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	cmd := process(t, "run", "gpu=2", "--limit", "4", "--holder", "anna", "--url", url, "-c",
+	cmd := newProcess(t, "run", "gpu=2", "--limit", "4", "--holder", "anna", "--url", url, "-c",
 		`echo $PERMITD_SEMAPHORE $PERMITD_SLOTS $PERMITD_SLOT $PERMITD_HOLDER; read line; cat; echo "$line"; exit 7`)
 	cmd.Stdin = strings.NewReader("first\nsecond\n")
 	defer killIfLate(t, cmd, "end")()
@@ -85,23 +86,23 @@ func TestRunHoldsAPermitWhileTheCommandRuns(t *testing.T) {
 	if code := cmd.ProcessState.ExitCode(); code != 7 {
 		t.Errorf("got exit code %d, want the command's 7", code)
 	}
-	expectEqual(t, "ls after the run", ok(t, "ls", "--url", url), "gpu\t4\t0\t4\t0\t0s\tok\n")
+	expectEqual(t, "ls after the run", mustRun(t, "ls", "--url", url), "gpu\t4\t0\t4\t0\t0s\tok\n")
 }
 
 func TestWhyFindsTheDeadlockOfNestedRuns(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	run := "BE_PERMITD=1 '" + process(t).Path + "' run --limit 1 --url " + url
-	outer := process(t, "run", "gpu", "--limit", "1", "--holder", "anna", "--url", url, "-c", run+" db -- env "+run+" gpu -- true")
+	run := "BE_PERMITD=1 '" + newProcess(t).Path + "' run --limit 1 --url " + url
+	outer := newProcess(t, "run", "gpu", "--limit", "1", "--holder", "anna", "--url", url, "-c", run+" db -- env "+run+" gpu -- true")
 	if err := outer.Start(); err != nil {
 		t.Fatal(err)
 	}
-	said := awaitOutput(t, "has waited", "why", "anna", "--url", url)
-	if !strings.Contains(said, "anna waits for permits that it holds itself") {
-		t.Fatalf("why anna: got %q, want that anna waits for permits that it holds itself", said)
+	printed := awaitOutput(t, "has waited", "why", "anna", "--url", url)
+	if !strings.Contains(printed, "anna waits for permits that it holds itself") {
+		t.Fatalf("why anna: got %q, want that anna waits for permits that it holds itself", printed)
 	}
-	ok(t, append(offered(said)[0], "--url", url)...)
-	ended(t, outer)
+	mustRun(t, append(suggestedCommands(printed)[0], "--url", url)...)
+	awaitEnd(t, outer)
 	if outer.ProcessState.ExitCode() != cli.ExitLost {
 		t.Errorf("the outer run ended with %v, want exit status %d", outer.ProcessState, cli.ExitLost)
 	}
@@ -111,28 +112,28 @@ func TestWhyTakesTwoRunsOfOneCommandForAQueue(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for range 2 {
-		if err := process(t, "run", "backup", "--limit", "1", "--url", url, "--", "sleep", "100").Start(); err != nil {
+		if err := newProcess(t, "run", "backup", "--limit", "1", "--url", url, "--", "sleep", "100").Start(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	said := awaitOutput(t, "has waited", "why", "backup", "--url", url)
-	if strings.Contains(said, "deadlock") || !strings.Contains(said, "To stop that holder") {
-		t.Errorf("why backup: got %q, want advice on how to stop the holder, and no deadlock", said)
+	printed := awaitOutput(t, "has waited", "why", "backup", "--url", url)
+	if strings.Contains(printed, "deadlock") || !strings.Contains(printed, "To stop that holder") {
+		t.Errorf("why backup: got %q, want advice on how to stop the holder, and no deadlock", printed)
 	}
 }
 
 func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	ok(t, "acquire", "one", "--limit", "1", "--ttl", "1h", "--url", url)
+	mustRun(t, "acquire", "one", "--limit", "1", "--ttl", "1h", "--url", url)
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, test := range []struct {
-		args string
-		code int
-		says string
+		args     string
+		code     int
+		wantText string
 	}{
 		{"run one --wait 0 -- true", 75, "1 of 1 permits of one are in use"},
 		{"run one --wait 100ms -E 3 -- true", 3, "1 of 1 permits of one are in use"},
@@ -152,10 +153,10 @@ func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
 			args = append(args[:2:2], append([]string{"--url", url}, args[2:]...)...)
 		}
 		r := permitd(t, "", args...)
-		said := strings.TrimPrefix(r.stderr, "permitd: waiting for two\n") // on a slow machine
-		if r.code != test.code || !strings.Contains(said, test.says) || test.says == "" && said != "" {
-			t.Errorf("%s: got %+v, want exit code %d and %q on stderr (nothing if that is empty)",
-				test.args, r, test.code, test.says)
+		r.stderr = strings.TrimPrefix(r.stderr, "permitd: waiting for two\n") // A slow machine prints this first.
+		r.expectStderr(t, test.args, test.code, test.wantText)
+		if test.wantText == "" {
+			r.expectSilence(t, test.args)
 		}
 	}
 }
@@ -170,12 +171,12 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 				testenv.Missing(t, "an sh that SIGQUIT ends, unlike BusyBox's")
 			}
 			// If SIGINT arrives while sh starts a command, sh waits for that command, which has missed the signal. So the commands are short.
-			cmd := process(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; while :; do sleep 0.01; done")
-			started(t, cmd)
+			cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; while :; do sleep 0.01; done")
+			startAndReadLine(t, cmd)
 			if err := cmd.Process.Signal(s); err != nil {
 				t.Fatal(err)
 			}
-			status := ended(t, cmd)
+			status := awaitEnd(t, cmd)
 			if s == syscall.SIGQUIT && runtime.GOOS != "linux" {
 				// Only on Linux can job.Raise end a Go program by this signal.
 				if want := 128 + int(s); status.ExitStatus() != want {
@@ -184,17 +185,17 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 			} else if !status.Signaled() || status.Signal() != s {
 				t.Errorf("got the wait status %#x, want an end by %v", status, s)
 			}
-			if !free(t, url, "job") {
+			if !isFree(t, url, "job") {
 				t.Errorf("the permit is not free after %v", s)
 			}
 		})
 	}
-	cmd := process(t, "run", "job", "--url", url, "-c", `trap 'echo got it; exit 5' USR1; echo on; while :; do sleep 0.01; done`)
-	started(t, cmd)
+	cmd := newProcess(t, "run", "job", "--url", url, "-c", `trap 'echo got it; exit 5' USR1; echo on; while :; do sleep 0.01; done`)
+	startAndReadLine(t, cmd)
 	if err := cmd.Process.Signal(syscall.SIGUSR1); err != nil {
 		t.Fatal(err)
 	}
-	if status := ended(t, cmd); status.ExitStatus() != 5 {
+	if status := awaitEnd(t, cmd); status.ExitStatus() != 5 {
 		t.Errorf("run ended with %v, want exit status 5", cmd.ProcessState)
 	}
 }
@@ -202,8 +203,8 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 func TestASignalWhileWaitingLeavesTheLineAtOnce(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	ok(t, "acquire", "job", "--limit", "1", "--ttl", "1h", "--url", url)
-	cmd := process(t, "run", "job", "--url", url, "--", "true")
+	mustRun(t, "acquire", "job", "--limit", "1", "--ttl", "1h", "--url", url)
+	cmd := newProcess(t, "run", "job", "--url", url, "--", "true")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -211,16 +212,16 @@ func TestASignalWhileWaitingLeavesTheLineAtOnce(t *testing.T) {
 	if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	if status := ended(t, cmd); status.Signal() != syscall.SIGINT {
+	if status := awaitEnd(t, cmd); status.Signal() != syscall.SIGINT {
 		t.Errorf("run ended with %v, want SIGINT", cmd.ProcessState)
 	}
-	if line := ok(t, "line", "job", "--url", url); strings.Contains(line, "waits") {
+	if line := mustRun(t, "line", "job", "--url", url); strings.Contains(line, "waits") {
 		t.Errorf("got the queue %q, want no request that waits", line)
 	}
 }
 
-// alive reports whether a process exists and is no zombie. Where nothing tells zombies apart, one counts as alive until it is reaped.
-func alive(pid int) bool {
+// isAlive reports whether a process exists and is no zombie. Where nothing tells zombies apart, one counts as alive until it is reaped.
+func isAlive(pid int) bool {
 	return !strings.Contains(procStatus(pid), ") Z ") && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
 }
 
@@ -232,24 +233,24 @@ func procStatus(pid int) string {
 
 func awaitGone(t *testing.T, pid int) {
 	t.Helper()
-	testenv.Await(t, fmt.Sprint("process ", pid, " is gone"), func() (string, bool) { return procStatus(pid), !alive(pid) })
+	testenv.Await(t, fmt.Sprint("process ", pid, " is gone"), func() (string, bool) { return procStatus(pid), !isAlive(pid) })
 }
 
 func TestAKilledWrapperLeavesNoChildAndItsPermitIsFreeWithinTheTTL(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	cmd := process(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", "echo $$; exec sleep 1000")
-	child, err := strconv.Atoi(started(t, cmd))
+	cmd := newProcess(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", "echo $$; exec sleep 1000")
+	child, err := strconv.Atoi(startAndReadLine(t, cmd))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !alive(child) {
+	if !isAlive(child) {
 		t.Fatal("the command does not run")
 	}
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	ended(t, cmd)
+	awaitEnd(t, cmd)
 	awaitGone(t, child)
 	awaitFree(t, url, "job")
 }
@@ -257,16 +258,16 @@ func TestAKilledWrapperLeavesNoChildAndItsPermitIsFreeWithinTheTTL(t *testing.T)
 func TestWhatTheCommandLeavesBehindIsKilled(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	cmd := process(t, "run", "job", "--limit", "1", "--url", url, "-c", "sleep 1000 >/dev/null & echo $!")
-	var said strings.Builder
-	cmd.Stderr = &said
-	left, err := strconv.Atoi(started(t, cmd))
+	cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url, "-c", "sleep 1000 >/dev/null & echo $!")
+	var printed strings.Builder
+	cmd.Stderr = &printed
+	left, err := strconv.Atoi(startAndReadLine(t, cmd))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if status := ended(t, cmd); status != 0 || !strings.Contains(said.String(), "("+strconv.Itoa(left)+"), still running 2s after") {
+	if status := awaitEnd(t, cmd); status != 0 || !strings.Contains(printed.String(), "("+strconv.Itoa(left)+"), still running 2s after") {
 		t.Errorf("run ended with %v and %q, want exit status 0 and that process %d is still running after 2s",
-			cmd.ProcessState, said.String(), left)
+			cmd.ProcessState, printed.String(), left)
 	}
 	awaitGone(t, left)
 }
@@ -282,19 +283,19 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 		{"kill", "trap '' TERM; echo on; while :; do sleep 0.01; done", 79},
 		{"ignore", "echo on; until [ -e $FILE ]; do sleep 0.01; done; exit 3", 3},
 	} {
-		cmd := process(t, "run", "job", "--limit", "1", "--url", url, "--on-lost", test.onLost, "-c", test.command)
+		cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url, "--on-lost", test.onLost, "-c", test.command)
 		file := filepath.Join(t.TempDir(), "go")
 		cmd.Env = append(cmd.Env, "FILE="+file)
 		var stderr testio.Buffer
 		cmd.Stderr = &stderr
-		started(t, cmd)
-		id := strings.Fields(ok(t, "ps", "job", "--url", url))[1]
-		ok(t, "break", "job", id, "--yes", "--reason", "maintenance", "--url", url)
+		startAndReadLine(t, cmd)
+		id := strings.Fields(mustRun(t, "ps", "job", "--url", url))[1]
+		mustRun(t, "break", "job", id, "--yes", "--reason", "maintenance", "--url", url)
 		testenv.AwaitText(t, "broken: maintenance", stderr.String)
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if status := ended(t, cmd); status.ExitStatus() != test.code {
+		if status := awaitEnd(t, cmd); status.ExitStatus() != test.code {
 			t.Errorf("%s: run ended with %v, want exit status %d: %s",
 				test.onLost, cmd.ProcessState, test.code, &stderr)
 		}
@@ -306,13 +307,13 @@ func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
 	t.Parallel()
 	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", t.TempDir())
 	work := filepath.Join(t.TempDir(), "work")
-	first := process(t, "run", "job", "--limit", "1", "--ttl", "4s", "--url", url,
+	first := newProcess(t, "run", "job", "--limit", "1", "--ttl", "4s", "--url", url,
 		"-c", "trap '' TERM; echo on; while :; do echo first >>"+work+"; sleep 0.01; done")
-	started(t, first)
+	startAndReadLine(t, first)
 	if err := server.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	if status := ended(t, first); status.ExitStatus() != cli.ExitLost {
+	if status := awaitEnd(t, first); status.ExitStatus() != cli.ExitLost {
 		t.Errorf("the first run ended with %v, want exit status %d", first.ProcessState, cli.ExitLost)
 	}
 	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
@@ -330,14 +331,14 @@ func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
 func TestRunSaysWhyItStopsTheCommand(t *testing.T) {
 	t.Parallel()
 	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", t.TempDir())
-	cmd := process(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", "echo on; exec sleep 1000")
+	cmd := newProcess(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", "echo on; exec sleep 1000")
 	var stderr testio.Buffer
 	cmd.Stderr = &stderr
-	started(t, cmd)
+	startAndReadLine(t, cmd)
 	if err := server.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	ended(t, cmd)
+	awaitEnd(t, cmd)
 	expectContains(t, "run", stderr.String(),
 		"the lease was not renewed for ", "s (connection refused); stopping the command")
 }
@@ -351,22 +352,22 @@ func TestRunSurvivesARestartOfTheServer(t *testing.T) {
 		var server *exec.Cmd
 		server, url = startServer(t, "--listen", listen, "--data", dir)
 		if cmd == nil {
-			cmd = process(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; until [ -e "+file+" ]; do sleep 0.01; done")
-			started(t, cmd)
+			cmd = newProcess(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; until [ -e "+file+" ]; do sleep 0.01; done")
+			startAndReadLine(t, cmd)
 			if err := server.Process.Kill(); err != nil { // without a goodbye
 				t.Fatal(err)
 			}
-			ended(t, server)
+			awaitEnd(t, server)
 		}
 	}
 	awaitResult(t, "the lease is attached", func(r result) bool { return strings.Contains(r.out, "job") }, "ps", "job", "--url", url)
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if status := ended(t, cmd); status != 0 {
+	if status := awaitEnd(t, cmd); status != 0 {
 		t.Errorf("run ended with %v, want exit status 0", cmd.ProcessState)
 	}
-	if !free(t, url, "job") {
+	if !isFree(t, url, "job") {
 		t.Error("the permit was not given back")
 	}
 }
@@ -375,7 +376,7 @@ func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 	t.Parallel()
 	dir, listen := t.TempDir(), testenv.Address(t)
 	server, url := startServer(t, "--listen", listen, "--data", dir)
-	held := strings.TrimSpace(ok(t, "acquire", "job", "--limit", "1", "--ttl", "1h", "--url", url))
+	held := strings.TrimSpace(mustRun(t, "acquire", "job", "--limit", "1", "--ttl", "1h", "--url", url))
 	waits := make(chan result)
 	go func() { waits <- permitd(t, "", "acquire", "job", "--wait", "10m", "--url", url) }()
 	for _, end := range []os.Signal{syscall.SIGTERM, syscall.SIGKILL} {
@@ -383,14 +384,14 @@ func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 		if err := server.Process.Signal(end); err != nil {
 			t.Fatal(err)
 		}
-		ended(t, server)
+		awaitEnd(t, server)
 		server, _ = startServer(t, "--listen", listen, "--data", dir)
 	}
-	ok(t, "release", held, "--url", url)
+	mustRun(t, "release", held, "--url", url)
 	if r := <-waits; r.code != 0 || r.stderr != "" {
 		t.Errorf("the waiter: got %+v, want exit code 0 and nothing on stderr", r)
 	}
-	if leases := ok(t, "ps", "job", "--url", url); strings.Count(leases, "\n") != 1 {
+	if leases := mustRun(t, "ps", "job", "--url", url); strings.Count(leases, "\n") != 1 {
 		t.Errorf("got the leases %q, want one", leases)
 	}
 }
@@ -431,10 +432,12 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if status := ended(t, shell); status.Signal() != syscall.SIGINT || strings.Contains(seen.String(), "went on") || strings.Contains(seen.String(), "round 2") {
-		t.Errorf("the shell ended with %v after %q, want SIGINT before it goes on", shell.ProcessState, seen.String())
+	status := awaitEnd(t, shell)
+	if status.Signal() != syscall.SIGINT {
+		t.Errorf("the shell ended with %v after %q, want SIGINT", shell.ProcessState, seen.String())
 	}
-	if !free(t, url, "job") {
+	expectAbsent(t, "the terminal", seen.String(), "went on", "round 2")
+	if !isFree(t, url, "job") {
 		t.Error("the permit is not free")
 	}
 }
@@ -442,8 +445,8 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	secret := strings.TrimSpace(ok(t, "acquire", "gpu=2", "--limit", "2", "--ttl", "1h", "--url", url))
-	cmd := process(t, "run", "gpu=2", "--url", url, "--", "echo", "done")
+	secret := strings.TrimSpace(mustRun(t, "acquire", "gpu=2", "--limit", "2", "--ttl", "1h", "--url", url))
+	cmd := newProcess(t, "run", "gpu=2", "--url", url, "--", "echo", "done")
 	terminal, err := pty.Start(cmd)
 	if err != nil {
 		t.Fatal(err)
@@ -459,7 +462,7 @@ func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 		}
 		seen.Write(buf[:n])
 		if strings.Contains(seen.String(), "waiting for 2 of gpu · 1st in the queue · 0:0") && secret != "" {
-			ok(t, "release", secret, "--url", url)
+			mustRun(t, "release", secret, "--url", url)
 			secret = ""
 		}
 	}
@@ -473,7 +476,7 @@ func TestRunDoesNotBlameHoldMaxForAnOutage(t *testing.T) {
 	t.Parallel()
 	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", inMemory)
 	script := fmt.Sprintf("trap 'kill -CONT %d; exit' TERM; kill -STOP %[1]d; sleep 1000 & wait", server.Process.Pid)
-	cmd := process(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", script)
+	cmd := newProcess(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", script)
 	defer killIfLate(t, cmd, "end")()
 	out, _ := cmd.CombinedOutput()
 	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
@@ -488,8 +491,8 @@ func TestRunSaysThatALeaseHasReachedHoldMax(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "job", "1", "--hold-max", "1ms", "--ttl", "6s", "--url", url)
-	cmd := process(t, "run", "job", "--url", url, "--", "sleep", "1000")
+	mustRun(t, "create", "job", "1", "--hold-max", "1ms", "--ttl", "6s", "--url", url)
+	cmd := newProcess(t, "run", "job", "--url", url, "--", "sleep", "1000")
 	defer killIfLate(t, cmd, "end")()
 	out, _ := cmd.CombinedOutput()
 	expectContains(t, "run", string(out), "stopping the command; it reached hold_max")

@@ -23,7 +23,7 @@ func newRustProject(t *testing.T) rustProject {
 	if _, err := p.shell(probe); err != nil {
 		testenv.Missing(t, "Rust for wasm32-unknown-unknown")
 	}
-	ok(t, "policy", "new", p.dir, "--lang", "rust")
+	mustRun(t, "policy", "new", p.dir, "--lang", "rust")
 	return p
 }
 
@@ -56,12 +56,12 @@ func (p rustProject) write(name, text string) {
 }
 
 // expectCases runs cases.yaml against policy.wasm. Virtual time stands still while the policy computes, so it cannot time out.
-func (p rustProject) expectCases(code int, said string) {
+func (p rustProject) expectCases(code int, printed string) {
 	p.t.Helper()
 	testenv.VirtualTime(p.t, func(t *testing.T) {
 		r := permitd(t, "", "policy", "test", filepath.Join(p.dir, "policy.wasm"), filepath.Join(p.dir, "cases.yaml"))
-		if r.code != code || !strings.Contains(r.out+r.stderr, said) {
-			t.Errorf("%+v; want %d and %q", r, code, said)
+		if r.code != code || !strings.Contains(r.out+r.stderr, printed) {
+			t.Errorf("%+v; want %d and %q", r, code, printed)
 		}
 	})
 }

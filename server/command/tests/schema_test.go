@@ -32,8 +32,8 @@ func compileImportSchema(t *testing.T) *jsonschema.Schema {
 	return compiler.MustCompile("import.json")
 }
 
-// validate reads a file as an editor does, where the looks of a value decide its type.
-func validate(t *testing.T, schema *jsonschema.Schema, file string) error {
+// validateWithSchema reads a file as an editor does, where the looks of a value decide its type.
+func validateWithSchema(t *testing.T, schema *jsonschema.Schema, file string) error {
 	t.Helper()
 	var value any
 	if err := yaml.Unmarshal([]byte(strings.ReplaceAll(file, "{010:", "{'010':")), &value); err != nil { // keys are text in JSON
@@ -67,9 +67,9 @@ func TestTheSchemaAndImportAgree(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	schema, url := compileImportSchema(t), serve(t, "--data", inMemory)
-	ok(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
+	mustRun(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
 	expectRun(t, 0, "", everyField, "import", "-", "--url", url)
-	valid := map[string]bool{"": true, "semaphores:": true, everyField: true, ok(t, "export", "--url", url): true, "semaphore: {}": false, "policies: {p: {}}": false}
+	valid := map[string]bool{"": true, "semaphores:": true, everyField: true, mustRun(t, "export", "--url", url): true, "semaphore: {}": false, "policies: {p: {}}": false}
 	maps.Copy(valid, map[string]bool{
 		"x-usual: {limit: 1}": true, "policies: {gold: {file: ../../../policies/guests/c/gold.wasm}}": true, "policies: {p: {file: p.yaml}}": false,
 	})
@@ -99,7 +99,7 @@ func TestTheSchemaAndImportAgree(t *testing.T) {
 		}
 	}
 	for file, want := range valid {
-		r, err := permitd(t, file, "import", "-", "--dry-run", "--lower", "--url", url), validate(t, schema, file)
+		r, err := permitd(t, file, "import", "-", "--dry-run", "--lower", "--url", url), validateWithSchema(t, schema, file)
 		if (r.code == 0) != want || (err == nil) != want {
 			t.Errorf("%.200s: want valid: %t, got from\nimport: %s\nschema: %v", file, want, r.stderr, err)
 		}

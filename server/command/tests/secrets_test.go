@@ -12,9 +12,11 @@ import (
 func TestNoPartOfAPasswordIsShown(t *testing.T) {
 	check := func(r result) {
 		t.Helper()
-		if r.code == 0 || r.stderr == "" || strings.Contains(r.out+r.stderr, "s3c") || strings.Contains(r.stderr, "4711") {
-			t.Errorf("got %+v, want a failure whose message shows neither s3c nor 4711", r)
+		if r.code == 0 || r.stderr == "" {
+			t.Errorf("got %+v, want a failure with a message", r)
 		}
+		expectAbsent(t, "the output", r.out+r.stderr, "s3c")
+		expectAbsent(t, "stderr", r.stderr, "4711")
 	}
 	for _, args := range [][]string{
 		{"serve", "redis://:s3c@127.0.0.1:0"},
@@ -37,7 +39,7 @@ func TestNoPartOfAPasswordIsShown(t *testing.T) {
 func TestAServerWarnsOfSkipVerifyWithoutThePassword(t *testing.T) {
 	t.Parallel()
 	var log testio.Buffer
-	server := process(t, "serve", "--listen", "127.0.0.1:0", "--redis", "rediss://:s3c@127.0.0.1:0?skip_verify=true")
+	server := newProcess(t, "serve", "--listen", "127.0.0.1:0", "--redis", "rediss://:s3c@127.0.0.1:0?skip_verify=true")
 	server.Stderr = &log
 	if err := server.Start(); err != nil {
 		t.Fatal(err)

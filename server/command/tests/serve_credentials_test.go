@@ -23,9 +23,9 @@ func TestTheLogSaysThatThePasswordOfRedisHasChanged(t *testing.T) {
 	t.Parallel()
 	node := redistest.Start(t, "--requirepass", "first-secret")
 	log := &testio.Buffer{}
-	server := process(t, "serve", "--listen", "127.0.0.1:0", "--redis", "redis://:first-secret@"+node.Addr)
+	server := newProcess(t, "serve", "--listen", "127.0.0.1:0", "--redis", "redis://:first-secret@"+node.Addr)
 	server.Stderr = log
-	started(t, server)
+	startAndReadLine(t, server)
 	testenv.AwaitText(t, "msg=ready", log.String)
 	node.Kill()
 	node.Restart("--requirepass", "second-secret")
@@ -46,11 +46,11 @@ func TestCertificatesThatExpireSoonAreInTheLogAndTheMetricsUntilTheyAreReplaced(
 	cert, key := ca.issue(t, dir, expiry)
 	log := &testio.Buffer{}
 	address := testenv.Address(t)
-	server := process(t, "serve", "--listen", address, "--redis", redistest.Start(t).Addr,
+	server := newProcess(t, "serve", "--listen", address, "--redis", redistest.Start(t).Addr,
 		"--tls-cert", cert, "--tls-key", key, "--redis-cert", cert, "--redis-key", key)
 	server.Stderr = log
-	started(t, server)
-	https := trusting(t, ca)
+	startAndReadLine(t, server)
+	https := clientTrusting(t, ca)
 	awaitMetrics := func(expiring int) {
 		t.Helper()
 		scrape := func() string { return textAt(https, "https://"+address+"/metrics") }
@@ -89,8 +89,8 @@ func (a *authority) issue(t *testing.T, dir string, expiry time.Time) (cert, key
 	}, a.Certificate))
 }
 
-// trusting returns an HTTP client that trusts only one CA.
-func trusting(t *testing.T, a *authority) *http.Client {
+// clientTrusting returns an HTTP client that trusts only one CA.
+func clientTrusting(t *testing.T, a *authority) *http.Client {
 	roots := x509.NewCertPool()
 	roots.AddCert(a.TLS.Leaf)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}

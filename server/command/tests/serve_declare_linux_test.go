@@ -30,7 +30,7 @@ func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cm
 		}
 	}
 	replace(text)
-	server = process(t, append([]string{"serve", "--listen", "127.0.0.1:0", "--declare", path}, flags...)...)
+	server = newProcess(t, append([]string{"serve", "--listen", "127.0.0.1:0", "--declare", path}, flags...)...)
 	server.Dir = t.TempDir()
 	capMemory(t, server)
 	server.Env = append(server.Env, "GOMAXPROCS=2")

@@ -15,7 +15,7 @@ import (
 // startOnFullDisk starts a server that may write to no file, which fails as a full disk does. makeRoom ends that.
 func startOnFullDisk(t *testing.T, args ...string) (server *exec.Cmd, output *testio.Buffer, makeRoom func()) {
 	t.Helper()
-	server = process(t, append([]string{"serve"}, args...)...)
+	server = newProcess(t, append([]string{"serve"}, args...)...)
 	server.Args = append([]string{"sh", "-c", `ulimit -S -f 0 && exec "$@"`, "sh", server.Path}, server.Args[1:]...)
 	server.Path = "/bin/sh"
 	output = &testio.Buffer{}
@@ -55,7 +55,7 @@ func TestAServerThatStartsOnAFullDiskSaysSoAndGoesOnOnceThereIsRoom(t *testing.T
 			t.Errorf("acquire: got %+v, want the exit code %d", r, want)
 		}
 		_ = server.Process.Kill()
-		ended(t, server)
+		awaitEnd(t, server)
 	}
 }
 

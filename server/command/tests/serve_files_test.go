@@ -40,7 +40,8 @@ func (b bearer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return b.next.RoundTrip(r)
 }
 
-func notice(server, flag string) string {
+// unusableFileNotice returns the line with which permitd nodes reports that a server cannot use the file of a flag.
+func unusableFileNotice(server, flag string) string {
 	return "permitd: " + server + " cannot use the file of " + flag + ", and may not restart with it. Its log says why\n"
 }
 
@@ -59,7 +60,7 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 	awaitExit(t, 0, "health", "--url", leader)
 	declared, tokens := testenv.TempFile(t, "semaphores: {db: {limit: 1}}"), testenv.TempFile(t, entry.out)
 	follower := serve(t, "--redis", redis, "--declare", declared, "--tokens", tokens, "--tls-cert", cert, "--tls-key", key)
-	https := trusting(t, ca)
+	https := clientTrusting(t, ca)
 	https.Transport = bearer{token, https.Transport}
 	scrape := func() string { return textAt(https, follower+"/metrics") }
 	names := []string{"declare", "tls-cert", "tokens"}
@@ -72,7 +73,7 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 	}
 	var want strings.Builder
 	for _, name := range names {
-		want.WriteString(notice(follower, "--"+name))
+		want.WriteString(unusableFileNotice(follower, "--"+name))
 	}
 	awaitUnusable(t, scrape, 1, names...)
 	awaitNotices(t, want.String(), "--url", leader)
@@ -90,8 +91,8 @@ func TestAFileThatCannotBeImportedIsUnusableButNotOneWithALowerLimit(t *testing.
 	testenv.Long(t)
 	file := testenv.TempFile(t, "semaphores: {db: {limit: 5, policy: {name: missing}}}")
 	url := serve(t, "--data", inMemory, "--declare", file)
-	awaitNotices(t, notice("the server", "--declare"), "--url", url)
-	ok(t, "create", "db", "10", "--url", url)
+	awaitNotices(t, unusableFileNotice("the server", "--declare"), "--url", url)
+	mustRun(t, "create", "db", "10", "--url", url)
 	testenv.WriteFile(t, file, "semaphores: {db: {limit: 5}}")
 	awaitNotices(t, "", "--url", url)
 }

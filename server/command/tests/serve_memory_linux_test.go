@@ -28,7 +28,7 @@ func capMemory(t *testing.T, server *exec.Cmd) {
 // startSmallServer runs a server that dies if it maps more than 256 MiB, and returns its URL.
 func startSmallServer(t *testing.T) string {
 	t.Helper()
-	server := process(t, "serve", "--listen", "127.0.0.1:0", "--data", t.TempDir())
+	server := newProcess(t, "serve", "--listen", "127.0.0.1:0", "--data", t.TempDir())
 	capMemory(t, server)
 	out, err := server.StdoutPipe()
 	if err == nil {
@@ -38,7 +38,7 @@ func startSmallServer(t *testing.T) string {
 		t.Fatal(err)
 	}
 	defer killIfLate(t, server, "say where it is")()
-	return urlIn(t, out)
+	return readAnnouncedURL(t, out)
 }
 
 func TestASmallServerSurvivesSeveralHugeBodiesAtOnce(t *testing.T) {

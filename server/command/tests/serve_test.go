@@ -34,9 +34,9 @@ func TestAStartThatCannotWorkSaysWhatToDo(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, test := range []struct {
-		args string
-		code int
-		says string
+		args     string
+		code     int
+		wantText string
 	}{
 		{"--listen 0.0.0.0:0", 78, "Use --tokens FILE, or --insecure"},
 		{"--listen [::]:0", 78, "--insecure"},
@@ -69,10 +69,9 @@ func TestAStartThatCannotWorkSaysWhatToDo(t *testing.T) {
 			args = append(args, "--data", inMemory)
 		}
 		r := permitd(t, "", args...)
-		if r.code != test.code || !strings.Contains(r.stderr, test.says) || strings.Contains(r.stderr, "secret") || r.out != "" {
-			t.Errorf("%s: got %+v, want exit code %d, %q on stderr, no secret and no output",
-				test.args, r, test.code, test.says)
-		}
+		r.expectStderr(t, test.args, test.code, test.wantText)
+		expectAbsent(t, test.args, r.stderr, "secret")
+		expectEqual(t, test.args+": stdout", r.out, "")
 	}
 }
 
@@ -80,8 +79,8 @@ func TestFlagsHaveTwinsInTheEnvironment(t *testing.T) {
 	// Not parallel: the environment is the process's.
 	t.Setenv("PERMITD_DATA", inMemory)
 	t.Setenv("PERMITD_URL", serve(t))
-	ok(t, "health")
-	ok(t, "create", "db", "1")
+	mustRun(t, "health")
+	mustRun(t, "create", "db", "1")
 	t.Setenv("PERMITD_MAX_SEMAPHORES", "many")
 	permitd(t, "", "serve").expectStderr(t, "serve with a malformed variable", 64, "PERMITD_MAX_SEMAPHORES")
 	t.Setenv("PERMITD_MAX_SEMAPHORES", "")
@@ -103,7 +102,7 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	}
 	first := make("first")
 	cmd, url := startServer(t, "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", file)
-	ok(t, "ls", "--url", url, "--token", first)
+	mustRun(t, "ls", "--url", url, "--token", first)
 	second := make("second")
 	if err := cmd.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
@@ -127,7 +126,7 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 		t.Errorf("the channel ended with %v, want the close code 1012 (service restart)", err)
 	}
 	_ = conn.Close()
-	if ended(t, cmd) != 0 {
+	if awaitEnd(t, cmd) != 0 {
 		t.Errorf("the server ended with %v, want exit status 0", cmd.ProcessState)
 	}
 }
@@ -158,9 +157,9 @@ func TestTLSServesRunAndHealthAndIsReadAgain(t *testing.T) {
 	dir := t.TempDir()
 	cert, key := certificate(t, dir)
 	url := serve(t, "--data", inMemory, "--tls-cert", cert, "--tls-key", key)
-	ok(t, "run", "job", "--limit", "1", "--url", url, "--ca", cert, "--", "true")
+	mustRun(t, "run", "job", "--limit", "1", "--url", url, "--ca", cert, "--", "true")
 	t.Setenv("PERMITD_LISTEN", strings.TrimPrefix(url, "https://"))
-	ok(t, "health") // as in a container, which has no --ca
+	mustRun(t, "health") // as in a container, which has no --ca
 	certificate(t, dir)
 	awaitExit(t, 0, "ls", "--url", url, "--ca", cert)
 }
@@ -266,7 +265,7 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 		release(l)
 	}
 	want := fmt.Sprintf("held\t%d\t0\t%[1]d\t0\t0s\tok\n", clients)
-	testenv.AwaitEqual(t, "all is given back", want, func() string { return ok(t, "ls", "held", "--url", urls[0]) })
+	testenv.AwaitEqual(t, "all is given back", want, func() string { return mustRun(t, "ls", "held", "--url", urls[0]) })
 }
 
 func TestSystemdIsToldWhenTheServerIsReady(t *testing.T) {
@@ -303,7 +302,7 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 	// A node that is lost before all are filled leaves no quorum that has the state.
 	awaitResult(t, "all nodes are up", func(r result) bool { return strings.Count(r.out, "\tup\t") == 3 }, "nodes", "--url", url)
 	servers[0].Kill()
-	ok(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
+	mustRun(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
 	servers[1].Kill()
 	testenv.Await(t, "it says which nodes are missing", func() (result, bool) {
 		r := permitd(t, "", "health", "--url", url)
@@ -313,8 +312,8 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 		t.Errorf("run: got %+v, want exit code 69 and no password", r)
 	}
 	servers[1].Restart() // it has lost its memory, so that two of three have
-	expectContains(t, "nodes recover", ok(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url),
+	expectContains(t, "nodes recover", mustRun(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url),
 		servers[0].Addr+"\tdown\t")
-	ok(t, "nodes", "resume", "--yes", "--url", url)
-	ok(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
+	mustRun(t, "nodes", "resume", "--yes", "--url", url)
+	mustRun(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
 }

@@ -12,11 +12,12 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// makeStores creates an empty embedded store in each of these directories below root.
 func makeStores(t *testing.T, root string, dirs ...string) {
 	t.Helper()
 	for _, dir := range dirs {
 		made := t.TempDir()
-		ok(t, "restore", "--wait", "0s", "--data", made)
+		mustRun(t, "restore", "--wait", "0s", "--data", made)
 		if err := os.CopyFS(filepath.Join(root, dir), os.DirFS(made)); err != nil {
 			t.Fatal(err)
 		}
@@ -26,7 +27,7 @@ func makeStores(t *testing.T, root string, dirs ...string) {
 // runIn returns the output and exit code of a command in a working directory. It stops a server once that is ready.
 func runIn(t *testing.T, dir, command string) (output string, code int) {
 	t.Helper()
-	cmd := process(t, strings.Fields(command)...)
+	cmd := newProcess(t, strings.Fields(command)...)
 	cmd.Dir = dir
 	cmd.Env = append(cmd.Env, "PERMITD_LISTEN=127.0.0.1:0")
 	var out testio.Buffer

@@ -28,26 +28,26 @@ func TestListsFitATerminalAndKeepNamesAndIDsWhole(t *testing.T) {
 			}
 		}
 	}
-	s.says("create db 2")
+	s.expectOutput("create db 2")
 	fits("ls", "SEMAPHORE  LIMIT  IN_USE")
-	s.says("create sms --rate 2/h")
+	s.expectOutput("create sms --rate 2/h")
 	fits("ls", "requests=2/1h requests=2\n")
-	s.says("create models/large 5 --budget requests=500/1h --budget tokens=2M/1h")
+	s.expectOutput("create models/large 5 --budget requests=500/1h --budget tokens=2M/1h")
 	fits("ls", "models/large ", "r…=500/1h,… requ…=500,…\n", "reque…=2/1h requests=2\n")
-	s.says("ls", "requests=500/1h", "!…")
+	s.expectOutput("ls", "requests=500/1h", "!…")
 
 	const holder = "nächtlicher-export-der-aufträge@worker-17"
-	id, _, _ := strings.Cut(ok(t, "acquire", "db", "--ttl", "1h", "--holder", holder, "--url", s.url), ".")
+	id, _, _ := strings.Cut(mustRun(t, "acquire", "db", "--ttl", "1h", "--holder", holder, "--url", s.url), ".")
 	fits("ps", id, "nächt", "…", "er-17 127.0.0.1")
-	s.says("ps", holder)
-	s.says("acquire models/large --ttl 1h")
+	s.expectOutput("ps", holder)
+	s.expectOutput("acquire models/large --ttl 1h")
 	fits("ps", id, "models/large ", "ENDS_IN COST\n")
 }
 
 func TestATableThatCannotFitLosesNothing(t *testing.T) {
 	s := newShell(t)
 	name := strings.Repeat("long/", 12) + "name"
-	s.says("create --rate 2/h " + name)
+	s.expectOutput("create --rate 2/h " + name)
 	got := openWindow(t, "ls", "--url", s.url).end()
 	if !strings.Contains(got, name) || !strings.Contains(got, "requests=2/1h") {
 		t.Errorf("got\n%swant the whole name and rate", got)

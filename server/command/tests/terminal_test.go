@@ -21,15 +21,11 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// shows is says on a terminal.
-func (s shell) shows(command string, texts ...string) {
+// expectOnTerminal runs a command line on a terminal, which must then show each text.
+func (s shell) expectOnTerminal(command string, texts ...string) {
 	s.Helper()
 	got := onTerminal(s.T, append(strings.Fields(command), "--url", s.url)...)
-	for _, text := range texts {
-		if text, unwanted := strings.CutPrefix(text, "!"); strings.Contains(got, text) == unwanted {
-			s.Errorf("permitd %s: got %q, want it to contain %q: %v", command, got, text, !unwanted)
-		}
-	}
+	s.checkOutput(command, got, texts)
 }
 
 func TestEveryHelpPageFitsATerminalAndLosesNoWord(t *testing.T) {
@@ -46,7 +42,7 @@ func TestEveryHelpPageFitsATerminalAndLosesNoWord(t *testing.T) {
 				t.Errorf("%s: got %q, want up to 80 columns without %s", args, line, unwanted)
 			}
 		}
-		if diff := cmp.Diff(words(ok(t, args...)), words(shown)); diff != "" {
+		if diff := cmp.Diff(words(mustRun(t, args...)), words(shown)); diff != "" {
 			t.Errorf("%s (-pipe +terminal):\n%s", args, diff)
 		}
 		for _, sub := range cmd.Commands() {
@@ -80,21 +76,21 @@ func TestAMistakeIsAnsweredWithTheNextStep(t *testing.T) {
 		"break db":                   "permitd ps lists the ID",
 		"ls -x":                      "permitd ls --help lists the flags\n",
 	} {
-		s.ends(cli.ExitUsage, "", command, want)
+		s.expectExit(cli.ExitUsage, "", command, want)
 	}
 	expectRun(t, cli.ExitUsage, "did you mean revoke or break?", "", "unlock", "db")
 	expectRun(t, cli.ExitUsage, "did you mean put?", "", "template", "create", "db/*")
 	expectRun(t, cli.ExitUsage, "see permitd --help", "", "frobnicate")
-	s.says("template put deploy/* 1")
-	s.shows("ps deploy/", "not a prefix")
-	s.says("ps deploy/", "!prefix")
+	s.expectOutput("template put deploy/* 1")
+	s.expectOnTerminal("ps deploy/", "not a prefix")
+	s.expectOutput("ps deploy/", "!prefix")
 }
 
 func TestErrorsAndWarningsFitATerminalAndRowsEndWithoutPadding(t *testing.T) {
 	s := newShell(t)
-	s.says("create db 1")
-	s.says("create sms --rate 2/h")
-	s.shows("ls", "ok\n", "! \n")
+	s.expectOutput("create db 1")
+	s.expectOutput("create sms --rate 2/h")
+	s.expectOnTerminal("ls", "ok\n", "! \n")
 	for _, command := range []string{"acquire db --ttl 2h", "resize sms 5"} {
 		shown := openWindow(t, append(strings.Fields(command), "--url", s.url)...).end()
 		got, _, _ := strings.Cut(shown, "SEMAPHORE")
@@ -112,23 +108,23 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 		"template edit sms/* --ttl 1m", "template refill sms/*", "pause sms/*", "template ls", "get sms/a", "ls", "resize api 5", "events",
 		"import --dry-run " + testenv.TempFile(t, "semaphores: {api: &a {budgets: {requests: {rate: 2/h}}}, new: *a}"),
 	} {
-		s.shows(command, "2/1h", "!1000000")
+		s.expectOnTerminal(command, "2/1h", "!1000000")
 	}
 	lower := openWindow(t, "import", testenv.TempFile(t, "templates: {sms/*: {limit: 1}}"), "--dry-run", "--url", s.url)
 	if got, want := strings.ReplaceAll(lower.end(), "\n  ", " "), "the limit stays as it is"; !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	s.says("get sms/a", "limit        1000000\n", "free         1000000\n")
-	s.says("template get sms/*", "limit        1000000\n")
-	s.says("events", "limit 1000000 → 5")
-	s.says("create large 1000000")
-	s.shows("get large", "limit        1000000\n")
-	s.shows("events large", "limit 1000000")
+	s.expectOutput("get sms/a", "limit        1000000\n", "free         1000000\n")
+	s.expectOutput("template get sms/*", "limit        1000000\n")
+	s.expectOutput("events", "limit 1000000 → 5")
+	s.expectOutput("create large 1000000")
+	s.expectOnTerminal("get large", "limit        1000000\n")
+	s.expectOnTerminal("events large", "limit 1000000")
 }
 
 func TestRevokeStopsNoHolderIfItsWaiterIsGrantedDuringTheQuestion(t *testing.T) {
 	s := newShell(t)
-	lease := strings.TrimSpace(ok(t, "acquire", "deploy", "--limit", "1", "--ttl", "10m", "--url", s.url))
+	lease := strings.TrimSpace(mustRun(t, "acquire", "deploy", "--limit", "1", "--ttl", "10m", "--url", s.url))
 	next := openWindow(t, "acquire", "deploy", "--holder", "next", "--wait", "5m", "--ttl", "10m", "--url", s.url)
 	waiter := strings.Fields(awaitOutput(t, "next", "line", "deploy", "--url", s.url))
 	keys, terminal, err := pty.Open()
@@ -142,7 +138,7 @@ func TestRevokeStopsNoHolderIfItsWaiterIsGrantedDuringTheQuestion(t *testing.T) 
 	go func() { code <- command.Run(t.Context(), revoke, terminal, &out, &out) }()
 	testenv.AwaitText(t, "Remove next from the queue", out.String)
 
-	ok(t, "release", lease, "--url", s.url)
+	mustRun(t, "release", lease, "--url", s.url)
 	next.end()
 	if _, err := keys.WriteString("y\n"); err != nil {
 		t.Fatal(err)
@@ -151,19 +147,19 @@ func TestRevokeStopsNoHolderIfItsWaiterIsGrantedDuringTheQuestion(t *testing.T) 
 	if got := testenv.Receive(t, "revoke ends", code); got != cli.ExitUsage || !strings.Contains(out.String(), want) {
 		t.Errorf("got the exit code %d and %q, want %d and %q", got, out.String(), cli.ExitUsage, want)
 	}
-	s.says("ps deploy --json", "next", "!revoked")
+	s.expectOutput("ps deploy --json", "next", "!revoked")
 }
 
 func TestTheIDInTheLineNamesAPollersLeaseEverywhere(t *testing.T) {
 	s := newShell(t)
 	const poll = "acquire db --key k --holder poller --wait 1ms --ttl 1h"
-	blocker := strings.TrimSpace(ok(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", s.url))
-	s.ends(cli.ExitNoPermit, "", poll)
-	s.ends(cli.ExitNoPermit, "", poll)
-	row := strings.Fields(ok(t, "line", "db", "--url", s.url))
+	blocker := strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", s.url))
+	s.expectExit(cli.ExitNoPermit, "", poll)
+	s.expectExit(cli.ExitNoPermit, "", poll)
+	row := strings.Fields(mustRun(t, "line", "db", "--url", s.url))
 	id := row[len(row)-1]
-	s.says("release " + blocker)
-	lease := strings.TrimSpace(ok(t, append(strings.Fields(poll), "--url", s.url)...))
+	s.expectOutput("release " + blocker)
+	lease := strings.TrimSpace(mustRun(t, append(strings.Fields(poll), "--url", s.url)...))
 	ownID, _, _ := strings.Cut(lease, ".")
 	bothIDs := []string{`"id": "` + ownID, `"first_id": "` + id}
 	keys, terminal, err := pty.Open()
@@ -176,44 +172,44 @@ func TestTheIDInTheLineNamesAPollersLeaseEverywhere(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	s.says("ps db --json", bothIDs...)
-	s.says("history db --json", bothIDs...)
-	s.says("why "+id, "poller does not wait. It has held db")
+	s.expectOutput("ps db --json", bothIDs...)
+	s.expectOutput("history db --json", bothIDs...)
+	s.expectOutput("why "+id, "poller does not wait. It has held db")
 
 	var out testio.Buffer
 	command.Run(t.Context(), []string{"revoke", "db", id, "--url", s.url}, terminal, &out, &out)
 	expectContains(t, "the question of revoke", out.String(), "End the lease of poller")
-	s.says("ps db", "(revoked)")
+	s.expectOutput("ps db", "(revoked)")
 
-	s.says("release " + lease)
-	s.says("history db --json", append(bothIDs, `!"outcome": "held"`)...)
+	s.expectOutput("release " + lease)
+	s.expectOutput("history db --json", append(bothIDs, `!"outcome": "held"`)...)
 }
 
 func TestRevokeTellsATerminalWhenThePermitIsFree(t *testing.T) {
 	s := newShell(t)
-	s.says("create deploy 1 --ttl 50h30m --ttl-max 60h")
-	id, _, _ := strings.Cut(ok(t, "acquire", "deploy", "--url", s.url), ".")
-	s.shows("revoke deploy --yes "+id, "free in 50h", "at the latest", "only when it renews", "exceeds the limit", "  permitd break deploy "+id+"\n")
-	s.says("revoke deploy --yes "+id, "!\n")
+	s.expectOutput("create deploy 1 --ttl 50h30m --ttl-max 60h")
+	id, _, _ := strings.Cut(mustRun(t, "acquire", "deploy", "--url", s.url), ".")
+	s.expectOnTerminal("revoke deploy --yes "+id, "free in 50h", "at the latest", "only when it renews", "exceeds the limit", "  permitd break deploy "+id+"\n")
+	s.expectOutput("revoke deploy --yes "+id, "!\n")
 
 	openWindow(t, "acquire", "deploy", "--holder", "next", "--wait", "5m", "--url", s.url)
 	waiter := strings.Fields(awaitOutput(t, "next", "line", "deploy", "--url", s.url))
-	s.shows("revoke deploy --yes "+waiter[len(waiter)-1], "Removed next from the queue.\n", "!break")
+	s.expectOnTerminal("revoke deploy --yes "+waiter[len(waiter)-1], "Removed next from the queue.\n", "!break")
 
-	s.says("create spaced 1 --ttl 10m --min-hold 3h30m")
-	id, _, _ = strings.Cut(ok(t, "acquire", "spaced", "--url", s.url), ".")
-	s.shows("revoke spaced --yes "+id, "free in 3h", "!break")
+	s.expectOutput("create spaced 1 --ttl 10m --min-hold 3h30m")
+	id, _, _ = strings.Cut(mustRun(t, "acquire", "spaced", "--url", s.url), ".")
+	s.expectOnTerminal("revoke spaced --yes "+id, "free in 3h", "!break")
 }
 
 func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
 	testenv.Long(t)
 	s := newShell(t)
-	s.says("create db 5")
-	s.says("pause db")
+	s.expectOutput("create db 5")
+	s.expectOutput("pause db")
 	gate := make(chan struct{})
 	open := sync.OnceFunc(func() { close(gate) })
 	defer open()
-	slow := intercept(t, s.url, func(*http.Request) { <-gate })
+	slow := startInterceptor(t, s.url, func(*http.Request) { <-gate })
 	module := testenv.TempFile(t, string(policies.BuiltinModule("builtin:size")))
 	acquire := openWindow(t, "acquire", "db=2", "--wait", "5m", "--url", s.url)
 	consume := openWindow(t, "consume", "db", "--wait", "5m", "--url", s.url)
@@ -221,7 +217,7 @@ func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
 	testenv.AwaitText(t, "waiting for 2 of db, up to 5m · 0:", acquire.text)
 	testenv.AwaitText(t, "waiting for db, up to 5m · 0:", consume.text)
 	testenv.AwaitText(t, "waiting for the server to compile and check gold · 0:", put.text)
-	s.says("resume db")
+	s.expectOutput("resume db")
 	open()
 	for w, want := range map[*window]string{acquire: `\w+\.\w+\n$`, consume: `permitd: warning: consume limits no rate.*\n$`, put: `\w`} {
 		if got := w.end(); !regexp.MustCompile(`\r\x1b\[K` + want).MatchString(got) {
@@ -234,12 +230,12 @@ func TestRunWarnsATerminalIfTheTTLCutsTheGraceShort(t *testing.T) {
 	testenv.Long(t)
 	s := newShell(t)
 	const run = "run job --limit 1 -c true "
-	s.shows(run+"--stop-grace 5m", "the TTL of 30s", "SIGKILL may come 10s after SIGTERM; pass --ttl 15m\n")
-	s.shows(run+"--stop-grace 20m --ttl 1h", "the most is 9m")
+	s.expectOnTerminal(run+"--stop-grace 5m", "the TTL of 30s", "SIGKILL may come 10s after SIGTERM; pass --ttl 15m\n")
+	s.expectOnTerminal(run+"--stop-grace 20m --ttl 1h", "the most is 9m")
 	for _, flags := range []string{"--stop-grace 5m --ttl 15m", "--stop-grace 5m -q", "--stop-grace 5m --on-lost ignore", "--ttl 25s"} {
-		s.shows(run+flags, "!warning")
+		s.expectOnTerminal(run+flags, "!warning")
 	}
-	s.says(run+"--stop-grace 5m", "!warning")
+	s.expectOutput(run+"--stop-grace 5m", "!warning")
 }
 
 func TestRunSaysSoIfAJobNeededSIGKILL(t *testing.T) {
@@ -252,7 +248,7 @@ func TestRunSaysSoIfAJobNeededSIGKILL(t *testing.T) {
 		script := "trap " + c.trap + " TERM; echo began; exec sleep 600"
 		w := openWindow(t, "run", name, "--limit", "1", "--ttl", "10m", "--stop-grace", c.grace, "--url", s.url, "-c", script)
 		testenv.AwaitText(t, "began", w.text)
-		s.says("revoke --yes " + name + " " + strings.Fields(ok(t, "ps", name, "--url", s.url))[1])
+		s.expectOutput("revoke --yes " + name + " " + strings.Fields(mustRun(t, "ps", name, "--url", s.url))[1])
 		if got := w.end(); strings.Contains(got, "sent SIGKILL, because the job still ran") != c.killed {
 			t.Errorf("%s: got %q, want it to tell of SIGKILL: %v", name, got, c.killed)
 		}
@@ -265,7 +261,7 @@ func TestALoneServerShowsATerminalWhatTheManualHas(t *testing.T) {
 	dir := t.TempDir()
 	w := openWindow(t, "serve", "--data", dir, "--listen", "127.0.0.1:0")
 	got := testenv.AwaitText(t, "sleep 10\n", w.text)
-	url := announced.FindStringSubmatch(got)[1]
+	url := announcedURL.FindStringSubmatch(got)[1]
 	got = strings.NewReplacer(" --url "+url, "", url, "http://"+cli.ListenDefault, dir, "./permitd-data").Replace(got)
 	got = regexp.MustCompile(`.* level=WARN .*\n`).ReplaceAllString(got, "") // A slow machine is told that it is not ready yet.
 	if !strings.Contains(readFile(t, manualDir+"tutorial.md"), "$ permitd serve\n"+got+"```") {

@@ -20,7 +20,7 @@ func answerWithProblem(w http.ResponseWriter, status int, problem string) {
 func TestATopUpWithAKeyIsRetriedAndAppliedOnceWhenItsAnswerIsLost(t *testing.T) {
 	t.Parallel()
 	direct := serve(t, "--data", inMemory)
-	ok(t, "create", "api", "--quota", "tokens=200/month", "--url", direct)
+	mustRun(t, "create", "api", "--quota", "tokens=200/month", "--url", direct)
 	target, err := url.Parse(direct)
 	if err != nil {
 		t.Fatal(err)
@@ -85,15 +85,15 @@ func TestANegativeTopUpIsToldOfUndo(t *testing.T) {
 func TestWhatBalancesListsCanBeToppedUpAndRefilled(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	ok(t, "create", "api", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--url", url)
-	ok(t, "consume", "api", "--attr", "tenant=acme\r", "--cost", "tokens=10", "--url", url)
-	listed, _, _ := strings.Cut(ok(t, "balances", "api", "--url", url), "\t")
+	mustRun(t, "create", "api", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--url", url)
+	mustRun(t, "consume", "api", "--attr", "tenant=acme\r", "--cost", "tokens=10", "--url", url)
+	listed, _, _ := strings.Cut(mustRun(t, "balances", "api", "--url", url), "\t")
 	expectEqual(t, "the listed name", listed, "sha256:"+sha256Hex("acme\r"))
 
 	toppedUp := permitd(t, "", "topup", "api", "tokens", "5", "--share", listed, "--url", url)
-	afterTopUp := ok(t, "balances", "api", "--url", url)
+	afterTopUp := mustRun(t, "balances", "api", "--url", url)
 	refilled := permitd(t, "", "refill", "api", "--share", listed, "--url", url)
-	afterRefill := ok(t, "balances", "api", "--url", url)
+	afterRefill := mustRun(t, "balances", "api", "--url", url)
 
 	expectEqual(t, "the warnings", toppedUp.stderr+refilled.stderr, "")
 	expectEqual(t, "the list after the top-up", afterTopUp, listed+"\t33%\ttokens=5\ttokens=15\n")

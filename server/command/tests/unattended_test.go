@@ -33,18 +33,18 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	c.replace("token", "old-token")
 	c.start(0)
 	c.start(1)
-	c.operate("create", "held", "2")
-	c.operate("create", "uploads", fmt.Sprint(uploadsLimit))
+	c.mustRun("create", "held", "2")
+	c.mustRun("create", "uploads", fmt.Sprint(uploadsLimit))
 	// On a busy machine the policy may time out, and then the callers must try again.
-	c.operate("policy", "bind", "uploads", "builtin:size", "--config", "bytes 100",
+	c.mustRun("policy", "bind", "uploads", "builtin:size", "--config", "bytes 100",
 		"--timeout", "500ms", "--on-fault", "unavailable")
-	c.operate("template", "put", "order/*", "1")
+	c.mustRun("template", "put", "order/*", "1")
 
 	const ttl = 20 * time.Second
-	job := process(t, c.withServer("run", "held", "--ttl", ttl.String(), "-c", "echo started; cat")...)
+	job := newProcess(t, c.withServer("run", "held", "--ttl", ttl.String(), "-c", "echo started; cat")...)
 	job.Stderr = c.log
 	input, _ := job.StdinPipe()
-	started(t, job)
+	startAndReadLine(t, job)
 	held, err := c.client().Acquire(t.Context(), "held", client.Request{TTL: ttl})
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +88,7 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	}
 	renewedSince := time.After(ttl)
 	c.useNames(12_000)
-	if got := strings.Count(c.operate("ls", "order/"), "\n"); got < 10_000 || got > 10_000+orderCallers {
+	if got := strings.Count(c.mustRun("ls", "order/"), "\n"); got < 10_000 || got > 10_000+orderCallers {
 		t.Errorf("%d names are listed, want about 10,000", got)
 	}
 	<-renewedSince // Time itself is tested: a lease that was not renewed has expired by now.
@@ -99,7 +99,7 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	}
 	go func() { _, _ = io.Copy(io.Discard, c.logReader) }()
 	_ = input.Close()
-	if ended(t, job) != 0 {
+	if awaitEnd(t, job) != 0 {
 		t.Errorf("run ended with %v, want 0", job.ProcessState)
 	}
 	if !c.reachedLimit.Load() {
@@ -162,11 +162,13 @@ func (c *installation) admit(tokens ...string) {
 
 func (c *installation) url() string { return "https://" + strings.Join(c.addresses, ",https://") }
 
+// withServer appends the flags with which a command reaches the installation.
 func (c *installation) withServer(args ...string) []string {
 	return append(args, "--url", c.url(), "--ca", c.dir+"/ca", "--token-file", c.dir+"/token")
 }
 
-func (c *installation) operate(args ...string) string { return ok(c.t, c.withServer(args...)...) }
+// mustRun runs a command against the installation. It must succeed.
+func (c *installation) mustRun(args ...string) string { return mustRun(c.t, c.withServer(args...)...) }
 
 // awaitServers waits until ls, with another value for a flag, exits with the code at each server.
 func (c *installation) awaitServers(code int, flag, value string) {

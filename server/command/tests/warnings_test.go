@@ -14,8 +14,8 @@ func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
-	okAll(t, url, "create db 5 --share-by tenant --budget tokens=5M/1m --share-budget *:tokens=1M/1m")
-	lease := strings.TrimSpace(ok(t, "acquire", "db=2", "--ttl", "1h", "--url", url))
+	mustRunAll(t, url, "create db 5 --share-by tenant --budget tokens=5M/1m --share-budget *:tokens=1M/1m")
+	lease := strings.TrimSpace(mustRun(t, "acquire", "db=2", "--ttl", "1h", "--url", url))
 	for _, c := range [][2]string{ // _ is a space
 		{"create a 1 --ttl 1m --ttl 2m", "--ttl is given 2 times"},
 		{"create b 1 --max-waiters 0", "--max-waiters 0 does not mean none"},

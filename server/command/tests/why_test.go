@@ -13,7 +13,7 @@ import (
 func TestTheCommandThatWhyPrintsRemovesTheWaiter(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	run := func(line string) string { return ok(t, append(strings.Fields(line), "--url", url)...) }
+	run := func(line string) string { return mustRun(t, append(strings.Fields(line), "--url", url)...) }
 	ask := func(line string) <-chan result {
 		done := make(chan result, 1)
 		go func() { done <- permitd(t, "", append([]string{"run", "--url", url}, strings.Fields(line)...)...) }()
@@ -49,9 +49,9 @@ $`).FindStringSubmatch(run("why my-job"))
 	}
 }
 
-// offered returns the arguments of the commands in what why has printed.
-func offered(said string) (commands [][]string) {
-	for _, found := range regexp.MustCompile(`(?m)^  .+: +permitd (.+)$`).FindAllStringSubmatch(said, -1) {
+// suggestedCommands returns the arguments of the commands in what why has printed.
+func suggestedCommands(printed string) (commands [][]string) {
+	for _, found := range regexp.MustCompile(`(?m)^  .+: +permitd (.+)$`).FindAllStringSubmatch(printed, -1) {
 		args := strings.Fields(found[1])
 		if i := slices.Index(args, "''"); i >= 0 {
 			args[i] = ""
@@ -67,7 +67,7 @@ func offered(said string) (commands [][]string) {
 func TestTheCommandsThatWhyPrintsOpenAClosedSemaphoreAndRefillATenant(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	run := func(line string) string { return ok(t, append(strings.Fields(line), "--url", url)...) }
+	run := func(line string) string { return mustRun(t, append(strings.Fields(line), "--url", url)...) }
 	run("create db 1 --share-by tenant --share-budget *:calls=1/2400h")
 	run("consume db --attr tenant=acme")
 	run("edit db --disabled-slots 0")
@@ -76,12 +76,12 @@ func TestTheCommandsThatWhyPrintsOpenAClosedSemaphoreAndRefillATenant(t *testing
 	go func() { done <- permitd(t, "", "acquire", "db", "--attr", "tenant=acme", "--wait", "5m", "--url", url) }()
 	testenv.AwaitText(t, "has waited", func() string { return run("why db") })
 	for _, want := range []int{2, 1} {
-		said := run("why db")
-		if len(offered(said)) != want {
-			t.Fatalf("why db offers %d commands, want %d:\n%s", len(offered(said)), want, said)
+		printed := run("why db")
+		if len(suggestedCommands(printed)) != want {
+			t.Fatalf("why db offers %d commands, want %d:\n%s", len(suggestedCommands(printed)), want, printed)
 		}
-		for _, args := range offered(said) {
-			ok(t, append(args, "--url", url)...)
+		for _, args := range suggestedCommands(printed) {
+			mustRun(t, append(args, "--url", url)...)
 		}
 	}
 	(<-done).expectCode(t, "the waiter", 0)
@@ -90,7 +90,7 @@ func TestTheCommandsThatWhyPrintsOpenAClosedSemaphoreAndRefillATenant(t *testing
 func TestTheRefillThatWhyOffersLeavesTheTenantsQuotasAlone(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	run := func(line string) string { return ok(t, append(strings.Fields(line), "--url", url)...) }
+	run := func(line string) string { return mustRun(t, append(strings.Fields(line), "--url", url)...) }
 	run("template put llm/* --share-by tenant --budget tokens=150/2400h --share-budget *:tokens=100/2400h")
 	run("consume llm/a --attr tenant=acme --cost tokens=100")
 	done := make(chan result, 1)
@@ -99,9 +99,9 @@ func TestTheRefillThatWhyOffersLeavesTheTenantsQuotasAlone(t *testing.T) {
 	}()
 	advice := testenv.Await(t, "beta waits", func() (string, bool) {
 		text := run("why llm/a")
-		return text, len(offered(text)) == 1
+		return text, len(suggestedCommands(text)) == 1
 	})
-	run(strings.Join(offered(advice)[0], " "))
+	run(strings.Join(suggestedCommands(advice)[0], " "))
 	(<-done).expectCode(t, "the waiter", 0)
 	run("template refill llm/* --common")
 	expectContains(t, "why llm/a", run("why llm/a"),

@@ -30,16 +30,16 @@ func TestAfterARestoreAKeyGetsItsLeaseOnlyOnceThatIsRenewedAndFleetLockGoesOn(t 
 	acquire := func() []string {
 		return []string{"acquire", "db", "--limit", "1", "--ttl", "1h", "--key", "job", "--wait", "1ms", "--url", url}
 	}
-	lease := strings.TrimSpace(ok(t, acquire()...))
+	lease := strings.TrimSpace(mustRun(t, acquire()...))
 	fleetLock("pre-reboot")
 	backup, restored := filepath.Join(t.TempDir(), "backup"), t.TempDir()
-	ok(t, "backup", backup, "--url", url)
-	ok(t, "restore", backup, "--data", restored)
+	mustRun(t, "backup", backup, "--url", url)
+	mustRun(t, "restore", backup, "--data", restored)
 
 	url = serve(t, "--data", restored)
 	permitd(t, "", acquire()...).expectStderr(t, "a repeated acquire", cli.ExitNoPermit, "nothing is granted for another")
-	ok(t, "renew", lease, "--url", url)
-	expectContains(t, "a repeated acquire after a renewal", ok(t, acquire()...), lease)
+	mustRun(t, "renew", lease, "--url", url)
+	expectContains(t, "a repeated acquire after a renewal", mustRun(t, acquire()...), lease)
 	fleetLock("pre-reboot")
 	fleetLock("steady-state")
 }

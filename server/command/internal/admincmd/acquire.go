@@ -63,7 +63,7 @@ func acquireAndPrint(
 	privateKey := request.Key == ""
 	// Without a key, a lease whose answer was lost would be granted again.
 	request.Key = cmp.Or(request.Key, rand.Text())
-	signals := holdSignals(ctx)
+	signals := delaySignals(ctx)
 	hideWait := cli.ShowWait(cmd, describeWait(semaphore, &request))
 	g, err := grantWithRetries(signals.ctx, c, semaphore, request, privateKey)
 	hideWait()
@@ -73,16 +73,16 @@ func acquireAndPrint(
 	mayHaveLease := g.Secret != "" || signals.caught() != 0
 	// With the user's key, the lease may be that of an earlier call, and in use.
 	if err != nil && mayHaveLease && privateKey {
-		if err := giveBack(cmd.Context(), c, semaphore, request, g); err != nil {
+		if err := releaseUnprintedLease(cmd.Context(), c, semaphore, request, g); err != nil {
 			cli.PrintNotice(cmd.ErrOrStderr(), "the permits may stay taken until the TTL ends: %v", err)
 		}
 	}
 	return signals.finish(err)
 }
 
-// giveBack releases and refunds the lease of a request, if it has one. g is empty if no answer has arrived.
-func giveBack(ctx context.Context, c *client.Client, semaphore string, r client.Request, g client.Grant) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, giveBackTimeout)
+// releaseUnprintedLease releases and refunds the lease of a request, if it has one. g is empty if no answer has arrived.
+func releaseUnprintedLease(ctx context.Context, c *client.Client, semaphore string, r client.Request, g client.Grant) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, releaseUnprintedTimeout)
 	defer cancel()
 	if g.Secret == "" {
 		// REST cannot cancel a request, but a repetition gets the same lease. With a private key it is no poll, so it
@@ -113,17 +113,17 @@ func giveBack(ctx context.Context, c *client.Client, semaphore string, r client.
 func grantWithRetries(
 	ctx context.Context, c *client.Client, semaphore string, r client.Request, privateKey bool,
 ) (client.Grant, error) {
-	end := time.Now().Add(r.Wait)
+	deadline := time.Now().Add(r.Wait)
 	for {
 		r.Wait = min(r.Wait, longPollMax)
 		g, err := c.Grant(ctx, semaphore, r)
 		p, _ := errors.AsType[*client.Problem](err)
 		switch {
-		case err == nil, time.Until(end) <= 0:
+		case err == nil, time.Until(deadline) <= 0:
 			return g, err
 		case errors.Is(err, client.ErrNoPermit) && r.Wait == longPollMax && r.Permits != client.AllFree:
 			// Only this poll is over. The key keeps the place in the queue.
-			r.Wait = max(time.Until(end), time.Millisecond)
+			r.Wait = max(time.Until(deadline), time.Millisecond)
 			continue
 		case p != nil && p.Field == "place" && r.Place != "":
 			// The server no longer knows the place, so the request queues anew.
@@ -138,9 +138,9 @@ func grantWithRetries(
 		select {
 		case <-ctx.Done():
 			return g, err
-		case <-time.After(min(retryInterval, time.Until(end))):
+		case <-time.After(min(retryInterval, time.Until(deadline))):
 		}
-		r.Wait = max(time.Until(end), time.Millisecond)
+		r.Wait = max(time.Until(deadline), time.Millisecond)
 	}
 }
 
@@ -149,8 +149,8 @@ const (
 	retryInterval = 500 * time.Millisecond
 	// longPollMax is the longest wait of one request.
 	longPollMax = 10 * time.Minute
-	// giveBackTimeout is how long a signal may have to wait for giveBack.
-	giveBackTimeout = time.Second
+	// releaseUnprintedTimeout is how long a signal may have to wait for releaseUnprintedLease.
+	releaseUnprintedTimeout = time.Second
 )
 
 // printGrant prints a lease: its secret alone, for scripts.

@@ -14,14 +14,14 @@ import (
 const (
 	// writeGrace is how long a write that has begun may take after a signal.
 	writeGrace = 100 * time.Millisecond
-	// holdMax is the longest delay of a signal. It applies if the cleanup blocks, as on a stalled stderr.
-	holdMax = 2 * giveBackTimeout
+	// cleanupTimeout is the longest delay of a signal. It applies if the cleanup blocks, as on a stalled stderr.
+	cleanupTimeout = 2 * releaseUnprintedTimeout
 	// exitControlC is STATUS_CONTROL_C_EXIT, with which Windows ends a process at ^C.
 	exitControlC = 0xC000013A - 1<<32
 )
 
-// heldSignals delays the signals that would end this process, so that permitd acquire can clean up first.
-type heldSignals struct {
+// delayedSignals delays the signals that would end this process, so that permitd acquire can clean up first.
+type delayedSignals struct {
 	// ctx ends at the first signal.
 	ctx     context.Context
 	signals chan os.Signal
@@ -34,10 +34,10 @@ type signalError struct{ syscall.Signal }
 
 func (s signalError) Error() string { return s.String() }
 
-// holdSignals begins to catch SIGINT, SIGTERM and SIGHUP, unless they are ignored. The caller must call finish.
-func holdSignals(ctx context.Context) *heldSignals {
+// delaySignals begins to catch SIGINT, SIGTERM and SIGHUP, unless they are ignored. The caller must call finish.
+func delaySignals(ctx context.Context) *delayedSignals {
 	ctx, cancel := context.WithCancelCause(ctx)
-	h := &heldSignals{ctx: ctx, signals: make(chan os.Signal, 1), watched: make(chan struct{})}
+	h := &delayedSignals{ctx: ctx, signals: make(chan os.Signal, 1), watched: make(chan struct{})}
 	for _, s := range []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
 		if !signal.Ignored(s) {
 			signal.Notify(h.signals, s)
@@ -48,20 +48,20 @@ func holdSignals(ctx context.Context) *heldSignals {
 		s, _ := (<-h.signals).(syscall.Signal) // It is 0 if finish has closed the channel.
 		cancel(signalError{s})
 		if s != 0 {
-			time.AfterFunc(holdMax, func() { _ = h.raise(s) })
+			time.AfterFunc(cleanupTimeout, func() { _ = h.raise(s) })
 		}
 	}()
 	return h
 }
 
 // caught returns the first signal, or 0.
-func (h *heldSignals) caught() syscall.Signal {
+func (h *delayedSignals) caught() syscall.Signal {
 	s, _ := errors.AsType[signalError](context.Cause(h.ctx))
 	return s.Signal
 }
 
 // write calls output, unless a signal has come. If output blocks, a signal ends the wait for it.
-func (h *heldSignals) write(output func() error) error {
+func (h *delayedSignals) write(output func() error) error {
 	if h.caught() != 0 {
 		return context.Cause(h.ctx)
 	}
@@ -86,7 +86,7 @@ func (h *heldSignals) write(output func() error) error {
 
 // finish ends this process as the first signal would have, so that a shell's loop stops at ^C. If no signal has come,
 // it returns err.
-func (h *heldSignals) finish(err error) error {
+func (h *delayedSignals) finish(err error) error {
 	signal.Stop(h.signals)
 	close(h.signals)
 	<-h.watched
@@ -100,7 +100,7 @@ func (h *heldSignals) finish(err error) error {
 }
 
 // raise ends this process by a signal. If it cannot, it returns an error with the matching exit code.
-func (h *heldSignals) raise(s syscall.Signal) error {
+func (h *delayedSignals) raise(s syscall.Signal) error {
 	signal.Stop(h.signals)
 	self, _ := os.FindProcess(os.Getpid()) // This process exists.
 	if self.Signal(s) != nil {

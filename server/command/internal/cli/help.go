@@ -79,7 +79,7 @@ func TextWidth(out io.Writer) int { return min(terminalWidth(out), textWidthMax)
 
 // terminalWidth returns how many columns out has, or 0 if that is unknown.
 func terminalWidth(out io.Writer) int {
-	file, ok := unqueued(out).(*os.File)
+	file, ok := unwrapQueue(out).(*os.File)
 	if !ok {
 		return 0
 	}

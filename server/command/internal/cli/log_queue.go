@@ -21,13 +21,13 @@ import (
 // or a lock of the leader. So the commands that run for long write their own lines through a queue.
 
 const (
-	// logQueueMax and logQueueBytesMax limit the lines that wait. Further lines are dropped.
-	logQueueMax      = 10_000
+	// logQueueLinesMax and logQueueBytesMax limit the lines that wait. Further lines are dropped.
+	logQueueLinesMax = 10_000
 	logQueueBytesMax = 8 << 20
-	// logFlushMax is how long Flush waits, and how long Finish waits for each line.
-	logFlushMax = 500 * time.Millisecond
-	// logFinishMax is how long Finish waits for all lines.
-	logFinishMax = 5 * time.Second
+	// logFlushTimeout is how long Flush waits, and how long Finish waits for each line.
+	logFlushTimeout = 500 * time.Millisecond
+	// logFinishTimeout is how long Finish waits for all lines.
+	logFinishTimeout = 5 * time.Second
 )
 
 // LogQueue is a writer of lines that drops them rather than block. It is safe for concurrent use.
@@ -49,8 +49,8 @@ type LogQueue struct {
 	writing sync.Mutex
 	// unwritten counts the lines that could not be written since the last warning of that.
 	unwritten int
-	// torn says that the log ends in the middle of a line, as when its disk filled up.
-	torn bool
+	// endsMidLine says that the log ends in the middle of a line, as when its disk filled up.
+	endsMidLine bool
 
 	// mu guards the fields below.
 	mu         sync.Mutex
@@ -87,8 +87,8 @@ func (redisLog) Printf(_ context.Context, format string, args ...any) {
 	log.Printf("redis: "+format, args...)
 }
 
-// unqueued returns the writer behind a LogQueue, and any other value as it is.
-func unqueued(file any) any {
+// unwrapQueue returns the writer behind a LogQueue, and any other value as it is.
+func unwrapQueue(file any) any {
 	if q, ok := file.(*LogQueue); ok {
 		return q.To
 	}
@@ -99,7 +99,7 @@ func unqueued(file any) any {
 func (q *LogQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.lines) >= logQueueMax || q.size >= logQueueBytesMax {
+	if len(q.lines) >= logQueueLinesMax || q.size >= logQueueBytesMax {
 		q.Dropped.Add(1)
 		q.unreported++
 		return len(line), nil
@@ -170,12 +170,12 @@ func (q *LogQueue) warn(message string, count int) bool {
 
 // send ends a torn line, writes this one, and reports whether that worked. The caller holds writing.
 func (q *LogQueue) send(line []byte) bool {
-	if q.torn {
+	if q.endsMidLine {
 		line = append([]byte{'\n'}, line...)
 	}
 	n, err := q.To.Write(line)
 	if n > 0 {
-		q.torn = err != nil && line[n-1] != '\n'
+		q.endsMidLine = err != nil && line[n-1] != '\n'
 	}
 	select {
 	case q.progress <- struct{}{}:
@@ -206,8 +206,8 @@ func (q *LogQueue) discard() int {
 	return count
 }
 
-// Flush waits until all lines are written, but at most for logFlushMax.
-func (q *LogQueue) Flush() { q.Wait(time.After(logFlushMax)) }
+// Flush waits until all lines are written, but at most for logFlushTimeout.
+func (q *LogQueue) Flush() { q.Wait(time.After(logFlushTimeout)) }
 
 // Wait waits until all lines are written, or until the deadline, which may be nil.
 func (q *LogQueue) Wait(deadline <-chan time.Time) {
@@ -217,18 +217,18 @@ func (q *LogQueue) Wait(deadline <-chan time.Time) {
 	}
 }
 
-// Finish is the last flush. It goes on while the reader takes lines, but at most for logFinishMax. The last
-// logFlushMax of that time is kept for a warning of the lines that are left.
+// Finish is the last flush. It goes on while the reader takes lines, but at most for logFinishTimeout. The last
+// logFlushTimeout of that time is kept for a warning of the lines that are left.
 func (q *LogQueue) Finish() {
-	defer time.AfterFunc(logFinishMax-logFlushMax, func() { q.overdue.Store(true) }).Stop()
+	defer time.AfterFunc(logFinishTimeout-logFlushTimeout, func() { q.overdue.Store(true) }).Stop()
 	drained := q.whenDrained()
-	deadline := time.After(logFinishMax)
+	deadline := time.After(logFinishTimeout)
 	for {
 		select {
 		case <-q.progress:
 			continue
 		case <-drained:
-		case <-time.After(logFlushMax):
+		case <-time.After(logFlushTimeout):
 		case <-deadline:
 		}
 		return

@@ -57,7 +57,7 @@ func PrintNotice(w io.Writer, format string, args ...any) {
 
 // IsTerminal reports whether a person reads or types there.
 func IsTerminal(file any) bool {
-	f, ok := unqueued(file).(*os.File)
+	f, ok := unwrapQueue(file).(*os.File)
 	return ok && isatty.IsTerminal(f.Fd())
 }
 

@@ -20,19 +20,22 @@ func must[T any](value T, err error) T {
 
 func noFiles(string) ([]byte, error) { return nil, fs.ErrNotExist }
 
-// importText imports a file, and returns the lines that the importer told.
-func importText(t *testing.T, c *client.Client, im Importer, text string) (told []string, err error) {
+// importText imports a file, and returns the lines that the importer reported.
+func importText(t *testing.T, c *client.Client, im Importer, text string) (reported []string, err error) {
 	t.Helper()
-	im.LowerFlag, im.Report, im.Warn = "--lower", func(line string) { told = append(told, line) }, func(line string) { t.Log(line) }
+	im.LowerFlag = "--lower"
+	im.Report = func(line string) { reported = append(reported, line) }
+	im.Warn = func(line string) { t.Log(line) }
 	err = im.Import(t.Context(), c, must(Read([]byte(text), noFiles)))
-	return told, err
+	return reported, err
 }
 
-// expectImport ends the test unless the import succeeds and tells these lines.
+// expectImport ends the test unless the import succeeds and reports these lines.
 func expectImport(t *testing.T, c *client.Client, im Importer, text string, want ...string) {
 	t.Helper()
-	if told, err := importText(t, c, im, text); err != nil || !slices.Equal(told, want) {
-		t.Fatalf("got %q and %v, want %q", told, err, want)
+	reported, err := importText(t, c, im, text)
+	if err != nil || !slices.Equal(reported, want) {
+		t.Fatalf("got %q and %v, want %q", reported, err, want)
 	}
 }
 
@@ -54,16 +57,21 @@ func TestEveryInvalidEntryIsFoundBeforeAnyIsStored(t *testing.T) {
 	t.Parallel()
 	c := permitdtest.Start(t).Client
 	expectImport(t, c, Importer{}, "semaphores: {old: {limit: 1}}", "declared old")
-	told, err := importText(t, c, Importer{}, `semaphores:
+	reported, err := importText(t, c, Importer{}, `semaphores:
   fine: {limit: 1}
   new: {limit: 1, max_waiters: -1}
   old: {limit: 1, policy: {name: missing}}
 templates:
   ci/*: {limit: 1, share_max: 5}`)
 	problems, ok := errors.AsType[*Problems](err)
-	if !ok || problems.Failure != nil || problems.OnlyLimits || told != nil {
-		t.Fatalf("got the changes %q and %v, want no changes and Problems in the file, not only about limits",
-			told, err)
+	if !ok {
+		t.Fatalf("got %v, want Problems", err)
+	}
+	if problems.Failure != nil || problems.OnlyLimits {
+		t.Errorf("got Failure %v and OnlyLimits %t, want neither", problems.Failure, problems.OnlyLimits)
+	}
+	if reported != nil {
+		t.Errorf("got the changes %q, want none", reported)
 	}
 	for _, want := range []string{"line 3: new: ", "line 4: old: ", "line 6: ci/*: "} {
 		if !strings.Contains(err.Error(), want) {
@@ -87,8 +95,11 @@ func TestAPauseStaysAndALimitGoesDownOnlyOnRequest(t *testing.T) {
 	}
 	const file = "semaphores: {db: {limit: 2, description: orders}}"
 	_, err := importText(t, c, Importer{}, file)
-	if problems, ok := errors.AsType[*Problems](err); !ok || !problems.OnlyLimits || err.Error() != "line 1: db: the limit stays 5; --lower lowers it to 2" {
-		t.Errorf("got %v, want only the problem in line 1 that the limit stays 5 and --lower lowers it to 2", err)
+	if problems, ok := errors.AsType[*Problems](err); !ok || !problems.OnlyLimits {
+		t.Fatalf("got %v, want Problems with OnlyLimits", err)
+	}
+	if want := "line 1: db: the limit stays 5; --lower lowers it to 2"; err.Error() != want {
+		t.Errorf("got %q, want %q", err, want)
 	}
 	expect(5)
 	expectImport(t, c, Importer{Lower: true}, file, "changed db")

@@ -55,9 +55,9 @@ type definitionEntry struct {
 	// callerLimits is for lint.CallerLimitsLifted, and nil unless the entry needs that warning.
 	callerLimits map[string]int
 
-	// verdicts has the server's answer to each definition that prefetch tried. It is nil unless prefetch has loaded
+	// checkResults has the server's answer to each definition that prefetch tried. It is nil unless prefetch has loaded
 	// the entry.
-	verdicts map[client.Definition]error
+	checkResults map[client.Definition]error
 }
 
 func (f *File) entries() (entries []*definitionEntry) {

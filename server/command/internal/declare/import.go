@@ -112,7 +112,7 @@ func (im *Importer) check(
 	im.prefetch(ctx, c, problems.file, entries, templates)
 	for _, e := range entries {
 		var err error
-		if e.verdicts == nil {
+		if e.checkResults == nil {
 			err = im.load(ctx, c, e, templates)
 		}
 		if isFailure(err) {
@@ -178,7 +178,7 @@ func (im *Importer) checkEntry(
 		checkHere("shadow", d.Shadow)
 	}
 	d = problems.file.withoutOwnModules(d)
-	err, prefetched := e.verdicts[d]
+	err, prefetched := e.checkResults[d]
 	if !prefetched {
 		_, err = e.put(ctx, checker.client, d, impossibleRev)
 	}

@@ -56,8 +56,8 @@ func defaults() client.Definition {
 	return d
 }
 
-// settings lists the values of a definition that are no defaults.
-func settings(d client.Definition) string {
+// describeSettings lists the values of a definition that are no defaults.
+func describeSettings(d client.Definition) string {
 	return strings.Join(diff.Settings(defaults(), canonical(d)), ", ")
 }
 

@@ -42,7 +42,7 @@ func (im *Importer) prefetchEntry(
 	if err := im.load(ctx, c, e, templates); err != nil {
 		return err
 	}
-	e.verdicts = map[client.Definition]error{}
+	e.checkResults = map[client.Definition]error{}
 	definitions := []client.Definition{f.withoutOwnModules(e.written), f.withoutOwnModules(e.definition)}
 	for _, d := range slices.Compact(definitions) {
 		_, err := e.put(ctx, c, d, impossibleRev)
@@ -51,7 +51,7 @@ func (im *Importer) prefetchEntry(
 		if !isVerdict {
 			return err
 		}
-		e.verdicts[d] = err
+		e.checkResults[d] = err
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func (im *Importer) preview(
 		name := displayName(e.section, e.name)
 		changes := e.changes()
 		if e.rev == 0 {
-			im.Report(fmt.Sprintf("would declare %s: %s", name, settings(e.definition)))
+			im.Report(fmt.Sprintf("would declare %s: %s", name, describeSettings(e.definition)))
 		} else if len(changes) > 0 {
 			im.Report(fmt.Sprintf("would change %s: %s", name, strings.Join(changes, ", ")))
 		}

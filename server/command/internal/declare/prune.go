@@ -142,7 +142,7 @@ func (im *Importer) remove(ctx context.Context, c *client.Client, removals []rem
 		case r.skipReason != "":
 			im.Report(fmt.Sprintf("skipped %s: %s", name, r.skipReason))
 		case im.DryRun:
-			im.Report(fmt.Sprintf("would remove %s: %s%s", name, settings(r.definition), next))
+			im.Report(fmt.Sprintf("would remove %s: %s%s", name, describeSettings(r.definition), next))
 		default:
 			im.Report("removed " + name + next)
 		}

@@ -109,8 +109,8 @@ type testCase struct {
 	expect *expectation
 }
 
-// judge returns what was expected, and whether the answer meets it.
-func (c *testCase) judge(a *policies.Answer) (expected string, ok bool) {
+// checkAnswer returns what was expected, and whether the answer meets it.
+func (c *testCase) checkAnswer(a *policies.Answer) (expected string, ok bool) {
 	if c.expect != nil {
 		return c.expect.String(), c.expect.matches(a, c.Request.Cost)
 	}
@@ -119,11 +119,11 @@ func (c *testCase) judge(a *policies.Answer) (expected string, ok bool) {
 	if a.Refused == "" && c.Shadow {
 		logged.Refused = ""
 	}
-	return describeAnswer(&c.Answer), effect(&logged, c.Request.Cost) == effect(a, c.Request.Cost)
+	return describeAnswer(&c.Answer), effectOf(&logged, c.Request.Cost) == effectOf(a, c.Request.Cost)
 }
 
-// verdict is what becomes of a request: allow, deny, refused or fault.
-func verdict(a *policies.Answer) string {
+// verdictOf is what becomes of a request: allow, deny, refused or fault.
+func verdictOf(a *policies.Answer) string {
 	switch {
 	case a.Refused != "":
 		return "refused"
@@ -133,10 +133,10 @@ func verdict(a *policies.Answer) string {
 	return a.Decision
 }
 
-// effect is the same for two answers that the server would treat alike. Reasons and log lines do not count.
-func effect(a *policies.Answer, requested map[string]int64) string {
-	if verdict(a) != policies.Allowed {
-		return verdict(a)
+// effectOf is the same for two answers that the server would treat alike. Reasons and log lines do not count.
+func effectOf(a *policies.Answer, requested map[string]int64) string {
+	if verdictOf(a) != policies.Allowed {
+		return verdictOf(a)
 	}
 	changed := maps.Clone(a.Cost)
 	maps.DeleteFunc(changed, func(budget string, cost int64) bool { return cost == costIn(budget, requested) })
@@ -157,7 +157,7 @@ func printResults(cmd *cobra.Command, cases []testCase, answers []policies.Answe
 	var rows [][]string
 	var logs []string
 	for i, c := range cases {
-		expected, ok := c.judge(&answers[i])
+		expected, ok := c.checkAnswer(&answers[i])
 		if ok {
 			continue
 		}
@@ -380,7 +380,7 @@ func (e *expectation) matches(a *policies.Answer, requested map[string]int64) bo
 			return false
 		}
 	}
-	decision := verdict(a)
+	decision := verdictOf(a)
 	if e.Decision == policies.NoOpinion && a.Refused == "" {
 		decision = a.Decision
 	}

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// reportMax is the most bytes that $PERMITD_REPORT may have.
-	reportMax = 1 << 20
+	// reportBytesMax is the most bytes that $PERMITD_REPORT may have.
+	reportBytesMax = 1 << 20
 	// usedMax is the largest amount of a budget.
 	usedMax     = 1 << 53
 	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -121,8 +121,8 @@ func readReport(path string) (usageReport, error) {
 		return report, err
 	}
 	defer func() { _ = f.Close() }()
-	text, err := io.ReadAll(io.LimitReader(f, reportMax+1))
-	if len(text) > reportMax {
+	text, err := io.ReadAll(io.LimitReader(f, reportBytesMax+1))
+	if len(text) > reportBytesMax {
 		return report, errors.New("ignored: it is larger than 1 MiB")
 	}
 	for i, line := range strings.Split(strings.TrimPrefix(string(text), "\ufeff"), "\n") {

@@ -18,14 +18,34 @@ import (
 func TestAReportAddsUpItsValidLines(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "report")
-	for _, bad := range []string{"", "used tokens=null", "used tokens=-1", "used =1", "used tokens=9007199254740992", "backoff -1s", "backoff", "cost a=1"} {
-		if err := os.WriteFile(path, []byte("\ufeffused tokens=5\r\n"+bad+"\nbackoff 20s\n backoff\t1s\nused tokens=1e3\nused tokens=2k\nused tokens=0"), 0o600); err != nil {
+	// The valid lines have a byte order mark, CRLF, odd spaces, and several ways to write a number.
+	const firstLine = "\ufeffused tokens=5\r\n"
+	const laterLines = "\nbackoff 20s\n backoff\t1s\nused tokens=1e3\nused tokens=2k\nused tokens=0"
+	want := usageReport{used: map[string]int64{"tokens": 3005}, backoff: 20 * time.Second}
+	for _, c := range []struct {
+		name, secondLine string
+		invalid          bool
+	}{
+		{"empty", "", false},
+		{"no number", "used tokens=null", true},
+		{"negative amount", "used tokens=-1", true},
+		{"no budget", "used =1", true},
+		{"too large", "used tokens=9007199254740992", true},
+		{"negative backoff", "backoff -1s", true},
+		{"no duration", "backoff", true},
+		{"unknown word", "cost a=1", true},
+	} {
+		if err := os.WriteFile(path, []byte(firstLine+c.secondLine+laterLines), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := readReport(path)
-		if !cmp.Equal(got.used, map[string]int64{"tokens": 3005}) || got.backoff != 20*time.Second || strings.HasPrefix(fmt.Sprint(err), "line 2") != (bad != "") {
-			t.Errorf("bad line %q: got %+v, %v; want 3005 tokens, a backoff of 20s, and an error in line 2 if it is bad",
-				bad, got, err)
+
+		if diff := cmp.Diff(want, got, cmp.AllowUnexported(usageReport{})); diff != "" {
+			t.Errorf("%s: report (-want +got):\n%s", c.name, diff)
+		}
+		if strings.HasPrefix(fmt.Sprint(err), "line 2") != c.invalid {
+			t.Errorf("%s: got the error %v, want one for line 2: %t", c.name, err, c.invalid)
 		}
 	}
 }

@@ -23,8 +23,8 @@ const (
 	// runsVariable lists the runs around a job as JSON, the innermost first. Its name does not begin with PERMITD_,
 	// because the job may start a server of an earlier release, which would refuse it as unknown.
 	runsVariable = "_PERMITD_RUNS"
-	// runsMax bounds that list, in bytes. Linux starts no program that has a variable of 128 KiB.
-	runsMax = 120 << 10
+	// runsBytesMax bounds that list, in bytes. Linux starts no program that has a variable of 128 KiB.
+	runsBytesMax = 120 << 10
 )
 
 // outerRun is a permitd run and what it holds, as its job sees them. The lease string is not part of it.
@@ -60,8 +60,8 @@ func readOuterRuns() (runs []outerRun) {
 	return slices.DeleteFunc(runs, func(run outerRun) bool { return run.relation == job.Stranger })
 }
 
-// describe returns this run as its job will see it.
-func (r *runOptions) describe(l *client.Lease, owner job.Owner, report string) outerRun {
+// asOuterRun returns this run as its job will see it.
+func (r *runOptions) asOuterRun(l *client.Lease, owner job.Owner, report string) outerRun {
 	return outerRun{
 		Owner: owner, Server: hashURL(r.URL),
 		ID: l.ID, Holder: l.Holder, Fence: l.Fence, Permits: l.Permits, Report: report,
@@ -71,7 +71,7 @@ func (r *runOptions) describe(l *client.Lease, owner job.Owner, report string) o
 // encodeRuns returns runsVariable as NAME=value. If the runs have too many slots, it leaves out the innermost.
 func encodeRuns(runs []outerRun) string {
 	text, _ := json.Marshal(runs) // These types can always be encoded.
-	if len(text) > runsMax {
+	if len(text) > runsBytesMax {
 		return encodeRuns(runs[1:])
 	}
 	return runsVariable + "=" + string(text)

@@ -309,7 +309,7 @@ func (r *runOptions) execute(
 	if spec.OwnGroup {
 		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
 	}
-	self := r.describe(lease, spec.Owner(), cmp.Or(path, os.DevNull))
+	self := r.asOuterRun(lease, spec.Owner(), cmp.Or(path, os.DevNull))
 	// Of two values of a variable, exec.Cmd passes on the last.
 	env := append(jobEnvironment(self, wants), encodeRuns(append([]outerRun{self}, r.outer...)))
 	process := &exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: r.messages.To}

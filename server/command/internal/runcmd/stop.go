@@ -95,29 +95,29 @@ func (r *runOptions) supervise(
 	// Without its monotonic reading, the time also passes while the machine is suspended.
 	lastPoll := time.Now().Round(0)
 	expired := false
-	toldOfSharer := false
+	reportedSharer := false
 	for {
-		left := lease.Validity()
+		validityLeft := lease.Validity()
 		// The supervisor's deadline passes only if this process has missed it.
 		suspended := expired || time.Since(lastPoll) > 10*pollInterval
 		lastPoll = time.Now().Round(0)
 		cause, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
 		if cause != nil && freedByPerson(cause) {
 			// The permits are free already, so haste gains nothing, and the job gets time to end well.
-			left = ttl/3 + killMargin
+			validityLeft = ttl/3 + killMargin
 		}
-		if !lost && (cause != nil || expired || left <= termMargin) {
+		if !lost && (cause != nil || expired || validityLeft <= termMargin) {
 			lost = true
-			if r.onLost == "term" && left > killMargin {
+			if r.onLost == "term" && validityLeft > killMargin {
 				termAt = time.Now()
 			}
-			action := r.handleLoss(j, left > killMargin)
+			action := r.handleLoss(j, validityLeft > killMargin)
 			reporting.Go(func() { r.reportLoss(stderr, c, lease, cause, suspended, action) })
 		}
 		if r.onLost != "ignore" {
-			j.SetDeadline(left - killMargin + watchdogLag)
+			j.SetDeadline(validityLeft - killMargin + watchdogLag)
 			if lost {
-				j.KillWithin(min(r.stopGrace, left-killMargin))
+				j.KillWithin(min(r.stopGrace, validityLeft-killMargin))
 			}
 		}
 		// Pending signals go first, because a ^C may be why the command has ended.
@@ -130,8 +130,8 @@ func (r *runOptions) supervise(
 			}
 			return lost && r.onLost != "ignore"
 		}
-		if !toldOfSharer && !r.quiet && j.Awaited() != "" {
-			toldOfSharer = true
+		if !reportedSharer && !r.quiet && j.Awaited() != "" {
+			reportedSharer = true
 			cli.PrintNotice(stderr, "the command has ended; waiting for %s, which shares its permits", j.Awaited())
 		}
 		select {

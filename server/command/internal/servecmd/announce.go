@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// announceDelayMax is how long a server waits for a quorum before it announces its start without one.
-	announceDelayMax = 3 * time.Second
+	// startQuorumTimeout is how long a server waits for a quorum before it announces its start without one.
+	startQuorumTimeout = 3 * time.Second
 	// notReadyLogInterval is how long a later check waits for a quorum before it logs the reason, if that has changed.
 	notReadyLogInterval = time.Minute
 	// quorumPollInterval is the time between two checks for a quorum.
@@ -31,8 +31,8 @@ const (
 // ends first.
 func waitUntilReady(ctx context.Context, ready func(context.Context) error, log *slog.Logger) bool {
 	logged := ""
-	for limit := announceDelayMax; ; limit = notReadyLogInterval {
-		attempt, cancel := context.WithTimeout(ctx, limit)
+	for timeout := startQuorumTimeout; ; timeout = notReadyLogInterval {
+		attempt, cancel := context.WithTimeout(ctx, timeout)
 		// This fails at once where only a person can help.
 		err := ready(attempt)
 		cancel()

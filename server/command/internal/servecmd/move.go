@@ -85,7 +85,7 @@ func (o *moveOptions) checkDestination(warn func(string)) (err error) {
 	if o.fromEmbedded() {
 		check.source, _ = os.Stat(localnode.Path(o.from.data)) // The move reports a missing store.
 	}
-	return check.bothLevels("--to-data ", o.toData)
+	return check.checkBothLevels("--to-data ", o.toData)
 }
 
 // move moves the data to the new store. It returns the line that tells the operator what was done.

@@ -203,7 +203,7 @@ func (s *serveOptions) serveUntilStopped(
 	case <-ready:
 	case <-srv.Failed():
 		return cli.ExitWith(cli.ExitConfiguration, srv.Ready(ctx))
-	case <-time.After(announceDelayMax):
+	case <-time.After(startQuorumTimeout):
 	case <-ctx.Done():
 	}
 	// On a terminal, the warnings of the start come before the announcement.

@@ -42,28 +42,28 @@ func (s *storeOptions) checkDataDirectory(check storeCheck) error {
 	}
 	dir := cmp.Or(s.data, dataDefault)
 	if !s.dataGiven {
-		if err := check.against("PERMITD_DATA=", dir, "."); err != nil {
+		if err := check.checkAgainst("PERMITD_DATA=", dir, "."); err != nil {
 			return err
 		}
 	}
-	return check.bothLevels("--data ", dir)
+	return check.checkBothLevels("--data ", dir)
 }
 
-// bothLevels checks dir against dataDefault below it. If dir is a dataDefault without a store, it also checks dir
+// checkBothLevels checks dir against dataDefault below it. If dir is a dataDefault without a store, it also checks dir
 // against its parent.
-func (c storeCheck) bothLevels(setting, dir string) error {
+func (c storeCheck) checkBothLevels(setting, dir string) error {
 	absolute, err := filepath.Abs(dir)
 	if err == nil && filepath.Base(absolute) == filepath.Base(dataDefault) && !hasStore(dir) {
-		if err := c.against(setting, dir, filepath.Dir(absolute)); err != nil {
+		if err := c.checkAgainst(setting, dir, filepath.Dir(absolute)); err != nil {
 			return err
 		}
 	}
-	return c.against(setting, dir, filepath.Join(dir, dataDefault))
+	return c.checkAgainst(setting, dir, filepath.Join(dir, dataDefault))
 }
 
-// against refuses to create a store in dir if other has one, and warns if both have one. setting is what a user writes
+// checkAgainst refuses to create a store in dir if other has one, and warns if both have one. setting is what a user writes
 // before a path to choose it.
-func (c storeCheck) against(setting, dir, other string) error {
+func (c storeCheck) checkAgainst(setting, dir, other string) error {
 	own, _ := os.Stat(localnode.Path(dir))
 	if !hasStore(other) || isStoreFile(own, other) || isStoreFile(c.source, other) {
 		return nil

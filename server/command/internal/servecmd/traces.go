@@ -38,12 +38,12 @@ func startTraces(ctx context.Context, version string) (*trace.TracerProvider, er
 	return trace.NewTracerProvider(trace.WithBatcher(exporter), trace.WithResource(about)), nil
 }
 
-// tracesFlushMax is how long a shutdown waits for the collector.
-const tracesFlushMax = 500 * time.Millisecond
+// tracesFlushTimeout is how long a shutdown waits for the collector.
+const tracesFlushTimeout = 500 * time.Millisecond
 
 // stopTraces sends the spans that are left, unless the collector is slow or down.
 func stopTraces(traces *trace.TracerProvider, log *slog.Logger) {
-	ctx, cancel := context.WithTimeout(context.Background(), tracesFlushMax)
+	ctx, cancel := context.WithTimeout(context.Background(), tracesFlushTimeout)
 	defer cancel()
 	if err := traces.Shutdown(ctx); err != nil {
 		log.Warn("the last spans were not sent", "error", err)
