@@ -59,7 +59,8 @@ func TestAnInterruptedAcquireGivesBackWhatItHasNotPrinted(t *testing.T) {
 				permitd(t, "", "delete", name, "--break", "--yes", "--url", server)
 				mustRun(t, "create", name, "1", "--quota", "tokens=1000/month", "--url", server)
 				front, granted := withholdGrant(t, server)
-				j := newScript(t, front, "exec env --default-signal "+test.env+" $P acquire "+name+" --ttl 1h --cost tokens=800 "+test.flags)
+				j := newScript(t, front,
+					"exec env --default-signal "+test.env+" $P acquire "+name+" --ttl 1h --cost tokens=800 "+test.flags)
 				var printed testio.Buffer
 				j.Stdout, j.Stderr = &printed, &printed
 				j.start(false)

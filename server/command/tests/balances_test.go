@@ -88,7 +88,8 @@ func TestATerminalCountsIdleNamesAndShowsRatesWhilePipesListAll(t *testing.T) {
 		}
 	}
 	expectContains(t, "ls key/", screenOf(t, "ls", "key/", url), "key/b - 0")
-	if piped := mustRun(t, "ls", url); !strings.Contains(piped, "key/b\t1000000\t0\t1000000\t0\t0s\tok\trequests=2/24h\trequests=1\n") ||
+	piped := mustRun(t, "ls", url)
+	if !strings.Contains(piped, "key/b\t1000000\t0\t1000000\t0\t0s\tok\trequests=2/24h\trequests=1\n") ||
 		!strings.HasSuffix(piped, "plans\t1000000\t0\t1000000\t0\t0s\tok\t\t\n") {
 		t.Errorf("ls in a pipe: got %q, want key/b with the limit 1000000 and its budget, and last plans without a budget",
 			piped)
@@ -101,7 +102,8 @@ func TestARefillOfOverAYearIsNotToldAsAboutAYear(t *testing.T) {
 	url := "--url=" + serve(t, "--data", inMemory)
 	mustRun(t, "create", "api", "--rate", "1/366d,burst=10k", url)
 	mustRun(t, "consume", "api", "--cost", "requests=10k", url)
-	expectRun(t, 75, "its budget \"requests\"; it refills too slowly to wait for; fill it with `permitd refill`", "", "consume", "api", "--cost", "requests=10k", url)
+	expectRun(t, 75, "its budget \"requests\"; it refills too slowly to wait for; fill it with `permitd refill`", "",
+		"consume", "api", "--cost", "requests=10k", url)
 }
 
 // readInConsole has the console read each form of its input, write the result into a form, and read that again. A refusal is null.
@@ -122,9 +124,11 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 	var inputs []input
 	for flag, texts := range map[string][]string{
 		"budget": {
-			"requests=500/1m,burst=20", "tokens=2M/1m,burst=1.5k,debt_max=50k,counts=chars", "a=0.5/s", "a=2e6 / 30 s", "a=1/366d, debt-max=2_000",
+			"requests=500/1m,burst=20", "tokens=2M/1m,burst=1.5k,debt_max=50k,counts=chars", "a=0.5/s", "a=2e6 / 30 s",
+			"a=1/366d, debt-max=2_000",
 			"a=5/s,burst=0x10", "a=5/s,burst=", "a=5/s,burst=2 k", "a=5/s,counts=7", "constructor=1/s", "a=1/s\nb=2/s",
-			"a=1/s\na=2/s", "a=5", "a=5/s,burst=0", "a=5/s,burst=1.500", "a=5/s,burst=1.5", "a=5/s,burst=2m", "a=5/s,zone=UTC", "a=5/s,burst=1,burst=2",
+			"a=1/s\na=2/s", "a=5", "a=5/s,burst=0", "a=5/s,burst=1.500", "a=5/s,burst=1.5", "a=5/s,burst=2m",
+			"a=5/s,zone=UTC", "a=5/s,burst=1,burst=2",
 			"a=5/s burst 2", "a=5/s,b=6/s", "a=5/fortnight", "=5/s",
 		},
 		"quota": {"daily=20k/day,zone=Asia/Tokyo,counts=chars", "a=5/ month,debt_max=1G", "a=5/week", "a=5/day,burst=1", "a=0.5/day", "a=5", "5/day"},
@@ -157,7 +161,8 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	definitionOf := func(name string) string {
 		var got struct{ Definition json.RawMessage }
-		_ = json.Unmarshal([]byte(permitd(t, "", "get", name, "--json", "--url", url).out), &got) // A refused definition stays empty.
+		// A refused definition stays empty.
+		_ = json.Unmarshal([]byte(permitd(t, "", "get", name, "--json", "--url", url).out), &got)
 		return string(got.Definition)
 	}
 	for i, in := range inputs {
@@ -166,7 +171,8 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 			args = append(args, "--"+in.flag, line)
 		}
 		permitd(t, "", args...)
-		put, _ := http.NewRequestWithContext(t.Context(), "PUT", fmt.Sprint(url, "/v1/semaphores/form", i), bytes.NewReader(bodies[i]))
+		put, _ := http.NewRequestWithContext(t.Context(), "PUT", fmt.Sprint(url, "/v1/semaphores/form", i),
+			bytes.NewReader(bodies[i]))
 		answer, err := testenv.HTTP.Do(put)
 		if err != nil {
 			t.Fatal(err)

@@ -123,7 +123,8 @@ func (s *proxyScenario) sendLargeRequests() {
 
 func (s *proxyScenario) usePolicies() {
 	const padding = 2 << 20 // A custom section makes the module as large as one written in Go.
-	module := slices.Concat([]byte(readFile(s.T, guests+"c/gold.wasm")), binary.AppendUvarint([]byte{0}, padding), make([]byte, padding))
+	module := slices.Concat([]byte(readFile(s.T, guests+"c/gold.wasm")),
+		binary.AppendUvarint([]byte{0}, padding), make([]byte, padding))
 	testenv.WriteFile(s.T, filepath.Join(s.vars["dir"], "gold.wasm"), string(module))
 	s.find(versionOf(module), "policy put gold $dir/gold.wasm")
 	s.runAndRecord(0, "create ci/weighed 100")
@@ -161,7 +162,8 @@ func (s *proxyScenario) takePermits() {
 
 	s.runAndRecord(0, "create ci/rate --share-by tenant --share-budget *:calls=1/24h")
 	s.runAndRecord(0, "consume ci/rate --attr tenant=a/b")
-	s.find(`(?is)HTTP/1.1 429.*ratelimit: "calls";a=0`, `curl -d {"attributes":{"tenant":"a/b"}} $url/v1/semaphores/ci%2Frate/consume`)
+	s.find(`(?is)HTTP/1.1 429.*ratelimit: "calls";a=0`,
+		`curl -d {"attributes":{"tenant":"a/b"}} $url/v1/semaphores/ci%2Frate/consume`)
 	s.find("a/b", "balances ci/rate a/b")
 	s.find("Added 1 ", "topup ci/rate calls 1 --share a/b")
 	s.runAndRecord(0, "consume ci/rate --attr tenant=a/b")
@@ -173,7 +175,8 @@ func (s *proxyScenario) takePermits() {
 	terminate(s.T, proxy)
 
 	for _, step := range []string{"pre-reboot", "steady-state"} {
-		s.find("HTTP/1.1 200", `curl -H fleet-lock-protocol:true -d {"client_params":{"id":"a","group":"b"}} $url/fleetlock/v1/`+step)
+		s.find("HTTP/1.1 200",
+			`curl -H fleet-lock-protocol:true -d {"client_params":{"id":"a","group":"b"}} $url/fleetlock/v1/`+step)
 	}
 	s.await("^$", "ps")
 }
@@ -306,12 +309,14 @@ func (s *proxyScenario) command(command string) *exec.Cmd {
 	}
 	var cmd *exec.Cmd
 	if args[0] == "curl" {
-		cmd = exec.CommandContext(s.Context(), "curl", append(args[1:], "-isSN", "-H", signInHeader, "--noproxy", "*", "--oauth2-bearer", s.vars["token"])...)
+		cmd = exec.CommandContext(s.Context(), "curl",
+			append(args[1:], "-isSN", "-H", signInHeader, "--noproxy", "*", "--oauth2-bearer", s.vars["token"])...)
 	} else {
 		found, _, _ := newRoot().Find(args) // An unknown command fails when it runs.
 		s.commands[found.CommandPath()] = true
 		cmd = newProcess(s.T, args...)
-		cmd.Env = append(cmd.Env, "PERMITD_URL="+s.vars["url"], "PERMITD_TOKEN="+s.vars["token"], "PERMITD_HEADERS="+signInHeader)
+		cmd.Env = append(cmd.Env, "PERMITD_URL="+s.vars["url"], "PERMITD_TOKEN="+s.vars["token"],
+			"PERMITD_HEADERS="+signInHeader)
 	}
 	cmd.Stdout, cmd.Stderr = &testio.Buffer{}, &testio.Buffer{}
 	return cmd
@@ -337,7 +342,8 @@ func (s *proxyScenario) kill(cmd *exec.Cmd) {
 // awaitExitOf returns the output of a process, which must end with this code.
 func (s *proxyScenario) awaitExitOf(cmd *exec.Cmd, want int) string {
 	s.Helper()
-	if got := awaitEnd(s.T, cmd).ExitStatus(); got != want {
+	got := awaitEnd(s.T, cmd).ExitStatus()
+	if got != want {
 		s.Errorf("%.80q: got the exit code %d, want %d\n%s%s", cmd.Args[1:], got, want, cmd.Stdout, cmd.Stderr)
 	}
 	return fmt.Sprint(cmd.Stdout)

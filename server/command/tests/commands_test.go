@@ -122,7 +122,8 @@ func TestAnImportTellsAllProblemsWithTheirLines(t *testing.T) {
 	if strings.Count(r.stderr, "\n") != 4 {
 		t.Errorf("import: got %q on stderr, want 4 lines", r.stderr)
 	}
-	if list := mustRun(t, "ls", "--url", url); list != "db\t3\t0\t3\t0\t0s\tok\n" {
+	list := mustRun(t, "ls", "--url", url)
+	if list != "db\t3\t0\t3\t0\t0s\tok\n" {
 		t.Errorf("a file with errors has changed something: %q", list)
 	}
 }

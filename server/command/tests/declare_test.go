@@ -26,13 +26,15 @@ func TestAnExportHasEveryPinnedVersion(t *testing.T) {
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	for i := range policies.VersionsKept + 1 {
-		wasm, name := append(policies.BuiltinModule("builtin:size"), 0, 2, 1, byte('a'+i)), fmt.Sprint("s", i) // with a custom section
+		// with a custom section
+		wasm, name := append(policies.BuiltinModule("builtin:size"), 0, 2, 1, byte('a'+i)), fmt.Sprint("s", i)
 		expectRun(t, 0, "", string(wasm), "policy", "put", "p", "-", "--url", url)
 		mustRun(t, "create", name, "5", "--url", url)
 		mustRun(t, "policy", "bind", name, "p", "--version", versionOf(wasm)[:8], "--config", "bytes 1", "--url", url)
 	}
 	mustRun(t, "policy", "shadow", "s0", "p", "--config", "bytes 2", "--url", url)
-	mustRun(t, "policy", "put", "p", "../../../policies/guests/c/weights.wasm", "--url", url) // accepts none of these configurations
+	// accepts none of these configurations
+	mustRun(t, "policy", "put", "p", "../../../policies/guests/c/weights.wasm", "--url", url)
 	expectRun(t, 0, "left out the shadow of s0", "", "export", "--url", url)
 	printed := exportAndImport(t, url)
 	if strings.Count(printed, "uploaded version") != policies.VersionsKept+1 {
@@ -59,7 +61,8 @@ func TestARefusedImportChangesNothing(t *testing.T) {
 		"policies: {used: " + size + "}":                                    `configuration of the semaphore "db"`,
 		"policies: {'builtin:size': " + size + "}":                          "is built in",
 	} {
-		expectRun(t, cli.ExitData, wantText, "policies: {a: "+size+"}\nsemaphores: {a: {limit: 1}}\n---\n"+document, "import", "-", "--url", url)
+		expectRun(t, cli.ExitData, wantText, "policies: {a: "+size+"}\nsemaphores: {a: {limit: 1}}\n---\n"+document,
+			"import", "-", "--url", url)
 		if exportOf(t, url) != before {
 			t.Fatalf("%.80s changed something", document)
 		}
@@ -96,13 +99,15 @@ templates:
 	if after := exportOf(t, url); after != before {
 		t.Errorf("slots were removed or enabled:\n%s", after)
 	}
-	expectRun(t, 0, "changed no", "semaphores: {no: {slots: [1e3, 010, null], disabled_slots: []}}", "import", "-", "--url", url)
+	expectRun(t, 0, "changed no", "semaphores: {no: {slots: [1e3, 010, null], disabled_slots: []}}",
+		"import", "-", "--url", url)
 }
 
 func TestFlagsReadValuesAsFilesDo(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	expectRun(t, 0, `"ttl_ms": 300000`, "", "acquire", "db=010", "--limit", "010", "--ttl", "5 min", "--json", "--url", url)
+	expectRun(t, 0, `"ttl_ms": 300000`, "",
+		"acquire", "db=010", "--limit", "010", "--ttl", "5 min", "--json", "--url", url)
 	expectRun(t, cli.ExitUsage, "with its unit", "", "acquire", "db", "--wait", "30", "--url", url)
 	expectRun(t, cli.ExitUsage, `not "2.5"`, "", "create", "db", "2.5", "--url", url)
 	expectRun(t, cli.ExitUsage, "not UTF-8", "", "create", "x", "1", "--description", "caf\xe9", "--url", url)
@@ -114,14 +119,16 @@ func TestAnEmptyListOfSemaphoresMakesNoToken(t *testing.T) {
 	expectRun(t, cli.ExitUsage, "--semaphores is empty", "", "token", "new", "ci", "--semaphores", "")
 	expectRun(t, cli.ExitUsage, "permitd: scopes must be", "", "token", "new", "ci", "--scopes", "raed")
 	tokens := testenv.TempFile(t, "\n"+mustRun(t, "token", "new", "ci")+"  semaphores:\n")
-	expectRun(t, cli.ExitConfiguration, "line 5: token 1: semaphores must be", "", "serve", "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", tokens)
+	expectRun(t, cli.ExitConfiguration, "line 5: token 1: semaphores must be", "",
+		"serve", "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", tokens)
 }
 
 func TestFilesFromWindowsWork(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	utf16File := func(text string) string {
-		return testenv.TempFile(t, "\xff\xfe"+strings.Join(strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), ""), "\x00")+"\x00")
+		return testenv.TempFile(t, "\xff\xfe"+strings.Join(strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), ""),
+			"\x00")+"\x00")
 	}
 	made := permitd(t, "", "token", "new", "010", "--scopes", "read")
 	url := serve(t, "--data", inMemory, "--tokens", utf16File(mustRun(t, "token", "new", "first")+"---\n"+made.out),
@@ -149,7 +156,8 @@ func TestAnImportMakesRoomButKeepsWhatItPins(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	large := func(letter string) []byte { // It has almost 8 MiB.
 		padding := strings.Repeat(letter, policies.ModuleMax-64<<10)
-		return wasmtest.Cat(policies.BuiltinModule("builtin:size"), wasmtest.Section(0, wasmtest.Text("notes"), []byte(padding)))
+		return wasmtest.Cat(policies.BuiltinModule("builtin:size"),
+			wasmtest.Section(0, wasmtest.Text("notes"), []byte(padding)))
 	}
 	for _, upload := range []string{"a1", "a2", "b3", "b4", "c5", "c6", "d7", "d8"} {
 		expectRun(t, 0, "", string(large(upload[1:])), "policy", "put", upload[:1], "-", "--url", url)

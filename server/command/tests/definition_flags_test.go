@@ -35,7 +35,8 @@ func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
 func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	lease, config := "", testenv.TempFile(t, "open Mon-Sun 0:00-24:00\nutc +2")
+	lease := ""
+	config := testenv.TempFile(t, "open Mon-Sun 0:00-24:00\nutc +2")
 	for _, step := range []struct {
 		args     string
 		code     int

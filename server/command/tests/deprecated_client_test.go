@@ -11,7 +11,8 @@ import (
 
 func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 	t.Parallel()
-	ctx, url := t.Context(), serve(t, "--listen", "127.0.0.1:0", "--data", inMemory)
+	ctx := t.Context()
+	url := serve(t, "--listen", "127.0.0.1:0", "--data", inMemory)
 	mustRun(t, "create", "db", "9", "--url", url)
 	mustRun(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
 	c, err := client.New(client.Config{URL: url})
@@ -40,7 +41,8 @@ func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 		}
 		d := s.Definition
 		if (d.Policy != nil) != step.policy || (d.Shadow != nil) != step.shadow {
-			t.Fatalf("%+v: got a policy %t and a shadow %t, want %t and %t", step.binding, d.Policy != nil, d.Shadow != nil, step.policy, step.shadow)
+			t.Fatalf("%+v: got a policy %t and a shadow %t, want %t and %t", step.binding, d.Policy != nil,
+				d.Shadow != nil, step.policy, step.shadow)
 		}
 		if step.policy && d.Policy.Config != "x" {
 			t.Errorf("%+v: got the config %q, want x", step.binding, d.Policy.Config)

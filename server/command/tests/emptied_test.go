@@ -12,10 +12,14 @@ import (
 func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	before, dir := serve(t, "--data", inMemory), filepath.Join(t.TempDir(), "data")
-	mustRunAll(t, before, "create api --quota monthly=1000/month --quota second=10/month", "create plain 1", "create rated --rate 10/h",
-		"create tenants --share-by tenant --share-quota *:calls=5/month", "template put key/* --quota calls=7/month", "template put job/* 1")
-	expectRun(t, 0, "permitd refill --all", mustRun(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "0s")
+	before := serve(t, "--data", inMemory)
+	dir := filepath.Join(t.TempDir(), "data")
+	mustRunAll(t, before, "create api --quota monthly=1000/month --quota second=10/month", "create plain 1",
+		"create rated --rate 10/h",
+		"create tenants --share-by tenant --share-quota *:calls=5/month",
+		"template put key/* --quota calls=7/month", "template put job/* 1")
+	expectRun(t, 0, "permitd refill --all", mustRun(t, "backup", "-", "--url", before),
+		"restore", "-", "--data", dir, "--wait", "0s")
 	url := serve(t, "--data", dir)
 	wantEmptied := func(want string) {
 		t.Helper()
@@ -35,8 +39,11 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	}
 	expectRun(t, 0, "budgets_emptied", "", "events", "--url", url)
 	expectRun(t, 0, "permitd refill", "", "get", "api", "--url", url)
-	expectRun(t, 0, "warning: a loss of data has emptied the quotas of later until their next window; permitd refill later fills", "", "create", "later", "--quota", "calls=1/month", "--url", url)
-	expectRun(t, 0, "until their next window; permitd template refill 'key/*' fills", "", "template", "edit", "key/*", "--ttl", "1m", "--url", url)
+	expectRun(t, 0,
+		"warning: a loss of data has emptied the quotas of later until their next window; permitd refill later fills",
+		"", "create", "later", "--quota", "calls=1/month", "--url", url)
+	expectRun(t, 0, "until their next window; permitd template refill 'key/*' fills", "",
+		"template", "edit", "key/*", "--ttl", "1m", "--url", url)
 
 	mustRunAll(t, url, "refill api monthly", "refill tenants --share acme")
 	wantEmptied("api later tenants key/*")
@@ -49,7 +56,8 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	const all = "refilled the template key/*\nrefilled api\nrefilled later\nrefilled rated\nrefilled tenants\n"
 	expectEqual(t, "refill --all", mustRun(t, "refill", "--all", "--url", url), all)
 	wantEmptied("")
-	mustRunAll(t, url, "consume key/new --cost calls=7", "consume tenants --attr tenant=beta --cost calls=5", "consume rated --cost requests=10")
+	mustRunAll(t, url, "consume key/new --cost calls=7", "consume tenants --attr tenant=beta --cost calls=5",
+		"consume rated --cost requests=10")
 	expectRun(t, 0, `"key/*"`, "", "refill", "--all", "--json", "--url", url)
 }
 
@@ -57,7 +65,8 @@ func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	const renamed = "semaphores: {renamed: {budgets: {requests: {quota: 10, per: month}}}}"
-	mustRunAll(t, url, "create renamed --quota calls=10/month", "create deleted --rate 10/24h", "create unused --rate 10/24h", "create kind --rate 10/24h",
+	mustRunAll(t, url, "create renamed --quota calls=10/month", "create deleted --rate 10/24h",
+		"create unused --rate 10/24h", "create kind --rate 10/24h",
 		"create tenants --share-by tenant --share-quota *:calls=5/month", "template put key/* --quota calls=7/month",
 		"create key/own --quota calls=9/month", "consume renamed --cost calls=3", "consume deleted", "consume key/own")
 	for _, c := range []struct{ command, wantWarning string }{
@@ -93,7 +102,8 @@ func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
 		"semaphores: {key/spent: {budgets: {calls: {quota: 9, per: month}}}}": 0,
 		"templates: {other/*: {limit: 1}}":                                    0,
 	} {
-		if r := permitd(t, file, "import", "-", "--dry-run", "--url", url); r.code != 0 || strings.Count(r.stderr, "quota calls; that is forgotten") != want {
+		r := permitd(t, file, "import", "-", "--dry-run", "--url", url)
+		if r.code != 0 || strings.Count(r.stderr, "quota calls; that is forgotten") != want {
 			t.Errorf("%s: got %+v, want exit code 0 and %d warnings that the quota calls is forgotten", file, r, want)
 		}
 	}
@@ -102,7 +112,8 @@ func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
 func TestRestoreRefusesInputThatIsNoWholeBackup(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	backup, dir := mustRun(t, "backup", "-", "--url", serve(t, "--data", inMemory)), t.TempDir()
+	backup := mustRun(t, "backup", "-", "--url", serve(t, "--data", inMemory))
+	dir := t.TempDir()
 	for _, in := range []string{"", "semaphores: {}", backup[:len(backup)-5]} {
 		expectRun(t, cli.ExitConfiguration, "standard input", in, "restore", "-", "--data", dir)
 	}

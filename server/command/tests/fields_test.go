@@ -111,7 +111,8 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 	var full map[string]any
 	for _, path := range paths {
 		if slices.Contains(path, "k") { // a budget is either a rate or a quota, so each map gets one of both
-			kind := map[bool]string{true: "quota", false: "rate"}[slices.Contains([]string{"quota", "per", "zone"}, path[len(path)-1])]
+			kind := map[bool]string{true: "quota", false: "rate"}[slices.Contains([]string{"quota", "per", "zone"},
+				path[len(path)-1])]
 			path[len(path)-2] = path[0] + "-" + kind
 		}
 		full = setField(full, path, values(path)[0])
@@ -158,11 +159,13 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 		if field == "limit" || field == "observe_only" { // the first follows from the slots, and the second excludes them: see observe_test.go
 			continue
 		}
-		patch, changed := setField(nil, path, second), definitionFrom(t, setField(full, path, second))
+		patch := setField(nil, path, second)
+		changed := definitionFrom(t, setField(full, path, second))
 		_, err := c.Patch(t.Context(), "all", patch)
 		_, unpatched := c.PatchTemplate(t.Context(), "all/*", patch)
 		expect(fmt.Sprintf("PATCH of %s (%v)", field, errors.Join(err, unpatched)), c, changed)
-		if dry := permitd(t, file, "import", "-", "--dry-run", "--url", url); !strings.HasPrefix(dry.out, "would change all: "+field) {
+		dry := permitd(t, file, "import", "-", "--dry-run", "--url", url)
+		if !strings.HasPrefix(dry.out, "would change all: "+field) {
 			t.Errorf("a dry run misses %s: %+v", field, dry)
 		}
 		if now := showDefinitions(t, url); now[0] == shown[0] || now[1] == shown[1] {

@@ -23,7 +23,8 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 	dir := t.TempDir()
 	huge := filepath.Join(dir, "huge.wasm")
 	definitions := filepath.Join(dir, "permitd.yaml")
-	err := errors.Join(os.WriteFile(huge, nil, 0o600), os.Truncate(huge, 1<<30+1), os.WriteFile(definitions, []byte("policies: {p: {file: huge.wasm}}"), 0o600))
+	err := errors.Join(os.WriteFile(huge, nil, 0o600), os.Truncate(huge, 1<<30+1),
+		os.WriteFile(definitions, []byte("policies: {p: {file: huge.wasm}}"), 0o600))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +101,8 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 	t.Parallel()
 	for size, wantText := range map[int]string{policies.ModuleMax: "header: the module has 7878", policies.ModuleMax + 1: "standard input: too large"} {
-		if r := permitd(t, strings.Repeat("x", size), "policy", "check", "-"); r.code != cli.ExitData || !strings.Contains(r.stderr, wantText) {
+		r := permitd(t, strings.Repeat("x", size), "policy", "check", "-")
+		if r.code != cli.ExitData || !strings.Contains(r.stderr, wantText) {
 			t.Errorf("policy check of %d bytes: got %+v, want exit code %d and %q", size, r, cli.ExitData, wantText)
 		}
 	}

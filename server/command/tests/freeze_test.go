@@ -16,7 +16,8 @@ import (
 func serveDeployments(t *testing.T) (url string) {
 	t.Helper()
 	url = serve(t, "--data", inMemory)
-	mustRunAll(t, url, "template put deploy/* 9", "template put deploy/eu/* 9", "create deploy/db 9", "template put ci/* 9")
+	mustRunAll(t, url, "template put deploy/* 9", "template put deploy/eu/* 9",
+		"create deploy/db 9", "template put ci/* 9")
 	return url
 }
 
@@ -118,7 +119,8 @@ func TestAFreezeLetsOneHotfixThroughAndLeavesNoTrace(t *testing.T) {
 	expectEqual(t, "granting after a plain pause", grantingNames(t, url), "ci/web deploy/db deploy/eu/web")
 	mustRunAll(t, url, "resume deploy/*")
 	expectEqual(t, "granting after a plain resume", grantingNames(t, url), everything)
-	expectContains(t, "the audit log", mustRun(t, "events", "deploy/shop", "--url", url), "reason for the pause: freeze")
+	expectContains(t, "the audit log", mustRun(t, "events", "deploy/shop", "--url", url),
+		"reason for the pause: freeze")
 }
 
 func TestAFreezeFailsAndLeavesAnOverlappingTemplateAlone(t *testing.T) {

@@ -41,10 +41,12 @@ func TestEveryCommandHasAnExampleWithFlagsThatExist(t *testing.T) {
 
 func TestTheTopHelpPageLeavesOutTheFlagsOfTheServerWhichStillWork(t *testing.T) {
 	t.Parallel()
-	if help := mustRun(t, "--help"); strings.Contains(help, "--redis") || !strings.Contains(help, "permitd serve --help") {
+	help := mustRun(t, "--help")
+	if strings.Contains(help, "--redis") || !strings.Contains(help, "permitd serve --help") {
 		t.Errorf("--help: got\n%s\nwant a pointer to permitd serve --help, and no --redis", help)
 	}
-	permitd(t, "", "--log-format", "xml").expectStderr(t, "--log-format xml", cli.ExitConfiguration, "must be text or json")
+	permitd(t, "", "--log-format", "xml").expectStderr(t, "--log-format xml",
+		cli.ExitConfiguration, "must be text or json")
 }
 
 func TestWhatPeopleGuessWorks(t *testing.T) {
@@ -121,7 +123,8 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 func expectCompletion(t *testing.T, want string, typed ...string) {
 	t.Helper()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		if got := mustRun(t, append([]string{"__complete"}, typed...)...); got != want {
+		got := mustRun(t, append([]string{"__complete"}, typed...)...)
+		if got != want {
 			t.Errorf("%q is completed as %q, want %q", typed, got, want)
 		}
 	})

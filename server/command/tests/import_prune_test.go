@@ -71,7 +71,8 @@ templates:
 func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	url, size := serve(t, "--data", inMemory), policies.BuiltinModule("builtin:size")
+	url := serve(t, "--data", inMemory)
+	size := policies.BuiltinModule("builtin:size")
 	mustRunAll(t, url, "create llm 5", "acquire short --limit 1 --ttl 1h")
 	file := everyField + "policies: {p: {module: !!binary " + base64.StdEncoding.EncodeToString(size) + "}}"
 	before := exportOf(t, url)
@@ -94,7 +95,8 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 			t.Errorf("%s\nwant %s", lines[i], want)
 		}
 	}
-	warnings := expectImport(t, url, file, "uploaded the policy p\ndeclared gpu\nchanged llm\nchanged short\ndeclared the template jobs/*\n")
+	warnings := expectImport(t, url, file,
+		"uploaded the policy p\ndeclared gpu\nchanged llm\nchanged short\ndeclared the template jobs/*\n")
 	if warnings != "" {
 		t.Errorf("import: got the warnings %q, want none", warnings)
 	}
@@ -107,7 +109,8 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 	expectEqual(t, "import --dry-run --prune", expectImport(t, url, file, "", "--dry-run", "--prune"),
 		"permitd: nothing would change\n")
 	expectImport(t, url, mustRun(t, "export", "--url", url), "", "--dry-run", "--prune")
-	expectRun(t, cli.ExitData, "the limit stays 1000000", "semaphores: {llm: {limit: 1}}", "import", "-", "--dry-run", "--url", url)
+	expectRun(t, cli.ExitData, "the limit stays 1000000", "semaphores: {llm: {limit: 1}}",
+		"import", "-", "--dry-run", "--url", url)
 }
 
 func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
@@ -117,9 +120,11 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	const bound = `{limit: 1, policy: {name: "builtin:size", config: b 1, timeout: 500ms}, shadow: {name: "builtin:size", config: b 2}}`
 	const file = "semaphores: {ci/kept: {limit: 1}, other: {limit: 1}}"
 	expectRun(t, 0, "", "semaphores: {ci/kept: "+bound+", other: "+bound+"}", "import", "-", "--url", url)
-	mustRunAll(t, url, "create ci/old 3", "create outside 1", "create ci/held 1", "acquire ci/held --ttl 1h", "create ci/paused 1", "pause ci/paused",
+	mustRunAll(t, url, "create ci/old 3", "create outside 1", "create ci/held 1", "acquire ci/held --ttl 1h",
+		"create ci/paused 1", "pause ci/paused",
 		"create ci/awaited 1 --disabled-slots 0", "consume ci/created --limit 1", "acquire ci/kept --ttl 1h",
-		"template put ci/old/* 2", "consume ci/old/idle", "template put ci/busy/* 1", "acquire ci/busy/1 --ttl 1h", "create ci/busy/own 2",
+		"template put ci/old/* 2", "consume ci/old/idle", "template put ci/busy/* 1",
+		"acquire ci/busy/1 --ttl 1h", "create ci/busy/own 2",
 		"template put ci/one/* 1", "pause ci/one/1", "template put ci/all/* 1", "pause ci/all/*", "template put c*x 1")
 	waiter := make(chan result)
 	go func() { waiter <- permitd(t, "", "acquire", "ci/awaited", "--wait", "1h", "--url", url) }()
@@ -127,13 +132,16 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 
 	before := exportOf(t, url)
 	for flags, wantText := range map[string]string{"--prefix=ci/": "needs --prune", "--prune --prefix=": "needs --prune", "--prune --prefix=ci/*": "without a *"} {
-		expectRun(t, cli.ExitUsage, wantText, file, append([]string{"import", "-", "--url", url}, strings.Fields(flags)...)...)
+		expectRun(t, cli.ExitUsage, wantText, file,
+			append([]string{"import", "-", "--url", url}, strings.Fields(flags)...)...)
 	}
 	for _, empty := range []string{"", "# permitd export\n", "semaphores: {}\ntemplates:"} {
 		expectRun(t, cli.ExitData, "the file is empty", empty, "import", "-", "--prune", "--url", url)
 	}
-	expectRun(t, cli.ExitData, `no semaphore or template under "out"`, file, "import", "-", "--prune", "--prefix", "out", "--url", url)
-	expectRun(t, cli.ExitData, "with its unit", "semaphores: {ci/kept: {limit: 1, ttl: 5}}", "import", "-", "--prune", "--url", url)
+	expectRun(t, cli.ExitData, `no semaphore or template under "out"`, file,
+		"import", "-", "--prune", "--prefix", "out", "--url", url)
+	expectRun(t, cli.ExitData, "with its unit", "semaphores: {ci/kept: {limit: 1, ttl: 5}}",
+		"import", "-", "--prune", "--url", url)
 	dry := expectImport(t, url, file, `would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, policy.timeout 500ms → none, shadow.config "b 2" → none, shadow.name builtin:size → none
 would skip ci/awaited: it is awaited
 would remove ci/busy/own: limit 2 → the template ci/busy/* (limit 1)
@@ -179,7 +187,8 @@ func TestARestrictedTokenPrunesOnlyItsOwnNames(t *testing.T) {
 	url := serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, admin.out+ci.out))
 	const file = "semaphores: {ci/a: {limit: 1}, ci/b: {limit: 1}, db: {limit: 1}}\ntemplates: {'*': {limit: 1}}"
 	expectRun(t, 0, "", file, "import", "-", "--url", url, "--token", admin.stderr)
-	expectRun(t, cli.ExitForbidden, "not for the semaphore db", file, "import", "-", "--prune", "--url", url, "--token", ci.stderr)
+	expectRun(t, cli.ExitForbidden, "not for the semaphore db", file,
+		"import", "-", "--prune", "--url", url, "--token", ci.stderr)
 	expectImport(t, url, "semaphores: {ci/a: {limit: 1}}", "removed ci/b\n", "--prune", "--token", ci.stderr)
 }
 
@@ -201,11 +210,14 @@ func TestNothingInAFileIsSilentlyIgnored(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	const size = `{name: "builtin:size", config: bytes 1}`
-	expectImport(t, url, "semaphores: {db: {limit: 1, paused: true, policy: "+size+"}}\ntemplates: {jobs/*: {limit: 1}}", "declared db\ndeclared the template jobs/*\n")
+	expectImport(t, url,
+		"semaphores: {db: {limit: 1, paused: true, policy: "+size+"}}\ntemplates: {jobs/*: {limit: 1}}",
+		"declared db\ndeclared the template jobs/*\n")
 	expectImport(t, url, "semaphores: {db: {limit: 1}}", "")
 	expectImport(t, url, "semaphores: {db: {limit: 1, policy: null}}", "changed db\n")
 	mustRunAll(t, url, "pause jobs/paused")
-	expectRun(t, 0, "limit 1, paused", "semaphores: {jobs/paused: {limit: 1}}", "import", "-", "--dry-run", "--url", url)
+	expectRun(t, 0, "limit 1, paused", "semaphores: {jobs/paused: {limit: 1}}",
+		"import", "-", "--dry-run", "--url", url)
 	for entry, wantText := range map[string]string{
 		"db: {limit: 1, paused: false}":                                "db: it stays paused",
 		"a: {limit: 1, max_waiters: 0}":                                "a: max_waiters is 0, which does not mean none",
@@ -228,8 +240,9 @@ func TestATemplateThatIsRenamedKeepsWhatItsNamesHaveSpent(t *testing.T) {
 	const slow = ": {budgets: {calls: {rate: 1/300d}}}}"
 	expectImport(t, url, "templates: {key/*"+slow, "declared the template key/*\n")
 	mustRunAll(t, url, "consume key/a", "create key/own --budget calls=1/300d", "consume key/own")
-	expectImport(t, url, "templates: {key*"+slow, "declared the template key*\nremoved key/own → the template key* (limit 1000000)\n"+
-		"removed the template key/* → the template key* (limit 1000000)\n", "--prune")
+	expectImport(t, url, "templates: {key*"+slow,
+		"declared the template key*\nremoved key/own → the template key* (limit 1000000)\n"+
+			"removed the template key/* → the template key* (limit 1000000)\n", "--prune")
 	for _, name := range []string{"key/a", "key/own"} {
 		expectRun(t, cli.ExitNoPermit, "has too little left", "", "consume", name, "--url", url)
 	}
@@ -287,7 +300,8 @@ func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {
 func TestPruneLooksAtTemplatesAfterTheChanges(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	mustRunAll(t, url, "create db 1", "template put held/* 1", "template put paused/* 1", "template put old/* 1", "acquire old/a/1 --ttl 1h")
+	mustRunAll(t, url, "create db 1", "template put held/* 1", "template put paused/* 1", "template put old/* 1",
+		"acquire old/a/1 --ttl 1h")
 	meanwhile := sync.OnceFunc(func() { mustRunAll(t, url, "acquire held/1 --ttl 1h", "pause paused/*") })
 	front := startInterceptor(t, url, func(r *http.Request) {
 		if r.Header.Get("If-Match") == `"1"` {
@@ -308,10 +322,12 @@ func TestPruneTellsOfANewLimitAndOfALostBalance(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	const quota = "{budgets: {calls: {quota: 10, per: month}}}"
-	expectRun(t, 0, "", "semaphores: {h/big: {limit: 50}, full: "+quota+", spent: "+quota+"}", "import", "-", "--url", url)
+	expectRun(t, 0, "", "semaphores: {h/big: {limit: 50}, full: "+quota+", spent: "+quota+"}",
+		"import", "-", "--url", url)
 	mustRunAll(t, url, "consume spent --cost calls=3")
 	printed := expectImport(t, url, "templates: {h/*: {limit: 1}}",
-		"declared the template h/*\nremoved full\nremoved h/big → the template h/* (limit 1)\nremoved spent\n", "--prune")
+		"declared the template h/*\nremoved full\nremoved h/big → the template h/* (limit 1)\nremoved spent\n",
+		"--prune")
 	if !strings.Contains(printed, "spent has used 3 of the quota calls") || strings.Count(printed, "quota") != 1 {
 		t.Errorf("import --prune: got %q, want one warning about quotas: that spent has used 3 calls", printed)
 	}

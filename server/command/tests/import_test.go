@@ -33,7 +33,8 @@ func TestAFileNamesAModuleBesideIt(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	dir, size := t.TempDir(), policies.BuiltinModule("builtin:size")
-	file := testenv.WriteFile(t, filepath.Join(dir, "permitd.yaml"), "policies:\n  p: {file: p.wasm}\nsemaphores:\n  db: {limit: 9, policy: {name: p, config: bytes 1}}\n")
+	file := testenv.WriteFile(t, filepath.Join(dir, "permitd.yaml"),
+		"policies:\n  p: {file: p.wasm}\nsemaphores:\n  db: {limit: 9, policy: {name: p, config: bytes 1}}\n")
 	imported := serve(t, "--data", inMemory)
 	expectRun(t, cli.ExitData, "line 2: p: open "+dir, "", "import", file, "--url", imported)
 	for entry, wantText := range map[string]string{"{file: permitd.yaml}": "a .wasm file", "{file: p.wasm, module: x}": "either file", "{}": "either file"} {
@@ -55,7 +56,8 @@ func TestDeclareLowersALimitOnlyIfThatIsAllowed(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	file := testenv.TempFile(t, "semaphores: {db: {limit: 10}}")
-	keeps, lowers := serve(t, "--data", inMemory, "--declare", file), serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
+	keeps := serve(t, "--data", inMemory, "--declare", file)
+	lowers := serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
 	awaitListed := func(url, text string) {
 		awaitOutput(t, text, "ls", "--url", url)
 	}
@@ -72,10 +74,12 @@ const exitDrift = 1
 
 func TestADryRunNeedsOnlyTheScopeRead(t *testing.T) {
 	t.Parallel()
-	admin, reader := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate"), permitd(t, "", "token", "new", "ci", "--scopes", "read")
+	admin := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate")
+	reader := permitd(t, "", "token", "new", "ci", "--scopes", "read")
 	url := serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, admin.out+reader.out))
 	const weights = "{file: ../../../policies/guests/c/weights.wasm}"
-	expectRun(t, 0, "", "policies: {stored: "+weights+"}\nsemaphores: {db: {limit: 5}, old: {limit: 1}}", "import", "-", "--url", url, "--token", admin.stderr)
+	expectRun(t, 0, "", "policies: {stored: "+weights+"}\nsemaphores: {db: {limit: 5}, old: {limit: 1}}",
+		"import", "-", "--url", url, "--token", admin.stderr)
 	broken := testenv.WriteFile(t, filepath.Join(t.TempDir(), "broken.wasm"), "\x00asm")
 	for _, c := range []struct {
 		file, flags string
@@ -99,7 +103,8 @@ func TestADryRunNeedsOnlyTheScopeRead(t *testing.T) {
 		{"semaphores: {db: {limit: 5}}", "", cli.ExitForbidden, "the scope operate"},
 		{"semaphores: {db: {limit: 5}}", "--exit-code", cli.ExitUsage, "needs --dry-run"},
 	} {
-		expectRun(t, c.code, c.wantText, c.file, append([]string{"import", "-", "--url", url, "--token", reader.stderr}, strings.Fields(c.flags)...)...)
+		expectRun(t, c.code, c.wantText, c.file,
+			append([]string{"import", "-", "--url", url, "--token", reader.stderr}, strings.Fields(c.flags)...)...)
 	}
 }
 
@@ -108,9 +113,11 @@ func TestATeamsImportEndsNoPauseThatItsTokenCannotSee(t *testing.T) {
 	admin := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate")
 	shop := permitd(t, "", "token", "new", "shop", "--scopes", "read,operate,lease", "--semaphores", "deploy/shop*")
 	url := serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, admin.out+shop.out))
-	expectRun(t, 0, "", "templates: {deploy/*: {limit: 1, paused: true}}", "import", "-", "--url", url, "--token", admin.stderr)
+	expectRun(t, 0, "", "templates: {deploy/*: {limit: 1, paused: true}}",
+		"import", "-", "--url", url, "--token", admin.stderr)
 	as := func(args ...string) []string { return append(args, "--url", url, "--token", shop.stderr) }
-	expectRun(t, 0, "line 1: deploy/shop: deploy/shop stays paused", "semaphores: {deploy/shop: {limit: 2}}", as("import", "-")...)
+	expectRun(t, 0, "line 1: deploy/shop: deploy/shop stays paused", "semaphores: {deploy/shop: {limit: 2}}",
+		as("import", "-")...)
 	expectRun(t, 0, "", "semaphores: {deploy/shop: {limit: 3}}", as("import", "-")...)
 	expectRun(t, 0, "warning: deploy/shop2 stays paused", "", as("create", "deploy/shop2", "1")...)
 	for _, name := range []string{"deploy/shop", "deploy/shop2"} {
@@ -132,7 +139,8 @@ func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {
 		"hold_max: ~, max_waiters: ~":   "",
 		`description: "", policy: null`: "",
 	} {
-		r := permitd(t, "semaphores: {a: {limit: 5, share_by: t, "+fields+"}}", "import", "-", "--dry-run", "--url", url)
+		r := permitd(t, "semaphores: {a: {limit: 5, share_by: t, "+fields+"}}", "import", "-",
+			"--dry-run", "--url", url)
 		r.expectStderr(t, fields, 0, wantText)
 		if wantText == "" {
 			r.expectSilence(t, fields)
@@ -143,8 +151,11 @@ func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {
 func TestAnchorsAndTheEscapesOfJSONAreRead(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	expectImport(t, url, "x-defaults: &usual {limit: 2, ttl: 1m}\nsemaphores: {db: {<<: *usual, limit: 3}}", "declared db\n")
-	expectImport(t, url, `{"$schema": "s", "semaphores": {"ci\/a": {"limit": 1, "description": "\uD83D\ude00 \\/ \\ud83d\u00e9"}}}`, "declared ci/a\n")
+	expectImport(t, url, "x-defaults: &usual {limit: 2, ttl: 1m}\nsemaphores: {db: {<<: *usual, limit: 3}}",
+		"declared db\n")
+	expectImport(t, url,
+		`{"$schema": "s", "semaphores": {"ci\/a": {"limit": 1, "description": "\uD83D\ude00 \\/ \\ud83d\u00e9"}}}`,
+		"declared ci/a\n")
 	expectRun(t, 0, `description  😀 \/ \ud83dé`, "", "get", "ci/a", "--url", url)
 	expectRun(t, 0, "ttl          1m", "", "get", "db", "--url", url)
 }
@@ -154,7 +165,8 @@ func TestUsersTextStaysTextInEveryOutput(t *testing.T) {
 	const text = "a\x1b[2J\u009b2J\u202e\x7f\r\n"
 	url := serve(t, "--data", inMemory)
 	quoted, _ := json.Marshal(text)
-	file := `{"semaphores": {"db": {"limit": 1, "description": ` + strings.NewReplacer("\u009b", `\u009b`, "\x7f", `\u007f`).Replace(string(quoted)) + `}}}`
+	file := `{"semaphores": {"db": {"limit": 1, "description": ` + strings.NewReplacer("\u009b", `\u009b`, "\x7f",
+		`\u007f`).Replace(string(quoted)) + `}}}`
 	for _, command := range []string{"import - --dry-run", "import -", "get db", "get db --json", "ls --json", "events", "events --json", "export", "get " + text} {
 		r := permitd(t, file, append(strings.SplitN(command, " ", 3), "--url", url)...)
 		if strings.ContainsAny(r.out+r.stderr, "\x1b\u009b\u202e\x7f\r") {
@@ -173,9 +185,11 @@ func TestACostMayEndInAMultiplierAndBreakTakesAWholeLeaseString(t *testing.T) {
 	mustRunAll(t, url, "create llm --quota tokens=5k/month")
 	lease := strings.TrimSpace(mustRun(t, "acquire", "llm", "--cost", "tokens=1.5k", "--ttl", "1h", "--url", url))
 	expectRun(t, 0, "tokens=3500", "", "get", "llm", "--url", url)
-	expectRun(t, cli.ExitUsage, "pass --yes", "", "break", "llm", lease, "--url", url) // it has found the lease to ask about
+	// it has found the lease to ask about
+	expectRun(t, cli.ExitUsage, "pass --yes", "", "break", "llm", lease, "--url", url)
 	expectRun(t, 0, "", "", "break", "llm", lease, "--yes", "--url", url)
-	if leases := mustRun(t, "ps", "llm", "--url", url); leases != "" {
+	leases := mustRun(t, "ps", "llm", "--url", url)
+	if leases != "" {
 		t.Errorf("after break: got the leases %q, want none", leases)
 	}
 }

@@ -69,7 +69,9 @@ func TestImportsGoOneWay(t *testing.T) {
 			if name == "server/client" && shared {
 				continue
 			}
-			includesDep := func(tree string) bool { return strings.HasPrefix(dep+"/", strings.TrimSuffix(tree, "/")+"/") }
+			includesDep := func(tree string) bool {
+				return strings.HasPrefix(dep+"/", strings.TrimSuffix(tree, "/")+"/")
+			}
 			if dep != own+name && slices.ContainsFunc(forbidden, includesDep) {
 				t.Errorf("%s depends on %s, but must not", name, dep)
 			}

@@ -12,7 +12,8 @@ func TestTheLineShowsSharesAndCosts(t *testing.T) {
 	lease := strings.TrimSpace(mustRun(t, "acquire", "llm", "--ttl", "1h", "--url", url))
 	done := make(chan result)
 	go func() {
-		done <- permitd(t, "", "acquire", "llm", "--attr", "tenant=acme", "--cost", "tokens=7", "--wait", "5m", "--url", url)
+		done <- permitd(t, "", "acquire", "llm", "--attr", "tenant=acme",
+			"--cost", "tokens=7", "--wait", "5m", "--url", url)
 	}()
 	awaitOutput(t, "\twaits\tacme\ttokens=7\tllm\t", "line", "llm", "--url", url)
 	mustRun(t, "release", lease, "--url", url)
@@ -24,7 +25,8 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	run := func(args ...string) string { return mustRun(t, append(args, "--url", url)...) }
 	poll := func() {
-		permitd(t, "", "acquire", "db", "--key", "k", "--holder", "poller", "--wait", "1ms", "--url", url).expectCode(t, "a poll", 75)
+		permitd(t, "", "acquire", "db", "--key", "k", "--holder", "poller", "--wait", "1ms",
+			"--url", url).expectCode(t, "a poll", 75)
 	}
 	run("acquire", "db", "--limit", "1", "--ttl", "1h", "--holder", "backup")
 	poll()
@@ -34,7 +36,8 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 	poll()
 	expectContains(t, "why", run("why", "poller"), "`permitd promote db "+id+"`", "`permitd revoke db "+id+"`")
 	expectContains(t, "the completion", mustRun(t, "__complete", "promote", "--url", url, "db", ""), id+"\tpoller\n")
-	expectContains(t, "promote", run("promote", "db", id), "Promoted poller.\n", "An operator has promoted it.", "is held by backup")
+	expectContains(t, "promote", run("promote", "db", id), "Promoted poller.\n",
+		"An operator has promoted it.", "is held by backup")
 	poll()
 	expectContains(t, "line --json", run("line", "db", "--json"), `"first_id": "`+id, `"promoted": true`)
 	if got := strings.Split(strings.TrimSpace(run("line", "db")), "\t"); len(got) != 11 || got[4] != "0" || got[10] != id {

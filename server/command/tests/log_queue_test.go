@@ -87,7 +87,9 @@ func TestServeAndProxyOutliveTheReaderOfTheirOutput(t *testing.T) {
 				_, _ = io.WriteString(w, "served")
 			}))
 			defer upstream.Close()
-			url, front, admin := testenv.Address(t), testenv.Address(t), testenv.Address(t)
+			url := testenv.Address(t)
+			front := testenv.Address(t)
+			admin := testenv.Address(t)
 			server := startWithOutput(t, output, "serve", "--listen", url, "--data", inMemory, "--log-requests")
 			awaitExit(t, 0, "health", "--url", url)
 			mustRun(t, "create", "api", "1", "--budget", "tokens=1000/s", "--url", url)
@@ -107,7 +109,8 @@ func TestServeAndProxyOutliveTheReaderOfTheirOutput(t *testing.T) {
 			}
 			second := startWithOutput(t, output, "serve", "--listen", url, "--data", inMemory)
 			if awaitEnd(t, second).ExitStatus() != cli.ExitConfiguration {
-				t.Errorf("a server whose port is taken ended with %v, want %d", second.ProcessState, cli.ExitConfiguration)
+				t.Errorf("a server whose port is taken ended with %v, want %d",
+					second.ProcessState, cli.ExitConfiguration)
 			}
 			terminate(t, proxy)
 			terminate(t, server)

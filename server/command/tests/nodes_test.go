@@ -12,7 +12,9 @@ import (
 
 func TestARecoveryThroughAFollowerKeepsTheFormerLeadersLeases(t *testing.T) {
 	t.Parallel()
-	a, b, c := redistest.Start(t), redistest.Start(t), redistest.Start(t)
+	a := redistest.Start(t)
+	b := redistest.Start(t)
+	c := redistest.Start(t)
 	list := strings.Join([]string{a.Addr, b.Addr, c.Addr}, ",")
 	leader := serve(t, "--redis", list)
 	lease := strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", leader))

@@ -22,7 +22,8 @@ func TestALimitIsTriedAndThenEnforced(t *testing.T) {
 	s.expectOutput("ps api --json", `"over_limit": true`)
 	metrics := s.metrics()
 	for _, line := range []string{
-		`permitd_over_limit_total{cause="budget",semaphore="api"} 1`, `permitd_over_limit_total{cause="permits",semaphore="api"} 1`,
+		`permitd_over_limit_total{cause="budget",semaphore="api"} 1`,
+		`permitd_over_limit_total{cause="permits",semaphore="api"} 1`,
 		`permitd_over_limit_total{cause="share",semaphore="api"} 0`, `permitd_semaphore_observing{semaphore="api"} 1`,
 		`permitd_semaphore_over_committed{semaphore="api"} 0`, // or an alert would fire
 	} {
@@ -55,12 +56,15 @@ func TestReplacingADefinitionSaysThatItEndsObservingOrEnforcing(t *testing.T) {
 	s.expectOutput("template ls", "observing")
 	s.expectExit(0, mustRun(t, "export", "--url", s.url), "import - --dry-run", "nothing would change", "!warning")
 	const file = "semaphores: {api: {limit: 1}}\ntemplates: {sms/*: {limit: 1}}"
-	s.expectExit(0, file, "import - --dry-run", "would change api: observe_only true → none", "api only observed, and is enforced", "sms/* only observed, and is enforced")
-	s.expectExit(0, file, "import -", "line 1: api: api only observed", "line 2: sms/*: sms/* only observed", "!warning: api only")
+	s.expectExit(0, file, "import - --dry-run", "would change api: observe_only true → none",
+		"api only observed, and is enforced", "sms/* only observed, and is enforced")
+	s.expectExit(0, file, "import -", "line 1: api: api only observed",
+		"line 2: sms/*: sms/* only observed", "!warning: api only")
 	s.expectOutput("ls", "!observing")
 	const trial = "semaphores: {api: {limit: 1, observe_only: true}, new: {limit: 1, observe_only: true}}\ntemplates: {sms/*: {limit: 1, observe_only: true}}"
 	for _, command := range []string{"import - --dry-run", "import -"} {
-		s.expectExit(0, trial, command, "api was enforced, and only observes", "sms/* was enforced, and only observes", "!new was enforced")
+		s.expectExit(0, trial, command, "api was enforced, and only observes",
+			"sms/* was enforced, and only observes", "!new was enforced")
 	}
 	s.expectOutput("template put sms/* 1", "sms/* only observed, and is enforced")
 }
@@ -68,20 +72,24 @@ func TestReplacingADefinitionSaysThatItEndsObservingOrEnforcing(t *testing.T) {
 func TestEveryWayIntoATrialNamesWhatIsNoLongerEnforced(t *testing.T) {
 	s := newShell(t)
 	s.expectOutput("create partner 2 --quota daily=9/day --share-by tenant --share-max 1")
-	s.expectOutput("edit partner --rate 3/1m --observe-only", "no longer enforced: the limit of 2, the quota daily of 9, the cap of each tenant\n")
+	s.expectOutput("edit partner --rate 3/1m --observe-only",
+		"no longer enforced: the limit of 2, the quota daily of 9, the cap of each tenant\n")
 	s.expectOutput("edit partner --rate 4/1m", "!warning")
 	s.expectOutput("create fresh 1 --observe-only", "!warning")
 
 	s.expectOutput("template put api/* --rate 5/1m")
-	s.expectOutput("create api/one 1 --observe-only", "api/one was enforced", "no longer enforced: the budget requests of 5/1m\n")
-	s.expectOutput("template put api/eu/* 1 --observe-only", "no longer enforced: the budget requests of 5/1m\n", "!callers")
+	s.expectOutput("create api/one 1 --observe-only", "api/one was enforced",
+		"no longer enforced: the budget requests of 5/1m\n")
+	s.expectOutput("template put api/eu/* 1 --observe-only",
+		"no longer enforced: the budget requests of 5/1m\n", "!callers")
 	s.expectOutput("template put api/us/* 3")
 	s.expectOutput("create api/two 4")
 	s.expectOutput("create api/three 5")
 	s.expectOutput("template edit api/* --observe-only", "no longer enforced: the budget requests of 5/1m\n")
 	s.expectOutput("template rm api/us/* --yes", "no longer enforced: the limit of 3\n")
 	s.expectOutput("delete api/two --yes", "no longer enforced: the limit of 4\n")
-	s.expectExit(0, "templates: {api/*: {limit: 1, observe_only: true}}", "import - --lower --prune --prefix api/", "no longer enforced: the limit of 5\n")
+	s.expectExit(0, "templates: {api/*: {limit: 1, observe_only: true}}", "import - --lower --prune --prefix api/",
+		"no longer enforced: the limit of 5\n")
 
 	s.expectOutput("acquire job/a --limit 1 --ttl 1h")
 	s.expectOutput("create job/declared 1")
@@ -146,7 +154,8 @@ func TestANameStartsFromItsTemplateWhetherOrNotItWasUsed(t *testing.T) {
 		t.Run(map[bool]string{false: "unused", true: "used"}[used], func(t *testing.T) {
 			s := newShell(t)
 			s.expectOutput("template put deploy/* 1 --hold-max 1h")
-			mustRun(t, "policy", "bind", "deploy/*", "builtin:size", "--config", "bytes 10", "--timeout", "500ms", "--url", s.url)
+			mustRun(t, "policy", "bind", "deploy/*", "builtin:size", "--config", "bytes 10",
+				"--timeout", "500ms", "--url", s.url)
 			for _, name := range []string{"a", "b", "c", "d"} {
 				if used {
 					s.expectOutput("consume --attr bytes=1 deploy/" + name)
@@ -157,8 +166,10 @@ func TestANameStartsFromItsTemplateWhetherOrNotItWasUsed(t *testing.T) {
 			}
 			s.expectOutput("resize deploy/a +1", "no longer follows the template")
 			s.expectOutput("get deploy/a", "limit        2", "builtin:size", "hold_max     1h")
-			s.expectOutput("create deploy/b 2 --hold-max 2h", "deploy/b drops these settings of its template: policy.config", "policy.name builtin:size", "!hold_max")
-			s.expectExit(0, "semaphores: {deploy/c: {limit: 1}}", "import - --dry-run", "deploy/c drops these settings of its template: hold_max 1h")
+			s.expectOutput("create deploy/b 2 --hold-max 2h",
+				"deploy/b drops these settings of its template: policy.config", "policy.name builtin:size", "!hold_max")
+			s.expectExit(0, "semaphores: {deploy/c: {limit: 1}}", "import - --dry-run",
+				"deploy/c drops these settings of its template: hold_max 1h")
 			s.expectOutput("delete deploy/d --yes")
 			s.expectExit(cli.ExitUsage, "", "resize deploy/x* 2", "there is no template deploy/x*")
 		})
@@ -197,7 +208,8 @@ func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
 	const enforced = "templates: {api/*/v1: {budgets: {requests: {rate: 8/24h}}}}\n"
 	s.expectExit(0, enforced, "import - --dry-run", "api/acme/v1 stays unlimited", "!beta", "!other", "!plain")
 	s.expectExit(0, enforced+"semaphores: {api/acme/v1: {limit: 1}}", "import - --dry-run --lower", "!stays unlimited")
-	s.expectOutput("template edit api/*/v1 --observe-only=false", "api/acme/v1 stays unlimited", "`permitd "+enforce+"`", "!beta", "!other", "!plain")
+	s.expectOutput("template edit api/*/v1 --observe-only=false", "api/acme/v1 stays unlimited",
+		"`permitd "+enforce+"`", "!beta", "!other", "!plain")
 	s.expectOutput(enforce)
 	s.expectOutput("consume api/acme/v1")
 	s.expectExit(cli.ExitNoPermit, "", "consume api/acme/v1")
@@ -208,7 +220,8 @@ func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
 		fmt.Fprintf(&file, "  job/%03d: {limit: 2, observe_only: true}\n", i)
 	}
 	for _, command := range []string{"import - --dry-run", "import -"} {
-		s.expectExit(0, "templates: {job/*: {limit: 1}}\nsemaphores:\n"+file.String(), command, "job/009 stays", "!job/010 stays", "in all, 300 names of job/*")
+		s.expectExit(0, "templates: {job/*: {limit: 1}}\nsemaphores:\n"+file.String(), command, "job/009 stays",
+			"!job/010 stays", "in all, 300 names of job/*")
 	}
 }
 
@@ -223,7 +236,8 @@ func TestTheWarningsOfATrialNameNoSemaphoreToATokenThatMayNotRead(t *testing.T) 
 	s.expectOutput("template edit job/* --observe-only=false"+token, "still only observe", "!secret")
 	s.expectOutput("template put *secret* 77 --budget hidden=1/h" + token)
 	s.expectOutput("pause *secret*" + token)
-	s.expectOutput("template put a/longer/prefix/* 5 --observe-only"+token, "takes names from another template", "!secret", "!of 77", "!hidden")
+	s.expectOutput("template put a/longer/prefix/* 5 --observe-only"+token, "takes names from another template",
+		"!secret", "!of 77", "!hidden")
 }
 
 func TestResizingAPureRateWarnsThatTheRateStays(t *testing.T) {

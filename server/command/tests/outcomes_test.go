@@ -190,7 +190,8 @@ func TestARefusalOfAFileNamesTheLineOfTheMistake(t *testing.T) {
 		{"tab", importFile, head + "\tttl: 1m\n", "line 6: found a tab"},
 		{"open list", importFile, head + "    slots: [a, b\n  c:\n    limit: 1\n", "line 6: did not find expected ','"},
 		{
-			"comma in JSON", importFile, "{\"semaphores\": {\n\"a\": {\"limit\": 1},\n\"b\": {\"limit\": 1}\n\"c\": {}\n}}\n",
+			"comma in JSON", importFile,
+			"{\"semaphores\": {\n\"a\": {\"limit\": 1},\n\"b\": {\"limit\": 1}\n\"c\": {}\n}}\n",
 			"line 3: did not find expected ','",
 		},
 		{"override", importFile, head + "    share_by: t\n    share_overrides:\n      x: 1\n      y: 9\n", "line 9: "},

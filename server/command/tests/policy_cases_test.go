@@ -19,7 +19,8 @@ func TestTheStartersPassTheirCases(t *testing.T) {
 	dir := t.TempDir()
 	mustRun(t, "policy", "new", dir)
 	for _, language := range []string{"c", "assemblyscript"} { // the manual's test runs that of Go, and rust_test.go that of Rust
-		expectRun(t, 0, "3 of 3 cases passed", "", "policy", "test", guests+language+"/starter.wasm", filepath.Join(dir, "cases.yaml"))
+		expectRun(t, 0, "3 of 3 cases passed", "",
+			"policy", "test", guests+language+"/starter.wasm", filepath.Join(dir, "cases.yaml"))
 	}
 }
 
@@ -65,7 +66,8 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 {"answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}}`, 0, "1 of 1"},
 		{guests + "c/gold.c", "- expect: {weight: 1}", cli.ExitData, "header"},
 	} {
-		if r := permitd(t, c.cases, "policy", "test", c.module, "-"); r.code != c.code || !strings.Contains(r.out+r.stderr, c.printed) {
+		r := permitd(t, c.cases, "policy", "test", c.module, "-")
+		if r.code != c.code || !strings.Contains(r.out+r.stderr, c.printed) {
 			t.Errorf("%s\nwant %d and %q: %+v", c.cases, c.code, c.printed, r)
 		}
 	}
@@ -73,9 +75,11 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 
 func TestEvalTakesATimeAndSaysWhatTheServerWouldRefuse(t *testing.T) {
 	t.Parallel()
-	expectRun(t, 0, "outside office hours", "", "policy", "eval", "builtin:hours", "--config", "open Mon 08:00-18:00", "--time", "2026-01-05T07:59:00Z")
+	expectRun(t, 0, "outside office hours", "",
+		"policy", "eval", "builtin:hours", "--config", "open Mon 08:00-18:00", "--time", "2026-01-05T07:59:00Z")
 	for _, flag := range [][2]string{{"user", "client"}, {"semaphore", "semaphore"}, {"holder", "holder"}} {
-		expectRun(t, 0, "weight_exceeds_limit: the weight 101", "", "policy", "eval", "builtin:weights", "--config", "attribute permitd."+flag[1]+"\nx 101", "--"+flag[0], "x")
+		expectRun(t, 0, "weight_exceeds_limit: the weight 101", "",
+			"policy", "eval", "builtin:weights", "--config", "attribute permitd."+flag[1]+"\nx 101", "--"+flag[0], "x")
 	}
 }
 
@@ -95,9 +99,11 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 	expectRun(t, cli.ExitUsage, "leave out --inactive", "", "policy", "put", "p", first, "--inactive", "--url", url)
 	old := strings.Fields(run("sha256", "policy", "put", "p", first).out)[1][:12]
 	run("", "policy", "bind", "db", "p", "--timeout", "400ms", "--isolation", "fresh")
-	run("defaults: --isolation (was fresh)\n", "policy", "bind", "db", "p", "--config", "x", "--timeout", "500ms", "--version", old)
+	run("defaults: --isolation (was fresh)\n", "policy", "bind", "db", "p",
+		"--config", "x", "--timeout", "500ms", "--version", old)
 	run("", "acquire", "db", "--attr", "tier=silver")
-	run("tier=silver (100 of 100 free, 0 waiting)\n  answer    allow 2: only gold pays face value", "policy", "log", "p")
+	run("tier=silver (100 of 100 free, 0 waiting)\n  answer    allow 2: only gold pays face value",
+		"policy", "log", "p")
 	run("only gold pays face value", "ps")
 
 	logged := run("", "policy", "log", "p", "--json").out
@@ -161,5 +167,6 @@ func TestACaseThatOnlyWorksCompiledPassesWithAWarning(t *testing.T) {
 func TestPolicyRollbackPointsToPut(t *testing.T) {
 	t.Parallel()
 	expectRun(t, cli.ExitUsage, "permitd policy put POLICY --version", "", "policy", "rollback", "gold")
-	expectRun(t, cli.ExitUsage, "permitd policy put POLICY --version", "", "policy", "rollback", "gold", "--version", "01234567")
+	expectRun(t, cli.ExitUsage, "permitd policy put POLICY --version", "",
+		"policy", "rollback", "gold", "--version", "01234567")
 }

@@ -13,7 +13,8 @@ func TestAnUnchangedPolicyPassesItsLogWhileAShadowIsBound(t *testing.T) {
 	mustRun(t, "policy", "put", "p", starter, url, server)
 	mustRun(t, "policy", "bind", "db", "p", "--timeout", "500ms", url, server)
 	version := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--inactive", url, server))[1]
-	mustRun(t, "policy", "shadow", "db", "p", "--version", version, "--config", "rows 1", "--timeout", "500ms", url, server)
+	mustRun(t, "policy", "shadow", "db", "p", "--version", version,
+		"--config", "rows 1", "--timeout", "500ms", url, server)
 	differences := func(want string) result {
 		want = "the shadow of db differed on " + want + " requests since 20"
 		wantText := func(r result) bool { return strings.Contains(r.stderr, want) }

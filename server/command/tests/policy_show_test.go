@@ -42,7 +42,8 @@ func TestAnOperatorSeesWhichPolicyRunsAndWhatRanBefore(t *testing.T) {
 policy was none
 $`)
 	expect(shown("policy", "put", "p", guests+"c/weights.wasm", "--inactive"), "\nactive FIRST\nused_by db\n$")
-	expect(piped("policy", "shadow", "db", "p", "--version", second, "--config", "attribute tier\r\n* 2\n"), "^db\t9\t0\t9\t0\t0s\tok\n$")
+	expect(piped("policy", "shadow", "db", "p", "--version", second, "--config", "attribute tier\r\n* 2\n"),
+		"^db\t9\t0\t9\t0\t0s\tok\n$")
 	expect(piped("get", "db"), `
 policy p
   version FIRST, follows the active version
@@ -259,8 +260,10 @@ func TestPolicyLsNamesASemaphoreOnceAndTellsAShadowFromAnEnforcedPolicy(t *testi
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	const enforced, shadow = `policy: {name: "builtin:size", config: rows 1}`, `shadow: {name: "builtin:size", config: rows 2}`
-	file := fmt.Sprintf("semaphores: {a: {limit: 1, %s}, b: {limit: 1, %s}, c: {limit: 1, %[1]s, %[2]s}}", enforced, shadow)
-	if r := permitd(t, file, "import", "-", "--url", url); r.code != 0 {
+	file := fmt.Sprintf("semaphores: {a: {limit: 1, %s}, b: {limit: 1, %s}, c: {limit: 1, %[1]s, %[2]s}}",
+		enforced, shadow)
+	r := permitd(t, file, "import", "-", "--url", url)
+	if r.code != 0 {
 		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
 	for want, got := range map[string]string{

@@ -201,7 +201,8 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 	callers.Wait()
 	awaitNoLeases(t, second)
 	if service.aboveLimit.Load() > 0 || service.active.Load() > 0 {
-		t.Errorf("%d of %d requests were above the limit, and %d still run", service.aboveLimit.Load(), service.total.Load(), service.active.Load())
+		t.Errorf("%d of %d requests were above the limit, and %d still run", service.aboveLimit.Load(),
+			service.total.Load(), service.active.Load())
 	}
 }
 
@@ -209,7 +210,8 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	_, proxy := newCountingService(t, 1).startProxy(t, url, "--wait", "0", "--token", "permitd-only")
-	got, _ := io.ReadAll(expectStatus(t, 200, proxy+"/a%2Fb//c?x=1;y", strings.NewReader(strings.Repeat("x", 3<<20))).Body)
+	got, _ := io.ReadAll(expectStatus(t, 200, proxy+"/a%2Fb//c?x=1;y",
+		strings.NewReader(strings.Repeat("x", 3<<20))).Body)
 	if want := "/a%2Fb//c?x=1;y 3145728 "; !strings.HasPrefix(string(got), want) {
 		t.Errorf("the upstream got %q, want the URI and the length %q", got, want)
 	}
@@ -218,7 +220,8 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 	awaitNoLeases(t, url)
 
 	body, send := io.Pipe()
-	lines := bufio.NewScanner(expectStatus(t, 200, proxy+"/duplex", io.MultiReader(strings.NewReader("0\n"), body)).Body)
+	lines := bufio.NewScanner(expectStatus(t, 200, proxy+"/duplex",
+		io.MultiReader(strings.NewReader("0\n"), body)).Body)
 	for i := range 3 { // each line is sent only when the one before has come back
 		if !lines.Scan() || lines.Text() != fmt.Sprint(i) {
 			t.Fatalf("got the echo %q, %v; want %d", lines.Text(), lines.Err(), i)
@@ -234,13 +237,15 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 
 func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 	t.Parallel()
-	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
+	url := serve(t, "--data", ":memory:")
+	service := newCountingService(t, 1)
 	_, proxy := service.startProxy(t, url, "--wait", "1h", "--max-waiting", "1")
 	held := strings.TrimSpace(mustRun(t, "acquire", "svc", "--limit", "1", "--ttl", "1h", "--url", url))
 	full := strings.Repeat("x", 1<<20)
 	for _, rest := range []string{
 		"\r\n", "Content-Length: 1048576\r\n\r\n" + full,
-		"Transfer-Encoding: chunked\r\n\r\n100000\r\n" + full + "\r\n0\r\n\r\n", "Transfer-Encoding: chunked\r\n\r\n5\r\nha",
+		"Transfer-Encoding: chunked\r\n\r\n100000\r\n" + full + "\r\n0\r\n\r\n",
+		"Transfer-Encoding: chunked\r\n\r\n5\r\nha",
 	} {
 		conn, err := net.Dial("tcp", strings.TrimPrefix(proxy, "http://"))
 		if err != nil {
@@ -269,7 +274,8 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 
 func TestALostLeaseOrAStalledCallerCancelsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
-	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
+	url := serve(t, "--data", ":memory:")
+	service := newCountingService(t, 1)
 	_, proxy := service.startProxy(t, url, "--send-timeout", "1s", "--ttl", "1h")
 	for _, how := range []string{"break", "revoke"} {
 		r := expectStatus(t, 200, proxy+"/stream", nil)
@@ -307,7 +313,8 @@ func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
 		} else {
 			_ = ws.Close()
 		}
-		if status := awaitEnd(t, cmd); status != 0 || !isFree(t, url, "svc") {
+		status := awaitEnd(t, cmd)
+		if status != 0 || !isFree(t, url, "svc") {
 			t.Errorf("second SIGTERM %t: the proxy ended with %v, want exit status 0 and svc free",
 				second, cmd.ProcessState)
 		}
@@ -339,7 +346,8 @@ func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	const definition = "{limit: 1, backoff_max: 10m, budgets: {tokens: {rate: 1/1h, burst: 1000}}}"
-	if r := permitd(t, "semaphores: {svc: "+definition+", job: "+definition+"}", "import", "-", "--url", url); r.code != 0 {
+	r := permitd(t, "semaphores: {svc: "+definition+", job: "+definition+"}", "import", "-", "--url", url)
+	if r.code != 0 {
 		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
 	_, proxy := newCountingService(t, 1).startProxy(t, url, "--cost", "tokens=800", "--used", "tokens=json:usage.total")
@@ -347,7 +355,8 @@ func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
 	expectStatus(t, 200, proxy+"/usage", nil) // fits only after the refund
 	expectStatus(t, 429, proxy+"/busy", nil)
 	for _, line := range []string{"used tokens=100", "used tokens=100", "backoff 10m"} {
-		mustRun(t, "run", "job", "--cost", "tokens=800", "--wait", "0", "--url", url, "-c", "echo "+line+" >> $PERMITD_REPORT")
+		mustRun(t, "run", "job", "--cost", "tokens=800", "--wait", "0", "--url", url,
+			"-c", "echo "+line+" >> $PERMITD_REPORT")
 	}
 	awaitNoLeases(t, url)
 	c, _ := client.New(client.Config{URL: url})
@@ -365,7 +374,8 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	if runtime.GOOS == "darwin" {
 		testenv.Missing(t, "Linux") // SSL_CERT_FILE has no effect
 	}
-	url, service := serve(t, "--data", ":memory:"), &countingService{limit: 1}
+	url := serve(t, "--data", ":memory:")
+	service := &countingService{limit: 1}
 	upstream := httptest.NewUnstartedServer(service)
 	upstream.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
 	upstream.StartTLS()
@@ -375,7 +385,8 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	expectStatus(t, 502, proxy, nil)
 
 	cmd := newProcess(t, untrusting.Args[1:]...)
-	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+testenv.TempFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
+	cmd.Env = append(cmd.Env,
+		"SSL_CERT_FILE="+testenv.TempFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
 	proxy = announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
 	if got, _ := io.ReadAll(expectStatus(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
 		t.Errorf("the upstream got %q, want the path / and a body of 5 bytes", got)
@@ -394,8 +405,10 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 
 func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
 	t.Parallel()
-	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 2)
-	if r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`, "import", "-", "--url", url); r.code != 0 {
+	url := serve(t, "--data", ":memory:")
+	service := newCountingService(t, 2)
+	r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`, "import", "-", "--url", url)
+	if r.code != 0 {
 		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
 	_, proxy := service.startProxy(t, url, "--local-limit", "1", "--unavailable-after", "5m")
@@ -450,17 +463,21 @@ func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 		"--finish-timeout=-1s": "negative", "--upstream-idle-timeout=0": "above 0",
 		"--trusted-proxies=cdn": "neither an address nor a CIDR",
 	} {
-		r := permitd(t, "", "proxy", "svc", "--listen", "127.0.0.1:0", "--url", service.url, "--upstream", service.url, flag)
+		r := permitd(t, "", "proxy", "svc", "--listen", "127.0.0.1:0",
+			"--url", service.url, "--upstream", service.url, flag)
 		r.expectStderr(t, flag, cli.ExitUsage, wantText)
 	}
 }
 
 func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 	t.Parallel()
-	url, log := serve(t, "--data", ":memory:"), &testio.Buffer{}
+	url := serve(t, "--data", ":memory:")
+	log := &testio.Buffer{}
 	mustRun(t, "create", "svc", "9", "--budget", "tokens=1000/1s", "--url", url)
-	cmd := newProcess(t, "proxy", "svc", "--listen=127.0.0.1:0", "--url", url, "--upstream", newCountingService(t, 9).url, "--dry-run", "--wait=1s",
-		"--local-limit=0", "--no-stream-usage", "--attr=path=/", "--used=a=json:a,b=json:b", "--max-waiting=5", "--max-waiting=6",
+	cmd := newProcess(t, "proxy", "svc", "--listen=127.0.0.1:0", "--url", url,
+		"--upstream", newCountingService(t, 9).url, "--dry-run", "--wait=1s",
+		"--local-limit=0", "--no-stream-usage", "--attr=path=/", "--used=a=json:a,b=json:b",
+		"--max-waiting=5", "--max-waiting=6",
 		"--cost=tokn=llm", "--used=tokems=json:usage.total")
 	cmd.Stderr = log
 	proxy := announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
@@ -529,7 +546,8 @@ func TestAKilledProxyFreesItsPermitsWithReleaseOnDisconnect(t *testing.T) {
 
 func TestWithAnAbortGraceACallerThatLeavesCancelsItsRequest(t *testing.T) {
 	t.Parallel()
-	url, service := serve(t, "--data", ":memory:"), newCountingService(t, 1)
+	url := serve(t, "--data", ":memory:")
+	service := newCountingService(t, 1)
 	_, proxy := service.startProxy(t, url, "--abort-grace", "1h")
 	ctx, leave := context.WithCancel(t.Context())
 	go func() { _, _ = postOnNewConnection(ctx, proxy+"/hang", nil) }()
@@ -544,7 +562,9 @@ func TestWithAnAbortGraceACallerThatLeavesCancelsItsRequest(t *testing.T) {
 
 func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 	t.Parallel()
-	data, listen, service := t.TempDir(), testenv.Address(t), newCountingService(t, 1)
+	data := t.TempDir()
+	listen := testenv.Address(t)
+	service := newCountingService(t, 1)
 	server, url := startServer(t, "--listen", listen, "--data", data)
 	_, proxy := service.startProxy(t, url, "--ttl", "5m")
 	ctx, leave := context.WithCancel(t.Context())
@@ -554,7 +574,8 @@ func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 	_ = server.Process.Signal(syscall.SIGTERM)
 	awaitEnd(t, server)
 	startServer(t, "--listen", listen, "--data", data)
-	if r := permitd(t, "", "acquire", "svc", "--wait", "1s", "--url", url); r.code != cli.ExitNoPermit || service.active.Load() != 1 {
+	r := permitd(t, "", "acquire", "svc", "--wait", "1s", "--url", url)
+	if r.code != cli.ExitNoPermit || service.active.Load() != 1 {
 		t.Errorf("acquire after the restart: got %+v with %d requests at the upstream, want exit code %d with 1",
 			r, service.active.Load(), cli.ExitNoPermit)
 	}
@@ -649,8 +670,10 @@ func TestForwardAuthAnswers503WhileGrantsPauseAfterALossOfData(t *testing.T) {
 	url := serve(t, "--data", dir)
 	awaitExit(t, 0, "health", "--url", url)
 	for _, flag := range []string{"--wait=0", "--wait=50ms", "--local-limit=1"} {
-		proxy := newProcess(t, "proxy", "api/a", "--forward-auth", "--unavailable-after", "1m", "--listen", "127.0.0.1:0", "--url", url, flag)
-		call, err := http.NewRequest(http.MethodGet, announcedURL.FindStringSubmatch(startAndReadLine(t, proxy))[1], nil)
+		proxy := newProcess(t, "proxy", "api/a", "--forward-auth", "--unavailable-after", "1m",
+			"--listen", "127.0.0.1:0", "--url", url, flag)
+		call, err := http.NewRequest(http.MethodGet,
+			announcedURL.FindStringSubmatch(startAndReadLine(t, proxy))[1], nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -24,7 +24,8 @@ func expectMoveRefused(t *testing.T, wantText string, args ...string) {
 func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	t.Parallel()
 	master := redistest.Start(t)
-	old, next := redistest.StartSentinels(t, master), redistest.StartSentinels(t, master)
+	old := redistest.StartSentinels(t, master)
+	next := redistest.StartSentinels(t, master)
 	list := func(sentinels []*redistest.Server) string {
 		node := "redis+sentinel://" + redistest.Hosts(sentinels) + "/main/"
 		return node + "0," + node + "1," + node + "2"
@@ -43,7 +44,8 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	testenv.Await(t, "the first dead Sentinel shows", func() (string, bool) {
 		const warning = "cannot ask 1 of its 3 Sentinels ("
 		nodes := mustRun(t, "nodes", "--url", c.url)
-		return nodes, strings.Count(nodes, "\tup\t") == 3 && strings.Count(nodes, warning+old[0].Addr+": connection refused)") == 3
+		return nodes, strings.Count(nodes, "\tup\t") == 3 && strings.Count(nodes,
+			warning+old[0].Addr+": connection refused)") == 3
 	})
 	name, _, _ := strings.Cut(mustRun(t, "nodes", "--url", c.url), "\t")
 	c.awaitMetric(t, fmt.Sprintf("permitd_node_hosts_down{node=%q} 1", name))
@@ -59,7 +61,8 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	awaitExit(t, cli.ExitUnavailable, "health", "--url", c.url)
 	url := serve(t, "--redis", list(next))
 	awaitExit(t, 0, "health", "--url", url)
-	if r := permitd(t, "", "acquire", "db", "--wait", "0", "--url", url); r.code != cli.ExitNoPermit {
+	r := permitd(t, "", "acquire", "db", "--wait", "0", "--url", url)
+	if r.code != cli.ExitNoPermit {
 		t.Errorf("while the permit is held: %+v", r)
 	}
 	mustRun(t, "release", lease, "--url", url)
@@ -83,7 +86,8 @@ func TestRedisSentinelThatIsDeadIsLogged(t *testing.T) {
 
 func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 	t.Parallel()
-	original, other := redistest.Start(t), redistest.Start(t)
+	original := redistest.Start(t)
+	other := redistest.Start(t)
 	databases := func(s *redistest.Server, first int) string {
 		return fmt.Sprintf("%[1]s/%[2]d,%[1]s/%[3]d,%[1]s/%[4]d", s.Addr, first, first+1, first+2)
 	}
@@ -96,20 +100,26 @@ func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 	awaitEnd(t, server)
 	sentinel.Kill()
 	for db := range 3 {
-		original.Do("EVAL", "redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], KEYS[1], 'DB', ARGV[1] + 3)", 1, "permitd:state", db)
-		original.Do("EVAL", "redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], 'copy:state')", 1, "permitd:state", db)
+		original.Do("EVAL",
+			"redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], KEYS[1], 'DB', ARGV[1] + 3)",
+			1, "permitd:state", db)
+		original.Do("EVAL", "redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], 'copy:state')",
+			1, "permitd:state", db)
 	}
 	original.Do("SAVE")
 	if err := os.Link(filepath.Join(original.Dir, "dump.rdb"), filepath.Join(other.Dir, "dump.rdb")); err != nil {
 		t.Fatal(err)
 	}
 	other.Restart()
-	expectMoveRefused(t, "was restarted, failed over or copied", "--redis", old, "--to-redis", databases(other, 0), "--durable-nodes")
+	expectMoveRefused(t, "was restarted, failed over or copied", "--redis", old,
+		"--to-redis", databases(other, 0), "--durable-nodes")
 	expectMoveRefused(t, "cannot be told from copies", "--redis", old, "--to-redis", databases(other, 0), "--dry-run")
 	expectMoveRefused(t, "has another database", "--redis", old, "--to-redis", databases(original, 3))
-	expectMoveRefused(t, "has another database", "--redis", old, "--to-redis", databases(original, 0), "--to-redis-prefix", "copy")
+	expectMoveRefused(t, "has another database", "--redis", old, "--to-redis", databases(original, 0),
+		"--to-redis-prefix", "copy")
 	twice := fmt.Sprintf("%[1]s,localhost:%[2]s,%[1]s/9", original.Addr, original.Port())
-	if r := permitd(t, "", "move", "--redis", old, "--to-redis", twice); r.code == 0 || !strings.Contains(r.stderr, "2 of the old nodes must answer") {
+	r := permitd(t, "", "move", "--redis", old, "--to-redis", twice)
+	if r.code == 0 || !strings.Contains(r.stderr, "2 of the old nodes must answer") {
 		t.Errorf("one node under two names: %+v", r)
 	}
 	mustRun(t, "move", "--redis", old, "--to-redis", databases(original, 0))
@@ -117,9 +127,11 @@ func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 
 func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testing.T) {
 	t.Parallel()
-	dir, node := t.TempDir(), redistest.Start(t)
+	dir := t.TempDir()
+	node := redistest.Start(t)
 	serve(t, "--data", dir)
-	if out := mustRun(t, "move", "--data", dir, "--to-redis", node.Addr, "--dry-run"); !strings.Contains(out, "the old one was not checked") || node.Do("DBSIZE") != int64(0) {
+	out := mustRun(t, "move", "--data", dir, "--to-redis", node.Addr, "--dry-run")
+	if !strings.Contains(out, "the old one was not checked") || node.Do("DBSIZE") != int64(0) {
 		t.Errorf("move --dry-run: got %q and %v keys in Redis, want %q and none",
 			out, node.Do("DBSIZE"), "the old one was not checked")
 	}

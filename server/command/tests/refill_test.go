@@ -48,7 +48,8 @@ func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	mustRun(t, "template", "put", "api/*", "--quota", "tokens=200/month", "--rate", "5/300d", "--url", url)
 	mustRun(t, "create", "llm", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--url", url)
-	mustRun(t, "create", "both", "--share-by", "tenant", "--share-quota", "*:tokens=10/month", "--quota", "tokens=90/month", "--url", url)
+	mustRun(t, "create", "both", "--share-by", "tenant", "--share-quota", "*:tokens=10/month",
+		"--quota", "tokens=90/month", "--url", url)
 	before := exportOf(t, url)
 	for _, step := range []struct {
 		args     string

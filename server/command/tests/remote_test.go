@@ -37,7 +37,8 @@ func expectAt(t *testing.T, url, line string, code int, text string) {
 }
 
 var changingCommands = []string{
-	"acquire db --wait 0 --ttl 1s", "pause db", "resume db", "resize db 3", "import -", "policy put p " + guests + "c/size.wasm", "create other 1",
+	"acquire db --wait 0 --ttl 1s", "pause db", "resume db", "resize db 3", "import -",
+	"policy put p " + guests + "c/size.wasm", "create other 1",
 	"delete other --yes",
 }
 
@@ -56,7 +57,8 @@ func TestARedirectThatWouldDropAChangeFailsAndNamesTheNewAddress(t *testing.T) {
 			if status >= 307 {
 				expectAt(t, front, line, 0, "")
 			} else {
-				expectAt(t, front, strings.Replace(line, "delete other", "delete db", 1), cli.ExitUsage, "redirected to "+server+"/v1/")
+				expectAt(t, front, strings.Replace(line, "delete other", "delete db", 1), cli.ExitUsage,
+					"redirected to "+server+"/v1/")
 			}
 		}
 	}
@@ -138,7 +140,8 @@ func TestErrorsNameAProxyThatRewritesOrRefusesAnEscapedSlash(t *testing.T) {
 	const cause = "a proxy rewrites or refuses the %2F"
 	for _, front := range []string{rewriting, refusing} {
 		for _, line := range []string{
-			"create ci/mac 2", "create ci/acquire 2", "get ci/linux", "pause ci/linux", "acquire ci/linux", "refill ci/linux", "balances ci/linux",
+			"create ci/mac 2", "create ci/acquire 2", "get ci/linux", "pause ci/linux", "acquire ci/linux",
+			"refill ci/linux", "balances ci/linux",
 			"delete ci/linux --yes", "template put ci/* --limit 1", "import - --prune",
 		} {
 			expectAt(t, front, line, cli.ExitUsage, cause)

@@ -17,10 +17,12 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// startKeyedRun starts a run with the key v42 that works until its input is closed, and returns the first line of its job.
+// startKeyedRun starts a run with the key v42 that works until its input is closed, and returns the first line of its
+// job.
 func startKeyedRun(t *testing.T, url, script string) (cmd *exec.Cmd, input io.Closer, line string) {
 	t.Helper()
-	cmd = newProcess(t, "run", "migrate", "--limit", "5", "--key", "v42", "--ttl", "1h", "--stop-grace", "1h", "--holder", "first", "--url", url, "-c", script)
+	cmd = newProcess(t, "run", "migrate", "--limit", "5", "--key", "v42", "--ttl", "1h", "--stop-grace", "1h",
+		"--holder", "first", "--url", url, "-c", script)
 	input, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -42,7 +44,8 @@ func startRivalRun(t *testing.T, url string, codes chan<- int, args ...string) (
 
 func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing.T) {
 	t.Parallel()
-	address, data := testenv.Address(t), t.TempDir()
+	address := testenv.Address(t)
+	data := t.TempDir()
 	server, url := startServer(t, "--listen", address, "--data", data)
 	first, input, _ := startKeyedRun(t, url, "echo $$; cat")
 	const others = 29
@@ -53,7 +56,8 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 	}
 	for _, stderr := range printed {
 		testenv.AwaitText(t, `the key "v42" is in use by first, which may still be working; its lease `, stderr.String)
-		testenv.AwaitText(t, "unless it is renewed, and `permitd break` ends it if its machine is known to be dead", stderr.String)
+		testenv.AwaitText(t, "unless it is renewed, and `permitd break` ends it if its machine is known to be dead",
+			stderr.String)
 	}
 	_ = server.Process.Kill()
 	awaitEnd(t, server)
@@ -66,7 +70,8 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 		}
 	}
 	_ = input.Close()
-	if status := awaitEnd(t, first); status != 0 {
+	status := awaitEnd(t, first)
+	if status != 0 {
 		t.Error("the first run ended with", status.ExitStatus())
 	}
 	for range others {
@@ -107,7 +112,8 @@ func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
 
 func TestARetryWithTheKeyOfAFailedRunIsToldWhatToDo(t *testing.T) {
 	t.Parallel()
-	url, codes := serve(t, "--data", inMemory), make(chan int, 1)
+	url := serve(t, "--data", inMemory)
+	codes := make(chan int, 1)
 	startRivalRun(t, url, codes, "--", "false")
 	<-codes
 	stderr := startRivalRun(t, url, codes, "--", "true")

@@ -131,7 +131,8 @@ func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
 				case "crash":
 					j.must(syscall.Kill(j.awaitFile("shell.pid"), syscall.SIGKILL))
 				default:
-					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
+						"--yes", "--url", url)
 				}
 				j.awaitFile("orphan.signalled")
 				j.awaitFile("grouped.signalled")
@@ -178,7 +179,8 @@ func TestInMixedModeHelpersAreSignalledOnceTheCommandHasExited(t *testing.T) {
 	for _, how := range []string{"term", "kill9", "break", "revoke"} {
 		for _, onTerminal := range []bool{false, true} {
 			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
-				j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "3m", "-c", "trap '' HUP; exec sh provisioner")
+				j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "3m",
+					"-c", "trap '' HUP; exec sh provisioner")
 				j.writeFile("provisioner", provisioner)
 				j.writeFile("helper", helper)
 				j.start(onTerminal)
@@ -190,12 +192,14 @@ func TestInMixedModeHelpersAreSignalledOnceTheCommandHasExited(t *testing.T) {
 				case "kill9":
 					j.must(j.Process.Kill())
 				default:
-					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
+						"--yes", "--url", url)
 				}
 				j.awaitFile("state")
 				j.awaitFile("grouped.signalled")
 				j.awaitFile("orphan.signalled")
-				if status := awaitEnd(t, j.Cmd); (how == "break" || how == "revoke") != (status.ExitStatus() == cli.ExitLost) {
+				status := awaitEnd(t, j.Cmd)
+				if (how == "break" || how == "revoke") != (status.ExitStatus() == cli.ExitLost) {
 					t.Errorf("%s: run ended with %v, want exit status %d after break and revoke only",
 						how, j.ProcessState, cli.ExitLost)
 				}
@@ -224,13 +228,15 @@ func TestMixedModeMovesNoDeadline(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	for _, how := range []string{"kill9", "revoke"} {
 		t.Run(how, func(t *testing.T) {
-			j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "100ms", "-c", "setsid -f sh worker orphan; exec sh worker command")
+			j := newTestJob(t, url, "--kill-mode", "mixed", "--ttl", "10m", "--stop-grace", "100ms",
+				"-c", "setsid -f sh worker orphan; exec sh worker command")
 			j.start(false)
 			workers := []int{j.awaitFile("orphan.pid"), j.awaitFile("command.pid")}
 			if how == "kill9" {
 				j.must(j.Process.Kill())
 			} else {
-				mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+				mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
+					"--yes", "--url", url)
 			}
 			awaitGone(t, workers[0])
 			awaitGone(t, workers[1])
@@ -265,7 +271,8 @@ func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	j.must(j.Process.Signal(syscall.SIGSTOP))
 	awaitGone(t, worker)
 	j.must(j.Process.Signal(syscall.SIGCONT))
-	if status := awaitEnd(t, j.Cmd); status.ExitStatus() != cli.ExitLost {
+	status := awaitEnd(t, j.Cmd)
+	if status.ExitStatus() != cli.ExitLost {
 		t.Errorf("run ended with %v, want exit status %d", j.ProcessState, cli.ExitLost)
 	}
 	if got := printed.String(); !strings.Contains(got, "stopping the command") || strings.Contains(got, "hold_max") {
@@ -284,7 +291,8 @@ func TestWhatASuccessfulCommandLeavesMayFinishUnderItsPermit(t *testing.T) {
 		t.Error("the permit is free while the worker runs")
 	}
 	j.writeFile("finish", "")
-	if status := awaitEnd(t, j.Cmd); status != 0 {
+	status := awaitEnd(t, j.Cmd)
+	if status != 0 {
 		t.Fatalf("run ended with %v, want exit status 0", j.ProcessState)
 	}
 	j.awaitFile("left.finished")
@@ -296,7 +304,8 @@ func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
 	for _, onTerminal := range []bool{false, true} {
 		j := newTestJob(t, url, "-c", "setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done")
 		j.start(onTerminal)
-		if status := awaitEnd(t, j.Cmd); status != 0 || !isFree(t, url, t.Name()) {
+		status := awaitEnd(t, j.Cmd)
+		if status != 0 || !isFree(t, url, t.Name()) {
 			t.Errorf("run ended with %v, want exit status 0 and the semaphore free", j.ProcessState)
 		}
 		j.writeFile("a.signalled", "")
@@ -314,7 +323,8 @@ func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
 		t.Log(err)
 		testenv.Missing(t, "root with CAP_SYS_ADMIN")
 	}
-	if status := awaitEnd(t, j.Cmd); status.ExitStatus() != 128+int(syscall.SIGUSR1) {
+	status := awaitEnd(t, j.Cmd)
+	if status.ExitStatus() != 128+int(syscall.SIGUSR1) {
 		t.Errorf("run ended with %v, want exit status 128+SIGUSR1", j.ProcessState)
 	}
 	j.awaitFile("a.finished")
@@ -341,7 +351,8 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 		t.Error("the permit is free")
 	}
 	j.must(input.Close())
-	if status := awaitEnd(t, j.Cmd); status.Signal() != syscall.SIGTERM {
+	status := awaitEnd(t, j.Cmd)
+	if status.Signal() != syscall.SIGTERM {
 		t.Errorf("run ended with %v, want SIGTERM", j.ProcessState)
 	}
 }
@@ -381,7 +392,8 @@ func combinedOutput(t *testing.T, cmd *exec.Cmd) (string, error) {
 func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
-	cmd := newProcess(t, "run", "gpu=2", "db", "memory=3", "--limit", "4", "--url", url, "-c", "env | grep -E '^PERMITD_(SEM|SLOT)' | LC_ALL=C sort")
+	cmd := newProcess(t, "run", "gpu=2", "db", "memory=3", "--limit", "4", "--url", url,
+		"-c", "env | grep -E '^PERMITD_(SEM|SLOT)' | LC_ALL=C sort")
 	cmd.Env = append(cmd.Env, "PERMITD_SLOT_NAME=outer", "PERMITD_SLOTS_4=outer")
 	out, err := combinedOutput(t, cmd)
 	want := "SEMAPHORE=gpu SEMAPHORE_2=db SEMAPHORE_3=memory SLOT=0 SLOTS=0,1 SLOTS_2=0 SLOTS_3=0,1,2 SLOT_2=0 SLOT_3=0 "

@@ -25,7 +25,8 @@ func newScript(t *testing.T, url, script string) testJob {
 
 func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 	t.Parallel()
-	url, otherURL := serve(t, "--data", inMemory), serve(t, "--data", inMemory)
+	url := serve(t, "--data", inMemory)
+	otherURL := serve(t, "--data", inMemory)
 	const again = "$run --reentrant --wait 0 -q "
 	const untilOn = "until [ -e on -o ! -e worker ]; do sleep 0.05; done"
 	const weighed = `{ $P create NAME 2; $P policy bind NAME builtin:weights --config "$(printf 'attribute a\n* 2')"; } >log 2>&1; `
@@ -62,7 +63,8 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 			t.Parallel()
 			named := strings.NewReplacer("NAME", fmt.Sprint("s", i)).Replace
 			j := newScript(t, url, named(test.script)+"; printf $?")
-			j.writeFile("show", "echo $PERMITD_FENCE $PERMITD_SLOTS $PERMITD_HOLDER $PERMITD_REPORT ${PERMITD_LEASE_IDS%%,*}")
+			j.writeFile("show",
+				"echo $PERMITD_FENCE $PERMITD_SLOTS $PERMITD_HOLDER $PERMITD_REPORT ${PERMITD_LEASE_IDS%%,*}")
 			j.writeFile("plain", "echo plain $1")
 			j.writeFile("daemon", "echo >on; while [ -e on ]; do sleep 0.05; done")
 			j.writeFile("foreign", "\x7fELF\x00\x00")
@@ -94,7 +96,8 @@ func TestACopiedEnvironmentHasNoSecretAndSharesNoPermit(t *testing.T) {
 
 func TestAJobWithTooManySlotsForTheVariableStillStarts(t *testing.T) {
 	t.Parallel()
-	j := newScript(t, serve(t, "--data", inMemory), `$run outer -- $P run --limit 10000 a=10000 b=10000 c=10000 -- $run --reentrant outer -c 'echo $PERMITD_SLOTS'`)
+	j := newScript(t, serve(t, "--data", inMemory),
+		`$run outer -- $P run --limit 10000 a=10000 b=10000 c=10000 -- $run --reentrant outer -c 'echo $PERMITD_SLOTS'`)
 	got, _ := combinedOutput(t, j.Cmd)
 	expectEqual(t, "the slots of the outer run", got, "0\n")
 }
@@ -153,7 +156,8 @@ func TestARunWaitsForTheSharersThatItsCommandLeaves(t *testing.T) {
 				case "kill9":
 					j.must(j.Process.Kill())
 				default:
-					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
+						"--yes", "--url", url)
 				}
 				j.awaitFile("build.signalled")
 				if isFree(t, url, t.Name()) {
@@ -233,7 +237,8 @@ func TestAKeptDaemonIsNeitherSignalledNorAwaitedButAllOthersAre(t *testing.T) {
 				case "kill9":
 					j.must(j.Process.Kill())
 				default:
-					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1], "--yes", "--url", url)
+					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
+						"--yes", "--url", url)
 				}
 				j.awaitFile("grouped.signalled")
 				if isFree(t, url, t.Name()) {

@@ -93,7 +93,8 @@ func TestWhyFindsTheDeadlockOfNestedRuns(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	run := "BE_PERMITD=1 '" + newProcess(t).Path + "' run --limit 1 --url " + url
-	outer := newProcess(t, "run", "gpu", "--limit", "1", "--holder", "anna", "--url", url, "-c", run+" db -- env "+run+" gpu -- true")
+	outer := newProcess(t, "run", "gpu", "--limit", "1", "--holder", "anna", "--url", url,
+		"-c", run+" db -- env "+run+" gpu -- true")
 	if err := outer.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -171,7 +172,8 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 				testenv.Missing(t, "an sh that SIGQUIT ends, unlike BusyBox's")
 			}
 			// If SIGINT arrives while sh starts a command, sh waits for that command, which has missed the signal. So the commands are short.
-			cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; while :; do sleep 0.01; done")
+			cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url,
+				"-c", "echo on; while :; do sleep 0.01; done")
 			startAndReadLine(t, cmd)
 			if err := cmd.Process.Signal(s); err != nil {
 				t.Fatal(err)
@@ -190,7 +192,8 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 			}
 		})
 	}
-	cmd := newProcess(t, "run", "job", "--url", url, "-c", `trap 'echo got it; exit 5' USR1; echo on; while :; do sleep 0.01; done`)
+	cmd := newProcess(t, "run", "job", "--url", url,
+		"-c", `trap 'echo got it; exit 5' USR1; echo on; while :; do sleep 0.01; done`)
 	startAndReadLine(t, cmd)
 	if err := cmd.Process.Signal(syscall.SIGUSR1); err != nil {
 		t.Fatal(err)
@@ -212,15 +215,18 @@ func TestASignalWhileWaitingLeavesTheLineAtOnce(t *testing.T) {
 	if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	if status := awaitEnd(t, cmd); status.Signal() != syscall.SIGINT {
+	status := awaitEnd(t, cmd)
+	if status.Signal() != syscall.SIGINT {
 		t.Errorf("run ended with %v, want SIGINT", cmd.ProcessState)
 	}
-	if line := mustRun(t, "line", "job", "--url", url); strings.Contains(line, "waits") {
+	line := mustRun(t, "line", "job", "--url", url)
+	if strings.Contains(line, "waits") {
 		t.Errorf("got the queue %q, want no request that waits", line)
 	}
 }
 
-// isAlive reports whether a process exists and is no zombie. Where nothing tells zombies apart, one counts as alive until it is reaped.
+// isAlive reports whether a process exists and is no zombie. Where nothing tells zombies apart, one counts as alive
+// until it is reaped.
 func isAlive(pid int) bool {
 	return !strings.Contains(procStatus(pid), ") Z ") && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
 }
@@ -265,7 +271,8 @@ func TestWhatTheCommandLeavesBehindIsKilled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if status := awaitEnd(t, cmd); status != 0 || !strings.Contains(printed.String(), "("+strconv.Itoa(left)+"), still running 2s after") {
+	status := awaitEnd(t, cmd)
+	if status != 0 || !strings.Contains(printed.String(), "("+strconv.Itoa(left)+"), still running 2s after") {
 		t.Errorf("run ended with %v and %q, want exit status 0 and that process %d is still running after 2s",
 			cmd.ProcessState, printed.String(), left)
 	}
@@ -295,7 +302,8 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if status := awaitEnd(t, cmd); status.ExitStatus() != test.code {
+		status := awaitEnd(t, cmd)
+		if status.ExitStatus() != test.code {
 			t.Errorf("%s: run ended with %v, want exit status %d: %s",
 				test.onLost, cmd.ProcessState, test.code, &stderr)
 		}
@@ -313,14 +321,16 @@ func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
 	if err := server.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	if status := awaitEnd(t, first); status.ExitStatus() != cli.ExitLost {
+	status := awaitEnd(t, first)
+	if status.ExitStatus() != cli.ExitLost {
 		t.Errorf("the first run ended with %v, want exit status %d", first.ProcessState, cli.ExitLost)
 	}
 	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
 	// The pause gives a first command that still runs the time to write again.
-	if r := permitd(t, "", "run", "job", "--url", url, "-c", "echo second >>"+work+"; sleep 0.2"); r.code != 0 {
+	r := permitd(t, "", "run", "job", "--url", url, "-c", "echo second >>"+work+"; sleep 0.2")
+	if r.code != 0 {
 		t.Fatalf("the second run: got %+v, want exit code 0", r)
 	}
 	if got := readFile(t, work); !strings.HasSuffix(got, "first\nsecond\n") {
@@ -345,14 +355,17 @@ func TestRunSaysWhyItStopsTheCommand(t *testing.T) {
 
 func TestRunSurvivesARestartOfTheServer(t *testing.T) {
 	t.Parallel()
-	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "go")
+	dir := t.TempDir()
+	file := filepath.Join(t.TempDir(), "go")
 	var cmd *exec.Cmd
-	url, listen := "", testenv.Address(t)
+	url := ""
+	listen := testenv.Address(t)
 	for range 2 {
 		var server *exec.Cmd
 		server, url = startServer(t, "--listen", listen, "--data", dir)
 		if cmd == nil {
-			cmd = newProcess(t, "run", "job", "--limit", "1", "--url", url, "-c", "echo on; until [ -e "+file+" ]; do sleep 0.01; done")
+			cmd = newProcess(t, "run", "job", "--limit", "1", "--url", url,
+				"-c", "echo on; until [ -e "+file+" ]; do sleep 0.01; done")
 			startAndReadLine(t, cmd)
 			if err := server.Process.Kill(); err != nil { // without a goodbye
 				t.Fatal(err)
@@ -364,7 +377,8 @@ func TestRunSurvivesARestartOfTheServer(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if status := awaitEnd(t, cmd); status != 0 {
+	status := awaitEnd(t, cmd)
+	if status != 0 {
 		t.Errorf("run ended with %v, want exit status 0", cmd.ProcessState)
 	}
 	if !isFree(t, url, "job") {
@@ -374,7 +388,8 @@ func TestRunSurvivesARestartOfTheServer(t *testing.T) {
 
 func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 	t.Parallel()
-	dir, listen := t.TempDir(), testenv.Address(t)
+	dir := t.TempDir()
+	listen := testenv.Address(t)
 	server, url := startServer(t, "--listen", listen, "--data", dir)
 	held := strings.TrimSpace(mustRun(t, "acquire", "job", "--limit", "1", "--ttl", "1h", "--url", url))
 	waits := make(chan result)
@@ -391,7 +406,8 @@ func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 	if r := <-waits; r.code != 0 || r.stderr != "" {
 		t.Errorf("the waiter: got %+v, want exit code 0 and nothing on stderr", r)
 	}
-	if leases := mustRun(t, "ps", "job", "--url", url); strings.Count(leases, "\n") != 1 {
+	leases := mustRun(t, "ps", "job", "--url", url)
+	if strings.Count(leases, "\n") != 1 {
 		t.Errorf("got the leases %q, want one", leases)
 	}
 }
@@ -416,7 +432,8 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 	defer func() { _ = terminal.Close() }()
 	defer killIfLate(t, shell, "close its terminal")()
 	var seen strings.Builder
-	screen, buf := testenv.Screen(t, terminal), make([]byte, 1000)
+	screen := testenv.Screen(t, terminal)
+	buf := make([]byte, 1000)
 	for {
 		n, err := screen.Read(buf)
 		seen.Write(buf[:n])
@@ -454,7 +471,8 @@ func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 	defer func() { _ = terminal.Close() }()
 	defer killIfLate(t, cmd, "run its command")()
 	var seen strings.Builder
-	screen, buf := testenv.Screen(t, terminal), make([]byte, 1000)
+	screen := testenv.Screen(t, terminal)
+	buf := make([]byte, 1000)
 	for !strings.Contains(seen.String(), "done\r\n") {
 		n, err := screen.Read(buf)
 		if err != nil {

@@ -113,7 +113,8 @@ func TestTheManualsRustPolicyUsesSerdeAndItsPanicReachesTheFault(t *testing.T) {
 	p.write("src/lib.rs", source)
 	p.build("make build")
 	p.expectCases(0, "3 of 3 cases passed") // These are the starter's own cases.
-	p.write("cases.yaml", `[{attributes: {items: "[1, {}, 3]"}, expect: {weight: 3}}, {attributes: {items: "[]"}, expect: {decision: none}}]`)
+	p.write("cases.yaml",
+		`[{attributes: {items: "[1, {}, 3]"}, expect: {weight: 3}}, {attributes: {items: "[]"}, expect: {decision: none}}]`)
 	p.expectCases(0, "2 of 2 cases passed")
 	p.write("cases.yaml", "- {attributes: {items: all}, expect: {decision: deny}}")
 	p.expectCases(1, "trap: panicked at src/lib.rs:4:73: items is a list: ")

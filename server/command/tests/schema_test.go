@@ -66,7 +66,8 @@ func TestTheSchemaHasTheFieldsThatImportKnows(t *testing.T) {
 func TestTheSchemaAndImportAgree(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	schema, url := compileImportSchema(t), serve(t, "--data", inMemory)
+	schema := compileImportSchema(t)
+	url := serve(t, "--data", inMemory)
 	mustRun(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
 	expectRun(t, 0, "", everyField, "import", "-", "--url", url)
 	valid := map[string]bool{"": true, "semaphores:": true, everyField: true, mustRun(t, "export", "--url", url): true, "semaphore: {}": false, "policies: {p: {}}": false}
@@ -99,7 +100,8 @@ func TestTheSchemaAndImportAgree(t *testing.T) {
 		}
 	}
 	for file, want := range valid {
-		r, err := permitd(t, file, "import", "-", "--dry-run", "--lower", "--url", url), validateWithSchema(t, schema, file)
+		r := permitd(t, file, "import", "-", "--dry-run", "--lower", "--url", url)
+		err := validateWithSchema(t, schema, file)
 		if (r.code == 0) != want || (err == nil) != want {
 			t.Errorf("%.200s: want valid: %t, got from\nimport: %s\nschema: %v", file, want, r.stderr, err)
 		}

@@ -38,7 +38,8 @@ func startOnFullDisk(t *testing.T, args ...string) (server *exec.Cmd, output *te
 
 func TestAServerThatStartsOnAFullDiskSaysSoAndGoesOnOnceThereIsRoom(t *testing.T) {
 	t.Parallel()
-	url, dir := testenv.Address(t), t.TempDir()
+	url := testenv.Address(t)
+	dir := t.TempDir()
 	// The first server has to create the store, and the second finds the lease of the first in its journal.
 	for _, want := range []int{0, cli.ExitNoPermit} {
 		server, output, makeRoom := startOnFullDisk(t, "--listen", url, "--data", dir)

@@ -58,8 +58,10 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 
 	leader := serve(t, "--redis", redis)
 	awaitExit(t, 0, "health", "--url", leader)
-	declared, tokens := testenv.TempFile(t, "semaphores: {db: {limit: 1}}"), testenv.TempFile(t, entry.out)
-	follower := serve(t, "--redis", redis, "--declare", declared, "--tokens", tokens, "--tls-cert", cert, "--tls-key", key)
+	declared := testenv.TempFile(t, "semaphores: {db: {limit: 1}}")
+	tokens := testenv.TempFile(t, entry.out)
+	follower := serve(t, "--redis", redis, "--declare", declared,
+		"--tokens", tokens, "--tls-cert", cert, "--tls-key", key)
 	https := clientTrusting(t, ca)
 	https.Transport = bearer{token, https.Transport}
 	scrape := func() string { return textAt(https, follower+"/metrics") }

@@ -87,7 +87,8 @@ func TestFlagsHaveTwinsInTheEnvironment(t *testing.T) {
 	t.Setenv("PERMITD_PORT_7707_TCP_ADDR", "10.0.0.1") // as Kubernetes sets it for a service called permitd
 	t.Setenv("PERMITD_REDDIS", "127.0.0.1:6379")
 	permitd(t, "", "serve").expectStderr(t, "serve with a misspelled variable", 78, "unknown variable PERMITD_REDDIS")
-	if r := permitd(t, "", "ls", "--url", "http://127.0.0.1:1"); r.code != 69 { // a flag wins
+	r := permitd(t, "", "ls", "--url", "http://127.0.0.1:1")
+	if r.code != 69 { // a flag wins
 		t.Errorf("ls with an unreachable --url: got %+v, want exit code 69", r)
 	}
 }
@@ -111,7 +112,8 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	permitd(t, "", "ls", "--url", url, "--token", first).expectCode(t, "ls with the old token", 77)
 	permitd(t, "", "ls", "--url", url).expectStderr(t, "ls without a token", 77, "PERMITD_TOKEN or --token-file")
 
-	conn, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(url, "http")+"/v1/ws", http.Header{"Authorization": {"Bearer " + second}})
+	conn, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(url, "http")+"/v1/ws",
+		http.Header{"Authorization": {"Bearer " + second}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -306,13 +308,15 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 	servers[1].Kill()
 	testenv.Await(t, "it says which nodes are missing", func() (result, bool) {
 		r := permitd(t, "", "health", "--url", url)
-		return r, r.code == 69 && strings.Contains(r.stderr, servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
+		return r, r.code == 69 && strings.Contains(r.stderr,
+			servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
 	})
 	if r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true"); r.code != 69 || strings.Contains(r.stderr, password) {
 		t.Errorf("run: got %+v, want exit code 69 and no password", r)
 	}
 	servers[1].Restart() // it has lost its memory, so that two of three have
-	expectContains(t, "nodes recover", mustRun(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url),
+	expectContains(t, "nodes recover",
+		mustRun(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url),
 		servers[0].Addr+"\tdown\t")
 	mustRun(t, "nodes", "resume", "--yes", "--url", url)
 	mustRun(t, "run", "db", "--limit", "1", "--url", url, "--", "true")

@@ -104,8 +104,10 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 	testenv.Long(t)
 	s := newShell(t)
 	for _, command := range []string{
-		"create api --rate 2/h", "get api", "template put sms/* --share-by tenant --share-budget *:calls=2/h", "template get sms/*",
-		"template edit sms/* --ttl 1m", "template refill sms/*", "pause sms/*", "template ls", "get sms/a", "ls", "resize api 5", "events",
+		"create api --rate 2/h", "get api", "template put sms/* --share-by tenant --share-budget *:calls=2/h",
+		"template get sms/*",
+		"template edit sms/* --ttl 1m", "template refill sms/*", "pause sms/*", "template ls",
+		"get sms/a", "ls", "resize api 5", "events",
 		"import --dry-run " + testenv.TempFile(t, "semaphores: {api: &a {budgets: {requests: {rate: 2/h}}}, new: *a}"),
 	} {
 		s.expectOnTerminal(command, "2/1h", "!1000000")
@@ -189,7 +191,8 @@ func TestRevokeTellsATerminalWhenThePermitIsFree(t *testing.T) {
 	s := newShell(t)
 	s.expectOutput("create deploy 1 --ttl 50h30m --ttl-max 60h")
 	id, _, _ := strings.Cut(mustRun(t, "acquire", "deploy", "--url", s.url), ".")
-	s.expectOnTerminal("revoke deploy --yes "+id, "free in 50h", "at the latest", "only when it renews", "exceeds the limit", "  permitd break deploy "+id+"\n")
+	s.expectOnTerminal("revoke deploy --yes "+id, "free in 50h", "at the latest", "only when it renews",
+		"exceeds the limit", "  permitd break deploy "+id+"\n")
 	s.expectOutput("revoke deploy --yes "+id, "!\n")
 
 	openWindow(t, "acquire", "deploy", "--holder", "next", "--wait", "5m", "--url", s.url)
@@ -246,7 +249,8 @@ func TestRunSaysSoIfAJobNeededSIGKILL(t *testing.T) {
 		killed      bool
 	}{"deaf": {"''", "100ms", true}, "obedient": {"-", "1m", false}} {
 		script := "trap " + c.trap + " TERM; echo began; exec sleep 600"
-		w := openWindow(t, "run", name, "--limit", "1", "--ttl", "10m", "--stop-grace", c.grace, "--url", s.url, "-c", script)
+		w := openWindow(t, "run", name, "--limit", "1", "--ttl", "10m",
+			"--stop-grace", c.grace, "--url", s.url, "-c", script)
 		testenv.AwaitText(t, "began", w.text)
 		s.expectOutput("revoke --yes " + name + " " + strings.Fields(mustRun(t, "ps", name, "--url", s.url))[1])
 		if got := w.end(); strings.Contains(got, "sent SIGKILL, because the job still ran") != c.killed {
@@ -263,7 +267,8 @@ func TestALoneServerShowsATerminalWhatTheManualHas(t *testing.T) {
 	got := testenv.AwaitText(t, "sleep 10\n", w.text)
 	url := announcedURL.FindStringSubmatch(got)[1]
 	got = strings.NewReplacer(" --url "+url, "", url, "http://"+cli.ListenDefault, dir, "./permitd-data").Replace(got)
-	got = regexp.MustCompile(`.* level=WARN .*\n`).ReplaceAllString(got, "") // A slow machine is told that it is not ready yet.
+	// A slow machine is told that it is not ready yet.
+	got = regexp.MustCompile(`.* level=WARN .*\n`).ReplaceAllString(got, "")
 	if !strings.Contains(readFile(t, manualDir+"tutorial.md"), "$ permitd serve\n"+got+"```") {
 		t.Errorf("got\n%swant what the tutorial shows", got)
 	}

@@ -54,7 +54,8 @@ func TestATopUpThatAnOlderLeaderRefusesSaysWhetherItMayHaveBeenApplied(t *testin
 					answerWithProblem(w, 503, `{"status":503,"kind":"no_leader","detail":"the leader did not answer"}`)
 					return
 				}
-				answerWithProblem(w, 400, `{"status":400,"kind":"bad_request","field":"key","detail":"unknown field \"key\""}`)
+				answerWithProblem(w, 400,
+					`{"status":400,"kind":"bad_request","field":"key","detail":"unknown field \"key\""}`)
 			}))
 			defer old.Close()
 

@@ -52,11 +52,16 @@ func TestUsualDefinitionsGetNoWarning(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for i, flags := range []string{
-		"--budget requests=5/s --quota daily=9/day", "--budget tokens=5/s --quota daily=9/day,counts=tokens", "--budget tokens=5/s --quota daily=9/day,counts=daily",
-		"--budget tokens=5/s --quota requests=9/day", "--quota daily=9/day --quota monthly=99/month", "--budget rpm=5/1m --budget tpm=9/1m",
-		"--budget gpt45=5/s --budget gpt54=5/s", "1 --share-by tenantId", "1 --share-by authorization", "1 --share-by x-api-key",
+		"--budget requests=5/s --quota daily=9/day", "--budget tokens=5/s --quota daily=9/day,counts=tokens",
+		"--budget tokens=5/s --quota daily=9/day,counts=daily",
+		"--budget tokens=5/s --quota requests=9/day", "--quota daily=9/day --quota monthly=99/month",
+		"--budget rpm=5/1m --budget tpm=9/1m",
+		"--budget gpt45=5/s --budget gpt54=5/s", "1 --share-by tenantId",
+		"1 --share-by authorization", "1 --share-by x-api-key",
 	} {
-		if r := permitd(t, "", append([]string{"template", "put", string(rune('a'+i)) + "*", "--url", url}, strings.Fields(flags)...)...); r.code != 0 || r.stderr != "" {
+		r := permitd(t, "",
+			append([]string{"template", "put", string(rune('a'+i)) + "*", "--url", url}, strings.Fields(flags)...)...)
+		if r.code != 0 || r.stderr != "" {
 			t.Errorf("%s: got %+v, want exit code 0 and no warning", flags, r)
 		}
 	}

@@ -95,7 +95,8 @@ func TestTheRefillThatWhyOffersLeavesTheTenantsQuotasAlone(t *testing.T) {
 	run("consume llm/a --attr tenant=acme --cost tokens=100")
 	done := make(chan result, 1)
 	go func() {
-		done <- permitd(t, "", "consume", "llm/a", "--attr", "tenant=beta", "--cost", "tokens=100", "--wait", "5m", "--url", url)
+		done <- permitd(t, "", "consume", "llm/a", "--attr", "tenant=beta",
+			"--cost", "tokens=100", "--wait", "5m", "--url", url)
 	}()
 	advice := testenv.Await(t, "beta waits", func() (string, bool) {
 		text := run("why llm/a")
@@ -111,7 +112,8 @@ func TestTheRefillThatWhyOffersLeavesTheTenantsQuotasAlone(t *testing.T) {
 		"refill llm/a daily --common":        "llm/a has no common budget daily",
 		"refill --all --common":              "pass --all without",
 	} {
-		if r := permitd(t, "", append(strings.Fields(line), "--url", url)...); r.code == 0 || !strings.Contains(r.stderr, want) {
+		r := permitd(t, "", append(strings.Fields(line), "--url", url)...)
+		if r.code == 0 || !strings.Contains(r.stderr, want) {
 			t.Errorf("%s: got %+v, want a failure with %q", line, r, want)
 		}
 	}

@@ -32,12 +32,14 @@ func TestAfterARestoreAKeyGetsItsLeaseOnlyOnceThatIsRenewedAndFleetLockGoesOn(t 
 	}
 	lease := strings.TrimSpace(mustRun(t, acquire()...))
 	fleetLock("pre-reboot")
-	backup, restored := filepath.Join(t.TempDir(), "backup"), t.TempDir()
+	backup := filepath.Join(t.TempDir(), "backup")
+	restored := t.TempDir()
 	mustRun(t, "backup", backup, "--url", url)
 	mustRun(t, "restore", backup, "--data", restored)
 
 	url = serve(t, "--data", restored)
-	permitd(t, "", acquire()...).expectStderr(t, "a repeated acquire", cli.ExitNoPermit, "nothing is granted for another")
+	permitd(t, "", acquire()...).expectStderr(t, "a repeated acquire", cli.ExitNoPermit,
+		"nothing is granted for another")
 	mustRun(t, "renew", lease, "--url", url)
 	expectContains(t, "a repeated acquire after a renewal", mustRun(t, acquire()...), lease)
 	fleetLock("pre-reboot")

@@ -80,8 +80,11 @@ func acquireAndPrint(
 	return signals.finish(err)
 }
 
-// releaseUnprintedLease releases and refunds the lease of a request, if it has one. g is empty if no answer has arrived.
-func releaseUnprintedLease(ctx context.Context, c *client.Client, semaphore string, r client.Request, g client.Grant) (err error) {
+// releaseUnprintedLease releases and refunds the lease of a request, if it has one. g is empty if no answer has
+// arrived.
+func releaseUnprintedLease(
+	ctx context.Context, c *client.Client, semaphore string, r client.Request, g client.Grant,
+) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, releaseUnprintedTimeout)
 	defer cancel()
 	if g.Secret == "" {

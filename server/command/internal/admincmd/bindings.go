@@ -53,8 +53,8 @@ func bindingDetails(ctx context.Context, c *client.Client, b *client.Binding) (r
 	return rows
 }
 
-// describeVersion returns which version a binding runs, and whether it is pinned. It names the active version only if the
-// token may read it.
+// describeVersion returns which version a binding runs, and whether it is pinned. It names the active version only if
+// the token may read it.
 func describeVersion(ctx context.Context, c *client.Client, b *client.Binding) string {
 	if b.Version == "" && policies.BuiltinModule(b.Name) != nil {
 		return "built in"

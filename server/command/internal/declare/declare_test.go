@@ -43,7 +43,8 @@ func TestADryRunChangesNothingAndASecondImportHasNothingToDo(t *testing.T) {
 	t.Parallel()
 	c := permitdtest.Start(t).Client
 	const file = "semaphores: {db: {limit: 2, min_hold: 60s}}\ntemplates: {ci/*: {limit: 1}}"
-	expectImport(t, c, Importer{DryRun: true}, file, "would declare db: limit 2, min_hold 1m", "would declare the template ci/*: limit 1")
+	expectImport(t, c, Importer{DryRun: true}, file, "would declare db: limit 2, min_hold 1m",
+		"would declare the template ci/*: limit 1")
 	expectImport(t, c, Importer{}, file, "declared db", "declared the template ci/*")
 	expectImport(t, c, Importer{}, file)
 
@@ -124,7 +125,8 @@ func TestPruneRemovesOnlyIdleNamesUnderItsPrefix(t *testing.T) {
 func TestAnExportLeavesOutDefaultsAndCanBeImportedUnchanged(t *testing.T) {
 	t.Parallel()
 	c := permitdtest.Start(t).Client
-	expectImport(t, c, Importer{}, "semaphores: {db: {limit: 2}}\ntemplates: {gpu/*: {slots: [a, b]}}", "declared db", "declared the template gpu/*")
+	expectImport(t, c, Importer{}, "semaphores: {db: {limit: 2}}\ntemplates: {gpu/*: {slots: [a, b]}}", "declared db",
+		"declared the template gpu/*")
 	f := must(Export(t.Context(), c, false, func(line string) { t.Errorf("got the message %q, want none", line) }))
 	if f.Semaphores["db"] != (client.Definition{Limit: 2}) || f.Templates["gpu/*"].Limit != 0 || len(f.Templates) != 1 {
 		t.Errorf("exported %+v, want db with only its limit 2, and only the template gpu/*, without a limit", f)

@@ -43,9 +43,12 @@ func expectReportInOrder(t *testing.T, c *client.Client) {
 	var warnings, problems, got []string
 	for i := range 20 {
 		file = append(file, fmt.Sprintf("  s%02da: {limit: 2000000}", i))
-		problems = append(problems, fmt.Sprintf("line %d: s%02da: invalid_definition: limit: must be 1 to 1000000", len(file), i))
+		problems = append(problems,
+			fmt.Sprintf("line %d: s%02da: invalid_definition: limit: must be 1 to 1000000", len(file), i))
 		file = append(file, fmt.Sprintf("  s%02db: {limit: 1, max_waiters: 0}", i))
-		warnings = append(warnings, fmt.Sprintf("line %d: s%02db: max_waiters is 0, which does not mean none: it gets its default", len(file), i))
+		warnings = append(warnings,
+			fmt.Sprintf("line %d: s%02db: max_waiters is 0, which does not mean none: it gets its default",
+				len(file), i))
 	}
 	note := func(line string) { got = append(got, line) }
 	im := Importer{Report: note, Warn: note}

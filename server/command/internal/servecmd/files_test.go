@@ -82,7 +82,8 @@ func TestAFileIsUnusableUntilItIsMended(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := f.read(); unusable() != step.want {
-			t.Errorf("step %d, %q: got unusable=%v and the error %v, want %v", i, step.content, unusable(), err, step.want)
+			t.Errorf("step %d, %q: got unusable=%v and the error %v, want %v",
+				i, step.content, unusable(), err, step.want)
 		}
 	}
 }

@@ -10,7 +10,8 @@ import (
 
 func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
 	t.Parallel()
-	s, everywhere := &serveOptions{storeOptions: storeOptions{redis: []string{redistest.Start(t).Addr}}}, &net.TCPAddr{IP: net.IPv6unspecified, Port: 7707}
+	s := &serveOptions{storeOptions: storeOptions{redis: []string{redistest.Start(t).Addr}}}
+	everywhere := &net.TCPAddr{IP: net.IPv6unspecified, Port: 7707}
 	nodes, err := s.redisNodes("--redis", s.redis, "")
 	if err != nil {
 		t.Fatal(err)

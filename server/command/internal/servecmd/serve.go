@@ -171,8 +171,8 @@ func (s *serveOptions) openNodes() (nodes []engine.Node, err error) {
 	return s.redisNodes("--redis", s.redis, s.prefix)
 }
 
-// serveUntilStopped serves until ctx ends, and notifies people and systemd when the server is ready. It returns an error
-// if the server ends by itself.
+// serveUntilStopped serves until ctx ends, and notifies people and systemd when the server is ready. It returns an
+// error if the server ends by itself.
 func (s *serveOptions) serveUntilStopped(
 	ctx context.Context, srv *server.Server, l net.Listener, stdout *cli.LogQueue, log *slog.Logger,
 ) error {

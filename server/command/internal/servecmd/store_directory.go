@@ -61,8 +61,8 @@ func (c storeCheck) checkBothLevels(setting, dir string) error {
 	return c.checkAgainst(setting, dir, filepath.Join(dir, dataDefault))
 }
 
-// checkAgainst refuses to create a store in dir if other has one, and warns if both have one. setting is what a user writes
-// before a path to choose it.
+// checkAgainst refuses to create a store in dir if other has one, and warns if both have one. setting is what a user
+// writes before a path to choose it.
 func (c storeCheck) checkAgainst(setting, dir, other string) error {
 	own, _ := os.Stat(localnode.Path(dir))
 	if !hasStore(other) || isStoreFile(own, other) || isStoreFile(c.source, other) {
