@@ -59,7 +59,8 @@ func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 }
 
 // commandsFor returns sentences with the commands that promote or remove a waiter, if the asker may run them. They are
-// no Actions, because programs run all of those to help that waiter.
+// no Actions, because programs run all of those to help that waiter. The console of release 0.10 also fails on a kind
+// of action that it does not know.
 func (r *reader) commandsFor(id string) (sentences []string) {
 	w := r.waiter(id)
 	if w == nil || w.partlyHidden || r.asker.May(auth.ScopeOperate) != nil {

@@ -23,7 +23,8 @@ const topUpAttemptTimeout = 10 * time.Second
 
 var errNegativeTopUp = errors.New("AMOUNT cannot be negative; to take a top-up back, pass the amount with --undo")
 
-// NewTopUp returns the command permitd topup.
+// NewTopUp returns the command permitd topup. It is no flag of refill, because refill without an amount fills
+// everything, so an unset variable could give away a whole quota.
 func NewTopUp() *cobra.Command {
 	r := &cli.Remote{}
 	var t client.TopUp

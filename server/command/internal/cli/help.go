@@ -26,7 +26,8 @@ var (
 	unbreakable = regexp.MustCompile("(`[^`]*`|'[^']*'|\"[^\"]*\"|\\S)\\S*")
 )
 
-// PrintHelp prints the help of a command. A pipe gets each flag on one line, for grep.
+// PrintHelp prints the help of a command. A pipe gets each flag on one line, for grep. It does not use pflag's
+// wrapping, which wraps only flags, and leaves half of 80 columns empty beside a long one.
 func PrintHelp(cmd *cobra.Command, _ []string) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if f.Value.Type() == "bool" {

@@ -218,7 +218,8 @@ func (q *LogQueue) Wait(deadline <-chan time.Time) {
 }
 
 // Finish is the last flush. It goes on while the reader takes lines, but at most for logFinishTimeout. The last
-// logFlushTimeout of that time is kept for a warning of the lines that are left.
+// logFlushTimeout of that time is kept for a warning of the lines that are left. It gives up then, because a server
+// that cannot exit is not restarted.
 func (q *LogQueue) Finish() {
 	defer time.AfterFunc(logFinishTimeout-logFlushTimeout, func() { q.overdue.Store(true) }).Stop()
 	drained := q.whenDrained()

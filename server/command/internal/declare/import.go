@@ -157,6 +157,9 @@ const impossibleRev = math.MaxInt64
 // before it compares revisions: an invalid definition gets its error, a valid one gets rev_mismatch, and neither is
 // stored.
 //
+// That PUT counts as a use, and so restarts expires_in, also in a dry run. An import relies on this: it sends nothing
+// else for an unchanged entry, to keep it out of the audit log, and must keep the name alive.
+//
 // A dry run whose token may only read cannot send that PUT, so it makes the checks in this process.
 func (im *Importer) checkEntry(
 	ctx context.Context, checker *bindingChecker, e *definitionEntry, d client.Definition, problems *Problems,

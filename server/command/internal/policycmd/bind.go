@@ -66,7 +66,9 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 }
 
 // bind sets a field of the definition of a semaphore or a template to b, or removes it if b has no name. With keep, the
-// settings whose flags were left out are those of the bound policy.
+// settings whose flags were left out are those of the bound policy. That is not the default, because scripts rely on
+// bind to replace the whole binding. The version is never kept, so that the same command pins a binding and, without
+// --version, unpins it.
 func bind(
 	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client,
 	name, field string, b client.Binding, keep bool,

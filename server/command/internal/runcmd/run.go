@@ -362,7 +362,7 @@ func (r *runOptions) finish(err error) error {
 		// The signal did not end this process.
 		return cli.ExitWith(128+int(s), nil)
 	}
-	// No permit is held any more, so a slow reader may take its time.
+	// No permit is held any more, so a slow reader may take its time. The last line may explain why the job stopped.
 	r.messages.Wait(nil)
 	return err
 }
