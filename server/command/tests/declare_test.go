@@ -127,8 +127,8 @@ func TestFilesFromWindowsWork(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	utf16File := func(text string) string {
-		return testenv.TempFile(t, "\xff\xfe"+strings.Join(strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), ""),
-			"\x00")+"\x00")
+		letters := strings.Split(strings.ReplaceAll(text, "\n", "\r\n"), "")
+		return testenv.TempFile(t, "\xff\xfe"+strings.Join(letters, "\x00")+"\x00")
 	}
 	made := permitd(t, "", "token", "new", "010", "--scopes", "read")
 	url := serve(t, "--data", inMemory, "--tokens", utf16File(mustRun(t, "token", "new", "first")+"---\n"+made.out),

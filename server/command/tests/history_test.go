@@ -15,8 +15,8 @@ func TestHistoryListsAllPagesTheOldestFirst(t *testing.T) {
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	for i := range 1001 {
-		answer, err := testenv.HTTP.Post(fmt.Sprintf("%s/v1/semaphores/db/acquire?limit=2000&ttl=1h&holder=job-%d",
-			url, i), "", nil)
+		acquire := fmt.Sprintf("%s/v1/semaphores/db/acquire?limit=2000&ttl=1h&holder=job-%d", url, i)
+		answer, err := testenv.HTTP.Post(acquire, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}

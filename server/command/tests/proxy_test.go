@@ -210,8 +210,8 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	_, proxy := newCountingService(t, 1).startProxy(t, url, "--wait", "0", "--token", "permitd-only")
-	got, _ := io.ReadAll(expectStatus(t, 200, proxy+"/a%2Fb//c?x=1;y",
-		strings.NewReader(strings.Repeat("x", 3<<20))).Body)
+	upload := strings.NewReader(strings.Repeat("x", 3<<20))
+	got, _ := io.ReadAll(expectStatus(t, 200, proxy+"/a%2Fb//c?x=1;y", upload).Body)
 	if want := "/a%2Fb//c?x=1;y 3145728 "; !strings.HasPrefix(string(got), want) {
 		t.Errorf("the upstream got %q, want the URI and the length %q", got, want)
 	}
@@ -220,8 +220,8 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 	awaitNoLeases(t, url)
 
 	body, send := io.Pipe()
-	lines := bufio.NewScanner(expectStatus(t, 200, proxy+"/duplex",
-		io.MultiReader(strings.NewReader("0\n"), body)).Body)
+	duplex := expectStatus(t, 200, proxy+"/duplex", io.MultiReader(strings.NewReader("0\n"), body))
+	lines := bufio.NewScanner(duplex.Body)
 	for i := range 3 { // each line is sent only when the one before has come back
 		if !lines.Scan() || lines.Text() != fmt.Sprint(i) {
 			t.Fatalf("got the echo %q, %v; want %d", lines.Text(), lines.Err(), i)
@@ -385,8 +385,8 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	expectStatus(t, 502, proxy, nil)
 
 	cmd := newProcess(t, untrusting.Args[1:]...)
-	cmd.Env = append(cmd.Env,
-		"SSL_CERT_FILE="+testenv.TempFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw}))))
+	trusted := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw})
+	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+testenv.TempFile(t, string(trusted)))
 	proxy = announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
 	if got, _ := io.ReadAll(expectStatus(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
 		t.Errorf("the upstream got %q, want the path / and a body of 5 bytes", got)

@@ -44,8 +44,8 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	testenv.Await(t, "the first dead Sentinel shows", func() (string, bool) {
 		const warning = "cannot ask 1 of its 3 Sentinels ("
 		nodes := mustRun(t, "nodes", "--url", c.url)
-		return nodes, strings.Count(nodes, "\tup\t") == 3 && strings.Count(nodes,
-			warning+old[0].Addr+": connection refused)") == 3
+		warnings := strings.Count(nodes, warning+old[0].Addr+": connection refused)")
+		return nodes, strings.Count(nodes, "\tup\t") == 3 && warnings == 3
 	})
 	name, _, _ := strings.Cut(mustRun(t, "nodes", "--url", c.url), "\t")
 	c.awaitMetric(t, fmt.Sprintf("permitd_node_hosts_down{node=%q} 1", name))

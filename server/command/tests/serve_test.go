@@ -308,8 +308,8 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 	servers[1].Kill()
 	testenv.Await(t, "it says which nodes are missing", func() (result, bool) {
 		r := permitd(t, "", "health", "--url", url)
-		return r, r.code == 69 && strings.Contains(r.stderr,
-			servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
+		namesBoth := strings.Contains(r.stderr, servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
+		return r, r.code == 69 && namesBoth
 	})
 	if r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true"); r.code != 69 || strings.Contains(r.stderr, password) {
 		t.Errorf("run: got %+v, want exit code 69 and no password", r)
