@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httputil"
+	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -72,6 +73,7 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 			r.SetURL(at)
 			who := r.In.Context().Value(asker{}).(*principal) // made by forward for this request
 			r.Out.Header.Set(forwardedHeader, s.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
+			preventResend(r.Out.Header)
 			if r.Out.Body != nil {
 				r.Out.Body = forwardedBody{ReadCloser: r.Out.Body}
 			}
@@ -103,6 +105,17 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 		},
 	}, transport}
 	return p.last, nil
+}
+
+// preventResend keeps net/http from sending a request again when a connection breaks, which could apply a refill twice.
+// It does that if it finds an idempotency key, but does not find one whose header is in lower case.
+func preventResend(h http.Header) {
+	for _, name := range []string{"Idempotency-Key", "X-Idempotency-Key"} {
+		if values := h[name]; values != nil {
+			delete(h, name)
+			h[strings.ToLower(name)] = values
+		}
+	}
 }
 
 // signRequest returns a signature of who that is valid only for request, which is a method and a URI. It signs their
