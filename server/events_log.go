@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
@@ -57,6 +58,8 @@ type event struct {
 
 	// The settings that were declared or deleted, without those that have their default.
 	Definition string `json:"definition,omitempty"`
+	// The policy that the semaphore or template had before, if the change replaced that policy or its configuration.
+	PreviousPolicy *previousPolicy `json:"previous_policy,omitempty"`
 
 	// What a `policy_put` did with the version in `sha256`. It `uploaded` and activated it, only stored it
 	// (`uploaded_inactive`), or `switched` to it from another stored version, as a rollback does.
@@ -70,6 +73,27 @@ type event struct {
 	act bool
 	// number is the number in ID, or 0 if the event was loaded from the store.
 	number int64
+}
+
+// previousPolicy is the policy that a semaphore or a template had before a change.
+type previousPolicy struct {
+	// The policy's name. It is empty if there was no policy.
+	Name string `json:"name"`
+	// Its configuration. One of more than 2,000 characters is cut there, and ends with `…`.
+	Config string `json:"config,omitempty"`
+}
+
+// previousPolicyOf returns nil unless a change has replaced the policy or its configuration.
+func previousPolicyOf(before, after *engine.Definition) *previousPolicy {
+	old := before.Policy
+	if old.Name == after.Policy.Name && old.Config == after.Policy.Config {
+		return nil
+	}
+	config := fmt.Sprintf("%.*s", actTextMax, old.Config)
+	if config != old.Config {
+		config += "…"
+	}
+	return &previousPolicy{Name: old.Name, Config: config}
 }
 
 // events are the last that happened. Safe for concurrent use.

@@ -200,6 +200,7 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 		did.Definition = settings(&put.Definition)
 	} else if unknown == nil {
 		did.Reason = changes(&before.Definition, &put.Definition)
+		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
 	did.Reason = withPauseReason(did.Reason, d.PauseReason)
 	s.acted(r, who, did)
@@ -326,10 +327,11 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 			return err
 		}
 		s.acted(r, who, event{
-			Type:      "semaphore_changed",
-			Semaphore: name,
-			Rev:       after.Rev,
-			Reason:    withPauseReason(changes(&before.Definition, &after.Definition), d.PauseReason),
+			Type:           "semaphore_changed",
+			Semaphore:      name,
+			Rev:            after.Rev,
+			Reason:         withPauseReason(changes(&before.Definition, &after.Definition), d.PauseReason),
+			PreviousPolicy: previousPolicyOf(&before.Definition, &after.Definition),
 		})
 		return sendSemaphore(w, http.StatusOK, &after, warningsOf(r, false, &d, &before, &after)...)
 	}

@@ -190,6 +190,7 @@ func (s *Server) storeTemplate(
 		did.Definition = settings(&put.Definition)
 	} else if unknown == nil {
 		did.Reason = changes(&before.Definition, &put.Definition)
+		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
 	did.Reason = withPauseReason(did.Reason, d.PauseReason)
 	s.acted(r, who, did)

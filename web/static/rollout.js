@@ -151,13 +151,13 @@ function Reach({policy, user}) {
 
 /**
  * Says what a binding's configuration was before, as far as the events tell.
- * @param {{user: User}} props
+ * @param {{policy: Policy, user: User}} props
  */
-function EarlierConfiguration({user}) {
+function EarlierConfiguration({policy, user}) {
   const events = [...useTopic("events").events?.values() ?? []]
-  const last = events.findLast(e =>
-    e[user.template ? "template" : "semaphore"] === user.semaphore && /policy\.(config|name) /.test(e.reason))
-  const earlier = !last?.reason.includes("policy.name ") && last?.reason.match(/policy\.config (.+?) → /)?.[1]
+  const previous = events.findLast(e =>
+    e[user.template ? "template" : "semaphore"] === user.semaphore && e.previous_policy)?.previous_policy
+  const earlier = previous?.name === policy.name && (previous.config ? JSON.stringify(previous.config) : "none")
   return html`<p class="hint">If the configuration changed with the version, put the earlier one back.
     ${earlier && html` Before its last change, it was <code>${earlier}</code>.`}</p>`
 }
@@ -191,7 +191,7 @@ export async function askToRollBack(policy, user, forAll) {
         name="version" value=${v.sha256} label=${label(v)} hint=${describeUpload(v)} chosen=${i === 0} />`)}
       </fieldset>
       <${Configuration} value=${definition.policy?.config} />
-      <${EarlierConfiguration} user=${user} />`,
+      <${EarlierConfiguration} policy=${policy} user=${user} />`,
     run: async ({version, config}) => {
       const saved = await changeAt(user, rev, {policy: {name: policy.name, version, config}}).catch(error => {
         if (error.field !== "config") throw error

@@ -1,0 +1,44 @@
+package server
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
+	t.Parallel()
+	s := servePolicies(t)
+	withConfig := func(config string) string {
+		return `{"limit":1,"policy":{"name":"builtin:size","config":"` + config + `"}}`
+	}
+	long := "rows 3" + strings.Repeat(" ", actTextMax)
+	for _, path := range []string{db, "/v1/templates/jobs*"} {
+		s.answers(201, "PUT", path, "limit=1")
+		for _, step := range []struct {
+			name, method, body string
+			want               *previousPolicy
+		}{
+			{"first policy", "PUT", withConfig("rows 1"), &previousPolicy{}},
+			{"another setting", "PATCH", "limit=2", nil},
+			{"patched configuration", "PATCH", withConfig("rows 2"), &previousPolicy{"builtin:size", "rows 1"}},
+			{"replaced configuration", "PUT", withConfig(long), &previousPolicy{"builtin:size", "rows 2"}},
+			{"long one removed", "PUT", "limit=1", &previousPolicy{"builtin:size", long[:actTextMax] + "…"}},
+		} {
+			s.answers(200, step.method, path, step.body)
+
+			var events list[event]
+			read(t, s.answers(200, "GET", "/v1/events", ""), &events)
+			var got *previousPolicy
+			for _, e := range events.Items {
+				if e.By != "" {
+					got = e.PreviousPolicy
+				}
+			}
+			if diff := cmp.Diff(step.want, got); diff != "" {
+				t.Errorf("%s, %s: previous_policy of the last change (-want +got):\n%s", path, step.name, diff)
+			}
+		}
+	}
+}
