@@ -56,17 +56,17 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *pr
 // most memory gets no more connections, waiters or leases, and other users get only a few more. Each call with true
 // picks that user anew. Calls must not overlap.
 func (s *Server) SetLowMemory(low bool) {
-	culprit := ""
+	frozenUser := ""
 	if low {
 		quotas := s.quotas()
-		culprit = admission.Heaviest(quotas["memory"], quotas["connections"])
+		frozenUser = admission.Heaviest(quotas["memory"], quotas["connections"])
 		s.log.Warn("memory is low: the heaviest user gets no more connections, waiters or leases",
-			"user", culprit, "limit_mib", min(int64(s.cfg.MemoryLimit), debug.SetMemoryLimit(-1))>>20)
+			"user", frozenUser, "limit_mib", min(int64(s.cfg.MemoryLimit), debug.SetMemoryLimit(-1))>>20)
 	} else {
 		s.log.Info("memory is no longer low")
 	}
-	s.engine.FreezeMemory(culprit)
-	s.gate.Freeze(culprit)
+	s.engine.FreezeMemory(frozenUser)
+	s.gate.Freeze(frozenUser)
 }
 
 // CloseIdleConnections frees memory by closing all idle HTTP connections. It also closes the idle lease channels

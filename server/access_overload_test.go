@@ -33,6 +33,7 @@ const (
 // leasesIn returns about how many leases fit a server with this memory limit.
 func leasesIn(memoryLimit int) int { return admission.StateBytes(memoryLimit, false) / leaseBytes }
 
+// withUsers gives a server the tokens of two users, ops and ci.
 func withUsers(t *testing.T) func(*Config) {
 	t.Helper()
 	tokens, err := ReadTokens([]byte(opsEntry + ciEntry))
@@ -52,10 +53,9 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	for range maxConnections {
 		s.open(ci).expect("welcome")
 	}
-	if code := s.open(ci).closed(); code != websocket.CloseTryAgainLater {
-		t.Errorf("got the close code %d, want %d", code, websocket.CloseTryAgainLater)
-	}
+	s.open(ci).expectClose(websocket.CloseTryAgainLater)
 	s.open(ops).expect("welcome")
+
 	proxy := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{}} // one connection for several users
 	defer proxy.CloseIdleConnections()
 	for _, step := range []struct {
@@ -74,10 +74,12 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		var text strings.Builder
-		if _ = response.Write(&text); response.StatusCode != step.want {
+		_ = response.Write(&text) // The text is only for the failure.
+		if response.StatusCode != step.want {
 			t.Errorf("%+v: got %s, want the status %d", step, &text, step.want)
 		}
 	}
+
 	serveOn(t, nodes, withUsers(t)).answers(200, "POST", db+"/acquire", "", ops) // another replica gets in, too
 	contains(t, s.answers(200, "GET", "/metrics", "", ops),
 		fmt.Sprint(`permitd_quota_heaviest_user{resource="connections",user="ci"} `, maxConnections))
@@ -90,9 +92,10 @@ func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
 	for range leasesIn(memoryLimit) * 6 / 5 { // The last ones are refused.
 		s.ask("POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
-	if p := problemIn(t, s.answers(429, "POST", db+"/acquire", "", ci)); p.Kind != kindTooManyRequests || !strings.Contains(p.Detail, `"ci" take 100%`) {
-		t.Errorf("got %s: %s; want too_many_requests, saying that ci takes 100%%", p.Kind, p.Detail)
-	}
+
+	p := problemIn(t, s.answers(429, "POST", db+"/acquire", "", ci))
+	assertEqual(t, "kind", p.Kind, kindTooManyRequests)
+	contains(t, p.Detail, `"ci" take 100%`)
 	s.answers(200, "POST", db+"/acquire", "", ops)
 }
 
@@ -107,18 +110,19 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	for range maxConnections / 3 { // These come last, because the server closes them after 25 s of silence.
 		s.open(ci).expect("welcome")
 	}
+
 	s.SetLowMemory(true)
-	if code := s.open(ci).closed(); code != websocket.CloseTryAgainLater {
-		t.Errorf("got the close code %d, want %d", code, websocket.CloseTryAgainLater)
-	}
+	s.open(ci).expectClose(websocket.CloseTryAgainLater)
 	s.answers(429, "POST", db+"/acquire", "", ci)
 	s.open(ops).expect("welcome")
 	s.answers(200, "POST", db+"/acquire", "", ops)
+
+	// A second check within a minute warns of nothing again.
 	warned, now := map[string]time.Time{}, time.Now()
 	s.warnOfOverload(warned, now)
-	if s.warnOfOverload(warned, now.Add(time.Second)); len(warned) != 2 || !warned["memory"].Equal(now) {
-		t.Errorf("got the warnings %v, want those of connections and memory, and the latter still at %v", warned, now)
-	}
+	s.warnOfOverload(warned, now.Add(time.Second))
+	assertEqual(t, "times of the warnings", warned, map[string]time.Time{"connections": now, "memory": now})
+
 	s.SetLowMemory(false)
 	s.open(ci).expect("welcome")
 	s.answers(200, "POST", db+"/acquire", "", ci)
@@ -139,6 +143,7 @@ func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T)
 	for range leases {
 		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ops)
 	}
+
 	s.SetLowMemory(true)
 	s.answers(429, "POST", db+"/acquire", "", ci)
 	for range leasesIn(memoryLimit) / 24 { // While memory is low, other users may add a sixteenth of the limit.
@@ -158,11 +163,13 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	for range leases {
 		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
-	await := func(bytes int) {
+	awaitBuffered := func(bytes int) {
 		t.Helper()
 		testenv.AwaitEqual(t, "the buffers' bytes are counted", bytes, func() int { return s.buffers.Status().Used })
 	}
 	padding := strings.Repeat(" ", 5*admission.BufferUncounted)
+
+	// ops fills the buffers with messages that it never finishes.
 	var stuck []*wire
 	for range stuckMessages {
 		w := s.open(ops)
@@ -170,34 +177,39 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 		_, _ = half.Write([]byte(padding))
 		stuck = append(stuck, w)
 	}
-	await(bufferBytes)
+	awaitBuffered(bufferBytes)
+
+	// Small messages and requests still work for everybody. Large ones work only for ci.
 	heavy, light := s.open(ops), s.open(ci)
 	heavy.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"1h"}`)
 	held := heavy.expect("granted")["lease"].(string)
 	for _, w := range []*wire{heavy, light} {
 		w.send(`{"type":"ping","ref":"small"}`)
 		w.expect("pong")
-		_ = w.WriteMessage(websocket.TextMessage, []byte(`{"type":"ping",`+padding+`"ref":"large"}`)) // may be cut short
+		w.trySend(`{"type":"ping",%s"ref":"large"}`, padding)
 	}
-	if light.expect("pong"); heavy.closed() != websocket.CloseTryAgainLater {
-		t.Error("the heavy user's large message was read")
-	}
+	light.expect("pong")
+	heavy.expectClose(websocket.CloseTryAgainLater)
 	s.answers(200, "POST", db+"/renew", "lease="+held)
 	s.answers(429, "GET", "/v1/leases", "", ops)
 	s.answers(429, "POST", db+"/acquire", "{"+padding+"}", ops)
 	s.answers(200, "POST", db+"/acquire", "", ops)
+
+	// Closing the connections frees the buffers.
 	for _, w := range stuck {
 		_ = w.Close()
 	}
-	await(0)
+	awaitBuffered(0)
 	s.answers(200, "GET", "/v1/leases", "", ops)
+
+	// A half-sent chunked body counts as the largest possible one too.
 	chunked, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = chunked.Close() }()
 	_, _ = io.WriteString(chunked, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n"+padding)
-	await(bodyMax)
+	awaitBuffered(bodyMax)
 }
 
 func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
@@ -217,10 +229,10 @@ func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 			return c.writing
 		})
 	}
+
 	s.CloseIdleConnections()
-	if code := idle.closed(); code != websocket.CloseAbnormalClosure {
-		t.Errorf("got the close code %d, want %d", code, websocket.CloseAbnormalClosure)
-	}
+
+	idle.expectClose(websocket.CloseAbnormalClosure)
 	for _, w := range []*wire{holder, waiter, other} {
 		w.send(`{"type":"ping","ref":"2"}`)
 		w.expect("pong")
@@ -231,28 +243,35 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var s Server
 		var started atomic.Int32
-		made, read := make(chan struct{}), make(chan struct{})
+		// Each list waits twice: until it is built, and then until its client has read it.
+		built, clientHasRead := make(chan struct{}), make(chan struct{})
 		list := s.listing(func(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 			started.Add(1)
-			<-made
+			<-built
 			err := sendText(w, "a list")
-			<-read
+			<-clientHasRead
 			return err
 		})
 		get := func(ctx context.Context, user string, body io.Reader) error {
-			return list(&answer{ResponseWriter: httptest.NewRecorder()}, httptest.NewRequestWithContext(ctx, "GET", "/", body), &principal{Name: user})
+			w := &answer{ResponseWriter: httptest.NewRecorder()}
+			return list(w, httptest.NewRequestWithContext(ctx, "GET", "/", body), &principal{Name: user})
 		}
+
+		// Requests of ops whose bodies never arrive take no turn.
 		stalled, _ := io.Pipe()
 		defer func() { _ = stalled.Close() }()
 		for range admission.ListingsMax {
 			go func() { _ = get(t.Context(), "ops", stalled) }()
 		}
 		synctest.Wait()
+
+		// The user bug asks for more lists than it has turns, and that does not delay ops.
 		users := append(slices.Repeat([]string{"bug"}, admission.ListingsMax+3), "ops")
 		for _, user := range users {
 			go func() { _ = get(t.Context(), user, nil) }()
 		}
-		if synctest.Wait(); started.Load() != admission.ListingsMax+1 {
+		synctest.Wait()
+		if started.Load() != admission.ListingsMax+1 {
 			t.Errorf("got %d lists under way, want %d", started.Load(), admission.ListingsMax+1)
 		}
 		impatient, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -260,11 +279,13 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 		if err := get(impatient, "bug", nil); !errors.Is(err, errClientLeft) {
 			t.Errorf("got %v, want %v", err, errClientLeft)
 		}
-		close(made)
-		if synctest.Wait(); int(started.Load()) != len(users) || s.listings.Users() > 0 {
-			t.Errorf("got %d lists and %d remembered users, want %d and 0", started.Load(), s.listings.Users(), len(users))
-		}
-		close(read)
+
+		// A turn ends when the list is built, although no client has read yet.
+		close(built)
+		synctest.Wait()
+		assertEqual(t, "started lists", int(started.Load()), len(users))
+		assertEqual(t, "remembered users", s.listings.Users(), 0)
+		close(clientHasRead)
 	})
 }
 

@@ -9,7 +9,7 @@ import (
 
 func TestAFileOfTokensIsReadStrictly(t *testing.T) {
 	t.Parallel()
-	for text, says := range map[string]string{
+	for text, wantErr := range map[string]string{
 		"":                        "empty",
 		"[]":                      "",
 		opsEntry + ciEntry:        "",
@@ -21,8 +21,11 @@ func TestAFileOfTokensIsReadStrictly(t *testing.T) {
 		strings.Replace(ciEntry, "10}", "101}", 1):          "priority_max",
 	} {
 		_, err := ReadTokens([]byte(text))
-		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: got the error %v, want %q in it, or no error if that is empty", text, err, says)
+		if wantErr == "" && err != nil {
+			t.Errorf("%s: got the error %v, want none", text, err)
+		}
+		if wantErr != "" && (err == nil || !strings.Contains(err.Error(), wantErr)) {
+			t.Errorf("%s: got the error %v, want %q in it", text, err, wantErr)
 		}
 	}
 }

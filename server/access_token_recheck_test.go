@@ -64,7 +64,8 @@ func (s *replica) eventStream(header string) func() {
 	}
 	return func() {
 		late := time.AfterFunc(time.Minute, func() { _ = response.Body.Close() })
-		if _, _ = io.Copy(io.Discard, response.Body); !late.Stop() {
+		_, _ = io.Copy(io.Discard, response.Body)
+		if !late.Stop() {
 			s.t.Error("the event stream goes on")
 		}
 	}

@@ -148,11 +148,12 @@ func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
 	return engine.Never, nil
 }
 
-// requestPermits hands a request for permits to the engine, for REST, hold streams and the lease channel.
+// requestPermits hands a request for permits to the engine, for REST, hold streams and the lease channel. With
+// autoRenew, the engine renews the lease until the request ends.
 func (s *Server) requestPermits(
-	ctx context.Context, a engine.Acquire, place string, keep bool, onEvent func(engine.Event),
+	ctx context.Context, a engine.Acquire, place string, autoRenew bool, onEvent func(engine.Event),
 ) *engine.Request {
-	return s.engine.Ask(a, place, keep, s.withSpan(ctx, a.Wants, onEvent))
+	return s.engine.Ask(a, place, autoRenew, s.withSpan(ctx, a.Wants, onEvent))
 }
 
 // callHeader carries an attempt over REST. Older servers ignore a header, while they would refuse an unknown field.

@@ -157,7 +157,7 @@ func reportOf(r *rules.Report) report {
 	}
 	out := report{Budgets: balancesByName(r.Budgets), Warnings: r.Warnings}
 	if t := r.Trial; t != nil {
-		out.Trial = &trial{balancesByName(t.Enforced), t.Bursts, t.ShareBy}
+		out.Trial = &trial{Enforced: balancesByName(t.Enforced), Bursts: t.Bursts, ShareBy: t.ShareBy}
 	}
 	return out
 }

@@ -106,7 +106,14 @@ func bindingOf(b *engine.Binding) *binding {
 	if *b == (engine.Binding{}) {
 		return nil
 	}
-	return &binding{b.Name, b.Version, b.Config, b.OnFault, duration(b.Timeout), b.Isolation, deprecatedBinding{}}
+	return &binding{
+		Name:      b.Name,
+		Version:   b.Version,
+		Config:    b.Config,
+		OnFault:   b.OnFault,
+		Timeout:   duration(b.Timeout),
+		Isolation: b.Isolation,
+	}
 }
 
 func (b *binding) engine() engine.Binding {

@@ -132,7 +132,11 @@ func newFieldProbe(t *testing.T) *fieldProbe {
 	if _, _, err := leader.engine.Put(t.Context(), "db", recording, engine.Condition{}, "test"); err != nil {
 		t.Fatal(err)
 	}
-	return &fieldProbe{map[string]*replica{"the leader": leader, "a follower": others[0]}, fieldSamples(place), arrived}
+	return &fieldProbe{
+		replicas: map[string]*replica{"the leader": leader, "a follower": others[0]},
+		samples:  fieldSamples(place),
+		arrived:  arrived,
+	}
 }
 
 // received returns what the leader got of the request that has this answer, without what differs each time.

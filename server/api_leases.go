@@ -252,9 +252,11 @@ type obstacle struct {
 	ShareMax int `json:"share_max,omitempty"`
 }
 
-func obstacleOf(o rules.Obstacle) obstacle { return obstacle{o.Cause, o.Budget, o.Share, o.ShareMax} }
+func obstacleOf(o rules.Obstacle) obstacle {
+	return obstacle{Cause: o.Cause, Budget: o.Budget, Share: o.Share, ShareMax: o.ShareMax}
+}
 
-// explainObstacle says in a sentence why a request waits; "" if the leader did not say.
+// explainObstacle returns a sentence on why a request waits, or "" if the leader sent no cause.
 func explainObstacle(o rules.Obstacle) string {
 	left := timeLeft(o)
 	switch o.Cause {
@@ -284,7 +286,7 @@ func explainObstacle(o rules.Obstacle) string {
 	return ""
 }
 
-// explainBudget says which budget cannot pay, and for how long. waitWords introduce that time.
+// explainBudget describes which budget cannot pay, and for how long. waitWords introduce that time.
 func explainBudget(o rules.Obstacle, waitWords string) string {
 	text := fmt.Sprintf("%s has too little left in its budget %q", o.Semaphore, o.Budget)
 	if o.Share != "" {

@@ -39,23 +39,25 @@ func boundedTexts(schema *openapi3.SchemaRef) (found []boundedText) {
 	}
 	s := schema.Value
 	if s.MaxLength != nil {
-		found = append(found, boundedText{"", int(*s.MaxLength), func(text string) any { return text }})
+		found = append(found, boundedText{maxLength: int(*s.MaxLength), wrap: func(text string) any { return text }})
 	}
 	for _, part := range slices.Concat(s.AllOf, s.OneOf, s.AnyOf) {
 		found = append(found, boundedTexts(part)...)
 	}
 	for _, item := range boundedTexts(s.Items) {
-		found = append(found, boundedText{"[]" + item.path, item.maxLength, func(text string) any { return []any{item.wrap(text)} }})
+		wrap := func(text string) any { return []any{item.wrap(text)} }
+		found = append(found, boundedText{path: "[]" + item.path, maxLength: item.maxLength, wrap: wrap})
 	}
 	properties := openapi3.Schemas{"any": s.AdditionalProperties.Schema}
 	maps.Copy(properties, s.Properties)
 	for name, property := range properties {
 		for _, inner := range boundedTexts(property) {
-			found = append(found, boundedText{"." + name + inner.path, inner.maxLength, func(text string) any {
+			wrap := func(text string) any {
 				object := message{name: inner.wrap(text)}
 				maps.Copy(object, neededBeside[name])
 				return object
-			}})
+			}
+			found = append(found, boundedText{path: "." + name + inner.path, maxLength: inner.maxLength, wrap: wrap})
 		}
 	}
 	return found

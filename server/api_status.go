@@ -108,7 +108,7 @@ func pauseOf(d *engine.Definition) *pause {
 	if d.Pause.At == 0 {
 		return nil
 	}
-	return &pause{d.Pause.By, time.UnixMilli(d.Pause.At).UTC(), d.Pause.Reason}
+	return &pause{By: d.Pause.By, At: time.UnixMilli(d.Pause.At).UTC(), Reason: d.Pause.Reason}
 }
 
 // limitsStatus is the state of a semaphore's budgets, shares and slots.
@@ -259,7 +259,13 @@ func observationOf(o *rules.Observation) *observation {
 	if o == nil {
 		return nil
 	}
-	out := &observation{o.For.Milliseconds(), o.Requests, o.OverLimit, o.ByCause, []nameCount{}, nil}
+	out := &observation{
+		ForMS:     o.For.Milliseconds(),
+		Requests:  o.Requests,
+		OverLimit: o.OverLimit,
+		ByCause:   o.ByCause,
+		Top:       []nameCount{},
+	}
 	for _, top := range o.Top {
 		out.Top = append(out.Top, nameCount(top))
 	}

@@ -18,17 +18,17 @@ import (
 func (c *channel) handle(text []byte) {
 	c.serving.Lock()
 	defer c.serving.Unlock()
-	if tryDispatchAs(c, text, "acquire", c.acquire) ||
-		tryDispatchAs(c, text, "release", c.release) ||
-		tryDispatchAs(c, text, "consume", c.consume) {
+	if tryDispatchAs(c, text, typeAcquire, c.acquire) ||
+		tryDispatchAs(c, text, typeRelease, c.release) ||
+		tryDispatchAs(c, text, typeConsume, c.consume) {
 		return
 	}
 	var h head
-	err := unmarshalHead(text, &h)
-	if err == nil {
-		err = c.dispatch(&h, text)
+	if err := unmarshalHead(text, &h); err != nil {
+		c.send(c.server.refusal(h.Ref, err))
+		return
 	}
-	if err != nil {
+	if err := c.dispatch(&h, text); err != nil {
 		c.send(c.server.refusal(h.Ref, err))
 	}
 }
@@ -36,25 +36,25 @@ func (c *channel) handle(text []byte) {
 // dispatch is the table of the messages that a client may send.
 func (c *channel) dispatch(h *head, text []byte) error {
 	switch h.Type {
-	case "acquire":
+	case typeAcquire:
 		return decodeAndHandle(text, c.acquire)
-	case "consume":
+	case typeConsume:
 		return decodeAndHandle(text, c.consume)
-	case "attach":
+	case typeAttach:
 		return decodeAndHandle(text, c.attach)
-	case "release":
+	case typeRelease:
 		return decodeAndHandle(text, c.release)
-	case "renew":
+	case typeRenew:
 		return decodeAndHandle(text, c.renew)
-	case "cancel":
+	case typeCancel:
 		return decodeAndHandle(text, c.cancel)
-	case "watch":
+	case typeWatch:
 		return decodeAndHandle(text, c.watch)
-	case "unwatch":
+	case typeUnwatch:
 		return decodeAndHandle(text, c.unwatch)
-	case "ping":
+	case typePing:
 		return decodeAndHandle(text, func(m *head) error {
-			c.send(pongMessage{"pong", m.Ref, c.server.engine.Clock().Milliseconds()})
+			c.send(pongMessage{Type: typePong, Ref: m.Ref, ClockMS: c.server.engine.Clock().Milliseconds()})
 			return nil
 		})
 	}
@@ -95,9 +95,11 @@ func decodeAndHandle[M any](text []byte, handle func(*M) error) error {
 
 // unmarshalHead reads only the fields that all messages of the lease channel have.
 func unmarshalHead(text []byte, h *head) error {
-	err := params.Explain(json.Unmarshal(text, h))
-	if err == nil && (h.Ref == "" || len(h.Ref) > refMax) {
-		err = badRequest("ref", "ref must be a string of 1 to %d bytes", refMax)
+	if err := params.Explain(json.Unmarshal(text, h)); err != nil {
+		return err
 	}
-	return err
+	if h.Ref == "" || len(h.Ref) > refMax {
+		return badRequest("ref", "ref must be a string of 1 to %d bytes", refMax)
+	}
+	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
 // This file lets clients and servers of different releases agree on what they may send.
@@ -34,5 +35,5 @@ func understandsRevoke(r *http.Request) bool {
 
 // asBroken is what a client that does not understand revoking hears instead. Its permits stay taken all the same.
 func asBroken(revoked *engine.Lease) engine.Event {
-	return engine.Event{Lost: "broken", Reason: revoked.RevokeReason, Semaphore: revoked.Permits[0].Semaphore}
+	return engine.Event{Lost: rules.EndBroken, Reason: revoked.RevokeReason, Semaphore: revoked.Permits[0].Semaphore}
 }

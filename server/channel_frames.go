@@ -143,13 +143,13 @@ func (c *channel) read() {
 func (c *channel) sendWelcome() {
 	who := c.who.Load()
 	c.send(welcomeMessage{
-		"welcome",
-		c.server.cfg.Version,
-		who.Name,
-		who.Scopes,
-		aliveAfter.Milliseconds(),
-		features,
-		c.server.deprecatedWelcome(),
+		Type:              typeWelcome,
+		Version:           c.server.cfg.Version,
+		Principal:         who.Name,
+		Scopes:            who.Scopes,
+		AliveMS:           aliveAfter.Milliseconds(),
+		Features:          features,
+		deprecatedWelcome: c.server.deprecatedWelcome(),
 	})
 }
 

@@ -2,7 +2,7 @@ package server
 
 import "time"
 
-// This file finds connections that broke without a word, as when a laptop loses its network.
+// This file finds connections that broke silently, as when a laptop loses its network.
 //
 // Say the last pong came at 0 s. The pings at 10 s and 20 s get no answer, so after 25 s the server closes the
 // connection with closeSilent. The client needs the same evidence, but the code of a web page cannot see pings. So it
@@ -53,6 +53,6 @@ func (c *channel) tick(now time.Time) {
 		c.wakeWriterLocked()
 	}
 	if now.Sub(c.lastSent) >= aliveAfter-time.Second {
-		c.sendLocked(plainMessage{"alive"})
+		c.sendLocked(plainMessage{Type: typeAlive})
 	}
 }

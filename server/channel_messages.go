@@ -9,6 +9,40 @@ import (
 // This file has the messages of the lease channel, which hold streams use too. make openapi writes the channel's schema
 // from the comments and tags of their fields.
 
+// These are the types of the messages that clients send.
+const (
+	typeAcquire = "acquire"
+	typeConsume = "consume"
+	typeAttach  = "attach"
+	typeRelease = "release"
+	typeRenew   = "renew"
+	typeCancel  = "cancel"
+	typeWatch   = "watch"
+	typeUnwatch = "unwatch"
+	typePing    = "ping"
+)
+
+// These are the types of the messages that the server sends.
+const (
+	typeWelcome   = "welcome"
+	typeWaiting   = "waiting"
+	typeGranted   = "granted"
+	typeConsumed  = "consumed"
+	typeRefused   = "refused"
+	typeReleased  = "released"
+	typeRenewed   = "renewed"
+	typeExpiring  = "expiring"
+	typeRevoked   = "revoked"
+	typeLost      = "lost"
+	typeCancelled = "cancelled"
+	typePong      = "pong"
+	typeState     = "state"
+	typeUnwatched = "unwatched"
+	typeAlive     = "alive"
+	typeDraining  = "draining"
+	typeError     = "error"
+)
+
 // Messages that clients send over the lease channel. Each has a type and a ref of up to 64 characters, which its
 // answers repeat.
 type (
@@ -231,7 +265,7 @@ type errorMessage struct {
 
 func waitingOf(ref string, w *engine.Waiting) waitingMessage {
 	m := waitingMessage{
-		Type:       "waiting",
+		Type:       typeWaiting,
 		Ref:        ref,
 		Ahead:      w.Ahead,
 		AheadTotal: w.AheadTotal,
@@ -248,9 +282,9 @@ func waitingOf(ref string, w *engine.Waiting) waitingMessage {
 	return m
 }
 
-func renewedOf(kind, ref, id string, l *engine.Lease) renewedMessage {
+func renewedOf(messageType, ref, id string, l *engine.Lease) renewedMessage {
 	return renewedMessage{
-		Type:       kind,
+		Type:       messageType,
 		Ref:        ref,
 		ID:         id,
 		ValidityMS: l.Validity.Milliseconds(),
@@ -265,35 +299,42 @@ func (s *Server) message(e *engine.Event, ref, id string) any {
 	case e.Waiting != nil:
 		return waitingOf(ref, e.Waiting)
 	case e.Granted != nil:
-		return grantedMessage{"granted", ref, leaseOf(e.Granted)}
+		return grantedMessage{Type: typeGranted, Ref: ref, lease: leaseOf(e.Granted)}
 	case e.Revoked != nil:
 		return revokedMessage{
-			Type:       "revoked",
+			Type:       typeRevoked,
 			ID:         id,
 			Detail:     e.Revoked.RevokeReason,
 			ValidityMS: e.Revoked.Validity.Milliseconds(),
 			ClockMS:    e.Revoked.Clock.Milliseconds(),
 		}
 	case e.Renewed != nil && e.Renewed.Final:
-		return renewedOf("expiring", "", id, e.Renewed)
+		return renewedOf(typeExpiring, "", id, e.Renewed)
 	case e.Renewed != nil:
-		return renewedOf("renewed", "", id, e.Renewed)
+		return renewedOf(typeRenewed, "", id, e.Renewed)
 	case e.Refused != nil:
-		return refusedMessage{"refused", ref, noPermit(e.Refused)}
+		return refusedMessage{Type: typeRefused, Ref: ref, problem: noPermit(e.Refused)}
 	case e.Failed != nil:
 		return s.refusal(ref, e.Failed)
 	}
-	return lostMessage{"lost", id, e.Lost, e.Reason, deprecatedLost{e.Semaphore}}
+	return lostMessage{
+		Type:           typeLost,
+		ID:             id,
+		Reason:         e.Lost,
+		Detail:         e.Reason,
+		deprecatedLost: deprecatedLost{e.Semaphore},
+	}
 }
 
-// refusal returns the message about an error: error answers an invalid message, refused a request that failed.
+// refusal returns the message about an error. Its type is "error" if the client's message was invalid, and otherwise
+// "refused".
 func (s *Server) refusal(ref string, err error) any {
 	p := s.problemOf(err)
 	if p.Kind == kindInternal {
 		s.log.Error("request failed", "error", p.cause)
 	}
 	if p.Kind == kindBadRequest {
-		return errorMessage{"error", ref, p.Kind, p.Detail, p.Field}
+		return errorMessage{Type: typeError, Ref: ref, Kind: p.Kind, Detail: p.Detail, Field: p.Field}
 	}
-	return refusedMessage{"refused", ref, p}.withDeprecatedLimit()
+	return refusedMessage{Type: typeRefused, Ref: ref, problem: p}.withDeprecatedLimit()
 }

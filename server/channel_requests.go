@@ -14,7 +14,7 @@ import (
 // This file has the requests of a lease channel, and the messages that begin and end them.
 //
 // One connection carries many requests, and the engine's events about them can cross the client's messages. So each
-// request has a state, which says what an event still means to the client. "acquire" and "attach" begin in waiting, and
+// request has a state, which decides what an event still means to the client. "acquire" and "attach" begin in waiting, and
 // "consume" begins in consuming.
 //
 //	State      Event                                          Next state  The client gets
@@ -145,7 +145,7 @@ func (c *channel) attach(m *attachMessage) error {
 	return nil
 }
 
-// register adds a new request to the connection, or says why it is refused.
+// register adds a new request to the connection, or returns why it is refused.
 func (c *channel) register(r *channelRequest) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -182,25 +182,25 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	switch {
 	case e.Granted != nil && r.state == stateConsuming:
 		c.forget(r)
-		c.sendLocked(consumedMessage{"consumed", r.ref, consumedOf(e.Granted)})
+		c.sendLocked(consumedMessage{Type: typeConsumed, Ref: r.ref, consumed: consumedOf(e.Granted)})
 	case e.Refused != nil && r.state == stateConsuming:
 		c.forget(r)
-		c.sendLocked(refusedMessage{"refused", r.ref, rateLimited(noPermit(e.Refused))})
+		c.sendLocked(refusedMessage{Type: typeRefused, Ref: r.ref, problem: rateLimited(noPermit(e.Refused))})
 	case e.Granted != nil:
 		r.state = stateHeld
 		r.leaseID = e.Granted.ID
 		c.leases[r.leaseID] = r
-		c.sendLocked(queuedEvent{e, r.ref, r.leaseID})
+		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
 	case e.Waiting != nil, e.Renewed != nil, e.Revoked != nil:
-		c.sendLocked(queuedEvent{e, r.ref, r.leaseID})
+		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
 	case e.Failed != nil && r.granted(): // No leader answered a renewal, but another replica may find one.
 		c.forget(r)
 		c.closeLocked(closeRestart)
-	case e.Lost == "released" && r.state == stateReleasing: // The answer to the release tells the client.
+	case e.Lost == rules.EndReleased && r.state == stateReleasing: // The answer to the release reports the end.
 		c.forget(r)
 	default: // The request was refused or has failed, or its lease is lost.
 		c.forget(r)
-		c.sendLocked(queuedEvent{e, r.ref, r.leaseID})
+		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
 	}
 }
 
@@ -227,7 +227,7 @@ func (c *channel) release(m *releaseMessage) error {
 			if err != nil {
 				c.setLeaseState(m.Lease, stateHeld)
 			}
-			answer(releasedMessage{"released", m.Ref, releasedOf(done)}, err)
+			answer(releasedMessage{Type: typeReleased, Ref: m.Ref, released: releasedOf(done)}, err)
 		}
 		usage := m.usage()
 		usage.Unfinished = m.Unfinished
@@ -254,7 +254,7 @@ func (c *channel) renew(m *renewMessage) error {
 	}
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
 		c.server.engine.RenewThen(c.semaphoreOfOld(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
-			answer(renewedOf("renewed", m.Ref, l.ID, &l), err)
+			answer(renewedOf(typeRenewed, m.Ref, l.ID, &l), err)
 		})
 	})
 }
@@ -276,7 +276,7 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 	start(func(message any, err error) {
 		defer c.server.channels.work.Done()
 		if err != nil {
-			message = queuedEvent{engine.Event{Failed: err}, ref, ""}
+			message = queuedEvent{Event: engine.Event{Failed: err}, ref: ref}
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -304,7 +304,12 @@ func (c *channel) cancel(m *cancelMessage) error {
 	if r != nil {
 		c.forget(r)
 	}
-	cancelled := cancelledMessage{"cancelled", m.Ref, m.Of, deprecatedCancelledOf(r)}
+	cancelled := cancelledMessage{
+		Type:                typeCancelled,
+		Ref:                 m.Ref,
+		Of:                  m.Of,
+		deprecatedCancelled: deprecatedCancelledOf(r),
+	}
 	c.mu.Unlock()
 	if m.Call == "" {
 		c.send(cancelled)

@@ -19,7 +19,7 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// wire is a lease channel as a test drives it, message by message.
+// wire is the client's end of a lease channel, which a test drives message by message.
 type wire struct {
 	*websocket.Conn
 	t     *testing.T
@@ -27,9 +27,10 @@ type wire struct {
 	quick bool   // messages are not compared with the schema, which takes longer than the server does
 }
 
+// message is a decoded JSON object.
 type message = map[string]any
 
-// open opens a channel and reads its welcome.
+// open opens a lease channel, which is closed with the test. Headers are "Name: value".
 func (s *replica) open(headers ...string) *wire {
 	s.t.Helper()
 	h := http.Header{}
@@ -46,6 +47,7 @@ func (s *replica) open(headers ...string) *wire {
 	return &wire{Conn: conn, t: s.t}
 }
 
+// send formats a message and sends it.
 func (w *wire) send(format string, args ...any) {
 	w.t.Helper()
 	if err := w.WriteMessage(websocket.TextMessage, fmt.Appendf(nil, format, args...)); err != nil {
@@ -53,7 +55,13 @@ func (w *wire) send(format string, args ...any) {
 	}
 }
 
-// startWait sets one deadline for all reads that follow, since the server's own messages would put off that of a single read forever.
+// trySend is send for another goroutine than the test's, or for a write that may fail. The next read shows a failure.
+func (w *wire) trySend(format string, args ...any) {
+	_ = w.WriteMessage(websocket.TextMessage, fmt.Appendf(nil, format, args...))
+}
+
+// startWait sets one deadline for all reads that follow. The server's own messages would put off a deadline for
+// each read for ever.
 func (w *wire) startWait() {
 	w.t.Helper()
 	if err := w.SetReadDeadline(time.Now().Add(testenv.Patience)); err != nil {
@@ -73,7 +81,7 @@ func (w *wire) next(awaited string) (m message) {
 	return m
 }
 
-// expect reads a message of this type. Those that come by themselves are passed over.
+// expect returns the next message of this type. It skips the types that the server sends unasked, and fails on others.
 func (w *wire) expect(want string) message {
 	w.t.Helper()
 	w.startWait()
@@ -109,40 +117,52 @@ func (w *wire) closed() int {
 	}
 }
 
+// expectClose reads until the connection ends, and checks the close code.
+func (w *wire) expectClose(want int) {
+	w.t.Helper()
+	if code := w.closed(); code != want {
+		w.t.Errorf("got the close code %d, want %d", code, want)
+	}
+}
+
 func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	w := s.open()
 	hasFields(t, w.expect("welcome"), message{"version": "test", "principal": auth.Nobody.Name, "alive_ms": 15000.0})
+
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","permits":2,"limit":2,"holder":"anna"}`)
 	granted := w.expect("granted")
-	if granted["ref"] != "1" || granted["holder"] != "anna" || granted["validity_ms"].(float64) < 25_000 {
-		t.Errorf("got %v, want the ref 1, the holder anna and a validity_ms of at least 25000", granted)
-	}
+	hasFields(t, granted, message{"ref": "1", "holder": "anna"})
+	assertAtLeast(t, granted, "validity_ms", 25_000)
+
 	w.send(`{"type":"acquire","ref":"2","semaphore":"db"}`)
-	if m := w.expect("waiting"); m["ref"] != "2" || m["ahead"] != 0.0 || m["place"] == "" {
-		t.Errorf("got %v, want the ref 2, 0 ahead and a place", m)
-	}
+	waiting := w.expect("waiting")
+	hasFields(t, waiting, message{"ref": "2", "ahead": 0.0})
+	assertHasText(t, waiting, "place")
+
 	w.send(`{"type":"renew","ref":"3","lease":"%s","ttl":"1m"}`, granted["lease"])
-	if m := w.expect("renewed"); m["ref"] != "3" || m["id"] != granted["id"] || m["validity_ms"].(float64) < 50_000 {
-		t.Errorf("got %v, want the ref 3, the id %v and a validity_ms of at least 50000", m, granted["id"])
-	}
+	renewed := w.expect("renewed")
+	hasFields(t, renewed, message{"ref": "3", "id": granted["id"]})
+	assertAtLeast(t, renewed, "validity_ms", 50_000)
+
+	// The answer to the release and the waiter's grant may come in either order.
 	w.send(`{"type":"release","ref":"4","lease":"%s"}`, granted["lease"])
-	answers := map[any]message{}
-	for range 2 { // whichever is told first
-		var m message
-		if err := w.ReadJSON(&m); err != nil {
-			t.Fatal(err)
-		}
-		answers[m["type"]] = m
+	byType := map[any]message{}
+	for range 2 {
+		m := w.next("released and granted")
+		byType[m["type"]] = m
 	}
-	if answers["released"]["state"] != "released" || answers["granted"]["ref"] != "2" {
-		t.Errorf("got %v, want a release with the state released, and a grant with the ref 2", answers)
-	}
-	w.send(`{"type":"release","ref":"5","lease":"%s"}`, granted["lease"]) // repeated
+	hasFields(t, byType["released"], message{"state": "released"})
+	hasFields(t, byType["granted"], message{"ref": "2"})
+
+	// A release can be repeated.
+	w.send(`{"type":"release","ref":"5","lease":"%s"}`, granted["lease"])
 	w.expect("released")
+
 	w.send(`{"type":"cancel","ref":"6","of":"2"}`)
 	w.expect("cancelled")
+
 	w.send(`{"type":"ping","ref":"7"}`)
 	if m := w.expect("pong"); m["clock_ms"] == nil {
 		t.Errorf("got %v, want a clock_ms in it", m)
@@ -156,6 +176,8 @@ func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
 	w := s.open()
 	w.send(`{"type":"acquire","ref":"held","semaphore":"db","limit":1}`)
 	lease := w.expect("granted")["lease"]
+
+	// These messages are invalid. field is the one that the error must name, if any.
 	for _, test := range []struct{ text, field string }{
 		{`[1]`, ""},
 		{`null`, "ref"},
@@ -186,10 +208,16 @@ func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
 		{`{"ref":"x","type":"renew","ttl":0,"lease":"x"}`, "ttl"},
 	} {
 		w.send("%s", test.text)
-		if m := w.expect("error"); m["kind"] != "bad_request" || test.field != "" && m["field"] != test.field {
-			t.Errorf("%.80s: got %v, want bad_request for the field %q", test.text, m, test.field)
+		m := w.expect("error")
+		if m["kind"] != "bad_request" {
+			t.Errorf("%.80s: got %v, want the kind bad_request", test.text, m)
+		}
+		if test.field != "" && m["field"] != test.field {
+			t.Errorf("%.80s: got %v, want the field %q", test.text, m, test.field)
 		}
 	}
+
+	// These messages are valid, but their requests are refused.
 	for _, test := range []struct{ text, kind string }{
 		{`{"ref":"x","type":"acquire","semaphore":"none"}`, "unknown_semaphore"},
 		{`{"ref":"x","type":"acquire","semaphore":"db","permits":2}`, "weight_exceeds_limit"},
@@ -200,10 +228,15 @@ func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
 		{`{"ref":"x","type":"attach","lease":"aaaaaaaaaaaaaaaa.bbbb"}`, "unknown_lease"},
 	} {
 		w.send("%s", test.text)
-		if m := w.expect("refused"); m["kind"] != test.kind || m["ref"] != "x" || m["detail"] == "" {
-			t.Errorf("%.80s: got %v, want the kind %s, the ref x and a detail", test.text, m, test.kind)
+		m := w.expect("refused")
+		if m["kind"] != test.kind {
+			t.Errorf("%.80s: got %v, want the kind %s", test.text, m, test.kind)
 		}
+		hasFields(t, m, message{"ref": "x"})
+		assertHasText(t, m, "detail")
 	}
+
+	// The lease has outlived all of that.
 	w.send(`{"ref":"x","type":"release","lease":"%s"}`, lease)
 	w.expect("released")
 }
@@ -218,10 +251,11 @@ func TestALeaseThatIsAttachedElsewhereMoves(t *testing.T) {
 		hasFields(t, w.expect("granted"), message{"lease": lease})
 	}
 	hasFields(t, first.expect("lost"), message{"reason": "moved"})
-	if err := first.Close(); err != nil { // whoever had it once changes nothing
+	if err := first.Close(); err != nil { // The close of an earlier connection must not end the lease.
 		t.Fatal(err)
 	}
-	s.answers(200, "DELETE", db+"/leases/"+lease[:strings.Index(lease, ".")]+"?reason=maintenance", "")
+	id, _, _ := strings.Cut(lease, ".")
+	s.answers(200, "DELETE", db+"/leases/"+id+"?reason=maintenance", "")
 	hasFields(t, second.expect("lost"), message{"reason": "broken", "detail": "maintenance"})
 }
 
@@ -237,12 +271,11 @@ func TestARestartTellsItsChannelsAndLeavesTheirLeases(t *testing.T) {
 		defer cancel()
 		stopped <- s.Shutdown(ctx)
 	}()
-	if m := w.expect("draining"); m["reconnect_after_ms"].(float64) < 10 || m["reconnect_after_ms"].(float64) > 25 {
-		t.Errorf("got %v, want a reconnect_after_ms of 10 to 25", m)
+	draining := w.expect("draining")
+	if after := draining["reconnect_after_ms"].(float64); after < 10 || after > 25 {
+		t.Errorf("got %v, want a reconnect_after_ms of 10 to 25", draining)
 	}
-	if code := w.closed(); code != websocket.CloseServiceRestart {
-		t.Errorf("got the close code %d, want %d", code, websocket.CloseServiceRestart)
-	}
+	w.expectClose(websocket.CloseServiceRestart)
 	if err := testenv.Receive(t, "Shutdown returns", stopped); err != nil {
 		t.Error(err)
 	}
@@ -254,6 +287,7 @@ func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
 	w := s.open()
 	w.expect("welcome") // by then the server lists the channel
 	s.take("db", "limit=1")
+	// The connection is made to look full, except for so many requests.
 	const room = 100
 	c := s.channels.all()[0]
 	c.mu.Lock()
@@ -261,7 +295,7 @@ func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
 	c.mu.Unlock()
 	go func() {
 		for i := range room + 1 {
-			_ = w.WriteMessage(websocket.TextMessage, fmt.Appendf(nil, `{"type":"acquire","ref":"%d","semaphore":"db","wait":"1h"}`, i)) // the reader notices
+			w.trySend(`{"type":"acquire","ref":"%d","semaphore":"db","wait":"1h"}`, i)
 		}
 	}()
 	hasFields(t, w.expect("refused"), message{"kind": "too_many_requests", "ref": fmt.Sprint(room)})
@@ -277,11 +311,11 @@ func TestWaitersLeaveRoomForWhatTheHolderAsksNext(t *testing.T) {
 	w := s.open()
 	w.quick = true
 	s.take("jobs", "limit=1&ttl=1h")
-	go func() { // the reader notices a failure
+	go func() {
 		for i := range 10_100 {
-			_ = w.WriteMessage(websocket.TextMessage, fmt.Appendf(nil, `{"type":"acquire","ref":"%d","semaphore":"jobs","wait":"1h"}`, i))
+			w.trySend(`{"type":"acquire","ref":"%d","semaphore":"jobs","wait":"1h"}`, i)
 		}
-		_ = w.WriteMessage(websocket.TextMessage, []byte(`{"type":"acquire","ref":"inner","semaphore":"db","limit":1}`))
+		w.trySend(`{"type":"acquire","ref":"inner","semaphore":"db","limit":1}`)
 	}()
 	hasFields(t, w.expect("granted"), message{"ref": "inner"})
 }
@@ -290,8 +324,9 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 	t.Parallel()
 	const connections, each = 50, 100
 	s := serve(t)
-	var leases sync.Map
-	hold := func(text func(i, j int) string) {
+	var leases sync.Map // The key is the number of the connection, a space, and the ref.
+	// holdAll opens all connections, sends request j over connection i, waits for the grants, and closes again.
+	holdAll := func(text func(i, j int) string) {
 		var all sync.WaitGroup
 		for i := range connections {
 			all.Go(func() {
@@ -309,10 +344,10 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 		}
 		all.Wait()
 	}
-	hold(func(_, j int) string {
+	holdAll(func(_, j int) string {
 		return fmt.Sprintf(`{"type":"acquire","ref":"%d","semaphore":"db","limit":%d,"grace":"5m"}`, j, connections*each)
 	})
-	hold(func(i, j int) string {
+	holdAll(func(i, j int) string {
 		lease, _ := leases.Load(fmt.Sprint(i, " ", j))
 		return fmt.Sprintf(`{"type":"attach","ref":"%d","lease":"%s","grace":"5m"}`, j, lease)
 	})
@@ -358,11 +393,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 		failed := time.Now()
 		var both sync.WaitGroup
 		for _, w := range []*wire{holder, idle} {
-			both.Go(func() {
-				if code := w.closed(); code != websocket.CloseServiceRestart {
-					t.Errorf("got the close code %d, want %d", code, websocket.CloseServiceRestart)
-				}
-			})
+			both.Go(func() { w.expectClose(websocket.CloseServiceRestart) })
 		}
 		both.Wait()
 		if after := time.Since(failed); after < 10*time.Second || after > 30*time.Second {
@@ -420,9 +451,9 @@ func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 	}
 	held := s.take("db", "attr.tenant=x")
 	p := problemIn(t, s.answers(423, "POST", db+"/acquire", "wait=0&attr.tenant=x"))
-	if p.Kind != kindNoPermit || p.InUse != 1 || p.Limit != 2 {
-		t.Errorf("got %+v, want no_permit with 1 of 2 permits in use", p)
-	}
+	assertEqual(t, "kind", p.Kind, kindNoPermit)
+	assertEqual(t, "in_use", p.InUse, 1)
+	assertEqual(t, "limit", p.Limit, 2)
 	s.take("db", "attr.tenant=y")
 
 	w := s.open()

@@ -96,7 +96,7 @@ func (c *channel) unwatch(m *watchMessage) error {
 	defer c.mu.Unlock()
 	c.server.topics.leave(c.watches[m.Topic])
 	delete(c.watches, m.Topic)
-	c.sendLocked(unwatchedMessage{"unwatched", m.Ref, m.Topic})
+	c.sendLocked(unwatchedMessage{Type: typeUnwatched, Ref: m.Ref, Topic: m.Topic})
 	return nil
 }
 
@@ -204,7 +204,7 @@ func (w *watch) sendChanges(items []*topicItem) {
 	if len(c.queue) > 0 || c.watches[w.topic] != w || who.May(auth.ScopeRead) != nil {
 		return // A client that reads slowly gets all changes later, in one message.
 	}
-	m := stateMessage{Type: "state", Ref: w.ref, Topic: w.topic, Full: w.sent == nil}
+	m := stateMessage{Type: typeState, Ref: w.ref, Topic: w.topic, Full: w.sent == nil}
 	current := make(map[string]*topicItem, len(items))
 	changed := m.Full
 	for _, i := range items {

@@ -25,14 +25,19 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	s.answers(201, "PUT", "/v1/semaphores/idle", "limit=2")
 	w := s.open()
 	w.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
-	if m := w.expect("state"); m["full"] != true || m["ref"] != "w" || len(m["semaphores"].([]any)) != 2 {
-		t.Errorf("got %v, want a full state with the ref w and 2 semaphores", m)
-	}
+	full := w.expect("state")
+	hasFields(t, full, message{"full": true, "ref": "w"})
+	assertEqual(t, "semaphores in the first state", len(full["semaphores"].([]any)), 2)
+
 	s.take("db", "")
-	m := w.expect("state")
-	if list := m["semaphores"].([]any); m["full"] != false || len(list) != 1 || list[0].(message)["status"].(message)["in_use"] != 1.0 {
-		t.Errorf("got %v, want only the change: one semaphore with 1 permit in use", m)
+	change := w.expect("state")
+	hasFields(t, change, message{"full": false})
+	changed := change["semaphores"].([]any)
+	if len(changed) != 1 {
+		t.Fatalf("got %v, want only the semaphore that changed", change)
 	}
+	hasFields(t, changed[0].(message)["status"].(message), message{"in_use": 1.0})
+
 	s.answers(204, "DELETE", "/v1/semaphores/idle", "")
 	if m := w.awaitState("one is gone", func(m message) bool { return m["gone"] != nil }); fmt.Sprint(m["gone"]) != "[idle]" {
 		t.Errorf("got %v as gone, want [idle]", m["gone"])

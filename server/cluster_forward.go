@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httputil"
+	"net/url"
 	"strings"
 	"sync"
 	"time"
@@ -40,6 +41,7 @@ type proxy struct {
 	transport *http.Transport
 }
 
+// proxies keeps the proxy for the latest leader.
 type proxies struct {
 	// mu guards last.
 	mu sync.Mutex
@@ -61,13 +63,19 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 	if p.last != nil {
 		p.last.transport.CloseIdleConnections()
 	}
+	p.last = s.newProxy(announced, a, at)
+	return p.last, nil
+}
+
+// newProxy returns a proxy that forwards to the leader at the URL at. a is what readAnnouncement made of announced.
+func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy {
 	transport := &http.Transport{
 		TLSClientConfig:     a.client(),
 		MaxIdleConnsPerHost: 100,
 		IdleConnTimeout:     forwardIdle,
 		DialContext:         s.dialReplica,
 	}
-	p.last = &proxy{announced, &httputil.ReverseProxy{
+	reverse := &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
 			r.SetURL(at)
@@ -103,8 +111,8 @@ func (p *proxies) to(announced string, s *Server) (*proxy, error) {
 			}
 			s.fail(w, r, newProblem(kindNoLeader, "%v", err))
 		},
-	}, transport}
-	return p.last, nil
+	}
+	return &proxy{announced: announced, reverse: reverse, transport: transport}
 }
 
 // preventResend keeps net/http from sending a request again when a connection breaks, which could apply a refill twice.
@@ -189,7 +197,7 @@ var (
 		"the leader has just replaced the signing secret, or the token is just expiring; retry")
 )
 
-// forward passes a request on as it came, with a signature that says who asks. It gives up when changed is closed: a
+// forward passes a request on as it came, with a signature that names who asks. It gives up when changed is closed: a
 // leader whose machine has vanished never answers.
 func (s *Server) forward(
 	w http.ResponseWriter, r *http.Request, who *principal, leader engine.Leader, changed <-chan struct{},

@@ -31,7 +31,7 @@ func replicas(t *testing.T, n int, change ...func(*Config)) []*replica {
 	return list
 }
 
-// leading sorts replicas: the leader first.
+// leading waits until one of the replicas leads, and returns it and the others.
 func leading(t *testing.T, list []*replica) (leader *replica, others []*replica) {
 	t.Helper()
 	testenv.Await(t, "one leads", func() ([]string, bool) {
@@ -70,9 +70,9 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	contains(t, text, `"address":"127.0.0.1"`)
 	b.answers(200, "POST", "/v1/release", "lease="+lease)
 	w := a.ask("PATCH", "/v1/semaphores/team%2Fdb", `{"limit":"+5"}`, "X-Request-Id: mine", `If-Match: W/"1"`)
-	if w.Code != 200 || w.Header().Get("ETag") != `"2"` || len(w.Header()["X-Request-Id"]) != 1 || w.Header().Get("X-Request-Id") != "mine" {
-		t.Errorf(`got %d %s %v, want 200, the ETag "2" and the single X-Request-Id "mine"`, w.Code, w.Body, w.Header())
-	}
+	assertEqual(t, "status", w.Code, 200)
+	assertEqual(t, "ETag", w.Header().Get("ETag"), `"2"`)
+	assertEqual(t, "X-Request-Id", w.Header()["X-Request-Id"], []string{"mine"})
 	contains(t, leader.answers(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
 	leader.answers(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30") // a forged signature
 	a.answers(403, "GET", replicaPath, "")
@@ -219,8 +219,13 @@ func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 		w := httptest.NewRecorder()
 		err := s.forward(&answer{ResponseWriter: w, who: &principal{}}, httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
 		old.Close()
-		if p := problemIn(t, w.Body.String()); err != nil || w.Code != 404 || p.Kind != test.kind || !strings.Contains(p.Detail, test.want) {
-			t.Errorf("got %d %s, %v; want 404 %s with %q", w.Code, w.Body, err, test.kind, test.want)
+		if err != nil {
+			t.Fatal(err)
 		}
+		p := problemIn(t, w.Body.String())
+		if w.Code != 404 || p.Kind != test.kind {
+			t.Errorf("got %d %s, want 404 %s", w.Code, w.Body, test.kind)
+		}
+		contains(t, p.Detail, test.want)
 	}
 }

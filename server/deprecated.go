@@ -387,7 +387,7 @@ type deprecatedRenewal struct {
 }
 
 func (m renewedMessage) withDeprecated() renewedMessage {
-	if m.Type == "expiring" {
+	if m.Type == typeExpiring {
 		m.Reason = "hold_max"
 	} else {
 		m.Leases = []deprecatedRenewal{{m.ID, m.ValidityMS}}

@@ -94,7 +94,8 @@ func TestATicketFromTheHeaderKeepsThePlaceInLine(t *testing.T) {
 		s.answers(200, "POST", db+"/release", "lease="+held)
 		var l lease
 		read(t, testenv.Receive(t, want+" is granted", granted), &l)
-		if held = l.Lease; l.Holder != want {
+		held = l.Lease
+		if l.Holder != want {
 			t.Errorf("%s was granted, want %s", l.Holder, want)
 		}
 	}

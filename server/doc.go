@@ -3,9 +3,9 @@
 //
 // # The files
 //
-// Start with routes.go, which has the middleware and the table of endpoints. release_on_disconnect.go says what becomes
-// of a permit when its connection ends, and deprecated.go has what only the clients of release 0.1 need. The prefix of
-// every other file is its role:
+// Start with routes.go, which has the middleware and the table of endpoints. release_on_disconnect.go decides what
+// becomes of a permit when its connection ends, and deprecated.go has what only the clients of release 0.1 need. The
+// prefix of every other file is its role:
 //
 //	server   configuration, start, background work and shutdown
 //	rest     the handlers of one resource or operation
@@ -27,9 +27,12 @@
 //  3. The handler (rest_acquire.go) decodes the parameters (http_request.go), and makes an engine.Acquire of them
 //     (api_acquire.go).
 //  4. The engine asks the leader. If another replica leads, it uses the connection of cluster_link.go.
-//  5. The handler waits for the engine's answer. If the client leaves meanwhile, the handler cancels the request.
-//  6. A grant is answered with the lease (api_leases.go), and anything else with a problem (http_errors.go).
-//  7. The lease does not depend on the connection. The client renews and releases it (rest_release_renew.go), or it
+//  5. If db has a policy, the leader runs it first (package policies). The policy weighs the request, which decides how
+//     many permits it takes, or denies it. Then the request waits in the queue until those permits are free.
+//  6. The handler waits for the engine's answer. If the client leaves meanwhile, the handler cancels the request.
+//  7. A grant is answered with the lease (api_leases.go). Anything else, such as the policy's denial, is answered with
+//     a problem (http_errors.go).
+//  8. The lease does not depend on the connection. The client renews and releases it (rest_release_renew.go), or it
 //     expires.
 //
 // # A WebSocket lease
@@ -37,10 +40,11 @@
 //  1. GET /v1/ws passes the same middleware. Its handler checks the token, and upgrades the connection (channel.go).
 //  2. The connection's reader (channel_frames.go) passes each message to the handler of its type (channel_dispatch.go).
 //  3. The handler of "acquire" asks the engine as above, but does not wait (channel_requests.go).
-//  4. The engine's events become the messages "waiting" and "granted" (channel_messages.go), which a writer sends.
-//  5. The engine renews the lease while the connection is open. Pings show whether the client is still there
+//  4. The leader has the semaphore's policy weigh the request, and queues it. A denial becomes the message "refused".
+//  5. The engine's events become the messages "waiting" and "granted" (channel_messages.go), which a writer sends.
+//  6. The engine renews the lease while the connection is open. Pings show whether the client is still there
 //     (channel_keepalive.go).
-//  6. The client sends "release", or the connection ends (release_on_disconnect.go).
+//  7. The client sends "release", or the connection ends (release_on_disconnect.go).
 //
 // # Adding an endpoint or an error
 //

@@ -158,7 +158,7 @@ var statuses = map[string]int{
 	"bad_ticket":          http.StatusUnprocessableEntity,
 }
 
-// waysOut says what to do about each kind whose texts do not say it themselves. It is appended, because released
+// waysOut has the advice for each kind whose texts contain none themselves. It is appended, because released
 // clients match the beginning of some texts.
 var waysOut = map[string]string{
 	kindUnauthenticated:      "an operator can issue a token with `permitd token new`",
@@ -288,7 +288,7 @@ func invalidDefinition(err error) error {
 	return p
 }
 
-// noLeader says why there is no leader. If there is no quorum of nodes, it says why each of them fails.
+// noLeader returns a problem that explains why there is no leader. Without a quorum, it has each node's error.
 func (s *Server) noLeader() *problem {
 	up := 0
 	nodes := s.engine.Nodes()
@@ -359,7 +359,14 @@ func noPermit(r *engine.Refusal) *problem {
 	p.obstacle = obstacleOf(r.Obstacle)
 	p.report = reportOf(r.Report)
 	p.deprecatedProblem = deprecatedProblemOf(p)
-	p.busy = &busy{r.Limit, r.InUse, r.Waiting, r.Ahead, r.RetryAfter.Milliseconds(), estimateOf(r.Estimate)}
+	p.busy = &busy{
+		Limit:        r.Limit,
+		InUse:        r.InUse,
+		Waiting:      r.Waiting,
+		Ahead:        r.Ahead,
+		RetryAfterMS: r.RetryAfter.Milliseconds(),
+		estimate:     estimateOf(r.Estimate),
+	}
 	return p
 }
 

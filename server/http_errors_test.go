@@ -116,7 +116,8 @@ func TestEveryKindOfErrorIsDocumented(t *testing.T) {
 	}
 	for kind, status := range statuses {
 		_, row, _ := strings.Cut(string(page), fmt.Sprintf("\n| %d |", status))
-		if row, _, _ = strings.Cut(row, "\n"); kind != fleetlockFull && !strings.Contains(row, "`"+kind+"`") {
+		row, _, _ = strings.Cut(row, "\n")
+		if kind != fleetlockFull && !strings.Contains(row, "`"+kind+"`") {
 			t.Errorf("%d %s is not in web/docs/api.md", status, kind)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// narrow is the header of the token for a/* and z/*.
 const narrow = "Authorization: Bearer narrow-token"
 
 // serveTeam starts a server with a token for everything, and one for a/* and z/*.
@@ -29,7 +30,9 @@ func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
 	for i := range topicItems + 1 {
-		if _, _, err := s.engine.Put(t.Context(), fmt.Sprint("foreign/", i), engine.Definition{Limit: 1}, engine.Condition{}, ""); err != nil {
+		name := fmt.Sprint("foreign/", i)
+		_, _, err := s.engine.Put(t.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, "")
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -37,18 +40,25 @@ func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 		s.answers(200, "POST", pathOfName(name)+"/acquire", "limit=1&ttl=1h", ops)
 		s.answers(201, "PUT", "/v1/templates/"+url.PathEscape(name+"/*"), "limit=1", ops)
 	}
+
 	for _, path := range []string{"/v1/semaphores", "/v1/history", "/v1/leases", "/v1/templates"} {
 		var first, second list[message]
-		text := s.answers(200, "GET", path+"?count=1", "", narrow)
-		if read(t, text, &first); first.Next == nil {
-			t.Fatalf("%s: got %s, want a next page", path, text)
+		firstText := s.answers(200, "GET", path+"?count=1", "", narrow)
+		read(t, firstText, &first)
+		if first.Next == nil {
+			t.Fatalf("%s: got %s, want a next page", path, firstText)
 		}
-		more := s.answers(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "", narrow)
-		read(t, more, &second)
-		if !strings.Contains(text, `"a/1`) || !strings.Contains(more, `"z/1`) || second.Next != nil || strings.Contains(text+more, "foreign") {
-			t.Errorf("%s: got the pages %s and %s, want a/1 on the first, z/1 on the second, no third, and nothing foreign", path, text, more)
+		secondText := s.answers(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "", narrow)
+		read(t, secondText, &second)
+
+		contains(t, firstText, `"a/1`)
+		contains(t, secondText, `"z/1`)
+		lacks(t, firstText+secondText, "foreign")
+		if second.Next != nil {
+			t.Errorf("%s: got %s, want no third page", path, secondText)
 		}
 	}
+
 	w := s.open(narrow)
 	w.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
 	var names []string
@@ -72,17 +82,28 @@ func TestPagesAreBoundedInBytes(t *testing.T) {
 	for i := range names {
 		s.take(fmt.Sprint("m", i), "ttl=1h")
 	}
-	var first, second, brief list[struct{}]
+
+	var first list[struct{}]
 	text := s.answers(200, "GET", "/v1/semaphores", "")
-	if read(t, text, &first); len(text) > pageBytesMax+300_000 || first.Next == nil {
-		t.Fatalf("got %d bytes with %d items, want at most %d bytes and a next page", len(text), len(first.Items), pageBytesMax+300_000)
+	read(t, text, &first)
+	if most := pageBytesMax + 300_000; len(text) > most {
+		t.Errorf("got %d bytes with %d items, want at most %d bytes", len(text), len(first.Items), most)
 	}
-	if read(t, s.answers(200, "GET", "/v1/semaphores?after="+*first.Next, ""), &second); len(first.Items)+len(second.Items) != names || second.Next != nil {
-		t.Errorf("got pages of %d and %d items, want %d in all and no third page", len(first.Items), len(second.Items), names)
+	if first.Next == nil {
+		t.Fatalf("got %d items and no next page, want one", len(first.Items))
 	}
+
+	var second list[struct{}]
+	read(t, s.answers(200, "GET", "/v1/semaphores?after="+*first.Next, ""), &second)
+	assertEqual(t, "items on both pages", len(first.Items)+len(second.Items), names)
+	assertEqual(t, "next of the second page", second.Next, nil)
+
+	var brief list[struct{}]
 	text = s.answers(200, "GET", "/v1/semaphores?brief=true", "")
-	if read(t, text, &brief); len(brief.Items) != names || len(text) > names*1000 {
-		t.Errorf("brief: got %d items in %d bytes, want %d in at most %d", len(brief.Items), len(text), names, names*1000)
+	read(t, text, &brief)
+	assertEqual(t, "items on a brief page", len(brief.Items), names)
+	if len(text) > names*1000 {
+		t.Errorf("got a brief page of %d bytes, want at most %d", len(text), names*1000)
 	}
 }
 
@@ -90,17 +111,31 @@ func TestAMisspeltParameterOfAListGetsAWarning(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.take("db", "limit=1")
-	for path, want := range map[string]string{
-		"/v1/leases?semaphor=db": "semaphor", "/v1/semaphores?prefx=d": "prefx", "/v1/events?semaphor=db": "semaphor", "/v1/overview?q=db": "q",
-		"/v1/history?semaphore=db&x=1": "x", db + "/history?snce=1h": "snce", db + "/waiters?name=db": "name",
-		"/v1/leases?semaphore=db": "", "/v1/semaphores/-/leases?name=db": "",
-	} {
+	warningsOf := func(path string) string {
 		var got struct {
 			Warnings []string `json:"warnings"`
 		}
 		read(t, s.answers(200, "GET", path, ""), &got)
-		if text := strings.Join(got.Warnings, ""); (text == "") != (want == "") || want != "" && !strings.HasPrefix(text, `the parameter "`+want+`" is ignored`) {
-			t.Errorf("%s: got the warnings %q, want one that %q is ignored, or none if that is empty", path, got.Warnings, want)
+		return strings.Join(got.Warnings, "")
+	}
+
+	for _, test := range []struct{ path, ignored string }{
+		{"/v1/leases?semaphor=db", "semaphor"},
+		{"/v1/semaphores?prefx=d", "prefx"},
+		{"/v1/events?semaphor=db", "semaphor"},
+		{"/v1/overview?q=db", "q"},
+		{"/v1/history?semaphore=db&x=1", "x"},
+		{db + "/history?snce=1h", "snce"},
+		{db + "/waiters?name=db", "name"},
+	} {
+		want := `the parameter "` + test.ignored + `" is ignored`
+		if got := warningsOf(test.path); !strings.HasPrefix(got, want) {
+			t.Errorf("%s: got the warning %q, want it to begin with %q", test.path, got, want)
+		}
+	}
+	for _, correct := range []string{"/v1/leases?semaphore=db", "/v1/semaphores/-/leases?name=db"} {
+		if got := warningsOf(correct); got != "" {
+			t.Errorf("%s: got the warning %q, want none", correct, got)
 		}
 	}
 }
@@ -117,7 +152,8 @@ func TestListsComeInPages(t *testing.T) {
 		for {
 			var page list[message]
 			read(t, s.answers(200, "GET", path+"&count=3&after="+after, ""), &page)
-			if seen += len(page.Items); page.Next == nil {
+			seen += len(page.Items)
+			if page.Next == nil {
 				break
 			}
 			after = *page.Next
@@ -126,13 +162,21 @@ func TestListsComeInPages(t *testing.T) {
 			t.Errorf("%s: got %d items, want 7", path, seen)
 		}
 	}
-	var of list[leaseInfo]
-	if read(t, s.answers(200, "GET", "/v1/leases?holder=h1", ""), &of); len(of.Items) != 3 || of.Items[0].Holder != "h1" || of.Items[0].Via != "http" {
-		t.Errorf("got %+v, want 3 leases of h1 via http", of.Items)
+
+	var ofHolder list[leaseInfo]
+	read(t, s.answers(200, "GET", "/v1/leases?holder=h1", ""), &ofHolder)
+	if len(ofHolder.Items) != 3 {
+		t.Fatalf("got %+v, want 3 leases of h1", ofHolder.Items)
 	}
-	if read(t, s.answers(200, "GET", "/v1/leases?older_than=1h", ""), &of); len(of.Items) != 0 {
-		t.Errorf("got %+v, want no lease that is older than 1h", of.Items)
+	assertEqual(t, "holder", ofHolder.Items[0].Holder, "h1")
+	assertEqual(t, "via", ofHolder.Items[0].Via, "http")
+
+	var old list[leaseInfo]
+	read(t, s.answers(200, "GET", "/v1/leases?older_than=1h", ""), &old)
+	if len(old.Items) != 0 {
+		t.Errorf("got %+v, want no lease that is older than 1h", old.Items)
 	}
+
 	s.answers(400, "GET", "/v1/semaphores?count=1001", "")
 	s.answers(409, "DELETE", "/v1/semaphores/job0", "")
 	s.answers(204, "DELETE", "/v1/semaphores/job0?break=true&reason=over", "")

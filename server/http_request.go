@@ -25,7 +25,7 @@ const (
 )
 
 // decode reads the parameters of a request into the struct that documents them. They come in the query and in the body,
-// which may be a JSON object or a form, whatever its content type says. A parameter that is unknown, given twice or of
+// which may be a JSON object or a form, whatever its content type is. A parameter that is unknown, given twice or of
 // the wrong type is a bad_request that names it. Only a GET ignores unknown parameters in the query, and its answer
 // warns of them.
 func decode(w http.ResponseWriter, r *http.Request, into any) error {
@@ -77,11 +77,11 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	var body bytes.Buffer
 	// Do not allocate all that is announced, since it may never come.
 	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead)
-	rest := io.LimitReader(patientReader{r.Body, rc}, most+1)
+	rest := io.LimitReader(patientReader{Reader: r.Body, rc: rc}, most+1)
 	n, err := body.ReadFrom(io.LimitReader(rest, admission.BufferUncounted))
 	if err == nil && n == admission.BufferUncounted {
 		if a, ok := w.(*answer); ok && a.buffers != nil {
-			release, err := a.buffers.Reserve(a.who.Name, int(most)) // a chunked body does not tell its length
+			release, err := a.buffers.Reserve(a.who.Name, int(most)) // a chunked body does not announce its length
 			if err != nil {
 				return nil, err
 			}
@@ -123,12 +123,15 @@ func discardBody(w http.ResponseWriter, r *http.Request) {
 
 func incompleteBody() error { return badRequest("", "incomplete request body; send the request again") }
 
-// makeRoom has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn lasts
-// until the handler returns, because decoding takes more memory than reading.
+// makeRoom has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn
+// lasts until the handler returns, because decoding takes more memory than reading.
+//
+// Sixteen bodies of 12 MiB are more than a small server has, and refusing all but one would fail a script that uploads
+// side by side. A slow sender can delay the others, but only a token with the scope operate may send so much.
 func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, rest io.Reader, most int64) (err error) {
 	size := r.ContentLength
 	if size < 0 {
-		// Only reading tells whether a chunked body is large.
+		// Only reading shows whether a chunked body is large.
 		if _, err := body.ReadFrom(io.LimitReader(rest, int64(bodyMax+1-body.Len()))); err != nil {
 			return incompleteBody()
 		}
@@ -140,10 +143,11 @@ func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, rest io.Reader, m
 		return nil
 	}
 	a.releaseUpload, err = a.buffers.AwaitUpload(r.Context(), size)
-	if err == nil {
-		body.Grow(int(size))
+	if err != nil {
+		return err
 	}
-	return err
+	body.Grow(int(size))
+	return nil
 }
 
 // endUpload ends the turn that makeRoom has taken, if any.
@@ -153,7 +157,7 @@ func (a *answer) endUpload() {
 	}
 }
 
-// patientReader waits for a slow client as long as it keeps sending.
+// patientReader extends the read deadline with each read, so a slow client has time for as long as it keeps sending.
 type patientReader struct {
 	io.Reader
 	rc *http.ResponseController

@@ -1,48 +1,59 @@
 package server
 
 import (
-	"fmt"
+	"bufio"
+	"io"
+	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestParametersComeAsJSONAFormOrInTheQuery(t *testing.T) {
 	t.Parallel()
-	const want = "{2 5s anna -3 map[tier:gold]}"
-	for _, test := range []struct{ query, body, contentType string }{
-		{"", `{"permits":2,"wait":"5s","holder":"anna","priority":-3,"attributes":{"tier":"gold"}}`, "application/json"},
-		{"", `{"permits":2,"wait":"5s","holder":"anna","priority":-3,"attributes":{"tier":"gold"}}`, "application/x-www-form-urlencoded"}, // curl -d
-		{"", "\ufeff\r\n {\"permits\":2,\"wait\":\"5s\",\"holder\":\"anna\",\"priority\":-3,\"attributes\":{\"tier\":\"gold\"}}\n", "text/plain"},
-		{"", "permits=2&wait=5s&holder=anna&priority=-3&attr.tier=gold", ""},
-		{"permits=2&wait=5s&holder=anna&priority=-3&attr.tier=gold", "", ""},
-		{"permits=2&wait=5s&attr.tier=gold", `{"holder":"anna","priority":-3}`, ""},
-		{"permits=2&wait=5s&attr.tier=gold&priority=-3&holder=anna", `{}`, ""},
-		{"permits=2&wait=5s", "priority=-3&attr.tier=gold&holder=%61nna", ""},
+	type decoded struct {
+		Permits, Priority int
+		Wait, Holder      string
+		Attributes        map[string]string
+	}
+	want := decoded{Permits: 2, Wait: "5s", Holder: "anna", Priority: -3, Attributes: map[string]string{"tier": "gold"}}
+	const object = `{"permits":2,"wait":"5s","holder":"anna","priority":-3,"attributes":{"tier":"gold"}}`
+	for _, test := range []struct{ name, query, body, contentType string }{
+		{name: "JSON", body: object, contentType: "application/json"},
+		{name: "JSON from curl -d", body: object, contentType: "application/x-www-form-urlencoded"},
+		{name: "JSON after a byte order mark", body: "\ufeff\r\n " + object + "\n", contentType: "text/plain"},
+		{name: "form", body: "permits=2&wait=5s&holder=anna&priority=-3&attr.tier=gold"},
+		{name: "query", query: "permits=2&wait=5s&holder=anna&priority=-3&attr.tier=gold"},
+		{name: "query and JSON", query: "permits=2&wait=5s&attr.tier=gold", body: `{"holder":"anna","priority":-3}`},
+		{name: "query and empty JSON", query: "permits=2&wait=5s&attr.tier=gold&priority=-3&holder=anna", body: `{}`},
+		{name: "query and form", query: "permits=2&wait=5s", body: "priority=-3&attr.tier=gold&holder=%61nna"},
 	} {
 		r := httptest.NewRequest("POST", "/?"+test.query, strings.NewReader(test.body))
 		r.Header.Set("Content-Type", test.contentType)
 		var q acquireRequest
 		if err := decode(httptest.NewRecorder(), r, &q); err != nil {
-			t.Errorf("%+v: got %v, want it to be decoded", test, err)
+			t.Errorf("%s: got %v, want it to be decoded", test.name, err)
 			continue
 		}
-		if got := fmt.Sprint(struct {
-			permits    int
-			wait       *duration
-			holder     string
-			priority   int
-			attributes map[string]string
-		}{q.Permits.count, nil, q.Holder, q.Priority, q.Attributes}); strings.Replace(got, "<nil>", q.Wait.String(), 1) != want {
-			t.Errorf("%+v: got %s with the wait %v, want %s", test, got, q.Wait, want)
+		got := decoded{
+			Permits:    q.Permits.count,
+			Wait:       q.Wait.String(),
+			Holder:     q.Holder,
+			Priority:   q.Priority,
+			Attributes: q.Attributes,
 		}
+		assertEqual(t, test.name, got, want)
 	}
 }
 
 func TestWhatIsUnknownOrWrongIsRefusedWithItsField(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct{ query, body, field, says string }{
+	for _, test := range []struct{ query, body, field, detail string }{
 		{"", `{"color":"red"}`, "color", `unknown field "color"`},
 		{"", `{"Permits":1}`, "Permits", "unknown"},
 		{"", "color=red", "color", "unknown"},
@@ -68,10 +79,13 @@ func TestWhatIsUnknownOrWrongIsRefusedWithItsField(t *testing.T) {
 	} {
 		r := httptest.NewRequest("POST", "/?"+test.query, strings.NewReader(test.body))
 		err := decode(httptest.NewRecorder(), r, &acquireRequest{})
-		if p := new(Server).problemOf(err); p.Kind != kindBadRequest || p.Field != test.field || !strings.Contains(p.Detail, test.says) {
-			t.Errorf("%+v: got %s for the field %q: %v; want bad_request for %q with %q", test, p.Kind, p.Field, err, test.field, test.says)
+		p := new(Server).problemOf(err)
+		if p.Kind != kindBadRequest || p.Field != test.field {
+			t.Errorf("%+v: got %s for the field %q, want bad_request for %q", test, p.Kind, p.Field, test.field)
 		}
+		contains(t, p.Detail, test.detail)
 	}
+
 	var q pageQuery
 	if err := decode(httptest.NewRecorder(), httptest.NewRequest("GET", "/?count=5&utm_source=mail", nil), &q); err != nil || q.Count != 5 {
 		t.Errorf("got the count %v, %v; want 5, since a GET ignores what it does not know", q.Count, err)
@@ -80,15 +94,45 @@ func TestWhatIsUnknownOrWrongIsRefusedWithItsField(t *testing.T) {
 
 func TestAnUploadMayTakeAsLongAsBytesKeepComing(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
-	conn := s.dial("POST /v1/semaphores/db/acquire HTTP/1.1\r\nHost: localhost\r\nAccept: text/plain\r\nContent-Length: 7\r\n\r\n")
-	for _, c := range "limit=1" {
-		time.Sleep(20 * time.Millisecond)
-		if _, err := fmt.Fprint(conn, string(c)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if lease := final(t, conn); lease == "" {
-		t.Error("no lease")
+	const (
+		body = "limit=1"
+		head = "POST /v1/semaphores/db/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: 7\r\n\r\n"
+	)
+	for _, test := range []struct {
+		name string
+		// lastGap is the pause before the last byte. The pause before each other byte is 15 s.
+		lastGap time.Duration
+		want    int
+	}{
+		{"every gap is below the timeout", 15 * time.Second, http.StatusOK},
+		{"one gap is above the timeout", 21 * time.Second, http.StatusBadRequest},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				conn, err := serveInBubble(t).dialContext(t.Context(), "tcp", "")
+				if err != nil {
+					t.Fatal(err)
+				}
+				var sender sync.WaitGroup
+				defer sender.Wait()
+				defer func() { _ = conn.Close() }()
+				gaps := append(slices.Repeat([]time.Duration{15 * time.Second}, len(body)-1), test.lastGap)
+
+				sender.Go(func() { // The response shows a failed write.
+					_, _ = io.WriteString(conn, head)
+					for i, gap := range gaps {
+						time.Sleep(gap)
+						_, _ = conn.Write([]byte{body[i]})
+					}
+				})
+				response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer func() { _ = response.Body.Close() }()
+
+				assertEqual(t, "status", response.StatusCode, test.want)
+			})
+		})
 	}
 }

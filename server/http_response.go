@@ -66,13 +66,15 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	_ = send(w, p.Status, problemType, encode(p.withDeprecatedLimit()))
 }
 
-// answer notes what became of a request, for metrics and the log.
+// answer wraps the http.ResponseWriter of a request. It records what became of the request, for the metrics and the
+// log, and carries what the middleware passes on to the handler.
 type answer struct {
 	http.ResponseWriter
 	// who is nobody until the caller is known.
 	who    *principal
 	status int
-	begun  bool
+	// begun is true once a part of the final response is written.
+	begun bool
 
 	// warnings are about the query of a GET. sendJSON adds them to the answer.
 	warnings []string
@@ -84,7 +86,7 @@ type answer struct {
 	// allowsLargeBody is set once a request with the scope operate is admitted. Only then is its body worth reading
 	// before a refusal: no other request may be large, and a stranger must not keep the server reading.
 	allowsLargeBody bool
-	// refusable says that the request changes nothing, so it may be refused when its answer is ready.
+	// refusable is true if the request changes nothing, so it may be refused when its answer is ready.
 	refusable bool
 	// onWrite is called before each write of the body. It may be nil.
 	onWrite func()
@@ -125,7 +127,7 @@ const (
 	largeAnswerTime = time.Minute
 )
 
-// send writes a whole response. The error is errClientLeft, or that of buffers.reserve.
+// send writes a whole response. The error is errClientLeft, or that of Buffers.Reserve.
 func send(w http.ResponseWriter, status int, contentType []string, body []byte) error {
 	if a, ok := w.(*answer); ok && a.refusable && status == http.StatusOK {
 		release, err := a.buffers.Reserve(a.who.Name, len(body))

@@ -45,8 +45,9 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 		}
 		return parents, parents[route] != ""
 	})
-	if parents[route] != "the client's" || parents["acquire"] != route || parents["wait"] != "acquire" || parents["commit"] != "acquire" {
-		t.Errorf("got the parents %v, want wait and commit under acquire, that under %q, and that under the client's span", parents, route)
+	want := map[string]string{route: "the client's", "acquire": route, "wait": "acquire", "commit": "acquire"}
+	for span, parent := range want {
+		assertEqual(t, "parent of the span "+span, parents[span], parent)
 	}
 }
 
@@ -68,7 +69,8 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _ = answer.Body.Close(); answer.StatusCode != status {
+		_ = answer.Body.Close()
+		if answer.StatusCode != status {
 			t.Errorf("%s: got %s, want %d", path, answer.Status, status)
 		}
 	}

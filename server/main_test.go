@@ -32,6 +32,7 @@ func serve(t *testing.T, change ...func(*Config)) *replica {
 	return serveOn(t, []engine.Node{quorum.NewMemory("memory")}, change...)
 }
 
+// serveOn starts a server on the given nodes, which other replicas may share.
 func serveOn(t *testing.T, nodes []engine.Node, change ...func(*Config)) *replica {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -41,7 +42,11 @@ func serveOn(t *testing.T, nodes []engine.Node, change ...func(*Config)) *replic
 	return serveAt(t, l, nil, nodes, change...)
 }
 
-func serveAt(t *testing.T, l net.Listener, dial func(context.Context, string, string) (net.Conn, error), nodes []engine.Node, change ...func(*Config)) *replica {
+// serveAt starts a server on a listener, and waits until it is ready. dial reaches that listener, and is nil for TCP.
+func serveAt(
+	t *testing.T, l net.Listener, dial func(context.Context, string, string) (net.Conn, error), nodes []engine.Node,
+	change ...func(*Config),
+) *replica {
 	t.Helper()
 	cfg := Config{Engine: engine.Config{Nodes: nodes}, Version: "test", LocalOnly: true}
 	if len(nodes) > 1 {
@@ -77,10 +82,10 @@ func serveAt(t *testing.T, l net.Listener, dial func(context.Context, string, st
 	if cfg.TLS != nil {
 		scheme = "https://"
 	}
-	return &replica{s, t, scheme + l.Addr().String(), dial}
+	return &replica{Server: s, t: t, url: scheme + l.Addr().String(), dialContext: dial}
 }
 
-// ask asks the handler itself, without a connection. Headers are "Name: value".
+// ask passes a request to the handler, without a connection. Headers are "Name: value".
 func (s *replica) ask(method, target, body string, headers ...string) *httptest.ResponseRecorder {
 	s.t.Helper()
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
@@ -98,7 +103,7 @@ func (s *replica) ask(method, target, body string, headers ...string) *httptest.
 	return w
 }
 
-// answers asks and wants this status; it returns the body.
+// answers makes a request, checks the status of its response, and returns the body.
 func (s *replica) answers(status int, method, target, body string, headers ...string) string {
 	s.t.Helper()
 	w := s.ask(method, target, body, headers...)
@@ -114,7 +119,7 @@ func (s *replica) take(name, parameters string) string {
 	return s.answers(200, "POST", "/v1/semaphores/"+name+"/acquire", parameters, "Accept: text/plain")
 }
 
-// status reads what a semaphore does.
+// status returns the status of a semaphore.
 func (s *replica) status(name string) semaphoreStatus {
 	s.t.Helper()
 	var found semaphore
@@ -122,7 +127,7 @@ func (s *replica) status(name string) semaphoreStatus {
 	return found.Status
 }
 
-// read reads an answer.
+// read decodes JSON, or ends the test.
 func read(t *testing.T, text string, into any) {
 	t.Helper()
 	if err := json.Unmarshal([]byte(text), into); err != nil {
@@ -130,6 +135,7 @@ func read(t *testing.T, text string, into any) {
 	}
 }
 
+// problemIn decodes the body of an error response.
 func problemIn(t *testing.T, text string) problem {
 	t.Helper()
 	p := problem{busy: &busy{}} // encoding/json makes none
@@ -166,6 +172,30 @@ func hasFields(t *testing.T, m, want message) {
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("fields of %v (-want +got):\n%s", m, diff)
+	}
+}
+
+// assertHasText checks that a field of a message is a string, and not empty.
+func assertHasText(t *testing.T, m message, field string) {
+	t.Helper()
+	if text, _ := m[field].(string); text == "" {
+		t.Errorf("got %v, want a text in %s", m, field)
+	}
+}
+
+// assertAtLeast checks that a field of a message is a number, and at least least.
+func assertAtLeast(t *testing.T, m message, field string, least float64) {
+	t.Helper()
+	if number, ok := m[field].(float64); !ok || number < least {
+		t.Errorf("got %v, want a %s of at least %v", m, field, least)
+	}
+}
+
+// assertEqual compares a value with the wanted one. what names the value in a failure.
+func assertEqual[T any](t *testing.T, what string, got, want T) {
+	t.Helper()
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("%s (-want +got):\n%s", what, diff)
 	}
 }
 

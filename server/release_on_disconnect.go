@@ -46,7 +46,7 @@ import (
 //
 // A lease from a REST acquire does not depend on any connection.
 
-// disconnect says how a connection ended.
+// disconnectCause is how a connection ended.
 type disconnect int
 
 const (
@@ -59,20 +59,20 @@ const (
 	serverClosed
 )
 
-// releaseOnDisconnect ends a request as the table above says. granted says that its grant may have reached the client.
-func releaseOnDisconnect(request *engine.Request, how disconnect, granted bool, grace time.Duration) {
+// releaseOnDisconnect ends a request by the table above. granted is true if its grant may have reached the client.
+func releaseOnDisconnect(request *engine.Request, cause disconnect, granted bool, grace time.Duration) {
 	switch {
 	case !granted:
 		request.Untold() // The client knows of no grant, so it is safe to take one back.
-	case how == clientClosed:
+	case cause == clientClosed:
 		request.Leave(grace) // This releases the lease when the grace is over.
 	default:
 		request.Abandon() // This only stops the renewals, since the client may still be working.
 	}
 }
 
-// disconnect says how a lease channel ended whose read failed with err. serverReason is nil unless the server closed
-// it.
+// disconnect returns how a lease channel ended whose read failed with err. serverReason is nil unless the server
+// closed it.
 func (c *channel) disconnect(serverReason *closeReason, err error) disconnect {
 	switch {
 	case serverReason != nil && *serverReason == closeSilent:
@@ -97,7 +97,7 @@ func (c *channel) closedByClient(err error) bool {
 	return (ok || admission.LooksClosed(err)) && !c.tcp.Broken()
 }
 
-// disconnect says how a hold stream ended, given the result of run.
+// disconnect returns how a hold stream ended, given the result of run.
 func (st *holdStream) disconnect(err error) disconnect {
 	switch {
 	case errors.Is(err, errClientSilent):
@@ -113,7 +113,7 @@ func (st *holdStream) disconnect(err error) disconnect {
 // closedByClient reports whether there is proof of a close, for a stream whose client seems to have left. It closes the
 // socket.
 func (st *holdStream) closedByClient() bool {
-	// net/http does not tell how its own read has ended. Hijack waits for that read, and lets us read to the end.
+	// net/http does not report how its own read has ended. Hijack waits for that read, and lets us read to the end.
 	conn, _, err := st.rc.Hijack()
 	if err != nil {
 		return errors.Is(err, http.ErrNotSupported) // Another program serves us over HTTP/2, and we cannot know more.

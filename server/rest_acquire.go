@@ -41,25 +41,28 @@ func (s *Server) acquire(w http.ResponseWriter, r *http.Request, who *principal)
 		return err
 	}
 	acquire, err := q.buildAcquire(nameOf(r), who, s.holder(r, who, "http"), waitMax)
-	if err == nil {
-		err = addCallHeader(r, &acquire)
-	}
 	if err != nil {
 		return err
 	}
-	wait := newWait(acquire.Wants)
-	request := s.requestPermits(r.Context(), acquire, q.Place, false, q.deprecatedErrors(wait.handleEvent))
-	granted, err := s.await(w, r, who, wait)
-	if err == nil && sendLease(w, r, granted) != nil {
-		err = errClientLeft
+	if err := addCallHeader(r, &acquire); err != nil {
+		return err
 	}
+	const autoRenew = false
+	pending := newWait(acquire.Wants)
+	request := s.requestPermits(r.Context(), acquire, q.Place, autoRenew, q.deprecatedErrors(pending.handleEvent))
+	granted, err := s.await(w, r, who, pending)
 	if err != nil {
-		request.Cancel() // does nothing if it was refused
+		request.Cancel() // This does nothing if the request was refused.
+		return err
 	}
-	return err
+	if err := sendLease(w, r, granted); err != nil {
+		request.Cancel() // This gives the grant back.
+		return errClientLeft
+	}
+	return nil
 }
 
-// wait takes the events of a request over REST.
+// wait receives the engine's events about a request over REST, for the handler that waits in await.
 type wait struct {
 	wants []engine.Want
 	// end has the one event that ends the wait.
@@ -69,39 +72,43 @@ type wait struct {
 }
 
 func newWait(wants []engine.Want) *wait {
-	return &wait{wants, make(chan engine.Event, 1), make(chan string, 1)}
+	return &wait{wants: wants, end: make(chan engine.Event, 1), place: make(chan string, 1)}
 }
 
 // handleEvent is called by the engine, one call at a time.
-func (t *wait) handleEvent(e engine.Event) {
+func (p *wait) handleEvent(e engine.Event) {
 	switch {
 	case e.Waiting != nil:
 		select {
-		case <-t.place:
+		case <-p.place: // Drop the older place.
 		default:
 		}
-		t.place <- e.Waiting.Place
+		p.place <- e.Waiting.Place
 	case e.Granted != nil, e.Refused != nil, e.Failed != nil:
-		t.end <- e
+		p.end <- e
 	}
 }
 
 // clientCheckEvery is how often a waiting request checks whether its client is still there.
 const clientCheckEvery = time.Second
 
-// await waits for the end of a request, of its client or of the server.
-func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t *wait) (*engine.Lease, error) {
+// await returns the lease once it is granted. It returns an error if the request is refused, its client leaves, its
+// token loses the right to acquire, or the server shuts down.
+func (s *Server) await(
+	w http.ResponseWriter, r *http.Request, who *principal, pending *wait,
+) (*engine.Lease, error) {
 	check := time.NewTimer(clientCheckEvery)
 	defer check.Stop()
-	left := r.Context().Done()
-	tokens := s.auth.Changes()
+	requestDone := r.Context().Done()
+	tokensChanged := s.auth.Changes()
 	probe := interim(w)
 	draining := s.draining
+	// These two are nil until the server begins to shut down.
 	var queued <-chan string
 	var drained <-chan time.Time
 	for {
 		select {
-		case e := <-t.end:
+		case e := <-pending.end:
 			switch {
 			case e.Failed != nil:
 				return nil, e.Failed
@@ -115,13 +122,13 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 			check.Reset(clientCheckEvery)
 			// Revoked holders may take longer than waitMax.
 			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeMax))
-		case <-left:
-			left = nil
-		case <-tokens:
-			tokens = s.auth.Changes()
-		case <-draining: // a request that need not wait still gets its answer
+		case <-requestDone: // The client may have closed only its sending half, so admission.Gone decides below.
+			requestDone = nil
+		case <-tokensChanged:
+			tokensChanged = s.auth.Changes()
+		case <-draining: // A request that need not wait still gets its answer.
 			draining = nil
-			queued = t.place
+			queued = pending.place
 			drained = time.After(drainAnswerMax)
 		case place := <-queued:
 			p := newProblem(kindDraining,
@@ -131,7 +138,7 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 		case <-drained:
 			return nil, newProblem(kindDraining, "the server is restarting; retry")
 		}
-		if err := s.auth.StillAcquires(who, t.wants); err != nil {
+		if err := s.auth.StillAcquires(who, pending.wants); err != nil {
 			return nil, err
 		}
 		if admission.Gone(r, probe) {
@@ -140,12 +147,13 @@ func (s *Server) await(w http.ResponseWriter, r *http.Request, who *principal, t
 	}
 }
 
-// interim returns a probe for admission.Gone: it sends a response that clients ignore, as they wait for the final one.
+// interim returns a probe for admission.Gone. It sends the status 102, which clients ignore while they wait for
+// the final response.
 func interim(w http.ResponseWriter) func() {
 	return func() { w.WriteHeader(http.StatusProcessing) }
 }
 
-// sendLease answers with a lease. The error says that it could not be handed to the connection.
+// sendLease answers with a lease. An error means that it could not be handed to the connection.
 func sendLease(w http.ResponseWriter, r *http.Request, l *engine.Lease) error {
 	contentType, body := textType, []byte(l.Secret+"\n")
 	if !wantsText(r) {

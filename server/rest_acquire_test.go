@@ -42,26 +42,31 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	if got.Fence < 1 {
 		t.Errorf("got the fence %d, want at least 1", got.Fence)
 	}
-	if len(got.Permits) != 1 || fmt.Sprint(got.Permits[0]) != "{db 2 2 [0 1] [] map[]  }" {
-		t.Errorf("got %+v, want db with 2 requested, the weight 2, the slots 0 and 1, and nothing else", got.Permits)
-	}
+	assertEqual(t, "permits", got.Permits, []leasePermits{{Semaphore: "db", Requested: 2, Weight: 2, Slots: []int{0, 1}}})
+
 	var renewed lease
 	read(t, s.answers(200, "POST", db+"/renew", "ttl=2m&lease="+got.Lease), &renewed)
-	if renewed.ID != got.ID || renewed.Fence != got.Fence || *renewed.ValidityMS <= 60_000 {
-		t.Errorf("got %+v, want the id %s, the fence %d and a validity of over 60000 ms", renewed, got.ID, got.Fence)
+	assertEqual(t, "id after the renewal", renewed.ID, got.ID)
+	assertEqual(t, "fence after the renewal", renewed.Fence, got.Fence)
+	if *renewed.ValidityMS <= 60_000 {
+		t.Errorf("got validity_ms %d after the renewal, want over 60000", *renewed.ValidityMS)
 	}
-	for _, step := range []struct{ body, want string }{
-		{"keep=1&lease=", `"state":"held","weight":1,"cooling_ms":0}`},
-		{"lease=", `"state":"released","weight":0,"cooling_ms":0}`},
-		{"lease=", `"state":"released","weight":0,"cooling_ms":0}`}, // as often as one likes
+
+	for _, step := range []struct{ name, body, want string }{
+		{"partial release", "keep=1&lease=", `"state":"held","weight":1,"cooling_ms":0}`},
+		{"release", "lease=", `"state":"released","weight":0,"cooling_ms":0}`},
+		{"repeated release", "lease=", `"state":"released","weight":0,"cooling_ms":0}`},
 	} {
-		if text := s.answers(200, "POST", "/v1/release", step.body+got.Lease); !strings.HasSuffix(text, step.want) {
-			t.Errorf("%s: got %s, want it to end in %s", step.body, text, step.want)
+		text := s.answers(200, "POST", "/v1/release", step.body+got.Lease)
+		if !strings.HasSuffix(text, step.want) {
+			t.Errorf("%s: got %s, want it to end in %s", step.name, text, step.want)
 		}
 	}
 	if st := s.status("db"); st.InUse != 0 || st.Available != 3 {
 		t.Errorf("got %d permits in use and %d available, want 0 and 3", st.InUse, st.Available)
 	}
+
+	// A released lease, a wrong secret and a lease of another semaphore are refused.
 	s.answers(410, "POST", db+"/renew", "lease="+got.Lease)
 	s.answers(404, "POST", db+"/renew", "lease="+got.Lease+"x")
 	s.answers(404, "POST", "/v1/semaphores/other/release", "lease="+s.take("db", ""))
@@ -74,9 +79,11 @@ func TestALeaseMayHavePermitsOfSeveralSemaphores(t *testing.T) {
 	s.answers(201, "PUT", "/v1/semaphores/licence", "limit=1")
 	var got lease
 	read(t, s.answers(200, "POST", "/v1/acquire", `{"permits":{"licence":1,"gpu":2}}`), &got)
-	if len(got.Permits) != 2 || got.Permits[0].Semaphore != "gpu" || len(got.Permits[0].Slots) != 2 {
-		t.Errorf("got %+v, want permits of 2 semaphores, the first being 2 slots of gpu", got.Permits)
-	}
+	assertEqual(t, "permits", got.Permits, []leasePermits{
+		{Semaphore: "gpu", Requested: 2, Weight: 2, Slots: []int{0, 1}},
+		{Semaphore: "licence", Requested: 1, Weight: 1, Slots: []int{0}},
+	})
+
 	s.answers(423, "POST", "/v1/semaphores/licence/acquire", "wait=0")
 	s.answers(200, "POST", "/v1/release", "lease="+got.Lease)
 	s.answers(200, "POST", "/v1/semaphores/licence/acquire", "wait=0")
@@ -105,13 +112,15 @@ func TestARequestWithAKeyIsTheSameWhenItIsMadeAgain(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	first := s.take("db", "limit=1&key=nightly")
-	if again := s.answers(200, "POST", db+"/acquire", "limit=1", "Accept: text/plain", `Idempotency-Key: "nightly"`); again != first {
+	again := s.answers(200, "POST", db+"/acquire", "limit=1", "Accept: text/plain", `Idempotency-Key: "nightly"`)
+	if again != first {
 		t.Errorf("got %s, want the first lease %s", again, first)
 	}
 	s.answers(422, "POST", db+"/acquire", "key=nightly&permits=1&ttl=5s&limit=1&priority=3")
 	s.answers(200, "POST", db+"/release", "lease="+first)
 	s.answers(410, "POST", db+"/acquire", "limit=1&key=nightly")
-	// The newer of two that wait takes over.
+
+	// Of two waiting calls with one key, the newer takes over.
 	s.take("db", "")
 	answers := make(chan string, 2)
 	for range 2 {
@@ -160,7 +169,7 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 		status       int
 		method, path string
 		body         string
-		kind, says   string
+		kind, detail string
 	}{
 		{400, "POST", acquire, "permits=0", "bad_request", "permits must be"},
 		{400, "POST", acquire, "permits=-1", "bad_request", "permits must be"},
@@ -187,14 +196,19 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 		{405, "GET", acquire, "", "method_not_allowed", "use POST"},
 		{413, "POST", acquire, strings.Repeat("x", bodyMax+1), "too_large", "65536"},
 	} {
+		request := fmt.Sprintf("%s %s %.80s", test.method, test.path, test.body)
 		text := s.answers(test.status, test.method, test.path, test.body)
 		p := problemIn(t, text)
-		if p.Kind != test.kind || p.Status != test.status || !strings.Contains(p.Detail, test.says) {
-			t.Errorf("%s %s %.80s: got %s, want %d %s with %q", test.method, test.path, test.body, text, test.status, test.kind, test.says)
+		if p.Kind != test.kind || p.Status != test.status {
+			t.Errorf("%s: got %s, want %d %s", request, text, test.status, test.kind)
 		}
+		if !strings.Contains(p.Detail, test.detail) {
+			t.Errorf("%s: got the detail %q, want %q in it", request, p.Detail, test.detail)
+		}
+
 		w := s.ask(test.method, test.path, test.body, "Accept: text/plain")
 		if line := w.Body.String(); !strings.HasPrefix(line, test.kind+": ") || strings.Count(line, "\n") != 1 {
-			t.Errorf("%s %s %.80s: got %q, want one line that begins with %q", test.method, test.path, test.body, line, test.kind+": ")
+			t.Errorf("%s: got %q, want one line that begins with %q", request, line, test.kind+": ")
 		}
 	}
 	if st := s.status("db"); st.InUse != 1 || st.Waiting != 0 {
@@ -221,24 +235,21 @@ func TestEveryNameIsServedAsGiven(t *testing.T) {
 		"a/b", "a b", "{a}", "..", ".", "-", "%2F", "a%2Fb", "🔒", "a:b", "a+b", "?x=1", "#", `"`, `\`, "acquire", ".hidden", "_other",
 		strings.Repeat("x", 200), strings.Repeat("é", 100), "leases/acquire",
 	} {
-		path := "/v1/semaphores/" + url.PathEscape(name)
-		if strings.Trim(name, ".") == "" || name == "-" { // clients resolve dots
-			path = "/v1/semaphores/-"
-		}
-		query := "?name=" + url.QueryEscape(name)
-		if path != "/v1/semaphores/-" {
-			query = ""
+		target := "/v1/semaphores/" + url.PathEscape(name) + "/acquire"
+		if strings.Trim(name, ".") == "" || name == "-" { // Clients resolve dots, so these names go in the query.
+			target = "/v1/semaphores/-/acquire?name=" + url.QueryEscape(name)
 		}
 		var got lease
-		read(t, s.answers(200, "POST", path+"/acquire"+query, "limit=1"), &got)
+		read(t, s.answers(200, "POST", target, "limit=1"), &got)
 		if len(got.Permits) != 1 || got.Permits[0].Semaphore != name {
 			t.Errorf("got %+v, want only permits of %q", got.Permits, name)
 		}
 		s.answers(423, "POST", "/v1/semaphores/-/acquire?wait=0&name="+url.QueryEscape(name), "")
 	}
 	s.answers(423, "POST", "/v1/semaphores/a%3Ab/acquire", "wait=0")
-	for _, path := range []string{"//acquire", "/a%00b/acquire", "/a%0Ab/acquire", "/%FF/acquire", "/a%E2%80%AEb/acquire", "/" + strings.Repeat("x", 201) + "/acquire"} {
-		s.answers(400, "POST", "/v1/semaphores"+path, "limit=1")
+
+	for _, invalid := range []string{"", "a%00b", "a%0Ab", "%FF", "a%E2%80%AEb", strings.Repeat("x", 201)} {
+		s.answers(400, "POST", "/v1/semaphores/"+invalid+"/acquire", "limit=1")
 	}
 }
 
@@ -288,7 +299,8 @@ func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 	}
 }
 
-// final reads the lease in the final answer on a connection; interim responses may come before it.
+// final returns the lease string in the next response on a connection. It skips responses with the status
+// 102.
 func final(t *testing.T, conn io.Reader) string {
 	t.Helper()
 	reader := bufio.NewReader(conn)
@@ -342,14 +354,17 @@ func TestWhoWaitsKeepsThePlaceThroughARestartOfTheOnlyServer(t *testing.T) {
 		t.Error(err)
 	}
 	place := problemIn(t, testenv.Receive(t, "the waiter is answered", answer)).Place
+
 	second := serveOn(t, node)
 	go second.ask("POST", db+"/acquire", "wait=1m&holder=later")
 	second.awaitWaiting(1)
 	go second.ask("POST", db+"/acquire", "wait=1m&holder=earlier&place="+place)
 	second.awaitWaiting(2)
-	var line list[waiterInfo]
-	if read(t, second.answers(200, "GET", db+"/waiters", ""), &line); line.Items[0].Holder != "earlier" {
-		t.Errorf(`got the waiters %+v, want the holder "earlier" first`, line.Items)
+
+	var waiters list[waiterInfo]
+	read(t, second.answers(200, "GET", db+"/waiters", ""), &waiters)
+	if waiters.Items[0].Holder != "earlier" {
+		t.Errorf(`got the waiters %+v, want the holder "earlier" first`, waiters.Items)
 	}
 	second.answers(200, "POST", "/v1/release", "lease="+held) // which has lived through the restart
 	second.awaitWaiting(1)

@@ -21,14 +21,15 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 	}
 	var h historyColumns
 	read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
-	if len(h.At) != monitor.SamplesMax || len(h.WaitP99MS) != monitor.SamplesMax || h.InUse[0] != 1 {
-		t.Errorf("got %+v, want %d samples of At and WaitP99MS, the first with 1 permit in use", h, monitor.SamplesMax)
-	}
+	assertEqual(t, "samples of the time", len(h.At), monitor.SamplesMax)
+	assertEqual(t, "samples of the wait", len(h.WaitP99MS), monitor.SamplesMax)
+	assertEqual(t, "first sample of the use", h.InUse[0], 1)
 	var all list[recentUse]
 	read(t, s.answers(200, "GET", "/v1/history", ""), &all)
-	if use := all.Items[0]; len(use.InUse) != monitor.SamplesMax/monitor.SamplesOfUse || use.InUse[0] != 1 || use.Limit[0] != 1 {
-		t.Errorf("got %+v, want %d samples, the first with 1 of 1 permits in use", use, monitor.SamplesMax/monitor.SamplesOfUse)
-	}
+	use := all.Items[0]
+	assertEqual(t, "samples in the list", len(use.InUse), monitor.SamplesMax/monitor.SamplesOfUse)
+	assertEqual(t, "first use in the list", use.InUse[0], 1)
+	assertEqual(t, "first limit in the list", use.Limit[0], 1)
 	s.answers(404, "GET", "/v1/history?semaphore=none", "")
 	s.answers(204, "DELETE", db+"?break=true", "")
 	s.metrics.Track(nil)

@@ -2,7 +2,6 @@ package server
 
 import (
 	"encoding/base64"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"sync"
@@ -63,9 +62,13 @@ func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
 	} {
 		inURL := base64.StdEncoding.EncodeToString([]byte("zincati:" + test.token)) // http://zincati:TOKEN@…/fleetlock
 		text := s.answers(test.status, "POST", "/fleetlock/v1/pre-reboot", test.body, test.header, "Authorization: Basic "+inURL)
-		var told struct{ Kind, Value string }
-		if test.status != 200 && (json.Unmarshal([]byte(text), &told) != nil || told.Kind != test.kind || told.Value == "") {
-			t.Errorf("%+v: got %s, want JSON with the kind %s and a value", test, text, test.kind)
+		if test.status == 200 {
+			continue
+		}
+		var refusal struct{ Kind, Value string }
+		read(t, text, &refusal)
+		if refusal.Kind != test.kind || refusal.Value == "" {
+			t.Errorf("%+v: got %s, want the kind %s and a value", test, text, test.kind)
 		}
 	}
 }

@@ -65,7 +65,8 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 		plainText: wantsText(r),
 		ready:     make(chan struct{}, 1),
 	}
-	request := s.requestPermits(r.Context(), acquire, q.Place, true, q.deprecatedErrors(st.handleEvent))
+	const autoRenew = true
+	request := s.requestPermits(r.Context(), acquire, q.Place, autoRenew, q.deprecatedErrors(st.handleEvent))
 	err = st.run(who, acquire.Wants)
 	releaseOnDisconnect(request, st.disconnect(err), st.granted(), time.Duration(q.Grace))
 	if st.headerSent && !errors.Is(err, errClientLeft) {
@@ -84,9 +85,9 @@ type holdStream struct {
 	w      http.ResponseWriter
 	r      *http.Request
 	rc     *http.ResponseController
-	// plainText says that the client wants lines of text, and not of JSON.
+	// plainText is true if the client wants lines of text, and not of JSON.
 	plainText bool
-	// headerSent says that the status 200 has gone out with the first line.
+	// headerSent is true once the status 200 has gone out with the first line.
 	headerSent bool
 	// leaseID is set when the grant is written.
 	leaseID string
@@ -111,7 +112,7 @@ func (st *holdStream) handleEvent(e engine.Event) {
 	}
 }
 
-// run writes until the stream ends. It returns nil if a last line has told the client why.
+// run writes until the stream ends. It returns nil if its last line contained the reason.
 func (st *holdStream) run(who *principal, wants []engine.Want) error {
 	s := st.server
 	alive := time.NewTicker(aliveAfter)
@@ -201,7 +202,7 @@ func (st *holdStream) writeEvents() (ended bool, err error) {
 	return false, nil
 }
 
-// endDraining tells the client that this server can no longer serve it. The lease lives for its TTL, and can be renewed
+// endDraining writes that this server can no longer serve the client. The lease lives for its TTL, and can be renewed
 // or attached at another replica.
 func (st *holdStream) endDraining() error {
 	if !st.headerSent {
@@ -224,7 +225,7 @@ func (st *holdStream) endUnauthorized(err error) error {
 	if st.plainText {
 		return st.write(fmt.Sprintf("error %v\n", p))
 	}
-	return st.write(string(encode(errorMessage{Type: "error", Kind: p.Kind, Detail: p.Detail})))
+	return st.write(string(encode(errorMessage{Type: typeError, Kind: p.Kind, Detail: p.Detail})))
 }
 
 // write sends a line at once. Its error is errClientSilent or errClientLeft.

@@ -48,7 +48,7 @@ func (s *replica) holds(parameters string, headers ...string) *held {
 		_ = response.Body.Close() // it was cut
 		transport.CloseIdleConnections()
 	})
-	return &held{s.t, bufio.NewScanner(response.Body), leave, response, ""}
+	return &held{t: s.t, lines: bufio.NewScanner(response.Body), leave: leave, Response: response}
 }
 
 // line reads the next line that is not empty; "" at the end.

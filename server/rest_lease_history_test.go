@@ -39,9 +39,11 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 
 	var first leaseHistory
 	read(t, s.answers(200, "GET", db+"/history?since=1h&count=1", ""), &first)
-	if len(first.Items) != 1 || first.Items[0].Outcome != "held" || first.Items[0].Reason != "repair" || first.Next == nil {
-		t.Fatalf("got %+v, want one lease with the outcome held and the reason repair, and a next page", first)
+	if len(first.Items) != 1 || first.Next == nil {
+		t.Fatalf("got %+v, want one lease and a next page", first)
 	}
+	assertEqual(t, "outcome", first.Items[0].Outcome, "held")
+	assertEqual(t, "reason", first.Items[0].Reason, "repair")
 	contains(t, s.answers(200, "GET", db+"/history?count=1&after="+*first.Next, ""),
 		`"slots":[1,2],"slot_names":["b","c"],"holder":"ann"`, `"cost":{"tokens":9}`, `"next":null`, `"gaps":[],"stored":true`)
 	contains(t, s.answers(200, "GET", db+"/history?at=1h", ""), `"items":[]`)
@@ -53,7 +55,8 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 		s.events.add(event{Type: "leases_expired"})
 	}
 	var kept list[event]
-	if read(t, s.answers(200, "GET", "/v1/events?semaphore=db", ""), &kept); len(kept.Items) != 2 || !slices.Equal(kept.Items, events.Items) {
+	read(t, s.answers(200, "GET", "/v1/events?semaphore=db", ""), &kept)
+	if len(kept.Items) != 2 || !slices.Equal(kept.Items, events.Items) {
 		t.Errorf("%+v, want %+v", kept.Items, events.Items)
 	}
 	for _, id := range []string{events.Items[1].ID, before[len(before)-1].ID} { // of the last leader, and a dropped one
@@ -126,8 +129,13 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 	for after := new("0"); after != nil; {
 		var page leaseHistory
 		text := s.answers(200, "GET", pathOfName("a/1")+"/history?count=1&after="+*after, "", narrow)
-		if read(t, text, &page); len(page.Items) != 1 || strings.Contains(text, "foreign") || page.Next != nil && *page.Next != fmt.Sprint(page.Items[0].Fence) {
-			t.Fatalf("got %s, want one lease, nothing foreign, and as next either nothing or that lease's fence", text)
+		read(t, text, &page)
+		lacks(t, text, "foreign")
+		if len(page.Items) != 1 {
+			t.Fatalf("got %s, want one lease", text)
+		}
+		if page.Next != nil && *page.Next != fmt.Sprint(page.Items[0].Fence) {
+			t.Fatalf("got %s, want as next either nothing or that lease's fence", text)
 		}
 		holders, after = append(holders, page.Items[0].Holder), page.Next
 	}

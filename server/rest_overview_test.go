@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,6 +14,14 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
+
+// namesIn returns the names of an overview's items, in their order.
+func namesIn(o *overview) (names []string) {
+	for _, item := range o.Items {
+		names = append(names, item.Name)
+	}
+	return names
+}
 
 func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 	t.Parallel()
@@ -52,42 +59,38 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 		time.Sleep(2 * monitor.SampleEvery)
 
 		for _, c := range []struct {
-			query string
-			found int
-			names string
+			name, query string
+			found       int
+			want        []string
 		}{
-			{"sort=-oldest_wait&count=3", listed, "zzz db cust/0000"},
-			{"sort=-grants&count=1", listed, "db"},
-			{"sort=-waiting&count=1", listed, "zzz"},
-			{fmt.Sprint("sort=use&offset=", listed-1), listed, "zzz"},
-			{"sort=-name&count=2", listed, "zzz once"},
-			{"offset=1500&count=2", listed, "cust/1500 cust/1501"},
-			{fmt.Sprint("offset=", 2*listed), listed, ""},
-			{"search=ZZ", 1, "zzz"},
-			{"search=y-b", 1, "deploy-b"},
-			{"template=deploy-*", ofTemplate, "deploy-a deploy-b"},
-			{"template=deploy-*&search=z", 0, ""},
+			{"longest wait first", "sort=-oldest_wait&count=3", listed, []string{"zzz", "db", "cust/0000"}},
+			{"most grants first", "sort=-grants&count=1", listed, []string{"db"}},
+			{"most waiters first", "sort=-waiting&count=1", listed, []string{"zzz"}},
+			{"highest use last", fmt.Sprint("sort=use&offset=", listed-1), listed, []string{"zzz"}},
+			{"names backwards", "sort=-name&count=2", listed, []string{"zzz", "once"}},
+			{"a page in the middle", "offset=1500&count=2", listed, []string{"cust/1500", "cust/1501"}},
+			{"a page beyond the end", fmt.Sprint("offset=", 2*listed), listed, nil},
+			{"a search ignores case", "search=ZZ", 1, []string{"zzz"}},
+			{"a search finds a template's name", "search=y-b", 1, []string{"deploy-b"}},
+			{"a template's names", "template=deploy-*", ofTemplate, []string{"deploy-a", "deploy-b"}},
+			{"a search within a template", "template=deploy-*&search=z", 0, nil},
 		} {
 			var o overview
 			read(t, s.answers(200, "GET", "/v1/overview?"+c.query, ""), &o)
-			var names []string
-			for _, item := range o.Items {
-				names = append(names, item.Name)
-			}
-			if o.Found != c.found || strings.Join(names, " ") != c.names {
-				t.Errorf("%s: found %d and got %s, want %d and [%s]", c.query, o.Found, names, c.found, c.names)
-			}
-			if o.Total != total || o.Waiting != stalled {
-				t.Errorf("%s: got %d in total and %d waiting, want %d and %d", c.query, o.Total, o.Waiting, total, stalled)
-			}
-			if len(o.Trouble) != stalled || o.Templates[0].Troubled != ofTemplate {
-				t.Errorf("%s: got %d in trouble and the templates %+v, want %d, and %d in the first template",
-					c.query, len(o.Trouble), o.Templates, stalled, ofTemplate)
-			}
+			assertEqual(t, c.name+": items", namesIn(&o), c.want)
+			assertEqual(t, c.name+": found", o.Found, c.found)
+
+			// The summary does not depend on the query.
+			assertEqual(t, c.name+": total", o.Total, total)
+			assertEqual(t, c.name+": waiting", o.Waiting, stalled)
+			assertEqual(t, c.name+": semaphores in trouble", len(o.Trouble), stalled)
+			assertEqual(t, c.name+": the template's names in trouble", o.Templates[0].Troubled, ofTemplate)
 		}
 		for _, query := range []string{"sort=size", "offset=-1", "count=1001"} {
 			s.answers(400, "GET", "/v1/overview?"+query, "")
 		}
+
+		// The active semaphores have taken charts and labels from the idle ones.
 		var h historyColumns
 		read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
 		if len(h.At) < busySamples || int(slices.Max(h.Grants)) < grantsPerSample {
@@ -98,9 +101,7 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 		contains(t, text, `stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
 			`{outcome="granted",semaphore="db"}`, `{outcome="granted",semaphore="deploy-*"} 2`,
 			fmt.Sprint(`permitd_semaphores{semaphore="_other"} `, listed-labelled))
-		if strings.Contains(text, `"deploy-a"`) || strings.Contains(text, `"once"`) {
-			t.Error("a semaphore of a template, or one that was used once, has a label")
-		}
+		lacks(t, text, `"deploy-a"`, `"once"`) // Neither a template's name nor one that was used once gets a label.
 	})
 }
 
@@ -116,21 +117,19 @@ func TestTheOverviewListsATemplatesNamesWithWaitersIfAsked(t *testing.T) {
 			go s.ask("POST", "/v1/semaphores/"+name+"/acquire", "wait=10m")
 			time.Sleep(time.Minute)
 		}
-		for query, want := range map[string][]string{
-			"":                                  {"db"},
-			"&include_waiting=true":             {"deploy-shop", "db", "test-shop"},
-			"&include_waiting=true&search=blog": {"deploy-blog"},
-			"&include_waiting=true&template=deploy-*": {"deploy-shop", "deploy-blog"},
+
+		for _, c := range []struct {
+			name, query string
+			want        []string
+		}{
+			{"not asked", "", []string{"db"}},
+			{"asked", "&include_waiting=true", []string{"deploy-shop", "db", "test-shop"}},
+			{"with a search", "&include_waiting=true&search=blog", []string{"deploy-blog"}},
+			{"with a template", "&include_waiting=true&template=deploy-*", []string{"deploy-shop", "deploy-blog"}},
 		} {
 			var o overview
-			read(t, s.answers(200, "GET", "/v1/overview?sort=-oldest_wait"+query, ""), &o)
-			var got []string
-			for _, item := range o.Items {
-				got = append(got, item.Name)
-			}
-			if !slices.Equal(got, want) {
-				t.Errorf("%q: got %v, want %v", query, got, want)
-			}
+			read(t, s.answers(200, "GET", "/v1/overview?sort=-oldest_wait"+c.query, ""), &o)
+			assertEqual(t, c.name, namesIn(&o), c.want)
 		}
 	})
 }
@@ -142,12 +141,15 @@ func BenchmarkScan(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer func() { _ = s.Shutdown(context.Background()) }()
-	err = s.Ready(b.Context())
-	for i := 0; i < 100_000 && err == nil; i++ {
-		_, _, err = s.engine.Put(b.Context(), fmt.Sprint("cust/", i), engine.Definition{Limit: 1}, engine.Condition{}, "")
-	}
-	if err != nil {
+	if err := s.Ready(b.Context()); err != nil {
 		b.Fatal(err)
+	}
+	for i := range 100_000 {
+		name := fmt.Sprint("cust/", i)
+		_, _, err := s.engine.Put(b.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, "")
+		if err != nil {
+			b.Fatal(err)
+		}
 	}
 	for name, path := range map[string]string{"scrape": "/metrics", "overview": "/v1/overview?sort=-oldest_wait"} {
 		b.Run(name, func(b *testing.B) {
@@ -186,17 +188,28 @@ func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 	for _, name := range []string{"db", "db", "db", "jobs1", "jobs2", "jobs3"} {
 		s.answers(403, "POST", "/v1/semaphores/"+name+"/acquire", "attr.rows=many")
 	}
-	troubled := func() string {
+	type trouble struct {
+		troubled, listed         int
+		dbDenies, templateDenies bool
+	}
+	current := func() trouble {
 		s.observe(&observer{leads: true}, time.Now())
 		var o overview
 		read(t, s.answers(200, "GET", "/v1/overview", ""), &o)
-		return fmt.Sprint(o.Troubled, len(o.Trouble), o.Items[0].Status.DeniesEverybody, o.Templates[0].DeniesEverybody)
+		return trouble{
+			troubled:       o.Troubled,
+			listed:         len(o.Trouble),
+			dbDenies:       o.Items[0].Status.DeniesEverybody,
+			templateDenies: o.Templates[0].DeniesEverybody,
+		}
 	}
-	const what = "troubled, listed, db denies, jobs* denies"
-	testenv.AwaitEqual(t, what, "1 1 true true", troubled)
+
+	want := trouble{troubled: 1, listed: 1, dbDenies: true, templateDenies: true}
+	testenv.AwaitEqual(t, "db and the template deny everybody", want, current)
 	for _, path := range []string{db, "/v1/semaphores", "/v1/semaphores?brief=true", "/v1/semaphores/jobs9"} {
 		testenv.AwaitText(t, `"denies_everybody":true`, func() string { return s.answers(200, "GET", path, "") })
 	}
+
 	s.take("db", "attr.rows=1")
-	testenv.AwaitEqual(t, what, "0 0 false true", troubled)
+	testenv.AwaitEqual(t, "only the template denies everybody", trouble{templateDenies: true}, current)
 }

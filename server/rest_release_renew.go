@@ -80,7 +80,7 @@ func (s *Server) renew(w http.ResponseWriter, r *http.Request, who *principal) e
 	return sendJSON(w, http.StatusOK, answer)
 }
 
-// renewalWarnings says why a renewal has not set the TTL that was asked for. ttl is 0 if the request named none.
+// renewalWarnings explains why a renewal has not set the TTL that was asked for. ttl is 0 if the request named none.
 func renewalWarnings(l *engine.Lease, ttl time.Duration) []string {
 	switch {
 	case l.Final && l.End != engine.Never:

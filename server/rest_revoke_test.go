@@ -27,9 +27,9 @@ func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 	contains(t, s.answers(200, "GET", db+"/leases", ""), `"kept":true`)
 	s.revoke(granted["id"])
 	s.revoke(granted["id"])
-	if m := w.expect("revoked"); m["id"] != granted["id"] || m["detail"] != "repair" || m["validity_ms"].(float64) <= 0 {
-		t.Errorf("got %v, want the id %v, the detail repair and a validity_ms above 0", m, granted["id"])
-	}
+	revoked := w.expect("revoked")
+	hasFields(t, revoked, message{"id": granted["id"], "detail": "repair"})
+	assertAtLeast(t, revoked, "validity_ms", 1)
 	contains(t, s.answers(200, "GET", "/v1/events", ""), `"type":"lease_revoked"`, `"reason":"repair"`)
 
 	failOver(t, leader, s)

@@ -207,7 +207,7 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 	return sendSemaphore(w, status, &put, append(warnings, warningsOf(r, false, &d, &before, &put)...)...)
 }
 
-// changes says what differs between two definitions: "limit 5 → 1, paused".
+// changes returns what differs between two definitions: "limit 5 → 1, paused".
 func changes(before, after *engine.Definition) string {
 	return strings.Join(diff.Changes(definitionOf(before), definitionOf(after)), ", ")
 }

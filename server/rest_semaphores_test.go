@@ -83,9 +83,13 @@ func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 	} {
 		var got template
 		read(t, s.ask("PUT", c.path, c.body, narrow).Body.String(), &got)
-		if text := strings.Join(got.Warnings, ""); got.Rev == 0 || got.Definition.Paused != c.paused || !strings.HasPrefix(text, c.warning) || (text == "") != (c.warning == "") {
-			t.Errorf("%s %s: got the rev %d, paused %v and the warning %q; want a rev, %v and %q",
-				c.path, c.body, got.Rev, got.Definition.Paused, text, c.paused, c.warning)
+		if got.Rev == 0 || got.Definition.Paused != c.paused {
+			t.Errorf("%s %s: got the rev %d and paused %v, want a rev and %v",
+				c.path, c.body, got.Rev, got.Definition.Paused, c.paused)
+		}
+		warning := strings.Join(got.Warnings, "")
+		if !strings.HasPrefix(warning, c.warning) || c.warning == "" && warning != "" {
+			t.Errorf("%s %s: got the warning %q, want %q", c.path, c.body, warning, c.warning)
 		}
 	}
 }

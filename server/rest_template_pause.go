@@ -276,13 +276,17 @@ func (f *freeze) changeSemaphore(sem engine.Semaphore) error {
 	s := f.server
 	unchanged := engine.Condition{IfRev: sem.Rev}
 	put, followsTemplate, err := s.engine.SetPausedWith(s.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
-	if err == nil && !followsTemplate {
+	if err != nil {
+		return err
+	}
+	if !followsTemplate {
 		put, _, err = s.engine.Put(s.ctx, sem.Name, f.changed(sem.Definition), unchanged, f.who.Name)
+		if err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		f.record(event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, &sem.Definition)
-	}
-	return err
+	f.record(event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, &sem.Definition)
+	return nil
 }
 
 func (f *freeze) changed(d engine.Definition) engine.Definition {

@@ -141,7 +141,7 @@ func (s *Server) routes() {
 	handle("GET /v1/upgrade", auth.ScopeRead, s.showUpgrade)
 	handle("POST /v1/upgrade/finish", auth.ScopeOperate, ofAll(s.finishUpgrade))
 	handle("GET /v1/backup", auth.ScopeOperate, ofAll(leader(listing(s.backup))))
-	handle("POST /v1/nodes/resume", auth.ScopeOperate, ofAll(s.onLeader(s.resumeGrants)))
+	handle("POST /v1/nodes/resume", auth.ScopeOperate, ofAll(leader(s.resumeGrants)))
 	handle("POST /v1/nodes/recover", auth.ScopeOperate, ofAll(s.recoverNodes))
 
 	const ofPolicy = "/v1/policies/:name"

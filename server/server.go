@@ -265,7 +265,7 @@ func (s *Server) openEngine() error {
 	return nil
 }
 
-// Ready returns nil once the server can grant permits. When ctx ends before that, the error says what is missing.
+// Ready returns nil once the server can grant permits. When ctx ends before that, the error describes what is missing.
 func (s *Server) Ready(ctx context.Context) error {
 	if err := s.engine.Ready(ctx); err != nil {
 		return err
@@ -296,7 +296,7 @@ const firstAcceptMax = 500 * time.Millisecond
 // Serve accepts connections until Shutdown, and then returns nil. It closes the listener.
 func (s *Server) Serve(l net.Listener) error {
 	starting, cancel := context.WithTimeout(s.ctx, firstAcceptMax)
-	_ = s.engine.Ready(starting) // /readyz tells what is wrong
+	_ = s.engine.Ready(starting) // /readyz reports what is wrong
 	cancel()
 	l = s.gate.Listener(l)
 	if s.cfg.TLS != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
+// leadAgain is the pause before a new leader tries again to read the policies.
 const leadAgain = 100 * time.Millisecond
 
 // lead has the policies read whenever this replica becomes the leader.
@@ -50,7 +51,7 @@ func (s *Server) tick() {
 	}
 }
 
-// observer notes, once a second, what no request tells: samples for history, and events of nodes and leases.
+// observer notes, once a second, what no request reports: samples for history, and events of nodes and leases.
 type observer struct {
 	leads   bool
 	sampled time.Time

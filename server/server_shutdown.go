@@ -59,7 +59,8 @@ func (s *Server) isDraining() bool {
 	}
 }
 
-// drainChannels says goodbye to all and waits for them. When ctx ends first, it cuts the connections and returns.
+// drainChannels asks all lease channels to reconnect, and waits until they have ended. When ctx ends first, it cuts the
+// connections and returns.
 func (s *Server) drainChannels(ctx context.Context) {
 	cs := &s.channels
 	cs.mu.Lock()
@@ -93,7 +94,7 @@ func (s *Server) drainChannels(ctx context.Context) {
 // newDraining is the message for one of so many clients.
 func newDraining(clients int) drainingMessage {
 	spread := min(reconnectMin+time.Duration(clients)*reconnectPerClient, reconnectMax-reconnectMin)
-	return drainingMessage{"draining", (reconnectMin + rand.N(spread)).Milliseconds()}
+	return drainingMessage{Type: typeDraining, ReconnectAfterMS: (reconnectMin + rand.N(spread)).Milliseconds()}
 }
 
 // lingerTime is how long a client has to read why its channel was closed. It is shorter during a shutdown, because a

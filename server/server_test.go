@@ -26,7 +26,8 @@ func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _ = response.Body.Close(); response.StatusCode != want {
+		_ = response.Body.Close()
+		if response.StatusCode != want {
 			t.Errorf("%s: got %s, want %d", path, response.Status, want)
 		}
 	}
@@ -39,10 +40,10 @@ func TestHEADAndRequestIDs(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	w := s.ask("HEAD", "/healthz", "", "X-Request-Id: mine")
-	h := w.Header()
-	if w.Code != 200 || h.Get("X-Request-Id") != "mine" || h.Get("Cache-Control") != "no-store" || h.Get("X-Content-Type-Options") != "nosniff" {
-		t.Errorf("got %d %v, want 200 with X-Request-Id: mine, Cache-Control: no-store and X-Content-Type-Options: nosniff", w.Code, h)
-	}
+	assertEqual(t, "status", w.Code, 200)
+	assertEqual(t, "X-Request-Id", w.Header().Get("X-Request-Id"), "mine")
+	assertEqual(t, "Cache-Control", w.Header().Get("Cache-Control"), "no-store")
+	assertEqual(t, "X-Content-Type-Options", w.Header().Get("X-Content-Type-Options"), "nosniff")
 	if id := s.ask("GET", "/healthz", "", "X-Request-Id: a b").Header().Get("X-Request-Id"); id == "a b" || id == "" {
 		t.Errorf("got the request id %q, want a new one in place of the invalid one", id)
 	}
@@ -65,7 +66,8 @@ func TestAServerThatStopsIsHealthyButNotReadyUntilItsLastRequestIsDone(t *testin
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _ = response.Body.Close(); response.StatusCode != want {
+		_ = response.Body.Close()
+		if response.StatusCode != want {
 			t.Errorf("%s: got %s, want %d", path, response.Status, want)
 		}
 	}
