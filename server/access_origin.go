@@ -18,7 +18,7 @@ import (
 // routing, so that it also covers the console and unknown paths.
 func (s *Server) checkOrigin(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) error {
-		if err := s.checkSource(answerOf(c), c.Request()); err != nil {
+		if err := s.checkSource(responseWriterOf(c), c.Request()); err != nil {
 			return err
 		}
 		if preflight(c.Request()) {
@@ -33,7 +33,7 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 	if isHealthCheck(r) {
 		return nil
 	}
-	if forwarded(r) {
+	if isForwarded(r) {
 		_, err := s.verifyForwarded(r) // the replica that signed it has made these checks
 		return err
 	}

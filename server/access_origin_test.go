@@ -33,12 +33,12 @@ func TestHostsAreServedAsAllowed(t *testing.T) {
 		}
 	}
 	s := serve(t)
-	s.answers(421, "GET", "/v1/semaphores", "", "Host: evil.example")
-	s.answers(421, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": ")
-	s.answers(401, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": permitd1.e30.e30")
+	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example")
+	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": ")
+	s.expectStatus(401, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": permitd1.e30.e30")
 	for _, path := range []string{"/healthz", "/readyz", "/leader"} { // of a health check: a pod's address, or none
-		s.answers(200, "GET", path, "", "Host: 10.0.0.7:7707")
-		s.answers(200, "GET", path, "", "Host: ")
+		s.expectStatus(200, "GET", path, "", "Host: 10.0.0.7:7707")
+		s.expectStatus(200, "GET", path, "", "Host: ")
 	}
 }
 
@@ -68,21 +68,24 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 		{"capacitor://localhost", "localhost", false, false}, // An app is never the server's own page.
 		{"null", "permitd.example", false, false},
 	} {
-		preflight := s.ask("OPTIONS", db+"/acquire", "", "Host: "+test.host, "Origin: "+test.origin, "Access-Control-Request-Method: POST")
-		request := s.ask("POST", db+"/acquire", "limit=100", "Host: "+test.host, "Origin: "+test.origin)
+		preflight := s.doRequest("OPTIONS", db+"/acquire", "", "Host: "+test.host, "Origin: "+test.origin,
+			"Access-Control-Request-Method: POST")
+		request := s.doRequest("POST", db+"/acquire", "limit=100", "Host: "+test.host, "Origin: "+test.origin)
 		if (preflight.Code == 204) != test.allowed || (request.Code == 200) != test.allowed {
 			t.Errorf("%+v: got %d for the preflight and %d for the request, want 204 and 200 if and only if it is allowed", test, preflight.Code, request.Code)
 		}
 		if shared := request.Header().Get("Access-Control-Allow-Origin"); (shared == test.origin) != test.other {
-			t.Errorf("%+v: got Access-Control-Allow-Origin %q; want the page's origin there: %v", test, shared, test.other)
+			t.Errorf("%+v: got Access-Control-Allow-Origin %q; want the page's origin there: %v",
+				test, shared, test.other)
 		}
-		_, response, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+channelPath, http.Header{"Origin": {test.origin}, "Host": {test.host}})
+		_, response, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+channelPath,
+			http.Header{"Origin": {test.origin}, "Host": {test.host}})
 		if (err == nil) != test.allowed {
 			t.Errorf("%+v: a channel got %v, %v; want it to open: %v", test, response, err, test.allowed)
 		}
 	}
-	contains(t, logged.String(), "--allow-origin", "https://evil.example")
-	contains(t, s.answers(403, "POST", db+"/acquire", "", "Origin: null"), "cannot allow that origin")
+	assertContains(t, logged.String(), "--allow-origin", "https://evil.example")
+	assertContains(t, s.expectStatus(403, "POST", db+"/acquire", "", "Origin: null"), "cannot allow that origin")
 	for _, origin := range []string{
 		"app.example", "https://*.example", "https://app.example/path", "*", "null", "chrome-extension://*", "tauri://",
 		"ftp://app.example", "htp://app.example", "htttps://app.example", "ws://app.example", "WSS://app.example",
@@ -111,9 +114,10 @@ func TestCredentialsAreAllowedOnlyWhereTheLeaseStringAuthorises(t *testing.T) {
 	} {
 		for origin, want := range map[string]string{"https://app.example": want, "https://other.example": ""} {
 			for _, method := range []string{"OPTIONS", "POST"} {
-				w := s.ask(method, path, "", "Origin: "+origin, "Access-Control-Request-Method: POST")
+				w := s.doRequest(method, path, "", "Origin: "+origin, "Access-Control-Request-Method: POST")
 				if got := w.Header().Get("Access-Control-Allow-Credentials"); got != want {
-					t.Errorf("%s %s from %s: got Access-Control-Allow-Credentials %q, want %q", method, path, origin, got, want)
+					t.Errorf("%s %s from %s: got Access-Control-Allow-Credentials %q, want %q",
+						method, path, origin, got, want)
 				}
 			}
 		}

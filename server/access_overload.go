@@ -20,18 +20,18 @@ import (
 func (s *Server) admit(scope string) echo.MiddlewareFunc {
 	return func(next echo.HandlerFunc) echo.HandlerFunc {
 		return func(c echo.Context) error {
-			a, r := answerOf(c), c.Request()
-			a.buffers = &s.buffers
-			defer a.endUpload()
-			a.refusable = r.Method == http.MethodGet && scope != auth.ScopeNone
-			if err := s.admitConnection(a, r, a.who, scope); err != nil {
+			rw, r := responseWriterOf(c), c.Request()
+			rw.buffers = &s.buffers
+			defer rw.endUpload()
+			rw.refusable = r.Method == http.MethodGet && scope != auth.ScopeNone
+			if err := s.admitConnection(rw, r, rw.who, scope); err != nil {
 				return err
 			}
 			if scope == auth.ScopeLease {
-				if err := s.asking.Enter(a.who.Name, s.cfg.MaxRequests); err != nil {
+				if err := s.asking.Enter(rw.who.Name, s.cfg.MaxRequests); err != nil {
 					return err
 				}
-				defer s.asking.Leave(a.who.Name)
+				defer s.asking.Leave(rw.who.Name)
 			}
 			return next(c)
 		}
@@ -123,12 +123,12 @@ func (s *Server) listing(h handler) handler {
 			return err
 		}
 		r.Body = io.NopCloser(bytes.NewReader(body))
-		endTurn, ok := s.listings.Wait(who.Name, func() bool { return admission.Gone(r, interim(w)) })
+		endTurn, ok := s.listings.Wait(who.Name, func() bool { return admission.Gone(r, disconnectProbe(w)) })
 		if !ok {
 			return errClientLeft
 		}
 		defer endTurn()
-		w.(*answer).onWrite = endTurn
+		w.(*responseWriter).onWrite = endTurn
 		return h(w, r, who)
 	}
 }

@@ -49,7 +49,7 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	const maxConnections = 32 // Other users may exceed it by an eighth, which is 4.
 	s := serveOn(t, nodes, withUsers(t), func(c *Config) { c.MaxConnections = maxConnections })
-	lease := s.answers(200, "POST", db+"/acquire", "limit=9&ttl=1h", ci, "Accept: text/plain")
+	lease := s.expectStatus(200, "POST", db+"/acquire", "limit=9&ttl=1h", ci, "Accept: text/plain")
 	for range maxConnections {
 		s.open(ci).expect("welcome")
 	}
@@ -80,8 +80,8 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 		}
 	}
 
-	serveOn(t, nodes, withUsers(t)).answers(200, "POST", db+"/acquire", "", ops) // another replica gets in, too
-	contains(t, s.answers(200, "GET", "/metrics", "", ops),
+	serveOn(t, nodes, withUsers(t)).expectStatus(200, "POST", db+"/acquire", "", ops) // another replica gets in, too
+	assertContains(t, s.expectStatus(200, "GET", "/metrics", "", ops),
 		fmt.Sprint(`permitd_quota_heaviest_user{resource="connections",user="ci"} `, maxConnections))
 }
 
@@ -90,13 +90,13 @@ func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
 	const memoryLimit = 1 << 20
 	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })
 	for range leasesIn(memoryLimit) * 6 / 5 { // The last ones are refused.
-		s.ask("POST", db+"/acquire", "limit=999&ttl=1h", ci)
+		s.doRequest("POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 
-	p := problemIn(t, s.answers(429, "POST", db+"/acquire", "", ci))
+	p := problemIn(t, s.expectStatus(429, "POST", db+"/acquire", "", ci))
 	assertEqual(t, "kind", p.Kind, kindTooManyRequests)
-	contains(t, p.Detail, `"ci" take 100%`)
-	s.answers(200, "POST", db+"/acquire", "", ops)
+	assertContains(t, p.Detail, `"ci" take 100%`)
+	s.expectStatus(200, "POST", db+"/acquire", "", ops)
 }
 
 func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
@@ -105,7 +105,7 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	const memoryLimit, maxConnections = 20 << 20, 100
 	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit, c.MaxConnections = memoryLimit, maxConnections })
 	for range leasesIn(memoryLimit) / 8 {
-		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
+		s.expectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	for range maxConnections / 3 { // These come last, because the server closes them after 25 s of silence.
 		s.open(ci).expect("welcome")
@@ -113,9 +113,9 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 
 	s.SetLowMemory(true)
 	s.open(ci).expectClose(websocket.CloseTryAgainLater)
-	s.answers(429, "POST", db+"/acquire", "", ci)
+	s.expectStatus(429, "POST", db+"/acquire", "", ci)
 	s.open(ops).expect("welcome")
-	s.answers(200, "POST", db+"/acquire", "", ops)
+	s.expectStatus(200, "POST", db+"/acquire", "", ops)
 
 	// A second check within a minute warns of nothing again.
 	warned, now := map[string]time.Time{}, time.Now()
@@ -125,7 +125,7 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 
 	s.SetLowMemory(false)
 	s.open(ci).expect("welcome")
-	s.answers(200, "POST", db+"/acquire", "", ci)
+	s.expectStatus(200, "POST", db+"/acquire", "", ci)
 }
 
 func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T) {
@@ -141,13 +141,13 @@ func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T)
 		s.open(ci).expect("welcome")
 	}
 	for range leases {
-		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ops)
+		s.expectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ops)
 	}
 
 	s.SetLowMemory(true)
-	s.answers(429, "POST", db+"/acquire", "", ci)
+	s.expectStatus(429, "POST", db+"/acquire", "", ci)
 	for range leasesIn(memoryLimit) / 24 { // While memory is low, other users may add a sixteenth of the limit.
-		s.answers(200, "POST", db+"/acquire", "ttl=1h", ops)
+		s.expectStatus(200, "POST", db+"/acquire", "ttl=1h", ops)
 	}
 }
 
@@ -155,13 +155,13 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	t.Parallel()
 	const (
 		stuckMessages = 16
-		bufferBytes   = stuckMessages * messageMax // A half-sent message counts as the largest possible one.
-		memoryLimit   = 16 * bufferBytes           // The buffers get a sixteenth of the memory, which these messages fill.
-		leases        = 100                        // They make the list of leases too large to go uncounted.
+		bufferBytes   = stuckMessages * messageBytesMax // A half-sent message counts as the largest possible one.
+		memoryLimit   = 16 * bufferBytes                // The buffers get a sixteenth of the memory, which these messages fill.
+		leases        = 100                             // They make the list of leases too large to go uncounted.
 	)
 	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })
 	for range leases {
-		s.answers(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
+		s.expectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	awaitBuffered := func(bytes int) {
 		t.Helper()
@@ -170,7 +170,7 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	padding := strings.Repeat(" ", 5*admission.BufferUncounted)
 
 	// ops fills the buffers with messages that it never finishes.
-	var stuck []*wire
+	var stuck []*wsClient
 	for range stuckMessages {
 		w := s.open(ops)
 		half, _ := w.NextWriter(websocket.TextMessage)
@@ -183,24 +183,24 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	heavy, light := s.open(ops), s.open(ci)
 	heavy.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"1h"}`)
 	held := heavy.expect("granted")["lease"].(string)
-	for _, w := range []*wire{heavy, light} {
+	for _, w := range []*wsClient{heavy, light} {
 		w.send(`{"type":"ping","ref":"small"}`)
 		w.expect("pong")
 		w.trySend(`{"type":"ping",%s"ref":"large"}`, padding)
 	}
 	light.expect("pong")
 	heavy.expectClose(websocket.CloseTryAgainLater)
-	s.answers(200, "POST", db+"/renew", "lease="+held)
-	s.answers(429, "GET", "/v1/leases", "", ops)
-	s.answers(429, "POST", db+"/acquire", "{"+padding+"}", ops)
-	s.answers(200, "POST", db+"/acquire", "", ops)
+	s.expectStatus(200, "POST", db+"/renew", "lease="+held)
+	s.expectStatus(429, "GET", "/v1/leases", "", ops)
+	s.expectStatus(429, "POST", db+"/acquire", "{"+padding+"}", ops)
+	s.expectStatus(200, "POST", db+"/acquire", "", ops)
 
 	// Closing the connections frees the buffers.
 	for _, w := range stuck {
 		_ = w.Close()
 	}
 	awaitBuffered(0)
-	s.answers(200, "GET", "/v1/leases", "", ops)
+	s.expectStatus(200, "GET", "/v1/leases", "", ops)
 
 	// A half-sent chunked body counts as the largest possible one too.
 	chunked, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
@@ -208,7 +208,8 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = chunked.Close() }()
-	_, _ = io.WriteString(chunked, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n"+padding)
+	_, _ = io.WriteString(chunked,
+		"POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n"+padding)
 	awaitBuffered(bodyMax)
 }
 
@@ -233,7 +234,7 @@ func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 	s.CloseIdleConnections()
 
 	idle.expectClose(websocket.CloseAbnormalClosure)
-	for _, w := range []*wire{holder, waiter, other} {
+	for _, w := range []*wsClient{holder, waiter, other} {
 		w.send(`{"type":"ping","ref":"2"}`)
 		w.expect("pong")
 	}
@@ -253,7 +254,7 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 			return err
 		})
 		get := func(ctx context.Context, user string, body io.Reader) error {
-			w := &answer{ResponseWriter: httptest.NewRecorder()}
+			w := &responseWriter{ResponseWriter: httptest.NewRecorder()}
 			return list(w, httptest.NewRequestWithContext(ctx, "GET", "/", body), &principal{Name: user})
 		}
 
@@ -296,13 +297,14 @@ func TestAPrincipalHasOnlySoManyRequestsUnderWay(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := serve(t, func(c *Config) { c.Tokens, c.MaxRequests = tokens, 1 })
-	signed := "Authorization: Bearer " + s.answers(200, "POST", "/v1/tokens", "scopes=lease,read", ops, "Accept: text/plain")
-	held := s.answers(200, "POST", db+"/acquire", "limit=1", signed, "Accept: text/plain")
+	signed := "Authorization: Bearer " + s.expectStatus(200, "POST", "/v1/tokens", "scopes=lease,read", ops,
+		"Accept: text/plain")
+	held := s.expectStatus(200, "POST", db+"/acquire", "limit=1", signed, "Accept: text/plain")
 	waited := make(chan int, 1)
-	go func() { waited <- s.ask("POST", db+"/acquire", "wait=1m", signed).Code }()
+	go func() { waited <- s.doRequest("POST", db+"/acquire", "wait=1m", signed).Code }()
 	s.awaitText(`"waiting":1`, db, signed)
-	s.answers(429, "POST", db+"/acquire", "", signed)
-	s.answers(200, "POST", db+"/release", "lease="+held) // never held up
+	s.expectStatus(429, "POST", db+"/acquire", "", signed)
+	s.expectStatus(200, "POST", db+"/release", "lease="+held) // never held up
 	if code := testenv.Receive(t, "the waiting call is answered", waited); code != 200 {
 		t.Errorf("the waiting call got %d, want 200", code)
 	}

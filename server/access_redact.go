@@ -17,7 +17,7 @@ import (
 // that it is not for. What a policy says may quote attributes, so it needs the scope operate. Watches share their
 // items, so each filter returns a copy.
 
-func operates(who *principal) bool { return who.May(auth.ScopeOperate) == nil }
+func mayOperate(who *principal) bool { return who.May(auth.ScopeOperate) == nil }
 
 func (v *event) visibleTo(who *principal) bool {
 	return (v.Semaphore == "" || who.Sees(v.Semaphore)) && (v.Template == "" || who.Sees(v.Template))
@@ -37,7 +37,7 @@ func visibleLease(l leaseInfo, who *principal) leaseInfo {
 	if len(permits) < len(l.Permits) { // the share may be of a hidden semaphore
 		l.Share = ""
 	}
-	if !operates(who) {
+	if !mayOperate(who) {
 		for i := range permits {
 			permits[i].PolicyReason = ""
 		}
@@ -125,7 +125,7 @@ func visiblePolicy(p policies.Policy, who *principal) policies.Policy {
 
 func visibleDifferences(all []policies.Difference, who *principal) []policies.Difference {
 	visible := onlyVisible(all, who, func(d policies.Difference) string { return d.Semaphore })
-	if !operates(who) {
+	if !mayOperate(who) {
 		for i, d := range visible {
 			visible[i].Decided = withoutTexts(d.Decided)
 			visible[i].Shadow = withoutTexts(d.Shadow)

@@ -17,11 +17,13 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
-// A text that begins with foreign- belongs to semaphores outside of team/*. One that begins with private- needs the scope operate.
+// A text that begins with foreign- belongs to semaphores outside of team/*. One that begins with private- needs the
+// scope operate.
 var markers = regexp.MustCompile(`(foreign|private)-[a-z]+`)
 
-// tattler is a policy that quotes the attribute note in its reason and its log. It doubles the weight, and panics on 3 permits.
-func tattler() string {
+// leakingPolicy is a policy that quotes the attribute note in its reason and its log. It doubles the weight, and panics
+// on 3 permits.
+func leakingPolicy() string {
 	return policyModule(func(m *Builder) []byte {
 		attribute := m.Import("permitd_v1", "attr_get", Int32+Int32+Int32+Int32, Int32)
 		setReason := m.Import("permitd_v1", "set_reason", Int32+Int32, "")
@@ -40,7 +42,7 @@ func tattler() string {
 
 // markedScene gives the semaphores of team/* and foreign ones all that can be read, and requests that span both.
 func markedScene(s *replica) {
-	s.answers(201, "PUT", "/v1/policies/tattler", tattler(), ops)
+	s.expectStatus(201, "PUT", "/v1/policies/tattler", leakingPolicy(), ops)
 	w := s.open(ops)
 	for side, names := range map[string][3]string{
 		"team":    {"team/db", "team/tenants", "team/jobs-*"},
@@ -50,13 +52,14 @@ func markedScene(s *replica) {
 			"PLAIN", url.PathEscape(names[0]), "SHARED", url.PathEscape(names[1]), "PATTERN", url.PathEscape(names[2]),
 			"JOB", url.PathEscape(strings.Replace(names[2], "*", "one", 1))).Replace
 		do := func(status int, method, path, body string) string {
-			return s.answers(status, method, own("/v1/"+path), own(body), ops, asText)
+			return s.expectStatus(status, method, own("/v1/"+path), own(body), ops, asText)
 		}
 		const common = `"description":"SIDE-description","budgets":{"SIDE-budget":{"rate":"1000/1h"}},`
 		const binding = `{"name":"tattler","config":"SIDE-config","timeout":"500ms"}`
 		const request = `{"ttl":"1h","holder":"SIDE-holder","attributes":{"note":"NOTE","tenant":"SIDE-tenant"},"cost":{"SIDE-budget":5},"permits":`
 		do(201, "PUT", "semaphores/PLAIN", `{`+common+`"limit":10,"policy":`+binding+`}`)
-		do(201, "PUT", "semaphores/SHARED", `{`+common+`"slots":["SIDE-slot","b","c","d","e"],"share_by":"tenant","shadow":`+binding+`}`)
+		do(201, "PUT", "semaphores/SHARED",
+			`{`+common+`"slots":["SIDE-slot","b","c","d","e"],"share_by":"tenant","shadow":`+binding+`}`)
 		do(201, "PUT", "templates/PATTERN", `{`+common+`"limit":10,"shadow":`+binding+`}`)
 		const observing = `{` + common + `"limit":1,"share_by":"tenant","observe_only":true}`
 		do(201, "PUT", "semaphores/PLAIN-observed", observing)
@@ -78,7 +81,7 @@ func markedScene(s *replica) {
 		w.expect("waiting")
 	}
 	const both = `"holder":"both","ttl":"1h","permits":{"foreign-db":%d,"team/db":1},"cost":{"foreign-budget":7,"team-budget":7}}`
-	s.answers(200, "POST", "/v1/acquire", fmt.Sprintf("{"+both, 1), ops)
+	s.expectStatus(200, "POST", "/v1/acquire", fmt.Sprintf("{"+both, 1), ops)
 	w.send(`{"type":"acquire","ref":"both","wait":"1h",`+both, 4)
 	w.expect("waiting")
 	go func() { // reading answers the server's pings, without which it would drop the waiters on a slow machine
@@ -87,7 +90,7 @@ func markedScene(s *replica) {
 		}
 	}()
 	testenv.Await(s.t, "the shadows have answered", func() (string, bool) {
-		log := s.ask("GET", "/v1/policies/tattler/decisions", "", ops).Body.String()
+		log := s.doRequest("GET", "/v1/policies/tattler/decisions", "", ops).Body.String()
 		return log, strings.Count(log, `"shadow":true`) == 12
 	})
 }
@@ -138,7 +141,7 @@ func (s *replica) readEverything(token string) map[string]string {
 				if _, asked := answers[path+"?"+query]; asked || query != "" && !takes(route.Path, query) {
 					continue
 				}
-				w := s.ask("GET", path+"?"+query, "", token)
+				w := s.doRequest("GET", path+"?"+query, "", token)
 				answers[path+"?"+query] = strings.ReplaceAll(fmt.Sprint(w.Header(), w.Body), name, "")
 			}
 		}
@@ -188,10 +191,12 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 		}
 	}
 	narrow := s.signed(ops, `{"scopes":["read","operate"],"semaphores":["team/*"]}`)
-	contains(t, s.answers(200, "GET", "/v1/semaphores/team%2Fdb/waiters", "", narrow), `"cost":{"team-budget":7}`)
-	contains(t, s.answers(200, "GET", "/v1/policies/tattler/decisions", "", narrow), `"cost":{"team-budget":7}`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/semaphores/team%2Fdb/waiters", "", narrow),
+		`"cost":{"team-budget":7}`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/policies/tattler/decisions", "", narrow),
+		`"cost":{"team-budget":7}`)
 	var p policies.Policy
-	read(t, s.answers(200, "GET", "/v1/policies/tattler", "", narrow), &p)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/policies/tattler", "", narrow), &p)
 	if got := fmt.Sprint(p.Differs, len(p.Differences), len(p.Comparisons)); got != "map[fail:1 weight:5] 6 2" {
 		t.Errorf("team/*: got %s, want the counts map[fail:1 weight:5], 6 differences and 2 comparisons", got)
 	}
@@ -200,9 +205,9 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 func TestATokenMadeByATokenKeepsItsRealm(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	s.answers(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", ops)
+	s.expectStatus(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", ops)
 	take := func(token string) string {
-		return s.answers(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
+		return s.expectStatus(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
 	}
 	anna := s.signed(team, "name=anna&scopes=lease,operate")
 	own, others := take(anna), take(s.signed(ops, "name=anna"))

@@ -26,7 +26,7 @@ func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
 			if err != nil {
 				return err
 			}
-			answerOf(c).who = who
+			responseWriterOf(c).who = who
 			return next(c)
 		}
 	}
@@ -42,19 +42,19 @@ func ofAll(h handler) handler {
 	}
 }
 
-// asker is the key of the principal in the context of requests that this server makes itself.
-type asker struct{}
+// principalKey is the key of the principal in the context of requests that this server makes itself.
+type principalKey struct{}
 
-func as(ctx context.Context, who *principal) context.Context {
-	return context.WithValue(ctx, asker{}, who)
+func withPrincipal(ctx context.Context, who *principal) context.Context {
+	return context.WithValue(ctx, principalKey{}, who)
 }
 
 // authenticate returns who sent a request, and refuses it if their token does not have the scope.
 func (s *Server) authenticate(r *http.Request, scope string) (*principal, error) {
-	if who, ok := r.Context().Value(asker{}).(*principal); ok {
+	if who, ok := r.Context().Value(principalKey{}).(*principal); ok {
 		return who, nil
 	}
-	if forwarded(r) {
+	if isForwarded(r) {
 		return s.verifyForwarded(r)
 	}
 	if scope == auth.ScopeNone {
@@ -70,8 +70,8 @@ func (s *Server) authenticate(r *http.Request, scope string) (*principal, error)
 	return nil, err
 }
 
-// forwarded reports whether a request claims to come from another replica.
-func forwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "" }
+// isForwarded reports whether a request claims to come from another replica.
+func isForwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "" }
 
 // verifyForwarded returns who asked the replica that forwarded a request. Without its signature the request is refused.
 func (s *Server) verifyForwarded(r *http.Request) (*principal, error) {

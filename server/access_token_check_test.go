@@ -20,15 +20,16 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	}
 	s.refusesRoutes(403, "/backup", s.signed(ops, "scopes=lease,read,operate"))
 	for _, method := range []string{"PUT", "DELETE"} {
-		s.answers(403, method, "/v1/policies/p", "", team)
+		s.expectStatus(403, method, "/v1/policies/p", "", team)
 	}
 	for _, route := range []string{"acquire", "hold", "consume"} {
-		s.answers(403, "POST", "/v1/"+route, `{"permits":{"team/x":1,"db":1}}`, team)
+		s.expectStatus(403, "POST", "/v1/"+route, `{"permits":{"team/x":1,"db":1}}`, team)
 	}
-	s.answers(403, "GET", "/v1/leases?semaphore=db", "", team)
-	s.answers(403, "GET", "/v1/history?semaphore=db", "", team)
+	s.expectStatus(403, "GET", "/v1/leases?semaphore=db", "", team)
+	s.expectStatus(403, "GET", "/v1/history?semaphore=db", "", team)
 	for _, route := range []string{"pre-reboot", "steady-state"} {
-		s.answers(403, "POST", fleetlockPath+route, `{"client_params":{"id":"m","group":"g"}}`, team, "fleet-lock-protocol: true")
+		s.expectStatus(403, "POST", fleetlockPath+route, `{"client_params":{"id":"m","group":"g"}}`, team,
+			"fleet-lock-protocol: true")
 	}
 	for status, who := range map[int]*principal{
 		403: {Name: "no scopes"},
@@ -44,7 +45,8 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 	s, _ := serveTokens(t)
 	lease := regexp.MustCompile(`/(acquire|consume|hold)$|^/fleetlock/`)
 	for _, scope := range auth.Everyone.Scopes {
-		others := slices.DeleteFunc(slices.Clone(auth.Everyone.Scopes), func(other string) bool { return other == scope })
+		others := slices.DeleteFunc(slices.Clone(auth.Everyone.Scopes),
+			func(other string) bool { return other == scope })
 		token := s.signed(ops, "scopes="+strings.Join(others, ","))
 		for method, path := range s.guardedRoutes() {
 			needs := auth.ScopeOperate
@@ -54,7 +56,7 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 				needs = auth.ScopeRead
 			}
 			if needs == scope {
-				contains(t, s.answers(403, method, path, "", token), "the scope "+scope)
+				assertContains(t, s.expectStatus(403, method, path, "", token), "the scope "+scope)
 			}
 		}
 		w := s.open(token)
@@ -68,15 +70,16 @@ func TestARestrictedIssuerCannotActAsOthers(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	anna := s.signed(team, "name=anna&scopes=lease,operate")
-	s.answers(403, "POST", "/v1/tokens", "name=ops", team)
-	s.answers(403, "POST", "/v1/tokens", "name=ops", anna)
-	s.answers(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", anna)
-	contains(t, s.answers(200, "GET", "/v1/events", "", ops), `"by":"anna","issuer":"team"`, `"definition":"limit 9"`)
+	s.expectStatus(403, "POST", "/v1/tokens", "name=ops", team)
+	s.expectStatus(403, "POST", "/v1/tokens", "name=ops", anna)
+	s.expectStatus(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", anna)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), `"by":"anna","issuer":"team"`,
+		`"definition":"limit 9"`)
 	take := func(token string) string {
-		return s.answers(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
+		return s.expectStatus(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
 	}
 	own := take(anna)
-	s.answers(204, "POST", "/v1/secret/rotate", "", ops) // the next leader loads the keys
+	s.expectStatus(204, "POST", "/v1/secret/rotate", "", ops) // the next leader loads the keys
 	if take(s.signed(ops, "name=anna")) == own || take(s.signed(team, "name=anna")) != own {
 		t.Error("keys must be shared by the tokens of one issuer, and by no others")
 	}
@@ -86,13 +89,14 @@ func TestEndingALeaseNeedsATokenForAllItsSemaphores(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	const own = "/v1/semaphores/team%2Fx"
-	id, _, _ := strings.Cut(s.answers(200, "POST", "/v1/acquire", `{"permits":{"db":1,"team/x":1},"limit":1,"ttl":"1h"}`, ops, asText), ".")
-	s.answers(403, "DELETE", own+"/leases/"+id, "", team)
-	s.answers(403, "DELETE", own+"?break=true", "", team)
-	s.answers(200, "POST", own+"/leases/"+id+"/revoke", "", team)
-	s.answers(423, "POST", db+"/acquire", "wait=0", ops)
-	s.answers(204, "DELETE", own+"?break=true", "", ops)
-	contains(t, s.answers(200, "GET", "/v1/events?semaphore=db", "", ops), "lease_revoked", "lease_broken")
+	id, _, _ := strings.Cut(s.expectStatus(200, "POST", "/v1/acquire",
+		`{"permits":{"db":1,"team/x":1},"limit":1,"ttl":"1h"}`, ops, asText), ".")
+	s.expectStatus(403, "DELETE", own+"/leases/"+id, "", team)
+	s.expectStatus(403, "DELETE", own+"?break=true", "", team)
+	s.expectStatus(200, "POST", own+"/leases/"+id+"/revoke", "", team)
+	s.expectStatus(423, "POST", db+"/acquire", "wait=0", ops)
+	s.expectStatus(204, "DELETE", own+"?break=true", "", ops)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops), "lease_revoked", "lease_broken")
 }
 
 func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {
@@ -122,9 +126,9 @@ func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {
 		{403, "GET", "/v1/backup", ci},
 		{403, "GET", "/metrics", team},
 	} {
-		s.answers(test.status, test.method, test.path, "", test.who)
+		s.expectStatus(test.status, test.method, test.path, "", test.who)
 	}
-	lease := s.answers(200, "POST", db+"/acquire", "priority=100", ci, "Accept: text/plain")
-	s.answers(200, "POST", db+"/renew", "lease="+lease) // whoever has the lease needs no token
-	s.answers(200, "POST", db+"/release", "lease="+lease)
+	lease := s.expectStatus(200, "POST", db+"/acquire", "priority=100", ci, "Accept: text/plain")
+	s.expectStatus(200, "POST", db+"/renew", "lease="+lease) // whoever has the lease needs no token
+	s.expectStatus(200, "POST", db+"/release", "lease="+lease)
 }

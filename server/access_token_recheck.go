@@ -36,7 +36,7 @@ func (c *channel) reauthenticate() {
 	c.mu.Unlock()
 	for r, err := range refused {
 		r.inEngine.Withdraw()
-		c.send(c.server.refusal(r.ref, err))
+		c.send(c.server.refusalOf(r.ref, err))
 	}
 }
 
@@ -47,7 +47,7 @@ func (w *watch) allowed() bool {
 	if err == nil {
 		return true
 	}
-	refusal := c.server.refusal(w.ref, err)
+	refusal := c.server.refusalOf(w.ref, err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.watches[w.topic] == w {

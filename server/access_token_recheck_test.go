@@ -50,7 +50,7 @@ var dbEntry = "- {name: dba, sha256: " + hashOf("db-token") + ", scopes: [lease,
 const dba, asText = "Authorization: Bearer db-token", "Accept: text/plain"
 
 func (s *replica) signed(issuer, parameters string) string {
-	return "Authorization: Bearer " + s.answers(200, "POST", "/v1/tokens", parameters, issuer, asText)
+	return "Authorization: Bearer " + s.expectStatus(200, "POST", "/v1/tokens", parameters, issuer, asText)
 }
 
 // eventStream returns a function that waits for the end of the stream.
@@ -92,12 +92,12 @@ func (s *replica) guardedRoutes() iter.Seq2[string, string] {
 func (s *replica) refusesRoutes(status int, part, token string) {
 	for method, path := range s.guardedRoutes() {
 		if strings.Contains(path, part) {
-			s.answers(status, method, path, "", token)
+			s.expectStatus(status, method, path, "", token)
 		}
 	}
 }
 
-func (w *wire) refuses(message, kind string) {
+func (w *wsClient) refuses(message, kind string) {
 	w.t.Helper()
 	w.send(`{"ref":"2","type":%s}`, message)
 	if m := w.expect("refused"); m["kind"] != kind {
@@ -118,19 +118,21 @@ func TestRoutesMessagesAndStreamsEndWithTheirToken(t *testing.T) {
 
 // check runs on the last of so many servers.
 func (end tokenEnd) check(t *testing.T, count int) {
-	s := replicas(t, count, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry + dbEntry)) })[count-1]
+	s := serveReplicas(t, count, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry + dbEntry)) })[count-1]
 	token := dba
 	if end.signed {
 		token = s.signed(dba, "name=page&scopes=lease,read,operate")
 	}
-	lease := s.answers(200, "POST", db+"/acquire", "limit=1&ttl=1h", token, asText)
-	waiter, watcher, hold, events := s.open(token), s.open(token), s.holds("wait=1h", token), s.eventStream(token)
+	lease := s.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h", token, asText)
+	waiter, watcher, hold, events := s.open(token), s.open(token), s.openHoldStream("wait=1h",
+		token), s.eventStream(token)
 	waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 	rest := make(chan int, 1)
-	go func() { rest <- s.ask("POST", db+"/acquire", "wait=1m", token).Code }()
+	go func() { rest <- s.doRequest("POST", db+"/acquire", "wait=1m", token).Code }()
 	awaitWaiting := func(n int) {
 		t.Helper()
-		testenv.AwaitText(t, fmt.Sprintf(`"leases":1,"waiting":%d,`, n), func() string { return s.ask("GET", db, "", ops).Body.String() })
+		testenv.AwaitText(t, fmt.Sprintf(`"leases":1,"waiting":%d,`, n),
+			func() string { return s.doRequest("GET", db, "", ops).Body.String() })
 	}
 	awaitWaiting(3)
 	watcher.send(`{"type":"watch","ref":"1","topic":"events"}`)
@@ -140,15 +142,16 @@ func (end tokenEnd) check(t *testing.T, count int) {
 		t.Fatal(err)
 	}
 	if end.rotate {
-		s.answers(403, "POST", "/v1/secret/rotate", "", dba)
-		s.answers(204, "POST", "/v1/secret/rotate", "", ops)
+		s.expectStatus(403, "POST", "/v1/secret/rotate", "", dba)
+		s.expectStatus(204, "POST", "/v1/secret/rotate", "", ops)
 	}
 	events()
 	if code, m := testenv.Receive(t, "the waiting call is answered", rest), hold.expect("error"); code != statuses[end.kind] || m["kind"] != end.kind {
-		t.Errorf("got %d over REST and %v on the hold stream, want %d and the kind %s", code, m, statuses[end.kind], end.kind)
+		t.Errorf("got %d over REST and %v on the hold stream, want %d and the kind %s",
+			code, m, statuses[end.kind], end.kind)
 	}
 	if end.kind == kindUnauthenticated {
-		if a, b := waiter.closed(), watcher.closed(); a != 4401 || b != 4401 {
+		if a, b := waiter.awaitCloseCode(), watcher.awaitCloseCode(); a != 4401 || b != 4401 {
 			t.Errorf("got the close codes %d for the waiter and %d for the watcher, want 4401 for both", a, b)
 		}
 		s.refusesRoutes(401, "", token)
@@ -160,10 +163,10 @@ func (end tokenEnd) check(t *testing.T, count int) {
 		}
 	}
 	awaitWaiting(0) // and the lease stays
-	contains(t, s.answers(200, "POST", "/v1/renew", "lease="+lease), lease)
+	assertContains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+lease), lease)
 }
 
-func (w *wire) expectEndOfWatch(kind string) {
+func (w *wsClient) expectEndOfWatch(kind string) {
 	w.t.Helper()
 	w.startWait()
 	for w.next(kind)["kind"] != kind {
@@ -173,10 +176,10 @@ func (w *wire) expectEndOfWatch(kind string) {
 func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveInBubble(t, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(dbEntry)) })
+		s := serveOnVirtualTime(t, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(dbEntry)) })
 		start := time.Now()
 		token := s.signed(dba, "ttl=5s&scopes=lease,read")
-		lease := s.answers(200, "POST", db+"/acquire", "limit=1", token, asText)
+		lease := s.expectStatus(200, "POST", db+"/acquire", "limit=1", token, asText)
 		waiter, watcher, events := s.open(token), s.open(token), s.eventStream(token)
 		waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 		waiter.expect("waiting")
@@ -190,7 +193,7 @@ func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 		for _, m := range messagesOfDB {
 			watcher.refuses(m, kindUnauthenticated)
 		}
-		s.answers(200, "POST", "/v1/release", "lease="+lease, token)
+		s.expectStatus(200, "POST", "/v1/release", "lease="+lease, token)
 		waiter.expect("granted")
 	})
 }
@@ -233,25 +236,27 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	tokens := func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry)) }
 	leader, follower := serveOn(t, nodes, tokens), serveOn(t, lagging, tokens)
 	frozen.Store(true)
-	leader.answers(204, "POST", "/v1/secret/rotate", "", ops)
+	leader.expectStatus(204, "POST", "/v1/secret/rotate", "", ops)
 	testenv.Await(t, "its connection has ended", func() (any, bool) {
 		err := follower.engine.Ready(ended)
 		return err, err != nil
 	})
-	token, lease := leader.signed(ops, "scopes=read"), leader.answers(200, "POST", db+"/acquire", "limit=1&ttl=1h", ops, asText)
-	place := leader.ask("POST", db+"/acquire", "wait=1ms", ops, asText).Header().Get("Permitd-Place")
-	follower.answers(503, "GET", db, "", ops)
-	follower.answers(503, "GET", "/v1/nodes", "", token)
-	follower.answers(503, "POST", "/v1/renew", "lease="+lease)
-	follower.answers(503, "POST", db+"/acquire", "place="+place, ops)
-	if code := follower.open(token).closed(); code != websocket.CloseServiceRestart {
+	token, lease := leader.signed(ops, "scopes=read"), leader.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h",
+		ops, asText)
+	place := leader.doRequest("POST", db+"/acquire", "wait=1ms", ops, asText).Header().Get("Permitd-Place")
+	follower.expectStatus(503, "GET", db, "", ops)
+	follower.expectStatus(503, "GET", "/v1/nodes", "", token)
+	follower.expectStatus(503, "POST", "/v1/renew", "lease="+lease)
+	follower.expectStatus(503, "POST", db+"/acquire", "place="+place, ops)
+	if code := follower.open(token).awaitCloseCode(); code != websocket.CloseServiceRestart {
 		t.Errorf("got the close code %d, want %d", code, websocket.CloseServiceRestart)
 	}
 	frozen.Store(false)
 	follower.awaitOK(db, token)
 }
 
-// A follower dials again as soon as a rotation ends the reign, so the election can fall between its authentication and the handler.
+// A follower dials again as soon as a rotation ends the reign, so the election can fall between its authentication and
+// the handler.
 func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -265,7 +270,7 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.answers(204, "POST", "/v1/secret/rotate", "")
+	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
 	_, want := s.authenticate(request, auth.ScopeNone)
 	if got := s.serveReplica(httptest.NewRecorder(), request, who); want == nil || got == nil || got.Error() != want.Error() {
 		t.Errorf("the handler answers %v, want the refusal %v", got, want)
@@ -290,14 +295,15 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 		c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.ServeHTTP(interruptedUpgrade{w, func() { s.answers(204, "POST", "/v1/secret/rotate", "") }}, r)
+		s.ServeHTTP(interruptedUpgrade{w, func() { s.expectStatus(204, "POST", "/v1/secret/rotate", "") }}, r)
 	}))
 	defer front.Close()
 	signed, err := s.auth.Sign(&principal{Name: "follower", For: "GET " + replicaPath}, "forward")
 	if err != nil {
 		t.Fatal(err)
 	}
-	socket, _, err := websocket.DefaultDialer.Dial("ws://"+front.Listener.Addr().String()+replicaPath, http.Header{forwardedHeader: {signed}})
+	socket, _, err := websocket.DefaultDialer.Dial("ws://"+front.Listener.Addr().String()+replicaPath,
+		http.Header{forwardedHeader: {signed}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -319,7 +325,7 @@ func TestAReplicaJoinsOnlyTheReignThatAuthenticatedIt(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	before, _ := s.engine.Leader()
-	s.answers(204, "POST", "/v1/secret/rotate", "")
+	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
 	after, _ := s.engine.Leader()
 	for term, want := range map[int64]error{before.Term: engine.ErrNotLeader, after.Term: io.EOF} {
 		if err := s.engine.ServeTerm(hungUp{}, "follower", term); !errors.Is(err, want) {
@@ -331,15 +337,15 @@ func TestAReplicaJoinsOnlyTheReignThatAuthenticatedIt(t *testing.T) {
 func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	early := s.take("db", "limit=2&ttl=1h")
+	early := s.mustAcquire("db", "limit=2&ttl=1h")
 	forged, _ := s.auth.Sign(&principal{Scopes: auth.Everyone.Scopes, For: "GET /v1/events"}, "forward")
 	events := s.eventStream(forwardedHeader + ": " + forged)
-	s.answers(204, "POST", "/v1/secret/rotate", "")
+	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
 	events()
-	s.answers(204, "POST", "/v1/secret/rotate", "")
-	contains(t, s.answers(200, "POST", "/v1/renew", "lease="+early), early)
-	s.answers(200, "POST", "/v1/release", "lease="+s.take("db", ""))
-	contains(t, s.answers(200, "GET", "/v1/events", ""), "secret_rotated")
+	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
+	assertContains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+early), early)
+	s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", ""))
+	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), "secret_rotated")
 }
 
 func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
@@ -348,10 +354,10 @@ func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
 	w := s.open(ci)
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db"}`)
 	w.expect("granted")
-	stream := s.holds("wait=1h", ci)
+	stream := s.openHoldStream("wait=1h", ci)
 	stream.expect("waiting")
 	waiting := make(chan int, 1)
-	go func() { waiting <- s.ask("POST", db+"/acquire", "wait=1m", ci).Code }()
+	go func() { waiting <- s.doRequest("POST", db+"/acquire", "wait=1m", ci).Code }()
 	s.awaitText(`"waiting":2`, db, ops)
 	if err := tokens.Replace([]byte(opsEntry)); err != nil {
 		t.Fatal(err)
@@ -360,11 +366,11 @@ func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
 		t.Errorf("the waiting call got %d, want 401", code)
 	}
 	hasFields(t, stream.expect("error"), message{"kind": "unauthenticated"})
-	if code := w.closed(); code != 4401 {
+	if code := w.awaitCloseCode(); code != 4401 {
 		t.Errorf("got the close code %d, want 4401", code)
 	}
-	if code := s.open(ci).closed(); code != 4401 {
+	if code := s.open(ci).awaitCloseCode(); code != 4401 {
 		t.Errorf("got the close code %d, want 4401", code)
 	}
-	contains(t, s.answers(200, "GET", db, "", ops), `"in_use":1`)
+	assertContains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`)
 }

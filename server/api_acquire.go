@@ -68,7 +68,7 @@ func (q *acquireRequest) buildAcquire(
 	a := engine.Acquire{
 		Key:              q.Key,
 		AllFree:          q.Permits.allFree,
-		Wait:             waitUsual,
+		Wait:             waitDefault,
 		Priority:         min(q.Priority, who.PriorityMax),
 		Limit:            q.Limit,
 		Holder:           holder,

@@ -12,8 +12,8 @@ func TestAnAttemptOverRESTIsRefusedOnceALaterOneHasArrived(t *testing.T) {
 	s := serve(t)
 	for _, verb := range []string{"acquire", "consume"} {
 		target := "/v1/semaphores/" + verb + "/" + verb
-		s.answers(200, "POST", target, "limit=2", "Permitd-Call: "+verb+" 2")
-		if p := problemIn(t, s.answers(409, "POST", target, "limit=2", "Permitd-Call: "+verb+" 1")); p.Kind != "superseded" || p.Field != "attempt" {
+		s.expectStatus(200, "POST", target, "limit=2", "Permitd-Call: "+verb+" 2")
+		if p := problemIn(t, s.expectStatus(409, "POST", target, "limit=2", "Permitd-Call: "+verb+" 1")); p.Kind != "superseded" || p.Field != "attempt" {
 			t.Errorf("%s: got %s for the field %q, want superseded for attempt", verb, p.Kind, p.Field)
 		}
 	}
@@ -23,7 +23,7 @@ func TestAMalformedCallHeaderIsRefused(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for _, header := range []string{"x", "x 0", "x -1", "x one", "x 1 2", " 1", "x 2147483648", "\xff 1", strings.Repeat("x", 65) + " 1"} {
-		if p := problemIn(t, s.answers(400, "POST", "/v1/semaphores/db/acquire", "limit=1", "Permitd-Call: "+header)); p.Field != callHeader {
+		if p := problemIn(t, s.expectStatus(400, "POST", "/v1/semaphores/db/acquire", "limit=1", "Permitd-Call: "+header)); p.Field != callHeader {
 			t.Errorf("%q: got an error for the field %q, want %q", header, p.Field, callHeader)
 		}
 	}
@@ -34,14 +34,15 @@ func TestTheErrorForARepeatedRequestKeepsItsFirstWords(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	const target, body = "/v1/semaphores/db/acquire", "key=k&wait=1m"
-	s.take("db", "limit=1")
+	s.mustAcquire("db", "limit=1")
 	first := make(chan string)
-	go func() { first <- s.answers(409, "POST", target, body) }()
+	go func() { first <- s.expectStatus(409, "POST", target, body) }()
 	s.awaitWaiting(1)
-	s.answers(423, "POST", target, "key=k&wait=1ms")
+	s.expectStatus(423, "POST", target, "key=k&wait=1ms")
 	p := problemIn(t, testenv.Receive(t, "the first call is answered", first))
 	if p.Kind != "superseded" || p.Field != "key" || !strings.HasPrefix(p.Detail, "the same request") {
-		t.Errorf(`got %s for the field %q: %s; want superseded for key, beginning with "the same request"`, p.Kind, p.Field, p.Detail)
+		t.Errorf(`got %s for the field %q: %s; want superseded for key, beginning with "the same request"`, p.Kind,
+			p.Field, p.Detail)
 	}
 }
 
@@ -90,7 +91,7 @@ func TestTheDefaultHolderFitsWhateverTheUserIsCalled(t *testing.T) {
 		strings.Repeat("c", 128):      strings.Repeat("c", 118),
 		"d" + strings.Repeat("ü", 63): "d" + strings.Repeat("ü", 58),
 	} {
-		granted := s.answers(200, "POST", "/v1/semaphores/wide/acquire", "limit=9", s.signed(ops, "name="+user))
-		contains(t, granted, `"holder":"`+want+`@127.0.0.1"`)
+		granted := s.expectStatus(200, "POST", "/v1/semaphores/wide/acquire", "limit=9", s.signed(ops, "name="+user))
+		assertContains(t, granted, `"holder":"`+want+`@127.0.0.1"`)
 	}
 }

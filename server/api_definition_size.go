@@ -15,7 +15,7 @@ import (
 
 // A definition's body has room for a million entries, which would take hundreds of MiB once they are decoded. So its
 // lists and maps are counted while they are read. The engine still checks the result, to which a PATCH brings the
-// entries from before. Other requests need no counting, because bodyMax and messageMax leave them too little room.
+// entries from before. Other requests need no counting, because bodyMax and messageBytesMax leave them too little room.
 
 var countEntries = json.WithUnmarshalers(json.JoinUnmarshalers(
 	countedMap(rules.BudgetsMax, "must be at most %d", func(b *budget) bool { return b == nil }),

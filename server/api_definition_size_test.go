@@ -22,7 +22,8 @@ func numbered(entry string, n int) string {
 	return strings.Join(entries, ",")
 }
 
-// overfilled returns a JSON value for each list and map within a type, in which that list or map takes nearly size bytes.
+// overfilled returns a JSON value for each list and map within a type, in which that list or map takes nearly size
+// bytes.
 func overfilled(t reflect.Type, size int) (values []string) {
 	fill := func(entry string) string { return numbered(entry, size/(len(entry)+len(fmt.Sprint(size)))) }
 	switch t.Kind() {
@@ -73,17 +74,19 @@ func TestEachListAndMapOfADefinitionIsCountedBeforeItTakesMemory(t *testing.T) {
 	testenv.Long(t)
 	const size = 2 << 20
 	s := serve(t)
-	bodies := append(overfilled(reflect.TypeFor[definition](), size), "slots="+numbered("#", size/16), "disabled_slots="+numbered("#", size/16))
+	bodies := append(overfilled(reflect.TypeFor[definition](), size), "slots="+numbered("#", size/16),
+		"disabled_slots="+numbered("#", size/16))
 	for _, path := range []string{"/v1/semaphores/db", "/v1/templates/ci*?share_by=tenant"} {
-		s.answers(201, "PUT", path, "limit=1")
+		s.expectStatus(201, "PUT", path, "limit=1")
 		for _, method := range []string{"PUT", "PATCH"} {
 			for _, body := range bodies {
 				what := fmt.Sprintf("%s %s %.40s", method, path, body)
 				allocatesAtMost(t, 12*size, what, func() {
-					got := problemIn(t, s.ask(method, path, body).Body.String())
+					got := problemIn(t, s.doRequest(method, path, body).Body.String())
 					field, _, _ := strings.Cut(got.Field, ".")
 					if got.Kind != kindInvalidDefinition || !strings.Contains(got.Detail, "at most") || field == "" || !strings.Contains(what, field) {
-						t.Errorf("%s: got %s in %q: %s, want an invalid_definition with the field and its limit", what, got.Kind, got.Field, got.Detail)
+						t.Errorf("%s: got %s in %q: %s, want an invalid_definition with the field and its limit",
+							what, got.Kind, got.Field, got.Detail)
 					}
 				})
 			}
@@ -99,7 +102,7 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := serve(t, func(c *Config) { c.Policies = host })
-	s.answers(201, "PUT", "/v1/semaphores/db", "limit=1000")
+	s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=1000")
 	var bodies []string
 	for _, request := range []any{holdRequest{}, releaseRequest{}, tokenRequest{}, recoverRequest{}, policies.Question{}} {
 		bodies = append(bodies, overfilled(reflect.TypeOf(request), bodyMax)...)
@@ -113,7 +116,8 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 		}
 		for _, body := range sent {
 			path := names.Replace(route.Path)
-			allocatesAtMost(t, most, route.Method+" "+path+" "+body[:20], func() { s.ask(route.Method, path, body) })
+			allocatesAtMost(t, most, route.Method+" "+path+" "+body[:20],
+				func() { s.doRequest(route.Method, path, body) })
 		}
 	}
 	w := s.open()
@@ -139,7 +143,7 @@ func TestALongTextInADefinitionIsNotMultiplied(t *testing.T) {
 		`{"limit":1,"share_budgets":{"` + strings.Repeat("a", size/2-2) + `":{` + numbered(`"#":null`, 8) + "}}}": 201,
 	} {
 		allocatesAtMost(t, 12*size, fmt.Sprintf("%.40q", body), func() {
-			if got := s.ask("PUT", "/v1/semaphores/db", body).Code; got != want {
+			if got := s.doRequest("PUT", "/v1/semaphores/db", body).Code; got != want {
 				t.Errorf("%.40q: got %d, want %d", body, got, want)
 			}
 		})
@@ -158,17 +162,19 @@ func TestAPatchCanReplaceEveryEntryOfAFullDefinition(t *testing.T) {
 	disable := strings.Join(upper, ",")
 	removed := numbered(`"old#":null`, 8)
 	s := serve(t)
-	s.answers(201, "PUT", "/v1/semaphores/db", fmt.Sprintf(form, budgets("old"), shares("old", "1"), shares("old", "{"+budgets("old")+"}"), numbered("#", 1000)))
+	s.expectStatus(201, "PUT", "/v1/semaphores/db", fmt.Sprintf(form, budgets("old"), shares("old", "1"),
+		shares("old", "{"+budgets("old")+"}"), numbered("#", 1000)))
 	var got, want struct {
 		Definition map[string]any `json:"definition"`
 	}
-	read(t, s.answers(200, "PATCH", "/v1/semaphores/db", fmt.Sprintf(form,
+	mustUnmarshal(t, s.expectStatus(200, "PATCH", "/v1/semaphores/db", fmt.Sprintf(form,
 		budgets("new")+","+shares("unknown", "null")+","+removed,
 		shares("new", "2")+","+numbered(`"unknown#":null`, 5000)+","+shares("old", "null"),
-		shares("new", "{"+budgets("new")+"}")+","+numbered(`"unknown#":{"a":null}`, 5000)+","+shares("old", "{"+removed+"}"),
+		shares("new", "{"+budgets("new")+"}")+","+numbered(`"unknown#":{"a":null}`, 5000)+","+shares("old",
+			"{"+removed+"}"),
 		disable+","+disable+","+numbered(`"-#"`, 1000),
 	)), &got)
-	read(t, s.answers(201, "PUT", "/v1/semaphores/twin", fmt.Sprintf(form,
+	mustUnmarshal(t, s.expectStatus(201, "PUT", "/v1/semaphores/twin", fmt.Sprintf(form,
 		budgets("new"), shares("new", "2"), shares("new", "{"+budgets("new")+"}"), strings.ReplaceAll(disable, "+", ""),
 	)), &want)
 	if !reflect.DeepEqual(want, got) {
@@ -181,7 +187,8 @@ func TestRemovalsOfWhatIsNotThereAreNotAllKept(t *testing.T) {
 	var got struct {
 		Warnings []string `json:"warnings"`
 	}
-	read(t, serve(t).answers(201, "PUT", "/v1/semaphores/db", `{"limit":1,"share_budgets":{`+numbered(`"#":{"a":null}`, 5000)+"}}"), &got)
+	mustUnmarshal(t, serve(t).expectStatus(201, "PUT", "/v1/semaphores/db",
+		`{"limit":1,"share_budgets":{`+numbered(`"#":{"a":null}`, 5000)+"}}"), &got)
 	if len(got.Warnings) != 1000 {
 		t.Errorf("got %d warnings, want 1000", len(got.Warnings))
 	}
@@ -202,7 +209,7 @@ func TestAValueInNeedlessQuotesIsToldSo(t *testing.T) {
 		`PUT db {"limit":"0"}`:                       `limit must be an integer of at least 1`,
 	} {
 		request := strings.SplitN(line, " ", 3)
-		if got := problemIn(t, s.answers(400, request[0], "/v1/semaphores/"+request[1], request[2])).Detail; !strings.HasPrefix(got, want) {
+		if got := problemIn(t, s.expectStatus(400, request[0], "/v1/semaphores/"+request[1], request[2])).Detail; !strings.HasPrefix(got, want) {
 			t.Errorf("%s: got %q, want %q", line, got, want)
 		}
 	}

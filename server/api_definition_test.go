@@ -19,7 +19,7 @@ func failOver(t *testing.T, leader, next *replica) {
 
 func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 	t.Parallel()
-	leader, others := leading(t, replicas(t, 2))
+	leader, others := awaitLeader(t, serveReplicas(t, 2))
 	s := others[0]
 	const at = "/v1/semaphores/"
 	for path, d := range map[string]string{
@@ -29,19 +29,20 @@ func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 		at + "staging":             `{"slots":["a","b","c"],"disabled_slots":["b"]}`,
 		"/v1/templates/deploy%2F*": `{"limit":1,"hold_max":"30m"}`,
 	} {
-		s.answers(201, "PUT", path, d)
+		s.expectStatus(201, "PUT", path, d)
 	}
-	settled, unsettled := s.take("llm", "cost.tokens=500&ttl=10m"), s.take("llm", "cost.tokens=400&ttl=10m")
-	s.answers(200, "POST", "/v1/release", "used.tokens=300&lease="+settled)
-	s.answers(200, "POST", "/v1/release", "backoff=1h&lease="+s.take("throttled", ""))
-	s.take("jobs", "permits=3&attr.customer=small&ttl=10m")
-	s.take("jobs", "permits=9&attr.customer=acme&ttl=10m")
-	s.take("deploy%2Fshop", "limit=5&ttl=10m")
-	s.take("staging", "ttl=10m")
+	settled, unsettled := s.mustAcquire("llm", "cost.tokens=500&ttl=10m"), s.mustAcquire("llm",
+		"cost.tokens=400&ttl=10m")
+	s.expectStatus(200, "POST", "/v1/release", "used.tokens=300&lease="+settled)
+	s.expectStatus(200, "POST", "/v1/release", "backoff=1h&lease="+s.mustAcquire("throttled", ""))
+	s.mustAcquire("jobs", "permits=3&attr.customer=small&ttl=10m")
+	s.mustAcquire("jobs", "permits=9&attr.customer=acme&ttl=10m")
+	s.mustAcquire("deploy%2Fshop", "limit=5&ttl=10m")
+	s.mustAcquire("staging", "ttl=10m")
 
 	failOver(t, leader, s)
-	s.answers(200, "POST", "/v1/release", "used.tokens=300&lease="+settled) // counts once
-	s.answers(200, "POST", "/v1/release", "used.tokens=450&lease="+unsettled)
+	s.expectStatus(200, "POST", "/v1/release", "used.tokens=300&lease="+settled) // counts once
+	s.expectStatus(200, "POST", "/v1/release", "used.tokens=450&lease="+unsettled)
 	for _, step := range []struct {
 		name, request string
 		status        int
@@ -58,16 +59,17 @@ func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 		{"staging", "", 200, `"slot_names":["c"]`},
 		{"staging", "", 423, "1 of 3 slots are disabled"},
 	} {
-		contains(t, s.answers(step.status, "POST", at+step.name+"/acquire?wait=0&ttl=10m", step.request), step.want)
+		assertContains(t, s.expectStatus(step.status, "POST", at+step.name+"/acquire?wait=0&ttl=10m", step.request),
+			step.want)
 	}
 }
 
 func TestRetryAfterSaysWhenAPermitHasCooled(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"limit":1,"min_hold":"1h"}`)
-	s.answers(200, "POST", db+"/acquire", "")
-	retry := s.ask("POST", db+"/acquire", "wait=0").Header().Get("Retry-After")
+	s.expectStatus(201, "PUT", db, `{"limit":1,"min_hold":"1h"}`)
+	s.expectStatus(200, "POST", db+"/acquire", "")
+	retry := s.doRequest("POST", db+"/acquire", "wait=0").Header().Get("Retry-After")
 	if seconds, _ := strconv.Atoi(retry); seconds < 3000 || seconds > 3600 {
 		t.Errorf("got Retry-After %q, want 3000 to 3600", retry)
 	}
@@ -76,30 +78,33 @@ func TestRetryAfterSaysWhenAPermitHasCooled(t *testing.T) {
 func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"slots":["a","b"],"budgets":{"tokens":{"rate":"1/24h","burst":100}}}`)
+	s.expectStatus(201, "PUT", db, `{"slots":["a","b"],"budgets":{"tokens":{"rate":"1/24h","burst":100}}}`)
 	w := s.open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","cost":{"tokens":60}}`)
 	granted := w.expect("granted")
-	contains(t, fmt.Sprint(granted["permits"]), "cost:map[tokens:60]", "slot_names:[a]")
-	retry := s.ask("POST", db+"/acquire", "cost.tokens=41&wait=0").Header().Get("Retry-After")
+	assertContains(t, fmt.Sprint(granted["permits"]), "cost:map[tokens:60]", "slot_names:[a]")
+	retry := s.doRequest("POST", db+"/acquire", "cost.tokens=41&wait=0").Header().Get("Retry-After")
 	if seconds, _ := strconv.Atoi(retry); seconds < 85_000 || seconds > 86_401 {
 		t.Errorf("got Retry-After %q, want 85000 to 86401, since a token takes a day", retry)
 	}
-	h := s.holds("cost.tokens=60&wait=1h")
-	contains(t, fmt.Sprint(h.expect("waiting")), "cause:budget", "budget:tokens", "detail:db has too little left")
-	contains(t, s.answers(200, "GET", db, ""), `"blocked":{"cause":"budget","budget":"tokens"}`, `"balances":{"tokens":40}`)
-	contains(t, s.answers(200, "GET", "/metrics", ""), `permitd_budget_balance{budget="tokens",semaphore="db"} 40`)
+	h := s.openHoldStream("cost.tokens=60&wait=1h")
+	assertContains(t, fmt.Sprint(h.expect("waiting")), "cause:budget", "budget:tokens", "detail:db has too little left")
+	assertContains(t, s.expectStatus(200, "GET", db, ""), `"blocked":{"cause":"budget","budget":"tokens"}`,
+		`"balances":{"tokens":40}`)
+	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
+		`permitd_budget_balance{budget="tokens",semaphore="db"} 40`)
 	w.send(`{"type":"release","ref":"2","lease":"%s","used":{"tokens":40}}`, granted["lease"])
 	w.expect("released")
-	contains(t, fmt.Sprint(h.expect("granted")["permits"]), "cost:map[tokens:60]", "slot_names:[b]")
+	assertContains(t, fmt.Sprint(h.expect("granted")["permits"]), "cost:map[tokens:60]", "slot_names:[b]")
 	w.send(`{"type":"watch","ref":"3","topic":"semaphore:db"}`)
-	contains(t, fmt.Sprint(w.expect("state")), "balances:map[tokens:0]", "rate:1/24h")
+	assertContains(t, fmt.Sprint(w.expect("state")), "balances:map[tokens:0]", "rate:1/24h")
 }
 
 func TestAPatchMergesObjectsAndReplacesLists(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"limit":4,"share_by":"user","budgets":{"a":{"rate":"5/m","burst":2}},"disabled_slots":[3]}`)
+	s.expectStatus(201, "PUT", db,
+		`{"limit":4,"share_by":"user","budgets":{"a":{"rate":"5/m","burst":2}},"disabled_slots":[3]}`)
 	for _, step := range [][2]string{
 		{`{"budgets":{"a":{"rate":"6/m"},"b":{"rate":"1/s"}}}`, `"budgets":{"a":{"rate":"6/1m","burst":2},"b":{"rate":"1/1s"}},"disabled_slots":["3"]`},
 		{`{"budgets":{"a":null}}`, `"budgets":{"b":`},
@@ -107,18 +112,18 @@ func TestAPatchMergesObjectsAndReplacesLists(t *testing.T) {
 		{`slots=x,y&disabled_slots=`, `"limit":2,`},
 		{`{"slots":["y","z","x"]}`, `"limit":3,`},
 	} {
-		contains(t, s.answers(200, "PATCH", db, step[0]), step[1])
+		assertContains(t, s.expectStatus(200, "PATCH", db, step[0]), step[1])
 	}
-	text := s.answers(200, "PATCH", db, `{"budgets":null,"slots":null,"share_overrides":{"a.com":null}}`)
-	lacks(t, text, "budgets", "slots", "overrides")
+	text := s.expectStatus(200, "PATCH", db, `{"budgets":null,"slots":null,"share_overrides":{"a.com":null}}`)
+	assertLacks(t, text, "budgets", "slots", "overrides")
 }
 
 func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"slots":["a","b"],"backoff_max":"5s","budgets":{"t":{"rate":"5/24h","burst":5}}}`)
-	lease := s.take("db", "ttl=1h")
-	definition := func() string { return strings.Split(s.answers(200, "GET", db, ""), `"status"`)[0] }
+	s.expectStatus(201, "PUT", db, `{"slots":["a","b"],"backoff_max":"5s","budgets":{"t":{"rate":"5/24h","burst":5}}}`)
+	lease := s.mustAcquire("db", "ttl=1h")
+	definition := func() string { return strings.Split(s.expectStatus(200, "GET", db, ""), `"status"`)[0] }
 	before := definition()
 	for _, test := range []struct {
 		status             int
@@ -142,10 +147,11 @@ func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
 		{400, "POST", "/release", "used.t=-1&lease=" + lease, "must be 0 to"},
 		{400, "POST", "/release", "backoff=20&lease=" + lease, "backoff must be"},
 	} {
-		contains(t, s.answers(test.status, test.method, db+test.path, test.body), test.want)
+		assertContains(t, s.expectStatus(test.status, test.method, db+test.path, test.body), test.want)
 	}
 	if after, st := definition(), s.status("db"); after != before || st.InUse != 1 || st.Balances["t"] != 4 {
-		t.Errorf("got %d in use, the balance %v and the definition\n%s\nwant 1, 4 and\n%s", st.InUse, st.Balances["t"], after, before)
+		t.Errorf("got %d in use, the balance %v and the definition\n%s\nwant 1, 4 and\n%s",
+			st.InUse, st.Balances["t"], after, before)
 	}
 }
 
@@ -153,37 +159,38 @@ func TestATemplateTakesATokenForAllThatItCanMatch(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	const at = "/v1/templates/-?name="
-	s.answers(201, "PUT", at+"secret/*", "limit=1", ops)
-	s.answers(200, "POST", "/v1/semaphores/secret%2Fa/acquire", "", ops)
-	s.answers(403, "PUT", at+"ci/*", "limit=1", ci)
+	s.expectStatus(201, "PUT", at+"secret/*", "limit=1", ops)
+	s.expectStatus(200, "POST", "/v1/semaphores/secret%2Fa/acquire", "", ops)
+	s.expectStatus(403, "PUT", at+"ci/*", "limit=1", ci)
 	for _, method := range []string{"PUT", "PATCH", "GET", "DELETE"} {
 		for _, pattern := range []string{"*", "team*", "*team/a", "secret/*"} {
-			s.answers(403, method, at+pattern, "", team)
+			s.expectStatus(403, method, at+pattern, "", team)
 		}
 	}
-	s.answers(201, "PUT", at+"team/a*", "limit=1", team)
-	s.answers(412, "PUT", at+"team/a*", "limit=2", team, "If-None-Match: *")
-	s.answers(412, "PATCH", at+"team/a*", "limit=2", team, `If-Match: "7"`)
-	s.answers(422, "PUT", at+"team/a*", "ttl=1m", team, `If-Match: "7"`)
-	contains(t, s.answers(200, "PATCH", at+"team/a*", `{"limit":"+2"}`, team), `"rev":2`, `"limit":3`)
+	s.expectStatus(201, "PUT", at+"team/a*", "limit=1", team)
+	s.expectStatus(412, "PUT", at+"team/a*", "limit=2", team, "If-None-Match: *")
+	s.expectStatus(412, "PATCH", at+"team/a*", "limit=2", team, `If-Match: "7"`)
+	s.expectStatus(422, "PUT", at+"team/a*", "ttl=1m", team, `If-Match: "7"`)
+	assertContains(t, s.expectStatus(200, "PATCH", at+"team/a*", `{"limit":"+2"}`, team), `"rev":2`, `"limit":3`)
 	for _, path := range []string{"/v1/templates", "/v1/events", "/v1/overview"} {
-		if text := s.answers(200, "GET", path, "", team); strings.Contains(text, "secret") || !strings.Contains(text, "team/a*") {
+		if text := s.expectStatus(200, "GET", path, "", team); strings.Contains(text, "secret") || !strings.Contains(text, "team/a*") {
 			t.Errorf(`%s: got %s, want "team/a*" in it, but not "secret"`, path, text)
 		}
 	}
-	contains(t, s.answers(200, "GET", "/v1/overview", "", team), `"total":0`)
-	contains(t, s.answers(200, "GET", "/v1/templates?count=1", "", ops), `"next":"secret/*"`)
-	contains(t, s.answers(200, "GET", "/v1/templates?count=1&after=secret/*", "", ops), "team/a*", `"next":null`)
-	s.answers(204, "DELETE", at+"team/a*", "", team)
-	s.answers(404, "GET", at+"team/a*", "", team)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/overview", "", team), `"total":0`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/templates?count=1", "", ops), `"next":"secret/*"`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/templates?count=1&after=secret/*", "", ops), "team/a*",
+		`"next":null`)
+	s.expectStatus(204, "DELETE", at+"team/a*", "", team)
+	s.expectStatus(404, "GET", at+"team/a*", "", team)
 }
 
 func TestACancelThatCrossesItsGrantIsRefundedUnlessAnotherCallHadTheLease(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"limit":1,"budgets":{"tokens":{"rate":"1/24h","burst":100}}}`)
+	s.expectStatus(201, "PUT", db, `{"limit":1,"budgets":{"tokens":{"rate":"1/24h","burst":100}}}`)
 	for i, balance := range []int{100, 40} {
-		var w *wire
+		var w *wsClient
 		for range i + 1 { // the second call with a key takes the lease over
 			w = s.open()
 			w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"job-%d","ttl":"10m","cost":{"tokens":60}}`, i)
@@ -192,7 +199,7 @@ func TestACancelThatCrossesItsGrantIsRefundedUnlessAnotherCallHadTheLease(t *tes
 		w.send(`{"type":"cancel","ref":"2","of":"1"}`)
 		w.expect("cancelled")
 		s.awaitFree()
-		if got := s.answers(200, "GET", db, ""); !strings.Contains(got, fmt.Sprintf(`"balances":{"tokens":%d}`, balance)) {
+		if got := s.expectStatus(200, "GET", db, ""); !strings.Contains(got, fmt.Sprintf(`"balances":{"tokens":%d}`, balance)) {
 			t.Fatalf("want a balance of %d: %s", balance, got)
 		}
 	}

@@ -1,6 +1,7 @@
 package server
 
-// These tests fail while a field of a request for permits is half added. Each field has a sample, which takes every way to the leader.
+// These tests fail while a field of a request for permits is half added. Each field has a sample, which takes every way
+// to the leader.
 
 import (
 	"encoding/json"
@@ -106,7 +107,8 @@ func mergedJSON(parts ...message) string {
 	return string(text)
 }
 
-// fieldProbe is a cluster whose policy records each request for db, and then denies it, so that no request affects the next.
+// fieldProbe is a cluster whose policy records each request for db, and then denies it, so that no request affects the
+// next.
 type fieldProbe struct {
 	replicas map[string]*replica
 	samples  map[string]fieldSample
@@ -115,14 +117,14 @@ type fieldProbe struct {
 
 func newFieldProbe(t *testing.T) *fieldProbe {
 	arrived := make(chan engine.Acquire, 100)
-	leader, others := leading(t, replicas(t, 2, func(c *Config) {
+	leader, others := awaitLeader(t, serveReplicas(t, 2, func(c *Config) {
 		c.Engine.Weigh = func(a engine.Acquire, _ []engine.Semaphore) (engine.Acquire, error) {
 			arrived <- a
 			return a, &engine.Error{Kind: "denied_by_policy", Detail: "recorded"}
 		}
 	}))
-	leader.answers(201, "PUT", "/v1/semaphores/gpu", "limit=9")
-	leader.answers(201, "PUT", db, "limit=9&paused=true")
+	leader.expectStatus(201, "PUT", "/v1/semaphores/gpu", "limit=9")
+	leader.expectStatus(201, "PUT", db, "limit=9&paused=true")
 	w := leader.open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"placed","wait":"1h"}`)
 	place := w.expect("waiting")["place"].(string)
@@ -203,7 +205,8 @@ func TestEveryFieldOfARequestArrivesOverTheChannel(t *testing.T) {
 		for verb, request := range map[string]any{"acquire": acquireMessage{}, "consume": consumeMessage{}} {
 			for _, field := range fieldsForTheLeader(request) {
 				p.check(t, verb+" at "+role, field, func(sample fieldSample) any {
-					w.send("%s", mergedJSON(message{"type": verb, "ref": "1", "semaphore": "db", "wait": "5m"}, sample.json))
+					w.send("%s",
+						mergedJSON(message{"type": verb, "ref": "1", "semaphore": "db", "wait": "5m"}, sample.json))
 					return w.expect("refused")
 				})
 			}
@@ -244,7 +247,8 @@ func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 		}
 		for _, field := range fieldsForTheLeader(method.request) {
 			if p.samples[field].inGo != nil {
-				p.check(t, method.name, field, send, cmpopts.IgnoreFields(engine.Acquire{}, "Call")) // The client names its calls at random.
+				p.check(t, method.name, field, send,
+					cmpopts.IgnoreFields(engine.Acquire{}, "Call")) // The client names its calls at random.
 			}
 		}
 	}
@@ -259,12 +263,14 @@ func TestEveryFieldOfTheGoClientsRequestHasASample(t *testing.T) {
 			return s.inGo != nil && !reflect.ValueOf(*s.inGo).FieldByIndex(field.Index).IsZero()
 		}
 		if !slices.ContainsFunc(samples, setsField) && !slices.Contains(notForTheLeader, field.Name) {
-			t.Errorf("client.Request.%s has no sample; add one to fieldSamples, or list it in notForTheLeader", field.Name)
+			t.Errorf("client.Request.%s has no sample; add one to fieldSamples, or list it in notForTheLeader",
+				field.Name)
 		}
 	}
 }
 
-// A server refuses a field that it does not know. Since permitd run sets some fields unasked, it would fail against every older server.
+// A server refuses a field that it does not know. Since permitd run sets some fields unasked, it would fail against
+// every older server.
 func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 	t.Parallel()
 	// These are the fields of release 0.2, which announces no features. The list never grows.
@@ -283,7 +289,8 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 			}
 			answer = message{"type": "pong", "ref": m["ref"], "clock_ms": 1}
 			if m["type"] == "acquire" {
-				unknown := slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(field string) bool { return slices.Contains(known, field) })
+				unknown := slices.DeleteFunc(slices.Sorted(maps.Keys(m)),
+					func(field string) bool { return slices.Contains(known, field) })
 				answer = message{"type": "refused", "ref": m["ref"], "status": 403, "kind": "denied_by_policy", "detail": fmt.Sprint("unknown fields ", unknown)}
 			}
 		}
@@ -298,7 +305,8 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 			continue
 		}
 		if _, err := c.Acquire(t.Context(), "db", *sample.inGo); !strings.Contains(fmt.Sprint(err), "unknown fields []") {
-			t.Errorf("%s: got %v, want no unknown fields; send a new field only if the server announces its feature", field, err)
+			t.Errorf("%s: got %v, want no unknown fields; send a new field only if the server announces its feature",
+				field, err)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package server
 
-// These tests find each maxLength in the API's documents. The server must accept a text of that length, and refuse a longer one.
+// These tests find each maxLength in the API's documents. The server must accept a text of that length, and refuse a
+// longer one.
 
 import (
 	"bufio"
@@ -72,11 +73,13 @@ func (b boundedText) check(t *testing.T, where string, send func(fields message)
 	}
 	answer, accepted = send(b.wrap(strings.Repeat("x", b.maxLength+1)).(message))
 	if accepted || !strings.Contains(answer, fmt.Sprint(b.maxLength)) {
-		t.Errorf("%s %s: %d bytes got %.300s, want an error that names the limit %d", where, b.path, b.maxLength+1, answer, b.maxLength)
+		t.Errorf("%s %s: %d bytes got %.300s, want an error that names the limit %d",
+			where, b.path, b.maxLength+1, answer, b.maxLength)
 	}
 }
 
-// firstLine makes a request over a connection, and reads only the first line of the answer, since a hold stream has no end.
+// firstLine makes a request over a connection, and reads only the first line of the answer, since a hold stream has no
+// end.
 func (s *replica) firstLine(method, path, body string) (status int, line string) {
 	s.t.Helper()
 	r, err := http.NewRequestWithContext(s.t.Context(), method, s.url+path, strings.NewReader(body))
@@ -99,7 +102,8 @@ func TestEveryMaxLengthOfRESTIsTrue(t *testing.T) {
 		for method, op := range item.Operations() {
 			for _, p := range op.Parameters {
 				if boundedTexts(p.Value.Schema) != nil {
-					t.Errorf("%s %s: the parameter %s has a maxLength; extend this test, which tries only bodies", method, path, p.Value.Name)
+					t.Errorf("%s %s: the parameter %s has a maxLength; extend this test, which tries only bodies",
+						method, path, p.Value.Name)
 				}
 			}
 			if op.RequestBody == nil {
@@ -111,16 +115,16 @@ func TestEveryMaxLengthOfRESTIsTrue(t *testing.T) {
 				continue
 			}
 			s := servePolicies(t)
-			s.answers(201, "PUT", "/v1/policies/gold", gold(t))
-			s.answers(201, "PUT", "/v1/templates/demo*", "limit=100")
-			s.answers(201, "PUT", db, "limit=100")
+			s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
+			s.expectStatus(201, "PUT", "/v1/templates/demo*", "limit=100")
+			s.expectStatus(201, "PUT", db, "limit=100")
 			target := strings.NewReplacer("{name}", "db", "{pattern}", "demo*").Replace(path)
 			for _, text := range texts {
 				checked++
 				text.check(t, method+" "+path, func(fields message) (string, bool) {
 					request := mergedJSON(body.Example.(message), fields)
 					if before, after, found := strings.Cut(request, "LEASE"); found {
-						request = before + s.take("db", "") + after
+						request = before + s.mustAcquire("db", "") + after
 					}
 					status, line := s.firstLine(method, target, request)
 					return line, status < 300 && !strings.Contains(line, `"kind"`)
@@ -137,7 +141,7 @@ func TestEveryMaxLengthOfRESTIsTrue(t *testing.T) {
 func channelSchemas(t *testing.T) openapi3.Schemas {
 	t.Helper()
 	var channel message
-	read(t, strings.ReplaceAll(string(openapi.Channel), "#/$defs/", "#/components/schemas/"), &channel)
+	mustUnmarshal(t, strings.ReplaceAll(string(openapi.Channel), "#/$defs/", "#/components/schemas/"), &channel)
 	doc, err := openapi3.NewLoader().LoadFromData([]byte(mergedJSON(message{"openapi": "3.1.0", "components": message{"schemas": channel["$defs"]}})))
 	if err != nil {
 		t.Fatal(err)
@@ -154,7 +158,7 @@ func TestEveryMaxLengthOfTheChannelIsTrue(t *testing.T) {
 		for _, text := range boundedTexts(schema) {
 			checked++
 			text.check(t, messageType, func(fields message) (string, bool) {
-				lease := s.take("db", "limit=100")
+				lease := s.mustAcquire("db", "limit=100")
 				valid := map[string]message{
 					"acquire": {"semaphore": "db", "call": text.path, "attempt": 1},
 					"consume": {"semaphore": "db", "call": text.path, "attempt": 1},

@@ -15,21 +15,22 @@ var unmaskedFrame = []byte{0x81, 0}
 func TestACloseFrameArrivesAfterABurstOfMessages(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		end  func(*wire) error
+		end  func(*wsClient) error
 		want int
 	}{
 		"the client closes": {
-			end: func(w *wire) error {
-				return w.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseGoingAway, ""))
+			end: func(w *wsClient) error {
+				return w.WriteMessage(websocket.CloseMessage,
+					websocket.FormatCloseMessage(websocket.CloseGoingAway, ""))
 			},
 			want: websocket.CloseGoingAway,
 		},
 		"a message is too large": {
-			end:  func(w *wire) error { return w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageMax)) },
+			end:  func(w *wsClient) error { return w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageBytesMax)) },
 			want: websocket.CloseMessageTooBig,
 		},
 		"a frame breaks the protocol, and more input follows": {
-			end: func(w *wire) error {
+			end: func(w *wsClient) error {
 				_, err := w.NetConn().Write([]byte(strings.Repeat(string(unmaskedFrame), 20_000)))
 				return err
 			},
@@ -46,7 +47,7 @@ func TestACloseFrameArrivesAfterABurstOfMessages(t *testing.T) {
 				}
 
 				err := test.end(w)
-				got := w.closed()
+				got := w.awaitCloseCode()
 
 				if err != nil || got != test.want {
 					t.Fatalf("try %d: got the code %d and the error %v, want %d", try, got, err, test.want)
@@ -76,7 +77,7 @@ func TestTheSilenceOfAChannelIgnoresTheTimeOfDay(t *testing.T) {
 		wantClosed          bool
 	}{
 		"the clock is set forward": {silence: 0, clockSetBy: time.Hour, wantClosed: false},
-		"the clock is set back":    {silence: silenceMax + time.Second, clockSetBy: -time.Hour, wantClosed: true},
+		"the clock is set back":    {silence: silenceTimeout + time.Second, clockSetBy: -time.Hour, wantClosed: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

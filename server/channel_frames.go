@@ -75,14 +75,14 @@ var messageBuffers = sync.Pool{New: func() any {
 
 func (b *messageBuffer) free() {
 	b.Reset()
-	if b.Cap() <= messageMax {
+	if b.Cap() <= messageBytesMax {
 		messageBuffers.Put(b)
 	}
 }
 
 // upgrade turns a request's connection into a WebSocket.
 func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, error) {
-	a := w.(*answer)
+	a := w.(*responseWriter)
 	socket, err := upgrader.Upgrade(batchHijacker{a.ResponseWriter}, r, nil)
 	if err == nil {
 		a.status = http.StatusSwitchingProtocols
@@ -115,7 +115,7 @@ func isProtocolError(err error) bool {
 
 // setUpReader sets the limit of messages, and the handlers of pings and pongs.
 func (c *channel) setUpReader() {
-	c.conn.SetReadLimit(messageMax)
+	c.conn.SetReadLimit(messageBytesMax)
 	c.conn.SetPongHandler(func(string) error {
 		c.noteReceived()
 		return nil
@@ -186,13 +186,14 @@ func (c *channel) handleWithBackpressure(text []byte) {
 	c.handle(text)
 }
 
-// readMessage reads up to messageMax bytes. It closes the connection if the user has too many large messages under way.
+// readMessage reads up to messageBytesMax bytes. It closes the connection if the user has too many large messages under
+// way.
 func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {
 	buf.uncounted = io.LimitedReader{R: r, N: admission.BufferUncounted}
 	if n, err := buf.ReadFrom(&buf.uncounted); err != nil || n < admission.BufferUncounted {
 		return err
 	}
-	release, err := c.server.buffers.Reserve(c.holder.Principal, messageMax)
+	release, err := c.server.buffers.Reserve(c.holder.Principal, messageBytesMax)
 	if err != nil {
 		c.close(closeNoBuffer)
 		return err
@@ -328,7 +329,7 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 	defer func() { _ = socket.Flush() }() // Only a burst that has failed leaves something to send.
 	for i, m := range queue {
 		if e, ok := m.(queuedEvent); ok {
-			m = c.server.message(&e.Event, e.ref, e.leaseID)
+			m = c.server.messageOf(&e.Event, e.ref, e.leaseID)
 		}
 		if err := json.NewEncoder(buf).Encode(m); err != nil { // Encode adds the newline.
 			return err

@@ -34,7 +34,8 @@ func TestAFrameHasSeveralMessagesOnlyByAgreement(t *testing.T) {
 	for next := 0; next <= pings; {
 		_, frame, err := w.ReadMessage()
 		if err != nil || len(frame) > 2*frameFull {
-			t.Fatalf("answer %d: got a frame of %d bytes, %v; want at most %d bytes", next, len(frame), err, 2*frameFull)
+			t.Fatalf("answer %d: got a frame of %d bytes, %v; want at most %d bytes", next, len(frame), err,
+				2*frameFull)
 		}
 		for line := range strings.SplitSeq(string(frame), "\n") {
 			if strings.Contains(line, `"welcome"`) {

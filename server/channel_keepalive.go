@@ -10,8 +10,8 @@ import "time"
 
 const (
 	pingEvery = 10 * time.Second
-	// silenceMax is how long a client may send neither a message nor a pong.
-	silenceMax = 25 * time.Second
+	// silenceTimeout is how long a client may send neither a message nor a pong.
+	silenceTimeout = 25 * time.Second
 	// aliveAfter is the longest time for which the server sends nothing over a lease channel or a stream.
 	aliveAfter = 15 * time.Second
 )
@@ -41,7 +41,7 @@ func (c *channel) noteReceived() {
 func (c *channel) tick(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now.Sub(c.lastReceived) > silenceMax {
+	if now.Sub(c.lastReceived) > silenceTimeout {
 		c.closeLocked(closeSilent)
 	}
 	if c.closeReason != nil {

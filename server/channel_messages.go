@@ -292,9 +292,9 @@ func renewedOf(messageType, ref, id string, l *engine.Lease) renewedMessage {
 	}.withDeprecated()
 }
 
-// message returns the message about an event of the engine, for hold streams and the lease channel. id is that of the
+// messageOf returns the message about an event of the engine, for hold streams and the lease channel. id is that of the
 // lease.
-func (s *Server) message(e *engine.Event, ref, id string) any {
+func (s *Server) messageOf(e *engine.Event, ref, id string) any {
 	switch {
 	case e.Waiting != nil:
 		return waitingOf(ref, e.Waiting)
@@ -315,7 +315,7 @@ func (s *Server) message(e *engine.Event, ref, id string) any {
 	case e.Refused != nil:
 		return refusedMessage{Type: typeRefused, Ref: ref, problem: noPermit(e.Refused)}
 	case e.Failed != nil:
-		return s.refusal(ref, e.Failed)
+		return s.refusalOf(ref, e.Failed)
 	}
 	return lostMessage{
 		Type:           typeLost,
@@ -326,9 +326,9 @@ func (s *Server) message(e *engine.Event, ref, id string) any {
 	}
 }
 
-// refusal returns the message about an error. Its type is "error" if the client's message was invalid, and otherwise
+// refusalOf returns the message about an error. Its type is "error" if the client's message was invalid, and otherwise
 // "refused".
-func (s *Server) refusal(ref string, err error) any {
+func (s *Server) refusalOf(ref string, err error) any {
 	p := s.problemOf(err)
 	if p.Kind == kindInternal {
 		s.log.Error("request failed", "error", p.cause)

@@ -14,8 +14,8 @@ import (
 // This file has the requests of a lease channel, and the messages that begin and end them.
 //
 // One connection carries many requests, and the engine's events about them can cross the client's messages. So each
-// request has a state, which decides what an event still means to the client. "acquire" and "attach" begin in waiting, and
-// "consume" begins in consuming.
+// request has a state, which decides what an event still means to the client. "acquire" and "attach" begin in waiting,
+// and "consume" begins in consuming.
 //
 //	State      Event                                          Next state  The client gets
 //	---------  ---------------------------------------------  ----------  -------------------------

@@ -19,19 +19,19 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// wire is the client's end of a lease channel, which a test drives message by message.
-type wire struct {
+// wsClient is the client's end of a lease channel, which a test drives message by message.
+type wsClient struct {
 	*websocket.Conn
-	t     *testing.T
-	last  []byte // the last message, for a wait that fails
-	quick bool   // messages are not compared with the schema, which takes longer than the server does
+	t          *testing.T
+	last       []byte // the last message, for a wait that fails
+	skipSchema bool   // messages are not compared with the schema, which takes longer than the server does
 }
 
 // message is a decoded JSON object.
 type message = map[string]any
 
 // open opens a lease channel, which is closed with the test. Headers are "Name: value".
-func (s *replica) open(headers ...string) *wire {
+func (s *replica) open(headers ...string) *wsClient {
 	s.t.Helper()
 	h := http.Header{}
 	for _, header := range headers {
@@ -44,11 +44,11 @@ func (s *replica) open(headers ...string) *wire {
 		s.t.Fatal(err, response)
 	}
 	s.t.Cleanup(func() { _ = conn.Close() }) // most tests have closed it
-	return &wire{Conn: conn, t: s.t}
+	return &wsClient{Conn: conn, t: s.t}
 }
 
 // send formats a message and sends it.
-func (w *wire) send(format string, args ...any) {
+func (w *wsClient) send(format string, args ...any) {
 	w.t.Helper()
 	if err := w.WriteMessage(websocket.TextMessage, fmt.Appendf(nil, format, args...)); err != nil {
 		w.t.Fatal(err)
@@ -56,13 +56,13 @@ func (w *wire) send(format string, args ...any) {
 }
 
 // trySend is send for another goroutine than the test's, or for a write that may fail. The next read shows a failure.
-func (w *wire) trySend(format string, args ...any) {
+func (w *wsClient) trySend(format string, args ...any) {
 	_ = w.WriteMessage(websocket.TextMessage, fmt.Appendf(nil, format, args...))
 }
 
 // startWait sets one deadline for all reads that follow. The server's own messages would put off a deadline for
 // each read for ever.
-func (w *wire) startWait() {
+func (w *wsClient) startWait() {
 	w.t.Helper()
 	if err := w.SetReadDeadline(time.Now().Add(testenv.Patience)); err != nil {
 		w.t.Fatal(err)
@@ -70,24 +70,24 @@ func (w *wire) startWait() {
 }
 
 // next reads any message. If there is none, it fails with what is awaited.
-func (w *wire) next(awaited string) (m message) {
+func (w *wsClient) next(awaited string) (m message) {
 	w.t.Helper()
 	_, text, err := w.ReadMessage()
 	if err != nil {
 		w.t.Fatalf("instead of %s: %v; last saw: %s", awaited, err, w.last)
 	}
 	w.last = text
-	read(w.t, string(text), &m)
+	mustUnmarshal(w.t, string(text), &m)
 	return m
 }
 
 // expect returns the next message of this type. It skips the types that the server sends unasked, and fails on others.
-func (w *wire) expect(want string) message {
+func (w *wsClient) expect(want string) message {
 	w.t.Helper()
 	w.startWait()
 	for {
 		m := w.next(want)
-		if !w.quick {
+		if !w.skipSchema {
 			if err := serverMessages.Validate(m); err != nil { // whatever the test is about
 				w.t.Errorf("%v: got %v, want it to fit the schema", m, err)
 			}
@@ -102,8 +102,8 @@ func (w *wire) expect(want string) message {
 	}
 }
 
-// closed reads until the connection ends and returns the code.
-func (w *wire) closed() int {
+// awaitCloseCode reads until the connection ends and returns the code.
+func (w *wsClient) awaitCloseCode() int {
 	w.t.Helper()
 	w.startWait()
 	for {
@@ -118,9 +118,9 @@ func (w *wire) closed() int {
 }
 
 // expectClose reads until the connection ends, and checks the close code.
-func (w *wire) expectClose(want int) {
+func (w *wsClient) expectClose(want int) {
 	w.t.Helper()
-	if code := w.closed(); code != want {
+	if code := w.awaitCloseCode(); code != want {
 		w.t.Errorf("got the close code %d, want %d", code, want)
 	}
 }
@@ -245,8 +245,8 @@ func TestALeaseThatIsAttachedElsewhereMoves(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	first, second := s.open(), s.open()
-	lease := s.take("db", "limit=1")
-	for _, w := range []*wire{first, second} {
+	lease := s.mustAcquire("db", "limit=1")
+	for _, w := range []*wsClient{first, second} {
 		w.send(`{"type":"attach","ref":"1","semaphore":"db","lease":"%s"}`, lease)
 		hasFields(t, w.expect("granted"), message{"lease": lease})
 	}
@@ -255,7 +255,7 @@ func TestALeaseThatIsAttachedElsewhereMoves(t *testing.T) {
 		t.Fatal(err)
 	}
 	id, _, _ := strings.Cut(lease, ".")
-	s.answers(200, "DELETE", db+"/leases/"+id+"?reason=maintenance", "")
+	s.expectStatus(200, "DELETE", db+"/leases/"+id+"?reason=maintenance", "")
 	hasFields(t, second.expect("lost"), message{"reason": "broken", "detail": "maintenance"})
 }
 
@@ -286,7 +286,7 @@ func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
 	s := serve(t)
 	w := s.open()
 	w.expect("welcome") // by then the server lists the channel
-	s.take("db", "limit=1")
+	s.mustAcquire("db", "limit=1")
 	// The connection is made to look full, except for so many requests.
 	const room = 100
 	c := s.channels.all()[0]
@@ -309,8 +309,8 @@ func TestWaitersLeaveRoomForWhatTheHolderAsksNext(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	w := s.open()
-	w.quick = true
-	s.take("jobs", "limit=1&ttl=1h")
+	w.skipSchema = true
+	s.mustAcquire("jobs", "limit=1&ttl=1h")
 	go func() {
 		for i := range 10_100 {
 			w.trySend(`{"type":"acquire","ref":"%d","semaphore":"jobs","wait":"1h"}`, i)
@@ -331,7 +331,7 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 		for i := range connections {
 			all.Go(func() {
 				w := s.open()
-				w.quick = true
+				w.skipSchema = true
 				for j := range each {
 					w.send("%s", text(i, j))
 				}
@@ -345,7 +345,8 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 		all.Wait()
 	}
 	holdAll(func(_, j int) string {
-		return fmt.Sprintf(`{"type":"acquire","ref":"%d","semaphore":"db","limit":%d,"grace":"5m"}`, j, connections*each)
+		return fmt.Sprintf(`{"type":"acquire","ref":"%d","semaphore":"db","limit":%d,"grace":"5m"}`, j,
+			connections*each)
 	})
 	holdAll(func(i, j int) string {
 		lease, _ := leases.Load(fmt.Sprint(i, " ", j))
@@ -359,7 +360,7 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 func TestAClientThatAnswersPingsStays(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveInBubble(t)
+		s := serveOnVirtualTime(t)
 		w := s.open()
 		start := time.Now()
 		for time.Since(start) < 5*time.Minute {
@@ -392,7 +393,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 		node.Set(quorumtest.FailWrites(errDown))
 		failed := time.Now()
 		var both sync.WaitGroup
-		for _, w := range []*wire{holder, idle} {
+		for _, w := range []*wsClient{holder, idle} {
 			both.Go(func() { w.expectClose(websocket.CloseServiceRestart) })
 		}
 		both.Wait()
@@ -400,11 +401,12 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 			t.Errorf("closed after %v, want 10s to 30s", after)
 		}
 		for path, status := range map[string]int{"/readyz": 503, db: 503, "/v1/nodes": 200, "/healthz": 200} {
-			if text := s.answers(status, "GET", path, ""); path != "/healthz" && !strings.Contains(text, errDown.Error()) {
+			text := s.expectStatus(status, "GET", path, "")
+			if path != "/healthz" && !strings.Contains(text, errDown.Error()) {
 				t.Errorf("%s: got %s, want %q in it", path, text, errDown)
 			}
 		}
-		contains(t, s.answers(503, "POST", "/v1/nodes/recover", "without=memory"), errDown.Error())
+		assertContains(t, s.expectStatus(503, "POST", "/v1/nodes/recover", "without=memory"), errDown.Error())
 		node.Set(nil)
 		s.awaitOK("/readyz")
 		if st := s.status("db"); st.InUse != 1 {
@@ -421,8 +423,13 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 		l := listenOnPipe()
 		// Without Advertise it never says that nobody reaches it, so it is not replaced.
-		leader := serveAt(t, l, l.Dial, nodes, func(c *Config) { c.Engine.Now, c.Advertise, c.Engine.Announce = now, "", "http://127.0.0.1:1" })
-		lease := leader.take("db", `{"limit":1,"ttl":"10m"}`)
+		leader := serveAt(t, l, l.Dial, nodes,
+			func(c *Config) {
+				c.Engine.Now = now
+				c.Advertise = ""
+				c.Engine.Announce = "http://127.0.0.1:1"
+			})
+		lease := leader.mustAcquire("db", `{"limit":1,"ttl":"10m"}`)
 		l = listenOnPipe()
 		s, err := New(Config{Engine: engine.Config{Nodes: nodes, Now: now}, Advertise: "127.0.0.1:2", LocalOnly: true})
 		if err != nil {
@@ -431,7 +438,7 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		var served sync.WaitGroup
 		served.Go(func() { _ = s.Serve(l) })
 		time.Sleep(time.Second)
-		w := (&replica{s, t, "http://127.0.0.1:7707", l.Dial}).open()
+		w := (&replica{Server: s, t: t, url: "http://127.0.0.1:7707", dialContext: l.Dial}).open()
 		w.send(`{"type":"release","ref":"1","lease":%q}`, lease)
 		hasFields(t, w.expect("refused"), message{"kind": kindNoLeader})
 		if err := s.Shutdown(t.Context()); err != nil {
@@ -444,17 +451,17 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(422, "PUT", db, "limit=2&share_max=1")
-	s.answers(201, "PUT", db, "limit=2&share_by=tenant&share_max=1")
+	s.expectStatus(422, "PUT", db, "limit=2&share_max=1")
+	s.expectStatus(201, "PUT", db, "limit=2&share_by=tenant&share_max=1")
 	for range 3 { // so that there are estimates
-		s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "attr.tenant=x"))
+		s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "attr.tenant=x"))
 	}
-	held := s.take("db", "attr.tenant=x")
-	p := problemIn(t, s.answers(423, "POST", db+"/acquire", "wait=0&attr.tenant=x"))
+	held := s.mustAcquire("db", "attr.tenant=x")
+	p := problemIn(t, s.expectStatus(423, "POST", db+"/acquire", "wait=0&attr.tenant=x"))
 	assertEqual(t, "kind", p.Kind, kindNoPermit)
 	assertEqual(t, "in_use", p.InUse, 1)
 	assertEqual(t, "limit", p.Limit, 2)
-	s.take("db", "attr.tenant=y")
+	s.mustAcquire("db", "attr.tenant=y")
 
 	w := s.open()
 	ask := func(ref string) {
@@ -464,6 +471,6 @@ func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 	w.expect("waiting")
 	ask("new")
 	hasFields(t, w.expect("refused"), message{"ref": "old", "kind": "superseded"})
-	s.answers(200, "POST", "/v1/release", "lease="+held)
+	s.expectStatus(200, "POST", "/v1/release", "lease="+held)
 	hasFields(t, w.expect("granted"), message{"ref": "new"})
 }

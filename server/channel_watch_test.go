@@ -10,7 +10,7 @@ import (
 )
 
 // awaitState reads states until done accepts one, and returns it.
-func (w *wire) awaitState(what string, done func(message) bool) message {
+func (w *wsClient) awaitState(what string, done func(message) bool) message {
 	w.t.Helper()
 	return testenv.Await(w.t, what, func() (message, bool) {
 		m := w.expect("state")
@@ -21,15 +21,15 @@ func (w *wire) awaitState(what string, done func(message) bool) message {
 func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, "limit=2")
-	s.answers(201, "PUT", "/v1/semaphores/idle", "limit=2")
+	s.expectStatus(201, "PUT", db, "limit=2")
+	s.expectStatus(201, "PUT", "/v1/semaphores/idle", "limit=2")
 	w := s.open()
 	w.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
 	full := w.expect("state")
 	hasFields(t, full, message{"full": true, "ref": "w"})
 	assertEqual(t, "semaphores in the first state", len(full["semaphores"].([]any)), 2)
 
-	s.take("db", "")
+	s.mustAcquire("db", "")
 	change := w.expect("state")
 	hasFields(t, change, message{"full": false})
 	changed := change["semaphores"].([]any)
@@ -38,7 +38,7 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	}
 	hasFields(t, changed[0].(message)["status"].(message), message{"in_use": 1.0})
 
-	s.answers(204, "DELETE", "/v1/semaphores/idle", "")
+	s.expectStatus(204, "DELETE", "/v1/semaphores/idle", "")
 	if m := w.awaitState("one is gone", func(m message) bool { return m["gone"] != nil }); fmt.Sprint(m["gone"]) != "[idle]" {
 		t.Errorf("got %v as gone, want [idle]", m["gone"])
 	}
@@ -68,18 +68,18 @@ func TestTimeAloneChangesNoWatchedSemaphore(t *testing.T) {
 func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := leading(t, replicas(t, 2))
+	leader, others := awaitLeader(t, serveReplicas(t, 2))
 	for _, s := range []*replica{leader, others[0]} {
-		held := s.take("db", "limit=1&holder=anna")
+		held := s.mustAcquire("db", "limit=1&holder=anna")
 		w := s.open()
 		w.send(`{"type":"watch","ref":"w","topic":"semaphore:db"}`)
 		if m := w.expect("state"); m["leases"].([]any)[0].(message)["holder"] != "anna" || len(m["semaphores"].([]any)) != 1 {
 			t.Errorf("got %v, want one semaphore, and anna's lease first", m)
 		}
-		go s.ask("POST", db+"/acquire", "wait=1m&holder=bert&ttl=1s")
+		go s.doRequest("POST", db+"/acquire", "wait=1m&holder=bert&ttl=1s")
 		m := w.awaitState("it has waiters", func(m message) bool { return m["waiters"] != nil })
 		hasFields(t, m["waiters"].([]any)[0].(message), message{"holder": "bert", "ahead": 0.0})
-		s.answers(200, "POST", "/v1/release", "lease="+held)
+		s.expectStatus(200, "POST", "/v1/release", "lease="+held)
 		s.awaitFree()
 	}
 }
@@ -94,7 +94,7 @@ func TestNodesAndEventsAreWatchedByThoseWhoMay(t *testing.T) {
 	}
 	w.send(`{"type":"watch","ref":"e","topic":"events"}`)
 	w.expect("state")
-	s.answers(200, "PATCH", db, "limit=7", ops)
+	s.expectStatus(200, "PATCH", db, "limit=7", ops)
 	m := w.awaitState("an event comes", func(m message) bool { return m["topic"] == "events" })
 	if m["events"].([]any)[0].(message)["type"] != "semaphore_changed" {
 		t.Errorf("got %v, want semaphore_changed as the first event", m)
@@ -107,32 +107,32 @@ func TestNodesAndEventsAreWatchedByThoseWhoMay(t *testing.T) {
 func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	s.answers(201, "PUT", "/v1/semaphores/secret", "limit=1", ops)
-	page := s.answers(200, "POST", "/v1/tokens", "semaphores=db&scopes=read", ops, "Accept: text/plain")
+	s.expectStatus(201, "PUT", "/v1/semaphores/secret", "limit=1", ops)
+	page := s.expectStatus(200, "POST", "/v1/tokens", "semaphores=db&scopes=read", ops, "Accept: text/plain")
 	w := s.open("Authorization: Bearer " + page)
 	w.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
 	w.expect("state")
 	operator := s.open(ops)
 	operator.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
 	operator.expect("state")
-	s.answers(204, "DELETE", "/v1/semaphores/secret", "", ops)
+	s.expectStatus(204, "DELETE", "/v1/semaphores/secret", "", ops)
 	operator.awaitState("the deletion is published", func(m message) bool { return m["gone"] != nil })
-	s.answers(200, "PATCH", db, "limit=7", ops)
+	s.expectStatus(200, "PATCH", db, "limit=7", ops)
 	if m := w.expect("state"); m["gone"] != nil || len(m["semaphores"].([]any)) != 1 {
 		t.Errorf("got %v, want one semaphore, and none that is gone", m)
 	}
-	s.answers(201, "PUT", "/v1/semaphores/secret", "limit=1", ops)
+	s.expectStatus(201, "PUT", "/v1/semaphores/secret", "limit=1", ops)
 	both := `{"permits":{"db":1,"secret":1},"wait":"1m"}`
-	s.answers(200, "POST", "/v1/acquire", both, ops)
-	go s.ask("POST", "/v1/acquire", both, ops)
+	s.expectStatus(200, "POST", "/v1/acquire", both, ops)
+	go s.doRequest("POST", "/v1/acquire", both, ops)
 	for _, path := range []string{db + "/leases", db + "/waiters"} {
 		testenv.AwaitText(t, `"db"`, func() string {
-			text := s.answers(200, "GET", path, "", "Authorization: Bearer "+page)
+			text := s.expectStatus(200, "GET", path, "", "Authorization: Bearer "+page)
 			if strings.Contains(text, "secret") {
 				t.Errorf(`%s: got %s, want no "secret" in it`, path, text)
 			}
 			return text
 		})
 	}
-	s.answers(204, "DELETE", "/v1/semaphores/secret?break=true", "", ops)
+	s.expectStatus(204, "DELETE", "/v1/semaphores/secret?break=true", "", ops)
 }

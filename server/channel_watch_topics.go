@@ -154,12 +154,12 @@ var errNotFound = errors.New("it does not exist any more")
 func (s *Server) get(path string, into any) error { return s.getAs(watcher, path, into) }
 
 func (s *Server) getAs(who *principal, path string, into any) error {
-	r, err := http.NewRequestWithContext(as(s.ctx, who), http.MethodGet, path, nil)
+	r, err := http.NewRequestWithContext(withPrincipal(s.ctx, who), http.MethodGet, path, nil)
 	if err != nil {
 		return err
 	}
 	b := &responseBuffer{header: http.Header{}}
-	s.echo.ServeHTTP(&answer{ResponseWriter: b, status: http.StatusOK}, r)
+	s.echo.ServeHTTP(&responseWriter{ResponseWriter: b, status: http.StatusOK}, r)
 	if b.status == http.StatusNotFound {
 		return errNotFound
 	}

@@ -90,7 +90,7 @@ func (s *Server) reportFiles() {
 			// The report is in the query, which the signature covers. If it is lost, the next one follows.
 			query := url.Values{"server": {file.Server}, "flag": {file.Flag}}
 			r, _ := http.NewRequestWithContext(s.ctx, http.MethodPut, replicaPath+"?"+query.Encode(), nil)
-			ignored := &answer{ResponseWriter: &responseBuffer{header: http.Header{}}}
+			ignored := &responseWriter{ResponseWriter: &responseBuffer{header: http.Header{}}}
 			_ = s.forward(ignored, r, &principal{Name: s.id}, leader, changed)
 		}
 	}
@@ -98,7 +98,7 @@ func (s *Server) reportFiles() {
 
 // noteUnusableFile takes a follower's report. No client can send one, since its route is never forwarded.
 func (s *Server) noteUnusableFile(w http.ResponseWriter, r *http.Request, _ *principal) error {
-	if !forwarded(r) {
+	if !isForwarded(r) {
 		return errOnlyForReplicas()
 	}
 	query := r.URL.Query()

@@ -25,13 +25,14 @@ import (
 // the engine uses (replicaPath), and all others are forwarded as they came. Both are signed with the cluster's secret.
 const (
 	replicaPath = "/v1/replica"
-	// replicaMessage is the largest message between replicas, in bytes. After a change of leader, 100,000 clients may
-	// ask at once.
-	replicaMessage = 64 << 20
-	// replicaSilence is the timeout of a read or write between replicas. The engine asks for the clock every second.
-	replicaSilence = 5 * time.Second
-	replicaDial    = 3 * time.Second
-	forwardIdle    = 5 * time.Minute
+	// replicaMessageBytesMax is the largest message between replicas, in bytes. After a change of leader, 100,000
+	// clients may ask at once.
+	replicaMessageBytesMax = 64 << 20
+	// replicaSilenceTimeout is the timeout of a read or write between replicas. The engine asks for the clock every
+	// second.
+	replicaSilenceTimeout = 5 * time.Second
+	replicaDialTimeout    = 3 * time.Second
+	forwardIdleTimeout    = 5 * time.Minute
 )
 
 // proxy forwards requests to one leader.
@@ -49,8 +50,8 @@ type proxies struct {
 	last *proxy
 }
 
-// to returns the proxy for a leader. Only requests under way still use the previous one.
-func (p *proxies) to(announced string, s *Server) (*proxy, error) {
+// forLeader returns the proxy for a leader. Only requests under way still use the previous one.
+func (p *proxies) forLeader(announced string, s *Server) (*proxy, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.last != nil && p.last.announced == announced {
@@ -72,14 +73,14 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 	transport := &http.Transport{
 		TLSClientConfig:     a.client(),
 		MaxIdleConnsPerHost: 100,
-		IdleConnTimeout:     forwardIdle,
+		IdleConnTimeout:     forwardIdleTimeout,
 		DialContext:         s.dialReplica,
 	}
 	reverse := &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
 			r.SetURL(at)
-			who := r.In.Context().Value(asker{}).(*principal) // made by forward for this request
+			who := r.In.Context().Value(principalKey{}).(*principal) // made by forward for this request
 			r.Out.Header.Set(forwardedHeader, s.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
 			preventResend(r.Out.Header)
 			if r.Out.Body != nil {
@@ -182,7 +183,7 @@ func (s *Server) onLeader(h handler) handler {
 		switch {
 		case leader.Self:
 			return h(w, r, who)
-		case leader.ID == "", forwarded(r): // a request is only forwarded once
+		case leader.ID == "", isForwarded(r): // a request is only forwarded once
 			return s.noLeader()
 		}
 		return s.forward(w, r, who, leader, changed)
@@ -202,7 +203,7 @@ var (
 func (s *Server) forward(
 	w http.ResponseWriter, r *http.Request, who *principal, leader engine.Leader, changed <-chan struct{},
 ) error {
-	to, err := s.proxies.to(leader.Announce, s)
+	to, err := s.proxies.forLeader(leader.Announce, s)
 	if err != nil {
 		return newProblem(kindNoLeader, "%v", err)
 	}
@@ -224,7 +225,7 @@ func (s *Server) forward(
 	}()
 	sender := *who
 	sender.Address = s.addressOf(r, who)
-	r = r.WithContext(as(ctx, &sender))
+	r = r.WithContext(withPrincipal(ctx, &sender))
 	r.Header.Set("X-Request-Id", w.Header().Get("X-Request-Id"))
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header)) // nothing, without a span
 	// ReverseProxy would drop the headers that Connection names, which the leader obeys when it is asked directly.

@@ -35,7 +35,8 @@ func TestAFollowerSendsAChangeOnlyOnceWhenItsConnectionBreaks(t *testing.T) {
 			forward := func(method, target string) int {
 				w, r := httptest.NewRecorder(), httptest.NewRequest(method, target, nil)
 				r.Header.Set(test.header, "nightly")
-				err := s.forward(&answer{ResponseWriter: w}, r, auth.Everyone, engine.Leader{Announce: leader.URL}, nil)
+				err := s.forward(&responseWriter{ResponseWriter: w}, r, auth.Everyone,
+					engine.Leader{Announce: leader.URL}, nil)
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -20,8 +20,8 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// replicas starts servers on three nodes in memory.
-func replicas(t *testing.T, n int, change ...func(*Config)) []*replica {
+// serveReplicas starts servers on three nodes in memory.
+func serveReplicas(t *testing.T, n int, change ...func(*Config)) []*replica {
 	t.Helper()
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	list := make([]*replica, n)
@@ -31,14 +31,14 @@ func replicas(t *testing.T, n int, change ...func(*Config)) []*replica {
 	return list
 }
 
-// leading waits until one of the replicas leads, and returns it and the others.
-func leading(t *testing.T, list []*replica) (leader *replica, others []*replica) {
+// awaitLeader waits until one of the replicas leads, and returns it and the others.
+func awaitLeader(t *testing.T, list []*replica) (leader *replica, others []*replica) {
 	t.Helper()
 	testenv.Await(t, "one leads", func() ([]string, bool) {
 		leader, others = nil, nil
 		var said []string
 		for _, s := range list {
-			w := s.ask("GET", "/leader", "")
+			w := s.doRequest("GET", "/leader", "")
 			said = append(said, w.Body.String())
 			if w.Code == 200 {
 				leader = s
@@ -54,37 +54,38 @@ func leading(t *testing.T, list []*replica) (leader *replica, others []*replica)
 func TestEveryReplicaAnswersEverything(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := leading(t, replicas(t, 3))
+	leader, others := awaitLeader(t, serveReplicas(t, 3))
 	a, b := others[0], others[1]
-	a.answers(201, "PUT", "/v1/semaphores/team%2Fdb", `{"limit":2}`)
+	a.expectStatus(201, "PUT", "/v1/semaphores/team%2Fdb", `{"limit":2}`)
 	for _, s := range []*replica{leader, a, b} {
-		text := s.answers(200, "GET", "/v1/semaphores/team%2Fdb?x=a%20b", "")
-		contains(t, text, `"name":"team/db"`)
+		text := s.expectStatus(200, "GET", "/v1/semaphores/team%2Fdb?x=a%20b", "")
+		assertContains(t, text, `"name":"team/db"`)
 		for _, path := range []string{"/v1/nodes", "/v1/events", "/v1/leases", "/v1/history?semaphore=team%2Fdb"} {
-			s.answers(200, "GET", path, "")
+			s.expectStatus(200, "GET", path, "")
 		}
-		s.answers(404, "GET", "/v1/semaphores/none", "")
+		s.expectStatus(404, "GET", "/v1/semaphores/none", "")
 	}
-	lease := a.answers(200, "POST", "/v1/semaphores/team%2Fdb/acquire", "permits=2", "Accept: text/plain", "X-Request-Id: mine")
-	text := b.answers(200, "GET", "/v1/leases", "")
-	contains(t, text, `"address":"127.0.0.1"`)
-	b.answers(200, "POST", "/v1/release", "lease="+lease)
-	w := a.ask("PATCH", "/v1/semaphores/team%2Fdb", `{"limit":"+5"}`, "X-Request-Id: mine", `If-Match: W/"1"`)
+	lease := a.expectStatus(200, "POST", "/v1/semaphores/team%2Fdb/acquire", "permits=2", "Accept: text/plain",
+		"X-Request-Id: mine")
+	text := b.expectStatus(200, "GET", "/v1/leases", "")
+	assertContains(t, text, `"address":"127.0.0.1"`)
+	b.expectStatus(200, "POST", "/v1/release", "lease="+lease)
+	w := a.doRequest("PATCH", "/v1/semaphores/team%2Fdb", `{"limit":"+5"}`, "X-Request-Id: mine", `If-Match: W/"1"`)
 	assertEqual(t, "status", w.Code, 200)
 	assertEqual(t, "ETag", w.Header().Get("ETag"), `"2"`)
 	assertEqual(t, "X-Request-Id", w.Header()["X-Request-Id"], []string{"mine"})
-	contains(t, leader.answers(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
-	leader.answers(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30") // a forged signature
-	a.answers(403, "GET", replicaPath, "")
+	assertContains(t, leader.expectStatus(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
+	leader.expectStatus(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30") // a forged signature
+	a.expectStatus(403, "GET", replicaPath, "")
 	for _, s := range []*replica{leader, a} {
-		s.answers(403, "PUT", replicaPath+"?flag=--tokens", "")
+		s.expectStatus(403, "PUT", replicaPath+"?flag=--tokens", "")
 	}
 }
 
 func TestAClientNoticesNothingWhenTheLeaderStops(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := leading(t, replicas(t, 3))
+	leader, others := awaitLeader(t, serveReplicas(t, 3))
 	w := others[0].open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"3s"}`)
 	lease := w.expect("granted")["lease"]
@@ -117,7 +118,7 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 	changed, told := make(chan struct{}), httptest.NewRecorder()
 	time.AfterFunc(50*time.Millisecond, func() { close(changed) })
 	leader := engine.Leader{Announce: "http://" + silent.Addr().String()}
-	if err := s.forward(&answer{ResponseWriter: told}, httptest.NewRequest("GET", "/v1/semaphores", nil), auth.Everyone, leader, changed); err != nil {
+	if err := s.forward(&responseWriter{ResponseWriter: told}, httptest.NewRequest("GET", "/v1/semaphores", nil), auth.Everyone, leader, changed); err != nil {
 		t.Error(err)
 	}
 	if p := problemIn(t, told.Body.String()); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "retry") {
@@ -135,11 +136,11 @@ func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	own := selfSigned()
-	leader, others := leading(t, replicas(t, 2, func(c *Config) {
+	leader, others := awaitLeader(t, serveReplicas(t, 2, func(c *Config) {
 		c.TLS = &tls.Config{Certificates: []tls.Certificate{own}}
 	}))
-	others[0].answers(201, "PUT", db, "limit=1")
-	others[0].take("db", "")
+	others[0].expectStatus(201, "PUT", db, "limit=1")
+	others[0].mustAcquire("db", "")
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(nil)
 	certificate, _ := x509.ParseCertificate(own.Certificate[0])
@@ -156,9 +157,9 @@ func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	_, others := leading(t, replicas(t, 2))
+	_, others := awaitLeader(t, serveReplicas(t, 2))
 	s := others[0]
-	s.answers(201, "PUT", db, "limit=1")
+	s.expectStatus(201, "PUT", db, "limit=1")
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.Patience)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url+"/v1/events?semaphore=db", nil)
@@ -179,15 +180,15 @@ func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 		if !strings.Contains(lines.Text(), fmt.Sprintf(`"rev":%d`, rev)) {
 			t.Errorf("got %q, %v; want an event with the rev %d", lines.Text(), lines.Err(), rev)
 		}
-		s.answers(200, "PATCH", db, `{"limit":"+1"}`)
+		s.expectStatus(200, "PATCH", db, `{"limit":"+1"}`)
 	}
 }
 
 func TestAFollowerTellsAWaiterThatAnotherTenantHasPassedIt(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := leading(t, replicas(t, 2))
-	leader.answers(201, "PUT", db, `{"limit":1,"share_by":"tenant","paused":true}`)
+	leader, others := awaitLeader(t, serveReplicas(t, 2))
+	leader.expectStatus(201, "PUT", db, `{"limit":1,"share_by":"tenant","paused":true}`)
 	w := others[0].open()
 	w.expect("welcome")
 	w.send(`{"type":"acquire","ref":"a","semaphore":"db","attributes":{"tenant":"acme"}}`)
@@ -217,7 +218,8 @@ func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 			_, _ = io.WriteString(w, `{"status":404,"kind":"`+test.kind+`","detail":"`+test.detail+`"}`)
 		}))
 		w := httptest.NewRecorder()
-		err := s.forward(&answer{ResponseWriter: w, who: &principal{}}, httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
+		err := s.forward(&responseWriter{ResponseWriter: w, who: &principal{}},
+			httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)
 		old.Close()
 		if err != nil {
 			t.Fatal(err)
@@ -226,6 +228,6 @@ func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 		if w.Code != 404 || p.Kind != test.kind {
 			t.Errorf("got %d %s, want 404 %s", w.Code, w.Body, test.kind)
 		}
-		contains(t, p.Detail, test.want)
+		assertContains(t, p.Detail, test.want)
 	}
 }

@@ -85,8 +85,8 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	allowOrigin := func(c *Config) { c.AllowOrigins = []string{"https://app.example"} }
-	leader, _ := leading(t, replicas(t, 2, allowOrigin))
-	_, followers := leading(t, replicas(t, 2, allowOrigin))
+	leader, _ := awaitLeader(t, serveReplicas(t, 2, allowOrigin))
+	_, followers := awaitLeader(t, serveReplicas(t, 2, allowOrigin))
 	// These answers describe the cluster, so only their heads are the same.
 	ofCluster := regexp.MustCompile(` /v1/(nodes|upgrade|backup|events|overview|history)`)
 	for name, odd := range map[string]oddRequest{
@@ -147,7 +147,7 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 func TestAFollowerRefusesABodyThatBreaksOffAsTheLeaderDoes(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, followers := leading(t, replicas(t, 2))
+	leader, followers := awaitLeader(t, serveReplicas(t, 2))
 	for name, odd := range map[string]oddRequest{
 		"the body is too short": {headers: "Content-Length: 99\n", body: `{"limit"`, halfClose: true},
 		"a chunk is malformed":  {headers: "Transfer-Encoding: chunked\n", body: "1\r\n{\r\nzz\r\n"},

@@ -34,7 +34,7 @@ func (s *Server) dialReplica(ctx context.Context, network, address string) (net.
 	if s.cfg.DialReplica != nil {
 		return s.cfg.DialReplica(ctx, network, address)
 	}
-	dialer := net.Dialer{Timeout: replicaDial}
+	dialer := net.Dialer{Timeout: replicaDialTimeout}
 	c, err := dialer.DialContext(ctx, network, address)
 	if err == nil {
 		admission.LimitSilence(c)
@@ -154,7 +154,7 @@ func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error
 	}
 	at.Scheme = map[string]string{"http": "ws", "https": "wss"}[at.Scheme]
 	at.Path = replicaPath
-	ctx, cancel := context.WithTimeout(ctx, replicaDial)
+	ctx, cancel := context.WithTimeout(ctx, replicaDialTimeout)
 	defer cancel()
 	keepOpen := func() bool { return true }
 	defer func() { keepOpen() }()
@@ -211,19 +211,19 @@ func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *princ
 type link struct{ socket *websocket.Conn }
 
 func newLink(socket *websocket.Conn) link {
-	socket.SetReadLimit(replicaMessage)
+	socket.SetReadLimit(replicaMessageBytesMax)
 	return link{socket}
 }
 
 func (l link) Send(message []byte) error {
-	if err := l.socket.SetWriteDeadline(time.Now().Add(replicaSilence)); err != nil {
+	if err := l.socket.SetWriteDeadline(time.Now().Add(replicaSilenceTimeout)); err != nil {
 		return err
 	}
 	return l.socket.WriteMessage(websocket.TextMessage, message)
 }
 
 func (l link) Receive() ([]byte, error) {
-	if err := l.socket.SetReadDeadline(time.Now().Add(replicaSilence)); err != nil {
+	if err := l.socket.SetReadDeadline(time.Now().Add(replicaSilenceTimeout)); err != nil {
 		return nil, err
 	}
 	_, message, err := l.socket.ReadMessage()

@@ -367,7 +367,8 @@ type deprecatedWelcome struct {
 }
 
 var deprecatedLimits = map[string]int64{
-	"frame_bytes": messageMax, "requests": requestsMax, "watches": watchesMax, "wait_ms": waitMaxHeld.Milliseconds(),
+	"frame_bytes": messageBytesMax, "requests": requestsMax, "watches": watchesMax,
+	"wait_ms": waitMaxHeld.Milliseconds(),
 }
 
 func (s *Server) deprecatedWelcome() deprecatedWelcome {

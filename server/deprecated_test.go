@@ -16,7 +16,7 @@ import (
 func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
+	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
 	const issuedByOldRelease = "00000036hsrsw0000006d3khpr000000h9ach8xhq3bze000001kbycjwzm5a3nwptenhv2sk4vd3kscy3c7vv9te2d4p"
 	for _, c := range []struct {
 		status                   int
@@ -56,7 +56,7 @@ func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 		{200, "GET", "/problems", "", "no_permit\tLocked\t"},
 		{200, "GET", "/swagger.json", "", `"swagger": "2.0"`},
 	} {
-		if got := s.answers(c.status, c.method, c.path, c.body); !strings.Contains(got, c.want) {
+		if got := s.expectStatus(c.status, c.method, c.path, c.body); !strings.Contains(got, c.want) {
 			t.Errorf("%s %s %s: got %.500s, want %s in it", c.method, c.path, c.body, got, c.want)
 		}
 	}
@@ -65,16 +65,16 @@ func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	refused, _ := json.Marshal(s.refusal("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
+	refused, _ := json.Marshal(s.refusalOf("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
 	if text := string(refused); !strings.HasPrefix(text, `{"type":"refused","ref":"1"`) || !strings.Contains(text, `"limit":9`) {
 		t.Errorf("got %s, want the type refused and the ref 1 first, and then the limit 9", text)
 	}
-	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
-	s.answers(201, "PUT", db, `{"limit":9,"policy":{"name":"gold","timeout":"500ms"}}`)
+	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
+	s.expectStatus(201, "PUT", db, `{"limit":9,"policy":{"name":"gold","timeout":"500ms"}}`)
 	var held lease
-	read(t, s.answers(200, "POST", db+"/acquire", ""), &held)
-	s.answers(200, "DELETE", db+"/leases/"+held.ID, "")
-	if text := s.answers(200, "GET", "/v1/events", ""); !regexp.MustCompile(`"lease_broken"[^}]*"generation":1`).MatchString(text) {
+	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", ""), &held)
+	s.expectStatus(200, "DELETE", db+"/leases/"+held.ID, "")
+	if text := s.expectStatus(200, "GET", "/v1/events", ""); !regexp.MustCompile(`"lease_broken"[^}]*"generation":1`).MatchString(text) {
 		t.Errorf("got %s, want an event lease_broken with the generation 1", text)
 	}
 }
@@ -82,18 +82,18 @@ func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
 func TestATicketFromTheHeaderKeepsThePlaceInLine(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	held := s.take("db", "create=1&ttl=1h")
-	header := s.ask("POST", db+"/acquire", "wait=10ms", "Accept: text/plain").Header().Get("Permitd-Ticket")
+	held := s.mustAcquire("db", "create=1&ttl=1h")
+	header := s.doRequest("POST", db+"/acquire", "wait=10ms", "Accept: text/plain").Header().Get("Permitd-Ticket")
 	ticket := regexp.MustCompile(`^[0-9a-z]*`).FindString(header) // as that release's README did
 	granted := make(chan string)
 	for i, form := range []string{"holder=later", "holder=first&ticket=" + ticket} {
-		go func() { granted <- s.answers(200, "POST", db+"/acquire", "wait=5m&ttl=1h&"+form) }()
+		go func() { granted <- s.expectStatus(200, "POST", db+"/acquire", "wait=5m&ttl=1h&"+form) }()
 		s.awaitWaiting(i + 1)
 	}
 	for _, want := range []string{"first", "later"} {
-		s.answers(200, "POST", db+"/release", "lease="+held)
+		s.expectStatus(200, "POST", db+"/release", "lease="+held)
 		var l lease
-		read(t, testenv.Receive(t, want+" is granted", granted), &l)
+		mustUnmarshal(t, testenv.Receive(t, want+" is granted", granted), &l)
 		held = l.Lease
 		if l.Holder != want {
 			t.Errorf("%s was granted, want %s", l.Holder, want)

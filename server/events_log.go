@@ -171,8 +171,8 @@ func (e *events) after(id string) ([]event, <-chan struct{}) {
 	return slices.Clone(e.kept[from:]), e.changed
 }
 
-// acted records what an operator did, as a stored event and in the log.
-func (s *Server) acted(r *http.Request, who *principal, acts ...event) {
+// recordActs records what an operator did, as a stored event and in the log.
+func (s *Server) recordActs(r *http.Request, who *principal, acts ...event) {
 	_ = s.loadActs() // without them, a repeated request may be listed twice
 	for _, v := range acts {
 		v.By = who.Name

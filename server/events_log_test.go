@@ -15,7 +15,7 @@ func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 	}
 	long := "rows 3" + strings.Repeat(" ", actTextMax)
 	for _, path := range []string{db, "/v1/templates/jobs*"} {
-		s.answers(201, "PUT", path, "limit=1")
+		s.expectStatus(201, "PUT", path, "limit=1")
 		for _, step := range []struct {
 			name, method, body string
 			want               *previousPolicy
@@ -26,10 +26,10 @@ func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 			{"replaced configuration", "PUT", withConfig(long), &previousPolicy{"builtin:size", "rows 2"}},
 			{"long one removed", "PUT", "limit=1", &previousPolicy{"builtin:size", long[:actTextMax] + "…"}},
 		} {
-			s.answers(200, step.method, path, step.body)
+			s.expectStatus(200, step.method, path, step.body)
 
 			var events list[event]
-			read(t, s.answers(200, "GET", "/v1/events", ""), &events)
+			mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events", ""), &events)
 			var got *previousPolicy
 			for _, e := range events.Items {
 				if e.By != "" {

@@ -12,15 +12,16 @@ func TestOnlyTheLatestActsAreStored(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for i := range eventsMax + 5 {
-		s.answers(201, "PUT", fmt.Sprint(db, i), "limit=1")
+		s.expectStatus(201, "PUT", fmt.Sprint(db, i), "limit=1")
 	}
 	if err := s.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	s = serveOn(t, s.cfg.Engine.Nodes)
-	text := s.answers(200, "GET", "/v1/events", "")
+	text := s.expectStatus(200, "GET", "/v1/events", "")
 	stored, err := s.engine.Read(t.Context(), engine.ActsPrefix)
 	if n := strings.Count(text, "semaphore_declared"); n != eventsMax || strings.Contains(text, `"db4"`) || len(stored) != eventsMax+1 {
-		t.Errorf("got %d acts in %d records, %v; want %d in %d, and none of db4", n, len(stored), err, eventsMax, eventsMax+1)
+		t.Errorf("got %d acts in %d records, %v; want %d in %d, and none of db4",
+			n, len(stored), err, eventsMax, eventsMax+1)
 	}
 }

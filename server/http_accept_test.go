@@ -31,7 +31,8 @@ func TestAcceptIsReadWithItsWeights(t *testing.T) {
 	} {
 		r := &http.Request{Header: http.Header{"Accept": strings.Split(accept, "\n")}}
 		if wantsText(r) != (want == text) || wantsEventStream(r) != (want == stream) {
-			t.Errorf("%q: got text %v and stream %v, want %v and %v", accept, wantsText(r), wantsEventStream(r), want == text, want == stream)
+			t.Errorf("%q: got text %v and stream %v, want %v and %v",
+				accept, wantsText(r), wantsEventStream(r), want == text, want == stream)
 		}
 	}
 }

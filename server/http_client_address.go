@@ -7,8 +7,8 @@ import (
 	"github.com/permitd/permitd/server/internal/clientaddr"
 )
 
-// holder returns who asks and from where, as lists of leases show it.
-func (s *Server) holder(r *http.Request, who *principal, via string) engine.Holder {
+// holderOf returns who asks and from where, as lists of leases show it.
+func (s *Server) holderOf(r *http.Request, who *principal, via string) engine.Holder {
 	return engine.Holder{Principal: who.Name, Realm: who.Realm, Address: s.addressOf(r, who), Via: via}
 }
 

@@ -41,7 +41,7 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 			{200, "PATCH", "limit=8", `If-Match: 7--gzip-br`},
 			{204, "DELETE", "", `If-Match: "7", "8"`},
 		} {
-			if w := s.ask(step.method, path, step.body, strings.Split(step.headers, "\n")...); w.Code != step.status {
+			if w := s.doRequest(step.method, path, step.body, strings.Split(step.headers, "\n")...); w.Code != step.status {
 				t.Errorf("%s %+v: got %d %s, want %d", path, step, w.Code, w.Body, step.status)
 			}
 		}
@@ -89,7 +89,7 @@ func TestChangesDependOnTheRevisionTheyName(t *testing.T) {
 		{204, "DELETE", "", `If-Match: "3"`},
 		{404, "DELETE", "", ""},
 	} {
-		if w := s.ask(step.method, db, step.body, step.header); w.Code != step.status {
+		if w := s.doRequest(step.method, db, step.body, step.header); w.Code != step.status {
 			t.Errorf("%+v: got %d %s, want %d", step, w.Code, w.Body, step.status)
 		}
 	}
@@ -99,13 +99,13 @@ func TestANameThatOnlyMatchesATemplateCountsAsAbsent(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	const ifAbsent = "If-None-Match: *"
-	s.answers(201, "PUT", "/v1/templates/-?name=t*", "limit=1&hold_max=1h")
-	s.answers(200, "POST", "/v1/semaphores/taken/acquire", "")
+	s.expectStatus(201, "PUT", "/v1/templates/-?name=t*", "limit=1&hold_max=1h")
+	s.expectStatus(200, "POST", "/v1/semaphores/taken/acquire", "")
 	for _, target := range []string{"/v1/semaphores/taken", "/v1/semaphores/tidy"} {
-		if got := s.answers(201, "PUT", target, "limit=5", ifAbsent); strings.Contains(got, `"hold_max":"1h`) {
+		if got := s.expectStatus(201, "PUT", target, "limit=5", ifAbsent); strings.Contains(got, `"hold_max":"1h`) {
 			t.Errorf("%s: got %s, want nothing of the template's definition", target, got)
 		}
-		s.answers(201, "PUT", target, "limit=5", ifAbsent)
-		s.answers(412, "PUT", target, "limit=6", ifAbsent)
+		s.expectStatus(201, "PUT", target, "limit=5", ifAbsent)
+		s.expectStatus(412, "PUT", target, "limit=6", ifAbsent)
 	}
 }

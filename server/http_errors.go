@@ -158,9 +158,9 @@ var statuses = map[string]int{
 	"bad_ticket":          http.StatusUnprocessableEntity,
 }
 
-// waysOut has the advice for each kind whose texts contain none themselves. It is appended, because released
+// adviceByKind has the advice for each kind whose texts contain none themselves. It is appended, because released
 // clients match the beginning of some texts.
-var waysOut = map[string]string{
+var adviceByKind = map[string]string{
 	kindUnauthenticated:      "an operator can issue a token with `permitd token new`",
 	"denied_by_policy":       "an operator can change the policy with `permitd policy bind`",
 	"unknown_lease":          "`permitd ps` lists the leases that are held",
@@ -184,8 +184,8 @@ var waysOut = map[string]string{
 	kindNoLeader:             "`permitd nodes` shows when there is a leader again",
 }
 
-// waysOutOfWaiting is waysOut for no_permit, by its cause.
-var waysOutOfWaiting = map[string]string{
+// adviceByCause is adviceByKind for no_permit, by its cause.
+var adviceByCause = map[string]string{
 	rules.CausePermits:    "wait longer, or raise the limit with `permitd resize`",
 	rules.CauseReserved:   "wait longer, or find that request with `permitd why`",
 	rules.CauseBudget:     "to allow more, raise the budget with `permitd edit`",
@@ -196,9 +196,9 @@ var waysOutOfWaiting = map[string]string{
 	rules.CauseRevoking:   "wait that long",
 }
 
-// waysOutOfInvalid is waysOut for a value that the engine refuses, by its field. Other such texts name the values that
-// are allowed.
-var waysOutOfInvalid = map[string]string{
+// adviceByField is adviceByKind for a value that the engine refuses, by its field. Other such texts name the values
+// that are allowed.
+var adviceByField = map[string]string{
 	"ttl":    "`permitd edit --ttl-max` changes the longest ttl of a semaphore, and `permitd template edit` that of a template",
 	"budget": "`permitd get` lists a semaphore's budgets",
 }
@@ -206,7 +206,7 @@ var waysOutOfInvalid = map[string]string{
 func newProblem(kind, format string, args ...any) *problem {
 	status := statuses[kind]
 	detail := fmt.Sprintf(format, args...)
-	if wayOut := waysOut[kind]; wayOut != "" {
+	if wayOut := adviceByKind[kind]; wayOut != "" {
 		detail = strings.TrimPrefix(detail+"; "+wayOut, "; ")
 	}
 	return &problem{Title: http.StatusText(status), Status: status, Kind: kind, Detail: detail}
@@ -256,7 +256,7 @@ func problemOfEngine(e *engine.Error) *problem {
 		kind = kindBadRequest
 	}
 	p := newProblem(kind, "%s", e.Detail)
-	if wayOut := waysOutOfInvalid[e.Field]; wayOut != "" && kind == kindBadRequest {
+	if wayOut := adviceByField[e.Field]; wayOut != "" && kind == kindBadRequest {
 		p.Detail += "; " + wayOut
 	} else if e.Field == "attempt" {
 		p.Detail = e.Detail // a late attempt has no way out, and needs none: nobody waits for its answer
@@ -352,7 +352,7 @@ func noPermit(r *engine.Refusal) *problem {
 	case cause == rules.CauseBudget && (r.Obstacle.Lost || r.Obstacle.For > quotaWaitMax):
 		p.Detail += "; fill it with `permitd refill`, or raise the budget with `permitd edit`"
 	default:
-		p.Detail += "; " + waysOutOfWaiting[cause]
+		p.Detail += "; " + adviceByCause[cause]
 	}
 	p.Semaphore = r.Semaphore
 	p.Place = r.Place

@@ -26,12 +26,12 @@ func TestEveryKindOfRefusalHasAWayOut(t *testing.T) {
 	for kind := range statuses {
 		detail := problemOfEngine(&engine.Error{Kind: kind, Detail: "it failed"}).Detail
 		if appended := strings.HasPrefix(detail, "it failed; "); appended == slices.Contains(inTheText, kind) {
-			t.Errorf("%s says %q: it belongs either in waysOut or in the list above", kind, detail)
+			t.Errorf("%s says %q: it belongs either in adviceByKind or in the list above", kind, detail)
 		}
 	}
-	for kind := range waysOut {
+	for kind := range adviceByKind {
 		if statuses[kind] == 0 {
-			t.Errorf("waysOut has the unknown kind %s", kind)
+			t.Errorf("adviceByKind has the unknown kind %s", kind)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 			t.Errorf("a waiter got %q, want no advice to try again", got)
 		}
 	}
-	contains(t, noPermit(&engine.Refusal{Refusal: rules.Refusal{Waiting: 1}}).Detail, ", 1 request waits; ")
+	assertContains(t, noPermit(&engine.Refusal{Refusal: rules.Refusal{Waiting: 1}}).Detail, ", 1 request waits; ")
 }
 
 func TestEveryErrorHasItsStatus(t *testing.T) {

@@ -28,7 +28,7 @@ func chain(middleware ...echo.MiddlewareFunc) echo.MiddlewareFunc {
 	}
 }
 
-func answerOf(c echo.Context) *answer { return c.Response().Writer.(*answer) }
+func responseWriterOf(c echo.Context) *responseWriter { return c.Response().Writer.(*responseWriter) }
 
 // countInFlight counts the requests that Shutdown waits for.
 func (s *Server) countInFlight(next echo.HandlerFunc) echo.HandlerFunc {
@@ -85,18 +85,18 @@ func (s *Server) measureAndLog(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) error {
 		start := time.Now()
 		err := next(c)
-		s.recordRequest(answerOf(c), c.Request(), time.Since(start))
+		s.recordRequest(responseWriterOf(c), c.Request(), time.Since(start))
 		return err
 	}
 }
 
-func (s *Server) recordRequest(a *answer, r *http.Request, took time.Duration) {
-	s.metrics.Request(r, a.status, took)
+func (s *Server) recordRequest(rw *responseWriter, r *http.Request, took time.Duration) {
+	s.metrics.Request(r, rw.status, took)
 	if s.cfg.LogRequests && !isHealthCheck(r) {
 		path := withoutLeaseSecret(r.URL.EscapedPath())
 		s.log.Info("request",
-			"method", r.Method, "path", path, "status", a.status, "took", took, "by", a.who.Name, issuerAttr(a.who),
-			"address", s.addressOf(r, a.who), "request_id", a.Header().Get("X-Request-Id"))
+			"method", r.Method, "path", path, "status", rw.status, "took", took, "by", rw.who.Name, issuerAttr(rw.who),
+			"address", s.addressOf(r, rw.who), "request_id", rw.Header().Get("X-Request-Id"))
 	}
 }
 
@@ -129,7 +129,7 @@ func answerErrors(next echo.HandlerFunc) echo.HandlerFunc {
 // handleError is Echo's error handler. It answers with a problem, except that Config.Web serves the unknown paths
 // outside /v1/.
 func (s *Server) handleError(err error, c echo.Context) {
-	w, r := answerOf(c), c.Request()
+	w, r := responseWriterOf(c), c.Request()
 	if errors.Is(err, echo.ErrNotFound) && s.cfg.Web != nil && !strings.HasPrefix(r.URL.Path, "/v1/") {
 		s.cfg.Web.ServeHTTP(w, r)
 		return

@@ -37,23 +37,23 @@ func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"a/1", "foreign/1", "foreign/2", "z/1", "zz-foreign"} {
-		s.answers(200, "POST", pathOfName(name)+"/acquire", "limit=1&ttl=1h", ops)
-		s.answers(201, "PUT", "/v1/templates/"+url.PathEscape(name+"/*"), "limit=1", ops)
+		s.expectStatus(200, "POST", pathOfName(name)+"/acquire", "limit=1&ttl=1h", ops)
+		s.expectStatus(201, "PUT", "/v1/templates/"+url.PathEscape(name+"/*"), "limit=1", ops)
 	}
 
 	for _, path := range []string{"/v1/semaphores", "/v1/history", "/v1/leases", "/v1/templates"} {
 		var first, second list[message]
-		firstText := s.answers(200, "GET", path+"?count=1", "", narrow)
-		read(t, firstText, &first)
+		firstText := s.expectStatus(200, "GET", path+"?count=1", "", narrow)
+		mustUnmarshal(t, firstText, &first)
 		if first.Next == nil {
 			t.Fatalf("%s: got %s, want a next page", path, firstText)
 		}
-		secondText := s.answers(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "", narrow)
-		read(t, secondText, &second)
+		secondText := s.expectStatus(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "", narrow)
+		mustUnmarshal(t, secondText, &second)
 
-		contains(t, firstText, `"a/1`)
-		contains(t, secondText, `"z/1`)
-		lacks(t, firstText+secondText, "foreign")
+		assertContains(t, firstText, `"a/1`)
+		assertContains(t, secondText, `"z/1`)
+		assertLacks(t, firstText+secondText, "foreign")
 		if second.Next != nil {
 			t.Errorf("%s: got %s, want no third page", path, secondText)
 		}
@@ -77,15 +77,16 @@ func TestPagesAreBoundedInBytes(t *testing.T) {
 	for i := range 1000 {
 		overrides = append(overrides, fmt.Sprintf(`"%0200d":1`, i))
 	}
-	s.answers(201, "PUT", "/v1/templates/m*", `{"limit":1,"share_by":"t","share_overrides":{`+strings.Join(overrides, ",")+`}}`)
+	s.expectStatus(201, "PUT", "/v1/templates/m*",
+		`{"limit":1,"share_by":"t","share_overrides":{`+strings.Join(overrides, ",")+`}}`)
 	const names = 25 // of 205 kB each
 	for i := range names {
-		s.take(fmt.Sprint("m", i), "ttl=1h")
+		s.mustAcquire(fmt.Sprint("m", i), "ttl=1h")
 	}
 
 	var first list[struct{}]
-	text := s.answers(200, "GET", "/v1/semaphores", "")
-	read(t, text, &first)
+	text := s.expectStatus(200, "GET", "/v1/semaphores", "")
+	mustUnmarshal(t, text, &first)
 	if most := pageBytesMax + 300_000; len(text) > most {
 		t.Errorf("got %d bytes with %d items, want at most %d bytes", len(text), len(first.Items), most)
 	}
@@ -94,13 +95,13 @@ func TestPagesAreBoundedInBytes(t *testing.T) {
 	}
 
 	var second list[struct{}]
-	read(t, s.answers(200, "GET", "/v1/semaphores?after="+*first.Next, ""), &second)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/semaphores?after="+*first.Next, ""), &second)
 	assertEqual(t, "items on both pages", len(first.Items)+len(second.Items), names)
 	assertEqual(t, "next of the second page", second.Next, nil)
 
 	var brief list[struct{}]
-	text = s.answers(200, "GET", "/v1/semaphores?brief=true", "")
-	read(t, text, &brief)
+	text = s.expectStatus(200, "GET", "/v1/semaphores?brief=true", "")
+	mustUnmarshal(t, text, &brief)
 	assertEqual(t, "items on a brief page", len(brief.Items), names)
 	if len(text) > names*1000 {
 		t.Errorf("got a brief page of %d bytes, want at most %d", len(text), names*1000)
@@ -110,12 +111,12 @@ func TestPagesAreBoundedInBytes(t *testing.T) {
 func TestAMisspeltParameterOfAListGetsAWarning(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=1")
+	s.mustAcquire("db", "limit=1")
 	warningsOf := func(path string) string {
 		var got struct {
 			Warnings []string `json:"warnings"`
 		}
-		read(t, s.answers(200, "GET", path, ""), &got)
+		mustUnmarshal(t, s.expectStatus(200, "GET", path, ""), &got)
 		return strings.Join(got.Warnings, "")
 	}
 
@@ -144,14 +145,14 @@ func TestListsComeInPages(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for i := range 7 {
-		s.answers(201, "PUT", fmt.Sprintf("/v1/semaphores/job%d", i), "limit=9")
-		s.take("job0", "holder=h"+fmt.Sprint(i%2))
+		s.expectStatus(201, "PUT", fmt.Sprintf("/v1/semaphores/job%d", i), "limit=9")
+		s.mustAcquire("job0", "holder=h"+fmt.Sprint(i%2))
 	}
 	for _, path := range []string{"/v1/semaphores?prefix=job", "/v1/leases?semaphore=job0", "/v1/semaphores/job0/leases?x=y"} {
 		seen, after := 0, ""
 		for {
 			var page list[message]
-			read(t, s.answers(200, "GET", path+"&count=3&after="+after, ""), &page)
+			mustUnmarshal(t, s.expectStatus(200, "GET", path+"&count=3&after="+after, ""), &page)
 			seen += len(page.Items)
 			if page.Next == nil {
 				break
@@ -164,7 +165,7 @@ func TestListsComeInPages(t *testing.T) {
 	}
 
 	var ofHolder list[leaseInfo]
-	read(t, s.answers(200, "GET", "/v1/leases?holder=h1", ""), &ofHolder)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/leases?holder=h1", ""), &ofHolder)
 	if len(ofHolder.Items) != 3 {
 		t.Fatalf("got %+v, want 3 leases of h1", ofHolder.Items)
 	}
@@ -172,12 +173,12 @@ func TestListsComeInPages(t *testing.T) {
 	assertEqual(t, "via", ofHolder.Items[0].Via, "http")
 
 	var old list[leaseInfo]
-	read(t, s.answers(200, "GET", "/v1/leases?older_than=1h", ""), &old)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/leases?older_than=1h", ""), &old)
 	if len(old.Items) != 0 {
 		t.Errorf("got %+v, want no lease that is older than 1h", old.Items)
 	}
 
-	s.answers(400, "GET", "/v1/semaphores?count=1001", "")
-	s.answers(409, "DELETE", "/v1/semaphores/job0", "")
-	s.answers(204, "DELETE", "/v1/semaphores/job0?break=true&reason=over", "")
+	s.expectStatus(400, "GET", "/v1/semaphores?count=1001", "")
+	s.expectStatus(409, "DELETE", "/v1/semaphores/job0", "")
+	s.expectStatus(204, "DELETE", "/v1/semaphores/job0?break=true&reason=over", "")
 }

@@ -17,8 +17,8 @@ const (
 	bodyMax = 64 << 10
 	// definitionMax has room for the bytes of the largest valid definition, which a series of PATCHes can build.
 	definitionMax = 12 << 20
-	// bodySilentMax is the longest pause between two pieces of a body.
-	bodySilentMax = 20 * time.Second
+	// bodyIdleTimeout is the longest pause between two pieces of a body.
+	bodyIdleTimeout = 20 * time.Second
 	// discardMax is how many bytes of a refused request's body are read and dropped, for at most discardTimeout.
 	discardMax     = 32 << 20
 	discardTimeout = 10 * time.Second
@@ -29,15 +29,15 @@ const (
 // the wrong type is a bad_request that names it. Only a GET ignores unknown parameters in the query, and its answer
 // warns of them.
 func decode(w http.ResponseWriter, r *http.Request, into any) error {
-	text, err := parameters(w, r, into)
+	text, err := readParameters(w, r, into)
 	if err != nil {
 		return err
 	}
 	return params.Unmarshal(text, into)
 }
 
-// parameters returns the parameters of a request as one JSON object.
-func parameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, error) {
+// readParameters returns the parameters of a request as one JSON object.
+func readParameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, error) {
 	most := int64(bodyMax)
 	if _, ok := into.(*definition); ok {
 		most = definitionMax
@@ -46,8 +46,8 @@ func parameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, error
 	if err != nil {
 		return nil, err
 	}
-	if a, ok := w.(*answer); ok {
-		a.warnings = params.Ignored(r, into)
+	if rw, ok := w.(*responseWriter); ok {
+		rw.warnings = params.Ignored(r, into)
 	}
 	return params.ObjectOf(r, body, into)
 }
@@ -77,16 +77,16 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	var body bytes.Buffer
 	// Do not allocate all that is announced, since it may never come.
 	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead)
-	rest := io.LimitReader(patientReader{Reader: r.Body, rc: rc}, most+1)
+	rest := io.LimitReader(idleTimeoutReader{Reader: r.Body, rc: rc}, most+1)
 	n, err := body.ReadFrom(io.LimitReader(rest, admission.BufferUncounted))
 	if err == nil && n == admission.BufferUncounted {
-		if a, ok := w.(*answer); ok && a.buffers != nil {
-			release, err := a.buffers.Reserve(a.who.Name, int(most)) // a chunked body does not announce its length
+		if rw, ok := w.(*responseWriter); ok && rw.buffers != nil {
+			release, err := rw.buffers.Reserve(rw.who.Name, int(most)) // a chunked body does not announce its length
 			if err != nil {
 				return nil, err
 			}
 			defer release()
-			if err := a.makeRoom(r, &body, rest, most); err != nil {
+			if err := rw.awaitUploadSlot(r, &body, rest, most); err != nil {
 				return nil, err
 			}
 		}
@@ -98,9 +98,9 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	case int64(body.Len()) > most:
 		return nil, tooLarge
 	}
-	_ = rc.SetReadDeadline(time.Time{}) // as in patientReader
-	if body.Len() > largeAnswer {
-		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeMax)) // the upload may have used up the first one
+	_ = rc.SetReadDeadline(time.Time{}) // as in idleTimeoutReader
+	if body.Len() > largeAnswerBytes {
+		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeout)) // the upload may have used up the first one
 	}
 	return body.Bytes(), nil
 }
@@ -123,12 +123,12 @@ func discardBody(w http.ResponseWriter, r *http.Request) {
 
 func incompleteBody() error { return badRequest("", "incomplete request body; send the request again") }
 
-// makeRoom has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn
+// awaitUploadSlot has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn
 // lasts until the handler returns, because decoding takes more memory than reading.
 //
 // Sixteen bodies of 12 MiB are more than a small server has, and refusing all but one would fail a script that uploads
 // side by side. A slow sender can delay the others, but only a token with the scope operate may send so much.
-func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, rest io.Reader, most int64) (err error) {
+func (rw *responseWriter) awaitUploadSlot(r *http.Request, body *bytes.Buffer, rest io.Reader, most int64) (err error) {
 	size := r.ContentLength
 	if size < 0 {
 		// Only reading shows whether a chunked body is large.
@@ -142,7 +142,7 @@ func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, rest io.Reader, m
 	if size <= bodyMax {
 		return nil
 	}
-	a.releaseUpload, err = a.buffers.AwaitUpload(r.Context(), size)
+	rw.releaseUpload, err = rw.buffers.AwaitUpload(r.Context(), size)
 	if err != nil {
 		return err
 	}
@@ -150,21 +150,22 @@ func (a *answer) makeRoom(r *http.Request, body *bytes.Buffer, rest io.Reader, m
 	return nil
 }
 
-// endUpload ends the turn that makeRoom has taken, if any.
-func (a *answer) endUpload() {
-	if a.releaseUpload != nil {
-		a.releaseUpload()
+// endUpload ends the turn that awaitUploadSlot has taken, if any.
+func (rw *responseWriter) endUpload() {
+	if rw.releaseUpload != nil {
+		rw.releaseUpload()
 	}
 }
 
-// patientReader extends the read deadline with each read, so a slow client has time for as long as it keeps sending.
-type patientReader struct {
+// idleTimeoutReader extends the read deadline with each read, so a slow client has time for as long as it keeps
+// sending.
+type idleTimeoutReader struct {
 	io.Reader
 	rc *http.ResponseController
 }
 
-func (r patientReader) Read(b []byte) (int, error) {
-	_ = r.rc.SetReadDeadline(time.Now().Add(bodySilentMax)) // fails only without a connection, in tests
+func (r idleTimeoutReader) Read(b []byte) (int, error) {
+	_ = r.rc.SetReadDeadline(time.Now().Add(bodyIdleTimeout)) // fails only without a connection, in tests
 	return r.Reader.Read(b)
 }
 

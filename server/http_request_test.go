@@ -83,7 +83,7 @@ func TestWhatIsUnknownOrWrongIsRefusedWithItsField(t *testing.T) {
 		if p.Kind != kindBadRequest || p.Field != test.field {
 			t.Errorf("%+v: got %s for the field %q, want bad_request for %q", test, p.Kind, p.Field, test.field)
 		}
-		contains(t, p.Detail, test.detail)
+		assertContains(t, p.Detail, test.detail)
 	}
 
 	var q pageQuery
@@ -109,7 +109,7 @@ func TestAnUploadMayTakeAsLongAsBytesKeepComing(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				conn, err := serveInBubble(t).dialContext(t.Context(), "tcp", "")
+				conn, err := serveOnVirtualTime(t).dialContext(t.Context(), "tcp", "")
 				if err != nil {
 					t.Fatal(err)
 				}

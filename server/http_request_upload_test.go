@@ -19,7 +19,7 @@ func TestOnlyALargeBodyWaitsForASlowUpload(t *testing.T) {
 		l := listenOnPipe()
 		small := func(c *Config) { c.MemoryLimit = 128 << 20 }
 		s := serveAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, small)
-		s.answers(201, "PUT", "/v1/semaphores/db", "limit=1")
+		s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=1")
 		putChunked := func(body io.Reader) int {
 			r := httptest.NewRequest("PUT", "http://localhost/v1/semaphores/db", io.MultiReader(body))
 			r.RemoteAddr = "127.0.0.1:50000"

@@ -23,9 +23,9 @@ const statusClientLeft = 499
 
 // fail answers a request with a problem.
 func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
-	a, _ := w.(*answer)
+	rw, _ := w.(*responseWriter)
 	if errors.Is(err, errClientLeft) {
-		a.status = statusClientLeft
+		rw.status = statusClientLeft
 		return
 	}
 	p := s.problemOf(err)
@@ -34,10 +34,10 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 		s.log.Error("request failed",
 			"request_id", p.RequestID, "method", r.Method, "route", r.Pattern, "error", p.cause)
 	}
-	if a.begun { // it is too late for another answer
+	if rw.begun { // it is too late for another answer
 		return
 	}
-	if a.allowsLargeBody {
+	if rw.allowsLargeBody {
 		discardBody(w, r)
 	}
 	if strings.HasPrefix(r.URL.Path, fleetlockPath) {
@@ -66,9 +66,9 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	_ = send(w, p.Status, problemType, encode(p.withDeprecatedLimit()))
 }
 
-// answer wraps the http.ResponseWriter of a request. It records what became of the request, for the metrics and the
-// log, and carries what the middleware passes on to the handler.
-type answer struct {
+// responseWriter wraps the http.ResponseWriter of a request. It records what became of the request, for the metrics and
+// the log, and carries what the middleware passes on to the handler.
+type responseWriter struct {
 	http.ResponseWriter
 	// who is nobody until the caller is known.
 	who    *principal
@@ -81,7 +81,7 @@ type answer struct {
 
 	// buffers is nil until the caller is known.
 	buffers *admission.Buffers
-	// releaseUpload is nil unless the request has a large body; see makeRoom.
+	// releaseUpload is nil unless the request has a large body; see awaitUploadSlot.
 	releaseUpload func()
 	// allowsLargeBody is set once a request with the scope operate is admitted. Only then is its body worth reading
 	// before a refusal: no other request may be large, and a stranger must not keep the server reading.
@@ -92,24 +92,24 @@ type answer struct {
 	onWrite func()
 }
 
-func (a *answer) WriteHeader(status int) {
+func (rw *responseWriter) WriteHeader(status int) {
 	if status >= http.StatusOK {
-		a.status = status
-		a.begun = true
+		rw.status = status
+		rw.begun = true
 	}
-	a.ResponseWriter.WriteHeader(status)
+	rw.ResponseWriter.WriteHeader(status)
 }
 
-func (a *answer) Write(b []byte) (int, error) {
-	a.begun = true
-	if a.onWrite != nil {
-		a.onWrite()
+func (rw *responseWriter) Write(b []byte) (int, error) {
+	rw.begun = true
+	if rw.onWrite != nil {
+		rw.onWrite()
 	}
-	return a.ResponseWriter.Write(b)
+	return rw.ResponseWriter.Write(b)
 }
 
 // Unwrap is for http.ResponseController.
-func (a *answer) Unwrap() http.ResponseWriter { return a.ResponseWriter }
+func (rw *responseWriter) Unwrap() http.ResponseWriter { return rw.ResponseWriter }
 
 // Values of headers, shared: nobody appends to them.
 var (
@@ -123,22 +123,22 @@ var (
 
 // Clients may read a large answer slowly, but not for ever. A small one fits into the socket's buffer.
 const (
-	largeAnswer     = 4 << 10
-	largeAnswerTime = time.Minute
+	largeAnswerBytes   = 4 << 10
+	largeAnswerTimeout = time.Minute
 )
 
 // send writes a whole response. The error is errClientLeft, or that of Buffers.Reserve.
 func send(w http.ResponseWriter, status int, contentType []string, body []byte) error {
-	if a, ok := w.(*answer); ok && a.refusable && status == http.StatusOK {
-		release, err := a.buffers.Reserve(a.who.Name, len(body))
+	if rw, ok := w.(*responseWriter); ok && rw.refusable && status == http.StatusOK {
+		release, err := rw.buffers.Reserve(rw.who.Name, len(body))
 		if err != nil {
 			return err
 		}
 		defer release()
 	}
-	if len(body) > largeAnswer {
+	if len(body) > largeAnswerBytes {
 		// This fails only without a connection.
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(largeAnswerTime))
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(largeAnswerTimeout))
 	}
 	h := w.Header()
 	h["Content-Type"] = contentType
@@ -163,8 +163,8 @@ func encode(v any) []byte {
 // must not have it.
 func sendJSON(w http.ResponseWriter, status int, v any) error {
 	body := encode(v)
-	if a, ok := w.(*answer); ok && a.warnings != nil {
-		warnings := bytes.TrimSpace(encode(a.warnings))
+	if rw, ok := w.(*responseWriter); ok && rw.warnings != nil {
+		warnings := bytes.TrimSpace(encode(rw.warnings))
 		body = fmt.Appendf(bytes.TrimSuffix(body, []byte("}\n")), `,"warnings":%s}`+"\n", warnings)
 	}
 	return send(w, status, jsonType, body)

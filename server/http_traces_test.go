@@ -16,10 +16,10 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 	t.Parallel()
 	spans := tracetest.NewSpanRecorder()
 	s := serve(t, func(c *Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
-	lease := s.take("db", "limit=1")
+	lease := s.mustAcquire("db", "limit=1")
 	go func() {
 		s.awaitText(`"id"`, db+"/waiters")
-		s.answers(200, "POST", "/v1/release", "lease="+lease)
+		s.expectStatus(200, "POST", "/v1/release", "lease="+lease)
 	}()
 	request, err := http.NewRequestWithContext(t.Context(), "POST", s.url+db+"/acquire", strings.NewReader("wait=1m"))
 	if err != nil {
@@ -55,7 +55,7 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 	t.Parallel()
 	spans := tracetest.NewSpanRecorder()
 	s := serve(t, func(c *Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
-	lease := s.take("db", "limit=1&ttl=1h")
+	lease := s.mustAcquire("db", "limit=1&ttl=1h")
 	id, secret, _ := strings.Cut(lease, ".")
 	for path, status := range map[string]int{
 		db + "/leases/" + lease:                  200,
@@ -78,5 +78,5 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 		text, _ := json.Marshal(tracetest.SpanStubsFromReadOnlySpans(spans.Ended()))
 		return string(text), strings.Count(string(text), "/"+id) == 2
 	})
-	lacks(t, exported, secret)
+	assertLacks(t, exported, secret)
 }

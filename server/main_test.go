@@ -85,8 +85,8 @@ func serveAt(
 	return &replica{Server: s, t: t, url: scheme + l.Addr().String(), dialContext: dial}
 }
 
-// ask passes a request to the handler, without a connection. Headers are "Name: value".
-func (s *replica) ask(method, target, body string, headers ...string) *httptest.ResponseRecorder {
+// doRequest passes a request to the handler, without a connection. Headers are "Name: value".
+func (s *replica) doRequest(method, target, body string, headers ...string) *httptest.ResponseRecorder {
 	s.t.Helper()
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
 	r.Host, r.RemoteAddr = "127.0.0.1:7707", "127.0.0.1:50000"
@@ -103,32 +103,32 @@ func (s *replica) ask(method, target, body string, headers ...string) *httptest.
 	return w
 }
 
-// answers makes a request, checks the status of its response, and returns the body.
-func (s *replica) answers(status int, method, target, body string, headers ...string) string {
+// expectStatus makes a request, checks the status of its response, and returns the body.
+func (s *replica) expectStatus(status int, method, target, body string, headers ...string) string {
 	s.t.Helper()
-	w := s.ask(method, target, body, headers...)
+	w := s.doRequest(method, target, body, headers...)
 	if w.Code != status {
 		s.t.Errorf("%s %s %s: %d %s, want %d", method, target, body, w.Code, w.Body, status)
 	}
 	return strings.TrimSpace(w.Body.String())
 }
 
-// take acquires a permit at once and returns the lease string.
-func (s *replica) take(name, parameters string) string {
+// mustAcquire acquires a permit at once and returns the lease string.
+func (s *replica) mustAcquire(name, parameters string) string {
 	s.t.Helper()
-	return s.answers(200, "POST", "/v1/semaphores/"+name+"/acquire", parameters, "Accept: text/plain")
+	return s.expectStatus(200, "POST", "/v1/semaphores/"+name+"/acquire", parameters, "Accept: text/plain")
 }
 
 // status returns the status of a semaphore.
 func (s *replica) status(name string) semaphoreStatus {
 	s.t.Helper()
 	var found semaphore
-	read(s.t, s.ask("GET", "/v1/semaphores/"+name, "").Body.String(), &found)
+	mustUnmarshal(s.t, s.doRequest("GET", "/v1/semaphores/"+name, "").Body.String(), &found)
 	return found.Status
 }
 
-// read decodes JSON, or ends the test.
-func read(t *testing.T, text string, into any) {
+// mustUnmarshal decodes JSON, or ends the test.
+func mustUnmarshal(t *testing.T, text string, into any) {
 	t.Helper()
 	if err := json.Unmarshal([]byte(text), into); err != nil {
 		t.Fatalf("%s: %v", text, err)
@@ -139,12 +139,12 @@ func read(t *testing.T, text string, into any) {
 func problemIn(t *testing.T, text string) problem {
 	t.Helper()
 	p := problem{busy: &busy{}} // encoding/json makes none
-	read(t, text, &p)
+	mustUnmarshal(t, text, &p)
 	return p
 }
 
-// contains checks that a text has all the parts.
-func contains(t *testing.T, text string, parts ...string) {
+// assertContains checks that a text has all the parts.
+func assertContains(t *testing.T, text string, parts ...string) {
 	t.Helper()
 	for _, part := range parts {
 		if !strings.Contains(text, part) {
@@ -153,8 +153,8 @@ func contains(t *testing.T, text string, parts ...string) {
 	}
 }
 
-// lacks checks that a text has none of the parts.
-func lacks(t *testing.T, text string, parts ...string) {
+// assertLacks checks that a text has none of the parts.
+func assertLacks(t *testing.T, text string, parts ...string) {
 	t.Helper()
 	for _, part := range parts {
 		if strings.Contains(text, part) {
@@ -221,7 +221,7 @@ func (s *replica) awaitFree() {
 func (s *replica) awaitOK(target string, headers ...string) {
 	s.t.Helper()
 	testenv.Await(s.t, target+" answers 200", func() (string, bool) {
-		w := s.ask("GET", target, "", headers...)
+		w := s.doRequest("GET", target, "", headers...)
 		return fmt.Sprint(w.Code, " ", w.Body), w.Code == 200
 	})
 }
@@ -229,7 +229,7 @@ func (s *replica) awaitOK(target string, headers ...string) {
 // awaitText waits until the answer to a GET contains a text. Each answer must be a 200.
 func (s *replica) awaitText(text, target string, headers ...string) {
 	s.t.Helper()
-	testenv.AwaitText(s.t, text, func() string { return s.answers(200, "GET", target, "", headers...) })
+	testenv.AwaitText(s.t, text, func() string { return s.expectStatus(200, "GET", target, "", headers...) })
 }
 
 var _ http.Handler = (*Server)(nil)

@@ -47,11 +47,11 @@ import (
 // A lease from a REST acquire does not depend on any connection.
 
 // disconnectCause is how a connection ended.
-type disconnect int
+type disconnectCause int
 
 const (
 	// clientClosed means that the connection was closed or reset by the client, or by a proxy on the way.
-	clientClosed disconnect = iota
+	clientClosed disconnectCause = iota
 	// clientSilent means that the client stopped answering or reading, or that the connection failed in any other way.
 	clientSilent
 	// serverClosed means that the server had another reason to end the connection, such as a restart or a revoked
@@ -60,7 +60,7 @@ const (
 )
 
 // releaseOnDisconnect ends a request by the table above. granted is true if its grant may have reached the client.
-func releaseOnDisconnect(request *engine.Request, cause disconnect, granted bool, grace time.Duration) {
+func releaseOnDisconnect(request *engine.Request, cause disconnectCause, granted bool, grace time.Duration) {
 	switch {
 	case !granted:
 		request.Untold() // The client knows of no grant, so it is safe to take one back.
@@ -71,9 +71,9 @@ func releaseOnDisconnect(request *engine.Request, cause disconnect, granted bool
 	}
 }
 
-// disconnect returns how a lease channel ended whose read failed with err. serverReason is nil unless the server
+// causeOfDisconnect returns how a lease channel ended whose read failed with err. serverReason is nil unless the server
 // closed it.
-func (c *channel) disconnect(serverReason *closeReason, err error) disconnect {
+func (c *channel) causeOfDisconnect(serverReason *closeReason, err error) disconnectCause {
 	switch {
 	case serverReason != nil && *serverReason == closeSilent:
 		return clientSilent
@@ -97,8 +97,8 @@ func (c *channel) closedByClient(err error) bool {
 	return (ok || admission.LooksClosed(err)) && !c.tcp.Broken()
 }
 
-// disconnect returns how a hold stream ended, given the result of run.
-func (st *holdStream) disconnect(err error) disconnect {
+// causeOfDisconnect returns how a hold stream ended, given the result of run.
+func (st *holdStream) causeOfDisconnect(err error) disconnectCause {
 	switch {
 	case errors.Is(err, errClientSilent):
 		return clientSilent

@@ -19,14 +19,15 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// holderKinds are the two ways to tie a lease to a connection. Each takes the only permit of db, with a TTL of 5 minutes.
+// holderKinds are the two ways to tie a lease to a connection. Each takes the only permit of db, with a TTL of 5
+// minutes.
 var holderKinds = map[string]func(*replica){
 	"channel": func(s *replica) {
 		w := s.open()
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"5m"}`)
 		w.expect("granted")
 	},
-	"stream": func(s *replica) { s.holds("limit=1&ttl=5m").expect("granted") },
+	"stream": func(s *replica) { s.openHoldStream("limit=1&ttl=5m").expect("granted") },
 }
 
 // transports names whether a test uses TLS.
@@ -182,14 +183,15 @@ func TestALeaseEndsEarlyOnlyIfTheErrorsOfItsSocketProveAClose(t *testing.T) {
 						time.Sleep(time.Second)
 
 						l.armed.Store(true)
-						s.take("db", "wait=10m")
+						s.mustAcquire("db", "wait=10m")
 
 						held := time.Since(granted).Round(time.Second)
 						if test.kept && held != 5*time.Minute {
 							t.Errorf("the next holder came after %v, want the TTL of 5m to pass first", held)
 						}
 						if !test.kept && held > aliveAfter {
-							t.Errorf("the next holder came after %v, want it by the next write, within %v", held, aliveAfter)
+							t.Errorf("the next holder came after %v, want it by the next write, within %v",
+								held, aliveAfter)
 						}
 					})
 				})

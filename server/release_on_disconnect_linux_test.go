@@ -128,7 +128,7 @@ func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 					return len(s.channels.all()) + int(s.busy.Load())
 				})
 
-				s.answers(423, "POST", db+"/acquire", "wait=0s")
+				s.expectStatus(423, "POST", db+"/acquire", "wait=0s")
 			})
 		}
 	}
@@ -150,7 +150,7 @@ func TestReleasesAreServedAlthoughTheirAnswersCannotBeWritten(t *testing.T) {
 			t.Parallel()
 			s := serve(t)
 			w := s.open()
-			w.quick = true
+			w.skipSchema = true
 			const acquire = `{"type":"acquire","ref":"%d","semaphore":"db","limit":1000,"ttl":"10m","grace":"%s"}`
 			w.send(acquire, leases, test.grace)
 			w.expect("granted")

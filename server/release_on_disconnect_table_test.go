@@ -13,7 +13,7 @@ func TestAPermitIsFreeWhenTheTableOfDisconnectsSays(t *testing.T) {
 	t.Parallel()
 	const ttl, grace = time.Minute, 20 * time.Second
 	for name, test := range map[string]struct {
-		how       disconnect
+		how       disconnectCause
 		granted   bool
 		grace     time.Duration
 		freeAfter time.Duration
@@ -30,17 +30,17 @@ func TestAPermitIsFreeWhenTheTableOfDisconnectsSays(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				s := serveInBubble(t)
-				s.answers(201, "PUT", db, "limit=1")
+				s := serveOnVirtualTime(t)
+				s.expectStatus(201, "PUT", db, "limit=1")
 				acquire := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: 1}}, TTL: ttl, Holder: engine.Holder{Name: "tab"}}
-				wait := newWait(acquire.Wants)
+				wait := newPendingAcquire(acquire.Wants)
 				request := s.engine.Ask(acquire, "", true, wait.handleEvent)
 				if e := testenv.Receive(t, "the engine answers", wait.end); e.Granted == nil {
 					t.Fatalf("got %+v, want a grant", e)
 				}
 				disconnected := time.Now()
 				releaseOnDisconnect(request, test.how, test.granted, test.grace)
-				s.take("db", "wait=10m")
+				s.mustAcquire("db", "wait=10m")
 				if got := time.Since(disconnected).Round(time.Second); got != test.freeAfter {
 					t.Errorf("got the permit after %v, want it after %v", got, test.freeAfter)
 				}

@@ -17,28 +17,29 @@ import (
 func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		leave func(*wire) error
+		leave func(*wsClient) error
 		grace string
 		held  bool // the lease lives on
 	}{
-		"closed": {func(w *wire) error {
-			return w.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(1000, ""), time.Now().Add(time.Second))
+		"closed": {func(w *wsClient) error {
+			return w.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(1000, ""),
+				time.Now().Add(time.Second))
 		}, "0s", false},
-		"without a close frame": {func(w *wire) error { return w.Close() }, "0s", false},
-		"reset": {func(w *wire) error {
+		"without a close frame": {func(w *wsClient) error { return w.Close() }, "0s", false},
+		"reset": {func(w *wsClient) error {
 			return errors.Join(w.NetConn().(*net.TCPConn).SetLinger(0), w.Close())
 		}, "0s", false},
-		"closed, with a grace": {func(w *wire) error { return w.Close() }, "10m", true},
-		"a message that is too large": {func(w *wire) error {
-			err := w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageMax))
-			if code := w.closed(); code != websocket.CloseMessageTooBig {
+		"closed, with a grace": {func(w *wsClient) error { return w.Close() }, "10m", true},
+		"a message that is too large": {func(w *wsClient) error {
+			err := w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageBytesMax))
+			if code := w.awaitCloseCode(); code != websocket.CloseMessageTooBig {
 				return fmt.Errorf("closed with %d", code)
 			}
 			return err
 		}, "0s", true},
-		"a frame that breaks the protocol": {func(w *wire) error {
+		"a frame that breaks the protocol": {func(w *wsClient) error {
 			_, err := w.NetConn().Write(unmaskedFrame)
-			if code := w.closed(); code != websocket.CloseProtocolError {
+			if code := w.awaitCloseCode(); code != websocket.CloseProtocolError {
 				return fmt.Errorf("closed with %d", code)
 			}
 			return errors.Join(err, w.Close())
@@ -70,13 +71,13 @@ func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 func TestCancelsAndDisconnectsAtTheInstantOfTheGrantLeaveNothingBehind(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	held := s.take("db", "limit=1")
+	held := s.mustAcquire("db", "limit=1")
 	for i := range *rounds {
 		w := s.open()
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1m"}`)
 		w.expect("waiting")
 		var both sync.WaitGroup
-		both.Go(func() { s.answers(200, "POST", db+"/release", "lease="+held) })
+		both.Go(func() { s.expectStatus(200, "POST", db+"/release", "lease="+held) })
 		both.Go(func() {
 			time.Sleep(rand.N(200 * time.Microsecond)) // about as long as a grant takes
 			if i%2 == 0 {
@@ -86,21 +87,21 @@ func TestCancelsAndDisconnectsAtTheInstantOfTheGrantLeaveNothingBehind(t *testin
 			}
 		})
 		both.Wait()
-		held = s.answers(200, "POST", db+"/acquire", "wait=1m", "Accept: text/plain")
+		held = s.expectStatus(200, "POST", db+"/acquire", "wait=1m", "Accept: text/plain")
 	}
 }
 
 func TestAGrantThatComesTooLateToBeToldIsGivenBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	held := s.take("db", "limit=1")
+	held := s.mustAcquire("db", "limit=1")
 	w := s.open()
 	const ask = `{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","ttl":"10m","key":"once"}`
 	w.send(ask)
 	w.expect("waiting")
 	c := s.channels.all()[0]
 	c.mu.Lock()
-	go s.ask("POST", "/v1/release", "lease="+held)
+	go s.doRequest("POST", "/v1/release", "lease="+held)
 	s.awaitWaiting(0)
 	c.closeLocked(closeRestart)
 	c.mu.Unlock()
@@ -113,7 +114,7 @@ func TestAGrantThatComesTooLateToBeToldIsGivenBack(t *testing.T) {
 func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	attach := fmt.Sprintf(`{"type":"attach","ref":"1","lease":%q}`, s.take("db", "limit=1"))
+	attach := fmt.Sprintf(`{"type":"attach","ref":"1","lease":%q}`, s.mustAcquire("db", "limit=1"))
 	for range 20 {
 		w := s.open()
 		w.expect("welcome")
@@ -145,12 +146,12 @@ func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
 func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveInBubble(t)
+		s := serveOnVirtualTime(t)
 		w := s.open()
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"10m","grace":"1s"}`)
 		granted := time.Now()
 		w.expect("granted")
-		s.answers(200, "POST", db+"/acquire", "wait=10m") // and nobody reads w
+		s.expectStatus(200, "POST", db+"/acquire", "wait=10m") // and nobody reads w
 		if held := time.Since(granted); held < 10*time.Minute-time.Second {
 			t.Errorf("the next holder came after %v, want the TTL of 10m to pass first", held)
 		}

@@ -40,7 +40,7 @@ func (s *Server) acquire(w http.ResponseWriter, r *http.Request, who *principal)
 	if err := decode(w, r, &q); err != nil {
 		return err
 	}
-	acquire, err := q.buildAcquire(nameOf(r), who, s.holder(r, who, "http"), waitMax)
+	acquire, err := q.buildAcquire(nameOf(r), who, s.holderOf(r, who, "http"), waitMax)
 	if err != nil {
 		return err
 	}
@@ -48,7 +48,7 @@ func (s *Server) acquire(w http.ResponseWriter, r *http.Request, who *principal)
 		return err
 	}
 	const autoRenew = false
-	pending := newWait(acquire.Wants)
+	pending := newPendingAcquire(acquire.Wants)
 	request := s.requestPermits(r.Context(), acquire, q.Place, autoRenew, q.deprecatedErrors(pending.handleEvent))
 	granted, err := s.await(w, r, who, pending)
 	if err != nil {
@@ -62,8 +62,8 @@ func (s *Server) acquire(w http.ResponseWriter, r *http.Request, who *principal)
 	return nil
 }
 
-// wait receives the engine's events about a request over REST, for the handler that waits in await.
-type wait struct {
+// pendingAcquire receives the engine's events about a request over REST, for the handler that waits in await.
+type pendingAcquire struct {
 	wants []engine.Want
 	// end has the one event that ends the wait.
 	end chan engine.Event
@@ -71,12 +71,12 @@ type wait struct {
 	place chan string
 }
 
-func newWait(wants []engine.Want) *wait {
-	return &wait{wants: wants, end: make(chan engine.Event, 1), place: make(chan string, 1)}
+func newPendingAcquire(wants []engine.Want) *pendingAcquire {
+	return &pendingAcquire{wants: wants, end: make(chan engine.Event, 1), place: make(chan string, 1)}
 }
 
 // handleEvent is called by the engine, one call at a time.
-func (p *wait) handleEvent(e engine.Event) {
+func (p *pendingAcquire) handleEvent(e engine.Event) {
 	switch {
 	case e.Waiting != nil:
 		select {
@@ -95,13 +95,13 @@ const clientCheckEvery = time.Second
 // await returns the lease once it is granted. It returns an error if the request is refused, its client leaves, its
 // token loses the right to acquire, or the server shuts down.
 func (s *Server) await(
-	w http.ResponseWriter, r *http.Request, who *principal, pending *wait,
+	w http.ResponseWriter, r *http.Request, who *principal, pending *pendingAcquire,
 ) (*engine.Lease, error) {
 	check := time.NewTimer(clientCheckEvery)
 	defer check.Stop()
 	requestDone := r.Context().Done()
 	tokensChanged := s.auth.Changes()
-	probe := interim(w)
+	probe := disconnectProbe(w)
 	draining := s.draining
 	// These two are nil until the server begins to shut down.
 	var queued <-chan string
@@ -121,7 +121,7 @@ func (s *Server) await(
 		case <-check.C:
 			check.Reset(clientCheckEvery)
 			// Revoked holders may take longer than waitMax.
-			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeMax))
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 		case <-requestDone: // The client may have closed only its sending half, so admission.Gone decides below.
 			requestDone = nil
 		case <-tokensChanged:
@@ -129,7 +129,7 @@ func (s *Server) await(
 		case <-draining: // A request that need not wait still gets its answer.
 			draining = nil
 			queued = pending.place
-			drained = time.After(drainAnswerMax)
+			drained = time.After(drainAnswerTimeout)
 		case place := <-queued:
 			p := newProblem(kindDraining,
 				"the server is restarting; retry with this place to keep your position in the queue")
@@ -147,9 +147,9 @@ func (s *Server) await(
 	}
 }
 
-// interim returns a probe for admission.Gone. It sends the status 102, which clients ignore while they wait for
+// disconnectProbe returns a probe for admission.Gone. It sends the status 102, which clients ignore while they wait for
 // the final response.
-func interim(w http.ResponseWriter) func() {
+func disconnectProbe(w http.ResponseWriter) func() {
 	return func() { w.WriteHeader(http.StatusProcessing) }
 }
 

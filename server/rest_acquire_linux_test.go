@@ -21,7 +21,7 @@ import (
 func TestAClientThatPipelinesARequestAndLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	held := s.take("db", "limit=1")
+	held := s.mustAcquire("db", "limit=1")
 	conn := s.dial(waitingRequest)
 	s.awaitWaiting(1)
 	_, err := io.WriteString(conn, waitingRequest)
@@ -31,7 +31,7 @@ func TestAClientThatPipelinesARequestAndLeavesWhileItWaitsLeavesTheLine(t *testi
 		t.Fatal(err)
 	}
 	s.awaitWaiting(0)
-	s.answers(200, "POST", db+"/release", "lease="+held)
+	s.expectStatus(200, "POST", db+"/release", "lease="+held)
 	s.awaitFree()
 }
 
@@ -41,14 +41,14 @@ func TestAClientThatPipelinesARequestAndLeavesJustBeforeItsGrantHoldsNothing(t *
 	s := serve(t)
 	for _, way := range []string{"acquire", "hold"} {
 		t.Log(way)
-		held := s.take("db", "limit=1")
+		held := s.mustAcquire("db", "limit=1")
 		conn := s.dial(strings.Replace(waitingRequest, "acquire?", way+"?ttl=1h&", 1))
 		s.awaitWaiting(1)
 		_, err := io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
 		if err := errors.Join(err, conn.Close()); err != nil {
 			t.Fatal(err)
 		}
-		s.answers(200, "POST", db+"/release", "lease="+held)
+		s.expectStatus(200, "POST", db+"/release", "lease="+held)
 		s.awaitFree()
 	}
 }
@@ -57,7 +57,7 @@ func TestAClientThatPipelinesARequestAndLeavesJustBeforeItsGrantHoldsNothing(t *
 func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	held := s.take("db", "limit=1")
+	held := s.mustAcquire("db", "limit=1")
 	conn := s.dial(waitingRequest)
 	s.awaitWaiting(1)
 	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
@@ -67,20 +67,20 @@ func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
 	if probe, err := http.ReadResponse(reader, nil); err != nil || probe.StatusCode != http.StatusProcessing {
 		t.Fatalf("got %v, %v; want the status 102, by which the server checks whether its client is there", probe, err)
 	}
-	s.answers(200, "POST", db+"/release", "lease="+held)
-	final(t, reader)
+	s.expectStatus(200, "POST", db+"/release", "lease="+held)
+	readLeaseResponse(t, reader)
 }
 
 func TestAClientThatClosesItsSendingHalfAtTheInstantOfTheGrantIsTold(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	s := serve(t)
-	held := s.take("db", "limit=1")
+	held := s.mustAcquire("db", "limit=1")
 	for range *rounds {
 		conn := s.dial(waitingRequest)
 		s.awaitWaiting(1)
 		var both sync.WaitGroup
-		both.Go(func() { s.answers(200, "POST", db+"/release", "lease="+held) })
+		both.Go(func() { s.expectStatus(200, "POST", db+"/release", "lease="+held) })
 		both.Go(func() {
 			time.Sleep(rand.N(300 * time.Microsecond)) // about as long as a grant takes
 			if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
@@ -88,8 +88,8 @@ func TestAClientThatClosesItsSendingHalfAtTheInstantOfTheGrantIsTold(t *testing.
 			}
 		})
 		both.Wait()
-		held = final(t, conn)
+		held = readLeaseResponse(t, conn)
 		_ = conn.Close() // it was read to its end
 	}
-	s.answers(200, "POST", db+"/release", "lease="+held)
+	s.expectStatus(200, "POST", db+"/release", "lease="+held)
 }

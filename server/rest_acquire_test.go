@@ -26,7 +26,8 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	var got lease
-	read(t, s.answers(200, "POST", db+"/acquire", `{"permits":2,"limit":3,"ttl":"1m","holder":"anna"}`), &got)
+	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", `{"permits":2,"limit":3,"ttl":"1m","holder":"anna"}`),
+		&got)
 	if !strings.HasPrefix(got.Lease, got.ID+".") {
 		t.Errorf("got the lease string %q, want it to begin with %q", got.Lease, got.ID+".")
 	}
@@ -42,10 +43,11 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	if got.Fence < 1 {
 		t.Errorf("got the fence %d, want at least 1", got.Fence)
 	}
-	assertEqual(t, "permits", got.Permits, []leasePermits{{Semaphore: "db", Requested: 2, Weight: 2, Slots: []int{0, 1}}})
+	assertEqual(t, "permits", got.Permits,
+		[]leasePermits{{Semaphore: "db", Requested: 2, Weight: 2, Slots: []int{0, 1}}})
 
 	var renewed lease
-	read(t, s.answers(200, "POST", db+"/renew", "ttl=2m&lease="+got.Lease), &renewed)
+	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/renew", "ttl=2m&lease="+got.Lease), &renewed)
 	assertEqual(t, "id after the renewal", renewed.ID, got.ID)
 	assertEqual(t, "fence after the renewal", renewed.Fence, got.Fence)
 	if *renewed.ValidityMS <= 60_000 {
@@ -57,7 +59,7 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 		{"release", "lease=", `"state":"released","weight":0,"cooling_ms":0}`},
 		{"repeated release", "lease=", `"state":"released","weight":0,"cooling_ms":0}`},
 	} {
-		text := s.answers(200, "POST", "/v1/release", step.body+got.Lease)
+		text := s.expectStatus(200, "POST", "/v1/release", step.body+got.Lease)
 		if !strings.HasSuffix(text, step.want) {
 			t.Errorf("%s: got %s, want it to end in %s", step.name, text, step.want)
 		}
@@ -67,67 +69,67 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	}
 
 	// A released lease, a wrong secret and a lease of another semaphore are refused.
-	s.answers(410, "POST", db+"/renew", "lease="+got.Lease)
-	s.answers(404, "POST", db+"/renew", "lease="+got.Lease+"x")
-	s.answers(404, "POST", "/v1/semaphores/other/release", "lease="+s.take("db", ""))
+	s.expectStatus(410, "POST", db+"/renew", "lease="+got.Lease)
+	s.expectStatus(404, "POST", db+"/renew", "lease="+got.Lease+"x")
+	s.expectStatus(404, "POST", "/v1/semaphores/other/release", "lease="+s.mustAcquire("db", ""))
 }
 
 func TestALeaseMayHavePermitsOfSeveralSemaphores(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", "/v1/semaphores/gpu", "limit=2")
-	s.answers(201, "PUT", "/v1/semaphores/licence", "limit=1")
+	s.expectStatus(201, "PUT", "/v1/semaphores/gpu", "limit=2")
+	s.expectStatus(201, "PUT", "/v1/semaphores/licence", "limit=1")
 	var got lease
-	read(t, s.answers(200, "POST", "/v1/acquire", `{"permits":{"licence":1,"gpu":2}}`), &got)
+	mustUnmarshal(t, s.expectStatus(200, "POST", "/v1/acquire", `{"permits":{"licence":1,"gpu":2}}`), &got)
 	assertEqual(t, "permits", got.Permits, []leasePermits{
 		{Semaphore: "gpu", Requested: 2, Weight: 2, Slots: []int{0, 1}},
 		{Semaphore: "licence", Requested: 1, Weight: 1, Slots: []int{0}},
 	})
 
-	s.answers(423, "POST", "/v1/semaphores/licence/acquire", "wait=0")
-	s.answers(200, "POST", "/v1/release", "lease="+got.Lease)
-	s.answers(200, "POST", "/v1/semaphores/licence/acquire", "wait=0")
+	s.expectStatus(423, "POST", "/v1/semaphores/licence/acquire", "wait=0")
+	s.expectStatus(200, "POST", "/v1/release", "lease="+got.Lease)
+	s.expectStatus(200, "POST", "/v1/semaphores/licence/acquire", "wait=0")
 	for _, body := range []string{"", `{"permits":2}`, `{"permits":{}}`, `{"permits":{"gpu":"2"}}`, `{"permits":{"gpu":1,"gpu":1}}`} {
-		s.answers(400, "POST", "/v1/acquire", body)
+		s.expectStatus(400, "POST", "/v1/acquire", body)
 	}
-	s.answers(400, "POST", db+"/acquire", `{"permits":{"gpu":2}}`)
+	s.expectStatus(400, "POST", db+"/acquire", `{"permits":{"gpu":2}}`)
 }
 
 func TestAllThatIsFreeIsTakenOrNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=5")
+	s.mustAcquire("db", "limit=5")
 	for _, body := range []string{"permits=all_free", `{"permits":"all_free","wait":"1m"}`} { // it never waits
 		var got lease
-		read(t, s.answers(200, "POST", db+"/acquire", body), &got)
+		mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", body), &got)
 		if got.Permits[0].Weight != 4 {
 			t.Errorf("got the weight %d, want 4", got.Permits[0].Weight)
 		}
-		s.answers(423, "POST", db+"/acquire", body)
-		s.answers(200, "POST", db+"/release", "lease="+got.Lease)
+		s.expectStatus(423, "POST", db+"/acquire", body)
+		s.expectStatus(200, "POST", db+"/release", "lease="+got.Lease)
 	}
 }
 
 func TestARequestWithAKeyIsTheSameWhenItIsMadeAgain(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	first := s.take("db", "limit=1&key=nightly")
-	again := s.answers(200, "POST", db+"/acquire", "limit=1", "Accept: text/plain", `Idempotency-Key: "nightly"`)
+	first := s.mustAcquire("db", "limit=1&key=nightly")
+	again := s.expectStatus(200, "POST", db+"/acquire", "limit=1", "Accept: text/plain", `Idempotency-Key: "nightly"`)
 	if again != first {
 		t.Errorf("got %s, want the first lease %s", again, first)
 	}
-	s.answers(422, "POST", db+"/acquire", "key=nightly&permits=1&ttl=5s&limit=1&priority=3")
-	s.answers(200, "POST", db+"/release", "lease="+first)
-	s.answers(410, "POST", db+"/acquire", "limit=1&key=nightly")
+	s.expectStatus(422, "POST", db+"/acquire", "key=nightly&permits=1&ttl=5s&limit=1&priority=3")
+	s.expectStatus(200, "POST", db+"/release", "lease="+first)
+	s.expectStatus(410, "POST", db+"/acquire", "limit=1&key=nightly")
 
 	// Of two waiting calls with one key, the newer takes over.
-	s.take("db", "")
+	s.mustAcquire("db", "")
 	answers := make(chan string, 2)
 	for range 2 {
-		go func() { answers <- s.ask("POST", db+"/acquire", "key=k&wait=1m").Body.String() }()
+		go func() { answers <- s.doRequest("POST", db+"/acquire", "key=k&wait=1m").Body.String() }()
 	}
-	contains(t, testenv.Receive(t, "one call is superseded", answers), `"superseded"`)
-	s.answers(204, "DELETE", db+"?break=true", "")
+	assertContains(t, testenv.Receive(t, "one call is superseded", answers), `"superseded"`)
+	s.expectStatus(204, "DELETE", db+"?break=true", "")
 	testenv.Receive(t, "the other call ends", answers)
 }
 
@@ -147,14 +149,15 @@ func TestAClientThatMissedItsGrantMayAskAgain(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.missGrant("limit=1&key=nightly")
-	s.take("db", "limit=1&key=nightly")
+	s.mustAcquire("db", "limit=1&key=nightly")
 }
 
 func TestAGrantThatCannotBeWrittenIsGivenBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.missGrant("limit=1&ttl=1h")
-	contains(t, s.answers(200, "GET", "/metrics", ""), `permitd_acquires_total{outcome="granted",semaphore="db"} 1`)
+	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
+		`permitd_acquires_total{outcome="granted",semaphore="db"} 1`)
 	s.awaitFree()
 }
 
@@ -162,8 +165,8 @@ func TestAGrantThatCannotBeWrittenIsGivenBack(t *testing.T) {
 func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 	t.Parallel()
 	s := serve(t, func(c *Config) { c.Web = http.NotFoundHandler() })
-	s.answers(201, "PUT", db, `{"limit":2,"max_waiters":1}`)
-	held := s.take("db", "")
+	s.expectStatus(201, "PUT", db, `{"limit":2,"max_waiters":1}`)
+	held := s.mustAcquire("db", "")
 	const acquire = db + "/acquire"
 	for _, test := range []struct {
 		status       int
@@ -197,7 +200,7 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 		{413, "POST", acquire, strings.Repeat("x", bodyMax+1), "too_large", "65536"},
 	} {
 		request := fmt.Sprintf("%s %s %.80s", test.method, test.path, test.body)
-		text := s.answers(test.status, test.method, test.path, test.body)
+		text := s.expectStatus(test.status, test.method, test.path, test.body)
 		p := problemIn(t, text)
 		if p.Kind != test.kind || p.Status != test.status {
 			t.Errorf("%s: got %s, want %d %s", request, text, test.status, test.kind)
@@ -206,7 +209,7 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 			t.Errorf("%s: got the detail %q, want %q in it", request, p.Detail, test.detail)
 		}
 
-		w := s.ask(test.method, test.path, test.body, "Accept: text/plain")
+		w := s.doRequest(test.method, test.path, test.body, "Accept: text/plain")
 		if line := w.Body.String(); !strings.HasPrefix(line, test.kind+": ") || strings.Count(line, "\n") != 1 {
 			t.Errorf("%s: got %q, want one line that begins with %q", request, line, test.kind+": ")
 		}
@@ -219,10 +222,10 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 func TestALimitThatDiffersIsNamedBesideTheExistingOne(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("exports", "limit=5")
-	text := s.answers(409, "POST", "/v1/semaphores/exports/acquire", "limit=2", "Accept: text/plain")
-	contains(t, text, "5", "2")
-	p := problemIn(t, s.answers(409, "POST", "/v1/semaphores/exports/acquire", "limit=2"))
+	s.mustAcquire("exports", "limit=5")
+	text := s.expectStatus(409, "POST", "/v1/semaphores/exports/acquire", "limit=2", "Accept: text/plain")
+	assertContains(t, text, "5", "2")
+	p := problemIn(t, s.expectStatus(409, "POST", "/v1/semaphores/exports/acquire", "limit=2"))
 	if p.Yours != 2 || p.Existing != 5 {
 		t.Errorf("got yours %v and existing %v, want 2 and 5", p.Yours, p.Existing)
 	}
@@ -240,16 +243,16 @@ func TestEveryNameIsServedAsGiven(t *testing.T) {
 			target = "/v1/semaphores/-/acquire?name=" + url.QueryEscape(name)
 		}
 		var got lease
-		read(t, s.answers(200, "POST", target, "limit=1"), &got)
+		mustUnmarshal(t, s.expectStatus(200, "POST", target, "limit=1"), &got)
 		if len(got.Permits) != 1 || got.Permits[0].Semaphore != name {
 			t.Errorf("got %+v, want only permits of %q", got.Permits, name)
 		}
-		s.answers(423, "POST", "/v1/semaphores/-/acquire?wait=0&name="+url.QueryEscape(name), "")
+		s.expectStatus(423, "POST", "/v1/semaphores/-/acquire?wait=0&name="+url.QueryEscape(name), "")
 	}
-	s.answers(423, "POST", "/v1/semaphores/a%3Ab/acquire", "wait=0")
+	s.expectStatus(423, "POST", "/v1/semaphores/a%3Ab/acquire", "wait=0")
 
 	for _, invalid := range []string{"", "a%00b", "a%0Ab", "%FF", "a%E2%80%AEb", strings.Repeat("x", 201)} {
-		s.answers(400, "POST", "/v1/semaphores/"+invalid+"/acquire", "limit=1")
+		s.expectStatus(400, "POST", "/v1/semaphores/"+invalid+"/acquire", "limit=1")
 	}
 }
 
@@ -276,7 +279,7 @@ const waitingRequest = "POST /v1/semaphores/db/acquire?wait=1m HTTP/1.1\r\nHost:
 func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	held := s.take("db", "limit=1")
+	held := s.mustAcquire("db", "limit=1")
 	for _, test := range []struct {
 		how, request string
 		leave        func(*net.TCPConn) error
@@ -293,15 +296,15 @@ func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
 		}
 		s.awaitWaiting(0)
 	}
-	s.answers(200, "POST", db+"/release", "lease="+held)
+	s.expectStatus(200, "POST", db+"/release", "lease="+held)
 	if st := s.status("db"); st.InUse != 0 {
 		t.Errorf("got %d permits in use, want 0", st.InUse)
 	}
 }
 
-// final returns the lease string in the next response on a connection. It skips responses with the status
+// readLeaseResponse returns the lease string in the next response on a connection. It skips responses with the status
 // 102.
-func final(t *testing.T, conn io.Reader) string {
+func readLeaseResponse(t *testing.T, conn io.Reader) string {
 	t.Helper()
 	reader := bufio.NewReader(conn)
 	response, err := http.ReadResponse(reader, nil)
@@ -321,9 +324,9 @@ func final(t *testing.T, conn io.Reader) string {
 func TestAStoppedServerTellsWhoWaitsItsPlace(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=1")
+	s.mustAcquire("db", "limit=1")
 	answer := make(chan string, 1)
-	go func() { answer <- s.ask("POST", db+"/acquire", "wait=1m").Body.String() }()
+	go func() { answer <- s.doRequest("POST", db+"/acquire", "wait=1m").Body.String() }()
 	s.awaitWaiting(1)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -335,18 +338,18 @@ func TestAStoppedServerTellsWhoWaitsItsPlace(t *testing.T) {
 		t.Errorf("got %s with the place %q, want %s with a place", p.Kind, p.Place, kindDraining)
 	}
 	for _, path := range []string{"/readyz", db} {
-		s.answers(503, "GET", path, "")
+		s.expectStatus(503, "GET", path, "")
 	}
-	s.answers(200, "GET", "/healthz", "")
+	s.expectStatus(200, "GET", "/healthz", "")
 }
 
 func TestWhoWaitsKeepsThePlaceThroughARestartOfTheOnlyServer(t *testing.T) {
 	t.Parallel()
 	node := []engine.Node{quorum.NewMemory("memory")}
 	first := serveOn(t, node)
-	held := first.take("db", "limit=1&ttl=10m")
+	held := first.mustAcquire("db", "limit=1&ttl=10m")
 	answer := make(chan string, 1)
-	go func() { answer <- first.ask("POST", db+"/acquire", "wait=1m").Body.String() }()
+	go func() { answer <- first.doRequest("POST", db+"/acquire", "wait=1m").Body.String() }()
 	first.awaitWaiting(1)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -356,16 +359,16 @@ func TestWhoWaitsKeepsThePlaceThroughARestartOfTheOnlyServer(t *testing.T) {
 	place := problemIn(t, testenv.Receive(t, "the waiter is answered", answer)).Place
 
 	second := serveOn(t, node)
-	go second.ask("POST", db+"/acquire", "wait=1m&holder=later")
+	go second.doRequest("POST", db+"/acquire", "wait=1m&holder=later")
 	second.awaitWaiting(1)
-	go second.ask("POST", db+"/acquire", "wait=1m&holder=earlier&place="+place)
+	go second.doRequest("POST", db+"/acquire", "wait=1m&holder=earlier&place="+place)
 	second.awaitWaiting(2)
 
 	var waiters list[waiterInfo]
-	read(t, second.answers(200, "GET", db+"/waiters", ""), &waiters)
+	mustUnmarshal(t, second.expectStatus(200, "GET", db+"/waiters", ""), &waiters)
 	if waiters.Items[0].Holder != "earlier" {
 		t.Errorf(`got the waiters %+v, want the holder "earlier" first`, waiters.Items)
 	}
-	second.answers(200, "POST", "/v1/release", "lease="+held) // which has lived through the restart
+	second.expectStatus(200, "POST", "/v1/release", "lease="+held) // which has lived through the restart
 	second.awaitWaiting(1)
 }

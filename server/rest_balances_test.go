@@ -22,7 +22,7 @@ func (s *replica) balances(target string, headers ...string) (items []string) {
 	s.t.Helper()
 	for after := ""; ; {
 		var page balanceList
-		read(s.t, s.answers(200, "GET", target+"&after="+url.QueryEscape(after), "", headers...), &page)
+		mustUnmarshal(s.t, s.expectStatus(200, "GET", target+"&after="+url.QueryEscape(after), "", headers...), &page)
 		for _, b := range page.Items {
 			items = append(items, fmt.Sprint(b.Semaphore+b.Share, " ", b.Left))
 		}
@@ -36,13 +36,13 @@ func (s *replica) balances(target string, headers ...string) (items []string) {
 func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := leading(t, replicas(t, 2))
+	leader, others := awaitLeader(t, serveReplicas(t, 2))
 	s, api := others[0], pathOfName("api/eu")
-	s.answers(201, "PUT", "/v1/templates/api%2F*", plans)
-	s.answers(200, "POST", pathOfName("api/eu2")+"/consume", "attr.tenant=neighbour")
+	s.expectStatus(201, "PUT", "/v1/templates/api%2F*", plans)
+	s.expectStatus(200, "POST", pathOfName("api/eu2")+"/consume", "attr.tenant=neighbour")
 	long, left := strings.Repeat("x", 300), map[string]float64{}
 	spend := func(tenant string, tokens int) {
-		leader.answers(200, "POST", api+"/consume", fmt.Sprintf("attr.tenant=%s&cost.tokens=%d", tenant, tokens))
+		leader.expectStatus(200, "POST", api+"/consume", fmt.Sprintf("attr.tenant=%s&cost.tokens=%d", tenant, tokens))
 		left[tenant] = min(0.75, float64(1000-tokens)/1000)
 	}
 	for i := range balancesAtOnce + 51 {
@@ -57,7 +57,8 @@ func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 	delete(left, "ops")
 
 	byName := slices.Sorted(maps.Keys(left))
-	byLeft := slices.SortedStableFunc(slices.Values(byName), func(a, b string) int { return cmp.Compare(left[a], left[b]) })
+	byLeft := slices.SortedStableFunc(slices.Values(byName),
+		func(a, b string) int { return cmp.Compare(left[a], left[b]) })
 	for query, names := range map[string][]string{
 		"count=1000": byName, "count=1": byName, "count=250": byName, "sort=left&count=62": byLeft[:62], "sort=left&count=1000": byLeft,
 		"prefix=c30&count=1": {"c30", "c300"}, "share=c30": {"c30"}, "share=ops": nil, "prefix=nobody": nil,
@@ -70,10 +71,12 @@ func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 			t.Errorf("%s: %q, want %q", query, got, want)
 		}
 	}
-	contains(t, s.answers(200, "GET", api+"/balances?sort=left&count=2", ""), `"hashed":true`, fmt.Sprintf(`"total":%d`, len(left)))
-	contains(t, s.answers(200, "GET", api+"/balances?share=new", ""), `"left":1,`, `"remaining":1000,`, `"capacity":1000`)
+	assertContains(t, s.expectStatus(200, "GET", api+"/balances?sort=left&count=2", ""), `"hashed":true`,
+		fmt.Sprintf(`"total":%d`, len(left)))
+	assertContains(t, s.expectStatus(200, "GET", api+"/balances?share=new", ""), `"left":1,`, `"remaining":1000,`,
+		`"capacity":1000`)
 
-	s.answers(200, "PATCH", "/v1/templates/api%2F*", `{"share_budgets":{"*":null}}`)
+	s.expectStatus(200, "PATCH", "/v1/templates/api%2F*", `{"share_budgets":{"*":null}}`)
 	if got := s.balances(api + "/balances?count=5"); !slices.Equal(got, []string{"big 0.875"}) {
 		t.Errorf(`without the budgets of *: got %q, want only "big 0.875"`, got)
 	}
@@ -82,21 +85,21 @@ func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 func TestBalancesAreRefusedForBadInputAndForeignTokens(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
-	s.answers(201, "PUT", db, plans, ops)
+	s.expectStatus(201, "PUT", db, plans, ops)
 	for query, field := range map[string]string{"sort=size": "sort", "count=1001": "count", "sort=left&after=a": "after", "share=a&prefix=a": "share"} {
-		contains(t, s.answers(400, "GET", db+"/balances?"+query, "", ops), `"field":"`+field+`"`)
+		assertContains(t, s.expectStatus(400, "GET", db+"/balances?"+query, "", ops), `"field":"`+field+`"`)
 	}
-	s.answers(403, "GET", db+"/balances", "", narrow)
-	contains(t, s.answers(404, "GET", pathOfName("a/none")+"/balances", "", narrow), "unknown_semaphore")
+	s.expectStatus(403, "GET", db+"/balances", "", narrow)
+	assertContains(t, s.expectStatus(404, "GET", pathOfName("a/none")+"/balances", "", narrow), "unknown_semaphore")
 }
 
 func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
 	const template = "/v1/templates/%2A%2Feu"
-	s.answers(201, "PUT", template, `{"budgets":{"tokens":{"rate":"1/366d","burst":4}}}`, ops)
+	s.expectStatus(201, "PUT", template, `{"budgets":{"tokens":{"rate":"1/366d","burst":4}}}`, ops)
 	for name, tokens := range map[string]int{"a/1/eu": 1, "a/2/eu": 3, "secret/eu": 2} {
-		s.answers(200, "POST", pathOfName(name)+"/consume", fmt.Sprint("cost.tokens=", tokens), ops)
+		s.expectStatus(200, "POST", pathOfName(name)+"/consume", fmt.Sprint("cost.tokens=", tokens), ops)
 	}
 	for _, test := range []struct{ token, query, want string }{
 		{ops, "count=1", "a/1/eu 0.75, a/2/eu 0.25, secret/eu 0.5"},
@@ -108,49 +111,53 @@ func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", test.query, got, test.want)
 		}
 	}
-	contains(t, s.answers(200, "GET", template+"/balances?sort=left", "", narrow), `"total":2`)
-	contains(t, s.answers(200, "GET", template+"/balances?count=2", "", narrow), `"next":null`)
-	contains(t, s.answers(400, "GET", template+"/balances?sort=size", "", ops), `"field":"sort"`)
-	contains(t, s.answers(404, "GET", "/v1/templates/secret%2A/balances", "", ops), "unknown_template")
-	s.answers(403, "GET", "/v1/templates/secret%2A/balances", "", narrow)
+	assertContains(t, s.expectStatus(200, "GET", template+"/balances?sort=left", "", narrow), `"total":2`)
+	assertContains(t, s.expectStatus(200, "GET", template+"/balances?count=2", "", narrow), `"next":null`)
+	assertContains(t, s.expectStatus(400, "GET", template+"/balances?sort=size", "", ops), `"field":"sort"`)
+	assertContains(t, s.expectStatus(404, "GET", "/v1/templates/secret%2A/balances", "", ops), "unknown_template")
+	s.expectStatus(403, "GET", "/v1/templates/secret%2A/balances", "", narrow)
 }
 
 func TestATopUpChecksItsRequestAndIsShownAndLogged(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) { // No period ends meanwhile.
-		s := serveInBubble(t)
+		s := serveOnVirtualTime(t)
 		const quota = `{"tokens":{"quota":200,"per":"day"}}`
-		s.answers(201, "PUT", db, `{"share_by":"tenant","budgets":`+quota+`,"share_budgets":{"*":`+quota+`}}`)
+		s.expectStatus(201, "PUT", db, `{"share_by":"tenant","budgets":`+quota+`,"share_budgets":{"*":`+quota+`}}`)
 		for _, bad := range []string{
 			"", "budget=tokens", "amount=5", "budget=tokens&amount=0", "budget=tokens&amount=", "budget=tokens&amount=1.5",
 			"budget=tokens&amount=5&share=", `{"budget":"tokens","amount":5,"share":""}`, "budget=other&amount=5",
 			"budget=tokens&amount=-9223372036854775808",
 		} {
-			s.answers(400, "POST", db+"/topup", bad)
+			s.expectStatus(400, "POST", db+"/topup", bad)
 		}
-		s.answers(404, "POST", "/v1/semaphores/other/topup", "budget=tokens&amount=5")
-		lacks(t, s.answers(200, "GET", db, ""), "top_ups")
+		s.expectStatus(404, "POST", "/v1/semaphores/other/topup", "budget=tokens&amount=5")
+		assertLacks(t, s.expectStatus(200, "GET", db, ""), "top_ups")
 
-		contains(t, s.answers(200, "POST", db+"/topup", "budget=tokens&amount=1k"),
+		assertContains(t, s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=1k"),
 			`"added":1000,"remaining":1200,"quota":1200`, `"capacity":1200,"top_up":1000`)
-		contains(t, s.answers(200, "POST", db+"/topup", "budget=tokens&amount=50&share=42"), `"added":50`, "had no balance")
-		contains(t, s.answers(200, "GET", db, ""), `"rev":1,`, `"balances":{"tokens":1200},"top_ups":{"tokens":1000}`,
+		assertContains(t, s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=50&share=42"), `"added":50`,
+			"had no balance")
+		assertContains(t, s.expectStatus(200, "GET", db, ""), `"rev":1,`, `"balances":{"tokens":1200},"top_ups":{"tokens":1000}`,
 			`"balances":{"tokens":250},"top_ups":{"tokens":50}`)
-		contains(t, s.answers(200, "GET", db+"/balances", ""), `"share":"42","left":1`, `"capacity":250,"top_up":50`)
-		contains(t, s.answers(200, "GET", "/v1/events", ""), `"type":"budget_topped_up"`, `"tokens: +1000"`, `"tokens of the share \"42\": +50"`)
+		assertContains(t, s.expectStatus(200, "GET", db+"/balances", ""), `"share":"42","left":1`,
+			`"capacity":250,"top_up":50`)
+		assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), `"type":"budget_topped_up"`, `"tokens: +1000"`,
+			`"tokens of the share \"42\": +50"`)
 
-		// The libraries' protocol has no new field, and they get what was used by subtracting. So do the RateLimit headers.
-		consumed := s.answers(200, "POST", db+"/consume", "attr.tenant=42")
-		lacks(t, consumed, "top_up")
-		contains(t, consumed, `"remaining":249,"quota":250`)
+		// The libraries' protocol has no new field, and they get what was used by subtracting. So do the RateLimit
+		// headers.
+		consumed := s.expectStatus(200, "POST", db+"/consume", "attr.tenant=42")
+		assertLacks(t, consumed, "top_up")
+		assertContains(t, consumed, `"remaining":249,"quota":250`)
 	})
 }
 
 func TestATopUpNeedsOperateForItsSemaphore(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	s.answers(200, "PUT", db, `{"budgets":{"tokens":{"quota":200,"per":"day"}}}`, ops)
+	s.expectStatus(200, "PUT", db, `{"budgets":{"tokens":{"quota":200,"per":"day"}}}`, ops)
 	for token, status := range map[string]int{ci: 403, team: 403, ops: 200} {
-		s.answers(status, "POST", db+"/topup", "budget=tokens&amount=5", token)
+		s.expectStatus(status, "POST", db+"/topup", "budget=tokens&amount=5", token)
 	}
 }

@@ -13,27 +13,27 @@ import (
 func TestTheLastMinutesAreRemembered(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=1")
-	s.answers(423, "POST", db+"/acquire", "wait=0")
+	s.mustAcquire("db", "limit=1")
+	s.expectStatus(423, "POST", db+"/acquire", "wait=0")
 	var o observer
 	for i := range monitor.SamplesMax + 5 {
 		s.observe(&o, time.Now().Add(time.Duration(i)*monitor.SampleEvery))
 	}
 	var h historyColumns
-	read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 	assertEqual(t, "samples of the time", len(h.At), monitor.SamplesMax)
 	assertEqual(t, "samples of the wait", len(h.WaitP99MS), monitor.SamplesMax)
 	assertEqual(t, "first sample of the use", h.InUse[0], 1)
 	var all list[recentUse]
-	read(t, s.answers(200, "GET", "/v1/history", ""), &all)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history", ""), &all)
 	use := all.Items[0]
 	assertEqual(t, "samples in the list", len(use.InUse), monitor.SamplesMax/monitor.SamplesOfUse)
 	assertEqual(t, "first use in the list", use.InUse[0], 1)
 	assertEqual(t, "first limit in the list", use.Limit[0], 1)
-	s.answers(404, "GET", "/v1/history?semaphore=none", "")
-	s.answers(204, "DELETE", db+"?break=true", "")
+	s.expectStatus(404, "GET", "/v1/history?semaphore=none", "")
+	s.expectStatus(204, "DELETE", db+"?break=true", "")
 	s.metrics.Track(nil)
-	if text := s.answers(200, "GET", "/metrics", ""); strings.Contains(text, `permitd_acquires_total{outcome="granted",semaphore="db"}`) {
+	if text := s.expectStatus(200, "GET", "/metrics", ""); strings.Contains(text, `permitd_acquires_total{outcome="granted",semaphore="db"}`) {
 		t.Error("a semaphore that is no more has metrics")
 	}
 }
@@ -53,19 +53,19 @@ func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		const every = 100 * time.Millisecond
-		s := serveInBubble(t)
+		s := serveOnVirtualTime(t)
 		time.Sleep(every / 2) // No grant falls on a tick.
 		for i := range 400 {
-			s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "limit=1"))
+			s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "limit=1"))
 			time.Sleep(every)
 			if i%77 == 76 {
 				s.metrics.Track(nil) // This sample is off the beat, like that of a late tick.
 			}
 		}
 		var h historyColumns
-		read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
+		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 		var o overview
-		read(t, s.answers(200, "GET", "/v1/overview", ""), &o)
+		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview", ""), &o)
 		recent := o.Items[0].Recent
 		spans := slices.Concat(h.SpanMS[1:], recent.SpanMS[1:]) // The first ones began before the traffic.
 		for i, grants := range slices.Concat(h.Grants[1:], recent.Grants[1:]) {
@@ -84,19 +84,19 @@ func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
 func TestDenialsAreCountedApartFromRefusals(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
-	s.answers(201, "PUT", db,
+	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
+	s.expectStatus(201, "PUT", db,
 		`{"limit":8000,"budgets":{"tokens":{"rate":"9/1h"}},"policy":{"name":"gold","timeout":"500ms"}}`)
-	contains(t, s.answers(422, "POST", db+"/acquire", "permits=4001"), "weight_exceeds_limit")
-	contains(t, s.answers(422, "POST", db+"/acquire", "cost.tokens=10"), "cost_exceeds_burst")
-	contains(t, s.answers(500, "POST", db+"/acquire", "permits=6000"), "policy_failed")
-	s.take("db", "permits=4000")
-	s.answers(423, "POST", db+"/acquire", "wait=0&attr.tier=gold")
-	contains(t, s.answers(403, "POST", db+"/acquire", ""), "denied_by_policy")
+	assertContains(t, s.expectStatus(422, "POST", db+"/acquire", "permits=4001"), "weight_exceeds_limit")
+	assertContains(t, s.expectStatus(422, "POST", db+"/acquire", "cost.tokens=10"), "cost_exceeds_burst")
+	assertContains(t, s.expectStatus(500, "POST", db+"/acquire", "permits=6000"), "policy_failed")
+	s.mustAcquire("db", "permits=4000")
+	s.expectStatus(423, "POST", db+"/acquire", "wait=0&attr.tier=gold")
+	assertContains(t, s.expectStatus(403, "POST", db+"/acquire", ""), "denied_by_policy")
 	s.metrics.Track(nil)
 
 	var h struct{ Grants, Refusals, Denials []int }
-	read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 	var got [3]int
 	for i, series := range [][]int{h.Grants, h.Refusals, h.Denials} {
 		for _, n := range series {

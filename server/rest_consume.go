@@ -96,14 +96,14 @@ func (s *Server) consume(w http.ResponseWriter, r *http.Request, who *principal)
 	if err := decode(w, r, &q); err != nil {
 		return err
 	}
-	acquire, err := q.buildAcquire(nameOf(r), who, s.holder(r, who, "http"), waitMax)
+	acquire, err := q.buildAcquire(nameOf(r), who, s.holderOf(r, who, "http"), waitMax)
 	if err == nil {
 		err = addCallHeader(r, &acquire)
 	}
 	if err != nil {
 		return err
 	}
-	wait := newWait(acquire.Wants)
+	wait := newPendingAcquire(acquire.Wants)
 	request := s.requestPermits(r.Context(), acquire, q.Place, false, wait.handleEvent)
 	granted, err := s.await(w, r, who, wait)
 	if p, ok := errors.AsType[*problem](err); ok && p.Kind == kindNoPermit {

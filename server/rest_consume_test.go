@@ -12,48 +12,55 @@ import (
 func TestConsumeIsARateLimitInOneCall(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	contains(t, s.answers(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/240h"}}}`), `"limit":1000000`)
-	first := s.ask("POST", db+"/consume", "cost.tokens=6&key=k")
-	contains(t, first.Body.String(), `{"cost":{"tokens":6},"budgets":{"tokens":{"remaining":4,"quota":10,"window_ms":864000000,"refill_ms":86400000}}}`)
-	contains(t, fmt.Sprint(first.Header()), `Ratelimit:["tokens";a=4;r=4;w=86400;t=86400]`, `Ratelimit-Policy:["tokens";q=10;w=864000]`)
-	contains(t, s.answers(200, "POST", db+"/consume", "cost.tokens=6&key=k"), `"repeated":true`, `"remaining":4`)
-	contains(t, s.answers(422, "POST", db+"/acquire", "cost.tokens=6&key=k"), "key_reused")
-	contains(t, s.answers(422, "POST", db+"/consume", "cost.tokens=11"), `"burst":10`)
+	assertContains(t, s.expectStatus(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/240h"}}}`), `"limit":1000000`)
+	first := s.doRequest("POST", db+"/consume", "cost.tokens=6&key=k")
+	assertContains(t, first.Body.String(), `{"cost":{"tokens":6},"budgets":{"tokens":{"remaining":4,"quota":10,"window_ms":864000000,"refill_ms":86400000}}}`)
+	assertContains(t, fmt.Sprint(first.Header()), `Ratelimit:["tokens";a=4;r=4;w=86400;t=86400]`,
+		`Ratelimit-Policy:["tokens";q=10;w=864000]`)
+	assertContains(t, s.expectStatus(200, "POST", db+"/consume", "cost.tokens=6&key=k"), `"repeated":true`,
+		`"remaining":4`)
+	assertContains(t, s.expectStatus(422, "POST", db+"/acquire", "cost.tokens=6&key=k"), "key_reused")
+	assertContains(t, s.expectStatus(422, "POST", db+"/consume", "cost.tokens=11"), `"burst":10`)
 
-	refused := s.ask("POST", "/v1/consume", `{"permits":{"db":1},"cost":{"tokens":6}}`)
-	contains(t, fmt.Sprint(refused.Code, refused.Header(), refused.Body), "429 ", `"tokens";a=4`, "Retry-After:[17", `"status":429,"kind":"no_permit"`, `"remaining":4`)
-	contains(t, s.answers(200, "GET", db, ""), `"in_use":0`, `"leases":0`, `"throttled":"tokens"`)
-	contains(t, s.answers(200, "GET", db+"/history", ""), `"items":[]`)
-	contains(t, s.answers(200, "GET", "/metrics", ""), `permitd_cost_total{budget="tokens",semaphore="db"} 6`, `permitd_semaphore_throttled{semaphore="db"} 1`)
+	refused := s.doRequest("POST", "/v1/consume", `{"permits":{"db":1},"cost":{"tokens":6}}`)
+	assertContains(t, fmt.Sprint(refused.Code, refused.Header(), refused.Body), "429 ", `"tokens";a=4`,
+		"Retry-After:[17", `"status":429,"kind":"no_permit"`, `"remaining":4`)
+	assertContains(t, s.expectStatus(200, "GET", db, ""), `"in_use":0`, `"leases":0`, `"throttled":"tokens"`)
+	assertContains(t, s.expectStatus(200, "GET", db+"/history", ""), `"items":[]`)
+	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
+		`permitd_cost_total{budget="tokens",semaphore="db"} 6`, `permitd_semaphore_throttled{semaphore="db"} 1`)
 }
 
 func TestAConsumeWarnsOfWhatLimitsLessThanIntended(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	contains(t, s.answers(200, "POST", db+"/consume", "limit=3"), "db has neither budgets nor min_hold")
-	s.answers(200, "PUT", db, `{"share_by":"tenant","share_budgets":{"*":{"t":{"rate":"9/240h"}}}}`)
-	contains(t, s.answers(200, "POST", db+"/consume", "attr.tennant=a"), `the attribute \"tenant\" is missing`)
-	lacks(t, s.answers(200, "POST", db+"/consume", "attr.tenant=a"), "warnings")
-	contains(t, s.answers(200, "GET", db, ""), `"shares":[{"name":"","permits":0,"waiting":0,"max":0,"balances":{"t":8}},{"name":"a",`)
+	assertContains(t, s.expectStatus(200, "POST", db+"/consume", "limit=3"), "db has neither budgets nor min_hold")
+	s.expectStatus(200, "PUT", db, `{"share_by":"tenant","share_budgets":{"*":{"t":{"rate":"9/240h"}}}}`)
+	assertContains(t, s.expectStatus(200, "POST", db+"/consume", "attr.tennant=a"),
+		`the attribute \"tenant\" is missing`)
+	assertLacks(t, s.expectStatus(200, "POST", db+"/consume", "attr.tenant=a"), "warnings")
+	assertContains(t, s.expectStatus(200, "GET", db, ""),
+		`"shares":[{"name":"","permits":0,"waiting":0,"max":0,"balances":{"t":8}},{"name":"a",`)
 }
 
 func TestARefusalNamesMinHold(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, "limit=1&min_hold=1h")
-	s.answers(200, "POST", db+"/consume", "")
-	refused := s.ask("POST", db+"/consume", "")
-	contains(t, fmt.Sprint(refused.Code, refused.Header(), refused.Body), "429 ", "Retry-After:[3", "min_hold keeps 1 from being granted again; wait longer, or shorten it")
+	s.expectStatus(201, "PUT", db, "limit=1&min_hold=1h")
+	s.expectStatus(200, "POST", db+"/consume", "")
+	refused := s.doRequest("POST", db+"/consume", "")
+	assertContains(t, fmt.Sprint(refused.Code, refused.Header(), refused.Body), "429 ", "Retry-After:[3",
+		"min_hold keeps 1 from being granted again; wait longer, or shorten it")
 }
 
 func TestAConsumeOnTheChannelWaitsItsTurn(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"budgets":{"requests":{"rate":"1/24h"}}}`)
+	s.expectStatus(201, "PUT", db, `{"budgets":{"requests":{"rate":"1/24h"}}}`)
 	w := s.open()
 	for _, answer := range []string{"consumed", "refused"} {
 		w.send(`{"type":"consume","ref":"1","semaphore":"db"}`)
-		contains(t, fmt.Sprint(w.expect(answer)), "remaining:0")
+		assertContains(t, fmt.Sprint(w.expect(answer)), "remaining:0")
 	}
 	for _, ref := range []string{"cancelled", "served"} {
 		w.send(`{"type":"consume","ref":%q,"semaphore":"db","wait":"1h"}`, ref)
@@ -61,32 +68,34 @@ func TestAConsumeOnTheChannelWaitsItsTurn(t *testing.T) {
 	}
 	w.send(`{"type":"cancel","ref":"2","of":"cancelled"}`)
 	w.expect("cancelled")
-	contains(t, s.answers(400, "POST", db+"/refill", "budget=tokens"), "db has no budget tokens")
-	contains(t, s.answers(200, "POST", db+"/refill", ""), `"waiting":0`, `"granted_total":2`, `"balances":{"requests":0}`)
-	contains(t, s.answers(200, "GET", "/v1/events", ""), "budgets_refilled")
+	assertContains(t, s.expectStatus(400, "POST", db+"/refill", "budget=tokens"), "db has no budget tokens")
+	assertContains(t, s.expectStatus(200, "POST", db+"/refill", ""), `"waiting":0`, `"granted_total":2`,
+		`"balances":{"requests":0}`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), "budgets_refilled")
 }
 
 func TestWhatIsNotChargedIsToldAndCounted(t *testing.T) {
 	t.Parallel()
 	var log testio.Buffer
 	s := serve(t, func(c *Config) { c.Log = log.Logger() })
-	s.answers(201, "PUT", db, `{"share_by":"tenant","budgets":{"tokens":{"rate":"1/24h","burst":1000}}}`)
+	s.expectStatus(201, "PUT", db, `{"share_by":"tenant","budgets":{"tokens":{"rate":"1/24h","burst":1000}}}`)
 	var l lease
-	read(t, s.answers(200, "POST", db+"/acquire", "cost.token=5000&attr.tenant=acme"), &l)
-	contains(t, fmt.Sprint(l.Warnings), `[cost "token" is ignored: the budgets of db count tokens]`)
-	contains(t, s.answers(200, "POST", db+"/release", "used.tokens=50000&used.bytes=1&backoff=1h&lease="+l.Lease),
+	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "cost.token=5000&attr.tenant=acme"), &l)
+	assertContains(t, fmt.Sprint(l.Warnings), `[cost "token" is ignored: the budgets of db count tokens]`)
+	assertContains(t, s.expectStatus(200, "POST", db+"/release", "used.tokens=50000&used.bytes=1&backoff=1h&lease="+l.Lease),
 		`used \"bytes\" is ignored`, "backoff is cut to 1m0s, the backoff_max of db")
-	contains(t, s.answers(200, "GET", "/metrics", ""),
+	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
 		`permitd_cost_total{budget="tokens",semaphore="db"} 50000`, `permitd_cost_uncharged_total{budget="tokens",semaphore="db"} 48000`)
-	contains(t, log.String(), "cost was not charged", "share=acme", "tokens:48000")
+	assertContains(t, log.String(), "cost was not charged", "share=acme", "tokens:48000")
 	s.metrics.Track(nil)
-	contains(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), `"cost":{"tokens":[`, `"share_cost":{"acme":{"tokens":50000}}`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), `"cost":{"tokens":[`,
+		`"share_cost":{"acme":{"tokens":50000}}`)
 }
 
 func TestQuotasAndShareBudgetsAreDefinedAndPatched(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"share_by":"user","budgets":{"t":{"rate":"2M/1m","burst":5}},"share_budgets":{"*":{"t":{"rate":"0.5/s"}},"ops":{}}}`)
+	s.expectStatus(201, "PUT", db, `{"share_by":"user","budgets":{"t":{"rate":"2M/1m","burst":5}},"share_budgets":{"*":{"t":{"rate":"0.5/s"}},"ops":{}}}`)
 	for _, c := range []struct {
 		status      int
 		patch, want string
@@ -106,7 +115,7 @@ func TestQuotasAndShareBudgetsAreDefinedAndPatched(t *testing.T) {
 		{422, `{"share_budgets":{"team-*":{}}}`, "or * alone"},
 		{422, `{"share_by":""}`, "whom share_budgets names"},
 	} {
-		if got := s.answers(c.status, "PATCH", db, c.patch); !strings.Contains(got, c.want) {
+		if got := s.expectStatus(c.status, "PATCH", db, c.patch); !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %s, want %s in it", c.patch, got, c.want)
 		}
 	}
@@ -115,9 +124,9 @@ func TestQuotasAndShareBudgetsAreDefinedAndPatched(t *testing.T) {
 func TestAQuotaFollowsTheWallClock(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"budgets":{"daily":{"quota":5,"per":"day"}}}`)
+	s.expectStatus(201, "PUT", db, `{"budgets":{"daily":{"quota":5,"per":"day"}}}`)
 	var c consumed
-	read(t, s.answers(200, "POST", db+"/consume", ""), &c)
+	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/consume", ""), &c)
 	full := time.Now().Add(time.Duration(c.Budgets["daily"].RefillMS) * time.Millisecond)
 	if full.Sub(full.Round(24*time.Hour)).Abs() > time.Minute {
 		t.Errorf("it is full again at %v, want midnight in UTC", full.UTC())
@@ -127,18 +136,18 @@ func TestAQuotaFollowsTheWallClock(t *testing.T) {
 func TestAPolicyDecidesOnAConsume(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
-	s.answers(201, "PUT", db, `{"limit":1,"policy":{"name":"gold","timeout":"500ms"}}`)
-	s.answers(200, "POST", db+"/consume", "attr.tier=gold&key=k")
-	contains(t, s.answers(200, "POST", db+"/consume", "attr.tier=gold&key=k"), `"repeated":true`)
-	contains(t, s.answers(422, "POST", db+"/consume", "attr.tier=bronze"), "weight_exceeds_limit")
-	contains(t, s.answers(200, "GET", db, ""), `"in_use":0`, `"granted_total":1`)
+	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
+	s.expectStatus(201, "PUT", db, `{"limit":1,"policy":{"name":"gold","timeout":"500ms"}}`)
+	s.expectStatus(200, "POST", db+"/consume", "attr.tier=gold&key=k")
+	assertContains(t, s.expectStatus(200, "POST", db+"/consume", "attr.tier=gold&key=k"), `"repeated":true`)
+	assertContains(t, s.expectStatus(422, "POST", db+"/consume", "attr.tier=bronze"), "weight_exceeds_limit")
+	assertContains(t, s.expectStatus(200, "GET", db, ""), `"in_use":0`, `"granted_total":1`)
 }
 
 func TestARefusedConsumeOnTheChannelHasTheStatus429(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=1")
+	s.mustAcquire("db", "limit=1")
 	w := s.open()
 	w.expect("welcome")
 	w.send(`{"type":"consume","ref":"1","semaphore":"db"}`)

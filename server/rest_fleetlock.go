@@ -88,9 +88,9 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 	if held, err := s.rebootLeases(id, semaphore); err != nil || len(held) > 0 {
 		return err
 	}
-	holder := s.holder(r, who, "fleetlock")
+	holder := s.holderOf(r, who, "fleetlock")
 	holder.Name = id
-	wait := newWait([]engine.Want{{Semaphore: semaphore, Permits: 1}})
+	wait := newPendingAcquire([]engine.Want{{Semaphore: semaphore, Permits: 1}})
 	request := s.requestPermits(r.Context(), engine.Acquire{
 		Wants: wait.wants, Limit: 1, TTL: engine.Never, Holder: holder,
 	}, "", false, wait.handleEvent)

@@ -19,7 +19,7 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 	s := serve(t)
 	ask := func(status int, what, id string) string {
 		t.Helper()
-		return s.answers(status, "POST", "/fleetlock/v1/"+what, machine(id), fromMachine)
+		return s.expectStatus(status, "POST", "/fleetlock/v1/"+what, machine(id), fromMachine)
 	}
 	ask(200, "steady-state", "a") // before there is a semaphore
 	var asked sync.WaitGroup
@@ -27,10 +27,11 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 		asked.Go(func() { ask(200, "pre-reboot", "a") })
 	}
 	asked.Wait()
-	s.answers(200, "PATCH", "/v1/semaphores/fleetlock%2Fworkers", "limit=2") // with one lease, there is room for one more
+	s.expectStatus(200, "PATCH", "/v1/semaphores/fleetlock%2Fworkers",
+		"limit=2") // with one lease, there is room for one more
 	ask(200, "pre-reboot", "b")
 	var refused struct{ Kind, Value string }
-	read(t, ask(409, "pre-reboot", "c"), &refused)
+	mustUnmarshal(t, ask(409, "pre-reboot", "c"), &refused)
 	if refused.Kind != fleetlockFull || !strings.Contains(refused.Value, "2 of 2") {
 		t.Errorf(`got %+v, want %s with "2 of 2"`, refused, fleetlockFull)
 	}
@@ -40,9 +41,9 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 		ask(200, "pre-reboot", "a")
 	}
 	ask(409, "pre-reboot", "c")
-	leases := s.answers(200, "GET", "/v1/leases", "")
-	contains(t, leases, `"via":"fleetlock"`)
-	lacks(t, leases, "ends_in_ms")
+	leases := s.expectStatus(200, "GET", "/v1/leases", "")
+	assertContains(t, leases, `"via":"fleetlock"`)
+	assertLacks(t, leases, "ends_in_ms")
 }
 
 func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
@@ -61,12 +62,13 @@ func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
 		{400, "ops-token", "id=a", fromMachine, kindBadRequest},
 	} {
 		inURL := base64.StdEncoding.EncodeToString([]byte("zincati:" + test.token)) // http://zincati:TOKEN@…/fleetlock
-		text := s.answers(test.status, "POST", "/fleetlock/v1/pre-reboot", test.body, test.header, "Authorization: Basic "+inURL)
+		text := s.expectStatus(test.status, "POST", "/fleetlock/v1/pre-reboot", test.body, test.header,
+			"Authorization: Basic "+inURL)
 		if test.status == 200 {
 			continue
 		}
 		var refusal struct{ Kind, Value string }
-		read(t, text, &refusal)
+		mustUnmarshal(t, text, &refusal)
 		if refusal.Kind != test.kind || refusal.Value == "" {
 			t.Errorf("%+v: got %s, want the kind %s and a value", test, text, test.kind)
 		}

@@ -52,7 +52,7 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 	if err := decode(w, r, &q); err != nil {
 		return err
 	}
-	acquire, err := q.buildHeldAcquire(nameOf(r), who, s.holder(r, who, "hold"))
+	acquire, err := q.buildHeldAcquire(nameOf(r), who, s.holderOf(r, who, "hold"))
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (s *Server) hold(w http.ResponseWriter, r *http.Request, who *principal) er
 	const autoRenew = true
 	request := s.requestPermits(r.Context(), acquire, q.Place, autoRenew, q.deprecatedErrors(st.handleEvent))
 	err = st.run(who, acquire.Wants)
-	releaseOnDisconnect(request, st.disconnect(err), st.granted(), time.Duration(q.Grace))
+	releaseOnDisconnect(request, st.causeOfDisconnect(err), st.granted(), time.Duration(q.Grace))
 	if st.headerSent && !errors.Is(err, errClientLeft) {
 		return nil
 	}
@@ -164,7 +164,7 @@ func (st *holdStream) probe() {
 		_ = st.write("\n") // admission.Gone sees the result on the socket.
 		return
 	}
-	interim(st.w)()
+	disconnectProbe(st.w)()
 }
 
 // writeEvents writes the queued events, and reports whether one of them has ended the stream.
@@ -188,7 +188,7 @@ func (st *holdStream) writeEvents() (ended bool, err error) {
 		case e.Failed != nil && st.granted(): // No leader answered a renewal, but another replica may find one.
 			return true, st.endDraining()
 		}
-		line := string(encode(st.server.message(&e, "", st.leaseID)))
+		line := string(encode(st.server.messageOf(&e, "", st.leaseID)))
 		if st.plainText {
 			line = st.server.textLine(&e)
 		}

@@ -17,8 +17,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// held is a hold stream as a test reads it.
-type held struct {
+// holdStreamClient is a hold stream as a test reads it.
+type holdStreamClient struct {
 	t     *testing.T
 	lines *bufio.Scanner
 	leave func()
@@ -26,8 +26,8 @@ type held struct {
 	last string // the last line, for a wait that fails
 }
 
-// holds opens a hold stream. Its client leaves with the test.
-func (s *replica) holds(parameters string, headers ...string) *held {
+// openHoldStream opens a hold stream. Its client leaves with the test.
+func (s *replica) openHoldStream(parameters string, headers ...string) *holdStreamClient {
 	s.t.Helper()
 	ctx, leave := context.WithCancel(s.t.Context())
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, s.url+db+"/hold", strings.NewReader(parameters))
@@ -48,11 +48,11 @@ func (s *replica) holds(parameters string, headers ...string) *held {
 		_ = response.Body.Close() // it was cut
 		transport.CloseIdleConnections()
 	})
-	return &held{t: s.t, lines: bufio.NewScanner(response.Body), leave: leave, Response: response}
+	return &holdStreamClient{t: s.t, lines: bufio.NewScanner(response.Body), leave: leave, Response: response}
 }
 
 // line reads the next line that is not empty; "" at the end.
-func (h *held) line() string {
+func (h *holdStreamClient) line() string {
 	h.t.Helper()
 	late := time.AfterFunc(testenv.Patience, h.leave)
 	defer late.Stop()
@@ -69,7 +69,7 @@ func (h *held) line() string {
 }
 
 // expect reads lines up to a message of this type, passing over waiting and renewed.
-func (h *held) expect(want string) message {
+func (h *holdStreamClient) expect(want string) message {
 	h.t.Helper()
 	defer time.AfterFunc(testenv.Patience, h.leave).Stop() // however many renewals come
 	for {
@@ -91,12 +91,12 @@ func (h *held) expect(want string) message {
 func TestAHoldStreamHoldsAsLongAsItsClientIsThere(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	first := s.holds("limit=1&ttl=3s&holder=anna")
+	first := s.openHoldStream("limit=1&ttl=3s&holder=anna")
 	if h := first.Header; h.Get("Content-Type") != "application/x-ndjson" || h.Get("X-Accel-Buffering") != "no" {
 		t.Errorf("got %v, want Content-Type: application/x-ndjson and X-Accel-Buffering: no", h)
 	}
 	hasFields(t, first.expect("granted"), message{"holder": "anna"})
-	second := s.holds(`{"wait":"1h"}`)
+	second := s.openHoldStream(`{"wait":"1h"}`)
 	hasFields(t, second.expect("waiting"), message{"ahead": 0.0})
 	first.expect("renewed")
 	first.leave()
@@ -108,12 +108,12 @@ func TestAHoldStreamHoldsAsLongAsItsClientIsThere(t *testing.T) {
 func TestAHoldStreamInTextIsForScripts(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	first := s.holds("limit=1&ttl=3s", "Accept: text/plain")
+	first := s.openHoldStream("limit=1&ttl=3s", "Accept: text/plain")
 	word, lease, _ := strings.Cut(first.line(), " ")
 	if word != "granted" || !strings.Contains(lease, ".") {
 		t.Errorf(`got %s %s, want "granted" and a lease string`, word, lease)
 	}
-	second := s.holds("wait=300ms", "Accept: text/plain")
+	second := s.openHoldStream("wait=300ms", "Accept: text/plain")
 	if line := second.line(); line != "waiting 0" {
 		t.Errorf(`got %q, want "waiting 0"`, line)
 	}
@@ -124,7 +124,7 @@ func TestAHoldStreamInTextIsForScripts(t *testing.T) {
 		t.Errorf(`got %q, want it to begin with "renewed "`, line)
 	}
 	id, _, _ := strings.Cut(lease, ".")
-	s.answers(200, "DELETE", db+"/leases/"+id, "")
+	s.expectStatus(200, "DELETE", db+"/leases/"+id, "")
 	defer time.AfterFunc(testenv.Patience, first.leave).Stop()
 	for line := first.line(); line != "lost broken"; line = first.line() {
 		if !strings.HasPrefix(line, "renewed ") {
@@ -139,29 +139,29 @@ func TestAHoldStreamInTextIsForScripts(t *testing.T) {
 func TestAHoldThatIsRefusedAtOnceIsAnsweredLikeAnAcquire(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=1")
-	s.answers(423, "POST", db+"/hold", "wait=0")
-	s.answers(422, "POST", db+"/hold", "permits=2")
-	s.answers(404, "POST", "/v1/semaphores/none/hold", "")
+	s.mustAcquire("db", "limit=1")
+	s.expectStatus(423, "POST", db+"/hold", "wait=0")
+	s.expectStatus(422, "POST", db+"/hold", "permits=2")
+	s.expectStatus(404, "POST", "/v1/semaphores/none/hold", "")
 	for _, body := range []string{"ttl=0", "ttl=2h", "wait=25h", "grace=11m", "grace=1"} {
-		s.answers(400, "POST", db+"/hold", body)
+		s.expectStatus(400, "POST", db+"/hold", body)
 	}
-	s.answers(405, "GET", db+"/hold", "")
+	s.expectStatus(405, "GET", db+"/hold", "")
 }
 
 func TestARestartEndsHoldStreamsAndLeavesTheirLeases(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	first := s.holds("limit=1")
+	first := s.openHoldStream("limit=1")
 	first.expect("granted")
-	second := s.holds("wait=1h")
+	second := s.openHoldStream("wait=1h")
 	second.expect("waiting")
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := s.Shutdown(ctx); err != nil {
 		t.Error(err)
 	}
-	for _, h := range []*held{first, second} {
+	for _, h := range []*holdStreamClient{first, second} {
 		if m := h.expect("draining"); m["reconnect_after_ms"].(float64) < 10 || m["reconnect_after_ms"].(float64) > 25 {
 			t.Errorf("got %v, want a reconnect_after_ms of 10 to 25", m)
 		}
@@ -185,7 +185,7 @@ func (u *unread) Write(b []byte) (int, error) {
 func TestAClientThatLeavesBeforeItIsToldOfItsGrantHoldsNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	held := s.take("db", "limit=1")
+	held := s.mustAcquire("db", "limit=1")
 	for range 10 { // in half of the rounds the grant is told
 		ctx, leave := context.WithCancel(t.Context())
 		r := httptest.NewRequestWithContext(ctx, "POST", "http://localhost"+db+"/hold?wait=1h&grace=10m", nil)
@@ -197,7 +197,7 @@ func TestAClientThatLeavesBeforeItIsToldOfItsGrantHoldsNothing(t *testing.T) {
 			s.ServeHTTP(w, r)
 		})
 		s.awaitWaiting(1)
-		s.answers(200, "POST", "/v1/release", "lease="+held)
+		s.expectStatus(200, "POST", "/v1/release", "lease="+held)
 		s.awaitWaiting(0)
 		leave()
 		close(w.read)
@@ -205,7 +205,7 @@ func TestAClientThatLeavesBeforeItIsToldOfItsGrantHoldsNothing(t *testing.T) {
 		if _, lease, told := strings.Cut(w.Body.String(), "granted "); told {
 			held = strings.TrimSpace(lease)
 		} else {
-			held = s.take("db", "wait=1s")
+			held = s.mustAcquire("db", "wait=1s")
 		}
 	}
 }
@@ -213,8 +213,8 @@ func TestAClientThatLeavesBeforeItIsToldOfItsGrantHoldsNothing(t *testing.T) {
 // listenOnPipe returns a listener for a server on virtual time.
 func listenOnPipe() *testio.PipeListener { return testio.NewPipeListener("127.0.0.1:7707") }
 
-// serveInBubble is serve with the time of a synctest bubble.
-func serveInBubble(t *testing.T, change ...func(*Config)) *replica {
+// serveOnVirtualTime is serve with the time of a synctest bubble.
+func serveOnVirtualTime(t *testing.T, change ...func(*Config)) *replica {
 	t.Helper()
 	start := time.Now()
 	l := listenOnPipe()
@@ -226,8 +226,8 @@ func serveInBubble(t *testing.T, change ...func(*Config)) *replica {
 func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveInBubble(t)
-		h := s.holds("limit=1&ttl=10m")
+		s := serveOnVirtualTime(t)
+		h := s.openHoldStream("limit=1&ttl=10m")
 		h.expect("granted")
 		last := time.Now()
 		for range 100 {
@@ -249,21 +249,21 @@ func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {
 func TestHoldStreamsWithoutAKeyAreRequestsOfTheirOwn(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	first := s.holds("limit=1&wait=1h", "Permitd-Call: x 1")
+	first := s.openHoldStream("limit=1&wait=1h", "Permitd-Call: x 1")
 	granted := first.expect("granted")
-	second := s.holds("limit=1&wait=1h", "Permitd-Call: x 2")
+	second := s.openHoldStream("limit=1&wait=1h", "Permitd-Call: x 2")
 	second.expect("waiting")
 	second.leave()
 	s.awaitWaiting(0)
-	s.answers(423, "POST", db+"/acquire", "wait=0s")
-	s.answers(200, "POST", db+"/renew", "lease="+granted["lease"].(string))
+	s.expectStatus(423, "POST", db+"/acquire", "wait=0s")
+	s.expectStatus(200, "POST", db+"/renew", "lease="+granted["lease"].(string))
 }
 
 func TestAfterDrainingALeaseIsRenewedAndReleasedOverREST(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := leading(t, replicas(t, 2))
-	h := leader.holds("limit=1", "Accept: text/plain")
+	leader, others := awaitLeader(t, serveReplicas(t, 2))
+	h := leader.openHoldStream("limit=1", "Accept: text/plain")
 	lease := strings.TrimPrefix(h.line(), "granted ")
 
 	if err := leader.Shutdown(t.Context()); err != nil {
@@ -273,8 +273,8 @@ func TestAfterDrainingALeaseIsRenewedAndReleasedOverREST(t *testing.T) {
 	testenv.AwaitText(t, "draining ", h.line)
 	h.leave()
 	others[0].awaitOK("/leader")
-	others[0].answers(200, "POST", "/v1/renew", "lease="+lease)
-	others[0].answers(423, "POST", db+"/acquire", "wait=0s")
-	others[0].answers(200, "POST", "/v1/release", "lease="+lease)
+	others[0].expectStatus(200, "POST", "/v1/renew", "lease="+lease)
+	others[0].expectStatus(423, "POST", db+"/acquire", "wait=0s")
+	others[0].expectStatus(200, "POST", "/v1/release", "lease="+lease)
 	others[0].awaitFree()
 }

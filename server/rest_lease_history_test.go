@@ -19,58 +19,59 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	log := &testio.Buffer{}
-	leader, others := leading(t, replicas(t, 2, func(c *Config) { c.LeaseLog = log.Logger() }))
+	leader, others := awaitLeader(t, serveReplicas(t, 2, func(c *Config) { c.LeaseLog = log.Logger() }))
 	s := others[0]
 	const definition = `{"slots":["a","b","c"],"share_by":"tenant","budgets":{"tokens":{"rate":"1000/1s"}}}`
-	s.answers(201, "PUT", db, definition)
-	secret := s.take("db", "holder=ann&permits=3&attr.tenant=acme&cost.tokens=12")
-	s.answers(200, "POST", "/v1/release", "keep=1&lease="+secret)
-	s.answers(200, "POST", "/v1/release", "used.tokens=9&lease="+secret)
+	s.expectStatus(201, "PUT", db, definition)
+	secret := s.mustAcquire("db", "holder=ann&permits=3&attr.tenant=acme&cost.tokens=12")
+	s.expectStatus(200, "POST", "/v1/release", "keep=1&lease="+secret)
+	s.expectStatus(200, "POST", "/v1/release", "used.tokens=9&lease="+secret)
 	var held lease
-	read(t, s.answers(200, "POST", db+"/acquire", "holder=bob&ttl=1h&attr.tenant=acme"), &held)
+	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "holder=bob&ttl=1h&attr.tenant=acme"), &held)
 	s.revoke(held.ID)
 	var events list[event]
-	read(t, s.answers(200, "GET", "/v1/events?semaphore=db", ""), &events)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &events)
 	failOver(t, leader, s)
-	contains(t, log.String(), "msg=lease semaphore=db", "outcome=shrunk slot_names=b,c", "outcome=released slot_names=a share=acme cost.tokens=9")
+	assertContains(t, log.String(), "msg=lease semaphore=db", "outcome=shrunk slot_names=b,c",
+		"outcome=released slot_names=a share=acme cost.tokens=9")
 	if strings.Contains(log.String(), secret) {
 		t.Error("the lease string is in the log")
 	}
 
 	var first leaseHistory
-	read(t, s.answers(200, "GET", db+"/history?since=1h&count=1", ""), &first)
+	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/history?since=1h&count=1", ""), &first)
 	if len(first.Items) != 1 || first.Next == nil {
 		t.Fatalf("got %+v, want one lease and a next page", first)
 	}
 	assertEqual(t, "outcome", first.Items[0].Outcome, "held")
 	assertEqual(t, "reason", first.Items[0].Reason, "repair")
-	contains(t, s.answers(200, "GET", db+"/history?count=1&after="+*first.Next, ""),
+	assertContains(t, s.expectStatus(200, "GET", db+"/history?count=1&after="+*first.Next, ""),
 		`"slots":[1,2],"slot_names":["b","c"],"holder":"ann"`, `"cost":{"tokens":9}`, `"next":null`, `"gaps":[],"stored":true`)
-	contains(t, s.answers(200, "GET", db+"/history?at=1h", ""), `"items":[]`)
+	assertContains(t, s.expectStatus(200, "GET", db+"/history?at=1h", ""), `"items":[]`)
 
-	s.answers(200, "PUT", db, definition) // changes nothing
+	s.expectStatus(200, "PUT", db, definition) // changes nothing
 	s.events.add(event{Type: "leases_expired"})
 	before, _ := s.events.after("")
 	for range eventsMax {
 		s.events.add(event{Type: "leases_expired"})
 	}
 	var kept list[event]
-	read(t, s.answers(200, "GET", "/v1/events?semaphore=db", ""), &kept)
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &kept)
 	if len(kept.Items) != 2 || !slices.Equal(kept.Items, events.Items) {
 		t.Errorf("%+v, want %+v", kept.Items, events.Items)
 	}
 	for _, id := range []string{events.Items[1].ID, before[len(before)-1].ID} { // of the last leader, and a dropped one
-		contains(t, s.answers(200, "GET", "/v1/events?semaphore=db&after="+id, ""), `"items":[]`)
+		assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db&after="+id, ""), `"items":[]`)
 	}
 }
 
 func TestLeaseHistoryRefusesBadTimesAndOtherPeoplesSemaphores(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	s.answers(403, "GET", db+"/history", "", team)
-	s.answers(401, "GET", db+"/history", "")
+	s.expectStatus(403, "GET", db+"/history", "", team)
+	s.expectStatus(401, "GET", db+"/history", "")
 	for _, query := range []string{"at=03:00", "since=-1h", "until=x", "at=1h&since=2h", "since=1h&until=2h", "after=x", "count=1001"} {
-		s.answers(400, "GET", db+"/history?"+query, "", ops)
+		s.expectStatus(400, "GET", db+"/history?"+query, "", ops)
 	}
 }
 
@@ -78,13 +79,13 @@ func TestTheLeaseLogHasTheMarkAndTheCostOfALeaseOverTheLimit(t *testing.T) {
 	t.Parallel()
 	log := &testio.Buffer{}
 	s := serve(t, func(c *Config) { c.LeaseLog = log.Logger() })
-	s.answers(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/24h"}},"observe_only":true}`)
-	s.answers(200, "POST", "/v1/release", "used.tokens=9&lease="+s.take("db", "cost.tokens=5"))
-	over := s.take("db", "permits=2&cost.tokens=5")
-	s.answers(200, "POST", "/v1/release", "keep=1&lease="+over)
-	s.answers(200, "POST", "/v1/release", "used.tokens=70&lease="+over)
+	s.expectStatus(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/24h"}},"observe_only":true}`)
+	s.expectStatus(200, "POST", "/v1/release", "used.tokens=9&lease="+s.mustAcquire("db", "cost.tokens=5"))
+	over := s.mustAcquire("db", "permits=2&cost.tokens=5")
+	s.expectStatus(200, "POST", "/v1/release", "keep=1&lease="+over)
+	s.expectStatus(200, "POST", "/v1/release", "used.tokens=70&lease="+over)
 	testenv.AwaitText(t, "outcome=released over_limit=true cost.tokens=70\n", log.String)
-	contains(t, log.String(), "outcome=released cost.tokens=9\n", "outcome=shrunk over_limit=true\n")
+	assertContains(t, log.String(), "outcome=released cost.tokens=9\n", "outcome=shrunk over_limit=true\n")
 }
 
 func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
@@ -102,35 +103,37 @@ func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
 		s.leaseLog.Add(engine.HistoryEntry{})
 	}
 	for range 3 {
-		s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "limit=1"))
+		s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "limit=1"))
 	}
-	s.take("db", "limit=1")
-	contains(t, s.answers(200, "GET", "/metrics", ""), "permitd_lease_log_dropped_total 3")
+	s.mustAcquire("db", "limit=1")
+	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""), "permitd_lease_log_dropped_total 3")
 }
 
 func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
-	s.answers(201, "PUT", pathOfName("a/1"), "limit=9", ops)
-	s.answers(201, "PUT", pathOfName("foreign"), `{"slots":["foreign1","foreign2","foreign3"],"budgets":{"foreign":{"rate":"99/1h"}}}`, ops)
+	s.expectStatus(201, "PUT", pathOfName("a/1"), "limit=9", ops)
+	s.expectStatus(201, "PUT", pathOfName("foreign"),
+		`{"slots":["foreign1","foreign2","foreign3"],"budgets":{"foreign":{"rate":"99/1h"}}}`, ops)
 	var want []string
 	for _, held := range []bool{false, true} {
-		s.answers(200, "POST", pathOfName("a/1")+"/acquire", "holder=own&ttl=1h", narrow)
+		s.expectStatus(200, "POST", pathOfName("a/1")+"/acquire", "holder=own&ttl=1h", narrow)
 		var both, other struct{ Lease string }
-		read(t, s.answers(200, "POST", "/v1/acquire", `{"permits":{"foreign":1,"a/1":1},"holder":"both","ttl":"1h"}`, ops), &both)
-		read(t, s.answers(200, "POST", pathOfName("foreign")+"/acquire", "holder=foreign", ops), &other)
-		s.answers(200, "POST", "/v1/release", "lease="+other.Lease)
+		mustUnmarshal(t, s.expectStatus(200, "POST", "/v1/acquire",
+			`{"permits":{"foreign":1,"a/1":1},"holder":"both","ttl":"1h"}`, ops), &both)
+		mustUnmarshal(t, s.expectStatus(200, "POST", pathOfName("foreign")+"/acquire", "holder=foreign", ops), &other)
+		s.expectStatus(200, "POST", "/v1/release", "lease="+other.Lease)
 		if !held {
-			s.answers(200, "POST", "/v1/release", "lease="+both.Lease)
+			s.expectStatus(200, "POST", "/v1/release", "lease="+both.Lease)
 		}
 		want = append(want, "both", "own")
 	}
 	var holders []string
 	for after := new("0"); after != nil; {
 		var page leaseHistory
-		text := s.answers(200, "GET", pathOfName("a/1")+"/history?count=1&after="+*after, "", narrow)
-		read(t, text, &page)
-		lacks(t, text, "foreign")
+		text := s.expectStatus(200, "GET", pathOfName("a/1")+"/history?count=1&after="+*after, "", narrow)
+		mustUnmarshal(t, text, &page)
+		assertLacks(t, text, "foreign")
 		if len(page.Items) != 1 {
 			t.Fatalf("got %s, want one lease", text)
 		}
@@ -142,5 +145,5 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 	if !slices.Equal(holders, want) {
 		t.Errorf("%q, want %q", holders, want)
 	}
-	s.answers(403, "GET", pathOfName("foreign")+"/history", "", narrow)
+	s.expectStatus(403, "GET", pathOfName("foreign")+"/history", "", narrow)
 }

@@ -133,7 +133,7 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 		acts[i].Policy = broken.Policy.Name
 		acts[i].Generation = broken.Policy.Generation
 	}
-	s.acted(r, who, acts...)
+	s.recordActs(r, who, acts...)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who, time.Now()).asBroken())
 }
 

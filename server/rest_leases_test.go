@@ -12,13 +12,13 @@ import (
 func TestWhoWaitsIsListedInOrder(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=2&permits=2")
+	s.mustAcquire("db", "limit=2&permits=2")
 	for i, priority := range []int{0, 0, 5} {
-		go s.ask("POST", db+"/acquire", fmt.Sprintf("wait=1m&holder=%d&priority=%d", i, priority))
+		go s.doRequest("POST", db+"/acquire", fmt.Sprintf("wait=1m&holder=%d&priority=%d", i, priority))
 		s.awaitWaiting(i + 1)
 	}
 	var line list[waiterInfo]
-	read(t, s.answers(200, "GET", db+"/waiters", ""), &line)
+	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", ""), &line)
 	order := ""
 	for _, w := range line.Items {
 		order += fmt.Sprint(w.Ahead, w.Holder, w.Permits, " ")
@@ -26,7 +26,7 @@ func TestWhoWaitsIsListedInOrder(t *testing.T) {
 	if order != "0 2 map[db:1] 1 0 map[db:1] 2 1 map[db:1] " && order != "02map[db:1] 10map[db:1] 21map[db:1] " {
 		t.Errorf("got %q, want the holders 2, 0 and 1, with 0, 1 and 2 ahead and 1 permit of db each", order)
 	}
-	s.answers(204, "DELETE", db+"?break=true", "")
+	s.expectStatus(204, "DELETE", db+"?break=true", "")
 }
 
 func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
@@ -41,20 +41,20 @@ func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
 	if _, _, err := s.engine.Put(t.Context(), "db", d, engine.Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
-	go s.ask("POST", db+"/acquire", "permits=5&wait=1m")
+	go s.doRequest("POST", db+"/acquire", "permits=5&wait=1m")
 	s.awaitWaiting(1)
-	contains(t, s.answers(200, "GET", db+"/waiters", ""), `"permits":{"db":1}`)
-	s.answers(204, "DELETE", db+"?break=true", "")
+	assertContains(t, s.expectStatus(200, "GET", db+"/waiters", ""), `"permits":{"db":1}`)
+	s.expectStatus(204, "DELETE", db+"?break=true", "")
 }
 
 func TestAWholeLeaseStringEndsItsLeaseAndIsNotLogged(t *testing.T) {
 	t.Parallel()
 	var log testio.Buffer
 	s := serve(t, func(c *Config) { c.Log, c.LogRequests = log.Logger(), true })
-	broken, revoked := s.take("a%2Fb", "limit=2"), s.take("a%2Fb", "")
-	s.answers(200, "DELETE", pathOfName("a/b")+"/leases/"+broken, "")
-	s.answers(200, "POST", pathOfName("a/b")+"/leases/"+revoked+"/revoke", "")
-	s.answers(404, "GET", pathOfName(revoked), "")
+	broken, revoked := s.mustAcquire("a%2Fb", "limit=2"), s.mustAcquire("a%2Fb", "")
+	s.expectStatus(200, "DELETE", pathOfName("a/b")+"/leases/"+broken, "")
+	s.expectStatus(200, "POST", pathOfName("a/b")+"/leases/"+revoked+"/revoke", "")
+	s.expectStatus(404, "GET", pathOfName(revoked), "")
 	if held := s.status("a%2Fb").Leases; held != 1 {
 		t.Errorf("got %d leases, want 1", held)
 	}

@@ -58,25 +58,26 @@ func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
 	templates := map[string]string{"hung": "limit=1", "leaked": "limit=1", "lost": "limit=1", "lowered": "limit=2", "short": daily, "refusing": daily}
 	templates["paused"] = "limit=1"
 	for name, definition := range templates {
-		s.answers(201, "PUT", "/v1/templates/"+name+"%2F*", definition)
+		s.expectStatus(201, "PUT", "/v1/templates/"+name+"%2F*", definition)
 	}
-	s.answers(200, "POST", "/v1/semaphores/leaked%2Fx/acquire", "ttl=0")
-	s.answers(200, "POST", "/v1/semaphores/lost%2Fx/acquire", "ttl=3m")
-	s.answers(200, "POST", "/v1/semaphores/lowered%2Fx/acquire", "ttl=0&permits=2")
-	s.answers(200, "PATCH", "/v1/templates/lowered%2F*", "limit=1")
-	s.answers(200, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
-	s.answers(200, "PATCH", "/v1/semaphores/paused%2Fx", "paused=true")
+	s.expectStatus(200, "POST", "/v1/semaphores/leaked%2Fx/acquire", "ttl=0")
+	s.expectStatus(200, "POST", "/v1/semaphores/lost%2Fx/acquire", "ttl=3m")
+	s.expectStatus(200, "POST", "/v1/semaphores/lowered%2Fx/acquire", "ttl=0&permits=2")
+	s.expectStatus(200, "PATCH", "/v1/templates/lowered%2F*", "limit=1")
+	s.expectStatus(200, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
+	s.expectStatus(200, "PATCH", "/v1/semaphores/paused%2Fx", "paused=true")
 	// Nobody waits for this name, so its pause is not to blame for the queue of hung/x.
-	s.answers(200, "PATCH", "/v1/semaphores/hung%2Fretired", "paused=true")
+	s.expectStatus(200, "PATCH", "/v1/semaphores/hung%2Fretired", "paused=true")
 	for _, name := range []string{"hung/x", "hung/x", "leaked/x", "short/x", "short/x", "paused/x"} {
-		s.engine.Ask(engine.Acquire{Wants: []engine.Want{{Semaphore: name, Permits: 1}}, Wait: 2 * time.Hour}, "", true, func(engine.Event) {})
+		s.engine.Ask(engine.Acquire{Wants: []engine.Want{{Semaphore: name, Permits: 1}}, Wait: 2 * time.Hour}, "", true,
+			func(engine.Event) {})
 	}
 	for minute := range alertMinutes {
 		for name := range templates {
-			s.answers(200, "POST", fmt.Sprintf("/v1/semaphores/%s%%2F%d/consume", name, minute), "")
+			s.expectStatus(200, "POST", fmt.Sprintf("/v1/semaphores/%s%%2F%d/consume", name, minute), "")
 		}
-		s.answers(429, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
-		scrapes = append(scrapes, s.answers(200, "GET", "/metrics", ""))
+		s.expectStatus(429, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
+		scrapes = append(scrapes, s.expectStatus(200, "GET", "/metrics", ""))
 		time.Sleep(time.Minute)
 	}
 	return scrapes
@@ -107,10 +108,10 @@ func TestMetricsTellWhatHappens(t *testing.T) {
 	t.Parallel()
 	s := serve(t, func(c *Config) { c.MetricsSemaphores = 2 })
 	for i := range 4 {
-		s.take(fmt.Sprint("s", i), "limit=1")
+		s.mustAcquire(fmt.Sprint("s", i), "limit=1")
 	}
-	s.answers(423, "POST", "/v1/semaphores/s0/acquire", "wait=0")
-	text := s.answers(200, "GET", "/metrics", "")
+	s.expectStatus(423, "POST", "/v1/semaphores/s0/acquire", "wait=0")
+	text := s.expectStatus(200, "GET", "/metrics", "")
 	for _, line := range []string{
 		`permitd_acquires_total{outcome="granted",semaphore="s0"} 1`,
 		`permitd_acquires_total{outcome="granted",semaphore="_other"} 2`,

@@ -115,7 +115,7 @@ func (s *Server) outdatedWarning() string {
 //	@Security		Bearer
 //	@Router			/v1/nodes [get]
 func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *principal) error {
-	if leader, changed := s.engine.Leader(); !leader.Self && !forwarded(r) && s.engine.Ready(ended) == nil {
+	if leader, changed := s.engine.Leader(); !leader.Self && !isForwarded(r) && s.engine.Ready(ended) == nil {
 		return s.forward(w, r, who, leader, changed)
 	}
 	return sendJSON(w, http.StatusOK, s.nodes())
@@ -130,8 +130,8 @@ type recoverRequest struct {
 	deprecatedRecover
 }
 
-// recoverTimeMax is how long a recovery may wait for a leader. An election takes two seconds.
-const recoverTimeMax = 20 * time.Second
+// recoverTimeout is how long a recovery may wait for a leader. An election takes two seconds.
+const recoverTimeout = 20 * time.Second
 
 // recoverNodes goes on without nodes that are lost for good. It works on every replica, since there may be no leader.
 //
@@ -169,20 +169,20 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 	if q.DryRun {
 		return sendJSON(w, http.StatusOK, s.nodes().withDeprecatedRecovery(q.Without))
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeMax)
+	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeout)
 	defer cancel()
 	if err := s.engine.Recover(ctx, q.Without); err != nil {
 		return newProblem(kindQuorumUnavailable, "%v", err)
 	}
 	// Only the leader stores events and knows what was lost. For it, the repeated recovery changes nothing.
-	if leader, changed := s.engine.Leader(); !leader.Self && !forwarded(r) && s.engine.Ready(ended) == nil {
+	if leader, changed := s.engine.Leader(); !leader.Self && !isForwarded(r) && s.engine.Ready(ended) == nil {
 		body := encode(q)
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		r.ContentLength = int64(len(body))
 		r.URL.RawQuery = ""
 		return s.forward(w, r, who, leader, changed)
 	}
-	s.acted(r, who, event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
+	s.recordActs(r, who, event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
 	result := s.nodes()
 	result.Warning = s.recoveryWarning()
 	return sendJSON(w, http.StatusOK, result.withDeprecatedRecovery(q.Without))
@@ -234,7 +234,7 @@ func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	if skipped > 0 {
-		s.acted(r, who, event{Type: "grants_resumed", Reason: q.Reason})
+		s.recordActs(r, who, event{Type: "grants_resumed", Reason: q.Reason})
 	}
 	return sendJSON(w, http.StatusOK, s.nodes())
 }

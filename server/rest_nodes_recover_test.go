@@ -34,7 +34,7 @@ func playRecovery(t *testing.T, play func(*testing.T, *recoveryScene)) {
 		s.nodes = []*quorum.Memory{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 		s.leader = s.start("leader:1")
 		s.follower = s.start("follower:1")
-		s.leader.answers(201, "PUT", "/v1/semaphores/db", "limit=1")
+		s.leader.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=1")
 		time.Sleep(time.Second)
 		play(t, s)
 	})
@@ -95,7 +95,7 @@ func (s *recoveryScene) lose(left quorum.Snapshot, frozen ...*replica) {
 // rotateAfterSnapshot returns a snapshot with a secret that has since been replaced.
 func (s *recoveryScene) rotateAfterSnapshot() quorum.Snapshot {
 	old := s.nodes[1].Snapshot()
-	s.leader.answers(204, "POST", "/v1/secret/rotate", "")
+	s.leader.expectStatus(204, "POST", "/v1/secret/rotate", "")
 	time.Sleep(5 * time.Second)
 	if leader, _ := s.follower.engine.Leader(); leader.Self {
 		s.leader, s.follower = s.follower, s.leader
@@ -107,8 +107,8 @@ func (s *recoveryScene) rotateAfterSnapshot() quorum.Snapshot {
 func (s *recoveryScene) recoverAt(r *replica) string {
 	s.t.Helper()
 	var got nodes
-	read(s.t, r.answers(200, "POST", "/v1/nodes/recover?reason=fire", "without=a"), &got)
-	events := r.answers(200, "GET", "/v1/events", "")
+	mustUnmarshal(s.t, r.expectStatus(200, "POST", "/v1/nodes/recover?reason=fire", "without=a"), &got)
+	events := r.expectStatus(200, "GET", "/v1/events", "")
 	want := `"type":"nodes_recovered","by":"anonymous","address":"127.0.0.1","node":"a","reason":"fire"`
 	if strings.Count(events, want) != 1 {
 		s.t.Errorf("got the events %s, want one with %s", events, want)
@@ -119,19 +119,19 @@ func (s *recoveryScene) recoverAt(r *replica) string {
 func TestARecoveryWithoutDataSaysThatTheClusterIsEmpty(t *testing.T) {
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
 		s.lose(quorum.Snapshot{}, s.leader)
-		contains(t, s.recoverAt(s.follower), "empty", "`permitd restore`")
-		s.follower.answers(404, "GET", "/v1/semaphores/db", "")
-		contains(t, s.start("later:1").answers(200, "GET", "/v1/nodes", ""), "empty", "`permitd restore`")
+		assertContains(t, s.recoverAt(s.follower), "empty", "`permitd restore`")
+		s.follower.expectStatus(404, "GET", "/v1/semaphores/db", "")
+		assertContains(t, s.start("later:1").expectStatus(200, "GET", "/v1/nodes", ""), "empty", "`permitd restore`")
 	})
 }
 
 func TestARecoveryThatLooksLikeAFirstStartSaysThatTheClusterIsEmpty(t *testing.T) {
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
-		lacks(t, s.leader.answers(200, "GET", "/v1/nodes", ""), "warning")
+		assertLacks(t, s.leader.expectStatus(200, "GET", "/v1/nodes", ""), "warning")
 		s.lose(quorum.Snapshot{}, s.leader, s.follower)
 		warning := s.recoverAt(s.start("restarted:1"))
-		contains(t, warning, "empty", "`permitd restore`")
-		lacks(t, warning, "rotate-secret") // The secret is new.
+		assertContains(t, warning, "empty", "`permitd restore`")
+		assertLacks(t, warning, "rotate-secret") // The secret is new.
 	})
 }
 
@@ -141,10 +141,10 @@ func TestARecoveryFromASnapshotWarnsOfEndedTokens(t *testing.T) {
 		restarted := s.start("restarted:1")
 		s.start("rival:1")
 		warning := s.recoverAt(restarted)
-		contains(t, warning, "`permitd token rotate-secret`")
-		lacks(t, warning, "empty")
-		restarted.answers(200, "GET", "/v1/semaphores/db", "")
-		lacks(t, restarted.answers(200, "GET", "/v1/events", ""), "data_outdated")
+		assertContains(t, warning, "`permitd token rotate-secret`")
+		assertLacks(t, warning, "empty")
+		restarted.expectStatus(200, "GET", "/v1/semaphores/db", "")
+		assertLacks(t, restarted.expectStatus(200, "GET", "/v1/events", ""), "data_outdated")
 	})
 }
 
@@ -166,6 +166,7 @@ func TestARecoveryThatCannotAskTheLeaderSucceedsAndSaysSo(t *testing.T) {
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
 		s.lose(quorum.Snapshot{})
 		s.listeners.Delete("leader:1")
-		contains(t, s.follower.answers(200, "POST", "/v1/nodes/recover", "without=a"), "cannot tell", "rotate-secret")
+		assertContains(t, s.follower.expectStatus(200, "POST", "/v1/nodes/recover", "without=a"), "cannot tell",
+			"rotate-secret")
 	})
 }

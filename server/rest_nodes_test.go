@@ -28,11 +28,11 @@ func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
 			}), wire
 		}
 		first, firstWire := start()
-		first.answers(201, "PUT", "/v1/semaphores/db", "limit=50")
+		first.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=50")
 		firstWire.Set(quorumtest.Silence)
 		time.Sleep(5 * time.Second)
 		second, secondWire := start()
-		second.answers(200, "PUT", "/v1/semaphores/db", "limit=2")
+		second.expectStatus(200, "PUT", "/v1/semaphores/db", "limit=2")
 		firstWire.Set(nil)
 		time.Sleep(time.Minute)
 		secondWire.Set(quorumtest.Silence)
@@ -47,20 +47,20 @@ func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
 			}
 		}
 		expectWarning("the log", log.String())
-		expectWarning("the nodes", first.answers(200, "GET", "/v1/nodes", ""))
+		expectWarning("the nodes", first.expectStatus(200, "GET", "/v1/nodes", ""))
 
 		firstWire.Set(quorumtest.Silence)
 		third, _ := start()
 		time.Sleep(3 * time.Second)
-		expectWarning("the nodes after a failover", third.answers(200, "GET", "/v1/nodes", ""))
-		expectWarning("the events after a failover", third.answers(200, "GET", "/v1/events", ""))
+		expectWarning("the nodes after a failover", third.expectStatus(200, "GET", "/v1/nodes", ""))
+		expectWarning("the events after a failover", third.expectStatus(200, "GET", "/v1/events", ""))
 
 		third.events.mu.Lock()
 		for i := range third.events.kept { // A day of heartbeats would take long, even in virtual time.
 			third.events.kept[i].At = time.Now().Add(-24 * time.Hour)
 		}
 		third.events.mu.Unlock()
-		if got := third.answers(200, "GET", "/v1/nodes", ""); strings.Contains(got, "warning") {
+		if got := third.expectStatus(200, "GET", "/v1/nodes", ""); strings.Contains(got, "warning") {
 			t.Errorf("a day later: got %s, want no warning", got)
 		}
 	})

@@ -24,7 +24,7 @@ import (
 func TestEveryRouteIsDocumentedAndNoOther(t *testing.T) {
 	t.Parallel()
 	var doc struct{ Paths map[string]map[string]any }
-	read(t, string(openapi.Document), &doc)
+	mustUnmarshal(t, string(openapi.Document), &doc)
 	var documented, served []string
 	for path, methods := range doc.Paths {
 		for method := range methods {
@@ -58,7 +58,8 @@ func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) 
 	sentences := regexp.MustCompile(`(?s)^[A-Z].*\.$`)
 	check := func(what, description string) {
 		if !sentences.MatchString(description) {
-			t.Errorf("%s has the description %q; write sentences in its comment, and run make openapi", what, description)
+			t.Errorf("%s has the description %q; write sentences in its comment, and run make openapi",
+				what, description)
 		}
 	}
 	var checkProperties func(name string, schema *openapi3.Schema)
@@ -90,7 +91,7 @@ func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) 
 			Properties map[string]struct{ Description string }
 		} `json:"$defs"`
 	}
-	read(t, string(openapi.Channel), &channel)
+	mustUnmarshal(t, string(openapi.Channel), &channel)
 	for name, message := range channel.Defs {
 		for field, property := range message.Properties {
 			if doc.Components.Schemas[name] == nil {
@@ -103,7 +104,7 @@ func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) 
 func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
 	t.Parallel()
 	doc, s := apiDocument(t), servePolicies(t)
-	s.answers(201, "PUT", "/v1/policies/demo", gold(t))
+	s.expectStatus(201, "PUT", "/v1/policies/demo", gold(t))
 	send := func(method, path string) {
 		op := doc.Paths.Value(path).GetOperation(method)
 		example := op.RequestBody.Value.Content["application/json"].Example
@@ -113,9 +114,10 @@ func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
 			body = string(text)
 		}
 		if before, after, found := strings.Cut(body, "LEASE"); found {
-			body = before + s.take("demo", "wait=0") + after
+			body = before + s.mustAcquire("demo", "wait=0") + after
 		}
-		body = strings.NewReplacer("NODE", "memory", "HASH", fmt.Sprintf("%x", sha256.Sum256([]byte(gold(t))))).Replace(body)
+		body = strings.NewReplacer("NODE", "memory", "HASH",
+			fmt.Sprintf("%x", sha256.Sum256([]byte(gold(t))))).Replace(body)
 		header := http.Header{"Content-Type": {"application/json"}}
 		for _, p := range op.Parameters {
 			if value, ok := p.Value.Example.(string); ok && p.Value.In == "header" {
@@ -136,7 +138,8 @@ func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
 		defer func() { _ = answer.Body.Close() }()
 		firstLine, _ := bufio.NewReader(answer.Body).ReadString('\n') // a hold stream has no end
 		if example == nil || answer.StatusCode >= 300 || strings.Contains(firstLine, `"refused"`) || strings.Contains(firstLine, `"fault"`) {
-			t.Errorf("%s %s with the example %s: got %s %s, want an example that succeeds without a refusal or fault", method, path, body, answer.Status, firstLine)
+			t.Errorf("%s %s with the example %s: got %s %s, want an example that succeeds without a refusal or fault",
+				method, path, body, answer.Status, firstLine)
 		}
 	}
 	send("POST", "/v1/semaphores/{name}/acquire") // the explorer's first route needs nothing before it
@@ -167,30 +170,30 @@ var clientMessages, serverMessages = messagesOf("client"), messagesOf("server")
 func TestAnswersFitTheirSchemas(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
-	s.answers(201, "PUT", db, `{"limit":2,"policy":{"name":"gold","timeout":"500ms"},"shadow":{"name":"gold","config":"other","timeout":"500ms"}}`)
-	held := s.answers(200, "POST", db+"/acquire", "attr.tier=gold")
+	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
+	s.expectStatus(201, "PUT", db, `{"limit":2,"policy":{"name":"gold","timeout":"500ms"},"shadow":{"name":"gold","config":"other","timeout":"500ms"}}`)
+	held := s.expectStatus(200, "POST", db+"/acquire", "attr.tier=gold")
 	var l lease
-	read(t, held, &l)
+	mustUnmarshal(t, held, &l)
 	answers := map[string]string{
 		"lease":           held,
-		"problem":         s.answers(423, "POST", db+"/acquire", "permits=2&attr.tier=gold&wait=0"),
-		"semaphore":       s.answers(200, "GET", db, ""),
-		"listOfSemaphore": s.answers(200, "GET", "/v1/semaphores", ""),
-		"listOfLeaseInfo": s.answers(200, "GET", "/v1/leases", ""),
-		"listOfPolicy":    s.answers(200, "GET", "/v1/policies", ""),
-		"listOfEvent":     s.answers(200, "GET", "/v1/events", ""),
-		"nodes":           s.answers(200, "GET", "/v1/nodes", ""),
-		"historyColumns":  s.answers(200, "GET", "/v1/history?semaphore=db", ""),
-		"leaseHistory":    s.answers(200, "GET", db+"/history", ""),
-		"health":          s.answers(200, "GET", "/healthz", ""),
-		"signedToken":     s.answers(200, "POST", "/v1/tokens", ""),
-		"released":        s.answers(200, "POST", "/v1/release", "lease="+l.Lease),
+		"problem":         s.expectStatus(423, "POST", db+"/acquire", "permits=2&attr.tier=gold&wait=0"),
+		"semaphore":       s.expectStatus(200, "GET", db, ""),
+		"listOfSemaphore": s.expectStatus(200, "GET", "/v1/semaphores", ""),
+		"listOfLeaseInfo": s.expectStatus(200, "GET", "/v1/leases", ""),
+		"listOfPolicy":    s.expectStatus(200, "GET", "/v1/policies", ""),
+		"listOfEvent":     s.expectStatus(200, "GET", "/v1/events", ""),
+		"nodes":           s.expectStatus(200, "GET", "/v1/nodes", ""),
+		"historyColumns":  s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""),
+		"leaseHistory":    s.expectStatus(200, "GET", db+"/history", ""),
+		"health":          s.expectStatus(200, "GET", "/healthz", ""),
+		"signedToken":     s.expectStatus(200, "POST", "/v1/tokens", ""),
+		"released":        s.expectStatus(200, "POST", "/v1/release", "lease="+l.Lease),
 	}
 	doc := apiDocument(t)
 	for name, text := range answers {
 		var v any
-		read(t, text, &v)
+		mustUnmarshal(t, text, &v)
 		if err := doc.Components.Schemas[name].Value.VisitJSON(v); err != nil {
 			t.Errorf("%s: %s: got %v, want it to fit the schema", name, text, err)
 		}
@@ -211,7 +214,7 @@ func TestMessagesOfClientsFitTheSchema(t *testing.T) {
 		`{"type":"ping","ref":"1"}`,
 	} {
 		var m any
-		read(t, text, &m)
+		mustUnmarshal(t, text, &m)
 		if err := clientMessages.Validate(m); err != nil {
 			t.Errorf("%s: got %v, want it to fit the schema", text, err)
 		}
@@ -221,12 +224,12 @@ func TestMessagesOfClientsFitTheSchema(t *testing.T) {
 func TestHistoryFitsItsSchemaWithANameAndWithout(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"limit":2}`)
+	s.expectStatus(201, "PUT", db, `{"limit":2}`)
 	doc := apiDocument(t)
 	schema := doc.Paths.Find("/v1/history").Get.Responses.Value("200").Value.Content["application/json"].Schema.Value
 	for _, query := range []string{"", "?semaphore=db"} {
 		var v any
-		read(t, s.answers(200, "GET", "/v1/history"+query, ""), &v)
+		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history"+query, ""), &v)
 		if err := schema.VisitJSON(v); err != nil {
 			t.Errorf("%q: got %v, want it to fit the schema", query, err)
 		}

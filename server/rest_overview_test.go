@@ -41,21 +41,21 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 			busySamples     = 9
 			grantsPerSample = int(monitor.SampleEvery / time.Second)
 		)
-		s := serveInBubble(t)
+		s := serveOnVirtualTime(t)
 		for i := range idle {
-			s.answers(201, "PUT", fmt.Sprintf("/v1/semaphores/cust%%2F%04d", i), "limit=1")
+			s.expectStatus(201, "PUT", fmt.Sprintf("/v1/semaphores/cust%%2F%04d", i), "limit=1")
 		}
 		time.Sleep(2 * monitor.SampleEvery) // The idle semaphores take all labels and charts.
-		s.answers(201, "PUT", "/v1/templates/deploy-*", "limit=1")
+		s.expectStatus(201, "PUT", "/v1/templates/deploy-*", "limit=1")
 		for _, name := range []string{"zzz", "deploy-a", "deploy-b"} {
-			s.take(name, "limit=1&ttl=0")
-			go s.ask("POST", "/v1/semaphores/"+name+"/acquire", "wait=10m")
+			s.mustAcquire(name, "limit=1&ttl=0")
+			go s.doRequest("POST", "/v1/semaphores/"+name+"/acquire", "wait=10m")
 		}
 		for range busySamples * grantsPerSample {
-			s.answers(200, "POST", "/v1/release", "lease="+s.take("db", "limit=5"))
+			s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "limit=5"))
 			time.Sleep(time.Second)
 		}
-		s.answers(200, "POST", "/v1/release", "lease="+s.take("once", "limit=1"))
+		s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("once", "limit=1"))
 		time.Sleep(2 * monitor.SampleEvery)
 
 		for _, c := range []struct {
@@ -76,7 +76,7 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 			{"a search within a template", "template=deploy-*&search=z", 0, nil},
 		} {
 			var o overview
-			read(t, s.answers(200, "GET", "/v1/overview?"+c.query, ""), &o)
+			mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview?"+c.query, ""), &o)
 			assertEqual(t, c.name+": items", namesIn(&o), c.want)
 			assertEqual(t, c.name+": found", o.Found, c.found)
 
@@ -87,34 +87,35 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 			assertEqual(t, c.name+": the template's names in trouble", o.Templates[0].Troubled, ofTemplate)
 		}
 		for _, query := range []string{"sort=size", "offset=-1", "count=1001"} {
-			s.answers(400, "GET", "/v1/overview?"+query, "")
+			s.expectStatus(400, "GET", "/v1/overview?"+query, "")
 		}
 
 		// The active semaphores have taken charts and labels from the idle ones.
 		var h historyColumns
-		read(t, s.answers(200, "GET", "/v1/history?semaphore=db", ""), &h)
+		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 		if len(h.At) < busySamples || int(slices.Max(h.Grants)) < grantsPerSample {
 			t.Errorf("the chart of db has %d samples with the grants %v, want at least %d, and a peak of at least %d",
 				len(h.At), h.Grants, busySamples, grantsPerSample)
 		}
-		text := s.answers(200, "GET", "/metrics", "")
-		contains(t, text, `stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
+		text := s.expectStatus(200, "GET", "/metrics", "")
+		assertContains(t, text, `stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
 			`{outcome="granted",semaphore="db"}`, `{outcome="granted",semaphore="deploy-*"} 2`,
 			fmt.Sprint(`permitd_semaphores{semaphore="_other"} `, listed-labelled))
-		lacks(t, text, `"deploy-a"`, `"once"`) // Neither a template's name nor one that was used once gets a label.
+		assertLacks(t, text, `"deploy-a"`,
+			`"once"`) // Neither a template's name nor one that was used once gets a label.
 	})
 }
 
 func TestTheOverviewListsATemplatesNamesWithWaitersIfAsked(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveInBubble(t)
-		s.answers(201, "PUT", "/v1/templates/deploy-*", "limit=1")
-		s.answers(201, "PUT", "/v1/templates/test-*", "limit=1")
-		s.take("deploy-blog", "ttl=1h")
+		s := serveOnVirtualTime(t)
+		s.expectStatus(201, "PUT", "/v1/templates/deploy-*", "limit=1")
+		s.expectStatus(201, "PUT", "/v1/templates/test-*", "limit=1")
+		s.mustAcquire("deploy-blog", "ttl=1h")
 		for _, name := range []string{"deploy-shop", "db", "test-shop"} {
-			s.take(name, "limit=1&ttl=1h")
-			go s.ask("POST", "/v1/semaphores/"+name+"/acquire", "wait=10m")
+			s.mustAcquire(name, "limit=1&ttl=1h")
+			go s.doRequest("POST", "/v1/semaphores/"+name+"/acquire", "wait=10m")
 			time.Sleep(time.Minute)
 		}
 
@@ -128,7 +129,7 @@ func TestTheOverviewListsATemplatesNamesWithWaitersIfAsked(t *testing.T) {
 			{"with a template", "&include_waiting=true&template=deploy-*", []string{"deploy-shop", "deploy-blog"}},
 		} {
 			var o overview
-			read(t, s.answers(200, "GET", "/v1/overview?sort=-oldest_wait"+c.query, ""), &o)
+			mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview?sort=-oldest_wait"+c.query, ""), &o)
 			assertEqual(t, c.name, namesIn(&o), c.want)
 		}
 	})
@@ -183,10 +184,10 @@ func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
 	const definition = `{"limit":9,"policy":{"name":"builtin:size","config":"rows 1","timeout":"500ms"}}`
-	s.answers(201, "PUT", db, definition)
-	s.answers(201, "PUT", "/v1/templates/jobs*", definition)
+	s.expectStatus(201, "PUT", db, definition)
+	s.expectStatus(201, "PUT", "/v1/templates/jobs*", definition)
 	for _, name := range []string{"db", "db", "db", "jobs1", "jobs2", "jobs3"} {
-		s.answers(403, "POST", "/v1/semaphores/"+name+"/acquire", "attr.rows=many")
+		s.expectStatus(403, "POST", "/v1/semaphores/"+name+"/acquire", "attr.rows=many")
 	}
 	type trouble struct {
 		troubled, listed         int
@@ -195,7 +196,7 @@ func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 	current := func() trouble {
 		s.observe(&observer{leads: true}, time.Now())
 		var o overview
-		read(t, s.answers(200, "GET", "/v1/overview", ""), &o)
+		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview", ""), &o)
 		return trouble{
 			troubled:       o.Troubled,
 			listed:         len(o.Trouble),
@@ -207,9 +208,9 @@ func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 	want := trouble{troubled: 1, listed: 1, dbDenies: true, templateDenies: true}
 	testenv.AwaitEqual(t, "db and the template deny everybody", want, current)
 	for _, path := range []string{db, "/v1/semaphores", "/v1/semaphores?brief=true", "/v1/semaphores/jobs9"} {
-		testenv.AwaitText(t, `"denies_everybody":true`, func() string { return s.answers(200, "GET", path, "") })
+		testenv.AwaitText(t, `"denies_everybody":true`, func() string { return s.expectStatus(200, "GET", path, "") })
 	}
 
-	s.take("db", "attr.rows=1")
+	s.mustAcquire("db", "attr.rows=1")
 	testenv.AwaitEqual(t, "only the template denies everybody", trouble{templateDenies: true}, current)
 }

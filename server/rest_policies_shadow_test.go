@@ -51,7 +51,8 @@ func randomPolicy(r *rand.Rand) string {
 			code = Cat(code, ifRequested(n+1,
 				oneOf(r, nil, nil, Cat(Const32(oneOf[int64](r, 0, 5)), Call(setPriority))),
 				oneOf(r, nil, nil, Cat(Const64(oneOf[int64](r, 30_000, 60_000)), Call(setTTL))),
-				oneOf(r, nil, Cat(Const32(0), Const32(6), Const64(oneOf[int64](r, -1, 1, 1, 10, 10, 20, 20, 70, 200)), Call(setCost))),
+				oneOf(r, nil, Cat(Const32(0), Const32(6), Const64(oneOf[int64](r, -1, 1, 1, 10, 10, 20, 20, 70, 200)),
+					Call(setCost))),
 				Const64(oneOf[int64](r, -2, -1, 0, 0, 0, 0, 0, 0, 0, n+1, n+1, 4, 6, 90, 20_000)), Return))
 		}
 		return Cat(code, Const64(0))
@@ -139,7 +140,8 @@ func (s *replica) shadowed(policy, name string) policies.Decision {
 	s.t.Helper()
 	return testenv.Await(s.t, "the shadow is logged", func() ([]policies.Decision, bool) {
 		var log list[policies.Decision]
-		read(s.t, s.answers(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""), &log)
+		mustUnmarshal(s.t, s.expectStatus(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""),
+			&log)
 		return log.Items, len(log.Items) > 0 && log.Items[0].Shadow
 	})[0]
 }
@@ -150,7 +152,7 @@ func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 	const modules, cases = 20, 200
 	s, r := serve(t, withPolicies(t)), rand.New(rand.NewPCG(1, 2))
 	for i := range modules {
-		s.answers(201, "PUT", fmt.Sprint("/v1/policies/p", i), randomPolicy(r))
+		s.expectStatus(201, "PUT", fmt.Sprint("/v1/policies/p", i), randomPolicy(r))
 	}
 	binding := func() engine.Binding {
 		return engine.Binding{Name: fmt.Sprint("p", r.IntN(modules)), Timeout: time.Minute, OnFault: oneOf(r, "", policies.OnFaultAllow)}
@@ -163,7 +165,8 @@ func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 		enforced.Policy = tried.Shadow
 		name, permits := fmt.Sprint("s", i), 1+r.IntN(3)
 		a := engine.Acquire{
-			Priority: oneOf(r, 0, 5), TTL: oneOf(r, 0, time.Minute), Attributes: map[string]string{"tenant": oneOf(r, "small", "large")},
+			Priority: oneOf(r, 0, 5), TTL: oneOf(r, 0,
+				time.Minute), Attributes: map[string]string{"tenant": oneOf(r, "small", "large")},
 			Cost: oneOf(r, nil, map[string]int64{"tokens": oneOf[int64](r, 1, 10, 200)}),
 		}
 		now, then := s.treats(name, tried, a, permits), s.treats(name+"-enforced", enforced, a, permits)
@@ -177,7 +180,8 @@ func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 			t.Errorf("case %d: the shadow says %v, but enforcing does %+v", i, entry.Answer, then)
 		}
 		if entry.Difference != want {
-			t.Errorf("case %d: the difference is %q, want %q: %v turns %+v into %+v", i, entry.Difference, want, entry.Answer, now, then)
+			t.Errorf("case %d: the difference is %q, want %q: %v turns %+v into %+v",
+				i, entry.Difference, want, entry.Answer, now, then)
 		}
 		kinds[want] = true
 	}
@@ -189,24 +193,24 @@ func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 	t.Parallel()
 	s := serve(t, withPolicies(t))
-	s.answers(201, "PUT", "/v1/policies/p", policyModule(func(*Builder) []byte { return Const64(0) }))
-	s.answers(201, "PUT", db, `{"limit":5,"shadow":{"name":"p","timeout":"500ms"}}`)
-	s.take("db", "permits=all_free")
+	s.expectStatus(201, "PUT", "/v1/policies/p", policyModule(func(*Builder) []byte { return Const64(0) }))
+	s.expectStatus(201, "PUT", db, `{"limit":5,"shadow":{"name":"p","timeout":"500ms"}}`)
+	s.mustAcquire("db", "permits=all_free")
 	if entry := s.shadowed("p", "db"); entry.Difference != policies.WouldDeny {
 		t.Errorf("got %+v, want the difference %v", entry, policies.WouldDeny)
 	}
-	s.answers(200, "PATCH", db, `{"policy":{"name":"p","timeout":"500ms"}}`)
-	s.answers(400, "POST", db+"/acquire", "permits=all_free")
+	s.expectStatus(200, "PATCH", db, `{"policy":{"name":"p","timeout":"500ms"}}`)
+	s.expectStatus(400, "POST", db+"/acquire", "permits=all_free")
 }
 
 func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	servers := replicas(t, 2, withPolicies(t))
+	servers := serveReplicas(t, 2, withPolicies(t))
 	s := servers[0]
 	const shadow = `{"limit":%d,"shadow":{"name":"builtin:size","config":"rows 1","timeout":"500ms"}}`
-	s.answers(201, "PUT", "/v1/templates/jobs-*", fmt.Sprintf(shadow, 100))
-	s.answers(201, "PUT", db, fmt.Sprintf(shadow, 5))
+	s.expectStatus(201, "PUT", "/v1/templates/jobs-*", fmt.Sprintf(shadow, 100))
+	s.expectStatus(201, "PUT", db, fmt.Sprintf(shadow, 5))
 	expect := func(want string, since time.Time) {
 		t.Helper()
 		testenv.AwaitEqual(t, "the comparisons are counted", want, func() string {
@@ -219,22 +223,23 @@ func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 					Differences []any
 				}
 			}
-			read(t, s.ask("GET", "/v1/policies/builtin:size", "").Body.String(), &p)
+			mustUnmarshal(t, s.doRequest("GET", "/v1/policies/builtin:size", "").Body.String(), &p)
 			got := ""
 			for _, c := range p.Comparisons {
-				got += fmt.Sprint(c.Semaphore, " ", c.Requests, c.Differs, len(c.Differences), !c.Since.Before(since.Truncate(time.Millisecond)), "; ")
+				got += fmt.Sprint(c.Semaphore, " ", c.Requests, c.Differs, len(c.Differences),
+					!c.Since.Before(since.Truncate(time.Millisecond)), "; ")
 			}
 			return got
 		})
 	}
 	began := time.Now()
 	for _, name := range []string{"db", "jobs-a", "jobs-b"} {
-		s.take(name, "attr.rows=90")
+		s.mustAcquire(name, "attr.rows=90")
 	}
-	s.take("db", "attr.rows=1")
+	s.mustAcquire("db", "attr.rows=1")
 	expect("jobs-* 2 map[weight:2] 2 true; db 2 map[deny:1] 1 true; ", began)
 
-	leader, others := leading(t, servers)
+	leader, others := awaitLeader(t, servers)
 	s, began = others[0], time.Now()
 	if err := leader.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)

@@ -38,55 +38,57 @@ func servePolicies(t *testing.T) *replica {
 func TestAPolicyWeighsRequests(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	contains(t, s.answers(200, "PUT", "/v1/policies/gold?dry_run=true", gold(t)), `"sha256"`)
-	s.answers(404, "GET", "/v1/policies/gold", "")
-	if p := problemIn(t, s.answers(422, "PUT", db, `{"limit":100,"policy":{"name":"gold"}}`)); p.Kind != kindInvalidDefinition {
+	assertContains(t, s.expectStatus(200, "PUT", "/v1/policies/gold?dry_run=true", gold(t)), `"sha256"`)
+	s.expectStatus(404, "GET", "/v1/policies/gold", "")
+	if p := problemIn(t, s.expectStatus(422, "PUT", db, `{"limit":100,"policy":{"name":"gold"}}`)); p.Kind != kindInvalidDefinition {
 		t.Errorf("got %s: %s; want %s", p.Kind, p.Detail, kindInvalidDefinition)
 	}
-	s.answers(201, "PUT", "/v1/policies/gold", gold(t))
-	if s.answers(200, "GET", "/v1/policies/gold", "", "Accept: application/wasm") != gold(t) {
+	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
+	if s.expectStatus(200, "GET", "/v1/policies/gold", "", "Accept: application/wasm") != gold(t) {
 		t.Error("the module has changed")
 	}
-	s.answers(201, "PUT", db, `{"limit":100,"policy":{"name":"gold","timeout":"500ms"}}`)
+	s.expectStatus(201, "PUT", db, `{"limit":100,"policy":{"name":"gold","timeout":"500ms"}}`)
 	for body, weight := range map[string]string{"permits=3&attr.tier=gold": `"weight":3`, "permits=3": `"weight":6`} {
-		if text := s.answers(200, "POST", db+"/acquire", body); !strings.Contains(text, weight) {
+		if text := s.expectStatus(200, "POST", db+"/acquire", body); !strings.Contains(text, weight) {
 			t.Errorf("%s: got %s, want %s in it", body, text, weight)
 		}
 	}
-	s.answers(400, "POST", db+"/acquire", "attr.permitd.client=root")
-	s.answers(201, "PUT", "/v1/semaphores/huge", `{"limit":1000000,"policy":{"name":"gold","timeout":"500ms"}}`)
-	contains(t, s.answers(500, "POST", "/v1/semaphores/huge/acquire", "permits=6000"), "policy_failed", "12000")
-	s.answers(204, "DELETE", "/v1/semaphores/huge", "")
-	contains(t, s.answers(200, "POST", "/v1/policies/gold/evaluate", `{"requested":2,"limit":10,"available":1}`), `"deny"`)
-	contains(t, s.answers(200, "GET", "/v1/policies", ""), `"semaphore":"db"`)
-	s.answers(409, "DELETE", "/v1/policies/gold", "")
-	s.answers(200, "PATCH", db, `{"policy":null}`)
-	s.answers(204, "DELETE", "/v1/policies/gold", "")
+	s.expectStatus(400, "POST", db+"/acquire", "attr.permitd.client=root")
+	s.expectStatus(201, "PUT", "/v1/semaphores/huge", `{"limit":1000000,"policy":{"name":"gold","timeout":"500ms"}}`)
+	assertContains(t, s.expectStatus(500, "POST", "/v1/semaphores/huge/acquire", "permits=6000"), "policy_failed",
+		"12000")
+	s.expectStatus(204, "DELETE", "/v1/semaphores/huge", "")
+	assertContains(t,
+		s.expectStatus(200, "POST", "/v1/policies/gold/evaluate", `{"requested":2,"limit":10,"available":1}`), `"deny"`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/policies", ""), `"semaphore":"db"`)
+	s.expectStatus(409, "DELETE", "/v1/policies/gold", "")
+	s.expectStatus(200, "PATCH", db, `{"policy":null}`)
+	s.expectStatus(204, "DELETE", "/v1/policies/gold", "")
 }
 
 func TestWhatIsNoPolicyIsRefusedWithItsReason(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	p := problemIn(t, s.answers(422, "PUT", "/v1/policies/x", "\x00asm\x01\x00\x00\x00"))
+	p := problemIn(t, s.expectStatus(422, "PUT", "/v1/policies/x", "\x00asm\x01\x00\x00\x00"))
 	if p.Kind != kindInvalidModule || p.Refusal == nil || p.Stage == "" {
 		t.Errorf("got %+v, want %s with the stage that refused it", p, kindInvalidModule)
 	}
-	s.answers(413, "PUT", "/v1/policies/x", strings.Repeat("x", policies.ModuleMax+1))
-	s.answers(404, "PUT", "/v1/policies/x", `{"sha256":"abc"}`)
+	s.expectStatus(413, "PUT", "/v1/policies/x", strings.Repeat("x", policies.ModuleMax+1))
+	s.expectStatus(404, "PUT", "/v1/policies/x", `{"sha256":"abc"}`)
 	for _, path := range []string{"?dry_run=true", "?dryrun=true", "?dry_run=perhaps"} { // or it would be put to work
-		s.answers(400, "PUT", "/v1/policies/x"+path, `{"sha256":"abc"}`)
+		s.expectStatus(400, "PUT", "/v1/policies/x"+path, `{"sha256":"abc"}`)
 	}
-	s.answers(400, "DELETE", "/v1/policies/x?dry_run=true", "")
-	serve(t).answers(404, "GET", "/v1/policies", "")
+	s.expectStatus(400, "DELETE", "/v1/policies/x?dry_run=true", "")
+	serve(t).expectStatus(404, "GET", "/v1/policies", "")
 }
 
 func TestAModuleInAMultipartFormIsToldHowToUpload(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
 
-	text := s.answers(400, "PUT", "/v1/policies/x", "--b\r\n", "Content-Type: multipart/form-data; boundary=b")
+	text := s.expectStatus(400, "PUT", "/v1/policies/x", "--b\r\n", "Content-Type: multipart/form-data; boundary=b")
 
-	contains(t, text, "curl -T")
+	assertContains(t, text, "curl -T")
 }
 
 func TestAClientThatReadsOnlyAfterSendingGetsItsRefusal(t *testing.T) {
@@ -110,7 +112,8 @@ func TestAClientThatReadsOnlyAfterSendingGetsItsRefusal(t *testing.T) {
 			}
 			defer conn.Close()
 
-			_, err = io.WriteString(conn, "PUT /v1/policies/x"+c.query+" HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"+c.rest)
+			_, err = io.WriteString(conn,
+				"PUT /v1/policies/x"+c.query+" HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"+c.rest)
 			if err != nil {
 				t.Fatalf("sending: %v", err)
 			}

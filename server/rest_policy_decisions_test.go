@@ -26,7 +26,7 @@ func TestOnlyOperatorsOfASemaphoreSeeWhatItsPolicySaid(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.answers(201, "PUT", "/v1/policies/"+name, string(module), ops)
+		s.expectStatus(201, "PUT", "/v1/policies/"+name, string(module), ops)
 	}
 	expect := func(text, has, lacks string) {
 		t.Helper()
@@ -35,23 +35,26 @@ func TestOnlyOperatorsOfASemaphoreSeeWhatItsPolicySaid(t *testing.T) {
 		}
 	}
 	const other, log, panicked, reason = "/v1/semaphores/other", "/v1/policies/crash/decisions", `"detail":"panicked at`, "only gold"
-	s.answers(201, "PUT", db, `{"limit":10,"policy":{"name":"double","timeout":"500ms"},"shadow":{"name":"crash","timeout":"500ms"}}`, ops)
-	s.answers(201, "PUT", other, `{"limit":10,"policy":{"name":"crash","timeout":"500ms","on_fault":"allow_requested"}}`, ops)
+	s.expectStatus(201, "PUT", db,
+		`{"limit":10,"policy":{"name":"double","timeout":"500ms"},"shadow":{"name":"crash","timeout":"500ms"}}`, ops)
+	s.expectStatus(201, "PUT", other,
+		`{"limit":10,"policy":{"name":"crash","timeout":"500ms","on_fault":"allow_requested"}}`, ops)
 
-	expect(s.answers(200, "POST", db+"/acquire", "permits=2&attr.key=secret", reader), `"weight":4`, reason)
-	expect(s.answers(200, "POST", other+"/acquire", "permits=2", reader), `"policy_fault":"trap"`, "panicked")
-	expect(s.answers(200, "GET", db+"/leases", "", dba), `"policy_reason":"only gold`, "policy_fault")
-	expect(s.answers(200, "GET", db+"/leases", "", reader), `"weight":4`, reason)
+	expect(s.expectStatus(200, "POST", db+"/acquire", "permits=2&attr.key=secret", reader), `"weight":4`, reason)
+	expect(s.expectStatus(200, "POST", other+"/acquire", "permits=2", reader), `"policy_fault":"trap"`, "panicked")
+	expect(s.expectStatus(200, "GET", db+"/leases", "", dba), `"policy_reason":"only gold`, "policy_fault")
+	expect(s.expectStatus(200, "GET", db+"/leases", "", reader), `"weight":4`, reason)
 
 	s.awaitText("secret", log+"?differences=true", dba)
-	s.answers(403, "GET", log, "", reader)
-	s.answers(403, "GET", log+"?semaphore=other", "", dba)
-	s.answers(400, "GET", log+"?faults=true&differences=true", "", dba)
-	s.answers(404, "GET", "/v1/policies/none/decisions", "", dba)
-	expect(s.answers(200, "GET", log, "", dba), panicked, `"other"`)
-	expect(s.answers(200, "GET", log+"?semaphore=other&faults=true", "", ops), `"on_fault":"allow_requested"`, "secret")
-	expect(s.answers(200, "GET", "/v1/policies/crash", "", reader), `"kind":"trap"`, panicked)
-	expect(s.answers(200, "GET", "/v1/policies/crash", "", dba), panicked, `"other"`)
+	s.expectStatus(403, "GET", log, "", reader)
+	s.expectStatus(403, "GET", log+"?semaphore=other", "", dba)
+	s.expectStatus(400, "GET", log+"?faults=true&differences=true", "", dba)
+	s.expectStatus(404, "GET", "/v1/policies/none/decisions", "", dba)
+	expect(s.expectStatus(200, "GET", log, "", dba), panicked, `"other"`)
+	expect(s.expectStatus(200, "GET", log+"?semaphore=other&faults=true", "", ops), `"on_fault":"allow_requested"`,
+		"secret")
+	expect(s.expectStatus(200, "GET", "/v1/policies/crash", "", reader), `"kind":"trap"`, panicked)
+	expect(s.expectStatus(200, "GET", "/v1/policies/crash", "", dba), panicked, `"other"`)
 
 	for topic, text := range map[string]string{"semaphore:db": reason, "policies": "detail:panicked at"} {
 		for token, sees := range map[string]bool{dba: true, reader: false} {

@@ -49,7 +49,7 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *princi
 	if waits(&revoked.Lease) {
 		act = "waiter_revoked"
 	}
-	s.acted(r, who, actsOn(&revoked.Lease, act, reason)...)
+	s.recordActs(r, who, actsOn(&revoked.Lease, act, reason)...)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who, time.Now()))
 }
 

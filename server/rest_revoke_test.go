@@ -12,50 +12,51 @@ const revocable = "Sec-WebSocket-Protocol: permitd.v1, permitd.revoke"
 
 func (s *replica) revoke(id any) {
 	s.t.Helper()
-	contains(s.t, s.answers(200, "POST", fmt.Sprintf("%s/leases/%s/revoke", db, id), "reason=repair"), `"revoked":true`)
+	assertContains(s.t, s.expectStatus(200, "POST", fmt.Sprintf("%s/leases/%s/revoke", db, id), "reason=repair"),
+		`"revoked":true`)
 }
 
 func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := leading(t, replicas(t, 2))
+	leader, others := awaitLeader(t, serveReplicas(t, 2))
 	s := others[0]
 	w := s.open(revocable)
-	contains(t, fmt.Sprint(w.expect("welcome")["features"]), "revoke", "budgets")
+	assertContains(t, fmt.Sprint(w.expect("welcome")["features"]), "revoke", "budgets")
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"1h"}`)
 	granted := w.expect("granted")
-	contains(t, s.answers(200, "GET", db+"/leases", ""), `"kept":true`)
+	assertContains(t, s.expectStatus(200, "GET", db+"/leases", ""), `"kept":true`)
 	s.revoke(granted["id"])
 	s.revoke(granted["id"])
 	revoked := w.expect("revoked")
 	hasFields(t, revoked, message{"id": granted["id"], "detail": "repair"})
 	assertAtLeast(t, revoked, "validity_ms", 1)
-	contains(t, s.answers(200, "GET", "/v1/events", ""), `"type":"lease_revoked"`, `"reason":"repair"`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), `"type":"lease_revoked"`, `"reason":"repair"`)
 
 	failOver(t, leader, s)
-	contains(t, s.answers(410, "POST", "/v1/renew", fmt.Sprint("lease=", granted["lease"])), "lease_revoked")
-	s.answers(423, "POST", db+"/acquire", "wait=0")
+	assertContains(t, s.expectStatus(410, "POST", "/v1/renew", fmt.Sprint("lease=", granted["lease"])), "lease_revoked")
+	s.expectStatus(423, "POST", db+"/acquire", "wait=0")
 	w = s.open(revocable)
 	w.send(`{"type":"attach","ref":"1","lease":"%s"}`, granted["lease"])
 	w.expect("granted")
 	w.expect("revoked")
 	w.send(`{"type":"release","ref":"2","lease":"%s"}`, granted["lease"])
 	w.expect("released")
-	s.take("db", "")
+	s.mustAcquire("db", "")
 }
 
 func TestAClientThatDoesNotUnderstandRevokingHearsBrokenAndItsPermitLastsForTheTTL(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveInBubble(t)
-		w, h := s.open(), s.holds("limit=2&ttl=5s")
+		s := serveOnVirtualTime(t)
+		w, h := s.open(), s.openHoldStream("limit=2&ttl=5s")
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"5s"}`)
 		for _, expect := range []func(string) message{w.expect, h.expect} {
 			s.revoke(expect("granted")["id"])
 			hasFields(t, expect("lost"), message{"reason": "broken", "detail": "repair"})
 		}
 		time.Sleep(4 * time.Second)
-		s.answers(423, "POST", db+"/acquire", "wait=0")
+		s.expectStatus(423, "POST", db+"/acquire", "wait=0")
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","permits":2}`) // the ref is free, and the old lease's end is not told again
 		w.expect("granted")
 		_ = w.Close()
@@ -65,13 +66,13 @@ func TestAClientThatDoesNotUnderstandRevokingHearsBrokenAndItsPermitLastsForTheT
 func TestSupersedingWaitsForARevokedHoldStream(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	old := s.holds("limit=1&ttl=1h&supersede=main", "Permitd-Features: other, Revoke", "Accept: text/plain")
-	contains(t, old.line(), "granted ")
-	next := s.holds("supersede=main&supersede_holders=true&wait=1ms")
+	old := s.openHoldStream("limit=1&ttl=1h&supersede=main", "Permitd-Features: other, Revoke", "Accept: text/plain")
+	assertContains(t, old.line(), "granted ")
+	next := s.openHoldStream("supersede=main&supersede_holders=true&wait=1ms")
 	if m := next.expect("waiting"); m["cause"] != "revoking" || m["revoking_ms"].(float64) < 3e6 {
 		t.Errorf("got %v, want the cause revoking and a revoking_ms of at least 3000000", m)
 	}
-	contains(t, old.line(), "revoked ")
+	assertContains(t, old.line(), "revoked ")
 	old.leave()
 	next.expect("granted")
 }
@@ -80,16 +81,16 @@ func TestRevokingChecksItsRequest(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	const path = db + "/leases/none/revoke"
-	s.answers(403, "POST", path, "", ci)
-	s.answers(403, "POST", path, "", team)
-	s.answers(400, "POST", path, "reason=a%0Ab", ops)
-	s.answers(404, "POST", path, "", ops)
+	s.expectStatus(403, "POST", path, "", ci)
+	s.expectStatus(403, "POST", path, "", team)
+	s.expectStatus(400, "POST", path, "reason=a%0Ab", ops)
+	s.expectStatus(404, "POST", path, "", ops)
 }
 
 func TestACancelledRequestWithAKeyKeepsNoPlace(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=1&ttl=1h")
+	s.mustAcquire("db", "limit=1&ttl=1h")
 	w := s.open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"k","wait":"1h"}`)
 	w.expect("waiting")
@@ -105,14 +106,16 @@ func TestRemovingAWaiterNeedsAllItsSemaphoresAndIsFinal(t *testing.T) {
 	s, _ := serveTokens(t)
 	w, id := waitsForTwo(t, s)
 	path := "/v1/semaphores/team%2Fgpu/leases/" + id + "/revoke"
-	s.answers(403, "POST", path, "", team)
-	s.answers(404, "DELETE", db+"/leases/"+id, "", ops)
-	s.answers(404, "POST", "/v1/semaphores/other/leases/"+id+"/revoke", "", ops)
-	contains(t, s.answers(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
+	s.expectStatus(403, "POST", path, "", team)
+	s.expectStatus(404, "DELETE", db+"/leases/"+id, "", ops)
+	s.expectStatus(404, "POST", "/v1/semaphores/other/leases/"+id+"/revoke", "", ops)
+	assertContains(t, s.expectStatus(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
 	hasFields(t, w.expect("refused"), message{"kind": "lease_revoked", "reason": "too large"})
-	contains(t, s.answers(410, "POST", "/v1/acquire", `{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`, ops), "too large")
-	contains(t, s.answers(200, "GET", db, "", ops), `"waiting":0`)
-	contains(t, s.answers(200, "GET", "/v1/events?semaphore=db", "", ops), `"type":"waiter_revoked","by":"ops"`, id, `"reason":"too large"`)
+	assertContains(t, s.expectStatus(410, "POST", "/v1/acquire",
+		`{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`, ops), "too large")
+	assertContains(t, s.expectStatus(200, "GET", db, "", ops), `"waiting":0`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops),
+		`"type":"waiter_revoked","by":"ops"`, id, `"reason":"too large"`)
 }
 
 func TestPromotingNeedsOperateForAllSemaphoresAndIsLogged(t *testing.T) {
@@ -120,59 +123,61 @@ func TestPromotingNeedsOperateForAllSemaphoresAndIsLogged(t *testing.T) {
 	s, _ := serveTokens(t)
 	_, id := waitsForTwo(t, s)
 	path := "/v1/semaphores/team%2Fgpu/waiters/" + id + "/promote"
-	s.answers(403, "POST", db+"/waiters/"+id+"/promote", "", ci)
-	s.answers(403, "POST", path, "", team)
-	s.answers(400, "POST", path, "reason=a%0Ab", ops)
-	s.answers(404, "POST", "/v1/semaphores/other/waiters/"+id+"/promote", "", ops)
-	s.answers(400, "POST", db+"/acquire", `{"promoted":true}`, ci)
-	lacks(t, s.answers(200, "GET", db+"/waiters", "", ops), "promoted")
-	lacks(t, s.answers(200, "GET", "/v1/why?q=big-job", "", team), "permitd promote", "permitd revoke")
+	s.expectStatus(403, "POST", db+"/waiters/"+id+"/promote", "", ci)
+	s.expectStatus(403, "POST", path, "", team)
+	s.expectStatus(400, "POST", path, "reason=a%0Ab", ops)
+	s.expectStatus(404, "POST", "/v1/semaphores/other/waiters/"+id+"/promote", "", ops)
+	s.expectStatus(400, "POST", db+"/acquire", `{"promoted":true}`, ci)
+	assertLacks(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), "promoted")
+	assertLacks(t, s.expectStatus(200, "GET", "/v1/why?q=big-job", "", team), "permitd promote", "permitd revoke")
 
-	contains(t, s.answers(200, "POST", path, "reason=hotfix", ops), `"holder":"big-job","granted":false`)
-	contains(t, s.answers(200, "GET", db+"/waiters", "", ops), `"first_id":"`+id, `"priority":0,"promoted":true`)
+	assertContains(t, s.expectStatus(200, "POST", path, "reason=hotfix", ops), `"holder":"big-job","granted":false`)
+	assertContains(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), `"first_id":"`+id,
+		`"priority":0,"promoted":true`)
 	for _, name := range []string{"db", "team%2Fgpu"} {
-		contains(t, s.answers(200, "GET", "/v1/events?semaphore="+name, "", ops), `"type":"waiter_promoted","by":"ops"`, id, `"reason":"hotfix"`)
+		assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore="+name, "", ops),
+			`"type":"waiter_promoted","by":"ops"`, id, `"reason":"hotfix"`)
 	}
 }
 
 func TestAPromotionThroughAFollowerSurvivesAFailover(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := leading(t, replicas(t, 2))
+	leader, others := awaitLeader(t, serveReplicas(t, 2))
 	s := others[0]
-	lease := s.take("db", "limit=1&ttl=1h")
+	lease := s.mustAcquire("db", "limit=1&ttl=1h")
 	backlog, urgent := s.open(), s.open()
 	backlog.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","priority":100}`)
 	backlog.expect("waiting")
 	urgent.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","holder":"urgent"}`)
 	urgent.expect("waiting")
 	var waiters list[waiterInfo]
-	read(t, s.answers(200, "GET", db+"/waiters", ""), &waiters)
-	s.answers(200, "POST", db+"/waiters/"+waiters.Items[1].FirstID+"/promote", "")
+	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", ""), &waiters)
+	s.expectStatus(200, "POST", db+"/waiters/"+waiters.Items[1].FirstID+"/promote", "")
 
 	failOver(t, leader, s)
 	s.awaitWaiting(2)
-	s.answers(200, "POST", "/v1/release", "lease="+lease)
+	s.expectStatus(200, "POST", "/v1/release", "lease="+lease)
 	s.awaitText(`"holder":"urgent"`, db+"/leases")
 }
 
 func TestOnePromotionTooManyDoesNotAdviseMaxWaiters(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.take("db", "limit=1&ttl=1h")
+	s.mustAcquire("db", "limit=1&ttl=1h")
 	w := s.open()
 	for i := range 101 {
 		w.send(`{"type":"acquire","ref":"%d","semaphore":"db","wait":"1h"}`, i)
 	}
 	s.awaitWaiting(101)
 	var waiters list[waiterInfo]
-	read(t, s.answers(200, "GET", db+"/waiters?count=101", ""), &waiters)
+	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters?count=101", ""), &waiters)
 	for _, waiter := range waiters.Items[:100] {
-		s.answers(200, "POST", db+"/waiters/"+waiter.ID+"/promote", "")
+		s.expectStatus(200, "POST", db+"/waiters/"+waiter.ID+"/promote", "")
 	}
 
-	refusal := s.answers(429, "POST", db+"/waiters/"+waiters.Items[100].ID+"/promote", "")
+	refusal := s.expectStatus(429, "POST", db+"/waiters/"+waiters.Items[100].ID+"/promote", "")
 
-	contains(t, refusal, "too_many_waiters", "100 requests are promoted already")
-	lacks(t, refusal, "--max-waiters")
+	assertContains(t, refusal, "too_many_waiters", "100 requests are promoted already")
+	assertLacks(t, refusal, "--max-waiters")
 }

@@ -170,7 +170,7 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 	var d definition
 	name := nameOf(r)
 	condition, err := s.conditionOf(r, name, s.semaphoreRev)
-	text, unread := parameters(w, r, &d)
+	text, unread := readParameters(w, r, &d)
 	if err := cmp.Or(who.MayUse(name), err, unread, params.Unmarshal(text, &d)); err != nil {
 		return err
 	}
@@ -197,23 +197,23 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 	if created {
 		status = http.StatusCreated
 		did.Type = "semaphore_declared"
-		did.Definition = settings(&put.Definition)
+		did.Definition = describeSettings(&put.Definition)
 	} else if unknown == nil {
-		did.Reason = changes(&before.Definition, &put.Definition)
+		did.Reason = describeChanges(&before.Definition, &put.Definition)
 		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
 	did.Reason = withPauseReason(did.Reason, d.PauseReason)
-	s.acted(r, who, did)
+	s.recordActs(r, who, did)
 	return sendSemaphore(w, status, &put, append(warnings, warningsOf(r, false, &d, &before, &put)...)...)
 }
 
-// changes returns what differs between two definitions: "limit 5 → 1, paused".
-func changes(before, after *engine.Definition) string {
+// describeChanges returns what differs between two definitions: "limit 5 → 1, paused".
+func describeChanges(before, after *engine.Definition) string {
 	return strings.Join(diff.Changes(definitionOf(before), definitionOf(after)), ", ")
 }
 
-// settings lists the values of a definition that are no defaults: "limit 5, ttl 1m".
-func settings(d *engine.Definition) string {
+// describeSettings lists the values of a definition that are no defaults: "limit 5, ttl 1m".
+func describeSettings(d *engine.Definition) string {
 	return strings.Join(diff.Settings(definitionOf(new(engine.Definition{}.WithDefaults())), definitionOf(d)), ", ")
 }
 
@@ -284,7 +284,7 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
 	}
-	patch, err := parameters(w, r, &definition{})
+	patch, err := readParameters(w, r, &definition{})
 	if err != nil {
 		return err
 	}
@@ -301,7 +301,7 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 			return err
 		case ok:
 			did := map[bool]string{true: "paused", false: "resumed"}[*only.Paused]
-			s.acted(r, who, event{
+			s.recordActs(r, who, event{
 				Type:      "semaphore_changed",
 				Semaphore: name,
 				Rev:       after.Rev,
@@ -326,11 +326,11 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		if err != nil {
 			return err
 		}
-		s.acted(r, who, event{
+		s.recordActs(r, who, event{
 			Type:           "semaphore_changed",
 			Semaphore:      name,
 			Rev:            after.Rev,
-			Reason:         withPauseReason(changes(&before.Definition, &after.Definition), d.PauseReason),
+			Reason:         withPauseReason(describeChanges(&before.Definition, &after.Definition), d.PauseReason),
 			PreviousPolicy: previousPolicyOf(&before.Definition, &after.Definition),
 		})
 		return sendSemaphore(w, http.StatusOK, &after, warningsOf(r, false, &d, &before, &after)...)
@@ -414,9 +414,9 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 		Type:       "semaphore_deleted",
 		Semaphore:  name,
 		Reason:     q.Reason,
-		Definition: settings(&before.Definition),
+		Definition: describeSettings(&before.Definition),
 	}
-	s.acted(r, who, append(brokenBy(deleted, broken), deleted)...)
+	s.recordActs(r, who, append(brokenBy(deleted, broken), deleted)...)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

@@ -13,36 +13,38 @@ func TestChangesAreTold(t *testing.T) {
 	t.Parallel()
 	before := engine.Definition{Limit: 5, TTL: 30 * time.Second, Shadow: engine.Binding{Name: "gold"}}
 	after := engine.Definition{Limit: 1, TTL: time.Minute, Policy: engine.Binding{Name: "gold"}, Description: "long", Paused: true}
-	if got, want := changes(&before, &after), "description none → long, limit 5 → 1, paused, policy.name none → gold, shadow.name gold → none, ttl 30s → 1m"; got != want {
+	if got, want := describeChanges(&before, &after), "description none → long, limit 5 → 1, paused, policy.name none → gold, shadow.name gold → none, ttl 30s → 1m"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := changes(&after, &after); got != "" {
+	if got := describeChanges(&after, &after); got != "" {
 		t.Errorf("got %q, want no changes between equal definitions", got)
 	}
 	s := serve(t)
-	s.answers(201, "PUT", "/v1/semaphores/db", "limit=5")
-	s.answers(200, "PUT", "/v1/semaphores/db", "limit=1")
-	s.answers(200, "PATCH", "/v1/semaphores/db", "paused=true")
-	text := s.answers(200, "GET", "/v1/events?semaphore=db", "")
-	contains(t, text, `"reason":"limit 5 → 1"`, `"reason":"paused"`)
+	s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=5")
+	s.expectStatus(200, "PUT", "/v1/semaphores/db", "limit=1")
+	s.expectStatus(200, "PATCH", "/v1/semaphores/db", "paused=true")
+	text := s.expectStatus(200, "GET", "/v1/events?semaphore=db", "")
+	assertContains(t, text, `"reason":"limit 5 → 1"`, `"reason":"paused"`)
 }
 
 func TestADefinitionAsReadCanBePutBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, `{"limit":3,"ttl":"90s","ttl_max":"1h30m","min_hold":"250ms","hold_max":"12h","description":"x"}`)
+	s.expectStatus(201, "PUT", db,
+		`{"limit":3,"ttl":"90s","ttl_max":"1h30m","min_hold":"250ms","hold_max":"12h","description":"x"}`)
 	var before struct{ Definition definition }
-	text := s.answers(200, "GET", db, "")
-	read(t, text, &before)
-	again := s.answers(200, "PUT", db, string(encode(before.Definition)))
-	contains(t, again, `"rev":1,`, `"ttl":"1m30s","ttl_max":"1h30m","max_waiters":100000,"min_hold":"250ms","hold_max":"12h"`)
+	text := s.expectStatus(200, "GET", db, "")
+	mustUnmarshal(t, text, &before)
+	again := s.expectStatus(200, "PUT", db, string(encode(before.Definition)))
+	assertContains(t, again, `"rev":1,`,
+		`"ttl":"1m30s","ttl_max":"1h30m","max_waiters":100000,"min_hold":"250ms","hold_max":"12h"`)
 }
 
 func TestAPatchChangesWhatItNames(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(404, "PATCH", db, "limit=1")
-	s.answers(201, "PUT", db, `{"limit":3,"ttl":"1m","max_waiters":7,"description":"x"}`)
+	s.expectStatus(404, "PATCH", db, "limit=1")
+	s.expectStatus(201, "PUT", db, `{"limit":3,"ttl":"1m","max_waiters":7,"description":"x"}`)
 	for _, test := range []struct{ patch, says string }{
 		{`{"limit":20}`, `"limit":20,"ttl":"1m"`},
 		{`{"limit":"+5"}`, `"limit":25,`},
@@ -51,15 +53,15 @@ func TestAPatchChangesWhatItNames(t *testing.T) {
 		{`{"paused":true,"ttl":null}`, `"limit":21,"ttl":"30s","ttl_max":"1h","max_waiters":7,"min_hold":"0s","hold_max":"0s","expires_in":"0s","share_by":"","share_max":0,"paused":true`},
 		{"paused=false&description=", `"paused":false,"description":""`},
 	} {
-		if text := s.answers(200, "PATCH", db, test.patch); !strings.Contains(text, test.says) {
+		if text := s.expectStatus(200, "PATCH", db, test.patch); !strings.Contains(text, test.says) {
 			t.Errorf("%s: got %s, want %s in it", test.patch, text, test.says)
 		}
 	}
 	for _, patch := range []string{`{"limit":0}`, `{"limit":"-21"}`, `{"limit":"5"}`, `{"limit":1.5}`, `{"limits":5}`, `{"ttl":0}`, `{"ttl_max":"0s"}`, `{"paused":"yes"}`} {
-		s.answers(400, "PATCH", db, patch)
+		s.expectStatus(400, "PATCH", db, patch)
 	}
 	for _, patch := range []string{`{"limit":1000001}`, `{"ttl":"2h"}`, `{"ttl_max":"1000h"}`} {
-		if p := problemIn(t, s.answers(422, "PATCH", db, patch)); p.Kind != kindInvalidDefinition || p.Field == "" {
+		if p := problemIn(t, s.expectStatus(422, "PATCH", db, patch)); p.Kind != kindInvalidDefinition || p.Field == "" {
 			t.Errorf("%s: got %s for the field %q, want %s with a field", patch, p.Kind, p.Field, kindInvalidDefinition)
 		}
 	}
@@ -68,9 +70,9 @@ func TestAPatchChangesWhatItNames(t *testing.T) {
 func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
-	s.answers(201, "PUT", "/v1/templates/*", "limit=1", ops)
-	s.answers(200, "POST", pathOfName("a/used")+"/acquire", "", narrow)
-	s.answers(200, "PATCH", "/v1/templates/*", "paused=true", ops)
+	s.expectStatus(201, "PUT", "/v1/templates/*", "limit=1", ops)
+	s.expectStatus(200, "POST", pathOfName("a/used")+"/acquire", "", narrow)
+	s.expectStatus(200, "PATCH", "/v1/templates/*", "paused=true", ops)
 	for _, c := range []struct {
 		path, body, warning string
 		paused              bool
@@ -82,7 +84,7 @@ func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 		{"/v1/templates/z%2F*", "limit=5", "the names that z/* takes from the template * are no longer paused", false},
 	} {
 		var got template
-		read(t, s.ask("PUT", c.path, c.body, narrow).Body.String(), &got)
+		mustUnmarshal(t, s.doRequest("PUT", c.path, c.body, narrow).Body.String(), &got)
 		if got.Rev == 0 || got.Definition.Paused != c.paused {
 			t.Errorf("%s %s: got the rev %d and paused %v, want a rev and %v",
 				c.path, c.body, got.Rev, got.Definition.Paused, c.paused)
@@ -98,14 +100,14 @@ func TestAPauseHasItsReasonInTheStatusAndTheEvents(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	const template = "/v1/templates/ci%2F*"
-	s.answers(201, "PUT", template, "limit=1", ops)
+	s.expectStatus(201, "PUT", template, "limit=1", ops)
 	for i, path := range []string{db, "/v1/semaphores/ci%2Fone", template} {
-		s.answers(400, "PATCH", path, "paused=false&pause_reason=repair", ops)
-		s.answers(400, "PATCH", path, "paused=true&pause_reason=a%0Ab", ops)
+		s.expectStatus(400, "PATCH", path, "paused=false&pause_reason=repair", ops)
+		s.expectStatus(400, "PATCH", path, "paused=true&pause_reason=a%0Ab", ops)
 		reason := fmt.Sprint("repair ", i)
-		s.answers(200, "PATCH", path, "paused=true&pause_reason="+reason, ops)
-		contains(t, s.answers(200, "PATCH", path, "limit=2", ops), `"pause":{"by":"ops"`, reason)
-		contains(t, s.answers(200, "GET", "/v1/events", "", ops), "paused, reason for the pause: "+reason)
-		lacks(t, s.answers(200, "PATCH", path, "paused=false", ops), reason)
+		s.expectStatus(200, "PATCH", path, "paused=true&pause_reason="+reason, ops)
+		assertContains(t, s.expectStatus(200, "PATCH", path, "limit=2", ops), `"pause":{"by":"ops"`, reason)
+		assertContains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), "paused, reason for the pause: "+reason)
+		assertLacks(t, s.expectStatus(200, "PATCH", path, "paused=false", ops), reason)
 	}
 }

@@ -297,8 +297,8 @@ func (f *freeze) changed(d engine.Definition) engine.Definition {
 
 // record adds a change to the audit log and to the result.
 func (f *freeze) record(did event, before *engine.Definition) {
-	did.Reason = withPauseReason(changes(before, new(f.changed(*before))), f.reason)
-	f.server.acted(f.request, f.who, did)
+	did.Reason = withPauseReason(describeChanges(before, new(f.changed(*before))), f.reason)
+	f.server.recordActs(f.request, f.who, did)
 	change := pauseChange{Template: did.Template, Semaphore: did.Semaphore, Ended: pauseOf(before)}
 	f.result.Changed = append(f.result.Changed, change)
 }

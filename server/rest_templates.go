@@ -187,13 +187,13 @@ func (s *Server) storeTemplate(
 	did := event{Type: "template_put", Template: pattern, Rev: put.Rev}
 	if created {
 		status = http.StatusCreated
-		did.Definition = settings(&put.Definition)
+		did.Definition = describeSettings(&put.Definition)
 	} else if unknown == nil {
-		did.Reason = changes(&before.Definition, &put.Definition)
+		did.Reason = describeChanges(&before.Definition, &put.Definition)
 		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
 	did.Reason = withPauseReason(did.Reason, d.PauseReason)
-	s.acted(r, who, did)
+	s.recordActs(r, who, did)
 	w.Header().Set("ETag", etag(put.Rev))
 	answer := templateOf(&put)
 	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
@@ -213,7 +213,7 @@ func (s *Server) warnOfExceptions(
 	setsPause := given.pausedGiven || before.Paused != after.Paused
 	endsTrial := before.ObserveOnly && !after.ObserveOnly
 	// A PUT is left out, since an import sends one for a file that lists the exceptions itself.
-	edits := r.Method == http.MethodPatch && !setsPause && changes(before, after) != ""
+	edits := r.Method == http.MethodPatch && !setsPause && describeChanges(before, after) != ""
 	if !setsPause && !endsTrial && !edits {
 		return nil
 	}
@@ -315,7 +315,7 @@ func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition)
 func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
 	pattern, forbidden := patternOf(r, who)
 	condition, invalid := s.conditionOf(r, pattern, s.templateRev)
-	patch, err := parameters(w, r, &definition{})
+	patch, err := readParameters(w, r, &definition{})
 	if err := cmp.Or(forbidden, invalid, err); err != nil {
 		return err
 	}
@@ -361,7 +361,8 @@ func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *pri
 	if err := s.engine.DeleteTemplate(s.ctx, pattern, condition); err != nil {
 		return err
 	}
-	s.acted(r, who, event{Type: "template_deleted", Template: pattern, Definition: settings(&before.Definition)})
+	did := event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
+	s.recordActs(r, who, did)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

@@ -92,10 +92,10 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principa
 //	@Security		Bearer
 //	@Router			/v1/secret/rotate [post]
 func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *principal) error {
-	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeMax)
+	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeout)
 	defer cancel()
 	leader, _ := s.engine.Leader()
-	if !leader.Self && leader.ID != "" && !forwarded(r) && s.engine.Format() >= engine.FormatKeyring {
+	if !leader.Self && leader.ID != "" && !isForwarded(r) && s.engine.Format() >= engine.FormatKeyring {
 		return s.forward(w, r, who, leader, ctx.Done()) // it includes an election, which must not cancel the request
 	}
 	if err := decode(w, r, &struct{}{}); err != nil {
@@ -107,7 +107,7 @@ func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *princ
 		}
 		return err
 	}
-	s.acted(r, who, event{Type: "secret_rotated"})
+	s.recordActs(r, who, event{Type: "secret_rotated"})
 	for _, warning := range warnOfIgnoredKey(r, "a rotation of the secret") {
 		s.log.Warn(warning, "by", who.Name) // The answer has no body.
 	}

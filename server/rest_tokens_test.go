@@ -25,25 +25,26 @@ func serveTokens(t *testing.T) (*replica, *Tokens) {
 		t.Fatal(err)
 	}
 	s := serve(t, func(c *Config) { c.Tokens, c.LocalOnly = tokens, false })
-	s.answers(201, "PUT", db, "limit=1", ops)
+	s.expectStatus(201, "PUT", db, "limit=1", ops)
 	return s, tokens
 }
 
 func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	page := "Authorization: Bearer " + s.answers(200, "POST", "/v1/tokens", `{"semaphores":["pages/*"],"scopes":["lease","read"],"name":"shop"}`, ops, "Accept: text/plain")
-	s.answers(200, "POST", "/v1/semaphores/pages%2F1/acquire", "limit=1", page)
-	s.answers(403, "POST", db+"/acquire", "", page)
-	s.answers(403, "POST", "/v1/tokens", "", page)
-	text := s.answers(200, "GET", "/v1/semaphores", "", page)
-	contains(t, text, "pages/1")
-	lacks(t, text, `"db"`)
-	contains(t, s.answers(200, "GET", "/v1/leases", "", page), `"principal":"shop"`)
-	s.answers(401, "GET", "/v1/semaphores", "", page+"x")
-	s.answers(403, "POST", "/v1/tokens", "", ci)
+	page := "Authorization: Bearer " + s.expectStatus(200, "POST", "/v1/tokens",
+		`{"semaphores":["pages/*"],"scopes":["lease","read"],"name":"shop"}`, ops, "Accept: text/plain")
+	s.expectStatus(200, "POST", "/v1/semaphores/pages%2F1/acquire", "limit=1", page)
+	s.expectStatus(403, "POST", db+"/acquire", "", page)
+	s.expectStatus(403, "POST", "/v1/tokens", "", page)
+	text := s.expectStatus(200, "GET", "/v1/semaphores", "", page)
+	assertContains(t, text, "pages/1")
+	assertLacks(t, text, `"db"`)
+	assertContains(t, s.expectStatus(200, "GET", "/v1/leases", "", page), `"principal":"shop"`)
+	s.expectStatus(401, "GET", "/v1/semaphores", "", page+"x")
+	s.expectStatus(403, "POST", "/v1/tokens", "", ci)
 	for _, body := range []string{"ttl=25h", "ttl=0", "scopes=root", "priority_max=101", `{"semaphores":[]}`} {
-		s.answers(400, "POST", "/v1/tokens", body, ops)
+		s.expectStatus(400, "POST", "/v1/tokens", body, ops)
 	}
 	lease, _ := strings.CutPrefix(page, "Authorization: Bearer ")
 	w := s.open("Sec-Websocket-Protocol: permitd.v1, permitd.token." + base64.RawURLEncoding.EncodeToString([]byte(lease)))
@@ -53,7 +54,8 @@ func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 func TestSubprotocolsMayComeOnSeveralHeaderLines(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	token := tokenProtocol + base64.RawURLEncoding.EncodeToString([]byte(strings.TrimPrefix(ops, "Authorization: Bearer ")))
+	token := tokenProtocol + base64.RawURLEncoding.EncodeToString([]byte(strings.TrimPrefix(ops,
+		"Authorization: Bearer ")))
 	for _, lines := range [][]string{
 		{"permitd.v1", token},
 		{token, "permitd.revoke", "permitd.v1"},

@@ -31,15 +31,16 @@ func TestATopUpWithAKeyIsAppliedOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) { // No period ends meanwhile.
-				s := serveInBubble(t)
-				s.answers(201, "PUT", db, dailyTokens)
+				s := serveOnVirtualTime(t)
+				s.expectStatus(201, "PUT", db, dailyTokens)
 
-				first := s.answers(200, "POST", db+"/topup", requests[0].body, requests[0].headers...)
-				second := s.answers(200, "POST", db+"/topup", requests[1].body, requests[1].headers...)
+				first := s.expectStatus(200, "POST", db+"/topup", requests[0].body, requests[0].headers...)
+				second := s.expectStatus(200, "POST", db+"/topup", requests[1].body, requests[1].headers...)
 
-				contains(t, first, `"added":50,"remaining":250`)
-				lacks(t, first, "warnings")
-				contains(t, second, `"added":0,"repeated":true,"remaining":250`, "already applied with the same key")
+				assertContains(t, first, `"added":50,"remaining":250`)
+				assertLacks(t, first, "warnings")
+				assertContains(t, second, `"added":0,"repeated":true,"remaining":250`,
+					"already applied with the same key")
 			})
 		})
 	}
@@ -48,14 +49,14 @@ func TestATopUpWithAKeyIsAppliedOnce(t *testing.T) {
 func TestATopUpLogsItsReasonAndItsRepetition(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, dailyTokens)
+	s.expectStatus(201, "PUT", db, dailyTokens)
 
-	s.answers(200, "POST", db+"/topup", "budget=tokens&amount=50&key=a&reason=invoice 42")
-	s.answers(204, "DELETE", db, "")
-	repeated := s.answers(200, "POST", db+"/topup", "budget=tokens&amount=50&key=a")
+	s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=50&key=a&reason=invoice 42")
+	s.expectStatus(204, "DELETE", db, "")
+	repeated := s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=50&key=a")
 
-	contains(t, repeated, `"added":0`, "no longer exists")
-	contains(t, s.answers(200, "GET", "/v1/events", ""),
+	assertContains(t, repeated, `"added":0`, "no longer exists")
+	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""),
 		`"tokens: +50, reason: invoice 42"`, `"tokens: +0, a repetition of +50"`)
 }
 
@@ -63,26 +64,29 @@ func TestAKeyOfATopUpHoldsForEachUserWhoMayTopUp(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	const body = "budget=tokens&amount=50&key=a"
-	s.answers(200, "PUT", db, dailyTokens, ops)
+	s.expectStatus(200, "PUT", db, dailyTokens, ops)
 	var made signedToken
-	read(t, s.answers(200, "POST", "/v1/tokens", `{"name":"billing","scopes":["operate"]}`, ops), &made)
+	mustUnmarshal(t, s.expectStatus(200, "POST", "/v1/tokens", `{"name":"billing","scopes":["operate"]}`, ops), &made)
 
-	s.answers(200, "POST", db+"/topup", body, ops)
+	s.expectStatus(200, "POST", db+"/topup", body, ops)
 
-	contains(t, s.answers(200, "POST", db+"/topup", body, "Authorization: Bearer "+made.Token), `"repeated":true`)
-	s.answers(403, "POST", db+"/topup", body, team)
+	assertContains(t, s.expectStatus(200, "POST", db+"/topup", body, "Authorization: Bearer "+made.Token),
+		`"repeated":true`)
+	s.expectStatus(403, "POST", db+"/topup", body, team)
 }
 
 func TestADoubtfulKeyOrReasonOfATopUpIsNamed(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.answers(201, "PUT", db, dailyTokens)
+	s.expectStatus(201, "PUT", db, dailyTokens)
 	const form = "budget=tokens&amount=50"
 
-	contains(t, s.answers(400, "POST", db+"/topup", form+"&key=a", "Idempotency-Key: b"), "key differs from the header")
-	contains(t, s.answers(400, "POST", db+"/topup", form+"&key=a&reason=two%0Alines"), "reason must be a line")
-	contains(t, s.answers(200, "POST", db+"/topup", form+"&key="), "key is empty")
-	contains(t, s.answers(200, "POST", db+"/topup", form+"&key=a"), `"added":50`)
+	assertContains(t, s.expectStatus(400, "POST", db+"/topup", form+"&key=a", "Idempotency-Key: b"),
+		"key differs from the header")
+	assertContains(t, s.expectStatus(400, "POST", db+"/topup", form+"&key=a&reason=two%0Alines"),
+		"reason must be a line")
+	assertContains(t, s.expectStatus(200, "POST", db+"/topup", form+"&key="), "key is empty")
+	assertContains(t, s.expectStatus(200, "POST", db+"/topup", form+"&key=a"), `"added":50`)
 }
 
 func TestChangesThatAreUnsafeToRepeatWarnThatTheyIgnoreTheKey(t *testing.T) {
@@ -90,8 +94,8 @@ func TestChangesThatAreUnsafeToRepeatWarnThatTheyIgnoreTheKey(t *testing.T) {
 	const template, warning = "/v1/templates/api%2F%2A", "the header Idempotency-Key is ignored"
 	var log testio.Buffer
 	s := serve(t, func(c *Config) { c.Log = log.Logger() })
-	s.answers(201, "PUT", db, dailyTokens)
-	s.answers(201, "PUT", template, dailyTokens)
+	s.expectStatus(201, "PUT", db, dailyTokens)
+	s.expectStatus(201, "PUT", template, dailyTokens)
 	for name, c := range map[string]struct {
 		method, target, body string
 		unsafe               bool
@@ -105,15 +109,15 @@ func TestChangesThatAreUnsafeToRepeatWarnThatTheyIgnoreTheKey(t *testing.T) {
 		"an absolute limit":              {"PATCH", db, "limit=7", false},
 		"a whole definition":             {"PUT", db, dailyTokens, false},
 	} {
-		with := s.answers(200, c.method, c.target, c.body, "Idempotency-Key: a")
-		without := s.answers(200, c.method, c.target, c.body)
+		with := s.expectStatus(200, c.method, c.target, c.body, "Idempotency-Key: a")
+		without := s.expectStatus(200, c.method, c.target, c.body)
 
 		if strings.Contains(with, warning) != c.unsafe {
 			t.Errorf("%s: got %s, want the warning: %t", name, with, c.unsafe)
 		}
-		lacks(t, without, warning)
+		assertLacks(t, without, warning)
 	}
 
-	s.answers(204, "POST", "/v1/secret/rotate", "", "Idempotency-Key: a")
-	contains(t, log.String(), warning+": a rotation of the secret")
+	s.expectStatus(204, "POST", "/v1/secret/rotate", "", "Idempotency-Key: a")
+	assertContains(t, log.String(), warning+": a rotation of the secret")
 }

@@ -47,9 +47,9 @@ func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *principa
 //	@Security		Bearer
 //	@Router			/v1/upgrade/finish [post]
 func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *principal) error {
-	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeMax)
+	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeout)
 	defer cancel()
-	if leader, _ := s.engine.Leader(); !leader.Self && leader.ID != "" && !forwarded(r) {
+	if leader, _ := s.engine.Leader(); !leader.Self && leader.ID != "" && !isForwarded(r) {
 		// The upgrade includes an election, which must not cancel the request.
 		return s.forward(w, r, who, leader, ctx.Done())
 	}
@@ -62,7 +62,7 @@ func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *prin
 	}
 	if s.engine.Format() != before {
 		reason := fmt.Sprintf("storage format %d → %d", before, s.engine.Format())
-		s.acted(r, who, event{Type: "upgrade_finished", Reason: reason})
+		s.recordActs(r, who, event{Type: "upgrade_finished", Reason: reason})
 	}
 	return s.showUpgrade(w, r, who)
 }

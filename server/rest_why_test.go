@@ -10,16 +10,17 @@ import (
 	"github.com/permitd/permitd/openapi"
 )
 
-// waitsForTwo has a request wait for team/gpu, which is free, and db, which is not. It returns its connection and its id.
-func waitsForTwo(t *testing.T, s *replica) (w *wire, id string) {
+// waitsForTwo has a request wait for team/gpu, which is free, and db, which is not. It returns its connection and its
+// id.
+func waitsForTwo(t *testing.T, s *replica) (w *wsClient, id string) {
 	t.Helper()
-	s.answers(201, "PUT", "/v1/semaphores/team%2Fgpu", "limit=4", ops)
-	s.answers(200, "POST", db+"/acquire", "ttl=1h&holder=backup", ops)
+	s.expectStatus(201, "PUT", "/v1/semaphores/team%2Fgpu", "limit=4", ops)
+	s.expectStatus(200, "POST", db+"/acquire", "ttl=1h&holder=backup", ops)
 	w = s.open(ops)
 	w.send(`{"type":"acquire","ref":"1","permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`)
 	w.expect("waiting")
 	var waiters list[waiterInfo]
-	read(t, s.answers(200, "GET", db+"/waiters", "", ops), &waiters)
+	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), &waiters)
 	return w, waiters.Items[0].ID
 }
 
@@ -29,32 +30,32 @@ func TestTheBlockingSemaphoreIsNamedOnlyToATokenForIt(t *testing.T) {
 	_, id := waitsForTwo(t, s)
 	const gpu = "/v1/semaphores/team%2Fgpu"
 	for path, want := range map[string]string{gpu: `"blocked_at":"db"`, gpu + "/waiters": `"blocked_at":"db"`, "/v1/why?q=" + id: "db (1 of 1) is held by backup"} {
-		contains(t, s.answers(200, "GET", path, "", ops), want)
-		if narrow := s.answers(200, "GET", path, "", team); strings.Contains(narrow, `"db"`) || strings.Contains(narrow, "backup") {
+		assertContains(t, s.expectStatus(200, "GET", path, "", ops), want)
+		if narrow := s.expectStatus(200, "GET", path, "", team); strings.Contains(narrow, `"db"`) || strings.Contains(narrow, "backup") {
 			t.Errorf("%s: got %s, want neither db nor backup in it", path, narrow)
 		}
 	}
 	w := s.open(team)
 	w.send(`{"type":"watch","ref":"1","topic":"semaphore:team/gpu"}`)
 	state := fmt.Sprint(w.expect("state"))
-	contains(t, state, "big-job")
-	lacks(t, state, "blocked_at")
+	assertContains(t, state, "big-job")
+	assertLacks(t, state, "blocked_at")
 }
 
 func TestWhyChecksItsRequestAndFitsItsSchema(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	waitsForTwo(t, s)
-	s.answers(403, "GET", "/v1/why", "", ci)
-	s.answers(400, "GET", "/v1/why?q=a%0Ab", "", ops)
-	s.answers(400, "GET", "/v1/why?q="+strings.Repeat("a", 201), "", ops)
+	s.expectStatus(403, "GET", "/v1/why", "", ci)
+	s.expectStatus(400, "GET", "/v1/why?q=a%0Ab", "", ops)
+	s.expectStatus(400, "GET", "/v1/why?q="+strings.Repeat("a", 201), "", ops)
 	doc, err := openapi3.NewLoader().LoadFromData(openapi.Document)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, text := range []string{"", "nobody"} {
 		var v any
-		read(t, s.answers(200, "GET", "/v1/why?q="+text, "", ops), &v)
+		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/why?q="+text, "", ops), &v)
 		if err := doc.Components.Schemas["whyAnswer"].Value.VisitJSON(v); err != nil {
 			t.Errorf("%q: got %v, want it to fit the schema", text, err)
 		}

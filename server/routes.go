@@ -22,12 +22,12 @@ type handler func(w http.ResponseWriter, r *http.Request, who *principal) error
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	urlpath.KeepEscapes(r.URL)
 	dropLeaseSecret(r)
-	a := &answer{ResponseWriter: w, status: http.StatusOK, who: auth.Nobody}
+	rw := &responseWriter{ResponseWriter: w, status: http.StatusOK, who: auth.Nobody}
 	c := s.echo.AcquireContext()
 	defer s.echo.ReleaseContext(c)
-	c.Reset(r, a)
+	c.Reset(r, rw)
 	_ = s.pipeline(c) // answerErrors leaves no error.
-	if a.status == statusClientLeft {
+	if rw.status == statusClientLeft {
 		panic(http.ErrAbortHandler) // Otherwise net/http would answer with an empty 200.
 	}
 }
@@ -62,9 +62,9 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 		s.checkToken(scope),
 		s.admit(scope),
 	)(func(c echo.Context) error {
-		a := answerOf(c)
-		a.allowsLargeBody = scope == auth.ScopeOperate
-		return h(a, c.Request(), a.who)
+		rw := responseWriterOf(c)
+		rw.allowsLargeBody = scope == auth.ScopeOperate
+		return h(rw, c.Request(), rw.who)
 	})
 }
 

@@ -44,7 +44,7 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 	} {
 		id := fmt.Sprint("request-", i)
 		before := log.String()
-		w := s.ask(test.method, test.path, "", append(test.headers, "X-Request-Id: "+id)...)
+		w := s.doRequest(test.method, test.path, "", append(test.headers, "X-Request-Id: "+id)...)
 		if w.Code != test.want {
 			t.Errorf("%s: got %d %s, want %d", test.name, w.Code, w.Body, test.want)
 		}
@@ -78,5 +78,5 @@ func TestAnAbortedAnswerIsLoggedAndStillCutsTheConnection(t *testing.T) {
 			t.Errorf("got the log %q, want status=499 in it", got)
 		}
 	}()
-	s.ask("GET", "/console", "")
+	s.doRequest("GET", "/console", "")
 }

@@ -31,15 +31,15 @@ const (
 	// waitMax is the longest wait over REST.
 	waitMax = 10 * time.Minute
 	// waitMaxHeld is the longest wait over hold streams and the lease channel.
-	waitMaxHeld    = 24 * time.Hour
-	waitUsual      = 10 * time.Second
-	requestsUsual  = 10_000
-	headerBytesMax = 16 << 10
-	headerTimeMax  = 10 * time.Second
-	// idleTimeMax exceeds the 600 s for which Google's load balancer reuses connections.
-	idleTimeMax = 620 * time.Second
-	// writeTimeMax is the longest time from the end of a request's header to the end of its answer.
-	writeTimeMax = waitMax + time.Minute
+	waitMaxHeld     = 24 * time.Hour
+	waitDefault     = 10 * time.Second
+	requestsDefault = 10_000
+	headerBytesMax  = 16 << 10
+	headerTimeout   = 10 * time.Second
+	// idleTimeout exceeds the 600 s for which Google's load balancer reuses connections.
+	idleTimeout = 620 * time.Second
+	// writeTimeout is the longest time from the end of a request's header to the end of its answer.
+	writeTimeout = waitMax + time.Minute
 )
 
 // Config is what a Server needs. Zero fields take the default that their comment names.
@@ -173,7 +173,7 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, requestsUsual)
+	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, requestsDefault)
 	cfg.Engine.MaxBytes = cmp.Or(cfg.Engine.MaxBytes, admission.StateBytes(cfg.MemoryLimit, cfg.Advertise != ""))
 	origins, err := readOrigins(cfg.AllowOrigins)
 	if err != nil {
@@ -200,9 +200,9 @@ func New(cfg Config) (*Server, error) {
 	s.setUpEcho()
 	s.http = &http.Server{
 		Handler:           s.traced(s),
-		ReadHeaderTimeout: headerTimeMax, // bodies have a limit of their own, see patientReader
-		WriteTimeout:      writeTimeMax,
-		IdleTimeout:       idleTimeMax,
+		ReadHeaderTimeout: headerTimeout, // bodies have a limit of their own, see idleTimeoutReader
+		WriteTimeout:      writeTimeout,
+		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    headerBytesMax,
 		ConnContext:       admission.WithConn,
 		ErrorLog:          slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // what broken clients do
@@ -289,13 +289,13 @@ func (s *Server) Leads() bool {
 	return leader.Self
 }
 
-// firstAcceptMax is how long connections wait in the backlog for the engine, which cannot check leases or places
+// firstAcceptTimeout is how long connections wait in the backlog for the engine, which cannot check leases or places
 // without a leader.
-const firstAcceptMax = 500 * time.Millisecond
+const firstAcceptTimeout = 500 * time.Millisecond
 
 // Serve accepts connections until Shutdown, and then returns nil. It closes the listener.
 func (s *Server) Serve(l net.Listener) error {
-	starting, cancel := context.WithTimeout(s.ctx, firstAcceptMax)
+	starting, cancel := context.WithTimeout(s.ctx, firstAcceptTimeout)
 	_ = s.engine.Ready(starting) // /readyz reports what is wrong
 	cancel()
 	l = s.gate.Listener(l)

@@ -7,8 +7,8 @@ import (
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
-// leadAgain is the pause before a new leader tries again to read the policies.
-const leadAgain = 100 * time.Millisecond
+// policyReloadDelay is the pause before a new leader tries again to read the policies.
+const policyReloadDelay = 100 * time.Millisecond
 
 // lead has the policies read whenever this replica becomes the leader.
 func (s *Server) lead() {
@@ -19,7 +19,7 @@ func (s *Server) lead() {
 		if leader.Self && s.cfg.Policies != nil {
 			if err := s.cfg.Policies.Lead(s.ctx, s.engine); err != nil {
 				s.log.Debug("the policies cannot be read yet", "error", err)
-				again = time.After(leadAgain)
+				again = time.After(policyReloadDelay)
 			}
 		}
 		if leader.ID != "" && again == nil {

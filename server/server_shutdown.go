@@ -16,13 +16,13 @@ const (
 	reconnectPerClient = 250 * time.Microsecond
 	reconnectMax       = 2500 * time.Millisecond
 
-	// drainAnswerMax is how long the leader may take to answer a request that is not in a queue.
-	drainAnswerMax = time.Second
+	// drainAnswerTimeout is how long the leader may take to answer a request that is not in a queue.
+	drainAnswerTimeout = time.Second
 	// drainLinger gives the last bytes time to reach a client.
-	drainLinger      = 100 * time.Millisecond
-	drainPoll        = 5 * time.Millisecond
-	leaseLogFlushMax = 500 * time.Millisecond
-	cutOffEvery      = 200 * time.Millisecond
+	drainLinger          = 100 * time.Millisecond
+	drainPoll            = 5 * time.Millisecond
+	leaseLogFlushTimeout = 500 * time.Millisecond
+	cutOffEvery          = 200 * time.Millisecond
 	// shedEvery is the pace at which clients go from one replica to the next, if the nodes are down for all.
 	shedEvery = 2 * time.Second
 )
@@ -41,7 +41,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	s.work.Wait()
 	s.proxies.close()
-	flushing, cancel := context.WithTimeout(context.Background(), leaseLogFlushMax)
+	flushing, cancel := context.WithTimeout(context.Background(), leaseLogFlushTimeout)
 	defer cancel()
 	s.leaseLog.Close(flushing)
 	if s.cfg.Policies != nil {

@@ -21,7 +21,7 @@ import (
 func TestAStoppingServerAnswersTriesAndWaitsForNoIdleConnection(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveInBubble(t)
+		s := serveOnVirtualTime(t)
 		conns := make([]net.Conn, 2) // the second sends nothing
 		for i := range conns {
 			conns[i], _ = s.dialContext(t.Context(), "", "")
@@ -32,7 +32,7 @@ func TestAStoppingServerAnswersTriesAndWaitsForNoIdleConnection(t *testing.T) {
 		began, stopped := time.Now(), make(chan error)
 		go func() { stopped <- s.Shutdown(t.Context()) }()
 		channel.expect("draining")
-		channel.closed() // and does not hang up
+		channel.awaitCloseCode() // and does not hang up
 		_, _ = conns[0].Write([]byte("it=1"))
 		response, err := http.ReadResponse(bufio.NewReader(conns[0]), nil)
 		if err != nil || response.StatusCode != http.StatusOK {
@@ -64,17 +64,17 @@ func TestALeaderThatLostTheNodesSendsItsClientsAwayAtIntervals(t *testing.T) {
 		wires = append(wires, quorumtest.NewWire(node))
 	}
 	s := serveOn(t, wires)
-	serveOn(t, nodes).take("db", "limit=1")
+	serveOn(t, nodes).mustAcquire("db", "limit=1")
 	w := s.open()
 	for _, wire := range wires {
 		wire.(*quorumtest.Wire).Set(quorumtest.Silence)
 	}
 	lost := time.Now()
-	if code := w.closed(); code != websocket.CloseServiceRestart || s.engine.Leaderless() {
+	if code := w.awaitCloseCode(); code != websocket.CloseServiceRestart || s.engine.Leaderless() {
 		t.Errorf("got the close code %d with Leaderless %v, want %d before the long wait for a leader is over",
 			code, s.engine.Leaderless(), websocket.CloseServiceRestart)
 	}
-	s.open().closed()
+	s.open().awaitCloseCode()
 	if took := time.Since(lost); took < 4*time.Second { // 3 s until it is cut off
 		t.Errorf("a client was sent away twice in %v, want at least 4s in between", took)
 	}
@@ -104,7 +104,7 @@ func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		const allowed = 50 * time.Millisecond
-		s := serveInBubble(t)
+		s := serveOnVirtualTime(t)
 		stuck := make(chan struct{})
 		defer close(stuck)
 		s.channels.work.Go(func() { <-stuck })

@@ -31,7 +31,7 @@ func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {
 			t.Errorf("%s: got %s, want %d", path, response.Status, want)
 		}
 	}
-	if code := s.open().closed(); code != websocket.CloseTryAgainLater {
+	if code := s.open().awaitCloseCode(); code != websocket.CloseTryAgainLater {
 		t.Errorf("got the close code %d, want %d", code, websocket.CloseTryAgainLater)
 	}
 }
@@ -39,16 +39,16 @@ func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {
 func TestHEADAndRequestIDs(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	w := s.ask("HEAD", "/healthz", "", "X-Request-Id: mine")
+	w := s.doRequest("HEAD", "/healthz", "", "X-Request-Id: mine")
 	assertEqual(t, "status", w.Code, 200)
 	assertEqual(t, "X-Request-Id", w.Header().Get("X-Request-Id"), "mine")
 	assertEqual(t, "Cache-Control", w.Header().Get("Cache-Control"), "no-store")
 	assertEqual(t, "X-Content-Type-Options", w.Header().Get("X-Content-Type-Options"), "nosniff")
-	if id := s.ask("GET", "/healthz", "", "X-Request-Id: a b").Header().Get("X-Request-Id"); id == "a b" || id == "" {
+	if id := s.doRequest("GET", "/healthz", "", "X-Request-Id: a b").Header().Get("X-Request-Id"); id == "a b" || id == "" {
 		t.Errorf("got the request id %q, want a new one in place of the invalid one", id)
 	}
 	for _, path := range []string{"/openapi.json", "/channel.schema.json", "/import.schema.json"} {
-		s.answers(200, "GET", path, "")
+		s.expectStatus(200, "GET", path, "")
 	}
 }
 
