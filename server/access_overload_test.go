@@ -156,7 +156,7 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	const (
 		stuckMessages = 16
 		bufferBytes   = stuckMessages * messageBytesMax // A half-sent message counts as the largest possible one.
-		memoryLimit   = 16 * bufferBytes                // The buffers get a sixteenth of the memory, which these messages fill.
+		memoryLimit   = 16 * bufferBytes                // The buffers get a sixteenth, which these messages fill.
 		leases        = 100                             // They make the list of leases too large to go uncounted.
 	)
 	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })

@@ -465,7 +465,8 @@ func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 
 	w := s.open()
 	ask := func(ref string) {
-		w.send(`{"type":"acquire","ref":"%s","semaphore":"db","wait":"1m","attributes":{"tenant":"x"},"supersede":"main"}`, ref)
+		w.send(`{"type":"acquire","ref":"%s","semaphore":"db","wait":"1m",`+
+			`"attributes":{"tenant":"x"},"supersede":"main"}`, ref)
 	}
 	ask("old")
 	w.expect("waiting")

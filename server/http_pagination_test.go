@@ -148,7 +148,9 @@ func TestListsComeInPages(t *testing.T) {
 		s.expectStatus(201, "PUT", fmt.Sprintf("/v1/semaphores/job%d", i), "limit=9")
 		s.mustAcquire("job0", "holder=h"+fmt.Sprint(i%2))
 	}
-	for _, path := range []string{"/v1/semaphores?prefix=job", "/v1/leases?semaphore=job0", "/v1/semaphores/job0/leases?x=y"} {
+	for _, path := range []string{
+		"/v1/semaphores?prefix=job", "/v1/leases?semaphore=job0", "/v1/semaphores/job0/leases?x=y",
+	} {
 		seen, after := 0, ""
 		for {
 			var page list[message]

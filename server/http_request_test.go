@@ -87,7 +87,8 @@ func TestWhatIsUnknownOrWrongIsRefusedWithItsField(t *testing.T) {
 	}
 
 	var q pageQuery
-	if err := decode(httptest.NewRecorder(), httptest.NewRequest("GET", "/?count=5&utm_source=mail", nil), &q); err != nil || q.Count != 5 {
+	err := decode(httptest.NewRecorder(), httptest.NewRequest("GET", "/?count=5&utm_source=mail", nil), &q)
+	if err != nil || q.Count != 5 {
 		t.Errorf("got the count %v, %v; want 5, since a GET ignores what it does not know", q.Count, err)
 	}
 }

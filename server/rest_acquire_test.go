@@ -89,7 +89,9 @@ func TestALeaseMayHavePermitsOfSeveralSemaphores(t *testing.T) {
 	s.expectStatus(423, "POST", "/v1/semaphores/licence/acquire", "wait=0")
 	s.expectStatus(200, "POST", "/v1/release", "lease="+got.Lease)
 	s.expectStatus(200, "POST", "/v1/semaphores/licence/acquire", "wait=0")
-	for _, body := range []string{"", `{"permits":2}`, `{"permits":{}}`, `{"permits":{"gpu":"2"}}`, `{"permits":{"gpu":1,"gpu":1}}`} {
+	for _, body := range []string{
+		"", `{"permits":2}`, `{"permits":{}}`, `{"permits":{"gpu":"2"}}`, `{"permits":{"gpu":1,"gpu":1}}`,
+	} {
 		s.expectStatus(400, "POST", "/v1/acquire", body)
 	}
 	s.expectStatus(400, "POST", db+"/acquire", `{"permits":{"gpu":2}}`)
@@ -235,8 +237,8 @@ func TestEveryNameIsServedAsGiven(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for _, name := range []string{
-		"a/b", "a b", "{a}", "..", ".", "-", "%2F", "a%2Fb", "🔒", "a:b", "a+b", "?x=1", "#", `"`, `\`, "acquire", ".hidden", "_other",
-		strings.Repeat("x", 200), strings.Repeat("é", 100), "leases/acquire",
+		"a/b", "a b", "{a}", "..", ".", "-", "%2F", "a%2Fb", "🔒", "a:b", "a+b", "?x=1", "#", `"`, `\`,
+		"acquire", ".hidden", "_other", strings.Repeat("x", 200), strings.Repeat("é", 100), "leases/acquire",
 	} {
 		target := "/v1/semaphores/" + url.PathEscape(name) + "/acquire"
 		if strings.Trim(name, ".") == "" || name == "-" { // Clients resolve dots, so these names go in the query.

@@ -98,7 +98,8 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 				len(h.At), h.Grants, busySamples, grantsPerSample)
 		}
 		text := s.expectStatus(200, "GET", "/metrics", "")
-		assertContains(t, text, `stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
+		assertContains(t, text,
+			`stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
 			`{outcome="granted",semaphore="db"}`, `{outcome="granted",semaphore="deploy-*"} 2`,
 			fmt.Sprint(`permitd_semaphores{semaphore="_other"} `, listed-labelled))
 		assertLacks(t, text, `"deploy-a"`,
