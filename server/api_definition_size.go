@@ -16,6 +16,10 @@ import (
 // A definition's body has room for a million entries, which would take hundreds of MiB once they are decoded. So its
 // lists and maps are counted while they are read. The engine still checks the result, to which a PATCH brings the
 // entries from before. Other requests need no counting, because bodyMax and messageBytesMax leave them too little room.
+//
+// The entries cannot be counted before decoding. A valid PATCH may remove a thousand tenants and add a thousand, or
+// send null for every customer without an override. Only the decoder, which merges into the definition from before,
+// knows which entries add something.
 
 var countEntries = json.WithUnmarshalers(json.JoinUnmarshalers(
 	countedMap(rules.BudgetsMax, "must be at most %d", func(b *budget) bool { return b == nil }),

@@ -171,7 +171,8 @@ func (e *events) after(id string) ([]event, <-chan struct{}) {
 	return slices.Clone(e.kept[from:]), e.changed
 }
 
-// recordActs records what an operator did, as a stored event and in the log.
+// recordActs records what an operator did, as a stored event and in the log. Call it before the request is answered:
+// an operator who got an answer should find the act after a failover.
 func (s *Server) recordActs(r *http.Request, who *principal, acts ...event) {
 	_ = s.loadActs() // without them, a repeated request may be listed twice
 	for _, v := range acts {

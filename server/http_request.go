@@ -127,7 +127,8 @@ func incompleteBody() error { return badRequest("", "incomplete request body; se
 // lasts until the handler returns, because decoding takes more memory than reading.
 //
 // Sixteen bodies of 12 MiB are more than a small server has, and refusing all but one would fail a script that uploads
-// side by side. A slow sender can delay the others, but only a token with the scope operate may send so much.
+// side by side. So they take turns within a sixteenth of the memory limit. A slow sender can delay the others, but only
+// a token with the scope operate may send so much.
 func (rw *responseWriter) awaitUploadSlot(r *http.Request, body *bytes.Buffer, rest io.Reader, most int64) (err error) {
 	size := r.ContentLength
 	if size < 0 {

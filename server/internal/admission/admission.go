@@ -33,6 +33,7 @@ const (
 )
 
 // StateBytes returns how much of a memory limit, in bytes, the engine's state may take. 0 stands for no limit.
+// A small server sets aside only half of its limit, because baseBytes would leave it little or no room for leases.
 func StateBytes(memory int, clustered bool) int {
 	percent := statePercent
 	if clustered {

@@ -36,6 +36,8 @@ func (r *reader) offerRemoval(f *finding, text, name string) {
 
 // offerRefill offers to fill one budget and no other: a share's own, or a common one. No command can name the share of
 // requests without a tenant. For a quota it also names topup, which is no Action because it lacks the amount.
+//
+// An empty share means all shares, and refill refuses --share "" because that usually comes from an unset variable.
 func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 	refill := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share, Text: "To refill it early"}
 	budgets := f.sem.Definition.LimitsOrNone().Budgets
@@ -194,7 +196,7 @@ func (r *reader) explainUnconnected(f *finding, leases []*engine.LeaseInfo) {
 }
 
 // sayBreak names the command that ends a lease at once, if it would help and the asker may run it. It is no Action,
-// since those are safe.
+// since a program may run each of those, and only a person can know that a holder is gone.
 func (r *reader) sayBreak(f *finding, l *engine.LeaseInfo) {
 	switch {
 	case l.Age < f.sem.Definition.MinHold:
