@@ -250,7 +250,11 @@ type deprecatedLease struct {
 }
 
 func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
-	return deprecatedLease{deprecatedPermitsOf(&l.Lease), l.Replayed || l.Attach > 1, l.Attach > 1}
+	return deprecatedLease{
+		deprecatedPermits: deprecatedPermitsOf(&l.Lease),
+		Replayed:          l.Replayed || l.Attach > 1,
+		Attached:          l.Attach > 1,
+	}
 }
 
 type deprecatedReleased struct {
@@ -265,7 +269,11 @@ type deprecatedLeaseInfo struct {
 }
 
 func (l leaseInfo) withDeprecated(from *engine.LeaseInfo) leaseInfo {
-	l.deprecatedLeaseInfo = deprecatedLeaseInfo{deprecatedPermitsOf(&from.Lease), "held", l.EndsInMS}
+	l.deprecatedLeaseInfo = deprecatedLeaseInfo{
+		deprecatedPermits: deprecatedPermitsOf(&from.Lease),
+		State:             "held",
+		ExpiresInMS:       l.EndsInMS,
+	}
 	if l.Cooling {
 		l.State = "cooling"
 	}
