@@ -10,7 +10,7 @@ import (
 
 // Refill fills budgets of a semaphore; see semaphore.State.Refill.
 func (e *Engine) Refill(ctx context.Context, name string, which semaphore.Refill) (Semaphore, error) {
-	return do(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
+	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
 		return l.state.Refill(now, name, which)
 	})
 }
@@ -18,7 +18,7 @@ func (e *Engine) Refill(ctx context.Context, name string, which semaphore.Refill
 // TopUp adds an amount to one balance; see semaphore.State.TopUp. After an error that is no *Error, the amount may
 // have been added. So it is safe to repeat only with a Key.
 func (e *Engine) TopUp(ctx context.Context, name string, t semaphore.TopUp) (semaphore.ToppedUp, error) {
-	return do(ctx, e, true, func(l *leader, now time.Duration) (semaphore.ToppedUp, error) {
+	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (semaphore.ToppedUp, error) {
 		return l.state.TopUp(now, name, t)
 	})
 }
@@ -27,7 +27,7 @@ func (e *Engine) TopUp(ctx context.Context, name string, t semaphore.TopUp) (sem
 func (e *Engine) RefillTemplate(
 	ctx context.Context, pattern string, which semaphore.Refill,
 ) (semaphore.Template, error) {
-	return do(ctx, e, true, func(l *leader, now time.Duration) (semaphore.Template, error) {
+	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (semaphore.Template, error) {
 		return l.state.RefillTemplate(now, pattern, which)
 	})
 }
@@ -36,7 +36,7 @@ func (e *Engine) RefillTemplate(
 func (e *Engine) ShareBalances(
 	ctx context.Context, name string, f semaphore.BalanceFilter, count int,
 ) ([]semaphore.ShareBalance, error) {
-	return do(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
+	return runOnLeader(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
 		return l.state.ShareBalances(now, name, f, count)
 	})
 }
@@ -45,14 +45,14 @@ func (e *Engine) ShareBalances(
 func (e *Engine) TemplateBalances(
 	ctx context.Context, pattern, after string, count int,
 ) ([]semaphore.ShareBalance, error) {
-	return do(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
+	return runOnLeader(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
 		return l.state.TemplateBalances(now, pattern, after, count)
 	})
 }
 
 // CalendarAhead returns how far in the future the windows of quotas lie; see semaphore.State.CalendarAhead.
 func (e *Engine) CalendarAhead(ctx context.Context) (time.Duration, error) {
-	return do(ctx, e, false, func(l *leader, now time.Duration) (time.Duration, error) {
+	return runOnLeader(ctx, e, false, func(l *leader, now time.Duration) (time.Duration, error) {
 		return l.state.CalendarAhead(now), nil
 	})
 }
@@ -78,8 +78,8 @@ type CostMeter interface {
 	Spent(semaphore.Spending)
 }
 
-// spent counts cost, and logs what goes uncharged, at most once a second.
-func (l *leader) spent(s semaphore.Spending) {
+// reportSpending counts cost, and logs what goes uncharged, at most once a second.
+func (l *leader) reportSpending(s semaphore.Spending) {
 	if m, ok := l.meterOf(s.Semaphore).(CostMeter); ok {
 		m.Spent(s)
 	}
@@ -98,13 +98,13 @@ type ObservationMeter interface {
 	Observed(semaphore, cause string)
 }
 
-func (l *leader) observed(name, cause string) {
+func (l *leader) reportObserved(name, cause string) {
 	if m, ok := l.meterOf(name).(ObservationMeter); ok {
 		m.Observed(name, cause)
 	}
 }
 
-// syncCalendar tells the state the time of the nodes, once a second. One wrong clock among them moves no quota window.
+// syncCalendar gives the state the time of the nodes, once a second. One wrong clock among them moves no quota window.
 func (l *leader) syncCalendar() {
 	if time.Since(l.calendarSynced) < time.Second {
 		return

@@ -18,15 +18,15 @@ import (
 //
 // Say a client may wait 30 s for db, and its acquire goes out as command 7. The leader answers "2 ahead", and dies 10 s
 // later. When the next leader is known, connect resends command 7 with a wait of 20 s and with the request's place in
-// line. The client notices nothing. Only if there is no leader for leaderlessMax do the requests fail, with
+// line. The client notices nothing. Only if there is no leader for noLeaderTimeout do the requests fail, with
 // ErrNoLeader.
 
 const (
 	// pingEvery is how often a replica asks for the leader's clock.
 	pingEvery = time.Second
-	// checkWithin is how soon after a change of leader a replica has renewed all its leases, and so knows which have
+	// renewAllWithin is how soon after a change of leader a replica has renewed all its leases, and so knows which have
 	// ended.
-	checkWithin = 10 * time.Second
+	renewAllWithin = 10 * time.Second
 )
 
 // link takes commands to the leader. It never blocks.
@@ -47,26 +47,27 @@ type clients struct {
 	term int64
 	// nextConnect is closed and replaced whenever link is set.
 	nextConnect chan struct{}
-	// leaderless says that there has been no leader for leaderlessMax.
+	// leaderless is set when there has been no leader for noLeaderTimeout.
 	leaderless bool
-	// giveUp calls giveUpOnLeader.
-	giveUp *time.Timer
-	pinger *time.Timer
-	closed bool
-	clock  clock
+	// noLeaderTimer calls giveUpOnLeader.
+	noLeaderTimer *time.Timer
+	pingTimer     *time.Timer
+	closed        bool
+	leaderClock   leaderClockBound
 	// restsUntil is the end of the leader's recovery pause, from the answer to the last ping.
 	restsUntil time.Duration
-	// lastN is the number of the last command.
-	lastN int64
+	// lastCommandSeq is the number of the last command.
+	lastCommandSeq int64
 	// unanswered has the commands that wait for an answer, by their number.
 	unanswered map[int64]*sentCommand
 	// renewing has the requests whose leases this replica renews, by lease ID.
 	renewing map[string]*Request
 	renewals renewals
-	// memory limits the estimated bytes of the requests, by user.
-	memory semaphore.Quota
-	// pending limits the unanswered commands about leases. It counts by lease ID, because these commands need no token.
-	pending semaphore.Quota
+	// memoryQuota limits the estimated bytes of the requests, by user.
+	memoryQuota semaphore.Quota
+	// inflightQuota limits the unanswered commands about leases. It counts by lease ID, because these commands need no
+	// token.
+	inflightQuota semaphore.Quota
 }
 
 // sentCommand is a command that is not answered yet.
@@ -104,9 +105,9 @@ func (c *clients) open(now func() time.Duration, secret func() string) {
 	c.nextConnect = make(chan struct{})
 	c.unanswered = map[int64]*sentCommand{}
 	c.renewing = map[string]*Request{}
-	c.giveUp = time.AfterFunc(leaderlessMax, c.giveUpOnLeader)
+	c.noLeaderTimer = time.AfterFunc(noLeaderTimeout, c.giveUpOnLeader)
 	c.renewals.timer = time.AfterFunc(Never, c.renewDue)
-	c.pinger = time.AfterFunc(pingEvery, c.ping)
+	c.pingTimer = time.AfterFunc(pingEvery, c.ping)
 }
 
 // connect sends the unanswered commands, and all later ones, to the leader of a term. It does nothing if a later leader
@@ -117,7 +118,7 @@ func (c *clients) connect(l link, term int64) {
 	if c.closed || term < c.term {
 		return
 	}
-	c.giveUp.Stop()
+	c.noLeaderTimer.Stop()
 	c.link = l
 	c.term = term
 	c.leaderless = false
@@ -128,8 +129,8 @@ func (c *clients) connect(l link, term int64) {
 	}
 	// The end of a lease is announced only once, and may have been missed. An early renewal finds that out.
 	for _, r := range c.renewing {
-		if r.lease.TTL/3 > checkWithin || r.lease.Revoked {
-			c.renewals.schedule(r, rand.N(checkWithin))
+		if r.lease.TTL/3 > renewAllWithin || r.lease.Revoked {
+			c.renewals.schedule(r, rand.N(renewAllWithin))
 		}
 	}
 	close(c.nextConnect)
@@ -141,7 +142,7 @@ func (c *clients) disconnect(l link) {
 	defer c.mu.Unlock()
 	if c.link == l {
 		c.link = nil
-		c.giveUp.Reset(leaderlessMax)
+		c.noLeaderTimer.Reset(noLeaderTimeout)
 	}
 }
 
@@ -174,13 +175,13 @@ func (c *clients) giveUpOnLeader() {
 	}
 }
 
-// flush waits until the leader has answered the cancels and releases so far, for flushMax at most. If those were lost,
-// their permits would stay taken until their TTL. The ping is answered after all earlier commands.
+// flush waits until the leader has answered the cancels and releases so far, for flushTimeout at most. If those were
+// lost, their permits would stay taken until their TTL. The ping is answered after all earlier commands.
 func (c *clients) flush() (timedOut bool) { return c.awaitPing(command{Ping: true}, nil) }
 
-// awaitPing sends a ping, and waits for its answer. It gives up after flushMax, or when abort is closed.
+// awaitPing sends a ping, and waits for its answer. It gives up after flushTimeout, or when abort is closed.
 func (c *clients) awaitPing(ping command, abort <-chan struct{}) (timedOut bool) {
-	ctx, cancel := context.WithTimeout(context.Background(), flushMax)
+	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
 	c.mu.Lock()
 	if c.term == 0 { // Nothing was ever sent.
@@ -200,8 +201,8 @@ func (c *clients) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
-	c.giveUp.Stop()
-	c.pinger.Stop()
+	c.noLeaderTimer.Stop()
+	c.pingTimer.Stop()
 	c.renewals.timer.Stop()
 	c.endAll(ErrClosed)
 }
@@ -238,14 +239,14 @@ func (c *clients) send(command command, done func(*answer, error)) int64 {
 		done(nil, err)
 		return 0
 	}
-	c.lastN++
-	command.N = c.lastN
+	c.lastCommandSeq++
+	command.N = c.lastCommandSeq
 	now := c.now()
-	c.unanswered[c.lastN] = &sentCommand{command: command, firstSent: now, lastSent: now, done: done}
+	c.unanswered[c.lastCommandSeq] = &sentCommand{command: command, firstSent: now, lastSent: now, done: done}
 	if c.link != nil {
 		c.link.command(command)
 	}
-	return c.lastN
+	return c.lastCommandSeq
 }
 
 // handleAnswers passes each of the leader's answers to the command or the request that it is for.
@@ -274,7 +275,7 @@ func (c *clients) handleAnswers(answers []answer) {
 		if sent == nil {
 			continue // The command was answered before, or nobody waits for it any more.
 		}
-		c.clock.learn(sent.lastSent, now, a.Clock)
+		c.leaderClock.update(sent.lastSent, now, a.Clock)
 		if sent.command.Ping {
 			c.restsUntil = a.RestsUntil
 		}
@@ -298,20 +299,20 @@ func (c *clients) ping() {
 	if c.link != nil {
 		c.send(command{Ping: true}, nil)
 	}
-	c.pinger.Reset(pingEvery)
+	c.pingTimer.Reset(pingEvery)
 }
 
-// clock is an upper bound of the leader's clock. An answer may be read late, so the time in it is not enough. Say a
-// command is sent at 100 s on this machine's clock, and its answer shows 5,000 s. Then the leader is at most 4,900 s
-// ahead.
-type clock struct {
+// leaderClockBound is an upper bound of the leader's clock. An answer may be read late, so the time in it is not
+// enough. Say a command is sent at 100 s on this machine's clock, and its answer shows 5,000 s. Then the leader is at
+// most 4,900 s ahead.
+type leaderClockBound struct {
 	ahead time.Duration // ahead is how far the leader's clock is ahead of this machine's, at most.
 	at    time.Duration // at is when that was learned, or 0 if no leader has answered yet.
 }
 
-// learn updates the bound from an answer. The command went out at sent, and the leader's clock showed the time shown
+// update takes the bound from an answer. The command went out at sent, and the leader's clock showed the time shown
 // after that.
-func (c *clock) learn(sent, now, shown time.Duration) {
+func (c *leaderClockBound) update(sent, now, shown time.Duration) {
 	ahead := shown - sent
 	tighter := ahead < c.latest(now)-now
 	otherCluster := shown > c.latest(now) // The clock that the bound was learned from cannot be this far.
@@ -322,7 +323,7 @@ func (c *clock) learn(sent, now, shown time.Duration) {
 
 // latest returns the latest time that the leader's clock may show now, or 0 if no leader has answered yet. It assumes
 // that clocks drift apart by a thousandth at most.
-func (c *clock) latest(now time.Duration) time.Duration {
+func (c *leaderClockBound) latest(now time.Duration) time.Duration {
 	if c.at == 0 {
 		return 0
 	}
@@ -334,7 +335,7 @@ func (c *clock) latest(now time.Duration) time.Duration {
 func (c *clients) leaseForClient(l *semaphore.Lease) *Lease {
 	secret := leaseString(keyring(c.secret()).of(l.Fence), l.ID)
 	t := &Lease{Lease: *l, Secret: secret, Validity: Never, RenewAfter: Never}
-	t.Clock = c.clock.latest(c.now())
+	t.Clock = c.leaderClock.latest(c.now())
 	if l.End != Never {
 		left := l.End - t.Clock
 		t.Validity = max(0, left-left/20-validityMargin) // A twentieth is taken off for the drift of clocks.
@@ -350,5 +351,5 @@ const validityMargin = 250 * time.Millisecond
 func (e *Engine) Clock() time.Duration {
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
-	return e.clients.clock.latest(e.clients.now())
+	return e.clients.leaderClock.latest(e.clients.now())
 }

@@ -4,15 +4,21 @@
 // leader: it has the State and decides. Every replica tracks the requests of its own clients, and forwards them to the
 // leader as commands. An acquire goes this way:
 //
-//	Engine.Ask             makes a Request
-//	clients.send           sends a command to the leader, in this process (localLink) or over a connection
-//	                       (sender, Engine.Serve)
-//	leader.round           applies all commands that have come in to the State, and writes what has changed as one batch
-//	quorum.Reign.Write     sends the batch to all nodes
-//	outbox.deliver         sends the answers once a quorum of the nodes has the batch
-//	                       (those that need no write go out at once)
-//	clients.handleAnswers  finds the Request, which reports an Event to the caller of Ask
+//	Engine.Ask                  makes a Request
+//	clients.send                sends a command to the leader, in this process (localLink) or over a connection
+//	                            (sender, Engine.Serve)
+//	leader.round                applies all commands that have come in to the State
+//	leader.acquire              calls State.Acquire, which returns true if a policy must weigh the request first
+//	leader.evaluatePolicies     then calls Config.Weigh on a worker, so that a slow policy does not block the loop
+//	leader.continueAfterPolicy  calls State.Acquire again in a later round, with the weighed request
+//	quorum.Reign.Write          sends what a round has changed, such as the grant, to all nodes as one batch
+//	outbox.deliver              sends the answers once a quorum of the nodes has the batch
+//	                            (those that need no write go out at once)
+//	clients.handleAnswers       finds the Request, which reports an Event to the caller of Ask
 //
-// When a leader fails, each replica resends its unanswered commands to the next one. RATIONALE.md says why things are
-// as they are.
+// Without a policy, the first call of State.Acquire grants, refuses or queues the request. The server sets Config.Weigh
+// to the Host.Weigh of package policies.
+//
+// When a leader fails, each replica resends its unanswered commands to the next one. The invariants are stated at the
+// type leader. ARCHITECTURE.md explains the whole design, and RATIONALE.md the smaller decisions.
 package engine

@@ -23,7 +23,7 @@ func (e *Engine) Delete(ctx context.Context, name string, c Condition, breaking 
 
 // DeleteIf is Delete with a Guard.
 func (e *Engine) DeleteIf(ctx context.Context, name string, c Condition, breaking bool, guard Guard) error {
-	_, err := do(ctx, e, true, func(l *leader, now time.Duration) (none struct{}, _ error) {
+	_, err := runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (none struct{}, _ error) {
 		if breaking {
 			l.state.Expire(now)
 			for lease := range l.state.Held(name, math.MaxInt64) {
@@ -44,7 +44,7 @@ func (e *Engine) Break(ctx context.Context, semaphoreName, id, reason string) (L
 
 // BreakIf is Break with a Guard.
 func (e *Engine) BreakIf(ctx context.Context, semaphoreName, id, reason string, guard Guard) (LeaseInfo, error) {
-	return do(ctx, e, true, func(l *leader, now time.Duration) (LeaseInfo, error) {
+	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (LeaseInfo, error) {
 		if lease := l.state.Find(now, semaphoreName, id); lease != nil {
 			if err := guard(lease); err != nil {
 				return LeaseInfo{}, err
@@ -62,7 +62,7 @@ func (e *Engine) Revoke(ctx context.Context, semaphoreName, id, reason string) (
 
 // RevokeIf is Revoke with a Guard.
 func (e *Engine) RevokeIf(ctx context.Context, semaphoreName, id, reason string, guard Guard) (LeaseInfo, error) {
-	return do(ctx, e, true, func(l *leader, now time.Duration) (LeaseInfo, error) {
+	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (LeaseInfo, error) {
 		if lease := l.state.Find(now, semaphoreName, id); lease != nil {
 			if err := guard(lease); err != nil {
 				return LeaseInfo{}, err
@@ -81,7 +81,7 @@ func (e *Engine) Promote(
 		lease   semaphore.Lease
 		granted bool
 	}
-	p, err := do(ctx, e, true, func(l *leader, now time.Duration) (p promoted, err error) {
+	p, err := runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (p promoted, err error) {
 		if lease := l.state.Find(now, semaphoreName, id); lease != nil {
 			if err := guard(lease); err != nil {
 				return p, err

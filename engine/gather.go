@@ -77,8 +77,8 @@ func (l *leader) endGathering(now time.Duration) {
 	}
 }
 
-// caughtUp notes that a follower has resent all commands that the last leader left unanswered.
-func (l *leader) caughtUp(p *peer, id string) {
+// markCaughtUp notes that a follower has resent all commands that the last leader left unanswered.
+func (l *leader) markCaughtUp(p *peer, id string) {
 	l.followers[p] = id
 	l.gathering.expected = slices.DeleteFunc(l.gathering.expected, func(other string) bool { return other == id })
 	l.writeFollowers()

@@ -7,47 +7,53 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Release releases a lease except for keep of its permits, so 0 releases all. secret is its Lease.Secret. semaphoreName
-// must be one of the lease's semaphores, or "" to skip that check. Repeating the call returns the same answer. If ctx
-// ends, Release returns but the release goes on.
-func (e *Engine) Release(ctx context.Context, semaphoreName, secret string, keep int) (Released, error) {
-	return e.ReleaseWith(ctx, semaphoreName, secret, keep, Usage{})
+// Release releases a lease except for keepPermits of its permits, so 0 releases all. secret is its Lease.Secret.
+// semaphoreName must be one of the lease's semaphores, or "" to skip that check. Repeating the call returns the same
+// answer. If ctx ends, Release returns but the release goes on.
+func (e *Engine) Release(ctx context.Context, semaphoreName, secret string, keepPermits int) (Released, error) {
+	return e.ReleaseWith(ctx, semaphoreName, secret, keepPermits, Usage{})
 }
 
 // ReleaseWith is Release with a report of usage, see semaphore.State.ReleaseWith.
-func (e *Engine) ReleaseWith(ctx context.Context, semaphoreName, secret string, keep int, u Usage) (Released, error) {
-	return wait(ctx, nil, func(done func(Released, error)) { e.ReleaseWithThen(semaphoreName, secret, keep, u, done) })
+func (e *Engine) ReleaseWith(
+	ctx context.Context, semaphoreName, secret string, keepPermits int, u Usage,
+) (Released, error) {
+	return awaitCallback(ctx, nil, func(done func(Released, error)) {
+		e.ReleaseWithThen(semaphoreName, secret, keepPermits, u, done)
+	})
 }
 
 // ReleaseThen is Release without the wait. done is called under locks of the engine: it must not block, nor call the
 // engine.
-func (e *Engine) ReleaseThen(semaphoreName, secret string, keep int, done func(Released, error)) {
-	e.ReleaseWithThen(semaphoreName, secret, keep, Usage{}, done)
+func (e *Engine) ReleaseThen(semaphoreName, secret string, keepPermits int, done func(Released, error)) {
+	e.ReleaseWithThen(semaphoreName, secret, keepPermits, Usage{}, done)
 }
 
 // ReleaseWithThen is ReleaseWith without the wait. done is called as by ReleaseThen.
-func (e *Engine) ReleaseWithThen(semaphoreName, secret string, keep int, u Usage, done func(Released, error)) {
-	e.ReleaseCallThen(semaphoreName, secret, "", keep, u, done)
+func (e *Engine) ReleaseWithThen(semaphoreName, secret string, keepPermits int, u Usage, done func(Released, error)) {
+	e.ReleaseCallThen(semaphoreName, secret, "", keepPermits, u, done)
 }
 
 // ReleaseCallThen is ReleaseWithThen for the call with this ID. If another call with Acquire.ExclusiveKey has taken the
 // lease over, nothing changes and the error is semaphore.ErrMoved.
-func (e *Engine) ReleaseCallThen(semaphoreName, secret, callID string, keep int, u Usage, done func(Released, error)) {
+func (e *Engine) ReleaseCallThen(
+	semaphoreName, secret, callID string, keepPermits int, u Usage, done func(Released, error),
+) {
 	sendLeaseCommand(e, semaphoreName, secret, func(ref semaphore.Ref) command {
 		ref.Call.ID = callID
-		return command{Release: &release{ref, keep, u}}
+		return command{Release: &release{Ref: ref, Keep: keepPermits, Usage: u}}
 	}, func(a *answer) Released { return *a.Released }, done)
 }
 
 // Renew extends a lease to ttl from now, or by its own TTL if ttl is 0. semaphoreName and secret are as for Release.
 func (e *Engine) Renew(ctx context.Context, semaphoreName, secret string, ttl time.Duration) (Lease, error) {
-	return wait(ctx, nil, func(done func(Lease, error)) { e.RenewThen(semaphoreName, secret, ttl, done) })
+	return awaitCallback(ctx, nil, func(done func(Lease, error)) { e.RenewThen(semaphoreName, secret, ttl, done) })
 }
 
 // RenewThen is Renew without the wait. done is called as by ReleaseThen.
 func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done func(Lease, error)) {
 	sendLeaseCommand(e, semaphoreName, secret, func(ref semaphore.Ref) command {
-		return command{Renew: &renew{ref, ttl}}
+		return command{Renew: &renew{Ref: ref, TTL: ttl}}
 	}, func(a *answer) Lease { return *e.clients.leaseForClient(a.Lease) }, done)
 }
 
@@ -65,7 +71,7 @@ func sendLeaseCommand[T any](
 	}
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
-	if !e.clients.pending.Admits(ref.ID, 1) {
+	if !e.clients.inflightQuota.Admits(ref.ID, 1) {
 		done(none, errBacklog)
 		return
 	}
@@ -80,12 +86,14 @@ func sendLeaseCommand[T any](
 		}
 	})
 	if n != 0 {
-		e.clients.unanswered[n].charge = e.clients.pending.Charge(ref.ID, 1)
+		e.clients.unanswered[n].charge = e.clients.inflightQuota.Charge(ref.ID, 1)
 	}
 }
 
-// wait begins something, and waits until that calls done, the reign is over or ctx ends.
-func wait[T any](ctx context.Context, over <-chan struct{}, begin func(done func(T, error))) (result T, err error) {
+// awaitCallback calls begin, and waits until done is called, ctx ends or over is closed. The last is ErrNoLeader.
+func awaitCallback[T any](
+	ctx context.Context, over <-chan struct{}, begin func(done func(T, error)),
+) (result T, err error) {
 	type outcome struct {
 		result T
 		err    error

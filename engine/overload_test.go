@@ -68,7 +68,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 					}
 				}
 				skip(75 * time.Minute)
-				if q := follower.Quotas(t.Context()); q["memory"].Used+q["semaphores"].Used+follower.clients.memory.Used()+follower.clients.pending.Used() != 0 {
+				if q := follower.Quotas(t.Context()); q["memory"].Used+q["semaphores"].Used+follower.clients.memoryQuota.Used()+follower.clients.inflightQuota.Used() != 0 {
 					t.Errorf("still charged when all has expired: %+v", q)
 				}
 			})
@@ -80,7 +80,7 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
 		flooded, other := requestLease(e, one("a", 0), false).granted(t), requestLease(e, one("b", 0), false).granted(t)
-		e.clients.pending.Limit = 40
+		e.clients.inflightQuota.Limit = 40
 		working, stalled := e.clients.link, &sentTo{}
 		e.clients.connect(stalled, e.clients.term)
 		for range 200 {
@@ -96,7 +96,7 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 		if err := <-renewed; err != nil {
 			t.Errorf("renewing another lease: got %v, want no error", err)
 		}
-		if synctest.Wait(); e.clients.memory.Used()+e.clients.pending.Used() != 0 {
+		if synctest.Wait(); e.clients.memoryQuota.Used()+e.clients.inflightQuota.Used() != 0 {
 			t.Error("answered commands are still charged")
 		}
 	})
@@ -107,7 +107,7 @@ func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 		p := &pipe{done: make(chan struct{}), close: &sync.Once{}}
 		s, answers := newSender(p), make([]answer, 1000)
 		defer s.close()
-		for range answersMax/len(answers) + 2 {
+		for range unsentAnswersMax/len(answers) + 2 {
 			s.answer(answers)
 			synctest.Wait()
 		}

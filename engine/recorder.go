@@ -25,8 +25,8 @@ const (
 	unsavedKey = "h/unsaved"
 
 	saveAfter = 3 * time.Second
-	// lastSaveMax is how long flush waits for a save.
-	lastSaveMax = time.Second
+	// lastSaveTimeout is how long flush waits for a save.
+	lastSaveTimeout = time.Second
 	// drainAt is the length of the queue at which the recorder's goroutine empties it.
 	drainAt = 1024
 	// recordingMax limits the queue. Beyond it the queued leases are dropped, and become a gap in the history.
@@ -148,7 +148,13 @@ func (r *recorder) syncClock(now time.Duration) {
 }
 
 func (r *recorder) ended(now time.Duration, e *semaphore.Ended) {
-	span := leaseSpan{e.Lease, r.timeline.Wall(e.Lease.Granted), r.timeline.Wall(now), e.Why, e.Reason}
+	span := leaseSpan{
+		lease:   e.Lease,
+		start:   r.timeline.Wall(e.Lease.Granted),
+		end:     r.timeline.Wall(now),
+		outcome: e.Why,
+		reason:  e.Reason,
+	}
 	if span.start.After(span.end) { // The wall clock was set back.
 		span.start = span.end
 	}
@@ -185,10 +191,10 @@ func notify(c chan<- struct{}) {
 }
 
 // shrunk records the slots that a lease gave back when it kept only some. Its cost is recorded at its end.
-func (r *recorder) shrunk(now time.Duration, before semaphore.Lease, keep int) {
-	if p := before.Permits[0]; keep < p.Weight {
-		p.Slots = p.Slots.Minus(p.Slots.Lowest(keep))
-		p.SlotNames = p.SlotNames[min(keep, len(p.SlotNames)):]
+func (r *recorder) shrunk(now time.Duration, before semaphore.Lease, keepPermits int) {
+	if p := before.Permits[0]; keepPermits < p.Weight {
+		p.Slots = p.Slots.Minus(p.Slots.Lowest(keepPermits))
+		p.SlotNames = p.SlotNames[min(keepPermits, len(p.SlotNames)):]
 		p.Cost = nil
 		p.Unpaid = nil
 		before.Permits = []Permits{p}
@@ -240,8 +246,8 @@ func (r *recorder) submit(ctx context.Context, job func()) {
 
 // inLoop runs a step at the end of a round of the leader's loop, and waits until it calls done.
 func (r *recorder) inLoop(step func(now time.Duration, done func())) error {
-	_, err := wait(context.Background(), r.leader.reign.Done(), func(done func(struct{}, error)) {
-		r.leader.push(item{step: func(time.Duration) {
+	_, err := awaitCallback(context.Background(), r.leader.reign.Done(), func(done func(struct{}, error)) {
+		r.leader.push(inboxItem{step: func(time.Duration) {
 			r.steps = append(r.steps, func(now time.Duration) { step(now, func() { done(struct{}{}, nil) }) })
 		}})
 	})
@@ -309,7 +315,7 @@ func (r *recorder) commit(change func()) error {
 
 // flush saves before a handover. If that fails, the next leader reports a gap.
 func (r *recorder) flush() {
-	ctx, cancel := context.WithTimeout(context.Background(), lastSaveMax)
+	ctx, cancel := context.WithTimeout(context.Background(), lastSaveTimeout)
 	defer cancel()
 	r.submit(ctx, func() {
 		_ = r.save()

@@ -74,7 +74,8 @@ func (c *clients) renewDue() {
 }
 
 // renewSome sends a renewal that is due, and takes along those that are nearly due. Otherwise each idle lease would get
-// writes of its own.
+// writes of its own. Rounding renewals to a grid would share writes too. But with many leases those writes would be
+// large, and other callers would wait behind them.
 func (c *clients) renewSome() (more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -91,7 +92,7 @@ func (c *clients) renewSome() (more bool) {
 			break
 		}
 		r := heap.Pop(q).(*Request)
-		r.n = c.send(command{Renew: &renew{Ref: r.ref()}}, r.handleRenewal)
+		r.commandSeq = c.send(command{Renew: &renew{Ref: r.ref()}}, r.handleRenewal)
 	}
 	return true
 }

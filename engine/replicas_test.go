@@ -201,11 +201,11 @@ func TestWhatIsQueuedForAReplicaIsCutIntoMessages(t *testing.T) {
 	p := &pipe{out: make(chan []byte, 11), done: make(chan struct{}), close: &sync.Once{}}
 	s := newSender(p)
 	defer s.close()
-	send(s, make([]command, 10*messageMax+1))
-	for sent := 0; sent < 10*messageMax+1; {
+	send(s, make([]command, 10*messageItemsMax+1))
+	for sent := 0; sent < 10*messageItemsMax+1; {
 		var list []command
-		if err := json.Unmarshal(testenv.Receive(t, fmt.Sprint("more than ", sent, " are sent"), p.out), &list); err != nil || len(list) > messageMax {
-			t.Fatalf("a message has %d entries and the error %v, want at most %d and none", len(list), err, messageMax)
+		if err := json.Unmarshal(testenv.Receive(t, fmt.Sprint("more than ", sent, " are sent"), p.out), &list); err != nil || len(list) > messageItemsMax {
+			t.Fatalf("a message has %d entries and the error %v, want at most %d and none", len(list), err, messageItemsMax)
 		}
 		sent += len(list)
 	}

@@ -12,7 +12,9 @@ import (
 
 // Snapshot returns a copy of the committed state, for quorum.WriteBackup. It fails with ErrNotLeader on other replicas.
 func (e *Engine) Snapshot(ctx context.Context) (quorum.Image, error) {
-	return do(ctx, e, true, func(l *leader, _ time.Duration) (quorum.Image, error) { return l.reign.Snapshot(), nil })
+	return runOnLeader(ctx, e, true, func(l *leader, _ time.Duration) (quorum.Image, error) {
+		return l.reign.Snapshot(), nil
+	})
 }
 
 // RestoreWait returns how long leases that are missing from these records can last: the largest ttl_max of a semaphore

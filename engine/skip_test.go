@@ -143,7 +143,7 @@ func TestAFollowerDoesNotWaitToSayGoodbyeToALeaderThatStopsToo(t *testing.T) {
 			time.Sleep(later)
 			began := time.Now()
 			follower.Close()
-			if took := time.Since(began); took > flushMax/2 {
+			if took := time.Since(began); took > flushTimeout/2 {
 				t.Errorf("a follower that stops %v after the leader takes %v, want it to stop at once", later, took)
 			}
 			time.Sleep(time.Second)

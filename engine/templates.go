@@ -16,7 +16,7 @@ func (e *Engine) PutTemplate(
 		template semaphore.Template
 		created  bool
 	}
-	p, err := do(ctx, e, true, func(l *leader, now time.Duration) (p put, err error) {
+	p, err := runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (p put, err error) {
 		p.template, p.created, err = l.state.PutTemplate(now, time.Now(), pattern, d, c, by)
 		return p, err
 	})
@@ -25,7 +25,7 @@ func (e *Engine) PutTemplate(
 
 // DeleteTemplate removes a template and ends no lease; see semaphore.State.DeleteTemplate.
 func (e *Engine) DeleteTemplate(ctx context.Context, pattern string, c Condition) error {
-	_, err := do(ctx, e, true, func(l *leader, now time.Duration) (struct{}, error) {
+	_, err := runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (struct{}, error) {
 		return struct{}{}, l.state.DeleteTemplate(now, pattern, c)
 	})
 	return err
@@ -33,14 +33,14 @@ func (e *Engine) DeleteTemplate(ctx context.Context, pattern string, c Condition
 
 // Template reads the template with exactly this pattern; semaphore.ErrUnknownTemplate if there is none.
 func (e *Engine) Template(ctx context.Context, pattern string) (semaphore.Template, error) {
-	return do(ctx, e, false, func(l *leader, _ time.Duration) (semaphore.Template, error) {
+	return runOnLeader(ctx, e, false, func(l *leader, _ time.Duration) (semaphore.Template, error) {
 		return l.state.Template(pattern)
 	})
 }
 
 // Templates lists all templates, at most semaphore.TemplatesMax, in the byte order of their patterns.
 func (e *Engine) Templates(ctx context.Context) ([]semaphore.Template, error) {
-	return do(ctx, e, false, func(l *leader, _ time.Duration) ([]semaphore.Template, error) {
+	return runOnLeader(ctx, e, false, func(l *leader, _ time.Duration) ([]semaphore.Template, error) {
 		return l.state.Templates(), nil
 	})
 }
@@ -75,7 +75,7 @@ func (e *Engine) SetPaused(
 func (e *Engine) SetPausedWith(
 	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
 ) (s Semaphore, ok bool, err error) {
-	s, err = do(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
+	s, err = runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
 		s, _, err := l.state.SetPausedWith(now, time.Now(), name, paused, reason, c, by)
 		return s, err
 	})

@@ -6,18 +6,18 @@ import "time"
 // is in no queue, so the leader keeps it, and makes it again until it gets another answer.
 //
 // Say a snapshot has brought back the lease of "worker-1", with 30 s left. worker-1 acquires again, and may wait for an
-// hour. It hears that it waits. After 30 s the lease expires, so the next retry is a new request, which joins the queue.
+// hour. It gets a Waiting. After 30 s the lease expires, so the next retry is a new request, which joins the queue.
 
 // withheldRetry is how often the leader makes those acquires again.
 const withheldRetry = 250 * time.Millisecond
 
 // withhold keeps an acquire for retryWithheld. It reports whether its caller already knows that it waits.
-func (l *leader) withhold(now time.Duration, r *pendingAcquire) (told bool) {
+func (l *leader) withhold(now time.Duration, r *pendingAcquire) (alreadyNotified bool) {
 	l.withheld = append(l.withheld, r)
 	l.retryAt = min(l.retryAt, now+withheldRetry)
-	told = r.withheld
+	alreadyNotified = r.withheld
 	r.withheld = true
-	return told
+	return alreadyNotified
 }
 
 // retryWithheld makes the acquires again in the order of their arrival, so the latest one with a key still wins.

@@ -58,8 +58,8 @@ func (r record) save(tx *bolt.Tx) error {
 
 func (r record) state(tx *bolt.Tx) *bolt.Bucket { return tx.Bucket(stateBuckets[r.State]) }
 
-// held loads the record for a call that only the replica with the promise p may make.
-func (c *conn) held(ctx context.Context, tx *bolt.Tx, p quorum.Promise) (record, error) {
+// loadIfPromised loads the record for a call that only the replica with the promise p may make.
+func (c *conn) loadIfPromised(ctx context.Context, tx *bolt.Tx, p quorum.Promise) (record, error) {
 	r, err := load(tx)
 	switch {
 	case ctx.Err() != nil:
@@ -72,8 +72,8 @@ func (c *conn) held(ctx context.Context, tx *bolt.Tx, p quorum.Promise) (record,
 	return r, nil
 }
 
-// tell returns the record as others see it, with the changes that only the journal has.
-func (r record) tell(tx *bolt.Tx, changes map[string]string) quorum.Record {
+// toQuorumRecord returns the record as others see it, with the changes that only the journal has.
+func (r record) toQuorumRecord(tx *bolt.Tx, changes map[string]string) quorum.Record {
 	value := func(key string) string {
 		if changed, ok := changes[key]; ok {
 			return changed
@@ -87,27 +87,29 @@ func (r record) tell(tx *bolt.Tx, changes map[string]string) quorum.Record {
 	}
 }
 
-func (c *conn) Record(ctx context.Context) (told quorum.Record, err error) {
+func (c *conn) Record(ctx context.Context) (result quorum.Record, err error) {
 	c.node.mu.Lock()
 	defer c.node.mu.Unlock()
 	err = c.node.db.View(func(tx *bolt.Tx) error {
 		if j := c.node.journal; j != nil {
-			told = j.record.tell(tx, j.changes)
+			result = j.record.toQuorumRecord(tx, j.changes)
 			return ctx.Err()
 		}
 		r, err := load(tx)
-		told = r.tell(tx, nil)
+		result = r.toQuorumRecord(tx, nil)
 		return errors.Join(err, ctx.Err())
 	})
-	return told, err
+	return result, err
 }
 
-func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (told quorum.Record, err error) {
+func (c *conn) Promise(
+	ctx context.Context, p quorum.Promise, cluster quorum.Cluster,
+) (result quorum.Record, err error) {
 	c.node.mu.Lock()
 	defer c.node.mu.Unlock()
 	err = c.node.update(func(tx *bolt.Tx) error {
 		r, err := load(tx)
-		told = r.tell(tx, nil)
+		result = r.toQuorumRecord(tx, nil)
 		switch {
 		case err != nil || ctx.Err() != nil:
 			return errors.Join(err, ctx.Err())
@@ -122,10 +124,10 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 		r.Promised = p
 		r.Run = c.node.run
 		r.Parts = 0
-		told = r.tell(tx, nil)
+		result = r.toQuorumRecord(tx, nil)
 		return errors.Join(err, r.save(tx))
 	})
-	return told, err
+	return result, err
 }
 
 func (c *conn) Read(
@@ -137,7 +139,7 @@ func (c *conn) Read(
 		return nil, "", false, err
 	}
 	err = c.node.db.View(func(tx *bolt.Tx) error {
-		r, err := c.held(ctx, tx, p)
+		r, err := c.loadIfPromised(ctx, tx, p)
 		if err != nil || check {
 			remembers = r.Whole
 			return err
@@ -171,7 +173,7 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 	}
 	var r record
 	err := c.node.update(func(tx *bolt.Tx) (err error) {
-		r, err = c.held(ctx, tx, p)
+		r, err = c.loadIfPromised(ctx, tx, p)
 		switch {
 		case err != nil:
 			return err
@@ -195,7 +197,7 @@ func (c *conn) Put(ctx context.Context, p quorum.Promise, i int, entries []quoru
 	c.node.mu.Lock()
 	defer c.node.mu.Unlock()
 	return c.node.update(func(tx *bolt.Tx) error {
-		r, err := c.held(ctx, tx, p)
+		r, err := c.loadIfPromised(ctx, tx, p)
 		if err != nil {
 			return err
 		} else if i != r.Parts {
@@ -210,7 +212,7 @@ func (c *conn) End(ctx context.Context, p quorum.Promise, parts int, last quorum
 	c.node.mu.Lock()
 	defer c.node.mu.Unlock()
 	return c.node.update(func(tx *bolt.Tx) error {
-		r, err := c.held(ctx, tx, p)
+		r, err := c.loadIfPromised(ctx, tx, p)
 		if err != nil {
 			return err
 		} else if parts != r.Parts {

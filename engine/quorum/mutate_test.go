@@ -61,8 +61,8 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"only a new server's batch is kept in mind", "../redisnode/moved.go", "\t}\n\tt.last = record.Last", "t.last = record.Last\n}"},
 	{"only a new server can be outdated", "../redisnode/moved.go", "|| record.Last.Compare", "|| changed && record.Last.Compare"},
 	{"the mark stays when the address moves back", "../redisnode/moved.go", `".fields", ".left"`, `".fields"`},
-	{"a server without a run_id has the mark", "../redisnode/conn.go", `c.id != "" && `, ""},
-	{"a vote hides an older batch", "../redisnode/conn.go", "\t}\n\treturn c.distrustIfOutdated(ctx, record, shown)", "}\n_ = shown\nreturn record, nil"},
+	{"a server without a run_id has the mark", "../redisnode/record.go", `c.runID != "" && `, ""},
+	{"a vote hides an older batch", "../redisnode/conn.go", "\t}\n\treturn c.distrustIfOutdated(ctx, record, newestSeen)", "}\n_ = newestSeen\nreturn record, nil"},
 	{"an acknowledged batch is not kept in mind", "../redisnode/conn.go", "c.node.trail.setLastBatch(last)", ""},
 }
 

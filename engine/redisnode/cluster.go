@@ -14,9 +14,9 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// memberMax is how long a lookup waits for the members of a cluster. It waits for all, because the fastest may be a
-// foreign one.
-const memberMax = time.Second
+// memberLookupTimeout is how long a lookup waits for the members of a cluster. It waits for all, because the fastest
+// may be a foreign one.
+const memberLookupTimeout = time.Second
 
 // askMember reads a key, which needs no further permission: the member has it, or says who does. CLUSTER NODES is
 // optional.
@@ -100,7 +100,7 @@ func (n *Node) sameServer(ctx context.Context, answers []answer, oneCluster bool
 		return addrs[0]
 	}
 	runID := ""
-	for _, a := range askAll(ctx, lookupMax-memberMax, addrs, n.askRunID, nil) {
+	for _, a := range askAll(ctx, lookupTimeout-memberLookupTimeout, addrs, n.askRunID, nil) {
 		if a.err != nil && oneCluster {
 			continue
 		}

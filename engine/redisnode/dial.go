@@ -35,7 +35,7 @@ type dialer struct {
 	failedHandshake bool
 	certRequested   bool
 	rootsErr        error
-	heard           []byte // heard has the first bytes that the server sent, up to heardMax.
+	firstBytes      []byte // firstBytes has the first bytes that the server sent, up to refusalBytesMax.
 }
 
 func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -47,7 +47,7 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 		d.node.localIP.Store(local.AddrPort().Addr().Unmap())
 	}
 	if !d.node.tls {
-		return overheard{wire, d}, nil
+		return recordingConn{wire, d}, nil
 	}
 	d.rootsErr = d.node.readRoots()
 	host, _, _ := net.SplitHostPort(addr)
@@ -68,22 +68,23 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 		_ = wire.Close() // it is of no use anyway
 		return nil, err
 	}
-	return overheard{secure, d}, nil
+	return recordingConn{secure, d}, nil
 }
 
-// heardMax is enough bytes for the first sentence of a refusal.
-const heardMax = 256
+// refusalBytesMax is enough bytes for the first sentence of a refusal.
+const refusalBytesMax = 256
 
-// overheard is a connection whose first bytes its dialer keeps. Redis refuses a client by sending an error and hanging
-// up. go-redis takes that error for an old server's answer to HELLO, and reports only the hang-up.
-type overheard struct {
+// recordingConn is a connection whose first bytes its dialer keeps. Redis refuses a client by sending an error and
+// hanging up. go-redis takes that error for an old server's answer to HELLO, and reports only the hang-up. A greeting
+// of our own would see the error too, but would add a round trip to each connection.
+type recordingConn struct {
 	net.Conn
-	by *dialer
+	dialer *dialer
 }
 
-func (c overheard) Read(p []byte) (int, error) {
+func (c recordingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.by.heard = append(c.by.heard, p[:min(n, heardMax-len(c.by.heard))]...)
+	c.dialer.firstBytes = append(c.dialer.firstBytes, p[:min(n, refusalBytesMax-len(c.dialer.firstBytes))]...)
 	return n, err
 }
 
@@ -95,7 +96,7 @@ func (refusal) RedisError()     {}
 
 // refusal is empty unless one error is all that the server has sent.
 func (d *dialer) refusal() refusal {
-	line, more, _ := strings.Cut(string(d.heard), "\r\n")
+	line, more, _ := strings.Cut(string(d.firstBytes), "\r\n")
 	text, isError := strings.CutPrefix(line, "-")
 	if !isError || more != "" {
 		return ""
@@ -159,8 +160,8 @@ func (n *Node) certificate() (*tls.Certificate, error) {
 	return &pair, nil
 }
 
-// pemMax bounds the bytes of a PEM file, so that a wrong path cannot fill the memory.
-const pemMax = 16 << 20
+// pemBytesMax bounds the bytes of a PEM file, so that a wrong path cannot fill the memory.
+const pemBytesMax = 16 << 20
 
 func readPEM(path string) ([]byte, error) {
 	file, err := os.Open(path)
@@ -168,9 +169,9 @@ func readPEM(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer func() { _ = file.Close() }() // It was only read.
-	pem, err := io.ReadAll(io.LimitReader(file, pemMax+1))
-	if len(pem) > pemMax {
-		return nil, fmt.Errorf("read %s: too large: it has more than %d MiB", path, pemMax>>20)
+	pem, err := io.ReadAll(io.LimitReader(file, pemBytesMax+1))
+	if len(pem) > pemBytesMax {
+		return nil, fmt.Errorf("read %s: too large: it has more than %d MiB", path, pemBytesMax>>20)
 	}
 	return pem, err
 }

@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// lookupMax is less than package quorum allows a call, so that the error can name the silent hosts.
-	lookupMax   = 1500 * time.Millisecond
-	lookupEvery = time.Second     // lookupEvery is how often a connection to the Sentinels' master looks it up again.
-	surveyEvery = 5 * time.Second // surveyEvery is how often all listed hosts are checked.
+	// lookupTimeout is less than package quorum allows a call, so that the error can name the silent hosts.
+	lookupTimeout = 1500 * time.Millisecond
+	lookupEvery   = time.Second     // lookupEvery is how often a connection to the Sentinels' master looks it up again.
+	surveyEvery   = 5 * time.Second // surveyEvery is how often all listed hosts are checked.
 )
 
 var errFailedOver = errors.New("its Sentinels have chosen another master")
@@ -74,11 +74,11 @@ func (n *Node) lookup(ctx context.Context) (string, error) {
 	case standalone:
 		return n.hosts[0], nil
 	case cluster:
-		return n.slotOwner(ctx, askAll(ctx, memberMax, n.hosts, n.askMember, nil))
+		return n.slotOwner(ctx, askAll(ctx, memberLookupTimeout, n.hosts, n.askMember, nil))
 	}
 	needed := len(n.hosts)/2 + 1
 	agreed := func(answers []answer) bool { return namedBy(needed, answers) != "" }
-	answers := askAll(ctx, lookupMax, n.hosts, n.askSentinel, agreed)
+	answers := askAll(ctx, lookupTimeout, n.hosts, n.askSentinel, agreed)
 	if master := namedBy(needed, answers); master != "" {
 		return master, nil
 	}
@@ -228,7 +228,7 @@ func (c *conn) watchHosts(ctx context.Context) {
 		askHost, kind = n.askMember, "listed members"
 	}
 	for more := true; more; more = sleep(ctx, surveyEvery) {
-		answers := askAll(ctx, lookupMax, n.hosts, askHost, nil)
+		answers := askAll(ctx, lookupTimeout, n.hosts, askHost, nil)
 		failed := slices.DeleteFunc(slices.Clone(answers), func(a answer) bool { return a.err == nil })
 		found := survey{down: len(failed)}
 		if found.down > 0 {
@@ -246,7 +246,7 @@ func (c *conn) watchHosts(ctx context.Context) {
 				if agreed {
 					failed = nil
 				}
-				c.unheard.Store(hostsOf(failed))
+				c.unansweredHosts.Store(hostsOf(failed))
 			case agreed:
 				found = survey{max(1, found.down), err.Error()}
 			default:

@@ -19,8 +19,8 @@ import (
 const (
 	// probeEvery is how often a new connection finds out which server has the address.
 	probeEvery = 2 * time.Second
-	// confirmProbeMax is how long that may take before a vote is confirmed. It is under half of an election's step.
-	confirmProbeMax = 400 * time.Millisecond
+	// confirmProbeTimeout is how long that may take before a vote is confirmed. It is under half of an election's step.
+	confirmProbeTimeout = 400 * time.Millisecond
 	// trailMax is how many of the servers that had the address are remembered.
 	trailMax = 16
 )
@@ -30,7 +30,7 @@ var errAddressMoved = errors.New("its address now leads to another primary")
 // watchAddress ends the connection when its address has moved.
 func (c *conn) watchAddress(ctx context.Context) {
 	for sleep(ctx, probeEvery) {
-		if c.addressMoved(ctx, lookupMax) {
+		if c.addressMoved(ctx, lookupTimeout) {
 			c.obsolete.Store(&errAddressMoved)
 			return
 		}
@@ -51,24 +51,24 @@ func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
 		info = parseInfo(text)
 		return err
 	})
-	return err == nil && info["role"] == "master" && info["run_id"] != c.id
+	return err == nil && info["role"] == "master" && info["run_id"] != c.runID
 }
 
 // leave returns why the connection ends. If the address has moved, it first puts the old primary out and marks it. A
 // replica that learns of the move later then waits for the new address, instead of being elected there.
 func (c *conn) leave(ctx context.Context, why error) error {
 	if errors.Is(why, errAddressMoved) { // rule: a primary is marked when its address has moved
-		c.begin(leaveScript, c.id)
-		_, _ = c.call(ctx) // If this fails and the address moves back, distrustIfOutdated makes up for it.
+		c.beginScript(leaveScript, c.runID)
+		_, _ = c.runScript(ctx) // If this fails and the address moves back, distrustIfOutdated makes up for it.
 	}
 	return why
 }
 
 // trail remembers which servers have been the node.
 type trail struct {
-	mu   sync.Mutex
-	runs []string    // runs has what server.run returned for them, the present one last.
-	last quorum.Last // last is the batch that the present one has last shown or acknowledged.
+	mu           sync.Mutex
+	incarnations []string    // incarnations has what serverInfo.incarnationID returned for them, the present one last.
+	last         quorum.Last // last is the batch that the present one has last shown or acknowledged.
 }
 
 func (t *trail) lastBatch() quorum.Last {
@@ -85,15 +85,15 @@ func (t *trail) setLastBatch(last quorum.Last) {
 
 // distrustIfOutdated puts a server out that seems to remember, but lacks what was committed on another one. It shows by
 // having had the address before, or by an older batch. That can happen with the same run_id too, if a proxy keeps that
-// through a failover. shown is trail.lastBatch from before the record was asked for, because another connection may
-// have seen a newer batch since.
-func (c *conn) distrustIfOutdated(ctx context.Context, record quorum.Record, shown quorum.Last) (quorum.Record, error) {
+// through a failover. newestSeen is trail.lastBatch from before the record was asked for, because another connection
+// may have seen a newer batch since.
+func (c *conn) distrustIfOutdated(ctx context.Context, record quorum.Record, newestSeen quorum.Last) (quorum.Record, error) {
 	t := c.node.trail
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	changed := len(t.runs) == 0 || t.runs[len(t.runs)-1] != c.run
-	returned := changed && slices.Contains(t.runs, c.run)
-	outdated := returned || record.Last.Compare(shown) < 0
+	changed := len(t.incarnations) == 0 || t.incarnations[len(t.incarnations)-1] != c.incarnationID
+	returned := changed && slices.Contains(t.incarnations, c.incarnationID)
+	outdated := returned || record.Last.Compare(newestSeen) < 0
 	if outdated && (record.Remembers || record.Left) { // rule: an outdated server is put out
 		// The mark goes too, since the address has come back. Unlike HSET, HDEL also works at maxmemory.
 		defer c.closeAfter(ctx)()
@@ -104,7 +104,7 @@ func (c *conn) distrustIfOutdated(ctx context.Context, record quorum.Record, sho
 		record.Left = false
 	}
 	if changed {
-		t.runs = append(t.runs[max(0, len(t.runs)+1-trailMax):], c.run)
+		t.incarnations = append(t.incarnations[max(0, len(t.incarnations)+1-trailMax):], c.incarnationID)
 	}
 	t.last = record.Last
 	return record, nil

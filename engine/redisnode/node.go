@@ -10,11 +10,14 @@
 //	.cluster   the cluster that the node belongs to
 //	.left      run_id of the server, if a replica has left it because its address moved
 //
+// The "run" is the server's incarnation: it changes when the process restarts or has been a replica.
+//
 // In cluster mode the keys are PREFIX:{TAG}:state and PREFIX:{TAG}:reload. After a failover or a moved slot another
 // process has them, so the run in .promised differs and the node counts as one that lost data.
 //
 // The scripts also write at maxmemory, since elections and releases must go on. It is the leader that stops the state
-// from growing.
+// from growing. It asks Redis whether it would take a write (room.lua), because used_memory is always at the limit on a
+// server that is also a cache. It asks with each poll, so a node can go a little over its limit.
 package redisnode
 
 import (
@@ -170,7 +173,7 @@ func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn,
 	}
 	client := clientOn(wire, options(addr, as, n.db))
 	open, stop := context.WithCancel(context.Background())
-	c := &conn{node: n, addr: addr, wire: wire, client: client, redis: client.Conn(), stop: stop, scale: 1}
+	c := &conn{node: n, addr: addr, socket: wire, client: client, redis: client.Conn(), stop: stop, scale: 1}
 	if err := c.prepare(ctx); err != nil {
 		_ = c.Close() // it is of no use anyway
 		return nil, d.explain(err)
@@ -183,7 +186,7 @@ func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn,
 	}
 	if n.mode == cluster {
 		// The members count as unheard until watchHosts has asked them.
-		c.unheard.Store("its listed members")
+		c.unansweredHosts.Store("its listed members")
 	}
 	if n.FailsOver() {
 		c.watching.Go(func() { c.watchHosts(open) })

@@ -21,6 +21,7 @@ elseif term then
   redis.call('UNLINK', reload)
   redis.call('HSET', state, '.promised', promised, '.fields', remembers and fields or 0, '.durable', durable, '.cluster', cluster)
 end
+-- parsePromiseReply in record.go names these values.
 local time = redis.call('TIME')
 return {outcome, remembers and '1' or '0', promised, its_cluster, record[5], parts, record[6], record[7],
   time[1], time[2], record[8], record[9], record[10], record[11]}

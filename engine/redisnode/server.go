@@ -14,11 +14,11 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// server is what INFO and CONFIG GET tell.
-type server struct {
+// serverInfo is what INFO and CONFIG GET return.
+type serverInfo struct {
 	foundBy string // foundBy is address.mode.
 	info    map[string]string
-	durable bool // durable says that every write is on disk before it is answered.
+	durable bool // durable is set if every write is on disk before it is answered.
 }
 
 // serverQuery is the INFO and CONFIG GET that go with each reading of the record.
@@ -31,17 +31,17 @@ func queueServerQuery(ctx context.Context, pipe redis.Pipeliner) serverQuery {
 	return serverQuery{pipe.Info(ctx), pipe.ConfigGet(ctx, "*appendfsync*")}
 }
 
-// answer reads the answers. failed is what Exec returned: the error of any command, or of the connection.
-func (q serverQuery) answer(foundBy string, failed error) (server, error) {
+// result reads the answers. failed is what Exec returned: the error of any command, or of the connection.
+func (q serverQuery) result(foundBy string, failed error) (serverInfo, error) {
 	text := q.info.Val()
 	if text == "" {
-		return server{}, explain(cmp.Or(q.info.Err(), failed))
+		return serverInfo{}, explain(cmp.Or(q.info.Err(), failed))
 	}
-	s := server{foundBy: foundBy, info: parseInfo(text)}
+	s := serverInfo{foundBy: foundBy, info: parseInfo(text)}
 	config := q.config.Val() // It is empty if the user may not run CONFIG GET.
 	s.durable = s.info["aof_enabled"] == "1" && !s.replicated() &&
 		config["appendfsync"] == "always" && config["no-appendfsync-on-rewrite"] == "no"
-	return s, s.unfit()
+	return s, s.checkUsable()
 }
 
 // parseInfo returns the fields of an answer to INFO.
@@ -57,8 +57,8 @@ func parseInfo(text string) map[string]string {
 var errNoCluster = fmt.Errorf("%w: it does not run in cluster mode: write redis:// instead of redis+cluster://",
 	quorum.ErrInvalidNode)
 
-// unfit says why permitd cannot use the server.
-func (s server) unfit() error {
+// checkUsable returns why permitd cannot use the server, or nil.
+func (s serverInfo) checkUsable() error {
 	version, _, _ := strings.Cut(s.info["redis_version"], ".") // Valkey has it, too: 7.2.4
 	major, _ := strconv.Atoi(version)
 	mode := cmp.Or(s.info["redis_mode"], s.info["server_mode"]) // the second is Valkey's
@@ -96,8 +96,8 @@ func (s server) unfit() error {
 	return nil
 }
 
-// memory is in bytes; a limit of 0 is none.
-func (s server) memory() (used, limit int64) {
+// memory returns the used memory and its limit, in bytes. A limit of 0 means none.
+func (s serverInfo) memory() (used, limit int64) {
 	used, _ = strconv.ParseInt(s.info["used_memory"], 10, 64)
 	limit, _ = strconv.ParseInt(s.info["maxmemory"], 10, 64)
 	return used, limit
@@ -106,13 +106,13 @@ func (s server) memory() (used, limit int64) {
 // headroomMin is twice what the lease history can add between two looks at a server.
 const headroomMin = 8 << 20
 
-func (s server) lowMemory() bool {
+func (s serverInfo) lowMemory() bool {
 	used, limit := s.memory()
 	return limit > 0 && limit-used < max(limit/10, headroomMin)
 }
 
 // warning is what is wrong with a server that works.
-func (s server) warning(full bool) string {
+func (s serverInfo) warning(full bool) string {
 	used, limit := s.memory()
 	var warnings []string
 	if full {
@@ -127,25 +127,27 @@ func (s server) warning(full bool) string {
 	return strings.Join(warnings, "; ")
 }
 
-func (s server) hasReplicas() bool { return cmp.Or(s.info["connected_slaves"], "0") != "0" }
+func (s serverInfo) hasReplicas() bool { return cmp.Or(s.info["connected_slaves"], "0") != "0" }
 
 // replicated reports a sign of replication. The next process at this address may then have an older copy of the data,
 // whatever appendfsync or the operator says.
-func (s server) replicated() bool { return s.foundBy != standalone || s.followed() || s.hasReplicas() }
+func (s serverInfo) replicated() bool {
+	return s.foundBy != standalone || s.wasReplica() || s.hasReplicas()
+}
 
 // hadReplicas is like replicated, but also holds for a primary whose last replica was promoted. Redis keeps the backlog
 // for an hour after that.
-func (s server) hadReplicas() bool { return s.replicated() || s.info["repl_backlog_active"] == "1" }
+func (s serverInfo) hadReplicas() bool { return s.replicated() || s.info["repl_backlog_active"] == "1" }
 
-// followed reports whether the server was a replica of another since it was started.
-func (s server) followed() bool { return strings.Trim(s.info["master_replid2"], "0") != "" }
+// wasReplica reports whether the server was a replica of another since it was started.
+func (s serverInfo) wasReplica() bool { return strings.Trim(s.info["master_replid2"], "0") != "" }
 
-// run names the time since the server was started or has last been a replica, when it took over what another had.
-// before is such a name from the record, and goes on if it can: a server also takes a new master_replid when the first
-// replica connects, redis-cli --rdb for instance, or an hour after the last has gone.
-func (s server) run(before string) string {
+// incarnationID names the time since the server was started or has last been a replica, when it took over what another
+// had. before is such a name from the record, and goes on if it can: a server also takes a new master_replid when the
+// first replica connects, redis-cli --rdb for instance, or an hour after the last has gone.
+func (s serverInfo) incarnationID(before string) string {
 	id, replid := s.info["run_id"], s.info["master_replid"]
-	if strings.HasPrefix(before, id+":") && !s.followed() {
+	if strings.HasPrefix(before, id+":") && !s.wasReplica() {
 		return before
 	}
 	return id + ":" + replid

@@ -33,9 +33,9 @@ const Patience = time.Minute
 // HTTP is like [http.DefaultClient], but gives up a request after [Patience].
 var HTTP = &http.Client{Timeout: Patience}
 
-// commandMax is how long a [Command] may run. It allows for a plain `go test` with empty caches, and is below its
+// commandTimeout is how long a [Command] may run. It allows for a plain `go test` with empty caches, and is below its
 // default timeout.
-const commandMax = 8 * time.Minute
+const commandTimeout = 8 * time.Minute
 
 // coreTools are the programs that the tests of `make test` may need.
 var coreTools = []string{"go", "sh", "redis-server", "env", "nice", "setpriv", "setsid", "timeout"}
@@ -205,7 +205,9 @@ func Receive[T any](t testing.TB, what string, from <-chan T) (value T) {
 
 // Command is [exec.Command] for a program that should end by itself, such as a compiler. Eight minutes after the call,
 // it kills the program, so that the test fails with the output so far instead of hanging.
-func Command(name string, args ...string) *exec.Cmd { return commandWithin(commandMax, name, args...) }
+func Command(name string, args ...string) *exec.Cmd {
+	return commandWithin(commandTimeout, name, args...)
+}
 
 func commandWithin(limit time.Duration, name string, args ...string) *exec.Cmd {
 	ctx, cancel := context.WithCancel(context.Background())

@@ -1,0 +1,139 @@
+package redisnode
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/millis"
+	"github.com/permitd/permitd/engine/quorum"
+)
+
+// This file converts between the node's record, whose fields the package comment lists, and the types of package
+// quorum.
+
+// promiseReply names the values that promise.lua returns. A field that the hash lacks is "".
+type promiseReply struct {
+	outcome      string // outcome is "ok", "refused" or "other cluster".
+	remembers    string // remembers is "1" if the node has lost nothing.
+	promised     string // promised is the field .promised.
+	cluster      string // cluster is the field .cluster.
+	last         string // last is the field .last.
+	parts        string // parts counts the parts of an unfinished reload.
+	leader       string // leader is the value of quorum.KeyLeader.
+	longest      string // longest is the value of quorum.KeyLongest.
+	seconds      string // seconds and microseconds are the server's TIME.
+	microseconds string
+	report       string // report is the field .report: the longest TTL, and the term of an offered state.
+	givenUp      string // givenUp is the field .given-up: a time, and the names of nodes.
+	witnesses    string // witnesses is the field .witnesses: three terms, and the IDs of replicas.
+	left         string // left is the field .left.
+}
+
+// parsePromiseReply takes the values in the order of the script's last statement.
+func parsePromiseReply(values []any) (r promiseReply) {
+	fields := []*string{
+		&r.outcome, &r.remembers, &r.promised, &r.cluster, &r.last, &r.parts, &r.leader, &r.longest,
+		&r.seconds, &r.microseconds, &r.report, &r.givenUp, &r.witnesses, &r.left,
+	}
+	for i, field := range fields {
+		*field, _ = values[i].(string) // A missing field is nil.
+	}
+	return r
+}
+
+// decodeRecord combines the reply of promise.lua with what the connection knows of the server.
+func (c *conn) decodeRecord(reply promiseReply) quorum.Record {
+	term, replica, incarnation := cutPromised(reply.promised)
+	unansweredHosts, _ := c.unansweredHosts.Load().(string)
+	hosts, _ := c.node.survey.Load().(survey)
+	warnings := []string{c.warning, hosts.warning, c.node.login.file.warning()}
+	warnings = slices.DeleteFunc(warnings, func(w string) bool { return w == "" })
+	return quorum.Record{
+		Remembers: reply.remembers == "1",
+		Promised:  quorum.Promise{Term: term, Replica: replica},
+		Original:  incarnation == c.incarnationID,
+		Cluster:   reply.cluster,
+		Last:      decodeLast(reply.last),
+		Parts:     int(parseInt(reply.parts)),
+		Leader:    reply.leader,
+		Longest:   millis.Parse(reply.longest),
+		Time:      time.Unix(parseInt(reply.seconds), parseInt(reply.microseconds)*1000),
+		Report:    decodeReport(reply),
+		Left:      c.runID != "" && reply.left == c.runID, // Some services show no run_id.
+
+		Server:        c.runID,
+		Durable:       c.durable,
+		Full:          c.full,
+		LowMemory:     c.lowMemory,
+		Bulk:          true,
+		WriteBytesMax: c.limits.write.load(),
+		FailsOver:     c.node.FailsOver(),
+		Unheard:       unansweredHosts,
+		HostsDown:     hosts.down,
+		Warning:       strings.Join(warnings, "; "),
+	}
+}
+
+// decodeReport reads the three fields that report.lua writes.
+func decodeReport(reply promiseReply) (report quorum.Report) {
+	if longest, term, ok := strings.Cut(reply.report, " "); ok {
+		report = quorum.Report{Seen: true, Longest: millis.Parse(longest), Term: parseInt(term)}
+	}
+	if at, names, ok := strings.Cut(reply.givenUp, " "); ok {
+		report.GivenUp = names
+		report.GivenUpAt = parseInt(at)
+	}
+	if words := strings.Fields(reply.witnesses); len(words) >= 3 {
+		report.Newest = parseInt(words[0])
+		report.WitnessTerm = parseInt(words[1])
+		report.RivalTerm = parseInt(words[2])
+		ids := words[3:]
+		slices.Sort(ids)
+		report.Witnesses = strings.Join(ids, " ")
+	}
+	return report
+}
+
+// parseInt returns 0 for the empty text of a missing field.
+func parseInt(text string) int64 {
+	n, _ := strconv.ParseInt(text, 10, 64)
+	return n
+}
+
+// cutPromised splits the field .promised.
+func cutPromised(promised string) (term int64, replica, incarnation string) {
+	number, rest, _ := strings.Cut(promised, " ")
+	incarnation, replica, _ = strings.Cut(rest, " ")
+	return parseInt(number), replica, incarnation
+}
+
+// encodedVote returns what the field .promised has if p still holds. The text is made once for many calls.
+func (c *conn) encodedVote(p quorum.Promise) *string {
+	if c.cachedVote != p {
+		c.cachedVote = p
+		c.cachedVoteText = strconv.FormatInt(p.Term, 10) + " " + c.incarnationID + " " + p.Replica
+	}
+	return &c.cachedVoteText
+}
+
+// encodeBatchID returns the term and the number, with which the field .last begins.
+func encodeBatchID(l quorum.Last) string {
+	b := strconv.AppendInt(make([]byte, 0, 32), l.Term, 10)
+	return string(append(strconv.AppendInt(append(b, ' '), l.Number, 10), ' '))
+}
+
+// encodeLast returns the field .last.
+func encodeLast(l quorum.Last) string {
+	return encodeBatchID(l) + strconv.FormatInt(int64(l.Clock), 10)
+}
+
+// decodeLast reads the field .last. It returns the zero value if the node has no batch.
+func decodeLast(text string) quorum.Last {
+	words := strings.Fields(text)
+	if len(words) != 3 {
+		return quorum.Last{}
+	}
+	return quorum.Last{Term: parseInt(words[0]), Number: parseInt(words[1]), Clock: time.Duration(parseInt(words[2]))}
+}
