@@ -12,9 +12,9 @@ import (
 func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 	for _, unreachable := range [][]string{{"a"}, {"a", "b"}} {
 		testenv.VirtualTime(t, func(t *testing.T) {
-			n, nodes, cfg := newNetwork(), memories(3), Config{Now: since()}
+			n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
 			replicas := []*Engine{n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg), n.start(t, "c", nodes, cfg)}
-			lease := requestLease(replicas[0], one("db", 0), true).granted(t)
+			lease := requestLease(replicas[0], mutexRequest("db", 0), true).awaitGrant(t)
 			for _, name := range unreachable {
 				n.cut(name)
 			}
@@ -36,17 +36,17 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 
 func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		n, nodes, cfg := newNetwork(), memories(1), Config{Now: since()}
+		n, nodes, cfg := newNetwork(), newMemoryNodes(1), Config{Now: newTestClock()}
 		before := n.start(t, "before", nodes, cfg)
-		long := one("long", 0)
+		long := mutexRequest("long", 0)
 		long.TTL = time.Hour
-		requestLease(before, long, false).granted(t)
+		requestLease(before, long, false).awaitGrant(t)
 		before.Close()
 		node := nodes[0].(*quorum.Memory)
 		node.Restart(node.Snapshot())
 		a := n.start(t, "a", nodes, cfg)
 		b := n.start(t, "b", nodes, cfg)
-		waiter := requestLease(b, one("db", time.Hour), false)
+		waiter := requestLease(b, mutexRequest("db", time.Hour), false)
 		heavy := Acquire{Wants: []Want{{Semaphore: "pair", Permits: 2}}, Limit: 2, Wait: time.Hour}
 		for range 12 { // so that the last one's position hardly changes
 			requestLease(b, heavy, false)
@@ -60,8 +60,9 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 		if skipped, err := a.Resume(t.Context()); err != nil || skipped < 59*time.Minute {
 			t.Fatalf("Resume skipped %v with the error %v, want at least 59m and no error", skipped, err)
 		}
-		waiter.granted(t)
-		if time.Sleep(2 * time.Second); b.Resting() != 0 {
+		waiter.awaitGrant(t)
+		time.Sleep(2 * time.Second)
+		if b.Resting() != 0 {
 			t.Errorf("the other replica still reports a pause of %v, want none", b.Resting())
 		}
 		var last Event
@@ -72,7 +73,7 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 			t.Errorf("a waiter still counts the pause down: %+v", last.Waiting)
 		}
 		a.Close()
-		requestLease(b, one("next", time.Hour), false).granted(t)
+		requestLease(b, mutexRequest("next", time.Hour), false).awaitGrant(t)
 	})
 }
 
@@ -90,14 +91,15 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 				time.Sleep(10 * time.Second)
 			}
 			first, second := w.start("first"), w.start("second")
-			long := one("long", 0)
+			long := mutexRequest("long", 0)
 			long.TTL = time.Hour
-			requestLease(first.Engine, long, false).granted(t)
+			requestLease(first.Engine, long, false).awaitGrant(t)
 			loseAllAnd(first)
 
 			third := w.start("third")
 			time.Sleep(between)
-			requestLease(third.Engine, one("new", time.Hour), false) // a change, with which the leader brings all its records up to date
+			// This is a change, with which the leader brings all its records up to date.
+			requestLease(third.Engine, mutexRequest("new", time.Hour), false)
 			loseAllAnd(second)
 			if leader, _ := third.Leader(); !leader.Self || third.Resting() < 59*time.Minute {
 				t.Errorf("with %v between the losses, the pause is %v, and the leader is %+v", between, third.Resting(), leader)
@@ -111,9 +113,9 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 1)
 		leader := w.start("leader")
-		long := one("db", 0)
+		long := mutexRequest("db", 0)
 		long.TTL = time.Minute
-		requestLease(leader.Engine, long, false).granted(t)
+		requestLease(leader.Engine, long, false).awaitGrant(t)
 		follower := w.start("follower")
 		w.kill(leader)
 		follower.wires[0].Set(quorumtest.Silence)
@@ -122,14 +124,14 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 		}
 		began := time.Now()
 		restarted := w.start("restarted")
-		waiter := requestLease(restarted.Engine, one("db", time.Hour), false)
+		waiter := requestLease(restarted.Engine, mutexRequest("db", time.Hour), false)
 		time.Sleep(time.Minute - time.Since(began))
 		for len(waiter.events) > 0 {
 			if event := <-waiter.events; event.Waiting == nil {
 				t.Fatalf("within the TTL the waiter got %+v, want it to wait", event)
 			}
 		}
-		waiter.granted(t)
+		waiter.awaitGrant(t)
 	})
 }
 

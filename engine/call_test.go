@@ -13,9 +13,9 @@ func TestCancellingACallSucceedsUnderALeaderThatDoesNotKnowCalls(t *testing.T) {
 	for failure, want := range map[*Error]error{errUnknownCommand: nil, semaphore.ErrOverloaded: semaphore.ErrOverloaded} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			var e Engine
-			e.clients.open(since(), func() string { return "" })
+			e.clients.open(newTestClock(), func() string { return "" })
 			defer e.clients.close()
-			e.clients.connect(&sentTo{}, 1)
+			e.clients.connect(&countingLink{}, 1)
 			got := errors.New("no answer")
 			e.CancelCall(Holder{}, "key", "call", func(err error) { got = err })
 			e.clients.handleAnswers([]answer{{N: e.clients.lastCommandSeq, Failed: failure}})

@@ -13,19 +13,19 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// wired is a node in memory behind a wire.
-func wired() (*quorumtest.Wire, []Node) {
+// newWiredNode is a node in memory behind a wire.
+func newWiredNode() (*quorumtest.Wire, []Node) {
 	w := quorumtest.NewWire(quorum.NewMemory("memory"))
 	return w, []Node{w}
 }
 
 func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		wire, nodes := wired()
+		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
-		requestLease(e, one("db", 0), true).granted(t)
+		requestLease(e, mutexRequest("db", 0), true).awaitGrant(t)
 		began := time.Now()
-		waiting := requestLease(e, one("db", 20*time.Second), false)
+		waiting := requestLease(e, mutexRequest("db", 20*time.Second), false)
 		for range 2 {
 			time.Sleep(4 * time.Second)
 			wire.Set(quorumtest.Silence)
@@ -46,12 +46,12 @@ func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
 
 func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		wire, nodes := wired()
+		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		wire.Set(quorumtest.Silence)
 		time.Sleep(time.Minute)
 		for range 1000 {
-			if event := <-requestLease(e, one("db", 0), false).events; !errors.Is(event.Failed, ErrNoLeader) {
+			if event := <-requestLease(e, mutexRequest("db", 0), false).events; !errors.Is(event.Failed, ErrNoLeader) {
 				t.Fatalf("with a silent node: got %+v, want ErrNoLeader", event)
 			}
 		}
@@ -65,15 +65,15 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 
 func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		n, nodes := newNetwork(), memories(3)
-		now := since()
+		n, nodes := newNetwork(), newMemoryNodes(3)
+		now := newTestClock()
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})
 		for _, ttl := range []time.Duration{time.Hour, Never} {
-			request := one("db", 0)
+			request := mutexRequest("db", 0)
 			request.TTL = ttl
 			holder := requestLease(b, request, true)
-			lease := holder.granted(t)
+			lease := holder.awaitGrant(t)
 			n.cut("a") // b cannot reach it
 			synctest.Wait()
 			if _, err := a.Break(t.Context(), "db", lease.ID, "it hangs"); err != nil {
@@ -97,19 +97,19 @@ func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 
 func TestAPlaceInLineOutlivesARestart(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		_, nodes := wired()
+		_, nodes := newWiredNode()
 		start := time.Now()
 		now := func() time.Duration { return time.Since(start) + 100*time.Hour } // the machine has run for long, the cluster has not
 		first := open(t, Config{Nodes: nodes, Now: now})
-		first.Ask(one("db", 0), "", true, func(Event) {})
+		first.Ask(mutexRequest("db", 0), "", true, func(Event) {})
 		time.Sleep(time.Second)
-		place := (<-requestLease(first, one("db", time.Hour), false).events).Waiting.Place
+		place := (<-requestLease(first, mutexRequest("db", time.Hour), false).events).Waiting.Place
 		time.Sleep(30 * time.Minute)
 		first.Close()
 		second := open(t, Config{Nodes: nodes, Now: now})
 		events := make(chan Event, 10)
-		<-requestLease(second, one("db", time.Minute), false).events
-		second.Ask(one("db", time.Minute), place, false, func(event Event) { events <- event })
+		<-requestLease(second, mutexRequest("db", time.Minute), false).events
+		second.Ask(mutexRequest("db", time.Minute), place, false, func(event Event) { events <- event })
 		if event := <-events; event.Waiting == nil || event.Waiting.Ahead != 0 {
 			t.Errorf("the waiter that came back with its place got %+v, want it to wait with 0 ahead", event)
 		}
@@ -120,32 +120,32 @@ func TestAPlaceInLineOutlivesARestart(t *testing.T) {
 func TestAPlaceInLineGetsOneLease(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		before := requestLease(e, one("db", 0), false).granted(t)
-		place := (<-requestLease(e, one("db", 0), false).events).Refused.Place
+		before := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		place := (<-requestLease(e, mutexRequest("db", 0), false).events).Refused.Place
 		again := func() client {
 			events := make(chan Event, 10)
-			return client{e.Ask(one("db", time.Minute), place, false, func(event Event) { events <- event }), events}
+			return client{e.Ask(mutexRequest("db", time.Minute), place, false, func(event Event) { events <- event }), events}
 		}
 		time.Sleep(time.Second)
-		honest := requestLease(e, one("db", time.Minute), false)
+		honest := requestLease(e, mutexRequest("db", time.Minute), false)
 		first := again()
 		synctest.Wait()
 		_, _ = e.Release(t.Context(), "", before.Secret, 0)
-		lease := first.granted(t)
-		if same := again().granted(t); same.ID != lease.ID {
+		lease := first.awaitGrant(t)
+		if same := again().awaitGrant(t); same.ID != lease.ID {
 			t.Errorf("the repetition got %v, want the same lease: %v", same, lease)
 		}
 		_, _ = e.Release(t.Context(), "", lease.Secret, 0)
 		if event := <-again().events; !errors.Is(event.Failed, semaphore.ErrReleased) {
 			t.Errorf("the repetition after the release got %+v, want ErrReleased", event)
 		}
-		honest.granted(t)
+		honest.awaitGrant(t)
 	})
 }
 
 func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		wire, nodes := wired()
+		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		wire.Set(func(_ context.Context, op string, deliver func() error) error {
 			if op == "write" {
@@ -153,13 +153,13 @@ func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 			}
 			return deliver()
 		})
-		short := one("db", 0)
+		short := mutexRequest("db", 0)
 		short.TTL = time.Second
 		if event := <-requestLease(e, short, true).events; !errors.Is(event.Failed, semaphore.ErrExpired) {
 			t.Errorf("the request with a TTL of 1s got %+v, want ErrExpired", event)
 		}
 		wire.Set(nil)
 		time.Sleep(2 * time.Second)
-		requestLease(e, one("db", 0), false).granted(t)
+		requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
 	})
 }

@@ -13,9 +13,9 @@ import (
 // The next leader knows only what is committed. It would let the lease expire while its holder relies on the renewal.
 func TestARenewalIsAnsweredOnlyAfterItsCommit(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		wire, nodes := wired()
+		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
-		lease := requestLease(e, one("db", 0), false).granted(t)
+		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
 		resume := make(chan struct{})
 		wire.Set(func(_ context.Context, _ string, deliver func() error) error {
 			<-resume
@@ -34,6 +34,55 @@ func TestARenewalIsAnsweredOnlyAfterItsCommit(t *testing.T) {
 	})
 }
 
+func TestARoundWritesOneBatchAndDoesNotWaitForIt(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		wire, nodes := newWiredNode()
+		e := open(t, Config{Nodes: nodes})
+		// This grant comes after the writes with which a reign begins.
+		requestLease(e, mutexRequest("first", 0), false).awaitGrant(t)
+		synctest.Wait()
+		before := lastBatchNumber(t, wire.Node)
+		resumeNode, resumeLoop := make(chan struct{}), make(chan struct{})
+		wire.Set(func(_ context.Context, _ string, deliver func() error) error {
+			<-resumeNode
+			return deliver()
+		})
+		leaderOf(e).push(inboxItem{step: func(time.Duration) { <-resumeLoop }})
+		synctest.Wait()
+
+		// The loop is blocked, so the three acquires share its next round.
+		for _, name := range []string{"a", "b", "c"} {
+			requestLease(e, mutexRequest(name, 0), false)
+		}
+		close(resumeLoop)
+		synctest.Wait()
+
+		// A read needs a further round, while the node still lacks the batch.
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		s, err := e.Semaphore(ctx, "c")
+		if err != nil || s.Status.InUse != 1 {
+			t.Errorf("before the commit, got the status %+v and the error %v, want 1 permit in use", s.Status, err)
+		}
+		close(resumeNode)
+		synctest.Wait()
+		if got := lastBatchNumber(t, wire.Node) - before; got != 1 {
+			t.Errorf("the round wrote %d batches, want 1", got)
+		}
+	})
+}
+
+// lastBatchNumber returns the number of the last batch that a node has applied.
+func lastBatchNumber(t *testing.T, node Node) int64 {
+	t.Helper()
+	conn, err := node.Connect(t.Context())
+	testenv.NoError(t, err)
+	defer func() { _ = conn.Close() }()
+	record, err := conn.Record(t.Context())
+	testenv.NoError(t, err)
+	return record.Last.Number
+}
+
 // invoice is a top-up with a key, for the quota that declareQuota defines.
 var invoice = semaphore.TopUp{Budget: "tokens", Amount: 50, Key: "invoice-1"}
 
@@ -49,7 +98,7 @@ func declareQuota(t *testing.T, e *Engine) {
 // A repetition writes nothing. But its answer stops the webhook, and a failover could still lose the first top-up.
 func TestARepeatedTopUpIsAnsweredOnlyAfterTheCommitOfTheFirst(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		wire, nodes := wired()
+		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		declareQuota(t, e)
 		resume := make(chan struct{})
@@ -84,7 +133,7 @@ func TestARepeatedTopUpIsAnsweredOnlyAfterTheCommitOfTheFirst(t *testing.T) {
 // The leader's clock stands still while no server runs.
 func TestTheKeyOfATopUpOutlastsALongOutage(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		nodes := memories(1)
+		nodes := newMemoryNodes(1)
 		before := open(t, Config{Nodes: nodes})
 		declareQuota(t, before)
 		_, err := before.TopUp(t.Context(), "api", invoice)

@@ -12,16 +12,17 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// since is the clock of a test: synctest fakes it.
-func since() func() time.Duration {
+// newTestClock returns a Config.Now that follows the virtual time of a test.
+func newTestClock() func() time.Duration {
 	start := time.Now()
 	return func() time.Duration { return time.Since(start) + time.Hour }
 }
 
-// skippable is since, and a way to let minutes pass on it without all their heartbeats and polls. It is not for leases that are kept.
-func skippable() (now func() time.Duration, skip func(time.Duration)) {
+// newSkippableClock is like newTestClock. skip lets minutes pass on the clock without all their heartbeats and polls,
+// so it is not for leases that the engine renews.
+func newSkippableClock() (now func() time.Duration, skip func(time.Duration)) {
 	var skipped atomic.Int64
-	slept := since()
+	slept := newTestClock()
 	return func() time.Duration { return slept() + time.Duration(skipped.Load()) }, func(d time.Duration) {
 		for range d / time.Minute {
 			skipped.Add(int64(time.Minute - pingEvery))
@@ -30,13 +31,14 @@ func skippable() (now func() time.Duration, skip func(time.Duration)) {
 	}
 }
 
+// open starts an engine, by default on one node in memory, and waits until it is ready.
 func open(t *testing.T, cfg Config) *Engine {
 	t.Helper()
 	if cfg.Nodes == nil {
 		cfg.Nodes = []Node{quorum.NewMemory("memory")}
 	}
 	if cfg.Now == nil {
-		cfg.Now = since()
+		cfg.Now = newTestClock()
 	}
 	e, err := Open(cfg)
 	if err != nil {
@@ -55,17 +57,19 @@ type client struct {
 	events chan Event
 }
 
-func requestLease(e *Engine, a Acquire, keep bool) client {
+// requestLease calls Engine.Ask, and collects the events.
+func requestLease(e *Engine, a Acquire, autoRenew bool) client {
 	events := make(chan Event, 100) // the engine hangs when it is full; tests make thousands of them
-	return client{e.Ask(a, "", keep, func(event Event) { events <- event }), events}
+	return client{e.Ask(a, "", autoRenew, func(event Event) { events <- event }), events}
 }
 
-func one(semaphore string, wait time.Duration) Acquire {
+// mutexRequest asks for the only permit of a semaphore, which it creates on use.
+func mutexRequest(semaphore string, wait time.Duration) Acquire {
 	return Acquire{Wants: []Want{{Semaphore: semaphore, Permits: 1}}, Limit: 1, Wait: wait}
 }
 
-// granted waits for the lease.
-func (c client) granted(t *testing.T) Lease {
+// awaitGrant waits for the lease, and fails the test on any other final event.
+func (c client) awaitGrant(t *testing.T) Lease {
 	t.Helper()
 	var e Event
 	for {
@@ -86,8 +90,8 @@ func (c client) granted(t *testing.T) Lease {
 func TestAReleaseServesTheNextInLine(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		first := requestLease(e, one("db", 0), false).granted(t)
-		second := requestLease(e, one("db", time.Minute), false)
+		first := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		second := requestLease(e, mutexRequest("db", time.Minute), false)
 		synctest.Wait()
 		if event := <-second.events; event.Waiting == nil || event.Waiting.Ahead != 0 {
 			t.Fatalf("%+v, want it to wait", event)
@@ -96,7 +100,7 @@ func TestAReleaseServesTheNextInLine(t *testing.T) {
 		if err != nil || released.Weight != 0 {
 			t.Fatalf("Release = %+v, %v, want the weight 0 and no error", released, err)
 		}
-		if next := second.granted(t); next.Fence <= first.Fence {
+		if next := second.awaitGrant(t); next.Fence <= first.Fence {
 			t.Errorf("the next lease has the fence %d, want more than %d", next.Fence, first.Fence)
 		}
 		again, err := e.Release(t.Context(), "", first.Secret, 0)

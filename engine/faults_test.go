@@ -29,8 +29,8 @@ import (
 // many is how often the tests below do what went wrong once in many thousand times.
 var many = flag.Int("many", 2000, "how many requests the tests of faults make")
 
-// isFree checks that nobody has permits of a semaphore, nor waits for them.
-func isFree(t *testing.T, e *Engine, name string) {
+// assertFree checks that nobody has permits of a semaphore, nor waits for them.
+func assertFree(t *testing.T, e *Engine, name string) {
 	t.Helper()
 	if s, err := e.Semaphore(t.Context(), name); err != nil || s.Status.InUse != 0 || s.Status.Waiting != 0 {
 		t.Errorf("%s has the status %+v, %v, want no holders and no waiters", name, s.Status, err)
@@ -62,7 +62,8 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		s.Do("ACL", "SETUSER", "permitd", "+hset")
 	}
 	testenv.AwaitEqual(t, "the nodes were tried again", nil, func() error { return e.Ready(t.Context()) })
-	lease := requestLease(e, Acquire{Wants: []Want{{Semaphore: "long", Permits: 1}}, Limit: 1, TTL: time.Hour}, false).granted(t)
+	long := Acquire{Wants: []Want{{Semaphore: "long", Permits: 1}}, Limit: 1, TTL: time.Hour}
+	lease := requestLease(e, long, false).awaitGrant(t)
 	stop := startWorkers(t, e)
 
 	s := servers[0]
@@ -71,7 +72,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	snapshot := filepath.Join(s.Dir, "dump.rdb")
 	for _, fault := range []struct {
 		reason      string
-		break_, fix func()
+		inject, fix func()
 	}{
 		{"may not run HSET", do("ACL", "SETUSER", "permitd", "-hset"), do("ACL", "SETUSER", "permitd", "+hset")},
 		{"cannot save", func() { // a directory is in the way
@@ -101,29 +102,33 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 			}()
 		}, func() { <-restarted }},
 	} {
-		fault.break_()
-		isNode(t, e, fault.reason, func(n NodeStatus) bool { return n.State != "up" && strings.Contains(n.Reason, fault.reason) })
+		fault.inject()
+		awaitNode(t, e, fault.reason, func(n NodeStatus) bool {
+			return n.State != "up" && strings.Contains(n.Reason, fault.reason)
+		})
 		fault.fix()
-		isNode(t, e, "up after "+fault.reason, func(n NodeStatus) bool { return n.State == "up" && n.Behind < 100 })
+		awaitNode(t, e, "up after "+fault.reason, func(n NodeStatus) bool { return n.State == "up" && n.Behind < 100 })
 	}
 	s.Do("CONFIG", "SET", "maxmemory", "1") // the two others have room, so the workers go on
-	isNode(t, e, "full", func(n NodeStatus) bool { return n.State == "up" && strings.Contains(n.Reason, "maxmemory is used up") })
+	awaitNode(t, e, "full", func(n NodeStatus) bool {
+		return n.State == "up" && strings.Contains(n.Reason, "maxmemory is used up")
+	})
 	for _, loss := range [][]any{{"FLUSHALL"}, {"HDEL", "permitd:state", "s/shared"}} {
 		s.Do(loss...)
-		isNode(t, e, fmt.Sprint("filled again after ", loss), func(n NodeStatus) bool {
+		awaitNode(t, e, fmt.Sprint("filled again after ", loss), func(n NodeStatus) bool {
 			stored, _ := s.Try("HEXISTS", "permitd:state", "s/shared")
 			return n.State == "up" && stored == int64(1)
 		})
 	}
 	stop()
-	isFree(t, e, "shared")
+	assertFree(t, e, "shared")
 	if _, err := e.Renew(t.Context(), "long", lease.Secret, 0); err != nil {
 		t.Errorf("renewing the lease from before: got %v, want no error", err)
 	}
 }
 
-// isNode waits until the first node is as it should be.
-func isNode(t *testing.T, e *Engine, should string, is func(NodeStatus) bool) {
+// awaitNode waits until the first node is as it should be.
+func awaitNode(t *testing.T, e *Engine, should string, is func(NodeStatus) bool) {
 	t.Helper()
 	testenv.Await(t, "the node is "+should, func() (NodeStatus, bool) {
 		n := e.Nodes()[0]
@@ -140,7 +145,9 @@ func startWorkers(t *testing.T, e *Engine) (stop func()) {
 	for range 8 {
 		running.Go(func() {
 			for ctx.Err() == nil {
-				lease := requestLease(e, Acquire{Wants: []Want{{Semaphore: "shared", Permits: 1}}, Limit: limit, Wait: time.Minute}, false).granted(t)
+				lease := requestLease(e, Acquire{
+					Wants: []Want{{Semaphore: "shared", Permits: 1}}, Limit: limit, Wait: time.Minute,
+				}, false).awaitGrant(t)
 				slot := lease.Permits[0].Slots[0].First
 				if slots[slot].Swap(true) {
 					t.Errorf("slot %d is held twice", slot)
@@ -172,7 +179,7 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				nodes := memories(5)
+				nodes := newMemoryNodes(5)
 				first, second := quorumtest.NewWire(nodes[0]), quorumtest.NewWire(nodes[1])
 				nodes[0], nodes[1] = first, second
 				before := open(t, Config{Nodes: nodes})
@@ -183,7 +190,7 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 				began := time.Now()
 				e := open(t, Config{Nodes: nodes})
 				for range 100 {
-					requestLease(e, one("db", 0), false).granted(t)
+					requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
 					if err := e.Delete(t.Context(), "db", Condition{}, true); err != nil {
 						t.Fatal(err)
 					}
@@ -199,15 +206,18 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 // What a real full disk does to the file is tested in localnode.
 func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		node := quorumtest.NewWire(memories(1)[0])
+		node := quorumtest.NewWire(newMemoryNodes(1)[0])
 		e := open(t, Config{Nodes: []Node{node}})
-		requestLease(e, one("db", 0), false).granted(t)
+		requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
 		node.Set(func(context.Context, string, func() error) error { return errors.New("the disk is full") })
-		event := <-requestLease(e, one("other", 0), false).events
+		event := <-requestLease(e, mutexRequest("other", 0), false).events
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
-		if err := e.Ready(ended); !errors.Is(event.Failed, ErrNoLeader) || err == nil || !strings.Contains(err.Error(), "the disk is full") {
-			t.Errorf("the request got %+v and Ready = %v, want ErrNoLeader and `the disk is full`", event, err)
+		if !errors.Is(event.Failed, ErrNoLeader) {
+			t.Errorf("the request got %+v, want ErrNoLeader", event)
+		}
+		if err := e.Ready(ended); err == nil || !strings.Contains(err.Error(), "the disk is full") {
+			t.Errorf("Ready = %v, want an error with `the disk is full`", err)
 		}
 		time.Sleep(10 * time.Minute)
 		node.Set(nil)
@@ -215,7 +225,7 @@ func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 		if err := e.Ready(t.Context()); err != nil {
 			t.Error(err)
 		}
-		requestLease(e, one("other", 0), false).granted(t)
+		requestLease(e, mutexRequest("other", 0), false).awaitGrant(t)
 		if took := time.Since(began); took > time.Second {
 			t.Errorf("the next grant came %v after there was room", took)
 		}
@@ -225,7 +235,7 @@ func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 func TestAFullDiskIsOneWarningAndDownUntilAWriteSucceeds(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var log strings.Builder
-		node := quorumtest.NewWire(memories(1)[0])
+		node := quorumtest.NewWire(newMemoryNodes(1)[0])
 		e := open(t, Config{Nodes: []Node{node}, Log: slog.New(slog.NewTextHandler(&log, nil))})
 		for range 2 {
 			node.Set(func(_ context.Context, call string, do func() error) error {
@@ -243,7 +253,8 @@ func TestAFullDiskIsOneWarningAndDownUntilAWriteSucceeds(t *testing.T) {
 			}
 			node.Set(nil)
 			time.Sleep(time.Second)
-			if requestLease(e, one("db", 0), false).granted(t); e.Nodes()[0].State != "up" {
+			requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+			if e.Nodes()[0].State != "up" {
 				t.Errorf("with room on the disk the node is %+v, want it up", e.Nodes())
 			}
 			time.Sleep(time.Minute) // the lease expires
@@ -266,28 +277,28 @@ func TestATryIsNeverRefusedWhilePermitsAreFree(t *testing.T) {
 				tries[i] = requestLease(e, a, false)
 			}
 			for _, try := range tries {
-				try.granted(t)
+				try.awaitGrant(t)
 			}
 			if event := <-requestLease(e, a, false).events; event.Refused == nil || event.Refused.InUse != *many {
 				t.Errorf("one more request got %+v, want a refusal with %d in use", event, *many)
 			}
 			time.Sleep(time.Second)
 		}
-		isFree(t, e, "db")
+		assertFree(t, e, "db")
 	})
 }
 
 // Leases without a TTL, so that a permit that is lost stays lost.
 func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		n, nodes := newNetwork(), memories(3)
-		now := since()
+		n, nodes := newNetwork(), newMemoryNodes(3)
+		now := newTestClock()
 		replicas := []*Engine{n.start(t, "a", nodes, Config{Now: now}), n.start(t, "b", nodes, Config{Now: now})}
 		var clients sync.WaitGroup
 		for i := range 10 {
 			clients.Go(func() {
 				for range *many / 10 {
-					a := one("db", time.Hour)
+					a := mutexRequest("db", time.Hour)
 					a.TTL = Never
 					c := requestLease(replicas[i%2], a, rand.IntN(2) == 0)
 					for events := rand.IntN(3); events > 0 && (<-c.events).Granted == nil; events-- { // it waits, and is granted
@@ -298,7 +309,7 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 		}
 		clients.Wait()
 		time.Sleep(time.Second)
-		isFree(t, replicas[0], "db")
+		assertFree(t, replicas[0], "db")
 	})
 }
 
@@ -318,8 +329,8 @@ func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 		}
 		_, before := count()
 		for i := range max(*many, historyNames+100) {
-			c := requestLease(e, one(fmt.Sprint(i), 0), false)
-			c.granted(t)
+			c := requestLease(e, mutexRequest(fmt.Sprint(i), 0), false)
+			c.awaitGrant(t)
 			if i%2 == 0 {
 				c.Cancel()
 			}
@@ -334,12 +345,14 @@ func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 
 func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		n, nodes := newNetwork(), memories(3)
-		now := since()
+		n, nodes := newNetwork(), newMemoryNodes(3)
+		now := newTestClock()
 		dies := n.start(t, "dies", nodes, Config{Now: now})
 		leases := make([]Lease, *many)
 		for i := range leases {
-			leases[i] = requestLease(dies, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *many}, true).granted(t)
+			leases[i] = requestLease(dies, Acquire{
+				Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *many,
+			}, true).awaitGrant(t)
 		}
 		other := n.start(t, "other", nodes, Config{Now: now})
 		n.cut("dies")
@@ -350,7 +363,7 @@ func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
 			holders[i] = client{other.Attach("db", lease.Secret, func(event Event) { events <- event }), events}
 		}
 		for i, holder := range holders {
-			if lease := holder.granted(t); lease.ID != leases[i].ID || lease.Fence != leases[i].Fence {
+			if lease := holder.awaitGrant(t); lease.ID != leases[i].ID || lease.Fence != leases[i].Fence {
 				t.Fatalf("%+v, want it as before: %+v", lease, leases[i])
 			}
 		}
@@ -362,6 +375,6 @@ func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
 			holder.Cancel()
 		}
 		time.Sleep(time.Second)
-		isFree(t, other, "db")
+		assertFree(t, other, "db")
 	})
 }

@@ -16,7 +16,7 @@ import (
 func TestALeaderRefusesUnknownCommandsAndNewerMessages(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n := newNetwork()
-		n.start(t, "leader", memories(1), Config{})
+		n.start(t, "leader", newMemoryNodes(1), Config{})
 		conn, err := n.dial("newer")(t.Context(), "leader")
 		if err != nil {
 			t.Fatal(err)
@@ -41,11 +41,11 @@ func TestFencesGrowThroughQuickRestartsAndFreshStarts(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var fence int64
 		for range 3 {
-			nodes := memories(1)
+			nodes := newMemoryNodes(1)
 			for _, name := range []string{"a", "b", "c"} {
 				time.Sleep(time.Millisecond)
 				e := open(t, Config{Nodes: nodes})
-				next := requestLease(e, one(name, 0), false).granted(t).Fence
+				next := requestLease(e, mutexRequest(name, 0), false).awaitGrant(t).Fence
 				if next <= fence {
 					t.Errorf("the next lease has the fence %d, want more than %d", next, fence)
 				}
@@ -69,7 +69,7 @@ func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			node := quorum.NewMemory("memory")
 			var log strings.Builder
-			cfg := Config{Nodes: []Node{node}, Now: since(), Log: slog.New(slog.NewTextHandler(&log, nil))}
+			cfg := Config{Nodes: []Node{node}, Now: newTestClock(), Log: slog.New(slog.NewTextHandler(&log, nil))}
 			e := open(t, cfg)
 			limits := &semaphore.Limits{Budgets: map[string]semaphore.Budget{"calls": {Amount: 1, Per: 30 * time.Second}}}
 			if _, _, err := e.Put(t.Context(), "api", Definition{Limit: 1, TTLMax: 2 * time.Second, Limits: limits}, Condition{}, ""); err != nil {
@@ -79,7 +79,7 @@ func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 			lose(t, node)
 			for _, want := range []time.Duration{30 * time.Second, 0} {
 				e, began := open(t, cfg), time.Now()
-				requestLease(e, one("api", time.Minute), false).granted(t)
+				requestLease(e, mutexRequest("api", time.Minute), false).awaitGrant(t)
 				if waited := time.Since(began).Round(10 * time.Second); waited != want {
 					t.Errorf("%s: waited %v, want %v", name, waited, want)
 				}
@@ -97,7 +97,7 @@ func TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten(t *testing.T
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var log strings.Builder
 		node := quorum.NewMemory("memory")
-		cfg := Config{Nodes: []Node{node}, Now: since(), Log: slog.New(slog.NewTextHandler(&log, nil)), RecoveryPauseMax: new(time.Duration(0))}
+		cfg := Config{Nodes: []Node{node}, Now: newTestClock(), Log: slog.New(slog.NewTextHandler(&log, nil)), RecoveryPauseMax: new(time.Duration(0))}
 		open(t, cfg).Close()
 		node.Restart(node.Snapshot())
 		open(t, cfg).Close()
@@ -129,7 +129,7 @@ func TestALeaderLogsTheZonesThatItLacks(t *testing.T) {
 		seed := func(context.Context) (map[string]string, error) { return records, nil }
 		var log strings.Builder
 
-		open(t, Config{Nodes: memories(1), Seed: seed, Log: slog.New(slog.NewTextHandler(&log, nil))}).Close()
+		open(t, Config{Nodes: newMemoryNodes(1), Seed: seed, Log: slog.New(slog.NewTextHandler(&log, nil))}).Close()
 
 		for text, want := range map[string]int{
 			"lacks the time zone": 2, "zone=Mars/Tokyo semaphore=api": 1, "zone=Mars/Seoul semaphore=key/*": 1,

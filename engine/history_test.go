@@ -13,10 +13,10 @@ import (
 
 func holdAs(t *testing.T, e *Engine, holder string) client {
 	t.Helper()
-	a := one("db", time.Minute)
+	a := mutexRequest("db", time.Minute)
 	a.Holder.Name = holder
 	c := requestLease(e, a, true)
-	c.granted(t)
+	c.awaitGrant(t)
 	time.Sleep(time.Second)
 	return c
 }
@@ -24,19 +24,20 @@ func holdAs(t *testing.T, e *Engine, holder string) client {
 func wantHistory(t *testing.T, e *Engine, at time.Time, want string, gaps int) History {
 	t.Helper()
 	h, err := e.History(t.Context(), HistoryFilter{Semaphore: "db", Since: at, Until: at})
+	testenv.NoError(t, err)
 	var got []string
 	for _, entry := range h.Entries {
 		got = append(got, entry.Holder+":"+entry.Outcome)
 	}
-	if err != nil || strings.Join(got, " ") != want || len(h.Gaps) != gaps {
-		t.Fatalf("%+v, %v; want %s and %d gaps", h, err, want, gaps)
+	if strings.Join(got, " ") != want || len(h.Gaps) != gaps {
+		t.Fatalf("got the entries %v and the gaps %v, want [%s] and %d gaps", got, h.Gaps, want, gaps)
 	}
 	return h
 }
 
 func TestHistoryKeepsItsTimesThroughAnHourWithoutAServer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		cfg := Config{Nodes: memories(3), Now: since()}
+		cfg := Config{Nodes: newMemoryNodes(3), Now: newTestClock()}
 		e := open(t, cfg)
 		began := time.Now()
 		holdAs(t, e, "ann").Cancel()
@@ -56,7 +57,7 @@ func TestHistoryKeepsItsTimesThroughAnHourWithoutAServer(t *testing.T) {
 
 func TestALeaderThatFailsLeavesAGapOnlyForLeasesThatItHadNotStored(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		cfg := Config{Nodes: memories(3), Now: since()}
+		cfg := Config{Nodes: newMemoryNodes(3), Now: newTestClock()}
 		e := open(t, cfg)
 		holdAs(t, e, "ann").Cancel()
 		time.Sleep(saveAfter + time.Second)
@@ -127,17 +128,18 @@ func TestHistoryWaitsInMemoryUntilTheNodesHaveRoom(t *testing.T) {
 func TestANewSecretAndAnUpgradeKeepTheLastLeasesInTheHistory(t *testing.T) {
 	for name, change := range changesOfLeader {
 		testenv.VirtualTime(t, func(t *testing.T) {
-			wire, nodes := wired()
+			wire, nodes := newWiredNode()
 			useFormat4(t, nodes[0])
-			e := open(t, Config{Nodes: nodes, Now: since()})
+			e := open(t, Config{Nodes: nodes, Now: newTestClock()})
 			wire.Set(slowBy(5 * time.Millisecond))
 			time.Sleep(peersConnectWithin)
 			changed := make(chan error, 1)
 			const leases = 200
 			for i := range leases { // they go on ending while the history is stored
-				c := requestLease(e, one("db", time.Minute), true)
-				c.granted(t)
-				if c.Cancel(); i == leases/2 {
+				c := requestLease(e, mutexRequest("db", time.Minute), true)
+				c.awaitGrant(t)
+				c.Cancel()
+				if i == leases/2 {
 					go func() { changed <- change(e, t.Context()) }()
 				}
 			}

@@ -70,9 +70,11 @@ func TestATakeoverGetsALargerFenceAndALeaseStringOfTheNewSecret(t *testing.T) {
 	first := askAndRotate(Call{ID: "first", Attempt: 1}, false)
 	second := askAndRotate(Call{ID: "second", Attempt: 1}, true)
 	retry := askAndRotate(Call{ID: "second", Attempt: 2}, true)
-	if second.ID != first.ID || second.Fence <= first.Fence || retry.Fence != second.Fence || retry.Secret != second.Secret {
-		t.Errorf("granted %+v\nthen %+v\nand then %+v\nwant the same ID with a higher fence, and then that lease again",
-			first, second, retry)
+	if second.ID != first.ID || second.Fence <= first.Fence {
+		t.Errorf("the second call got %+v, want the ID of %+v with a higher fence", second, first)
+	}
+	if retry.Fence != second.Fence || retry.Secret != second.Secret {
+		t.Errorf("its retry got %+v, want the fence and the secret of %+v", retry, second)
 	}
 	if _, err := e.Renew(t.Context(), "", second.Secret, 0); err != nil {
 		t.Error(err)
@@ -82,12 +84,14 @@ func TestATakeoverGetsALargerFenceAndALeaseStringOfTheNewSecret(t *testing.T) {
 func TestALeakedSignatureStaysInvalidWhenTheNodeRestartsFromAnOlderSnapshot(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n := newNetwork()
-		now := since()
+		now := newTestClock()
 		node := quorum.NewMemory("a")
 		wire := quorumtest.NewWire(node)
 		leader := n.start(t, "leader", []Node{wire}, Config{Now: now})
 		follower := n.start(t, "follower", []Node{node}, Config{Now: now})
-		lease := requestLease(leader, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, TTL: time.Hour}, false).granted(t)
+		lease := requestLease(leader, Acquire{
+			Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, TTL: time.Hour,
+		}, false).awaitGrant(t)
 		leaked := leader.Sign("token", nil)
 		snapshot := node.Snapshot()
 
@@ -129,7 +133,7 @@ func TestANewSecretAndAnUpgradeReturnOnlyWhenTheNextLeaderServes(t *testing.T) {
 			if err := e.RotateSecret(t.Context()); err != nil {
 				t.Errorf("the command after %s: %v", name, err)
 			}
-			request.granted(t)
+			request.awaitGrant(t)
 		})
 	}
 }
@@ -144,7 +148,7 @@ func TestANewSecretAndAnUpgradeStopWaitingWhenTheirContextEnds(t *testing.T) {
 			if err := change(e, ctx); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > time.Second {
 				t.Errorf("%s: got %v after %v, want DeadlineExceeded within 1s", name, err, time.Since(began))
 			}
-			request.granted(t)
+			request.awaitGrant(t)
 		})
 	}
 }
@@ -156,7 +160,7 @@ func weighingSlowly(t *testing.T) (*Engine, client) {
 		time.Sleep(3 * time.Second)
 		return request, nil
 	}
-	nodes := memories(1)
+	nodes := newMemoryNodes(1)
 	useFormat4(t, nodes[0])
 	e := open(t, Config{Nodes: nodes, Weigh: slow})
 	if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, Policy: Binding{Name: "slow"}}, Condition{}, ""); err != nil {

@@ -24,18 +24,18 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 		request func(i int) Acquire
 		want    error
 	}{
-		"leases": {func(int) Acquire { a := one("bug", 0); a.Limit = 9999; return a }, semaphore.ErrOverloaded},
+		"leases": {func(int) Acquire { a := mutexRequest("bug", 0); a.Limit = 9999; return a }, semaphore.ErrOverloaded},
 		"waiters": {func(int) Acquire {
-			a := one("bug", time.Minute)
+			a := mutexRequest("bug", time.Minute)
 			a.Attributes = map[string]string{"a": strings.Repeat("x", 1000)}
 			return a
 		}, semaphore.ErrOverloaded},
-		"semaphores": {func(i int) Acquire { return one(fmt.Sprint("bug", i), 0) }, semaphore.ErrTooMany},
+		"semaphores": {func(i int) Acquire { return mutexRequest(fmt.Sprint("bug", i), 0) }, semaphore.ErrTooMany},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				now, skip := skippable()
-				n, nodes, cfg := newNetwork(), memories(3), Config{Now: now, MaxBytes: 200_000, MaxSemaphores: 40}
+				now, skip := newSkippableClock()
+				n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: now, MaxBytes: 200_000, MaxSemaphores: 40}
 				leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 				_, first := askAs(follower, "bug", test.request(0))
 				var admitted []client
@@ -49,7 +49,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 						t.Errorf("%s, after %d requests: got %+v, want %v after at least 39",
 							when, len(admitted), e, test.want)
 					}
-					if _, e := askAs(follower, "other", one(when, 0)); e.Granted == nil {
+					if _, e := askAs(follower, "other", mutexRequest(when, 0)); e.Granted == nil {
 						t.Errorf("%s, another user got %+v, want a grant", when, e)
 					}
 					if _, err := follower.Renew(t.Context(), "", first.Granted.Secret, 0); err != nil {
@@ -68,7 +68,9 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 					}
 				}
 				skip(75 * time.Minute)
-				if q := follower.Quotas(t.Context()); q["memory"].Used+q["semaphores"].Used+follower.clients.memoryQuota.Used()+follower.clients.inflightQuota.Used() != 0 {
+				q := follower.Quotas(t.Context())
+				usedByClients := follower.clients.memoryQuota.Used() + follower.clients.inflightQuota.Used()
+				if q["memory"].Used+q["semaphores"].Used+usedByClients != 0 {
 					t.Errorf("still charged when all has expired: %+v", q)
 				}
 			})
@@ -79,12 +81,13 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
-		flooded, other := requestLease(e, one("a", 0), false).granted(t), requestLease(e, one("b", 0), false).granted(t)
+		flooded := requestLease(e, mutexRequest("a", 0), false).awaitGrant(t)
+		other := requestLease(e, mutexRequest("b", 0), false).awaitGrant(t)
 		e.clients.inflightQuota.Limit = 40
-		working, stalled := e.clients.link, &sentTo{}
+		working, stalled := e.clients.link, &countingLink{}
 		e.clients.connect(stalled, e.clients.term)
 		for range 200 {
-			requestLease(e, one("a", time.Minute), true).Cancel()
+			requestLease(e, mutexRequest("a", time.Minute), true).Cancel()
 			e.RenewThen("", flooded.Secret, 0, func(Lease, error) {})
 		}
 		if n := stalled.commands.Load(); n > 2*50+40 {
@@ -96,7 +99,8 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 		if err := <-renewed; err != nil {
 			t.Errorf("renewing another lease: got %v, want no error", err)
 		}
-		if synctest.Wait(); e.clients.memoryQuota.Used()+e.clients.inflightQuota.Used() != 0 {
+		synctest.Wait()
+		if e.clients.memoryQuota.Used()+e.clients.inflightQuota.Used() != 0 {
 			t.Error("answered commands are still charged")
 		}
 	})
@@ -117,18 +121,18 @@ func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 
 func TestWaitersThatReturnToALeaderWithLowMemoryLeaveRoomForOthers(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		n, nodes, cfg := newNetwork(), memories(3), Config{Now: since(), MaxBytes: 1 << 20}
+		n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock(), MaxBytes: 1 << 20}
 		leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 		for range 250 {
-			askAs(follower, "bug", one("bug", time.Hour))
+			askAs(follower, "bug", mutexRequest("bug", time.Hour))
 		}
 		follower.FreezeMemory("bug")
 		leader.Close()
 		time.Sleep(10 * time.Second)
-		if _, e := askAs(follower, "other", one("db", 0)); e.Granted == nil {
+		if _, e := askAs(follower, "other", mutexRequest("db", 0)); e.Granted == nil {
 			t.Errorf("after the failover another user got %v, want a grant", e.Failed)
 		}
-		if _, e := askAs(follower, "bug", one("bug", time.Hour)); !errors.Is(e.Failed, semaphore.ErrOverloaded) {
+		if _, e := askAs(follower, "bug", mutexRequest("bug", time.Hour)); !errors.Is(e.Failed, semaphore.ErrOverloaded) {
 			t.Errorf("after the failover the frozen user got %+v, want ErrOverloaded", e)
 		}
 	})

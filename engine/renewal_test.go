@@ -47,14 +47,15 @@ func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
 
 // holdShortLease expects each renewal of a lease with a TTL of one second to come with validity to spare.
 func holdShortLease(e *Engine, spare time.Duration) error {
-	a := one("db", 0)
+	a := mutexRequest("db", 0)
 	a.Limit, a.TTL = 10, time.Second
 	holder := requestLease(e, a, true)
 	defer holder.Abandon()
 	lease := (<-holder.events).Granted
 	for i := 0; lease != nil && i < 100; i++ {
 		end := time.Now().Add(lease.Validity)
-		if lease = (<-holder.events).Renewed; time.Until(end) < spare {
+		lease = (<-holder.events).Renewed
+		if time.Until(end) < spare {
 			return fmt.Errorf("renewal %d came with %v of validity left", i, time.Until(end))
 		}
 	}
@@ -70,10 +71,10 @@ func TestEachOfManyLeasesIsRenewedAtItsOwnPace(t *testing.T) {
 		ttls, renewals := []time.Duration{30 * time.Second, 3 * time.Second, 9 * time.Second}, []int{1, 10, 3}
 		holders := make([]client, 6*renewalsAtOnce)
 		for i := range holders {
-			a := one("db", 0)
+			a := mutexRequest("db", 0)
 			a.Limit, a.TTL = len(holders), ttls[i%3]
 			holders[i] = requestLease(e, a, true)
-			holders[i].granted(t)
+			holders[i].awaitGrant(t)
 		}
 		for i := 0; i < len(holders); i += 7 {
 			holders[i].Abandon()
@@ -96,11 +97,11 @@ func TestScatteredRenewalsAreSentTogetherAndNeverLate(t *testing.T) {
 		var holders sync.WaitGroup
 		for range leases {
 			time.Sleep(cycle / leases)
-			a := one("db", 0)
+			a := mutexRequest("db", 0)
 			a.Limit = leases
 			a.TTL = 3 * cycle
 			holder := requestLease(e, a, true)
-			holder.granted(t)
+			holder.awaitGrant(t)
 			holders.Go(func() {
 				defer holder.Abandon()
 				granted := time.Now()

@@ -35,6 +35,13 @@ type pipe struct {
 	close   *sync.Once
 }
 
+// newPipes returns the two ends of a connection.
+func newPipes() (near, far *pipe) {
+	near = &pipe{in: make(chan []byte, 100), out: make(chan []byte, 100), done: make(chan struct{}), close: &sync.Once{}}
+	far = &pipe{in: near.out, out: near.in, done: near.done, close: near.close}
+	return near, far
+}
+
 func (p *pipe) Send(message []byte) error {
 	select {
 	case p.out <- message:
@@ -66,7 +73,7 @@ func (n *network) dial(from string) Dial {
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		if !n.passes(from, to, ctx.Done()) {
+		if !n.awaitUnmuted(from, to, ctx.Done()) {
 			return nil, ctx.Err()
 		}
 		n.mu.Lock()
@@ -75,11 +82,10 @@ func (n *network) dial(from string) Dial {
 		if e == nil {
 			return nil, syscall.ECONNREFUSED
 		}
-		a, b, done, once := make(chan []byte, 100), make(chan []byte, 100), make(chan struct{}), &sync.Once{}
-		near, far := &pipe{a, b, done, once}, &pipe{b, a, done, once}
+		near, far := newPipes()
 		n.open[near] = [2]string{from, to}
-		go func() { _ = e.Serve(route{far, n, to, from}, from) }()
-		return route{near, n, from, to}, nil
+		go func() { _ = e.Serve(route{pipe: far, network: n, from: to, to: from}, from) }()
+		return route{pipe: near, network: n, from: from, to: to}, nil
 	}
 }
 
@@ -91,7 +97,7 @@ type route struct {
 }
 
 func (r route) Send(message []byte) error {
-	if !r.network.passes(r.from, r.to, r.done) {
+	if !r.network.awaitUnmuted(r.from, r.to, r.done) {
 		return io.ErrClosedPipe
 	}
 	return r.pipe.Send(message)
@@ -99,8 +105,8 @@ func (r route) Send(message []byte) error {
 
 func (n *network) mute(name string, muted bool) { n.muted.Store(name, muted) }
 
-// passes waits until neither replica is muted; false if done is closed before.
-func (n *network) passes(from, to string, done <-chan struct{}) bool {
+// awaitUnmuted waits until neither replica is muted. It returns false if done is closed before that.
+func (n *network) awaitUnmuted(from, to string, done <-chan struct{}) bool {
 	for {
 		a, _ := n.muted.Load(from)
 		if b, _ := n.muted.Load(to); a != true && b != true {
@@ -138,7 +144,8 @@ func (n *network) start(t *testing.T, name string, nodes []Node, cfg Config) *En
 	return e
 }
 
-func memories(n int) []Node {
+// newMemoryNodes returns n empty nodes that are in memory.
+func newMemoryNodes(n int) []Node {
 	nodes := make([]Node, n)
 	for i := range nodes {
 		nodes[i] = quorum.NewMemory(fmt.Sprintf("node%d", i+1))
@@ -148,17 +155,17 @@ func memories(n int) []Node {
 
 func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		n, nodes := newNetwork(), memories(3)
-		now := since()
+		n, nodes := newNetwork(), newMemoryNodes(3)
+		now := newTestClock()
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})
 		if leader, _ := b.Leader(); leader.Announce != "a" {
 			t.Fatalf("%+v leads, want replica a", leader)
 		}
-		holder := requestLease(b, one("db", 0), true)
-		lease := holder.granted(t)
-		first := requestLease(b, one("db", time.Hour), true)
-		second := requestLease(a, one("db", time.Hour), true)
+		holder := requestLease(b, mutexRequest("db", 0), true)
+		lease := holder.awaitGrant(t)
+		first := requestLease(b, mutexRequest("db", time.Hour), true)
+		second := requestLease(a, mutexRequest("db", time.Hour), true)
 		time.Sleep(time.Second)
 		n.mu.Lock()
 		delete(n.replicas, "a")
@@ -167,7 +174,7 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 		a.Close()
 		began := time.Now()
 		holder.Cancel()
-		next := first.granted(t)
+		next := first.awaitGrant(t)
 		t.Log("the next grant came after", time.Since(began))
 		if next.Fence <= lease.Fence {
 			t.Errorf("the next lease has the fence %d, want more than %d", next.Fence, lease.Fence)
@@ -175,17 +182,17 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 	})
 }
 
-// sentTo is a link that counts.
-type sentTo struct{ commands atomic.Int32 }
+// countingLink is a link that counts its commands.
+type countingLink struct{ commands atomic.Int32 }
 
-func (s *sentTo) command(command) { s.commands.Add(1) }
+func (s *countingLink) command(command) { s.commands.Add(1) }
 
 func TestALateConnectionToAnEarlierLeaderIsNotUsed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var c clients
-		c.open(since(), func() string { return "" })
+		c.open(newTestClock(), func() string { return "" })
 		defer c.close()
-		earlier, present := &sentTo{}, &sentTo{}
+		earlier, present := &countingLink{}, &countingLink{}
 		c.connect(present, 2)
 		c.connect(earlier, 1)
 		c.disconnect(earlier)
@@ -196,7 +203,7 @@ func TestALateConnectionToAnEarlierLeaderIsNotUsed(t *testing.T) {
 	})
 }
 
-// After a change of leader all who wait are asked for at once. In a single message that would be more than the other side accepts.
+// After a change of leader, all acquires are resent at once. A single message would be larger than the leader accepts.
 func TestWhatIsQueuedForAReplicaIsCutIntoMessages(t *testing.T) {
 	p := &pipe{out: make(chan []byte, 11), done: make(chan struct{}), close: &sync.Once{}}
 	s := newSender(p)
@@ -204,8 +211,10 @@ func TestWhatIsQueuedForAReplicaIsCutIntoMessages(t *testing.T) {
 	send(s, make([]command, 10*messageItemsMax+1))
 	for sent := 0; sent < 10*messageItemsMax+1; {
 		var list []command
-		if err := json.Unmarshal(testenv.Receive(t, fmt.Sprint("more than ", sent, " are sent"), p.out), &list); err != nil || len(list) > messageItemsMax {
-			t.Fatalf("a message has %d entries and the error %v, want at most %d and none", len(list), err, messageItemsMax)
+		message := testenv.Receive(t, fmt.Sprint("more than ", sent, " are sent"), p.out)
+		testenv.NoError(t, json.Unmarshal(message, &list))
+		if len(list) > messageItemsMax {
+			t.Fatalf("a message has %d entries, want at most %d", len(list), messageItemsMax)
 		}
 		sent += len(list)
 	}

@@ -37,7 +37,7 @@ func TestEachMethodOfARequestInEachState(t *testing.T) {
 		for i, method := range methods {
 			t.Run(state+"/"+method.name, func(t *testing.T) {
 				testenv.VirtualTime(t, func(t *testing.T) {
-					wire, nodes := wired()
+					wire, nodes := newWiredNode()
 					e := open(t, Config{Nodes: nodes})
 					if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, TTL: ttl}, Condition{}, "test"); err != nil {
 						t.Fatal(err)
@@ -74,7 +74,7 @@ func requestIn(t *testing.T, e *Engine, state string) (c client, queued bool) {
 		events := make(chan Event, 100)
 		return client{e.Attach("db", l.Secret, func(event Event) { events <- event }), events}
 	}
-	a := one("db", time.Minute)
+	a := mutexRequest("db", time.Minute)
 	switch state {
 	case "waiting with key":
 		a.Key = "job"
@@ -85,20 +85,20 @@ func requestIn(t *testing.T, e *Engine, state string) (c client, queued bool) {
 	}
 	queued = state == "waiting" || state == "waiting with key" || state == "refused"
 	if queued {
-		requestLease(e, one("db", 0), true).granted(t)
+		requestLease(e, mutexRequest("db", 0), true).awaitGrant(t)
 	}
 	c = requestLease(e, a, state != "granted")
 	switch state {
 	case "committing":
 	case "attaching":
-		c = attach(c.granted(t))
+		c = attach(c.awaitGrant(t))
 	case "attached":
-		c = attach(c.granted(t))
-		c.granted(t)
+		c = attach(c.awaitGrant(t))
+		c.awaitGrant(t)
 	case "moved":
-		attach(c.granted(t)).granted(t)
+		attach(c.awaitGrant(t)).awaitGrant(t)
 	case "cancelled":
-		c.granted(t)
+		c.awaitGrant(t)
 		c.Cancel()
 	default:
 		<-c.events

@@ -9,22 +9,24 @@ import (
 
 func TestARevokedHolderIsToldOnceAndKeepsItsPermitThroughAFailover(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		n, nodes, now := newNetwork(), memories(3), since()
+		n, nodes, now := newNetwork(), newMemoryNodes(3), newTestClock()
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})
-		holder := requestLease(b, one("db", 0), true)
-		lease, began := holder.granted(t), time.Now()
-		waiter := requestLease(b, one("db", time.Hour), true)
-		n.cut("a") // so b misses it
+		holder := requestLease(b, mutexRequest("db", 0), true)
+		lease, began := holder.awaitGrant(t), time.Now()
+		waiter := requestLease(b, mutexRequest("db", time.Hour), true)
+		n.cut("a") // So b misses the revocation.
 		if _, err := a.Revoke(t.Context(), "db", lease.ID, "stuck"); err != nil {
 			t.Fatal(err)
 		}
 		a.Close()
-		if e := <-holder.events; e.Revoked == nil || e.Revoked.RevokeReason != "stuck" || time.Since(began) > time.Second {
+		e := <-holder.events
+		if e.Revoked == nil || e.Revoked.RevokeReason != "stuck" || time.Since(began) > time.Second {
 			t.Fatalf("the holder got %+v after %v, want a revocation with the reason `stuck` within 1s",
 				e, time.Since(began))
 		}
-		if waiter.granted(t); time.Since(began) < lease.TTL {
+		waiter.awaitGrant(t)
+		if time.Since(began) < lease.TTL {
 			t.Errorf("the permit was free after %v, want at least the TTL of %v", time.Since(began), lease.TTL)
 		}
 		if e := <-holder.events; e.Lost != "expired" {

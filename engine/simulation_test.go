@@ -16,10 +16,10 @@ import (
 
 var simSeeds = testenv.SeedFlags("./engine", 1, testenv.Seeds(30))
 
-// The simulation runs three replicas on three nodes in virtual time. Clients take permits over all replicas while nodes are emptied,
-// restarted with old memory and cut off, and replicas are killed, restarted, frozen and cut off.
-// At no moment may the leases that clients may believe in have a
-// slot in common, and after the faults everything is served again and nothing is left.
+// The simulation runs three replicas on three nodes in virtual time. Clients take permits over all replicas while nodes
+// are emptied, restarted with old memory and cut off, and replicas are killed, restarted, frozen and cut off. At no
+// moment may the leases that clients may believe in have a slot in common, and after the faults everything is served
+// again and nothing is left.
 func TestSimulation(t *testing.T) {
 	testenv.Long(t)
 	eachSeed(t, simulate)
@@ -48,7 +48,7 @@ type world struct {
 	mu       sync.Mutex // guards what follows
 	rand     *rand.Rand
 	replicas []*replica
-	beliefs  map[string]belief // by lease ID
+	trusted  map[string]trustedLease // by lease ID
 	fences   map[int64]string
 	grants   int
 }
@@ -60,16 +60,16 @@ type replica struct {
 	wires []*quorumtest.Wire
 }
 
-// belief is how long a client may trust its lease.
-type belief struct {
+// trustedLease is how long a client may trust its lease.
+type trustedLease struct {
 	permits []Permits
 	until   time.Duration
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
 	w := &world{
-		t: t, network: newNetwork(), now: since(), rand: rand.New(rand.NewPCG(seed, 0)),
-		beliefs: map[string]belief{}, fences: map[int64]string{},
+		t: t, network: newNetwork(), now: newTestClock(), rand: rand.New(rand.NewPCG(seed, 0)),
+		trusted: map[string]trustedLease{}, fences: map[int64]string{},
 	}
 	for i := range 3 {
 		w.nodes = append(w.nodes, quorum.NewMemory(fmt.Sprintf("node%d", i+1)))
@@ -91,7 +91,7 @@ func simulate(t *testing.T, seed uint64) {
 	end := time.Now().Add(simFaults)
 	for n := 0; time.Now().Before(end); n++ {
 		time.Sleep(w.random(3 * time.Second))
-		w.fault(n, &closing)
+		w.injectFault(n, &closing)
 	}
 	w.healAll()
 	w.mu.Lock()
@@ -101,7 +101,7 @@ func simulate(t *testing.T, seed uint64) {
 	if w.grants == before {
 		t.Error("nothing was granted in the 20 s after the last fault")
 	}
-	w.isEmpty()
+	w.checkAllReleased()
 	w.close(&closing)
 }
 
@@ -139,8 +139,8 @@ func (w *world) random(most time.Duration) time.Duration {
 
 func (w *world) pick(n int) int { return int(w.random(time.Duration(n))) }
 
-// fault makes one thing go wrong, or right again.
-func (w *world) fault(n int, closing *sync.WaitGroup) {
+// injectFault makes one thing go wrong, or right again.
+func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 	node := w.nodes[w.pick(3)]
 	i := w.pick(3)
 	switch w.pick(14) {
@@ -228,21 +228,22 @@ func (w *world) healAll() {
 
 func semaphoreKey(n int) string { return fmt.Sprintf("s/s%d", n) }
 
-// client takes permits again and again, as ours do: with a key, which it repeats at any replica when it hears nothing.
+// client takes permits again and again, as ours do: with a key, which it repeats at any replica without an answer.
 func (w *world) client(ctx context.Context) {
 	for ctx.Err() == nil {
-		n, keep := 1+w.pick(simSemaphores), w.pick(2) == 0
+		n, autoRenew := 1+w.pick(simSemaphores), w.pick(2) == 0
 		a := Acquire{
-			Key: newID(), Wants: []Want{{Semaphore: fmt.Sprintf("s%d", n), Permits: 1 + w.pick(n)}}, Limit: n, Revocable: keep,
+			Key: newID(), Wants: []Want{{Semaphore: fmt.Sprintf("s%d", n), Permits: 1 + w.pick(n)}},
+			Limit: n, Revocable: autoRenew,
 			Wait: time.Duration(w.pick(20)) * time.Second, TTL: time.Second + w.random(5*time.Second),
 		}
 		abandoned := func() {}
 		if w.pick(3) == 0 { // the answer to a first call is lost, and its replica notices that late
-			abandoned = w.anyReplica().Ask(a, "", keep, func(Event) {}).Untold
+			abandoned = w.anyReplica().Ask(a, "", autoRenew, func(Event) {}).Untold
 			time.Sleep(w.random(time.Second))
 		}
 		e := w.anyReplica()
-		r, lease := w.await(func(tell func(Event)) *Request { return e.Ask(a, "", keep, tell) })
+		r, lease := w.await(func(onEvent func(Event)) *Request { return e.Ask(a, "", autoRenew, onEvent) })
 		time.Sleep(w.random(2 * time.Second))
 		abandoned()
 		if lease == nil {
@@ -251,14 +252,16 @@ func (w *world) client(ctx context.Context) {
 		switch w.pick(6) {
 		case 0: // its connection breaks
 			r.Abandon()
-			r, _ = w.await(func(tell func(Event)) *Request { return w.anyReplica().Attach("", lease.Secret, tell) })
-			keep = true
+			r, _ = w.await(func(onEvent func(Event)) *Request {
+				return w.anyReplica().Attach("", lease.Secret, onEvent)
+			})
+			autoRenew = true
 		case 1:
 			_, _ = e.Revoke(ctx, "", lease.ID, "") // if it leads
 		}
 		time.Sleep(w.random(2 * time.Second))
 		w.forget(lease.ID)
-		if keep {
+		if autoRenew {
 			r.Cancel()
 			continue
 		}
@@ -275,15 +278,15 @@ func (w *world) anyReplica() *Engine {
 }
 
 // await makes a request and waits for its lease; nil if it gets none.
-func (w *world) await(request func(tell func(Event)) *Request) (*Request, *Lease) {
+func (w *world) await(request func(onEvent func(Event)) *Request) (*Request, *Lease) {
 	ended := make(chan *Lease, 2) // the grant and the loss
 	r := request(func(event Event) {
 		switch {
 		case event.Granted != nil:
-			w.believes(event.Granted, true)
+			w.checkAndRecordLease(event.Granted, true)
 			ended <- event.Granted
 		case event.Renewed != nil:
-			w.believes(event.Renewed, false)
+			w.checkAndRecordLease(event.Renewed, false)
 		case event.Refused != nil || event.Failed != nil || event.Lost != "":
 			ended <- nil
 		}
@@ -291,8 +294,9 @@ func (w *world) await(request func(tell func(Event)) *Request) (*Request, *Lease
 	return r, <-ended
 }
 
-// believes notes that a client was told of a lease, and looks whether anybody else may believe in the same slots.
-func (w *world) believes(l *Lease, granted bool) {
+// checkAndRecordLease records that a client has received a grant or a renewal. It fails the test if another lease had
+// the same fence, or if another client may still trust a lease with one of the slots.
+func (w *world) checkAndRecordLease(l *Lease, granted bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.now()
@@ -302,12 +306,12 @@ func (w *world) believes(l *Lease, granted bool) {
 			w.t.Errorf("fence %d was granted twice", l.Fence)
 		}
 		w.fences[l.Fence] = l.ID
-	} else if _, held := w.beliefs[l.ID]; !held {
+	} else if _, held := w.trusted[l.ID]; !held {
 		return // its client has let it go
 	}
-	for id, b := range w.beliefs {
+	for id, b := range w.trusted {
 		if b.until <= now {
-			delete(w.beliefs, id)
+			delete(w.trusted, id)
 			continue
 		}
 		for _, p := range b.permits {
@@ -318,17 +322,17 @@ func (w *world) believes(l *Lease, granted bool) {
 			}
 		}
 	}
-	w.beliefs[l.ID] = belief{l.Permits, now + l.Validity}
+	w.trusted[l.ID] = trustedLease{l.Permits, now + l.Validity}
 }
 
 func (w *world) forget(id string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.beliefs, id)
+	delete(w.trusted, id)
 }
 
-// isEmpty looks whether everything was given back, a while after the last client has left.
-func (w *world) isEmpty() {
+// checkAllReleased checks that no permit is held and nobody waits, a while after the last client has left.
+func (w *world) checkAllReleased() {
 	time.Sleep(semaphore.PlaceKept + 10*time.Second)
 	for _, r := range w.replicas {
 		list, _, err := r.Semaphores(w.t.Context(), "", "", 100)

@@ -26,9 +26,9 @@ func oneRedis(t *testing.T) (w *world, leader, follower *replica, lease Lease) {
 
 func hold(t *testing.T, r *replica, name string, ttl time.Duration) Lease {
 	t.Helper()
-	request := one(name, 0)
+	request := mutexRequest(name, 0)
 	request.TTL = ttl
-	return requestLease(r.Engine, request, false).granted(t)
+	return requestLease(r.Engine, request, false).awaitGrant(t)
 }
 
 // failOver empties the only node, and waits until every wait for a late replica is over.
@@ -63,7 +63,7 @@ func TestAFailoverOfTheOnlyNodeKeepsLeasesAndQuotas(t *testing.T) {
 		if _, err := follower.Renew(t.Context(), "long", lease.Secret, 0); err != nil {
 			t.Errorf("renewing the lease from before: got %v, want no error", err)
 		}
-		if event := <-requestLease(follower.Engine, one("long", 0), false).events; event.Refused == nil {
+		if event := <-requestLease(follower.Engine, mutexRequest("long", 0), false).events; event.Refused == nil {
 			t.Errorf("a second caller got %+v, want a refusal", event)
 		}
 		if next := hold(t, follower, "api", time.Minute); next.Fence < lease.Fence+1<<21 {
@@ -163,7 +163,7 @@ func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack
 		if got := fresh.Resting().Round(time.Minute); got != 20*time.Minute {
 			t.Errorf("got a pause of %v, want 20m", got)
 		}
-		if event := <-requestLease(fresh.Engine, one("long", 0), false).events; event.Refused == nil {
+		if event := <-requestLease(fresh.Engine, mutexRequest("long", 0), false).events; event.Refused == nil {
 			t.Errorf("a second caller got %+v, want a refusal", event)
 		}
 

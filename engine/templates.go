@@ -86,7 +86,7 @@ func (e *Engine) SetPausedWith(
 func (e *Engine) Exceptions(
 	ctx context.Context, prefix, after string, count int,
 ) (list []Semaphore, more bool, err error) {
-	p, err := do(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
+	p, err := runOnLeader(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
 		p.list, p.more = l.state.Exceptions(now, prefix, after, count)
 		return p, nil
 	})

@@ -25,7 +25,7 @@ func TestTheHistoryLeavesOutGrantsThatWereCancelledUnused(t *testing.T) {
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			logged := make(chan HistoryEntry, ran+cancelled)
-			e := open(t, Config{Nodes: memories(1), Now: since(), Ended: func(entry HistoryEntry) { logged <- entry }})
+			e := open(t, Config{Nodes: newMemoryNodes(1), Now: newTestClock(), Ended: func(entry HistoryEntry) { logged <- entry }})
 			limits := &semaphore.Limits{Budgets: map[string]semaphore.Budget{"calls": {Amount: 1, Per: time.Minute}}}
 			if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1000, Limits: limits}, Condition{}, ""); err != nil {
 				t.Fatal(err)

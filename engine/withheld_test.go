@@ -11,9 +11,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// worker asks for the only permit of db with a key and a TTL of 5 minutes.
-func worker(wait time.Duration) Acquire {
-	a := one("db", wait)
+// workerRequest asks for the only permit of db with a key and a TTL of 5 minutes.
+func workerRequest(wait time.Duration) Acquire {
+	a := mutexRequest("db", wait)
 	a.Key = "worker-1"
 	a.TTL = 5 * time.Minute
 	return a
@@ -24,7 +24,7 @@ func worker(wait time.Duration) Acquire {
 func withOldLease(t *testing.T, test func(t *testing.T, w *world, leader, follower *replica, old Lease)) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w, first, follower, _ := oneRedis(t)
-		old := requestLease(first.Engine, worker(0), false).granted(t)
+		old := requestLease(first.Engine, workerRequest(0), false).awaitGrant(t)
 		snapshot := w.nodes[0].Snapshot()
 		if _, err := first.Release(t.Context(), "db", old.Secret, 0); err != nil {
 			t.Fatal(err)
@@ -37,8 +37,8 @@ func withOldLease(t *testing.T, test func(t *testing.T, w *world, leader, follow
 	})
 }
 
-// outcome returns the first event that is no place in the queue, and how long it took.
-func (c client) outcome() (Event, time.Duration) {
+// awaitOutcome returns the first event that is no place in the queue, and how long it took.
+func (c client) awaitOutcome() (Event, time.Duration) {
 	began := time.Now()
 	for {
 		if e := <-c.events; e.Waiting == nil {
@@ -66,7 +66,7 @@ func TestInAPauseARepeatedAcquireIsRefusedAfterItsWholeWait(t *testing.T) {
 	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
 		for _, r := range []*replica{leader, follower} {
 			for _, wait := range []time.Duration{0, time.Millisecond, 30 * time.Second} {
-				e, took := requestLease(r.Engine, worker(wait), false).outcome()
+				e, took := requestLease(r.Engine, workerRequest(wait), false).awaitOutcome()
 				if e.Refused == nil || e.Refused.Obstacle.Cause != semaphore.CauseRecovering {
 					t.Fatalf("%s, with a wait of %v: got %+v, want a refusal for the pause", r.name, wait, e)
 				}
@@ -95,12 +95,12 @@ func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, old Lease) {
-				again := requestLease(follower.Engine, worker(time.Hour), true)
+				again := requestLease(follower.Engine, workerRequest(time.Hour), true)
 				again.expectWaiting(t)
 				if err := makeSafe(leader, old); err != nil {
 					t.Fatal(err)
 				}
-				e, took := again.outcome()
+				e, took := again.awaitOutcome()
 				if e.Granted == nil || e.Granted.ID != old.ID || e.Granted.Validity < 4*time.Minute || took > time.Second {
 					t.Errorf("got %+v after %v, want the lease %s, renewed, within a second", e, took, old.ID)
 				}
@@ -111,12 +111,12 @@ func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
 
 func TestInAPauseARepeatedAcquireBecomesANewRequestWhenTheLeaseExpires(t *testing.T) {
 	withOldLease(t, func(t *testing.T, w *world, leader, follower *replica, old Lease) {
-		again := requestLease(follower.Engine, worker(time.Hour), false)
+		again := requestLease(follower.Engine, workerRequest(time.Hour), false)
 		again.expectWaiting(t)
 		leader.Close() // The wait outlasts a change of leader too.
 		again.expectWaiting(t)
 		pause := follower.Resting()
-		e, took := again.outcome()
+		e, took := again.awaitOutcome()
 		if e.Granted == nil || e.Granted.Replayed || e.Granted.Fence <= old.Fence || took < pause-time.Second {
 			t.Errorf("got %+v after %v, want a new lease after %v", e, took, pause)
 		}
@@ -125,13 +125,13 @@ func TestInAPauseARepeatedAcquireBecomesANewRequestWhenTheLeaseExpires(t *testin
 
 func TestOfTwoAcquiresThatRepeatAKeyInAPauseTheLaterOneWins(t *testing.T) {
 	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
-		earlier := requestLease(follower.Engine, worker(time.Hour), false)
+		earlier := requestLease(follower.Engine, workerRequest(time.Hour), false)
 		earlier.expectWaiting(t)
-		later := requestLease(leader.Engine, worker(time.Hour), false)
-		if e, _ := earlier.outcome(); !errors.Is(e.Failed, semaphore.ErrSuperseded) {
+		later := requestLease(leader.Engine, workerRequest(time.Hour), false)
+		if e, _ := earlier.awaitOutcome(); !errors.Is(e.Failed, semaphore.ErrSuperseded) {
 			t.Errorf("the earlier one got %+v, want superseded", e)
 		}
-		if e, _ := later.outcome(); e.Granted == nil {
+		if e, _ := later.awaitOutcome(); e.Granted == nil {
 			t.Errorf("the later one got %+v, want a grant", e)
 		}
 	})
@@ -139,13 +139,13 @@ func TestOfTwoAcquiresThatRepeatAKeyInAPauseTheLaterOneWins(t *testing.T) {
 
 func TestAnAcquireThatIsGivenUpInAPauseDoesNotMoveTheLeaseAfterwards(t *testing.T) {
 	withOldLease(t, func(t *testing.T, _ *world, leader, _ *replica, old Lease) {
-		again := requestLease(leader.Engine, worker(time.Hour), false)
+		again := requestLease(leader.Engine, workerRequest(time.Hour), false)
 		again.expectWaiting(t)
 		time.Sleep(withheldRetry / 2)
 		again.Withdraw()
 		holder := client{events: make(chan Event, 10)}
 		leader.Attach("db", old.Secret, func(e Event) { holder.events <- e })
-		holder.granted(t)
+		holder.awaitGrant(t)
 		time.Sleep(time.Second)
 		if len(holder.events) > 0 {
 			t.Errorf("the holder got %+v, want it to keep its lease", <-holder.events)
@@ -162,7 +162,7 @@ func TestAGrantThatWasNeverCommittedIsNotToldInThePause(t *testing.T) {
 				w, leader, successor, _ := oneRedis(t)
 				leader.setWires(quorumtest.Silence)
 				w.network.mute(leader.name, true)
-				request := one("db", time.Hour)
+				request := mutexRequest("db", time.Hour)
 				request.TTL = ttl
 				first := requestLease(leader.Engine, request, false)
 				time.Sleep(2 * time.Second)
@@ -172,7 +172,7 @@ func TestAGrantThatWasNeverCommittedIsNotToldInThePause(t *testing.T) {
 				w.failOver()
 				first.expectWaiting(t)
 				pause := leader.Resting()
-				e, took := first.outcome()
+				e, took := first.awaitOutcome()
 				if e.Granted == nil || e.Granted.Validity < 50*time.Second || took < pause-time.Second {
 					t.Errorf("got %+v after %v, want a whole lease after %v", e, took, pause)
 				}

@@ -60,7 +60,8 @@ func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 		_ = unix.PthreadSigmask(unix.SIG_BLOCK, &signals, nil) // an interrupted call would come again, and count twice
 		filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
 		fd, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_NEW_LISTENER, uintptr(unsafe.Pointer(&filter)))
-		if listening <- fd; errno == 0 {
+		listening <- fd
+		if errno == 0 {
 			work()
 			_ = unix.Fsync(-1) // ends the loop below
 		}
@@ -110,7 +111,8 @@ func (d *disk) note(t *testing.T, call diskCall, failed bool) {
 	if call.number != unix.SYS_PWRITE64 {
 		for p := range d.dirty {
 			if p.path == path {
-				if delete(d.dirty, p); !failed {
+				delete(d.dirty, p)
+				if !failed {
 					delete(d.stored, p)
 				}
 			}
@@ -119,7 +121,8 @@ func (d *disk) note(t *testing.T, call diskCall, failed bool) {
 	}
 	size, offset := int64(call.args[2]), int64(call.args[3])
 	for p := (page{path, offset - offset%pageSize}); p.offset < offset+size && !failed; p.offset += pageSize {
-		if d.dirty[p] = true; d.stored[p] == nil {
+		d.dirty[p] = true
+		if d.stored[p] == nil {
 			d.stored[p] = readAt(t, path, p.offset, pageSize)
 		}
 	}
@@ -212,7 +215,8 @@ func survives(t *testing.T, writes, first int, fails func(call, flush int) bool)
 		}
 	}
 	intercept(t, func() { lead(t, dir, writes, acknowledged) }, func(call diskCall) bool {
-		if calls++; calls >= first && calls < first+8 {
+		calls++
+		if calls >= first && calls < first+8 {
 			check()
 		}
 		flush := 0

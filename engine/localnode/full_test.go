@@ -59,7 +59,8 @@ func TestAFullDiskIsNamedAndDoesNoHarm(t *testing.T) {
 	limit(room.Cur)
 	before := written
 	_ = fill(t.Context(), conn, p, written, func(i int) {
-		if written = i; i == before+100 {
+		written = i
+		if i == before+100 {
 			_ = n.Close() // ends it
 		}
 	})

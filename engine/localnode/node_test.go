@@ -51,20 +51,20 @@ func filled(ctx context.Context, n *localnode.Node) (quorum.Conn, quorum.Promise
 		return nil, quorum.Promise{}, err
 	}
 	p := quorum.Promise{Term: 1, Replica: "me"}
-	if _, err = conn.Promise(ctx, p, clusterOfOne); err == nil {
-		err = conn.Put(ctx, p, 0, nil)
+	if _, err := conn.Promise(ctx, p, clusterOfOne); err != nil {
+		return conn, p, err
 	}
-	if err == nil {
-		err = conn.End(ctx, p, 1, last(0))
+	if err := conn.Put(ctx, p, 0, nil); err != nil {
+		return conn, p, err
 	}
-	return conn, p, err
+	return conn, p, conn.End(ctx, p, 1, last(0))
 }
 
 var clusterOfOne = quorum.Cluster{Name: "a" + format3}
 
 func last(number int) quorum.Last { return quorum.Last{Term: 1, Number: int64(number)} }
 
-// fill writes batches, and tells how many were acknowledged when one fails.
+// fill writes batches until one fails, and reports how many were acknowledged so far.
 func fill(ctx context.Context, conn quorum.Conn, p quorum.Promise, from int, acknowledged func(int)) error {
 	for i := from; ; i++ {
 		batch := []quorum.Entry{{Key: "count", Value: strconv.Itoa(i + 1)}, {Key: fmt.Sprint("key", i), Value: strings.Repeat("v", 5000)}}

@@ -31,7 +31,8 @@ func TestAReplacedStoreKeepsItsOwnerAndItsCopyIsNotGivenAway(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if wantOwner(t, path, want); kept != "" {
+		wantOwner(t, path, want)
+		if kept != "" {
 			wantOwner(t, kept, os.Geteuid())
 		}
 	}

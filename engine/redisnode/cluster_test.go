@@ -23,7 +23,8 @@ func (n *names) give(name, addr string) { n.addrs.Store(name, addr) }
 func (n *names) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	if host, _, _ := net.SplitHostPort(addr); host != "127.0.0.1" {
 		known, _ := n.addrs.Load(host)
-		if addr, _ = known.(string); addr == "" {
+		addr, _ = known.(string)
+		if addr == "" {
 			return nil, errors.New("connection refused")
 		}
 	}
@@ -42,25 +43,26 @@ func connects(t *testing.T, n *redisnode.Node) (conn quorum.Conn) {
 	return conn
 }
 
-func refuses(t *testing.T, n *redisnode.Node, says string) (err error) {
+func awaitConnectError(t *testing.T, n *redisnode.Node, wantText string) (err error) {
 	t.Helper()
-	testenv.Await(t, "the error has "+says, func() (any, bool) {
+	testenv.Await(t, "the error has "+wantText, func() (any, bool) {
 		var conn quorum.Conn
 		if conn, err = n.Connect(t.Context()); err == nil {
 			_ = conn.Close()
 		}
-		return err, err != nil && strings.Contains(err.Error(), says)
+		return err, err != nil && strings.Contains(err.Error(), wantText)
 	})
 	return err
 }
 
-// reports waits until the warning or the error of a connection says something.
-func reports(t *testing.T, conn quorum.Conn, says string) (record quorum.Record, err error) {
+// awaitWarningOrError waits until the warning or the error of a connection has the text.
+func awaitWarningOrError(t *testing.T, conn quorum.Conn, wantText string) (record quorum.Record, err error) {
 	t.Helper()
-	testenv.Await(t, "the warning or the error has "+says, func() ([]any, bool) {
+	testenv.Await(t, "the warning or the error has "+wantText, func() ([]any, bool) {
 		time.Sleep(50 * time.Millisecond)
 		record, err = conn.Record(t.Context())
-		return []any{record, err}, strings.Contains(record.Warning, says) || err != nil && strings.Contains(err.Error(), says)
+		return []any{record, err}, strings.Contains(record.Warning, wantText) ||
+			err != nil && strings.Contains(err.Error(), wantText)
 	})
 	return record, err
 }
@@ -80,30 +82,31 @@ func TestAListedMemberOfAnotherClusterIsNotBelieved(t *testing.T) {
 	const different = "x:6379 and y:6379 belong to different Redis clusters"
 
 	n, _ := listed("", ours[0].Addr, foreign.Addr)
-	if err := refuses(t, n, different); !errors.Is(err, quorum.ErrInvalidNode) {
+	if err := awaitConnectError(t, n, different); !errors.Is(err, quorum.ErrInvalidNode) {
 		t.Errorf("only a person can mend the list: %v, want ErrInvalidNode", err)
 	}
 	n, _ = listed("narrow:pw@", ours[0].Addr, foreign.Addr)
-	if err := refuses(t, n, "its members disagree"); errors.Is(err, quorum.ErrInvalidNode) {
+	if err := awaitConnectError(t, n, "its members disagree"); errors.Is(err, quorum.ErrInvalidNode) {
 		t.Errorf("without CLUSTER NODES this may be a failover: %v, want another error than ErrInvalidNode", err)
 	}
 	n, _ = listed("narrow:pw@", ours[0].Addr, ours[1].Addr) // one calls the master by its name, the other by its IP
 	connects(t, n)
 
 	n, hosts := listed("", ours[0].Addr, "")
-	if record, _ := reports(t, connects(t, n), "cannot ask 1 of its 2 listed members (y:6379: connection refused)"); record.HostsDown != 1 {
+	if record, _ := awaitWarningOrError(t, connects(t, n),
+		"cannot ask 1 of its 2 listed members (y:6379: connection refused)"); record.HostsDown != 1 {
 		t.Errorf("HostsDown = %d, want 1", record.HostsDown)
 	}
 	hosts.give("x", "")
 	hosts.give("y", foreign.Addr)
-	_ = refuses(t, n, "y:6379 now belongs to another Redis cluster")
+	_ = awaitConnectError(t, n, "y:6379 now belongs to another Redis cluster")
 	hosts.give("x", foreign.Addr)
 	connects(t, n) // the cluster was built anew
 
 	n, hosts = listed("", "", foreign.Addr)
 	misled := connects(t, n)
 	hosts.give("x", ours[0].Addr)
-	if _, err := reports(t, misled, different); err == nil {
+	if _, err := awaitWarningOrError(t, misled, different); err == nil {
 		t.Error("a connection that only the foreign member vouched for goes on")
 	}
 }
@@ -113,7 +116,7 @@ func TestAConnectionOnWhichAllMembersAgreedOutlastsAForeignOne(t *testing.T) {
 	ours, foreign, hosts := redistest.StartCluster(t, 1, 0)[0], redistest.StartCluster(t, 1, 0)[0], &names{}
 	hosts.give("x", ours.Addr)
 	conn := connects(t, node(t, redisnode.Config{Addr: "redis+cluster://x+y", Dialer: hosts}))
-	_, _ = reports(t, conn, "cannot ask 1")
+	_, _ = awaitWarningOrError(t, conn, "cannot ask 1")
 	hosts.give("y", ours.Addr)
 	testenv.Await(t, "the warning ends", func() ([]any, bool) {
 		time.Sleep(50 * time.Millisecond)
@@ -121,7 +124,7 @@ func TestAConnectionOnWhichAllMembersAgreedOutlastsAForeignOne(t *testing.T) {
 		return []any{record, err}, err == nil && record.Warning == "" && record.HostsDown == 0
 	})
 	hosts.give("y", foreign.Addr)
-	if record, err := reports(t, conn, "different Redis clusters"); err != nil || record.HostsDown != 1 {
+	if record, err := awaitWarningOrError(t, conn, "different Redis clusters"); err != nil || record.HostsDown != 1 {
 		t.Errorf("Record = %+v, %v; want HostsDown 1", record, err)
 	}
 }
@@ -147,9 +150,11 @@ func TestACertificateForAListedNameCoversTheAnnouncedIP(t *testing.T) {
 	if plain := n.NewClient(); plain.HLen(t.Context(), "permitd:{a}:state").Err() != nil || plain.Close() != nil {
 		t.Error("the plain client does not reach the master")
 	}
-	_ = refuses(t, node(t, redisnode.Config{Addr: "rediss+cluster://other.test/a", CA: cert, Dialer: hosts}), "valid for x.test, not other.test")
+	_ = awaitConnectError(t, node(t, redisnode.Config{Addr: "rediss+cluster://other.test/a", CA: cert, Dialer: hosts}),
+		"valid for x.test, not other.test")
 	otherCA, _ := selfSigned(t, "x.test")
-	_ = refuses(t, node(t, redisnode.Config{Addr: "rediss+cluster://x.test/a", CA: otherCA, Dialer: hosts}), "unknown authority")
+	_ = awaitConnectError(t, node(t, redisnode.Config{Addr: "rediss+cluster://x.test/a", CA: otherCA, Dialer: hosts}),
+		"unknown authority")
 }
 
 func TestAReplacedMemberIsForeignOnlyOnceItHasJoinedAnotherCluster(t *testing.T) {
@@ -170,7 +175,7 @@ func TestAReplacedMemberIsForeignOnlyOnceItHasJoinedAnotherCluster(t *testing.T)
 	bus := foreign.Do("CONFIG", "GET", "cluster-port").([]any)[1]
 	replaced.Do("CLUSTER", "MEET", "127.0.0.1", foreign.Port(), bus)
 	replaced.Await("cluster_state:ok", "CLUSTER", "INFO")
-	_ = refuses(t, n, "y:6379 now belongs to another Redis cluster")
+	_ = awaitConnectError(t, n, "y:6379 now belongs to another Redis cluster")
 }
 
 func TestAnEmptyStoreIsUsedOnlyOnceEveryListedMemberHasAnswered(t *testing.T) {

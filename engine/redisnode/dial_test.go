@@ -34,7 +34,7 @@ func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
 		testenv.NoError(t, admin(t, s).ConfigSet(t.Context(), "maxclients", "1").Err())
 	}
 	const full = "it refused the connection: ERR max number of clients"
-	for addr, says := range map[string]string{
+	for addr, wantText := range map[string]string{
 		server.Addr:                                       full,
 		"redis://:secret@" + server.Addr + "/1":           full,
 		"redis+cluster://" + member.Addr:                  full,
@@ -42,7 +42,7 @@ func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
 		"redis+sentinel://" + fullSentinel.Addr + "/main": fullSentinel.Addr + ": " + full,
 		"rediss://" + secure:                              "as Redis does at its maxclients",
 	} {
-		err := refuses(t, node(t, redisnode.Config{Addr: addr, CA: cert}), says)
+		err := awaitConnectError(t, node(t, redisnode.Config{Addr: addr, CA: cert}), wantText)
 		if errors.Is(err, quorum.ErrInvalidNode) {
 			t.Errorf("%s: got %v, want an error that may pass by itself", addr, err)
 		}

@@ -2,7 +2,6 @@ package redisnode_test
 
 import (
 	"crypto/rand"
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -138,7 +137,7 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 			}
 		}
 		// The half "an" is a password of the default user, which takes any, but may not use the keys.
-		for _, broken := range []struct{ content, says string }{
+		for _, broken := range []struct{ content, wantText string }{
 			{"anna\ns3cret-sec", "it refused the login in " + path},
 			{"", "has 0 lines"},
 			{"an", "it refused the login in " + path},
@@ -149,8 +148,9 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 				testenv.NoError(t, os.Remove(path))
 			}
 			got := warningOf(t, n)
-			if !strings.Contains(got, fallback) || !strings.Contains(got, broken.says) || strings.Contains(got, "s3cret") {
-				t.Errorf("%s with %q: got the warning %q, want %q and no password", addr, broken.content, got, broken.says)
+			if !strings.Contains(got, fallback) || !strings.Contains(got, broken.wantText) ||
+				strings.Contains(got, "s3cret") {
+				t.Errorf("%s with %q: got the warning %q, want %q and no password", addr, broken.content, got, broken.wantText)
 			}
 			plain := n.NewClient()
 			if err := plain.HLen(t.Context(), "permitd:{a}:other").Err(); err != nil {
@@ -164,10 +164,8 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 		}
 		rewrite(t, path, "anna\ns3cret-wrong")
 		_, err := n.Connect(t.Context())
-		if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), "wrong user or password") ||
-			strings.Contains(err.Error(), "s3cret") {
-			t.Errorf("%s without a valid login: got %v, want an ErrInvalidNode that says so and shows none", addr, err)
-		}
+		assertInvalidNode(t, addr, err, "wrong user or password")
+		assertErrorHides(t, addr, err, "s3cret")
 	}
 }
 

@@ -109,7 +109,7 @@ func TestEachKindOfAddressWorksOrSaysWhatToWrite(t *testing.T) {
 	sentinels[2].Do("ACL", "SETUSER", "u", "on", ">secret+2", "+sentinel|get-master-addr-by-name")
 	sentinels[2].Do("ACL", "SETUSER", "default", ">secret+3")
 	names := strings.NewReplacer("DIR", dir, "REDIS", server.Addr, "OPEN", sentinels[0].Addr, "SAME", sentinels[1].Addr, "OWN", sentinels[2].Addr)
-	for _, test := range []struct{ addr, says string }{
+	for _, test := range []struct{ addr, wantText string }{
 		{"unix://:secret@DIR/s?db=1", ""},
 		{"valkey://:secret@REDIS", ""},
 		{"redis+sentinel://:secret@OPEN+SAME/main/2", ""},
@@ -123,11 +123,13 @@ func TestEachKindOfAddressWorksOrSaysWhatToWrite(t *testing.T) {
 		{"OPEN", "redis+sentinel://"},
 	} {
 		n := node(t, redisnode.Config{Addr: names.Replace(test.addr)})
-		if test.says == "" {
+		if test.wantText == "" {
 			filled(t, n)
-		} else if _, err := n.Connect(t.Context()); !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), test.says) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v, want an ErrInvalidNode with %q and without the password", test.addr, err, test.says)
+			continue
 		}
+		_, err := n.Connect(t.Context())
+		assertInvalidNode(t, test.addr, err, test.wantText)
+		assertErrorHides(t, test.addr, err, "secret")
 	}
 	if keys := node(t, redisnode.Config{Addr: names.Replace("redis+sentinel://:secret@OPEN/main")}).NewClient(); strings.Count(keys.Info(t.Context(), "keyspace").Val(), "keys=1") != 3 || keys.Close() != nil {
 		t.Error("each of three databases should have a state")
@@ -150,5 +152,5 @@ func TestAUserWithoutAPasswordIsNotTheDefaultUser(t *testing.T) {
 	} {
 		filled(t, node(t, redisnode.Config{Addr: addr}))
 	}
-	_ = refuses(t, node(t, redisnode.Config{Addr: "redis://nobody@" + server.Addr}), "wrong user or password")
+	_ = awaitConnectError(t, node(t, redisnode.Config{Addr: "redis://nobody@" + server.Addr}), "wrong user or password")
 }

@@ -87,7 +87,9 @@ func (t *trail) setLastBatch(last quorum.Last) {
 // having had the address before, or by an older batch. That can happen with the same run_id too, if a proxy keeps that
 // through a failover. newestSeen is trail.lastBatch from before the record was asked for, because another connection
 // may have seen a newer batch since.
-func (c *conn) distrustIfOutdated(ctx context.Context, record quorum.Record, newestSeen quorum.Last) (quorum.Record, error) {
+func (c *conn) distrustIfOutdated(
+	ctx context.Context, record quorum.Record, newestSeen quorum.Last,
+) (quorum.Record, error) {
 	t := c.node.trail
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -25,25 +25,64 @@ import (
 )
 
 func TestAddresses(t *testing.T) {
-	for addr, name := range map[string]string{
-		"r1:6379": "r1:6379", "r1": "r1:6379", "redis://r1": "r1:6379", "redis://u:secret@r1:1/2": "r1:1/2", "rediss://r1:7": "r1:7",
-		"[::1]:7": "[::1]:7", "": "", "http://r1": "", "redis://u:sec/ret@r1": "", "redis://u:secret@r1/x": "",
-		"redis://:secret@r1?db=1": "", "r1:x": "", "redis://r1?password=secret": "", "password=secret": "", "redis://:secret": "", "redis://sec:1#ret@r1": "",
-		"valkey://r1": "r1:6379", "VALKEYS://r1/1": "r1:6379/1", "redis://:a+b@r1": "r1:6379", "redis+ring://r1": "",
-		"unix:///r.sock": "/r.sock", "unix://:secret@/r.sock?db=2": "/r.sock/2", "unix://run/r.sock": "", "unix://": "", "unix:///r?password=secret": "",
-		"redis+sentinel://:a+b@s2+s1:1+[::1]/m/3": "[::1]:26379+s1:1+s2:26379/m/3", "valkeys+sentinel://s/m?sentinel_password=secret": "s:26379/m",
-		"redis+sentinel://s": "", "redis+sentinel://s+/m": "", "redis+sentinel://s+s:26379/m": "", "redis+sentinel://s/m?password=secret": "",
-		"redis+sentinel://s/m?sentinel_username=u": "s:26379/m", "redis+sentinel://s/m?sentinel_password=": "", "redis+sentinel://sec:1/ret@s": "", "redis+sentinel://s/m/x": "",
-		"redis+cluster://c2+c1": "c1:6379+c2:6379/permitd", "rediss+cluster://c/a": "c:6379/a", "redis+cluster://c/a/1": "", "redis+cluster://c/{a}": "",
-	} {
+	names := map[string]string{
+		"r1:6379":                     "r1:6379",
+		"r1":                          "r1:6379",
+		"redis://r1":                  "r1:6379",
+		"redis://u:secret@r1:1/2":     "r1:1/2",
+		"rediss://r1:7":               "r1:7",
+		"[::1]:7":                     "[::1]:7",
+		"valkey://r1":                 "r1:6379",
+		"VALKEYS://r1/1":              "r1:6379/1",
+		"redis://:a+b@r1":             "r1:6379",
+		"unix:///r.sock":              "/r.sock",
+		"unix://:secret@/r.sock?db=2": "/r.sock/2",
+		"redis+sentinel://:a+b@s2+s1:1+[::1]/m/3":         "[::1]:26379+s1:1+s2:26379/m/3",
+		"valkeys+sentinel://s/m?sentinel_password=secret": "s:26379/m",
+		"redis+sentinel://s/m?sentinel_username=u":        "s:26379/m",
+		"redis+cluster://c2+c1":                           "c1:6379+c2:6379/permitd",
+		"rediss+cluster://c/a":                            "c:6379/a",
+	}
+	for addr, want := range names {
 		n, err := redisnode.New(redisnode.Config{Addr: addr})
-		if name != "" && (err != nil || n.Name() != name) {
-			t.Errorf("%q: %v, want the name %s", addr, err, name)
-		}
-		if name == "" && (err == nil || strings.Contains(err.Error(), "sec")) {
-			t.Errorf("%q: %v, want an error without the password", addr, err)
+		if err != nil {
+			t.Errorf("%q: got %v, want the name %s", addr, err, want)
+		} else if n.Name() != want {
+			t.Errorf("%q: got the name %s, want %s", addr, n.Name(), want)
 		}
 	}
+
+	// Each password begins with "sec".
+	invalid := []string{
+		"",
+		"http://r1",
+		"redis://u:sec/ret@r1",
+		"redis://u:secret@r1/x",
+		"redis://:secret@r1?db=1",
+		"r1:x",
+		"redis://r1?password=secret",
+		"password=secret",
+		"redis://:secret",
+		"redis://sec:1#ret@r1",
+		"redis+ring://r1",
+		"unix://run/r.sock",
+		"unix://",
+		"unix:///r?password=secret",
+		"redis+sentinel://s",
+		"redis+sentinel://s+/m",
+		"redis+sentinel://s+s:26379/m",
+		"redis+sentinel://s/m?password=secret",
+		"redis+sentinel://s/m?sentinel_password=",
+		"redis+sentinel://sec:1/ret@s",
+		"redis+sentinel://s/m/x",
+		"redis+cluster://c/a/1",
+		"redis+cluster://c/{a}",
+	}
+	for _, addr := range invalid {
+		_, err := redisnode.New(redisnode.Config{Addr: addr})
+		assertErrorHides(t, addr, err, "sec")
+	}
+
 	if _, err := redisnode.New(redisnode.Config{Addr: "r1", Prefix: "a b"}); err == nil {
 		t.Error("a prefix with a space was accepted, want an error")
 	}
@@ -76,15 +115,15 @@ func TestAnUnknownOptionIsNamedUnlessItMayBePartOfAPassword(t *testing.T) {
 		"redis://u:sec?sec=sec":                          "escape special characters",
 		"redis+sentinel://s/m?sentinel_password=a&sec=b": "escape special characters",
 	} {
-		if _, err := redisnode.New(redisnode.Config{Addr: addr}); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "sec") {
-			t.Errorf("%s: got %v, want %q and no part of the password", addr, err, want)
-		}
+		_, err := redisnode.New(redisnode.Config{Addr: addr})
+		assertErrorContains(t, addr, err, want)
+		assertErrorHides(t, addr, err, "sec")
 	}
 }
 
 func TestAServerThatMayLoseLeasesIsRefused(t *testing.T) {
 	_, bus, _ := net.SplitHostPort(testenv.Address(t)) // Redis would add 10000 to its port, and that one is not reserved
-	for says, args := range map[string][]string{
+	for want, args := range map[string][]string{
 		"allkeys-lru":  {"--maxmemory-policy", "allkeys-lru"},
 		"replica of":   {"--replicaof", "127.0.0.1 1"},
 		"cluster mode": {"--cluster-enabled", "yes", "--cluster-port", bus},
@@ -92,18 +131,16 @@ func TestAServerThatMayLoseLeasesIsRefused(t *testing.T) {
 	} {
 		server := redistest.Start(t, args...)
 		_, err := node(t, redisnode.Config{Addr: server.Addr}).Connect(t.Context())
-		if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), says) {
-			t.Errorf("Connect to a Redis with %v: %v, want an ErrInvalidNode with %q", args, err, says)
-		}
+		assertInvalidNode(t, strings.Join(args, " "), err, want)
 	}
 }
 
 func TestAWrongPasswordIsNamedAndNotShown(t *testing.T) {
 	server := redistest.Start(t, "--requirepass", "secret")
 	_, err := node(t, redisnode.Config{Addr: "redis://:secrets@" + server.Addr}).Connect(t.Context())
-	if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), "password") || strings.Contains(err.Error(), "secret") {
-		t.Errorf("Connect: %v, want an ErrInvalidNode that says 'password' and does not show it", err)
-	}
+	assertInvalidNode(t, "a wrong password", err, "password")
+	assertErrorHides(t, "a wrong password", err, "secret")
+
 	conn, err := node(t, redisnode.Config{Addr: "redis://:secret@" + server.Addr + "/3"}).Connect(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -130,13 +167,13 @@ func TestAMissingRightIsNamed(t *testing.T) {
 	for i, right := range rights {
 		allow(slices.Delete(slices.Clone(rights), i, i+1))
 		conn, err := n.Connect(t.Context())
-		if right == "+config|get" { // it only tells whether the node is durable
-			if err != nil {
-				t.Errorf("without %s: %v, want no error", right, err)
-			} else {
-				_ = conn.Close()
-			}
-		} else if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(strings.ToLower(err.Error()), right[1:]) {
+		optional := right == "+config|get" // It only shows whether the node is durable.
+		switch {
+		case optional && err != nil:
+			t.Errorf("without %s: %v, want no error", right, err)
+		case optional:
+			_ = conn.Close()
+		case !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(strings.ToLower(err.Error()), right[1:]):
 			t.Errorf("without %s: %v, want an ErrInvalidNode that names the command", right, err)
 		}
 	}
@@ -153,57 +190,62 @@ func TestAMissingRightIsNamed(t *testing.T) {
 	if _, _, _, err := conn.Read(t.Context(), p, "", false); err != nil {
 		t.Errorf("with all rights: %v", err)
 	}
+
+	// A right that is taken away later leaves no write half-done.
 	allow(slices.DeleteFunc(slices.Clone(rights), func(right string) bool { return right == "+hset" }))
 	last, next = next, quorum.Last{Term: 1, Number: 3}
 	if err := write(); !errors.Is(err, quorum.ErrInvalidNode) {
 		t.Errorf("without +hset: %v, want ErrInvalidNode", err)
 	}
-	if record, err := conn.Record(t.Context()); err != nil || record.Last != last || !record.Remembers {
-		t.Errorf("something was half-done: %+v, %v", record, err)
+	if record := mustRecord(t, conn); record.Last != last || !record.Remembers {
+		t.Errorf("after the refused write, got %+v, want a node that remembers the batch %v", record, last)
 	}
 }
 
 func TestErrorsOfRedisSayWhatToDoAndNothingIsHalfDone(t *testing.T) {
-	for _, test := range []struct {
-		says        string
-		break_, fix []any
+	for name, test := range map[string]struct {
+		fault, fix   []any
+		wantText     string // wantText is part of the error of a write during the fault.
+		wantAfterFix error
 	}{
-		{"permitd needs masters", []any{"REPLICAOF", "127.0.0.1", "1"}, []any{"REPLICAOF", "NO", "ONE"}},
-		{"min-replicas-to-write", []any{"CONFIG", "SET", "min-replicas-to-write", "1"}, []any{"CONFIG", "SET", "min-replicas-to-write", "0"}},
-		{"loaded again", []any{"SCRIPT", "FLUSH"}, []any{"PING"}},
+		"it becomes a replica": {
+			fault:        []any{"REPLICAOF", "127.0.0.1", "1"},
+			fix:          []any{"REPLICAOF", "NO", "ONE"},
+			wantText:     "permitd needs masters",
+			wantAfterFix: quorum.ErrRefused, // What it has may be another server's now.
+		},
+		"it lacks replicas": {
+			fault:    []any{"CONFIG", "SET", "min-replicas-to-write", "1"},
+			fix:      []any{"CONFIG", "SET", "min-replicas-to-write", "0"},
+			wantText: "min-replicas-to-write",
+		},
+		"its scripts are flushed": {
+			fault:    []any{"SCRIPT", "FLUSH"},
+			fix:      []any{"PING"}, // A new connection loads them again.
+			wantText: "loaded again",
+		},
 	} {
-		server := redistest.Start(t)
-		n := node(t, redisnode.Config{Addr: server.Addr})
-		conn, p, last := filled(t, n)
-		do := func(command []any) {
-			t.Helper()
-			if err := admin(t, server).Do(t.Context(), command...).Err(); err != nil {
-				t.Fatal(err)
+		t.Run(name, func(t *testing.T) {
+			server := redistest.Start(t)
+			n := node(t, redisnode.Config{Addr: server.Addr})
+			conn, p, last := filled(t, n)
+			next := quorum.Last{Term: 1, Number: 2}
+			batch := []quorum.Entry{{Key: "a", Value: "1"}, {Key: "b", Value: "1"}}
+
+			testenv.NoError(t, admin(t, server).Do(t.Context(), test.fault...).Err())
+			err := conn.Write(t.Context(), p, last, next, batch)
+			assertErrorContains(t, "a write during the fault", err, test.wantText)
+
+			testenv.NoError(t, admin(t, server).Do(t.Context(), test.fix...).Err())
+			again := connect(t, n)
+			if got := mustRecord(t, again).Last; got != last {
+				t.Errorf("after the fix, the last batch is %v, want %v", got, last)
 			}
-		}
-		next := quorum.Last{Term: 1, Number: 2}
-		batch := []quorum.Entry{{Key: "a", Value: "1"}, {Key: "b", Value: "1"}}
-		do(test.break_)
-		if err := conn.Write(t.Context(), p, last, next, batch); err == nil || !strings.Contains(err.Error(), test.says) {
-			t.Errorf("after %v: %v, want an error with %q", test.break_, err, test.says)
-		}
-		do(test.fix)
-		again, err := n.Connect(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if record, err := again.Record(t.Context()); err != nil || record.Last != last {
-			t.Errorf("after %v: %+v, %v; want the last batch %v", test.fix, record, err, last)
-		}
-		err = again.Write(t.Context(), p, last, next, batch)
-		if test.break_[0] == "REPLICAOF" { // what it has may be another server's now
-			if !errors.Is(err, quorum.ErrRefused) {
-				t.Errorf("after %v: %v, want ErrRefused", test.fix, err)
+			err = again.Write(t.Context(), p, last, next, batch)
+			if !errors.Is(err, test.wantAfterFix) {
+				t.Errorf("a write after the fix got the error %v, want %v", err, test.wantAfterFix)
 			}
-		} else if err != nil {
-			t.Errorf("after %v: %v, want no error", test.fix, err)
-		}
-		_ = again.Close()
+		})
 	}
 }
 
@@ -241,7 +283,8 @@ func TestABackupIsNoLossOfMemory(t *testing.T) {
 	}
 }
 
-// The server takes a new master_replid between the two connections, while it has no promise from which they could take one name for its run.
+// The server takes a new master_replid between the two connections, while it has no promise from which they could take
+// one name for its run.
 func TestAReportOnAnOlderConnectionLeavesANodeThatRemembersAlone(t *testing.T) {
 	server := redistest.Start(t)
 	n := node(t, redisnode.Config{Addr: server.Addr})
@@ -264,7 +307,7 @@ func TestAConnectionThatBrokeStaysBroken(t *testing.T) {
 	server.Restart()
 	for range 3 {
 		if record, err := conn.Record(t.Context()); err == nil {
-			t.Errorf("it came back by itself: %+v", record)
+			t.Errorf("after a restart of the server, Record = %+v, want an error", record)
 		}
 	}
 }
@@ -278,12 +321,12 @@ func TestASilentServerIsLeftWhenTheContextEnds(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(20*time.Millisecond, cancel)
 	if _, err := conn.Record(ctx); err == nil {
-		t.Error("a paused server answered")
+		t.Error("Record succeeded on a paused server, want an error")
 	}
 	ctx, cancel = context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	if _, err := n.Connect(ctx); err == nil {
-		t.Error("a paused server answered")
+		t.Error("Connect succeeded on a paused server, want an error")
 	}
 }
 
@@ -297,7 +340,7 @@ func TestAppendfsyncThatChangesEndsTheConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	if record, err := conn.Record(t.Context()); err == nil {
-		t.Errorf("it may lose writes now, and goes on: %+v", record)
+		t.Errorf("on a server that may now lose writes, Record = %+v, want an error", record)
 	}
 }
 
@@ -318,20 +361,7 @@ func TestACertificateMustBeSignedByTheGivenCA(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = listener.Close() }()
-	go func() { // ends with the listener
-		for {
-			conn, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			redis, err := net.Dial("tcp", server.Addr)
-			if err != nil {
-				return
-			}
-			go func() { _, _ = io.Copy(redis, conn); _ = redis.Close() }()
-			go func() { _, _ = io.Copy(conn, redis); _ = conn.Close() }()
-		}
-	}()
+	go forwardConnections(listener, server.Addr)
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: web.Certificate().Raw})
 	if err := os.WriteFile(ca, certificate, 0o600); err != nil {
@@ -342,6 +372,22 @@ func TestACertificateMustBeSignedByTheGivenCA(t *testing.T) {
 		t.Error("a certificate that nobody has signed is accepted")
 	}
 	filled(t, node(t, redisnode.Config{Addr: addr, CA: ca}))
+}
+
+// forwardConnections passes each connection on to the server at addr, until the listener is closed.
+func forwardConnections(listener net.Listener, addr string) {
+	for {
+		client, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		server, err := net.Dial("tcp", addr)
+		if err != nil {
+			return
+		}
+		go func() { _, _ = io.Copy(server, client); _ = server.Close() }()
+		go func() { _, _ = io.Copy(client, server); _ = client.Close() }()
+	}
 }
 
 func TestABusyServerIsNamed(t *testing.T) {
@@ -371,4 +417,29 @@ func awaitInfo(t *testing.T, client *redis.Client, text string) {
 		info := client.Info(t.Context()).Val()
 		return info, strings.Contains(info, text)
 	})
+}
+
+// assertErrorContains checks that there is an error with the text. label names the case in a failure.
+func assertErrorContains(t *testing.T, label string, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("%s: got the error %v, want one with %q", label, err, text)
+	}
+}
+
+// assertErrorHides checks that there is an error, and that it does not show the password.
+func assertErrorHides(t *testing.T, label string, err error, password string) {
+	t.Helper()
+	if err == nil || strings.Contains(err.Error(), password) {
+		t.Errorf("%s: got the error %v, want one without %q", label, err, password)
+	}
+}
+
+// assertInvalidNode checks that err is a quorum.ErrInvalidNode with the text.
+func assertInvalidNode(t *testing.T, label string, err error, text string) {
+	t.Helper()
+	if !errors.Is(err, quorum.ErrInvalidNode) {
+		t.Errorf("%s: got the error %v, want an ErrInvalidNode", label, err)
+	}
+	assertErrorContains(t, label, err, text)
 }

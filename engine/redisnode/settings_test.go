@@ -118,14 +118,14 @@ func TestRedisWithTLSGetsAClientCertificateOrTheErrorNamesTheFlag(t *testing.T) 
 	addr := testenv.Address(t)
 	_, port, _ := net.SplitHostPort(addr)
 	testenv.NoError(t, client.Do(t.Context(), "CONFIG", "SET", "tls-cert-file", cert, "tls-key-file", key, "tls-ca-cert-file", cert, "tls-port", port).Err())
-	for says, config := range map[string]redisnode.Config{
+	for wantText, config := range map[string]redisnode.Config{
 		"rediss://":                    {Addr: addr},
 		"--redis-ca":                   {Addr: "rediss://" + addr},
 		"--redis-cert and --redis-key": {Addr: "rediss://" + addr, CA: cert},
 		"rejected the certificate":     {Addr: "rediss://" + addr, CA: cert, Cert: otherCert, Key: otherKey},
 	} {
-		if _, err := node(t, config).Connect(t.Context()); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("got %v, want %q", err, says)
+		if _, err := node(t, config).Connect(t.Context()); err == nil || !strings.Contains(err.Error(), wantText) {
+			t.Errorf("got %v, want %q", err, wantText)
 		}
 	}
 	if _, err := redisnode.New(redisnode.Config{Addr: "rediss://" + addr, Cert: cert, Key: otherKey}); err == nil {

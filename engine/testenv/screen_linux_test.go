@@ -24,7 +24,7 @@ func (r *reads) Read(p []byte) (n int, err error) {
 }
 
 func TestAScreenShowsOutputThatTheEndHasOvertaken(t *testing.T) {
-	got, err := io.ReadAll(screen{&reads{"bash ", "", "zsh ", "fish"}})
+	got, err := io.ReadAll(screen{file: &reads{"bash ", "", "zsh ", "fish"}})
 	if want := "bash zsh fish"; string(got) != want || err != nil {
 		t.Errorf("got %q and the error %v, want %q and none", got, err, want)
 	}
