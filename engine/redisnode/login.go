@@ -40,6 +40,9 @@ type login struct {
 // loginFile is the option login_file. Somebody rewrites the file while permitd runs, and a half-written file can look
 // valid. So only Redis can tell a good login, and those that it accepted are kept. They are kept for each host,
 // because Sentinels and members learn a new password at different times. It is safe for concurrent use.
+//
+// Open connections do not log in again. If Redis closes one when its password ends, that costs an election but no
+// lease, like any broken connection.
 type loginFile struct {
 	path string
 	user string // user is the URL's, for a file that has only a password.

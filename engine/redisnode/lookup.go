@@ -68,7 +68,9 @@ func askAll(
 }
 
 // lookup returns the server's present address. A member of a cluster refuses to answer when it is cut off, so one
-// answer is enough. A Sentinel does not, so more than half must agree.
+// answer is enough. A Sentinel does not, so more than half must agree. Otherwise a replaced master and its successor
+// could both have a complete record, and one node would vote in two quorums. The failover client of go-redis would not
+// do: it believes one Sentinel, and reconnects by itself.
 func (n *Node) lookup(ctx context.Context) (string, error) {
 	switch n.mode {
 	case standalone:
