@@ -19,7 +19,8 @@ const (
 	// readStateTimeout is how long a candidate may take to read the state from a node.
 	readStateTimeout = time.Minute
 	// coldStartWait is how long a cold start waits for the reports of other replicas, between the votes and their
-	// confirmation.
+	// confirmation. Each polls four times a second, so that is enough to reconnect and report. A former leader waits
+	// too, because it cannot know whether it had a successor.
 	coldStartWait = time.Second
 	// coldStartJitter is the longest random delay before a cold start, without which replicas that start together would
 	// split the votes.
@@ -302,7 +303,9 @@ func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 	r.waitUntil(ctx, coldStartWait-roundTrip, func() bool { return false })
 }
 
-// confirmVotes is step 3: it asks all voters whether they still hold their vote.
+// confirmVotes is step 3: it asks all voters whether they still hold their vote. Say a node is emptied after its vote,
+// votes for an older candidate, and takes a write from that one. Without this step, the newer candidate would begin
+// without that write (TestAPromiseForgottenBeforeItsConfirmationDoesNotCount).
 func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Plan) (confirmed bool) {
 	r.requestConfirmations(p, plan)
 	timeout := election.StepTimeout

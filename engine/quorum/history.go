@@ -7,7 +7,8 @@ import (
 )
 
 // historyBytesMax bounds the batches that a leader keeps for nodes that lag or come back. A node that is further behind
-// is reloaded.
+// is reloaded, and keeps what it had until the copy is complete. That is too rare and too quick to be worth more memory
+// or a comparison of the states.
 const historyBytesMax = 16 << 20
 
 // These estimate what Go needs to keep a batch and an entry, beyond the keys and values.
@@ -119,7 +120,8 @@ func (h *history) parts(bytesMax int) [][]Entry {
 	return append(parts, part)
 }
 
-// merger makes one write of several batches. It reuses its buffers, to save allocations.
+// merger makes one write of several batches. A key that changed several times is written once, so a slow node has less
+// to do than a fast one, and catches up. It reuses its buffers, to save allocations.
 type merger struct {
 	entries []Entry
 	index   map[string]int // index has the position of each key in entries.

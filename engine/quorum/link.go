@@ -137,7 +137,8 @@ func (l *link) routinePoll(ctx context.Context, conn Conn) error {
 
 // skipPollForWrite reports whether a routine poll is left out because a write is waiting. It would delay that write by
 // a round trip, which on a distant node costs short leases their renewal. If writes never pause, the nodes are polled
-// seldom and one at a time, so that the others commit meanwhile.
+// seldom and one at a time, so that the others commit meanwhile. Polls cannot stop, because they show that a node is
+// full. On a second connection, their answers could overtake those of an election.
 func (l *link) skipPollForWrite() bool {
 	r := l.r
 	r.mu.Lock()

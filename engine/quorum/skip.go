@@ -108,6 +108,9 @@ func (r *Replica) Retire() *Goodbye {
 
 // Dismiss takes a follower's goodbye. From the next commit on, a cold start can skip its pause without that follower's
 // report. Dismiss does nothing if the follower has seen a sign of another leader since this one took over.
+//
+// The goodbye covers only what the follower did itself. A stranger might be leading already, and the follower would
+// have been the one to see it. The commit shows that this leader still had the nodes.
 func (t *Reign) Dismiss(goodbye Goodbye) {
 	r := t.r
 	r.mu.Lock()
