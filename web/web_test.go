@@ -58,7 +58,7 @@ func documents() []string {
 			files = append(files, found...)
 		}
 	}
-	return append(files, "../CHANGELOG.md", "../CONTRIBUTING.md")
+	return append(files, "../ARCHITECTURE.md", "../CHANGELOG.md", "../CONTRIBUTING.md")
 }
 
 func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
