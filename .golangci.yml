@@ -6,6 +6,7 @@ linters:
   enable: # few, and each finds mistakes
     - errcheck
     - errorlint
+    - gocritic
     - ineffassign
     - nolintlint
     - unconvert
@@ -18,6 +19,10 @@ linters:
     errorlint:
       comparison: false # sentinels that are not wrapped are compared
       asserts: false
+    gocritic:
+      disable-all: true
+      enabled-checks:
+        - initClause # a call hides in the header of an if or a switch
     nolintlint:
       require-explanation: true
       require-specific: true
