@@ -110,5 +110,7 @@
 //
 // # Adding a kind of node
 //
-// Implement [Node], and pass it to nodetest.Run, which has the tests that every kind of node passes.
+// Implement [Node], and pass it to nodetest.Run, which has the tests that every kind of node passes. If several
+// replicas share the node, its [Conn] must also be a [Reporter], or a pause after a loss of data can be too short.
+// Package servecmd makes the nodes from the flags, for serve, move and restore.
 package quorum

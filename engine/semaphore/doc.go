@@ -21,6 +21,7 @@
 //     (request.go).
 //  2. Waiters for the same semaphores, or of the same share, form a subqueue, ordered by arrival less the head start of
 //     their priority. Of equal times, the request that the leader saw first comes first (subqueue.go, entry.before).
+//     request.setPromotion computes a waiter's position.
 //  3. The head of each subqueue is a candidate at one semaphore: the one that it waits for. A share that its own cap or
 //     budgets hold back has no candidate.
 //  4. Without shares, candidates are ordered as in step 2. With shares, the share with the fewest permits is first, and
