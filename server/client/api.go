@@ -349,6 +349,17 @@ type Event struct {
 	Action string `json:"action,omitempty"`
 	// PreviousSHA256 is the version that was active before. It is empty for a new policy and for an inactive upload.
 	PreviousSHA256 string `json:"previous_sha256,omitempty"`
+
+	// PreviousPolicy is what the semaphore or template had before a change replaced its policy or that policy's
+	// configuration. It is empty if there was no policy, and in events from before release 0.12.
+	PreviousPolicy PreviousPolicy `json:"previous_policy,omitzero"`
+}
+
+// PreviousPolicy is the policy that a semaphore or a template had before a change.
+type PreviousPolicy struct {
+	Name string `json:"name"`
+	// Config is its configuration. One of more than 2,000 characters is cut there, and ends with "…".
+	Config string `json:"config,omitempty"`
 }
 
 // Events returns the recent events of a semaphore, or of the whole cluster if semaphore is "", the oldest first.
