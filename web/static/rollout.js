@@ -155,9 +155,13 @@ function Reach({policy, user}) {
  */
 function EarlierConfiguration({policy, user}) {
   const events = [...useTopic("events").events?.values() ?? []]
-  const previous = events.findLast(e =>
-    e[user.template ? "template" : "semaphore"] === user.semaphore && e.previous_policy)?.previous_policy
-  const earlier = previous?.name === policy.name && (previous.config ? JSON.stringify(previous.config) : "none")
+  const last = events.findLast(e => e[user.template ? "template" : "semaphore"] === user.semaphore &&
+    (e.previous_policy || /policy\.(config|name) /.test(e.reason)))
+  const previous = last?.previous_policy
+  // An event that release 0.11 stored has the earlier configuration only in its reason.
+  const earlier = previous
+    ? previous.name === policy.name && (previous.config ? JSON.stringify(previous.config) : "none")
+    : !last?.reason.includes("policy.name ") && last?.reason.match(/policy\.config (.+?) → /)?.[1]
   return html`<p class="hint">If the configuration changed with the version, put the earlier one back.
     ${earlier && html` Before its last change, it was <code>${earlier}</code>.`}</p>`
 }
