@@ -287,7 +287,7 @@ func compileInChild(ctx context.Context, dir string, interruptible []byte) error
 	cmd.Env = []string{"GOTRACEBACK=none", "GORACE=atexit_sleep_ms=0"}
 	cmd.Stdin = bytes.NewReader(interruptible)
 	cmd.WaitDelay = time.Second
-	output, err := runTied(cmd)
+	output, err := runChild(cmd)
 	if err == nil {
 		return nil
 	}

@@ -11,10 +11,10 @@ import (
 	"time"
 )
 
-// runTied runs this program as a child and returns its output. The child is killed however this process ends. The
+// runChild runs this program as a child and returns its output. The child is killed however this process ends. The
 // kernel ties it to the thread that started it, so the goroutine keeps that thread. The child has its own process
 // group, so that it can lower the priority of all its threads.
-func runTied(cmd *exec.Cmd) ([]byte, error) {
+func runChild(cmd *exec.Cmd) ([]byte, error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd.Path = "/proc/self/exe" // this program, also after an upgrade has removed or replaced its file

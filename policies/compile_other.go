@@ -7,9 +7,10 @@ import (
 	"time"
 )
 
-// On systems other than Linux the child that compiles is only limited by the clock, and it lives on when its parent is
-// killed.
+// Modules are compiled in a child process. This file has the fallbacks for what compile_linux.go does to contain it.
 
-func runTied(cmd *exec.Cmd) ([]byte, error) { return cmd.CombinedOutput() }
+// runChild runs the child and returns its output. Unlike on Linux, the child lives on when its parent is killed.
+func runChild(cmd *exec.Cmd) ([]byte, error) { return cmd.CombinedOutput() }
 
+// limitChild limits neither CPU time nor memory. Only the parent's timeout stops the child.
 func limitChild(time.Duration) error { return nil }

@@ -13,9 +13,12 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// This file says what a token may see of an item, for REST and watches alike. A token sees nothing of the semaphores
-// that it is not for. What a policy says may quote attributes, so it needs the scope operate. Watches share their
-// items, so each filter returns a copy.
+// This file removes from an answer what the caller's token may not see, for REST and watches alike. A token can be
+// limited to some semaphores, and is then "for" those. Say it is for db, and a lease holds db and gpu. The token sees
+// that lease without its permits of gpu.
+//
+// A policy's reasons and logs may quote a request's attributes, so reading them needs the scope operate. Watches share
+// their items, so each filter returns a copy.
 
 func mayOperate(who *principal) bool { return who.May(auth.ScopeOperate) == nil }
 
@@ -47,11 +50,11 @@ func visibleLease(l leaseInfo, who *principal) leaseInfo {
 }
 
 // visibleWaiter filters a request in the queue of a semaphore that has these limits.
-func visibleWaiter(w waiterInfo, of *limits, who *principal) waiterInfo {
+func visibleWaiter(w waiterInfo, queueLimits *limits, who *principal) waiterInfo {
 	permits := maps.Clone(w.Permits)
 	maps.DeleteFunc(permits, func(name string, _ int) bool { return !who.Sees(name) })
 	if len(permits) < len(w.Permits) {
-		w.Cost = of.counted(w.Cost)
+		w.Cost = queueLimits.countedCosts(w.Cost)
 	}
 	if !who.Sees(w.BlockedAt) {
 		w.BlockedAt = ""
@@ -60,8 +63,8 @@ func visibleWaiter(w waiterInfo, of *limits, who *principal) waiterInfo {
 	return w
 }
 
-// counted returns the costs that these budgets count. The others may name the budgets of a hidden semaphore.
-func (l *limits) counted(cost map[string]int64) map[string]int64 {
+// countedCosts returns the costs that these budgets count. The others may name the budgets of a hidden semaphore.
+func (l *limits) countedCosts(cost map[string]int64) map[string]int64 {
 	counted := map[string]int64{}
 	for _, budgets := range append(slices.Collect(maps.Values(l.ShareBudgets)), l.Budgets) {
 		for name, b := range budgets {
@@ -83,16 +86,16 @@ func (s *Server) limitsOfSemaphore(name string) *limits {
 // visibleDecisions filters decisions about semaphores that the token is for and may operate.
 func (s *Server) visibleDecisions(all []policies.Decision, who *principal) []policies.Decision {
 	visible := slices.Clone(all)
-	known := map[string]*limits{}
+	limitsByName := map[string]*limits{}
 	for i, d := range visible {
 		if who.MayUseAll(d.Semaphores) == nil {
 			continue
 		}
 		name := d.Request.Semaphore
-		if known[name] == nil {
-			known[name] = s.limitsOfSemaphore(name)
+		if limitsByName[name] == nil {
+			limitsByName[name] = s.limitsOfSemaphore(name)
 		}
-		visible[i].Request.Cost = known[name].counted(d.Request.Cost)
+		visible[i].Request.Cost = limitsByName[name].countedCosts(d.Request.Cost)
 	}
 	return visible
 }
@@ -111,7 +114,7 @@ func visiblePolicy(p policies.Policy, who *principal) policies.Policy {
 			results = append(results, r)
 		}
 	}
-	if len(results) < len(p.Results) {
+	if len(results) < len(p.Results) { // The totals must not include the hidden results.
 		p.Differs = map[string]uint64{}
 		for _, r := range results {
 			for kind, n := range r.Differs {
@@ -134,7 +137,7 @@ func visibleDifferences(all []policies.Difference, who *principal) []policies.Di
 	return visible
 }
 
-// withoutTexts keeps only the kinds of a fault and of a refusal.
+// withoutTexts removes the texts that may quote attributes. Of a fault and of a refusal, it keeps only the kind.
 func withoutTexts(a policies.Answer) policies.Answer {
 	a.Reason = ""
 	a.Logs = nil
@@ -157,7 +160,8 @@ var leaseString = regexp.MustCompile(`(/[0-9a-z]{16})\.[0-9a-z]{24}(/|$)`)
 // must use it.
 func withoutLeaseSecret(path string) string { return leaseString.ReplaceAllString(path, "$1$2") }
 
-// dropLeaseSecret turns a lease string that stands for an ID in the path into that ID.
+// dropLeaseSecret rewrites the path of a request before it is routed, so that a caller may give a whole lease string
+// in place of the ID: /leases/ID.SECRET becomes /leases/ID.
 func dropLeaseSecret(r *http.Request) {
 	path := r.URL.EscapedPath()
 	at := strings.LastIndex(path, "/leases/")

@@ -10,7 +10,10 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
-// slotName is written as a string or a number.
+// This file handles the field disabled_slots of a definition, which takes single slots out of service. A PATCH can give
+// the whole list, or changes to it such as +3 and -2.
+
+// slotName is the name of a slot, or its number if slots have no names. In JSON it is a string or a number.
 type slotName string
 
 func (n *slotName) UnmarshalJSON(text []byte) error {
@@ -21,11 +24,12 @@ func (n *slotName) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// hasSign reports whether a name looks like a change. A form makes a space of +.
+// hasSign reports whether a name looks like a change. A space counts as +, since a form decodes + to a space.
 func (n slotName) hasSign() bool { return len(n) > 1 && strings.Contains("+- ", string(n[0])) }
 
-// changeDisabledSlots reads the disabled_slots of a PATCH that are changes of the list before: +3 disables slot 3 as
-// well, and -2 enables slot 2. A slot that has such a name wins.
+// changeDisabledSlots replaces the changes in d.DisabledSlots with the list that results from applying them to before:
+// +3 disables slot 3 as well, and -2 enables slot 2. If a slot is really named "+3", that is its name and not a change.
+// A list without changes stays as it is.
 func (d *definition) changeDisabledSlots(before []string) error {
 	isChange := func(name slotName) bool { return name.hasSign() && !slices.Contains(d.Slots, name) }
 	if !slices.ContainsFunc(d.DisabledSlots, isChange) {
@@ -47,7 +51,7 @@ func (d *definition) changeDisabledSlots(before []string) error {
 		} else if !slices.Contains(disabled, slot) {
 			disabled = append(disabled, slot)
 		}
-		// The engine refuses so many, even if all earlier slots are enabled.
+		// The engine will refuse this list even if later changes enable all slots of before, so the rest is not read.
 		if len(disabled) > len(before)+rules.SlotNamesMax {
 			break
 		}
@@ -57,6 +61,7 @@ func (d *definition) changeDisabledSlots(before []string) error {
 	return nil
 }
 
+// hasSlot reports whether name is one of the named slots, or, without named slots, a number below the limit.
 func (d *definition) hasSlot(name slotName) bool {
 	if len(d.Slots) > 0 {
 		return slices.Contains(d.Slots, name)
@@ -65,11 +70,13 @@ func (d *definition) hasSlot(name slotName) bool {
 	return strconv.Itoa(n) == string(name) && n >= 0 && n < int(d.Limit)
 }
 
-// enabledSlots warns of the slots that a new list puts back into service.
-func enabledSlots(old, next *definition) (warnings []string) {
+// reenabledSlotWarnings returns a warning for each slot that a new list puts back into service.
+func reenabledSlotWarnings(old, next *definition) (warnings []string) {
 	for _, slot := range old.DisabledSlots {
 		if next.hasSlot(slot) && !slices.Contains(next.DisabledSlots, slot) {
-			warnings = append(warnings, fmt.Sprintf("the slot %s is enabled again, since the new list of disabled slots lacks it; +%[1]s adds it to the list",
+			warnings = append(warnings, fmt.Sprintf(
+				"the slot %s is enabled again, since the new list of disabled slots lacks it; "+
+					"+%[1]s adds it to the list",
 				slot))
 		}
 	}

@@ -9,8 +9,12 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// What operators did is stored in a ring of eventsMax records, so that the next leader can tell it, too.
+// This file stores the audit log. An "act" is an event that an operator caused, such as a resize. Other events are only
+// in memory, but acts are also written to the nodes, so that the next leader can list them too. They are stored in a
+// ring of eventsMax records, in which the newest overwrites the oldest.
+
 const (
+	// actCountKey has the number of all acts that were ever stored.
 	actCountKey  = engine.ActsPrefix + "count"
 	actsPerBatch = 25
 	// actTextMax is how many characters of a reason or a definition are stored. The log has the whole text.
@@ -23,18 +27,18 @@ type storedAct struct {
 	Event  event `json:"event"`
 }
 
-// actStore keeps the events of a leader and the stored acts the same.
+// actStore lets only one goroutine at a time load or save acts.
 type actStore struct {
-	// turn has capacity 1. It is held while the store waits for the engine.
-	turn chan struct{}
+	// lock is a mutex in the form of a channel with capacity 1. It is held while the store waits for the engine.
+	lock chan struct{}
 	// term is the term in which the acts were loaded.
 	term int64
 }
 
 // loadActs adds the stored acts to the events, once in each term.
 func (s *Server) loadActs() error {
-	s.acts.turn <- struct{}{}
-	defer func() { <-s.acts.turn }()
+	s.acts.lock <- struct{}{}
+	defer func() { <-s.acts.lock }()
 	leader, _ := s.engine.Leader()
 	if leader.Term == s.acts.term {
 		return nil
@@ -55,18 +59,18 @@ func (s *Server) loadActs() error {
 	return nil
 }
 
-// saveActs returns when the acts so far are stored, or cannot be now. A later call tries again.
+// saveActs writes the unsaved acts to the nodes, and waits for that. If it fails, a later call tries again.
 func (s *Server) saveActs() {
 	if s.engine.Format() < engine.FormatHistory || s.engine.Full() {
 		return
 	}
-	s.acts.turn <- struct{}{}
-	defer func() { <-s.acts.turn }()
+	s.acts.lock <- struct{}{}
+	defer func() { <-s.acts.lock }()
 	for batch := range slices.Chunk(s.events.unsavedActs(), actsPerBatch) {
 		err := s.engine.Change(s.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
-			count, _ := strconv.Atoi(read(actCountKey)) // none: 0
+			count, _ := strconv.Atoi(read(actCountKey)) // A missing count is 0.
 			for _, v := range batch {
-				value, _ := json.Marshal(storedAct{count, v}) // of strings and numbers: it cannot fail
+				value, _ := json.Marshal(storedAct{Number: count, Event: v}) // Strings and numbers cannot fail.
 				key := engine.ActsPrefix + strconv.Itoa(count%eventsMax)
 				entries = append(entries, engine.Entry{Key: key, Value: string(value)})
 				count++
@@ -99,7 +103,8 @@ func (e *events) unsavedActs() (acts []event) {
 	return acts
 }
 
-// merge adds the acts that are not known yet, by their time. It keeps the order of both lists, whatever the clocks did.
+// merge inserts the stored acts that are not yet among the events, each at its time. It keeps the order within both
+// lists, even if the clocks of two leaders differed.
 func (e *events) merge(stored []storedAct) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -122,5 +127,5 @@ func (e *events) merge(stored []storedAct) {
 		merged = append(merged, a.Event)
 	}
 	e.kept = slices.Concat(merged, rest)
-	e.trim(true)
+	e.trim(true) // This drops the oldest acts beyond eventsMax, and no other events.
 }

@@ -121,7 +121,7 @@ func warningsOf(
 		warnings = append(warnings, lint.Dropped(after.Name, defaults, old, next)...)
 	}
 	if !given.slotsChanged && r.Header.Get("If-Match") == "" { // who names the revision has read the list
-		warnings = append(warnings, enabledSlots(&old, &next)...)
+		warnings = append(warnings, reenabledSlotWarnings(&old, &next)...)
 	}
 	if given.relative {
 		warnings = append(warnings, warnOfIgnoredKey(r, "a relative change")...)

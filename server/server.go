@@ -181,7 +181,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg, log: cfg.Log, id: rand.Text(), origins: origins, events: newEvents(),
-		acts:   actStore{turn: make(chan struct{}, 1)},
+		acts:   actStore{lock: make(chan struct{}, 1)},
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
 	s.fileReports.lastAt = map[unusableFile]time.Time{}

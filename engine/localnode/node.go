@@ -21,6 +21,12 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// This file opens and closes the node, and recovers from failed writes. The node has two files: a bbolt database, and a
+// journal with the batches since the last transaction (journal.go). Each transaction first takes in those batches.
+//
+// A transaction can fail at its last flush, and then be visible although it is not on disk. So the node keeps a copy of
+// bbolt's two meta pages, which name the newest commit, and writes them again before the next transaction (reflush).
+
 // Config is what a Node needs.
 type Config struct {
 	Dir string // Dir has the files of the node, and is created if it is missing. Default: "permitd-data".
@@ -35,7 +41,8 @@ const (
 // lockWait is how long to wait for the file lock of a process that is just ending.
 const lockWait = 100 * time.Millisecond
 
-// The file has three buckets: the record, and two that take turns in having the state and a reload.
+// The file has three buckets. One has the record, and one the state. The third takes a reload, in which the leader
+// replaces the whole state in parts. After a reload, those two change roles.
 var (
 	recordBucket = []byte("record")
 	stateBuckets = [2][]byte{[]byte("state 0"), []byte("state 1")}
@@ -49,7 +56,7 @@ type Node struct {
 	mu          sync.Mutex // mu is held during every call.
 	db          *bolt.DB
 	file        *os.File // file is the file of db.
-	run         string   // run differs each time the file is opened.
+	run         string   // run is a random ID that differs each time the file is opened.
 	closed      bool     // closed is set by Close.
 	abandoned   bool     // abandoned says that Connect must open the file.
 	journal     *journal // journal is nil if db has everything.
@@ -73,7 +80,7 @@ type record struct {
 	Parts int `json:"parts"`
 	// Journal is the ID of the journal that has later batches, or 0.
 	Journal uint64 `json:"journal,omitempty"`
-	// Linked says that this journal's link has its ID. Release 0.3 writes no link.
+	// Linked says that the journal's file names this ID in its link frame (journal.go). Release 0.3 writes no link.
 	Linked bool `json:"linked,omitempty"`
 	// CRC covers the text before this field. Release 0.2 drops it.
 	CRC uint32 `json:"crc,omitempty"`
@@ -180,9 +187,9 @@ func (n *Node) recoverJournal() error {
 	})
 }
 
-// nextJournal returns the ID of a journal to follow the record, or 0 if there can be none. Format 2, whose cluster
-// names have no format, must stay readable for a release without journals.
+// nextJournal returns the ID of a journal to follow the record, or 0 if there can be none.
 func (n *Node) nextJournal(r record) uint64 {
+	// Storage format 2 must stay readable for a release without journals. Only later formats are named in r.Cluster.
 	if !strings.Contains(r.Cluster, "; format ") {
 		return 0
 	}
@@ -193,8 +200,8 @@ func (n *Node) nextJournal(r record) uint64 {
 		return 0
 	}
 	var id [8]byte
-	_, _ = rand.Read(id[:]) // never fails
-	next := little.Uint64(id[:]) | 1
+	_, _ = rand.Read(id[:])          // never fails
+	next := little.Uint64(id[:]) | 1 // An ID is never 0.
 	if writeLink(n.journalFile, n.journalID(), next) != nil {
 		return 0
 	}
@@ -264,7 +271,7 @@ func (n *Node) update(change func(tx *bolt.Tx) error) error {
 	}
 	err := n.db.Update(func(tx *bolt.Tx) error {
 		if n.journal != nil {
-			// The journal takes no more batches, whatever becomes of the commit.
+			// Marked as full, the journal takes no more batches, whatever becomes of the commit.
 			n.journal.end = journalSize
 			if err := n.journal.checkpoint(tx); err != nil {
 				return err
@@ -277,7 +284,7 @@ func (n *Node) update(change func(tx *bolt.Tx) error) error {
 		return nil
 	}
 	err = n.explain(err)
-	if n.db.View(n.afterFailure) != nil {
+	if n.db.View(n.resyncAfterFailure) != nil {
 		n.abandon()
 		if !errors.Is(err, quorum.ErrUnwritable) {
 			err = fmt.Errorf("%w: check the memory, and the disk with %s (%w)", quorum.ErrUnwritable, n.dir, err)
@@ -286,9 +293,9 @@ func (n *Node) update(change func(tx *bolt.Tx) error) error {
 	return err
 }
 
-// afterFailure finds out what a failed transaction has left: if only its last flush failed, it is visible. Then it has
-// ended the journal, and may have begun another.
-func (n *Node) afterFailure(tx *bolt.Tx) error {
+// resyncAfterFailure makes n.journal match what a failed transaction has left. If only its last flush failed, the
+// transaction is visible. Then it has ended the journal, and may have begun another.
+func (n *Node) resyncAfterFailure(tx *bolt.Tx) error {
 	r, err := load(tx)
 	switch {
 	case err != nil:
@@ -297,11 +304,13 @@ func (n *Node) afterFailure(tx *bolt.Tx) error {
 		n.journal = nil
 	case r.Journal != n.journalID():
 		n.journal = newJournal(r)
-		n.journal.end = journalSize // no batch may depend on a commit that is not on disk
+		// The journal is marked as full, since no batch may depend on a commit that is not on disk.
+		n.journal.end = journalSize
 	}
 	return n.rememberMeta()
 }
 
+// rememberMeta copies the meta pages, which may not be on disk, for reflush.
 func (n *Node) rememberMeta() error {
 	pages := make([]byte, 2*n.db.Info().PageSize)
 	_, err := n.file.ReadAt(pages, 0)

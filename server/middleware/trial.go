@@ -1,6 +1,7 @@
 package middleware
 
-// This file has what the limiter does differently for a semaphore that only observes.
+// This file has what the limiter does differently during a trial. That is when a semaphore only observes: it grants
+// what exceeds its limits, and counts that, so that an operator can try the limits before enforcing them.
 
 import (
 	"sync"
@@ -11,8 +12,8 @@ import (
 // burstsMax is the number of semaphores and tenants whose bursts are remembered. Beyond it, all are learned anew.
 const burstsMax = 10_000
 
-// enforcedBudgets returns the budgets of an answer that callers may see. Polite callers would obey one that only
-// observes.
+// enforcedBudgets returns the budgets of an answer that callers may see. It leaves out those on trial, since
+// callers that saw them would slow down for a limit that is not enforced.
 func enforcedBudgets(all map[string]client.Balance, trial *client.Trial) map[string]client.Balance {
 	if trial != nil {
 		return trial.Enforced
@@ -20,30 +21,35 @@ func enforcedBudgets(all map[string]client.Balance, trial *client.Trial) map[str
 	return all
 }
 
-// trialBursts remembers the bursts of semaphores that only observe. Say the burst is 5,000, and a call is estimated at
-// 8,192. An enforced semaphore refuses that cost, and cutToBurst asks again with 5,000. One that observes grants it and
-// counts it as over the limit, so the estimate must be cut beforehand. The zero value is ready, and safe for concurrent
-// use.
+// trialBursts remembers the bursts of semaphores that only observe. A burst is the largest cost that a budget allows.
+//
+// Say the burst is 5,000, and a call is estimated at 8,192. An enforced semaphore refuses that cost, and cutToBurst
+// asks again with 5,000. One that observes grants it and counts it as over the limit, so the estimate must be cut
+// beforehand.
+//
+// The zero value is ready, and safe for concurrent use.
 type trialBursts struct {
 	mu sync.Mutex
 	// shareBy has the attribute that names the tenant, for each semaphore.
 	shareBy map[string]string
-	bursts  map[burstOwner]map[string]int64
+	// bursts has the burst of each budget, by the name of its cost.
+	bursts map[burstOwner]map[string]int64
 }
 
 type burstOwner struct{ semaphore, tenant string }
 
-// ownerOf needs mu.
+// ownerOf returns the semaphore and the tenant of a request. The caller must hold mu.
 func (b *trialBursts) ownerOf(s *requestState) burstOwner {
 	return burstOwner{s.semaphore, s.acquire.Attributes[b.shareBy[s.semaphore]]}
 }
 
-// cut lowers the estimated costs of a request to the bursts that the last grant to its tenant named.
-func (b *trialBursts) cut(s *requestState, estimated map[string]string) {
+// cut lowers the estimated costs of a request to the bursts that the last grant to its tenant named. estimators
+// is Config.Estimate. Costs that are not in it are no estimates, and stay as they are.
+func (b *trialBursts) cut(s *requestState, estimators map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for name, burst := range b.bursts[b.ownerOf(s)] {
-		if estimated[name] != "" {
+		if estimators[name] != "" {
 			s.acquire.Cost[name] = min(s.acquire.Cost[name], burst)
 		}
 	}

@@ -53,6 +53,7 @@ func main() {
 	}
 }
 
+// pairs acquires and releases until end, at least once, and returns how long each pair of the two took.
 func pairs(c *client.Client, name string, r client.Request, end time.Time) (took []time.Duration) {
 	for began := time.Now(); began.Before(end) || took == nil; began = time.Now() {
 		lease, err := c.Acquire(context.Background(), name, r)

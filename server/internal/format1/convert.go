@@ -16,6 +16,9 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file turns the state that was read from nodes of storage format 1 into the records of format 2, for an upgrade.
+// The new state's clock begins at 0, so a time in the past is negative.
+//
 // Both formats are frozen, so this file spells them out and shares no record type with the engine. A struct is read
 // from format 1 by its json names, and written to format 2 by its cbor names.
 
@@ -85,14 +88,15 @@ type span struct {
 	Last  int `cbor:"l"`
 }
 
-// modulePiece limits a stored piece of a module, in bytes.
-const modulePiece = 256 << 10
+// modulePieceBytes limits a stored piece of a module.
+const modulePieceBytes = 256 << 10
 
 type slot struct {
 	semaphore string
 	number    int
 }
 
+// converter fills a State from a snapshot.
 type converter struct {
 	*State
 	from        *snapshot
@@ -100,7 +104,7 @@ type converter struct {
 	taken       map[slot]bool
 }
 
-// convert encodes a merged snapshot.
+// convert returns the records of format 2 for a snapshot that was merged from those of the nodes.
 func convert(from *snapshot) (*State, error) {
 	state := &State{Records: map[string]string{}, Pause: from.pause, PauseReason: from.pauseReason}
 	for _, l := range from.leases {
@@ -185,7 +189,7 @@ func (c *converter) addLeases() error {
 			End:     semaphore.Never,
 			Attach:  1,
 		}
-		if l.left != semaphore.Never {
+		if l.left != semaphore.Never { // The lease has a TTL, of which l.left remains.
 			record.TTL = info.TTL
 			record.End = l.left
 			if info.TTL <= 0 || info.TTL > semaphore.TTLMaxMax { // a request for ttl=0 that was never confirmed
@@ -203,8 +207,8 @@ func (c *converter) addLeases() error {
 	return nil
 }
 
-// assignSlots gives each slot to the first lease that has it. Two have the same only if nodes lost data, and then
-// either may be the real one, so the second keeps its weight on other slots.
+// assignSlots gives each slot to the first lease that has it. Two leases have the same slot only if nodes lost data.
+// Either may then be the real one, so the second gets a free slot instead, and keeps its weight.
 func (c *converter) assignSlots(leases []lease) {
 	weights := make([]int, len(leases))
 	for i, l := range leases {
@@ -231,8 +235,9 @@ func (c *converter) take(name string, slots ...int) (free []int) {
 	return free
 }
 
-// addCooling writes permits that min_hold keeps as released leases. The engine frees them in the order of their fences.
-// Real fences are timestamps, so small numbers are unused.
+// addCooling converts the cooling permits: those that were released, but that min_hold still keeps from others. Format
+// 2 stores them as released leases. The engine frees those in the order of their fences, so they get the fences 1, 2, …
+// in the order in which they become free. Real fences are timestamps, so small numbers are unused.
 func (c *converter) addCooling() error {
 	slices.SortFunc(c.from.cooling, func(a, b lease) int { return cmp.Compare(a.left, b.left) })
 	for i, l := range slices.Backward(c.from.cooling) {
@@ -241,16 +246,27 @@ func (c *converter) addCooling() error {
 		if !defined || l.left <= 0 || len(slots) == 0 {
 			continue
 		}
-		if err := c.put(fmt.Sprintf("l/%s-%d", l.id, i), leaseRecord{
-			Permits: []permitsRecord{{l.semaphore, len(slots), len(slots), spans(slots), spans(slots)}},
-			Fence:   int64(i + 1), TTL: d.TTL, Granted: min(l.left-d.MinHold, 0), Ended: "released",
-		}); err != nil {
+		record := leaseRecord{
+			Permits: []permitsRecord{{
+				Semaphore: l.semaphore,
+				Requested: len(slots),
+				Weight:    len(slots),
+				Slots:     spans(slots),
+				Cooling:   spans(slots),
+			}},
+			Fence:   int64(i + 1),
+			TTL:     d.TTL,
+			Granted: min(l.left-d.MinHold, 0), // min_hold counts from the grant, and must end in l.left.
+			Ended:   "released",
+		}
+		if err := c.put(fmt.Sprintf("l/%s-%d", l.id, i), record); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// spans joins ascending slots into ranges: 0, 1, 2 and 7 become 0-2 and 7-7.
 func spans(slots []int) (list []span) {
 	for _, n := range slots {
 		if last := len(list) - 1; last >= 0 && list[last].Last == n-1 {
@@ -301,9 +317,9 @@ func (c *converter) addPolicies() error {
 				maps.Copy(v, old.Report)
 			}
 			policy.Versions = append(policy.Versions, v)
-			for at := 0; at < len(module); at += modulePiece {
-				key := fmt.Sprintf("module/%s/%03d", sum, at/modulePiece)
-				c.Records[key] = module[at:min(at+modulePiece, len(module))]
+			for at := 0; at < len(module); at += modulePieceBytes {
+				key := fmt.Sprintf("module/%s/%03d", sum, at/modulePieceBytes)
+				c.Records[key] = module[at:min(at+modulePieceBytes, len(module))]
 			}
 		}
 		encoded, err := json.Marshal(policy)

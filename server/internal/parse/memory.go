@@ -6,12 +6,16 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// memoryCheck calls Options.CheckMemory until that fails.
+// A large YAML file takes many times its size in memory, once as the parser's tree and once as decoded values. This
+// file lets the caller stop the reading before memory runs out, and frees the parts of the tree that are decoded.
+
+// memoryCheck calls Options.CheckMemory until that fails, and then keeps the error.
 type memoryCheck struct {
 	check func(bytes int) error
 	err   error
 }
 
+// fits reports whether there is memory for so many more bytes. With 0, it checks only what is in use already.
 func (m *memoryCheck) fits(bytes int) bool {
 	if m.check != nil && m.err == nil {
 		m.err = m.check(bytes)
@@ -32,7 +36,8 @@ func (r checkedReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// noteAnchored finds the nodes that have an anchor, or are inside one that has.
+// noteAnchored adds to d.anchored the nodes that have an anchor (&name), or are inside one that has. An alias (*name)
+// may decode those again, so release must keep them.
 func (d *decoder) noteAnchored(n *yaml.Node, inside bool) {
 	inside = inside || n.Anchor != ""
 	if inside && len(n.Content) > 0 {

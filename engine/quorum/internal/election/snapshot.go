@@ -8,6 +8,14 @@
 //     it.
 //   - RecordHiddenCommits finds out whether a pause was wrongly skipped. PlanLatePause decides how the leader makes up
 //     for that.
+//
+// Some words of package quorum recur here:
+//
+//   - A node "remembers" if it has lost nothing since its last write, and is "out" otherwise.
+//   - The leader "reloads" a node by replacing its whole state, which it sends in "parts".
+//   - A replica that led last "offers" the state in its memory after the nodes have lost theirs.
+//   - A "witness" is a replica that reported to a node after it saw that node's vote. A "rival" is a leader other than
+//     the candidate that got the vote.
 package election
 
 import (
@@ -33,16 +41,17 @@ type Vote struct {
 	Replica string
 }
 
-// Report is what running replicas have reported to a node that lost data.
+// Report is what running replicas have reported to a node that lost data. Replicas see each other only through the
+// nodes, so this is how the candidate of a cold start learns what was lost.
 type Report struct {
 	Seen    bool          // Seen says that the cluster has had a state.
 	Longest time.Duration // Longest is the longest TTL in the newest state that any of them has seen.
-	Term    int64         // Term is that of the newest state which one of them offers from its memory, or 0.
+	Term    int64         // Term is the term of the newest state that any of them offers, or 0.
 	Newest  int64         // Newest is the term of the newest batch that any of them has seen.
 
 	WitnessTerm int64  // WitnessTerm is the term of the node's vote that the fields below are about.
-	Witnesses   string // Witnesses has the IDs of those that reported after they saw that vote, with spaces between.
-	RivalTerm   int64  // RivalTerm is the newest term in which they say that another than its candidate has led.
+	Witnesses   string // Witnesses has the IDs of the witnesses of that vote, separated by spaces.
+	RivalTerm   int64  // RivalTerm is the newest term in which a witness saw a rival commit.
 }
 
 // Snapshot is what a replica knows of itself and of each node at one moment.
@@ -94,7 +103,7 @@ type Node struct {
 	GivenUp     bool   // GivenUp says that an operator has declared the node lost for good.
 	Unconfirmed bool   // Unconfirmed says that some of the hosts which lead to the node have not answered yet.
 	Exclusive   bool   // Exclusive says that no other replica can reach the node, as with a locked file.
-	Left        bool   // Left says that this is an old primary, which a replica has left because the address moved.
+	Left        bool   // Left says that a replica left this old primary, because the address now leads elsewhere.
 
 	Remembers   bool          // Remembers says that the node has lost nothing since it took Last.
 	Last        Batch         // Last is its newest batch.
@@ -107,8 +116,8 @@ type Node struct {
 	Loading     bool          // Loading says that this replica is reloading it.
 	OutFor      time.Duration // OutFor is for how long this replica has seen it without its data, if it is out.
 
-	// Silence, SuspectSilence and LeaderAge end at the last poll. So a replica that was frozen does not take that for
-	// the leader's silence.
+	// Silence, SuspectSilence and LeaderAge are counted until the last poll, and not until now. So a replica that was
+	// frozen does not take that time for the leader's silence.
 	Silence        time.Duration // Silence is for how long the node has shown no new batch, vote, offer or part.
 	SuspectSilence time.Duration // SuspectSilence is the part of Silence since the suspicion began.
 	LeaderAge      time.Duration // LeaderAge is for how long the node has said the same about the leader.

@@ -91,24 +91,30 @@ func readBalances(
 ) (list []client.ShareBalance, ofTemplate bool, err error) {
 	list, err = cli.Collect(c.Balances(ctx, name, share))
 	p, refused := errors.AsType[*client.Problem](err)
-	switch {
-	case !refused:
-	case p.Kind == "not_found":
+	if !refused {
+		return list, false, err
+	}
+	if p.Kind == "not_found" {
+		// The server does not know the endpoint. p is a part of err, so this rewrites the error that is returned.
 		p.Kind = semaphore.ErrUpgradeRequired.Kind
 		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + proxyHint(name)
-	case share != "" || !strings.Contains(name, "*"):
-	// A token may be for only some of a template's names.
-	case p.Kind == semaphore.ErrUnknownSemaphore.Kind, p.Kind == "forbidden":
-		names, templateErr := cli.Collect(c.TemplateBalances(ctx, name))
-		switch cli.KindOf(templateErr) {
-		case semaphore.ErrUnknownTemplate.Kind: // The first error stands.
-		case "not_found":
-			err = fmt.Errorf("a template's balances need release 0.8 on this server and on the leader: %w", err)
-		default:
-			return names, true, templateErr
-		}
+		return list, false, err
 	}
-	return list, false, err
+	mayBeTemplate := share == "" && strings.Contains(name, "*")
+	// A token that is for only some of a template's names is forbidden to read the pattern as a semaphore.
+	noSuchSemaphore := p.Kind == semaphore.ErrUnknownSemaphore.Kind || p.Kind == "forbidden"
+	if !mayBeTemplate || !noSuchSemaphore {
+		return list, false, err
+	}
+	templateList, templateErr := cli.Collect(c.TemplateBalances(ctx, name))
+	switch cli.KindOf(templateErr) {
+	case semaphore.ErrUnknownTemplate.Kind: // The first error stands.
+		return list, false, err
+	case "not_found":
+		err = fmt.Errorf("a template's balances need release 0.8 on this server and on the leader: %w", err)
+		return list, false, err
+	}
+	return templateList, true, templateErr
 }
 
 // balanceRows leaves TOP_UP empty for a pipe, because a script's read would take it for a part of the column before.

@@ -88,7 +88,7 @@ func leaseRow(l *client.LeaseInfo, p *client.Permits) []string {
 	}
 }
 
-// formatSlots writes numbers of permits with runs shortened: 0-3,7.
+// formatSlots joins slot numbers, with consecutive ones as a range: 0-3,7.
 func formatSlots(numbers []int) string {
 	var parts []string
 	for i := 0; i < len(numbers); {
