@@ -17,11 +17,13 @@ import (
 	"github.com/permitd/permitd/server"
 )
 
-// visit opens an example page of the documentation in several tabs.
+// visit tests an example page of the manual in several tabs. The test of the manual's commands calls it.
 func (r *manualRunner) visit(page string) {
 	r.t.Helper()
 	site := r.ports.Replace("http://localhost:8000/")
-	if _, err := os.Stat(filepath.Join(r.dir, "backend.go")); err != nil { // nothing serves it yet
+	// Once the manual has shown backend.go, that program serves the page. Until then, a file server has to.
+	_, err := os.Stat(filepath.Join(r.dir, "backend.go"))
+	if hasBackend := err == nil; !hasBackend {
 		site += page
 		l, err := net.Listen("tcp", r.ports.Replace("127.0.0.1:8000"))
 		if err != nil {
@@ -38,69 +40,95 @@ func (r *manualRunner) visit(page string) {
 	})
 	switch page {
 	case "editor-lock.html":
-		r.editByName(site)
+		r.checkEditorLock(site)
 	case "game.html":
-		r.waitThroughRestart(site)
+		r.checkWaitingRoom(site)
 	default:
 		r.t.Errorf("no test visits %s", page)
 	}
 }
 
-// waitThroughRestart fills the waiting room, restarts permitd, and lets the waiters come back in reverse order.
-func (r *manualRunner) waitThroughRestart(site string) {
+// runScript runs JavaScript in the tab, and discards its value.
+func (b *browserTab) runScript(script string) {
+	b.t.Helper()
+	b.runActions(chromedp.Evaluate[chromedp.Void](script))
+}
+
+// The first script makes a page's requests for a token fail, and counts them in failures. The second undoes that.
+const (
+	breakTokenFetch = `window.realFetch = fetch; window.failures = 0
+		void (window.fetch = async () => (failures++, new Response("no token", {status: 502})))`
+	repairTokenFetch = `void (window.fetch = realFetch)`
+)
+
+// checkWaitingRoom checks that the waiters of game.html keep their order through a restart of permitd.
+func (r *manualRunner) checkWaitingRoom(site string) {
 	r.t.Helper()
+	// Five players take all seats, and three more visitors wait.
 	player := openTab(r.t, site+"?name=player")
 	player.waitForText("You may play.")
-	r.checkCaps(player)
+	r.checkTokenLimits(player)
 	for i := range 4 {
 		openTab(r.t, fmt.Sprint(site, "?name=player", i)).waitForText("You may play.")
 	}
-	place := func(i int) string { return fmt.Sprintf("You are number %d.", i+1) }
+	positionText := func(i int) string { return fmt.Sprintf("You are number %d.", i+1) }
 	waiters := make([]*browserTab, 3)
 	for i := range waiters {
 		waiters[i] = openTab(r.t, fmt.Sprint(site, "?name=waiter", i))
-		waiters[i].waitForText(place(i))
-		waiters[i].runActions(chromedp.Evaluate[chromedp.Void](`window.realFetch = fetch; window.failures = 0
-			void (window.fetch = async () => (failures++, new Response("no token", {status: 502})))`))
+		waiters[i].waitForText(positionText(i))
+		waiters[i].runScript(breakTokenFetch)
 	}
 
+	// permitd restarts. The waiters get tokens again in reverse order, so each returns to the front of the queue.
 	r.mustRun(0, "permitd serve --tokens tokens.yaml --allow-origin http://localhost:8000")
 	for _, waiter := range slices.Backward(waiters) {
-		waiter.waitUntil(fmt.Sprint("failures > ", waiter.evalNumber("failures"))) // The backend fails while permitd is up.
+		failuresSoFar := waiter.evalNumber("failures")
+		waiter.waitUntil(fmt.Sprint("failures > ", failuresSoFar)) // The backend fails while permitd is up.
 		waiter.waitForText("Reconnecting")
-		waiter.runActions(chromedp.Evaluate[chromedp.Void](`void (window.fetch = realFetch)`))
-		waiter.waitForText(place(0))
+		waiter.runScript(repairTokenFetch)
+		waiter.waitForText(positionText(0))
 	}
+
+	// All have their old positions, and the player still has a seat.
 	for i, waiter := range waiters {
-		waiter.waitForText(place(i))
+		waiter.waitForText(positionText(i))
 	}
 	player.waitForText("You may play.")
 
+	// When the player leaves, the first waiter gets the seat and the others move up.
 	player.close()
 	waiters[0].waitForText("You may play.")
 	for i, waiter := range waiters[1:] {
-		waiter.waitForText(place(i))
+		waiter.waitForText(positionText(i))
 	}
 
+	// A full queue refuses the next visitor.
 	r.mustRun(0, "permitd edit game --max-waiters 1")
 	openTab(r.t, site+"?name=latecomer").waitForText("The room is full.")
 }
 
-// checkCaps asks for more than the page does, with the token of a visitor who has a seat, while other seats are free.
-func (r *manualRunner) checkCaps(player *browserTab) {
+// checkTokenLimits checks that a player's token gets no more than the page asks for, even while other seats are free.
+func (r *manualRunner) checkTokenLimits(player *browserTab) {
 	r.t.Helper()
-	player.runActions(chromedp.Evaluate[chromedp.Void](`void fetch("token" + location.search).then(a => a.json()).then(a => window.own = a.token)`))
+	player.runScript(`void fetch("token" + location.search).then(a => a.json()).then(a => window.own = a.token)`)
 	player.waitUntil("window.own")
-	for request, want := range map[string]string{"game": "no_permit", "game=4": "at most 1", "game --ttl 1h": "30s"} {
-		got, code := r.run(fmt.Sprintf("permitd acquire %s --wait 0 --token-file <(echo %s)", request, player.evalText("own")))
-		if code == "0" || !strings.Contains(got, want) {
-			r.t.Errorf("acquire %s: got the exit code %s and %q, want a refusal with %q", request, code, got, want)
+	token := player.evalText("own")
+
+	for name, tc := range map[string]struct{ args, wantRefusal string }{
+		"a second seat":      {args: "game", wantRefusal: "no_permit"},
+		"four seats at once": {args: "game=4", wantRefusal: "at most 1"},
+		"a longer TTL":       {args: "game --ttl 1h", wantRefusal: "30s"},
+	} {
+		got, code := r.run(fmt.Sprintf("permitd acquire %s --wait 0 --token-file <(echo %s)", tc.args, token))
+
+		if code == "0" || !strings.Contains(got, tc.wantRefusal) {
+			r.t.Errorf("%s: got the exit code %s and %q, want a refusal with %q", name, code, got, tc.wantRefusal)
 		}
 	}
 }
 
-// editByName does what the guide to the editor lock lists: the page names the holder, and asks for the lock again after Back.
-func (r *manualRunner) editByName(site string) {
+// checkEditorLock checks that editor-lock.html names the holder, and asks for the lock again after Back.
+func (r *manualRunner) checkEditorLock(site string) {
 	r.t.Helper()
 	const locked = `document.querySelector("textarea").disabled`
 	anna := openTab(r.t, site+"?name=Anna")
@@ -109,16 +137,20 @@ func (r *manualRunner) editByName(site string) {
 	ben.waitForText("Anna is editing.")
 	ben.waitUntil(locked)
 
-	anna.runActions(chromedp.Evaluate[chromedp.Void]("void (window.notReloaded = true)"), chromedp.Navigate(r.ports.Replace("http://localhost:8000/")))
+	// Anna goes to another page, which releases her lock.
+	anna.runScript("void (window.notReloaded = true)")
+	anna.runActions(chromedp.Navigate(r.ports.Replace("http://localhost:8000/")))
 	ben.waitForText("You may edit.")
 
-	anna.runActions(chromedp.Evaluate[chromedp.Void]("history.back()"))
+	// She comes back, and has to wait.
+	anna.runScript("history.back()")
 	anna.waitForText("Ben is editing.")
 	anna.waitUntil(locked)
 	if anna.evalText("String(window.notReloaded)") != "true" {
 		r.t.Error("Back loaded the page again, so the back/forward cache was not tested")
 	}
 
+	// Ben closes his tab, and she gets the lock.
 	ben.close()
 	anna.waitForText("You may edit.")
 	anna.waitUntil("!" + locked)
@@ -145,7 +177,7 @@ window.show = name => flushSync(() => {
 })
 `
 
-// serveReactApp bundles reactApp with the manual's hook and React's development build, in which StrictMode mounts twice.
+// serveReactApp bundles reactApp with the manual's hook and React's development build, where StrictMode mounts twice.
 func serveReactApp(t *testing.T) (s *permitd, site string) {
 	t.Helper()
 	const modules = "../deploy/clients/.venv/node_modules"
@@ -179,40 +211,48 @@ func TestTheReactHookHoldsItsLockOnlyWhileMountedUnderStrictMode(t *testing.T) {
 	t.Parallel()
 	s, site := serveReactApp(t)
 	anna, ben := openTab(t, site), openTab(t, site)
-	show := func(v *browserTab, script, want string) {
+	runAndAwaitText := func(tab *browserTab, script, want string) {
 		t.Helper()
-		v.waitUntil("window.show")
-		v.runActions(chromedp.Evaluate[chromedp.Void](script))
-		v.waitForText(want)
+		tab.waitUntil("window.show")
+		tab.runScript(script)
+		tab.waitForText(want)
 	}
-	await := func(name, list string, want int) {
+	awaitCount := func(name, list string, want int) {
 		t.Helper()
 		testenv.AwaitEqual(t, "the number of "+list+" of "+name, want, func() int {
 			return strings.Count(s.mustRequest("GET", "semaphores/"+name+"/"+list, ""), `"id":`)
 		})
 	}
 
-	show(anna, `show("a")`, "editing a")
-	show(anna, `for (let i = 0; i < 10; i++) { show(); show("a") }`, "editing a")
-	show(ben, `show("a")`, "waiting")
-	await("a", "waiters", 1)
-	show(ben, `show()`, "unmounted")
-	await("a", "waiters", 0)
+	// Mounting takes the lock, also after ten quick remounts.
+	runAndAwaitText(anna, `show("a")`, "editing a")
+	runAndAwaitText(anna, `for (let i = 0; i < 10; i++) { show(); show("a") }`, "editing a")
 
-	show(ben, `show("a")`, "waiting")
-	show(anna, `show("b")`, "editing b")
+	// A second tab waits exactly once, and leaves the queue when it unmounts.
+	runAndAwaitText(ben, `show("a")`, "waiting")
+	awaitCount("a", "waiters", 1)
+	runAndAwaitText(ben, `show()`, "unmounted")
+	awaitCount("a", "waiters", 0)
+
+	// Changing the name releases the old lock.
+	runAndAwaitText(ben, `show("a")`, "waiting")
+	runAndAwaitText(anna, `show("b")`, "editing b")
 	ben.waitForText("editing a")
 
+	// When an operator breaks the lease, the hook gets a new one.
 	lost := ben.evalText("lease.id")
 	s.breaksAll("a")
 	ben.waitUntil(fmt.Sprintf("lease && lease.id !== %q", lost))
 
+	// The hook shows an error, here because c has the limit 2 and is no lock. Another name clears the error.
 	s.mustRequest("POST", "semaphores/c/acquire", "limit=2&ttl=1h")
-	show(ben, `show("c")`, "limit_mismatch")
-	show(ben, `show("b")`, "waiting")
-	show(ben, `show()`, "unmounted")
-	show(anna, `show()`, "unmounted")
-	await("a", "leases", 0)
-	await("b", "leases", 0)
-	await("b", "waiters", 0)
+	runAndAwaitText(ben, `show("c")`, "limit_mismatch")
+	runAndAwaitText(ben, `show("b")`, "waiting")
+
+	// Unmounting leaves nothing behind.
+	runAndAwaitText(ben, `show()`, "unmounted")
+	runAndAwaitText(anna, `show()`, "unmounted")
+	awaitCount("a", "leases", 0)
+	awaitCount("b", "leases", 0)
+	awaitCount("b", "waiters", 0)
 }

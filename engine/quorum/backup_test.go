@@ -20,17 +20,23 @@ func TestABackupIsReadWholeOrNotAtAll(t *testing.T) {
 		if err := quorum.WriteBackup(&file, image); err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range file.Len() {
 			changed := bytes.Clone(file.Bytes())
 			changed[i] ^= 1
-			if read, err := quorum.ReadBackup(bytes.NewReader(changed)); err == nil && !reflect.DeepEqual(read, image) {
+			read, err := quorum.ReadBackup(bytes.NewReader(changed))
+			if err == nil && !reflect.DeepEqual(read, image) {
 				t.Errorf("with byte %d changed, the backup reads as %v, want an error or the original", i, read)
 			}
-			if _, err := quorum.ReadBackup(bytes.NewReader(changed[:i])); err == nil {
+
+			_, err = quorum.ReadBackup(bytes.NewReader(changed[:i]))
+			if err == nil {
 				t.Errorf("a backup that is cut to %d bytes was read, want an error", i)
 			}
 		}
-		if read, err := quorum.ReadBackup(&file); err != nil || !reflect.DeepEqual(read, image) {
+
+		read, err := quorum.ReadBackup(&file)
+		if err != nil || !reflect.DeepEqual(read, image) {
 			t.Errorf("ReadBackup = %v, %v; want %v", read, err, image)
 		}
 	})
@@ -43,64 +49,65 @@ func BenchmarkBackupOf100000Leases(b *testing.B) {
 	}
 	for b.Loop() {
 		var file bytes.Buffer
-		written := quorum.WriteBackup(&file, image)
-		if read, err := quorum.ReadBackup(&file); written != nil || len(read.State) != len(image.State) {
+		writeErr := quorum.WriteBackup(&file, image)
+		read, err := quorum.ReadBackup(&file)
+		if writeErr != nil || len(read.State) != len(image.State) {
 			b.Fatalf("read %d entries, want %d (writing: %v, reading: %v)",
-				len(read.State), len(image.State), written, err)
+				len(read.State), len(image.State), writeErr, err)
 		}
 	}
 }
 
+// In the tests below, each letter is a node: subset("dab") is the list of the nodes d, a and b. mustServe runs a server
+// on a list for a while, which makes a cluster of it. A survivor is a node that is left of a lost cluster.
+
+// The nodes a and b survive the cluster a, b, c. The node d is empty, and e belongs to another cluster.
 func TestARestoreUnderAnotherListCanBeRepeatedButMixesNoClusters(t *testing.T) {
-	for steps, done := 0, false; !done && !t.Failed(); steps++ {
-		testenv.VirtualTime(t, func(t *testing.T) {
-			nodes := newCluster(t, 5)
-			nodes.subset("abc").mustServe(heldLease...)
-			nodes.subset("e").mustServe()
-			restore := func(names string, steps int) error {
-				_, err := quorum.Restore(t.Context(), quorum.RestoreConfig{
-					Nodes: nodes.subset(names).wired(killedAfter(steps)), Check: readable,
-					Wait: func(map[string]string) time.Duration { return time.Hour }, Adopt: func(string, int) error { return nil },
-				})
-				return err
-			}
-			if err := restore("abe", 0); !errors.Is(err, quorum.ErrOtherCluster) {
-				t.Errorf("restore on a, b and e: %v, want ErrOtherCluster", err)
-			}
-			done = restore("dab", steps) == nil
-			if err := restore("dab", 100); err != nil {
-				t.Fatal(steps, err)
-			}
-			if reign := nodes.subset("dab").mustServe(); reign.State()["lease"] != "held" || reign.RestsUntil() == 0 {
-				t.Errorf("after %d steps: state %v, pause until %v; want lease=held and a pause",
-					steps, reign.State(), reign.RestsUntil())
-			}
-		})
-	}
+	forEachInterruption(t, func(t *testing.T, changes int) (finished bool) {
+		nodes := newCluster(t, 5)
+		nodes.subset("abc").mustServe(heldLease...)
+		nodes.subset("e").mustServe()
+		withForeignNode, newList := nodes.subset("abe"), nodes.subset("dab")
+
+		// The restore has to refuse before its first change.
+		err := restoreFromSurvivors(t, withForeignNode.wired(killedAfter(0)))
+		if !errors.Is(err, quorum.ErrOtherCluster) {
+			t.Errorf("restore on a, b and e: %v, want ErrOtherCluster", err)
+		}
+
+		interruptedErr := restoreFromSurvivors(t, newList.wired(killedAfter(changes)))
+		err = restoreFromSurvivors(t, newList.wired(killedAfter(enoughChanges)))
+
+		if err != nil {
+			t.Fatalf("repeating a restore that was killed after %d changes: %v", changes, err)
+		}
+		checkLeaseAndPause(t, newList.mustServe(), "held", changes)
+		return interruptedErr == nil
+	})
 }
 
+// The node a survives the backup's cluster a, b, c. The nodes d and e are empty, and f belongs to another cluster.
 func TestABackupIsRestoredOnASurvivorOfItsClusterAndNewNodes(t *testing.T) {
-	for steps, done := 0, false; !done && !t.Failed(); steps++ {
-		testenv.VirtualTime(t, func(t *testing.T) {
-			nodes := newCluster(t, 6)
-			nodes.subset("abc").mustServe(heldLease...)
-			nodes.subset("f").mustServe()
-			restore := func(names string, steps int) error {
-				return restoreBackupOf(t, nodes.subset("b").wired(killedAfter(100))[0], nodes.subset(names).wired(killedAfter(steps)))
-			}
-			if err := restore("def", 100); !errors.Is(err, quorum.ErrOtherCluster) {
-				t.Errorf("restore on a node of another cluster: %v, want ErrOtherCluster", err)
-			}
-			done = restore("dae", steps) == nil
-			if err := restore("dae", 100); err != nil {
-				t.Fatal(steps, err)
-			}
-			if reign := nodes.subset("dae").mustServe(); reign.State()["lease"] != "saved" || reign.RestsUntil() == 0 {
-				t.Errorf("after %d steps: state %v, pause until %v; want lease=saved and a pause",
-					steps, reign.State(), reign.RestsUntil())
-			}
-		})
-	}
+	forEachInterruption(t, func(t *testing.T, changes int) (finished bool) {
+		nodes := newCluster(t, 6)
+		nodes.subset("abc").mustServe(heldLease...)
+		nodes.subset("f").mustServe()
+		source, withForeignNode, newList := nodes.subset("b"), nodes.subset("def"), nodes.subset("dae")
+
+		err := restoreBackupOf(t, source, withForeignNode.wired(killedAfter(enoughChanges)))
+		if !errors.Is(err, quorum.ErrOtherCluster) {
+			t.Errorf("restore on a node of another cluster: %v, want ErrOtherCluster", err)
+		}
+
+		interruptedErr := restoreBackupOf(t, source, newList.wired(killedAfter(changes)))
+		err = restoreBackupOf(t, source, newList.wired(killedAfter(enoughChanges)))
+
+		if err != nil {
+			t.Fatalf("repeating a restore that was killed after %d changes: %v", changes, err)
+		}
+		checkLeaseAndPause(t, newList.mustServe(), "saved", changes)
+		return interruptedErr == nil
+	})
 }
 
 // All clusters of one node have the same name, so nothing shows that the node and the backup belong together.
@@ -109,20 +116,61 @@ func TestTheOnlyNodeOfAnotherClusterIsNoSurvivor(t *testing.T) {
 		nodes := newCluster(t, 4)
 		nodes.subset("a").mustServe()
 		nodes.subset("b").mustServe(heldLease...)
-		err := restoreBackupOf(t, nodes.subset("a").wired(killedAfter(100))[0], nodes.subset("bcd").wired(killedAfter(100)))
+
+		err := restoreBackupOf(t, nodes.subset("a"), nodes.subset("bcd").wired(killedAfter(enoughChanges)))
+
 		if !errors.Is(err, quorum.ErrOtherCluster) {
 			t.Errorf("restore over another single node: %v, want ErrOtherCluster", err)
 		}
 	})
 }
 
-// restoreBackupOf restores a backup of the cluster of source, with one lease, and accepts survivors among the nodes.
-func restoreBackupOf(t *testing.T, source quorum.Node, nodes []quorum.Node) error {
-	conn, _ := source.Connect(t.Context())
-	record, _ := conn.Record(t.Context())
-	_, err := quorum.Restore(t.Context(), quorum.RestoreConfig{
-		Nodes: nodes, Check: readable, Salvage: true, Backup: &quorum.Image{Record: record, State: map[string]string{"lease": "saved"}},
-		Wait: func(map[string]string) time.Duration { return time.Hour }, Adopt: func(string, int) error { return nil },
-	})
+// enoughChanges is more changes to nodes than any restore makes, so killedAfter(enoughChanges) lets it finish.
+const enoughChanges = 100
+
+// forEachInterruption runs a test in virtual time with 0, 1, 2 and more changes to nodes, after which the test kills
+// its restore. It stops when the test reports that the restore finished before it was killed.
+func forEachInterruption(t *testing.T, test func(t *testing.T, changes int) (finished bool)) {
+	finished := false
+	for changes := 0; !finished && !t.Failed(); changes++ {
+		testenv.VirtualTime(t, func(t *testing.T) { finished = test(t, changes) })
+	}
+}
+
+// configAcceptingSurvivors configures a restore that accepts survivors among the nodes, and pauses grants for an hour.
+func configAcceptingSurvivors(nodes []quorum.Node) quorum.RestoreConfig {
+	return quorum.RestoreConfig{
+		Nodes: nodes,
+		Check: readable,
+		Wait:  func(map[string]string) time.Duration { return time.Hour },
+		Adopt: func(string, int) error { return nil },
+	}
+}
+
+// restoreFromSurvivors restores the state that the nodes still have, without a backup.
+func restoreFromSurvivors(t *testing.T, nodes []quorum.Node) error {
+	_, err := quorum.Restore(t.Context(), configAcceptingSurvivors(nodes))
 	return err
+}
+
+// restoreBackupOf restores a backup with the entry lease=saved, as if it had been taken from the first node of source.
+func restoreBackupOf(t *testing.T, source *cluster, nodes []quorum.Node) error {
+	conn, _ := source.wired(killedAfter(enoughChanges))[0].Connect(t.Context())
+	record, _ := conn.Record(t.Context())
+	config := configAcceptingSurvivors(nodes)
+	config.Salvage = true
+	config.Backup = &quorum.Image{Record: record, State: map[string]string{"lease": "saved"}}
+	_, err := quorum.Restore(t.Context(), config)
+	return err
+}
+
+// checkLeaseAndPause checks that a restored cluster has the entry lease=want, and pauses its grants.
+func checkLeaseAndPause(t *testing.T, reign *quorum.Reign, want string, changes int) {
+	t.Helper()
+	if got := reign.State()["lease"]; got != want {
+		t.Errorf("killed after %d changes: got lease=%q, want %q", changes, got, want)
+	}
+	if reign.RestsUntil() == 0 {
+		t.Errorf("killed after %d changes: got no pause, want one", changes)
+	}
 }

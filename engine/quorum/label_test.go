@@ -11,7 +11,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// labelLog is a node that notes each label that it is given.
+// labelLog is a node that records each label that it is given. A label is the text in Cluster.Name: the list of the
+// cluster's nodes, the storage format, and how far a move has got.
 type labelLog struct {
 	quorum.Node
 	labels []string
@@ -36,15 +37,20 @@ func (c labelLogConn) Promise(ctx context.Context, p quorum.Promise, cluster quo
 func TestAMoveStoresTheLabelsThatEveryReleaseReads(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 4)
-		from := nodes.subset("abc")
-		from.mustServe(heldLease...)
-		to := aliases(nodes.subset("abd").wired(nil))
-		renamed, unused := &labelLog{Node: to[0]}, &labelLog{Node: to[2]}
+		oldList := nodes.subset("abc")
+		oldList.mustServe(heldLease...)
+		// The old names a, b and c no longer answer. The new list has a and b as new-a and new-b, and the empty new-d.
+		unreachable := oldList.wired(quorumtest.Silence)
+		newList := aliases(nodes.subset("abd").wired(nil))
+		renamedNode := &labelLog{Node: newList[0]}
+		emptyNode := &labelLog{Node: newList[2]}
+
 		err := quorum.Move(t.Context(), quorum.MoveConfig{
-			From: from.wired(quorumtest.Silence),
-			To:   []quorum.Node{renamed, to[1], unused},
+			From: unreachable,
+			To:   []quorum.Node{renamedNode, newList[1], emptyNode},
 			Note: "(prefix p)",
 		})
+
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -53,12 +59,12 @@ func TestAMoveStoresTheLabelsThatEveryReleaseReads(t *testing.T) {
 		moved := "a b c" + format + "; moved to new-a new-b new-d (prefix p)"
 		final := "new-a new-b new-d" + format
 		want := []string{moving + ", under a new name", moved, final}
-		if !slices.Equal(renamed.labels, want) {
-			t.Errorf("the renamed node got the labels %q, want %q", renamed.labels, want)
+		if !slices.Equal(renamedNode.labels, want) {
+			t.Errorf("the renamed node got the labels %q, want %q", renamedNode.labels, want)
 		}
 		want = []string{moving, final}
-		if !slices.Equal(unused.labels, want) {
-			t.Errorf("the unused node got the labels %q, want %q", unused.labels, want)
+		if !slices.Equal(emptyNode.labels, want) {
+			t.Errorf("the empty node got the labels %q, want %q", emptyNode.labels, want)
 		}
 	})
 }

@@ -7,50 +7,75 @@ import (
 	"time"
 )
 
-// Put shows the first SharesListed balances, which makes those follow the edit. A sweep has to reach the others.
+// After an edit, a sweep applies it to the semaphores and tenants that no request touches. A sweep works in slices of
+// sliceMax, with slicePause between them. These tests are about what the sweep has not reached yet.
+
+// Put returns the balances of the first SharesListed tenants, which applies the edit to those. The sweep does the rest.
 func TestIdleSharesRefillAtTheNewRateFromTheEditOn(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
-	define := func(per time.Duration) {
-		w.define("api", Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": rate(100, per, 0)}}})
+	refill100TokensPer := func(period time.Duration) {
+		everyTenant := map[string]map[string]Budget{"*": rate(100, period, 0)}
+		w.define("api", Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: everyTenant}})
 	}
-	define(1000 * time.Hour)
+	refill100TokensPer(1000 * time.Hour)
 	for i := range 2 * SharesListed {
 		w.spend(client{name: fmt.Sprint(i), cost: 100})
 	}
-	define(100 * time.Second)
+	unlistedTenant := client{name: "99"} // As text, it sorts last.
+
+	refill100TokensPer(100 * time.Second)
 	w.run(30 * time.Second)
-	w.checkBalance(client{name: "99"}, 30)
+
+	w.checkBalance(unlistedTenant, 30)
 }
 
-// In format 4 the name's record is a copy that already equals the new template, so nothing else has it written.
+// Resuming p/1 exempts it from its template's pause, until that pause ends. In storage format 4, the record of p/1 is a
+// copy that already equals the unpaused template, so only the end of the exemption causes it to be written.
 func TestAnIdleNameLosesItsExemptionFromAPauseIfTheLeaderChangesInTheSweep(t *testing.T) {
 	t.Parallel()
 	w := newScripted()
 	w.do(t, "format 4")
-	for i := range sliceMax { // the first slice of each sweep ends before p/1
+	for i := range sliceMax { // These semaphores fill the first slice of each sweep, so p/1 is in the second.
 		w.do(t, fmt.Sprintf("put %s%d limit=1", fillerPrefix, i))
 	}
-	w.do(t, "template p/* limit=1 paused", "resume p/1", "template p/* limit=1", "new leader", "after 1s", "new leader")
-	if got := w.do(t, "template p/* limit=1 paused", "a: acquire p/1"); !strings.HasPrefix(got, "a < refused") {
-		t.Errorf("the next pause does not hold for the name: %s", got)
+	w.do(t, "template p/* limit=1 paused", "resume p/1")
+
+	w.do(t, "template p/* limit=1", "new leader") // The pause ends, and the leader changes before the second slice.
+	w.do(t, "after 1s", "new leader")             // This leader knows only what the previous one has stored.
+	got := w.do(t, "template p/* limit=1 paused", "a: acquire p/1")
+
+	if !strings.HasPrefix(got, "a < refused") {
+		t.Errorf("acquiring p/1 in the template's next pause: got %q, want a refusal", got)
 	}
 }
 
-// A rate that becomes a quota keeps its balance, and a new window fills the quota. So it matters which of the two comes first.
+// A rate that becomes a quota keeps its balance, and a new window fills the quota. So their order matters.
+// Here a rate with 7 of 10 tokens left becomes a quota of 40 an hour, shortly before the hour begins.
 func TestAWindowThatBeginsInTheSweepOfATemplateComesBeforeTheEdit(t *testing.T) {
 	t.Parallel()
-	for lead, want := range map[time.Duration]int64{time.Second: 40, slicePause / 2: 7} {
-		w := newWorkload(t)
-		for i := range sliceMax { // The first slice of each sweep ends before p/1.
-			w.define(fmt.Sprint(fillerPrefix, i), Definition{Limit: 1})
-		}
-		name := client{semaphores: []string{"p/1"}, cost: 3}
-		w.define("p/*", Definition{Limits: &Limits{Budgets: rate(10, 1000*time.Hour, 0)}})
-		w.spend(name)
-		w.run(time.Hour - w.now - lead)
-		w.define("p/*", Definition{Limits: &Limits{Budgets: map[string]Budget{"tokens": {Amount: 40, Window: "hour"}}}})
-		w.run(time.Minute)
-		w.checkBalance(name, want)
+	for name, tc := range map[string]struct {
+		editBeforeHour time.Duration
+		wantBalance    int64
+	}{
+		"the hour begins after the sweep, and fills the quota": {editBeforeHour: time.Second, wantBalance: 40},
+		"the hour begins in the sweep, and the balance stays":  {editBeforeHour: slicePause / 2, wantBalance: 7},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorkload(t)
+			for i := range sliceMax { // These semaphores fill the first slice of each sweep, so p/1 is in the second.
+				w.define(fmt.Sprint(fillerPrefix, i), Definition{Limit: 1})
+			}
+			caller := client{semaphores: []string{"p/1"}, cost: 3}
+			w.define("p/*", Definition{Limits: &Limits{Budgets: rate(10, 1000*time.Hour, 0)}})
+			w.spend(caller)
+			w.run(time.Hour - w.now - tc.editBeforeHour)
+
+			hourlyQuota := map[string]Budget{"tokens": {Amount: 40, Window: "hour"}}
+			w.define("p/*", Definition{Limits: &Limits{Budgets: hourlyQuota}})
+			w.run(time.Minute)
+
+			w.checkBalance(caller, tc.wantBalance)
+		})
 	}
 }

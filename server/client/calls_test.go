@@ -1,10 +1,13 @@
 package client_test
 
+// These tests run in the simulated cluster of world_test.go. The server a leads, and b and c follow. A client is given
+// its servers in the order in which it tries them, such as "b,a". A "try" is an acquire with client.NoWait.
+
 import (
 	"context"
 	"errors"
 	"net/http"
-	"strings"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -32,22 +35,36 @@ func (w *world) connected(name, servers string) *client.Client {
 	return c
 }
 
-func (w *world) timesOut(c *client.Client, name string, r client.Request) {
-	if _, err := c.Acquire(w.t.Context(), name, r); !errors.Is(err, client.ErrUnavailable) {
-		w.t.Errorf("the call should time out: %v", err)
+// acquireExpectingUnavailable acquires, and checks that the call fails for lack of an answer from any server.
+func (w *world) acquireExpectingUnavailable(c *client.Client, name string, r client.Request) {
+	w.t.Helper()
+	_, err := c.Acquire(w.t.Context(), name, r)
+	if !errors.Is(err, client.ErrUnavailable) {
+		w.t.Errorf("Acquire: got %v, want ErrUnavailable", err)
+	}
+}
+
+// checkStillHeld ends the test if the lease has ended.
+func (w *world) checkStillHeld(l *client.Lease) {
+	w.t.Helper()
+	if err := context.Cause(l.Context()); err != nil {
+		w.t.Fatalf("the lease ended with %v, want it to be held", err)
 	}
 }
 
 func TestAHolderThatReachesOnlyAnIsolatedServerStopsBeforeTheNextBegins(t *testing.T) {
 	inWorld(t, func(w *world) {
 		first := acquire(w.t, w.client("anna", "a,b", nil), "db", client.Request{Limit: 1, TTL: time.Hour})
+
+		// Anna is left with b, which cannot reach the cluster, for longer than the 10 minutes that she trusts a lease.
 		w.isolate("b", 11*time.Minute)
 		w.reset("anna")
 		time.Sleep(2 * latency) // the server sees the connection break
 		w.separate("anna", 11*time.Minute, "a")
 		acquire(w.t, w.client("ben", "a", nil), "db", client.Request{})
+
 		if first.Context().Err() == nil {
-			w.t.Errorf("two holders after %v", time.Since(w.began))
+			w.t.Errorf("Ben got the permit after %v while Anna held it, want one holder", time.Since(w.began))
 		}
 	})
 }
@@ -57,49 +74,60 @@ func TestCallsThatTimeOutAtAServerThatIsFrozenForAMinuteLeaveNothingTaken(t *tes
 		w.declare("db", client.Definition{Limit: 100})
 		anna := w.connected("anna", "b")
 		w.separate("b", time.Minute, "anna")
-		time.AfterFunc(time.Minute, func() { w.cut("b", "a", 2500*time.Millisecond) }) // it takes a while to reach the leader again
+		// When b gets Anna's calls at last, it takes a while to reach the leader.
+		time.AfterFunc(time.Minute, func() { w.cut("b", "a", 2500*time.Millisecond) })
+
 		var calls sync.WaitGroup
-		for i := range time.Duration(50) {
-			calls.Go(func() { w.timesOut(anna, "db", client.Request{Timeout: (i + 1) * 100 * time.Millisecond}) })
+		for i := range 50 {
+			timeout := time.Duration(i+1) * 100 * time.Millisecond
+			calls.Go(func() { w.acquireExpectingUnavailable(anna, "db", client.Request{Timeout: timeout}) })
 		}
 		calls.Wait()
 		time.Sleep(3 * time.Minute)
+
 		if s := w.status("db"); s.InUse > 0 {
-			w.t.Errorf("%d permits are taken by nobody", s.InUse)
+			w.t.Errorf("got %d permits in use, want none", s.InUse)
 		}
 	})
 }
 
+// A permit is cooling when it has been released, but MinHold keeps it from being granted again.
 func TestCallsThatTimeOutAtAFrozenServerLeaveNoPermitCooling(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.declare("db", client.Definition{Limit: 5, MinHold: "1m"})
 		anna := w.connected("anna", "b")
 		w.separate("b", 10*time.Second, "anna")
+
 		var calls sync.WaitGroup
 		for range 5 {
-			calls.Go(func() { w.timesOut(anna, "db", client.Request{Timeout: time.Second}) })
+			calls.Go(func() { w.acquireExpectingUnavailable(anna, "db", client.Request{Timeout: time.Second}) })
 		}
 		time.Sleep(15 * time.Second)
 		calls.Wait()
+
 		if s := w.status("db"); s.Available != 5 {
 			w.t.Errorf("got the status %+v, want 5 permits available", s)
 		}
 	})
 }
 
+// Each deploy supersedes the holder. Anna's request reaches the server only after she has given up and Ben has begun.
 func TestADeployThatGaveUpDoesNotKillTheNewerOne(t *testing.T) {
-	for _, servers := range []string{"b,a", "b"} {
-		t.Run(servers, func(t *testing.T) {
+	for name, servers := range map[string]string{"with a second server": "b,a", "with one server": "b"} {
+		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				deploy := client.Request{Limit: 1, Supersede: "main", SupersedeHolders: true}
-				older, anna := deploy, w.connected("anna", servers)
+				older := deploy
 				older.Timeout = time.Second
+				anna := w.connected("anna", servers)
 				w.stall("anna", "b", 5*time.Second)
-				w.timesOut(anna, "deploy", older)
+
+				w.acquireExpectingUnavailable(anna, "deploy", older)
 				time.Sleep(time.Second)
 				newer := acquire(w.t, w.client("ben", "a", nil), "deploy", deploy)
 				time.Sleep(20 * time.Second)
-				w.must(nil, context.Cause(newer.Context()))
+
+				w.checkStillHeld(newer)
 			})
 		})
 	}
@@ -120,67 +148,98 @@ func TestATryOutlastsARollingRestart(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				faults(w)
-				acquire(w.t, w.client("anna", "b,c", nil), "db", client.Request{Limit: 1, Wait: client.NoWait})
+				anna := w.client("anna", "b,c", nil)
+
+				_, err := anna.Acquire(w.t.Context(), "db", client.Request{Limit: 1, Wait: client.NoWait})
+
+				if err != nil {
+					w.t.Errorf("Acquire: got %v, want a lease", err)
+				}
 			})
 		})
 	}
 }
 
+// A server that is down refuses connections at once. A frozen server costs the client a timeout.
 func TestATryFailsAsSoonAsEveryServerHas(t *testing.T) {
-	for frozen, within := range map[string]time.Duration{"": 0, "c": 6 * time.Second, "b": 8500 * time.Millisecond, "bc": 15200 * time.Millisecond} {
-		inWorld(t, func(w *world) {
-			for _, server := range []string{"b", "c"} {
-				if strings.Contains(frozen, server) {
-					w.separate("anna", time.Minute, server)
-				} else {
-					w.kill(server)
+	for name, tc := range map[string]struct {
+		frozen []string // The other servers of b and c are down.
+		within time.Duration
+	}{
+		"both are down":        {within: 0},
+		"the second is frozen": {frozen: []string{"c"}, within: 6 * time.Second},
+		"the first is frozen":  {frozen: []string{"b"}, within: 8500 * time.Millisecond},
+		"both are frozen":      {frozen: []string{"b", "c"}, within: 15200 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				for _, server := range []string{"b", "c"} {
+					if slices.Contains(tc.frozen, server) {
+						w.separate("anna", time.Minute, server)
+					} else {
+						w.kill(server)
+					}
 				}
-			}
-			began := time.Now()
-			w.timesOut(w.client("anna", "b,c", nil), "db", client.Request{Wait: client.NoWait})
-			if time.Since(began) > within {
-				w.t.Errorf("with %q frozen and the rest down, it took %v", frozen, time.Since(began))
-			}
+				began := time.Now()
+
+				w.acquireExpectingUnavailable(w.client("anna", "b,c", nil), "db", client.Request{Wait: client.NoWait})
+
+				if took := time.Since(began); took > tc.within {
+					w.t.Errorf("the call took %v, want at most %v", took, tc.within)
+				}
+			})
 		})
 	}
 }
 
+// Anna's first attempt is held up on its way to b, so she gets the lease from a. Then b gets the attempt with her key.
 func TestALateAttemptDoesNotTakeALeaseFromItsHolder(t *testing.T) {
 	inWorld(t, func(w *world) {
 		anna := w.connected("anna", "b,a")
 		w.stall("anna", "b", 10*time.Second)
-		l := acquire(w.t, anna, "db", client.Request{Limit: 1, Key: "nightly"})
+
+		lease := acquire(w.t, anna, "db", client.Request{Limit: 1, Key: "nightly"})
 		time.Sleep(20 * time.Second)
-		w.must(nil, context.Cause(l.Context()))
+
+		w.checkStillHeld(lease)
 	})
 }
 
+// While Anna waits for the permit, another attempt of the same call arrives 5 s late.
 func TestALateAttemptOverRESTDoesNotSupersedeTheOneThatWaits(t *testing.T) {
-	for name, fault := range map[string]func(w *world) *client.Client{
+	for name, clientWithLateAttempt := range map[string]func(w *world) *client.Client{
 		"a stall": func(w *world) *client.Client {
-			time.AfterFunc(2*latency-time.Microsecond, func() { w.cut("anna", "b", 5*time.Second) }) // after the health check
+			const afterHealthCheck = 2*latency - time.Microsecond
+			time.AfterFunc(afterHealthCheck, func() { w.cut("anna", "b", 5*time.Second) })
 			return w.client("anna", "b,a", nil)
 		},
 		"a balancer that sends it twice": func(w *world) *client.Client {
 			var once sync.Once
-			return w.client("anna", "b", w.repeating(func() (delay, timeout time.Duration) {
+			repeatOnlyTheFirst := func() (delay, timeout time.Duration) {
 				once.Do(func() { delay, timeout = 5*time.Second, time.Second })
 				return delay, timeout
-			}))
+			}
+			return w.client("anna", "b", w.repeating(repeatOnlyTheFirst))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				holder := acquire(w.t, w.operator, "db", client.Request{Limit: 1})
 				time.AfterFunc(20*time.Second, func() { _ = holder.Release() })
-				w.must(fault(w).Grant(w.t.Context(), "db", client.Request{Key: "nightly", Wait: time.Minute}))
+				anna := clientWithLateAttempt(w)
+
+				_, err := anna.Grant(w.t.Context(), "db", client.Request{Key: "nightly", Wait: time.Minute})
+
+				if err != nil {
+					w.t.Errorf("Grant: got %v, want the permit once the holder has released it", err)
+				}
 			})
 		})
 	}
 }
 
-// repeating is a load balancer that sends a copy of a POST after a delay, and gives that copy up after a timeout. With a
-// timeout of 0 it sends no copy.
+// repeating is a load balancer that sends a copy of a POST after a delay, and gives that copy up after a timeout.
+// With a timeout of 0 it sends no copy.
 func (w *world) repeating(choose func() (delay, timeout time.Duration)) func(http.RoundTripper) http.RoundTripper {
 	return func(next http.RoundTripper) http.RoundTripper {
 		return testio.RoundTripperFunc(func(r *http.Request) (*http.Response, error) {
@@ -208,14 +267,18 @@ func TestAGrantThatIsStuckInAFrozenServerIsRefundedAndFreed(t *testing.T) {
 				budgets := map[string]client.Budget{"tokens": {Quota: 1000, Per: "month"}}
 				w.declare("api", client.Definition{Limit: 1, Limits: &client.Limits{Budgets: budgets}})
 				anna := w.connected("anna", "b,a")
-				time.AfterFunc(latency*5/2, func() { w.freeze("b", time.Minute) }) // it has passed the request on
-				w.timesOut(anna, "api", client.Request{Key: key, Cost: tokens(900), Timeout: time.Second})
+				// The server b freezes when it has passed the request to the leader, and before it has the grant.
+				time.AfterFunc(latency*5/2, func() { w.freeze("b", time.Minute) })
+
+				request := client.Request{Key: key, Cost: tokens(900), Timeout: time.Second}
+				w.acquireExpectingUnavailable(anna, "api", request)
 				if s := w.status("api"); s.InUse != 1 {
 					w.t.Fatalf("the request was not granted: %+v", s)
 				}
-				time.Sleep(3 * time.Second)
+				time.Sleep(3 * time.Second) // Anna's client cancels the request through a.
+
 				if s := w.status("api"); s.InUse != 0 || s.Balances["tokens"] != 1000 {
-					w.t.Errorf("%d permits are in use, %d tokens are left", s.InUse, s.Balances["tokens"])
+					w.t.Errorf("got %d permits in use and %d tokens, want 0 and 1000", s.InUse, s.Balances["tokens"])
 				}
 			})
 		})
@@ -226,55 +289,67 @@ func TestACallerWhoseWaitIsOverDoesNotCountAsWaiting(t *testing.T) {
 	inWorld(t, func(w *world) {
 		acquire(w.t, w.operator, "db", client.Request{Limit: 1})
 		anna := w.client("anna", "b", nil)
+
 		_, err := anna.Acquire(w.t.Context(), "db", client.Request{Wait: 100 * time.Millisecond})
+
 		if s := w.status("db"); !errors.Is(err, client.ErrNoPermit) || s.Waiting != 0 {
 			w.t.Errorf("got %v and %d waiters, want ErrNoPermit and none", err, s.Waiting)
 		}
 	})
 }
 
-// That is what permitd run --timeout 2s does.
+// permitd run --timeout 2s makes these two calls: an acquire with a timeout, and then Close.
 func TestATimeoutAndCloseTakeASecondMoreIfTheOnlyServerIsFrozen(t *testing.T) {
 	inWorld(t, func(w *world) {
 		anna := w.connected("anna", "b")
 		w.separate("b", time.Minute, "anna")
 		began := time.Now()
-		w.timesOut(anna, "db", client.Request{Limit: 1, Timeout: 2 * time.Second})
+
+		w.acquireExpectingUnavailable(anna, "db", client.Request{Limit: 1, Timeout: 2 * time.Second})
 		anna.Close()
+
 		if took := time.Since(began); took > 3*time.Second {
 			w.t.Errorf("the request and Close took %v, want at most 3s", took)
 		}
 	})
 }
 
-// Ben gives up a request with the key of the lease that Anna holds. She may not have heard yet that the lease has moved.
+// Ben gives up a request with the key of the lease that Anna holds. His request takes the lease over, and she may
+// not have heard of that yet.
 func TestACancelDoesNotFreeALeaseThatItsCallTookFromAnother(t *testing.T) {
 	inWorld(t, func(w *world) {
 		job := client.Request{Limit: 1, Key: "nightly"}
-		holder, ben := acquire(w.t, w.client("anna", "b", nil), "db", job), w.connected("ben", "c")
+		annasLease := acquire(w.t, w.client("anna", "b", nil), "db", job)
+		ben := w.connected("ben", "c")
 		w.stall("b", "anna", 5*time.Second)
 		w.stall("c", "ben", 5*time.Second)
+
 		job.Timeout = time.Second
-		w.timesOut(ben, "db", job)
+		w.acquireExpectingUnavailable(ben, "db", job)
 		acquire(w.t, w.operator, "db", client.Request{})
-		if holder.Context().Err() == nil {
-			w.t.Error("two holders")
+
+		if annasLease.Context().Err() == nil {
+			w.t.Error("the operator got the permit while Anna still held it, want her lease ended")
 		}
 	})
 }
 
-// The client trusts a lease for 10 minutes without a connection, but a server that noticed no disconnect keeps it for its whole TTL.
+// The client trusts a lease for 10 minutes without a connection, but a server that noticed no disconnect keeps it
+// for its whole TTL.
 func TestReleasingALongLeaseThatWasLostInAnOutageFreesItsPermit(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l := acquire(w.t, w.client("anna", "b", nil), "db", client.Request{Limit: 1, TTL: time.Hour})
 		w.separate("anna", 10*time.Minute, "b")
 		<-l.Context().Done()
-		if err := l.Release(); !errors.Is(err, client.ErrLost) {
+
+		err := l.Release()
+		time.Sleep(time.Minute)
+
+		if !errors.Is(err, client.ErrLost) {
 			w.t.Errorf("Release: got %v, want ErrLost", err)
 		}
-		time.Sleep(time.Minute)
 		if s := w.status("db"); s.InUse > 0 {
-			w.t.Error("the permit is still taken")
+			w.t.Errorf("got %d permits in use, want none", s.InUse)
 		}
 	})
 }

@@ -52,7 +52,7 @@ func (s *simulation) queueUp(random *rand.Rand) (check func()) {
 func (s *simulation) awaitCancel(c *call) bool {
 	time.Sleep(2500 * time.Millisecond)
 	s.mu.Lock()
-	misled := s.misled[c.by.name].After(c.ended)
+	misled := s.lastReadWhileStalled[c.by.name].After(c.ended)
 	s.mu.Unlock()
 	if misled {
 		return false
@@ -99,7 +99,7 @@ func (s *simulation) missedServer(c *call) string {
 func (s *simulation) mayBeLate(c *call, from, to time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.veryLate, func(w write) bool {
+	return slices.ContainsFunc(s.veryLateWrites, func(w write) bool {
 		betweenServers := slices.Contains(s.servers, w.from) && slices.Contains(s.servers, w.to)
 		return (users[w.from] == users[c.by.name] || betweenServers) && !w.at.Before(from) && !w.at.After(to)
 	})

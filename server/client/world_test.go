@@ -1,6 +1,7 @@
 package client_test
 
 // This file has a cluster of real servers and clients on virtual time, and the network between them.
+// A host is a server (a, b, c), a client (anna, ben and so on) or the node. A server's address is its name with port 1.
 
 import (
 	"context"
@@ -28,7 +29,7 @@ import (
 
 const (
 	latency = 2 * time.Millisecond // of each hop
-	// veryLate is how long bytes must be held up to count as over a minute late. They may be held up again at the next hop.
+	// veryLate is the delay at one hop from which a message may be over a minute late, since later hops can add to it.
 	veryLate = 25 * time.Second
 )
 
@@ -51,8 +52,14 @@ type world struct {
 	streams   []*stream
 	cuts      map[route]time.Time // until when nothing passes
 	dials     map[route]int       // how many connections were opened
-	veryLate  []write
-	misled    map[string]time.Time // when a host last read from a connection whose other direction was stalled
+
+	// The simulation's checks read these two, to know when a client could not keep its promises.
+
+	// veryLateWrites has the writes that took longer than veryLate to arrive.
+	veryLateWrites []write
+	// lastReadWhileStalled has when each host last read from a connection on which its own writes were held up. To that
+	// host, the connection looked healthy.
+	lastReadWhileStalled map[string]time.Time
 }
 
 // route is a direction between two hosts.
@@ -77,9 +84,16 @@ func inWorld(t *testing.T, test func(w *world)) { inWorldWithMemory(t, 0, test) 
 func inWorldWithMemory(t *testing.T, maxBytes int, test func(w *world)) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w := &world{
-			t: t, began: time.Now(), servers: []string{"a", "b", "c"}, node: quorum.NewMemory("node"), maxBytes: maxBytes,
-			processes: map[string]*process{}, listeners: map[string]*listener{}, cuts: map[route]time.Time{}, misled: map[string]time.Time{},
-			dials: map[route]int{},
+			t:                    t,
+			began:                time.Now(),
+			servers:              []string{"a", "b", "c"},
+			node:                 quorum.NewMemory("node"),
+			maxBytes:             maxBytes,
+			processes:            map[string]*process{},
+			listeners:            map[string]*listener{},
+			cuts:                 map[route]time.Time{},
+			dials:                map[route]int{},
+			lastReadWhileStalled: map[string]time.Time{},
 		}
 		t.Cleanup(w.dying.Wait)
 		for _, name := range w.servers {
@@ -91,8 +105,10 @@ func inWorldWithMemory(t *testing.T, maxBytes int, test func(w *world)) {
 	})
 }
 
+// now is the monotonic clock of all hosts. It shows one hour when the world begins.
 func (w *world) now() time.Duration { return time.Hour + time.Since(w.began) }
 
+// must ends the test on an error. It ignores its first argument, so that it can wrap a call with two results.
 func (w *world) must(_ any, err error) {
 	w.t.Helper()
 	if err != nil {
@@ -100,18 +116,25 @@ func (w *world) must(_ any, err error) {
 	}
 }
 
-// start starts a server that does not run.
+// start starts a server, for the first time or after stop or kill.
 func (w *world) start(name string) *process {
 	var entries []byte
 	for _, user := range []string{"team", "guest"} {
-		entries = fmt.Appendf(entries, "- {name: %s, sha256: %x, scopes: [lease, read, operate]}\n", user, sha256.Sum256([]byte(user)))
+		hash := sha256.Sum256([]byte(user))
+		entries = fmt.Appendf(entries, "- {name: %s, sha256: %x, scopes: [lease, read, operate]}\n", user, hash)
 	}
 	tokens, err := server.ReadTokens(entries)
 	w.must(tokens, err)
-	p, l := &process{name: name}, &listener{w: w, name: name, accepted: make(chan net.Conn, 1000), closed: make(chan struct{})}
+	p := &process{name: name}
+	l := &listener{w: w, name: name, accepted: make(chan net.Conn, 1000), closed: make(chan struct{})}
 	p.Server, err = server.New(server.Config{
-		Engine: engine.Config{Nodes: []engine.Node{distantNode{Node: w.node, w: w, server: p}}, Now: w.now, MaxBytes: w.maxBytes},
-		Tokens: tokens, Advertise: name + ":1",
+		Engine: engine.Config{
+			Nodes:    []engine.Node{distantNode{Node: w.node, w: w, server: p}},
+			Now:      w.now,
+			MaxBytes: w.maxBytes,
+		},
+		Tokens:    tokens,
+		Advertise: name + ":1",
 		DialReplica: func(ctx context.Context, network, address string) (net.Conn, error) {
 			if p.killed.Load() {
 				return nil, net.ErrClosed
@@ -136,7 +159,7 @@ func (w *world) stop(name string) {
 	if p != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
-		_ = p.Shutdown(ctx) // it may be during a fault
+		_ = p.Shutdown(ctx) // A fault may keep it from ending cleanly.
 	}
 }
 
@@ -149,7 +172,7 @@ func (w *world) kill(name string) {
 	delete(w.listeners, name)
 	for _, s := range w.streams {
 		if s.from == name {
-			s.packets = append(s.packets, packet{nil, time.Now()})
+			s.packets = append(s.packets, endOfStream())
 		} else if s.to == name {
 			s.err = net.ErrClosed
 		}
@@ -169,7 +192,10 @@ func (w *world) client(name, servers string, balancer func(http.RoundTripper) ht
 	}
 	transport = simulatedTransport{RoundTripper: transport, world: w, host: name}
 	c, err := client.New(client.Config{
-		URL: strings.ReplaceAll(servers, ",", ":1,") + ":1", Token: users[name], HTTP: &http.Client{Transport: transport}, Log: slog.New(slog.DiscardHandler),
+		URL:   strings.ReplaceAll(servers, ",", ":1,") + ":1",
+		Token: users[name],
+		HTTP:  &http.Client{Transport: transport},
+		Log:   slog.New(slog.DiscardHandler),
 	})
 	w.must(c, err)
 	w.t.Cleanup(c.Close)
@@ -183,7 +209,9 @@ type simulatedTransport struct {
 	host  string
 }
 
-func (s simulatedTransport) PermitdSimulation() (func() time.Duration, func(context.Context, string, string) (net.Conn, error)) {
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func (s simulatedTransport) PermitdSimulation() (now func() time.Duration, dial dialFunc) {
 	return s.world.now, s.world.dialer(s.host)
 }
 
@@ -230,7 +258,8 @@ func (w *world) stall(from, to string, d time.Duration) {
 	}
 }
 
-// reset breaks the connections of a client, which loses what it has not read. The servers still get what was sent, and then the end.
+// reset breaks the connections of a client, which loses what it has not read. The servers still get what was sent,
+// and then the end.
 func (w *world) reset(name string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -249,7 +278,7 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-func (w *world) dialer(from string) func(context.Context, string, string) (net.Conn, error) {
+func (w *world) dialer(from string) dialFunc {
 	return func(_ context.Context, _, address string) (net.Conn, error) {
 		to := strings.TrimSuffix(address, ":1")
 		out := &stream{route: route{from, to}, changed: make(chan struct{}, 1)}
@@ -306,9 +335,9 @@ func (l *listener) Addr() net.Addr { return &net.TCPAddr{} }
 type stream struct {
 	route
 	packets  []packet
-	stalled  time.Time // until then
-	deadline time.Time // of the reader
-	err      error     // for the reader, at once
+	stalled  time.Time // Nothing arrives before this time.
+	deadline time.Time // This is the reader's deadline.
+	err      error     // The reader gets this error at once, even if packets are left.
 	changed  chan struct{}
 }
 
@@ -317,6 +346,9 @@ type packet struct {
 	sent time.Time
 }
 
+func endOfStream() packet { return packet{sent: time.Now()} }
+
+// signal wakes the reader.
 func (s *stream) signal() {
 	select {
 	case s.changed <- struct{}{}:
@@ -352,24 +384,26 @@ func (c *socket) tryRead(b []byte) (n int, retry time.Time, err error) {
 	if len(s.packets) > 0 {
 		retry = later(s.packets[0].sent.Add(latency), later(s.stalled, c.w.cuts[s.route]))
 	}
+	nothingArrived := retry.After(now)
+	hasDeadline := !s.deadline.IsZero()
 	switch {
 	case s.err != nil:
 		return 0, retry, s.err
-	case !s.deadline.IsZero() && !s.deadline.After(now):
+	case hasDeadline && !s.deadline.After(now):
 		return 0, retry, os.ErrDeadlineExceeded
-	case retry.After(now) && !s.deadline.IsZero() && s.deadline.Before(retry):
+	case nothingArrived && hasDeadline && s.deadline.Before(retry):
 		return 0, s.deadline, nil
-	case retry.After(now):
+	case nothingArrived:
 		return 0, retry, nil
 	case s.packets[0].data == nil:
 		return 0, retry, io.EOF
 	}
 	p := &s.packets[0]
 	if now.Sub(p.sent) > veryLate {
-		c.w.veryLate = append(c.w.veryLate, write{s.route, p.sent})
+		c.w.veryLateWrites = append(c.w.veryLateWrites, write{s.route, p.sent})
 	}
 	if c.out.stalled.After(now) {
-		c.w.misled[s.to] = now
+		c.w.lastReadWhileStalled[s.to] = now
 	}
 	n = copy(b, p.data)
 	p.data = p.data[n:]
@@ -393,7 +427,8 @@ func (c *socket) Write(b []byte) (int, error) {
 func (c *socket) Close() error {
 	c.w.mu.Lock()
 	defer c.w.mu.Unlock()
-	c.in.err, c.out.packets = net.ErrClosed, append(c.out.packets, packet{nil, time.Now()})
+	c.in.err = net.ErrClosed
+	c.out.packets = append(c.out.packets, endOfStream())
 	c.in.signal()
 	c.out.signal()
 	return nil
@@ -412,7 +447,7 @@ func (c *socket) SetWriteDeadline(time.Time) error { return nil }
 func (c *socket) LocalAddr() net.Addr              { return &net.TCPAddr{} }
 func (c *socket) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 
-// distantNode is the node as one server reaches it.
+// distantNode is the node as one server reaches it: with latency, cuts, and not at all once the server is killed.
 type distantNode struct {
 	quorum.Node
 	w      *world

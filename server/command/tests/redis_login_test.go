@@ -24,8 +24,8 @@ type rotatingLogin struct {
 }
 
 func newRotatingLogin(t *testing.T) rotatingLogin {
-	l := rotatingLogin{t, redistest.Start(t), filepath.Join(t.TempDir(), "login")}
-	l.redis.Do("ACL", "SETUSER", "default", "resetkeys")
+	l := rotatingLogin{t: t, redis: redistest.Start(t), path: filepath.Join(t.TempDir(), "login")}
+	l.redis.Do("ACL", "SETUSER", "default", "resetkeys") // Without the login, no key can be read or written.
 	l.rotate("s3cret-first")
 	return l
 }
@@ -70,22 +70,30 @@ func TestRedisPasswordsThatLastASecondCostNoLease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	// Grants go on while the password changes about once a second.
 	for i := range 4 {
 		login.rotate(fmt.Sprint("s3cret-", i))
 		mustRun(t, "run", "db", "--wait", "1m", "--url", url, "--", "sleep", "1")
 	}
 
+	// Grants also go on when the file has a wrong password, as if it were half written.
 	login.save("s3cret-")
 	login.closeConnections()
 	mustRun(t, "run", "db", "--wait", "1m", "--url", url, "--", "true")
+
+	// The server warns of the wrong password, and shows none of the passwords.
 	const warning = "fell back on the last login that Redis accepted"
 	nodes := awaitOutput(t, warning, "nodes", "--json", "--url", url)
 	testenv.AwaitText(t, warning, log.String)
 	if shown := nodes + log.String(); strings.Contains(shown, "s3cret") {
 		t.Errorf("got a password in the nodes or the log, want none:\n%s", shown)
 	}
+
+	// The first lease still has one of the two permits, so a request for both is refused.
 	awaitExit(t, cli.ExitNoPermit, "acquire", "db=2", "--wait", "0", "--url", url)
-	if err := held.Release(); err != nil {
+	err = held.Release()
+	if err != nil {
 		t.Errorf("the release of the first lease: got %v, want no error", err)
 	}
 }
@@ -104,10 +112,13 @@ func TestRedisLoginFilesWorkInMoveAndRestore(t *testing.T) {
 	login.rotate("s3cret-second")
 	mustRun(t, "move", "--redis", login.url(0), "--to-redis", login.url(1))
 	mustRun(t, "restore", backup, "--yes", "--redis", login.url(2))
+
+	// The target of the move and that of the restore both have the semaphore.
 	for _, database := range []int{1, 2} {
 		awaitOutput(t, "kept", "ls", "--url", serve(t, "--redis", login.url(database)))
 	}
 
+	// Each command reports a login file that does not exist.
 	missing := login.url(3) + ".missing"
 	for _, args := range [][]string{
 		{"serve", "--listen", "127.0.0.1:0", "--redis", missing},
