@@ -15,7 +15,7 @@ import (
 const backupComment = "permitd backup"
 
 type backupHeader struct {
-	Cluster string `cbor:"cluster"` // Cluster is the label, which includes the storage format.
+	Cluster string `cbor:"cluster"` // Cluster names the nodes and the storage format; see label.go.
 	Last    Last   `cbor:"last"`
 }
 

@@ -11,10 +11,13 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
+// A node can return a damaged state without any error, say after somebody has edited a key. So each write carries a
+// checksum of the whole state, and a node whose state does not match counts as one that lost its data.
+
 // keyChecksum goes to a node with every write: "term count sum". It is not part of history.state.
 const keyChecksum = "checksum"
 
-// An election reads one node only, so the leader verifies all of them in the background, one at a time.
+// An election reads one node only, so the leader verifies them all in the background, one at a time. That is a scrub.
 const (
 	scrubAfter = 5 * time.Second // scrubAfter is the pause at the start of a reign, and after an interrupted scrub.
 	scrubEvery = time.Hour       // scrubEvery is the pause after a scrub that found no damage.
@@ -66,7 +69,7 @@ func (c checksum) entry(last Last) Entry {
 }
 
 // verify removes the checksum from a state that was read from a node with this record, and returns an ErrDamaged unless
-// the state is intact. A mismatch has two excuses. If one applies, check, if not nil, judges each entry instead.
+// the state is intact. In two cases a mismatch is expected. Then check, if not nil, tests each entry instead.
 func verify(state map[string]string, record Record, check func(key, value string) error) (checksum, error) {
 	stored := state[keyChecksum]
 	delete(state, keyChecksum)

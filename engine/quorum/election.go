@@ -11,7 +11,10 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// This file carries out the steps that doc.go numbers. Package election makes the decisions.
+// This file makes a replica the leader: it collects the nodes' votes, has them confirmed, and takes over the newest
+// state. Package election makes the decisions, and doc.go numbers the steps. If no quorum of the nodes has kept its
+// data, the election is a cold start. Replicas then leave reports of what they have seen on the nodes, and one that led
+// last offers the state in its memory (report.go).
 
 const (
 	// tickEvery is how often a replica looks at its timeouts.
@@ -67,7 +70,7 @@ func (r *Replica) awaitReason(ctx context.Context) election.Reason {
 }
 
 // waitUntil returns when cond holds, the timeout has passed or ctx has ended. It calls cond with the lock held. If this
-// replica leads, wait also writes its heartbeats.
+// replica leads, it also writes its heartbeats.
 func (r *Replica) waitUntil(ctx context.Context, timeout time.Duration, cond func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -321,7 +324,7 @@ func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Pla
 }
 
 // requestConfirmations asks the voters to confirm their votes, and does not wait for the answers. From now on no other
-// node that is out may join.
+// node that has lost data may join this term.
 func (r *Replica) requestConfirmations(p Promise, plan election.Plan) {
 	r.mu.Lock()
 	r.confirmedTerm = p.Term

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Replicas see each other only through the nodes. This file has the two signals that they leave there for that: a
-// candidate's heartbeat, and a leader's mark that nobody is connected to it. Both only decide when an election starts,
-// never who may write.
+// A candidate that is busy must not be taken for dead, and a leader that no replica can connect to must be replaced.
+// Replicas see each other only through the nodes, so they leave two signals there: a candidate's heartbeat, and a
+// leader's mark that nobody is connected to it. Both only decide when an election starts, never who may write.
 
 const (
 	// soloMark begins KeyLeader while no other replica is connected to the leader. Earlier releases read it as the sign

@@ -6,8 +6,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// This file shortens the pause between two leaders. It decides when nodes are read and when an election starts, never
-// who may write.
+// Regular polls and the election timeout make a failover take about two seconds. This file shortens that when there is
+// a sign that the leader is gone. It decides when nodes are read and when an election starts, never who may write.
 
 const (
 	// fastPollFor is how long the nodes are polled often after a sign that the leader changes.

@@ -8,6 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
+// A release must not use data in a storage format that it does not know. So each node's label (label.go) names the
+// format, and an election upgrades it. This file also stops a replica for good, as when it finds a newer format.
+
 // The storage formats that this release reads and writes. They are not exported because they change between releases.
 const (
 	oldestFormat = storage.OldestFormat

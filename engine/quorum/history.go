@@ -17,7 +17,8 @@ const (
 	entryOverheadBytes = 32
 )
 
-// history is the state as a leader has it, and the latest of the batches that made it.
+// history is the leader's state with the latest batches that made it, like Raft's log. A node that lags is sent the
+// batches that it lacks from here. The history outlasts the reign, so that it can replace data that the nodes lose.
 type history struct {
 	state    map[string]string
 	checksum checksum // checksum covers state.
@@ -26,8 +27,8 @@ type history struct {
 	bytes    int
 
 	writtenAt time.Time // writtenAt is when the newest batch was added.
-	loss      loss      // loss is for the next reign. It is kept until a reign has begun to serve.
-	tenure    tenure    // tenure outlasts a cold start only if that skips the pause.
+	loss      loss      // loss is what the state may lack (loss.go). It is kept until a reign begins to serve.
+	tenure    tenure    // tenure (skip.go) outlasts a cold start only if that skips the pause.
 }
 
 type batch struct {
@@ -93,7 +94,7 @@ func (h *history) after(last Last) (missing []batch, ok bool) {
 }
 
 // contradicts reports that a node's last batch is known to be none of those that led to the state. isOwn says that the
-// node names this replica as the leader. Of a batch that is older than those kept, only its term and leader tell.
+// node names this replica as the leader. A batch that is older than those kept is judged by its term and leader.
 func (h *history) contradicts(last Last, isOwn bool) bool {
 	if last.Number > h.before.Number {
 		_, inHistory := h.after(last)

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// label is a parsed Cluster.Name, which each node stores. Every release refuses a node whose cluster name it does not
-// expect, so changing the name locks out older releases and, during a move or restore, all servers.
+// label marks which cluster a node belongs to, so that no server uses it with another list of nodes. It is the parsed
+// Cluster.Name that each node stores. Every release refuses a node whose cluster name it does not expect, so changing
+// the name locks out older releases and, during a move or restore, all servers.
 //
 // The names are stored, and other releases read them, so their text must never change:
 //

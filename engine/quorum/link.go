@@ -12,6 +12,10 @@ import (
 	"github.com/permitd/permitd/engine/internal/bulk"
 )
 
+// A slow or dead node must not hold up the others, so each node has its own goroutine and connection. That goroutine
+// polls the node's Record, makes the calls of an election, and sends the leader's batches. A node that has lost data or
+// is too far behind is reloaded instead: it gets the whole state, in parts.
+
 const (
 	// pollEvery is how often a node's record is read, and how often at most a node is dialled.
 	pollEvery = 250 * time.Millisecond
@@ -381,8 +385,8 @@ func (l *link) fetchState(p Promise, done func(*history)) call {
 	}
 }
 
-// readState reads a node's whole state. aroundPage is called for each page, and must call read or fail. remembered is
-// Record.Remembers as of the vote.
+// readState reads a node's whole state. aroundPage is called for each page, and must call read or fail. remembered says
+// that the node had lost no data when it voted.
 func readState(
 	ctx context.Context, conn Conn, p Promise, remembered bool, aroundPage func(read func() error) error,
 ) (map[string]string, error) {

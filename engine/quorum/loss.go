@@ -10,8 +10,9 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// After a loss of data, the state that survives may be older than what a running replica has seen. This file saves the
-// one thing that even a follower has, which is the secret, and reports the rest to the operator and the leader.
+// After a loss of data, the state that survives may be older than what a running replica has seen. This file recovers
+// the signing secret, which even a follower has, and tells the operator and the leader what else may be missing. It
+// also detects, from the commits that follow, a loss that this replica has missed.
 
 // keyFence has the last fence that the leader's state machine gave out.
 const keyFence = "fence"
@@ -57,7 +58,7 @@ func rotatedAt(secret string) int64 {
 	return fence
 }
 
-// signer returns the secret of a keyring that signs.
+// signer returns a keyring's first secret, which is the one that signs.
 func signer(keyring string) string {
 	secret, _, _ := strings.Cut(keyring, ",")
 	return secret
@@ -144,9 +145,9 @@ func (t *Reign) LostAll() bool { return t.loss.lostAll }
 // Only the replica that led last can rule that out, since any other may have missed the rotation.
 func (t *Reign) SecretMayBeOld() bool { return t.loss.secretMayBeOld }
 
-// Outdated returns from when the state is, if the reign began with one that is known to lack later batches. Otherwise
-// it returns the zero time. For a state from a node the time is an estimate, which is too late by the time that the
-// cluster has since had no leader.
+// Outdated returns when the state was last written, if the reign began with one that is known to lack later batches.
+// Otherwise it returns the zero time. For a state from a node the time is an estimate, which is too late by the time
+// that the cluster has since had no leader.
 func (t *Reign) Outdated() time.Time { return t.loss.outdated }
 
 // dateOf returns when the last batch of the planned state was written. The lock is held.

@@ -189,7 +189,7 @@ func (c *memoryConn) Report(ctx context.Context, report Report, durable bool) er
 	return nil
 }
 
-// lockAsPromised is lock for a call that needs the node's promise.
+// lockAsPromised is lock for a call that is refused unless p is the node's last vote, given since its last restart.
 func (c *memoryConn) lockAsPromised(ctx context.Context, p Promise) (*Snapshot, error) {
 	k, err := c.lock(ctx)
 	if err != nil {

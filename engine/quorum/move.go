@@ -28,7 +28,8 @@ type MoveConfig struct {
 var ErrNoState = errors.New("there is no data to move")
 
 // Move moves a cluster to another list of nodes, with its whole state and in its storage format. Replicas that use the
-// old list can never commit again. After an error or a kill, call it again: at no time can both lists serve.
+// old list can never commit again. After an error or a kill, call it again: at no time can both lists serve. Each node
+// stores a label that names its cluster (label.go), and the move changes those labels:
 //
 //  1. All nodes are labelled "moving", which locks every replica out.
 //  2. The newest state of the old nodes is copied to the new ones.
@@ -152,8 +153,8 @@ func (m *move) connectTargets(nodes []Node) (err error) {
 	return nil
 }
 
-// isAlsoSource says whether a new node is one of the old ones, under whichever address. Replica IDs are random, so an
-// equal promise identifies the cluster.
+// isAlsoSource reports whether a new node is one of the old ones, under whichever address. Replica IDs are random, so
+// an equal vote identifies the cluster.
 func (m *move) isAlsoSource(target *member) bool {
 	return target.record.Cluster != "" && slices.ContainsFunc(m.sources, func(source *member) bool {
 		return source.record.Cluster == target.record.Cluster && source.record.Promised == target.record.Promised
@@ -204,7 +205,7 @@ func (m *move) checkQuorum(complete int) error {
 // lockOut is step 1. The unused nodes are labelled first: if one of them refuses, the cluster still serves.
 func (m *move) lockOut() error {
 	unused := filter(m.targets, func(target *member) bool {
-		// Where nodes were renamed, a target with the promise of an old node may be a mere copy of that node.
+		// Where nodes were renamed, a target with the vote of an old node may be a mere copy of that node.
 		isCopy := len(m.renamed) > 0 && !slices.ContainsFunc(m.sources, target.isSameNode)
 		return !m.isAlsoSource(target) || isCopy
 	})
@@ -214,7 +215,7 @@ func (m *move) lockOut() error {
 	if err := m.relabelInTerm(m.renamed, m.renamedLabel()); err != nil {
 		return err
 	}
-	// The nodes above have promised in this term, so they keep their labels.
+	// The nodes above have voted in this term, so they keep their labels.
 	return m.relabelInTerm(slices.Concat(m.sources, m.targets), m.movingLabel())
 }
 

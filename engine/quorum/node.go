@@ -9,6 +9,10 @@ import (
 	"github.com/permitd/permitd/engine/internal/bulk"
 )
 
+// This file is the contract that every kind of node must meet. A node stores the state and a Record about itself. It
+// votes for one replica at a time, which is its Promise, and refuses the writes of all others. It must also tell
+// whether it has lost data (Record.Remembers). If so, the leader reloads it, which replaces its whole state.
+
 // Entry is one key of the state with its value. An empty value deletes the key.
 type Entry struct{ Key, Value string }
 
@@ -17,8 +21,8 @@ const (
 	// KeyLeader describes the leader: the term in which its reign began, its ID, the cluster's secret and
 	// Config.Announce.
 	KeyLeader = "leader"
-	// KeyLongest has the longest TTL in use, in milliseconds. The leader's state machine writes it. During a rest it
-	// also covers forgotten leases.
+	// KeyLongest has the longest TTL in use, in milliseconds. The leader's state machine writes it. During the pause
+	// after a loss of data, it also covers the leases that were lost.
 	KeyLongest = "longest"
 	KeySecret  = "secret" // KeySecret has Replica.Secret. It is not read with the record.
 	// KeyRests has the time before which nothing is granted, in milliseconds on the leader's clock. It is not read with
@@ -97,8 +101,8 @@ type Record struct {
 	// Original says that the process which serves the node gave the promise itself, so this is no later copy. It is
 	// false if unknown.
 	Original bool
-	// Left says that a replica has left this server, and put it out, because the node's address led to another one.
-	// Whoever still gets here probably has a stale address. A reload ends that.
+	// Left says that a replica has left this server, and marked it as having lost data, because the node's address led
+	// to another one. Whoever still gets here probably has a stale address. A reload ends that.
 	Left bool
 	// HostsDown counts the failing hosts among those that locate the node, such as Sentinels.
 	HostsDown int

@@ -13,6 +13,10 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
+// Move and Restore rewrite the nodes while no replica may use them. This file has what both need. Like a candidate,
+// they ask each node for its vote in a new term, which shuts out the leader. With that vote the node gets a label
+// (label.go) that replicas refuse, and its whole state can then be read or replaced.
+
 // offlineCallTimeout bounds each call to a node during a move or a restore.
 const offlineCallTimeout = 5 * time.Second
 
@@ -40,8 +44,7 @@ type Image struct {
 	State  map[string]string
 }
 
-// session is one run of Move or Restore. It takes nodes out of service by relabelling them, and uses the calls of an
-// election.
+// session is one run of Move or Restore.
 type session struct {
 	ctx     context.Context
 	durable bool
@@ -102,7 +105,7 @@ func (s *session) connect(nodes []Node) (reached []*member, connectErr error) {
 }
 
 // retryIfDropped calls transfer, and calls it again on a new connection whenever the node drops one during a large
-// piece. The session's promise outlasts a connection.
+// piece. The node's vote for the session outlasts a connection.
 func (s *session) retryIfDropped(m *member, transfer func() error) error {
 	for drops := 0; ; drops++ {
 		err := transfer()
@@ -125,14 +128,14 @@ func (s *session) retryIfDropped(m *member, transfer func() error) error {
 	}
 }
 
-// relabel takes the members' promises in a new term and changes their labels, in order. It fails on a label that
+// relabel takes the members' votes in a new term and changes their labels, in order. It fails on a label that
 // somebody else has changed. Members may be the same node under two names.
 func (s *session) relabel(members []*member, to label) error {
 	s.promise.Term++
 	return s.relabelInTerm(members, to)
 }
 
-// relabelInTerm is relabel in the session's present term. Members that have promised in this term keep their label.
+// relabelInTerm is relabel in the session's present term. Members that have voted in this term keep their label.
 func (s *session) relabelInTerm(members []*member, to label) error {
 	for _, m := range members {
 		err := s.call(m, func(ctx context.Context) error {
@@ -156,7 +159,7 @@ func (s *session) relabelInTerm(members []*member, to label) error {
 	return nil
 }
 
-// readImages returns what the members store, the newest first. It also confirms that they all still hold their promise.
+// readImages returns what the members store, the newest first. It also confirms that they all still hold their vote.
 func (s *session) readImages(members []*member) (images []Image, _ error) {
 	for _, m := range members {
 		err := s.retryIfDropped(m, func() error {

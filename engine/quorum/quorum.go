@@ -15,6 +15,9 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
+// This file has Replica, which is one server's view of the cluster: it starts the connections to the nodes and the
+// elections, and knows who leads. Read doc.go first, which explains the protocol and its terms.
+
 // Config is what a Replica needs. Zero fields take the default that their comment names.
 type Config struct {
 	// Nodes is required, and has an odd length.
@@ -62,7 +65,7 @@ type Leader struct {
 // NodeStatus is a node as this replica sees it, for people.
 type NodeStatus struct {
 	Name    string
-	State   string // State is up, loading, out or down.
+	State   string // State is up, loading, out (it answers, but does not count) or down.
 	Reason  string // Reason explains a state that is not up, or is a warning.
 	Since   time.Time
 	Behind  int           // Behind counts the batches that the node has not acknowledged. Only the leader knows it.

@@ -19,8 +19,8 @@ const (
 	commitTimeout = 2 * time.Second
 )
 
-// Reign is the time for which this replica leads. It goes on in a new term when a lost node comes back. Safe for
-// concurrent use.
+// Reign is the time for which this replica leads. The leader writes batches through it, and learns when a quorum has
+// them. It goes on in a new term when a lost node comes back. Safe for concurrent use.
 type Reign struct {
 	r           *Replica          // r is the replica that leads.
 	firstTerm   int64             // firstTerm is the term in which the reign began.
@@ -89,7 +89,7 @@ func (t *Reign) RestsUntil() time.Duration {
 	return t.pausedUntil
 }
 
-// EndRest makes RestsUntil 0. That holds for later leaders, too, once a batch written after it is committed.
+// EndRest ends the pause of grants. That holds for later leaders, too, once a batch written after it is committed.
 func (t *Reign) EndRest() {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
@@ -131,7 +131,7 @@ func (t *Reign) LowMemory() bool {
 // Clock is the leader's clock. It is never ahead of that of an earlier leader.
 func (t *Reign) Clock() time.Duration { return t.r.cfg.Now() + t.clockOffset }
 
-// Done is closed when the reign is over. No committed function is called after that.
+// Done is closed when the reign is over. No callback of Write is called after that.
 func (t *Reign) Done() <-chan struct{} { return t.done }
 
 // Write sends a batch to the nodes; an empty one counts too. It never blocks. committed, if not nil, is called once a

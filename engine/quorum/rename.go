@@ -13,7 +13,7 @@ import (
 // An old node that a move has reached under a new name is labelled with statusRenamed. That tells it from the other new
 // nodes, whose copy of the state goes stale if the move is taken back.
 
-// locationOf says where on its server a node is, if a server can have several.
+// locationOf returns where on its server a node is, such as its database and prefix, if a server can have several.
 func locationOf(node Node) string {
 	if n, ok := node.(interface{ Location() string }); ok {
 		return n.Location()
@@ -87,7 +87,7 @@ func (m *move) finishing(target *member) bool {
 	})
 }
 
-// whyUnproven says why a target that claims to be an old node may be something else, or "". located says that an old
+// whyUnproven returns why a target that claims to be an old node may be something else, or "". located says that an old
 // node which does not answer has the target's location.
 func (m *move) whyUnproven(target *member, located bool) string {
 	l := target.label()

@@ -11,24 +11,26 @@ import (
 
 // Say a leader has granted a lease of an hour, and then restarts together with nodes that keep nothing. To the
 // restarted replica the cluster looks new. Only a follower knows better, and it may lose the election. So each replica
-// leaves what it has seen on every node that has lost data, and whoever wins a cold start reads it there.
+// leaves a report of what it has seen on every node that has lost data. The candidate reads it there in a cold start,
+// which is an election in which no quorum of the nodes has kept its data.
 
-// givenUpLasts is how long Report.GivenUp counts unless it is repeated. A command that failed, or that comes back with
-// a snapshot of the node, must not give up a node in a later loss.
+// givenUpLasts is how long Report.GivenUp counts unless it is repeated. An operator's command that failed, or that
+// comes back with a snapshot of the node, must not give up a node (declare it lost for good) in a later loss.
 const givenUpLasts = 4 * time.Second
 
-// Report is what replicas have reported to a node that does not remember. The zero value is no report.
+// Report is what replicas have reported to a node that has lost data. The zero value is no report.
 type Report struct {
 	// Seen says that the cluster has had a state, so this is no first start.
 	Seen bool
 	// Longest is the longest TTL in the newest state that a replica has seen, in whole milliseconds.
 	Longest time.Duration
-	// Term is that of a state which a former or present leader offers from its memory, or 0.
+	// Term is that of a state which a former or present leader has in its memory and offers for the recovery, or 0.
 	Term int64
 	// Newest is the term of the newest batch that a replica has seen.
 	Newest int64
 
-	// WitnessTerm is the term of the newest vote of the node that a replica had seen when it reported.
+	// WitnessTerm is the term of the node's newest vote that a replica had seen when it reported. Such a replica is a
+	// witness of that vote. The candidate needs witnesses to skip the pause of grants (skip.go).
 	WitnessTerm int64
 	// Witnesses has the sorted IDs of the replicas that had seen that vote, with spaces between.
 	Witnesses string

@@ -45,8 +45,9 @@ type Restored struct {
 // ErrInUse is the error of a restore on nodes that a leader writes to.
 var ErrInUse = errors.New("a server is using these nodes: stop all servers first")
 
-// Restore puts a state into service that may lack leases, with a pause in which these end. It replaces what the nodes
-// have. Replicas are locked out meanwhile; after an error or a kill, call it again.
+// Restore replaces what the nodes have with a backup, or with the best state that is left on them. That state may lack
+// leases that are still held, so it begins with a pause of grants in which those expire. Replicas are locked out
+// meanwhile; after an error or a kill, call it again.
 func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	list, err := listName(cfg.Nodes)
 	if err != nil {

@@ -10,13 +10,15 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// This file keeps what a replica must know to skip the pause after a cold start, and makes up for a pause that was
-// wrongly left out. doc.go has the steps, and package election the decisions.
+// After the nodes have lost data, grants pause until the lost leases have expired. The last leader can skip that pause,
+// since it has the whole state in memory, if the other replicas (its peers) vouch that nobody else has led. This file
+// keeps what a replica must know for that, and makes up for a pause that was wrongly left out. doc.go has the steps,
+// and package election the decisions.
 
 const (
 	// peerMemory is for how long before its last commit a leader must have known a replica to need its report.
 	peerMemory = time.Minute
-	// commitsMax is the number of terms whose commits a replica keeps in mind.
+	// commitsMax is the number of terms whose commits a replica keeps a record of.
 	commitsMax = 32
 )
 
@@ -109,7 +111,7 @@ func (r *Replica) Retire() *Goodbye {
 // Dismiss takes a follower's goodbye. From the next commit on, a cold start can skip its pause without that follower's
 // report. Dismiss does nothing if the follower has seen a sign of another leader since this one took over.
 //
-// The goodbye covers only what the follower did itself. A stranger might be leading already, and the follower would
+// The goodbye covers only what the follower did itself. An unknown replica might lead already, and the follower would
 // have been the one to see it. The commit shows that this leader still had the nodes.
 func (t *Reign) Dismiss(goodbye Goodbye) {
 	r := t.r

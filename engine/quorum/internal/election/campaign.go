@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// This file decides when a replica starts an election. Too early, it deposes a working leader or splits the votes. Too
+// late, nobody is served. The package comment in snapshot.go explains "remembers", "offers" and "reload".
+
 const (
 	// Timeout is the election timeout: for so long the nodes must show no new batch or vote before a follower
 	// campaigns.

@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// A new leader must not lack a committed batch. Any quorum of nodes that have lost no data (that "remember") includes
+// one that has them all, so the candidate takes the newest state among such voters. Without that quorum the election is
+// a cold start: it takes the best state that is left, and pauses grants until the lost leases have expired.
+
 // LongestMax is the longest TTL that a lease can have. A larger value on a node is damage.
 const LongestMax = 7 * 24 * time.Hour
 
@@ -124,8 +128,8 @@ func (s Snapshot) voters() (voters []Node, cold bool) {
 	return voted, true
 }
 
-// compareStates orders voters by the worth of their states. Of two with the same batch, one that has lost data may have
-// holes. The name decides among equals, so that the order of the configuration does not.
+// compareStates orders voters by how new and complete their states are. Of two with the same batch, one that has lost
+// data may lack entries. The name decides among equals, so that the order of the configuration does not.
 func compareStates(a, b Node) int {
 	whole := func(n Node) int {
 		if n.Ballot.Remembers {

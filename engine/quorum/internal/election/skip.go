@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// A skipped pause can be wrong. Say A led in term 10. X, which A never knew, led in term 20 and granted a lease of an
-// hour. The nodes lost that, X was cut off, and A skipped the pause in term 30. When X comes back, it learns from A
-// that only A's batches count in the terms 10 to 30. X knows better, so a pause of an hour is owed.
+// The last leader may skip the pause of grants after a loss of data (vouch.go). This file detects when that was wrong.
+// Say A led in term 10. X, which A never knew, led in term 20 and granted a lease of an hour. The nodes lost that, X
+// was cut off, and A skipped the pause in term 30. When X comes back, it learns from A's list of skips that only A's
+// batches count in the terms 10 to 30. X knows better, so a pause of an hour is owed.
 //
 // A new replica that takes empty nodes for a first start skips the pause too, without knowing it. Whoever saw the lost
 // state adds that loss to the same list. So does a leader that pauses, so that no loss is paid for twice.
 
-// skipsMax is how many entries of that list a replica keeps in mind.
+// skipsMax is how many entries of that list a replica keeps.
 const skipsMax = 8
 
 // Skip is an entry of that list: a cold start without a pause, a MissedLoss or a Paused. Replicas pass it on to each

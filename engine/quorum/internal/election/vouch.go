@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Say A leads, B follows, and their only Redis fails over to a replica that lacks the last batches. A still has those
-// in its memory. It would have to pause only if B had led meanwhile, and B can tell it that it has not. This file
-// decides whether the other replicas vouch for the candidate's state like that, so that a cold start is no loss.
+// Say A leads, B follows, and their only Redis fails over to a copy that lacks the last batches. A still has those in
+// its memory. It would have to pause grants only if B had led meanwhile, and B can report that it has not. This file
+// decides whether the other replicas vouch for the candidate's state like that, so that the pause is skipped.
 
 const (
 	// outageMax is for how long after its last commit a replica trusts that it knows the others. The longer the outage,
@@ -41,7 +41,7 @@ func (s Snapshot) doubt(voters []Node) string {
 	return cmp.Or(s.dispute(voters), s.missingReport())
 }
 
-// dispute is the doubt that no further report can remove.
+// dispute returns a reason to pause that no further report can remove, or "".
 func (s Snapshot) dispute(voters []Node) string {
 	switch {
 	case !s.HoldsNewest(): // rule: only the replica that led last skips the pause
@@ -73,7 +73,7 @@ func (s Snapshot) showsRival(n Node) bool {
 	return false
 }
 
-// missingReport is the doubt that remains until each peer has reported on a quorum of the nodes, after it saw their
+// missingReport returns a reason to pause until each peer has reported on a quorum of the nodes, after it saw their
 // votes. From then on the peer cannot commit in an earlier term, so its report stays true.
 func (s Snapshot) missingReport() string {
 	for _, peer := range s.Tenure.Peers {
