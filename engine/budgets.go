@@ -8,6 +8,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file passes calls about budgets, which are rates and quotas, to the State, and gives it the time for quotas.
+
 // Refill fills budgets of a semaphore; see semaphore.State.Refill.
 func (e *Engine) Refill(ctx context.Context, name string, which semaphore.Refill) (Semaphore, error) {
 	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
@@ -57,8 +59,8 @@ func (e *Engine) CalendarAhead(ctx context.Context) (time.Duration, error) {
 	})
 }
 
-// canConsume returns an error while the leader may be of a release that would take a consume for an acquire, and leak
-// its lease.
+// canConsume returns an error while the leader may be of a release that knows no consume, which is an acquire that is
+// released as it is granted. Such a leader would take it for an ordinary acquire, and leak its lease.
 func (e *Engine) canConsume() error {
 	switch format := e.Format(); {
 	case format == 0:
@@ -110,7 +112,7 @@ func (l *leader) syncCalendar() {
 		return
 	}
 	l.calendarSynced = time.Now()
-	// It is read first, so that a pause before the next reading opens no window early.
+	// The nodes' time is read before the leader's clock, so that a pause between the two opens no window early.
 	if wall := l.reign.Time(); !wall.IsZero() {
 		l.state.SetTime(l.reign.Clock(), wall)
 	}

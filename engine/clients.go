@@ -78,7 +78,7 @@ type sentCommand struct {
 	// done is called with the answer, or with err if there will be none. For an acquire it is called with each answer.
 	// It is nil if nobody waits for the answer.
 	done func(a *answer, err error)
-	// charge is released when the command leaves clients.unanswered.
+	// charge is the command's part of a quota. It is released when the command leaves clients.unanswered.
 	charge semaphore.Charge
 }
 
@@ -94,7 +94,7 @@ func (c *sentCommand) forResend(now time.Duration) command {
 // shortened returns a copy of an acquire that has waited for some time.
 func shortened(a *Acquire, waited time.Duration) *Acquire {
 	next := *a
-	// A request that waits keeps at least 1 ns, because a wait of 0 would make it a try.
+	// A request that waits keeps at least 1 ns, because a wait of 0 would mean that it never queues.
 	next.Wait = max(min(a.Wait, 1), a.Wait-waited)
 	return &next
 }

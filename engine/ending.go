@@ -8,9 +8,11 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file lets operators end other people's leases, and remove or promote their waiters.
+
 // Guard is asked about each lease that an operator is about to end or promote, in the same step of the leader's loop.
-// It must be quick, and must not change the lease. That of a request in line has no Fence. If it returns an error,
-// nothing changes and the operator gets that error.
+// It must be quick, and must not change the lease. For a request in line, it gets a lease without a Fence. If it
+// returns an error, nothing changes and the operator gets that error.
 type Guard func(*semaphore.Lease) error
 
 func unguarded(*semaphore.Lease) error { return nil }

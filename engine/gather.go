@@ -64,7 +64,7 @@ func (g *gathering) end() time.Duration {
 	return g.began + g.atLeast
 }
 
-// endGathering serves the waiters, and then the tries.
+// endGathering serves the waiters, and then the acquires without a wait.
 func (l *leader) endGathering(now time.Duration) {
 	tries := l.gathering.tries
 	l.gathering = gathering{}

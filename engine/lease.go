@@ -7,6 +7,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file releases and renews a lease by its lease string. That works on any replica, and needs no Request.
+
 // Release releases a lease except for keepPermits of its permits, so 0 releases all. secret is its Lease.Secret.
 // semaphoreName must be one of the lease's semaphores, or "" to skip that check. Repeating the call returns the same
 // answer. If ctx ends, Release returns but the release goes on.
@@ -90,7 +92,7 @@ func sendLeaseCommand[T any](
 	}
 }
 
-// awaitCallback calls begin, and waits until done is called, ctx ends or over is closed. The last is ErrNoLeader.
+// awaitCallback calls begin, and waits for done or the end of ctx. If over is closed first, it returns ErrNoLeader.
 func awaitCallback[T any](
 	ctx context.Context, over <-chan struct{}, begin func(done func(T, error)),
 ) (result T, err error) {

@@ -7,9 +7,9 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Every command that a client causes is charged to clients.memoryQuota or clients.inflightQuota until it is answered.
-// That bounds all queues on its way: the calls of its replica, the connection to the leader, the inbox, the policy
-// workers and the uncommitted batches.
+// Clients can send faster than the leader answers. So every command that a client causes is charged to
+// clients.memoryQuota or clients.inflightQuota until it is answered. That bounds all queues on its way: the unanswered
+// commands of its replica, the connection to the leader, the inbox, the policy workers and the uncommitted batches.
 const (
 	// inflightMax limits the unanswered renewals, releases and attachments of one replica.
 	inflightMax = 100_000

@@ -14,14 +14,17 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// ActsPrefix begins the keys of the values that record what operators did. Use them only from format 3 on.
+// This file records the lease history without slowing grants. Ended leases are queued, and stored together after
+// saveAfter. If the leader fails before that, the next one reports a gap in the history.
+
+// ActsPrefix begins the keys of the audit log, which records what operators did. Use them only from format 3 on.
 const ActsPrefix = "h/a/"
 
 const (
 	timelineKey = "h/timeline"
-	// unsavedKey has the end of the first lease that is not stored yet. A new leader that finds it knows that the
-	// history has a gap. With the time of the last save instead, an idle leader would have to keep saving, or every
-	// crash would report a gap. The marker is in the batch that ends the first unsaved lease.
+	// unsavedKey has the time at which the oldest lease ended that is not stored yet. It is written in the batch that
+	// ends that lease, and a new leader that finds it knows that the history has a gap. With the time of the last save
+	// instead, an idle leader would have to keep saving, or every crash would report a gap.
 	unsavedKey = "h/unsaved"
 
 	saveAfter = 3 * time.Second
@@ -134,7 +137,7 @@ func (r *recorder) markUnsaved() {
 	}
 }
 
-// syncClock follows steps of the wall clock.
+// syncClock updates the timeline, which maps the leader's clock to wall time, when the two have drifted apart.
 func (r *recorder) syncClock(now time.Duration) {
 	if !r.timeline.Drifted(now, time.Now()) {
 		return

@@ -8,8 +8,8 @@ import (
 const (
 	// renewalsAtOnce is how many renewals are sent before others get the lock.
 	renewalsAtOnce = 128
-	// renewalLeadMax is how much earlier a lease is renewed so that it shares a write with another. A TTL under 3 s
-	// allows a thirtieth.
+	// renewalLeadMax is how much earlier a lease is renewed so that it shares a write with another. For a TTL under
+	// 3 s, the limit is a thirtieth of the TTL.
 	renewalLeadMax = 100 * time.Millisecond
 )
 

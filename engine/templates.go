@@ -7,6 +7,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file passes calls about templates to the State. A template defines all semaphores whose names match its pattern.
+
 // PutTemplate sets a template to exactly this definition; see semaphore.State.PutTemplate. created reports whether it
 // is new.
 func (e *Engine) PutTemplate(

@@ -2,13 +2,14 @@ package engine
 
 import "time"
 
-// In the pause after a loss of data, the State withholds a lease from an acquire that repeats its key. Such an acquire
-// is in no queue, so the leader keeps it, and makes it again until it gets another answer.
+// After a loss of data, a stored lease may be outdated, and somebody else may hold its permits. So during the pause,
+// the State withholds it: an acquire that repeats its key does not get it back as usual. Such an acquire is in no
+// queue, so the leader keeps it, and retries it until it gets another answer.
 //
 // Say a snapshot has brought back the lease of "worker-1", with 30 s left. worker-1 acquires again, and may wait for an
 // hour. It gets a Waiting. After 30 s the lease expires, so the next retry is a new request, which joins the queue.
 
-// withheldRetry is how often the leader makes those acquires again.
+// withheldRetry is how often the leader retries those acquires.
 const withheldRetry = 250 * time.Millisecond
 
 // withhold keeps an acquire for retryWithheld. It reports whether its caller already knows that it waits.
@@ -20,7 +21,7 @@ func (l *leader) withhold(now time.Duration, r *pendingAcquire) (alreadyNotified
 	return alreadyNotified
 }
 
-// retryWithheld makes the acquires again in the order of their arrival, so the latest one with a key still wins.
+// retryWithheld retries the acquires in the order of their arrival, so the latest one with a key still wins.
 func (l *leader) retryWithheld(now time.Duration) {
 	withheld := l.withheld
 	l.withheld = nil

@@ -8,8 +8,8 @@ import (
 // workersKept is how many goroutines stay for further jobs.
 const workersKept = 128
 
-// workers run each job at once, on an idle goroutine if there is one. A new one would first have to grow its stack,
-// which takes longer than most policies do. Only one goroutine may call do.
+// workers is the goroutine pool for policies. It runs each job at once, on an idle goroutine if there is one. A new one
+// would first have to grow its stack, which takes longer than most policies do. Only one goroutine may call do.
 type workers struct {
 	running sync.WaitGroup
 	jobs    chan func()

@@ -13,6 +13,8 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
+// This file parses Config.Addr. An address may contain a password, which no error may show.
+
 // The ways to find a server. They are Redis's names for its modes, and the last two end a URL's scheme.
 const (
 	standalone = "standalone"

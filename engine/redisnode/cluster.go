@@ -14,8 +14,10 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// This file finds the master that has the node's keys in a Redis Cluster, by asking the members that the address lists.
+
 // memberLookupTimeout is how long a lookup waits for the members of a cluster. It waits for all, because the fastest
-// may be a foreign one.
+// may belong to another cluster.
 const memberLookupTimeout = time.Second
 
 // askMember reads a key, which needs no further permission: the member has it, or says who does. CLUSTER NODES is
@@ -62,7 +64,7 @@ func (n *Node) slotOwner(ctx context.Context, all []answer) (string, error) {
 		return "", lookupError("no member of its cluster says where it is", 1, all)
 	}
 	first := answers[max(0, slices.IndexFunc(answers, func(a answer) bool { return a.ids != nil }))]
-	// A member of our own cluster looks like a stranger too, while it joins or after it was forgotten.
+	// A member of our own cluster also looks foreign while it joins, or after CLUSTER FORGET.
 	stranger := slices.IndexFunc(answers, func(a answer) bool {
 		bothKnown := a.ids != nil && first.ids != nil
 		return bothKnown && (!slices.Contains(a.ids, first.ids[0]) || !slices.Contains(first.ids, a.ids[0]))

@@ -20,6 +20,9 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// This file implements quorum.Conn with the Lua scripts, so that Redis checks its vote and applies a change atomically.
+// The package comment explains the words record, promise, remembers and reload.
+
 //go:embed *.lua
 var files embed.FS
 
@@ -275,7 +278,7 @@ func (c *conn) Read(
 	return page, next, remembers, nil
 }
 
-// checkPromise fails unless p is still the node's promise, and reports whether the node remembers.
+// checkPromise fails unless p is still the node's promise, and reports whether the node has lost no data.
 func (c *conn) checkPromise(ctx context.Context, p quorum.Promise) (remembers bool, err error) {
 	c.beginScript(readScript, c.encodedVote(p), "")
 	answer, err := c.runScript(ctx)
@@ -290,8 +293,8 @@ func (c *conn) checkPromise(ctx context.Context, p quorum.Promise) (remembers bo
 // hash, so the next one is much like it.
 const smallEntryMax = quorum.PartMax / quorum.MergeMax
 
-// scan reads a page of small entries, several times faster than a script can. A promise that holds afterwards held
-// meanwhile.
+// scan reads a page of small entries, several times faster than a script can. It checks the promise after the read: if
+// the promise still holds then, no other leader has written in between.
 func (c *conn) scan(
 	ctx context.Context, p quorum.Promise, cursor string,
 ) (fields []string, next string, remembers bool, err error) {

@@ -18,6 +18,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// This file opens connections, with or without TLS, and works out why a server hung up on a new one.
+
 // LocalIP is this machine's address in the latest connection to the server. It is not valid before the first.
 func (n *Node) LocalIP() netip.Addr {
 	ip, _ := n.localIP.Load().(netip.Addr)

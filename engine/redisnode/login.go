@@ -19,6 +19,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// This file lets a Redis password be rotated while permitd runs, by reading it from a file for each new connection.
+
 const (
 	// loginFileMax is the size in bytes of the largest login file. The longest tokens have a few thousand.
 	loginFileMax = 64 << 10
@@ -49,7 +51,7 @@ type loginFile struct {
 
 	mu       sync.Mutex
 	latest   login            // latest is the login that any host accepted last, or else the one read at the start.
-	accepted map[string]login // accepted has the last login of each host, since they learn a new one at different times.
+	accepted map[string]login // accepted has the login that each host accepted last.
 	trouble  error            // trouble is why a connection last needed an earlier login.
 	troubled time.Time        // troubled is when that was.
 }

@@ -17,6 +17,9 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// Behind Sentinel or in a Redis Cluster, a node's master can change. This file finds the present one by asking the
+// hosts that the address lists, and keeps asking them while a connection is open.
+
 const (
 	// lookupTimeout is less than package quorum allows a call, so that the error can name the silent hosts.
 	lookupTimeout = 1500 * time.Millisecond
@@ -200,7 +203,7 @@ func (c *conn) stillMaster(ctx context.Context) error {
 	return err
 }
 
-// watchSentinels ends the connection when they have chosen another master. If they do not answer, it goes on.
+// watchSentinels ends the connection when the Sentinels have chosen another master, but not when they are silent.
 func (c *conn) watchSentinels(ctx context.Context) {
 	for sleep(ctx, lookupEvery) {
 		if err := c.stillMaster(ctx); errors.Is(err, errFailedOver) {

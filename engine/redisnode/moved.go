@@ -54,8 +54,9 @@ func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
 	return err == nil && info["role"] == "master" && info["run_id"] != c.runID
 }
 
-// leave returns why the connection ends. If the address has moved, it first puts the old primary out and marks it. A
-// replica that learns of the move later then waits for the new address, instead of being elected there.
+// leave returns why the connection ends. If the address has moved, it first marks the old primary as having lost data,
+// and as left. A permitd replica that learns of the move later then waits for the new primary, instead of being elected
+// on the old one.
 func (c *conn) leave(ctx context.Context, why error) error {
 	if errors.Is(why, errAddressMoved) { // rule: a primary is marked when its address has moved
 		c.beginScript(leaveScript, c.runID)
@@ -83,10 +84,10 @@ func (t *trail) setLastBatch(last quorum.Last) {
 	t.last = last
 }
 
-// distrustIfOutdated puts a server out that seems to remember, but lacks what was committed on another one. It shows by
-// having had the address before, or by an older batch. That can happen with the same run_id too, if a proxy keeps that
-// through a failover. newestSeen is trail.lastBatch from before the record was asked for, because another connection
-// may have seen a newer batch since.
+// distrustIfOutdated marks a server as having lost data if its record looks complete, but it lacks what was committed
+// on another server. The signs are that it has had the address before, or that its last batch is older than one seen
+// there. The latter can happen with the same run_id too, if a proxy keeps that through a failover. newestSeen is
+// trail.lastBatch from before the record was asked for, because another connection may have seen a newer batch since.
 func (c *conn) distrustIfOutdated(
 	ctx context.Context, record quorum.Record, newestSeen quorum.Last,
 ) (quorum.Record, error) {
@@ -97,7 +98,7 @@ func (c *conn) distrustIfOutdated(
 	returned := changed && slices.Contains(t.incarnations, c.incarnationID)
 	outdated := returned || record.Last.Compare(newestSeen) < 0
 	if outdated && (record.Remembers || record.Left) { // rule: an outdated server is put out
-		// The mark goes too, since the address has come back. Unlike HSET, HDEL also works at maxmemory.
+		// The mark .left goes too, since the address has come back. Unlike HSET, HDEL also works at maxmemory.
 		defer c.closeAfter(ctx)()
 		if err := c.redis.HDel(ctx, c.node.state, ".fields", ".left").Err(); err != nil {
 			return quorum.Record{}, explain(err)

@@ -1,7 +1,9 @@
 // Package redisnode keeps the state on a Redis server: a quorum.Node.
 //
-// The hash PREFIX:state has the state and the node's record, PREFIX:reload a reload that is not complete yet. Fields of
-// the record begin with a dot; keys of the state must not. All changes are made by the scripts beside this file:
+// The hash PREFIX:state has the state, and the node's record, which is what the node stores about itself. A reload, in
+// which the leader copies its whole state to the node, collects in PREFIX:reload. Fields of the record begin with a
+// dot; keys of the state must not. The scripts beside this file make all changes but that of distrustIfOutdated. The
+// record has these fields, and three more that report.lua writes after a loss of data:
 //
 //	.promised  term, run of the server and replica: who may write here, and when that was promised
 //	.last      term, number and clock of the last batch applied
@@ -10,7 +12,8 @@
 //	.cluster   the cluster that the node belongs to
 //	.left      run_id of the server, if a replica has left it because its address moved
 //
-// The "run" is the server's incarnation: it changes when the process restarts or has been a replica.
+// The "run" is the server's incarnation: it changes when the process restarts or has been a replica. A "promise" is the
+// node's vote in an election. A node "remembers" if it has lost no data since its last batch.
 //
 // In cluster mode the keys are PREFIX:{TAG}:state and PREFIX:{TAG}:reload. After a failover or a moved slot another
 // process has them, so the run in .promised differs and the node counts as one that lost data.
@@ -77,7 +80,7 @@ type Node struct {
 	localIP       atomic.Value                  // localIP is a netip.Addr.
 	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
 	ids           atomic.Value                  // ids is a []string. See clusterIDs.
-	survey        atomic.Value                  // survey is the latest survey.
+	survey        atomic.Value                  // survey is what watchHosts found last.
 	limits        atomic.Pointer[pieceLimits]
 	trail         *trail
 	mayMove       atomic.Bool // mayMove says that a server at the address has shown a sign of replication.
@@ -185,7 +188,7 @@ func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn,
 		c.watching.Go(func() { c.watchSentinels(open) })
 	}
 	if n.mode == cluster {
-		// The members count as unheard until watchHosts has asked them.
+		// The members have not confirmed this server until watchHosts has asked them.
 		c.unansweredHosts.Store("its listed members")
 	}
 	if n.FailsOver() {

@@ -23,7 +23,7 @@ import (
 // repeatedDropWindow is how soon a drop must follow another one to count as a sign of a limit.
 const repeatedDropWindow = 10 * time.Minute
 
-// pieceLimits has what the connections to one Redis process have learned.
+// pieceLimits has the size limits that the connections to one Redis process have learned. A piece is one read or write.
 type pieceLimits struct {
 	server      string // server is the run_id of that process.
 	read, write pieceLimit

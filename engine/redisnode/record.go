@@ -10,8 +10,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// This file converts between the node's record, whose fields the package comment lists, and the types of package
-// quorum.
+// This file converts between the node's record, which the package comment describes, and the types of package quorum.
+// See quorum.Report for offered states, witnesses and nodes that are given up.
 
 // promiseReply names the values that promise.lua returns. A field that the hash lacks is "".
 type promiseReply struct {

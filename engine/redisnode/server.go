@@ -14,6 +14,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// This file judges from INFO and CONFIG GET whether a Redis server is usable, and whether it may have lost writes.
+
 // serverInfo is what INFO and CONFIG GET return.
 type serverInfo struct {
 	foundBy string // foundBy is address.mode.
@@ -142,9 +144,9 @@ func (s serverInfo) hadReplicas() bool { return s.replicated() || s.info["repl_b
 // wasReplica reports whether the server was a replica of another since it was started.
 func (s serverInfo) wasReplica() bool { return strings.Trim(s.info["master_replid2"], "0") != "" }
 
-// incarnationID names the time since the server was started or has last been a replica, when it took over what another
-// had. before is such a name from the record, and goes on if it can: a server also takes a new master_replid when the
-// first replica connects, redis-cli --rdb for instance, or an hour after the last has gone.
+// incarnationID returns an ID that changes whenever the server may have got other data: when it restarts or has been a
+// replica. before is an earlier ID, which is kept if neither has happened. master_replid alone would change too often:
+// also when the first replica connects, redis-cli --rdb for instance, or an hour after the last has gone.
 func (s serverInfo) incarnationID(before string) string {
 	id, replid := s.info["run_id"], s.info["master_replid"]
 	if strings.HasPrefix(before, id+":") && !s.wasReplica() {
