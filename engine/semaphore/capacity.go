@@ -9,9 +9,9 @@ import (
 )
 
 // This file decides whether a request fits into a semaphore, now (shortage) or ever (unservable, unaffordable). Say the
-// limit is 10, 5 permits are in use, 1 is cooling and 2 are reserved for an older request. Then 4 are available, and a
-// younger request has room for 2. One that wants 3 waits with CauseReserved, one that wants 5 with CausePermits, and
-// one that wants 11 is refused.
+// limit is 10, 5 permits are in use, 1 is cooling (released, but blocked until MinHold is over) and 2 are reserved for
+// an older request (reservation.go). Then 4 are available, and a younger request has room for 2. One that wants 3 waits
+// with CauseReserved, one that wants 5 with CausePermits, and one that wants 11 is refused.
 
 // shortage returns why r does not fit into a semaphore now, as an Obstacle.Cause; "" if it does. Whose turn it is does
 // not matter here.
@@ -57,7 +57,7 @@ func (sem *semaphore) roomUnderCap(r *request) int {
 	return room
 }
 
-// available returns how many permits can be granted.
+// available returns how many permits can be granted: those that are not held, cooling or disabled.
 func (sem *semaphore) available() int {
 	return max(0, sem.def.Limit-sem.inUse-sem.cooling-sem.pool.Parked())
 }

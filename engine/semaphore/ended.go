@@ -7,8 +7,9 @@ import (
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
-// A repetition can arrive after its lease has ended, and must not take a second permit. So an ended request is
-// remembered for EndedKept: in full if more than its ending may be asked for, and otherwise as a tombstone of 21 bytes.
+// A retry (repetition.go) can arrive after its lease has ended, and must not take a second permit. So the state keeps
+// an ended request for EndedKept, which is a minute. Usually a tombstone of 21 bytes will do, which has hashes of the
+// ID, the key and the parameters, and how the lease ended. The whole request is kept if more is needed (see retire).
 
 // These are the causes of a lease's end, as Ended.Why and the records have it.
 const (
@@ -40,7 +41,8 @@ func (r *request) wasConsumed() bool {
 	return r.endCause == endConsumed || r.endCause == endConsumedOverLimit
 }
 
-// retire remembers as much of a lease that has just ended as is needed.
+// retire keeps a lease that has just ended: whole if it was broken, expired with a reason, is in a group or may still
+// get a report of usage, and otherwise as a tombstone if the format has them.
 func (s *State) retire(r *request) {
 	// A tombstone says all that anybody will ask, but has no room for a reason.
 	hasReason := r.endCause == EndBroken || (r.endCause == EndExpired && r.reason != "")
@@ -52,8 +54,8 @@ func (s *State) retire(r *request) {
 	s.trimEnded(r)
 }
 
-// trimEnded drops what an ended lease is no longer needed for: its permits once they have cooled, everything once it is
-// forgotten.
+// trimEnded frees what an ended request no longer needs, once none of its permits is cooling (lease.go). That is the
+// whole request in stateForgotten, and otherwise its lease, unless a repeated Break or a report of usage may need it.
 func (s *State) trimEnded(r *request) {
 	s.markLeaseDirty(r)
 	if slices.ContainsFunc(r.cooling, func(slots Slots) bool { return len(slots) > 0 }) {

@@ -8,6 +8,10 @@ import (
 	"github.com/tidwall/btree"
 )
 
+// Normally a call with the key of a waiter or a lease takes it over (repetition.go), so two jobs with one key could
+// both work. If both set Acquire.ExclusiveKey, the second job gets ErrKeyInUse instead. It can take the lease over only
+// after the holder has lost its connection and TakeoverDelay has passed, and the lease then gets a larger fence.
+
 // TakeoverDelay is how long a holder with Acquire.ExclusiveKey has to reconnect, from when another call first asks for
 // its key.
 const TakeoverDelay = 3 * time.Second

@@ -197,8 +197,8 @@ func (s *State) setSelfBlocked(sh *share, selfBlocked bool) {
 	sh.selfBlocked = selfBlocked
 }
 
-// expectBack has the next leader wait for r, which is about to be cancelled, if it is a long waiter that may have been
-// sent away.
+// expectBack makes the next leader wait for r, which is about to be cancelled, if it is a long waiter that may have
+// been sent away (see Drain).
 func (s *State) expectBack(r *request) {
 	if !s.draining || s.format < storage.FormatWaiterCounts {
 		return

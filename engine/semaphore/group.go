@@ -8,6 +8,10 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
+// A newer request can make older ones pointless, as a build of a new commit does. Requests of one user for the same
+// semaphores with the same Acquire.Supersede form a group, whose newest request ends the one that waits. With
+// SupersedeHolders it also revokes the leases of the group, and waits for their end.
+
 // group is of requests that supersede each other, see Acquire.Supersede.
 type group struct {
 	groupKey
@@ -39,7 +43,7 @@ func (g *group) revokedUntil() time.Duration {
 	return last.at
 }
 
-// memberEntry is r in group.members, and holder is r in group.holders.
+// memberEntry is r in group.members, and holderEntry is r in group.holders.
 func (r *request) memberEntry() entry { return entry{at: r.arrival, sequence: r.sequence, r: r} }
 func (r *request) holderEntry() entry { return entry{sequence: r.lease.Fence, r: r} }
 

@@ -6,6 +6,8 @@ import (
 )
 
 // This file chooses the next grant. The package comment has the steps, and capacity.go decides whether a request fits.
+// Waiters for the same semaphores, or of the same share, form a subqueue. Only its head competes for a grant, and is
+// called a candidate.
 //
 // Say db has 4 permits, all in use, and its candidates want 3 and 1, in this order. A release of 2 marks db as pending,
 // and serve looks at the first candidate. That one does not fit, so serve stops: if the second could overtake, small
@@ -143,7 +145,7 @@ func (sem *semaphore) predecessor(r *request) *request {
 // findBlocker returns the index of a semaphore that cannot serve r now, or -1 if all can. r then waits there, and holds
 // up the candidates behind it. So of several blockers it returns the one where that costs the least:
 //
-//  1. A closed semaphore, which serves nobody anyway.
+//  1. A closed semaphore, which is paused or has no enabled slot, and so serves nobody anyway.
 //  2. The one whose budgets or backoff take the longest. This is skipped once r has lacked permits. Otherwise r would
 //     go back to a budget each time that it is short, and take a turn there that it cannot use.
 //  3. The one that r waits for already, or else the next one that blocks it.
@@ -183,7 +185,7 @@ func (r *request) slowestRefill(now time.Duration) int {
 	return slowest
 }
 
-// setAwaited has a first candidate wait for its semaphore i. A request for several semaphores also remembers what it
+// setAwaited makes a first candidate wait for its semaphore i. A request for several semaphores also records what it
 // lacked there.
 func (s *State) setAwaited(r *request, i int) {
 	w := r.waiter

@@ -15,6 +15,10 @@ import (
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
+// This file has State, on which all rules work, and the calls that drive it: Expire runs the timers that are due, and
+// Take returns what the leader must store and send. A permit is cooling if it was released sooner than MinHold after
+// its grant: nobody holds it, and nobody can get it yet. The package comment (doc.go) explains the other terms.
+
 // State is all semaphores of a cluster, with their leases and queues. It is not safe for concurrent use.
 //
 // The records that a call changes and the events that it emits are collected for Take. Each call first does what has
@@ -28,11 +32,12 @@ import (
 //   - No slot is held or cooling twice. A grant fits the limit, its share's cap and the budgets, unless the semaphore
 //     only observes (model.checkPermits, model.checkOverLimit). Use may exceed a limit that was lowered afterwards.
 //   - Each grant and each takeover by another job gets a larger fence than all before, except that a prepaid consume
-//     has the fence 0 (model.checkGrant, model.checkReplay).
+//     has the fence 0. That is an Acquire.Consume whose cost was stored in advance, so that it needs no write
+//     (model.checkGrant, model.checkReplay).
 //   - No new lease is granted before restUntil (model.checkGrant).
 //   - Between calls, no waiter is left that could be served (recomputeQueues, model.checkNothingIdles). A queue may lag
-//     in three cases: a sweep has yet to reach it, another semaphore of its first request has become slower, or
-//     refills have ended a shortage that ordered its shares.
+//     in three cases: a changed template has yet to be applied to it (template.go), another semaphore of its first
+//     request has become slower, or refills have ended a shortage that ordered its shares (share_tags.go).
 //   - The changes from Take keep every stored record current (compareRecords). Only a prepaid rate is stored with less
 //     than its balance, and never with more (auditRates).
 //   - A Lease that a call has published, in an event or a result, never changes afterwards, so other goroutines may
@@ -54,9 +59,9 @@ type State struct {
 	onSpending func(Spending)
 	// onObserved may be nil.
 	onObserved func(semaphore, cause string)
-	// gathering is set by Gather.
+	// gathering says that this leader is new, and waits for the replicas to resend their waiters. See Gather.
 	gathering bool
-	// draining is set by Drain.
+	// draining says that the leader's replica is sending its clients away. See Drain.
 	draining bool
 
 	// memory counts estimated bytes.
@@ -65,7 +70,7 @@ type State struct {
 	memoryMax int
 	// tombstoneMemory is the part of memory that tombstones take.
 	tombstoneMemory Quota
-	// balances is the part of memory that the ledger takes.
+	// balances is the part of memory that the ledger takes, which has the budgets of shares and of unloaded semaphores.
 	balances Quota
 	// created counts the semaphores that were created on use.
 	created Quota
@@ -96,9 +101,9 @@ type State struct {
 	leases btree.Map[int64, *request]
 	// takenOver has those leases that may be older than one with a smaller fence. See raiseFence.
 	takenOver btree.Map[int64, *request]
-	// ended has the requests that are remembered in full for EndedKept, in the order of their ends.
+	// ended has the ended requests that are kept whole for EndedKept, in the order of their ends. See ended.go.
 	ended []*request
-	// tombstones remembers the other requests that have ended.
+	// tombstones has the hashes and the outcome of the other requests that have ended.
 	tombstones *tombstone.Set
 	templates  templates
 	// definitions has the definitions that templates share with their names.
@@ -183,9 +188,9 @@ func (s *State) needsFormat(format int, feature string) error {
 // Term records that the same leader goes on in a later term: fences are at least term<<21 from now on.
 func (s *State) Term(term int64) { s.fence = max(s.fence, term<<21-1) }
 
-// Rest has nothing granted before until, whatever is free. It is for a state that may lack leases after a loss of data,
-// and so must wait until those have expired. Renewals and releases work meanwhile. A repetition gets a held lease only
-// once that was renewed or attached.
+// Rest pauses all grants until the time until, whatever is free. It is for a state that may lack leases after a loss of
+// data, and so must wait until those have expired. Renewals and releases work meanwhile. A repeated Acquire gets its
+// held lease only after the holder has renewed or attached it (see withhold).
 func (s *State) Rest(until time.Duration) {
 	s.restUntil = until
 	s.stopAlarm(&s.restOver)
@@ -213,8 +218,8 @@ func (s *State) EndRest(now time.Duration) {
 // restRemaining returns for how long Rest still stops all grants.
 func (s *State) restRemaining() time.Duration { return max(0, s.restUntil-s.now) }
 
-// Expire does whatever is due: ends leases and waits, gives up places that were kept, frees permits that have cooled,
-// sends waiters their new positions, and forgets ended leases and unused semaphores.
+// Expire does whatever is due: it ends leases and waits, drops the places of waiters that did not ask again, frees
+// permits that have cooled, sends waiters their new positions, and deletes ended leases and unused semaphores.
 func (s *State) Expire(now time.Duration) {
 	s.now = max(s.now, now)
 	for {
