@@ -21,7 +21,10 @@ import (
 	"github.com/permitd/permitd/policies/wasm"
 )
 
-// Names of the ABI. doc.go explains them.
+// This file has the host functions, which a module imports to read its request and to add to its answer. doc.go lists
+// them. The module is not trusted, so they check its pointers and the deadline, and limit the length of its texts.
+
+// These are the names and values of the ABI, the interface between the host and a module.
 const (
 	abiVersion = 1
 
@@ -80,7 +83,7 @@ type request struct {
 	ttl         time.Duration
 	observeOnly bool
 	definedBy   definer
-	// shadowed is set only until a shadow has answered.
+	// shadowed is set only while a shadow is asked, which is a policy whose answer is compared but not enforced.
 	shadowed *shadowed
 }
 

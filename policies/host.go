@@ -13,6 +13,12 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// This file keeps track of which versions of the policies run on this server. A new leader must load them from the
+// store, and an upload must replace a version while calls are still using it.
+//
+// A binding is the setting that gives a semaphore or a template its policy, and may pin a version. A shadow is a
+// binding whose answers are only compared with the enforced ones. A sum is the SHA-256 that identifies a version.
+
 // Config configures a Host. The zero value is ready to use.
 type Config struct {
 	// Engine selects how modules run. Default: Compiler. If the compiler does not work on this system, New logs a
@@ -27,7 +33,6 @@ type Config struct {
 	Log *slog.Logger
 }
 
-// Times of loading.
 const (
 	// loadTimeout is how long a request waits for a policy that is being loaded.
 	loadTimeout = 3 * time.Second
@@ -44,7 +49,7 @@ type Host struct {
 	log      *slog.Logger
 	// evaluateSlots has an element for each Evaluate under way.
 	evaluateSlots chan struct{}
-	// shadowSlots has an element for each shadow that is being asked.
+	// shadowSlots has an element for each call of a shadow under way.
 	shadowSlots chan struct{}
 	// ctx ends with Close, which calls cancel and then waits for work.
 	ctx    context.Context
@@ -120,7 +125,7 @@ func New(cfg Config) (*Host, error) {
 	return h, nil
 }
 
-// Close ends all policies once their calls have ended.
+// Close unloads all policies. Calls that are under way can finish.
 func (h *Host) Close() error {
 	h.mu.Lock()
 	if h.closed {
@@ -275,7 +280,7 @@ func (h *Host) reload(ctx context.Context, s Store) error {
 	return nil
 }
 
-// setRecord notes the record of a policy. mu is held.
+// setRecord sets the record of a policy, and adds the policy if it is new. mu is held.
 func (h *Host) setRecord(name string, r *record) *policy {
 	p := h.policies[name]
 	if p == nil {
@@ -433,7 +438,7 @@ func (h *Host) warm(run *runner, name string, uses []use) error {
 	return nil
 }
 
-// install makes an uploaded version the one in use, and ends the others, except those that bindings name.
+// install makes an uploaded version the active one, and unloads the others, except those that bindings pin.
 func (h *Host) install(name string, r *record, run *runner, uses []use) {
 	done := make(chan struct{})
 	close(done)
@@ -453,7 +458,7 @@ func (h *Host) install(name string, r *record, run *runner, uses []use) {
 	releaseAll(ended)
 }
 
-// unload ends a deleted policy.
+// unload stops running a deleted policy. A built-in policy of the same name takes its place.
 func (h *Host) unload(name string) {
 	h.mu.Lock()
 	var ended []*runner

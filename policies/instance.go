@@ -15,6 +15,9 @@ import (
 	"github.com/permitd/permitd/policies/wasm"
 )
 
+// This file starts one instance of a module and calls it. The module may loop for ever, crash or leak memory. So each
+// call has a deadline, a failure becomes a Fault, and an instance is replaced when it is too old or too large.
+
 // Limits of instances.
 const (
 	instanceUsesMax = 100_000
@@ -26,8 +29,8 @@ const (
 )
 
 // startAndTrialTimeout bounds the start of an instance (the start function, _initialize and configure together), and
-// evaluations that no request waits for. Go starts in 5 ms, or 50 when it is interpreted, but a busy machine may need
-// much longer. Tests raise it.
+// trials, which are test evaluations that no acquire waits for, as during an upload. A module in Go starts in 5 ms, or
+// 50 when it is interpreted, but a busy machine may need much longer. Tests raise it.
 var startAndTrialTimeout = 2 * time.Second
 
 // instance is a module with its own memory, for one goroutine at a time. After any error it must be closed: wazero
@@ -145,7 +148,7 @@ func (i *instance) answer(r *request, timeout time.Duration) (a Answer, closedEa
 		a = i.call.answer(answer)
 	}
 	a.EvaluateNS = took.Nanoseconds()
-	// Deep recursion can grow the stack to 50 MB. A new function starts with a small one.
+	// Deep recursion can grow the stack to 50 MB. A new api.Function starts with a small one.
 	if took > keepStackTimeMax && fault == nil {
 		i.evaluate = i.module.ExportedFunction(exportEvaluate)
 	}

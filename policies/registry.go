@@ -18,6 +18,10 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file uploads, lists and deletes policies. They are kept in the engine's replicated state, so that every leader
+// has them. A module is written in pieces first, and the policy's record, which lists its versions, last. So an upload
+// that breaks off leaves only unused pieces, which a later upload or delete removes.
+
 // Store is what a Host needs of the leader's engine: an *engine.Engine.
 //
 // The key policy/NAME has a record as JSON, module/SHA256/NNN has a piece of a module, and policy/ has the last
@@ -49,7 +53,7 @@ type record struct {
 	builtin *Builtin
 }
 
-// find returns the SHA-256 of a version by its first digits; "" is the one in use.
+// find returns the SHA-256 of a version, given its first digits. The version "" is the active one.
 func (r *record) find(version string) (string, error) {
 	if version == "" {
 		return r.Versions[0].SHA256, nil
@@ -165,7 +169,8 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	return p, p.PreviousSHA256 == "", nil
 }
 
-// admit checks that a version which is to become active has room, and accepts the configurations that are bound.
+// admit checks that a version which is to become active has room, and that its module accepts the configurations of the
+// semaphores that will use it.
 func (h *Host) admit(ctx context.Context, s Store, name string, run *runner, v Version) (*uploadPlan, error) {
 	plan, err := readAndPlan(ctx, s, name, v, true)
 	if err != nil {
@@ -187,7 +192,7 @@ func readAndPlan(ctx context.Context, s Store, name string, v Version, activate 
 	return planUpload(records, uses, name, v, activate)
 }
 
-// finishUpload notes the records that an upload has written, and ends and removes the versions that it has deleted.
+// finishUpload gives the host the records that an upload has written, and unloads and removes the deleted versions.
 func (h *Host) finishUpload(ctx context.Context, s Store, records map[string]*record, plan *uploadPlan) {
 	var ended []*runner
 	h.mu.Lock()

@@ -12,6 +12,10 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// This file has the pool of instances for one version of a policy. An instance serves one call at a time and is slow to
+// start, so it is reused. A slot is the right to run one call. A fault is a call without an answer, as after a trap or
+// a timeout. A caller with recent faults is a suspect, who gets fewer slots and a circuit breaker (breaker.go).
+
 // Limits of a runner.
 const (
 	defaultCallTimeout = 50 * time.Millisecond
@@ -22,13 +26,13 @@ const (
 	idleBytesMax = 64 << 20
 )
 
-// runner runs one version of a policy, in up to as many instances as there are slots. Users hold references: the host
-// has one while the version is in use, and each call has one. When the last is released, the runner is closed.
+// runner runs one version of a policy, with as many calls at once as it has slots. It counts references: the host has
+// one while the version is in use, and each call has one. When the last is released, the runner is closed.
 type runner struct {
 	// sum is the SHA-256 of the module.
 	sum     string
 	program *program
-	// meter is the policy's meter, once the runner is installed.
+	// meter collects the metrics. It is replaced by that of the policy when the runner is installed.
 	meter *meter
 	// background is Host.background.
 	background func(func()) bool
@@ -138,9 +142,9 @@ func (r *runner) acquireSlot(slots chan struct{}) bool {
 
 func releaseSlot(slots chan struct{}) { <-slots }
 
-// evaluate asks an instance. It asks again in a new instance if earlier calls may have spoiled the answer: the deadline
-// of the previous one has just closed the instance, or they have leaked its memory. A call has no effect outside its
-// instance, so it can be repeated. Other faults get no second try, which would double their cost.
+// evaluate calls an instance. It retries once in an unused instance if earlier calls may have spoiled the answer: the
+// deadline of the previous one has just closed the instance, or they have leaked its memory. A call has no effect
+// outside its instance, so it can be repeated. Other faults get no second try, which would double their cost.
 func (r *runner) evaluate(b *engine.Binding, req *request) Answer {
 	fresh := b.Isolation == IsolationFresh
 	for retried := false; ; retried = true {

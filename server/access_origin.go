@@ -14,6 +14,9 @@ import (
 	"github.com/labstack/echo/v4"
 )
 
+// This file keeps other sites' web pages from using the server through a visitor's browser. It checks the Host header
+// against DNS rebinding, and the Origin header against cross-site requests, and answers for CORS.
+
 // checkOrigin refuses requests from foreign web pages, and answers the preflights of allowed ones. It runs before
 // routing, so that it also covers the console and unknown paths.
 func (s *Server) checkOrigin(next echo.HandlerFunc) echo.HandlerFunc {
@@ -81,8 +84,8 @@ const (
 	corsMaxAge = "600"
 )
 
-// holderPath matches the routes that the lease string authorises. They allow credentials, because sendBeacon always
-// sends cookies. On any other route, a page could then act on the user's session at a sign-in proxy.
+// holderPath matches release and renew, which the lease string authorises. They allow credentials, because sendBeacon
+// always sends cookies. On any other route, a page could then use the user's session at a sign-in proxy.
 var holderPath = regexp.MustCompile(`^/v1(/semaphores/[^/]+)?/(release|renew)$`)
 
 // applyCORS refuses requests of pages from other origins, and lets those that are allowed read the answer.

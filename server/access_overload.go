@@ -15,8 +15,10 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// admit holds a request to its user's limits on buffers, connections and requests for permits. It needs the user from
-// checkToken.
+// This file keeps one user from taking all connections or all memory of the server. Each shared resource has a quota.
+// When one runs out, the "heaviest" user, who has the most of it, is refused first. Package admission counts the use.
+
+// admit enforces the user's limits on buffers, connections and requests for permits. It must run after checkToken.
 func (s *Server) admit(scope string) echo.MiddlewareFunc {
 	return func(next echo.HandlerFunc) echo.HandlerFunc {
 		return func(c echo.Context) error {
@@ -115,7 +117,8 @@ func (s *Server) quotas() map[string]rules.QuotaStatus {
 	return quotas
 }
 
-// listing runs h in its user's turn. The turn ends when the response begins, since the client may read it slowly.
+// listing queues a user's requests for lists, and runs h when it is this request's turn. The turn ends when the
+// response begins, since the client may read it slowly.
 func (s *Server) listing(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
 		body, err := readBody(w, r, bodyMax) // before the turn, since the client may send it slowly

@@ -32,7 +32,7 @@ func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
 	}
 }
 
-// ofAll refuses tokens for some semaphores: what the handler does concerns all.
+// ofAll refuses a token that is limited to some semaphores, for a handler that concerns all of them.
 func ofAll(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
 		if err := who.MayUseAll(nil); err != nil {

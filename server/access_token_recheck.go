@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// A token is checked when a request begins. This file ends what lasts longer than the token's rights.
+// A token is checked when a request begins, but it can later be revoked, or narrowed to fewer rights. This file then
+// ends what it no longer allows: a lease channel, the waiting requests and watches of one, or an event stream.
 
 // reauthenticate closes a channel whose token was revoked, and refuses the waiting requests that a narrowed one does
 // not allow. Leases stay: their lease string would be enough to attach them.
@@ -58,8 +59,8 @@ func (w *watch) allowed() bool {
 	return false
 }
 
-// whileReadable cancels an event stream when its token ends or is narrowed. It runs on the replica that has the token,
-// whoever leads.
+// whileReadable cancels an event stream when its token ends or is narrowed. It runs on the client's own replica, which
+// has checked the token, even if the leader produces the stream.
 func (s *Server) whileReadable(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
 		if !wantsEventStream(r) {

@@ -33,7 +33,8 @@ func understandsRevoke(r *http.Request) bool {
 	return slices.Contains(websocket.Subprotocols(r), "permitd.revoke")
 }
 
-// asBroken is what a client that does not understand revoking hears instead. Its permits stay taken all the same.
+// asBroken turns a revocation, which asks a holder to stop, into the loss of the lease, for a client that does not
+// understand "revoked". The permits stay taken all the same.
 func asBroken(revoked *engine.Lease) engine.Event {
 	return engine.Event{Lost: rules.EndBroken, Reason: revoked.RevokeReason, Semaphore: revoked.Permits[0].Semaphore}
 }

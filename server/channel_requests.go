@@ -14,8 +14,8 @@ import (
 // This file has the requests of a lease channel, and the messages that begin and end them.
 //
 // One connection carries many requests, and the engine's events about them can cross the client's messages. So each
-// request has a state, which decides what an event still means to the client. "acquire" and "attach" begin in waiting,
-// and "consume" begins in consuming.
+// request has a state, which decides what an event still means to the client. "acquire" begins in waiting, and so does
+// "attach", which moves an existing lease to this connection. "consume" only pays a cost, and begins in consuming.
 //
 //	State      Event                                          Next state  The client gets
 //	---------  ---------------------------------------------  ----------  -------------------------
@@ -286,8 +286,9 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 	return nil
 }
 
-// cancel ends a request, whether it waits or has a lease. After the answer the client holds nothing by it. If the
-// message names a call, the leader also ends what that call has asked for over other connections.
+// cancel ends a request, whether it waits or has a lease. After the answer the client holds nothing by it. The message
+// may name a call, which is the id that all retries of one acquire share. Then the leader also ends what that call has
+// asked for over other connections.
 func (c *channel) cancel(m *cancelMessage) error {
 	c.mu.Lock()
 	r := c.requests[m.Of]

@@ -12,7 +12,7 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// This file lets a lease channel watch a topic, as the console does to stay up to date.
+// This file lets a lease channel watch a topic, such as one semaphore, as the console does to stay up to date.
 //
 // A busy semaphore changes thousands of times a second, and watching must not slow it down. So a topic is polled, once
 // for all who watch it. Say ten consoles watch "semaphore:db". One poller reads db four times a second
@@ -45,7 +45,7 @@ type watch struct {
 	channel *channel
 	ref     string
 	topic   string
-	// needs has the patterns for which the token must stay valid. If it is nil, the token must cover all semaphores.
+	// needs has the patterns of semaphore names that the token must go on covering. nil means all semaphores.
 	needs []string
 	// sent is what the client knows, by key, or nil before the first message. Only the topic's poller uses it.
 	sent map[string]*topicItem

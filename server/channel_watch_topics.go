@@ -17,7 +17,7 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// This file reads the items of a topic, and says which differences count as a change.
+// This file reads the items of a watched topic (see channel_watch.go), and decides which differences count as a change.
 //
 // Time alone must cause no message. Say a lease is read twice, 250 ms apart. Its age_ms has grown and its ends_in_ms
 // has shrunk, but nothing has happened. So items are compared without such fields. A renewal does count, because it
@@ -44,8 +44,8 @@ type queuedWaiter struct {
 	limits *limits
 }
 
-// readTopic reads a topic from the REST API, so that both always agree, on every replica. Of all semaphores it reads
-// the first page of those that match the patterns, or of all with nil, and truncated says that there are more.
+// readTopic reads a topic from the REST API, so that both always agree, on every replica. For the topic "semaphores" it
+// reads the first page of those that match the patterns, where nil matches all. truncated is true if there are more.
 func (s *Server) readTopic(topic string, patterns []string) (items []*topicItem, truncated bool, err error) {
 	if topic != "semaphores" {
 		items, err = s.readOtherTopic(topic)

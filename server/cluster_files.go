@@ -10,9 +10,10 @@ import (
 	"time"
 )
 
-// This file tells the leader of the files that servers cannot use, because the leader answers /v1/nodes. A follower
-// repeats its report for as long as the file is unusable. The leader forgets a report that is not repeated, so the
-// notice ends when the file is mended or the follower stops, and a new leader soon has it too.
+// A server reads some files again when they change, such as that of --declare, and may find one unusable. Operators see
+// that in /v1/nodes, which the leader answers, so this file reports it to the leader. A follower repeats its report for
+// as long as the file is unusable. The leader drops a report that is not repeated, so the notice ends when the file is
+// fixed or the follower stops, and a new leader soon has it too.
 
 const (
 	fileReportEvery = time.Second

@@ -21,8 +21,10 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// A replica that does not lead passes requests on to the leader. Requests about leases go over one connection, which
-// the engine uses (replicaPath), and all others are forwarded as they came. Both are signed with the cluster's secret.
+// Only the leader has the state, so this file makes the other replicas reverse proxies for it. A forwarded request
+// names its user in a header that is signed with the cluster's secret. Acquires, renewals and releases are not
+// forwarded here: the engine sends them over one connection to replicaPath (cluster_link.go).
+
 const (
 	replicaPath = "/v1/replica"
 	// replicaMessageBytesMax is the largest message between replicas, in bytes. After a change of leader, 100,000
@@ -35,7 +37,7 @@ const (
 	forwardIdleTimeout    = 5 * time.Minute
 )
 
-// proxy forwards requests to one leader.
+// proxy forwards requests to one leader. announced is the address and fingerprint that this leader wrote to the nodes.
 type proxy struct {
 	announced string
 	reverse   *httputil.ReverseProxy
@@ -207,7 +209,7 @@ func (s *Server) forward(
 	if err != nil {
 		return newProblem(kindNoLeader, "%v", err)
 	}
-	// A client that closes its sending half still gets its answer, except to what streams for ever.
+	// A client that closes its sending half still gets its answer, unless that is an endless event stream.
 	ctx := r.Context()
 	if !wantsEventStream(r) {
 		ctx = context.WithoutCancel(ctx)

@@ -104,8 +104,8 @@ func fingerprintOf(der []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// config returns a configuration that shows this certificate to replicas, and that of own to everyone else. It only
-// allows HTTP/1.1.
+// config returns a copy of own that presents this certificate to replicas, and the certificate of own to everyone else.
+// It only allows HTTP/1.1.
 func (c *linkCertificate) config(own *tls.Config) *tls.Config {
 	own = own.Clone()
 	own.NextProtos = []string{"http/1.1"}
@@ -123,7 +123,7 @@ func (c *linkCertificate) config(own *tls.Config) *tls.Config {
 	return own
 }
 
-// client trusts only the certificate that has the leader's fingerprint.
+// client returns a TLS configuration that trusts only the certificate with the leader's fingerprint.
 func (a *announcement) client() *tls.Config {
 	return &tls.Config{
 		ServerName: linkName, MinVersion: tls.VersionTLS13,

@@ -25,15 +25,15 @@ import (
 //	                                          grace.
 //	a lease          serverClosed             The same as with clientSilent.
 //	no grant yet     anything                 The request leaves the queue, and a grant on its way is taken back. With
-//	                                          a key, its place is kept for a while.
-//	an open attach   anything                 The lease is not released, and is free when its TTL ends.
+//	                                          an idempotency key, its position is kept for a while.
+//	pending attach   anything                 The lease is not released, and is free when its TTL ends.
 //
 // The proof is a WebSocket close frame, or an input that ends with EOF or a reset while no read or write has had
 // another error. conn_errors.go in package admission says why one error is not enough.
 //
-// A network fault can reset a connection too, which is what the grace is for. It never exceeds the TTL, and the client
-// libraries ask for one by default. So permitd.js does not rely on the disconnect, and sends "release" when its page is
-// left. If such a tab crashes, its permit stays taken for the grace.
+// A network fault can reset a connection too. So a request may ask for a grace, a time for which its lease outlives the
+// close. It never exceeds the TTL, and the client libraries ask for one by default. So permitd.js does not rely on the
+// disconnect, and sends "release" when its page is left. If such a tab crashes, its permit stays taken for the grace.
 //
 // While a lease lives, its client can attach it over a new connection to any replica. Say a tab uses the WebSocket
 // directly, and holds a lease with a TTL of 60 s and no grace:
@@ -91,7 +91,7 @@ func (c *channel) closedByClient(err error) bool {
 	if ok && closeErr.Code != websocket.CloseAbnormalClosure { // That code stands for EOF, and never comes in a frame.
 		return true
 	}
-	// The writer may have got the cause, so it must end first.
+	// A write may have received the error that shows a network failure, so the writer must end first.
 	_ = c.conn.Close()
 	c.awaitWriter()
 	return (ok || admission.LooksClosed(err)) && !c.tcp.Broken()

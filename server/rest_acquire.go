@@ -8,8 +8,11 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
-// acquire answers 200 if and only if the lease is held. A client that leaves while it waits also leaves the line, and a
-// grant that cannot be written is given back.
+// This file has the REST acquire, which waits for permits within one HTTP request. Its client can leave at any moment,
+// and a permit that is granted to nobody would stay taken until its TTL ends.
+
+// acquire answers 200 if and only if the lease is held. A client that leaves while it waits also leaves the queue, and
+// a grant that cannot be written is given back.
 //
 //	@Summary		Acquire permits
 //	@Description	Waits in the queue and answers with a lease. If no permit is free in time, the answer is 423 \
@@ -67,7 +70,8 @@ type pendingAcquire struct {
 	wants []engine.Want
 	// end has the one event that ends the wait.
 	end chan engine.Event
-	// place has the newest place in the queue, for clients that a restart turns away.
+	// place has the newest signed proof of when the request arrived. A client that a restart turns away retries with
+	// it, and keeps its position in the queue.
 	place chan string
 }
 

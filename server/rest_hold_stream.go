@@ -22,7 +22,7 @@ import (
 const (
 	// streamWriteTimeout is how long the client of a stream or a lease channel has to read what is written to it.
 	streamWriteTimeout = 10 * time.Second
-	// graceMax is the longest grace that a request may ask for.
+	// graceMax limits the grace, which is how long a lease lives on after its client has closed the connection.
 	graceMax = 10 * time.Minute
 )
 
@@ -253,7 +253,7 @@ func (st *holdStream) write(line string) error {
 	return errClientSilent
 }
 
-// textLine is like message, but for scripts: one word and its value.
+// textLine is like messageOf, but for scripts: one word and its value.
 func (s *Server) textLine(e *engine.Event) string {
 	switch {
 	case e.Waiting != nil:

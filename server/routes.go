@@ -13,7 +13,7 @@ import (
 // A request passes this file from top to bottom: the middleware for all requests, the router, the middleware of its
 // endpoint, and the handler that the table names. A middleware that returns an error ends the request there.
 
-// handler answers a request of a principal. An error that it returns is answered as a problem.
+// handler serves a request, and who is its user. An error that it returns is sent as a problem, the JSON of RFC 9457.
 type handler func(w http.ResponseWriter, r *http.Request, who *principal) error
 
 // ServeHTTP serves one request. Prefer [Server.Serve] to an HTTP server of your own, which hides why a connection has
@@ -68,8 +68,8 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 	})
 }
 
-// routes is the table of the API. Some handlers are wrapped: leader forwards the request to the leader, listing makes a
-// user's lists take turns, and ofAll needs a token for all semaphores.
+// routes is the table of the API. Some handlers are wrapped: leader forwards the request to the leader, listing queues
+// a user's requests for lists, and ofAll needs a token for all semaphores.
 func (s *Server) routes() {
 	handle := func(pattern, scope string, h handler) {
 		method, path, _ := strings.Cut(pattern, " ")
