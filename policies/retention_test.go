@@ -164,7 +164,6 @@ func TestEveryUploadThat011AcceptsIsAccepted(t *testing.T) {
 			}
 
 			_, err := h.upload(fmt.Sprint(name, n), mib, true)
-
 			if err != nil {
 				t.Fatalf("seed %d, upload %d: got %v, want it accepted", seed, n, err)
 			}

@@ -110,7 +110,7 @@ func TestAClientThatReadsOnlyAfterSendingGetsItsRefusal(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer conn.Close()
+			defer func() { _ = conn.Close() }()
 
 			_, err = io.WriteString(conn,
 				"PUT /v1/policies/x"+c.query+" HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"+c.rest)
@@ -121,7 +121,7 @@ func TestAClientThatReadsOnlyAfterSendingGetsItsRefusal(t *testing.T) {
 			if err != nil {
 				t.Fatalf("reading: %v", err)
 			}
-			defer answer.Body.Close()
+			defer func() { _ = answer.Body.Close() }()
 
 			if answer.StatusCode != c.want {
 				t.Errorf("got the status %d, want %d", answer.StatusCode, c.want)

@@ -77,7 +77,6 @@ func TestARestoreUnderAnotherListCanBeRepeatedButMixesNoClusters(t *testing.T) {
 
 		interruptedErr := restoreFromSurvivors(t, newList.wired(killedAfter(changes)))
 		err = restoreFromSurvivors(t, newList.wired(killedAfter(enoughChanges)))
-
 		if err != nil {
 			t.Fatalf("repeating a restore that was killed after %d changes: %v", changes, err)
 		}
@@ -101,7 +100,6 @@ func TestABackupIsRestoredOnASurvivorOfItsClusterAndNewNodes(t *testing.T) {
 
 		interruptedErr := restoreBackupOf(t, source, newList.wired(killedAfter(changes)))
 		err = restoreBackupOf(t, source, newList.wired(killedAfter(enoughChanges)))
-
 		if err != nil {
 			t.Fatalf("repeating a restore that was killed after %d changes: %v", changes, err)
 		}

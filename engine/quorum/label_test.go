@@ -50,7 +50,6 @@ func TestAMoveStoresTheLabelsThatEveryReleaseReads(t *testing.T) {
 			To:   []quorum.Node{renamedNode, newList[1], emptyNode},
 			Note: "(prefix p)",
 		})
-
 		if err != nil {
 			t.Fatal(err)
 		}

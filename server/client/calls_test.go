@@ -151,7 +151,6 @@ func TestATryOutlastsARollingRestart(t *testing.T) {
 				anna := w.client("anna", "b,c", nil)
 
 				_, err := anna.Acquire(w.t.Context(), "db", client.Request{Limit: 1, Wait: client.NoWait})
-
 				if err != nil {
 					w.t.Errorf("Acquire: got %v, want a lease", err)
 				}
@@ -229,7 +228,6 @@ func TestALateAttemptOverRESTDoesNotSupersedeTheOneThatWaits(t *testing.T) {
 				anna := clientWithLateAttempt(w)
 
 				_, err := anna.Grant(w.t.Context(), "db", client.Request{Key: "nightly", Wait: time.Minute})
-
 				if err != nil {
 					w.t.Errorf("Grant: got %v, want the permit once the holder has released it", err)
 				}

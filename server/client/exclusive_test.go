@@ -123,7 +123,6 @@ func TestAnInterruptionThatCrossesTheGrantLeavesTheKeyFree(t *testing.T) {
 			first.Close()
 
 			lease, err := replacement.Acquire(w.t.Context(), name, request)
-
 			if err != nil {
 				w.t.Fatalf("the replacement of a call that was interrupted after %v: got %v, want a lease", delay, err)
 			}

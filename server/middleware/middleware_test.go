@@ -343,7 +343,6 @@ func TestNoPathMakesACallFree(t *testing.T) {
 			state.request, state.body = readAhead(t.Context(), httptest.NewRequest("POST", test.path, strings.NewReader(test.body)))
 
 			err := errors.Join(l.parseCosts(), l.readCall(state))
-
 			if err != nil {
 				t.Errorf("%+v: %v", test, err)
 			}

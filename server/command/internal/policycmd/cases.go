@@ -89,7 +89,7 @@ func warnIfTooDeep(
 	if err != nil {
 		return
 	}
-	defer host.Close()
+	defer func() { _ = host.Close() }()
 	interpreted, err := host.Replay(cmd.Context(), module, answered)
 	const warning = "%s fails while a server interprets the policy, as it does just after a restart or a failover: %s"
 	if err != nil && strings.Contains(err.Error(), policies.TooDeep) {
