@@ -23,8 +23,7 @@ type template struct {
 	// When the definition was last changed.
 	ChangedAt time.Time `json:"changed_at"`
 	// The user who last changed the definition.
-	ChangedBy string `json:"changed_by,omitempty"`
-	// The settings of each semaphore that follows the template.
+	ChangedBy  string     `json:"changed_by,omitempty"`
 	Definition definition `json:"definition"`
 	// Who paused the template, when and why. It is left out unless the template is paused.
 	Pause *pause `json:"pause,omitempty"`
