@@ -82,6 +82,20 @@ func TestPromotionsAreLimited(t *testing.T) {
 	}
 }
 
+func TestPromotingAWaiterAgainReplacesItsPromotion(t *testing.T) {
+	t.Parallel()
+	w := newScripted()
+	w.do(t, "put db limit=1", "h: acquire db", "again: acquire db wait=1h", "other: acquire db wait=1h")
+	for range promotionsMax {
+		w.do(t, "promote again")
+	}
+
+	_, _, err := w.Promote(w.now, "db", "other")
+	if err != nil {
+		t.Errorf("promoting a second waiter: got %v, want room for it", err)
+	}
+}
+
 // In each case the call p1 of a promoted poller times out after 1 s, and p2 is its next call. The backlog is b.
 func TestNobodyPassesAPromotedPollerWhoseWaitEndsBetweenTwoCalls(t *testing.T) {
 	t.Parallel()
