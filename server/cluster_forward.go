@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
-	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/resend"
 )
 
 // Only the leader has the state, so this file makes the other replicas reverse proxies for it. A forwarded request
@@ -84,7 +84,7 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 			r.SetURL(at)
 			who := r.In.Context().Value(principalKey{}).(*principal) // made by forward for this request
 			r.Out.Header.Set(forwardedHeader, s.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
-			preventResend(r.Out.Header)
+			resend.Prevent(r.Out.Header) // Otherwise a refill could be applied twice.
 			if r.Out.Body != nil {
 				r.Out.Body = forwardedBody{ReadCloser: r.Out.Body}
 			}
@@ -116,17 +116,6 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 		},
 	}
 	return &proxy{announced: announced, reverse: reverse, transport: transport}
-}
-
-// preventResend keeps net/http from sending a request again when a connection breaks, which could apply a refill twice.
-// It does that if it finds an idempotency key, but does not find one whose header is in lower case.
-func preventResend(h http.Header) {
-	for _, name := range []string{"Idempotency-Key", "X-Idempotency-Key"} {
-		if values := h[name]; values != nil {
-			delete(h, name)
-			h[strings.ToLower(name)] = values
-		}
-	}
 }
 
 // signRequest returns a signature of who that is valid only for request, which is a method and a URI. It signs their

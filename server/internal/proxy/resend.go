@@ -5,9 +5,10 @@ import (
 	"io"
 	"net/http"
 	"regexp"
-	"strings"
 	"sync"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/resend"
 )
 
 const (
@@ -34,14 +35,7 @@ type resender struct{ transport http.RoundTripper }
 
 // RoundTrip changes r, which is ReverseProxy's own copy of the request.
 func (s resender) RoundTrip(r *http.Request) (*http.Response, error) {
-	// net/http repeats a POST that may have been processed if it finds one of these names. It does not find them in
-	// lower case.
-	for _, name := range []string{"Idempotency-Key", "X-Idempotency-Key"} {
-		if values := r.Header[name]; values != nil {
-			delete(r.Header, name)
-			r.Header[strings.ToLower(name)] = values
-		}
-	}
+	resend.Prevent(r.Header)
 	// net/http itself resends a request without a body, and uses HTTP/2 only over TLS.
 	if r.Body == nil || r.URL.Scheme != "https" {
 		return s.transport.RoundTrip(r)
