@@ -26,12 +26,7 @@ func auditExceptions(s *State, semaphores []*semaphore) error {
 func TestExceptionsAreListedInPagesAfterAFailover(t *testing.T) {
 	t.Parallel()
 	w, at := newScripted(), time.UnixMilli(1000)
-	check := func(_ any, _ bool, err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
+	check := failOnPutError(t)
 	w.SetFormat(6)
 	check(w.PutTemplate(w.now, at, "t/*", Definition{Limit: 1}, Condition{}, "ops"))
 	for _, name := range []string{"a", "t/a", "t/d", "z"} {

@@ -5,15 +5,20 @@ import (
 	"time"
 )
 
-func TestAPauseKeepsWhoMadeItAndWhy(t *testing.T) {
-	t.Parallel()
-	w, at := newScripted(), time.UnixMilli(1000)
-	check := func(_ any, _ bool, err error) {
+// failOnPutError returns a function that takes the results of Put or a similar call, and ends the test on its error.
+func failOnPutError(t *testing.T) func(any, bool, error) {
+	return func(_ any, _ bool, err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+}
+
+func TestAPauseKeepsWhoMadeItAndWhy(t *testing.T) {
+	t.Parallel()
+	w, at := newScripted(), time.UnixMilli(1000)
+	check := failOnPutError(t)
 	expect := func(name string, want Pause) {
 		t.Helper()
 		w.do(t, "new leader")
