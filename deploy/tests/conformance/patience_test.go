@@ -68,24 +68,36 @@ func holdAtFirstServer(t *testing.T, a *actor, name string, ttl time.Duration, o
 }
 
 // moveToBusyServer returns how many handshakes a client needs. At other times, each of the two delays would make it move on.
+//
+// The server is busy only until it has answered the attach. The order to release can reach the client before that answer does.
+// The client then rightly reconnects, and with both delays again its release would time out.
 func moveToBusyServer(t *testing.T, a *actor, name string) int64 {
 	const delay = 3 * time.Second
-	var closed, attached atomic.Bool
+	attached := make(chan struct{})
+	noteAttach := sync.OnceFunc(func() { close(attached) })
+	delayWhileBusy := func() {
+		select {
+		case <-time.After(delay):
+		case <-attached:
+		}
+	}
+	var closed atomic.Bool
 	var handshakes atomic.Int64
 	busy := scriptedServer(t, func(p *peer) {
 		if !closed.Load() {
 			return
 		}
 		handshakes.Add(1)
-		time.Sleep(delay)
+		delayWhileBusy()
 		p.welcome()
-		time.Sleep(delay)
-		p.grantAll(time.Hour, func() { attached.Store(true) })
+		delayWhileBusy()
+		p.grantAll(time.Hour, noteAttach)
 	})
 	lease, first := holdAtFirstServer(t, a, name, time.Hour, busy+","+busy)
+
 	closed.Store(true)
 	_ = first.ws.Close()
-	testenv.AwaitEqual(t, "the lease is attached", true, attached.Load)
+	testenv.Receive(t, "the lease is attached", attached)
 	lease.release()
 	return handshakes.Load()
 }
