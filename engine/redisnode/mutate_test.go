@@ -13,7 +13,7 @@ import (
 )
 
 // condition is a piece of a script, with the texts that replace it, by the names of their mutants. Each condition is
-// removed once and weakened at least once, unless it is too simple to be weakened.
+// removed once and weakened at least once, except that some guards against nil are only removed.
 type condition struct {
 	script, name, text string
 	mutants            map[string]string
@@ -67,7 +67,13 @@ var conditions = []condition{
 		"only if the node remembers": "remembers and tonumber(term) <= tonumber(its_term or 0)",
 		"only if the node is out":    "not remembers and tonumber(term) <= tonumber(its_term or 0)",
 	}},
-	{"promise.lua", "a poll does not vote", "elseif term then", map[string]string{"removed": "else"}},
+	// The same guard before the test of the cluster has no mutant, because Record ignores the outcome of a poll.
+	{"promise.lua", "a poll has no term", "term and tonumber(term)", map[string]string{"removed": "tonumber(term)"}},
+	{"promise.lua", "a poll does not vote", "elseif term then", map[string]string{
+		"removed":                    "else",
+		"only if the node remembers": "elseif term or not remembers then",
+		"only if the node is out":    "elseif term or remembers then",
+	}},
 	{"promise.lua", "a node stays out", "remembers and fields or 0", map[string]string{
 		"removed":              "fields or 0",
 		"puts a node out":      "0",
@@ -80,7 +86,10 @@ var conditions = []condition{
 		"removed":                    "false",
 		"only if the node remembers": "cursor == '' and remembers == 1",
 	}},
-	{"read.lua", "last page", "cursor == '0'", map[string]string{"removed": "false"}},
+	{"read.lua", "last page", "cursor == '0'", map[string]string{
+		"removed":                "false",
+		"only on the first page": "(cursor == '0' and ARGV[2] == '0')",
+	}},
 	{"read.lua", "entries of a page", "length >= 2 * ARGV[3]", map[string]string{
 		"removed":  "false",
 		"too many": "length >= 20 * ARGV[3]",
@@ -89,8 +98,14 @@ var conditions = []condition{
 		"removed":  "false",
 		"too many": "bytes >= 10 * ARGV[4]",
 	}},
-	{"read.lua", "omits only if asked", "ARGV[5] and i", map[string]string{"removed": "i"}},
-	{"read.lua", "omits no key", "i % 2 == 0", map[string]string{"removed": "true"}},
+	{"read.lua", "omits only if asked", "ARGV[5] and i % 2 == 0 and #found[i] > tonumber(ARGV[5])", map[string]string{
+		"removed":            "i % 2 == 0 and #found[i] > tonumber(ARGV[5])",
+		"has a default size": "i % 2 == 0 and #found[i] > tonumber(ARGV[5] or 4)",
+	}},
+	{"read.lua", "omits no key", "i % 2 == 0", map[string]string{
+		"removed":              "true",
+		"keeps only the first": "i > 1",
+	}},
 	{"read.lua", "omits only large values", "#found[i] > tonumber(ARGV[5])", map[string]string{
 		"removed":           "true",
 		"omits at the size": "#found[i] >= tonumber(ARGV[5])",
@@ -162,11 +177,15 @@ var conditions = []condition{
 		"keeps the old":  "true",
 		"compares texts": "old > new",
 	}},
+	{"report.lua", "first number", "old and tonumber", map[string]string{"removed": "tonumber"}},
 	{"report.lua", "given up", "given_up ~= ''", map[string]string{
 		"removed":         "true",
 		"keeps the first": "given_up ~= '' and not redis.call('HGET', state, '.given-up')",
 	}},
-	{"report.lua", "first witness", "not ids or", map[string]string{"removed": ""}},
+	{"report.lua", "first witness", "not ids or", map[string]string{
+		"removed":               "",
+		"only without a report": "not ids and not report or",
+	}},
 	{"report.lua", "newer vote", "tonumber(witness_term) > tonumber(its_witness_term)", map[string]string{
 		"removed":         "false",
 		"also the same":   "tonumber(witness_term) >= tonumber(its_witness_term)",

@@ -76,6 +76,20 @@ func TestAPromiseFromAnotherRunOfTheSameProcessPutsTheNodeOut(t *testing.T) {
 	}
 }
 
+func TestANodeKeepsWitnessesBesideAReportOfRelease07(t *testing.T) {
+	server := redistest.Start(t)
+	server.Do("HSET", "permitd:state", ".report", "0 7", ".fields", "0")
+	conn := connect(t, node(t, redisnode.Config{Addr: server.Addr}))
+
+	err := conn.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: true, WitnessTerm: 3, Witnesses: "a"}, false)
+
+	testenv.NoError(t, err)
+	want := quorum.Report{Seen: true, Term: 7, WitnessTerm: 3, Witnesses: "a"}
+	if got := mustRecord(t, conn).Report; got != want {
+		t.Errorf("got the report %+v, want %+v", got, want)
+	}
+}
+
 func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
 	// A hash of short entries is scanned at once, in the order of its keys' arrival.
 	state := []string{".promised", "p", "early", "12345678", "a long key", "1234", "late", "12345", ".fields", "5"}
@@ -111,14 +125,42 @@ func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
 	}
 }
 
-func TestTheReadScriptEndsAPageSoonAfterItsBytes(t *testing.T) {
-	const entries, valueBytes, pageBytes = 200, 100, 2000
-	client := admin(t, redistest.Start(t))
+// stateWithEntries returns the fields of a state that has the promise "p". With values of over 64 bytes, Redis scans it
+// in several steps.
+func stateWithEntries(entries, valueBytes int) map[string]string {
 	state := map[string]string{".promised": "p"}
 	for i := range entries {
 		state[strconv.Itoa(i)] = strings.Repeat("x", valueBytes)
 	}
-	testenv.NoError(t, client.HSet(t.Context(), "state", state).Err())
+	return state
+}
+
+func TestTheReadScriptEndsALaterPageWithTheState(t *testing.T) {
+	const entries, valueBytes = 200, 100
+	client := admin(t, redistest.Start(t))
+	testenv.NoError(t, client.HSet(t.Context(), "state", stateWithEntries(entries, valueBytes)).Err())
+	readPage := func(cursor string, pageEntries int) (next string, got int) {
+		args := []any{"p", cursor, pageEntries, 1 << 20}
+		answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, args...).Slice()
+		testenv.NoError(t, err)
+		return answer[1].(string), len(answer[2].([]any)) / 2
+	}
+
+	cursor, first := readPage("0", 1)
+	cursor, rest := readPage(cursor, 10*entries)
+
+	if cursor != "0" {
+		t.Errorf("got the cursor %q after the last page, want 0", cursor)
+	}
+	if want := entries + 1; first+rest != want { // The promise is an entry too.
+		t.Errorf("got pages of %d and %d entries, want %d in all", first, rest, want)
+	}
+}
+
+func TestTheReadScriptEndsAPageSoonAfterItsBytes(t *testing.T) {
+	const entries, valueBytes, pageBytes = 200, 100, 2000
+	client := admin(t, redistest.Start(t))
+	testenv.NoError(t, client.HSet(t.Context(), "state", stateWithEntries(entries, valueBytes)).Err())
 
 	answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, "p", "0", 1000, pageBytes).Slice()
 
