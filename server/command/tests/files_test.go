@@ -100,7 +100,7 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 
 func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 	t.Parallel()
-	for size, wantText := range map[int]string{policies.ModuleMax: "header: the module has 7878", policies.ModuleMax + 1: "standard input: too large"} {
+	for size, wantText := range map[int]string{policies.ModuleMax: "header: got 7878", policies.ModuleMax + 1: "standard input: too large"} {
 		r := permitd(t, strings.Repeat("x", size), "policy", "check", "-")
 		if r.code != cli.ExitData || !strings.Contains(r.stderr, wantText) {
 			t.Errorf("policy check of %d bytes: got %+v, want exit code %d and %q", size, r, cli.ExitData, wantText)

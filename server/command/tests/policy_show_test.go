@@ -197,7 +197,8 @@ func TestARefusedActivationSaysWhatToDoAndNothingElse(t *testing.T) {
 	expectAt(t, url, "policy put p --version "+old, 65, "nothing was changed, because version "+old+
 		` refuses the configuration of the semaphore "db" (bad_result: configure answered 1). `+
 		"First pin each such binding: permitd policy bind NAME p --version "+old+" --keep-settings --config CONFIG")
-	expectAt(t, url, "policy put p "+guests+"c/size.wasm", 65, "store it as inactive")
+	expectAt(t, url, "policy put p "+guests+"c/size.wasm", 65, "instantiate: got bad_result: configure answered 1, "+
+		`want a module that takes the configuration of the semaphore "db"; store it as inactive`)
 
 	got := permitd(t, "", "policy", "put", "p", "--version", active[:4], "--url", url)
 	if !strings.Contains(got.stderr, "has no version") || strings.Contains(got.stderr, "decides already") {
