@@ -100,10 +100,8 @@ func warningsOf(
 	if after.Status.Emptied {
 		warnings = append(warnings, lint.Emptied(after.Name, template))
 	}
-	noLeaseExpires := after.Status.Leases > 0 && after.Status.NextEnd == 0
-	if holdMax := after.Definition.HoldMax; noLeaseExpires && holdMax > 0 && holdMax != before.Definition.HoldMax {
-		warnings = append(warnings,
-			"hold_max does not end the leases of "+after.Name+", because they never expire; permitd revoke does")
+	if after.Status.HasEndlessLease && setsHoldMax(&before.Definition, &after.Definition) {
+		warnings = append(warnings, lint.EndlessLeases(lint.Names{Shown: []string{after.Name}}))
 	}
 	status := limitsStatusOf(before)
 	left := lint.WithoutTopUps(status.Balances, status.TopUps)
@@ -135,6 +133,11 @@ func warningsOf(
 		warnings = append(warnings, removedInVain(what, given.ShareBudgets[share], had.ShareBudgets[share])...)
 	}
 	return warnings
+}
+
+// setsHoldMax reports whether a change gives a definition a hold_max, or another one.
+func setsHoldMax(before, after *engine.Definition) bool {
+	return after.HoldMax > 0 && after.HoldMax != before.HoldMax
 }
 
 // removedInVain warns of entries that are null and were not there, so are probably misspelt.

@@ -200,9 +200,25 @@ func (s *Server) storeTemplate(
 	if created {
 		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(who, pattern, &answer.Definition), lifted)
 	}
+	if setsHoldMax(&before.Definition, &put.Definition) {
+		answer.Warnings = append(answer.Warnings, s.warnOfEndlessLeases(who, pattern)...)
+	}
 	missed := s.warnOfExceptions(r, who, pattern, d, &before.Definition, &put.Definition)
 	answer.Warnings = append(answer.Warnings, missed...)
 	return sendJSON(w, status, answer)
+}
+
+// warnOfEndlessLeases names the semaphores of a template that have a lease which its hold_max does not end.
+func (s *Server) warnOfEndlessLeases(who *principal, pattern string) []string {
+	prefix, _, _ := strings.Cut(pattern, "*")
+	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.SearchMax) // A change must not fail for its warning.
+	found = slices.DeleteFunc(found, func(sem engine.Semaphore) bool {
+		return sem.Template != pattern || !sem.Status.HasEndlessLease
+	})
+	if len(found) == 0 {
+		return nil
+	}
+	return []string{lint.EndlessLeases(namesFor(who, nil, found))}
 }
 
 // warnOfExceptions names what a change of a template has not reached. given is the definition of the request.
@@ -251,7 +267,7 @@ func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 		return []string{lint.CallerLimitsLifted(pattern, nil)}
 	}
 	prefix, _, _ := strings.Cut(pattern, "*")
-	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.CallerLimitsSearched)
+	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.SearchMax)
 	limits := map[string]int{}
 	for _, sem := range found {
 		if !sem.Declared && sem.Template == "" && rules.Matches(pattern, sem.Name) {

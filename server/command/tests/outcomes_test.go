@@ -88,7 +88,20 @@ func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 		},
 		{
 			name: "hold_max for a lease that never expires", setUp: []string{"create db 1", "acquire db --ttl 0"},
-			command: "edit db --hold-max 1h", want: "hold_max does not end the leases of db, because they never expire",
+			command: "edit db --hold-max 1h", want: "hold_max does not end the leases that never expire at db;",
+		},
+		{
+			name:    "hold_max for leases of both kinds",
+			setUp:   []string{"create db 2", "acquire db --ttl 0", "acquire db --ttl 1h"},
+			command: "edit db --hold-max 1h", want: "hold_max does not end the leases that never expire at db;",
+		},
+		{
+			name: "hold_max of a template",
+			setUp: []string{
+				"template put t/* 1", "acquire t/a --ttl 0", "acquire t/b --ttl 1h",
+				"template put t/eu/* 1", "acquire t/eu/c --ttl 0",
+			},
+			command: "template edit t/* --hold-max 1h", want: "hold_max does not end the leases that never expire at t/a;",
 		},
 		{
 			name: "hold_max for a lease that expires", setUp: []string{"create db 1", "acquire db --ttl 1h"},

@@ -20,6 +20,11 @@ func Edit(name string, before, after any) []string {
 	return warnings
 }
 
+// EndlessLeases is the warning for a new hold_max of semaphores that have leases without a TTL.
+func EndlessLeases(at Names) string {
+	return fmt.Sprintf("hold_max does not end the leases that never expire at %s; permitd revoke does", at)
+}
+
 // notInherited finds budgets of * that a tenant lacks because of the change. A tenant's own budgets replace all those
 // of *. So a higher rate for acme also ends its daily quota, and a new quota for * does not reach acme.
 func notInherited(name string, old, next *definition) (warnings []string) {

@@ -58,6 +58,9 @@ func TakesNames(pattern, from string) bool {
 	return semaphore.ComparePatterns(pattern, from) < 0 && semaphore.PatternsOverlap(pattern, from)
 }
 
+// SearchMax is how many semaphores are searched for the names in a warning about a template.
+const SearchMax = 1000
+
 // Names are the semaphores and templates that a warning is about.
 type Names struct {
 	Shown []string

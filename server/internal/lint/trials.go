@@ -10,9 +10,6 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
-// CallerLimitsSearched is how many semaphores are searched for the examples of CallerLimitsLifted.
-const CallerLimitsSearched = 1000
-
 // Enforced is the warning for a semaphore or a template that only observed, and is replaced by a definition that does
 // not say so.
 func Enforced(name string) string {

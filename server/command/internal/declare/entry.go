@@ -163,7 +163,7 @@ func callerLimits(ctx context.Context, c *client.Client, pattern string) map[str
 	for s, err := range c.BriefSemaphores(ctx, prefix) {
 		searched++
 		// An import must not fail for the examples of a warning.
-		if err != nil || searched > lint.CallerLimitsSearched {
+		if err != nil || searched > lint.SearchMax {
 			break
 		}
 		if !s.Declared && s.Status.Template == "" && semaphore.Matches(pattern, s.Name) {
