@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
@@ -120,6 +121,7 @@ func TestAnInterruptionThatCrossesTheGrantLeavesTheKeyFree(t *testing.T) {
 			_, err := first.Acquire(ctx, name, request)
 			granted = err == nil
 			<-ctx.Done()
+			synctest.Wait() // The interruption must also have reached the contexts that derive from ctx.
 			first.Close()
 
 			lease, err := replacement.Acquire(w.t.Context(), name, request)
