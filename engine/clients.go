@@ -100,6 +100,9 @@ func shortened(a *Acquire, waited time.Duration) *Acquire {
 }
 
 func (c *clients) open(now func() time.Duration, secret func() string) {
+	// A timer's function must not run before the timer is stored, since ping resets its own.
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.now = now
 	c.secret = secret
 	c.nextConnect = make(chan struct{})

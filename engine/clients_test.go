@@ -163,3 +163,17 @@ func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 		requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
 	})
 }
+
+// Nothing takes the lock between open and the first ping, as on a replica that needs over a second to find a leader.
+// Only the race detector can see this test fail.
+func TestThePingBeforeTheFirstLeaderDoesNotRaceWithOpen(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(*testing.T) {
+		var c clients
+		c.open(func() time.Duration { return 0 }, func() string { return "" })
+
+		time.Sleep(2 * pingEvery)
+
+		c.close()
+	})
+}
