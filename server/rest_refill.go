@@ -90,9 +90,7 @@ func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *pri
 // warnOfUnfilled names the templates and declared semaphores with budgets that the refill of a template has missed.
 func (s *Server) warnOfUnfilled(who *principal, pattern string) []string {
 	found, _ := s.exceptionsTo(pattern) // The refill is done, so its answer must not fail for a warning.
-	found = found.filter(func(d *rules.Definition) bool {
-		return len(d.LimitsOrNone().Budgets)+len(d.LimitsOrNone().ShareBudgets) > 0
-	})
+	found = found.filter((*rules.Definition).HasBudgets)
 	names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.declared())
 	return lint.Missed("refill", pattern, names)
 }

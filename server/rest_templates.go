@@ -208,11 +208,17 @@ func (s *Server) storeTemplate(
 	return sendJSON(w, status, answer)
 }
 
+// searchForWarning returns the first semaphores whose names begin like a pattern. It returns none after an error, since
+// a change must not fail for its warning.
+func (s *Server) searchForWarning(pattern string) []engine.Semaphore {
+	prefix, _, _ := strings.Cut(pattern, "*")
+	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.SearchMax)
+	return found
+}
+
 // warnOfEndlessLeases names the semaphores of a template that have a lease which its hold_max does not end.
 func (s *Server) warnOfEndlessLeases(who *principal, pattern string) []string {
-	prefix, _, _ := strings.Cut(pattern, "*")
-	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.SearchMax) // A change must not fail for its warning.
-	found = slices.DeleteFunc(found, func(sem engine.Semaphore) bool {
+	found := slices.DeleteFunc(s.searchForWarning(pattern), func(sem engine.Semaphore) bool {
 		return sem.Template != pattern || !sem.Status.HasEndlessLease
 	})
 	if len(found) == 0 {
@@ -266,10 +272,8 @@ func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 	if who.May(auth.ScopeRead) != nil {
 		return []string{lint.CallerLimitsLifted(pattern, nil)}
 	}
-	prefix, _, _ := strings.Cut(pattern, "*")
-	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.SearchMax)
 	limits := map[string]int{}
-	for _, sem := range found {
+	for _, sem := range s.searchForWarning(pattern) {
 		if !sem.Declared && sem.Template == "" && rules.Matches(pattern, sem.Name) {
 			limits[sem.Name] = sem.Definition.Limit
 		}

@@ -108,10 +108,9 @@ const refillAllTimeout = 10 * time.Minute
 // refillAll fills each template and each semaphore that has budgets and that the token is for. It stops at the first
 // error.
 func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Client) error {
-	hasBudgets := func(d client.Definition) bool { return len(d.Lists().Budgets)+len(d.Lists().ShareBudgets) > 0 }
 	done := map[string][]string{"templates": {}, "semaphores": {}}
 	for t, err := range c.Templates(ctx) {
-		if err == nil && hasBudgets(t.Definition) {
+		if err == nil && cli.HasBudgets(t.Definition) {
 			_, err = c.RefillTemplate(ctx, t.Pattern, client.Refill{})
 			done["templates"] = append(done["templates"], t.Pattern)
 		}
@@ -121,7 +120,7 @@ func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Clie
 	}
 	for s, err := range c.BriefSemaphores(ctx, "") {
 		// A brief semaphore lacks the budgets of its template, which the token may not cover.
-		refillable := hasBudgets(s.Definition) || s.Status.Emptied || len(s.Status.Detail().Balances) > 0
+		refillable := cli.HasBudgets(s.Definition) || s.Status.Emptied || len(s.Status.Detail().Balances) > 0
 		if err == nil && refillable && !slices.Contains(done["templates"], s.Status.Template) {
 			_, err = c.Refill(ctx, s.Name, client.Refill{})
 			done["semaphores"] = append(done["semaphores"], s.Name)

@@ -146,6 +146,11 @@ func ExplainOlderRelease(err error, advice string) error {
 // Millis converts the milliseconds of the API to a duration.
 func Millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
+// HasBudgets reports whether a definition has a common budget, or budgets for tenants.
+func HasBudgets(d client.Definition) bool {
+	return len(d.Lists().Budgets)+len(d.Lists().ShareBudgets) > 0
+}
+
 // Collect reads a list to its end.
 func Collect[T any](all iter.Seq2[T, error]) ([]T, error) {
 	list := []T{}

@@ -53,11 +53,10 @@ func (o *proxyOptions) warnOfNoLimit(cmd *cobra.Command) {
 	defer cancel()
 	for _, name := range o.semaphores() {
 		s, err := cfg.Client.Semaphore(ctx, name)
-		limits := s.Definition.Lists()
 		switch {
 		case errors.Is(err, client.ErrUnknownSemaphore):
 			cli.Warn(cmd, "%s is not defined, so it has no budget: create it or a template with --rate", name)
-		case err == nil && len(limits.Budgets)+len(limits.ShareBudgets) == 0:
+		case err == nil && !cli.HasBudgets(s.Definition):
 			cli.Warn(cmd, "%s has no budget, and --forward-auth holds no permit, "+
 				"so it cannot limit the requests in progress: set a --rate",
 				name)

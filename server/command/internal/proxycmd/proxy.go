@@ -283,7 +283,7 @@ func allowsBackoff(d client.Definition) bool {
 	if backoffMax, err := time.ParseDuration(d.BackoffMax); err == nil {
 		return backoffMax > 0
 	}
-	return len(d.Lists().Budgets)+len(d.Lists().ShareBudgets) > 0
+	return cli.HasBudgets(d)
 }
 
 func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
