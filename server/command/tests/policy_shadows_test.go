@@ -1,6 +1,8 @@
 package tests
 
 import (
+	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 )
@@ -34,5 +36,28 @@ func TestAnUnchangedPolicyPassesItsLogWhileAShadowIsBound(t *testing.T) {
 	const observed = `{"request":{"limit":1,"observe_only":true},"answer":{"decision":"allow","weight":2}}`
 	if r := permitd(t, observed, "policy", "test", starter, "-"); r.code != 0 {
 		t.Errorf("a semaphore that only observes refuses no weight: %+v", r)
+	}
+}
+
+// The command asks twice: for the counts and for the entries. Here the shadow differs once more before each request.
+func TestPolicyLogListsEveryDifferenceThatItCounts(t *testing.T) {
+	t.Parallel()
+	server := serve(t, "--data", inMemory)
+	mustRun(t, "create", "db", "50", "--url", server)
+	mustRun(t, "policy", "shadow", "db", "builtin:size", "--config", "rows 1", "--timeout", "500ms", "--url", server)
+	front := inFrontOf(t, server, func(http.ResponseWriter, *http.Request) bool {
+		id, _, _ := strings.Cut(mustRun(t, "acquire", "db", "--attr", "rows=7", "--url", server), ".")
+		awaitOutput(t, "lease="+id, "policy", "log", "builtin:size", "--differences", "--url", server)
+		return false
+	})
+
+	r := permitd(t, "", "policy", "log", "builtin:size", "--differences", "--url", front)
+
+	var counted int
+	if _, err := fmt.Sscanf(r.stderr, "permitd: the shadow of db differed on %d of", &counted); err != nil {
+		t.Fatalf("got %+v, want a count of differences: %v", r, err)
+	}
+	if listed := strings.Count(r.out, "rows=7"); counted == 0 || listed < counted {
+		t.Errorf("got %d entries for %d counted differences, want an entry for each: %+v", listed, counted, r)
 	}
 }

@@ -34,20 +34,18 @@ func newPolicyLog() *cobra.Command {
 				return errors.New("--last must be 1 or more")
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+				// A shadow may answer between the two requests. The counts come first, so that the entries cover them.
+				var comparisons []client.Comparison
+				if filter.Differences && filter.Version == "" {
+					comparisons = readComparisons(ctx, c, args[0])
+				}
 				decisions, err := cli.Collect(c.Decisions(ctx, args[0], filter))
 				if err != nil {
 					return err
 				}
 				decisions = decisions[:min(len(decisions), cmp.Or(last, len(decisions)))]
 				slices.Reverse(decisions)
-				if filter.Differences && filter.Version == "" {
-					for p, err := range c.AllPolicies(ctx) {
-						// A token without the scope read gets only the entries.
-						if err == nil && p.Name == args[0] {
-							printComparisons(cmd.ErrOrStderr(), p.Comparisons)
-						}
-					}
-				}
+				printComparisons(cmd.ErrOrStderr(), comparisons)
 				if r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), decisions)
 				}
@@ -71,6 +69,17 @@ func newPolicyLog() *cobra.Command {
 	cmd.MarkFlagsMutuallyExclusive("faults", "differences")
 	r.AddOutputFlags(cmd)
 	return cmd
+}
+
+// readComparisons returns the counts of a policy's shadows. It returns none if they cannot be read, so that a token
+// without the scope read still gets the entries.
+func readComparisons(ctx context.Context, c *client.Client, policy string) []client.Comparison {
+	for p, err := range c.AllPolicies(ctx) {
+		if err == nil && p.Name == policy {
+			return p.Comparisons
+		}
+	}
+	return nil
 }
 
 // printComparisons says how many requests each shadow has seen, since an empty log may also mean a failover.
