@@ -37,7 +37,8 @@ func newPolicyLog() *cobra.Command {
 				// A shadow may answer between the two requests. The counts come first, so that the entries cover them.
 				var comparisons []client.Comparison
 				if filter.Differences && filter.Version == "" {
-					comparisons = readComparisons(ctx, c, args[0])
+					p, _ := c.Policy(ctx, args[0]) // A token without the scope read gets only the entries.
+					comparisons = p.Comparisons
 				}
 				decisions, err := cli.Collect(c.Decisions(ctx, args[0], filter))
 				if err != nil {
@@ -69,17 +70,6 @@ func newPolicyLog() *cobra.Command {
 	cmd.MarkFlagsMutuallyExclusive("faults", "differences")
 	r.AddOutputFlags(cmd)
 	return cmd
-}
-
-// readComparisons returns the counts of a policy's shadows. It returns none if they cannot be read, so that a token
-// without the scope read still gets the entries.
-func readComparisons(ctx context.Context, c *client.Client, policy string) []client.Comparison {
-	for p, err := range c.AllPolicies(ctx) {
-		if err == nil && p.Name == policy {
-			return p.Comparisons
-		}
-	}
-	return nil
 }
 
 // printComparisons says how many requests each shadow has seen, since an empty log may also mean a failover.
