@@ -41,4 +41,6 @@ func TestTheRecipeForALimitThatAdaptsKeepsOnlyThePermitOfARefusedCall(t *testing
 	if want := "error 500\nerror 503\nerror 429\none is kept"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
+	// An abandoned lease would stay until its TTL is over.
+	r.mustRun(0, "permitd acquire model=32 --wait 0")
 }

@@ -24,6 +24,15 @@ const (
 	halfCloseWait = 250 * time.Millisecond
 )
 
+// outage is a time during which requests go on without permitd.
+type outage struct {
+	// over is closed when the outage ends.
+	over chan struct{}
+}
+
+// errOutageOver ends the wait for a place under the local limit.
+var errOutageOver = errors.New("permitd is available again")
+
 // admit waits for a request's turn, and gives it a lease or a place under the local limit.
 func (l *Limiter) admit(s *requestState) (err error) {
 	select {
@@ -51,32 +60,48 @@ func (l *Limiter) admit(s *requestState) (err error) {
 			err = s.body.checkCallerLeft(&l.buffered)
 		}
 	}()
-	if !l.bypassed.Load() {
+	deadline := began.Add(l.cfg.Request.Wait)
+	current, err := l.acquireUnlessOutage(s)
+	if current == nil {
+		return err
+	}
+	if err := l.acquireLocal(s, deadline, current.over); !errors.Is(err, errOutageOver) {
+		return err
+	}
+	s.acquire.Wait = time.Until(deadline)
+	if s.acquire.Wait <= 0 {
+		s.acquire.Wait = client.NoWait
+	}
+	if current, err = l.acquireUnlessOutage(s); current == nil {
+		return err
+	}
+	// A permitd that seems ready but serves nobody must not call the request out of the local queue again and again.
+	return l.acquireLocal(s, deadline, nil)
+}
+
+// acquireUnlessOutage returns the outage if a request is to go on without permitd, and otherwise the error of acquire.
+func (l *Limiter) acquireUnlessOutage(s *requestState) (*outage, error) {
+	if current := l.outage.Load(); current != nil {
+		return current, nil
+	}
+	err := l.acquire(s)
+	for l.cutToBurst(s.acquire.Cost, err) {
 		err = l.acquire(s)
-		for l.cutToBurst(s.acquire.Cost, err) {
-			err = l.acquire(s)
+	}
+	if (l.cfg.LocalLimit == 0 && !l.cfg.DryRun) || !client.IsUnavailable(err) {
+		return nil, err
+	}
+	begun := &outage{over: make(chan struct{})}
+	for !l.outage.CompareAndSwap(nil, begun) {
+		if current := l.outage.Load(); current != nil {
+			return current, nil
 		}
-		if (l.cfg.LocalLimit == 0 && !l.cfg.DryRun) || !client.IsUnavailable(err) {
-			return err
-		}
-		if !l.bypassed.Swap(true) && !l.cfg.DryRun {
-			l.logFallback(s, err)
-		}
 	}
-	if !l.probing.Swap(true) {
-		l.active.Go(l.probe)
+	if !l.cfg.DryRun {
+		l.logFallback(s, err)
 	}
-	if l.cfg.LocalLimit == 0 {
-		return client.ErrUnavailable
-	}
-	if s.consumes { // Its end cannot be seen, so it cannot be counted.
-		s.local = true
-		return nil
-	}
-	s.body.start()
-	err = l.acquireLocal(s.request.Context(), began.Add(l.cfg.Request.Wait))
-	s.local = err == nil
-	return err
+	l.active.Go(l.probe)
+	return begun, nil
 }
 
 func (l *Limiter) logFallback(s *requestState, cause error) {
@@ -169,15 +194,27 @@ func (l *Limiter) send(ctx context.Context, s *requestState, request client.Requ
 	return err
 }
 
-func (l *Limiter) acquireLocal(ctx context.Context, deadline time.Time) error {
+// acquireLocal gives a request a place under the local limit. It returns errOutageOver if outageOver is closed first.
+func (l *Limiter) acquireLocal(s *requestState, deadline time.Time, outageOver <-chan struct{}) (err error) {
+	defer func() { s.local = err == nil }()
+	if l.cfg.LocalLimit == 0 {
+		return client.ErrUnavailable
+	}
+	if s.consumes { // Its end cannot be seen, so it cannot be counted.
+		return nil
+	}
+	s.body.start()
 	select {
 	case l.local <- struct{}{}: // also when the wait is over
 		return nil
 	default:
 	}
+	ctx := s.request.Context()
 	select {
 	case l.local <- struct{}{}:
 		return nil
+	case <-outageOver:
+		return errOutageOver
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-time.After(time.Until(deadline)):
@@ -188,17 +225,19 @@ func (l *Limiter) acquireLocal(ctx context.Context, deadline time.Time) error {
 // probe ends the local limit when permitd is back. It goes on without requests, or the next ones would bypass a healthy
 // permitd.
 func (l *Limiter) probe() {
-	defer l.probing.Store(false)
 	for !l.ready() {
 		time.Sleep(probeEvery)
 		if l.stopping.Load() {
+			l.endOutage()
 			return
 		}
 	}
-	if l.bypassed.Swap(false) {
-		l.logging.Do(func() { l.cfg.Log.Info("permitd is available again") })
-	}
+	l.endOutage()
+	l.logging.Do(func() { l.cfg.Log.Info("permitd is available again") })
 }
+
+// endOutage wakes the requests in the local queue. Only the outage's probe may call it.
+func (l *Limiter) endOutage() { close(l.outage.Swap(nil).over) }
 
 // ready reports whether the outage is over. The 404 or the default page of a deleted route is no outage, and must not
 // lift the limit.

@@ -70,9 +70,11 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 	}
 	askForUsage := l.askForUsage && usage.OmitsUsage(cleaned)
 	counts := len(l.tokenBudgets) > 0 && usage.OnlyCounts(r.URL.Path)
+	stored := len(l.tokenBudgets) > 0 && usage.IsStoredCompletion(r.URL.Path)
 	// On Azure's routes without /deployments/, the model names the deployment.
 	modelIsDeployment := l.cfg.NameBy == "deployment" && l.lacksDeployment(attributes)
-	if !askForUsage && !counts && len(l.cfg.Estimate) == 0 && l.cfg.NameBy != "model" && !modelIsDeployment {
+	needsModel := l.cfg.NameBy == "model" || modelIsDeployment
+	if !askForUsage && !counts && !stored && len(l.cfg.Estimate) == 0 && !needsModel {
 		return nil
 	}
 	call, err := usage.ReadCall(cleaned, &callReader{state: s, total: &l.buffered, began: time.Now()})
@@ -100,8 +102,9 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 	for budget, part := range l.cfg.Estimate {
 		s.acquire.Cost[budget] = max(1, usage.Part(part).Of(call.Estimate)) // a cost of 0 would pass an empty budget
 	}
+	s.onlyLabels = stored && call.OnlyLabels()
 	// A count of tokens pays no estimate. Agents count before each call, and would pay their input twice.
-	if counts && !call.Streams {
+	if s.onlyLabels || (counts && !call.Streams) {
 		l.waiveTokens(s)
 	}
 	return err
@@ -111,6 +114,9 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 func (l *Limiter) lacksDeployment(attributes map[string]string) bool {
 	return attributes["deployment"] == "" && !l.isHeader("deployment")
 }
+
+// showsEarlierCall reports whether a request runs no model, so that usage or an error in its reply is another call's.
+func (s *requestState) showsEarlierCall() bool { return s.onlyLabels || usage.Free(s.request.Method) }
 
 // waiveTokens notes that a request is expected to use no tokens.
 func (l *Limiter) waiveTokens(s *requestState) {
@@ -180,7 +186,7 @@ func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status i
 	for _, budget := range l.tokenBudgets {
 		_, found := used[budget]
 		usedNothing := (failed || s.usesNoTokens) && !found
-		if usedNothing || usage.Free(s.request.Method) { // A GET may show the usage of an earlier call.
+		if usedNothing || s.showsEarlierCall() {
 			used[budget] = 0
 		}
 	}

@@ -28,6 +28,7 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/exchange"
+	"github.com/permitd/permitd/server/internal/purerate"
 	"github.com/permitd/permitd/server/internal/stall"
 	"github.com/permitd/permitd/server/internal/usage"
 )
@@ -57,8 +58,9 @@ type Config struct {
 	// Used maps the name of a budget to the place where a response reports the real cost. "header:X-Tokens" is a
 	// header. "json:usage.total_tokens" is a field of a JSON body, or of the last server-sent event or NDJSON line that
 	// has the field. "llm", "llm:input" and "llm:output" are the tokens in a reply of OpenAI, Anthropic, Gemini or
-	// Ollama. With these three, nothing is charged for error responses, for calls that only count tokens, or for GET,
-	// HEAD, OPTIONS and DELETE.
+	// Ollama. With these three, nothing is charged for error responses, for calls that only count tokens or label a
+	// stored completion, or for GET, HEAD, OPTIONS and DELETE. A header or a field may end in a factor above 0, as in
+	// "json:usage.cost*1000000". The amount is then rounded up to a whole number.
 	Used map[string]string
 
 	// MaxWaiting limits the requests that wait in this process, each of which buffers up to 1 MiB of its body. Default:
@@ -113,9 +115,16 @@ type Config struct {
 	TrustedProxies []netip.Prefix
 
 	// OverloadHold makes the limit adapt to the backend's capacity. A request that the handler answers with 429, 503 or
-	// 529 keeps its permit for a random time up to this long, after any AbortGrace, and asks for no backoff. A dry run
-	// keeps nothing. See also Limiter.EndOverloadHolds. Default: the permit is released at once.
+	// 529, or with a model's stream that ends in an overload, keeps its permit for a random time up to this long, after
+	// any AbortGrace, and asks for no backoff. No permit is kept if the handler writes a model API's error that names a
+	// cause other than load, such as insufficient_quota.
+	//
+	// A dry run keeps nothing. A semaphore that has only a rate keeps nothing and still backs off, provided that the
+	// Client may read its definition. See also Limiter.DrainOverloadHolds. Default: the permit is released at once.
 	OverloadHold time.Duration
+	// OverloadFloor is how many of a semaphore's lowest slots OverloadHold never keeps, and how many places it leaves
+	// under LocalLimit. If it is above 0, a 504 counts as an overload too. Default: all permits can be kept.
+	OverloadFloor int
 }
 
 // Limiter makes HTTP requests wait for permits. It is safe for concurrent use.
@@ -142,10 +151,14 @@ type Limiter struct {
 	endHolds context.CancelFunc
 	// kept is what KeptPermits returns.
 	kept atomic.Int64
+	// keptLocal has an element for each kept place under the local limit. Its capacity leaves OverloadFloor places.
+	keptLocal chan struct{}
+	pureRates purerate.Cache
+	// begun and ended count the requests that have entered and left the handler with a permit or a local place.
+	begun, ended atomic.Int64
 
-	// bypassed is true while permitd is unavailable, and requests go on without it.
-	bypassed atomic.Bool
-	probing  atomic.Bool
+	// outage is set while permitd is unavailable, and requests go on without it.
+	outage atomic.Pointer[outage]
 	// queueing says that the latest news about a waiting request was its place in the queue, and not an outage.
 	queueing atomic.Bool
 	// stopping says that Wait was called.
@@ -170,6 +183,8 @@ type requestState struct {
 	buffered int64
 	// usesNoTokens means that the request is expected to use no tokens.
 	usesNoTokens bool
+	// onlyLabels means that the request only sets the metadata of a stored completion.
+	onlyLabels bool
 	// hideUsage means that the caller did not ask for its stream's usage.
 	hideUsage bool
 
@@ -190,6 +205,10 @@ type requestState struct {
 	modelFailed bool
 	// retryDelay is the delay that the body of the response asks for.
 	retryDelay time.Duration
+	// cause is the cause of a refusal that the body of the response names.
+	cause usage.Cause
+	// roundedUp lists the budgets for which the response has an amount between 0 and 1.
+	roundedUp []string
 }
 
 func (s *requestState) unsent() bool { return s.exchange.Result == exchange.Unsent }
@@ -205,6 +224,8 @@ func New(cfg Config) (*Limiter, error) {
 		return nil, errors.New("MaxWaiting, LocalLimit, UnavailableAfter and AbortGrace must not be negative")
 	case cfg.OverloadHold < 0:
 		return nil, errors.New("OverloadHold must not be negative")
+	case cfg.OverloadFloor < 0:
+		return nil, errors.New("OverloadFloor must not be negative")
 	}
 	cfg.Request.Wait = cmp.Or(cfg.Request.Wait, time.Minute)
 	if cfg.DryRun {
@@ -213,9 +234,10 @@ func New(cfg Config) (*Limiter, error) {
 	cfg.UnavailableAfter = cmp.Or(cfg.UnavailableAfter, 5*time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	l := &Limiter{
-		cfg:     cfg,
-		waiting: make(chan struct{}, cmp.Or(cfg.MaxWaiting, 1000)),
-		local:   make(chan struct{}, cfg.LocalLimit),
+		cfg:       cfg,
+		waiting:   make(chan struct{}, cmp.Or(cfg.MaxWaiting, 1000)),
+		local:     make(chan struct{}, cfg.LocalLimit),
+		keptLocal: make(chan struct{}, max(0, cfg.LocalLimit-cfg.OverloadFloor)),
 	}
 	l.holds, l.endHolds = context.WithCancel(context.Background())
 	var err error
@@ -257,6 +279,8 @@ func (l *Limiter) Handler(next http.Handler) http.Handler {
 			return
 		}
 		if permit := s.exchange.Permit; permit != nil {
+			l.begun.Add(1)
+			defer l.ended.Add(1)
 			defer context.AfterFunc(permit, func() { cancel(context.Cause(permit)) })()
 		}
 		next.ServeHTTP(response, s.request)
@@ -329,15 +353,17 @@ func (l *Limiter) finish(s *requestState, w *responseWriter, panicked bool) {
 		if l.cfg.Observe != nil {
 			l.cfg.Observe(s.report)
 		}
-		keeps := l.keepsPermit(s, w)
-		if keeps && s.lease != nil {
-			// The hold replaces the backoff that settle has asked for.
+		cause := l.refusalCause(s, w)
+		adapts := cause != usage.CauseNone && l.adapts(s)
+		if adapts && s.lease != nil {
+			// Holds replace the backoff that settle has asked for. A refusal that keeps no permit must not stop all
+			// other callers either.
 			s.lease.Backoff(0)
 		}
 		if mayWorkOn && (s.local || s.lease != nil) {
 			time.Sleep(l.cfg.AbortGrace)
 		}
-		if keeps {
+		if adapts && cause == usage.CauseLoad && !l.belowFloor(s) {
 			// The hold has a goroutine of its own, which does not refer to the response.
 			l.active.Go(func() { l.keepThenRelease(s) })
 			return
@@ -387,6 +413,10 @@ func (l *Limiter) settle(s *requestState, w *responseWriter, used map[string]int
 	} else if s.report.MissingUsage != nil {
 		l.warn(s, "a response has no usage, so its request pays the estimate",
 			"path", s.acquire.Attributes["path"], "budgets", s.report.MissingUsage)
+	}
+	for _, budget := range s.roundedUp {
+		l.warnOnce(s, "an amount below 1 was rounded up to 1 in the budget "+budget+
+			"; to count smaller units, give its source a factor, as in json:usage.cost*1000000")
 	}
 	if s.lease != nil {
 		s.lease.Settle(used)

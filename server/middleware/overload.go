@@ -6,39 +6,111 @@ package middleware
 
 import (
 	"math/rand/v2"
+	"net/http"
+	"slices"
 	"time"
 
+	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/exchange"
+	"github.com/permitd/permitd/server/internal/usage"
 )
 
-// EndOverloadHolds frees the permits that OverloadHold keeps, and keeps no more. It does not shorten AbortGrace. Call
-// it as the HTTP server's shutdown begins, as with RegisterOnShutdown, because waiting requests may need those permits.
+const (
+	// drainTimeout is the longest time for which DrainOverloadHolds lets holds go on.
+	drainTimeout = 10 * time.Second
+	// drainStep is how long no request must have run. A shorter pause may be a permit on its way to the next request.
+	drainStep = 250 * time.Millisecond
+)
+
+// DrainOverloadHolds waits until no request waits, no request runs, or 10 s have passed, and then calls
+// EndOverloadHolds. Until then, waiting requests reach the backend no faster than it can take them. Pass it to the HTTP
+// server's RegisterOnShutdown.
+func (l *Limiter) DrainOverloadHolds() {
+	defer l.EndOverloadHolds()
+	for deadline := time.Now().Add(drainTimeout); l.Waiting() > 0 && time.Now().Before(deadline); {
+		endedBefore := l.ended.Load()
+		select {
+		case <-l.holds.Done():
+			return
+		case <-time.After(drainStep):
+		}
+		if l.begun.Load() == endedBefore {
+			return
+		}
+	}
+}
+
+// EndOverloadHolds frees the permits that OverloadHold keeps, and keeps no more. It does not shorten AbortGrace.
+// Waiting requests then reach the backend all at once, so begin a shutdown with DrainOverloadHolds instead.
 func (l *Limiter) EndOverloadHolds() { l.endHolds() }
 
 // KeptPermits returns how many permits OverloadHold keeps now. It counts those of Config.Semaphore, and places under
 // the local limit.
 func (l *Limiter) KeptPermits() int { return int(l.kept.Load()) }
 
-// keepsPermit reports whether a request that has ended keeps its permit because of an overload.
-func (l *Limiter) keepsPermit(s *requestState, w *responseWriter) bool {
+// refusalCause returns why the backend has refused a request that has ended, or CauseNone if it has not.
+func (l *Limiter) refusalCause(s *requestState, w *responseWriter) usage.Cause {
+	select {
+	case <-w.begun:
+	default:
+		return usage.CauseNone
+	}
+	switch {
+	case s.exchange.TimedOut:
+		return usage.CauseLoad
+	case s.unsent(), s.exchange.Result == exchange.Failed:
+		// The proxy has written this response itself, so the status says nothing about the upstream's load.
+		return usage.CauseNone
+	case isOverload(w.status):
+		return max(usage.CauseLoad, s.cause)
+	case w.status == http.StatusGatewayTimeout && l.cfg.OverloadFloor > 0:
+		// Without a floor, one slow route could take all permits.
+		return usage.CauseLoad
+	case w.status == http.StatusOK:
+		return s.cause
+	}
+	return usage.CauseNone
+}
+
+// adapts reports whether OverloadHold applies to a request. It may have to ask permitd.
+func (l *Limiter) adapts(s *requestState) bool {
 	enabled := l.cfg.OverloadHold > 0 && !l.cfg.DryRun && l.holds.Err() == nil
 	if !enabled || s.exchange.Permit == nil {
 		return false
 	}
-	select {
-	case <-w.begun:
-	default:
-		return false
+	if s.local || len(s.lease.Budgets) == 0 {
+		return true
 	}
-	// The proxy has written this response itself. Only its timeout says something about the upstream's load.
-	if s.unsent() || s.exchange.Result == exchange.Failed {
-		return s.exchange.TimedOut
-	}
-	return isOverload(w.status)
+	return slices.ContainsFunc(s.lease.Permits, func(permits client.Permits) bool {
+		onlyRate, err := l.pureRates.Is(l.cfg.Client, permits.Semaphore)
+		if err != nil {
+			l.warnOnce(s, "cannot read whether the semaphore has only a rate; keeping permits instead of backing off",
+				"error", err)
+		}
+		return !onlyRate
+	})
 }
 
-// keepThenRelease releases a request's permit after a random time, or when the lease or all holds end.
+// belowFloor reports whether a request's lease has one of the slots that are never kept. A grant takes the lowest free
+// slots, so all processes spare the same ones.
+func (l *Limiter) belowFloor(s *requestState) bool {
+	return !s.local && slices.ContainsFunc(s.lease.Permits, func(permits client.Permits) bool {
+		return len(permits.Slots) > 0 && slices.Min(permits.Slots) < l.cfg.OverloadFloor
+	})
+}
+
+// keepThenRelease releases a request's permit after a random time, or when the lease or all holds end. A place under
+// the local limit is released at once if the floor needs it.
 func (l *Limiter) keepThenRelease(s *requestState) {
+	defer l.release(s)
+	if s.local {
+		select {
+		case l.keptLocal <- struct{}{}:
+			defer func() { <-l.keptLocal }()
+		default:
+			return
+		}
+	}
 	// The lease refers to the request's state, which must not keep the body and the connection in memory.
 	s.request = nil
 	s.body = nil
@@ -52,7 +124,6 @@ func (l *Limiter) keepThenRelease(s *requestState) {
 	case <-s.exchange.Permit.Done():
 	}
 	l.kept.Add(-permits)
-	l.release(s)
 }
 
 // permits returns how many permits a request has of its own semaphore. A place under the local limit counts as one.

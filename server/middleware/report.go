@@ -52,13 +52,20 @@ func (l *Limiter) Waiting() int { return len(l.waiting) }
 
 // Bypassing reports whether requests currently run without a permit because permitd was unavailable. That happens only
 // with LocalLimit or DryRun.
-func (l *Limiter) Bypassing() bool { return l.bypassed.Load() }
+func (l *Limiter) Bypassing() bool { return l.outage.Load() != nil }
 
 // warn logs each message, which must be a constant, at most once in logEvery.
 func (l *Limiter) warn(s *requestState, message string, args ...any) {
 	if limit, _ := l.logs.LoadOrStore(message, &throttle{}); limit.(*throttle).allow(logEvery) {
 		log := l.cfg.Log.With("semaphore", s.semaphore)
 		l.logging.Do(func() { log.Warn(message, args...) })
+	}
+}
+
+// warnOnce logs each message only the first time. No caller may be able to choose the message.
+func (l *Limiter) warnOnce(s *requestState, message string, args ...any) {
+	if _, logged := l.logs.Load(message); !logged {
+		l.warn(s, message, args...)
 	}
 }
 

@@ -3,6 +3,7 @@ package middleware
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"io"
@@ -21,7 +22,7 @@ const (
 	backoffMax = time.Hour
 	// statusOverloaded is what Anthropic's API answers when it is overloaded.
 	statusOverloaded = 529
-	// overloadBodyMax is how many bytes are searched for a retryDelay.
+	// overloadBodyMax is how many bytes are searched for a cause and a delay.
 	overloadBodyMax = 16 << 10
 )
 
@@ -140,26 +141,31 @@ func (w *responseWriter) finish() map[string]int64 {
 	seen := meter.Seen()
 	s.leastTokens = usage.Tokens{Input: max(s.leastTokens.Input, seen.Input), Output: seen.Output}
 	s.modelFailed = meter.Failed()
-	s.retryDelay = retryDelay(w.overloadBody)
-	if s.retryDelay == 0 && !usage.Free(s.request.Method) { // A GET may show the error of an earlier call.
-		s.retryDelay = min(meter.Delay(), backoffMax)
+	s.cause, s.retryDelay = readRefusal(w.overloadBody)
+	if !s.showsEarlierCall() {
+		cause, delay := meter.Refusal()
+		s.cause = max(s.cause, cause)
+		s.retryDelay = cmp.Or(s.retryDelay, min(delay, backoffMax))
 	}
-	return meter.Finish(w.Header(), s.aborted)
+	used := meter.Finish(w.Header(), s.aborted)
+	s.roundedUp = meter.RoundedUp()
+	return used
 }
 
-// retryDelay reads the delay in the start of a body, which may be compressed with gzip. 0: there is none.
-func retryDelay(body []byte) time.Duration {
+// readRefusal reads the cause and the delay in the start of a body, which may be compressed with gzip. The delay is 0
+// if there is none.
+func readRefusal(body []byte) (usage.Cause, time.Duration) {
 	if len(body) == 0 {
-		return 0
+		return usage.CauseNone, 0
 	}
 	if unzipped, err := gzip.NewReader(bytes.NewReader(body)); err == nil {
 		body, _ = io.ReadAll(io.LimitReader(unzipped, overloadBodyMax)) // of a body that was cut, its start will do
 	}
-	match := retryDelayField.FindSubmatch(body)
-	if match == nil {
-		return min(usage.DelayInError(body), backoffMax)
+	cause, delay := usage.ReadError(body)
+	if match := retryDelayField.FindSubmatch(body); match != nil {
+		delay = retryAfter(http.Header{"Retry-After": {string(match[1])}})
 	}
-	return retryAfter(http.Header{"Retry-After": {string(match[1])}})
+	return cause, min(delay, backoffMax)
 }
 
 // retryAfter reads Retry-After-Ms, or Retry-After in seconds or as a date. 0: there is no valid one.

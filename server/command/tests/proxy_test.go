@@ -493,11 +493,12 @@ func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 	}
 }
 
-func TestOverloadHoldWarnsAtTheStartOfABackoffThatItTurnsOff(t *testing.T) {
+func TestOverloadHoldWarnsAtTheStartOfWhatMaySurprise(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	mustRunAll(t, url, "create plain 4", "create rated 4 --rate 10/1s", "create backs 4 --backoff-max 1m",
-		"create never 4 --rate 10/1s --backoff-max 0", "template put api/* 4 --rate 10/1s")
+		"create never 4 --rate 10/1s --backoff-max 0", "template put api/* 4 --rate 10/1s",
+		"create pure --rate 10/1s", "create named --slots a,b,c", "create gap 4", "edit gap --disabled-slots 0")
 	for name, test := range map[string]struct{ args, url, warning string }{
 		"no backoff":            {args: "plain", url: url},
 		"a budget":              {args: "rated", url: url, warning: "rated has a budget or backoff_max"},
@@ -505,6 +506,14 @@ func TestOverloadHoldWarnsAtTheStartOfABackoffThatItTurnsOff(t *testing.T) {
 		"a backoff_max of zero": {args: "never", url: url},
 		"a second semaphore":    {args: "plain rated", url: url, warning: "rated has a budget"},
 		"a template":            {args: "api --name-by path", url: url, warning: "api/default has a budget"},
+		"only a rate":           {args: "pure", url: url, warning: "pure has only a rate"},
+		"a rate and a limit":    {args: "pure plain", url: url, warning: "pure has a budget"},
+		"a floor":               {args: "plain --overload-floor 2", url: url},
+		"a floor too high":      {args: "new --limit 2 --overload-floor 2", url: url, warning: "lower --overload"},
+		"a floor alone":         {args: "plain --overload-floor 2 --overload-hold 0", url: url, warning: "is ignored"},
+		"named slots":           {args: "named --overload-floor 2", url: url, warning: "named or disabled slots"},
+		"a disabled slot":       {args: "gap --overload-floor 2", url: url, warning: "named or disabled slots"},
+		"slots and no floor":    {args: "named", url: url},
 		"a dry run":             {args: "rated --dry-run", url: url, warning: "--overload-hold is ignored"},
 		"an unknown semaphore":  {args: "unknown --limit 4", url: url},
 		"no server":             {args: "rated --unavailable-after 100ms", url: "http://" + testenv.Address(t)},
@@ -526,13 +535,15 @@ func TestOverloadHoldWarnsAtTheStartOfABackoffThatItTurnsOff(t *testing.T) {
 	}
 }
 
-func TestANegativeOverloadHoldIsRefused(t *testing.T) {
+func TestANegativeOverloadHoldOrFloorIsRefused(t *testing.T) {
 	t.Parallel()
 	unused := "http://" + testenv.Address(t)
 
-	r := permitd(t, "", "proxy", "api", "--upstream", unused, "--url", unused, "--overload-hold=-1s")
+	for _, flag := range []string{"--overload-hold=-1s", "--overload-floor=-1"} {
+		r := permitd(t, "", "proxy", "api", "--upstream", unused, "--url", unused, flag)
 
-	r.expectStderr(t, "--overload-hold=-1s", cli.ExitUsage, "negative")
+		r.expectStderr(t, flag, cli.ExitUsage, "negative")
+	}
 }
 
 func TestAKilledProxyFreesItsPermitsWithReleaseOnDisconnect(t *testing.T) {
@@ -624,7 +635,7 @@ func TestForwardAuthRefusesFlagsThatItCannotHonourWithTheReason(t *testing.T) {
 	for reason, flags := range map[string][]string{
 		"no upstream":      {"--upstream=" + unused, "--preserve-host", "--upstream-timeout=1s", "--upstream-idle-timeout=1s", "--refuse-websockets"},
 		"nor the response": {"--used=tokens=header:X-Tokens", "--no-stream-usage"},
-		"holds no permit":  {"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s", "--overload-hold=1s"},
+		"holds no permit":  {"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s", "--overload-hold=1s", "--overload-floor=1"},
 		"sees no body":     {"--cost=tokens=llm", "--name-by=model", "--name-by=deployment", "--name-by=content_length"},
 		"X-Forwarded-Host": {"--header=Host"},
 	} {

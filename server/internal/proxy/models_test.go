@@ -118,13 +118,18 @@ func TestAzuresDeploymentNamesTheSemaphore(t *testing.T) {
 	r.expectSpent("svc/fixed", 1)
 }
 
-func TestTheAlertsNameMetricsThatTheProxyHas(t *testing.T) {
+func TestTheAlertsAndTheDashboardNameMetricsThatTheProxyHas(t *testing.T) {
 	t.Parallel()
 	r := start(t, serve(t, scripted), withModelLimits)
 	_, metrics := r.expectStatus(200, "GET", r.admin+"/metrics", "")
-	names := regexp.MustCompile(`permitd_proxy_\w+`).FindAllString(string(must(os.ReadFile("../../../deploy/prometheus/permitd.rules.yml"))), -1)
-	if len(names) == 0 {
-		t.Error("no alert is about the proxy")
+	var names []string
+	for _, file := range []string{"prometheus/permitd.rules.yml", "grafana/permitd.json"} {
+		text := string(must(os.ReadFile("../../../deploy/" + file)))
+		found := regexp.MustCompile(`permitd_proxy_\w+`).FindAllString(text, -1)
+		if len(found) == 0 {
+			t.Errorf("nothing in %s is about the proxy", file)
+		}
+		names = append(names, found...)
 	}
 	for _, name := range names {
 		if !strings.Contains(metrics, "# TYPE "+name+" ") {

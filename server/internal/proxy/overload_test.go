@@ -497,12 +497,17 @@ func TestAKeptPermitKeepsNeitherRequestNorResponseInMemory(t *testing.T) {
 }
 
 // limitedService is an upstream that needs a second for a call, and refuses calls beyond its capacity.
-type limitedService struct{ capacity, active, good, refused atomic.Int64 }
+type limitedService struct {
+	capacity, active, good, refused atomic.Int64
+	// refusalTime is how long a refusal takes.
+	refusalTime time.Duration
+}
 
 func (s *limitedService) serve(w http.ResponseWriter, _ *http.Request) {
 	if s.active.Add(1) > s.capacity.Load() {
 		s.active.Add(-1)
 		s.refused.Add(1)
+		time.Sleep(s.refusalTime)
 		w.WriteHeader(http.StatusServiceUnavailable)
 		return
 	}
@@ -523,11 +528,14 @@ func (s *limitedService) measure(capacity int64, period time.Duration) (used, re
 }
 
 // startLoad lets 40 callers call a service without a pause, through two proxies with a limit of 32.
-func startLoad(t *testing.T, service *limitedService, hold time.Duration) {
+func startLoad(t *testing.T, service *limitedService, hold time.Duration, floor int) {
 	f := startFleet(t, client.Definition{Limit: 32}, service.serve)
 	var callers sync.WaitGroup
 	for range 2 {
-		proxy := f.startProxy(func(c *Config) { c.OverloadHold, c.FinishTimeout = hold, time.Minute })
+		proxy := f.startProxy(func(c *Config) {
+			c.OverloadHold, c.OverloadFloor = hold, floor
+			c.FinishTimeout = time.Minute
+		})
 		for range 20 {
 			callers.Go(func() {
 				for t.Context().Err() == nil {
@@ -545,7 +553,7 @@ func TestTwoProxiesFollowTheCapacityOfTheirUpstream(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		service := &limitedService{}
 		service.capacity.Store(8)
-		startLoad(t, service, 4*time.Minute)
+		startLoad(t, service, 4*time.Minute, 0)
 
 		for _, capacity := range []int64{8, 4, 8} {
 			used, refused := service.measure(capacity, 5*time.Minute)

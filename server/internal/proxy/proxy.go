@@ -28,7 +28,8 @@ type Config struct {
 	Upstream *url.URL
 	// PreserveHost sends the caller's Host, and not the upstream's.
 	PreserveHost bool
-	// HeaderTimeout is how long the upstream may take to begin its response. Default: no limit.
+	// HeaderTimeout is how long the upstream may stop reading a request, or take to begin its response. Default: no
+	// limit.
 	HeaderTimeout time.Duration
 	// FinishTimeout is the same limit, counted from when the caller has left. Default: the request is cancelled at
 	// once.
@@ -83,10 +84,11 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 		Handler:                      handler,
 		DisableGeneralOptionsHandler: cfg.ForwardAuth,
 		ReadHeaderTimeout:            time.Minute,
-		IdleTimeout:                  2 * time.Minute,
+		IdleTimeout:                  stall.IdleTimeout,
 		BaseContext:                  func(net.Listener) context.Context { return base },
 		ErrorLog:                     slog.NewLogLogger(cfg.Log.Handler(), slog.LevelWarn),
 	}
+	server.RegisterOnShutdown(p.limiter.DrainOverloadHolds)
 	failed := make(chan error, 2)
 	if admin != nil {
 		adminServer := &http.Server{
@@ -105,7 +107,6 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 	case <-ctx.Done():
 	}
 	p.stopping.Store(true)
-	p.limiter.EndOverloadHolds()
 	cfg.Log.Info("stopping: accepted requests may finish; a second signal cancels them")
 	go func() {
 		select {
@@ -123,7 +124,6 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 func newTransport(cfg Config) *http.Transport {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.DisableCompression = true
-	transport.ResponseHeaderTimeout = cfg.HeaderTimeout
 	transport.MaxIdleConns = 0
 	transport.MaxIdleConnsPerHost = cfg.MaxWaiting
 	transport.IdleConnTimeout = cfg.IdleTimeout

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -150,6 +151,22 @@ func TestIdleConnectionsToTheUpstreamAreClosed(t *testing.T) {
 		}
 		if took := time.Since(began); took != 30*time.Second {
 			t.Errorf("the connection stayed for %v, want 30s", took)
+		}
+	})
+}
+
+func TestACallersIdleConnectionOutlastsTheTenMinutesOfALoadBalancer(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		proxy := startFleet(t, client.Definition{Limit: 1}, answerAsAsked).startProxy(nil)
+		conn := must(dial(t.Context(), "tcp", must(url.Parse(proxy.url)).Host))
+		began := time.Now()
+
+		must(io.WriteString(conn, "GET /200 HTTP/1.1\r\nHost: svc\r\n\r\n"))
+		must(io.ReadAll(conn))
+
+		if took := time.Since(began).Round(time.Second); took != 620*time.Second {
+			t.Errorf("the connection stayed for %v, want 10m20s", took)
 		}
 	})
 }

@@ -38,6 +38,9 @@ type upstream struct {
 }
 
 func newUpstream(stopped context.Context, cfg Config, transport http.RoundTripper) *upstream {
+	if cfg.HeaderTimeout > 0 {
+		transport = timeoutTransport{transport, cfg.HeaderTimeout}
+	}
 	u := &upstream{cfg: cfg, stopped: stopped}
 	u.reverse = httputil.ReverseProxy{
 		Transport:  resender{transport},

@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// IdleTimeout is how long the server and the proxy keep a caller's silent connection open between requests. It exceeds
+// the 600 s for which Google's load balancer reuses connections.
+const IdleTimeout = 620 * time.Second
+
 const (
 	logTimeout  = 100 * time.Millisecond
 	logCallsMax = 16

@@ -45,6 +45,7 @@ var (
 	modelInPath  = regexp.MustCompile(`/models/([^/]+):[A-Za-z]+$`)
 	countingPath = regexp.MustCompile(
 		`(/messages/count_tokens|/responses/input_tokens|/models/[^/]+:countTokens|` + vertexCounting + `)$`)
+	storedCompletionPath = regexp.MustCompile(`/chat/completions/[\w-]+$`)
 
 	// deploymentInPath matches the paths of Azure. The upstream's URL may end in /openai.
 	deploymentInPath = regexp.MustCompile(`(?i)(?:^|/openai)/deployments/([^/]+)/`)
@@ -66,6 +67,8 @@ type Call struct {
 	models                int
 	text, output, choices int64
 	stream                bool
+	// beyondMetadata means that the document has a field other than metadata.
+	beyondMetadata bool
 	// options is the value of stream_options.
 	options value
 	// end is the offset at which the JSON document ends, or 0 if there is none.
@@ -89,6 +92,14 @@ func Free(method string) bool {
 func OnlyCounts(sent string) bool {
 	return !strings.Contains(sent, ";") && countingPath.MatchString(path.Clean(sent))
 }
+
+// IsStoredCompletion reports whether a path, as it was sent, has the form /chat/completions/ID.
+func IsStoredCompletion(sent string) bool {
+	return !strings.Contains(sent, ";") && storedCompletionPath.MatchString(sent)
+}
+
+// OnlyLabels reports whether the body is JSON with nothing but metadata, so that it has no prompt to run.
+func (c *Call) OnlyLabels() bool { return c.end > 0 && !c.beyondMetadata }
 
 // OmitsUsage reports whether streams at a cleaned path have their usage only on request.
 func OmitsUsage(path string) bool { return strings.HasSuffix(path, "/completions") }
@@ -139,7 +150,11 @@ func (c *Call) visit(v value) {
 	if raw := c.Body[v.start:v.end]; raw[0] == '"' {
 		text = raw[1 : len(raw)-1]
 	}
-	switch path := string(v.path); {
+	path := string(v.path)
+	if path != "" && path != ".metadata" && !strings.HasPrefix(path, ".metadata.") {
+		c.beyondMetadata = true
+	}
+	switch {
 	case path == "":
 		c.end = v.end
 	case strings.EqualFold(path, ".model"): // as servers in Go read it

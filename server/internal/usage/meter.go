@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"io"
 	"maps"
+	"math"
 	"mime"
 	"net/http"
 	"strings"
@@ -36,7 +37,7 @@ type Meter struct {
 	scanner scanner
 	reply   reply
 	// used has the cost of the whole documents so far, and pending that of the current one. Both are indexed by budget.
-	used, pending map[string]int64
+	used, pending map[string]float64
 
 	// line has the first bytes of the current line.
 	line    []byte
@@ -55,7 +56,7 @@ type Meter struct {
 // out applies by itself, if any. With hideUsage it drops the event that Call.AskForUsage causes, and passes each other
 // event on when it is whole.
 func NewMeter(out io.Writer, h http.Header, outEncoding string, sources []Source, hideUsage bool) *Meter {
-	m := &Meter{out: out, sources: sources, used: map[string]int64{}, pending: map[string]int64{}}
+	m := &Meter{out: out, sources: sources, used: map[string]float64{}, pending: map[string]float64{}}
 	m.reply = reply{counts: map[string]int64{}, sums: map[string]int64{}}
 	m.scanner.visit = m.visit
 	encoding := h.Get("Content-Encoding")
@@ -83,7 +84,7 @@ func (m *Meter) visit(v value) {
 	}
 	for _, s := range m.sources {
 		if s.path == string(v.path) {
-			if n, ok := parseAmount(string(v.text)); ok {
+			if n, ok := s.amount(string(v.text)); ok {
 				m.pending[s.Budget] = n
 			}
 		}
@@ -176,13 +177,14 @@ func (m *Meter) Final() bool { return (m.reply.final || m.reply.failed) && m.fra
 // Failed reports whether the response is the reply of a model, and has ended in an error.
 func (m *Meter) Failed() bool { return m.reply.failed }
 
-// Delay returns how long an error in the reply of a model asks callers to wait because of a rate limit, or 0.
-func (m *Meter) Delay() time.Duration {
+// Refusal returns the cause of the error in which the reply of a model has ended. It also returns how long an error in
+// the reply asks callers to wait because of a rate limit, or 0.
+func (m *Meter) Refusal() (Cause, time.Duration) {
 	// No provider refuses a call in NDJSON, and the rows of an export may be anybody's errors.
 	if m.framing == framingLines {
-		return 0
+		return CauseNone, 0
 	}
-	return m.reply.delay
+	return m.reply.cause, m.reply.delay
 }
 
 // Seen returns the least that a reply without complete usage has cost: what it has reported, and at least an estimate
@@ -199,16 +201,29 @@ func (m *Meter) Finish(h http.Header, cut bool) map[string]int64 {
 	if len(m.held) > 0 {
 		_, _ = m.out.Write(m.held) // an event without its end; a caller that has left misses nothing
 	}
-	used := maps.Clone(m.used)
+	used := map[string]int64{}
 	tokens, complete := m.reply.tokens()
 	for _, s := range m.sources {
 		if s.Part != "" && complete && !cut {
 			used[s.Budget] = s.Part.Of(tokens)
 		} else if s.header != "" {
-			if n, ok := parseAmount(cmp.Or(h.Get(http.TrailerPrefix+s.header), h.Get(s.header))); ok {
-				used[s.Budget] = n
+			if n, ok := s.amount(cmp.Or(h.Get(http.TrailerPrefix+s.header), h.Get(s.header))); ok {
+				m.used[s.Budget] = n
 			}
 		}
 	}
+	for budget, amount := range m.used {
+		used[budget] = int64(math.Ceil(amount))
+	}
 	return used
+}
+
+// RoundedUp returns the budgets for which Finish has rounded an amount below 1 up to 1.
+func (m *Meter) RoundedUp() (budgets []string) {
+	for budget, amount := range m.used {
+		if amount > 0 && amount < 1 {
+			budgets = append(budgets, budget)
+		}
+	}
+	return budgets
 }

@@ -150,6 +150,8 @@ type reply struct {
 	errorText errorText
 	// delay is what an error event has asked for because of a rate limit.
 	delay time.Duration
+	// cause is that of the error in which the reply has ended.
+	cause Cause
 
 	// hasCounts, hasChoices and hasError say what the current event contains.
 	hasCounts, hasChoices, hasError bool
@@ -206,9 +208,13 @@ func (r *reply) endEvent() {
 	if r.hasError && r.errorText.rateLimited {
 		r.delay = max(r.delay, r.errorText.delay)
 	}
-	r.errorText = errorText{}
 	// A stream has not failed if any event other than its final one follows the error.
 	r.failed = r.hasError || (r.failed && r.final)
+	r.cause = max(r.cause, r.errorText.cause)
+	if !r.failed {
+		r.cause = CauseNone
+	}
+	r.errorText = errorText{}
 	r.hasError = false
 	for field, sum := range r.sums { // A later event lists all entries again.
 		r.counts[field] = max(r.counts[field], sum)

@@ -3,6 +3,7 @@
 package usage
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"net/http"
@@ -44,18 +45,36 @@ type Source struct {
 	// Part is empty for a header or a JSON field.
 	Part         Part
 	header, path string
+	// factor multiplies the number in the header or the field.
+	factor float64
 }
 
-// ParseSources reads, by budget, header:NAME, json:FIELD or a Part.
+// factorAtEnd matches a source whose last * is followed by something like a number. Any other * is part of a name.
+var factorAtEnd = regexp.MustCompile(`^(.*)\*([-+]?\.?[0-9][^*]*)$`)
+
+// CutFactor splits json:cost*1000 into json:cost and 1000. The factor is not checked, and is empty if there is none.
+func CutFactor(text string) (source, factor string) {
+	if match := factorAtEnd.FindStringSubmatch(text); match != nil {
+		return match[1], match[2]
+	}
+	return text, ""
+}
+
+// ParseSources reads, by budget, header:NAME, json:FIELD or a Part. NAME and FIELD may end in *FACTOR.
 func ParseSources(used map[string]string) (sources []Source, err error) {
 	for budget, text := range used {
-		switch kind, name, _ := strings.Cut(text, ":"); {
+		source, factorText := CutFactor(text)
+		factor, ok := parseNumber(cmp.Or(factorText, "1"))
+		switch kind, name, _ := strings.Cut(source, ":"); {
+		case !ok || factor == 0 || (factorText != "" && Part(source).Valid()):
+			return nil, fmt.Errorf("invalid factor in %q: write a number above 0 and up to 2^53 after a header or a "+
+				"JSON field, like usd=json:usage.cost*1000000", budget+"="+text)
 		case budget != "" && Part(text).Valid():
 			sources = append(sources, Source{Budget: budget, Part: Part(text)})
 		case budget != "" && kind == "header" && HeaderName.MatchString(name):
-			sources = append(sources, Source{Budget: budget, header: http.CanonicalHeaderKey(name)})
+			sources = append(sources, Source{Budget: budget, header: http.CanonicalHeaderKey(name), factor: factor})
 		case budget != "" && kind == "json" && !slices.Contains(strings.Split(name, "."), ""):
-			sources = append(sources, Source{Budget: budget, path: "." + name})
+			sources = append(sources, Source{Budget: budget, path: "." + name, factor: factor})
 		default:
 			return nil, fmt.Errorf(
 				"invalid source of usage %q: write it like tokens=header:X-Tokens, tokens=json:usage.total_tokens, "+
@@ -70,10 +89,27 @@ func InBody(sources []Source) bool {
 	return slices.ContainsFunc(sources, func(s Source) bool { return s.header == "" })
 }
 
+// amount reads a number and multiplies it by the source's factor. Both number and product are from 0 to amountMax.
+func (s Source) amount(text string) (float64, bool) {
+	n, ok := parseNumber(text)
+	if !ok || s.factor == 1 {
+		return n, ok
+	}
+	// In floating point, 0.000123 times a million is a little more than 123, and would be rounded up to 124.
+	const exactDigits = 15
+	return parseNumber(strconv.FormatFloat(n*s.factor, 'g', exactDigits, 64))
+}
+
 // parseAmount reads a number from 0 to amountMax, rounded up.
 func parseAmount(text string) (int64, bool) {
+	n, ok := parseNumber(text)
+	return int64(math.Ceil(n)), ok
+}
+
+// parseNumber reads a number from 0 to amountMax.
+func parseNumber(text string) (float64, bool) {
 	if n, err := strconv.ParseFloat(text, 64); err == nil && n >= 0 && n <= amountMax {
-		return int64(math.Ceil(n)), true
+		return n, true
 	}
 	return 0, false
 }

@@ -266,7 +266,7 @@ func TestADelayIsReadAsProvidersWriteIt(t *testing.T) {
 
 		"try again later": 0, "retry in 5": 0, "retry in -5s": 0, "retry in 1.2.3s": 0, "retry in 2 months": 0, "retry in 99999999999999h": 0,
 	} {
-		if got := DelayInError([]byte(`{"error":{"message":"` + text + `"}}`)); got != want {
+		if _, got := ReadError([]byte(`{"error":{"message":"` + text + `"}}`)); got != want {
 			t.Errorf("%.60s: got the delay %v, want %v", text, got, want)
 		}
 	}

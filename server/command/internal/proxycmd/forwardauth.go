@@ -24,7 +24,7 @@ var notForForwardAuth = []struct {
 	},
 	{[]string{"used", "no-stream-usage"}, "the proxy sees neither the body nor the response"},
 	{
-		[]string{"ttl", "release-on-disconnect", "abort-grace", "finish-timeout", "overload-hold"},
+		[]string{"ttl", "release-on-disconnect", "abort-grace", "finish-timeout", "overload-hold", "overload-floor"},
 		"the proxy cannot see a request end, so it holds no permit",
 	},
 }

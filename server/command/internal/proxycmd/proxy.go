@@ -2,7 +2,6 @@ package proxycmd
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -25,10 +24,8 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/proxy"
+	"github.com/permitd/permitd/server/internal/usage"
 )
-
-// definitionTimeout is how long the start waits for the definitions that --overload-hold warns of.
-const definitionTimeout = 5 * time.Second
 
 // proxyOptions has the flags of proxy.
 type proxyOptions struct {
@@ -82,7 +79,7 @@ func (o *proxyOptions) addFlags(cmd *cobra.Command) {
 		o.addCosts)
 	flags.StringArrayVar(&o.used, "used", nil,
 		"where a response has its real cost: BUDGET=header:NAME, BUDGET=json:FIELD or BUDGET=llm[:input|:output]; "+
-			"may be repeated")
+			"may be repeated. NAME or FIELD may end in a factor, such as *1000")
 	flags.BoolVar(&o.cfg.NoStreamUsage, "no-stream-usage", false,
 		"with --used BUDGET=llm, do not add stream_options.include_usage to chat streams")
 	flags.BoolVar(&o.cfg.RefuseWebSockets, "refuse-websockets", false,
@@ -123,8 +120,10 @@ func (o *proxyOptions) addFlags(cmd *cobra.Command) {
 	flags.DurationVar(&o.cfg.OverloadHold, "overload-hold", 0,
 		"keep the permit of a request that finds the upstream overloaded for a random time up to this long "+
 			"(default: off)")
+	flags.IntVar(&o.cfg.OverloadFloor, "overload-floor", 0,
+		"how many permits --overload-hold never keeps")
 	flags.DurationVar(&o.cfg.HeaderTimeout, "upstream-timeout", 0,
-		"how long the upstream may take to begin its response (default: no limit)")
+		"how long the upstream may stop reading a request, or take to begin its response (default: no limit)")
 	flags.DurationVar(&o.cfg.IdleTimeout, "upstream-idle-timeout", time.Second,
 		"how long an unused connection to the upstream stays open. "+
 			"Keep this below the upstream's keep-alive timeout, or POSTs can get 502")
@@ -187,6 +186,8 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 		return errors.New("--max-waiting, --unavailable-after and --send-timeout must be above 0")
 	case cfg.LocalLimit < 0 || cfg.AbortGrace < 0 || cfg.OverloadHold < 0 || cfg.HeaderTimeout < 0:
 		return errors.New("--local-limit, --abort-grace, --overload-hold and --upstream-timeout must not be negative")
+	case cfg.OverloadFloor < 0:
+		return errors.New("--overload-floor must not be negative")
 	case cfg.FinishTimeout < 0 || cfg.IdleTimeout <= 0:
 		return errors.New("--finish-timeout must not be negative, and --upstream-idle-timeout must be above 0")
 	case cfg.NameBy != "" && cfg.Request.Limit != 0:
@@ -231,6 +232,9 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 	if cfg.DryRun && cfg.OverloadHold > 0 {
 		cli.Warn(cmd, "--overload-hold is ignored: with --dry-run no permit is kept")
 	}
+	if cfg.OverloadFloor > 0 && cfg.OverloadHold == 0 {
+		cli.Warn(cmd, "--overload-floor is ignored without --overload-hold")
+	}
 	if cfg.LocalLimit == 0 && cmd.Flags().Changed("local-limit") {
 		cli.Warn(cmd, "--local-limit 0 does not mean unlimited: requests get 503 while permitd is unavailable")
 	}
@@ -251,6 +255,8 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 			cli.Warn(cmd, "--used %q is taken literally: "+
 				"give one budget to a flag, without spaces, and a field as names with dots",
 				pair)
+		} else if source, _ := usage.CutFactor(pair); strings.Contains(source, "*") {
+			cli.Warn(cmd, "the * in --used %q is taken literally: a factor is a number at the end, like *1000", pair)
 		}
 	}
 }
@@ -262,28 +268,6 @@ func (o *proxyOptions) semaphores() []string {
 		first += "/default"
 	}
 	return append([]string{first}, slices.Sorted(maps.Keys(o.cfg.Request.Also))...)
-}
-
-// warnOfLostBackoff names the semaphores whose backoff --overload-hold turns off. It is silent about a semaphore that
-// it cannot read.
-func (o *proxyOptions) warnOfLostBackoff(cmd *cobra.Command) {
-	ctx, cancel := context.WithTimeout(cmd.Context(), min(o.cfg.UnavailableAfter, definitionTimeout))
-	defer cancel()
-	for _, name := range o.semaphores() {
-		s, err := o.cfg.Client.Semaphore(ctx, name)
-		if err == nil && allowsBackoff(s.Definition) {
-			cli.Warn(cmd, "%s has a budget or backoff_max, but --overload-hold turns its backoff off: "+
-				"the upstream's Retry-After no longer stops other callers", name)
-		}
-	}
-}
-
-// allowsBackoff reports whether a release can make a semaphore back off.
-func allowsBackoff(d client.Definition) bool {
-	if backoffMax, err := time.ParseDuration(d.BackoffMax); err == nil {
-		return backoffMax > 0
-	}
-	return cli.HasBudgets(d)
 }
 
 func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
@@ -309,7 +293,7 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 		o.warnOfNoLimit(cmd)
 	}
 	if o.cfg.OverloadHold > 0 && !o.cfg.DryRun {
-		o.warnOfLostBackoff(cmd)
+		o.warnOfOverloadHold(cmd)
 	}
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)

@@ -1,0 +1,59 @@
+package proxycmd
+
+import (
+	"context"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/purerate"
+)
+
+// definitionTimeout is how long the start waits for the definitions that --overload-hold warns of.
+const definitionTimeout = 5 * time.Second
+
+// warnOfOverloadHold names the semaphores with which --overload-hold or --overload-floor may not do what their user
+// expects. It is silent about a semaphore that it cannot read.
+func (o *proxyOptions) warnOfOverloadHold(cmd *cobra.Command) {
+	ctx, cancel := context.WithTimeout(cmd.Context(), min(o.cfg.UnavailableAfter, definitionTimeout))
+	defer cancel()
+	names := o.semaphores()
+	definitions := map[string]client.Definition{names[0]: {Limit: o.cfg.Request.Limit}}
+	onlyRates := true
+	for _, name := range names {
+		if s, err := o.cfg.Client.Semaphore(ctx, name); err == nil {
+			definitions[name] = s.Definition
+		}
+		onlyRates = onlyRates && purerate.Is(definitions[name])
+	}
+	if onlyRates {
+		cli.Warn(cmd, "%s has only a rate, so --overload-hold keeps no permit and the backoff stays: "+
+			"give it a limit", names[0])
+		return
+	}
+	floor := o.cfg.OverloadFloor
+	for _, name := range names {
+		d := definitions[name]
+		if allowsBackoff(d) {
+			cli.Warn(cmd, "%s has a budget or backoff_max, but --overload-hold turns its backoff off: "+
+				"the upstream's Retry-After no longer stops other callers", name)
+		}
+		if floor > 0 && len(d.Lists().Slots)+len(d.Lists().DisabledSlots) > 0 {
+			cli.Warn(cmd, "%s has named or disabled slots, so --overload-floor may not work: "+
+				"it spares the lowest slot numbers, which may be granted late or never", name)
+		}
+		if d.Limit > 0 && floor >= d.Limit {
+			cli.Warn(cmd, "%s has the limit %d, so no permit is kept: lower --overload-floor", name, d.Limit)
+		}
+	}
+}
+
+// allowsBackoff reports whether a release can make a semaphore back off.
+func allowsBackoff(d client.Definition) bool {
+	if backoffMax, err := time.ParseDuration(d.BackoffMax); err == nil {
+		return backoffMax > 0
+	}
+	return cli.HasBudgets(d)
+}

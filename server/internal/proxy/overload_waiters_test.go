@@ -1,0 +1,189 @@
+package proxy
+
+// These tests show that kept permits do not shut other requests out: with a floor, at a stop, and after an outage.
+
+import (
+	"maps"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+// callTogether sends n requests to each URL at once, and counts the statuses.
+func callTogether(t *testing.T, n int, urls ...string) map[int]int {
+	statuses := make(chan int)
+	for i := range n * len(urls) {
+		go func() {
+			status, _ := call(t.Context(), urls[i%len(urls)])
+			statuses <- status
+		}()
+	}
+	counts := map[int]int{}
+	for range n * len(urls) {
+		counts[<-statuses]++
+	}
+	return counts
+}
+
+func TestTwoProxiesNeverKeepTheSlotsBelowTheFloor(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		path          string
+		permits, kept int
+	}{
+		"503":                      {path: "/503?slow", kept: 6},
+		"the upstream's 504":       {path: "/504?slow", kept: 6},
+		"a lease across the floor": {path: "/503?slow", permits: 3, kept: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				f := startFleet(t, client.Definition{Limit: 8, BackoffMax: "1m"}, answerAsAsked)
+				withFloor := func(c *Config) {
+					c.OverloadFloor = 2
+					c.Request.Permits = test.permits
+				}
+
+				callTogether(t, 5, f.startProxy(withFloor).url+test.path, f.startProxy(withFloor).url+test.path)
+
+				f.expectInUseAfter(time.Second, test.kept)
+				f.expectBackoff("svc", false)
+			})
+		})
+	}
+}
+
+func TestTheFloorLeavesPlacesUnderTheLocalLimit(t *testing.T) {
+	t.Parallel()
+	for localLimit, kept := range map[int]int{1: 0, 2: 0, 5: 3} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			f := startFleet(t, client.Definition{Limit: 9}, answerAsAsked)
+			proxy := f.startProxy(func(c *Config) {
+				c.Client = f.newClient("http://" + testenv.Address(t))
+				c.LocalLimit = localLimit
+				c.OverloadFloor = 2
+			})
+
+			callTogether(t, 8, proxy.url+"/503")
+
+			proxy.expectKept(t, kept)
+		})
+	}
+}
+
+func TestTheCapacityIsAlsoFoundWithAFloor(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	testenv.VirtualTime(t, func(t *testing.T) {
+		service := &limitedService{refusalTime: 50 * time.Millisecond}
+		service.capacity.Store(8)
+		startLoad(t, service, 3*time.Minute, 2)
+
+		used, refused := service.measure(8, 5*time.Minute)
+
+		t.Logf("%.3f of the capacity used, %.3f of the calls refused", used, refused)
+		if used < 0.9 || refused > 0.2 {
+			t.Errorf("got %.3f used and %.3f refused, want at least 0.9 and at most 0.2", used, refused)
+		}
+	})
+}
+
+// Both running calls end at the same moment each second, which must not look as if no request ran any more.
+func TestTheQueueOfAProxyThatStopsDoesNotRushTheUpstream(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		service := &limitedService{}
+		service.capacity.Store(2)
+		f := startFleet(t, client.Definition{Limit: 8}, service.serve)
+		proxy := f.startProxy(nil)
+		callTogether(t, 8, proxy.url)
+		time.AfterFunc(time.Second/2, func() { proxy.signals <- os.Interrupt })
+
+		got := callTogether(t, 16, proxy.url)
+
+		if want := map[int]int{200: 16}; !maps.Equal(got, want) {
+			t.Errorf("got the statuses %v, want %v", got, want)
+		}
+	})
+}
+
+func TestAStopEndsHoldsWhenNobodyWaitsOrAfterTenSeconds(t *testing.T) {
+	t.Parallel()
+	// One request runs, and another waits from one second before the signal.
+	for wait, due := range map[time.Duration]time.Duration{4 * time.Second: 3 * time.Second, time.Hour: 10 * time.Second} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			f := startFleet(t, client.Definition{Limit: 2}, answerAsAsked)
+			proxy := f.startProxy(func(c *Config) { c.Request.Wait = wait })
+			call(t.Context(), proxy.url+"/503")
+			var callers sync.WaitGroup
+			defer callers.Wait()
+			callers.Go(func() { callTogether(t, 2, proxy.url+"/hang") })
+			time.Sleep(time.Second)
+
+			proxy.signals <- os.Interrupt
+
+			time.Sleep(due - time.Second/2)
+			proxy.expectKept(t, 1)
+			time.Sleep(time.Second)
+			proxy.expectKept(t, 0)
+		})
+	}
+}
+
+func TestLocalWaitersAskPermitdAsSoonAsItIsBack(t *testing.T) {
+	t.Parallel()
+	const outage = 20 * time.Second
+	for name, test := range map[string]struct {
+		paused bool
+		status int
+		due    time.Duration
+	}{
+		"a permit is free":             {status: 200, due: outage},
+		"the wait does not begin anew": {paused: true, status: 429, due: time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				f := startFleet(t, client.Definition{Limit: 8, Paused: test.paused}, answerAsAsked)
+				address := f.permitdURL[len("http://"):]
+				listener, _ := pipeListeners.LoadAndDelete(address)
+				proxy := f.startProxy(func(c *Config) { c.LocalLimit = 2 })
+				callTogether(t, 2, proxy.url+"/503")
+				time.AfterFunc(outage, func() { pipeListeners.Store(address, listener) })
+				began := time.Now()
+
+				got := callTogether(t, 4, proxy.url+"/200")
+
+				if took := time.Since(began); got[test.status] != 4 || (took-test.due).Abs() > 3*time.Second {
+					t.Errorf("got the statuses %v after %v, want %d after %v", got, took, test.status, test.due)
+				}
+			})
+		})
+	}
+}
+
+func TestTheLocalQueueIsServedWhilePermitdOnlySeemsReady(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		// The upstream also plays a permitd that answers nothing but its probe.
+		f := startFleet(t, client.Definition{Limit: 1}, func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/work" {
+				time.Sleep(time.Second)
+			} else if !strings.Contains(r.URL.Path, "ready") {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
+		})
+		f.permitdURL = f.upstreamURL
+		proxy := f.startProxy(func(c *Config) { c.LocalLimit = 1 })
+
+		got := callTogether(t, 30, proxy.url+"/work")
+
+		if want := map[int]int{200: 30}; !maps.Equal(got, want) {
+			t.Errorf("got the statuses %v, want %v", got, want)
+		}
+	})
+}

@@ -1,0 +1,56 @@
+// Package purerate recognises semaphores that have only a rate, so that keeping their permits holds nobody back.
+package purerate
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+const (
+	// limitMax is semaphore.LimitMax, repeated so that programs which use the middleware do not depend on the engine.
+	limitMax = 1_000_000
+
+	readTimeout = 2 * time.Second
+	// A Cache forgets all its answers after cacheTime, or when it has cacheNamesMax of them.
+	cacheTime     = 10 * time.Second
+	cacheNamesMax = 10_000
+)
+
+// Is reports whether a definition has budgets, and limits neither the permits of all callers nor those of a tenant.
+func Is(d client.Definition) bool {
+	lists := d.Lists()
+	limitsPermits := d.Limit < limitMax || d.ShareMax > 0 || len(lists.ShareOverrides) > 0
+	return !limitsPermits && len(lists.Budgets)+len(lists.ShareBudgets) > 0
+}
+
+// Cache reads definitions from permitd. The zero value is ready, and safe for concurrent use.
+type Cache struct {
+	mu      sync.Mutex
+	cleared time.Time
+	answers map[string]func() (bool, error)
+}
+
+// Is reports whether the semaphore with this name has only a rate. It waits for permitd for up to 2 s. The answer, or
+// the error of Client.Semaphore, may be 10 s old.
+func (c *Cache) Is(permitd *client.Client, name string) (bool, error) {
+	c.mu.Lock()
+	if time.Since(c.cleared) >= cacheTime || len(c.answers) >= cacheNamesMax {
+		c.cleared = time.Now()
+		c.answers = map[string]func() (bool, error){}
+	}
+	answer := c.answers[name]
+	if answer == nil {
+		answer = sync.OnceValues(func() (bool, error) {
+			ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
+			defer cancel()
+			s, err := permitd.Semaphore(ctx, name)
+			return Is(s.Definition), err
+		})
+		c.answers[name] = answer
+	}
+	c.mu.Unlock()
+	return answer()
+}
