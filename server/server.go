@@ -24,6 +24,7 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/monitor"
+	"github.com/permitd/permitd/server/internal/stall"
 )
 
 // Limits of connections and requests.
@@ -36,8 +37,6 @@ const (
 	requestsDefault = 10_000
 	headerBytesMax  = 16 << 10
 	headerTimeout   = 10 * time.Second
-	// idleTimeout exceeds the 600 s for which Google's load balancer reuses connections.
-	idleTimeout = 620 * time.Second
 	// writeTimeout is the longest time from the end of a request's header to the end of its answer.
 	writeTimeout = waitMax + time.Minute
 )
@@ -202,7 +201,7 @@ func New(cfg Config) (*Server, error) {
 		Handler:           s.traced(s),
 		ReadHeaderTimeout: headerTimeout, // bodies have a limit of their own, see idleTimeoutReader
 		WriteTimeout:      writeTimeout,
-		IdleTimeout:       idleTimeout,
+		IdleTimeout:       stall.IdleTimeout,
 		MaxHeaderBytes:    headerBytesMax,
 		ConnContext:       admission.WithConn,
 		ErrorLog:          slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // what broken clients do
