@@ -635,7 +635,10 @@ func TestForwardAuthRefusesFlagsThatItCannotHonourWithTheReason(t *testing.T) {
 	for reason, flags := range map[string][]string{
 		"no upstream":      {"--upstream=" + unused, "--preserve-host", "--upstream-timeout=1s", "--upstream-idle-timeout=1s", "--refuse-websockets"},
 		"nor the response": {"--used=tokens=header:X-Tokens", "--no-stream-usage"},
-		"holds no permit":  {"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s", "--overload-hold=1s", "--overload-floor=1"},
+		"holds no permit": {
+			"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s",
+			"--overload-hold=1s", "--overload-floor=1",
+		},
 		"sees no body":     {"--cost=tokens=llm", "--name-by=model", "--name-by=deployment", "--name-by=content_length"},
 		"X-Forwarded-Host": {"--header=Host"},
 	} {

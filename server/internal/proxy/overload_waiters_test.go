@@ -115,7 +115,10 @@ func TestTheQueueOfAProxyThatStopsDoesNotRushTheUpstream(t *testing.T) {
 func TestAStopEndsHoldsWhenNobodyWaitsOrAfterTenSeconds(t *testing.T) {
 	t.Parallel()
 	// One request runs, and another waits from one second before the signal.
-	for wait, due := range map[time.Duration]time.Duration{4 * time.Second: 3 * time.Second, time.Hour: 10 * time.Second} {
+	for wait, due := range map[time.Duration]time.Duration{
+		4 * time.Second: 3 * time.Second,
+		time.Hour:       10 * time.Second,
+	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			f := startFleet(t, client.Definition{Limit: 2}, answerAsAsked)
 			proxy := f.startProxy(func(c *Config) { c.Request.Wait = wait })
