@@ -19,6 +19,9 @@ import (
 // eventsMax is how many acts of operators the leader keeps, and how many other events.
 const eventsMax = 1000
 
+// unlistedMax is how many unlisted acts the leader keeps for streams that lag behind.
+const unlistedMax = 5000
+
 // event is something that operators did, or may want to know. Acquiring and releasing are no events.
 type event struct {
 	// The event's id. Pass it as `after` to get the events that follow.
@@ -43,7 +46,8 @@ type event struct {
 	Lease string `json:"lease,omitempty"`
 	// The name of that lease's holder.
 	Holder string `json:"holder,omitempty"`
-	// How many leases expired within one second, or were broken by deleting their semaphore.
+	// How many leases expired within one second, or were broken by deleting their semaphore. For a `template_put`,
+	// how many further changes of a `pause-all` or `resume-all` the list leaves out.
 	Count int `json:"count,omitempty"`
 	// The node that the event is about.
 	Node string `json:"node,omitempty"`
@@ -71,6 +75,8 @@ type event struct {
 
 	// act says that an operator did it.
 	act bool
+	// unlisted says that the act goes only to the server's log and to streams. It is neither stored nor listed.
+	unlisted bool
 	// number is the number in ID, or 0 if the event was loaded from the store.
 	number int64
 }
@@ -107,6 +113,10 @@ type events struct {
 	mu sync.Mutex
 	// kept has the events, the oldest first.
 	kept []event
+	// unlisted has the unlisted acts, the oldest first. They are not in kept.
+	unlisted []event
+	// droppedActs says that old acts were dropped to make room, by this leader or an earlier one.
+	droppedActs bool
 	// last is the number of the newest event.
 	last    int64
 	changed chan struct{}
@@ -121,7 +131,7 @@ func (e *events) add(v event) {
 	defer e.mu.Unlock()
 	for _, o := range slices.Backward(e.kept) {
 		same := o.Semaphore == v.Semaphore && o.Template == v.Template && o.Policy == v.Policy
-		if v.Rev == 0 || (strings.HasSuffix(o.Type, "_deleted") && same) {
+		if v.Rev == 0 || v.unlisted || (strings.HasSuffix(o.Type, "_deleted") && same) {
 			break
 		}
 		if same && o.Rev == v.Rev && (v.Reason == "" || v.Reason == o.Reason) {
@@ -135,8 +145,13 @@ func (e *events) add(v event) {
 	v.number = e.last
 	v.ID = e.prefix + strconv.FormatInt(v.number, 10)
 	v.At = time.Now().UTC().Truncate(time.Millisecond)
-	e.kept = append(e.kept, v)
-	e.trim(v.act)
+	if v.unlisted {
+		e.unlisted = append(e.unlisted, v)
+		e.unlisted = e.unlisted[max(0, len(e.unlisted)-unlistedMax):]
+	} else {
+		e.kept = append(e.kept, v)
+		e.trim(v.act)
+	}
 	close(e.changed)
 	e.changed = make(chan struct{})
 }
@@ -151,24 +166,65 @@ func (e *events) trim(acts bool) {
 		count++
 		if count > eventsMax {
 			e.kept = slices.Delete(e.kept, i, i+1)
+			e.droppedActs = e.droppedActs || acts
 		}
 	}
 }
 
-// after returns the events after an id, or all if the id is unknown, and a channel that is closed by the next event.
-func (e *events) after(id string) ([]event, <-chan struct{}) {
+// completeSince returns the time of the oldest act if older ones were dropped, and otherwise nil.
+func (e *events) completeSince() *time.Time {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	from := 1 + slices.IndexFunc(e.kept, func(v event) bool { return v.ID == id })
-	if text, ours := strings.CutPrefix(id, e.prefix); ours && from == 0 {
-		// The event was dropped, but older ones of the other kind may be left.
-		if number, err := strconv.ParseInt(text, 10, 64); err == nil {
-			for from < len(e.kept) && e.kept[from].number <= number {
-				from++
-			}
-		}
+	oldest := slices.IndexFunc(e.kept, func(v event) bool { return v.act })
+	if !e.droppedActs || oldest < 0 {
+		return nil
 	}
-	return slices.Clone(e.kept[from:]), e.changed
+	return new(e.kept[oldest].At)
+}
+
+// after returns the listed events after an id, or all of them if the id is unknown.
+func (e *events) after(id string) []event {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	from, _ := e.locate(id)
+	return slices.Clone(e.kept[from:])
+}
+
+// streamAfter is like after, but includes the unlisted acts. The next event closes the channel.
+func (e *events) streamAfter(id string) (found []event, changed <-chan struct{}) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	from, seen := e.locate(id)
+	unlisted := e.unlisted
+	for len(unlisted) > 0 && unlisted[0].number <= seen {
+		unlisted = unlisted[1:]
+	}
+	for _, v := range e.kept[from:] {
+		for len(unlisted) > 0 && unlisted[0].number < v.number {
+			found = append(found, unlisted[0])
+			unlisted = unlisted[1:]
+		}
+		found = append(found, v)
+	}
+	return append(found, unlisted...), e.changed
+}
+
+// locate returns the index in kept of the first event after an id, and the highest number of the events up to that id.
+// Both are 0 if the id is unknown. The caller must hold mu.
+func (e *events) locate(id string) (from int, seen int64) {
+	from = 1 + slices.IndexFunc(e.kept, func(v event) bool { return v.ID == id })
+	text, ours := strings.CutPrefix(id, e.prefix)
+	if number, err := strconv.ParseInt(text, 10, 64); err == nil && ours && from == 0 {
+		// The event is unlisted or was dropped, but older ones may be left.
+		for from < len(e.kept) && e.kept[from].number <= number {
+			from++
+		}
+		return from, number
+	}
+	for i := range from {
+		seen = max(seen, e.kept[i].number)
+	}
+	return from, seen
 }
 
 // recordActs records what an operator did, as a stored event and in the log. Call it before the request is answered:

@@ -108,6 +108,9 @@ func (e *events) unsavedActs() (acts []event) {
 func (e *events) merge(stored []storedAct) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	if len(stored) > 0 && stored[0].Number > 0 {
+		e.droppedActs = true
+	}
 	known := map[string]bool{}
 	for _, v := range e.kept {
 		known[v.ID] = true

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/permitd/permitd/engine"
 )
@@ -24,4 +25,7 @@ func TestOnlyTheLatestActsAreStored(t *testing.T) {
 		t.Errorf("got %d acts in %d records, %v; want %d in %d, and none of db4",
 			n, len(stored), err, eventsMax, eventsMax+1)
 	}
+	var oldest list[event]
+	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db5", ""), &oldest)
+	assertContains(t, text, `"complete_since":"`+oldest.Items[0].At.Format(time.RFC3339Nano))
 }

@@ -8,6 +8,19 @@ import (
 	"time"
 )
 
+// listOfEvent is the audit log.
+type listOfEvent struct {
+	// The events, the oldest first.
+	Items []event `json:"items"`
+	// It is always null, since the list has one page.
+	Next *string `json:"next" extensions:"x-nullable"`
+	// The time of the oldest action of an operator that is still kept. It is left out until an older one was dropped.
+	CompleteSince *time.Time `json:"complete_since,omitempty"`
+
+	// Sentences about the parameters that were ignored because the list does not know them.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
 // listEvents answers with the recorded events, the oldest first, and with Accept: text/event-stream also with those to
 // come.
 //
@@ -20,7 +33,7 @@ import (
 //	@Param			after			query	string	false	"Lists only the events after the one with this id."
 //	@Param			Last-Event-ID	header	string	false	"In a stream, it does the same as `after`."
 //	@Produce		json,text/event-stream
-//	@Success		200	{object}	list[event]
+//	@Success		200	{object}	listOfEvent
 //	@Security		Bearer
 //	@Router			/v1/events [get]
 func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *principal) error {
@@ -39,8 +52,8 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 		return aboutAnother || !v.visibleTo(who)
 	}
 	if !wantsEventStream(r) {
-		found, _ := s.events.after(q.After)
-		return sendJSON(w, http.StatusOK, page(slices.DeleteFunc(found, hidden), ""))
+		found := page(slices.DeleteFunc(s.events.after(q.After), hidden), "")
+		return sendJSON(w, http.StatusOK, listOfEvent{Items: found.Items, CompleteSince: s.events.completeSince()})
 	}
 	if last := r.Header.Get("Last-Event-ID"); last != "" {
 		q.After = last
@@ -62,7 +75,7 @@ func (s *Server) streamEvents(
 	tokens := s.auth.Changes()
 	text := []byte(": events\n\n") // proxies only pass on the header with the first byte of the body
 	for {
-		found, changed := s.events.after(after)
+		found, changed := s.events.streamAfter(after)
 		if s.auth.StillReads(who, who.Semaphores) != nil {
 			return nil
 		}

@@ -51,7 +51,7 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 
 	s.expectStatus(200, "PUT", db, definition) // changes nothing
 	s.events.add(event{Type: "leases_expired"})
-	before, _ := s.events.after("")
+	before := s.events.after("")
 	for range eventsMax {
 		s.events.add(event{Type: "leases_expired"})
 	}

@@ -94,7 +94,7 @@ func (s *Server) noteOutdated(warning string) {
 
 // outdatedWarning returns the warning of the last recent recovery that found outdated data or none, or else "".
 func (s *Server) outdatedWarning() string {
-	all, _ := s.events.after("")
+	all := s.events.after("")
 	for _, v := range slices.Backward(all) {
 		if v.Type == "data_outdated" && time.Since(v.At) < outdatedWarningLasts {
 			return v.Reason

@@ -3,9 +3,11 @@ package server
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
@@ -184,6 +186,14 @@ func (s *Server) resumeAll(w http.ResponseWriter, r *http.Request, who *principa
 	return f.serve(w)
 }
 
+const (
+	// freezeBatchMax is how many changes of a freeze are under way together, so that they share writes.
+	freezeBatchMax = 250
+	// freezeListedMax is how many changed exceptions the audit log lists for one freeze. It only counts the others,
+	// which would push all older acts out.
+	freezeListedMax = 50
+)
+
 // freeze is one request that pauses all names of a pattern, or resumes them.
 type freeze struct {
 	server  *Server
@@ -193,7 +203,14 @@ type freeze struct {
 	paused  bool
 	reason  string
 
-	result pauseAllResult
+	result            pauseAllResult
+	exceptionsChanged int
+}
+
+// freezeChange is a change that a freeze has made, with the definition before it.
+type freezeChange struct {
+	act    event
+	before engine.Definition
 }
 
 // serve makes the changes and answers. After a failure halfway the answer still lists them, since a repetition could
@@ -204,6 +221,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 	for try := 1; try < patchTries && errors.Is(err, errRevMismatch); try++ {
 		err = f.apply()
 	}
+	f.recordUnlistedCount()
 	if errors.Is(err, errRevMismatch) {
 		err = errRevMismatch // The engine's error has a name, which the token may lack the right to read.
 	}
@@ -223,14 +241,21 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 // no pause of its own. It returns errRevMismatch if somebody else has changed one of them meanwhile.
 func (f *freeze) apply() error {
 	own, err := f.server.engine.Template(f.server.ctx, f.pattern)
+	if f.paused && errors.Is(err, rules.ErrUnknownTemplate) {
+		return &engine.Error{Kind: rules.ErrUnknownTemplate.Kind, Detail: lint.FreezeNeedsTemplate(f.pattern)}
+	}
 	if err != nil {
 		return err
 	}
 	if f.paused {
 		f.reason = cmp.Or(f.reason, own.Definition.Pause.Reason)
 	}
-	if own, err = f.changeTemplate(own); err != nil {
-		return err
+	if own.Definition.Paused != f.paused {
+		change, err := f.changeTemplate(&own)
+		if err != nil {
+			return err
+		}
+		f.record(change)
 	}
 	f.result.template = templateOf(&own)
 
@@ -238,55 +263,65 @@ func (f *freeze) apply() error {
 	if err != nil {
 		return err
 	}
-	for _, t := range found.inner {
-		if _, err := f.changeTemplate(t); err != nil {
-			return err
-		}
+	if err := changeInBatches(f, found.missedByPause(f.paused).inner, f.changeTemplate); err != nil {
+		return err
 	}
 
 	if found, err = f.server.exceptionsTo(f.pattern); err != nil {
 		return err
 	}
-	for _, sem := range found.missedByPause(f.paused).semaphores {
-		if err := f.changeSemaphore(sem); err != nil {
-			return err
-		}
+	if err := changeInBatches(f, found.missedByPause(f.paused).semaphores, f.changeSemaphore); err != nil {
+		return err
 	}
 	f.result.Warnings = exceptions{overlapping: found.overlapping}.pauseWarnings(f.who, f.pattern, f.paused)
 	f.result.Complete = len(f.result.Warnings) == 0
 	return nil
 }
 
-// changeTemplate pauses or resumes a template unless that is done already, and returns it.
-func (f *freeze) changeTemplate(t rules.Template) (rules.Template, error) {
-	if t.Definition.Paused == f.paused {
-		return t, nil
-	}
-	s := f.server
-	unchanged := engine.Condition{IfRev: t.Rev}
-	put, _, err := s.engine.PutTemplate(s.ctx, t.Pattern, f.changed(t.Definition), unchanged, f.who.Name)
-	if err == nil {
-		f.record(event{Type: "template_put", Template: t.Pattern, Rev: put.Rev}, &t.Definition)
-	}
-	return put, err
-}
-
-// changeSemaphore pauses or resumes a semaphore. One that follows a template goes on following it.
-func (f *freeze) changeSemaphore(sem engine.Semaphore) error {
-	s := f.server
-	unchanged := engine.Condition{IfRev: sem.Rev}
-	put, followsTemplate, err := s.engine.SetPausedWith(s.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
-	if err != nil {
-		return err
-	}
-	if !followsTemplate {
-		put, _, err = s.engine.Put(s.ctx, sem.Name, f.changed(sem.Definition), unchanged, f.who.Name)
-		if err != nil {
+// changeInBatches calls change for many items at once, and records the changes in the order of the items. It stops
+// after the first batch in which a change has failed.
+func changeInBatches[T any](f *freeze, items []T, change func(*T) (*freezeChange, error)) error {
+	for batch := range slices.Chunk(items, freezeBatchMax) {
+		changes := make([]*freezeChange, len(batch))
+		errs := make([]error, len(batch))
+		var work sync.WaitGroup
+		for i := range batch {
+			work.Go(func() { changes[i], errs[i] = change(&batch[i]) })
+		}
+		work.Wait()
+		f.record(slices.DeleteFunc(changes, func(c *freezeChange) bool { return c == nil })...)
+		if err := cmp.Or(errs...); err != nil {
 			return err
 		}
 	}
-	f.record(event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, &sem.Definition)
 	return nil
+}
+
+// changeTemplate pauses or resumes a template, and updates t.
+func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
+	s := f.server
+	before := t.Definition
+	unchanged := engine.Condition{IfRev: t.Rev}
+	put, _, err := s.engine.PutTemplate(s.ctx, t.Pattern, f.changed(before), unchanged, f.who.Name)
+	if err != nil {
+		return nil, err
+	}
+	*t = put
+	return &freezeChange{event{Type: "template_put", Template: t.Pattern, Rev: put.Rev}, before}, nil
+}
+
+// changeSemaphore pauses or resumes a semaphore. One that follows a template goes on following it.
+func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
+	s := f.server
+	unchanged := engine.Condition{IfRev: sem.Rev}
+	put, followsTemplate, err := s.engine.SetPausedWith(s.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
+	if err == nil && !followsTemplate {
+		put, _, err = s.engine.Put(s.ctx, sem.Name, f.changed(sem.Definition), unchanged, f.who.Name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &freezeChange{event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, sem.Definition}, nil
 }
 
 func (f *freeze) changed(d engine.Definition) engine.Definition {
@@ -295,10 +330,33 @@ func (f *freeze) changed(d engine.Definition) engine.Definition {
 	return d
 }
 
-// record adds a change to the audit log and to the result.
-func (f *freeze) record(did event, before *engine.Definition) {
-	did.Reason = withPauseReason(describeChanges(before, new(f.changed(*before))), f.reason)
-	f.server.recordActs(f.request, f.who, did)
-	change := pauseChange{Template: did.Template, Semaphore: did.Semaphore, Ended: pauseOf(before)}
-	f.result.Changed = append(f.result.Changed, change)
+// record adds changes to the events and to the result.
+func (f *freeze) record(changes ...*freezeChange) {
+	var acts []event
+	for _, c := range changes {
+		act := c.act
+		act.Reason = withPauseReason(describeChanges(&c.before, new(f.changed(c.before))), f.reason)
+		if act.Template != f.pattern {
+			f.exceptionsChanged++
+			act.unlisted = f.exceptionsChanged > freezeListedMax
+		}
+		acts = append(acts, act)
+		reported := pauseChange{Template: act.Template, Semaphore: act.Semaphore, Ended: pauseOf(&c.before)}
+		f.result.Changed = append(f.result.Changed, reported)
+	}
+	f.server.recordActs(f.request, f.who, acts...)
+}
+
+// recordUnlistedCount adds one event that counts the changes which the audit log does not list, if there are any.
+func (f *freeze) recordUnlistedCount() {
+	count := f.exceptionsChanged - freezeListedMax
+	if count <= 0 {
+		return
+	}
+	verb := "resumed"
+	if f.paused {
+		verb = "paused"
+	}
+	reason := withPauseReason(fmt.Sprintf("%s %d more", verb, count), f.reason)
+	f.server.recordActs(f.request, f.who, event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason})
 }

@@ -1,9 +1,21 @@
 package server
 
 import (
+	"context"
+	"fmt"
+	"net/http/httptest"
+	"regexp"
+	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 func TestAFreezeThroughAFollowerSurvivesAFailover(t *testing.T) {
@@ -25,4 +37,155 @@ func TestAFreezeThroughAFollowerSurvivesAFailover(t *testing.T) {
 	assertContains(t, paused, `"changed":[{"semaphore":"db"}]`, `"complete":true`)
 	assertContains(t, resumed, `{"semaphore":"db","ended":{"by":"anonymous"`, `"reason":"freeze"`)
 	assertContains(t, s.expectStatus(200, "GET", db, ""), `"limit":3`, `"hold_max":"1h"`, `"paused":false`)
+}
+
+const (
+	freezePath = "/v1/templates/d*/pause-all"
+	thawPath   = "/v1/templates/d*/resume-all"
+)
+
+// declareNumbered declares the semaphores d0000, d0001 and so on, and leaves nothing in the audit log.
+func (s *replica) declareNumbered(count int) {
+	s.t.Helper()
+	for i := range count {
+		name := fmt.Sprintf("d%04d", i)
+		if _, _, err := s.engine.Put(s.ctx, name, engine.Definition{Limit: 1}, engine.Condition{}, ""); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+}
+
+// serveFarFromItsNode starts a server on virtual time that has the template d*, and whose node is 20 ms away.
+func serveFarFromItsNode(t *testing.T) *replica {
+	t.Helper()
+	wire := quorumtest.NewWire(quorum.NewMemory("memory"))
+	s := serveOnVirtualTime(t, func(c *Config) { c.Engine.Nodes = []engine.Node{wire} })
+	wire.Set(func(_ context.Context, _ string, deliver func() error) error {
+		time.Sleep(20 * time.Millisecond)
+		return deliver()
+	})
+	s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
+	return s
+}
+
+func TestTheChangesOfAFreezeShareWrites(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveFarFromItsNode(t)
+		s.declareNumbered(1000)
+		start := time.Now()
+
+		answer := s.expectStatus(200, "POST", freezePath, "")
+
+		if took := time.Since(start); took > time.Second {
+			t.Errorf("the freeze took %v, want at most 1s", took)
+		}
+		assertContains(t, answer, `"changed":[{"template":"d*"},{"semaphore":"d0000"},{"semaphore":"d0001"},`)
+		assertEqual(t, "changed semaphores", strings.Count(answer, `{"semaphore":`), 1000)
+	})
+}
+
+// Once the first of 300 names is paused, the freeze has read the last one, and has yet to write it.
+func TestAnEditBetweenTheReadAndTheWriteOfAFreezeSurvives(t *testing.T) {
+	t.Parallel()
+	for kind, format := range map[string]string{"semaphore": "/v1/semaphores/d%03d", "template": "/v1/templates/d%03d*"} {
+		t.Run(kind, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				s := serveFarFromItsNode(t)
+				for i := range 300 {
+					s.expectStatus(201, "PUT", fmt.Sprintf(format, i), "limit=9")
+				}
+				first, last := fmt.Sprintf(format, 0), fmt.Sprintf(format, 299)
+				answer := make(chan string, 1)
+				go func() { answer <- s.doRequest("POST", freezePath, "").Body.String() }()
+				for len(answer) == 0 && strings.Contains(s.expectStatus(200, "GET", first, ""), `"paused":false`) {
+					time.Sleep(time.Millisecond)
+				}
+
+				edited := s.expectStatus(200, "PATCH", last, "limit=2")
+
+				assertContains(t, edited, `"paused":false`)
+				assertContains(t, <-answer, `"complete":true`)
+				assertContains(t, s.expectStatus(200, "GET", last, ""), `"limit":2`, `"paused":true`)
+			})
+		})
+	}
+}
+
+// The first page of the names that begin with d has none that matches d*z.
+func TestAFreezeReachesANameBehind250Others(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.declareNumbered(250)
+	s.expectStatus(201, "PUT", "/v1/semaphores/dz", "limit=1")
+	s.expectStatus(201, "PUT", "/v1/templates/d*z", "limit=1")
+
+	answer := s.expectStatus(200, "POST", "/v1/templates/d*z/pause-all", "")
+
+	assertContains(t, answer, `"changed":[{"template":"d*z"},{"semaphore":"dz"}]`)
+	s.expectStatus(423, "POST", "/v1/semaphores/dz/acquire", "wait=0")
+}
+
+func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
+	t.Parallel()
+	log := &testio.Buffer{}
+	s := serve(t, func(c *Config) { c.Log = log.Logger() })
+	s.expectStatus(201, "PUT", "/v1/semaphores/earlier", "limit=1")
+	s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
+	s.declareNumbered(500)
+
+	s.expectStatus(200, "POST", freezePath, "reason=release")
+	s.expectStatus(200, "POST", thawPath, "")
+
+	listed := s.expectStatus(200, "GET", "/v1/events", "")
+	if err := s.Shutdown(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	stored := serveOn(t, s.cfg.Engine.Nodes).expectStatus(200, "GET", "/v1/events", "")
+	for _, text := range []string{listed, stored} {
+		assertEqual(t, "events of semaphores", strings.Count(text, "semaphore_changed"), 2*50)
+		assertContains(t, text, `"semaphore":"earlier"`,
+			`"template":"d*","count":450,"reason":"paused 450 more, reason for the pause: release"`,
+			`"template":"d*","count":450,"reason":"resumed 450 more"`)
+		assertLacks(t, text, "complete_since")
+	}
+	assertEqual(t, "changes in the server's log", strings.Count(log.String(), "act=semaphore_changed"), 2*500)
+}
+
+// streamDuring returns what the stream of events sends after an id, until do has returned. It needs virtual time.
+func (s *replica) streamDuring(after string, do func()) string {
+	ctx, stop := context.WithCancel(s.t.Context())
+	r := httptest.NewRequestWithContext(ctx, "GET", "/v1/events", nil)
+	w := httptest.NewRecorder()
+	var stream sync.WaitGroup
+	stream.Go(func() { _ = s.streamEvents(w, r, watcher, after, func(event) bool { return false }) })
+	do()
+	synctest.Wait()
+	stop()
+	stream.Wait()
+	return w.Body.String()
+}
+
+func TestTheStreamOfEventsHasEveryChangeOfAFreezeOnceAndInOrder(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveOnVirtualTime(t)
+		s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
+		s.declareNumbered(1200)
+		var want []string
+		for i := range 2 * 1200 {
+			want = append(want, fmt.Sprintf(`"d%04d"`, i%1200))
+		}
+		names := regexp.MustCompile(`"d\d{4}"`)
+
+		live := s.streamDuring("", func() {
+			s.expectStatus(200, "POST", freezePath, "")
+			s.expectStatus(200, "POST", thawPath, "")
+		})
+
+		assertEqual(t, "the live stream", names.FindAllString(live, -1), want)
+		id := regexp.MustCompile(`id: (.*)\n.*"d0099"`).FindStringSubmatch(live)[1]
+		resumed := s.streamDuring(id, func() {})
+		assertEqual(t, "a stream that resumes after d0099", names.FindAllString(resumed, -1), want[100:])
+	})
 }

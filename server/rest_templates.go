@@ -200,6 +200,9 @@ func (s *Server) storeTemplate(
 	if created {
 		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(who, pattern, &answer.Definition), lifted)
 	}
+	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
+		answer.Warnings = append(answer.Warnings, lint.PauseReplaced(pattern))
+	}
 	if setsHoldMax(&before.Definition, &put.Definition) {
 		answer.Warnings = append(answer.Warnings, s.warnOfEndlessLeases(who, pattern)...)
 	}

@@ -364,9 +364,23 @@ type PreviousPolicy struct {
 
 // Events returns the recent events of a semaphore, or of the whole cluster if semaphore is "", the oldest first.
 func (c *Client) Events(ctx context.Context, semaphore string) ([]Event, error) {
-	var page struct{ Items []Event }
-	err := c.do(ctx, http.MethodGet, "/v1/events?"+url.Values{"semaphore": {semaphore}}.Encode(), nil, nil, &page)
-	return page.Items, err
+	list, err := c.EventList(ctx, semaphore)
+	return list.Items, err
+}
+
+// EventList has recent events, the oldest first.
+type EventList struct {
+	Items []Event `json:"items"`
+	// CompleteSince is the time of the oldest action of an operator that the server still has. It is zero until the
+	// server has dropped an older one, and with a server before release 0.13.
+	CompleteSince time.Time `json:"complete_since,omitzero"`
+}
+
+// EventList is like Events, but also says how far back the events reach.
+func (c *Client) EventList(ctx context.Context, semaphore string) (EventList, error) {
+	var list EventList
+	err := c.do(ctx, http.MethodGet, "/v1/events?"+url.Values{"semaphore": {semaphore}}.Encode(), nil, nil, &list)
+	return list, err
 }
 
 // Nodes is who leads, and how the nodes do.

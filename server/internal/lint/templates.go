@@ -46,6 +46,24 @@ func StaysPaused(name string) string {
 	return fmt.Sprintf("%s stays paused, also when its template is resumed; end that with permitd resume %[1]s", name)
 }
 
+// BeginsPaused is the warning for a template that an import creates within the paused template wider.
+func BeginsPaused(pattern, wider string) string {
+	return fmt.Sprintf("%s begins paused, like the template %s; `%s` ends both pauses",
+		pattern, wider, cmdline.Format("resume --all", wider))
+}
+
+// PauseReplaced is the warning for a paused template that is replaced by a definition without a pause.
+func PauseReplaced(pattern string) string {
+	return fmt.Sprintf("%s is no longer paused; `%s` pauses it again", pattern, cmdline.Format("pause", pattern))
+}
+
+// FreezeNeedsTemplate is the error for a freeze of a pattern that has no template.
+func FreezeNeedsTemplate(pattern string) string {
+	return fmt.Sprintf("there is no template %s, so nothing was paused. Create it with `%s`, and pause again. "+
+		"A template replaces the callers' --limit, so write their limit in place of the 1",
+		pattern, cmdline.Format("template put", pattern, "1"))
+}
+
 // NoLongerPaused is the warning for a new template that takes names from paused ones.
 func NoLongerPaused(pattern string, paused []string) string {
 	return fmt.Sprintf(

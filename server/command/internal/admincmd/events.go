@@ -27,10 +27,12 @@ func NewEvents() *cobra.Command {
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				events, err := c.Events(ctx, strings.Join(args, ""))
+				list, err := c.EventList(ctx, strings.Join(args, ""))
 				if err != nil {
 					return err
 				}
+				defer noteDroppedEvents(cmd, list) // Below a long table, the note stays in sight.
+				events := list.Items
 				if r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), events)
 				}
@@ -66,6 +68,14 @@ func NewEvents() *cobra.Command {
 	}
 	r.AddOutputFlags(cmd)
 	return cmd
+}
+
+// noteDroppedEvents says how far back an audit log reaches that has dropped events. It spares a script that got some.
+func noteDroppedEvents(cmd *cobra.Command, list client.EventList) {
+	if !list.CompleteSince.IsZero() && (len(list.Items) == 0 || cli.IsTerminal(cmd.OutOrStdout())) {
+		cli.PrintNotice(cmd.ErrOrStderr(), "the audit log reaches back to %s; older actions are only in the servers' logs",
+			list.CompleteSince.Local().Format(time.DateTime))
+	}
 }
 
 // describeAction returns what an event of the type policy_put did, with the old and the new version.

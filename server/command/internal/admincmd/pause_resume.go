@@ -62,7 +62,7 @@ func NewResume() *cobra.Command {
 
 // setAllPaused is pause --all, or resume --all. It fails unless it has reached all names of the pattern.
 func setAllPaused(r *cli.Remote, cmd *cobra.Command, pattern string, paused bool, reason string) error {
-	// The server commits each change by itself, and there may be thousands.
+	// There may be many thousands of changes.
 	return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) (err error) {
 		var result client.PauseAllResult
 		if paused {
