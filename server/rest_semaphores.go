@@ -456,14 +456,27 @@ func decodeReason(w http.ResponseWriter, r *http.Request) (string, error) {
 // checkReason checks that the reason which an operator gives is one line.
 func checkReason(reason string) error {
 	if len(reason) > 200 || !auth.Plain(reason) {
-		return badRequest("reason", "reason must be a line of up to 200 bytes")
+		return cmp.Or[error](refuseControlCharacter("reason", reason),
+			badRequest("reason", "reason must be a line of up to 200 bytes"))
 	}
 	return nil
 }
 
 func checkPauseReason(paused bool, reason string) error {
 	if (reason != "" && !paused) || checkReason(reason) != nil {
-		return badRequest("pause_reason", "pause_reason must be a line of up to 200 bytes, and needs paused=true")
+		return cmp.Or[error](refuseControlCharacter("pause_reason", reason),
+			badRequest("pause_reason", "pause_reason must be a line of up to 200 bytes, and needs paused=true"))
+	}
+	return nil
+}
+
+// refuseControlCharacter returns an error that names the first control character of a reason, or nil if it has none.
+func refuseControlCharacter(field, reason string) error {
+	for _, r := range reason {
+		if rules.IsControl(r) {
+			return badRequest(field, "%s must be a line of up to 200 bytes, and must not have the control character %U",
+				field, r)
+		}
 	}
 	return nil
 }

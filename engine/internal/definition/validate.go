@@ -19,6 +19,8 @@ func (d Definition) Validate() error {
 	const day = 24 * time.Hour
 	full := d.WithDefaults()
 	switch {
+	case full.Limit == 0:
+		return apierror.Invalid("limit", "must be 1 to %d; to stop all grants, pause the semaphore", LimitMax)
 	case full.Limit < 1 || full.Limit > LimitMax:
 		return apierror.Invalid("limit", "must be 1 to %d", LimitMax)
 	case full.TTLMax < TTLMin || full.TTLMax > TTLMaxMax:

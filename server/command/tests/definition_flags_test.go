@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
 func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
@@ -121,4 +122,22 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 			lease = strings.TrimSpace(r.out)
 		}
 	}
+}
+
+func TestAnEditRefusesSlotsThatAreWrittenAsChanges(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	mustRunAll(t, url, "create pool --slots a,b,c", "template put pools/* --slots a,b", "create phones --slots a",
+		"create signed --slots a,-b", "create mixed --slots a", "create numbered 1")
+	for line, want := range map[string]string{
+		"edit pool --slots +f":             "--slots a,b,c,f\n",
+		"edit pool --slots -b,+f,+a":       "--slots a,c,f\n",
+		"edit pools/* --slots +f":          "--slots a,b,f\n",
+		"edit pools/eu --slots +f":         "--slots a,b,f\n",
+		"template edit pools/* --slots -a": "--slots b\n",
+	} {
+		runLine(t, url, line).expectStderr(t, line, cli.ExitUsage, want)
+	}
+	mustRunAll(t, url, "edit phones --slots +15550100,+15550101", "edit signed --slots +f", "edit mixed --slots a,+f",
+		"edit numbered --slots +f")
 }

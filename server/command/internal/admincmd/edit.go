@@ -3,12 +3,15 @@ package admincmd
 import (
 	"context"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -31,6 +34,9 @@ func editCommand(
 			return fmt.Errorf("nothing to change; %s --help lists the settings", cmd.CommandPath())
 		}
 		return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
+			if err := refuseSlotChanges(ctx, c, args[0], fields); err != nil {
+				return err
+			}
 			warnings := policyWarnings(ctx, c, args[0], fields)
 			if err := patch(ctx, cmd, c, args[0], fields); err != nil {
 				return err
@@ -43,6 +49,42 @@ func editCommand(
 	return cmd
 }
 
+// currentDefinition returns the definition of a semaphore or a template. It is empty if the token may not read it.
+func currentDefinition(ctx context.Context, c *client.Client, name string) client.Definition {
+	s, _ := c.Semaphore(ctx, name)
+	if t, err := c.Template(ctx, name); err == nil && !s.Declared {
+		return t.Definition
+	}
+	return s.Definition
+}
+
+var phoneNumber = regexp.MustCompile(`^\+\d+$`)
+
+// refuseSlotChanges refuses --slots +f, which looks like --disabled-slots +3 but would replace all slots with one that
+// is named +f. The error has the whole list that the user probably means.
+func refuseSlotChanges(ctx context.Context, c *client.Client, name string, fields definitionFields) error {
+	hasSign := func(slot string) bool { return strings.HasPrefix(slot, "+") || strings.HasPrefix(slot, "-") }
+	isName := func(slot string) bool { return !hasSign(slot) || phoneNumber.MatchString(slot) }
+	given, _ := fields["slots"].([]string)
+	if len(given) == 0 || slices.ContainsFunc(given, isName) {
+		return nil
+	}
+	slots := currentDefinition(ctx, c, name).Lists().Slots
+	if len(slots) == 0 || slices.ContainsFunc(slots, hasSign) {
+		return nil
+	}
+	for _, change := range given {
+		slot := change[1:]
+		if change[0] == '-' {
+			slots = slices.DeleteFunc(slots, func(other string) bool { return other == slot })
+		} else if slot != "" && !slices.Contains(slots, slot) {
+			slots = append(slots, slot)
+		}
+	}
+	const text = "nothing was changed: --slots replaces all names and knows no + or -, so pass the whole list: --slots %s"
+	return cli.ExitWith(cli.ExitUsage, fmt.Errorf(text, cmdline.Quote(strings.Join(slots, ","))))
+}
+
 // policyWarnings returns what --policy is about to do to the binding of a semaphore or a template, besides naming the
 // policy. It returns nothing if the token may not read the binding.
 func policyWarnings(ctx context.Context, c *client.Client, name string, fields definitionFields) []string {
@@ -50,11 +92,7 @@ func policyWarnings(ctx context.Context, c *client.Client, name string, fields d
 	if !binds {
 		return nil
 	}
-	s, _ := c.Semaphore(ctx, name)
-	old := s.Definition.Policy
-	if t, err := c.Template(ctx, name); err == nil && !s.Declared {
-		old = t.Definition.Policy
-	}
+	old := currentDefinition(ctx, c, name).Policy
 	switch {
 	case old == nil:
 	case old.Name == next["name"] && old.Version != "":

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
@@ -27,37 +28,19 @@ func NewWatch() *cobra.Command {
 				return err
 			}
 			defer c.Close()
-			before := ""
+			w := &watcher{remote: r, cmd: cmd, hasPrefix: len(args) > 0}
 			for {
 				list, err := listSemaphores(cmd.Context(), r, c, strings.Join(args, ""))
 				if cmd.Context().Err() != nil {
 					return nil
 				}
+				if err == nil {
+					err = w.show(list)
+				} else {
+					err = w.tolerateOutage(cli.WithExitCode(err))
+				}
 				if err != nil {
-					return cli.WithExitCode(err)
-				}
-				var now strings.Builder
-				if err := printSemaphores(r, &now, list, len(args) > 0); err != nil {
 					return err
-				}
-				out := cmd.OutOrStdout()
-				redraws := cli.IsTerminal(out) && !r.JSON
-				for i := range list {
-					if redraws && list[i].Status.DeniesEverybody { // Only a terminal shows this state.
-						now.WriteString(list[i].Name)
-					}
-				}
-				if now.String() != before {
-					before = now.String()
-					if redraws {
-						fmt.Fprint(out, "\x1b[H\x1b[2J")
-						err = printSemaphores(r, out, list, len(args) > 0)
-					} else {
-						_, err = io.WriteString(out, before)
-					}
-					if err != nil {
-						return err
-					}
 				}
 				select {
 				case <-cmd.Context().Done():
@@ -70,4 +53,60 @@ func NewWatch() *cobra.Command {
 	cmd.Flags().DurationVar(&every, "every", every, "polling interval")
 	r.AddOutputFlags(cmd)
 	return cmd
+}
+
+// watcher prints the tables of permitd watch.
+type watcher struct {
+	remote    *cli.Remote
+	cmd       *cobra.Command
+	hasPrefix bool
+
+	// hasShown says that the server has answered once, so its address is right.
+	hasShown bool
+	// lastTable is the text of the last table, by which a change is noticed.
+	lastTable string
+	// serverAway says that the user was told of an outage which still lasts.
+	serverAway bool
+}
+
+// tolerateOutage returns err, unless it means that a server which has answered before is unavailable now.
+func (w *watcher) tolerateOutage(err error) error {
+	if !w.hasShown || cli.ExitCode(err) != cli.ExitUnavailable {
+		return err
+	}
+	if !w.serverAway {
+		cli.PrintNotice(w.cmd.ErrOrStderr(), "the server is away; retrying: %v", err)
+	}
+	w.serverAway = true
+	return nil
+}
+
+// show prints the semaphores if they have changed.
+func (w *watcher) show(list []client.Semaphore) error {
+	if w.serverAway {
+		cli.PrintNotice(w.cmd.ErrOrStderr(), "the server is back")
+	}
+	w.serverAway = false
+	w.hasShown = true
+	var table strings.Builder
+	if err := printSemaphores(w.remote, &table, list, w.hasPrefix); err != nil {
+		return err
+	}
+	out := w.cmd.OutOrStdout()
+	redraws := cli.IsTerminal(out) && !w.remote.JSON
+	for i := range list {
+		if redraws && list[i].Status.DeniesEverybody { // Only a terminal shows this state.
+			table.WriteString(list[i].Name)
+		}
+	}
+	if table.String() == w.lastTable {
+		return nil
+	}
+	w.lastTable = table.String()
+	if redraws {
+		fmt.Fprint(out, "\x1b[H\x1b[2J")
+		return printSemaphores(w.remote, out, list, w.hasPrefix)
+	}
+	_, err := io.WriteString(out, w.lastTable)
+	return err
 }
