@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/url"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 // Limits are the lists and maps of a Definition, which has them behind a pointer so that it can be compared.
@@ -193,7 +195,11 @@ func (c *Client) Templates(ctx context.Context) iter.Seq2[Template, error] {
 
 // PutTemplate creates or replaces a template, which applies to existing semaphores at once. ifRev is as for Put.
 func (c *Client) PutTemplate(ctx context.Context, pattern string, d Definition, ifRev int64) (Template, error) {
-	return doJSON[Template](ctx, c, http.MethodPut, path("templates", pattern, "", nil), condition(ifRev), d)
+	body := struct {
+		Definition
+		PauseReason string `json:"pause_reason,omitempty"`
+	}{d, callopt.PauseReason(ctx)}
+	return doJSON[Template](ctx, c, http.MethodPut, path("templates", pattern, "", nil), condition(ifRev), body)
 }
 
 // PatchTemplate changes fields of a template, as Patch does for a semaphore.

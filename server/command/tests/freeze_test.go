@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
@@ -142,6 +143,7 @@ func TestAFreezeNeedsATemplate(t *testing.T) {
 	r := runLine(t, url, "pause deploy/d* --all")
 
 	r.expectStderr(t, "pause", cli.ExitUsage, "there is no template deploy/d*")
+	expectContains(t, "stderr", r.stderr, "nothing was paused", "`permitd template put 'deploy/d*' 1`", "--limit")
 	expectContains(t, "granting", grantingNames(t, url), "deploy/db")
 }
 
@@ -196,4 +198,98 @@ func TestAThawThatStopsHalfwayListsItsChangesAndFails(t *testing.T) {
 
 	r.expectStderr(t, "resume", cli.ExitUnavailable, "stopped halfway")
 	expectContains(t, "stderr", r.stderr, "resumed deploy/db, which ann had paused: migration")
+}
+
+func TestATemplateThatIsImportedDuringAFreezeBeginsPaused(t *testing.T) {
+	t.Parallel()
+	for _, entry := range []string{"{limit: 1}", "{limit: 1, paused: false}"} {
+		url := serveDeployments(t)
+		mustRunAll(t, url, "pause deploy/* --all --reason release", "resume deploy/eu/*")
+		file := "templates: {deploy/us/*: " + entry + ", deploy/eu/west/*: " + entry + "}"
+
+		r := permitd(t, file, "import", "-", "--url", url)
+
+		r.expectStderr(t, file, 0, "deploy/us/* begins paused, like the template deploy/*")
+		expectAbsent(t, "warnings", r.stderr, "deploy/eu/west/* begins paused")
+		runLine(t, url, "acquire --wait 0 deploy/us/web").expectStderr(t, "acquire", cli.ExitNoPermit, "paused")
+		expectContains(t, "the new template", runLine(t, url, "template get deploy/us/*").out, "release")
+		mustRunAll(t, url, "acquire --wait 0 deploy/eu/west/web")
+		exportAndImport(t, url)
+		mustRunAll(t, url, "resume deploy/* --all", "acquire --wait 0 deploy/us/web")
+	}
+}
+
+// Each server of a cluster imports the file of --declare, so one import may begin in the middle of another.
+func TestTwoImportsOfOneFileDoNotPauseItsOpenTemplate(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const file = "templates: {deploy/*: {limit: 1, paused: true}, deploy/eu/*: {limit: 1}}"
+	front := startInterceptor(t, url, func(r *http.Request) {
+		if r.Method == http.MethodPut {
+			second := permitd(t, file, "import", "-", "--dry-run", "--url", url)
+			expectAbsent(t, "the warnings of the second import", second.stderr, "begins paused")
+		}
+	})
+
+	expectRun(t, 0, "declared", file, "import", "-", "--url", front)
+
+	mustRunAll(t, url, "acquire --wait 0 deploy/eu/web")
+}
+
+func TestAnImportSaysThatItLeavesAPause(t *testing.T) {
+	t.Parallel()
+	url := serveDeployments(t)
+	mustRunAll(t, url, "pause deploy/* --all")
+	for _, c := range []struct {
+		file string
+		code int
+		want string
+	}{
+		{"semaphores: {deploy/db: {limit: 9}}", 0, "still paused: deploy/db; an import ends no pause"},
+		{"templates: {deploy/*: {limit: 9}}", 0, "still paused: the template deploy/*;"},
+		{"semaphores: {deploy/db: {limit: 9, paused: null}}", 0, "it stays paused"},
+		{"semaphores: {deploy/db: {limit: 9, paused: false}}", 1, "it stays paused"},
+		{"templates: {deploy/*: {limit: 9, paused: false}}", 1, "it stays paused"},
+		{"templates: {ci/*: {limit: 9, paused: false}}", 0, ""},
+		{"semaphores: {deploy/db: {limit: 9, paused: true}}", 0, ""},
+	} {
+		dryRun := permitd(t, c.file, "import", "-", "--dry-run", "--exit-code", "--url", url)
+		applied := permitd(t, c.file, "import", "-", "--url", url)
+
+		dryRun.expectStderr(t, c.file, c.code, c.want)
+		applied.expectStderr(t, c.file, 0, c.want)
+		if c.want == "" {
+			applied.expectSilence(t, c.file)
+		}
+	}
+	expectEqual(t, "granting", grantingNames(t, url), "ci/web")
+	expectRun(t, cli.ExitData, "pause", "semaphores: {db: {limit: 0}}", "import", "-", "--url", url)
+}
+
+func TestTemplatePutWarnsOfAnEndedPauseWithoutTheScopeRead(t *testing.T) {
+	t.Parallel()
+	tokens := fmt.Sprintf("- {name: ci, sha256: %s, scopes: [operate]}\n", sha256Hex("ci"))
+	url := serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, tokens))
+	mustRunAll(t, url, "template put deploy/* 1 --token ci", "pause deploy/* --all --token ci")
+
+	narrower := runLine(t, url, "template put deploy/eu/* 1 --token ci")
+	same := runLine(t, url, "template put deploy/* 1 --token ci")
+
+	narrower.expectStderr(t, "a narrower template", 0, "pause")
+	same.expectStderr(t, "the paused template", 0, "deploy/* is no longer paused")
+}
+
+func TestTheRefusalOfAReasonNamesItsControlCharacter(t *testing.T) {
+	t.Parallel()
+	url := serveDeployments(t)
+	mustRunAll(t, url, "acquire deploy/db --ttl 1h")
+	id := strings.Fields(runLine(t, url, "ps deploy/db").out)[1]
+	for _, line := range []string{
+		"pause deploy/db", "pause deploy/*", "pause deploy/* --all", "promote deploy/db " + id,
+		"revoke --yes deploy/db " + id,
+	} {
+		r := permitd(t, "", append(strings.Fields(line), "--reason", "disk\tfull", "--url", url)...)
+
+		r.expectStderr(t, line, cli.ExitUsage, "must not have the control character U+0009")
+	}
 }

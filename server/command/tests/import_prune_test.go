@@ -280,10 +280,10 @@ func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {
 		"semaphores: {ci/a: {limit: 1, paused: false}}": "permitd resume ci/a",
 		"semaphores: {ci/a: {limit: 1, paused: true}}":  "",
 		"semaphores: {db/a: {limit: 1}}":                "",
-		"templates: {ci/a/*: {limit: 1}}":               ends,
+		"templates: {ci/a/*: {limit: 1}}":               "ci/a/* begins paused",
 		"templates: {'*/gpu': {limit: 1}}":              ends,
 		"templates: {ci/a/*: {limit: 1, paused: true}}": "",
-		"templates: {ci/*: {limit: 2}}":                 "",
+		"templates: {ci/*: {limit: 2}}":                 "still paused: the template ci/*",
 		"templates: {c*: {limit: 1}}":                   "",
 		"templates: {db/a/*: {limit: 1}}":               "",
 	} {

@@ -15,6 +15,7 @@ type (
 	strictKey  struct{}
 	retryKey   struct{}
 	privateKey struct{}
+	reasonKey  struct{}
 )
 
 // WithStrict makes calls refuse a 204 in place of a result. The library accepts that for the sake of users' test stubs.
@@ -33,6 +34,17 @@ func WithPrivateKey(ctx context.Context) context.Context {
 
 // HasPrivateKey reports whether ctx comes from WithPrivateKey.
 func HasPrivateKey(ctx context.Context) bool { return ctx.Value(privateKey{}) != nil }
+
+// WithPauseReason makes PutTemplate send a reason for the pause, for which a Definition has no field.
+func WithPauseReason(ctx context.Context, reason string) context.Context {
+	return context.WithValue(ctx, reasonKey{}, reason)
+}
+
+// PauseReason returns the reason that WithPauseReason has set, or "".
+func PauseReason(ctx context.Context) string {
+	reason, _ := ctx.Value(reasonKey{}).(string)
+	return reason
+}
 
 // Retry gets the error of a call's attempt, counted from 1. To have the call repeated, it waits and returns true.
 type Retry func(ctx context.Context, err error, attempt int) bool

@@ -55,7 +55,7 @@ Doing it again changes nothing. Problems are told with their lines: first all of
 			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
 				err := im.Import(ctx, c, file)
 				problems, ok := errors.AsType[*declare.Problems](err)
-				drifted := (ok && problems.OnlyLimits) || (err == nil && differs)
+				drifted := (ok && problems.OnlyLimits) || (err == nil && (differs || im.PauseDiffers))
 				if exitOnDrift && drifted {
 					return cli.ExitWith(exitDrift, err)
 				}

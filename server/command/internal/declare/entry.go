@@ -9,6 +9,7 @@ import (
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -45,6 +46,8 @@ type definitionEntry struct {
 	formerTemplate string
 	// pausedTemplates lists the paused templates from which a new template takes names.
 	pausedTemplates []string
+	// pausedBy is the template whose pause a new template inherits, or nil. It is the narrowest that covers the new one.
+	pausedBy *client.Template
 	// replaces is what applies to the entry's names so far: before, or the templates that it takes them from.
 	replaces []client.Definition
 	// definition is what the file says, together with what stays of before.
@@ -69,7 +72,17 @@ func (f *File) entries() (entries []*definitionEntry) {
 			written: f.Semaphores[name],
 		})
 	}
+	// Paused templates come last. Otherwise an import that repeats an interrupted one, or runs beside it, would find
+	// them on the server, and pause the file's other templates within them.
+	var open, paused []string
 	for _, pattern := range slices.Sorted(maps.Keys(f.Templates)) {
+		if f.Templates[pattern].Paused {
+			paused = append(paused, pattern)
+		} else {
+			open = append(open, pattern)
+		}
+	}
+	for _, pattern := range slices.Concat(open, paused) {
 		entries = append(entries, &definitionEntry{
 			section: sectionTemplates,
 			name:    pattern,
@@ -132,7 +145,12 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 				e.pausedTemplates = append(e.pausedTemplates, old.Pattern)
 			}
 		}
-		if e.written.ObserveOnly && TemplateFor(templates, e.name) == nil {
+		wider := TemplateFor(templates, e.name)
+		e.pausedBy = nil
+		if e.rev == 0 && wider != nil && wider.Definition.Paused {
+			e.pausedBy = wider
+		}
+		if e.written.ObserveOnly && wider == nil {
 			e.callerLimits = callerLimits(ctx, c, e.name)
 		}
 		return err
@@ -191,6 +209,9 @@ func (e *definitionEntry) put(
 	ctx context.Context, c *client.Client, d client.Definition, ifRev int64,
 ) (rev int64, err error) {
 	if e.section == sectionTemplates {
+		if d.Paused && e.pausedBy != nil {
+			ctx = callopt.WithPauseReason(ctx, e.pausedBy.Pause.Reason)
+		}
 		t, err := c.PutTemplate(ctx, e.name, d, ifRev)
 		return t.Rev, err
 	}
@@ -218,7 +239,7 @@ func (e *definitionEntry) keepLimit(lower bool) (wanted int) {
 func (e *definitionEntry) keepUnnamed(prune bool) {
 	before := e.before
 	d := &e.definition
-	d.Paused = d.Paused || before.Paused
+	d.Paused = d.Paused || before.Paused || e.pausedBy != nil
 	if !prune && !e.hasField("policy") {
 		d.Policy = before.Policy
 	}

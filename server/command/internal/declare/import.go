@@ -27,6 +27,9 @@ type Importer struct {
 	Report func(string)
 	Warn   func(string)
 
+	// PauseDiffers is set by Import if the file says paused: false of something that stays paused.
+	PauseDiffers bool
+
 	// warned has the texts of this import's warnings, without their line numbers.
 	warned map[string]bool
 }
@@ -47,6 +50,7 @@ func (im *Importer) prunes(name string) bool { return im.Prune && strings.HasPre
 func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error {
 	ctx = callopt.WithRetry(ctx, (&backoff{warn: im.Warn}).retry)
 	im.warned = map[string]bool{}
+	im.PauseDiffers = false
 	problems := &Problems{file: f}
 	stored, err := im.checkModules(ctx, c, f, problems)
 	if err != nil {
@@ -62,6 +66,7 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 	if err := im.check(ctx, c, entries, templates, problems); err != nil {
 		return err
 	}
+	im.noteKeptPauses(entries)
 	switch {
 	case problems.all != nil: // Nothing is changed.
 	case im.DryRun:
@@ -103,6 +108,8 @@ func listTemplates(ctx context.Context, c *client.Client) (all []client.Template
 	return all, nil
 }
 
+var errTooManyTemplates = invalid("the server keeps at most %d templates", semaphore.TemplatesMax)
+
 // check loads the entries, and notes their problems. It returns an error if the server cannot tell.
 func (im *Importer) check(
 	ctx context.Context, c *client.Client, entries []*definitionEntry, templates []client.Template, problems *Problems,
@@ -139,8 +146,7 @@ func (im *Importer) check(
 		if e.section == sectionTemplates && e.rev == 0 {
 			count++
 			if count == semaphore.TemplatesMax+1 { // The server sees one at a time.
-				err := invalid("the server keeps at most %d templates", semaphore.TemplatesMax)
-				problems.add(err, e.section, e.name)
+				problems.add(errTooManyTemplates, e.section, e.name)
 			}
 		}
 	}

@@ -75,16 +75,21 @@ func (c *bindingChecker) check(ctx context.Context, b client.Binding) error {
 	if err != nil {
 		return err
 	}
+	c.checked[b] = checkBinding(wasm, b)
+	return c.checked[b]
+}
+
+// checkBinding returns an error if the server would refuse a binding of this module.
+func checkBinding(wasm []byte, b client.Binding) error {
 	timeout, err := parse.Duration(cmp.Or(b.Timeout, "0"))
 	if err != nil {
 		return invalid("timeout %w", err)
 	}
 	binding := engine.Binding{Config: b.Config, OnFault: b.OnFault, Timeout: timeout, Isolation: b.Isolation}
 	if err = policies.CheckModuleBinding(wasm, binding); err != nil {
-		err = invalidError{err}
+		return invalidError{err}
 	}
-	c.checked[b] = err
-	return err
+	return nil
 }
 
 // hasVersion reports whether the server stores a module of a policy.

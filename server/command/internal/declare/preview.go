@@ -77,6 +77,24 @@ func (im *Importer) warnAll(warnings []string) {
 	}
 }
 
+// noteKeptPauses sets PauseDiffers, and warns of the pauses that the file does not mention. Those share one warning,
+// since a freeze may have paused every entry.
+func (im *Importer) noteKeptPauses(entries []*definitionEntry) {
+	var unmentioned lint.Names
+	for _, e := range entries {
+		switch {
+		case e.rev == 0 || !e.before.Paused || e.written.Paused:
+		case e.lines.HasValue(e.section, e.name, "paused"):
+			im.PauseDiffers = true
+		case !e.hasField("paused"):
+			unmentioned.Shown = append(unmentioned.Shown, displayName(e.section, e.name))
+		}
+	}
+	if len(unmentioned.Shown) > 0 {
+		im.Warn(fmt.Sprintf("still paused: %s; an import ends no pause, permitd resume does", unmentioned))
+	}
+}
+
 // changes lists what the import changes in an entry that exists.
 func (e *definitionEntry) changes() []string {
 	changes := diff.Changes(canonical(e.before), canonical(e.definition))
@@ -112,6 +130,8 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	case d.Paused:
 	case e.before.Paused && e.formerTemplate != "":
 		add(lint.StaysPaused(e.name), "paused")
+	case e.pausedBy != nil:
+		add(lint.BeginsPaused(e.name, e.pausedBy.Pattern), "paused")
 	case e.before.Paused && e.hasField("paused"):
 		add("it stays paused: an import ends no pause, permitd resume does", "paused")
 	case len(e.pausedTemplates) > 0:

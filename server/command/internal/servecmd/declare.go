@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
@@ -49,6 +50,40 @@ func (s *serveOptions) declareFile(memory *memlimit.Limit) *watchedFile {
 		return nil
 	}
 	return f
+}
+
+// declareLater hands a file back to declareLoop, unless a newer one waits already.
+func (s *serveOptions) declareLater(d *declare.File) {
+	select {
+	case s.declared <- d:
+	default:
+	}
+}
+
+// seedFunc is the type of engine.Config.Seed.
+type seedFunc = func(context.Context) (map[string]string, error)
+
+// withDeclareCheck makes seed fail if the new cluster would be empty, and the file of --declare is invalid by itself.
+// Such a cluster would grant whatever its callers ask for. The engine calls its Seed only for a store that was never
+// used. After an error it stores no state, so the next start is a first start again.
+func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seedFunc {
+	checked := false // A slow check must not delay one election after the other.
+	return func(ctx context.Context) (map[string]string, error) {
+		records, err := seed(ctx)
+		if err != nil || records != nil || checked {
+			return records, err
+		}
+		checked = true
+		select {
+		case d := <-s.declared:
+			defer s.declareLater(d)
+			if err := d.Validate(ctx, host); err != nil {
+				return nil, fmt.Errorf("--declare: %w", err)
+			}
+		default: // The server has no --declare.
+		}
+		return records, nil
+	}
 }
 
 // withDeclareToken adds declareToken to a file of tokens. An invalid file stays as it is, for its reader to report.
@@ -108,11 +143,7 @@ func (s *serveOptions) declareLoop(
 		err := declare.WithExitCode(im.Import(ctx, c, d))
 		// The import is repeated after a change of leader.
 		if cli.ExitCode(err) == cli.ExitUnavailable {
-			select {
-			case s.declared <- d:
-			default:
-				// A newer file waits already.
-			}
+			s.declareLater(d)
 			time.Sleep(time.Second)
 			continue
 		}

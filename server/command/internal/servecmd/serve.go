@@ -115,6 +115,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 		return cli.ExitWith(cli.ExitInternal, fmt.Errorf("policies: %w", err))
 	}
 	defer func() { _ = cfg.Policies.Close() }() // The server has closed it, unless the start failed.
+	cfg.Engine.Seed = s.withDeclareCheck(cfg.Engine.Seed, cfg.Policies)
 	srv, err := server.New(cfg)
 	if err != nil {
 		return cli.Misconfigured("%w", err)
