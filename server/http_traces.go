@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"net/http"
+	"regexp"
+	"strings"
 	"time"
 
 	"go.opentelemetry.io/contrib/instrumentation/net/http/otelhttp"
@@ -19,17 +21,47 @@ func (s *Server) traced(h http.Handler) http.Handler {
 	if s.cfg.Traces == nil {
 		return h
 	}
-	withoutSecret := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// otelhttp has recorded the path as it came, and a later attribute replaces an earlier one.
-		trace.SpanFromContext(r.Context()).SetAttributes(attribute.String("url.path", withoutLeaseSecret(r.URL.Path)))
+	redacted := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		redactSpan(r)
 		h.ServeHTTP(w, r)
 	})
-	return otelhttp.NewHandler(withoutSecret, "permitd",
+	return otelhttp.NewHandler(redacted, "permitd",
 		otelhttp.WithTracerProvider(s.cfg.Traces),
 		otelhttp.WithPropagators(propagation.TraceContext{}),
 		otelhttp.WithFilter(func(r *http.Request) bool {
 			return !isHealthCheck(r) && r.URL.Path != replicaPath && r.URL.Path != channelPath
 		}))
+}
+
+// redactSpan takes secrets out of the span of r. otelhttp has recorded the request as it came, and a later attribute
+// replaces an earlier one.
+func redactSpan(r *http.Request) {
+	span := trace.SpanFromContext(r.Context())
+	span.SetAttributes(attribute.String("url.path", withoutSecrets(r.URL.Path)))
+	if r.URL.RawQuery != "" {
+		span.SetAttributes(attribute.String("url.query", withoutValues(r.URL.RawQuery)))
+	}
+	// The SDK's spans can list their other attributes, some of which come from headers.
+	if recorded, ok := span.(interface{ Attributes() []attribute.KeyValue }); ok {
+		for _, a := range recorded.Attributes() {
+			if text := a.Value.AsString(); secretString.MatchString(text) {
+				span.SetAttributes(a.Key.String(withoutSecrets(text)))
+			}
+		}
+	}
+}
+
+// parameterName matches the beginning of a query's parameter, if that looks like a name rather than a token.
+var parameterName = regexp.MustCompile(`^[a-z_.]+=`)
+
+// withoutValues turns the query wait=1m&key=k into wait=REDACTED&key=REDACTED. No value is kept, because a token of
+// the tokens file or an idempotency key can be any text.
+func withoutValues(query string) string {
+	parameters := strings.Split(query, "&")
+	for i, parameter := range parameters {
+		parameters[i] = parameterName.FindString(parameter) + "REDACTED"
+	}
+	return strings.Join(parameters, "&")
 }
 
 // withSpan wraps onEvent to record a span, in which are the policy, the wait in line and the commit. A request that is
@@ -50,7 +82,7 @@ func (s *Server) withSpan(ctx context.Context, wants []engine.Want, onEvent func
 func (s *Server) trace(ctx context.Context, at time.Time, wants []engine.Want, e engine.Event) {
 	names := make([]string, len(wants))
 	for i, want := range wants {
-		names[i] = want.Semaphore
+		names[i] = withoutSecrets(want.Semaphore)
 	}
 	tracer := s.cfg.Traces.Tracer("permitd")
 	ctx, acquire := tracer.Start(ctx, "acquire", trace.WithTimestamp(at),

@@ -80,3 +80,44 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 	})
 	assertLacks(t, exported, secret)
 }
+
+func TestNoSpanHasASecretThatACallerHasMisplaced(t *testing.T) {
+	t.Parallel()
+	const secret = "0123456789abcdefghijklmn"
+	const lease = "0123456789abcdef." + secret
+	for name, c := range map[string]struct{ target, userAgent, want string }{
+		"a lease in the query":     {target: "/v1/release?lease=" + lease, want: "lease=REDACTED"},
+		"an escaped lease":         {target: "/v1/renew?lease=0123456789abcdef%2E" + secret, want: "lease=REDACTED"},
+		"a token in the query":     {target: "/v1/renew?a=1&access_token=" + secret, want: "access_token=REDACTED"},
+		"a token without a name":   {target: "/v1/renew?" + secret + "==", want: `"REDACTED"`},
+		"a quoted lease in a path": {target: "/v1/release/%22" + lease + "%22", want: "0123456789abcdef"},
+		"a signed token in a path": {target: "/v1/tokens/permitd1.e30." + secret, want: "/v1/tokens/permitd1"},
+		"a lease as a name":        {target: "/v1/semaphores/" + lease + "/acquire", want: `["0123456789abcdef"]`},
+		"a lease in a header":      {target: "/v1/renew", userAgent: "job " + lease, want: "job 0123456789abcdef"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			spans := tracetest.NewSpanRecorder()
+			s := serve(t, func(c *Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
+			request, err := http.NewRequestWithContext(t.Context(), "POST", s.url+c.target, strings.NewReader("limit=1"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			request.Header.Set("User-Agent", c.userAgent)
+
+			answer, err := testenv.HTTP.Do(request)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_ = answer.Body.Close()
+
+			exported := testenv.AwaitText(t, "url.path", func() string {
+				text, _ := json.Marshal(tracetest.SpanStubsFromReadOnlySpans(spans.Ended()))
+				return string(text)
+			})
+			if strings.Contains(exported, secret) || !strings.Contains(exported, c.want) {
+				t.Errorf("got the spans %s, want %s in them and no secret", exported, c.want)
+			}
+		})
+	}
+}
