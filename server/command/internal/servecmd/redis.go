@@ -84,6 +84,8 @@ func (s *serveOptions) checkFailover(nodes []engine.Node, log *slog.Logger) erro
 	case alone && !s.pauseMaxGiven:
 		log.Warn("if a server stops at about the time of a failover of the only node, grants pause for the longest " +
 			"TTL in use, and budgets and quotas are emptied: see --recovery-pause-max")
+	case !alone && s.failoverRisk:
+		log.Warn("--accept-failover-risk has no effect: it is for a single node behind Sentinel or in cluster mode")
 	}
 	if failsOver && s.durable {
 		log.Warn("--durable-nodes does not apply to nodes behind Sentinel or in cluster mode")

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"os/signal"
 	"runtime/debug"
@@ -45,6 +46,7 @@ func New(version string) *cobra.Command {
 			if err := cmp.Or(cli.CheckEnvironment(cmd.Root()), s.validate(cmd.Flags().Changed)); err != nil {
 				return err
 			}
+			s.emptyFlags = emptyFlags(cmd.Flags())
 			// This comes first, because cli.QueueLog starts a thread, whose stack would lower the limit under ulimit.
 			memory := memlimit.New()
 			s.stderr = cli.QueueLog(cmd, s.logger)
@@ -80,7 +82,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 	cfg.Collectors = append(cfg.Collectors, s.certificates, monitor.DroppedLines(s.stderr.Dropped.Load))
 
 	// 2. Start the traces. They stop after the store is closed, because the next server may be waiting for the store.
-	traces, err := startTraces(ctx, s.version)
+	traces, err := startTraces(ctx, s.version, log)
 	if err != nil {
 		return err
 	}
@@ -95,6 +97,11 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 		return err
 	}
 	defer func() { _ = l.Close() }() // The server has closed it, unless the start failed.
+	// A TCP listener's address is always an IP and a port.
+	listenAt, _ := netip.ParseAddrPort(l.Addr().String())
+	for _, text := range s.flagWarnings(listenAt.Addr(), cfg.TrustedProxies) {
+		log.Warn(text)
+	}
 
 	// 4. Open the store.
 	if cfg.Engine.Nodes, err = s.openNodes(); err != nil {

@@ -3,6 +3,7 @@ package servecmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"slices"
@@ -20,11 +21,11 @@ import (
 
 // startTraces sends spans to the endpoint in OpenTelemetry's variables. It returns nil if there is none. The SDK reads
 // the other variables by itself.
-func startTraces(ctx context.Context, version string) (*trace.TracerProvider, error) {
-	if !tracesWanted() {
+func startTraces(ctx context.Context, version string, log *slog.Logger) (*trace.TracerProvider, error) {
+	if !tracesWanted(log) {
 		return nil, nil
 	}
-	exporter, err := newExporter(ctx)
+	exporter, err := newExporter(ctx, log)
 	if err != nil {
 		return nil, cli.Misconfigured("OTEL_EXPORTER_OTLP_ENDPOINT: %w", err)
 	}
@@ -32,7 +33,9 @@ func startTraces(ctx context.Context, version string) (*trace.TracerProvider, er
 		resource.WithAttributes(semconv.ServiceName("permitd"), semconv.ServiceVersion(version)),
 		resource.WithHost(),
 		resource.WithFromEnv())
-	if err != nil {
+	if errors.Is(err, resource.ErrPartialResource) {
+		log.Warn("OTEL_RESOURCE_ATTRIBUTES has a stray comma or an entry that is not key=value, which is ignored")
+	} else if err != nil {
 		return nil, cli.Misconfigured("OTEL_RESOURCE_ATTRIBUTES: %w", err)
 	}
 	return trace.NewTracerProvider(trace.WithBatcher(exporter), trace.WithResource(about)), nil
@@ -51,7 +54,7 @@ func stopTraces(traces *trace.TracerProvider, log *slog.Logger) {
 }
 
 // tracesWanted reads the switches that OpenTelemetry specifies and its Go SDK leaves to the program.
-func tracesWanted() bool {
+func tracesWanted(log *slog.Logger) bool {
 	hasEndpoint := otelSetting("EXPORTER_OTLP_ENDPOINT") != "" || otelSetting("EXPORTER_OTLP_TRACES_ENDPOINT") != ""
 	if otelSetting("SDK_DISABLED") == "true" || !hasEndpoint {
 		return false
@@ -59,12 +62,12 @@ func tracesWanted() bool {
 	exporters := cmp.Or(otelSetting("TRACES_EXPORTER"), "otlp")
 	wanted := slices.Contains(strings.Split(exporters, ","), "otlp")
 	if !wanted && exporters != "none" {
-		slog.Warn("no traces are sent: OTEL_TRACES_EXPORTER must be otlp or none", "value", exporters)
+		log.Warn("no traces are sent: OTEL_TRACES_EXPORTER must be otlp or none", "value", exporters)
 	}
 	return wanted
 }
 
-func newExporter(ctx context.Context) (trace.SpanExporter, error) {
+func newExporter(ctx context.Context, log *slog.Logger) (trace.SpanExporter, error) {
 	protocol := cmp.Or(otelSetting("EXPORTER_OTLP_TRACES_PROTOCOL"), otelSetting("EXPORTER_OTLP_PROTOCOL"))
 	switch protocol {
 	case "grpc":
@@ -72,7 +75,7 @@ func newExporter(ctx context.Context) (trace.SpanExporter, error) {
 	case "", "http/protobuf", "http/json":
 	default:
 		// An unknown protocol is no reason to stop serving.
-		slog.Warn("traces are sent as http/protobuf: OTEL_EXPORTER_OTLP_PROTOCOL must be that, http/json or grpc",
+		log.Warn("traces are sent as http/protobuf: OTEL_EXPORTER_OTLP_PROTOCOL must be that, http/json or grpc",
 			"value", protocol)
 	}
 	return otlptracehttp.New(ctx)

@@ -2,6 +2,7 @@ package servecmd
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -17,14 +18,14 @@ import (
 )
 
 func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
-	if traces, err := startTraces(t.Context(), "1.2.3"); traces != nil || err != nil {
+	if traces, err := startTraces(t.Context(), "1.2.3", slog.Default()); traces != nil || err != nil {
 		t.Errorf("without a variable: got %v, %v; want no traces and no error", traces, err)
 	}
 	asked := make(chan string, 1)
 	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { asked <- r.URL.Path }))
 	defer collector.Close()
 	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.URL)
-	traces, err := startTraces(t.Context(), "1.2.3")
+	traces, err := startTraces(t.Context(), "1.2.3", slog.Default())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +60,7 @@ func TestTracesObeyOpenTelemetrysSwitchesAndProtocol(t *testing.T) {
 				name, value, _ := strings.Cut(setting, "=")
 				t.Setenv("OTEL_"+name, value)
 			}
-			traces, err := startTraces(t.Context(), "1.2.3")
+			traces, err := startTraces(t.Context(), "1.2.3", slog.Default())
 			if traces != nil {
 				_, span := traces.Tracer("test").Start(t.Context(), "test")
 				span.End()
@@ -92,4 +93,28 @@ func TestASilentCollectorHardlyDelaysTheExit(t *testing.T) {
 		}
 		time.Sleep(time.Minute) // until the export gives up
 	})
+}
+
+func TestATrailingCommaInTheResourceAttributesGetsAWarningAndTheRestIsSent(t *testing.T) {
+	var sent, log testio.Buffer
+	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(&sent, r.Body)
+	}))
+	defer collector.Close()
+	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.URL)
+	t.Setenv("OTEL_RESOURCE_ATTRIBUTES", "team=payments,")
+
+	traces, err := startTraces(t.Context(), "1.2.3", slog.New(slog.NewTextHandler(&log, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, span := traces.Tracer("test").Start(t.Context(), "test")
+	span.End()
+	if err := traces.Shutdown(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+
+	testenv.AwaitText(t, `level=WARN msg="OTEL_RESOURCE_ATTRIBUTES`, log.String)
+	testenv.AwaitText(t, "payments", sent.String)
+	testenv.AwaitText(t, "1.2.3", sent.String)
 }

@@ -1,0 +1,103 @@
+package servecmd
+
+import (
+	"fmt"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/pflag"
+)
+
+// Some values of flags are valid, but cannot do what their author meant. For example, --allow-host .example.com matches
+// no request. Such a value gets only a warning, because a refusal would stop a running server at its next restart.
+
+var (
+	// hostName matches a name or an IPv4 address as clients send it, without a final dot.
+	hostName = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`)
+	// tlsScheme matches the address of a Redis node that is reached over TLS.
+	tlsScheme = regexp.MustCompile(`(?i)^(rediss|valkeys)(\+\w+)?://`)
+)
+
+// flagWarnings returns a text for each value that has no effect. listenIP is the address on which the server listens.
+func (s *serveOptions) flagWarnings(listenIP netip.Addr, proxies []netip.Prefix) (warnings []string) {
+	warnIf := func(doubtful bool, format string, args ...any) {
+		if doubtful {
+			warnings = append(warnings, fmt.Sprintf(format, args...))
+		}
+	}
+	for _, name := range s.emptyFlags {
+		warnings = append(warnings, "--"+name+" is empty, so it has no effect")
+	}
+	for _, host := range s.hosts {
+		warnIf(!hostName.MatchString(host),
+			"--allow-host %q matches no request: give a whole name in ASCII, without a dot at either end", host)
+	}
+	for _, origin := range s.origins {
+		u, err := url.Parse(origin)
+		warnIf(err == nil && strings.HasPrefix(u.Scheme, "http") && !hasValidHost(u),
+			"--allow-origin %q matches no page: give what location.origin shows in the browser", origin)
+	}
+	for _, proxy := range proxies {
+		warnIf(proxy.IsSingleIP() && proxy.Addr().IsUnspecified(),
+			"--trusted-proxies %s matches no proxy: give the address from which your proxy connects", proxy.Addr())
+	}
+	isLocal := func(proxy netip.Prefix) bool {
+		return proxy.Contains(listenIP) || (proxy.Addr().IsLoopback() && proxy.Addr().Is4() == listenIP.Is4())
+	}
+	warnIf(len(proxies) > 0 && listenIP.IsLoopback() && !slices.ContainsFunc(proxies, isLocal),
+		"--trusted-proxies lacks %s, although the server listens only there: add it, or change --listen", listenIP)
+	warnIf(s.advertise != "" && !isDialable(s.advertise),
+		"--advertise %q does not say where other servers reach this one: give its host:port or its IP address",
+		s.advertise)
+	usesTLS := slices.ContainsFunc(s.redis, tlsScheme.MatchString)
+	const notEncrypted = "%s has no effect, and the traffic to Redis is not encrypted: no node begins with rediss://"
+	warnIf(s.redisCA != "" && !usesTLS, notEncrypted, "--redis-ca")
+	warnIf(s.redisCert != "" && !usesTLS, notEncrypted, "--redis-cert")
+	warnIf(s.oldServersStopped && len(s.redis) == 0, "--old-servers-stopped has no effect without --redis")
+	return warnings
+}
+
+// emptyFlags returns the names of the flags that were given an empty value, as an unset variable of a script does.
+func emptyFlags(flags *pflag.FlagSet) (names []string) {
+	flags.Visit(func(f *pflag.Flag) {
+		value := f.Value.String()
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			value = strings.Join(list.GetSlice(), "")
+		}
+		// An empty --listen does have an effect: it means any port on all addresses.
+		if value == "" && f.Name != "listen" {
+			names = append(names, f.Name)
+		}
+	})
+	return names
+}
+
+// hasValidHost reports whether a URL has a host name or an IP address, and either no port or one from 1 to 65535.
+func hasValidHost(u *url.URL) bool {
+	_, ipErr := netip.ParseAddr(u.Hostname())
+	if ipErr != nil && !hostName.MatchString(strings.TrimSuffix(u.Hostname(), ".")) {
+		return false
+	}
+	if u.Port() == "" {
+		return !strings.HasSuffix(u.Host, ":")
+	}
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	return err == nil && port > 0
+}
+
+// isDialable reports whether a value of --advertise is the IP address of one machine, or such a host with a port.
+func isDialable(address string) bool {
+	if ip, err := netip.ParseAddr(address); err == nil {
+		return !ip.IsUnspecified()
+	}
+	u, err := url.Parse("//" + address)
+	if err != nil {
+		return false
+	}
+	ip, _ := netip.ParseAddr(u.Hostname()) // A name gives the zero Addr, which does not count as unspecified.
+	return hasValidHost(u) && u.Port() != "" && !ip.IsUnspecified()
+}

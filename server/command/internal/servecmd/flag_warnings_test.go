@@ -1,0 +1,90 @@
+package servecmd
+
+import (
+	"context"
+	"crypto/x509"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
+)
+
+// logOfStart starts a server that stops at once, and returns its log.
+func logOfStart(t *testing.T, args ...string) string {
+	t.Helper()
+	var log, stdout testio.Buffer
+	cmd := New("1.2.3")
+	cmd.SetArgs(append(args, "--listen", "127.0.0.1:0"))
+	cmd.SetOut(&stdout)
+	cmd.SetErr(&log)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := cmd.ExecuteContext(ctx); err != nil {
+		t.Fatalf("got the error %v, want the server to start", err)
+	}
+	return testenv.AwaitText(t, "stopping", log.String)
+}
+
+func TestAValueThatCanHaveNoEffectGetsAWarningAndTheServerStarts(t *testing.T) {
+	testenv.Long(t)
+	certificate := testenv.NewCertificate(&x509.Certificate{NotAfter: time.Now().AddDate(1, 0, 0)}, nil)
+	cert := testenv.WriteFile(t, filepath.Join(t.TempDir(), "cert.pem"), string(certificate.CertPEM))
+	key := testenv.WriteFile(t, filepath.Join(t.TempDir(), "key.pem"), string(certificate.KeyPEM))
+	placeholders := strings.NewReplacer("NODE", testenv.Address(t), "CERT", cert, "KEY", key)
+	for flags, want := range map[string]string{
+		"--tokens=":  "--tokens is empty",
+		"--declare=": "--declare is empty",
+		"--redis=":   "--redis is empty",
+
+		"--allow-host .example.com":           "matches no request",
+		"--allow-host a.example.":             "matches no request",
+		"--allow-host a.example;b.example":    "matches no request",
+		"--allow-host bücher.example":         "matches no request",
+		"--allow-host My_App.example,1.2.3.4": "",
+
+		"--allow-origin https://bücher.example":                                 "matches no page",
+		"--allow-origin https://.example.com":                                   "matches no page",
+		"--allow-origin http://localhost:":                                      "matches no page",
+		"--allow-origin http://localhost:80800":                                 "matches no page",
+		"--allow-origin https://A.example./,http://[::1]:300,tauri://localhost": "",
+
+		"--trusted-proxies 0.0.0.0":              "matches no proxy",
+		"--trusted-proxies 10.0.0.0/8":           "lacks 127.0.0.1",
+		"--trusted-proxies ::1":                  "lacks 127.0.0.1",
+		"--trusted-proxies 10.0.0.0/8,127.0.0.6": "",
+		"--trusted-proxies 0.0.0.0/0":            "",
+
+		"--redis NODE --advertise http://localhost:7707": "does not say where",
+		"--redis NODE --advertise localhost":             "does not say where",
+		"--redis NODE --advertise :7707":                 "does not say where",
+		"--redis NODE --advertise 0.0.0.0":               "does not say where",
+		"--redis NODE --advertise [::]:7707":             "does not say where",
+		"--redis NODE --advertise $(POD_IP):7707":        "does not say where",
+		"--redis NODE --advertise localhost:7707":        "",
+		"--redis NODE --advertise ::1":                   "",
+
+		"--redis NODE --redis-ca CERT":                   "--redis-ca has no effect",
+		"--redis NODE --redis-cert CERT --redis-key KEY": "--redis-cert has no effect",
+		"--redis rediss://NODE --redis-ca CERT":          "",
+		"--redis NODE --accept-failover-risk":            "--accept-failover-risk has no effect",
+		"--redis NODE --old-servers-stopped":             "",
+		"--old-servers-stopped":                          "--old-servers-stopped has no effect",
+	} {
+		t.Run(flags, func(t *testing.T) {
+			args := strings.Fields(placeholders.Replace(flags))
+			if !strings.Contains(flags, "NODE") {
+				args = append(args, "--data", inMemory)
+			}
+
+			log := logOfStart(t, args...)
+
+			warned := strings.Contains(log, `level=WARN msg="--`)
+			if warned != (want != "") || !strings.Contains(log, want) {
+				t.Errorf("got the log %q, want the warning %q", log, want)
+			}
+		})
+	}
+}
