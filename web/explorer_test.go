@@ -40,3 +40,18 @@ func TestTheExplorerFollowsTheTheme(t *testing.T) {
 		v.screenshot("explorer-" + colours + ".png")
 	}
 }
+
+func TestTheExplorerIsAccessible(t *testing.T) {
+	t.Parallel()
+	v := openTab(t, serve(t).url+"/docs/explorer")
+	for _, button := range []string{".opblock-summary-control", ".try-out__btn", ".execute"} {
+		v.clickSelector(button)
+	}
+	v.waitUntil(`document.querySelector(".live-responses-table")`)
+	v.clickSelector("#operations-leases-renew .opblock-summary-control")
+	v.clickSelector("#operations-leases-renew [data-name=model]")
+	v.pictures("explorer")
+	v.clickSelector(".btn.authorize")
+	v.waitForText("Available authorizations")
+	v.assertAccessible("authorize")
+}

@@ -31,14 +31,54 @@ const rank = (route) => first.indexOf(`${route.get("method")} ${route.get("path"
 
 let lease = "LEASE" // the latest grant's lease string, which replaces this word in the examples
 
+/**
+ * layoutOf replaces Swagger UI's layout, which would give the page a second title and a second main element.
+ * @type {(system: any) => () => unknown}
+ */
+const layoutOf = (system) => () => {
+	const {React: {createElement: element}, getComponent, specSelectors} = system.getSystem()
+	if (!specSelectors.specStr()) return null
+	const part = (/** @type {string} */ name) => element(getComponent(name, true))
+	return element("div", {className: "swagger-ui"},
+		part("SvgAssets"),
+		part("errors"),
+		element("h2", null, "Routes"),
+		element("div", {className: "access"}, part("ServersContainer"), part("AuthorizeBtnContainer")),
+		part("operations"),
+		part("Models"))
+}
+
+/** Swagger UI's markup lacks these attributes, which screen readers and keyboards need. */
+const missingAttributes = [
+	["#servers", "aria-label", "Server"],
+	["textarea, [type=file]", "aria-label", "Request body"],
+	[".parameters select", "aria-label", "Value of the parameter"],
+	[".model-box-control:has(> .model-toggle:first-child)", "aria-label", "Details"],
+	[".close-modal", "aria-label", "Close"],
+	[".modal-btn.authorize", "aria-label", "Authorize"],
+	[".responses-table", "role", "table"],
+	["pre.microlight", "tabindex", "0"],
+]
+const root = /** @type {HTMLElement} */ (document.getElementById("swagger"))
+new MutationObserver(() => {
+	for (const [selector, name, value] of missingAttributes) {
+		for (const element of root.querySelectorAll(selector)) element.setAttribute(name, value)
+	}
+}).observe(root, {childList: true, subtree: true})
+
 swaggerUI({
 	spec,
 	dom_id: "#swagger",
+	layout: "Layout",
+	syntaxHighlight: {theme: "obsidian"}, // The default theme has too little contrast.
 	validatorUrl: null,
 	defaultModelsExpandDepth: 0,
 	defaultModelExpandDepth: 2,
 	operationsSorter: (/** @type {any} */ a, /** @type {any} */ b) => rank(a) - rank(b),
-	plugins: [{statePlugins: {spec: {selectors: {allowTryItOutFor: (/** @type {unknown} */ _, /** @type {string} */ path) => !endless.test(path)}}}}],
+	plugins: [
+		(/** @type {unknown} */ system) => ({components: {Layout: layoutOf(system)}}),
+		{statePlugins: {spec: {selectors: {allowTryItOutFor: (/** @type {unknown} */ _, /** @type {string} */ path) => !endless.test(path)}}}},
+	],
 	requestInterceptor: (/** @type {{body?: unknown}} */ request) => {
 		if (typeof request.body === "string") request.body = request.body.replace('"LEASE"', JSON.stringify(lease))
 		return request
