@@ -79,7 +79,7 @@ func TestEveryPageIsAccessibleInBothThemesAndSizes(t *testing.T) {
 	p.waitForText("nightly-exports", "stalled")
 	p.pictures("overview")
 	p.runActions(chromedp.Navigate(s.url + "/#/semaphores/db-primary"))
-	p.waitForText("Full.", "Queue", "Last 15 minutes")
+	p.waitForText("Full.", "Queue", "Values as a table")
 	p.pictures("semaphore")
 	p.runActions(chromedp.Navigate(s.url + "/#/leases"))
 	p.waitForText("lena@ws-14")

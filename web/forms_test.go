@@ -122,3 +122,39 @@ func TestADialogThatIsOpenedAgainAtOnceStaysOpenAndStartsAnew(t *testing.T) {
 		Array.from(document.querySelectorAll("button")).find(b => b.textContent.trim() === "Revoke…").click()`))
 	v.waitUntil(`window.closeReported && document.querySelector("dialog[open] [name=reason]").value === ""`)
 }
+
+func TestATopUpHasAReasonAndCountsOnceIfItIsRepeated(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/llm", `{"budgets":{"tokens":{"quota":100,"per":"month"}}}`)
+	s.mustRequest("POST", "semaphores/llm/topup", "budget=tokens&amount=20&key=invoice-7")
+	v := openTab(t, s.url+"/#/semaphores/llm")
+	topUp := func(field, text string) {
+		v.click("Top up…")
+		v.typeInto("amount", "20")
+		v.typeInto(field, text)
+		v.click("Add the amount")
+	}
+	topUp("key", "invoice-7")
+	v.waitForText("Already topped up")
+	v.click("Close")
+
+	// The server applies the next top-up, but its answer is lost.
+	v.waitUntil(`(send => window.fetch = async (url, request) => {
+		const answer = await send(url, request)
+		if (!url.includes("/topup")) return answer
+		window.fetch = send
+		throw new Error("lost")
+	})(fetch)`)
+	topUp("reason", "goodwill")
+	v.waitForText("may have applied it")
+	v.click("Add the amount")
+	v.waitForText("Already topped up", "140 of 140 left")
+	v.click("Close")
+
+	// Another dialog is another top-up.
+	topUp("reason", "goodwill")
+	v.waitForText("160 of 160 left")
+	v.click("Events")
+	v.waitForText("tokens: +20, reason: goodwill")
+}

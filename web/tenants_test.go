@@ -17,7 +17,7 @@ func TestEachTenantHasOneRowWithItsPermitsWaitersAndBalance(t *testing.T) {
 	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=1h&attr.tenant=ops")
 	s.mustRequest("POST", "semaphores/llm/consume", "attr.tenant=constructor&cost.tokens=500")
 	v := openTab(t, s.url+"/#/semaphores/llm")
-	const names, figures = ".limits td.name", "[aria-label=Tenants] td:nth-child(-n+4)"
+	const names, figures = "[aria-label=Tenants] td.name", "[aria-label=Tenants] td:nth-child(-n+4)"
 	v.waitForElementTexts(names, "acme", "constructor", "ops")
 	v.waitForElementTexts(figures,
 		"acme", "2 of 2 used", "1", "495 of 500 tokens left",

@@ -2,7 +2,7 @@ import {short} from "./decisions.js"
 import {day} from "./history.js"
 import {useTopic} from "./live.js"
 import {limitMax} from "./rates.js"
-import {link, route, toSemaphore} from "./route.js"
+import {link, route, setQuery, toSemaphore} from "./route.js"
 import {Table} from "./table.js"
 import {clock, count, Empty, exact, faint, html, Name, plural, Tag, Unknown} from "./ui.js"
 
@@ -69,17 +69,43 @@ const columns = [
   },
 ]
 
+/** @type {(event: {semaphore?: string, template?: string}) => string | undefined} */
+const subjectOf = event => event.semaphore || event.template
+
+/**
+ * Filter offers the values that occur in the events, and keeps the chosen one in the address, under its name.
+ * @param {{name: string, label: string, values: (string | undefined)[], show?: (value: string) => string}} props
+ */
+function Filter({name, label, values, show = String}) {
+  const chosen = route.value.query[name] ?? ""
+  const options = [...new Set([chosen, ...values])].flatMap(value => value || []).sort()
+  const choose = (/** @type {any} */ event) => setQuery({[name]: event.target.value})
+  return html`<select name=${name} aria-label="Filter by ${label}" value=${chosen} onChange=${choose}>
+    <option value="">Any ${label}</option>
+    ${options.map(value => html`<option key=${value} value=${value}>${show(value)}</option>`)}</select>`
+}
+
 export function Events() {
   const state = useTopic("events")
   if (!state.events) return html`<${Unknown} state=${state} />`
-  const {q = ""} = route.value.query
+  const {q = "", semaphore, type} = route.value.query
   const wanted = q.toLowerCase()
   const all = [...state.events.values()].reverse()
   const texts = e => [e.by, e.issuer, e.semaphore, e.template, e.holder, e.policy, e.sha256, e.previous_sha256, e.node, e.lease, e.reason]
-  const found = q ? all.filter(e => texts(e).some(text => text?.toLowerCase().includes(wanted))) : all
+  const found = all
+    .filter(e => !semaphore || subjectOf(e) === semaphore)
+    .filter(e => !type || e.type === type)
+    .filter(e => !q || texts(e).some(text => text?.toLowerCase().includes(wanted)))
+  const shown = `${count(found.length)} of ${count(all.length)}${q && ` with “${q}”`}`
   const head = html`<h1>Events</h1><p>
-    What operators did and what happened, ${q ? `${count(found.length)} of ${count(all.length)} with “${q}”` : "the latest first"}</p>`
-  return html`<${Table} label="Events" items=${found} id=${e => e.id} columns=${columns} head=${head} />
-    ${found.length === 0 && html`<${Empty} title=${q ? `No event has “${q}” in it` : "Nothing has happened yet"}>
+    What operators did and what happened, ${q || semaphore || type ? shown : "the latest first"}</p>`
+  const none = semaphore || type ? "No event matches the filters"
+    : q ? `No event has “${q}” in it` : "Nothing has happened yet"
+  return html`<${Table} label="Events" items=${found} id=${e => e.id} columns=${columns} head=${head}>
+      <${Filter} name="semaphore" label="semaphore" values=${all.map(subjectOf)} />
+      <${Filter} name="type" label="kind" values=${all.map(e => e.type)}
+        show=${(/** @type {string} */ kind) => kind.replaceAll("_", " ")} />
+    <//>
+    ${found.length === 0 && html`<${Empty} title=${none}>
       The last 1,000 operator actions are kept. Older ones are in the log.<//>`}`
 }

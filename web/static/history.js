@@ -36,7 +36,10 @@ const columns = [
   {title: "Slots", class: "from at-3", width: 200, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ")} />`},
   {title: "Granted", class: "at-2", width: 160, cell: l => html`<time title=${exact(l.granted_at)}>${day(l.granted_at)} ${clock(l.granted_at)}</time>`},
   {title: "Waited", class: "right", width: 104, cell: l => l.waited_ms ? length(l.waited_ms) : faint(0)},
-  {title: "Held for", class: "right at-5", width: 112, cell: l => length(l.held_ms)},
+  {
+    title: "Held for", class: "right at-5", width: 112,
+    cell: l => html`<span class="phone">held for </span>${length(l.held_ms)}`,
+  },
   {title: "Outcome", class: "at-4", width: 240, cell: l => lost(l) ? html`<${Tag} icon="warn"><${Name} of=${outcome(l)} /><//>` : outcome(l)},
   {title: "Cost", class: "from", width: 150, cell: l => Object.entries(l.cost ?? {}).map(([of, n]) => `${count(n)} ${of}`).join(", ") || faint("–")},
 ]

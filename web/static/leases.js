@@ -39,7 +39,7 @@ const columns = [
   {title: "Permits", class: "right", width: 84, down: true, sort: permits, cell: l => count(permits(l))},
   {
     title: "Held for", class: "right at-2", width: 128, down: true, sort: l => -l.fence,
-    cell: l => html`<${Since} at=${heldSince(l)} />`,
+    cell: l => html`<span class="phone">held for </span><${Since} at=${heldSince(l)} />`,
   },
   {
     title: "Ends in", class: "right", width: 112,

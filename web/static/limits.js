@@ -78,10 +78,10 @@ export const toppedUp = amount => `topped up by ${compact(amount)}`
 /** @type {Column[]} */
 const budgetColumns = [
   {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="throttled">short<//>`}`},
-  {title: "Balance", class: "right at-2", width: 210, cell: b => html`<b>${count(b.balance)}</b> of ${(b.burst < 1e6 ? count : compact)(b.burst)} left`},
-  {title: "Used", width: 104, cell: b => html`<${Bar} left=${b.balance / b.burst} />`},
+  {title: "Balance", class: "at-2", cell: b => html`<b>${count(b.balance)}</b> of ${(b.burst < 1e6 ? count : compact)(b.burst)} left`},
+  {title: "Used", cell: b => html`<${Bar} left=${b.balance / b.burst} />`},
   {
-    title: "Refills", class: "right at-4", width: 160,
+    title: "Refills", class: "at-4",
     cell: b => html`<span title=${b.per && (b.zone ?? "UTC")}>${refills(b)}</span>${b.topUp && html`<div>${toppedUp(b.topUp)}</div>`}`,
   },
 ]
@@ -115,7 +115,7 @@ const causes = {permits: "the permits", budget: "a budget of the semaphore", sha
  * @param {{of: any, told: number, who: string}} props told is when the server said so, and who is the title of the names
  */
 export function Observed({of: {for_ms: ms, requests, over_limit: over, by_cause: byCause, top, top_shares: topShares}, told, who}) {
-  const columns = [{...shareName, title: who}, {title: "Over the limit", class: "right at-2", width: 140, cell: (/** @type {any} */ t) => count(t.count)}]
+  const columns = [{...shareName, title: who}, {title: "Over the limit", class: "at-2", cell: (/** @type {any} */ t) => count(t.count)}]
   const why = Object.entries(byCause).map(([cause, n]) => `${count(n)} for ${causes[cause]}`).join(", ")
   return html`<section class="compact">
     <${Table} label="Over the limit" items=${top} columns=${columns} head=${html`<h2>Observing</h2><p>since ${clock(told - ms)}</p>`} />
@@ -129,12 +129,12 @@ export function Observed({of: {for_ms: ms, requests, over_limit: over, by_cause:
 const slotColumns = [
   {title: "Slot", class: "name at-1", cell: s => html`<${Name} of=${s.name} />${s.disabled && html`<${Tag} icon="paused">disabled<//>`}`},
   {
-    title: "Holder", class: "from at-2", width: 220,
+    title: "Holder", class: "from at-2",
     cell: ({lease, taken, disabled}) => lease?.cooling ? "cooling" : lease ? html`<${Name} of=${lease.holder} />`
       : taken ? "taken" : disabled ? faint("–") : "free",
   },
   {
-    title: "Enable or disable", unseen: true, class: "right at-5", width: 100,
+    title: "Enable or disable", unseen: true, class: "right at-5",
     cell: s => {
       const verb = s.disabled ? "Enable" : "Disable"
       return may("operate") && s.of.definition.slots.includes(s.name) && html`

@@ -91,22 +91,37 @@ export const refill = ({name, definition}) => ask({
 /** @param {Error & {status?: number}} error of a top-up, which may have been applied unless the server has refused it */
 function warnOfRepetition(error) {
   if (error.status && error.status < 500) throw error
-  throw new Error("The server did not confirm the top-up, but may have applied it. Check the balance before you repeat it.", {cause: error})
+  throw new Error("The server did not confirm the top-up, but may have applied it. " +
+    "Send it again from this dialog, unchanged, and it counts only once.", {cause: error})
 }
 
 /** @param {any} semaphore */
 export function topUp({name, definition: {budgets = {}, share_budgets: own}}) {
   const names = new Set([budgets, ...Object.values(own ?? {})].flatMap(Object.keys))
   const shareHint = Object.keys(budgets).length ? "Empty: the common budget" : undefined
+  // crypto.randomUUID is missing over plain HTTP.
+  const dialogKey = crypto.getRandomValues(new Uint32Array(4)).join("-")
   ask({
     title: `Top up a budget of ${name}?`,
     body: html`<p>A quota is that much higher until its period ends. A rate holds no more than its burst.</p>
       <label class="field"><span>Budget</span><select name="budget">${[...names].map(budget => html`<option value=${budget}>${budget}</option>`)}</select></label>
       <${Field} name="amount" label="Amount" hint="Such as 50k. A negative number takes a quota's top-up back." required />
-      ${own && html`<${Field} name="share" label="Of the tenant" hint=${shareHint} required=${!shareHint} />`}`,
+      ${own && html`<${Field} name="share" label="Of the tenant" hint=${shareHint} required=${!shareHint} />`}
+      <${Field} name="reason" label="Reason" hint="For the events." maxlength="200" />
+      <${Field} name="key" label="Idempotency key"
+        hint="Optional, such as an invoice's number. For seven days, the same top-up with this key adds nothing." />`,
     verb: "Add the amount",
-    run: (/** @type {Record<string, string>} */ {budget, share, amount: text}) => api("POST", path(name, "/topup"),
-      {budget, share: share || undefined, amount: text.startsWith("-") ? -amount(text.slice(1)) : amount(text)}).catch(warnOfRepetition),
+    run: async (/** @type {Record<string, string>} */ {budget, share, amount: text, reason, key}) => {
+      const answer = await api("POST", path(name, "/topup"), {
+        budget,
+        share: share || undefined,
+        amount: text.startsWith("-") ? -amount(text.slice(1)) : amount(text),
+        reason,
+        key: key || dialogKey,
+      }).catch(warnOfRepetition)
+      if (!answer.repeated) return answer
+      ask({title: "Already topped up", body: html`<p>This top-up was applied before, so nothing more was added.</p>`})
+    },
   })
 }
 

@@ -2,16 +2,17 @@
 import {useState} from "preact/hooks"
 import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
+import {freeze, thaw} from "./freeze.js"
 import {limitOf, lowestBudget, Observed, RateStrip} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
 import {grantRates, isRateLimit, limitMax} from "./rates.js"
 import {link, route, setQuery, toSemaphore} from "./route.js"
-import {Marks} from "./semaphore.js"
+import {Marks, pauseFacts} from "./semaphore.js"
 import {Legend, Spark, Strip, Tip} from "./strip.js"
 import {pageSize, Table} from "./table.js"
 import {run} from "./tryit.js"
-import {clock, compact, Copy, count, Empty, faint, html, Name, plural, sentence, Since, span, sum, Tag, Unknown, withCode} from "./ui.js"
+import {clock, compact, Copy, count, Empty, faint, html, Name, Pairs, plural, sentence, Since, span, sum, Tag, Unknown, withCode} from "./ui.js"
 
 // Rate is in grants a second, over the last half minute.
 const Rate = ({of}) => {
@@ -66,6 +67,7 @@ const templateColumns = [
   {
     title: "Pattern", class: "name at-1",
     cell: t => html`<a class="row" href=${link("", undefined, {template: t.pattern})}><${Name} of=${t.pattern} /></a>
+      ${t.definition.paused && html`<${Tag} icon="paused" kind="warn">paused<//>`}
       ${t.troubled > 0 && html`<${Tag} icon="warn">${plural(t.troubled, "needs", "need")} attention<//>`}
       ${t.denies_everybody && html`<${Tag} icon="warn">denies everybody<//>`}
       ${t.definition.observe_only && html`<${Tag} icon="warn">observing<//>`}
@@ -124,6 +126,7 @@ export function Overview() {
   return html`
     ${attention}
     <${Table} label="Semaphores" items=${items} columns=${columns} head=${head} foot=${html`<${Legend} />`}
+      note=${chosen?.definition.paused && html`<${PausedTemplate} of=${chosen} />`}
       paged=${{sort, from, total: found, setFrom: n => setQuery({from: n})}}>
       <${Actions} template=${chosen} />
     <//>
@@ -133,16 +136,26 @@ export function Overview() {
     ${q && found === 0 && html`<${Empty} title="No name has “${q}” in it">
       <a href=${link("leases", undefined, {q})}>Look for it among holders and ids</a>
       ${", or "}<button class="link" onClick=${() => setQuery({q: "", template: ""})}>show all semaphores</button>.<//>`}
-    ${chosen?.observed && html`<div class="limits"><${Observed} of=${chosen.observed} told=${state.told} who="Semaphore" /></div>`}
+    ${chosen?.observed && html`<div class="sections"><${Observed} of=${chosen.observed} told=${state.told} who="Semaphore" /></div>`}
     ${grouped && html`<section><${Table} label="Templates" items=${templates} id=${t => t.pattern} columns=${templateColumns}
       head=${html`<h2>Templates</h2><p>A request for a matching name creates the semaphore</p>`} /></section>`}
     <${Tip} />`
 }
 
+/** @param {{of: any}} props of is an item of the overview's templates */
+const PausedTemplate = ({of}) => html`
+  <p class="answer"><b class="warn">Paused.</b> Its semaphores grant nothing, unless they were resumed by name.</p>
+  <${Pairs} class="facts" of=${pauseFacts(of.pause)} />`
+
 /** @param {{template?: any}} props template is the one whose semaphores are shown */
 function Actions({template}) {
   if (!may("operate")) return null
-  if (template) return html`<button class="small" onClick=${() => editTemplate(template)}>Edit the template…</button>`
+  if (template) {
+    const {paused} = template.definition
+    return html`${paused && html`<button class="small" onClick=${() => thaw(template)}>Thaw…</button>`}
+      <button class="small" onClick=${() => freeze(template)}>${paused ? "Freeze again…" : "Freeze…"}</button>
+      <button class="small" onClick=${() => editTemplate(template)}>Edit the template…</button>`
+  }
   return html`<button class="small" onClick=${createTemplate}>New template</button><button class="small" onClick=${create}>New semaphore</button>`
 }
 

@@ -41,6 +41,16 @@ const spanMinMs = 1000
 /** @type {(history: History) => number[]} A leader of an older release sends no spans. */
 const spansOf = ({at, span_ms: spans}) => at.map((_, i) => Math.max(spanMinMs, spans?.[i] ?? sampleMs))
 
+/**
+ * timeCovered says how far back the samples reach, such as "20 seconds" for a new semaphore or a new leader.
+ * @param {History} history
+ */
+export function timeCovered({at}) {
+  const firstToLastMs = at.length ? Date.parse(at[at.length - 1]) - Date.parse(at[0]) : 0
+  const seconds = Math.round((firstToLastMs + sampleMs) / 1000)
+  return seconds < 120 ? `${seconds} seconds` : `${Math.round(seconds / 60)} minutes`
+}
+
 /** @type {(recent: {grants: number[], span_ms?: number[]}) => number[]} the grants a second in each step of an item of the overview */
 export const grantRates = ({grants, span_ms: spans}) => grants.map((n, i) => 1000 * n / Math.max(spanMinMs, spans?.[i] ?? 30_000))
 

@@ -7,7 +7,7 @@ import {LeaseHistory, toHistory} from "./history.js"
 import {Budgets, limitOf, lowestBudget, NamedSlots, Observed, whyWaiting} from "./limits.js"
 import {api, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
-import {isRateLimit, lately, limitMax, rateLines, rateOf, refills} from "./rates.js"
+import {isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
 import {link, route} from "./route.js"
 import {Table} from "./table.js"
 import {Tenants} from "./tenants.js"
@@ -25,6 +25,12 @@ export const Marks = ({of: {status, definition}}) => html`
   ${definition.observe_only && html`<${Tag} icon="warn">observing<//>`}
   ${status.over_committed > 0 && !definition.observe_only && html`<${Tag} icon="over" kind="warn">${count(status.over_committed)} over<//>`}
   ${definition.paused && html`<${Tag} icon="paused" kind=${status.waiting ? "warn" : ""}>paused<//>`}`
+
+/** @type {(pause?: {at: string, by?: string, reason?: string}) => object} says who has paused, when and why */
+export const pauseFacts = pause => ({
+  Paused: pause && html`<${Since} at=${new Date(pause.at)} ago=" ago" />${pause.by && ` by ${pause.by}`}`,
+  Because: pause?.reason,
+})
 
 export const Semaphore = () => html`<${route.value.query.view === "history" ? LeaseHistory : Current} />`
 
@@ -72,21 +78,18 @@ function Current() {
       share_max: d.share_max > 0 && plural(d.share_max, "permit"),
       Policy: policy(d.policy),
       Shadow: policy(d.shadow),
-      Paused: s.status.pause && html`<${Since} at=${new Date(s.status.pause.at)} ago=" ago" />${s.status.pause.by && ` by ${s.status.pause.by}`}`,
-      Because: s.status.pause?.reason,
+      ...pauseFacts(s.status.pause),
       Changed: s.changed_at && html`<${Since} at=${new Date(s.changed_at)} ago=" ago" />${s.changed_by && ` by ${s.changed_by}`}`,
       For: d.description,
       Leases: isRate && !leases.length && html`<a href=${toHistory(name)}>Who held it before?</a>`,
     }} />
-    ${isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
-    <div class="limits">
+    <div class="sections">
+      ${isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
       ${s.status.observed && html`<${Observed} of=${s.status.observed} told=${s.told} who="Tenant" />`}
       ${(d.budgets || d.share_budgets) && html`<${Budgets} of=${s} />`}
       ${d.slots && html`<${NamedSlots} of=${s} leases=${[...state.leases.values()]} />`}
       ${d.share_by && html`<${Tenants} of=${s} history=${history} />`}
-    </div>
-    ${(!isRate || leases.length > 0) && html`<${Holders} of=${s} leases=${leases} usual=${history?.usual_hold_ms} />`}
-    <div class="halves">
+      ${(!isRate || leases.length > 0) && html`<${Holders} of=${s} leases=${leases} usual=${history?.usual_hold_ms} />`}
       ${(!isRate || waiters.length > 0) && html`<${Line} waiters=${waiters} of=${s} />`}
       ${!isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
     </div>`
@@ -196,12 +199,15 @@ export const badges = ({share, revoked, over_limit: over}) => html`${share && ht
 
 const holderColumns = (name, n, named, usual, heldLong, mayBreak) => [
   {title: "Holder", class: "name at-1", sort: l => l.holder, cell: l => html`<${Opens} holder=${l.holder} onClick=${() => showLease(l)} />${badges(l)}`},
-  named ? {title: "Slots", class: "from at-3", width: 200, cell: l => permitsOf(l, name).slot_names?.join(", ")} : {
+  named ? {title: "Slots", class: "from at-3", width: 160, cell: l => permitsOf(l, name).slot_names?.join(", ")} : {
     title: n <= 16 ? html`<${SlotNumbers} n=${n} />` : "Slots", class: "at-3", width: n <= slotsMax ? Math.max(80, n * pitch(n) + 40) : 200,
     cell: l => html`<${Slots} of=${permitsOf(l, name).slots} n=${n} />`,
   },
   {title: "Permits", class: "right", width: 72, down: true, sort: l => permitsOf(l, name).weight, cell: l => count(permitsOf(l, name).weight)},
-  {title: "Held for", class: "right at-2", width: 128, down: true, sort: l => -l.fence, cell: l => html`<${Since} at=${heldSince(l)} />`},
+  {
+    title: "Held for", class: "right at-2", width: 128, down: true, sort: l => -l.fence,
+    cell: l => html`<span class="phone">held for </span><${Since} at=${heldSince(l)} />`,
+  },
   {title: "Usual", unseen: true, class: "odd", width: 150, cell: lease => html`<${Unusual} ...${{lease, usual, heldLong}} />`},
   {title: "Ends in", class: "right", width: 112, cell: l => html`<${Ends} of=${l} />`},
   {title: "From", class: "from at-4", width: 170, cell: l => html`<${Name} of=${l.address || "–"} />`},
@@ -230,16 +236,19 @@ function Holders({of: {name, definition, status}, leases, usual}) {
 }
 
 const lineColumns = (name, numbered) => [
-  ...numbered ? [{title: "#", width: 34, class: "hash", cell: w => w.ahead + 1}] : [],
   {
     title: "Waiter", class: "name at-1",
     cell: w => html`<${Opens} holder=${w.holder} onClick=${() => showWaiter(w, name)} />${badges(w)}
       ${w.away && html` <span class="shadow" title="The client is gone; its place is kept">away</span>`}
       ${w.promoted && html` <span class="shadow" title="An operator has moved it to the front">promoted</span>`}`,
   },
-  {title: "Permits", class: "right", width: 72, cell: w => count(w.permits[name])},
-  {title: "Priority", class: "right", width: 84, cell: w => w.priority ? (w.priority > 0 ? "+" : "") + w.priority : faint(0)},
-  {title: "Waited", class: "right at-2", width: 104, cell: w => html`<${Since} at=${w.told - w.waited_ms} />`},
+  ...numbered ? [{title: "Place", cell: w => w.ahead + 1}] : [],
+  {title: "Permits", cell: w => count(w.permits[name])},
+  {title: "Priority", cell: w => w.priority ? (w.priority > 0 ? "+" : "") + w.priority : faint(0)},
+  {
+    title: "Waited", class: "at-2",
+    cell: w => html`<span class="phone">waited </span><${Since} at=${w.told - w.waited_ms} />`,
+  },
 ]
 
 function Line({waiters, of: {name, definition, status: {available, blocked}}}) {
@@ -299,8 +308,9 @@ function History({of: h, events, semaphore}) {
     "Wait p50": h.wait_p50_ms.map(ms), p99: h.wait_p99_ms.map(ms), ...h.cost,
   }
   const limit = limits.at(-1) ? [{name: "limit", values: limits, kind: "limit"}] : []
-  const said = isRate ? `In the last 15 minutes ${count(sum(h.grants))} requests were granted and ${count(sum(h.refusals) + denied)} refused.`
-    : `In the last 15 minutes up to ${Math.max(...h.in_use)} permits were in use and up to ${Math.max(...h.waiting)} requests waited.`
+  const covered = timeCovered(h)
+  const said = isRate ? `In the last ${covered} ${count(sum(h.grants))} requests were granted and ${count(sum(h.refusals) + denied)} refused.`
+    : `In the last ${covered} up to ${Math.max(...h.in_use)} permits were in use and up to ${Math.max(...h.waiting)} requests waited.`
   const linesOf = (budget, ...lines) => rateLines(h, lines, rateOf(semaphore.definition.budgets?.[budget]))
   const refusals = {name: "refusals", values: h.refusals, kind: sum(h.refusals) ? "warning" : "dotted"}
   const decisions = linesOf("requests", {name: "grants", values: h.grants, kind: "area"}, refusals)
@@ -317,7 +327,7 @@ function History({of: h, events, semaphore}) {
       {height: 56, lines: [{name: "wait p99", values: h.wait_p99_ms, show: ms}, {name: "p50", values: h.wait_p50_ms, kind: "dotted", show: ms}]},
   ].filter((chart, i) => chart && (!isRate || i === 0 || chart.lines[0].values.some(n => n > 0)))
   return html`<section>
-    <div class="head"><h2>Last 15 minutes</h2></div>
+    <div class="head"><h2>Last ${covered}</h2></div>
     ${isRate && html`<${Figures} of=${h} semaphore=${semaphore} />`}
     <figure aria-label=${said}>
       ${charts.map(({height, lines, notes}, i) => {

@@ -22,8 +22,9 @@ const compare = (a, b) => typeof a === "string" ? alphabetic(a, b) : a - b
 
 // Table shows items in columns: {title, cell, class, width, sort}. sort is the value to sort by, the largest first where down is set. The
 // columns must be the same array each time. head stands above the table, the children on its right, and foot below.
+// note stands between the head and the table.
 // With paged, {sort, from, total, setFrom}, the items are one page that the server has sorted.
-export function Table({label, items, columns, id = item => item.name, order = "", head, foot, paged, children}) {
+export function Table({label, items, columns, id = item => item.name, order = "", head, note, foot, paged, children}) {
   const sort = paged?.sort ?? route.value.query.sort ?? order
   const held = useRef({pointer: false, focus: false, keys: []}).current
   const [from, setOwnFrom] = useState(0)
@@ -84,6 +85,7 @@ export function Table({label, items, columns, id = item => item.name, order = ""
         ${children}
       </span>
     </div>
+    ${note}
     <table role="table" aria-label=${label} onKeyDown=${arrows}
       onPointerEnter=${e => e.pointerType === "mouse" && hold({pointer: true})} onPointerLeave=${() => hold({pointer: false})}
       onFocusIn=${() => hold({focus: true})} onFocusOut=${e => e.currentTarget.contains(e.relatedTarget) || hold({focus: false})}>

@@ -95,27 +95,27 @@ const remaining = ({name, balance, capacity, topUp}) =>
 const permitColumns = [
   shareName,
   {
-    title: "Permits", class: "right at-2", width: 130,
+    title: "Permits", class: "at-2",
     cell: t => "permits" in t ? html`<b>${count(t.permits)}</b>${t.max > 0 && ` of ${count(t.max)}`} used` : faint("–"),
   },
   {
-    title: "Waiting", class: "right at-3", width: 90,
+    title: "Waiting", class: "at-3",
     cell: t => t.waiting ? html`${count(t.waiting)}<span class="phone"> waiting</span>` : faint(t.waiting ?? "–"),
   },
 ]
 
 /** @type {import("./limits.js").Column[]} */
 const balanceColumns = [
-  {title: "Balance", class: "right at-4", width: 220, cell: t => lines(t.budgets.flatMap(remaining))},
+  {title: "Balance", class: "at-4", cell: t => lines(t.budgets.flatMap(remaining))},
   {
-    title: "Used", class: "at-5", width: 104,
+    title: "Used", class: "at-5",
     cell: t => t.budgets.length ? html`<${Bar} left=${t.left} />` : faint(""),
   },
 ]
 
 /** @type {(ms: number) => import("./limits.js").Column} */
 const costColumn = ms => ({
-  title: `Cost, last ${span(ms)}`, class: "right cost at-7", width: 170,
+  title: `Cost, last ${span(ms)}`, class: "cost at-7",
   cell: t => lines(Object.entries(t.cost ?? {}).map(([budget, n]) => `${compact(n)} ${budget}`)),
 })
 

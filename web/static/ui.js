@@ -83,6 +83,9 @@ export const Icon = ({of}) => html`<svg class="icon icon-${of}" viewBox="0 0 16 
   <path fill-rule="evenodd" d=${icons[of]} /></svg>`
 export const Tag = ({icon, kind = icon, children}) => html`<span class="tag ${kind}"><${Icon} of=${icon} />${children}</span>`
 
+/** @type {(text: string) => unknown} shows a warning of the server in a dialog */
+export const warning = text => html`<p class="warned"><${Icon} of="warn" /><span>${withCode(text)}</span></p>`
+
 // faint is for what says nothing: zeros and dashes.
 export const faint = text => html`<span class="zero">${text}</span>`
 
@@ -150,7 +153,7 @@ export function Dialog() {
     try {
       const answer = await asked.run(Object.fromEntries(new FormData(event.target)))
       if (answer?.warnings) {
-        ask({title: "Saved, with warnings", body: answer.warnings.map(text => html`<p class="warned"><${Icon} of="warn" /><span>${withCode(text)}</span></p>`)})
+        ask({title: "Saved, with warnings", body: answer.warnings.map(warning)})
       }
       if (dialog.peek() === asked) ref.current.close()
     } catch (error) {

@@ -1,0 +1,53 @@
+// A freeze pauses all names of a template's pattern, as `permitd pause --all` does. A thaw resumes them.
+import {api, at} from "./live.js"
+import {ask, Field, html, Name, warning} from "./ui.js"
+
+/** @typedef {{by?: string, reason?: string}} Pause */
+/** @typedef {{pattern: string, pause?: Pause}} Template */
+/** @typedef {{template?: string, semaphore?: string, ended?: Pause}} Change */
+
+/** @type {(failure: {detail: string}) => Error} The dialog shows this error, and stays open for another try. */
+const stoppedHalfway = ({detail}) => new Error(`The server stopped halfway: ${detail}. It is safe to try again.`)
+
+/** @param {Template} template */
+export const freeze = ({pattern, pause}) => ask({
+  title: `Freeze ${pattern}?`,
+  body: html`<p>This pauses the template, the templates within it, and every matching semaphore, even a declared one.
+    ${" "}Holders keep their permits, and waiters keep their places.</p>
+    <${Field} name="reason" label="Reason" hint="Shown to whoever asks why a request waits." maxlength="200"
+      defaultValue=${pause?.reason} />`,
+  verb: "Pause all names",
+  run: async (/** @type {{reason: string}} */ {reason}) => {
+    const {failure, warnings} = await api("POST", at("templates", pattern, "/pause-all"), {reason})
+    if (failure) throw stoppedHalfway(failure)
+    if (warnings) ask({title: "Not all names are paused", body: warnings.map(warning)})
+  },
+})
+
+/** @type {(changes: Change[]) => unknown} */
+const listEndedPauses = changes => changes.length > 0 && html`<p>These other pauses have ended too:</p>
+  <ul>${changes.map(({template, semaphore, ended = {}}) => html`<li><b><${Name} of=${template ?? semaphore} /></b>
+    ${ended.by && `, paused by ${ended.by}`}${ended.reason && `: ${ended.reason}`}</li>`)}</ul>`
+
+/** @param {Template} template */
+export function thaw({pattern, pause}) {
+  /** @type {Change[]} Each answer lists only its own changes, so this collects those of all tries. */
+  const changes = []
+  ask({
+    title: `Thaw ${pattern}?`,
+    body: html`<p>This resumes the template, the templates within it, and every matching semaphore.
+      ${" "}It also ends the pauses that your colleagues have set there.</p>`,
+    verb: "Resume all names",
+    run: async () => {
+      const {changed, failure, warnings} = await api("POST", at("templates", pattern, "/resume-all"))
+      changes.push(...changed)
+      if (failure) throw stoppedHalfway(failure)
+      const others = changes.filter(({ended}) => ended?.by !== pause?.by || ended?.reason !== pause?.reason)
+      if (!warnings && !others.length) return
+      ask({
+        title: warnings ? "Not all names are resumed" : `Thawed ${pattern}`,
+        body: [warnings?.map(warning), listEndedPauses(others)],
+      })
+    },
+  })
+}
