@@ -29,7 +29,7 @@ func (s *serveOptions) flagWarnings(listenIP netip.Addr, proxies []netip.Prefix)
 			warnings = append(warnings, fmt.Sprintf(format, args...))
 		}
 	}
-	for _, name := range s.emptyFlags {
+	for _, name := range s.emptyLists {
 		warnings = append(warnings, "--"+name+" is empty, so it has no effect")
 	}
 	for _, host := range s.hosts {
@@ -61,15 +61,11 @@ func (s *serveOptions) flagWarnings(listenIP netip.Addr, proxies []netip.Prefix)
 	return warnings
 }
 
-// emptyFlags returns the names of the flags that were given an empty value, as an unset variable of a script does.
-func emptyFlags(flags *pflag.FlagSet) (names []string) {
+// emptyLists returns the flags that were given an empty list, as by an unset variable of a script. cli.WarnOfFlags
+// covers the flags that have one value.
+func emptyLists(flags *pflag.FlagSet) (names []string) {
 	flags.Visit(func(f *pflag.Flag) {
-		value := f.Value.String()
-		if list, ok := f.Value.(pflag.SliceValue); ok {
-			value = strings.Join(list.GetSlice(), "")
-		}
-		// An empty --listen does have an effect: it means any port on all addresses.
-		if value == "" && f.Name != "listen" {
+		if list, ok := f.Value.(pflag.SliceValue); ok && strings.Join(list.GetSlice(), "") == "" {
 			names = append(names, f.Name)
 		}
 	})

@@ -35,9 +35,8 @@ func TestAValueThatCanHaveNoEffectGetsAWarningAndTheServerStarts(t *testing.T) {
 	key := testenv.WriteFile(t, filepath.Join(t.TempDir(), "key.pem"), string(certificate.KeyPEM))
 	placeholders := strings.NewReplacer("NODE", testenv.Address(t), "CERT", cert, "KEY", key)
 	for flags, want := range map[string]string{
-		"--tokens=":  "--tokens is empty",
-		"--declare=": "--declare is empty",
-		"--redis=":   "--redis is empty",
+		"--allow-host=": "--allow-host is empty",
+		"--redis=":      "--redis is empty",
 
 		"--allow-host .example.com":           "matches no request",
 		"--allow-host a.example.":             "matches no request",

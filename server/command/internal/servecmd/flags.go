@@ -43,8 +43,8 @@ type serveOptions struct {
 	oldServersStopped bool
 	deprecated        deprecatedOptions
 
-	// emptyFlags names the flags that were given an empty value.
-	emptyFlags []string
+	// emptyLists names the flags that were given an empty list.
+	emptyLists []string
 	// version is the release that the server says it is.
 	version string
 	// declared holds the newest file of --declare that was read, and is not declared yet.

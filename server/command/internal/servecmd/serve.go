@@ -46,7 +46,7 @@ func New(version string) *cobra.Command {
 			if err := cmp.Or(cli.CheckEnvironment(cmd.Root()), s.validate(cmd.Flags().Changed)); err != nil {
 				return err
 			}
-			s.emptyFlags = emptyFlags(cmd.Flags())
+			s.emptyLists = emptyLists(cmd.Flags())
 			// This comes first, because cli.QueueLog starts a thread, whose stack would lower the limit under ulimit.
 			memory := memlimit.New()
 			s.stderr = cli.QueueLog(cmd, s.logger)
