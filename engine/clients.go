@@ -18,8 +18,8 @@ import (
 //
 // Say a client may wait 30 s for db, and its acquire goes out as command 7. The leader answers "2 ahead", and dies 10 s
 // later. When the next leader is known, connect resends command 7 with a wait of 20 s and with the request's place in
-// line. The client notices nothing. Only if there is no leader for noLeaderTimeout do the requests fail, with
-// ErrNoLeader.
+// line. The client notices nothing. The requests fail, with ErrNoLeader, only if there is no leader for
+// noLeaderTimeout, or if the leader answers nothing for that long.
 
 const (
 	// pingEvery is how often a replica asks for the leader's clock.
@@ -47,13 +47,14 @@ type clients struct {
 	term int64
 	// nextConnect is closed and replaced whenever link is set.
 	nextConnect chan struct{}
-	// leaderless is set when there has been no leader for noLeaderTimeout.
-	leaderless bool
-	// noLeaderTimer calls giveUpOnLeader.
-	noLeaderTimer *time.Timer
-	pingTimer     *time.Timer
-	closed        bool
-	leaderClock   leaderClockBound
+	// disconnectedFor is how long link has been nil.
+	disconnectedFor time.Duration
+	// silentFor is how long this replica has been connected since the leader's last answer. It adds up over all
+	// connections of a term, because a link that loses only large packets lets each new connection succeed.
+	silentFor   time.Duration
+	pingTimer   *time.Timer
+	closed      bool
+	leaderClock leaderClockBound
 	// restsUntil is the end of the leader's recovery pause, from the answer to the last ping.
 	restsUntil time.Duration
 	// lastCommandSeq is the number of the last command.
@@ -108,7 +109,6 @@ func (c *clients) open(now func() time.Duration, secret func() string) {
 	c.nextConnect = make(chan struct{})
 	c.unanswered = map[int64]*sentCommand{}
 	c.renewing = map[string]*Request{}
-	c.noLeaderTimer = time.AfterFunc(noLeaderTimeout, c.giveUpOnLeader)
 	c.renewals.timer = time.AfterFunc(Never, c.renewDue)
 	c.pingTimer = time.AfterFunc(pingEvery, c.ping)
 }
@@ -121,10 +121,12 @@ func (c *clients) connect(l link, term int64) {
 	if c.closed || term < c.term {
 		return
 	}
-	c.noLeaderTimer.Stop()
+	if term > c.term {
+		c.silentFor = 0
+	}
 	c.link = l
 	c.term = term
-	c.leaderless = false
+	c.disconnectedFor = 0
 	now := c.now()
 	for _, n := range slices.Sorted(maps.Keys(c.unanswered)) {
 		c.unanswered[n].lastSent = now
@@ -133,7 +135,7 @@ func (c *clients) connect(l link, term int64) {
 	// The end of a lease is announced only once, and may have been missed. An early renewal finds that out.
 	for _, r := range c.renewing {
 		if r.lease.TTL/3 > renewAllWithin || r.lease.Revoked {
-			c.renewals.schedule(r, rand.N(renewAllWithin))
+			c.renewals.schedule(r, now, rand.N(renewAllWithin))
 		}
 	}
 	close(c.nextConnect)
@@ -145,7 +147,6 @@ func (c *clients) disconnect(l link) {
 	defer c.mu.Unlock()
 	if c.link == l {
 		c.link = nil
-		c.noLeaderTimer.Reset(noLeaderTimeout)
 	}
 }
 
@@ -167,13 +168,22 @@ func (c *clients) awaitLeader(ctx context.Context) error {
 	}
 }
 
-// giveUpOnLeader fails everything that waits for an answer with ErrNoLeader. Releases are still resent to the next
-// leader.
-func (c *clients) giveUpOnLeader() {
+// leaderless reports whether this replica has given up on the leader. The caller holds mu.
+func (c *clients) leaderless() bool { return max(c.disconnectedFor, c.silentFor) >= noLeaderTimeout }
+
+// countSilence counts one tick of watchContact. At noLeaderTimeout, it fails everything that waits for an answer with
+// ErrNoLeader. Releases are still resent to the next leader.
+func (c *clients) countSilence() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.link == nil && !c.closed {
-		c.leaderless = true
+	wasLeaderless := c.leaderless()
+	if c.disconnectedFor == 0 { // There was a connection since the last tick, however briefly.
+		c.silentFor += contactEvery
+	}
+	if c.link == nil {
+		c.disconnectedFor += contactEvery
+	}
+	if c.leaderless() && !wasLeaderless {
 		c.endAll(ErrNoLeader)
 	}
 }
@@ -204,7 +214,6 @@ func (c *clients) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
-	c.noLeaderTimer.Stop()
 	c.pingTimer.Stop()
 	c.renewals.timer.Stop()
 	c.endAll(ErrClosed)
@@ -234,7 +243,7 @@ func (c *clients) endAll(err error) {
 // send sends a command to the leader, now or once there is one, and returns its number. If the engine is closed or has
 // given up on a leader, and done is not nil, it calls done with the error and returns 0. The caller holds mu.
 func (c *clients) send(command command, done func(*answer, error)) int64 {
-	if done != nil && (c.leaderless || c.closed) {
+	if done != nil && (c.leaderless() || c.closed) {
 		err := ErrNoLeader
 		if c.closed {
 			err = ErrClosed
@@ -261,6 +270,9 @@ func (c *clients) handleAnswers(answers []answer) {
 		a := &answers[i]
 		if a.Waiting == nil { // A place in line proves nothing: even a leader that has lost its nodes reports places.
 			c.answered.Store(true)
+		}
+		if !a.isGreeting() {
+			c.silentFor = 0
 		}
 		if a.Lost != nil {
 			if r := c.renewing[a.Lost.ID]; r != nil && r.lease.Attach <= a.Lost.Attach {
@@ -311,15 +323,23 @@ func (c *clients) ping() {
 type leaderClockBound struct {
 	ahead time.Duration // ahead is how far the leader's clock is ahead of this machine's, at most.
 	at    time.Duration // at is when that was learned, or 0 if no leader has answered yet.
+	// newestSent is when the newest of the answered commands went out.
+	newestSent time.Duration
 }
 
 // update takes the bound from an answer. The command went out at sent, and the leader's clock showed the time shown
 // after that.
 func (c *leaderClockBound) update(sent, now, shown time.Duration) {
+	c.newestSent = max(c.newestSent, sent)
+	outdated := shown > c.latest(now) // This is another cluster's clock, or this machine's clock has stood still.
+	if outdated {
+		// This answer shows a later time than those before it, so it was made after their commands went out. Its own
+		// command may have waited for minutes, and clients would take such an error for the end of their leases.
+		sent = c.newestSent
+	}
 	ahead := shown - sent
 	tighter := ahead < c.latest(now)-now
-	otherCluster := shown > c.latest(now) // The clock that the bound was learned from cannot be this far.
-	if c.at == 0 || tighter || otherCluster {
+	if c.at == 0 || tighter || outdated {
 		c.ahead, c.at = ahead, now
 	}
 }

@@ -15,15 +15,17 @@ const (
 
 // renewals is a heap of the leases that a replica renews, by when they are due. A timer for each lease would start a
 // goroutine for each, and after a failover all are due together. clients.mu guards it.
+//
+// Its times are those of Config.Now, which counts a suspend, because leases expire by that clock.
 type renewals struct {
 	heap  []*Request
-	timer *time.Timer // timer calls clients.renewDue.
-	at    time.Time   // at is when the timer fires, or zero if it is not set.
+	timer *time.Timer   // timer calls clients.renewDue.
+	at    time.Duration // at is when the timer fires, or 0 if it is not set.
 }
 
 func (q *renewals) Len() int { return len(q.heap) }
 
-func (q *renewals) Less(i, j int) bool { return q.heap[i].renewAt.Before(q.heap[j].renewAt) }
+func (q *renewals) Less(i, j int) bool { return q.heap[i].renewAt < q.heap[j].renewAt }
 
 func (q *renewals) Swap(i, j int) {
 	q.heap[i], q.heap[j] = q.heap[j], q.heap[i]
@@ -39,31 +41,31 @@ func (q *renewals) Push(request any) {
 func (q *renewals) Pop() any {
 	last := len(q.heap) - 1
 	r := q.heap[last]
-	r.renewAt = time.Time{}
+	r.renewAt = 0
 	q.heap[last] = nil
 	q.heap = q.heap[:last]
 	return r
 }
 
 // schedule replaces the next renewal of r.
-func (q *renewals) schedule(r *Request, pause time.Duration) {
+func (q *renewals) schedule(r *Request, now, pause time.Duration) {
 	q.cancel(r)
-	r.renewAt = time.Now().Add(pause)
+	r.renewAt = now + pause
 	heap.Push(q, r)
-	q.setTimer()
+	q.setTimer(now)
 }
 
 func (q *renewals) cancel(r *Request) {
-	if !r.renewAt.IsZero() {
+	if r.renewAt != 0 {
 		heap.Remove(q, r.index)
 	}
 }
 
 // setTimer has the timer fire no later than the first renewal is due.
-func (q *renewals) setTimer() {
-	if len(q.heap) > 0 && (q.at.IsZero() || q.heap[0].renewAt.Before(q.at)) {
+func (q *renewals) setTimer(now time.Duration) {
+	if len(q.heap) > 0 && (q.at == 0 || q.heap[0].renewAt < q.at) {
 		q.at = q.heap[0].renewAt
-		q.timer.Reset(time.Until(q.at))
+		q.timer.Reset(q.at - now)
 	}
 }
 
@@ -80,15 +82,15 @@ func (c *clients) renewSome() (more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q := &c.renewals
-	now := time.Now()
-	if q.Len() == 0 || q.heap[0].renewAt.After(now) {
-		q.at = time.Time{}
-		q.setTimer()
+	now := c.now()
+	if q.Len() == 0 || q.heap[0].renewAt > now {
+		q.at = 0
+		q.setTimer(now)
 		return false
 	}
 	for range min(q.Len(), renewalsAtOnce) {
 		next := q.heap[0]
-		if next.renewAt.Sub(now) > min(renewalLeadMax, next.lease.TTL/30) {
+		if next.renewAt-now > min(renewalLeadMax, next.lease.TTL/30) {
 			break
 		}
 		r := heap.Pop(q).(*Request)

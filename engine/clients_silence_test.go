@@ -1,0 +1,153 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// narrowTunnel loses a message of over 1,400 bytes. As in TCP, all later messages are stuck behind that one.
+type narrowTunnel struct {
+	Conn
+	stuck bool
+}
+
+func (n *narrowTunnel) Send(message []byte) error {
+	n.stuck = n.stuck || len(message) > 1400
+	if n.stuck {
+		return nil
+	}
+	return n.Conn.Send(message)
+}
+
+// Every new connection to the leader works until the follower resends the large request.
+func TestARequestThatNeverReachesTheLeaderFailsAndTheFollowerRecovers(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		n, nodes := newNetwork(), newMemoryNodes(3)
+		n.start(t, "a", nodes, Config{})
+		dial := func(ctx context.Context, to string) (Conn, error) {
+			conn, err := n.dial("b")(ctx, to)
+			return &narrowTunnel{Conn: conn}, err
+		}
+		follower := open(t, Config{Nodes: nodes, Announce: "b", Dial: dial})
+		time.Sleep(time.Second)
+		large := mutexRequest("db", 2*time.Second)
+		large.Attributes = map[string]string{}
+		for _, name := range "abcdefghij" {
+			large.Attributes[string(name)] = strings.Repeat("x", 200)
+		}
+
+		began := time.Now()
+		event := testenv.Receive(t, "the request ends", requestLease(follower, large, false).events)
+
+		took := time.Since(began)
+		if !errors.Is(event.Failed, ErrNoLeader) || took < 9*time.Second || took > 11*time.Second {
+			t.Errorf("got %+v after %v, want ErrNoLeader after about 10s", event, took)
+		}
+		time.Sleep(3 * time.Second)
+		requestLease(follower, mutexRequest("db", 0), false).awaitGrant(t)
+	})
+}
+
+func TestAFollowerGivesUpOnlyOnALeaderThatAnswersNothing(t *testing.T) {
+	const term = 1 << 40 // It is later than the engine's own term, so the test's link replaces the real one.
+	receive := func(a answer) func(*clients) {
+		return func(c *clients) { c.handleAnswers([]answer{a}) }
+	}
+	for name, test := range map[string]struct {
+		everySecond    func(*clients)
+		wantLeaderless bool
+	}{
+		"silence":                     {func(*clients) {}, true},
+		"new connections":             {func(c *clients) { c.connect(&countingLink{}, term) }, true},
+		"answers to the opening ping": {receive(answer{Clock: time.Hour}), true},
+		"answers to a command":        {receive(answer{N: 1000, Clock: time.Hour}), false},
+		"a leader that still loads":   {receive(answer{}), false},
+		"new leaders":                 {func(c *clients) { c.connect(&countingLink{}, c.term+1) }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				e := open(t, Config{})
+				e.clients.connect(&countingLink{}, term)
+
+				for range 12 {
+					test.everySecond(&e.clients)
+					time.Sleep(time.Second)
+				}
+
+				if got := e.Leaderless(); got != test.wantLeaderless {
+					t.Errorf("Leaderless() = %t, want %t", got, test.wantLeaderless)
+				}
+				if err := e.Ready(t.Context()); (err != nil) != test.wantLeaderless {
+					t.Errorf("Ready() = %v, want an error: %t", err, test.wantLeaderless)
+				}
+			})
+		})
+	}
+}
+
+// The leader answers nothing for 12 s, but it takes a part of that time to notice the outage and to step down.
+func TestTheTimeToFindALeaderCountsFromTheEndOfTheConnection(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		const term = 1 << 40
+		e := open(t, Config{})
+		silent := &countingLink{}
+		e.clients.connect(silent, term)
+
+		time.Sleep(4 * time.Second)
+		e.clients.disconnect(silent)
+		time.Sleep(8 * time.Second)
+
+		if e.Leaderless() {
+			t.Error("the replica has given up 8s after its connection ended, want it to wait for 10s")
+		}
+	})
+}
+
+func TestAWaiterOutlastsALongWaitAndASuspendOfItsFollower(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		var suspended atomic.Int64
+		awake := newTestClock()
+		n, nodes := newNetwork(), newMemoryNodes(3)
+		leader := n.start(t, "a", nodes, Config{})
+		follower := n.start(t, "b", nodes, Config{Now: func() time.Duration {
+			return awake() + time.Duration(suspended.Load())
+		}})
+		holder := requestLease(leader, mutexRequest("db", 0), true)
+		holder.awaitGrant(t)
+		waiter := requestLease(follower, mutexRequest("db", time.Hour), true)
+
+		time.Sleep(30 * time.Second)
+		suspended.Store(int64(time.Minute))
+		time.Sleep(30 * time.Second)
+		holder.Cancel()
+
+		waiter.awaitGrant(t)
+	})
+}
+
+func TestAReleaseDuringALongOutageTakesEffectAfterwards(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		wire, nodes := newWiredNode()
+		e := open(t, Config{Nodes: nodes})
+		request := mutexRequest("db", 0)
+		request.TTL = time.Hour
+		lease := requestLease(e, request, false).awaitGrant(t)
+		wire.Set(quorumtest.Silence)
+		time.Sleep(6 * time.Second) // The reign ends, so no leader sees the release.
+
+		if _, err := e.Release(t.Context(), "db", lease.Secret, 0); !errors.Is(err, ErrNoLeader) {
+			t.Fatalf("Release during the outage: got %v, want ErrNoLeader", err)
+		}
+		wire.Set(nil)
+		time.Sleep(10 * time.Second)
+
+		requestLease(e, request, false).awaitGrant(t)
+	})
+}
