@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptrace"
 	"net/http/httputil"
 	"net/url"
 	"sync"
@@ -34,7 +35,11 @@ const (
 	// second.
 	replicaSilenceTimeout = 5 * time.Second
 	replicaDialTimeout    = 3 * time.Second
-	forwardIdleTimeout    = 5 * time.Minute
+	// forwardIdleTimeout is how long a connection to the leader is kept for the next request. It is short, because a
+	// firewall may forget the connection, and a change that is sent into it cannot be repeated.
+	forwardIdleTimeout = 3 * time.Second
+	// forwardRetryAfter is how long a read on a reused connection may go unanswered before it is sent again.
+	forwardRetryAfter = 3 * time.Second
 )
 
 // proxy forwards requests to one leader. announced is the address and fingerprint that this leader wrote to the nodes.
@@ -87,6 +92,8 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 			resend.Prevent(r.Out.Header) // Otherwise a refill could be applied twice.
 			if r.Out.Body != nil {
 				r.Out.Body = forwardedBody{ReadCloser: r.Out.Body}
+			} else if r.Out.Method == http.MethodGet || r.Out.Method == http.MethodHead {
+				r.Out = retryIfSilent(r.Out, transport)
 			}
 		},
 		ModifyResponse: func(r *http.Response) error {
@@ -116,6 +123,28 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 		},
 	}
 	return &proxy{announced: announced, reverse: reverse, transport: transport}
+}
+
+// retryIfSilent returns a copy of a read that survives a firewall's forgetting the idle connections. If the read gets
+// such a connection, and no answer begins within forwardRetryAfter, that connection and all idle ones are closed.
+// net/http then repeats the read by itself. The second attempt has no time limit, because the leader may just be slow.
+func retryIfSilent(read *http.Request, transport *http.Transport) *http.Request {
+	var timer *time.Timer
+	return read.WithContext(httptrace.WithClientTrace(read.Context(), &httptrace.ClientTrace{
+		GotConn: func(got httptrace.GotConnInfo) {
+			if got.Reused && timer == nil {
+				timer = time.AfterFunc(forwardRetryAfter, func() {
+					transport.CloseIdleConnections()
+					_ = got.Conn.Close() // It may have broken already.
+				})
+			}
+		},
+		GotFirstResponseByte: func() {
+			if timer != nil {
+				timer.Stop()
+			}
+		},
+	}))
 }
 
 // signRequest returns a signature of who that is valid only for request, which is a method and a URI. It signs their
