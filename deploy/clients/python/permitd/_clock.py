@@ -11,6 +11,8 @@ from functools import partial
 Duration = str | float | timedelta
 """A duration: "90s", "1h30m", a timedelta, or seconds."""
 
+JITTER = 0.1  # Two servers' estimates of the leader's clock may differ by so much without counting as a jump.
+
 
 class Clock:
     """Bounds what the leader's clock shows by now: a message may be read late, and the time in it is then over."""
@@ -18,11 +20,14 @@ class Clock:
     def __init__(self) -> None:
         self._ahead = math.inf  # of this machine's clock, at most
         self._at = 0.0  # when that was learned
+        self.jumped = False  # The leader's clock has jumped ahead, as when this VM was paused. The next pong clears it.
 
     def learn(self, sent: float, shown: float) -> None:
         """Takes in what the leader's clock showed some time after sent."""
         ahead, time = shown - sent, now()
         known = self._ahead + (time - self._at) / 1000  # clocks drift apart by a thousandth at most
+        if shown - time > known + JITTER:
+            self.jumped = True
         if ahead <= known or shown - time > known:  # or it is another cluster's
             self._ahead, self._at = ahead, time
 

@@ -200,6 +200,12 @@ final class Channel {
     }
     if (message.is("granted") || message.is("pong") && message.has("clock_ms")) {
       clock.learn(message.number("clock_ms"), request.sent());
+      if (clock.jumped && message.is("pong")) {
+        clock.jumped = false;
+        grants.values().forEach(Grant::clockJumped);
+      } else if (clock.jumped && !pinging) {
+        ping(); // The request may have waited for minutes, so only a ping can measure the jump.
+      }
     }
     if (message.is("pong")) {
       grants.values().forEach(grant -> grant.connectedAt(request.sent()));

@@ -4,11 +4,16 @@ package io.github.permitd;
 final class Clock {
   static final double NEVER = Double.POSITIVE_INFINITY;
   private static final double MIN_JUMP = 50; // above the resolution of wall clocks
+  // Two servers' estimates of the leader's clock may differ by this much without counting as a jump.
+  private static final double JITTER = 100;
   private static final long ORIGIN = System.nanoTime();
 
   private static double lastMonotonic;
   private static long lastWall = System.currentTimeMillis();
   private static double suspended;
+
+  // jumped says that the leader's clock has jumped ahead, as when this VM was paused. The next pong clears it.
+  boolean jumped;
 
   private double offset = NEVER;
   private double learned;
@@ -29,6 +34,9 @@ final class Clock {
 
   void learn(long leaderTime, double sent) {
     double shown = leaderTime + 1.0;
+    if (shown - now() > bound() + JITTER) {
+      jumped = true;
+    }
     if (shown - sent <= bound() || shown - now() > bound()) {
       offset = shown - sent;
       learned = now();

@@ -194,6 +194,13 @@ final class Grant {
     }
   }
 
+  /** Takes back the time that an outdated offset has added to the validity. */
+  void clockJumped() {
+    if (state != State.RELEASING_LATE) { // In that state, until is the deadline of the release.
+      until = Math.min(until, channel.clock.local(end));
+    }
+  }
+
   void reconnected() {
     attached = false;
     send();
