@@ -23,5 +23,6 @@ ENV TMPDIR=/data
 ENV PERMITD_LISTEN=:7707
 VOLUME /data
 EXPOSE 7707
-HEALTHCHECK --interval=10s --timeout=6s --start-period=10s CMD ["/permitd", "health"]
+# Docker Swarm restarts what fails this check. In an outage of Redis, that would cost the server its memory of the leases.
+HEALTHCHECK --interval=10s --timeout=6s --start-period=10s CMD ["/permitd", "health", "--live"]
 ENTRYPOINT ["/permitd"]

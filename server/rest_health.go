@@ -14,6 +14,8 @@ type health struct {
 	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
 	// meanwhile.
 	RestingMS int64 `json:"resting_ms,omitempty"`
+	// Whether the server has been ready at any time since it started. Only `/healthz` reports it.
+	WasReady bool `json:"was_ready,omitempty"`
 	deprecatedHealth
 }
 
@@ -38,6 +40,7 @@ func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) 
 		Status:           status,
 		Version:          s.cfg.Version,
 		RestingMS:        s.engine.Resting().Milliseconds(),
+		WasReady:         status == "ok" && s.wasReady.Load(),
 		deprecatedHealth: s.deprecatedHealth(status),
 	})
 }

@@ -158,6 +158,8 @@ type Server struct {
 	busy atomic.Int64
 	// busyLate counts the requests that came during Shutdown, which busy leaves out.
 	busyLate atomic.Int64
+	// wasReady is set once Ready has returned nil.
+	wasReady atomic.Bool
 	// draining is closed when Shutdown begins.
 	draining chan struct{}
 	ctx      context.Context
@@ -266,6 +268,14 @@ func (s *Server) openEngine() error {
 
 // Ready returns nil once the server can grant permits. When ctx ends before that, the error describes what is missing.
 func (s *Server) Ready(ctx context.Context) error {
+	err := s.awaitReady(ctx)
+	if err == nil {
+		s.wasReady.Store(true)
+	}
+	return err
+}
+
+func (s *Server) awaitReady(ctx context.Context) error {
 	if err := s.engine.Ready(ctx); err != nil {
 		return err
 	}

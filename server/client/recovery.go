@@ -29,6 +29,23 @@ func (c *Client) Health(ctx context.Context) (Health, error) {
 	return readiness.Health, err
 }
 
+// Live is like Health until the server has been ready once. From then on it fails only if the server does not answer,
+// so it suits a supervisor that restarts what fails. With a server before 0.13, it is always like Health.
+func (c *Client) Live(ctx context.Context) (Health, error) {
+	var liveness struct {
+		Health
+		WasReady bool `json:"was_ready"`
+	}
+	text, err := c.read(ctx, http.MethodGet, "/healthz", nil, nil)
+	if err != nil {
+		return Health{}, err
+	}
+	if decode(text, &liveness) != nil || !liveness.WasReady {
+		return c.Health(ctx)
+	}
+	return liveness.Health, nil
+}
+
 // ResumeGrants ends the pause that follows a loss of data, if there is one. Limits may be exceeded if holders of lost
 // leases are still at work. It needs the scope operate, and may be repeated.
 func (c *Client) ResumeGrants(ctx context.Context, reason string) (Nodes, error) {

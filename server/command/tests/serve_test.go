@@ -162,6 +162,7 @@ func TestTLSServesRunAndHealthAndIsReadAgain(t *testing.T) {
 	mustRun(t, "run", "job", "--limit", "1", "--url", url, "--ca", cert, "--", "true")
 	t.Setenv("PERMITD_LISTEN", strings.TrimPrefix(url, "https://"))
 	mustRun(t, "health") // as in a container, which has no --ca
+	mustRun(t, "health", "--live")
 	certificate(t, dir)
 	awaitExit(t, 0, "ls", "--url", url, "--ca", cert)
 }

@@ -17,6 +17,7 @@ import (
 // NewHealth is for supervisors that can only run a command, such as that of containers.
 func NewHealth() *cobra.Command {
 	r := &cli.Remote{}
+	var live bool
 	cmd := &cobra.Command{
 		Use:        "health",
 		SuggestFor: []string{"status"},
@@ -30,7 +31,11 @@ func NewHealth() *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			check := func(ctx context.Context, c *client.Client) error {
-				health, err := c.Health(ctx)
+				probe := c.Health
+				if live {
+					probe = c.Live
+				}
+				health, err := probe(ctx)
 				warnOfPause(cmd, health.RestingMS)
 				return err
 			}
@@ -49,6 +54,7 @@ func NewHealth() *cobra.Command {
 			return nil
 		},
 	}
+	cmd.Flags().BoolVar(&live, "live", false, "once the server has been ready, fail only if it does not answer")
 	r.AddConnectionFlags(cmd)
 	return cmd
 }
