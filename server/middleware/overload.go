@@ -18,7 +18,8 @@ import (
 const (
 	// drainTimeout is the longest time for which DrainOverloadHolds lets holds go on.
 	drainTimeout = 10 * time.Second
-	// drainStep is how long no request must have run. A shorter pause may be a permit on its way to the next request.
+	// drainStep is how long the handler must be idle before holds end. A shorter pause may only mean that a permit is
+	// on its way to the next request.
 	drainStep = 250 * time.Millisecond
 )
 

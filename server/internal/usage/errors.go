@@ -24,16 +24,10 @@ var (
 	// overloadCodes say that the provider is busy, whatever the caller's rate is.
 	overloadCodes = []string{"overloaded_error", "server_is_overloaded", "slow_down", "UNAVAILABLE", "503", "529"}
 
-	// billingCodes say that a key has no credit left. The last is Anthropic's, and the others are OpenAI's.
-	billingCodes = []string{
-		"insufficient_quota",
-		"credit_balance_exhausted",
-		"organization_usage_limit_exceeded",
-		"organization_spend_limit_exceeded",
-		"project_spend_limit_exceeded",
-		"api_key_spend_limit_exceeded",
-		"enforced_spend_limit_reached",
-	}
+	// billingCode matches the codes with which OpenAI and Anthropic say that a key has no credit left. Both have a code
+	// for each level of spend limit, such as project_spend_limit_exceeded and contract_spend_limit_reached.
+	billingCode = regexp.MustCompile(`insufficient_quota|credit_balance_exhausted|organization_usage_limit_exceeded|` +
+		`_spend_limit_(exceeded|reached)`)
 	// callerInText matches the messages of a CauseCaller that has the code of an ordinary rate limit. The first line is
 	// for OpenAI, and the second for Gemini.
 	callerInText = regexp.MustCompile(`Request too large|per day \([RT]PD\)|` +
@@ -59,7 +53,11 @@ type errorText struct {
 	delay time.Duration
 	// rateLimited is true if the code is one of rateLimitCodes.
 	rateLimited bool
-	cause       Cause
+	// billing is true if the code matches billingCode.
+	billing bool
+	// tokenLimit is true if the message links to Alibaba's limit of tokens per minute.
+	tokenLimit bool
+	cause      Cause
 }
 
 func (e *errorText) visit(v value) {
@@ -68,6 +66,7 @@ func (e *errorText) visit(v value) {
 		if match := delayInText.FindSubmatch(v.text); match != nil {
 			e.delay, _ = time.ParseDuration(strings.ReplaceAll(string(match[1]), " ", "")) // An invalid delay is none.
 		}
+		e.tokenLimit = e.tokenLimit || bytes.Contains(v.text, []byte("error-code#token-limit"))
 		if callerInText.Match(v.text) {
 			e.cause = CauseCaller
 		}
@@ -78,11 +77,16 @@ func (e *errorText) visit(v value) {
 	case ".code", ".error.code", ".error.type", ".error.status", ".error.details.error_code", ".response.error.code":
 		code := string(v.text)
 		e.rateLimited = e.rateLimited || slices.Contains(rateLimitCodes, code)
-		if slices.Contains(billingCodes, code) {
+		e.billing = e.billing || billingCode.MatchString(code)
+		if e.billing {
 			e.cause = CauseCaller
 		} else if e.rateLimited || slices.Contains(overloadCodes, code) {
 			e.cause = max(e.cause, CauseLoad)
 		}
+	}
+	// Alibaba gives this rate limit the code insufficient_quota. The message alone may be a quote of the request.
+	if e.tokenLimit && e.billing {
+		e.cause = CauseLoad
 	}
 }
 

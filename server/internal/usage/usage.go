@@ -3,7 +3,6 @@
 package usage
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"net/http"
@@ -52,21 +51,16 @@ type Source struct {
 // factorAtEnd matches a source whose last * is followed by something like a number. Any other * is part of a name.
 var factorAtEnd = regexp.MustCompile(`^(.*)\*([-+]?\.?[0-9][^*]*)$`)
 
-// CutFactor splits json:cost*1000 into json:cost and 1000. The factor is not checked, and is empty if there is none.
-func CutFactor(text string) (source, factor string) {
-	if match := factorAtEnd.FindStringSubmatch(text); match != nil {
-		return match[1], match[2]
-	}
-	return text, ""
-}
-
 // ParseSources reads, by budget, header:NAME, json:FIELD or a Part. NAME and FIELD may end in *FACTOR.
 func ParseSources(used map[string]string) (sources []Source, err error) {
 	for budget, text := range used {
-		source, factorText := CutFactor(text)
-		factor, ok := parseNumber(cmp.Or(factorText, "1"))
+		source, factorText := text, "1"
+		if match := factorAtEnd.FindStringSubmatch(text); match != nil {
+			source, factorText = match[1], match[2]
+		}
+		factor, ok := parseNumber(factorText)
 		switch kind, name, _ := strings.Cut(source, ":"); {
-		case !ok || factor == 0 || (factorText != "" && Part(source).Valid()):
+		case !ok || factor == 0 || (source != text && Part(source).Valid()):
 			return nil, fmt.Errorf("invalid factor in %q: write a number above 0 and up to 2^53 after a header or a "+
 				"JSON field, like usd=json:usage.cost*1000000", budget+"="+text)
 		case budget != "" && Part(text).Valid():

@@ -24,7 +24,6 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/proxy"
-	"github.com/permitd/permitd/server/internal/usage"
 )
 
 // proxyOptions has the flags of proxy.
@@ -255,8 +254,6 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 			cli.Warn(cmd, "--used %q is taken literally: "+
 				"give one budget to a flag, without spaces, and a field as names with dots",
 				pair)
-		} else if source, _ := usage.CutFactor(pair); strings.Contains(source, "*") {
-			cli.Warn(cmd, "the * in --used %q is taken literally: a factor is a number at the end, like *1000", pair)
 		}
 	}
 }
