@@ -242,7 +242,9 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 func (f *freeze) apply() error {
 	own, err := f.server.engine.Template(f.server.ctx, f.pattern)
 	if f.paused && errors.Is(err, rules.ErrUnknownTemplate) {
-		return &engine.Error{Kind: rules.ErrUnknownTemplate.Kind, Detail: lint.FreezeNeedsTemplate(f.pattern)}
+		refusal := f.server.problemOf(err)
+		refusal.Detail = lint.FreezeNeedsTemplate(f.pattern)
+		return refusal
 	}
 	if err != nil {
 		return err

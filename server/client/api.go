@@ -328,7 +328,7 @@ type Event struct {
 	Rev    int64  `json:"rev,omitempty"`
 	Lease  string `json:"lease,omitempty"`
 	Holder string `json:"holder,omitempty"`
-	// Count is the number of leases that expired within a second.
+	// Count is the number of leases that expired within a second, or of the changes of a freeze that are not listed.
 	Count int    `json:"count,omitempty"`
 	Node  string `json:"node,omitempty"`
 	// State is the state of the node.
