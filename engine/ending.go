@@ -52,7 +52,11 @@ func (e *Engine) BreakIf(ctx context.Context, semaphoreName, id, reason string, 
 				return LeaseInfo{}, err
 			}
 		}
-		return l.state.Break(now, semaphoreName, id, reason)
+		info, err := l.state.Break(now, semaphoreName, id, reason)
+		if err == nil {
+			l.recorder.setGrantedAt(&info)
+		}
+		return info, err
 	})
 }
 
@@ -70,7 +74,11 @@ func (e *Engine) RevokeIf(ctx context.Context, semaphoreName, id, reason string,
 				return LeaseInfo{}, err
 			}
 		}
-		return l.state.Revoke(now, semaphoreName, id, reason)
+		info, err := l.state.Revoke(now, semaphoreName, id, reason)
+		if err == nil {
+			l.recorder.setGrantedAt(&info)
+		}
+		return info, err
 	})
 }
 

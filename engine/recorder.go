@@ -137,6 +137,16 @@ func (r *recorder) markUnsaved() {
 	}
 }
 
+// setGrantedAt gives a lease the same time of grant as the history has. A waiter that was revoked has no grant, and
+// gets the present time.
+func (r *recorder) setGrantedAt(info *LeaseInfo) {
+	if info.Fence == 0 {
+		info.GrantedAt = time.Now()
+		return
+	}
+	info.GrantedAt = r.timeline.Wall(info.Granted)
+}
+
 // syncClock updates the timeline, which maps the leader's clock to wall time, when the two have drifted apart.
 func (r *recorder) syncClock(now time.Duration) {
 	if !r.timeline.Drifted(now, time.Now()) {

@@ -170,17 +170,19 @@ type leaseInfo struct {
 	Principal string `json:"principal"`
 	// The network address from which the request came.
 	Address string `json:"address"`
-	// Whether the request came over plain REST (`http`), a hold stream or the lease channel.
+	// Whether the request came over plain REST (`http`), a hold stream or the lease channel. The lease of a machine that
+	// reboots has `fleetlock`.
 	Via string `json:"via" enums:"http,hold,channel"`
 	// When the lease was granted.
 	GrantedAt time.Time `json:"granted_at"`
-	// The milliseconds since the grant.
+	// The milliseconds since the grant, without any time in which no server was running.
 	AgeMS int64 `json:"age_ms"`
-	// The milliseconds until the lease ends, unless it is renewed. It is left out if the lease never expires.
+	// The milliseconds until the lease ends, unless it is renewed. It is left out if the lease never expires. It is 0
+	// with `cooling`.
 	EndsInMS *int64 `json:"ends_in_ms,omitempty"`
-	// True if the lease was released, but the semaphore's `min_hold` is not over.
+	// True if the lease has ended, but the semaphore's `min_hold` is not over.
 	Cooling bool `json:"cooling,omitempty"`
-	// True if an open connection keeps the lease alive.
+	// True if an open connection keeps the lease alive. It stays true if the server of that connection has crashed.
 	Kept bool `json:"kept,omitempty"`
 	// True if the holder was told to stop. The lease is no longer renewed.
 	Revoked bool `json:"revoked,omitempty"`

@@ -61,9 +61,8 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 		if err != nil {
 			return err
 		}
-		now := time.Now()
 		for i := range found {
-			l := leaseInfoOf(&found[i], who, now)
+			l := leaseInfoOf(&found[i], who)
 			filter.After = l.Fence
 			if len(l.Permits) > 0 && q.matchesPrincipal(&l) && !p.add(strconv.FormatInt(l.Fence, 10), l) {
 				return p.send(w)
@@ -76,7 +75,7 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 }
 
 // leaseInfoOf returns what the token may see of a lease.
-func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
+func leaseInfoOf(l *engine.LeaseInfo, who *principal) leaseInfo {
 	result := leaseInfo{
 		ID:        l.ID,
 		FirstID:   l.FirstID,
@@ -86,10 +85,10 @@ func leaseInfoOf(l *engine.LeaseInfo, who *principal, now time.Time) leaseInfo {
 		Principal: l.Holder.Principal,
 		Address:   l.Holder.Address,
 		Via:       l.Holder.Via,
-		GrantedAt: now.Add(-l.Age).UTC().Truncate(time.Millisecond),
+		GrantedAt: l.GrantedAt.UTC().Truncate(time.Millisecond),
 		AgeMS:     l.Age.Milliseconds(),
 		Cooling:   l.Cooling,
-		Kept:      l.Kept && !l.Final && !l.Cooling,
+		Kept:      l.Kept && !l.Final && !l.Cooling && !l.Disconnected,
 		Revoked:   l.Revoked,
 		OverLimit: l.OverLimit,
 	}
@@ -134,7 +133,7 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 		acts[i].Generation = broken.Policy.Generation
 	}
 	s.recordActs(r, who, acts...)
-	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who, time.Now()).asBroken())
+	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who).asBroken())
 }
 
 // listWaiters lists the requests in line.

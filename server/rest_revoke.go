@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"net/http"
-	"time"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
@@ -50,7 +49,7 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *princi
 		act = "waiter_revoked"
 	}
 	s.recordActs(r, who, actsOn(&revoked.Lease, act, reason)...)
-	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who, time.Now()))
+	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who))
 }
 
 // waits reports whether a lease has yet to be granted.

@@ -20,7 +20,7 @@ const TakeoverDelay = 3 * time.Second
 // nobody.
 type exclusion struct {
 	on bool
-	// disconnected says that the holder's connection has ended.
+	// disconnected says that the holder's connection has ended. Lists show that, so it is set even if on is false.
 	disconnected bool
 	// takeoverAt is when another call may take the key. It is 0 until such a call has asked this leader after the
 	// disconnection.

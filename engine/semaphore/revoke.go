@@ -34,7 +34,7 @@ func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseIn
 	if !r.lease.Revoked {
 		s.revoke(r, reason)
 	}
-	return r.lease.info(s.now), nil
+	return r.leaseInfo(s.now), nil
 }
 
 func (s *State) revokeWaiter(r *request, reason string) LeaseInfo {

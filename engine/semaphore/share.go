@@ -59,6 +59,8 @@ type share struct {
 	payable alarm
 	// holders is the share's part of semaphore.holders.
 	holders btree.Map[int64, *request]
+	// endedBelow is a fence below which all leases in holders have ended. See State.heldBy.
+	endedBelow int64
 
 	// indexed has the sort keys with which the share is in shares.active, idle and byTag. Deleting it there needs them.
 	indexed struct {

@@ -204,7 +204,7 @@ type LeaseInfo struct {
 	// Principal is the user who acquired the lease: the name of their token.
 	Principal string `json:"principal"`
 	Address   string `json:"address"`
-	// Via is how the lease was acquired: "http", "hold" or "channel".
+	// Via is how the lease was acquired: "http", "hold", "channel" or "fleetlock".
 	Via       string    `json:"via"`
 	GrantedAt time.Time `json:"granted_at"`
 	AgeMS     int64     `json:"age_ms"`
@@ -213,7 +213,8 @@ type LeaseInfo struct {
 	EndsInMS *int64 `json:"ends_in_ms,omitempty"`
 	// Cooling means that the lease has ended, but its permits stay taken until Definition.MinHold is over.
 	Cooling bool `json:"cooling,omitempty"`
-	// Kept says that the lease is renewed as long as its holder is connected.
+	// Kept says that the lease is renewed as long as its holder is connected. It is false once a server has seen that
+	// connection end.
 	Kept bool `json:"kept,omitempty"`
 	// Revoked says that the holder was told to stop.
 	Revoked bool   `json:"revoked,omitempty"`

@@ -219,7 +219,21 @@ export class Problem extends Error {
   detail?: string
   /** Of no_permit: what remains of each budget. */
   budgets?: Record<string, Balance>
+  /** Of no_permit: the oldest lease in the way, if the server named one. The token needs the scope read. */
+  held_by?: HeldBy
   [field: string]: unknown
+}
+
+/** The oldest lease that kept a request from its permits. */
+export interface HeldBy {
+  /** The lease's public id. */
+  id: string
+  /** The name that the holder chose. */
+  holder: string
+  /** The name of the holder's token. */
+  principal: string
+  /** The milliseconds from the grant to the refusal. */
+  age_ms: number
 }
 
 /** Whether a call failed because no server could decide about it in time. */

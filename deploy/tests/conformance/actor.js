@@ -15,7 +15,8 @@ function drain(byName) { // empties it, and returns what it had
 }
 
 function actor({tell, append, read, describe}) {
-  const fail = (as, error) => tell({as, is: "failed", kind: error.kind ?? error.name, unavailable: isUnavailable(error), detail: describe(error), budgets: error.budgets})
+  const fail = (as, error) => tell({as, is: "failed", kind: error.kind ?? error.name, unavailable: isUnavailable(error), detail: describe(error), budgets: error.budgets,
+    held_by: error.held_by})
   const hold = async (lease, {as, work, linger}) => {
     const write = () => work && (linger || lease.validity() > 0) && append(work, `${lease.slots[0]} ${lease.fence}\n`)
     write()

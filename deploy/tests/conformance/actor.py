@@ -28,6 +28,13 @@ def budgets(of):
     return {name: {"remaining": balance.remaining} for name, balance in getattr(of, "budgets", {}).items()}
 
 
+def held_by(error: BaseException) -> dict[str, object] | None:
+    lease = getattr(error, "held_by", None)
+    if lease is None:
+        return None
+    return {"id": lease.id, "holder": lease.holder, "principal": lease.principal, "age_ms": round(lease.age * 1000)}
+
+
 class Job:
     """An acquire, and the work under its lease."""
 
@@ -69,7 +76,8 @@ class Job:
             tell(self.name, "unconfirmed")
         else:
             kind = getattr(error, "kind", "unavailable" if isinstance(error, ConnectionError) else type(error).__name__)
-            tell(self.name, "failed", kind=kind, unavailable=isinstance(error, ConnectionError), detail=describe(error), budgets=budgets(error))
+            tell(self.name, "failed", kind=kind, unavailable=isinstance(error, ConnectionError), detail=describe(error), budgets=budgets(error),
+                 held_by=held_by(error))
 
     def in_thread(self):
         try:

@@ -189,6 +189,7 @@ func (o order) reportError(is string, err error) {
 	}
 	if refused, ok := errors.AsType[*client.Problem](err); ok {
 		e.Kind, e.Budgets = refused.Kind, refused.Budgets()
+		e.HeldBy = refused.HeldBy
 	} else if e.Unavailable {
 		e.Kind = "unavailable"
 	}

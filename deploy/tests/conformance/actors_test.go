@@ -97,6 +97,7 @@ type event struct {
 	SlotNames []string         `json:"slot_names"`
 	Cost      map[string]int64 `json:"cost"`
 	OverLimit bool             `json:"over_limit"`
+	HeldBy    client.HeldBy    `json:"held_by"`
 
 	Budgets     map[string]client.Balance `json:"budgets"`
 	Unavailable bool                      `json:"unavailable"` // the library takes the failure for an outage

@@ -206,6 +206,7 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 		{"do not wait for ever for a silent server", library | timed, boundSilence},
 		{"ping often only at the front of a queue", timed, probeOnlyAtTheFront},
 		{"retry, fail over and report an outage for the same kinds of errors", library | timed, treatKindsAlike},
+		{"name the holder in a refusal, but not in its text", library, nameTheHolder},
 		{"tell an outage from a full semaphore at their timeout", timed, timeOut},
 		{"take no refusal for an outage", timed, refusalIsNoOutage},
 		{"release on disconnect, but not when they move or the server restarts", timed, releaseOnDisconnect},

@@ -10,7 +10,7 @@ same with asyncio.
 
 from ._client import AsyncClient, AsyncLease, Client, Lease
 from ._holding import AsyncHolding, Holding
-from ._request import Balance, Consumed, LostError, NoPermit, Permits, Problem, Request, Waiting
+from ._request import Balance, Consumed, HeldBy, LostError, NoPermit, Permits, Problem, Request, Waiting
 
 __all__ = [
     "AsyncClient",
@@ -19,6 +19,7 @@ __all__ = [
     "Balance",
     "Client",
     "Consumed",
+    "HeldBy",
     "Holding",
     "Lease",
     "LostError",

@@ -17,6 +17,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // ErrorText returns the text of a command's error, with the next step where the error does not name one. args is the
@@ -46,6 +47,9 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "unknown_semaphore" && cmd.Flag("cost") != nil {
 		return strings.TrimSuffix(text, "; declare it, or name a limit to create it") + creationHint(cmd, p.Semaphore)
 	}
+	if p, ok := errors.AsType[*client.Problem](err); ok && p.HeldBy.ID != "" {
+		return text + "\n" + heldByLine(p.HeldBy)
+	}
 	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted && cmd.Flag("ca") != nil {
 		return text + "; pass the CA certificate with --ca or PERMITD_CA"
 	}
@@ -59,6 +63,12 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 		return strings.ReplaceAll(text, fmt.Sprint("the limit stays ", semaphore.LimitMax), "the limit stays as it is")
 	}
 	return text
+}
+
+// heldByLine names the lease that was in the way. It escapes the name, in which a newline could otherwise fake a line.
+func heldByLine(lease client.HeldBy) string {
+	name := parse.Printable(cmp.Or(lease.Holder, lease.Principal))
+	return fmt.Sprintf("held by %s for %s", name, parse.FormatAge(Millis(lease.AgeMS)))
 }
 
 // urlLogin matches the user and password of a URL, but not the redis://[[user]:password@] of our own advice.

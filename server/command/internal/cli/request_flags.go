@@ -72,7 +72,8 @@ func ReadWants(args []string, r *client.Request) (semaphore string, err error) {
 			case arg[at+1:] == "all_free":
 				n = client.AllFree
 			case err != nil || n < 1:
-				return "", fmt.Errorf("%s: expected a number of permits or all_free after =", arg)
+				return "", fmt.Errorf("%s: expected a number of permits or all_free after =; to wait for all "+
+					"holders, pass the semaphore's limit, because all_free takes only what is free now", arg)
 			}
 			name, permits = arg[:at], n
 		}

@@ -6,6 +6,7 @@ import com.google.gson.JsonParser;
 import com.google.gson.annotations.SerializedName;
 import io.github.permitd.Balance;
 import io.github.permitd.Consumed;
+import io.github.permitd.HeldBy;
 import io.github.permitd.Lease;
 import io.github.permitd.LeaseLostException;
 import io.github.permitd.Permitd;
@@ -104,6 +105,10 @@ final class Actor {
         ? CompletableFuture.completedFuture(null) : CompletableFuture.failedFuture(error));
   }
 
+  private static Map<String, Object> fieldsOf(HeldBy by) {
+    return Map.of("id", by.id(), "holder", by.holder(), "principal", by.principal(), "age_ms", by.age().toMillis());
+  }
+
   private static Map<String, ?> remaining(Map<String, Balance> budgets) {
     return budgets.keySet().stream().collect(Collectors.toMap(name -> name, name -> Map.of("remaining", budgets.get(name).remaining())));
   }
@@ -125,7 +130,8 @@ final class Actor {
     } catch (PermitdException e) {
       String kind = e.isUnavailable() && e.status() == 0 ? "unavailable" : e.kind();
       tell(order, lease == null ? "failed" : "unconfirmed",
-          Map.of("kind", kind, "unavailable", e.isUnavailable(), "detail", describe(e), "budgets", remaining(e.budgets())));
+          Map.of("kind", kind, "unavailable", e.isUnavailable(), "detail", describe(e), "budgets", remaining(e.budgets()),
+              "held_by", e.heldBy().map(Actor::fieldsOf).orElse(Map.of())));
     } catch (IOException | InterruptedException | RuntimeException e) {
       tell(order, "failed", Map.of("detail", describe(e)));
     }

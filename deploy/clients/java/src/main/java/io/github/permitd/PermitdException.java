@@ -91,6 +91,12 @@ public class PermitdException extends RuntimeException {
     return Balance.of(Message.parse(problem));
   }
 
+  /** Returns the oldest lease in the way after no_permit, if the server named one. The token needs the scope read. */
+  public Optional<HeldBy> heldBy() {
+    Message refusal = Message.parse(problem);
+    return refusal.has("held_by") ? Optional.of(HeldBy.of(refusal.object("held_by"))) : Optional.empty();
+  }
+
   /** Returns when to try again after a refusal, or zero if the server does not say. */
   public Duration retryAfter() {
     return Duration.ofMillis(Message.parse(problem).number("retry_after_ms"));

@@ -1,0 +1,42 @@
+package semaphore
+
+import "time"
+
+// This file finds the lease that a refusal names, and decides no grant.
+
+// HeldBy is the oldest of the leases that kept a request from its permits. Show it only to callers who may list the
+// semaphore's leases.
+type HeldBy struct {
+	// ID is Lease.ID.
+	ID string `json:"id"`
+	// Holder and Principal are the Name and the Principal of Lease.Holder.
+	Holder    string `json:"holder,omitempty"`
+	Principal string `json:"principal,omitempty"`
+	// Age is the time from the grant to the refusal.
+	Age time.Duration `json:"age"`
+}
+
+// heldBy returns the held lease with the lowest fence among those that cause an obstacle, or nil if there is none.
+//
+// With MinHold, thousands of ended leases may come first, since their permits still cool. An ended lease is never held
+// again, and new leases get higher fences. So each search begins where the last one stopped.
+func (s *State) heldBy(sem *semaphore, o Obstacle) (oldest *HeldBy) {
+	if o.Cause != CausePermits && o.Cause != CauseShare {
+		return nil
+	}
+	holders, endedBelow := &sem.holders, &sem.endedBelow
+	if o.Cause == CauseShare {
+		sh := sem.shares.of(o.Share)
+		holders, endedBelow = &sh.holders, &sh.endedBelow
+	}
+	holders.Ascend(*endedBelow, func(fence int64, r *request) bool {
+		*endedBelow = fence
+		if r.state != stateHeld {
+			return true
+		}
+		l := r.lease
+		oldest = &HeldBy{ID: l.ID, Holder: l.Holder.Name, Principal: l.Holder.Principal, Age: s.now - l.Granted}
+		return false
+	})
+	return oldest
+}
