@@ -31,7 +31,7 @@ func TestARefusalNamesTheOldestLeaseInItsWay(t *testing.T) {
 		"all cool":        {definition: "limit=2 min_hold=1h", then: []string{"release a", "release b"}},
 		"its own cools":   {definition: "limit=9 min_hold=1h share_by=tenant share_max=1", then: []string{"release b"}},
 		"budget is short": {definition: "limit=2 quota=2/day"},
-		"backoff":         {definition: "limit=2 backoff_max=1m", then: []string{"release a backoff=5s"}},
+		"backoff":         {definition: "limit=2 quota=100/day", then: []string{"release a backoff=5s"}},
 		"paused":          {definition: "limit=2", then: []string{"put db limit=2 paused"}},
 		"consume":         {definition: "limit=2", consume: true},
 	} {

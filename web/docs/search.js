@@ -76,6 +76,7 @@ const renamedHeadings = {
 	"#charging-a-budget-only-once": "rates#consume",
 	"#commands-and-libraries": "upgrading#from-release-05-or-older",
 	"#cron-jobs-ci-and-scripts": "scripts#cron-jobs-and-scripts",
+	"#during-an-upgrade": "upgrading#rolling-back",
 	"#error-messages": "messages#error-messages-and-warnings",
 	"#from-nginx-caddy-traefik-or-envoy": "forward-auth#forward-auth-at-a-gateway",
 	"#from-release-04": "upgrading#from-release-05-or-older",

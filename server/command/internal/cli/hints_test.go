@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/server/client"
 )
 
 func TestOnlyTheDefaultAddressGetsTheHintToServe(t *testing.T) {
@@ -36,6 +38,20 @@ func TestOtherConnectionFailuresBeginWithTheirCause(t *testing.T) {
 		"i/o timeout at 127.0.0.1:7707": {Err: os.ErrDeadlineExceeded, Addr: address},
 	} {
 		if got := connectionFailure(fmt.Errorf("cannot reach it: %w", err)); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestTheHolderGetsOneLineWhateverItsName(t *testing.T) {
+	t.Parallel()
+	for holder, shown := range map[string]string{"nightly": "nightly", "a\nb\x1b[2J": `a\nb\x1b[2J`, "": "ops"} {
+		err := &client.Problem{
+			Kind:   "no_permit",
+			HeldBy: client.HeldBy{ID: "7f", Holder: holder, Principal: "ops", AgeMS: 240_000},
+		}
+		got := ErrorText(&cobra.Command{Use: "run"}, nil, err)
+		if want := "no_permit\nheld by " + shown + " for 4m"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
