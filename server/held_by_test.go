@@ -93,6 +93,9 @@ func TestTheListOfLeasesKeepsTheTimeOfAGrantThroughAnOutage(t *testing.T) {
 		first := serveOnVirtualTime(t)
 		first.mustAcquire("db", "limit=1&ttl=10m")
 		want := message{"granted_at": time.Now().UTC().Truncate(time.Millisecond).Format(time.RFC3339Nano)}
+		// On virtual time, the next leader's clock would otherwise begin in the very nanosecond of the grant.
+		time.Sleep(time.Second)
+		first.mustAcquire("other", "limit=1")
 		testenv.NoError(t, first.Shutdown(t.Context()))
 
 		time.Sleep(time.Hour)

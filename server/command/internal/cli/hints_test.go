@@ -48,10 +48,10 @@ func TestTheHolderGetsOneLineWhateverItsName(t *testing.T) {
 	for holder, shown := range map[string]string{"nightly": "nightly", "a\nb\x1b[2J": `a\nb\x1b[2J`, "": "ops"} {
 		err := &client.Problem{
 			Kind:   "no_permit",
-			HeldBy: client.HeldBy{ID: "7f", Holder: holder, Principal: "ops", AgeMS: 240_000},
+			HeldBy: client.HeldBy{ID: "7f", Holder: holder, Principal: "ops", AgeMS: 252_000},
 		}
 		got := ErrorText(&cobra.Command{Use: "run"}, nil, err)
-		if want := "no_permit\nheld by " + shown + " for 4m"; got != want {
+		if want := "no_permit\nheld by " + shown + " for 4m12s"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
