@@ -40,3 +40,20 @@ func TestEventsAreFilteredBySemaphoreAndKind(t *testing.T) {
 	v.chooseFilter("type", "")
 	v.waitForElementTexts("td.name", "set the template deploy/*")
 }
+
+func TestEventsCountTheChangesOfAFreezeThatAreNotListed(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/deploy%2F*", "limit=1")
+	for n := range 57 {
+		s.mustRequest("PUT", fmt.Sprintf("semaphores/deploy%%2F%d", n), "limit=1")
+	}
+	s.mustRequest("POST", "templates/deploy%2F*/pause-all", "reason=release")
+
+	v := openTab(t, s.url+"/#/events?semaphore=deploy/*")
+
+	v.waitForElementTexts("td.name",
+		"changed 7 more names of deploy/*", "set the template deploy/*", "set the template deploy/*")
+	v.waitForText("paused 7 more", "release")
+	v.screenshot("events-of-a-freeze.png")
+}

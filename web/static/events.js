@@ -24,7 +24,9 @@ const said = {
   lease_revoked: e => html`revoked the lease of <${Name} of=${e.holder} />`,
   waiter_revoked: e => html`removed <${Name} of=${e.holder} /> from the queue`,
   waiter_promoted: e => html`moved <${Name} of=${e.holder} /> to the front of the queue`,
-  template_put: e => html`set the template <${Name} of=${e.template} />`,
+  // The audit log lists only the first changes of a freeze or a thaw. An event with a count stands for the rest.
+  template_put: e => e.count ? html`changed ${plural(e.count, "more name")} of <${Name} of=${e.template} />`
+    : html`set the template <${Name} of=${e.template} />`,
   template_deleted: e => html`deleted the template <${Name} of=${e.template} />`,
   budgets_refilled: e => html`refilled budgets${e.template && html` of the template <${Name} of=${e.template} />`}`,
   budget_topped_up: () => "topped up a budget",
