@@ -123,7 +123,7 @@ func TestTheSceneOfTheScreenshotsShowsWhatTheManualSays(t *testing.T) {
 
 	v.runActions(chromedp.Navigate(s.url + "/#/semaphores/db"))
 	v.waitForText("Full.", "nightly-export", "backup", "weekly-report", "cleanup")
-	v.shoot("semaphore", 830)
+	v.shoot("semaphore", 815)
 
 	v.click("Try it")
 	v.click("Take a permit")
