@@ -3,6 +3,8 @@
 // semaphores can have.
 //
 //	go test ./deploy/tests/chaos -time 10m [-seed 1234] [-rtt 40ms] [-leases 20000] [-mixed] [-one-redis]
+//
+// Those faults are random, and never make grants pause. The table in losses_test.go has the losses of data that do.
 package chaos
 
 import (
@@ -51,7 +53,8 @@ type world struct {
 	fronts   string         // the list of all replicas, over the ways of clients
 	roaming  *client.Client // uses that list
 	history  history
-	dir      string // of the logs, and the judge's files
+	dir      string     // of the logs, and the judge's files
+	workMu   sync.Mutex // workMu is held during a step of work.
 
 	entrances []string  // the names of the nodes
 	emptied   int       // the last node that lost its data
@@ -119,29 +122,46 @@ func newWorld(t *testing.T) *world {
 
 // startOnThreeNodes starts all processes.
 func (w *world) startOnThreeNodes() {
-	args := []string{"--appendonly", "yes", "--appendfsync", "always"}
-	for i := range replicas {
+	w.startNodes(nodes, replicas, "--appendonly", "yes", "--appendfsync", "always")
+	for range replicas {
+		w.addReplica()
+	}
+	w.startReplicas()
+}
+
+// startRedis starts a Redis that has an ACL user for each of so many replicas.
+func (w *world) startRedis(users int, args ...string) *redistest.Server {
+	for i := range users {
 		args = append(args, "--user", fmt.Sprintf("replica%d", i), "on", ">secret", "~*", "&*", "+@all")
 	}
-	for i := range nodes {
-		node := redistest.Start(w.t, args...)
+	return redistest.Start(w.t, args...)
+}
+
+// startNodes starts count nodes, and gives each of their users its own way to each node.
+func (w *world) startNodes(count, users int, args ...string) {
+	for i := range count {
+		node := w.startRedis(users, args...)
 		w.nodes = append(w.nodes, node)
 		from := map[string]*way{}
-		for n := range replicas {
+		for n := range users {
 			name := fmt.Sprintf("replica%d", n)
 			from[name] = w.newWay(fmt.Sprintf("%s-node%d", name, i), node.Addr)
 		}
 		// All replicas must be told the same addresses of the nodes. They say who they are when they log in.
 		w.entrances = append(w.entrances, w.entrance(func(first []byte) *way { return from[string(user.Find(first))] }))
 	}
-	for i := range replicas {
-		var urls []string
-		for _, at := range w.entrances {
-			urls = append(urls, fmt.Sprintf("redis://replica%d:secret@%s", i, at))
-		}
-		w.replicas = append(w.replicas, w.newReplica(i, urls...))
+}
+
+// addReplica adds a replica that uses the nodes of startNodes. The caller must start it.
+func (w *world) addReplica() *replica {
+	i := len(w.replicas)
+	var urls []string
+	for _, at := range w.entrances {
+		urls = append(urls, fmt.Sprintf("redis://replica%d:secret@%s", i, at))
 	}
-	w.startReplicas()
+	r := w.newReplica(i, urls...)
+	w.replicas = append(w.replicas, r)
+	return r
 }
 
 func (w *world) startReplicas() {

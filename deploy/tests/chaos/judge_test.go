@@ -12,8 +12,11 @@ import (
 
 func (w *world) workFile(semaphore string) string { return filepath.Join(w.dir, semaphore+".work") }
 
-// use does a step of work for the judge, if the holder still trusts its lease.
+// use does a step of work for the judge, if the holder still trusts its lease. The lock keeps a successor's work
+// from coming between that check and the step, which a busy machine could otherwise cause.
 func (w *world) use(l lease) {
+	w.workMu.Lock()
+	defer w.workMu.Unlock()
 	for _, slot := range l.slots {
 		if w.now() >= l.until {
 			return

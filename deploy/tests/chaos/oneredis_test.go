@@ -73,15 +73,20 @@ func newUsers(w *world) *users {
 	u.must("uploading the policy", err)
 	_, err = c.Put(ctx, "db", client.Definition{Limit: dbLimit, Policy: &client.Binding{Name: "gold", Timeout: "500ms"}}, 0)
 	u.must("creating db", err)
+	_, err = c.Put(ctx, "api", monthlyQuota(), 0)
+	u.must("creating api", err)
+	return u
+}
+
+// monthlyQuota defines a semaphore with the quota "calls".
+func monthlyQuota() client.Definition {
 	// The month must not end during the test. In Tokyo it ends nine hours earlier.
 	zone := "UTC"
 	if now := time.Now().UTC(); now.Add(time.Hour).Month() != now.Month() {
 		zone = "Asia/Tokyo"
 	}
 	quota := map[string]client.Budget{"calls": {Quota: monthly, Per: "month", Zone: zone}}
-	_, err = c.Put(ctx, "api", client.Definition{Limits: &client.Limits{Budgets: quota}}, 0)
-	u.must("creating api", err)
-	return u
+	return client.Definition{Limits: &client.Limits{Budgets: quota}}
 }
 
 func (u *users) must(what string, err error) {

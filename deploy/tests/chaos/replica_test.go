@@ -1,7 +1,9 @@
 package chaos
 
 import (
+	"cmp"
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -18,6 +20,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command"
 )
+
+var serverProgram = flag.String("program", "", "the absolute path of a permitd to test (default: this tree)")
 
 // TestMain makes this program a permitd, too.
 func TestMain(m *testing.M) {
@@ -46,6 +50,8 @@ type replica struct {
 	front  string         // the address that leads here over the way of clients
 	remote *client.Client // connects to front
 
+	advertise string // advertise is the address at which the other replicas reach this one.
+
 	starts  int
 	process *exec.Cmd
 	life    io.Closer // its standard input
@@ -56,12 +62,12 @@ func (w *world) newReplica(i int, urls ...string) *replica {
 	addr := testenv.Address(w.t)
 	r := &replica{w: w, addr: addr, name: fmt.Sprintf("replica%d", i)}
 	r.log = filepath.Join(w.dir, r.name+".log")
-	advertise := addr // a way accepts connections even when the replica is dead, so the first has none
+	r.advertise = addr // a way accepts connections even when the replica is dead, so the first has none
 	if i > 0 {
 		others := w.newWay("others-"+r.name, addr)
-		advertise = w.entrance(func([]byte) *way { return others })
+		r.advertise = w.entrance(func([]byte) *way { return others })
 	}
-	r.args = []string{"serve", "--listen", addr, "--redis", strings.Join(urls, ","), "--advertise", advertise}
+	r.args = []string{"serve", "--listen", addr, "--redis", strings.Join(urls, ","), "--advertise", r.advertise}
 	w.t.Cleanup(func() { r.end(syscall.SIGKILL) })
 	clients := w.newWay(fromClients+r.name, addr)
 	r.front = w.entrance(func([]byte) *way { return clients })
@@ -76,7 +82,7 @@ func (r *replica) start() {
 		return
 	}
 	defer func() { _ = log.Close() }()
-	program := os.Args[0]
+	program := cmp.Or(*serverProgram, os.Args[0])
 	r.starts++
 	if *mixed && r.starts%2 == 1 {
 		if program, err = released.Last.Program(); err != nil {

@@ -11,11 +11,12 @@ import (
 
 // way carries connections from a replica to a node, or to a replica from the others or from clients.
 type way struct {
-	name, to    string
+	name        string
 	there, back sync.RWMutex // held for writing while that direction is silent
 	isSlow      atomic.Bool
 
 	mu    sync.Mutex // guards what follows
+	to    string
 	isCut bool
 	conns map[net.Conn]bool
 }
@@ -63,7 +64,13 @@ func (w *world) entrance(pick func(first []byte) *way) string {
 
 // carry connects one connection with the other end, until either side closes it or the way is cut.
 func (x *way) carry(from net.Conn, first []byte) {
-	to, err := net.Dial("tcp", x.to)
+	x.mu.Lock()
+	addr, isCut := x.to, x.isCut
+	x.mu.Unlock()
+	if isCut {
+		return
+	}
+	to, err := net.Dial("tcp", addr)
 	if err != nil {
 		return
 	}
@@ -103,6 +110,15 @@ func write(to net.Conn, data []byte, flow *sync.RWMutex) error {
 	defer flow.RUnlock()
 	_, err := to.Write(data)
 	return err
+}
+
+// redirect makes new connections go to the address to, if the way has led to the address from.
+func (x *way) redirect(from, to string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.to == from {
+		x.to = to
+	}
 }
 
 // cut ends all connections and refuses new ones.
