@@ -25,6 +25,8 @@ var neededRules = map[string]string{
 	"each peer vouches on a quorum of the nodes":                           "one node and a restart from a snapshot",
 	"a hidden loss causes a pause":                                         "one node and a late pause",
 	"a replica reports a loss that it has missed":                          "one node and a late pause",
+
+	"a cold start stores the longest TTL": "one node and a third replica between two losses",
 }
 
 // skipConfirmation stands in for the rule of that name, whose condition is in Replica.campaign.
@@ -35,6 +37,14 @@ var skipConfirmation = mutation.Mutant{
 	New:  "if MUTANT { l.ballot.confirmedTerm = p.Term } else { l.enqueue(l.confirmVote(p, plan.Cold)) }",
 }
 
+// forgetLongestTTL stands in for a rule that is no condition in the source.
+var forgetLongestTTL = mutation.Mutant{
+	Name: "a cold start stores the longest TTL",
+	File: "loss.go",
+	Old:  "entries := []Entry{{KeyLongest, formatMillis(plan.Longest)}}",
+	New:  "entries := []Entry{{KeyLongest, formatMillis(plan.Longest)}}; if MUTANT { entries = nil }",
+}
+
 // TestModelFailsWithoutARule shows that the search can fail. With -v it prints each history.
 func TestModelFailsWithoutARule(t *testing.T) {
 	rules := map[string]mutation.Mutant{}
@@ -42,6 +52,7 @@ func TestModelFailsWithoutARule(t *testing.T) {
 		rules[rule.Name] = rule
 	}
 	rules[skipConfirmation.Name] = skipConfirmation
+	rules[forgetLongestTTL.Name] = forgetLongestTTL
 
 	mutants := mutation.NewSet(t)
 	for _, name := range slices.Sorted(maps.Keys(neededRules)) {

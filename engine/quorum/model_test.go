@@ -134,6 +134,14 @@ var modelCases = []struct {
 		},
 		reaches: []event{firstStart, coldStart, skippedPause},
 	},
+	{
+		// After the first loss, the third replica can learn of the lease only from the TTL that the cold start stores.
+		name: "one node and a third replica between two losses",
+		bounds: bounds{
+			nodes: 1, replicas: 3, follower: true, elections: 2, electionsEach: 1, polls: 1, losses: 2,
+		},
+		reaches: []event{firstStart, coldStart, skippedPause},
+	},
 }
 
 func TestModel(t *testing.T) {
