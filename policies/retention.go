@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 )
 
 // This file decides which versions an upload deletes.
@@ -52,7 +53,7 @@ func planUpload(
 		return p, p.makeRoom()
 	}
 	others := slices.DeleteFunc(slices.Clone(r.Versions), func(old Version) bool { return old.SHA256 == v.SHA256 })
-	isRollback := slices.ContainsFunc(others, func(old Version) bool { return old.At.After(v.At) })
+	isRollback := v.At.Before(r.Versions[0].At)
 	if isRollback || r.Versions[0].SHA256 == v.SHA256 {
 		p.after[name] = append([]Version{v}, others...)
 		return p, nil
@@ -60,17 +61,20 @@ func planUpload(
 	return p, p.replaceActive(name, v, others)
 }
 
-// replaceActive activates v. Of the other versions, which begin with the active one, it keeps those that are pinned,
-// and as many more as VersionsKept and the room allow.
+// replaceActive activates v. others has the policy's other versions, and begins with the active one. Those that were
+// uploaded after v are staged for a later activation, so they stay, and do not count towards VersionsKept. Of the older
+// versions, replaceActive keeps those that are pinned, and as many more as VersionsKept and the room allow.
 func (p *uploadPlan) replaceActive(name string, v Version, others []Version) error {
+	staged, older := splitAt(others, v.At)
 	isUnpinned := func(old Version) bool { return !isPinned(p.uses[name], old.SHA256) }
-	p.after[name] = append([]Version{v}, slices.DeleteFunc(slices.Clone(others), isUnpinned)...)
+	pinned := slices.DeleteFunc(slices.Clone(older), isUnpinned)
+	p.after[name] = slices.Concat([]Version{v}, pinned, staged)
 	if err := p.makeRoom(); err != nil {
 		return err
 	}
 	size := p.size()
 	kept := []Version{v}
-	for i, old := range newerFirst(others) {
+	for i, old := range newerFirst(older) {
 		sizeMax := olderVersionsMax
 		if i == 0 {
 			sizeMax = ModulesMax
@@ -86,23 +90,28 @@ func (p *uploadPlan) replaceActive(name string, v Version, others []Version) err
 			p.warnDeleted(name, old, sizeMax)
 		}
 	}
-	p.after[name] = kept
+	p.after[name] = slices.Concat(kept, staged)
 	return nil
 }
 
 // newerFirst moves the versions that were uploaded after the active one, which is the first, right behind it. The
 // newest of them comes first.
 func newerFirst(versions []Version) []Version {
-	var newer, older []Version
-	for _, v := range versions[1:] {
-		if v.At.After(versions[0].At) {
+	newer, older := splitAt(versions[1:], versions[0].At)
+	slices.SortFunc(newer, func(a, b Version) int { return b.At.Compare(a.At) })
+	return slices.Concat(versions[:1], newer, older)
+}
+
+// splitAt separates the versions that were uploaded after a time from the rest, and keeps their order.
+func splitAt(versions []Version, uploaded time.Time) (newer, older []Version) {
+	for _, v := range versions {
+		if v.At.After(uploaded) {
 			newer = append(newer, v)
 		} else {
 			older = append(older, v)
 		}
 	}
-	slices.SortFunc(newer, func(a, b Version) int { return b.At.Compare(a.At) })
-	return slices.Concat(versions[:1], newer, older)
+	return newer, older
 }
 
 // makeRoom deletes old versions until all modules fit into ModulesMax. The error is ErrTooMany if they cannot fit.

@@ -80,6 +80,13 @@ func TestAnUploadDeletesOnlyWhatItMust(t *testing.T) {
 		"a rollback deletes nothing":               {steps: "a1 a2 a3 a4 a5 +a6 a4", want: "a4 a5 a3 a2 a1 a6"},
 		"not even for lack of room":                {steps: "a1:8 a2:8 a3:8 b1:40 a1:8", want: "a1 a3 a2 b1"},
 		"activating the newest is an upload":       {steps: "a1 a2 a3 a4 a5 +a6 a6", want: "a6 a5 a4 a3 a2"},
+		"releases that stage the next version keep five and the staged one": {
+			steps: "a1 +a2 +a3 a2 +a4 a3 +a5 a4 +a6 a5 +a7 a6 +a8 a7", want: "a7 a6 a5 a4 a3 a8",
+		},
+		"staged versions stay where older ones lack room": {
+			steps: "a1:8 a2:8 +a3:8 +a4:8 +a5:8 a3:8", want: "a3 a2 a4 a5", warned: "a1",
+		},
+		"a staged version with a pin is listed once": {steps: "a1 +a2 +a3 @a3 a2", want: "a2 a1 a3"},
 		"an inactive upload is among the last five": {
 			steps: "a1 a2 a3 a4 a5 +a6 a7", want: "a7 a5 a6 a4 a3",
 		},
