@@ -88,7 +88,8 @@ func (c *channel) causeOfDisconnect(serverReason *closeReason, err error) discon
 // closedByClient reports whether there is proof of a close, given the error of the read. It may close the socket.
 func (c *channel) closedByClient(err error) bool {
 	closeErr, ok := errors.AsType[*websocket.CloseError](err)
-	if ok && closeErr.Code != websocket.CloseAbnormalClosure { // That code stands for EOF, and never comes in a frame.
+	validFrame := ok && closeErr.Code != websocket.CloseAbnormalClosure // Package websocket reports EOF with that code.
+	if validFrame || isRejectedCloseFrame(err) {
 		return true
 	}
 	// A write may have received the error that shows a network failure, so the writer must end first.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -14,6 +15,14 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// closeWithFrame sends a close frame, which need not be valid, and closes the socket.
+func closeWithFrame(code uint16, reason string) func(*wsClient) error {
+	return func(w *wsClient) error {
+		payload := append(binary.BigEndian.AppendUint16(nil, code), reason...)
+		return errors.Join(w.WriteMessage(websocket.CloseMessage, payload), w.Close())
+	}
+}
+
 func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -25,7 +34,12 @@ func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 			return w.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(1000, ""),
 				time.Now().Add(time.Second))
 		}, "0s", false},
-		"without a close frame": {func(w *wsClient) error { return w.Close() }, "0s", false},
+		"closed with the code 0":       {closeWithFrame(0, ""), "0s", false},
+		"closed with the code 1005":    {closeWithFrame(1005, ""), "0s", false},
+		"closed with the code 1006":    {closeWithFrame(1006, ""), "0s", false},
+		"closed with the code 1014":    {closeWithFrame(1014, ""), "0s", false},
+		"closed with half a character": {closeWithFrame(1000, "caf\xc3"), "0s", false},
+		"without a close frame":        {func(w *wsClient) error { return w.Close() }, "0s", false},
 		"reset": {func(w *wsClient) error {
 			return errors.Join(w.NetConn().(*net.TCPConn).SetLinger(0), w.Close())
 		}, "0s", false},
@@ -49,7 +63,7 @@ func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 			t.Parallel()
 			s := serve(t)
 			w := s.open()
-			w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"grace":"%s"}`, test.grace)
+			w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"10m","grace":"%s"}`, test.grace)
 			lease := w.expect("granted")["lease"]
 			w.send(`{"type":"acquire","ref":"2","semaphore":"db","wait":"24h"}`)
 			w.expect("waiting")
@@ -156,4 +170,14 @@ func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
 			t.Errorf("the next holder came after %v, want the TTL of 10m to pass first", held)
 		}
 	})
+}
+
+// A client that only answers the server's close frame has not left, even if its answer has an invalid code.
+func TestAnInvalidCloseFrameEndsNoLeaseOnceTheServerIsClosing(t *testing.T) {
+	t.Parallel()
+	rejected := errors.New("websocket: bad close code 1005")
+
+	if got := new(channel).causeOfDisconnect(&closeRestart, rejected); got != serverClosed {
+		t.Errorf("got the cause %d, want serverClosed, which is %d", got, serverClosed)
+	}
 }
