@@ -12,6 +12,10 @@ import (
 // semaphores with the same Acquire.Supersede form a group, whose newest request ends the one that waits. With
 // SupersedeHolders it also revokes the leases of the group, and waits for their end.
 
+// waitRefundMax limits the time that a request gets back in resumeDeferred. The clients give up 15 s after their
+// deadline, and the answer must reach them before that.
+const waitRefundMax = 10 * time.Second
+
 // group is of requests that supersede each other, see Acquire.Supersede.
 type group struct {
 	groupKey
@@ -155,7 +159,7 @@ func (s *State) supersedeIfDue(r *request) bool {
 	}
 	s.stopSparing(r)
 	if r.state == stateDeferred {
-		s.restartWaitTimer(r, r.waiter.deadline-s.now)
+		s.setWaitTimer(r)
 	}
 	return true
 }
@@ -202,12 +206,33 @@ func (s *State) supersedeHolders(r *request) {
 	}
 }
 
-// resumeDeferred puts the newest request of a group into its subqueue once the revoked leases have ended. Its own wait
-// then counts again. If that is over, the request times out unless it is served at once.
+// resumeDeferred puts the newest request of a group into its subqueue once the revoked leases have ended.
+//
+// Others could pass the request meanwhile, and take a token that it needs. If it timed out now, it would have stopped
+// the old job for nothing. So it gets back the time that it spent on the revoked leases, but at most its own wait and
+// waitRefundMax. With a wait of 3 s, it times out at 4 s if the old job stops at 1 s, and at 23 s if that takes 20 s.
 func (s *State) resumeDeferred(g *group) {
-	if r := g.newest; r != nil && r.state == stateDeferred && g.revoked.Len() == 0 {
-		s.dequeue(r)
-		s.enqueue(r, false)
-		s.setAlarm(&r.waiter.timeout, max(s.now, r.waiter.deadline))
+	r := g.newest
+	if r == nil || r.state != stateDeferred || g.revoked.Len() > 0 {
+		return
 	}
+	s.dequeue(r)
+	s.enqueue(r, false)
+	refund := min(s.now-r.waiter.deferredAt, r.waiter.wait, waitRefundMax)
+	s.stopAlarm(&r.waiter.timeout)
+	s.setAlarm(&r.waiter.timeout, max(s.now, r.waiter.deadline)+refund)
+}
+
+// handoverToOutlast returns until when a new leader holds r back for the last leader's waiters, if r must not time out
+// before then. Otherwise it returns 0. Only a request that has superseded holders waits on, because it may have used up
+// its wait under the last leader. That takes ReturnMax at most, while the pause after a loss of data can take hours.
+func (s *State) handoverToOutlast(r *request) (until time.Duration) {
+	hasSuperseded := r.waiter.awaitsRevoked && !r.waiter.sparesHolders
+	if !hasSuperseded || r.state != stateWaiting || s.now < s.restUntil {
+		return 0
+	}
+	for _, sem := range r.semaphores {
+		until = max(until, sem.handover.until)
+	}
+	return until
 }

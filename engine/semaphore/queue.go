@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"cmp"
 	"sort"
 	"time"
 
@@ -28,8 +29,12 @@ type waiter struct {
 	lastPosition position
 	// lastCause is the cause that the caller heard last.
 	lastCause cause
-	// deadline is the end of the latest call's own wait. The timeout of a deferred request may be later.
+	// wait is Acquire.Wait of the latest call.
+	wait time.Duration
+	// deadline is the end of that wait. The timeout of a request that supersedes holders may be later.
 	deadline time.Duration
+	// deferredAt is when the request began to wait for revoked leases, or 0. See resumeDeferred.
+	deferredAt time.Duration
 	// timeout ends the wait, or the time for which the place is kept.
 	timeout alarm
 
@@ -160,6 +165,7 @@ func (s *State) enqueue(r *request, away bool) {
 		r.state = stateAway
 	case r.waiter.awaitsRevoked && r.group.revoked.Len() > 0:
 		r.state = stateDeferred
+		r.waiter.deferredAt = cmp.Or(r.waiter.deferredAt, s.now) // A promotion or an edit enqueues r again.
 	default:
 		r.state = stateWaiting
 	}
