@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/stablejson"
 )
 
 // This file stores the audit log. An "act" is an event that an operator caused, such as a resize. Other events are only
@@ -70,7 +71,7 @@ func (s *Server) saveActs() {
 		err := s.engine.Change(s.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
 			count, _ := strconv.Atoi(read(actCountKey)) // A missing count is 0.
 			for _, v := range batch {
-				value, _ := json.Marshal(storedAct{Number: count, Event: v}) // Strings and numbers cannot fail.
+				value, _ := stablejson.Marshal(storedAct{Number: count, Event: v}) // Strings and numbers cannot fail.
 				key := engine.ActsPrefix + strconv.Itoa(count%eventsMax)
 				entries = append(entries, engine.Entry{Key: key, Value: string(value)})
 				count++

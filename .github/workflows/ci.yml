@@ -1,4 +1,4 @@
-# Runs .ci/run, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
+# Runs .ci/run, make test on Go 1.27, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
 name: CI
 on:
   push:
@@ -22,6 +22,16 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3 # for the newest Redis and Valkey
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
       - run: .ci/run
+
+  newest-go:
+    runs-on: ubuntu-latest
+    container:
+      image: golang:1.27-bookworm
+      options: --init --cap-add SYS_ADMIN
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - run: make test
 
   race:
     runs-on: ubuntu-latest
@@ -97,7 +107,7 @@ jobs:
   # CONTRIBUTING.md says what a maintainer must set up.
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [ci, race, model-check, mutate, govulncheck, platforms, image]
+    needs: [ci, newest-go, race, model-check, mutate, govulncheck, platforms, image]
     runs-on: ubuntu-latest
     permissions:
       contents: write

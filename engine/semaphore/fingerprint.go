@@ -2,14 +2,13 @@ package semaphore
 
 import (
 	"cmp"
-	"encoding/json"
+	"fmt"
 	"hash/fnv"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/permitd/permitd/engine/internal/apierror"
+	"unicode/utf8"
 )
 
 // fingerprint hashes what a request with a key must have in common with its repetitions. A policy changes TTL, priority
@@ -72,10 +71,23 @@ func appendNonzero(b []byte, field string, n int64) []byte {
 	return strconv.AppendInt(append(b, field...), n, 10)
 }
 
+// shortEscapes has the characters that JSON writes as a backslash and one more character.
+var shortEscapes = [...]string{'"': `\"`, '\\': `\\`, '\b': `\b`, '\f': `\f`, '\n': `\n`, '\r': `\r`, '\t': `\t`}
+
+// appendQuoted appends text as the JSON string that Go 1.26 writes. It does not call encoding/json, whose bytes depend
+// on the version of Go, because servers of one cluster must agree on every fingerprint.
 func appendQuoted(b []byte, text string) []byte {
-	if strings.ContainsAny(text, `"\<>&`) || !apierror.PrintableASCII(text) {
-		quoted, _ := json.Marshal(text) // A string can always be encoded.
-		return append(b, quoted...)
+	b = append(b, '"')
+	for i, r := range text {
+		invalidByte := r == utf8.RuneError && !strings.HasPrefix(text[i:], string(utf8.RuneError))
+		switch {
+		case int(r) < len(shortEscapes) && shortEscapes[r] != "":
+			b = append(b, shortEscapes[r]...)
+		case r < ' ', r == '<', r == '>', r == '&', r == '\u2028', r == '\u2029', invalidByte:
+			b = fmt.Appendf(b, `\u%04x`, r)
+		default:
+			b = utf8.AppendRune(b, r)
+		}
 	}
-	return append(append(append(b, '"'), text...), '"')
+	return append(b, '"')
 }

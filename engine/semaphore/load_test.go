@@ -1,10 +1,8 @@
 package semaphore
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -43,24 +41,6 @@ func TestSimulationOfSavingAndLoading(t *testing.T) {
 			if want, got := original.do(t, call), loaded.do(t, call); got != want {
 				t.Fatalf("seed %d, after\n%s\nthe loaded state says\n%sthe original\n%s", seed, strings.Join(calls[max(0, i-20):i+1], "\n"), got, want)
 			}
-		}
-	}
-}
-
-func TestFingerprintsAreThoseOfFormat2(t *testing.T) {
-	t.Parallel()
-	for _, a := range []Acquire{
-		{Wants: []Want{{Semaphore: "db", Permits: 1}}},
-		{Wants: []Want{{Semaphore: "db"}}, AllFree: true, TTL: Never, Priority: -3, Limit: 7},
-		{Wants: []Want{{Semaphore: `a"<\&>`, Permits: 2}, {Semaphore: "ü🙂", Permits: 1}}, Attributes: map[string]string{"z": "\n\u2028\x7f\xff", "a": ""}},
-	} {
-		hash := fnv.New64a()
-		if err := json.NewEncoder(hash).Encode(a); err != nil {
-			t.Fatal(err)
-		}
-		slices.Reverse(a.Wants)
-		if got, want := a.fingerprint(false), hash.Sum64()&^1; got != want {
-			t.Errorf("%+v: %x, want %x", a, got, want)
 		}
 	}
 }

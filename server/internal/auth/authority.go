@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/stablejson"
 )
 
 const (
@@ -163,7 +164,7 @@ func (a *Authority) mayIssue(issuer, made *Principal) error {
 // Sign returns a string that proves the principal to every replica, without being stored. A string that was signed for
 // one purpose is not accepted for another.
 func (a *Authority) Sign(who *Principal, purpose string) (string, error) {
-	text, err := json.Marshal(who)
+	text, err := stablejson.Marshal(who)
 	if err != nil {
 		return "", err
 	}
