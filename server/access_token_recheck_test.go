@@ -63,6 +63,8 @@ func (s *replica) eventStream(header string) func() {
 		s.t.Fatalf("got %v, %v; want the status 200", response, err)
 	}
 	return func() {
+		// After a failed read, the transport of Go 1.27 keeps a goroutine until the body is closed.
+		defer func() { _ = response.Body.Close() }()
 		late := time.AfterFunc(time.Minute, func() { _ = response.Body.Close() })
 		_, _ = io.Copy(io.Discard, response.Body)
 		if !late.Stop() {

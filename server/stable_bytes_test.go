@@ -1,0 +1,33 @@
+package server
+
+import (
+	"encoding/base64"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// One cluster can have servers built with Go 1.26 and with Go 1.27, whose encoding/json writes invalid UTF-8 differently.
+func TestSignedStringsAndStoredEventsAreTheSameWithEveryGo(t *testing.T) {
+	t.Parallel()
+	const unusual, want = "a\xff\ufffd<ü\u2028", `"a\ufffd\ufffd\u003cü\u2028"`
+	s := serve(t)
+
+	signed, err := s.auth.Sign(&principal{Name: unusual}, "forward")
+	testenv.NoError(t, err)
+	s.expectStatus(201, "PUT", "/v1/semaphores/a%EF%BF%BD", "limit=1")
+
+	wantSigned := `{"name":` + want + `,"scopes":null,"priority_max":0}`
+	if !strings.Contains(signed, base64.RawURLEncoding.EncodeToString([]byte(wantSigned))+".") {
+		t.Errorf("got the signed string %s, want that of %s", signed, wantSigned)
+	}
+	testenv.AwaitEqual(t, "a stored event escapes U+FFFD", true, func() (found bool) {
+		err := s.engine.Change(t.Context(), func(read func(string) string) ([]engine.Entry, error) {
+			found = strings.Contains(read(engine.ActsPrefix+"0")+read(engine.ActsPrefix+"1"), `"a\ufffd"`)
+			return nil, nil
+		})
+		return found && err == nil
+	})
+}
