@@ -15,7 +15,8 @@ const (
 	// ModuleMax limits the size of a module, in bytes.
 	ModuleMax   = wasm.SizeMax
 	PoliciesMax = 256
-	// VersionsKept is how many versions of a policy are kept to go back to, besides those that bindings name.
+	// VersionsKept is how many versions of a policy are kept to go back to, besides those that bindings name and
+	// those that are staged for a later activation.
 	VersionsKept = 5
 	// ModulesMax limits the bytes of all stored modules, because a new leader reads them before anything else.
 	ModulesMax = 64 << 20

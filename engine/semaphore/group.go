@@ -224,10 +224,11 @@ func (s *State) resumeDeferred(g *group) {
 }
 
 // handoverToOutlast returns until when a new leader holds r back for the last leader's waiters, if r must not time out
-// before then. Otherwise it returns 0. Only a request that has superseded holders waits on, because it may have used up
-// its wait under the last leader. That takes ReturnMax at most, while the pause after a loss of data can take hours.
+// before then. Otherwise it returns 0. Only a request with SupersedeHolders whose group has no holder left waits on,
+// because it may have spent its wait on stopping them under the last leader. That takes ReturnMax at most. The request
+// does not outlast the pause after a loss of data, which can take hours.
 func (s *State) handoverToOutlast(r *request) (until time.Duration) {
-	hasSuperseded := r.waiter.awaitsRevoked && !r.waiter.sparesHolders
+	hasSuperseded := r.waiter.awaitsRevoked && r.group.holders.Len() == 0
 	if !hasSuperseded || r.state != stateWaiting || s.now < s.restUntil {
 		return 0
 	}

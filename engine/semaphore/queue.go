@@ -29,9 +29,9 @@ type waiter struct {
 	lastPosition position
 	// lastCause is the cause that the caller heard last.
 	lastCause cause
-	// wait is Acquire.Wait of the latest call.
+	// wait is the longest Acquire.Wait of the request's calls. A client that reconnects sends only what is left of it.
 	wait time.Duration
-	// deadline is the end of that wait. The timeout of a request that supersedes holders may be later.
+	// deadline is the end of the latest call's wait. A request that supersedes holders may time out later.
 	deadline time.Duration
 	// deferredAt is when the request began to wait for revoked leases, or 0. See resumeDeferred.
 	deferredAt time.Duration
