@@ -18,7 +18,10 @@ type releasedHeading struct{ old, now string }
 
 func releasedHeadings(t *testing.T) (headings []releasedHeading) {
 	t.Helper()
-	lists := slices.Concat(readPage(t, "testdata/headings-0.10.txt"), readPage(t, "testdata/headings-0.11.txt"))
+	var lists []byte
+	for _, release := range []string{"0.10", "0.11", "0.12"} {
+		lists = append(lists, readPage(t, "testdata/headings-"+release+".txt")...)
+	}
 	for line := range strings.Lines(string(lists)) {
 		if links := strings.Fields(line); len(links) > 0 && links[0] != "#" {
 			headings = append(headings, releasedHeading{old: links[0], now: links[len(links)-1]})

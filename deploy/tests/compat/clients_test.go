@@ -198,6 +198,16 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"policy bind db gold", "db", 0},
 			{"policy shadow db gold --keep-settings", "db", 0},
 		},
+		released.V12: {
+			{"create api --quota tokens=100/month", "api", 0},
+			{"topup api tokens 50 --key invoice-1 --reason paid", "150 of 150", 0},
+			{"topup api tokens 50 --key invoice-1 --reason paid", "150 of 150", 0},
+			{"template put deploy/* 1", "deploy/*", 0},
+			{"create deploy/web 2", "deploy/web", 0},
+			{"pause deploy/* --all --reason freeze", "deploy/web", 0},
+			{"run deploy/web --wait 0 -- true", "paused", 75},
+			{"resume deploy/* --all", "deploy/web", 0},
+		},
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		if scripts[r] == nil {

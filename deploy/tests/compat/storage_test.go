@@ -112,6 +112,9 @@ func populate(s *server, r released.Release) answers {
 	if r.Since(released.V11) {
 		populateTopUps(s, a)
 	}
+	if r.Since(released.V12) {
+		populateKeyAndFreeze(s, a)
+	}
 	if r.Since(released.V04) {
 		populateQuotas(s, a)
 		s.expect(204, "POST /v1/secret/rotate", "") // the leases above keep their old secret
@@ -221,6 +224,24 @@ func verifyTopUps(s *server) {
 	s.expect(200, "GET "+semaphores+"topped-up", "").has(s.t, "status.balances.tokens=50")
 }
 
+const keyedTopUp = "budget=tokens&amount=20&key=invoice-1&reason=paid"
+
+// populateKeyAndFreeze stores what release 0.12 added: the key of a top-up, and a freeze.
+func populateKeyAndFreeze(s *server, a answers) {
+	const name = semaphores + "frozen-api"
+	s.expect(201, "PUT /v1/templates/frozen-*", `{"limit":1}`)
+	s.expect(201, "PUT "+name, `{"budgets":{"tokens":{"rate":"100/8760h"}}}`)
+	s.expect(200, "POST "+name+"/consume", "cost.tokens=70")
+	a["top-up with a key"] = s.expect(200, "POST "+name+"/topup", keyedTopUp)
+	a["freeze"] = s.expect(200, "POST /v1/templates/frozen-*/pause-all", "reason=freeze")
+}
+
+func verifyKeyAndFreeze(s *server) {
+	const name = semaphores + "frozen-api"
+	s.expect(200, "GET "+name, "").has(s.t, "paused=true", "status.balances.tokens=50")
+	s.expect(200, "POST "+name+"/topup", keyedTopUp).has(s.t, "added=0", "repeated=true")
+}
+
 // verify checks that a server has all that populate stored, and that the holders can go on.
 func verify(s *server, r released.Release, a answers) {
 	t := s.t
@@ -238,6 +259,9 @@ func verify(s *server, r released.Release, a answers) {
 	}
 	if r.Since(released.V11) {
 		verifyTopUps(s)
+	}
+	if r.Since(released.V12) {
+		verifyKeyAndFreeze(s)
 	}
 	got := s.expect(200, "GET "+semaphores+oddName, "")
 	for path, want := range a["definition"] {

@@ -161,6 +161,10 @@ func tour(s *server, r released.Release) answers {
 		rest(200, "GET "+semaphores+"topped-up", "")
 		rest(404, "POST "+semaphores+"topped-up/waiters/0000000000000000/promote", "")
 	}
+	if r.Since(released.V12) {
+		populateKeyAndFreeze(s, a)
+		rest(200, "POST /v1/templates/frozen-*/resume-all", "")
+	}
 
 	_, metrics := s.request("GET /metrics", "")
 	a["metrics"] = document{}
