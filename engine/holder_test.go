@@ -1,0 +1,202 @@
+package engine
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// attachAs calls Engine.AttachCall for a revocable holder, and collects the events.
+func attachAs(e *Engine, secret string, call Call) client {
+	events := make(chan Event, 100)
+	return client{e.AttachCall("", secret, true, call, func(event Event) { events <- event }), events}
+}
+
+// lastEvent returns the latest of the events that have come, or an empty one.
+func (c client) lastEvent() (last Event) {
+	synctest.Wait()
+	for len(c.events) > 0 {
+		last = <-c.events
+	}
+	return last
+}
+
+// A holder must stop before the leader gives its permit away, even if its clock is slow and the grant came late.
+func TestAHolderTrustsALeaseForLessThanItsTTL(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		request := mutexRequest("db", 0)
+		request.TTL = 100 * time.Second
+
+		lease := requestLease(open(t, Config{}), request, false).awaitGrant(t)
+
+		if want := 94750 * time.Millisecond; lease.Validity > want {
+			t.Errorf("got a validity of %v, want at most %v", lease.Validity, want)
+		}
+	})
+}
+
+// The nodes are replaced by those of a cluster whose clock is an hour further. With the old estimate, holders would
+// trust their leases for an hour too long.
+func TestTheEstimateOfTheLeadersClockFollowsAClusterThatIsFurther(t *testing.T) {
+	var bound leaderClockBound
+	bound.update(time.Second, time.Second, time.Minute)
+
+	bound.update(2*time.Second, 2*time.Second, time.Hour)
+
+	if got := bound.latest(2 * time.Second); got < time.Hour {
+		t.Errorf("got %v, want at least 1h", got)
+	}
+}
+
+// A client moves its lease to a new connection. The old connection ends before its replica has heard of the move.
+func TestTheEndOfAnOldConnectionDoesNotReleaseALeaseThatHasMoved(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		wire, nodes := newWiredNode()
+		e := open(t, Config{Nodes: nodes})
+		old := requestLease(e, mutexRequest("db", 0), true)
+		lease := old.awaitGrant(t)
+		resume := stallNode(wire)
+
+		moved := attachAs(e, lease.Secret, Call{})
+		old.Cancel()
+		resume()
+
+		moved.awaitGrant(t)
+		if _, err := e.Renew(t.Context(), "", lease.Secret, 0); err != nil {
+			t.Errorf("got %v, want the lease to be held", err)
+		}
+	})
+}
+
+// After a move on the same replica, the old request is ended once more. That must not cut the new one off from news.
+func TestAHolderHearsOfABreakAfterItsOldRequestWasCancelled(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		old := requestLease(e, mutexRequest("db", 0), true)
+		lease := old.awaitGrant(t)
+		moved := attachAs(e, lease.Secret, Call{})
+		moved.awaitGrant(t)
+
+		old.Cancel()
+		testenv.NoError(t, errorOf(e.Break(t.Context(), "db", lease.ID, "")))
+
+		if event := moved.lastEvent(); event.Lost != semaphore.EndBroken {
+			t.Errorf("got %+v, want the lease broken", event)
+		}
+	})
+}
+
+// The client still works under an abandoned lease, and is about to attach it elsewhere.
+func TestWithdrawingAnAbandonedRequestLeavesItsLease(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		holder := requestLease(e, mutexRequest("db", 0), true)
+		lease := holder.awaitGrant(t)
+
+		holder.Abandon()
+		holder.Withdraw()
+
+		attachAs(e, lease.Secret, Call{}).awaitGrant(t)
+	})
+}
+
+// A client gives up just as it is granted the whole quota. It has used nothing, so the next client gets the quota.
+func TestAWithdrawnGrantIsRefunded(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		declareQuota(t, e)
+		request := onePermit("api", 0)
+		request.Cost = map[string]int64{"tokens": 200}
+		request.Key = "first"
+		request.Call = Call{ID: "first", Attempt: 1}
+		first := requestLease(e, request, true)
+		first.awaitGrant(t)
+
+		first.Withdraw()
+
+		requestLease(e, consume("api", 200), false).awaitGrant(t)
+	})
+}
+
+// Two runs of a job know one lease string. The run that does not have the exclusive key must leave the lease alone.
+func TestAnotherCallCannotAttachOrReleaseALeaseWithAnExclusiveKey(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		request := workerRequest(0)
+		request.ExclusiveKey = true
+		request.Call = Call{ID: "owner", Attempt: 1}
+		lease := requestLease(e, request, true).awaitGrant(t)
+
+		attachAs(e, lease.Secret, Call{ID: "other", Attempt: 1}).expectFailure(t, semaphore.ErrMoved)
+		attachAs(e, lease.Secret, Call{Attempt: 1}).expectFailure(t, semaphore.ErrInvalid)
+
+		released := make(chan error, 1)
+		e.ReleaseCallThen("db", lease.Secret, "other", 0, Usage{}, func(_ Released, err error) { released <- err })
+		if err := <-released; !errors.Is(err, semaphore.ErrMoved) {
+			t.Errorf("the release got %v, want ErrMoved", err)
+		}
+	})
+}
+
+// An operator revokes a lease while its holder is between two connections.
+func TestAHolderThatAttachesARevokedLeaseIsToldToStop(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		request := mutexRequest("db", 0)
+		request.Revocable = true
+		old := requestLease(e, request, true)
+		lease := old.awaitGrant(t)
+		old.Abandon()
+		testenv.NoError(t, errorOf(e.Revoke(t.Context(), "db", lease.ID, "")))
+
+		if event := attachAs(e, lease.Secret, Call{}).lastEvent(); event.Revoked == nil {
+			t.Errorf("got %+v, want the lease revoked", event)
+		}
+	})
+}
+
+// A closed engine renews and grants nothing. Its clients must hear that, so that they can turn to another replica.
+func TestCloseEndsHoldersWaitersAndLaterRequests(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		holder := requestLease(e, mutexRequest("db", 0), true)
+		holder.awaitGrant(t)
+		waiter := requestLease(e, mutexRequest("db", time.Hour), true)
+
+		e.Close()
+		late := requestLease(e, mutexRequest("db", 0), true)
+
+		for name, c := range map[string]client{"holder": holder, "waiter": waiter, "late request": late} {
+			if event := c.lastEvent(); !errors.Is(event.Failed, ErrClosed) {
+				t.Errorf("the %s got %+v, want ErrClosed", name, event)
+			}
+		}
+	})
+}
+
+// A renewal fails during an outage. If the next leader got it, it would extend a lease whose holder has given up.
+func TestARenewalThatFailedInAnOutageIsForgotten(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		wire, nodes := newWiredNode()
+		e := open(t, Config{Nodes: nodes})
+		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		wire.Set(quorumtest.Silence)
+		time.Sleep(5 * time.Second) // The reign ends.
+
+		if _, err := e.Renew(t.Context(), "", lease.Secret, time.Hour); !errors.Is(err, ErrNoLeader) {
+			t.Fatalf("got %v, want ErrNoLeader", err)
+		}
+		wire.Set(nil)
+		time.Sleep(2 * lease.TTL)
+
+		requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		if got := e.clients.inflightQuota.Used(); got != 0 {
+			t.Errorf("got %d commands that count as under way, want none", got)
+		}
+	})
+}

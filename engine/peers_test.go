@@ -1,0 +1,110 @@
+package engine
+
+import (
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// connectPeer connects a follower that sends nothing. So it names no version, like an old release.
+func connectPeer(e *Engine, name string) {
+	_, far := newPipes()
+	go func() { _ = e.Serve(far, name) }() // It fails when the connection ends.
+	synctest.Wait()
+}
+
+// A follower reconnects, and an acquire from its old connection arrives late. The follower may have cancelled it over
+// the new connection, so nobody would release the permit.
+func TestTheOldConnectionOfAReplicaIsCutAndItsCommandsAreIgnored(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: 1}, Condition{}, "")))
+		var cut atomic.Bool
+		old := &peer{replica: "b", send: func([]answer) {}, disconnect: func() { cut.Store(true) }}
+		leaderOf(e).addPeer(old)
+		late := onePermit("db", 0)
+		late.ID = newID()
+
+		connectPeer(e, "b")
+		leaderOf(e).enqueue(old, command{N: 1, Acquire: &late})
+
+		assertFree(t, e, "db")
+		if !cut.Load() {
+			t.Error("the old connection is open, want it cut")
+		}
+	})
+}
+
+// Somebody authenticates as a replica with a leaked secret, just before that secret is replaced.
+func TestAReplicaThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		before, _ := e.Leader()
+		testenv.NoError(t, e.RotateSecret(t.Context()))
+		_, conn := newPipes()
+
+		if err := e.ServeTerm(conn, "b", before.Term); !errors.Is(err, ErrNotLeader) {
+			t.Errorf("got %v, want ErrNotLeader", err)
+		}
+	})
+}
+
+// A server of an old release still runs, and may lead next. It must find nothing that it cannot read.
+func TestNothingOfANewerFormatIsStoredWhileAnOldReplicaRuns(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		node := quorum.NewMemory("memory")
+		conn, err := node.Connect(t.Context())
+		testenv.NoError(t, err)
+		_, err = conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 3"})
+		testenv.NoError(t, err)
+		e := open(t, Config{Nodes: []Node{node}})
+		time.Sleep(peersConnectWithin)
+		connectPeer(e, "old")
+		observing := Definition{Limit: 1, ObserveOnly: true}
+
+		for name, err := range map[string]error{
+			"Put":           errorOfPair(e.Put(t.Context(), "db", observing, Condition{}, "")),
+			"RotateSecret":  e.RotateSecret(t.Context()),
+			"FinishUpgrade": e.FinishUpgrade(t.Context()),
+		} {
+			if !errors.Is(err, semaphore.ErrUpgradeRequired) {
+				t.Errorf("%s: got %v, want ErrUpgradeRequired", name, err)
+			}
+		}
+
+		// An old leader would take a consume for an acquire, and leak its lease. So the replica refuses it by itself.
+		e.clients.connect(&countingLink{}, e.clients.term)
+		event := requestLease(e, consume("api", 1), false).lastEvent()
+		if !errors.Is(event.Failed, semaphore.ErrUpgradeRequired) {
+			t.Errorf("a consume got %+v, want ErrUpgradeRequired", event)
+		}
+	})
+}
+
+// A user's requests pass a follower and the leader, and only one of the two is short of memory.
+func TestEitherReplicaWithLowMemoryRefusesItsFrozenUser(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		n, nodes := newNetwork(), newMemoryNodes(1)
+		cfg := Config{Now: newTestClock(), MaxBytes: 1 << 20}
+		leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
+		for range 250 {
+			askAs(follower, "bug", mutexRequest("bug", time.Hour))
+		}
+
+		for name, short := range map[string]*Engine{"leader": leader, "follower": follower} {
+			short.FreezeMemory("bug")
+			_, event := askAs(follower, "bug", mutexRequest("bug", time.Hour))
+			short.FreezeMemory("")
+
+			if !errors.Is(event.Failed, semaphore.ErrOverloaded) {
+				t.Errorf("with low memory on the %s: got %+v, want ErrOverloaded", name, event)
+			}
+		}
+	})
+}

@@ -1,0 +1,111 @@
+package engine
+
+import (
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// openWithPolicy starts an engine whose semaphore db has 3 permits and a policy.
+func openWithPolicy(t *testing.T, policy Weigh) *Engine {
+	t.Helper()
+	e := open(t, Config{Weigh: policy})
+	_, _, err := e.Put(t.Context(), "db", Definition{Limit: 3, Policy: Binding{Name: "p"}}, Condition{}, "")
+	testenv.NoError(t, err)
+	return e
+}
+
+// onePermit asks for a permit of a declared semaphore.
+func onePermit(name string, wait time.Duration) Acquire {
+	return Acquire{Wants: []Want{{Semaphore: name, Permits: 1}}, Wait: wait}
+}
+
+// expectFailure waits for the outcome of a request, which must be the error want.
+func (c client) expectFailure(t *testing.T, want error) {
+	t.Helper()
+	if event, _ := c.awaitOutcome(); !errors.Is(event.Failed, want) {
+		t.Errorf("got %+v, want the error %#v", event, want)
+	}
+}
+
+// The cancel reaches the leader before the State knows the request. If the leader went on after the policy, it would
+// grant a permit that nobody releases.
+func TestARequestThatIsCancelledWhileItsPolicyRunsHoldsNothing(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		resume := make(chan struct{})
+		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
+			<-resume
+			return a, nil
+		})
+		request := requestLease(e, onePermit("db", time.Minute), true)
+		synctest.Wait()
+
+		request.Cancel()
+		synctest.Wait()
+		close(resume)
+		synctest.Wait()
+
+		assertFree(t, e, "db")
+	})
+}
+
+// A replica reconnects and resends a request whose policy still runs. The first run allows the request, and the second
+// denies it. Only the second may count.
+func TestARequestThatIsResentWhileItsPolicyRunsGetsTheLaterDecision(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		denied := &Error{Kind: "denied_by_policy"}
+		var runs atomic.Int32
+		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
+			run := runs.Add(1)
+			time.Sleep(time.Second)
+			if run > 1 {
+				return a, denied
+			}
+			return a, nil
+		})
+		request := requestLease(e, onePermit("db", time.Minute), true)
+		time.Sleep(time.Second / 2)
+
+		e.clients.connect(e.clients.link, e.clients.term)
+
+		request.expectFailure(t, denied)
+		assertFree(t, e, "db")
+	})
+}
+
+// A program embeds the engine without a host for policies. It must not grant what a policy might deny.
+func TestAnEngineThatRunsNoPoliciesRefusesASemaphoreThatHasOne(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := openWithPolicy(t, nil)
+
+		requestLease(e, onePermit("db", 0), false).expectFailure(t, &Error{Kind: "policy_unavailable"})
+	})
+}
+
+// A policy gives a waiter the weight 2, and would give it 3 after the election. The waiter keeps the first decision.
+func TestTheNextLeaderDoesNotWeighAWaiterAgain(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		var weight atomic.Int32
+		weight.Store(2)
+		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
+			a.Wants = []Want{{Semaphore: "db", Permits: 1, Weight: int(weight.Load())}}
+			return a, nil
+		})
+		holder := requestLease(e, onePermit("db", 0), true)
+		holder.awaitGrant(t)
+		waiter := requestLease(e, onePermit("db", time.Minute), true)
+		synctest.Wait()
+
+		weight.Store(3)
+		testenv.NoError(t, e.RotateSecret(t.Context())) // This includes an election.
+		holder.Cancel()
+
+		if got := waiter.awaitGrant(t).Permits[0].Weight; got != 2 {
+			t.Errorf("got the weight %d, want 2", got)
+		}
+	})
+}
