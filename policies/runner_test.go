@@ -363,10 +363,10 @@ func TestTimeoutsFarApartDoNotOpenTheBreaker(t *testing.T) {
 	at := time.Unix(1000, 0)
 	for range 50 {
 		b.recordResult(at, timedOut, ordinaryCall)
+		if b.refuses(at) {
+			t.Fatal("the breaker is open after four timeouts in 10 s, want it closed")
+		}
 		at = at.Add(2600 * time.Millisecond) // That makes four timeouts in 10 s.
-	}
-	if allowed, _ := b.allow(at); !allowed {
-		t.Error("the breaker is open after four timeouts in 10 s, want it closed")
 	}
 }
 
