@@ -1,0 +1,163 @@
+package server
+
+import (
+	"encoding/base64"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/auth"
+)
+
+// Anybody can register a name that resembles an allowed one, and rebind it to the server's address.
+func TestAHostThatOnlyResemblesAnAllowedOneIsNotServed(t *testing.T) {
+	t.Parallel()
+	for _, local := range []bool{true, false} {
+		s := &Server{cfg: Config{LocalOnly: local, AllowHosts: []string{"permitd.example"}}}
+		for _, host := range []string{
+			"notlocalhost", "localhost.other.example", "127.0.0.1.other.example", "192.0.2.1",
+			"notpermitd.example", "a.permitd.example", "permitd.example.other.example",
+		} {
+			if s.servesHost(host) {
+				t.Errorf("with LocalOnly=%t: %s is served, want it refused", local, host)
+			}
+		}
+	}
+}
+
+// Health checks and signed requests of replicas may have any Host. These requests only look like them.
+func TestOnlyHealthChecksAndReplicasSkipTheCheckOfTheHost(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+
+	s.expectStatus(421, "PUT", "/v1/semaphores/healthz", "limit=1", "Host: other.example")
+	s.expectStatus(401, "GET", "/", "", "Host: other.example", forwardedHeader+": permitd1.e30.e30")
+}
+
+// A page of a sibling domain is on the same site, and a browser may leave out the Origin. Neither page may change
+// anything, but a link from another site works.
+func TestAForeignPageIsRefusedOnTheSameSiteAndWithoutAnOrigin(t *testing.T) {
+	t.Parallel()
+	s := serve(t, func(c *Config) { c.AllowOrigins = []string{"https://app.example"} })
+
+	s.expectStatus(403, "PUT", db, "limit=1", "Sec-Fetch-Site: same-site", "Origin: https://blog.app.example")
+	s.expectStatus(403, "PUT", db, "limit=1", "Origin: https://other.example@app.example")
+	s.expectStatus(403, "POST", db+"/acquire", "limit=1", "Sec-Fetch-Site: cross-site")
+
+	link := s.doRequest("GET", "/v1/semaphores", "", "Sec-Fetch-Site: cross-site")
+	assertEqual(t, "the status of a link", link.Code, 200)
+	// A cache must not give the answer for one origin to another.
+	assertContains(t, strings.Join(link.Header().Values("Vary"), ","), "Origin")
+}
+
+// A proxy that allows only some paths may read these segments otherwise than the server.
+func TestAPathWithAnEmptyOrADotSegmentIsRefused(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for _, name := range []string{"", ".", ".."} {
+		assertContains(t, s.expectStatus(400, "POST", "/v1/semaphores/"+name+"/acquire", "limit=1"), "empty segment")
+	}
+}
+
+// The leader does not check the scope of a forwarded request again. So the signature of a read must not delete.
+func TestAForwardedSignatureHoldsOnlyForItsMethodAndURI(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	for _, request := range []string{"GET " + db, requestHash("GET " + db)} {
+		signed, err := s.auth.Sign(&principal{Name: "ann", Scopes: []string{auth.ScopeRead}, For: request}, "forward")
+		testenv.NoError(t, err)
+		header := forwardedHeader + ": " + signed
+
+		s.expectStatus(200, "GET", db, "", header)
+		s.expectStatus(401, "DELETE", db, "", header)
+		s.expectStatus(401, "GET", db+"2", "", header)
+		s.expectStatus(401, "GET", db+"?name=other", "", header)
+	}
+}
+
+// A browser repeats a Basic password by itself, also for a foreign page. So that form is only for FleetLock, just as
+// the subprotocol is only for the lease channel.
+func TestOrdinaryRoutesTakeATokenOnlyAsBearer(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	basic := base64.StdEncoding.EncodeToString([]byte("ops:ops-token"))
+	protocol := tokenProtocol + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
+
+	s.expectStatus(401, "GET", db, "", "Authorization: Basic "+basic)
+	s.expectStatus(401, "GET", db, "", "Sec-WebSocket-Protocol: "+protocol)
+}
+
+// Some routes need no token, but ask for a scope in special cases, such as a renewal without an end.
+func TestARequestWithoutATokenHasNoScopes(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	for _, scope := range []string{auth.ScopeNone, auth.ScopeHolder} {
+		who, err := s.authenticate(httptest.NewRequest("POST", "/", nil), scope)
+
+		if err != nil || len(who.Scopes) > 0 {
+			t.Errorf("on a route with the scope %q: got %+v and the error %v, want no scopes", scope, who, err)
+		}
+	}
+}
+
+// A channel holds the permit of db and waits for it again, and then its token loses db. The holder is still at work,
+// so its permit must stay taken.
+func TestNarrowingATokenEndsAChannelsWaiterButNotItsLease(t *testing.T) {
+	t.Parallel()
+	s, tokens := serveTokens(t)
+	w := s.open(ci)
+	w.send(`{"type":"acquire","ref":"holder","semaphore":"db","ttl":"1h"}`)
+	w.expect("granted")
+	w.send(`{"type":"acquire","ref":"waiter","semaphore":"db","wait":"1h"}`)
+	w.expect("waiting")
+
+	testenv.NoError(t, tokens.Replace([]byte(opsEntry+strings.Replace(ciEntry, ", db]", "]", 1))))
+
+	hasFields(t, w.expect("refused"), message{"ref": "waiter", "kind": kindForbidden})
+	w.send(`{"type":"acquire","ref":"waiter","semaphore":"ci/a","limit":1}`) // The ref is free again.
+	w.expect("granted")
+	assertContains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`, `"waiting":0`)
+}
+
+// Watches share one copy of a lease. What is hidden from one token must still be there for the next.
+func TestHidingASemaphoreOfALeaseHidesTheShareAndChangesOnlyACopy(t *testing.T) {
+	t.Parallel()
+	shared := leaseInfo{Share: "acme", Permits: []leasePermits{{Semaphore: "gpu"}, {Semaphore: "db"}}}
+
+	got := visibleLease(shared, &principal{Semaphores: []string{"db"}})
+
+	assertEqual(t, "the visible share", got.Share, "")
+	assertEqual(t, "the first semaphore of the shared lease", shared.Permits[0].Semaphore, "gpu")
+}
+
+// A reason or a refusal may quote an attribute, in the enforced answer as well as in the shadow's.
+func TestAReaderSeesTheTextsOfNeitherAnswerInADifference(t *testing.T) {
+	t.Parallel()
+	answer := policies.Answer{Reason: "acme is late", Refused: "invalid: the share acme is too small"}
+	reader := &principal{Scopes: []string{auth.ScopeRead}}
+
+	got := visibleDifferences([]policies.Difference{{Decided: answer, Shadow: answer}}, reader)[0]
+
+	assertEqual(t, "the enforced answer", got.Decided, policies.Answer{Refused: "invalid"})
+	assertEqual(t, "the shadow's answer", got.Shadow, policies.Answer{Refused: "invalid"})
+}
+
+// A client has replaced its watch of a topic, and the poller still has the old one, which the token does not allow.
+// The old watch must get no more changes, and must not end the new one.
+func TestAReplacedWatchThatIsNotAllowedEndsAlone(t *testing.T) {
+	t.Parallel()
+	s, _ := serveTokens(t)
+	w := s.open(team)
+	w.send(`{"type":"watch","ref":"new","topic":"events"}`)
+	w.expect("state")
+	c := s.channels.all()[0]
+	old := &watch{channel: c, ref: "old", topic: "events", needs: []string{"db"}}
+
+	assertEqual(t, "the old watch is allowed", old.allowed(), false)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	assertEqual(t, "the number of watches", len(c.watches), 1)
+}

@@ -1,0 +1,173 @@
+package auth_test
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/auth"
+)
+
+// loginAs has issuer sign a token with the rights of guest and the given name, and authenticates that token.
+func loginAs(t *testing.T, a *auth.Authority, issuer *auth.Principal, name string) *auth.Principal {
+	t.Helper()
+	made := guest()
+	made.Name = name
+	token, _, err := a.Issue(issuer, made, time.Minute)
+	expect(t, "", err)
+	return login(t, a, token, "")
+}
+
+// The leader's clock goes back in a restore, and a wall clock can be wrong. Neither may prolong a token or its streams.
+func TestASignedTokenExpiresByEitherClock(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		who := loginAs(t, a, login(t, a, "team", ""), "guest")
+		leaderBehind, wallBehind := *who, *who
+		leaderBehind.Expires += time.Hour
+		wallBehind.Until = time.Now().Add(time.Hour).UnixMilli()
+
+		time.Sleep(61 * time.Second)
+
+		expect(t, "unauthenticated", a.StillReads(&leaderBehind, who.Semaphores))
+		expect(t, "unauthenticated", a.StillReads(&wallBehind, who.Semaphores))
+	})
+}
+
+// A connection was opened with a token of a leaked secret. Replacing the secret must end it.
+func TestReplacingTheSecretRevokesSignedTokensInUse(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		team := login(t, a, "team", "")
+		signed := loginAs(t, a, team, "guest")
+
+		expect(t, "", a.Engine.RotateSecret(t.Context()))
+
+		expect(t, "unauthenticated", a.StillAcquires(signed, nil))
+		expect(t, "", a.StillAcquires(team, nil))
+	})
+}
+
+// Realms keep apart the guests of two teams that have the same name. A guest must not leave its realm, or outlive its
+// team's entry, by issuing a further token.
+func TestAChainOfTokensKeepsItsFirstIssuerAndItsRealm(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		for chain, realm := range map[string]string{
+			"admin guest":       "",
+			"team team":         "",
+			"team guest guest":  "team",
+			"team guest friend": "team",
+		} {
+			names := strings.Fields(chain)
+			who := login(t, a, names[0], "")
+			for _, name := range names[1:] {
+				who = loginAs(t, a, who, name)
+			}
+
+			if who.Issuer != names[0] || who.Realm != realm {
+				t.Errorf("%s: got the issuer %q and the realm %q, want %q and %q",
+					chain, who.Issuer, who.Realm, names[0], realm)
+			}
+		}
+	})
+}
+
+// A restricted user has named a token "friend", and later the tokens file gets a real user of that name.
+func TestANameThatARestrictedUserChoseEndsWhenTheFileGetsIt(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		ofAdminsGuest := loginAs(t, a, loginAs(t, a, login(t, a, "admin", ""), "guest"), "friend")
+		withoutRealm := loginAs(t, a, login(t, a, "team", ""), "friend")
+		withoutRealm.Realm = "" // Tokens have no realm before storage format 4.
+
+		expect(t, "", a.Tokens.Replace([]byte(admin+team+entry("friend", "scopes: [lease]"))))
+
+		expect(t, "unauthenticated", a.StillAcquires(ofAdminsGuest, nil))
+		expect(t, "unauthenticated", a.StillAcquires(withoutRealm, nil))
+	})
+}
+
+// A user has two entries with different rights. Each entry keeps alive the tokens that it could issue.
+func TestAnyEntryOfItsIssuerKeepsATokenValid(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		second := strings.Replace(entry("second", "scopes: [operate]"), "second", "team", 1)
+		expect(t, "", a.Tokens.Replace([]byte(team+second)))
+		operator := auth.Principal{Name: "operator", Scopes: []string{auth.ScopeOperate}}
+
+		token, _, err := a.Issue(login(t, a, "second", ""), operator, time.Hour)
+
+		expect(t, "", err)
+		login(t, a, token, "")
+		login(t, a, issue(t, a, "team", time.Hour), "")
+	})
+}
+
+// A new tokens file has reached a follower, but not yet the leader, which does not know the issuer.
+func TestTheLeaderLeavesTheIssuerOfAForwardedRequestToTheFollower(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		signed, err := a.Sign(&auth.Principal{Name: "guest", Issuer: "new", For: "GET /v1/events"}, "forward")
+		expect(t, "", err)
+
+		_, err = a.Verify(signed, "forward")
+
+		expect(t, "", err)
+	})
+}
+
+// The issuer has the first scope that it asks for, but not the second.
+func TestEveryScopeOfAnIssuedTokenIsChecked(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		made := guest()
+		made.Scopes = []string{auth.ScopeLease, auth.ScopeOperate}
+
+		_, _, err := a.Issue(login(t, a, "team", ""), made, time.Hour)
+
+		expect(t, "forbidden", err)
+	})
+}
+
+// A token's size limits the work that a stranger can cause. Its issuer must hear at once that it would not work.
+func TestATokenThatIsTooLongIsNeitherIssuedNorAccepted(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		made := guest()
+		made.Semaphores = slices.Repeat([]string{strings.Repeat("x", 100)}, 100)
+
+		_, _, err := a.Issue(login(t, a, "admin", ""), made, time.Hour)
+		expect(t, "invalid", err)
+
+		token, err := a.Sign(&made, "token")
+		expect(t, "", err)
+		login(t, a, token, "unauthenticated")
+	})
+}
+
+// A server starts while its node is down. A client retries after ErrNoLeader, but gives up if its token is refused.
+func TestAServerWithoutTheSecretNeitherSignsNorRefusesATokenForGood(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		token := issue(t, newAuthority(t), "team", time.Hour)
+		node := quorumtest.NewWire(quorum.NewMemory("memory"))
+		node.Set(quorumtest.Silence)
+		e, err := engine.Open(engine.Config{Nodes: []engine.Node{node}})
+		expect(t, "", err)
+		defer e.Close()
+		a := &auth.Authority{Engine: e}
+
+		if _, err := a.Sign(auth.Everyone, "token"); !errors.Is(err, engine.ErrNoLeader) {
+			t.Errorf("Sign: got %v, want ErrNoLeader", err)
+		}
+		if _, err := a.Verify(token, "token"); !errors.Is(err, engine.ErrNoLeader) {
+			t.Errorf("Verify: got %v, want ErrNoLeader", err)
+		}
+	})
+}
