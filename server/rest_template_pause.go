@@ -360,5 +360,6 @@ func (f *freeze) recordUnlistedCount() {
 		verb = "paused"
 	}
 	reason := withPauseReason(fmt.Sprintf("%s %d more", verb, count), f.reason)
-	f.server.recordActs(f.request, f.who, event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason})
+	act := event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
+	f.server.recordActs(f.request, f.who, act)
 }

@@ -81,7 +81,7 @@ func refuseSlotChanges(ctx context.Context, c *client.Client, name string, field
 			slots = append(slots, slot)
 		}
 	}
-	const text = "nothing was changed: --slots replaces all names and knows no + or -, so pass the whole list: --slots %s"
+	const text = "nothing was changed: --slots replaces all names, without + or -, so pass the whole list: --slots %s"
 	return cli.ExitWith(cli.ExitUsage, fmt.Errorf(text, cmdline.Quote(strings.Join(slots, ","))))
 }
 

@@ -73,7 +73,8 @@ func NewEvents() *cobra.Command {
 // noteDroppedEvents says how far back an audit log reaches that has dropped events. It spares a script that got some.
 func noteDroppedEvents(cmd *cobra.Command, list client.EventList) {
 	if !list.CompleteSince.IsZero() && (len(list.Items) == 0 || cli.IsTerminal(cmd.OutOrStdout())) {
-		cli.PrintNotice(cmd.ErrOrStderr(), "the audit log reaches back to %s; older actions are only in the servers' logs",
+		cli.PrintNotice(cmd.ErrOrStderr(),
+			"the audit log reaches back to %s; older actions are only in the servers' logs",
 			list.CompleteSince.Local().Format(time.DateTime))
 	}
 }

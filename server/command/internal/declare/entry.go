@@ -46,7 +46,7 @@ type definitionEntry struct {
 	formerTemplate string
 	// pausedTemplates lists the paused templates from which a new template takes names.
 	pausedTemplates []string
-	// pausedBy is the template whose pause a new template inherits, or nil. It is the narrowest that covers the new one.
+	// pausedBy is the narrowest template that covers a new template, if it is paused. Otherwise it is nil.
 	pausedBy *client.Template
 	// replaces is what applies to the entry's names so far: before, or the templates that it takes them from.
 	replaces []client.Definition
