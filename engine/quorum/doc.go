@@ -97,6 +97,7 @@
 //   - quorum.go has Replica. node.go defines what a node must do, and memory.go is the simplest such node.
 //   - link_status.go has the status of a node, and what is logged about it.
 //   - failover.go and fastpath.go have the signals that delay an election or start it early.
+//   - slow.go keeps a slow replica or node from holding up every election.
 //   - checksum.go finds damaged states. label.go marks which cluster a node belongs to, and format.go upgrades its
 //     storage format.
 //   - move.go, rename.go and restore.go change a cluster that is out of service, with the calls in offline.go.

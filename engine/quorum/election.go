@@ -46,7 +46,9 @@ func (r *Replica) run(ctx context.Context) {
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(finishTimeout, cancelCampaign) })()
 	for ctx.Err() == nil {
 		if reason := r.awaitReason(ctx); reason != election.Wait {
+			began := time.Now()
 			r.campaign(campaignCtx, reason)
+			r.noteCampaign(time.Since(began))
 		}
 	}
 }
@@ -125,6 +127,7 @@ func (r *Replica) snapshot() election.Snapshot {
 		FailedTerms:    r.failedTerms,
 		Jitter:         r.jitter,
 		JustUnblocked:  time.Since(r.blockedAt) < r.offerWait(),
+		SitsOut:        r.sitsOut(),
 		Retired:        r.retired,
 		Leader:         r.leader.ID,
 		MayChallenge:   r.mayChallenge(),
@@ -247,11 +250,14 @@ func (r *Replica) nextTerm() int64 {
 }
 
 // collectVotes is step 2. A leader first asks the nodes that have dropped out of its term. It goes on writing to the
-// others, and stays in its term unless one of those votes.
+// others, and stays in its term unless one of those votes. A candidate asks slow nodes only if the other votes do not
+// suffice, because it may have to read the state from any voter.
 func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Plan, won bool) {
 	r.mu.Lock()
 	inTerm := func(l *link) bool { return r.reign != nil && l.ballot.term == r.reign.vote.Term }
-	outsideTerm := filter(r.links, func(l *link) bool { return !inTerm(l) })
+	askedLast := func(l *link) bool { return r.reign == nil && l.isSlow() }
+	slow := filter(r.links, askedLast)
+	outsideTerm := filter(r.links, func(l *link) bool { return !inTerm(l) && !askedLast(l) })
 	insideTerm := filter(r.links, inTerm)
 	r.mu.Unlock()
 
@@ -269,10 +275,15 @@ func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Pl
 		}
 		r.requestVotes(insideTerm, p)
 	}
-	r.waitUntil(ctx, election.StepTimeout, func() bool {
+	decided := func() bool {
 		plan, won = election.PlanTakeover(r.snapshot())
 		return won || r.countLinks(undecided) == 0
-	})
+	}
+	r.waitUntil(ctx, election.StepTimeout, decided)
+	if !won && len(slow) > 0 { // rule: slow nodes vote if they are needed
+		r.requestVotes(slow, p)
+		r.waitUntil(ctx, election.StepTimeout, decided)
+	}
 	return plan, won
 }
 
@@ -391,6 +402,7 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 		baseAt = source.ballot.votedAt
 		read := r.readFrom(ctx, source, p)
 		if read == nil {
+			source.noteFailedRead(p)
 			return
 		}
 		read.before = base

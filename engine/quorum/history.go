@@ -3,6 +3,7 @@ package quorum
 import (
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/bulk"
 	"github.com/permitd/permitd/engine/internal/millis"
 )
 
@@ -103,22 +104,26 @@ func (h *history) contradicts(last Last, isOwn bool) bool {
 	return last.Term >= h.tenure.since && !isOwn
 }
 
-// parts copies the state for a reload. Only a part of a single entry has more than bytesMax.
-func (h *history) parts(bytesMax int) [][]Entry {
-	var parts [][]Entry
-	part := []Entry{h.checksum.entry(h.newest())}
-	bytes := len(part[0].Key) + len(part[0].Value)
+// entries copies the state for a reload, with its checksum.
+func (h *history) entries() []Entry {
+	entries := append(make([]Entry, 0, 1+len(h.state)), h.checksum.entry(h.newest()))
 	for key, value := range h.state {
-		size := len(key) + len(value)
-		if len(part) == MergeMax || (len(part) > 0 && bytes+size > bytesMax) {
-			parts = append(parts, part)
-			part = make([]Entry, 0, MergeMax)
-			bytes = 0
-		}
-		part = append(part, Entry{key, value})
-		bytes += size
+		entries = append(entries, Entry{key, value})
 	}
-	return append(parts, part)
+	return entries
+}
+
+// nextPart returns the first entries as a part of a reload, at a scale of package bulk. limit is Record.WriteBytesMax.
+// Only a part of a single entry can be larger.
+func nextPart(entries []Entry, scale, limit int) []Entry {
+	room := bulk.Within(limit, scale*PartMax)
+	for i, e := range entries {
+		room -= len(e.Key) + len(e.Value)
+		if i == scale*MergeMax || (i > 0 && room < 0) {
+			return entries[:i]
+		}
+	}
+	return entries
 }
 
 // merger makes one write of several batches. A key that changed several times is written once, so a slow node has less
@@ -136,18 +141,21 @@ func (m *merger) merge(batches []batch, bytesMax int) (last Last, entries []Entr
 	}
 	clear(m.index)
 	m.entries = m.entries[:0]
+	scanned := 0 // This bounds the time for which the caller holds its lock.
 	bytes := 0
 	var sum checksum
 	for i, b := range batches {
-		bytes += b.bytes
-		if i > 0 && (len(m.entries)+len(b.entries) >= MergeMax || bytes > bytesMax) {
+		scanned += b.bytes
+		if i > 0 && (len(m.entries)+len(b.entries) >= MergeMax || scanned > PartMax || bytes+b.bytes > bytesMax) {
 			break
 		}
 		for _, e := range b.entries {
 			if at, ok := m.index[e.Key]; ok {
+				bytes += len(e.Value) - len(m.entries[at].Value)
 				m.entries[at].Value = e.Value
 				continue
 			}
+			bytes += len(e.Key) + len(e.Value)
 			m.index[e.Key] = len(m.entries)
 			m.entries = append(m.entries, e)
 		}

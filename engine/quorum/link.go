@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/bulk"
@@ -429,21 +428,20 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 		return nil
 	}
 	p := t.vote
-	partBytes, _ := l.record.writeBounds()
 	missing, ok := r.history.after(l.last)
 	if !ok || !l.ballot.remembers {
-		parts := r.history.parts(partBytes)
+		entries := r.history.entries()
 		last := r.history.newest()
 		l.loading = true
 		l.updateStatus()
 		r.mu.Unlock()
-		return l.reload(ctx, conn, t, p, parts, last)
+		return l.reload(ctx, conn, t, p, entries, last)
 	}
 	if len(missing) == 0 {
 		r.mu.Unlock()
 		return nil
 	}
-	last, entries := l.merger.merge(missing, partBytes)
+	last, entries := l.merger.merge(missing, bulk.Within(l.writeBytesMax(conn), PartMax))
 	r.mu.Unlock()
 
 	err := l.callWithTimeout(func() error { return conn.Write(ctx, p, l.last, last, entries) })
@@ -454,19 +452,27 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 	return nil
 }
 
+// writeBytesMax returns the node's present Record.WriteBytesMax.
+func (l *link) writeBytesMax(conn Conn) int {
+	if limiter, ok := conn.(bulk.WriteLimiter); ok {
+		return limiter.WriteBytesMax()
+	}
+	// This needs no lock, because only the link's goroutine changes the record.
+	return l.record.WriteBytesMax
+}
+
 // reload writes the whole state, as of the batch last.
-func (l *link) reload(ctx context.Context, conn Conn, t *Reign, p Promise, parts [][]Entry, last Last) error {
+func (l *link) reload(ctx context.Context, conn Conn, t *Reign, p Promise, entries []Entry, last Last) error {
 	r := l.r
-	for partsPerCall := 1; len(parts) > 0; {
-		n := min(partsPerCall, len(parts))
-		if err := l.putPart(ctx, conn, p, slices.Concat(parts[:n]...)); err != nil {
+	for scale := 1; len(entries) > 0; {
+		part := nextPart(entries, scale, l.writeBytesMax(conn))
+		if err := l.putPart(ctx, conn, p, part); err != nil {
 			return err
 		}
-		parts = parts[n:]
+		entries = entries[len(part):]
 		r.mu.Lock()
 		if l.record.Bulk {
-			_, partsMax := l.record.writeBounds()
-			partsPerCall = min(bulk.Next(partsPerCall, l.status.Latency), partsMax)
+			scale = bulk.Next(scale, l.status.Latency)
 		}
 		t.progressAt = time.Now()
 		over := t.ended

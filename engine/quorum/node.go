@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"time"
-
-	"github.com/permitd/permitd/engine/internal/bulk"
 )
 
 // This file is the contract that every kind of node must meet. A node stores the state and a Record about itself. It
@@ -91,8 +89,8 @@ type Record struct {
 	LowMemory bool
 	// Bulk allows pages after the first, and parts of a reload, of up to 16 times MergeMax and PartMax.
 	Bulk bool
-	// WriteBytesMax is 0 until the node has repeatedly dropped a connection during a large write. Merged batches and
-	// the parts of a reload then stay within so many bytes. A single batch or entry may be larger.
+	// WriteBytesMax is 0 unless large writes have lately timed out, or the node has repeatedly dropped them. Merged
+	// batches and the parts of a reload then stay within so many bytes. A single batch or entry may be larger.
 	WriteBytesMax int
 	// Server is the same for nodes that one process serves. It is empty if unknown.
 	Server string
@@ -110,15 +108,6 @@ type Record struct {
 	Unheard string
 	// Warning explains, for people, what is wrong with the node although it works.
 	Warning string
-}
-
-// writeBounds returns how large a part of a reload or a merged batch may be, in bytes, and how many parts one call may
-// have.
-func (r Record) writeBounds() (partBytes, partsPerCall int) {
-	if r.WriteBytesMax == 0 {
-		return PartMax, bulk.ScaleMax
-	}
-	return min(r.WriteBytesMax, PartMax), max(1, r.WriteBytesMax/PartMax)
 }
 
 // Node is a passive store of the state: a Redis server, or a local file.

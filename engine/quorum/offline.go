@@ -237,9 +237,10 @@ func (s *session) writeImage(members []*member, image Image) error {
 // reload writes a whole state to a member. The parts that a dropped attempt has left there have entries of the same
 // state, so they stay, and the numbering goes on after them.
 func (s *session) reload(m *member, h *history) error {
-	partBytes, _ := m.record.writeBounds()
 	next := m.record.Parts
-	for _, part := range h.parts(partBytes) {
+	for entries := h.entries(); len(entries) > 0; {
+		part := nextPart(entries, 1, m.record.WriteBytesMax)
+		entries = entries[len(part):]
 		putPart := func(ctx context.Context) error { return m.conn.Put(ctx, s.promise, next, part) }
 		if err := s.call(m, putPart); err != nil {
 			return err

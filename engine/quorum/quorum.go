@@ -158,6 +158,8 @@ type Replica struct {
 	campaignTerm int64
 	// campaignedAt is when that election began, or when it had read the state from a node.
 	campaignedAt time.Time
+	// setbacks decides whether this replica sits out; see slow.go.
+	setbacks setbacks
 	// blockedAt is when a poll last showed too few nodes for an election.
 	blockedAt time.Time
 	// confirmedTerm is the last term in which this replica asked its voters to confirm their votes.

@@ -185,6 +185,7 @@ func (t *Reign) advanceCommit() {
 		t.r.lastCommit = commitPoint{}
 	}
 	t.committed = number
+	t.r.setbacks = setbacks{}
 	t.r.history.tenure.committedAt = t.r.cfg.Now()
 	longest := t.r.history.longestTTL()
 	point := commitPoint{term: t.vote.Term, number: number, secret: t.r.secret, longestTTL: longest}
@@ -250,6 +251,7 @@ func (r *Replica) heartbeatOrStepDown() {
 	case r.snapshot().Deposed():
 		t.end("a quorum of the nodes voted for another replica")
 	case time.Since(t.progressAt) > commitTimeout:
+		r.setbacks.futile += commitTimeout
 		t.end("a quorum of the nodes did not answer for " + commitTimeout.String())
 	case time.Since(r.history.writtenAt) >= heartbeatEvery:
 		t.write(nil, nil)

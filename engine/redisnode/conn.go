@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -73,6 +72,8 @@ type conn struct {
 	warning         string // warning is as of that reading, too.
 	scale           int    // scale sizes the next page. See package bulk.
 	entrySize       int    // entrySize is the average size of an entry of the last page, in bytes.
+
+	omitted []string // omitted has the keys whose values are read before the next page; see fetchOmitted.
 
 	cachedVote     quorum.Promise // cachedVote is the promise that cachedVoteText encodes.
 	cachedVoteText string
@@ -256,11 +257,15 @@ func (c *conn) Read(
 	if cursor == "" {
 		cursor = "0"
 		c.scale = 1
+		c.omitted = nil
+	}
+	if len(c.omitted) > 0 {
+		read = c.fetchOmitted
 	}
 	began := time.Now()
 	fields, next, remembers, err := read(ctx, p, cursor)
 	if err != nil {
-		return nil, "", false, c.limits.read.lowerIfDropped(err, c.pageBytes())
+		return nil, "", false, c.limits.read.learn(ctx, began, c.pageBytes(), err)
 	}
 	page = make([]quorum.Entry, 0, len(fields)/2)
 	size := 0
@@ -270,9 +275,10 @@ func (c *conn) Read(
 			page = append(page, quorum.Entry{Key: fields[i], Value: fields[i+1]})
 		}
 	}
+	c.limits.read.pace.Arrived(size, time.Since(began))
 	c.scale = bulk.Next(c.scale, time.Since(began))
 	c.entrySize = size / max(1, len(page))
-	if next == "0" {
+	if next == "0" && len(c.omitted) == 0 {
 		next = ""
 	}
 	return page, next, remembers, nil
@@ -305,13 +311,21 @@ func (c *conn) scan(
 	}
 	pipe := c.redis.Pipeline()
 	scan := pipe.HScan(ctx, c.node.state, at, "", int64(c.scale*quorum.MergeMax))
+	remembers, err = c.execAndCheckPromise(ctx, pipe, p)
+	fields, at = scan.Val()
+	return fields, strconv.FormatUint(at, 10), remembers, err
+}
+
+// execAndCheckPromise runs the commands of a pipeline and then checkPromise, in one round trip.
+func (c *conn) execAndCheckPromise(
+	ctx context.Context, pipe redis.Pipeliner, p quorum.Promise,
+) (remembers bool, err error) {
 	check := pipe.EvalSha(ctx, readScript.hash, []string{c.node.state, c.node.reload}, c.encodedVote(p), "")
 	if _, err := pipe.Exec(ctx); err != nil {
-		return nil, "", false, explain(err)
+		return false, explain(err)
 	}
-	fields, at = scan.Val()
 	values, _ := check.Val().([]any)
-	return fields, strconv.FormatUint(at, 10), values[0] == int64(1), nil
+	return values[0] == int64(1), nil
 }
 
 // scanBounded reads a page with a script, which also counts its bytes.
@@ -330,11 +344,10 @@ func (c *conn) scanBounded(
 	values, _ := answer.([]any)
 	next, _ = values[1].(string)
 	fields, err = redis.NewCmdResult(values[2], nil).StringSlice()
-	if err != nil || !limited || !slices.Contains(fields, "") {
-		return fields, next, values[0] == int64(1), err
+	if limited {
+		fields = c.deferOmitted(fields)
 	}
-	remembers, err = c.fetchOmitted(ctx, p, fields)
-	return fields, next, remembers, err
+	return fields, next, values[0] == int64(1), err
 }
 
 // Write implements quorum.Conn. It passes write.lua the deleted keys first, and then the keys with their values.
@@ -349,7 +362,9 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 	}
 	c.args = append(c.args, ".last", encodeLast(last))
 	c.appendEntries(entries)
-	return c.explainWrite(c.store(ctx, last), entries)
+	began := time.Now()
+	err := c.store(ctx, last)
+	return c.limits.write.learn(ctx, began, sizeOf(entries), err)
 }
 
 // store is runScript for a script that makes last the node's newest batch.
@@ -373,8 +388,9 @@ func (c *conn) appendEntries(entries []quorum.Entry) {
 func (c *conn) Put(ctx context.Context, p quorum.Promise, i int, entries []quorum.Entry) error {
 	c.beginScript(putScript, c.encodedVote(p), i)
 	c.appendEntries(entries)
+	began := time.Now()
 	_, err := c.runScript(ctx)
-	return c.explainWrite(err, entries)
+	return c.limits.write.learn(ctx, began, sizeOf(entries), err)
 }
 
 func (c *conn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {

@@ -3,6 +3,9 @@ package redisnode
 // Redis drops a client whose request or reply exceeds maxmemory-clients or client-output-buffer-limit. It gives no
 // reason, and many services hide their settings. An ordinary break looks the same, but only a limit also breaks the
 // retry. So if a page of 8 MiB fails twice, later pages have at most 4 MiB, and after another failure 2 MiB.
+//
+// A piece can also be too large for a slow link, and time out. The limit then follows the speed of the link for a while
+// (bulk.Pace). It never grows beyond a limit from drops, which stays.
 
 import (
 	"context"
@@ -12,8 +15,6 @@ import (
 	"sync"
 	"syscall"
 	"time"
-
-	"github.com/redis/go-redis/v9"
 
 	"github.com/permitd/permitd/engine/internal/bulk"
 	"github.com/permitd/permitd/engine/internal/errno"
@@ -42,8 +43,10 @@ func (n *Node) limitsOf(server string) *pieceLimits {
 
 // pieceLimit limits the size of reads, or that of writes.
 type pieceLimit struct {
+	pace bulk.Pace // pace has the limit from timeouts.
+
 	mu        sync.Mutex
-	bytes     int
+	bytes     int // bytes is the limit from drops, or 0.
 	droppedAt time.Time
 }
 
@@ -51,7 +54,20 @@ type pieceLimit struct {
 func (l *pieceLimit) load() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if paced := l.pace.BytesMax(); paced > 0 {
+		return bulk.Within(l.bytes, paced)
+	}
 	return l.bytes
+}
+
+// learn adjusts the limit to the result of a piece of so many bytes. It returns err as lowerIfDropped does.
+func (l *pieceLimit) learn(ctx context.Context, began time.Time, bytes int, err error) error {
+	if err == nil {
+		l.pace.Arrived(bytes, time.Since(began))
+		return nil
+	}
+	l.pace.Failed(ctx, bytes)
+	return l.lowerIfDropped(err, bytes)
 }
 
 // lowerIfDropped takes the error of a piece of so many bytes. If Redis dropped the connection and the piece was large,
@@ -75,42 +91,51 @@ func (l *pieceLimit) lowerIfDropped(err error, bytes int) error {
 		bulk.ErrDropped, err.Error())
 }
 
-// explainWrite is lowerIfDropped for the result of writing these entries.
-func (c *conn) explainWrite(err error, entries []quorum.Entry) error {
-	if err == nil {
-		return nil
-	}
-	bytes := 0
+// sizeOf returns the bytes of the keys and values.
+func sizeOf(entries []quorum.Entry) (bytes int) {
 	for _, e := range entries {
 		bytes += len(e.Key) + len(e.Value)
 	}
-	return c.limits.write.lowerIfDropped(err, bytes)
+	return bytes
 }
 
+// WriteBytesMax implements bulk.WriteLimiter.
+func (c *conn) WriteBytesMax() int { return c.limits.write.load() }
+
 // pageBytes returns about how large the next page may be.
-func (c *conn) pageBytes() int {
-	if limit := c.limits.read.load(); limit > 0 {
-		return min(limit, c.scale*quorum.PartMax)
-	}
-	return c.scale * quorum.PartMax
-}
+func (c *conn) pageBytes() int { return bulk.Within(c.limits.read.load(), c.scale*quorum.PartMax) }
 
 // smallValueMax is the size in bytes up to which a value still joins a page that has reached the limit. HSCAN finds ten
 // or more entries at a time, which can be megabytes too many. So read.lua omits the larger values.
 const smallValueMax = 2 << 10
 
-// fetchOmitted fills in the values that read.lua has omitted, with one request for each. As in scan, the promise is
-// checked last. That check also shows a key which was deleted meanwhile.
-func (c *conn) fetchOmitted(ctx context.Context, p quorum.Promise, fields []string) (remembers bool, err error) {
-	defer c.closeAfter(ctx)()
+// deferOmitted returns a page without the entries whose values read.lua has omitted, and keeps their keys for
+// fetchOmitted.
+func (c *conn) deferOmitted(fields []string) (complete []string) {
 	for i := 0; i+1 < len(fields); i += 2 {
-		if fields[i+1] != "" {
-			continue
-		}
-		fields[i+1], err = c.redis.HGet(ctx, c.node.state, fields[i]).Result()
-		if err != nil && !errors.Is(err, redis.Nil) {
-			return false, explain(err)
+		if fields[i+1] == "" {
+			c.omitted = append(c.omitted, fields[i])
+		} else {
+			complete = append(complete, fields[i], fields[i+1])
 		}
 	}
-	return c.checkPromise(ctx, p)
+	return complete
+}
+
+// fetchOmitted reads one omitted value as a page of its own, which gives it a whole timeout. The cursor does not move.
+// As in scan, the promise is checked last. That check also shows a key which was deleted meanwhile.
+func (c *conn) fetchOmitted(
+	ctx context.Context, p quorum.Promise, cursor string,
+) (fields []string, next string, remembers bool, err error) {
+	defer c.closeAfter(ctx)()
+	key := c.omitted[0]
+	c.omitted = c.omitted[1:]
+	pipe := c.redis.Pipeline()
+	get := pipe.HMGet(ctx, c.node.state, key)
+	remembers, err = c.execAndCheckPromise(ctx, pipe, p)
+	if err != nil {
+		return nil, "", false, err
+	}
+	value, _ := get.Val()[0].(string)
+	return []string{key, value}, cursor, remembers, nil
 }

@@ -1,6 +1,7 @@
 package redisnode_test
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"os"
@@ -249,4 +250,62 @@ func TestAnOrdinaryBreakDuringAReadLeavesThePagesAsLargeAsBefore(t *testing.T) {
 	if len(page) != len(entries) {
 		t.Errorf("the first page has %d entries, want all %d", len(page), len(entries))
 	}
+}
+
+// timeOut makes a call that runs a script, which Redis holds until the call has timed out.
+func timeOut(t *testing.T, server *redistest.Server, call func(context.Context) error) {
+	t.Helper()
+	server.Do("CLIENT", "PAUSE", "600000", "WRITE")
+	defer server.Do("CLIENT", "UNPAUSE")
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancel()
+	if err := call(ctx); err == nil {
+		t.Fatal("a call to a paused Redis succeeded, want a timeout")
+	}
+}
+
+func TestWritesAreLimitedAfterATimeout(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	n := node(t, redisnode.Config{Addr: server.Addr})
+	conn, p, _ := filled(t, n)
+
+	timeOut(t, server, func(ctx context.Context) error {
+		return conn.Put(ctx, p, 0, []quorum.Entry{{Key: "large", Value: strings.Repeat("x", 100<<10)}})
+	})
+
+	if got, want := mustRecord(t, connect(t, n)).WriteBytesMax, 16<<10; got != want {
+		t.Errorf("WriteBytesMax is %d, want %d", got, want)
+	}
+}
+
+// The state has so few keys that the scan ends before the large values are read.
+func TestAfterATimeoutEachLargeValueIsAPageOfItsOwn(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	n := node(t, redisnode.Config{Addr: server.Addr})
+	conn, p, last := filled(t, n)
+	large := strings.Repeat("x", 256<<10)
+	entries := []quorum.Entry{{Key: "a", Value: large}, {Key: "b", Value: large}, {Key: "c", Value: "small"}}
+	testenv.NoError(t, conn.Write(t.Context(), p, last, quorum.Last{Term: last.Term, Number: last.Number + 1}, entries))
+	timeOut(t, server, func(ctx context.Context) error {
+		_, _, _, err := conn.Read(ctx, p, "", false)
+		return err
+	})
+	conn = connect(t, n)
+
+	got := map[string]string{}
+	for cursor, more := "", true; more; more = cursor != "" {
+		page, next, _, err := conn.Read(t.Context(), p, cursor, false)
+		testenv.NoError(t, err)
+		for _, e := range page {
+			got[e.Key] = e.Value
+			if e.Value == large && len(page) > 1 {
+				t.Errorf("the page with %s has %d entries, want 1", e.Key, len(page))
+			}
+		}
+		cursor = next
+	}
+
+	expectEntries(t, got, map[string]string{"a": large, "b": large, "c": "small"})
 }

@@ -21,6 +21,9 @@ const (
 
 	// doublingsMax is how often TimeoutJitter doubles at most.
 	doublingsMax = 3
+	// sitOutTimeout replaces Timeout for a replica that sits out. It outlasts the longest timeout of the others, with a
+	// poll before and after it.
+	sitOutTimeout = Timeout + TimeoutJitter<<doublingsMax + 500*time.Millisecond
 	// suspectTimeout replaces Timeout for a leader whose port is closed.
 	suspectTimeout = 150 * time.Millisecond
 	// suspectJitter replaces TimeoutJitter for such a leader.
@@ -54,6 +57,7 @@ const (
 	SplitVote         Reason = "the votes were split"
 	HoldsNewestState  Reason = "the nodes lost data, and this replica has the newest state"
 	Unopposed         Reason = "its last election failed, and no other replica has campaigned since"
+	SatOut            Reason = "it was too slow in its last election, but no other replica has taken over"
 	NoLeader          Reason = "the nodes name no leader"
 	LeaderSilent      Reason = "the election timeout has passed"
 )
@@ -84,6 +88,8 @@ func ShouldCampaign(s Snapshot) Reason {
 		return NodeReturned.when(s.shouldReadmit())
 	case s.Alone():
 		return OnlyReplica
+	case !cold && s.SitsOut: // rule: a slow candidate leaves the others a whole turn
+		return SatOut.when(mayRetry && s.silentFor(sitOutTimeout+s.upTo(TimeoutJitter)))
 	case s.shouldChallenge():
 		return LeaderUnreachable
 	case s.suspectIsSilent(): // rule: a leader whose port is closed is not waited for
@@ -121,7 +127,11 @@ func (s Snapshot) CanWin() bool {
 
 // timedOut reports that a quorum of the nodes has been silent for the election timeout.
 func (s Snapshot) timedOut() bool {
-	timeout := Timeout + s.upTo(TimeoutJitter<<min(s.FailedTerms, doublingsMax))
+	return s.silentFor(Timeout + s.upTo(TimeoutJitter<<min(s.FailedTerms, doublingsMax)))
+}
+
+// silentFor reports that a quorum of the nodes has been silent for so long.
+func (s Snapshot) silentFor(timeout time.Duration) bool {
 	return s.countUp(func(n Node) bool { return n.Silence >= timeout }) >= s.quorum()
 }
 

@@ -84,6 +84,8 @@ type Snapshot struct {
 	JustUnblocked bool
 	// Impatient says that this replica does not wait for others that are slow to find the only node.
 	Impatient bool
+	// SitsOut says that this replica has been too slow to finish its elections, so that others should go first.
+	SitsOut bool
 	// Retired says that this replica is stopping, and has promised not to campaign again.
 	Retired bool
 

@@ -1,0 +1,77 @@
+package bulk
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+const (
+	// pacedBytesMin is the size of the first message after a timeout. Each timeout can cost an election, so the size
+	// falls all the way at once.
+	pacedBytesMin = 16 << 10
+	// pacedTime is how long a message should take after a timeout. It is about half of the election timeout, because
+	// other replicas see no sign of life during a message.
+	pacedTime = 800 * time.Millisecond
+	// paceLasts is for how long a timeout limits the messages.
+	paceLasts = 10 * time.Minute
+)
+
+// Pace fits the messages in one direction to a link that has proved slow. Say 512 KiB time out at 1 Mbit/s. The next
+// messages then have 16, 32 and 64 KiB, and all later ones 100 kB. If the link is fast again, they go on doubling.
+//
+// The zero value sets no limit. It is safe for concurrent use.
+type Pace struct {
+	mu    sync.Mutex
+	bytes int
+	until time.Time
+}
+
+// BytesMax returns the most bytes that the next message should have, or 0 if there is no limit.
+func (p *Pace) BytesMax() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Now().After(p.until) {
+		return 0
+	}
+	return p.bytes
+}
+
+// Failed notes that a message of so many bytes got no answer. That sets a limit only if ctx, the context of the call,
+// has timed out, and a smaller message might have arrived.
+func (p *Pace) Failed(ctx context.Context, bytes int) {
+	if bytes <= pacedBytesMin || !errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.bytes = pacedBytesMin
+	p.until = time.Now().Add(paceLasts)
+}
+
+// Arrived notes how long a message of so many bytes took. One that is far below the limit changes nothing, because its
+// time shows the distance of the node and not the speed of the link.
+func (p *Pace) Arrived(bytes int, took time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.bytes == 0 || bytes < p.bytes/2 {
+		return
+	}
+	fitting := float64(bytes) * float64(pacedTime) / float64(max(took, 1))
+	p.bytes = max(pacedBytesMin, int(min(fitting, float64(2*p.bytes))))
+}
+
+// Within returns bytes, or the limit if that is smaller. A limit of 0 means none.
+func Within(limit, bytes int) int {
+	if limit == 0 {
+		return bytes
+	}
+	return min(limit, bytes)
+}
+
+// WriteLimiter is a connection whose limit can change with each write, so that the one in its last record is outdated.
+type WriteLimiter interface {
+	// WriteBytesMax returns what quorum.Record.WriteBytesMax would be now. It makes no call to the node.
+	WriteBytesMax() int
+}

@@ -1,0 +1,56 @@
+package quorum
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+)
+
+// Votes are small and a state is large, so a replica on a slow link can win every election and finish none. Each of its
+// votes restarts the election timeout of the others. This file finds out that a replica should sit out, and which nodes
+// it should not read from. That decides when an election starts and who is asked first, never who may write.
+
+const (
+	// rivalMemory is for how long another leader's batch shows that this replica is not the only server.
+	rivalMemory = time.Minute
+	// futileMax is how much time a replica may spend on elections without a commit before it sits out in any case.
+	futileMax = 10 * time.Second
+)
+
+// setbacks is what went wrong in this replica's elections since it last committed, or saw another replica write.
+type setbacks struct {
+	slowNodes []string      // slowNodes names the nodes from which a read of the state has timed out.
+	futile    time.Duration // futile is the time spent on lost elections, and on waiting in vain for a commit.
+}
+
+// noteCampaign counts the time of an election that has just ended, unless this replica has won it.
+func (r *Replica) noteCampaign(took time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.reign == nil {
+		r.setbacks.futile += took
+	}
+}
+
+// noteFailedRead marks the node as slow if a page or the whole read under the vote p has timed out. The lock is held.
+func (l *link) noteFailedRead(p Promise) {
+	timedOut := l.ballot.term == p.Term || errors.Is(l.err, context.DeadlineExceeded)
+	if timedOut && l.integrity.damage == nil && !l.isSlow() {
+		l.r.setbacks.slowNodes = append(l.r.setbacks.slowNodes, l.status.Name)
+	}
+}
+
+// isSlow reports whether the node is among setbacks.slowNodes. The lock is held.
+func (l *link) isSlow() bool { return slices.Contains(l.r.setbacks.slowNodes, l.status.Name) }
+
+// sitsOut reports whether this replica should leave the others a whole turn. The lock is held.
+func (r *Replica) sitsOut() bool {
+	if r.setbacks.futile >= futileMax { // rule: a replica whose elections keep failing sits out
+		return true
+	}
+	// While a quorum of other nodes is left to read from, the fault may be that of a node.
+	readsSlowly := len(r.setbacks.slowNodes) >= r.quorum
+	mustRead := r.history.newest().Compare(r.newestSeen) < 0
+	return readsSlowly && mustRead && time.Since(r.progressAt) < rivalMemory
+}

@@ -1,0 +1,317 @@
+package quorum_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// slowCluster is a cluster in which each node, each server and each link between them can be slow by its bytes.
+type slowCluster struct {
+	*cluster
+	nodeLines []line
+	state     []quorum.Entry // state is what every leader must have.
+	first     *slowServer    // first is the first leader.
+	reign     *quorum.Reign  // reign is the last one that awaitLeader has seen.
+	reigns    chan *quorum.Reign
+}
+
+type slowServer struct {
+	*replica
+	line  line
+	links []line // links has one line for each node.
+}
+
+// sizedEntries returns n entries whose values have so many bytes.
+func sizedEntries(prefix string, n, bytes int) (entries []quorum.Entry) {
+	value := strings.Repeat("x", bytes)
+	for i := range n {
+		entries = append(entries, quorum.Entry{Key: fmt.Sprint(prefix, i), Value: value})
+	}
+	return entries
+}
+
+// leasesOf returns a state of about so many kB.
+func leasesOf(kB int) []quorum.Entry { return sizedEntries("lease/", 2*kB, 490) }
+
+// goPolicy returns the entries of a policy module of 2 MiB.
+func goPolicy() []quorum.Entry { return sizedEntries("module/", 8, 256<<10) }
+
+// newSlowCluster returns a cluster that is still healthy, and whose first leader has committed the state.
+func newSlowCluster(t *testing.T, size int, state []quorum.Entry) *slowCluster {
+	c := &slowCluster{cluster: newCluster(t, size), nodeLines: make([]line, size), reigns: make(chan *quorum.Reign, 1000)}
+	c.first = c.startServer("first", 0)
+	c.awaitLeader(time.Minute)
+	write(t, c.reign, state...)
+	c.state = state
+	time.Sleep(10 * time.Second) // The nodes are scrubbed meanwhile.
+	return c
+}
+
+// startServer starts a replica whose links share so many kbit/s. With 0 it is healthy.
+func (c *slowCluster) startServer(name string, kbits int64) *slowServer {
+	s := &slowServer{links: make([]line, c.size)}
+	s.line.kbits.Store(kbits)
+	s.replica = c.start(name, sendReignsTo(c.reigns), func(cfg *quorum.Config) {
+		for n, node := range cfg.Nodes {
+			cfg.Nodes[n] = &slowNode{Node: node, lines: []*line{&s.line, &s.links[n], &c.nodeLines[n]}}
+		}
+	})
+	c.t.Cleanup(s.Close)
+	return s
+}
+
+func (c *slowCluster) slowDownNodes(kbits int64) {
+	for n := range c.nodeLines {
+		c.nodeLines[n].kbits.Store(kbits)
+	}
+}
+
+// awaitLeader ends the test unless a new reign begins in time, and has the whole state.
+func (c *slowCluster) awaitLeader(within time.Duration) {
+	c.t.Helper()
+	began := time.Now()
+	select {
+	case c.reign = <-c.reigns:
+		c.t.Logf("a reign began after %v", time.Since(began))
+	case <-time.After(within):
+		c.t.Fatalf("got no leader, want one within %v", within)
+	}
+	for _, e := range c.state {
+		if got := c.reign.State()[e.Key]; got != e.Value {
+			c.t.Fatalf("the leader has %d bytes of %s, want %d", len(got), e.Key, len(e.Value))
+		}
+	}
+}
+
+// setFault puts a fault between the server and all nodes, or ends it with nil.
+func (s *slowServer) setFault(fault quorumtest.Fault) {
+	for _, wire := range s.wires {
+		wire.Set(fault)
+	}
+}
+
+// The healthy server starts when the slow one has won the votes. From then on the nodes are never silent, unless the
+// slow one sits out.
+func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
+	for name, test := range map[string]struct {
+		state     []quorum.Entry
+		sawLeader bool
+		within    time.Duration
+	}{
+		"it could read the state slowly":  {state: leasesOf(800), sawLeader: true, within: 10 * time.Second},
+		"it can never read the state":     {state: goPolicy(), sawLeader: true, within: 10 * time.Second},
+		"it has seen no other server":     {state: goPolicy(), within: 20 * time.Second},
+		"it would read for over a minute": {state: leasesOf(4000), within: 75 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				c := newSlowCluster(t, 3, test.state)
+				if !test.sawLeader {
+					c.first.setFault(quorumtest.Silence)
+					time.Sleep(time.Second)
+				}
+				c.startServer("slow", 500)
+				time.Sleep(2 * time.Second)
+				c.first.setFault(quorumtest.Silence)
+				testenv.AwaitEqual(t, "the vote", "slow", func() string { return record(t, c.nodes[0]).Promised.Replica })
+
+				healthy := c.startServer("healthy", 0)
+
+				c.awaitLeader(test.within)
+				if !healthy.isLeader() {
+					t.Error("the slow server leads, want the healthy one")
+				}
+			})
+		})
+	}
+}
+
+func TestAServerThatSatOutIsQuickAgainOnceAnotherHasLed(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newSlowCluster(t, 3, goPolicy())
+		slow := c.startServer("slow", 500)
+		c.first.Close()
+		time.Sleep(time.Minute)
+		healthy := c.startServer("healthy", 0)
+		c.awaitLeader(20 * time.Second)
+		slow.line.kbits.Store(0)
+		time.Sleep(3 * time.Second)
+
+		healthy.Close()
+
+		c.awaitLeader(time.Second)
+	})
+}
+
+// A batch is never split, so the slow leader would try to write this one in term after term.
+func TestALeaderThatIsTooSlowForOneBatchIsReplaced(t *testing.T) {
+	for range 20 { // With a lucky election timeout, the healthy server gets in between two terms anyway.
+		testenv.VirtualTime(t, func(t *testing.T) {
+			c := newSlowCluster(t, 3, leasesOf(10))
+			c.first.line.kbits.Store(1000)
+			c.reign.Write(goPolicy()[:1], nil)
+			time.Sleep(3 * time.Second)
+
+			c.startServer("healthy", 0)
+
+			c.awaitLeader(20 * time.Second)
+		})
+	}
+}
+
+// The slow node votes first and has the newest batch, so each election that counts its vote must read from it.
+func TestACandidateDoesWithoutANodeThatIsTooSlowToRead(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newSlowCluster(t, 3, goPolicy())
+		next := c.startServer("next", 0)
+		next.links[0].kbits.Store(900)
+		for _, n := range []int{1, 2} {
+			next.wires[n].Set(latency(300*time.Millisecond, 0))
+		}
+		time.Sleep(2 * time.Second)
+
+		c.first.wires[1].Set(quorumtest.Silence)
+		c.first.wires[2].Set(quorumtest.Silence)
+		time.Sleep(time.Second)
+		c.first.setFault(quorumtest.Silence)
+
+		c.awaitLeader(10 * time.Second)
+	})
+}
+
+func TestSlowNodesCostASmallMultipleOfTheTimeThatTheBytesNeed(t *testing.T) {
+	// The bytes of each state need 6 to 9 s.
+	const within = 20 * time.Second
+	for name, test := range map[string]struct {
+		nodes int
+		kbits int64
+		state []quorum.Entry
+	}{
+		"leases on one node":      {nodes: 1, kbits: 1000, state: leasesOf(800)},
+		"leases on three nodes":   {nodes: 3, kbits: 1000, state: leasesOf(800)},
+		"a policy on three nodes": {nodes: 3, kbits: 2000, state: goPolicy()},
+	} {
+		run := func(event string, play func(*testing.T, *slowCluster)) {
+			t.Run(name+"/"+event, func(t *testing.T) {
+				testenv.VirtualTime(t, func(t *testing.T) {
+					c := newSlowCluster(t, test.nodes, test.state)
+					c.slowDownNodes(test.kbits)
+					play(t, c)
+				})
+			})
+		}
+		run("the server restarts", func(_ *testing.T, c *slowCluster) {
+			c.first.Close()
+			c.startServer("next", 0)
+
+			c.awaitLeader(within)
+		})
+		run("a node is emptied", func(t *testing.T, c *slowCluster) {
+			c.nodes[0].Forget()
+			time.Sleep(within)
+
+			if got := len(c.nodes[0].State()); got < len(test.state) {
+				t.Errorf("the node has %d entries, want at least %d", got, len(test.state))
+			}
+		})
+		run("as much is written at once", func(t *testing.T, c *slowCluster) {
+			for _, e := range test.state {
+				c.reign.Write([]quorum.Entry{e}, nil)
+			}
+			c.reign.Write([]quorum.Entry{{"last", "written"}}, nil)
+			time.Sleep(within)
+
+			if got := c.nodes[0].State()["last"]; got != "written" || !c.first.isLeader() {
+				t.Errorf("got last=%q and leads=%t, want written and true", got, c.first.isLeader())
+			}
+		})
+	}
+}
+
+// TestSimulationOfSlowLinks checks that somebody leads within a bound if one server and a quorum of the nodes are
+// healthy, however slow the others are.
+func TestSimulationOfSlowLinks(t *testing.T) {
+	testenv.Long(t)
+	eachSeed(t, simulateSlowLinks)
+}
+
+// leaderlessMax allows for one slow read of a minute, and for the elections that fail before and after it.
+const leaderlessMax = 100 * time.Second
+
+func simulateSlowLinks(t *testing.T, seed uint64) {
+	random := rand.New(rand.NewPCG(seed, 0))
+	state := slices.Concat(leasesOf(10<<random.IntN(9)), goPolicy()[:random.IntN(2)*random.IntN(9)])
+	c := newSlowCluster(t, []int{1, 3, 3, 5}[random.IntN(4)], state)
+	servers := []*slowServer{c.first}
+	for i := range 1 + random.IntN(2) {
+		s := c.startServer(fmt.Sprint("slow", i), 0)
+		time.Sleep(time.Second)
+		s.slowDown(t, random)
+		servers = append(servers, s)
+	}
+	for _, n := range random.Perm(c.size)[:random.IntN(c.size/2+1)] {
+		c.nodeLines[n].kbits.Store(randomKbits(random))
+		t.Logf("node %d has %d kbit/s", n, c.nodeLines[n].kbits.Load())
+	}
+	time.Sleep(3 * time.Second)
+
+	switch random.IntN(3) {
+	case 0:
+		c.first.Close()
+	case 1:
+		c.first.setFault(quorumtest.Silence)
+	case 2: // The leader gets slow with much to write.
+		c.first.slowDown(t, random)
+		for _, e := range state[random.IntN(len(state)):] {
+			c.reign.Write([]quorum.Entry{e}, nil)
+		}
+	}
+	time.Sleep(time.Duration(random.IntN(4)) * time.Second) // The slow servers get a head start.
+	servers = append(servers, c.startServer("healthy", 0))
+
+	c.awaitSteadyLeader(servers)
+	for len(c.reigns) > 0 {
+		c.awaitLeader(time.Second)
+	}
+}
+
+// randomKbits returns a speed from one at which no poll arrives, 16 kbit/s, to one at which everything does.
+func randomKbits(random *rand.Rand) int64 { return (16 + random.Int64N(16)) << random.IntN(8) }
+
+// slowDown makes the whole server slow, or each of its links in another degree.
+func (s *slowServer) slowDown(t *testing.T, random *rand.Rand) {
+	if random.IntN(2) == 0 {
+		s.line.kbits.Store(randomKbits(random))
+		t.Logf("%s has %d kbit/s", s.name, s.line.kbits.Load())
+		return
+	}
+	for n := range s.links {
+		s.links[n].kbits.Store(randomKbits(random))
+		t.Logf("%s has %d kbit/s to node %d", s.name, s.links[n].kbits.Load(), n)
+	}
+}
+
+// awaitSteadyLeader ends the test unless somebody leads within leaderlessMax, and for ten seconds from then on. A
+// leader that commits nothing steps down long before that.
+func (c *slowCluster) awaitSteadyLeader(servers []*slowServer) {
+	began := time.Now()
+	var leaderless time.Duration
+	for time.Since(began) < leaderless+10*time.Second {
+		if !slices.ContainsFunc(servers, (*slowServer).isLeader) {
+			leaderless = time.Since(began)
+		}
+		if leaderless > leaderlessMax {
+			c.t.Fatalf("got no steady leader, want one within %v: %+v", leaderlessMax, record(c.t, c.nodes[0]))
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	c.t.Logf("a steady leader after %.1f s", leaderless.Seconds())
+}
