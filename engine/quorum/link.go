@@ -255,6 +255,7 @@ func (l *link) observe(record Record) {
 		l.unwritable = nil
 	}
 	l.watchLeader(record)
+	l.forgetSetbacks(record)
 	record.Warning = l.withSharedServer(record)
 	l.logWarnings(record)
 	l.record = record

@@ -114,9 +114,6 @@ func (r *Replica) observeState(record Record) {
 		r.failedTerms = 0
 		r.sawState = true
 	}
-	if newer && record.Promised.Replica != r.cfg.ID {
-		r.setbacks = setbacks{}
-	}
 	if newer && record.Remembers && !r.snapshot().Cold() { // rule: a TTL that is no longer in use does not lengthen the pause
 		r.longestTTL = 0
 	}

@@ -13,12 +13,12 @@ import (
 
 const (
 	// rivalMemory is for how long another leader's batch shows that this replica is not the only server.
-	rivalMemory = time.Minute
+	rivalMemory = 5 * time.Minute
 	// futileMax is how much time a replica may spend on elections without a commit before it sits out in any case.
 	futileMax = 10 * time.Second
 )
 
-// setbacks is what went wrong in this replica's elections since it last committed, or saw another replica write.
+// setbacks is what went wrong in this replica's elections since it last committed, or saw another replica lead.
 type setbacks struct {
 	slowNodes []string      // slowNodes names the nodes from which a read of the state has timed out.
 	futile    time.Duration // futile is the time spent on lost elections, and on waiting in vain for a commit.
@@ -38,6 +38,16 @@ func (l *link) noteFailedRead(p Promise) {
 	timedOut := l.ballot.term == p.Term || errors.Is(l.err, context.DeadlineExceeded)
 	if timedOut && l.integrity.damage == nil && !l.isSlow() {
 		l.r.setbacks.slowNodes = append(l.r.setbacks.slowNodes, l.status.Name)
+	}
+}
+
+// forgetSetbacks ends the sitting out once another replica has led for longer than a poll can take. Until then the
+// other nodes may still look silent, and this replica would depose the new leader. record is about to replace l.record.
+// The lock is held.
+func (l *link) forgetSetbacks(record Record) {
+	otherWrites := record.Last != l.record.Last && record.Promised.Replica != l.r.cfg.ID
+	if otherWrites && l.polledAt.Sub(l.leaderSince) > answerTimeout+pollEvery { // rule: sitting out ends
+		l.r.setbacks = setbacks{}
 	}
 }
 

@@ -1,6 +1,7 @@
 package quorum_test
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -106,10 +107,10 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 		sawLeader bool
 		within    time.Duration
 	}{
-		"it could read the state slowly":  {state: leasesOf(800), sawLeader: true, within: 10 * time.Second},
-		"it can never read the state":     {state: goPolicy(), sawLeader: true, within: 10 * time.Second},
-		"it has seen no other server":     {state: goPolicy(), within: 20 * time.Second},
-		"it would read for over a minute": {state: leasesOf(4000), within: 75 * time.Second},
+		"it could read the state slowly":  {state: leasesOf(800), sawLeader: true, within: 15 * time.Second},
+		"it can never read the state":     {state: goPolicy(), sawLeader: true, within: 15 * time.Second},
+		"it has seen no other server":     {state: goPolicy(), within: 25 * time.Second},
+		"it would read for over a minute": {state: leasesOf(4000), within: 85 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
@@ -134,6 +135,26 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 	}
 }
 
+// The slow server hears of the new leader from one node, while its last polls of the others show a long silence.
+func TestAServerThatSatOutDoesNotDeposeTheNewLeader(t *testing.T) {
+	for range 10 { // The order of the polls is random.
+		testenv.VirtualTime(t, func(t *testing.T) {
+			c := newSlowCluster(t, 3, goPolicy())
+			c.startServer("slow", 500)
+			c.first.Close()
+			time.Sleep(30 * time.Second)
+			c.startServer("healthy", 0)
+			c.awaitLeader(20 * time.Second)
+
+			select {
+			case <-c.reign.Done():
+				t.Error("the healthy leader was deposed, want it to stay")
+			case <-time.After(10 * time.Second):
+			}
+		})
+	}
+}
+
 func TestAServerThatSatOutIsQuickAgainOnceAnotherHasLed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, goPolicy())
@@ -143,7 +164,7 @@ func TestAServerThatSatOutIsQuickAgainOnceAnotherHasLed(t *testing.T) {
 		healthy := c.startServer("healthy", 0)
 		c.awaitLeader(20 * time.Second)
 		slow.line.kbits.Store(0)
-		time.Sleep(3 * time.Second)
+		time.Sleep(5 * time.Second)
 
 		healthy.Close()
 
@@ -174,7 +195,12 @@ func TestACandidateDoesWithoutANodeThatIsTooSlowToRead(t *testing.T) {
 		next := c.startServer("next", 0)
 		next.links[0].kbits.Store(900)
 		for _, n := range []int{1, 2} {
-			next.wires[n].Set(latency(300*time.Millisecond, 0))
+			next.wires[n].Set(func(_ context.Context, op string, deliver func() error) error {
+				if op == "promise" {
+					time.Sleep(500 * time.Millisecond)
+				}
+				return deliver()
+			})
 		}
 		time.Sleep(2 * time.Second)
 
@@ -243,9 +269,6 @@ func TestSimulationOfSlowLinks(t *testing.T) {
 	eachSeed(t, simulateSlowLinks)
 }
 
-// leaderlessMax allows for one slow read of a minute, and for the elections that fail before and after it.
-const leaderlessMax = 100 * time.Second
-
 func simulateSlowLinks(t *testing.T, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	state := slices.Concat(leasesOf(10<<random.IntN(9)), goPolicy()[:random.IntN(2)*random.IntN(9)])
@@ -263,6 +286,8 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 	}
 	time.Sleep(3 * time.Second)
 
+	// Each slow server may take a minute for one read. The rest is for the elections that fail before and after.
+	within := 40*time.Second + time.Duration(len(servers)-1)*time.Minute
 	switch random.IntN(3) {
 	case 0:
 		c.first.Close()
@@ -270,6 +295,7 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 		c.first.setFault(quorumtest.Silence)
 	case 2: // The leader gets slow with much to write.
 		c.first.slowDown(t, random)
+		within += time.Minute
 		for _, e := range state[random.IntN(len(state)):] {
 			c.reign.Write([]quorum.Entry{e}, nil)
 		}
@@ -277,7 +303,7 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 	time.Sleep(time.Duration(random.IntN(4)) * time.Second) // The slow servers get a head start.
 	servers = append(servers, c.startServer("healthy", 0))
 
-	c.awaitSteadyLeader(servers)
+	c.awaitSteadyLeader(servers, within)
 	for len(c.reigns) > 0 {
 		c.awaitLeader(time.Second)
 	}
@@ -299,17 +325,17 @@ func (s *slowServer) slowDown(t *testing.T, random *rand.Rand) {
 	}
 }
 
-// awaitSteadyLeader ends the test unless somebody leads within leaderlessMax, and for ten seconds from then on. A
+// awaitSteadyLeader ends the test unless somebody leads in time, and for ten seconds from then on. A
 // leader that commits nothing steps down long before that.
-func (c *slowCluster) awaitSteadyLeader(servers []*slowServer) {
+func (c *slowCluster) awaitSteadyLeader(servers []*slowServer, within time.Duration) {
 	began := time.Now()
 	var leaderless time.Duration
 	for time.Since(began) < leaderless+10*time.Second {
 		if !slices.ContainsFunc(servers, (*slowServer).isLeader) {
 			leaderless = time.Since(began)
 		}
-		if leaderless > leaderlessMax {
-			c.t.Fatalf("got no steady leader, want one within %v: %+v", leaderlessMax, record(c.t, c.nodes[0]))
+		if leaderless > within {
+			c.t.Fatalf("got no steady leader, want one within %v: %+v", within, record(c.t, c.nodes[0]))
 		}
 		time.Sleep(100 * time.Millisecond)
 	}

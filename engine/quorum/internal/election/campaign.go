@@ -22,8 +22,8 @@ const (
 	// doublingsMax is how often TimeoutJitter doubles at most.
 	doublingsMax = 3
 	// sitOutTimeout replaces Timeout for a replica that sits out. It outlasts the longest timeout of the others, with a
-	// poll before and after it.
-	sitOutTimeout = Timeout + TimeoutJitter<<doublingsMax + 500*time.Millisecond
+	// poll before and after it and the time for a vote.
+	sitOutTimeout = Timeout + TimeoutJitter<<doublingsMax + time.Second
 	// suspectTimeout replaces Timeout for a leader whose port is closed.
 	suspectTimeout = 150 * time.Millisecond
 	// suspectJitter replaces TimeoutJitter for such a leader.
