@@ -280,7 +280,11 @@ func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Pl
 		return won || r.countLinks(undecided) == 0
 	}
 	r.waitUntil(ctx, election.StepTimeout, decided)
-	if !won && len(slow) > 0 { // rule: slow nodes vote if they are needed
+	if won || len(slow) == 0 {
+		return plan, won
+	}
+	mayAsk := r.fallBackOnSlowNodes()
+	if mayAsk { // rule: slow nodes vote if they are needed
 		r.requestVotes(slow, p)
 		r.waitUntil(ctx, election.StepTimeout, decided)
 	}

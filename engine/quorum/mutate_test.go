@@ -59,7 +59,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"a term can be smaller than that of a pause", "election.go", "r.newestSeen.Term), r.recoveryLog)", "r.newestSeen.Term), nil)"},
 	{"a new leader serves though it owes a pause", "reign.go", "r.mergeSkips(paused...)", "r.recoveryLog = election.MergeSkips(r.recoveryLog, paused)"},
 	{"a slow node is asked for its vote at once", "election.go", "r.reign == nil && l.isSlow()", "false"},
-	{"reads that time out are no reason to sit out", "slow.go", "len(r.setbacks.slowNodes) >= r.quorum", "false"},
+	{"reads that time out are no reason to sit out", "slow.go", "r.setbacks.needsSlowNode = true", ""},
 	{"sitting out ends with the first news of a leader", "slow.go", "> answerTimeout+pollEvery", ">= 0"},
 	{"a first batch may time out for ever", "reign.go", "r.setbacks.futile += commitTimeout", ""},
 	{"only a new server's batch is kept in mind", "../redisnode/moved.go", "\t}\n\tt.last = record.Last", "t.last = record.Last\n}"},

@@ -22,6 +22,8 @@ const (
 type setbacks struct {
 	slowNodes []string      // slowNodes names the nodes from which a read of the state has timed out.
 	futile    time.Duration // futile is the time spent on lost elections, and on waiting in vain for a commit.
+	// needsSlowNode says that the other nodes were not enough for an election. Until then the fault may be a node's.
+	needsSlowNode bool
 }
 
 // noteCampaign counts the time of an election that has just ended, unless this replica has won it.
@@ -54,13 +56,21 @@ func (l *link) forgetSetbacks(record Record) {
 // isSlow reports whether the node is among setbacks.slowNodes. The lock is held.
 func (l *link) isSlow() bool { return slices.Contains(l.r.setbacks.slowNodes, l.status.Name) }
 
+// fallBackOnSlowNodes notes that an election needs the slow nodes. It returns false if this replica must sit out before
+// it asks them, because a second read has smaller pages and can keep the others waiting for a minute.
+func (r *Replica) fallBackOnSlowNodes() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	hasSatOut := r.sitsOut()
+	r.setbacks.needsSlowNode = true
+	return hasSatOut || !r.sitsOut() || r.snapshot().Cold()
+}
+
 // sitsOut reports whether this replica should leave the others a whole turn. The lock is held.
 func (r *Replica) sitsOut() bool {
 	if r.setbacks.futile >= futileMax { // rule: a replica whose elections keep failing sits out
 		return true
 	}
-	// While a quorum of other nodes is left to read from, the fault may be that of a node.
-	readsSlowly := len(r.setbacks.slowNodes) >= r.quorum
 	mustRead := r.history.newest().Compare(r.newestSeen) < 0
-	return readsSlowly && mustRead && time.Since(r.progressAt) < rivalMemory
+	return r.setbacks.needsSlowNode && mustRead && time.Since(r.progressAt) < rivalMemory
 }

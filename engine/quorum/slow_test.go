@@ -107,10 +107,10 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 		sawLeader bool
 		within    time.Duration
 	}{
-		"it could read the state slowly":  {state: leasesOf(800), sawLeader: true, within: 15 * time.Second},
-		"it can never read the state":     {state: goPolicy(), sawLeader: true, within: 15 * time.Second},
-		"it has seen no other server":     {state: goPolicy(), within: 25 * time.Second},
-		"it would read for over a minute": {state: leasesOf(4000), within: 85 * time.Second},
+		"it could read the state slowly":  {state: leasesOf(800), sawLeader: true, within: 25 * time.Second},
+		"it can never read the state":     {state: goPolicy(), sawLeader: true, within: 25 * time.Second},
+		"it has seen no other server":     {state: goPolicy(), within: 35 * time.Second},
+		"it would read for over a minute": {state: leasesOf(4000), within: 95 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
