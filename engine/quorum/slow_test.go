@@ -47,7 +47,8 @@ func goPolicy() []quorum.Entry { return sizedEntries("module/", 8, 256<<10) }
 
 // newSlowCluster returns a cluster that is still healthy, and whose first leader has committed the state.
 func newSlowCluster(t *testing.T, size int, state []quorum.Entry) *slowCluster {
-	c := &slowCluster{cluster: newCluster(t, size), nodeLines: make([]line, size), reigns: make(chan *quorum.Reign, 1000)}
+	c := &slowCluster{cluster: newCluster(t, size), nodeLines: make([]line, size)}
+	c.reigns = make(chan *quorum.Reign, 1000)
 	c.first = c.startServer("first", 0)
 	c.awaitLeader(time.Minute)
 	write(t, c.reign, state...)
@@ -122,7 +123,8 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 				c.startServer("slow", 500)
 				time.Sleep(2 * time.Second)
 				c.first.setFault(quorumtest.Silence)
-				testenv.AwaitEqual(t, "the vote", "slow", func() string { return record(t, c.nodes[0]).Promised.Replica })
+				votedFor := func() string { return record(t, c.nodes[0]).Promised.Replica }
+				testenv.AwaitEqual(t, "the vote", "slow", votedFor)
 
 				healthy := c.startServer("healthy", 0)
 
