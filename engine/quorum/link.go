@@ -177,6 +177,7 @@ func (l *link) markDisconnected(err error) {
 	l.ballot.term = 0
 	l.loading = false
 	l.err = err
+	l.r.excuseOutage()
 	if errors.Is(err, ErrUnwritable) && l.unwritable == nil {
 		l.r.cfg.Log.Warn("node is down", "node", l.node.Name(), "reason", err)
 		l.unwritable = err

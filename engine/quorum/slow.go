@@ -14,7 +14,8 @@ import (
 const (
 	// rivalMemory is for how long another leader's batch shows that this replica is not the only server.
 	rivalMemory = 5 * time.Minute
-	// futileMax is how much time a replica may spend on elections without a commit before it sits out in any case.
+	// futileMax is how much time a replica may spend on elections without a commit before it sits out, even if it
+	// knows of no other server. A server that never gets a turn leaves no trace on the nodes.
 	futileMax = 10 * time.Second
 )
 
@@ -32,6 +33,17 @@ func (r *Replica) noteCampaign(took time.Duration) {
 	defer r.mu.Unlock()
 	if r.reign == nil {
 		r.setbacks.futile += took
+	}
+}
+
+// excuseOutage forgets the setbacks if so many nodes fail with errors that a fast replica could not lead either. A
+// timeout does not count as such an error, nor does a vote for a rival. The lock is held.
+func (r *Replica) excuseOutage() {
+	broken := r.countLinks(func(l *link) bool {
+		return !l.up && l.err != nil && !errors.Is(l.err, context.DeadlineExceeded) && !errors.Is(l.err, ErrRefused)
+	})
+	if len(r.links)-broken < r.quorum { // rule: errors of the nodes are no reason to sit out
+		r.setbacks = setbacks{}
 	}
 }
 

@@ -2,6 +2,7 @@ package quorum_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -172,6 +173,53 @@ func TestAServerThatSatOutIsQuickAgainOnceAnotherHasLed(t *testing.T) {
 
 		c.awaitLeader(time.Second)
 	})
+}
+
+func TestALoneServerDoesNotSitOutAfterAnOutage(t *testing.T) {
+	for name, o := range map[string]outage{
+		"all calls fail":        {},
+		"all calls hang":        {hangs: true},
+		"writes fail":           {calls: []string{"write"}},
+		"votes and writes fail": {calls: []string{"promise", "write"}},
+		"votes and writes hang": {calls: []string{"promise", "write"}, hangs: true},
+	} {
+		for _, nodes := range []int{1, 3} {
+			t.Run(fmt.Sprintf("%s on %d nodes", name, nodes), func(t *testing.T) {
+				for lasts := 8 * time.Second; lasts < 40*time.Second; lasts += 3300 * time.Millisecond {
+					testenv.VirtualTime(t, func(t *testing.T) {
+						c := newSlowCluster(t, nodes, leasesOf(1))
+						c.first.setFault(o.until(time.Now().Add(lasts)))
+						time.Sleep(lasts)
+
+						c.awaitLeader(time.Second)
+					})
+				}
+			})
+		}
+	}
+}
+
+// outage is a fault of the nodes that has nothing to do with the speed of a link.
+type outage struct {
+	calls []string // calls names the calls that are affected. Nil means all.
+	hangs bool     // hangs says that they wait for the end of the outage. Otherwise they fail at once.
+}
+
+func (o outage) until(end time.Time) quorumtest.Fault {
+	return func(ctx context.Context, op string, deliver func() error) error {
+		if time.Now().After(end) || (o.calls != nil && !slices.Contains(o.calls, op)) {
+			return deliver()
+		}
+		if !o.hangs {
+			return errors.New("the node is out of order")
+		}
+		select {
+		case <-time.After(time.Until(end)):
+			return deliver()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 }
 
 // A batch is never split, so the slow leader would try to write this one in term after term.
