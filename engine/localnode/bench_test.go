@@ -19,17 +19,21 @@ func BenchmarkWrite(b *testing.B) {
 				b.Fatal(err)
 			}
 			defer func() { _ = n.Close() }()
-			conn, p, err := filled(b.Context(), n)
+			conn, p, err := initEmpty(b.Context(), n)
 			if err != nil {
 				b.Fatal(err)
 			}
 			lease, ended, number := strings.Repeat("l", 150), strings.Repeat("e", 1500), 0
+			// write adds grants new leases to batch, and writes it with a record of tombstones, a fence and a checksum.
+			// It returns the entries that delete the new leases.
 			write := func(batch []quorum.Entry, grants int) (releases []quorum.Entry) {
 				for range grants {
 					key := "l/" + rand.Text()[:16]
-					batch, releases = append(batch, quorum.Entry{Key: key, Value: lease}), append(releases, quorum.Entry{Key: key})
+					batch = append(batch, quorum.Entry{Key: key, Value: lease})
+					releases = append(releases, quorum.Entry{Key: key})
 				}
-				batch = append(batch, quorum.Entry{Key: fmt.Sprintf("e/%012d", number), Value: ended}, quorum.Entry{Key: fmt.Sprintf("e/%012d", number-1000)},
+				batch = append(batch, quorum.Entry{Key: fmt.Sprintf("e/%012d", number), Value: ended},
+					quorum.Entry{Key: fmt.Sprintf("e/%012d", number-1000)},
 					quorum.Entry{Key: "fence", Value: fmt.Sprint(number)}, quorum.Entry{Key: "checksum", Value: fmt.Sprint(number)})
 				if err := conn.Write(b.Context(), p, last(number), last(number+1), batch); err != nil {
 					b.Fatal(err)

@@ -15,14 +15,14 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// conn is a Conn without anything to connect: the file keeps all that is known. Each call is one transaction, or one
-// frame of the journal.
+// conn implements quorum.Conn, which documents its methods, on the node's files. It has no state of its own. Each
+// change is one bbolt transaction, or one append to the write-ahead journal (journal.go).
 type conn struct{ node *Node }
 
 func (c *conn) Close() error { return nil }
 
-// load reads the record; that of a new file is empty.
-func load(tx *bolt.Tx) (r record, err error) {
+// loadRecord reads what the node has stored about itself. A new database has the zero record.
+func loadRecord(tx *bolt.Tx) (r record, err error) {
 	bucket := tx.Bucket(recordBucket)
 	if bucket == nil {
 		return r, nil
@@ -39,40 +39,44 @@ func (r *record) decode(data []byte) error {
 	err := json.Unmarshal(data, r)
 	covered, _, hasCRC := bytes.Cut(data, []byte(crcField))
 	wrongCRC := hasCRC && r.CRC != crc32.ChecksumIEEE(covered)
-	knownState := r.State == 0 || r.State == 1
+	knownState := r.StateIndex == 0 || r.StateIndex == 1
 	if err != nil || wrongCRC || !knownState {
 		return quorum.ErrDamaged
 	}
 	return nil
 }
 
+// save stores the record as JSON, whose last field is the checksum of the text before that field.
 func (r record) save(tx *bolt.Tx) error {
 	r.CRC = 0
 	data, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
-	data = data[:len(data)-1]
+	data = data[:len(data)-1] // The closing brace comes after the checksum.
 	return tx.Bucket(recordBucket).Put(recordKey, fmt.Appendf(data, "%s%d}", crcField, crc32.ChecksumIEEE(data)))
 }
 
-func (r record) state(tx *bolt.Tx) *bolt.Bucket { return tx.Bucket(stateBuckets[r.State]) }
+func (r record) state(tx *bolt.Tx) *bolt.Bucket { return tx.Bucket(stateBuckets[r.StateIndex]) }
 
-// loadIfPromised loads the record for a call that only the replica with the promise p may make.
+// reloadBucket names the bucket that collects the parts of a reload, which is a whole new state from the leader.
+func (r record) reloadBucket() []byte { return stateBuckets[1-r.StateIndex] }
+
+// loadIfPromised loads the record. It fails unless p is the node's latest vote, given since the file was opened.
 func (c *conn) loadIfPromised(ctx context.Context, tx *bolt.Tx, p quorum.Promise) (record, error) {
-	r, err := load(tx)
+	r, err := loadRecord(tx)
 	switch {
 	case ctx.Err() != nil:
 		return r, ctx.Err()
 	case err != nil:
 		return r, err
-	case r.Promised != p || r.Run != c.node.run:
+	case r.Promised != p || r.Run != c.node.runID:
 		return r, fmt.Errorf("%w: term %d, replica %s", quorum.ErrRefused, r.Promised.Term, r.Promised.Replica)
 	}
 	return r, nil
 }
 
-// toQuorumRecord returns the record as others see it, with the changes that only the journal has.
+// toQuorumRecord converts the record for package quorum. changes has the values that are only in the journal so far.
 func (r record) toQuorumRecord(tx *bolt.Tx, changes map[string]string) quorum.Record {
 	value := func(key string) string {
 		if changed, ok := changes[key]; ok {
@@ -81,7 +85,7 @@ func (r record) toQuorumRecord(tx *bolt.Tx, changes map[string]string) quorum.Re
 		return string(r.state(tx).Get([]byte(key)))
 	}
 	return quorum.Record{
-		Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last, Parts: r.Parts,
+		Cluster: r.Cluster, Remembers: r.HasState, Promised: r.Promised, Last: r.Last, Parts: r.Parts,
 		Leader: value(quorum.KeyLeader), Longest: millis.Parse(value(quorum.KeyLongest)),
 		Time: time.Now(), Durable: true, Alone: true,
 	}
@@ -95,7 +99,7 @@ func (c *conn) Record(ctx context.Context) (result quorum.Record, err error) {
 			result = j.record.toQuorumRecord(tx, j.changes)
 			return ctx.Err()
 		}
-		r, err := load(tx)
+		r, err := loadRecord(tx)
 		result = r.toQuorumRecord(tx, nil)
 		return errors.Join(err, ctx.Err())
 	})
@@ -108,7 +112,7 @@ func (c *conn) Promise(
 	c.node.mu.Lock()
 	defer c.node.mu.Unlock()
 	err = c.node.update(func(tx *bolt.Tx) error {
-		r, err := load(tx)
+		r, err := loadRecord(tx)
 		result = r.toQuorumRecord(tx, nil)
 		switch {
 		case err != nil || ctx.Err() != nil:
@@ -118,11 +122,11 @@ func (c *conn) Promise(
 		case p.Term <= r.Promised.Term:
 			return fmt.Errorf("%w: term %d, replica %s", quorum.ErrRefused, r.Promised.Term, r.Promised.Replica)
 		case r.Parts > 0:
-			err = empty(tx, stateBuckets[1-r.State])
+			err = clearBucket(tx, r.reloadBucket())
 		}
 		r.Cluster = cluster.Name
 		r.Promised = p
-		r.Run = c.node.run
+		r.Run = c.node.runID
 		r.Parts = 0
 		result = r.toQuorumRecord(tx, nil)
 		return errors.Join(err, r.save(tx))
@@ -141,10 +145,10 @@ func (c *conn) Read(
 	err = c.node.db.View(func(tx *bolt.Tx) error {
 		r, err := c.loadIfPromised(ctx, tx, p)
 		if err != nil || check {
-			remembers = r.Whole
+			remembers = r.HasState
 			return err
 		}
-		remembers = r.Whole
+		remembers = r.HasState
 		at := r.state(tx).Cursor()
 		size := 0
 		for key, value := at.Seek([]byte(cursor)); key != nil; key, value = at.Next() {
@@ -171,21 +175,22 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 	if followsJournal && j.add(c.node.journalFile, last, batch) {
 		return nil
 	}
+	// The journal did not take the batch. So a transaction checks and stores the batch, and begins a new journal.
 	var r record
 	err := c.node.update(func(tx *bolt.Tx) (err error) {
 		r, err = c.loadIfPromised(ctx, tx, p)
 		switch {
 		case err != nil:
 			return err
-		case !r.Whole:
+		case !r.HasState:
 			return quorum.ErrForgot
 		case r.Last.Compare(prev) != 0:
 			return fmt.Errorf("%w: its last batch is %+v", quorum.ErrRefused, r.Last)
 		}
 		r.Last = last
-		r.Journal = c.node.nextJournal(r)
+		r.Journal = c.node.prepareNextJournal(r)
 		r.Linked = r.Journal != 0
-		return errors.Join(put(r.state(tx), batch), r.save(tx))
+		return errors.Join(applyEntries(r.state(tx), batch), r.save(tx))
 	})
 	if err == nil && r.Journal != 0 {
 		c.node.journal = newJournal(r)
@@ -204,7 +209,7 @@ func (c *conn) Put(ctx context.Context, p quorum.Promise, i int, entries []quoru
 			return fmt.Errorf("%w: it has %d parts of the reload", quorum.ErrRefused, r.Parts)
 		}
 		r.Parts++
-		return errors.Join(put(tx.Bucket(stateBuckets[1-r.State]), entries), r.save(tx))
+		return errors.Join(applyEntries(tx.Bucket(r.reloadBucket()), entries), r.save(tx))
 	})
 }
 
@@ -218,17 +223,17 @@ func (c *conn) End(ctx context.Context, p quorum.Promise, parts int, last quorum
 		} else if parts != r.Parts {
 			return fmt.Errorf("%w: it has %d parts of the reload", quorum.ErrRefused, r.Parts)
 		}
-		old := stateBuckets[r.State]
-		r.Whole = true
-		r.State = 1 - r.State
+		old := stateBuckets[r.StateIndex]
+		r.HasState = true
+		r.StateIndex = 1 - r.StateIndex
 		r.Parts = 0
 		r.Last = last
-		return errors.Join(empty(tx, old), r.save(tx))
+		return errors.Join(clearBucket(tx, old), r.save(tx))
 	})
 }
 
-// put applies entries to a state.
-func put(state *bolt.Bucket, entries []quorum.Entry) (err error) {
+// applyEntries writes entries into a state bucket. An empty value deletes its key.
+func applyEntries(state *bolt.Bucket, entries []quorum.Entry) (err error) {
 	for _, e := range entries {
 		if e.Value == "" {
 			err = state.Delete([]byte(e.Key))
@@ -242,7 +247,7 @@ func put(state *bolt.Bucket, entries []quorum.Entry) (err error) {
 	return nil
 }
 
-func empty(tx *bolt.Tx, bucket []byte) error {
+func clearBucket(tx *bolt.Tx, bucket []byte) error {
 	if err := tx.DeleteBucket(bucket); err != nil {
 		return err
 	}

@@ -20,7 +20,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// TestMain keeps the files in memory if there is room. The tests would mostly wait for flushes, which only a real power cut could miss.
+// This file checks that no disk error, followed by a crash, loses an acknowledged batch. A seccomp filter stops the
+// node at each write and flush (intercept). The test may then make that system call fail, and tracks which pages are
+// not on disk yet (disk). From that, it builds and reads the files that a crash would leave (checkCrashes).
+
+// TestMain keeps the files in memory if /dev/shm has 48 MiB free. On a disk, the tests would mostly wait for flushes.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	var shm unix.Statfs_t
@@ -30,7 +34,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// diskCall is a struct seccomp_notif.
+// diskCall is an intercepted system call, laid out as Linux's struct seccomp_notif. args[0] is the file descriptor.
 type diskCall struct {
 	id     uint64
 	_      [2]uint32
@@ -39,9 +43,11 @@ type diskCall struct {
 	args   [6]uint64
 }
 
-// intercept runs work on a thread whose writes and flushes wait for fails, which can turn them into EIO. bbolt has no hook for that.
+// intercept runs work, and calls fails before each of its writes and flushes. If fails returns true, that system call
+// fails with EIO. bbolt has no hook for that.
 func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 	const equal, answer = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
+	// This BPF program loads the system call's number. Jt jumps to the last instruction, which notifies the test.
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS},
 		{Code: equal, K: unix.SYS_PWRITE64, Jt: 3},
@@ -53,8 +59,8 @@ func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 	listening, done := make(chan uintptr), make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread()                               // for good: the filter ends with the thread
-		_ = unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) // or the next call fails
+		runtime.LockOSThread()                               // The thread and its filter end with this goroutine.
+		_ = unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) // seccomp requires this.
 		var signals unix.Sigset_t
 		signals.Val[0] = 1<<(unix.SIGURG-1) | 1<<(unix.SIGPROF-1) | 1<<(unix.SIGCHLD-1)
 		_ = unix.PthreadSigmask(unix.SIG_BLOCK, &signals, nil) // an interrupted call would come again, and count twice
@@ -74,7 +80,7 @@ func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 	for {
 		var call diskCall
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, fd, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno != 0 {
-			continue // a signal
+			continue // A signal has interrupted the wait.
 		}
 		if int32(call.args[0]) < 0 {
 			return
@@ -86,7 +92,7 @@ func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 		if fails(call) {
 			response.errno, response.flags = -int32(unix.EIO), 0
 		} else if call.number != unix.SYS_PWRITE64 {
-			response.flags = 0 // disk stands for the flush
+			response.flags = 0 // The flush succeeds without running, since the type disk simulates it.
 		}
 		_, _, _ = unix.Syscall(unix.SYS_IOCTL, fd, unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&response)))
 	}
@@ -99,13 +105,15 @@ type page struct {
 	offset int64
 }
 
-// disk knows what a power cut would undo. As in Linux, a page whose flush failed stays visible, but no later flush writes it.
+// disk tracks what a power cut would undo. As in Linux, a page whose flush failed stays visible, but no later flush
+// writes it.
 type disk struct {
-	stored map[page][]byte // where that differs from the file
-	dirty  map[page]bool
+	stored map[page][]byte // stored has the content on disk of each page that was overwritten only in the cache.
+	dirty  map[page]bool   // dirty has the pages that the next flush writes.
 }
 
-func (d *disk) note(t *testing.T, call diskCall, failed bool) {
+// track records the effect of a write or a flush, before that call runs.
+func (d *disk) track(t *testing.T, call diskCall, failed bool) {
 	path, err := os.Readlink(fmt.Sprint("/proc/self/fd/", call.args[0]))
 	testenv.NoError(t, err)
 	if call.number != unix.SYS_PWRITE64 {
@@ -139,9 +147,9 @@ func readAt(t *testing.T, path string, offset, size int64) []byte {
 	return data
 }
 
-// copy copies a file as a crash leaves it that loses the unflushed among its first pages.
+// copy copies a file as a crash would leave it. Unflushed writes are lost within the given number of leading pages.
 func (d *disk) copy(t *testing.T, from, to string, pages int64) {
-	_ = os.Remove(to) // of the last copy
+	_ = os.Remove(to) // An earlier copy may be there.
 	info, err := os.Stat(from)
 	if err != nil {
 		return // there is no journal
@@ -155,9 +163,11 @@ func (d *disk) copy(t *testing.T, from, to string, pages int64) {
 	testenv.NoError(t, errors.Join(os.WriteFile(to, data, 0o600), os.Truncate(to, info.Size())))
 }
 
-const usedPages = 16 // of either file, at most
+// usedPages is the most pages that the test uses of the database or of the journal.
+const usedPages = 16
 
-// lead opens a store, writes to its journal and its database, and closes it. After an error it takes a new term, as a leader does.
+// lead opens a store, writes batches, and closes it. After an error it takes a new term, as a leader does. The batches
+// are 400 ms apart on the leader's clock, so the journal reaches its maximum age of 1 s and a transaction follows.
 func lead(t *testing.T, dir string, writes int, acknowledged chan<- int64) {
 	n, err := localnode.Open(localnode.Config{Dir: dir})
 	if err != nil {
@@ -182,13 +192,13 @@ func lead(t *testing.T, dir string, writes int, acknowledged chan<- int64) {
 	}
 }
 
-// survives runs lead on a disk where some calls fail, and checks what a crash would leave before the calls that follow the first of
-// them, and at the end. It returns the number of calls.
-func survives(t *testing.T, writes, first int, fails func(call, flush int) bool) (calls int) {
+// checkCrashes runs lead, and returns the number of its writes and flushes. From the call with the number firstFailure
+// on, fails decides which calls fail. A crash is simulated before each of the first 8 of these calls, and at the end.
+func checkCrashes(t *testing.T, writes, firstFailure int, fails func(call, flush int) bool) (calls int) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	testenv.NoError(t, err)
 	n := open(t, dir)
-	_, _, err = filled(t.Context(), n)
+	_, _, err = initEmpty(t.Context(), n)
 	testenv.NoError(t, errors.Join(err, n.Close()))
 	d, crashed := disk{map[page][]byte{}, map[page]bool{}}, localnode.Path(t.TempDir())
 	acknowledged, flushes := make(chan int64, writes), 0
@@ -197,12 +207,14 @@ func survives(t *testing.T, writes, first int, fails func(call, flush int) bool)
 		for len(acknowledged) > 0 {
 			newest = <-acknowledged
 		}
-		for _, lost := range []int64{0, 2, usedPages} { // a kill, and power cuts with the writes in and out of order
+		// A kill loses no page. A power cut may lose only the 2 leading pages (bbolt's meta pages), or all pages.
+		for _, lost := range []int64{0, 2, usedPages} {
 			d.copy(t, n.Name(), crashed, lost)
 			d.copy(t, n.Name()+"-journal", crashed+"-journal", lost)
 			image, err := localnode.ReadFile(crashed)
 			number := image.Record.Last.Number
-			when := fmt.Sprintf("%d writes, failures from call %d on, a crash at call %d that loses %d pages", writes, first, calls, lost)
+			when := fmt.Sprintf("%d writes, failures from call %d on, a crash at call %d that loses %d pages",
+				writes, firstFailure, calls, lost)
 			if err != nil || number < newest {
 				t.Fatalf("%s: got batch %d, %v; want at least the acknowledged batch %d", when, number, err, newest)
 			}
@@ -216,16 +228,16 @@ func survives(t *testing.T, writes, first int, fails func(call, flush int) bool)
 	}
 	intercept(t, func() { lead(t, dir, writes, acknowledged) }, func(call diskCall) bool {
 		calls++
-		if calls >= first && calls < first+8 {
+		if calls >= firstFailure && calls < firstFailure+8 {
 			check()
 		}
 		flush := 0
-		if call.number != unix.SYS_PWRITE64 && calls >= first {
+		if call.number != unix.SYS_PWRITE64 && calls >= firstFailure {
 			flushes++
 			flush = flushes
 		}
-		failed := calls >= first && fails(calls-first+1, flush)
-		d.note(t, call, failed)
+		failed := calls >= firstFailure && fails(calls-firstFailure+1, flush)
+		d.track(t, call, failed)
 		return failed
 	})
 	check()
@@ -236,18 +248,19 @@ func TestAFailureAndACrashAtAnyWriteOrFlushLoseNothing(t *testing.T) {
 	testenv.Long(t)
 	for name, test := range map[string]struct {
 		writes int
-		fails  func(call, flush int) bool // counted from 1; a write is flush 0
+		fails  func(call, flush int) bool // Both count from 1 at firstFailure. For a write, flush is 0.
 	}{
 		"one call":           {6, func(call, _ int) bool { return call == 1 }},
 		"every second flush": {4, func(_, flush int) bool { return flush%2 == 1 }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			first := 1
-			for survives(t, test.writes, first, test.fails) >= first {
-				first++
+			// The failures begin one call later in each run, until a run ends before they begin.
+			firstFailure := 1
+			for checkCrashes(t, test.writes, firstFailure, test.fails) >= firstFailure {
+				firstFailure++
 			}
-			if first < 20 {
-				t.Errorf("only %d calls were seen, want at least 20", first)
+			if firstFailure < 20 {
+				t.Errorf("only %d calls were seen, want at least 20", firstFailure)
 			}
 		})
 	}

@@ -20,6 +20,9 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
+// This file handles the store, which is the node's database file, as a whole: it reads one without a server, creates
+// one, backs it up, and replaces it in a restore.
+
 // Path returns the store's file in a data directory.
 func Path(dir string) string { return filepath.Join(dir, fileName) }
 
@@ -43,16 +46,17 @@ func ReadFile(path string) (quorum.Image, error) {
 	if stored != "" || len(states[0])+len(states[1]) > 0 {
 		if r.decode([]byte(stored)) != nil {
 			damage = cmp.Or(damage, errors.New("its header record is invalid"))
-			r = record{Whole: true, Last: r.Last}
+			// The record no longer tells which bucket has the state, so the bucket with more keys is the best guess.
+			r = record{HasState: true, Last: r.Last}
 			if len(states[1]) > len(states[0]) {
-				r.State = 1
+				r.StateIndex = 1
 			}
 		}
 	}
 	if len(buckets) > 0 && (states[0] == nil || states[1] == nil) {
 		damage = cmp.Or(damage, errors.New("a bucket is missing"))
 	}
-	if state := states[r.State]; r.Journal != 0 && state != nil {
+	if state := states[r.StateIndex]; r.Journal != 0 && state != nil {
 		j, err := readJournal(path+journalSuffix, r)
 		if j == nil {
 			return quorum.Image{}, err
@@ -63,8 +67,8 @@ func ReadFile(path string) (quorum.Image, error) {
 		damage = cmp.Or(damage, err)
 	}
 	image := quorum.Image{
-		Record: quorum.Record{Cluster: r.Cluster, Remembers: r.Whole, Promised: r.Promised, Last: r.Last},
-		State:  states[r.State],
+		Record: quorum.Record{Cluster: r.Cluster, Remembers: r.HasState, Promised: r.Promised, Last: r.Last},
+		State:  states[r.StateIndex],
 	}
 	image.Record.Longest = millis.Parse(image.State[quorum.KeyLongest])
 	if damage != nil {
@@ -88,7 +92,7 @@ func readIfStore(path string) ([]byte, error) {
 	return os.ReadFile(path)
 }
 
-// lock keeps servers from opening the file. One that is missing or has no valid header needs no lock.
+// lock keeps servers from opening the file until unlock is called. A missing or invalid file is not locked.
 func lock(path string) (unlock func(), _ error) {
 	// Opening reads only the meta pages.
 	db, err := bolt.Open(path, 0, &bolt.Options{Timeout: lockWait, ReadOnly: true})
@@ -98,7 +102,7 @@ func lock(path string) (unlock func(), _ error) {
 	case err != nil:
 		return func() {}, nil
 	}
-	// Nothing was written, and the function may be called twice.
+	// Nothing was written, and unlock may be called twice.
 	return func() { _ = db.Close() }, nil
 }
 
@@ -124,14 +128,14 @@ func create(path string) error {
 	if err := db.Close(); err != nil {
 		return err
 	}
-	// A link never replaces the file of a server that was faster. Where there are no links, open creates the file in
-	// place.
+	// Unlike a rename, a hard link never replaces a file that another server has just created. On a file system without
+	// hard links, Open goes on to create the file in place.
 	_ = os.Link(temp, path)
 	return syncPath(filepath.Dir(path))
 }
 
 // Backup saves a consistent copy beside the file, with the suffix added to its name, and returns its path. It replaces
-// an earlier one.
+// an earlier backup with that suffix.
 func (n *Node) Backup(suffix string) (string, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -147,10 +151,11 @@ func (n *Node) Backup(suffix string) (string, error) {
 	return path, install(temp, path)
 }
 
-// Replace has fill write a new store, and then puts that in the place of the one in dir, in one step. The old file may
-// be damaged, but not in use. kept is the path of its copy; "" if there was none. Called by root, it gives the new
-// store to the owner of the old one or of dir. The copy stays root's, because that owner may have made the old store a
-// link to a file that only root can read.
+// Replace calls fill to write a new store, which then atomically replaces the store in dir. The old store may be
+// damaged, but not in use. kept is the path of a copy of the old store, or "" if dir had no store.
+//
+// Called by root, Replace gives the new store to the owner of the old store or of dir. The copy stays root's, because
+// that owner may have made the old store a link to a file that only root can read.
 func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
 	path := Path(dir)
 	staging := filepath.Join(dir, "permitd.restoring")
@@ -179,7 +184,7 @@ func Replace(dir string, fill func(*Node) error) (kept string, _ error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
-	// Windows replaces no open file, and so none that a server opens meanwhile.
+	// Windows cannot replace an open file. Unlocking is safe there: if a server opens the file now, install fails.
 	if runtime.GOOS == "windows" {
 		unlock()
 	}

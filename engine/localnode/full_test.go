@@ -14,8 +14,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// TestAFullDiskIsNamedAndDoesNoHarm limits the size of files, which ends writes as a full disk does. The limit is the process's, so
-// the test runs in one of its own.
+// Writes to a full disk must fail with a helpful error, lose nothing, and work again once there is room. A limit on the
+// size of files stands in for the disk. That limit applies to a whole process, so the test runs in a child process.
 func TestAFullDiskIsNamedAndDoesNoHarm(t *testing.T) {
 	if os.Getenv("LOCALNODE_FULL") == "" {
 		t.Setenv("LOCALNODE_FULL", "1")
@@ -40,28 +40,29 @@ func TestAFullDiskIsNamedAndDoesNoHarm(t *testing.T) {
 
 	dir := t.TempDir()
 	n := open(t, dir)
-	conn, p, err := filled(t.Context(), n)
+	conn, p, err := initEmpty(t.Context(), n)
 	if err != nil {
 		t.Fatal(err)
 	}
 	written := 0
+	// The limit rises in steps, so that the database fails to grow at several sizes.
 	for _, size := range []uint64{100_000, 300_000, 1_000_001, 3_000_000} {
 		limit(size)
-		for range 3 { // it does not get worse
-			err := fill(t.Context(), conn, p, written, func(i int) { written = i })
+		for range 3 { // Repeated failures must do no harm either.
+			err := writeUntilError(t.Context(), conn, p, written, func(i int) { written = i })
 			if !errors.Is(err, quorum.ErrUnwritable) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "full") {
 				t.Fatalf("with room for %d bytes: %v, want an ErrUnwritable that says 'full' and names %s",
 					size, err, dir)
 			}
-			has(t, n, p, written)
+			wantBatches(t, n, p, written)
 		}
 	}
 	limit(room.Cur)
 	before := written
-	_ = fill(t.Context(), conn, p, written, func(i int) {
+	_ = writeUntilError(t.Context(), conn, p, written, func(i int) {
 		written = i
 		if i == before+100 {
-			_ = n.Close() // ends it
+			_ = n.Close() // The next write fails, which ends writeUntilError.
 		}
 	})
 	n = open(t, dir)
@@ -72,5 +73,5 @@ func TestAFullDiskIsNamedAndDoesNoHarm(t *testing.T) {
 	if _, err := conn.Promise(t.Context(), p, clusterOfOne); err != nil {
 		t.Fatal(err)
 	}
-	has(t, n, p, before+100)
+	wantBatches(t, n, p, before+100)
 }

@@ -18,7 +18,7 @@ import (
 
 const format3 = "; format 3"
 
-// journaled is a node whose clusters have format 3, whatever the node suite calls them.
+// journaled is a node that adds storage format 3 to each cluster's name, because format 2 uses no journal.
 type journaled struct{ *localnode.Node }
 
 func (n *journaled) Connect(ctx context.Context) (quorum.Conn, error) {
@@ -53,11 +53,11 @@ func TestNodesWithAJournalAreNodes(t *testing.T) {
 	})
 }
 
-// fillTo writes the batches of fill up to this number.
-func fillTo(t *testing.T, conn quorum.Conn, p quorum.Promise, from, to int) {
+// writeBatches writes the batches with the numbers from+1 up to and including to. About 200 of them fill the journal.
+func writeBatches(t *testing.T, conn quorum.Conn, p quorum.Promise, from, to int) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	err := fill(ctx, conn, p, from, func(i int) {
+	err := writeUntilError(ctx, conn, p, from, func(i int) {
 		if i == to {
 			stop()
 		}
@@ -67,26 +67,30 @@ func fillTo(t *testing.T, conn quorum.Conn, p quorum.Promise, from, to int) {
 	}
 }
 
-func recovers(t *testing.T, dir string, batches int) {
+// wantRecovered opens the store in dir as the next leader would, and checks that it has the given number of batches.
+func wantRecovered(t *testing.T, dir string, batches int) {
 	t.Helper()
 	n, p := open(t, dir), quorum.Promise{Term: 2, Replica: "next"}
 	conn, _ := n.Connect(t.Context())
 	_, err := conn.Promise(t.Context(), p, clusterOfOne)
 	testenv.NoError(t, err)
-	has(t, n, p, batches)
+	wantBatches(t, n, p, batches)
 }
 
+// A power cut may tear a batch that was never acknowledged, and the store must still open. If an acknowledged batch is
+// unreadable, the store must not open. Only the header, in the journal's first 4096 bytes, tells these cases apart. So
+// the test combines the headers from before and after batch 251, which writes "key250", with sound and corrupt batches.
 func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 	n := open(t, t.TempDir())
-	conn, p, err := filled(t.Context(), n)
+	conn, p, err := initEmpty(t.Context(), n)
 	testenv.NoError(t, err)
-	fillTo(t, conn, p, 0, 250) // it has wrapped around, so old frames follow the new ones
+	writeBatches(t, conn, p, 0, 250) // The journal has wrapped around, so old frames follow the new ones.
 	before, err := os.ReadFile(n.Name() + "-journal")
 	testenv.NoError(t, err)
-	fillTo(t, conn, p, 250, 251)
+	writeBatches(t, conn, p, 250, 251)
 	after, err := os.ReadFile(n.Name() + "-journal")
 	testenv.NoError(t, err)
-	with := func(journal []byte) string {
+	withJournal := func(journal []byte) string {
 		dir := crash(t, n)
 		testenv.NoError(t, os.Remove(localnode.Path(dir)+"-journal"))
 		if journal != nil {
@@ -94,13 +98,16 @@ func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 		}
 		return dir
 	}
-	changed := func(key string) []byte { return bytes.Replace(after, []byte(key), []byte("key___"), 1) }
+	corruptKey := func(key string) []byte { return bytes.Replace(after, []byte(key), []byte("key___"), 1) }
 
-	recovers(t, with(after), 251)
-	recovers(t, with(slices.Concat(before[:4096], after[4096:])), 251)             // a power cut after the flush
-	recovers(t, with(slices.Concat(before[:4096], changed("key250")[4096:])), 250) // and during it
-	for i, journal := range [][]byte{nil, {}, after[:8192], make([]byte, len(after)), changed("key240"), changed("key250")} {
-		if _, err := localnode.Open(localnode.Config{Dir: with(journal)}); !errors.Is(err, quorum.ErrDamaged) || !errors.Is(err, localnode.ErrJournal) {
+	wantRecovered(t, withJournal(after), 251)
+	// A power cut just after the flush leaves the old header. A power cut during the flush also tears the batch.
+	wantRecovered(t, withJournal(slices.Concat(before[:4096], after[4096:])), 251)
+	wantRecovered(t, withJournal(slices.Concat(before[:4096], corruptKey("key250")[4096:])), 250)
+	truncated, zeroed := after[:8192], make([]byte, len(after))
+	for i, journal := range [][]byte{nil, {}, truncated, zeroed, corruptKey("key240"), corruptKey("key250")} {
+		_, err := localnode.Open(localnode.Config{Dir: withJournal(journal)})
+		if !errors.Is(err, quorum.ErrDamaged) || !errors.Is(err, localnode.ErrJournal) {
 			t.Errorf("damage %d: %v, want both ErrDamaged and ErrJournal", i, err)
 		}
 	}
@@ -109,26 +116,29 @@ func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 	if _, err := os.Stat(n.Name() + "-journal"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a closed store should be one file: %v", err)
 	}
-	recovers(t, crash(t, n), 251)
+	wantRecovered(t, crash(t, n), 251)
 }
 
+// The journal's file fails after 5 batches. The next 5 must go into the database instead.
 func TestAJournalThatFailsLosesNothing(t *testing.T) {
 	n := open(t, t.TempDir())
-	conn, p, err := filled(t.Context(), n)
+	conn, p, err := initEmpty(t.Context(), n)
 	testenv.NoError(t, err)
-	fillTo(t, conn, p, 0, 5)
+	writeBatches(t, conn, p, 0, 5)
 	testenv.NoError(t, n.JournalFile().Close())
-	fillTo(t, conn, p, 5, 10)
-	recovers(t, crash(t, n), 10)
+	writeBatches(t, conn, p, 5, 10)
+	wantRecovered(t, crash(t, n), 10)
 }
 
+// A store is copied three times, and the journal fills up and begins anew between the copies. A database with the
+// journal of another copy lacks batches, so it must be refused.
 func TestAJournalOfAnotherTimeIsNoticed(t *testing.T) {
 	n := open(t, t.TempDir())
-	conn, p, err := filled(t.Context(), n)
+	conn, p, err := initEmpty(t.Context(), n)
 	testenv.NoError(t, err)
 	var copies []string
-	for _, batches := range [][2]int{{0, 5}, {5, 250}, {250, 500}} { // the journal fills up once in each
-		fillTo(t, conn, p, batches[0], batches[1])
+	for _, batches := range [][2]int{{0, 5}, {5, 250}, {250, 500}} {
+		writeBatches(t, conn, p, batches[0], batches[1])
 		copies = append(copies, localnode.Path(crash(t, n)))
 	}
 	for i, file := range copies {

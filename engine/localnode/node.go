@@ -21,18 +21,29 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// This file opens and closes the node, and recovers from failed writes. The node has two files: a bbolt database, and a
-// journal with the batches since the last transaction (journal.go). Each transaction first takes in those batches.
+// This file opens and closes the node, and recovers from failed writes. A batch must be on disk before the node
+// acknowledges it, but a bbolt transaction for each batch would be slow. So the node has two files: a bbolt database,
+// and a write-ahead journal with the batches since the last transaction (journal.go). Say a leader writes 200 batches:
 //
-// A transaction can fail at its last flush, and then be visible although it is not on disk. So the node keeps a copy of
-// bbolt's two meta pages, which name the newest commit, and writes them again before the next transaction (reflush).
+//	batch 1     is a transaction. It also stores a new journal ID, say 71, in the node's record.
+//	2 to 199    are appended to the journal under the ID 71, with one flush each.
+//	batch 200   finds the journal full or too old, and is a transaction again. That transaction first applies the
+//	            batches 2 to 199, which is called a checkpoint. Then it applies batch 200, and stores a new journal ID.
+//
+// If the process is killed after batch 150, Open finds the ID 71 in the database, and replays the batches 2 to 150.
+//
+// The hard case is a failed flush. bbolt commits by flushing its data pages, and then one of its two meta pages, which
+// point to the newest commits. Say that last flush fails in commit 8. The process now sees commit 8 in the page cache,
+// while the disk may still point to commit 7. Commit 9 would reuse pages of commit 7, so a power cut during commit 9
+// would damage the database. The node therefore copies the meta pages after a failure (copyMeta), and begins no
+// transaction until it has written and flushed them again (rewriteMeta).
 
 // Config is what a Node needs.
 type Config struct {
 	Dir string // Dir has the files of the node, and is created if it is missing. Default: "permitd-data".
 }
 
-// What is in the directory.
+// These are the names of files in Config.Dir.
 const (
 	fileName  = "permitd.db"
 	ownerName = "permitd.owner" // ownerName is the file that tells people who has the database open.
@@ -41,8 +52,9 @@ const (
 // lockWait is how long to wait for the file lock of a process that is just ending.
 const lockWait = 100 * time.Millisecond
 
-// The file has three buckets. One has the record, and one the state. The third takes a reload, in which the leader
-// replaces the whole state in parts. After a reload, those two change roles.
+// The database has three buckets. recordBucket has the node's record, and one of stateBuckets has the state. The other
+// state bucket collects a reload, in which the leader sends a whole new state in parts. When the reload is complete,
+// the two state buckets swap roles.
 var (
 	recordBucket = []byte("record")
 	stateBuckets = [2][]byte{[]byte("state 0"), []byte("state 1")}
@@ -53,36 +65,37 @@ var (
 type Node struct {
 	dir string
 
-	mu          sync.Mutex // mu is held during every call.
-	db          *bolt.DB
-	file        *os.File // file is the file of db.
-	run         string   // run is a random ID that differs each time the file is opened.
-	closed      bool     // closed is set by Close.
-	abandoned   bool     // abandoned says that Connect must open the file.
-	journal     *journal // journal is nil if db has everything.
-	journalFile *os.File // journalFile is nil until it is created.
-	journalErr  error    // journalErr says why it could not be created. Then every batch is a transaction.
-	unflushed   string   // unflushed has the meta pages if the disk may have older ones. See reflush.
+	mu            sync.Mutex // mu is held during every call.
+	db            *bolt.DB
+	file          *os.File // file is the file of db.
+	runID         string   // runID is a random ID that differs each time the file is opened.
+	closed        bool     // closed is set by Close.
+	needsReopen   bool     // needsReopen says that db is unusable until Connect opens the file.
+	journal       *journal // journal is nil unless the record in db names a journal.
+	journalFile   *os.File // journalFile is nil until it is created.
+	journalErr    error    // journalErr says why creating journalFile failed. Then each batch is a transaction.
+	unflushedMeta string   // unflushedMeta is a copy of the meta pages while the disk may have older ones.
 }
 
-// record is what the node keeps about itself.
+// record is what the node stores about itself. quorum.Record explains Cluster, Promised and Last.
 type record struct {
 	Cluster  string         `json:"cluster"`
 	Promised quorum.Promise `json:"promised"`
-	// Run is the run in which the promise was made.
+	// Run is the Node.runID under which the node gave the vote in Promised. That vote allows no write after a
+	// reopening.
 	Run  string      `json:"run"`
 	Last quorum.Last `json:"last"`
-	// Whole says that there is a state.
-	Whole bool `json:"whole"`
-	// State says which of the two buckets has it. The other is for reloads.
-	State int `json:"state"`
-	// Parts counts the parts of a reload.
+	// HasState is false until the first reload is complete. Until then, the node refuses batches.
+	HasState bool `json:"whole"`
+	// StateIndex is the index in stateBuckets of the bucket that has the state.
+	StateIndex int `json:"state"`
+	// Parts counts the parts that an unfinished reload has stored.
 	Parts int `json:"parts"`
 	// Journal is the ID of the journal that has later batches, or 0.
 	Journal uint64 `json:"journal,omitempty"`
 	// Linked says that the journal's file names this ID in its link frame (journal.go). Release 0.3 writes no link.
 	Linked bool `json:"linked,omitempty"`
-	// CRC covers the text before this field. Release 0.2 drops it.
+	// CRC is the checksum of the JSON before this field. Release 0.2 drops it.
 	CRC uint32 `json:"crc,omitempty"`
 }
 
@@ -95,7 +108,7 @@ func OpenEvenIfFull(c Config) (*Node, error) {
 	n, err := Open(c)
 	if err != nil && isDiskFull(err) {
 		// The zero DB refuses all calls, as a closed one does.
-		return &Node{dir: c.dir(), db: &bolt.DB{}, abandoned: true}, nil
+		return &Node{dir: c.dir(), db: &bolt.DB{}, needsReopen: true}, nil
 	}
 	return n, err
 }
@@ -123,9 +136,9 @@ func Open(c Config) (*Node, error) {
 	} else if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	n := &Node{dir: dir, db: db, file: file, run: rand.Text()}
-	// The last process may have ended before a flush.
-	if err := errors.Join(n.rememberMeta(), n.recoverJournal()); err != nil {
+	n := &Node{dir: dir, db: db, file: file, runID: rand.Text()}
+	// The last process may have ended before it flushed its meta page, so the update below flushes that first.
+	if err := errors.Join(n.copyMeta(), n.recoverJournal()); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	err = n.update(func(tx *bolt.Tx) error {
@@ -176,10 +189,10 @@ func (n *Node) Close() error {
 	return errors.Join(err, n.db.Close())
 }
 
-// recoverJournal reads the journal of a process that was killed, for the next update.
+// recoverJournal reads the journal of a process that was killed. The next update applies its batches.
 func (n *Node) recoverJournal() error {
 	return n.db.View(func(tx *bolt.Tx) error {
-		r, err := load(tx)
+		r, err := loadRecord(tx)
 		if err == nil && r.Journal != 0 {
 			n.journal, err = readJournal(n.Name()+journalSuffix, r)
 		}
@@ -187,8 +200,9 @@ func (n *Node) recoverJournal() error {
 	})
 }
 
-// nextJournal returns the ID of a journal to follow the record, or 0 if there can be none.
-func (n *Node) nextJournal(r record) uint64 {
+// prepareNextJournal prepares the journal's file for the batches that will follow r, and returns the new journal's ID.
+// It returns 0 if the storage format allows no journal, or if the file cannot be written.
+func (n *Node) prepareNextJournal(r record) uint64 {
 	// Storage format 2 must stay readable for a release without journals. Only later formats are named in r.Cluster.
 	if !strings.Contains(r.Cluster, "; format ") {
 		return 0
@@ -200,8 +214,8 @@ func (n *Node) nextJournal(r record) uint64 {
 		return 0
 	}
 	var id [8]byte
-	_, _ = rand.Read(id[:])          // never fails
-	next := little.Uint64(id[:]) | 1 // An ID is never 0.
+	_, _ = rand.Read(id[:])                // never fails
+	next := littleEndian.Uint64(id[:]) | 1 // An ID is never 0.
 	if writeLink(n.journalFile, n.journalID(), next) != nil {
 		return 0
 	}
@@ -215,10 +229,10 @@ func (n *Node) journalID() uint64 {
 	return n.journal.record.Journal
 }
 
-// checkpoint empties the journal into the database. The lock is held.
+// checkpoint empties the journal into the database. The caller must hold mu.
 func (n *Node) checkpoint() error {
 	if n.journal == nil {
-		return n.reflush()
+		return n.rewriteMeta()
 	}
 	return n.update(func(*bolt.Tx) error { return nil })
 }
@@ -231,48 +245,48 @@ func (n *Node) Name() string { return filepath.Join(n.dir, fileName) }
 func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.abandoned && !n.closed {
+	if n.needsReopen && !n.closed {
 		fresh, err := Open(Config{Dir: n.dir})
 		switch {
 		case errors.Is(err, quorum.ErrUnwritable):
 			return nil, err
 		case err != nil && isDiskFull(err):
-			return nil, n.explain(err)
+			return nil, n.wrapDiskError(err)
 		case err != nil:
 			return nil, fmt.Errorf("%w: the file cannot be opened again: %w", quorum.ErrUnwritable, err)
 		}
 		n.db = fresh.db
 		n.file = fresh.file
-		n.run = fresh.run
-		n.abandoned = false
+		n.runID = fresh.runID
+		n.needsReopen = false
 	}
 	return &conn{node: n}, ctx.Err()
 }
 
-// abandon leaves the files as a crash would, for the next Connect to recover. That is the only way on once bbolt has
-// lost its memory map, as when it could not map a larger file.
-func (n *Node) abandon() {
-	_ = n.db.Close() // nothing more may be written, whatever becomes of these
+// closeForReopen closes the files without a checkpoint, as a crash would, and the next Connect recovers them. Nothing
+// else helps once bbolt has lost its memory map, as when it could not map a larger file.
+func (n *Node) closeForReopen() {
+	_ = n.db.Close() // The files are not used again, so errors from closing them do not matter.
 	if n.journalFile != nil {
 		_ = n.journalFile.Close()
 	}
 	n.journal = nil
 	n.journalFile = nil
 	n.journalErr = nil
-	n.unflushed = ""
-	n.abandoned = true
+	n.unflushedMeta = ""
+	n.needsReopen = true
 }
 
-// update is a transaction that is on disk when it returns nil. After an error all of it or nothing has happened. It
-// begins with the journal's batches. The lock is held.
+// update applies the journal's batches and then change in one transaction, which is on disk if update returns nil.
+// After an error, the transaction has taken effect either completely or not at all. The caller must hold mu.
 func (n *Node) update(change func(tx *bolt.Tx) error) error {
-	if err := n.reflush(); err != nil {
-		return n.explain(err)
+	if err := n.rewriteMeta(); err != nil {
+		return n.wrapDiskError(err)
 	}
 	err := n.db.Update(func(tx *bolt.Tx) error {
 		if n.journal != nil {
-			// Marked as full, the journal takes no more batches, whatever becomes of the commit.
-			n.journal.end = journalSize
+			// Even a commit that fails may end this journal, and later batches in it would never be replayed.
+			n.journal.markFull()
 			if err := n.journal.checkpoint(tx); err != nil {
 				return err
 			}
@@ -283,9 +297,9 @@ func (n *Node) update(change func(tx *bolt.Tx) error) error {
 		n.journal = nil
 		return nil
 	}
-	err = n.explain(err)
+	err = n.wrapDiskError(err)
 	if n.db.View(n.resyncAfterFailure) != nil {
-		n.abandon()
+		n.closeForReopen()
 		if !errors.Is(err, quorum.ErrUnwritable) {
 			err = fmt.Errorf("%w: check the memory, and the disk with %s (%w)", quorum.ErrUnwritable, n.dir, err)
 		}
@@ -296,7 +310,7 @@ func (n *Node) update(change func(tx *bolt.Tx) error) error {
 // resyncAfterFailure makes n.journal match what a failed transaction has left. If only its last flush failed, the
 // transaction is visible. Then it has ended the journal, and may have begun another.
 func (n *Node) resyncAfterFailure(tx *bolt.Tx) error {
-	r, err := load(tx)
+	r, err := loadRecord(tx)
 	switch {
 	case err != nil:
 		return err
@@ -304,31 +318,31 @@ func (n *Node) resyncAfterFailure(tx *bolt.Tx) error {
 		n.journal = nil
 	case r.Journal != n.journalID():
 		n.journal = newJournal(r)
-		// The journal is marked as full, since no batch may depend on a commit that is not on disk.
-		n.journal.end = journalSize
+		// The commit that names the new journal may not be on disk, so a crash could lose any batch in that journal.
+		n.journal.markFull()
 	}
-	return n.rememberMeta()
+	return n.copyMeta()
 }
 
-// rememberMeta copies the meta pages, which may not be on disk, for reflush.
-func (n *Node) rememberMeta() error {
+// copyMeta copies the two meta pages, which may not be on disk, for rewriteMeta.
+func (n *Node) copyMeta() error {
 	pages := make([]byte, 2*n.db.Info().PageSize)
 	_, err := n.file.ReadAt(pages, 0)
 	if err == nil {
-		n.unflushed = string(pages)
+		n.unflushedMeta = string(pages)
 	}
 	return err
 }
 
-// reflush puts the visible commit on disk before bbolt reuses the pages of the one before it. A flush alone would not
-// do: Linux marks pages as clean when their flush fails.
-func (n *Node) reflush() error {
-	if n.unflushed == "" {
+// rewriteMeta writes and flushes the meta pages from copyMeta, if there are any. A flush alone would not do: Linux
+// marks pages as clean when their flush fails, and a second flush skips them.
+func (n *Node) rewriteMeta() error {
+	if n.unflushedMeta == "" {
 		return nil
 	}
-	_, err := n.file.WriteAt([]byte(n.unflushed), 0)
+	_, err := n.file.WriteAt([]byte(n.unflushedMeta), 0)
 	if err = cmp.Or(err, syncData(n.file)); err == nil {
-		n.unflushed = ""
+		n.unflushedMeta = ""
 	}
 	return err
 }
@@ -338,8 +352,8 @@ func isDiskFull(err error) bool {
 	return errno.Mentioned(err, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG)
 }
 
-// explain marks the errors of a disk that takes no writes, and says what to do about a full one.
-func (n *Node) explain(err error) error {
+// wrapDiskError makes the error of a full or broken disk a quorum.ErrUnwritable with advice. Other errors pass through.
+func (n *Node) wrapDiskError(err error) error {
 	if isDiskFull(err) {
 		return fmt.Errorf("%w: the disk with %s is full: free some space, and permitd resumes automatically (%w)",
 			quorum.ErrUnwritable, n.dir, err)

@@ -44,8 +44,8 @@ func open(t *testing.T, dir string) *localnode.Node {
 	return n
 }
 
-// filled gets a promise and loads an empty state.
-func filled(ctx context.Context, n *localnode.Node) (quorum.Conn, quorum.Promise, error) {
+// initEmpty makes a new node ready for batches: it gets the node's vote in term 1, and loads an empty state.
+func initEmpty(ctx context.Context, n *localnode.Node) (quorum.Conn, quorum.Promise, error) {
 	conn, err := n.Connect(ctx)
 	if err != nil {
 		return nil, quorum.Promise{}, err
@@ -64,8 +64,9 @@ var clusterOfOne = quorum.Cluster{Name: "a" + format3}
 
 func last(number int) quorum.Last { return quorum.Last{Term: 1, Number: int64(number)} }
 
-// fill writes batches until one fails, and reports how many were acknowledged so far.
-func fill(ctx context.Context, conn quorum.Conn, p quorum.Promise, from int, acknowledged func(int)) error {
+// writeUntilError writes the batches from+1, from+2 and so on, and passes the number of each stored batch to
+// acknowledged. Each batch sets "count" to its number and adds a key of 5 KB, so about 200 batches fill the journal.
+func writeUntilError(ctx context.Context, conn quorum.Conn, p quorum.Promise, from int, acknowledged func(int)) error {
 	for i := from; ; i++ {
 		batch := []quorum.Entry{{Key: "count", Value: strconv.Itoa(i + 1)}, {Key: fmt.Sprint("key", i), Value: strings.Repeat("v", 5000)}}
 		if err := conn.Write(ctx, p, last(i), last(i+1), batch); err != nil {
@@ -75,8 +76,8 @@ func fill(ctx context.Context, conn quorum.Conn, p quorum.Promise, from int, ack
 	}
 }
 
-// has checks that the state is that of so many batches, all of them whole.
-func has(t *testing.T, n *localnode.Node, p quorum.Promise, batches int) {
+// wantBatches checks that the node has exactly the given number of batches from writeUntilError, each of them complete.
+func wantBatches(t *testing.T, n *localnode.Node, p quorum.Promise, batches int) {
 	t.Helper()
 	conn, err := n.Connect(t.Context())
 	if err != nil {
@@ -110,12 +111,13 @@ func TestASecondProcessIsToldWhoHasTheFile(t *testing.T) {
 	}
 }
 
-// TestWhatWasAcknowledgedSurvivesAKill runs this program once more, as the one that is killed.
+// The test binary starts a copy of itself, which writes batches and prints the number of each. That copy is killed
+// after batch 100, while it goes on writing. Its files must have every batch that it printed.
 func TestWhatWasAcknowledgedSurvivesAKill(t *testing.T) {
 	if dir := os.Getenv("LOCALNODE_VICTIM"); dir != "" {
-		conn, p, err := filled(t.Context(), open(t, dir))
+		conn, p, err := initEmpty(t.Context(), open(t, dir))
 		if err == nil {
-			err = fill(t.Context(), conn, p, 0, func(i int) { fmt.Println("acknowledged", i) })
+			err = writeUntilError(t.Context(), conn, p, 0, func(i int) { fmt.Println("acknowledged", i) })
 		}
 		t.Fatalf("writing ended with %v, want it to go on until the kill", err)
 	}
@@ -152,5 +154,5 @@ func TestWhatWasAcknowledgedSurvivesAKill(t *testing.T) {
 		t.Errorf("%d batches were acknowledged; after the kill: %+v, %v; want at least 100, and none lost",
 			acknowledged, record, err)
 	}
-	has(t, n, p, int(record.Last.Number))
+	wantBatches(t, n, p, int(record.Last.Number))
 }

@@ -12,10 +12,13 @@ import (
 	"github.com/permitd/permitd/engine/localnode"
 )
 
+// An operator restores a store under sudo. The server's user must be able to open the new store, which therefore goes
+// to the owner of the old store, or else of the directory. The user IDs 1234 and 2345 are arbitrary.
 func TestAReplacedStoreKeepsItsOwnerAndItsCopyIsNotGivenAway(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := localnode.Path(dir)
+	// give hands path to user if possible, and returns who owns path afterwards.
 	give := func(path string, user int) int {
 		if os.Geteuid() != 0 { // only root can give a file away, so the store must simply stay this user's
 			return os.Geteuid()
@@ -47,7 +50,8 @@ func TestAReplacedStoreKeepsItsOwnerAndItsCopyIsNotGivenAway(t *testing.T) {
 	}
 	wantOwner(t, path, ofDirectory)
 
-	private := filepath.Join(t.TempDir(), "private") // neither it nor a copy of it may go to the owner of the directory
+	// The store is now a link to a file of root. The directory's owner must get neither that file nor a copy of it.
+	private := filepath.Join(t.TempDir(), "private")
 	if err := errors.Join(os.WriteFile(private, []byte("only for root"), 0o600), os.Remove(path), os.Symlink(private, path)); err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// When its file grows, bbolt unmaps the file and maps it again. If that remap fails, the database is unusable. The node
+// must then close the file, and open it again at the next Connect.
+
 // breakMmap makes the node's descriptor write-only, so that it cannot map its file again.
 func breakMmap(t *testing.T, n *localnode.Node) {
 	t.Helper()
@@ -29,12 +32,12 @@ func breakMmap(t *testing.T, n *localnode.Node) {
 // failRemap writes batches until the file has to be mapped again, which fails.
 func failRemap(t *testing.T, n *localnode.Node) (p quorum.Promise, written int) {
 	t.Helper()
-	conn, p, err := filled(t.Context(), n)
+	conn, p, err := initEmpty(t.Context(), n)
 	if err != nil {
 		t.Fatal(err)
 	}
 	breakMmap(t, n)
-	err = fill(t.Context(), conn, p, 0, func(i int) { written = i })
+	err = writeUntilError(t.Context(), conn, p, 0, func(i int) { written = i })
 	if !errors.Is(err, quorum.ErrUnwritable) || !strings.Contains(err.Error(), "mmap") {
 		t.Errorf("the failed write says: %v, want an ErrUnwritable that names mmap", err)
 	}
@@ -56,7 +59,7 @@ func TestAfterAFailedRemapTheNextConnectionHasAllThatWasAcknowledged(t *testing.
 	if _, err := conn.Promise(t.Context(), p, clusterOfOne); err != nil {
 		t.Fatal(err)
 	}
-	has(t, n, p, written)
+	wantBatches(t, n, p, written)
 }
 
 func TestAfterAFailedRemapTheFileIsNotTakenFromAnotherProcessNorAfterClose(t *testing.T) {
@@ -85,9 +88,10 @@ func TestAfterAFailedRemapTheFileIsNotTakenFromAnotherProcessNorAfterClose(t *te
 	if _, err := conn.Promise(t.Context(), p, clusterOfOne); err != nil {
 		t.Fatal(err)
 	}
-	has(t, n, p, written)
+	wantBatches(t, n, p, written)
 }
 
+// A leader writes 2 MiB, which is too large for the journal and forces a remap. The replica must recover by itself.
 func TestAReplicaCommitsTheBatchWhoseRemapFailed(t *testing.T) {
 	t.Parallel()
 	n := open(t, t.TempDir())
@@ -104,10 +108,10 @@ func TestAReplicaCommitsTheBatchWhoseRemapFailed(t *testing.T) {
 	broken := n.File()
 	breakMmap(t, n)
 	var committed atomic.Bool
-	var asked *quorum.Reign
+	var writtenTo *quorum.Reign
 	testenv.Await(t, "the batch is committed", func() (any, bool) {
-		if now := reign.Load(); now != asked { // on a slow machine a reign may end
-			asked = now
+		if now := reign.Load(); now != writtenTo { // On a slow machine, a new reign may need the batch again.
+			writtenTo = now
 			now.Write([]quorum.Entry{{Key: "large", Value: strings.Repeat("v", 2<<20)}}, func() { committed.Store(true) })
 		}
 		return r.Nodes(), committed.Load()

@@ -60,29 +60,30 @@ func scan(file []byte) (buckets map[string]map[string]string, damage error) {
 			entries[string(key)] = string(value)
 		})
 	})
+	// A new bbolt file has the transaction IDs 0 and 1, and the node's first transaction creates the buckets.
 	if len(buckets) == 0 && native.Uint64(meta[metaTxID:]) > 1 {
-		s.note(errors.New("its buckets are missing"))
+		s.noteDamage(errors.New("its buckets are missing"))
 	}
 	return buckets, s.damage
 }
 
-func (s *scanner) note(damage error) { s.damage = cmp.Or(s.damage, damage) }
+func (s *scanner) noteDamage(damage error) { s.damage = cmp.Or(s.damage, damage) }
 
-// meta returns the newest valid meta page, and cuts the file to the pages in use. A crash cannot tear a meta page,
-// which lies within one sector, so an invalid one is damage: it may have been the newer.
+// meta returns the newest valid meta page, or nil, and cuts s.file to the pages in use. A crash cannot tear a meta
+// page, which lies within one sector. So an invalid meta page is damage, and may hide the newest commit.
 func (s *scanner) meta() (newest []byte) {
 	size := uint64(len(s.file))
 	truncated := fmt.Errorf("it is truncated to %d bytes", size)
 	for id := range uint64(2) {
 		if size < id*s.pageSize+metaChecksum+8 {
-			s.note(truncated)
+			s.noteDamage(truncated)
 			continue
 		}
 		page := s.file[id*s.pageSize:]
 		sum := fnv.New64a()
 		_, _ = sum.Write(page[headerSize:metaChecksum]) // never fails
 		if sum.Sum64() != native.Uint64(page[metaChecksum:]) {
-			s.note(fmt.Errorf("page %d is invalid", id))
+			s.noteDamage(fmt.Errorf("page %d is invalid", id))
 		} else if newest == nil || native.Uint64(page[metaTxID:]) > native.Uint64(newest[metaTxID:]) {
 			newest = page
 			s.pageSize = uint64(native.Uint32(page[metaPageSize:]))
@@ -91,22 +92,24 @@ func (s *scanner) meta() (newest []byte) {
 	if newest != nil {
 		used := native.Uint64(newest[metaPages:]) * s.pageSize
 		if used > size {
-			s.note(truncated)
+			s.noteDamage(truncated)
 		}
 		s.file = cut(s.file, 0, min(used, size))
 	}
 	return newest
 }
 
-// walk visits the entries of the tree at root, or of the inline page if root is 0. All must have these flags.
+// walk visits the entries of the B+tree whose root page has the ID root. If root is 0, the tree is the single page
+// inline, which a small bucket stores after its header. It notes damage unless all entries have the given flags, the
+// keys ascend, and each page begins with the key under which its parent lists it (parentKey).
 func (s *scanner) walk(root uint64, inline []byte, flags uint32, visit func(key, value []byte)) {
 	var previous []byte
-	var descend func(id uint64, page, first []byte)
-	descend = func(id uint64, page, first []byte) {
+	var descend func(id uint64, page, parentKey []byte)
+	descend = func(id uint64, page, parentKey []byte) {
 		defer func() {
 			// The panic comes from require, or from a slice out of range.
 			if recover() != nil {
-				s.note(fmt.Errorf("page %d is invalid", id))
+				s.noteDamage(fmt.Errorf("page %d is invalid", id))
 			}
 		}()
 		if id != 0 {
@@ -119,16 +122,18 @@ func (s *scanner) walk(root uint64, inline []byte, flags uint32, visit func(key,
 			element := page[headerSize+i*elementSize:]
 			field := func(n int) uint64 { return uint64(native.Uint32(element[4*n:])) }
 			if kind == branchPage {
-				key := cut(element, field(0), field(1))
+				offset, keySize := field(0), field(1)
+				key := cut(element, offset, keySize)
 				descend(native.Uint64(element[8:]), nil, key)
-				require(i > 0 || first == nil || bytes.Equal(key, first))
+				require(i > 0 || parentKey == nil || bytes.Equal(key, parentKey))
 				continue
 			}
-			key := cut(element, field(1), field(2))
-			visit(key, cut(element, field(1)+field(2), field(3)))
-			wrongFirstKey := i == 0 && first != nil && !bytes.Equal(key, first)
-			if field(0) != uint64(flags) || bytes.Compare(previous, key) >= 0 || wrongFirstKey {
-				s.note(fmt.Errorf("page %d is invalid", id))
+			entryFlags, offset, keySize, valueSize := field(0), field(1), field(2), field(3)
+			key := cut(element, offset, keySize)
+			visit(key, cut(element, offset+keySize, valueSize))
+			wrongFirstKey := i == 0 && parentKey != nil && !bytes.Equal(key, parentKey)
+			if entryFlags != uint64(flags) || bytes.Compare(previous, key) >= 0 || wrongFirstKey {
+				s.noteDamage(fmt.Errorf("page %d is invalid", id))
 			}
 			previous = key
 		}

@@ -16,10 +16,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// writeRandomly grows and shrinks a state, and calls each with the file and the state after every batch.
+// writeRandomly grows and shrinks a state, and passes the file and the state to each after every batch. Keys of 60
+// bytes and values of up to 8 KiB cause branch and overflow pages. Every third batch only deletes, which frees pages.
 func writeRandomly(t *testing.T, batches, keys int, each func(file []byte, state map[string]string)) {
 	random, n, state := rand.New(rand.NewPCG(1, 2)), open(t, t.TempDir()), map[string]string{}
-	conn, p, err := filled(t.Context(), n)
+	conn, p, err := initEmpty(t.Context(), n)
 	testenv.NoError(t, err)
 	for i := range batches {
 		var batch []quorum.Entry
@@ -53,7 +54,9 @@ func TestASoundFileIsNeverTakenForDamaged(t *testing.T) {
 	})
 }
 
-// Changed entries are left to the checksum of package quorum. All other damage must be refused here, or be harmless.
+// The test truncates a file, changes its record and its buckets' names, zeroes each page, and flips bits in the first
+// 128 bytes of pages, where their headers are. Open must refuse the file and leave it unchanged, or still find the last
+// batch. Changed keys and values are left to the checksum of package quorum.
 func TestDamageIsRefusedWithoutAPanicOrAWrite(t *testing.T) {
 	const batches = 5
 	var file []byte
