@@ -9,27 +9,27 @@ import (
 	"github.com/permitd/permitd/engine/internal/overload"
 )
 
-// Balance is the buckets of one owner, which are charged together, and their backoff. Each change marks the balance's
-// record.
+// Balance is the token buckets of one semaphore or tenant, which are charged together. It also has their backoff, a
+// time without grants that a holder can ask for. Each change marks the balance's stored record for writing.
 //
-// A balance from Ledger.Open has a record of its own. A caller may also hold a Balance as a value, and store its
-// Record: then it sets OnChange, and calls Ledger.Define first. The zero value has no budgets, and neither Charge nor
-// Correct without a backoff changes it.
+// A balance from Ledger.Open has a record of its own. A caller may instead hold a Balance as a value, and embed its
+// Record in the caller's record. That caller sets OnChange, and calls Ledger.Define first. The zero value has no
+// budgets, and neither Charge nor Correct without a backoff changes it.
 type Balance struct {
 	OnChange func() // OnChange marks the caller's record as changed. It is nil if there is no such record.
 
 	ledger       *Ledger
 	buckets      []bucket // buckets is sorted by name.
 	backoffUntil time.Duration
-	prepaid      *prepayment   // prepaid is nil if the record has the buckets as they are.
+	prepaid      *prepayment   // prepaid is nil unless charges are stored in advance (prepay.go).
 	busyUntil    time.Duration // busyUntil is PrepayMax after the last ChargePrepaid.
 
 	// Only a balance with a record of its own uses these fields.
 	key     string
 	memory  overload.Charge
-	expires time.Duration // expires is the earliest time to drop it, or 0 if the ledger does not keep it.
-	changed bool          // changed says that it is in Ledger.changed.
-	written bool          // written says that it has a record.
+	expires time.Duration // expires is the earliest time to drop the balance, or 0 if it is not in the ledger.
+	changed bool          // changed says that the balance is in Ledger.changed.
+	written bool          // written says that the balance has a stored record.
 }
 
 // Rules are the budgets that apply to a balance, by name.
@@ -45,7 +45,7 @@ type Loss struct {
 	Date int64         // Date is in Unix seconds. New quotas are empty in the window that contains it.
 }
 
-// LossKept is how long after a loss of data a new rate is taken for one that was lost.
+// LossKept is how long after a loss of data the new bucket of a rate is assumed to replace a lost bucket.
 const LossKept = time.Hour
 
 // Define applies rules to a balance that the caller holds, and cuts its backoff to backoffMax from now. A rate that
@@ -57,7 +57,7 @@ func (l *Ledger) Define(b *Balance, rules Rules, backoffMax time.Duration) {
 	b.markChanged("")
 }
 
-// define always makes new buckets, so those of a Copy are not shared afterwards.
+// define rebuilds the buckets under rules. It always allocates a new slice, so a Copy no longer shares its buckets.
 func (b *Balance) define(rules Rules) {
 	now := b.ledger.host.Now()
 	buckets := slices.Grow([]bucket(nil), len(rules.Budgets))
@@ -77,9 +77,9 @@ func (b *Balance) define(rules Rules) {
 	b.buckets = buckets
 }
 
-// follow applies rules to a balance of the ledger, if they are new.
-func (b *Balance) follow(rules Rules) {
-	differs := func(of bucket) bool { return of.rule.Budget != rules.Budgets[of.Name] }
+// applyRules redefines a balance of the ledger, unless it already has the budgets in rules.
+func (b *Balance) applyRules(rules Rules) {
+	differs := func(bkt bucket) bool { return bkt.rule.Budget != rules.Budgets[bkt.Name] }
 	if len(b.buckets) == len(rules.Budgets) && !slices.ContainsFunc(b.buckets, differs) {
 		return
 	}
@@ -89,7 +89,8 @@ func (b *Balance) follow(rules Rules) {
 	}
 }
 
-// markChanged ends each change. If the ledger begins to keep the balance, it counts as memory of user.
+// markChanged must follow each change, so that the record is written again. If the balance is new to the ledger, user
+// is charged for its memory.
 func (b *Balance) markChanged(user string) {
 	b.prepaid = nil
 	if b.key != "" {
@@ -99,9 +100,9 @@ func (b *Balance) markChanged(user string) {
 	}
 }
 
-// find returns the bucket with a name, or nil.
+// find returns the named bucket, or nil.
 func (b *Balance) find(name string) *bucket {
-	if i := slices.IndexFunc(b.buckets, func(of bucket) bool { return of.Name == name }); i >= 0 {
+	if i := slices.IndexFunc(b.buckets, func(bkt bucket) bool { return bkt.Name == name }); i >= 0 {
 		return &b.buckets[i]
 	}
 	return nil
@@ -119,7 +120,7 @@ func (b *Balance) Buckets(yield func(Bucket) bool) {
 // BackoffUntil returns the end of the latest backoff. Before it, rates do not refill and the caller must grant nothing.
 func (b *Balance) BackoffUntil() time.Duration { return b.backoffUntil }
 
-// FullAt returns from when on a new balance would be the same.
+// FullAt returns when all buckets are full and the backoff is over. From then on, dropping the balance loses nothing.
 func (b *Balance) FullAt() time.Duration {
 	at := b.backoffUntil
 	for i := range b.buckets {
@@ -128,15 +129,16 @@ func (b *Balance) FullAt() time.Duration {
 	return at
 }
 
-// User returns whose memory a balance of the ledger is.
+// User returns the user who is charged for the memory of a balance in the ledger.
 func (b *Balance) User() string { return b.memory.User() }
 
-// LateMax is how far back a cost may be charged. Only a bucket that fills faster than this overflows while a timer is
-// late.
+// LateMax is how far a charge may be backdated to make up for a late timer. Say a bucket holds 1 token and refills in 1
+// ms. If a waiter's timer fires 3 ms late, the full bucket has wasted 3 tokens, and callers get less than the rate. So
+// a bucket that fills faster than LateMax is charged at the time when the waiter was due.
 const LateMax = 10 * time.Millisecond
 
-// Charge takes the cost of a user's request from all buckets. The request may have been due for as long as late. Charge
-// adds the amounts to charged, by budget, and returns that map, which it makes if necessary.
+// Charge takes the cost of a user's request from all buckets. late is the delay of the timer that grants the request
+// (see LateMax). Charge enters the amounts in charged, by budget, and returns that map, which it makes if necessary.
 func (b *Balance) Charge(
 	user string, cost map[string]int64, late time.Duration, charged map[string]int64,
 ) map[string]int64 {
@@ -155,15 +157,15 @@ func (b *Balance) take(cost map[string]int64, late time.Duration, charged map[st
 	}
 	now := b.ledger.host.Now()
 	for view := range b.Buckets {
-		of := view.of
+		bkt := view.bucket
 		n := view.Cost(cost)
 		at := now
 		if late > 0 && view.RefillTime() < LateMax {
-			at = max(now-late, of.pays(n))
+			at = max(now-late, bkt.canPayAt(n))
 		}
-		charged[of.Name] = n
-		*of = of.refilled(at)
-		of.add(-n)
+		charged[bkt.Name] = n
+		*bkt = bkt.refilled(at)
+		bkt.add(-n)
 	}
 	return charged
 }
@@ -183,7 +185,7 @@ type Correction struct {
 	Uncharged map[string]int64
 }
 
-// Correct applies a correction, and begins a backoff of that length unless it is 0.
+// Correct refunds or charges the difference between c.Charged and c.Used. Unless backoff is 0, it begins a backoff.
 func (b *Balance) Correct(c *Correction, backoff time.Duration) {
 	if len(b.buckets) == 0 && backoff == 0 {
 		return
@@ -193,49 +195,49 @@ func (b *Balance) Correct(c *Correction, backoff time.Duration) {
 		b.backoffUntil = max(b.backoffUntil, now+backoff)
 	}
 	for view := range b.Buckets {
-		of := view.of
-		*of = of.refilled(now)
-		of.pause(b.backoffUntil)
-		charged, wasCharged := c.Charged[of.Name]
+		bkt := view.bucket
+		*bkt = bkt.refilled(now)
+		bkt.pause(b.backoffUntil)
+		charged, wasCharged := c.Charged[bkt.Name]
 		used, reported := c.Used[view.Counts()]
 		if !wasCharged || (!reported && !c.Refund) {
 			continue
 		}
-		c.Cost[of.Name] = used
+		c.Cost[bkt.Name] = used
 		uncharged := used - charged
-		if of.covers(c.Date) {
-			uncharged = of.add(charged - used)
+		if bkt.inCurrentWindow(c.Date) {
+			uncharged = bkt.add(charged - used)
 		}
-		if uncharged > c.Uncharged[of.Name] {
-			c.Uncharged[of.Name] = uncharged
+		if uncharged > c.Uncharged[bkt.Name] {
+			c.Uncharged[bkt.Name] = uncharged
 		}
 	}
 	b.markChanged(c.User)
 }
 
-// Fill fills the bucket with a name, or all for "", and cancels their debt. A backoff goes on.
+// Fill fills the named bucket, or all buckets for "", and cancels their debt. A backoff goes on.
 func (b *Balance) Fill(name string) {
 	if b.key != "" {
-		b.follow(b.ledger.host.Rules(b.key))
+		b.applyRules(b.ledger.host.Rules(b.key))
 	}
 	for i := range b.buckets {
-		if of := &b.buckets[i]; name == "" || name == of.Name {
-			of.fill(b.ledger.host.Now())
+		if bkt := &b.buckets[i]; name == "" || name == bkt.Name {
+			bkt.fill(b.ledger.host.Now())
 		}
 	}
 	b.markChanged("")
 }
 
-// TopUp adds an amount to the bucket with a name, which must exist, and returns how much it has added. A rate holds no
+// TopUp adds an amount to the named bucket, which must exist, and returns how much it has added. A rate holds no
 // more than its burst. A quota is that much higher until its window ends, up to AmountMax. Only a quota takes a
 // negative amount, which takes back at most its top-ups.
 func (b *Balance) TopUp(name string, amount int64) (added int64, after BudgetStatus) {
 	now := b.ledger.host.Now()
-	of := b.find(name)
-	*of = of.refilled(now)
-	added = of.topUp(amount)
+	bkt := b.find(name)
+	*bkt = bkt.refilled(now)
+	added = bkt.topUp(amount)
 	b.markChanged("")
-	return added, Bucket{of}.Status(now)
+	return added, Bucket{bkt}.Status(now)
 }
 
 // Record is the stored form of a Balance, to be embedded in a caller's record.
@@ -255,10 +257,10 @@ func (b *Balance) Record() Record {
 // Restore takes over a record that was stored under the same rules. It does not count as a change.
 func (b *Balance) Restore(stored Record) {
 	for _, from := range stored.Buckets {
-		if of := b.find(from.Name); of != nil {
-			from.Name = of.Name
-			from.rule = of.rule
-			*of = from
+		if bkt := b.find(from.Name); bkt != nil {
+			from.Name = bkt.Name
+			from.rule = bkt.rule
+			*bkt = from
 		}
 	}
 	b.backoffUntil = stored.BackoffUntil

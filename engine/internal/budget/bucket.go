@@ -6,15 +6,23 @@ import (
 	"time"
 )
 
+// This file has the arithmetic of the two kinds of budget. A rate refills steadily. A quota is reset at the end of each
+// calendar window, and an operator's top-up raises it until then. Times are on the leader's clock, and dates are Unix
+// seconds. No timer refills a bucket: its tokens are computed when somebody asks.
+//
+// Rates use integers, so that rounding loses no token. Say a rate gives 3 tokens per 1,000 ns, and is empty at time 0.
+// At 400 ns it has gained 3*400 = 1,200 thousandths of a token, so Balance is 1 and Fraction is 200. The second token
+// needs (1,000-200)/3 ns more, rounded up to 267. Such products can exceed 64 bits, so they have the halves hi and lo.
+
 // Bucket is a read-only view of the tokens of one budget. It is valid until its Balance is defined again. The zero
-// value is none.
-type Bucket struct{ of *bucket }
+// value stands for no bucket.
+type Bucket struct{ bucket *bucket }
 
 // Name returns the name of the budget.
-func (b Bucket) Name() string { return b.of.Name }
+func (b Bucket) Name() string { return b.bucket.Name }
 
 // Counts returns what callers call the cost that the bucket is charged.
-func (b Bucket) Counts() string { return cmp.Or(b.of.rule.Counts, b.of.Name) }
+func (b Bucket) Counts() string { return cmp.Or(b.bucket.rule.Counts, b.bucket.Name) }
 
 // Cost returns what the bucket is charged for a request: 1, unless the request names its cost.
 func (b Bucket) Cost(cost map[string]int64) int64 {
@@ -25,18 +33,19 @@ func (b Bucket) Cost(cost map[string]int64) int64 {
 }
 
 // Capacity returns the most tokens that the bucket holds without a top-up. No request may cost more.
-func (b Bucket) Capacity() int64 { return b.of.rule.Capacity() }
+func (b Bucket) Capacity() int64 { return b.bucket.rule.Capacity() }
 
 // Tokens returns what the bucket holds at a time. A debt is negative.
-func (b Bucket) Tokens(at time.Duration) int64 { return b.of.refilled(at).Balance }
+func (b Bucket) Tokens(at time.Duration) int64 { return b.bucket.refilled(at).Balance }
 
 // ReadyAt returns when the bucket can pay a cost, which may be in the past. A cost above the capacity counts as taken
 // piece by piece from now on. The result is the largest Duration if the wait is too long to express.
 func (b Bucket) ReadyAt(cost int64) time.Duration {
 	if cost <= b.Capacity() {
-		return b.of.pays(cost)
+		return b.bucket.canPayAt(cost)
 	}
-	return new(b.of.refilled(b.of.rule.ledger.host.Now())).pays(cost)
+	present := b.bucket.refilled(b.bucket.rule.ledger.host.Now())
+	return present.canPayAt(cost)
 }
 
 // RefillTime returns how long the empty bucket takes to fill, up to PeriodMax.
@@ -44,31 +53,31 @@ func (b Bucket) RefillTime() time.Duration {
 	return time.Duration(min(b.Seconds(b.Capacity()), PeriodMax.Seconds()) * float64(time.Second))
 }
 
-// Seconds returns how long the budget takes to give so many tokens. No more count than a full bucket can pay and owe.
+// Seconds returns how long the budget takes to refill tokens, which is capped at the capacity plus the largest debt.
 func (b Bucket) Seconds(tokens int64) float64 {
-	r := b.of.rule
+	r := b.bucket.rule
 	return float64(min(tokens, r.Capacity()+r.debtMax())) / float64(r.Amount) * r.Period().Seconds()
 }
 
 // Lost reports whether the bucket is a quota that a loss of data has emptied in the window of now, and nobody has
 // filled since.
 func (b Bucket) Lost(now time.Duration) bool {
-	present := b.of.refilled(now)
+	present := b.bucket.refilled(now)
 	return present.Lost && !present.Filled
 }
 
 // Status describes the bucket for people.
 func (b Bucket) Status(now time.Duration) BudgetStatus {
-	present := b.of.refilled(now)
+	present := b.bucket.refilled(now)
 	status := BudgetStatus{Name: present.Name, Budget: present.rule.Budget, Balance: present.Balance}
 	status.TopUp = present.TopUp
 	if present.Balance < b.Capacity() {
-		status.Refill = min(present.reaches(max(0, present.Balance)+1)-now, PeriodMax)
+		status.Refill = min(present.availableAt(max(0, present.Balance)+1)-now, PeriodMax)
 	}
 	return status
 }
 
-// rule is a Budget as buckets use it. Any number of them may share one.
+// rule is a Budget as buckets use it. Any number of buckets may share one rule.
 type rule struct {
 	Budget
 	name   string
@@ -89,8 +98,8 @@ type bucket struct {
 	rule     *rule
 }
 
-// ceiling returns up to where tokens may be added. The balance of a quota can exceed its capacity and its top-up once a
-// new window or zone has ended the top-up.
+// ceiling returns the highest balance to which tokens may be added. A quota can hold more than its amount plus TopUp,
+// because an edit of its window or zone resets TopUp and leaves the tokens.
 func (b *bucket) ceiling() int64 {
 	if b.rule.isQuota() {
 		return max(b.rule.Amount+b.TopUp, b.Balance)
@@ -114,7 +123,8 @@ func (r *rule) newBucket(now time.Duration, lost Loss) bucket {
 	return b.refilled(now)
 }
 
-// redefined returns the bucket under another rule. A quota keeps what was spent, and anything else its balance.
+// redefined returns the bucket under the rule r. A quota that stays a quota keeps what was spent: 40 left of 100 become
+// 940 of 1,000. Any other bucket keeps its balance, as far as r allows.
 func (b bucket) redefined(now time.Duration, r *rule) bucket {
 	b = b.refilled(now)
 	old := b.rule
@@ -137,17 +147,17 @@ func (b bucket) redefined(now time.Duration, r *rule) bucket {
 	return next
 }
 
-// adopt takes over a stored balance, whose rule a sweep may have been about to change. amount is that of the rule if it
-// was a quota, else 0.
-func (b *bucket) adopt(stored bucket, amount int64) {
+// loadStored sets a new bucket to the stored tokens. They may have been stored under an older rule, since an edit
+// reaches the balances only gradually. amount is the Amount of that older rule if it was a quota, and otherwise 0.
+func (b *bucket) loadStored(stored bucket, amount int64) {
 	if b.rule.isQuota() && amount > 0 {
 		stored.Balance = max(-AmountMax, stored.Balance+b.rule.Amount-amount)
 	} else {
 		stored.Balance = min(stored.Balance, b.rule.Capacity())
 	}
 	// A quota whose window is over stays as it was stored, since refilled ends its top-up.
-	over := b.rule.isQuota() && stored.Until <= b.rule.ledger.calendar.date(b.At)
-	if stored.Until != b.Until && !over { // The rule has another window, or none.
+	windowOver := b.rule.isQuota() && stored.Until <= b.rule.ledger.calendar.date(b.At)
+	if stored.Until != b.Until && !windowOver { // The rule has another window, or none.
 		stored.TopUp = 0
 	}
 	if stored.Fraction >= uint64(b.rule.Per) {
@@ -156,7 +166,7 @@ func (b *bucket) adopt(stored bucket, amount int64) {
 	stored.Name = b.Name
 	stored.rule = b.rule
 	*b = stored
-	b.add(0)
+	b.add(0) // This clears the fraction of a full bucket.
 }
 
 // refilled returns the bucket as it is at now.
@@ -178,7 +188,7 @@ func (b bucket) refilled(now time.Duration) bucket {
 	lo, carry := bits.Add64(lo, b.Fraction, 0)
 	const ample = 1 << 62 // ample fills any bucket, whatever its debt and its prepayment.
 	tokens := uint64(ample)
-	if per := uint64(b.rule.Per); hi+carry < per {
+	if per := uint64(b.rule.Per); hi+carry < per { // Otherwise the quotient would overflow.
 		tokens, b.Fraction = bits.Div64(hi+carry, lo, per)
 	}
 	b.At = now
@@ -225,7 +235,7 @@ func (b *bucket) fill(now time.Duration) {
 	b.Filled = b.Lost
 }
 
-// topUp is Balance.TopUp for a bucket that is refilled.
+// topUp is Balance.TopUp for one bucket, which the caller has brought up to date with refilled.
 func (b *bucket) topUp(amount int64) (added int64) {
 	if !b.rule.isQuota() {
 		added = min(amount, b.ceiling()-b.Balance)
@@ -239,18 +249,18 @@ func (b *bucket) topUp(amount int64) (added int64) {
 	return added
 }
 
-// reaches returns when so many tokens will have come together, as if the bucket had no capacity; 0 if they have. For
-// more than the capacity, ask a bucket that is refilled.
-func (b *bucket) reaches(tokens int64) time.Duration {
+// availableAt returns when the balance reaches tokens if the capacity is ignored, or 0 if it has already. To ask for
+// more than the capacity, first bring the bucket up to date with refilled.
+func (b *bucket) availableAt(tokens int64) time.Duration {
 	if tokens <= b.Balance {
 		return 0
 	}
 	if b.rule.isQuota() {
-		further := (tokens - max(0, b.Balance) - 1) / b.rule.Amount // windows
-		if further > int64(PeriodMax/b.rule.Period()) {
+		extraWindows := (tokens - max(0, b.Balance) - 1) / b.rule.Amount
+		if extraWindows > int64(PeriodMax/b.rule.Period()) {
 			return never
 		}
-		return b.windowEnd() + time.Duration(max(0, further))*b.rule.Period()
+		return b.windowEnd() + time.Duration(max(0, extraWindows))*b.rule.Period()
 	}
 	hi, lo := bits.Mul64(uint64(tokens-b.Balance), uint64(b.rule.Per))
 	lo, borrow := bits.Sub64(lo, b.Fraction+1, 0) // with the +1 below, this rounds up
@@ -262,17 +272,16 @@ func (b *bucket) reaches(tokens int64) time.Duration {
 	return never
 }
 
-// pays is reaches for a cost. Debt stops a cost of 0 only where DebtMax is set.
-func (b *bucket) pays(cost int64) time.Duration {
+// canPayAt returns when the bucket can pay cost. A cost of 0 waits for the end of a debt only if DebtMax is set.
+func (b *bucket) canPayAt(cost int64) time.Duration {
 	if cost == 0 && b.rule.DebtMax == 0 {
 		return 0
 	}
-	return b.reaches(cost)
+	return b.availableAt(cost)
 }
 
-// covers reports whether a grant at a date counts against the bucket: for a quota, whether it was in the present
-// window.
-func (b *bucket) covers(date int64) bool {
+// inCurrentWindow reports whether a grant at date counts against a quota's present window. For a rate, it is true.
+func (b *bucket) inCurrentWindow(date int64) bool {
 	if !b.rule.isQuota() {
 		return true
 	}
@@ -288,11 +297,11 @@ func (b *bucket) windowEnd() time.Duration {
 	return 0
 }
 
-// fullAt returns from when on a new bucket would be the same.
+// fullAt returns the time from which the bucket equals a new bucket, and so need not be stored.
 func (b *bucket) fullAt() time.Duration {
-	// After a loss, a new one would be empty, even if this one was refilled. It would also lack a top-up.
+	// Until the window ends, a new bucket would be empty after a loss of data, and would lack a top-up.
 	if b.Lost || b.ceiling() > b.rule.Capacity() {
 		return b.windowEnd()
 	}
-	return b.reaches(b.rule.Capacity())
+	return b.availableAt(b.rule.Capacity())
 }

@@ -2,16 +2,18 @@ package budget
 
 import "testing"
 
+// A rate of 3 tokens per 1,000 ns is refilled each nanosecond, and must lose nothing to rounding. Its fourth token is
+// complete at 4,000/3 ns, rounded up to 1,334. Then the fastest and the slowest valid rate must not overflow.
 func TestBucketsAreExact(t *testing.T) {
 	t.Parallel()
 	slow := bucket{rule: &rule{Budget: Budget{Amount: 3, Per: 1000, Burst: 10}}}
-	for range 1000 { // looking often loses no fraction
+	for range 1000 {
 		slow = slow.refilled(slow.At + 1)
 	}
 	if slow.Balance != 3 {
 		t.Errorf("got %+v, want a balance of 3", slow)
 	}
-	if at := slow.reaches(4); at != 1334 {
+	if at := slow.availableAt(4); at != 1334 {
 		t.Errorf("%+v reaches 4 at %d, want 1334", slow, at)
 	}
 	if before, after := slow.refilled(1333).Balance, slow.refilled(1334).Balance; before != 3 || after != 4 {
@@ -21,7 +23,7 @@ func TestBucketsAreExact(t *testing.T) {
 	if got := large.refilled(PeriodMax).Balance; got != AmountMax {
 		t.Errorf("after a year a large rate has %d", got)
 	}
-	if at := (&bucket{rule: &rule{Budget: Budget{Amount: 1, Per: PeriodMax}}}).reaches(AmountMax); at != never {
+	if at := (&bucket{rule: &rule{Budget: Budget{Amount: 1, Per: PeriodMax}}}).availableAt(AmountMax); at != never {
 		t.Errorf("a slow rate has it at %v", at)
 	}
 }

@@ -18,16 +18,18 @@ const (
 	windowGrid = 15 * 60
 )
 
-// calendar turns the host's clock into dates, which are Unix seconds here.
+// calendar turns the host's clock, which is the leader's, into dates, which are Unix seconds here. Quotas need dates,
+// because they are reset at the end of each window: an hour, a day or a month. If the wall clock is set back from 00:05
+// to 23:55, a daily quota must not be handed out again. So the calendar remembers the latest date that it has reached.
 type calendar struct {
 	offset time.Duration // offset is how far the wall clock is ahead of the host's clock.
-	latest int64         // latest is a date that was reached. It outlives full balances, which are dropped.
+	latest int64         // latest is the latest date at a Ledger.Flush, rounded down to windowGrid.
 	needed bool          // needed says that there is a quota, so latest must be stored.
 }
 
 func (c *calendar) wall(now time.Duration) int64 { return int64((now + c.offset) / time.Second) }
 
-// date is wall, but never goes back into an earlier window.
+// date returns the wall clock's date at now, but never goes back into an earlier window.
 func (c *calendar) date(now time.Duration) int64 { return max(c.latest, c.wall(now)) }
 
 // clock returns what the host's clock shows at a date.
@@ -58,14 +60,13 @@ func (l *Ledger) Ahead(now time.Duration) time.Duration {
 	return max(0, l.calendar.clock(l.calendar.latest)-now)
 }
 
-// Rewind brings windows that lie in the future back to the present, in the ledger's balances and in others, which are
-// the caller's. What was spent in them stays spent. Afterwards the caller must ask again for each time that it got from
-// ReadyAt.
+// Rewind brings windows that lie in the future back to the present. What was spent in them stays spent. It changes the
+// ledger's balances, and the caller's own balances in others. Earlier results of ReadyAt are invalid afterwards.
 func (l *Ledger) Rewind(others iter.Seq[*Balance]) {
 	l.calendar.latest = 0
 	l.each(others, func(b *Balance) {
-		for i, of := range b.buckets {
-			if until := of.rule.newBucket(l.host.Now(), Loss{}).Until; until < of.Until {
+		for i, bkt := range b.buckets {
+			if until := bkt.rule.newBucket(l.host.Now(), Loss{}).Until; until < bkt.Until {
 				b.buckets[i].Until = until
 				b.markChanged("")
 			}
@@ -73,8 +74,8 @@ func (l *Ledger) Rewind(others iter.Seq[*Balance]) {
 	})
 }
 
-// BeginsEmpty reports whether a new bucket of one of the budgets would be an empty quota, after a loss of data at a
-// date; 0: none.
+// BeginsEmpty reports whether one of the budgets is a quota whose new buckets begin empty, because data was lost in its
+// present window. lost is the date of that loss, or 0 if there was none.
 func (l *Ledger) BeginsEmpty(budgets map[string]Budget, lost int64) bool {
 	for _, b := range budgets {
 		if lost > 0 && b.isQuota() {

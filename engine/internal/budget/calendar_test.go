@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// Santiago and Havana change their clocks at midnight, Lord Howe by half an hour, and Kathmandu is 5:45 ahead.
+// The test walks through the leap year 2024 window by window, in difficult zones. Santiago and Havana change their
+// clocks at midnight, Lord Howe by half an hour, and Kathmandu is 5:45 ahead.
 func TestAYearHasEachWindowOnce(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"", "America/Los_Angeles", "America/Santiago", "America/Havana", "Africa/Cairo", "Asia/Kathmandu", "Australia/Lord_Howe"} {
@@ -27,7 +28,7 @@ func TestAYearHasEachWindowOnce(t *testing.T) {
 				date = end
 			}
 			if name == "Australia/Lord_Howe" && window == "hour" {
-				want++ // two of half an hour
+				want++ // Each of the two clock changes makes a window of half an hour.
 			}
 			if count != want {
 				t.Errorf("%d of a %s in %q, want %d", count, window, name, want)
@@ -36,6 +37,8 @@ func TestAYearHasEachWindowOnce(t *testing.T) {
 	}
 }
 
+// Acme spends 60 of its daily 100 while the clock is 10 days ahead. Once the clock is corrected, a new day must not
+// reset the quota. Rewind leaves the 40 too, but lets the next midnight reset them.
 func TestAClockThatGoesBackOpensNoWindowTwiceUntilRewind(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, Budget{Amount: 100, Window: "day"})

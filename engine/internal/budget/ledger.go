@@ -26,12 +26,12 @@ const (
 	balanceKept    = time.Second
 	sharedRulesMax = 10_000
 
-	// Work that grows with the number of balances is done in slices, so that grants go on in between.
-	sliceMax   = 250
-	slicePause = time.Millisecond
+	// Work that grows with the number of balances is done in steps, so that grants go on in between.
+	balancesPerStep = 250
+	stepPause       = time.Millisecond
 )
 
-// Host is what a Ledger needs. Besides, the host sets an alarm for Ledger.Next.
+// Host is what a Ledger needs from its owner. The owner must also call Ledger.Expire at the time of Ledger.Next.
 type Host struct {
 	// Now never goes back.
 	Now func() time.Duration
@@ -43,11 +43,11 @@ type Host struct {
 	Rules func(key string) Rules
 }
 
-// Ledger keeps the balances that outlive their owners. There may be millions, so each has a small record of its own,
-// and a full one is dropped. A balance follows new rules when it is opened or filled, or when the sweep of Redefine
-// reaches it.
+// Ledger keeps the balances of tenants and of unloaded semaphores, whose spent tokens count even while they are idle.
+// There may be millions, so each balance has a small record of its own, and a full balance is dropped. A balance gets
+// new rules when it is opened or filled, or else from the sweep, a gradual pass over all balances that Redefine begins.
 type Ledger struct {
-	// Emptied is the time of the last Empty; 0: never. The host stores it, and sets it before Load.
+	// Emptied is the time of the last call of Empty, or 0. The host stores it, and sets it before Load.
 	Emptied time.Duration
 
 	host     Host
@@ -59,7 +59,7 @@ type Ledger struct {
 
 	expireAt  time.Duration // expireAt is never if there are no balances.
 	sweepAt   time.Duration // sweepAt is never if no sweep is under way.
-	sweepFrom string
+	sweepFrom string        // sweepFrom is the key at which the sweep continues.
 
 	changed    []*Balance
 	storedDate int64
@@ -79,7 +79,7 @@ func NewLedger(host Host) *Ledger {
 // first change on.
 func (l *Ledger) Open(key string, rules Rules) *Balance {
 	b := l.open(key)
-	b.follow(rules)
+	b.applyRules(rules)
 	return b
 }
 
@@ -100,8 +100,9 @@ func (l *Ledger) Find(key string) *Balance {
 // drop them.
 func (l *Ledger) Range(prefix, from string) iter.Seq2[string, *Balance] {
 	return func(yield func(string, *Balance) bool) {
-		for b := l.first(max(prefix, from)); b != nil && strings.HasPrefix(b.key, prefix) && yield(b.key, b); {
-			b = l.first(b.key + "\x00")
+		b := l.first(max(prefix, from))
+		for b != nil && strings.HasPrefix(b.key, prefix) && yield(b.key, b) {
+			b = l.first(b.key + "\x00") // This is the lowest possible key after b.key.
 		}
 	}
 }
@@ -115,7 +116,7 @@ func (l *Ledger) first(from string) (found *Balance) {
 	return found
 }
 
-// each visits the balances of the ledger and others.
+// each visits the caller's own balances in others, and then the balances of the ledger.
 func (l *Ledger) each(others iter.Seq[*Balance], visit func(*Balance)) {
 	for b := range others {
 		visit(b)
@@ -125,7 +126,7 @@ func (l *Ledger) each(others iter.Seq[*Balance], visit func(*Balance)) {
 	}
 }
 
-// Adopt keeps the tokens and the backoff of a balance that the caller gives up. They count as memory of user.
+// Adopt keeps the tokens and the backoff of a balance that the caller gives up. user is charged for the memory.
 func (l *Ledger) Adopt(key, user string, from *Balance) {
 	b := l.open(key)
 	b.buckets = from.buckets
@@ -133,7 +134,8 @@ func (l *Ledger) Adopt(key, user string, from *Balance) {
 	l.keep(b, user)
 }
 
-// keep takes in a balance that has changed. A new one counts as memory of user.
+// keep updates the memory, the expiry and the record of a balance that has changed. A balance that is not in the ledger
+// yet is added, and user is charged for its memory.
 func (l *Ledger) keep(b *Balance, user string) {
 	if b.expires == 0 {
 		l.byKey.Set(b.key, b)
@@ -141,7 +143,7 @@ func (l *Ledger) keep(b *Balance, user string) {
 	}
 	b.memory.Resize(balanceBytes + len(RecordPrefix) + len(b.key) + bucketBytes*len(b.buckets))
 	for i := range b.buckets {
-		b.buckets[i].rule = l.shared(b.buckets[i].rule)
+		b.buckets[i].rule = l.internRule(b.buckets[i].rule)
 	}
 	if at := max(l.neededUntil(b), l.host.Now()+balanceKept); b.expires == 0 || at < b.expires {
 		l.setExpiry(b, at)
@@ -149,7 +151,7 @@ func (l *Ledger) keep(b *Balance, user string) {
 	l.queueRecord(b)
 }
 
-func (l *Ledger) shared(r *rule) *rule {
+func (l *Ledger) internRule(r *rule) *rule {
 	if same := l.rules[*r]; same != nil {
 		return same
 	}
@@ -160,7 +162,7 @@ func (l *Ledger) shared(r *rule) *rule {
 	return r
 }
 
-// neededUntil returns from when on a new balance would be the same. After a loss of data, new ones are not full.
+// neededUntil returns when b may be dropped. After a loss of data even a full balance stays, as a new one is not full.
 func (l *Ledger) neededUntil(b *Balance) time.Duration {
 	if l.Emptied > 0 && len(b.buckets) > 0 {
 		return max(b.FullAt(), l.Emptied+LossKept)
@@ -190,9 +192,9 @@ func (l *Ledger) Drop(key string) {
 	l.queueRecord(b)
 }
 
-// Empty takes what is left from the ledger's balances and from others, which are the caller's, since recent charges may
-// be lost. Rates refill from zero, quotas stay empty until Fill or their next window, and debts stay. Host.Rules must
-// report the Loss from now on.
+// Empty takes all tokens from the ledger's balances and from the caller's own balances in others, since recent charges
+// may be lost. Rates refill from zero, quotas stay empty until Fill or their next window, and debts stay. Host.Rules
+// must report the Loss from now on.
 func (l *Ledger) Empty(others iter.Seq[*Balance]) {
 	now := l.host.Now()
 	l.Emptied = max(now, 1)
@@ -213,7 +215,7 @@ func (l *Ledger) Redefine() {
 // Next returns when Expire has work to do, or the largest Duration. Any change of a balance may make it earlier.
 func (l *Ledger) Next() time.Duration { return min(l.expireAt, l.sweepAt) }
 
-// Expire does the next slice of what is due: it sweeps, and drops balances that are full.
+// Expire does one step of the work that is due: it continues the sweep, and drops balances that are full.
 func (l *Ledger) Expire() {
 	now := l.host.Now()
 	if l.sweepAt <= now {
@@ -225,19 +227,19 @@ func (l *Ledger) Expire() {
 }
 
 func (l *Ledger) sweep(now time.Duration) (next time.Duration) {
-	for range sliceMax {
+	for range balancesPerStep {
 		b := l.first(l.sweepFrom)
 		if b == nil {
 			return never
 		}
-		b.follow(l.host.Rules(b.key))
+		b.applyRules(l.host.Rules(b.key))
 		l.sweepFrom = b.key + "\x00"
 	}
-	return now + slicePause
+	return now + stepPause
 }
 
 func (l *Ledger) dropFull(now time.Duration) (next time.Duration) {
-	for range sliceMax {
+	for range balancesPerStep {
 		b, ok := l.byExpiry.Min()
 		if !ok {
 			return never
@@ -251,14 +253,14 @@ func (l *Ledger) dropFull(now time.Duration) (next time.Duration) {
 			l.Drop(b.key)
 		}
 	}
-	return now + slicePause
+	return now + stepPause
 }
 
 type balanceRecord struct {
 	Record
 	// User is charged the memory of the balance.
 	User string `json:"c,omitempty"`
-	// Quotas has the amounts of the buckets that are quotas, which may have changed since.
+	// Quotas has the Amount of each bucket that is a quota, in order. It tells Load what was spent before an edit.
 	Quotas []int64 `json:"q,omitempty"`
 }
 
@@ -292,9 +294,9 @@ func (l *Ledger) Flush() {
 
 func (b *Balance) ownRecord() balanceRecord {
 	record := balanceRecord{Record: b.Record(), User: b.User()}
-	for _, of := range b.buckets {
-		if of.rule.isQuota() {
-			record.Quotas = append(record.Quotas, of.rule.Amount)
+	for _, bkt := range b.buckets {
+		if bkt.rule.isQuota() {
+			record.Quotas = append(record.Quotas, bkt.rule.Amount)
 		}
 	}
 	return record
@@ -313,15 +315,16 @@ func (l *Ledger) Load(key, value string) (err error) {
 		return err
 	}
 	b := &Balance{ledger: l, key: strings.TrimPrefix(key, RecordPrefix), written: true}
-	b.follow(l.host.Rules(b.key))
+	b.applyRules(l.host.Rules(b.key))
 	for _, stored := range record.Buckets {
+		// Only a quota has a window's end in Until, and an entry in Quotas.
 		amount := int64(0)
 		if stored.Until > 0 && len(record.Quotas) > 0 {
 			amount = record.Quotas[0]
 			record.Quotas = record.Quotas[1:]
 		}
-		if of := b.find(stored.Name); of != nil {
-			of.adopt(stored, amount)
+		if bkt := b.find(stored.Name); bkt != nil {
+			bkt.loadStored(stored, amount)
 		}
 	}
 	b.backoffUntil = record.BackoffUntil

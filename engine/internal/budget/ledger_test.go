@@ -55,6 +55,7 @@ func (h *host) failover() {
 	}
 }
 
+// run advances the clock by d, does the ledger's work that falls due, and stores the records.
 func (h *host) run(d time.Duration) {
 	end := h.now + d
 	for h.Next() <= end {
@@ -84,6 +85,7 @@ func (h *host) want(key string, tokens int64) {
 	}
 }
 
+// noOthers is an empty sequence, for a host that holds no balances outside the ledger.
 func noOthers(func(*Balance) bool) {}
 
 func TestARateIsReadyAtTheFirstNanosecondAtWhichItHasTheTokens(t *testing.T) {
@@ -109,6 +111,7 @@ func TestARateIsReadyAtTheFirstNanosecondAtWhichItHasTheTokens(t *testing.T) {
 	}
 }
 
+// After an hour, the bucket holds only its capacity of 10. The other 15 tokens take a second each.
 func TestACostAboveTheCapacityIsForecastFromNow(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, Budget{Amount: 10, Per: 10 * time.Second})
@@ -119,11 +122,12 @@ func TestACostAboveTheCapacityIsForecastFromNow(t *testing.T) {
 	}
 }
 
+// Acme has 40 of 100 tokens left before each change, and gains one a second. Its debt stops at 100.
 func TestEachChangeOfABalanceSurvivesAFailover(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		change func(h *host)
-		want   int64 // ten seconds later
+		want   int64 // want is the balance ten seconds after the change.
 	}{
 		"charge":  {func(h *host) { h.charge("acme", 30) }, 20},
 		"refund":  {func(h *host) { h.correct("acme", 0, 60, 40, 0) }, 70},
@@ -173,6 +177,8 @@ func TestEachChangeOfACallersBalanceMarksTheCallersRecord(t *testing.T) {
 	}
 }
 
+// Of 200 used tokens, the quota pays 100 and owes 50, which leaves 50 uncharged. A day later, a grant of the first day
+// reports 30 more than its estimate, which the new day must not pay.
 func TestUsageBeyondTheLargestDebtOrFromAnEarlierWindowIsNotCharged(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, Budget{Amount: 100, Window: "day", DebtMax: 50})
@@ -187,11 +193,12 @@ func TestUsageBeyondTheLargestDebtOrFromAnEarlierWindowIsNotCharged(t *testing.T
 	}
 }
 
+// Each balance is full again after 60 s. There are enough balances for Expire to need three steps.
 func TestABalanceTakesMemoryAndARecordUntilItIsFull(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, Budget{Amount: 100, Per: 100 * time.Second})
 	h.want("only looked at", 100)
-	const owners = 2*sliceMax + 1
+	const owners = 2*balancesPerStep + 1
 	for i := range owners {
 		h.charge(fmt.Sprint(i), 60)
 	}
@@ -207,10 +214,12 @@ func TestABalanceTakesMemoryAndARecordUntilItIsFull(t *testing.T) {
 	}
 }
 
+// A quota rises from 100 to 1,000, and the leader fails when half of the records have the new amount. Each owner has
+// spent 60, and must have 940 left.
 func TestAChangedQuotaKeepsWhatWasSpentWhereverItsSweepStops(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, Budget{Amount: 100, Window: "day"})
-	for i := range 2 * sliceMax {
+	for i := range 2 * balancesPerStep {
 		h.charge(fmt.Sprint(i), 60)
 	}
 	h.Flush()
@@ -220,10 +229,10 @@ func TestAChangedQuotaKeepsWhatWasSpentWhereverItsSweepStops(t *testing.T) {
 	h.Expire()
 	h.failover()
 	maps.DeleteFunc(before, func(key, value string) bool { return key == DateKey || h.records[key] == value })
-	if len(before) != sliceMax {
-		t.Errorf("one slice changed %d records, want %d", len(before), sliceMax)
+	if len(before) != balancesPerStep {
+		t.Errorf("one slice changed %d records, want %d", len(before), balancesPerStep)
 	}
-	for i := range 2 * sliceMax {
+	for i := range 2 * balancesPerStep {
 		h.want(fmt.Sprint(i), 940)
 	}
 }
@@ -231,7 +240,7 @@ func TestAChangedQuotaKeepsWhatWasSpentWhereverItsSweepStops(t *testing.T) {
 func TestAQuotaThatChangedBeforeAFailoverKeepsWhatWasSpentBesideARate(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, Budget{Amount: 100, Window: "day"})
-	h.rules.Budgets["requests"] = Budget{Amount: 10, Per: day} // which is stored first
+	h.rules.Budgets["requests"] = Budget{Amount: 10, Per: day} // By its name, this rate is stored first.
 	h.charge("acme", 60)
 	h.Flush()
 	h.rules.Budgets["tokens"] = Budget{Amount: 1000, Window: "day"}
@@ -239,6 +248,7 @@ func TestAQuotaThatChangedBeforeAFailoverKeepsWhatWasSpentBesideARate(t *testing
 	h.want("acme", 940)
 }
 
+// Data was lost 10 minutes ago, so a new rate of 1 a minute has 10 tokens. A new quota is empty until the next day.
 func TestAfterALossNewBucketsBeginEmpty(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, Budget{Amount: 1, Per: time.Minute, Burst: 1000})
@@ -314,6 +324,7 @@ func TestValidateNamesTheFieldThatIsWrong(t *testing.T) {
 	}
 }
 
+// An hourly quota of 10 is topped up by 5, and redefined as next. The top-up lasts only if the window stays the same.
 func TestANewLeaderEndsATopUpWhoseQuotaChangedBeforeTheSweepReachedIt(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

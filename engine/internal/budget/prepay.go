@@ -16,17 +16,17 @@ import (
 // no write, and so for which a leader that was replaced can go on answering them.
 const PrepayMax = 100 * time.Millisecond
 
-// prepayment is what the record of a balance has in place of its buckets. Any change but a ChargePrepaid that it covers
-// ends it.
+// prepayment has the reduced buckets that a balance's record stores in place of the real ones. It ends at any change of
+// the balance, except for a ChargePrepaid that stays within the prepaid tokens and time.
 type prepayment struct {
 	buckets []bucket
 	until   time.Duration // until is the time from which the prepayment covers no charge.
 	batch   int64         // batch is the batch that stores it.
 }
 
-// ChargePrepaid is Charge for a grant that stores nothing else. batch is the number of the caller's next write. It
-// returns the number of the write that must be committed before the grant is told: an earlier one if that has paid in
-// advance, and 0 without budgets.
+// ChargePrepaid is Charge for a grant that stores nothing else. batch is the number of the caller's next batch. The
+// second result is the batch that must be committed before the grant is answered. That is an earlier batch if the cost
+// was prepaid, and 0 if there are no budgets.
 func (b *Balance) ChargePrepaid(
 	user string, cost map[string]int64, late time.Duration, charged map[string]int64, batch int64,
 ) (map[string]int64, int64) {
@@ -47,16 +47,16 @@ func (b *Balance) ChargePrepaid(
 	return charged, batch
 }
 
-// prepay returns nil if that would save no write, because one of the buckets is a quota or refills too slowly.
+// prepay returns a new prepayment. It returns nil if a bucket is a quota or refills too slowly, so no write is saved.
 func prepay(buckets []bucket, now time.Duration, batch int64) *prepayment {
 	until := now.Truncate(PrepayMax) + PrepayMax // the same for all balances, so that they are renewed in one write
-	if slices.ContainsFunc(buckets, func(of bucket) bool { return of.rule.refillIn(until-now) == 0 }) {
+	if slices.ContainsFunc(buckets, func(bkt bucket) bool { return bkt.rule.refillIn(until-now) == 0 }) {
 		return nil
 	}
 	p := &prepayment{until: until, batch: batch}
-	for _, of := range buckets {
-		stored := of.refilled(now)
-		stored.Balance -= of.rule.refillIn(until - now)
+	for _, bkt := range buckets {
+		stored := bkt.refilled(now)
+		stored.Balance -= bkt.rule.refillIn(until - now)
 		p.buckets = append(p.buckets, stored)
 	}
 	return p
