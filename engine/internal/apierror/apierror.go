@@ -61,8 +61,8 @@ func Invalid(field, format string, args ...any) *Error {
 	return &Error{Kind: ErrInvalid.Kind, Field: field, Detail: field + ": " + fmt.Sprintf(format, args...)}
 }
 
-// ValidText returns an *Error that names the field unless the text has so many bytes of UTF-8, without characters that
-// are invisible or change how the text around them is shown.
+// ValidText returns an *Error that names the field unless text is UTF-8 of shortest to longest bytes, and has no
+// character for which IsControl is true.
 func ValidText(field, text string, shortest, longest int) error {
 	switch {
 	case len(text) < shortest:

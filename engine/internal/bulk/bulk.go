@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// ScaleMax is how many times larger than the first a message may get.
+	// ScaleMax is the largest scale. A message's scale is its size as a multiple of the first message's size.
 	ScaleMax = 16
 
 	// BytesMin is the smallest size to which messages are halved after a repeated ErrDropped.
@@ -21,7 +21,7 @@ const (
 // ErrDropped means that a node closed the connection during a large message. If that repeats, messages get smaller.
 var ErrDropped = errors.New("the connection broke during a large read or write")
 
-// Next returns the scale of the next message, 1 to ScaleMax, from that of the last one and the time that it took.
+// Next returns the scale of the next message, 1 to ScaleMax, given the last message's scale and how long it took.
 func Next(scale int, took time.Duration) int {
 	switch {
 	case took > 2*target:

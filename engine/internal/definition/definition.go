@@ -53,9 +53,8 @@ type Definition struct {
 	ExpiresIn time.Duration `json:"expires_in,omitempty"`
 	// Paused stops all grants. The line and the leases stay.
 	Paused bool `json:"paused,omitempty"`
-	// ShareBy says whose permits are counted together: "user" for each who is authenticated, or the name of an
-	// attribute of requests. Whoever has the fewest permits is served next, instead of who came first. Default: one
-	// line for all.
+	// ShareBy divides requests into shares (tenants): "user" by authenticated user, and any other value by the request
+	// attribute of that name. The share with the fewest permits is served next. Default: one queue for all.
 	ShareBy string `json:"share_by,omitempty"`
 	// ShareMax is how many permits one share may have. Default: no limit.
 	ShareMax int `json:"share_max,omitempty"`
@@ -68,14 +67,14 @@ type Definition struct {
 	// Limits has the budgets, the share overrides, and the named and disabled slots. It may be nil.
 	Limits *Limits `json:"limits,omitempty"`
 
-	// PriorityStep is at most 24 h. Default: the constant PriorityStep.
+	// PriorityStep is the head start in the queue that one step of priority gives, at most 24 h. Default: 10 s.
 	PriorityStep time.Duration `json:"priority_step,omitempty"`
 
 	// ObserveOnly grants a request that the limit, a budget or the cap of a share would hold back, and marks its lease.
-	// Format 6.
+	// It needs storage format 6.
 	ObserveOnly bool `json:"observe_only,omitempty"`
 
-	// Pause goes with Paused, from format 5 on. A change gives only its Reason, and the State fills in the rest.
+	// Pause has the details of Paused, from storage format 5 on. Callers set only its Reason, and the rules the rest.
 	Pause Pause `json:"pause,omitzero"`
 }
 
@@ -113,8 +112,8 @@ type Limits struct {
 	// DisabledSlots are not granted again. They are names, or decimal numbers if there are no Slots.
 	DisabledSlots []string `json:"disabled_slots,omitempty"`
 
-	// ShareBudgets are the budgets of each share, beside Budgets: those under its name, or else those under "*". It
-	// names up to ShareOverridesMax shares, and budget.CountMax different budgets. Format 4.
+	// ShareBudgets has the budgets that each share pays besides Budgets, by the share's name. "*" applies to unlisted
+	// shares. It names up to ShareOverridesMax shares and budget.CountMax different budgets, and needs format 4.
 	ShareBudgets map[string]map[string]budget.Budget `json:"share_budgets,omitempty"`
 }
 
@@ -166,7 +165,7 @@ func (d Definition) BackoffMax() time.Duration {
 // EnabledSlots returns how many slots are not disabled.
 func (d *Definition) EnabledSlots() int { return d.Limit - len(d.LimitsOrNone().DisabledSlots) }
 
-// CapOf returns the cap of a share; 0: none.
+// CapOf returns how many permits the named share may hold, or 0 if it has no cap.
 func (d *Definition) CapOf(name string) int {
 	return cmp.Or(d.LimitsOrNone().ShareOverrides[name], d.ShareMax)
 }
@@ -189,7 +188,7 @@ func (d Definition) WithDefaults() Definition {
 // Equal reports whether two definitions with their defaults say the same. It is fast if they share their Limits.
 func Equal(d Definition, other *Definition) bool {
 	a, b := d.LimitsOrNone(), other.LimitsOrNone()
-	d.Limits = other.Limits
+	d.Limits = other.Limits // d is a copy. With equal pointers, != compares only the other fields.
 	if d != *other {
 		return false
 	}
@@ -204,14 +203,15 @@ func Equal(d Definition, other *Definition) bool {
 		reflect.DeepEqual(a.BackoffMax, b.BackoffMax)
 }
 
-// FormatOf returns the lowest storage format whose leaders keep and run all of a definition, and the feature that needs
-// it; 0 for any.
+// FormatOf returns the lowest storage format that supports all of d, and the feature that needs this format. It returns
+// 0 if every format does.
 func FormatOf(d *Definition) (format int, feature string) {
 	if d.ObserveOnly {
 		return storage.FormatObserveOnly, "observe_only"
 	}
 	for _, b := range d.LimitsOrNone().Budgets {
-		if b != (budget.Budget{Amount: b.Amount, Per: b.Per, Burst: b.Burst}) {
+		plainRate := budget.Budget{Amount: b.Amount, Per: b.Per, Burst: b.Burst}
+		if b != plainRate {
 			return storage.FormatQuotas, "quota, counts or debt_max"
 		}
 	}

@@ -10,17 +10,20 @@ import (
 	"github.com/permitd/permitd/engine/internal/codec"
 )
 
-// RecordPrefix and a hash of its content are the key of a Shared's record, since storage format 5.
+// A template such as "customer-*" can define thousands of semaphores, and a copy of its definition in each would waste
+// memory and storage. So this file keeps each definition once, and counts the references to it.
+
+// RecordPrefix and a hash of a shared definition make the key of its record, since storage format 5.
 const RecordPrefix = "d/"
 
-// Shared is one version of a template's definition, which the template and its names refer to instead of having a copy.
-// It outlives an edit or the deletion of the template while a name still follows it. Never change it.
+// Shared is one version of a template's definition, to which the template and its semaphores refer. It outlives an edit
+// or the deletion of the template while a semaphore still refers to it. Never change it.
 type Shared struct {
 	Definition Definition
 	Costs      []string // Costs is what CostsOf returns.
 
 	key    string
-	users  int
+	refs   int
 	stored bool
 }
 
@@ -55,17 +58,17 @@ func (s *Store) Intern(d Definition) *Shared {
 	return s.byKey[key]
 }
 
-// Hold counts a user of next instead of previous, and returns next. Either may be nil. A Shared goes with its last
-// user, as does its record.
+// Hold moves one reference from previous to next, and returns next. Either may be nil. A definition that loses its last
+// reference is deleted, with its record.
 func (s *Store) Hold(next, previous *Shared) *Shared {
 	if next != nil {
-		next.users++
+		next.refs++
 	}
 	if previous == nil {
 		return next
 	}
-	previous.users--
-	if previous.users == 0 {
+	previous.refs--
+	if previous.refs == 0 {
 		delete(s.byKey, previous.key)
 		if previous.stored {
 			s.write(previous.key, "")
@@ -87,8 +90,8 @@ func (s *Store) Key(shared *Shared) string {
 // Find returns the Shared with a Key, or nil.
 func (s *Store) Find(key string) *Shared { return s.byKey[key] }
 
-// Load takes over a record, or returns why it does not decode. Load all before Intern, and call DropUnused once all
-// users Hold theirs.
+// Load adds a stored definition, or returns why it does not decode. Load all records before calling Intern, and call
+// DropUnused once Hold has counted all references.
 func (s *Store) Load(key, value string) error {
 	var d Definition
 	if err := codec.Decode([]byte(value), &d); err != nil {
@@ -101,10 +104,10 @@ func (s *Store) Load(key, value string) error {
 	return nil
 }
 
-// DropUnused deletes the loaded records whose users were lost.
+// DropUnused deletes the loaded definitions to which nothing refers.
 func (s *Store) DropUnused() {
 	for key, shared := range s.byKey {
-		if shared.users == 0 {
+		if shared.refs == 0 {
 			delete(s.byKey, key)
 			s.write(key, "")
 		}

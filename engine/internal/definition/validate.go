@@ -105,7 +105,8 @@ func (d *Definition) validateBudgets() error {
 	return cmp.Or(err, d.validateCounts())
 }
 
-// validateCounts sees to it that a name has one meaning in a definition.
+// validateCounts checks Budget.Counts, which names the cost that a budget is charged. Budgets of the same name must
+// count the same cost. Chains are refused too, as when "daily" counts "tokens" while "tokens" counts "words".
 func (d *Definition) validateCounts() error {
 	counted := map[string]string{}
 	for name, b := range d.AllBudgets {
@@ -158,7 +159,8 @@ func (d *Definition) validateSlots() error {
 		if len(l.Slots) > 0 && !slices.Contains(l.Slots, name) {
 			return apierror.Invalid("disabled_slots", "%q is not among the slots", name)
 		}
-		if n, _ := strconv.Atoi(name); len(l.Slots) == 0 && (strconv.Itoa(n) != name || n < 0 || n >= d.Limit) {
+		n, _ := strconv.Atoi(name) // Formatting n again reveals an error, and spellings such as "01".
+		if len(l.Slots) == 0 && (strconv.Itoa(n) != name || n < 0 || n >= d.Limit) {
 			return apierror.Invalid("disabled_slots", "%q is not a slot: they have the numbers 0 to %d",
 				name, d.Limit-1)
 		}

@@ -28,14 +28,14 @@ type Entry struct {
 	Revoked bool
 	Reason  string // Reason is the reason for a break or a revocation.
 
-	// FirstID is semaphore.Lease.FirstID. The history keeps it only in memory, so it is lost with the leader.
+	// FirstID is the ID with which the request first queued, if a retry has changed that. It is kept only in memory.
 	FirstID string
 
 	// The history does not store these two. Only the entries that the engine reports when a lease ends have them.
 
-	// OverLimit says that a semaphore that only observes would have held the lease's request back.
+	// OverLimit says that the lease was granted over a limit, by a semaphore with observe_only.
 	OverLimit bool
-	// Unpaid takes the place of Cost if this semaphore would have, and so has charged nothing.
+	// Unpaid replaces Cost if the lease was over a limit of this semaphore, which then charged nothing.
 	Unpaid map[string]int64
 }
 
@@ -43,8 +43,9 @@ func (e *Entry) texts() [7]*string {
 	return [...]*string{&e.ID, &e.Holder, &e.Principal, &e.Address, &e.Share, &e.Outcome, &e.Reason}
 }
 
-// appendEntry encodes how e differs from the entry before it. A text is 0 if it is the same, or else 1 + the length of
-// the common prefix, and the rest. This is a part of the storage format.
+// appendEntry appends to b how e differs from the previous entry, prev. This is a part of the storage format. An
+// unchanged text is written as 0. Any other text is 1 + the length of the common prefix, followed by the rest. So
+// "worker-12" after "worker-7" is written as 8 and "12".
 //
 // Neighbouring leases share most fields, so an entry takes about 40 bytes without a compressor, and can be appended to
 // a chunk.
@@ -111,6 +112,7 @@ func (d *decoder) int() int64 {
 	return n
 }
 
+// upTo reads a number, and fails unless it is from 0 to most.
 func (d *decoder) upTo(most int) int {
 	n := d.int()
 	if n < 0 || n > int64(most) {

@@ -40,10 +40,10 @@ const (
 
 // Log is the ended leases of all semaphores. It is not safe for concurrent use.
 type Log struct {
-	series    map[string]*series
-	number    int64    // number is the number of the newest chunk.
-	forgotten int64    // forgotten is the latest end in a series that was dropped as a whole.
-	deleted   []string // deleted has the keys of such series, until Changes returns them.
+	series       map[string]*series
+	number       int64    // number is the number of the newest chunk.
+	droppedUntil int64    // droppedUntil is when the last lease ended of all series that were dropped as a whole.
+	deleted      []string // deleted has the keys of such series, until Changes returns them.
 }
 
 type series struct {
@@ -55,10 +55,12 @@ type series struct {
 }
 
 type chunk struct {
-	number        int64
-	since, last   int64 // since is the latest end before this chunk, and last the latest including it.
+	number int64
+	// The chunk covers the leases that ended from since to last. since is the previous chunk's last, so a reader can
+	// tell when that chunk was dropped.
+	since, last   int64
 	entries       []byte
-	stored, dirty bool
+	stored, dirty bool // stored says that the chunk has a record, and dirty that it has unsaved entries.
 	// firstIDs has Entry.FirstID by Entry.ID. It is not stored.
 	firstIDs map[string]string
 }
@@ -73,7 +75,7 @@ func Load(records []quorum.Entry) *Log {
 	for _, r := range records {
 		d := decoder{rest: []byte(r.Value)}
 		if r.Key == forgottenKey {
-			l.forgotten = d.int()
+			l.droppedUntil = d.int()
 			continue
 		}
 		digits, name, _ := strings.Cut(strings.TrimPrefix(r.Key, Prefix), "/")
@@ -111,7 +113,7 @@ func (s *series) push(c chunk) {
 func (l *Log) Add(e *Entry) {
 	s := l.seriesOf(e.Semaphore)
 	if s.prev.End.IsZero() || len(s.newest().entries) >= chunkBytes {
-		since := l.forgotten
+		since := l.droppedUntil
 		if len(s.chunks) > 0 {
 			since = s.newest().last
 		}
@@ -135,10 +137,10 @@ func (l *Log) Add(e *Entry) {
 	l.shrink(s, seriesBytesMax, 0)
 }
 
-// shrink drops the oldest chunks of a series while it has more bytes, or they ended before a time.
-func (l *Log) shrink(s *series, bytes int, before int64) {
+// shrink drops the oldest chunks until s has at most bytesMax bytes, and no chunk that ended before cutoff.
+func (l *Log) shrink(s *series, bytesMax int, cutoff int64) {
 	last := s.newest().last
-	for len(s.chunks) > 0 && (s.bytes > bytes || s.chunks[0].last < before) {
+	for len(s.chunks) > 0 && (s.bytes > bytesMax || s.chunks[0].last < cutoff) {
 		c := &s.chunks[0]
 		if c.stored {
 			s.deleted = append(s.deleted, s.key(c))
@@ -149,7 +151,7 @@ func (l *Log) shrink(s *series, bytes int, before int64) {
 	}
 	if len(s.chunks) == 0 {
 		delete(l.series, s.name)
-		l.forgotten = max(l.forgotten, last)
+		l.droppedUntil = max(l.droppedUntil, last)
 		l.deleted = append(l.deleted, s.deleted...)
 	}
 }
@@ -164,14 +166,14 @@ func (l *Log) Trim(now time.Time) {
 	for _, s := range l.series {
 		sizes = append(sizes, s.bytes)
 	}
-	share := fairShare(sizes, totalBytesMax)
+	allowance := fairShare(sizes, totalBytesMax)
 	for _, s := range l.series {
-		l.shrink(s, share, now.Add(-ageMax).UnixMilli())
+		l.shrink(s, allowance, now.Add(-ageMax).UnixMilli())
 	}
 }
 
-// trimNames drops the least recently used series of the largest families, so that a flood of job-1, job-2, … leaves
-// backup alone.
+// trimNames drops series until at most seriesMax are left. It drops the least recently used series of the largest
+// families of names, so that a flood of "job-1", "job-2" and so on does not push out "backup".
 func (l *Log) trimNames() {
 	all := slices.SortedFunc(maps.Values(l.series), func(a, b *series) int {
 		return cmp.Compare(b.newest().last, a.newest().last)
@@ -180,30 +182,30 @@ func (l *Log) trimNames() {
 	for _, s := range all {
 		sizes[family(s.name)]++
 	}
-	share := max(1, fairShare(slices.Collect(maps.Values(sizes)), seriesMax))
+	allowance := max(1, fairShare(slices.Collect(maps.Values(sizes)), seriesMax))
 	room := seriesMax
 	clear(sizes)
 	for _, s := range all {
-		if f := family(s.name); sizes[f] < share && room > 0 {
+		if f := family(s.name); sizes[f] < allowance && room > 0 {
 			sizes[f]++
 			room--
 		} else {
-			l.shrink(s, 0, 0)
+			l.shrink(s, 0, 0) // This drops the whole series.
 		}
 	}
 }
 
-// family is the letters with which a name begins.
+// family returns the letters with which a name begins, such as "job" for "job-17".
 func family(name string) string {
 	return strings.TrimSuffix(name, strings.TrimLeftFunc(name, unicode.IsLetter))
 }
 
-// fairShare is the largest cap on each of the sizes with which their sum is within total.
+// fairShare returns the largest cap on each size that keeps their sum within total: 45 for 10, 60 and 90 within 100.
 func fairShare(sizes []int, total int) int {
-	return sort.Search(total, func(share int) bool {
+	return sort.Search(total, func(allowance int) bool {
 		sum := 0
 		for _, size := range sizes {
-			sum += min(size, share+1)
+			sum += min(size, allowance+1)
 		}
 		return sum > total
 	})
@@ -215,7 +217,7 @@ func (l *Log) Changes() iter.Seq[[]quorum.Entry] {
 	return func(yield func([]quorum.Entry) bool) {
 		batch := appendDeletions(nil, l.deleted)
 		size := 0
-		batch = append(batch, quorum.Entry{Key: forgottenKey, Value: string(appendInts(nil, l.forgotten))})
+		batch = append(batch, quorum.Entry{Key: forgottenKey, Value: string(appendInts(nil, l.droppedUntil))})
 		l.deleted = nil
 		for _, s := range l.series {
 			if size >= batchBytes {
@@ -247,12 +249,12 @@ func appendDeletions(batch []quorum.Entry, keys []string) []quorum.Entry {
 	return batch
 }
 
-// Find returns the leases of a semaphore that were held at any time from since to until and have a fence below before,
-// in the order of their ends. No lease that ended at or after complete was dropped.
-func (l *Log) Find(name string, since, until time.Time, before int64) (found []Entry, complete time.Time) {
+// Find returns the leases of a semaphore that were held at any time from since to until and have a fence below
+// fenceEnd, in the order of their ends. complete is the time from which the log has every lease that ended.
+func (l *Log) Find(name string, since, until time.Time, fenceEnd int64) (found []Entry, complete time.Time) {
 	s := l.series[name]
 	if s == nil {
-		return nil, time.UnixMilli(l.forgotten + 1)
+		return nil, time.UnixMilli(l.droppedUntil + 1)
 	}
 	var dropped, last int64
 	for _, c := range s.chunks {
@@ -268,7 +270,7 @@ func (l *Log) Find(name string, since, until time.Time, before int64) (found []E
 			d.next(&e)
 			if d.failed {
 				dropped = last
-			} else if e.Fence < before && !e.Start.After(until) && e.End.UnixMilli() >= since.UnixMilli() {
+			} else if e.Fence < fenceEnd && !e.Start.After(until) && e.End.UnixMilli() >= since.UnixMilli() {
 				e.FirstID = c.firstIDs[e.ID]
 				found = append(found, e)
 			}

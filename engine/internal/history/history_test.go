@@ -14,6 +14,7 @@ import (
 
 func at(n int) time.Time { return time.UnixMilli(1_800_000_000_000 + int64(n)) }
 
+// lease returns an entry that ends at millisecond n. The multiplier makes its ID look random, as real IDs do.
 func lease(name string, n int) *Entry {
 	return &Entry{
 		Semaphore: name, ID: fmt.Sprintf("%016x", uint64(n)*0x9e3779b97f4a7c15), Fence: int64(n), Slots: semaphore.Slots{{First: n % 8, Last: n % 8}},
@@ -44,6 +45,7 @@ func all(l *Log, name string) ([]Entry, time.Time) {
 	return l.Find(name, time.Time{}, at(1e9), math.MaxInt64)
 }
 
+// value pins the storage format. Its first 7 bytes are the chunk's two times, so each later cut falls within the entry.
 func TestAStoredChunkStaysReadableAndACutOneIsNotCalledComplete(t *testing.T) {
 	const key, value = "h/l/1/a/b", "\x00\x84\xc0\xe2\x85\xe3h\x0e\x84\xa0\xc9\xa8\xc5\x89\x1d\x02\xd0\x0f\x02\x02\x04id" +
 		"\x02\x06n\xc3\xa9\x02\x04ci\x02\x06\x3a\x3a\x31\x02\x08acme\x02\x0cbroken\x02\x0astuck\x02\x02\x02\x04\x02x\x02y\x02\x0ctokens\x12"
@@ -69,6 +71,9 @@ func TestAStoredChunkStaysReadableAndACutOneIsNotCalledComplete(t *testing.T) {
 	}
 }
 
+// "backup" has the first 500 leases, and is then quiet. Twelve busy semaphores exceed the limits on bytes, busy-0 most
+// of all, and thousands of job names exceed seriesMax. The log is saved every 20,000 leases, and every second save is
+// followed by a failover. Each semaphore may lose only its oldest leases, and Find must admit that loss.
 func TestBusySemaphoresAndFloodsOfNamesStayWithinTheLimitsAndSpareAQuietOne(t *testing.T) {
 	random, s, l := rand.New(rand.NewPCG(1, 2)), store{}, Load(nil)
 	added := map[string][]int{}

@@ -14,8 +14,8 @@ const (
 // Timeline says when leases were recorded, and turns the leader's clock, which stands still while nobody leads, into
 // wall time. Its JSON is a part of the storage format.
 //
-// It keeps a table of clock readings, because "now minus its age" would move the start of a lease by the length of
-// every outage that it lived through.
+// It keeps a table of readings of both clocks. Say a lease begins at 12:00, and then nobody leads for 5 minutes. At
+// 12:10 the lease is 5 minutes old on the leader's clock, so subtracting its age would put its start at 12:05.
 type Timeline struct {
 	Began  time.Time `json:"began"`
 	Gaps   []Gap     `json:"gaps"`
@@ -52,13 +52,14 @@ func (t *Timeline) Drifted(clock time.Duration, wall time.Time) bool {
 // Sync notes a reading of both clocks.
 func (t *Timeline) Sync(clock time.Duration, wall time.Time) {
 	t.Epochs = slices.DeleteFunc(t.Epochs, func(e epoch) bool { return e.Clock >= clock })
-	t.Epochs = append(t.Epochs[max(0, len(t.Epochs)+1-epochsMax):], epoch{clock, wall.UnixNano()})
+	excess := max(0, len(t.Epochs)+1-epochsMax)
+	t.Epochs = append(t.Epochs[excess:], epoch{clock, wall.UnixNano()})
 	if t.Began.IsZero() {
 		t.Began = t.Wall(clock)
 	}
 }
 
-// AddGap notes a gap. When there are too many, the history counts as complete only after the oldest.
+// AddGap notes a gap. Beyond gapsMax, it drops the oldest gap, and the history then begins at that gap's end.
 func (t *Timeline) AddGap(from, to time.Time) {
 	t.Gaps = append(t.Gaps, Gap{from, to})
 	if len(t.Gaps) > gapsMax {

@@ -21,13 +21,13 @@ import (
 	"time"
 )
 
-// Mutant is a fault. Its paths begin in the directory of the test.
+// Mutant is a fault. Its paths are relative to the directory of the test.
 type Mutant struct {
 	Name string
 	// File is a Go file that has Old exactly once.
 	File string
-	// New replaces Old. In it, the word MUTANT is true while the mutant is switched on. A mutant without that word needs
-	// binaries of its own.
+	// New replaces Old. In New, the word MUTANT is true while the mutant is switched on, so "if !MUTANT && full {"
+	// disables "if full {". A mutant without that word needs binaries of its own.
 	Old, New string
 	// Suites are tried in their order, and one of them must fail.
 	Suites []Suite
@@ -41,8 +41,8 @@ type Suite struct {
 	Run, Skip, Tags string
 	// Timeout stops a mutant that loops for ever, which counts as a failure. Default: 3 minutes.
 	Timeout time.Duration
-	// Failure is a regular expression that the output must match, for a suite that is too slow to run a second time.
-	// Default: any failure counts if the suite passes without a mutant.
+	// Failure is a regular expression that the output of the failing suite must match. It saves a slow suite the
+	// control run without a mutant. Default: any failure counts, provided that the control run passes.
 	Failure string
 }
 

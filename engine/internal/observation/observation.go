@@ -16,7 +16,7 @@ const (
 	nameMax    = 200 // nameMax is how many characters of a name are kept. A share's name may be any text.
 )
 
-// Observation is what a semaphore or template that only observes has seen.
+// Observation is what a semaphore or template with observe_only has counted.
 type Observation struct {
 	// For is the time since this leader began, or since observing was switched on.
 	For time.Duration
@@ -26,13 +26,13 @@ type Observation struct {
 	OverLimit int64
 	// ByCause splits OverLimit by cause: permits, budget, share or share_budget.
 	ByCause map[string]int64
-	// Top has up to 10 shares, or names of the template, that were over most often, the most first.
+	// Top has the 10 shares (tenants), or semaphores of a template, that were over a limit most often, in that order.
 	Top []NameCount
-	// TopShares is that list for the shares of a template, each counted over all names.
+	// TopShares is that list for the shares of a template, each counted over all of its semaphores.
 	TopShares []NameCount
 }
 
-// NameCount says how often a share or a name was over a limit. Once more than 64 have been, Count may be too low.
+// NameCount says how often a share or a semaphore was over a limit. Among more than 64 names, Count may be too low.
 type NameCount struct {
 	Name  string
 	Count int64
@@ -50,9 +50,9 @@ type Counter struct {
 // ranking finds the most frequent of many names.
 type ranking []tracked
 
-// tracked is an entry of the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005). A new name replaces the
-// one with the lowest count, and inherits that count. So each name that has more than one in trackedMax of all counts
-// is kept.
+// tracked is an entry of the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005). In a full ranking, a new
+// name replaces the entry with the lowest sum of Count and inherited, and inherits that sum. So each name that makes up
+// more than 1/trackedMax of all counts is kept. Only Count is reported.
 type tracked struct {
 	NameCount
 	inherited int64

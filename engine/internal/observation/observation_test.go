@@ -6,11 +6,13 @@ import (
 	"testing"
 )
 
+// 10,000 overlong names are over a limit once each. Acme begins only when the ranking is full, and is over a limit 500
+// times. It must still come first, with its exact count. Another 10,000 requests are within the limits.
 func TestFrequentNamesAreFoundAmongManyInBoundedMemory(t *testing.T) {
 	c := NewCounter(0)
 	for i := range 10_000 {
 		c.Add("budget", fmt.Sprint(i, strings.Repeat("x", 300)), "")
-		if i >= 5000 && i%10 == 0 { // it comes when all entries are taken
+		if i >= 5000 && i%10 == 0 {
 			c.Add("share", "acme", "")
 		}
 		c.Add("", "within", "")

@@ -10,15 +10,19 @@ import (
 	"github.com/permitd/permitd/engine/internal/apierror"
 )
 
-// The reserve of a Quota is its limit divided by reserveDivisor. Within it, a user may have reserveFactor times what is
-// left of it: half of the limit at first, and nothing at its end.
+// With a hard limit, one greedy user would lock out everybody else. So beyond its limit a Quota has a reserve of
+// Limit/reserveDivisor. There, a user is admitted only while having at most reserveFactor times the room that is left.
+//
+// Say the limit is 8,000, so the reserve ends at 9,000. A first greedy user is stopped at 8,000. A second gets 800,
+// which is 4 times the remaining 200. A third gets 160, and there is still room for users who need little.
 const (
 	reserveDivisor = 8
 	reserveFactor  = 4
 )
 
-// In a frozen Quota the culprit may always fill Limit/floorDivisor, and others get Limit/headroomDivisor more than the
-// culprit.
+// A server can run short of memory before a Quota reaches its limit. It then freezes the quota, and names its heaviest
+// user as the culprit. The culprit's limit drops to the total in use, but not below Limit/floorDivisor. The other
+// users' limit is Limit/headroomDivisor higher. Frozen at 4,000 of 8,000, these limits are 4,000 and 4,500.
 const (
 	floorDivisor    = 32
 	headroomDivisor = 16
@@ -31,37 +35,37 @@ type Quota struct {
 	Limit int // Limit is 0 if there is no limit.
 	Max   int // Max ends the reserve early. It is at least Limit, or 0 for a whole reserve.
 
-	culprit string // culprit is the user given to Freeze, or "" if the quota is not frozen.
-	frozen  int    // frozen is the limit for the culprit.
-	used    int
-	byUser  map[string]int
-	whole   *Quota // whole is set by PartOf.
+	culprit      string // culprit is the user given to Freeze, or "" if the quota is not frozen.
+	culpritLimit int    // culpritLimit is the total up to which the culprit is admitted.
+	used         int
+	byUser       map[string]int
+	parent       *Quota // parent is set by PartOf.
 }
 
-// PartOf returns a quota whose charges also count against whole.
-func PartOf(whole *Quota) Quota { return Quota{whole: whole} }
+// PartOf returns a quota whose charges also count against parent.
+func PartOf(parent *Quota) Quota { return Quota{parent: parent} }
 
 // Freeze stops culprit from raising the total above what it is now, and leaves others a sixteenth of Limit more before
 // their reserve begins. The culprit need not have any of this resource. "" ends the freeze; until then, freezing again
 // changes only the culprit.
 func (q *Quota) Freeze(culprit string) {
 	if q.culprit == "" {
-		q.frozen = max(q.used, q.Limit/floorDivisor)
+		q.culpritLimit = max(q.used, q.Limit/floorDivisor)
 	}
 	q.culprit = culprit
 }
 
-func (q *Quota) blames(user string) bool { return q.culprit != "" && user == q.culprit }
+func (q *Quota) isCulprit(user string) bool { return q.culprit != "" && user == q.culprit }
 
-// limit returns the total up to which user is always admitted; with "", anybody but the culprit.
+// limit returns the total up to which user is always admitted. The user "" stands for anybody but the culprit.
 func (q *Quota) limit(user string) int {
 	switch q.culprit {
 	case "":
 		return q.Limit
 	case user:
-		return min(q.Limit, q.frozen)
+		return min(q.Limit, q.culpritLimit)
 	}
-	return min(q.Limit, q.frozen+q.Limit/headroomDivisor)
+	return min(q.Limit, q.culpritLimit+q.Limit/headroomDivisor)
 }
 
 // Full reports that not everybody is admitted any more.
@@ -87,16 +91,17 @@ func (q *Quota) Admits(user string, n int) bool {
 	if q.Limit == 0 || q.used+n <= q.limit(user) {
 		return true
 	}
-	return !q.blames(user) && FitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
+	return !q.isCulprit(user) && FitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
 }
 
-// Readmit reports whether n more fit that an earlier leader had admitted. They may use the whole reserve, whoever they
-// belong to.
+// Readmit reports whether q has room for an amount n that an earlier leader had admitted. Such an amount may use the
+// whole reserve, whoever its user is.
 func Readmit(q *Quota, n int) bool {
 	if q.used+n > WithReserve(q.Limit) {
 		return false
 	}
-	q.frozen = max(q.frozen, q.used+n) // or they would use up what a freeze leaves for others
+	// In a frozen quota, the readmitted amount must not use up the headroom of the other users.
+	q.culpritLimit = max(q.culpritLimit, q.used+n)
 	return true
 }
 
@@ -105,7 +110,7 @@ func (q *Quota) CheckMemory(user string, bytes int) *apierror.Error {
 	if q.Admits(user, bytes) {
 		return nil
 	}
-	if q.blames(user) {
+	if q.isCulprit(user) {
 		return &apierror.Error{Kind: apierror.ErrOverloaded.Kind, Detail: fmt.Sprintf(
 			"the server is low on memory, and %q had the most of it; close connections, end waits and leases, or try again later",
 			user)}
@@ -115,7 +120,8 @@ func (q *Quota) CheckMemory(user string, bytes int) *apierror.Error {
 		user, 100*int64(q.byUser[user])/int64(max(1, q.used)))}
 }
 
-// FitsReserve reports whether a user who has own may raise the total to used, in a reserve that ends at ceiling.
+// FitsReserve reports whether a reserve that ends at ceiling admits a request. used is the total including the request,
+// and own is what the request's user has so far.
 func FitsReserve(ceiling, used, own int) bool { return own <= reserveFactor*(ceiling-used) }
 
 // Charge is an amount that counts against a Quota until it is released. The zero value is none.
@@ -132,7 +138,7 @@ func (q *Quota) Charge(user string, n int) Charge {
 }
 
 func (q *Quota) add(user string, n int) {
-	for ; q != nil && n != 0; q = q.whole {
+	for ; q != nil && n != 0; q = q.parent {
 		if q.byUser == nil {
 			q.byUser = map[string]int{}
 		}
@@ -180,7 +186,7 @@ type QuotaStatus struct {
 	HeaviestUsed int
 }
 
-// Status takes time in proportion to the number of users.
+// Status returns a snapshot. It takes time in proportion to the number of users.
 func (q *Quota) Status() QuotaStatus {
 	status := QuotaStatus{Used: q.used}
 	for user, n := range q.byUser {

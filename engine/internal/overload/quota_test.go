@@ -5,6 +5,7 @@ import (
 	"testing"
 )
 
+// The first user takes the whole limit. Each further user gets about 4/5 of what is left of the reserve of 1,000.
 func TestEachGreedyUserLeavesRoomForLighterOnes(t *testing.T) {
 	q := Quota{Limit: 8000}
 	for i, want := range []int{8000, 800, 160, 32, 6, 1, 1, 0} {
@@ -18,6 +19,7 @@ func TestEachGreedyUserLeavesRoomForLighterOnes(t *testing.T) {
 	}
 }
 
+// fill charges user one unit at a time until q refuses, and returns how much the user got.
 func fill(q *Quota, user string) (got int) {
 	for ; q.Admits(user, 1); got++ {
 		q.Charge(user, 1)
@@ -25,6 +27,7 @@ func fill(q *Quota, user string) (got int) {
 	return got
 }
 
+// Max cuts the reserve to 50. The first user still gets the whole limit, and the second 4/5 of the reserve.
 func TestAShortReserveTakesNothingFromALoneUser(t *testing.T) {
 	q := Quota{Limit: 924, Max: 974}
 	if heavy, light := fill(&q, "heavy"), fill(&q, "light"); heavy != 924 || light != 40 {
@@ -32,6 +35,8 @@ func TestAShortReserveTakesNothingFromALoneUser(t *testing.T) {
 	}
 }
 
+// The table maps what the culprit had at the freeze to what the culprit and then another user can add. At 0, they get
+// 1/32 and 1/16 of the limit. At 4,000, the reserve ends at 4,500*9/8 = 5,062, and the other user gets 4/5 of 1,062.
 func TestAFrozenQuotaKeepsItsLastRoomFromTheCulprit(t *testing.T) {
 	for had, want := range map[int][2]int{0: {250, 500}, 4000: {0, 849}, 9000: {0, 0}} {
 		q := Quota{Limit: 8000}
@@ -43,7 +48,7 @@ func TestAFrozenQuotaKeepsItsLastRoomFromTheCulprit(t *testing.T) {
 			t.Errorf("frozen at %d: %v more, want %v", had, got, want)
 		}
 		q.Freeze("light")
-		if q.blames("heavy") {
+		if q.isCulprit("heavy") {
 			t.Error("the first culprit is still blamed")
 		}
 		q.Freeze("")

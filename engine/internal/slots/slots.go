@@ -23,8 +23,8 @@ type Span struct {
 // value is the empty set. It is immutable: every operation returns a new set.
 type Slots []Span
 
-// with appends a span that starts no earlier than the last one of s.
-func (s Slots) with(span Span) Slots {
+// appendSpan adds span in place, and merges it with the last span if they touch. It must not start before that span.
+func (s Slots) appendSpan(span Span) Slots {
 	if last := len(s) - 1; last >= 0 && span.First <= s[last].Last+1 {
 		s[last].Last = max(s[last].Last, span.Last)
 		return s
@@ -73,9 +73,9 @@ func (s Slots) Overlaps(t Slots) bool {
 func (s Slots) Union(t Slots) Slots {
 	all := slices.Concat(s, t)
 	slices.SortFunc(all, func(a, b Span) int { return a.First - b.First })
-	u := all[:0] // never overtakes what is read
+	u := all[:0] // Merging in place is safe, since u never grows beyond the span that the loop reads.
 	for _, span := range all {
-		u = u.with(span)
+		u = u.appendSpan(span)
 	}
 	return u
 }
@@ -185,11 +185,12 @@ func (s *Slots) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// freeSlots is the set of slots that can be granted. Unlike Slots it is changed in place: each of its spans is kept
-// under its last slot, so that taking the lowest slots only changes the start of the first span.
+// freeSlots is the set of slots that can be granted. Unlike Slots it is changed in place. spans maps the last slot of
+// each span to its first, so "2-5,9" is {5: 2, 9: 9}. Ascend(n) therefore begins at the span that has n, or else at the
+// next span. Taking the lowest slots of a span changes only a value, and no key.
 type freeSlots struct{ spans btree.Map[int, int] }
 
-// everySlot has slots without end: those beyond the limit of a semaphore are the last to be taken.
+// everySlot returns the set of all slots from 0 upward, whatever the limit of the semaphore is.
 func everySlot() (f freeSlots) {
 	f.spans.Set(math.MaxInt, 0)
 	return f
@@ -236,7 +237,7 @@ func (f *freeSlots) remove(slots Slots) {
 	}
 }
 
-// put adds slots that are not in the set.
+// put adds slots that are not in the set, and merges each span with the neighbours that it touches.
 func (f *freeSlots) put(slots Slots) {
 	for _, span := range slots {
 		first, last := span.First, span.Last

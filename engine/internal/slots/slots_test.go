@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// numbers is the dumb twin of Slots: a map.
+// numbers is a simple model of a set, with which the tests compare Slots.
 type numbers map[int]bool
 
 func numbersOf(list ...int) numbers {
@@ -36,13 +36,13 @@ func slotsOf(numbers ...int) Slots {
 	slices.Sort(sorted)
 	var s Slots
 	for _, n := range sorted {
-		s = s.with(Span{n, n})
+		s = s.appendSpan(Span{n, n})
 	}
 	return s
 }
 
-// listed are the slots of a set, which must be as its type promises: spans in rising order that neither touch nor overlap.
-func listed(t *testing.T, s Slots) []int {
+// checkedList returns the numbers in s. It fails the test unless the spans ascend, and neither touch nor overlap.
+func checkedList(t *testing.T, s Slots) []int {
 	t.Helper()
 	for i, span := range s {
 		if span.First < 0 || span.Last < span.First || i > 0 && span.First <= s[i-1].Last+1 {
@@ -52,6 +52,7 @@ func listed(t *testing.T, s Slots) []int {
 	return slices.Collect(s.All())
 }
 
+// Each operation on two random sets must agree with the model. With only 20 numbers, spans often touch and overlap.
 func TestSlotsDoAsASetOfNumbersDoes(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(rand.Uint64(), 2))
@@ -63,9 +64,9 @@ func TestSlotsDoAsASetOfNumbersDoes(t *testing.T) {
 		return list
 	}
 	for range 20_000 {
-		p, q, n := draw(), draw(), random.IntN(22)
-		s, u := slotsOf(p...), slotsOf(q...)
-		a, b := numbersOf(p...), numbersOf(q...)
+		leftList, rightList, n := draw(), draw(), random.IntN(22)
+		s, u := slotsOf(leftList...), slotsOf(rightList...)
+		leftModel, rightModel := numbersOf(leftList...), numbersOf(rightList...)
 		sWas, uWas := s.String(), u.String()
 
 		sets := []struct {
@@ -73,25 +74,25 @@ func TestSlotsDoAsASetOfNumbersDoes(t *testing.T) {
 			got  Slots
 			want []int
 		}{
-			{"itself", s, a.sorted()},
-			{"union", s.Union(u), numbersOf(append(a.sorted(), q...)...).sorted()},
-			{"minus", s.Minus(u), a.where(func(n int) bool { return !b[n] })},
-			{"lowest", s.Lowest(n), a.sorted()[:min(n, len(a))]},
+			{"itself", s, leftModel.sorted()},
+			{"union", s.Union(u), numbersOf(append(leftModel.sorted(), rightList...)...).sorted()},
+			{"minus", s.Minus(u), leftModel.where(func(n int) bool { return !rightModel[n] })},
+			{"lowest", s.Lowest(n), leftModel.sorted()[:min(n, len(leftModel))]},
 		}
 		for _, c := range sets {
-			if got := listed(t, c.got); !slices.Equal(got, c.want) {
-				t.Errorf("%v and %v, %d: %s is %v; want %v", p, q, n, c.what, got, c.want)
+			if got := checkedList(t, c.got); !slices.Equal(got, c.want) {
+				t.Errorf("%v and %v, %d: %s is %v; want %v", leftList, rightList, n, c.what, got, c.want)
 			}
 		}
-		common := a.where(func(n int) bool { return b[n] })
+		common := leftModel.where(func(n int) bool { return rightModel[n] })
 		if got := s.Overlaps(u); got != (len(common) > 0) {
-			t.Errorf("%v and %v: Overlaps = %v, want %v", p, q, got, len(common) > 0)
+			t.Errorf("%v and %v: Overlaps = %v, want %v", leftList, rightList, got, len(common) > 0)
 		}
-		if s.Len() != len(a) {
-			t.Errorf("%v: length %d; want %d", p, s.Len(), len(a))
+		if s.Len() != len(leftModel) {
+			t.Errorf("%v: length %d; want %d", leftList, s.Len(), len(leftModel))
 		}
 		if back, err := Parse(s.String()); err != nil || !slices.Equal(back, s) {
-			t.Errorf("%v is written %q and read as %v, %v, want the same slots", p, s, back, err)
+			t.Errorf("%v is written %q and read as %v, %v, want the same slots", leftList, s, back, err)
 		}
 		if s.String() != sWas || u.String() != uWas {
 			t.Fatalf("%s and %s were changed to %s and %s", sWas, uWas, s, u)

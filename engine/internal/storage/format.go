@@ -42,7 +42,7 @@ const (
 	FormatRevoke = 3
 	// FormatTombstones means that ended leases and outdated attempts leave tombstones.
 	FormatTombstones = 3
-	// FormatHistory means that the history of leases and the acts of operators are stored.
+	// FormatHistory means that the history of leases and the operators' audit log are stored.
 	FormatHistory = 3
 )
 
@@ -58,25 +58,25 @@ const (
 	FormatStoredBalances = 4
 	// FormatLossDates means that semaphores and templates store the date of a loss of data.
 	FormatLossDates = 4
-	// FormatWaiterCounts means that long waiters are counted, so a new leader knows when all are back.
+	// FormatWaiterCounts means that requests that waited long are counted, so a new leader knows when all are back.
 	FormatWaiterCounts = 4
 	// FormatFollowers means that the followers are stored, so a new leader can gather their requests.
 	FormatFollowers = 4
 	// FormatSuperseded means that a request that was superseded is stored as such.
 	FormatSuperseded = 4
-	// FormatOwnPause means that one name of a template can be paused, and still follow the template.
+	// FormatOwnPause means that one semaphore of a template can be paused, and still follow the template.
 	FormatOwnPause = 4
 	// FormatKeyring means that the signing secret can be replaced.
 	FormatKeyring = 4
-	// FormatRealms means that signed tokens have realms.
+	// FormatRealms means that a token made by a restricted user names that user, as its realm.
 	FormatRealms = 4
-	// FormatLenientConfig means that the configuration of a built-in policy need not be in its plain spelling.
+	// FormatLenientConfig means that the configuration of a built-in policy may use shorthands, such as names of days.
 	FormatLenientConfig = 4
 )
 
 // Format 5 came with release 0.5.
 const (
-	// FormatSharedDefinitions means that the names of a template refer to its definition, and store no copy.
+	// FormatSharedDefinitions means that the semaphores of a template refer to its definition, and store no copy.
 	FormatSharedDefinitions = 5
 	// FormatPauseDetails means that a pause says who began it, when and why.
 	FormatPauseDetails = 5

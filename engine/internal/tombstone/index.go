@@ -9,11 +9,11 @@ import (
 // would visit more maps.
 const generationSpan = Kept / 4
 
-// An index finds tombstones by their hashes. It has a map for each generation of them, oldest first.
+// An index finds tombstones by their hashes. Tombstones are stored and expire in blocks, and the blocks that begin
+// within one generationSpan form a generation. The index has a map for each generation, oldest first.
 //
 // A Go map never shrinks. With a single map, one burst of releases would keep its memory for as long as any traffic
-// follows. Tombstones still expire block by block. When the last block of a generation has expired, its map is dropped,
-// which frees that memory.
+// follows. Instead, a generation's map is dropped when its last block has expired, which frees that memory.
 type index []*generation
 
 type generation struct {

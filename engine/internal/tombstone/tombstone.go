@@ -1,6 +1,6 @@
 // Package tombstone remembers for a minute how leases ended, so that a repeated release is answered as the first and a
-// repeated acquire takes no second permit. There may be a million, so they have hashes instead of texts, and many share
-// a record.
+// repeated acquire takes no second permit. There may be a million tombstones, so they have hashes instead of texts, and
+// many of them share a stored record.
 //
 // A record is the time at which its last lease ended (8 bytes), and for each lease the hash of its ID (8), the hash of
 // its key or 0 (8), its Fingerprint (4) and its Ending (1). Numbers are big-endian.
@@ -28,8 +28,8 @@ const (
 // Tombstone is what is remembered of a request.
 type Tombstone struct {
 	// Fingerprint is a hash of the request's parameters. It tells a retry from another request with the same key: after
-	// "job-7" asked for 2 permits, "job-7" for 3 has another fingerprint, and is refused. The tombstone of a client's
-	// call has no parameters, and keeps the number of its first valid attempt here.
+	// "job-7" asked for 2 permits, "job-7" for 3 has another fingerprint, and is refused. A tombstone can also refuse
+	// the outdated attempts of a call that a client has retried. Then this is the number of the first valid attempt.
 	Fingerprint uint32
 	// Ending is the caller's number for the way in which the request ended.
 	Ending uint8
@@ -37,19 +37,20 @@ type Tombstone struct {
 
 // Set is the tombstones of a state. It is not safe for concurrent use.
 type Set struct {
-	memory *overload.Quota
-	store  func(key, value string)
-	index  index
-	blocks []block // blocks has the oldest first.
-	next   uint64  // next is the number of the next block.
-	open   []byte  // open is the record of the last block, while that takes more.
-	opened time.Duration
-	dirty  bool // dirty says that open has more than the block's record.
+	memory     *overload.Quota
+	store      func(key, value string)
+	index      index
+	blocks     []block // blocks has the oldest first.
+	next       uint64  // next is the number of the next block.
+	openRecord []byte  // openRecord is the last block's record, or empty if the next Add must begin a block.
+	openedAt   time.Duration
+	dirty      bool // dirty says that openRecord has tombstones that are not stored yet.
 }
 
+// A block is the tombstones that share a record, and expire together.
 type block struct {
 	key, record string
-	until       time.Duration
+	expiresAt   time.Duration
 	generation  *generation       // generation is the part of the index that has the block's tombstones.
 	charges     []overload.Charge // charges has one charge for each user.
 }
@@ -65,12 +66,12 @@ const (
 	entrySize       = 21
 	hashesMax       = 6_000_000              // hashesMax suffices for a minute of 50,000 keyed releases a second.
 	blockSpan       = 100 * time.Millisecond // blockSpan is how long a block takes further leases.
-	blockRewriteMax = 512                    // blockRewriteMax is the most bytes of a block that is written again.
+	blockRewriteMax = 512                    // blockRewriteMax is the size in bytes above which Flush closes a block.
 	blockMax        = 32 << 10               // blockMax is in bytes.
 )
 
-// Hash makes the name of a tombstone, which is never 0. A client must not be able to aim at the hash of another's key,
-// hence SHA-256.
+// Hash returns the hash under which a tombstone is found, which is never 0. It uses SHA-256, so that a client cannot
+// craft a key that collides with another user's key.
 func Hash(texts ...string) uint64 {
 	b := make([]byte, 0, 256)
 	for _, text := range texts {
@@ -88,23 +89,25 @@ func (ts *Set) Find(hash uint64) (Tombstone, bool) {
 // Add leaves a tombstone under the Hash of an ID, and that of a key unless it is 0. It counts as memory of user, and
 // its record is stored by the next Flush at the latest. It replaces an earlier tombstone under the same ID or key.
 func (ts *Set) Add(now time.Duration, user string, id, key uint64, t Tombstone) {
-	if len(ts.open) == 0 || len(ts.open) >= blockMax || now >= ts.opened+blockSpan {
+	if len(ts.openRecord) == 0 || len(ts.openRecord) >= blockMax || now >= ts.openedAt+blockSpan {
 		ts.Flush()
 		recordKey := fmt.Sprintf("%s%012x", RecordPrefix, ts.next)
 		ts.blocks = append(ts.blocks, block{key: recordKey, generation: ts.index.generationAt(now)})
-		ts.open = append(ts.open[:0], make([]byte, headerSize)...)
-		ts.opened = now
+		ts.openRecord = append(ts.openRecord[:0], make([]byte, headerSize)...)
+		ts.openedAt = now
 		ts.next++
 	}
 	be := binary.BigEndian
-	from := len(ts.open)
-	be.PutUint64(ts.open, uint64(now))
-	ts.open = be.AppendUint32(be.AppendUint64(be.AppendUint64(ts.open, id), key), t.Fingerprint)
-	ts.open = append(ts.open, t.Ending)
+	from := len(ts.openRecord)
+	be.PutUint64(ts.openRecord, uint64(now))
+	ts.openRecord = be.AppendUint64(ts.openRecord, id)
+	ts.openRecord = be.AppendUint64(ts.openRecord, key)
+	ts.openRecord = be.AppendUint32(ts.openRecord, t.Fingerprint)
+	ts.openRecord = append(ts.openRecord, t.Ending)
 	last := &ts.blocks[len(ts.blocks)-1]
-	last.until = now + Kept
+	last.expiresAt = now + Kept
 	ts.dirty = true
-	eachTombstone(ts.open[from:], last.generation.add)
+	eachTombstone(ts.openRecord[from:], last.generation.add)
 	last.charge(ts.memory, user)
 }
 
@@ -122,7 +125,7 @@ func (b *block) charge(memory *overload.Quota, user string) {
 // eachTombstone visits the hashes in a record without its header.
 func eachTombstone(b []byte, visit func(hash uint64, t Tombstone)) {
 	for ; len(b) > 0; b = b[entrySize:] {
-		t := Tombstone{binary.BigEndian.Uint32(b[16:]), b[20]}
+		t := Tombstone{Fingerprint: binary.BigEndian.Uint32(b[16:]), Ending: b[20]}
 		visit(binary.BigEndian.Uint64(b), t)
 		if key := binary.BigEndian.Uint64(b[8:]); key != 0 {
 			visit(key, t)
@@ -136,11 +139,11 @@ func (ts *Set) Flush() {
 		return
 	}
 	last := &ts.blocks[len(ts.blocks)-1]
-	last.record = string(ts.open)
+	last.record = string(ts.openRecord)
 	ts.dirty = false
 	ts.store(last.key, last.record)
-	if len(ts.open) > blockRewriteMax {
-		ts.open = ts.open[:0]
+	if len(ts.openRecord) > blockRewriteMax {
+		ts.openRecord = ts.openRecord[:0]
 	}
 }
 
@@ -149,7 +152,7 @@ func (ts *Set) Next() time.Duration {
 	if len(ts.blocks) == 0 {
 		return math.MaxInt64
 	}
-	return ts.blocks[0].until
+	return ts.blocks[0].expiresAt
 }
 
 // Expire forgets the tombstones whose time is over, and deletes their records.
@@ -172,7 +175,7 @@ func (ts *Set) Expire(now time.Duration) {
 	}
 }
 
-// CheckRecord returns an error unless a record is whole, and each of its endings is below a number.
+// CheckRecord returns an error unless record is complete, and each Ending in it is less than endings.
 func CheckRecord(record string, endings int) error {
 	if len(record)%entrySize != headerSize {
 		return errors.New("wrong length")
@@ -185,8 +188,8 @@ func CheckRecord(record string, endings int) error {
 	return nil
 }
 
-// Load takes over a record, or returns the error of CheckRecord. Call it in the order of the keys. The record is
-// charged to nobody, since it does not name users: a charge that is no user's would make the heaviest look light.
+// Load adds a stored record, or returns the error of CheckRecord. Call it in the order of the keys. A record names no
+// users, so its memory is not charged. An anonymous charge would make the heaviest user's part look smaller.
 func (ts *Set) Load(key, record string, endings int) error {
 	number, err := strconv.ParseUint(strings.TrimPrefix(key, RecordPrefix), 16, 64)
 	if err = errors.Join(err, CheckRecord(record, endings)); err != nil {
@@ -194,7 +197,7 @@ func (ts *Set) Load(key, record string, endings int) error {
 	}
 	b := []byte(record)
 	ended := time.Duration(binary.BigEndian.Uint64(b))
-	loaded := block{key: key, record: record, until: ended + Kept, generation: ts.index.generationAt(ended)}
+	loaded := block{key: key, record: record, expiresAt: ended + Kept, generation: ts.index.generationAt(ended)}
 	ts.blocks = append(ts.blocks, loaded)
 	ts.next = max(ts.next, number+1)
 	eachTombstone(b[headerSize:], loaded.generation.add)
