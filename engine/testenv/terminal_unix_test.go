@@ -17,15 +17,16 @@ import (
 	"github.com/creack/pty"
 )
 
-// typedRun is a run of this test binary in the foreground of a pseudo-terminal, as a person would start it.
-type typedRun struct {
+// terminalRun is a run of this test binary in the foreground of a pseudo-terminal, as a person would start it.
+type terminalRun struct {
 	t        *testing.T
 	dir      string
 	terminal *os.File
 }
 
-// actAsTypedRun runs script in the background, with each of the attributes, if this process is a typedRun.
-func actAsTypedRun(script string, attributes ...syscall.SysProcAttr) {
+// actAsTerminalRun does nothing in the original test. In the copy from startTerminalRun, it starts script once for each
+// of attributes, with $0 set to child0, child1 and so on. Then it writes its PID to "test", and waits to be killed.
+func actAsTerminalRun(script string, attributes ...syscall.SysProcAttr) {
 	if os.Getenv("TESTENV_TYPED") == "" {
 		return
 	}
@@ -36,13 +37,14 @@ func actAsTypedRun(script string, attributes ...syscall.SysProcAttr) {
 			panic(err)
 		}
 	}
-	_ = os.WriteFile("test", fmt.Appendln(nil, os.Getpid()), 0o600) // The other side waits for it.
+	_ = os.WriteFile("test", fmt.Appendln(nil, os.Getpid()), 0o600) // The original test waits for this file.
 	time.Sleep(2 * Patience)
 	os.Exit(1)
 }
 
-// startTypedRun runs the calling test once more. A shell stands in for go test, and outlives the run.
-func startTypedRun(t *testing.T, env ...string) typedRun {
+// startTerminalRun runs a copy of the calling test in a pseudo-terminal. A shell stands in for go test. After the run,
+// that shell copies one typed line to the file "shell", which proves that it has survived.
+func startTerminalRun(t *testing.T, env ...string) terminalRun {
 	Need(t, "sh")
 	self, err := os.Executable()
 	if err != nil {
@@ -64,11 +66,11 @@ func startTypedRun(t *testing.T, env ...string) typedRun {
 		_ = terminal.Close()
 		_ = shell.Wait()
 	})
-	return typedRun{t: t, dir: shell.Dir, terminal: terminal}
+	return terminalRun{t: t, dir: shell.Dir, terminal: terminal}
 }
 
 // awaitFile returns a file of the run, once that ends with a whole line.
-func (r typedRun) awaitFile(name string) string {
+func (r terminalRun) awaitFile(name string) string {
 	r.t.Helper()
 	return Await(r.t, "the run has written "+name, func() (string, bool) {
 		text, _ := os.ReadFile(filepath.Join(r.dir, name)) // It may not exist yet.
@@ -76,7 +78,7 @@ func (r typedRun) awaitFile(name string) string {
 	})
 }
 
-func (r typedRun) awaitPID(name string) int {
+func (r terminalRun) awaitPID(name string) int {
 	r.t.Helper()
 	pid, err := strconv.Atoi(r.awaitFile(name))
 	if err != nil {
@@ -85,7 +87,7 @@ func (r typedRun) awaitPID(name string) int {
 	return pid
 }
 
-func (r typedRun) press(keys string) {
+func (r terminalRun) press(keys string) {
 	r.t.Helper()
 	_, err := r.terminal.WriteString(keys)
 	if err != nil {
@@ -100,11 +102,11 @@ func running(pid int) bool {
 }
 
 func TestAProcessOfATestInheritsNoTerminalAndNoSettings(t *testing.T) {
-	actAsTypedRun(`if (: </dev/tty) 2>/dev/null; then terminal=yes; fi
+	actAsTerminalRun(`if (: </dev/tty) 2>/dev/null; then terminal=yes; fi
 		echo "terminal=$terminal url=$PERMITD_URL proxy=$HTTPS_PROXY$http_proxy$ALL_PROXY$no_proxy other=$OTHER" >seen`,
 		syscall.SysProcAttr{})
 	proxy := "http://" + Address(t)
-	run := startTypedRun(t, "PERMITD_URL="+proxy, "HTTPS_PROXY="+proxy, "http_proxy="+proxy, "ALL_PROXY="+proxy,
+	run := startTerminalRun(t, "PERMITD_URL="+proxy, "HTTPS_PROXY="+proxy, "http_proxy="+proxy, "ALL_PROXY="+proxy,
 		"no_proxy=localhost", "OTHER=kept")
 
 	got := run.awaitFile("seen")
@@ -115,22 +117,26 @@ func TestAProcessOfATestInheritsNoTerminalAndNoSettings(t *testing.T) {
 }
 
 func TestNoProcessOutlivesATestRunInATerminal(t *testing.T) {
-	// The grandchild is an orphan, and all ignore the signals of a terminal.
-	actAsTypedRun(`trap '' INT QUIT HUP; (sleep 120 & echo $! >$0.orphan); echo $$ >$0; exec sleep 120`,
+	// child0 is in the test binary's process group, child1 has its own group, and child2 its own session. Each leaves
+	// an orphan. All ignore a terminal's signals, so only the watcher of terminal_unix.go can end them.
+	actAsTerminalRun(`trap '' INT QUIT HUP; (sleep 120 & echo $! >$0.orphan); echo $$ >$0; exec sleep 120`,
 		syscall.SysProcAttr{}, syscall.SysProcAttr{Setpgid: true}, syscall.SysProcAttr{Setsid: true})
 	inSession := []string{"test", "child0", "child0.orphan", "child1", "child1.orphan"}
 	all := append([]string{"child2", "child2.orphan"}, inSession...)
 	for name, test := range map[string]struct {
-		end    func(typedRun)
+		end    func(terminalRun)
 		killed []string
 	}{
-		"Ctrl-C":         {end: func(r typedRun) { r.press("\x03") }, killed: all},
-		"Ctrl-Backslash": {end: func(r typedRun) { r.press("\x1c") }, killed: inSession},
-		"crash":          {end: func(r typedRun) { _ = syscall.Kill(r.awaitPID("test"), syscall.SIGKILL) }, killed: inSession},
+		"Ctrl-C":         {end: func(r terminalRun) { r.press("\x03") }, killed: all},
+		"Ctrl-Backslash": {end: func(r terminalRun) { r.press("\x1c") }, killed: inSession},
+		"crash": {
+			end:    func(r terminalRun) { _ = syscall.Kill(r.awaitPID("test"), syscall.SIGKILL) },
+			killed: inSession,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			run := startTypedRun(t)
+			run := startTerminalRun(t)
 			pids := map[string]int{}
 			for _, process := range all {
 				pids[process] = run.awaitPID(process)

@@ -1,12 +1,12 @@
 // Package testenv lets permitd's own tests declare what they need besides Go, reserve ports and wait for conditions. It
 // is not for other modules, and is outside internal only because every top-level directory imports it.
 //
-// What a test declares decides which sizes have it, whatever is installed. `make test-short`, which is `go test
-// -short`, has the quick tests that need only Go. `make test` adds the long ones, and those that need Redis or a small
-// system tool. `make test-all` and a plain `go test` have all tests.
+// The test suite comes in three sizes. A test's declared needs decide which sizes include it, whatever is installed.
+// `make test-short`, which is `go test -short`, has the quick tests that need only Go. `make test` adds the long tests,
+// and those that need Redis or a small system tool. `make test-all` and a plain `go test` have all tests.
 //
-// A test that lacks something although its size has it is skipped, and the last lines of the run say what was lacking.
-// If $CI is "true", the test fails instead.
+// If an included test needs something that is not installed, it is skipped, and the last lines of the run say what was
+// lacking. If $CI is "true", the test fails instead.
 //
 // Importing the package isolates the tests from the terminal and the variables of the person who runs them: see
 // isolate.go.
@@ -49,8 +49,8 @@ var fullVersions = map[string]struct{ source, probe string }{
 	"timeout": {source: "coreutils", probe: "--foreground 60 true"},
 }
 
-// Need skips the test unless its size has all tools, and they are installed. A tool is a program on $PATH or in
-// /usr/sbin, or the path of a program. Like t.Skip, it must be called from the test's goroutine.
+// Need skips the test unless the running size of the suite allows all tools, and they are installed. A tool is a
+// program on $PATH or in /usr/sbin, or a program's path. Like t.Skip, Need must be called from the test's goroutine.
 func Need(t testing.TB, tools ...string) {
 	t.Helper()
 	Long(t)
@@ -92,7 +92,7 @@ func Long(t testing.TB) {
 }
 
 // Extended leaves the test to `make test-all`. [Need] calls it for every tool that `make test` does not install, so a
-// test calls it only if it looks for its tool by itself, compiles for another target, or shows behaviour at a size.
+// test calls it only if it looks for its tool by itself, compiles for another target, or works at a large scale.
 func Extended(t testing.TB) {
 	t.Helper()
 	if testing.Short() || os.Getenv("TESTENV_SIZE") == "core" {
@@ -163,7 +163,8 @@ func report(test string, needs []string) error {
 func Await[T any](t testing.TB, what string, look func() (seen T, done bool)) T {
 	t.Helper()
 	for deadline := time.Now().Add(Patience); ; time.Sleep(5 * time.Millisecond) {
-		late := time.Now().After(deadline) // before the look, so that a process that was paused looks once more
+		// The time is read before look is called, so that a process that was paused looks once more.
+		late := time.Now().After(deadline)
 		seen, done := look()
 		if done {
 			return seen

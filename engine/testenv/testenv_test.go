@@ -27,6 +27,7 @@ func (r *recorder) Fatalf(format string, args ...any) {
 
 func (r *recorder) Skipf(string, ...any) { r.outcome = "skipped"; runtime.Goexit() }
 
+// record runs test with a recorder. It uses a new goroutine, because failing or skipping ends the goroutine.
 func record(t *testing.T, test func(testing.TB)) *recorder {
 	r := &recorder{TB: t, outcome: "ran"}
 	var done sync.WaitGroup
@@ -35,6 +36,8 @@ func record(t *testing.T, test func(testing.TB)) *recorder {
 	return r
 }
 
+// Each row declares a test's needs under a value of $CI and a size of the suite, where "core" is `make test`. The tool
+// "absent" is not installed. "ls" is installed but not among coreTools, so it belongs to `make test-all`.
 func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessItBelongsToALargerSize(t *testing.T) {
 	short := flag.Lookup("test.short").Value
 	defer func(was string) { _ = short.Set(was) }(short.String())
