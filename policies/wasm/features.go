@@ -1,7 +1,8 @@
 package wasm
 
-// feature names an extension of WebAssembly that Parse refuses, although a module that uses it may be valid. The
-// functions of this file take bytes that were refused, and return "" for those that no extension explains.
+// feature names an extension of WebAssembly that permitd does not support. When the parser meets a byte that it does
+// not accept, this file finds the extension that defines the byte, so that the error can tell the author what to turn
+// off. The feature "" means that no known extension does. The numbers are from the extensions' binary formats.
 type feature string
 
 const (
@@ -36,8 +37,9 @@ var (
 	elementFeatures = map[uint32]feature{4: referenceTypes, 5: referenceTypes, 6: referenceTypes, 7: referenceTypes}
 )
 
-// instructionFeature takes an opcode, and for a prefix the number after it.
-func instructionFeature(op byte, number uint32) feature {
+// instructionFeature returns the extension that defines the opcode op. If op is a prefix, subOpcode is the number after
+// it.
+func instructionFeature(op byte, subOpcode uint32) feature {
 	switch op {
 	case 0x06, 0x07, 0x08, 0x09, 0x0a, 0x18, 0x19, 0x1f:
 		return exceptions
@@ -53,19 +55,20 @@ func instructionFeature(op byte, number uint32) feature {
 		return threads
 	}
 	switch {
-	case op == prefixBulk && number >= 15 && number <= 17:
+	case op == prefixBulk && subOpcode >= 15 && subOpcode <= 17:
 		return referenceTypes
-	case op == prefixBulk && number >= 19 && number <= 22:
+	case op == prefixBulk && subOpcode >= 19 && subOpcode <= 22:
 		return wideArithmetic
-	case op == prefixVector && number >= 0x100 && number <= 0x113:
+	case op == prefixVector && subOpcode >= 0x100 && subOpcode <= 0x113:
 		return relaxedSIMD
-	case op == prefixBulk && (number == 0x30 || number == 0x31), op == prefixVector && number >= 0x120 && number <= 0x14f:
+	case op == prefixBulk && (subOpcode == 0x30 || subOpcode == 0x31),
+		op == prefixVector && subOpcode >= 0x120 && subOpcode <= 0x14f:
 		return halfPrecision
 	}
 	return ""
 }
 
-// typeFeature takes the first byte of a value type, of a table, or of an entry of the type section.
+// typeFeature returns the extension in which a value type, a table or an entry of the type section can begin with t.
 func typeFeature(t byte) feature {
 	switch t {
 	case 0x6f, 0x70:
@@ -82,7 +85,8 @@ func typeFeature(t byte) feature {
 	return ""
 }
 
-// limitsFeature takes the flags of a table or memory: 1 has a maximum, 2 shared, 4 of 64 bits, 8 has a page size.
+// limitsFeature returns the extension for the flags of a table's or memory's limits, which must be above 1. The bit of
+// value 1 means that there is a maximum, 2 means shared, 4 means 64-bit addresses, and 8 means a custom page size.
 func limitsFeature(flags byte) feature {
 	switch {
 	case flags < 4:
@@ -95,9 +99,10 @@ func limitsFeature(flags byte) feature {
 	return ""
 }
 
-// constantFeature takes the second instruction of a constant. A sum or a product has its second operand there.
+// constantFeature returns the extension in which a constant expression can have op as its second instruction, where it
+// normally ends. An instruction that pushes a second value there belongs to a sum or a product.
 func constantFeature(op byte) feature {
-	if op == 0x41 || op == 0x42 || op == opGlobalGet {
+	if op == opI32Const || op == opI64Const || op == opGlobalGet {
 		return extendedConstants
 	}
 	return instructionFeature(op, 0)

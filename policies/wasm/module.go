@@ -1,9 +1,9 @@
 // Package wasm checks untrusted WebAssembly modules before a compiler sees them, and rewrites them so that running code
 // can be interrupted at any time.
 //
-// The compiler of wazero allocates whatever a module declares: 25 bytes can take all memory. Parse compares every count
-// with what is really there, and refuses what exceeds the limits below. It reads WebAssembly 2.0 without reference
-// types.
+// The compiler of wazero allocates for every count that a module declares, so a module of 25 bytes can take all memory.
+// Parse compares every count with what is really there, and refuses what exceeds the limits below. It reads WebAssembly
+// 2.0 without reference types, as https://webassembly.github.io/spec/core/binary/ specifies it.
 package wasm
 
 import (
@@ -49,7 +49,7 @@ type Module struct {
 	// sections leaves out the custom sections.
 	sections []section
 	types    []FuncType
-	// functions has the type of each function, the imported ones first.
+	// functions has each function's index into types. The imported functions come first.
 	functions []uint32
 	// imported is the number of imported functions.
 	imported int
@@ -76,7 +76,7 @@ type Export struct {
 // Kind is what is imported or exported.
 type Kind byte
 
-// The kinds.
+// These are the kinds of imports and exports, with their values in the binary format.
 const (
 	Function Kind = iota
 	Table
@@ -107,6 +107,7 @@ func (t FuncType) String() string {
 	return "(" + typeNames(t.Params) + ") -> " + results
 }
 
+// typeNames lists the names of the first eight value types.
 func typeNames(types string) string {
 	var names []string
 	for i := range min(len(types), 8) {
@@ -128,13 +129,13 @@ func (m *Module) ExportedFunc(name string) (FuncType, bool) {
 	return FuncType{}, false
 }
 
-// LeavesToHost reports whether the module exports a function that has code, and that none of its own functions calls
-// directly.
+// LeavesToHost reports whether the module expects its host to call the function name. That is so if the function is
+// exported and not empty, and none of the module's functions calls it directly.
 func (m *Module) LeavesToHost(name string) bool {
 	for _, e := range m.Exports {
-		own := int(e.index) - m.imported
-		if e.Name == name && e.Kind == Function && own >= 0 && own < len(m.bodies) {
-			b := m.bodies[own]
+		bodyIndex := int(e.index) - m.imported
+		if e.Name == name && e.Kind == Function && bodyIndex >= 0 && bodyIndex < len(m.bodies) {
+			b := m.bodies[bodyIndex]
 			code := bytes.TrimLeft(m.binary[b.code:b.end-1], "\x01") // An optimizer leaves a nop in an empty function.
 			return len(code) > 0 && !m.calls(e.index)
 		}
@@ -146,7 +147,7 @@ func (m *Module) calls(function uint32) bool {
 	for _, b := range m.bodies {
 		r := &reader{bytes: m.binary[:b.end], at: b.code}
 		for r.ok() && r.left() > 0 {
-			if op, which := r.instruction(); op == opCall && which == function {
+			if op, callee := r.instruction(); op == opCall && callee == function {
 				return true
 			}
 		}
@@ -164,13 +165,13 @@ func (m *Module) ExportsMemory(name string) bool {
 	return false
 }
 
-// section is the content of a section, without its id and length.
+// section has the offsets of a section's content in Module.binary. The content begins after the id and the length.
 type section struct {
 	id         byte
 	start, end int
 }
 
-// body is the body of a function: locals from start on, code from code on.
+// body has the offsets of a function in Module.binary. Its locals are at [start:code], its instructions at [code:end].
 type body struct{ start, code, end int }
 
 // Ids of sections.
@@ -190,8 +191,8 @@ const (
 	sectionDataCount
 )
 
-// place returns the place of a section in the order of sections; 0 if there is no such section.
-func place(id byte) int {
+// sectionRank returns a section's position in the required order, starting at 1. It returns 0 for any other id.
+func sectionRank(id byte) int {
 	order := [...]byte{
 		sectionType, sectionImport, sectionFunction, sectionTable, sectionMemory, sectionGlobal,
 		sectionExport, sectionStart, sectionElement, sectionDataCount, sectionCode, sectionData,
@@ -199,25 +200,28 @@ func place(id byte) int {
 	return bytes.IndexByte(order[:], id) + 1
 }
 
-// Parse reads a module, except its instructions. It never allocates as much as the module declares. The error is a
-// *Refusal.
+// headerSize is the length of the magic number and the version, with which a module begins.
+const headerSize = 8
+
+// Parse reads a module, except its instructions. It allocates only for entries that are really there, whatever counts
+// the module declares. The error is a *Refusal.
 func Parse(binary []byte) (*Module, error) {
 	if refusal := checkHeader(binary); refusal != nil {
 		return nil, refusal
 	}
 	m := &Module{binary: binary}
-	r := &reader{bytes: binary, at: 8}
-	for last := 0; r.ok() && r.left() > 0; {
+	r := &reader{bytes: binary, at: headerSize}
+	for lastRank := 0; r.ok() && r.left() > 0; {
 		id := r.byte()
 		content := r.take(r.count("bytes of a section", SizeMax))
-		if !r.ok() || id == sectionCustom { // names and debug information, which Interruptible leaves out
+		if !r.ok() || id == sectionCustom { // Custom sections have only metadata, such as debug information.
 			continue
 		}
-		if place(id) <= last {
+		if sectionRank(id) <= lastRank {
 			r.unexpected(fmt.Sprintf("section %d", id), "each section once, and in order", sectionFeatures[id])
 			break
 		}
-		last = place(id)
+		lastRank = sectionRank(id)
 		s := section{id: id, start: r.at - len(content), end: r.at}
 		m.sections = append(m.sections, s)
 		r.refusal = m.parse(s)
@@ -255,7 +259,7 @@ func checkHeader(binary []byte) *Refusal {
 	case len(binary) == 0:
 		return &Refusal{Stage: StageHeader, Got: "nothing", Want: "a WebAssembly module", Hint: "is the file empty?"}
 	}
-	got := fmt.Sprintf("%x", binary[:min(len(binary), 8)])
+	got := fmt.Sprintf("%x", binary[:min(len(binary), headerSize)])
 	hint := "upload the .wasm file itself, not its text form and not an archive"
 	return &Refusal{Stage: StageHeader, Got: got, Want: fmt.Sprintf("%x", core), Hint: hint}
 }
@@ -299,7 +303,7 @@ func (m *Module) parseTypes(r *reader) {
 		if form := r.byte(); form != 0x60 {
 			r.unexpected(fmt.Sprintf("type %#x", form), "a function type, 0x60", typeFeature(form))
 		}
-		m.types = append(m.types, FuncType{valueTypes(r), valueTypes(r)})
+		m.types = append(m.types, FuncType{Params: valueTypes(r), Results: valueTypes(r)})
 		if !r.ok() {
 			return
 		}
@@ -341,12 +345,12 @@ func (m *Module) parseImports(r *reader) {
 			m.functions = append(m.functions, index)
 			m.imported++
 		case Table:
-			r.byte()
+			r.byte() // Skip the type of the elements.
 			readSize(r)
 		case Memory:
 			readSize(r)
 		case Global:
-			r.take(2)
+			r.take(2) // Skip the type and the mutability.
 		default:
 			r.unexpected(fmt.Sprintf("an import of kind %d", i.Kind), "a function", importFeatures[i.Kind])
 		}
@@ -366,7 +370,7 @@ func readSize(r *reader) uint32 {
 	}
 	size := r.u32()
 	if flags == 1 {
-		r.u32()
+		r.u32() // Skip the maximum size.
 	}
 	return size
 }
@@ -397,7 +401,7 @@ func (m *Module) parseMemory(r *reader) {
 func (m *Module) parseGlobals(r *reader) {
 	for range r.count("globals", globalsMax) {
 		checkValueType(r, r.byte())
-		r.byte() // mutable or not
+		r.byte() // Skip the mutability.
 		m.parseConstant(r)
 		m.globals++
 		if !r.ok() {
@@ -429,10 +433,10 @@ func (m *Module) checkGlobal(r *reader, index uint32) {
 // parseConstant reads the expression that initializes a global or places a segment.
 func (m *Module) parseConstant(r *reader) {
 	switch op := r.byte(); op {
-	case 0x41: // i32.const
-		r.leb(5)
-	case 0x42: // i64.const
-		r.leb(10)
+	case opI32Const:
+		r.leb(leb32BytesMax)
+	case opI64Const:
+		r.leb(leb64BytesMax)
 	case 0x43: // f32.const
 		r.take(4)
 	case 0x44: // f64.const
@@ -452,33 +456,41 @@ func (m *Module) parseConstant(r *reader) {
 	}
 }
 
-// parseElements reads what a table is filled with. Flags of a segment: 1 passive or declared, 2 with a table or
-// declared, 4 expressions.
+// These flags begin an element or data segment. An active segment is copied to an offset in its table or memory at the
+// start, and a passive one only by an instruction.
+const (
+	segmentActive = iota
+	segmentPassive
+	segmentActiveWithIndex
+	segmentDeclarative
+)
+
+// parseElements reads the element segments, which are lists of functions that fill a table.
 func (m *Module) parseElements(r *reader) {
-	all := 0
+	total := 0
 	for range r.count("element segments", elementsMax) {
 		flags := r.u32()
-		if flags > 3 {
+		if flags > segmentDeclarative {
 			got := fmt.Sprintf("an element segment with flags %d", flags)
 			r.unexpected(got, "indexes of functions", elementFeatures[flags])
 			return
 		}
-		if flags == 2 {
-			r.u32()
+		if flags == segmentActiveWithIndex {
+			r.u32() // Skip the index of the table.
 		}
-		if flags&1 == 0 {
+		if flags == segmentActive || flags == segmentActiveWithIndex {
 			m.parseConstant(r)
 		}
-		if flags != 0 {
+		if flags != segmentActive {
 			if kind := r.byte(); kind != 0 {
 				r.malformed(fmt.Sprintf("elements of kind %#x", kind), "functions, 0")
 			}
 		}
-		n := r.count("elements", elementsMax-all)
+		n := r.count("elements", elementsMax-total)
 		for range n {
 			r.u32()
 		}
-		all += n
+		total += n
 		if !r.ok() {
 			return
 		}
@@ -497,10 +509,11 @@ func (m *Module) parseCode(r *reader) {
 		}
 		start := r.at
 		r.at += size
-		in := &reader{bytes: r.bytes[:r.at], at: start}
-		m.bodies = append(m.bodies, body{start: start, code: parseLocals(in, i), end: r.at})
-		if !in.ok() {
-			r.refusal = in.refusal
+		bodyReader := &reader{bytes: r.bytes[:r.at], at: start}
+		codeStart := parseLocals(bodyReader, i)
+		m.bodies = append(m.bodies, body{start: start, code: codeStart, end: r.at})
+		if !bodyReader.ok() {
+			r.refusal = bodyReader.refusal
 			return
 		}
 	}
@@ -524,15 +537,15 @@ func parseLocals(r *reader, i int) int {
 	return r.at
 }
 
-// parseData reads what memory is filled with. Flags of a segment: 1 passive, 2 with a memory.
+// parseData reads the data segments, which are the bytes that fill the memory.
 func (m *Module) parseData(r *reader) {
 	for range r.count("data segments", segmentsMax) {
 		switch flags := r.u32(); flags {
-		case 0:
+		case segmentActive:
 			m.parseConstant(r)
-		case 1:
-		case 2:
-			r.u32()
+		case segmentPassive: // It has no offset.
+		case segmentActiveWithIndex:
+			r.u32() // Skip the index of the memory.
 			m.parseConstant(r)
 		default:
 			r.malformed(fmt.Sprintf("a data segment with flags %d", flags), "0, 1 or 2")

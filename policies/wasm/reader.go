@@ -35,8 +35,8 @@ func (r *Refusal) Error() string {
 	return text
 }
 
-// reader reads the binary format. After the first refusal it behaves as at the end of the module, and returns only
-// zeros.
+// reader reads WebAssembly's binary format from bytes, starting at the offset at. It keeps its first error in refusal,
+// and from then on returns only zeros. So a caller can read several values, and check ok once.
 type reader struct {
 	bytes   []byte
 	at      int
@@ -55,12 +55,13 @@ func (r *reader) refuse(stage, got, want, hint string) {
 
 func (r *reader) malformed(got, want string) { r.unexpected(got, want, "") }
 
-// unexpected refuses a module that uses a feature which is not supported. Without a feature, the module is malformed.
+// unexpected refuses the module for using the unsupported extension f, or as malformed if f is empty.
 func (r *reader) unexpected(got, want string, f feature) {
 	r.refuse(StageSections, fmt.Sprintf("%s at byte %d", got, r.at), want, f.hint())
 }
 
-// atMostOne reads how many tables or memories follow. Several would need the feature f.
+// atMostOne reads how many tables or memories follow, and refuses more than one. If the count is plausible for the
+// bytes that are left, the refusal names the extension f, which allows several.
 func (r *reader) atMostOne(what string, f feature) int {
 	ahead := *r
 	if n := ahead.u32(); n > 1 && int64(n) <= int64(ahead.left()) {
@@ -87,9 +88,12 @@ func (r *reader) take(n int) []byte {
 	return r.bytes[r.at-n : r.at]
 }
 
+// LEB128 encodes 7 bits in each byte. These are its longest encodings of 32 and of 64 bits.
+const leb32BytesMax, leb64BytesMax = 5, 10
+
 // u32 reads an unsigned LEB128 number.
 func (r *reader) u32() uint32 {
-	v := r.leb(5)
+	v := r.leb(leb32BytesMax)
 	if v > 1<<32-1 {
 		r.malformed("a larger number", "at most 32 bits")
 		return 0
@@ -97,21 +101,22 @@ func (r *reader) u32() uint32 {
 	return uint32(v)
 }
 
-// leb reads a LEB128 number of at most so many bytes. It ignores signs, which no caller needs.
-func (r *reader) leb(bytes int) uint64 {
+// leb reads a LEB128 number of at most bytesMax bytes. It ignores the sign, because callers only skip signed numbers.
+func (r *reader) leb(bytesMax int) uint64 {
 	var v uint64
-	for i := range bytes {
+	for i := range bytesMax {
 		b := r.byte()
 		v |= uint64(b&0x7f) << (7 * i)
 		if b < 0x80 {
 			return v
 		}
 	}
-	r.malformed("a longer number", fmt.Sprintf("at most %d bytes", bytes))
+	r.malformed("a longer number", fmt.Sprintf("at most %d bytes", bytesMax))
 	return 0
 }
 
-// count reads how many entries follow. Compilers allocate as many as are declared, so there must be a byte for each.
+// count reads how many entries follow, and refuses more than limit. what names the entries in the refusal. wazero
+// allocates as many entries as are declared, so count also refuses more entries than there are bytes left.
 func (r *reader) count(what string, limit int) int {
 	n := r.u32()
 	switch {

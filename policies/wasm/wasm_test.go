@@ -235,7 +235,7 @@ func TestCodeIsCheckedWhereItMayRunForLong(t *testing.T) {
 	t.Parallel()
 	m := &Module{imported: 2, globals: 3}
 	const T = "TICK"
-	C := string(check)
+	C := string(deadlineCheck)
 	fill, longCall := "\xfc\x0b\x00", "\x10\x82\x80\x00"
 	for _, c := range []struct{ name, code, want string }{
 		{"a constant", "\x41\x01\x1a", "\x41\x01\x1a"},
@@ -280,7 +280,8 @@ func TestTicksCountInAGlobalBehindThoseOfTheModule(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if ticks := bytes.Count(out, tick(uint32(len(globals)))); int(again.globals) != len(globals)+1 || ticks != 2 {
+		ticks := bytes.Count(out, tickCode(uint32(len(globals))))
+		if int(again.globals) != len(globals)+1 || ticks != 2 {
 			t.Errorf("%d globals became %d, with %d ticks; want one more global and 2 ticks",
 				len(globals), again.globals, ticks)
 		}
@@ -312,7 +313,7 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
-		most := 15*len(binary) + len(m.bodies)*(len(tick(m.globals))+5) + 100
+		most := 15*len(binary) + len(m.bodies)*(len(tickCode(m.globals))+5) + 100
 		for op, ops := range remainders {
 			most += bytes.Count(binary, []byte{op}) * len(ops.remainder(arityMax+localsMax))
 		}

@@ -1,4 +1,5 @@
-// Package wasmtest builds WebAssembly modules byte by byte, for tests that need odd ones and no toolchain.
+// Package wasmtest builds WebAssembly modules byte by byte, so that tests can make unusual or invalid modules without a
+// compiler. The numbers are those of https://webassembly.github.io/spec/core/binary/.
 package wasmtest
 
 import (
@@ -16,7 +17,7 @@ const (
 	Int64 = "\x7e"
 )
 
-// Builder is a module in the making. The parts that are exported are encoded entries of their sections.
+// Builder collects the parts of a module. A test sets the exported fields itself, to entries that are already encoded.
 type Builder struct {
 	Tables, Memories, Globals [][]byte
 	// Start is the index of the start function.
@@ -28,42 +29,46 @@ type Builder struct {
 	imported int
 }
 
-// Import adds an imported function and returns its index. Imports come before functions.
+// Import adds an imported function and returns its index. It must be called before the first call of Func.
 func (m *Builder) Import(module, name, params, results string) int {
-	m.imports = append(m.imports, Cat(Text(module), Text(name), []byte{0}, Uint(m.typeIndex(params, results))))
+	kindFunction := []byte{0}
+	m.imports = append(m.imports, Cat(Text(module), Text(name), kindFunction, Uint(m.typeIndex(params, results))))
 	m.imported++
 	return m.imported - 1
 }
 
-// ImportOther adds an import that is no function: its kind and type as they are encoded.
+// ImportOther adds an import of a table, a memory or a global. encoded has its kind and its type.
 func (m *Builder) ImportOther(module, name string, encoded ...byte) {
 	m.imports = append(m.imports, Cat(Text(module), Text(name), encoded))
 }
 
-// Next is the index that the next function will have, for one that calls itself.
+// Next returns the index that the next function will have. A recursive function needs it to call itself.
 func (m *Builder) Next() int { return m.imported + len(m.functions) }
 
-// Func adds a function without locals, and returns its index. The end is added to its code.
+// Func adds a function without locals, and returns its index. It appends the final End to code.
 func (m *Builder) Func(params, results string, code ...[]byte) int {
 	index := m.Next()
 	m.functions = append(m.functions, Uint(m.typeIndex(params, results)))
-	body := Cat([]byte{0}, Cat(code...), []byte{0x0b})
+	noLocals := []byte{0}
+	body := Cat(noLocals, Cat(code...), End)
 	m.bodies = append(m.bodies, Cat(Uint(len(body)), body))
 	return index
 }
 
-// Export adds an export of a kind: 0 a function, 2 a memory, 3 a global.
+// Export adds an export. kind is 0 for a function, 2 for a memory, and 3 for a global.
 func (m *Builder) Export(name string, kind byte, index int) {
 	m.exports = append(m.exports, Cat(Text(name), []byte{kind}, Uint(index)))
 }
 
-// Data puts a text into memory.
+// Data adds a data segment, which copies text to offset in the memory when the module starts.
 func (m *Builder) Data(offset int, text string) {
-	m.data = append(m.data, Cat([]byte{0}, Const32(int64(offset)), []byte{0x0b}, Text(text)))
+	activeSegment := []byte{0}
+	m.data = append(m.data, Cat(activeSegment, Const32(int64(offset)), End, Text(text)))
 }
 
 func (m *Builder) typeIndex(params, results string) int {
-	encoded := Cat([]byte{0x60}, Text(params), Text(results))
+	const funcTypeTag = 0x60
+	encoded := Cat([]byte{funcTypeTag}, Text(params), Text(results))
 	if at := slices.IndexFunc(m.types, func(b []byte) bool { return bytes.Equal(b, encoded) }); at >= 0 {
 		return at
 	}
@@ -71,44 +76,45 @@ func (m *Builder) typeIndex(params, results string) int {
 	return len(m.types) - 1
 }
 
-// Bytes is the module as a file.
+// Bytes returns the module as the content of a .wasm file.
 func (m *Builder) Bytes() []byte {
 	out := []byte(Header)
-	add := func(id byte, entries [][]byte) {
+	addSection := func(id byte, entries [][]byte) {
 		if len(entries) > 0 {
 			out = append(out, Section(id, Uint(len(entries)), Cat(entries...))...)
 		}
 	}
-	add(1, m.types)
-	add(2, m.imports)
-	add(3, m.functions)
-	add(4, m.Tables)
-	add(5, m.Memories)
-	add(6, m.Globals)
-	add(7, m.exports)
+	addSection(1, m.types)
+	addSection(2, m.imports)
+	addSection(3, m.functions)
+	addSection(4, m.Tables)
+	addSection(5, m.Memories)
+	addSection(6, m.Globals)
+	addSection(7, m.exports)
 	if m.Start != nil {
 		out = append(out, Section(8, m.Start)...)
 	}
-	add(10, m.bodies)
-	add(11, m.data)
+	addSection(10, m.bodies)
+	addSection(11, m.data)
 	return out
 }
 
-// Section is a section with an id.
+// Section encodes a section: its id, the length of its content, and the content.
 func Section(id byte, content ...[]byte) []byte {
 	all := Cat(content...)
 	return Cat([]byte{id}, Uint(len(all)), all)
 }
 
-// Cat puts parts behind each other.
+// Cat concatenates parts.
 func Cat(parts ...[]byte) []byte { return bytes.Join(parts, nil) }
 
-// Uint is an unsigned number.
+// Uint encodes n in unsigned LEB128.
 func Uint(n int) []byte { return binary.AppendUvarint(nil, uint64(n)) }
 
-// Text is a text behind its length.
+// Text encodes a string: its length, and then its bytes.
 func Text(text string) []byte { return append(Uint(len(text)), text...) }
 
+// signed encodes n in signed LEB128. Each byte has 7 bits of n, and the bit 0x40 of the last byte is the sign.
 func signed(n int64) (out []byte) {
 	for {
 		b := byte(n & 0x7f)
@@ -120,7 +126,7 @@ func signed(n int64) (out []byte) {
 	}
 }
 
-// Instructions.
+// These are encoded instructions, for the code of Builder.Func.
 var (
 	Unreachable = []byte{0x00}
 	Return      = []byte{0x0f}
@@ -145,8 +151,8 @@ func Const32(n int64) []byte { return Cat([]byte{0x41}, signed(int64(int32(n))))
 // Call is a call of a function.
 func Call(index int) []byte { return Cat([]byte{0x10}, Uint(index)) }
 
-// Local reads a parameter.
+// Local is local.get, which reads a parameter.
 func Local(index int) []byte { return Cat([]byte{0x20}, Uint(index)) }
 
-// SetLocal sets a parameter.
+// SetLocal is local.set, which overwrites a parameter.
 func SetLocal(index int) []byte { return Cat([]byte{0x21}, Uint(index)) }
