@@ -1,6 +1,7 @@
 //go:build wasip1
 
-// Gold clients go first and weigh what they ask for. Others are denied when less than a quarter is free, else weigh double and get 5 s.
+// This policy gives requests of the tier gold a higher priority, and the permits that they ask for. Other requests are
+// denied when less than a quarter of the permits is free. Otherwise they weigh double and get a TTL of 5 s.
 package main
 
 import (

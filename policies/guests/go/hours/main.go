@@ -1,14 +1,14 @@
 //go:build wasip1
 
-// Office hours. The configuration says when it is open, and what happens outside:
+// This policy enforces office hours. The configuration lists the hours, and says what happens outside of them:
 //
 //	utc +60
 //	open 1-5 08:00-18:00
 //	open 6 09:00-12:00
 //	outside deny
 //
-// Days are 1, Monday, to 7; utc is how many minutes local time is ahead. Outside, requests are denied, or with "outside times 3"
-// weigh three times what they ask for.
+// Days run from 1 for Monday to 7 for Sunday. utc is how many minutes local time is ahead of UTC. Outside the hours,
+// requests are denied. With "outside times 3", they weigh three times what they ask for instead.
 package main
 
 import (
@@ -25,13 +25,13 @@ const (
 	opensMax     = 32
 )
 
-// window is when it is open; the minute to is not part of it.
+// window is one "open" line. from and to are minutes since midnight. toDay is included, but the minute to is not.
 type window struct{ fromDay, toDay, from, to int }
 
 var (
 	windows []window
-	utc     int // minutes
-	times   int // 0: deny
+	utc     int // utc is the offset of local time, in minutes.
+	times   int // times multiplies the weight outside the hours. If it is 0, such requests are denied.
 )
 
 func main() {}

@@ -48,7 +48,7 @@ func writeLog(level int32, text string)
 //go:wasmimport permitd_v1 now_ms
 func nowMS() int64
 
-// Says for which ABI this was written.
+// mark is never called. The name of its export tells the host which version of the ABI the module uses.
 //
 //go:wasmexport permitd_abi_v1
 func mark() {}
@@ -56,7 +56,8 @@ func mark() {}
 // buffer is where the host copies texts. It grows as needed; an instance serves one request at a time.
 var buffer = make([]byte, 1<<10)
 
-// fetch returns a copy of a text. get copies it if it fits, and returns its length, or -1 if there is none.
+// fetch reads a text from the host, and reports whether it exists. The host function get copies the text only if it
+// fits into the buffer, but always returns its length, or -1 if there is no such text.
 func fetch(get func(buffer unsafe.Pointer, capacity uint32) int32) (string, bool) {
 	for {
 		length := int(get(unsafe.Pointer(&buffer[0]), uint32(len(buffer))))
@@ -80,6 +81,7 @@ func Attribute(key string) (value string, there bool) {
 func Attributes() map[string]string {
 	encoded, _ := fetch(attrsAll)
 	all := map[string]string{}
+	// Each attribute has the lengths of its key and value, as little-endian uint16, and then the key and the value.
 	for len(encoded) >= 4 {
 		key, value := int(encoded[0])|int(encoded[1])<<8, int(encoded[2])|int(encoded[3])<<8
 		encoded = encoded[4:]
@@ -101,7 +103,7 @@ func Deny(reason string) int64 {
 	return -1
 }
 
-// SetReason says why, in up to 256 bytes.
+// SetReason explains the policy's decision, in up to 256 bytes.
 func SetReason(reason string) { setReason(reason) }
 
 // SetPriority overrides the request's priority, -100 to 100.
@@ -110,13 +112,13 @@ func SetPriority(priority int) { setPriority(int32(min(max(priority, -100), 100)
 // SetTTL overrides the request's TTL, within what the semaphore allows. 0 changes nothing.
 func SetTTL(ttl time.Duration) { setTTL(ttl.Milliseconds()) }
 
-// Cost returns what the request says it costs in a budget; 1 if it says nothing.
+// Cost returns the cost that the request declares in a budget. The default is 1.
 func Cost(budget string) int64 { return costGet(budget) }
 
-// SetCost overrides the request's cost in a budget, 0 to 2^53. Up to 8 budgets a call.
+// SetCost overrides the request's cost in a budget, from 0 to 2^53. One evaluation may set up to 8 budgets.
 func SetCost(budget string, cost int64) { setCost(budget, cost) }
 
-// Log writes a line of up to 512 bytes, 8 lines a call.
+// Log writes a line of up to 512 bytes. The host keeps 8 lines of each evaluation.
 func Log(level int32, text string) { writeLog(level, text) }
 
 // Now is the time when the evaluation began. time.Now does not tell the real time.

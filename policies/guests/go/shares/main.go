@@ -1,14 +1,14 @@
 //go:build wasip1
 
-// Fair share per tenant. The configuration is a table of shares in percent, and what happens beyond them:
+// This policy limits a request to its tenant's share of the free permits. The configuration has the shares in percent:
 //
 //	attribute tenant
 //	acme 50
 //	* 10
 //	over deny
 //
-// A tenant that asks for more than its share of what is available is denied, or with "over priority -20" goes later. * is for all
-// other tenants, and for requests of none; without such a line those have no limit.
+// A request for more than its share is denied. With "over priority -20", it gets that priority instead. The line * is
+// for all other tenants, and for requests without a tenant. If that line is missing, such requests have no limit.
 package main
 
 import (
@@ -21,7 +21,7 @@ import (
 
 var (
 	shares   table.Table
-	priority int // 0: deny
+	priority int // priority is given to requests above their share. If it is 0, they are denied.
 )
 
 func main() {}
@@ -36,7 +36,7 @@ func configure() int32 {
 	return 0
 }
 
-// readOver reads over deny, or over priority -20.
+// readOver reads a line such as "over deny" or "over priority -20". taken is false for any other line.
 func readOver(words []string) (taken bool, err error) {
 	if words[0] != "over" {
 		return false, nil

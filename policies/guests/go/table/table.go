@@ -1,5 +1,5 @@
-// Package table reads the configuration of a policy in Go that looks up a number by an attribute of the request. It has
-// the name of the attribute, and a number for each of its values:
+// Package table reads the configuration of a policy in Go that looks up a number by an attribute of the request. The
+// configuration names the attribute, and has a number for each of its values:
 //
 //	attribute tier
 //	gold 1
@@ -19,13 +19,14 @@ const (
 	others          = "*"
 )
 
-// Table is such a configuration.
+// Table maps the values of one attribute to numbers.
 type Table struct {
 	Attribute string
 	numbers   map[string]int
 }
 
-// Parse reads a table. other is asked about each line below the first, and says whether it took it; it may be nil.
+// Parse reads a table. The function other, which may be nil, lets a policy have settings of its own. It gets each line
+// after the "attribute" line, and returns true if it has handled the line, which then is no row of the table.
 func Parse(text string, other func(words []string) (taken bool, err error)) (Table, error) {
 	t := Table{numbers: map[string]int{}}
 	for line := range strings.SplitSeq(text, "\n") {
@@ -66,7 +67,7 @@ func (t *Table) read(words []string, other func([]string) (bool, error)) error {
 	return err
 }
 
-// Words are those of a line.
+// Words splits a line at spaces, tabs and carriage returns.
 func Words(line string) []string {
 	return strings.FieldsFunc(line, func(r rune) bool { return r == ' ' || r == '\t' || r == '\r' })
 }

@@ -1,14 +1,14 @@
 //go:build wasip1
 
-// Weight by attribute. The configuration is a table:
+// This policy weighs a request by one of its attributes. The configuration has a factor for each value:
 //
 //	attribute tier
 //	gold 1
 //	silver 2
 //	* 4
 //
-// A request weighs what it asks for times the number beside its value of the attribute; 0 denies. * is for all other values, and
-// for none; without such a line they weigh what they ask for.
+// A request weighs the permits that it asks for times its factor, and the factor 0 denies it. The line * is for all
+// other values, and for requests without the attribute. If that line is missing, such requests weigh what they ask for.
 package main
 
 import (
