@@ -23,6 +23,9 @@ import (
 
 // This file has the host functions, which a module imports to read its request and to add to its answer. doc.go lists
 // them. The module is not trusted, so they check its pointers and the deadline, and limit the length of its texts.
+//
+// wazero passes a host function its parameters in the slice stack, and takes the result from stack[0]. A text or a
+// buffer is two parameters: its address in the module's memory, and its length.
 
 // These are the names and values of the ABI, the interface between the host and a module.
 const (
@@ -30,8 +33,8 @@ const (
 
 	hostModule = "permitd_v1"
 	wasiModule = "wasi_snapshot_preview1"
-	// abortModule is where AssemblyScript looks for abort and its console.
-	abortModule = "env"
+	// envModule is where AssemblyScript looks for abort and its console.
+	envModule = "env"
 
 	exportMemory     = "memory"
 	exportABIMarker  = "permitd_abi_v1"
@@ -39,6 +42,7 @@ const (
 	exportConfigure  = "configure"
 	exportInitialize = "_initialize"
 
+	// The module's evaluate returns a weight, or one of these values for "no opinion" and "deny".
 	answerNone = 0
 	answerDeny = -1
 )
@@ -55,7 +59,8 @@ const (
 	// logLinesMax is how many lines one call may log.
 	logLinesMax = 8
 	// detailMax limits the text of a fault.
-	detailMax      = 256
+	detailMax = 256
+	// reservedPrefix begins the keys of the attributes that only the server may set.
 	reservedPrefix = "permitd."
 )
 
@@ -82,7 +87,8 @@ type request struct {
 	priority    int
 	ttl         time.Duration
 	observeOnly bool
-	definedBy   definer
+	// definedBy is the semaphore itself, or the template from which it was made.
+	definedBy definer
 	// shadowed is set only while a shadow is asked, which is a policy whose answer is compared but not enforced.
 	shadowed *shadowed
 }
@@ -93,11 +99,11 @@ func CheckAttributes(attributes map[string]string) error {
 	if len(attributes) > attributesMax {
 		return invalid("attributes", "there are %d; at most %d", len(attributes), attributesMax)
 	}
-	all := 0
+	totalBytes := 0
 	for key, value := range attributes {
-		all += len(key) + len(value)
+		totalBytes += len(key) + len(value)
 		switch {
-		case all > attributesBytesMax:
+		case totalBytes > attributesBytesMax:
 			return invalid("attributes", "together they have more than %d bytes", attributesBytesMax)
 		case key == "":
 			return invalid("attributes", "a key is empty")
@@ -272,7 +278,8 @@ func copyIfFits(buffer []byte, value string) uint64 {
 func attrGet(c *call, memory api.Memory, stack []uint64) {
 	key := c.memoryAt(memory, stack[0], stack[1])
 	buffer := c.memoryAt(memory, stack[2], stack[3])
-	stack[0] = i32(-1)
+	const notFound = -1
+	stack[0] = i32(notFound)
 	if len(key) > attributeKeyMax {
 		return
 	}
@@ -299,7 +306,9 @@ func setReason(c *call, memory api.Memory, stack []uint64) {
 }
 
 func setPriority(c *call, _ api.Memory, stack []uint64) {
-	c.effects.priority = new(int(min(max(int32(uint32(stack[0])), -semaphore.PriorityMax), semaphore.PriorityMax)))
+	priority := int(int32(uint32(stack[0])))
+	priority = min(max(priority, -semaphore.PriorityMax), semaphore.PriorityMax)
+	c.effects.priority = &priority
 }
 
 func setTTL(c *call, _ api.Memory, stack []uint64) {
@@ -311,7 +320,8 @@ func setTTL(c *call, _ api.Memory, stack []uint64) {
 }
 
 func writeLog(c *call, memory api.Memory, stack []uint64) {
-	c.log(int32(uint32(stack[0])), c.memoryAt(memory, stack[1], stack[2]))
+	level := int32(uint32(stack[0]))
+	c.log(level, c.memoryAt(memory, stack[1], stack[2]))
 }
 
 func nowMS(c *call, _ api.Memory, stack []uint64) { stack[0] = uint64(c.now) }
@@ -331,24 +341,25 @@ func (c *call) attribute(key string) (string, bool) {
 	return value, ok
 }
 
-// attributesSize is how many bytes appendAttributes writes.
+// attributesSize returns how many bytes appendAttributes writes. It also fills c.keys, so it must be called first.
 func (c *call) attributesSize() int {
 	if c.keys == nil {
-		own := []string{
+		serverKeys := []string{
 			reservedPrefix + "client", reservedPrefix + "holder",
 			reservedPrefix + "request_id", reservedPrefix + "semaphore",
 		}
-		c.keys = slices.AppendSeq(own, maps.Keys(c.request.attributes))
+		c.keys = slices.AppendSeq(serverKeys, maps.Keys(c.request.attributes))
 		slices.Sort(c.keys)
 	}
 	size := 0
 	for _, key := range c.keys {
 		value, _ := c.attribute(key)
-		size += 4 + len(key) + len(value)
+		size += 4 + len(key) + len(value) // Two lengths of 16 bits come first.
 	}
 	return size
 }
 
+// appendAttributes encodes all attributes into the spare capacity of out, which must be large enough.
 func (c *call) appendAttributes(out []byte) {
 	for _, key := range c.keys {
 		value, _ := c.attribute(key)
@@ -362,7 +373,7 @@ func (c *call) appendAttributes(out []byte) {
 // characters, with spaces for control characters, line separators and marks that change the direction of writing.
 func printable(text []byte, limit int) string {
 	if len(text) <= limit && !slices.ContainsFunc(text, func(c byte) bool { return c < ' ' || c > '~' }) {
-		return string(text) // nearly always
+		return string(text) // This is the fast path for short, printable ASCII.
 	}
 	var b strings.Builder
 	for _, r := range string(text[:min(len(text), utf8.UTFMax*limit)]) {
@@ -393,8 +404,8 @@ func instantiateImports(ctx context.Context, r wazero.Runtime, m *wasm.Module) e
 			return err
 		}
 	}
-	if imports[abortModule] {
-		return instantiateHostModule(ctx, r, abortModule, envFunctions)
+	if imports[envModule] {
+		return instantiateHostModule(ctx, r, envModule, envFunctions)
 	}
 	return nil
 }
@@ -409,8 +420,8 @@ func instantiateHostModule(ctx context.Context, r wazero.Runtime, module string,
 	return err
 }
 
-// withChecks checks the deadline before each call of a host function: a function without loops can make 20,000 calls in
-// a row.
+// withChecks wraps f, so that each call first checks the deadline and the phase. wazero checks the deadline only in
+// loops, and a module can make 20,000 calls of the host in a row without a loop.
 func (f hostFunction) withChecks() api.GoModuleFunction {
 	return api.GoModuleFunc(func(ctx context.Context, module api.Module, stack []uint64) {
 		c := callOf(ctx)
@@ -428,11 +439,12 @@ func (c *call) checkTime() {
 	}
 }
 
-// wasiLengthMax limits what a function of WASI does in one call: 16 MiB would take longer than a policy may.
+// wasiLengthMax limits the length that a module may pass to a function of WASI. Such a call cannot be interrupted, and
+// with 16 MiB it would outlast the policy's timeout.
 const wasiLengthMax = 64 << 10
 
-// wasiLengths has the parameter that is a length, for functions whose work depends on it.
-var wasiLengths = map[string]int{
+// wasiLengthIndexes has the index of the length parameter, for each function whose work grows with that length.
+var wasiLengthIndexes = map[string]int{
 	"random_get": 1, "fd_write": 2, "fd_read": 2, "fd_pwrite": 2, "fd_pread": 2, "fd_readdir": 2, "poll_oneoff": 2,
 }
 
@@ -441,14 +453,15 @@ var wasiLengths = map[string]int{
 func instantiateWASI(ctx context.Context, r wazero.Runtime) error {
 	listen := func(d api.FunctionDefinition) experimental.FunctionListener {
 		name := d.ExportNames()[0]
-		length, hasLength := wasiLengths[name]
+		lengthIndex, hasLength := wasiLengthIndexes[name]
 		return experimental.FunctionListenerFunc(func(
 			ctx context.Context, _ api.Module, _ api.FunctionDefinition, params []uint64, _ experimental.StackIterator,
 		) {
 			c := callOf(ctx)
 			c.checkTime()
-			if hasLength && uint32(params[length]) > wasiLengthMax {
-				detail := fmt.Sprintf("%s with a length of %d; at most %d", name, uint32(params[length]), wasiLengthMax)
+			if hasLength && uint32(params[lengthIndex]) > wasiLengthMax {
+				detail := fmt.Sprintf("%s with a length of %d; at most %d",
+					name, uint32(params[lengthIndex]), wasiLengthMax)
 				c.abortCall(FaultBadCall, detail)
 			}
 		})
@@ -462,7 +475,7 @@ func instantiateWASI(ctx context.Context, r wazero.Runtime) error {
 var wasiFunctions = sync.OnceValue(func() map[string]wasm.FuncType {
 	ctx := context.Background()
 	r := wazero.NewRuntimeWithConfig(ctx, wazero.NewRuntimeConfigInterpreter())
-	defer func() { _ = r.Close(ctx) }() // there is nothing that could fail
+	defer func() { _ = r.Close(ctx) }() // Closing a runtime without instances cannot fail.
 	compiled, err := wasi_snapshot_preview1.NewBuilder(r).Compile(ctx)
 	if err != nil {
 		panic(fmt.Sprintf("wazero's own WASI module does not compile: %v", err))

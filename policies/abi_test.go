@@ -350,7 +350,7 @@ func TestAbortTellsItsMessage(t *testing.T) {
 	h, _ := newHost(t, Config{Engine: Interpreter})
 	mustPut(t, h, "p", onTriggerTrap(func(m *Builder) []byte {
 		m.Data(0, "\x08\x00\x00\x00"+"o\x00h\x00 \x00\n\x00") // The length, and then "oh \n" in UTF-16.
-		return Cat(Const32(4), Const32(0), Const32(0), Const32(0), Call(addImport(m, abortModule, "abort")))
+		return Cat(Const32(4), Const32(0), Const32(0), Const32(0), Call(addImport(m, envModule, "abort")))
 	}))
 	if a := ask(h, engine.Binding{Name: "p"}, triggerTrap); a.String() != "trap: abort: oh  " {
 		t.Errorf(`got %q, want "trap: abort: oh  "`, a)

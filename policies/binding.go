@@ -10,6 +10,10 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file finds and checks bindings. A binding is the setting that gives a semaphore or a template a policy and a
+// configuration for it. It follows the policy's active version, unless it pins a version by the first digits of its
+// SHA-256. A definition has up to two bindings: the enforced policy, and a shadow whose answers are only compared.
+
 // use is a binding of a semaphore or a template.
 type use struct {
 	Use
@@ -24,7 +28,7 @@ type definer struct {
 	template bool
 }
 
-// isPinned reports whether one of the bindings names a version.
+// isPinned reports whether one of the bindings pins the version whose SHA-256 is sum.
 func isPinned(uses []use, sum string) bool {
 	return slices.ContainsFunc(uses, func(u use) bool { return u.Version != "" && strings.HasPrefix(sum, u.Version) })
 }
@@ -36,14 +40,14 @@ type templateStore interface {
 
 var _ templateStore = (*engine.Engine)(nil)
 
-// readUses returns the bindings of all semaphores and templates, by policy. A template stands for the semaphores that
-// it defines.
+// readUses returns the bindings of all semaphores and templates, by the policy's name. Semaphores that were made from a
+// template are left out, because they only repeat the template's bindings.
 func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 	uses := map[string][]use{}
-	add := func(name string, d *engine.Definition, template bool, changedAt time.Time) {
+	add := func(owner definer, d *engine.Definition, changedAt time.Time) {
 		for i, b := range []engine.Binding{d.Policy, d.Shadow} {
 			if b.Name != "" {
-				bound := Use{Semaphore: name, Version: b.Version, Shadow: i == 1, Template: template}
+				bound := Use{Semaphore: owner.name, Version: b.Version, Shadow: i == 1, Template: owner.template}
 				uses[b.Name] = append(uses[b.Name], use{Use: bound, config: b.Config, changedAt: changedAt})
 			}
 		}
@@ -54,18 +58,19 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 			return nil, err
 		}
 		for _, t := range templates {
-			add(t.Pattern, &t.Definition, true, t.ChangedAt)
+			add(definer{name: t.Pattern, template: true}, &t.Definition, t.ChangedAt)
 		}
 	}
+	const anyPrefix, pageSize = "", 1000
 	for after := ""; ; {
-		list, more, err := s.Semaphores(ctx, "", after, 1000)
+		list, more, err := s.Semaphores(ctx, anyPrefix, after, pageSize)
 		if err != nil {
 			return nil, err
 		}
 		for _, sem := range list {
 			after = sem.Name
 			if sem.Template == "" {
-				add(sem.Name, &sem.Definition, false, sem.ChangedAt)
+				add(definer{name: sem.Name}, &sem.Definition, sem.ChangedAt)
 			}
 		}
 		if !more || len(list) == 0 {
@@ -75,8 +80,8 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 }
 
 // CheckBinding checks whether a binding can work: its fields, whether the policy and the version exist, and whether the
-// module accepts the configuration. Errors: invalid, with the field of the binding; ErrUnknown, ErrUnknownVersion,
-// ErrUnavailable.
+// module accepts the configuration. The error is semaphore.ErrInvalid with the name of the bad field, ErrUnknown,
+// ErrUnknownVersion or ErrUnavailable.
 func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
 	if err := checkBindingFields(b); err != nil {
 		return err
@@ -96,7 +101,7 @@ func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
 }
 
 // CheckModuleBinding is CheckBinding for a module that is not stored. It ignores the binding's name and version.
-// Errors: invalid, and those of an unusable module.
+// It fails with semaphore.ErrInvalid for a bad binding, and with another error if the module is unusable.
 func CheckModuleBinding(module []byte, b engine.Binding) error {
 	if err := checkBindingFields(b); err != nil {
 		return err
@@ -128,7 +133,7 @@ func checkBindingFields(b engine.Binding) error {
 	return nil
 }
 
-// checkConfig refuses a configuration with which the module does not start, in the module's own words if it logs any.
+// checkConfig returns an error if the module does not start with config. The error quotes what the module logged.
 func (p *program) checkConfig(config string) error {
 	i, logs, err := p.instantiateWithRetry(config)
 	if err == nil {
@@ -136,6 +141,7 @@ func (p *program) checkConfig(config string) error {
 		return nil
 	}
 	var reasons []string
+	// FaultBadResult only says that configure refused, which adds nothing if the module has logged why.
 	if len(logs) == 0 || err.(*Fault).Kind != FaultBadResult {
 		reasons = append(reasons, err.Error())
 	}

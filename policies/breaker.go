@@ -6,7 +6,14 @@ import (
 	"time"
 )
 
-// When a breaker opens, and for how long.
+// This file keeps one user's bad requests from blocking a policy for everybody. A version of a policy serves only a few
+// calls at once, each in a slot of its runner, and a call that crashes or times out holds its slot for long. After such
+// a fault, the caller is a suspect: it may use only some of the slots, and gets a circuit breaker.
+//
+// Say alice's requests for db time out five times in 10 s. Her calls for db then fail at once for 1 s. If the next call
+// times out too, they fail for 2 s, then 4 s, and so on. Bob's calls, and hers for other semaphores, go on.
+
+// These constants say when a breaker opens, and for how long.
 const (
 	// breakerTimeouts is how many timeouts within breakerWindow open a breaker.
 	breakerTimeouts = 5
@@ -21,8 +28,8 @@ const (
 	suspectKept = 2 * breakerOpenMax
 )
 
-// caller is the unit that faults are blamed on: one user of one semaphore. Calls as a shadow count apart, so that they
-// cannot affect the requests that the policy decides.
+// caller is the unit that faults are blamed on: one user of one semaphore. shadow is set if the policy is only on trial
+// there. Such calls count separately, so that they cannot affect the calls whose answers are enforced.
 type caller struct {
 	semaphore, user string
 	shadow          bool
@@ -38,7 +45,7 @@ type suspect struct {
 	lastFault time.Time
 }
 
-// suspects are those of one runner. The zero value is ready, and safe for concurrent use.
+// suspects is the set of one runner's suspects. The zero value is ready, and safe for concurrent use.
 type suspects struct {
 	mu  sync.RWMutex
 	all map[caller]*suspect
@@ -61,6 +68,7 @@ func (s *suspects) recordFault(who caller, slots int) *suspect {
 	now := time.Now()
 	found := s.all[who]
 	if found == nil || now.Sub(found.lastFault) >= suspectKept {
+		// Forget the expired suspects, and an arbitrary one if the map is full.
 		maps.DeleteFunc(s.all, func(_ caller, old *suspect) bool {
 			return now.Sub(old.lastFault) >= suspectKept || len(s.all) >= suspectsMax
 		})
@@ -74,7 +82,7 @@ func (s *suspects) recordFault(who caller, slots int) *suspect {
 	return found
 }
 
-// anyOpen reports whether a breaker refuses calls that decide.
+// anyOpen reports whether any breaker is open, apart from the breakers of shadows.
 func (s *suspects) anyOpen() bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -90,12 +98,13 @@ func (s *suspects) anyOpen() bool {
 // through, the probe: if that times out too, the breaker stays open for twice as long; if not, it closes.
 type breaker struct {
 	// mu guards the fields that follow.
-	mu       sync.Mutex
+	mu sync.Mutex
+	// timeouts is a ring buffer with the times of the latest timeouts, and next is the index of the oldest.
 	timeouts [breakerTimeouts]time.Time
-	// next is the index of the oldest entry in timeouts.
-	next      int
+	next     int
+	// openFor is how long the breaker was last opened for. It is 0 while the breaker is closed.
 	openFor   time.Duration
-	until     time.Time
+	openUntil time.Time
 	probing   bool
 	lastCrash time.Time
 }
@@ -104,7 +113,7 @@ type breaker struct {
 func (b *breaker) refuses(now time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.openFor > 0 && (now.Before(b.until) || b.probing)
+	return b.openFor > 0 && (now.Before(b.openUntil) || b.probing)
 }
 
 // allow reports whether a call may be made, and whether it is a probe. After a probe, recordResult or recordCrash must
@@ -115,7 +124,7 @@ func (b *breaker) allow(now time.Time) (allowed, probe bool) {
 	if b.openFor == 0 {
 		return true, false
 	}
-	if now.Before(b.until) || b.probing {
+	if now.Before(b.openUntil) || b.probing {
 		return false, false
 	}
 	b.probing = true
@@ -131,7 +140,7 @@ func (b *breaker) recordCrash(now time.Time) {
 	b.close()
 }
 
-// close lets calls through again, and forgets earlier timeouts. mu is held.
+// close lets calls through again, and forgets earlier timeouts. The caller holds mu.
 func (b *breaker) close() {
 	b.probing = false
 	b.openFor = 0
@@ -146,11 +155,11 @@ func (b *breaker) recordResult(now time.Time, timedOut, probe bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case now.Sub(b.lastCrash) <= breakerWindow:
+	case now.Sub(b.lastCrash) <= breakerWindow: // The breaker stays closed after a crash. See recordCrash.
 	case probe && timedOut:
 		b.probing = false
 		b.openFor = min(2*b.openFor, breakerOpenMax)
-		b.until = now.Add(b.openFor)
+		b.openUntil = now.Add(b.openFor)
 	case probe:
 		b.close()
 	case b.openFor == 0:
@@ -158,7 +167,7 @@ func (b *breaker) recordResult(now time.Time, timedOut, probe bool) {
 		b.next = (b.next + 1) % breakerTimeouts
 		if oldest := b.timeouts[b.next]; !oldest.IsZero() && now.Sub(oldest) <= breakerWindow {
 			b.openFor = breakerOpenMin
-			b.until = now.Add(b.openFor)
+			b.openUntil = now.Add(b.openFor)
 		}
 	}
 }

@@ -21,7 +21,7 @@ type Builtin struct {
 	Attributes map[string]string `json:"attributes,omitempty"`
 }
 
-// builtin is a policy whose module is in the program instead of the store. It runs like any other.
+// builtin is a policy whose module is embedded in permitd instead of being stored. It runs like an uploaded policy.
 type builtin struct {
 	Builtin
 	module []byte
@@ -69,7 +69,8 @@ func BuiltinModule(name string) []byte {
 	return nil
 }
 
-// readAllRecords is readRecords with the built-in policies. An upload that had its name first keeps it.
+// readAllRecords returns the stored and the built-in policies, by name. A stored policy hides a built-in one of the
+// same name, which can happen if it was uploaded before permitd had that built-in policy.
 func readAllRecords(ctx context.Context, s Store) (map[string]*record, error) {
 	records, err := readRecords(ctx, s)
 	if err != nil {
@@ -83,7 +84,7 @@ func readAllRecords(ctx context.Context, s Store) (map[string]*record, error) {
 	return records, nil
 }
 
-// readModule returns a version of a policy, built in or stored.
+// readModule returns the module whose SHA-256 is sum, of the built-in or stored policy with the given name.
 func readModule(ctx context.Context, s Store, name, sum string) ([]byte, error) {
 	if b := builtins[name]; b != nil && b.record.has(sum) {
 		return BuiltinModule(name), nil

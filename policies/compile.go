@@ -21,6 +21,13 @@ import (
 	"github.com/permitd/permitd/policies/wasm"
 )
 
+// This file turns a module into machine code. A hostile module can make wazero's compiler crash, run for minutes or use
+// all memory. So a child process compiles it into a cache directory. The server then asks its own wazero for the same
+// module, which finds the finished code in that cache.
+//
+// Throughout, sum is the SHA-256 of the uploaded module, and interruptible is that module with checks for the deadline
+// added by wasm.Module.Interruptible.
+
 // Engine is the way in which modules run.
 type Engine string
 
@@ -44,7 +51,7 @@ type program struct {
 	builtin string
 }
 
-// runtimeConfig must be the same in the child and here, or the code is not found in the cache.
+// runtimeConfig returns wazero's settings. The child and the server must use the same, or the server misses the cache.
 func runtimeConfig(engine Engine, cache wazero.CompilationCache) wazero.RuntimeConfig {
 	config := wazero.NewRuntimeConfigInterpreter()
 	if engine == Compiler {
@@ -56,7 +63,7 @@ func runtimeConfig(engine Engine, cache wazero.CompilationCache) wazero.RuntimeC
 		WithCoreFeatures(api.CoreFeaturesV2 &^ api.CoreFeatureReferenceTypes)
 }
 
-// newProgram makes a program of a module. The compiler finds the compiled code in dir.
+// newProgram loads a module into a new runtime. dir is the cache that the child has filled. The interpreter ignores it.
 func newProgram(engine Engine, dir string, m *wasm.Module, interruptible []byte) (_ *program, err error) {
 	ctx := context.Background()
 	p := &program{}
@@ -78,7 +85,7 @@ func newProgram(engine Engine, dir string, m *wasm.Module, interruptible []byte)
 	return p, err
 }
 
-// close closes the program and its instances; none may be in a call. There is nothing that could fail.
+// close closes the program and its instances, none of which may be in a call. Closing cannot fail.
 func (p *program) close() {
 	if p.runtime != nil {
 		_ = p.runtime.Close(context.Background())
@@ -99,25 +106,25 @@ type compiler struct {
 
 	// mu guards the fields that follow.
 	mu sync.Mutex
-	// done has the SHA-256 of each module that is compiled.
-	done map[string]bool
+	// compiled has the SHA-256 of each module whose code is in dir.
+	compiled map[string]bool
 }
 
 // newCompiler fails where the system forbids machine code that is made at run time, or has no room for temporary files.
 func newCompiler(parent string) (*compiler, error) {
-	if err := probe(); err != nil {
+	if err := probeCompiler(); err != nil {
 		return nil, err
 	}
 	dir, err := newPrivateDir(parent)
 	if err != nil {
 		return nil, err
 	}
-	return &compiler{dir: dir, childSlot: make(chan struct{}, 1), done: map[string]bool{}}, nil
+	return &compiler{dir: dir, childSlot: make(chan struct{}, 1), compiled: map[string]bool{}}, nil
 }
 
-// probe tries to make machine code, as policies do. wazero panics where the kernel forbids it, as with systemd's
-// MemoryDenyWriteExecute.
-func probe() (err error) {
+// probeCompiler checks that wazero can generate machine code on this system. wazero panics where the kernel forbids
+// that, as with systemd's MemoryDenyWriteExecute.
+func probeCompiler() (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("machine code cannot be made at run time: %.200v", r)
@@ -135,32 +142,33 @@ func probe() (err error) {
 func (c *compiler) has(sum string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.done[sum]
+	return c.compiled[sum]
 }
 
-func (c *compiler) set(sum string, done bool) {
+func (c *compiler) setCompiled(sum string, compiled bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if done {
-		c.done[sum] = true
+	if compiled {
+		c.compiled[sum] = true
 	} else {
-		delete(c.done, sum)
+		delete(c.compiled, sum)
 	}
 }
 
-// compile makes a program of a module. The error is a *Refusal if the module is at fault. Damaged code is compiled once
-// more.
+// compile makes a program of a module. The error is a *Refusal if the module is at fault. If the cached code cannot be
+// loaded, the module is compiled once more. If removeAllExcept deletes the code before it is loaded, compile starts
+// over.
 func (c *compiler) compile(ctx context.Context, sum string, m *wasm.Module, interruptible []byte) (*program, error) {
 	dir := filepath.Join(c.dir.path, sum)
-	for failed := false; ; {
+	for failedBefore := false; ; {
 		if err := c.ensureCompiled(ctx, sum, dir, interruptible); err != nil {
 			return nil, err
 		}
 		p, err := c.load(sum, dir, m, interruptible)
-		if p != nil || (err != nil && failed) {
+		if p != nil || (err != nil && failedBefore) {
 			return p, err
 		}
-		failed = failed || err != nil
+		failedBefore = failedBefore || err != nil
 	}
 }
 
@@ -181,7 +189,7 @@ func (c *compiler) ensureCompiled(ctx context.Context, sum, dir string, interrup
 	if err := compileInChild(ctx, dir, interruptible); err != nil {
 		return errors.Join(err, os.RemoveAll(dir))
 	}
-	c.set(sum, true)
+	c.setCompiled(sum, true)
 	return nil
 }
 
@@ -194,14 +202,14 @@ func (c *compiler) load(sum, dir string, m *wasm.Module, interruptible []byte) (
 	}
 	p, err := newProgram(Compiler, dir, m, interruptible)
 	if err != nil {
-		c.set(sum, false)
+		c.setCompiled(sum, false)
 		return nil, errors.Join(fmt.Errorf("load compiled code: %w", err), os.RemoveAll(dir))
 	}
 	return p, nil
 }
 
-// removeAllExcept removes the code of all modules except these. While a module is being compiled it does nothing: the
-// next change calls it again.
+// removeAllExcept removes the code of all modules that are not in sums. While a module is being compiled it does
+// nothing, and leaves the work to the next upload or deletion of a policy.
 func (c *compiler) removeAllExcept(sums map[string]bool) error {
 	select {
 	case c.childSlot <- struct{}{}:
@@ -214,7 +222,7 @@ func (c *compiler) removeAllExcept(sums map[string]bool) error {
 	entries, err := os.ReadDir(c.dir.path)
 	for _, e := range entries {
 		if !sums[e.Name()] {
-			c.set(e.Name(), false)
+			c.setCompiled(e.Name(), false)
 			err = errors.Join(err, os.RemoveAll(filepath.Join(c.dir.path, e.Name())))
 		}
 	}
@@ -231,9 +239,9 @@ const (
 	compileWorkers  = 2
 )
 
-// compileCPUTimeMax is how much processor time it may take to compile a module. Ordinary modules take about a second
-// for each megabyte.
-func compileCPUTimeMax(size int) time.Duration { return time.Duration(3+2*size>>20) * time.Second }
+// compileCPUTimeMax returns how much processor time it may take to compile a module of size bytes: 3 s, plus 2 s for
+// each MiB. Ordinary modules take about a second for each MiB.
+func compileCPUTimeMax(size int) time.Duration { return time.Duration(3+(2*size)>>20) * time.Second }
 
 // childCommand is the first argument of a process that compiles a module. The second is the directory for the code.
 const childCommand = "compile-policy"
@@ -300,14 +308,15 @@ func compileInChild(ctx context.Context, dir string, interruptible []byte) error
 	return childFailure(cmd.ProcessState, cpuTimeMax, timedOut, err, printable(line, detailMax))
 }
 
-// childFailure returns why a module was not compiled: because of the module, or because the machine is too busy.
+// childFailure returns the error for a child that failed: a *Refusal if the module is at fault, ErrBusy if the machine
+// is too busy, and otherwise a plain error. message is the first line of the child's output.
 func childFailure(child *os.ProcessState, cpuTimeMax time.Duration, timedOut bool, err error, message string) error {
 	if child == nil {
 		return fmt.Errorf("start the compiler process: %w", err)
 	}
-	worked := child.SystemTime() + child.UserTime()
+	cpuTime := child.SystemTime() + child.UserTime()
 	switch code := child.ExitCode(); {
-	case worked >= cpuTimeMax*9/10:
+	case cpuTime >= cpuTimeMax*9/10: // A child that ended so near its limit was probably killed for reaching it.
 		return refuse(
 			StageCompile, fmt.Sprintf("more than %v of processor time", cpuTimeMax), "less",
 			"less nesting and smaller functions compile faster",
@@ -315,7 +324,7 @@ func childFailure(child *os.ProcessState, cpuTimeMax time.Duration, timedOut boo
 	case timedOut:
 		return errorf(ErrBusy,
 			"this machine is too busy: compiling the module got %v of processor time in %v. Retry when the load is lower",
-			worked.Round(time.Millisecond), compileTimeout)
+			cpuTime.Round(time.Millisecond), compileTimeout)
 	case code == childRefused:
 		return refuse(StageCompile, message, "a valid module", "check it with wasm-validate")
 	case code != childBroken:
@@ -333,8 +342,8 @@ type privateDir struct {
 	lock *os.File
 }
 
-// privateDirName differs from that of release 0.5, whose servers lock their directory only on Linux. Elsewhere it would
-// look left over.
+// privateDirName is the prefix of the directory's name. It differs from the prefix of release 0.5, which locks its
+// directory only on Linux. On other systems, removeLeftOver would otherwise delete that of a running 0.5 server.
 const privateDirName = "permitd-compiled-"
 
 // newPrivateDir makes a private directory in parent; "" is the system's directory for temporary files.
@@ -355,7 +364,8 @@ func (d *privateDir) remove() error {
 	return err
 }
 
-// removeLeftOver removes directories of killed processes. A young one may belong to a process that is about to lock it.
+// removeLeftOver removes the directories of killed processes, which nobody has locked. It skips a directory that
+// changed in the last minute, whose process may be about to lock it.
 func removeLeftOver(parent string) {
 	paths, _ := filepath.Glob(filepath.Join(parent, privateDirName+"*"))
 	for _, path := range paths {

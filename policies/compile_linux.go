@@ -11,44 +11,47 @@ import (
 	"time"
 )
 
-// runChild runs this program as a child and returns its output. The child is killed however this process ends. The
-// kernel ties it to the thread that started it, so the goroutine keeps that thread. The child has its own process
-// group, so that it can lower the priority of all its threads.
+// Modules are compiled in a child process, because they are not trusted. This file limits that child on Linux.
+
+// runChild runs this program as a child and returns its output. Pdeathsig kills the child however this process ends.
+// The kernel sends that signal as soon as the thread that started the child ends, so the goroutine locks its thread.
+// The child has its own process group, so that it can lower the priority of all its threads.
 func runChild(cmd *exec.Cmd) ([]byte, error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd.Path = "/proc/self/exe" // this program, also after an upgrade has removed or replaced its file
+	cmd.Path = "/proc/self/exe" // This path works even after an upgrade has removed or replaced the program's file.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	return cmd.CombinedOutput()
 }
 
-// childNice is the low priority of the child: evaluations have deadlines, uploads have none. Tests set it to 0, since
-// they would starve it.
+// childNice is the child's nice value. The child yields to the server, whose calls of policies have short deadlines.
+// Tests set it to 0, because their load would starve the child.
 var childNice = 10
 
-// limitChild limits what this process may use, and lowers its priority.
-func limitChild(work time.Duration) error {
+// limitChild runs in the child. It limits the child's CPU time and address space, and lowers its priority.
+func limitChild(cpuTimeMax time.Duration) error {
 	// The kernel answers 20 minus the nice value.
 	if priority, _ := syscall.Getpriority(syscall.PRIO_PROCESS, 0); 20-priority < childNice {
-		_ = syscall.Setpriority(syscall.PRIO_PGRP, 0, childNice) // where that is forbidden, it compiles all the same
+		// This is best effort. The child can compile at any priority.
+		_ = syscall.Setpriority(syscall.PRIO_PGRP, 0, childNice)
 	}
-	err := limit(syscall.RLIMIT_CPU, uint64(work.Seconds()))
-	if !raceDetector() { // which reserves terabytes
-		err = errors.Join(err, limit(syscall.RLIMIT_AS, compileBytesMax))
+	err := lowerRlimit(syscall.RLIMIT_CPU, uint64(cpuTimeMax.Seconds()))
+	if !builtWithRaceDetector() { // The race detector reserves terabytes of address space.
+		err = errors.Join(err, lowerRlimit(syscall.RLIMIT_AS, compileBytesMax))
 	}
 	return err
 }
 
-func raceDetector() bool {
+func builtWithRaceDetector() bool {
 	info, _ := debug.ReadBuildInfo()
 	return info != nil && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
 
-// limit keeps a limit that is lower already.
-func limit(resource int, most uint64) error {
+// lowerRlimit sets the soft and the hard limit of a resource to value, or to the inherited soft limit if that is lower.
+func lowerRlimit(resource int, value uint64) error {
 	var inherited syscall.Rlimit
 	if syscall.Getrlimit(resource, &inherited) == nil {
-		most = min(most, inherited.Cur)
+		value = min(value, inherited.Cur)
 	}
-	return os.NewSyscallError("setrlimit", syscall.Setrlimit(resource, &syscall.Rlimit{Cur: most, Max: most}))
+	return os.NewSyscallError("setrlimit", syscall.Setrlimit(resource, &syscall.Rlimit{Cur: value, Max: value}))
 }

@@ -217,7 +217,7 @@ func TestAModuleCompilesUnderLowerLimitsAndWithoutTheProgramsFile(t *testing.T) 
 	}
 	testenv.Need(t, "sh", "nice")
 	script := `cp "$0" "$1" && exec nice -n 11 "$1" -test.run "$2"`
-	if !raceDetector() {
+	if !builtWithRaceDetector() {
 		script = "ulimit -v 3000000 && " + script
 	}
 	cmd := testenv.Command("sh", "-c", script, os.Args[0], filepath.Join(t.TempDir(), "copy"), t.Name())

@@ -9,8 +9,14 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file lets a policy read and change a request's costs: the amounts that it takes from a semaphore's budgets, such
+// as 800 from the budget "tokens". wazero passes the parameters of a host function in stack, and takes the result from
+// stack[0].
+
+// costGet is the host function cost_get(budget, len).
 func costGet(c *call, memory api.Memory, stack []uint64) {
-	stack[0] = uint64(c.request.costIn(c.budgetAt(memory, stack[0], stack[1])))
+	budget := c.budgetAt(memory, stack[0], stack[1])
+	stack[0] = uint64(c.request.costIn(budget))
 }
 
 // costIn returns the cost that the request declares in a budget. The default is 1.
@@ -21,11 +27,13 @@ func (q *request) costIn(budget string) int64 {
 	return 1
 }
 
+// setCost is the host function set_cost(budget, len, cost).
 func setCost(c *call, memory api.Memory, stack []uint64) {
 	if c.effects.cost == nil {
 		c.effects.cost = map[string]int64{}
 	}
-	c.effects.cost[c.budgetAt(memory, stack[0], stack[1])] = int64(stack[2])
+	budget := c.budgetAt(memory, stack[0], stack[1])
+	c.effects.cost[budget] = int64(stack[2])
 	if len(c.effects.cost) > semaphore.BudgetsMax {
 		c.abortCall(FaultBadCall, fmt.Sprintf("set_cost for more than %d budgets", semaphore.BudgetsMax))
 	}
@@ -51,7 +59,7 @@ func validCosts(costs map[string]int64) bool {
 	return true
 }
 
-// highestCosts adds the costs that one policy set to those of others. all may be nil.
+// highestCosts returns the higher cost of the two maps for each budget. It reuses the map all, unless that is nil.
 func highestCosts(all, more map[string]int64) map[string]int64 {
 	if all == nil {
 		return maps.Clone(more)

@@ -1,6 +1,6 @@
 package policies
 
-// This file has what only the fields and metrics of release 0.1 need.
+// This file has the statistics of policies that are kept only for the API fields and the metrics of release 0.1.
 
 import (
 	"maps"
@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// seconds
+// evaluateBounds are the upper bounds of the buckets of Timings, in seconds.
 var evaluateBounds = [...]float64{1e-6, 2e-6, 5e-6, 1e-5, 2e-5, 5e-5, 1e-4, 5e-4, 1e-3, 5e-3, 2e-2, 5e-2, 0.1}
 
 // Timings is a histogram of the time that calls spent in a module.
@@ -18,6 +18,7 @@ type Timings struct {
 	counts [len(evaluateBounds) + 1]uint64
 }
 
+// with returns a copy of the histogram that also counts a call of the duration d.
 func (t Timings) with(d time.Duration) Timings {
 	bucket, _ := slices.BinarySearch(evaluateBounds[:], d.Seconds())
 	t.counts[bucket]++
@@ -41,7 +42,8 @@ func (t Timings) Buckets() map[float64]uint64 {
 type RuntimeStats struct {
 	// Generation is the policy's revision, or 0 if the active version is not loaded.
 	Generation int64
-	// BreakerOpen is true if a breaker refuses enforced calls of any version, semaphore and user.
+	// BreakerOpen is true if a circuit breaker is open for any version, semaphore and user. Calls as a shadow, whose
+	// answers are not enforced, do not count.
 	BreakerOpen bool
 	// Busy and Idle count instances.
 	Busy, Idle int
@@ -73,7 +75,8 @@ func (h *Host) RuntimeStats(name string) (s RuntimeStats) {
 	return s
 }
 
-// generation is the revision if sum is the version in use, and otherwise 0. Host.mu is held; p may be nil.
+// generation returns the policy's revision if sum is the SHA-256 of its active version, and otherwise 0. p may be nil.
+// The caller must hold Host.mu.
 func (p *policy) generation(sum string) int64 {
 	if p == nil || p.Versions[0].SHA256 != sum {
 		return 0

@@ -1,6 +1,8 @@
 // Package policies runs the WebAssembly modules that decide how many permits a request takes, or deny it. Everybody who
 // may operate permitd may upload one, so every module is treated as hostile. RATIONALE.md explains the decisions.
 //
+// A semaphore gets its policy through a binding, a setting that names the policy and gives it a configuration.
+//
 // # Writing a policy
 //
 // guests/ has examples in Go, C, Rust and AssemblyScript, and what each language needs. A module exports its memory as
@@ -43,21 +45,22 @@
 //
 // # Limits
 //
-// A module has 8 MiB, 16 MiB of memory and 50 ms to answer. When it fails, the semaphore's binding decides what becomes
-// of the request. A crash affects no other request. After five timeouts in ten seconds for one user of one semaphore,
-// it is not asked about that user's requests there for a second, then two, and so on up to a minute.
+// A module may be 8 MiB large, use 16 MiB of memory, and by default take 50 ms to answer. When it fails, the binding
+// decides what becomes of the request. A crash affects no other request. After five timeouts in ten seconds for one
+// user of one semaphore, a circuit breaker makes those calls fail at once: for a second, then two, and so on up to a
+// minute.
 //
 // # How it works
 //
 // An upload goes through parsing (package wasm), the checks of imports and exports, a compiler in a child process, and
-// a trial with a dozen requests. Then the module is stored in the state of the engine, and new requests are weighed by
-// it. Only the leader runs policies. A new leader loads those that are bound: interpreted at once, and compiled as soon
-// as that is done. retention.go decides which versions an upload deletes.
+// a trial with a dozen requests. Then the module is stored in the state of the engine, and weighs new requests. Only
+// the leader runs policies. A new leader loads the policies that have a binding, and interprets each until it is
+// compiled. retention.go decides which versions an upload deletes.
 //
 // The built-in policies are modules of guests/c that are embedded in the program instead of stored.
 //
 // For each request, a worker of the engine calls Host.Weigh (weigh.go). Host.askPolicy finds the runner of the bound
-// version (host.go). runner.answer checks the caller's circuit breaker (breaker.go), and takes a slot and an instance
+// version (host.go). runner.answer checks the caller's circuit breaker (breaker.go), and takes a pooled instance
 // (runner.go). instance.run has wazero call evaluate (instance.go), which may call back into abi.go.
 //
 // A Host has policies, and a policy has versions. A runner runs one version, in several instances: each serves one call

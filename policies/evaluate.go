@@ -10,8 +10,11 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Evaluate tries a policy with an invented request, which counts neither for its metrics nor for its breaker. Errors:
-// invalid, ErrUnknown, ErrUnknownVersion, ErrUnavailable.
+// This file lets the author of a policy try it without affecting any semaphore: with an invented request, or with the
+// real requests that the decision log has recorded.
+
+// Evaluate tries a policy with an invented request, which counts neither for its metrics nor for its circuit breaker.
+// The error is semaphore.ErrInvalid, ErrUnknown, ErrUnknownVersion or ErrUnavailable.
 func (h *Host) Evaluate(ctx context.Context, name string, q Question) (Answer, error) {
 	if _, err := h.leaderStore(); err != nil {
 		return Answer{}, err
@@ -24,7 +27,7 @@ func (h *Host) Evaluate(ctx context.Context, name string, q Question) (Answer, e
 	return h.evaluateOnce(ctx, r.program, q)
 }
 
-// EvaluateModule tries a module without storing it. Errors: *Refusal, invalid.
+// EvaluateModule tries a module without storing it. The error is a *Refusal or semaphore.ErrInvalid.
 func (h *Host) EvaluateModule(ctx context.Context, module []byte, q Question) (Answer, error) {
 	p, _, err := h.build(ctx, module)
 	if err != nil {
@@ -61,15 +64,17 @@ func (h *Host) evaluateOnce(ctx context.Context, p *program, q Question) (Answer
 // replayAttempts is how often Replay asks a question that times out, since the machine may only be busy.
 const replayAttempts = 3
 
-// Replay compiles a module once and asks it the requests of some decisions in order, with their timeout and isolation,
-// as a server would. It stores nothing and works without a leader. Errors: *Refusal; invalid, together with the answers
-// before that request.
+// Replay returns what module answers to the request of each recorded decision. It asks in order, with the recorded
+// timeout and isolation, as a server would. It stores nothing and works without a leader. The error is a *Refusal for
+// an unusable module. At an invalid request, Replay returns the answers so far and semaphore.ErrInvalid.
 func (h *Host) Replay(ctx context.Context, module []byte, decisions []Decision) (answers []Answer, _ error) {
 	p, report, err := h.build(ctx, module)
 	if err != nil {
 		return nil, err
 	}
-	run := newRunner(report.SHA256, p, 1, func(func()) bool { return false })
+	const concurrentCalls = 1
+	noBackgroundWork := func(func()) bool { return false }
+	run := newRunner(report.SHA256, p, concurrentCalls, noBackgroundWork)
 	defer run.release()
 	for _, d := range decisions {
 		b := engine.Binding{
@@ -77,40 +82,42 @@ func (h *Host) Replay(ctx context.Context, module []byte, decisions []Decision) 
 			Timeout:   time.Duration(d.TimeoutMS) * time.Millisecond,
 			Isolation: d.Isolation,
 		}
-		q, err := d.Request.request()
+		req, err := d.Request.request()
 		if err := cmp.Or(err, checkBindingFields(b), ctx.Err()); err != nil {
 			return answers, err
 		}
 		var a Answer
 		for range replayAttempts {
-			a = run.evaluate(&b, q)
+			a = run.evaluate(&b, req)
 			if a.Fault == nil || a.Fault.Kind != FaultTimeout {
 				break
 			}
 		}
-		a.Refused = refusal(q, &a)
+		a.Refused = refusal(req, &a)
 		answers = append(answers, a)
 	}
 	return answers, nil
 }
 
-// refusal returns Answer.Refused.
-func refusal(q *request, a *Answer) string {
+// refusal returns the text for Answer.Refused: why the server itself would refuse req after the answer a, or "".
+func refusal(req *request, a *Answer) string {
 	switch {
-	case q.requested > q.limit && !q.observeOnly: // the server does not even ask the policy
-		return fmt.Sprintf("%s: %d permits are above the limit of %d", semaphore.ErrWeight.Kind, q.requested, q.limit)
+	case req.requested > req.limit && !req.observeOnly: // The server would not even ask the policy.
+		return fmt.Sprintf("%s: %d permits are above the limit of %d",
+			semaphore.ErrWeight.Kind, req.requested, req.limit)
 	case a.Decision == Denied || a.Decision == Failed:
 		return ""
 	case a.Weight > semaphore.WeightMax:
 		return fmt.Sprintf("%s: a request may weigh %d at most", ErrFailed.Kind, semaphore.WeightMax)
 	case !validCosts(a.Cost):
 		return ErrFailed.Kind + ": a cost must be between 0 and 2^53"
-	case a.Weight > q.limit && !q.observeOnly:
-		return fmt.Sprintf("%s: the weight %d is above the limit of %d", semaphore.ErrWeight.Kind, a.Weight, q.limit)
+	case a.Weight > req.limit && !req.observeOnly:
+		return fmt.Sprintf("%s: the weight %d is above the limit of %d", semaphore.ErrWeight.Kind, a.Weight, req.limit)
 	}
 	return ""
 }
 
+// request validates the question, fills in its defaults, and returns it in the form that a module reads.
 func (q *Question) request() (*request, error) {
 	limit := cmp.Or(q.Limit, 100)
 	available := limit

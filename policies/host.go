@@ -38,6 +38,9 @@ const (
 	loadTimeout = 3 * time.Second
 	// loadRetryDelay is the time until a version that could not be loaded is tried again.
 	loadRetryDelay = 30 * time.Second
+	// evaluationsMax and shadowCallsMax limit the concurrent calls of Evaluate and of shadows.
+	evaluationsMax = 2
+	shadowCallsMax = 64
 )
 
 // Host keeps policies in the leader's store and runs them. It is safe for concurrent use.
@@ -75,7 +78,7 @@ type Host struct {
 	closed   bool
 }
 
-// policy is what the host knows of a policy.
+// policy is a policy's stored record, with its loaded versions and its metrics on this server.
 type policy struct {
 	*record
 	// versions is keyed by the module's SHA-256.
@@ -85,7 +88,7 @@ type policy struct {
 
 // loadedVersion is a version that is running, is being loaded, or could not be loaded.
 type loadedVersion struct {
-	// runner is nil until the version runs.
+	// runner has the pool of the version's instances. It is nil until the version runs.
 	runner *runner
 	// done is closed when loading has ended.
 	done chan struct{}
@@ -101,8 +104,8 @@ func New(cfg Config) (*Host, error) {
 		engine:        cfg.Engine,
 		slots:         cfg.Slots,
 		log:           cfg.Log,
-		evaluateSlots: make(chan struct{}, 2),
-		shadowSlots:   make(chan struct{}, 64),
+		evaluateSlots: make(chan struct{}, evaluationsMax),
+		shadowSlots:   make(chan struct{}, shadowCallsMax),
 		policies:      map[string]*policy{},
 		reloaded:      make(chan struct{}),
 	}
@@ -148,7 +151,8 @@ func (h *Host) Close() error {
 	return h.compiler.dir.remove()
 }
 
-// removeVersions removes the versions that are not kept, and returns their runners, which the caller must release.
+// removeVersions unloads the versions for which keep returns false, or all versions if keep is nil. It returns their
+// runners, which the caller must release.
 func (p *policy) removeVersions(keep func(sum string) bool) (ended []*runner) {
 	for sum, l := range p.versions {
 		if keep != nil && keep(sum) {
@@ -192,9 +196,10 @@ func (h *Host) leaderStore() (Store, error) {
 	return h.store, nil
 }
 
-// Lead must be called each time this replica becomes the leader, and again if it fails: requests wait until it has read
-// the policies. It loads those that semaphores are bound to; the others are loaded when they are needed. Versions that
-// ran here before go on running. The errors are those of the store. A policy that cannot be loaded is only logged.
+// Lead reads the policies from the store. It must be called each time this replica becomes the leader, and again if it
+// fails, because requests wait until the policies have been read. It loads the versions that have a binding, and the
+// other versions are loaded on demand. Versions that ran here before go on running. Lead returns the store's errors,
+// but only logs that a version cannot be loaded.
 func (h *Host) Lead(ctx context.Context, s Store) error {
 	h.beginReload(s)
 	if err := h.reload(ctx, s); err != nil {
@@ -204,10 +209,10 @@ func (h *Host) Lead(ctx context.Context, s Store) error {
 	if err != nil {
 		return fmt.Errorf("read which semaphores have policies: %w", err)
 	}
-	for _, shadow := range []bool{false, true} { // first the policies that decide
-		for name, users := range uses {
+	for _, shadow := range []bool{false, true} { // Enforced policies are loaded before shadows.
+		for name, bindings := range uses {
 			seen := map[string]bool{}
-			for _, u := range users {
+			for _, u := range bindings {
 				if u.Shadow != shadow || seen[u.Version] {
 					continue
 				}
@@ -239,7 +244,7 @@ func (h *Host) beginReload(s Store) {
 	}
 }
 
-// isReloaded reports whether the policies have been read. mu is held.
+// isReloaded reports whether the policies have been read. The caller holds mu.
 func (h *Host) isReloaded() bool {
 	select {
 	case <-h.reloaded:
@@ -249,8 +254,8 @@ func (h *Host) isReloaded() bool {
 	}
 }
 
-// reload reads the policies. Versions that still exist go on running. Those that could not be loaded are tried again:
-// the reason may have been that there was no leader.
+// reload reads the policies. Versions that still exist go on running. Failures to load a version are forgotten, because
+// their reason may have been that there was no leader.
 func (h *Host) reload(ctx context.Context, s Store) error {
 	h.changeMu.Lock()
 	defer h.changeMu.Unlock()
@@ -280,7 +285,7 @@ func (h *Host) reload(ctx context.Context, s Store) error {
 	return nil
 }
 
-// setRecord sets the record of a policy, and adds the policy if it is new. mu is held.
+// setRecord sets the record of a policy, and adds the policy if it is new. The caller holds mu.
 func (h *Host) setRecord(name string, r *record) *policy {
 	p := h.policies[name]
 	if p == nil {
@@ -358,7 +363,7 @@ func (h *Host) startLoading(name, version string) (wait <-chan struct{}, err err
 }
 
 // loadVersion loads a version. If it is not compiled yet, it is interpreted at first, since it takes seconds to compile
-// a module of Go.
+// a module that is written in Go.
 func (h *Host) loadVersion(s Store, name, sum string, l *loadedVersion) {
 	firstEngine := h.engine
 	if firstEngine == Compiler && !h.compiler.has(sum) {
@@ -384,8 +389,8 @@ func (h *Host) loadVersion(s Store, name, sum string, l *loadedVersion) {
 	}
 }
 
-// startRunner runs a version from now on. If it ran already, the new runner replaces the old one. A version that was
-// dropped meanwhile is not run.
+// startRunner makes a runner for module and puts it into l, where it replaces any earlier runner. If the version l was
+// unloaded meanwhile, the new runner is discarded.
 func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l *loadedVersion) error {
 	program, err := h.compile(h.ctx, engineKind, sum, module)
 	if err != nil {
@@ -400,25 +405,26 @@ func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l
 		old.release()
 	}
 	h.mu.Lock()
-	ended := run
+	unused := run
 	if p := h.policies[name]; p != nil && p.versions[sum] == l {
 		run.meter = p.meter
-		ended = l.runner
+		unused = l.runner
 		l.runner = run
 	}
 	h.mu.Unlock()
-	if ended != nil {
-		ended.release()
+	if unused != nil {
+		unused.release()
 	}
 	return nil
 }
 
-// warm prepares a new version: it makes an instance for each bound configuration, and as many as the previous version
-// has.
+// warm starts instances in run, a version that is about to become active. It starts one for each configuration that the
+// version will be enforced with, and returns a *Refusal if that fails. It then adds as many as the active version has.
 func (h *Host) warm(run *runner, name string, uses []use) error {
 	seen := map[string]bool{}
 	for _, u := range uses {
-		if u.Shadow || u.Version != "" || seen[u.config] {
+		pinned := u.Version != ""
+		if u.Shadow || pinned || seen[u.config] {
 			continue
 		}
 		seen[u.config] = true
@@ -482,17 +488,18 @@ func (h *Host) describe(name string, r *record, uses []use) Policy {
 	}
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	here := h.policies[name]
-	if here == nil {
-		here = &policy{meter: newMeter()}
+	loaded := h.policies[name]
+	if loaded == nil {
+		loaded = &policy{meter: newMeter()}
 	}
-	metrics := here.meter.read()
+	metrics := loaded.meter.read()
 	p.Calls = metrics.Calls
 	p.Seconds = metrics.Time.Seconds()
 	p.Failures = metrics.Failures
 	h.decisions.describe(&p, r, uses, h.ledAt)
-	switch l := here.versions[r.Versions[0].SHA256]; {
-	case l == nil:
+	activeSum := r.Versions[0].SHA256
+	switch l := loaded.versions[activeSum]; {
+	case l == nil: // The state stays "idle".
 	case l.runner != nil:
 		p.State = "ready"
 	case l.err != nil:
@@ -504,7 +511,7 @@ func (h *Host) describe(name string, r *record, uses []use) Policy {
 	return p
 }
 
-// Metrics returns the metrics of each policy, by name; of a built-in one only once it was needed.
+// Metrics returns the metrics of each policy, by name. A built-in policy is left out until it is first used.
 func (h *Host) Metrics() map[string]Metrics {
 	h.mu.RLock()
 	defer h.mu.RUnlock()

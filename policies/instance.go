@@ -24,7 +24,7 @@ const (
 	instanceAgeMax  = 10 * time.Minute
 	// instanceBytesMax is the size from which an instance that has grown is suspected of a leak. See mayHaveLeaked.
 	instanceBytesMax = memoryMax / 2
-	// keepStackTimeMax is the longest evaluation after which an instance keeps its stack.
+	// keepStackTimeMax is the duration beyond which a call may have recursed deeply, so that its stack is discarded.
 	keepStackTimeMax = time.Millisecond
 )
 
@@ -36,10 +36,11 @@ var startAndTrialTimeout = 2 * time.Second
 // instance is a module with its own memory, for one goroutine at a time. After any error it must be closed: wazero
 // would let us go on, but the module was stopped half-way, and its memory may be inconsistent.
 type instance struct {
-	module    api.Module
-	evaluate  api.Function
-	config    string
-	call      call
+	module   api.Module
+	evaluate api.Function
+	config   string
+	call     call
+	// stack passes the four parameters to evaluate, and receives the result in its first element.
 	stack     [4]uint64
 	uses      int
 	createdAt time.Time
@@ -84,6 +85,7 @@ func (p *program) instantiateWithRetry(config string) (*instance, []LogLine, err
 // start instantiates the module and runs all that must run before the first evaluation.
 func (i *instance) start(p *program) (err error) {
 	c := &i.call
+	// The empty name allows many instances in one runtime, and the empty list keeps wazero from calling _start.
 	config := wazero.NewModuleConfig().WithName("").WithStartFunctions().WithStdout(&c.stdout).WithStderr(&c.stderr)
 	ctx := experimental.WithMemoryAllocator(c, &linearMemory{call: c})
 	i.module, err = p.runtime.InstantiateModule(ctx, p.compiled, config)
@@ -113,7 +115,9 @@ func (i *instance) start(p *program) (err error) {
 }
 
 // run evaluates a request. Afterwards call.effects has what the module set. After a fault the instance must be closed.
-// closedEarlier is true if the instance was already closed, by the deadline of an earlier call which had just answered.
+//
+// If a call answers just as its deadline passes, wazero may close the instance a little later, and so fail the next
+// call. closedEarlier reports that case, in which the request is not to blame.
 func (i *instance) run(
 	r *request, now time.Time, timeout time.Duration,
 ) (answer int64, fault *Fault, closedEarlier bool) {
@@ -127,7 +131,8 @@ func (i *instance) run(
 	c.flush()
 	if err != nil {
 		exit, isExit := errors.AsType[*sys.ExitError](err)
-		closedEarlier = isExit && c.fault == nil && inTime && byDeadline(exit)
+		closedByDeadline := isExit && c.fault == nil && isDeadlineExit(exit)
+		closedEarlier = closedByDeadline && inTime
 		return 0, i.faultOf(err), closedEarlier
 	}
 	answer = int64(i.stack[0])
@@ -164,9 +169,9 @@ func (i *instance) mustRetire(now time.Time) bool {
 	return stopped || tooOld || tooLarge
 }
 
-// mayHaveLeaked reports whether earlier calls have left the instance with less than half of its memory. A module that
-// collects garbage can stay like that for ever, as one in Go with a table of 3 MiB does, so the instance is kept. But
-// if a call fails in it, that may not be the fault of the request.
+// mayHaveLeaked reports whether the instance's memory has grown to half of the maximum or more. That is no reason to
+// replace the instance, since a module with a garbage collector can stay so large for ever, as one in Go with a table
+// of 3 MiB does. But if a call fails in such an instance, the cause may be a leak and not the request.
 func (i *instance) mayHaveLeaked() bool {
 	size := i.module.Memory().Size()
 	return size > i.initialSize && size >= instanceBytesMax
@@ -177,16 +182,16 @@ func (i *instance) declaresMemoryMax() bool {
 	return declared && pages <= wasm.PagesMax
 }
 
-// close frees the instance. There is nothing that could fail.
+// close frees the instance. Closing cannot fail.
 func (i *instance) close() { _ = i.module.Close(context.Background()) }
 
-func byDeadline(exit *sys.ExitError) bool {
+func isDeadlineExit(exit *sys.ExitError) bool {
 	return exit.ExitCode() == sys.ExitCodeDeadlineExceeded || exit.ExitCode() == sys.ExitCodeContextCanceled
 }
 
-// deadline limits each call of an instance. When it passes once, the instance is closed, so all calls can share one
-// channel; a context for each call would cost ten allocations. The context of the request is not used: a client that
-// leaves would close the instance.
+// deadline is the reusable timeout for the calls of one instance. The instance is closed after its first timeout, so
+// all calls can share one channel, where a context for each call would cost ten allocations. The request's context is
+// not used, because wazero would then close the instance whenever a client disconnects.
 type deadline struct {
 	done    chan struct{}
 	expired atomic.Bool

@@ -13,6 +13,13 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// This file has the decision log, in which an operator sees what a policy was asked and what it answered. The log is in
+// the leader's memory. Each policy has a queue of its latest decisions. Faults, denials and differences are also copied
+// to queues of their own, so that ordinary traffic does not push them out. Tallies count the answers, too.
+//
+// A shadow is a policy on trial, whose answers have no effect. A difference is a request that the shadow would have
+// treated otherwise than the enforced policy. A version is bound if a semaphore or a template uses it.
+
 // Limits of the decision log.
 const (
 	// DecisionsKept is how many decisions of each policy are kept.
@@ -22,7 +29,7 @@ const (
 	// LogBytesMax limits the estimated memory of the log, for all policies together.
 	LogBytesMax = 32 << 20
 
-	// talliesMax is how many versions, configurations and shadows of a policy are counted apart.
+	// talliesMax limits the tallies of one policy.
 	talliesMax = 1000
 	// differencesMax is how many differences a Policy lists.
 	differencesMax = 20
@@ -59,8 +66,8 @@ type Decision struct {
 type LogFilter struct {
 	// Faults selects the last calls in which the module failed.
 	Faults bool
-	// Differences selects the last differences as a shadow. Without Version, only bound versions and configurations
-	// count.
+	// Differences selects the last calls in which the policy, as a shadow, differed from the enforced answer. Unless
+	// Version is set, it selects only the versions and configurations that are bound now.
 	Differences bool
 	// Version selects a version by the first digits of its SHA-256.
 	Version string
@@ -74,9 +81,9 @@ type LogFilter struct {
 	Denials bool
 }
 
-// Decisions returns entries of a policy's decision log, the newest first. If more is true, ask again with Before. The
-// entries share their maps and slices with the log, and must not be changed. Errors: invalid, ErrUnknown, and those of
-// the engine.
+// Decisions returns entries of a policy's decision log, the newest first. If more is true, ask again with the last
+// entry's ID as Before. The entries share their maps and slices with the log, and must not be changed. The error is
+// semaphore.ErrInvalid, ErrUnknown, or an error of the engine.
 func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found []Decision, more bool, _ error) {
 	if f.Faults && f.Differences {
 		return nil, false, invalid("faults", "ask for faults or for differences, not both")
@@ -92,21 +99,24 @@ func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found [
 	size := 0
 	for _, e := range slices.Backward(h.decisions.read(name, f)) {
 		switch {
-		case f.Before > 0 && e.id >= f.Before, !strings.HasPrefix(e.variant.sum, f.Version):
-		case f.Semaphore != nil && !f.Semaphore(e.request.semaphore):
-		case f.Differences && f.Version == "" && !p.bound[e.variant]:
-		case f.Count > 0 && len(found) == f.Count, size > pageBytesMax:
-			return found, true, nil
-		default:
-			found = append(found, e.decision())
-			size += e.size
+		case f.Before > 0 && e.id >= f.Before,
+			!strings.HasPrefix(e.variant.sum, f.Version),
+			f.Semaphore != nil && !f.Semaphore(e.request.semaphore),
+			f.Differences && f.Version == "" && !p.bound[e.variant]:
+			continue // The filter excludes this entry.
 		}
+		pageIsFull := (f.Count > 0 && len(found) == f.Count) || size > pageBytesMax
+		if pageIsFull {
+			return found, true, nil
+		}
+		found = append(found, e.decision())
+		size += e.size
 	}
 	return found, false, nil
 }
 
-// variant is a version with a configuration. Results belong to one, so that a corrected policy starts with a clean
-// sheet.
+// variant is a version, whose SHA-256 is sum, with a configuration. Answers are counted for each variant, so that the
+// counts start at zero when the module or its configuration is corrected.
 type variant struct {
 	sum        string
 	configHash uint64
@@ -224,16 +234,16 @@ type queue struct {
 	count, bytes int
 }
 
-// tallyKey names the answers of a variant: the enforced ones, all that it gave as a shadow, or those that it gave as
-// one shadow.
+// tallyKey says which answers of a variant a tally counts: the enforced answers, the answers as a shadow anywhere, or
+// the answers as the shadow of one semaphore or template.
 type tallyKey struct {
 	variant
 	shadow bool
-	// shadowOf selects one shadow. The zero value stands for all shadows.
+	// shadowOf is that semaphore or template. It is the zero value in the other two cases.
 	shadowOf definer
 }
 
-// tally counts answers.
+// tally counts answers: calls by Answer.Decision, differs by Difference.Kind, and failures by Fault.Kind.
 type tally struct {
 	calls, differs, failures map[string]uint64
 	took                     time.Duration
@@ -259,8 +269,8 @@ type decisionLog struct {
 	bytes    int
 }
 
-// add records an answer. For a shadow, enforced is the answer that had effect, and add returns how the two differ.
-// Without a sum no module was found, and nothing is recorded.
+// add records the answer a to the request q. For a shadow, enforced is the answer that had effect, and add returns how
+// the two differ. Otherwise enforced is nil. An empty sum means that no module was loaded, and nothing is recorded.
 func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced *Answer) (kind string) {
 	if enforced != nil {
 		kind = difference(q, enforced, a)
@@ -287,8 +297,8 @@ func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced
 		p.count(tallyKey{variant: e.variant, shadow: true, shadowOf: q.definedBy}, &e)
 	}
 	l.push(&p.decisions, &e, DecisionsKept)
-	// Temporary faults are left out, or the calls that an open breaker refuses would push out the timeouts that opened
-	// it.
+	// Temporary faults are left out. Otherwise the many calls that an open circuit breaker refuses would push out the
+	// timeouts that explain why it opened.
 	if a.Fault != nil && !a.Fault.Temporary() {
 		l.push(&p.faults, &e, NotableKept)
 	}
@@ -304,7 +314,7 @@ func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced
 	return kind
 }
 
-// policy returns the log of a policy, which it creates if need be. mu is held.
+// policy returns the log of a policy, which it creates if need be. The caller holds mu.
 func (l *decisionLog) policy(name string) *policyLog {
 	p := l.policies[name]
 	if p == nil {
@@ -322,8 +332,8 @@ func (p *policyLog) count(key tallyKey, e *entry) {
 	t := p.tallies[key]
 	if t == nil {
 		if len(p.tallies) == talliesMax {
-			byUse := func(a, b tallyKey) int { return cmp.Compare(p.tallies[a].lastID, p.tallies[b].lastID) }
-			delete(p.tallies, slices.MinFunc(slices.Collect(maps.Keys(p.tallies)), byUse))
+			byLastUse := func(a, b tallyKey) int { return cmp.Compare(p.tallies[a].lastID, p.tallies[b].lastID) }
+			delete(p.tallies, slices.MinFunc(slices.Collect(maps.Keys(p.tallies)), byLastUse))
 		}
 		t = &tally{
 			calls:    map[string]uint64{},
@@ -344,7 +354,7 @@ func (p *policyLog) count(key tallyKey, e *entry) {
 	}
 }
 
-// push appends a copy of an entry, in the place of the oldest if the queue has limit entries. mu is held.
+// push appends a copy of e to q. If q has limit entries, its oldest entry is removed and reused. The caller holds mu.
 func (l *decisionLog) push(q *queue, e *entry, limit int) {
 	var kept *entry
 	if q.count == limit {
@@ -364,7 +374,7 @@ func (l *decisionLog) push(q *queue, e *entry, limit int) {
 	l.bytes += e.size
 }
 
-// pop removes the oldest entry of a queue. mu is held.
+// pop removes the oldest entry of a queue. The caller holds mu.
 func (l *decisionLog) pop(q *queue) *entry {
 	e := q.first
 	q.first = e.next
@@ -378,7 +388,7 @@ func (l *decisionLog) pop(q *queue) *entry {
 }
 
 // largest returns the queue that takes the most memory, so that large requests to one policy do not empty the log of
-// another. mu is held.
+// another. The caller holds mu.
 func (l *decisionLog) largest() *queue {
 	largest := &queue{}
 	for _, p := range l.policies {
@@ -421,14 +431,14 @@ func (l *decisionLog) read(name string, f LogFilter) (entries []entry) {
 	return entries
 }
 
-// describe fills in the results, comparisons and differences of the variants that are bound. For a policy that is not
-// bound any more, those of the variant that differed last stay visible. ledAt is when this replica began to lead.
+// describe fills in p's results, comparisons and differences, for the variants that the bindings in uses select. ledAt
+// is when this replica began to lead.
 func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	log := cmp.Or(l.policies[p.Name], &policyLog{})
 	p.bound = map[variant]bool{}
-	resultAt := map[tallyKey]int{}
+	resultIndex := map[tallyKey]int{}
 	for _, u := range uses {
 		sum, err := r.find(u.Version)
 		if err != nil {
@@ -436,11 +446,11 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 		}
 		key := tallyKey{variant: variantOf(sum, u.config), shadow: u.Shadow}
 		p.bound[key.variant] = true
-		if _, listed := resultAt[key]; !listed {
-			resultAt[key] = len(p.Results)
+		if _, listed := resultIndex[key]; !listed {
+			resultIndex[key] = len(p.Results)
 			p.Results = append(p.Results, log.result(key))
 		}
-		result := &p.Results[resultAt[key]]
+		result := &p.Results[resultIndex[key]]
 		result.Semaphores = append(result.Semaphores, u.Semaphore)
 		if u.Shadow {
 			key.shadowOf = definer{u.Semaphore, u.Template}
@@ -448,6 +458,8 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 			p.Comparisons = append(p.Comparisons, log.compare(key, since))
 		}
 	}
+	// When the last binding has ended, the variant that differed last stays visible while its version is the active
+	// one.
 	if last := log.differences.last; len(uses) == 0 && last != nil && last.variant.sum == r.Versions[0].SHA256 {
 		p.bound[last.variant] = true
 	}
@@ -460,7 +472,7 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 	p.Differences = log.lastDifferences(func(e *entry) bool { return p.bound[e.variant] })
 }
 
-// result copies a tally. The log's mu is held.
+// result copies a tally. The caller holds the decision log's mu.
 func (p *policyLog) result(key tallyKey) Result {
 	t := cmp.Or(p.tallies[key], &tally{calls: map[string]uint64{}, differs: map[string]uint64{}})
 	return Result{

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Metrics is what a policy has done since this process started. It outlives its versions.
+// Metrics counts the calls of all versions of a policy since this process started.
 type Metrics struct {
 	// Calls counts the calls for each Answer.Decision.
 	Calls map[string]uint64
@@ -14,7 +14,8 @@ type Metrics struct {
 	Time time.Duration
 	// Failures counts the calls that failed for each Fault.Kind.
 	Failures map[string]uint64
-	// Differs counts how often a shadow would have decided otherwise, for each Difference.Kind.
+	// Differs counts how often the policy would have decided otherwise as a shadow, for each Difference.Kind. A shadow
+	// is a policy on trial, whose answers are only compared with the enforced ones.
 	Differs map[string]uint64
 }
 
@@ -31,7 +32,7 @@ type Difference struct {
 	Shadow  Answer `json:"shadow"`
 }
 
-// Kinds of differences.
+// These are the values of Difference.Kind.
 const (
 	WouldFail     = "fail"
 	WouldDeny     = "deny"
@@ -69,14 +70,14 @@ func (m *meter) count(a *Answer) {
 	}
 }
 
-// differed counts a difference of a shadow.
-func (m *meter) differed(kind string) {
+// countDifference counts a difference of a shadow.
+func (m *meter) countDifference(kind string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.metrics.Differs[kind]++
 }
 
-// read returns a copy.
+// read returns a copy of the metrics.
 func (m *meter) read() Metrics {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -31,11 +31,12 @@ const stackOverflow = "stack overflow"
 // much deeper.
 const TooDeep = stackOverflow + ": more than 2000 nested calls, which is the limit of the interpreter"
 
-// crashLine matches the line with which the runtime of Go or Rust reports a crash. Go writes the first word apart from
-// the rest.
+// crashLine matches the line with which the runtime of Go or Rust reports a crash. Go prints "panic:" and the message
+// in separate writes, and the deadline may pass between them, so the message is optional.
 var crashLine = regexp.MustCompile(`^(?:thread .*? )?((?:panic:|fatal error:|panicked at |memory allocation of ).*)`)
 
-// log keeps a line if the call has room for one more. The text of a crash is kept in any case, because it comes last.
+// log adds a line to the call's log if there is room. A line that reports a crash also goes into effects.crash, even
+// without room, because a crash comes last, when the log may be full.
 func (c *call) log(level int32, text []byte) {
 	hasRoom := c.makeRoomForLine(level)
 	if !hasRoom && level < levelError {
@@ -53,7 +54,9 @@ func (c *call) log(level int32, text []byte) {
 	} else if strings.HasPrefix(c.effects.crash, "panicked at ") && strings.HasSuffix(c.effects.crash, ":") {
 		c.effects.crash += " " + line // Rust prints the message below the location
 	} else if strings.HasPrefix(line, "runtime.stackalloc(") && c.effects.outOfMemory {
-		c.effects.crash = stackOverflow // Go grows a stack until the memory is gone, which only its trace tells
+		// Go grows a stack until it runs out of memory. Only this line of its stack trace shows that recursion was the
+		// cause.
+		c.effects.crash = stackOverflow
 	}
 }
 
@@ -85,7 +88,7 @@ type stream struct {
 	line []byte
 }
 
-// Write logs each complete line. It gives up at the deadline, since one call of fd_write can name gigabytes.
+// Write logs each complete line. It gives up at the deadline, since one call of fd_write can pass gigabytes.
 func (s *stream) Write(text []byte) (int, error) {
 	for rest := text; len(rest) > 0 && !s.call.expired.Load(); {
 		part, after, complete := bytes.Cut(rest, []byte("\n"))
@@ -135,7 +138,7 @@ func abort(c *call, memory api.Memory, stack []uint64) {
 	column := uint32(stack[3])
 	if strings.HasSuffix(file, ".ts") {
 		text += fmt.Sprintf(" at %s:%d:%d", file, line, column)
-	} else if line == 1 && column == 1 { // the compiler's stack check, whose strings are not readable
+	} else if line == 1 && column == 1 { // AssemblyScript's stack check aborts at 1:1, with unreadable strings.
 		text = stackOverflow
 	}
 	c.abortCall(FaultTrap, text)
@@ -148,7 +151,8 @@ func stringAt(memory api.Memory, address uint64) string {
 		return ""
 	}
 	length, _ := memory.ReadUint32Le(pointer - 4)
-	text, _ := memory.Read(pointer, min(length, 2*logLineMax)&^1)
+	evenLength := min(length, 2*logLineMax) &^ 1 // A unit of UTF-16 has two bytes.
+	text, _ := memory.Read(pointer, evenLength)
 	units := make([]uint16, len(text)/2)
 	for i := range units {
 		units[i] = binary.LittleEndian.Uint16(text[2*i:])
@@ -156,8 +160,9 @@ func stringAt(memory api.Memory, address uint64) string {
 	return string(utf16.Decode(units))
 }
 
-// linearMemory is the memory of an instance. It enforces memoryMax in place of wazero, which would not report that it
-// refused to grow. Rust and AssemblyScript then trap without a message, so only this shows that they ran out of memory.
+// linearMemory is the memory of an instance. It enforces memoryMax in place of wazero, which would not tell the host
+// when it refuses to grow the memory. Rust and AssemblyScript then trap without a message, so only effects.outOfMemory
+// shows the cause.
 type linearMemory struct {
 	call  *call
 	bytes []byte
@@ -173,7 +178,7 @@ func (m *linearMemory) Reallocate(size uint64) []byte {
 		return nil
 	}
 	if room := cap(m.bytes); int(size) > room {
-		// Not append, which writes to every new page. Pages that the module never uses then cost no time.
+		// append would write to every new page. With make, the pages that the module never uses cost no time.
 		grown := make([]byte, size, max(int(size), room+room/4))
 		copy(grown, m.bytes)
 		m.bytes = grown
@@ -185,16 +190,17 @@ func (m *linearMemory) Reallocate(size uint64) []byte {
 // Free leaves the memory to the garbage collector.
 func (*linearMemory) Free() {}
 
-// faultOf turns an error of wazero into a fault, with the module's last words if it had any.
+// faultOf turns an error of wazero into a fault, with the module's crash message if it printed one.
 func (i *instance) faultOf(err error) *Fault {
 	c := &i.call
 	c.flush()
 	exit, exited := errors.AsType[*sys.ExitError](err)
-	if exited && c.fault == nil && c.Err() != nil && byDeadline(exit) {
+	if exited && c.fault == nil && c.Err() != nil && isDeadlineExit(exit) {
 		c.fault = &Fault{FaultTimeout, "stopped in " + phaseNames[c.phase]}
 	}
-	// A module that is stopped while it prints a panic has crashed, which must not count as a timeout for the breaker.
-	if c.fault != nil && (c.fault.Kind != FaultTimeout || c.effects.crash == "") {
+	// A module that times out while it prints a panic has really crashed, and only timeouts open the circuit breaker.
+	timedOutInCrash := c.fault != nil && c.fault.Kind == FaultTimeout && c.effects.crash != ""
+	if c.fault != nil && !timedOutInCrash {
 		return c.fault
 	}
 	kind := FaultTrap
@@ -221,7 +227,7 @@ func (i *instance) faultOf(err error) *Fault {
 // stackExhausted reports whether a module made by LLVM has used up the stack that it keeps in its memory. That stack
 // grows down to address 0, and its pointer is the first global.
 func (i *instance) stackExhausted() bool {
-	// a function that calls no other does not store the pointer, so it may still be a little above 0
+	// A leaf function does not update the global, so after an overflow the pointer may still be one frame above 0.
 	const leafFrame = 1 << 10
 	return i.stackTop >= leafFrame && i.stackPointer() < leafFrame
 }

@@ -10,13 +10,16 @@ import (
 	"github.com/permitd/permitd/policies/wasm"
 )
 
+// This file has the limits, the errors and the API's types. A binding is the setting that gives a semaphore or a
+// template its policy. A shadow is a binding on trial, whose answers are only compared with the enforced ones.
+
 // Limits of policies.
 const (
 	// ModuleMax limits the size of a module, in bytes.
 	ModuleMax   = wasm.SizeMax
 	PoliciesMax = 256
-	// VersionsKept is how many versions of a policy are kept to go back to, besides those that bindings name and
-	// those that are staged for a later activation.
+	// VersionsKept is how many versions of a policy are kept for a rollback. Beyond that, a version stays if a binding
+	// names it, or if it was uploaded for a later activation.
 	VersionsKept = 5
 	// ModulesMax limits the bytes of all stored modules, because a new leader reads them before anything else.
 	ModulesMax = 64 << 20
@@ -26,24 +29,24 @@ const (
 	TimeoutMax = 500 * time.Millisecond
 )
 
-// Kinds of errors besides those of package semaphore, of which invalid and rev_mismatch are used here. Returned errors
-// have a Detail.
+// These are the errors of this package, each with its HTTP status. Compare them with errors.Is, because a returned
+// error also has a Detail. The package returns semaphore.ErrInvalid and semaphore.ErrRevMismatch too.
 var (
-	// 404
+	// ErrUnknown (404) means that no policy has the name.
 	ErrUnknown = &engine.Error{Kind: "unknown_policy"}
-	// 404
+	// ErrUnknownVersion (404) means that the digits match no version of the policy, or several.
 	ErrUnknownVersion = &engine.Error{Kind: "unknown_policy_version"}
-	// 409: semaphores are bound to it
+	// ErrInUse (409) means that the policy cannot be deleted, because it still has bindings.
 	ErrInUse = &engine.Error{Kind: "policy_in_use"}
-	// 409: there are PoliciesMax, or their modules have ModulesMax
+	// ErrTooMany (409) means that an upload would exceed PoliciesMax or ModulesMax.
 	ErrTooMany = &engine.Error{Kind: "too_many_policies"}
-	// 403; Reason is the policy's
+	// ErrDenied (403) means that the policy denied the request. The error's Reason is the policy's explanation.
 	ErrDenied = &engine.Error{Kind: "denied_by_policy"}
-	// 500: the module gave no answer
+	// ErrFailed (500) means that the module gave no usable answer.
 	ErrFailed = &engine.Error{Kind: "policy_failed"}
-	// 503: trying again may help
+	// ErrUnavailable (503) means that the policy cannot answer now, and that a retry may help.
 	ErrUnavailable = &engine.Error{Kind: "policy_unavailable"}
-	// 503: too busy to compile a module in time
+	// ErrBusy (503) means that the machine was too busy to compile a module in time.
 	ErrBusy = &engine.Error{Kind: "machine_busy"}
 )
 
@@ -70,7 +73,7 @@ const (
 	IsolationFresh = "fresh"
 )
 
-// Policy is a policy, for people.
+// Policy describes a policy as the API shows it, with its versions, its bindings and the counts of its calls.
 type Policy struct {
 	// The policy's name.
 	Name string `json:"name"`
@@ -112,7 +115,7 @@ type Policy struct {
 	// Only in the answer to an upload: the versions, also of other policies, that it deleted for lack of room.
 	Warnings []string `json:"warnings,omitempty"`
 
-	// bound has the only variants that Differs and Differences count.
+	// bound has the pairs of version and configuration that Differs and Differences cover.
 	bound map[variant]bool
 }
 
@@ -229,7 +232,7 @@ const (
 	Failed = "fault"
 )
 
-// String is the answer in a line.
+// String formats the answer as one line.
 func (a Answer) String() string {
 	if a.Fault != nil {
 		return a.Fault.Error()
@@ -267,8 +270,8 @@ type Fault struct {
 	Detail string `json:"detail,omitempty"`
 } //	@Description	Why a policy gave no answer.
 
-// Kinds of faults. The first six are the module's. Five timeouts in ten seconds open the breaker of the semaphore and
-// user that caused them.
+// These are the values of Fault.Kind. The module causes the first six, and with the last three it was not called. Five
+// timeouts in ten seconds open the circuit breaker of the semaphore and user that caused them.
 const (
 	// FaultBadPointer means that the module passed a pointer or length outside of its memory.
 	FaultBadPointer = "bad_pointer"

@@ -21,11 +21,14 @@ import (
 // This file uploads, lists and deletes policies. They are kept in the engine's replicated state, so that every leader
 // has them. A module is written in pieces first, and the policy's record, which lists its versions, last. So an upload
 // that breaks off leaves only unused pieces, which a later upload or delete removes.
+//
+// A sum is the SHA-256 of a module, which names that version. A binding, or use, gives a semaphore or a template its
+// policy, and may pin a version.
 
 // Store is what a Host needs of the leader's engine: an *engine.Engine.
 //
-// The key policy/NAME has a record as JSON, module/SHA256/NNN has a piece of a module, and policy/ has the last
-// revision.
+// The key "policy/NAME" has a record as JSON, and "module/SHA256/NNN" has a piece of a module. The key "policy/" has
+// the latest revision, a counter that grows with each change of any policy.
 type Store interface {
 	Read(ctx context.Context, prefix string) (map[string]string, error)
 	Change(ctx context.Context, next func(read func(key string) string) ([]engine.Entry, error)) error
@@ -75,9 +78,9 @@ func (r *record) find(version string) (string, error) {
 	return found, nil
 }
 
-// withUploadTime returns an upload with its date. A version that is stored already keeps its date and its user. A new
-// one is dated after all others, even if an earlier leader's clock was ahead. Only these dates tell a rollback from an
-// upgrade.
+// withUploadTime returns v with the upload time that is to be stored. A version that is stored already keeps its time
+// and its user. A new version is dated after all others, even if an earlier leader's clock was ahead, because only
+// these times distinguish a rollback from an upgrade.
 func (r *record) withUploadTime(v Version) Version {
 	for _, old := range r.Versions {
 		if old.SHA256 == v.SHA256 {
@@ -112,6 +115,7 @@ type Change struct {
 	IfAbsent bool
 }
 
+// check tests the preconditions IfRev and IfAbsent against r, which is nil if the policy does not exist.
 func (c Change) check(r *record) error {
 	switch {
 	case c.IfAbsent && r != nil:
@@ -166,13 +170,15 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	if old := plan.before[name]; old != nil {
 		p.PreviousSHA256 = old.Versions[0].SHA256
 	}
-	return p, p.PreviousSHA256 == "", nil
+	created = p.PreviousSHA256 == ""
+	return p, created, nil
 }
 
 // admit checks that a version which is to become active has room, and that its module accepts the configurations of the
 // semaphores that will use it.
 func (h *Host) admit(ctx context.Context, s Store, name string, run *runner, v Version) (*uploadPlan, error) {
-	plan, err := readAndPlan(ctx, s, name, v, true)
+	const activate = true
+	plan, err := readAndPlan(ctx, s, name, v, activate)
 	if err != nil {
 		return nil, err
 	}
@@ -197,7 +203,8 @@ func (h *Host) finishUpload(ctx context.Context, s Store, records map[string]*re
 	var ended []*runner
 	h.mu.Lock()
 	for name, r := range records {
-		ended = append(ended, h.setRecord(name, r).removeVersions(r.has)...)
+		p := h.setRecord(name, r)
+		ended = append(ended, p.removeVersions(r.has)...)
 	}
 	h.mu.Unlock()
 	releaseAll(ended)
@@ -223,8 +230,8 @@ func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report
 	return report, err
 }
 
-// AddVersion stores a module of an existing policy for bindings that name its version; the version in use stays. The
-// next Put may drop it if nothing is bound to it by then. Errors: those of Put, ErrUnknown.
+// AddVersion stores a module as an inactive version of an existing policy, so that bindings can pin it. The next Put
+// may delete that version if no binding pins it by then. The error is ErrUnknown, or one that Put can return.
 func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Change) (Policy, error) {
 	s, err := h.leaderStore()
 	if err != nil {
@@ -241,11 +248,12 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 		return p, err
 	}
 	version := Version{Report: report, At: time.Now().UTC().Truncate(time.Millisecond), By: c.By}
-	plan, err := readAndPlan(ctx, s, name, version, false)
+	const activate = false
+	plan, err := readAndPlan(ctx, s, name, version, activate)
 	if err != nil {
 		return Policy{}, err
 	}
-	c.IfRev = cmp.Or(c.IfRev, p.Rev) // another leader may delete the policy meanwhile
+	c.IfRev = cmp.Or(c.IfRev, p.Rev) // The write must fail if another leader has deleted the policy meanwhile.
 	records, err := writeVersion(ctx, s, name, report.SHA256, string(module), plan, c)
 	if err != nil {
 		return Policy{}, err
@@ -267,8 +275,9 @@ func (h *Host) Check(ctx context.Context, module []byte) (Report, error) {
 	return report, err
 }
 
-// Revert activates a stored version, named by at least the first 8 digits of its SHA-256. That deletes no version,
-// unless the newest is activated, which counts as its upload. Errors: those of Put, ErrUnknown, ErrUnknownVersion.
+// Revert activates a stored version, named by at least the first 8 digits of its SHA-256. Going back deletes no
+// version. Going forward, to a version that was uploaded after the active one, may delete old versions as an upload
+// does. The error is ErrUnknown, ErrUnknownVersion, or one that Put can return.
 func (h *Host) Revert(ctx context.Context, name, version string, c Change) (Policy, error) {
 	module, err := h.Module(ctx, name, version)
 	if err != nil {
@@ -325,13 +334,14 @@ func writeVersion(
 	}
 	err = s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		if slices.ContainsFunc(pieces, func(p engine.Entry) bool { return read(p.Key) == "" }) {
-			// Another leader may have removed the pieces, which no policy had yet.
+			// Another leader may have removed the pieces as unused, because no record names them yet.
 			return nil, errLeaderChanged
 		}
 		old, err := decodeRecord(name, read(policyPrefix+name))
 		if err != nil {
 			return nil, err
 		}
+		// Uploading the active version again succeeds even with an outdated IfRev, so that a client can retry.
 		isRepeated := old != nil && old.Versions[0].SHA256 == sum && c.IfRev <= old.Rev
 		if isRepeated {
 			records = map[string]*record{name: old}
@@ -352,18 +362,18 @@ func writeVersion(
 // checkUnchanged returns errLeaderChanged if a policy that the plan changes is no longer as it was read.
 func checkUnchanged(read func(string) string, plan *uploadPlan) error {
 	for name := range plan.after {
-		now, err := decodeRecord(name, read(policyPrefix+name))
-		if err != nil || now.revision() != plan.before[name].revision() {
+		current, err := decodeRecord(name, read(policyPrefix+name))
+		if err != nil || current.revision() != plan.before[name].revision() {
 			return errLeaderChanged
 		}
 	}
 	return nil
 }
 
-// replaceRecords makes the entries that replace some records, and gives those the next revision. A nil record is
-// deleted.
+// replaceRecords returns the store's entries for writing records, and sets each record's Rev to the next revision. A
+// nil record deletes its policy.
 func replaceRecords(read func(string) string, records map[string]*record) ([]engine.Entry, error) {
-	last, _ := strconv.ParseInt(read(revKey), 10, 64) // "": there was none
+	last, _ := strconv.ParseInt(read(revKey), 10, 64) // Before the first change, the key is missing and last is 0.
 	entries := []engine.Entry{{Key: revKey, Value: strconv.FormatInt(last+1, 10)}}
 	for _, name := range slices.Sorted(maps.Keys(records)) {
 		entry := engine.Entry{Key: policyPrefix + name}
@@ -393,8 +403,8 @@ func decodeRecord(name, value string) (*record, error) {
 	return r, nil
 }
 
-// Delete removes a policy that no semaphore is bound to. Errors: ErrUnknown, ErrInUse, rev_mismatch, and those of the
-// engine.
+// Delete removes a policy that has no bindings. The error is ErrUnknown, ErrInUse, semaphore.ErrRevMismatch,
+// semaphore.ErrInvalid for a built-in policy, or an error of the engine.
 func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 	s, err := h.leaderStore()
 	if err != nil {
@@ -406,9 +416,9 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 	if err != nil {
 		return err
 	}
-	if users := uses[name]; len(users) > 0 {
+	if bindings := uses[name]; len(bindings) > 0 {
 		return errorf(ErrInUse, "%d semaphores or templates use the policy, %q for one: end these bindings first",
-			len(users), users[0].Semaphore)
+			len(bindings), bindings[0].Semaphore)
 	}
 	if err := s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		value := read(policyPrefix + name)
@@ -418,7 +428,7 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 		if value == "" || name == "" {
 			return nil, errUnknownPolicy(name)
 		}
-		if old, err := decodeRecord(name, value); err == nil { // a damaged record may go
+		if old, err := decodeRecord(name, value); err == nil { // A damaged record is deleted unconditionally.
 			if err := c.check(old); err != nil {
 				return nil, err
 			}
@@ -432,8 +442,7 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 	return nil
 }
 
-// removeUnusedModules removes modules that no policy has: those of dropped versions, and the pieces of unfinished
-// uploads.
+// removeUnusedModules removes the stored pieces and the compiled code of deleted versions and unfinished uploads.
 func (h *Host) removeUnusedModules(ctx context.Context, s Store) {
 	sums, err := dropUnused(ctx, s)
 	if err == nil && h.compiler != nil {
@@ -448,7 +457,7 @@ func (h *Host) removeUnusedModules(ctx context.Context, s Store) {
 	}
 }
 
-// dropUnused removes modules that no policy has from the store, and returns the others.
+// dropUnused deletes the stored modules that no record names, and returns the sums of the modules that are still used.
 func dropUnused(ctx context.Context, s Store) (used map[string]bool, err error) {
 	policies, err := s.Read(ctx, policyPrefix)
 	if err != nil {
@@ -461,7 +470,7 @@ func dropUnused(ctx context.Context, s Store) (used map[string]bool, err error) 
 		}
 		r, err := decodeRecord(strings.TrimPrefix(key, policyPrefix), value)
 		if err != nil {
-			return nil, err // it is not known which modules it has
+			return nil, err // The damaged record could name any module, so none may be deleted.
 		}
 		for _, v := range r.Versions {
 			used[v.SHA256] = true
@@ -520,8 +529,8 @@ func readRecords(ctx context.Context, s Store) (map[string]*record, error) {
 	return records, nil
 }
 
-// List returns the uploaded policies, by name. It leaves out the built-in ones, on which a program that copies or
-// deletes every listed policy would fail.
+// List returns the uploaded policies, sorted by name. It leaves out the built-in policies, because a program that
+// copies or deletes every listed policy would fail on them.
 func (h *Host) List(ctx context.Context) ([]Policy, error) {
 	all, err := h.ListAll(ctx)
 	return slices.DeleteFunc(all, func(p Policy) bool { return p.Builtin != nil }), err

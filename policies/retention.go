@@ -8,15 +8,16 @@ import (
 	"time"
 )
 
-// This file decides which versions an upload deletes.
+// This file decides which versions an upload deletes. A policy's list of versions begins with the active one. A version
+// is pinned if the binding of a semaphore or a template names it, and a pinned version is never deleted.
 //
 // All stored modules share ModulesMax, which is 64 MiB. Say other policies store 30 MiB, and a policy with modules of
 // 2 MiB is uploaded three times. The third upload keeps the version that it replaces, since 34 MiB fit. It deletes the
 // first version, because older versions are only kept within olderVersionsMax. If the others stored 63 MiB, one of them
 // would lose an old version to make room for the uploaded module, but not for the version that it replaces.
 
-// olderVersionsMax is the size of all stored modules, in bytes, beyond which an upload keeps no versions but the one
-// that it replaces and those that are pinned. It leaves room for other policies.
+// olderVersionsMax leaves room for other policies. An upload keeps the unpinned versions from before the one that it
+// replaces only while all stored modules fit into this many bytes.
 const olderVersionsMax = ModulesMax / 2
 
 // uploadPlan is what an upload changes.
@@ -61,9 +62,10 @@ func planUpload(
 	return p, p.replaceActive(name, v, others)
 }
 
-// replaceActive activates v. others has the policy's other versions, and begins with the active one. Those that were
-// uploaded after v are staged for a later activation, so they stay, and do not count towards VersionsKept. Of the older
-// versions, replaceActive keeps those that are pinned, and as many more as VersionsKept and the room allow.
+// replaceActive activates v. others has the policy's other versions, and begins with the active one. Versions that were
+// uploaded after v are staged, which means that they wait for a later activation. So they stay, and do not count
+// towards VersionsKept. Of the older versions, the pinned ones stay, and as many more as VersionsKept and the room
+// allow.
 func (p *uploadPlan) replaceActive(name string, v Version, others []Version) error {
 	staged, older := splitAt(others, v.At)
 	isUnpinned := func(old Version) bool { return !isPinned(p.uses[name], old.SHA256) }
@@ -76,13 +78,13 @@ func (p *uploadPlan) replaceActive(name string, v Version, others []Version) err
 	kept := []Version{v}
 	for i, old := range newerFirst(older) {
 		sizeMax := olderVersionsMax
-		if i == 0 {
+		if i == 0 { // This is the version that v replaces.
 			sizeMax = ModulesMax
 		}
 		switch {
-		case !isUnpinned(old):
+		case isPinned(p.uses[name], old.SHA256): // size includes the pinned versions already.
 			kept = append(kept, old)
-		case len(kept) >= VersionsKept:
+		case len(kept) >= VersionsKept: // Deleting this version is routine, and needs no warning.
 		case size+old.Size <= sizeMax:
 			size += old.Size
 			kept = append(kept, old)
@@ -94,8 +96,8 @@ func (p *uploadPlan) replaceActive(name string, v Version, others []Version) err
 	return nil
 }
 
-// newerFirst moves the versions that were uploaded after the active one, which is the first, right behind it. The
-// newest of them comes first.
+// newerFirst returns versions in the order in which they deserve to be kept: the active version, then the later uploads
+// from the newest down, then the rest. Numbered by upload and with 3 active, 3 2 1 4 5 becomes 3 5 4 2 1.
 func newerFirst(versions []Version) []Version {
 	newer, older := splitAt(versions[1:], versions[0].At)
 	slices.SortFunc(newer, func(a, b Version) int { return b.At.Compare(a.At) })
@@ -127,9 +129,10 @@ func (p *uploadPlan) makeRoom() error {
 		p.warnDeleted(old.policy, old.Version, ModulesMax)
 	}
 	if size > ModulesMax {
+		roundedUpMiB := (size-1)>>20 + 1
 		return errorf(ErrTooMany, "the modules of all policies would have %d MiB, and %d are possible: "+
 			"delete a policy, or strip modules of debug information and upload them again",
-			(size-1)>>20+1, ModulesMax>>20)
+			roundedUpMiB, ModulesMax>>20)
 	}
 	return nil
 }
@@ -153,7 +156,9 @@ func (p *uploadPlan) deletable() (all []oldVersion) {
 			}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b oldVersion) int { return cmp.Or(b.position-a.position, a.At.Compare(b.At)) })
+	slices.SortStableFunc(all, func(a, b oldVersion) int {
+		return cmp.Or(cmp.Compare(b.position, a.position), a.At.Compare(b.At))
+	})
 	return all
 }
 

@@ -19,7 +19,7 @@ import (
 // Limits of a runner.
 const (
 	defaultCallTimeout = 50 * time.Millisecond
-	// defaultSlotTimeout is long enough to sit out a burst of crashes or timeouts.
+	// defaultSlotTimeout is how long a call waits for a slot. That outlasts a burst of crashes or timeouts.
 	defaultSlotTimeout = 2 * time.Second
 	// idleMax limits the number of idle instances, and idleBytesMax their memory.
 	idleMax      = 64
@@ -34,7 +34,7 @@ type runner struct {
 	program *program
 	// meter collects the metrics. It is replaced by that of the policy when the runner is installed.
 	meter *meter
-	// background is Host.background.
+	// background runs a function in a goroutine, or returns false if it cannot, as when the host is closed.
 	background func(func()) bool
 	suspects   suspects
 	refs       atomic.Int64
@@ -84,8 +84,9 @@ func (r *runner) release() {
 	r.program.close()
 }
 
-// answer evaluates a request for a binding, once the caller's circuit breaker and the slots allow it. A fault is an
-// Answer, too. A caller with recent faults can wait twice: for one of its own slots, and then for one of the runner's.
+// answer evaluates req with the settings b, once the caller's circuit breaker and the slots allow it. shadow is set if
+// the answer will not be enforced. A fault is an Answer, too. A suspect can wait twice: for one of its own slots, and
+// then for one of the runner's.
 func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 	who := caller{semaphore: req.semaphore, user: req.client, shadow: shadow}
 	suspect := r.suspects.find(who) // It is nil unless the caller has had a fault lately.
@@ -102,7 +103,7 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 		return faultAnswer(FaultOverloaded)
 	}
 	defer releaseSlot(r.slots)
-	allowed, probe := true, false
+	allowed, probe := true, false  // A probe is the one call that an open breaker lets through as a test.
 	suspect = r.suspects.find(who) // The breaker may have opened while this call waited.
 	if suspect != nil {
 		allowed, probe = suspect.allow(time.Now())
@@ -112,18 +113,20 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 	}
 	a := r.evaluate(b, req)
 	if a.Fault != nil {
-		suspect = r.suspects.recordFault(who, max(1, cap(r.slots)/2))
+		suspectSlots := max(1, cap(r.slots)/2)
+		suspect = r.suspects.recordFault(who, suspectSlots)
 	}
-	if a.Fault != nil && a.Fault.Kind != FaultTimeout {
+	timedOut := a.Fault != nil && a.Fault.Kind == FaultTimeout
+	if a.Fault != nil && !timedOut {
 		suspect.recordCrash(time.Now())
 	} else if suspect != nil {
-		suspect.recordResult(time.Now(), a.Fault != nil, probe)
+		suspect.recordResult(time.Now(), timedOut, probe)
 	}
 	return a
 }
 
-// acquireSlot takes one of the slots, or returns false after slotTimeout. The time that it waits does not count as the
-// policy's.
+// acquireSlot takes one of the slots, or returns false after slotTimeout. The wait does not count towards the timeout
+// of the call.
 func (r *runner) acquireSlot(slots chan struct{}) bool {
 	select {
 	case slots <- struct{}{}:
@@ -143,7 +146,7 @@ func (r *runner) acquireSlot(slots chan struct{}) bool {
 func releaseSlot(slots chan struct{}) { <-slots }
 
 // evaluate calls an instance. It retries once in an unused instance if earlier calls may have spoiled the answer: the
-// deadline of the previous one has just closed the instance, or they have leaked its memory. A call has no effect
+// previous call's deadline has just closed the instance, or the instance has leaked memory. A call has no effect
 // outside its instance, so it can be repeated. Other faults get no second try, which would double their cost.
 func (r *runner) evaluate(b *engine.Binding, req *request) Answer {
 	fresh := b.Isolation == IsolationFresh
@@ -155,8 +158,10 @@ func (r *runner) evaluate(b *engine.Binding, req *request) Answer {
 		}
 		mayHaveLeaked := i.mayHaveLeaked()
 		a, closedEarlier := i.answer(req, cmp.Or(b.Timeout, defaultCallTimeout))
-		spoiled := closedEarlier || (mayHaveLeaked && (a.Fault != nil || i.call.effects.outOfMemory))
-		r.returnInstance(i, a.Fault == nil && !fresh)
+		hurtByLeak := mayHaveLeaked && (a.Fault != nil || i.call.effects.outOfMemory)
+		spoiled := closedEarlier || hurtByLeak
+		reusable := a.Fault == nil && !fresh
+		r.returnInstance(i, reusable)
 		if fresh {
 			r.prepareNext(b.Config)
 		}
@@ -166,8 +171,8 @@ func (r *runner) evaluate(b *engine.Binding, req *request) Answer {
 	}
 }
 
-// takeInstance returns an idle instance for a configuration, or a new one; with fresh, one that was never used. Call
-// returnInstance afterwards. With an error it returns what the module logged.
+// takeInstance returns an idle or a new instance for config. If fresh is set, the instance has never served a call. The
+// caller must call returnInstance afterwards. If the module does not start, the result is its log and a *Fault.
 func (r *runner) takeInstance(config string, fresh bool) (*instance, []LogLine, error) {
 	if i := r.takeIdle(config, fresh); i != nil {
 		return i, nil, nil
@@ -200,15 +205,15 @@ func (r *runner) takeIdle(config string, fresh bool) *instance {
 	return nil
 }
 
-// returnInstance ends the use of an instance. Only a healthy one is kept.
-func (r *runner) returnInstance(i *instance, healthy bool) {
+// returnInstance puts a reusable instance back into the pool, and closes any other.
+func (r *runner) returnInstance(i *instance, reusable bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.busy[i.config]--
 	if r.busy[i.config] == 0 {
 		delete(r.busy, i.config)
 	}
-	if !healthy {
+	if !reusable {
 		i.close()
 		return
 	}
@@ -227,19 +232,20 @@ func (r *runner) prepare(config string) error {
 	return nil
 }
 
-// prepareNext makes an instance for the next call that needs a fresh one. If that fails, the call tries again and
-// reports why.
+// prepareNext starts an instance in the background, for the next call that needs a fresh one. It ignores a failure,
+// because that call will then start its own instance and report the error.
 func (r *runner) prepareNext(config string) {
 	r.refs.Add(1)
-	if !r.background(func() {
+	started := r.background(func() {
 		defer r.release()
 		_ = r.prepare(config)
-	}) {
+	})
+	if !started {
 		r.release()
 	}
 }
 
-// addIdle keeps an instance for later calls, and closes instances that are too old or too many. mu is held.
+// addIdle keeps an instance for later calls, and closes instances that are too old or too many. The caller holds mu.
 func (r *runner) addIdle(i *instance) {
 	now := time.Now()
 	if r.closed || i.mustRetire(now) {
@@ -255,22 +261,21 @@ func (r *runner) addIdle(i *instance) {
 	}
 }
 
-// removeIdle removes an idle instance from the list. mu is held.
+// removeIdle removes an idle instance from the list. The caller holds mu.
 func (r *runner) removeIdle(at int) {
 	r.idleBytes -= int(r.idle[at].module.Memory().Size())
 	r.idle = slices.Delete(r.idle, at, at+1)
 }
 
-// warm makes as many idle instances as another runner has, so that requests are not slower after the runner is
-// replaced.
-func (r *runner) warm(like *runner) {
-	like.mu.Lock()
+// warm starts as many instances as the runner old has, so that requests are not slower after r has replaced it.
+func (r *runner) warm(old *runner) {
+	old.mu.Lock()
 	counts := map[string]int{}
-	maps.Copy(counts, like.busy)
-	for _, i := range like.idle {
+	maps.Copy(counts, old.busy)
+	for _, i := range old.idle {
 		counts[i.config]++
 	}
-	like.mu.Unlock()
+	old.mu.Unlock()
 	for config, n := range counts {
 		for range min(n, cap(r.slots)) {
 			if r.prepare(config) != nil {

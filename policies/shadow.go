@@ -36,8 +36,8 @@ type Comparison struct {
 	Differences []Difference `json:"differences"`
 }
 
-// shadowed is a request that a shadow is asked about, with one of its semaphores. It has what is needed to tell whether
-// the server would refuse an answer.
+// shadowed has the original request and the semaphore whose shadow is asked. They are needed to tell whether the server
+// would refuse an answer.
 type shadowed struct {
 	acquire   engine.Acquire
 	semaphore engine.Semaphore
@@ -51,9 +51,10 @@ func (h *Host) askShadow(b engine.Binding, q *request, enforced Answer) {
 	default:
 		return
 	}
-	if !h.background(func() {
+	started := h.background(func() {
 		defer func() { <-h.shadowSlots }()
-		a, sum := h.askPolicy(&b, q, true)
+		const shadow = true
+		a, sum := h.askPolicy(&b, q, shadow)
 		if s := q.shadowed; s != nil {
 			enforced.Refused = s.refusal(s.semaphore.Definition.Policy, q, &enforced)
 			a.Refused = s.refusal(b, q, &a)
@@ -64,9 +65,10 @@ func (h *Host) askShadow(b engine.Binding, q *request, enforced Answer) {
 		p := h.policies[b.Name]
 		h.mu.RUnlock()
 		if p != nil && kind != "" {
-			p.meter.differed(kind)
+			p.meter.countDifference(kind)
 		}
-	}) {
+	})
+	if !started {
 		<-h.shadowSlots
 	}
 }
@@ -91,8 +93,11 @@ func (a *Answer) refuses() bool {
 }
 
 // difference returns the kind of difference between two answers to a request, or "" if they have the same effect. An
-// answer that the server would refuse counts as a denial: a script that checks for WouldDeny would overlook a new kind.
+// answer that the server would refuse counts as a denial, so that a script that checks for WouldDeny sees every request
+// that would be turned away.
 func difference(q *request, enforced, shadow *Answer) string {
+	effectivePriority := func(a *Answer) int { return *cmp.Or(a.Priority, &q.priority) }
+	effectiveTTL := func(a *Answer) int64 { return cmp.Or(a.TTLMS, q.ttl.Milliseconds()) }
 	switch {
 	case shadow.Decision == Failed:
 		return WouldFail
@@ -104,9 +109,9 @@ func difference(q *request, enforced, shadow *Answer) string {
 		return WouldAllow
 	case shadow.Weight != enforced.Weight:
 		return OtherWeight
-	case *cmp.Or(shadow.Priority, &q.priority) != *cmp.Or(enforced.Priority, &q.priority):
+	case effectivePriority(shadow) != effectivePriority(enforced):
 		return OtherPriority
-	case cmp.Or(shadow.TTLMS, q.ttl.Milliseconds()) != cmp.Or(enforced.TTLMS, q.ttl.Milliseconds()):
+	case effectiveTTL(shadow) != effectiveTTL(enforced):
 		return OtherTTL
 	case !maps.Equal(q.changedCosts(shadow), q.changedCosts(enforced)):
 		return OtherCost
@@ -121,7 +126,8 @@ func (q *request) changedCosts(a *Answer) map[string]int64 {
 	return changed
 }
 
-// compare returns the Comparison of a shadow. The caller holds the decision log's mu.
+// compare returns the Comparison of the shadow that key names. since is used only if that shadow has not answered yet.
+// The caller holds the decision log's mu.
 func (p *policyLog) compare(key tallyKey, since time.Time) Comparison {
 	t := cmp.Or(p.tallies[key], &tally{since: since})
 	c := Comparison{

@@ -14,6 +14,9 @@ import (
 	"github.com/permitd/permitd/policies/wasm"
 )
 
+// This file checks an uploaded module, so that its author hears of a mistake before real requests fail. Host.build
+// parses the module, checks its imports and exports, compiles it, and runs it on sample requests, which is the trial.
+
 // Refusal says why a module was refused. Its texts may be shown to the user who uploaded the module.
 type Refusal = wasm.Refusal
 
@@ -21,7 +24,7 @@ func refuse(stage, got, want, hint string) *Refusal {
 	return &Refusal{Stage: stage, Got: got, Want: want, Hint: hint}
 }
 
-// Stages of an upload, the cheap checks first. Those of package wasm come first.
+// These are values of Refusal.Stage, in the order of the checks. The stages of package wasm come before them.
 const (
 	StageImports     = "imports"
 	StageExports     = "exports"
@@ -54,11 +57,11 @@ type Report struct {
 const (
 	// WarningNondeterministic means that the same request was answered differently.
 	WarningNondeterministic = "nondeterministic"
-	// WarningFaults means that some requests of the trial failed. The last fault follows.
+	// WarningFaults means that some requests of the trial failed. The last fault is appended.
 	WarningFaults = "faults"
 	// WarningConfiguration means that configure refuses an empty configuration, so there was no trial.
 	WarningConfiguration = "needs_configuration"
-	// WarningConstructors means that nothing calls the constructors of a module in C or C++. Advice follows.
+	// WarningConstructors means that nothing calls the constructors of a module in C or C++. Advice is appended.
 	WarningConstructors = "constructors"
 )
 
@@ -84,8 +87,8 @@ func (h *Host) build(ctx context.Context, module []byte) (*program, Report, erro
 	return p, report, nil
 }
 
-// skipsConstructors reports whether a module expects its host to run its constructors, as one that is linked with
-// --export-all does. The host does not, since stored modules would change their answers.
+// skipsConstructors reports whether a module expects its host to run its C or C++ constructors, as one that is linked
+// with --export-all does. The host never runs them, because that could change the answers of modules already stored.
 func skipsConstructors(module []byte) bool {
 	m, err := wasm.Parse(module)
 	if err != nil {
@@ -97,12 +100,12 @@ func skipsConstructors(module []byte) bool {
 
 // compile checks a module and makes a program of it. If the compiler fails through no fault of the module, as with a
 // full disk, the program is interpreted.
-func (h *Host) compile(ctx context.Context, by Engine, sum string, module []byte) (*program, error) {
+func (h *Host) compile(ctx context.Context, engineKind Engine, sum string, module []byte) (*program, error) {
 	m, interruptible, err := inspect(module)
 	if err != nil {
 		return nil, err
 	}
-	if by == Compiler {
+	if engineKind == Compiler {
 		p, err := h.compiler.compile(ctx, sum, m, interruptible)
 		_, refused := errors.AsType[*Refusal](err)
 		if err == nil || refused || errors.Is(err, ErrBusy) || ctx.Err() != nil {
@@ -145,8 +148,8 @@ func checkImports(m *wasm.Module) *Refusal {
 				fmt.Sprintf("define the %s in the module: no --import-%[1]s", i.Kind),
 			)
 		}
-		want, served := importable(i.Module, i.Name)
-		if !served {
+		want, provided := importable(i.Module, i.Name)
+		if !provided {
 			return refuse(StageImports, "the function "+got, importableFrom(i.Module), importHint(i))
 		}
 		if want != i.Type {
@@ -159,10 +162,11 @@ func checkImports(m *wasm.Module) *Refusal {
 // importable returns the type of a function that modules may import.
 func importable(module, name string) (wasm.FuncType, bool) {
 	if module == wasiModule {
-		of, served := wasiFunctions()[name]
-		return of, served
+		funcType, provided := wasiFunctions()[name]
+		return funcType, provided
 	}
-	for _, f := range map[string][]hostFunction{hostModule: hostFunctions, abortModule: envFunctions}[module] {
+	byModule := map[string][]hostFunction{hostModule: hostFunctions, envModule: envFunctions}
+	for _, f := range byModule[module] {
 		if f.name == name {
 			return f.funcType, true
 		}
@@ -170,6 +174,7 @@ func importable(module, name string) (wasm.FuncType, bool) {
 	return wasm.FuncType{}, false
 }
 
+// importableFrom describes what may be imported from module, for Refusal.Want.
 func importableFrom(module string) string {
 	switch module {
 	case hostModule:
@@ -181,7 +186,7 @@ func importableFrom(module string) string {
 	case wasiModule:
 		return "a function of WASI preview 1"
 	}
-	return fmt.Sprintf("functions of %s, %s, or %s.abort", hostModule, wasiModule, abortModule)
+	return fmt.Sprintf("functions of %s, %s, or %s.abort", hostModule, wasiModule, envModule)
 }
 
 // importHint returns what usually causes an import that does not exist.
@@ -191,9 +196,9 @@ func importHint(i wasm.Import) string {
 		return "build with GOOS=wasip1, not GOOS=js"
 	case strings.HasPrefix(i.Module, "__wbindgen_"), i.Module == "wbg":
 		return wasm.HintBindgen
-	case i.Module == abortModule && i.Name == "seed":
+	case i.Module == envModule && i.Name == "seed":
 		return "seed comes from Math.random, which policies do not have"
-	case i.Module == abortModule:
+	case i.Module == envModule:
 		return "the linker did not find this function: is a source file or a library missing?"
 	case strings.HasPrefix(i.Module, "wasi:"), i.Module == "wasi_unstable":
 		return "build for WASI preview 1"
@@ -203,20 +208,23 @@ func importHint(i wasm.Import) string {
 	return ""
 }
 
-// exportsWanted are the functions that the host calls.
+// exportsWanted are the functions that the host looks for. In a signature, i stands for i32 and I for i64.
 var exportsWanted = []struct {
 	name     string
-	of       wasm.FuncType
+	funcType wasm.FuncType
 	required bool
 	hint     string
 }{
 	{
-		exportABIMarker, signature("", ""), true,
-		"export an empty function with this name: it says for which ABI the module was written",
+		name: exportABIMarker, funcType: signature("", ""), required: true,
+		hint: "export an empty function with this name: it says for which ABI the module was written",
 	},
-	{exportEvaluate, signature("IIII", "I"), true, "requested, limit, available and waiting in, the weight out"},
-	{exportConfigure, signature("", "i"), false, "0 says that the configuration is fine"},
-	{exportInitialize, signature("", ""), false, ""},
+	{
+		name: exportEvaluate, funcType: signature("IIII", "I"), required: true,
+		hint: "requested, limit, available and waiting in, the weight out",
+	},
+	{name: exportConfigure, funcType: signature("", "i"), hint: "0 says that the configuration is fine"},
+	{name: exportInitialize, funcType: signature("", "")},
 }
 
 func checkExports(m *wasm.Module) *Refusal {
@@ -231,18 +239,18 @@ func checkExports(m *wasm.Module) *Refusal {
 		)
 	}
 	for _, w := range exportsWanted {
-		of, exported := m.ExportedFunc(w.name)
+		funcType, exported := m.ExportedFunc(w.name)
 		if !exported && w.required {
-			return refuse(StageExports, "no function "+w.name, w.name+" "+w.of.String(), w.hint)
+			return refuse(StageExports, "no function "+w.name, w.name+" "+w.funcType.String(), w.hint)
 		}
-		if exported && of != w.of {
-			return refuse(StageExports, w.name+" "+of.String(), w.name+" "+w.of.String(), w.hint)
+		if exported && funcType != w.funcType {
+			return refuse(StageExports, w.name+" "+funcType.String(), w.name+" "+w.funcType.String(), w.hint)
 		}
 	}
 	return nil
 }
 
-// quote makes text of a module printable.
+// quote quotes the first 128 bytes of a name from a module, without control characters.
 func quote(s string) string { return strconv.Quote(printable([]byte(s), 128)) }
 
 // trial tries a module with a dozen requests before it is accepted.
@@ -252,10 +260,10 @@ type trial struct {
 	// answers has the first answer to each request.
 	answers map[int]string
 	// took is how long each call took, in nanoseconds.
-	took   []int64
-	differ bool
-	faults int
-	last   *Fault
+	took             []int64
+	nondeterministic bool
+	faults           int
+	lastFault        *Fault
 }
 
 // runTrial tries the module in two instances, and completes the report.
@@ -266,17 +274,17 @@ func (p *program) runTrial(report *Report) error {
 			return err
 		}
 	}
-	if len(t.took) == 0 { // it needs a configuration
+	if len(t.took) == 0 { // No call was made, because the module does not start without a configuration.
 		report.Warnings = append(report.Warnings, WarningConfiguration)
 		return nil
 	}
 	if t.faults == len(t.took) {
-		return trialRefusal(StageEvaluate, t.last, "an answer to some of the trial's requests")
+		return trialRefusal(StageEvaluate, t.lastFault, "an answer to some of the trial's requests")
 	}
 	if t.faults > 0 {
-		report.Warnings = append(report.Warnings, WarningFaults+": "+t.last.Error())
+		report.Warnings = append(report.Warnings, WarningFaults+": "+t.lastFault.Error())
 	}
-	if t.differ {
+	if t.nondeterministic {
 		report.Warnings = append(report.Warnings, WarningNondeterministic)
 	}
 	slices.Sort(t.took)
@@ -295,7 +303,7 @@ func (t *trial) askInstance() error {
 	}()
 	requests := trialRequests()
 	for n := 0; n < 2*len(requests) && i != nil; n++ {
-		at := min(n, 2*len(requests)-1-n)
+		at := min(n, 2*len(requests)-1-n) // With three requests, that is 0, 1, 2, 2, 1, 0.
 		fault := t.trySample(i, at, &requests[at])
 		if fault == nil {
 			t.report.Memory = int(i.module.Memory().Size())
@@ -318,7 +326,7 @@ func (t *trial) start() (*instance, error) {
 	i, _, err := t.program.instantiateWithRetry("")
 	t.report.InstantiateUS = time.Since(began).Microseconds()
 	fault, _ := errors.AsType[*Fault](err)
-	if fault == nil || fault.Kind == FaultBadResult {
+	if fault == nil || fault.Kind == FaultBadResult { // With FaultBadResult, configure has refused, and i is nil.
 		return i, nil
 	}
 	return nil, trialRefusal(StageInstantiate, fault, "an instance in "+startAndTrialTimeout.String())
@@ -335,11 +343,11 @@ func (t *trial) trySample(i *instance, at int, r *request) *Fault {
 	if first, ok := t.answers[at]; !ok {
 		t.answers[at] = answer
 	} else if first != answer {
-		t.differ = true
+		t.nondeterministic = true
 	}
 	if a.Fault != nil {
 		t.faults++
-		t.last = a.Fault
+		t.lastFault = a.Fault
 	}
 	return a.Fault
 }

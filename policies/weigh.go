@@ -12,10 +12,12 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Weigh asks the policies of a request's semaphores, and returns the request with what they decided: it is the
-// engine.Config.Weigh. If there are several policies, the highest priority and cost and the shortest TTL count. Shadows
-// are asked in the background and change nothing. The error is an *engine.Error: invalid (attributes), ErrDenied,
-// ErrFailed or ErrUnavailable.
+// Weigh asks the policies of a request's semaphores, and returns the request with what they decided. The engine calls
+// it as engine.Config.Weigh, with semaphores in the order of acquire.Wants. If there are several policies, the highest
+// priority and cost and the shortest TTL count. A semaphore's shadow, a second policy that is on trial, is asked in the
+// background and changes nothing.
+//
+// The error is an *engine.Error: semaphore.ErrInvalid for bad attributes, ErrDenied, ErrFailed or ErrUnavailable.
 func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (engine.Acquire, error) {
 	if err := CheckAttributes(acquire.Attributes); err != nil {
 		return acquire, err
@@ -35,7 +37,7 @@ func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (eng
 		if b := &s.Definition.Policy; b.Name != "" {
 			var sum string
 			answer, sum, err = h.decide(b, req)
-			if weighed.Policy.Name == "" {
+			if weighed.Policy.Name == "" { // The request records only the first of its policies.
 				weighed.Policy = engine.Version{Name: b.Name, SHA256: sum, Generation: h.generation(b.Name, sum)}
 			}
 		}
@@ -102,15 +104,16 @@ func (h *Host) newRequest(acquire *engine.Acquire, s *engine.Semaphore, permits 
 		wants:       acquire.Wants,
 		priority:    acquire.Priority,
 		ttl:         cmp.Or(acquire.TTL, s.Definition.TTL),
-		definedBy:   definer{cmp.Or(s.Template, s.Name), s.Template != ""},
+		definedBy:   definer{name: cmp.Or(s.Template, s.Name), template: s.Template != ""},
 		observeOnly: s.Definition.ObserveOnly,
 	}
 }
 
-// decide asks the policy that a semaphore is bound to. It also returns the SHA-256 of the version that answered. After
-// a fault, the binding's OnFault determines whether there is an answer or an error.
+// decide asks the enforced policy, which b names. It also returns the SHA-256 of the version that answered. After a
+// fault, such as a crash or a timeout, b.OnFault determines whether there is an answer or an error.
 func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, err error) {
-	a, sum = h.askPolicy(b, req, false)
+	const shadow = false
+	a, sum = h.askPolicy(b, req, shadow)
 	h.decisions.add(b, sum, req, &a, nil)
 	if h.log.Enabled(context.Background(), slog.LevelDebug) {
 		h.log.Debug("a policy answered",
@@ -124,8 +127,8 @@ func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, er
 		}
 		return a, sum, &engine.Error{Kind: ErrDenied.Kind, Semaphore: req.semaphore, Reason: a.Reason, Detail: detail}
 	case a.Weight > semaphore.WeightMax:
-		// A weight or a cost out of range usually comes from a client's attribute. It is not a Fault, or OnFaultAllow
-		// would let the largest requests in at face value.
+		// A weight or a cost out of range usually comes from a client's attribute. If that were a Fault, OnFaultAllow
+		// would let the heaviest requests in with only the permits that they asked for.
 		return a, sum, &engine.Error{Kind: ErrFailed.Kind, Semaphore: req.semaphore, Detail: fmt.Sprintf(
 			"the policy %q gives the request the weight %d, but a request may weigh %d at most",
 			b.Name, a.Weight, semaphore.WeightMax)}
@@ -136,7 +139,9 @@ func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, er
 		return a, sum, nil
 	}
 	// One warning a second is enough, because the decision log has all faults.
-	if second := req.now.Unix(); !a.Fault.Temporary() && h.warnedAt.Swap(second) != second {
+	second := req.now.Unix()
+	shouldWarn := !a.Fault.Temporary() && h.warnedAt.Swap(second) != second
+	if shouldWarn {
 		h.log.Warn("a policy failed",
 			"policy", b.Name, "sha256", sum, "semaphore", req.semaphore, "fault", a.Fault.Error())
 	}
