@@ -1,5 +1,5 @@
-// Package openapi embeds the generated documents that describe permitd's API, so that a server can serve them. They are
-// made of the comments and types of package server: make openapi writes them anew, and CI fails where they differ.
+// Package openapi embeds the documents that describe permitd's API, so that a server can serve them. `make openapi`
+// generates them from the comments and types of package server, and CI fails if they are out of date.
 package openapi
 
 import _ "embed"
@@ -15,8 +15,8 @@ var (
 	//go:embed channel.schema.json
 	Channel []byte
 
-	// Import is the file of permitd import in JSON Schema. It alone is not generated: tests of the command hold it to
-	// what import accepts.
+	// Import is the JSON Schema of the file that `permitd import` reads. It is the only document that is written by
+	// hand, and the command's tests check that it matches what the command accepts.
 	//
 	//go:embed import.schema.json
 	Import []byte

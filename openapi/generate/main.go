@@ -1,5 +1,6 @@
-// Command generate writes the documents of package openapi, for make openapi. It takes the Swagger 2.0 document that
-// swag made of the comments in package server, and a directory:
+// Command generate writes the documents of package openapi, for `make openapi`. The tool swag turns the comments of
+// package server into Swagger 2.0. This command converts that to OpenAPI 3.0, and adds what Swagger cannot express. Its
+// arguments are swag's document and the output directory:
 //
 //	go run ./openapi/generate swagger.json openapi
 package main
@@ -35,32 +36,33 @@ func generate(swagger, dir string) error {
 	if err != nil {
 		return err
 	}
-	var old openapi2.T
-	if err := json.Unmarshal([]byte(rename(string(text))), &old); err != nil {
+	var v2 openapi2.T
+	if err := json.Unmarshal([]byte(renameTypes(string(text))), &v2); err != nil {
 		return err
 	}
-	// The answer has one of two shapes, which Swagger 2.0 cannot say.
-	old.Paths["/v1/history"].Get.Responses.Value("200").Schema.Value.Properties = nil
-	joinCommentLines(&old)
-	addDefaultErrors(&old)
-	if err := writeSwagger(dir, &old); err != nil {
+	// This response has one of two shapes, which Swagger 2.0 cannot express. completeV3 adds them as a oneOf.
+	v2.Paths["/v1/history"].Get.Responses.Value("200").Schema.Value.Properties = nil
+	joinCommentLines(&v2)
+	addDefaultErrors(&v2)
+	if err := writeSwagger(dir, &v2); err != nil {
 		return err
 	}
-	doc, err := openapi2conv.ToV3(&old)
+	doc, err := openapi2conv.ToV3(&v2)
 	if err != nil {
 		return err
 	}
 	markDeprecated(doc)
-	for _, name := range []string{"problem", "refusedMessage"} { // the rest depends on the kind
+	// Only four fields of an error are always there. The other fields depend on its kind.
+	for _, name := range []string{"problem", "refusedMessage"} {
 		schema := doc.Components.Schemas[name].Value
 		schema.Required = slices.DeleteFunc(schema.Required, func(field string) bool {
 			return !slices.Contains([]string{"type", "title", "status", "kind"}, field)
 		})
 	}
-	if err := write(dir, "channel.schema.json", channel(doc)); err != nil {
+	if err := write(dir, "channel.schema.json", extractChannelSchema(doc)); err != nil {
 		return err
 	}
-	complete(doc)
+	completeV3(doc)
 	correctSchemas(doc)
 	addExamples(doc)
 	if err := validate(doc); err != nil {
@@ -69,17 +71,19 @@ func generate(swagger, dir string) error {
 	return write(dir, "openapi.json", doc)
 }
 
-// names are those of types as swag writes them: package.type, and package.generic-package_type.
-var names = regexp.MustCompile(`\b(server|policies)\.(list-(?:server|policies)_)?(\w+)`)
+// swagTypeName matches a type as swag names it: server.acquireRequest, or server.list-policies_Policy for a generic
+// list.
+var swagTypeName = regexp.MustCompile(`\b(server|policies)\.(list-(?:server|policies)_)?(\w+)`)
 
-// rename gives types the names that clients of the API would give them: acquireRequest, listOfSemaphore, policy.
-func rename(text string) string {
-	return names.ReplaceAllStringFunc(text, func(name string) string {
-		parts := names.FindStringSubmatch(name)
-		if parts[2] != "" {
-			return "listOf" + strings.ToUpper(parts[3][:1]) + parts[3][1:]
+// renameTypes replaces swag's names in text with names that suit clients, such as acquireRequest and listOfPolicy.
+func renameTypes(text string) string {
+	return swagTypeName.ReplaceAllStringFunc(text, func(name string) string {
+		parts := swagTypeName.FindStringSubmatch(name)
+		listPrefix, typeName := parts[2], parts[3]
+		if listPrefix != "" {
+			return "listOf" + strings.ToUpper(typeName[:1]) + typeName[1:]
 		}
-		return strings.ToLower(parts[3][:1]) + parts[3][1:]
+		return strings.ToLower(typeName[:1]) + typeName[1:]
 	})
 }
 
@@ -101,7 +105,7 @@ func joinCommentLines(doc *openapi2.T) {
 	}
 }
 
-// addDefaultErrors says of every route that it can fail in the ways that its comment does not list.
+// addDefaultErrors gives every route a default response, for the errors that its comment does not list.
 func addDefaultErrors(doc *openapi2.T) {
 	for _, item := range doc.Paths {
 		for _, op := range item.Operations() {
@@ -113,9 +117,10 @@ func addDefaultErrors(doc *openapi2.T) {
 	}
 }
 
-// channel takes the messages of the lease channel out of the document and makes a JSON Schema of them. The upgrade's
-// response has them: an object of the client's messages by their type, and one of the server's.
-func channel(doc *openapi3.T) any {
+// extractChannelSchema removes the messages of the lease channel from doc, and returns them as a JSON Schema. OpenAPI
+// cannot describe a WebSocket, so the handler's comment declares them as the body of the response 101. That body has
+// the objects "client" and "server", each with a property for every type of message that this side sends.
+func extractChannelSchema(doc *openapi3.T) any {
 	upgrade := doc.Paths.Find("/v1/ws").Get.Responses.Value("101").Value
 	sides := upgrade.Content["application/json"].Schema.Value.Properties
 	upgrade.Content = nil
@@ -138,11 +143,11 @@ func channel(doc *openapi3.T) any {
 	}
 	for name, s := range doc.Components.Schemas {
 		defs[name] = s
-		if strings.HasSuffix(name, "Message") || name == "head" {
+		if strings.HasSuffix(name, "Message") || name == "head" { // head has the fields that all messages share.
 			delete(doc.Components.Schemas, name)
 		}
 	}
-	text, _ := json.Marshal(schema{ // of maps and schemas that came from JSON: it cannot fail
+	text, _ := json.Marshal(schema{ // Encoding cannot fail, because the schemas came from JSON.
 		"$schema": "https://json-schema.org/draft/2020-12/schema",
 		"title":   "The messages of permitd's lease channel",
 		"oneOf":   all,
@@ -151,8 +156,8 @@ func channel(doc *openapi3.T) any {
 	return json.RawMessage(strings.ReplaceAll(string(text), "#/components/schemas/", "#/$defs/"))
 }
 
-// complete says what Swagger 2.0 cannot.
-func complete(doc *openapi3.T) {
+// completeV3 adds to the converted document what Swagger 2.0 cannot express.
+func completeV3(doc *openapi3.T) {
 	doc.Servers = openapi3.Servers{{URL: ".", Description: "where this document is from"}}
 	doc.Components.SecuritySchemes["Bearer"].Value = openapi3.NewSecurityScheme().WithType("http").WithScheme("bearer")
 	history := doc.Paths.Find("/v1/history").Get.Responses.Value("200").Value
@@ -161,7 +166,8 @@ func complete(doc *openapi3.T) {
 	}
 	for path, item := range doc.Paths.Map() {
 		for _, op := range item.Operations() {
-			if op.OperationID == "" { // several paths share a comment
+			// Routes that share a comment have no id, so /v1/semaphores/{name}/acquire gets "semaphores-acquire".
+			if op.OperationID == "" {
 				fixedParts := regexp.MustCompile(`v1|\{\w+\}`).ReplaceAllString(path, "")
 				op.OperationID = strings.Join(regexp.MustCompile(`[a-z]+`).FindAllString(fixedParts, -1), "-")
 			}
@@ -178,7 +184,7 @@ func complete(doc *openapi3.T) {
 	}
 }
 
-// completeBody says that a form is as good as JSON.
+// completeBody declares an uploaded module as binary, and any other request body as either JSON or a form.
 func completeBody(op *openapi3.Operation) {
 	body := op.RequestBody.Value
 	if module := body.Content["application/wasm"]; module != nil {
@@ -190,10 +196,10 @@ func completeBody(op *openapi3.Operation) {
 	body.Content = openapi3.Content{"application/json": schema, "application/x-www-form-urlencoded": schema}
 }
 
-// completeResponse gives problems their type, and text/plain its shape.
+// completeResponse declares an error as application/problem+json or text, and every textual response as a string.
 func completeResponse(code string, response *openapi3.Response) {
 	text := openapi3.NewMediaType().WithSchema(openapi3.NewStringSchema())
-	if code >= "400" { // and default
+	if code >= "400" { // As a string, the code "default" sorts after "400" too.
 		problem := openapi3.NewMediaType().WithSchemaRef(openapi3.NewSchemaRef("#/components/schemas/problem", nil))
 		response.Content = openapi3.Content{"text/plain": text, "application/problem+json": problem}
 		return
@@ -205,7 +211,7 @@ func completeResponse(code string, response *openapi3.Response) {
 	}
 }
 
-// validate reads the document as others will.
+// validate encodes doc and loads it again, as a user's tool would, and checks that it is valid OpenAPI.
 func validate(doc *openapi3.T) error {
 	text, err := json.Marshal(doc)
 	if err != nil {
@@ -219,7 +225,7 @@ func validate(doc *openapi3.T) error {
 	return read.Validate(loader.Context)
 }
 
-// write writes a document, indented and its members in order, so that a change of it can be read.
+// write writes v to a JSON file, indented and with sorted keys, so that its diffs are readable.
 func write(dir, name string, v any) error {
 	raw, err := json.Marshal(v)
 	if err != nil {

@@ -22,6 +22,8 @@ func correctSchemas(doc *openapi3.T) {
 		Description: "A URI reference that names the kind of error.",
 	})
 	splitDefinition(doc)
+	// Routes such as /v1/acquire take several semaphores. They share a Go type with the routes for one semaphore, but
+	// need their own schema, in which permits is a required map.
 	for _, route := range []string{"acquire", "hold", "consume"} {
 		several := copyOf(schemas[route+"Request"].Value)
 		count := openapi3.NewIntegerSchema().WithMin(1).WithMax(10_000)
@@ -34,7 +36,8 @@ func correctSchemas(doc *openapi3.T) {
 	}
 	for name, schema := range schemas {
 		widenIntegers(schema)
-		if !strings.HasSuffix(name, "Request") { // later releases add fields, which generated clients refuse by default
+		// Later releases add fields to responses, and generated clients refuse unknown fields by default.
+		if !strings.HasSuffix(name, "Request") {
 			schema.Value.WithAnyAdditionalProperties()
 		}
 	}
@@ -56,12 +59,15 @@ func widenIntegers(ref *openapi3.SchemaRef) {
 	if s.Type.Is("integer") && (s.Max == nil || *s.Max > math.MaxInt32) {
 		s.Format = "int64"
 	}
-	for _, inner := range append(slices.Collect(maps.Values(s.Properties)), s.Items, s.AdditionalProperties.Schema) {
-		widenIntegers(inner)
+	for _, property := range s.Properties {
+		widenIntegers(property)
 	}
+	widenIntegers(s.Items)
+	widenIntegers(s.AdditionalProperties.Schema)
 }
 
-// splitDefinition gives requests a schema of their own, in which all fields may be left out or null.
+// splitDefinition splits the schema of a semaphore's definition in two. Responses keep "definition". Requests get
+// "definitionRequest", in which every field may be left out or null.
 func splitDefinition(doc *openapi3.T) {
 	schemas := doc.Components.Schemas
 	answer := schemas["definition"].Value
@@ -89,8 +95,8 @@ func splitDefinition(doc *openapi3.T) {
 	}
 }
 
-// describeDefaults moves the fields' defaults into their descriptions. A generated client would send them, also in a
-// PATCH.
+// describeDefaults moves the fields' defaults into their descriptions. A generated client would send a declared default
+// for each field that its user has not set, so a PATCH would reset those fields.
 func describeDefaults(s *openapi3.Schema) {
 	for name, ref := range s.Properties {
 		field := copyOf(ref.Value)

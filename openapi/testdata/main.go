@@ -1,4 +1,6 @@
-// A program for the client that openapi-generator makes. Argument: the server's URL.
+// This program checks that the Go client which openapi-generator makes from openapi.json works against a real server,
+// whose URL is its argument. It tries what a wrong schema would break: numbers above 32 bits, a PATCH that leaves other
+// fields alone or resets one with null, errors, and fields of later releases. It panics on a failure.
 package main
 
 import (
