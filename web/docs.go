@@ -22,8 +22,10 @@ import (
 	"github.com/yuin/goldmark/util"
 )
 
-// contents lists the files in docs/ as the navigation shows them. People link to pages, so a released name that goes is
-// added to moved.
+// This file renders the manual from the Markdown in docs/, and serves it with the text for its search.
+
+// contents lists the files in docs/ as the navigation shows them. People link to pages, so whoever removes or renames a
+// released page must add its old name to moved.
 var contents = []struct {
 	title string
 	names []string
@@ -43,7 +45,7 @@ var contents = []struct {
 	{"Reference", []string{"commands", "definitions", "messages", "metrics", "policy-abi", "explorer", "glossary"}},
 }
 
-// moved has the pages of earlier releases, and the places that took them in.
+// moved maps each removed page of an earlier release to the page or section that has its content now.
 var moved = map[string]string{
 	"install":           "./#installing",
 	"api-admin":         "api#administration",
@@ -72,7 +74,7 @@ var moved = map[string]string{
 	"upgrading-older":   "upgrading",
 }
 
-// handleDocs adds the pages and the text that their search reads. They are rendered for the first reader, so that a
+// handleDocs adds the routes of the manual and of search.json to mux. Both are rendered on the first request, so that a
 // server starts sooner.
 func handleDocs(mux *http.ServeMux) {
 	handle := func(path string, build func() http.Handler) {
@@ -81,24 +83,27 @@ func handleDocs(mux *http.ServeMux) {
 	}
 	for _, part := range contents {
 		for _, name := range part.names {
-			policy := docsPolicy
+			csp := docsCSP
 			if name == "explorer" {
-				policy = explorerPolicy
+				csp = explorerCSP
 			}
+			// The index page has the path "./". Its pattern is {$}, which matches only /docs/ itself.
 			pattern := strings.Replace(pathOf(name+".md"), "./", "{$}", 1)
-			handle(pattern, func() http.Handler { return file(".html", manual()[name].html, policy) })
+			handle(pattern, func() http.Handler { return fileHandler(".html", manual()[name].html, csp) })
 		}
 	}
-	handle("search.json", func() http.Handler { return file(".json", searchText(), "") })
+	handle("search.json", func() http.Handler { return fileHandler(".json", searchText(), "") })
 	mux.Handle("GET /docs", redirect("docs/"))
-	// A fragment would replace the heading that the old link names, so docs/search.js gets both and chooses.
+	// A #fragment in the redirect would replace the fragment of the old link. So the new section goes into the query,
+	// and docs/search.js chooses between the two.
 	for name, place := range moved {
 		mux.Handle("GET /docs/"+name, redirect(strings.Replace(place, "#", "?section=", 1)))
 	}
 }
 
-// redirect leaves its address relative, which [http.RedirectHandler] would make absolute. It is temporary, because a
-// browser would remember a permanent one after a rollback, when its target does not exist.
+// redirect returns a handler that redirects to a relative address, which [http.RedirectHandler] would make absolute.
+// The redirect is temporary. A browser would remember a permanent one even after a rollback to a release that lacks the
+// target.
 func redirect(to string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Location", to)
@@ -168,8 +173,9 @@ type passage struct {
 	Page    string `json:"page"`
 	Heading string `json:"heading"`
 	Text    string `json:"text"`
-	// Cited has the words with which other pages link here. They distinguish the explanation of a thing from a mere
-	// mention, without a list of keywords to keep. If a word finds the wrong passage, put it into the right one's heading.
+	// Cited has the texts of the links to this passage. The search uses them as keywords, which distinguish the
+	// explanation of a thing from a mere mention. If a word finds the wrong passage, put the word into the heading of
+	// the right passage.
 	Cited string `json:"cited"`
 }
 
@@ -189,19 +195,21 @@ func searchText() []byte {
 	cited := map[string]string{}
 	for _, p := range pages {
 		for _, a := range link.FindAllStringSubmatch(string(p.Body), -1) {
-			cited[a[1]] += a[2] + " "
+			target, linkText := a[1], a[2]
+			cited[target] += linkText + " "
 		}
 	}
 	var passages []passage
 	for _, p := range pages {
-		texts := heading.Split(string(p.Body), -1)[1:]
+		texts := heading.Split(string(p.Body), -1)[1:] // texts[i] is the text below heading i.
 		for i, h := range heading.FindAllStringSubmatch(string(p.Body), -1) {
-			id := p.Path + "#" + h[1]
-			if i == 0 {
+			anchor, title := h[1], h[2]
+			id := p.Path + "#" + anchor
+			if i == 0 { // Links to the whole page count for its first passage.
 				cited[id] += cited[p.Path]
 			}
 			passages = append(passages, passage{
-				Link: id, Page: p.Title, Heading: plain(h[2]), Text: plain(texts[i]), Cited: plain(cited[id]),
+				Link: id, Page: p.Title, Heading: plain(title), Text: plain(texts[i]), Cited: plain(cited[id]),
 			})
 		}
 	}
@@ -220,8 +228,10 @@ var accessibility = strings.NewReplacer(
 	"<th></th>", "<td></td>",
 )
 
-var inlineMarkup = regexp.MustCompile("`" + `|\[(.*?)\][(\[].*?[)\]]`) // a backtick, or a link with its text
+// inlineMarkup matches a backtick or a Markdown link, and captures the link's text.
+var inlineMarkup = regexp.MustCompile("`" + `|\[(.*?)\][(\[].*?[)\]]`)
 
+// parse reads the Markdown of a page, and returns the page with its title, its sections and its body in HTML.
 func parse(name string) *page {
 	source := read("docs/" + name + ".md")
 	p := &page{Path: pathOf(name + ".md")}
@@ -232,7 +242,8 @@ func parse(name string) *page {
 	markdown.Renderer().AddOptions(renderer.WithNodeRenderers(util.Prioritized(codeRenderer{}, 0)))
 	document := markdown.Parser().Parse(text.NewReader(source))
 	titleOf := func(n ast.Node) string { return inlineMarkup.ReplaceAllString(string(n.Lines().Value(source)), "$1") }
-	_ = ast.Walk(document, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // fails only if this function does
+	// Walk only returns the errors of its callback, which has none.
+	_ = ast.Walk(document, func(n ast.Node, entering bool) (ast.WalkStatus, error) {
 		if !entering {
 			return ast.WalkContinue, nil
 		}
@@ -247,7 +258,7 @@ func parse(name string) *page {
 			case 2:
 				p.Sections = append(p.Sections, section{string(id.([]byte)), titleOf(n)})
 			}
-		case *tables.TableRow: // a phone shows the cells below each other, so each needs its header
+		case *tables.TableRow: // A phone shows the cells below each other, so each cell needs its column's header.
 			header := n.Parent().FirstChild().FirstChild()
 			for cell := n.FirstChild(); cell != nil; cell, header = cell.NextSibling(), header.NextSibling() {
 				cell.SetAttributeString("data-header", titleOf(header))

@@ -23,15 +23,15 @@ import (
 //go:embed docs static vendor/*.mjs vendor/*.js vendor/*.css vendor/*.LICENSE
 var files embed.FS
 
-// What a page may load: nothing from another host. The console's import map is the only script that stands in a page.
-// Swagger UI alone needs inline styles, and images in its style sheet.
+// These are the values of the Content-Security-Policy (CSP) header. No page may load anything from another host. The
+// only inline script is the console's import map, which consoleCSP allows by its hash.
 const (
-	pagePolicy = "default-src 'none'; script-src 'self'; connect-src 'self'; " +
+	baseCSP = "default-src 'none'; script-src 'self'; connect-src 'self'; " +
 		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-	docsPolicy = pagePolicy + "style-src 'self'; img-src 'self'"
-	// explorerPolicy allows inline styles, which Swagger UI needs. No other page does, so they keep the stricter policy.
-	explorerPolicy = pagePolicy + "style-src 'self' 'unsafe-inline'; img-src 'self' data:"
-	consolePolicy  = "default-src 'none'; script-src 'self' 'sha256-%s'; style-src 'self'; " +
+	docsCSP = baseCSP + "style-src 'self'; img-src 'self'"
+	// explorerCSP allows inline styles and data: images, which only the API explorer needs, for Swagger UI.
+	explorerCSP = baseCSP + "style-src 'self' 'unsafe-inline'; img-src 'self' data:"
+	consoleCSP  = "default-src 'none'; script-src 'self' 'sha256-%s'; style-src 'self'; " +
 		"img-src 'self' data:; font-src 'self'; " +
 		"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
 		"require-trusted-types-for 'script'; trusted-types 'none'"
@@ -43,20 +43,22 @@ var importMap = regexp.MustCompile(`(?s)<script type="importmap">(.*?)</script>`
 // proxy that serves permitd below a path.
 func Handler() http.Handler {
 	mux := http.NewServeMux()
-	var modules strings.Builder // loaded at once, and not only when another one imports them
+	// With preload links, a browser fetches all of the console's modules at once, instead of import by import.
+	var preloadLinks strings.Builder
 	assets := list("static", "vendor", "docs/style.css", "docs/search.js", "docs/copy.js",
 		"docs/highlight.js", "docs/explorer.js", "docs/pictures")
 	for _, name := range assets {
-		at := strings.TrimPrefix(name, "static/")
-		mux.Handle("GET /"+at, file(name, read(name), ""))
-		if strings.HasSuffix(name, ".mjs") || (strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js")) {
-			fmt.Fprintf(&modules, "<link rel=\"modulepreload\" href=%q>\n", at)
+		urlPath := strings.TrimPrefix(name, "static/")
+		mux.Handle("GET /"+urlPath, fileHandler(name, read(name), ""))
+		isConsoleScript := strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js")
+		if strings.HasSuffix(name, ".mjs") || isConsoleScript {
+			fmt.Fprintf(&preloadLinks, "<link rel=\"modulepreload\" href=%q>\n", urlPath)
 		}
 	}
-	index := bytes.Replace(read("static/index.html"), []byte("</head>"), []byte(modules.String()+"</head>"), 1)
+	index := bytes.Replace(read("static/index.html"), []byte("</head>"), []byte(preloadLinks.String()+"</head>"), 1)
 	sum := sha256.Sum256(importMap.FindSubmatch(index)[1])
-	policy := fmt.Sprintf(consolePolicy, base64.StdEncoding.EncodeToString(sum[:]))
-	mux.Handle("GET /{$}", file("index.html", index, policy))
+	csp := fmt.Sprintf(consoleCSP, base64.StdEncoding.EncodeToString(sum[:]))
+	mux.Handle("GET /{$}", fileHandler("index.html", index, csp))
 	handleDocs(mux)
 	return mux
 }
@@ -98,15 +100,16 @@ var contentTypes = map[string]string{
 	".svg":  "image/svg+xml",
 }
 
-// file serves a file, compressed for those who take that. Browsers keep it, and ask each time whether it is still the
-// same.
-func file(name string, text []byte, policy string) http.Handler {
+// fileHandler serves text, with gzip if the client accepts that. The extension of name selects the content type, and
+// csp is the Content-Security-Policy, or "" for none. Browsers cache the file, and revalidate it by its ETag on each
+// use.
+func fileHandler(name string, text []byte, csp string) http.Handler {
 	sum := sha256.Sum256(text)
 	etag := fmt.Sprintf(`W/"%x"`, sum[:8])
 	compressed := sync.OnceValue(func() []byte {
 		var b bytes.Buffer
 		z := gzip.NewWriter(&b)
-		_, _ = z.Write(text) // memory does not fail
+		_, _ = z.Write(text) // Writing to a bytes.Buffer cannot fail.
 		_ = z.Close()
 		return b.Bytes()
 	})
@@ -117,8 +120,8 @@ func file(name string, text []byte, policy string) http.Handler {
 		h.Set("ETag", etag)
 		h.Set("Cache-Control", "no-cache")
 		h.Set("Vary", "Accept-Encoding")
-		if policy != "" {
-			h.Set("Content-Security-Policy", policy)
+		if csp != "" {
+			h.Set("Content-Security-Policy", csp)
 		}
 		encodings := r.Header.Get("Accept-Encoding")
 		if strings.Contains(encodings, "gzip") && !refusesGzip.MatchString(encodings) {

@@ -178,7 +178,7 @@ func TestAFileIsCompressedOnlyForThoseWhoTakeIt(t *testing.T) {
 	for accepted, want := range map[string]string{"": "", "br, gzip": "gzip", "gzip;q=0.5": "gzip", "gzip; q=0.0, br": ""} {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
 		r.Header.Set("Accept-Encoding", accepted)
-		file("a.js", nil, "").ServeHTTP(w, r)
+		fileHandler("a.js", nil, "").ServeHTTP(w, r)
 		if got := w.Header().Get("Content-Encoding"); got != want {
 			t.Errorf("Accept-Encoding %q: got the Content-Encoding %q, want %q", accepted, got, want)
 		}
