@@ -10,6 +10,7 @@ import (
 )
 
 func main() {
-	policies.CompileChild() // then this process is the child of a permitd, and ends here
+	// A server starts this program again to compile a policy. In such a child process, CompileChild does not return.
+	policies.CompileChild()
 	os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }
