@@ -22,15 +22,15 @@ var (
 	tlsScheme = regexp.MustCompile(`(?i)^(rediss|valkeys)(\+\w+)?://`)
 )
 
-// flagWarnings returns a text for each value that has no effect. listenIP is the address on which the server listens.
-func (s *serveOptions) flagWarnings(listenIP netip.Addr, proxies []netip.Prefix) (warnings []string) {
+// flagWarnings returns a text for each value that has no effect. listenAt is where the server listens.
+func (s *serveOptions) flagWarnings(listenAt netip.AddrPort, proxies []netip.Prefix) (warnings []string) {
 	warnIf := func(doubtful bool, format string, args ...any) {
 		if doubtful {
 			warnings = append(warnings, fmt.Sprintf(format, args...))
 		}
 	}
 	for _, name := range s.emptyLists {
-		warnings = append(warnings, "--"+name+" is empty, so it has no effect")
+		warnings = append(warnings, "--"+name+" is empty")
 	}
 	for _, host := range s.hosts {
 		warnIf(!hostName.MatchString(host),
@@ -45,12 +45,18 @@ func (s *serveOptions) flagWarnings(listenIP netip.Addr, proxies []netip.Prefix)
 		warnIf(proxy.IsSingleIP() && proxy.Addr().IsUnspecified(),
 			"--trusted-proxies %s matches no proxy: give the address from which your proxy connects", proxy.Addr())
 	}
+	listenIP := listenAt.Addr()
 	isLocal := func(proxy netip.Prefix) bool {
 		return proxy.Contains(listenIP) || (proxy.Addr().IsLoopback() && proxy.Addr().Is4() == listenIP.Is4())
 	}
 	warnIf(len(proxies) > 0 && listenIP.IsLoopback() && !slices.ContainsFunc(proxies, isLocal),
 		"--trusted-proxies lacks %s, although the server listens only there: add it, or change --listen", listenIP)
-	warnIf(s.advertise != "" && !isDialable(s.advertise),
+	// Other servers call a name without a port at the default port of HTTP or HTTPS.
+	defaultPort := uint16(80)
+	if s.tlsCert != "" {
+		defaultPort = 443
+	}
+	warnIf(s.advertise != "" && !isDialable(s.advertise, listenAt.Port() == defaultPort),
 		"--advertise %q does not say where other servers reach this one: give its host:port or its IP address",
 		s.advertise)
 	usesTLS := slices.ContainsFunc(s.redis, tlsScheme.MatchString)
@@ -86,7 +92,8 @@ func hasValidHost(u *url.URL) bool {
 }
 
 // isDialable reports whether a value of --advertise is the IP address of one machine, or such a host with a port.
-func isDialable(address string) bool {
+// With portOptional, the host is enough.
+func isDialable(address string, portOptional bool) bool {
 	if ip, err := netip.ParseAddr(address); err == nil {
 		return !ip.IsUnspecified()
 	}
@@ -95,5 +102,5 @@ func isDialable(address string) bool {
 		return false
 	}
 	ip, _ := netip.ParseAddr(u.Hostname()) // A name gives the zero Addr, which does not count as unspecified.
-	return hasValidHost(u) && u.Port() != "" && !ip.IsUnspecified()
+	return hasValidHost(u) && (portOptional || u.Port() != "") && !ip.IsUnspecified()
 }

@@ -3,6 +3,7 @@ package servecmd
 import (
 	"context"
 	"crypto/x509"
+	"net/netip"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -36,7 +37,7 @@ func TestAValueThatCanHaveNoEffectGetsAWarningAndTheServerStarts(t *testing.T) {
 	placeholders := strings.NewReplacer("NODE", testenv.Address(t), "CERT", cert, "KEY", key)
 	for flags, want := range map[string]string{
 		"--allow-host=": "--allow-host is empty",
-		"--redis=":      "--redis is empty",
+		"--redis=":      `"--redis is empty"`,
 
 		"--allow-host .example.com":           "matches no request",
 		"--allow-host a.example.":             "matches no request",
@@ -85,5 +86,24 @@ func TestAValueThatCanHaveNoEffectGetsAWarningAndTheServerStarts(t *testing.T) {
 				t.Errorf("got the log %q, want the warning %q", log, want)
 			}
 		})
+	}
+}
+
+func TestAnAdvertisedNameNeedsNoPortIfTheServerListensOnTheDefaultPort(t *testing.T) {
+	for name, c := range map[string]struct {
+		listen, tlsCert string
+		want            int
+	}{
+		"HTTP on 80":   {"127.0.0.1:80", "", 0},
+		"HTTPS on 443": {"127.0.0.1:443", "cert.pem", 0},
+		"HTTP on 443":  {"127.0.0.1:443", "", 1},
+	} {
+		s := &serveOptions{advertise: "a.example", tlsCert: c.tlsCert}
+
+		got := s.flagWarnings(netip.MustParseAddrPort(c.listen), nil)
+
+		if len(got) != c.want {
+			t.Errorf("%s: got the warnings %q, want %d", name, got, c.want)
+		}
 	}
 }

@@ -99,7 +99,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 	defer func() { _ = l.Close() }() // The server has closed it, unless the start failed.
 	// A TCP listener's address is always an IP and a port.
 	listenAt, _ := netip.ParseAddrPort(l.Addr().String())
-	for _, text := range s.flagWarnings(listenAt.Addr(), cfg.TrustedProxies) {
+	for _, text := range s.flagWarnings(listenAt, cfg.TrustedProxies) {
 		log.Warn(text)
 	}
 
