@@ -1,5 +1,9 @@
 package middleware
 
+// This file makes a request wait for its permit. If permitd is unavailable and Config.LocalLimit or DryRun is set, an
+// outage begins. Requests then skip permitd, and take one of this process's LocalLimit places instead, until a probe in
+// the background finds that permitd is back.
+
 import (
 	"context"
 	"errors"
@@ -39,7 +43,8 @@ func (l *Limiter) admit(s *requestState) (err error) {
 	case l.waiting <- struct{}{}:
 		defer func() { <-l.waiting }()
 	default:
-		// No budget holds the others back, and an outage must not look like a rate limit.
+		// Unless the waiting requests are in permitd's queue, they have piled up because permitd does not answer.
+		// Forward auth must not report that as a rate limit.
 		if s.consumes && !l.queueing.Load() {
 			return fmt.Errorf("%w: as many requests as --max-waiting allows have no answer yet", client.ErrUnavailable)
 		}
@@ -61,28 +66,29 @@ func (l *Limiter) admit(s *requestState) (err error) {
 		}
 	}()
 	deadline := began.Add(l.cfg.Request.Wait)
-	current, err := l.acquireUnlessOutage(s)
-	if current == nil {
+	ongoing, err := l.acquireUnlessOutage(s)
+	if ongoing == nil {
 		return err
 	}
-	if err := l.acquireLocal(s, deadline, current.over); !errors.Is(err, errOutageOver) {
+	if err := l.acquireLocal(s, deadline, ongoing.over); !errors.Is(err, errOutageOver) {
 		return err
 	}
 	s.acquire.Wait = time.Until(deadline)
 	if s.acquire.Wait <= 0 {
 		s.acquire.Wait = client.NoWait
 	}
-	if current, err = l.acquireUnlessOutage(s); current == nil {
+	if ongoing, err = l.acquireUnlessOutage(s); ongoing == nil {
 		return err
 	}
-	// A permitd that seems ready but serves nobody must not call the request out of the local queue again and again.
+	// This time, stay in the local queue even if the outage ends. If permitd seems ready but serves nobody, the request
+	// would otherwise spend its whole wait going back and forth.
 	return l.acquireLocal(s, deadline, nil)
 }
 
 // acquireUnlessOutage returns the outage if a request is to go on without permitd, and otherwise the error of acquire.
 func (l *Limiter) acquireUnlessOutage(s *requestState) (*outage, error) {
-	if current := l.outage.Load(); current != nil {
-		return current, nil
+	if ongoing := l.outage.Load(); ongoing != nil {
+		return ongoing, nil
 	}
 	err := l.acquire(s)
 	for l.cutToBurst(s.acquire.Cost, err) {
@@ -91,17 +97,17 @@ func (l *Limiter) acquireUnlessOutage(s *requestState) (*outage, error) {
 	if (l.cfg.LocalLimit == 0 && !l.cfg.DryRun) || !client.IsUnavailable(err) {
 		return nil, err
 	}
-	begun := &outage{over: make(chan struct{})}
-	for !l.outage.CompareAndSwap(nil, begun) {
-		if current := l.outage.Load(); current != nil {
-			return current, nil
+	newOutage := &outage{over: make(chan struct{})}
+	for !l.outage.CompareAndSwap(nil, newOutage) {
+		if ongoing := l.outage.Load(); ongoing != nil {
+			return ongoing, nil
 		}
 	}
 	if !l.cfg.DryRun {
 		l.logFallback(s, err)
 	}
 	l.active.Go(l.probe)
-	return begun, nil
+	return newOutage, nil
 }
 
 func (l *Limiter) logFallback(s *requestState, cause error) {
@@ -114,8 +120,8 @@ func (l *Limiter) logFallback(s *requestState, cause error) {
 	}
 }
 
-// acquire waits in permitd's queue, but for permitd itself only as long as UnavailableAfter. It may fail and still
-// leave a lease in the request's state.
+// acquire asks permitd for the request's permit. It waits in the queue for as long as the request allows, but gives up
+// once permitd has been unavailable for UnavailableAfter. Even after an error, s.lease may be set and need a release.
 func (l *Limiter) acquire(s *requestState) (err error) {
 	caller := s.request.Context()
 	// The lease's context derives from ctx, and outlives the caller.
@@ -123,6 +129,7 @@ func (l *Limiter) acquire(s *requestState) (err error) {
 	timeout := time.AfterFunc(l.cfg.UnavailableAfter, func() { cancel(client.ErrUnavailable) })
 	defer timeout.Stop()
 
+	// A caller that leaves cancels the acquire, but only once the request has to wait or halfCloseWait has passed.
 	var watching sync.Once
 	var stopWatching func() bool
 	watchCaller := func() {
@@ -134,6 +141,7 @@ func (l *Limiter) acquire(s *requestState) (err error) {
 	defer time.AfterFunc(halfCloseWait, watchCaller).Stop()
 
 	request := s.acquire
+	// reached is true while permitd answers. The timeout runs only while reached is false.
 	var reached atomic.Bool
 	request.Waiting = func(w client.Waiting) {
 		watchCaller()
@@ -149,19 +157,19 @@ func (l *Limiter) acquire(s *requestState) (err error) {
 		}
 	}
 	err = l.sendUntilAnswered(ctx, s, request)
-	watching.Do(func() {})
+	watching.Do(func() {}) // From here on, watchCaller does nothing, so stopWatching is safe to read.
 	if stopWatching != nil && !stopWatching() {
 		return caller.Err()
 	}
 	if err != nil || s.consumes {
 		return err
 	}
-	return s.lease.Context().Err() // at the moment of the grant
+	return s.lease.Context().Err() // The timeout may have fired just as the grant came.
 }
 
-// sendUntilAnswered outlasts an outage until ctx ends. The client gives up on the server when the request's Wait is
-// over, which with NoWait is at once. A request that can go on without permitd, or that has a Timeout of its own, is
-// not sent again.
+// sendUntilAnswered calls send, and retries while permitd is unavailable, until ctx ends. The client's own retries stop
+// when the request's Wait is over, which with NoWait is at once. A request that can go on without permitd, or that has
+// a Timeout of its own, is not retried.
 func (l *Limiter) sendUntilAnswered(ctx context.Context, s *requestState, request client.Request) error {
 	retries := l.cfg.LocalLimit == 0 && !l.cfg.DryRun && request.Timeout == 0
 	waitEnd := time.Now().Add(request.Wait)
@@ -200,12 +208,12 @@ func (l *Limiter) acquireLocal(s *requestState, deadline time.Time, outageOver <
 	if l.cfg.LocalLimit == 0 {
 		return client.ErrUnavailable
 	}
-	if s.consumes { // Its end cannot be seen, so it cannot be counted.
+	if s.consumes { // Forward auth does not see a request end, so it could never free the place.
 		return nil
 	}
 	s.body.start()
 	select {
-	case l.local <- struct{}{}: // also when the wait is over
+	case l.local <- struct{}{}: // A free place is taken even after the deadline.
 		return nil
 	default:
 	}
@@ -222,8 +230,8 @@ func (l *Limiter) acquireLocal(s *requestState, deadline time.Time, outageOver <
 	}
 }
 
-// probe ends the local limit when permitd is back. It goes on without requests, or the next ones would bypass a healthy
-// permitd.
+// probe polls permitd until it is back, and then ends the outage. It polls even while no requests come, or the next
+// requests would bypass a healthy permitd.
 func (l *Limiter) probe() {
 	for !l.ready() {
 		time.Sleep(probeEvery)
@@ -239,8 +247,8 @@ func (l *Limiter) probe() {
 // endOutage wakes the requests in the local queue. Only the outage's probe may call it.
 func (l *Limiter) endOutage() { close(l.outage.Swap(nil).over) }
 
-// ready reports whether the outage is over. The 404 or the default page of a deleted route is no outage, and must not
-// lift the limit.
+// ready reports whether the outage is over. Any answer below 500 counts, even a gateway's 404 or default page after its
+// route to permitd was deleted. Such a misconfiguration must not let requests bypass the limit.
 func (l *Limiter) ready() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.UnavailableAfter)
 	defer cancel()

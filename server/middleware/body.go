@@ -47,16 +47,17 @@ type requestBody struct {
 	// err is the error that ended the source, which is io.EOF for a complete body.
 	err    error
 	closed bool
-	// duplex means that the response has begun, so the caller may pause.
-	duplex  bool
+	// duplex means that the response has begun. The caller may then pause its upload for as long as it likes.
+	duplex bool
+	// stalled means that a Read has waited for bodyTimeout in vain.
 	stalled bool
 	// extra is how many bytes the buffer may have beyond readAheadBytesMax.
 	extra int
-	// uncount takes what checkCallerLeft has read out of the limiter's total. It may be nil.
+	// uncount subtracts the bytes that checkCallerLeft has buffered from Limiter.buffered. It may be nil.
 	uncount func()
 }
 
-// readAhead returns a copy of r with ctx, whose body is read ahead from start on.
+// readAhead returns a copy of r with ctx and a requestBody. Nothing is read until requestBody.start is called.
 func readAhead(ctx context.Context, r *http.Request) (*http.Request, *requestBody) {
 	b := &requestBody{source: r, request: r.WithContext(ctx)}
 	b.changed.L = &b.mu
@@ -88,8 +89,8 @@ func (b *requestBody) expectsContinue() bool {
 	return b.filled != nil && strings.EqualFold(b.source.Header.Get("Expect"), "100-continue")
 }
 
-// await begins to read, and waits for a body that is known to fit, so that a slow upload holds no permit. Whether a
-// caller is to continue is left to the handler.
+// await begins to read. If Content-Length says that the body fits the buffer, await waits for all of it, so that a slow
+// upload holds no permit. With Expect: 100-continue it does nothing, since the handler may not want the body.
 func (b *requestBody) await() error {
 	if b.filled == nil || b.expectsContinue() {
 		return nil
@@ -125,7 +126,7 @@ func (b *requestBody) fill(filled func()) {
 		b.err = err
 		b.changed.Broadcast()
 		for err == nil && b.buffer.Len() > readAheadBytesMax+b.extra && !b.closed {
-			filled() // a body that an outer middleware decompresses is longer than its Content-Length
+			filled() // This ends await, if an outer middleware has decompressed the body beyond its Content-Length.
 			b.changed.Wait()
 		}
 		more = err == nil && !b.closed
@@ -133,9 +134,11 @@ func (b *requestBody) fill(filled func()) {
 	}
 }
 
-// checkCallerLeft returns an error if the caller has left behind a body that fills the buffer. Its close shows only
-// after the bytes that the sockets still hold, so those are read first. They count in total until Close, and are not
-// read if that could pass bufferedBytesMax.
+// checkCallerLeft returns an error if the caller has disconnected unnoticed while the buffer was full.
+//
+// Say a caller sends 3 MiB, and gives up while it waits for a permit. The buffer has 1 MiB, and the close is stuck
+// behind the 2 MiB in the sockets. So checkCallerLeft reads up to socketBytesMax more, for at most halfCloseWait. These
+// bytes count in total until Close. The check is skipped if total could exceed bufferedBytesMax.
 func (b *requestBody) checkCallerLeft(total *atomic.Int64) error {
 	b.mu.Lock()
 	full := b.buffer.Len() > readAheadBytesMax
@@ -143,6 +146,7 @@ func (b *requestBody) checkCallerLeft(total *atomic.Int64) error {
 	if !full {
 		return nil
 	}
+	// Reserve the most that may be read, until the real number is known.
 	defer total.Add(-socketBytesMax)
 	if total.Add(socketBytesMax) > bufferedBytesMax {
 		return nil
@@ -219,14 +223,14 @@ func (b *requestBody) Read(p []byte) (int, error) {
 		return 0, http.ErrBodyReadAfterClose
 	case b.request.Trailer != nil:
 		maps.Copy(b.request.Trailer, b.source.Trailer)
-	case b.source.Trailer != nil: // they were not announced
+	case b.source.Trailer != nil: // The caller has sent trailers without announcing them.
 		b.request.Trailer = b.source.Trailer.Clone()
 	}
 	return 0, b.err
 }
 
 func (b *requestBody) Close() error {
-	b.started.Do(func() {})
+	b.started.Do(func() {}) // From here on, start does nothing.
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closed = true

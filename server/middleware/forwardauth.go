@@ -13,14 +13,18 @@ import (
 )
 
 // ForwardAuth returns the handler that a gateway such as nginx, Caddy, Traefik or Envoy asks whether a request may
-// pass. It answers 200 with the RateLimit headers, or refuses as Handler does. It cannot see a request end, so it
-// consumes and holds no permit, and any LocalLimit lets all requests pass while permitd is unavailable. Set
-// Request.Wait to client.NoWait to refuse at once. While grants pause after a loss of data, it answers 503 whatever
-// LocalLimit is. The headers leave out budgets that only observe.
+// pass. The handler answers 200 with the RateLimit headers of the enforced budgets, or refuses as Handler does. Set
+// Request.Wait to client.NoWait to refuse at once.
 //
-// The handler believes X-Forwarded-Method, X-Forwarded-Uri and the last entry of X-Forwarded-For, so only the gateway
-// may reach it. From that entry it steps back past Config.TrustedProxies. A call that lacks one of the headers gets
-// 400. The error names what in Config needs more of a request than a gateway tells.
+// The handler cannot see a request end, so it only charges budgets and holds no permit. For the same reason, any
+// LocalLimit lets all requests pass while permitd is unavailable. While grants pause after a loss of data, the handler
+// answers 503 whatever LocalLimit is.
+//
+// The handler trusts X-Forwarded-Method, X-Forwarded-Uri and X-Forwarded-For, so only the gateway may reach it. The
+// client is the last address in X-Forwarded-For that is not in Config.TrustedProxies. A call that lacks one of the
+// headers gets 400.
+//
+// ForwardAuth fails if Config needs a request's body, its Host or its response, which a gateway does not pass on.
 func (l *Limiter) ForwardAuth() (http.Handler, error) {
 	nameBy := l.cfg.NameBy
 	_, fixed := l.cfg.Request.Attributes[nameBy]

@@ -1,5 +1,8 @@
 package middleware
 
+// This file charges calls to model APIs by their tokens. Before the acquire, readCall estimates the cost from the
+// request's JSON. After the response, completeUsage decides what to charge where the response reports no real cost.
+
 import (
 	"bytes"
 	"errors"
@@ -21,8 +24,8 @@ import (
 const (
 	// callBytesMax is the largest JSON request that is read whole, in bytes.
 	callBytesMax = 64 << 20
-	// bufferedBytesMax limits the bytes of all such requests that wait, and of uploads that have waited. The first
-	// readAheadBytesMax bytes of each do not count.
+	// bufferedBytesMax limits the total bytes that callReader and requestBody.checkCallerLeft buffer for all requests.
+	// The first readAheadBytesMax bytes of each body do not count.
 	bufferedBytesMax = 256 << 20
 )
 
@@ -51,8 +54,9 @@ func (l *Limiter) parseCosts() (err error) {
 	return err
 }
 
-// readCall takes model, deployment and cost from a request to a model API, as far as they are needed. It fails if the
-// body is too large, does not arrive, or names two models.
+// readCall sets the attributes model and deployment and the estimated cost in s.acquire. It reads the body only if the
+// configuration needs that, and leaves the body readable for the handler. It fails if the body is too large, does not
+// arrive, or names two models.
 func (l *Limiter) readCall(s *requestState) (err error) {
 	r := s.request
 	attributes := s.acquire.Attributes
@@ -60,7 +64,7 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 		s.acquire.Cost = map[string]int64{}
 		maps.Copy(s.acquire.Cost, l.cfg.Request.Cost)
 	}
-	cleaned := path.Clean("/" + r.URL.Path) // the attribute may be cut
+	cleaned := path.Clean("/" + r.URL.Path) // The attribute path may be truncated.
 	if name := usage.Deployment(cleaned); name != "" && l.lacksDeployment(attributes) {
 		attributes["deployment"] = sanitize(name)
 	}
@@ -69,25 +73,26 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 		return nil
 	}
 	askForUsage := l.askForUsage && usage.OmitsUsage(cleaned)
-	counts := len(l.tokenBudgets) > 0 && usage.OnlyCounts(r.URL.Path)
-	stored := len(l.tokenBudgets) > 0 && usage.IsStoredCompletion(r.URL.Path)
+	onlyCountsTokens := len(l.tokenBudgets) > 0 && usage.OnlyCounts(r.URL.Path)
+	isStoredCompletion := len(l.tokenBudgets) > 0 && usage.IsStoredCompletion(r.URL.Path)
 	// On Azure's routes without /deployments/, the model names the deployment.
 	modelIsDeployment := l.cfg.NameBy == "deployment" && l.lacksDeployment(attributes)
 	needsModel := l.cfg.NameBy == "model" || modelIsDeployment
-	if !askForUsage && !counts && !stored && len(l.cfg.Estimate) == 0 && !needsModel {
+	needsBody := askForUsage || onlyCountsTokens || isStoredCompletion || len(l.cfg.Estimate) > 0 || needsModel
+	if !needsBody {
 		return nil
 	}
 	call, err := usage.ReadCall(cleaned, &callReader{state: s, total: &l.buffered, began: time.Now()})
-	read := len(call.Body)
+	originalLength := len(call.Body)
 	s.leastTokens.Input = call.Estimate.Input
 	if err == nil && askForUsage {
 		s.hideUsage = call.AskForUsage()
 	}
 	if s.hideUsage && r.ContentLength > 0 {
-		r.ContentLength += int64(len(call.Body) - read)
+		r.ContentLength += int64(len(call.Body) - originalLength)
 		r.Header.Set("Content-Length", strconv.FormatInt(r.ContentLength, 10))
 	}
-	if read > 0 {
+	if originalLength > 0 {
 		r.Body = struct {
 			io.Reader
 			io.Closer
@@ -102,9 +107,9 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 	for budget, part := range l.cfg.Estimate {
 		s.acquire.Cost[budget] = max(1, usage.Part(part).Of(call.Estimate)) // a cost of 0 would pass an empty budget
 	}
-	s.onlyLabels = stored && call.OnlyLabels()
-	// A count of tokens pays no estimate. Agents count before each call, and would pay their input twice.
-	if s.onlyLabels || (counts && !call.Streams) {
+	s.onlyLabels = isStoredCompletion && call.OnlyLabels()
+	// A call that only counts tokens is free. Agents count before each call, and would pay for their input twice.
+	if s.onlyLabels || (onlyCountsTokens && !call.Streams) {
 		l.waiveTokens(s)
 	}
 	return err
@@ -142,6 +147,7 @@ func (c *callReader) Read(p []byte) (int, error) {
 		return 0, &refusal{status: http.StatusRequestEntityTooLarge, kind: "too_large", detail: detail}
 	case c.read > readAheadBytesMax && c.total.Load() > bufferedBytesMax:
 		return 0, client.ErrOverloaded
+	// Each readAheadBytesMax bytes that have arrived extend the deadline by one bodyTimeout.
 	case time.Since(c.began) > bodyTimeout*time.Duration(1+c.read/readAheadBytesMax):
 		return 0, ErrIncompleteBody
 	}
@@ -151,7 +157,7 @@ func (c *callReader) Read(p []byte) (int, error) {
 		c.state.buffered += int64(n)
 		c.total.Add(int64(n))
 	}
-	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok { // of an outer middleware
+	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok { // An outer middleware limits the size.
 		return n, &refusal{status: http.StatusRequestEntityTooLarge, kind: "too_large", detail: tooLarge.Error()}
 	} else if err != nil && !errors.Is(err, io.EOF) {
 		return n, ErrIncompleteBody
@@ -159,7 +165,8 @@ func (c *callReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// cutToBurst lowers the estimate that err says can never fit, and reports whether there was one.
+// cutToBurst handles an err which says that a cost exceeds a budget's burst, the most that one request may cost. It
+// lowers the estimate in cost to that burst, and reports whether it did, in which case the acquire is worth a retry.
 func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 	p, _ := errors.AsType[*client.Problem](err)
 	if p == nil || p.Kind != "cost_exceeds_burst" {
@@ -169,7 +176,8 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 	if m := burstInDetail.FindStringSubmatch(p.Detail); burst == 0 && m != nil {
 		burst, _ = strconv.ParseInt(m[1], 10, 64)
 	}
-	_, named := cost[p.Budget] // or it counts the cost of another name
+	// If cost does not name the budget, the budget counts a cost of another name. That could be any of the estimates.
+	_, named := cost[p.Budget]
 	for budget := range l.cfg.Estimate {
 		if (budget == p.Budget || !named) && burst > 0 && cost[budget] > burst {
 			cost[budget] = burst
@@ -179,8 +187,11 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 	return cut
 }
 
-// completeUsage adds to the amounts found in a response what is known without them. It returns the budgets that a
-// successful response, or one that delivered output, should have told of. t.report.Cost must have the estimates.
+// completeUsage fills the gaps in used, which has the amounts found in a response, by budget. A request that failed or
+// ran no model pays no tokens. Any other pays its estimate, or s.leastTokens if that is more. So a stream that was
+// estimated at 500 tokens, and breaks off after about 800, pays 800. s.report.Cost must have the estimates.
+//
+// The result lists the budgets that the response did not report, although it succeeded or delivered output.
 func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status int) (missing []string) {
 	failed := s.unsent() || (!s.aborted && status >= http.StatusMultipleChoices)
 	for _, budget := range l.tokenBudgets {
@@ -197,7 +208,7 @@ func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status i
 		if !s.aborted || s.leastTokens.Output > 0 {
 			missing = append(missing, source.Budget)
 		}
-		// A model that failed did not write the rest of its maximum output.
+		// The estimate assumes the maximum output. A model that failed did not write that much, so it may pay less.
 		stopped := s.modelFailed && l.cfg.Estimate[source.Budget] != ""
 		least := source.Part.Of(s.leastTokens)
 		if source.Part != "" && (stopped || least > s.report.Cost[source.Budget]) {

@@ -134,7 +134,7 @@ type Limiter struct {
 	pass    routes
 	// waiting has an element for each request that waits.
 	waiting chan struct{}
-	// local has an element for each request under the local limit.
+	// local has an element for each request that runs under Config.LocalLimit, which is called having a local place.
 	local  chan struct{}
 	active sync.WaitGroup
 
@@ -146,12 +146,12 @@ type Limiter struct {
 	// buffered is the number of bytes that count against bufferedBytesMax.
 	buffered atomic.Int64
 
-	// holds ends when EndOverloadHolds calls endHolds.
+	// holds is the context of all waits for Config.OverloadHold. EndOverloadHolds cancels it with endHolds.
 	holds    context.Context
 	endHolds context.CancelFunc
 	// kept is what KeptPermits returns.
 	kept atomic.Int64
-	// keptLocal has an element for each kept place under the local limit. Its capacity leaves OverloadFloor places.
+	// keptLocal has an element for each local place that OverloadHold keeps. It has room for all but OverloadFloor.
 	keptLocal chan struct{}
 	pureRates purerate.Cache
 	// begun and ended count the requests that have entered and left the handler with a permit or a local place.
@@ -159,7 +159,8 @@ type Limiter struct {
 
 	// outage is set while permitd is unavailable, and requests go on without it.
 	outage atomic.Pointer[outage]
-	// queueing says that the latest news about a waiting request was its place in the queue, and not an outage.
+	// queueing is true if the client last reported a waiting request's position in permitd's queue, and false if it
+	// last reported an error or that permitd is recovering.
 	queueing atomic.Bool
 	// stopping says that Wait was called.
 	stopping atomic.Bool
@@ -188,9 +189,9 @@ type requestState struct {
 	// hideUsage means that the caller did not ask for its stream's usage.
 	hideUsage bool
 
-	// consumes says that the request pays and holds nothing, so it has no lease.
+	// consumes is true in forward auth, where a request only pays its cost with Client.Consume, and gets no lease.
 	consumes bool
-	// balances is what the request's consume has left.
+	// balances has what remains in each enforced budget after that payment.
 	balances map[string]client.Balance
 
 	lease *client.Lease
@@ -199,7 +200,7 @@ type requestState struct {
 	// aborted means that the request ended before its work did.
 	aborted bool
 
-	// leastTokens is what a call to a model has cost at least.
+	// leastTokens is a lower bound of the call's tokens, in case the model's reply reports no usage.
 	leastTokens usage.Tokens
 	// modelFailed means that the model's reply has ended in an error.
 	modelFailed bool
@@ -211,6 +212,7 @@ type requestState struct {
 	roundedUp []string
 }
 
+// unsent reports whether the backend got nothing of the request, because it was refused or could not be delivered.
 func (s *requestState) unsent() bool { return s.exchange.Result == exchange.Unsent }
 
 // New checks a configuration. It does not contact the server.
@@ -296,7 +298,8 @@ func (l *Limiter) Wait() {
 	l.active.Wait()
 }
 
-// enter reports whether a request goes on to the handler, and otherwise answers it.
+// enter waits for a permit if the request needs one, and reports whether the request goes on to the handler. If not,
+// enter has written the refusal to w.
 func (l *Limiter) enter(s *requestState, w http.ResponseWriter) bool {
 	r := s.request
 	if l.pass.match(r) {
@@ -345,7 +348,7 @@ func (l *Limiter) finish(s *requestState, w *responseWriter, panicked bool) {
 	}
 	used := w.finish()
 	gatewayFailed := w.status == http.StatusBadGateway || w.status == http.StatusGatewayTimeout
-	mayWorkOn := !s.unsent() && (s.aborted || w.hijacked || gatewayFailed)
+	backendMayStillWork := !s.unsent() && (s.aborted || w.hijacked || gatewayFailed)
 	l.active.Go(func() {
 		if s.lease != nil || (!s.unsent() && s.report.Outcome != Passed) {
 			l.settle(s, w, used)
@@ -354,17 +357,17 @@ func (l *Limiter) finish(s *requestState, w *responseWriter, panicked bool) {
 			l.cfg.Observe(s.report)
 		}
 		cause := l.refusalCause(s, w)
-		adapts := cause != usage.CauseNone && l.adapts(s)
-		if adapts && s.lease != nil {
-			// Holds replace the backoff that settle has asked for. A refusal that keeps no permit must not stop all
-			// other callers either.
+		holdApplies := cause != usage.CauseNone && l.overloadHoldApplies(s)
+		if holdApplies && s.lease != nil {
+			// OverloadHold replaces the backoff that settle has set. That goes even for a refusal whose permit is not
+			// kept, or one caller's exhausted quota could stop all other callers.
 			s.lease.Backoff(0)
 		}
-		if mayWorkOn && (s.local || s.lease != nil) {
+		if backendMayStillWork && (s.local || s.lease != nil) {
 			time.Sleep(l.cfg.AbortGrace)
 		}
-		if adapts && cause == usage.CauseLoad && !l.belowFloor(s) {
-			// The hold has a goroutine of its own, which does not refer to the response.
+		if holdApplies && cause == usage.CauseLoad && !l.belowFloor(s) {
+			// A new goroutine lets the response be garbage-collected while the permit is kept.
 			l.active.Go(func() { l.keepThenRelease(s) })
 			return
 		}
@@ -383,13 +386,15 @@ func (l *Limiter) release(s *requestState) {
 	}
 }
 
-// settle reports the cost of a response, and gives cost and backoff to the lease. A request under the local limit, or
-// one that a dry run let through, has no lease.
+// settle puts a request's real cost into its report, and sets the cost and the backoff that the lease's release will
+// send. used has the amounts found in the response, by budget. Under the local limit or in a dry run, there may be no
+// lease.
 func (l *Limiter) settle(s *requestState, w *responseWriter, used map[string]int64) {
-	if served := s.body.source.Context().Done(); served != nil {
+	// Wait for the status, which an outer framework may write after the handler has returned.
+	if requestDone := s.body.source.Context().Done(); requestDone != nil {
 		select {
 		case <-w.begun:
-		case <-served:
+		case <-requestDone:
 		case <-time.After(lateResponseTimeout):
 		}
 	}
@@ -397,7 +402,8 @@ func (l *Limiter) settle(s *requestState, w *responseWriter, used map[string]int
 	select {
 	case <-w.begun:
 		status = w.status
-		if s.lease != nil && !s.unsent() && s.exchange.Result != exchange.Failed { // or the response is our own
+		fromBackend := !s.unsent() && s.exchange.Result != exchange.Failed
+		if s.lease != nil && fromBackend {
 			s.lease.Backoff(cmp.Or(w.backoff, s.retryDelay))
 		}
 	default:
@@ -432,7 +438,7 @@ func (l *Limiter) estimates(s *requestState) map[string]int64 {
 		return cost
 	}
 	for _, permits := range s.lease.Permits {
-		// A budget of another name may count one of ours, and is then settled too.
+		// Skip budgets that Config does not name. They may be charged the same cost again, through Budget.Counts.
 		for budget, amount := range permits.Cost {
 			if _, named := s.acquire.Cost[budget]; named || l.cfg.Used[budget] != "" {
 				cost[budget] = amount

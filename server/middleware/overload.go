@@ -35,7 +35,8 @@ func (l *Limiter) DrainOverloadHolds() {
 			return
 		case <-time.After(drainStep):
 		}
-		if l.begun.Load() == endedBefore {
+		idleForWholeStep := l.begun.Load() == endedBefore
+		if idleForWholeStep {
 			return
 		}
 	}
@@ -63,18 +64,19 @@ func (l *Limiter) refusalCause(s *requestState, w *responseWriter) usage.Cause {
 		// The proxy has written this response itself, so the status says nothing about the upstream's load.
 		return usage.CauseNone
 	case isOverload(w.status):
-		return max(usage.CauseLoad, s.cause)
+		return max(usage.CauseLoad, s.cause) // A CauseCaller in the body overrides the status.
 	case w.status == http.StatusGatewayTimeout && l.cfg.OverloadFloor > 0:
 		// Without a floor, one slow route could take all permits.
 		return usage.CauseLoad
 	case w.status == http.StatusOK:
-		return s.cause
+		return s.cause // A model's stream can end in an error after the status is sent.
 	}
 	return usage.CauseNone
 }
 
-// adapts reports whether OverloadHold applies to a request. It may have to ask permitd.
-func (l *Limiter) adapts(s *requestState) bool {
+// overloadHoldApplies reports whether OverloadHold applies to a request. It does not if the request's semaphores have
+// only rates, since keeping their permits would slow nobody down. Finding that out may take a call to permitd.
+func (l *Limiter) overloadHoldApplies(s *requestState) bool {
 	enabled := l.cfg.OverloadHold > 0 && !l.cfg.DryRun && l.holds.Err() == nil
 	if !enabled || s.exchange.Permit == nil {
 		return false

@@ -9,10 +9,11 @@ import (
 	"unicode"
 )
 
-// routePattern leaves out the hosts of http.ServeMux, which callers choose, and methods that are probably misspelt.
+// routePattern matches the patterns of http.ServeMux that Config.Pass accepts. A pattern may have no host, since a
+// caller can send any Host header, and no unusual method, which is probably a typo.
 var routePattern = regexp.MustCompile(`^((GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS)[ \t]+)?/[^\s,*?]*$`)
 
-// routes has a mux for each pattern, so that patterns may overlap.
+// routes are the routes of Config.Pass, which need no permit. Each has its own mux, so that patterns may overlap.
 type routes []*http.ServeMux
 
 // matched is the handler of a pattern, as opposed to a mux's own redirects and errors.
@@ -20,7 +21,7 @@ type matched struct{ http.Handler }
 
 func parseRoutes(patterns []string) (all routes, err error) {
 	defer func() {
-		if reason := recover(); reason != nil { // the only way in which ServeMux reports it
+		if reason := recover(); reason != nil { // ServeMux panics on an invalid pattern.
 			err = fmt.Errorf("invalid route to pass: %v", reason)
 		}
 	}()
@@ -44,8 +45,8 @@ func (all routes) match(r *http.Request) bool {
 	})
 }
 
-// ambiguous reports whether some server could read the path as another one, by decoding it again, or by its own idea of
-// separators.
+// ambiguous reports whether a backend could resolve r's path to a different route, by decoding it twice or by using
+// other separators. For example, /static/..;/admin must not pass as /static/.
 func ambiguous(r *http.Request) bool {
 	path := r.URL.Path
 	return r.URL.RawPath != "" || r.Method == http.MethodConnect ||

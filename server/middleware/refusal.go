@@ -16,8 +16,8 @@ import (
 // causeRecovering is the cause of a wait while grants pause, after a loss of data or for a moment after a failover.
 const causeRecovering = "recovering"
 
-// These match where a refusal states the largest limit. A pure rate has that limit without anybody having asked for it.
-// Only servers before 0.8 send the first.
+// A semaphore that has only a rate gets the largest possible limit, 1,000,000 permits. That number would confuse
+// callers, so the messages that state it are rewritten. Only servers before 0.8 send largestLimitInUse.
 var (
 	largestLimitInUse    = regexp.MustCompile(`^\d+ of 1000000 permits of (.*) are in use, \d+ requests wait`)
 	largestLimitExceeded = regexp.MustCompile(`has the limit 1000000, and the request takes (\d+) permits$`)

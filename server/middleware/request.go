@@ -33,7 +33,7 @@ const (
 	// attributesMax is how many attributes the server accepts.
 	attributesMax = 64
 
-	// networkAttribute is not among builtinAttributes, because it gives way to a user's attribute of the same name.
+	// networkAttribute is not among builtinAttributes, because a configured attribute or header may replace it.
 	networkAttribute = "client_network"
 )
 
@@ -65,7 +65,7 @@ func (h headerAttribute) apiKeys(r *http.Request) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// parseHeaders puts secret headers last, so that one which is named twice is hashed.
+// parseHeaders checks Config.Headers and SecretHeaders. Secret headers come last, so a header in both lists is hashed.
 func parseHeaders(plain, secret []string) (headers []headerAttribute, err error) {
 	for i, given := range slices.Concat(plain, secret) {
 		switch name := strings.ToLower(given); {
@@ -76,13 +76,14 @@ func parseHeaders(plain, secret []string) (headers []headerAttribute, err error)
 		case slices.Contains(builtinAttributes, name):
 			return nil, fmt.Errorf("the header %s would replace the built-in attribute of that name", given)
 		default:
-			headers = append(headers, headerAttribute{name, i >= len(plain) || credentialName.MatchString(name)})
+			isSecret := i >= len(plain) || credentialName.MatchString(name)
+			headers = append(headers, headerAttribute{name: name, secret: isSecret})
 		}
 	}
 	return headers, nil
 }
 
-// attributes describes a request to policies and shares.
+// attributes returns the attributes of r's acquire, which policies read and which can name its tenant or semaphore.
 func (l *Limiter) attributes(r *http.Request) map[string]string {
 	a := map[string]string{}
 	maps.Copy(a, l.cfg.Request.Attributes)
@@ -108,14 +109,14 @@ func (l *Limiter) attributes(r *http.Request) map[string]string {
 			a[h.name] = sanitize(value)
 		}
 	}
-	if _, own := a[networkAttribute]; !own && !l.isHeader(networkAttribute) && len(a) < attributesMax {
+	if _, configured := a[networkAttribute]; !configured && !l.isHeader(networkAttribute) && len(a) < attributesMax {
 		a[networkAttribute] = sanitize(networkOf(address))
 	}
 	return a
 }
 
-// clientAddress returns the caller's address. Without trusted proxies it keeps its spelling, since it may name a
-// semaphore.
+// clientAddress returns the caller's address. Without trusted proxies the address is not normalised, since another
+// spelling could name another semaphore.
 func (l *Limiter) clientAddress(r *http.Request) string {
 	if len(l.cfg.TrustedProxies) == 0 {
 		return addressOf(r.RemoteAddr)
@@ -149,8 +150,8 @@ func hash(value string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// sanitize makes any value a valid attribute. One that had to change ends in its hash, so that different values stay
-// different.
+// sanitize makes any value a valid attribute. If the value has to be shortened or cleaned, its hash is appended, so
+// that different values stay different.
 func sanitize(value string) string { return sanitizeTo(value, valueMax) }
 
 // sanitizeTo is sanitize for at most length bytes, which must leave room for the hash.
@@ -211,7 +212,7 @@ func (l *Limiter) prepare(s *requestState) error {
 	return nil
 }
 
-// describe returns the acquire for a request, without what only its body tells.
+// describe returns the acquire for r, without the model, the deployment and the estimates, which readCall adds.
 func (l *Limiter) describe(r *http.Request) client.Request {
 	acquire := l.cfg.Request
 	acquire.Attributes = l.attributes(r)

@@ -22,18 +22,19 @@ const (
 	backoffMax = time.Hour
 	// statusOverloaded is what Anthropic's API answers when it is overloaded.
 	statusOverloaded = 529
-	// overloadBodyMax is how many bytes are searched for a cause and a delay.
+	// overloadBodyMax is how many bytes of an overload response are searched for its cause and a retry delay.
 	overloadBodyMax = 16 << 10
 )
 
-// retryDelayField is that of a google.rpc.RetryInfo, which Gemini sends in place of Retry-After.
+// retryDelayField matches the delay in a google.rpc.RetryInfo, which Gemini sends in place of Retry-After.
 var retryDelayField = regexp.MustCompile(`"retryDelay"\s*:\s*"([0-9.]+)s"`)
 
 func isOverload(status int) bool {
 	return status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == statusOverloaded
 }
 
-// responseWriter watches a response pass.
+// responseWriter passes the handler's response on, and records its status, its real cost and any delay that it asks
+// for.
 type responseWriter struct {
 	http.ResponseWriter
 	state   *requestState
@@ -55,7 +56,8 @@ type responseWriter struct {
 }
 
 func (w *responseWriter) WriteHeader(status int) {
-	if status == http.StatusContinue && w.state.body.expectsContinue() { // the first read sends it, too
+	// The first read of the body makes net/http send 100 Continue too, and the caller must get only one.
+	if status == http.StatusContinue && w.state.body.expectsContinue() {
 		w.state.body.startAfter(func() { w.ResponseWriter.WriteHeader(status) })
 		return
 	}
@@ -74,7 +76,7 @@ func (w *responseWriter) begin(status int) {
 	if isOverload(status) {
 		w.backoff = retryAfter(w.Header())
 	}
-	// Once begun is closed, a hold may clear the fields request and body of the state.
+	// Close begun last, because keepThenRelease may then set s.request and s.body to nil.
 	defer close(w.begun)
 	s := w.state
 	s.body.allowPauses()
@@ -116,26 +118,28 @@ func (w *responseWriter) CloseNotify() <-chan bool {
 	return closed
 }
 
-// cutShort reports whether the request ended before its work did. A caller that leaves after the last byte or event
-// cuts nothing.
+// cutShort reports whether the request was aborted before its response was complete. A caller that leaves after the
+// last byte, or after the last event of a model's stream, has not aborted its request.
 func (w *responseWriter) cutShort(panicked bool) bool {
 	switch s := w.state; {
 	case s.exchange.Result != exchange.Unknown:
 		return s.exchange.Result == exchange.Failed
 	case w.meter != nil && w.meter.Final():
 		return false
+	case panicked, s.body.timedOut():
+		return true
 	default:
-		return panicked || s.body.timedOut() ||
-			(s.request.Context().Err() != nil && w.Header().Get("Content-Length") != strconv.FormatInt(w.written, 10))
+		cancelled := s.request.Context().Err() != nil
+		return cancelled && w.Header().Get("Content-Length") != strconv.FormatInt(w.written, 10)
 	}
 }
 
-// finish ends the response, and returns the amounts found in it, by budget. The request's state gets what else the body
-// contained.
+// finish ends the response, and returns the costs that it reports, by budget. It records in w.state how many tokens
+// were seen, whether the model failed, and the cause and the retry delay of a refusal.
 func (w *responseWriter) finish() map[string]int64 {
 	meter := w.meter
 	if meter == nil {
-		meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, false)
+		meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, false /* hideUsage */)
 	}
 	s := w.state
 	seen := meter.Seen()
@@ -159,7 +163,7 @@ func readRefusal(body []byte) (usage.Cause, time.Duration) {
 		return usage.CauseNone, 0
 	}
 	if unzipped, err := gzip.NewReader(bytes.NewReader(body)); err == nil {
-		body, _ = io.ReadAll(io.LimitReader(unzipped, overloadBodyMax)) // of a body that was cut, its start will do
+		body, _ = io.ReadAll(io.LimitReader(unzipped, overloadBodyMax)) // The start of a truncated body will do.
 	}
 	cause, delay := usage.ReadError(body)
 	if match := retryDelayField.FindSubmatch(body); match != nil {
@@ -168,7 +172,7 @@ func readRefusal(body []byte) (usage.Cause, time.Duration) {
 	return cause, min(delay, backoffMax)
 }
 
-// retryAfter reads Retry-After-Ms, or Retry-After in seconds or as a date. 0: there is no valid one.
+// retryAfter reads Retry-After-Ms, or Retry-After in seconds or as a date. It returns 0 if neither is valid.
 func retryAfter(h http.Header) time.Duration {
 	if ms, err := strconv.ParseFloat(h.Get("Retry-After-Ms"), 64); err == nil && ms > 0 {
 		return time.Duration(min(ms*float64(time.Millisecond), float64(backoffMax)))

@@ -22,7 +22,7 @@ type Config struct {
 	// Config must have a Log and MaxWaiting. The proxy sets Observe itself.
 	middleware.Config
 
-	// ForwardAuth makes the proxy answer a gateway's questions. It then has no Upstream.
+	// ForwardAuth makes the proxy only tell a gateway, such as nginx, whether a request may pass. Upstream is unused.
 	ForwardAuth bool
 
 	Upstream *url.URL
@@ -31,8 +31,8 @@ type Config struct {
 	// HeaderTimeout is how long the upstream may stop reading a request, or take to begin its response. Default: no
 	// limit.
 	HeaderTimeout time.Duration
-	// FinishTimeout is the same limit, counted from when the caller has left. Default: the request is cancelled at
-	// once.
+	// FinishTimeout is how long the upstream may take to begin its response after the caller has left. Default: the
+	// request is cancelled at once.
 	FinishTimeout time.Duration
 	// IdleTimeout is how long a connection to the upstream may be idle. Default: no limit.
 	IdleTimeout time.Duration
@@ -46,10 +46,10 @@ type Config struct {
 type Proxy struct {
 	cfg     Config
 	limiter *middleware.Limiter
-	// gateways is nil without ForwardAuth.
-	gateways http.Handler
-	metrics  *metrics
-	stopping atomic.Bool
+	// forwardAuth answers the calls of gateways. It is nil without Config.ForwardAuth.
+	forwardAuth http.Handler
+	metrics     *metrics
+	stopping    atomic.Bool
 }
 
 // New returns a proxy, or the error of middleware.New or Limiter.ForwardAuth.
@@ -60,15 +60,16 @@ func New(cfg Config) (_ *Proxy, err error) {
 		return nil, err
 	}
 	if cfg.ForwardAuth {
-		if p.gateways, err = p.limiter.ForwardAuth(); err != nil {
+		if p.forwardAuth, err = p.limiter.ForwardAuth(); err != nil {
 			return nil, err
 		}
 	}
 	return p, nil
 }
 
-// Serve serves callers, and health and metrics on admin unless that is nil, until a signal or the end of ctx. Then it
-// lets requests finish until another signal. An error is a listener's. Call it once.
+// Serve serves callers on listener, and health checks and metrics on admin, which may be nil. When a signal comes, ctx
+// ends or a listener fails, Serve waits for the accepted requests to finish. A further signal cancels them. It returns
+// the error of the listener that failed, if any. Call it once.
 func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals <-chan os.Signal) (err error) {
 	cfg := p.cfg
 	transport := newTransport(cfg)
@@ -76,7 +77,7 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 
 	base, cancelRequests := context.WithCancel(context.Background())
 	defer cancelRequests()
-	handler := p.gateways
+	handler := p.forwardAuth
 	if !cfg.ForwardAuth {
 		handler = p.limiter.Handler(newUpstream(base, cfg, transport))
 	}
@@ -124,7 +125,7 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 func newTransport(cfg Config) *http.Transport {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.DisableCompression = true
-	transport.MaxIdleConns = 0
+	transport.MaxIdleConns = 0 // no limit
 	transport.MaxIdleConnsPerHost = cfg.MaxWaiting
 	transport.IdleConnTimeout = cfg.IdleTimeout
 	transport.HTTP2 = stall.HTTP2()

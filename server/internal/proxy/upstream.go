@@ -23,15 +23,15 @@ import (
 	"github.com/permitd/permitd/server/middleware"
 )
 
-// halfCloseLinger is how long a response may pass to a caller that seemed to have left before it began. It may have
-// closed only its sending side.
+// halfCloseLinger is how long a response is still forwarded if its caller seemed to have left before the response
+// began. Such a caller may have closed only its sending side, and still be reading.
 const halfCloseLinger = time.Second
 
 // upstream passes requests on as they are, apart from Host, the X-Forwarded headers and offers of HTTP/2. It must run
 // behind the middleware.
 type upstream struct {
 	cfg Config
-	// stopped ends all requests.
+	// stopped is cancelled when the proxy aborts all requests.
 	stopped context.Context
 	// reverse is copied for each request.
 	reverse httputil.ReverseProxy
@@ -53,32 +53,37 @@ func newUpstream(stopped context.Context, cfg Config, transport http.RoundTrippe
 	return u
 }
 
+// ServeHTTP forwards r, and tells the middleware how far the request got, through the Exchange in r's context.
 func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e := exchange.From(r.Context())
-	begun := make(chan struct{})
+	responseBegun := make(chan struct{})
 	ctx := r.Context()
+	// Most services keep working after their caller has left. Cancelling the request at that moment would free its
+	// permit too early, so the request to the upstream gets a context that outlives the caller.
 	if e.Permit != nil && u.cfg.FinishTimeout > 0 {
 		detached, cancel := context.WithCancel(context.WithoutCancel(ctx))
 		defer cancel()
-		defer context.AfterFunc(ctx, func() { // a lost permit and a stop end it, too
+		stopWatching := context.AfterFunc(ctx, func() {
+			// ctx also ends if the permit is lost or the proxy aborts all requests. Both cancel at once.
 			defer context.AfterFunc(e.Permit, cancel)()
 			defer context.AfterFunc(u.stopped, cancel)()
-			u.awaitFinish(detached, begun)
+			u.awaitFinish(detached, responseBegun)
 			cancel()
-		})()
+		})
+		defer stopWatching()
 		ctx = detached
 	}
 	var sent atomic.Bool
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent.Store(true) }}
 	ctx = httptrace.WithClientTrace(ctx, trace)
 	if r.ContentLength < 0 && r.Trailer == nil {
-		r.Trailer = http.Header{} // for those that were not announced
+		r.Trailer = http.Header{} // This map receives any trailers that the caller has not announced.
 	}
 
 	reverse := u.reverse
 	result := exchange.Complete
 	reverse.ModifyResponse = func(response *http.Response) error {
-		close(begun)
+		close(responseBegun)
 		w.Header()["Content-Type"] = nil // or net/http would guess one that the upstream left out
 		for _, name := range []string{"Location", "Content-Location"} {
 			if location := response.Header.Get(name); location != "" {
@@ -99,12 +104,13 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.Result = result
 }
 
-// awaitFinish returns when a request whose caller has left is to be cancelled. Most services work on whether or not
-// anybody listens, and only their response shows that they are done. A request whose body is incomplete fails by
-// itself.
-func (u *upstream) awaitFinish(ctx context.Context, begun <-chan struct{}) {
+// awaitFinish is called when the caller has left, and returns when the request to the upstream should be cancelled.
+// That is at once if the response has already begun. Otherwise it waits up to FinishTimeout for the response, which is
+// the only sign that the upstream has done its work. A request whose body is incomplete fails by itself, which ends
+// ctx.
+func (u *upstream) awaitFinish(ctx context.Context, responseBegun <-chan struct{}) {
 	select {
-	case <-begun:
+	case <-responseBegun:
 		return
 	default:
 	}
@@ -113,7 +119,7 @@ func (u *upstream) awaitFinish(ctx context.Context, begun <-chan struct{}) {
 	case <-time.After(u.cfg.FinishTimeout):
 		u.cfg.Log.Warn("cancelling a request whose caller has left; if the upstream works on, it exceeds the limit",
 			"after", u.cfg.FinishTimeout)
-	case <-begun:
+	case <-responseBegun:
 		select {
 		case <-ctx.Done():
 		case <-time.After(halfCloseLinger):
@@ -122,8 +128,9 @@ func (u *upstream) awaitFinish(ctx context.Context, begun <-chan struct{}) {
 }
 
 func (u *upstream) rewrite(r *httputil.ProxyRequest) {
-	r.Out.URL.RawQuery = r.In.URL.RawQuery // with the parameters that Go cannot parse: nothing here reads them
-	r.Out.Trailer = r.In.Trailer           // filled when the body ends
+	// ReverseProxy drops query parameters that Go cannot parse. The proxy reads none, so they can safely be restored.
+	r.Out.URL.RawQuery = r.In.URL.RawQuery
+	r.Out.Trailer = r.In.Trailer // This map is filled when the body ends.
 	urlpath.KeepEscapes(r.Out.URL)
 	r.SetURL(u.cfg.Upstream)
 	if u.cfg.PreserveHost {
@@ -144,7 +151,9 @@ func (u *upstream) rewrite(r *httputil.ProxyRequest) {
 	}
 }
 
-// relocate makes a URL of the upstream, in the response to out, lead to the proxy. Other URLs stay as they are.
+// relocate rewrites location, a URL in the response to the request out, so that it leads to the proxy. Say upstream is
+// http://app:8000/v1, and the caller has asked https://example.com. Then http://app:8000/v1/jobs becomes
+// https://example.com/jobs, and /v1/jobs becomes /jobs. URLs of other hosts or outside /v1 stay as they are.
 func relocate(location string, upstream *url.URL, out *http.Request) string {
 	target, err := url.Parse(location)
 	if err != nil {
@@ -157,13 +166,15 @@ func relocate(location string, upstream *url.URL, out *http.Request) string {
 	}
 	scheme, host := forwarded("X-Forwarded-Proto"), forwarded("X-Forwarded-Host")
 	path, below := strings.CutPrefix(target.EscapedPath(), strings.TrimSuffix(upstream.EscapedPath(), "/"))
+	outsideBasePath := !below || (path != "" && path[0] != '/')
+	onlyQueryOrFragment := target.Host == "" && target.Path == ""
+	pathWouldReadAsHost := target.Host == "" && strings.HasPrefix(path, "//")
 	switch {
-	case !below,
-		path != "" && path[0] != '/',
-		target.Host == "" && (target.Path == "" || strings.HasPrefix(path, "//")):
+	case outsideBasePath, onlyQueryOrFragment, pathWouldReadAsHost:
 		return location
 	case address(target, upstream.Scheme) == address(upstream, ""),
 		target.Scheme == scheme && strings.EqualFold(target.Host, upstream.Host):
+		// The URL names the upstream, perhaps with the scheme that the upstream has taken from X-Forwarded-Proto.
 		target.Scheme, target.Host = scheme, host
 		if host == "" { // An HTTP/1.0 request may have no host.
 			target.Scheme = ""
@@ -176,7 +187,7 @@ func relocate(location string, upstream *url.URL, out *http.Request) string {
 	return target.String()
 }
 
-// address returns host and port of a URL, which may lack its scheme.
+// address returns the host and port of u. The default port is that of u's scheme, or of scheme if u has none.
 func address(u *url.URL, scheme string) string {
 	ports := map[string]string{"http": "80", "https": "443"}
 	return net.JoinHostPort(strings.ToLower(u.Hostname()), cmp.Or(u.Port(), ports[cmp.Or(u.Scheme, scheme)]))
@@ -184,7 +195,7 @@ func address(u *url.URL, scheme string) string {
 
 // fail answers a request that got no response.
 func (u *upstream) fail(w http.ResponseWriter, r *http.Request, err error) {
-	if r.Context().Err() != nil { // if the caller has left, nobody reads this
+	if r.Context().Err() != nil { // Either the permit is lost, or the caller has left and reads no answer.
 		w.Header().Set("Retry-After", "1")
 		http.Error(w, "the request lost its permit", http.StatusServiceUnavailable)
 		return

@@ -1,7 +1,8 @@
 // Package ratelimit writes the RateLimit-Policy and RateLimit headers of draft-ietf-httpapi-ratelimit-headers.
 //
-// Revision 12 renamed the parameters r and t to a and w. Both pairs are sent: a reader takes those that it does not
-// know for comments.
+// In RateLimit-Policy, q is the quota for each window of w seconds. In RateLimit, r is what remains, and t is the
+// seconds until the refill. Revision 12 renamed r and t to a and w. Both pairs are sent, since a client ignores
+// parameters that it does not know.
 package ratelimit
 
 import (
@@ -34,6 +35,7 @@ func SetHeaders[B ~Balance](h http.Header, budgets map[string]B) {
 	for _, name := range slices.Sorted(maps.Keys(budgets)) {
 		b := Balance(budgets[name])
 		id := url.PathEscape(name) // The strings of structured fields are ASCII.
+		// The header's window has whole seconds, so the quota is scaled to it: 5 in 500 ms becomes 10 in 1 s.
 		window := max(1, seconds(b.WindowMS))
 		quota := math.Floor(float64(b.Quota) * (float64(1000*window) / float64(max(1, b.WindowMS))))
 		policies = append(policies, fmt.Sprintf("%q;q=%.0f;w=%d", id, min(quota, integerMax), window))

@@ -1,5 +1,8 @@
 package usage
 
+// This file estimates a call's tokens from its request. Say the JSON has 4,000 bytes of text, "max_tokens": 500 and
+// "n": 2, which asks for two answers (choices). The estimate is then 1,000 tokens of input and 1,000 of output.
+
 import (
 	"bytes"
 	"encoding/json"
@@ -27,7 +30,8 @@ var (
 		".generationConfig.maxOutputTokens", ".generation_config.max_output_tokens",
 	}
 	choicesFields = []string{".n", ".generationConfig.candidateCount", ".generation_config.candidate_count"}
-	tokenArrays   = []string{".input[]", ".input[][]", ".prompt[]", ".prompt[][]"}
+	// tokenArrays are the paths at which a prompt may be given as token ids instead of text.
+	tokenArrays = []string{".input[]", ".input[][]", ".prompt[]", ".prompt[][]"}
 
 	// notText are the keys of media, files, opaque state and markup. Gemini accepts each of its keys in two spellings.
 	// A value with a space is text all the same, as in Anthropic's documents.
@@ -61,21 +65,23 @@ type Call struct {
 	// Model is empty if the request names none.
 	Model    string
 	Estimate Tokens
-	// Streams means that some server may take the call for a request to stream.
+	// Streams means that a lenient server may stream the reply: a field stream, in any case, is neither false nor null.
 	Streams bool
 
-	models                int
-	text, output, choices int64
-	stream                bool
+	// models counts how often the request names a model.
+	models                        int
+	textBytes, outputMax, choices int64
+	// streamIsTrue is stricter than Streams: the field is spelt stream, and its value is true.
+	streamIsTrue bool
 	// beyondMetadata means that the document has a field other than metadata.
 	beyondMetadata bool
-	// options is the value of stream_options.
+	// options has the offsets of the value of stream_options in Body.
 	options value
 	// end is the offset at which the JSON document ends, or 0 if there is none.
 	end int
 }
 
-// tokensIn estimates the tokens in so many bytes of text.
+// tokensIn estimates the tokens in size bytes of text.
 func tokensIn(size int64) int64 { return (size + bytesPerToken - 1) / bytesPerToken }
 
 // Free reports whether requests with this method use no tokens.
@@ -87,8 +93,8 @@ func Free(method string) bool {
 	return false
 }
 
-// OnlyCounts reports whether requests for a path, as it was sent, count the tokens of a prompt, and do not run it. Some
-// servers ignore what follows a semicolon.
+// OnlyCounts reports whether sent, an uncleaned path, is an endpoint that counts a prompt's tokens without running it.
+// A path with a semicolon never is, since some servers ignore what follows the semicolon.
 func OnlyCounts(sent string) bool {
 	return !strings.Contains(sent, ";") && countingPath.MatchString(path.Clean(sent))
 }
@@ -101,7 +107,7 @@ func IsStoredCompletion(sent string) bool {
 // OnlyLabels reports whether the body is JSON with nothing but metadata, so that it has no prompt to run.
 func (c *Call) OnlyLabels() bool { return c.end > 0 && !c.beyondMetadata }
 
-// OmitsUsage reports whether streams at a cleaned path have their usage only on request.
+// OmitsUsage reports whether streams at a cleaned path report their usage only with stream_options.include_usage.
 func OmitsUsage(path string) bool { return strings.HasSuffix(path, "/completions") }
 
 // Deployment returns the deployment of Azure OpenAI that a cleaned path names, or "".
@@ -112,9 +118,9 @@ func Deployment(path string) string {
 	return ""
 }
 
-// ReadCall reads the body of a request for a cleaned path until its JSON document ends, or it proves to be none. An
-// error is that of body, or ErrTwoModels; the call then still has its Body. It cannot stop earlier, because
-// OpenAI's SDK sends the model after the messages, and a second model can stand anywhere.
+// ReadCall reads the body of a request for a cleaned path, until the JSON document ends or the body proves not to be
+// JSON. It cannot stop earlier, because OpenAI's SDK sends the model after the messages, and a second model can stand
+// anywhere. It fails with body's error or ErrTwoModels, and even then returns a Call whose Body has the bytes read.
 func ReadCall(path string, body io.Reader) (*Call, error) {
 	c := &Call{}
 	var s scanner
@@ -134,7 +140,8 @@ func ReadCall(path string, body io.Reader) (*Call, error) {
 			return c, err
 		}
 	}
-	c.Estimate = Tokens{max(1, tokensIn(c.text)), c.output * min(max(1, c.choices), choicesMax)}
+	choices := min(max(1, c.choices), choicesMax)
+	c.Estimate = Tokens{Input: max(1, tokensIn(c.textBytes)), Output: c.outputMax * choices}
 	if m := modelInPath.FindStringSubmatch(path); m != nil && m[1] != c.Model && m[0] != vertexCounting {
 		c.Model = m[1]
 		c.models++
@@ -154,36 +161,38 @@ func (c *Call) visit(v value) {
 	if path != "" && path != ".metadata" && !strings.HasPrefix(path, ".metadata.") {
 		c.beyondMetadata = true
 	}
+	key := path[strings.LastIndexByte(path, '.')+1:]
+	isUnquotedScalar := text == nil && v.text != nil
 	switch {
 	case path == "":
 		c.end = v.end
-	case strings.EqualFold(path, ".model"): // as servers in Go read it
+	case strings.EqualFold(path, ".model"): // Servers written in Go ignore the case of keys.
 		c.Model = strings.TrimPrefix(string(unescape(text)), "models/")
 		c.models++
 	case strings.EqualFold(path, ".stream"):
 		raw := string(c.Body[v.start:v.end])
 		c.Streams = c.Streams || (raw != "false" && raw != "null")
 		if path == ".stream" {
-			c.stream = string(v.text) == "true"
+			c.streamIsTrue = string(v.text) == "true"
 		}
 	case path == ".stream_options":
 		c.options = value{start: v.start, end: v.end}
 	case slices.Contains(outputFields, path):
 		n, _ := parseAmount(string(v.text))
-		c.output = max(c.output, n)
+		c.outputMax = max(c.outputMax, n)
 	case slices.Contains(choicesFields, path):
 		c.choices, _ = parseAmount(string(v.text))
-	case text == nil && v.text != nil && slices.Contains(tokenArrays, path):
-		c.text += bytesPerToken
-	case !slices.Contains(notText, path[strings.LastIndexByte(path, '.')+1:]) || bytes.IndexByte(text, ' ') >= 0:
-		c.text += int64(len(unescape(text)))
+	case isUnquotedScalar && slices.Contains(tokenArrays, path):
+		c.textBytes += bytesPerToken
+	case !slices.Contains(notText, key) || bytes.IndexByte(text, ' ') >= 0:
+		c.textBytes += int64(len(unescape(text)))
 	}
 }
 
 // AskForUsage sets stream_options.include_usage in the Body of a stream that lacks it, and reports whether it did. The
 // other fields keep their bytes. Call it at most once.
 func (c *Call) AskForUsage() bool {
-	if !c.stream || c.end == 0 {
+	if !c.streamIsTrue || c.end == 0 {
 		return false
 	}
 	if c.options.end == 0 {

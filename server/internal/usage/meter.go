@@ -1,5 +1,12 @@
 package usage
 
+// This file finds the real cost in a response while the response is sent. A body is one JSON document, or a stream with
+// a document in each line or server-sent event.
+//
+// OpenAI's chat streams report their usage only on request, in an extra event that has token counts and no choices. If
+// Call.AskForUsage has requested that event, the caller does not expect it. So with hideUsage, the meter buffers each
+// event until it is complete, drops the usage event, and passes all others on.
+
 import (
 	"bytes"
 	"cmp"
@@ -13,7 +20,7 @@ import (
 )
 
 const (
-	// heldMax is how many bytes of an event are held back while it may turn out to be hidden.
+	// heldMax is how many bytes of an event are buffered. A longer event is never hidden.
 	heldMax   = 64 << 10
 	dataField = "data:"
 )
@@ -36,7 +43,8 @@ type Meter struct {
 	framing framing
 	scanner scanner
 	reply   reply
-	// used has the cost of the whole documents so far, and pending that of the current one. Both are indexed by budget.
+	// used has the last amount that a complete document has reported for each budget. pending has the amounts of the
+	// current document, which count only once that document is complete.
 	used, pending map[string]float64
 
 	// line has the first bytes of the current line.
@@ -46,7 +54,7 @@ type Meter struct {
 	hideUsage bool
 	// held has the bytes of the current event that are not passed on yet.
 	held []byte
-	// tooLong means that the current event is passed on as it comes.
+	// tooLong means that the current event has exceeded heldMax, and is passed on as it comes.
 	tooLong bool
 	// hidden means that the last event was not passed on.
 	hidden bool
@@ -61,6 +69,7 @@ func NewMeter(out io.Writer, h http.Header, outEncoding string, sources []Source
 	m.scanner.visit = m.visit
 	encoding := h.Get("Content-Encoding")
 	switch mediaType, _, _ := mime.ParseMediaType(h.Get("Content-Type")); {
+	// A compressed body cannot be searched.
 	case encoding != "" && encoding != outEncoding && !strings.EqualFold(encoding, "identity"):
 	case mediaType == "text/event-stream":
 		m.framing = framingEvents
@@ -113,7 +122,8 @@ func (m *Meter) splitLines(p []byte) error {
 		eventEnded := false
 		switch end := bytes.IndexAny(p, "\r\n"); {
 		case m.afterCR && p[0] == '\n':
-			eventEnded = len(m.held) == 0 && !m.tooLong // with the CR, whose fate the LF shares
+			// This is the LF of a CRLF. If the CR has ended an event, the LF is sent or hidden as that event was.
+			eventEnded = len(m.held) == 0 && !m.tooLong
 		case end < 0:
 			n = len(p)
 			m.scanLine(p)
@@ -133,17 +143,20 @@ func (m *Meter) splitLines(p []byte) error {
 	return nil
 }
 
+// scanLine passes the JSON in part, the next piece of a line, to the scanner. In an event, that is what follows
+// "data:".
 func (m *Meter) scanLine(part []byte) {
-	ofField := max(0, len(dataField)-len(m.line))
+	prefixBytesLeft := max(0, len(dataField)-len(m.line))
 	m.line = appendBounded(m.line, part, len(dataField))
 	if m.framing == framingLines {
 		m.scanner.write(part)
 	} else if bytes.HasPrefix(m.line, []byte(dataField)) {
-		m.scanner.write(part[ofField:])
+		m.scanner.write(part[prefixBytesLeft:])
 	}
 }
 
-// endLine reports whether the line ends an event.
+// endLine reports whether the current line ends a document, as a blank line does in an event stream and any line does
+// in NDJSON. If so, it decides whether the event is hidden, and prepares for the next document.
 func (m *Meter) endLine() bool {
 	blank := len(m.line) == 0
 	m.line = m.line[:0]
@@ -158,7 +171,8 @@ func (m *Meter) endLine() bool {
 	return true
 }
 
-// hold keeps the bytes of an event until it is known whether the caller gets it.
+// hold buffers p, the next bytes of an event. It writes the event at its end unless it is hidden, or once it is too
+// long.
 func (m *Meter) hold(p []byte, eventEnded bool) (err error) {
 	m.held = append(m.held, p...)
 	m.tooLong = !eventEnded && (m.tooLong || len(m.held) > heldMax)
@@ -187,8 +201,8 @@ func (m *Meter) Refusal() (Cause, time.Duration) {
 	return m.reply.cause, m.reply.delay
 }
 
-// Seen returns the least that a reply without complete usage has cost: what it has reported, and at least an estimate
-// of its text.
+// Seen returns a lower bound of the tokens of a reply without complete usage. That is the counts reported so far, with
+// the output raised to an estimate of the text that has passed.
 func (m *Meter) Seen() Tokens {
 	seen, _ := m.reply.tokens()
 	seen.Output = max(seen.Output, tokensIn(m.reply.written))
@@ -196,10 +210,10 @@ func (m *Meter) Seen() Tokens {
 }
 
 // Finish passes on what is held back, and returns the amounts found, by budget. h has the response's headers and
-// trailers. The tokens of a reply that was cut short are unknown.
+// trailers. If cut is true, the reply was cut short, and the model's token counts are left out as incomplete.
 func (m *Meter) Finish(h http.Header, cut bool) map[string]int64 {
 	if len(m.held) > 0 {
-		_, _ = m.out.Write(m.held) // an event without its end; a caller that has left misses nothing
+		_, _ = m.out.Write(m.held) // This is an unfinished event. If the write fails, the caller has left.
 	}
 	used := map[string]int64{}
 	tokens, complete := m.reply.tokens()

@@ -1,5 +1,9 @@
 package usage
 
+// This file reads the token counts in a model's reply, without knowing the provider. It records each field that any
+// provider uses, by its path in the scanner's notation, and in the end takes the format whose fields add up to the
+// most.
+
 import (
 	"bytes"
 	"slices"
@@ -7,8 +11,8 @@ import (
 	"time"
 )
 
-// replyFormats has the fields that add up to the tokens of a reply. A field in the entries of a list counts with its
-// sum.
+// replyFormats has, for each API, the fields that add up to a reply's input and output tokens. A path with [] stands
+// for the sum over all entries of that list.
 var replyFormats = []struct{ input, output []string }{
 	{ // OpenAI: chat, completions and embeddings
 		[]string{".usage.prompt_tokens"},
@@ -71,13 +75,13 @@ var replyFormats = []struct{ input, output []string }{
 const totalField = ".usage.total_tokens"
 
 // Anthropic's totals leave out side iterations, which are the entries of a list that summarise a conversation or ask an
-// advisor model. Their sums are kept under two names that are no paths.
+// advisor model. reply.counts has their sums under the made-up fields sideInput and sideOutput.
 const (
 	iterationsField       = ".usage.iterations"
 	sideInput, sideOutput = "side input", "side output"
 )
 
-// textFields have what a model writes. The events with which OpenAI's responses repeat it are not among them.
+// textFields are the paths of a model's output text, except where OpenAI's Responses API repeats text already streamed.
 var textFields = map[string]bool{
 	// OpenAI and its imitations
 	".choices[].delta.content":                         true,
@@ -107,7 +111,7 @@ var textFields = map[string]bool{
 }
 
 var (
-	// envelopes are what the streams of OpenAI, Anthropic and Gemini wrap around the fields.
+	// envelopes are the prefixes that the streams of OpenAI, Anthropic and Gemini add to the paths of replyFormats.
 	envelopes   = []string{".response", ".message", ".interaction", "[]"}
 	finalEvents = []string{
 		"response.completed",
@@ -126,11 +130,12 @@ var (
 	}()
 )
 
-// reply collects the counts in the reply of a model. Those of a stream are cumulative.
+// reply collects the token counts in a model's reply. A stream reports running totals, so a count replaces the last
+// one.
 type reply struct {
 	// counts is indexed by field.
 	counts map[string]int64
-	// partial means that the counts are those of a stream's start.
+	// partial means that Anthropic's message_start has come, but not yet the message_delta with the real output count.
 	partial bool
 	// final means that the last event of a stream has come.
 	final bool
@@ -150,7 +155,7 @@ type reply struct {
 	errorText errorText
 	// delay is what an error event has asked for because of a rate limit.
 	delay time.Duration
-	// cause is that of the error in which the reply has ended.
+	// cause is the cause of the error in which the reply has ended.
 	cause Cause
 
 	// hasCounts, hasChoices and hasError say what the current event contains.
@@ -171,12 +176,13 @@ func (r *reply) visit(v value) {
 	case ".choices[]":
 		r.hasChoices = true
 	case ".error", ".error.message", "[].error.message":
-		r.hasChoices = true
+		r.hasChoices = true                                      // This keeps Meter from hiding an error as an event that has only usage.
 		r.hasError = r.hasError || (v.quoted && len(v.text) > 0) // a reply that succeeds may have "error": null
 	case "":
 		r.endEvent()
 	}
-	if !v.quoted && v.text != nil && bytes.HasSuffix(v.path, []byte("[]")) { // most of an embedding
+	// Skip the numbers in arrays early, since an embedding has thousands of them.
+	if !v.quoted && v.text != nil && bytes.HasSuffix(v.path, []byte("[]")) {
 		return
 	}
 	if v.quoted && textFields[string(v.path)] {
@@ -195,7 +201,7 @@ func (r *reply) visit(v value) {
 		switch n, ok := parseAmount(string(v.text)); {
 		case strings.Contains(field, "[]"):
 			r.add(field, n)
-		case ok && (n > 0 || r.counts[field] == 0):
+		case ok && (n > 0 || r.counts[field] == 0): // A zero does not erase an earlier count.
 			r.counts[field] = n
 			r.hasCounts = true
 		}
@@ -204,7 +210,8 @@ func (r *reply) visit(v value) {
 
 // endEvent takes in what a complete event or a whole reply has said.
 func (r *reply) endEvent() {
-	// Other errors may quote the request, with which a caller could stop all others.
+	// Only a rate limit's delay counts. Other errors may quote the request, so a caller could plant "retry in 1h" there
+	// and stop all other callers.
 	if r.hasError && r.errorText.rateLimited {
 		r.delay = max(r.delay, r.errorText.delay)
 	}
@@ -244,8 +251,9 @@ func (r *reply) visitIterations(field, text string) {
 	}
 }
 
-// tokens takes the format with the highest sum: gateways report the same tokens in several. They are not complete if
-// they are all zero, or if the reply has failed after some output.
+// tokens returns the counts of the format with the highest sum, since a gateway may report the same tokens in several
+// formats. If the reply has failed, the counts are complete only if it had no output text. Otherwise they are complete
+// unless they are partial or all zero.
 func (r *reply) tokens() (most Tokens, complete bool) {
 	sum := func(fields []string) (n int64) {
 		for _, field := range fields {

@@ -8,11 +8,11 @@ import (
 const (
 	// depthMax is the nesting depth beyond which values are skipped.
 	depthMax = 64
-	// tokenMax is how many bytes of a key or a scalar are kept. Gemini's delay is at the end of a long message.
+	// tokenMax is how many bytes of a key or a scalar are kept. Gemini's retry delay ends a long error message.
 	tokenMax = 2048
 )
 
-// value is a JSON value that has ended. Its slices are valid during the call that gets it.
+// value is a complete JSON value. Its slices are valid only during the call of scanner.visit that receives it.
 type value struct {
 	// path is empty for a whole document, and otherwise looks like .choices[].text.
 	path []byte
@@ -24,8 +24,9 @@ type value struct {
 	quoted bool
 }
 
-// scanner reports the values of JSON objects and arrays that arrive in pieces, in constant memory. It does not
-// validate, and stops at a document that is neither.
+// scanner reads JSON that arrives in pieces, in constant memory, and calls visit at the end of each value. For
+// {"a":[7]} it visits 7 with the path ".a[]", then the array with ".a", and then the document with an empty path. It
+// does not validate, and stops at a document that is neither an object nor an array.
 //
 // A decoder, even that of jsontext, keeps a whole string in memory, and one image in a reply can have many megabytes.
 // It also pulls from a reader, which would take a goroutine and a pipe for each response.
@@ -94,6 +95,7 @@ func (s *scanner) scanOther(p []byte) int {
 	case c == '{' || c == '[':
 		s.push(c == '{')
 	case len(s.open) == 0:
+		// Outside a document, any other byte means that the input is not JSON, except for a leading byte order mark.
 		const byteOrderMark = "\ufeff"
 		s.stopped = s.offset >= len(byteOrderMark) || c != byteOrderMark[s.offset]
 	case c == '"':
@@ -147,6 +149,7 @@ func (s *scanner) pop() {
 	s.visit(value{path: s.path, start: c.start, end: s.offset + 1})
 }
 
+// endToken handles the token that ends at the offset end. A key replaces the path's last step, and a scalar is visited.
 func (s *scanner) endToken(end int) {
 	switch key := s.token; {
 	case s.tooDeep > 0:
@@ -154,7 +157,8 @@ func (s *scanner) endToken(end int) {
 		if bytes.ContainsAny(key, `\.`) { // a dot in a key must not read as a step of the path
 			key = bytes.ReplaceAll(unescape(key), []byte("."), []byte{0})
 		}
-		s.path = append(s.path[:s.open[len(s.open)-1].pathLength+1], key...)
+		keyStart := s.open[len(s.open)-1].pathLength + len(".")
+		s.path = append(s.path[:keyStart], key...)
 	default:
 		s.visit(value{path: s.path, text: s.token, start: s.start, end: end, quoted: s.inString})
 	}

@@ -18,16 +18,16 @@ const amountMax = 1 << 53
 // HeaderName matches the names of headers that a configuration may have.
 var HeaderName = regexp.MustCompile(`^[A-Za-z0-9_-]{1,128}$`)
 
-// Tokens are those of a call to a model.
+// Tokens counts the input and output tokens of a call to a model.
 type Tokens struct{ Input, Output int64 }
 
 // Part says which tokens a budget counts: llm, llm:input or llm:output.
 type Part string
 
-// Valid reports whether p is one of the three.
+// Valid reports whether p is llm, llm:input or llm:output.
 func (p Part) Valid() bool { return p == "llm" || p == "llm:input" || p == "llm:output" }
 
-// Of returns that part of t, at most 2^53.
+// Of returns how many of the tokens in t count for p, at most 2^53.
 func (p Part) Of(t Tokens) int64 {
 	switch p {
 	case "llm:input":
@@ -51,7 +51,8 @@ type Source struct {
 // factorAtEnd matches a source whose last * is followed by something like a number. Any other * is part of a name.
 var factorAtEnd = regexp.MustCompile(`^(.*)\*([-+]?\.?[0-9][^*]*)$`)
 
-// ParseSources reads, by budget, header:NAME, json:FIELD or a Part. NAME and FIELD may end in *FACTOR.
+// ParseSources parses used, which maps each budget to header:NAME, json:FIELD or a Part. NAME and FIELD may end in
+// *FACTOR.
 func ParseSources(used map[string]string) (sources []Source, err error) {
 	for budget, text := range used {
 		source, factorText := text, "1"
@@ -59,8 +60,9 @@ func ParseSources(used map[string]string) (sources []Source, err error) {
 			source, factorText = match[1], match[2]
 		}
 		factor, ok := parseNumber(factorText)
+		partHasFactor := source != text && Part(source).Valid()
 		switch kind, name, _ := strings.Cut(source, ":"); {
-		case !ok || factor == 0 || (source != text && Part(source).Valid()):
+		case !ok || factor == 0 || partHasFactor:
 			return nil, fmt.Errorf("invalid factor in %q: write a number above 0 and up to 2^53 after a header or a "+
 				"JSON field, like usd=json:usage.cost*1000000", budget+"="+text)
 		case budget != "" && Part(text).Valid():
