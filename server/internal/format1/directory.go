@@ -21,7 +21,8 @@ import (
 
 // A directory of format 1 contains:
 //
-//	registers.db  bbolt, synced: registers, leases without an end, the longest TTL, a ceiling of all fences
+//	registers.db  bbolt, synced: registers (versioned values, such as definitions), leases without a TTL,
+//	              the longest TTL, and an upper bound of all fences
 //	leases-N.log  a journal of all leases, never synced; its times count from the machine's boot
 //	blobs/SHA256  policy modules
 const registersFile = "registers.db"
@@ -73,11 +74,12 @@ func readDirectory(dir, bootID string, now time.Duration) (*State, error) {
 	return convert(merge([]*snapshot{s}))
 }
 
-// readRegisters reads registers.db. Each value ends in a CRC, and the seal has the number and the sum of all CRCs.
+// readRegisters reads registers.db. Each value ends in a CRC. The bucket "seal" has the number and the sum of all those
+// CRCs, which reveals a missing value.
 func (s *snapshot) readRegisters(path string) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
-		if recover() != nil { // bbolt trusts its pages
+		if recover() != nil { // bbolt panics or faults on a damaged page.
 			err = errors.New("invalid page")
 		}
 	}()
@@ -96,7 +98,7 @@ func (s *snapshot) readRegisters(path string) (err error) {
 					return nil
 				}
 				d := &decoder{rest: value}
-				value = d.bytes(uint64(len(value) - 4))
+				value = d.bytes(uint64(len(value) - crc32.Size))
 				crc := d.uint32()
 				if d.failed || crc != checksum(0, bucket, key, value) {
 					return errChecksum
@@ -125,7 +127,7 @@ func (s *snapshot) addValue(bucket string, key []byte, d *decoder) error {
 	switch {
 	case bucket == "registers":
 		var r register
-		_ = d.version() // This is the promise.
+		_ = d.version() // This is the ballot that the node had promised to a writer, as in Paxos.
 		r.ballot = d.version()
 		_, _, _ = d.int(), d.int(), d.byte() // These are limit, min_hold and paused, which the data repeats.
 		r.deleted = d.byte() != 0
@@ -167,7 +169,7 @@ func (d *decoder) err() error {
 func (d *decoder) bytes(n uint64) (b []byte) {
 	if n > uint64(len(d.rest)) {
 		d.fail()
-		return make([]byte, 4)
+		return make([]byte, 4) // This is enough for the methods byte and uint32 to return 0.
 	}
 	b = d.rest[:n]
 	d.rest = d.rest[n:]
@@ -195,6 +197,7 @@ func (d *decoder) string() string      { return string(d.bytes(d.uint())) }
 func (d *decoder) time() time.Duration { return microseconds(d.int()) }
 func (d *decoder) version() version    { return version{d.int(), d.string()} }
 
+// slots reads a list of ranges. Each range is its first slot and the number of further slots, so (5, 2) is 5, 6 and 7.
 func (d *decoder) slots() (slots []int) {
 	for range d.uint() {
 		first := d.uint()

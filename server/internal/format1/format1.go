@@ -1,9 +1,10 @@
-// Package format1 reads what release 0.1 stored, in a directory or on Redis, and converts it to format 2, which
-// every later release opens. It never writes.
+// Package format1 reads what release 0.1 stored, in a directory or on Redis, and converts it to format 2, which every
+// later release opens. It never writes.
 //
-// That release had no leader. Each node kept registers (definitions, the cluster secret, the policy index), in which
-// the highest ballot wins, and leases, which are held if a majority of the nodes has them. [ReadDirectory] and
-// [ReadRedis] take a snapshot of each node, merge combines the snapshots, and convert encodes the result.
+// That release had no leader, so its nodes can disagree. Definitions, the cluster secret and the policy index were
+// registers: values with a version, the ballot, of which the highest wins. A lease was held if a majority of the nodes
+// had it. [ReadDirectory] and [ReadRedis] take a snapshot of each node, merge combines the snapshots, and convert
+// encodes the result.
 package format1
 
 import (
@@ -41,7 +42,7 @@ type snapshot struct {
 	leases []lease
 	// cooling has the permits that min_hold keeps after a release.
 	cooling []lease
-	// released has the newest owner to whom each release applies.
+	// released has the recent releases. Each ends the copies of a lease whose lease.owner is at most the given version.
 	released map[attempt]version
 	// modules maps the SHA-256 of a module to its content.
 	modules map[string]string
@@ -90,15 +91,16 @@ type attempt struct{ semaphore, id, nonce string }
 
 type lease struct {
 	attempt
+	// owner says whose duty it is to renew and release the lease. A higher version supersedes a lower one.
 	owner version
 	// slots are in ascending order.
 	slots []int
 	fence int64
 	// revision grows with each partial release.
 	revision int64
-	// left may be semaphore.Never.
+	// left is the time until the lease ends, or semaphore.Never. age is the time since the grant.
 	left, age time.Duration
-	// info is JSON.
+	// info is a leaseInfo as JSON.
 	info string
 }
 
@@ -132,14 +134,15 @@ func mergeRegisters(into, from map[string]register) {
 }
 
 // mergeLeases returns every lease that may be held, those with the most copies first. A lease is certainly over only if
-// a node saw its release, or if a majority of the nodes lack it although they lost nothing.
+// a node saw its release, or if a majority of the nodes lack it although they lost nothing. Say one of three
+// nodes has a lease. The lease is dropped if both other nodes are complete, and kept if either may have lost it.
 func mergeLeases(nodes []*snapshot) []lease {
 	copies := map[string][]lease{}
-	votes := map[string]int{}
-	incomplete := 0
+	copiesOnCompleteNodes := map[string]int{}
+	incompleteNodes := 0
 	for _, node := range nodes {
 		if !node.complete {
-			incomplete++
+			incompleteNodes++
 		}
 		for _, l := range node.leases {
 			if l.left <= 0 || slices.ContainsFunc(nodes, l.releasedOn) {
@@ -147,13 +150,13 @@ func mergeLeases(nodes []*snapshot) []lease {
 			}
 			copies[l.id] = append(copies[l.id], l)
 			if node.complete {
-				votes[l.id]++
+				copiesOnCompleteNodes[l.id]++
 			}
 		}
 	}
 	var held []lease
 	for id, all := range copies {
-		if votes[id]+incomplete > len(nodes)/2 {
+		if copiesOnCompleteNodes[id]+incompleteNodes > len(nodes)/2 {
 			held = append(held, mergeCopies(all))
 		}
 	}

@@ -19,6 +19,23 @@ const (
 	journalBlock = 64 << 10
 )
 
+// The journal is a log of changes to a map from serial numbers to entries. It is written to numbered files, in frames
+// with checksums. A new file depends on the previous one until all live entries have been copied over.
+const (
+	// Each change begins with one of these bytes.
+	changePut       = 'P'
+	changeDelete    = 'G'
+	changeAllCopied = 'O' // The previous file is no longer needed.
+
+	// Each entry begins with one of these bytes.
+	entryLease     = 'L'
+	entryCooling   = 'C' // These are released permits that min_hold still keeps.
+	entrySemaphore = 'S'
+
+	// frameNextFile is the content of a file's last frame if the journal goes on in the next file.
+	frameNextFile = "N"
+)
+
 // lastJournal returns the highest number of a journal file, or 0.
 func lastJournal(dir string) (last int) {
 	files, _ := os.ReadDir(dir) // an unreadable directory fails when the store is opened
@@ -31,7 +48,9 @@ func lastJournal(dir string) (last int) {
 	return last
 }
 
-// readJournal adds the leases of the journal to those without an end that registers.db had.
+// readJournal replaces s.leases, which has the leases without a TTL from registers.db, with the journal's leases. now
+// is the time on the clock of the boot bootID. The journal was never synced, so after a reboot it may be incomplete.
+// Grants then pause, and the leases without a TTL are still taken from registers.db.
 func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 	writtenUnder, entries, err := replayJournal(dir)
 	if err != nil {
@@ -42,7 +61,7 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 		s.pauseFor(s.longestTTL, "the machine was restarted, so the lease journal may lack its last writes")
 		now = 0
 		for _, entry := range entries {
-			if d := (&decoder{rest: entry}); d.byte() == 'L' {
+			if d := (&decoder{rest: entry}); d.byte() == entryLease {
 				_, changed := d.lease(0)
 				now = max(now, changed)
 			}
@@ -50,22 +69,22 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 	}
 	var leases []lease
 	if rebooted {
-		leases = s.leases // only registers.db is sure to have those without an end
+		leases = s.leases
 	}
 	for _, entry := range entries {
 		d := &decoder{rest: entry}
 		switch d.byte() {
-		case 'L':
+		case entryLease:
 			if l, _ := d.lease(now); !rebooted || l.left != semaphore.Never {
 				leases = append(leases, l)
 			}
-		case 'C':
+		case entryCooling:
 			s.cooling = append(s.cooling, lease{
 				attempt: attempt{semaphore: d.string(), id: d.string()},
 				slots:   d.slots(),
 				left:    d.time() - now,
 			})
-		case 'S':
+		case entrySemaphore:
 			_ = d.string() // This is the semaphore.
 			_ = d.int()    // This is its longest TTL.
 			if !rebooted {
@@ -80,8 +99,7 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 	return nil
 }
 
-// replayJournal returns the boot under which the journal was written, and its live entries. The last file may continue
-// the one before it, until it says that it has taken over all entries.
+// replayJournal returns the ID of the boot in which the journal was written, and its live entries by serial number.
 func replayJournal(dir string) (bootID string, entries map[uint64][]byte, err error) {
 	number := lastJournal(dir)
 	last, err := readFrames(dir, number)
@@ -89,17 +107,18 @@ func replayJournal(dir string) (bootID string, entries map[uint64][]byte, err er
 		return "", nil, err
 	}
 	header := &decoder{rest: last.frames[0]}
-	_ = header.byte() // This is 'H'.
+	_ = header.byte() // This is the header's tag.
 	_ = header.int()  // This is the format.
 	bootID = header.string()
-	continues := header.byte() != 0
+	hasPreviousFile := header.byte() != 0
 	previousCRC := header.uint()
 	frames := last.frames[1:]
-	missing := last.continued
-	if continues {
+	nextMissing := last.hasNextFile
+	previousMissing := false
+	if hasPreviousFile {
 		switch previous, err := readFrames(dir, number-1); {
 		case errors.Is(err, fs.ErrNotExist):
-			missing = true
+			previousMissing = true
 		case err != nil:
 			return "", nil, err
 		case uint64(previous.crc) != previousCRC:
@@ -112,34 +131,36 @@ func replayJournal(dir string) (bootID string, entries map[uint64][]byte, err er
 	d := &decoder{rest: bytes.Join(frames, nil)}
 	for len(d.rest) > 0 {
 		switch d.byte() {
-		case 'P':
+		case changePut:
 			serial := d.uint()
 			entries[serial] = d.bytes(uint64(d.uint32()))
-		case 'G':
+		case changeDelete:
 			delete(entries, d.uint())
-		case 'O':
-			missing = last.continued
+		case changeAllCopied:
+			previousMissing = false
 		default:
 			d.fail()
 		}
 	}
-	if missing {
+	if previousMissing || nextMissing {
 		return "", nil, errors.New("a file is missing")
 	}
 	return bootID, entries, errors.Join(header.err(), d.err())
 }
 
+// journal is the content of one file of the journal.
 type journal struct {
 	// frames has at least the header.
 	frames [][]byte
 	// crc is the checksum of the last frame.
 	crc uint32
-	// continued means that the journal goes on in the next file.
-	continued bool
+	// hasNextFile means that the journal goes on in the next file.
+	hasNextFile bool
 }
 
-// readFrames reads one file. A frame is its length, a CRC, its content, a CRC and 0xFF; each CRC continues the one
-// before. An unfinished frame that only zeros follow was never acknowledged, and ends the file.
+// readFrames reads one file. A frame consists of its length, a CRC, its content, a second CRC and 0xFF. Both CRCs are
+// seeded with the previous frame's second CRC. An unfinished frame that is followed only by zeros was never
+// acknowledged, and ends the file.
 func readFrames(dir string, number int) (journal, error) {
 	name := fmt.Sprintf(journalFile, number)
 	content, err := os.ReadFile(filepath.Join(dir, name))
@@ -148,7 +169,7 @@ func readFrames(dir string, number int) (journal, error) {
 	}
 	j := journal{crc: checksum(0, binary.LittleEndian.AppendUint64(nil, uint64(number)))}
 	d := &decoder{rest: content}
-	for !d.failed && !j.continued {
+	for !d.failed && !j.hasNextFile {
 		length := d.bytes(4)
 		if d.uint32() != checksum(j.crc, length) {
 			break
@@ -162,14 +183,16 @@ func readFrames(dir string, number int) (journal, error) {
 		switch {
 		case end != 0xFF || crc != checksum(j.crc, length, frame):
 			d.fail()
-		case string(frame) == "N":
-			j.continued = true
+		case string(frame) == frameNextFile:
+			j.hasNextFile = true
 		default:
 			j.frames = append(j.frames, frame)
 			j.crc = crc
 		}
 	}
-	if d.failed || len(j.frames) == 0 || len(content)%journalBlock != 0 || len(bytes.Trim(d.rest, "\x00")) > 0 {
+	truncated := len(content)%journalBlock != 0
+	hasTrailingData := len(bytes.Trim(d.rest, "\x00")) > 0
+	if d.failed || len(j.frames) == 0 || truncated || hasTrailingData {
 		return journal{}, fmt.Errorf("%s: %w", name, errChecksum)
 	}
 	return j, nil

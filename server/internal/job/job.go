@@ -1,6 +1,13 @@
 //go:build unix
 
-// Package job runs a command under a supervisor process, and signals or ends it with all its descendants.
+// Package job runs the command of permitd run, and signals or ends it with all its descendants, so that no work goes on
+// after the permits are gone.
+//
+// permitd run starts a supervisor process (supervisor.go), which starts the command. run then loops: it passes
+// Job.Events to Job.Handle and its own signals to Job.Forward, and calls Job.Advance until the job is over.
+//
+// A sharer is a descendant that uses the job's permits through a nested permitd run --reentrant. Sharers list
+// themselves in a file, the roster (roster.go), so that the job can wait for them.
 package job
 
 import (
@@ -51,7 +58,7 @@ type Job struct {
 	terminated bool
 	// killAt is zero while no kill is scheduled.
 	killAt time.Time
-	// reported has the processes that may not be signalled.
+	// reported has the pids that reportDenied has already warned about.
 	reported map[int]bool
 
 	// exitedAt is when the command ended.
@@ -92,8 +99,9 @@ func Start(cmd *exec.Cmd, spec Spec, stderr io.Writer) (*Job, error) {
 	return j, nil
 }
 
-// startSupervisor returns a connection to the new process. Its end is inherited under the number that it has here:
-// ExtraFiles would replace descriptor 3, which may be meant for the command.
+// startSupervisor starts cmd as the supervisor, and returns a socket to it. The supervisor inherits its end of the
+// socket under the same descriptor number, since ExtraFiles would replace descriptor 3, which may be meant for the
+// command.
 func startSupervisor(cmd *exec.Cmd) (conn *os.File, err error) {
 	if cmd.Path, err = ownExecutable(); err != nil {
 		return nil, err
@@ -146,7 +154,7 @@ func (j *Job) Close() {
 // Events has what the supervisor reports. It is nil once Handle has seen it closed.
 func (j *Job) Events() <-chan Event { return j.events }
 
-// Handle takes in what was received from Events.
+// Handle updates the job with the result of e, ok := <-j.Events().
 func (j *Job) Handle(e Event, ok bool) {
 	switch {
 	case e.Exited:
@@ -154,7 +162,8 @@ func (j *Job) Handle(e Event, ok bool) {
 		j.exitedAt = time.Now()
 	case e.Empty:
 		j.empty = true
-	case e.Signal != 0 && os.Getpid() != 1: // as PID 1 it may be the echo of a signal to the whole namespace
+	// As PID 1, this process may have signalled the whole namespace itself. Forwarding that signal again would loop.
+	case e.Signal != 0 && os.Getpid() != 1:
 		j.Forward(e.Signal)
 	case !ok:
 		j.events = nil
@@ -167,8 +176,8 @@ func (j *Job) Handle(e Event, ok bool) {
 	}
 }
 
-// SetDeadline has the supervisor kill the job in d, unless it is called again. That holds while this process is
-// suspended.
+// SetDeadline has the supervisor kill the job after d, even if this process is suspended by then. Each call replaces
+// the previous deadline, unless the two are within 10 ms.
 func (j *Job) SetDeadline(d time.Duration) {
 	if at := time.Now().Add(d); at.Sub(j.deadline).Abs() > 10*time.Millisecond {
 		j.deadline = at
@@ -204,7 +213,8 @@ func (j *Job) Stop(s syscall.Signal) {
 	case !withhold:
 		denied = j.tree.signal(s, fromKeyboard)
 	case fromKeyboard:
-		j.tree.members() // The command has the signal already, and its end will make orphans of them.
+		// The terminal has signalled the command already. Record its descendants before they become orphans.
+		j.tree.members()
 	default:
 		denied = j.tree.signalCommand(s)
 	}
@@ -223,12 +233,14 @@ func (j *Job) KillWithin(d time.Duration) {
 // Overdue reports whether the time for SIGKILL has come.
 func (j *Job) Overdue() bool { return !j.killAt.IsZero() && !time.Now().Before(j.killAt) }
 
-// Advance sends the signals that are due, and reports whether the job is over. Processes that outlive a command which
-// failed or was stopped have the grace to end. What a successful one left in its process group has leftoverGrace, and
-// gets no signal before. Its sharers outside that group may take as long as they like.
+// Advance sends the signals that are due, and reports whether the job is over.
+//
+// If the command has failed or was stopped, the remaining processes are asked to end, and are killed after grace. If
+// the command has succeeded, the processes left in its own process group get no signal until they are killed after
+// leftoverGrace. The job then waits for any sharers outside that group, without a time limit.
 func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 	switch {
-	case j.status == nil:
+	case j.status == nil: // The command is still running.
 	case j.empty && adoptsOrphans:
 		return true
 	case *j.status == 0 && !j.stopping:
@@ -237,6 +249,7 @@ func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 		}
 		j.tree.ownGroup = false // The group is gone, and its number may be used again while the sharers run.
 		return j.closeRoster()
+	// Event.Empty never comes if the supervisor is dead, or if it has adopted daemons that may stay.
 	case j.events == nil && len(j.tree.members()) == 0, j.tree.onlyDaemonsLeft():
 		return true
 	default:
@@ -260,10 +273,10 @@ func (j *Job) killLeftovers(grace time.Duration) (gone bool) {
 	if !j.tree.ownGroup || errors.Is(syscall.Kill(j.tree.target(), 0), syscall.ESRCH) {
 		return true
 	}
-	if time.Since(j.exitedAt) < grace { // such as the gzip of tee >(gzip)
+	if time.Since(j.exitedAt) < grace { // A helper may still be finishing, like the gzip of tee >(gzip).
 		return false
 	}
-	defer func() { _ = syscall.Kill(j.tree.target(), syscall.SIGKILL) }() // after they are listed
+	defer func() { _ = syscall.Kill(j.tree.target(), syscall.SIGKILL) }() // The loop must list them first.
 	gone = true
 	for _, p := range j.tree.members() {
 		if p.group != j.tree.command {

@@ -18,7 +18,7 @@ type Owner struct {
 	Started string `json:"started"`
 	// Session is set if the job keeps its daemons. It is the session in which the command was started.
 	Session *int `json:"session,omitempty"`
-	// Roster is Spec.Roster.
+	// Roster is the path of the file that lists the job's sharers: the nested --reentrant runs that use its permits.
 	Roster string `json:"roster,omitempty"`
 }
 
@@ -52,8 +52,8 @@ func (o Owner) Relation() Relation {
 	return o.relation(r.read())
 }
 
-// Share makes this process a sharer of the owner's job, which it remains after an exec. It reports false if this
-// process is no Member any more. One that cannot open the roster is not waited for.
+// Share adds this process to the roster, so that the job waits for it, even after an exec. It reports false if this
+// process is no longer a Member. If the roster cannot be opened, Share still succeeds, but the job does not wait.
 func (o Owner) Share() bool {
 	r := lockRoster(o.Roster)
 	defer r.close()
@@ -72,7 +72,8 @@ func (o Owner) relation(entries rosterEntries) Relation {
 	if !alive || owner.started != o.Started || entries.Closed {
 		return Stranger
 	}
-	// Only on Linux does the owner remain the ancestor of an orphan. Elsewhere the walk may end at a sharer.
+	// Walk up this process's ancestors to the owner. Finding a sharer is enough, because outside Linux an orphaned
+	// sharer no longer descends from the owner.
 	p, ok := findProcess(os.Getpid())
 	endsWalk := func(p processInfo) bool { return p.pid == o.PID || entries.has(p) }
 	for i := 0; ok && !endsWalk(p) && p.parent != 0 && i < ancestorsMax; i++ {
@@ -82,6 +83,7 @@ func (o Owner) relation(entries rosterEntries) Relation {
 	case !ok || !endsWalk(p):
 		return Stranger
 	case o.Session != nil && *o.Session != ownSession() && entries.Command != ownSession():
+		// This process is neither in the job's session nor in a session that the command has started.
 		return Daemon
 	}
 	return Member

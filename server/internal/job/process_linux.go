@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// attributes have the kernel kill the command when this process is killed.
+// attributes returns the command's process attributes. They have the kernel kill the command if the supervisor dies.
 func attributes(ownGroup bool) *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: ownGroup, Pdeathsig: syscall.SIGKILL}
 }
@@ -84,12 +84,14 @@ func readStat(pid int) (_ processInfo, alive bool) {
 	return p, true
 }
 
-// Raise ends this process by a signal. Go's runtime would make a crash report of some, and the command has left its
-// core dump.
+// Raise ends this process by the signal s. It restores the signal's default action, since Go's runtime would print a
+// crash report for some signals. It also turns off core dumps, since only the command's own dump is of interest.
 func Raise(s syscall.Signal) {
 	_ = unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{})
 	var byDefault [4]uint64 // a struct sigaction of zeros: SIG_DFL
-	_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&byDefault)), 0, 8, 0, 0)
+	const sigsetBytes = 8
+	_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION,
+		uintptr(s), uintptr(unsafe.Pointer(&byDefault)), 0, sigsetBytes, 0, 0)
 	_ = unix.Kill(os.Getpid(), s)
 	time.Sleep(time.Second) // the signal is on its way, unless it is blocked
 }

@@ -15,8 +15,8 @@ import (
 
 // A sharer is a process of the job that was started through permitd run --reentrant, and so relies on the job's
 // permits. A job lasts until its sharers have ended. They announce themselves in a file, the roster. Each sharer adds
-// itself, and the owner closes the roster when none is left. Both do that under a lock, so a sharer is either waited
-// for or learns that it is too late.
+// itself, and the outer permitd run marks the roster as Closed when no sharer is left. Both do that under a file lock,
+// so a sharer is either waited for or learns that it is too late.
 
 // roster is the open file. If that could not be opened, as on a read-only file system, the roster stays empty.
 type roster struct{ file *os.File }
@@ -50,7 +50,7 @@ func (r roster) unlock() { _ = r.flock(unix.LOCK_UN) }
 // close also unlocks.
 func (r roster) close() { _ = r.file.Close() }
 
-// read ignores what is left of a longer, earlier version behind the first JSON value.
+// read decodes the file's first JSON value. The tail of a longer, earlier version may follow, and is ignored.
 func (r roster) read() rosterEntries {
 	entries := rosterEntries{Sharers: map[int]string{}}
 	_ = json.NewDecoder(io.NewSectionReader(r.file, 0, math.MaxInt64)).Decode(&entries)
@@ -71,7 +71,7 @@ func (e rosterEntries) add(p processInfo) {
 	e.Sharers[p.pid] = p.started
 }
 
-// closeRoster closes the roster unless a sharer still runs, and reports whether it has. It never blocks.
+// closeRoster marks the roster as Closed unless a sharer still runs, and reports whether it has. It never blocks.
 func (j *Job) closeRoster() (closed bool) {
 	if j.awaited != nil {
 		// This is cheaper than a list of all processes.
@@ -85,7 +85,7 @@ func (j *Job) closeRoster() (closed bool) {
 	}
 	defer j.roster.unlock()
 	if entries := j.roster.read(); len(entries.Sharers) > 0 {
-		j.tree.known = entries.Sharers // Except on Linux, nothing else leads to an orphan.
+		j.tree.known = entries.Sharers // Outside Linux, members would otherwise miss a sharer whose parent has ended.
 		for _, p := range j.tree.members() {
 			if entries.has(p) {
 				j.awaited = &p

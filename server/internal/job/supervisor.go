@@ -26,8 +26,8 @@ const supervisorName = "job-supervisor"
 // pollEvery is how often the supervisor looks for what is left of a job that it ends.
 const pollEvery = 100 * time.Millisecond
 
-// Dispatching here works in every program that calls Start. It also starts the command from the main thread, as
-// Pdeathsig needs.
+// init turns this process into the supervisor if it was started under supervisorName. Doing so here, and not in main,
+// works in every program that calls Start. It also starts the command from the main thread, as Pdeathsig needs.
 func init() {
 	if len(os.Args) == 2 && os.Args[0] == supervisorName {
 		if fd, err := strconv.Atoi(os.Args[1]); err == nil {
@@ -42,15 +42,17 @@ func init() {
 type Spec struct {
 	Path string
 	Args []string
-	// OwnGroup is false in a terminal's foreground, where the command must be able to read and to get ^C.
+	// OwnGroup gives the command its own process group. It is false in a terminal's foreground, where the command must
+	// be able to read the terminal and to get ^C.
 	OwnGroup bool
 	// Grace is the time between SIGTERM and SIGKILL when run has died.
 	Grace time.Duration
-	// Deadline is the first deadline, or 0 for none.
+	// Deadline is the time after which the job is killed, unless Job.SetDeadline changes it. 0 means never.
 	Deadline time.Duration
 	// TempFile is removed when run has died.
 	TempFile string
-	// Roster is the path of an empty file, in which the job's sharers will be listed. It is removed like TempFile.
+	// Roster is the path of an empty file, in which nested --reentrant runs list themselves so that the job waits for
+	// them. It is removed like TempFile.
 	Roster string
 
 	// CommandFirst gives a signal that stops the job to the command alone, and to the other processes once the command
@@ -87,7 +89,7 @@ type Event struct {
 // NotifyForwarded subscribes to the signals that are passed on to a job.
 func NotifyForwarded(signals chan<- os.Signal) {
 	for _, s := range append([]syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2}, stopSignals...) {
-		if !signal.Ignored(s) { // by nohup, or a shell's &: then the command ignores it, too
+		if !signal.Ignored(s) { // A signal that nohup or a shell's & ignores must stay ignored for the command.
 			signal.Notify(signals, s)
 		}
 	}
@@ -103,7 +105,7 @@ func superviseJob(conn *os.File) {
 	}
 	signals := make(chan os.Signal, 16)
 	NotifyForwarded(signals)
-	session := ownSession() // start may leave it.
+	session := ownSession() // spec.start may move this process to a new session.
 	pid, err := spec.start()
 	if err != nil {
 		report(Event{Error: fmt.Sprintf("%s: %v", spec.Args[0], err)})
@@ -131,7 +133,7 @@ func superviseJob(conn *os.File) {
 		stopCommand(&tree, exited, killAt)
 	}
 	if time.Now().Before(killAt) {
-		tree.signal(syscall.SIGTERM, false)
+		tree.signal(syscall.SIGTERM, false /* fromKeyboard */)
 	}
 	awaitEnd(&tree, exited, empty, killAt)
 }
@@ -145,7 +147,7 @@ func awaitEnd(tree *processTree, exited, empty <-chan struct{}, killAt time.Time
 		}
 		pause := min(pollEvery, time.Until(killAt))
 		if pause <= 0 {
-			tree.signal(syscall.SIGKILL, false)
+			tree.signal(syscall.SIGKILL, false /* fromKeyboard */)
 			pause = pollEvery
 		}
 		select {
@@ -172,8 +174,8 @@ func stopCommand(tree *processTree, exited <-chan struct{}, killAt time.Time) {
 	}
 }
 
-// awaitFailure waits until run has died or has missed its deadline, and returns when the job must be killed. If all
-// goes well it does not return: run kills the supervisor.
+// awaitFailure waits until run has died or has missed its deadline, and returns the time at which to kill the job. If
+// all goes well it does not return, because run kills the supervisor.
 func (spec Spec) awaitFailure(decoder *gob.Decoder) (killAt time.Time) {
 	deadlines := make(chan time.Duration)
 	go func() {
@@ -182,7 +184,9 @@ func (spec Spec) awaitFailure(decoder *gob.Decoder) (killAt time.Time) {
 			deadlines <- d
 		}
 	}()
-	for deadline := time.Now().Add(cmp.Or(spec.Deadline, math.MaxInt64/2)); ; {
+	const never = math.MaxInt64 / 2
+	deadline := time.Now().Add(cmp.Or(spec.Deadline, never))
+	for {
 		select {
 		case d, alive := <-deadlines:
 			if !alive {

@@ -31,7 +31,8 @@ type processTree struct {
 	command    int
 	// ownGroup says that the command leads a process group.
 	ownGroup bool
-	// known has the start times from the last listing, by pid. Only on Linux do orphans stay below the supervisor.
+	// known has the start times of the job's processes at the last listing, by pid. It finds a process again after its
+	// parent has ended, since only on Linux does the supervisor adopt orphans.
 	known map[int]string
 	// keepDaemons is Spec.KeepDaemons.
 	keepDaemons bool
@@ -47,10 +48,11 @@ func (t *processTree) target() int {
 	return t.command
 }
 
-// members returns the job's live processes.
+// members returns the job's live processes, and records them in t.known.
 func (t *processTree) members() []processInfo { return t.filter(listProcesses()) }
 
-// filter picks the job's processes from a process table.
+// filter picks the job's processes from a process table, and records them in t.known. They are the supervisor's
+// children, the command's process group, the processes known before, and all their descendants.
 func (t *processTree) filter(table []processInfo) (members []processInfo) {
 	children := map[int][]processInfo{}
 	for _, p := range table {
@@ -70,7 +72,7 @@ func (t *processTree) filter(table []processInfo) (members []processInfo) {
 	return slices.DeleteFunc(members, t.isKeptDaemon)
 }
 
-// isKeptDaemon reports whether a descendant is no part of the job. A process whose session is unknown is part of it.
+// isKeptDaemon reports whether keepDaemons leaves p out of the job, because p is known to be in another session.
 func (t *processTree) isKeptDaemon(p processInfo) bool {
 	// A session has the number of the process that started it.
 	return t.keepDaemons && p.session >= 0 && p.session != t.session && p.session != t.command
@@ -88,13 +90,13 @@ func (t *processTree) onlyDaemonsLeft() bool {
 			return false
 		}
 	}
-	// Both listings can miss processes that do so again and again, but a signal to their group cannot.
-	// If it is denied, the group has another user's process, which /proc hides under the mount option hidepid.
+	// Both listings can miss a process that keeps forking and ending, so kill whatever is left in the command's group.
+	// EPERM means that the group still has another user's process, which /proc hides under the mount option hidepid.
 	return !t.ownGroup || !errors.Is(syscall.Kill(t.target(), syscall.SIGKILL), syscall.EPERM)
 }
 
-// signal sends s once to each process, and returns those that it may not signal. A signal from the keyboard has reached
-// this process's group already.
+// signal sends s once to each process of the job, and returns the processes that it may not signal. fromKeyboard says
+// that the terminal has already sent s to this process's group.
 func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []processInfo) {
 	table := listProcesses()
 	switch {
@@ -107,7 +109,8 @@ func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []proc
 	}
 	for _, p := range t.filter(table) {
 		send := s
-		if (t.ownGroup && p.group == t.command) || (fromKeyboard && p.group == unix.Getpgrp()) {
+		signalledWithGroup := (t.ownGroup && p.group == t.command) || (fromKeyboard && p.group == unix.Getpgrp())
+		if signalledWithGroup {
 			send = 0 // only checks the permission
 		}
 		if errors.Is(syscall.Kill(p.pid, send), syscall.EPERM) {
@@ -121,7 +124,7 @@ func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []proc
 
 // signalCommand sends s to the command alone, and returns the command if it may not be signalled.
 func (t *processTree) signalCommand(s syscall.Signal) (denied []processInfo) {
-	members := t.members() // They must be known before the command's end makes orphans of them.
+	members := t.members() // Record the descendants before the command's end makes them orphans.
 	err := syscall.Kill(t.command, s)
 	for _, p := range members {
 		if p.pid == t.command && errors.Is(err, syscall.EPERM) {

@@ -176,7 +176,8 @@ func (r *reply) visit(v value) {
 	case ".choices[]":
 		r.hasChoices = true
 	case ".error", ".error.message", "[].error.message":
-		r.hasChoices = true                                      // This keeps Meter from hiding an error as an event that has only usage.
+		// An error counts as a choice, so that Meter does not hide it as an event that has only usage.
+		r.hasChoices = true
 		r.hasError = r.hasError || (v.quoted && len(v.text) > 0) // a reply that succeeds may have "error": null
 	case "":
 		r.endEvent()

@@ -1,5 +1,8 @@
 package why
 
+// This file chooses the commands that would end a wait. Methods named offer add an Action, which a program may run
+// without asking. A command that needs a person's judgement is only mentioned in the step's text.
+
 import (
 	"cmp"
 	"fmt"
@@ -11,7 +14,8 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
-// offer adds an action if the asker may operate, and has the further rights that allowed tells of.
+// offer adds a to f's actions if the asker has the scope operate. allowed is false if the asker lacks some further
+// right that the action needs.
 func (r *reader) offer(f *finding, a Action, allowed bool) {
 	if allowed && r.asker.May(auth.ScopeOperate) == nil {
 		f.actions = append(f.actions, a)
@@ -20,8 +24,8 @@ func (r *reader) offer(f *finding, a Action, allowed bool) {
 	}
 }
 
-// offerRemoval offers to take the next request of the chain out of the queue of a semaphore. The text ends with its
-// holder.
+// offerRemoval offers to remove the request f.next from the queue of the semaphore name. The action's description is
+// text, followed by that request's holder.
 func (r *reader) offerRemoval(f *finding, text, name string) {
 	w := f.next
 	removal := Action{
@@ -34,10 +38,11 @@ func (r *reader) offerRemoval(f *finding, text, name string) {
 	r.offer(f, removal, !w.partlyHidden)
 }
 
-// offerRefill offers to fill one budget and no other: a share's own, or a common one. No command can name the share of
-// requests without a tenant. For a quota it also names topup, which is no Action because it lacks the amount.
+// offerRefill offers to refill exactly one budget: that of the tenant share if own is true, and otherwise the common
+// one. For a quota it also mentions permitd topup, which cannot be an Action because a person must choose the amount.
 //
-// An empty share means all shares, and refill refuses --share "" because that usually comes from an unset variable.
+// Nothing is offered for the own budget of requests without a tenant. Their share is "", and permitd refill refuses
+// --share "" because that usually comes from an unset variable.
 func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 	refill := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share, Text: "To refill it early"}
 	budgets := f.sem.Definition.LimitsOrNone().Budgets
@@ -54,15 +59,15 @@ func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 		verb += " --common"
 	}
 	refill.Command = cmdline.Format(verb, f.Semaphore, budget)
-	r.offer(f, refill, true)
+	r.offer(f, refill, true /* allowed */)
 	if budgets[budget].Window != "" && r.asker.May(auth.ScopeOperate) == nil {
 		f.say("To raise the quota until its period ends, run `%s`.", cmdline.Format(topUp, f.Semaphore, budget, "AMOUNT"))
 	}
 }
 
 // commandsFor returns sentences with the commands that promote or remove a waiter, if the asker may run them. They are
-// no Actions, because programs run all of those to help that waiter. The console of release 0.10 also fails on a kind
-// of action that it does not know.
+// not Actions, because a program may run all Actions to help that very waiter. The console of release 0.10 also fails
+// on a kind of action that it does not know.
 func (r *reader) commandsFor(id string) (sentences []string) {
 	w := r.waiter(id)
 	if w == nil || w.partlyHidden || r.asker.May(auth.ScopeOperate) != nil {
@@ -87,7 +92,7 @@ func (r *reader) offerEnabling(f *finding) {
 		text += ", and detach " + f.Semaphore + " from its template"
 	}
 	command := cmdline.Format("edit --disabled-slots ''", f.Semaphore)
-	r.offer(f, Action{Kind: "enable_slots", Semaphore: f.Semaphore, Text: text, Command: command}, true)
+	r.offer(f, Action{Kind: "enable_slots", Semaphore: f.Semaphore, Text: text, Command: command}, true /* allowed */)
 }
 
 // offerStop offers to revoke a lease, and names what else its holder would lose.
@@ -110,7 +115,7 @@ func (r *reader) offerStop(f *finding, holder string, l *engine.LeaseInfo) {
 	r.offer(f, revoke, r.mayRevoke(l))
 }
 
-// mayRevoke is the rule of the server: only a lease without a TTL needs a token for all its semaphores.
+// mayRevoke repeats the server's rule: revoking a lease without a TTL needs a token for all of the lease's semaphores.
 func (r *reader) mayRevoke(l *engine.LeaseInfo) bool {
 	return l.TTL != engine.Never || r.asker.MayEnd(&l.Lease) == nil
 }
@@ -171,7 +176,7 @@ func (r *reader) explainRevoked(f *finding, leases []*engine.LeaseInfo) {
 	}
 	l := leases[i]
 	f.say("The lease of %s is revoked, and ends within %s.", l.Holder.Name, durationText(l.EndsIn))
-	if l.Kept {
+	if l.Kept { // A server renews the lease for a connected holder.
 		r.sayBreak(f, l)
 	} else {
 		r.explainUnconnected(f, leases[i:i+1])
@@ -238,8 +243,8 @@ func (f *finding) fewestOf(leases []*engine.LeaseInfo, lacking int) (stops []*en
 	return stops, passedOver
 }
 
-// frees returns how many permits the end of a lease gives f's request. Disabled slots count only against the cap of a
-// share.
+// frees returns how many permits f's request gains if l ends. A disabled slot cannot be granted again, so it counts
+// only if the request waits for its tenant's cap.
 func (f *finding) frees(l *engine.LeaseInfo) int {
 	held := heldOf(l, f.Semaphore)
 	if f.ShareMax > 0 {
@@ -253,8 +258,9 @@ func (f *finding) frees(l *engine.LeaseInfo) int {
 	return held.Weight
 }
 
-// overtakes reports whether another share could be served before f's request once it has so many permits fewer.
-func (f *finding) overtakes(share string, fewer int) bool {
+// overtakes reports whether the tenant share could be served before f's request, after giving up freed permits. A free
+// permit goes to the waiting tenant that holds the fewest.
+func (f *finding) overtakes(share string, freed int) bool {
 	other := f.share(share)
-	return share != f.waiter.Share && other.Waiting > 0 && other.Permits-fewer <= f.share(f.waiter.Share).Permits
+	return share != f.waiter.Share && other.Waiting > 0 && other.Permits-freed <= f.share(f.waiter.Share).Permits
 }

@@ -1,5 +1,9 @@
 package why
 
+// This file follows a wait to its root. Say A is queued behind B for db. C holds db, and is itself waiting for gpu,
+// which is paused. The chain then has the steps A, B and C, and the advice is to resume gpu. A chain that comes back to
+// an earlier step may be a deadlock.
+
 import (
 	"slices"
 	"strings"
@@ -20,8 +24,8 @@ type finding struct {
 	actions   []Action
 	// next is the request that the waiter depends on, or nil.
 	next *waiter
-	// outer is the lease in the waiter's way whose holder made that request, or nil.
-	outer *engine.LeaseInfo
+	// blockingLease is a lease in the waiter's way whose holder is waiting too, with the request next. It may be nil.
+	blockingLease *engine.LeaseInfo
 }
 
 // explain follows the chain that begins at a waiter. It has no steps if the waiter is gone.
@@ -37,11 +41,11 @@ func (r *reader) explain(id string) Explanation {
 		w = f.next
 		f.Next = w.ID
 		if i := slices.IndexFunc(chain, func(f *finding) bool { return f.FirstID == w.FirstID }); i >= 0 {
-			e.Cycle = r.closeCycle(chain[i:])
+			e.Cycle = r.explainCycle(chain[i:])
 			break
 		}
-		if f.outer != nil {
-			f.say("%s is waiting itself.", f.outer.Holder.Name)
+		if f.blockingLease != nil {
+			f.say("%s is waiting itself.", f.blockingLease.Holder.Name)
 		}
 		if len(chain) == stepsMax {
 			e.Truncated = true
@@ -61,17 +65,17 @@ func (r *reader) explain(id string) Explanation {
 	return e
 }
 
-// closeCycle is for steps of which the last leads back to the first. If a holder is among them, it says so and offers a
-// way out.
-func (r *reader) closeCycle(cycle []*finding) bool {
+// explainCycle gets steps of which the last leads back to the first, and reports whether any of them waits for a
+// waiting holder. If so, it describes the deadlock, and offers to remove that holder's request or to revoke its lease.
+func (r *reader) explainCycle(cycle []*finding) bool {
 	for _, f := range slices.Backward(cycle) {
-		if f.outer != nil {
+		if f.blockingLease != nil {
 			cycle[len(cycle)-1].sayCycle(cycle)
-			for _, step := range cycle { // or the commands together would end more jobs than it takes
+			for _, step := range cycle { // Ending one job breaks the cycle, so the other offers are dropped.
 				step.actions = nil
 			}
 			r.offerRemoval(f, "To end the wait of ", f.next.Wants[0].Semaphore)
-			r.offerStop(f, f.outer.Holder.Name, f.outer)
+			r.offerStop(f, f.blockingLease.Holder.Name, f.blockingLease)
 			return true
 		}
 	}
@@ -115,8 +119,7 @@ func (r *reader) examine(w *waiter) *finding {
 	f.Budget = o.Budget
 	f.Share = o.Share
 	f.ShareMax = o.ShareMax
-	// A share that has to wait for itself does not compete with the others, so it does not matter whose turn it is
-	// among them.
+	// If a tenant's first request waits for that tenant's own cap or budget, it does not matter whose turn it is.
 	heldByShare := o.Cause == semaphore.CauseShare || (o.Cause == semaphore.CauseBudget && w.OwnBudget)
 	shareWaits := w.Ahead == 0 && heldByShare
 	switch {
@@ -162,7 +165,7 @@ func (r *reader) explainPaused(f *finding) {
 			Text:      "To resume " + f.Semaphore,
 			Command:   cmdline.Format("resume", f.Semaphore),
 		}
-		r.offer(f, resume, true)
+		r.offer(f, resume, true /* allowed */)
 	}
 	if d.EnabledSlots() == 0 {
 		r.offerEnabling(f)
@@ -246,14 +249,15 @@ func (r *reader) explainPermits(f *finding) {
 	weight := f.Permits[f.Semaphore]
 	leases := r.collectHolders(f, anyLease)
 	f.sayFull()
-	f.outer = r.waitingHolder(f, leases, d.EnabledSlots())
-	if f.outer != nil {
-		r.setNextWaiter(f, r.nestedIn(f.outer))
+	f.blockingLease = r.waitingHolder(f, leases, d.EnabledSlots())
+	if f.blockingLease != nil {
+		r.setNextWaiter(f, r.nestedIn(f.blockingLease))
 		return
 	}
 	untaken := d.Limit - st.InUse - st.Cooling
 	idleButDisabled := d.Limit - d.EnabledSlots() - st.DisabledTaken
-	r.offerStops(f, leases, weight-untaken+idleButDisabled)
+	lacking := weight - (untaken - idleButDisabled)
+	r.offerStops(f, leases, lacking)
 	if untaken >= weight {
 		r.offerEnabling(f)
 	}
@@ -271,12 +275,13 @@ func (r *reader) explainShareCap(f *finding) {
 	} else if d := f.sem.Definition.MinHold; d > 0 {
 		f.say("Its permits were released, but min_hold keeps each taken for %s after its grant.", durationText(d))
 	}
-	f.outer = r.waitingHolder(f, leases, f.ShareMax)
-	if f.outer != nil {
-		r.setNextWaiter(f, r.nestedIn(f.outer))
+	f.blockingLease = r.waitingHolder(f, leases, f.ShareMax)
+	if f.blockingLease != nil {
+		r.setNextWaiter(f, r.nestedIn(f.blockingLease))
 		return
 	}
-	r.offerStops(f, leases, f.share(f.Share).Permits+f.Permits[f.Semaphore]-f.ShareMax)
+	overCap := f.share(f.Share).Permits + f.Permits[f.Semaphore] - f.ShareMax
+	r.offerStops(f, leases, overCap)
 	if f.waiter.ReservedFor != "" {
 		r.explainReserved(f)
 	}
@@ -292,7 +297,7 @@ func (r *reader) explainSuperseding(f *finding) {
 
 func anyLease(*engine.LeaseInfo) bool { return true }
 
-// collectHolders returns up to a page of the leases of f's semaphore that match, and makes the oldest its Holders.
+// collectHolders returns up to pageSize matching leases of f's semaphore, and lists the oldest few in f.Holders.
 func (r *reader) collectHolders(f *finding, matches func(*engine.LeaseInfo) bool) (found []*engine.LeaseInfo) {
 	for l := range r.leases(f.Semaphore) {
 		if matches(l) {
@@ -320,8 +325,9 @@ func heldOf(l *engine.LeaseInfo, name string) engine.Permits {
 	return l.Permits[slices.IndexFunc(l.Permits, func(p engine.Permits) bool { return p.Semaphore == name })]
 }
 
-// waitingHolder returns the oldest lease whose holder is waiting itself, if such holders leave f's request too few of
-// capacity permits. Otherwise it returns nil.
+// waitingHolder returns the oldest lease whose holder is itself waiting, or nil if f's request would fit once all the
+// other holders have released. capacity is the number of enabled slots, or the tenant's cap. If that is 4 and waiting
+// holders have 3 permits, a request for 2 depends on them, and a request for 1 does not.
 func (r *reader) waitingHolder(f *finding, leases []*engine.LeaseInfo, capacity int) *engine.LeaseInfo {
 	var oldest *engine.LeaseInfo
 	for _, l := range slices.Backward(leases) {

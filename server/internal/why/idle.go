@@ -12,11 +12,12 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
-// describe tells of what a text names besides waiters: a limit that only observes, a holder, or a semaphore with an
-// empty queue.
+// describe returns notes on what the search text names besides waiting requests: a limit that is observed but not
+// enforced, a pattern of semaphores, a semaphore with an empty queue, or a holder.
 func (r *reader) describe(text string, foundWaiters bool) []string {
 	sem := r.semaphore(text)
-	notes := []string{r.observed(text, sem)}
+	observed := r.observed(text, sem)
+	notes := []string{observed}
 	inUse := r.useOfPattern(text)
 	switch {
 	case inUse != "":
@@ -26,9 +27,9 @@ func (r *reader) describe(text string, foundWaiters bool) []string {
 	case foundWaiters:
 	case text == "":
 		return []string{"No request waits. If callers are refused, `permitd why NAME` says what a request for that semaphore would meet."}
-	case sem != nil: // under the template *, each holder name is a semaphore, too
+	case sem != nil: // A template such as * matches any text, so the text may still mean a holder.
 		notes = append(notes, r.describeHeld(text), r.forecast(sem))
-	case notes[0] == "":
+	case observed == "":
 		notes = append(notes, cmp.Or(r.describeHeld(text), r.noMatch(text)))
 	}
 	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
@@ -66,7 +67,7 @@ func (r *reader) useOfPattern(text string) string {
 	return strings.Join(sentences, " ")
 }
 
-// noMatch depends on the token alone, so it does not reveal whether a hidden semaphore exists.
+// noMatch returns the note for a text that matches nothing. The note does not reveal whether a hidden semaphore exists.
 func (r *reader) noMatch(text string) string {
 	note := fmt.Sprintf("No request that waits or holds permits matches %q. One that was refused, or has given up, is no longer listed. ",
 		text)
@@ -97,8 +98,8 @@ func (r *reader) describeHeld(text string) string {
 	return ""
 }
 
-// forecast says what a request would meet at a semaphore for which nobody waits. Callers of a rate limit are refused,
-// and never wait.
+// forecast says what would happen to a new request at a semaphore for which nobody waits. An empty queue does not mean
+// that all is well, since callers of a rate limit are often refused instead of waiting.
 func (r *reader) forecast(sem *engine.Semaphore) string {
 	f := &finding{sem: sem, Step: Step{Semaphore: sem.Name}}
 	d, st := &sem.Definition, &sem.Status
@@ -136,10 +137,10 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	}
 	for _, b := range st.Detail.Budgets {
 		f.say("The budget %s %s.", b.Name, refillText(b))
-		// A share's budget may have the same name.
+		// Throttled names the budget that has lately refused a request, but a tenant's budget may have the same name.
 		throttles := b.Name == st.Throttled && b.Refill > 0 && !f.hasShareBudgets()
 		if isSpent(b) || throttles {
-			r.sayRefill(f, b.Name, "", false)
+			r.sayRefill(f, b.Name, "", false /* own */)
 		}
 	}
 	r.sayShares(f)
@@ -166,8 +167,8 @@ func (r *reader) sayRefill(f *finding, budget, share string, own bool) {
 	f.actions = nil
 }
 
-// sayShares names the shares that are at their cap, or have the least left of a budget that is spent or has just
-// refused a request.
+// sayShares names up to sharesMax tenants that are at their cap, or whose own budget is spent or has lately refused a
+// request. The tenants with the least left come first.
 func (r *reader) sayShares(f *finding) {
 	type shortage struct {
 		left                int64
@@ -189,7 +190,7 @@ func (r *reader) sayShares(f *finding) {
 	for _, s := range found[:min(len(found), sharesMax)] {
 		f.say("%s", s.text)
 		if s.budget != "" && s.left < 1 {
-			r.sayRefill(f, s.budget, s.share, true)
+			r.sayRefill(f, s.budget, s.share, true /* own */)
 		}
 	}
 	if len(found) > sharesMax {

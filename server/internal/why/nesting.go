@@ -7,23 +7,24 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// nesting knows which holders are waiting themselves. A request may name the leases that it is nested in, as permitd
-// run does. Of other requests, only the holder name can tell. Both are the caller's word, so they count only for the
-// leases of its own user.
+// nesting finds the holders that are themselves waiting. If a job holds db and then waits for gpu, its request for gpu
+// is nested in its lease of db. permitd run names such outer leases in the request's NestedIn. For other requests,
+// nesting guesses from equal holder names. A caller can forge both, so they count only for leases of the same user.
 type nesting struct {
+	// held has the semaphores that each holder name holds.
 	held map[holding]bool
-	// longest has the longest wait inside each lease and each holder name. The zero value means that there is none.
+	// longest has a key for each program with a lease. The value is that program's longest wait, or zero for none.
 	longest map[program]wait
 }
 
-// program is what a lease and a request have in common if the same program made them: the user, and a lease's id or a
-// holder name.
+// program identifies the maker of a lease or a request: by its user, and by either a lease's id or a holder name.
 type program struct {
 	user        user
 	lease, name string
 }
 
-// user includes the realm, since a token for some semaphores can make tokens with names that others have, too.
+// user identifies a user. A token that is limited to some semaphores can issue tokens with any name, so a name is
+// unique only within its realm, which is that issuer.
 type user struct{ name, realm string }
 
 func userOf(h *engine.Holder) user { return user{h.Principal, h.Realm} }
@@ -42,7 +43,7 @@ func newNesting(leases iter.Seq[*engine.LeaseInfo]) *nesting {
 	for l := range leases {
 		h := &l.Holder
 		n.longest[byLease(h, l.ID)] = wait{}
-		if h.Name == h.DefaultName() { // all programs of a machine that give no name have this one
+		if h.Name == h.DefaultName() { // All unnamed programs of a machine share this name.
 			continue
 		}
 		n.longest[byName(h)] = wait{}
@@ -53,8 +54,8 @@ func newNesting(leases iter.Seq[*engine.LeaseInfo]) *nesting {
 	return n
 }
 
-// add takes in a waiter. One that waits for a semaphore which its name already holds is taken for another instance of
-// the same job.
+// add records w as a wait of the programs that it belongs to. If w has no NestedIn, and waits for a semaphore that its
+// holder name already holds, it is taken for a second instance of the same job, and ignored.
 func (n *nesting) add(w *engine.WaiterInfo) {
 	if w.NestedIn != "" {
 		for id := range strings.SplitSeq(w.NestedIn, ",") {
@@ -66,18 +67,18 @@ func (n *nesting) add(w *engine.WaiterInfo) {
 }
 
 func (n *nesting) addTo(p program, w *engine.WaiterInfo) {
-	if known, holds := n.longest[p]; holds && (known.id == "" || w.Waited > known.since) {
+	if known, holds := n.longest[p]; holds && (known.id == "" || w.Waited > known.waited) {
 		n.longest[p] = wait{w.ID, w.Waited}
 	}
 }
 
-// inside returns the id of a request that is nested in a lease; "" if there is none. A nested acquire begins after the
-// outer grant: a holder that was granted a lease while it waited does both side by side.
-func (n *nesting) inside(l *engine.LeaseInfo) string {
+// requestInside returns the id of a waiting request that is nested in l, or "". A match by holder name counts only if
+// the wait began after l was granted. An older request runs in parallel with the lease, and is not nested in it.
+func (n *nesting) requestInside(l *engine.LeaseInfo) string {
 	if w := n.longest[byLease(&l.Holder, l.ID)]; w.id != "" {
 		return w.id
 	}
-	if w := n.longest[byName(&l.Holder)]; w.since <= l.Age {
+	if w := n.longest[byName(&l.Holder)]; w.waited <= l.Age {
 		return w.id
 	}
 	return ""

@@ -9,22 +9,23 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// observed says what the semaphore or template that a text names would have held back; "" unless it only observes. sem
-// may be nil.
+// observed describes a limit that only observes, which grants requests beyond the limit and counts them. sem is the
+// semaphore that text names. If sem is nil, text may name a template. The result is "" if there is no such limit.
 func (r *reader) observed(text string, sem *engine.Semaphore) string {
 	switch {
 	case sem == nil:
 		return r.observedByTemplate(text)
 	case !sem.Definition.ObserveOnly:
 		return ""
-	case sem.Status.Observed == nil: // it is counted at its template
+	case sem.Status.Observed == nil: // The semaphore's template has the counts.
 		return strings.TrimSpace(sem.Name + " only observes. " + r.observedByTemplate(sem.Template))
 	}
 	o := sem.Status.Observed
 	return sem.Name + " only observes. " + heldBackText(o, mostOften(o.Top, "the "+sem.Definition.ShareBy+" "))
 }
 
-// observedByTemplate returns "" unless the asker sees all names of the template, since the counts list some.
+// observedByTemplate is observed for a template. It returns "" unless the asker may see all of the template's
+// semaphores, since the text names some of them.
 func (r *reader) observedByTemplate(pattern string) string {
 	if !r.asker.Sees(pattern) {
 		return ""
@@ -52,8 +53,8 @@ func mostOften(top []semaphore.NameCount, owner string) string {
 	return listText(names)
 }
 
-// heldBackText writes "In the last 3h it would have held back 312 of 9100 requests", why, and whose: top is from
-// mostOften.
+// heldBackText writes "In the last 3h it would have held back 312 of 9100 requests", followed by the causes and by top,
+// a text from mostOften that names who was over the limit.
 func heldBackText(o *semaphore.Observation, top string) string {
 	text := fmt.Sprintf("In the last %s it would have held back %d of %s",
 		durationText(o.For), o.OverLimit, countText(int(o.Requests), "request", "requests"))

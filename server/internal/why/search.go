@@ -15,7 +15,8 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// reader reads the listings for one answer. After an error it finds nothing more, and err has the first.
+// reader reads the listings for one answer to asker, the user who has asked. Its methods return no errors. They come
+// back empty-handed instead, and err keeps the first error.
 type reader struct {
 	ctx    context.Context
 	source Source
@@ -26,7 +27,7 @@ type reader struct {
 	incomplete bool
 	// withheld says that an action was left out because the asker may not do it.
 	withheld bool
-	// nesting is nil before the first scan.
+	// nesting tells which holders are themselves waiting. It is nil before the first scan.
 	nesting *nesting
 }
 
@@ -37,9 +38,10 @@ type waiter struct {
 	partlyHidden bool
 }
 
+// wait is a request's id, and how long that request has waited.
 type wait struct {
-	id    string
-	since time.Duration
+	id     string
+	waited time.Duration
 }
 
 // recordError keeps the first error. A semaphore that was deleted meanwhile has empty listings.
@@ -129,9 +131,9 @@ func (r *reader) scan(visit func(*engine.WaiterInfo)) {
 	}
 }
 
-// scanQueue is scan for one semaphore. It stops at the end of the page that reaches most, and returns how many it has
-// read.
-func (r *reader) scanQueue(name string, most int, visit func(*engine.WaiterInfo)) (read int) {
+// scanQueue is scan for one semaphore, and returns how many waiters it has read. Once that number has reached readMax,
+// it reads no further page.
+func (r *reader) scanQueue(name string, readMax int, visit func(*engine.WaiterInfo)) (read int) {
 	var last engine.WaiterInfo
 	for {
 		page, err := r.source.WaitersAfter(r.ctx, name, last, pageSize)
@@ -139,7 +141,7 @@ func (r *reader) scanQueue(name string, most int, visit func(*engine.WaiterInfo)
 		for i := range page {
 			w := &page[i]
 			w.Wants = r.visible(w.Wants)
-			if w.Wants[0].Semaphore == name { // otherwise it is visited in that queue
+			if w.Wants[0].Semaphore == name { // A request for several semaphores is visited only at its first.
 				r.nesting.add(w)
 				visit(w)
 			}
@@ -148,7 +150,7 @@ func (r *reader) scanQueue(name string, most int, visit func(*engine.WaiterInfo)
 		if r.err != nil || len(page) < pageSize {
 			return read
 		}
-		if read >= most {
+		if read >= readMax {
 			r.incomplete = true
 			return read
 		}
@@ -161,25 +163,25 @@ func (r *reader) nestedIn(l *engine.LeaseInfo) string {
 	if r.nesting == nil {
 		r.scan(func(*engine.WaiterInfo) {})
 	}
-	return r.nesting.inside(l)
+	return r.nesting.requestInside(l)
 }
 
-// selection is the waiters that match in one way.
+// selection summarises the waiters that match a search text: either the exact matches, or the partial ones.
 type selection struct {
 	count int
-	// longest is indexed by the semaphore that keeps the waiters waiting. The key is "" for those that the token may
-	// not see.
+	// longest has the longest wait at each blocking semaphore. The key "" stands for all that the asker does not see.
 	longest map[string]wait
 }
 
 func (s *selection) add(at string, w *engine.WaiterInfo) {
 	s.count++
-	if known, ok := s.longest[at]; !ok || w.Waited > known.since {
+	if known, ok := s.longest[at]; !ok || w.Waited > known.waited {
 		s.longest[at] = wait{w.ID, w.Waited}
 	}
 }
 
-// find returns the ids of the waiters to explain, and how many match.
+// find returns the ids of the waiters to explain, and how many waiters match text. A part of a holder's name counts
+// only if nothing matches exactly.
 func (r *reader) find(text string) (ids []string, matches int) {
 	if r.waiter(text) != nil {
 		return []string{text}, 1
@@ -203,7 +205,7 @@ func (r *reader) find(text string) (ids []string, matches int) {
 	if exact.count == 0 {
 		exact = partial
 	}
-	longestFirst := func(a, b wait) int { return cmp.Or(cmp.Compare(b.since, a.since), cmp.Compare(a.id, b.id)) }
+	longestFirst := func(a, b wait) int { return cmp.Or(cmp.Compare(b.waited, a.waited), cmp.Compare(a.id, b.id)) }
 	waits := slices.SortedFunc(maps.Values(exact.longest), longestFirst)
 	for _, w := range waits[:min(len(waits), explanationsMax)] {
 		ids = append(ids, w.id)

@@ -172,7 +172,7 @@ func (f *finding) sayCycle(cycle []*finding) {
 	leases := 0
 	guessed := false
 	for _, step := range cycle {
-		if step.outer != nil {
+		if step.blockingLease != nil {
 			leases++
 			guessed = guessed || step.next.NestedIn == ""
 		}
