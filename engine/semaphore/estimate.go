@@ -27,9 +27,9 @@ type holdStats struct {
 }
 
 const (
-	// holdsFirst is how many leases must have ended before there is an estimate, or a usual hold time in a
+	// holdSamplesMin is how many leases must have ended before there is an estimate, or a usual hold time in a
 	// status. That time helps an operator to tell a stuck holder from a slow one.
-	holdsFirst = 3
+	holdSamplesMin = 3
 	// holdsWeight is the weight of the latest lease in the mean.
 	holdsWeight = 1.0 / 16
 )
@@ -42,8 +42,8 @@ func (h *holdStats) add(held time.Duration) {
 	h.variance = (1 - alpha) * (h.variance + alpha*off*off)
 }
 
-// usual is what few leases exceed.
-func (h *holdStats) usual() float64 { return h.mean + 2*math.Sqrt(h.variance) }
+// longestUsual is what few leases exceed.
+func (h *holdStats) longestUsual() float64 { return h.mean + 2*math.Sqrt(h.variance) }
 
 // rotation is some permits that pass from holder to holder: all of a semaphore, or those of one share.
 type rotation struct {
@@ -54,7 +54,7 @@ type rotation struct {
 
 // estimate returns how long it may take until holders have released enough for r, which has so many ahead.
 func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
-	if sem.holdTimes.count < holdsFirst || sem.closed() {
+	if sem.holdTimes.count < holdSamplesMin || sem.closed() {
 		return Estimate{}
 	}
 	p := r.permits(sem)
@@ -137,7 +137,7 @@ func (from rotation) estimate(now time.Duration, need, weight float64) Estimate 
 		}
 		return (now - r.lease.Granted).Seconds()
 	}
-	if age(0.5) > from.held.usual() {
+	if age(0.5) > from.held.longestUsual() {
 		return Estimate{} // The present holders take longer than those before.
 	}
 	mean, deviation := from.held.mean, math.Sqrt(from.held.variance)

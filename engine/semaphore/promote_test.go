@@ -44,7 +44,7 @@ func TestAPromotionOutOfTurnDoesNotDelayANewTenant(t *testing.T) {
 func TestAPromotedRequestIsToldThatItIsFirstAmongTenants(t *testing.T) {
 	t.Parallel()
 	usualHolds := []string{"put api limit=1 share_by=tenant"}
-	for i := range holdsFirst {
+	for i := range holdSamplesMin {
 		usualHolds = append(usualHolds, fmt.Sprintf("h%d: acquire api", i), "after 10s", fmt.Sprintf("release h%d", i))
 	}
 	for short, scene := range map[string][]string{
