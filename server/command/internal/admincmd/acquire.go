@@ -38,7 +38,7 @@ func NewAcquire() *cobra.Command {
 			}
 			timeout := request.Wait + cli.RequestTimeout
 			if request.SupersedeHolders {
-				// Revoked holders may take their TTL, and an hour is the default of ttl_max.
+				// The superseded holders may keep their permits for a whole TTL, which by default is at most an hour.
 				timeout += time.Hour
 			}
 			request.Wait = cmp.Or(request.Wait, client.NoWait)
@@ -55,11 +55,12 @@ func NewAcquire() *cobra.Command {
 	return cmd
 }
 
-// acquireAndPrint prints a lease. If a signal or a failed write prevents that, it gives the lease back, because nobody
-// else could.
+// acquireAndPrint acquires a lease and prints it. If a signal or a failed write prevents the printing, it releases the
+// lease, because nobody else has the lease string.
 func acquireAndPrint(
 	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client, semaphore string, request client.Request,
 ) error {
+	// The idempotency key is private if it is generated here, so that no other process knows it.
 	privateKey := request.Key == ""
 	// Without a key, a lease whose answer was lost would be granted again.
 	request.Key = cmp.Or(request.Key, rand.Text())
@@ -88,8 +89,8 @@ func releaseUnprintedLease(
 	ctx, cancel := context.WithTimeout(ctx, releaseUnprintedTimeout)
 	defer cancel()
 	if g.Secret == "" {
-		// REST cannot cancel a request, but a repetition gets the same lease. With a private key it is no poll, so it
-		// gives up the place in the queue.
+		// REST cannot cancel a request, but repeating it with the same key returns its lease, if it has one. Otherwise
+		// the repetition is refused, and WithPrivateKey tells the server not to keep its place in the queue.
 		r.Wait = client.NoWait
 		r.Supersede = ""
 		r.SupersedeHolders = false
@@ -101,6 +102,7 @@ func releaseUnprintedLease(
 			return nil // The request has no lease, or the server is down.
 		}
 	}
+	// Reporting a use of 0 for each budget refunds the whole cost.
 	unused := map[string]int64{}
 	for _, permits := range g.Permits {
 		for budget := range permits.Cost {
@@ -129,13 +131,14 @@ func grantWithRetries(
 			r.Wait = max(time.Until(deadline), time.Millisecond)
 			continue
 		case p != nil && p.Field == "place" && r.Place != "":
-			// The server no longer knows the place, so the request queues anew.
+			// The server has refused the proof of the earlier position in the queue, so the request queues anew.
 			r.Place = ""
 		case privateKey && errors.Is(err, client.ErrSuperseded) && p.Field == "key":
 			// An earlier call of this loop arrived late, and replaced this one.
 		case !errors.Is(err, client.ErrUnavailable):
 			return g, err
 		case p != nil:
+			// The server is unavailable. With the Place from its answer, the retry keeps its position in the queue.
 			r.Place = cmp.Or(p.Place, r.Place)
 		}
 		select {
@@ -156,7 +159,7 @@ const (
 	releaseUnprintedTimeout = time.Second
 )
 
-// printGrant prints a lease: its secret alone, for scripts.
+// printGrant prints only the lease string, for scripts, or with --json the whole grant.
 func printGrant(r *cli.Remote, cmd *cobra.Command, g client.Grant) error {
 	if r.JSON {
 		return cli.PrintJSON(cmd.OutOrStdout(), g)

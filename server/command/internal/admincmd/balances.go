@@ -16,7 +16,7 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// balancesShown is how many tenants a terminal gets, so that the lowest do not scroll out of sight.
+// balancesShown is how many rows are printed on a terminal, so that the lowest balances do not scroll out of sight.
 const balancesShown = 20
 
 // NewBalances returns the command permitd balances.
@@ -84,8 +84,8 @@ func NewBalances() *cobra.Command {
 	return cmd
 }
 
-// readBalances returns the balances of a semaphore's tenants, or else those of the semaphores of a template with this
-// pattern.
+// readBalances returns the balances of the tenants of the semaphore name, or only of the tenant share if that is set.
+// If name is not a semaphore but a template's pattern, it returns the balances of that template's semaphores.
 func readBalances(
 	ctx context.Context, c *client.Client, name, share string,
 ) (list []client.ShareBalance, ofTemplate bool, err error) {
@@ -117,7 +117,8 @@ func readBalances(
 	return templateList, true, templateErr
 }
 
-// balanceRows leaves TOP_UP empty for a pipe, because a script's read would take it for a part of the column before.
+// balanceRows returns the rows of the table. Only a terminal gets the column TOP_UP: a shell script that reads four
+// columns would take a fifth for a part of the fourth.
 func balanceRows(list []client.ShareBalance, terminal bool) (rows [][]string) {
 	for _, b := range list {
 		name := cmp.Or(b.Semaphore, b.Share, `""`)
@@ -134,7 +135,7 @@ func balanceRows(list []client.ShareBalance, terminal bool) (rows [][]string) {
 				topUps[budget] = balance.TopUp
 			}
 		}
-		// Only a full budget shows 100%. The small term keeps 0.29 from showing as 28%.
+		// Rounding down shows 100% only for a full budget. 1e-9 is added because 100*0.29 is 28.999… in floating point.
 		percent := math.Floor(100*b.Left + 1e-9)
 		rows = append(rows, []string{
 			name,
@@ -147,7 +148,8 @@ func balanceRows(list []client.ShareBalance, terminal bool) (rows [][]string) {
 	return rows
 }
 
-// proxyHint names the other reason for which a server may not know the path of a name, besides being an older release.
+// proxyHint returns a suffix for the error about an unknown route, if name has a slash. The cause may then be a reverse
+// proxy that mishandles the escaped slash, rather than an older release.
 func proxyHint(name string) string {
 	if !strings.Contains(name, "/") {
 		return ""

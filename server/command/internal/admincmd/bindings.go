@@ -1,6 +1,9 @@
 package admincmd
 
 // This file shows which policies a semaphore or a template has, for get, template get and policy bind.
+//
+// A binding is a policy's name with the settings under which it runs. A definition has two fields for bindings:
+// "policy" decides on requests, and "shadow" is a policy on trial, whose decisions are not enforced.
 
 import (
 	"cmp"
@@ -42,7 +45,7 @@ func bindingDetails(ctx context.Context, c *client.Client, b *client.Binding) (r
 	rows.Add("  version", describeVersion(ctx, c, b))
 	lines := strings.FieldsFunc(b.Config, func(r rune) bool { return r == '\n' || r == '\r' })
 	for _, line := range lines[:min(len(lines), configLinesShown)] {
-		rows = append(rows, [2]string{"  config", line}) // The method add would drop the line "0".
+		rows = append(rows, [2]string{"  config", line}) // Details.Add would drop the line "0".
 	}
 	if more := len(lines) - configLinesShown; more > 0 {
 		rows.Add("  config", fmt.Sprintf("(and %d more; --json has all lines)", more))
@@ -84,8 +87,9 @@ func (rows *Details) addBinding(ctx context.Context, c *client.Client, label str
 	*rows = append(*rows, bindingDetails(ctx, c, b)...)
 }
 
-// bindingChanges describes the bindings after a change of one field, each with the binding that it replaced. The other
-// field can change too, since a shadow ends when it equals the policy. before is nil if the token could not read it.
+// bindingChanges describes the bindings after a change of changedField, each with the binding that it replaced. The
+// other field can change too, since the server removes a shadow that equals the policy. before is nil if the token
+// could not read the earlier definition.
 func bindingChanges(
 	ctx context.Context, c *client.Client, changedField string, before, after *client.Definition,
 ) (rows Details) {

@@ -41,7 +41,8 @@ func NewCreate() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			// The token may lack the scope read.
+			// The templates are only needed for a warning. An error is ignored, since the token may lack the scope
+			// "read".
 			templates, _ := cli.Collect(c.Templates(ctx))
 			if t := declare.TemplateFor(templates, args[0]); t != nil {
 				cli.Warn(cmd, "%s", lint.Detached(args[0], t.Pattern))

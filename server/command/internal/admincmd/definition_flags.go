@@ -15,7 +15,8 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// definitionFields are the fields of a definition that flags have set, as the body of a PATCH.
+// definitionFields are the fields of a definition that flags have set, as the body of a PATCH. A flag with an empty
+// value sets its field to nil, which removes the setting.
 type definitionFields map[string]any
 
 // addDefinitionFlags adds a flag for each field of a definition. The result is filled when they are parsed.
@@ -123,8 +124,8 @@ func (f definitionFields) object(field string) definitionFields {
 	return f[field].(definitionFields)
 }
 
-// setLimit reads the optional LIMIT behind the name, or --limit. If relative is set, +N adds to the limit as for
-// resize.
+// setLimit sets the field "limit" from the arguments NAME [LIMIT], or from --limit. If relative is true, a value such
+// as "+2" stays a string, which the server adds to the present limit.
 func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative bool) (err error) {
 	given := slices.Clone(args[1:])
 	if flag := cmd.Flag("limit"); flag.Changed {
@@ -138,6 +139,7 @@ func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative b
 		f["limit"] = given[0]
 	default:
 		f["limit"], err = parse.Int(given[0])
+		// In "--observe-only false", the word false is not the flag's value, and arrives here as LIMIT.
 		if _, boolErr := parse.Bool(given[0]); err != nil && boolErr == nil && f["observe_only"] != nil {
 			return fmt.Errorf("write --observe-only=%s, with an equals sign", given[0])
 		}
@@ -150,13 +152,14 @@ func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative b
 
 // definition returns the whole definition for the arguments NAME [LIMIT].
 func (f definitionFields) definition(cmd *cobra.Command, args []string) (d client.Definition, err error) {
-	if err := f.setLimit(cmd, args, false); err != nil {
+	if err := f.setLimit(cmd, args, false /* relative */); err != nil {
 		return d, err
 	}
-	if f["limit"] == 0 && (f["slots"] != nil || f["budgets"] != nil || f["share_budgets"] != nil) {
+	limitIsOptional := f["slots"] != nil || f["budgets"] != nil || f["share_budgets"] != nil
+	if f["limit"] == 0 && limitIsOptional {
 		cli.Warn(cmd, "LIMIT 0 counts as left out; permitd pause stops all grants")
 	}
-	if f["limit"] == nil && f["slots"] == nil && f["budgets"] == nil && f["share_budgets"] == nil {
+	if f["limit"] == nil && !limitIsOptional {
 		return d, errors.New(
 			"LIMIT is missing: give the number of permits, name them with --slots, or set a --budget or a --rate")
 	}
@@ -195,10 +198,13 @@ func (f definitionFields) shareEntrySetter(read func(string) (any, error)) func(
 		if at < 0 {
 			return errors.New("write TENANT:NAME=VALUE, such as '*:tokens=200k/1m'")
 		}
-		return f.object("share_budgets").entrySetter(text[:at], read)(text[at+1:])
+		tenant, pair := text[:at], text[at+1:]
+		setBudget := f.object("share_budgets").entrySetter(tenant, read)
+		return setBudget(pair)
 	}
 }
 
+// readBudget parses a text such as "500/1m,burst=20" into the API's object for a budget.
 func readBudget(text string) (any, error) {
 	parts := strings.Split(text, ",")
 	amount, per, err := parse.Rate(parts[0])
@@ -208,6 +214,7 @@ func readBudget(text string) (any, error) {
 	return withOptions(map[string]any{"rate": parse.FormatRate(amount, per)}, parts[1:], "burst", "debt_max", "counts")
 }
 
+// readQuota parses a text such as "5M/day,zone=Europe/Paris" into the API's object for a budget.
 func readQuota(text string) (any, error) {
 	parts := strings.Split(text, ",")
 	count, per, _ := strings.Cut(parts[0], "/")

@@ -28,19 +28,20 @@ func NewDelete() *cobra.Command {
 				return err
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				// The token may lack the scope read.
+				// The reads are only for warnings. Their errors are ignored, since the token may lack the scope "read".
 				before, _ := c.Semaphore(ctx, args[0])
 				err := c.Delete(ctx, args[0], breaking, reason)
 				if err == nil {
-					// The semaphore still exists if a template has taken the name over.
+					// The semaphore still exists if a template matches its name. The warnings below say what the
+					// deletion has lost: the record of what was spent, the enforcement of limits, or a pause.
 					after, _ := c.Semaphore(ctx, args[0])
 					// A template takes over the balances only from a declared semaphore whose leases go on.
-					var heir any
+					var nextDefinition any
 					if before.Declared && !breaking && after.Status.Template != "" {
-						heir = after.Definition
+						nextDefinition = after.Definition
 					}
 					left := lint.WithoutTopUps(before.Status.Detail().Balances, before.Status.Detail().TopUps)
-					warnAll(cmd, lint.Forgotten(args[0], before.Definition, heir, left))
+					warnAll(cmd, lint.Forgotten(args[0], before.Definition, nextDefinition, left))
 					warnAll(cmd, lint.Lifted(args[0], before.Definition, after.Definition))
 					if before.Definition.Paused && after.Status.Template != "" && !after.Definition.Paused {
 						cli.Warn(cmd, "%s", lint.PauseDeleted(args[0], after.Status.Template))

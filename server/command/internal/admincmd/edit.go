@@ -27,7 +27,7 @@ func editCommand(
 		"--limit and --observe-only cannot be empty."
 	fields := addDefinitionFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := fields.setLimit(cmd, args, true); err != nil {
+		if err := fields.setLimit(cmd, args, true /* relative */); err != nil {
 			return err
 		}
 		if len(fields) == 0 {
@@ -58,6 +58,7 @@ func currentDefinition(ctx context.Context, c *client.Client, name string) clien
 	return s.Definition
 }
 
+// phoneNumber matches a slot name such as +15550100, whose plus sign is a part of the name.
 var phoneNumber = regexp.MustCompile(`^\+\d+$`)
 
 // refuseSlotChanges refuses --slots +f, which looks like --disabled-slots +3 but would replace all slots with one that
@@ -70,6 +71,7 @@ func refuseSlotChanges(ctx context.Context, c *client.Client, name string, field
 		return nil
 	}
 	slots := currentDefinition(ctx, c, name).Lists().Slots
+	// The signs are taken literally if there are no names to lose, or if a present name has a sign too.
 	if len(slots) == 0 || slices.ContainsFunc(slots, hasSign) {
 		return nil
 	}
@@ -130,23 +132,26 @@ func PatchAndPrint(
 	return printSemaphore(r, cmd, s)
 }
 
-// applyPatch changes and returns a semaphore, or the template if name is a pattern. It warns if that detaches a name
-// from its template.
+// applyPatch changes the semaphore name, or the template if name is a pattern. The returned template is nil if it has
+// changed a semaphore. It warns if the change declares the semaphore, which then no longer follows any template.
 func applyPatch(
 	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any,
 ) (client.Semaphore, *client.Template, error) {
-	// The token may lack the scope read.
+	// A * can also be a part of a semaphore's name. This read shows whether name means a semaphore or a template.
 	before, readErr := c.Semaphore(ctx, name)
-	if strings.Contains(name, "*") && (cli.IsNotFound(readErr) || before.Status.Template == name) {
+	mayBePattern := strings.Contains(name, "*")
+	if mayBePattern && (cli.IsNotFound(readErr) || before.Status.Template == name) {
 		t, err := c.PatchTemplate(ctx, name, fields)
 		return client.Semaphore{}, &t, err
 	}
-	if strings.Contains(name, "*") && cli.ExitCode(cli.WithExitCode(readErr)) == cli.ExitForbidden {
+	readExitCode := cli.ExitCode(cli.WithExitCode(readErr))
+	if mayBePattern && readExitCode == cli.ExitForbidden {
+		// The token may not read the name, so the template is tried first, and then the semaphore.
 		if t, err := c.PatchTemplate(ctx, name, fields); !cli.IsNotFound(err) {
 			return client.Semaphore{}, &t, err
 		}
 	}
-	if cli.ExitCode(cli.WithExitCode(readErr)) == cli.ExitUnavailable {
+	if readExitCode == cli.ExitUnavailable {
 		return client.Semaphore{}, nil, readErr
 	}
 	after, err := c.Patch(ctx, name, fields)

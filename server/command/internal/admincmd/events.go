@@ -70,7 +70,8 @@ func NewEvents() *cobra.Command {
 	return cmd
 }
 
-// noteDroppedEvents says how far back an audit log reaches that has dropped events. It spares a script that got some.
+// noteDroppedEvents prints how far back the audit log reaches, if it has dropped older events. If stdout is not a
+// terminal, the note is printed only for an empty list.
 func noteDroppedEvents(cmd *cobra.Command, list client.EventList) {
 	if !list.CompleteSince.IsZero() && (len(list.Items) == 0 || cli.IsTerminal(cmd.OutOrStdout())) {
 		cli.PrintNotice(cmd.ErrOrStderr(),

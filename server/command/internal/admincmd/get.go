@@ -25,7 +25,7 @@ func printSemaphore(r *cli.Remote, cmd *cobra.Command, s client.Semaphore) error
 	if r.JSON {
 		return cli.PrintJSON(cmd.OutOrStdout(), s)
 	}
-	return printSemaphores(r, cmd.OutOrStdout(), []client.Semaphore{s}, true)
+	return printSemaphores(r, cmd.OutOrStdout(), []client.Semaphore{s}, true /* listIdle */)
 }
 
 // NewGet returns the command permitd get.
@@ -55,7 +55,7 @@ func NewGet() *cobra.Command {
 	return cmd
 }
 
-// sharesShown is how many shares permitd get prints; its JSON has up to 100.
+// sharesShown is how many tenants (shares) permitd get prints. With --json, it prints up to 100.
 const sharesShown = 10
 
 // Details are the lines that describe a semaphore or a template: a name and a value each.
@@ -129,7 +129,7 @@ func (rows *Details) addDefinition(d *client.Definition) {
 		rows.addBudgets("share_", share+":", limits.ShareBudgets[share])
 	}
 	rows.Add("backoff_max", d.BackoffMax)
-	// The method add would drop the slot "0".
+	// Details.Add is not used here, because it would drop a list that has only the slot "0".
 	if len(limits.Slots) > 0 {
 		*rows = append(*rows, [2]string{"slots", strings.Join(limits.Slots, ",")})
 	}
@@ -171,7 +171,10 @@ func (rows *Details) addUse(st *client.Status, limits *client.Limits) {
 	rows.Add("top_up", formatAmounts(st.TopUps))
 	rows.Add("balance", formatAmounts(st.Balances))
 	for _, share := range st.Shares[:min(len(st.Shares), sharesShown)] {
-		held := strings.TrimSuffix(fmt.Sprintf("%d of %d", share.Permits, share.Max), " of 0")
+		held := strconv.Itoa(share.Permits)
+		if share.Max != 0 {
+			held += " of " + strconv.Itoa(share.Max)
+		}
 		text := fmt.Sprintf("%s: %s in use, %d waiting", cmp.Or(share.Name, `""`), held, share.Waiting)
 		if share.Balances != nil {
 			text += ", balance " + formatAmounts(*share.Balances)
@@ -181,7 +184,8 @@ func (rows *Details) addUse(st *client.Status, limits *client.Limits) {
 		}
 		rows.Add("share", text)
 	}
-	// The count leaves out idle shares, which may have a balance.
+	// ShareCount counts only the shares that hold permits or wait. The list also has idle shares with a balance, but is
+	// cut off at SharesListed. So if shares have budgets and the list is full, only a lower bound is known.
 	known := max(st.ShareCount, len(st.Shares))
 	if len(st.Shares) >= semaphore.SharesListed && len(limits.ShareBudgets) > 0 {
 		rows.Add("share", fmt.Sprintf("and at least %d more", known-sharesShown))
@@ -196,8 +200,8 @@ func (rows *Details) addChanged(at time.Time, by string) {
 	}
 }
 
-// printDefinition prints the rows of a semaphore or a template. People see neither the limit of a pure rate, nor how
-// much of it is free.
+// printDefinition prints the rows of a semaphore or a template. On a terminal, it leaves out "limit" and "free" if d
+// has only budgets.
 func (rows *Details) printDefinition(out io.Writer, d *client.Definition) error {
 	if cli.IsTerminal(out) && isPureRate(d) {
 		*rows = slices.DeleteFunc(*rows, func(row [2]string) bool { return row[0] == "limit" || row[0] == "free" })
@@ -205,16 +209,16 @@ func (rows *Details) printDefinition(out io.Writer, d *client.Definition) error 
 	return rows.Print(out)
 }
 
-// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for
-// it.
+// isPureRate reports whether d has budgets, but no real limit on permits. Such a definition has the implied limit
+// LimitMax, which would puzzle a user who never chose that number.
 func isPureRate(d *client.Definition) bool {
 	return d.Limit == semaphore.LimitMax && ratesForPeople(d) != ""
 }
 
-// impliedLimit matches the limit of a pure rate in a list of settings, where budgets stand beside it, or of changes.
+// impliedLimit matches LimitMax in a setting, "limit 1000000", or in a change, "limit 5 → 1000000".
 var impliedLimit = regexp.MustCompile(fmt.Sprintf(`\b(limit (\d+ → )?)%d\b`, semaphore.LimitMax))
 
-// hideImpliedLimit writes "limit none" for that limit, if out is a terminal.
+// hideImpliedLimit replaces LimitMax with "none" if out is a terminal, and text mentions budgets or describes a change.
 func hideImpliedLimit(out io.Writer, text string) string {
 	if cli.IsTerminal(out) && (strings.Contains(text, "budgets.") || strings.Contains(text, "→")) {
 		return impliedLimit.ReplaceAllString(text, "${1}none")
@@ -232,7 +236,7 @@ func (rows *Details) Print(out io.Writer) error {
 	return nil
 }
 
-// formatAmounts writes requests=1,tokens=12000.
+// formatAmounts returns a text such as "requests=1,tokens=12000".
 func formatAmounts[N int | int64](amounts map[string]N) string {
 	var pairs []string
 	for _, name := range slices.Sorted(maps.Keys(amounts)) {
@@ -249,7 +253,7 @@ func rateOf(b client.Budget) (kind, rate string) {
 	return "budget", b.Rate
 }
 
-// formatRates writes the common budgets of a definition: daily=5000/day,requests=10/1s.
+// formatRates returns the budgets of d that are common to all tenants, as in "daily=5000/day,requests=10/1s".
 func formatRates(d *client.Definition) string {
 	var pairs []string
 	budgets := cmp.Or(d.Limits, &client.Limits{}).Budgets
@@ -260,22 +264,22 @@ func formatRates(d *client.Definition) string {
 	return strings.Join(pairs, ",")
 }
 
-// addBudgets adds a line for each budget, as its flag has it: label and prefix are "share_" and "TENANT:" for those of
-// a share.
-func (rows *Details) addBudgets(label, prefix string, budgets map[string]client.Budget) {
+// addBudgets adds a line for each budget, in the syntax of --budget or --quota. For a tenant's budgets, namePrefix is
+// "share_" and valuePrefix is "TENANT:". For the common budgets, both are empty.
+func (rows *Details) addBudgets(namePrefix, valuePrefix string, budgets map[string]client.Budget) {
 	for _, name := range slices.Sorted(maps.Keys(budgets)) {
 		b := budgets[name]
 		kind, text := rateOf(b)
 		options := [][2]any{{"burst", b.Burst}, {"zone", b.Zone}, {"debt_max", b.DebtMax}, {"counts", b.Counts}}
 		for _, option := range options {
-			if option[1] != "" && option[1] != int64(0) {
-				text += fmt.Sprintf(",%s=%v", option[0], option[1])
+			if field, value := option[0], option[1]; value != "" && value != int64(0) {
+				text += fmt.Sprintf(",%s=%v", field, value)
 			}
 		}
-		rows.Add(label+kind, prefix+name+"="+text)
+		rows.Add(namePrefix+kind, valuePrefix+name+"="+text)
 	}
-	if prefix != "" && len(budgets) == 0 {
-		rows.Add("share_budget", prefix+" none")
+	if valuePrefix != "" && len(budgets) == 0 {
+		rows.Add("share_budget", valuePrefix+" none")
 	}
 }
 

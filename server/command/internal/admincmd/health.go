@@ -14,7 +14,7 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// NewHealth is for supervisors that can only run a command, such as that of containers.
+// NewHealth returns the command permitd health. It is for health checks that can only run a command, such as Docker's.
 func NewHealth() *cobra.Command {
 	r := &cli.Remote{}
 	var live bool
@@ -61,8 +61,8 @@ func NewHealth() *cobra.Command {
 
 const healthTimeout = 5 * time.Second
 
-// checkLocalHealth asks a server of this machine. Its certificate is for another name than 127.0.0.1, so it is not
-// checked; no secret is sent.
+// checkLocalHealth runs check against a server on this machine, over HTTP or else HTTPS. The server's certificate is
+// not verified, since it is not issued for 127.0.0.1. That is safe because no secret is sent.
 func checkLocalHealth(ctx context.Context, port string, check func(context.Context, *client.Client) error) error {
 	var err error
 	for _, scheme := range []string{"http", "https"} {

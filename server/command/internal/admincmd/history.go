@@ -33,8 +33,10 @@ func NewHistory() *cobra.Command {
 		Example: "  permitd history db --at 03:00\n  permitd history db --since 12h",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if t, ok := lastTimeOfDay(sinceText, until.Local()); ok && !until.IsZero() && until.Before(since) {
-				// At 03:00, --since 02:00 --until 04:00 means yesterday.
+			// Say it is 03:00. Then --since 02:00 --until 04:00 was parsed as from 02:00 today until 04:00 yesterday.
+			// In that case, since moves back to the last 02:00 before until.
+			reversed := !until.IsZero() && until.Before(since)
+			if t, ok := lastTimeOfDay(sinceText, until.Local()); ok && reversed {
 				since = t
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
@@ -73,7 +75,8 @@ func NewHistory() *cobra.Command {
 	return cmd
 }
 
-// parsePastTime reads a time in the zone of now, unless it names its own.
+// parsePastTime parses "now", a time of day, a date and time, or a duration before now. A text without a time zone is
+// taken to be in the zone of now.
 func parsePastTime(text string, now time.Time) (time.Time, error) {
 	text = strings.TrimSpace(text)
 	if text == "now" {
@@ -89,26 +92,30 @@ func parsePastTime(text string, now time.Time) (time.Time, error) {
 	if ago, err := parse.Duration(strings.TrimSuffix(text, " ago")); err == nil && ago >= 0 {
 		return now.Add(-ago), nil
 	}
+	// A specific error is kept. The general one is replaced, since it lacks the forms that only this function accepts.
 	if cause, _ := errors.AsType[*parse.Error](err); cause.Want != parse.WantTime {
 		return time.Time{}, err
 	}
 	return time.Time{}, errors.New(`must be a time such as 03:00, "2026-03-01 03:00" or 2026-03-01T03:00:00Z, or a duration before now such as 2h`)
 }
 
-// lastTimeOfDay returns when a clock in the zone of now last showed 03:00 or 03:00:15.
+// lastTimeOfDay parses a time of day such as 03:00 or 03:00:15, and returns its last occurrence up to now, in the zone
+// of now. It returns false if text is not a time of day.
 func lastTimeOfDay(text string, now time.Time) (time.Time, bool) {
 	clock, err := time.Parse(time.TimeOnly, text)
 	if err != nil {
 		clock, err = time.Parse("15:04", text)
 	}
+	if err != nil {
+		return time.Time{}, false
+	}
 	hour, minute, second := clock.Clock()
-	for day := now.Day(); err == nil; day-- {
+	for day := now.Day(); ; day-- {
 		t := time.Date(now.Year(), now.Month(), day, hour, minute, second, clock.Nanosecond(), now.Location())
 		if !t.After(now) {
 			return t, true
 		}
 	}
-	return time.Time{}, false
 }
 
 // timeClause shows which day and zone a time flag was taken to mean. It is empty for the zero time.

@@ -33,7 +33,7 @@ Doing it again changes nothing. Problems are told with their lines: first all of
   permitd import ci.yaml --lower --prune --prefix ci/ --dry-run`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			// An unset variable gives an empty prefix.
+			// An empty prefix is refused, because it may come from an unset shell variable, and would match all names.
 			validPrefix := im.Prefix != "" && !strings.Contains(im.Prefix, "*")
 			if cmd.Flags().Changed("prefix") && (!im.Prune || !validPrefix) {
 				return errors.New("--prefix needs --prune, and the beginning of names without a *, such as ci/")
@@ -55,7 +55,10 @@ Doing it again changes nothing. Problems are told with their lines: first all of
 			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
 				err := im.Import(ctx, c, file)
 				problems, ok := errors.AsType[*declare.Problems](err)
-				drifted := (ok && problems.OnlyLimits) || (err == nil && (differs || im.PauseDiffers))
+				// Without --lower, a lower limit in the file is an error. For --exit-code, it is a difference.
+				onlyLowerLimits := ok && problems.OnlyLimits
+				otherDifference := err == nil && (differs || im.PauseDiffers)
+				drifted := onlyLowerLimits || otherDifference
 				if exitOnDrift && drifted {
 					return cli.ExitWith(exitDrift, err)
 				}

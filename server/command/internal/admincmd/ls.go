@@ -23,8 +23,8 @@ const emptiedState = "quota emptied by data loss"
 // denyingState is only shown on a terminal, since scripts may compare STATE with ok.
 const denyingState = "denies everybody"
 
-// semaphoreRow returns the cells of a semaphore. People see a dash for the limit of one that has only budgets; scripts
-// get the number.
+// semaphoreRow returns the cells of semaphoreColumns, followed by RATE and LEFT. forPeople is true on a terminal.
+// There, a semaphore that has only budgets shows a dash for its limit, where scripts get the number LimitMax.
 func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 	state := "ok"
 	switch {
@@ -65,7 +65,8 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 	if forPeople {
 		rates = ratesForPeople(&s.Definition)
 	}
-	if forPeople && left+rates != "" && s.Definition.Limit == semaphore.LimitMax {
+	hasBudgets := left != "" || rates != ""
+	if forPeople && hasBudgets && s.Definition.Limit == semaphore.LimitMax {
 		limit, free = "-", "-"
 	}
 	return []string{
@@ -77,22 +78,23 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 // ratesForPeople is formatRates with the budgets that each tenant has: "requests=10/1s, each tenant daily=100/day".
 func ratesForPeople(d *client.Definition) string {
 	text := formatRates(d)
-	own := d.Lists().ShareBudgets
-	if len(own["*"]) > 0 {
-		text += ", each " + d.ShareBy + " " + formatRates(&client.Definition{Limits: &client.Limits{Budgets: own["*"]}})
-	} else if len(own) > 0 {
+	byTenant := d.Lists().ShareBudgets
+	if defaults := byTenant["*"]; len(defaults) > 0 {
+		text += ", each " + d.ShareBy + " " + formatRates(&client.Definition{Limits: &client.Limits{Budgets: defaults}})
+	} else if len(byTenant) > 0 {
 		text += ", by " + d.ShareBy
 	}
 	return strings.TrimPrefix(text, ", ")
 }
 
-// foldIdleNames replaces the rows of the idle names of each template, if there are several, by one row that counts
-// them.
+// foldIdleNames replaces the rows of a template's idle semaphores, if it has several, with one row such as "deploy/*
+// (12 idle)". rows[i] must be the row of list[i].
 func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string) {
 	const stateColumn, leftColumn = 6, 8
 	isIdle := func(i int) bool {
 		st := &list[i].Status
-		state := rows[i][stateColumn] // If one name of a template denies everybody, all do.
+		// Folding does not hide denyingState: if one semaphore of a template has that state, all have it.
+		state := rows[i][stateColumn]
 		return st.Template != "" && st.InUse+st.Cooling+st.Waiting == 0 && (state == "ok" || state == denyingState)
 	}
 	idle := map[string][]int{}
@@ -103,12 +105,12 @@ func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string)
 	}
 	for i, row := range rows {
 		pattern := list[i].Status.Template
-		names := idle[pattern]
+		idleRows := idle[pattern]
 		switch {
-		case !isIdle(i) || len(names) == 1:
+		case !isIdle(i) || len(idleRows) == 1:
 			folded = append(folded, row)
-		case i == names[0]:
-			row[0] = fmt.Sprintf("%s (%d idle)", pattern, len(names))
+		case i == idleRows[0]:
+			row[0] = fmt.Sprintf("%s (%d idle)", pattern, len(idleRows))
 			row[leftColumn] = ""
 			folded = append(folded, row)
 		}
@@ -116,8 +118,8 @@ func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string)
 	return folded
 }
 
-// listSemaphores reads what printSemaphores needs. For a table, it reads the budgets of a template once, not with each
-// of its names.
+// listSemaphores returns the semaphores whose names begin with prefix. For a table, it asks for the brief list, which
+// lacks the budgets that come from templates, and fills those in by reading each template once.
 func listSemaphores(ctx context.Context, r *cli.Remote, c *client.Client, prefix string) ([]client.Semaphore, error) {
 	if r.JSON {
 		return cli.Collect(c.Semaphores(ctx, prefix))
@@ -137,9 +139,9 @@ func listSemaphores(ctx context.Context, r *cli.Remote, c *client.Client, prefix
 	return list, err
 }
 
-// printSemaphores prints a table or JSON. Unless the user has asked for these names, a terminal gets one row for a
-// template's idle names.
-func printSemaphores(r *cli.Remote, out io.Writer, list []client.Semaphore, asked bool) error {
+// printSemaphores prints a table or JSON. Unless listIdle is true, a terminal gets only one row for all idle semaphores
+// of a template.
+func printSemaphores(r *cli.Remote, out io.Writer, list []client.Semaphore, listIdle bool) error {
 	if r.JSON {
 		return cli.PrintJSON(out, list)
 	}
@@ -147,7 +149,7 @@ func printSemaphores(r *cli.Remote, out io.Writer, list []client.Semaphore, aske
 	for i := range list {
 		rows[i] = semaphoreRow(&list[i], cli.IsTerminal(out))
 	}
-	if cli.IsTerminal(out) && !asked {
+	if cli.IsTerminal(out) && !listIdle {
 		rows = foldIdleNames(list, rows)
 	}
 	return cli.PrintWideTable(out, semaphoreColumns, rows, "RATE", "LEFT")
@@ -173,7 +175,8 @@ func NewLs() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return printSemaphores(r, cmd.OutOrStdout(), list, len(args) > 0)
+				listIdle := len(args) > 0
+				return printSemaphores(r, cmd.OutOrStdout(), list, listIdle)
 			})
 		},
 	}

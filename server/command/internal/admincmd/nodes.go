@@ -18,7 +18,7 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// nodesRetryInterval is how long permitd nodes waits before it asks a server without a quorum again.
+// nodesRetryInterval is how long permitd nodes resume waits before it asks an unavailable server again.
 const nodesRetryInterval = time.Second
 
 const (
@@ -96,8 +96,8 @@ func checkServers(ctx context.Context, c *client.Client) (warnings []string) {
 	return warnings
 }
 
-// sameLeader reports whether two answers come from one leader. Every server with the embedded store calls itself "this
-// server", so there the time at which its only node came up tells them apart.
+// sameLeader reports whether two servers have the same leader. Every server with the embedded store names its leader
+// "this server". Two such servers are told apart by the time at which their only node came up.
 func sameLeader(a, b client.Nodes) bool {
 	sameNode := func(x, y client.Node) bool { return x.Since.Equal(y.Since) }
 	return a.Leader == b.Leader && (a.Leader != "this server" || slices.EqualFunc(a.Items, b.Items, sameNode))

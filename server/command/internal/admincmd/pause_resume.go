@@ -24,7 +24,7 @@ func NewPause() *cobra.Command {
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if all {
-				return setAllPaused(r, cmd, args[0], true, reason)
+				return setAllPaused(r, cmd, args[0], true /* paused */, reason)
 			}
 			fields := map[string]any{"paused": true}
 			if reason != "" { // A server before 0.5 refuses the field.
@@ -50,7 +50,7 @@ func NewResume() *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if all {
-				return setAllPaused(r, cmd, args[0], false, "")
+				return setAllPaused(r, cmd, args[0], false /* paused */, "" /* reason */)
 			}
 			return callPatch(r, cmd, args[0], map[string]any{"paused": false})
 		},
@@ -60,9 +60,10 @@ func NewResume() *cobra.Command {
 	return cmd
 }
 
-// setAllPaused is pause --all, or resume --all. It fails unless it has reached all names of the pattern.
+// setAllPaused runs pause --all or resume --all. These change the template, and also the semaphores that match pattern
+// but have settings of their own. It returns an error if any of them was left out.
 func setAllPaused(r *cli.Remote, cmd *cobra.Command, pattern string, paused bool, reason string) error {
-	// There may be many thousands of changes.
+	// The timeout is long, because there may be many thousands of changes.
 	return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) (err error) {
 		var result client.PauseAllResult
 		if paused {

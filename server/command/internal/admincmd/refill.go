@@ -19,23 +19,23 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// refillCommand returns a command that fills the budgets that its arguments and flags name.
+// refillCommand builds permitd refill or permitd template refill. target says in the help whose budgets are filled.
 func refillCommand(
-	use, of, example string,
+	use, target, example string,
 	r *cli.Remote,
 	refill func(context.Context, *cobra.Command, *client.Client, string, client.Refill) error,
 ) *cobra.Command {
 	var which client.Refill
 	cmd := &cobra.Command{
 		Use:     use,
-		Short:   "Fill one or all budgets of " + of + ", and cancel their debt",
+		Short:   "Fill one or all budgets of " + target + ", and cancel their debt",
 		Example: example,
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			which.Budget = strings.Join(args[1:], "")
 			emptyBudget := len(args) > 1 && which.Budget == ""
 			emptyShare := cmd.Flags().Changed("share") && which.Share == ""
-			if emptyBudget || emptyShare { // An unset variable gives an empty value.
+			if emptyBudget || emptyShare { // An unset shell variable must not fill everything.
 				return errors.New("BUDGET or --share is empty; leave it out to fill all")
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
@@ -50,7 +50,8 @@ func refillCommand(
 	return cmd
 }
 
-// explainMissingRoute rewords the answer of a server or a leader whose release lacks a route for a name.
+// explainMissingRoute rewords err, in place, if the server or its leader is too old to have the route. name is the
+// semaphore or pattern in the request's path.
 func explainMissingRoute(err error, name string) error {
 	p, ok := errors.AsType[*client.Problem](err)
 	if ok && (p.Kind == "not_found" || p.Kind == "method_not_allowed") {
@@ -87,11 +88,14 @@ func NewRefill() *cobra.Command {
 	refillOne := cmd.RunE
 	cmd.Args = cobra.MaximumNArgs(2)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		hasName := len(args) > 0
+		hasFilter := cmd.Flags().Changed("share") || cmd.Flags().Changed("common")
 		switch {
-		case all == (len(args) > 0), all && (cmd.Flags().Changed("share") || cmd.Flags().Changed("common")):
+		case !all && !hasName, all && (hasName || hasFilter):
 			return errors.New("name a semaphore, or pass --all without NAME, --share and --common")
 		case all:
-			// The refill of a template warns of the names that it misses, but refillAll fills those too.
+			// The server warns of semaphores that a template's refill leaves out. The warnings are discarded, because
+			// refillAll fills those semaphores too.
 			r.Log = slog.New(slog.DiscardHandler)
 			return r.CallServer(cmd, refillAllTimeout, func(ctx context.Context, c *client.Client) error {
 				return refillAll(ctx, r, cmd.OutOrStdout(), c)
@@ -119,7 +123,8 @@ func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Clie
 		}
 	}
 	for s, err := range c.BriefSemaphores(ctx, "") {
-		// A brief semaphore lacks the budgets of its template, which the token may not cover.
+		// The brief list omits budgets that come from a template, so the status is checked for signs of them. Such a
+		// semaphore needs its own refill if the token has no access to its template.
 		refillable := cli.HasBudgets(s.Definition) || s.Status.Emptied || len(s.Status.Detail().Balances) > 0
 		if err == nil && refillable && !slices.Contains(done["templates"], s.Status.Template) {
 			_, err = c.Refill(ctx, s.Name, client.Refill{})
@@ -141,15 +146,15 @@ func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Clie
 	return nil
 }
 
-// lacksShare reports whether a status lists all shares, and none with a name.
+// lacksShare reports whether the tenant name is missing from st. It returns false if the list may have been cut off.
 func lacksShare(st *client.Status, name string) bool {
 	shares := cmp.Or(st.StatusDetail, &client.StatusDetail{}).Shares
 	hasName := func(share client.ShareStatus) bool { return share.Name == name }
 	return len(shares) < semaphore.SharesListed && !slices.ContainsFunc(shares, hasName)
 }
 
-// hasSpent reports whether a tenant's own budgets are not full. It also finds the tenants that are listed as hashes,
-// which a status leaves out.
+// hasSpent reports whether a tenant's own budgets are not full. Unlike a status, it also covers a tenant whose name is
+// stored only as a hash, because it is too long or has control characters.
 func hasSpent(ctx context.Context, c *client.Client, name, share string) bool {
 	balances, _ := cli.Collect(c.Balances(ctx, name, share)) // A refill must not fail for its warning.
 	return len(balances) > 0 && balances[0].Left < 1

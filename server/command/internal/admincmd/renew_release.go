@@ -46,7 +46,8 @@ func NewRenew() *cobra.Command {
 				if r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), g)
 				}
-				fmt.Fprintln(cmd.OutOrStdout(), g.Secret) // This may fail, since the caller has the string already.
+				// A failed write is ignored, since the caller has the lease string already.
+				fmt.Fprintln(cmd.OutOrStdout(), g.Secret)
 				return nil
 			})
 		},
@@ -118,7 +119,7 @@ func retry[T any](ctx context.Context, mayWorkLater func(error) bool, call func(
 			return result, err
 		}
 		if ctx.Err() != nil {
-			// An attempt that was cut off says less than the one before it.
+			// This attempt was cut off by ctx, so the previous error says more about the cause.
 			return result, cmp.Or(previous, err)
 		}
 		previous = err
@@ -130,11 +131,12 @@ func retry[T any](ctx context.Context, mayWorkLater func(error) bool, call func(
 	}
 }
 
-// releaseMayWorkLater is also true for a proxy's 404, because whoever has a lease has reached permitd before.
+// releaseMayWorkLater reports whether a release that failed with err is worth retrying. A 404 from a reverse proxy
+// counts as temporary, because whoever has a lease has reached permitd before.
 func releaseMayWorkLater(err error) bool {
 	if p, ok := errors.AsType[*client.Problem](err); ok {
-		missingRoute := p.Status == http.StatusNotFound && p.Kind == "unexpected"
-		return missingRoute || p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError
+		notFoundByProxy := p.Status == http.StatusNotFound && p.Kind == "unexpected"
+		return notFoundByProxy || p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError
 	}
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	return client.IsUnavailable(err) && !untrusted && !errors.Is(err, http.ErrSchemeMismatch)

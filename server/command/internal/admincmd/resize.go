@@ -15,9 +15,11 @@ func NewResize() *cobra.Command {
 		if args[1] == "none" {
 			return map[string]any{"limit": nil}
 		}
-		if n, err := parse.Int(args[1]); err == nil && strings.IndexAny(strings.TrimSpace(args[1]), "+-") != 0 {
+		isRelative := strings.IndexAny(strings.TrimSpace(args[1]), "+-") == 0
+		if n, err := parse.Int(args[1]); err == nil && !isRelative {
 			return map[string]any{"limit": n}
 		}
+		// The server adds a string such as "+2" or "-2" to the present limit, and refuses an invalid one.
 		return map[string]any{"limit": args[1]}
 	}
 	r := &cli.Remote{}

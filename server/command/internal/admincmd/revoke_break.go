@@ -39,7 +39,7 @@ func NewBreak() *cobra.Command {
 	return cmd
 }
 
-// endCommand returns a command that ends a lease after asking.
+// endCommand builds permitd revoke or permitd break. The command asks the user to confirm, and then calls end.
 func endCommand(
 	use string, end func(c *client.Client, ctx context.Context, semaphore, id, reason string) (client.LeaseInfo, error),
 ) *cobra.Command {
@@ -60,7 +60,7 @@ func endCommand(
 					}
 					isWaiter = question != ""
 					if !isWaiter {
-						question, err = breakQuestion(ctx, c, args[0], args[1])
+						question, err = holderQuestion(ctx, c, args[0], args[1])
 					}
 					return err
 				})
@@ -72,7 +72,8 @@ func endCommand(
 				return err
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				// The operator has agreed to remove a waiter, and not to stop the holder that it may be by now.
+				// The request may have been granted while the question was shown. The operator has only agreed to
+				// remove a waiter, and not to stop a holder.
 				if isWaiter && waiterQuestion(ctx, c, args[0], args[1]) == "" {
 					return cli.ExitWith(cli.ExitUsage,
 						errors.New("nothing was done: the request no longer waits; permitd ps shows if it was granted"))
@@ -105,22 +106,23 @@ func printRevoked(out io.Writer, l *client.LeaseInfo, semaphore, minHold string)
 		fmt.Fprintf(out, "Removed %s from the queue.\n", holder)
 		return
 	}
-	held, _ := parse.Duration(minHold) // It is 0 if there is no min_hold.
-	cooling := held - cli.Millis(l.AgeMS)
-	left := max(cli.Millis(*l.EndsInMS), cooling).Truncate(time.Second) + time.Second
+	// Permits stay taken until min_hold has passed since their grant, even after a break.
+	minHoldTime, _ := parse.Duration(minHold) // It is 0 if there is no min_hold.
+	minHoldLeft := minHoldTime - cli.Millis(l.AgeMS)
+	left := max(cli.Millis(*l.EndsInMS), minHoldLeft).Truncate(time.Second) + time.Second
 	fmt.Fprintf(out, "Revoked the lease of %s.\n", holder)
 	fmt.Fprintf(out, "Its permits are free in %s at the latest.\n", parse.FormatDuration(left))
 	if l.Via == "http" {
 		fmt.Fprintln(out, "A holder without a connection learns of the revoke only when it renews.")
 	}
-	if cooling <= 0 {
+	if minHoldLeft <= 0 {
 		fmt.Fprintln(out, "A break frees the permits now, but exceeds the limit if the holder still works:")
 		fmt.Fprintln(out, " ", parse.Printable(cmdline.Format("break", semaphore, l.ID)))
 	}
 }
 
-// breakQuestion returns the question that names the holder whose lease will end.
-func breakQuestion(ctx context.Context, c *client.Client, semaphore, id string) (string, error) {
+// holderQuestion returns the question that names the holder whose lease will end.
+func holderQuestion(ctx context.Context, c *client.Client, semaphore, id string) (string, error) {
 	// The id may be a whole lease string.
 	id, _, _ = strings.Cut(id, ".")
 	for l, err := range c.Leases(ctx, client.LeaseFilter{Semaphore: semaphore}) {
@@ -135,12 +137,12 @@ func breakQuestion(ctx context.Context, c *client.Client, semaphore, id string) 
 	return "", cli.ExitWith(cli.ExitUsage, fmt.Errorf("%s has no lease %s; permitd ps %[1]s lists them", semaphore, id))
 }
 
-// waiterQuestion asks whether to remove the waiter with an id; "" if no such request waits for the semaphore.
+// waiterQuestion returns the question whether to remove the waiter id, or "" if it does not wait for the semaphore.
 func waiterQuestion(ctx context.Context, c *client.Client, semaphore, id string) string {
-	// An older server can neither find nor remove a waiter.
+	// An error counts as no waiter. A server that is too old for this call cannot remove waiters either.
 	answer, _ := c.Why(ctx, id)
 	for _, e := range answer.Items {
-		w := e.Steps[0]
+		w := e.Steps[0] // The first step of an explanation is the waiter itself.
 		if (w.ID == id || w.FirstID == id) && w.Permits[semaphore] > 0 {
 			return fmt.Sprintf("Remove %s from the queue of %s, where it has waited for %s?",
 				parse.Printable(w.Holder), semaphore, parse.FormatAge(cli.Millis(w.WaitedMS)))

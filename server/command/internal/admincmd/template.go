@@ -66,9 +66,9 @@ func newTemplatePut() *cobra.Command {
 			return err
 		}
 		return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-			// The template may be new.
+			// This read is only for a warning. Its error is ignored, since the template may be new.
 			before, _ := c.Template(ctx, args[0])
-			after, err := c.PutTemplate(ctx, args[0], d, 0)
+			after, err := c.PutTemplate(ctx, args[0], d, 0 /* ifRev: no condition */)
 			if err != nil {
 				return err
 			}
@@ -114,8 +114,8 @@ func newTemplateLs() *cobra.Command {
 	return cmd
 }
 
-// printTemplates prints a table. People also get the column RATE, and a dash for the limit of a template that has only
-// budgets.
+// printTemplates prints a table. A terminal also gets the column RATE, and a dash for the limit of a template that has
+// only budgets.
 func printTemplates(out io.Writer, templates []client.Template) error {
 	hasRates := func(t client.Template) bool { return ratesForPeople(&t.Definition) != "" }
 	withRates := cli.IsTerminal(out) && slices.ContainsFunc(templates, hasRates)
@@ -192,12 +192,14 @@ func newTemplateDelete() *cobra.Command {
 				return err
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				// The token may lack the scope read.
+				// The reads are only for warnings. Their errors are ignored, since the token may lack the scope "read".
 				before, _ := c.Template(ctx, args[0])
 				err := c.DeleteTemplate(ctx, args[0])
 				if err == nil {
-					rest, _ := cli.Collect(c.Templates(ctx))
-					next := cmp.Or(declare.TemplateFor(rest, args[0]), &client.Template{})
+					// A broader template may take over the semaphores. The warnings below say what the deletion has
+					// lost: the record of what was spent, the enforcement of limits, or a pause.
+					remaining, _ := cli.Collect(c.Templates(ctx))
+					next := cmp.Or(declare.TemplateFor(remaining, args[0]), &client.Template{})
 					warnAll(cmd, lint.Forgotten(args[0], before.Definition, next.Definition, nil))
 					warnAll(cmd, lint.Lifted(args[0], before.Definition, next.Definition))
 					if before.Definition.Paused && next.Pattern != "" && !next.Definition.Paused {

@@ -46,14 +46,15 @@ only its hash. With --ttl, asks a server for a signed token that needs no entry 
 			"  permitd token new --ttl 10m --semaphores 'ci/*'",
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if (len(args) == 1) == (ttl > 0) {
+			wantsEntry, wantsSigned := len(args) == 1, ttl > 0
+			if wantsEntry == wantsSigned {
 				return errors.New("give a USER for an entry of the tokens file, or --ttl for a signed token")
 			}
-			// An unset variable gives an empty list.
+			// An empty list may come from an unset shell variable, and would give access to all semaphores.
 			if cmd.Flags().Changed("semaphores") && len(semaphores) == 0 {
 				return errors.New("--semaphores is empty: name some, or leave the flag out for a token for all")
 			}
-			if ttl > 0 {
+			if wantsSigned {
 				return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
 					t, err := c.NewToken(ctx, semaphores, scopes, ttl)
 					if err != nil {
@@ -83,7 +84,7 @@ func printNewToken(cmd *cobra.Command, entry tokenEntry) error {
 	if err != nil {
 		return err
 	}
-	_, err = server.ReadTokens(text)
+	_, err = server.ReadTokens(text) // This checks that a server would accept the entry.
 	if invalid, ok := errors.AsType[*auth.EntryError](err); ok {
 		return invalid.Err // The user has written no file, so a line number would confuse.
 	}

@@ -23,8 +23,8 @@ const topUpAttemptTimeout = 10 * time.Second
 
 var errNegativeTopUp = errors.New("AMOUNT cannot be negative; to take a top-up back, pass the amount with --undo")
 
-// NewTopUp returns the command permitd topup. It is no flag of refill, because refill without an amount fills
-// everything, so an unset variable could give away a whole quota.
+// NewTopUp returns the command permitd topup. It is separate from refill, which fills a budget completely: if the
+// amount were an option of refill, an unset shell variable could give away a whole quota.
 func NewTopUp() *cobra.Command {
 	r := &cli.Remote{}
 	var t client.TopUp
@@ -120,7 +120,7 @@ func sendTopUp(
 	return result, err
 }
 
-// topUpUnanswered reports whether a top-up has failed in any other way than by a refusal.
+// topUpUnanswered reports whether err leaves it unknown if the top-up was applied, as a timeout or a 5xx status does.
 func topUpUnanswered(err error) bool {
 	if p, ok := errors.AsType[*client.Problem](err); ok {
 		return p.Status >= http.StatusInternalServerError
@@ -128,7 +128,8 @@ func topUpUnanswered(err error) bool {
 	return err != nil
 }
 
-// topUpMayWorkLater is false for a proxy's 404, which more likely means a wrong URL.
+// topUpMayWorkLater reports whether a top-up that failed with err is worth retrying. Unlike a release, a top-up is not
+// retried after a reverse proxy's 404, which more likely means a wrong URL.
 func topUpMayWorkLater(err error) bool { return releaseMayWorkLater(err) && !cli.IsNotFound(err) }
 
 // explainRefusedTopUp rewords the answer of a release that lacks the route, or the fields key and reason. Such a
@@ -142,12 +143,13 @@ func explainRefusedTopUp(err error, name string) error {
 	return explainMissingRoute(err, name)
 }
 
-func printTopUp(out io.Writer, t *client.ToppedUp, balance string, undo bool) error {
-	text := fmt.Sprintf("Added %d to %s.", t.Added, balance)
+func printTopUp(out io.Writer, t *client.ToppedUp, budgetLabel string, undo bool) error {
+	text := fmt.Sprintf("Added %d to %s.", t.Added, budgetLabel)
 	if undo {
-		text = fmt.Sprintf("Took back %d from %s.", -t.Added, balance)
+		text = fmt.Sprintf("Took back %d from %s.", -t.Added, budgetLabel)
 	}
-	if t.Capacity > 0 { // The budget of a repetition may no longer exist.
+	// Capacity is 0 if a top-up is repeated with its key after the budget was removed.
+	if t.Capacity > 0 {
 		text += fmt.Sprintf(" The balance is %d of %d.", t.Remaining, t.Capacity)
 	}
 	if t.TopUp > 0 {

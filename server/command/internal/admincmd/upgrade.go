@@ -24,15 +24,16 @@ func NewUpgrade() *cobra.Command {
 	return cmd
 }
 
-// finishUpgrade notices a leader of an older release, which takes its own format for the newest.
+// finishUpgrade switches the cluster to the newest storage format. A leader of an older release would report success
+// without knowing that format. So it is an error if the server that was asked knows a newer format than the leader.
 func finishUpgrade(c *client.Client, ctx context.Context) (client.UpgradeStatus, error) {
-	asked, err := c.UpgradeStatus(ctx)
-	// A token may have the scope operate alone.
+	serverStatus, err := c.UpgradeStatus(ctx)
+	// The token may lack the scope "read". This program's newest format then stands in for the server's.
 	if err != nil {
-		asked.Newest = quorum.NewestFormat()
+		serverStatus.Newest = quorum.NewestFormat()
 	}
 	status, err := c.FinishUpgrade(ctx)
-	if err == nil && status.Newest < asked.Newest {
+	if err == nil && status.Newest < serverStatus.Newest {
 		err = &client.Problem{
 			Kind:   semaphore.ErrUpgradeRequired.Kind,
 			Detail: "an older release still runs on the leader: upgrade all servers first",

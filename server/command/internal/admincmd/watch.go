@@ -88,12 +88,15 @@ func (w *watcher) show(list []client.Semaphore) error {
 	}
 	w.serverAway = false
 	w.hasShown = true
+	// The table is first rendered as for a pipe, in order to compare it with the last one.
 	var table strings.Builder
 	if err := printSemaphores(w.remote, &table, list, w.hasPrefix); err != nil {
 		return err
 	}
 	out := w.cmd.OutOrStdout()
 	redraws := cli.IsTerminal(out) && !w.remote.JSON
+	// That text lacks the state "denies everybody", which only a terminal shows. Appending the names of such semaphores
+	// makes a change of that state cause a redraw.
 	for i := range list {
 		if redraws && list[i].Status.DeniesEverybody { // Only a terminal shows this state.
 			table.WriteString(list[i].Name)
@@ -104,7 +107,8 @@ func (w *watcher) show(list []client.Semaphore) error {
 	}
 	w.lastTable = table.String()
 	if redraws {
-		fmt.Fprint(out, "\x1b[H\x1b[2J")
+		const clearScreen = "\x1b[H\x1b[2J"
+		fmt.Fprint(out, clearScreen)
 		return printSemaphores(w.remote, out, list, w.hasPrefix)
 	}
 	_, err := io.WriteString(out, w.lastTable)
