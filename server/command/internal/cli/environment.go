@@ -11,7 +11,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// BindEnvironment gives each flag that was added so far an environment variable: PERMITD_TLS_CERT for --tls-cert.
+// BindEnvironment assigns an environment variable to each flag in the set, such as PERMITD_TLS_CERT to --tls-cert. The
+// name is kept as the only value of the flag's annotation "environment", where ReadEnvironment finds it.
 func BindEnvironment(flags *pflag.FlagSet) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		name := "PERMITD_" + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
@@ -20,8 +21,8 @@ func BindEnvironment(flags *pflag.FlagSet) {
 	})
 }
 
-// CheckEnvironment returns an error for an unknown PERMITD_ variable. With a mistyped PERMITD_REDIS, a server would
-// use its embedded store, and grant permits of its own.
+// CheckEnvironment returns an error for an unknown PERMITD_ variable. With a mistyped PERMITD_REDIS, a server would use
+// its embedded store, and grant permits that the rest of the cluster does not count.
 func CheckEnvironment(root *cobra.Command) error {
 	var known []string
 	for _, cmd := range append(root.Commands(), root) {

@@ -26,12 +26,12 @@ var (
 	unbreakable = regexp.MustCompile("(`[^`]*`|'[^']*'|\"[^\"]*\"|\\S)\\S*")
 )
 
-// PrintHelp prints the help of a command. A pipe gets each flag on one line, for grep. It does not use pflag's
-// wrapping, which wraps only flags, and leaves half of 80 columns empty beside a long one.
+// PrintHelp prints the help of a command, wrapped if the output is a terminal. A pipe gets each flag on one line, for
+// grep. The wrapping of pflag is not used: it wraps only flags, and one long flag name wastes half of 80 columns.
 func PrintHelp(cmd *cobra.Command, _ []string) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if f.Value.Type() == "bool" {
-			// This hides IsBoolFlag, for which pflag would write --help[=true|false].
+			// The wrapper hides the value's method IsBoolFlag, for which pflag would write --help[=true|false].
 			f.Value = struct{ pflag.Value }{f.Value}
 		}
 	})
@@ -49,24 +49,28 @@ func PrintHelp(cmd *cobra.Command, _ []string) {
 // a shell afterwards.
 func wrapHelpLine(line string, width int) string {
 	const belowFlag = "          "
+	var left, right string // These are the columns of a table's row. left includes its padding.
 	row := tableRow.FindStringSubmatch(line)
+	if row != nil {
+		left, right = row[1], row[2]
+	}
 	switch {
 	case width == 0:
 		return line
-	case row != nil && len(row[1]) > width*2/5: // The second column would be too narrow.
-		return strings.TrimRight(row[1], " ") + "\n" + belowFlag + Wrap(row[2], width-len(belowFlag), "\n"+belowFlag)
+	case row != nil && len(left) > width*2/5: // The right column would be too narrow, so it goes below the left one.
+		return strings.TrimRight(left, " ") + "\n" + belowFlag + Wrap(right, width-len(belowFlag), "\n"+belowFlag)
 	case row != nil:
-		return row[1] + Wrap(row[2], width-len(row[1]), "\n"+strings.Repeat(" ", len(row[1])))
+		return left + Wrap(right, width-len(left), "\n"+strings.Repeat(" ", len(left)))
 	case len(line) <= width:
 		return line
-	case line[0] == ' ':
+	case line[0] == ' ': // The line is an example.
 		const continuation = " \\\n    "
 		return "  " + Wrap(line, width-len(continuation), continuation)
 	}
 	return Wrap(line, width, "\n")
 }
 
-// PrintWrapped prints an error or a warning. A terminal would break a long one in the middle of a word.
+// PrintWrapped prints an error or a warning. On a terminal, it breaks a long line between words.
 func PrintWrapped(out io.Writer, line string) {
 	const indent = "  "
 	if width := TextWidth(out); len(line) > width {

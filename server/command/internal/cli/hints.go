@@ -20,8 +20,8 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// ErrorText returns the text of a command's error, with the next step where the error does not name one. args is the
-// whole command line.
+// ErrorText returns the text of a command's error. It hides passwords, and adds advice on what to do if the error has
+// none. args is the whole command line.
 func ErrorText(cmd *cobra.Command, args []string, err error) string {
 	text := redact(err.Error())
 	if strings.Contains(text, " arg(s), ") { // This is cobra's "accepts 2 arg(s), received 1".
@@ -37,14 +37,15 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 		return "unknown command \"rollback\"; use permitd policy put POLICY --version SHA256" +
 			" with an earlier version from permitd policy versions POLICY"
 	}
-	// Cobra suggests none where a command takes no arguments.
+	// Cobra does not suggest similar subcommands if the parent command takes no arguments.
 	if strings.HasPrefix(text, "unknown command") && cmd.Flags().NArg() > 0 {
 		return text + cmp.Or(didYouMean(cmd, cmd.Flags().Arg(0)), "; see "+cmd.CommandPath()+" --help")
 	}
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
 		return text + flagHint(cmd, args, cmp.Or(unknown.GetSpecifiedShortnames(), unknown.GetSpecifiedName()))
 	}
-	if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "unknown_semaphore" && cmd.Flag("cost") != nil {
+	takesPermits := cmd.Flag("cost") != nil
+	if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "unknown_semaphore" && takesPermits {
 		return strings.TrimSuffix(text, "; declare it, or name a limit to create it") + creationHint(cmd, p.Semaphore)
 	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.HeldBy.ID != "" {
@@ -59,13 +60,15 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 	if refusedBy(err) == ListenDefault {
 		return text + "\n" + serveHint
 	}
-	if IsTerminal(cmd.ErrOrStderr()) { // An import says this of a pure rate.
+	// A semaphore with only a rate has the limit LimitMax. In the error of an import, that number would puzzle people.
+	if IsTerminal(cmd.ErrOrStderr()) {
 		return strings.ReplaceAll(text, fmt.Sprint("the limit stays ", semaphore.LimitMax), "the limit stays as it is")
 	}
 	return text
 }
 
-// heldByLine names the lease that was in the way. It escapes the name, in which a newline could otherwise fake a line.
+// heldByLine says who holds the permits that a request did not get. It escapes the holder's name, in which a newline
+// could otherwise fake a line of output.
 func heldByLine(lease client.HeldBy) string {
 	name := parse.Printable(cmp.Or(lease.Holder, lease.Principal))
 	return fmt.Sprintf("held by %s for %s", name, parse.FormatAge(Millis(lease.AgeMS)))
@@ -80,7 +83,7 @@ var sentinelPassword = regexp.MustCompile(`(sentinel_password=)[^\s…]+`)
 func redact(text string) string {
 	text = sentinelPassword.ReplaceAllString(text, "$1***")
 	return urlLogin.ReplaceAllStringFunc(text, func(login string) string {
-		// This is our own advice, too.
+		// This placeholder is from permitd's own messages, and is no secret.
 		if login == "://user:password@" {
 			return login
 		}
@@ -130,7 +133,7 @@ func flagHint(cmd *cobra.Command, args []string, name string) string {
 	}
 	flags := &cobra.Command{} // Cobra compares only the names of commands, so each flag stands in as one.
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if f.Deprecated == "" && len(name) > 2 { // A shorter name is near to too many.
+		if f.Deprecated == "" && len(name) > 2 { // A shorter name would resemble too many flags.
 			flags.AddCommand(&cobra.Command{Use: "--" + f.Name, Run: PrintHelp})
 		}
 	})

@@ -34,43 +34,45 @@ const (
 type LogQueue struct {
 	// To is the writer behind the queue.
 	To io.Writer
-	// logger formats the warnings of dropped lines. If it is nil, there are none.
+	// logger returns the logger that formats a warning about dropped lines. If it is nil, no warnings are written.
 	logger func(io.Writer) *slog.Logger
 	// Dropped counts the lines that found no room, or could not be written.
 	Dropped atomic.Int64
-	// progress gets a value, if it has room, whenever a write has ended. Only Finish needs it.
+	// progress is signalled after each write. It tells Finish that the reader still takes lines.
 	progress chan struct{}
 	// Stopping is set when the server begins to shut down.
 	Stopping atomic.Bool
-	// overdue is set when Finish has time left only for a warning.
+	// overdue is set shortly before Finish gives up. The queued lines are then dropped, to leave time for a warning.
 	overdue atomic.Bool
 
 	// writing is held during each write to the log, and guards the next two fields.
 	writing sync.Mutex
-	// unwritten counts the lines that could not be written since the last warning of that.
-	unwritten int
+	// lostLines counts the lines that could not be written, and that no warning has reported yet.
+	lostLines int
 	// endsMidLine says that the log ends in the middle of a line, as when its disk filled up.
 	endsMidLine bool
 
 	// mu guards the fields below.
-	mu         sync.Mutex
-	lines      [][]byte
-	size       int
-	unreported int
+	mu          sync.Mutex
+	lines       [][]byte
+	queuedBytes int
+	// overflowLines counts the lines that found the queue full since it was last emptied.
+	overflowLines int
 	// drained is closed when the goroutine that writes the lines ends. It is nil while there is no such goroutine.
 	drained chan struct{}
 }
 
-// NewLogQueue returns a queue before to that does not warn of dropped lines. Flush it, or wait for it, before the exit.
+// NewLogQueue returns a queue that writes to the given writer, and does not warn of dropped lines. Call Flush or Wait
+// before the process exits.
 func NewLogQueue(to io.Writer) *LogQueue { return &LogQueue{To: to} }
 
-// QueueLog puts a queue before the stderr of a server or proxy, which Run finishes. If that is the process's stderr,
-// libraries log through the queue too, and from then on the process outlives the readers of its output.
+// QueueLog replaces the stderr of cmd, a server or a proxy, with a queue. command.Run calls Finish on that queue. If
+// cmd wrote to os.Stderr, libraries now log through the queue too, and a closed pipe no longer kills the process.
 func QueueLog(cmd *cobra.Command, logger func(io.Writer) *slog.Logger) *LogQueue {
 	q := &LogQueue{To: cmd.ErrOrStderr(), logger: logger, progress: make(chan struct{}, 1)}
 	cmd.SetErr(q)
 	if q.To == os.Stderr {
-		// Child processes would inherit signal.Ignore.
+		// SIGPIPE is caught and discarded. With signal.Ignore, child processes would ignore it too.
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 		redis.SetLogger(redisLog{})
 		if log.Writer() == os.Stderr {
@@ -99,13 +101,13 @@ func unwrapQueue(file any) any {
 func (q *LogQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.lines) >= logQueueLinesMax || q.size >= logQueueBytesMax {
+	if len(q.lines) >= logQueueLinesMax || q.queuedBytes >= logQueueBytesMax {
 		q.Dropped.Add(1)
-		q.unreported++
+		q.overflowLines++
 		return len(line), nil
 	}
 	q.lines = append(q.lines, bytes.Clone(line))
-	q.size += len(line)
+	q.queuedBytes += len(line)
 	if q.drained == nil {
 		q.drained = make(chan struct{})
 		go q.drain()
@@ -113,8 +115,9 @@ func (q *LogQueue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// LeaseLines returns the writer of lease lines. They have a queue of their own in the server, and bypass this one so
-// that they cannot crowd other lines out. A server that stops does not wait long for its queue, so then they move here.
+// LeaseLines returns the writer for serve --log-leases. The server has a separate queue for those lines, so they bypass
+// q and cannot crowd out other lines. Once Stopping is set they do go through q, because a server that shuts down does
+// not wait long for its own queue.
 func (q *LogQueue) LeaseLines() io.Writer { return leaseWriter{q} }
 
 type leaseWriter struct{ queue *LogQueue }
@@ -127,7 +130,7 @@ func (w leaseWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// drain writes lines until none is left. It writes each by itself, so that a shared pipe does not tear them.
+// drain writes lines until none is left. Each line is one write, so that other writers to a pipe do not split it.
 func (q *LogQueue) drain() {
 	for lines, dropped := q.take(); lines != nil; lines, dropped = q.take() {
 		for i, line := range lines {
@@ -139,7 +142,7 @@ func (q *LogQueue) drain() {
 		}
 		q.writing.Lock()
 		if !q.warn("the log is too slow: lines were dropped", dropped) {
-			q.unwritten += dropped
+			q.lostLines += dropped
 		}
 		q.writing.Unlock()
 	}
@@ -149,16 +152,16 @@ func (q *LogQueue) drain() {
 func (q *LogQueue) writeLine(line []byte) {
 	q.writing.Lock()
 	defer q.writing.Unlock()
-	if q.warn("the log could not be written: lines were lost", q.unwritten) {
-		q.unwritten = 0
+	if q.warn("the log could not be written: lines were lost", q.lostLines) {
+		q.lostLines = 0
 	}
 	if !q.send(line) {
-		q.unwritten++
+		q.lostLines++
 		q.Dropped.Add(1)
 	}
 }
 
-// warn writes a warning of count lines, if there are any. It returns false if that failed. The caller holds writing.
+// warn logs message with count, unless count is 0. It returns false if the write failed. The caller holds q.writing.
 func (q *LogQueue) warn(message string, count int) bool {
 	if count == 0 || q.logger == nil {
 		return true
@@ -168,7 +171,8 @@ func (q *LogQueue) warn(message string, count int) bool {
 	return q.send(line.Bytes())
 }
 
-// send ends a torn line, writes this one, and reports whether that worked. The caller holds writing.
+// send writes line to q.To, and reports whether that worked. If an earlier line was only partly written, it begins with
+// a newline. The caller holds q.writing.
 func (q *LogQueue) send(line []byte) bool {
 	if q.endsMidLine {
 		line = append([]byte{'\n'}, line...)
@@ -184,12 +188,13 @@ func (q *LogQueue) send(line []byte) bool {
 	return err == nil
 }
 
-// take returns the lines that wait, and how many were dropped after them. If no line waits, its caller must end.
+// take empties the queue. It returns the queued lines, and the number of lines that were dropped after them. If the
+// queue was empty, take closes q.drained, and the calling goroutine must return.
 func (q *LogQueue) take() (lines [][]byte, dropped int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	lines, dropped = q.lines, q.unreported
-	q.lines, q.size, q.unreported = nil, 0, 0
+	lines, dropped = q.lines, q.overflowLines
+	q.lines, q.queuedBytes, q.overflowLines = nil, 0, 0
 	if lines == nil {
 		close(q.drained)
 		q.drained = nil
@@ -201,8 +206,8 @@ func (q *LogQueue) take() (lines [][]byte, dropped int) {
 func (q *LogQueue) discard() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	count := len(q.lines) + q.unreported
-	q.lines, q.size, q.unreported = nil, 0, 0
+	count := len(q.lines) + q.overflowLines
+	q.lines, q.queuedBytes, q.overflowLines = nil, 0, 0
 	return count
 }
 
@@ -217,11 +222,12 @@ func (q *LogQueue) Wait(deadline <-chan time.Time) {
 	}
 }
 
-// Finish is the last flush. It goes on while the reader takes lines, but at most for logFinishTimeout. The last
-// logFlushTimeout of that time is kept for a warning of the lines that are left. It gives up then, because a server
-// that cannot exit is not restarted.
+// Finish flushes the queue before the process exits. It waits as long as the reader keeps taking lines, but at most for
+// logFinishTimeout, because a server that cannot exit is not restarted. The last logFlushTimeout of that time is
+// reserved for a warning that counts the remaining lines.
 func (q *LogQueue) Finish() {
-	defer time.AfterFunc(logFinishTimeout-logFlushTimeout, func() { q.overdue.Store(true) }).Stop()
+	overdueTimer := time.AfterFunc(logFinishTimeout-logFlushTimeout, func() { q.overdue.Store(true) })
+	defer overdueTimer.Stop()
 	drained := q.whenDrained()
 	deadline := time.After(logFinishTimeout)
 	for {

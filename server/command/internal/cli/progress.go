@@ -14,6 +14,13 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// These are ANSI escape sequences for the status line.
+const (
+	clearLine   = "\r\x1b[K"
+	lineWrapOff = "\x1b[?7l"
+	lineWrapOn  = "\x1b[?7h"
+)
+
 // Progress shows what a request waits for, once that takes longer than a second.
 type Progress struct {
 	what  string
@@ -32,11 +39,12 @@ type Progress struct {
 	loggedErr bool
 	// visible is true while the terminal shows a status line, which Clear removes.
 	visible bool
-	// keyUsed is true if another run used the key at some time.
+	// keyUsed is true if the request has had to wait for another permitd run with the same --key.
 	keyUsed bool
 }
 
-// NewProgress begins a wait for what. The caller calls Show once a second, and Clear at the end.
+// NewProgress returns a Progress for a wait that begins now. what completes the text "waiting for". The caller calls
+// Show once a second, and Clear at the end.
 func NewProgress(to io.Writer, what string) *Progress {
 	return &Progress{what: what, to: to, began: time.Now()}
 }
@@ -80,7 +88,7 @@ func (p *Progress) Update(w client.Waiting) {
 	p.keyUsed = p.keyUsed || KindOf(w.Err) == "key_in_use"
 }
 
-// WaitedForKey reports whether another run had the key.
+// WaitedForKey reports whether the request has had to wait for another permitd run with the same --key.
 func (p *Progress) WaitedForKey() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -95,7 +103,7 @@ func (p *Progress) describe() string {
 	case KindOf(p.latest.Err) == "key_in_use":
 		text += " · " + p.latest.Err.Error()
 	case p.latest.Err != nil && IsTerminal(p.to):
-		// The terminal cuts off the end of the line.
+		// The cause comes first, because the terminal cuts off the end of a long line.
 		text = connectionFailure(p.latest.Err) + " · " + text
 	case p.latest.Err != nil:
 		text += " · no answer yet: " + p.latest.Err.Error()
@@ -105,12 +113,12 @@ func (p *Progress) describe() string {
 			where = " in the queue"
 		}
 		text += " · " + ordinal(p.latest.Ahead+1) + where
-		rest := p.latest.Resting - time.Since(p.updatedAt)
+		pauseLeft := p.latest.Resting - time.Since(p.updatedAt)
 		switch {
 		case p.latest.Paused:
 			text += " · paused"
-		case rest > 0:
-			text += " · " + DescribeRecoveryPause(rest.Milliseconds())
+		case pauseLeft > 0:
+			text += " · " + DescribeRecoveryPause(pauseLeft.Milliseconds())
 		case p.latest.Detail != "" && p.latest.Cause != "permits":
 			// The cause "permits" would add nothing to the place in the queue.
 			text += " · " + p.latest.Detail
@@ -135,13 +143,14 @@ func (p *Progress) Show() {
 	defer p.mu.Unlock()
 	text := p.describe()
 	failed := p.latest != nil && p.latest.Err != nil
-	keyInUse := failed && KindOf(p.latest.Err) == "key_in_use" // Its advice does not fit into one row.
+	keyInUse := failed && KindOf(p.latest.Err) == "key_in_use" // This error is too long for a status line.
 	waited := time.Since(p.began)
 	due := failed != p.loggedErr || time.Since(p.loggedAt) >= 30*time.Second
 	switch {
 	case IsTerminal(p.to) && !keyInUse:
 		// Line wrap is off meanwhile: only the last row of a wrapped line would be overwritten.
-		fmt.Fprintf(p.to, "\r\x1b[K\x1b[?7l%s · %d:%02d\x1b[?7h", text, int(waited.Minutes()), int(waited.Seconds())%60)
+		fmt.Fprintf(p.to, clearLine+lineWrapOff+"%s · %d:%02d"+lineWrapOn,
+			text, int(waited.Minutes()), int(waited.Seconds())%60)
 		p.visible = true
 	case p.visible, text != p.logged && due:
 		p.Clear()
@@ -155,7 +164,7 @@ func (p *Progress) Show() {
 // Clear removes what Show has written on a terminal.
 func (p *Progress) Clear() {
 	if p.visible {
-		fmt.Fprint(p.to, "\r\x1b[K")
+		fmt.Fprint(p.to, clearLine)
 		p.visible = false
 	}
 }

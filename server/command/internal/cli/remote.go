@@ -120,7 +120,7 @@ func (r *Remote) CallServer(
 	return WithExitCode(err)
 }
 
-// KindOf returns the kind of a server's refusal; "" for other errors.
+// KindOf returns the Kind of the *client.Problem in err, or "" if err has none.
 func KindOf(err error) string {
 	if p, ok := errors.AsType[*client.Problem](err); ok {
 		return p.Kind
@@ -134,7 +134,8 @@ func IsNotFound(err error) bool {
 	return ok && p.Status == http.StatusNotFound
 }
 
-// ExplainOlderRelease rewords the answer of a server that lacks a route.
+// ExplainOlderRelease rewords a 404 in err, in place, to say that the server is too old for the route. It leaves the
+// kind "unexpected" alone, which marks an answer that is not in permitd's format, such as a proxy's.
 func ExplainOlderRelease(err error, advice string) error {
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Status == http.StatusNotFound && p.Kind != "unexpected" {
 		p.Kind = semaphore.ErrUpgradeRequired.Kind

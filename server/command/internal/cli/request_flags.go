@@ -13,7 +13,7 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// AddRequestFlags adds the flags that describe a request for permits.
+// AddRequestFlags adds the flags that describe a request for permits. wait is the default of --wait.
 func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
 	flags.IntVar(&r.Limit, "limit", 0,
 		"create the semaphore with this limit if it does not exist")
@@ -62,7 +62,8 @@ func AmountsFlag(amounts *map[string]int64) func(string) error {
 	}
 }
 
-// ReadWants reads NAME[=PERMITS] into a request, and returns the first name.
+// ReadWants parses the arguments NAME[=PERMITS]..., which say how many permits r wants of which semaphores. It returns
+// the first name, whose number goes into r.Permits. The other semaphores go into r.Also.
 func ReadWants(args []string, r *client.Request) (semaphore string, err error) {
 	for i, arg := range args {
 		name, permits := arg, 1
@@ -106,7 +107,7 @@ func ReadAttributes(pairs []string) (map[string]string, error) {
 	return attributes, nil
 }
 
-// DescribeWants writes what a request is for: gpu, or 2 of gpu, 1 of licence.
+// DescribeWants returns the permits that r asks for, as in "gpu" or "2 of gpu, 1 of licence".
 func DescribeWants(semaphore string, r *client.Request) string {
 	if r.Permits == 1 && len(r.Also) == 0 {
 		return semaphore

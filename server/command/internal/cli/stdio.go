@@ -55,7 +55,7 @@ func PrintNotice(w io.Writer, format string, args ...any) {
 	fmt.Fprintln(w, "permitd:", parse.Printable(fmt.Sprintf(format, args...)))
 }
 
-// IsTerminal reports whether a person reads or types there.
+// IsTerminal reports whether file, a reader or a writer, is a terminal or a LogQueue that writes to one.
 func IsTerminal(file any) bool {
 	f, ok := unwrapQueue(file).(*os.File)
 	return ok && isatty.IsTerminal(f.Fd())

@@ -17,15 +17,16 @@ var shorteners = map[string]func(text []rune, width int) string{
 
 // PrintTable prints rows for people on a terminal, or else with tabs between and no header, for scripts.
 func PrintTable(out io.Writer, header string, rows [][]string) error {
-	return printTableWithin(out, strings.Fields(header), rows, 0)
+	return printTableWithin(out, strings.Fields(header), rows, 0 /* widthMax */)
 }
 
-// PrintWideTable prints rows with more columns behind those of header, and leaves out the last of these if they are
-// empty in all rows. On a terminal, it shortens free text if that keeps the rows from wrapping.
-func PrintWideTable(out io.Writer, header string, rows [][]string, more ...string) error {
-	titles := append(strings.Fields(header), more...)
+// PrintWideTable is PrintTable with optional columns after the columns of header. Optional columns at the right end are
+// left out if they are empty in all rows. On a terminal, it shortens free text if that keeps the rows from wrapping.
+func PrintWideTable(out io.Writer, header string, rows [][]string, optional ...string) error {
+	titles := append(strings.Fields(header), optional...)
+	required := len(titles) - len(optional)
 	count := len(titles)
-	for count > len(titles)-len(more) && isEmptyColumn(rows, count-1) {
+	for count > required && isEmptyColumn(rows, count-1) {
 		count--
 	}
 	for i := range rows {
@@ -38,8 +39,8 @@ func isEmptyColumn(rows [][]string, column int) bool {
 	return !slices.ContainsFunc(rows, func(row []string) bool { return row[column] != "" })
 }
 
-// printTableWithin tries to keep a terminal's rows within room columns, unless room is 0.
-func printTableWithin(out io.Writer, titles []string, rows [][]string, room int) error {
+// printTableWithin prints a table. On a terminal, it tries to keep rows within widthMax characters, unless that is 0.
+func printTableWithin(out io.Writer, titles []string, rows [][]string, widthMax int) error {
 	for _, row := range rows {
 		for i, cell := range row {
 			row[i] = parse.Printable(cell)
@@ -48,7 +49,7 @@ func printTableWithin(out io.Writer, titles []string, rows [][]string, room int)
 	var text strings.Builder
 	format := func(row []string) string { return strings.Join(row, "\t") }
 	if IsTerminal(out) {
-		format = layOut(titles, rows, room).format
+		format = layOut(titles, rows, widthMax).format
 		text.WriteString(format(titles) + "\n")
 	}
 	for _, row := range rows {
@@ -66,29 +67,29 @@ type tableLayout struct {
 	gap    int
 }
 
-// layOut fits a table into room columns. It narrows the gaps and drops empty columns, and then shortens the widest
-// free text. If the rows would wrap even so, it leaves the table whole: names and ids are never cut, and
-// shortening the rest would then only hide it.
-func layOut(titles []string, rows [][]string, room int) tableLayout {
+// layOut fits a table into widthMax characters. It narrows the gaps and drops empty columns, and then shortens the
+// widest free text. If the rows would wrap even so, because names and ids are never cut, it returns the full layout:
+// shortening would then hide text for no gain.
+func layOut(titles []string, rows [][]string, widthMax int) tableLayout {
 	whole := tableLayout{titles: titles, widths: make([]int, len(titles)), gap: 2}
 	for _, row := range append([][]string{titles}, rows...) {
 		for i, cell := range row {
 			whole.widths[i] = max(whole.widths[i], utf8.RuneCountInString(cell))
 		}
 	}
-	if room == 0 || len(rows) == 0 || whole.width() <= room {
+	if widthMax == 0 || len(rows) == 0 || whole.width() <= widthMax {
 		return whole
 	}
 	tight := tableLayout{titles: titles, widths: slices.Clone(whole.widths), gap: 1}
-	for most := room; most > 0; most-- {
+	for cellWidthMax := widthMax; cellWidthMax > 0; cellWidthMax-- {
 		for i, title := range titles {
 			if isEmptyColumn(rows, i) {
 				tight.widths[i] = 0
 			} else if shorteners[title] != nil {
-				tight.widths[i] = min(tight.widths[i], max(most, len(title)))
+				tight.widths[i] = min(tight.widths[i], max(cellWidthMax, len(title)))
 			}
 		}
-		if tight.width() <= room {
+		if tight.width() <= widthMax {
 			return tight
 		}
 	}

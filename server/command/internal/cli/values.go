@@ -13,8 +13,8 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// UseParsers makes the flags of a command and its subcommands read values as files and the API do. pflag itself takes
-// 010 for 8.
+// UseParsers makes the flags of cmd and its subcommands parse numbers, booleans and durations as permitd's files and
+// API do. By itself, pflag would read 010 as the octal number 8.
 func UseParsers(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		switch f.Value.Type() {
@@ -25,11 +25,11 @@ func UseParsers(cmd *cobra.Command) {
 		case "duration":
 			f.Value = parsedValue[time.Duration]{f.Value, parse.Duration}
 			if f.DefValue == "0s" {
-				// The help leaves out this default.
+				// The help omits a default of "0", but would print "0s".
 				f.DefValue = "0"
 			}
 		}
-		// WarnOfFlags warns of a flag that is given two values, unless it is a list or its help has these words.
+		// A flag that takes only one value records its uses, so that WarnOfFlags can warn of a repetition.
 		if _, list := f.Value.(pflag.SliceValue); !list && !strings.Contains(f.Usage, "may be repeated") {
 			f.Value = &singleValue{Value: f.Value}
 		}
@@ -39,7 +39,7 @@ func UseParsers(cmd *cobra.Command) {
 	}
 }
 
-// parsedValue hands a flag its value in the canonical form.
+// parsedValue wraps a flag's value. Set parses the text, and passes the result on in a form that pflag reads correctly.
 type parsedValue[T any] struct {
 	pflag.Value
 	parse func(string) (T, error)
@@ -53,8 +53,8 @@ func (v parsedValue[T]) Set(text string) error {
 	return v.Value.Set(fmt.Sprint(value))
 }
 
-// CheckUTF8 refuses arguments for a server that are not UTF-8: in JSON, different names would become the same. Names of
-// files and a command to run may be any bytes.
+// CheckUTF8 refuses arguments and flags for a server that are not valid UTF-8. JSON replaces invalid bytes, so
+// different names would become the same. Names of files and a command to run may be any bytes.
 func CheckUTF8(cmd *cobra.Command, args []string) error {
 	// Only commands that call a server have --url.
 	if cmd.Flags().Lookup("url") == nil {
@@ -95,7 +95,7 @@ func CheckNotEmpty(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// FuncFlag is flags.Func with the test of CheckUTF8, which cannot see the values of such flags.
+// FuncFlag is like flags.Func, but refuses invalid UTF-8. CheckUTF8 cannot see the values of such flags.
 func FuncFlag(flags *pflag.FlagSet, name, usage string, set func(string) error) {
 	flags.Func(name, usage, func(text string) error {
 		if !utf8.ValidString(text) {

@@ -21,7 +21,8 @@ import (
 func Warn(cmd *cobra.Command, format string, args ...any) {
 	out := cmd.ErrOrStderr()
 	label := "permitd: warning:"
-	// The stderr of token new is the token's file, so the warning becomes a comment in the YAML on stdout.
+	// The redirected stderr of "token new USER" must hold only the token. So the warning goes to stdout, as a comment
+	// in the YAML there.
 	if cmd.CommandPath() == "permitd token new" && cmd.Flags().NArg() > 0 && !IsTerminal(out) {
 		out = cmd.OutOrStdout()
 		label = "# warning:"
@@ -36,8 +37,8 @@ func WarnerOf(cmd *cobra.Command) func(string) {
 	return func(text string) { Warn(cmd, "%s", text) }
 }
 
-// WarningLog returns a log for a client that passes the server's warnings to warn and drops the rest: commands say
-// themselves what they wait for.
+// WarningLog returns a logger for a client that passes the server's warnings to warn. It drops all other records,
+// because the commands print their own messages about a wait.
 func WarningLog(warn func(string)) *slog.Logger {
 	return slog.New(warningHandler{slog.DiscardHandler, warn})
 }
@@ -58,7 +59,7 @@ func (h warningHandler) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// singleValue is a flag of which only the last use counts. It remembers them all.
+// singleValue wraps the value of a flag of which only the last use counts. It records the text of every use.
 type singleValue struct {
 	pflag.Value
 	given []string
@@ -72,7 +73,7 @@ func (v *singleValue) Set(text string) error {
 // zeroIsDefault has the flags that take 0 for "not given".
 var zeroIsDefault = []string{"limit", "ttl", "max-waiters", "permits"}
 
-// overriddenBy has the flags that have no effect beside another.
+// overriddenBy maps a flag to the flag that makes it ineffective. "none" is the flag --none of the policy commands.
 var overriddenBy = map[string]string{
 	"token":       "token-file",
 	"version":     "none",
@@ -83,7 +84,7 @@ var overriddenBy = map[string]string{
 	"config-file": "none",
 }
 
-// WarnOfFlags names the flags and variables that will have no effect, or another than they seem to.
+// WarnOfFlags warns of flags and environment variables that have no effect, or probably not the intended effect.
 func WarnOfFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.Visit(func(f *pflag.Flag) {
@@ -91,16 +92,17 @@ func WarnOfFlags(cmd *cobra.Command) {
 		if !single {
 			return
 		}
-		if len(slices.Compact(slices.Clone(v.given))) > 1 {
+		valuesDiffer := len(slices.Compact(slices.Clone(v.given))) > 1
+		if valuesDiffer {
 			Warn(cmd, "--%s is given %d times; only the last counts", f.Name, len(v.given))
 		}
 		last := v.given[len(v.given)-1]
-		other := flags.Lookup(overriddenBy[f.Name])
+		overriding := flags.Lookup(overriddenBy[f.Name])
 		d, err := parse.Duration(last)
 		zeroIsForever := f.Name == "ttl" && cmd.Name() == "acquire"
 		switch {
-		case other != nil && other.Value.String() != other.DefValue:
-			Warn(cmd, "--%s is ignored, because --%s is set", f.Name, other.Name)
+		case overriding != nil && overriding.Value.String() != overriding.DefValue:
+			Warn(cmd, "--%s is ignored, because --%s is set", f.Name, overriding.Name)
 		case last == "" && v.Type() == "string":
 			Warn(cmd, "--%s is empty", f.Name)
 		case d < 0 && v.Type() == "duration":
@@ -123,7 +125,7 @@ func WarnOfFlags(cmd *cobra.Command) {
 	}
 }
 
-// WarnOfRequest does the same for the attributes and the NAME[=PERMITS] of a request.
+// WarnOfRequest warns of likely mistakes in --attr, and in the arguments that name semaphores.
 func WarnOfRequest(cmd *cobra.Command, args []string) {
 	attributes, _ := cmd.Flags().GetStringArray("attr")
 	for i, pair := range attributes {

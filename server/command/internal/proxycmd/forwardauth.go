@@ -12,8 +12,11 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// notForForwardAuth has the flags of proxy that --forward-auth refuses. The limiter refuses the values of other flags
-// that need a body.
+// With --forward-auth, the proxy passes no requests on. A gateway such as nginx asks it whether to admit each request.
+// The proxy then charges the budgets but holds no permit, so it can enforce rates and not concurrency.
+
+// notForForwardAuth has the flags of proxy that --forward-auth refuses. Values of other flags that need a request's
+// body, such as --cost tokens=llm, are refused later, by package middleware.
 var notForForwardAuth = []struct {
 	flags  []string
 	reason string

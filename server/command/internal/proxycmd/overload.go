@@ -11,7 +11,11 @@ import (
 	"github.com/permitd/permitd/server/internal/purerate"
 )
 
-// definitionTimeout is how long the start waits for the definitions that --overload-hold warns of.
+// With --overload-hold, a request that finds the upstream overloaded keeps its permit for a while, which lowers the
+// concurrency. That replaces the backoff, during which a semaphore grants nothing. --overload-floor exempts some
+// permits from being kept. This file warns at startup if the semaphores do not suit these flags.
+
+// definitionTimeout is how long warnOfOverloadHold may delay the start in order to read definitions.
 const definitionTimeout = 5 * time.Second
 
 // warnOfOverloadHold names the semaphores with which --overload-hold or --overload-floor may not do what their user
@@ -20,6 +24,7 @@ func (o *proxyOptions) warnOfOverloadHold(cmd *cobra.Command) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), min(o.cfg.UnavailableAfter, definitionTimeout))
 	defer cancel()
 	names := o.semaphores()
+	// If the first semaphore cannot be read, as when it does not exist yet, it is assumed to have the limit of --limit.
 	definitions := map[string]client.Definition{names[0]: {Limit: o.cfg.Request.Limit}}
 	onlyRates := true
 	for _, name := range names {

@@ -141,7 +141,7 @@ func (o *proxyOptions) addCosts(pairs string) error {
 		case o.cfg.Estimate[budget] != "":
 			return fmt.Errorf("%s is given twice", budget)
 		case strings.HasPrefix(strings.ToLower(amount), "ll"):
-			// The limiter checks the spelling.
+			// The amount is llm, llm:input, llm:output or a misspelling, which package middleware reports.
 			o.cfg.Estimate[budget] = amount
 		default:
 			if err := cli.AmountsFlag(&o.cfg.Request.Cost)(pair); err != nil {
@@ -213,16 +213,16 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 	}
 	host, _ := os.Hostname()
 	r.Holder = cmp.Or(r.Holder, host+" proxy")
-	// What the server would refuse for every request is refused now.
+	// Validating a sample request finds, at startup, the flags for which the server would refuse every request.
 	sample := semaphore.Acquire{
 		ID: "sample", Wants: []semaphore.Want{{Semaphore: cfg.Semaphore, Permits: max(1, r.Permits)}},
 		Limit: r.Limit, Wait: r.Wait, TTL: r.TTL, Priority: r.Priority, Holder: semaphore.Holder{Name: r.Holder},
 	}
-	r.Wait = cmp.Or(r.Wait, client.NoWait)
+	r.Wait = cmp.Or(r.Wait, client.NoWait) // --wait 0 means not to wait, which the client calls NoWait.
 	return sample.Validate()
 }
 
-// warnOfUnused names the flags that have no effect beside the others.
+// warnOfUnused warns of flags that are ignored, or that probably do not have the intended effect.
 func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 	cfg := &o.cfg
 	if cfg.DryRun && cmd.Flags().Changed("wait") && cfg.Request.Wait > 0 {
@@ -258,7 +258,8 @@ func (o *proxyOptions) warnOfUnused(cmd *cobra.Command) {
 	}
 }
 
-// semaphores returns the names that a request takes. With --name-by, NAME/default stands for all names of its template.
+// semaphores returns the semaphores of which a request takes permits, for the warnings at startup. With --name-by, the
+// first name is NAME/VALUE and differs between requests, so NAME/default serves as a sample.
 func (o *proxyOptions) semaphores() []string {
 	first := o.cfg.Semaphore
 	if o.cfg.NameBy != "" {
