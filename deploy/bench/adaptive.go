@@ -18,9 +18,9 @@ import (
 const (
 	// adaptiveCallTime is how long the upstream waits before it answers. It dominates the time of a call.
 	adaptiveCallTime = 100 * time.Millisecond
-	// adaptiveHold is the duration that the manual advises for such calls.
+	// adaptiveHold is the value of --overload-hold that the manual advises for calls of that length.
 	adaptiveHold = 200 * adaptiveCallTime
-	// adaptiveCapacity is the upstream's first capacity, and adaptiveLimit the limit that never changes.
+	// adaptiveCapacity is how many concurrent calls the upstream accepts at first. adaptiveLimit is far above that.
 	adaptiveCapacity = 8
 	adaptiveLimit    = 4 * adaptiveCapacity
 )
@@ -39,11 +39,12 @@ func (u *limitedUpstream) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	u.good.Add(1)
 }
 
-// overloadHold compares --overload-hold under a limit that is too high with the right limit. Both run at the same time,
-// with an upstream and two proxies each. The capacity halves and then doubles twice, and only the right limit is told.
-// Each phase includes the time in which the proxies adapt, and the result is that of the worst phase.
+// overloadHold measures how well `permitd proxy --overload-hold` adapts to an upstream of unknown capacity. Two setups
+// run at the same time, with an upstream and two proxies each. The setup "adaptive" has that flag and a fixed limit
+// that is too high. The setup "right" is the ideal, whose limit is always set to the capacity. The capacity halves and
+// then doubles twice. The result is that of the worst phase, including the time to adapt.
 func (b *bench) overloadHold() {
-	server := b.permitd(b.redis()...)
+	server := b.startServer(b.startNodes()...)
 	c := b.client(server.url)
 	setLimit := func(name string, limit int) {
 		_, err := c.Put(context.Background(), name, client.Definition{Limit: limit}, 0)
@@ -57,7 +58,8 @@ func (b *bench) overloadHold() {
 	proxies := append(
 		b.twoProxies(adaptive, "adaptive", "--url", server.url, "--overload-hold", adaptiveHold.String()),
 		b.twoProxies(right, "right", "--url", server.url)...)
-	defer b.keepCalling(proxies, adaptiveLimit)()
+	stopCalling := b.keepCalling(proxies, adaptiveLimit)
+	defer stopCalling()
 
 	leastGood, mostRefused := 1.0, 0.0
 	var notes []string
@@ -67,7 +69,8 @@ func (b *bench) overloadHold() {
 		setLimit("right", capacity)
 		time.Sleep(max(b.length, adaptiveHold))
 		good, refused := float64(adaptive.good.Swap(0)), float64(adaptive.refused.Swap(0))
-		goodRatio, refusedPercent := good/float64(right.good.Swap(0)), 100*refused/(good+refused)
+		goodRatio := good / float64(right.good.Swap(0))
+		refusedPercent := 100 * refused / (good + refused)
 		leastGood = min(leastGood, goodRatio)
 		mostRefused = max(mostRefused, refusedPercent)
 		notes = append(notes, fmt.Sprintf("capacity %d: %.2f x, %.1f%% refused", capacity, goodRatio, refusedPercent))
@@ -85,7 +88,7 @@ func (b *bench) twoProxies(upstream http.Handler, args ...string) []string {
 	return []string{b.run("proxy", args...).url, b.run("proxy", args...).url}
 }
 
-// keepCalling has so many callers for each URL make one call after another, until stop is called.
+// keepCalling starts callers goroutines for each URL, which make one call after another until stop is called.
 func (b *bench) keepCalling(urls []string, callers int) (stop func()) {
 	caller := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: callers}}
 	var stopped atomic.Bool

@@ -11,29 +11,29 @@ import (
 // baseline is the release that the checkout is compared with.
 const baseline = released.Last
 
-// lossMax is the part of the release's speed that the checkout may lose.
+// lossMax is the fraction by which the checkout may be slower than the baseline.
 const lossMax = 0.1
 
-// keepsRate compares a figure of which more is better with the release's. A loss counts only if a rerun of the row
-// confirms it.
-func (b *bench) keepsRate(ours, old float64) {
+// checkRateRegression compares the checkout's figure ours with the baseline's figure old, where more is better. A
+// regression fails the benchmark only if a second run confirms it.
+func (b *bench) checkRateRegression(ours, old float64) {
 	b.report(ours/old, "x the release")
 	b.bars = append(b.bars, fmt.Sprint(">= ", 1-lossMax))
 	b.slower = b.slower || ours/old < 1-lossMax
 }
 
-// keepsTime is keepsRate for a figure of which less is better.
-func (b *bench) keepsTime(ours, old float64) {
+// checkTimeRegression is checkRateRegression for a figure of which less is better.
+func (b *bench) checkTimeRegression(ours, old float64) {
 	b.report(ours/old, "x the release")
 	b.bars = append(b.bars, fmt.Sprint("<= ", 1+lossMax))
 	b.slower = b.slower || ours/old > 1+lossMax
 }
 
-// releasedResult ends what the row has started, and returns the first result of the same row in the release's own
-// benchmark.
-func (b *bench) releasedResult() (result float64) {
+// baselineResult stops all that the current benchmark has started. It then runs the benchmark of the same name in the
+// baseline's source tree, and returns the first result in the table row that this prints.
+func (b *bench) baselineResult() (result float64) {
 	b.End()
-	// That benchmark needs its own baseline in the cache, since it runs outside the repository.
+	// The baseline's source tree has no git history, so it must find the earlier releases in the cache.
 	for _, r := range released.All {
 		_, err := r.Source()
 		b.check(err)
@@ -45,7 +45,8 @@ func (b *bench) releasedResult() (result float64) {
 	out, err := cmd.CombinedOutput()
 	_, line, _ := strings.Cut(string(out), "`"+b.row+"` | ")
 	_, results, _ := strings.Cut(line, " | ")
-	if n, _ := fmt.Sscan(results, &result); n == 0 { // its exit code also tells of its own bars
+	// An error alone is no failure, because the command also exits with 1 if it misses one of its own targets.
+	if n, _ := fmt.Sscan(results, &result); n == 0 {
 		b.Fatalf("bench: release %s: %v\n%s", baseline, err, out)
 	}
 	return result

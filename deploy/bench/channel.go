@@ -10,28 +10,30 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// crowd is clients that want the permits of one semaphore all the time.
-type crowd struct {
+// This file has the benchmarks of the lease channel: contention, the handover of a permit, and idle connections.
+
+// contention is a workload in which clients compete for the permits of one semaphore all the time.
+type contention struct {
 	clients, permits int
 	hold             time.Duration
 }
 
-// tally is what became of them.
-type tally struct {
+// contentionResult has the throughput of such a workload, and how long each acquire waited.
+type contentionResult struct {
 	// rate is in grants a second.
 	rate  float64
-	waits times
+	waits timings
 }
 
 // work has each client take a permit, hold it and release it, again and again.
-func (c crowd) work(b *bench, acquire func(client int) (release func())) (t tally) {
-	m := monitor{limit: c.permits, hold: c.hold}
-	waits := make([]times, c.clients)
+func (c contention) work(b *bench, acquire func(client int) (release func())) (t contentionResult) {
+	m := limitChecker{limit: c.permits, hold: c.hold}
+	waits := make([]timings, c.clients)
 	began := time.Now()
-	t.rate = rate(c.clients, b.length, func(i int) {
+	t.rate = runLoad(c.clients, b.length, func(i int) {
 		var release func()
-		waits[i].add(func() { release = acquire(i) })
-		m.holds()
+		waits[i].measure(func() { release = acquire(i) })
+		m.usePermit()
 		release()
 	})
 	m.check(b, time.Since(began))
@@ -39,34 +41,34 @@ func (c crowd) work(b *bench, acquire func(client int) (release func())) (t tall
 	return t
 }
 
-// crowd compares clients of permitd with the control, both at the same time.
-func (b *bench) crowd(c crowd, replicas int) {
-	addrs := b.redis()
+// underContention runs a workload on permitd and, at the same time, on the control, which is an in-process semaphore.
+func (b *bench) underContention(c contention, replicas int) {
+	addrs := b.startNodes()
 	var clients []*client.Client
 	for i := range replicas {
-		url := b.permitd(addrs...).url
-		for range (c.clients - i + replicas - 1) / replicas {
+		url := b.startServer(addrs...).url
+		for range (c.clients - i + replicas - 1) / replicas { // This spreads the clients evenly over the replicas.
 			clients = append(clients, b.client(url))
 		}
 	}
-	var ours, control tally
+	var ours, control contentionResult
 	var both sync.WaitGroup
 	both.Go(func() {
-		ours = c.work(b, func(i int) func() { return b.hold(clients[i], c.permits) })
+		ours = c.work(b, func(i int) func() { return b.takePermit(clients[i], c.permits) })
 	})
 	both.Go(func() {
-		acquire := fair(c.permits)
+		acquire := channelSemaphore(c.permits)
 		control = c.work(b, func(int) func() { return acquire() })
 	})
 	both.Wait()
 	b.report(ours.rate/control.rate, "of the control")
-	b.keepsRate(ours.rate/control.rate, b.releasedResult())
-	b.report((ours.waits.at(0.99)-control.waits.at(0.99)).Seconds()*1000, "ms more at p99")
-	b.note = fmt.Sprintf("%.1f of %.1f a second, p99 %v", ours.rate, control.rate, ours.waits.at(0.99))
+	b.checkRateRegression(ours.rate/control.rate, b.baselineResult())
+	b.report((ours.waits.quantile(0.99)-control.waits.quantile(0.99)).Seconds()*1000, "ms more at p99")
+	b.note = fmt.Sprintf("%.1f of %.1f a second, p99 %v", ours.rate, control.rate, ours.waits.quantile(0.99))
 }
 
-// hold takes a permit over the lease channel.
-func (b *bench) hold(c *client.Client, limit int) (release func()) {
+// takePermit acquires a permit of the semaphore "bench" over the lease channel.
+func (b *bench) takePermit(c *client.Client, limit int) (release func()) {
 	l, err := c.Acquire(context.Background(), "bench", client.Request{Limit: limit})
 	b.check(err)
 	return func() { b.check(l.Release()) }
@@ -74,36 +76,39 @@ func (b *bench) hold(c *client.Client, limit int) (release func()) {
 
 // handover compares the time from a release to the next grant with that of the last released version.
 func (b *bench) handover() {
-	passOurs := b.passing(b.permitd(b.redis()...))
-	passOld := b.passing(b.released(b.redis()...))
-	var ours, old times
+	passOurs := b.prepareHandover(b.startServer(b.startNodes()...))
+	passOld := b.prepareHandover(b.startBaseline(b.startNodes()...))
+	var ours, old timings
 	for began := time.Now(); time.Since(began) < b.length/2; {
 		passOurs(&ours)
 		passOld(&old)
 	}
-	b.keepsTime(ours.at(0.5).Seconds(), old.at(0.5).Seconds())
-	b.note = fmt.Sprintf("%v beside %v", ours.at(0.5), old.at(0.5))
+	b.checkTimeRegression(ours.quantile(0.5).Seconds(), old.quantile(0.5).Seconds())
+	b.note = fmt.Sprintf("%v beside %v", ours.quantile(0.5), old.quantile(0.5))
 }
 
-// passing returns a function that has one of two clients pass a permit on to the other, and notes how long that took.
-func (b *bench) passing(p *process) func(*times) {
+// prepareHandover returns a function that passes a permit between two clients, and records how long that took.
+func (b *bench) prepareHandover(p *process) func(*timings) {
 	clients := []*client.Client{b.client(p.url), b.client(p.url)}
-	release := b.hold(clients[0], 1)
-	return func(took *times) {
+	release := b.takePermit(clients[0], 1)
+	return func(took *timings) {
 		granted := make(chan func())
-		go func() { granted <- b.hold(clients[(len(*took)+1)%2], 1) }()
-		time.Sleep(5 * time.Millisecond) // until the other stands in line
-		took.add(func() {
-			go release() // which waits for its answer
+		go func() {
+			next := clients[(len(*took)+1)%2] // The clients swap roles with each measurement.
+			granted <- b.takePermit(next, 1)
+		}()
+		time.Sleep(5 * time.Millisecond) // This gives the next client time to join the queue.
+		took.measure(func() {
+			go release() // The wait for the release's answer must not be measured.
 			release = <-granted
 		})
 	}
 }
 
-// idle tells what holders cost the server that do nothing.
+// idle measures the server's memory for each idle connection that holds one lease.
 func (b *bench) idle() {
 	const holders, atOnce = 10_000, 20
-	p := b.permitd(b.redis()...)
+	p := b.startServer(b.startNodes()...)
 	before := b.resident(p)
 	clients := make([]*client.Client, holders)
 	for i := range clients {
@@ -111,9 +116,9 @@ func (b *bench) idle() {
 		b.check(err)
 		clients[i] = c
 	}
-	each(holders, atOnce, func(i int) { b.hold(clients[i], holders) })
-	time.Sleep(max(b.length, 10*time.Second)) // in which each lease is renewed
+	inParallel(holders, atOnce, func(i int) { b.takePermit(clients[i], holders) })
+	time.Sleep(max(b.length, 10*time.Second)) // Each lease is renewed at least once in this time.
 	cost := b.resident(p) - before
-	each(holders, atOnce, func(i int) { clients[i].Close() })
+	inParallel(holders, atOnce, func(i int) { clients[i].Close() })
 	b.atMost(16, float64(cost)/holders/1024, "KB each")
 }

@@ -13,10 +13,12 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// This file has the benchmarks of Consume, which charges a rate limit without taking a lease.
+
 // ampleRate is how many calls each caller may make in a minute.
 const ampleRate = 1_000_000
 
-// rateLimited returns a client of a server on which each name has a budget.
+// rateLimited gives all semaphores of a server the rate ampleRate through a template, and returns a client.
 func (b *bench) rateLimited(server *process) *client.Client {
 	c := b.client(server.url)
 	limits := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: strconv.Itoa(ampleRate) + "/1m"}}}
@@ -25,7 +27,7 @@ func (b *bench) rateLimited(server *process) *client.Client {
 	return c
 }
 
-// consumer returns a call that consumes a name's rate on a server.
+// consumer returns a function that calls Consume for the named semaphore on server.
 func (b *bench) consumer(server *process) func(name string) {
 	c := b.rateLimited(server)
 	return func(name string) {
@@ -34,16 +36,16 @@ func (b *bench) consumer(server *process) func(name string) {
 	}
 }
 
-// ratesByTurns measures two calls by turns, and returns how often each is made a second. nameOf chooses the name for a
-// caller's next call.
+// ratesByTurns runs ours and theirs in alternating periods, and returns the calls a second of each. nameOf chooses the
+// semaphore for a caller's next call.
 func (b *bench) ratesByTurns(
 	ours, theirs func(name string), nameOf func(caller int) string,
 ) (ourRate, theirRate float64) {
 	var rates [2]float64
 	for turn := range 1 + turns {
 		for i, call := range []func(string){ours, theirs} {
-			r := rate(callers, b.length/turns/2, func(caller int) { call(nameOf(caller)) })
-			if turn > 0 { // the first warms up
+			r := runLoad(callers, b.length/turns/2, func(caller int) { call(nameOf(caller)) })
+			if turn > 0 { // The first turn only warms up.
 				rates[i] += r / turns
 			}
 		}
@@ -52,9 +54,10 @@ func (b *bench) ratesByTurns(
 	return rates[0], rates[1]
 }
 
+// consumeBesidePairs compares a Consume with a pair of Acquire and Release.
 func (b *bench) consumeBesidePairs() {
-	c := b.rateLimited(b.permitd(b.redis(fsync...)...))
-	consumes, pairs := b.ratesByTurns(b.consumer(b.permitd(b.redis(fsync...)...)), func(name string) {
+	c := b.rateLimited(b.startServer(b.startNodes(fsync...)...))
+	consumes, pairs := b.ratesByTurns(b.consumer(b.startServer(b.startNodes(fsync...)...)), func(name string) {
 		lease, err := c.Acquire(context.Background(), name, client.Request{})
 		b.check(err)
 		b.check(lease.Release())
@@ -63,21 +66,21 @@ func (b *bench) consumeBesidePairs() {
 }
 
 func (b *bench) consumeBusyNames() {
-	ours := b.consumer(b.permitd(b.redis(fsync...)...))
-	old := b.consumer(b.released(b.redis(fsync...)...))
-	b.keepsRate(b.ratesByTurns(ours, old, strconv.Itoa))
+	ours := b.consumer(b.startServer(b.startNodes(fsync...)...))
+	old := b.consumer(b.startBaseline(b.startNodes(fsync...)...))
+	b.checkRateRegression(b.ratesByTurns(ours, old, strconv.Itoa))
 }
 
 // consumeManyNames sends half of the calls to a few busy names, and spreads the others over all names.
 func (b *bench) consumeManyNames() {
 	const names, busy = 10_000, 10
-	ours := b.consumer(b.permitd(b.redis(fsync...)...))
-	old := b.consumer(b.released(b.redis(fsync...)...))
-	each(names, callers, func(i int) {
+	ours := b.consumer(b.startServer(b.startNodes(fsync...)...))
+	old := b.consumer(b.startBaseline(b.startNodes(fsync...)...))
+	inParallel(names, callers, func(i int) {
 		ours(strconv.Itoa(i))
 		old(strconv.Itoa(i))
 	})
-	b.keepsRate(b.ratesByTurns(ours, old, func(int) string {
+	b.checkRateRegression(b.ratesByTurns(ours, old, func(int) string {
 		if rand.N(2) == 0 {
 			return strconv.Itoa(rand.N(busy))
 		}
@@ -90,7 +93,7 @@ func (b *bench) consumeBesideRedisRate() {
 	node := redis.NewClient(&redis.Options{Addr: redistest.Start(b, fsync...).Addr, PoolSize: callers})
 	b.Cleanup(func() { _ = node.Close() })
 	limiter := redis_rate.NewLimiter(node)
-	consume := b.consumer(b.permitd("redis://" + redistest.Start(b, fsync...).Addr))
+	consume := b.consumer(b.startServer("redis://" + redistest.Start(b, fsync...).Addr))
 	ours, theirs := b.ratesByTurns(consume, func(name string) {
 		result, err := limiter.Allow(context.Background(), name, redis_rate.PerMinute(ampleRate))
 		b.check(err)

@@ -11,14 +11,17 @@ import (
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 )
 
+// This file starts Redis nodes, and benchmarks an engine within this process, without HTTP.
+
 const (
+	// callers is how many concurrent callers most benchmarks have.
 	callers = 100
 	// turns is how often the sides of a comparison alternate, so that both meet the same load on the machine.
 	turns = 10
 )
 
-// redis starts three servers with these arguments.
-func (b *bench) redis(args ...string) (addrs []string) {
+// startNodes starts three Redis servers with these arguments.
+func (b *bench) startNodes(args ...string) (addrs []string) {
 	for range 3 {
 		addrs = append(addrs, redistest.Start(b, args...).Addr)
 	}
@@ -53,7 +56,8 @@ func (b *bench) acquire(e *engine.Engine, name string, limit int) *engine.Lease 
 		Wait:  time.Hour,
 		TTL:   time.Hour,
 	}
-	e.Ask(request, "", false, func(event engine.Event) {
+	const place, autoRenew = "", false
+	e.Ask(request, place, autoRenew, func(event engine.Event) {
 		switch {
 		case event.Granted != nil:
 			granted <- event.Granted
@@ -70,22 +74,23 @@ func (b *bench) release(e *engine.Engine, l *engine.Lease) {
 }
 
 const (
-	waitersMost    = 100_000
+	waitersCount   = 100_000
 	waitersPermits = 200
 	waitersHold    = 50 * time.Millisecond
 )
 
-// waiters has everybody wait for the same permits at the same time and hold one once.
+// waiters measures how long the engine takes to serve waitersCount requests that arrive at once. The control, an
+// in-process semaphore, serves the same load at the same time.
 func (b *bench) waiters() {
-	e := b.engine(b.nodes(b.redis(), "permitd"))
-	everybody := func(acquire func() (release func())) time.Duration {
-		m := monitor{limit: waitersPermits, hold: waitersHold}
+	e := b.engine(b.nodes(b.startNodes(), "permitd"))
+	serveAll := func(acquire func() (release func())) time.Duration {
+		m := limitChecker{limit: waitersPermits, hold: waitersHold}
 		var all sync.WaitGroup
 		began := time.Now()
-		for range waitersMost {
+		for range waitersCount {
 			all.Go(func() {
 				release := acquire()
-				m.holds()
+				m.usePermit()
 				release()
 			})
 		}
@@ -97,14 +102,14 @@ func (b *bench) waiters() {
 	var ours, control time.Duration
 	var both sync.WaitGroup
 	both.Go(func() {
-		ours = everybody(func() func() {
+		ours = serveAll(func() func() {
 			l := b.acquire(e, "bench", waitersPermits)
 			return func() { b.release(e, l) }
 		})
 	})
-	both.Go(func() { control = everybody(fair(waitersPermits)) })
+	both.Go(func() { control = serveAll(channelSemaphore(waitersPermits)) })
 	both.Wait()
 	b.report(ours.Seconds()/control.Seconds(), "x the control")
-	b.keepsTime(ours.Seconds()/control.Seconds(), b.releasedResult())
+	b.checkTimeRegression(ours.Seconds()/control.Seconds(), b.baselineResult())
 	b.note = fmt.Sprintf("%.2f s beside %.2f s", ours.Seconds(), control.Seconds())
 }

@@ -14,32 +14,32 @@ import (
 
 // policyFailover tells how long an acquire takes at worst when the next leader has to compile a policy first.
 func (b *bench) policyFailover() {
-	addrs := b.redis()
-	replicas := [2]*process{b.permitd(addrs...), b.permitd(addrs...)}
-	b.bind(b.client(replicas[0].url), "bench0")
-	b.atMost(3.5, b.failovers(replicas, syscall.SIGKILL).at(1).Seconds(), "s")
+	addrs := b.startNodes()
+	replicas := [2]*process{b.startServer(addrs...), b.startServer(addrs...)}
+	b.bindGoPolicy(b.client(replicas[0].url), "bench0")
+	b.atMost(3.5, b.failovers(replicas, syscall.SIGKILL).quantile(1).Seconds(), "s")
 }
 
-// failovers ends the leader three times, and returns for each the longest acquire and release through the other
-// replica.
-func (b *bench) failovers(replicas [2]*process, signal syscall.Signal) (pauses times) {
+// failovers sends signal to the current leader three times, and restarts that replica each time. For each failover, it
+// returns the longest time that a pair of acquire and release took through the other replica.
+func (b *bench) failovers(replicas [2]*process, signal syscall.Signal) (pauses timings) {
 	for range 3 {
 		leader, other := replicas[0], replicas[1]
 		if !b.leads(leader) {
 			leader, other = other, leader
 		}
 		c := b.client(other.url)
-		b.pair(c, 0)
+		b.restPair(c, 0)
 		b.check(leader.Process.Signal(signal))
-		var took times
+		var took timings
 		for began := time.Now(); !b.leads(other); {
-			took.add(func() { b.pair(c, 0) })
+			took.measure(func() { b.restPair(c, 0) })
 			if time.Since(began) > 20*time.Second {
 				b.Fatalf("bench: the leader goes on 20 s after %v", signal)
 			}
 		}
-		took.add(func() { b.pair(c, 0) })
-		pauses = append(pauses, took.at(1))
+		took.measure(func() { b.restPair(c, 0) })
+		pauses = append(pauses, took.quantile(1))
 		leader.end(syscall.SIGKILL)
 		b.start(leader)
 	}
@@ -53,8 +53,8 @@ func (b *bench) leads(p *process) bool {
 	return answer.StatusCode == http.StatusOK
 }
 
-// bind declares a semaphore with a policy that is written in Go: a request weighs twice what it asks for.
-func (b *bench) bind(c *client.Client, semaphore string) {
+// bindGoPolicy declares a semaphore with a policy that is written in Go: a request weighs twice what it asks for.
+func (b *bench) bindGoPolicy(c *client.Client, semaphore string) {
 	path := filepath.Join(b.TempDir(), "gold.wasm")
 	build := exec.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", path,
 		"github.com/permitd/permitd/policies/guests/go/gold")

@@ -20,7 +20,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// holderRows measure many holders that do nothing.
+// holderRows are the benchmarks with many idle holders. A pair is an acquire and its release.
 var holderRows = []row{
 	{"renewals", "10,000 idle leases on 100 connections, fsync: writes, and the server's CPU", (*bench).idleRenewals},
 	{"renewals100k", "100,000 idle leases: p99 of another caller's pair", (*bench).pairsBesideRenewals},
@@ -44,8 +44,8 @@ const (
 	renewalCycle = usualTTL / 3
 )
 
-// runHolders is a process that takes leases evenly over one renewalCycle, if the machine keeps up. Then it answers each
-// line of its input with the number of leases that it has lost.
+// runHolders is the main function of the child process that startHolders starts. It spreads its acquires evenly over
+// one renewalCycle, if the machine keeps up. Then it answers each line of stdin with the number of its lost leases.
 func runHolders(args []string) {
 	flags := flag.NewFlagSet("holders", flag.ExitOnError)
 	url := flags.String("url", "", "the servers")
@@ -69,7 +69,8 @@ func runHolders(args []string) {
 	}
 	var lost atomic.Int64
 	began := time.Now()
-	each(*leases, max(1, *leases/200), func(i int) {
+	const leasesPerWorker = 200
+	inParallel(*leases, max(1, *leases/leasesPerWorker), func(i int) {
 		time.Sleep(renewalCycle*time.Duration(i)/time.Duration(*leases) - time.Since(began))
 		request := client.Request{Limit: 1000, TTL: *ttl}
 		lease, err := clients[i%len(clients)].Acquire(context.Background(), fmt.Sprint("held", i%100), request)
@@ -102,7 +103,7 @@ func (b *bench) lostLeases(holders ...*driver) (sum int) {
 	return sum
 }
 
-// mustHold is lostLeases for times at which nothing has failed. A loss ends the program.
+// mustHold waits until the holders have taken their leases, and ends the program if a lease is lost.
 func (b *bench) mustHold(holders ...*driver) {
 	if lost := b.lostLeases(holders...); lost > 0 {
 		b.Fatalf("bench: %d leases were lost without a failure", lost)
@@ -127,7 +128,7 @@ func (b *bench) metric(p *process, name, label string) (sum float64) {
 	return sum
 }
 
-// withIdleLeases calls measure while a server renews so many leases. Then it ends all that the row has started.
+// withIdleLeases calls measure while p renews the given number of leases. Then it stops the benchmark's processes.
 func (b *bench) withIdleLeases(p *process, leases int, measure func()) {
 	holders := b.startHolders(p.url, 100, leases, usualTTL)
 	b.mustHold(holders)
@@ -150,25 +151,30 @@ func (b *bench) idleRenewals() {
 		})
 		return writes, cores
 	}
-	writes, cores := cost(b.permitd(b.redis(fsync...)...))
-	oldWrites, oldCores := cost(b.released(b.redis(fsync...)...))
+	writes, cores := cost(b.startServer(b.startNodes(fsync...)...))
+	oldWrites, oldCores := cost(b.startBaseline(b.startNodes(fsync...)...))
 	b.atMost(30, writes, "writes a second")
-	b.keepsTime(cores, oldCores)
+	b.checkTimeRegression(cores, oldCores)
 	b.note = fmt.Sprintf("%.1f%% of a core beside %.1f%% and %.0f writes", 100*cores, 100*oldCores, oldWrites)
 }
 
 func (b *bench) pairsBesideRenewals() {
-	pairs := func(p *process) (took times) {
+	pairs := func(p *process) (took timings) {
 		b.withIdleLeases(p, 100_000, func() {
 			c := b.client(p.url)
-			rate(1, max(b.length, renewalCycle), func(int) { took.add(func() { b.hold(c, 1)() }) })
+			pair := func() {
+				release := b.takePermit(c, 1)
+				release()
+			}
+			runLoad(1, max(b.length, renewalCycle), func(int) { took.measure(pair) })
 		})
 		return took
 	}
-	ours := pairs(b.permitd(b.redis(fsync...)...))
-	old := pairs(b.released(b.redis(fsync...)...))
-	b.keepsTime(ours.at(0.99).Seconds(), old.at(0.99).Seconds())
-	b.note = fmt.Sprintf("%v beside %v; p50 %v beside %v", ours.at(0.99), old.at(0.99), ours.at(0.5), old.at(0.5))
+	ours := pairs(b.startServer(b.startNodes(fsync...)...))
+	old := pairs(b.startBaseline(b.startNodes(fsync...)...))
+	b.checkTimeRegression(ours.quantile(0.99).Seconds(), old.quantile(0.99).Seconds())
+	b.note = fmt.Sprintf("%v beside %v; p50 %v beside %v",
+		ours.quantile(0.99), old.quantile(0.99), ours.quantile(0.5), old.quantile(0.5))
 }
 
 // reconnects ends or freezes the leader, to which all clients are connected unless holderFlags has -shuffle.
@@ -176,7 +182,7 @@ func (b *bench) pairsBesideRenewals() {
 func (b *bench) reconnects(signal syscall.Signal, ttl time.Duration, holderFlags ...string) time.Duration {
 	// clients are spread over processes, since one process may not have enough file descriptors.
 	const clients, processes = 10_000, 4
-	servers := b.threeServers(b.redis(fsync...))
+	servers := b.threeServers(b.startNodes(fsync...))
 	list := servers[0].url + "," + servers[1].url + "," + servers[2].url
 	var holders []*driver
 	for range processes {
@@ -185,18 +191,18 @@ func (b *bench) reconnects(signal syscall.Signal, ttl time.Duration, holderFlags
 	b.mustHold(holders...)
 
 	bystander := b.client(list)
-	var pairs flow
+	var pairs callerLog
 	var work sync.WaitGroup
 	work.Go(func() {
-		rate(1, ttl+2*time.Second, func(int) { // By then, a lease that was not attached again is lost.
-			pairs.note(workWithPermit(bystander, "bench", client.Request{Limit: 100}))
+		runLoad(1, ttl+2*time.Second, func(int) { // By then, a lease that was not attached again is lost.
+			pairs.record(workWithPermit(bystander, "bench", client.Request{Limit: 100}))
 		})
 	})
 	time.Sleep(time.Second)
 	b.check(servers[0].Process.Signal(signal))
 	defer servers[0].end(syscall.SIGKILL)
 	work.Wait()
-	pairs.note(nil) // A pause counts even if no pair has followed it.
+	pairs.record(nil) // A pause counts even if no pair has followed it.
 
 	var handshakes float64
 	for _, p := range servers[1:] {

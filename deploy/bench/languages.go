@@ -1,6 +1,7 @@
 package main
 
-// This file compares the Java and Python clients with what their users would take otherwise.
+// This file compares the Java and Python clients with the Redis libraries Redisson and redis-py. A driver is a
+// process that generates the load, and a pair is an acquire and its release.
 
 import (
 	"fmt"
@@ -25,7 +26,7 @@ func (b *bench) javaUncontended(nodes int) {
 
 func (b *bench) javaContended(nodes int) {
 	ours, theirs := b.besideRedisson(nodes, javaLoad{callers: callers, semaphores: 1, permits: 10, holdMillis: 5})
-	ourTail, theirTail := ours.tails.at(0.5), theirs.tails.at(0.5)
+	ourTail, theirTail := ours.p99s.quantile(0.5), theirs.p99s.quantile(0.5)
 	b.report(ours.rate()/theirs.rate(), "x Redisson")
 	b.report(ourTail.Seconds()/theirTail.Seconds(), "x its p99")
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; p99 %v beside %v", ours.rate(), theirs.rate(), ourTail, theirTail)
@@ -33,8 +34,8 @@ func (b *bench) javaContended(nodes int) {
 
 func (b *bench) javaLone(nodes int) {
 	ours, theirs := b.besideRedisson(nodes, javaLoad{callers: 1, semaphores: 1, permits: 1})
-	b.report(ours.medians.at(0.5).Seconds()/theirs.medians.at(0.5).Seconds(), "x Redisson's time")
-	b.note = fmt.Sprintf("%v beside %v", ours.medians.at(0.5), theirs.medians.at(0.5))
+	b.report(ours.medians.quantile(0.5).Seconds()/theirs.medians.quantile(0.5).Seconds(), "x Redisson's time")
+	b.note = fmt.Sprintf("%v beside %v", ours.medians.quantile(0.5), theirs.medians.quantile(0.5))
 }
 
 // besideRedisson runs the same load through the Java client and through RPermitExpirableSemaphore, each in a JVM of its
@@ -53,7 +54,7 @@ func (b *bench) javaDriver(load javaLoad) func(url string) *driver {
 		d := b.startDriver("java", "-cp", classPath, filepath.Join(dir, "Driver.java"), url,
 			strconv.Itoa(load.callers), strconv.Itoa(load.semaphores),
 			strconv.Itoa(load.permits), strconv.Itoa(load.holdMillis))
-		b.turn(d, jvmWarmUp, &sample{})
+		b.runTurn(d, jvmWarmUp, &sample{})
 		return d
 	}
 }
@@ -77,14 +78,14 @@ func (b *bench) pythonUncontended(nodes int) {
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; CPU %s", ours.rate(), theirs.rate(), ours.cpu())
 }
 
-// besideRedis measures one driver against permitd on so many nodes, and another against one Redis, all with fsync.
-// Without nodes, permitd uses its embedded store.
+// besideRedis calls start for two drivers, and measures them in turns. One uses permitd with the given number of Redis
+// nodes, or the embedded store for 0. The other uses a single Redis directly. Each Redis flushes every write.
 func (b *bench) besideRedis(nodes int, start func(url string) *driver) (ours, theirs sample) {
 	var addrs []string
 	for range nodes {
 		addrs = append(addrs, redistest.Start(b, fsync...).Addr)
 	}
-	server := b.permitd(addrs...)
+	server := b.startServer(addrs...)
 	d := start(server.url)
 	d.server = server
 	return b.alternate(d, start("redis://"+redistest.Start(b, fsync...).Addr))

@@ -7,8 +7,10 @@ import (
 	"time"
 )
 
-// rate has callers repeat do for a time, and returns how often a second they did.
-func rate(callers int, length time.Duration, do func(caller int)) float64 {
+// This file has the helpers that generate load, time it, and check that the limit holds under it.
+
+// runLoad calls do in a loop on callers goroutines until length has passed, and returns the total calls a second.
+func runLoad(callers int, length time.Duration, do func(caller int)) float64 {
 	var done atomic.Int64
 	var work sync.WaitGroup
 	began := time.Now()
@@ -24,8 +26,8 @@ func rate(callers int, length time.Duration, do func(caller int)) float64 {
 	return float64(done.Load()) / time.Since(began).Seconds()
 }
 
-// each does something n times, some of them at once.
-func each(n, atOnce int, do func(i int)) {
+// inParallel calls do for each i from 0 to n-1 on atOnce goroutines, and waits for them.
+func inParallel(n, atOnce int, do func(i int)) {
 	var next atomic.Int64
 	var work sync.WaitGroup
 	for range atOnce {
@@ -38,26 +40,26 @@ func each(n, atOnce int, do func(i int)) {
 	work.Wait()
 }
 
-// times are how long something took each time.
-type times []time.Duration
+// timings has the duration of each run of an operation.
+type timings []time.Duration
 
-func (t *times) add(do func()) {
+func (t *timings) measure(do func()) {
 	began := time.Now()
 	do()
 	*t = append(*t, time.Since(began))
 }
 
-// at returns a quantile: 0.5 is the median.
-func (t times) at(quantile float64) time.Duration {
+// quantile sorts t, and returns its quantile q: 0.5 is the median, and 1 the maximum.
+func (t timings) quantile(q float64) time.Duration {
 	if len(t) == 0 {
 		return 0
 	}
 	slices.Sort(t)
-	return t[int(quantile*float64(len(t)-1))].Round(time.Microsecond)
+	return t[int(q*float64(len(t)-1))].Round(time.Microsecond)
 }
 
-// fair is the control: a semaphore that serves who asks first, as Go's channels do.
-func fair(limit int) (acquire func() (release func())) {
+// channelSemaphore returns the in-process semaphore that permitd is compared with. It serves waiters in order.
+func channelSemaphore(limit int) (acquire func() (release func())) {
 	permits := make(chan struct{}, limit)
 	return func() func() {
 		permits <- struct{}{}
@@ -65,30 +67,31 @@ func fair(limit int) (acquire func() (release func())) {
 	}
 }
 
-// monitor counts who holds a permit, whatever the semaphore says.
-type monitor struct {
-	limit  int
-	hold   time.Duration
-	now    atomic.Int64
-	most   atomic.Int64
-	grants atomic.Int64
+// limitChecker counts the concurrent holders independently of the semaphore under test.
+type limitChecker struct {
+	limit   int
+	hold    time.Duration
+	current atomic.Int64
+	peak    atomic.Int64
+	grants  atomic.Int64
 }
 
-// holds is what the holder of a permit does.
-func (m *monitor) holds() {
+// usePermit counts its caller as a holder while it sleeps for m.hold.
+func (m *limitChecker) usePermit() {
 	m.grants.Add(1)
-	n := m.now.Add(1)
-	for most := m.most.Load(); n > most && !m.most.CompareAndSwap(most, n); most = m.most.Load() {
+	n := m.current.Add(1)
+	for peak := m.peak.Load(); n > peak && !m.peak.CompareAndSwap(peak, n); peak = m.peak.Load() {
+		// Another holder has changed the peak meanwhile, so compare again.
 	}
 	time.Sleep(m.hold)
-	m.now.Add(-1)
+	m.current.Add(-1)
 }
 
-// check ends the program if there were more permits than the limit, or more grants than it allows in a time.
-func (m *monitor) check(b *bench, took time.Duration) {
+// check ends the program if more permits were held at once than the limit, or more were granted than fit into took.
+func (m *limitChecker) check(b *bench, took time.Duration) {
 	possible := int64(m.limit) * int64(took/m.hold)
-	if m.most.Load() > int64(m.limit) || m.grants.Load() > possible {
+	if m.peak.Load() > int64(m.limit) || m.grants.Load() > possible {
 		b.Fatalf("bench: THE LIMIT WAS NOT KEPT: %d permits of %d were held at once, %d times within %v, where %d are possible",
-			m.most.Load(), m.limit, m.grants.Load(), took, possible)
+			m.peak.Load(), m.limit, m.grants.Load(), took, possible)
 	}
 }

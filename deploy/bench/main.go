@@ -5,8 +5,8 @@
 //   - the control is a Go channel as a semaphore: fair, first come first served, in one process
 //
 // It needs Linux, and starts its own redis-servers and permitd processes on free ports of 127.0.0.1. It fails on a
-// wrong result, a missed bar, or a loss against the release that a rerun confirms. Ratios to other products have no
-// bar, since they move with the machine.
+// wrong result, a missed bar, or a loss against the release that a rerun confirms. A bar is the target that a result
+// must meet. Ratios to other products have no bar, since they move with the machine.
 package main
 
 import (
@@ -25,18 +25,19 @@ import (
 	"github.com/permitd/permitd/server/command"
 )
 
-// row is one measurement. Three Redis nodes without persistence, unless it says otherwise.
+// row is one benchmark, and one row of the printed table. It uses three Redis nodes without persistence, unless its
+// description says otherwise. In the descriptions, a pair is an acquire and its release.
 type row struct {
-	name, what string
-	measure    func(*bench)
+	name, description string
+	measure           func(*bench)
 }
 
 var rows = slices.Concat([]row{
-	{"shared", "100 callers on one connection, fsync", func(b *bench) { b.besideRelease(false) }},
+	{"shared", "100 callers on one connection, fsync", func(b *bench) { b.besideRelease(onRedis) }},
 	{"separate", "100 callers with a connection each, fsync", func(b *bench) {
-		b.besideRelease(false, "-connections=100")
+		b.besideRelease(onRedis, "-connections=100")
 	}},
-	{"embedded", "100 callers on one connection, embedded store", func(b *bench) { b.besideRelease(true) }},
+	{"embedded", "100 callers on one connection, embedded store", func(b *bench) { b.besideRelease(onEmbedded) }},
 	{"fsync", "100 callers on one connection, with fsync beside without", (*bench).fsyncCost},
 	{"lone", "a lone caller's pair, p50", (*bench).lone},
 	{"weights", "100 callers, fsync, with the compiled weights policy", (*bench).withWeights},
@@ -51,13 +52,13 @@ var rows = slices.Concat([]row{
 	},
 	{"quota", "200 workers share a provider's quota, fsync", (*bench).quota},
 	{"few", "5 clients, 3 permits, 50 ms, lease channel", func(b *bench) {
-		b.crowd(crowd{clients: 5, permits: 3, hold: 50 * time.Millisecond}, 1)
+		b.underContention(contention{clients: 5, permits: 3, hold: 50 * time.Millisecond}, 1)
 	}},
 	{"many", "60 clients, 10 permits, 20 ms, lease channel", func(b *bench) {
-		b.crowd(crowd{clients: 60, permits: 10, hold: 20 * time.Millisecond}, 1)
+		b.underContention(contention{clients: 60, permits: 10, hold: 20 * time.Millisecond}, 1)
 	}},
 	{"many3", "the same, three replicas", func(b *bench) {
-		b.crowd(crowd{clients: 60, permits: 10, hold: 20 * time.Millisecond}, 3)
+		b.underContention(contention{clients: 60, permits: 10, hold: 20 * time.Millisecond}, 3)
 	}},
 	{"waiters", "100,000 waiters, 200 permits, 50 ms, engine", (*bench).waiters},
 	{"handover", "release to next grant, lease channel, p50", (*bench).handover},
@@ -84,16 +85,17 @@ var rows = slices.Concat([]row{
 
 // soakRow comes after all others, since it takes about as long as they do together.
 var soakRow = row{
-	name:    "soak",
-	what:    "full speed, fsync: a server's fifth minute beside a younger one's third, in turns",
-	measure: (*bench).soak,
+	name:        "soak",
+	description: "full speed, fsync: a server's fifth minute beside a younger one's third, in turns",
+	measure:     (*bench).soak,
 }
 
 func allRows() []row { return slices.Concat(rows, overloadRows, []row{soakRow}, peerRows) }
 
 func main() {
 	policies.CompileChild()
-	if len(os.Args) > 1 && (os.Args[1] == "serve" || os.Args[1] == "proxy") { // this program is its own permitd
+	// The rows start this program again for their child processes: as permitd, as a slow network or as idle holders.
+	if len(os.Args) > 1 && (os.Args[1] == "serve" || os.Args[1] == "proxy") {
 		go endWithParent()
 		os.Exit(command.Run(context.Background(), os.Args[1:], nil, os.Stdout, os.Stderr))
 	}
@@ -115,10 +117,10 @@ func main() {
 	fmt.Println("| row | what | result | bar | figures |\n|---|---|---|---|---|")
 	for _, r := range selected {
 		b := r.run(*length)
-		if b.slower && !b.missed {
+		if b.slower && !b.missedBar {
 			b = r.run(*length)
 		}
-		if b.slower || b.missed {
+		if b.slower || b.missedBar {
 			missed = append(missed, r.name)
 		}
 	}
@@ -137,14 +139,14 @@ func (r row) run(length time.Duration) *bench {
 	limit := 10*time.Minute + 50*length // The longest row is soak, which takes 48 lengths.
 	b := &bench{row: r.name, length: length}
 	watchdog := time.AfterFunc(limit, func() {
-		time.AfterFunc(10*time.Second, func() { os.Exit(1) }) // the cleanups may hang on what the row hangs on
+		time.AfterFunc(10*time.Second, func() { os.Exit(1) }) // Fatalf runs the cleanups, which may hang too.
 		b.Fatalf("bench: the row %s has not ended within %v", r.name, limit)
 	})
 	defer watchdog.Stop()
 	r.measure(b)
 	b.End()
-	fmt.Printf("| `%s` | %s | %s |\n", r.name, r.what, b)
-	debug.FreeOSMemory() // or the next row would pay for this one's garbage
+	fmt.Printf("| `%s` | %s | %s |\n", r.name, r.description, b)
+	debug.FreeOSMemory() // Otherwise the next row would pay for this row's garbage.
 	return b
 }
 
@@ -173,24 +175,26 @@ func usage() {
 	fmt.Fprintln(os.Stderr,
 		"quick stands for the rows above the floods, peers for those below soak. The default is: quick floods soak")
 	for _, r := range allRows() {
-		fmt.Fprintf(os.Stderr, "  %-16s %s\n", r.name, r.what)
+		fmt.Fprintf(os.Stderr, "  %-16s %s\n", r.name, r.description)
 	}
 }
 
 // bench is one row that is being measured, and what it has started. Whatever fails ends the program.
 type bench struct {
 	redistest.Main
-	row    string
-	length time.Duration
-	got    []string
-	bars   []string
-	missed bool
+	row string
+	// length is how long to measure, from the flag -time.
+	length    time.Duration
+	results   []string
+	bars      []string
+	missedBar bool
 	// slower says that the row lost more than lossMax against the release.
 	slower bool
 	// note gives the absolute numbers, for people to read.
 	note string
 }
 
+// atLeast reports the result got, and fails the row if got is below bar.
 func (b *bench) atLeast(bar, got float64, unit string) { b.compare(">=", bar, got, unit, got >= bar) }
 
 func (b *bench) atMost(bar, got float64, unit string) { b.compare("<=", bar, got, unit, got <= bar) }
@@ -198,7 +202,7 @@ func (b *bench) atMost(bar, got float64, unit string) { b.compare("<=", bar, got
 func (b *bench) compare(sign string, bar, got float64, unit string, met bool) {
 	b.report(got, unit)
 	b.bars = append(b.bars, fmt.Sprintf("%s %v", sign, bar))
-	b.missed = b.missed || !met
+	b.missedBar = b.missedBar || !met
 }
 
 // report adds a result that has no bar.
@@ -207,7 +211,7 @@ func (b *bench) report(got float64, unit string) {
 	if got >= 100 {
 		format = "%.0f %s"
 	}
-	b.got = append(b.got, fmt.Sprintf(format, got, unit))
+	b.results = append(b.results, fmt.Sprintf(format, got, unit))
 }
 
 func (b *bench) check(err error) {
@@ -218,8 +222,8 @@ func (b *bench) check(err error) {
 
 func (b *bench) String() string {
 	bars := strings.Join(b.bars, ", ")
-	if b.missed || b.slower {
+	if b.missedBar || b.slower {
 		bars += " **missed**"
 	}
-	return strings.Join(b.got, ", ") + " | " + bars + " | " + b.note
+	return strings.Join(b.results, ", ") + " | " + bars + " | " + b.note
 }

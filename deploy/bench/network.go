@@ -51,17 +51,18 @@ type remoteFailover struct {
 
 // measure reports the time from the kill until each of the other servers has granted a permit.
 func (f remoteFailover) measure(b *bench) {
-	addrs := b.redis()
+	addrs := b.startNodes()
 	for i, addr := range addrs {
-		addrs[i] = b.delayed(addr, time.Duration(f.rtt)*time.Millisecond)
+		addrs[i] = b.startDelayProxy(addr, time.Duration(f.rtt)*time.Millisecond)
 	}
 	e := b.engine(b.nodes(addrs, "permitd"))
-	each(f.held, 2000, func(int) { b.acquire(e, "held", f.held) })
-	each(f.released, 2000, func(int) { b.release(e, b.acquire(e, "released", f.released)) })
+	const workers = 2000
+	inParallel(f.held, workers, func(int) { b.acquire(e, "held", f.held) })
+	inParallel(f.released, workers, func(int) { b.release(e, b.acquire(e, "released", f.released)) })
 	e.Close()
 	var servers []*process
 	for range f.left + 1 {
-		servers = append(servers, b.permitd(addrs...))
+		servers = append(servers, b.startServer(addrs...))
 	}
 	leads := slices.IndexFunc(servers, b.leads)
 	if leads < 0 {
@@ -69,7 +70,7 @@ func (f remoteFailover) measure(b *bench) {
 	}
 	leader := servers[leads]
 
-	// Under load the nodes differ in their last batch when the leader dies, and the next one has more to do.
+	// Under load the nodes differ in their last batch when the leader dies, so the next leader has more to do.
 	busy, stop := context.WithCancel(context.Background())
 	var load sync.WaitGroup
 	c := b.client(leader.url)
@@ -101,13 +102,13 @@ func (b *bench) grantThroughAll(servers []*process) {
 	work.Wait()
 }
 
-// unreachableLeader gives the first server an address at which nothing ever answers.
+// unreachableLeader has the leader advertise a dead address, and measures how soon a second server grants a permit.
 func (b *bench) unreachableLeader() {
-	addrs := b.redis()
+	addrs := b.startNodes()
 	deadEnd := b.listen().Addr().String()
 	b.run("serve", "--advertise", deadEnd, "--redis", addrs[0], "--redis", addrs[1], "--redis", addrs[2])
 	began := time.Now()
-	b.grantThroughAll([]*process{b.permitd(addrs...)})
+	b.grantThroughAll([]*process{b.startServer(addrs...)})
 	b.atMost(15, time.Since(began).Seconds(), "s")
 }
 
@@ -118,14 +119,14 @@ func (b *bench) listen() net.Listener {
 	return l
 }
 
-// delayed returns the address of a proxy to addr that adds a round-trip time. Its connections end with the server
-// behind it. It is a process of its own, because thousands of busy clients in this one would starve it, and so cut the
-// servers off from the nodes.
-func (b *bench) delayed(addr string, rtt time.Duration) (proxy string) {
+// startDelayProxy starts a TCP proxy to addr that adds the round-trip time rtt, and returns the proxy's address. A
+// connection ends when either side closes it. The proxy is a separate process, because thousands of busy clients in
+// this process would starve it of CPU, and so cut the servers off from the nodes.
+func (b *bench) startDelayProxy(addr string, rtt time.Duration) (proxy string) {
 	child := b.startDriver(os.Args[0], "delay", addr, rtt.String())
 	_, err := fmt.Fscanln(child.out, &proxy)
 	b.check(err)
-	b.Cleanup(func() { // or a row could pass with two of its three nodes
+	b.Cleanup(func() { // Check that the proxy still runs, or a row could pass with two of its three nodes.
 		if _, err := fmt.Fprintln(child.in); err != nil {
 			b.Fatalf("bench: the proxy to %s ended before the row did", addr)
 		}
@@ -133,17 +134,18 @@ func (b *bench) delayed(addr string, rtt time.Duration) (proxy string) {
 	return proxy
 }
 
-// serveDelayed is the process that delayed starts. It prints its address.
+// serveDelayed is the main function of the process that startDelayProxy starts. It prints the proxy's address.
 func serveDelayed(addr, rtt string) {
 	b := &bench{}
 	delay, err := time.ParseDuration(rtt)
 	b.check(err)
-	fmt.Println(b.relay(addr, delay, func(int, []byte) bool { return false }))
+	dropNothing := func(int, []byte) bool { return false }
+	fmt.Println(b.relay(addr, delay, dropNothing))
 	endWithParent()
 }
 
-// relay returns the address of such a proxy in this process. It loses the data of a connection while drops, given its
-// number and first bytes, says so.
+// relay starts a TCP proxy to addr in this process, and returns its address. The proxy adds the round-trip time rtt,
+// and discards data while drops returns true. drops gets the connection's number, from 0, and its first bytes.
 func (b *bench) relay(addr string, rtt time.Duration, drops func(n int, first []byte) bool) string {
 	l := b.listen()
 	go func() {

@@ -18,7 +18,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// outageRows give the longest time for which a caller was not served, see traffic.
+// outageRows inject a fault while the callers of traffic.go run, and measure the longest time for which a caller is not
+// served. The victim of a fault is an index into the servers: 0 is the leader, and 1 a follower.
 var outageRows = []row{
 	{"rolling", "rolling restart of three servers, fsync: the longest pause of a caller", func(b *bench) {
 		b.judge(0.15, b.rolling())
@@ -46,14 +47,15 @@ var outageRows = []row{
 	{"calm10k", "nothing fails: 150 ms to the nodes, 10,000 connections", func(b *bench) { b.calm(10_000, 0) }},
 }
 
-func (b *bench) judge(bar float64, e experience) {
-	b.atMost(bar, e.pause.Seconds(), "s")
+// judge fails the row if a caller paused for more than maxSeconds, or if judgeResults finds a fault.
+func (b *bench) judge(maxSeconds float64, e outageResult) {
+	b.atMost(maxSeconds, e.pause.Seconds(), "s")
 	b.note += e.pauses
 	b.judgeResults(e)
 }
 
 // judgeResults fails the row if a caller got an error, or a permit was left without a holder.
-func (b *bench) judgeResults(e experience) {
+func (b *bench) judgeResults(e outageResult) {
 	b.atMost(0, float64(len(e.errors)), "errors")
 	b.atMost(0, float64(e.stranded), "stranded")
 	if len(e.errors) > 0 {
@@ -61,29 +63,30 @@ func (b *bench) judgeResults(e experience) {
 	}
 }
 
-// threeServers starts a cluster. The first leads.
+// threeServers starts a cluster whose first server is the leader.
 func (b *bench) threeServers(nodes []string) []*process {
-	return []*process{b.permitd(nodes...), b.permitd(nodes...), b.permitd(nodes...)}
+	return []*process{b.startServer(nodes...), b.startServer(nodes...), b.startServer(nodes...)}
 }
 
-// victimFirst orders the servers for startTraffic.
+// victimFirst rotates the victim to the front, because most callers of startTraffic connect to the first server.
 func victimFirst(servers []*process, victim int) []*process {
 	return slices.Concat(servers[victim:], servers[:victim])
 }
 
-func (b *bench) rolling() experience {
-	return b.restartInTurn(b.threeServers(b.redis(fsync...)), os.Args[0])
+func (b *bench) rolling() outageResult {
+	return b.restartInTurn(b.threeServers(b.startNodes(fsync...)), os.Args[0])
 }
 
-// rollingUpgrade allows for the 4 s for which a new leader may hold a line back, after each of up to three elections.
+// rollingUpgrade upgrades a cluster from the last release, and rolls it back. The target allows for up to three
+// elections, after each of which the new leader may grant nothing for 4 s while former waiters reconnect.
 func (b *bench) rollingUpgrade() {
-	nodes := b.redis(fsync...)
-	servers := []*process{b.released(nodes...), b.released(nodes...), b.released(nodes...)}
+	nodes := b.startNodes(fsync...)
+	servers := []*process{b.startBaseline(nodes...), b.startBaseline(nodes...), b.startBaseline(nodes...)}
 	b.judge(7, b.restartInTurn(servers, os.Args[0], servers[0].program))
 }
 
-// restartInTurn restarts all servers as each of the programs. It counts failed tries as errors, too.
-func (b *bench) restartInTurn(servers []*process, programs ...string) experience {
+// restartInTurn does one rolling restart for each executable in programs. Even acquires that may not wait must succeed.
+func (b *bench) restartInTurn(servers []*process, programs ...string) outageResult {
 	t := b.startTraffic(servers...)
 	finish := t.holdAndQueue()
 	for _, program := range programs {
@@ -94,25 +97,25 @@ func (b *bench) restartInTurn(servers []*process, programs ...string) experience
 			time.Sleep(time.Second / 2)
 		}
 	}
-	t.tries.note(finish())
+	t.noWait.record(finish())
 	e := t.stop()
-	e.errors = append(e.errors, e.tries...)
+	e.errors = append(e.errors, e.noWaitErrors...)
 	return e
 }
 
-func (b *bench) killed() experience {
-	servers := b.threeServers(b.redis(fsync...))
+func (b *bench) killed() outageResult {
+	servers := b.threeServers(b.startNodes(fsync...))
 	t := b.startTraffic(servers...)
 	servers[0].end(syscall.SIGKILL)
 	time.Sleep(2 * time.Second)
 	return t.stop()
 }
 
-// outageTime is how long a fault lasts, which is longer than any bar.
+// outageTime is how long a fault lasts, which is longer than any pause that such a row accepts.
 const outageTime = 5 * time.Second
 
-func (b *bench) frozen(victim int) experience {
-	servers := victimFirst(b.threeServers(b.redis(fsync...)), victim)
+func (b *bench) frozen(victim int) outageResult {
+	servers := victimFirst(b.threeServers(b.startNodes(fsync...)), victim)
 	t := b.startTraffic(servers...)
 	b.check(servers[0].Process.Signal(syscall.SIGSTOP))
 	time.Sleep(outageTime)
@@ -122,15 +125,16 @@ func (b *bench) frozen(victim int) experience {
 	return t.stop()
 }
 
-// frozenWaiter has waiters of staggered ages, so that the freeze meets every phase of their pings. It gives the longest
-// times until a permit that was released at the freeze is used again: by the waiter if it can fail over, or else by the
-// next one.
+// frozenWaiter freezes a follower, releases the locks for which its clients wait, and measures the longest time until a
+// lock is granted again. A client with two URLs can fail over and take its lock. If it has only the follower's URL, the
+// lock goes to the next waiter. The clients start at staggered times, to cover every phase of their pings.
 func (b *bench) frozenWaiter() {
-	servers := b.threeServers(b.redis(fsync...))
+	servers := b.threeServers(b.startNodes(fsync...))
 	leader := b.client(servers[0].url)
 	follower := servers[1]
 	var held []*client.Lease
 	var waiters sync.WaitGroup
+	// granted[0] has the times of the grants for the case with two URLs, and granted[1] for the case with one.
 	var granted [2][10]time.Time
 	for i := range len(granted[0]) {
 		for kind, url := range []string{follower.url + "," + servers[2].url, follower.url} {
@@ -153,18 +157,19 @@ func (b *bench) frozenWaiter() {
 	time.Sleep(6 * time.Second)
 	b.check(follower.Process.Signal(syscall.SIGSTOP))
 	frozen := time.Now()
-	each(len(held), len(held), func(i int) { b.check(held[i].Release()) })
+	inParallel(len(held), len(held), func(i int) { b.check(held[i].Release()) })
 	waiters.Wait()
 	b.check(follower.Process.Signal(syscall.SIGCONT))
 	b.atMost(3, slices.MaxFunc(granted[0][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
 	b.report(slices.MaxFunc(granted[1][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
 }
 
-// cutFromNodes knows the victim's connections by their password, since all servers must use the same addresses.
-func (b *bench) cutFromNodes(victim int) experience {
+// cutFromNodes drops all data between the victim and the nodes. All servers must use the same addresses for the nodes,
+// so each server gets its own password, by which the relay recognizes the victim's connections.
+func (b *bench) cutFromNodes(victim int) outageResult {
 	var cut atomic.Bool
 	var urls [3][]string
-	for _, addr := range b.redis(fsync...) {
+	for _, addr := range b.startNodes(fsync...) {
 		addr = b.relay(addr, 0, func(_ int, first []byte) bool {
 			return cut.Load() && bytes.Contains(first, fmt.Append(nil, "server", victim))
 		})
@@ -172,7 +177,7 @@ func (b *bench) cutFromNodes(victim int) experience {
 			urls[i] = append(urls[i], fmt.Sprintf("redis://default:server%d@%s", i, addr))
 		}
 	}
-	servers := []*process{b.permitd(urls[0]...), b.permitd(urls[1]...), b.permitd(urls[2]...)}
+	servers := []*process{b.startServer(urls[0]...), b.startServer(urls[1]...), b.startServer(urls[2]...)}
 	t := b.startTraffic(victimFirst(servers, victim)...)
 	cut.Store(true)
 	time.Sleep(outageTime)
@@ -180,32 +185,34 @@ func (b *bench) cutFromNodes(victim int) experience {
 	return t.stop()
 }
 
-func (b *bench) cutFromLeader() experience {
+// cutFromLeader drops all data between the leader and one of its two followers.
+func (b *bench) cutFromLeader() outageResult {
 	var cut atomic.Bool
-	nodes := b.redis(fsync...)
+	nodes := b.startNodes(fsync...)
 	addr := testenv.Address(b)
 	// Connection 0 is spared. It belongs to the other follower, which connects first.
 	advertised := b.relay(addr, 0, func(n int, _ []byte) bool { return cut.Load() && n != 0 })
 	flags := []string{"--advertise", advertised, "--redis", strings.Join(nodes, ",")}
 	leader := b.launchAt(&process{program: os.Args[0]}, addr, "serve", flags)
-	other := b.permitd(nodes...)
-	t := b.startTraffic(b.permitd(nodes...), leader, other)
+	other := b.startServer(nodes...)
+	t := b.startTraffic(b.startServer(nodes...), leader, other)
 	cut.Store(true)
 	time.Sleep(outageTime)
 	t.countStranded()
 	return t.stop()
 }
 
-// restart takes as downtime the time from the exit of the server until the next one is ready.
+// restart stops the only server, and starts it again after delay. It reports by how much the callers' pause exceeds the
+// downtime, which lasts from the server's exit until it is ready again.
 func (b *bench) restart(delay time.Duration) {
-	p := b.permitd()
+	p := b.startServer()
 	t := b.startTraffic(p)
 	finish := t.holdAndQueue()
 	p.end(syscall.SIGTERM)
 	exited := time.Now()
 	time.Sleep(delay)
 	var starting sync.WaitGroup
-	starting.Go(func() { b.start(p) }) // which notices late that it is ready
+	starting.Go(func() { b.start(p) }) // start polls only every 10 ms, which is too coarse for the downtime.
 	for getOK(p.url+"/readyz") != nil {
 		time.Sleep(time.Millisecond)
 	}
@@ -225,55 +232,56 @@ func (b *bench) restart(delay time.Duration) {
 // largeFailovers has the release and then the checkout fail over with the same leases.
 func (b *bench) largeFailovers() {
 	const leases = 100_000
-	nodes := b.redis(fsync...)
+	nodes := b.startNodes(fsync...)
 	measure := func(servers [2]*process) (stopped, killed float64) {
-		stopped = b.failovers(servers, syscall.SIGTERM).at(0.5).Seconds()
-		killed = b.failovers(servers, syscall.SIGKILL).at(0.5).Seconds()
+		stopped = b.failovers(servers, syscall.SIGTERM).quantile(0.5).Seconds()
+		killed = b.failovers(servers, syscall.SIGKILL).quantile(0.5).Seconds()
 		for _, p := range servers {
 			p.end(syscall.SIGTERM)
 		}
 		return stopped, killed
 	}
-	first := b.released(nodes...)
+	first := b.startBaseline(nodes...)
 	c := b.client(first.url)
-	each(leases, callers, func(int) {
+	inParallel(leases, callers, func(int) {
 		_, err := c.Grant(context.Background(), "held", client.Request{Limit: leases, TTL: time.Hour})
 		b.check(err)
 	})
-	oldStopped, oldKilled := measure([2]*process{first, b.released(nodes...)})
-	first = b.permitd(nodes...)
+	oldStopped, oldKilled := measure([2]*process{first, b.startBaseline(nodes...)})
+	first = b.startServer(nodes...)
 	_, err := b.client(first.url).FinishUpgrade(context.Background())
 	b.check(err)
-	stopped, killed := measure([2]*process{first, b.permitd(nodes...)})
-	b.keepsTime(stopped, oldStopped)
-	b.keepsTime(killed, oldKilled)
+	stopped, killed := measure([2]*process{first, b.startServer(nodes...)})
+	b.checkTimeRegression(stopped, oldStopped)
+	b.checkTimeRegression(killed, oldKilled)
 	b.note = fmt.Sprintf("%.2f s beside %.2f s; %.2f s beside %.2f s", stopped, oldStopped, killed, oldKilled)
 }
 
-// calm counts the changes of leader and the reconnects that nothing called for. Each client waits, and so hears of its
-// reconnects. The clients share this process, which cannot keep 10,000 of them going beside busy loops.
+// calm checks that a slow but healthy cluster has no elections and no reconnects. Each client waits for a permit that
+// stays held, so that its Waiting callback reports each reconnect. busyLoops is the number of processes that burn CPU.
+// The row with 10,000 connections has none, because this process could not keep its clients going beside them.
 func (b *bench) calm(connections, busyLoops int) {
-	nodes := b.redis(fsync...)
+	nodes := b.startNodes(fsync...)
 	for i, addr := range nodes {
-		nodes[i] = b.delayed(addr, 150*time.Millisecond)
+		nodes[i] = b.startDelayProxy(addr, 150*time.Millisecond)
 	}
 	servers := b.threeServers(nodes)
 	t := b.startTraffic(servers...)
 	ctx, stop := context.WithCancel(context.Background())
 	var work sync.WaitGroup
 	var reconnects, elections atomic.Int64
-	each(connections, callers, func(i int) {
+	inParallel(connections, callers, func(i int) {
 		c := b.client(servers[i%3].url + "," + servers[(i+1)%3].url)
 		queued := make(chan struct{})
-		first := sync.OnceFunc(func() { close(queued) })
+		markQueued := sync.OnceFunc(func() { close(queued) })
 		work.Go(func() {
-			_, _ = c.Acquire(ctx, "held", client.Request{Waiting: func(w client.Waiting) { // until ctx ends
-				first()
+			_, _ = c.Acquire(ctx, "held", client.Request{Waiting: func(w client.Waiting) {
+				markQueued()
 				if w.Err != nil {
 					reconnects.Add(1)
 				}
 			}})
-			first()
+			markQueued()
 		})
 		<-queued
 	})

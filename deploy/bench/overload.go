@@ -22,6 +22,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// overloadRows check that a server stays within its memory, and serves other users, while one user floods it.
 var overloadRows = []row{
 	{"flood-waiters", "512 MiB, one user sends 40,000 waiters with 15 KB of attributes", func(b *bench) {
 		b.overload(512, (*flood).waiters)
@@ -41,30 +42,33 @@ var overloadRows = []row{
 	{"flood-pairs", "128 MiB, a minute of pairs at full speed", func(b *bench) { b.overload(128, (*flood).pairs) }},
 }
 
+// othersLeases is how many leases the well-behaved user "other" holds. One more permit is left for short requests.
 const othersLeases = 1500
 
-// flood is a user with a bug.
+// flood is the load of the user "bug", whose program leaks requests or connections.
 type flood struct {
 	*bench
 	server   *process
 	clients  []*client.Client
 	admitted atomic.Int64
-	// cleanup guards bench.Cleanup.
-	cleanup sync.Mutex
+	// cleanupMu guards bench.Cleanup.
+	cleanupMu sync.Mutex
 }
 
-// overload floods a server that is sized for a cgroup of so many MiB. Meanwhile another user holds leases, and keeps
-// connecting anew for a pair.
+// overload runs the steps of a flood against a server that is sized for a cgroup of the given size. Meanwhile the user
+// "other" holds leases, and keeps opening a new connection to acquire and release a permit.
 func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
-	f := &flood{bench: b, server: b.secured(fmt.Sprint("GOMEMLIMIT=", mebibytes<<20/10*9), "bug", "other")}
+	memoryLimit := (mebibytes << 20) / 10 * 9 // A server takes nine tenths of its cgroup's limit.
+	f := &flood{bench: b, server: b.startTLSServer(fmt.Sprint("GOMEMLIMIT=", memoryLimit), "bug", "other")}
 	for range 25 {
 		c := b.clientOf(f.server, "bug")
-		b.hold(c, othersLeases+1)() // connects
+		release := b.takePermit(c, othersLeases+1) // This opens the connection before the flood.
+		release()
 		f.clients = append(f.clients, c)
 	}
 	other := b.clientOf(f.server, "other")
 	releases := make([]func(), othersLeases)
-	each(othersLeases, callers, func(i int) { releases[i] = b.hold(other, othersLeases+1) })
+	inParallel(othersLeases, callers, func(i int) { releases[i] = b.takePermit(other, othersLeases+1) })
 	ctx, stop := context.WithCancel(context.Background())
 	var admitted []int64
 	go func() {
@@ -73,14 +77,14 @@ func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
 			step(f)
 			admitted = append(admitted, f.admitted.Swap(0))
 		}
-		time.Sleep(12 * time.Second) // in which each lease is renewed
+		time.Sleep(12 * time.Second) // Each lease is renewed at least once in this time.
 	}()
-	var took times
+	var took timings
 	failures := 0
 	for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
 		c, err := client.New(f.server.config("other"))
 		b.check(err)
-		took.add(func() {
+		took.measure(func() {
 			l, err := c.Acquire(context.Background(), "bench", client.Request{Wait: client.NoWait})
 			if err != nil || l.Release() != nil {
 				failures++
@@ -88,15 +92,15 @@ func (b *bench) overload(mebibytes int, steps ...func(*flood)) {
 		})
 		c.Close()
 	}
-	each(othersLeases, callers, func(i int) { releases[i]() }) // fails if one was lost
+	inParallel(othersLeases, callers, func(i int) { releases[i]() }) // The release of a lost lease fails.
 	b.atMost(float64(mebibytes), b.peakMebibytes(f.server), "MiB at most")
 	b.atMost(0, float64(failures), "failures of another user")
-	b.note = fmt.Sprintf("admitted %v; the other's p99 %v", admitted, took.at(0.99).Round(time.Millisecond))
+	b.note = fmt.Sprintf("admitted %v; the other's p99 %v", admitted, took.quantile(0.99).Round(time.Millisecond))
 }
 
-// secured starts a server with TLS, a variable in its environment, and users whose names are their tokens.
-func (b *bench) secured(env string, users ...string) *process {
-	sample := httptest.NewTLSServer(nil) // for its certificate
+// startTLSServer starts a server with env, a NAME=VALUE, in its environment. Each user's token is that user's name.
+func (b *bench) startTLSServer(env string, users ...string) *process {
+	sample := httptest.NewTLSServer(nil) // Only its certificate is needed.
 	sample.Close()
 	key, err := x509.MarshalPKCS8PrivateKey(sample.TLS.Certificates[0].PrivateKey)
 	b.check(err)
@@ -108,7 +112,7 @@ func (b *bench) secured(env string, users ...string) *process {
 		hash := sha256.Sum256([]byte(user))
 		files["tokens"] = fmt.Appendf(files["tokens"], "- {name: %s, sha256: %x, scopes: [lease]}\n", user, hash)
 	}
-	args := b.storeFlags(b.redis())
+	args := b.storeFlags(b.startNodes())
 	for flag, content := range files {
 		path := filepath.Join(b.TempDir(), flag)
 		b.check(os.WriteFile(path, content, 0o600))
@@ -118,8 +122,7 @@ func (b *bench) secured(env string, users ...string) *process {
 	return b.launch(&process{program: os.Args[0], env: []string{env}, tls: tlsConfig}, "serve", args)
 }
 
-// peakMebibytes is the most that a process has had resident, less the files that it has mapped now: the kernel can drop
-// those.
+// peakMebibytes returns the peak resident memory of p, minus its currently mapped files, which the kernel can evict.
 func (b *bench) peakMebibytes(p *process) float64 {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Process.Pid))
 	b.check(err)
@@ -132,7 +135,7 @@ func (b *bench) peakMebibytes(p *process) float64 {
 	return (kilobytes("VmHWM:") - kilobytes("RssFile:")) / 1024
 }
 
-func (f *flood) count(err error) {
+func (f *flood) countIfAdmitted(err error) {
 	if err == nil {
 		f.admitted.Add(1)
 	}
@@ -140,8 +143,8 @@ func (f *flood) count(err error) {
 
 // leak keeps a connection until the row ends.
 func (f *flood) leak(end func()) {
-	f.cleanup.Lock()
-	defer f.cleanup.Unlock()
+	f.cleanupMu.Lock()
+	defer f.cleanupMu.Unlock()
 	f.Cleanup(end)
 }
 
@@ -150,43 +153,43 @@ func (f *flood) waiters() {
 	for i := range 15 {
 		attributes[strconv.Itoa(i)] = strings.Repeat("x", 1000)
 	}
-	each(40_000, callers, func(i int) {
+	inParallel(40_000, callers, func(i int) {
 		err := enqueue(f.clients[i%len(f.clients)], "waited", client.Request{Limit: 1, Attributes: attributes})
-		f.count(err)
+		f.countIfAdmitted(err)
 	})
 }
 
 func (f *flood) leases() {
-	each(200_000, callers, func(i int) {
+	inParallel(200_000, callers, func(i int) {
 		request := client.Request{Limit: 1_000_000, Wait: client.NoWait}
 		_, err := f.clients[i%len(f.clients)].Acquire(context.Background(), "held", request)
-		f.count(err)
+		f.countIfAdmitted(err)
 	})
 }
 
 func (f *flood) pairs() {
-	rate(callers, time.Minute, func(int) {
+	runLoad(callers, time.Minute, func(int) {
 		request := client.Request{Limit: callers, Wait: client.NoWait}
 		l, err := f.clients[0].Acquire(context.Background(), "paired", request)
 		if err == nil {
-			f.count(l.Release())
+			f.countIfAdmitted(l.Release())
 		}
 	})
 }
 
 func (f *flood) sockets() {
 	dialer := websocket.Dialer{TLSClientConfig: f.server.tls}
-	each(15_000, 10, func(int) {
+	inParallel(15_000, 10, func(int) {
 		header := http.Header{"Authorization": {"Bearer bug"}}
 		ws, _, err := dialer.Dial("ws"+strings.TrimPrefix(f.server.url, "http")+"/v1/ws", header)
 		if err != nil {
 			return
 		}
 		f.leak(func() { _ = ws.Close() })
-		_, _, err = ws.ReadMessage() // the welcome
-		f.count(err)
+		_, _, err = ws.ReadMessage() // This reads the server's welcome message.
+		f.countIfAdmitted(err)
 		go func() {
-			for err == nil { // answers pings
+			for err == nil { // The library answers pings only during a read.
 				_, _, err = ws.ReadMessage()
 			}
 			_ = ws.Close()
@@ -195,7 +198,7 @@ func (f *flood) sockets() {
 }
 
 func (f *flood) keepAlives() {
-	each(15_000, 10, func(int) {
+	inParallel(15_000, 10, func(int) {
 		transport := &http.Transport{TLSClientConfig: f.server.tls}
 		f.leak(transport.CloseIdleConnections)
 		r, err := http.NewRequest(http.MethodPost, f.server.url+"/v1/semaphores/none/acquire", nil)
@@ -205,7 +208,7 @@ func (f *flood) keepAlives() {
 			_, err = io.Copy(io.Discard, response.Body)
 			_ = response.Body.Close()
 			if !response.Close {
-				f.count(err)
+				f.countIfAdmitted(err)
 			}
 		}
 	})

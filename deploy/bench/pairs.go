@@ -16,6 +16,9 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// This file measures throughput and latency in pairs. A pair is an acquire and its release. The two sides of a
+// comparison run in short alternating turns, so that noise on the machine hits both.
+
 // fsync makes a Redis node flush each write, as the manual recommends.
 var fsync = []string{"--appendonly", "yes", "--appendfsync", "always"}
 
@@ -28,13 +31,13 @@ type driver struct {
 	server *process
 }
 
-// sample is what a driver did.
+// sample adds up the turns of one driver.
 type sample struct {
 	pairs, seconds float64
 	// medians has the median time of a pair in each turn.
-	medians times
+	medians timings
 	// tails has the p99 of each turn, if the driver prints it.
-	tails                times
+	p99s                 timings
 	serverCPU, clientCPU time.Duration
 }
 
@@ -76,8 +79,8 @@ func (b *bench) startDriver(program string, args ...string) *driver {
 	return &driver{pid: cmd.Process.Pid, in: in, out: bufio.NewReader(out)}
 }
 
-// drive starts a driver with the Go client of the server's own version.
-func (b *bench) drive(server *process, args ...string) *driver {
+// goDriver builds and starts a driver with the Go client of the server's own version.
+func (b *bench) goDriver(server *process, args ...string) *driver {
 	program := filepath.Join(b.TempDir(), "driver")
 	source := b.inCheckout("deploy/bench/driver/main.go")
 	b.command(server.source, "go", "build", "-buildvcs=false", "-o", program, source)
@@ -86,27 +89,27 @@ func (b *bench) drive(server *process, args ...string) *driver {
 	return d
 }
 
-// turn runs a driver for a time, and adds the result to s.
-func (b *bench) turn(d *driver, length time.Duration, s *sample) {
+// runTurn has d make pairs for length, and adds the result to s.
+func (b *bench) runTurn(d *driver, length time.Duration, s *sample) {
 	_, err := fmt.Fprintln(d.in, length.Milliseconds())
 	b.check(err)
 	var pairs, seconds float64
 	var median, tail time.Duration
-	line, _ := d.out.ReadString('\n') // a failure leaves too few numbers
+	line, _ := d.out.ReadString('\n') // After a read error, the line has too few numbers.
 	if n, err := fmt.Sscan(line, &pairs, &seconds, &median, &tail); n < 3 {
 		b.Fatalf("bench: the driver failed: %v", err)
 	}
 	s.pairs += pairs
 	s.seconds += seconds
 	s.medians = append(s.medians, median)
-	s.tails = append(s.tails, tail)
+	s.p99s = append(s.p99s, tail)
 }
 
 // alternate warms two drivers up, and measures them by turns.
 func (b *bench) alternate(one, other *driver) (sample, sample) {
 	drivers := [2]*driver{one, other}
 	var samples [2]sample
-	countCPU := func() { // called twice, it leaves the difference
+	countCPU := func() { // The first call stores the CPU times so far. The second turns them into differences.
 		for i, d := range drivers {
 			if s := &samples[i]; d.server != nil {
 				s.serverCPU = b.cpu(d.server.Process.Pid) - s.serverCPU
@@ -115,31 +118,40 @@ func (b *bench) alternate(one, other *driver) (sample, sample) {
 		}
 	}
 	for _, d := range drivers {
-		b.turn(d, b.length/turns, &sample{})
+		b.runTurn(d, b.length/turns, &sample{})
 	}
 	countCPU()
 	for range turns {
 		for i, d := range drivers {
-			b.turn(d, b.length/turns/2, &samples[i])
+			b.runTurn(d, b.length/turns/2, &samples[i])
 		}
 	}
 	countCPU()
 	return samples[0], samples[1]
 }
 
+// These are the values of besideRelease's parameter embedded.
+const onRedis, onEmbedded = false, true
+
 // besideRelease compares the rates of the checkout and the release, on three nodes with fsync or on the embedded store.
 func (b *bench) besideRelease(embedded bool, args ...string) {
 	var nodes, oldNodes []string
 	if !embedded {
-		nodes, oldNodes = b.redis(fsync...), b.redis(fsync...)
+		nodes, oldNodes = b.startNodes(fsync...), b.startNodes(fsync...)
 	}
-	ours, old := b.alternate(b.drive(b.permitd(nodes...), args...), b.drive(b.released(oldNodes...), args...))
-	b.keepsRate(ours.rate(), old.rate())
+	ours, old := b.alternate(
+		b.goDriver(b.startServer(nodes...), args...),
+		b.goDriver(b.startBaseline(oldNodes...), args...),
+	)
+	b.checkRateRegression(ours.rate(), old.rate())
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; CPU %s beside %s", ours.rate(), old.rate(), ours.cpu(), old.cpu())
 }
 
 func (b *bench) fsyncCost() {
-	with, without := b.alternate(b.drive(b.permitd(b.redis(fsync...)...)), b.drive(b.permitd(b.redis()...)))
+	with, without := b.alternate(
+		b.goDriver(b.startServer(b.startNodes(fsync...)...)),
+		b.goDriver(b.startServer(b.startNodes()...)),
+	)
 	b.report(with.rate()/without.rate(), "x the rate")
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", with.rate(), without.rate())
 }
@@ -147,16 +159,16 @@ func (b *bench) fsyncCost() {
 // lone compares the time of a pair while nothing else goes on.
 func (b *bench) lone() {
 	ours, old := b.alternate(
-		b.drive(b.permitd(b.redis()...), "-callers=1"),
-		b.drive(b.released(b.redis()...), "-callers=1"),
+		b.goDriver(b.startServer(b.startNodes()...), "-callers=1"),
+		b.goDriver(b.startBaseline(b.startNodes()...), "-callers=1"),
 	)
-	now, before := ours.medians.at(0.5), old.medians.at(0.5)
-	b.keepsTime(now.Seconds(), before.Seconds())
+	now, before := ours.medians.quantile(0.5), old.medians.quantile(0.5)
+	b.checkTimeRegression(now.Seconds(), before.Seconds())
 	b.note = fmt.Sprintf("%v beside %v; CPU %s beside %s", now, before, ours.cpu(), old.cpu())
 }
 
-// besidePlain compares semaphores that define makes with the same ones on the release, and with plain ones on another
-// server.
+// besidePlain measures the cost of a feature. It compares semaphores with the definition from define first with plain
+// semaphores, and then with the same definition on the last release. request is a client.Request as JSON.
 func (b *bench) besidePlain(define func(*client.Client) client.Definition, request string) {
 	drive := func(server *process) *driver {
 		c := b.client(server.url)
@@ -165,15 +177,21 @@ func (b *bench) besidePlain(define func(*client.Client) client.Definition, reque
 			_, err := c.Put(context.Background(), "bench"+strconv.Itoa(i), d, 0)
 			b.check(err)
 		}
-		return b.drive(server, "-request", request)
+		return b.goDriver(server, "-request", request)
 	}
-	ours, plain := b.alternate(drive(b.permitd(b.redis(fsync...)...)), b.drive(b.permitd(b.redis(fsync...)...)))
+	ours, plain := b.alternate(
+		drive(b.startServer(b.startNodes(fsync...)...)),
+		b.goDriver(b.startServer(b.startNodes(fsync...)...)),
+	)
 	b.report(ours.rate()/plain.rate(), "of plain")
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; CPU %s beside %s",
 		ours.rate(), plain.rate(), ours.cpu(), plain.cpu())
-	b.End() // both sides of the next comparison begin with new servers
-	ours, old := b.alternate(drive(b.permitd(b.redis(fsync...)...)), drive(b.released(b.redis(fsync...)...)))
-	b.keepsRate(ours.rate(), old.rate())
+	b.End() // Both sides of the next comparison begin with new servers.
+	ours, old := b.alternate(
+		drive(b.startServer(b.startNodes(fsync...)...)),
+		drive(b.startBaseline(b.startNodes(fsync...)...)),
+	)
+	b.checkRateRegression(ours.rate(), old.rate())
 }
 
 func (b *bench) withWeights() {
@@ -198,15 +216,15 @@ func (b *bench) withBudgets() {
 	}, `{"Attributes":{"tenant":"acme"},"Cost":{"tokens":1000}}`)
 }
 
-// soak runs a server at full speed for five minutes, and a second one for three. The first one's fifth minute and the
-// second one's third are measured in turns, so a drift of the machine's speed hits both.
+// soak checks that a server gets neither slower nor larger under lasting load. It compares one server's fifth minute at
+// full speed with a younger server's third minute.
 func (b *bench) soak() {
 	// rounds is how often the memory is read, since it rises and falls with each collection.
 	const rounds = 12
 	minute := 6 * b.length // That is a minute with the default -time.
-	older := b.drive(b.permitd(b.redis(fsync...)...))
-	younger := b.drive(b.permitd(b.redis(fsync...)...))
-	b.turn(older, 2*minute, &sample{})
+	older := b.goDriver(b.startServer(b.startNodes(fsync...)...))
+	younger := b.goDriver(b.startServer(b.startNodes(fsync...)...))
+	b.runTurn(older, 2*minute, &sample{})
 	var samples [2]sample
 	var megabytes [2]float64
 	for range 3 { // Only the last minute counts. The two before let both servers settle at the pace of the turns.
@@ -214,7 +232,7 @@ func (b *bench) soak() {
 		clear(megabytes[:])
 		for range rounds {
 			for i, d := range []*driver{older, younger} {
-				b.turn(d, minute/rounds, &samples[i])
+				b.runTurn(d, minute/rounds, &samples[i])
 				megabytes[i] += float64(b.resident(d.server)) / (1 << 20) / rounds
 			}
 		}

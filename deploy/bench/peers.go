@@ -12,8 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// peerRows run only when they are named: they download and build other products. They report ratios, and fail only on a
-// wrong result.
+// peerRows compare permitd with other products. They run only when they are named, because they download and build
+// those products. They report ratios, and fail only on a wrong result.
 var peerRows = []row{
 	{"redisson", "Java, 100 threads on 100 semaphores, fsync: three nodes beside Redisson on one", func(b *bench) {
 		b.javaUncontended(3)
@@ -52,12 +52,12 @@ var peerRows = []row{
 func (b *bench) besideEtcd() {
 	program, endpoints, _ := b.startEtcd()
 	peer := b.startDriver(program, endpoints...)
-	ours, theirs := b.alternate(b.drive(b.permitd(b.redis(fsync...)...)), peer)
+	ours, theirs := b.alternate(b.goDriver(b.startServer(b.startNodes(fsync...)...)), peer)
 	b.report(ours.rate()/theirs.rate(), "x etcd")
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", ours.rate(), theirs.rate())
 }
 
-// startEtcd starts three members with their default settings, which include fsync, and builds their driver.
+// startEtcd starts three members with their default settings, which include fsync, and builds a load program.
 func (b *bench) startEtcd() (program string, endpoints []string, processes []*process) {
 	dir := b.inCheckout("deploy/bench/peers/etcd")
 	work := b.TempDir()
@@ -85,9 +85,11 @@ func (b *bench) startEtcd() (program string, endpoints []string, processes []*pr
 	return program, endpoints, processes
 }
 
-// besideEtcdPause sends a signal to etcd's leader. With SIGTERM it restarts all members in turn.
-func (b *bench) besideEtcdPause(ours experience, signal syscall.Signal) {
+// besideEtcdPause compares permitd's pause in ours with the pause of etcd when its leader gets signal. With SIGTERM, it
+// restarts all members in turn.
+func (b *bench) besideEtcdPause(ours outageResult, signal syscall.Signal) {
 	program, endpoints, members := b.startEtcd()
+	// The driver prints the leader's index. When its stdin is closed, it prints its longest pause in seconds.
 	driver := exec.Command(program, append([]string{"pause"}, endpoints...)...)
 	in, err := driver.StdinPipe()
 	b.check(err)
@@ -103,7 +105,7 @@ func (b *bench) besideEtcdPause(ours experience, signal syscall.Signal) {
 			p.end(signal)
 			p.Cmd = exec.Command(p.Path, p.Args[1:]...)
 			b.check(p.Start())
-			time.Sleep(3 * time.Second) // until it has rejoined
+			time.Sleep(3 * time.Second) // This gives the member time to rejoin.
 		}
 	} else {
 		b.check(members[leader].Process.Signal(signal))

@@ -15,7 +15,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// process is a permitd: this program, started as that, or a release.
+// process is a child process, usually a permitd. For the checkout, the benchmark's own executable acts as permitd.
 type process struct {
 	*exec.Cmd
 	program string
@@ -23,7 +23,7 @@ type process struct {
 	source string
 	url    string
 	args   []string
-	// env is added to the environment of this program.
+	// env is added to the environment that the process inherits.
 	env []string
 	// tls configures its clients. It is nil if the process serves plain HTTP.
 	tls *tls.Config
@@ -33,11 +33,11 @@ func (p *process) config(token string) client.Config {
 	return client.Config{URL: p.url, TLS: p.tls, Token: token}
 }
 
-// permitd starts a server on these Redis nodes, or on a file of its own if there are none.
-func (b *bench) permitd(redis ...string) *process { return b.run("serve", b.storeFlags(redis)...) }
+// startServer starts the checkout's server on these Redis nodes, or on the embedded store if there are none.
+func (b *bench) startServer(redis ...string) *process { return b.run("serve", b.storeFlags(redis)...) }
 
-// released is permitd for the last release.
-func (b *bench) released(redis ...string) *process {
+// startBaseline is like startServer, but starts the last release.
+func (b *bench) startBaseline(redis ...string) *process {
 	program, err := baseline.Program()
 	b.check(err)
 	source, err := baseline.Source()
@@ -52,18 +52,18 @@ func (b *bench) storeFlags(redis []string) []string {
 	return []string{"--redis", strings.Join(redis, ",")}
 }
 
-// run starts a server on a free port and waits until it is ready.
-func (b *bench) run(what string, args ...string) *process {
-	return b.launch(&process{program: os.Args[0]}, what, args)
+// run starts the checkout's subcommand "serve" or "proxy" on a free port, and waits until it is ready.
+func (b *bench) run(subcommand string, args ...string) *process {
+	return b.launch(&process{program: os.Args[0]}, subcommand, args)
 }
 
-func (b *bench) launch(p *process, what string, args []string) *process {
-	return b.launchAt(p, testenv.Address(b), what, args)
+func (b *bench) launch(p *process, subcommand string, args []string) *process {
+	return b.launchAt(p, testenv.Address(b), subcommand, args)
 }
 
-func (b *bench) launchAt(p *process, addr, what string, args []string) *process {
+func (b *bench) launchAt(p *process, addr, subcommand string, args []string) *process {
 	p.url = "http://" + addr
-	p.args = append([]string{what, "--listen", addr}, args...)
+	p.args = append([]string{subcommand, "--listen", addr}, args...)
 	if p.tls != nil {
 		p.url = "https://" + addr
 	}
@@ -72,16 +72,16 @@ func (b *bench) launchAt(p *process, addr, what string, args []string) *process 
 	return p
 }
 
-// start starts a process, also again after its end.
+// start starts or restarts p, and waits until it is ready.
 func (b *bench) start(p *process) {
 	p.Cmd = exec.Command(p.program, p.args...)
 	p.Env = append(os.Environ(), p.env...)
-	_, err := p.StdinPipe() // ends with this program: see endWithParent
+	_, err := p.StdinPipe() // The pipe closes when this program exits: see endWithParent.
 	b.check(err)
 	b.check(p.Start())
 	c := b.clientOf(p, "")
 	ready := func() error { return c.Ready(context.Background()) }
-	if p.args[0] == "proxy" { // Its upstream answers, and that is no permitd.
+	if p.args[0] == "proxy" { // A proxy passes /readyz to its upstream, whose answer the client would not accept.
 		ready = func() error { return getOK(p.url + "/readyz") }
 	}
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
@@ -97,12 +97,12 @@ func (b *bench) start(p *process) {
 
 // endWithParent ends this process when the one that started it has gone, however that ended.
 func endWithParent() {
-	_, _ = io.Copy(io.Discard, os.Stdin) // until the parent closes it
+	_, _ = io.Copy(io.Discard, os.Stdin) // This blocks until the parent's end of the pipe is closed.
 	os.Exit(1)
 }
 
 func (p *process) end(with syscall.Signal) {
-	_ = p.Process.Signal(with) // it may have ended
+	_ = p.Process.Signal(with) // The process may have ended already.
 	_ = p.Wait()
 }
 
@@ -124,7 +124,8 @@ func (b *bench) cpu(pid int) time.Duration {
 	b.check(err)
 	_, afterName, _ := strings.Cut(string(text), ") ")
 	var user, system time.Duration
-	_, err = fmt.Sscan(strings.Join(strings.Fields(afterName)[11:13], " "), &user, &system)
+	utimeAndStime := strings.Fields(afterName)[11:13] // These are the fields 14 and 15 in proc(5).
+	_, err = fmt.Sscan(strings.Join(utimeAndStime, " "), &user, &system)
 	b.check(err)
 	return (user + system) * tick
 }

@@ -24,9 +24,9 @@ func (b *bench) policy() {
 	bound := []engine.Semaphore{{Name: "bench", Definition: engine.Definition{Limit: 100, Policy: binding}}}
 	request := engine.Acquire{Wants: []engine.Want{{Semaphore: "bench", Permits: 3}}}
 	const calls = 100
-	var took times
+	var took timings
 	for began := time.Now(); time.Since(began) < b.length; {
-		took.add(func() {
+		took.measure(func() {
 			for range calls {
 				weighed, err := host.Weigh(request, bound)
 				b.check(err)
@@ -36,18 +36,20 @@ func (b *bench) policy() {
 			}
 		})
 	}
-	micros := took.at(0.5).Seconds() * 1e6 / calls
+	micros := took.quantile(0.5).Seconds() * 1e6 / calls
 	b.report(micros, "µs")
-	b.keepsTime(micros, b.releasedResult())
+	b.checkTimeRegression(micros, b.baselineResult())
 }
 
 // double is a module that has each request weigh twice what it asks for.
 func double() []byte {
 	var m wasmtest.Builder
-	m.Memories = [][]byte{{0, 1}} // one page
-	m.Export("memory", 2, 0)
-	m.Export("permitd_abi_v1", 0, m.Func("", ""))
-	// The function adds its first argument to itself.
-	m.Export("evaluate", 0, m.Func(strings.Repeat(wasmtest.Int64, 4), wasmtest.Int64, []byte{0x20, 0, 0x20, 0, 0x7c}))
+	const kindFunc, kindMemory = 0, 2
+	const localGet, i64Add = 0x20, 0x7c
+	m.Memories = [][]byte{{0, 1}} // The memory has no maximum, and starts with one page.
+	m.Export("memory", kindMemory, 0)
+	m.Export("permitd_abi_v1", kindFunc, m.Func("", ""))
+	doubleFirstArgument := []byte{localGet, 0, localGet, 0, i64Add}
+	m.Export("evaluate", kindFunc, m.Func(strings.Repeat(wasmtest.Int64, 4), wasmtest.Int64, doubleFirstArgument))
 	return m.Bytes()
 }

@@ -25,25 +25,27 @@ const (
 	chatCall   = `{"model":"m","messages":[{"role":"user","content":"Hello"}],"max_tokens":100}`
 )
 
+// These flags are the two ways in which `permitd proxy` finds the tokens that a model call used: by a path into the
+// JSON response, or by its built-in knowledge of model APIs.
 var (
 	jsonFlags = []string{"--used", "tokens=json:usage.total_tokens"}
 	llmFlags  = []string{"--cost", "tokens=llm", "--used", "tokens=llm"}
 )
 
-// proxied starts a service and a permitd on three nodes, and returns the arguments of a proxy for them. The service
-// answers with ?size= bytes of an embedding, and then its usage.
-func (b *bench) proxied(redisArgs ...string) (service string, c *client.Client, args []string) {
+// startBackends starts a fake model API and a permitd on three nodes, and returns the arguments of a proxy for them.
+// For the query size=N, the API answers with an embedding of about N bytes, and then reports a usage of N tokens.
+func (b *bench) startBackends(redisArgs ...string) (service string, c *client.Client, args []string) {
 	chunk := []byte(strings.Repeat("-0.012345678901,", 4096))
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := strconv.Atoi(r.URL.Query().Get("size"))
 		fmt.Fprint(w, `{"data":[{"embedding":[`)
 		for sent := 0; sent < size; sent += len(chunk) {
-			_, _ = w.Write(chunk) // the reader counts
+			_, _ = w.Write(chunk) // The client notices a response that is cut short.
 		}
 		fmt.Fprintf(w, `0]}],"usage":{"prompt_tokens":%d,"total_tokens":%[1]d}}`, size)
 	}))
 	b.Cleanup(upstream.Close)
-	server := b.permitd(b.redis(redisArgs...)...)
+	server := b.startServer(b.startNodes(redisArgs...)...)
 	c = b.client(server.url)
 	limits := &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "1/24h", Burst: 2 * streamSize}}}
 	_, err := c.Put(context.Background(), "proxied", client.Definition{Limit: 10, Limits: limits}, 0)
@@ -61,38 +63,41 @@ func (b *bench) chat(url string) io.ReadCloser {
 	return response.Body
 }
 
-// proxyLatency compares all that the proxy adds to a lone request, with json: and with llm, to what the release's adds
-// with json:.
+// proxyLatency measures the latency that the proxy adds to a lone request, with jsonFlags and with llmFlags. It
+// compares both with the latency that the last release's proxy adds with jsonFlags.
 func (b *bench) proxyLatency(redisArgs ...string) {
-	service, _, args := b.proxied(redisArgs...)
+	service, _, args := b.startBackends(redisArgs...)
 	program, err := baseline.Program()
 	b.check(err)
+	const direct, oldProxy, jsonProxy, llmProxy = 0, 1, 2, 3
 	urls := []string{
-		service, b.launch(&process{program: program}, "proxy", slices.Concat(args, jsonFlags)).url,
-		b.run("proxy", slices.Concat(args, jsonFlags)...).url, b.run("proxy", slices.Concat(args, llmFlags)...).url,
+		direct:    service,
+		oldProxy:  b.launch(&process{program: program}, "proxy", slices.Concat(args, jsonFlags)).url,
+		jsonProxy: b.run("proxy", slices.Concat(args, jsonFlags)...).url,
+		llmProxy:  b.run("proxy", slices.Concat(args, llmFlags)...).url,
 	}
-	took := make([]times, len(urls))
+	took := make([]timings, len(urls))
 	for end := time.Now().Add(b.length); time.Now().Before(end); {
 		for _, i := range rand.Perm(len(urls)) {
-			time.Sleep(2 * time.Millisecond) // a proxy releases in the background
-			took[i].add(func() {
+			time.Sleep(2 * time.Millisecond) // Let the previous proxy release its permit in the background.
+			took[i].measure(func() {
 				body := b.chat(urls[i])
 				_, err := io.Copy(io.Discard, body)
 				b.check(errors.Join(err, body.Close()))
 			})
 		}
 	}
-	added := func(i int) time.Duration { return took[i].at(0.5) - took[0].at(0.5) }
-	b.atMost(1.1, float64(added(2))/float64(added(1)), "x the release")
-	b.atMost(1.1, float64(added(3))/float64(added(1)), "x with llm")
+	added := func(i int) time.Duration { return took[i].quantile(0.5) - took[direct].quantile(0.5) }
+	b.atMost(1.1, float64(added(jsonProxy))/float64(added(oldProxy)), "x the release")
+	b.atMost(1.1, float64(added(llmProxy))/float64(added(oldProxy)), "x with llm")
 	b.note = fmt.Sprintf("direct %v; added %v, with llm %v, by the release %v",
-		took[0].at(0.5), added(2), added(3), added(1))
+		took[direct].quantile(0.5), added(jsonProxy), added(llmProxy), added(oldProxy))
 }
 
-// forwardAuthBesideREST asks a proxy as a gateway would, and asks its server directly. Each caller has a name of its
-// own.
+// forwardAuthBesideREST compares a gateway's calls to `permitd proxy --forward-auth` with direct calls of consume over
+// REST. Each caller has a semaphore of its own.
 func (b *bench) forwardAuthBesideREST() {
-	server := b.permitd(b.redis(fsync...)...)
+	server := b.startServer(b.startNodes(fsync...)...)
 	b.rateLimited(server)
 	listen, admin := testenv.Address(b), testenv.Address(b) // Only the second address has /readyz.
 	proxy := &process{program: os.Args[0], url: "http://" + admin, args: []string{
@@ -130,7 +135,7 @@ func (b *bench) forwardAuthBesideREST() {
 
 // proxyMemory watches the proxy's memory while a long response passes, at whose end it must find the cost.
 func (b *bench) proxyMemory(size int64, flags []string) {
-	_, c, args := b.proxied()
+	_, c, args := b.startBackends()
 	proxy := b.run("proxy", slices.Concat(args, flags)...)
 	before := b.resident(proxy)
 	most := 0
@@ -146,7 +151,7 @@ func (b *bench) proxyMemory(size int64, flags []string) {
 	b.check(errors.Join(err, body.Close()))
 	b.atMost(16, float64(most-before)/(1<<20), "MiB more")
 	b.note = fmt.Sprintf("%d MiB at most, %.0f MiB/s", most>>20, float64(size>>20)/time.Since(began).Seconds())
-	proxy.end(syscall.SIGTERM) // waits for the release
+	proxy.end(syscall.SIGTERM) // The proxy reports the cost and releases its permit before it exits.
 	s, err := c.Semaphore(context.Background(), "proxied")
 	b.check(err)
 	if charged := 2*streamSize - s.Status.Balances["tokens"]; charged != size {

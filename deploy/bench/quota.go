@@ -13,6 +13,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// This file checks that workers behind permitd use nearly all of a provider's rate limits, and never exceed them.
+
 const (
 	quotaWorkers = 200
 	quotaAtOnce  = 50
@@ -23,7 +25,7 @@ const (
 // providerBucket is a provider's own token bucket. It shares no code with permitd's budgets.
 type providerBucket struct {
 	perSecond, burst float64
-	missing, used    float64 // missing from a full bucket
+	missing, used    float64 // missing is what the bucket lacks to be full, and used is the total of all charges.
 }
 
 // take refills the bucket and charges it. It reports whether the amount fits, with a second's slack.
@@ -64,8 +66,9 @@ func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.mu.Unlock()
 }
 
-// utilization is how much of a bucket's refill was used. The burst at the start does not count. Nor does the time after
-// the last call, as far as a call of this size has to wait for its refill.
+// utilization returns the fraction of k's refill that was used, not counting the initial burst. largest is the highest
+// cost of one call. The time after the last call is left out, up to the time in which k refills by largest, since the
+// next call may rightly have been waiting for that refill.
 func (p *provider) utilization(k providerBucket, largest float64) float64 {
 	seconds := max(p.last.Sub(p.first).Seconds(), quotaLength.Seconds()-largest/k.perSecond)
 	return (k.used - k.burst) / (k.perSecond * seconds)
@@ -76,7 +79,7 @@ func (p *provider) utilization(k providerBucket, largest float64) float64 {
 func (b *bench) quota() {
 	// largeCall and smallCall are the most tokens that a call of each fleet costs.
 	const largeCall, smallCall = 120_000, 2_000
-	c := b.client(b.permitd(b.redis(fsync...)...).url)
+	c := b.client(b.startServer(b.startNodes(fsync...)...).url)
 	var large, small *provider
 	var both sync.WaitGroup
 	both.Go(func() { large = b.fleet(c, "large", largeCall) })
@@ -88,7 +91,8 @@ func (b *bench) quota() {
 	b.note = fmt.Sprintf("%.0f large and %.0f small calls in %v", large.requests.used, small.requests.used, quotaLength)
 }
 
-// fleet has workers of five tenants call a provider. They overestimate each call by up to a quarter, and settle.
+// fleet has workers of five tenants call a provider. They overestimate each call by up to a quarter, and report the
+// real cost when they release.
 func (b *bench) fleet(c *client.Client, name string, tokensMax int64) *provider {
 	p := &provider{
 		requests: providerBucket{perSecond: 500.0 / 60, burst: 20},
@@ -105,7 +109,7 @@ func (b *bench) fleet(c *client.Client, name string, tokensMax int64) *provider 
 	b.check(err)
 	ctx, cancel := context.WithTimeout(context.Background(), quotaLength)
 	defer cancel()
-	rate(quotaWorkers, quotaLength, func(worker int) {
+	runLoad(quotaWorkers, quotaLength, func(worker int) {
 		estimate := 1 + rand.N(tokensMax)
 		lease, err := c.Acquire(ctx, name, client.Request{
 			Cost:       map[string]int64{"tokens": estimate},

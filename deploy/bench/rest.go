@@ -10,35 +10,35 @@ import (
 
 const connections = 50
 
-// pair acquires and releases over REST.
-func (b *bench) pair(c *client.Client, caller int) {
+// restPair acquires and releases a permit over REST. Each caller has its own semaphore: bench0, bench1 and so on.
+func (b *bench) restPair(c *client.Client, caller int) {
 	g, err := c.Grant(context.Background(), "bench"+strconv.Itoa(caller), client.Request{Limit: 1})
 	b.check(err)
 	_, err = c.Release(context.Background(), g.Secret, 0)
 	b.check(err)
 }
 
-// rest compares permitd on its embedded store with the release.
+// rest compares the throughput over REST with that of the last release, both on the embedded store.
 func (b *bench) rest() {
-	b.keepsRate(b.versus(b.client(b.permitd().url), b.client(b.released().url)))
+	b.checkRateRegression(b.restRates(b.client(b.startServer().url), b.client(b.startBaseline().url)))
 }
 
 // follower compares a replica that does not lead with the one that does.
 func (b *bench) follower() {
-	addrs := b.redis()
-	leader := b.client(b.permitd(addrs...).url)
-	other := b.client(b.permitd(addrs...).url)
-	forwarded, direct := b.versus(other, leader)
+	addrs := b.startNodes()
+	leader := b.client(b.startServer(addrs...).url)
+	other := b.client(b.startServer(addrs...).url)
+	forwarded, direct := b.restRates(other, leader)
 	b.report(forwarded/direct, "of the leader's own")
-	b.keepsRate(forwarded/direct, b.releasedResult())
+	b.checkRateRegression(forwarded/direct, b.baselineResult())
 }
 
-// versus returns the rates of two servers under the same load.
-func (b *bench) versus(ours, best *client.Client) (one, other float64) {
+// restRates puts the same load on two servers in alternating turns, and returns the calls of restPair a second of each.
+func (b *bench) restRates(ours, theirs *client.Client) (ourRate, theirRate float64) {
 	for range turns {
-		one += rate(connections, b.length/turns/2, func(caller int) { b.pair(ours, caller) }) / turns
-		other += rate(connections, b.length/turns/2, func(caller int) { b.pair(best, caller) }) / turns
+		ourRate += runLoad(connections, b.length/turns/2, func(caller int) { b.restPair(ours, caller) }) / turns
+		theirRate += runLoad(connections, b.length/turns/2, func(caller int) { b.restPair(theirs, caller) }) / turns
 	}
-	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", one, other)
-	return one, other
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", ourRate, theirRate)
+	return ourRate, theirRate
 }

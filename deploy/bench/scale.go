@@ -18,16 +18,16 @@ import (
 // scaleRows show that no step of the leader grows with the size of the state.
 var scaleRows = []row{
 	{"several", "a release with 1,000 requests for two semaphores, and with 10,000", func(b *bench) {
-		b.tenfold(1000, releaseAmongSeveral)
+		b.compareTenfold(1000, releaseAmongSeveral)
 	}},
 	{"list", "listing one semaphore's lease among 10,000 others, and among 100,000", func(b *bench) {
-		b.tenfold(10_000, listOneLease)
+		b.compareTenfold(10_000, listOneLease)
 	}},
 	{"edit", "editing a description with 10,000 waiters, and with 100,000", func(b *bench) {
-		b.tenfold(10_000, editDescription)
+		b.compareTenfold(10_000, editDescription)
 	}},
 	{"supersede", "superseding among 500 holders, and among 5,000", func(b *bench) {
-		b.tenfold(500, supersedeAmongHolders)
+		b.compareTenfold(500, supersedeAmongHolders)
 	}},
 	{
 		"why",
@@ -42,14 +42,17 @@ var scaleRows = []row{
 	{"stall-semaphores", "the same with 100,000 semaphores", func(b *bench) { b.stalls(100_000, 1) }},
 }
 
-// rules is the leader's state without nodes and clients. Its clock stands still.
-type rules struct {
+// startTime is the time on the leader's clock that the benchmarks pass to a leaderState.
+const startTime = 0
+
+// leaderState is the leader's state without nodes and clients. Take drains its changed records and its events.
+type leaderState struct {
 	*semaphore.State
 	*bench
 	calls int
 }
 
-func (r *rules) acquire(a semaphore.Acquire, names ...string) {
+func (r *leaderState) acquire(a semaphore.Acquire, names ...string) {
 	r.calls++
 	a.ID = strconv.Itoa(r.calls)
 	a.Wait = time.Hour
@@ -57,15 +60,16 @@ func (r *rules) acquire(a semaphore.Acquire, names ...string) {
 	for _, name := range names {
 		a.Wants = append(a.Wants, semaphore.Want{Semaphore: name, Permits: 1})
 	}
-	r.Acquire(0, a)
+	r.Acquire(startTime, a)
 }
 
-// tenfold compares an operation at a size and at ten times that size. The two take turns, and the medians count.
-func (b *bench) tenfold(size int, prepare func(r *rules, size int) (operation func())) {
+// compareTenfold checks that an operation is hardly slower on a state of ten times the size. prepare fills a state, and
+// returns the operation. The two sizes are timed in turns, and their medians are compared.
+func (b *bench) compareTenfold(size int, prepare func(r *leaderState, size int) (operation func())) {
 	const rounds, repeats = 101, 200
 	var took [2][]time.Duration
-	small := prepare(&rules{State: semaphore.New(10), bench: b}, size)
-	large := prepare(&rules{State: semaphore.New(10), bench: b}, 10*size)
+	small := prepare(&leaderState{State: semaphore.New(10), bench: b}, size)
+	large := prepare(&leaderState{State: semaphore.New(10), bench: b}, 10*size)
 	for range rounds {
 		for i, operation := range []func(){small, large} {
 			began := time.Now()
@@ -81,9 +85,10 @@ func (b *bench) tenfold(size int, prepare func(r *rules, size int) (operation fu
 	b.note = fmt.Sprint(took[0][rounds/2], " and ", took[1][rounds/2])
 }
 
-// releaseAmongSeveral keeps C held, with a waiter for C and one for A and C. Whoever releases A, B or both asks for
-// them again.
-func releaseAmongSeveral(r *rules, size int) func() {
+// releaseAmongSeveral queues size requests each for the lock A, the lock B, and both. Ahead of them, a request for A
+// and C is stuck, because C stays held and has an earlier waiter. The operation releases the oldest lease of A or B,
+// and asks for the same locks again, so the queues keep their length.
+func releaseAmongSeveral(r *leaderState, size int) func() {
 	r.acquire(semaphore.Acquire{}, "C")
 	r.Take()
 	recurring := slices.Repeat([][]string{{"A", "B"}, {"A"}, {"B"}}, size)
@@ -103,37 +108,38 @@ func releaseAmongSeveral(r *rules, size int) func() {
 			names = append(names, p.Semaphore)
 		}
 		r.acquire(semaphore.Acquire{}, names...)
-		_, err := r.Release(0, semaphore.Ref{ID: held[0].ID}, 0)
+		_, err := r.Release(startTime, semaphore.Ref{ID: held[0].ID}, 0)
 		r.check(err)
 		held = held[1:]
 	}
 }
 
-func listOneLease(r *rules, size int) func() {
+func listOneLease(r *leaderState, size int) func() {
 	for range size {
 		r.acquire(semaphore.Acquire{Limit: size}, "others")
 	}
 	r.acquire(semaphore.Acquire{}, "db")
 	return func() {
-		_, _, err := r.Leases(0, "db", "", 0, 0, 100)
+		const anyHolder, anyAge, afterFence, count = "", 0, 0, 100
+		_, _, err := r.Leases(startTime, "db", anyHolder, anyAge, afterFence, count)
 		r.check(err)
 	}
 }
 
-func editDescription(r *rules, size int) func() {
+func editDescription(r *leaderState, size int) func() {
 	for range size + 1 {
 		r.acquire(semaphore.Acquire{}, "db")
 	}
 	return func() {
 		r.calls++
 		edited := semaphore.Definition{Limit: 1, Description: strconv.Itoa(r.calls)}
-		_, _, err := r.Put(0, time.Time{}, "db", edited, semaphore.Condition{}, "")
+		_, _, err := r.Put(startTime, time.Time{}, "db", edited, semaphore.Condition{}, "")
 		r.check(err)
 		r.Take()
 	}
 }
 
-func supersedeAmongHolders(r *rules, size int) func() {
+func supersedeAmongHolders(r *leaderState, size int) func() {
 	supersede := func() {
 		r.acquire(semaphore.Acquire{Limit: size, Supersede: "main"}, "db")
 		r.Take()
@@ -144,14 +150,15 @@ func supersedeAmongHolders(r *rules, size int) func() {
 	return supersede
 }
 
-// stalls spreads 100,000 requests over semaphores and shares, and measures for how long the leader does not answer.
+// stalls spreads 100,000 requests over the given numbers of semaphores and tenants. It measures for how long the leader
+// is blocked by a scrape of the metrics, by a change of the template, and by updates of queue positions.
 func (b *bench) stalls(semaphores, shares int) {
 	ctx := context.Background()
 	e, err := engine.Open(engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}})
 	b.check(err)
 	defer e.Close()
 	b.check(e.Ready(ctx))
-	define := func(limit int) {
+	setLimit := func(limit int) {
 		d := engine.Definition{Limit: limit, TTL: time.Hour}
 		if shares > 1 {
 			d.ShareBy = "user"
@@ -160,7 +167,8 @@ func (b *bench) stalls(semaphores, shares int) {
 		_, _, err := e.PutTemplate(ctx, "*", d, engine.Condition{}, "")
 		b.check(err)
 	}
-	define(2)
+	setLimit(2)
+	const place, autoRenew = "", false
 	requests := make([]*engine.Request, 100_000)
 	for from := 0; from < len(requests); from += 1000 {
 		var answered sync.WaitGroup
@@ -171,8 +179,8 @@ func (b *bench) stalls(semaphores, shares int) {
 				Wants:  []engine.Want{{Semaphore: strconv.Itoa(i % semaphores), Permits: 1}},
 				Wait:   time.Hour,
 				Holder: engine.Holder{Principal: strconv.Itoa(i % shares)},
-			}, "", false, func(event engine.Event) {
-				if !errors.Is(event.Failed, engine.ErrClosed) { // that ends the waiters after the row
+			}, place, autoRenew, func(event engine.Event) {
+				if !errors.Is(event.Failed, engine.ErrClosed) { // The waiters get ErrClosed when the benchmark ends.
 					b.check(event.Failed)
 				}
 				done()
@@ -180,7 +188,7 @@ func (b *bench) stalls(semaphores, shares int) {
 		}
 		answered.Wait()
 	}
-	b.longestStall(e, "ms scrape", func() { // as the server reads the semaphores
+	b.longestStall(e, "ms scrape", func() { // A scrape reads the semaphores in pages like this.
 		after := ""
 		for more := true; more; {
 			var page []engine.Semaphore
@@ -189,8 +197,9 @@ func (b *bench) stalls(semaphores, shares int) {
 			after = page[len(page)-1].Name
 		}
 	})
-	b.longestStall(e, "ms template", func() { define(1) })
-	b.longestStall(e, "ms positions", func() { // so many leave that all others hear of it
+	b.longestStall(e, "ms template", func() { setLimit(1) })
+	// Over a tenth of the requests leave, which is enough for all waiters behind them to be told their new positions.
+	b.longestStall(e, "ms positions", func() {
 		for part := range slices.Chunk(requests[2:11_000], 50) {
 			for _, r := range part {
 				r.Cancel()
@@ -200,9 +209,9 @@ func (b *bench) stalls(semaphores, shares int) {
 	})
 }
 
-// longestStall asks the leader every millisecond during some work and the three seconds after it.
+// longestStall calls the leader every millisecond, during work and for 3 s afterwards, and reports the slowest call.
 func (b *bench) longestStall(e *engine.Engine, unit string, work func()) {
-	runtime.GC() // of what came before
+	runtime.GC() // The garbage of earlier steps must not count.
 	working, stop := context.WithCancel(context.Background())
 	go func() {
 		defer stop()

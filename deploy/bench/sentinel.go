@@ -9,6 +9,8 @@ import (
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 )
 
+// This file compares permitd's Java client with Redisson on a Redis that Sentinel fails over.
+
 // startSentinels starts a master and two replicas with fsync, and three Sentinels that give a master up after 1 s.
 // It returns the master and the Sentinels' URLs.
 func (b *bench) startSentinels() (master *redistest.Server, urls string) {
@@ -28,15 +30,15 @@ func (b *bench) startSentinels() (master *redistest.Server, urls string) {
 func (b *bench) besideSentinel() {
 	start := b.javaDriver(javaLoad{callers: callers, semaphores: callers, permits: 1})
 	_, sentinels := b.startSentinels()
-	ours, theirs := b.alternate(start(b.permitd(b.redis(fsync...)...).url), start(sentinels))
+	ours, theirs := b.alternate(start(b.startServer(b.startNodes(fsync...)...).url), start(sentinels))
 	b.report(ours.rate()/theirs.rate(), "x Redisson")
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", ours.rate(), theirs.rate())
 }
 
 func (b *bench) besideSentinelPause() {
-	// With permits to spare, one that a failed call leaves taken does not lengthen the pause.
+	// A failed call may leak a permit. With 100 permits, that does not block the caller and lengthen its pause.
 	start := b.javaDriver(javaLoad{callers: 1, semaphores: 1, permits: 100})
-	servers := b.threeServers(b.redis(fsync...))
+	servers := b.threeServers(b.startNodes(fsync...))
 	urls := servers[0].url + "," + servers[1].url + "," + servers[2].url
 	ours, ourErrors := b.javaPause(start(urls), func() { servers[0].end(syscall.SIGKILL) })
 	master, sentinels := b.startSentinels()
@@ -46,7 +48,7 @@ func (b *bench) besideSentinelPause() {
 	b.note = fmt.Sprintf("%.2f s beside %.2f s and %d errors", ours, theirs, theirErrors)
 }
 
-// javaPause calls kill while a driver makes pairs, and returns the longest time between two grants.
+// javaPause calls kill while the Java process d acquires and releases. It returns the longest time between grants.
 func (b *bench) javaPause(d *driver, kill func()) (seconds float64, errors int) {
 	const length = 20 * time.Second
 	_, err := fmt.Fprintln(d.in, "pause", length.Milliseconds())

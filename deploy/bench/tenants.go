@@ -16,15 +16,17 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// tenantRows check that the leader stays fast and small with many tenants. A balance is what is left of a budget, and
+// the names of a template are the semaphores that it defines.
 var tenantRows = []row{
 	{"tenants", "a grant with 1,000 tenants that name two common semaphores, and with 10,000", func(b *bench) {
-		b.tenfold(1000, grantAmongTenants)
+		b.compareTenfold(1000, grantAmongTenants)
 	}},
 	{"balances", "a grant with 10,000 share balances, and with 100,000", func(b *bench) {
-		b.tenfold(10_000, grantAmongBalances)
+		b.compareTenfold(10_000, grantAmongBalances)
 	}},
 	{"names", "a page of ten names of a template among 10,000 that have a balance, and among 100,000", func(b *bench) {
-		b.tenfold(10_000, listIdleNames)
+		b.compareTenfold(10_000, listIdleNames)
 	}},
 	{
 		"balance-bytes",
@@ -43,14 +45,14 @@ var (
 	}
 )
 
-func (r *rules) put(name string, d semaphore.Definition) {
-	_, _, err := r.Put(0, time.Time{}, name, d, semaphore.Condition{}, "")
+func (r *leaderState) put(name string, d semaphore.Definition) {
+	_, _, err := r.Put(startTime, time.Time{}, name, d, semaphore.Condition{}, "")
 	r.check(err)
 }
 
-// grantAmongTenants has each tenant wait for its own semaphore, A and B. Their weights differ, so A and B are short in
-// turn.
-func grantAmongTenants(r *rules, size int) func() {
+// grantAmongTenants has each tenant wait for three semaphores at once: A, B and its own. The weights are random, so the
+// bottleneck moves between A and B. The operation releases the oldest lease, whose tenant then asks again.
+func grantAmongTenants(r *leaderState, size int) func() {
 	r.put("A", semaphore.Definition{Limit: 10})
 	r.put("B", semaphore.Definition{Limit: 10})
 	random := rand.New(rand.NewPCG(1, 1))
@@ -72,15 +74,16 @@ func grantAmongTenants(r *rules, size int) func() {
 				held = append(held, e.Granted)
 			}
 		}
-		_, err := r.Release(0, semaphore.Ref{ID: held[0].ID}, 0)
+		_, err := r.Release(startTime, semaphore.Ref{ID: held[0].ID}, 0)
 		r.check(err)
-		acquireFor(held[0].Permits[2].Semaphore)
+		tenant := held[0].Permits[2].Semaphore // The tenant's own semaphore follows A and B.
+		acquireFor(tenant)
 		held = held[1:]
 	}
 }
 
 // spend has a tenant consume some tokens, and returns the records that have changed.
-func (r *rules) spend(name string, tenant int) []semaphore.Change {
+func (r *leaderState) spend(name string, tenant int) []semaphore.Change {
 	r.acquire(semaphore.Acquire{
 		Consume:    true,
 		Cost:       map[string]int64{"tokens": 10},
@@ -93,7 +96,7 @@ func (r *rules) spend(name string, tenant int) []semaphore.Change {
 	return changes
 }
 
-func grantAmongBalances(r *rules, size int) func() {
+func grantAmongBalances(r *leaderState, size int) func() {
 	r.put("llm", dailyShares)
 	for i := range size {
 		r.spend("llm", i)
@@ -101,30 +104,32 @@ func grantAmongBalances(r *rules, size int) func() {
 	return func() { r.spend("llm", rand.IntN(size)) }
 }
 
-// listIdleNames lists pages from random places, after all but a thousand of the names have left the memory.
-func listIdleNames(r *rules, size int) func() {
+// listIdleNames lists random pages of a template's semaphores, most of which are unloaded except for their balances.
+func listIdleNames(r *leaderState, size int) func() {
 	const page = 10
 	quota := map[string]semaphore.Budget{"tokens": {Amount: 1000, Window: "month"}}
 	template := semaphore.Definition{Limits: &semaphore.Limits{Budgets: quota}}
-	_, _, err := r.PutTemplate(0, time.Time{}, "sms/*", template, semaphore.Condition{}, "")
+	_, _, err := r.PutTemplate(startTime, time.Time{}, "sms/*", template, semaphore.Condition{}, "")
 	r.check(err)
 	name := func(i int) string { return fmt.Sprintf("sms/%06d", i) }
 	for i := range size {
 		r.spend(name(i), i)
 	}
-	r.Expire(2 * time.Minute)
+	r.Expire(2 * time.Minute) // After a minute, all but a thousand of the idle semaphores are unloaded.
 	return func() {
 		after := rand.IntN(size - page - 1)
-		if list, more := r.AllSemaphores(0, "sms/", name(after), page); !more || list[page-1].Name != name(after+page) {
+		list, more := r.AllSemaphores(startTime, "sms/", name(after), page)
+		if !more || list[page-1].Name != name(after+page) {
 			r.check(errors.New("a page lacks a name"))
 		}
 	}
 }
 
+// balanceMemory measures the heap that an idle balance takes, in the state and in a copy of the stored records.
 func (b *bench) balanceMemory() {
 	const count = 200_000
 	measure := func(unit string, d semaphore.Definition, name func(i int) string) {
-		r := &rules{State: semaphore.New(100_000), bench: b}
+		r := &leaderState{State: semaphore.New(100_000), bench: b}
 		records := map[string]string{}
 		keep := func(changes []semaphore.Change) {
 			for _, c := range changes {
@@ -134,15 +139,15 @@ func (b *bench) balanceMemory() {
 				}
 			}
 		}
-		_, _, err := r.PutTemplate(0, time.Time{}, "*", d, semaphore.Condition{}, "")
+		_, _, err := r.PutTemplate(startTime, time.Time{}, "*", d, semaphore.Condition{}, "")
 		b.check(err)
-		r.Expire(24 * time.Hour) // times take their usual room in records
+		r.Expire(24 * time.Hour) // Advance the clock, so that the times in the records have a realistic size.
 		before := liveHeap()
 		for i := range count {
 			r.Expire(24*time.Hour + time.Duration(i)*time.Millisecond)
 			keep(r.spend(name(i), i))
 		}
-		for r.Next() < 24*time.Hour+5*time.Minute { // as the leader's loop does
+		for r.Next() < 24*time.Hour+5*time.Minute { // Run the timers, as the leader's loop does.
 			r.Expire(r.Next())
 			changes, _ := r.Take()
 			keep(changes)
@@ -180,7 +185,8 @@ func (b *bench) smallBurst() {
 	done := make(chan struct{})
 	for range count {
 		request := engine.Acquire{Wants: []engine.Want{{Semaphore: "api", Permits: 1}}, Wait: time.Hour}
-		e.Ask(request, "", false, func(event engine.Event) {
+		const place, autoRenew = "", false
+		e.Ask(request, place, autoRenew, func(event engine.Event) {
 			b.check(event.Failed)
 			if event.Granted != nil && granted.Add(1) == count {
 				close(done)
@@ -188,26 +194,27 @@ func (b *bench) smallBurst() {
 		})
 	}
 	<-done
-	b.atLeast(95, 100*count/time.Since(began).Seconds()/rate, "%")
+	percentOfRate := 100 * count / time.Since(began).Seconds() / rate
+	b.atLeast(95, percentOfRate, "%")
 }
 
-// templateSize takes a lease of one new name after the other. A small and a large template take turns, and the medians
-// count.
+// templateSize checks that a new semaphore takes hardly more storage, memory or time if its template is large. In the
+// arrays, index 0 is for a template with budgets for one tenant, and index 1 for the most tenants allowed.
 func (b *bench) templateSize() {
 	const rounds, names = 51, 100
 	var took [2][]time.Duration
 	var stored, estimate [2]float64
 	for range rounds {
 		for i, tenants := range []int{1, semaphore.ShareOverridesMax} {
-			r := &rules{State: semaphore.New(names + 1), bench: b}
+			r := &leaderState{State: semaphore.New(names + 1), bench: b}
 			shares := map[string]map[string]semaphore.Budget{"*": dailyBudget}
 			for len(shares) < tenants {
 				shares[fmt.Sprint("named-", len(shares))] = dailyBudget
 			}
 			template := semaphore.Definition{ShareBy: "tenant", Limits: &semaphore.Limits{ShareBudgets: shares}}
-			_, _, err := r.PutTemplate(0, time.Time{}, "m/*", template, semaphore.Condition{}, "")
+			_, _, err := r.PutTemplate(startTime, time.Time{}, "m/*", template, semaphore.Condition{}, "")
 			b.check(err)
-			r.acquire(semaphore.Acquire{}, "m/first") // stores the one definition that all names share
+			r.acquire(semaphore.Acquire{}, "m/first") // This stores the one definition that all names share.
 			r.Take()
 			began := time.Now()
 			bytes := 0

@@ -20,12 +20,12 @@ const (
 	heldTTL  = 10 * time.Second
 )
 
-// trafficKinds are the semaphores of traffic. Each grants about 200 permits a second.
+// trafficKinds are the semaphores that are under load during an outage. Each grants about 200 permits a second.
 var trafficKinds = []struct {
 	name       string
 	definition client.Definition
-	// rest is how long a worker pauses between two requests.
-	rest time.Duration
+	// thinkTime is how long a worker pauses between two requests.
+	thinkTime time.Duration
 }{
 	{"uncontended", client.Definition{Limit: 100}, 20 * time.Millisecond},
 	{"contended", client.Definition{Limit: 2}, 0},
@@ -35,28 +35,29 @@ var trafficKinds = []struct {
 	}, 0},
 }
 
-// traffic is callers that note what they see of an outage. On each semaphore there are a Go client, one that uses REST,
-// and a proxy, which begin at the first server, and a Go client that begins at the last.
+// traffic is a set of callers that record their pauses and errors during an outage. Each semaphore has four callers. A
+// Go client, a REST caller and a proxy try the servers from first to last, and another Go client in reverse.
 type traffic struct {
 	b *bench
-	// client begins at the first server.
+	// client tries the first server first.
 	client *client.Client
-	// other begins at the last server.
+	// other tries the last server first.
 	other *client.Client
-	// held is held throughout, by a client that is otherwise idle and so does not probe.
+	// held is held throughout. Its client makes no calls, and so sends no early pings that would detect the outage.
 	held    *client.Lease
 	stopped atomic.Bool
 	workers sync.WaitGroup
-	// flows has the flows of each semaphore.
-	flows map[string][]*flow
-	tries *flow
+	// logs has the logs of each semaphore's callers.
+	logs map[string][]*callerLog
+	// noWait is the log of one more caller, whose acquires fail instead of waiting.
+	noWait *callerLog
 
 	// stranded is set by countStranded.
 	stranded int
 }
 
-// flow is the requests of one caller for one semaphore.
-type flow struct {
+// callerLog records the pauses and the errors of one caller on one semaphore.
+type callerLog struct {
 	mu   sync.Mutex
 	last time.Time
 	// longest is the longest time between two requests that were served.
@@ -64,7 +65,7 @@ type flow struct {
 	errors  []error
 }
 
-func (f *flow) note(err error) {
+func (f *callerLog) record(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err != nil {
@@ -84,7 +85,8 @@ func (b *bench) startTraffic(servers ...*process) *traffic {
 	}
 	list := strings.Join(urls, ",")
 	slices.Reverse(urls)
-	t := &traffic{b: b, client: b.client(list), other: b.client(strings.Join(urls, ",")), flows: map[string][]*flow{}}
+	reversed := strings.Join(urls, ",")
+	t := &traffic{b: b, client: b.client(list), other: b.client(reversed), logs: map[string][]*callerLog{}}
 	overREST := b.client(list)
 	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { time.Sleep(workTime) }))
 	b.Cleanup(upstream.Close)
@@ -95,17 +97,17 @@ func (b *bench) startTraffic(servers ...*process) *traffic {
 		proxies = append(proxies, b.run("proxy", kind.name, "--upstream", upstream.URL, "--url", list))
 	}
 	for i, kind := range trafficKinds {
-		t.flows[kind.name] = []*flow{
-			t.repeat(kind.rest, func() error { return workWithPermit(t.client, kind.name, client.Request{}) }),
-			t.repeat(kind.rest, func() error { return workWithPermit(t.other, kind.name, client.Request{}) }),
-			t.repeat(kind.rest, func() error { return getOK(proxies[i].url) }),
+		t.logs[kind.name] = []*callerLog{
+			t.repeat(kind.thinkTime, func() error { return workWithPermit(t.client, kind.name, client.Request{}) }),
+			t.repeat(kind.thinkTime, func() error { return workWithPermit(t.other, kind.name, client.Request{}) }),
+			t.repeat(kind.thinkTime, func() error { return getOK(proxies[i].url) }),
 		}
 		if len(servers) > 1 { // a call over REST fails while all servers are down
-			restFlow := t.repeat(kind.rest, func() error { return workWithGrant(overREST, kind.name) })
-			t.flows[kind.name] = append(t.flows[kind.name], restFlow)
+			restLog := t.repeat(kind.thinkTime, func() error { return workOverREST(overREST, kind.name) })
+			t.logs[kind.name] = append(t.logs[kind.name], restLog)
 		}
 	}
-	t.tries = t.repeat(workTime, func() error {
+	t.noWait = t.repeat(workTime, func() error {
 		return workWithPermit(t.client, "uncontended", client.Request{Wait: client.NoWait})
 	})
 	var err error
@@ -115,12 +117,13 @@ func (b *bench) startTraffic(servers ...*process) *traffic {
 	return t
 }
 
-func (t *traffic) repeat(rest time.Duration, request func() error) *flow {
-	f := &flow{}
+// repeat starts a caller, whose two workers call request in a loop until the traffic stops.
+func (t *traffic) repeat(thinkTime time.Duration, request func() error) *callerLog {
+	f := &callerLog{}
 	for range 2 {
 		t.workers.Go(func() {
-			for ; !t.stopped.Load(); time.Sleep(rest) {
-				f.note(request())
+			for ; !t.stopped.Load(); time.Sleep(thinkTime) {
+				f.record(request())
 			}
 		})
 	}
@@ -136,7 +139,7 @@ func workWithPermit(c *client.Client, semaphore string, request client.Request) 
 	return lease.Release()
 }
 
-func workWithGrant(c *client.Client, semaphore string) error {
+func workOverREST(c *client.Client, semaphore string) error {
 	grant, err := c.Grant(context.Background(), semaphore, client.Request{})
 	if err != nil {
 		return err
@@ -182,11 +185,11 @@ func (t *traffic) holdAndQueue() (finish func() error) {
 	for i, c := range []*client.Client{t.client, t.other} {
 		queued := make(chan struct{})
 		request := request
-		first := sync.OnceFunc(func() { close(queued) })
-		request.Waiting = func(client.Waiting) { first() }
+		markQueued := sync.OnceFunc(func() { close(queued) })
+		request.Waiting = func(client.Waiting) { markQueued() }
 		waiters.Go(func() {
 			lease, err := c.Acquire(context.Background(), "lock", request)
-			first()
+			markQueued()
 			if err == nil {
 				fences[i] = lease.Fence
 				err = lease.Release()
@@ -205,23 +208,23 @@ func (t *traffic) holdAndQueue() (finish func() error) {
 	}
 }
 
-// experience is what the callers saw.
-type experience struct {
+// outageResult is what the callers saw of an outage.
+type outageResult struct {
 	// pause is the longest pause of any caller.
 	pause time.Duration
 	// pauses lists the longest pause on each semaphore.
 	pauses string
 	// errors are those of the holder and of the callers that may wait.
-	errors []error
-	tries  []error
+	errors       []error
+	noWaitErrors []error
 	// stranded counts the permits that are in use afterwards, or were in use for too long.
 	stranded int
 }
 
-func (t *traffic) stop() (e experience) {
+func (t *traffic) stop() (e outageResult) {
 	t.stopped.Store(true)
 	t.workers.Wait()
-	if left := t.held.Validity(); left < heldTTL/2 { // a row ends before the TTL does
+	if left := t.held.Validity(); left < heldTTL/2 { // A benchmark is too short for the lease to expire.
 		e.errors = append(e.errors, fmt.Errorf("the held lease is not renewed: %v left", left))
 	}
 	if err := t.held.Release(); err != nil {
@@ -232,7 +235,7 @@ func (t *traffic) stop() (e experience) {
 	e.stranded = t.stranded
 	for _, kind := range trafficKinds {
 		var longest time.Duration
-		for _, f := range t.flows[kind.name] {
+		for _, f := range t.logs[kind.name] {
 			longest = max(longest, f.longest)
 			e.errors = append(e.errors, f.errors...)
 		}
@@ -243,6 +246,6 @@ func (t *traffic) stop() (e experience) {
 		pauses = append(pauses, fmt.Sprintf("%s %.2f s", kind.name, longest.Seconds()))
 	}
 	e.pauses = strings.Join(pauses, ", ")
-	e.tries = t.tries.errors
+	e.noWaitErrors = t.noWait.errors
 	return e
 }

@@ -15,12 +15,13 @@ import (
 // manyItems is how many waiters or balances the leader has while it is asked about them.
 const manyItems = 100_000
 
-// whyBesideListing compares for how long the leader keeps a caller waiting while it searches 100,000 waiters for a
-// holder, and while it lists 1,000 of them.
+// whyBesideListing measures how long `permitd why` delays other callers while the leader searches 100,000 waiters. It
+// compares that with the delay from `permitd line`, which lists 1,000 of them.
 func (b *bench) whyBesideListing() {
 	p := b.withLongQueue()
 	c := b.client(p.url)
-	b.report(b.delayBesideLine(p, 61, func() {
+	const rounds = 61
+	b.report(b.delayBesideLine(p, rounds, func() {
 		answer, err := c.Why(context.Background(), "needle")
 		b.check(err)
 		if answer.Matches != 1 || answer.Items[0].Steps[0].Ahead != manyItems-1 {
@@ -29,8 +30,8 @@ func (b *bench) whyBesideListing() {
 	}), "x")
 }
 
-// balancesBesideListing is the same for 100,000 balances of tenants. The command reads all pages, and the console has
-// the server rank them.
+// balancesBesideListing is like whyBesideListing, but searches the balances of 100,000 tenants for the lowest. It reads
+// all pages as `permitd balances` does, and then has the server rank the balances as the console does.
 func (b *bench) balancesBesideListing() {
 	ctx := context.Background()
 	p := b.withLongQueue()
@@ -38,14 +39,15 @@ func (b *bench) balancesBesideListing() {
 	yearly := map[string]map[string]client.Budget{"*": {"tokens": {Rate: "1/366d", Burst: manyItems}}}
 	_, err := c.Put(ctx, "plans", client.Definition{ShareBy: "tenant", Limits: &client.Limits{ShareBudgets: yearly}}, 0)
 	b.check(err)
-	each(manyItems, callers, func(i int) {
+	inParallel(manyItems, callers, func(i int) {
 		_, err := c.Consume(ctx, "plans", client.Request{
 			Attributes: map[string]string{"tenant": fmt.Sprint(i)},
 			Cost:       map[string]int64{"tokens": int64(i + 1)},
 		})
 		b.check(err)
 	})
-	b.atMost(1, b.delayBesideLine(p, 11, func() {
+	const commandRounds, consoleRounds = 11, 31
+	b.atMost(1, b.delayBesideLine(p, commandRounds, func() {
 		listed := 0
 		for _, err := range c.Balances(ctx, "plans", "") {
 			b.check(err)
@@ -55,7 +57,7 @@ func (b *bench) balancesBesideListing() {
 			b.Fatalf("bench: %d balances were listed", listed)
 		}
 	}), "x for the command")
-	b.atMost(1, b.delayBesideLine(p, 31, func() {
+	b.atMost(1, b.delayBesideLine(p, consoleRounds, func() {
 		answer, err := http.Get(p.url + "/v1/semaphores/plans/balances?sort=left&count=10")
 		b.check(err)
 		var page struct{ Items []client.ShareBalance }
@@ -66,9 +68,9 @@ func (b *bench) balancesBesideListing() {
 	}), "x for the console")
 }
 
-// withLongQueue starts a server on which 100,000 requests wait for the semaphore bench. The last holder is the-needle.
+// withLongQueue starts a server with 100,000 waiters for the semaphore bench. The last waiter is named the-needle.
 func (b *bench) withLongQueue() *process {
-	p := b.permitd()
+	p := b.startServer()
 	clients := make([]*client.Client, 20)
 	for i := range clients {
 		clients[i] = b.client(p.url)
@@ -77,19 +79,19 @@ func (b *bench) withLongQueue() *process {
 		return client.Request{Limit: 1, Wait: time.Hour, TTL: time.Hour, Holder: holder}
 	}
 	b.check(enqueue(clients[0], "bench", request("holder")))
-	each(manyItems-1, callers, func(i int) {
+	inParallel(manyItems-1, callers, func(i int) {
 		b.check(enqueue(clients[i%len(clients)], "bench", request(fmt.Sprint("job-", i))))
 	})
 	b.check(enqueue(clients[0], "bench", request("the-needle")))
 	return p
 }
 
-// delayBesideLine divides the longest delay of a caller during some work by that during permitd line. The two take
-// turns, and the medians count.
+// delayBesideLine returns the longest delay of a caller during work, divided by the longest delay while the queue is
+// listed. Each round measures both delays, and the result is the ratio of their medians.
 func (b *bench) delayBesideLine(p *process, rounds int, work func()) float64 {
 	c, probe := b.client(p.url), b.client(p.url)
 	var took time.Duration
-	list := func() { // It goes on for as long as the work took, since a longer time has a longer worst case.
+	list := func() { // The listing lasts as long as the work took, since a longer run has a longer worst case.
 		for began := time.Now(); time.Since(began) < took; {
 			_, err := c.Waiters(context.Background(), "bench")
 			b.check(err)

@@ -14,7 +14,7 @@ const Patience = testenv.Patience
 // HTTP is a client that gives up a request after [Patience]: see [testenv.HTTP].
 var HTTP = testenv.HTTP
 
-// Need skips the test unless its size has all tools, and they are installed: see [testenv.Need].
+// Need skips the test unless this kind of test run includes the tools, and they are installed: see [testenv.Need].
 func Need(t testing.TB, tools ...string) {
 	t.Helper()
 	testenv.Need(t, tools...)
@@ -32,7 +32,7 @@ func Extended(t testing.TB) {
 	testenv.Extended(t)
 }
 
-// Missing skips the test for lack of something else: see [testenv.Missing].
+// Missing skips the test for lack of something that [Need] cannot check: see [testenv.Missing].
 func Missing(t testing.TB, needs ...string) {
 	t.Helper()
 	testenv.Missing(t, needs...)

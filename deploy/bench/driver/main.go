@@ -1,8 +1,8 @@
 // Command driver acquires and releases through the Go client as fast as it can, each caller on its own semaphore.
 //
 // The benchmark builds this one file against the checkout and against the last release, so it may use only what that
-// release has. Like the drivers of the peers, it reads a number of milliseconds from each line of stdin, runs for so
-// long, and prints the number of pairs, the seconds that they took, and the median of a pair in nanoseconds.
+// release has. Each line of stdin gives the length of a run in milliseconds. After the run, the driver prints the
+// number of pairs (an acquire and its release), the seconds that they took, and a pair's median time in nanoseconds.
 package main
 
 import (

@@ -21,7 +21,7 @@ import (
 // A Release is the full hash of a released commit.
 type Release string
 
-// These are the releases 0.1 to 0.12. Up to 0.6, the last digit is also the storage format. Later ones have format 6.
+// These are the releases 0.1 to 0.12. Up to 0.6, release 0.N has storage format N. Later releases have format 6.
 const (
 	V01 Release = "5a33b60d21198c707ce60c6dc006f9c8dc01a60f"
 	V02 Release = "4e410f4223076823166ae50eefed56030075486b"
@@ -43,14 +43,14 @@ const Last = V12
 // All lists the releases, oldest first.
 var All = []Release{V01, V02, V03, V04, V05, V06, V07, V08, V09, V10, V11, V12}
 
-// Since reports whether r is the release first or a later one.
+// Since reports whether r is at least as new as first.
 func (r Release) Since(first Release) bool { return slices.Index(All, r) >= slices.Index(All, first) }
 
 // ErrNoHistory means that the repository lacks the release's commit, as a shallow clone does.
 var ErrNoHistory = errors.New("not in the git history: use a full clone, or run `git fetch --unshallow`")
 
-// Need leaves a test to `make test-all` and `make compat`, and skips it if the repository lacks a release, as
-// [testenv.Need] does for a tool.
+// Need skips the test except under `make test-all` and `make compat`. It treats a release that the git history lacks as
+// [testenv.Need] treats a missing tool.
 func Need(t testing.TB) {
 	t.Helper()
 	testenv.Need(t, "git", "tar")
@@ -73,7 +73,7 @@ func (r Release) Source() (string, error) {
 		if _, err := run("", "git", "cat-file", "-e", string(r)+"^{commit}"); err != nil {
 			return fmt.Errorf("%w (%w)", ErrNoHistory, err)
 		}
-		root, err := run("", "git", "rev-parse", "--show-toplevel") // elsewhere git archives only the subdirectory
+		root, err := run("", "git", "rev-parse", "--show-toplevel") // In a subdirectory, git archives only that part.
 		if err != nil {
 			return err
 		}
@@ -86,8 +86,8 @@ func (r Release) Source() (string, error) {
 	})
 }
 
-// BuildFlag returns the flag for each go command that compiles in the release's source, so that they share Go's cache.
-// It turns inlining off, which saves a third of the time, except for [Last], whose speed the benchmark measures.
+// BuildFlag returns a flag that all go commands in the release's source must pass, in order to share Go's build cache.
+// It turns inlining off, which saves a third of the build time, except for [Last], whose speed the benchmark measures.
 func (r Release) BuildFlag() string {
 	if r == Last {
 		return "-gcflags="
