@@ -317,7 +317,7 @@ var planted = []struct {
 	},
 	{
 		"a token made by a token loses its realm", "../../server/internal/auth/authority.go",
-		"made.Issuer, made.Realm = issuer.Issuer, issuer.Realm", "made.Issuer = issuer.Issuer; if !MUTANT { made.Realm = issuer.Realm }", suitesOfRights,
+		"subject.Issuer, subject.Realm = issuer.Issuer, issuer.Realm", "subject.Issuer = issuer.Issuer; if !MUTANT { subject.Realm = issuer.Realm }", suitesOfRights,
 	},
 	{
 		"a shadow's answer is never refused", "../../policies/shadow.go",

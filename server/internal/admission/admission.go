@@ -1,12 +1,15 @@
 // Package admission keeps one user from using up a server. Each limit is enforced in one place:
 //
-//   - connections: [Gate], when one is accepted and again when a request shows whose it is
+//   - connections: [Gate], when a connection is accepted and again when a request shows its user
 //   - bytes of large messages that are half sent or half received: [Buffers]
 //   - HTTP requests for permits in flight: [Inflight]
-//   - lists that are being made: [Listings]
+//   - concurrent requests for lists: [Listings]
 //   - waiters, leases and semaphores: the quotas of engine/semaphore, on the leader; [StateBytes] gives their size
 //   - requests, watches and unread messages of one lease channel: server/channel.go
-//   - memory of the process: package memlimit watches it, and the server then freezes the quotas of the [Heaviest] user
+//   - memory of the process: package memlimit watches it, and the server then gives the [Heaviest] user no more
+//
+// A quota counts how much of a resource each user has. Up to its limit, it admits everybody. Beyond the limit it has a
+// reserve of an eighth, in which it refuses the heaviest users first.
 //
 // All types are safe for concurrent use.
 package admission
@@ -18,15 +21,15 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
-// How the memory limit is divided.
+// These constants divide the memory limit.
 const (
 	// baseBytes is what a server needs without clients, including its log of recent batches.
 	baseBytes = 32 << 20
-	// statePercent is the part of the rest that waiters, leases and semaphores may take. What remains is for the
-	// reserve, connections and garbage.
+	// statePercent is the part of the memory above baseBytes that waiters, leases and semaphores may take. What remains
+	// is for their quota's reserve, for connections and for garbage.
 	statePercent = 60
 	// clusterPercent replaces statePercent if there are other replicas, because a new leader loads and renews all
-	// leases beside its own copies.
+	// leases while it still has its copies of its own clients' leases.
 	clusterPercent = 45
 	// connectionBytes is what an idle lease channel takes. With TLS or HTTP it is up to twice as much.
 	connectionBytes = 16 << 10
@@ -42,14 +45,14 @@ func StateBytes(memory int, clustered bool) int {
 	return max(memory-baseBytes, memory/2, 0) / 100 * percent
 }
 
-// MaxConnections returns the limit of connections: wanted, or if that is 0 what fits a memory limit in bytes. The limit
-// of open files caps it.
+// MaxConnections returns the limit of connections. That is wanted, unless wanted is 0. Then it is the default, lowered
+// to what fits into memory, a limit in bytes. In both cases, the limit of open files caps the result.
 func MaxConnections(wanted, memory int) int {
-	connections := connectionsUsual
+	connections := defaultConnections
 	if memory > 0 {
 		connections = min(connections, max(1, memory/connectionBytes))
 	}
-	return min(cmp.Or(wanted, connections), max(1, fileLimit()-filesAside))
+	return min(cmp.Or(wanted, connections), max(1, fileLimit()-otherFiles))
 }
 
 // Heaviest returns the user who has the most memory, in the state or in connections.

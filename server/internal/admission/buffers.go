@@ -14,16 +14,16 @@ import (
 const (
 	// BufferUncounted is the size in bytes up to which a buffer is not counted. Any renewal or release fits.
 	BufferUncounted = 4 << 10
-	// buffersDivisor divides the memory limit to give the quota of all buffers. It divides that quota to give the most
-	// that one buffer counts, so that the buffer fits the reserve.
+	// buffersDivisor is applied twice. With a memory limit of 256 MiB, all buffers share a quota of 16 MiB, and one
+	// buffer counts as at most 1 MiB. So any buffer fits the extra eighth that a full quota keeps for light users.
 	buffersDivisor = 16
 )
 
-// uploadWaitTimeout is how long an upload waits for those before it.
+// uploadWaitTimeout is how long an upload waits for earlier uploads to finish.
 const uploadWaitTimeout = time.Minute
 
-// Buffers counts by user the bytes of large messages that are half received or half sent: the client decides how long
-// that takes.
+// Buffers limits the bytes that each user has in large messages that are half received or half sent. A slow client can
+// keep such a message in memory for a long time.
 type Buffers struct {
 	// mu guards quota and uploads.
 	mu      sync.Mutex
@@ -31,7 +31,7 @@ type Buffers struct {
 	uploads *semaphore.Weighted // uploads has as many bytes as the quota.
 }
 
-// SetMemoryLimit sizes the buffers for a process that may use so many bytes; 0: no limit. Call it before AwaitUpload.
+// SetMemoryLimit sizes the quota from the process's memory limit, where 0 means none. Call it before AwaitUpload.
 func (b *Buffers) SetMemoryLimit(bytes int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -39,7 +39,7 @@ func (b *Buffers) SetMemoryLimit(bytes int) {
 	b.uploads = semaphore.NewWeighted(int64(b.quota.Limit))
 }
 
-// Reserve counts bytes until release is called. The error is a too_many_requests.
+// Reserve counts bytes against user until release is called. The error has the kind too_many_requests.
 func (b *Buffers) Reserve(user string, bytes int) (release func(), _ error) {
 	if bytes <= BufferUncounted {
 		return func() {}, nil
@@ -59,9 +59,9 @@ func (b *Buffers) Reserve(user string, bytes int) (release func(), _ error) {
 	}, nil
 }
 
-// AwaitUpload waits until there is room for a definition or module of so many bytes, of which Reserve counts only a
-// part. One that is larger than all the room goes alone. Call release once it has been handled. The error is a
-// too_many_requests.
+// AwaitUpload waits until there is room for the full size of a definition or module, since Reserve caps what it counts.
+// An upload that is larger than the whole quota waits until no other upload runs. Call release once the upload has been
+// handled. The error has the kind too_many_requests.
 func (b *Buffers) AwaitUpload(ctx context.Context, bytes int64) (release func(), _ error) {
 	b.mu.Lock()
 	uploads := b.uploads
@@ -75,7 +75,7 @@ func (b *Buffers) AwaitUpload(ctx context.Context, bytes int64) (release func(),
 	return func() { uploads.Release(bytes) }, nil
 }
 
-// Status returns the use, in bytes.
+// Status returns the quota's limit and usage, in bytes.
 func (b *Buffers) Status() rules.QuotaStatus {
 	b.mu.Lock()
 	defer b.mu.Unlock()

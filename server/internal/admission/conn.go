@@ -15,16 +15,19 @@ import (
 
 // Limits of connections.
 const (
-	connectionsUsual = 20_000
-	// filesAside is how many open files the limit of connections leaves. Its reserve may take half of them.
-	filesAside = 100
+	defaultConnections = 20_000
+	// otherFiles is how many file descriptors the limit of connections leaves free. The reserve may take half of them.
+	otherFiles = 100
 	// SpareMax is how many connections may be open beyond the limit and its reserve.
 	SpareMax = 16
 )
 
-// Gate counts connections by user, those of lease channels included, which net/http no longer knows. Beyond the limit a
-// new connection is spare until a request shows whose it is. When there are too many of these, the oldest is closed, so
-// that silent connections cannot lock others out.
+// Gate limits connections by user. It also counts WebSockets, which net/http no longer tracks. Beyond the limit there
+// is a reserve of an eighth, from which the users with the most connections are refused first.
+//
+// Only a request shows the user of a connection. So beyond the limit, a new connection is spare: it stays open but
+// uncounted until Assign admits it. When too many connections are spare, the oldest is closed, so that silent
+// connections cannot lock other clients out.
 type Gate struct {
 	// mu guards the fields below.
 	mu    sync.Mutex
@@ -37,7 +40,7 @@ type Gate struct {
 type Conn struct {
 	net.Conn
 	gate *Gate
-	// broken is set by an error that a close does not explain.
+	// broken is set when the connection fails for another reason than a close: see conn_errors.go.
 	broken atomic.Bool
 
 	// What follows is guarded by gate.mu.
@@ -59,10 +62,10 @@ func (g *Gate) SetLimit(connections int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.quota.Limit = connections
-	g.quota.Max = max(connections, fileLimit()-filesAside/2)
+	g.quota.Max = max(connections, fileLimit()-otherFiles/2)
 }
 
-// Freeze gives a user no more connections, and others only a few; "" ends that.
+// Freeze is for when memory is low. It gives user no more connections, and other users only a few. "" ends the freeze.
 func (g *Gate) Freeze(user string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -93,7 +96,8 @@ func (g *Gate) enter(inner net.Conn) *Conn {
 		c.spare = true
 		g.spare = append(g.spare, c)
 	}
-	if len(g.spare) > SpareMax+max(0, g.quota.Ceiling()-g.quota.Used()) {
+	reserveLeft := max(0, g.quota.Ceiling()-g.quota.Used())
+	if len(g.spare) > SpareMax+reserveLeft {
 		oldest = g.spare[0]
 	}
 	g.mu.Unlock()
@@ -103,8 +107,8 @@ func (g *Gate) enter(inner net.Conn) *Conn {
 	return c
 }
 
-// Assign counts c for a user, and reports whether the quota admits that; with force it does. A proxy may use one
-// connection for many users in turn. c may be nil.
+// Assign counts c against user if the quota admits that or force is set, and reports whether c may be used. Call it for
+// each request, since a proxy may use one connection for many users in turn. c may be nil.
 func (c *Conn) Assign(user string, force bool) bool {
 	if c == nil {
 		return true
@@ -128,14 +132,14 @@ func (c *Conn) Assign(user string, force bool) bool {
 	return true
 }
 
-// Status returns the use, in connections.
+// Status returns the quota's limit and usage, in connections.
 func (g *Gate) Status() rules.QuotaStatus {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.quota.Status()
 }
 
-// remove stops counting c. mu is held.
+// remove stops counting c. The caller must hold mu.
 func (g *Gate) remove(c *Conn) {
 	c.charge.Release()
 	if c.spare {
@@ -155,7 +159,7 @@ func (c *Conn) Close() error {
 
 type connKey struct{}
 
-// WithConn is http.Server.ConnContext: requests know their connection.
+// WithConn is the function for http.Server.ConnContext. It stores the connection for ConnOf.
 func WithConn(ctx context.Context, c net.Conn) context.Context {
 	if overTLS, ok := c.(*tls.Conn); ok {
 		c = overTLS.NetConn()
@@ -163,7 +167,7 @@ func WithConn(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, c)
 }
 
-// ConnOf returns the connection of a request; nil in tests without one.
+// ConnOf returns the connection of a request, or nil in tests that have none.
 func ConnOf(r *http.Request) *Conn {
 	c, _ := r.Context().Value(connKey{}).(*Conn)
 	return c
@@ -199,9 +203,11 @@ func Gone(r *http.Request, probe func()) bool {
 		return true
 	}
 	probe()
-	for pause := time.Millisecond; pause < 100*time.Millisecond; pause *= 2 { // until the client's kernel has answered
+	// Give the client's kernel time to answer the probe, which it does with a reset if the client has left.
+	for pause := time.Millisecond; pause < 100*time.Millisecond; pause *= 2 {
 		time.Sleep(pause)
-		if c.state(true) == tcpClosed {
+		const cancelled = true
+		if c.state(cancelled) == tcpClosed {
 			return true
 		}
 	}

@@ -12,7 +12,7 @@ import (
 // an hour.
 const unacknowledgedTimeout = 25 * time.Second
 
-// LimitSilence ends a connection whose other end has vanished while something was being sent to it.
+// LimitSilence has the kernel end c when data that was sent stays unacknowledged for unacknowledgedTimeout.
 func LimitSilence(c net.Conn) {
 	control(c, func(fd int) {
 		// If this fails, the system's limit applies.
@@ -26,10 +26,11 @@ const (
 	stateCloseWait   = 8
 )
 
-// state asks the kernel. cancelled, whether the request's context has ended, is only needed on other systems.
+// state asks the kernel which halves of c are open. cancelled says whether the request's context has ended. It decides
+// only for a connection that is not TCP, such as a pipe in tests.
 func (c *Conn) state(cancelled bool) tcpState {
 	state := tcpClosed
-	if !control(c.Conn, func(fd int) {
+	isTCP := control(c.Conn, func(fd int) {
 		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 		switch {
 		case err != nil:
@@ -40,8 +41,9 @@ func (c *Conn) state(cancelled bool) tcpState {
 		default:
 			c.recordPendingError(fd)
 		}
-	}) && !cancelled {
-		return tcpOpen // no TCP: a pipe, in tests
+	})
+	if !isTCP && !cancelled {
+		return tcpOpen
 	}
 	return state
 }
@@ -55,7 +57,7 @@ func (c *Conn) recordPendingError(fd int) {
 	}
 }
 
-// control calls do with the file descriptor of a TCP connection. It returns false if c is none.
+// control reports whether c is a TCP connection. If so, and c is still open, it calls do with the file descriptor.
 func control(c net.Conn, do func(fd int)) bool {
 	tcp, ok := c.(syscall.Conn)
 	if !ok || c.LocalAddr().Network() != "tcp" {
@@ -73,7 +75,7 @@ func control(c net.Conn, do func(fd int)) bool {
 func fileLimit() int {
 	var limit syscall.Rlimit
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {
-		return connectionsUsual
+		return defaultConnections
 	}
 	return int(min(limit.Cur, 1<<30))
 }

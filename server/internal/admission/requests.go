@@ -5,42 +5,42 @@ import (
 	"time"
 )
 
-// Inflight counts the requests for permits that are under way, by the name of who asks.
+// Inflight counts each user's requests for permits that are under way.
 type Inflight struct {
 	// mu guards the map below.
-	mu sync.Mutex
-	of map[string]int
+	mu     sync.Mutex
+	byUser map[string]int
 }
 
-// Enter counts a request, unless its principal has so many already. Call Leave afterwards.
-func (c *Inflight) Enter(name string, most int) error {
+// Enter counts a request, or fails if user has limit requests already. If it succeeds, call Leave afterwards.
+func (c *Inflight) Enter(user string, limit int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.of[name] >= most {
-		return tooManyRequests("%s has %d requests in flight already", name, most)
+	if c.byUser[user] >= limit {
+		return tooManyRequests("%s has %d requests in flight already", user, limit)
 	}
-	if c.of == nil {
-		c.of = map[string]int{}
+	if c.byUser == nil {
+		c.byUser = map[string]int{}
 	}
-	c.of[name]++
+	c.byUser[user]++
 	return nil
 }
 
 // Leave ends a request that Enter counted.
-func (c *Inflight) Leave(name string) {
+func (c *Inflight) Leave(user string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.of[name]--
-	if c.of[name] == 0 {
-		delete(c.of, name)
+	c.byUser[user]--
+	if c.byUser[user] == 0 {
+		delete(c.byUser, user)
 	}
 }
 
-// ListingsMax is how many lists are made for one user at a time. Each takes a turn of the leader's loop, and up to
-// megabytes.
+// ListingsMax is how many requests for lists are served for one user at a time. Each list occupies the leader's loop,
+// and can take megabytes.
 const ListingsMax = 2
 
-// Listings has a user's further requests for lists wait. The limit of connections bounds how many do.
+// Listings queues a user's requests for lists beyond ListingsMax. The limit of connections bounds the queue.
 type Listings struct {
 	// mu guards byUser and the counts in it.
 	mu     sync.Mutex
@@ -53,9 +53,9 @@ type listingQueue struct {
 	requests int
 }
 
-// Wait takes a turn for a user, which lasts until the first call of end. It asks gone every second, and gives up if
-// that returns true.
-func (l *Listings) Wait(user string, Gone func() bool) (end func(), ok bool) {
+// Wait blocks until user gets one of the ListingsMax turns, which lasts until the first call of end. Meanwhile it calls
+// clientGone every second, and gives up if that returns true.
+func (l *Listings) Wait(user string, clientGone func() bool) (end func(), ok bool) {
 	q := l.count(user, 1)
 	for {
 		select {
@@ -65,7 +65,7 @@ func (l *Listings) Wait(user string, Gone func() bool) (end func(), ok bool) {
 				l.count(user, -1)
 			}), true
 		case <-time.After(time.Second):
-			if Gone() {
+			if clientGone() {
 				l.count(user, -1)
 				return nil, false
 			}

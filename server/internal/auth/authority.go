@@ -18,7 +18,8 @@ const (
 	signedBytesMax = 8 << 10
 )
 
-// Authority checks and signs tokens. It is safe for concurrent use.
+// Authority checks and signs tokens. It is safe for concurrent use. A token is either an entry of the tokens file, or a
+// signed token: a Principal as JSON with a signature, which a user has issued and which expires.
 type Authority struct {
 	// Tokens says who may do what. Default: everybody may do everything.
 	Tokens *Tokens
@@ -74,7 +75,7 @@ func (a *Authority) timeToExpiry(who *Principal) time.Duration {
 // It ignores expiry. It is for requests that wait or hold permits, which may take longer than their token is valid.
 func (a *Authority) CheckRevocation(who *Principal) (*Principal, error) {
 	switch {
-	case who.hash != [sha256.Size]byte{}:
+	case who.hash != [sha256.Size]byte{}: // The token is an entry of the tokens file.
 		who = a.Tokens.find(who.hash)
 		if who == nil {
 			return nil, unauthenticated("the token was revoked")
@@ -82,7 +83,7 @@ func (a *Authority) CheckRevocation(who *Principal) (*Principal, error) {
 	case who.secretID != "" && who.secretID != a.secretID():
 		return nil, unauthenticated("the token was revoked: the signing secret was replaced")
 	case who.For != "":
-		// The replica that forwarded the request has the token, and checks it.
+		// The replica that forwarded this request has the original token, and checks it.
 	case who.Issuer != "" && !a.issuerStillAllows(who):
 		return nil, unauthenticated(
 			"the token was revoked: no entry of its issuer in the tokens file allows it any more")
@@ -96,8 +97,7 @@ func (a *Authority) issuerStillAllows(who *Principal) bool {
 	return slices.ContainsFunc(a.Tokens.entriesOf(who.Issuer), allows)
 }
 
-// StillAcquires refuses a request for permits whose token was revoked, or narrowed so that it does not allow what it
-// waits for.
+// StillAcquires refuses a waiting request for permits if its token was revoked, or no longer allows wants.
 func (a *Authority) StillAcquires(who *Principal, wants []engine.Want) error {
 	current, err := a.CheckRevocation(who)
 	if err != nil {
@@ -119,26 +119,29 @@ func (a *Authority) StillReads(who *Principal, patterns []string) error {
 // secretID identifies the current signing secret without revealing it.
 func (a *Authority) secretID() string { return string(a.Engine.Sign("server secret id", nil)) }
 
-// Issue signs a token with the name and the rights of made. It is valid for ttl, but no longer than the issuer's own.
+// Issue signs a token with the name and the rights of subject. The token is valid for ttl, but no longer than the
+// issuer's own token.
 func (a *Authority) Issue(
-	issuer *Principal, made Principal, ttl time.Duration,
+	issuer *Principal, subject Principal, ttl time.Duration,
 ) (token string, valid time.Duration, err error) {
 	valid = min(ttl, a.timeToExpiry(issuer))
-	made.Expires = max(1, a.Engine.Clock()+valid)
-	made.Until = time.Now().Add(valid).UnixMilli()
-	made.Issuer, made.Realm = issuer.Issuer, issuer.Realm
-	// Only a token of the file has no expiry.
+	subject.Expires = max(1, a.Engine.Clock()+valid) // 0 would mean that the token never expires.
+	subject.Until = time.Now().Add(valid).UnixMilli()
+	subject.Issuer, subject.Realm = issuer.Issuer, issuer.Realm
+	// An issuer without an expiry is an entry of the tokens file, and so begins the chain of issuers.
 	if issuer.Expires == 0 {
-		made.Issuer = issuer.Name
+		subject.Issuer = issuer.Name
 	}
-	// Release 0.3 ignores realms: a key that is repeated at one of its servers would get a second lease.
-	if issuer.Semaphores != nil && made.Name != issuer.Name && a.Engine.Format() >= engine.FormatRealms {
-		made.Realm = cmp.Or(issuer.Realm, issuer.Name)
+	// If an issuer that is limited to some semaphores chooses another name, the token gets a realm, which keeps its
+	// idempotency keys apart. That needs FormatRealms, because a server of release 0.3 ignores realms, and would give a
+	// repeated key a second lease.
+	if issuer.Semaphores != nil && subject.Name != issuer.Name && a.Engine.Format() >= engine.FormatRealms {
+		subject.Realm = cmp.Or(issuer.Realm, issuer.Name)
 	}
-	if err := a.mayIssue(issuer, &made); err != nil {
+	if err := a.mayIssue(issuer, &subject); err != nil {
 		return "", 0, err
 	}
-	token, err = a.Sign(&made, "token")
+	token, err = a.Sign(&subject, "token")
 	if !Fits(token) {
 		return "", 0, &engine.Error{
 			Kind:   "invalid",
@@ -149,16 +152,16 @@ func (a *Authority) Issue(
 	return token, valid, err
 }
 
-// mayIssue refuses a token that allows more than its issuer's, or by which a restricted issuer would become another
-// user of the file.
-func (a *Authority) mayIssue(issuer, made *Principal) error {
-	restricted := made.Realm != "" || (issuer.Semaphores != nil && made.Name != issuer.Name)
-	if restricted && a.Tokens.entriesOf(made.Name) != nil {
+// mayIssue refuses a subject that has more rights than issuer. It also keeps an issuer that is limited to some
+// semaphores from impersonating another user of the tokens file.
+func (a *Authority) mayIssue(issuer, subject *Principal) error {
+	restricted := subject.Realm != "" || (issuer.Semaphores != nil && subject.Name != issuer.Name)
+	if restricted && a.Tokens.entriesOf(subject.Name) != nil {
 		return forbidden(
 			"%s is a user of the tokens file, and the token of %s is limited to some semaphores; choose another name",
-			made.Name, issuer.Name)
+			subject.Name, issuer.Name)
 	}
-	return issuer.mayDelegate(made)
+	return issuer.mayDelegate(subject)
 }
 
 // Sign returns a string that proves the principal to every replica, without being stored. A string that was signed for

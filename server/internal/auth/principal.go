@@ -53,10 +53,10 @@ type Principal struct {
 	Expires time.Duration `json:"expires,omitempty"`
 	// Until is the same time on the wall clock, in Unix milliseconds.
 	Until int64 `json:"until,omitempty"`
-	// Issuer is the user of the tokens file who made this token. For a token made with a signed one, it is who made the
-	// first of the chain.
+	// Issuer is the user of the tokens file who issued this token, directly or through a chain of signed tokens.
 	Issuer string `json:"issuer,omitempty"`
-	// Realm is the user who chose Name, if that user's token is limited to some semaphores. See engine.Holder.
+	// Realm is the user who chose Name, if that user's token is limited to some semaphores. It is a namespace for
+	// idempotency keys, so that such a user cannot get at another's leases by choosing the same Name.
 	Realm string `json:"realm,omitempty"`
 
 	// secretID identifies the secret that signed the token.
@@ -114,7 +114,7 @@ func (p *Principal) MayAcquire(wants []engine.Want) error {
 	return err
 }
 
-// MayEnd refuses to end a lease early that has permits of a semaphore which the token is not for.
+// MayEnd refuses to end a lease early unless the token is for all semaphores of that lease.
 func (p *Principal) MayEnd(l *rules.Lease) error {
 	for _, permits := range l.Permits {
 		if !p.Sees(permits.Semaphore) {
@@ -176,7 +176,7 @@ func (p *Principal) Check() error {
 	return nil
 }
 
-// Plain reports whether a text can be shown in a line: it is UTF-8 without the characters of semaphore.IsControl.
+// Plain reports whether text is safe to show on one line: it is valid UTF-8 without control characters.
 func Plain(text string) bool {
 	return utf8.ValidString(text) && !strings.ContainsFunc(text, rules.IsControl)
 }

@@ -22,18 +22,20 @@ type Conn struct {
 
 	// busy means that the last read filled its buffer, so more is probably waiting.
 	busy bool
-	in   *buffer
+	// in is the buffer for reading ahead. It is nil while nothing is unread.
+	in *buffer
 	// unread is the part of in that Read has not returned yet.
 	unread []byte
 	// readErr is the error that came with unread.
 	readErr error
 
 	// mu guards what follows.
-	mu       sync.Mutex
-	deadline time.Time
-	more     bool
-	out      *buffer
-	// pending has the bytes that are not written yet. It begins in out.
+	mu         sync.Mutex
+	deadline   time.Time
+	expectMore bool
+	// out is the buffer for writes that are held back. It is nil while there are none.
+	out *buffer
+	// pending has the bytes that are not written yet. Its array is out, unless append has outgrown that.
 	pending []byte
 }
 
@@ -59,12 +61,12 @@ func (c *Conn) Read(b []byte) (n int, err error) {
 	return n, c.readErr
 }
 
-// ExpectMore says whether writes may be held back. The first write after ExpectMore(false) sends them all, and reports
-// their error.
+// ExpectMore sets whether writes may be held back because more will follow. The first Write after ExpectMore(false)
+// sends all that was held back, and reports any error of that.
 func (c *Conn) ExpectMore(more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.more = more
+	c.expectMore = more
 }
 
 // SetWriteDeadline skips a deadline that is set already, as it is for each further frame of a burst. It waits for a
@@ -82,7 +84,7 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 func (c *Conn) Write(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.out == nil && !c.more {
+	if c.out == nil && !c.expectMore {
 		return c.Conn.Write(b)
 	}
 	if c.out == nil {
@@ -90,7 +92,8 @@ func (c *Conn) Write(b []byte) (int, error) {
 		c.pending = c.out[:0]
 	}
 	c.pending = append(c.pending, b...)
-	if c.more && len(c.pending)+2*len(b) < bufferSize { // the next one will probably fit
+	nextLikelyFits := len(c.pending)+2*len(b) < bufferSize // The next write may be up to twice as large as b.
+	if c.expectMore && nextLikelyFits {
 		return len(b), nil
 	}
 	if err := c.flushLocked(); err != nil {
@@ -104,7 +107,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 func (c *Conn) Flush() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.more = false
+	c.expectMore = false
 	if c.out == nil {
 		return nil
 	}

@@ -7,8 +7,8 @@ import (
 	"errors"
 )
 
-// ErrUnfinished is the cause with which to cancel the context of Acquire once the work has stopped without an end. The
-// release of a lease with an exclusive key then frees that key, if the server supports it.
+// ErrUnfinished is the cause with which to cancel the context of Acquire if the work was interrupted. If the lease has
+// an exclusive key, its release then frees that key for another attempt, provided that the server supports this.
 var ErrUnfinished = errors.New("the work was interrupted")
 
 type (
@@ -18,7 +18,8 @@ type (
 	reasonKey  struct{}
 )
 
-// WithStrict makes calls refuse a 204 in place of a result. The library accepts that for the sake of users' test stubs.
+// WithStrict makes a call fail if it expects a result and gets 204 No Content. By default the client accepts that
+// status, for the sake of users' test stubs.
 func WithStrict(ctx context.Context) context.Context {
 	return context.WithValue(ctx, strictKey{}, true)
 }
@@ -26,8 +27,8 @@ func WithStrict(ctx context.Context) context.Context {
 // IsStrict reports whether ctx comes from WithStrict.
 func IsStrict(ctx context.Context) bool { return ctx.Value(strictKey{}) != nil }
 
-// WithPrivateKey makes Grant send the request's key as the ID of its call. The server then knows that no other call
-// will ask for that key, and keeps no place in the queue after a refusal.
+// WithPrivateKey declares that no other call will use the request's idempotency key. Grant tells the server so by
+// sending the key as the ID of its call, and the server then keeps no place in the queue after a refusal.
 func WithPrivateKey(ctx context.Context) context.Context {
 	return context.WithValue(ctx, privateKey{}, true)
 }
@@ -46,7 +47,7 @@ func PauseReason(ctx context.Context) string {
 	return reason
 }
 
-// Retry gets the error of a call's attempt, counted from 1. To have the call repeated, it waits and returns true.
+// Retry decides whether a call that failed with err is repeated. If so, it waits and returns true. attempt starts at 1.
 type Retry func(ctx context.Context, err error, attempt int) bool
 
 // WithRetry lets retry decide about each call that fails. With nil, no call is repeated.

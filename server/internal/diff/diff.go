@@ -11,8 +11,7 @@ import (
 	"strings"
 )
 
-// longValue is the number of characters from which two values are shown without what they have in common, but for a
-// margin.
+// If both values have more than longValue characters, their common beginning and end are cut to margin characters each.
 const longValue, margin = 120, 20
 
 // Changes lists the fields that differ, by name: "limit 5 → 1", "policy.name none → gold", "paused".
@@ -61,26 +60,27 @@ func compare(before, after any, show func(was, is string) string) (list []string
 
 // fields returns the values of a definition as text, by paths such as budgets.tokens.rate.
 func fields(definition any) map[string]string {
-	text, _ := json.Marshal(definition) // of strings and numbers: it cannot fail
+	text, _ := json.Marshal(definition) // A definition has only strings and numbers, so this cannot fail.
 	found := map[string]string{}
 	flatten(found, nil, text)
 	return found
 }
 
+// flatten adds each leaf of value to into, under its dotted path.
 func flatten(into map[string]string, path []string, value json.RawMessage) {
 	var members map[string]json.RawMessage
 	var text string
 	switch {
-	case json.Unmarshal(value, &members) == nil:
+	case json.Unmarshal(value, &members) == nil: // The value is an object or null.
 		if members != nil && len(members) == 0 && path != nil {
 			text = "{}"
 		}
 		for name, member := range members {
 			flatten(into, append(path, name), member)
 		}
-	case json.Unmarshal(value, &text) != nil:
+	case json.Unmarshal(value, &text) != nil: // The value is a number, a boolean or a list.
 		text = string(value)
-	case text == "none" || strings.ContainsAny(text, " ,") || !strconv.CanBackquote(text):
+	case text == "none" || strings.ContainsAny(text, " ,") || !strconv.CanBackquote(text): // It could be misread.
 		text = strconv.Quote(text)
 	}
 	into[strings.Join(path, ".")] = text
@@ -99,7 +99,14 @@ func shorten(a, b []rune) (string, string) {
 	}
 	head, tail = max(0, head-margin), max(0, tail-margin)
 	cut := func(text []rune) string {
-		return strings.Repeat("…", min(head, 1)) + string(text[head:len(text)-tail]) + strings.Repeat("…", min(tail, 1))
+		kept := string(text[head : len(text)-tail])
+		if head > 0 {
+			kept = "…" + kept
+		}
+		if tail > 0 {
+			kept += "…"
+		}
+		return kept
 	}
 	return cut(a), cut(b)
 }

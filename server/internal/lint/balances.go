@@ -20,11 +20,11 @@ func Emptied(name string, template bool) string {
 		name, refill)
 }
 
-// Forgotten returns the warnings for a change of a semaphore or template that drops what was spent of its budgets.
-// before and after are as for Definition, and after is nil for a removal. balances are those of the common budgets
-// before, from WithoutTopUps; nil if they are unknown.
+// Forgotten returns the warnings for a change of a semaphore or template that forgets what was spent of its budgets.
+// before and after are definitions, in the server's type or the client's, and after is nil for a deletion. balances has
+// the result of WithoutTopUps for the budgets that all tenants share, before the change. It is nil if they are unknown.
 func Forgotten(name string, before, after any, balances map[string]int64) (warnings []string) {
-	old, next := read(before), read(after)
+	old, next := toDefinition(before), toDefinition(after)
 	compare := func(owner string, had, has budgets, balances map[string]int64, why string) {
 		for id, b := range had {
 			used := "may have used some"
@@ -35,7 +35,7 @@ func Forgotten(name string, before, after any, balances map[string]int64) (warni
 				warnings = append(warnings, fmt.Sprintf(
 					"the budget %s of %s changes between a rate and a quota, and starts with its old balance; permitd refill fills it",
 					id, owner))
-			} else if !stays && balances[id] < b.capacity() {
+			} else if !stays && balances[id] < b.capacity() { // An unknown balance reads as 0, and so gets the warning.
 				warnings = append(warnings,
 					fmt.Sprintf("%s %s of the %s %s; that is forgotten, because %s", owner, used, b.kind(), id, why))
 			}
@@ -46,7 +46,8 @@ func Forgotten(name string, before, after any, balances map[string]int64) (warni
 		removed = name + " is deleted"
 	}
 	compare(name, old.Budgets, next.Budgets, balances, removed)
-	for _, share := range slices.AppendSeq(slices.Collect(maps.Keys(old.ShareBudgets)), maps.Keys(next.ShareBudgets)) {
+	oldAndNewShares := slices.AppendSeq(slices.Collect(maps.Keys(old.ShareBudgets)), maps.Keys(next.ShareBudgets))
+	for _, share := range oldAndNewShares {
 		if next.ShareBy != "" && next.ShareBy != old.ShareBy {
 			compare("a tenant of "+name, old.budgetsOf(share), nil, nil, "share_by changes")
 		} else {

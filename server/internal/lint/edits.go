@@ -9,10 +9,10 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// Edit returns the warnings for a change of some settings that allows more than it seems to. before and after are as
-// for Definition.
+// Edit returns the warnings for an edit that allows more than it seems to. before and after are definitions, in the
+// server's type or the client's.
 func Edit(name string, before, after any) []string {
-	old, next := read(before), read(after)
+	old, next := toDefinition(before), toDefinition(after)
 	warnings := slices.Concat(notInherited(name, &old, &next), burstsKept(name, &old, &next))
 	if old.isPureRate() && next.Limit == semaphore.LimitMax && len(next.costs()) == 0 {
 		warnings = append(warnings, name+" has neither a budget nor a limit left; permitd resize sets a limit")
@@ -25,8 +25,9 @@ func EndlessLeases(at Names) string {
 	return fmt.Sprintf("hold_max does not end the leases that never expire at %s; permitd revoke does", at)
 }
 
-// notInherited finds budgets of * that a tenant lacks because of the change. A tenant's own budgets replace all those
-// of *. So a higher rate for acme also ends its daily quota, and a new quota for * does not reach acme.
+// notInherited finds default budgets that a tenant lacks because of the change. The defaults are listed under the
+// tenant "*", and a tenant's own budgets replace all of them. So a higher rate for the tenant acme also ends its daily
+// quota, and a new default quota does not reach acme.
 func notInherited(name string, old, next *definition) (warnings []string) {
 	for _, id := range slices.Sorted(maps.Keys(next.ShareBudgets["*"])) {
 		_, existed := old.ShareBudgets["*"][id]
@@ -48,7 +49,7 @@ func notInherited(name string, old, next *definition) (warnings []string) {
 	return warnings
 }
 
-// burstsKept finds rates that were lowered to less than the burst that they keep.
+// burstsKept finds rates that were lowered below their unchanged burst, as from 100/1m to 10/1m with a burst of 100.
 func burstsKept(name string, old, next *definition) (warnings []string) {
 	for _, id := range slices.Sorted(maps.Keys(next.Budgets)) {
 		was, is := old.Budgets[id], next.Budgets[id]

@@ -22,13 +22,13 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
-// Warning is about a field of a definition; without one, about its name.
+// Warning is about the field of a definition whose path is Field. If Field is empty, it is about the definition's name.
 type Warning struct {
 	Field []string
 	Text  string
 }
 
-// ShadowIgnored is the warning for a shadow that the server drops.
+// ShadowIgnored is the warning for a shadow policy, which runs only for comparison, that equals the deciding policy.
 const ShadowIgnored = "the shadow is ignored: the same policy with the same configuration decides already"
 
 type budgets map[string]budget
@@ -54,8 +54,8 @@ type definition struct {
 	Policy, Shadow binding
 }
 
-// read goes through the JSON of a valid definition, so it takes the server's type and the client's.
-func read(value any) (d definition) {
+// toDefinition converts a valid definition by way of its JSON, so value may have the server's type or the client's.
+func toDefinition(value any) (d definition) {
 	text, _ := json.Marshal(value) // It has only strings and numbers, so neither call can fail.
 	_ = json.Unmarshal(text, &d)
 	return d
@@ -73,7 +73,7 @@ func (w *warnings) add(text string, field ...string) {
 
 // Definition checks a semaphore or a template, in the server's type or the client's.
 func Definition(name string, template bool, value any) []Warning {
-	d := read(value)
+	d := toDefinition(value)
 	var w warnings
 	w.add(checkName(name, template))
 	d.checkShares(&w)
@@ -175,14 +175,13 @@ func (d *definition) checkPolicies(w *warnings) {
 	check("shadow", d.Shadow)
 }
 
-// isPureRate reports whether a definition has only budgets. It then has the largest limit without anybody asking for
-// it.
+// isPureRate reports whether d has budgets, but no limit on concurrent permits. LimitMax stands for no limit.
 func (d *definition) isPureRate() bool { return d.Limit == semaphore.LimitMax && len(d.costs()) > 0 }
 
 // LimitAdded returns a warning if a pure rate gets a limit and keeps its budgets, since the number was probably meant
-// as the new rate. before and after are as for Definition.
+// as the new rate. before and after are definitions, in the server's type or the client's.
 func LimitAdded(name string, before, after any) []string {
-	old, next := read(before), read(after)
+	old, next := toDefinition(before), toDefinition(after)
 	sameBudgets := maps.Equal(old.Budgets, next.Budgets) &&
 		maps.EqualFunc(old.ShareBudgets, next.ShareBudgets, maps.Equal)
 	if !old.isPureRate() || next.isPureRate() || !sameBudgets {

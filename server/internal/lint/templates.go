@@ -10,13 +10,17 @@ import (
 	"github.com/permitd/permitd/server/internal/diff"
 )
 
+// A template defines all semaphores whose names match its pattern, unless a name is declared with a definition of its
+// own. Of several templates, the most specific applies: a new template ci/db/* takes names from the wider ci/*. This
+// file has the warnings for changes that move names between definitions, or that miss some names.
+
 // Detached is the warning for a name that is declared although a template defines it.
 func Detached(name, pattern string) string {
 	return fmt.Sprintf("once declared, %s no longer follows the template %s; permitd delete returns it", name, pattern)
 }
 
-// Dropped returns the warning for a name that is declared without settings that its template has, if there are any. The
-// definitions are as for Definition.
+// Dropped returns a warning if a name is declared without some settings that its template has. defaults, template and
+// declared are definitions, in the server's type or the client's.
 func Dropped(name string, defaults, template, declared any) []string {
 	dropped := diff.Dropped(defaults, template, declared)
 	if dropped == nil {
@@ -36,9 +40,9 @@ func DroppedFromWider(pattern, wider string, defaults, before, after any) []stri
 	return []string{fmt.Sprintf(text, pattern, wider, strings.Join(dropped, ", "))}
 }
 
-// PauseDeleted is the warning for a paused semaphore or template that is deleted, and whose heir is not paused.
-func PauseDeleted(name, heir string) string {
-	return fmt.Sprintf("%s was paused, and now grants again under the template %s", name, heir)
+// PauseDeleted is the warning for deleting a paused definition, if the template fallback takes over and is not paused.
+func PauseDeleted(name, fallback string) string {
+	return fmt.Sprintf("%s was paused, and now grants again under the template %s", name, fallback)
 }
 
 // StaysPaused is the warning for a name that is declared while it is paused through its template.
@@ -57,14 +61,14 @@ func PauseReplaced(pattern string) string {
 	return fmt.Sprintf("%s is no longer paused; `%s` pauses it again", pattern, cmdline.Format("pause", pattern))
 }
 
-// FreezeNeedsTemplate is the error for a freeze of a pattern that has no template.
+// FreezeNeedsTemplate is the error for pausing all names of a pattern that has no template.
 func FreezeNeedsTemplate(pattern string) string {
 	return fmt.Sprintf("there is no template %s, so nothing was paused. Create it with `%s`, and pause again. "+
 		"A template replaces the callers' --limit, so write their limit in place of the 1",
 		pattern, cmdline.Format("template put", pattern, "1"))
 }
 
-// NoLongerPaused is the warning for a new template that takes names from paused ones.
+// NoLongerPaused is the warning for a new template that takes names from paused templates.
 func NoLongerPaused(pattern string, paused []string) string {
 	return fmt.Sprintf(
 		"the names that %s takes from the template %s are no longer paused; permitd pause '%[1]s' keeps them so",
@@ -100,7 +104,8 @@ func (n Names) String() string {
 }
 
 // PauseMissed returns the warnings for a pause or a resume of a template that has not reached all names of its pattern.
-// within has what --all would change, and overlapping the templates that it would leave alone.
+// within has the missed definitions that the flag --all would reach. overlapping has the templates that --all leaves
+// alone, because they also match names outside the pattern.
 func PauseMissed(pattern string, paused bool, within, overlapping Names) (warnings []string) {
 	verb, state := "resume", "still paused"
 	if paused {

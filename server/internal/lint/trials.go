@@ -10,14 +10,16 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
-// Enforced is the warning for a semaphore or a template that only observed, and is replaced by a definition that does
-// not say so.
+// A definition with observe_only is a trial: it counts what its limits would hold back, but holds nobody back. This
+// file has the warnings for changes that begin or end a trial, perhaps by accident.
+
+// Enforced is the warning for a trial that ends because the new definition leaves out observe_only.
 func Enforced(name string) string {
 	return name + " only observed, and is enforced from now on: the new definition lacks observe_only"
 }
 
-// LeftObserving returns the warnings for a template whose trial has ended, while that of some declared names goes on.
-// They name those semaphores only if mayRead is set.
+// LeftObserving returns the warnings for a template whose trial has ended, while the semaphores in names still only
+// observe, by their own definitions. The warnings show those names only if mayRead is set.
 func LeftObserving(pattern string, names []string, mayRead bool) (warnings []string) {
 	const namesMax = 10
 	if len(names) > 0 && !mayRead {
@@ -36,12 +38,11 @@ func LeftObserving(pattern string, names []string, mayRead bool) (warnings []str
 	return warnings
 }
 
-// Lifted returns a warning that names the limits which are no longer enforced, if a definition that only observes
-// replaces one that does not. before and after are as for Definition, and before is the zero definition for a name that
-// is new.
+// Lifted returns a warning that names the limits which are no longer enforced, if a trial replaces an enforced
+// definition. before and after are in the server's type or the client's. For a new name, before is the zero value.
 func Lifted(name string, before, after any) []string {
-	old := read(before)
-	if old.Limit == 0 || old.ObserveOnly || !read(after).ObserveOnly {
+	old := toDefinition(before)
+	if old.Limit == 0 || old.ObserveOnly || !toDefinition(after).ObserveOnly {
 		return nil
 	}
 	var limits []string
@@ -62,9 +63,9 @@ func Lifted(name string, before, after any) []string {
 	return []string{name + " was enforced, and only observes from now on; no longer enforced: " + lifted}
 }
 
-// CallerLimitsLifted is the warning for a new template that only observes, and has names that no other template had.
-// limits has the limits of those names that callers have created and that still exist. A nightly job's lock is long
-// gone, so it may be empty.
+// CallerLimitsLifted is the warning for a new template that only observes, and matches names that had no template. It
+// overrides the limits that callers pass for those names. limits has examples, from the semaphores that exist now. It
+// may be empty although callers are affected, since a semaphore such as a nightly job's lock rarely exists.
 func CallerLimitsLifted(pattern string, limits map[string]int) string {
 	const examplesMax = 5
 	text := "the new template " + pattern +

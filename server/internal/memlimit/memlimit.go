@@ -13,34 +13,34 @@ import (
 
 const unlimited = math.MaxInt64
 
-// rlimits count mappings, used or not. Of what the process has not mapped at its start, one of so many parts is set
-// aside.
+// rlimits are the resource limits that count mapped memory, used or not. name labels the limit in /proc/self/limits,
+// and usage the amount in /proc/self/status. Of the room that is left at the start, 1/reserveDivisor is set aside.
 var rlimits = []struct {
-	name, usage string
-	parts       int64
+	name, usage    string
+	reserveDivisor int64
 }{
-	// This part is for gaps in the heap and for thread stacks.
+	// A fifth is for gaps in the heap and for thread stacks.
 	{"Max data size", "VmData:", 5},
-	// This part is also for the file of the embedded store.
+	// A third is needed here, because the mapped file of the embedded store counts too.
 	{"Max address space", "VmSize:", 3},
 }
 
 // Limit is the memory limit of this process. Calls of Apply and Watch must not overlap.
 type Limit struct {
 	root fs.FS
-	// own is the limit that GOMEMLIMIT has set, in bytes.
-	own int64
-	// mapped holds, for each rlimit, the KiB that the process had mapped at its start.
-	mapped map[string]int64
+	// fromEnv is the limit that GOMEMLIMIT has set, in bytes.
+	fromEnv int64
+	// mappedKiB holds, for each rlimit, how much the process had mapped at its start.
+	mappedKiB map[string]int64
 }
 
-// New notes what the process begins with. Call it once, early.
+// New records GOMEMLIMIT and the memory that is mapped already. Call it once, early.
 func New() *Limit { return newLimit(os.DirFS("/")) }
 
 func newLimit(root fs.FS) *Limit {
-	l := &Limit{root: root, own: debug.SetMemoryLimit(-1), mapped: map[string]int64{}}
+	l := &Limit{root: root, fromEnv: debug.SetMemoryLimit(-1), mappedKiB: map[string]int64{}}
 	for _, r := range rlimits {
-		l.mapped[r.name], _ = numberAfter(root, "proc/self/status", r.usage)
+		l.mappedKiB[r.name], _ = numberAfter(root, "proc/self/status", r.usage)
 	}
 	return l
 }
@@ -48,10 +48,10 @@ func newLimit(root fs.FS) *Limit {
 // Apply sets the garbage collector's limit to nine tenths of what the system allows now, or to a lower GOMEMLIMIT, and
 // returns it in bytes; 0 if none is known. The system's limits are only known on Linux.
 func (l *Limit) Apply() int {
-	// The limit stays while the system's cannot be read, as when no file descriptor is free.
+	// -1 only reads the limit. It stays while the system's limits are unreadable, as when no file descriptor is free.
 	limit := debug.SetMemoryLimit(-1)
 	if system := l.system(); system != unlimited {
-		limit = min(l.own, system/10*9)
+		limit = min(l.fromEnv, system/10*9)
 		debug.SetMemoryLimit(limit)
 	}
 	if limit == unlimited {
@@ -80,14 +80,16 @@ func (l *Limit) mappable() int64 {
 	limit := int64(unlimited)
 	for _, r := range rlimits {
 		if bytes, ok := numberAfter(l.root, "proc/self/limits", r.name); ok {
-			limit = min(limit, max(bytes-l.mapped[r.name]<<10, 32<<20)/r.parts*(r.parts-1))
+			const roomMin = 32 << 20
+			room := max(bytes-l.mappedKiB[r.name]<<10, roomMin)
+			limit = min(limit, room/r.reserveDivisor*(r.reserveDivisor-1))
 		}
 	}
 	return limit
 }
 
-// cgroupFiles has the files with limits and the label in each, for version 2 and for version 1, where memory.stat also
-// tells of ancestors that a container cannot see.
+// cgroupFiles maps a controller to its files with limits, and each file to the label before the number. The controller
+// is "" in cgroup v2, and "memory" in v1. There, memory.stat also covers ancestors that a container cannot see.
 var cgroupFiles = map[string]map[string]string{
 	"":       {"memory.max": "", "memory.high": ""},
 	"memory": {"memory.limit_in_bytes": "", "memory.stat": "hierarchical_memory_limit"},
@@ -99,7 +101,7 @@ func cgroupLimit(root fs.FS) int64 {
 	limit := int64(unlimited)
 	// Without this file there is no limit.
 	text, _ := fs.ReadFile(root, "proc/self/cgroup")
-	for line := range strings.Lines(string(text)) {
+	for line := range strings.Lines(string(text)) { // Each line is ID:CONTROLLER:PATH.
 		_, line, _ = strings.Cut(strings.TrimSpace(line), ":")
 		controller, group, _ := strings.Cut(line, ":")
 		for dir := path.Join("/", group); ; dir = path.Dir(dir) {

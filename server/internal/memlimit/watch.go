@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Memory is low from lowPercent of the limit on, until it is below relievedPercent. The rest is for garbage, gaps in
-// the heap and what comes in before the next collection.
+// Memory becomes low when lowPercent of the limit is in use, and stays low until the use falls below relievedPercent.
+// The memory above lowPercent is for garbage, gaps in the heap and what is allocated before the next collection.
 const (
 	lowPercent      = 70
 	relievedPercent = 60
@@ -20,21 +20,21 @@ const (
 	collectEvery  = 10 * time.Second
 	criticalEvery = 3 * time.Second
 	applyEvery    = 2 * time.Second
-	lookEvery     = 50 * time.Millisecond
+	pollEvery     = 50 * time.Millisecond
 )
 
-// Watch calls tell whenever memory becomes low or stops being so, and every 10 s in between. It calls shed every 3 s
-// while 80 % are in use. It applies the limit anew every 2 s. It returns when ctx ends, or at once if no limit is
-// known.
-func (l *Limit) Watch(ctx context.Context, log *slog.Logger, tell func(low bool), shed func()) {
-	watch(ctx, log, l.Apply, inUse, tell, shed)
+// Watch calls setLow whenever memory becomes low or stops being low, and every 10 s while it is low. While at least 80%
+// of the limit is in use, it calls shedLoad every 3 s. It calls Apply every 2 s, since the system's limits can change.
+// It returns when ctx ends, or at once if no limit is known.
+func (l *Limit) Watch(ctx context.Context, log *slog.Logger, setLow func(low bool), shedLoad func()) {
+	watch(ctx, log, l.Apply, inUse, setLow, shedLoad)
 }
 
-func watch(ctx context.Context, log *slog.Logger, apply, used func() int, tell func(low bool), shed func()) {
+func watch(ctx context.Context, log *slog.Logger, apply, used func() int, setLow func(low bool), shedLoad func()) {
 	limit := apply()
 	reread := time.Tick(applyEvery)
 	var shedAt time.Time
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
 	collect := time.NewTicker(collectEvery)
 	defer collect.Stop()
@@ -42,16 +42,16 @@ func watch(ctx context.Context, log *slog.Logger, apply, used func() int, tell f
 		select {
 		case <-tick.C:
 		case <-reread:
-			if now := apply(); now != limit {
-				log.Info("the memory limit has changed", "limit_mib", now>>20, "was_mib", limit>>20)
-				limit = now
+			if latest := apply(); latest != limit {
+				log.Info("the memory limit has changed", "limit_mib", latest>>20, "was_mib", limit>>20)
+				limit = latest
 			}
 		case <-collect.C:
 			if low {
 				runtime.GC()
 			}
 			if low && used() >= limit/100*relievedPercent {
-				tell(true)
+				setLow(true)
 			}
 		case <-ctx.Done():
 			return
@@ -61,11 +61,11 @@ func watch(ctx context.Context, log *slog.Logger, apply, used func() int, tell f
 		relieved := low && n < limit/100*relievedPercent
 		if becameLow || relieved {
 			low = !low
-			tell(low)
+			setLow(low)
 		}
 		if n >= limit/100*criticalPercent && time.Since(shedAt) >= criticalEvery {
 			shedAt = time.Now()
-			shed()
+			shedLoad()
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// history has the last minutes of semaphores, for charts.
+// The console's chart of a semaphore is a list of samples, which are taken at the interval SampleEvery.
 const (
 	SampleEvery = 5 * time.Second
 	// SamplesMax is the length of a chart, which covers 15 minutes.
@@ -29,15 +29,15 @@ type Sample struct {
 	Span time.Duration
 }
 
-// SamplesOfUse is how many samples make 30 s.
+// SamplesOfUse is how many samples cover 30 s, which is one step in the API's summary of recent use.
 const SamplesOfUse = 6
 
-// SamplesOf returns the history of a semaphore. A new one has its present state.
-func (m *Monitor) SamplesOf(now *engine.Semaphore) []Sample {
-	if samples := m.samples(now.Name); len(samples) > 0 {
+// SamplesOf returns the chart of s, oldest sample first. If s has no chart, it returns one sample of its present state.
+func (m *Monitor) SamplesOf(s *engine.Semaphore) []Sample {
+	if samples := m.samples(s.Name); len(samples) > 0 {
 		return samples
 	}
-	return []Sample{sampleOf(now, time.Now())}
+	return []Sample{sampleOf(s, time.Now())}
 }
 
 func sampleOf(s *engine.Semaphore, at time.Time) Sample {
@@ -50,7 +50,7 @@ func sampleOf(s *engine.Semaphore, at time.Time) Sample {
 	}
 }
 
-// samples returns the history of a semaphore. Do not change it.
+// samples returns the chart of a semaphore. The caller must not change the slice.
 func (m *Monitor) samples(semaphore string) []Sample {
 	m.mu.Lock()
 	defer m.mu.Unlock()

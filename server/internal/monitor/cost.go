@@ -9,8 +9,11 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file adds up what work has cost in each budget, such as tokens: by semaphore for the metrics and the charts, and
+// by share (tenant) for the last few minutes.
+
 const (
-	// totalsPeriod is the period of the totals by share. They cover the present period and the one before.
+	// totalsPeriod is the period of the totals by share. Monitor.totals has the previous period, then the present one.
 	totalsPeriod = 5 * time.Minute
 	// totalsShares is how many shares of one semaphore have totals in a period. Further ones count as _other.
 	totalsShares = 2000
@@ -30,7 +33,7 @@ var (
 		"semaphore", "budget")
 )
 
-// Costs are amounts by budget. There are many, and a map would take ten times the memory.
+// Costs are amounts by budget. Each sample and each share has its own, and maps would take ten times the memory.
 type Costs []Cost
 
 // Cost is an entry of Costs.
@@ -62,10 +65,10 @@ func newShareTotals(since time.Time) shareTotals {
 func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 	shares := t.costs[semaphore]
 	switch {
-	case shares[share] != nil:
+	case shares[share] != nil: // The share has its totals already.
 	case t.shares < totalsSharesAll && len(shares) < totalsShares:
 		t.shares++
-	case shares == nil:
+	case shares == nil: // There is no room for another semaphore.
 		return
 	default:
 		share = otherSemaphores
@@ -83,11 +86,11 @@ func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 func (m meter) Spent(s rules.Spending) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.of(s.Semaphore)
+	t := m.tallyOf(s.Semaphore)
 	a := m.active[s.Semaphore]
 	label := func(budget string) string {
 		if m.template == "" && m.tallies[s.Semaphore] == nil {
-			return otherSemaphores // their budgets have any number of names
+			return otherSemaphores // The semaphores under _other could have any number of budget names.
 		}
 		return budget
 	}
@@ -96,7 +99,7 @@ func (m meter) Spent(s rules.Spending) {
 	}
 	for budget, n := range s.Cost {
 		t[series{costTotal, label(budget)}] += float64(n)
-		t[series{unchargedTotal, label(budget)}] += 0 // from 0, or a rate would miss the first
+		t[series{unchargedTotal, label(budget)}] += 0 // Start at 0, or a rate would miss the first increase.
 		if s.OverLimit {
 			t[series{overCostTotal, label(budget)}] += float64(n)
 		}
@@ -108,18 +111,18 @@ func (m meter) Spent(s rules.Spending) {
 	}
 }
 
-// rotateTotals begins a new period if it is time. mu is held.
+// rotateTotals begins a new period if it is time. The caller must hold mu.
 func (m *Monitor) rotateTotals(now time.Time) {
 	if now.Sub(m.totals[1].since) >= totalsPeriod {
 		m.totals = [2]shareTotals{m.totals[1], newShareTotals(now)}
 	}
 }
 
-// CostByShare returns what the shares of a semaphore have cost since 5 to 10 minutes ago, by share and budget: of the
-// semaphore.SharesListed that have the largest part of any budget.
+// CostByShare returns the costs of a semaphore in the last 5 to 10 minutes, by share and budget. It keeps the top
+// rules.SharesListed shares, ranked by the largest fraction that a share has of any budget's total cost.
 func (m *Monitor) CostByShare(semaphore string) (totals map[string]map[string]float64, since time.Time) {
 	totals = map[string]map[string]float64{}
-	all := map[string]float64{}
+	byBudget := map[string]float64{}
 	m.mu.Lock()
 	since = m.totals[0].since
 	for _, period := range m.totals {
@@ -129,18 +132,18 @@ func (m *Monitor) CostByShare(semaphore string) (totals map[string]map[string]fl
 			}
 			for _, c := range costs {
 				totals[share][c.Budget] += c.Amount
-				all[c.Budget] += c.Amount
+				byBudget[c.Budget] += c.Amount
 			}
 		}
 	}
 	m.mu.Unlock()
-	parts := map[string]float64{}
+	fractions := map[string]float64{}
 	for share, costs := range totals {
 		for budget, amount := range costs {
-			parts[share] = max(parts[share], amount/max(1, all[budget]))
+			fractions[share] = max(fractions[share], amount/max(1, byBudget[budget]))
 		}
 	}
-	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(parts[b], parts[a]), cmp.Compare(a, b)) }
+	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(fractions[b], fractions[a]), cmp.Compare(a, b)) }
 	ranked := slices.SortedFunc(maps.Keys(totals), largestFirst)
 	for _, share := range ranked[min(len(ranked), rules.SharesListed):] {
 		delete(totals, share)

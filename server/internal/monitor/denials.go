@@ -10,7 +10,8 @@ import (
 	"github.com/permitd/permitd/policies"
 )
 
-// The condition of the alert PermitdDeniesEverybody: so many denials in a window, and no request that got past them.
+// The alert PermitdDeniesEverybody fires if, within denialsWindow, denialsMin requests were denied and none passed. A
+// request is denied by a policy, or for being too large. It has passed if it was granted, or only found no room.
 const (
 	denialsWindow = 10 * time.Minute
 	denialsMin    = 3
@@ -23,7 +24,7 @@ type Denials struct {
 	byLabel atomic.Pointer[map[string]outcomes]
 }
 
-// outcomes has the counters of one label at the last sample, and when they rose.
+// outcomes has the counters of one semaphore or template at the last sample, and the times at which they rose.
 type outcomes struct {
 	denied, passed float64
 	// deniedAt has the times of the last denials, the newest first.
@@ -36,7 +37,7 @@ func (d *Denials) Sample(m *Monitor) {
 	now := time.Now()
 	next := map[string]outcomes{}
 	for label, t := range m.counts() {
-		o := d.of(label)
+		o := d.outcomesOf(label)
 		denied := t.acquires(policies.ErrDenied.Kind, policies.ErrFailed.Kind, rules.ErrWeight.Kind, rules.ErrCost.Kind)
 		for range min(denialsMin, int(denied-o.denied)) {
 			copy(o.deniedAt[1:], o.deniedAt[:])
@@ -58,22 +59,23 @@ func (t tally) acquires(kinds ...string) (sum float64) {
 	return sum
 }
 
-func (d *Denials) of(label string) outcomes {
+func (d *Denials) outcomesOf(label string) outcomes {
 	if all := d.byLabel.Load(); all != nil {
 		return (*all)[label]
 	}
 	return outcomes{}
 }
 
-// DeniesEverybody takes the pattern of a template, or the name of a semaphore that has none. It is false for a
-// semaphore without a metric label of its own.
+// DeniesEverybody reports whether the alert's condition holds. label is the pattern of a template, or the name of a
+// semaphore without a template. The result is false for a semaphore that has no metric label of its own.
 func (d *Denials) DeniesEverybody(label string) bool {
-	o := d.of(label)
-	return o.denied > 0 && time.Since(o.deniedAt[denialsMin-1]) < denialsWindow && time.Since(o.passedAt) >= denialsWindow
+	o := d.outcomesOf(label)
+	deniedOften := o.denied > 0 && time.Since(o.deniedAt[denialsMin-1]) < denialsWindow
+	return deniedOften && time.Since(o.passedAt) >= denialsWindow
 }
 
-// Severity is the function Severity, but also above 0 for a semaphore that denies everybody. That ranks below all other
-// trouble, which the many names of one template would otherwise hide.
+// Severity is like the function Severity, but returns at least 0.5 for a semaphore that denies everybody. That ranks
+// below all other trouble, or the many semaphores of one such template would push other trouble out of view.
 func (d *Denials) Severity(s *engine.Semaphore) float64 {
 	return max(Severity(s), oneIf(d.DeniesEverybody(cmp.Or(s.Template, s.Name)))/2)
 }

@@ -39,14 +39,14 @@ type deprecatedMetrics struct {
 
 func newDeprecatedMetrics(m *Monitor) *deprecatedMetrics {
 	d := &deprecatedMetrics{
-		from:       &m.from,
+		from:       &m.sources,
 		acts:       counters("operator_acts_total", "Deprecated: use /v1/events.", "act"),
 		messages:   counters("websocket_messages_total", "Deprecated: messages of the lease channel.", "direction"),
 		closes:     counters("websocket_closes_total", "Deprecated: ended lease channels, by close code.", "code"),
 		coldStarts: counters("cold_starts_total", "Deprecated: use the reason cold_start of permitd_elections_total."),
 	}
 	d.in, d.out = d.messages.WithLabelValues("in"), d.messages.WithLabelValues("out")
-	d.closes.WithLabelValues("1006") // from 0, or a rate would miss the first
+	d.closes.WithLabelValues("1006") // Abnormal closures start at 0, or a rate would miss the first.
 	d.coldStarts.WithLabelValues()
 	return d
 }
@@ -63,7 +63,7 @@ func (m *Monitor) Sent(messages int) { m.deprecated.out.Add(float64(messages)) }
 // Closed counts a lease channel that ended with a close code.
 func (m *Monitor) Closed(code int) { m.deprecated.closes.WithLabelValues(strconv.Itoa(code)).Inc() }
 
-// Describe sends nothing, as for stateCollector.
+// Describe sends nothing, which makes this an unchecked collector. The set of metrics depends on the cluster.
 func (*deprecatedMetrics) Describe(chan<- *prometheus.Desc) {}
 
 // Collect reads the state.

@@ -13,7 +13,8 @@ import (
 // stateCollector reads semaphores and nodes when it is scraped.
 type stateCollector Monitor
 
-// semaphoreGauge is a metric of a semaphore; those of a template or of _other are added up, or the largest counts.
+// semaphoreGauge is a metric of a semaphore. The semaphores of a template share one label, and all that lack a label
+// share _other. The gauge of a shared label is the sum of their values, or the maximum if largest is set.
 type semaphoreGauge struct {
 	desc    *prometheus.Desc
 	value   func(*engine.Semaphore) float64
@@ -125,24 +126,24 @@ var (
 		"semaphore")
 )
 
-// Describe sends nothing: what there is depends on the cluster.
+// Describe sends nothing, which makes this an unchecked collector. The set of metrics depends on the cluster.
 func (c *stateCollector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect reads the state.
 func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	m := (*Monitor)(c)
-	ended, cancel := context.WithCancel(m.ctx)
-	cancel() // Ready must not wait
+	cancelled, cancel := context.WithCancel(m.ctx)
+	cancel() // With a cancelled context, Engine.Ready answers without waiting.
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	counter := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v, labels...)
 	}
-	leader, _ := m.from.Engine.Leader()
-	found := m.from.Engine.Nodes()
+	leader, _ := m.sources.Engine.Leader()
+	nodes := m.sources.Engine.Nodes()
 	up := 0
-	for _, n := range found {
+	for _, n := range nodes {
 		up += int(oneIf(n.State == "up"))
 		for _, state := range []string{"up", "loading", "out", "down"} {
 			gauge(nodeState, oneIf(n.State == state), n.Name, state)
@@ -153,19 +154,20 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	gauge(leads, oneIf(leader.Self))
 	gauge(term, float64(leader.Term))
-	gauge(connected, oneIf(m.from.Engine.Ready(ended) == nil))
-	gauge(recovery, m.from.Engine.Resting().Seconds())
-	gauge(nodesFull, oneIf(m.from.Engine.Full()))
+	gauge(connected, oneIf(m.sources.Engine.Ready(cancelled) == nil))
+	gauge(recovery, m.sources.Engine.Resting().Seconds())
+	gauge(nodesFull, oneIf(m.sources.Engine.Full()))
 	m.collectQuotas(gauge)
-	gauge(nodesAll, float64(len(found)))
+	gauge(nodesAll, float64(len(nodes)))
 	gauge(nodesUp, float64(up))
-	gauge(sockets, float64(m.from.Channels()))
-	if m.from.Policies != nil {
-		for name, p := range m.from.Policies.Metrics() {
+	gauge(sockets, float64(m.sources.Channels()))
+	if m.sources.Policies != nil {
+		for name, p := range m.sources.Policies.Metrics() {
 			for outcome, n := range p.Calls {
 				counter(policyCalls, float64(n), name, outcome)
 			}
-			for _, kind := range policies.FaultKinds { // from 0, as above
+			// Each kind starts at 0, or a rate would miss its first increase.
+			for _, kind := range policies.FaultKinds {
 				counter(policyFailures, float64(p.Failures[kind]), name, kind)
 			}
 			counter(policySeconds, p.Time.Seconds(), name)
@@ -180,10 +182,10 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 			}
 		}
 	}
-	if ahead, err := m.from.Engine.CalendarAhead(m.ctx); err == nil { // on the leader
+	if ahead, err := m.sources.Engine.CalendarAhead(m.ctx); err == nil { // This succeeds only on the leader.
 		gauge(calendarAhead, ahead.Seconds())
 		m.collectSemaphores(gauge)
-		templates, _ := m.from.Engine.Templates(m.ctx) // none if this replica has just stopped leading
+		templates, _ := m.sources.Engine.Templates(m.ctx) // There are none if this replica has just stopped leading.
 		for _, t := range templates {
 			gauge(templateEmptied, oneIf(t.Emptied), t.Pattern)
 		}
@@ -204,14 +206,14 @@ func (m *Monitor) collectSemaphores(gauge func(*prometheus.Desc, float64, ...str
 		}
 		sums[label].add(v)
 	})
-	if err != nil { // whoever does not lead any more has nothing to say
+	if err != nil { // This replica no longer leads, and partial sums would mislead.
 		return
 	}
 	for label, sum := range sums {
 		for i, g := range semaphoreGauges {
 			gauge(g.desc, sum.values[i], label)
 		}
-		if label == otherSemaphores { // their budgets have nothing in common, and any number of names
+		if label == otherSemaphores { // These semaphores have unrelated budgets, with any number of names.
 			continue
 		}
 		for series, value := range sum.budgets {
@@ -262,15 +264,15 @@ var (
 		"resource", "user")
 )
 
-// collectQuotas reports the quotas to a scrape.
+// collectQuotas reports the use and the limits of the server's own resources, such as memory and connections.
 func (m *Monitor) collectQuotas(gauge func(*prometheus.Desc, float64, ...string)) {
-	for resource, q := range m.from.Quotas() {
+	for resource, q := range m.sources.Quotas() {
 		gauge(quotaUsed, float64(q.Used), resource)
 		if q.Limit == 0 {
 			continue
 		}
 		gauge(quotaLimit, float64(q.Limit), resource)
-		if q.Used > q.Limit/2 { // on a quiet server the label would change all the time
+		if q.Used > q.Limit/2 { // On a quiet server, the label user would change all the time.
 			gauge(quotaHeaviest, float64(q.HeaviestUsed), resource, q.Heaviest)
 		}
 	}

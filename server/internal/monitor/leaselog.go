@@ -33,7 +33,9 @@ func (l *LeaseLog) Start(log *slog.Logger) {
 		var reported int64
 		for e := range l.queue {
 			log.LogAttrs(context.Background(), slog.LevelInfo, "lease", leaseAttrs(&e)...)
-			if n := l.dropped.Load(); n > reported && (len(l.queue) == 0 || n-reported >= LeaseLogMax) {
+			// Warn of dropped lines once the log has caught up, or earlier if there are very many.
+			n := l.dropped.Load()
+			if n > reported && (len(l.queue) == 0 || n-reported >= LeaseLogMax) {
 				log.Warn("the log is too slow: lease lines were dropped", "count", n-reported)
 				reported = n
 			}
@@ -41,7 +43,7 @@ func (l *LeaseLog) Start(log *slog.Logger) {
 	}()
 }
 
-// Add never blocks.
+// Add queues the line for an ended lease, or drops it if the queue is full. It never blocks.
 func (l *LeaseLog) Add(e engine.HistoryEntry) {
 	select {
 	case l.queue <- e:
@@ -50,7 +52,7 @@ func (l *LeaseLog) Add(e engine.HistoryEntry) {
 	}
 }
 
-// Close waits for the remaining lines until ctx ends. The engine must be closed.
+// Close waits for the remaining lines until ctx ends. Close the engine first, since Add must not follow Close.
 func (l *LeaseLog) Close(ctx context.Context) {
 	if l.queue == nil {
 		return
@@ -70,7 +72,8 @@ func (l *LeaseLog) collector() prometheus.Collector {
 }
 
 func leaseAttrs(e *engine.HistoryEntry) []slog.Attr {
-	attrs := append(make([]slog.Attr, 0, 18),
+	const attrsMax = 18
+	attrs := append(make([]slog.Attr, 0, attrsMax),
 		slog.String("semaphore", e.Semaphore),
 		slog.String("id", e.ID),
 		slog.Int64("fence", e.Fence),
@@ -102,5 +105,5 @@ func leaseAttrs(e *engine.HistoryEntry) []slog.Attr {
 			cost = append(cost, slog.Int64(budget, amounts[budget]))
 		}
 	}
-	return append(attrs, slog.GroupAttrs("cost", cost...)) // left out if it is empty
+	return append(attrs, slog.GroupAttrs("cost", cost...)) // slog leaves out an empty group.
 }

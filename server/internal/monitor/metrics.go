@@ -23,14 +23,14 @@ import (
 )
 
 const (
-	metricNamesUsual = 1000
-	// otherSemaphores is the label of the semaphores that have none of their own.
+	defaultLabelledSemaphores = 1000
+	// otherSemaphores is the label of the semaphores beyond Config.Semaphores, which bounds the number of time series.
 	otherSemaphores = "_other"
 	// scrapesMax is how many scrapes may run at once.
 	scrapesMax = 2
 )
 
-// Buckets from half a millisecond to the longest wait over REST.
+// buckets are the histograms' bounds in seconds, from half a millisecond to the longest wait over REST.
 var buckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300, 600}
 
 // Config is what a Monitor needs.
@@ -56,10 +56,10 @@ type Sources struct {
 	Channels func() int
 }
 
-// Monitor counts what happens. What is a state, and not an event, is read when somebody asks. Safe for concurrent use.
+// Monitor counts events as they happen, and reads gauges from its Sources at a scrape. It is safe for concurrent use.
 type Monitor struct {
-	cfg  Config
-	from Sources
+	cfg     Config
+	sources Sources
 	// ctx is used to read the sources.
 	ctx        context.Context
 	handler    http.Handler
@@ -75,7 +75,7 @@ type Monitor struct {
 	elected *prometheus.CounterVec
 	commits prometheus.Histogram
 
-	// sampling is held by track, which appends to the charts without mu.
+	// sampling is held by Track, which appends to the charts without mu.
 	sampling sync.Mutex
 
 	// mu guards what follows.
@@ -89,17 +89,17 @@ type Monitor struct {
 	activeSince time.Time
 	// charts has the samples of each semaphore, the oldest first. The map is replaced, never changed.
 	charts map[string][]Sample
-	// expired counts the leases that have expired since the last event about them.
+	// expired counts the leases that have expired since the last call of TakeExpired, by semaphore.
 	expired map[string]int
-	// totals has the last period and the present one.
+	// totals has the tenants' costs in the previous period and the present one.
 	totals [2]shareTotals
 }
 
-// tally has the counters of one value of the label semaphore. They are not in a CounterVec, where deleting a label
-// searches all series under a lock that the leader needs.
+// tally has all counters with the same value of the label "semaphore". They are not in a CounterVec, because deleting a
+// label there searches all series under a lock that the leader needs.
 type tally map[series]float64
 
-// series is a counter with the value of its other label.
+// series identifies a counter within a tally, by its metric and the value of its second label, such as "outcome".
 type series struct {
 	desc  *prometheus.Desc
 	label string
@@ -117,8 +117,8 @@ var (
 
 type tallies map[string]tally
 
-// of returns the tally of a label, and creates it if there is none.
-func (ts tallies) of(label string) tally {
+// tallyOf returns the tally of a label, and creates it if there is none.
+func (ts tallies) tallyOf(label string) tally {
 	if ts[label] == nil {
 		// The counters start at 0, or a rate would miss their first increase.
 		ts[label] = tally{{acquiresTotal, "granted"}: 0, {lostTotal, rules.EndExpired}: 0}
@@ -128,7 +128,7 @@ func (ts tallies) of(label string) tally {
 
 // New returns a Monitor. Until Attach is called, only its Meter may be used.
 func New(cfg Config) *Monitor {
-	cfg.Semaphores = max(0, cmp.Or(cfg.Semaphores, metricNamesUsual))
+	cfg.Semaphores = max(0, cmp.Or(cfg.Semaphores, defaultLabelledSemaphores))
 	m := &Monitor{
 		cfg:     cfg,
 		tallies: tallies{},
@@ -157,7 +157,7 @@ func New(cfg Config) *Monitor {
 		ConstLabels: prometheus.Labels{"version": cfg.Version, "goversion": runtime.Version()},
 	})
 	build.Set(1)
-	m.groups.of(otherSemaphores)
+	m.groups.tallyOf(otherSemaphores)
 	// The counters start at 0, or a rate would miss their first increase.
 	for _, reason := range []string{rules.EndReleased, rules.EndExpired, rules.EndBroken, rules.EndDeleted} {
 		m.releases.WithLabelValues(reason)
@@ -181,10 +181,11 @@ func New(cfg Config) *Monitor {
 	return m
 }
 
-// Attach sets the sources, which are read until ctx ends. Call it once; the engine needs the Meter first.
-func (m *Monitor) Attach(ctx context.Context, from Sources) {
+// Attach sets the sources, which are read until ctx ends. Call it once. It is separate from New, because the engine is
+// a source, and needs the Meter to start.
+func (m *Monitor) Attach(ctx context.Context, sources Sources) {
 	m.ctx = ctx
-	m.from = from
+	m.sources = sources
 }
 
 // Meter returns what the engine reports to.
@@ -213,7 +214,7 @@ func histogram(name, help string) prometheus.Histogram {
 // Request counts an answered request.
 func (m *Monitor) Request(r *http.Request, status int, took time.Duration) {
 	method, route := r.Method, r.Pattern
-	if route == "" { // nothing of the API
+	if route == "" { // The request matched no route of the API.
 		method, route = "", "other"
 	}
 	m.requests.WithLabelValues(method, route, strconv.Itoa(status)).Observe(took.Seconds())
@@ -229,7 +230,7 @@ type meter struct {
 // OfTemplate implements engine.TemplateMeter.
 func (m meter) OfTemplate(pattern string) engine.Meter { return meter{m.Monitor, pattern} }
 
-// Elected counts a reign of this replica. Like those below it is called by the engine.
+// Elected counts an election that this replica has won.
 func (m meter) Elected(why string) {
 	m.elected.WithLabelValues(why).Inc()
 	m.deprecated.coldStarts.WithLabelValues().Add(oneIf(why == "cold_start"))
@@ -247,7 +248,7 @@ func (m meter) Granted(semaphore string, waited time.Duration) {
 	m.waits.Observe(waited.Seconds())
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.of(semaphore)
+	t := m.tallyOf(semaphore)
 	t[series{acquiresTotal, "granted"}]++
 	t[series{desc: oldLastGrant}] = float64(time.Now().Unix())
 	a := m.active[semaphore]
@@ -262,7 +263,7 @@ func (m meter) Granted(semaphore string, waited time.Duration) {
 func (m meter) Observed(semaphore, cause string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.of(semaphore)
+	t := m.tallyOf(semaphore)
 	// The counters start at 0, or a rate would miss their first increase.
 	for _, known := range []string{rules.CausePermits, rules.CauseBudget, rules.CauseShare, rules.CauseShareBudget} {
 		t[series{overTotal, known}] += oneIf(known == cause)
@@ -274,8 +275,8 @@ func (m meter) Refused(semaphore, kind string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t := m.groups[otherSemaphores]
-	if kind != "unknown_semaphore" { // whose names anybody can make up
-		t = m.of(semaphore)
+	if kind != "unknown_semaphore" { // Anybody can make up unknown names, so they get no labels.
+		t = m.tallyOf(semaphore)
 	}
 	t[series{acquiresTotal, kind}]++
 	a := m.active[semaphore]
@@ -300,31 +301,31 @@ func (m meter) Ended(semaphore, reason string, held time.Duration) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.of(semaphore)[series{lostTotal, reason}]++
+	m.tallyOf(semaphore)[series{lostTotal, reason}]++
 	if reason == rules.EndExpired {
 		m.expired[semaphore]++
 	}
 }
 
-// of returns the tally that counts a semaphore. mu is held.
-func (m meter) of(semaphore string) tally {
+// tallyOf returns the tally that counts a semaphore: its template's, its own or _other. The caller must hold mu.
+func (m meter) tallyOf(semaphore string) tally {
 	switch {
 	case m.template != "":
-		return m.groups.of(m.template)
+		return m.groups.tallyOf(m.template)
 	case m.tallies[semaphore] == nil && len(m.tallies) >= m.cfg.Semaphores:
 		return m.groups[otherSemaphores]
 	}
-	return m.tallies.of(semaphore)
+	return m.tallies.tallyOf(semaphore)
 }
 
-// counts returns a copy of all tallies. A semaphore that is named like a template or _other is added to that.
+// counts returns a copy of all tallies. If a semaphore is named like a template or _other, the two tallies are summed.
 func (m *Monitor) counts() tallies {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	all := make(tallies, len(m.tallies)+len(m.groups))
 	for _, ts := range []tallies{m.tallies, m.groups} {
 		for label, t := range ts {
-			sum := all.of(label)
+			sum := all.tallyOf(label)
 			for counter, n := range t {
 				sum[counter] += n
 			}

@@ -6,12 +6,13 @@ import (
 	"strings"
 )
 
-// Ranking keeps the items with the highest scores of any number that it is offered, in memory for twice its size.
+// Ranking finds the Size items with the highest scores in a stream. It holds at most 2*Size items at a time.
 type Ranking[T any] struct {
-	Size    int
+	Size int
+	// Offered counts the calls of Offer.
 	Offered int
 	entries []Ranked[T]
-	// full says that a new entry has to beat entries[Size-1].
+	// full says that the first Size entries are sorted, so a new entry has to beat entries[Size-1].
 	full bool
 }
 
@@ -41,7 +42,7 @@ func (r *Ranking[T]) Offer(name string, score float64, item T) {
 	}
 }
 
-// Best returns up to size entries, the highest score first.
+// Best returns up to Size entries, the highest score first.
 func (r *Ranking[T]) Best() []Ranked[T] {
 	slices.SortFunc(r.entries, compareRanked)
 	return r.entries[:min(len(r.entries), r.Size)]

@@ -8,10 +8,10 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
-// Only Config.Semaphores semaphores have a chart, and as many a metric label of their own. They are chosen anew with
-// each sample: first those in trouble, then by load, which is a decaying sum of requests, leases and waiters. Every new
-// label is a new time series in Prometheus, so a semaphore only takes the place of another if it has more than twice
-// the load.
+// Config.Semaphores limits how many semaphores have a chart, and how many have a metric label of their own. They are
+// chosen anew with each sample: first by Severity, then by load, which is a decaying sum of requests, leases and
+// waiters. Every new label is a new time series in Prometheus, so a semaphore displaces a tracked semaphore only if it
+// has more than twice the load.
 const (
 	// loadDecay multiplies a load with each sample, which halves it in three minutes.
 	loadDecay = 0.98
@@ -38,8 +38,8 @@ func trackingScore(s *engine.Semaphore, load float64, tracked bool) float64 {
 	return Severity(s)*troubleScore + load
 }
 
-// Track samples the semaphores and hands out charts and labels. It takes the loads that its last call returned. The
-// leader needs mu for each grant, so that is not held during the scan.
+// Track samples the semaphores, and chooses which get charts and labels. Pass the loads that the last call returned.
+// Track does not hold mu while it scans the semaphores, because the leader needs mu for each grant.
 func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	m.sampling.Lock()
 	defer m.sampling.Unlock()
@@ -56,13 +56,14 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	next := map[string]float64{}
 	charted := Ranking[Sample]{Size: m.cfg.Semaphores}
 	labelled := Ranking[struct{}]{Size: m.cfg.Semaphores}
-	templates, err := m.from.Engine.Templates(m.ctx)
+	templates, err := m.sources.Engine.Templates(m.ctx)
 	if err != nil {
 		return loads
 	}
 	err = m.EachSemaphore(func(v *engine.Semaphore) {
 		a := active[v.Name]
-		load := loads[v.Name]*loadDecay + float64(int(a.grants+a.refusals+a.denials)+v.Status.Leases+v.Status.Waiting)
+		requests := int(a.grants + a.refusals + a.denials)
+		load := loads[v.Name]*loadDecay + float64(requests+v.Status.Leases+v.Status.Waiting)
 		if load >= loadMin {
 			next[v.Name] = load
 		}
@@ -71,7 +72,7 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 			labelled.Offer(v.Name, trackingScore(v, load, labels[v.Name]), struct{}{})
 		}
 	})
-	if err != nil { // another replica leads
+	if err != nil { // Another replica leads.
 		return loads
 	}
 	m.extendCharts(charts, charted.Best(), active, span)
@@ -97,7 +98,8 @@ func (m *Monitor) extendCharts(
 			slices.Sort(a.waits)
 			v.WaitP50, v.WaitP99 = a.waits[n/2], a.waits[n*99/100]
 		}
-		next[c.Name] = append(before[max(0, len(before)+1-SamplesMax):], v) // writes only behind what readers have
+		kept := before[max(0, len(before)+1-SamplesMax):]
+		next[c.Name] = append(kept, v) // This needs no lock, since it writes past the end of any reader's slice.
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -120,17 +122,17 @@ func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []rules.Template)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	own := make(tallies, len(chosen))
-	groups := tallies{otherSemaphores: m.groups.of(otherSemaphores)}
+	groups := tallies{otherSemaphores: m.groups.tallyOf(otherSemaphores)}
 	for _, c := range chosen {
-		own[c.Name] = m.tallies.of(c.Name)
+		own[c.Name] = m.tallies.tallyOf(c.Name)
 	}
-	for name, t := range m.tallies { // the scan may have missed one that is new
+	for name, t := range m.tallies { // The scan may have missed a semaphore that was created meanwhile.
 		if _, active := m.active[name]; active && len(own) < m.cfg.Semaphores {
 			own[name] = t
 		}
 	}
 	for _, t := range templates {
-		groups[t.Pattern] = m.groups.of(t.Pattern)
+		groups[t.Pattern] = m.groups.tallyOf(t.Pattern)
 	}
 	m.tallies = own
 	m.groups = groups
@@ -142,7 +144,7 @@ const scanPage = 100
 // EachSemaphore calls do for all semaphores, in the order of their names. It fails if this replica does not lead.
 func (m *Monitor) EachSemaphore(do func(*engine.Semaphore)) error {
 	for after := ""; ; {
-		found, more, err := m.from.Engine.Semaphores(m.ctx, "", after, scanPage)
+		found, more, err := m.sources.Engine.Semaphores(m.ctx, "", after, scanPage)
 		if err != nil {
 			return err
 		}
@@ -156,7 +158,7 @@ func (m *Monitor) EachSemaphore(do func(*engine.Semaphore)) error {
 	}
 }
 
-// Severity says how urgently a semaphore needs an operator; 0: not at all.
+// Severity says how urgently a semaphore needs an operator, from 0 (not at all) to 4.
 func Severity(s *engine.Semaphore) float64 {
 	switch st := &s.Status; {
 	case st.Stalled:
@@ -171,8 +173,7 @@ func Severity(s *engine.Semaphore) float64 {
 	return 0
 }
 
-// overCommitted returns the permits in use beyond a limit that is enforced. Beyond one that is only observed, they are
-// no trouble.
+// overCommitted returns the permits in use beyond the limit, or 0 if the semaphore does not enforce its limit.
 func overCommitted(s *engine.Semaphore) int {
 	if s.Definition.ObserveOnly {
 		return 0
@@ -180,8 +181,7 @@ func overCommitted(s *engine.Semaphore) int {
 	return s.Status.OverCommitted
 }
 
-// throttledLong is how long a wait for a budget may be before it counts as trouble. The alert PermitdThrottled has the
-// same.
+// throttledLong is the wait for a budget beyond which a semaphore is in trouble, as in the alert PermitdThrottled.
 const throttledLong = 15 * time.Minute
 
 // ShortFor returns how long the first waiter has yet to wait for a budget of the semaphore; 0 if it waits for none.
@@ -192,7 +192,7 @@ func ShortFor(s *engine.Semaphore) time.Duration {
 	return 0
 }
 
-// throttledWait is ShortFor and the wait so far.
+// throttledWait returns ShortFor plus the time that the oldest request has waited already, or 0 if ShortFor is 0.
 func throttledWait(s *engine.Semaphore) time.Duration {
 	if short := ShortFor(s); short > 0 {
 		return s.Status.OldestWait + short

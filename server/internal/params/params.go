@@ -44,8 +44,8 @@ var (
 	errComment = badRequest("", "invalid JSON: remove the comments, which JSON does not allow")
 )
 
-// skimming keeps a decoder from remembering every name that it passes. Unmarshal finds the duplicates.
-var skimming = jsontext.AllowDuplicateNames(true)
+// skipDuplicateCheck saves the memory in which a decoder remembers every name. Unmarshal finds the duplicates later.
+var skipDuplicateCheck = jsontext.AllowDuplicateNames(true)
 
 // Trim removes a byte order mark and the white space around a body.
 func Trim(body []byte) []byte { return bytes.TrimSpace(bytes.TrimPrefix(body, []byte("\ufeff"))) }
@@ -55,7 +55,9 @@ func IdempotencyKey(r *http.Request) string {
 	return strings.Trim(r.Header.Get("Idempotency-Key"), `"`)
 }
 
-// ObjectOf makes one JSON object of the query, the header Idempotency-Key and the body.
+// ObjectOf merges the query, the header Idempotency-Key and the body into one JSON object. For example, ?limit=5 with
+// the form attr.tier=gold gives {"limit":5,"attributes":{"tier":"gold"}}. into points to the struct that the object is
+// meant for. It only supplies the names and types of the fields, and is not changed.
 func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 	body = Trim(body)
 	isJSON := len(body) > 0 && body[0] == '{'
@@ -71,18 +73,18 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 	if query.Has("lease") {
 		return nil, badRequest("lease", "lease is a secret and belongs in the body, not in the URL")
 	}
-	if r.PathValue("name") == "-" {
+	if r.PathValue("name") == "-" { // With this placeholder in the path, ?name= names the resource, and is no field.
 		query.Del("name")
 	}
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {
-		maps.DeleteFunc(query, func(name string, _ []string) bool { return o.fields[name] == 0 })
+		maps.DeleteFunc(query, func(name string, _ []string) bool { return o.fields[name] == noField })
 	}
-	if key != "" && o.fields["key"] != 0 {
+	if key != "" && o.fields["key"] != noField {
 		query.Add("key", key)
 	}
 	o.addForm(query)
 	switch {
-	case isJSON && !jsontext.Value(body).IsValid(skimming):
+	case isJSON && !jsontext.Value(body).IsValid(skipDuplicateCheck):
 		// The decoder will say what is wrong. Joined with the query, the body might look complete.
 		return body, nil
 	case isJSON:
@@ -109,15 +111,16 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 // ignoredMax bounds the warnings of one request.
 const ignoredMax = 5
 
-// Ignored returns a warning for each parameter that ObjectOf drops from the query of a GET. A misspelt filter would
-// list everything.
+// Ignored returns a warning for each parameter that ObjectOf drops from the query of a GET. Otherwise a misspelt filter
+// would silently list everything.
 func Ignored(r *http.Request, into any) (warnings []string) {
 	if r.Method != http.MethodGet || r.URL.RawQuery == "" {
 		return nil
 	}
 	fields := fieldsOf(into)
 	for _, name := range slices.Sorted(maps.Keys(r.URL.Query())) {
-		if fields[name] == 0 && (name != "name" || r.PathValue("name") != "-") && len(warnings) < ignoredMax {
+		namesResource := name == "name" && r.PathValue("name") == "-"
+		if fields[name] == noField && !namesResource && len(warnings) < ignoredMax {
 			known := strings.Join(slices.Sorted(maps.Keys(fields)), ", ")
 			warnings = append(warnings, fmt.Sprintf("the parameter %.64q is ignored (known: %s)", name, known))
 		}
@@ -125,9 +128,9 @@ func Ignored(r *http.Request, into any) (warnings []string) {
 	return warnings
 }
 
-// Names reports whether a JSON object has a member, even one that is null or false.
+// Names reports whether a JSON object has a member with this name, even if its value is null or false.
 func Names(object []byte, name string) bool {
-	in := jsontext.NewDecoder(bytes.NewBuffer(object), skimming)
+	in := jsontext.NewDecoder(bytes.NewBuffer(object), skipDuplicateCheck)
 	_, err := in.ReadToken()
 	for ; err == nil && in.PeekKind() == '"'; err = in.SkipValue() {
 		if member, err := in.ReadToken(); err == nil && member.String() == name {
@@ -184,7 +187,7 @@ func (o *object) addForm(form url.Values) {
 		key := name
 		kind := o.fields[name]
 		prefix, rest, dotted := strings.Cut(name, ".")
-		if f := formObjects[prefix]; dotted && o.fields[f.field] != 0 {
+		if f := formObjects[prefix]; dotted && o.fields[f.field] != noField {
 			if inner[f.field] == nil {
 				inner[f.field] = &object{text: []byte{'{'}}
 			}
@@ -216,7 +219,7 @@ func (o *object) addText(kind reflect.Kind, text string) {
 			separator = ','
 		}
 		o.text = append(o.text, ']')
-	case kind == reflect.Uint && strings.TrimLeft(text, "+- ") != text: // a change, such as +5
+	case kind == reflect.Uint && strings.TrimLeft(text, "+- ") != text: // Such a field takes a change, such as "+5".
 		o.quote(text)
 	case kind == reflect.String:
 		o.quote(text)
@@ -231,14 +234,17 @@ func (o *object) addScalar(kind reflect.Kind, text string) {
 		o.text = strconv.AppendBool(o.text, on)
 	} else if n, err := parse.Int64(text); err == nil {
 		o.text = strconv.AppendInt(o.text, n, 10)
-	} else if n, err := parse.Amount(text); err == nil && kind == reflect.Int64 { // as in a file
+	} else if n, err := parse.Amount(text); err == nil && kind == reflect.Int64 { // 5M works as in a YAML file.
 		o.text = strconv.AppendInt(o.text, n, 10)
 	} else {
 		o.quote(text)
 	}
 }
 
-var knownFields sync.Map // reflect.Type to map[string]reflect.Kind
+// noField is what a map from fieldsOf gives for an unknown name.
+const noField = reflect.Invalid
+
+var knownFields sync.Map // knownFields caches the results of fieldsOf by reflect.Type.
 
 // fieldsOf returns the JSON names of a struct's fields with their kinds.
 func fieldsOf(into any) map[string]reflect.Kind {
@@ -264,7 +270,7 @@ var strict = json.RejectUnknownMembers(true)
 // Unmarshal reads a JSON object strictly. The error names the field. A *semaphore.Error of a field's own decoder is
 // returned as it is.
 func Unmarshal(text []byte, into any) error {
-	text, excess := cutAtExcess(text)
+	text, excess := cutAtExcess(text) // An oversized text is cut off, and excess says why.
 	err := json.Unmarshal(text, into, strict)
 	if excess != nil && errors.Is(err, io.ErrUnexpectedEOF) { // An error before the cut says better what is wrong.
 		return excess
@@ -298,12 +304,12 @@ func Explain(err error) error {
 	}
 	if e, ok := errors.AsType[*json.SemanticError](err); ok {
 		field := fieldOf(e)
-		wrong, own := errors.AsType[ValueError](e.Err)
+		expected, isValueError := errors.AsType[ValueError](e.Err)
 		switch {
 		case errors.Is(e.Err, json.ErrUnknownName):
 			return badRequest(field, "unknown field %.500q", field)
-		case own:
-			return badRequest(field, "%s must be %s", field, string(wrong))
+		case isValueError:
+			return badRequest(field, "%s must be %s", field, string(expected))
 		case e.GoType != nil && field != "" && len(e.JSONValue) > 0:
 			return badRequest(field, "%s must be %s, not %.64s", field, kindWords[e.GoType.Kind()], e.JSONValue)
 		case e.GoType != nil && field != "":

@@ -21,7 +21,7 @@ func cutAtExcess(text []byte) ([]byte, error) {
 	if len(text) <= valueMax {
 		return text, nil
 	}
-	in := jsontext.NewDecoder(bytes.NewBuffer(text), skimming)
+	in := jsontext.NewDecoder(bytes.NewBuffer(text), skipDuplicateCheck)
 	members := 0
 	for {
 		start := in.InputOffset()

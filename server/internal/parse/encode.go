@@ -15,8 +15,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// WriteYAML writes a struct with yaml tags so that YAML reads the same back. yaml.Marshal does not: it leaves the key
-// << without quotes, and mangles multi-line text that begins with white space.
+// WriteYAML writes a struct with yaml tags so that [YAML] reads the same value back. yaml.Marshal does not ensure that:
+// it leaves the key << without quotes, and mangles multi-line text that begins with white space.
 func WriteYAML(w io.Writer, value any) error {
 	var text bytes.Buffer
 	e := yaml.NewEncoder(&text)
@@ -24,7 +24,7 @@ func WriteYAML(w io.Writer, value any) error {
 	if err := errors.Join(e.Encode(encode(reflect.ValueOf(value))), e.Close()); err != nil {
 		return err
 	}
-	// encodeText puts control characters in double quotes, which have JSON's escapes.
+	// Control characters occur only within double quotes (see encodeText), where JSON's escapes are valid YAML.
 	_, err := w.Write(PrintableJSON(text.Bytes()))
 	return err
 }
@@ -69,14 +69,17 @@ func isEmpty(v reflect.Value) bool {
 	return v.IsZero() || ((v.Kind() == reflect.Map || v.Kind() == reflect.Slice) && v.Len() == 0)
 }
 
-// special matches what is not text to readers of YAML 1.1. The encoder quotes the other such values itself.
+// special matches strings that a YAML 1.1 parser would read as another type, such as no (a boolean) or 1:30 (a number).
+// The library's encoder quotes the other such strings itself.
 var special = regexp.MustCompile(`(?i)^(<<|=|y|n|yes|no|on|off|[-+]?[\d_]+(:[\d._]+)+)$`)
 
 func encodeText(text string) *yaml.Node {
 	n := &yaml.Node{}
 	n.SetString(text)
 	line := strings.ReplaceAll(text, "\n", "")
-	if Printable(line) != line || strings.IndexFunc(text, unicode.IsSpace) == 0 || special.MatchString(text) {
+	unprintable := Printable(line) != line
+	beginsWithSpace := strings.IndexFunc(text, unicode.IsSpace) == 0
+	if unprintable || beginsWithSpace || special.MatchString(text) {
 		n.Style = yaml.DoubleQuotedStyle
 	}
 	return n

@@ -1,6 +1,5 @@
-// Package parse reads numbers, durations, YAML and JSON as people write them in flags, files and the API. All three
-// share it, so a value means the same everywhere. What is ambiguous is refused, and errors name the value, never a Go
-// type.
+// Package parse reads numbers, durations, YAML and JSON as people write them in flags, files and the API. So a value
+// means the same everywhere. What is ambiguous is refused, and errors name the value, never a Go type.
 package parse
 
 import (
@@ -29,7 +28,7 @@ func (e *Error) Error() string { return "must be " + e.Expected() }
 // Expected is the text of the error without "must be".
 func (e *Error) Expected() string { return fmt.Sprintf("%s, not %.*q", e.Want, valueMax, e.Value) }
 
-// integer leaves out 1.000 and 1,000, which are one or a thousand depending on the country.
+// integer matches the forms that Int64 reads. It refuses 1.000 and 1,000, whose meaning depends on the country.
 var integer = regexp.MustCompile(
 	`^[+-]?(\d+(_\d+)*(\.00?)?|\d+(\.\d+)?[eE]\+?\d\d?|0[xX][[:xdigit:]]+|0o[0-7]+|0b[01]+)$`,
 )
@@ -77,8 +76,10 @@ func Bool(text string) (bool, error) {
 const decimal = `\d+(?:\.\d+)?`
 
 var (
+	// durationPart captures a number and its unit, as in "1.5 hours".
 	durationPart = regexp.MustCompile(`^(` + decimal + `)\pZ*(\pL+)\pZ*`)
-	isoDuration  = regexp.MustCompile(
+	// isoDuration captures the parts before and after the T of P1DT2H. In its pattern, # stands for a number.
+	isoDuration = regexp.MustCompile(
 		strings.ReplaceAll(`(?i)^P((?:#W)?(?:#D)?)(?:T((?:#H)?(?:#M)?(?:#S)?))?$`, "#", decimal),
 	)
 )
@@ -98,7 +99,7 @@ func Duration(text string) (time.Duration, error) {
 	if iso := isoDuration.FindStringSubmatch(rest); iso != nil {
 		rest = strings.ToLower(iso[1] + iso[2])
 	}
-	// The sum is exact to the nanosecond for 104 days.
+	// A float64 has every nanosecond of durations up to 104 days.
 	var sum float64
 	for more := true; more; more = rest != "" {
 		part := durationPart.FindStringSubmatch(rest)
@@ -121,7 +122,7 @@ func Duration(text string) (time.Duration, error) {
 
 // unit returns the length of a unit of time, or 0.
 func unit(name string) time.Duration {
-	// M is a month to systemd and Grafana.
+	// M is refused, because it means a month to systemd and Grafana.
 	if name == "M" {
 		return 0
 	}

@@ -15,7 +15,7 @@ var (
 	exponents = map[string]string{"k": "e3", "K": "e3", "M": "e6", "G": "e9", "T": "e12"}
 )
 
-// quantity reads what Int64 reads, 0.5 or 1.5M. It returns 0 for anything else.
+// quantity reads an integer as Int64 does, or a number such as 0.5 or 1.5M. It returns 0 for anything else.
 func quantity(text string) *big.Rat {
 	text = strings.TrimSpace(text)
 	if part := scaled.FindStringSubmatch(text); part != nil && len(text) <= valueMax && !thousands.MatchString(text) {
@@ -54,10 +54,13 @@ func Rate(text string) (amount int64, per time.Duration, err error) {
 		per, _ = Duration(period)
 	}
 	n := quantity(count)
-	if whole := new(big.Int).Quo(n.Num(), n.Denom()); n.Sign() > 0 && per > 0 && whole.IsInt64() {
+	whole := new(big.Int).Quo(n.Num(), n.Denom())
+	if n.Sign() > 0 && per > 0 && whole.IsInt64() {
 		amount = max(1, whole.Int64())
-		exact := n.Mul(n.Quo(big.NewRat(amount, 1), n), big.NewRat(int64(per), 1))
-		if nanoseconds, err := strconv.ParseInt(exact.FloatString(0), 10, 64); err == nil {
+		// Scale the period as the amount was scaled. For 2.5/s, the amount is 2, and the period 2/2.5 of a second.
+		factor := n.Quo(big.NewRat(amount, 1), n)
+		exactPeriod := factor.Mul(factor, big.NewRat(int64(per), 1))
+		if nanoseconds, err := strconv.ParseInt(exactPeriod.FloatString(0), 10, 64); err == nil {
 			return amount, time.Duration(nanoseconds), nil
 		}
 	}

@@ -24,7 +24,8 @@ var (
 	// unixTime matches seconds or milliseconds since 1970, for the years 2001 to 2286.
 	unixTime = regexp.MustCompile(`^@?(\d{10})(?:\.(\d{1,9})|(\d{3}))?$`)
 	weekday  = regexp.MustCompile(`^(?:MON|TUE|WED|THU|FRI|SAT|SUN) `)
-	// afterOffset matches the name of the zone that Go, JavaScript and Java print after the offset.
+	// afterOffset captures an offset, and also matches what Go, JavaScript and Java print after it: the name of the
+	// zone, and Go's monotonic clock reading (m=+0.1).
 	afterOffset = regexp.MustCompile(`([+-]\d\d:?\d\d|\dZ)(?: [A-Z]{3,5}| [+-]\d+| \(.*\)|\[.*\])?(?: M=\S+)?$`)
 	isoT        = regexp.MustCompile(`(\d)T(\d)`)
 	utcNames    = strings.NewReplacer("GMT+", "+", "GMT-", "-", "UTC+", "+", "UTC-", "-", "GMT", "Z", "UTC", "Z")
@@ -41,9 +42,11 @@ func Time(text string, local *time.Location) (time.Time, error) {
 	if match := unixTime.FindStringSubmatch(strings.TrimSpace(text)); match != nil {
 		// The pattern has checked both numbers.
 		seconds, _ := strconv.ParseInt(match[1], 10, 64)
-		nanoseconds, _ := strconv.ParseInt((match[2] + match[3] + "000000000")[:9], 10, 64)
+		fraction := match[2] + match[3] // These are the decimals or the milliseconds, never both.
+		nanoseconds, _ := strconv.ParseInt((fraction + "000000000")[:9], 10, 64)
 		return time.Unix(seconds, nanoseconds).In(cmp.Or(local, time.UTC)), nil
 	}
+	// Normalize the text for the layouts: "Mon, 5 Jan 2026 09:30 GMT+0100 (CET)" becomes "5 JAN 2026 09:30 +0100".
 	plain := strings.Join(strings.Fields(strings.ReplaceAll(strings.ToUpper(text), ", ", " ")), " ")
 	day := weekday.FindString(plain)
 	plain = afterOffset.ReplaceAllString(plain[len(day):], "$1")

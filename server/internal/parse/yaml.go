@@ -29,18 +29,18 @@ const (
 	searchedBytesMax = 256 << 10
 )
 
-// Lines tells where the values of a file stand.
+// Lines has the line number of each value of a file, for error messages. Its keys come from pathKey.
 type Lines map[string]position
 
 type position struct {
 	line int
 	// null is also true if the value is left out, as in "key:".
 	null bool
-	// blank says that the value is left out or "", which is how a template renders a missing value.
+	// blank says that the value is left out or "", which is how a templating tool renders a missing value.
 	blank bool
 }
 
-// Of returns the line of a value by its keys and list indexes, or that of the nearest value around it.
+// Of returns the line of the value at a path of keys and list indexes. For a missing value it uses the nearest parent.
 func (l Lines) Of(path ...string) int {
 	for ; len(path) > 0; path = path[:len(path)-1] {
 		if at, ok := l[pathKey(path)]; ok {
@@ -50,8 +50,8 @@ func (l Lines) Of(path ...string) int {
 	return 1
 }
 
-// Extend returns path with the keys of a field such as share_budgets.acme.com.tokens, whose keys may contain dots. It
-// stops at the first key that the file lacks.
+// Extend splits a dotted field into keys, and appends them to path. A key may itself contain dots, as acme.com does in
+// share_budgets.acme.com.tokens, so Extend takes the longest key that the file has. It stops when the file has none.
 func (l Lines) Extend(path []string, field string) []string {
 	parts := strings.Split(field, ".")
 	for n := len(parts); n > 0; n-- {
@@ -92,14 +92,15 @@ func pathKey(path []string) string { return strings.Join(path, "\x00") }
 // its maps and lists. Unknown fields and repeated keys are refused, except that the top level may have $schema, for
 // editors, and keys that begin with x-, for anchors. The error lists the problems with their lines.
 //
-// The type of a field decides how a value is read, where yaml.Unmarshal goes by its looks: it takes 010 for 8, cuts 2.5
-// to 2 and drops the key null. A list that is named but left blank is empty, not nil. An int64 may also be an Amount,
-// such as 5M.
+// The type of a field decides how a value is read, whereas yaml.Unmarshal guesses from the text: it takes 010 for 8,
+// cuts 2.5 to 2 and drops the key null. A list that is named but left blank is empty, not nil. An int64 may also be an
+// Amount, such as 5M.
 func YAML(file []byte, into any) (Lines, error) { return YAMLWith(file, into, Options{}) }
 
 // Options make YAMLWith stricter than YAML.
 type Options struct {
-	// RefuseComments refuses every comment in JSON. Default: one that only adds a name such as `// "b"` is accepted.
+	// RefuseComments refuses every comment in JSON. Default: a comment such as `// "b"` is accepted if YAML reads all
+	// of it as one more name, slashes included. See comments.go.
 	RefuseComments bool
 	// CheckMemory is called often, with the bytes that the next step is known to need. Its error ends the reading.
 	// Default: no limit.
@@ -129,11 +130,12 @@ func YAMLWith(file []byte, into any, options Options) (Lines, error) {
 	if options.RefuseComments {
 		return lines, RefuseJSONComments(text)
 	}
-	return lines, refuseComments(text, liveValue.MatchString)
+	return lines, refuseComments(text, leaksValue.MatchString)
 }
 
 func decodeDocuments(text string, into any, memory *memoryCheck) (Lines, error) {
-	// Only aliases make more values than there are bytes.
+	// The count of entries starts below 0, so that only aliases can reach entriesMax: without them, a file has no more
+	// values than bytes.
 	d := decoder{lines: Lines{}, entries: -len(text), memory: memory, anchored: map[*yaml.Node]bool{}}
 	for documents := yaml.NewDecoder(checkedReader{strings.NewReader(text), memory}); ; {
 		var document yaml.Node
@@ -143,7 +145,8 @@ func decodeDocuments(text string, into any, memory *memoryCheck) (Lines, error) 
 		case err != nil:
 			return nil, syntaxError(text, err)
 		case !isNull(document.Content[0]):
-			d.noteAnchored(&document, false)
+			const insideAnchor = false
+			d.noteAnchored(&document, insideAnchor)
 			d.decode(document.Content[0], reflect.ValueOf(into).Elem(), "the file", nil)
 		}
 	}
@@ -152,7 +155,7 @@ func decodeDocuments(text string, into any, memory *memoryCheck) (Lines, error) 
 // jsonEscape matches a surrogate pair, or the start of any other escape.
 var jsonEscape = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|\\.`)
 
-// yamlEscape rewrites the two escapes of JSON that the YAML parser lacks.
+// yamlEscape rewrites the two escapes of JSON that the YAML parser lacks: \/ and surrogate pairs.
 func yamlEscape(escape string) string {
 	var char string
 	if escape == `\/` {
@@ -189,14 +192,14 @@ func syntaxError(text string, err error) error {
 // begins. That can be far above the mistake.
 var misplacedError = regexp.MustCompile(`^(?:line \d+: )?((?:did not find expected|found a tab) .*)`)
 
-// firstFailingLine returns how many lines of a text it takes to get the error of the whole text.
-func firstFailingLine(text string, whole error) int {
+// firstFailingLine finds the line that causes wholeErr, by bisecting for the shortest prefix of text with that error.
+func firstFailingLine(text string, wholeErr error) int {
 	lines := strings.SplitAfter(text, "\n")
 	return sort.Search(len(lines), func(count int) bool {
 		documents := yaml.NewDecoder(strings.NewReader(strings.Join(lines[:count], "")))
 		for {
 			if err := documents.Decode(&yaml.Node{}); err != nil {
-				return err.Error() == whole.Error()
+				return err.Error() == wholeErr.Error()
 			}
 		}
 	})
@@ -245,7 +248,7 @@ func (d *decoder) expect(n *yaml.Node, kind yaml.Kind, name string) bool {
 	return n.Kind == kind
 }
 
-// decode reads a node into v. Errors call it by name.
+// decode reads n into v. name is what error messages call the value, and path is its place in d.lines.
 func (d *decoder) decode(n *yaml.Node, v reflect.Value, name string, path []string) {
 	switch n = cmp.Or(n.Alias, n); {
 	case v.Kind() == reflect.Pointer:

@@ -36,9 +36,9 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 	return Read(file, path, limit)
 }
 
-// Read is ReadFile for an open file, which its error calls name. It refuses a large regular file unread, and a pipe as
-// it passes the limit. DocumentMax is more than many machines can spare, so with that limit it also refuses a large
-// file that does not begin with text.
+// Read is ReadFile for an open file, and puts name into its errors. It refuses a regular file by its size, and a pipe
+// once more than limit bytes have come. DocumentMax is more than many machines can spare, so with that limit Read also
+// refuses a large file that does not begin with text.
 func Read(r io.Reader, name string, limit int64) ([]byte, error) {
 	tooLarge := &fs.PathError{
 		Op:   "read",
@@ -71,7 +71,7 @@ func Read(r io.Reader, name string, limit int64) ([]byte, error) {
 	return content, err
 }
 
-// readAll is io.ReadAll, with half the memory if the size is known, which is 0 otherwise.
+// readAll is io.ReadAll, but needs half the memory if the size is known. A size of 0 means that it is unknown.
 func readAll(r io.Reader, size int64) ([]byte, error) {
 	if size == 0 {
 		return io.ReadAll(r)
