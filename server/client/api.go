@@ -1,5 +1,7 @@
 package client
 
+// This file has the REST calls with which operators read and change semaphores, leases, nodes and policies.
+
 import (
 	"bytes"
 	"cmp"
@@ -95,7 +97,7 @@ type Semaphore struct {
 	Status     Status     `json:"status"`
 }
 
-// Status is what a semaphore does: limit = in use + cooling + disabled + available - over-committed.
+// Status is the present state of a semaphore. The limit equals InUse + Cooling + Disabled + Available - OverCommitted.
 type Status struct {
 	InUse int `json:"in_use"`
 	// Cooling counts the permits that were released, but stay taken until Definition.MinHold is over.
@@ -112,7 +114,8 @@ type Status struct {
 	GrantedTotal int64 `json:"granted_total"`
 	// RestingMS is how long nothing is granted, because the nodes lost their data and earlier leases must end first.
 	RestingMS int64 `json:"resting_ms,omitempty"`
-	// Stalled says that somebody waits and nothing moves, which is probably a leak.
+	// Stalled says that somebody waits but nothing was granted, renewed or released for a whole TTL. A holder is
+	// probably dead.
 	Stalled bool `json:"stalled"`
 
 	// Template is the pattern of the template that defines the semaphore.
@@ -132,22 +135,23 @@ type Status struct {
 	// ShortMS is about how long the first waiter has yet to wait for that budget.
 	ShortMS int64 `json:"short_ms,omitempty"`
 
-	// Emptied says that a loss of data has emptied a quota of the semaphore or of its shares, until a refill or the
-	// next window.
+	// Emptied says that a loss of data has emptied a quota of the semaphore or of its shares. A refill or the quota's
+	// next period ends that.
 	Emptied bool `json:"emptied,omitempty"`
 	// Pause is set while the semaphore is paused. It needs storage format 5.
 	Pause Pause `json:"pause,omitzero"`
-	// BlockedAt names the semaphore that keeps the first waiter waiting, if the token is for that semaphore. Lists
+	// BlockedAt names the semaphore that keeps the first waiter waiting, if the token covers that semaphore. Lists
 	// leave it out.
 	BlockedAt string `json:"blocked_at,omitempty"`
 
 	// DisabledTaken counts the slots that are disabled, but still held or cooling.
 	DisabledTaken int `json:"disabled_taken,omitempty"`
-	// Observed is set with ObserveOnly, but not in lists. The names of a template are counted in Template.Observed.
+	// Observed is set with ObserveOnly, but not in lists. The semaphores of a template are counted in
+	// Template.Observed.
 	Observed *Observation `json:"observed,omitempty"`
 
 	// DeniesEverybody says that all requests of the last ten minutes, at least three, were denied by a policy or too
-	// large. The names of a template are counted together.
+	// large. The semaphores of a template are counted together.
 	DeniesEverybody bool `json:"denies_everybody,omitempty"`
 
 	NextExpiryMS int64 `json:"next_expiry_ms,omitempty"` // Deprecated: use NextEndMS.
@@ -162,7 +166,7 @@ func (s Status) Detail() StatusDetail { return *cmp.Or(s.StatusDetail, &StatusDe
 
 // Semaphore reads a semaphore.
 func (c *Client) Semaphore(ctx context.Context, name string) (Semaphore, error) {
-	return doJSON[Semaphore](ctx, c, http.MethodGet, path("semaphores", name, "", nil), nil, nil)
+	return doJSON[Semaphore](ctx, c, http.MethodGet, resourcePath("semaphores", name, "", nil), nil, nil)
 }
 
 // Semaphores yields the semaphores whose names start with prefix, sorted by name. The sequence ends after an error.
@@ -180,19 +184,20 @@ func (c *Client) BriefSemaphores(ctx context.Context, prefix string) iter.Seq2[S
 // semaphore's Rev. If it is IfAbsent, Put succeeds only if there is no such semaphore. Otherwise the error is a
 // *Problem of the kind rev_mismatch. An ifRev of 0 sets no condition.
 func (c *Client) Put(ctx context.Context, name string, d Definition, ifRev int64) (Semaphore, error) {
-	return doJSON[Semaphore](ctx, c, http.MethodPut, path("semaphores", name, "", nil), condition(ifRev), d)
+	to := resourcePath("semaphores", name, "", nil)
+	return doJSON[Semaphore](ctx, c, http.MethodPut, to, revisionHeader(ifRev), d)
 }
 
-// Patch changes fields of a definition, by their JSON names. "+5" changes a number by 5.
+// Patch changes fields of a definition, by their JSON names. A value such as "+5" adds to the present number.
 func (c *Client) Patch(ctx context.Context, name string, fields map[string]any) (Semaphore, error) {
-	return doJSON[Semaphore](ctx, c, http.MethodPatch, path("semaphores", name, "", nil), nil, fields)
+	return doJSON[Semaphore](ctx, c, http.MethodPatch, resourcePath("semaphores", name, "", nil), nil, fields)
 }
 
 // Delete removes a semaphore. If it has holders, Delete fails unless breaking is set. Then their leases end, and they
 // are told the reason.
 func (c *Client) Delete(ctx context.Context, name string, breaking bool, reason string) error {
 	body := map[string]any{"break": breaking, "reason": reason}
-	return c.do(ctx, http.MethodDelete, path("semaphores", name, "", nil), nil, body, nil)
+	return c.do(ctx, http.MethodDelete, resourcePath("semaphores", name, "", nil), nil, body, nil)
 }
 
 // LeaseInfo is a lease in a list.
@@ -221,8 +226,8 @@ type LeaseInfo struct {
 	Share   string `json:"share,omitempty"`
 	// OverLimit says that a semaphore which only observes would have held the request back.
 	OverLimit bool `json:"over_limit,omitempty"`
-	// FirstID is the FirstID that the request had as a waiter. It is empty if that equals ID, after a change of leader,
-	// and from servers before 0.12.
+	// FirstID is the Waiter.FirstID that the request had in the queue. It is empty if that equals ID, after a change of
+	// leader, and from servers before 0.12.
 	FirstID string `json:"first_id,omitempty"`
 }
 
@@ -236,7 +241,7 @@ type LeaseFilter struct {
 // Leases yields the leases that match f, the oldest first. The sequence ends after an error.
 func (c *Client) Leases(ctx context.Context, f LeaseFilter) iter.Seq2[LeaseInfo, error] {
 	query := url.Values{}
-	filters := map[string]string{"semaphore": f.Semaphore, "holder": f.Holder, "older_than": duration(f.OlderThan)}
+	filters := map[string]string{"semaphore": f.Semaphore, "holder": f.Holder, "older_than": durationText(f.OlderThan)}
 	for name, value := range filters {
 		if value != "" {
 			query.Set(name, value)
@@ -248,15 +253,15 @@ func (c *Client) Leases(ctx context.Context, f LeaseFilter) iter.Seq2[LeaseInfo,
 // Break ends somebody's lease at once, and tells the holder the reason. The permits are free even if the holder is
 // still at work, so prefer Revoke. id is the lease's ID, not its Secret.
 func (c *Client) Break(ctx context.Context, semaphore, id, reason string) (LeaseInfo, error) {
-	to := path("semaphores", semaphore, "/leases/"+escapedID(id), nil)
+	to := resourcePath("semaphores", semaphore, "/leases/"+escapedID(id), nil)
 	return doJSON[LeaseInfo](ctx, c, http.MethodDelete, to, nil, map[string]string{"reason": reason})
 }
 
 // Revoke tells the holder of a lease to stop, and why. The lease is not renewed any more; its permits are free when it
-// is released or its TTL ends. id is the public one. Given the id of a waiter, it has that request refused, and returns
-// a LeaseInfo without a Fence.
+// is released or its TTL ends. id is the lease's ID, not its Secret. Given the ID of a waiter, Revoke makes that
+// request fail, and returns a LeaseInfo without a Fence.
 func (c *Client) Revoke(ctx context.Context, semaphore, id, reason string) (LeaseInfo, error) {
-	to := path("semaphores", semaphore, "/leases/"+escapedID(id)+"/revoke", nil)
+	to := resourcePath("semaphores", semaphore, "/leases/"+escapedID(id)+"/revoke", nil)
 	return doJSON[LeaseInfo](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
@@ -272,11 +277,12 @@ type Promotion struct {
 // budgets, caps and pauses still apply. id is the waiter's ID or FirstID. If no such request waits, the error is a
 // *Problem of the kind unknown_lease. A server or a leader before 0.11 answers with the kind not_found.
 func (c *Client) Promote(ctx context.Context, semaphore, id, reason string) (Promotion, error) {
-	to := path("semaphores", semaphore, "/waiters/"+escapedID(id)+"/promote", nil)
+	to := resourcePath("semaphores", semaphore, "/waiters/"+escapedID(id)+"/promote", nil)
 	return doJSON[Promotion](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
-// escapedID returns the ID of a lease for a path. Of a whole lease string it drops the secret, which proxies would log.
+// escapedID returns the ID of a lease for a path. If the caller has passed a Grant.Secret instead, it drops the secret
+// part after the dot, which proxies would log.
 func escapedID(id string) string {
 	id, _, _ = strings.Cut(id, ".")
 	return url.PathEscape(id)
@@ -298,10 +304,10 @@ type Waiter struct {
 	Share string `json:"share,omitempty"`
 	// Cost is the request's cost, by budget.
 	Cost map[string]int64 `json:"cost,omitempty"`
-	// BlockedAt names the semaphore that keeps the request waiting, if the token is for that semaphore.
+	// BlockedAt names the semaphore that keeps the request waiting, if the token covers that semaphore.
 	BlockedAt string `json:"blocked_at,omitempty"`
-	// FirstID names the request until the leader changes, while each poll gives it a new ID. A leader before 0.11
-	// leaves it empty.
+	// FirstID stays the same until the leader changes, whereas a request that polls gets a new ID with each poll. A
+	// leader before 0.11 leaves it empty.
 	FirstID string `json:"first_id,omitempty"`
 	// Promoted says that an operator has moved the request to the front.
 	Promoted bool `json:"promoted,omitempty"`
@@ -311,7 +317,7 @@ type Waiter struct {
 // the order of service only within each tenant.
 func (c *Client) Waiters(ctx context.Context, semaphore string) ([]Waiter, error) {
 	var page struct{ Items []Waiter }
-	from := path("semaphores", semaphore, "/waiters", url.Values{"count": {"1000"}})
+	from := resourcePath("semaphores", semaphore, "/waiters", url.Values{"count": {"1000"}})
 	err := c.do(ctx, http.MethodGet, from, nil, nil, &page)
 	return page.Items, err
 }
@@ -329,7 +335,8 @@ type Event struct {
 	Rev    int64  `json:"rev,omitempty"`
 	Lease  string `json:"lease,omitempty"`
 	Holder string `json:"holder,omitempty"`
-	// Count is the number of leases that expired within a second, or of the changes of a freeze that are not listed.
+	// Count is the number of leases that expired within a second, or the number of changes by PauseAll or ResumeAll
+	// that have no event of their own.
 	Count int    `json:"count,omitempty"`
 	Node  string `json:"node,omitempty"`
 	// State is the state of the node.
@@ -340,7 +347,7 @@ type Event struct {
 	Template string `json:"template,omitempty"`
 	Reason   string `json:"reason,omitempty"`
 
-	// Issuer says who made the signed token of By.
+	// Issuer says who made the signed token with which the user in By acted.
 	Issuer string `json:"issuer,omitempty"`
 	// Definition has the values of what was declared or deleted, as a text for people.
 	Definition string `json:"definition,omitempty"`
@@ -384,7 +391,7 @@ func (c *Client) EventList(ctx context.Context, semaphore string) (EventList, er
 	return list, err
 }
 
-// Nodes is who leads, and how the nodes do.
+// Nodes names the leader, and has the state of each node.
 type Nodes struct {
 	Leader string `json:"leader,omitempty"`
 	Term   int64  `json:"term"`
@@ -392,8 +399,8 @@ type Nodes struct {
 	// RestingMS is how long nothing is granted, because the nodes lost their data and earlier leases must end first.
 	RestingMS int64  `json:"resting_ms,omitempty"`
 	Items     []Node `json:"items"`
-	// Warning says what to do, for a day after a recovery has found outdated data or none. In the result of Recover,
-	// it also says if ended tokens may work again.
+	// Warning says what to do, for a day after a recovery has found outdated data or none. In the result of Recover, it
+	// also says if tokens that were invalidated may work again.
 	Warning string `json:"warning,omitempty"`
 	// UnusableFiles has the files that servers watch and cannot use. The log of each server says why.
 	UnusableFiles []UnusableFile `json:"unusable_files,omitempty"`
@@ -410,7 +417,8 @@ type UnusableFile struct {
 // Node is a Redis server, or the local file.
 type Node struct {
 	Name string `json:"name"`
-	// State is up, loading, out or down.
+	// State is "up", "loading" while the node catches up, "out" if it has lost its data or cannot be used, or "down" if
+	// it does not answer.
 	State  string    `json:"state"`
 	Reason string    `json:"reason,omitempty"`
 	Since  time.Time `json:"since"`
@@ -492,11 +500,11 @@ func (c *Client) NewToken(ctx context.Context, semaphores, scopes []string, ttl 
 		Semaphores []string `json:"semaphores,omitzero"`
 		Scopes     []string `json:"scopes,omitempty"`
 		TTL        string   `json:"ttl,omitempty"`
-	}{Semaphores: semaphores, Scopes: scopes, TTL: duration(ttl)}
+	}{Semaphores: semaphores, Scopes: scopes, TTL: durationText(ttl)}
 	return doJSON[Token](ctx, c, http.MethodPost, "/v1/tokens", nil, body)
 }
 
-// Report is what the server found out about a module.
+// Report is what the server found out when it checked a policy's WebAssembly module.
 type Report struct {
 	SHA256 string `json:"sha256"`
 	ABI    int    `json:"abi"`
@@ -510,10 +518,7 @@ type Report struct {
 	Warnings      []string `json:"warnings,omitempty"`
 }
 
-// Policy describes a policy: its stored modules, the newest first, and the semaphores that are bound to it. Calls
-// counts its answers by PolicyAnswer.Decision, Failures by PolicyFault.Kind, and Differs by Decision.Difference, since
-// the leader's process started. State is "ready", "loading", "failed" with a Reason, or "idle" if no request has needed
-// the policy yet.
+// Policy describes a policy: its stored modules, the newest first, and the semaphores that are bound to it.
 type Policy struct {
 	Name     string `json:"name"`
 	Rev      int64  `json:"rev"`
@@ -527,10 +532,14 @@ type Policy struct {
 		Version   string `json:"version,omitempty"`
 		Shadow    bool   `json:"shadow,omitempty"`
 	} `json:"used_by"`
-	State       string            `json:"state,omitempty"`
-	Reason      string            `json:"reason,omitempty"`
-	Calls       map[string]uint64 `json:"calls,omitempty"`
-	Failures    map[string]uint64 `json:"failures,omitempty"`
+	// State is "ready", "loading", "failed" with a Reason, or "idle" if no request has needed the policy yet.
+	State  string `json:"state,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	// Calls counts the policy's answers by PolicyAnswer.Decision, since the leader's process started.
+	Calls map[string]uint64 `json:"calls,omitempty"`
+	// Failures counts the failed calls in that time, by PolicyFault.Kind.
+	Failures map[string]uint64 `json:"failures,omitempty"`
+	// Differs counts how often the policy, as a shadow, differed from the enforced answer, by Decision.Difference.
 	Differs     map[string]uint64 `json:"differs,omitempty"`
 	Differences []json.RawMessage `json:"differences,omitempty"`
 	Results     []PolicyResult    `json:"results,omitempty"`
@@ -551,36 +560,37 @@ func (c *Client) Policies(ctx context.Context) iter.Seq2[Policy, error] {
 // Module reads the newest module of a policy, as it was uploaded.
 func (c *Client) Module(ctx context.Context, name string) ([]byte, error) {
 	header := http.Header{"Accept": {"application/wasm"}}
-	module, err := c.read(ctx, http.MethodGet, path("policies", name, "", nil), header, nil)
+	module, err := c.read(ctx, http.MethodGet, resourcePath("policies", name, "", nil), header, nil)
 	if err == nil && !bytes.HasPrefix(module, []byte("\x00asm")) {
 		return nil, fmt.Errorf("the server has not answered with the module of %s", name)
 	}
 	return module, err
 }
 
-// PutPolicy uploads a module and puts it to work.
+// PutPolicy uploads a module, and makes it the policy's active version.
 func (c *Client) PutPolicy(ctx context.Context, name string, module io.Reader) (Policy, error) {
 	var p Policy
-	err := c.send(ctx, http.MethodPut, path("policies", name, "", nil), nil, module, &p)
+	err := c.send(ctx, http.MethodPut, resourcePath("policies", name, "", nil), nil, module, &p)
 	return p, err
 }
 
 // CheckPolicy says what PutPolicy would say of a module, and changes nothing.
 func (c *Client) CheckPolicy(ctx context.Context, name string, module io.Reader) (Report, error) {
 	var r Report
-	err := c.send(ctx, http.MethodPut, path("policies", name, "", url.Values{"dry_run": {"true"}}), nil, module, &r)
+	to := resourcePath("policies", name, "", url.Values{"dry_run": {"true"}})
+	err := c.send(ctx, http.MethodPut, to, nil, module, &r)
 	return r, err
 }
 
-// RevertPolicy puts a stored version to work again.
+// RevertPolicy makes a stored version the active one again.
 func (c *Client) RevertPolicy(ctx context.Context, name, sha256 string) (Policy, error) {
 	body := map[string]string{"sha256": sha256}
-	return doJSON[Policy](ctx, c, http.MethodPut, path("policies", name, "", nil), nil, body)
+	return doJSON[Policy](ctx, c, http.MethodPut, resourcePath("policies", name, "", nil), nil, body)
 }
 
 // DeletePolicy removes a policy that no semaphore uses.
 func (c *Client) DeletePolicy(ctx context.Context, name string) error {
-	return c.do(ctx, http.MethodDelete, path("policies", name, "", nil), nil, nil, nil)
+	return c.do(ctx, http.MethodDelete, resourcePath("policies", name, "", nil), nil, nil, nil)
 }
 
 // doJSON sends one request, with body as JSON unless it is nil, and returns the decoded response.

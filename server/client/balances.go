@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// ShareBalance is what a tenant has left of its own budgets, or a semaphore of a template of its budgets.
+// ShareBalance is what one tenant has left of its own budgets. In the result of TemplateBalances, it is what one
+// semaphore has left.
 type ShareBalance struct {
 	// Semaphore is the semaphore's name. Only TemplateBalances sets it, in place of Share.
 	Semaphore string `json:"semaphore,omitempty"`
@@ -31,11 +32,12 @@ type OwnBalance struct {
 	TopUp int64 `json:"top_up,omitempty"`
 }
 
-// TopUp is an amount for one balance.
+// TopUp says how much Client.TopUp adds, and to which budget.
 type TopUp struct {
 	// Budget is the budget's name.
 	Budget string `json:"budget"`
-	// Share names the tenant whose own budget it is, also as ShareBalance.Share shows it. Default: the common budget.
+	// Share names the tenant whose budget is raised. A hashed name from ShareBalance.Share works too. Default: the
+	// budget that all tenants have in common.
 	Share string `json:"share,omitempty"`
 	// Amount is 1 to 2^53. A negative amount takes back that much of a quota's top-ups in this period.
 	Amount int64 `json:"amount"`
@@ -64,27 +66,27 @@ type ToppedUp struct {
 // A server or a leader before 0.11 answers with the kind not_found. A leader of 0.11 refuses a Key or a Reason with the
 // status 400, and names it in Problem.Field.
 func (c *Client) TopUp(ctx context.Context, semaphore string, t TopUp) (ToppedUp, error) {
-	return doJSON[ToppedUp](ctx, c, http.MethodPost, path("semaphores", semaphore, "/topup", nil), nil, t)
+	return doJSON[ToppedUp](ctx, c, http.MethodPost, resourcePath("semaphores", semaphore, "/topup", nil), nil, t)
 }
 
 // Balances yields the balances of the tenants of a semaphore, sorted by name. A tenant has a balance from its first
-// request until its budgets are full again. If share is not empty, it yields only that tenant, even if it has spent
-// nothing, unless it has no budgets of its own. The sequence ends after an error. A server or a leader before 0.7
-// answers with a *Problem of the kind not_found.
+// request until its budgets are full again. If share is not empty, Balances yields only that tenant, even if it has
+// spent nothing. A tenant without budgets of its own is never yielded. The sequence ends after an error. A server or a
+// leader before 0.7 answers with a *Problem of the kind not_found.
 func (c *Client) Balances(ctx context.Context, semaphore, share string) iter.Seq2[ShareBalance, error] {
 	query := url.Values{}
 	if share != "" {
 		query.Set("share", share)
 	}
-	to, _, _ := strings.Cut(path("semaphores", semaphore, "/balances", query), "?") // The query is added for each page.
+	to, _, _ := strings.Cut(resourcePath("semaphores", semaphore, "/balances", query), "?") // pages adds the query.
 	return pages[ShareBalance](ctx, c, to, query)
 }
 
 // TemplateBalances yields the balances of a template's semaphores, sorted by name. It leaves out those whose budgets
-// are full, and those that the token is not for. The sequence ends after an error, such as a *Problem of the kind
+// are full, and those that the token does not cover. The sequence ends after an error, such as a *Problem of the kind
 // unknown_template. A server or a leader before 0.8 answers with the kind not_found.
 func (c *Client) TemplateBalances(ctx context.Context, pattern string) iter.Seq2[ShareBalance, error] {
 	query := url.Values{}
-	to, _, _ := strings.Cut(path("templates", pattern, "/balances", query), "?") // The query is added for each page.
+	to, _, _ := strings.Cut(resourcePath("templates", pattern, "/balances", query), "?") // pages adds the query.
 	return pages[ShareBalance](ctx, c, to, query)
 }

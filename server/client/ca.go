@@ -24,10 +24,11 @@ func newTransport(config *tls.Config) *http.Transport {
 	}
 }
 
-// caFile is a transport that trusts the certificate authorities which a file has now. It is safe for concurrent use.
+// caFile is an HTTP transport that trusts the certificate authorities in a PEM file, and follows changes of that file.
+// It is safe for concurrent use.
 //
-// A changed file gets a new transport. A verifier of our own would have to turn off the standard check, and would not
-// get the host if that is an IP address.
+// Each change makes a new http.Transport. One transport with a custom certificate check would not do: it would have to
+// turn off the standard check, and crypto/tls would not tell it the host if that is an IP address.
 type caFile struct {
 	// path is absolute, since the program may change its directory.
 	path string
@@ -46,7 +47,7 @@ func openCAFile(path string) (*caFile, error) {
 }
 
 func (f *caFile) load(path string) error {
-	// If this fails, reading says why.
+	// If Stat fails, ReadFile reports the error.
 	info, _ := os.Stat(path)
 	text, err := textfile.ReadFile(path, textfile.PEMMax)
 	if err != nil {
@@ -56,7 +57,8 @@ func (f *caFile) load(path string) error {
 	if !roots.AppendCertsFromPEM(text) {
 		return &fs.PathError{Op: "read", Path: path, Err: errors.New("the file has no PEM certificates")}
 	}
-	if f.transport != nil {
+	isReload := f.transport != nil
+	if isReload {
 		if bytes.Count(text, []byte("-----BEGIN")) > bytes.Count(text, []byte("-----END")) {
 			return errors.New("the file is half written")
 		}
@@ -70,7 +72,8 @@ func (f *caFile) load(path string) error {
 // changed reports whether to read the file again. It is false for a pipe, where that could block.
 func (f *caFile) changed() bool {
 	info, err := os.Stat(f.path)
-	if err != nil || !info.Mode().IsRegular() || (f.loaded != nil && !f.loaded.Mode().IsRegular()) {
+	wasPipe := f.loaded != nil && !f.loaded.Mode().IsRegular()
+	if err != nil || !info.Mode().IsRegular() || wasPipe {
 		return false
 	}
 	return !os.SameFile(info, f.loaded) || info.Size() != f.loaded.Size() || !info.ModTime().Equal(f.loaded.ModTime())
@@ -81,7 +84,7 @@ func (f *caFile) current() *http.Transport {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.changed() {
-		// The file may be in the middle of being replaced.
+		// After an error the old transport stays in use, since the file may be in the middle of being replaced.
 		_ = f.load(f.path)
 	}
 	return f.transport

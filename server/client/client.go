@@ -17,8 +17,9 @@
 // A program that ends without Release or Close, by SIGTERM for instance, leaves its leases taken for their TTL, 30 s as
 // a rule. So give Acquire a context of signal.NotifyContext, and return when the lease's context ends.
 //
-// The other methods are single requests, for operators and for programs that end before their lease does. Unless their
-// context has a deadline they time out after 30 s, plus the Wait of a Grant; the upload of a policy after 10 minutes.
+// Acquire and Consume share one WebSocket. The other methods make REST requests, for operators and for programs that
+// end before their lease does. Unless their context has a deadline they time out after 30 s, plus the Wait of a Grant.
+// The upload of a policy times out after 10 minutes.
 //
 // Package permitdtest starts a server for your tests.
 package client
@@ -54,13 +55,13 @@ type Config struct {
 	// Log gets each of the server's warnings once, and a warning every 30 s while connections fail. Default:
 	// slog.Default().
 	Log *slog.Logger
-	// HTTP sends the single requests. The WebSocket that carries the leases takes the proxy of its *http.Transport, or
-	// none if that has none, and also its TLS settings if TLS is nil. With any other transport it takes the
-	// environment's proxy. Default: a client that uses TLS as configured above.
+	// HTTP sends the REST requests. If its transport is an *http.Transport, the WebSocket that carries the leases uses
+	// the same proxy setting, and also the same TLS settings if TLS is nil. With any other transport, the WebSocket
+	// uses the environment's proxy. Default: a client that uses TLS as configured above.
 	HTTP *http.Client
 
 	// TokenFile is the path of a file with the token, in UTF-8 or UTF-16. It takes precedence over Token. It is read
-	// again for each connection and each single request. While it is unreadable, invalid or empty, the last token stays
+	// again for each connection and each REST request. While it is unreadable, invalid or empty, the last token stays
 	// in use.
 	TokenFile string
 
@@ -75,7 +76,7 @@ type Config struct {
 }
 
 // Client talks to the servers of one cluster. All its leases share one connection, on which a server allows up to
-// 200,000. It is safe for concurrent use.
+// 200,000 leases. It is safe for concurrent use.
 type Client struct {
 	servers servers
 	http    *http.Client
@@ -97,8 +98,9 @@ type system struct {
 }
 
 // simulation is a transport of Config.HTTP with which permitd's own tests put a client on virtual time. It is no part
-// of the API. The client reads the boot clock, which testing/synctest does not fake. The conformance suite cannot reach
-// this package's test hooks or its internal packages, and a field of Config would have to stay for ever.
+// of the API. testing/synctest alone is not enough, because it does not fake the system's boot clock, which the client
+// reads. The hook is in the transport because the conformance suite cannot reach this package's private names, and a
+// field of Config would have to stay for ever.
 type simulation interface {
 	PermitdSimulation() (now func() time.Duration, dial dialFunc)
 }
@@ -174,9 +176,11 @@ func (c *Client) Close() {
 	c.http.CloseIdleConnections()
 }
 
-// path returns the URL path of a named resource. kind is its collection, such as "semaphores" or "policies". A name
-// that consists of dots goes into the query, because proxies resolve dots in a path, whatever their escape.
-func path(kind, name, rest string, query url.Values) string {
+// resourcePath returns "/v1/KIND/NAME", followed by suffix and query. kind is a collection, such as "semaphores".
+//
+// Proxies resolve "." and ".." in a path, even if they are escaped. So for those names the path has the placeholder
+// "-", and the name is added to query, which changes the caller's map. The same goes for the name "-" itself.
+func resourcePath(kind, name, suffix string, query url.Values) string {
 	segment := url.PathEscape(name)
 	if name == "." || name == ".." || name == "-" {
 		segment = "-"
@@ -185,7 +189,7 @@ func path(kind, name, rest string, query url.Values) string {
 		}
 		query.Set("name", name)
 	}
-	path := "/v1/" + kind + "/" + segment + rest
+	path := "/v1/" + kind + "/" + segment + suffix
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
@@ -196,8 +200,9 @@ func path(kind, name, rest string, query url.Values) string {
 // yet.
 const IfAbsent = -1
 
-// condition makes a change depend on the revision, unless that is 0.
-func condition(rev int64) http.Header {
+// revisionHeader returns the header that lets a change succeed only if the resource has the revision rev, or does not
+// exist if rev is IfAbsent. A rev of 0 sets no condition.
+func revisionHeader(rev int64) http.Header {
 	switch {
 	case rev == 0:
 		return nil

@@ -47,7 +47,7 @@ func TestAPongAfterAPauseOfTheClockShortensTheValidity(t *testing.T) {
 		l := s.hold()
 		s.receive(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":110000}`)
 		if reconnects {
-			s.ch.conn = &connection{more: make(chan struct{}, 1), ended: make(chan struct{})}
+			s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
 		}
 
 		s.ping(0, 118*time.Second)

@@ -2,4 +2,5 @@
 
 package client
 
+// bootTime is the client's clock, which must also count the time for which the machine is suspended.
 var bootTime = portableClock()

@@ -21,14 +21,14 @@ type script struct {
 func newScript(t *testing.T) *script {
 	s := &script{t: t, ch: newChannel(&Client{system: &system{}}), now: time.Hour}
 	s.ch.now = func() time.Duration { return s.now }
-	s.ch.conn = &connection{more: make(chan struct{}, 1), ended: make(chan struct{})}
+	s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
 	s.ch.started = true // nothing runs but the test
 	return s
 }
 
 // acquire begins a request.
 func (s *script) acquire() *Lease {
-	l := &Lease{channel: s.ch, name: "db", request: Request{Wait: waitMax}, answer: make(chan error, 1), done: make(chan struct{})}
+	l := &Lease{channel: s.ch, semaphore: "db", request: Request{Wait: waitMax}, answer: make(chan error, 1), done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancelCause(s.t.Context())
 	if err := s.ch.track(l); err != nil {
 		s.t.Fatal(err)
@@ -283,7 +283,7 @@ func TestARevokedLeaseIsKeptUntilItsHolderReleasesIt(t *testing.T) {
 func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
 	for _, budgets := range []bool{false, true} {
 		s := newScript(t)
-		s.ch.conn.budgets = budgets
+		s.ch.conn.supportsBudgets = budgets
 		l, waiter := s.hold(), s.acquire()
 		l.Settle(map[string]int64{"tokens": 0})
 		l.Backoff(time.Second)
@@ -326,7 +326,7 @@ func TestATimeoutReportsOnlyARefusalThatStillHolds(t *testing.T) {
 		"a new connection": func(s *script) {
 			s.ch.conn = nil // it has no socket to close
 			s.ch.handleDisconnect(errSilent, false)
-			s.ch.conn = &connection{more: make(chan struct{}, 1), ended: make(chan struct{})}
+			s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
 		},
 	} {
 		s := newScript(t)
@@ -345,7 +345,7 @@ func TestAPongExtendsOnlyTheLeasesThatAreAttachedToItsConnection(t *testing.T) {
 	s.ping(0, 100*time.Second)
 	l := s.acquire()
 	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
-	s.ch.conn = &connection{more: make(chan struct{}, 1), ended: make(chan struct{})}
+	s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
 	s.ch.resume(l, s.now)
 	s.receive(`{"type":"refused","ref":"1","status":503,"kind":"no_leader"}`)
 	for minute := range time.Duration(10) {

@@ -16,14 +16,14 @@ type Decision struct {
 	Request PolicyRequest `json:"request"`
 	Answer  PolicyAnswer  `json:"answer"`
 
-	// TimeoutMS is the binding's timeout, unless that is the default.
+	// TimeoutMS is the Binding.Timeout with which the policy ran, unless that is the default.
 	TimeoutMS int64 `json:"timeout_ms,omitempty"`
-	// Isolation is the binding's isolation, unless that is the default.
+	// Isolation is the Binding.Isolation with which the policy ran, unless that is the default.
 	Isolation string `json:"isolation,omitempty"`
-	// OnFault says what became of the request after a fault. It is not set for a shadow.
+	// OnFault says what became of the request after the policy failed. It is empty if Shadow is set.
 	OnFault string `json:"on_fault,omitempty"`
 
-	// Shadow says that the policy ran as a shadow, so its answer had no effect.
+	// Shadow says that the policy ran only on trial, as a Definition.Shadow, so its answer had no effect.
 	Shadow bool `json:"shadow,omitempty"`
 	// Enforced is the answer that had effect instead of the shadow's.
 	Enforced *PolicyAnswer `json:"enforced,omitempty"`
@@ -53,7 +53,7 @@ type PolicyRequest struct {
 	// TTLMaxMS is the longest TTL that the policy could set.
 	TTLMaxMS int64 `json:"ttl_max_ms"`
 
-	// ObserveOnly says that the semaphore refused no weight for being above its limit.
+	// ObserveOnly says that the semaphore had Definition.ObserveOnly, and so accepted even a weight above its limit.
 	ObserveOnly bool `json:"observe_only,omitempty"`
 }
 
@@ -96,8 +96,8 @@ type DecisionFilter struct {
 	Version string
 	// Faults selects the last 100 calls in which the module failed. It cannot be combined with Differences.
 	Faults bool
-	// Differences selects the last 100 differences as a shadow. Without Version, it selects only those of the versions
-	// and configurations that are bound.
+	// Differences selects the last 100 calls in which the policy, as a shadow, differed from the enforced answer.
+	// Without Version, it covers only the versions and configurations that a Binding uses now.
 	Differences bool
 }
 
@@ -110,7 +110,7 @@ func (c *Client) Decisions(ctx context.Context, policy string, f DecisionFilter)
 		"faults":      {strconv.FormatBool(f.Faults)},
 		"differences": {strconv.FormatBool(f.Differences)},
 	}
-	// The function path moves a name such as .. into the query, which is added for each page.
-	from, _, _ := strings.Cut(path("policies", policy, "/decisions", query), "?")
+	// resourcePath may add the name to query. Only the path is kept here, because pages adds query to each request.
+	from, _, _ := strings.Cut(resourcePath("policies", policy, "/decisions", query), "?")
 	return pages[Decision](ctx, c, from, query)
 }

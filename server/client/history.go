@@ -67,7 +67,7 @@ func (c *Client) History(ctx context.Context, semaphore string, since, until tim
 		page, err := doJSON[struct {
 			History
 			Next string `json:"next"`
-		}](ctx, c, http.MethodGet, path("semaphores", semaphore, "/history", query), nil, nil)
+		}](ctx, c, http.MethodGet, resourcePath("semaphores", semaphore, "/history", query), nil, nil)
 		if err != nil {
 			return History{}, err
 		}

@@ -1,5 +1,8 @@
 package client
 
+// This file has the types and calls for budgets, shares, slots and templates. A budget is a rate or a quota, a share is
+// a tenant, and a slot is one numbered permit. A "common" budget is one that all shares spend together.
+
 import (
 	"cmp"
 	"context"
@@ -39,7 +42,7 @@ type Budget struct {
 	Per string `json:"per,omitempty" yaml:"per,omitempty"`
 	// Zone is the time zone of Per, such as America/Los_Angeles. Default: UTC.
 	Zone string `json:"zone,omitempty" yaml:"zone,omitempty"`
-	// Counts is the key of Request.Cost that this budget is charged. Default: the budget's own name.
+	// Counts names the entry of Request.Cost that is charged to this budget. Default: the budget's own name.
 	Counts string `json:"counts,omitempty" yaml:"counts,omitempty"`
 	// DebtMax is the largest debt, which arises when work uses more than it paid for. If it is set, a debt this large
 	// also stops requests that cost 0. Default: one Burst or Quota.
@@ -58,7 +61,8 @@ type Balance struct {
 	RefillMS int64 `json:"refill_ms"`
 }
 
-// Trial tells the budgets of an answer that only observe from those that are enforced.
+// Trial comes with a grant or a refusal if one of the semaphores has Definition.ObserveOnly. It separates the budgets
+// that are enforced from those that are only observed.
 type Trial struct {
 	// Enforced is the answer's Budgets without the semaphores that only observe.
 	Enforced map[string]Balance `json:"enforced,omitempty"`
@@ -68,10 +72,10 @@ type Trial struct {
 	ShareBy string `json:"share_by,omitempty"`
 }
 
-// Trial is Grant.Trial for the kind no_permit.
+// Trial returns the Trial that came with a refusal of the kind no_permit, or nil.
 func (p *Problem) Trial() *Trial { return cmp.Or(p.notes, &notes{}).Trial }
 
-// Refill says which balances to fill. The zero value: all of a semaphore and of its shares.
+// Refill says which balances to fill. The zero value selects all balances of a semaphore and of its shares.
 type Refill struct {
 	// Budget selects only the budgets with this name.
 	Budget string `json:"budget,omitempty"`
@@ -85,12 +89,12 @@ type Refill struct {
 // Refill fills budgets of a semaphore and cancels their debt. If there is no such budget, the error is a *Problem of
 // the kind bad_request.
 func (c *Client) Refill(ctx context.Context, name string, which Refill) (Semaphore, error) {
-	return doJSON[Semaphore](ctx, c, http.MethodPost, path("semaphores", name, "/refill", nil), nil, which)
+	return doJSON[Semaphore](ctx, c, http.MethodPost, resourcePath("semaphores", name, "/refill", nil), nil, which)
 }
 
 // RefillTemplate is Refill for all semaphores of a template.
 func (c *Client) RefillTemplate(ctx context.Context, pattern string, which Refill) (Template, error) {
-	return doJSON[Template](ctx, c, http.MethodPost, path("templates", pattern, "/refill", nil), nil, which)
+	return doJSON[Template](ctx, c, http.MethodPost, resourcePath("templates", pattern, "/refill", nil), nil, which)
 }
 
 // Obstacle says why a request waits.
@@ -151,11 +155,11 @@ type Template struct {
 	Definition Definition `json:"definition"`
 	// Pause is set while the template is paused. It needs storage format 5.
 	Pause Pause `json:"pause,omitzero"`
-	// Emptied says that a loss of data has emptied the quotas of the template's names, until RefillTemplate or the next
-	// window.
+	// Emptied says that a loss of data has emptied the quotas of the template's semaphores. RefillTemplate or the next
+	// period of a quota ends that.
 	Emptied bool `json:"emptied,omitempty"`
 
-	// Observed is set with ObserveOnly, and covers all names of the template.
+	// Observed is set with ObserveOnly, and covers all semaphores of the template.
 	Observed *Observation `json:"observed,omitempty"`
 }
 
@@ -169,15 +173,16 @@ type Observation struct {
 	OverLimit int64 `json:"over_limit"`
 	// ByCause divides OverLimit by its causes: permits, budget, share or share_budget.
 	ByCause map[string]int64 `json:"by_cause"`
-	// Top has up to 10 shares, or names of the template, that were over the limit most often.
+	// Top has up to 10 shares, or semaphores of the template, that were over the limit most often.
 	Top []NameCount `json:"top"`
 
-	// TopShares has up to 10 shares of a template with ShareBy that were over the limit most often, in all its names
-	// together.
+	// TopShares has up to 10 shares of a template with ShareBy that were over the limit most often, in all its
+	// semaphores together.
 	TopShares []NameCount `json:"top_shares,omitempty"`
 }
 
-// NameCount says how often a share or a name was over the limit. Once more than 64 have been, Count may be too low.
+// NameCount says how often a share or a semaphore was over the limit. Count may be too low once more than 64 different
+// names were over the limit.
 type NameCount struct {
 	Name  string `json:"name"`
 	Count int64  `json:"count"`
@@ -185,7 +190,7 @@ type NameCount struct {
 
 // Template reads a template. If there is none, the error is a *Problem of the kind unknown_template.
 func (c *Client) Template(ctx context.Context, pattern string) (Template, error) {
-	return doJSON[Template](ctx, c, http.MethodGet, path("templates", pattern, "", nil), nil, nil)
+	return doJSON[Template](ctx, c, http.MethodGet, resourcePath("templates", pattern, "", nil), nil, nil)
 }
 
 // Templates yields all templates, sorted by pattern. The sequence ends after an error.
@@ -199,17 +204,18 @@ func (c *Client) PutTemplate(ctx context.Context, pattern string, d Definition, 
 		Definition
 		PauseReason string `json:"pause_reason,omitempty"`
 	}{d, callopt.PauseReason(ctx)}
-	return doJSON[Template](ctx, c, http.MethodPut, path("templates", pattern, "", nil), condition(ifRev), body)
+	to := resourcePath("templates", pattern, "", nil)
+	return doJSON[Template](ctx, c, http.MethodPut, to, revisionHeader(ifRev), body)
 }
 
 // PatchTemplate changes fields of a template, as Patch does for a semaphore.
 func (c *Client) PatchTemplate(ctx context.Context, pattern string, fields map[string]any) (Template, error) {
-	return doJSON[Template](ctx, c, http.MethodPatch, path("templates", pattern, "", nil), nil, fields)
+	return doJSON[Template](ctx, c, http.MethodPatch, resourcePath("templates", pattern, "", nil), nil, fields)
 }
 
 // DeleteTemplate removes a template. No lease ends because of it.
 func (c *Client) DeleteTemplate(ctx context.Context, pattern string) error {
-	return c.do(ctx, http.MethodDelete, path("templates", pattern, "", nil), nil, nil, nil)
+	return c.do(ctx, http.MethodDelete, resourcePath("templates", pattern, "", nil), nil, nil, nil)
 }
 
 // PauseAllResult is a template after PauseAll or ResumeAll.
@@ -217,7 +223,8 @@ type PauseAllResult struct {
 	Template
 	// Changed has what was paused or resumed. It is empty if the token lacks the scope read.
 	Changed []PauseChange `json:"changed"`
-	// Complete says that all names of the pattern are now paused, or all resumed. Otherwise Warnings or Failure is set.
+	// Complete says that all semaphores that match the pattern are now paused, or all resumed. Otherwise Warnings or
+	// Failure is set.
 	Complete bool `json:"complete"`
 	// Warnings names the templates that were left alone, because they also match other names.
 	Warnings []string `json:"warnings,omitempty"`
@@ -237,11 +244,12 @@ type PauseChange struct {
 // grant. What is paused already keeps its reason. It is safe to repeat. A server or a leader before 0.12 answers with
 // a *Problem of the kind not_found.
 func (c *Client) PauseAll(ctx context.Context, pattern, reason string) (PauseAllResult, error) {
-	to := path("templates", pattern, "/pause-all", nil)
+	to := resourcePath("templates", pattern, "/pause-all", nil)
 	return doJSON[PauseAllResult](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
 // ResumeAll is the reverse of PauseAll. It also ends the pauses that others have set.
 func (c *Client) ResumeAll(ctx context.Context, pattern string) (PauseAllResult, error) {
-	return doJSON[PauseAllResult](ctx, c, http.MethodPost, path("templates", pattern, "/resume-all", nil), nil, nil)
+	to := resourcePath("templates", pattern, "/resume-all", nil)
+	return doJSON[PauseAllResult](ctx, c, http.MethodPost, to, nil, nil)
 }

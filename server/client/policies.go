@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// AllPolicies is Policies with those that are built into the server.
+// AllPolicies is like Policies, but includes the policies that are built into the server.
 func (c *Client) AllPolicies(ctx context.Context) iter.Seq2[Policy, error] {
 	return pages[Policy](ctx, c, "/v1/policies", url.Values{"builtin": {"true"}})
 }
@@ -25,10 +25,11 @@ type PolicyResult struct {
 	Semaphores []string `json:"semaphores"`
 	// Calls counts the calls, by decision.
 	Calls map[string]uint64 `json:"calls"`
-	// Differs counts the answers that differed as a shadow, by kind of difference.
+	// Differs counts how often the policy differed from the enforced answer while it ran as a shadow, which is a policy
+	// on trial whose answers have no effect. The keys are the values of Decision.Difference.
 	Differs map[string]uint64 `json:"differs"`
 
-	// Shadow says that all of these bindings are shadows.
+	// Shadow says that all of Semaphores use the policy only as a shadow.
 	Shadow bool `json:"shadow,omitempty"`
 
 	// Seconds is how long the calls took together.
@@ -37,7 +38,8 @@ type PolicyResult struct {
 	Failures map[string]uint64 `json:"failures,omitempty"`
 }
 
-// Comparison counts what the shadow of one semaphore or template would have done otherwise, on the present leader.
+// Comparison counts how often the shadow policy of one semaphore or template differed from the enforced answer, on the
+// present leader.
 type Comparison struct {
 	Semaphore string `json:"semaphore"`
 	// Template says that Semaphore is the pattern of a template.
@@ -55,7 +57,7 @@ type Comparison struct {
 
 // ModuleVersion reads a stored module of a policy, named by at least 8 digits of its SHA-256.
 func (c *Client) ModuleVersion(ctx context.Context, name, version string) ([]byte, error) {
-	from := path("policies", name, "", url.Values{"version": {version}})
+	from := resourcePath("policies", name, "", url.Values{"version": {version}})
 	module, err := c.read(ctx, http.MethodGet, from, http.Header{"Accept": {"application/wasm"}}, nil)
 	if err == nil && !strings.HasPrefix(fmt.Sprintf("%x", sha256.Sum256(module)), version) {
 		return nil, fmt.Errorf("the server did not send version %.12s of the policy %s: upgrade the server",
@@ -64,10 +66,12 @@ func (c *Client) ModuleVersion(ctx context.Context, name, version string) ([]byt
 	return module, err
 }
 
-// AddPolicyVersion stores a module of an existing policy for bindings that name its version. The version in use stays.
+// AddPolicyVersion stores a module of an existing policy without making it the active version. Only a Binding that
+// names the module in its Version uses it.
 func (c *Client) AddPolicyVersion(ctx context.Context, name string, module io.Reader) (Policy, error) {
 	var p Policy
-	err := c.send(ctx, http.MethodPut, path("policies", name, "", url.Values{"inactive": {"true"}}), nil, module, &p)
+	to := resourcePath("policies", name, "", url.Values{"inactive": {"true"}})
+	err := c.send(ctx, http.MethodPut, to, nil, module, &p)
 	return p, err
 }
 
@@ -75,6 +79,6 @@ func (c *Client) AddPolicyVersion(ctx context.Context, name string, module io.Re
 func (c *Client) CheckPolicyVersion(ctx context.Context, name string, module io.Reader) (Report, error) {
 	var r Report
 	query := url.Values{"inactive": {"true"}, "dry_run": {"true"}}
-	err := c.send(ctx, http.MethodPut, path("policies", name, "", query), nil, module, &r)
+	err := c.send(ctx, http.MethodPut, resourcePath("policies", name, "", query), nil, module, &r)
 	return r, err
 }

@@ -1,5 +1,7 @@
 package client
 
+// This file takes the WebSocket of the lease channel through a forward proxy, such as the one in HTTPS_PROXY.
+
 import (
 	"bufio"
 	"cmp"
@@ -21,7 +23,8 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 // useProxy makes a dialer take the same proxy to a server as the client's HTTP requests. It wraps the dialer's
 // NetDialContext.
 //
-// gorilla/websocket 1.5.3 is used only for SOCKS. It lacks https proxies, and panics if a refusal has no reason phrase.
+// The proxy support of gorilla/websocket 1.5.3 is used only for SOCKS. It lacks https proxies, and panics if an HTTP
+// proxy refuses with a status line that has no text after the code.
 func (c *Client) useProxy(dialer *websocket.Dialer, server string) error {
 	proxy, err := c.proxyFor(server)
 	if proxy == nil || err != nil {
@@ -31,7 +34,7 @@ func (c *Client) useProxy(dialer *websocket.Dialer, server string) error {
 		return net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), defaultPort))
 	}
 	switch proxy.Scheme {
-	case "socks5", "socks5h": // In both libraries, the proxy resolves the server's name.
+	case "socks5", "socks5h": // With either scheme, as in net/http, the proxy resolves the server's name.
 		dialer.Proxy = http.ProxyURL(&url.URL{Scheme: "socks5", Host: address("1080"), User: proxy.User})
 	case "https":
 		dialTLS := c.overTLS(dialer.NetDialContext, proxy.Hostname())
@@ -60,7 +63,7 @@ func (c *Client) proxyFor(server string) (*url.URL, error) {
 func (c *Client) overTLS(dial dialFunc, host string) dialFunc {
 	config := cmp.Or(c.currentTLS(), &tls.Config{}).Clone()
 	config.ServerName = cmp.Or(config.ServerName, host)
-	config.NextProtos = nil
+	config.NextProtos = nil // openTunnel speaks only HTTP/1.1.
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
 		if err != nil {
@@ -85,8 +88,8 @@ func throughTunnel(dial dialFunc, proxy string, user *url.Userinfo) dialFunc {
 	}
 }
 
-// openTunnel sends CONNECT and reads the answer. Nothing follows that answer before the client has spoken, so it may be
-// buffered.
+// openTunnel sends CONNECT and reads the answer. Its buffered reader cannot swallow any bytes of the tunnel, because
+// the server sends nothing until the client has written.
 func openTunnel(conn net.Conn, address string, user *url.Userinfo) error {
 	request := &http.Request{
 		Method: http.MethodConnect,

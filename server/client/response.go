@@ -1,8 +1,8 @@
 package client
 
-// This file distinguishes permitd's response from whatever else a reverse proxy may send: a redirect, a sign-in
-// page, or an error page of its own. It goes by status and body, because proxies drop headers, and no release has one
-// that names permitd.
+// This file distinguishes permitd's response from whatever else a reverse proxy may send: a redirect, a sign-in page,
+// or an error page of its own. It goes by status and body, because proxies drop headers, and permitd sends no header
+// that identifies it.
 
 import (
 	"bytes"
@@ -38,12 +38,13 @@ var errForeignResponse = errors.New(
 )
 
 // follow sends a request, and follows the redirects that keep its method. After a 301, 302 or 303, net/http would turn
-// a change into a GET, which succeeds and changes nothing. The secret headers are dropped for good once a redirect
-// leaves the server. So is the token once a redirect goes from https to http, where net/http would compare only the
-// hosts.
+// a write, such as a POST, into a GET, which succeeds and changes nothing. The headers in secret are dropped for good
+// once a redirect leaves the server. The token is dropped once a redirect goes from https to http, which net/http would
+// allow on the same host.
 //
-// A change is not sent again to the new address. A 302 or 303 may mean that it was made, or lead to a sign-in page. And
-// a URL with http would go on sending the token in plain text unnoticed.
+// After those three statuses, follow does not repeat the write at the new address either. A 302 or 303 may mean that
+// the write was applied, or may lead to a sign-in page. And if a redirect to https just worked, nobody would notice
+// that each request first sends the token in plain text.
 func (c *Client) follow(request *http.Request, secret http.Header) (*http.Response, error) {
 	following := *c.http
 	current := request.URL
@@ -108,15 +109,16 @@ func checkResponse(target string, response *http.Response, body []byte) error {
 	if wasRedirected(response) && !asksFor(response.Request.URL, target) {
 		return fmt.Errorf("redirected to %s: %w", withoutSecrets(response.Request.URL), errForeignResponse)
 	}
-	isProbe := target == "/readyz" // A proxy may answer it for its server. Health checks the body itself.
+	// A proxy may answer a readiness probe itself, with an empty body. Client.Health does its own check of the body.
+	isProbe := target == "/readyz"
 	if len(body) == 0 && response.StatusCode != http.StatusNoContent && !isProbe {
 		return errForeignResponse
 	}
 	return nil
 }
 
-// isStubResponse reports whether a response is a 204 that may stand for any result, as from a stub in a user's tests.
-// A renewal is never taken on trust.
+// isStubResponse reports whether to accept a 204 in place of a result, because stub servers in users' tests may answer
+// every request that way. A renewal always needs a real result, and so does a call with callopt.WithStrict.
 func isStubResponse(ctx context.Context, target string, response *http.Response) bool {
 	needsResult := target == "/v1/renew" || callopt.IsStrict(ctx)
 	return response.StatusCode == http.StatusNoContent && !wasRedirected(response) && !needsResult
@@ -142,8 +144,8 @@ func asksFor(u *url.URL, target string) bool {
 	return true
 }
 
-// refusalOf returns the problem of a request or a WebSocket handshake that was not accepted. That of a redirect names
-// the new address.
+// refusalOf returns the problem of a request or a WebSocket handshake that was not accepted. It adds advice to the
+// problem's Detail, and the new address if there was a redirect.
 func refusalOf(response *http.Response, body []byte) *Problem {
 	p := problemOf(response.StatusCode, body)
 	isHandshake := response.Request != nil && response.Request.Header.Get("Upgrade") != ""
@@ -173,8 +175,8 @@ func isMissingRoute(err error) bool {
 	return ok && p.Status == http.StatusNotFound && p.Kind == "unexpected"
 }
 
-// decode reads a JSON object into result, which is a pointer. An object without any of a struct's fields answers
-// something else.
+// decode reads a JSON object into result, which is a pointer. If result is a struct and the object has none of its
+// fields, the object cannot be permitd's answer, and decode returns errForeignResponse.
 func decode(text []byte, result any) error {
 	if !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
 		return errForeignResponse

@@ -46,8 +46,9 @@ type endpoint struct {
 	next *endpoint
 	// healthyUntil is the time on the client's clock after which a REST call checks the server first.
 	healthyUntil atomic.Int64
-	// answers counts the server's responses over REST, except those with the status 503.
-	answers atomic.Int64
+	// responseCount counts the server's REST responses, except those with the status 503. While it grows, watchHealth
+	// knows that the server is not frozen.
+	responseCount atomic.Int64
 }
 
 // healthy reports whether the server was ready a moment ago.
@@ -70,8 +71,9 @@ type servers struct {
 	count   int
 	current atomic.Pointer[endpoint]
 	token   bearer
-	// routed says that a URL has led to permitd, so that a proxy's 404 is no sign of a wrong URL.
-	routed atomic.Bool
+	// routeHasWorked says that a URL has led to permitd before. A proxy's 404 then means that the proxy has dropped its
+	// route, perhaps only during a restart, and not that the URL is wrong.
+	routeHasWorked atomic.Bool
 }
 
 // skip moves on from a server that failed, unless another call already has.
@@ -80,15 +82,15 @@ func (s *servers) skip(failed *endpoint) {
 	s.current.CompareAndSwap(failed, failed.next)
 }
 
-// noteRoute takes in the result of a request. A proxy's 502 and a broken connection also count as a route, because they
-// are all that a long poll gets when its server is killed.
+// noteRoute sets routeHasWorked if err, the result of a request, suggests that the URL is right. A proxy's 502 and a
+// broken connection count too, because they are all that a long poll gets when its server is killed.
 func (s *servers) noteRoute(err error) {
 	p, refused := errors.AsType[*Problem](err)
 	refusedByProxy := refused && p.Kind == "unexpected" && p.Status < http.StatusInternalServerError
-	failure, ofNetwork := errors.AsType[*net.OpError](err)
-	neverConnected := ofNetwork && failure.Op == "dial"
+	failure, isNetworkError := errors.AsType[*net.OpError](err)
+	neverConnected := isNetworkError && failure.Op == "dial"
 	if !refusedByProxy && !neverConnected {
-		s.routed.Store(true)
+		s.routeHasWorked.Store(true)
 	}
 }
 
@@ -103,7 +105,7 @@ func (s *servers) parse(list string, extraHeaders http.Header) error {
 		u, ok := parseURL(text)
 		if !ok {
 			shown := strconv.Quote(text)
-			if strings.ContainsAny(list, "@?#") {
+			if strings.ContainsAny(list, "@?#") { // The list may contain a password or a token.
 				shown = fmt.Sprintf("number %d", i+1)
 			}
 			return fmt.Errorf("invalid URL %s: expected host:port or http(s)://host[:port][/path]", shown)

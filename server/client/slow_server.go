@@ -3,18 +3,20 @@ package client
 // This file decides how long a client waits for a slow server. deploy/clients/PROTOCOL.md has the rule for all
 // languages.
 //
-// Say the leader of 10,000 clients is killed. For seconds the other servers are slow to welcome, to attach and to
-// renew, and so look frozen. If the clients moved on, each would add a handshake, and the leases would expire in the
-// queue. But a server may really be frozen, so some time is kept for the next one. A lease with 6 s to spare waits 3 s
-// for a late renewal, or 4.5 s for a new server.
+// Say the leader of 10,000 clients is killed. For seconds the other servers are slow to accept connections and to renew
+// leases, so they look frozen. If the clients moved on, their handshakes would slow the servers down until leases
+// expire. But a server may really be frozen, so a client must keep some time for trying the next server.
+//
+// The client goes by each lease's spare time, which is the time until its holder must stop working. With 6 s to spare,
+// it waits 3 s for a late renewal, or 4.5 s for a server that it has just dialled, here called a new server.
 
 import "time"
 
 const (
 	// newServerTimeoutMax is the longest time for which a new server counts as busy rather than frozen.
 	newServerTimeoutMax = 5 * time.Second
-	// waiterServerTimeout leaves a waiter time for another server within the 4 s for which a new leader keeps its
-	// place.
+	// waiterServerTimeout is how long a queued request waits for a new server. That leaves time to try another server
+	// within the 4 s for which a new leader keeps the request's place in the queue.
 	waiterServerTimeout = 2500 * time.Millisecond
 	// failoverTime is how slow a change of leader can make a healthy server.
 	failoverTime = 3 * time.Second
@@ -22,20 +24,20 @@ const (
 	reconnectTime = 1500 * time.Millisecond
 	// renewalSlackMin is how late a renewal may always be, however short the TTL is.
 	renewalSlackMin = 300 * time.Millisecond
-	// holderDelayFactor stretches the delay that a stopping server asks for. That delay is short enough for waiters to
-	// keep their places.
+	// holderDelayFactor multiplies the delay before reconnecting that a stopping server asks for. The server keeps that
+	// delay short so that waiters keep their places, but a client that only holds leases can wait longer.
 	holderDelayFactor = 3
 )
 
 // spareTime returns how long after t the holder must stop its work, unless the lease is renewed.
 // The caller holds channel.mu.
-func (l *Lease) spareTime(t time.Duration) time.Duration { return l.until - l.stopGrace() - t }
+func (l *Lease) spareTime(t time.Duration) time.Duration { return l.trustedUntil - l.stopGrace() - t }
 
-// newServerTimeout returns how long from t on a new server may take to welcome the client, or to answer about l.
-// The caller holds channel.mu.
+// newServerTimeout returns how long from t on a new server may take to send its first message, or to answer about l.
+// The result is 0 or less if l allows no more than the usual timeouts. The caller holds channel.mu.
 func (l *Lease) newServerTimeout(t time.Duration) time.Duration {
 	switch {
-	// An exclusive key cannot wait, because another call can take it after 3 s.
+	// A holder with ExclusiveKey cannot wait, because another call can take its key 3 s after a disconnect.
 	case l.state == stateHeld && !l.request.ExclusiveKey:
 		return min(l.spareTime(t)/4*3, newServerTimeoutMax)
 	case l.state == stateRequesting && l.place != "":
@@ -44,37 +46,44 @@ func (l *Lease) newServerTimeout(t time.Duration) time.Duration {
 	return 0
 }
 
-// renewalOverdue reports whether a renewal is so late that another server should be tried. One is due at each third of
-// the TTL. The caller holds channel.mu.
+// renewalOverdue reports whether a renewal is so late that another server should be tried. The caller holds channel.mu.
+//
+// Say the TTL is 10 s. A renewal is due after a third of that, when about 6 s are spare. It may be late by half of the
+// spare time, so by 3 s. With only 2 s to spare, all but 0.5 s would be needed for reconnecting. But a tenth of the TTL
+// is always allowed, so the client would wait 1 s.
 func (l *Lease) renewalOverdue(now time.Duration) bool {
 	expectsRenewals := l.isLease() && !l.renewalsEnded && l.TTLMS > 0
 	slack := max(l.ttl()/10, renewalSlackMin)
 	due := l.renewedAt + l.ttl()/3
 	spare := l.spareTime(due)
-	late := now > due+max(slack, min(spare/2, spare-reconnectTime, failoverTime))
+	affordableDelay := min(spare/2, spare-reconnectTime, failoverTime)
+	late := now > due+max(slack, affordableDelay)
+
+	// After a reconnect the renewal may be late already, so the new server first gets time to answer the attach.
 	attachTime := max(l.newServerTimeout(l.sentAt), min(2*slack, probeTimeout))
 	attaching := l.conn == nil && now <= l.sentAt+attachTime
 	return expectsRenewals && late && !attaching
 }
 
-// planDial returns the timeout of the next dial. hedge says that the other servers should be dialled too, because a
-// lease cannot wait for that timeout, or for a change of leader.
+// planDial returns the timeout of the next dial. If othersUntried says that further servers are left to try, the most
+// urgent lease or request shortens the timeout. hedge says to dial the other servers in parallel, because a held lease
+// cannot wait as long as that timeout, or as long as a change of leader takes.
 func (ch *channel) planDial(othersUntried bool) (timeout time.Duration, hedge bool) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	now := ch.now()
-	ofAll, ofHolders := newServerTimeoutMax, newServerTimeoutMax
+	allCanWait, holdersCanWait := newServerTimeoutMax, newServerTimeoutMax
 	for _, l := range ch.leases {
-		ofAll = min(ofAll, l.newServerTimeout(now))
+		allCanWait = min(allCanWait, l.newServerTimeout(now))
 		if l.detached() {
-			ofHolders = min(ofHolders, l.newServerTimeout(now))
+			holdersCanWait = min(holdersCanWait, l.newServerTimeout(now))
 		}
 	}
 	timeout = dialTimeout
 	if othersUntried {
-		timeout = max(probeTimeout, ofAll)
+		timeout = max(probeTimeout, allCanWait)
 	}
-	return timeout, ofHolders < max(timeout, failoverTime)
+	return timeout, holdersCanWait < max(timeout, failoverTime)
 }
 
 // stopGrace returns how long before the end of the validity the holder stops its work.
@@ -95,7 +104,9 @@ func (ch *channel) awaitHolderDelay() {
 	}
 }
 
-// holderDelayLeft returns what is left of that delay. It takes at most half of the time that any lease can spare.
+// holderDelayLeft returns how much longer awaitHolderDelay must wait, which may be negative. Each lease sets aside
+// newServerTimeoutMax for the dial, and allows half of its remaining spare time: 5 s, if it had 15 s to spare when the
+// server announced its shutdown.
 func (ch *channel) holderDelayLeft() time.Duration {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
@@ -104,7 +115,8 @@ func (ch *channel) holderDelayLeft() time.Duration {
 		if l.state != stateHeld || l.request.ExclusiveKey {
 			return 0
 		}
-		delay = min(delay, (l.spareTime(ch.drainingAt)-newServerTimeoutMax)/2)
+		spareAfterDial := l.spareTime(ch.drainingAt) - newServerTimeoutMax
+		delay = min(delay, spareAfterDial/2)
 	}
 	return ch.drainingAt + delay - ch.now()
 }

@@ -83,7 +83,7 @@ const (
 	stateDone
 )
 
-// Everything in this file needs channel.mu.
+// The callers of the methods below must hold channel.mu.
 
 // isLease reports whether l stands for a lease that the channel tracks, and not for a request.
 func (l *Lease) isLease() bool {
@@ -96,7 +96,7 @@ func (l *Lease) withdrawn() bool {
 	return l.state == stateCancelling || releasing || l.state == stateDone
 }
 
-// detached reports whether the lease is held, but the server may keep it for a connection that is not used any more.
+// detached reports whether the lease is held, but is not attached to a connection that is still in use.
 func (l *Lease) detached() bool {
 	return l.state == stateHeld && (l.conn == nil || l.conn.aborted != nil)
 }
@@ -105,7 +105,7 @@ func (l *Lease) detached() bool {
 // already.
 func (ch *channel) deliver(l *Lease, now time.Duration) {
 	switch {
-	case now < l.until:
+	case now < l.trustedUntil:
 		l.state = stateHeld
 		l.conn = ch.conn
 		ch.answer(l, nil)
@@ -147,24 +147,32 @@ func (ch *channel) withdraw(l *Lease) {
 	}
 }
 
-// releaseLate releases a lease that was lost, if the servers may still hold it or have yet to learn what it used. A
-// copy of the lease carries that release, so that the program's Release need not wait for it.
+// releaseLate releases a lease that was lost, if the servers may still hold it or have yet to get the values of Settle
+// and Backoff. A copy of the lease carries that release, so that the program's Release need not wait for it.
 func (ch *channel) releaseLate(l *Lease) {
 	if l.lost != nil && l.lost.Reason == endMoved { // The lease belongs to another holder.
 		return
 	}
 	// The client trusts a lease for at most graceMax without a connection, but the server may keep it for its whole
 	// TTL. If the caller chose the key, though, another process may have the lease by now.
-	hasRandomKey := l.call != "" && l.request.Key == l.call
+	hasRandomKey := l.callID != "" && l.request.Key == l.callID
 	mayStillBeHeld := l.lostOnDisconnect || (l.ttl() > graceMax && hasRandomKey)
 	hasUsage := len(l.usage.Used) > 0 || l.usage.Backoff != ""
 	if !mayStillBeHeld && !hasUsage {
 		return
 	}
 	_ = ch.trackLocked(&Lease{ // This fails only after close, when nothing can be sent any more.
-		Grant: l.Grant, call: l.call, usage: l.usage, ctx: l.ctx, cancel: l.cancel, done: make(chan struct{}),
-		request: Request{Wait: max(cleanupTime, l.ttl()), ExclusiveKey: l.request.ExclusiveKey},
-		state:   stateReleasingLate, renewalsEnded: true, until: never,
+		Grant:  l.Grant,
+		callID: l.callID,
+		usage:  l.usage,
+		ctx:    l.ctx,
+		cancel: l.cancel,
+		done:   make(chan struct{}),
+		// Wait sets the deadline until which the release is repeated.
+		request:       Request{Wait: max(cleanupTime, l.ttl()), ExclusiveKey: l.request.ExclusiveKey},
+		state:         stateReleasingLate,
+		renewalsEnded: true,
+		trustedUntil:  never,
 	})
 }
 
@@ -205,10 +213,10 @@ func (ch *channel) forget(l *Lease) {
 	}
 }
 
-// forgetID removes a lease from ch.ids, unless a later call with the same key has taken its ID over.
+// forgetID removes a lease from ch.leasesByID, unless a later call with the same key has taken its ID over.
 func (ch *channel) forgetID(l *Lease) {
-	if ch.ids[l.ID] == l {
-		delete(ch.ids, l.ID)
+	if ch.leasesByID[l.ID] == l {
+		delete(ch.leasesByID, l.ID)
 	}
 }
 

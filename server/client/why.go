@@ -7,12 +7,13 @@ import (
 	"time"
 )
 
-// WhyAnswer explains the longest wait that matches at each semaphore, for up to 5 semaphores.
+// WhyAnswer is the result of Client.Why. For each of up to 5 semaphores, it explains the matching request that has
+// waited longest.
 type WhyAnswer struct {
 	// Matches counts the waiting requests that match.
 	Matches int           `json:"matches"`
 	Items   []Explanation `json:"items"`
-	// Note tells people what was left out, or what a request would meet if none waits.
+	// Note tells people what was left out, or, if nobody waits, what would happen to a new request.
 	Note string `json:"note,omitempty"`
 }
 
@@ -32,12 +33,14 @@ type WhyStep struct {
 	// Text explains the step to people. Its wording may change.
 	Text string `json:"text"`
 	ID   string `json:"id"`
-	// FirstID names the request as long as it waits, while each poll gives it a new ID. Servers send it from 0.6 on.
+	// FirstID stays the same while the request waits, whereas a request that polls gets a new ID with each poll.
+	// Servers send it from 0.6 on.
 	FirstID  string         `json:"first_id,omitempty"`
 	Holder   string         `json:"holder"`
 	WaitedMS int64          `json:"waited_ms"`
 	Permits  map[string]int `json:"permits"`
-	Away     bool           `json:"away,omitempty"`
+	// Away says that the request's client is gone, and that its place is kept for a while.
+	Away bool `json:"away,omitempty"`
 
 	Obstacle
 	// Semaphore names the semaphore that keeps the request waiting, if the token may read it.
@@ -73,15 +76,16 @@ type WhyAction struct {
 	ID        string `json:"id,omitempty"`
 	Budget    string `json:"budget,omitempty"`
 	Share     string `json:"share,omitempty"`
-	// Common selects only the common budgets, as Refill.Common does.
+	// Common selects only the budgets that all tenants have in common, as Refill.Common does.
 	Common bool   `json:"common,omitempty"`
 	Text   string `json:"text"`
 	// Command is the action as a command for a POSIX shell.
 	Command string `json:"command"`
 }
 
-// Why explains why requests wait. text is the id of a request, a semaphore, a holder or a part of one; "" asks for the
-// longest waits. It is no error if nothing matches. The server must be 0.5 or newer.
+// Why explains why requests wait. text selects the requests: it is a request's ID, a semaphore's name, or all or part
+// of a holder's name. An empty text asks for the longest waits. It is no error if nothing matches. The server must be
+// 0.5 or newer.
 func (c *Client) Why(ctx context.Context, text string) (WhyAnswer, error) {
 	return doJSON[WhyAnswer](ctx, c, http.MethodGet, "/v1/why?"+url.Values{"q": {text}}.Encode(), nil, nil)
 }
