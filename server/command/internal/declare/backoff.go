@@ -40,6 +40,7 @@ func (b *backoff) retry(ctx context.Context, err error, attempt int) bool {
 	}
 }
 
+// isProxyRateLimit reports whether err is a 429 that is not permitd's. The client calls such answers "unexpected".
 func isProxyRateLimit(err error) bool {
 	p := problemOf(err)
 	return p.Status == http.StatusTooManyRequests && p.Kind == "unexpected"

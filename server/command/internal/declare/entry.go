@@ -14,7 +14,9 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// One semaphore or template of a file, and how it is merged with what the server has.
+// An import must not undo what operators have set by hand. So each semaphore or template of a file, called an entry, is
+// merged with the server's definition. Say the file gives db the limit 5 and a TTL of 1m, while on the server db is
+// paused and has the limit 8. Then db gets the TTL, stays paused, and keeps the limit 8 unless Importer.Lower is set.
 
 const sectionSemaphores, sectionTemplates, sectionPolicies = "semaphores", "templates", "policies"
 
@@ -29,8 +31,9 @@ func displayName(section, name string) string {
 type definitionEntry struct {
 	section, name string
 	lines         parse.Lines
-	written       client.Definition
-	// blanks are the fields that are named without a value.
+	// written is the definition as the file has it.
+	written client.Definition
+	// blanks has the path of each field that the file names without a value, such as ["budgets", "tokens"].
 	blanks      [][]string
 	checkMemory func() error
 
@@ -40,22 +43,23 @@ type definitionEntry struct {
 	rev int64
 	// before is the definition on the server before the import.
 	before client.Definition
-	// createdByRequest says that a request created the semaphore, so the import changes it in any case.
+	// createdByRequest says that the semaphore is not declared yet. Declaring it is a change even if no field differs.
 	createdByRequest bool
 	// formerTemplate is the template that has defined the semaphore so far.
 	formerTemplate string
-	// pausedTemplates lists the paused templates from which a new template takes names.
+	// pausedTemplates has the patterns of the paused templates that a new template overrides for some names.
 	pausedTemplates []string
 	// pausedBy is the narrowest template that covers a new template, if it is paused. Otherwise it is nil.
 	pausedBy *client.Template
-	// replaces is what applies to the entry's names so far: before, or the templates that it takes them from.
+	// replaces has the definitions that the entry replaces: its own, or those of the templates that it overrides.
 	replaces []client.Definition
-	// definition is what the file says, together with what stays of before.
-	definition client.Definition
-	// notLowered is the file's lower limit, if the higher one stays.
-	notLowered int
+	// merged is the definition to store. It consists of the file's definition and the server's settings that stay.
+	merged client.Definition
+	// refusedLimit is the file's limit if the server's higher limit stays, and otherwise 0.
+	refusedLimit int
 
-	// callerLimits is for lint.CallerLimitsLifted, and nil unless the entry needs that warning.
+	// callerLimits has the limits that callers have set for names which this template will only observe. It is nil
+	// unless the entry needs the warning lint.CallerLimitsLifted.
 	callerLimits map[string]int
 
 	// checkResults has the server's answer to each definition that prefetch tried. It is nil unless prefetch has loaded
@@ -63,6 +67,7 @@ type definitionEntry struct {
 	checkResults map[client.Definition]error
 }
 
+// entries returns the file's semaphores and then its templates, in the order in which an import applies them.
 func (f *File) entries() (entries []*definitionEntry) {
 	for _, name := range slices.Sorted(maps.Keys(f.Semaphores)) {
 		entries = append(entries, &definitionEntry{
@@ -72,17 +77,18 @@ func (f *File) entries() (entries []*definitionEntry) {
 			written: f.Semaphores[name],
 		})
 	}
-	// Paused templates come last. Otherwise an import that repeats an interrupted one, or runs beside it, would find
-	// them on the server, and pause the file's other templates within them.
-	var open, paused []string
+	// Paused templates come last, because a new template inherits the pause of a wider one on the server. Say the file
+	// has a paused ci-* and an unpaused ci-main-*. If an import had stored only ci-* so far, a repeated or concurrent
+	// import would pause ci-main-* too.
+	var unpaused, paused []string
 	for _, pattern := range slices.Sorted(maps.Keys(f.Templates)) {
 		if f.Templates[pattern].Paused {
 			paused = append(paused, pattern)
 		} else {
-			open = append(open, pattern)
+			unpaused = append(unpaused, pattern)
 		}
 	}
-	for _, pattern := range slices.Concat(open, paused) {
+	for _, pattern := range slices.Concat(unpaused, paused) {
 		entries = append(entries, &definitionEntry{
 			section: sectionTemplates,
 			name:    pattern,
@@ -90,14 +96,16 @@ func (f *File) entries() (entries []*definitionEntry) {
 			written: f.Templates[pattern],
 		})
 	}
-	blanks := map[[2]string][][]string{}
+	type entryKey struct{ section, name string }
+	blanks := map[entryKey][][]string{}
 	for _, path := range f.lines.Blanks() {
 		if len(path) > 2 && path[2] != "description" {
-			blanks[[2]string(path)] = append(blanks[[2]string(path)], path[2:])
+			key := entryKey{section: path[0], name: path[1]}
+			blanks[key] = append(blanks[key], path[2:])
 		}
 	}
 	for _, e := range entries {
-		e.blanks = blanks[[2]string{e.section, e.name}]
+		e.blanks = blanks[entryKey{e.section, e.name}]
 		e.checkMemory = f.checkMemory
 	}
 	return entries
@@ -113,7 +121,7 @@ func (e *definitionEntry) hasField(field ...string) bool {
 	return e.lines.Has(append([]string{e.section, e.name}, field...)...)
 }
 
-// load reads an entry from the server, and merges the two.
+// load reads the server's definition of e, and merges the file's with it. templates are those that the server has.
 func (im *Importer) load(ctx context.Context, c *client.Client, e *definitionEntry, templates []client.Template) error {
 	if err := e.checkMemory(); err != nil { // Each entry keeps the server's definition beside its own.
 		return err
@@ -121,14 +129,14 @@ func (im *Importer) load(ctx context.Context, c *client.Client, e *definitionEnt
 	if err := e.read(ctx, c, templates); err != nil && !isNotFound(err) {
 		return err
 	}
-	e.definition = e.written
-	e.notLowered = e.keepLimit(im.Lower)
-	e.keepUnnamed(im.prunes(e.name))
+	e.merged = e.written
+	e.refusedLimit = e.keepLimit(im.Lower)
+	e.keepManualSettings(im.prunes(e.name))
 	return nil
 }
 
-// read notes what the server has. A semaphore that follows a template counts as new, apart from its pause: what an
-// import does must not depend on whether someone has used the name lately.
+// read sets the fields of e that describe its state on the server. A semaphore that follows a template counts as new,
+// apart from its pause. It exists only if someone has used its name lately, and an import must not depend on that.
 func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates []client.Template) error {
 	if e.section == sectionTemplates {
 		t, err := c.Template(ctx, e.name)
@@ -156,7 +164,7 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 		return err
 	}
 	s, err := c.Semaphore(ctx, e.name)
-	// A server before 0.6 does not find an unused name.
+	// A server before 0.6 answers 404 for a name that a template covers but nobody uses.
 	if t := TemplateFor(templates, e.name); err != nil && t != nil {
 		s.Status.Template = t.Pattern
 		s.Definition = t.Definition
@@ -180,7 +188,7 @@ func callerLimits(ctx context.Context, c *client.Client, pattern string) map[str
 	searched := 0
 	for s, err := range c.BriefSemaphores(ctx, prefix) {
 		searched++
-		// An import must not fail for the examples of a warning.
+		// The result only supplies examples for a warning, so it may be incomplete.
 		if err != nil || searched > lint.SearchMax {
 			break
 		}
@@ -205,6 +213,7 @@ func TemplateFor(templates []client.Template, name string) (best *client.Templat
 	return best
 }
 
+// put stores d as the entry's definition if the server has the revision ifRev, and returns the resulting revision.
 func (e *definitionEntry) put(
 	ctx context.Context, c *client.Client, d client.Definition, ifRev int64,
 ) (rev int64, err error) {
@@ -219,26 +228,28 @@ func (e *definitionEntry) put(
 	return s.Rev, err
 }
 
+// copyLimits returns a shallow copy of d.Limits, or empty Limits if that is nil.
 func copyLimits(d client.Definition) *client.Limits { return new(*cmp.Or(d.Limits, &client.Limits{})) }
 
-// keepLimit keeps a higher limit and its slots unless lower is set, and then returns the limit that the file asks for.
-func (e *definitionEntry) keepLimit(lower bool) (wanted int) {
-	wanted = canonical(e.definition).Limit
-	if wanted >= e.before.Limit || lower {
+// keepLimit puts the server's limit and slots into e.merged if the file's limit is lower and mayLower is false. In that
+// case it returns the file's limit, and otherwise 0.
+func (e *definitionEntry) keepLimit(mayLower bool) (wanted int) {
+	wanted = canonical(e.merged).Limit
+	if wanted >= e.before.Limit || mayLower {
 		return 0
 	}
-	limits := copyLimits(e.definition)
+	limits := copyLimits(e.merged)
 	limits.Slots = e.before.Lists().Slots
-	e.definition.Limit = e.before.Limit
-	e.definition.Limits = limits
+	e.merged.Limit = e.before.Limit
+	e.merged.Limits = limits
 	return wanted
 }
 
-// keepUnnamed keeps what operators set by hand and the file does not name: a pause, disabled slots that still exist,
-// and without prune the policies.
-func (e *definitionEntry) keepUnnamed(prune bool) {
+// keepManualSettings copies into e.merged what operators may have set by hand. A pause always stays. Unless the file
+// sets them, so do the disabled slots that still exist and, if prune is false, the policy and the shadow.
+func (e *definitionEntry) keepManualSettings(prune bool) {
 	before := e.before
-	d := &e.definition
+	d := &e.merged
 	d.Paused = d.Paused || before.Paused || e.pausedBy != nil
 	if !prune && !e.hasField("policy") {
 		d.Policy = before.Policy

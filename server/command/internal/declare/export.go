@@ -9,8 +9,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// Export reads what is declared on a server, with the module in use of each policy. With all it adds the semaphores
-// that requests have created without a template. warn hears of what it has to leave out.
+// Export returns what is declared on a server, with the active module of each policy. If all is true, it adds the
+// semaphores that requests have created without a template. It calls warn for each binding that it has to leave out.
 func Export(ctx context.Context, c *client.Client, all bool, warn func(string)) (*File, error) {
 	f := &File{
 		Policies:   map[string]module{},
@@ -45,15 +45,17 @@ func Export(ctx context.Context, c *client.Client, all bool, warn func(string)) 
 	return f, f.completeBindings(ctx, c, warn)
 }
 
-// completeBindings makes an export importable. It adds the pinned versions, and leaves out a shadow whose configuration
-// a later upload no longer accepts: uploads are only checked against bindings that decide.
+// completeBindings makes an export importable. It adds the versions of modules to which bindings are pinned. It also
+// drops each shadow, a binding that is not enforced, whose module refuses its configuration. Such a shadow can exist
+// because the server checks an upload only against the enforced bindings.
 func (f *File) completeBindings(ctx context.Context, c *client.Client, warn func(string)) error {
 	checker := newBindingChecker(c, f)
 	for _, definitions := range []map[string]client.Definition{f.Semaphores, f.Templates} {
 		for _, name := range slices.Sorted(maps.Keys(definitions)) {
 			definition := definitions[name]
 			if f.hasModule(definition.Policy) {
-				if _, err := checker.find(ctx, *definition.Policy); err != nil {
+				// If the binding is pinned to a version that f lacks, this call adds that version to f.
+				if _, err := checker.loadModule(ctx, *definition.Policy); err != nil {
 					return err
 				}
 			}

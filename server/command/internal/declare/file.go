@@ -28,9 +28,10 @@ type File struct {
 	Semaphores map[string]client.Definition `yaml:"semaphores"`
 	Templates  map[string]client.Definition `yaml:"templates,omitempty"`
 
+	// lines has the line number of each value, for errors and warnings.
 	lines parse.Lines
-	// memory is the check that ReadWithin got, or nil.
-	memory func(bytes int) error
+	// memoryGuard is the checkMemory argument of ReadWithin. It may be nil.
+	memoryGuard func(bytes int) error
 }
 
 // Read reads the text of a file strictly. readFile returns a module that the file names, by its path as it is written
@@ -39,10 +40,12 @@ func Read(text []byte, readFile func(path string) ([]byte, error)) (*File, error
 	return ReadWithin(text, readFile, nil)
 }
 
-// ReadWithin is Read with a parse.Options.CheckMemory. An import of the file calls that too, from several goroutines.
+// ReadWithin is like Read, but within a memory limit. It often calls checkMemory with the bytes that its next step
+// needs, and stops if that returns an error. An import of the file calls checkMemory too, from several goroutines.
 func ReadWithin(text []byte, readFile func(string) ([]byte, error), checkMemory func(int) error) (f *File, err error) {
-	f = &File{memory: checkMemory}
-	// A slot that is commented out would be granted.
+	f = &File{memoryGuard: checkMemory}
+	// JSON is parsed as YAML, for which // starts no comment. So a slot that was commented out of a list would still be
+	// a slot, and be granted.
 	options := parse.Options{RefuseComments: true, CheckMemory: checkMemory}
 	if f.lines, err = parse.YAMLWith(text, f, options); err != nil {
 		return nil, err
@@ -72,11 +75,12 @@ func ReadWithin(text []byte, readFile func(string) ([]byte, error), checkMemory 
 	return f, problems.orNil()
 }
 
+// checkMemory returns an error if memory is short already.
 func (f *File) checkMemory() error {
-	if f.memory == nil {
+	if f.memoryGuard == nil {
 		return nil
 	}
-	return f.memory(0)
+	return f.memoryGuard(0)
 }
 
 // Empty reports whether the file has nothing but comments, as a failed export leaves it.
@@ -86,13 +90,15 @@ func (f *File) Empty() bool { return len(f.lines) == 0 }
 func (f *File) TenantsWithBudgets() (count int) {
 	for _, d := range f.Semaphores {
 		for _, budgets := range d.Lists().ShareBudgets {
-			count += min(1, len(budgets))
+			if len(budgets) > 0 {
+				count++
+			}
 		}
 	}
 	return count
 }
 
-// hasModule reports whether there is a binding, and its policy is in the file.
+// hasModule reports whether the file has the module of the policy that b names. b may be nil.
 func (f *File) hasModule(b *client.Binding) bool {
 	return b != nil && f.Policies[b.Name].Module != nil
 }

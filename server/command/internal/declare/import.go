@@ -41,12 +41,12 @@ func (im *Importer) ForwardWarning(text string) {
 	}
 }
 
-// prunes reports whether the file is the whole truth about a name or a pattern.
+// prunes reports whether Prune applies to name, which is a semaphore's name or a template's pattern.
 func (im *Importer) prunes(name string) bool { return im.Prune && strings.HasPrefix(name, im.Prefix) }
 
-// Import leaves alone what a file does not name, unless it prunes. A limit that may not be lowered is reported once all
-// else is done. With any other problem that can be found beforehand, nothing is changed. The error is a *Problems, or
-// one of the client.
+// Import checks f, and applies it to the server. Without Prune, it leaves alone what f does not name. If the check
+// finds a problem, nothing is changed. The exception is a limit that may not be lowered, which is reported after all
+// other changes are made. The error is a *Problems, or an error of c.
 func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error {
 	ctx = callopt.WithRetry(ctx, (&backoff{warn: im.Warn}).retry)
 	im.warned = map[string]bool{}
@@ -86,18 +86,18 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 	}
 	problems.OnlyLimits = problems.all == nil
 	for _, e := range entries {
-		if e.notLowered > 0 {
-			err := invalid("the limit stays %d; %s lowers it to %d", e.before.Limit, im.LowerFlag, e.notLowered)
+		if e.refusedLimit > 0 {
+			err := invalid("the limit stays %d; %s lowers it to %d", e.before.Limit, im.LowerFlag, e.refusedLimit)
 			problems.add(err, e.section, e.name, "limit")
 		}
 	}
 	return problems.orNil()
 }
 
-// listTemplates returns the templates that the token covers, by pattern.
+// listTemplates returns the templates that c's token may read, sorted by pattern.
 func listTemplates(ctx context.Context, c *client.Client) (all []client.Template, _ error) {
 	for t, err := range c.Templates(ctx) {
-		// An older server has no templates.
+		// An older server has no route for templates. But a 404 of the kind "unexpected" is not from permitd.
 		if isNotFound(err) && problemOf(err).Kind != "unexpected" {
 			return nil, nil
 		} else if err != nil {
@@ -110,12 +110,13 @@ func listTemplates(ctx context.Context, c *client.Client) (all []client.Template
 
 var errTooManyTemplates = invalid("the server keeps at most %d templates", semaphore.TemplatesMax)
 
-// check loads the entries, and notes their problems. It returns an error if the server cannot tell.
+// check merges each entry with the server's definition, validates it, and adds what is invalid to problems. It returns
+// an error if the token, the network or the server keeps it from checking.
 func (im *Importer) check(
 	ctx context.Context, c *client.Client, entries []*definitionEntry, templates []client.Template, problems *Problems,
 ) error {
 	checker := newBindingChecker(c, problems.file)
-	count := len(templates)
+	templateCount := len(templates)
 	im.prefetch(ctx, c, problems.file, entries, templates)
 	for _, e := range entries {
 		var err error
@@ -130,22 +131,24 @@ func (im *Importer) check(
 			continue
 		}
 		if !im.checkEntry(ctx, checker, e, e.written, problems) {
-			e.notLowered = 0
+			e.refusedLimit = 0
 			if problems.Failure != nil { // All other entries would fail in the same way.
 				return problems
 			}
 			continue
 		}
-		if e.definition != e.written {
-			im.checkEntry(ctx, checker, e, e.definition, problems)
+		// The file's definition is valid by itself, but may conflict with the settings that stay on the server.
+		if e.merged != e.written {
+			im.checkEntry(ctx, checker, e, e.merged, problems)
 		}
 		for _, w := range e.warnings() {
 			im.warned[w.Text] = true
 			im.Warn(fmt.Sprintf("line %d: %s: %s", e.line(w.Field), e.name, w.Text))
 		}
 		if e.section == sectionTemplates && e.rev == 0 {
-			count++
-			if count == semaphore.TemplatesMax+1 { // The server sees one at a time.
+			templateCount++
+			// The server validates each template by itself, so it cannot tell whether all of them fit.
+			if templateCount == semaphore.TemplatesMax+1 {
 				problems.add(errTooManyTemplates, e.section, e.name)
 			}
 		}
@@ -156,7 +159,7 @@ func (im *Importer) check(
 // impossibleRev is a revision that no definition ever has.
 const impossibleRev = math.MaxInt64
 
-// checkEntry reports whether the server would accept d for an entry.
+// checkEntry reports whether the server would accept d as the definition of e. If not, it adds the reasons to problems.
 //
 // Only the server knows the token's rights, the stored policies and the storage format, and the API has no call that
 // only validates a definition. So checkEntry sends the real PUT with an If-Match that cannot hold. The server validates
@@ -170,8 +173,8 @@ const impossibleRev = math.MaxInt64
 func (im *Importer) checkEntry(
 	ctx context.Context, checker *bindingChecker, e *definitionEntry, d client.Definition, problems *Problems,
 ) bool {
-	known := len(problems.all)
-	checkHere := func(field string, b *client.Binding) {
+	problemsBefore := len(problems.all)
+	checkLocally := func(field string, b *client.Binding) {
 		if b == nil || *b == (client.Binding{}) {
 			return
 		}
@@ -181,10 +184,10 @@ func (im *Importer) checkEntry(
 	}
 	// The server may not have the module yet.
 	if problems.file.hasModule(d.Policy) {
-		checkHere("policy", d.Policy)
+		checkLocally("policy", d.Policy)
 	}
 	if problems.file.hasModule(d.Shadow) {
-		checkHere("shadow", d.Shadow)
+		checkLocally("shadow", d.Shadow)
 	}
 	d = problems.file.withoutOwnModules(d)
 	err, prefetched := e.checkResults[d]
@@ -192,8 +195,8 @@ func (im *Importer) checkEntry(
 		_, err = e.put(ctx, checker.client, d, impossibleRev)
 	}
 	if isForbidden(err) && im.DryRun {
-		checkHere("policy", d.Policy)
-		checkHere("shadow", d.Shadow)
+		checkLocally("policy", d.Policy)
+		checkLocally("shadow", d.Shadow)
 		if _, err = normalize(d); err == nil {
 			err = asProblem(semaphore.ValidName(e.name))
 		}
@@ -201,10 +204,10 @@ func (im *Importer) checkEntry(
 	if err != nil && !isRevMismatch(err) {
 		problems.add(err, e.section, e.name)
 	}
-	return len(problems.all) == known
+	return len(problems.all) == problemsBefore
 }
 
-// putTries is how often an entry is merged with the server's while others change that.
+// putTries is how often apply tries to store an entry whose definition somebody else keeps changing on the server.
 const putTries = 8
 
 // apply makes the changes that have been checked. Templates come last, so that they never apply to a semaphore that
@@ -230,11 +233,11 @@ func (im *Importer) apply(
 			problems.add(err, e.section, e.name)
 			return
 		}
-		rev, err := e.put(ctx, c, e.definition, e.rev)
+		rev, err := e.put(ctx, c, e.merged, e.rev)
 		// Merging again keeps what others have set since the check, such as a pause.
 		for try := 1; isRevMismatch(err) && try < putTries; try++ {
 			if err = im.load(ctx, c, e, templates); err == nil {
-				rev, err = e.put(ctx, c, e.definition, e.rev)
+				rev, err = e.put(ctx, c, e.merged, e.rev)
 			}
 		}
 		switch {

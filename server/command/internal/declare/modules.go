@@ -17,13 +17,16 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// A policy has several versions, each a module that is named by its SHA-256. The server lists the active version first.
+// A binding, which attaches a policy to a semaphore or template, runs the active version unless it is pinned to one.
+
 // module is a policy in a file.
 type module struct {
 	// Module is the active version.
 	Module []byte `yaml:"module"`
 	// File is the path from which Read takes Module.
 	File string `yaml:"file,omitempty"`
-	// Pinned has the other versions that bindings name.
+	// Pinned has the inactive versions to which bindings are pinned.
 	Pinned [][]byte `yaml:"pinned,omitempty"`
 }
 
@@ -43,15 +46,16 @@ func newBindingChecker(c *client.Client, f *File) *bindingChecker {
 	return &bindingChecker{client: c, modules: f.Policies, checked: map[client.Binding]error{}}
 }
 
-// find returns the module of a binding. What the file lacks is read from the server, and a pinned version is added to
-// the file's policy.
-func (c *bindingChecker) find(ctx context.Context, b client.Binding) ([]byte, error) {
+// loadModule returns the module that b runs. If the file lacks that module, loadModule reads it from the server. If the
+// file has the policy and lacks only this version, loadModule also adds the version to the policy's Pinned.
+func (c *bindingChecker) loadModule(ctx context.Context, b client.Binding) ([]byte, error) {
 	m, inFile := c.modules[b.Name]
 	if !inFile {
 		return c.client.ModuleVersion(ctx, b.Name, b.Version)
 	}
 	for _, wasm := range append([][]byte{m.Module}, m.Pinned...) {
-		if b.Version == "" || (len(b.Version) >= versionDigitsMin && strings.HasPrefix(versionOf(wasm), b.Version)) {
+		matchesPin := len(b.Version) >= versionDigitsMin && strings.HasPrefix(versionOf(wasm), b.Version)
+		if b.Version == "" || matchesPin {
 			return wasm, nil
 		}
 	}
@@ -71,7 +75,7 @@ func (c *bindingChecker) check(ctx context.Context, b client.Binding) error {
 	if err, ok := c.checked[b]; ok {
 		return err
 	}
-	wasm, err := c.find(ctx, b)
+	wasm, err := c.loadModule(ctx, b)
 	if err != nil {
 		return err
 	}
@@ -103,12 +107,12 @@ func hasVersion(p client.Policy, wasm []byte) bool {
 	return false
 }
 
-func isCurrent(p client.Policy, wasm []byte) bool {
+func isActiveVersion(p client.Policy, wasm []byte) bool {
 	return len(p.Versions) > 0 && p.Versions[0].SHA256 == versionOf(wasm)
 }
 
-// checkModules has the server check the modules that it lacks, and returns the policies that it has. A dry run whose
-// token may not upload checks them here.
+// checkModules has the server check each module that the import would upload, and adds the refusals to problems. A dry
+// run whose token may not upload checks the modules in this process. The result has the server's policies by name.
 func (im *Importer) checkModules(
 	ctx context.Context, c *client.Client, f *File, problems *Problems,
 ) (map[string]client.Policy, error) {
@@ -124,31 +128,32 @@ func (im *Importer) checkModules(
 		stored[p.Name] = p
 		size += protectedSize(p)
 	}
-	count := len(stored)
+	policyCount := len(stored)
 	uploads := 0
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
 		m := f.Policies[name]
 		p := stored[name]
 		if p.Name == "" {
-			count++
+			policyCount++
 		}
 		for i, wasm := range append([][]byte{m.Module}, m.Pinned...) {
-			if isCurrent(p, wasm) || (i > 0 && hasVersion(p, wasm)) {
+			isPinned := i > 0
+			if isActiveVersion(p, wasm) || (isPinned && hasVersion(p, wasm)) {
 				continue
 			}
 			check := c.CheckPolicy
-			if i > 0 {
+			if isPinned {
 				check = c.CheckPolicyVersion
 			}
 			_, err := check(ctx, name, bytes.NewReader(wasm))
 			if isForbidden(err) && im.DryRun {
-				err = checkModuleHere(ctx, wasm)
+				err = checkModuleLocally(ctx, wasm)
 			}
 			size += len(wasm)
 			uploads++
 			// The server checks one module at a time, so it cannot tell whether all of them fit.
-			oneOfSeveral := i > 0 || uploads > 1
-			overLimit := count > policies.PoliciesMax || size > policies.ModulesMax
+			oneOfSeveral := isPinned || uploads > 1
+			overLimit := policyCount > policies.PoliciesMax || size > policies.ModulesMax
 			if err == nil && oneOfSeveral && overLimit {
 				err = invalid("the server keeps at most %d policies with %d MiB: delete some first",
 					policies.PoliciesMax, policies.ModulesMax>>20)
@@ -176,7 +181,7 @@ func protectedSize(p client.Policy) (size int) {
 	return size
 }
 
-func checkModuleHere(ctx context.Context, wasm []byte) error {
+func checkModuleLocally(ctx context.Context, wasm []byte) error {
 	host, err := policies.New(policies.Config{})
 	if err != nil {
 		return err

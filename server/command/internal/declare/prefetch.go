@@ -19,23 +19,24 @@ const (
 	prefetchSharesMax = 100
 )
 
-// prefetch makes the round trips of check for several entries at once. It reports nothing, and gives up when the server
-// fails or is busy. check then asks for what is missing, one entry at a time, so its results and their order do not
-// depend on prefetch.
+// prefetch speeds up Importer.check, which needs up to three round trips for each entry. It makes them for several
+// entries at once, and stores the answers in the entries. It reports nothing, and gives up when the server fails or is
+// busy. check then requests the missing answers one by one, so its results and their order do not depend on prefetch.
 func (im *Importer) prefetch(
 	ctx context.Context, c *client.Client, f *File, entries []*definitionEntry, templates []client.Template,
 ) {
-	ctx = callopt.WithRetry(ctx, nil)
-	workers, failed := errgroup.WithContext(ctx)
+	ctx = callopt.WithRetry(ctx, nil) // This turns retries off.
+	workers, untilFailure := errgroup.WithContext(ctx)
 	workers.SetLimit(prefetchWorkers)
 	for _, e := range entries {
-		if failed.Err() == nil && len(e.written.Lists().ShareBudgets) <= prefetchSharesMax {
+		if untilFailure.Err() == nil && len(e.written.Lists().ShareBudgets) <= prefetchSharesMax {
 			workers.Go(func() error { return im.prefetchEntry(ctx, c, f, e, templates) })
 		}
 	}
 	_ = workers.Wait() // If the error lasts, check gets it too.
 }
 
+// prefetchEntry loads e, and has the server validate its definition, both as written and as merged with the server's.
 func (im *Importer) prefetchEntry(
 	ctx context.Context, c *client.Client, f *File, e *definitionEntry, templates []client.Template,
 ) error {
@@ -43,12 +44,13 @@ func (im *Importer) prefetchEntry(
 		return err
 	}
 	e.checkResults = map[client.Definition]error{}
-	definitions := []client.Definition{f.withoutOwnModules(e.written), f.withoutOwnModules(e.definition)}
+	definitions := []client.Definition{f.withoutOwnModules(e.written), f.withoutOwnModules(e.merged)}
 	for _, d := range slices.Compact(definitions) {
+		// This PUT stores nothing. A valid definition fails only for its revision, as checkEntry explains.
 		_, err := e.put(ctx, c, d, impossibleRev)
 		isInvalid := problemOf(err).Status == http.StatusUnprocessableEntity
-		isVerdict := isRevMismatch(err) || isInvalid || (isForbidden(err) && im.DryRun)
-		if !isVerdict {
+		isConclusive := isRevMismatch(err) || isInvalid || (isForbidden(err) && im.DryRun)
+		if !isConclusive {
 			return err
 		}
 		e.checkResults[d] = err

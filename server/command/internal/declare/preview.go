@@ -14,7 +14,7 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
-// What import prints before it changes anything: the dry run, and its warnings.
+// This file has what an import prints before it changes anything: the list of changes of a dry run, and the warnings.
 
 // preview reports what apply would do.
 func (im *Importer) preview(
@@ -27,7 +27,7 @@ func (im *Importer) preview(
 		if len(p.Versions) > 0 {
 			was = p.Versions[0].SHA256
 		}
-		if !isCurrent(p, m.Module) {
+		if !isActiveVersion(p, m.Module) {
 			im.Report(fmt.Sprintf("would upload the policy %s: version %.12s → %.12s", name, was, versionOf(m.Module)))
 		}
 		for _, wasm := range m.Pinned {
@@ -40,22 +40,22 @@ func (im *Importer) preview(
 		name := displayName(e.section, e.name)
 		changes := e.changes()
 		if e.rev == 0 {
-			im.Report(fmt.Sprintf("would declare %s: %s", name, describeSettings(e.definition)))
+			im.Report(fmt.Sprintf("would declare %s: %s", name, describeSettings(e.merged)))
 		} else if len(changes) > 0 {
 			im.Report(fmt.Sprintf("would change %s: %s", name, strings.Join(changes, ", ")))
 		}
 		for _, old := range e.replaces {
-			// In a real import the server warns.
-			im.warnAll(lint.Forgotten(e.name, old, e.definition, nil))
+			// Warn if the change forgets what was spent of a budget. In a real import, the server gives this warning.
+			im.warnAll(lint.Forgotten(e.name, old, e.merged, nil /* balances */))
 		}
-		if e.section == sectionTemplates && e.before.ObserveOnly && !e.definition.ObserveOnly {
-			im.warnAll(lint.LeftObserving(e.name, f.observingSemaphores(ctx, c, e.name), true))
+		if e.section == sectionTemplates && e.before.ObserveOnly && !e.merged.ObserveOnly {
+			im.warnAll(lint.LeftObserving(e.name, f.observingSemaphores(ctx, c, e.name), true /* mayRead */))
 		}
 	}
 }
 
-// observingSemaphores returns the sorted names of the declared semaphores that match a pattern, and only observe once
-// the file is applied.
+// observingSemaphores returns the sorted names of the declared semaphores that match pattern, and that will have
+// observe_only after the import.
 func (f *File) observingSemaphores(ctx context.Context, c *client.Client, pattern string) []string {
 	prefix, _, _ := strings.Cut(pattern, "*")
 	declared := map[string]client.Definition{}
@@ -77,13 +77,16 @@ func (im *Importer) warnAll(warnings []string) {
 	}
 }
 
-// noteKeptPauses sets PauseDiffers, and warns of the pauses that the file does not mention. Those share one warning,
-// since a freeze may have paused every entry.
+// noteKeptPauses looks for entries that stay paused although the file does not pause them. If the file says paused:
+// false, it sets PauseDiffers. The entries without that field share one warning, since an operator may have paused all.
 func (im *Importer) noteKeptPauses(entries []*definitionEntry) {
 	var unmentioned lint.Names
 	for _, e := range entries {
+		pausedOnlyOnServer := e.rev != 0 && e.before.Paused && !e.written.Paused
+		if !pausedOnlyOnServer {
+			continue
+		}
 		switch {
-		case e.rev == 0 || !e.before.Paused || e.written.Paused:
 		case e.lines.HasValue(e.section, e.name, "paused"):
 			im.PauseDiffers = true
 		case !e.hasField("paused"):
@@ -97,7 +100,7 @@ func (im *Importer) noteKeptPauses(entries []*definitionEntry) {
 
 // changes lists what the import changes in an entry that exists.
 func (e *definitionEntry) changes() []string {
-	changes := diff.Changes(canonical(e.before), canonical(e.definition))
+	changes := diff.Changes(canonical(e.before), canonical(e.merged))
 	if e.createdByRequest {
 		changes = append(changes, "declared false → true")
 	}
@@ -111,7 +114,7 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	add := func(text string, field ...string) { all = append(all, lint.Warning{Field: field, Text: text}) }
 	if e.formerTemplate != "" {
 		add(lint.Detached(e.name, e.formerTemplate))
-		for _, text := range lint.Dropped(e.name, defaults(), e.replaces[0], canonical(e.definition)) {
+		for _, text := range lint.Dropped(e.name, defaults(), e.replaces[0], canonical(e.merged)) {
 			add(text)
 		}
 	}
@@ -127,7 +130,7 @@ func (e *definitionEntry) warnings() []lint.Warning {
 		add(lint.CallerLimitsLifted(e.name, e.callerLimits), "observe_only")
 	}
 	switch {
-	case d.Paused:
+	case d.Paused: // The file asks for the pause, so it needs no warning.
 	case e.before.Paused && e.formerTemplate != "":
 		add(lint.StaysPaused(e.name), "paused")
 	case e.pausedBy != nil:
@@ -137,6 +140,7 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	case len(e.pausedTemplates) > 0:
 		add(lint.NoLongerPaused(e.name, e.pausedTemplates))
 	}
+	// canonical normalizes a definition as the server does, so it shows whether the server would drop the shadow.
 	if d.Shadow != nil && d.Shadow.Name != "" && canonical(d).Shadow == nil {
 		add(lint.ShadowIgnored, "shadow")
 	}
@@ -158,7 +162,7 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	return all
 }
 
-// zeroFields returns the numbers of a definition that are 0, and for which that stands for the default.
+// zeroFields returns the paths of d's numeric fields that are 0, and in which 0 stands for the default.
 func zeroFields(d client.Definition) (fields [][]string) {
 	add := func(value int64, field ...string) {
 		if value == 0 {

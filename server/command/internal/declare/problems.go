@@ -24,11 +24,12 @@ type Problems struct {
 
 func (p *Problems) Error() string { return errors.Join(p.all...).Error() }
 
-// add notes a problem of a semaphore, a template or a policy. The server may have named the field.
+// add records err with its line in the file. path has a section, a name and optionally a field, such as "semaphores",
+// "db", "limit". If err is an answer of the server that names a field, add uses the line of that field.
 func (p *Problems) add(err error, path ...string) {
 	if field := problemOf(err).Field; field != "" {
 		path = p.file.lines.Extend(path, field)
-		// A refusal of one entry of a map has the map as its field, and begins with the entry's key in quotes.
+		// If the server refuses one entry of a map, Field names the map, and Detail begins with the quoted key.
 		quoted, _ := strconv.QuotedPrefix(strings.TrimPrefix(problemOf(err).Detail, field+": "))
 		if key, err := strconv.Unquote(quoted); err == nil {
 			path = append(path, key)
@@ -37,7 +38,8 @@ func (p *Problems) add(err error, path ...string) {
 	if p.Failure == nil && isFailure(err) {
 		p.Failure = err
 	}
-	p.all = append(p.all, fmt.Errorf("line %d: %s: %w", p.file.lines.Of(path...), path[1], err))
+	name := path[1]
+	p.all = append(p.all, fmt.Errorf("line %d: %s: %w", p.file.lines.Of(path...), name, err))
 }
 
 func (p *Problems) orNil() error {
@@ -52,7 +54,7 @@ type invalidError struct{ error }
 
 func invalid(format string, args ...any) error { return invalidError{fmt.Errorf(format, args...)} }
 
-// problemOf returns the server's answer in an error, or an empty one.
+// problemOf returns the server's answer that err wraps. If there is none, it returns an empty Problem with Status 0.
 func problemOf(err error) *client.Problem {
 	if p, ok := errors.AsType[*client.Problem](err); ok {
 		return p
@@ -71,13 +73,13 @@ func isFailure(err error) bool {
 	}
 	status := problemOf(err).Status
 	tokenRefused := status == http.StatusUnauthorized || status == http.StatusForbidden
-	return status < http.StatusBadRequest || tokenRefused || status >= http.StatusBadGateway
+	noAnswerFromServer := status < http.StatusBadRequest // For example, the network failed or a proxy redirected.
+	return noAnswerFromServer || tokenRefused || status >= http.StatusBadGateway
 }
 
 func isForbidden(err error) bool   { return problemOf(err).Status == http.StatusForbidden }
 func isNotFound(err error) bool    { return problemOf(err).Status == http.StatusNotFound }
 func isRevMismatch(err error) bool { return problemOf(err).Kind == "rev_mismatch" }
 
-// isUnknownName reports whether permitd has looked for a name in vain. Other answers with 404 may be the fault of a
-// proxy.
+// isUnknownName reports whether permitd has answered that a name does not exist. Any other 404 may be a proxy's fault.
 func isUnknownName(err error) bool { return strings.HasPrefix(problemOf(err).Kind, "unknown_") }

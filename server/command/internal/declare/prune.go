@@ -11,15 +11,18 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
+// With --prune, an import removes the declared semaphores and the templates that its file lacks. It skips those that
+// are paused, or have holders or waiters.
+
 // removal is a declared semaphore or a template that the file lacks.
 type removal struct {
 	section, name string
 	definition    client.Definition
 	balances      map[string]int64
-	// skipReason is why it stays. It is "" if it is removed.
+	// skipReason says why the semaphore or template is kept after all. It is "" if the removal goes ahead.
 	skipReason string
-	// next is the template that takes over, or nil if there is none.
-	next *client.Template
+	// successor is the template that covers the name after the removal, or nil if there is none.
+	successor *client.Template
 }
 
 // CheckNotEmpty refuses to prune by a file that would remove everything: a failed export, or another team's file.
@@ -35,7 +38,7 @@ func (im *Importer) CheckNotEmpty(f *File) error {
 		"the file is empty of semaphores and templates, so --prune would remove them all; use permitd delete for that")
 }
 
-// reasonToKeep returns why a semaphore, called subject, must not be pruned, or "" if it may.
+// reasonToKeep returns why s must not be pruned, as a sentence that begins with subject, or "" if s may be pruned.
 func reasonToKeep(s *client.Semaphore, subject string) string {
 	switch {
 	case s.Status.InUse+s.Status.Cooling > 0:
@@ -48,7 +51,7 @@ func reasonToKeep(s *client.Semaphore, subject string) string {
 	return ""
 }
 
-// templatesAfter returns the server's templates as they are once the entries are applied, by pattern.
+// templatesAfter returns the server's templates as they are once the entries are applied, sorted by pattern.
 func templatesAfter(ctx context.Context, c *client.Client, entries []*definitionEntry) ([]client.Template, error) {
 	templates, err := listTemplates(ctx, c)
 	if err != nil {
@@ -57,7 +60,7 @@ func templatesAfter(ctx context.Context, c *client.Client, entries []*definition
 	for _, e := range entries {
 		if e.section == sectionTemplates {
 			templates = slices.DeleteFunc(templates, func(t client.Template) bool { return t.Pattern == e.name })
-			templates = append(templates, client.Template{Pattern: e.name, Definition: e.definition})
+			templates = append(templates, client.Template{Pattern: e.name, Definition: e.merged})
 		}
 	}
 	slices.SortFunc(templates, func(a, b client.Template) int { return cmp.Compare(a.Pattern, b.Pattern) })
@@ -73,14 +76,14 @@ func (im *Importer) planRemovals(
 		return nil, err
 	}
 	var semaphores, patterns []removal
-	// used has the reason to keep a template, by pattern.
-	used := map[string]string{}
+	// keepReasons has the reason to keep each template, by pattern.
+	keepReasons := map[string]string{}
 	for s, err := range c.BriefSemaphores(ctx, im.Prefix) {
-		_, named := f.Semaphores[s.Name]
+		_, inFile := f.Semaphores[s.Name]
 		switch {
 		case err != nil:
 			return nil, err
-		case named:
+		case inFile: // The semaphore stays, and needs no template.
 		case s.Declared:
 			semaphores = append(semaphores, removal{
 				section:    sectionSemaphores,
@@ -90,32 +93,32 @@ func (im *Importer) planRemovals(
 				skipReason: reasonToKeep(&s, "it"),
 			})
 		default:
-			if t := TemplateFor(templates, s.Name); t != nil && used[t.Pattern] == "" {
-				used[t.Pattern] = reasonToKeep(&s, s.Name)
+			if t := TemplateFor(templates, s.Name); t != nil && keepReasons[t.Pattern] == "" {
+				keepReasons[t.Pattern] = reasonToKeep(&s, s.Name)
 			}
 		}
 	}
 	var remaining []client.Template
 	for _, t := range templates {
 		if t.Definition.Paused {
-			used[t.Pattern] = "it is paused"
+			keepReasons[t.Pattern] = "it is paused"
 		}
-		_, named := f.Templates[t.Pattern]
-		if !named && im.prunes(t.Pattern) {
+		_, inFile := f.Templates[t.Pattern]
+		if !inFile && im.prunes(t.Pattern) {
 			patterns = append(patterns, removal{
 				section:    sectionTemplates,
 				name:       t.Pattern,
 				definition: t.Definition,
-				skipReason: used[t.Pattern],
+				skipReason: keepReasons[t.Pattern],
 			})
 		}
-		if named || !im.prunes(t.Pattern) || used[t.Pattern] != "" {
+		if inFile || !im.prunes(t.Pattern) || keepReasons[t.Pattern] != "" {
 			remaining = append(remaining, t)
 		}
 	}
 	removals := append(semaphores, patterns...)
 	for i, r := range removals {
-		removals[i].next = TemplateFor(remaining, r.name)
+		removals[i].successor = TemplateFor(remaining, r.name)
 	}
 	return removals, nil
 }
@@ -124,9 +127,10 @@ func (im *Importer) planRemovals(
 func (im *Importer) remove(ctx context.Context, c *client.Client, removals []removal) error {
 	for _, r := range removals {
 		name := displayName(r.section, r.name)
-		next := ""
-		if r.next != nil {
-			next = fmt.Sprintf(" → the template %s (limit %d)", r.next.Pattern, canonical(r.next.Definition).Limit)
+		successor := ""
+		if r.successor != nil {
+			successor = fmt.Sprintf(" → the template %s (limit %d)",
+				r.successor.Pattern, canonical(r.successor.Definition).Limit)
 		}
 		if r.skipReason == "" && !im.DryRun {
 			// Somebody else may have removed it meanwhile.
@@ -142,15 +146,15 @@ func (im *Importer) remove(ctx context.Context, c *client.Client, removals []rem
 		case r.skipReason != "":
 			im.Report(fmt.Sprintf("skipped %s: %s", name, r.skipReason))
 		case im.DryRun:
-			im.Report(fmt.Sprintf("would remove %s: %s%s", name, describeSettings(r.definition), next))
+			im.Report(fmt.Sprintf("would remove %s: %s%s", name, describeSettings(r.definition), successor))
 		default:
-			im.Report("removed " + name + next)
+			im.Report("removed " + name + successor)
 		}
-		if r.skipReason == "" && r.next == nil {
+		if r.skipReason == "" && r.successor == nil {
 			im.Warn(fmt.Sprintf("once it is removed, a caller can create %s anew, with a limit of its own", r.name))
 		}
 		if r.skipReason == "" {
-			after := cmp.Or(r.next, &client.Template{}).Definition
+			after := cmp.Or(r.successor, &client.Template{}).Definition
 			im.warnAll(lint.Forgotten(r.name, r.definition, after, r.balances))
 			im.warnAll(lint.Lifted(r.name, r.definition, after))
 		}
@@ -158,7 +162,8 @@ func (im *Importer) remove(ctx context.Context, c *client.Client, removals []rem
 	return nil
 }
 
-// delete sets skipReason instead if a semaphore has come into use since the plan.
+// delete removes the semaphore or template from the server. If a semaphore has come into use or was paused since
+// planRemovals, delete keeps it and sets skipReason.
 func (r *removal) delete(ctx context.Context, c *client.Client) error {
 	if r.section == sectionTemplates {
 		return c.DeleteTemplate(ctx, r.name)
@@ -168,7 +173,7 @@ func (r *removal) delete(ctx context.Context, c *client.Client) error {
 	if err != nil || r.skipReason != "" {
 		return err
 	}
-	err = c.Delete(ctx, r.name, false, "import --prune")
+	err = c.Delete(ctx, r.name, false /* breaking */, "import --prune")
 	if problemOf(err).Kind == "semaphore_in_use" {
 		r.skipReason = "it is held"
 		err = nil

@@ -10,16 +10,20 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// uploadModules sends the modules that the server lacks. With an error, it returns the name of the policy concerned.
-// The active versions go first, since those uploads delete versions which nothing is bound to yet.
+// The server has limited room for modules. To make room for an upload, it may delete old versions of any policy, unless
+// a binding is pinned to them. But an import stores its bindings only after its uploads. So an upload may delete a
+// version that the import is about to pin, and the import must then upload that version again.
+
+// uploadModules uploads the modules that the server lacks: first the active versions, and then the pinned ones. stored
+// has the server's policies by name. With an error, uploadModules returns the name of the policy concerned.
 func (im *Importer) uploadModules(
 	ctx context.Context, c *client.Client, f *File, stored map[string]client.Policy, entries []*definitionEntry,
 ) (policy string, _ error) {
 	if len(f.Policies) == 0 {
 		return "", nil
 	}
-	// An upload can also make room in a policy that is not in the file. So the versions that are about to be pinned
-	// there are read first.
+	// pinned has the modules that must be stored at the end, by policy. The modules of policies outside the file are
+	// downloaded first, before an upload can delete them.
 	pinned := map[string][][]byte{}
 	for b := range newPins(f, entries) {
 		wasm, err := c.ModuleVersion(ctx, b.Name, b.Version)
@@ -33,7 +37,7 @@ func (im *Importer) uploadModules(
 		if len(m.Pinned) > 0 {
 			pinned[name] = m.Pinned
 		}
-		if isCurrent(stored[name], m.Module) {
+		if isActiveVersion(stored[name], m.Module) {
 			continue
 		}
 		p, err := c.PutPolicy(ctx, name, bytes.NewReader(m.Module))
@@ -55,13 +59,14 @@ func newPins(f *File, entries []*definitionEntry) map[client.Binding]bool {
 		}
 	}
 	for _, e := range entries {
-		add(e.definition.Policy, e.before.Policy)
-		add(e.definition.Shadow, e.before.Shadow)
+		add(e.merged.Policy, e.before.Policy)
+		add(e.merged.Shadow, e.before.Shadow)
 	}
 	return pins
 }
 
-// uploadPinned stores the missing ones of some versions as inactive. Its results are those of uploadModules.
+// uploadPinned uploads each module in pinned that the server lacks, as an inactive version of its policy. With an
+// error, it returns the name of the policy concerned.
 //
 // One upload may delete another of these versions to make room, so it checks again until none is missing. That ends,
 // because the server deletes no version that is newer than the active one.
