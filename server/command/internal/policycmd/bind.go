@@ -17,13 +17,17 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// A binding attaches a policy to a semaphore or a template, with settings such as a configuration and a timeout. A
+// definition has two fields for bindings. The decisions of "policy" are enforced, and those of "shadow" are only
+// compared with them. A binding runs its policy's active version, unless --version pins it to a particular one.
+
 // newPolicyBind makes "policy bind" or "policy shadow". field is the JSON field of the definition that it sets.
 func newPolicyBind(use, field, short string) *cobra.Command {
 	r := &cli.Remote{}
 	var b client.Binding
 	var none bool
-	var keep bool
-	var file string
+	var keepSettings bool
+	var configFile string
 	cmd := &cobra.Command{
 		Use:   use + " NAME|PATTERN POLICY",
 		Short: short,
@@ -32,11 +36,13 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 			"  permitd policy %[1]s exports --none", use),
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if (len(args) == 2) == none || (!none && args[1] == "") { // An unset variable gives an empty POLICY.
+			hasPolicy := len(args) == 2
+			bothOrNeither := hasPolicy == none
+			if bothOrNeither || (hasPolicy && args[1] == "") { // An unset shell variable gives an empty POLICY.
 				return errors.New("give a POLICY, or --none to unbind")
 			}
 			var err error
-			if b.Config, err = readConfig(b.Config, file); err != nil {
+			if b.Config, err = readConfig(b.Config, configFile); err != nil {
 				return err
 			}
 			if d, err := parse.Duration(b.Timeout); err == nil && d == 0 {
@@ -46,51 +52,54 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 				b.Name = args[1]
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				return bind(ctx, r, cmd, c, args[0], field, b, keep)
+				return bind(ctx, r, cmd, c, args[0], field, b, keepSettings)
 			})
 		},
 	}
 	flags := cmd.Flags()
 	flags.BoolVar(&none, "none", false, "unbind the policy")
 	flags.StringVar(&b.Version, "version", "", "SHA-256 of the module (default: the active version)")
-	flags.BoolVar(&keep, "keep-settings", false,
+	flags.BoolVar(&keepSettings, "keep-settings", false,
 		"take the settings that you leave out from the bound policy, except its version")
 	flags.StringVar(&b.OnFault, "on-fault", "",
 		"when the policy fails: deny, allow_requested or unavailable (default deny)")
 	flags.StringVar(&b.Timeout, "timeout", "", "timeout of one evaluation, 20ms to 500ms (default 50ms)")
 	flags.StringVar(&b.Isolation, "isolation", "", "pooled, or fresh: a new instance for each request (default pooled)")
-	addConfigFlags(flags, &b.Config, &file)
+	addConfigFlags(flags, &b.Config, &configFile)
 	cmd.MarkFlagsMutuallyExclusive("none", "keep-settings")
 	r.AddOutputFlags(cmd)
 	return cmd
 }
 
-// bind sets a field of the definition of a semaphore or a template to b, or removes it if b has no name. With keep, the
-// settings whose flags were left out are those of the bound policy. That is not the default, because scripts rely on
-// bind to replace the whole binding. The version is never kept, so that the same command pins a binding and, without
-// --version, unpins it.
+// bind sets field, which is "policy" or "shadow", to b in the semaphore or template called name. If b has no name, bind
+// removes the binding.
+//
+// With keepSettings, the settings whose flags were left out come from the enforced binding. That is not the default,
+// because scripts rely on bind to replace the whole binding. The version is never kept, so that the same command pins a
+// binding and, without --version, unpins it.
 func bind(
 	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client,
-	name, field string, b client.Binding, keep bool,
+	name, field string, b client.Binding, keepSettings bool,
 ) error {
-	// Only a shadow that keeps the settings depends on this read. Otherwise the patch reports what is wrong.
+	// An error of this read matters only if a shadow has to copy the enforced binding's settings. In the other cases
+	// bind goes on, and a problem such as an unknown name shows when the patch is sent.
 	before, err := currentDefinition(ctx, c, name)
-	var bound *client.Binding
+	var enforced *client.Binding
 	if before != nil {
-		bound = before.Policy
+		enforced = before.Policy
 	}
 	switch {
-	case keep && field == "shadow" && err != nil:
+	case keepSettings && field == "shadow" && err != nil:
 		return fmt.Errorf("--keep-settings cannot read the settings: %w", err)
-	case keep && before != nil && bound == nil:
+	case keepSettings && before != nil && enforced == nil:
 		return cli.ExitWith(cli.ExitUsage, fmt.Errorf("%s has no policy yet: leave out --keep-settings", name))
-	case !keep && field == "shadow" && bound != nil && bound.Name == b.Name:
-		warnOfMissingSettings(cmd, *bound)
+	case !keepSettings && field == "shadow" && enforced != nil && enforced.Name == b.Name:
+		warnOfMissingSettings(cmd, *enforced)
 	}
 
 	patch := map[string]any{field: nil}
-	if keep {
-		patch[field] = keptFields(cmd.Flags(), field, b, bound)
+	if keepSettings {
+		patch[field] = keptFields(cmd.Flags(), field, b, enforced)
 	} else if b.Name != "" {
 		patch[field] = fieldsOf(b)
 	}
@@ -99,13 +108,15 @@ func bind(
 	} else {
 		err = admincmd.BindAndExplain(ctx, cmd, c, name, field, patch, before)
 	}
-	if p, ok := errors.AsType[*client.Problem](err); ok && p.Field == "config" && b.Config == "" && b.Name != "" {
+	bindsWithoutConfig := b.Config == "" && b.Name != ""
+	if p, ok := errors.AsType[*client.Problem](err); ok && p.Field == "config" && bindsWithoutConfig {
 		p.Detail += "; set the configuration with --config"
 	}
-	if err == nil && keep && field == "policy" && bound != nil && bound.Name == b.Name && b.Version == "" {
-		warnIfUnpinningSwitches(ctx, cmd, c, *bound)
+	rebindsSamePolicy := field == "policy" && enforced != nil && enforced.Name == b.Name
+	if err == nil && keepSettings && rebindsSamePolicy && b.Version == "" {
+		warnIfUnpinningSwitches(ctx, cmd, c, *enforced)
 	}
-	if err != nil || keep || b.Name == "" || before == nil {
+	if err != nil || keepSettings || b.Name == "" || before == nil {
 		return err
 	}
 	if dropped := droppedSettings(cmd.Flags(), admincmd.BindingIn(before, field), b.Name); len(dropped) > 0 {
@@ -115,7 +126,7 @@ func bind(
 	return nil
 }
 
-// fieldsOf returns a binding for a patch. It names all fields, or those of the previous binding would stay.
+// fieldsOf returns b as the fields of a patch. It includes the empty fields, or their previous values would stay.
 func fieldsOf(b client.Binding) map[string]string {
 	return map[string]string{
 		"name":      b.Name,
@@ -127,15 +138,16 @@ func fieldsOf(b client.Binding) map[string]string {
 	}
 }
 
-// keptFields is fieldsOf for --keep-settings. A shadow copies from bound the settings whose flags were left out. The
-// policy's own patch omits them, so that it cannot undo a change that somebody else has just made.
-func keptFields(flags *pflag.FlagSet, field string, b client.Binding, bound *client.Binding) map[string]string {
+// keptFields is like fieldsOf, but for --keep-settings. It differs in the settings whose flags were left out. A patch
+// of "shadow" copies them from the enforced binding. A patch of "policy" omits them, so that it cannot undo a change
+// that somebody else has just made.
+func keptFields(flags *pflag.FlagSet, field string, b client.Binding, enforced *client.Binding) map[string]string {
 	fields := fieldsOf(b)
 	for _, setting := range []string{"config", "on_fault", "timeout", "isolation"} {
 		switch {
-		case isGiven(flags, strings.ReplaceAll(setting, "_", "-")):
+		case isGiven(flags, strings.ReplaceAll(setting, "_", "-")): // The flag's value applies.
 		case field == "shadow":
-			fields[setting] = fieldsOf(*bound)[setting]
+			fields[setting] = fieldsOf(*enforced)[setting]
 		default:
 			delete(fields, setting)
 		}
@@ -149,20 +161,20 @@ func isGiven(flags *pflag.FlagSet, flag string) bool {
 }
 
 // warnOfMissingSettings names the settings of the bound policy that its shadow will not have.
-func warnOfMissingSettings(cmd *cobra.Command, bound client.Binding) {
-	bound.Version = "" // A shadow is expected to have another version.
-	if missing := droppedSettings(cmd.Flags(), &bound, bound.Name); len(missing) > 0 {
+func warnOfMissingSettings(cmd *cobra.Command, enforced client.Binding) {
+	enforced.Version = "" // A shadow is expected to have another version.
+	if missing := droppedSettings(cmd.Flags(), &enforced, enforced.Name); len(missing) > 0 {
 		cli.Warn(cmd, "without --keep-settings, the shadow lacks these settings of the bound policy: %s",
 			strings.Join(missing, ", "))
 	}
 }
 
-// warnIfUnpinningSwitches says which version decides now, if a binding was pinned to another one than the active one.
-func warnIfUnpinningSwitches(ctx context.Context, cmd *cobra.Command, c *client.Client, was client.Binding) {
-	p, err := c.Policy(ctx, was.Name)
-	if err == nil && !strings.HasPrefix(p.Versions[0].SHA256, was.Version) {
+// warnIfUnpinningSwitches warns that the active version decides now, if the previous binding was pinned to another.
+func warnIfUnpinningSwitches(ctx context.Context, cmd *cobra.Command, c *client.Client, previous client.Binding) {
+	p, err := c.Policy(ctx, previous.Name)
+	if err == nil && !strings.HasPrefix(p.Versions[0].SHA256, previous.Version) {
 		cli.Warn(cmd, "the pin is removed, so the active version %.12s decides now. To keep the pin, add --version %.12s",
-			p.Versions[0].SHA256, was.Version)
+			p.Versions[0].SHA256, previous.Version)
 	}
 }
 
@@ -180,14 +192,15 @@ func currentDefinition(ctx context.Context, c *client.Client, name string) (*cli
 	return nil, err
 }
 
-// droppedSettings names the settings of a binding that a new one drops because their flags were left out.
+// droppedSettings lists the settings of the binding before that go back to their defaults, because the command line
+// lacks their flags. policy is the name of the policy in the new binding.
 func droppedSettings(flags *pflag.FlagSet, before *client.Binding, policy string) (dropped []string) {
 	if before == nil {
 		return nil
 	}
-	add := func(flag, was, usual string) {
-		if was != "" && was != usual && !isGiven(flags, flag) {
-			dropped = append(dropped, fmt.Sprintf("--%s (was %s)", flag, was))
+	add := func(flag, previous, defaultValue string) {
+		if previous != "" && previous != defaultValue && !isGiven(flags, flag) {
+			dropped = append(dropped, fmt.Sprintf("--%s (was %s)", flag, previous))
 		}
 	}
 	// Another policy is expected to have another version and configuration.

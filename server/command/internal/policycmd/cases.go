@@ -21,6 +21,10 @@ import (
 	"github.com/permitd/permitd/server/internal/textfile"
 )
 
+// permitd policy test runs a module on a list of cases, each a request with its expected answer. A written case comes
+// from a YAML file, and names the parts of the answer that matter. A logged case is a decision from a server's log, and
+// passes if the new answer has the same effect as the logged one.
+
 // exitDiffers is the exit code of policy test when a case fails.
 const exitDiffers = 1
 
@@ -56,7 +60,8 @@ func newPolicyTest() *cobra.Command {
 			return tryModule(cmd, args[0], func(host *policies.Host, module []byte) error {
 				answers, err := host.Replay(cmd.Context(), module, decisions)
 				if errors.Is(err, semaphore.ErrInvalid) {
-					return cli.ExitWith(cli.ExitData, fmt.Errorf("%s: %w", cases[len(answers)].name, err))
+					invalidCase := cases[len(answers)] // Replay stops at the first invalid request.
+					return cli.ExitWith(cli.ExitData, fmt.Errorf("%s: %w", invalidCase.name, err))
 				}
 				if err != nil {
 					return err
@@ -115,14 +120,16 @@ func (c *testCase) checkAnswer(a *policies.Answer) (expected string, ok bool) {
 		return c.expect.String(), c.expect.matches(a, c.Request.Cost)
 	}
 	logged := c.Answer
-	// The server also checked the semaphore's caps and budgets, which a replay does not know.
+	// The server may have logged a shadow's answer as refused because of the semaphore's caps or budgets. A replay does
+	// not know those, so it need not repeat the refusal. (A shadow is a policy whose answers are not enforced.)
 	if a.Refused == "" && c.Shadow {
 		logged.Refused = ""
 	}
 	return describeAnswer(&c.Answer), effectOf(&logged, c.Request.Cost) == effectOf(a, c.Request.Cost)
 }
 
-// verdictOf is what becomes of a request: allow, deny, refused or fault.
+// verdictOf returns what becomes of a request with the answer a: allow, deny, refused or fault. "refused" means that
+// the policy allowed the request but the server would not, as with a weight above the limit.
 func verdictOf(a *policies.Answer) string {
 	switch {
 	case a.Refused != "":
@@ -133,13 +140,14 @@ func verdictOf(a *policies.Answer) string {
 	return a.Decision
 }
 
-// effectOf is the same for two answers that the server would treat alike. Reasons and log lines do not count.
-func effectOf(a *policies.Answer, requested map[string]int64) string {
+// effectOf returns a text that is equal for two answers which the server would treat alike. It leaves out the reason,
+// the log lines, and each cost that only repeats requestedCost.
+func effectOf(a *policies.Answer, requestedCost map[string]int64) string {
 	if verdictOf(a) != policies.Allowed {
 		return verdictOf(a)
 	}
 	changed := maps.Clone(a.Cost)
-	maps.DeleteFunc(changed, func(budget string, cost int64) bool { return cost == costIn(budget, requested) })
+	maps.DeleteFunc(changed, func(budget string, cost int64) bool { return cost == costIn(budget, requestedCost) })
 	return policies.Answer{Weight: a.Weight, Priority: a.Priority, TTLMS: a.TTLMS, Cost: changed}.String()
 }
 
@@ -351,7 +359,7 @@ func readMillis(field, text string, into *int64) error {
 
 // expectation is what a written case says of the answer. Fields that it leaves out may have any value, except Decision.
 type expectation struct {
-	// Decision is a verdict, or "none". Default: "allow".
+	// Decision is a result of verdictOf, or "none" for a policy that has no opinion. Default: "allow".
 	Decision string           `yaml:"decision"`
 	Weight   *int64           `yaml:"weight"`
 	Priority *int             `yaml:"priority"`
@@ -364,8 +372,10 @@ type expectation struct {
 
 func (e *expectation) check() error {
 	valid := []string{"", policies.Allowed, policies.NoOpinion, policies.Denied, "refused", policies.Failed}
+	// String appends each field that is set to the default decision.
+	noFieldIsSet := e.Decision == "" && e.String() == policies.Allowed
 	switch {
-	case e.Decision == "" && e.String() == policies.Allowed:
+	case noFieldIsSet:
 		return errors.New(
 			"the case expects nothing: add a line such as expect: {weight: 2} or expect: {decision: deny}")
 	case !slices.Contains(valid, e.Decision):
@@ -374,13 +384,14 @@ func (e *expectation) check() error {
 	return nil
 }
 
-func (e *expectation) matches(a *policies.Answer, requested map[string]int64) bool {
+func (e *expectation) matches(a *policies.Answer, requestedCost map[string]int64) bool {
 	for budget, cost := range e.Cost {
-		if cost != costIn(budget, a.Cost, requested) {
+		if cost != costIn(budget, a.Cost, requestedCost) {
 			return false
 		}
 	}
 	decision := verdictOf(a)
+	// verdictOf counts "none" as "allow", but a case that expects "none" must tell the two apart.
 	if e.Decision == policies.NoOpinion && a.Refused == "" {
 		decision = a.Decision
 	}
@@ -391,7 +402,7 @@ func (e *expectation) matches(a *policies.Answer, requested map[string]int64) bo
 		(e.Reason == nil || *e.Reason == a.Reason)
 }
 
-// String has the form of describeAnswer.
+// String formats the expectation as describeAnswer formats an answer, such as "allow 6 ttl 5s".
 func (e *expectation) String() string {
 	text := cmp.Or(e.Decision, policies.Allowed)
 	if e.Weight != nil {

@@ -1,7 +1,6 @@
 package policycmd
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,7 +33,8 @@ func newPolicyLog() *cobra.Command {
 				return errors.New("--last must be 1 or more")
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				// A shadow may answer between the two requests. The counts come first, so that the entries cover them.
+				// A comparison counts how often a shadow, a policy on trial, has differed from the enforced decision.
+				// The counts are read before the log, so that they include no difference that is newer than the log.
 				var comparisons []client.Comparison
 				if filter.Differences && filter.Version == "" {
 					p, _ := c.Policy(ctx, args[0]) // A token without the scope read gets only the entries.
@@ -44,7 +44,9 @@ func newPolicyLog() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				decisions = decisions[:min(len(decisions), cmp.Or(last, len(decisions)))]
+				if last > 0 && last < len(decisions) {
+					decisions = decisions[:last] // The server lists the newest first.
+				}
 				slices.Reverse(decisions)
 				printComparisons(cmd.ErrOrStderr(), comparisons)
 				if r.JSON {
@@ -72,7 +74,8 @@ func newPolicyLog() *cobra.Command {
 	return cmd
 }
 
-// printComparisons says how many requests each shadow has seen, since an empty log may also mean a failover.
+// printComparisons prints how many requests each shadow has seen, and on how many it differed. An empty log alone does
+// not show that a shadow agrees, since the log is lost in a failover.
 func printComparisons(out io.Writer, comparisons []client.Comparison) {
 	for _, c := range comparisons {
 		var differed uint64
@@ -95,7 +98,7 @@ func printDecision(out io.Writer, d *client.Decision) {
 		}
 	}
 	free := fmt.Sprintf("%d of %d free, ", q.Available, q.Limit)
-	if q.Limit == semaphore.LimitMax && cli.IsTerminal(out) { // A pure rate has this limit.
+	if q.Limit == semaphore.LimitMax && cli.IsTerminal(out) { // A semaphore that only limits a rate has this limit.
 		free = ""
 	}
 	request := describeRequest(q.Requested, q.Attributes, q.Cost)
@@ -114,7 +117,7 @@ func printDecision(out io.Writer, d *client.Decision) {
 	}
 }
 
-// answerOf converts what describeAnswer needs.
+// answerOf converts the client's type of an answer, with only the fields that describeAnswer needs.
 func answerOf(a *client.PolicyAnswer) *policies.Answer {
 	return &policies.Answer{
 		Decision: a.Decision,

@@ -137,8 +137,8 @@ func newPolicyLs() *cobra.Command {
 	return cmd
 }
 
-// boundNames names each semaphore and template that is bound to a policy once, and can mark those that have it as their
-// shadow.
+// boundNames lists the semaphores and templates that are bound to p, each once. With markShadows, a name gets a note if
+// it has p as its shadow, whose decisions are not enforced.
 func boundNames(p *client.Policy, markShadows bool) (names []string) {
 	for i, u := range p.UsedBy {
 		// The server lists a shadow right after the policy of the same semaphore.

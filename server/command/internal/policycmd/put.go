@@ -16,12 +16,17 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// The server stores several versions of a policy, and lists the active one first, as Versions[0]. Semaphores and
+// templates use a policy through bindings, which UsedBy lists. A binding follows the active version, unless it is
+// pinned to a version by a prefix of its SHA-256. A shadow is a binding whose decisions are not enforced. So an upload
+// or an activation may affect no request, and much of this file tells the user so.
+
 // versionDigitsMin is the fewest digits of a SHA-256 that the server takes for a version.
 const versionDigitsMin = 8
 
 func newPolicyPut() *cobra.Command {
 	r := &cli.Remote{}
-	var dry bool
+	var dryRun bool
 	var inactive bool
 	var version string
 	cmd := &cobra.Command{
@@ -30,7 +35,9 @@ func newPolicyPut() *cobra.Command {
 		Example: "  permitd policy put gold gold.wasm",
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if (len(args) == 2) == (version != "") {
+			hasFile := len(args) == 2
+			hasVersion := version != ""
+			if hasFile == hasVersion {
 				return errors.New("give a FILE, or --version for a stored one")
 			}
 			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
@@ -46,7 +53,7 @@ func newPolicyPut() *cobra.Command {
 					put, check = c.AddPolicyVersion, c.CheckPolicyVersion
 				}
 				stop := cli.ShowWait(cmd, "the server to compile and check "+args[0])
-				if dry {
+				if dryRun {
 					report, err := check(ctx, args[0], bytes.NewReader(module))
 					stop()
 					if err != nil {
@@ -64,11 +71,11 @@ func newPolicyPut() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return printPut(r, cmd, &p, fmt.Sprintf("%x", sha256.Sum256(module)), true)
+				return printPut(r, cmd, &p, fmt.Sprintf("%x", sha256.Sum256(module)), true /* uploaded */)
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&dry, "dry-run", false, "only check the module, on the server")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only check the module, on the server")
 	cmd.Flags().BoolVar(&inactive, "inactive", false,
 		"store the module without activating it, for example to shadow it first")
 	cmd.Flags().StringVar(&version, "version", "", "SHA-256 of a stored version to activate, or its first 8 digits")
@@ -78,7 +85,8 @@ func newPolicyPut() *cobra.Command {
 	return cmd
 }
 
-// activateVersion first warns if the activation changes no decision. A token that cannot read is warned afterwards.
+// activateVersion activates the stored version whose SHA-256 begins with digits. If that changes no decision, it warns
+// beforehand. If it cannot read the policy, as with a token that lacks the right, it warns afterwards.
 func activateVersion(
 	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client, name, digits string,
 ) error {
@@ -92,6 +100,7 @@ func activateVersion(
 	p, err := c.RevertPolicy(ctx, name, digits)
 	stop()
 	if refusal, ok := errors.AsType[*client.Problem](err); ok {
+		// The server's text goes on like this: the configuration of the semaphore "db".
 		if config, ok := strings.CutPrefix(refusal.Want, "a module that takes "); ok {
 			return cli.ExitWith(cli.ExitData, fmt.Errorf("nothing was changed, because version %.12s refuses %s (%s). "+
 				"First pin each such binding: permitd policy bind NAME %s --version %.12[1]s --keep-settings --config CONFIG",
@@ -104,30 +113,30 @@ func activateVersion(
 	if readErr != nil {
 		warnIfNoDecisionChanges(cmd, &p, p.PreviousSHA256, p.Versions[0].SHA256)
 	}
-	return printPut(r, cmd, &p, p.Versions[0].SHA256, false)
+	return printPut(r, cmd, &p, p.Versions[0].SHA256, false /* uploaded */)
 }
 
-// warnIfNoDecisionChanges says what would have an effect on requests, if going from one active version to the next has
-// none.
+// warnIfNoDecisionChanges warns if switching p from the version previous to the version active affects no request. The
+// warning says what to do instead.
 func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, active string) {
-	pinned := ""
-	bound, followed := false, false
+	pinned := "" // This is the first semaphore or template whose enforced binding is pinned to another version.
+	anyEnforced, anyFollowsActive := false, false
 	for _, u := range p.UsedBy {
-		bound = bound || !u.Shadow
+		anyEnforced = anyEnforced || !u.Shadow
 		switch {
 		case u.Shadow:
 		case u.Version == "":
-			followed = true
+			anyFollowsActive = true
 		case !strings.HasPrefix(active, u.Version):
 			pinned = cmp.Or(pinned, u.Semaphore)
 		}
 	}
 	switch {
-	case followed && previous != active:
+	case anyFollowsActive && previous != active: // The switch has an effect.
 	case pinned != "":
 		cli.Warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, "+
 			"run `permitd policy bind %[1]s %s --version %.12s --keep-settings`", pinned, p.Name, active)
-	case bound:
+	case anyEnforced:
 		cli.Warn(cmd, "this changes no decision, because version %.12s decides already. "+
 			"`permitd policy versions %s` lists the others", active, p.Name)
 	default:
@@ -135,8 +144,9 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, act
 	}
 }
 
-// printPut prints the report of a version, and says who does not use that version. A terminal is also told what runs
-// now and what ran before, and gets the report only if the version was just uploaded.
+// printPut prints the result of uploading or activating a version of p, and warns of bindings that stay pinned to other
+// versions. A script gets the module's report, or p as JSON. A terminal gets the report only after an upload, and is
+// also told which version is active now and which was before.
 func printPut(r *cli.Remote, cmd *cobra.Command, p *client.Policy, version string, uploaded bool) error {
 	active := version == p.Versions[0].SHA256
 	if !active {
@@ -181,12 +191,12 @@ func printPut(r *cli.Remote, cmd *cobra.Command, p *client.Policy, version strin
 // describeInactive says where a version that is not active decides, or else how to try it.
 func describeInactive(p *client.Policy, version string) string {
 	var pinned []string
-	keep := ""
+	keepFlag := ""
 	for _, u := range p.UsedBy {
 		if u.Shadow {
 			continue
 		}
-		keep = " --keep-settings"
+		keepFlag = " --keep-settings"
 		if u.Version != "" && strings.HasPrefix(version, u.Version) {
 			pinned = append(pinned, u.Semaphore)
 		}
@@ -195,15 +205,19 @@ func describeInactive(p *client.Policy, version string) string {
 		return "stored, and decides where it is pinned: " + strings.Join(pinned, ", ")
 	}
 	return fmt.Sprintf("stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s%s",
-		p.Name, version, keep)
+		p.Name, version, keepFlag)
 }
 
-// usersOf names the semaphores and templates that use a version.
+// usersOf lists the semaphores and templates that use a version of p, such as "db" or "db (shadow, pinned)".
 func usersOf(p *client.Policy, version string) []string {
 	users := []string{}
 	for _, u := range p.UsedBy {
 		active := version == p.Versions[0].SHA256
-		if !strings.HasPrefix(version, u.Version) || (u.Version == "" && !active) {
+		usesVersion := active
+		if u.Version != "" {
+			usesVersion = strings.HasPrefix(version, u.Version)
+		}
+		if !usesVersion {
 			continue
 		}
 		var notes []string
@@ -214,7 +228,11 @@ func usersOf(p *client.Policy, version string) []string {
 		if u.Version != "" && active {
 			notes = append(notes, "pinned")
 		}
-		users = append(users, strings.TrimSuffix(u.Semaphore+" ("+strings.Join(notes, ", ")+")", " ()"))
+		user := u.Semaphore
+		if len(notes) > 0 {
+			user += " (" + strings.Join(notes, ", ") + ")"
+		}
+		users = append(users, user)
 	}
 	return users
 }
