@@ -49,9 +49,9 @@ func findProgram(name string) (string, error) {
 	return "", cli.ExitWith(cli.ExitCannotRun, err)
 }
 
-// jobEnvironment returns the job's variables, which describe what a run holds. wants are the NAME[=PERMITS] of the
-// command line. The variables of the second one end in _2, and so on, because names such as a/b and a-b would map to
-// the same variable. Those of a permitd run around this one are dropped.
+// jobEnvironment returns this process's environment, with variables that tell the job what run holds. They replace any
+// that were inherited from an outer permitd run. wants are the NAME[=PERMITS] of the command line. The variables of the
+// second semaphore end in _2, and so on. Its name would not do as a suffix, since a/b and a-b would look the same.
 func jobEnvironment(run outerRun, wants []string) []string {
 	own := []string{
 		"PERMITD_FENCE=" + strconv.FormatInt(run.Fence, 10),

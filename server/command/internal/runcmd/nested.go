@@ -30,7 +30,7 @@ const (
 // outerRun is a permitd run and what it holds, as its job sees them. The lease string is not part of it.
 type outerRun struct {
 	job.Owner
-	// Server is what hashURL made of the URL.
+	// Server is the hash of the server's URL, from hashURL.
 	Server  string           `json:"server"`
 	ID      string           `json:"id"`
 	Holder  string           `json:"holder"`
@@ -39,7 +39,7 @@ type outerRun struct {
 	// Report is the path of $PERMITD_REPORT.
 	Report string `json:"report"`
 
-	// relation is what this process is to the run's job.
+	// relation says whether this process is a member of the run's job, a daemon that has left the job, or neither.
 	relation job.Relation
 }
 
@@ -68,7 +68,7 @@ func (r *runOptions) asOuterRun(l *client.Lease, owner job.Owner, report string)
 	}
 }
 
-// encodeRuns returns runsVariable as NAME=value. If the runs have too many slots, it leaves out the innermost.
+// encodeRuns returns runsVariable as NAME=value. It drops runs, the innermost first, until the value fits runsBytesMax.
 func encodeRuns(runs []outerRun) string {
 	text, _ := json.Marshal(runs) // These types can always be encoded.
 	if len(text) > runsBytesMax {
@@ -91,15 +91,19 @@ func (run outerRun) holds(wants []string) (some, all bool) {
 	return some, all
 }
 
-// shareOuterRun returns the innermost run around this one whose permits it now shares, or nil if it needs its own. In
-// that case it sets r.nestingNotice.
+// shareOuterRun carries out --reentrant. It joins the job of the innermost outer run that holds all of wants, and
+// returns that run. It returns nil if this run needs a lease of its own, and an error if outer runs hold only a part of
+// wants. If an outer run holds wanted permits that this run may not share, shareOuterRun sets r.nestingNotice.
 func (r *runOptions) shareOuterRun(wants []string) (*outerRun, error) {
 	const mayDeadlock = "a permitd run around this one holds permits that this run asks for, " +
 		"so it may be waiting for itself; "
 	holdsPart := false
 	for _, run := range r.outer {
-		switch some, all := run.holds(wants); {
-		case !some || run.Server != hashURL(r.URL):
+		some, all := run.holds(wants)
+		if !some || run.Server != hashURL(r.URL) {
+			continue
+		}
+		switch {
 		case run.relation == job.Daemon:
 			r.nestingNotice = mayDeadlock + "that run has --keep-daemons, " +
 				"so it shares nothing with a process that has started its own session"
@@ -107,7 +111,7 @@ func (r *runOptions) shareOuterRun(wants []string) (*outerRun, error) {
 			r.nestingNotice = mayDeadlock + "pass --reentrant to share them"
 		case !all:
 			holdsPart = true
-		case run.Share():
+		case run.Share(): // This call joins the job. It fails if this process is no longer a member.
 			return &run, nil
 		}
 	}

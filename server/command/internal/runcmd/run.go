@@ -25,6 +25,9 @@ import (
 	"github.com/permitd/permitd/server/internal/job"
 )
 
+// permitd run waits for a lease, runs a job, and releases the lease when the job is over. The job is the user's command
+// with all its descendants. If the job calls permitd run again, the first run is an outer run of the second.
+
 // runOptions has the flags of run, and the state of one run.
 type runOptions struct {
 	cli.Remote
@@ -42,9 +45,9 @@ type runOptions struct {
 	quiet         bool
 	reentrant     bool
 	keepDaemons   bool
-	// outer has the runs around this one, the innermost first.
+	// outer has the outer runs of this run, the innermost first.
 	outer []outerRun
-	// nestingNotice is the notice that one of them holds some of the wanted permits. It is empty once it was printed.
+	// nestingNotice warns that an outer run holds some of the wanted permits. It is cleared once it was printed.
 	nestingNotice string
 	// messages queues run's own output, so that a stalled stderr holds up no renewal and no release.
 	messages *cli.LogQueue
@@ -226,7 +229,8 @@ func (r *runOptions) run(cmd *cobra.Command, names, command []string) error {
 // acquireAndExecute runs the job under a lease of its own.
 func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, names []string, spec job.Spec) error {
 	r.request.NestedIn = os.Getenv("PERMITD_LEASE_IDS")
-	// Without "none", `permitd why` would take all jobs with the default holder for one job.
+	// `permitd why` finds deadlocks by NestedIn, or else by the holder's name. Unrelated jobs can have the same default
+	// name, so "none" says that this run holds no other lease while it waits.
 	if r.request.NestedIn == "" && r.request.Holder == "" {
 		r.request.NestedIn = "none"
 	}
@@ -245,7 +249,8 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 
 	lease, err := r.waitForPermits(ctx, c, semaphore, signals, cmd.ErrOrStderr())
 	if errors.Is(err, signalError(syscall.SIGTERM)) {
-		cancel(callopt.ErrUnfinished) // The grant may just have arrived.
+		// The grant may just have arrived. With this cause, its release frees --key for another run to do the job.
+		cancel(callopt.ErrUnfinished)
 	}
 	if err != nil {
 		cancel(nil)
@@ -274,27 +279,31 @@ func defaultHolder(program string) string {
 	return strings.ToValidUTF8(holder[:min(len(holder), semaphore.HolderMax)], "")
 }
 
-// execute runs the job to its end, notes its report in the lease, and returns how run ends. unfinished is true if
-// SIGTERM has cut the job short, so that another run with the same key should do it again.
+// execute runs the job to its end, and passes what the job wrote to $PERMITD_REPORT on to the lease. The error carries
+// the exit code of permitd run. unfinished is true if SIGTERM has cut the job short, so that another run with the same
+// key should repeat the job.
 func (r *runOptions) execute(
 	cmd *cobra.Command, c *client.Client, lease *client.Lease, wants []string, spec job.Spec, signals chan os.Signal,
 ) (unfinished bool, _ error) {
 	stderr := cmd.ErrOrStderr()
-	path, err := createTemp("permitd-report-")
-	// Most jobs report nothing, and must run on a read-only file system.
+	reportPath, err := createTemp("permitd-report-")
+	// A job must also run on a read-only file system. Most jobs report nothing, so only one with --cost gets a notice.
 	if err != nil && len(r.request.Cost) > 0 {
 		cli.PrintNotice(stderr, "$PERMITD_REPORT is ignored: %v; set TMPDIR to a writable directory", err)
 	}
-	defer func() { _ = os.Remove(path) }()
-	spec.Roster, _ = createTemp("permitd-roster-") // Without it, the job only does not wait for its sharers.
+	defer func() { _ = os.Remove(reportPath) }()
+	// Nested --reentrant runs list themselves in this file, so that the job can wait for them. This is best effort:
+	// without the file, the job runs but does not wait for those runs.
+	spec.Roster, _ = createTemp("permitd-roster-")
 	defer func() { _ = os.Remove(spec.Roster) }()
 	// Warnings come before the output of the job.
 	r.messages.Flush()
-	spec.TempFile = path
+	spec.TempFile = reportPath
 	spec.OwnGroup = !job.Foreground()
 	spec.CommandFirst = r.killMode == "mixed"
 	spec.KeepDaemons = r.keepDaemons
-	// With --release-on-disconnect there is no grace, because the permits are free as soon as this process dies.
+	// spec.Grace is the time between SIGTERM and SIGKILL for the job if this process dies. With --release-on-disconnect
+	// there is no grace, because the permits are then free at once.
 	if r.onLost == "term" && !r.request.ReleaseOnDisconnect {
 		spec.Grace = r.stopGrace
 	}
@@ -302,40 +311,41 @@ func (r *runOptions) execute(
 		spec.Grace = min(spec.Grace, keyedGraceMax)
 	}
 	if r.onLost != "ignore" {
-		// A Deadline of 0 would mean none.
-		spec.Deadline = max(1, lease.Validity())
+		// The job is killed at the deadline, unless renewals move it. A Deadline of 0 would mean none.
+		spec.Deadline = max(time.Nanosecond, lease.Validity())
 	}
 	// If ^Z suspended only this process, the job would go on without anyone to watch the lease.
 	if spec.OwnGroup {
 		signal.Notify(signals, syscall.SIGTSTP, syscall.SIGCONT)
 	}
-	self := r.asOuterRun(lease, spec.Owner(), cmp.Or(path, os.DevNull))
-	// Of two values of a variable, exec.Cmd passes on the last.
-	env := append(jobEnvironment(self, wants), encodeRuns(append([]outerRun{self}, r.outer...)))
+	self := r.asOuterRun(lease, spec.Owner(), cmp.Or(reportPath, os.DevNull))
+	runsAroundJob := append([]outerRun{self}, r.outer...)
+	// The new list of runs overrides an inherited one, because exec.Cmd passes on only the last value of a variable.
+	env := append(jobEnvironment(self, wants), encodeRuns(runsAroundJob))
 	process := &exec.Cmd{Env: env, Stdin: cmd.InOrStdin(), Stdout: cmd.OutOrStdout(), Stderr: r.messages.To}
 	j, err := job.Start(process, spec, stderr)
 	if err != nil {
 		return false, cli.ExitWith(cli.ExitCannotRun, err)
 	}
-	lost := r.supervise(c, lease, j, signals, stderr)
+	leaseLost := r.watchJob(c, lease, j, signals, stderr)
 	j.Close()
 	if killed := j.Killed(); len(killed) > 0 && !r.quiet {
 		cli.PrintNotice(stderr, "killed %s, still running %v after the command ended; allow more with --stop-grace",
 			strings.Join(killed, ", "), r.leftoverGrace)
 	}
-	report, err := readReport(path)
+	report, err := readReport(reportPath)
 	if err != nil {
 		cli.PrintNotice(stderr, "$PERMITD_REPORT: %v", err)
 	}
 	lease.Settle(report.used)
 	lease.Backoff(report.backoff)
-	return j.Unfinished(), jobError(j.Status(), lost)
+	return j.Unfinished(), jobError(j.Status(), leaseLost)
 }
 
-// jobError returns how run ends after a job with this status. It is nil for a success.
-func jobError(status syscall.WaitStatus, lost bool) error {
+// jobError turns the job's status into the error with which permitd run exits. It returns nil for a success.
+func jobError(status syscall.WaitStatus, leaseLost bool) error {
 	switch {
-	case lost:
+	case leaseLost:
 		return cli.ExitWith(cli.ExitLost, nil)
 	case status.Signaled():
 		return signalError(status.Signal())
@@ -345,7 +355,7 @@ func jobError(status syscall.WaitStatus, lost bool) error {
 	return nil
 }
 
-// signalError is a signal that ends the command, or that came while there was none yet.
+// signalError is a signal that has ended the user's command, or has interrupted the wait for permits.
 type signalError syscall.Signal
 
 func (s signalError) Error() string { return syscall.Signal(s).String() }
@@ -359,11 +369,12 @@ func (r *runOptions) finish(err error) error {
 		if os.Getpid() != 1 {
 			job.Raise(syscall.Signal(s))
 		}
-		// The signal did not end this process.
+		// The signal did not end this process, so exit with the code by which a shell reports that signal.
 		return cli.ExitWith(128+int(s), nil)
 	}
-	// No permit is held any more, so a slow reader may take its time. The last line may explain why the job stopped.
-	r.messages.Wait(nil)
+	// No permit is held any more, so a slow reader of stderr may take its time. The last message may explain why the
+	// job stopped.
+	r.messages.Wait(nil /* deadline */)
 	return err
 }
 

@@ -23,16 +23,29 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// A job must have ended before the server can give its permits to somebody else, even if the server is unreachable. So
+// permitd run watches the lease's validity, the time for which the lease may still be trusted without a renewal. Say
+// the TTL is 30 s, --stop-grace is 10 s, and the renewals stop getting through:
+//
+//	validity left   what happens
+//	10 s            The lease counts as lost, and the job gets SIGTERM.
+//	300 ms          The job gets SIGKILL.
+//	200 ms          The supervisor kills the job, in case permitd run is suspended and has not done so.
+//
+// The supervisor is a separate process, under which package job runs the command. It acts as a watchdog: it kills the
+// job at a deadline, which permitd run keeps moving while the lease is renewed.
+
 const (
 	// killMarginMax is the longest time by which SIGKILL precedes the end of the lease's validity.
 	killMarginMax = 300 * time.Millisecond
 	// validityPollInterval is the longest time between two checks of the validity. A single timer would not do, because
 	// timers stand still while the machine is suspended.
 	validityPollInterval = 100 * time.Millisecond
-	// watchdogLag is how much later the job's supervisor kills it if run has not. That is safe, because the permits
-	// stay taken for 300 ms or more after the validity.
+	// watchdogLag is the time from permitd run's own SIGKILL to the supervisor's deadline. With a short TTL, that
+	// deadline is after the end of the validity. This is safe, because the permits stay taken for 300 ms or more.
 	watchdogLag = 100 * time.Millisecond
-	// keyedGraceMax is how long the job of a dead run has to stop, before another run with its key may start.
+	// keyedGraceMax is the most time that a job gets to stop after its permitd run with --key has died. The job must be
+	// gone before another run with that key can take the lease over.
 	keyedGraceMax = semaphore.TakeoverDelay - time.Second
 	// termMarginMax is the longest time by which SIGTERM precedes the end of the validity. Whatever its TTL, a lease is
 	// valid for at most 9.5 minutes at a time.
@@ -41,25 +54,29 @@ const (
 	diagnosisTimeout = time.Second
 )
 
-// The client reports these reasons for a lost lease, besides the causes of its end that package semaphore names.
+// A client.LostError has one of these reasons, or one of package semaphore, such as semaphore.EndExpired.
 const (
 	lostRevoked      = "revoked"
 	lostDisconnected = "disconnected"
 )
 
-// stopMargins returns how long before the end of its validity the job of a lease that is not renewed gets SIGTERM and
-// SIGKILL. Both shrink with a short TTL: just before a renewal, a healthy lease of 1 s is valid for only 370 ms less
-// the time of a commit.
+// stopMargins returns how much validity is left when the job gets SIGTERM, and how much when it gets SIGKILL.
+//
+// A healthy lease must never reach these margins, so both shrink with a short TTL. Just before a renewal, a lease of 1
+// s is valid for only 370 ms less the time of a commit. Its margins are 50 ms and 0. With a TTL of 2 s they are 500 ms
+// and 100 ms. From 4 s on, they are up to a third of the TTL and 300 ms.
 func (r *runOptions) stopMargins(ttl time.Duration) (term, kill time.Duration) {
-	spare := max(0, ttl-time.Second)
-	kill = min(killMarginMax, spare/10)
+	beyondOneSecond := max(0, ttl-time.Second)
+	kill = min(killMarginMax, beyondOneSecond/10)
 	if r.onLost == "kill" {
 		return kill, kill
 	}
-	return max(kill, min(r.stopGrace, ttl/3, termMarginMax, max(spare/2, ttl/20))), kill
+	shortTTLCap := max(beyondOneSecond/2, ttl/20) // This is below ttl/3 only for a TTL under 3 s.
+	term = min(r.stopGrace, ttl/3, termMarginMax, shortTTLCap)
+	return max(kill, term), kill
 }
 
-// ttlOf returns the TTL on which the margins are based. --key may have taken over a lease without one.
+// ttlOf returns the TTL on which the margins are based. A lease that --key took over may have none, and gets a minute.
 func ttlOf(lease *client.Lease) time.Duration { return cmp.Or(cli.Millis(lease.TTLMS), time.Minute) }
 
 // warnOfShortGrace warns a person who has passed --stop-grace that a job may get less time when its lease is lost.
@@ -78,40 +95,41 @@ func (r *runOptions) warnOfShortGrace(cmd *cobra.Command, ttl time.Duration) {
 		parse.FormatDuration(ttl), parse.FormatAge(grace), advice)
 }
 
-// supervise passes signals on until the job is over. When the lease is lost, or its validity is about to end, the job
-// is stopped: by then nobody else has the permits.
-func (r *runOptions) supervise(
+// watchJob passes signals on to the job until the job is over. If the lease is lost or its validity is about to end,
+// watchJob carries out --on-lost. It reports whether it has stopped the job for that reason.
+func (r *runOptions) watchJob(
 	c *client.Client, lease *client.Lease, j *job.Job, signals <-chan os.Signal, stderr io.Writer,
 ) (lost bool) {
 	ttl := ttlOf(lease)
 	termMargin, killMargin := r.stopMargins(ttl)
-	ended := lease.Context().Done()
+	leaseEnded := lease.Context().Done()
 	pollInterval := min(validityPollInterval, ttl/50)
 	poll := time.NewTicker(pollInterval)
 	defer poll.Stop()
 	var reporting sync.WaitGroup
 	defer reporting.Wait()
-	var termAt time.Time
-	// Without its monotonic reading, the time also passes while the machine is suspended.
+	var termSentAt time.Time
+	// Round(0) strips the monotonic clock, which stands still while the machine is suspended. The wall clock goes on.
 	lastPoll := time.Now().Round(0)
-	expired := false
-	reportedSharer := false
+	killedBySupervisor := false
+	reportedNestedRun := false
 	for {
 		validityLeft := lease.Validity()
-		// The supervisor's deadline passes only if this process has missed it.
-		suspended := expired || time.Since(lastPoll) > 10*pollInterval
+		// This process was probably suspended if the supervisor had to kill the job, or if ten polls were missed.
+		suspended := killedBySupervisor || time.Since(lastPoll) > 10*pollInterval
 		lastPoll = time.Now().Round(0)
 		cause, _ := errors.AsType[*client.LostError](context.Cause(lease.Context()))
 		if cause != nil && freedByPerson(cause) {
 			// The permits are free already, so haste gains nothing, and the job gets time to end well.
 			validityLeft = ttl/3 + killMargin
 		}
-		if !lost && (cause != nil || expired || validityLeft <= termMargin) {
+		if !lost && (cause != nil || killedBySupervisor || validityLeft <= termMargin) {
 			lost = true
-			if r.onLost == "term" && validityLeft > killMargin {
-				termAt = time.Now()
+			hasTimeForTerm := validityLeft > killMargin
+			if r.onLost == "term" && hasTimeForTerm {
+				termSentAt = time.Now()
 			}
-			action := r.handleLoss(j, validityLeft > killMargin)
+			action := r.handleLoss(j, hasTimeForTerm)
 			reporting.Go(func() { r.reportLoss(stderr, c, lease, cause, suspended, action) })
 		}
 		if r.onLost != "ignore" {
@@ -120,28 +138,31 @@ func (r *runOptions) supervise(
 				j.KillWithin(min(r.stopGrace, validityLeft-killMargin))
 			}
 		}
-		// Pending signals go first, because a ^C may be why the command has ended.
-		if len(signals) == 0 && j.Advance(r.stopGrace, r.leftoverGrace) {
-			if !termAt.IsZero() && j.Overdue() && !r.quiet {
-				took := time.Since(termAt)
+		// Advance sends the job the signals that are due. But signals that this process has received are forwarded
+		// first, because a ^C may be why the command has ended.
+		jobIsOver := len(signals) == 0 && j.Advance(r.stopGrace, r.leftoverGrace)
+		if jobIsOver {
+			if !termSentAt.IsZero() && j.Overdue() && !r.quiet {
+				took := time.Since(termSentAt)
 				reporting.Wait()
 				cli.PrintNotice(stderr, "sent SIGKILL, because the job still ran %s after SIGTERM",
 					parse.FormatAge(took))
 			}
 			return lost && r.onLost != "ignore"
 		}
-		if !reportedSharer && !r.quiet && j.Awaited() != "" {
-			reportedSharer = true
+		// A nested permitd run with --reentrant can outlive the command, and the job then waits for it.
+		if !reportedNestedRun && !r.quiet && j.Awaited() != "" {
+			reportedNestedRun = true
 			cli.PrintNotice(stderr, "the command has ended; waiting for %s, which shares its permits", j.Awaited())
 		}
 		select {
 		case e, ok := <-j.Events():
 			j.Handle(e, ok)
-			expired = expired || e.Expired
+			killedBySupervisor = killedBySupervisor || e.Expired
 		case s := <-signals:
 			j.Forward(s.(syscall.Signal))
-		case <-ended:
-			ended = nil
+		case <-leaseEnded:
+			leaseEnded = nil
 		case <-poll.C:
 			job.ReapAsInit()
 		}
@@ -158,11 +179,11 @@ func freedByPerson(loss *client.LostError) bool {
 }
 
 // handleLoss carries out --on-lost, and returns a description of what it did.
-func (r *runOptions) handleLoss(j *job.Job, timeLeft bool) string {
+func (r *runOptions) handleLoss(j *job.Job, hasTimeForTerm bool) string {
 	switch {
 	case r.onLost == "ignore":
 		return "the command goes on without it"
-	case r.onLost == "term" && timeLeft:
+	case r.onLost == "term" && hasTimeForTerm:
 		j.Stop(syscall.SIGTERM)
 	default:
 		j.Stop(syscall.SIGKILL)
@@ -172,11 +193,12 @@ func (r *runOptions) handleLoss(j *job.Job, timeLeft bool) string {
 	return "stopping the command"
 }
 
-// reportLoss prints that the lease is lost, and what that means.
+// reportLoss prints the likely reason why the lease is lost, followed by action, which handleLoss has returned. cause
+// is nil if the lease has not ended yet.
 func (r *runOptions) reportLoss(
 	stderr io.Writer, c *client.Client, lease *client.Lease, cause *client.LostError, suspended bool, action string,
 ) {
-	silence, err := lease.Silence()
+	sinceRenewal, err := lease.Silence()
 	left := lease.Validity()
 	switch {
 	case r.quiet:
@@ -187,7 +209,7 @@ func (r *runOptions) reportLoss(
 			"it reached hold_max, and `permitd edit --hold-max` allows longer", parse.FormatAge(left), action)
 	case suspended:
 		cli.PrintNotice(stderr, "the lease could not be renewed while permitd run was suspended; %s", action)
-	case cause != nil && silence < ttlOf(lease)/2:
+	case cause != nil && sinceRenewal < ttlOf(lease)/2:
 		// The lease cannot have run out yet, so the server has forgotten it.
 		cli.PrintNotice(stderr, "the server no longer has the lease, perhaps after a loss of data; %s", action)
 	default:
@@ -204,7 +226,7 @@ func (r *runOptions) reportLoss(
 			err = errors.New("the server was down or slow, and is ready again")
 		}
 		cli.PrintNotice(stderr, "the lease was not renewed for %s (%v); %s",
-			parse.FormatAge(silence), rootCause(err), action)
+			parse.FormatAge(sinceRenewal), rootCause(err), action)
 	}
 }
 
