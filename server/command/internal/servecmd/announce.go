@@ -33,7 +33,7 @@ func waitUntilReady(ctx context.Context, ready func(context.Context) error, log 
 	logged := ""
 	for timeout := startQuorumTimeout; ; timeout = notReadyLogInterval {
 		attempt, cancel := context.WithTimeout(ctx, timeout)
-		// This fails at once where only a person can help.
+		// ready waits for a quorum, but fails at once if an operator must act, as for a missing right on Redis.
 		err := ready(attempt)
 		cancel()
 		if err == nil {

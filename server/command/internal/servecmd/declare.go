@@ -29,45 +29,46 @@ import (
 // declareFile returns the file of --declare for watching, and prepares what declareLoop needs.
 func (s *serveOptions) declareFile(memory *memlimit.Limit) *watchedFile {
 	s.declareToken = rand.Text()
-	s.declared = make(chan *declare.File, 1)
+	s.pendingImport = make(chan *declare.File, 1)
 	f := &watchedFile{flag: "--declare", paths: []string{s.declare}, limit: textfile.DocumentMax}
-	f.mayRead = func() error { return checkTextFits(s.declare, memory) }
+	f.checkBeforeRead = func() error { return checkTextFits(s.declare, memory) }
 	f.apply = func(texts [][]byte) error {
-		readModule := func(module string) ([]byte, error) { return f.readNamed(declare.ResolvePath(s.declare, module)) }
+		readModule := func(path string) ([]byte, error) { return f.readModule(declare.ResolvePath(s.declare, path)) }
 		d, err := readDeclared(texts[0], readModule, memory)
-		if err == nil && len(s.redis) == 0 { // With Redis, it is not yet known who will lead.
+		// Only the leader needs memory for the state. With Redis that may be another server, so declareLoop checks it.
+		if err == nil && len(s.redis) == 0 {
 			err = checkStateFits(d, memory)
 		}
 		if err != nil {
 			return err
 		}
-		// This version replaces one that still waits.
+		// This version of the file replaces any older one that declareLoop has not taken yet.
 		select {
-		case <-s.declared:
+		case <-s.pendingImport:
 		default:
 		}
-		s.declared <- d
+		s.pendingImport <- d
 		return nil
 	}
 	return f
 }
 
-// declareLater hands a file back to declareLoop, unless a newer one waits already.
-func (s *serveOptions) declareLater(d *declare.File) {
+// requeueImport hands d back to declareLoop, unless a newer version of the file waits already.
+func (s *serveOptions) requeueImport(d *declare.File) {
 	select {
-	case s.declared <- d:
+	case s.pendingImport <- d:
 	default:
 	}
 }
 
-// seedFunc is the type of engine.Config.Seed.
+// seedFunc is the type of engine.Config.Seed, which returns the first records of a new cluster.
 type seedFunc = func(context.Context) (map[string]string, error)
 
-// withDeclareCheck makes seed fail if the new cluster would be empty, and the file of --declare is invalid by itself.
-// Such a cluster would grant whatever its callers ask for. The engine calls its Seed only for a store that was never
-// used. After an error it stores no state, so the next start is a first start again.
+// withDeclareCheck wraps seed, so that an empty new cluster does not start with an invalid file of --declare. Such a
+// cluster would have no definitions, and grant whatever its callers ask for. The engine calls Seed only for a store
+// that was never used. After an error the engine stores nothing, so the next start checks the file again.
 func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seedFunc {
-	checked := false // A slow check must not delay one election after the other.
+	checked := false // An election may be repeated, and the check can be slow, so it runs only once.
 	return func(ctx context.Context) (map[string]string, error) {
 		records, err := seed(ctx)
 		if err != nil || records != nil || checked {
@@ -75,8 +76,8 @@ func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seed
 		}
 		checked = true
 		select {
-		case d := <-s.declared:
-			defer s.declareLater(d)
+		case d := <-s.pendingImport:
+			defer s.requeueImport(d)
 			if err := d.Validate(ctx, host); err != nil {
 				return nil, fmt.Errorf("--declare: %w", err)
 			}
@@ -86,18 +87,19 @@ func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seed
 	}
 }
 
-// withDeclareToken adds declareToken to a file of tokens. An invalid file stays as it is, for its reader to report.
+// withDeclareToken appends the token with which the server calls its own API to the text of the file of --tokens. An
+// invalid text stays as it is, and the caller reports the error when it parses the text.
 func (s *serveOptions) withDeclareToken(text []byte) []byte {
 	if _, err := server.ReadTokens(text); s.declareToken == "" || err != nil {
 		return text
 	}
-	decoded, _ := textfile.Decode(text) // ReadTokens has decoded it, too
+	decoded, _ := textfile.Decode(text) // This cannot fail, since ReadTokens has decoded the same text.
 	return fmt.Appendf(nil, "%s\n---\n- {name: permitd --declare, sha256: %x, scopes: [read, operate]}\n",
 		decoded, sha256.Sum256([]byte(s.declareToken)))
 }
 
-// declareLoop imports each new version of the file of --declare once the server is ready. A server with
-// other definitions is better than none, so problems are only reported.
+// declareLoop imports each new version of the file of --declare once the server is ready. A failed import is only
+// reported, since serving with outdated definitions is better than not serving.
 func (s *serveOptions) declareLoop(
 	ctx context.Context, srv *server.Server, at net.Addr, memory *memlimit.Limit, log *slog.Logger,
 ) {
@@ -124,14 +126,14 @@ func (s *serveOptions) declareLoop(
 	}
 	defer c.Close()
 	for ctx.Err() == nil {
-		// Ready usually waits, but it fails at once where only a person can help.
+		// Ready waits for a quorum, but fails at once if an operator must act, as for a missing right on Redis.
 		if srv.Ready(ctx) != nil {
 			time.Sleep(time.Second)
 			continue
 		}
 		var d *declare.File
 		select {
-		case d = <-s.declared:
+		case d = <-s.pendingImport:
 		case <-ctx.Done():
 			return
 		}
@@ -141,9 +143,9 @@ func (s *serveOptions) declareLoop(
 			continue
 		}
 		err := declare.WithExitCode(im.Import(ctx, c, d))
-		// The import is repeated after a change of leader.
+		// The cluster was unavailable, as during a change of leader, so the import is repeated.
 		if cli.ExitCode(err) == cli.ExitUnavailable {
-			s.declareLater(d)
+			s.requeueImport(d)
 			time.Sleep(time.Second)
 			continue
 		}
@@ -159,16 +161,17 @@ func (s *serveOptions) declareLoop(
 	}
 }
 
-// tenantBytes is how much of the memory limit a tenant with budgets needs while it is declared. The leader then has it
-// twice, in the parsed file and in its state, and takes no new semaphores once memory is low.
+// tenantBytes is how much of the memory limit an import needs for each tenant with budgets. During the import the
+// leader has the tenant twice, in the parsed file and in its state, and it refuses new semaphores once memory is low.
 const tenantBytes = 3 << 10
 
-// tooLargeToDeclare adds the advice to a reason. Its exit code keeps declareLoop from trying again.
+// tooLargeToDeclare returns the error for a file that does not fit in memory. Its exit code prevents a retry.
 func tooLargeToDeclare(reason error) error {
 	return cli.Misconfigured("the file is too large: %w. Use `permitd import`, or give the server more memory", reason)
 }
 
-// guardMemory returns a parse.Options.CheckMemory for a file that is read from now on.
+// guardMemory returns a function that fails unless the given number of further bytes fit within the memory limit. Each
+// reading of the file needs a new function.
 func guardMemory(memory *memlimit.Limit) func(bytes int) error {
 	guard := memlimit.NewGuard(memory.Ceiling())
 	return func(bytes int) error {

@@ -27,8 +27,8 @@ import (
 // filePollInterval is the time between two checks whether a file has changed.
 const filePollInterval = 2 * time.Second
 
-// watchedFile is a file, or several that belong together, which is read again on SIGHUP and when it changes. What is
-// compared is the content: the times of files behind links, as Kubernetes mounts them, tell nothing.
+// watchedFile is a file, or several that belong together, which is read again on SIGHUP and when it changes. Changes
+// are found by comparing contents, since modification times are unreliable behind the links that Kubernetes mounts.
 type watchedFile struct {
 	flag  string
 	paths []string
@@ -36,17 +36,18 @@ type watchedFile struct {
 	limit int64
 	// apply puts new contents into use. It gets one text for each path.
 	apply func(texts [][]byte) error
-	// mayRead, if set, is asked before each reading.
-	mayRead func() error
+	// checkBeforeRead, if set, is called before each reading. If it returns an error, the files are not read.
+	checkBeforeRead func() error
 
 	// unusable says that the last reading has failed.
 	unusable atomic.Bool
 	// applyError is what apply returned for the contents that were last read.
 	applyError error
-	// hashes are those of the contents as they were last read.
+	// hashes has the hash of each path's contents as they were last read.
 	hashes []uint64
-	// named has the files that the contents name, by path. The value is nil for a file that could not be read.
-	named map[string][]byte
+	// modules has the contents of the .wasm files that the file of --declare names, by path. A value is nil if the
+	// module could not be read. The map itself is nil until apply is first called.
+	modules map[string][]byte
 	// lastError is the error of the last reading, kept so that it is logged once.
 	lastError string
 }
@@ -120,19 +121,21 @@ func (s *serveOptions) certificateFiles(cfg *server.Config) *watchedFile {
 	return &watchedFile{flag: "--tls-cert", paths: []string{s.tlsCert, s.tlsKey}, limit: textfile.PEMMax, apply: apply}
 }
 
-// fileStates returns server.Config.WatchedFiles.
-func (s *serveOptions) fileStates(files watchedFiles) map[string]func() bool {
-	states := map[string]func() bool{}
+// unusableChecks returns a function for each file, which reports whether the file is unusable at present. The keys are
+// the flags without their dashes. The file of --declare is also unusable if its import has failed.
+func (s *serveOptions) unusableChecks(files watchedFiles) map[string]func() bool {
+	checks := map[string]func() bool{}
 	for _, f := range files {
-		states[strings.TrimPrefix(f.flag, "--")] = f.unusable.Load
+		checks[strings.TrimPrefix(f.flag, "--")] = f.unusable.Load
 	}
-	if unusable := states["declare"]; unusable != nil {
-		states["declare"] = func() bool { return unusable() || s.importFailed.Load() }
+	if unusable := checks["declare"]; unusable != nil {
+		checks["declare"] = func() bool { return unusable() || s.importFailed.Load() }
 	}
-	return states
+	return checks
 }
 
-// redisCertificate returns what the next connection to Redis would present. If that is nil, the connection says why.
+// redisCertificate returns the client certificate that the next connection to Redis would present, or nil if it cannot
+// be read. It ignores errors, because that connection will report them.
 func (s *serveOptions) redisCertificate() *x509.Certificate {
 	// Reading a pipe could block.
 	if !isRegular(s.redisCert) || !isRegular(s.redisKey) {
@@ -153,8 +156,8 @@ func isRegular(path string) bool {
 // error again.
 func (f *watchedFile) read() (changed bool, err error) {
 	defer func() { f.unusable.Store(err != nil) }()
-	if f.mayRead != nil {
-		if err := f.mayRead(); err != nil {
+	if f.checkBeforeRead != nil {
+		if err := f.checkBeforeRead(); err != nil {
 			return false, err
 		}
 	}
@@ -165,14 +168,15 @@ func (f *watchedFile) read() (changed bool, err error) {
 			return false, err
 		}
 		// A pipe that has been read to its end has no new content.
-		if f.named != nil && len(texts[i]) == 0 && !isRegular(path) {
+		wasReadBefore := f.modules != nil
+		if wasReadBefore && len(texts[i]) == 0 && !isRegular(path) {
 			return false, f.applyError
 		}
 		hashes[i] = maphash.Bytes(contentSeed, texts[i])
 	}
 	same := slices.Equal(hashes, f.hashes)
-	for path, before := range f.named {
-		// apply reports the error.
+	for path, before := range f.modules {
+		// A module that has become unreadable counts as changed, and apply then reports the error.
 		text, _ := textfile.ReadFile(path, policies.ModuleMax)
 		same = same && bytes.Equal(text, before)
 	}
@@ -181,16 +185,16 @@ func (f *watchedFile) read() (changed bool, err error) {
 	}
 	// The hashes are noted even if apply fails, or it would parse the same contents again and again.
 	f.hashes = hashes
-	f.named = map[string][]byte{}
+	f.modules = map[string][]byte{}
 	f.applyError = f.apply(texts)
 	return true, f.applyError
 }
 
-// readNamed reads, for apply, a module that the content names. A change of that file then counts as a change of the
-// content.
-func (f *watchedFile) readNamed(path string) (text []byte, err error) {
+// readModule reads a .wasm file for apply, and remembers its contents. From then on, a change of the module counts as a
+// change of f.
+func (f *watchedFile) readModule(path string) (text []byte, err error) {
 	text, err = textfile.ReadFile(path, policies.ModuleMax)
-	f.named[path] = text
+	f.modules[path] = text
 	return text, err
 }
 
@@ -206,7 +210,7 @@ func (files watchedFiles) watch(ctx context.Context, log *slog.Logger) {
 	<-ctx.Done()
 }
 
-// watch reads the file again on SIGHUP and when it changes, until ctx ends. What cannot be used changes nothing.
+// watch rereads the file on SIGHUP and when it changes, until ctx ends. After an error, the old contents stay in use.
 func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
@@ -214,13 +218,13 @@ func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 	tick := time.NewTicker(filePollInterval)
 	defer tick.Stop()
 	for {
-		asked := false
+		gotSIGHUP := false
 		select {
 		case <-ctx.Done():
 			return
 		case <-hangup:
-			asked = true
-			f.hashes = nil
+			gotSIGHUP = true
+			f.hashes = nil // This makes read apply the contents even if they are unchanged.
 		case <-tick.C:
 		}
 		changed, err := f.read()
@@ -229,7 +233,7 @@ func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 			errText = err.Error()
 		}
 		switch {
-		case err != nil && (asked || errText != f.lastError):
+		case err != nil && (gotSIGHUP || errText != f.lastError):
 			log.Error("cannot use "+f.flag+"; the previous version stays in use", "error", err)
 		case err == nil && changed:
 			log.Info("read " + f.flag + " again")

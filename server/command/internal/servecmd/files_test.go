@@ -58,7 +58,7 @@ func TestAFileIsUnusableUntilItIsMended(t *testing.T) {
 		_, err := strconv.Atoi(string(texts[0]))
 		return err
 	}
-	unusable := new(serveOptions).fileStates(watchedFiles{f})["tokens"]
+	unusable := new(serveOptions).unusableChecks(watchedFiles{f})["tokens"]
 	const missing = ""
 	for i, step := range []struct {
 		content string

@@ -47,8 +47,8 @@ type serveOptions struct {
 	emptyLists []string
 	// version is the release that the server says it is.
 	version string
-	// declared holds the newest file of --declare that was read, and is not declared yet.
-	declared chan *declare.File
+	// pendingImport holds the newest version of the file of --declare, until declareLoop takes it to import it.
+	pendingImport chan *declare.File
 	// importFailed says that the last such file could not be imported.
 	importFailed atomic.Bool
 	// declareToken is a token that this process gives itself to declare that file.

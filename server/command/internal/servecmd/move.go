@@ -85,7 +85,7 @@ func (o *moveOptions) checkDestination(warn func(string)) (err error) {
 	if o.fromEmbedded() {
 		check.source, _ = os.Stat(localnode.Path(o.from.data)) // The move reports a missing store.
 	}
-	return check.checkBothLevels("--to-data ", o.toData)
+	return check.checkParentAndChild("--to-data ", o.toData)
 }
 
 // move moves the data to the new store. It returns the line that tells the operator what was done.
@@ -102,7 +102,7 @@ func (o *moveOptions) move(ctx context.Context) (done string, _ error) {
 	}
 	defer func() { _ = closeStore(from) }() // Every write is on disk already.
 
-	// A move to the same embedded store takes an interrupted move back. The file cannot be opened twice.
+	// An operator undoes an interrupted move by moving the embedded store to itself. Its file cannot be opened twice.
 	to := from
 	if sameStore := o.fromEmbedded() && o.toEmbedded() && isStoreFile(oldFile, o.toData); !sameStore {
 		if to, err = o.openNewStore(); err != nil {

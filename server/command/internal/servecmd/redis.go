@@ -69,22 +69,23 @@ func (s *storeOptions) redisNodes(flag string, addrs []string, prefix string) (n
 	return nodes, nil
 }
 
-// checkFailover refuses a single node that can have two masters, unless the operator accepts that.
+// checkFailover refuses a store of only one node that is behind Sentinel or in cluster mode, unless the operator
+// accepts the risk. A partition can leave such a node with two Redis masters, each with a leader that grants permits.
 func (s *serveOptions) checkFailover(nodes []engine.Node, log *slog.Logger) error {
 	failsOver := slices.ContainsFunc(nodes, func(node engine.Node) bool {
 		n, ok := node.(*redisnode.Node)
 		return ok && n.FailsOver()
 	})
-	alone := failsOver && len(nodes) == 1
+	onlyNodeFailsOver := failsOver && len(nodes) == 1
 	switch {
-	case alone && !s.failoverRisk:
+	case onlyNodeFailsOver && !s.failoverRisk:
 		return cli.Misconfigured(
 			"--redis: with a single node behind Sentinel or in cluster mode, a partition that leaves two masters can " +
 				"double a limit. Use three nodes, or pass --accept-failover-risk")
-	case alone && !s.pauseMaxGiven:
+	case onlyNodeFailsOver && !s.pauseMaxGiven:
 		log.Warn("if a server stops at about the time of a failover of the only node, grants pause for the longest " +
 			"TTL in use, and budgets and quotas are emptied: see --recovery-pause-max")
-	case !alone && s.failoverRisk:
+	case !onlyNodeFailsOver && s.failoverRisk:
 		log.Warn("--accept-failover-risk has no effect: it is for a single node behind Sentinel or in cluster mode")
 	}
 	if failsOver && s.durable {
@@ -104,18 +105,21 @@ func warnOfUnverified(nodes []engine.Node, log *slog.Logger) {
 	}
 }
 
-// advertisedAddress is the address that other replicas are told. That is --advertise, with the listener's port added
-// if it is only an IP. Without the flag it is the listener's address. A server that listens on all addresses takes the
-// IP from which it connects to the nodes, if possible not a loopback one. That IP is known by the time it leads.
+// advertisedAddress returns the address at which other servers reach this one. That is --advertise, with the listener's
+// port added if the flag has only an IP. Without the flag it is the listener's address. A server that listens on all
+// addresses takes the IP from which it connects to the nodes, if possible not a loopback one. The server knows that IP
+// by the time it becomes the leader.
 func (s *serveOptions) advertisedAddress(listener net.Addr, nodes []engine.Node) string {
-	tcp, ok := listener.(*net.TCPAddr)
+	tcp, isTCP := listener.(*net.TCPAddr)
 	ip, err := netip.ParseAddr(s.advertise)
-	if len(s.redis) == 0 || !ok || (s.advertise != "" && err != nil) {
+	hasNameOrPort := s.advertise != "" && err != nil
+	if len(s.redis) == 0 || !isTCP || hasNameOrPort {
 		return s.advertise
 	}
 	if s.advertise == "" && tcp.IP.IsUnspecified() {
 		for _, node := range nodes {
-			if n, ok := node.(*redisnode.Node); ok && n.LocalIP().IsValid() && (!ip.IsValid() || ip.IsLoopback()) {
+			needsBetterIP := !ip.IsValid() || ip.IsLoopback()
+			if n, ok := node.(*redisnode.Node); ok && n.LocalIP().IsValid() && needsBetterIP {
 				ip = n.LocalIP()
 			}
 		}

@@ -19,12 +19,15 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// A backup or a damaged store may lack leases whose holders are still working. So permitd restore writes the data
+// together with a pause, during which the servers grant nothing and those leases run out.
+
 func readBackupFile(path string) (quorum.Image, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return quorum.Image{}, err
 	}
-	// It was only read.
+	// The file is only read, so an error of Close loses nothing.
 	defer func() { _ = file.Close() }()
 	image, err := quorum.ReadBackup(file)
 	if err != nil {
@@ -62,17 +65,20 @@ func NewRestore() *cobra.Command {
 			if wait < 0 || wait > semaphore.TTLMaxMax {
 				return fmt.Errorf("--wait must be 0s to %s", parse.FormatDuration(semaphore.TTLMaxMax))
 			}
-			if cmd.Flags().Changed("wait") {
+			waitGiven := cmd.Flags().Changed("wait")
+			if waitGiven {
 				cfg.Wait = func(map[string]string) time.Duration { return wait }
 			}
 			var err error
-			if cfg.Backup, err = s.readBackup(cmd.InOrStdin(), args, cmd.Flags().Changed("wait")); err != nil {
+			if cfg.Backup, err = s.readBackup(cmd.InOrStdin(), args, waitGiven); err != nil {
 				return cli.Misconfigured("%w", err)
 			}
 			overwritesRedis := len(s.redis) > 0 && len(args) > 0
 			if err := cli.Confirm(cmd, yes || !overwritesRedis, "Replace the data on the Redis nodes?"); err != nil {
 				return err
 			}
+			// Adopt is called if the nodes have data from another list of nodes, as after snapshots were copied to new
+			// addresses. An error stops the restore before it changes anything.
 			cfg.Adopt = func(former string, nodes int) error {
 				if cfg.Backup != nil {
 					fmt.Fprintf(cmd.OutOrStdout(),
@@ -96,7 +102,9 @@ func NewRestore() *cobra.Command {
 	return cmd
 }
 
-// readBackup reads the file that was named, or else what is left of the embedded store; nil for Redis nodes.
+// readBackup returns the data to restore. args may name a backup, a copy of permitd.db, or "-" for stdin. Without args,
+// the result is the readable part of the embedded store, or nil for Redis, whose nodes quorum.Restore reads itself.
+// With mayBeMissing, a missing embedded store counts as empty.
 func (s *storeOptions) readBackup(stdin io.Reader, args []string, mayBeMissing bool) (*quorum.Image, error) {
 	if len(args) > 0 && args[0] == "-" {
 		if cli.IsTerminal(stdin) {
@@ -115,7 +123,7 @@ func (s *storeOptions) readBackup(stdin io.Reader, args []string, mayBeMissing b
 			return &image, err
 		}
 		image, err = localnode.ReadFile(args[0])
-		// Without its journal, the copy is only a little older.
+		// The journal is a separate file with the latest writes. Without it, the copy is only a little older.
 		if errors.Is(err, localnode.ErrJournal) {
 			return &image, nil
 		}
@@ -142,43 +150,45 @@ func (s *storeOptions) readBackup(stdin io.Reader, args []string, mayBeMissing b
 	return &image, err
 }
 
+// restore writes the data to the embedded store or the Redis nodes, and prints what the operator must do next.
 func (s *storeOptions) restore(ctx context.Context, cfg quorum.RestoreConfig, out io.Writer) (err error) {
-	var done quorum.Restored
-	var kept string
+	var restored quorum.Restored
+	var oldStoreCopy string
 	if len(s.redis) == 0 {
-		// The readable part of a damaged store is enough here.
+		// The pause must also cover the longest TTL in the store that is replaced. If that store is damaged, its
+		// readable part has to do.
 		replaced, _ := localnode.ReadFile(localnode.Path(s.data))
 		cfg.Longest = replaced.Record.Longest
-		kept, err = localnode.Replace(s.data, func(node *localnode.Node) (err error) {
+		oldStoreCopy, err = localnode.Replace(s.data, func(node *localnode.Node) (err error) {
 			cfg.Nodes = []engine.Node{node}
-			done, err = quorum.Restore(ctx, cfg)
+			restored, err = quorum.Restore(ctx, cfg)
 			return err
 		})
 	} else if cfg.Nodes, err = s.redisNodes("--redis", s.redis, s.prefix); err == nil {
-		done, err = quorum.Restore(ctx, cfg)
+		restored, err = quorum.Restore(ctx, cfg)
 	}
-	if cli.HasExitCode(err) { // The user has declined.
+	if cli.HasExitCode(err) { // The user has not confirmed the question of cfg.Adopt.
 		return err
 	}
 	if err != nil {
 		return withStoreExitCode(err)
 	}
-	fmt.Fprintf(out, "restored: nothing is granted for %s after the next start\n", parse.FormatDuration(done.Wait))
+	fmt.Fprintf(out, "restored: nothing is granted for %s after the next start\n", parse.FormatDuration(restored.Wait))
 	if len(s.redis) == 0 {
 		fmt.Fprintf(out, "the store is the directory %s: servers with --redis do not use it\n", s.data)
 	}
-	if done.Empty {
+	if restored.Empty {
 		fmt.Fprintln(out, "there was no data, so the store is empty: name a backup, or import an export")
 	}
 	fmt.Fprintln(out, "leases with ttl=0 outlast that: stop their holders unless `permitd ps` lists them")
 	fmt.Fprintln(out, "budgets and quotas start empty: `permitd refill --all` fills them")
 	fmt.Fprintln(out,
 		"the signing secret is that of the restored data: if you have replaced it since, replace it again")
-	if done.Salvaged {
+	if restored.Salvaged {
 		fmt.Fprintln(out, "there was no sound copy, so semaphores and policies may be missing or wrong: check them, or import an export")
 	}
-	if kept != "" {
-		fmt.Fprintln(out, "the previous file is kept as", kept)
+	if oldStoreCopy != "" {
+		fmt.Fprintln(out, "the previous file is kept as", oldStoreCopy)
 	}
 	return nil
 }

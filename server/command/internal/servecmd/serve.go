@@ -47,7 +47,8 @@ func New(version string) *cobra.Command {
 				return err
 			}
 			s.emptyLists = emptyLists(cmd.Flags())
-			// This comes first, because cli.QueueLog starts a thread, whose stack would lower the limit under ulimit.
+			// The memory limit is found first. cli.QueueLog starts a thread, whose stack would lower a limit that is
+			// derived from ulimit.
 			memory := memlimit.New()
 			s.stderr = cli.QueueLog(cmd, s.logger)
 			stdout := cli.NewLogQueue(cmd.OutOrStdout())
@@ -112,7 +113,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 		return err
 	}
 	defer func() { err = errors.Join(err, closeStore(cfg.Engine.Nodes)) }()
-	cfg.WatchedFiles = s.fileStates(files)
+	cfg.WatchedFiles = s.unusableChecks(files)
 	cfg.AdvertiseFunc = func() string { return s.advertisedAddress(l.Addr(), cfg.Engine.Nodes) }
 	cfg.Advertise = cfg.AdvertiseFunc()
 	cfg.Engine.Seed = s.migrateFormat1(cfg.Engine.Nodes, log)
@@ -195,7 +196,7 @@ func (s *serveOptions) serveUntilStopped(
 		err := srv.Ready(attempt)
 		select {
 		case <-srv.Failed():
-			// The reason is printed once, on exit.
+			// The reason is printed on exit. Blocking until then keeps waitUntilReady from logging it too.
 			<-ctx.Done()
 		default:
 		}
@@ -229,7 +230,7 @@ func (s *serveOptions) serveUntilStopped(
 		select {
 		case <-ready:
 			ready = nil
-			if !s.isInteractive(s.stderr) { // A person sees it from the command to try.
+			if !s.isInteractive(s.stderr) { // On a terminal, the line "Try it" shows that the server is ready.
 				log.Info("ready")
 			}
 			s.stderr.Flush()

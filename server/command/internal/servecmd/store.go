@@ -31,8 +31,8 @@ type storeOptions struct {
 	durable             bool
 }
 
-// addStoreFlags gives move or restore those flags, and checks them before the command runs. serve has its own help
-// texts and checks. The command's argument, if it has one, is the file that it restores.
+// addStoreFlags adds the flags of storeOptions to move or restore, and checks them before the command runs. serve has
+// its own help texts and checks. The command's argument, if it has one, is the file that it restores.
 func (s *storeOptions) addStoreFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.SortFlags = false

@@ -13,8 +13,11 @@ import (
 	"github.com/permitd/permitd/server/internal/format1"
 )
 
-// The systemd unit and the image keep their store in dataDefault, one level below /var/lib/permitd and /data. Someone
-// who confuses the two levels would get a second store, which grants the same permits again.
+// The systemd unit keeps its store in /var/lib/permitd/permitd-data, and the container image in /data/permitd-data.
+// Someone who passes --data /var/lib/permitd by mistake would get a second store, which grants the same permits again.
+// So before a command creates a store, it looks for one in the subdirectory or the parent that may have been meant.
+
+// dataDefault is the default of --data.
 const dataDefault = "./permitd-data"
 
 func hasStore(dir string) bool {
@@ -28,7 +31,7 @@ func isStoreFile(file fs.FileInfo, dir string) bool {
 	return os.SameFile(file, stored)
 }
 
-// storeCheck keeps a command from creating a store one level from another.
+// storeCheck keeps a command from creating a store directly above or below the directory of an existing store.
 type storeCheck struct {
 	// source is the file that the command moves or restores, or nil. It does not count as another store.
 	source fs.FileInfo
@@ -46,12 +49,12 @@ func (s *storeOptions) checkDataDirectory(check storeCheck) error {
 			return err
 		}
 	}
-	return check.checkBothLevels("--data ", dir)
+	return check.checkParentAndChild("--data ", dir)
 }
 
-// checkBothLevels checks dir against dataDefault below it. If dir is a dataDefault without a store, it also checks dir
-// against its parent.
-func (c storeCheck) checkBothLevels(setting, dir string) error {
+// checkParentAndChild looks for another store in dir/permitd-data. If dir is itself called permitd-data and has no
+// store, it also looks in dir's parent. setting is passed on to checkAgainst.
+func (c storeCheck) checkParentAndChild(setting, dir string) error {
 	absolute, err := filepath.Abs(dir)
 	if err == nil && filepath.Base(absolute) == filepath.Base(dataDefault) && !hasStore(dir) {
 		if err := c.checkAgainst(setting, dir, filepath.Dir(absolute)); err != nil {
@@ -61,21 +64,21 @@ func (c storeCheck) checkBothLevels(setting, dir string) error {
 	return c.checkAgainst(setting, dir, filepath.Join(dir, dataDefault))
 }
 
-// checkAgainst refuses to create a store in dir if other has one, and warns if both have one. setting is what a user
-// writes before a path to choose it.
-func (c storeCheck) checkAgainst(setting, dir, other string) error {
+// checkAgainst refuses to create a store in dir if otherDir has one, and warns if both have one. The messages advise to
+// choose otherDir with setting, which is "--data ", "--to-data " or "PERMITD_DATA=".
+func (c storeCheck) checkAgainst(setting, dir, otherDir string) error {
 	own, _ := os.Stat(localnode.Path(dir))
-	if !hasStore(other) || isStoreFile(own, other) || isStoreFile(c.source, other) {
+	if !hasStore(otherDir) || isStoreFile(own, otherDir) || isStoreFile(c.source, otherDir) {
 		return nil
 	}
-	if absolute, err := filepath.Abs(other); err == nil { // A service's log does not show its working directory.
-		other = absolute
+	if absolute, err := filepath.Abs(otherDir); err == nil { // A service's log does not show its working directory.
+		otherDir = absolute
 	}
-	setting += cmdline.Quote(other)
+	setting += cmdline.Quote(otherDir)
 	if !hasStore(dir) {
 		return cli.Misconfigured("%s has no store, but %s has one: use it with %s, "+
 			"or name another directory for a new store. If it is only a copy, pass its file to `permitd restore`",
-			dir, other, setting)
+			dir, otherDir, setting)
 	}
 	c.warn(fmt.Sprintf("there are two stores, and the one in %s is used. If you mean the other, choose it with %s. "+
 		"Move the files of the unused store away", dir, setting))
