@@ -62,9 +62,9 @@ const (
 
 // stopMargins returns how much validity is left when the job gets SIGTERM, and how much when it gets SIGKILL.
 //
-// A healthy lease must never reach these margins, so both shrink with a short TTL. Just before a renewal, a lease of 1
-// s is valid for only 370 ms less the time of a commit. Its margins are 50 ms and 0. With a TTL of 2 s they are 500 ms
-// and 100 ms. From 4 s on, they are up to a third of the TTL and 300 ms.
+// A healthy lease must never reach these margins, so both shrink with a short TTL. Just before a renewal, a lease with
+// a TTL of 1 s is valid for only 370 ms less the time of a commit. Its margins are 50 ms and 0. With a TTL of 2 s they
+// are 500 ms and 100 ms. From 4 s on, they are up to a third of the TTL and 300 ms.
 func (r *runOptions) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 	beyondOneSecond := max(0, ttl-time.Second)
 	kill = min(killMarginMax, beyondOneSecond/10)
