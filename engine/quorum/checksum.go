@@ -104,7 +104,7 @@ func verify(state map[string]string, record Record, check func(key, value string
 func (l *link) verifyChecksum(state map[string]string) (checksum, bool) {
 	r := l.r
 	r.mu.Lock()
-	record := Record{Cluster: l.record.Cluster, Last: l.last, Remembers: l.ballot.remembers}
+	record := Record{Cluster: l.record.Cluster, Last: l.last, Remembers: l.ballot.keptData}
 	r.mu.Unlock()
 	sum, err := verify(state, record, r.cfg.Check)
 	if err == nil {
@@ -115,7 +115,7 @@ func (l *link) verifyChecksum(state map[string]string) (checksum, bool) {
 	defer r.mu.Unlock()
 	l.integrity.damage = err
 	l.integrity.damagedAt = l.last
-	l.ballot.remembers = false
+	l.ballot.keptData = false
 	l.record.Remembers = false
 	l.updateStatus()
 	signal(l.wake)
@@ -175,9 +175,9 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 
 	state, err := readState(ctx, conn, p, true, func(read func() error) error {
 		r.mu.Lock()
-		spare := l.canScrub()
+		mayContinue := l.canScrub()
 		r.mu.Unlock()
-		if !spare {
+		if !mayContinue {
 			return errScrubInterrupted
 		}
 		return l.callWithTimeout(read)
@@ -201,11 +201,11 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 
 // canScrub reports whether the node takes this replica's writes, and a quorum does so without it. The lock is held.
 func (l *link) canScrub() bool {
-	t := l.r.reign
+	reign := l.r.reign
 	takesWrites := func(o *link) bool {
-		inTerm := o.ballot.term == t.vote.Term && o.acknowledged >= t.termStartBatch
-		return inTerm && o.ballot.remembers && !o.loading
+		inTerm := o.ballot.term == reign.vote.Term && o.acknowledged >= reign.termStartBatch
+		return inTerm && o.ballot.keptData && !o.loading
 	}
-	redundant := t != nil && takesWrites(l) && l.r.countLinks(takesWrites) > l.r.quorum
-	return redundant && len(l.calls) == 0 && time.Since(t.progressAt) < scrubStallTimeout
+	redundant := reign != nil && takesWrites(l) && l.r.countLinks(takesWrites) > l.r.quorum
+	return redundant && len(l.calls) == 0 && time.Since(reign.progressAt) < scrubStallTimeout
 }

@@ -135,7 +135,7 @@ func (r *Replica) snapshot() election.Snapshot {
 		SinceSuspicion: time.Since(r.suspectedAt),
 		PauseMax:       r.cfg.RecoveryPauseMax,
 		// A node that is declared durable only seems to be out after a restart, until it votes.
-		Impatient: r.cfg.Hasty || r.cfg.Durable,
+		NoReconnectWait: r.cfg.Hasty || r.cfg.Durable,
 	}
 	if r.reign != nil {
 		s.ReignTerm = r.reign.vote.Term
@@ -157,8 +157,8 @@ func (l *link) snapshot() election.Node {
 		GivenUp:        l.givenUp(),
 		Unconfirmed:    l.record.Unheard != "",
 		Exclusive:      l.record.Alone,
-		Left:           l.record.Left,
-		Remembers:      l.record.Remembers,
+		OldPrimary:     l.record.Left,
+		KeptData:       l.record.Remembers,
 		Last:           election.Batch(l.record.Last),
 		Longest:        l.record.Longest,
 		Report:         l.record.Report.forElection(),
@@ -167,7 +167,7 @@ func (l *link) snapshot() election.Node {
 		LeaderSolo:     strings.HasPrefix(l.record.Leader, soloMark),
 		HasParts:       l.record.Parts > 0,
 		Loading:        l.loading,
-		OutFor:         time.Since(l.status.Since),
+		SinceLoss:      time.Since(l.status.Since),
 		Silence:        silence,
 		SuspectSilence: min(silence, l.polledAt.Sub(l.r.suspectedAt)),
 		LeaderAge:      l.polledAt.Sub(l.leaderSince),
@@ -175,7 +175,7 @@ func (l *link) snapshot() election.Node {
 		Latency:        l.status.Latency,
 		Ballot: election.Ballot{
 			Term:      l.ballot.term,
-			Remembers: l.ballot.remembers,
+			KeptData:  l.ballot.keptData,
 			Last:      election.Batch(l.last),
 			InHistory: inHistory && l.integrity.damage == nil,
 		},

@@ -69,8 +69,8 @@ func (l *link) watchLeader(record Record) {
 	if record.Leader != l.record.Leader || l.status.State == "down" {
 		l.leaderSince = l.polledAt
 	}
-	followed := record.Last != l.record.Last && !strings.HasPrefix(record.Leader, soloMark)
-	if followed && l.polledAt.Sub(l.leaderSince) >= stableAfter {
+	writesWithFollowers := record.Last != l.record.Last && !strings.HasPrefix(record.Leader, soloMark)
+	if writesWithFollowers && l.polledAt.Sub(l.leaderSince) >= stableAfter {
 		l.r.challengedTerm = 0
 	}
 }

@@ -96,12 +96,12 @@ func (h *history) after(last Last) (missing []batch, ok bool) {
 
 // contradicts reports that a node's last batch is known to be none of those that led to the state. isOwn says that the
 // node names this replica as the leader. A batch that is older than those kept is judged by its term and leader.
-func (h *history) contradicts(last Last, isOwn bool) bool {
+func (h *history) contradicts(last Last, namesSelf bool) bool {
 	if last.Number > h.before.Number {
 		_, inHistory := h.after(last)
 		return !inHistory
 	}
-	return last.Term >= h.tenure.since && !isOwn
+	return last.Term >= h.tenure.since && !namesSelf
 }
 
 // entries copies the state for a reload, with its checksum.

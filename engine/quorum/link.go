@@ -64,7 +64,7 @@ type ballot struct {
 	requestedTerm int64         // requestedTerm is the term in which the node is asked for its vote, or 0.
 	term          int64         // term is the one in which it voted for this replica, or 0.
 	votedAt       time.Duration // votedAt is when it voted, by Config.Now.
-	remembers     bool          // remembers is set if it had lost nothing when it voted, or was reloaded since.
+	keptData      bool          // keptData is set if it had lost nothing when it voted, or was reloaded since.
 	confirmedTerm int64         // confirmedTerm is the last term in which it confirmed its vote.
 	confirmed     Record        // confirmed is what link.record was then.
 }
@@ -177,7 +177,7 @@ func (l *link) markDisconnected(err error) {
 	l.ballot.term = 0
 	l.loading = false
 	l.err = err
-	l.r.excuseOutage()
+	l.r.forgetSetbacksInOutage()
 	if errors.Is(err, ErrUnwritable) && l.unwritable == nil {
 		l.r.cfg.Log.Warn("node is down", "node", l.node.Name(), "reason", err)
 		l.unwritable = err
@@ -257,7 +257,7 @@ func (l *link) observe(record Record) {
 	}
 	l.watchLeader(record)
 	l.forgetSetbacks(record)
-	record.Warning = l.withSharedServer(record)
+	record.Warning = l.warningFor(record)
 	l.logWarnings(record)
 	l.record = record
 	if record.Cluster != "" {
@@ -323,7 +323,7 @@ func (l *link) requestVote(p Promise) call {
 		}
 		l.ballot.term = p.Term
 		l.ballot.votedAt = at
-		l.ballot.remembers = record.Remembers
+		l.ballot.keptData = record.Remembers
 		l.last = record.Last
 		l.acknowledged = 0
 		l.partsWritten = 0
@@ -365,7 +365,7 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 // fetchState returns a call that reads the node's state. Unless that is damaged, done gets it, with the lock held.
 func (l *link) fetchState(p Promise, done func(*history)) call {
 	return func(ctx context.Context, conn Conn) error {
-		state, err := readState(ctx, conn, p, l.ballot.remembers, func(read func() error) error {
+		state, err := readState(ctx, conn, p, l.ballot.keptData, func(read func() error) error {
 			if err := l.candidateHeartbeat(ctx, conn); err != nil {
 				return err
 			}
@@ -389,7 +389,7 @@ func (l *link) fetchState(p Promise, done func(*history)) call {
 // readState reads a node's whole state. aroundPage is called for each page, and must call read or fail. remembered says
 // that the node had lost no data when it voted.
 func readState(
-	ctx context.Context, conn Conn, p Promise, remembered bool, aroundPage func(read func() error) error,
+	ctx context.Context, conn Conn, p Promise, keptDataAtVote bool, aroundPage func(read func() error) error,
 ) (map[string]string, error) {
 	var pages [][]Entry
 	entries := 0
@@ -403,7 +403,7 @@ func readState(
 		if err != nil {
 			return nil, err
 		}
-		if remembered && !remembers { // rule: no state from a node that has just forgotten
+		if keptDataAtVote && !remembers { // rule: no state from a node that has just forgotten
 			return nil, ErrForgot
 		}
 		pages = append(pages, page)
@@ -424,20 +424,20 @@ func readState(
 func (l *link) replicate(ctx context.Context, conn Conn) error {
 	r := l.r
 	r.mu.Lock()
-	t := r.reign
-	if t == nil || l.ballot.term != t.vote.Term {
+	reign := r.reign
+	if reign == nil || l.ballot.term != reign.vote.Term {
 		r.mu.Unlock()
 		return nil
 	}
-	p := t.vote
+	p := reign.vote
 	missing, ok := r.history.after(l.last)
-	if !ok || !l.ballot.remembers {
+	if !ok || !l.ballot.keptData {
 		entries := r.history.entries()
 		last := r.history.newest()
 		l.loading = true
 		l.updateStatus()
 		r.mu.Unlock()
-		return l.reload(ctx, conn, t, p, entries, last)
+		return l.reload(ctx, conn, reign, p, entries, last)
 	}
 	if len(missing) == 0 {
 		r.mu.Unlock()
@@ -450,7 +450,7 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 	if err != nil {
 		return err
 	}
-	l.acknowledge(t, p, last)
+	l.acknowledge(reign, p, last)
 	return nil
 }
 
@@ -464,7 +464,7 @@ func (l *link) writeBytesMax(conn Conn) int {
 }
 
 // reload writes the whole state, as of the batch last.
-func (l *link) reload(ctx context.Context, conn Conn, t *Reign, p Promise, entries []Entry, last Last) error {
+func (l *link) reload(ctx context.Context, conn Conn, reign *Reign, p Promise, entries []Entry, last Last) error {
 	r := l.r
 	for scale := 1; len(entries) > 0; {
 		part := nextPart(entries, scale, l.writeBytesMax(conn))
@@ -476,8 +476,8 @@ func (l *link) reload(ctx context.Context, conn Conn, t *Reign, p Promise, entri
 		if l.record.Bulk {
 			scale = bulk.Next(scale, l.status.Latency)
 		}
-		t.progressAt = time.Now()
-		over := t.ended
+		reign.progressAt = time.Now()
+		over := reign.ended
 		r.mu.Unlock()
 		if over {
 			return errors.New("leadership ended before the node was in sync")
@@ -490,17 +490,17 @@ func (l *link) reload(ctx context.Context, conn Conn, t *Reign, p Promise, entri
 	}
 	r.mu.Lock()
 	l.loading = false
-	l.ballot.remembers = true
+	l.ballot.keptData = true
 	l.record.Remembers = true
 	l.integrity.damage = nil
 	l.updateStatus()
 	r.mu.Unlock()
-	l.acknowledge(t, p, last)
+	l.acknowledge(reign, p, last)
 	return nil
 }
 
 // acknowledge notes that the node has all batches up to last.
-func (l *link) acknowledge(t *Reign, p Promise, last Last) {
+func (l *link) acknowledge(reign *Reign, p Promise, last Last) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	l.last = last
@@ -509,15 +509,15 @@ func (l *link) acknowledge(t *Reign, p Promise, last Last) {
 		l.unwritable = nil
 		l.updateStatus()
 	}
-	if l.r.reign != t || t.vote != p {
+	if l.r.reign != reign || reign.vote != p {
 		return
 	}
 	l.acknowledged = last.Number
 	if last.Number < l.r.history.newest().Number {
 		signal(l.wake)
 	}
-	t.advanceCommit()
-	if t.resigned {
+	reign.advanceCommit()
+	if reign.resigned {
 		signal(l.r.wake)
 	}
 }

@@ -112,8 +112,8 @@ func describeError(err error) string {
 	return err.Error()
 }
 
-// withSharedServer returns the record's warning, with one more if another node is on the same server. The lock is held.
-func (l *link) withSharedServer(record Record) string {
+// warningFor returns the record's warning, with one more if another node is on the same server. The lock is held.
+func (l *link) warningFor(record Record) string {
 	for _, other := range l.r.links {
 		if other != l && other.up && record.Server != "" && other.record.Server == record.Server {
 			warning := record.Warning + "; it is on the same server as " + other.node.Name() + ", so they fail together"

@@ -28,7 +28,7 @@ type Memory struct {
 // Snapshot is what a Memory kept at some time, to restart it with.
 type Snapshot struct {
 	cluster     string
-	run         int // run is the one since whose start nothing was lost. It is 0 if the node never had a state.
+	intactRun   int // run is the one since whose start nothing was lost. It is 0 if the node never had a state.
 	promised    Promise
 	promisedRun int
 	last        Last
@@ -132,87 +132,89 @@ func (c *memoryConn) Close() error {
 }
 
 func (c *memoryConn) Record(ctx context.Context) (Record, error) {
-	k, err := c.lock(ctx)
+	stored, err := c.lock(ctx)
 	defer c.node.mu.Unlock()
-	return c.record(k), err
+	return c.record(stored), err
 }
 
-func (c *memoryConn) record(k *Snapshot) Record {
+func (c *memoryConn) record(stored *Snapshot) Record {
 	return Record{
-		Cluster:   k.cluster,
-		Remembers: c.remembers(k),
-		Promised:  k.promised,
-		Last:      k.last,
-		Leader:    k.state[KeyLeader],
-		Longest:   millis.Parse(k.state[KeyLongest]),
-		Parts:     k.parts,
+		Cluster:   stored.cluster,
+		Remembers: c.remembers(stored),
+		Promised:  stored.promised,
+		Last:      stored.last,
+		Leader:    stored.state[KeyLeader],
+		Longest:   millis.Parse(stored.state[KeyLongest]),
+		Parts:     stored.parts,
 		Time:      time.Now(),
 		Alone:     c.node.conns == 1,
 		Bulk:      true,
-		Original:  k.promisedRun == c.run,
-		Report:    k.report,
+		Original:  stored.promisedRun == c.run,
+		Report:    stored.report,
 	}
 }
 
-func (c *memoryConn) remembers(k *Snapshot) bool { return k.run == c.run && k.fields == len(k.state) }
+func (c *memoryConn) remembers(stored *Snapshot) bool {
+	return stored.intactRun == c.run && stored.fields == len(stored.state)
+}
 
 func (c *memoryConn) Promise(ctx context.Context, p Promise, cluster Cluster) (Record, error) {
-	k, err := c.lock(ctx)
+	stored, err := c.lock(ctx)
 	defer c.node.mu.Unlock()
 	switch {
 	case err != nil:
 		return Record{}, err
-	case k.cluster != "" && k.cluster != cluster.Name && k.cluster != cluster.Formerly:
-		return c.record(k), fmt.Errorf("%w: %s", ErrOtherCluster, k.cluster)
-	case p.Term <= k.promised.Term: // rule: a node promises larger terms only
-		return c.record(k), ErrRefused
+	case stored.cluster != "" && stored.cluster != cluster.Name && stored.cluster != cluster.Formerly:
+		return c.record(stored), fmt.Errorf("%w: %s", ErrOtherCluster, stored.cluster)
+	case p.Term <= stored.promised.Term: // rule: a node promises larger terms only
+		return c.record(stored), ErrRefused
 	}
-	k.cluster = cluster.Name
-	k.promised = p
-	k.promisedRun = c.run
-	k.parts = 0
-	k.loading = nil
-	if cluster.Durable && k.run != 0 {
-		k.run = c.run
+	stored.cluster = cluster.Name
+	stored.promised = p
+	stored.promisedRun = c.run
+	stored.parts = 0
+	stored.loading = nil
+	if cluster.Durable && stored.intactRun != 0 {
+		stored.intactRun = c.run
 	}
-	return c.record(k), nil
+	return c.record(stored), nil
 }
 
 func (c *memoryConn) Report(ctx context.Context, report Report, durable bool) error {
-	k, err := c.lock(ctx)
+	stored, err := c.lock(ctx)
 	defer c.node.mu.Unlock()
-	declaredWhole := durable && k.run != 0 && k.fields == len(k.state)
-	if err != nil || c.remembers(k) || declaredWhole {
+	declaredIntact := durable && stored.intactRun != 0 && stored.fields == len(stored.state)
+	if err != nil || c.remembers(stored) || declaredIntact {
 		return err
 	}
-	k.report = k.report.merge(report)
+	stored.report = stored.report.merge(report)
 	return nil
 }
 
 // lockAsPromised is lock for a call that is refused unless p is the node's last vote, given since its last restart.
 func (c *memoryConn) lockAsPromised(ctx context.Context, p Promise) (*Snapshot, error) {
-	k, err := c.lock(ctx)
+	stored, err := c.lock(ctx)
 	if err != nil {
-		return k, err
+		return stored, err
 	}
-	if k.promised != p || k.promisedRun != c.run { // rule: a node obeys the replica that it promised last
-		return k, ErrRefused
+	if stored.promised != p || stored.promisedRun != c.run { // rule: a node obeys the replica that it promised last
+		return stored, ErrRefused
 	}
-	return k, nil
+	return stored, nil
 }
 
 func (c *memoryConn) Read(
 	ctx context.Context, p Promise, cursor string, check bool,
 ) (page []Entry, next string, remembers bool, err error) {
-	k, err := c.lockAsPromised(ctx, p)
+	stored, err := c.lockAsPromised(ctx, p)
 	defer c.node.mu.Unlock()
 	if err != nil || check {
-		return nil, "", c.remembers(k), err
+		return nil, "", c.remembers(stored), err
 	}
 	c.scale = bulk.Next(c.scale, time.Since(c.readAt))
 	c.readAt = time.Now()
 	if cursor == "" {
-		c.keys = slices.Sorted(maps.Keys(k.state))
+		c.keys = slices.Sorted(maps.Keys(stored.state))
 		c.scale = 1
 	}
 	from, _ := strconv.Atoi(cursor)
@@ -222,63 +224,63 @@ func (c *memoryConn) Read(
 			next = strconv.Itoa(from + i)
 			break
 		}
-		if value := k.state[key]; value != "" {
+		if value := stored.state[key]; value != "" {
 			page = append(page, Entry{key, value})
 			size += len(value)
 		}
 	}
-	return page, next, c.remembers(k), nil
+	return page, next, c.remembers(stored), nil
 }
 
 func (c *memoryConn) Write(ctx context.Context, p Promise, prev, last Last, batch []Entry) error {
-	k, err := c.lockAsPromised(ctx, p)
+	stored, err := c.lockAsPromised(ctx, p)
 	defer c.node.mu.Unlock()
 	switch {
 	case err != nil:
 		return err
-	case !c.remembers(k): // rule: a node that is out takes no batches
+	case !c.remembers(stored): // rule: a node that is out takes no batches
 		return ErrForgot
-	case k.last.Compare(prev) != 0: // rule: a batch follows the one before it
+	case stored.last.Compare(prev) != 0: // rule: a batch follows the one before it
 		return fmt.Errorf("%w: its last batch is another", ErrRefused)
 	}
-	applyEntries(k.state, batch)
-	k.last = last
-	k.fields = len(k.state)
+	applyEntries(stored.state, batch)
+	stored.last = last
+	stored.fields = len(stored.state)
 	return nil
 }
 
 func (c *memoryConn) Put(ctx context.Context, p Promise, i int, entries []Entry) error {
-	k, err := c.lockAsPromised(ctx, p)
+	stored, err := c.lockAsPromised(ctx, p)
 	defer c.node.mu.Unlock()
 	switch {
 	case err != nil:
 		return err
-	case i != k.parts: // rule: parts of a reload come in order
-		return fmt.Errorf("%w: part %d came instead of %d", ErrRefused, i, k.parts)
+	case i != stored.parts: // rule: parts of a reload come in order
+		return fmt.Errorf("%w: part %d came instead of %d", ErrRefused, i, stored.parts)
 	case i == 0:
-		k.loading = map[string]string{}
+		stored.loading = map[string]string{}
 	}
-	applyEntries(k.loading, entries)
-	k.parts++
+	applyEntries(stored.loading, entries)
+	stored.parts++
 	return nil
 }
 
 func (c *memoryConn) End(ctx context.Context, p Promise, parts int, last Last) error {
-	k, err := c.lockAsPromised(ctx, p)
+	stored, err := c.lockAsPromised(ctx, p)
 	defer c.node.mu.Unlock()
 	switch {
 	case err != nil:
 		return err
-	case parts != k.parts: // rule: a reload ends with all parts
-		return fmt.Errorf("%w: %d parts came instead of %d", ErrRefused, k.parts, parts)
+	case parts != stored.parts: // rule: a reload ends with all parts
+		return fmt.Errorf("%w: %d parts came instead of %d", ErrRefused, stored.parts, parts)
 	}
-	k.state = k.loading
-	k.loading = nil
-	k.parts = 0
-	k.report = Report{}
-	k.last = last
-	k.fields = len(k.state)
-	k.run = c.run
+	stored.state = stored.loading
+	stored.loading = nil
+	stored.parts = 0
+	stored.report = Report{}
+	stored.last = last
+	stored.fields = len(stored.state)
+	stored.intactRun = c.run
 	return nil
 }
 

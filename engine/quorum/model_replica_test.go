@@ -261,7 +261,7 @@ func (d *driver) clearLeftovers() {
 		l.ballot.confirmed = Record{}
 		l.ballot.confirmedTerm = 0
 		if l.ballot.term == 0 {
-			l.ballot.remembers = false
+			l.ballot.keptData = false
 			l.last = Last{}
 			l.acknowledged = 0
 		}
@@ -311,7 +311,7 @@ func (d *driver) readySteps(view election.Snapshot) (steps []step) {
 			add(d.queued[n].action, n)
 		}
 		inTerm := view.ReignTerm != 0 && node.Ballot.Term == view.ReignTerm
-		if inTerm && (node.Ballot.Last != view.Own || !node.Ballot.Remembers) {
+		if inTerm && (node.Ballot.Last != view.Own || !node.Ballot.KeptData) {
 			add(write, n)
 		}
 	}

@@ -249,29 +249,29 @@ func (r *Replica) Close() {
 // handOver deletes KeyLeader and ends the reign, if this replica leads, so that the others campaign at once.
 func (r *Replica) handOver() {
 	r.mu.Lock()
-	t := r.reign
-	if t == nil {
+	reign := r.reign
+	if reign == nil {
 		r.mu.Unlock()
 		return
 	}
 	committed := make(chan struct{})
-	t.write([]Entry{{KeyLeader, ""}}, func() { close(committed) })
-	t.resigned = true
+	reign.write([]Entry{{KeyLeader, ""}}, func() { close(committed) })
+	reign.resigned = true
 	r.mu.Unlock()
 	select {
 	case <-committed:
-		r.awaitLaggards(t)
-	case <-t.done:
+		r.awaitLaggards(reign)
+	case <-reign.done:
 	case <-time.After(election.StepTimeout):
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	t.end("shutdown")
+	reign.end("shutdown")
 }
 
 // awaitLaggards gives the slower nodes a moment to take the last batch. The next leader would have to reload them.
-func (r *Replica) awaitLaggards(t *Reign) {
-	lags := func(l *link) bool { return l.ballot.term == t.vote.Term && l.last != r.history.newest() }
+func (r *Replica) awaitLaggards(reign *Reign) {
+	lags := func(l *link) bool { return l.ballot.term == reign.vote.Term && l.last != r.history.newest() }
 	r.waitUntil(context.Background(), laggardsTimeout, func() bool { return r.countLinks(lags) == 0 })
 }
 
@@ -294,8 +294,8 @@ func (r *Replica) Secret() string {
 // updateLeader finds out who leads. The lock is held.
 func (r *Replica) updateLeader() {
 	next := r.leader
-	if t := r.reign; t != nil && t.leads {
-		next = Leader{Term: t.firstTerm, ID: r.cfg.ID, Announce: t.announce, Self: true}
+	if reign := r.reign; reign != nil && reign.leads {
+		next = Leader{Term: reign.firstTerm, ID: r.cfg.ID, Announce: reign.announce, Self: true}
 	} else if r.failure != nil || time.Since(r.progressAt) > leaderSilenceTimeout {
 		next = Leader{}
 	} else if named, secret, ok := r.leaderOnNodes(); ok || next.Self {

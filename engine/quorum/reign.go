@@ -251,7 +251,7 @@ func (r *Replica) heartbeatOrStepDown() {
 	case r.snapshot().Deposed():
 		t.end("a quorum of the nodes voted for another replica")
 	case time.Since(t.progressAt) > commitTimeout:
-		r.setbacks.futile += commitTimeout
+		r.setbacks.wastedTime += commitTimeout
 		t.end("a quorum of the nodes did not answer for " + commitTimeout.String())
 	case time.Since(r.history.writtenAt) >= heartbeatEvery:
 		t.write(nil, nil)
@@ -276,7 +276,7 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 	var first []Entry
 	secret := r.history.state[KeySecret]
 	if plan.Lost {
-		r.cfg.Log.Info("the nodes lost data, and grants may be missing", "reason", plan.Doubt)
+		r.cfg.Log.Info("the nodes lost data, and grants may be missing", "reason", plan.LossReason)
 		first = r.recordLoss(plan)
 		secret = recoverSecret(r.secret, r.history.state)
 	}

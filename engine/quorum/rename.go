@@ -33,24 +33,24 @@ func (m *move) findRenamed() error {
 		return fmt.Errorf("1 of the old nodes must answer (a single node that only has a new address needs no move): %w",
 			m.connectErr)
 	}
-	// missing has the locations of the old nodes that do not answer.
-	var missing []string
+	// silentLocations has the locations of the old nodes that do not answer.
+	var silentLocations []string
 	for _, node := range m.cfg.From {
 		if !slices.ContainsFunc(m.sources, func(source *member) bool { return source.name == node.Name() }) {
-			missing = append(missing, locationOf(node))
+			silentLocations = append(silentLocations, locationOf(node))
 		}
 	}
 	var doubts []string
 	for _, target := range m.targets {
-		if !m.claimsOld(target) || slices.ContainsFunc(m.sources, target.isSameNode) {
+		if !m.hasLabelOfOldNode(target) || slices.ContainsFunc(m.sources, target.isSameNode) {
 			continue
 		}
-		i := slices.Index(missing, target.location)
+		i := slices.Index(silentLocations, target.location)
 		if doubt := m.whyUnproven(target, i >= 0); doubt != "" {
 			doubts = append(doubts, target.name+" "+doubt)
 			continue
 		}
-		missing = slices.Delete(missing, i, i+1)
+		silentLocations = slices.Delete(silentLocations, i, i+1)
 		m.sources = append(m.sources, target)
 		m.renamed = append(m.renamed, target)
 	}
@@ -68,18 +68,18 @@ func (m *move) findRenamed() error {
 	return fmt.Errorf("%d of the old nodes must answer: %w", m.quorum, m.connectErr)
 }
 
-// claimsOld reports whether a target's label is one that an old node can have, before this move or in the middle of it.
-func (m *move) claimsOld(target *member) bool {
+// hasLabelOfOldNode reports whether a target's label is one that an old node can have, before this move or in the middle of it.
+func (m *move) hasLabelOfOldNode(target *member) bool {
 	l := target.label()
 	if l.nodes == m.oldList {
 		return l.status == statusInService || l.status == statusMoved(m.destination) || l.status.isRenamed()
 	}
-	return m.finishing(target)
+	return m.isRelabelledEarly(target)
 }
 
-// finishing reports whether a target has its new label while another still waits for that. The old list is locked out
+// isRelabelledEarly reports whether a target has its new label while another still waits for that. The old list is locked out
 // by then.
-func (m *move) finishing(target *member) bool {
+func (m *move) isRelabelledEarly(target *member) bool {
 	return target.label().nodes == m.newList && slices.ContainsFunc(m.targets, func(other *member) bool {
 		l := other.label()
 		inThisMove := l.status == statusMoving(m.destination) || l.status == statusMoved(m.destination)
@@ -89,10 +89,10 @@ func (m *move) finishing(target *member) bool {
 
 // whyUnproven returns why a target that claims to be an old node may be something else, or "". located says that an old
 // node which does not answer has the target's location.
-func (m *move) whyUnproven(target *member, located bool) string {
+func (m *move) whyUnproven(target *member, locationMatches bool) string {
 	l := target.label()
 	switch {
-	case !located:
+	case !locationMatches:
 		return "has another database, prefix or hash tag than the old nodes"
 	case l.status == statusMoved(m.destination) || l.nodes != m.oldList:
 		// The data was copied already, and only labels are left to change.

@@ -79,7 +79,7 @@ func (r Report) merge(other Report) Report {
 
 func (r Report) forElection() election.Report {
 	return election.Report{
-		Seen: r.Seen, Longest: r.Longest, Term: r.Term, Newest: r.Newest,
+		SawState: r.Seen, Longest: r.Longest, OfferedTerm: r.Term, NewestTerm: r.Newest,
 		WitnessTerm: r.WitnessTerm, Witnesses: r.Witnesses, RivalTerm: r.RivalTerm,
 	}
 }

@@ -59,20 +59,20 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	if err != nil {
 		return done, fmt.Errorf("all nodes must answer: %w", err)
 	}
-	former := list
+	formerList := list
 	for _, m := range members {
-		other := m.label().nodes
+		labelledList := m.label().nodes
 		// All single nodes have the same label, so it does not show that one belonged to the backup's cluster.
-		survivor := cfg.Backup != nil && other == parseLabel(cfg.Backup.Record.Cluster).nodes && other != singleNode
-		if other != "" && other != list && cfg.Adopt != nil && (cfg.Backup == nil || survivor) {
-			former = other
+		survivor := cfg.Backup != nil && labelledList == parseLabel(cfg.Backup.Record.Cluster).nodes && labelledList != singleNode
+		if labelledList != "" && labelledList != list && cfg.Adopt != nil && (cfg.Backup == nil || survivor) {
+			formerList = labelledList
 		}
 	}
-	if err := s.checkStopped(members, list, former); err != nil {
+	if err := s.checkStopped(members, list, formerList); err != nil {
 		return done, err
 	}
-	if former != list {
-		if err := cfg.Adopt(former, listLength(former)); err != nil {
+	if formerList != list {
+		if err := cfg.Adopt(formerList, listLength(formerList)); err != nil {
 			return done, err
 		}
 	}
@@ -139,7 +139,7 @@ func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err
 
 // checkStopped refuses nodes on which a leader's heartbeat shows, and those that belong neither to the list former nor
 // to an interrupted restore on list.
-func (s *session) checkStopped(members []*member, list, former string) error {
+func (s *session) checkStopped(members []*member, list, formerList string) error {
 	if slices.ContainsFunc(members, func(m *member) bool { return m.record.Leader != "" && !m.record.Alone }) {
 		select {
 		case <-time.After(election.Timeout):
@@ -159,10 +159,10 @@ func (s *session) checkStopped(members []*member, list, former string) error {
 		if l.status == statusRestoring {
 			l.status = statusInService
 			if l.nodes == list {
-				l.nodes = former
+				l.nodes = formerList
 			}
 		}
-		if err := l.check(former); err != nil {
+		if err := l.check(formerList); err != nil {
 			return fmt.Errorf("%s: %w", m.name, err)
 		}
 		if m.record.Last != before {

@@ -14,15 +14,15 @@ import (
 const (
 	// rivalMemory is for how long another leader's batch shows that this replica is not the only server.
 	rivalMemory = 5 * time.Minute
-	// futileMax is how much time a replica may spend on elections without a commit before it sits out, even if it
+	// wastedTimeMax is how much time a replica may spend on elections without a commit before it sits out, even if it
 	// knows of no other server. A server that never gets a turn leaves no trace on the nodes.
-	futileMax = 10 * time.Second
+	wastedTimeMax = 10 * time.Second
 )
 
 // setbacks is what went wrong in this replica's elections since it last committed, or saw another replica lead.
 type setbacks struct {
-	slowNodes []string      // slowNodes names the nodes from which a read of the state has timed out.
-	futile    time.Duration // futile is the time spent on lost elections, and on waiting in vain for a commit.
+	slowNodes  []string      // slowNodes names the nodes from which a read of the state has timed out.
+	wastedTime time.Duration // wastedTime is the time spent on lost elections, and on waiting in vain for a commit.
 	// needsSlowNode says that the other nodes were not enough for an election. Until then the fault may be a node's.
 	needsSlowNode bool
 }
@@ -32,13 +32,13 @@ func (r *Replica) noteCampaign(took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.reign == nil {
-		r.setbacks.futile += took
+		r.setbacks.wastedTime += took
 	}
 }
 
-// excuseOutage forgets the setbacks if so many nodes fail with errors that a fast replica could not lead either. A
+// forgetSetbacksInOutage forgets the setbacks if so many nodes fail with errors that a fast replica could not lead either. A
 // timeout does not count as such an error, nor does a vote for a rival. The lock is held.
-func (r *Replica) excuseOutage() {
+func (r *Replica) forgetSetbacksInOutage() {
 	broken := r.countLinks(func(l *link) bool {
 		return !l.up && l.err != nil && !errors.Is(l.err, context.DeadlineExceeded) && !errors.Is(l.err, ErrRefused)
 	})
@@ -80,7 +80,7 @@ func (r *Replica) fallBackOnSlowNodes() bool {
 
 // sitsOut reports whether this replica should leave the others a whole turn. The lock is held.
 func (r *Replica) sitsOut() bool {
-	if r.setbacks.futile >= futileMax { // rule: a replica whose elections keep failing sits out
+	if r.setbacks.wastedTime >= wastedTimeMax { // rule: a replica whose elections keep failing sits out
 		return true
 	}
 	mustRead := r.history.newest().Compare(r.newestSeen) < 0

@@ -43,8 +43,8 @@ var (
 	optionNames = regexp.MustCompile(`^[\w.-]{1,64}$`)
 	endsInPort  = regexp.MustCompile(`:\d+$`)
 	socketURLs  = regexp.MustCompile(`^([^/?#]*@)?/[^?#;,"\s]+(\?db=\d+)?$`)
-	// runsOn matches a path that has swallowed the next URL or a password. Errors would show that as part of the path.
-	runsOn = regexp.MustCompile(`://|password=`)
+	// overlongPath matches a path that has swallowed the next URL or a password. Errors would show that as part of the path.
+	overlongPath = regexp.MustCompile(`://|password=`)
 )
 
 // parseAddress reads an address with its options. Its error names an unknown option only where that cannot be part of a
@@ -68,7 +68,7 @@ func parseAddress(text string) (address, error) {
 			}
 		case name == "login_file":
 			path, err := url.PathUnescape(value)
-			if err != nil || path == "" || loginPath != "" || runsOn.MatchString(value) {
+			if err != nil || path == "" || loginPath != "" || overlongPath.MatchString(value) {
 				return a, errors.New("invalid Redis address: login_file takes one path, in which % is written as %25; " +
 					"join options with &, and nodes with a comma")
 			}

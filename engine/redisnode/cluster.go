@@ -29,9 +29,9 @@ func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 		if _, moved := redis.IsMovedError(err); err != nil && !moved {
 			return err
 		}
-		var failed error
-		nodes, failed = c.ClusterNodes(ctx).Result()
-		if redis.HasErrorPrefix(failed, "This instance has cluster support disabled") {
+		var nodesErr error
+		nodes, nodesErr = c.ClusterNodes(ctx).Result()
+		if redis.HasErrorPrefix(nodesErr, "This instance has cluster support disabled") {
 			return errNoCluster
 		}
 		return err
@@ -39,8 +39,8 @@ func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 	to, moved := redis.IsMovedError(err)
 	switch colon := strings.LastIndex(to, ":"); { // an IPv6 address comes without brackets
 	case moved && colon >= 0:
-		same, _, _ := net.SplitHostPort(host)
-		a.master = net.JoinHostPort(cmp.Or(strings.Trim(to[:colon], "[]"), same), to[colon+1:])
+		askedHost, _, _ := net.SplitHostPort(host)
+		a.master = net.JoinHostPort(cmp.Or(strings.Trim(to[:colon], "[]"), askedHost), to[colon+1:])
 	case err == nil:
 		a.master = host
 	default:
@@ -63,28 +63,28 @@ func (n *Node) slotOwner(ctx context.Context, all []answer) (string, error) {
 	if len(answers) == 0 {
 		return "", lookupError("no member of its cluster says where it is", 1, all)
 	}
-	first := answers[max(0, slices.IndexFunc(answers, func(a answer) bool { return a.ids != nil }))]
+	reference := answers[max(0, slices.IndexFunc(answers, func(a answer) bool { return a.ids != nil }))]
 	// A member of our own cluster also looks foreign while it joins, or after CLUSTER FORGET.
-	stranger := slices.IndexFunc(answers, func(a answer) bool {
-		bothKnown := a.ids != nil && first.ids != nil
-		return bothKnown && (!slices.Contains(a.ids, first.ids[0]) || !slices.Contains(first.ids, a.ids[0]))
+	foreignIndex := slices.IndexFunc(answers, func(a answer) bool {
+		bothKnown := a.ids != nil && reference.ids != nil
+		return bothKnown && (!slices.Contains(a.ids, reference.ids[0]) || !slices.Contains(reference.ids, a.ids[0]))
 	})
-	oneCluster := stranger < 0 && !slices.ContainsFunc(answers, func(a answer) bool { return a.ids == nil })
+	oneCluster := foreignIndex < 0 && !slices.ContainsFunc(answers, func(a answer) bool { return a.ids == nil })
 	master := n.sameServer(ctx, answers, oneCluster)
 	switch {
-	case master == "" && stranger >= 0:
+	case master == "" && foreignIndex >= 0:
 		return "", fmt.Errorf("%w: %s and %s belong to different Redis clusters: list members of only one",
-			quorum.ErrInvalidNode, first.host, answers[stranger].host)
+			quorum.ErrInvalidNode, reference.host, answers[foreignIndex].host)
 	case master == "":
 		return "", fmt.Errorf("its members disagree (%s): a failover is under way, or they belong to different Redis clusters",
 			describe(answers))
-	case len(answers) < len(all) && otherCluster(first.ids, n.clusterIDs()):
+	case len(answers) < len(all) && otherCluster(reference.ids, n.clusterIDs()):
 		// A cluster that was built anew is accepted once all its members answer.
 		return "", fmt.Errorf("%s now belongs to another Redis cluster, and not all listed members answer (%s)",
-			first.host, describe(all))
+			reference.host, describe(all))
 	}
-	if first.ids != nil {
-		n.ids.Store(first.ids)
+	if reference.ids != nil {
+		n.ids.Store(reference.ids)
 	}
 	return master, nil
 }

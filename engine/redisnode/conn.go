@@ -161,7 +161,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	if err := c.obsolete.Load(); err != nil {
 		return quorum.Record{}, c.leave(ctx, *err)
 	}
-	newestSeen := c.node.trail.lastBatch()
+	newestSeen := c.node.history.lastBatch()
 	defer c.closeAfter(ctx)()
 	pipe := c.redis.Pipeline()
 	query := queueServerQuery(ctx, pipe)
@@ -193,7 +193,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 }
 
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
-	newestSeen := c.node.trail.lastBatch()
+	newestSeen := c.node.history.lastBatch()
 	c.declaredDurable = cluster.Durable
 	c.beginScript(promiseScript, c.incarnationID, c.keepsData(c.declaredDurable),
 		p.Term, p.Replica, cluster.Name, cluster.Formerly)
@@ -251,7 +251,7 @@ func (c *conn) Read(
 		return nil, "", remembers, c.stillMaster(ctx)
 	}
 	read := c.scan
-	if cursor == "" || c.entrySize > smallEntryMax || c.limits.read.load() > 0 {
+	if cursor == "" || c.entrySize > smallEntryMax || c.limits.read.bytesMax() > 0 {
 		read = c.scanBounded
 	}
 	if cursor == "" {
@@ -333,7 +333,7 @@ func (c *conn) scanBounded(
 	ctx context.Context, p quorum.Promise, cursor string,
 ) (fields []string, next string, remembers bool, err error) {
 	c.beginScript(readScript, c.encodedVote(p), cursor, c.scale*quorum.MergeMax, c.pageBytes())
-	limited := c.limits.read.load() > 0
+	limited := c.limits.read.bytesMax() > 0
 	if limited {
 		c.args = append(c.args, smallValueMax)
 	}
@@ -371,7 +371,7 @@ func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.La
 func (c *conn) store(ctx context.Context, last quorum.Last) error {
 	_, err := c.runScript(ctx)
 	if err == nil {
-		c.node.trail.setLastBatch(last)
+		c.node.history.setLastBatch(last)
 	}
 	return err
 }

@@ -181,7 +181,7 @@ func readPEM(path string) ([]byte, error) {
 // explain adds the likely cause to an error of a new connection. In TLS 1.3 a client learns only after the handshake
 // that it was rejected, and often by no more than a reset.
 func (d *dialer) explain(err error) error {
-	if _, unknown := errors.AsType[*tls.CertificateVerificationError](err); unknown {
+	if _, unverified := errors.AsType[*tls.CertificateVerificationError](err); unverified {
 		if d.rootsErr != nil {
 			return fmt.Errorf("%w; the previous --redis-ca is still in use (%s)", err, d.rootsErr.Error())
 		}

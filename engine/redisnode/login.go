@@ -49,11 +49,11 @@ type loginFile struct {
 	path string
 	user string // user is the URL's, for a file that has only a password.
 
-	mu       sync.Mutex
-	latest   login            // latest is the login that any host accepted last, or else the one read at the start.
-	accepted map[string]login // accepted has the login that each host accepted last.
-	trouble  error            // trouble is why a connection last needed an earlier login.
-	troubled time.Time        // troubled is when that was.
+	mu            sync.Mutex
+	latest        login            // latest is the login that any host accepted last, or else the one read at the start.
+	accepted      map[string]login // accepted has the login that each host accepted last.
+	fallbackCause error            // fallbackCause is why a connection last needed an earlier login.
+	fellBackAt    time.Time        // fellBackAt is when that was.
 }
 
 // openLoginFile reads the file for the first time. inURL is the login of the node's URL.
@@ -100,24 +100,24 @@ func (l login) try(host string, connect func(login) error) error {
 		return connect(l)
 	}
 	var refused error
-	present, trouble := f.read()
-	if trouble == nil {
+	present, fallbackCause := f.read()
+	if fallbackCause == nil {
 		err := connect(present)
 		if !blamesLogin(err) {
 			f.noteOutcome(host, present, err, nil)
 			return err
 		}
 		refused = err
-		trouble = fmt.Errorf("it refused the login in %s", f.path)
+		fallbackCause = fmt.Errorf("it refused the login in %s", f.path)
 	}
 	for _, earlier := range f.earlierLogins(host, present) {
 		err := connect(earlier)
 		if !blamesLogin(err) {
-			f.noteOutcome(host, earlier, err, trouble)
+			f.noteOutcome(host, earlier, err, fallbackCause)
 			return err
 		}
 	}
-	return cmp.Or(refused, trouble)
+	return cmp.Or(refused, fallbackCause)
 }
 
 // blamesLogin reports whether another login might help. Half a file can name a user that lacks the rights.
@@ -134,7 +134,7 @@ func (f *loginFile) earlierLogins(host string, refused login) []login {
 }
 
 // noteOutcome keeps a login if err shows that the host accepted it. trouble is why the file's login was not used.
-func (f *loginFile) noteOutcome(host string, used login, err, trouble error) {
+func (f *loginFile) noteOutcome(host string, used login, err, fallbackCause error) {
 	if _, moved := redis.IsMovedError(err); err != nil && !moved {
 		return
 	}
@@ -145,9 +145,9 @@ func (f *loginFile) noteOutcome(host string, used login, err, trouble error) {
 	}
 	f.accepted[host] = used
 	f.latest = used
-	if trouble != nil {
-		f.trouble = trouble
-		f.troubled = time.Now()
+	if fallbackCause != nil {
+		f.fallbackCause = fallbackCause
+		f.fellBackAt = time.Now()
 	}
 }
 
@@ -158,8 +158,8 @@ func (f *loginFile) warning() string {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if time.Since(f.troubled) >= loginWarningLasts {
+	if time.Since(f.fellBackAt) >= loginWarningLasts {
 		return ""
 	}
-	return fmt.Sprintf("in the last two minutes, permitd fell back on the last login that Redis accepted (%v)", f.trouble)
+	return fmt.Sprintf("in the last two minutes, permitd fell back on the last login that Redis accepted (%v)", f.fallbackCause)
 }

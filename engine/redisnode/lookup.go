@@ -22,9 +22,9 @@ import (
 
 const (
 	// lookupTimeout is less than package quorum allows a call, so that the error can name the silent hosts.
-	lookupTimeout = 1500 * time.Millisecond
-	lookupEvery   = time.Second     // lookupEvery is how often a connection to the Sentinels' master looks it up again.
-	surveyEvery   = 5 * time.Second // surveyEvery is how often all listed hosts are checked.
+	lookupTimeout  = 1500 * time.Millisecond
+	lookupEvery    = time.Second     // lookupEvery is how often a connection to the Sentinels' master looks it up again.
+	hostCheckEvery = 5 * time.Second // hostCheckEvery is how often all listed hosts are checked.
 )
 
 var errFailedOver = errors.New("its Sentinels have chosen another master")
@@ -213,8 +213,8 @@ func (c *conn) watchSentinels(ctx context.Context) {
 	}
 }
 
-// survey is the health of a node's Sentinels or listed members.
-type survey struct {
+// hostHealth is the health of a node's Sentinels or listed members.
+type hostHealth struct {
 	down    int // down counts the hosts that do not say where the master is.
 	warning string
 }
@@ -232,10 +232,10 @@ func (c *conn) watchHosts(ctx context.Context) {
 	if n.mode == cluster {
 		askHost, kind = n.askMember, "listed members"
 	}
-	for more := true; more; more = sleep(ctx, surveyEvery) {
+	for more := true; more; more = sleep(ctx, hostCheckEvery) {
 		answers := askAll(ctx, lookupTimeout, n.hosts, askHost, nil)
 		failed := slices.DeleteFunc(slices.Clone(answers), func(a answer) bool { return a.err == nil })
-		found := survey{down: len(failed)}
+		found := hostHealth{down: len(failed)}
 		if found.down > 0 {
 			found.warning = fmt.Sprintf("cannot ask %d of its %d %s (%s)",
 				found.down, len(answers), kind, describe(failed))
@@ -253,13 +253,13 @@ func (c *conn) watchHosts(ctx context.Context) {
 				}
 				c.unansweredHosts.Store(hostsOf(failed))
 			case agreed:
-				found = survey{max(1, found.down), err.Error()}
+				found = hostHealth{max(1, found.down), err.Error()}
 			default:
 				c.obsolete.Store(&err)
 			}
 		}
 		if ctx.Err() == nil {
-			n.survey.Store(found)
+			n.hostHealth.Store(found)
 		}
 	}
 }

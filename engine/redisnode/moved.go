@@ -21,8 +21,8 @@ const (
 	probeEvery = 2 * time.Second
 	// confirmProbeTimeout is how long that may take before a vote is confirmed. It is under half of an election's step.
 	confirmProbeTimeout = 400 * time.Millisecond
-	// trailMax is how many of the servers that had the address are remembered.
-	trailMax = 16
+	// incarnationsMax is how many of the servers that had the address are remembered.
+	incarnationsMax = 16
 )
 
 var errAddressMoved = errors.New("its address now leads to another primary")
@@ -65,20 +65,20 @@ func (c *conn) leave(ctx context.Context, why error) error {
 	return why
 }
 
-// trail remembers which servers have been the node.
-type trail struct {
+// serverHistory remembers which servers have been the node.
+type serverHistory struct {
 	mu           sync.Mutex
 	incarnations []string    // incarnations has what serverInfo.incarnationID returned for them, the present one last.
 	last         quorum.Last // last is the batch that the present one has last shown or acknowledged.
 }
 
-func (t *trail) lastBatch() quorum.Last {
+func (t *serverHistory) lastBatch() quorum.Last {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.last
 }
 
-func (t *trail) setLastBatch(last quorum.Last) {
+func (t *serverHistory) setLastBatch(last quorum.Last) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.last = last
@@ -87,11 +87,11 @@ func (t *trail) setLastBatch(last quorum.Last) {
 // distrustIfOutdated marks a server as having lost data if its record looks complete, but it lacks what was committed
 // on another server. The signs are that it has had the address before, or that its last batch is older than one seen
 // there. The latter can happen with the same run_id too, if a proxy keeps that through a failover. newestSeen is
-// trail.lastBatch from before the record was asked for, because another connection may have seen a newer batch since.
+// serverHistory.lastBatch from before the record was asked for, because another connection may have seen a newer batch since.
 func (c *conn) distrustIfOutdated(
 	ctx context.Context, record quorum.Record, newestSeen quorum.Last,
 ) (quorum.Record, error) {
-	t := c.node.trail
+	t := c.node.history
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	changed := len(t.incarnations) == 0 || t.incarnations[len(t.incarnations)-1] != c.incarnationID
@@ -107,7 +107,7 @@ func (c *conn) distrustIfOutdated(
 		record.Left = false
 	}
 	if changed {
-		t.incarnations = append(t.incarnations[max(0, len(t.incarnations)+1-trailMax):], c.incarnationID)
+		t.incarnations = append(t.incarnations[max(0, len(t.incarnations)+1-incarnationsMax):], c.incarnationID)
 	}
 	t.last = record.Last
 	return record, nil

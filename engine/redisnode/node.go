@@ -68,8 +68,8 @@ type Config struct {
 	Dialer Dialer
 }
 
-// prefixes does not bound the length, since compiling that would take half a millisecond at each start.
-var prefixes = regexp.MustCompile(`^[\w.-]*(\{[\w.-]+\}[\w.-]*)?$`)
+// validPrefix does not bound the length, since compiling that would take half a millisecond at each start.
+var validPrefix = regexp.MustCompile(`^[\w.-]*(\{[\w.-]+\}[\w.-]*)?$`)
 
 // Node is a Redis server. It is safe for concurrent use.
 type Node struct {
@@ -80,9 +80,9 @@ type Node struct {
 	localIP       atomic.Value                  // localIP is a netip.Addr.
 	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
 	ids           atomic.Value                  // ids is a []string. See clusterIDs.
-	survey        atomic.Value                  // survey is what watchHosts found last.
+	hostHealth    atomic.Value                  // hostHealth is what watchHosts found last.
 	limits        atomic.Pointer[pieceLimits]
-	trail         *trail
+	history       *serverHistory
 	mayMove       atomic.Bool // mayMove says that a server at the address has shown a sign of replication.
 }
 
@@ -98,7 +98,7 @@ func New(c Config) (*Node, error) {
 		}
 	}
 	prefix := cmp.Or(c.Prefix, "permitd")
-	if len(prefix) > 64 || !prefixes.MatchString(prefix) {
+	if len(prefix) > 64 || !validPrefix.MatchString(prefix) {
 		return nil, fmt.Errorf("invalid prefix %q: use 1 to 64 of A-Z a-z 0-9 . _ -, "+
 			"with at most one hash tag such as {permitd}, which must be closed and not empty", prefix)
 	}
@@ -117,7 +117,7 @@ func New(c Config) (*Node, error) {
 		cert:    c.Cert,
 		key:     c.Key,
 		dialer:  c.Dialer,
-		trail:   new(trail),
+		history: new(serverHistory),
 	}
 	if n.dialer == nil {
 		n.dialer = new(net.Dialer)
@@ -175,24 +175,24 @@ func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn,
 		return nil, d.explain(err)
 	}
 	client := clientOn(wire, options(addr, as, n.db))
-	open, stop := context.WithCancel(context.Background())
+	watchCtx, stop := context.WithCancel(context.Background())
 	c := &conn{node: n, addr: addr, socket: wire, client: client, redis: client.Conn(), stop: stop, scale: 1}
 	if err := c.prepare(ctx); err != nil {
 		_ = c.Close() // it is of no use anyway
 		return nil, d.explain(err)
 	}
 	if n.mode == standalone {
-		c.watching.Go(func() { c.watchAddress(open) })
+		c.watching.Go(func() { c.watchAddress(watchCtx) })
 	}
 	if n.mode == sentinel {
-		c.watching.Go(func() { c.watchSentinels(open) })
+		c.watching.Go(func() { c.watchSentinels(watchCtx) })
 	}
 	if n.mode == cluster {
 		// The members have not confirmed this server until watchHosts has asked them.
 		c.unansweredHosts.Store("its listed members")
 	}
 	if n.FailsOver() {
-		c.watching.Go(func() { c.watchHosts(open) })
+		c.watching.Go(func() { c.watchHosts(watchCtx) })
 	}
 	return c, nil
 }

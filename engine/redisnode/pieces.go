@@ -50,8 +50,8 @@ type pieceLimit struct {
 	droppedAt time.Time
 }
 
-// load returns the most bytes that a piece may have, or 0 if there is no limit.
-func (l *pieceLimit) load() int {
+// bytesMax returns the most bytes that a piece may have, or 0 if there is no limit.
+func (l *pieceLimit) bytesMax() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if paced := l.pace.BytesMax(); paced > 0 {
@@ -100,10 +100,10 @@ func sizeOf(entries []quorum.Entry) (bytes int) {
 }
 
 // WriteBytesMax implements bulk.WriteLimiter.
-func (c *conn) WriteBytesMax() int { return c.limits.write.load() }
+func (c *conn) WriteBytesMax() int { return c.limits.write.bytesMax() }
 
 // pageBytes returns about how large the next page may be.
-func (c *conn) pageBytes() int { return bulk.Within(c.limits.read.load(), c.scale*quorum.PartMax) }
+func (c *conn) pageBytes() int { return bulk.Within(c.limits.read.bytesMax(), c.scale*quorum.PartMax) }
 
 // smallValueMax is the size in bytes up to which a value still joins a page that has reached the limit. HSCAN finds ten
 // or more entries at a time, which can be megabytes too many. So read.lua omits the larger values.

@@ -19,7 +19,7 @@ func TestDropsThatAreFarApartSetNoLimit(t *testing.T) {
 			time.Sleep(time.Hour)
 		}
 
-		if got := limit.load(); got != 0 {
+		if got := limit.bytesMax(); got != 0 {
 			t.Errorf("after three drops in three hours, the limit is %d bytes, want none", got)
 		}
 	})
@@ -37,7 +37,7 @@ func TestALimitFromTimeoutsRecoversAndOneFromDropsStays(t *testing.T) {
 		timeOut := func(bytes int) { fail(bytes, context.DeadlineExceeded, net.ErrClosed) }
 		send := func(pieces int, perByte time.Duration) {
 			for range pieces {
-				bytes := limit.load()
+				bytes := limit.bytesMax()
 				_ = limit.learn(t.Context(), time.Now().Add(-time.Duration(bytes)*perByte), bytes, nil)
 			}
 		}
@@ -62,7 +62,7 @@ func TestALimitFromTimeoutsRecoversAndOneFromDropsStays(t *testing.T) {
 		} {
 			step.do()
 
-			if got := limit.load(); got != step.want {
+			if got := limit.bytesMax(); got != step.want {
 				t.Errorf("%s: the limit is %d bytes, want %d", step.name, got, step.want)
 			}
 		}

@@ -47,7 +47,7 @@ func parsePromiseReply(values []any) (r promiseReply) {
 func (c *conn) decodeRecord(reply promiseReply) quorum.Record {
 	term, replica, incarnation := cutPromised(reply.promised)
 	unansweredHosts, _ := c.unansweredHosts.Load().(string)
-	hosts, _ := c.node.survey.Load().(survey)
+	hosts, _ := c.node.hostHealth.Load().(hostHealth)
 	warnings := []string{c.warning, hosts.warning, c.node.login.file.warning()}
 	warnings = slices.DeleteFunc(warnings, func(w string) bool { return w == "" })
 	return quorum.Record{
@@ -68,7 +68,7 @@ func (c *conn) decodeRecord(reply promiseReply) quorum.Record {
 		Full:          c.full,
 		LowMemory:     c.lowMemory,
 		Bulk:          true,
-		WriteBytesMax: c.limits.write.load(),
+		WriteBytesMax: c.limits.write.bytesMax(),
 		FailsOver:     c.node.FailsOver(),
 		Unheard:       unansweredHosts,
 		HostsDown:     hosts.down,

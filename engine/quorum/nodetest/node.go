@@ -69,8 +69,8 @@ func (n *node) requestPromise(term int64, replica string) (r quorum.Record, err 
 	return r, err
 }
 
-// next gets a promise of the next term.
-func (n *node) next() quorum.Record {
+// nextTerm gets a promise of the next term.
+func (n *node) nextTerm() quorum.Record {
 	n.Helper()
 	r, err := n.requestPromise(n.promise.Term+1, "me")
 	n.must(err)
@@ -115,7 +115,7 @@ func (n *node) end(parts int, last quorum.Last) error {
 // fill gets a promise and loads a state.
 func (n *node) fill(state ...string) {
 	n.Helper()
-	n.next()
+	n.nextTerm()
 	n.must(n.put(0, state...))
 	n.must(n.end(1, quorum.Last{Term: n.promise.Term, Number: 1, Clock: time.Hour}))
 }
@@ -138,8 +138,8 @@ func (n *node) state() map[string]string {
 	return state
 }
 
-// remembers asks the short way.
-func (n *node) remembers() (yes bool) {
+// checkRemembers asks the short way.
+func (n *node) checkRemembers() (yes bool) {
 	n.Helper()
 	n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
 		page, next, remembers, err := c.Read(ctx, n.promise, "", true)
@@ -166,9 +166,9 @@ func (n *node) want(err, want error) {
 	}
 }
 
-// refusesAll checks that the promise allows no call. parts is how many parts of a reload have come, so that the promise
+// wantAllRefused checks that the promise allows no call. parts is how many parts of a reload have come, so that the promise
 // is the only reason to refuse.
-func (n *node) refusesAll(parts int) {
+func (n *node) wantAllRefused(parts int) {
 	n.Helper()
 	read := func(check bool) error {
 		return n.call(func(ctx context.Context, c quorum.Conn) error {
@@ -189,8 +189,8 @@ func (n *node) refusesAll(parts int) {
 	}
 }
 
-// has checks the whole state, and the last batch.
-func (n *node) has(want ...string) {
+// wantState checks the whole state, and the last batch.
+func (n *node) wantState(want ...string) {
 	n.Helper()
 	state := map[string]string{}
 	for _, e := range entries(want...) {
@@ -204,13 +204,13 @@ func (n *node) has(want ...string) {
 	}
 }
 
-// is checks whether the node remembers, whoever asks.
-func (n *node) is(remembering bool) {
+// wantRemembers checks whether the node remembers, whoever asks.
+func (n *node) wantRemembers(remembering bool) {
 	n.Helper()
 	if got := n.record().Remembers; got != remembering {
 		n.Errorf("its record says that it remembers: %t, want %t", got, remembering)
 	}
-	if got := n.remembers(); got != remembering {
+	if got := n.checkRemembers(); got != remembering {
 		n.Errorf("a check says that it remembers: %t, want %t", got, remembering)
 	}
 	if !remembering {

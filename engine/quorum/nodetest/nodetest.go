@@ -24,11 +24,11 @@ type Subject struct {
 
 // Run tests a kind of node. open is called for each test, and cleans up with t.Cleanup.
 func Run(t *testing.T, open func(t *testing.T) Subject) {
-	can := open(t)
+	sample := open(t)
 	for _, test := range []struct {
-		name string
-		run  func(*node)
-		may  bool
+		name    string
+		run     func(*node)
+		applies bool
 	}{
 		{"a new node remembers nothing until a reload ends", newNode, true},
 		{"only a larger term is promised", promises, true},
@@ -42,15 +42,15 @@ func Run(t *testing.T, open func(t *testing.T) Subject) {
 		{"a batch may be very large", largeBatch, true},
 		{"a reload counts only when it ends", reload, true},
 		{"a call that is cut off does all or nothing", cutOff, true},
-		{"a restart", restart, can.Restart != nil},
-		{"a restart of a node that is declared durable", declaredDurable, can.Restart != nil},
-		{"a restart of a node that is no longer declared durable", noLongerDurable, can.Restart != nil},
-		{"a restart with an old memory", revert, can.Revert != nil},
-		{"a deleted key", deletedKey, can.Delete != nil},
-		{"an emptied node", emptied, can.Empty != nil},
-		{"reports are kept while the node is out", reports, can.Delete != nil},
+		{"a restart", restart, sample.Restart != nil},
+		{"a restart of a node that is declared durable", declaredDurable, sample.Restart != nil},
+		{"a restart of a node that is no longer declared durable", noLongerDurable, sample.Restart != nil},
+		{"a restart with an old memory", revert, sample.Revert != nil},
+		{"a deleted key", deletedKey, sample.Delete != nil},
+		{"an emptied node", emptied, sample.Empty != nil},
+		{"reports are kept while the node is out", reports, sample.Delete != nil},
 	} {
-		if test.may {
+		if test.applies {
 			t.Run(test.name, func(t *testing.T) {
 				t.Parallel()
 				subject := open(t)
@@ -68,16 +68,16 @@ func newNode(n *node) {
 	if used || r.Time.IsZero() {
 		n.Errorf("its record is %+v, want that of an unused node, with a time", r)
 	}
-	if r := n.next(); r.Remembers || r.Promised != n.promise || r.Cluster != n.cluster.Name {
+	if r := n.nextTerm(); r.Remembers || r.Promised != n.promise || r.Cluster != n.cluster.Name {
 		n.Errorf("after a promise its record is %+v; want a node that is out, with %+v in %q",
 			r, n.promise, n.cluster.Name)
 	}
-	n.has()
-	n.is(false)
+	n.wantState()
+	n.wantRemembers(false)
 	n.must(n.put(0)) // an empty state is one, too
 	n.must(n.end(1, quorum.Last{Term: 1, Number: 7, Clock: time.Minute}))
-	n.is(true)
-	n.has()
+	n.wantRemembers(true)
+	n.wantState()
 	n.must(n.write(quorum.KeyLeader+"=me at home", quorum.KeyLongest+"=1500"))
 	if r := n.record(); r.Leader != "me at home" || r.Longest != 1500*time.Millisecond || r.Parts != 0 {
 		n.Errorf("its record is %+v; want the leader 'me at home', Longest 1.5s and no parts", r)
@@ -116,7 +116,7 @@ func promisesWithState(n *node) {
 }
 
 func clustersWithoutState(n *node) {
-	n.next()
+	n.nextTerm()
 	n.cluster.Name = "a b d"
 	_, err := n.requestPromise(100, "stranger")
 	n.want(err, quorum.ErrOtherCluster)
@@ -133,14 +133,14 @@ func clusters(n *node) {
 	}
 	n.cluster = ours
 	n.must(n.write("b=2"))
-	n.has("a=1", "b=2")
+	n.wantState("a=1", "b=2")
 
 	n.cluster.Name = "renamed"
 	n.cluster.Formerly = ours.Name
-	if r := n.next(); r.Cluster != "renamed" || !r.Remembers {
+	if r := n.nextTerm(); r.Cluster != "renamed" || !r.Remembers {
 		n.Errorf("after a rename: %+v; want a node that remembers, in the cluster 'renamed'", r)
 	}
-	n.has("a=1", "b=2")
+	n.wantState("a=1", "b=2")
 	n.cluster = ours
 	_, err = n.requestPromise(200, "outdated")
 	n.want(err, quorum.ErrOtherCluster)
@@ -149,10 +149,10 @@ func clusters(n *node) {
 func batches(n *node) {
 	n.fill("a=1", "b=1")
 	n.must(n.write("a=2", "b=", "c=1"))
-	n.has("a=2", "c=1")
+	n.wantState("a=2", "c=1")
 	n.must(n.write()) // nothing but time passes
 	n.must(n.write("b=3", "c=", "never=", "d="))
-	n.has("a=2", "b=3")
+	n.wantState("a=2", "b=3")
 	for _, wrong := range []quorum.Last{
 		{},
 		{Term: n.last.Term, Number: n.last.Number - 1, Clock: n.last.Clock},
@@ -165,12 +165,12 @@ func batches(n *node) {
 		n.want(n.write("a=9", "b=", "e=9"), quorum.ErrRefused)
 		n.last = right
 	}
-	n.has("a=2", "b=3")
+	n.wantState("a=2", "b=3")
 	n.must(n.write("a=", "b="))
-	n.has()
+	n.wantState()
 	n.must(n.write("a=4"))
-	n.has("a=4")
-	n.is(true)
+	n.wantState("a=4")
+	n.wantRemembers(true)
 }
 
 func oldPromise(n *node) {
@@ -189,17 +189,17 @@ func oldPromise(n *node) {
 	}
 	for _, p := range notHeld {
 		n.promise = p
-		n.refusesAll(1)
+		n.wantAllRefused(1)
 	}
 	n.promise = held
-	n.has("a=1")
-	n.is(true)
+	n.wantState("a=1")
+	n.wantRemembers(true)
 }
 
 func pages(n *node) {
 	const parts = 5
 	var all []string
-	n.next()
+	n.nextTerm()
 	for part := range parts {
 		var list []string
 		for i := range quorum.MergeMax {
@@ -212,7 +212,7 @@ func pages(n *node) {
 		}
 	}
 	n.must(n.end(parts, quorum.Last{Term: 1, Number: 1}))
-	n.has(all...)
+	n.wantState(all...)
 	n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
 		page, next, remembers, err := c.Read(ctx, n.promise, "", false)
 		if len(page) > 2*quorum.MergeMax || next == "" || !remembers {
@@ -259,7 +259,7 @@ func values(n *node) {
 	for _, entry := range want {
 		n.must(n.write(entry))
 	}
-	n.has(want...)
+	n.wantState(want...)
 }
 
 func largeBatch(n *node) {
@@ -271,13 +271,13 @@ func largeBatch(n *node) {
 		deleted = append(deleted, "k"+strconv.Itoa(i)+"=")
 	}
 	n.must(n.write(set...))
-	n.has(append(set, "kept=1")...)
+	n.wantState(append(set, "kept=1")...)
 	n.must(n.write(append(deleted, "more=2")...))
-	n.has("kept=1", "more=2")
-	n.is(true)
+	n.wantState("kept=1", "more=2")
+	n.wantRemembers(true)
 	if n.record().Bulk {
 		n.fill(set...)
-		n.has(set...)
+		n.wantState(set...)
 	}
 }
 
@@ -292,9 +292,9 @@ func reload(n *node) {
 			n.want(n.put(wrong, "junk=1"), quorum.ErrRefused)
 			n.want(n.end(wrong, quorum.Last{Term: 99, Number: 1}), quorum.ErrRefused)
 		}
-		n.has("a=1", "b=1")
+		n.wantState("a=1", "b=1")
 		n.must(n.write("b=1")) // it goes on with what it has
-		if r := n.next(); r.Parts != 0 || !r.Remembers {
+		if r := n.nextTerm(); r.Parts != 0 || !r.Remembers {
 			n.Errorf("a new promise after %d parts: %+v; want a node that remembers, without parts", step, r)
 		}
 	}
@@ -302,30 +302,30 @@ func reload(n *node) {
 	n.must(n.put(0, "a=2", "c=2"))
 	n.must(n.put(1, "d=2"))
 	n.must(n.end(2, quorum.Last{Term: n.promise.Term, Number: 50, Clock: time.Hour}))
-	n.has("a=2", "c=2", "d=2")
+	n.wantState("a=2", "c=2", "d=2")
 	n.want(n.end(2, n.last), quorum.ErrRefused) // there is no reload now
 	n.last.Number = 5
 	n.want(n.write("a=9"), quorum.ErrRefused) // 5 is only how 50 begins
 	n.last.Number = 50
 	n.must(n.write("a=", "e=3"))
-	n.has("c=2", "d=2", "e=3")
-	n.is(true)
+	n.wantState("c=2", "d=2", "e=3")
+	n.wantRemembers(true)
 }
 
 func cutOff(n *node) {
 	n.fill("a=1", "b=1")
 	timeouts := []time.Duration{0, time.Microsecond, 50 * time.Microsecond, 200 * time.Microsecond, time.Millisecond}
-	for _, patience := range timeouts {
+	for _, timeout := range timeouts {
 		before := n.last
 		next := quorum.Last{Term: n.promise.Term, Number: before.Number + 1, Clock: before.Clock}
 		value := strconv.FormatInt(next.Number, 10)
 		_ = n.call(func(ctx context.Context, c quorum.Conn) error { // whether it worked, the record tells
-			ctx, cancel := context.WithTimeout(ctx, patience)
+			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
 			return c.Write(ctx, n.promise, before, next, entries("a="+value, "b="+value))
 		})
-		n.hangUp() // the context may have ended right after the answer
-		n.next()   // nothing of the old connection arrives after that
+		n.hangUp()   // the context may have ended right after the answer
+		n.nextTerm() // nothing of the old connection arrives after that
 		n.last = n.record().Last
 		if n.last != before && n.last != next {
 			n.Fatalf("the last batch is %+v; want %+v or %+v", n.last, before, next)
@@ -334,7 +334,7 @@ func cutOff(n *node) {
 			n.Errorf("after batch %+v the state is %v; want all of the cancelled batch %+v or none of it",
 				n.last, state, next)
 		}
-		n.is(true)
+		n.wantRemembers(true)
 	}
 }
 
@@ -346,25 +346,25 @@ func restart(n *node) {
 	if err := n.write("a=2"); err == nil {
 		n.Error("a connection outlived the process")
 	}
-	n.refusesAll(1) // the promise did not, either
+	n.wantAllRefused(1) // the promise did not, either
 	durable := n.record().Durable
-	if r := n.next(); r.Remembers != durable || r.Last != n.last {
+	if r := n.nextTerm(); r.Remembers != durable || r.Last != n.last {
 		n.Errorf("it is durable: %t, and its record %+v; want batch %+v, and Remembers exactly if durable",
 			durable, r, n.last)
 	}
-	n.has("a=1", "b=1") // useful even from a node that is out
-	n.is(durable)
+	n.wantState("a=1", "b=1") // useful even from a node that is out
+	n.wantRemembers(durable)
 	n.fill("c=1")
-	n.is(true)
-	n.has("c=1")
+	n.wantRemembers(true)
+	n.wantState("c=1")
 }
 
 func declaredDurable(n *node) {
 	n.cluster.Durable = true
-	n.next()
+	n.nextTerm()
 	n.Restart()
 	n.hangUp()
-	if n.next().Remembers {
+	if n.nextTerm().Remembers {
 		n.Error("it remembers a state that it never had")
 	}
 	n.fill("a=1")
@@ -372,11 +372,11 @@ func declaredDurable(n *node) {
 	n.Restart()
 	n.hangUp()
 	n.report(quorum.Report{Seen: true})
-	if r := n.next(); !r.Remembers || r.Last != n.last || r.Report.Seen {
+	if r := n.nextTerm(); !r.Remembers || r.Last != n.last || r.Report.Seen {
 		n.Errorf("its record is %+v; want a node that remembers batch %+v, without a report", r, n.last)
 	}
 	n.must(n.write("c=1"))
-	n.has("a=1", "b=1", "c=1")
+	n.wantState("a=1", "b=1", "c=1")
 }
 
 func noLongerDurable(n *node) {
@@ -393,8 +393,8 @@ func noLongerDurable(n *node) {
 	if got := n.record().Report.Seen; isReporter && got == durable {
 		n.Errorf("it has kept the report: %t, want %t", got, !durable)
 	}
-	n.next()
-	n.is(durable)
+	n.nextTerm()
+	n.wantRemembers(durable)
 }
 
 func revert(n *node) {
@@ -402,55 +402,55 @@ func revert(n *node) {
 	n.must(n.write("b=1"))
 	old := n.last
 	n.Revert(func() {
-		n.next()
+		n.nextTerm()
 		n.must(n.write("a=2", "c=2"))
 	})
 	n.hangUp()
 	if r := n.record(); r.Remembers || r.Last != old {
 		n.Errorf("its record is %+v, want the last batch %+v", r, old)
 	}
-	n.next()
+	n.nextTerm()
 	n.last = old
-	n.has("a=1", "b=1")
-	n.is(false)
+	n.wantState("a=1", "b=1")
+	n.wantRemembers(false)
 }
 
 func deletedKey(n *node) {
 	n.fill("a=1", "b=1", "c=1")
 	n.Delete("a")
-	n.is(false) // before a write
+	n.wantRemembers(false) // before a write
 	n.fill("a=1", "b=1", "c=1")
-	n.is(true)
+	n.wantRemembers(true)
 	n.Delete("a")
-	if n.next().Remembers { // before a promise
+	if n.nextTerm().Remembers { // before a promise
 		n.Error("the promise says that it remembers")
 	}
-	n.is(false)
-	n.has("b=1", "c=1")
+	n.wantRemembers(false)
+	n.wantState("b=1", "c=1")
 	n.fill("d=1")
-	n.is(true)
-	n.has("d=1")
+	n.wantRemembers(true)
+	n.wantState("d=1")
 }
 
 func emptied(n *node) {
 	n.fill("a=1")
 	n.must(n.put(0, "b=1"))
 	n.Empty()
-	n.refusesAll(1)
-	n.refusesAll(0)
+	n.wantAllRefused(1)
+	n.wantAllRefused(0)
 	if r := n.record(); r.Remembers || r.Promised != (quorum.Promise{}) || r.Parts != 0 {
 		n.Errorf("its record is %+v; want a node that is out, without a promise or parts", r)
 	}
 	if r, err := n.requestPromise(1, "other"); err != nil || r.Remembers {
 		n.Errorf("a new promise: %+v, %v; want a node that is out, and no error", r, err)
 	}
-	n.is(false)
+	n.wantRemembers(false)
 	n.fill("c=1")
-	n.has("c=1")
+	n.wantState("c=1")
 }
 
 func reports(n *node) {
-	has := func(want quorum.Report) {
+	wantReport := func(want quorum.Report) {
 		n.Helper()
 		if got := n.record().Report; got != want {
 			n.Errorf("its report is %+v, want %+v", got, want)
@@ -459,24 +459,24 @@ func reports(n *node) {
 	if !n.report(quorum.Report{Seen: true}) {
 		return
 	}
-	has(quorum.Report{Seen: true})
+	wantReport(quorum.Report{Seen: true})
 	n.report(quorum.Report{Seen: true, Longest: 10 * time.Second, Term: 9})
-	n.next()
+	n.nextTerm()
 	n.must(n.put(0, "a=1", "b=1"))
 	n.report(quorum.Report{Seen: true, Longest: 9 * time.Second, Term: 1 << 50})
-	has(quorum.Report{Seen: true, Longest: 10 * time.Second, Term: 1 << 50})
-	n.has()
+	wantReport(quorum.Report{Seen: true, Longest: 10 * time.Second, Term: 1 << 50})
+	n.wantState()
 	n.must(n.end(1, quorum.Last{Term: 1, Number: 1}))
-	has(quorum.Report{})
+	wantReport(quorum.Report{})
 
 	n.report(quorum.Report{Seen: true, Longest: time.Hour}) // It comes too late.
-	has(quorum.Report{})
-	n.is(true)
+	wantReport(quorum.Report{})
+	n.wantRemembers(true)
 	n.must(n.write("c=1"))
 
 	n.Delete("a")
 	n.report(quorum.Report{Seen: true, Longest: time.Hour}) // It must not make up for the deleted key.
-	has(quorum.Report{Seen: true, Longest: time.Hour})
-	n.has("b=1", "c=1")
-	n.is(false)
+	wantReport(quorum.Report{Seen: true, Longest: time.Hour})
+	n.wantState("b=1", "c=1")
+	n.wantRemembers(false)
 }

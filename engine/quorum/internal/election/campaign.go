@@ -33,8 +33,8 @@ const (
 	soloTimeout = 4 * time.Second
 	// retryInterval is the least time between two campaigns of a replica while nothing can be committed.
 	retryInterval = 100 * time.Millisecond
-	// calmInterval is the least time between two campaigns of a replica while a leader commits.
-	calmInterval = time.Second
+	// healthyInterval is the least time between two campaigns of a replica while a leader commits.
+	healthyInterval = time.Second
 	// rivalPause is how long a replica leaves a rival's cold start alone. With a poll before and after it, it is still
 	// shorter than the second that the rival waits.
 	rivalPause = 400 * time.Millisecond
@@ -89,7 +89,7 @@ func ShouldCampaign(s Snapshot) Reason {
 	case s.Alone():
 		return OnlyReplica
 	case !cold && s.SitsOut: // rule: a slow candidate leaves the others a whole turn
-		return SatOut.when(mayRetry && s.silentFor(sitOutTimeout+s.upTo(TimeoutJitter)))
+		return SatOut.when(mayRetry && s.silentFor(sitOutTimeout+s.jitterUpTo(TimeoutJitter)))
 	case s.shouldChallenge():
 		return LeaderUnreachable
 	case s.suspectIsSilent(): // rule: a leader whose port is closed is not waited for
@@ -127,7 +127,7 @@ func (s Snapshot) CanWin() bool {
 
 // timedOut reports that a quorum of the nodes has been silent for the election timeout.
 func (s Snapshot) timedOut() bool {
-	return s.silentFor(Timeout + s.upTo(TimeoutJitter<<min(s.FailedTerms, doublingsMax)))
+	return s.silentFor(Timeout + s.jitterUpTo(TimeoutJitter<<min(s.FailedTerms, doublingsMax)))
 }
 
 // silentFor reports that a quorum of the nodes has been silent for so long.
@@ -135,8 +135,10 @@ func (s Snapshot) silentFor(timeout time.Duration) bool {
 	return s.countUp(func(n Node) bool { return n.Silence >= timeout }) >= s.quorum()
 }
 
-// upTo returns this replica's random share of d.
-func (s Snapshot) upTo(d time.Duration) time.Duration { return time.Duration(s.Jitter * float64(d)) }
+// jitterUpTo returns this replica's random share of d.
+func (s Snapshot) jitterUpTo(d time.Duration) time.Duration {
+	return time.Duration(s.Jitter * float64(d))
+}
 
 // lastCampaignFailed reports that no batch has followed this replica's last election.
 func (s Snapshot) lastCampaignFailed() bool { return s.Newest.Term < s.CampaignTerm }
@@ -172,7 +174,7 @@ func (s Snapshot) shouldReadmit() bool {
 		return !inTerm(n) && !electing
 	})
 	loading := s.count(func(n Node) bool { return n.Loading })
-	interval := calmInterval
+	interval := healthyInterval
 	if s.count(inTerm) < s.quorum() {
 		interval = retryInterval
 	}
@@ -181,10 +183,10 @@ func (s Snapshot) shouldReadmit() bool {
 
 // shouldChallenge decides whether this replica replaces a living leader that no replica reaches.
 func (s Snapshot) shouldChallenge() bool {
-	if !s.MayChallenge || s.SinceCampaign < calmInterval {
+	if !s.MayChallenge || s.SinceCampaign < healthyInterval {
 		return false
 	}
-	timeout := soloTimeout + s.upTo(TimeoutJitter)
+	timeout := soloTimeout + s.jitterUpTo(TimeoutJitter)
 	return s.countUp(func(n Node) bool {
 		if !n.LeaderSolo { // rule: a leader that some replica reaches stays
 			return false
@@ -199,7 +201,7 @@ func (s Snapshot) suspectIsSilent() bool {
 		return false
 	}
 	return s.countUp(func(n Node) bool {
-		timeout := suspectTimeout + 2*n.Latency + s.upTo(suspectJitter)
+		timeout := suspectTimeout + 2*n.Latency + s.jitterUpTo(suspectJitter)
 		return n.Vote.Replica == s.Suspect && n.SuspectSilence >= timeout
 	}) >= s.quorum()
 }

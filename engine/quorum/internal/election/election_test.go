@@ -64,14 +64,14 @@ func vary(nodes []Node, changes ...func(*Node)) []Node {
 func ballots(yield func(Snapshot) bool) {
 	kinds := []Node{{Up: true, Ballot: Ballot{Term: term}}}
 	kinds = vary(kinds, func(n *Node) { n.Ballot.Last = older }, func(n *Node) { n.Ballot.Last = newer })
-	kinds = vary(kinds, func(n *Node) { n.Ballot.Remembers = true })
+	kinds = vary(kinds, func(n *Node) { n.Ballot.KeptData = true })
 	kinds = vary(kinds, func(n *Node) { n.Longest = 30 * time.Second }, func(n *Node) { n.Longest = time.Hour })
 	kinds = append(kinds, vary(kinds[:2],
-		func(n *Node) { n.Report = Report{Seen: true} },
-		func(n *Node) { n.Report = Report{Seen: true, Longest: 2 * time.Hour} },
+		func(n *Node) { n.Report = Report{SawState: true} },
+		func(n *Node) { n.Report = Report{SawState: true, Longest: 2 * time.Hour} },
 		func(n *Node) { n.Longest = 10_000 * 24 * time.Hour },
 	)[2:]...)
-	kinds = append(kinds, Node{}, Node{GivenUp: true}, Node{Up: true, Ballot: Ballot{Term: term - 1, Remembers: true, Last: newer}})
+	kinds = append(kinds, Node{}, Node{GivenUp: true}, Node{Up: true, Ballot: Ballot{Term: term - 1, KeptData: true, Last: newer}})
 	for nodes := range triples(kinds) {
 		for _, s := range []Snapshot{
 			{},
@@ -106,7 +106,7 @@ func TestNoPlanDependsOnTheOrderOfTheNodes(t *testing.T) {
 func TestAPlanNeedsAQuorumThatRemembersOrElseEveryNode(t *testing.T) {
 	for s := range ballots {
 		voted := s.count(func(n Node) bool { return n.Ballot.Term == term })
-		remember := s.count(func(n Node) bool { return n.Ballot.Term == term && n.Ballot.Remembers })
+		remember := s.count(func(n Node) bool { return n.Ballot.Term == term && n.Ballot.KeptData })
 		givenUp := s.count(func(n Node) bool { return n.GivenUp })
 		warm := remember >= 2
 		cold := !warm && voted >= 2 && voted+givenUp == 3
@@ -129,13 +129,13 @@ func TestNoVoterHasABetterStateThanThePlan(t *testing.T) {
 		if !ok {
 			continue
 		}
-		source := Ballot{Last: s.Own, Remembers: true}
+		source := Ballot{Last: s.Own, KeptData: true}
 		if plan.Source != "" {
 			source = s.Nodes[plan.Source[0]-'a'].Ballot
 		}
 		better := s.count(func(n Node) bool {
 			order := rank[n.Ballot.Last] - rank[plan.Base]
-			return slices.Contains(plan.Voters, n.Name) && (order > 0 || (order == 0 && n.Ballot.Remembers && !source.Remembers))
+			return slices.Contains(plan.Voters, n.Name) && (order > 0 || (order == 0 && n.Ballot.KeptData && !source.KeptData))
 		})
 		if better > 0 || source.Last != plan.Base || (plan.Cold && rank[s.Own] > rank[plan.Base]) {
 			t.Fatalf("%+v\nhas the plan %+v\nwant one that is based on the newest state", s, plan)
@@ -155,7 +155,7 @@ func TestThePauseIsTheLongestTTLThatMayBeForgotten(t *testing.T) {
 			if !slices.Contains(plan.Voters, n.Name) {
 				continue
 			}
-			hadData = hadData || n.Ballot.Last != Batch{} || n.Report.Seen
+			hadData = hadData || n.Ballot.Last != Batch{} || n.Report.SawState
 			ttls = append(ttls, n.Report.Longest)
 			if !n.Ballot.InHistory {
 				ttls = append(ttls, n.Longest)
@@ -177,7 +177,7 @@ func TestThePauseIsTheLongestTTLThatMayBeForgotten(t *testing.T) {
 
 func TestNobodyStartsColdWhileANeededNodeIsUnheard(t *testing.T) {
 	kinds := []Node{{Up: true, Silence: time.Minute}}
-	kinds = vary(kinds, func(n *Node) { n.Last = older }, func(n *Node) { n.Last = older; n.Remembers = true })
+	kinds = vary(kinds, func(n *Node) { n.Last = older }, func(n *Node) { n.Last = older; n.KeptData = true })
 	kinds = vary(kinds, func(n *Node) { n.Unconfirmed = true })
 	kinds = vary(kinds, func(n *Node) { n.Up = false })
 	kinds = vary(kinds, func(n *Node) { n.GivenUp = true })
@@ -186,7 +186,7 @@ func TestNobodyStartsColdWhileANeededNodeIsUnheard(t *testing.T) {
 			s.Nodes = nodes
 			s.SinceCampaign = time.Minute
 			s.SinceSuspicion = time.Minute
-			warm := s.count(func(n Node) bool { return n.Up && n.Remembers }) >= 2
+			warm := s.count(func(n Node) bool { return n.Up && n.KeptData }) >= 2
 			up := s.count(func(n Node) bool { return n.Up })
 			needed := s.count(func(n Node) bool { return !n.Up && !n.GivenUp })
 			if s.count(func(n Node) bool { return n.Up && n.Last == older }) == 0 {
@@ -233,31 +233,31 @@ func TestEachReasonToCampaign(t *testing.T) {
 			self: func(s *Snapshot) { s.CampaignTerm = term; s.ID = "b" },
 			node: func(n *Node) { n.Vote = Vote{term, n.Name} },
 		},
-		"a former leader after a loss": {self: func(s *Snapshot) { s.Own = newer }, node: func(n *Node) { n.Remembers = false }, want: HoldsNewestState},
+		"a former leader after a loss": {self: func(s *Snapshot) { s.Own = newer }, node: func(n *Node) { n.KeptData = false }, want: HoldsNewestState},
 		"which has offered its own state": {
 			self: func(s *Snapshot) { s.Own = newer },
-			node: func(n *Node) { n.Remembers = false; n.Report.Term = newer.Term },
+			node: func(n *Node) { n.KeptData = false; n.Report.OfferedTerm = newer.Term },
 			want: HoldsNewestState,
 		},
 		"whose successor offers a state": {
 			self: func(s *Snapshot) { s.Own = newer },
-			node: func(n *Node) { n.Remembers = false; n.Report.Term = term },
+			node: func(n *Node) { n.KeptData = false; n.Report.OfferedTerm = term },
 		},
 		"an offer that nothing follows": {
-			node: func(n *Node) { n.Remembers = false; n.Report.Term = term; n.Silence = 2 * time.Second },
+			node: func(n *Node) { n.KeptData = false; n.Report.OfferedTerm = term; n.Silence = 2 * time.Second },
 			want: LeaderSilent,
 		},
 		"an offer that nothing could follow until now": {
 			self: func(s *Snapshot) { s.JustUnblocked = true },
-			node: func(n *Node) { n.Remembers = false; n.Report.Term = term; n.Silence = time.Hour },
+			node: func(n *Node) { n.KeptData = false; n.Report.OfferedTerm = term; n.Silence = time.Hour },
 		},
 		"an offer of an outdated state": {
-			node: func(n *Node) { n.Remembers = false; n.Report.Term = older.Term; n.NamesLeader = false },
+			node: func(n *Node) { n.KeptData = false; n.Report.OfferedTerm = older.Term; n.NamesLeader = false },
 			want: NoLeader,
 		},
 		"a former leader whose rival is busy": {
 			self: func(s *Snapshot) { s.Own = newer; s.CampaignTerm = term },
-			node: func(n *Node) { n.Remembers = false; n.Vote.Term = term + 1 },
+			node: func(n *Node) { n.KeptData = false; n.Vote.Term = term + 1 },
 		},
 		"a leader with all nodes": {self: func(s *Snapshot) { s.ReignTerm = term }, node: func(n *Node) { n.Ballot.Term = term }},
 		"a leader that lost them": {self: func(s *Snapshot) { s.ReignTerm = term }, want: NodeReturned},
@@ -268,7 +268,7 @@ func TestEachReasonToCampaign(t *testing.T) {
 			Leader: "leader", MayChallenge: true, Suspect: "leader", SinceSuspicion: time.Hour,
 		}
 		for _, name := range []string{"a", "b", "c"} {
-			n := Node{Name: name, Up: true, Remembers: true, Last: newer, Vote: Vote{newer.Term, "leader"}, NamesLeader: true}
+			n := Node{Name: name, Up: true, KeptData: true, Last: newer, Vote: Vote{newer.Term, "leader"}, NamesLeader: true}
 			if test.node != nil {
 				test.node(&n)
 			}

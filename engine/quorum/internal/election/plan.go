@@ -29,8 +29,8 @@ type Plan struct {
 	SkipsPause bool
 	// Lost says that this is any other cold start but the first start: committed batches may be missing.
 	Lost bool
-	// Doubt explains, for the log, why a cold start counts as a loss.
-	Doubt string
+	// LossReason explains, for the log, why a cold start counts as a loss.
+	LossReason string
 	// Outdated says that a state newer than Base is known. Either this replica saw one, or it uses the state in its
 	// memory although another replica offered a newer one.
 	Outdated bool
@@ -64,18 +64,18 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 		plan.Base = best.Ballot.Last
 	}
 
-	doubt := s.doubt(voters)
-	if cold && doubt == "" { // rule: a cold start needs no pause if the others vouch for the state
+	reasonToPause := s.reasonToPause(voters)
+	if cold && reasonToPause == "" { // rule: a cold start needs no pause if the others vouch for the state
 		plan.SkipsPause = true
 		return plan, true
 	}
 
-	reported := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.Seen })
+	reported := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.SawState })
 	hadData := plan.Base != Batch{} || s.Newest != Batch{} || reported
 	if cold && hadData { // rule: no grants for a while after a cold start
 		plan.Lost = true
-		plan.Doubt = doubt
-		newerOffered := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.Term > plan.Base.Term })
+		plan.LossReason = reasonToPause
+		newerOffered := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.OfferedTerm > plan.Base.Term })
 		plan.Outdated = plan.Base != Batch{} && (s.Newest.Compare(plan.Base) > 0 || (useOwn && newerOffered))
 		plan.Longest = s.longestTTL(voters, useOwn)
 		plan.Pause = s.pauseFor(plan.Longest)
@@ -111,7 +111,7 @@ func (s Snapshot) voters() (voters []Node, cold bool) {
 			continue
 		}
 		voted = append(voted, n)
-		if !n.Ballot.Remembers { // rule: a node that is out does not vote
+		if !n.Ballot.KeptData { // rule: a node that is out does not vote
 			continue
 		}
 		remembering = append(remembering, n)
@@ -131,13 +131,13 @@ func (s Snapshot) voters() (voters []Node, cold bool) {
 // compareStates orders voters by how new and complete their states are. Of two with the same batch, one that has lost
 // data may lack entries. The name decides among equals, so that the order of the configuration does not.
 func compareStates(a, b Node) int {
-	whole := func(n Node) int {
-		if n.Ballot.Remembers {
+	completeness := func(n Node) int {
+		if n.Ballot.KeptData {
 			return 1
 		}
 		return 0
 	}
-	return cmp.Or(a.Ballot.Last.Compare(b.Ballot.Last), whole(a)-whole(b), strings.Compare(b.Name, a.Name))
+	return cmp.Or(a.Ballot.Last.Compare(b.Ballot.Last), completeness(a)-completeness(b), strings.Compare(b.Name, a.Name))
 }
 
 // longestTTL returns the longest TTL that a lease may have which the cold start forgets.

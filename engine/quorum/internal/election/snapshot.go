@@ -44,10 +44,10 @@ type Vote struct {
 // Report is what running replicas have reported to a node that lost data. Replicas see each other only through the
 // nodes, so this is how the candidate of a cold start learns what was lost.
 type Report struct {
-	Seen    bool          // Seen says that the cluster has had a state.
-	Longest time.Duration // Longest is the longest TTL in the newest state that any of them has seen.
-	Term    int64         // Term is the term of the newest state that any of them offers, or 0.
-	Newest  int64         // Newest is the term of the newest batch that any of them has seen.
+	SawState    bool          // SawState says that the cluster has had a state.
+	Longest     time.Duration // Longest is the longest TTL in the newest state that any of them has seen.
+	OfferedTerm int64         // Term is the term of the newest state that any of them offers, or 0.
+	NewestTerm  int64         // Newest is the term of the newest batch that any of them has seen.
 
 	WitnessTerm int64  // WitnessTerm is the term of the node's vote that the fields below are about.
 	Witnesses   string // Witnesses has the IDs of the witnesses of that vote, separated by spaces.
@@ -82,8 +82,8 @@ type Snapshot struct {
 	Jitter float64
 	// JustUnblocked says that CanWin was false so recently that others may not have had their turn.
 	JustUnblocked bool
-	// Impatient says that this replica does not wait for others that are slow to find the only node.
-	Impatient bool
+	// NoReconnectWait says that this replica does not wait for others that are slow to find the only node.
+	NoReconnectWait bool
 	// SitsOut says that this replica has been too slow to finish its elections, so that others should go first.
 	SitsOut bool
 	// Retired says that this replica is stopping, and has promised not to campaign again.
@@ -105,9 +105,9 @@ type Node struct {
 	GivenUp     bool   // GivenUp says that an operator has declared the node lost for good.
 	Unconfirmed bool   // Unconfirmed says that some of the hosts which lead to the node have not answered yet.
 	Exclusive   bool   // Exclusive says that no other replica can reach the node, as with a locked file.
-	Left        bool   // Left says that a replica left this old primary, because the address now leads elsewhere.
+	OldPrimary  bool   // OldPrimary says that a replica left this old primary, because the address now leads elsewhere.
 
-	Remembers   bool          // Remembers says that the node has lost nothing since it took Last.
+	KeptData    bool          // KeptData says that the node has lost nothing since it took Last.
 	Last        Batch         // Last is its newest batch.
 	Longest     time.Duration // Longest is the longest TTL in its state.
 	Report      Report        // Report is zero unless the node has lost data.
@@ -116,7 +116,7 @@ type Node struct {
 	LeaderSolo  bool          // LeaderSolo says that this leader has marked that no replica is connected to it.
 	HasParts    bool          // HasParts says that it has taken parts of a reload that is not finished.
 	Loading     bool          // Loading says that this replica is reloading it.
-	OutFor      time.Duration // OutFor is for how long this replica has seen it without its data, if it is out.
+	SinceLoss   time.Duration // SinceLoss is for how long this replica has seen it without its data, if it is out.
 
 	// Silence, SuspectSilence and LeaderAge are counted until the last poll, and not until now. So a replica that was
 	// frozen does not take that time for the leader's silence.
@@ -132,7 +132,7 @@ type Node struct {
 // Ballot is a node's vote for this replica, and what the node has to offer with it.
 type Ballot struct {
 	Term      int64 // Term is the one in which the node voted.
-	Remembers bool  // Remembers says that the node had lost nothing when it voted, or was reloaded since.
+	KeptData  bool  // KeptData says that the node had lost nothing when it voted, or was reloaded since.
 	Last      Batch // Last is its newest batch. It is zero if its state is damaged.
 	InHistory bool  // InHistory says that Last is one of the batches that led to Snapshot.Own.
 
@@ -160,7 +160,7 @@ func (s Snapshot) countUp(match func(Node) bool) int {
 
 // Cold reports that no quorum of the nodes is known to have kept its data, so that an election would be a cold start.
 func (s Snapshot) Cold() bool {
-	return s.countUp(func(n Node) bool { return n.Remembers }) < s.quorum()
+	return s.countUp(func(n Node) bool { return n.KeptData }) < s.quorum()
 }
 
 // HoldsNewest reports that this replica has a state in memory, and that no node has shown it a newer one.
@@ -174,7 +174,7 @@ func (s Snapshot) BetterOffer() int64 {
 	var term int64
 	for _, n := range s.Nodes {
 		if n.Up {
-			term = max(term, n.Report.Term)
+			term = max(term, n.Report.OfferedTerm)
 		}
 	}
 	if term > s.Own.Term && term >= s.Newest.Term {
@@ -194,7 +194,7 @@ func (s Snapshot) Deposed() bool {
 // votedForSuccessor reports that the node has voted for another replica after this one's reign began. A node that lost
 // its data does not count, because this replica may be the only one that knows what it had.
 func (s Snapshot) votedForSuccessor(n Node) bool {
-	return n.Remembers && n.Vote.Replica != s.ID && n.Vote.Term > s.ReignTerm
+	return n.KeptData && n.Vote.Replica != s.ID && n.Vote.Term > s.ReignTerm
 }
 
 // Vacant reports that a quorum of the nodes names no leader.

@@ -35,14 +35,14 @@ type Tenure struct {
 	Peers []string
 }
 
-// doubt explains, for the log, why a known replica may have committed a batch that the state in memory lacks. It
+// reasonToPause explains, for the log, why a known replica may have committed a batch that the state in memory lacks. It
 // returns "" if none can have.
-func (s Snapshot) doubt(voters []Node) string {
-	return cmp.Or(s.dispute(voters), s.missingReport())
+func (s Snapshot) reasonToPause(voters []Node) string {
+	return cmp.Or(s.firmReasonToPause(voters), s.missingReport())
 }
 
-// dispute returns a reason to pause that no further report can remove, or "".
-func (s Snapshot) dispute(voters []Node) string {
+// firmReasonToPause returns a reason to pause that no further report can remove, or "".
+func (s Snapshot) firmReasonToPause(voters []Node) string {
 	switch {
 	case !s.HoldsNewest(): // rule: only the replica that led last skips the pause
 		return "this server did not lead last"
@@ -61,9 +61,9 @@ func (s Snapshot) dispute(voters []Node) string {
 // showsRival reports that the node has a sign of batches that the state in memory lacks.
 func (s Snapshot) showsRival(n Node) bool {
 	switch {
-	case n.Report.Term > s.Own.Term: // rule: an offer of a newer state causes a pause
+	case n.Report.OfferedTerm > s.Own.Term: // rule: an offer of a newer state causes a pause
 		return true
-	case n.Report.Newest > s.Own.Term: // rule: a replica that has seen a newer term causes a pause
+	case n.Report.NewestTerm > s.Own.Term: // rule: a replica that has seen a newer term causes a pause
 		return true
 	case n.Report.WitnessTerm == s.CampaignTerm && n.Report.RivalTerm >= s.Tenure.Since: // rule: a rival causes a pause
 		return true
@@ -94,7 +94,7 @@ func (s Snapshot) missingReport() string {
 // skipped if some peers reported, and those may yet find the node.
 func (s Snapshot) AwaitsPeers() bool {
 	voters, _ := s.voters()
-	return s.othersMayBeLate() && s.dispute(voters) == "" && s.missingReport() != ""
+	return s.othersMayBeLate() && s.firmReasonToPause(voters) == "" && s.missingReport() != ""
 }
 
 // awaitsLastLeader reports that this replica should leave a cold start to the last leader, which may yet find the node.
@@ -103,7 +103,7 @@ func (s Snapshot) awaitsLastLeader() bool {
 		return false
 	}
 	n := s.Nodes[0]
-	hadLeader := s.Newest != Batch{} || n.Report.Seen
+	hadLeader := s.Newest != Batch{} || n.Report.SawState
 	leaderStopped := n.Last != Batch{} && n.Last == s.Newest && !n.NamesLeader
 	return hadLeader && !leaderStopped
 }
@@ -114,12 +114,12 @@ func (s Snapshot) mayHaveStaleAddress() bool {
 	if s.HoldsNewest() { // rule: the last leader does not wait on a primary that was left
 		return false
 	}
-	return s.countUp(func(n Node) bool { return n.Left && n.OutFor < staleAddressWait }) > 0
+	return s.countUp(func(n Node) bool { return n.OldPrimary && n.SinceLoss < staleAddressWait }) > 0
 }
 
 // othersMayBeLate reports that the only node has lost its data so recently that other replicas may not have found it.
 func (s Snapshot) othersMayBeLate() bool {
-	return len(s.Nodes) == 1 && !s.Alone() && !s.Impatient && s.Nodes[0].OutFor < ReconnectWait
+	return len(s.Nodes) == 1 && !s.Alone() && !s.NoReconnectWait && s.Nodes[0].SinceLoss < ReconnectWait
 }
 
 // Commit says that a replica has seen batches committed in a term.

@@ -14,7 +14,7 @@ func vouchedFor() Snapshot {
 	}
 	for i, witnesses := range []string{"p q self", "p", "q"} {
 		report := Report{
-			Seen: true, Term: newer.Term, Newest: newer.Term,
+			SawState: true, OfferedTerm: newer.Term, NewestTerm: newer.Term,
 			WitnessTerm: term, Witnesses: witnesses, RivalTerm: older.Term - 1,
 		}
 		s.Nodes = append(s.Nodes, Node{Name: "abc"[i : i+1], Up: true, Report: report, Ballot: Ballot{Term: term}})
@@ -30,8 +30,8 @@ func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
 		"it saw a newer batch":        func(s *Snapshot) { s.Newest.Number++ },
 		"its last commit is too old":  func(s *Snapshot) { s.Tenure.SinceCommit++ },
 		"it lists no followers":       func(s *Snapshot) { s.Tenure.ListsFollowers = false },
-		"a newer state is offered":    func(s *Snapshot) { s.Nodes[1].Report.Term++ },
-		"a replica saw a newer term":  func(s *Snapshot) { s.Nodes[1].Report.Newest++ },
+		"a newer state is offered":    func(s *Snapshot) { s.Nodes[1].Report.OfferedTerm++ },
+		"a replica saw a newer term":  func(s *Snapshot) { s.Nodes[1].Report.NewestTerm++ },
 		"a rival led in its terms":    func(s *Snapshot) { s.Nodes[1].Report.RivalTerm++ },
 		"a batch contradicts it":      func(s *Snapshot) { s.Nodes[1].Ballot.Contradicts = true },
 		"a peer reached only one":     func(s *Snapshot) { s.Nodes[1].Report.Witnesses = "pp" },
@@ -43,7 +43,7 @@ func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
 	} {
 		s := vouchedFor()
 		change(&s)
-		if plan, _ := PlanTakeover(s); plan.SkipsPause || !plan.Lost || plan.Pause != time.Hour || plan.Doubt == "" {
+		if plan, _ := PlanTakeover(s); plan.SkipsPause || !plan.Lost || plan.Pause != time.Hour || plan.LossReason == "" {
 			t.Errorf("%s: got the plan %+v, want a loss with its reason, and a pause of 1h", name, plan)
 		}
 	}
@@ -119,7 +119,7 @@ func TestReplicasAgreeOnTheNewestSkipsInAnyOrder(t *testing.T) {
 }
 
 func TestAPrimaryThatWasLeftDelaysOnlyAColdStart(t *testing.T) {
-	left, whole := Node{Up: true, Left: true}, Node{Up: true, Remembers: true}
+	left, whole := Node{Up: true, OldPrimary: true}, Node{Up: true, KeptData: true}
 	for _, test := range []struct {
 		nodes []Node
 		want  Reason
