@@ -14,10 +14,11 @@ import (
 // A node can return a damaged state without any error, say after somebody has edited a key. So each write carries a
 // checksum of the whole state, and a node whose state does not match counts as one that lost its data.
 
-// keyChecksum goes to a node with every write: "term count sum". It is not part of history.state.
+// keyChecksum goes to a node with every write. Its value has the term, the number of entries and their hash. The key is
+// not part of history.state.
 const keyChecksum = "checksum"
 
-// An election reads one node only, so the leader verifies them all in the background, one at a time. That is a scrub.
+// An election reads one node only, so the leader verifies all nodes in the background, one at a time. That is a scrub.
 const (
 	scrubAfter = 5 * time.Second // scrubAfter is the pause at the start of a reign, and after an interrupted scrub.
 	scrubEvery = time.Hour       // scrubEvery is the pause after a scrub that found no damage.
@@ -63,13 +64,18 @@ func (c *checksum) replace(key, old, value string) {
 
 // entry is the checksum as stored with a batch. It covers the batch's clock too: a wrong one would end leases early.
 func (c checksum) entry(last Last) Entry {
-	b := append(strconv.AppendInt(make([]byte, 0, 64), last.Term, 10), ' ')
-	b = append(strconv.AppendInt(b, int64(c.count), 10), ' ')
-	return Entry{keyChecksum, string(strconv.AppendUint(b, c.sum+uint64(last.Number)+uint64(last.Clock), 16))}
+	sum := c.sum + uint64(last.Number) + uint64(last.Clock)
+	b := strconv.AppendInt(make([]byte, 0, 64), last.Term, 10)
+	b = append(b, ' ')
+	b = strconv.AppendInt(b, int64(c.count), 10)
+	b = append(b, ' ')
+	b = strconv.AppendUint(b, sum, 16)
+	return Entry{keyChecksum, string(b)}
 }
 
 // verify removes the checksum from a state that was read from a node with this record, and returns an ErrDamaged unless
-// the state is intact. In two cases a mismatch is expected. Then check, if not nil, tests each entry instead.
+// the state is intact. A mismatch is expected if the node is known to lack entries, or if an old release wrote the
+// state. Then check, if not nil, tests each entry instead.
 func verify(state map[string]string, record Record, check func(key, value string) error) (checksum, error) {
 	stored := state[keyChecksum]
 	delete(state, keyChecksum)
@@ -123,7 +129,7 @@ func (l *link) verifyChecksum(state map[string]string) (checksum, bool) {
 }
 
 // markIfDamaged marks the record of a damaged node as having lost data, until somebody has written to the node. The
-// lock is held.
+// caller must hold Replica.mu.
 func (l *link) markIfDamaged(record Record) Record {
 	if record.Last != l.integrity.damagedAt {
 		l.integrity.damage = nil
@@ -141,7 +147,7 @@ func (l *link) markIfDamaged(record Record) Record {
 }
 
 // noIntactCopyError returns the error for a cold start that has found no state, or nil if none of the nodes is damaged.
-// The lock is held.
+// The caller must hold Replica.mu.
 func noIntactCopyError(links []*link) error {
 	var names []string
 	var damage error
@@ -173,7 +179,8 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 	l.integrity.scrubAt = time.Now().Add(scrubAfter)
 	r.mu.Unlock()
 
-	state, err := readState(ctx, conn, p, true, func(read func() error) error {
+	const keptDataAtVote = true // canScrub has checked that.
+	state, err := readState(ctx, conn, p, keptDataAtVote, func(read func() error) error {
 		r.mu.Lock()
 		mayContinue := l.canScrub()
 		r.mu.Unlock()
@@ -199,7 +206,8 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 	return err
 }
 
-// canScrub reports whether the node takes this replica's writes, and a quorum does so without it. The lock is held.
+// canScrub reports whether the node takes this replica's writes, and a quorum does so without it. The caller must hold
+// Replica.mu.
 func (l *link) canScrub() bool {
 	reign := l.r.reign
 	takesWrites := func(o *link) bool {

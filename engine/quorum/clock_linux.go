@@ -9,8 +9,9 @@ import (
 
 // Now is CLOCK_BOOTTIME: it only grows, and counts the time that the machine is suspended.
 //
-// Asking the kernel for it takes ten times as long as time.Now, whose monotonic part does not count suspends. So it is
-// asked only when the wall clock has moved against that part, as it does by every suspend.
+// Reading that clock takes ten times as long as time.Now, whose monotonic clock does not count suspends. So Now adds a
+// cached offset to the monotonic clock. It asks the kernel again only when the wall clock has jumped against the
+// monotonic clock, as it does with every suspend.
 func Now() time.Duration {
 	now := time.Now()
 	running := now.Sub(started)
@@ -23,6 +24,7 @@ func Now() time.Duration {
 		before := cachedOffsets.Load()
 		next := &clockOffsets{wall: wall, ahead: ahead}
 		if before != nil {
+			// The offset never shrinks, so that the result never goes back.
 			next.ahead = max(next.ahead, before.ahead)
 		}
 		if cachedOffsets.CompareAndSwap(before, next) {
@@ -31,8 +33,8 @@ func Now() time.Duration {
 	}
 }
 
-// bootAhead returns how far a clock of the system is ahead of running. Some sandboxes lack the clock: suspends then go
-// uncounted, as on other systems.
+// bootAhead returns how far a clock of the system is ahead of running, the monotonic time since started. Some sandboxes
+// lack the clock: suspends then go uncounted, as on other systems.
 func bootAhead(clock int32, running time.Duration) time.Duration {
 	var t unix.Timespec
 	if unix.ClockGettime(clock, &t) != nil {

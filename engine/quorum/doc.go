@@ -7,8 +7,8 @@
 // last write, and is "out" otherwise.
 //
 // A Reign is one replica's time as the leader, and can span several terms. To "reload" a node is to replace its whole
-// state, like Raft's InstallSnapshot. A "rest", in the exported names, is the pause of grants after a loss of data.
-// Where a comment says "The lock is held", the caller must hold Replica.mu.
+// state, like Raft's InstallSnapshot. A "rest", in the exported names, is the pause of grants after a loss of data. The
+// "state machine" is the caller's Config.Lead, which gives the keys and values their meaning.
 //
 // # Replication
 //
@@ -43,13 +43,14 @@
 //     timeout. Without an offer, any replica may win. But one that did not lead last first waits a minute on a node
 //     that is marked as Record.Left: its DNS is stale, and the cluster goes on at the new address.
 //  3. The candidate needs the votes of all nodes, except those that an operator has given up. The replica that got the
-//     operator's command adds those to its reports, so that step 2 holds for all replicas alike. They then wait five
-//     seconds for one that offers its state.
-//  4. It waits a second, even if it led last. Then it reads the reports, and has the votes confirmed. If a newer state
-//     than its own was offered meanwhile, it gives way. It does not give way to the same offer twice, since that
-//     replica may be dead.
+//     operator's command adds those nodes to its reports, so that step 2 holds for all replicas alike. The replicas
+//     then wait five seconds for one that offers its state.
+//  4. The candidate waits a second, even if it led last. Then it reads the reports, and has the votes confirmed. If a
+//     newer state than its own was offered meanwhile, it gives way. It does not give way to the same offer twice, since
+//     that replica may be dead.
 //  5. It takes the newest state that is left, on a voter or in its own memory. If it knows of a newer one,
-//     Reign.Outdated is set. If it knows a secret that was rotated later than the state's, that one signs (loss.go).
+//     Reign.Outdated is set. If it knows a signing secret that was rotated later than the state's, it keeps that secret
+//     (loss.go).
 //  6. Unless nothing shows that there ever was a state, or the pause can be skipped, its first batch pauses grants. The
 //     pause is the longest TTL in the reports, in the voters' states and in what the candidate saw itself, and seven
 //     days at most.
@@ -65,11 +66,11 @@
 // if the others vouch that none has (skip.go, and vouch.go in internal/election).
 //
 //  1. A leader knows its peers: the replicas in KeyFollowers, its predecessor, and those that campaign against it. A
-//     peer counts if it was known in the minute before the leader's last commit, or later. A follower that stops
-//     says Goodbye: it will not campaign, and has neither led nor seen another lead since this leader took over. It is
-//     no peer after the next commit.
-//  2. Each replica reports again when it sees that a node has voted. It signs that report as a witness of the vote,
-//     and names the newest term in which it saw another than the candidate lead.
+//     peer counts if it was known in the minute before the leader's last commit, or later. A follower that stops sends
+//     a Goodbye message, which says that it will not campaign, and has seen no other leader since this one took over.
+//     That follower is no peer after the next commit.
+//  2. Each replica reports again when it sees that a node has voted. It adds its ID to that report, as a "witness" of
+//     the vote. It also names the newest term in which it saw a "rival" lead, which is any replica but the candidate.
 //  3. With one node, a replica that did not lead last waits five seconds before it campaigns. The candidate waits as
 //     long for peers whose reports are missing, before it has the votes confirmed.
 //  4. The candidate skips the pause if it led last, committed within two minutes, listed its followers, and has the
@@ -82,14 +83,14 @@
 // Batches can be lost without a pause if all who saw them report too late. The candidate then skips the pause because
 // it never knew their leader, or it is new itself and takes empty nodes for a first start.
 //
-//  1. The leader and its followers exchange the skips, losses and pauses that they know (Replica.MergeSkips).
-//     A node that remembers takes no reports, so this goes over their own connections.
-//  2. A replica that saw another leader commit in the terms of a skip marks that skip as owing a pause. A replica that
-//     sees a commit which cannot follow the last one that it saw adds a loss that owes a pause (loss.go). It
-//     can tell only if the secret is new, or the batch numbers have not yet passed that of its last commit.
-//  3. A pause pays for all earlier losses whose longest TTL it covers. That of a restore pays for all, since the
-//     operator has chosen its length.
-//  4. A leader that hears of an unpaid loss stores the pause, and ends its reign. The next reign begins as after a
+//  1. The leader and its followers exchange the skipped pauses ("skips"), the losses and the pauses that they know
+//     (Replica.MergeSkips). A node that remembers takes no reports, so this goes over their own connections.
+//  2. A replica that saw another leader commit in the terms of a skip marks that skip as needing a pause. A replica
+//     that sees a commit which cannot follow the last one that it saw adds a loss that needs a pause (loss.go). It can
+//     tell only if the secret is new, or the batch numbers have not yet passed that of its last commit.
+//  3. A pause covers each earlier loss whose longest TTL is at most the TTL that the pause was made for. The pause of a
+//     restore covers all earlier losses, since the operator has chosen its length.
+//  4. A leader that hears of an uncovered loss stores the pause, and ends its reign. The next reign begins as after a
 //     loss. The lost state does not come back.
 //
 // # The other files

@@ -22,8 +22,8 @@ const (
 	// readStateTimeout is how long a candidate may take to read the state from a node.
 	readStateTimeout = time.Minute
 	// coldStartWait is how long a cold start waits for the reports of other replicas, between the votes and their
-	// confirmation. Each polls four times a second, so that is enough to reconnect and report. A former leader waits
-	// too, because it cannot know whether it had a successor.
+	// confirmation. Each replica polls four times a second, so that is enough to reconnect and report. A former leader
+	// waits too, because it cannot know whether it had a successor.
 	coldStartWait = time.Second
 	// coldStartJitter is the longest random delay before a cold start, without which replicas that start together would
 	// split the votes.
@@ -31,8 +31,8 @@ const (
 	// recoverWait is how long a recovery without some nodes waits for a replica that offers its state. It outlasts a
 	// connection that hangs.
 	recoverWait = 5 * time.Second
-	// finishTimeout is how long a replica that stops may go on with its election. One that is left half-done delays the
-	// next.
+	// finishTimeout is how long a replica that stops may go on with its election. An unfinished election would delay
+	// the next one.
 	finishTimeout = 250 * time.Millisecond
 )
 
@@ -43,7 +43,8 @@ func (r *Replica) run(ctx context.Context) {
 	r.mu.Unlock()
 	campaignCtx, cancelCampaign := context.WithCancel(context.Background())
 	defer cancelCampaign()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(finishTimeout, cancelCampaign) })()
+	stopWatching := context.AfterFunc(ctx, func() { time.AfterFunc(finishTimeout, cancelCampaign) })
+	defer stopWatching()
 	for ctx.Err() == nil {
 		if reason := r.awaitReason(ctx); reason != election.Wait {
 			began := time.Now()
@@ -53,7 +54,8 @@ func (r *Replica) run(ctx context.Context) {
 	}
 }
 
-// awaitReason is step 1. It returns why this replica campaigns, or election.Wait if the caller should ask again.
+// awaitReason waits for a reason to campaign (step 1). It returns that reason, or election.Wait if the caller should
+// ask again.
 func (r *Replica) awaitReason(ctx context.Context) election.Reason {
 	var s election.Snapshot
 	var reason election.Reason
@@ -64,15 +66,17 @@ func (r *Replica) awaitReason(ctx context.Context) election.Reason {
 		return reason != election.Wait
 	}
 	r.waitUntil(ctx, time.Hour, due)
-	if reason != election.Wait && s.Cold() && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() {
-		// If a rival begins meanwhile, due sets the reason to Wait.
+	startsCold := reason != election.Wait && s.Cold()
+	if startsCold && !r.cfg.Hasty && !s.HoldsNewest() && !s.Alone() {
+		// The delay keeps replicas from splitting the votes. If another one campaigns meanwhile, due sets the reason to
+		// Wait.
 		r.waitUntil(ctx, rand.N(coldStartJitter), func() bool { return !due() })
 	}
 	return reason
 }
 
-// waitUntil returns when cond holds, the timeout has passed or ctx has ended. It calls cond with the lock held. If this
-// replica leads, it also writes its heartbeats.
+// waitUntil returns when cond holds, the timeout has passed or ctx has ended. It calls cond with Replica.mu held. If
+// this replica leads, it also writes its heartbeats.
 func (r *Replica) waitUntil(ctx context.Context, timeout time.Duration, cond func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -94,7 +98,7 @@ func (r *Replica) waitUntil(ctx context.Context, timeout time.Duration, cond fun
 	}
 }
 
-// countLinks counts the links that match. The lock is held.
+// countLinks counts the links that match. The caller must hold Replica.mu.
 func (r *Replica) countLinks(match func(*link) bool) (n int) {
 	for _, l := range r.links {
 		if match(l) {
@@ -104,8 +108,9 @@ func (r *Replica) countLinks(match func(*link) bool) (n int) {
 	return n
 }
 
-// offerWait returns how long a replica that offers a newer state goes first, from when an election can be won. After an
-// outage that has waited for an operator, a few more seconds matter less than that state. The lock is held.
+// offerWait returns how long this replica waits for one that offers a newer state, counted from when enough nodes are
+// up for an election. After an outage that has waited for an operator, a few more seconds matter less than that state.
+// The caller must hold Replica.mu.
 func (r *Replica) offerWait() time.Duration {
 	if r.countLinks((*link).givenUp) > 0 {
 		return recoverWait
@@ -113,7 +118,7 @@ func (r *Replica) offerWait() time.Duration {
 	return election.Timeout
 }
 
-// snapshot copies what this replica knows, for package election. The lock is held.
+// snapshot copies what this replica knows, for package election. The caller must hold Replica.mu.
 func (r *Replica) snapshot() election.Snapshot {
 	s := election.Snapshot{
 		ID:             r.cfg.ID,
@@ -134,7 +139,7 @@ func (r *Replica) snapshot() election.Snapshot {
 		Suspect:        r.suspect,
 		SinceSuspicion: time.Since(r.suspectedAt),
 		PauseMax:       r.cfg.RecoveryPauseMax,
-		// A node that is declared durable only seems to be out after a restart, until it votes.
+		// A node that is declared durable only seems to have lost data after a restart, until it votes.
 		NoReconnectWait: r.cfg.Hasty || r.cfg.Durable,
 	}
 	if r.reign != nil {
@@ -146,7 +151,7 @@ func (r *Replica) snapshot() election.Snapshot {
 	return s
 }
 
-// snapshot copies what this replica knows of the node. The lock is held.
+// snapshot copies what this replica knows of the node. The caller must hold Replica.mu.
 func (l *link) snapshot() election.Node {
 	_, inHistory := l.r.history.after(l.last)
 	silence := l.polledAt.Sub(l.changedAt)
@@ -182,7 +187,7 @@ func (l *link) snapshot() election.Node {
 	}
 }
 
-// campaign is steps 2 to 6 of an election. It gives up when the election cannot be won.
+// campaign runs one election (steps 2 to 6). It gives up when the election cannot be won.
 //
 // The model check cannot wait, so model_replica_test.go repeats the order of these steps. Change both together.
 func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
@@ -219,7 +224,7 @@ func (r *Replica) campaign(ctx context.Context, reason election.Reason) {
 	r.takeOver(ctx, p, final)
 }
 
-// beginCampaign chooses the term of a new election, and returns the vote to ask for. The lock is held.
+// beginCampaign chooses the term of a new election, and returns the vote to ask for. The caller must hold Replica.mu.
 func (r *Replica) beginCampaign() Promise {
 	r.chooseFormat()
 	r.campaignTerm = r.nextTerm()
@@ -237,8 +242,8 @@ func (r *Replica) logCampaign(p Promise, reason election.Reason) {
 	}
 }
 
-// nextTerm is larger than all terms that any node or this replica has seen. It is at least the nodes' time in seconds,
-// so that terms also grow when everything is forgotten. The lock is held.
+// nextTerm returns a term that is larger than all terms that any node or this replica has seen. It is at least the
+// nodes' time in seconds, so that terms also grow when everything is forgotten. The caller must hold Replica.mu.
 func (r *Replica) nextTerm() int64 {
 	var clocks []int64
 	for _, l := range r.links {
@@ -246,12 +251,17 @@ func (r *Replica) nextTerm() int64 {
 	}
 	slices.Sort(clocks)
 	seen := election.LastTerm(max(r.highestTerm, r.campaignTerm, r.newestSeen.Term), r.recoveryLog)
-	return max(seen+1, clocks[len(clocks)/2])
+	medianClock := clocks[len(clocks)/2]
+	return max(seen+1, medianClock)
 }
 
-// collectVotes is step 2. A leader first asks the nodes that have dropped out of its term. It goes on writing to the
-// others, and stays in its term unless one of those votes. A candidate asks slow nodes only if the other votes do not
-// suffice, because it may have to read the state from any voter.
+// collectVotes asks the nodes for their votes, and plans the takeover if those suffice (step 2).
+//
+// A leader campaigns to bring back nodes that have dropped out of its term, and asks those nodes first. Meanwhile it
+// goes on writing to the others. If no node comes back, the leader stays in its term.
+//
+// Any other candidate asks slow nodes only if the other votes do not suffice, because it may have to read the state
+// from any voter.
 func (r *Replica) collectVotes(ctx context.Context, p Promise) (plan election.Plan, won bool) {
 	r.mu.Lock()
 	inTerm := func(l *link) bool { return r.reign != nil && l.ballot.term == r.reign.vote.Term }
@@ -321,13 +331,13 @@ func (r *Replica) awaitReports(ctx context.Context, plan election.Plan) {
 	r.waitUntil(ctx, coldStartWait-roundTrip, func() bool { return false })
 }
 
-// confirmVotes is step 3: it asks all voters whether they still hold their vote. Say a node is emptied after its vote,
-// votes for an older candidate, and takes a write from that one. Without this step, the newer candidate would begin
-// without that write (TestAPromiseForgottenBeforeItsConfirmationDoesNotCount).
+// confirmVotes asks all voters whether they still hold their vote (step 3). Say a node is emptied after its vote, votes
+// for an older candidate, and takes a write from that one. Without this step, the newer candidate would begin without
+// that write (TestAPromiseForgottenBeforeItsConfirmationDoesNotCount).
 func (r *Replica) confirmVotes(ctx context.Context, p Promise, plan election.Plan) (confirmed bool) {
 	r.requestConfirmations(p, plan)
 	timeout := election.StepTimeout
-	if plan.Cold { // Each voter answers twice.
+	if plan.Cold { // Each voter is first asked for its reports.
 		timeout *= 2
 	}
 	r.waitUntil(ctx, timeout, func() bool {
@@ -349,7 +359,8 @@ func (r *Replica) requestConfirmations(p Promise, plan election.Plan) {
 	}
 }
 
-// checkConfirmations reports whether all voters have confirmed their votes, or one vote is lost. The lock is held.
+// checkConfirmations reports whether all voters have confirmed their votes, or one vote is lost. The caller must hold
+// Replica.mu.
 func (r *Replica) checkConfirmations(p Promise, plan election.Plan) (confirmed, lost bool) {
 	voters := r.linksTo(plan.Voters...)
 	lost = slices.ContainsFunc(voters, func(l *link) bool { return l.ballot.term != p.Term })
@@ -358,7 +369,7 @@ func (r *Replica) checkConfirmations(p Promise, plan election.Plan) (confirmed, 
 }
 
 // finalPlan plans the takeover again, with what the voters of the plan showed as they confirmed their votes. knownOffer
-// is Snapshot.BetterOffer as the election began. The lock is held.
+// is Snapshot.BetterOffer as the election began. The caller must hold Replica.mu.
 func (r *Replica) finalPlan(p Promise, plan election.Plan, knownOffer int64) (final election.Plan, won bool) {
 	after := r.snapshotOfVoters(p, plan)
 	if plan.Cold && after.BetterOffer() > knownOffer { // rule: a cold start gives way once to a newer state that is offered
@@ -370,7 +381,7 @@ func (r *Replica) finalPlan(p Promise, plan election.Plan, knownOffer int64) (fi
 
 // snapshotOfVoters returns a snapshot in which exactly the voters of the plan have voted. They have confirmed their
 // votes, and a node that voted later has not. What a voter returned as it confirmed counts even if it has lost its data
-// since. The lock is held.
+// since. The caller must hold Replica.mu.
 func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snapshot {
 	s := r.snapshot()
 	s.Tenure = r.tenure()
@@ -388,8 +399,8 @@ func (r *Replica) snapshotOfVoters(p Promise, plan election.Plan) election.Snaps
 	return s
 }
 
-// takeOver is steps 4 and 5: it makes the planned state the history of this replica, and begins to write. The lock is
-// held, but not while a state is read or seeded.
+// takeOver makes the planned state the history of this replica, and begins to write (steps 4 and 5). The caller must
+// hold Replica.mu, which is released while a state is read or seeded.
 func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	r.busyVote = p
 	defer func() { r.busyVote = Promise{} }()
@@ -399,7 +410,8 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 		r.reign.end("its state was not the newest, or the nodes have lost theirs")
 	}
 	base := Last(plan.Base)
-	// When Config.Now was baseAt, the last leader's clock showed at least base.Clock.
+	// When Config.Now was baseAt, the last leader's clock showed at least base.Clock. The new leader's clock starts
+	// from that pair of times, so it is never ahead of the last leader's.
 	baseAt := r.cfg.Now()
 	if plan.Source != "" {
 		source := r.linksTo(plan.Source)[0]
@@ -428,6 +440,8 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 		r.history = newHistory(r.history.state, Last{Term: p.Term, Number: base.Number, Clock: base.Clock})
 	}
 	if plan.SkipsPause {
+		// Nothing was lost, so this replica's time as the only writer goes on. The skipped pause is recorded, so that a
+		// replica which knows of another leader in that time can still ask for a pause.
 		r.history.tenure = tenure
 		skipped := Skip{Leader: r.cfg.ID, Since: tenure.since, Term: p.Term}
 		r.recoveryLog = election.MergeSkips(r.recoveryLog, []Skip{skipped})
@@ -436,8 +450,8 @@ func (r *Replica) takeOver(ctx context.Context, p Promise, plan election.Plan) {
 	r.becomeLeader(p, plan, base.Clock-baseAt)
 }
 
-// readFrom returns the state of a voter, or nil if that is damaged or cannot be read. The lock is held, but released
-// meanwhile.
+// readFrom returns the state of a voter, or nil if that is damaged or cannot be read. The caller must hold Replica.mu,
+// which is released during the read.
 func (r *Replica) readFrom(ctx context.Context, source *link, p Promise) (read *history) {
 	r.mu.Unlock()
 	defer r.mu.Lock()
@@ -450,10 +464,14 @@ func (r *Replica) readFrom(ctx context.Context, source *link, p Promise) (read *
 	return read
 }
 
-// seed makes the first state of a cluster, unless there was one before. The lock is held, but not during Config.Seed.
+// seed makes the first state of a cluster, unless there was one before. The caller must hold Replica.mu, which is
+// released during Config.Seed.
 func (r *Replica) seed(ctx context.Context, plan election.Plan) error {
-	if err := noIntactCopyError(r.linksTo(plan.Voters...)); err != nil || r.cfg.Seed == nil || plan.Lost {
+	if err := noIntactCopyError(r.linksTo(plan.Voters...)); err != nil {
 		return err
+	}
+	if r.cfg.Seed == nil || plan.Lost {
+		return nil
 	}
 	r.mu.Unlock()
 	state, err := r.cfg.Seed(ctx)

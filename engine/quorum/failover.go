@@ -12,8 +12,8 @@ import (
 // leader's mark that nobody is connected to it. Both only decide when an election starts, never who may write.
 
 const (
-	// soloMark begins KeyLeader while no other replica is connected to the leader. Earlier releases read it as the sign
-	// of the term.
+	// soloMark begins KeyLeader while no other replica is connected to the leader. The term follows it, so a release
+	// that does not know the mark reads "+7" as the number 7.
 	soloMark = "+"
 
 	// stableAfter is how long a leader must be without the mark before a replica may replace an unreachable leader
@@ -21,9 +21,9 @@ const (
 	stableAfter = 10 * time.Second
 )
 
-// candidateHeartbeat shows the other replicas that this one is alive while it reads the state or waits for peers,
-// which they would take for silence. It writes an empty part of a reload: that changes the node's record and not its
-// state.
+// candidateHeartbeat shows the other replicas that this one is alive while it reads the state or waits for peers, which
+// they would take for silence. It writes an empty part of a reload (Conn.Put), which raises Record.Parts and leaves the
+// state alone.
 func (l *link) candidateHeartbeat(ctx context.Context, conn Conn) error {
 	l.r.mu.Lock()
 	p := l.r.busyVote
@@ -43,8 +43,8 @@ func (l *link) putPart(ctx context.Context, conn Conn, p Promise, part []Entry) 
 	return err
 }
 
-// SetSolo stores on the nodes whether no other replica is connected to this one. After some seconds of that, one of
-// them takes over. A reign that never calls it is never replaced for this reason.
+// SetSolo stores on the nodes whether no other replica is connected to this one. After some seconds of that, another
+// replica takes over. A reign that never calls SetSolo is never replaced for this reason.
 func (t *Reign) SetSolo(solo bool) {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
@@ -54,7 +54,7 @@ func (t *Reign) SetSolo(solo bool) {
 	}
 }
 
-// leaderEntry is KeyLeader in this reign. The lock is held.
+// leaderEntry returns the entry KeyLeader for this reign. The caller must hold Replica.mu.
 func (t *Reign) leaderEntry() Entry {
 	value := fmt.Sprint(t.firstTerm, " ", t.r.cfg.ID, " ", t.r.secret, " ", t.announce)
 	if t.solo {
@@ -63,8 +63,9 @@ func (t *Reign) leaderEntry() Entry {
 	return Entry{KeyLeader, value}
 }
 
-// watchLeader notes for how long a node has had the same KeyLeader. record is about to replace l.record. The
-// lock is held.
+// watchLeader notes for how long a node has had the same KeyLeader. Once a leader has had followers for stableAfter,
+// this replica may challenge an unreachable leader again. record is about to replace l.record. The caller must hold
+// Replica.mu.
 func (l *link) watchLeader(record Record) {
 	if record.Leader != l.record.Leader || l.status.State == "down" {
 		l.leaderSince = l.polledAt
@@ -75,7 +76,8 @@ func (l *link) watchLeader(record Record) {
 	}
 }
 
-// mayChallenge reports whether this replica may replace a living leader that no replica reaches. The lock is held.
+// mayChallenge reports whether this replica may replace a living leader that no replica reaches. The caller must hold
+// Replica.mu.
 func (r *Replica) mayChallenge() bool {
 	if r.challengedTerm != 0 { // rule: a replica replaces an unreachable leader once, until a leader is reached
 		return false

@@ -12,11 +12,11 @@ import (
 const (
 	// fastPollFor is how long the nodes are polled often after a sign that the leader changes.
 	fastPollFor = election.SuspicionLasts
-	// fastPollEvery is how often near nodes are polled meanwhile.
+	// fastPollEvery is the shortest interval between those polls. Distant nodes are polled less often.
 	fastPollEvery = 10 * time.Millisecond
 	// fastHeartbeatEvery is how often a leader writes while a follower may suspect it.
 	fastHeartbeatEvery = 25 * time.Millisecond
-	// fastHeartbeatFor is how long it does so, which outlasts the suspicion.
+	// fastHeartbeatFor is how long the leader keeps up that rate. It outlasts the follower's suspicion.
 	fastHeartbeatFor = 3 * election.SuspicionLasts
 	// stalledAfter is how long the nodes show no new batch before Stalled reports it.
 	stalledAfter = time.Second
@@ -29,7 +29,7 @@ func (r *Replica) Hurry() {
 	r.startFastPolls()
 }
 
-// startFastPolls is Hurry with the lock held.
+// startFastPolls is Hurry with Replica.mu held.
 func (r *Replica) startFastPolls() {
 	r.fastPollsSince = time.Now()
 	for _, l := range r.links {
@@ -37,8 +37,9 @@ func (r *Replica) startFastPolls() {
 	}
 }
 
-// pollSoon adds a poll if a change of leader is likely. The connection stays mostly free for an election. The lock is
-// held.
+// pollSoon schedules an extra poll if a change of leader is likely, unless the node has voted for this replica. The
+// poll comes at least four round trips after the last one, so that the connection stays mostly free for an election.
+// The caller must hold Replica.mu.
 func (l *link) pollSoon() {
 	silence := time.Since(l.changedAt)
 	nearTimeout := silence > election.Timeout-pollEvery && silence < election.Timeout+election.TimeoutJitter
@@ -59,8 +60,8 @@ func (r *Replica) Suspect(leader Leader) {
 	r.startFastPolls()
 }
 
-// Reassure writes often for three seconds, or until the reign is over, and then returns. Call it when the connection of
-// another replica has ended, which may Suspect this one.
+// Reassure writes fast heartbeats for three seconds, or until the reign is over, and then returns. Call it when a
+// follower's connection has ended. That follower may call Suspect, and the heartbeats keep it from campaigning.
 func (t *Reign) Reassure() {
 	for range fastHeartbeatFor / fastHeartbeatEvery {
 		select {

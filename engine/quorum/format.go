@@ -41,8 +41,8 @@ func (r *Replica) Format() int {
 // Format returns the storage format, which is the same throughout a reign.
 func (t *Reign) Format() int { return t.format }
 
-// Upgrade ends the reign and has this replica run for the next one in the newest format. That election relabels the
-// nodes, which cannot be undone. Upgrade does nothing if the reign is over or already has the newest format.
+// Upgrade ends the reign and has this replica campaign again in the newest format. That election relabels the nodes,
+// which cannot be undone. Upgrade does nothing if the reign is over or already has the newest format.
 func (t *Reign) Upgrade() {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
@@ -53,7 +53,8 @@ func (t *Reign) Upgrade() {
 	}
 }
 
-// upgradeEmbedded upgrades a store that no other server shares, after it has saved a copy of itself.
+// upgradeEmbedded upgrades the format if the only node is a local file, which no older server can share. It saves a
+// copy of the file first.
 func (t *Reign) upgradeEmbedded() {
 	nodes := t.r.cfg.Nodes
 	log := t.r.cfg.Log
@@ -72,7 +73,8 @@ func (t *Reign) upgradeEmbedded() {
 	t.Upgrade()
 }
 
-// chooseFormat sets the label for an election. A reign in an older format cannot continue under it. The lock is held.
+// chooseFormat sets the label for an election. A reign in an older format cannot continue under that label. The caller
+// must hold Replica.mu.
 func (r *Replica) chooseFormat() {
 	format := cmp.Or(r.format, newestFormat)
 	name := label{nodes: r.nodeList, format: format}.String()
@@ -82,8 +84,8 @@ func (r *Replica) chooseFormat() {
 	}
 }
 
-// cluster returns what the node is labelled with in this election. A node that was away may have any older format. The
-// lock is held.
+// cluster returns the Cluster to send with a request for the node's vote. A node that was away may have any older
+// format, so Formerly names the label with that format. The caller must hold Replica.mu.
 func (l *link) cluster() Cluster {
 	c := l.r.cluster
 	if format := parseLabel(l.record.Cluster).format; format < parseLabel(c.Name).format {
@@ -103,7 +105,7 @@ func (t *Reign) Fail(err error) {
 	t.r.fail(err)
 }
 
-// fail stops the replica. The lock is held.
+// fail stops the replica. The caller must hold Replica.mu.
 func (r *Replica) fail(err error) {
 	if r.failure != nil {
 		return

@@ -8,8 +8,8 @@ import (
 )
 
 // historyBytesMax bounds the batches that a leader keeps for nodes that lag or come back. A node that is further behind
-// is reloaded, and keeps what it had until the copy is complete. That is too rare and too quick to be worth more memory
-// or a comparison of the states.
+// is reloaded, and keeps what it had until the copy is complete. A reload, which copies the whole state, is too rare
+// and too quick to be worth more memory or a comparison of the states.
 const historyBytesMax = 16 << 20
 
 // These estimate what Go needs to keep a batch and an entry, beyond the keys and values.
@@ -29,9 +29,10 @@ type history struct {
 
 	writtenAt time.Time // writtenAt is when the newest batch was added.
 	loss      loss      // loss is what the state may lack (loss.go). It is kept until a reign begins to serve.
-	tenure    tenure    // tenure (skip.go) outlasts a cold start only if that skips the pause.
+	tenure    tenure    // tenure is this replica's time as the only writer of the state (skip.go).
 }
 
+// batch is a set of changes that a node applies all at once.
 type batch struct {
 	last     Last
 	entries  []Entry
@@ -76,9 +77,9 @@ func (h *history) add(last Last, entries []Entry) {
 	}
 }
 
-// after returns the batches that follow last. ok is false if last is not among those kept. The
-// clock must match too: nodes that have lost everything may promise a term twice, and another leader's batch can then
-// have the same term and number.
+// after returns the batches that follow last. ok is false if last is not among those kept. The clock must match too:
+// nodes that have lost everything may vote twice in a term, and another leader's batch can then have the same term and
+// number.
 func (h *history) after(last Last) (missing []batch, ok bool) {
 	i := last.Number - h.before.Number
 	if i < 0 || i > int64(len(h.batches)) {
@@ -94,8 +95,9 @@ func (h *history) after(last Last) (missing []batch, ok bool) {
 	return h.batches[i:], true
 }
 
-// contradicts reports that a node's last batch is known to be none of those that led to the state. isOwn says that the
-// node names this replica as the leader. A batch that is older than those kept is judged by its term and leader.
+// contradicts reports that last, a node's last batch, is known to be none of the batches that led to the state.
+// namesSelf says that the node names this replica as the leader. A batch that is too old to look up contradicts the
+// history if another leader wrote it during this replica's tenure.
 func (h *history) contradicts(last Last, namesSelf bool) bool {
 	if last.Number > h.before.Number {
 		_, inHistory := h.after(last)
@@ -113,8 +115,8 @@ func (h *history) entries() []Entry {
 	return entries
 }
 
-// nextPart returns the first entries as a part of a reload, at a scale of package bulk. limit is Record.WriteBytesMax.
-// Only a part of a single entry can be larger.
+// nextPart returns as many of the first entries as fit into one part of a reload. scale multiplies the bounds MergeMax
+// and PartMax. limit is a further bound in bytes, or 0 for none. Only a part with a single entry can exceed the bounds.
 func nextPart(entries []Entry, scale, limit int) []Entry {
 	room := bulk.Within(limit, scale*PartMax)
 	for i, e := range entries {
@@ -146,7 +148,9 @@ func (m *merger) merge(batches []batch, bytesMax int) (last Last, entries []Entr
 	var sum checksum
 	for i, b := range batches {
 		scanned += b.bytes
-		if i > 0 && (len(m.entries)+len(b.entries) >= MergeMax || scanned > PartMax || bytes+b.bytes > bytesMax) {
+		tooManyEntries := len(m.entries)+len(b.entries) >= MergeMax
+		tooManyBytes := scanned > PartMax || bytes+b.bytes > bytesMax
+		if i > 0 && (tooManyEntries || tooManyBytes) {
 			break
 		}
 		for _, e := range b.entries {

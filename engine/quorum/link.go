@@ -40,7 +40,7 @@ type link struct {
 
 	// Replica.mu guards all fields from here on. These are what polls and failed calls have shown.
 	up          bool       // up is set if the node is connected, and record was read since.
-	record      Record     // record is the last one that the node returned.
+	record      Record     // record is the last Record that the node returned.
 	polledAt    time.Time  // polledAt is when record was read.
 	changedAt   time.Time  // changedAt is when record last showed a new batch, vote, offer or part of a reload.
 	leaderSince time.Time  // leaderSince is when record.Leader last changed.
@@ -49,7 +49,7 @@ type link struct {
 	listedTwice bool       // listedTwice is set if another node of the list is the same store.
 	status      NodeStatus // status is what operators see. Its Name never changes, and needs no lock.
 
-	// These are how far the replication has come.
+	// These fields say how far the replication has come.
 	last         Last  // last is the node's newest batch, as of its vote and this replica's writes since.
 	acknowledged int64 // acknowledged is the number of the newest batch that it took in the present term.
 	loading      bool  // loading is set while it is being reloaded.
@@ -62,11 +62,11 @@ type link struct {
 // ballot is the state of a node's vote for this replica. A vote counts only on the connection on which it was given.
 type ballot struct {
 	requestedTerm int64         // requestedTerm is the term in which the node is asked for its vote, or 0.
-	term          int64         // term is the one in which it voted for this replica, or 0.
+	term          int64         // term is the term in which the node voted for this replica, or 0.
 	votedAt       time.Duration // votedAt is when it voted, by Config.Now.
 	keptData      bool          // keptData is set if it had lost nothing when it voted, or was reloaded since.
 	confirmedTerm int64         // confirmedTerm is the last term in which it confirmed its vote.
-	confirmed     Record        // confirmed is what link.record was then.
+	confirmed     Record        // confirmed is link.record at that confirmation.
 }
 
 // call is a step of an election that the link's goroutine runs. An error ends the connection.
@@ -138,10 +138,12 @@ func (l *link) routinePoll(ctx context.Context, conn Conn) error {
 	return l.scrub(ctx, conn)
 }
 
-// skipPollForWrite reports whether a routine poll is left out because a write is waiting. It would delay that write by
-// a round trip, which on a distant node costs short leases their renewal. If writes never pause, the nodes are polled
-// seldom and one at a time, so that the others commit meanwhile. Polls cannot stop, because they show that a node is
-// full. On a second connection, their answers could overtake those of an election.
+// skipPollForWrite reports whether a routine poll is left out because a write is waiting. The poll would delay that
+// write by a round trip, and on a distant node a short lease could miss its renewal. If writes never pause, the nodes
+// are polled seldom and one at a time, so that the other nodes commit meanwhile.
+//
+// Polls cannot stop altogether, because they show when a node is full. Nor can they use a second connection, where
+// their answers could overtake those of an election.
 func (l *link) skipPollForWrite() bool {
 	r := l.r
 	r.mu.Lock()
@@ -161,8 +163,8 @@ func (l *link) skipPollForWrite() bool {
 	return false
 }
 
-// otherLinkIsReading reports whether writes to another node are held up by a poll or a scrub. The lock is held, and
-// this replica leads.
+// otherLinkIsReading reports whether writes to another node are held up by a poll or by a verification of its checksum.
+// The caller must hold Replica.mu, and this replica must lead.
 func (l *link) otherLinkIsReading() bool {
 	scrubbing := func(o *link) bool { return o.integrity.scrubbing }
 	return time.Since(l.r.reign.busyPollAt) < l.status.Latency || l.r.countLinks(scrubbing) > 0
@@ -205,7 +207,7 @@ func (l *link) callWithTimeout(do func() error) error {
 	return err
 }
 
-// poll reads the node's record, and reports to the node if it has lost data.
+// poll reads the node's record, and leaves a Report on a node that has lost data.
 func (l *link) poll(ctx context.Context, conn Conn) error {
 	if err := l.readRecord(ctx, conn); err != nil {
 		return err
@@ -234,7 +236,8 @@ func (l *link) readRecord(ctx context.Context, conn Conn) error {
 	return nil
 }
 
-// observe updates the link and the replica from a record that the node has just returned. The lock is held.
+// observe updates the link and the replica from a record that the node has just returned. The caller must hold
+// Replica.mu.
 func (l *link) observe(record Record) {
 	r := l.r
 	l.polledAt = time.Now()
@@ -248,7 +251,8 @@ func (l *link) observe(record Record) {
 	if record.Report.Term > l.record.Report.Term { // rule: a replica that offers its state gets an election timeout to campaign
 		l.changedAt = l.polledAt
 	}
-	if !l.record.Time.IsZero() && record.Last.Compare(l.record.Last) > 0 {
+	polledBefore := !l.record.Time.IsZero()
+	if polledBefore && record.Last.Compare(l.record.Last) > 0 {
 		r.progressAt = l.polledAt
 	}
 	// If another replica has written a batch, the node is writable again.
@@ -267,7 +271,8 @@ func (l *link) observe(record Record) {
 		r.highestTerm = record.Promised.Term
 		r.failedTerms++
 	}
-	// A replica that campaigns against this one may have won since, in a part of the past that the nodes will lose.
+	// A replica that campaigns against this one may win, and the nodes may then lose every trace of its reign. So this
+	// replica needs that candidate's report before it skips a pause (skip.go).
 	if record.Promised.Term > r.history.newest().Term && r.snapshot().HoldsNewest() { // rule: a rival candidate is a peer
 		r.notePeers(record.Promised.Replica)
 	}
@@ -310,7 +315,7 @@ func (l *link) requestVote(p Promise) call {
 		})
 		l.r.mu.Lock()
 		defer l.r.mu.Unlock()
-		// Each node is asked once, so it has voted under another name.
+		// Each link asks only once. If the node has given this vote already, two links lead to the same node.
 		if errors.Is(err, ErrRefused) && record.Promised == p {
 			l.listedTwice = true
 		}
@@ -347,7 +352,8 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 			}
 		}
 		err := l.callWithTimeout(func() error {
-			_, _, _, err := conn.Read(ctx, p, "", true)
+			const checkOnly = true
+			_, _, _, err := conn.Read(ctx, p, "", checkOnly)
 			return err
 		})
 		if err != nil {
@@ -362,7 +368,8 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 	}
 }
 
-// fetchState returns a call that reads the node's state. Unless that is damaged, done gets it, with the lock held.
+// fetchState returns a call that reads the node's state. Unless the state is damaged, the call passes it to done, with
+// Replica.mu held.
 func (l *link) fetchState(p Promise, done func(*history)) call {
 	return func(ctx context.Context, conn Conn) error {
 		state, err := readState(ctx, conn, p, l.ballot.keptData, func(read func() error) error {
@@ -386,8 +393,8 @@ func (l *link) fetchState(p Promise, done func(*history)) call {
 	}
 }
 
-// readState reads a node's whole state. aroundPage is called for each page, and must call read or fail. remembered says
-// that the node had lost no data when it voted.
+// readState reads a node's whole state. aroundPage is called for each page, and must call read or fail. keptDataAtVote
+// says that the node had lost no data when it voted.
 func readState(
 	ctx context.Context, conn Conn, p Promise, keptDataAtVote bool, aroundPage func(read func() error) error,
 ) (map[string]string, error) {
@@ -397,7 +404,8 @@ func readState(
 		var page []Entry
 		var remembers bool
 		err := aroundPage(func() (err error) {
-			page, cursor, remembers, err = conn.Read(ctx, p, cursor, false)
+			const checkOnly = false
+			page, cursor, remembers, err = conn.Read(ctx, p, cursor, checkOnly)
 			return err
 		})
 		if err != nil {
@@ -463,7 +471,8 @@ func (l *link) writeBytesMax(conn Conn) int {
 	return l.record.WriteBytesMax
 }
 
-// reload writes the whole state, as of the batch last.
+// reload replaces the node's state with entries, the whole state as of the batch last. If the node allows it, the parts
+// grow while it answers quickly.
 func (l *link) reload(ctx context.Context, conn Conn, reign *Reign, p Promise, entries []Entry, last Last) error {
 	r := l.r
 	for scale := 1; len(entries) > 0; {

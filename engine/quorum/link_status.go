@@ -24,15 +24,15 @@ const (
 type logHistory struct {
 	wasUp bool // wasUp is set once the status has been "up". Only then are its changes logged.
 
-	warning  string    // warning is the one that was logged last, while it lasts.
-	warnedAt time.Time // warnedAt is when that was.
+	warning  string    // warning is the last warning that was logged, or "" once the node has none.
+	warnedAt time.Time // warnedAt is when a warning was last logged.
 
 	downReason   string    // downReason is the last reason that was logged for the present outage.
-	reasons      int       // reasons counts those that were logged since reasonsSince.
-	reasonsSince time.Time // reasonsSince begins anew after each warnEvery.
+	reasons      int       // reasons counts the reasons that were logged since reasonsSince.
+	reasonsSince time.Time // reasonsSince is when that count was reset, which happens after each warnEvery.
 }
 
-// describe returns the State and the Reason of the node's status. The lock is held.
+// describe returns the State and the Reason of the node's status. The caller must hold Replica.mu.
 func (l *link) describe() (state, reason string) {
 	switch {
 	case l.listedTwice:
@@ -62,7 +62,7 @@ func (l *link) describe() (state, reason string) {
 	return "up", l.record.Warning
 }
 
-// updateStatus brings the status up to date, and wakes whoever may have waited for it. The lock is held.
+// updateStatus brings the status up to date, and wakes whoever may have waited for it. The caller must hold Replica.mu.
 func (l *link) updateStatus() {
 	state, reason := l.describe()
 	if state != l.status.State {
@@ -82,7 +82,7 @@ func (l *link) updateStatus() {
 }
 
 // logNewReason logs why a node stays down. An outage often begins with no more than a closed connection, and only a
-// later attempt shows what to correct, such as a password. The lock is held.
+// later attempt shows what to correct, such as a password. The caller must hold Replica.mu.
 func (l *link) logNewReason(reason string) {
 	if time.Since(l.logged.reasonsSince) >= warnEvery {
 		l.logged.reasons = 0
@@ -112,7 +112,8 @@ func describeError(err error) string {
 	return err.Error()
 }
 
-// warningFor returns the record's warning, with one more if another node is on the same server. The lock is held.
+// warningFor returns the record's warning, and adds a warning if another node is on the same server. The caller must
+// hold Replica.mu.
 func (l *link) warningFor(record Record) string {
 	for _, other := range l.r.links {
 		if other != l && other.up && record.Server != "" && other.record.Server == record.Server {
@@ -123,7 +124,8 @@ func (l *link) warningFor(record Record) string {
 	return record.Warning
 }
 
-// logWarnings logs what is wrong with a node that works. record is about to replace l.record. The lock is held.
+// logWarnings logs what is wrong with a node that works. record is about to replace l.record. The caller must hold
+// Replica.mu.
 func (l *link) logWarnings(record Record) {
 	r := l.r
 	if record.Warning == "" {

@@ -13,6 +13,10 @@ import (
 // After a loss of data, the state that survives may be older than what a running replica has seen. This file recovers
 // the signing secret, which even a follower has, and tells the operator and the leader what else may be missing. It
 // also detects, from the commits that follow, a loss that this replica has missed.
+//
+// Say a follower sees batch 500 committed in term 7, and is then cut off. The nodes lose everything, and a new replica
+// takes that for a first start, so it does not pause grants. The follower comes back, and sees batch 20 in term 9.
+// Batch numbers go back only after a loss, so the follower asks the leader for a pause (checkForLoss).
 
 // keyFence has the last fence that the leader's state machine gave out.
 const keyFence = "fence"
@@ -28,7 +32,8 @@ func (r *Replica) recordLoss(plan election.Plan) []Entry {
 	return append(entries, Entry{KeyIncomplete, "1"})
 }
 
-// recoveryAdvice returns what an operator can do for a recovery that waits for nodes, or returns "". The lock is held.
+// recoveryAdvice returns what an operator can do for a recovery that waits for nodes, or returns "". The caller must
+// hold Replica.mu.
 func (r *Replica) recoveryAdvice() string {
 	var missing []string
 	for _, l := range r.links {
@@ -49,8 +54,9 @@ func (r *Replica) recoveryAdvice() string {
 }
 
 // rotatedAt returns the fence at which a secret was last rotated, or 0 if it never was. A rotated secret is a keyring
-// of package engine, such as "NEW,OLD:900,OLDER:400". Fences follow the nodes' clock, so they order rotations across a
-// loss of data.
+// of package engine, such as "NEW,OLD:900,OLDER:400". NEW signs leases now, OLD signed those up to fence 900, and OLDER
+// those up to fence 400. The result for that keyring is 900. Fences follow the nodes' clock, so they order rotations
+// across a loss of data.
 func rotatedAt(secret string) int64 {
 	_, rest, _ := strings.Cut(secret, ":")
 	number, _, _ := strings.Cut(rest, ",")
@@ -64,8 +70,8 @@ func signer(keyring string) string {
 	return secret
 }
 
-// rotatedLater reports whether a was rotated later than b. Fences decide only if neither lists the other as replaced,
-// because they can stand still between two rotations.
+// rotatedLater reports whether keyring a was rotated later than keyring b. Fences decide only if neither lists the
+// other as replaced, because the fence can stay the same between two rotations.
 func rotatedLater(a, b string) bool {
 	replaces := func(a, b string) bool { return strings.Contains(a, ","+signer(b)+":") }
 	if signer(a) == signer(b) || replaces(b, a) {
@@ -74,9 +80,9 @@ func rotatedLater(a, b string) bool {
 	return replaces(a, b) || rotatedAt(a) > rotatedAt(b)
 }
 
-// recoverSecret returns the secret for a state that has survived a loss. If the known secret was rotated later than the
-// state's, it repeats that rotation: "D,C:900" and the state's "B,A:400" make "D,B:900,A:400". So D signs, and the
-// state's leases stay valid.
+// recoverSecret returns the secret for a state that has survived a loss. known is the secret in this replica's memory.
+// If that was rotated later than the state's, recoverSecret repeats that rotation: "D,C:900" and the state's "B,A:400"
+// make "D,B:900,A:400". So D signs, and the state's leases stay valid.
 func recoverSecret(known string, state map[string]string) string {
 	stored := cmp.Or(state[KeySecret], known)
 	if !rotatedLater(known, stored) {
@@ -87,8 +93,9 @@ func recoverSecret(known string, state map[string]string) string {
 	return fmt.Sprintf("%s,%s:%d%s", signer(known), signer(stored), max(rotatedAt(known), lastFence), earlier)
 }
 
-// learnSecret takes the secret that a quorum of the nodes shows. It undoes a rotation only for a leader that has
-// committed with the earlier secret, since this replica could not connect to that leader otherwise. The lock is held.
+// learnSecret adopts the secret that a quorum of the nodes shows. It undoes a rotation only for a leader that has
+// committed with the earlier secret, since this replica could not connect to that leader otherwise. The caller must
+// hold Replica.mu.
 func (r *Replica) learnSecret(secret string) {
 	if rotatedLater(r.secret, secret) && secret != r.lastCommit.secret { // rule: an old snapshot does not make a follower forget a rotation
 		return
@@ -106,8 +113,9 @@ type loss struct {
 	pausesFor time.Duration
 }
 
-// assessLoss returns what the planned state may lack, once that is the history. It adds to what an interrupted
-// takeover found, after which the state looks like this replica's own. The lock is held.
+// assessLoss returns what the state of the plan may lack. That state must be in r.history already. The findings of an
+// interrupted takeover are kept, because on the second attempt the state looks like this replica's own. The caller must
+// hold Replica.mu.
 func (r *Replica) assessLoss(plan election.Plan) loss {
 	found := r.history.loss
 	if plan.Outdated && found.outdated.IsZero() { // rule: a reign knows that its state is outdated
@@ -150,7 +158,7 @@ func (t *Reign) SecretMayBeOld() bool { return t.loss.secretMayBeOld }
 // that the cluster has since had no leader.
 func (t *Reign) Outdated() time.Time { return t.loss.outdated }
 
-// dateOf returns when the last batch of the planned state was written. The lock is held.
+// dateOf returns when the last batch of the planned state was written. The caller must hold Replica.mu.
 func (r *Replica) dateOf(plan election.Plan) time.Time {
 	if plan.Source == "" {
 		return r.history.writtenAt
@@ -158,14 +166,15 @@ func (r *Replica) dateOf(plan election.Plan) time.Time {
 	return r.newestSeenAt.Add(-max(0, r.newestSeen.Clock-plan.Base.Clock))
 }
 
-// commitPoint is how far a leader has come on a quorum of the nodes.
+// commitPoint describes a batch that was committed. Comparing two of them can reveal a loss; see follows.
 type commitPoint struct {
 	term   int64
-	number int64 // number is that of a committed batch.
+	number int64 // number is the number of the batch.
 	secret string
 
 	longestTTL time.Duration // longestTTL is the longest TTL in the state.
-	// lostFrom is the first term in which that state can be lost. No pause that was known by then makes up for it.
+	// lostFrom is the term under which a loss of this state would be recorded. It is above the terms of all pauses that
+	// were known at the commit, so that none of those pauses seems to cover the later loss.
 	lostFrom int64
 }
 
@@ -178,8 +187,9 @@ func (c commitPoint) follows(earlier commitPoint) bool {
 	return c.secret == earlier.secret || rotatedLater(c.secret, earlier.secret)
 }
 
-// watchCommits notes what is committed in the term of a record. A leader knows its own commits better than a poll,
-// which can lag behind them. The lock is held.
+// watchCommits works out from the polled records which batch is committed in the term of record, and checks for a loss.
+// It leaves the check of this replica's own commits to Reign.advanceCommit, because a poll can lag behind them. The
+// caller must hold Replica.mu.
 func (r *Replica) watchCommits(record Record) {
 	term := record.Last.Term
 	current := filter(r.links, func(l *link) bool {
@@ -200,8 +210,10 @@ func (r *Replica) watchCommits(record Record) {
 	r.noteCommit(record.Promised, record.Longest)
 }
 
-// checkForLoss takes the next commit that this replica sees or makes. If the cluster has gone on without the last one,
-// a pause is owed. Its leader may have taken the nodes for new, and then nobody else knows. The lock is held.
+// checkForLoss compares point, a commit that this replica has just seen or made, with the previous commit. If the
+// previous one was lost, it records that a pause is needed. The new leader may have taken empty nodes for a first
+// start, and then nobody else knows of the loss. leader is that leader's address, for the log. The caller must hold
+// Replica.mu.
 func (r *Replica) checkForLoss(point commitPoint, leader string) {
 	if r.lastCommit != (commitPoint{}) && !point.follows(r.lastCommit) { // rule: a replica reports a loss that it has missed
 		r.cfg.Log.Warn("data was lost, and the cluster went on without it. Unless grants were paused, permits may be held twice: "+

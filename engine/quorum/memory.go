@@ -28,14 +28,14 @@ type Memory struct {
 // Snapshot is what a Memory kept at some time, to restart it with.
 type Snapshot struct {
 	cluster     string
-	intactRun   int // run is the one since whose start nothing was lost. It is 0 if the node never had a state.
+	intactRun   int // intactRun is the Memory.run in which the state counts as complete, or 0 if there is none.
 	promised    Promise
-	promisedRun int
+	promisedRun int // promisedRun is the Memory.run in which the node gave that vote.
 	last        Last
-	fields      int // fields is how many keys the state has, if none was deleted behind our back.
+	fields      int // fields is how many keys the state has, unless DeleteKey has removed one.
 	state       map[string]string
-	parts       int // parts counts the parts of a reload that have arrived.
-	loading     map[string]string
+	parts       int               // parts counts the parts of a reload that have arrived.
+	loading     map[string]string // loading collects the entries of those parts.
 	report      Report
 }
 
@@ -106,13 +106,14 @@ type memoryConn struct {
 	run    int
 	closed bool
 	keys   []string  // keys are those of the state that is being read.
-	scale  int       // scale is the size of the last page; see package bulk.
+	scale  int       // scale multiplies MergeMax and PartMax for the size of a page; see package bulk.
 	readAt time.Time // readAt is when the last page was read.
 }
 
 var errReset = errors.New("connection reset")
 
-// lock locks the node for a call, and fails if the connection is broken. The caller must unlock, even after an error.
+// lock locks the node for a call, and returns what the node stores. It fails if the connection is broken. The caller
+// must unlock, even after an error.
 func (c *memoryConn) lock(ctx context.Context) (*Snapshot, error) {
 	c.node.mu.Lock()
 	if c.closed || c.run != c.node.run {
@@ -154,6 +155,7 @@ func (c *memoryConn) record(stored *Snapshot) Record {
 	}
 }
 
+// remembers reports that the node has lost no data, neither in a restart nor by a deleted key.
 func (c *memoryConn) remembers(stored *Snapshot) bool {
 	return stored.intactRun == c.run && stored.fields == len(stored.state)
 }

@@ -56,7 +56,8 @@ func Move(ctx context.Context, cfg MoveConfig) error {
 		return err
 	}
 	// An earlier call may have been interrupted after the copy.
-	if copied := slices.ContainsFunc(m.sources, m.hasHandedOver); !copied {
+	copied := slices.ContainsFunc(m.sources, m.hasHandedOver)
+	if !copied {
 		if err := m.checkNodes(); err != nil || cfg.DryRun {
 			return err
 		}
@@ -88,9 +89,10 @@ func CheckUnused(ctx context.Context, nodes []Node) error {
 type move struct {
 	*session
 	cfg    MoveConfig
-	quorum int // quorum is that of the old nodes.
+	quorum int // quorum is the number of old nodes that make a majority.
 
-	// These are the parts of the labels. destination names the new nodes, and has cfg.Note.
+	// These are the parts of the labels. oldList and newList are what listName returns for cfg.From and cfg.To.
+	// destination has the names of the new nodes, followed by cfg.Note.
 	oldList, newList string
 	destination      string
 	format           int
@@ -194,7 +196,8 @@ func (m *move) checkTargets() error {
 	return nil
 }
 
-// checkQuorum applies the rule of elections: a quorum of nodes that have kept their data, or else all nodes.
+// checkQuorum applies the rule of elections: a quorum of nodes that have kept their data, or else all nodes. complete
+// is the number of old nodes that answer and have kept their data.
 func (m *move) checkQuorum(complete int) error {
 	if complete < m.quorum && m.connectErr != nil {
 		return fmt.Errorf("too many of the old nodes have lost data, so all must answer: %w", m.connectErr)
@@ -202,7 +205,8 @@ func (m *move) checkQuorum(complete int) error {
 	return nil
 }
 
-// lockOut is step 1. The unused nodes are labelled first: if one of them refuses, the cluster still serves.
+// lockOut labels all nodes as moving (step 1). The unused nodes are labelled first: if one of them refuses, the cluster
+// still serves.
 func (m *move) lockOut() error {
 	unused := filter(m.targets, func(target *member) bool {
 		// Where nodes were renamed, a target with the vote of an old node may be a mere copy of that node.
@@ -219,7 +223,8 @@ func (m *move) lockOut() error {
 	return m.relabelInTerm(slices.Concat(m.sources, m.targets), m.movingLabel())
 }
 
-// copyState is step 2.
+// copyState writes the newest intact state of the old nodes to the new ones (step 2). If no quorum has kept its data,
+// the copy begins with a pause of grants.
 func (m *move) copyState() error {
 	images, err := m.readImages(m.sources)
 	if err != nil {
@@ -244,7 +249,7 @@ func (m *move) copyState() error {
 	return m.writeImage(m.targets, intact[0])
 }
 
-// finish is steps 3 and 4.
+// finish labels the old nodes as moved, and then puts the new nodes into service (steps 3 and 4).
 func (m *move) finish() error {
 	lockedOut := filter(m.sources, m.isLockedOut)
 	handedOver := filter(m.sources, m.hasHandedOver)

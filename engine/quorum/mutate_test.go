@@ -41,7 +41,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"a leader does not note its commits", "reign.go", "t.r.noteCommit(t.vote, longest)", ""},
 	{"a follower does not note commits", "loss.go", "r.noteCommit(record.Promised, record.Longest)", ""},
 	{"a witness names no rival", "report.go", "report.RivalTerm = election", "_ = election"},
-	{"a late pause stays owed", "skip.go", "r.mergeSkips(paid)", "_ = paid"},
+	{"a late pause stays owed", "skip.go", "r.mergeSkips(pause)", "_ = pause"},
 	{"a fresh replica keeps to itself what is given up", "report.go", "report.Seen || record.Report.Seen", "report.Seen"},
 	{"a goodbye is ignored", "skip.go", " || r.peers[id].retired })", " })"},
 	{"a goodbye ends with the connection", "skip.go", "retired: r.peers[id].retired", "retired: false"},

@@ -14,7 +14,7 @@ import (
 // Entry is one key of the state with its value. An empty value deletes the key.
 type Entry struct{ Key, Value string }
 
-// Keys of the state that every replica reads with a node's record.
+// These keys of the state have a meaning for this package. A node returns the first two with its Record.
 const (
 	// KeyLeader describes the leader: the term in which its reign began, its ID, the cluster's secret and
 	// Config.Announce.
@@ -22,7 +22,8 @@ const (
 	// KeyLongest has the longest TTL in use, in milliseconds. The leader's state machine writes it. During the pause
 	// after a loss of data, it also covers the leases that were lost.
 	KeyLongest = "longest"
-	KeySecret  = "secret" // KeySecret has Replica.Secret. It is not read with the record.
+	// KeySecret has Replica.Secret. It is not read with the record.
+	KeySecret = "secret"
 	// KeyRests has the time before which nothing is granted, in milliseconds on the leader's clock. It is not read with
 	// the record.
 	KeyRests = "rests"
@@ -50,13 +51,13 @@ type Promise struct {
 	Replica string
 }
 
-// Cluster is the nodes that belong together, as the replicas are configured.
+// Cluster describes the nodes that belong together, according to the replicas' configuration.
 type Cluster struct {
 	Name string // Name is made of the list of nodes, and is readable: "r1:6379 r2:6379 r3:6379".
-	// Durable is the operator's word that the nodes keep what they acknowledged when they restart, though they cannot
-	// report it.
+	// Durable is the operator's assurance that the nodes keep what they acknowledged when they restart, though they
+	// cannot report it.
 	Durable  bool
-	Formerly string // Formerly is an earlier name, or "". A node that has that name takes Name with the promise.
+	Formerly string // Formerly is an earlier name, or "". A node that has that name changes it to Name as it votes.
 }
 
 // Record is what a node keeps about itself.
@@ -87,20 +88,22 @@ type Record struct {
 	Full bool
 	// LowMemory says that the node is near that limit, and should not be sent what is dispensable.
 	LowMemory bool
-	// Bulk allows pages after the first, and parts of a reload, of up to 16 times MergeMax and PartMax.
+	// Bulk says that the node handles large messages. The parts of a reload, and all pages of Conn.Read but the first,
+	// may then be up to 16 times as large as MergeMax and PartMax.
 	Bulk bool
 	// WriteBytesMax is 0 unless large writes have lately timed out, or the node has repeatedly dropped them. Merged
-	// batches and the parts of a reload then stay within so many bytes. A single batch or entry may be larger.
+	// batches and the parts of a reload then stay within WriteBytesMax bytes. A single batch or entry may be larger.
 	WriteBytesMax int
-	// Server is the same for nodes that one process serves. It is empty if unknown.
+	// Server identifies the process that serves the node, such as by Redis's run_id. It is empty if unknown.
 	Server string
 	// FailsOver says that another server may take the node's place, with an older copy.
 	FailsOver bool
-	// Original says that the process which serves the node gave the promise itself, so this is no later copy. It is
-	// false if unknown.
+	// Original says that the vote in Promised was given by the process that serves the node now. So the data has not
+	// been through a restart or a copy since. Original is false if that is unknown.
 	Original bool
-	// Left says that a replica has left this server, and marked it as having lost data, because the node's address led
-	// to another one. Whoever still gets here probably has a stale address. A reload ends that.
+	// Left says that this Redis server is an old primary. A replica saw the node's address lead to another server, and
+	// marked this one as having lost data. A replica that still connects here probably has a stale address. A reload
+	// clears the mark.
 	Left bool
 	// HostsDown counts the failing hosts among those that locate the node, such as Sentinels.
 	HostsDown int
@@ -123,17 +126,18 @@ type Node interface {
 type Conn interface {
 	// Record reads the node's record.
 	Record(ctx context.Context) (Record, error)
-	// Promise has the node accept p alone from now on, and drops a half-done reload. It fails with ErrRefused if a
-	// promise of the same term or a later one was made before; the record shows which. The name of the cluster is
-	// written to a node that belongs to none or to c.Formerly, and ErrOtherCluster is the answer of one that belongs to
-	// another. A durable node that was restarted and remembered before goes on remembering.
+	// Promise asks for the node's vote. The node then obeys only p, and drops an unfinished reload. The call fails with
+	// ErrRefused if the node has voted in the same term or a later one, and the record then shows that vote.
+	//
+	// A node that is unused or belongs to c.Formerly stores c.Name. A node of another cluster answers ErrOtherCluster.
+	// A restart of a durable node does not count as a loss of data.
 	Promise(ctx context.Context, p Promise, c Cluster) (Record, error)
 
-	// The calls below are refused with ErrRefused unless p is what the node promised last, in the same run of its
-	// process.
+	// The calls below are refused with ErrRefused unless p is the node's last vote, and the node has not restarted
+	// since that vote.
 
 	// Read returns a page of the state. Begin with the cursor "", and pass next until that is "". remembers is as in
-	// Record. With check it returns no entries and only reports whether the node remembers.
+	// Record. If check is true, Read returns no entries, and only confirms the vote and reports remembers.
 	Read(
 		ctx context.Context, p Promise, cursor string, check bool,
 	) (page []Entry, next string, remembers bool, err error)
@@ -145,8 +149,8 @@ type Conn interface {
 	// Put adds part i (0, 1, …) of a reload, which is kept beside the state. It has at most MergeMax entries, but see
 	// Record.Bulk.
 	Put(ctx context.Context, p Promise, i int, entries []Entry) error
-	// End finishes a reload, which must have this many parts, one at least. They replace the state, and last becomes
-	// the node's newest batch. The node remembers from now on.
+	// End finishes a reload, which must have had exactly parts calls of Put, and at least one. The parts replace the
+	// state, and last becomes the node's newest batch. The node remembers from now on.
 	End(ctx context.Context, p Promise, parts int, last Last) error
 
 	Close() error
@@ -154,8 +158,8 @@ type Conn interface {
 
 // Bounds of what is sent to a node at once.
 const (
-	MergeMax = 1000      // MergeMax is a number of entries, each of two arguments.
-	PartMax  = 512 << 10 // PartMax is in bytes. A single entry may be larger.
+	MergeMax = 1000      // MergeMax bounds the entries of a write, a page or a part of a reload.
+	PartMax  = 512 << 10 // PartMax bounds their bytes. A single entry may be larger.
 )
 
 // Errors of nodes. Nodes wrap them with details.

@@ -20,8 +20,8 @@ import (
 // offlineCallTimeout bounds each call to a node during a move or a restore.
 const offlineCallTimeout = 5 * time.Second
 
-// dropsMax is how often a move or a restore connects again to copy one state. Each drop after the first halves the
-// pieces, from the largest down to bulk.BytesMin.
+// dropsMax is how often a move or a restore connects again to copy one state. Redis drops a connection whose message is
+// too large. Each drop after the first halves the size of the messages, down to bulk.BytesMin.
 const dropsMax = 8
 
 // ErrInterrupted matches the errors of Move and Restore that are failed calls to a node: trying again may help.
@@ -104,8 +104,8 @@ func (s *session) connect(nodes []Node) (reached []*member, connectErr error) {
 	return reached, connectErr
 }
 
-// retryIfDropped calls transfer, and calls it again on a new connection whenever the node drops one during a large
-// piece. The node's vote for the session outlasts a connection.
+// retryIfDropped calls transfer, and calls it again on a new connection whenever the node drops the connection during a
+// large message. The node's vote for the session outlasts a connection.
 func (s *session) retryIfDropped(m *member, transfer func() error) error {
 	for drops := 0; ; drops++ {
 		err := transfer()
@@ -143,6 +143,8 @@ func (s *session) relabelInTerm(members []*member, to label) error {
 			if err != nil {
 				return err
 			}
+			// The session may have relabelled this node under its other name. After anybody else's change, m.record
+			// keeps the old label, so that Promise fails.
 			if record.Promised.Replica == s.promise.Replica {
 				m.record = record
 			}
@@ -187,7 +189,7 @@ func (s *session) readImages(members []*member) (images []Image, _ error) {
 	return images, nil
 }
 
-// intactImages returns those that have a state which is not damaged.
+// intactImages returns the images that have a state which is not damaged.
 func intactImages(images []Image, check func(key, value string) error) []Image {
 	return filter(images, func(i Image) bool {
 		_, err := verify(i.State, i.Record, check)
@@ -239,7 +241,8 @@ func (s *session) writeImage(members []*member, image Image) error {
 func (s *session) reload(m *member, h *history) error {
 	next := m.record.Parts
 	for entries := h.entries(); len(entries) > 0; {
-		part := nextPart(entries, 1, m.record.WriteBytesMax)
+		const scale = 1 // The parts do not grow.
+		part := nextPart(entries, scale, m.record.WriteBytesMax)
 		entries = entries[len(part):]
 		putPart := func(ctx context.Context) error { return m.conn.Put(ctx, s.promise, next, part) }
 		if err := s.call(m, putPart); err != nil {

@@ -38,9 +38,9 @@ type Config struct {
 	// Hasty skips the second that a cold start waits for other replicas. It is for tests.
 	Hasty bool
 
-	// RecoveryPauseMax bounds the pause after a cold start, which then sets no KeyIncomplete either: a lost lease that
-	// lasts longer can exceed its limit, and lost spending its budget. It does not shorten the pause of a restore,
-	// unless the nodes lose their data during that pause. Default: no bound.
+	// RecoveryPauseMax bounds the pause of grants after a loss of data. A lost lease that outlasts the pause can then
+	// exceed its semaphore's limit. KeyIncomplete is not set either, so lost spending can exceed a budget. The bound
+	// does not shorten the pause of a restore, unless the nodes lose their data during that pause. Default: no bound.
 	RecoveryPauseMax *time.Duration
 	// AnnounceFunc, if set, replaces Announce as a reign begins, when the nodes are connected. It must not block or
 	// call the Replica.
@@ -106,7 +106,7 @@ type Replica struct {
 	stop       context.CancelFunc // stop ends the goroutine that holds elections.
 	goroutines sync.WaitGroup
 
-	// The model check replaces these two, since it can have neither goroutines nor chance.
+	// The model check replaces these two functions, since it allows neither goroutines nor randomness.
 	spawn     func(func())  // spawn starts a goroutine of a reign.
 	newSecret func() string // newSecret returns the secret for a new cluster.
 
@@ -130,7 +130,7 @@ type Replica struct {
 	// commits has the latest terms in which this replica saw a commit, in the order in which it first saw them.
 	commits []election.Commit
 	// recoveryLog has the latest skipped pauses, missed losses and committed pauses that this replica knows of. A Skip
-	// can be any of the three. The slice is replaced, and not changed, once returned.
+	// can be any of the three. MergeSkips returns the slice to callers, so an update replaces it with a new one.
 	recoveryLog []Skip
 
 	// highestTerm is the largest term in which any node was seen to vote.
@@ -152,19 +152,20 @@ type Replica struct {
 
 	// campaigning says that this replica has found a reason to campaign, and has not finished that election.
 	campaigning bool
-	// retired says that it has promised not to campaign again; see Retire.
+	// retired says that this replica has promised not to campaign again; see Retire.
 	retired bool
 	// campaignTerm is the term of this replica's last election.
 	campaignTerm int64
 	// campaignedAt is when that election began, or when it had read the state from a node.
 	campaignedAt time.Time
-	// setbacks decides whether this replica sits out; see slow.go.
+	// setbacks decides whether this replica is so slow that others should campaign first; see slow.go.
 	setbacks setbacks
 	// blockedAt is when a poll last showed too few nodes for an election.
 	blockedAt time.Time
 	// confirmedTerm is the last term in which this replica asked its voters to confirm their votes.
 	confirmedTerm int64
-	// busyVote is the vote under which an election reads the state or waits for peers, or zero.
+	// busyVote is the candidate's vote while it reads the state or waits for peers, and otherwise zero. The links send
+	// heartbeats under it; see candidateHeartbeat.
 	busyVote Promise
 	// challengedTerm is the term in which this replica replaced an unreachable leader. It may not do so again until
 	// watchLeader has seen a stable leader with followers, and has reset this to 0.
@@ -175,7 +176,7 @@ type Replica struct {
 	fastPollsSince time.Time
 	// suspect is the ID of a leader whose port was closed; see Suspect.
 	suspect string
-	// suspectedAt is when that was.
+	// suspectedAt is when Suspect was last called.
 	suspectedAt time.Time
 }
 
@@ -275,8 +276,8 @@ func (r *Replica) awaitLaggards(reign *Reign) {
 	r.waitUntil(context.Background(), laggardsTimeout, func() bool { return r.countLinks(lags) == 0 })
 }
 
-// Leader is the replica that a quorum of the nodes names, as long as it writes, and a channel that is closed when that
-// changes. It may be up to 250 ms old; this replica knows at once when it leads itself.
+// Leader returns the replica that a quorum of the nodes names, as long as that replica writes, and a channel that is
+// closed when the leader changes. The result may be up to 250 ms old, unless this replica leads.
 func (r *Replica) Leader() (Leader, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -291,7 +292,8 @@ func (r *Replica) Secret() string {
 	return r.secret
 }
 
-// updateLeader finds out who leads. The lock is held.
+// updateLeader recomputes r.leader, and announces a change. While the nodes disagree, the previous leader stays, unless
+// that was this replica. The caller must hold Replica.mu.
 func (r *Replica) updateLeader() {
 	next := r.leader
 	if reign := r.reign; reign != nil && reign.leads {
@@ -340,7 +342,7 @@ func (r *Replica) leaderOnNodes() (leader Leader, secret string, ok bool) {
 
 // parseLeader reads the value of KeyLeader. It returns zero values if that names no leader.
 func parseLeader(value string) (leader Leader, secret string) {
-	words := strings.SplitN(value, " ", 4)
+	words := strings.SplitN(value, " ", 4) // The words are the term, the ID, the secret and the address.
 	if len(words) < 4 {
 		return Leader{}, ""
 	}
@@ -426,10 +428,10 @@ func (r *Replica) explainNoLeader() (needsOperator bool, err error) {
 		r.quorum, len(r.links), strings.Join(reasons, "; "))
 }
 
-// Recover gives up nodes that are lost for good, by name, so that a cold start may do without them: what only they
-// remember is gone. The other replicas learn of it through the nodes, so it does not matter on which replica it is
-// called. It returns when there is a leader, or at the end of ctx with the reason why there is none. Within four
-// seconds of its return, the nodes no longer count as given up.
+// Recover declares the nodes named in without as lost for good ("given up"), so that a cold start does not wait for
+// them. Data that only those nodes have is lost. The other replicas learn of the call through the nodes, so it does not
+// matter on which replica it is called. It returns when there is a leader, or at the end of ctx with the reason why
+// there is none. Within four seconds of its return, the nodes no longer count as given up.
 func (r *Replica) Recover(ctx context.Context, without []string) error {
 	setGivenUp := func(names []string) {
 		r.mu.Lock()

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// heartbeatEvery is how long a leader may have nothing to write before it writes an empty batch. With tickEvery,
-	// that makes 500 ms.
+	// heartbeatEvery is how long a leader may have nothing to write before it writes an empty batch. The leader checks
+	// once per tickEvery, so it writes at least every 500 ms.
 	heartbeatEvery = 400 * time.Millisecond
 	// commitTimeout is how long a leader goes on without a commit before it steps down.
 	commitTimeout = 2 * time.Second
@@ -39,9 +39,9 @@ type Reign struct {
 	progressAt     time.Time        // progressAt is when a batch was last committed, or a part of a reload arrived.
 	busyPollAt     time.Time        // busyPollAt is when a link last delayed a write to poll; links take turns at that.
 	committed      int64            // committed is the number of the newest batch that a quorum has.
-	callbacks      []commitCallback // callbacks has those not yet run, in the order of the batches.
+	callbacks      []commitCallback // callbacks wait for their batches to commit, and are in the same order.
 	leads          bool             // leads says that the first batch is committed.
-	resigned       bool             // resigned says that the last batch is written.
+	resigned       bool             // resigned says that the reign is ending, and takes no more batches.
 	ended          bool             // ended says that the reign is over.
 	solo           bool             // solo says that no other replica is connected; see SetSolo.
 	pausedUntil    time.Duration    // pausedUntil is when grants may resume, on the leader's clock, or 0.
@@ -74,8 +74,8 @@ func (t *Reign) Time() time.Time {
 	return clocks[len(clocks)/2]
 }
 
-// Why returns what the election was for: the leader before had stopped (handover), it was silent or unreachable, or the
-// nodes had lost their state or never had one (cold_start).
+// Why returns the cause of the election. It is "handover" if the last leader had stopped, "silence" if it no longer
+// wrote, "unreachable" if no replica reached it, and "cold_start" if the nodes had lost their state or never had one.
 func (t *Reign) Why() string { return t.why }
 
 // State is the state as the reign began. It belongs to the caller.
@@ -118,7 +118,11 @@ func (t *Reign) Full() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	full := r.countLinks(func(l *link) bool { return l.up && l.record.Full })
-	return full > 0 && r.countLinks(func(l *link) bool { return l.up })-full < r.quorum
+	if full == 0 {
+		return false
+	}
+	up := r.countLinks(func(l *link) bool { return l.up })
+	return up-full < r.quorum
 }
 
 // LowMemory reports that a node is at or near its memory limit.
@@ -134,17 +138,17 @@ func (t *Reign) Clock() time.Duration { return t.r.cfg.Now() + t.clockOffset }
 // Done is closed when the reign is over. No callback of Write is called after that.
 func (t *Reign) Done() <-chan struct{} { return t.done }
 
-// Write sends a batch to the nodes; an empty one counts too. It never blocks. committed, if not nil, is called once a
-// quorum has the batch, in the order of the writes and one at a time; it must not block, and may call Write. The batch
-// must not be changed any more. All of it becomes part of the state, or nothing. After the end of the reign Write does
-// nothing.
+// Write sends a batch to the nodes; an empty batch is written and committed like any other. Write never blocks.
+// committed, if not nil, is called once a quorum has the batch, in the order of the writes and one at a time; it must
+// not block, and may call Write. The batch must not be changed any more. All of it becomes part of the state, or
+// nothing. After the end of the reign Write does nothing.
 func (t *Reign) Write(batch []Entry, committed func()) {
 	t.r.mu.Lock()
 	defer t.r.mu.Unlock()
 	t.write(batch, committed)
 }
 
-// write is Write with the lock held.
+// write is Write with Replica.mu held.
 func (t *Reign) write(batch []Entry, committed func()) {
 	if t.ended || t.resigned {
 		return
@@ -162,9 +166,11 @@ func (t *Reign) write(batch []Entry, committed func()) {
 	}
 }
 
-// advanceCommit finds out which batches a quorum has by now. The lock is held.
+// advanceCommit finds out which batches a quorum has by now. If three nodes have acknowledged the batches 7, 9 and 12,
+// all batches up to 9 are committed. As in Raft, a batch of an earlier term commits only together with the first batch
+// of the present term. The caller must hold Replica.mu.
 func (t *Reign) advanceCommit() {
-	acknowledged := make([]int64, 0, 16)
+	acknowledged := make([]int64, 0, 16) // A constant capacity keeps the slice on the stack.
 	for _, l := range t.r.links {
 		if l.ballot.term == t.vote.Term {
 			acknowledged = append(acknowledged, l.acknowledged)
@@ -215,7 +221,7 @@ func (t *Reign) runCommitCallbacks() {
 	}
 }
 
-// takeCommitted moves the callbacks whose batches are committed to the end of ready. The lock is held.
+// takeCommitted moves the callbacks whose batches are committed to the end of ready. The caller must hold Replica.mu.
 func (t *Reign) takeCommitted(ready []commitCallback) []commitCallback {
 	n := 0
 	for n < len(t.callbacks) && t.callbacks[n].number <= t.committed {
@@ -226,7 +232,7 @@ func (t *Reign) takeCommitted(ready []commitCallback) []commitCallback {
 	return ready
 }
 
-// end ends the reign. The lock is held.
+// end ends the reign. The caller must hold Replica.mu.
 func (t *Reign) end(why string) {
 	if t.ended {
 		return
@@ -241,32 +247,33 @@ func (t *Reign) end(why string) {
 	signal(t.wake)
 }
 
-// heartbeatOrStepDown keeps the reign of this replica alive, if it has one, or ends it. The lock is held.
+// heartbeatOrStepDown keeps the reign of this replica alive, if it has one, or ends it. The caller must hold
+// Replica.mu.
 func (r *Replica) heartbeatOrStepDown() {
-	t := r.reign
-	if t == nil {
+	reign := r.reign
+	if reign == nil {
 		return
 	}
 	switch {
 	case r.snapshot().Deposed():
-		t.end("a quorum of the nodes voted for another replica")
-	case time.Since(t.progressAt) > commitTimeout:
+		reign.end("a quorum of the nodes voted for another replica")
+	case time.Since(reign.progressAt) > commitTimeout:
 		r.setbacks.wastedTime += commitTimeout
-		t.end("a quorum of the nodes did not answer for " + commitTimeout.String())
+		reign.end("a quorum of the nodes did not answer for " + commitTimeout.String())
 	case time.Since(r.history.writtenAt) >= heartbeatEvery:
-		t.write(nil, nil)
+		reign.write(nil, nil)
 	}
 }
 
 // becomeLeader writes the first batch of a new term, on the state that the history has. It continues the reign of this
-// replica, or begins one whose clock is clockOffset ahead of Config.Now. The lock is held.
+// replica, or begins one whose clock is clockOffset ahead of Config.Now. The caller must hold Replica.mu.
 func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.Duration) {
-	if t := r.reign; t != nil {
-		t.beginTerm(p, nil, nil)
+	if reign := r.reign; reign != nil {
+		reign.beginTerm(p, nil, nil)
 		return
 	}
-	t := r.newReign(p, plan, clockOffset)
-	r.reign = t
+	reign := r.newReign(p, plan, clockOffset)
+	r.reign = reign
 	for _, l := range r.links {
 		l.integrity.scrubAt = time.Now().Add(scrubAfter)
 	}
@@ -280,15 +287,15 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 		first = r.recordLoss(plan)
 		secret = recoverSecret(r.secret, r.history.state)
 	}
-	t.pausedUntil = r.pauseEnd(t.Clock(), plan)
+	reign.pausedUntil = r.pauseEnd(reign.Clock(), plan)
 	r.secret = cmp.Or(secret, r.secret, r.newSecret())
-	first = append(first, Entry{KeyRests, formatMillis(t.pausedUntil)}, Entry{KeySecret, r.secret})
-	t.beginTerm(p, first, t.startServing)
-	t.state = maps.Clone(r.history.state)
-	r.spawn(t.runCommitCallbacks)
+	first = append(first, Entry{KeyRests, formatMillis(reign.pausedUntil)}, Entry{KeySecret, r.secret})
+	reign.beginTerm(p, first, reign.startServing)
+	reign.state = maps.Clone(r.history.state)
+	r.spawn(reign.runCommitCallbacks)
 }
 
-// newReign returns a reign that has written nothing yet. The lock is held.
+// newReign returns a reign that has written nothing yet. The caller must hold Replica.mu.
 func (r *Replica) newReign(p Promise, plan election.Plan, clockOffset time.Duration) *Reign {
 	t := &Reign{
 		r:           r,
@@ -317,14 +324,15 @@ func (r *Replica) newReign(p Promise, plan election.Plan, clockOffset time.Durat
 	return t
 }
 
-// beginTerm writes the first batch of a term: the entries, and the leader's name. The lock is held.
+// beginTerm writes the first batch of a term: the entries, and the leader's name. The caller must hold Replica.mu.
 func (t *Reign) beginTerm(p Promise, entries []Entry, committed func()) {
 	t.vote = p
 	t.termStartBatch = t.r.history.newest().Number + 1
 	t.write(append(entries, t.leaderEntry()), committed)
 }
 
-// startServing begins to serve, once the nodes have shown that they take writes.
+// startServing hands the reign to Config.Lead, after the previous call of Lead has returned. It is the commit callback
+// of the reign's first batch.
 func (t *Reign) startServing() {
 	t.upgradeEmbedded()
 	r := t.r
@@ -347,7 +355,7 @@ func (t *Reign) startServing() {
 	if t.loss.pausesFor > 0 {
 		paused = append(paused, election.Paused(t.firstTerm, t.loss.pausesFor))
 	}
-	r.mergeSkips(paused...) // If a pause is still owed, this reign grants nothing.
+	r.mergeSkips(paused...) // If a known loss still needs a pause, this reign grants nothing.
 	r.sawState = true
 	r.history.loss = loss{}
 	r.updateLeader()

@@ -6,12 +6,20 @@ import (
 	"strings"
 )
 
-// When Sentinels or the members of a Redis cluster are replaced, the old names of the nodes stop answering. A move can
-// then reach the same nodes under their new names. It must never take a copy for them: the old list would not be locked
-// out, and both would grant.
+// A Move needs a quorum of the old nodes (its "sources"), to lock their servers out and to copy their state to the new
+// nodes (its "targets"). But when Sentinels or the members of a Redis Cluster are replaced, the old names of the nodes
+// stop answering. This file recognises old nodes among the targets, under their new names.
 //
-// An old node that a move has reached under a new name is labelled with statusRenamed. That tells it from the other new
-// nodes, whose copy of the state goes stale if the move is taken back.
+// Say the cluster has the nodes a, b and c, and the operator moves it to x, y and z. None of the old names answers. x
+// and y are a and b under new names, and z was started from a snapshot of c. All three have the label "a b c", which
+// names their cluster (label.go). But only x and y are still served by the process that gave their last vote. So those
+// two count as sources, which makes a quorum, and z is only a target.
+//
+// A copy must never count as a source. If y were a copy and still counted, the move would lock out only a. Servers that
+// still reach b and c would go on granting, beside the servers on x, y and z.
+//
+// An old node that a move has reached under a new name is labelled with statusRenamed, so that a repeated move can tell
+// it from the other targets. Their copy of the state goes stale if the move is taken back.
 
 // locationOf returns where on its server a node is, such as its database and prefix, if a server can have several.
 func locationOf(node Node) string {
@@ -26,17 +34,19 @@ func (m *member) isSameNode(other *member) bool {
 	return m.record.Server == other.record.Server && m.location == other.location
 }
 
-// findRenamed adds to the sources those targets that provably are old nodes. It fails unless that makes a quorum.
+// findRenamed adds to the sources those targets that provably are old nodes. It fails unless the sources are a quorum
+// then.
 func (m *move) findRenamed() error {
-	// Every store of one node has this label, so the label proves nothing.
+	// Every cluster of one node has the same label, so the label proves nothing.
 	if m.oldList == singleNode {
 		return fmt.Errorf("1 of the old nodes must answer (a single node that only has a new address needs no move): %w",
 			m.connectErr)
 	}
-	// silentLocations has the locations of the old nodes that do not answer.
+	// silentLocations has the locations of the old nodes that do not answer. Each can match one target.
 	var silentLocations []string
 	for _, node := range m.cfg.From {
-		if !slices.ContainsFunc(m.sources, func(source *member) bool { return source.name == node.Name() }) {
+		answers := slices.ContainsFunc(m.sources, func(source *member) bool { return source.name == node.Name() })
+		if !answers {
 			silentLocations = append(silentLocations, locationOf(node))
 		}
 	}
@@ -46,7 +56,8 @@ func (m *move) findRenamed() error {
 			continue
 		}
 		i := slices.Index(silentLocations, target.location)
-		if doubt := m.whyUnproven(target, i >= 0); doubt != "" {
+		locationMatches := i >= 0
+		if doubt := m.whyUnproven(target, locationMatches); doubt != "" {
 			doubts = append(doubts, target.name+" "+doubt)
 			continue
 		}
@@ -54,6 +65,7 @@ func (m *move) findRenamed() error {
 		m.sources = append(m.sources, target)
 		m.renamed = append(m.renamed, target)
 	}
+	lacksNewLabel := func(target *member) bool { return target.label().nodes != m.newList }
 	switch {
 	case len(m.sources) >= m.quorum:
 		return nil
@@ -61,14 +73,15 @@ func (m *move) findRenamed() error {
 		return fmt.Errorf("%d of the old nodes must answer, and the new ones cannot be told from copies of them: %s. Make the old names "+
 			"answer, or stop all servers and run `permitd restore` with the new list, which pauses grants\n%s",
 			m.quorum, strings.Join(doubts, "; "), m.connectErr.Error())
-	case !slices.ContainsFunc(m.targets, func(target *member) bool { return target.label().nodes != m.newList }):
+	case !slices.ContainsFunc(m.targets, lacksNewLabel):
 		return fmt.Errorf("%d of the old nodes must answer, unless this move has succeeded before: the new nodes are in service (%w)",
 			m.quorum, m.connectErr)
 	}
 	return fmt.Errorf("%d of the old nodes must answer: %w", m.quorum, m.connectErr)
 }
 
-// hasLabelOfOldNode reports whether a target's label is one that an old node can have, before this move or in the middle of it.
+// hasLabelOfOldNode reports whether the target's label is one that an old node can have, before this move or in the
+// middle of it.
 func (m *move) hasLabelOfOldNode(target *member) bool {
 	l := target.label()
 	if l.nodes == m.oldList {
@@ -77,8 +90,8 @@ func (m *move) hasLabelOfOldNode(target *member) bool {
 	return m.isRelabelledEarly(target)
 }
 
-// isRelabelledEarly reports whether a target has its new label while another still waits for that. The old list is locked out
-// by then.
+// isRelabelledEarly reports whether the target has the label of the new list, while another target still waits for that
+// label. An earlier run of this move was then interrupted in its last step, when the old list was already locked out.
 func (m *move) isRelabelledEarly(target *member) bool {
 	return target.label().nodes == m.newList && slices.ContainsFunc(m.targets, func(other *member) bool {
 		l := other.label()
@@ -87,10 +100,14 @@ func (m *move) isRelabelledEarly(target *member) bool {
 	})
 }
 
-// whyUnproven returns why a target that claims to be an old node may be something else, or "". located says that an old
-// node which does not answer has the target's location.
+// whyUnproven returns why a target with the label of an old node may not be that node, or "" if it counts as a source.
+// locationMatches says that an old node which does not answer has the target's location.
 func (m *move) whyUnproven(target *member, locationMatches bool) string {
 	l := target.label()
+	hasLaterTerm := func(other *member) bool {
+		inService := other.label().nodes == l.nodes && other.label().status == statusInService
+		return inService && other.record.Last.Term > target.record.Last.Term
+	}
 	switch {
 	case !locationMatches:
 		return "has another database, prefix or hash tag than the old nodes"
@@ -99,10 +116,7 @@ func (m *move) whyUnproven(target *member, locationMatches bool) string {
 		return ""
 	case !target.record.Original || !target.record.Remembers || target.record.Server == "":
 		return "was restarted, failed over or copied since it was last used"
-	case l.status == statusInService && slices.ContainsFunc(m.members, func(other *member) bool {
-		inService := other.label().nodes == l.nodes && other.label().status == statusInService
-		return inService && other.record.Last.Term > target.record.Last.Term
-	}):
+	case l.status == statusInService && slices.ContainsFunc(m.members, hasLaterTerm):
 		return "missed the last leader's writes, so it may have been replaced"
 	}
 	return ""

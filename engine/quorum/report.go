@@ -14,8 +14,9 @@ import (
 // leaves a report of what it has seen on every node that has lost data. The candidate reads it there in a cold start,
 // which is an election in which no quorum of the nodes has kept its data.
 
-// givenUpLasts is how long Report.GivenUp counts unless it is repeated. An operator's command that failed, or that
-// comes back with a snapshot of the node, must not give up a node (declare it lost for good) in a later loss.
+// givenUpLasts is how long Report.GivenUp counts unless it is repeated. An operator gives up a node, which declares it
+// lost for good, for one recovery only. The report of a failed command, or a report that comes back with an old
+// snapshot of a node, must not count in a later loss.
 const givenUpLasts = 4 * time.Second
 
 // Report is what replicas have reported to a node that has lost data. The zero value is no report.
@@ -24,7 +25,7 @@ type Report struct {
 	Seen bool
 	// Longest is the longest TTL in the newest state that a replica has seen, in whole milliseconds.
 	Longest time.Duration
-	// Term is that of a state which a former or present leader has in its memory and offers for the recovery, or 0.
+	// Term is the term of a state which a former or present leader has in its memory and offers for the recovery, or 0.
 	Term int64
 	// Newest is the term of the newest batch that a replica has seen.
 	Newest int64
@@ -34,7 +35,7 @@ type Report struct {
 	WitnessTerm int64
 	// Witnesses has the sorted IDs of the replicas that had seen that vote, with spaces between.
 	Witnesses string
-	// RivalTerm is the newest term in which a witness saw another replica commit than the one that got the vote. A
+	// RivalTerm is the newest term in which a witness saw a commit of any replica but the one that got the vote. A
 	// witness that believes it led last itself names WitnessTerm.
 	RivalTerm int64
 
@@ -45,12 +46,18 @@ type Report struct {
 // Reporter is a Conn whose node keeps reports. On a node that several replicas share and that is no Reporter, a cold
 // start knows only what the candidate itself has seen.
 type Reporter interface {
-	// Report raises each field of Record.Report to that of report. It needs no promise, and changes neither promise nor
-	// state. A node ignores it if it remembers, or would remember after a promise with this Cluster.Durable. GivenUp
-	// and GivenUpAt are replaced instead, unless GivenUp is empty. If a node drops those two, Recover acts on one
-	// replica only. Witnesses and RivalTerm belong to their WitnessTerm: a larger one replaces them, and with an equal
-	// one the IDs are joined. If a node drops those three and Newest, a leader with followers always pauses. A report
-	// lasts until the end of a reload.
+	// Report merges report into Record.Report, where it stays until the end of a reload. The call needs no vote, and
+	// changes neither the vote nor the state. A node ignores it if it has lost no data. durable is Cluster.Durable, by
+	// which a restart does not count as a loss.
+	//
+	// The node keeps the larger value of each field, with these exceptions:
+	//
+	//   - GivenUp and GivenUpAt are replaced, unless report.GivenUp is empty.
+	//   - Witnesses and RivalTerm belong to their WitnessTerm. A report with a larger WitnessTerm replaces them, and
+	//     one with an equal WitnessTerm is merged into them.
+	//
+	// If a node does not store GivenUp and GivenUpAt, Replica.Recover acts on one replica only. If it does not store
+	// Newest and the three fields about witnesses, a leader with followers always pauses.
 	Report(ctx context.Context, report Report, durable bool) error
 }
 
@@ -84,14 +91,16 @@ func (r Report) forElection() election.Report {
 	}
 }
 
-// givenUp reports whether an operator is giving up the node, at this replica or at another. The lock is held.
+// givenUp reports whether an operator is giving up the node, at this replica or at another. The caller must hold
+// Replica.mu.
 func (l *link) givenUp() bool {
 	reportsGivenUp := func(other *link) bool {
 		record := &other.record
 		if !other.up || record.Remembers || record.Report.GivenUp == "" {
 			return false
 		}
-		if record.Time.Sub(time.Unix(record.Report.GivenUpAt, 0)).Abs() >= givenUpLasts { // rule: a node is given up only while the command waits
+		age := record.Time.Sub(time.Unix(record.Report.GivenUpAt, 0))
+		if age.Abs() >= givenUpLasts { // rule: a node is given up only while the command waits
 			return false
 		}
 		names := strings.Split(record.Report.GivenUp, "\n")
@@ -100,8 +109,8 @@ func (l *link) givenUp() bool {
 	return slices.Contains(l.r.givenUp, l.status.Name) || slices.ContainsFunc(l.r.links, reportsGivenUp)
 }
 
-// observeState notes what a node's record shows of the state, which this replica may have to report later. The lock
-// is held.
+// observeState notes what a node's record shows of the state, which this replica may have to report later. The caller
+// must hold Replica.mu.
 //
 // Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may
 // be an old snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.

@@ -18,20 +18,21 @@ type RestoreConfig struct {
 	Nodes []Node
 	// Backup is the state to restore. Restore changes it. Default: the best state that Nodes have.
 	Backup *Image
-	// Salvage takes the entries that pass Check if there is no sound state.
+	// Salvage allows a restore from a damaged state, if there is no intact one. Only entries that pass Check are kept.
 	Salvage bool
 	// Wait returns for how long nothing is granted. It is required.
 	Wait func(state map[string]string) time.Duration
-	// Longest is the longest TTL in a store that Nodes replace. Wait sees it, and that of Nodes, in KeyLongest.
+	// Longest is the longest TTL in a store that Nodes replace. Before Wait is called, KeyLongest in the state is
+	// raised to Longest, and to the longest TTL that Nodes know of.
 	Longest time.Duration
 	// Durable is as in Config.
 	Durable bool
 	// Check is as in Config, but required.
 	Check func(key, value string) error
 
-	// Adopt is asked, before any change, when Nodes have the data of one other list of so many nodes: snapshots at new
-	// addresses, or survivors of a lost cluster. With a Backup, that list must be the backup's. Its error ends the
-	// restore. Default: such nodes are refused.
+	// Adopt is called before any change if Nodes are labelled with another list of nodes, as are snapshots at new
+	// addresses and the survivors of a lost cluster. former names that list, and nodes is its length. With a Backup,
+	// the list must be the backup's. An error from Adopt ends the restore. Default: such nodes are refused.
 	Adopt func(former string, nodes int) error
 }
 
@@ -59,15 +60,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	if err != nil {
 		return done, fmt.Errorf("all nodes must answer: %w", err)
 	}
-	formerList := list
-	for _, m := range members {
-		labelledList := m.label().nodes
-		// All single nodes have the same label, so it does not show that one belonged to the backup's cluster.
-		survivor := cfg.Backup != nil && labelledList == parseLabel(cfg.Backup.Record.Cluster).nodes && labelledList != singleNode
-		if labelledList != "" && labelledList != list && cfg.Adopt != nil && (cfg.Backup == nil || survivor) {
-			formerList = labelledList
-		}
-	}
+	formerList := cfg.formerList(members, list)
 	if err := s.checkStopped(members, list, formerList); err != nil {
 		return done, err
 	}
@@ -81,6 +74,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	if backup := cfg.Backup; backup != nil {
 		l := parseLabel(backup.Record.Cluster)
 		image, done.Salvaged, err = cfg.choose([]Image{*backup})
+		// The backup may be from any list of nodes, so only the format and the status of its label are checked.
 		if err := cmp.Or(l.check(l.nodes), err); err != nil {
 			return done, err
 		}
@@ -117,7 +111,24 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	return done, s.relabel(members, label{nodes: list, format: format})
 }
 
-// choose returns the first intact image, or what is readable of the first one.
+// formerList returns the other list of nodes that the members are labelled with, if Adopt may be asked about it.
+// Otherwise it returns list, which names cfg.Nodes.
+func (cfg RestoreConfig) formerList(members []*member, list string) string {
+	former := list
+	for _, m := range members {
+		stored := m.label().nodes
+		isOtherList := stored != "" && stored != list
+		// All single nodes have the same label, so it does not show that a node belonged to the backup's cluster.
+		survivor := cfg.Backup != nil && stored == parseLabel(cfg.Backup.Record.Cluster).nodes && stored != singleNode
+		if isOtherList && cfg.Adopt != nil && (cfg.Backup == nil || survivor) {
+			former = stored
+		}
+	}
+	return former
+}
+
+// choose returns the first intact image, or else the readable entries of the first image. salvaged says that the image
+// was damaged, which is an error unless cfg.Salvage is set.
 func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err error) {
 	if intact := intactImages(images, cfg.Check); len(intact) > 0 {
 		image = intact[0]
@@ -137,8 +148,8 @@ func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err
 	return image, salvaged, nil
 }
 
-// checkStopped refuses nodes on which a leader's heartbeat shows, and those that belong neither to the list former nor
-// to an interrupted restore on list.
+// checkStopped fails with ErrInUse if a leader still writes to the members, which it watches for an election timeout.
+// It also refuses a member that belongs neither to formerList nor to an interrupted restore on list.
 func (s *session) checkStopped(members []*member, list, formerList string) error {
 	if slices.ContainsFunc(members, func(m *member) bool { return m.record.Leader != "" && !m.record.Alone }) {
 		select {

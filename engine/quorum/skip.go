@@ -16,7 +16,8 @@ import (
 // and package election the decisions.
 
 const (
-	// peerMemory is for how long before its last commit a leader must have known a replica to need its report.
+	// peerMemory is how long a replica still counts as a peer. A leader needs the report of each replica that it knew
+	// of within peerMemory before its last commit, or later.
 	peerMemory = time.Minute
 	// commitsMax is the number of terms whose commits a replica keeps a record of.
 	commitsMax = 32
@@ -26,7 +27,8 @@ const (
 // JSON; see Replica.MergeSkips.
 type Skip = election.Skip
 
-// tenure is the time in which this replica has written a history. It ends when a state is read or a loss is found.
+// tenure is the time in which, as far as it knows, this replica has been the only writer of the state in its memory. It
+// can span several reigns, and ends when the replica reads a state from a node or finds a loss.
 type tenure struct {
 	since          int64         // since is its first term.
 	committedAt    time.Duration // committedAt is when a batch was last committed, on Config.Now.
@@ -36,10 +38,11 @@ type tenure struct {
 // peer is what a leader knows of another replica.
 type peer struct {
 	notedAt time.Duration // notedAt is when it was last known to exist, on Config.Now.
-	retired bool          // retired says that it need not vouch, because its Goodbye was accepted.
+	retired bool          // retired says that it has stopped cleanly and need not vouch; see Reign.Dismiss.
 }
 
-// notePeers notes that the replicas with these IDs exist, and forgets those that no longer count. The lock is held.
+// notePeers notes that the replicas with these IDs exist, and forgets those that no longer count. The caller must hold
+// Replica.mu.
 func (r *Replica) notePeers(ids ...string) {
 	maps.DeleteFunc(r.peers, func(id string, _ peer) bool { return !r.isRecentPeer(id) })
 	for _, id := range ids {
@@ -49,12 +52,14 @@ func (r *Replica) notePeers(ids ...string) {
 	}
 }
 
-// isRecentPeer reports that a replica was noted at most peerMemory before the last commit. The lock is held.
+// isRecentPeer reports that a replica was noted at most peerMemory before the last commit. The caller must hold
+// Replica.mu.
 func (r *Replica) isRecentPeer(id string) bool {
 	return r.peers[id].notedAt >= r.history.tenure.committedAt-peerMemory
 }
 
-// noteFollowers is called before a batch is added, which may take followers off the list. The lock is held.
+// noteFollowers keeps the listed followers as peers if batch replaces KeyFollowers. Call it before batch is applied.
+// The caller must hold Replica.mu.
 func (r *Replica) noteFollowers(batch []Entry) {
 	if slices.ContainsFunc(batch, func(e Entry) bool { return e.Key == KeyFollowers }) {
 		r.history.tenure.listsFollowers = true
@@ -62,7 +67,8 @@ func (r *Replica) noteFollowers(batch []Entry) {
 	}
 }
 
-// tenure copies what this replica knows of its time as the leader, for package election. The lock is held.
+// tenure copies what this replica knows of its time as the leader, for package election. The caller must hold
+// Replica.mu.
 func (r *Replica) tenure() election.Tenure {
 	peers := strings.Fields(r.history.state[KeyFollowers])
 	for id := range r.peers {
@@ -79,14 +85,15 @@ func (r *Replica) tenure() election.Tenure {
 	}
 }
 
-// Goodbye is what a follower that stops sends to its leader, in place of the reports that it can no longer make.
-// Callers only pass it on, as JSON, from Replica.Retire to Reign.Dismiss.
+// Goodbye is the last message of a stopping follower to its leader. A stopped follower cannot vouch after a loss of
+// data, which would force a pause. So it says in advance what it has seen. Callers only pass it on, as JSON, from
+// Replica.Retire to Reign.Dismiss.
 type Goodbye struct {
 	// ID names the follower.
 	ID string `json:"id"`
 	// Leader is the ID of the leader that it follows.
 	Leader string `json:"leader"`
-	// RivalTerm is the newest term in which it saw another replica lead, which may be itself.
+	// RivalTerm is the newest term in which the follower led, or saw a replica other than Leader lead.
 	RivalTerm int64 `json:"rival_term"`
 	// Newest is the term of the newest batch that it has seen.
 	Newest int64 `json:"newest"`
@@ -111,8 +118,8 @@ func (r *Replica) Retire() *Goodbye {
 // Dismiss takes a follower's goodbye. From the next commit on, a cold start can skip its pause without that follower's
 // report. Dismiss does nothing if the follower has seen a sign of another leader since this one took over.
 //
-// The goodbye covers only what the follower did itself. An unknown replica might lead already, and the follower would
-// have been the one to see it. The commit shows that this leader still had the nodes.
+// Dismiss needs that commit because an unknown replica might lead already, and the follower would have been the one to
+// report it. The commit proves that this leader still had the nodes' votes.
 func (t *Reign) Dismiss(goodbye Goodbye) {
 	r := t.r
 	r.mu.Lock()
@@ -132,7 +139,8 @@ func (t *Reign) Dismiss(goodbye Goodbye) {
 	})
 }
 
-// noteCommit notes that a batch was committed under the vote, with this longest TTL in its state. The lock is held.
+// noteCommit notes that a batch was committed under the vote, with this longest TTL in its state. The caller must hold
+// Replica.mu.
 func (r *Replica) noteCommit(vote Promise, longest time.Duration) {
 	commit := election.Commit{Vote: election.Vote(vote), Longest: longest}
 	for i, known := range slices.Backward(r.commits) {
@@ -141,7 +149,8 @@ func (r *Replica) noteCommit(vote Promise, longest time.Duration) {
 			return
 		}
 	}
-	r.commits = append(r.commits[max(0, len(r.commits)+1-commitsMax):], commit)
+	excess := max(0, len(r.commits)+1-commitsMax)
+	r.commits = append(r.commits[excess:], commit)
 }
 
 // awaitPeers waits for peers that are slow to find the node, if only their reports are missing. The candidate's
@@ -176,7 +185,7 @@ func (r *Replica) MergeSkips(heard []Skip) []Skip {
 	return r.recoveryLog
 }
 
-// mergeSkips is MergeSkips with the lock held.
+// mergeSkips is MergeSkips with Replica.mu held.
 func (r *Replica) mergeSkips(heard ...Skip) {
 	r.recoveryLog = election.MergeSkips(r.recoveryLog, heard)
 	r.commits = election.RecordHiddenCommits(r.recoveryLog, r.commits)
@@ -189,19 +198,20 @@ func (r *Replica) mergeSkips(heard ...Skip) {
 // MergeSkips is Replica.MergeSkips of the replica that leads.
 func (t *Reign) MergeSkips(heard []Skip) []Skip { return t.r.MergeSkips(heard) }
 
-// pauseLate stores a loss as a cold start does, in the last batch of the reign. The next reign then begins with the
-// pause and with empty budgets, whoever leads. The lock is held.
+// pauseLate makes up for a pause that was wrongly left out. It stores the loss as a cold start does, in the last batch
+// of the reign. The next reign then begins with the pause and with empty budgets, whoever leads. The caller must hold
+// Replica.mu.
 func (t *Reign) pauseLate() {
 	r := t.r
 	r.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
 		"stop the jobs that `permitd ps` does not list, and import your definitions again")
 	plan := election.PlanLatePause(r.snapshot(), r.recoveryLog)
-	paid := election.Paused(election.LastTerm(t.vote.Term, r.recoveryLog), election.Owed(r.recoveryLog))
+	pause := election.Paused(election.LastTerm(t.vote.Term, r.recoveryLog), election.Owed(r.recoveryLog))
 	entries := append(r.recordLoss(plan), Entry{KeyRests, formatMillis(r.pauseEnd(t.Clock(), plan))})
 	t.write(entries, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.mergeSkips(paid)
+		r.mergeSkips(pause)
 		t.end("it begins anew with a pause")
 		signal(r.wake)
 	})

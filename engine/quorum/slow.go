@@ -8,8 +8,9 @@ import (
 )
 
 // Votes are small and a state is large, so a replica on a slow link can win every election and finish none. Each of its
-// votes restarts the election timeout of the others. This file finds out that a replica should sit out, and which nodes
-// it should not read from. That decides when an election starts and who is asked first, never who may write.
+// votes restarts the election timeout of the others. This file decides when a replica "sits out": it takes a much
+// longer election timeout, so that the others campaign first. The file also tracks which nodes were too slow to read
+// the state from. That decides when an election starts and who is asked first, never who may write.
 
 const (
 	// rivalMemory is for how long another leader's batch shows that this replica is not the only server.
@@ -22,8 +23,9 @@ const (
 // setbacks is what went wrong in this replica's elections since it last committed, or saw another replica lead.
 type setbacks struct {
 	slowNodes  []string      // slowNodes names the nodes from which a read of the state has timed out.
-	wastedTime time.Duration // wastedTime is the time spent on lost elections, and on waiting in vain for a commit.
-	// needsSlowNode says that the other nodes were not enough for an election. Until then the fault may be a node's.
+	wastedTime time.Duration // wastedTime was spent on lost elections, and on waiting in vain for a commit.
+	// needsSlowNode says that an election could not be won without slowNodes. Until then the replica avoids those nodes
+	// instead of sitting out, because the fault may be theirs.
 	needsSlowNode bool
 }
 
@@ -36,8 +38,9 @@ func (r *Replica) noteCampaign(took time.Duration) {
 	}
 }
 
-// forgetSetbacksInOutage forgets the setbacks if so many nodes fail with errors that a fast replica could not lead either. A
-// timeout does not count as such an error, nor does a vote for a rival. The lock is held.
+// forgetSetbacksInOutage forgets the setbacks if so many nodes fail with errors that a fast replica could not lead
+// either. A timeout does not count as such an error, nor does a vote for another replica. The caller must hold
+// Replica.mu.
 func (r *Replica) forgetSetbacksInOutage() {
 	broken := r.countLinks(func(l *link) bool {
 		return !l.up && l.err != nil && !errors.Is(l.err, context.DeadlineExceeded) && !errors.Is(l.err, ErrRefused)
@@ -47,8 +50,10 @@ func (r *Replica) forgetSetbacksInOutage() {
 	}
 }
 
-// noteFailedRead marks the node as slow if a page or the whole read under the vote p has timed out. The lock is held.
+// noteFailedRead marks the node as slow if a page or the whole read under the vote p has timed out. The caller must
+// hold Replica.mu.
 func (l *link) noteFailedRead(p Promise) {
+	// If the vote still holds, the connection is intact, so the read as a whole ran out of time.
 	timedOut := l.ballot.term == p.Term || errors.Is(l.err, context.DeadlineExceeded)
 	if timedOut && l.integrity.damage == nil && !l.isSlow() {
 		l.r.setbacks.slowNodes = append(l.r.setbacks.slowNodes, l.status.Name)
@@ -57,7 +62,7 @@ func (l *link) noteFailedRead(p Promise) {
 
 // forgetSetbacks ends the sitting out once another replica has led for longer than a poll can take. Until then the
 // other nodes may still look silent, and this replica would depose the new leader. record is about to replace l.record.
-// The lock is held.
+// The caller must hold Replica.mu.
 func (l *link) forgetSetbacks(record Record) {
 	otherWrites := record.Last != l.record.Last && record.Promised.Replica != l.r.cfg.ID
 	if otherWrites && l.polledAt.Sub(l.leaderSince) > answerTimeout+pollEvery { // rule: sitting out ends
@@ -65,7 +70,7 @@ func (l *link) forgetSetbacks(record Record) {
 	}
 }
 
-// isSlow reports whether the node is among setbacks.slowNodes. The lock is held.
+// isSlow reports whether the node is among setbacks.slowNodes. The caller must hold Replica.mu.
 func (l *link) isSlow() bool { return slices.Contains(l.r.setbacks.slowNodes, l.status.Name) }
 
 // fallBackOnSlowNodes notes that an election needs the slow nodes. It returns false if this replica must sit out before
@@ -75,10 +80,11 @@ func (r *Replica) fallBackOnSlowNodes() bool {
 	defer r.mu.Unlock()
 	hasSatOut := r.sitsOut()
 	r.setbacks.needsSlowNode = true
-	return hasSatOut || !r.sitsOut() || r.snapshot().Cold()
+	beginsToSitOut := !hasSatOut && r.sitsOut()
+	return !beginsToSitOut || r.snapshot().Cold() // Nobody sits out a cold start.
 }
 
-// sitsOut reports whether this replica should leave the others a whole turn. The lock is held.
+// sitsOut reports whether this replica should let the other replicas campaign first. The caller must hold Replica.mu.
 func (r *Replica) sitsOut() bool {
 	if r.setbacks.wastedTime >= wastedTimeMax { // rule: a replica whose elections keep failing sits out
 		return true

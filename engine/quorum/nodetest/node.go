@@ -13,7 +13,13 @@ import (
 
 // This file has the calls and checks of which the tests in nodetest.go are made.
 
-// node is a node and the replica that the test plays.
+// These are the values of the argument check of quorum.Conn.Read.
+const (
+	checkOnly   = true
+	readEntries = false
+)
+
+// node is the node under test, with the state of the replica that the test plays. A promise is the node's vote.
 type node struct {
 	*testing.T
 	Subject
@@ -98,6 +104,7 @@ func entries(batch ...string) (list []quorum.Entry) {
 	return list
 }
 
+// put sends part i of a reload, which replaces the whole state once end is called.
 func (n *node) put(i int, part ...string) error {
 	n.Helper()
 	return n.call(func(ctx context.Context, c quorum.Conn) error { return c.Put(ctx, n.promise, i, entries(part...)) })
@@ -112,7 +119,7 @@ func (n *node) end(parts int, last quorum.Last) error {
 	return err
 }
 
-// fill gets a promise and loads a state.
+// fill gets a promise of the next term, and replaces the node's state with the "key=value" entries.
 func (n *node) fill(state ...string) {
 	n.Helper()
 	n.nextTerm()
@@ -127,7 +134,7 @@ func (n *node) state() map[string]string {
 	cursor := ""
 	for pages := 0; cursor != "" || pages == 0; pages++ {
 		n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
-			page, next, _, err := c.Read(ctx, n.promise, cursor, false)
+			page, next, _, err := c.Read(ctx, n.promise, cursor, readEntries)
 			for _, e := range page {
 				state[e.Key] = e.Value
 			}
@@ -138,11 +145,11 @@ func (n *node) state() map[string]string {
 	return state
 }
 
-// checkRemembers asks the short way.
+// checkRemembers asks whether the node has kept its data, with a Read that must return no entries.
 func (n *node) checkRemembers() (yes bool) {
 	n.Helper()
 	n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
-		page, next, remembers, err := c.Read(ctx, n.promise, "", true)
+		page, next, remembers, err := c.Read(ctx, n.promise, "", checkOnly)
 		yes = remembers
 		if len(page) > 0 || next != "" {
 			n.Errorf("a check returned %v and the cursor %q; want neither", page, next)
@@ -166,8 +173,8 @@ func (n *node) want(err, want error) {
 	}
 }
 
-// wantAllRefused checks that the promise allows no call. parts is how many parts of a reload have come, so that the promise
-// is the only reason to refuse.
+// wantAllRefused checks that the node refuses every call under n.promise. parts is how many parts of a reload have
+// come, so that the promise is the only reason to refuse.
 func (n *node) wantAllRefused(parts int) {
 	n.Helper()
 	read := func(check bool) error {
@@ -177,8 +184,8 @@ func (n *node) wantAllRefused(parts int) {
 		})
 	}
 	for call, err := range map[string]error{
-		"a check": read(true),
-		"Read":    read(false),
+		"a check": read(checkOnly),
+		"Read":    read(readEntries),
 		"Write":   n.write("a=2"),
 		"End":     n.end(parts, n.last),
 		"Put":     n.put(parts, "a=2"),
@@ -204,7 +211,8 @@ func (n *node) wantState(want ...string) {
 	}
 }
 
-// wantRemembers checks whether the node remembers, whoever asks.
+// wantRemembers checks that both Record and Read say whether the node has kept its data. A node that has lost data must
+// also refuse a write.
 func (n *node) wantRemembers(remembering bool) {
 	n.Helper()
 	if got := n.record().Remembers; got != remembering {

@@ -1,4 +1,7 @@
 // Package nodetest has the tests that every kind of quorum.Node passes.
+//
+// A "promise" is a node's vote. A node "remembers" if it has lost no data since its last write, and is "out" otherwise.
+// A "reload" replaces its whole state, with calls of Put and then End.
 package nodetest
 
 import (
@@ -13,11 +16,12 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// Subject is a new, empty node, and what may happen to it behind the replicas' back. A field is nil if it cannot.
+// Subject is a new, empty node, with functions that inject faults. A function is nil if this kind of node cannot have
+// that fault, and the tests that need it are left out.
 type Subject struct {
 	Node    quorum.Node
 	Restart func()             // Restart restarts the node with all that it had written.
-	Revert  func(after func()) // Revert calls after, and restarts the node as it was before.
+	Revert  func(after func()) // Revert takes a snapshot, calls after, and restarts the node from the snapshot.
 	Delete  func(key string)   // Delete deletes a key of the state.
 	Empty   func()             // Empty deletes everything.
 }
@@ -74,7 +78,7 @@ func newNode(n *node) {
 	}
 	n.wantState()
 	n.wantRemembers(false)
-	n.must(n.put(0)) // an empty state is one, too
+	n.must(n.put(0)) // An empty state is a valid state.
 	n.must(n.end(1, quorum.Last{Term: 1, Number: 7, Clock: time.Minute}))
 	n.wantRemembers(true)
 	n.wantState()
@@ -96,12 +100,13 @@ func promises(n *node) {
 		{4, "a", quorum.ErrRefused},
 		{6, "b with a space", nil},
 		{10, "a", nil},
-		{9, "a", quorum.ErrRefused}, // by number, not by letter
+		{9, "a", quorum.ErrRefused}, // Compared as texts, "9" would be larger than "10".
 		{1 << 40, "a", nil},
 	} {
 		r, err := n.requestPromise(test.term, test.replica)
 		n.want(err, test.want)
-		if err == nil != (test.want == nil) || r.Promised != n.promise || n.record().Promised != n.promise {
+		wrongOutcome := (err == nil) != (test.want == nil)
+		if wrongOutcome || r.Promised != n.promise || n.record().Promised != n.promise {
 			n.Errorf("term %d of %s: %v, and %+v is promised; want %v and %+v",
 				test.term, test.replica, err, r.Promised, test.want, n.promise)
 		}
@@ -122,6 +127,7 @@ func clustersWithoutState(n *node) {
 	n.want(err, quorum.ErrOtherCluster)
 }
 
+// clusters checks that a node refuses a replica with another list of nodes, unless Cluster.Formerly renames the node.
 func clusters(n *node) {
 	n.fill("a=1")
 	ours := n.cluster
@@ -146,11 +152,12 @@ func clusters(n *node) {
 	n.want(err, quorum.ErrOtherCluster)
 }
 
+// batches checks that a write must name the node's last batch exactly. Otherwise a node could skip a batch.
 func batches(n *node) {
 	n.fill("a=1", "b=1")
 	n.must(n.write("a=2", "b=", "c=1"))
 	n.wantState("a=2", "c=1")
-	n.must(n.write()) // nothing but time passes
+	n.must(n.write()) // An empty batch is a heartbeat.
 	n.must(n.write("b=3", "c=", "never=", "d="))
 	n.wantState("a=2", "b=3")
 	for _, wrong := range []quorum.Last{
@@ -173,6 +180,7 @@ func batches(n *node) {
 	n.wantRemembers(true)
 }
 
+// oldPromise checks that a deposed leader can neither read nor write. Both the term and the replica must match.
 func oldPromise(n *node) {
 	n.fill("a=1")
 	old := n.promise
@@ -196,6 +204,7 @@ func oldPromise(n *node) {
 	n.wantRemembers(true)
 }
 
+// pages checks that a page is bounded, first in entries with many small values, and then in bytes with large ones.
 func pages(n *node) {
 	const parts = 5
 	var all []string
@@ -214,7 +223,7 @@ func pages(n *node) {
 	n.must(n.end(parts, quorum.Last{Term: 1, Number: 1}))
 	n.wantState(all...)
 	n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
-		page, next, remembers, err := c.Read(ctx, n.promise, "", false)
+		page, next, remembers, err := c.Read(ctx, n.promise, "", readEntries)
 		if len(page) > 2*quorum.MergeMax || next == "" || !remembers {
 			n.Errorf("the first page has %d entries, the next is %q, remembers: %t; want at most %d, a cursor and true",
 				len(page), next, remembers, 2*quorum.MergeMax)
@@ -233,7 +242,7 @@ func pages(n *node) {
 	cursor := ""
 	for read := 0; read == 0 || cursor != ""; read++ {
 		n.must(n.call(func(ctx context.Context, c quorum.Conn) error {
-			page, next, _, err := c.Read(ctx, n.promise, cursor, false)
+			page, next, _, err := c.Read(ctx, n.promise, cursor, readEntries)
 			size := 0
 			for _, e := range page {
 				size += len(e.Value)
@@ -249,6 +258,7 @@ func pages(n *node) {
 	}
 }
 
+// values stores texts that a node could take for separators, for the Redis protocol or for numbers.
 func values(n *node) {
 	n.fill()
 	var want []string
@@ -293,7 +303,7 @@ func reload(n *node) {
 			n.want(n.end(wrong, quorum.Last{Term: 99, Number: 1}), quorum.ErrRefused)
 		}
 		n.wantState("a=1", "b=1")
-		n.must(n.write("b=1")) // it goes on with what it has
+		n.must(n.write("b=1")) // The old state still takes writes.
 		if r := n.nextTerm(); r.Parts != 0 || !r.Remembers {
 			n.Errorf("a new promise after %d parts: %+v; want a node that remembers, without parts", step, r)
 		}
@@ -303,15 +313,16 @@ func reload(n *node) {
 	n.must(n.put(1, "d=2"))
 	n.must(n.end(2, quorum.Last{Term: n.promise.Term, Number: 50, Clock: time.Hour}))
 	n.wantState("a=2", "c=2", "d=2")
-	n.want(n.end(2, n.last), quorum.ErrRefused) // there is no reload now
+	n.want(n.end(2, n.last), quorum.ErrRefused) // The reload has ended already.
 	n.last.Number = 5
-	n.want(n.write("a=9"), quorum.ErrRefused) // 5 is only how 50 begins
+	n.want(n.write("a=9"), quorum.ErrRefused) // A comparison of prefixes would take 5 for 50.
 	n.last.Number = 50
 	n.must(n.write("a=", "e=3"))
 	n.wantState("c=2", "d=2", "e=3")
 	n.wantRemembers(true)
 }
 
+// cutOff cancels a write of two keys at different moments. The node must apply both keys or neither.
 func cutOff(n *node) {
 	n.fill("a=1", "b=1")
 	timeouts := []time.Duration{0, time.Microsecond, 50 * time.Microsecond, 200 * time.Microsecond, time.Millisecond}
@@ -319,18 +330,21 @@ func cutOff(n *node) {
 		before := n.last
 		next := quorum.Last{Term: n.promise.Term, Number: before.Number + 1, Clock: before.Clock}
 		value := strconv.FormatInt(next.Number, 10)
-		_ = n.call(func(ctx context.Context, c quorum.Conn) error { // whether it worked, the record tells
+		_ = n.call(func(ctx context.Context, c quorum.Conn) error { // The record shows whether the write worked.
 			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
 			return c.Write(ctx, n.promise, before, next, entries("a="+value, "b="+value))
 		})
-		n.hangUp()   // the context may have ended right after the answer
-		n.nextTerm() // nothing of the old connection arrives after that
+		n.hangUp()   // The context may have ended right after the answer.
+		n.nextTerm() // The new term shuts out a write that is still under way.
 		n.last = n.record().Last
 		if n.last != before && n.last != next {
 			n.Fatalf("the last batch is %+v; want %+v or %+v", n.last, before, next)
 		}
-		if state := n.state(); state["a"] != state["b"] || n.last == next != (state["a"] == value) {
+		state := n.state()
+		recorded := n.last == next
+		applied := state["a"] == value
+		if state["a"] != state["b"] || recorded != applied {
 			n.Errorf("after batch %+v the state is %v; want all of the cancelled batch %+v or none of it",
 				n.last, state, next)
 		}
@@ -338,6 +352,7 @@ func cutOff(n *node) {
 	}
 }
 
+// restart checks that a restart ends the promise, and counts as a loss of data unless the node is durable.
 func restart(n *node) {
 	n.fill("a=1")
 	n.must(n.write("b=1"))
@@ -346,19 +361,20 @@ func restart(n *node) {
 	if err := n.write("a=2"); err == nil {
 		n.Error("a connection outlived the process")
 	}
-	n.wantAllRefused(1) // the promise did not, either
+	n.wantAllRefused(1) // The promise has ended with the process too.
 	durable := n.record().Durable
 	if r := n.nextTerm(); r.Remembers != durable || r.Last != n.last {
 		n.Errorf("it is durable: %t, and its record %+v; want batch %+v, and Remembers exactly if durable",
 			durable, r, n.last)
 	}
-	n.wantState("a=1", "b=1") // useful even from a node that is out
+	n.wantState("a=1", "b=1") // A cold start reads the state even from a node that is out.
 	n.wantRemembers(durable)
 	n.fill("c=1")
 	n.wantRemembers(true)
 	n.wantState("c=1")
 }
 
+// declaredDurable checks that with Cluster.Durable, a node that had a state still remembers after a restart.
 func declaredDurable(n *node) {
 	n.cluster.Durable = true
 	n.nextTerm()
@@ -379,6 +395,7 @@ func declaredDurable(n *node) {
 	n.wantState("a=1", "b=1", "c=1")
 }
 
+// noLongerDurable checks that Cluster.Durable from before a restart does not count once it is withdrawn.
 func noLongerDurable(n *node) {
 	n.cluster.Durable = true
 	n.fill("a=1")
@@ -397,6 +414,7 @@ func noLongerDurable(n *node) {
 	n.wantRemembers(durable)
 }
 
+// revert checks that a node which comes back from an older snapshot is out, although its state looks complete.
 func revert(n *node) {
 	n.fill("a=1")
 	n.must(n.write("b=1"))
@@ -418,11 +436,11 @@ func revert(n *node) {
 func deletedKey(n *node) {
 	n.fill("a=1", "b=1", "c=1")
 	n.Delete("a")
-	n.wantRemembers(false) // before a write
+	n.wantRemembers(false) // The node notices the loss within the same term.
 	n.fill("a=1", "b=1", "c=1")
 	n.wantRemembers(true)
 	n.Delete("a")
-	if n.nextTerm().Remembers { // before a promise
+	if n.nextTerm().Remembers { // The node also notices the loss as it votes.
 		n.Error("the promise says that it remembers")
 	}
 	n.wantRemembers(false)
@@ -449,6 +467,7 @@ func emptied(n *node) {
 	n.wantState("c=1")
 }
 
+// reports checks that a node which is out keeps the largest reported values, until a reload ends.
 func reports(n *node) {
 	wantReport := func(want quorum.Report) {
 		n.Helper()
@@ -469,13 +488,14 @@ func reports(n *node) {
 	n.must(n.end(1, quorum.Last{Term: 1, Number: 1}))
 	wantReport(quorum.Report{})
 
-	n.report(quorum.Report{Seen: true, Longest: time.Hour}) // It comes too late.
+	n.report(quorum.Report{Seen: true, Longest: time.Hour}) // A node that remembers ignores a report.
 	wantReport(quorum.Report{})
 	n.wantRemembers(true)
 	n.must(n.write("c=1"))
 
 	n.Delete("a")
-	n.report(quorum.Report{Seen: true, Longest: time.Hour}) // It must not make up for the deleted key.
+	// A node that counts its fields must not take the stored report for the deleted key.
+	n.report(quorum.Report{Seen: true, Longest: time.Hour})
 	wantReport(quorum.Report{Seen: true, Longest: time.Hour})
 	n.wantState("b=1", "c=1")
 	n.wantRemembers(false)

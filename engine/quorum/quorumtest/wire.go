@@ -9,21 +9,21 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// Wire is a Node whose connections do what a test wants.
+// Wire wraps a Node, so that a test can delay, drop or fail the calls to it.
 type Wire struct {
 	quorum.Node
 	fault atomic.Pointer[Fault]
 }
 
-// Fault makes a call to the node. op is the method of quorum.Conn or quorum.Reporter in lower case, or "connect".
-// deliver has the node do it, now or later, also when ctx has ended; it is called at most once. What Fault returns is
-// the answer.
+// Fault intercepts a call to the node, and returns the error that the caller gets. op is the method of quorum.Conn or
+// quorum.Reporter in lower case, "connect", or "check" for a Read that only confirms the vote. deliver passes the call
+// on to the node. A Fault may call it at most once, now or later, even after ctx has ended.
 type Fault func(ctx context.Context, op string, deliver func() error) error
 
-// NewWire returns a node that is reached through a wire, which is good at first.
+// NewWire wraps node. The wire has no Fault at first.
 func NewWire(node quorum.Node) *Wire { return &Wire{Node: node} }
 
-// Set makes the wire bad, or good again with nil. Calls under way are not affected.
+// Set has f intercept all further calls, or removes the Fault if f is nil. Calls under way are not affected.
 func (w *Wire) Set(f Fault) {
 	if f == nil {
 		w.fault.Store(nil)
@@ -91,7 +91,7 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 		record, err = c.Conn.Promise(context.WithoutCancel(ctx), p, cluster)
 		return err
 	})
-	// The call may still be under way.
+	// A late deliver may still write to record, so record must not be read.
 	if err != nil && ctx.Err() != nil {
 		return quorum.Record{}, err
 	}
@@ -144,7 +144,7 @@ func (c *conn) End(ctx context.Context, p quorum.Promise, parts int, last quorum
 	return c.wire.do(ctx, "end", func() error { return c.Conn.End(context.WithoutCancel(ctx), p, parts, last) })
 }
 
-// Close leaves the connection to the node open on a bad wire: the node may still get what was sent before.
+// Close leaves the connection to the node open while a Fault is set: the node may still get what was sent before.
 func (c *conn) Close() error {
 	if c.wire.fault.Load() != nil {
 		return nil

@@ -6,11 +6,11 @@ import (
 )
 
 // This file decides when a replica starts an election. Too early, it deposes a working leader or splits the votes. Too
-// late, nobody is served. The package comment in snapshot.go explains "remembers", "offers" and "reload".
+// late, nobody is served. The package comment in snapshot.go explains "cold start", "rival", "offers" and "reload".
 
 const (
-	// Timeout is the election timeout: for so long the nodes must show no new batch or vote before a follower
-	// campaigns.
+	// Timeout is the election timeout. A follower campaigns when the nodes have shown no new batch or vote for this
+	// long.
 	Timeout = 1500 * time.Millisecond
 	// TimeoutJitter is the most that is added to Timeout at random. It doubles with each term that yields no batch.
 	TimeoutJitter = 500 * time.Millisecond
@@ -21,8 +21,8 @@ const (
 
 	// doublingsMax is how often TimeoutJitter doubles at most.
 	doublingsMax = 3
-	// sitOutTimeout replaces Timeout for a replica that sits out. It outlasts the longest timeout of the others, with a
-	// poll before and after it and the time for a vote.
+	// sitOutTimeout replaces Timeout for a replica that was too slow to finish its elections. It outlasts the longest
+	// timeout of the others, with a poll before and after it and the time for a vote.
 	sitOutTimeout = Timeout + TimeoutJitter<<doublingsMax + time.Second
 	// suspectTimeout replaces Timeout for a leader whose port is closed.
 	suspectTimeout = 150 * time.Millisecond
@@ -36,9 +36,9 @@ const (
 	// healthyInterval is the least time between two campaigns of a replica while a leader commits.
 	healthyInterval = time.Second
 	// rivalPause is how long a replica leaves a rival's cold start alone. With a poll before and after it, it is still
-	// shorter than the second that the rival waits.
+	// shorter than the second for which the rival waits for reports.
 	rivalPause = 400 * time.Millisecond
-	// longRivalPause replaces rivalPause while the rival reloads the nodes. A node may take so long for one part.
+	// longRivalPause replaces rivalPause while the rival reloads the nodes. A node may take this long for one part.
 	longRivalPause = 2 * time.Second
 	// failedTermsMax is the number of terms without a batch after which rivalPause has proved too short.
 	failedTermsMax = 4
@@ -106,7 +106,7 @@ func ShouldCampaign(s Snapshot) Reason {
 	return LeaderSilent.when(s.timedOut())
 }
 
-// when returns the reason if it is due, and otherwise Wait.
+// when returns r if due is true, and otherwise Wait.
 func (r Reason) when(due bool) Reason {
 	if due {
 		return r
@@ -114,8 +114,8 @@ func (r Reason) when(due bool) Reason {
 	return Wait
 }
 
-// CanWin reports that enough nodes are up: a quorum that remembers, or else every node that may have more data than the
-// others.
+// CanWin reports that enough nodes are up: a quorum that has kept its data, or else every node that may have more data
+// than the others.
 func (s Snapshot) CanWin() bool {
 	if !s.Cold() {
 		return true
@@ -127,15 +127,16 @@ func (s Snapshot) CanWin() bool {
 
 // timedOut reports that a quorum of the nodes has been silent for the election timeout.
 func (s Snapshot) timedOut() bool {
-	return s.silentFor(Timeout + s.jitterUpTo(TimeoutJitter<<min(s.FailedTerms, doublingsMax)))
+	jitterMax := TimeoutJitter << min(s.FailedTerms, doublingsMax)
+	return s.silentFor(Timeout + s.jitterUpTo(jitterMax))
 }
 
-// silentFor reports that a quorum of the nodes has been silent for so long.
+// silentFor reports that a quorum of the nodes has been silent for at least timeout.
 func (s Snapshot) silentFor(timeout time.Duration) bool {
 	return s.countUp(func(n Node) bool { return n.Silence >= timeout }) >= s.quorum()
 }
 
-// jitterUpTo returns this replica's random share of d.
+// jitterUpTo returns a duration from 0 to d, which is chosen by Snapshot.Jitter.
 func (s Snapshot) jitterUpTo(d time.Duration) time.Duration {
 	return time.Duration(s.Jitter * float64(d))
 }
@@ -143,7 +144,8 @@ func (s Snapshot) jitterUpTo(d time.Duration) time.Duration {
 // lastCampaignFailed reports that no batch has followed this replica's last election.
 func (s Snapshot) lastCampaignFailed() bool { return s.Newest.Term < s.CampaignTerm }
 
-// votedForRival reports that the node has voted for another replica since this one last asked it.
+// votedForRival reports that the node has voted for another replica in the term of this replica's last election, or
+// later.
 func (s Snapshot) votedForRival(n Node) bool {
 	return n.Vote.Replica != s.ID && n.Vote.Term >= s.CampaignTerm
 }
@@ -159,14 +161,14 @@ func (s Snapshot) showsBusyRival(n Node) bool {
 	return s.votedForRival(n) && n.Silence < pause
 }
 
-// namesCurrentLeader reports that the node names a leader. A node that lacks the newest batch may name an earlier one,
-// which does not count.
+// namesCurrentLeader reports that the node names a leader. A node that lacks the newest batch may name an earlier
+// leader, which does not count.
 func (s Snapshot) namesCurrentLeader(n Node) bool {
 	return n.NamesLeader && n.Last.Compare(s.Newest) >= 0
 }
 
-// shouldReadmit decides whether the leader takes a new term, because a node that dropped out of the present one answers
-// again.
+// shouldReadmit decides whether the leader takes a new term, because a node that dropped out of the present term
+// answers again.
 func (s Snapshot) shouldReadmit() bool {
 	inTerm := func(n Node) bool { return n.Ballot.Term == s.ReignTerm }
 	returned := s.countUp(func(n Node) bool {

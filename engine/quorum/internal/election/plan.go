@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// A new leader must not lack a committed batch. Any quorum of nodes that have lost no data (that "remember") includes
-// one that has them all, so the candidate takes the newest state among such voters. Without that quorum the election is
-// a cold start: it takes the best state that is left, and pauses grants until the lost leases have expired.
+// A new leader must not lack a committed batch. Any quorum of nodes that have lost no data includes a node that has all
+// committed batches, so the candidate takes the newest state among such voters. Without that quorum the election is a
+// cold start: it takes the best state that is left, and pauses grants until the lost leases have expired.
 
 // LongestMax is the longest TTL that a lease can have. A larger value on a node is damage.
 const LongestMax = 7 * 24 * time.Hour
@@ -18,7 +18,7 @@ const LongestMax = 7 * 24 * time.Hour
 type Plan struct {
 	// Voters names, in sorted order, the nodes whose votes decide. Each must confirm its vote.
 	Voters []string
-	// Cold says that no quorum remembers, as at a first start or after a loss of data.
+	// Cold says that no quorum has kept its data, as at a first start or after a loss of data.
 	Cold bool
 	// Source names the node whose state is read. It is empty if the candidate uses the state in its memory.
 	Source string
@@ -27,7 +27,8 @@ type Plan struct {
 
 	// SkipsPause says that this is a cold start without a loss, because the state in memory is complete.
 	SkipsPause bool
-	// Lost says that this is any other cold start but the first start: committed batches may be missing.
+	// Lost says that committed batches may be missing. That holds for every cold start, except for a cluster's first
+	// start and for one with SkipsPause.
 	Lost bool
 	// LossReason explains, for the log, why a cold start counts as a loss.
 	LossReason string
@@ -76,15 +77,17 @@ func PlanTakeover(s Snapshot) (plan Plan, ok bool) {
 		plan.Lost = true
 		plan.LossReason = reasonToPause
 		newerOffered := slices.ContainsFunc(voters, func(n Node) bool { return n.Report.OfferedTerm > plan.Base.Term })
-		plan.Outdated = plan.Base != Batch{} && (s.Newest.Compare(plan.Base) > 0 || (useOwn && newerOffered))
+		newerSeen := s.Newest.Compare(plan.Base) > 0
+		hasState := plan.Base != Batch{}
+		plan.Outdated = hasState && (newerSeen || (useOwn && newerOffered))
 		plan.Longest = s.longestTTL(voters, useOwn)
 		plan.Pause = s.pauseFor(plan.Longest)
 	}
 	return plan, true
 }
 
-// PlanLatePause plans the pause that the skips owe. The leader keeps its state, so only the fields from Lost on
-// are set.
+// PlanLatePause plans the pause for the losses in skips that no pause has covered yet (skip.go). The leader keeps its
+// state, so only Lost, Longest and Pause are set.
 func PlanLatePause(s Snapshot, skips []Skip) Plan {
 	owed := min(Owed(skips), LongestMax)
 	return Plan{Lost: true, Longest: max(owed, s.OwnLongest), Pause: s.pauseFor(owed)}
@@ -98,10 +101,10 @@ func (s Snapshot) pauseFor(ttl time.Duration) time.Duration {
 	return ttl
 }
 
-// voters returns the nodes that decide the election, once there are enough: a quorum that remembers, or else all nodes
-// that are not given up.
+// voters returns the nodes that decide the election, once there are enough: a quorum that has kept its data, or else
+// all nodes that no operator has declared lost. In the second case, cold is true.
 func (s Snapshot) voters() (voters []Node, cold bool) {
-	var voted, remembering []Node
+	var voted, withData []Node
 	missing := 0
 	for _, n := range s.Nodes {
 		if n.Ballot.Term != s.CampaignTerm {
@@ -114,10 +117,10 @@ func (s Snapshot) voters() (voters []Node, cold bool) {
 		if !n.Ballot.KeptData { // rule: a node that is out does not vote
 			continue
 		}
-		remembering = append(remembering, n)
+		withData = append(withData, n)
 	}
-	if len(remembering) >= s.quorum() {
-		return remembering, false
+	if len(withData) >= s.quorum() {
+		return withData, false
 	}
 	if missing > 0 { // rule: a cold start needs all nodes
 		return nil, false
@@ -137,10 +140,15 @@ func compareStates(a, b Node) int {
 		}
 		return 0
 	}
-	return cmp.Or(a.Ballot.Last.Compare(b.Ballot.Last), completeness(a)-completeness(b), strings.Compare(b.Name, a.Name))
+	return cmp.Or(
+		a.Ballot.Last.Compare(b.Ballot.Last),
+		cmp.Compare(completeness(a), completeness(b)),
+		strings.Compare(b.Name, a.Name),
+	)
 }
 
-// longestTTL returns the longest TTL that a lease may have which the cold start forgets.
+// longestTTL returns the longest TTL that a lost lease may have. useOwn says that the candidate takes over with the
+// state in its memory.
 func (s Snapshot) longestTTL(voters []Node, useOwn bool) time.Duration {
 	longest := s.Longest
 	if useOwn {

@@ -1,21 +1,37 @@
 // Package election makes the decisions of a leader election, as pure functions that need no lock, clock or network.
-// Package quorum takes a Snapshot, asks, and acts. Its documentation numbers the steps.
+// Package quorum copies what a replica knows into a Snapshot, calls these functions, and carries out their decisions.
+// The documentation of package quorum numbers the steps.
 //
-//   - ShouldCampaign decides whether a replica starts an election now, and why. While a quorum remembers, a wrong
-//     answer costs only time. In a cold start it can cost committed batches, because the winner decides which state
-//     survives.
+//   - ShouldCampaign decides whether a replica starts an election now, and why. While a quorum has kept its data, a
+//     wrong answer costs only time. In a cold start it can cost committed batches, because the winner decides which
+//     state survives.
 //   - PlanTakeover decides whether the votes suffice, whose state is used, and how long grants pause. Safety rests on
-//     it.
+//     this decision.
 //   - RecordHiddenCommits finds out whether a pause was wrongly skipped. PlanLatePause decides how the leader makes up
 //     for that.
 //
 // Some words of package quorum recur here:
 //
-//   - A node "remembers" if it has lost nothing since its last write, and is "out" otherwise.
+//   - A "cold start" is an election in which no quorum of the nodes has kept its data. Committed leases may be lost
+//     then, so the winner "pauses" grants until those leases have expired.
 //   - The leader "reloads" a node by replacing its whole state, which it sends in "parts".
 //   - A replica that led last "offers" the state in its memory after the nodes have lost theirs.
 //   - A "witness" is a replica that reported to a node after it saw that node's vote. A "rival" is a leader other than
 //     the candidate that got the vote.
+//
+// # An example
+//
+// Replica A leads in term 7, and has written batch 120 to all three nodes. Replica B follows, and has never led. So in
+// B's Snapshot, Own is zero and Newest is batch 120 of term 7. The longest TTL in the state is 30 s.
+//
+// Say A dies. When Node.Silence has reached the election timeout on two nodes, B campaigns in term 8. Each node that
+// votes for B gets a Ballot in B's next Snapshot. With two ballots of nodes that have kept their data, B reads the
+// state from one of those nodes, and leads.
+//
+// Say instead that A lives, but two nodes restart empty. Snapshot.Cold is now true. Both replicas leave a Report with
+// the TTL of 30 s on those nodes, and A's report offers its state of term 7. Snapshot.HoldsNewest is true for A, which
+// campaigns at once. Snapshot.BetterOffer is 7 for B, which waits. A needs all three votes, and reloads the nodes from
+// its memory. It pauses grants for 30 s, unless B reports as a witness that it has seen no rival (vouch.go).
 package election
 
 import (
@@ -27,7 +43,7 @@ import (
 type Batch struct {
 	Term   int64
 	Number int64
-	Clock  time.Duration
+	Clock  time.Duration // Clock is what the leader's clock showed when it made the batch.
 }
 
 // Compare orders batches by term, then by number.
@@ -45,9 +61,9 @@ type Vote struct {
 // nodes, so this is how the candidate of a cold start learns what was lost.
 type Report struct {
 	SawState    bool          // SawState says that the cluster has had a state.
-	Longest     time.Duration // Longest is the longest TTL in the newest state that any of them has seen.
-	OfferedTerm int64         // Term is the term of the newest state that any of them offers, or 0.
-	NewestTerm  int64         // Newest is the term of the newest batch that any of them has seen.
+	Longest     time.Duration // Longest is the longest TTL in the newest state that any reporter has seen.
+	OfferedTerm int64         // OfferedTerm is the term of the newest state that any reporter offers, or 0.
+	NewestTerm  int64         // NewestTerm is the term of the newest batch that any reporter has seen.
 
 	WitnessTerm int64  // WitnessTerm is the term of the node's vote that the fields below are about.
 	Witnesses   string // Witnesses has the IDs of the witnesses of that vote, separated by spaces.
@@ -59,7 +75,8 @@ type Snapshot struct {
 	ID    string // ID names this replica.
 	Nodes []Node // Nodes has every configured node, also those that are down.
 
-	// Own is the state of this replica's last reign, if any. It stays in memory while the replica follows.
+	// Own is the last batch of the state that this replica has in memory from its last reign, or zero. The state stays
+	// in memory while the replica follows.
 	Own Batch
 	// OwnLongest is the longest TTL in that state.
 	OwnLongest time.Duration
@@ -80,9 +97,10 @@ type Snapshot struct {
 	FailedTerms int
 	// Jitter is a random number from 0 to 1, which keeps the timeouts of replicas apart.
 	Jitter float64
-	// JustUnblocked says that CanWin was false so recently that others may not have had their turn.
+	// JustUnblocked says that CanWin has only just become true. A replica that offers a newer state may not have had
+	// the time to campaign yet.
 	JustUnblocked bool
-	// NoReconnectWait says that this replica does not wait for others that are slow to find the only node.
+	// NoReconnectWait turns off ReconnectWait, the wait for other replicas after the only node has lost data.
 	NoReconnectWait bool
 	// SitsOut says that this replica has been too slow to finish its elections, so that others should go first.
 	SitsOut bool
@@ -92,7 +110,7 @@ type Snapshot struct {
 	Leader         string        // Leader is the ID of the leader that the nodes name, if any.
 	MayChallenge   bool          // MayChallenge allows this replica to replace a leader that no replica reaches.
 	Suspect        string        // Suspect is the ID of a leader whose port has refused a connection.
-	SinceSuspicion time.Duration // SinceSuspicion is how long ago that was.
+	SinceSuspicion time.Duration // SinceSuspicion is how long ago that connection was refused.
 
 	PauseMax *time.Duration // PauseMax is the operator's bound on the pause after a cold start, or nil.
 }
@@ -103,20 +121,20 @@ type Node struct {
 	Up          bool   // Up says that the node is connected, and has been polled since.
 	Refused     bool   // Refused says that its last connection ended because it had voted for another replica.
 	GivenUp     bool   // GivenUp says that an operator has declared the node lost for good.
-	Unconfirmed bool   // Unconfirmed says that some of the hosts which lead to the node have not answered yet.
+	Unconfirmed bool   // Unconfirmed says that some listed members of its Redis Cluster have not answered yet.
 	Exclusive   bool   // Exclusive says that no other replica can reach the node, as with a locked file.
-	OldPrimary  bool   // OldPrimary says that a replica left this old primary, because the address now leads elsewhere.
+	OldPrimary  bool   // OldPrimary says that a replica saw the node's address move away from this Redis server.
 
 	KeptData    bool          // KeptData says that the node has lost nothing since it took Last.
 	Last        Batch         // Last is its newest batch.
 	Longest     time.Duration // Longest is the longest TTL in its state.
 	Report      Report        // Report is zero unless the node has lost data.
-	Vote        Vote          // Vote is the last one that it gave, to any replica.
+	Vote        Vote          // Vote is the last vote that the node gave, to any replica.
 	NamesLeader bool          // NamesLeader says that its state names a leader. A leader that stops deletes its name.
 	LeaderSolo  bool          // LeaderSolo says that this leader has marked that no replica is connected to it.
 	HasParts    bool          // HasParts says that it has taken parts of a reload that is not finished.
 	Loading     bool          // Loading says that this replica is reloading it.
-	SinceLoss   time.Duration // SinceLoss is for how long this replica has seen it without its data, if it is out.
+	SinceLoss   time.Duration // SinceLoss is how long ago this replica saw the data lost, if KeptData is false.
 
 	// Silence, SuspectSilence and LeaderAge are counted until the last poll, and not until now. So a replica that was
 	// frozen does not take that time for the leader's silence.
@@ -129,14 +147,16 @@ type Node struct {
 	Ballot Ballot // Ballot is its vote for this replica on the present connection, or the zero value.
 }
 
-// Ballot is a node's vote for this replica, and what the node has to offer with it.
+// Ballot is a node's vote for this replica, with a description of the voter's data. Node.Vote may be for any replica,
+// and only a Ballot counts in this replica's election.
 type Ballot struct {
-	Term      int64 // Term is the one in which the node voted.
+	Term      int64 // Term is the term in which the node voted.
 	KeptData  bool  // KeptData says that the node had lost nothing when it voted, or was reloaded since.
 	Last      Batch // Last is its newest batch. It is zero if its state is damaged.
 	InHistory bool  // InHistory says that Last is one of the batches that led to Snapshot.Own.
 
-	// Contradicts says that Last is known to be none of those batches. Only a candidate needs it.
+	// Contradicts says that Last is known to be none of the batches that led to Snapshot.Own. For a batch that is too
+	// old to look up, both InHistory and Contradicts can be false. Only a candidate needs this field.
 	Contradicts bool
 }
 
@@ -191,8 +211,8 @@ func (s Snapshot) Deposed() bool {
 	return s.ReignTerm != 0 && s.countUp(s.votedForSuccessor) >= s.quorum()
 }
 
-// votedForSuccessor reports that the node has voted for another replica after this one's reign began. A node that lost
-// its data does not count, because this replica may be the only one that knows what it had.
+// votedForSuccessor reports that the node has voted for another replica after this replica's reign began. A node that
+// lost its data does not count, because this replica may have the only copy of that data.
 func (s Snapshot) votedForSuccessor(n Node) bool {
 	return n.KeptData && n.Vote.Replica != s.ID && n.Vote.Term > s.ReignTerm
 }
@@ -202,8 +222,8 @@ func (s Snapshot) Vacant() bool {
 	return s.countUp(func(n Node) bool { return !n.NamesLeader }) >= s.quorum()
 }
 
-// MayBeForeign reports that the node may be another store than the one that has the state: all nodes are empty, and
-// only some of the hosts that lead to this one have answered.
+// MayBeForeign reports that the connection to n may have reached the wrong Redis Cluster: all nodes that are up are
+// empty, and only some of n's listed members have answered. A first start there would create a second state.
 func (s Snapshot) MayBeForeign(n Node) bool {
 	hasState := func(other Node) bool { return other.Last != Batch{} }
 	return n.Up && n.Unconfirmed && s.countUp(hasState) == 0

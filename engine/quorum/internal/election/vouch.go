@@ -9,11 +9,12 @@ import (
 
 // Say A leads, B follows, and their only Redis fails over to a copy that lacks the last batches. A still has those in
 // its memory. It would have to pause grants only if B had led meanwhile, and B can report that it has not. This file
-// decides whether the other replicas vouch for the candidate's state like that, so that the pause is skipped.
+// decides whether the other replicas vouch for the candidate's state like that, so that the pause is skipped. Here B is
+// A's "peer". If B had led, it would be A's "rival".
 
 const (
-	// outageMax is for how long after its last commit a replica trusts that it knows the others. The longer the outage,
-	// the likelier it is that a new replica has come and gone.
+	// outageMax is for how long after its last commit a replica trusts that it knows all other replicas. The longer the
+	// outage, the likelier it is that a new replica has come and gone.
 	outageMax = 2 * time.Minute
 	// ReconnectWait is how long replicas wait for each other after their only node has lost data. DNS tells them of
 	// its new address at different times.
@@ -25,18 +26,19 @@ const (
 // Tenure is what a replica knows of the time in which it wrote Snapshot.Own. With the zero value, every cold start is a
 // loss.
 type Tenure struct {
-	// Since is the first term in which it wrote. It has neither read a state nor found a loss after that.
+	// Since is the first term in which the replica wrote that state. The replica has neither read a state from a node
+	// nor found a loss after that.
 	Since int64
-	// SinceCommit is how long ago it last committed a batch.
+	// SinceCommit is how long ago the replica last committed a batch.
 	SinceCommit time.Duration
-	// ListsFollowers says that it has kept a list of its followers, which needs storage format 4.
+	// ListsFollowers says that the replica has kept a list of its followers, which needs storage format 4.
 	ListsFollowers bool
 	// Peers has the IDs of the other replicas that it knew in the minute before that commit, or has seen since.
 	Peers []string
 }
 
-// reasonToPause explains, for the log, why a known replica may have committed a batch that the state in memory lacks. It
-// returns "" if none can have.
+// reasonToPause explains, for the log, why a known replica may have committed a batch that the state in memory lacks.
+// It returns "" if no such batch can exist. Only then is the pause skipped.
 func (s Snapshot) reasonToPause(voters []Node) string {
 	return cmp.Or(s.firmReasonToPause(voters), s.missingReport())
 }
@@ -102,14 +104,15 @@ func (s Snapshot) awaitsLastLeader() bool {
 	if !s.othersMayBeLate() || s.HoldsNewest() {
 		return false
 	}
-	n := s.Nodes[0]
+	n := s.Nodes[0] // othersMayBeLate has checked that this is the only node.
 	hadLeader := s.Newest != Batch{} || n.Report.SawState
 	leaderStopped := n.Last != Batch{} && n.Last == s.Newest && !n.NamesLeader
 	return hadLeader && !leaderStopped
 }
 
-// mayHaveStaleAddress reports that the cluster has probably gone on elsewhere. If this replica were elected on an old
-// primary, its term would be the newest, and its state would replace the leader's once it follows the address.
+// mayHaveStaleAddress reports that the cluster has probably gone on at a new primary, while DNS still leads this
+// replica to the old one. If this replica were elected on an old primary, its term would be the newest, and its state
+// would replace the leader's once it follows the address.
 func (s Snapshot) mayHaveStaleAddress() bool {
 	if s.HoldsNewest() { // rule: the last leader does not wait on a primary that was left
 		return false
@@ -128,7 +131,8 @@ type Commit struct {
 	Longest time.Duration // Longest is the longest TTL in the last of those batches.
 }
 
-// RivalTerm returns Report.RivalTerm for the replica self, which has seen the commits in this order and then the vote.
+// RivalTerm returns the newest term in which somebody other than vote.Replica committed, or 0. self is the ID of the
+// reporting replica, which has seen the commits in this order and then the vote.
 func RivalTerm(self string, commits []Commit, vote Vote) int64 {
 	var term int64
 	for i, c := range commits {
