@@ -43,7 +43,8 @@ var (
 	optionNames = regexp.MustCompile(`^[\w.-]{1,64}$`)
 	endsInPort  = regexp.MustCompile(`:\d+$`)
 	socketURLs  = regexp.MustCompile(`^([^/?#]*@)?/[^?#;,"\s]+(\?db=\d+)?$`)
-	// overlongPath matches a path that has swallowed the next URL or a password. Errors would show that as part of the path.
+	// overlongPath matches a login_file that includes the next URL or a password, because a separator is missing. An
+	// error about that file would show the password.
 	overlongPath = regexp.MustCompile(`://|password=`)
 )
 
@@ -55,12 +56,14 @@ func parseAddress(text string) (address, error) {
 	if err != nil || !hasQuery {
 		return a, err
 	}
+	// With an @ after it, the ? may be an unescaped character of the password.
 	mayBePassword := strings.Contains(query, "@")
 	skipVerify := false
 	loginPath := ""
-	var others []string
+	var others []string // others has the options that parseLocation reads or refuses.
 	for option := range strings.SplitSeq(query, "&") {
-		switch name, value, _ := strings.Cut(option, "="); {
+		name, value, _ := strings.Cut(option, "=")
+		switch {
 		case name == "skip_verify":
 			skipVerify, err = strconv.ParseBool(cmp.Or(value, "false"))
 			if err != nil || !a.tls {
@@ -147,18 +150,19 @@ func (a *address) addHost(text string) bool {
 	return true
 }
 
-// parseGroup reads what follows the scheme of Sentinels or a cluster. Commas separate nodes, so + separates these
-// hosts.
+// parseGroup reads a URL of Sentinels or a cluster without its scheme, such as "user:secret@a+b+c/main/2", and reports
+// whether it is valid. Commas separate nodes, so + separates the hosts of one node.
 func (a *address) parseGroup(scheme, text string) bool {
 	rest, query, _ := strings.Cut(text, "?")
 	authority, path, _ := strings.Cut(rest, "/")
 	group, db, _ := strings.Cut(path, "/")
 	hostsAt := strings.LastIndex(authority, "@") + 1
-	for host := range strings.SplitSeq(authority[hostsAt:], "+") {
+	credentials, hosts := authority[:hostsAt], authority[hostsAt:]
+	for host := range strings.SplitSeq(hosts, "+") {
 		if host != "" && a.mode == sentinel && !endsInPort.MatchString(host) {
 			host += ":26379"
 		}
-		if host == "" || strings.Contains(text, "#") || !a.addHost(scheme+"://"+authority[:hostsAt]+host+"/"+db) {
+		if host == "" || strings.Contains(text, "#") || !a.addHost(scheme+"://"+credentials+host+"/"+db) {
 			return false
 		}
 	}

@@ -18,7 +18,8 @@ const clientTimeout = 30 * time.Second
 // closes it.
 func (n *Node) NewClient() *redis.Client {
 	o := options(n.hosts[0], n.login, n.db)
-	o.PoolSize = 2 // after as many failed dials, go-redis keeps dialling in the background
+	// After PoolSize failed dials, go-redis keeps dialling in the background. With 2, one failure does not start that.
+	o.PoolSize = 2
 	o.ReadTimeout = clientTimeout
 	o.WriteTimeout = clientTimeout
 	o.ContextTimeoutEnabled = true
@@ -57,21 +58,26 @@ func (n *Node) findLogin(ctx context.Context) (user, password string, _ error) {
 	return user, password, nil
 }
 
-// options are those of a client that retries nothing. It still needs a Dialer.
+// options returns the options of a client that retries nothing. The caller must add a Dialer.
 func options(addr string, as login, db int) *redis.Options {
 	if as.user != "" && as.password == "" {
 		as.password = "none" // go-redis logs in only with a password, and a user with nopass accepts any
 	}
+	// go-redis gives these numbers a special meaning.
+	const (
+		disabled   = -1
+		noDeadline = -2
+	)
 	return &redis.Options{
 		Addr: addr, Username: as.user, Password: as.password, DB: db,
-		MaxRetries: -1, DialerRetries: 1, PoolSize: 1, PipelinePoolSize: -1,
-		ReadTimeout: -2, WriteTimeout: -2, // no deadlines: see conn.closeAfter
+		MaxRetries: disabled, DialerRetries: 1, PoolSize: 1, PipelinePoolSize: disabled,
+		ReadTimeout: noDeadline, WriteTimeout: noDeadline, // conn.closeAfter ends a call that takes too long.
 		Protocol: 2, DisableIdentity: true,
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
 }
 
-// clientOn returns a client that uses this connection, and never a second in its place.
+// clientOn returns a client that uses the connection wire, and never reconnects.
 func clientOn(wire net.Conn, o *redis.Options) *redis.Client {
 	var dialed atomic.Bool
 	o.Dialer = func(context.Context, string, string) (net.Conn, error) {

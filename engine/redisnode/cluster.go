@@ -20,8 +20,9 @@ import (
 // may belong to another cluster.
 const memberLookupTimeout = time.Second
 
-// askMember reads a key, which needs no further permission: the member has it, or says who does. CLUSTER NODES is
-// optional.
+// askMember asks a member which master has the node's keys. It reads one of the keys, which needs no further
+// permission: the member either answers itself, or names the master in a MOVED error. If the Redis user may run CLUSTER
+// NODES, the answer also has the IDs of the cluster's members.
 func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 	var nodes string
 	err := n.query(ctx, host, n.login, func(c *redis.Client) error {
@@ -37,10 +38,13 @@ func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 		return err
 	})
 	to, moved := redis.IsMovedError(err)
-	switch colon := strings.LastIndex(to, ":"); { // an IPv6 address comes without brackets
+	// In MOVED, an IPv6 address comes without brackets, and an empty host means the host that was asked.
+	colon := strings.LastIndex(to, ":")
+	switch {
 	case moved && colon >= 0:
 		askedHost, _, _ := net.SplitHostPort(host)
-		a.master = net.JoinHostPort(cmp.Or(strings.Trim(to[:colon], "[]"), askedHost), to[colon+1:])
+		masterHost, masterPort := strings.Trim(to[:colon], "[]"), to[colon+1:]
+		a.master = net.JoinHostPort(cmp.Or(masterHost, askedHost), masterPort)
 	case err == nil:
 		a.master = host
 	default:
@@ -63,7 +67,9 @@ func (n *Node) slotOwner(ctx context.Context, all []answer) (string, error) {
 	if len(answers) == 0 {
 		return "", lookupError("no member of its cluster says where it is", 1, all)
 	}
-	reference := answers[max(0, slices.IndexFunc(answers, func(a answer) bool { return a.ids != nil }))]
+	// The answers are compared with the first one that has IDs. Two members of one cluster list each other's ID.
+	firstWithIDs := slices.IndexFunc(answers, func(a answer) bool { return a.ids != nil })
+	reference := answers[max(0, firstWithIDs)]
 	// A member of our own cluster also looks foreign while it joins, or after CLUSTER FORGET.
 	foreignIndex := slices.IndexFunc(answers, func(a answer) bool {
 		bothKnown := a.ids != nil && reference.ids != nil

@@ -60,16 +60,16 @@ type conn struct {
 	stop            func() // stop ends watchAddress, watchSentinels and watchHosts.
 	watching        sync.WaitGroup
 	obsolete        atomic.Pointer[error] // obsolete has the reason why the server is no longer the node.
-	unansweredHosts atomic.Value          // unansweredHosts is the string for quorum.Record.Unheard.
+	unansweredHosts atomic.Value          // unansweredHosts is a string that names the silent cluster members.
 
 	runID           string // runID is the server's run_id.
-	incarnationID   string // incarnationID is what serverInfo.incarnationID returned.
-	durable         bool   // durable is serverInfo.durable.
-	replicated      bool   // replicated is what serverInfo.replicated returned.
+	incarnationID   string // incarnationID changes when the server restarts or has been a Redis replica.
+	durable         bool   // durable says that every write is on disk before it is answered.
+	replicated      bool   // replicated says that the server shows a sign of replication.
 	declaredDurable bool   // declaredDurable is quorum.Cluster.Durable, as of the last promise.
 	lowMemory       bool
-	full            bool   // full is as of the last reading of the record.
-	warning         string // warning is as of that reading, too.
+	full            bool   // full says that the server was at maxmemory in the last call of Record.
+	warning         string // warning is what that call found wrong with the server.
 	scale           int    // scale sizes the next page. See package bulk.
 	entrySize       int    // entrySize is the average size of an entry of the last page, in bytes.
 
@@ -125,7 +125,8 @@ func (c *conn) prepare(ctx context.Context) error {
 	return nil
 }
 
-// closeAfter closes the connection when ctx ends before the function that it returns is called.
+// closeAfter closes the socket if ctx ends before stop is called, which aborts a call that is under way. Callers write
+// "defer c.closeAfter(ctx)()".
 func (c *conn) closeAfter(ctx context.Context) (stop func() bool) {
 	return context.AfterFunc(ctx, func() { _ = c.socket.Close() })
 }
@@ -150,9 +151,10 @@ func (c *conn) runScript(ctx context.Context) (any, error) {
 	return cmd.Val(), nil
 }
 
-// beginScript starts the arguments of a script.
+// beginScript resets c.args to a call of script with args. The caller may append more arguments before runScript.
 func (c *conn) beginScript(script *script, args ...any) {
-	c.args = append(c.args[:0], "EVALSHA", &script.hash, 2, &c.node.state, &c.node.reload)
+	const keyCount = 2
+	c.args = append(c.args[:0], "EVALSHA", &script.hash, keyCount, &c.node.state, &c.node.reload)
 	c.args = append(c.args, args...)
 }
 
@@ -165,6 +167,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	defer c.closeAfter(ctx)()
 	pipe := c.redis.Pipeline()
 	query := queueServerQuery(ctx, pipe)
+	// Without a term, promise.lua only reads the record.
 	answer := pipe.EvalSha(ctx, promiseScript.hash, []string{c.node.state, c.node.reload}, c.incarnationID, c.durable)
 	room := pipe.EvalSha(ctx, roomScript.hash, nil)
 	_, err := pipe.Exec(ctx)
@@ -217,8 +220,8 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 	return c.distrustIfOutdated(ctx, record, newestSeen)
 }
 
-// keepsData reports whether the node keeps its data in a restart. What the operator declares does not hold if a replica
-// may take its place.
+// keepsData reports whether the node keeps its data in a restart. What the operator declares does not hold if a Redis
+// replica may take the server's place.
 func (c *conn) keepsData(declared bool) bool { return c.durable || (declared && !c.replicated) }
 
 // Report implements quorum.Reporter.
@@ -237,6 +240,9 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	return err
 }
 
+// Read implements quorum.Conn. With check, it also makes sure that the server is still the node. Otherwise it reads a
+// page in one of three ways. scan is the fastest, but cannot bound the bytes. So scanBounded reads the first page,
+// pages of large entries, and all pages under a size limit. fetchOmitted gets the values that scanBounded has left out.
 func (c *conn) Read(
 	ctx context.Context, p quorum.Promise, cursor string, check bool,
 ) (page []quorum.Entry, next string, remembers bool, err error) {
@@ -255,7 +261,7 @@ func (c *conn) Read(
 		read = c.scanBounded
 	}
 	if cursor == "" {
-		cursor = "0"
+		cursor = "0" // HSCAN begins and ends with this cursor.
 		c.scale = 1
 		c.omitted = nil
 	}
@@ -353,6 +359,7 @@ func (c *conn) scanBounded(
 // Write implements quorum.Conn. It passes write.lua the deleted keys first, and then the keys with their values.
 func (c *conn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, entries []quorum.Entry) error {
 	deleted := 0
+	// The count is passed as a pointer, because it is known only after the loop.
 	c.beginScript(writeScript, c.encodedVote(p), encodeBatchID(prev), &deleted)
 	for i := range entries {
 		if entries[i].Value == "" {

@@ -20,7 +20,8 @@ import (
 
 // This file opens connections, with or without TLS, and works out why a server hung up on a new one.
 
-// LocalIP is this machine's address in the latest connection to the server. It is not valid before the first.
+// LocalIP is this machine's address in the latest connection to the server. It is not valid before the first
+// connection.
 func (n *Node) LocalIP() netip.Addr {
 	ip, _ := n.localIP.Load().(netip.Addr)
 	return ip
@@ -36,7 +37,7 @@ type dialer struct {
 	node            *Node
 	failedHandshake bool
 	certRequested   bool
-	rootsErr        error
+	rootsErr        error  // rootsErr is why the CA file could not be read again.
 	firstBytes      []byte // firstBytes has the first bytes that the server sent, up to refusalBytesMax.
 }
 
@@ -67,7 +68,7 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	secure := tls.Client(wire, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		d.failedHandshake = true
-		_ = wire.Close() // it is of no use anyway
+		_ = wire.Close() // The error of the handshake is the one to report.
 		return nil, err
 	}
 	return recordingConn{secure, d}, nil
@@ -86,7 +87,8 @@ type recordingConn struct {
 
 func (c recordingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.dialer.firstBytes = append(c.dialer.firstBytes, p[:min(n, refusalBytesMax-len(c.dialer.firstBytes))]...)
+	room := refusalBytesMax - len(c.dialer.firstBytes)
+	c.dialer.firstBytes = append(c.dialer.firstBytes, p[:min(n, room)]...)
 	return n, err
 }
 
@@ -96,7 +98,7 @@ type refusal string
 func (r refusal) Error() string { return string(r) }
 func (refusal) RedisError()     {}
 
-// refusal is empty unless one error is all that the server has sent.
+// refusal returns the server's error if that is all which the server has sent, and otherwise "".
 func (d *dialer) refusal() refusal {
 	line, more, _ := strings.Cut(string(d.firstBytes), "\r\n")
 	text, isError := strings.CutPrefix(line, "-")
@@ -192,9 +194,10 @@ func (d *dialer) explain(err error) error {
 		return fmt.Errorf("%w; check the host name and --redis-ca", err)
 	}
 	op, _ := errors.AsType[*net.OpError](err)
-	alert := op != nil && op.Op == "remote error"
+	alert := op != nil && op.Op == "remote error" // This is how crypto/tls reports an alert from the server.
+	hungUp := alert || errors.Is(err, io.EOF) || errno.Of(err) == syscall.ECONNRESET || errno.Of(err) == syscall.EPIPE
 	switch {
-	case !alert && !errors.Is(err, io.EOF) && errno.Of(err) != syscall.ECONNRESET && errno.Of(err) != syscall.EPIPE:
+	case !hungUp:
 		return err
 	case d.refusal() != "":
 		return fmt.Errorf("it refused the connection: %w", explain(d.refusal()))

@@ -22,7 +22,7 @@ import (
 // This file lets a Redis password be rotated while permitd runs, by reading it from a file for each new connection.
 
 const (
-	// loginFileMax is the size in bytes of the largest login file. The longest tokens have a few thousand.
+	// loginFileMax is the size in bytes of the largest login file. The longest tokens have a few thousand bytes.
 	loginFileMax = 64 << 10
 	// acceptedMax bounds the hosts whose logins are kept. Each failover may add one.
 	acceptedMax = 256
@@ -50,10 +50,10 @@ type loginFile struct {
 	user string // user is the URL's, for a file that has only a password.
 
 	mu            sync.Mutex
-	latest        login            // latest is the login that any host accepted last, or else the one read at the start.
+	latest        login            // latest is the login that any host accepted last, or else the first one read.
 	accepted      map[string]login // accepted has the login that each host accepted last.
 	fallbackCause error            // fallbackCause is why a connection last needed an earlier login.
-	fellBackAt    time.Time        // fellBackAt is when that was.
+	fellBackAt    time.Time        // fellBackAt is when that connection was made.
 }
 
 // openLoginFile reads the file for the first time. inURL is the login of the node's URL.
@@ -92,8 +92,8 @@ func (f *loginFile) read() (login, error) {
 		f.path, len(lines))
 }
 
-// try calls connect with the login, and returns its error. For a file that is the present content. If the file cannot
-// be read or the host refuses that login, connect is called with the logins that were accepted last.
+// try calls connect with the login, and returns connect's error. With a login file, it uses the file's present content.
+// If the file cannot be read or the host refuses that login, connect is called with the logins that were accepted last.
 func (l login) try(host string, connect func(login) error) error {
 	f := l.file
 	if f == nil {
@@ -133,7 +133,8 @@ func (f *loginFile) earlierLogins(host string, refused login) []login {
 	return slices.DeleteFunc(logins, func(l login) bool { return l == refused })
 }
 
-// noteOutcome keeps a login if err shows that the host accepted it. trouble is why the file's login was not used.
+// noteOutcome keeps the login used if err shows that the host accepted it. fallbackCause is why the file's login could
+// not be used, or nil.
 func (f *loginFile) noteOutcome(host string, used login, err, fallbackCause error) {
 	if _, moved := redis.IsMovedError(err); err != nil && !moved {
 		return
@@ -161,5 +162,6 @@ func (f *loginFile) warning() string {
 	if time.Since(f.fellBackAt) >= loginWarningLasts {
 		return ""
 	}
-	return fmt.Sprintf("in the last two minutes, permitd fell back on the last login that Redis accepted (%v)", f.fallbackCause)
+	return fmt.Sprintf("in the last two minutes, permitd fell back on the last login that Redis accepted (%v)",
+		f.fallbackCause)
 }

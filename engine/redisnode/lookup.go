@@ -23,7 +23,7 @@ import (
 const (
 	// lookupTimeout is less than package quorum allows a call, so that the error can name the silent hosts.
 	lookupTimeout  = 1500 * time.Millisecond
-	lookupEvery    = time.Second     // lookupEvery is how often a connection to the Sentinels' master looks it up again.
+	lookupEvery    = time.Second     // lookupEvery is how often an open connection asks the Sentinels again.
 	hostCheckEvery = 5 * time.Second // hostCheckEvery is how often all listed hosts are checked.
 )
 
@@ -37,8 +37,8 @@ type answer struct {
 	err error
 }
 
-// askAll asks hosts at once, and returns their answers sorted by host. It stops waiting after limit, or when enough,
-// which may be nil, says so.
+// askAll calls askHost for all hosts in parallel, and returns their answers sorted by host. It stops waiting after
+// limit, or when enough returns true for the answers so far. enough may be nil.
 func askAll(
 	ctx context.Context,
 	limit time.Duration,
@@ -71,9 +71,9 @@ func askAll(
 }
 
 // lookup returns the server's present address. A member of a cluster refuses to answer when it is cut off, so one
-// answer is enough. A Sentinel does not, so more than half must agree. Otherwise a replaced master and its successor
-// could both have a complete record, and one node would vote in two quorums. The failover client of go-redis would not
-// do: it believes one Sentinel, and reconnects by itself.
+// answer is enough. A Sentinel that is cut off still names the old master, so more than half of the Sentinels must
+// agree. Otherwise a replaced master and its successor could both have a complete record, and one node would vote in
+// two quorums. The failover client of go-redis would not do: it believes one Sentinel, and reconnects by itself.
 func (n *Node) lookup(ctx context.Context) (string, error) {
 	switch n.mode {
 	case standalone:
@@ -141,7 +141,8 @@ func hostsOf(answers []answer) string {
 	return strings.Join(hosts, " and ")
 }
 
-// askSentinel gives the master's login to a Sentinel that wants one and has none of its own.
+// askSentinel asks a Sentinel for the master's address. If the Sentinel wants a login and the URL has none for
+// Sentinels, the master's login is tried.
 func (n *Node) askSentinel(ctx context.Context, host string) answer {
 	queryMaster := func(as login) (master []string, _ error) {
 		err := n.query(ctx, host, as, func(c *redis.Client) (err error) {
@@ -190,8 +191,8 @@ func (n *Node) queryOnce(ctx context.Context, host string, as login, do func(*re
 	return d.explain(do(client))
 }
 
-// stillMaster asks the Sentinels again. A master that they have replaced takes writes until one of them reaches it, and
-// must not vote beside its successor.
+// stillMaster returns an error unless the Sentinels, if there are any, still name this connection's server. A master
+// that they have replaced takes writes until one of them reaches it, and must not vote beside its successor.
 func (c *conn) stillMaster(ctx context.Context) error {
 	if c.node.mode != sentinel {
 		return nil
@@ -220,10 +221,10 @@ type hostHealth struct {
 }
 
 // watchHosts warns of Sentinels and members that fail. An open connection does not need them, so nobody would notice
-// before the next one.
+// before the next connection fails.
 //
-// Members that disagree end the connection, which may have been made while only a foreign member answered. Once all
-// members have agreed, the connection is known to be right, and a disagreement is only a warning.
+// Members that disagree end the connection, which may have been made while only a member of another Redis Cluster
+// answered. Once all members have agreed, the connection is known to be right, and a disagreement is only a warning.
 func (c *conn) watchHosts(ctx context.Context) {
 	n := c.node
 	ids := c.node.clusterIDs()
@@ -253,7 +254,7 @@ func (c *conn) watchHosts(ctx context.Context) {
 				}
 				c.unansweredHosts.Store(hostsOf(failed))
 			case agreed:
-				found = hostHealth{max(1, found.down), err.Error()}
+				found = hostHealth{down: max(1, found.down), warning: err.Error()}
 			default:
 				c.obsolete.Store(&err)
 			}

@@ -12,14 +12,15 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// A managed service fails over by moving an address to the promoted replica. The old primary may stay writable and
-// connected, so the leader would go on there while a restarted replica is elected on the new one. This file makes all
-// replicas follow the address, and keeps them from trusting the old primary if the address moves back.
+// A managed service fails over by moving an address to a promoted Redis replica. The old primary may stay writable and
+// connected, so the leader would go on there while a restarted permitd server is elected on the new primary. This file
+// makes all permitd servers follow the address, and keeps them from trusting the old primary if the address moves back.
 
 const (
 	// probeEvery is how often a new connection finds out which server has the address.
 	probeEvery = 2 * time.Second
-	// confirmProbeTimeout is how long that may take before a vote is confirmed. It is under half of an election's step.
+	// confirmProbeTimeout is how long a probe may take while a vote is confirmed. It is under half of the time that a
+	// candidate waits for the confirmation.
 	confirmProbeTimeout = 400 * time.Millisecond
 	// incarnationsMax is how many of the servers that had the address are remembered.
 	incarnationsMax = 16
@@ -54,9 +55,9 @@ func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
 	return err == nil && info["role"] == "master" && info["run_id"] != c.runID
 }
 
-// leave returns why the connection ends. If the address has moved, it first marks the old primary as having lost data,
-// and as left. A permitd replica that learns of the move later then waits for the new primary, instead of being elected
-// on the old one.
+// leave is called before the connection ends for the reason why, and returns that reason. If the address has moved, it
+// marks the old primary as having lost data, and sets quorum.Record.Left there. A permitd replica that learns of the
+// move later then waits for the new primary, instead of being elected on the old one.
 func (c *conn) leave(ctx context.Context, why error) error {
 	if errors.Is(why, errAddressMoved) { // rule: a primary is marked when its address has moved
 		c.beginScript(leaveScript, c.runID)
@@ -68,8 +69,8 @@ func (c *conn) leave(ctx context.Context, why error) error {
 // serverHistory remembers which servers have been the node.
 type serverHistory struct {
 	mu           sync.Mutex
-	incarnations []string    // incarnations has what serverInfo.incarnationID returned for them, the present one last.
-	last         quorum.Last // last is the batch that the present one has last shown or acknowledged.
+	incarnations []string    // incarnations has each server's serverInfo.incarnationID, the present server's last.
+	last         quorum.Last // last is the batch that the present server has last shown or acknowledged.
 }
 
 func (t *serverHistory) lastBatch() quorum.Last {
@@ -85,9 +86,13 @@ func (t *serverHistory) setLastBatch(last quorum.Last) {
 }
 
 // distrustIfOutdated marks a server as having lost data if its record looks complete, but it lacks what was committed
-// on another server. The signs are that it has had the address before, or that its last batch is older than one seen
-// there. The latter can happen with the same run_id too, if a proxy keeps that through a failover. newestSeen is
-// serverHistory.lastBatch from before the record was asked for, because another connection may have seen a newer batch since.
+// on another server. Say the address moves from server A to B at batch 100, and back to A at batch 150. A has never
+// restarted, so its record shows no loss, but it lacks 50 batches.
+//
+// The signs are that the server has had the address before, or that its last batch is older than one seen at the
+// address. The latter can happen with the same run_id too, if a proxy keeps that through a failover. newestSeen is
+// serverHistory.lastBatch from before the record was asked for, because another connection may have seen a newer batch
+// since.
 func (c *conn) distrustIfOutdated(
 	ctx context.Context, record quorum.Record, newestSeen quorum.Last,
 ) (quorum.Record, error) {
@@ -107,7 +112,8 @@ func (c *conn) distrustIfOutdated(
 		record.Left = false
 	}
 	if changed {
-		t.incarnations = append(t.incarnations[max(0, len(t.incarnations)+1-incarnationsMax):], c.incarnationID)
+		excess := max(0, len(t.incarnations)+1-incarnationsMax)
+		t.incarnations = append(t.incarnations[excess:], c.incarnationID)
 	}
 	t.last = record.Last
 	return record, nil

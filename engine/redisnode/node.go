@@ -5,15 +5,15 @@
 // dot; keys of the state must not. The scripts beside this file make all changes but that of distrustIfOutdated. The
 // record has these fields, and three more that report.lua writes after a loss of data:
 //
-//	.promised  term, run of the server and replica: who may write here, and when that was promised
+//	.promised  the node's vote: the term, the server's run at that time, and the permitd replica that may write
 //	.last      term, number and clock of the last batch applied
 //	.fields    how many fields the hash has; 0: something was lost
 //	.durable   1 if every write was on disk before it was answered
 //	.cluster   the cluster that the node belongs to
-//	.left      run_id of the server, if a replica has left it because its address moved
+//	.left      run_id of the server, if a permitd replica has left it because its address moved
 //
-// The "run" is the server's incarnation: it changes when the process restarts or has been a replica. A "promise" is the
-// node's vote in an election. A node "remembers" if it has lost no data since its last batch.
+// The "run" is the server's incarnation: it changes when the process restarts or has been a Redis replica. A "promise"
+// is the node's vote in an election. A node "remembers" if it has lost no data since its last batch.
 //
 // In cluster mode the keys are PREFIX:{TAG}:state and PREFIX:{TAG}:reload. After a failover or a moved slot another
 // process has them, so the run in .promised differs and the node counts as one that lost data.
@@ -68,7 +68,8 @@ type Config struct {
 	Dialer Dialer
 }
 
-// validPrefix does not bound the length, since compiling that would take half a millisecond at each start.
+// validPrefix does not bound the length, since compiling such an expression would take half a millisecond at each
+// start.
 var validPrefix = regexp.MustCompile(`^[\w.-]*(\{[\w.-]+\}[\w.-]*)?$`)
 
 // Node is a Redis server. It is safe for concurrent use.
@@ -79,11 +80,12 @@ type Node struct {
 	dialer        Dialer
 	localIP       atomic.Value                  // localIP is a netip.Addr.
 	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
-	ids           atomic.Value                  // ids is a []string. See clusterIDs.
-	hostHealth    atomic.Value                  // hostHealth is what watchHosts found last.
-	limits        atomic.Pointer[pieceLimits]
-	history       *serverHistory
-	mayMove       atomic.Bool // mayMove says that a server at the address has shown a sign of replication.
+	ids           atomic.Value                  // ids is a []string with the IDs of the Redis Cluster's members.
+	hostHealth    atomic.Value                  // hostHealth is the last result of watchHosts.
+	limits        atomic.Pointer[pieceLimits]   // limits bounds the size of reads and writes (pieces.go).
+	history       *serverHistory                // history has the servers that have been this node (moved.go).
+	// mayMove says that a server at the address has shown a sign of replication, so a failover may move the address.
+	mayMove atomic.Bool
 }
 
 // New checks the configuration. It makes no connection yet. Errors never show a password.
@@ -168,6 +170,8 @@ func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	return c, err
 }
 
+// connect connects to the server at addr with the given login. It starts the goroutines that notice when another server
+// becomes the node.
 func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn, error) {
 	d := dialer{node: n}
 	wire, err := d.dial(ctx, addr)
@@ -178,7 +182,7 @@ func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn,
 	watchCtx, stop := context.WithCancel(context.Background())
 	c := &conn{node: n, addr: addr, socket: wire, client: client, redis: client.Conn(), stop: stop, scale: 1}
 	if err := c.prepare(ctx); err != nil {
-		_ = c.Close() // it is of no use anyway
+		_ = c.Close() // The error of prepare is the one to report.
 		return nil, d.explain(err)
 	}
 	if n.mode == standalone {

@@ -1,11 +1,13 @@
 package redisnode
 
+// This file learns how large a single read or write (a "piece") may be.
+//
 // Redis drops a client whose request or reply exceeds maxmemory-clients or client-output-buffer-limit. It gives no
-// reason, and many services hide their settings. An ordinary break looks the same, but only a limit also breaks the
+// reason, and many services hide their settings. A network fault looks the same, but only a size limit also breaks the
 // retry. So if a page of 8 MiB fails twice, later pages have at most 4 MiB, and after another failure 2 MiB.
 //
 // A piece can also be too large for a slow link, and time out. The limit then follows the speed of the link for a while
-// (bulk.Pace). It never grows beyond a limit from drops, which stays.
+// (bulk.Pace). A limit that was learned from dropped connections stays, and is never exceeded.
 
 import (
 	"context"
@@ -24,7 +26,7 @@ import (
 // repeatedDropWindow is how soon a drop must follow another one to count as a sign of a limit.
 const repeatedDropWindow = 10 * time.Minute
 
-// pieceLimits has the size limits that the connections to one Redis process have learned. A piece is one read or write.
+// pieceLimits has the size limits that the connections to one Redis process have learned.
 type pieceLimits struct {
 	server      string // server is the run_id of that process.
 	read, write pieceLimit
@@ -60,7 +62,8 @@ func (l *pieceLimit) bytesMax() int {
 	return l.bytes
 }
 
-// learn adjusts the limit to the result of a piece of so many bytes. It returns err as lowerIfDropped does.
+// learn adjusts the limit after a piece of the size bytes, which started at began and ended with err. It returns err,
+// or the error with which lowerIfDropped replaces it.
 func (l *pieceLimit) learn(ctx context.Context, began time.Time, bytes int, err error) error {
 	if err == nil {
 		l.pace.Arrived(bytes, time.Since(began))
@@ -70,8 +73,9 @@ func (l *pieceLimit) learn(ctx context.Context, began time.Time, bytes int, err 
 	return l.lowerIfDropped(err, bytes)
 }
 
-// lowerIfDropped takes the error of a piece of so many bytes. If Redis dropped the connection and the piece was large,
-// it returns a bulk.ErrDropped, and lowers the limit if that has just happened before. Other errors stay unchanged.
+// lowerIfDropped handles the error of a piece of the size bytes. If Redis dropped the connection and the piece was
+// large, it returns a bulk.ErrDropped. A second drop within repeatedDropWindow also lowers the limit to half of that
+// size. Other errors are returned unchanged.
 func (l *pieceLimit) lowerIfDropped(err error, bytes int) error {
 	dropped := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
 		errno.Of(err) == syscall.ECONNRESET || errno.Of(err) == syscall.EPIPE

@@ -27,7 +27,7 @@ type promiseReply struct {
 	microseconds string
 	report       string // report is the field .report: the longest TTL, and the term of an offered state.
 	givenUp      string // givenUp is the field .given-up: a time, and the names of nodes.
-	witnesses    string // witnesses is the field .witnesses: three terms, and the IDs of replicas.
+	witnesses    string // witnesses is the field .witnesses, whose parts decodeReport names.
 	left         string // left is the field .left.
 }
 
@@ -118,10 +118,13 @@ func (c *conn) encodedVote(p quorum.Promise) *string {
 	return &c.cachedVoteText
 }
 
-// encodeBatchID returns the term and the number, with which the field .last begins.
+// encodeBatchID returns how the field .last begins, such as "7 120 " for batch 120 of term 7.
 func encodeBatchID(l quorum.Last) string {
 	b := strconv.AppendInt(make([]byte, 0, 32), l.Term, 10)
-	return string(append(strconv.AppendInt(append(b, ' '), l.Number, 10), ' '))
+	b = append(b, ' ')
+	b = strconv.AppendInt(b, l.Number, 10)
+	b = append(b, ' ')
+	return string(b)
 }
 
 // encodeLast returns the field .last.
