@@ -518,7 +518,7 @@ type Report struct {
 	Warnings      []string `json:"warnings,omitempty"`
 }
 
-// Policy describes a policy: its stored modules, the newest first, and the semaphores that are bound to it.
+// Policy describes a policy: its stored modules, the active one first, and the semaphores that are bound to it.
 type Policy struct {
 	Name     string `json:"name"`
 	Rev      int64  `json:"rev"`
