@@ -6,18 +6,19 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // Emptied is the warning for a semaphore or a template whose quotas are empty after a loss of data. It does not suggest
 // refill --all, which would also fill the quotas that were refilled and spent since the loss.
 func Emptied(name string, template bool) string {
-	refill := "refill " + name
+	refill := "refill"
 	if template {
-		refill = "template refill '" + name + "'"
+		refill = "template refill"
 	}
-	return fmt.Sprintf("a loss of data has emptied the quotas of %s until their next window; permitd %s fills them",
-		name, refill)
+	return fmt.Sprintf("a loss of data has emptied the quotas of %s until their next window; %s fills them",
+		name, cmdline.Format(refill, name))
 }
 
 // Forgotten returns the warnings for a change of a semaphore or template that forgets what was spent of its budgets.

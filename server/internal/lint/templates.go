@@ -47,7 +47,8 @@ func PauseDeleted(name, fallback string) string {
 
 // StaysPaused is the warning for a name that is declared while it is paused through its template.
 func StaysPaused(name string) string {
-	return fmt.Sprintf("%s stays paused, also when its template is resumed; end that with permitd resume %[1]s", name)
+	return fmt.Sprintf("%s stays paused, also when its template is resumed; end that with %s",
+		name, cmdline.Format("resume", name))
 }
 
 // BeginsPaused is the warning for a template that an import creates within the paused template wider.
@@ -71,8 +72,8 @@ func FreezeNeedsTemplate(pattern string) string {
 // NoLongerPaused is the warning for a new template that takes names from paused templates.
 func NoLongerPaused(pattern string, paused []string) string {
 	return fmt.Sprintf(
-		"the names that %s takes from the template %s are no longer paused; permitd pause '%[1]s' keeps them so",
-		pattern, strings.Join(paused, " or "))
+		"the names that %s takes from the template %s are no longer paused; %s keeps them so",
+		pattern, strings.Join(paused, " or "), cmdline.Format("pause", pattern))
 }
 
 // TakesNames reports whether some name matches both patterns, and would follow the first.

@@ -17,6 +17,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -89,14 +90,17 @@ func semaphoreDetails(s *client.Semaphore) Details {
 		rows.Add("resting", cli.DescribeRecoveryPause(st.RestingMS))
 	}
 	if st.Emptied {
-		rows.Add("emptied", "yes: a quota is empty after a loss of data; permitd refill "+s.Name+" fills it")
+		rows.Add("emptied", "yes: a quota is empty after a loss of data; "+
+			cmdline.Format("refill", s.Name)+" fills it")
 	}
 	if st.Stalled {
-		rows.Add("stalled", "yes: somebody waits and nothing moves; permitd ps "+s.Name+" shows who holds the permits")
+		rows.Add("stalled", "yes: somebody waits and nothing moves; "+
+			cmdline.Format("ps", s.Name)+" shows who holds the permits")
 	}
 	if st.HeldLong {
 		rows.Add("held_long",
-			"yes: somebody waits for a holder that takes unusually long; permitd ps "+s.Name+" shows it first")
+			"yes: somebody waits for a holder that takes unusually long; "+
+				cmdline.Format("ps", s.Name)+" shows it first")
 	}
 	rows.addChanged(s.ChangedAt, s.ChangedBy)
 	return rows

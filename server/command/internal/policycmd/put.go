@@ -14,6 +14,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/admincmd"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // The server stores several versions of a policy, and lists the active one first, as Versions[0]. Semaphores and
@@ -104,7 +105,7 @@ func activateVersion(
 		if config, ok := strings.CutPrefix(refusal.Want, "a module that takes "); ok {
 			return cli.ExitWith(cli.ExitData, fmt.Errorf("nothing was changed, because version %.12s refuses %s (%s). "+
 				"First pin each such binding: permitd policy bind NAME %s --version %.12[1]s --keep-settings --config CONFIG",
-				digits, config, refusal.Got, name))
+				digits, config, refusal.Got, cmdline.Quote(name)))
 		}
 	}
 	if err != nil {
@@ -135,12 +136,14 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, act
 	case anyFollowsActive && previous != active: // The switch has an effect.
 	case pinned != "":
 		cli.Warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, "+
-			"run `permitd policy bind %[1]s %s --version %.12s --keep-settings`", pinned, p.Name, active)
+			"run `permitd policy bind %[1]s %s --version %.12s --keep-settings`",
+			cmdline.Quote(pinned), cmdline.Quote(p.Name), active)
 	case anyEnforced:
 		cli.Warn(cmd, "this changes no decision, because version %.12s decides already. "+
-			"`permitd policy versions %s` lists the others", active, p.Name)
+			"`permitd policy versions %s` lists the others", active, cmdline.Quote(p.Name))
 	default:
-		cli.Warn(cmd, "this changes no decision until you bind the policy: permitd policy bind NAME %s", p.Name)
+		cli.Warn(cmd, "this changes no decision until you bind the policy: permitd policy bind NAME %s",
+			cmdline.Quote(p.Name))
 	}
 }
 
@@ -205,7 +208,7 @@ func describeInactive(p *client.Policy, version string) string {
 		return "stored, and decides where it is pinned: " + strings.Join(pinned, ", ")
 	}
 	return fmt.Sprintf("stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s%s",
-		p.Name, version, keepFlag)
+		cmdline.Quote(p.Name), version, keepFlag)
 }
 
 // usersOf lists the semaphores and templates that use a version of p, such as "db" or "db (shadow, pinned)".
