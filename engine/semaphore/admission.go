@@ -6,6 +6,13 @@ import (
 	"github.com/permitd/permitd/engine/internal/overload"
 )
 
+// The leader has all waiters, leases and semaphores in memory, so callers could make it run out. This file estimates
+// the footprint of each in bytes, and refuses new ones at a limit. A Quota counts the footprints by user. Beyond its
+// limit it has a small reserve for users who have little, so that one greedy user does not lock out the others.
+//
+// A balance is what is left of the budgets of a semaphore or a share (tenant). The balances of shares, and of the idle
+// names of a template (idle.go), outlive all requests. So they have a Quota of their own within the memory limit.
+
 // Estimates of live memory in bytes, over all layers of a server. engine/RATIONALE.md says why it is not measured.
 const (
 	requestBytes = 1000
@@ -15,7 +22,7 @@ const (
 	wantBytes = 200
 	// callBytes is added while a replica waits for the grant, or renews the lease.
 	callBytes = 800
-	// handlerBytes is the same for a call with an HTTP connection of its own.
+	// handlerBytes replaces callBytes for a call with an HTTP connection of its own.
 	handlerBytes = 36 << 10
 	mapBytes     = 300
 	// entryBytes is the size of an entry of a map or a list, without its text.
@@ -62,7 +69,7 @@ func attributesFootprint(attributes map[string]string) int {
 	return n
 }
 
-// footprint is that of a request which was granted. Its texts are in its record, too.
+// footprint estimates the bytes of a request that was granted. Texts count twice, since the stored record has a copy.
 func (r *request) footprint() int {
 	if r.lease == nil {
 		return endedBytes
@@ -84,7 +91,8 @@ func definitionFootprint(d *Definition) int {
 		2*entryBytes*(len(l.Budgets)+4*len(l.ShareBudgets)+len(l.ShareOverrides)+len(l.Slots)+len(l.DisabledSlots))
 }
 
-// footprint counts a definition that is shared only with what each name keeps of it: its buckets and its slots.
+// footprint estimates the bytes of a semaphore. If the semaphore only refers to its template's definition, the
+// definition does not count, but the semaphore's own token buckets and slots do.
 func (s *State) footprint(sem *semaphore) int {
 	if l := sem.def.LimitsOrNone(); s.storesReference(sem) {
 		return 2*len(sem.name) + semaphoreBytes + 2*entryBytes*(len(l.Budgets)+len(l.Slots)+len(l.DisabledSlots))
@@ -92,18 +100,17 @@ func (s *State) footprint(sem *semaphore) int {
 	return 2*len(sem.name) + definitionFootprint(&sem.def)
 }
 
-// LimitMemory sets the limit of the Quota for the estimated bytes of waiters, leases and semaphores; 0: none. New ones
-// that it does not admit fail with ErrOverloaded. The balances of shares and of idle names get three quarters of it,
-// see BalanceQuota.
+// LimitMemory limits the estimated bytes of waiters, leases and semaphores. 0 means no limit. New ones that do not fit
+// fail with ErrOverloaded. The balances of shares and of idle names get three quarters of the limit, see BalanceQuota.
 func (s *State) LimitMemory(bytes int) {
 	s.memoryMax = bytes
 	s.balances.Limit = bytes - bytes/4
 	s.memory.Limit = s.memoryLimit()
 }
 
-// memoryLimit returns that of LimitMemory plus the balances that exceed their quota, so that they keep nobody else out.
-// A leader of an earlier release, or with more memory, may have admitted them. Only a new leader raises the limit in
-// this way.
+// memoryLimit returns the limit from LimitMemory, plus the bytes by which the balances exceed their quota. A leader of
+// an earlier release, or with more memory, may have admitted those balances, and they must not keep requests out. A new
+// leader raises its limit in this way, and admit lowers the limit again as the balances go.
 func (s *State) memoryLimit() int {
 	if s.memoryMax == 0 {
 		return 0
@@ -115,7 +122,7 @@ func (s *State) memoryLimit() int {
 // that would add a balance fail with ErrOverloaded.
 func (s *State) BalanceQuota() QuotaStatus { return s.balances.Status() }
 
-// FreezeMemory is Quota.Freeze for that quota.
+// FreezeMemory stops the user culprit from raising the memory in use, until it is called with "". See Quota.Freeze.
 func (s *State) FreezeMemory(culprit string) { s.memory.Freeze(culprit) }
 
 // Quotas returns the estimated bytes in use, and the number of semaphores that were created on use.
@@ -123,15 +130,18 @@ func (s *State) Quotas() (memory, semaphores QuotaStatus) {
 	return s.memory.Status(), s.created.Status()
 }
 
-// RefuseNew has requests fail with err that have not waited before; nil ends that. Light users still get the reserve of
-// a Quota whose limit is the size of the state when the refusals began. Tombstones do not count here: they are small on
-// the nodes.
+// RefuseNew makes new requests fail with err, as when the nodes are full, until it is called with nil. Waiters that
+// come back with their Arrival are exempt. Users who have little still get a reserve, as in a Quota whose limit is the
+// size of the state when the refusals began. Tombstones (ended.go) do not count, since they are small on the nodes.
 func (s *State) RefuseNew(err *Error) {
 	if s.refusal == nil {
 		s.refusalSize = s.memory.Used() - s.tombstoneMemory.Used()
 	}
 	s.refusal = err
 }
+
+// isResentWaiter reports whether a replica sends the request again, after a leader had admitted and queued it.
+func (a *Acquire) isResentWaiter() bool { return a.Told == Never }
 
 // admit returns an error unless there is room for a new request of size bytes.
 func (s *State) admit(a *Acquire, size int) *Error {
@@ -145,11 +155,13 @@ func (s *State) admit(a *Acquire, size int) *Error {
 		}
 	}
 	q.Limit = min(q.Limit, s.memoryLimit())
-	if a.Told == Never && overload.Readmit(q, size) { // An earlier leader admitted it.
+	if a.isResentWaiter() && overload.Readmit(q, size) {
 		return nil
 	}
+	// Evict idle semaphores until the request fits, but not so many that the leader stalls.
 	for range sliceMax {
-		if q.Limit == 0 || q.Used()+size <= q.Limit || !s.evict(nil) {
+		fits := q.Limit == 0 || q.Used()+size <= q.Limit
+		if fits || !s.evict(nil) {
 			break
 		}
 	}
@@ -162,7 +174,7 @@ func (s *State) admit(a *Acquire, size int) *Error {
 //
 // Dropping the oldest balance instead would give its owner a second quota.
 func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
-	if a.Told == Never || s.balances.Admits(a.Holder.Principal, 1) {
+	if a.isResentWaiter() || s.balances.Admits(a.Holder.Principal, 1) {
 		return nil
 	}
 	for _, sem := range semaphores {
@@ -198,8 +210,8 @@ func (s *State) isNewName(sem *semaphore) bool {
 	return !exists && sem.def.HasBudgets() && s.ledger.Find(sem.name) == nil && s.firstShareBalance(sem.name) == nil
 }
 
-// makeRoomForSemaphores returns an error unless user may create n semaphores on use. It evicts idle ones of templates
-// first.
+// makeRoomForSemaphores returns an error unless user may create n more semaphores by using them. To make room it evicts
+// idle semaphores of templates, except those in needed.
 func (s *State) makeRoomForSemaphores(user string, n int, needed []*semaphore) *Error {
 	q := &s.created
 	for n > 0 && q.Used()+s.idle.Used()+n > q.Limit {

@@ -14,15 +14,17 @@ import (
 
 // Package budget counts the tokens. This file decides which budgets apply to whom.
 //
-// A semaphore holds its own balance, which is part of its usage record. The ledger keeps the balances that outlive
-// their owners: that of a share under shareKey, and that of an idle name of a template under the name.
+// A balance is what is left of the budgets of one owner. A semaphore holds its own balance. The ledger (State.ledger)
+// is a map of the balances whose owners may leave the memory. It has the balance of a share (tenant) under shareKey,
+// and that of a template's idle semaphore (idle.go) under the semaphore's name.
 
 // shareSeparator stands between the semaphore and the share in a key. No name contains it.
 const shareSeparator = "\t"
 
-// shareKey returns the key of a share's balance. With the share "" it is also the prefix of all of a semaphore.
+// shareKey returns the key of a share's balance. With the share "" it is also the prefix of the keys of all shares.
 func shareKey(semaphore, share string) string {
-	// An attribute may be any text. One that is no valid name has the budgets of *.
+	// A share is named by an attribute, which may be any text. An invalid name is hashed. No definition can list such a
+	// share, so it has the default budgets, those of "*", with or without the hash.
 	if ValidText("share", share, 0, NameMax) != nil {
 		share = fmt.Sprintf("%s%x", shareSeparator, sha256.Sum256([]byte(share)))
 	}
@@ -34,27 +36,27 @@ func shareKey(semaphore, share string) string {
 func (s *State) rulesOfKey(key string) budget.Rules {
 	name, share, isShare := strings.Cut(key, shareSeparator)
 	d := &Definition{}
-	lost := int64(0)
+	lossDate := int64(0)
 	if sem, ok := s.semaphores.Get(name); ok {
 		d = &sem.def
-		lost = sem.dataLossUnix
+		lossDate = sem.dataLossUnix
 	} else if t := s.templates.match(name); t != nil {
 		d = &t.Definition
-		lost = t.Lost
+		lossDate = t.Lost
 	}
 	if isShare {
-		return s.rules(d.BudgetsOf(share), lost)
+		return s.rules(d.BudgetsOf(share), lossDate)
 	}
-	return s.rules(d.LimitsOrNone().Budgets, lost)
+	return s.rules(d.LimitsOrNone().Budgets, lossDate)
 }
 
-// rules returns the rules for budgets whose semaphore or template has this date of a loss of data. A refill clears that
-// date, and formats before 4 have none.
-func (s *State) rules(budgets map[string]Budget, lost int64) budget.Rules {
-	if lost == 0 && s.format >= storage.FormatLossDates {
+// rules returns the budgets together with the loss of data that has emptied them, if any. lossDate is the Unix time of
+// that loss, as the semaphore or template has it. It is 0 after an operator's refill, and in storage formats before 4.
+func (s *State) rules(budgets map[string]Budget, lossDate int64) budget.Rules {
+	if lossDate == 0 && s.format >= storage.FormatLossDates {
 		return budget.Rules{Budgets: budgets}
 	}
-	return budget.Rules{Budgets: budgets, Loss: budget.Loss{At: s.ledger.Emptied, Date: lost}}
+	return budget.Rules{Budgets: budgets, Loss: budget.Loss{At: s.ledger.Emptied, Date: lossDate}}
 }
 
 // defineBudgets applies the definition of a semaphore to its own balance.
@@ -62,10 +64,10 @@ func (s *State) defineBudgets(sem *semaphore) {
 	s.ledger.Define(&sem.budgets, s.rules(sem.def.LimitsOrNone().Budgets, sem.dataLossUnix), sem.def.BackoffMax())
 }
 
-// noBalance is that of each share without budgets. It is never changed.
+// noBalance is the balance of each share without budgets. It is never changed.
 var noBalance budget.Balance
 
-// shareBalance returns a share's own budgets.
+// shareBalance returns the balance of a share's own budgets.
 func (s *State) shareBalance(sem *semaphore, share string) *budget.Balance {
 	budgets := sem.def.BudgetsOf(share)
 	if len(budgets) == 0 {
@@ -89,20 +91,23 @@ func (s *State) charge(b *budget.Balance, r *request, p *Permits) {
 	r.waiter.paidInBatch = max(r.waiter.paidInBatch, batch)
 }
 
-// storesOnlyBalances reports whether r is a consume that leaves no other trace in the records.
+// storesOnlyBalances reports whether the grant of r changes no record but balances. That takes a consume, which pays a
+// cost and keeps no lease. Such a cost can be prepaid, that is, stored as spent in advance (budget/prepay.go).
 func (r *request) storesOnlyBalances() bool {
 	recordsSlots := func(sem *semaphore) bool { return sem.def.MinHold > 0 || sem.pool.Named() }
 	return r.consumes && r.key.name == "" && r.group == nil && !slices.ContainsFunc(r.semaphores, recordsSlots)
 }
 
-// prepaidBatch returns Event.Prepaid for a consume that was just charged. Each of its semaphores must have charged it.
+// prepaidBatch returns the earlier batch that has prepaid the consume r, for Event.Prepaid. It returns 0 if the answer
+// must wait for the next write, which is also so if one of r's semaphores has no budget to charge.
 func (s *State) prepaidBatch(r *request) int64 {
 	uncharged := func(p Permits) bool { return len(p.Cost) == 0 }
 	batch := r.waiter.paidInBatch
 	if batch == 0 || slices.ContainsFunc(r.lease.Permits, uncharged) {
 		return 0
 	}
-	// A share's prepayment outlasts an edit, which may have dropped another budget or a pause.
+	// A share's prepayment outlasts an edit of the definition. r may fit only because that edit dropped another budget
+	// or a pause, so the edit must be committed too.
 	for _, sem := range r.semaphores {
 		batch = max(batch, sem.editedInBatch)
 	}
@@ -121,8 +126,8 @@ func (s *State) firstShareBalance(name string) *budget.Balance {
 	return nil
 }
 
-// nextOwner returns the first name with a prefix that comes after another, and has a balance in the ledger; "" if there
-// is none.
+// nextOwner returns the first semaphore name that begins with prefix, sorts behind after, and has a balance in the
+// ledger, its own or a share's. It returns "" if there is none.
 func (s *State) nextOwner(prefix, after string) string {
 	// The newline sorts behind the keys of the name's shares, and before each longer name.
 	for key := range s.ledger.Range(prefix, after+"\n") {
@@ -143,8 +148,8 @@ func (s *State) ownBalances(yield func(*budget.Balance) bool) {
 	s.semaphores.Scan(func(_ string, sem *semaphore) bool { return yield(&sem.budgets) })
 }
 
-// nextLedgerWork returns when the ledger is due. It waits for a sweep of the templates, which would restart its own
-// sweep again and again.
+// nextLedgerWork returns when to call ledger.Expire. The ledger waits while a changed template is being applied to its
+// semaphores, because each of those changes would restart the ledger's own pass over the balances.
 //
 // The ledger sets no alarm, so that package budget needs to know nothing of the state's alarms.
 func (s *State) nextLedgerWork() time.Duration {
@@ -160,7 +165,7 @@ func (s *State) SetTime(now time.Duration, wall time.Time) {
 	moved := s.ledger.SetTime(now, wall)
 	if moved {
 		s.Expire(now)
-		s.markAllPending() // Their alarms are wrong.
+		s.markAllPending() // The semaphores' alarms were computed from the old wall time.
 		s.servePending()
 	}
 }

@@ -1,8 +1,11 @@
 package semaphore
 
-// Bundles only save time. Say 10,000 tenants each ask for a semaphore of their own, and for db and api, which all of
-// them use. That makes 10,000 subqueues, whose heads are candidates at db while db is full. When db has room and api is
-// full, serve would move each head to api, and a moment later move each one back.
+// Waiters for the same set of semaphores form a subqueue. Only its first waiter, the head, competes for a grant: it is
+// a candidate at the one semaphore that holds it back (subqueue.go). Bundles make it cheap to move many candidates.
+//
+// Say 10,000 tenants each ask for a semaphore of their own, and for db and api, which all of them use. That makes
+// 10,000 subqueues, whose heads are candidates at db while db is full. When db has room and api is full, State.serve
+// would move each head to api, and a moment later move each one back.
 //
 // So subqueues that wait for the same widely used semaphores are bundled, and only the first of their heads is a
 // candidate. One move then does for all 10,000. A subqueue whose head waits for the tenant's own semaphore leaves the

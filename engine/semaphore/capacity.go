@@ -18,7 +18,7 @@ import (
 func (s *State) shortage(sem *semaphore, r *request) string {
 	p := r.permits(sem)
 	ready, _ := sem.readyAt(r)
-	own, _ := s.shareReadyAt(sem, r)
+	shareReady, _ := s.shareReadyAt(sem, r)
 	switch {
 	case sem.closed():
 		return CausePaused
@@ -28,9 +28,9 @@ func (s *State) shortage(sem *semaphore, r *request) string {
 		return CauseShare
 	case s.now < sem.budgets.BackoffUntil():
 		return CauseBackoff
-	case s.now < max(ready, own):
+	case s.now < max(ready, shareReady):
 		return CauseBudget
-	case sem.observes(r) && sem.inUse < observedMax:
+	case sem.observes(r) && sem.inUse < observedMax: // With ObserveOnly, r needs no free permit (observe.go).
 	case sem.available() < p.Weight:
 		return CausePermits
 	case sem.room(r) < p.Weight:
@@ -42,7 +42,7 @@ func (s *State) shortage(sem *semaphore, r *request) string {
 // closed reports whether nothing is granted until an operator acts.
 func (sem *semaphore) closed() bool { return sem.def.Paused || sem.def.EnabledSlots() == 0 }
 
-// capped reports whether the cap of its share holds r back.
+// capped reports whether r would take its share (tenant) beyond the cap, the most permits that the share may hold.
 func (sem *semaphore) capped(r *request) bool {
 	return sem.roomUnderCap(r) < r.permits(sem).Weight && !sem.observes(r)
 }
@@ -90,7 +90,8 @@ func Refuses(s *Semaphore, a *Acquire, weight int) *Error {
 	if a.AllFree {
 		p.Weight = 1
 	}
-	return cmp.Or(sem.unservable(&p, false), sem.unweighable(a), sem.unaffordable(p.Share, a.Cost, a.AllFree))
+	const wantsSeveral = false
+	return cmp.Or(sem.unservable(&p, wantsSeveral), sem.unweighable(a), sem.unaffordable(p.Share, a.Cost, a.AllFree))
 }
 
 // unweighable refuses a request for all free permits if a policy would have to weigh it.
@@ -102,8 +103,9 @@ func (sem *semaphore) unweighable(a *Acquire) *Error {
 	return nil
 }
 
-// unservable returns why a request for these permits can never be served; nil if it can.
-func (sem *semaphore) unservable(p *Permits, several bool) *Error {
+// unservable returns why a request for the permits p can never be served, or nil if it can. wantsSeveral says that the
+// request also names other semaphores.
+func (sem *semaphore) unservable(p *Permits, wantsSeveral bool) *Error {
 	d := &sem.def
 	tooHeavy := func(limit int, why string) *Error {
 		return &Error{
@@ -115,12 +117,12 @@ func (sem *semaphore) unservable(p *Permits, several bool) *Error {
 			Detail:    sem.name + " " + why,
 		}
 	}
-	switch most := d.CapOf(p.Share); {
-	case sem.orphaned && sem.closed(): // Nobody is going to open it.
+	switch shareCap := d.CapOf(p.Share); {
+	case sem.orphaned && sem.closed(): // Its template was deleted, so nobody is going to open it.
 		return unknownSemaphore(sem.name)
-	case d.ShareBy != "" && several: // Its turn would differ from queue to queue.
+	case d.ShareBy != "" && wantsSeveral: // The request's turn would differ from queue to queue.
 		return invalid("permits", "%s has share_by: ask for it in a request of its own", sem.name)
-	case d.ObserveOnly:
+	case d.ObserveOnly: // The limits below are not enforced.
 	case p.Weight > d.Limit:
 		return tooHeavy(d.Limit, fmt.Sprintf(
 			"has the limit %d, and the request takes %d permits; ask for fewer, or raise the limit with `permitd resize`",
@@ -129,19 +131,20 @@ func (sem *semaphore) unservable(p *Permits, several bool) *Error {
 		return tooHeavy(d.EnabledSlots(), fmt.Sprintf(
 			"has %d of its %d slots enabled, and the request takes %d; ask for fewer, or enable more with `permitd edit --disabled-slots`",
 			d.EnabledSlots(), d.Limit, p.Weight))
-	case most > 0 && p.Weight > most && most == d.ShareMax:
-		return tooHeavy(most, fmt.Sprintf(
+	case shareCap > 0 && p.Weight > shareCap && shareCap == d.ShareMax:
+		return tooHeavy(shareCap, fmt.Sprintf(
 			"gives at most %d permits to each %s, and the request takes %d; ask for fewer, or raise the cap with `permitd edit --share-max`",
-			most, d.ShareBy, p.Weight))
-	case most > 0 && p.Weight > most:
-		return tooHeavy(most, fmt.Sprintf(
+			shareCap, d.ShareBy, p.Weight))
+	case shareCap > 0 && p.Weight > shareCap:
+		return tooHeavy(shareCap, fmt.Sprintf(
 			"gives at most %d permits to the %s %q, and the request takes %d; ask for fewer, or raise the cap with `permitd edit --share-override`",
-			most, d.ShareBy, p.Share, p.Weight))
+			shareCap, d.ShareBy, p.Share, p.Weight))
 	}
 	return nil
 }
 
-// unaffordable returns why a share can never pay a cost, by the smallest budget that it exceeds; nil if it can.
+// unaffordable returns an error if cost exceeds what a budget of the semaphore or of the share holds when it is full.
+// The error names the smallest such budget. allFree is Acquire.AllFree, for which even observed limits are enforced.
 func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree bool) (err *Error) {
 	if sem.def.ObserveOnly && !allFree {
 		return nil
@@ -159,7 +162,7 @@ func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree 
 			}
 			owner := sem.name
 			setting := "burst"
-			if i == 1 {
+			if isShareBudget := i == 1; isShareBudget {
 				owner = fmt.Sprintf("the share %q of %s", share, sem.name)
 			}
 			if b.Window != "" {
@@ -179,8 +182,8 @@ func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree 
 	return err
 }
 
-// demand is the most that any request has asked for since a queue began. While that fits, a new definition need not
-// look at each waiter.
+// demand has the largest weight and the largest costs that any waiter has asked for since the queue was last empty. If
+// a new definition allows those, it allows every waiter, and redefine need not check each one.
 type demand struct {
 	weight int
 	cost   map[string]int64
@@ -188,6 +191,7 @@ type demand struct {
 	unknown bool
 }
 
+// add raises the demand to what r asks of r.semaphores[i].
 func (d *demand) add(r *request, i int) {
 	d.weight = max(d.weight, r.lease.Permits[i].Weight)
 	for name, n := range r.waiter.cost {
@@ -202,11 +206,11 @@ func (d *demand) add(r *request, i int) {
 	}
 }
 
-// meetsDemand reports whether all who wait can surely be served some day.
+// meetsDemand reports whether the definition is sure to allow the weight and the cost of every waiter.
 func (sem *semaphore) meetsDemand() bool {
 	d := &sem.queue.demand
-	for _, most := range sem.def.LimitsOrNone().ShareOverrides {
-		if d.weight > most {
+	for _, shareCap := range sem.def.LimitsOrNone().ShareOverrides {
+		if d.weight > shareCap {
 			return false
 		}
 	}
@@ -215,6 +219,6 @@ func (sem *semaphore) meetsDemand() bool {
 			return false
 		}
 	}
-	return !d.unknown && (sem.def.ShareMax == 0 || d.weight <= sem.def.ShareMax) &&
-		sem.unservable(&Permits{Weight: d.weight}, false) == nil
+	fitsShareMax := sem.def.ShareMax == 0 || d.weight <= sem.def.ShareMax
+	return !d.unknown && fitsShareMax && sem.unservable(&Permits{Weight: d.weight}, false /* wantsSeveral */) == nil
 }

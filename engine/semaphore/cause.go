@@ -10,8 +10,9 @@ import (
 // full semaphore has heard "paused", and an operator resumes the semaphore. The waiter's position stays the same, so
 // position.go sends nothing.
 //
-// Nearly any change can alter a cause, and so can time alone. So nothing announces it. Instead all queues are checked
-// every two seconds, and only those waiters get a message whose cause differs from the one that they heard last.
+// Nearly any change can alter a cause, and so can time alone. So all queues are polled every two seconds, and a waiter
+// gets a message only if its cause differs from the one that it heard last. A check goes in slices of sliceMax waiters,
+// with a pause after each, so that grants go on in between.
 
 const (
 	// causeCheckInterval is the time from the end of one check to the start of the next.
@@ -62,7 +63,7 @@ func (s *State) checkDueCauses() {
 	check.nextSemaphore, check.nextWaiter = "", entry{}
 	check.at = s.now + causeCheckInterval
 	left := sliceMax
-	// take counts one more waiter for this slice. If the slice is full, it has the next one begin there.
+	// take counts one more waiter for this slice. If the slice is full, it saves e as the start of the next slice.
 	take := func(sem *semaphore, e entry) bool {
 		if left == 0 {
 			check.nextSemaphore, check.nextWaiter = sem.name, e
@@ -73,7 +74,8 @@ func (s *State) checkDueCauses() {
 		return true
 	}
 	check.queued.Ascend(firstSemaphore, func(name string, sem *semaphore) bool {
-		if sem.queue.present.Len() == 0 { // All its waiters are away, but there may be any number of such queues.
+		if sem.queue.present.Len() == 0 {
+			// No caller is listening here. The queue counts as one waiter, since there may be any number like it.
 			return take(sem, front)
 		}
 		from := front

@@ -11,9 +11,16 @@ import (
 	"github.com/permitd/permitd/engine/internal/definition"
 )
 
-// Put declares a semaphore, or changes its definition to d as a whole. The same definition again changes nothing, and a
-// conditional change that is repeated is answered as it was first. A name that follows a template counts as absent and
-// as created, whether or not it is in use.
+// This file lets operators declare, change and delete a semaphore while it is in use. A declared semaphore has its
+// definition from Put. Any other was created by a request, from the request's limit or from a template such as user/*.
+//
+// Say db is resized from 10 to 4 while 6 permits are held. The leases stay, and nothing is granted until enough of them
+// have ended. A waiter for 5 permits is rejected, since it would block the queue for ever.
+
+// Put declares a semaphore, or replaces its whole definition with d, if the condition c holds. at and by are the wall
+// time and the user to record. Putting the same definition again changes nothing, and the retry of a conditional Put
+// gets the first answer. A name that follows a template satisfies c.IfAbsent and is reported as created, even if in
+// use.
 func (s *State) Put(
 	now time.Duration, at time.Time, name string, d Definition, c Condition, by string,
 ) (result Semaphore, created bool, err error) {
@@ -22,7 +29,7 @@ func (s *State) Put(
 		return Semaphore{}, false, err
 	}
 	d = d.WithDefaults()
-	sem, added := s.findOrPreview(name)
+	sem, added := s.findOrPreview(name) // added is false for an unused name of a template.
 	if err := s.storable(&d); err != nil {
 		return Semaphore{}, false, err
 	}
@@ -47,8 +54,8 @@ func (s *State) Put(
 	d.Pause = s.pauseOf(&d, &sem.def, at, by)
 	same := sem.declared && definition.Equal(sem.def, &d)
 	if same && sem.changedBy == by {
-		// This may repeat the call that made the present revision. A name that was declared over a template has no
-		// known first revision.
+		// This may be a retry of the Put that made the present revision, which must not fail its condition. If the name
+		// followed a template before, the revision that its declaration made is unknown, so any revision passes.
 		declaredOverTemplate := c.IfAbsent && s.templates.match(name) != nil
 		if declaredOverTemplate || c.ledTo(sem.rev, s.firstRev(name)) {
 			return s.inspect(sem), c.IfAbsent, nil
@@ -88,14 +95,18 @@ func (s *State) Put(
 	return s.inspect(sem), created, nil
 }
 
-// storable returns ErrUpgradeRequired if a leader of the present format would drop a part of a definition, or fail to
-// run it.
+// storable returns ErrUpgradeRequired if d needs a newer storage format than the cluster has. An older server that
+// became the leader would drop a part of d, or fail to run it.
 func (s *State) storable(d *Definition) error {
 	return s.needsFormat(definition.FormatOf(d))
 }
 
-// redefine changes the definition under those who hold and wait. Who can never be served any more is refused, since
-// nobody behind it would be. It looks at each waiter only if that may be so, or if the shares are ordered anew.
+// redefine gives a semaphore the definition d while it has holders and waiters. It rejects the waiters that d can never
+// serve, since they would block the queue. It walks the queue only if there may be such a waiter, or to regroup the
+// shares (tenants).
+//
+// Regrouping takes all waiters out of the queue, rebuilds the shares, and queues the waiters again. That is needed if
+// ShareBy changes, or if the first common budget comes or the last one goes, since budgets affect the order of shares.
 func (s *State) redefine(sem *semaphore, d Definition) {
 	old := sem.def
 	hasCommonBudgets := len(d.LimitsOrNone().Budgets) > 0
@@ -120,14 +131,15 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	} else if d.ShareMax != old.ShareMax ||
 		!maps.Equal(d.LimitsOrNone().ShareOverrides, old.LimitsOrNone().ShareOverrides) {
 		for _, r := range sem.holders.Values() { // Only a share that has permits can be at its cap.
-			s.countShare(sem, r, 0)
+			s.countShare(sem, r, 0) // This adds no permits, but checks the share against its new cap.
 		}
 	}
 	for i, e := range slices.Concat(present, away) {
 		e.r.permits(sem).Share = shareName(&d, &e.r.lease.Holder, e.r.attributes)
 		e.r.waiter.turn = turn{}
 		if !s.rejectHopeless(sem, e.r) {
-			s.enqueue(e.r, i >= len(present))
+			wasAway := i >= len(present) // Its caller is between two calls, and only its place is kept.
+			s.enqueue(e.r, wasAway)
 		}
 	}
 	if sem.queue != emptyQueue && !sem.meetsDemand() {
@@ -140,7 +152,8 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	}
 	s.reviseBudgets(sem, old.LimitsOrNone())
 	for _, p := range sem.promotions {
-		if p.r != nil && p.r.state == stateAway { // What it reserves, and whom that holds back, may have changed.
+		// A promoted waiter reserves permits and tokens while its caller is away. They depend on the definition.
+		if p.r != nil && p.r.state == stateAway {
 			s.requeue(p.r, p)
 		}
 	}
@@ -153,7 +166,8 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	s.setAlarm(&sem.alarm, s.now)
 }
 
-// reviseBudgets is the part of redefine for what depends on budgets: reservations, tags and the balances of shares.
+// reviseBudgets updates what depends on the budgets after they were redefined: the tokens reserved for waiters, the
+// order of the shares, and the balances of the shares.
 func (s *State) reviseBudgets(sem *semaphore, old *Limits) {
 	l := sem.def.LimitsOrNone()
 	if sem.closed() || !maps.Equal(l.Budgets, old.Budgets) {
@@ -168,11 +182,11 @@ func (s *State) reviseBudgets(sem *semaphore, old *Limits) {
 	}
 }
 
-// rejectHopeless rejects r if a semaphore can never serve it, and reports that.
+// rejectHopeless rejects r if sem can never serve it, and reports whether it has rejected r.
 func (s *State) rejectHopeless(sem *semaphore, r *request) bool {
 	err := cmp.Or(
 		sem.unservable(r.permits(sem), len(r.semaphores) > 1),
-		sem.unaffordable(r.permits(sem).Share, r.waiter.cost, false),
+		sem.unaffordable(r.permits(sem).Share, r.waiter.cost, false /* allFree */),
 	)
 	if err != nil {
 		s.reject(r, err)
@@ -180,9 +194,9 @@ func (s *State) rejectHopeless(sem *semaphore, r *request) bool {
 	return err != nil
 }
 
-// Delete removes a semaphore. With breaking, leases of it end as well; else they are a reason for ErrInUse. Without
-// breaking, a declared one that a template matches goes back to that template instead, with its leases, waiters and
-// balances.
+// Delete removes a semaphore, and rejects its waiters. If it has leases, Delete ends them if breaking is set, and
+// otherwise fails with ErrInUse. Without breaking, a declared semaphore whose name matches a template goes back to
+// following that template instead, and keeps its leases, waiters and balances.
 func (s *State) Delete(now time.Duration, name string, c Condition, breaking bool) error {
 	s.Expire(now)
 	defer s.servePending()
@@ -197,7 +211,7 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 	if sem.declared && !breaking && hasState() && s.templates.match(name) != nil {
 		sem.declared = false
 		s.indexException(sem)
-		sem.generation = -1
+		sem.generation = -1 // This makes applyTemplates treat the semaphore as out of date.
 		sem.created = s.created.Charge(sem.creator, 1)
 		s.applyTemplates(sem)
 		return nil

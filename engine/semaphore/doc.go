@@ -19,9 +19,9 @@
 //
 //  1. A new request is granted at once if nobody is ahead of it and it fits. Otherwise it becomes a waiter
 //     (request.go).
-//  2. Waiters for the same semaphores, or of the same share, form a subqueue, ordered by arrival less the head start of
-//     their priority. Of equal times, the request that the leader saw first comes first (subqueue.go, entry.before).
-//     request.setPromotion computes a waiter's position.
+//  2. Waiters for the same semaphores, or of the same share (tenant), form a subqueue. It is ordered by arrival, and a
+//     higher priority counts as an earlier arrival. Of equal times, the request that the leader saw first comes first
+//     (subqueue.go, entry.before). request.setPromotion computes a waiter's position.
 //  3. The head of each subqueue is a candidate at one semaphore: the one that it waits for. A share that its own cap or
 //     budgets hold back has no candidate.
 //  4. Without shares, candidates are ordered as in step 2. With shares, the share with the fewest permits is first, and
@@ -29,10 +29,10 @@
 //     (share_tags.go).
 //  5. After each change, the first candidate is granted if it is next at all its semaphores and fits them (serve.go,
 //     capacity.go).
-//  6. If this semaphore holds it back, all behind it wait too. If another one does, it becomes a candidate there, and
-//     the next is tried.
+//  6. If this semaphore holds the first candidate back, all candidates behind it wait too. If another semaphore does,
+//     the request becomes a candidate there, and the next candidate here is tried.
 //  7. So that it does not starve, a first candidate reserves what it needs of its other semaphores. Younger requests
-//     fit only beside that (reservation.go).
+//     get only what is left (reservation.go).
 //
 // # Words
 //
@@ -69,7 +69,7 @@
 // # Adding a rule
 //
 // Make the calls that the table in serve.go names, and write a script in testdata. Then have the generator in
-// generator_test.go draw the feature.
+// generator_test.go use the feature in its random operations.
 //
 // After each operation of the scripts and simulations, an audit recomputes all queues and records. If that changes
 // anything, a call is missing. To replay a failure, run

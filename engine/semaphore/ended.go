@@ -32,7 +32,7 @@ const (
 	endConsumedOverLimit = "consumed over the limit"
 )
 
-// endings numbers the ways to end for tombstones, which are stored: only append to it.
+// endings lists the causes of an end. Tombstones store an index into it, so only append to it.
 var endings = []string{
 	EndReleased, EndExpired, EndBroken, EndDeleted, endConsumed, endSuperseded, endRemoved, endConsumedOverLimit,
 }
@@ -41,10 +41,13 @@ func (r *request) wasConsumed() bool {
 	return r.endCause == endConsumed || r.endCause == endConsumedOverLimit
 }
 
-// retire keeps a lease that has just ended: whole if it was broken, expired with a reason, is in a group or may still
-// get a report of usage, and otherwise as a tombstone if the format has them.
+// retire keeps what retries need of a lease that has just ended. That is only a tombstone, unless:
+//
+//   - the storage format has no tombstones,
+//   - the error for a retry has a reason, for which a tombstone has no room,
+//   - the request is in a group, where it goes on superseding older requests (group.go), or
+//   - the holder may still report what it has used (usage.go).
 func (s *State) retire(r *request) {
-	// A tombstone says all that anybody will ask, but has no room for a reason.
 	hasReason := r.endCause == EndBroken || (r.endCause == EndExpired && r.reason != "")
 	if s.format >= storage.FormatTombstones && !hasReason && r.group == nil && !r.awaitsUsage {
 		s.forget(r)
@@ -54,8 +57,9 @@ func (s *State) retire(r *request) {
 	s.trimEnded(r)
 }
 
-// trimEnded frees what an ended request no longer needs, once none of its permits is cooling (lease.go). That is the
-// whole request in stateForgotten, and otherwise its lease, unless a repeated Break or a report of usage may need it.
+// trimEnded frees what an ended request no longer needs, once none of its permits is cooling, that is, blocked by
+// MinHold. A request in stateForgotten is removed. Any other loses its Lease, unless a repeated Break or a late report
+// of usage may need that.
 func (s *State) trimEnded(r *request) {
 	s.markLeaseDirty(r)
 	if slices.ContainsFunc(r.cooling, func(slots Slots) bool { return len(slots) > 0 }) {
@@ -67,7 +71,7 @@ func (s *State) trimEnded(r *request) {
 	}
 	if r.state == stateForgotten {
 		s.remove(r)
-	} else if r.endCause != EndBroken && !r.awaitsUsage { // a repeated Break is answered as the first
+	} else if r.endCause != EndBroken && !r.awaitsUsage {
 		r.lease = nil
 		r.semaphores = nil
 		r.cooling = nil
@@ -76,7 +80,7 @@ func (s *State) trimEnded(r *request) {
 	}
 }
 
-// forget drops an ended lease. Before EndedKept is over it leaves a tombstone, if the format has them.
+// forget drops an ended lease. Before EndedKept is over it leaves a tombstone, if the storage format has them.
 func (s *State) forget(r *request) {
 	keylessConsume := r.wasConsumed() && r.key.name == ""
 	if s.format >= storage.FormatTombstones && s.storesEnd(r) && s.now < r.endedAt+EndedKept && !keylessConsume {

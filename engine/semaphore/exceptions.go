@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// A template may have 100,000 names, of which a few are declared or were paused or resumed by name. Each change of the
-// template warns of those few, so they have an index.
+// A template such as user/* may match 100,000 semaphores. A few are exceptions, because an operator has given them a
+// definition of their own (declared them), or has paused or resumed them by name. Whoever changes the template is
+// warned that the change may not reach them. An index finds the exceptions without a walk over all semaphores.
 
 // isException reports whether a change of a template may fail to reach a semaphore that matches its pattern.
 func (sem *semaphore) isException() bool { return sem.declared || sem.ownPause != nil }

@@ -16,9 +16,9 @@ import (
 // its key.
 const TakeoverDelay = 3 * time.Second
 
-// exclusion is how a request keeps its key from other calls, see Acquire.ExclusiveKey. The zero value keeps it from
-// nobody.
+// exclusion is a request's state for Acquire.ExclusiveKey. With the zero value, any call with the key may take over.
 type exclusion struct {
+	// on says that the request has asked for an exclusive key.
 	on bool
 	// disconnected says that the holder's connection has ended. Lists show that, so it is set even if on is false.
 	disconnected bool
@@ -29,15 +29,15 @@ type exclusion struct {
 
 func (a *Acquire) exclusive() bool { return a.ExclusiveKey && a.Call.ID != "" }
 
-// excludes reports whether r, which waits or holds, keeps its key from a.
+// excludes reports whether a must be refused, because r waits or holds with the same exclusive key for another call.
 func (s *State) excludes(r *request, a *Acquire) bool {
 	present := r.state == stateHeld || (r.inQueue() && r.state != stateAway)
-	dead := r.exclusion.takeoverAt > 0 && s.now >= r.exclusion.takeoverAt
-	return r.exclusion.on && present && !dead && a.exclusive() && a.Call.ID != r.call.ID
+	reconnectTimedOut := r.exclusion.takeoverAt > 0 && s.now >= r.exclusion.takeoverAt
+	return r.exclusion.on && present && !reconnectTimedOut && a.exclusive() && a.Call.ID != r.call.ID
 }
 
-// exclude refuses a call that r excludes. If the holder is disconnected, its time to reconnect begins now: until a call
-// got through, it may have had no way to.
+// exclude refuses a with ErrKeyInUse. If the holder of r is disconnected, the first refusal starts TakeoverDelay. The
+// delay starts no earlier, because only a call that gets through shows that the holder could have reconnected.
 func (s *State) exclude(r *request, a *Acquire) {
 	err := &Error{Kind: ErrKeyInUse.Kind, Detail: fmt.Sprintf("the key %q is in use", r.key.name)}
 	if r.lease.Holder.Name != "" {
@@ -53,8 +53,8 @@ func (s *State) exclude(r *request, a *Acquire) {
 	s.fail(a.ID, err)
 }
 
-// waysToEnd tells how the lease of a holder ends whose machine may have died. The leader cannot tell that from a live
-// holder.
+// waysToEnd returns advice for an error message: when l expires, and how to break it. The holder's machine may have
+// died, which the leader cannot tell.
 func (s *State) waysToEnd(l *Lease) string {
 	expiry := "never expires"
 	if l.End != Never {
@@ -90,7 +90,8 @@ func (s *State) raiseFence(r *request) {
 	}
 }
 
-// yieldsTo reports whether r only got its key because it reached a new leader before a, which has waited for longer.
+// yieldsTo reports whether the waiter r must give its exclusive key up to a. That is so if a has waited for longer, and
+// r got the key only by reaching a new leader first.
 func (s *State) yieldsTo(r *request, a *Acquire) bool {
 	return r.inQueue() && s.excludes(r, a) && 0 < a.Arrival && a.Arrival < r.arrival
 }

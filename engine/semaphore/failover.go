@@ -15,20 +15,20 @@ import (
 //     is to wait for that. The engine says when it begins and ends (Gather). Meanwhile a semaphore that had waiters
 //     lately grants nothing.
 //   - Clients of the lost replica must reconnect, which takes longer. So the records count each semaphore's long
-//     waiters, who have waited for ReturnMax (4 s) or more. The leader grants nothing of that semaphore until as many
-//     are back, or ReturnMax has passed.
+//     waiters, who have waited for ReturnMax (4 s) or more. The leader grants nothing of that semaphore until that
+//     number of long waiters is back, or ReturnMax has passed.
 //
 // Say the record of db counts 2 long waiters, a and c. The new leader loads that as 2 missing. b comes back first, and
 // has to wait although a permit is free. a comes back, which leaves 1 missing. When c is back too, or after 4 s, grants
 // go on in the order of arrival.
 //
-// A share is self-blocked if its own cap or budgets keep it from being served within ReturnMax. From format 5 its long
-// waiters are not counted, since they could not be served if they came back. Formats before 4 count no long waiters.
-// There, a semaphore that had waiters lately serves no new request for ReturnMax.
+// A share (tenant) is self-blocked if its own cap or budgets keep it from being served within ReturnMax. From storage
+// format 5 its long waiters are not counted, since they could not be served if they came back. Formats before 4 count
+// no long waiters. There, a semaphore that had waiters lately serves no new request for ReturnMax.
 
 const (
 	// waitedLatelyKept is how long handover.waitedLately outlasts the waiters, so that the record is not written for
-	// each that comes and goes.
+	// each waiter that comes and goes.
 	waitedLatelyKept = 10 * time.Second
 	// gatherPoll is the step by which a wait is extended while the leader gathers.
 	gatherPoll = 10 * time.Millisecond
@@ -65,7 +65,7 @@ func (h *handover) stopWaiting() {
 }
 
 // Gather sets whether the waiters of the last leader are still coming in. Meanwhile semaphores that had waiters grant
-// nothing, and no wait for them ends.
+// nothing, and their waiters do not time out.
 func (s *State) Gather(gathering bool) {
 	s.gathering = gathering
 	if !gathering {
@@ -103,7 +103,8 @@ func (s *State) awaitsFormerWaiters(sem *semaphore, r *request) bool {
 	return s.now < sem.handover.until && (s.format >= storage.FormatWaiterCounts || r.arrival >= s.loadedAt)
 }
 
-// byArrival returns the entry of r in queue.recent. Unlike waiter.entry, it ignores the priority.
+// byArrival returns the entry of r in queue.recent, which has the waiters that are not long waiters yet. Unlike
+// waiter.entry, it ignores the priority.
 func (r *request) byArrival() entry { return entry{at: r.arrival, sequence: r.sequence, r: r} }
 
 // countWaiter notes that r enters the queue of sem. If r is the last of the missing long waiters, grants go on.
@@ -221,7 +222,7 @@ func (s *State) longWaiters(sem *semaphore) longWaiters {
 	if sem.queue.long == 0 {
 		return sem.handover.missing
 	}
-	return longWaiters{sem.queue.long + sem.handover.missing.Count, s.now - ReturnMax}
+	return longWaiters{Count: sem.queue.long + sem.handover.missing.Count, Through: s.now - ReturnMax}
 }
 
 // expireHandover does what is due for a handover: it counts new long waiters, gives up on missing ones, and clears

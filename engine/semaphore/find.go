@@ -12,7 +12,7 @@ import (
 //
 //	                unloaded     unused       It is for
 //	--------------  -----------  -----------  -------------------------------------------------------
-//	findLoaded      not found    not found    applying a changed template ahead of the sweep
+//	findLoaded      not found    not found    applying a changed template to one semaphore at once
 //	findOrReload    is added     not found    callers that decide by themselves about an unused name
 //	findOrPreview   is added     a preview    reading, declaring and deleting a semaphore
 //	findOrCreate    is added     is added     changing a balance
@@ -39,7 +39,7 @@ func (s *State) findOrReload(name string) (*semaphore, bool) {
 		return sem, true
 	}
 	if strings.Contains(name, shareSeparator) {
-		return nil, false // In the ledger, this would find the balance of a share.
+		return nil, false // Such a name is invalid, and could match the key of a tenant's balance (shareKey).
 	}
 	balance := cmp.Or(s.ledger.Find(name), s.firstShareBalance(name))
 	if balance == nil || s.templates.match(name) == nil {

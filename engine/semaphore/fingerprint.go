@@ -11,10 +11,17 @@ import (
 	"unicode/utf8"
 )
 
-// fingerprint hashes what a request with a key must have in common with its repetitions. A policy changes TTL, priority
-// and cost, so they do not count for a request that was weighed, which the lowest bit tells.
+// A request with a known key counts as a retry. But a client may reuse the key "job-7" by mistake, and ask for 5
+// permits where it first asked for 1. It must get ErrKeyReused, and not the lease of 1 permit. So a request keeps a
+// fingerprint, a hash of its parameters, which each retry must match.
+
+// weighedBit is the bit of a fingerprint that tells in which of the two ways a retry has to be hashed.
+const weighedBit uint64 = 1
+
+// fingerprint hashes the parameters that a retry must repeat. weighed says that a policy has seen the original request.
+// A policy may change TTL, priority and cost, so they are then left out, and the result has weighedBit set.
 //
-// Fingerprints are stored, so the text must stay byte for byte what encoding/json made of these fields in format 2.
+// Fingerprints are stored, so the hashed text must never change. It is what encoding/json wrote in storage format 2.
 func (a *Acquire) fingerprint(weighed bool) uint64 {
 	wants := a.Wants
 	if len(wants) > 1 {
@@ -25,16 +32,17 @@ func (a *Acquire) fingerprint(weighed bool) uint64 {
 	b := append(make([]byte, 0, 256), `{"id":"","wants":[`...)
 	for _, w := range wants {
 		b = appendQuoted(append(b, `{"semaphore":`...), w.Semaphore)
-		b = append(strconv.AppendInt(append(b, `,"permits":`...), int64(w.Permits), 10), "},"...)
+		b = strconv.AppendInt(append(b, `,"permits":`...), int64(w.Permits), 10)
+		b = append(b, "},"...)
 	}
-	b[len(b)-1] = ']'
+	b[len(b)-1] = ']' // This replaces the last comma.
 	if a.AllFree {
 		b = append(b, `,"all_free":true`...)
 	}
 	if a.Consume {
 		b = append(b, `,"consume":true`...)
 	}
-	bit := uint64(1)
+	bit := weighedBit
 	if !weighed {
 		bit = 0
 		b = appendNonzero(b, `,"ttl":`, int64(a.TTL))
@@ -44,7 +52,8 @@ func (a *Acquire) fingerprint(weighed bool) uint64 {
 	if len(a.Attributes) > 0 {
 		b = append(b, `,"attributes":{`...)
 		for _, name := range slices.Sorted(maps.Keys(a.Attributes)) {
-			b = append(appendQuoted(append(appendQuoted(b, name), ':'), a.Attributes[name]), ',')
+			b = append(appendQuoted(b, name), ':')
+			b = append(appendQuoted(b, a.Attributes[name]), ',')
 		}
 		b[len(b)-1] = '}'
 	}
@@ -55,13 +64,14 @@ func (a *Acquire) fingerprint(weighed bool) uint64 {
 	}
 	hash := fnv.New64a()
 	_, _ = hash.Write(append(b, "}\n"...)) // Writing to a hash never fails.
-	return hash.Sum64()&^1 | bit
+	return hash.Sum64()&^weighedBit | bit
 }
 
-// isRepeatedBy reports whether a has the parameters of r. It compares the half of the fingerprints that tombstones
-// keep.
+// isRepeatedBy reports whether a has the parameters of r. It compares only the low 32 bits of the fingerprints, since
+// the tombstone of an ended request (ended.go) keeps no more.
 func (r *request) isRepeatedBy(a *Acquire) bool {
-	return uint32(a.fingerprint(r.fingerprint&1 == 1)) == uint32(r.fingerprint)
+	weighed := r.fingerprint&weighedBit != 0
+	return uint32(a.fingerprint(weighed)) == uint32(r.fingerprint)
 }
 
 func appendNonzero(b []byte, field string, n int64) []byte {

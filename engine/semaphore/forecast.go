@@ -10,16 +10,31 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// This file forecasts the part of a wait that time alone decides: refills, backoffs and MinHold. estimate.go has the
-// part that depends on holders.
+// A caller that has to wait is told for how long. This file forecasts the part of a wait that time alone decides:
+// refills of budgets, backoffs and MinHold. estimate.go has the part that depends on when holders release.
+//
+// Playing the queue forward would cost a walk of the queue for each request. So a forecast adds up what is taken before
+// the request, and computes when that amount is available. It goes by subqueues (subqueue.go). A subqueue has the
+// waiters of one share (tenant), or for one set of semaphores, and keeps the total of what they ask for.
+//
+// Say a budget is empty, and refills 10 tokens a second. acme's requests cost 10, and we forecast its third waiter:
+//
+//   - If only acme waits, the three requests need 30 tokens, so the third is due in 3 s (State.due).
+//   - Now beta also waits, with 100 requests that cost 5. Shares get equal amounts, so 4 of those match the 20 tokens
+//     of acme's first two, and a fifth may win the tie (turnsBefore). That makes 55 tokens, or 5.5 s.
+//   - If an empty budget of its own allows beta only one request in 2 s, just one is ready within the 3 s
+//     (competitor.readyBy). That makes 35 tokens, or 3.5 s. No further request is ready by then, so this is the result
+//     (dueWithCompetitors).
 
 const (
 	// samplesMax is how many subqueues or leases a forecast looks at, so that it costs the same in any queue.
-	samplesMax     = 12
-	forecastRounds = 20
+	samplesMax = 12
+	// forecastIterationsMax bounds the loop of dueWithCompetitors.
+	forecastIterationsMax = 20
 )
 
-// sample visits the indexes below n. Of many it visits samplesMax, evenly spread, and tells how many each stands for.
+// sample calls visit for at most samplesMax indexes below n, evenly spread. scale is how many indexes each visit stands
+// for. If n is 120, it visits 5, 15, ..., 115 with the scale 10.
 func sample(n int, visit func(i int, scale float64)) {
 	count := min(n, samplesMax)
 	for i := range count {
@@ -30,13 +45,13 @@ func sample(n int, visit func(i int, scale float64)) {
 // total is what some requests ask for together.
 type total struct {
 	requests int
-	// weight is the sum of their weights at their first semaphores.
+	// weight is the sum of the permits that each request takes of its first semaphore.
 	weight int
-	// extra is their cost beyond the default of 1 each, by name. It is a float because the sum may exceed an int64.
+	// extra is the cost beyond the default of 1 a request, by the cost's name. The sum may exceed an int64.
 	extra map[string]float64
 }
 
-// add counts r in, or with the sign -1 out.
+// add adds r to the total if sign is 1, and subtracts r if sign is -1.
 func (t *total) add(r *request, sign int) {
 	t.weight += sign * r.lease.Permits[0].Weight
 	t.requests += sign
@@ -55,117 +70,128 @@ func (t *total) add(r *request, sign int) {
 	}
 }
 
+// cost returns how many tokens the requests take of b together.
 func (t *total) cost(b budget.Bucket) float64 { return float64(t.requests) + t.extra[b.Counts()] }
 
-// supply is something that comes back with time: the tokens of a bucket, or permits after MinHold.
-type supply struct {
+// rateLimit is a limit whose units come back with time. It is either the token bucket of a budget, or the permits of a
+// semaphore with MinHold, each of which can be granted at most once per MinHold.
+type rateLimit struct {
 	sem *semaphore
-	// own says that the supply belongs to one share.
-	own bool
-	// bucket is zero if the supply is of permits.
+	// perShare says that this is the budget or the cap of one share, so other shares take nothing of it.
+	perShare bool
+	// bucket is zero if the units are permits.
 	bucket budget.Bucket
 
+	// These are set only for permits: how many there are, how many are free, and the leases of the rest, by fence.
 	limit, free int
 	holders     *btree.Map[int64, *request]
 }
 
-func (of *supply) isTokens() bool { return of.bucket != budget.Bucket{} }
+func (rl *rateLimit) isTokens() bool { return rl.bucket != budget.Bucket{} }
 
-// supplies returns those that r draws on.
-func (s *State) supplies(r *request) (list []supply) {
+// rateLimits returns the rate limits that can delay r, at all its semaphores.
+func (s *State) rateLimits(r *request) (list []rateLimit) {
 	for i, sem := range r.semaphores {
 		if sem.observes(r) {
 			continue
 		}
 		share := r.lease.Permits[i].Share
 		for b := range sem.budgets.Buckets {
-			list = append(list, supply{sem: sem, bucket: b})
+			list = append(list, rateLimit{sem: sem, bucket: b})
 		}
 		for b := range s.shareBalance(sem, share).Buckets {
-			list = append(list, supply{sem: sem, own: true, bucket: b})
+			list = append(list, rateLimit{sem: sem, perShare: true, bucket: b})
 		}
 		if sem.def.MinHold == 0 || sem.closed() {
 			continue
 		}
-		list = append(list, supply{
+		list = append(list, rateLimit{
 			sem:     sem,
 			limit:   sem.def.EnabledSlots(),
 			free:    sem.available(),
 			holders: &sem.holders,
 		})
-		if most := sem.def.CapOf(share); most > 0 {
-			list = append(list, supply{
-				sem:     sem,
-				own:     true,
-				limit:   most,
-				free:    max(0, sem.shareRoom(share)),
-				holders: &sem.shares.of(share).holders,
+		if shareCap := sem.def.CapOf(share); shareCap > 0 {
+			list = append(list, rateLimit{
+				sem:      sem,
+				perShare: true,
+				limit:    shareCap,
+				free:     max(0, sem.shareRoom(share)),
+				holders:  &sem.shares.of(share).holders,
 			})
 		}
 	}
 	return list
 }
 
-// need returns how much r takes.
-func (of *supply) need(r *request) float64 {
-	if of.isTokens() {
-		return float64(of.bucket.Cost(r.waiter.cost))
+// need returns how many tokens or permits r takes.
+func (rl *rateLimit) need(r *request) float64 {
+	if rl.isTokens() {
+		return float64(rl.bucket.Cost(r.waiter.cost))
 	}
-	return float64(r.permits(of.sem).Weight)
+	return float64(r.permits(rl.sem).Weight)
 }
 
-// needOfFirst returns how much the first n of a subqueue take. Those behind the head count with their mean.
-func (of *supply) needOfFirst(l *subqueue, n float64) float64 {
+// needOfFirst estimates how many units the first n waiters of sub take. The head counts exactly, and each other waiter
+// as the mean of the rest. If 5 waiters need 100 and the head needs 60, the first 3 need 60 + 2*10.
+func (rl *rateLimit) needOfFirst(sub *subqueue, n float64) float64 {
 	if n == 0 {
 		return 0
 	}
-	head, _ := l.Min()
-	first := of.need(head.r)
-	all := float64(l.total.weight)
-	if of.isTokens() {
-		all = l.total.cost(of.bucket)
+	head, _ := sub.Min()
+	first := rl.need(head.r)
+	all := float64(sub.total.weight)
+	if rl.isTokens() {
+		all = sub.total.cost(rl.bucket)
 	} else if len(head.r.semaphores) > 1 {
-		return n * first
+		return n * first // sub.total may have the weights of another semaphore.
 	}
-	return first + (n-1)*(all-first)/float64(max(1, l.Len()-1))
+	return first + (n-1)*(all-first)/float64(max(1, sub.Len()-1))
 }
 
-// stock returns how much is there now.
-func (of *supply) stock(now time.Duration) float64 {
-	if of.isTokens() {
-		return float64(of.bucket.Tokens(now))
+// availableNow returns how many tokens or permits can be taken without waiting.
+func (rl *rateLimit) availableNow(now time.Duration) float64 {
+	if rl.isTokens() {
+		return float64(rl.bucket.Tokens(now))
 	}
-	return float64(of.free)
+	return float64(rl.free)
 }
 
-// yields returns when so much will have been there, if it is taken as it comes.
-func (of *supply) yields(now time.Duration, amount float64) time.Duration {
+// availableAt returns the earliest time by which amount units have become available in total. Each unit counts as taken
+// as soon as it is available, so amount may exceed the bucket's capacity or the number of permits.
+//
+// Permits come back in rounds of MinHold. Say the limit is 10, MinHold is 60 s, 4 permits are free, and amount is 27.
+// That is 2 whole rounds and 7 permits, of which 3 are missing. The oldest leases give those back. If the third of
+// these permits was granted 20 s ago, it is back in 40 s, and the result is 40 + 2*60 s from now.
+func (rl *rateLimit) availableAt(now time.Duration, amount float64) time.Duration {
 	n := int64(min(math.Round(amount), AmountMax))
-	if of.isTokens() {
-		return of.bucket.ReadyAt(n)
+	if rl.isTokens() {
+		return rl.bucket.ReadyAt(n)
 	}
-	rounds := (n - 1) / int64(of.limit)
-	inLastRound := int((n-1)%int64(of.limit)) + 1
-	missing := float64(inLastRound - of.free)
+	rounds := (n - 1) / int64(rl.limit)
+	inLastRound := int((n-1)%int64(rl.limit)) + 1
+	missing := float64(inLastRound - rl.free)
 	at := now
-	hold := of.sem.def.MinHold
-	sample(min(int(missing), of.holders.Len()), func(i int, scale float64) {
-		if _, r, _ := of.holders.GetAt(i); missing > 0 {
+	hold := rl.sem.def.MinHold
+	sample(min(int(missing), rl.holders.Len()), func(i int, scale float64) {
+		if _, r, _ := rl.holders.GetAt(i); missing > 0 {
 			at = max(now, r.lease.Granted+hold)
-			missing = missing - scale*float64(r.taken(slices.Index(r.semaphores, of.sem)))
+			freed := r.taken(slices.Index(r.semaphores, rl.sem))
+			missing -= scale * float64(freed)
 		}
 	})
-	return at + min(time.Duration(rounds), budget.PeriodMax/hold)*hold
+	return at + min(time.Duration(rounds), budget.PeriodMax/hold)*hold // The bound prevents an overflow.
 }
 
-// due returns when r is served if holders take no time and nobody else comes.
+// due returns when r would be granted if all holders released at once and no new request arrived. It first counts only
+// the waiters ahead of r in its own subqueue, and then adds what other subqueues take of the common limits.
 func (s *State) due(r *request) time.Duration {
 	due := s.now
 	for _, sem := range r.semaphores {
 		due = max(due, sem.budgets.BackoffUntil())
 	}
-	supplies := s.supplies(r)
-	if len(supplies) == 0 {
+	rateLimits := s.rateLimits(r)
+	if len(rateLimits) == 0 {
 		return due
 	}
 	own := s.subqueueOf(r)
@@ -173,33 +199,36 @@ func (s *State) due(r *request) time.Duration {
 	if own != nil {
 		ahead = float64(countBefore(own.requestSet, r.waiter.entry))
 	}
-	for _, of := range supplies {
-		due = max(due, of.yields(s.now, of.needOfFirst(own, ahead)+of.need(r)))
+	for _, rl := range rateLimits {
+		due = max(due, rl.availableAt(s.now, rl.needOfFirst(own, ahead)+rl.need(r)))
 	}
 	for _, sem := range r.semaphores {
 		if len(sem.def.LimitsOrNone().Budgets) == 0 && sem.def.MinHold == 0 {
 			continue
 		}
-		rivals := s.rivals(sem, r, own)
-		for _, of := range supplies {
-			if of.sem == sem && !of.own {
-				due = s.dueAmong(rivals, &of, r, of.needOfFirst(own, ahead), due)
+		competitors := s.competitors(sem, r, own)
+		for _, rl := range rateLimits {
+			if rl.sem == sem && !rl.perShare {
+				due = s.dueWithCompetitors(competitors, &rl, r, rl.needOfFirst(own, ahead), due)
 			}
 		}
 	}
 	return min(due, s.now+budget.PeriodMax)
 }
 
-// dueAmong returns how far rivals put off r, which is due then without them, and has so much ahead in its own subqueue.
-// The longer it waits, the more of them get ready.
-func (s *State) dueAmong(rivals []rival, of *supply, r *request, ahead float64, due time.Duration) time.Duration {
-	for range forecastRounds {
-		amount := ahead + of.need(r)
-		for _, other := range rivals {
-			servedBefore := min(other.readyBy(due), of.turnsBefore(other.subqueue, r, ahead))
-			amount += other.scale * of.needOfFirst(other.subqueue, servedBefore)
+// dueWithCompetitors returns when rl can serve r if the competitors take of it too. due is the forecast so far, and
+// unitsAhead is what the waiters before r in its own subqueue take. The longer r waits, the more competing requests get
+// ready and delay r further, so the computation is repeated until the time stops growing.
+func (s *State) dueWithCompetitors(
+	competitors []competitor, rl *rateLimit, r *request, unitsAhead float64, due time.Duration,
+) time.Duration {
+	for range forecastIterationsMax {
+		amount := unitsAhead + rl.need(r)
+		for _, other := range competitors {
+			servedBefore := min(other.readyBy(due), rl.turnsBefore(other.subqueue, r, unitsAhead))
+			amount += other.scale * rl.needOfFirst(other.subqueue, servedBefore)
 		}
-		later := of.yields(s.now, amount)
+		later := rl.availableAt(s.now, amount)
 		if later <= due {
 			break
 		}
@@ -208,95 +237,109 @@ func (s *State) dueAmong(rivals []rival, of *supply, r *request, ahead float64, 
 	return due
 }
 
-// turnsBefore returns how often the subqueue of another share is served before r, since shares get equal amounts.
-func (of *supply) turnsBefore(other *subqueue, r *request, ahead float64) float64 {
-	ss := of.sem.shares
+// turnsBefore returns at most how many requests of the subqueue other are served before r. Shares get equal amounts, so
+// another share gets about unitsAhead, which is what r's share takes before r. No turns are taken without shares, if
+// the other requests cost nothing, or if an operator has promoted r. The result is then the length of other.
+func (rl *rateLimit) turnsBefore(other *subqueue, r *request, unitsAhead float64) float64 {
+	ss := rl.sem.shares
 	all := float64(other.Len())
-	mean := of.needOfFirst(other, all) / all
+	mean := rl.needOfFirst(other, all) / all
 	if ss == nil || mean <= 0 || r.promoted() {
 		return all
 	}
-	if b := of.bucket; of.isTokens() && ss.scarce[b.Name()] {
-		ahead += (ss.startTag(ss.of(r.permits(of.sem).Share)) - ss.startTag(other.share)) / b.Seconds(1)
+	if b := rl.bucket; rl.isTokens() && ss.scarce[b.Name()] {
+		// The share that has used less catches up first. A tag counts past use in seconds of refill (share_tags.go).
+		ownShare := ss.of(r.permits(rl.sem).Share)
+		leadSeconds := ss.startTag(ownShare) - ss.startTag(other.share)
+		unitsAhead += leadSeconds / b.Seconds(1)
 	}
-	return max(0, math.Floor(ahead/mean+1e-6)+1)
+	// The other share may win a tie, which is one more turn. epsilon keeps a rounding error from hiding the tie.
+	const epsilon = 1e-6
+	return max(0, math.Floor(unitsAhead/mean+epsilon)+1)
 }
 
-// rival is another subqueue with requests that may be served before one.
-type rival struct {
+// competitor is another subqueue, whose requests may be served before the request that is being forecast. They are
+// ready once their separate limits allow them: those of their share, and of semaphores that the request does not need.
+type competitor struct {
 	subqueue *subqueue
+	// requests is how many of the subqueue's waiters compete.
 	requests float64
-	// atOnce is how many of the requests its other limits have stock for now.
-	atOnce float64
+	// readyAtFirst is how many of the requests are ready together with the first one.
+	readyAtFirst float64
 	// scale is how many subqueues this one stands for in a sample.
 	scale float64
-	// first and last are the times at which its other limits allow the first and the last of the requests.
+	// first and last are when the first and the last of the requests are ready. first may be Never.
 	first, last time.Duration
 }
 
-func (o *rival) readyBy(at time.Duration) float64 {
+// readyBy returns how many of the requests are ready by the time at. It interpolates linearly between first and last.
+func (c *competitor) readyBy(at time.Duration) float64 {
 	switch {
-	case at < o.first:
+	case at < c.first:
 		return 0
-	case at >= o.last:
-		return o.requests
+	case at >= c.last:
+		return c.requests
 	}
-	return math.Floor(o.atOnce + (o.requests-o.atOnce)*float64(at-o.first)/float64(o.last-o.first))
+	return math.Floor(c.readyAtFirst + (c.requests-c.readyAtFirst)*float64(at-c.first)/float64(c.last-c.first))
 }
 
-// rivals returns the subqueue that is first at a semaphore, and a sample of the others but r's own.
-func (s *State) rivals(sem *semaphore, r *request, own *subqueue) (list []rival) {
+// competitors returns the subqueue whose turn it is at sem, and a sample of the other subqueues. It leaves out own,
+// which is the subqueue of r.
+func (s *State) competitors(sem *semaphore, r *request, own *subqueue) (list []competitor) {
 	var first *subqueue
 	if head := sem.firstCandidate(); head != nil && head.waiter.subqueue != own {
 		first = head.waiter.subqueue
-		list = append(list, s.newRival(sem, first, r, 1))
+		list = append(list, s.newCompetitor(sem, first, r, 1))
 	}
 	if subqueues := &sem.queue.subqueues; sem.shares != nil || subqueues.Len() <= samplesMax {
 		sample(subqueues.Len(), func(i int, scale float64) {
-			if _, l, _ := subqueues.GetAt(i); l != own && l != first {
-				list = append(list, s.newRival(sem, l, r, scale))
+			if _, sub, _ := subqueues.GetAt(i); sub != own && sub != first {
+				list = append(list, s.newCompetitor(sem, sub, r, scale))
 			}
 		})
 		return list
 	}
-	// A sample of subqueues would miss one long one.
+	// A sample of many subqueues could miss a single long one, so this samples the waiters ahead of r instead.
 	sample(countBefore(sem.queue.present, r.waiter.entry), func(i int, scale float64) {
 		e, _ := sem.queue.present.GetAt(i)
-		if l := e.r.waiter.subqueue; l != nil && l != own && l != first {
-			other := s.newRival(sem, l, r, scale)
-			other.scale /= other.requests
+		if sub := e.r.waiter.subqueue; sub != nil && sub != own && sub != first {
+			other := s.newCompetitor(sem, sub, r, scale)
+			other.scale /= other.requests // This turns a number of waiters into a number of subqueues.
 			list = append(list, other)
 		}
 	})
 	return list
 }
 
-func (s *State) newRival(sem *semaphore, l *subqueue, r *request, scale float64) rival {
-	o := rival{subqueue: l, requests: float64(l.Len()), scale: scale, first: s.now}
+// newCompetitor describes how sub competes with r at sem. Between shares all waiters of sub compete, since shares take
+// turns. Without shares, or if r is promoted, only the waiters ahead of r in the queue compete.
+func (s *State) newCompetitor(sem *semaphore, sub *subqueue, r *request, scale float64) competitor {
+	c := competitor{subqueue: sub, requests: float64(sub.Len()), scale: scale, first: s.now}
 	if sem.shares == nil || r.promoted() {
-		o.requests = float64(countBefore(l.requestSet, r.waiter.entry))
+		c.requests = float64(countBefore(sub.requestSet, r.waiter.entry))
 	}
-	head, _ := l.Min()
+	head, _ := sub.Min()
 	for _, other := range head.r.semaphores {
-		o.first = max(o.first, other.budgets.BackoffUntil())
+		c.first = max(c.first, other.budgets.BackoffUntil())
 		p := head.r.permits(other)
 		capped := other.shareRoom(p.Share) < p.Weight
 		fullElsewhere := !slices.Contains(r.semaphores, other) && other.available() < p.Weight
 		waitsForHolders := (capped || fullElsewhere) && other.cooling == 0 && !other.observes(head.r)
 		if other.closed() || waitsForHolders { // Time alone does not end such a wait.
-			o.first = Never
+			c.first = Never
 		}
 	}
-	o.atOnce = o.requests
-	for _, of := range s.supplies(head.r) {
-		if of.own || !slices.Contains(r.semaphores, of.sem) {
-			all := of.needOfFirst(l, o.requests)
-			o.first = max(o.first, of.yields(s.now, of.need(head.r)))
-			o.last = max(o.last, of.yields(s.now, all))
+	c.readyAtFirst = c.requests
+	for _, rl := range s.rateLimits(head.r) {
+		separateLimit := rl.perShare || !slices.Contains(r.semaphores, rl.sem)
+		if separateLimit {
+			all := rl.needOfFirst(sub, c.requests)
+			c.first = max(c.first, rl.availableAt(s.now, rl.need(head.r)))
+			c.last = max(c.last, rl.availableAt(s.now, all))
 			if all > 0 {
-				o.atOnce = min(o.atOnce, max(1, o.requests*of.stock(s.now)/all))
+				c.readyAtFirst = min(c.readyAtFirst, max(1, c.requests*rl.availableNow(s.now)/all))
 			}
 		}
 	}
-	return o
+	return c
 }

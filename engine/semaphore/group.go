@@ -9,17 +9,25 @@ import (
 )
 
 // A newer request can make older ones pointless, as a build of a new commit does. Requests of one user for the same
-// semaphores with the same Acquire.Supersede form a group, whose newest request ends the one that waits. With
-// SupersedeHolders it also revokes the leases of the group, and waits for their end.
+// semaphores with the same Acquire.Supersede form a group. Say build 1 holds a permit, build 2 waits, and build 3
+// arrives. Build 2 then fails with ErrSuperseded, and build 1 goes on.
+//
+// If build 3 has set SupersedeHolders, it also revokes the lease of build 1, which tells that holder to stop and
+// release. Until the lease has ended, build 3 is deferred (stateDeferred): it keeps its place in the queue but is
+// passed over, even if permits are free. So the two builds do not run together.
+//
+// Stopping build 1 is useless if build 3 cannot start anyway. Say build 3 may wait for 1 minute, but is due only in 30
+// minutes, which means that its budget cannot pay sooner (forecast.go). Build 3 then spares the holders: it waits, and
+// leaves their leases alone. If a refund fills the budget after 10 s, supersedeIfDue revokes the lease after all.
 
 // waitRefundMax limits the time that a request gets back in resumeDeferred. The clients give up 15 s after their
 // deadline, and the answer must reach them before that.
 const waitRefundMax = 10 * time.Second
 
-// group is of requests that supersede each other, see Acquire.Supersede.
+// group is a set of requests of which the newest supersedes the others. See Acquire.Supersede.
 type group struct {
 	groupKey
-	// members has the requests that wait, hold, or have ended within EndedKept, by arrival.
+	// members has the requests that wait or hold, or whose lease has ended within EndedKept, by arrival.
 	members requestSet
 	// holders has the leases that are not revoked, by fence.
 	holders requestSet
@@ -31,9 +39,10 @@ type group struct {
 
 type groupKey struct{ name, principal, semaphores string }
 
-func (g *group) tookOver() string { return supersededBy(g.name).Detail }
+func (g *group) supersededReason() string { return supersededBy(g.name).Detail }
 
-// supersededBy is the error for an older request of a group. A tombstone does not know its name.
+// supersededBy returns the error for an older request of a group. group is "" if only a tombstone (ended.go) is left of
+// the request, since a tombstone does not store the name.
 func supersededBy(group string) *Error {
 	return &Error{
 		Kind:   ErrSuperseded.Kind,
@@ -78,9 +87,11 @@ func (s *State) leaveGroup(r *request) {
 	}
 }
 
-// supersede ends the older request of r's group that waits; who is away hears it on coming back. It rejects r and
-// returns false if r is an older one itself, which comes back. The newer one may have ended since: what it did would be
-// undone.
+// supersede makes r the newest request of its group, ends the older request that waits, and reports whether r may go
+// on. If the older request's caller is away between two calls, its next call gets the error.
+//
+// r may itself be an older request that comes back with its first arrival, as after a failover. Then supersede ends r
+// and returns false. It does so even if the newer request has finished, or an old deployment would undo a newer one.
 func (s *State) supersede(r *request) bool {
 	g := r.group
 	if g == nil {
@@ -101,8 +112,9 @@ func (s *State) endSuperseded(r *request) {
 	s.endWaiter(r, endSuperseded, r.group.name, supersededBy(r.group.name))
 }
 
-// endWaiter ends a request that has no lease. It is remembered for EndedKept, or its repetition would queue again.
-func (s *State) endWaiter(r *request, how, reason string, err *Error) {
+// endWaiter ends a request that was not granted, and sends err to its caller if one is waiting. The request is kept for
+// EndedKept with endCause and reason, so that a retry gets the error too and does not queue again.
+func (s *State) endWaiter(r *request, endCause, reason string, err *Error) {
 	s.endPromotion(r)
 	if r.state != stateAway {
 		s.fail(r.latestAcquireID, err)
@@ -112,7 +124,7 @@ func (s *State) endWaiter(r *request, how, reason string, err *Error) {
 	}
 	s.stopAlarm(&r.waiter.timeout)
 	r.state = stateEnded
-	r.endCause = how
+	r.endCause = endCause
 	r.reason = reason
 	r.endedAt = s.now
 	r.waiter = nil
@@ -122,13 +134,13 @@ func (s *State) endWaiter(r *request, how, reason string, err *Error) {
 	s.trimEnded(r)
 }
 
-// storesEnd reports whether the format has the way in which r ended.
+// storesEnd reports whether the cluster's storage format can store r.endCause.
 func (s *State) storesEnd(r *request) bool {
 	return r.endCause != endSuperseded || s.format >= storage.FormatSuperseded
 }
 
-// outdated reports whether the group of r has a newer request.
-func (r *request) outdated() bool {
+// hasNewerInGroup reports whether the group of r has a newer request.
+func (r *request) hasNewerInGroup() bool {
 	if r.group == nil {
 		return false
 	}
@@ -136,19 +148,21 @@ func (r *request) outdated() bool {
 	return latest.r != r
 }
 
-// dueWithin reports whether time alone would let r be served before a wait is over.
+// dueWithin reports whether budgets, backoffs, MinHold and the pause after a loss of data all allow r within wait.
 func (s *State) dueWithin(r *request, wait time.Duration) bool {
 	return max(s.restUntil, s.due(r)) < s.now+wait
 }
 
-// supersedeIfDue is for a first candidate that has spared the holders of its group, because it was not due within its
-// wait. If it is due now after all, supersedeIfDue supersedes them and returns true. It waits for the end of a pause,
-// during which nobody is superseded.
+// supersedeIfDue is called when it is the turn of r, which has spared the holders of its group so far. If r is due now
+// or could be granted, supersedeIfDue supersedes those holders and returns true. Otherwise it arranges to be called
+// again, by an alarm or by wakeSparing. It does nothing while a semaphore of r is closed, as by an operator's pause.
 func (s *State) supersedeIfDue(r *request) bool {
 	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
 		return false
 	}
-	if due := max(s.restUntil, s.due(r)); due > s.now && s.findBlocker(r) >= 0 {
+	due := max(s.restUntil, s.due(r))
+	mustWait := due > s.now && s.findBlocker(r) >= 0
+	if mustWait {
 		s.setAlarm(&r.awaitedAsHead().alarm, due)
 		for _, sem := range r.semaphores {
 			if !slices.Contains(sem.queue.sparing, r) {
@@ -164,8 +178,8 @@ func (s *State) supersedeIfDue(r *request) bool {
 	return true
 }
 
-// wakeSparing has supersedeIfDue called again for the requests that need a semaphore, wherever they wait. They may be
-// due earlier, because a rival has left its queue or a budget has got more.
+// wakeSparing has supersedeIfDue called again for the sparing requests that need sem, at whichever semaphore they wait.
+// They may be due earlier now, because another waiter has left the queue of sem or a budget has gained tokens.
 func (s *State) wakeSparing(sem *semaphore) {
 	if len(sem.queue.sparing) == 0 {
 		return
@@ -178,35 +192,35 @@ func (s *State) wakeSparing(sem *semaphore) {
 	}
 }
 
-// stopSparing supersedes the holders for a request that is in the queue.
+// stopSparing supersedes the holders that the waiter r has spared, and defers r if revoked leases are left.
 func (s *State) stopSparing(r *request) {
 	r.waiter.sparesHolders = false
 	s.supersedeHolders(r)
 	if r.group.revoked.Len() > 0 {
 		s.dequeue(r)
-		s.enqueue(r, false)
+		s.enqueue(r, false /* away */) // enqueue sees the revoked leases, and chooses stateDeferred.
 	}
 }
 
-// supersedeHolders revokes the leases of r's group, and breaks those whose holders would not understand that. It does
-// nothing while r has to wait for the end of a pause.
+// supersedeHolders revokes the leases of r's group. If the holder's client or the storage format does not support
+// revocation, it breaks the lease instead, which ends it at once. It does nothing while a semaphore of r is closed.
 //
-// r then waits for those leases even if permits are free, because its caller wants the old work to be over.
+// r then waits for revoked leases even if permits are free, because its caller wants the old work to be over.
 func (s *State) supersedeHolders(r *request) {
 	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
 		return
 	}
 	for _, e := range r.group.holders.Items() {
 		if e.r.revocable && s.format >= storage.FormatRevoke {
-			s.revoke(e.r, r.group.tookOver())
+			s.revoke(e.r, r.group.supersededReason())
 		} else {
-			e.r.reason = r.group.tookOver()
+			e.r.reason = r.group.supersededReason()
 			s.endLease(e.r, EndBroken)
 		}
 	}
 }
 
-// resumeDeferred puts the newest request of a group into its subqueue once the revoked leases have ended.
+// resumeDeferred lets the newest request of a group compete for permits again once the revoked leases have ended.
 //
 // Others could pass the request meanwhile, and take a token that it needs. If it timed out now, it would have stopped
 // the old job for nothing. So it gets back the time that it spent on the revoked leases, but at most its own wait and
@@ -217,16 +231,18 @@ func (s *State) resumeDeferred(g *group) {
 		return
 	}
 	s.dequeue(r)
-	s.enqueue(r, false)
+	s.enqueue(r, false /* away */)
 	refund := min(s.now-r.waiter.deferredAt, r.waiter.wait, waitRefundMax)
 	s.stopAlarm(&r.waiter.timeout)
 	s.setAlarm(&r.waiter.timeout, max(s.now, r.waiter.deadline)+refund)
 }
 
-// handoverToOutlast returns until when a new leader holds r back for the last leader's waiters, if r must not time out
-// before then. Otherwise it returns 0. Only a request with SupersedeHolders whose group has no holder left waits on,
-// because it may have spent its wait on stopping them under the last leader. That takes ReturnMax at most. The request
-// does not outlast the pause after a loss of data, which can take hours.
+// handoverToOutlast returns the time before which r must not time out because of a failover, or 0 if there is none.
+//
+// A new leader holds grants back for up to ReturnMax, until the last leader's waiters are back (failover.go). r may
+// have spent its wait on stopping the old job under the last leader, and would now time out with nothing gained. So a
+// request with SupersedeHolders whose group has no holder left waits until that handover is over. It does not outlast
+// the pause after a loss of data, which can take hours.
 func (s *State) handoverToOutlast(r *request) (until time.Duration) {
 	hasSuperseded := r.waiter.awaitsRevoked && r.group.holders.Len() == 0
 	if !hasSuperseded || r.state != stateWaiting || s.now < s.restUntil {

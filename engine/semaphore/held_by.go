@@ -2,7 +2,7 @@ package semaphore
 
 import "time"
 
-// This file finds the lease that a refusal names, and decides no grant.
+// A caller that is refused wants to know who has the permits. This file finds that lease, and decides no grant.
 
 // HeldBy is the oldest of the leases that kept a request from its permits. Show it only to callers who may list the
 // semaphore's leases.
@@ -16,10 +16,11 @@ type HeldBy struct {
 	Age time.Duration `json:"age"`
 }
 
-// heldBy returns the held lease with the lowest fence among those that cause an obstacle, or nil if there is none.
+// heldBy returns the held lease with the lowest fence: of the semaphore if o says that it is full, or of the share
+// (tenant) if o says that the share is at its cap. It returns nil for other causes, or if no lease is held.
 //
-// With MinHold, thousands of ended leases may come first, since their permits still cool. An ended lease is never held
-// again, and new leases get higher fences. So each search begins where the last one stopped.
+// An ended lease stays among the holders until its MinHold is over, so thousands of those may come first. An ended
+// lease is never held again, and new leases get higher fences. So each search begins where the last one stopped.
 func (s *State) heldBy(sem *semaphore, o Obstacle) (oldest *HeldBy) {
 	if o.Cause != CausePermits && o.Cause != CauseShare {
 		return nil

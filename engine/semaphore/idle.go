@@ -10,12 +10,13 @@ import (
 )
 
 // A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the
-// memory when it has been idle for long enough, which means that nobody holds it or waits for it, and no permit cools.
+// memory when it has been idle for long enough. It is not idle but needed while it has holders, waiters, permits that
+// MinHold still blocks, or an operator's promotion, or while it overrides its template's pause.
 //
 // Say user/bob has spent 30 of its 100 tokens, and goes idle. Usually it stays for UnusedKept and until its budget is
 // full again, and is then dropped without a trace. If many names are idle, it is unloaded after a minute instead: the
-// semaphore is dropped, and only its balance of 70 stays in the ledger. Its next request makes the semaphore again from
-// the template and that balance (find.go).
+// semaphore is dropped, and only its balance of 70 stays in the ledger, which is the map of such balances. Its next
+// request makes the semaphore again from the template and that balance (find.go).
 //
 // An idle name is not unloaded at once, because loading it again writes three records, and operators expect to find a
 // name that was just used in the lists.
@@ -36,16 +37,16 @@ const (
 // so.
 func (s *State) dropIfUnused(sem *semaphore) {
 	unloadEarly := s.unloadable(sem) && s.idle.Used() > idleMany
-	kept := sem.def.ExpiresIn // With 0 it is kept for ever.
+	idleTimeout := sem.def.ExpiresIn // With 0 the semaphore is kept for ever.
 	if unloadEarly && sem.def.HasBudgets() {
-		kept = cmp.Or(kept, idleKept)
+		idleTimeout = cmp.Or(idleTimeout, idleKept)
 	} else if !sem.declared {
-		kept = cmp.Or(kept, UnusedKept)
+		idleTimeout = cmp.Or(idleTimeout, UnusedKept)
 	}
-	if sem.needed() || (kept > 0 && s.wouldLoseState(sem)) {
+	if sem.needed() || (idleTimeout > 0 && s.wouldLoseState(sem)) {
 		sem.usedAt = s.now
 	}
-	until := sem.usedAt + kept
+	until := sem.usedAt + idleTimeout
 	if !unloadEarly {
 		until = max(until, sem.budgets.FullAt())
 	}
@@ -56,22 +57,22 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	case sem.orphaned && !sem.needed():
 		s.dropShareBalances(sem)
 		s.drop(sem)
-	case kept > 0 && s.now >= until:
+	case idleTimeout > 0 && s.now >= until:
 		s.unload(sem)
-	case kept > 0:
+	case idleTimeout > 0:
 		s.setAlarm(&sem.alarm, until)
 		s.offerForEviction(sem)
 	}
 }
 
-// wouldLoseState reports whether a semaphore without a template has a pause or balances of shares, which its successor
-// would lack.
+// wouldLoseState reports whether a semaphore without a template has a pause or balances of tenants, which it would lack
+// if it were dropped and created again.
 func (s *State) wouldLoseState(sem *semaphore) bool {
 	return sem.template == "" && (sem.def.Paused || s.firstShareBalance(sem.name) != nil)
 }
 
-// unloadable reports whether a template and a balance could make a semaphore again. Formats before 4 store no balance
-// by itself.
+// unloadable reports whether a template and a balance could make a semaphore again. Storage formats before 4 cannot
+// store a balance without its semaphore.
 func (s *State) unloadable(sem *semaphore) bool {
 	return sem.template != "" && s.format >= storage.FormatStoredBalances
 }

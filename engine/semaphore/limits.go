@@ -27,10 +27,12 @@ const (
 	// DescriptionMax bounds a description, in bytes.
 	DescriptionMax = definition.DescriptionMax
 	// ConfigMax bounds a policy's configuration, in bytes.
-	ConfigMax     = definition.ConfigMax
+	ConfigMax = definition.ConfigMax
+	// MaxWaitersMax is the largest MaxWaiters that a definition may have.
 	MaxWaitersMax = definition.MaxWaitersMax
-	PriorityMax   = 100
-	// PriorityStep is the head start that one step of priority gives.
+	// PriorityMax is the highest priority, and its negative is the lowest.
+	PriorityMax = 100
+	// PriorityStep is how much earlier a request counts as having arrived for each step of its priority.
 	PriorityStep = definition.PriorityStep
 
 	// WaitMax is how long a request may stay in the queue.
@@ -41,15 +43,15 @@ const (
 
 	// PlaceKept is how long a place in the queue is kept for a client that is away.
 	PlaceKept = 15 * time.Second
-	// PlaceValid is how long an Acquire.Arrival counts.
+	// PlaceValid is how long a client can get its place in the queue back by sending Acquire.Arrival.
 	PlaceValid = 10 * time.Minute
-	// ReturnMax is the longest that a new leader waits for the waiters of the last one. It waits for those who have
-	// waited at least as long.
+	// ReturnMax is the longest that a new leader holds grants back for the waiters of the last leader. It does so only
+	// for waiters that had been in the queue for at least ReturnMax.
 	ReturnMax = 4 * time.Second
 	// EndedKept is how long the state remembers how a lease ended.
 	EndedKept = tombstone.Kept
-	// EndedMax is how many ended leases are remembered in full. Of the others only a tombstone is left, and in format 2
-	// nothing.
+	// EndedMax is how many ended leases are remembered in full. Older ones leave only a tombstone, which has hashes and
+	// the cause of the end. In storage format 2 they leave nothing.
 	EndedMax = 100_000
 	// UnusedKept is how long a semaphore that was created on use outlives its last use.
 	UnusedKept = time.Hour
