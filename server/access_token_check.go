@@ -32,8 +32,8 @@ func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
 	}
 }
 
-// ofAll refuses a token that is limited to some semaphores, for a handler that concerns all of them.
-func ofAll(h handler) handler {
+// unrestricted refuses a token that is limited to some semaphores, for a handler that concerns all of them.
+func unrestricted(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
 		if err := who.MayUseAll(nil); err != nil {
 			return err

@@ -646,7 +646,7 @@ func (n nodes) withDeprecatedRecovery(without []string) any {
 func (s *Server) deprecatedRoutes(handle func(pattern, scope string, h handler)) {
 	handle("GET /problems", auth.ScopeNone, listProblems)
 	handle("GET /swagger.json", auth.ScopeNone, showSwagger)
-	handle("POST /v1/nodes/:node/readmit", auth.ScopeOperate, ofAll(readmitNode))
+	handle("POST /v1/nodes/:node/readmit", auth.ScopeOperate, unrestricted(readmitNode))
 }
 
 // listProblems lists the kinds of errors.

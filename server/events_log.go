@@ -74,7 +74,7 @@ type event struct {
 	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
 
 	// act says that an operator did it.
-	act bool
+	audit bool
 	// unlisted says that the act goes only to the server's log and to streams. It is neither stored nor listed.
 	unlisted bool
 	// number is the number in ID, or 0 if the event was loaded from the store.
@@ -95,7 +95,7 @@ func previousPolicyOf(before, after *engine.Definition) *previousPolicy {
 	if old.Name == after.Policy.Name && old.Config == after.Policy.Config {
 		return nil
 	}
-	config := fmt.Sprintf("%.*s", actTextMax, old.Config)
+	config := fmt.Sprintf("%.*s", auditTextMax, old.Config)
 	if config != old.Config {
 		config += "…"
 	}
@@ -116,7 +116,7 @@ type events struct {
 	// unlisted has the unlisted acts, the oldest first. They are not in kept.
 	unlisted []event
 	// droppedActs says that old acts were dropped to make room, by this leader or an earlier one.
-	droppedActs bool
+	droppedAudit bool
 	// last is the number of the newest event.
 	last    int64
 	changed chan struct{}
@@ -150,7 +150,7 @@ func (e *events) add(v event) {
 		e.unlisted = e.unlisted[max(0, len(e.unlisted)-unlistedMax):]
 	} else {
 		e.kept = append(e.kept, v)
-		e.trim(v.act)
+		e.trim(v.audit)
 	}
 	close(e.changed)
 	e.changed = make(chan struct{})
@@ -160,13 +160,13 @@ func (e *events) add(v event) {
 func (e *events) trim(acts bool) {
 	count := 0
 	for i := len(e.kept) - 1; i >= 0; i-- {
-		if e.kept[i].act != acts {
+		if e.kept[i].audit != acts {
 			continue
 		}
 		count++
 		if count > eventsMax {
 			e.kept = slices.Delete(e.kept, i, i+1)
-			e.droppedActs = e.droppedActs || acts
+			e.droppedAudit = e.droppedAudit || acts
 		}
 	}
 }
@@ -175,8 +175,8 @@ func (e *events) trim(acts bool) {
 func (e *events) completeSince() *time.Time {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	oldest := slices.IndexFunc(e.kept, func(v event) bool { return v.act })
-	if !e.droppedActs || oldest < 0 {
+	oldest := slices.IndexFunc(e.kept, func(v event) bool { return v.audit })
+	if !e.droppedAudit || oldest < 0 {
 		return nil
 	}
 	return new(e.kept[oldest].At)
@@ -229,13 +229,13 @@ func (e *events) locate(id string) (from int, seen int64) {
 
 // recordActs records what an operator did, as a stored event and in the log. Call it before the request is answered:
 // an operator who got an answer should find the act after a failover.
-func (s *Server) recordActs(r *http.Request, who *principal, acts ...event) {
-	_ = s.loadActs() // without them, a repeated request may be listed twice
+func (s *Server) recordAudit(r *http.Request, who *principal, acts ...event) {
+	_ = s.loadAuditLog() // without them, a repeated request may be listed twice
 	for _, v := range acts {
 		v.By = who.Name
 		v.Issuer = who.Issuer
 		v.Address = s.addressOf(r, who)
-		v.act = true
+		v.audit = true
 		s.metrics.Acted(v.Type)
 		fields := []any{"act", v.Type, "by", v.By, issuerAttr(who), "address", v.Address}
 		for name, value := range map[string]string{
@@ -256,15 +256,15 @@ func (s *Server) recordActs(r *http.Request, who *principal, acts ...event) {
 			}
 		}
 		s.log.Info("operator", fields...)
-		v.Reason = fmt.Sprintf("%.*s", actTextMax, v.Reason)
-		v.Definition = fmt.Sprintf("%.*s", actTextMax, v.Definition)
+		v.Reason = fmt.Sprintf("%.*s", auditTextMax, v.Reason)
+		v.Definition = fmt.Sprintf("%.*s", auditTextMax, v.Definition)
 		s.events.add(v)
 	}
-	s.saveActs()
+	s.saveAuditLog()
 }
 
 // actsOn returns an event for each semaphore of a lease.
-func actsOn(l *rules.Lease, act, reason string) (acts []event) {
+func eventsFor(l *rules.Lease, act, reason string) (acts []event) {
 	for _, p := range l.Permits {
 		acts = append(acts, event{
 			Type:      act,

@@ -13,7 +13,7 @@ func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 	withConfig := func(config string) string {
 		return `{"limit":1,"policy":{"name":"builtin:size","config":"` + config + `"}}`
 	}
-	long := "rows 3" + strings.Repeat(" ", actTextMax)
+	long := "rows 3" + strings.Repeat(" ", auditTextMax)
 	for _, path := range []string{db, "/v1/templates/jobs*"} {
 		s.expectStatus(201, "PUT", path, "limit=1")
 		for _, step := range []struct {
@@ -24,7 +24,7 @@ func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 			{"another setting", "PATCH", "limit=2", nil},
 			{"patched configuration", "PATCH", withConfig("rows 2"), &previousPolicy{"builtin:size", "rows 1"}},
 			{"replaced configuration", "PUT", withConfig(long), &previousPolicy{"builtin:size", "rows 2"}},
-			{"long one removed", "PUT", "limit=1", &previousPolicy{"builtin:size", long[:actTextMax] + "…"}},
+			{"long one removed", "PUT", "limit=1", &previousPolicy{"builtin:size", long[:auditTextMax] + "…"}},
 		} {
 			s.expectStatus(200, step.method, path, step.body)
 

@@ -16,20 +16,20 @@ import (
 
 const (
 	// actCountKey has the number of all acts that were ever stored.
-	actCountKey  = engine.ActsPrefix + "count"
-	actsPerBatch = 25
+	auditCountKey       = engine.ActsPrefix + "count"
+	auditEventsPerBatch = 25
 	// actTextMax is how many characters of a reason or a definition are stored. The log has the whole text.
-	actTextMax = 2000
+	auditTextMax = 2000
 )
 
 // storedAct is a part of the storage format.
-type storedAct struct {
+type auditRecord struct {
 	Number int   `json:"number"`
 	Event  event `json:"event"`
 }
 
 // actStore lets only one goroutine at a time load or save acts.
-type actStore struct {
+type auditStore struct {
 	// lock is a mutex in the form of a channel with capacity 1. It is held while the store waits for the engine.
 	lock chan struct{}
 	// term is the term in which the acts were loaded.
@@ -37,46 +37,46 @@ type actStore struct {
 }
 
 // loadActs adds the stored acts to the events, once in each term.
-func (s *Server) loadActs() error {
-	s.acts.lock <- struct{}{}
-	defer func() { <-s.acts.lock }()
+func (s *Server) loadAuditLog() error {
+	s.audit.lock <- struct{}{}
+	defer func() { <-s.audit.lock }()
 	leader, _ := s.engine.Leader()
-	if leader.Term == s.acts.term {
+	if leader.Term == s.audit.term {
 		return nil
 	}
 	values, err := s.engine.Read(s.ctx, engine.ActsPrefix)
 	if err != nil {
 		return err
 	}
-	var stored []storedAct
+	var stored []auditRecord
 	for key, value := range values {
-		if a := (storedAct{}); key != actCountKey && json.Unmarshal([]byte(value), &a) == nil {
+		if a := (auditRecord{}); key != auditCountKey && json.Unmarshal([]byte(value), &a) == nil {
 			stored = append(stored, a)
 		}
 	}
-	slices.SortFunc(stored, func(a, b storedAct) int { return cmp.Compare(a.Number, b.Number) })
+	slices.SortFunc(stored, func(a, b auditRecord) int { return cmp.Compare(a.Number, b.Number) })
 	s.events.merge(stored)
-	s.acts.term = leader.Term
+	s.audit.term = leader.Term
 	return nil
 }
 
 // saveActs writes the unsaved acts to the nodes, and waits for that. If it fails, a later call tries again.
-func (s *Server) saveActs() {
+func (s *Server) saveAuditLog() {
 	if s.engine.Format() < engine.FormatHistory || s.engine.Full() {
 		return
 	}
-	s.acts.lock <- struct{}{}
-	defer func() { <-s.acts.lock }()
-	for batch := range slices.Chunk(s.events.unsavedActs(), actsPerBatch) {
+	s.audit.lock <- struct{}{}
+	defer func() { <-s.audit.lock }()
+	for batch := range slices.Chunk(s.events.unsavedAuditEvents(), auditEventsPerBatch) {
 		err := s.engine.Change(s.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
-			count, _ := strconv.Atoi(read(actCountKey)) // A missing count is 0.
+			count, _ := strconv.Atoi(read(auditCountKey)) // A missing count is 0.
 			for _, v := range batch {
-				value, _ := stablejson.Marshal(storedAct{Number: count, Event: v}) // Strings and numbers cannot fail.
+				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v}) // Strings and numbers cannot fail.
 				key := engine.ActsPrefix + strconv.Itoa(count%eventsMax)
 				entries = append(entries, engine.Entry{Key: key, Value: string(value)})
 				count++
 			}
-			return append(entries, engine.Entry{Key: actCountKey, Value: strconv.Itoa(count)}), nil
+			return append(entries, engine.Entry{Key: auditCountKey, Value: strconv.Itoa(count)}), nil
 		})
 		if err != nil {
 			return
@@ -86,18 +86,18 @@ func (s *Server) saveActs() {
 }
 
 // retryActs stores the acts that could not be stored when they happened.
-func (s *Server) retryActs() {
-	if len(s.events.unsavedActs()) > 0 {
-		s.work.Go(s.saveActs)
+func (s *Server) retryAuditSave() {
+	if len(s.events.unsavedAuditEvents()) > 0 {
+		s.work.Go(s.saveAuditLog)
 	}
 }
 
-func (e *events) unsavedActs() (acts []event) {
+func (e *events) unsavedAuditEvents() (acts []event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	saved := e.savedUpTo.Load()
 	for i := range e.kept {
-		if v := &e.kept[i]; v.act && v.number > saved {
+		if v := &e.kept[i]; v.audit && v.number > saved {
 			acts = append(acts, *v)
 		}
 	}
@@ -106,11 +106,11 @@ func (e *events) unsavedActs() (acts []event) {
 
 // merge inserts the stored acts that are not yet among the events, each at its time. It keeps the order within both
 // lists, even if the clocks of two leaders differed.
-func (e *events) merge(stored []storedAct) {
+func (e *events) merge(stored []auditRecord) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if len(stored) > 0 && stored[0].Number > 0 {
-		e.droppedActs = true
+		e.droppedAudit = true
 	}
 	known := map[string]bool{}
 	for _, v := range e.kept {
@@ -127,7 +127,7 @@ func (e *events) merge(stored []storedAct) {
 			rest = rest[1:]
 		}
 		known[a.Event.ID] = true
-		a.Event.act = true
+		a.Event.audit = true
 		merged = append(merged, a.Event)
 	}
 	e.kept = slices.Concat(merged, rest)

@@ -44,7 +44,7 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 	if err := decode(w, r, &q); err != nil {
 		return err
 	}
-	if err := s.loadActs(); err != nil {
+	if err := s.loadAuditLog(); err != nil {
 		return err
 	}
 	hidden := func(v event) bool {

@@ -127,12 +127,12 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 	if err != nil {
 		return err
 	}
-	acts := actsOn(&broken.Lease, "lease_broken", reason)
+	acts := eventsFor(&broken.Lease, "lease_broken", reason)
 	for i := range acts {
 		acts[i].Policy = broken.Policy.Name
 		acts[i].Generation = broken.Policy.Generation
 	}
-	s.recordActs(r, who, acts...)
+	s.recordAudit(r, who, acts...)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who).asBroken())
 }
 

@@ -84,12 +84,12 @@ const outdatedWarningLasts = 24 * time.Hour
 // noteSkippedPause is engine.Config.SkippedPause. The event is stored like an operator's act, so that it outlasts this
 // leader.
 func (s *Server) noteSkippedPause() {
-	s.events.add(event{Type: "pause_skipped", Reason: "the nodes lost data, but the leader had all of it", act: true})
+	s.events.add(event{Type: "pause_skipped", Reason: "the nodes lost data, but the leader had all of it", audit: true})
 }
 
 // noteOutdated is engine.Config.Outdated. The event is stored like an operator's act, so that it outlasts this leader.
 func (s *Server) noteOutdated(warning string) {
-	s.events.add(event{Type: "data_outdated", Reason: warning, act: true})
+	s.events.add(event{Type: "data_outdated", Reason: warning, audit: true})
 }
 
 // outdatedWarning returns the warning of the last recent recovery that found outdated data or none, or else "".
@@ -182,7 +182,7 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 		r.URL.RawQuery = ""
 		return s.forward(w, r, who, leader, changed)
 	}
-	s.recordActs(r, who, event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
+	s.recordAudit(r, who, event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
 	result := s.nodes()
 	result.Warning = s.recoveryWarning()
 	return sendJSON(w, http.StatusOK, result.withDeprecatedRecovery(q.Without))
@@ -234,7 +234,7 @@ func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	if skipped > 0 {
-		s.recordActs(r, who, event{Type: "grants_resumed", Reason: q.Reason})
+		s.recordAudit(r, who, event{Type: "grants_resumed", Reason: q.Reason})
 	}
 	return sendJSON(w, http.StatusOK, s.nodes())
 }

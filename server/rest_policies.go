@@ -175,7 +175,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 			return err
 		}
 		sum := fmt.Sprintf("%x", sha256.Sum256(body))
-		s.recordActs(r, who, event{
+		s.recordAudit(r, who, event{
 			Type:   "policy_put",
 			Action: "uploaded_inactive",
 			Policy: put.Name,
@@ -241,7 +241,7 @@ func (s *Server) policyPut(
 	if len(put.Versions) > 0 {
 		v.SHA256 = put.Versions[0].SHA256
 	}
-	s.recordActs(r, who, v)
+	s.recordAudit(r, who, v)
 	return sendPolicy(w, status, put, who)
 }
 
@@ -267,7 +267,7 @@ func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *princ
 	if err := s.cfg.Policies.Delete(s.ctx, nameOf(r), c); err != nil {
 		return s.withDeprecatedUsers(err, nameOf(r), who)
 	}
-	s.recordActs(r, who, event{Type: "policy_deleted", Policy: nameOf(r)})
+	s.recordAudit(r, who, event{Type: "policy_deleted", Policy: nameOf(r)})
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

@@ -48,6 +48,6 @@ func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *prin
 	if err != nil {
 		return err
 	}
-	s.recordActs(r, who, actsOn(&lease, "waiter_promoted", reason)...)
+	s.recordAudit(r, who, eventsFor(&lease, "waiter_promoted", reason)...)
 	return sendJSON(w, http.StatusOK, promotion{ID: lease.ID, Holder: lease.Holder.Name, Granted: granted})
 }

@@ -54,7 +54,7 @@ func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 	if err != nil {
 		return err
 	}
-	s.recordActs(r, who, event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
+	s.recordAudit(r, who, event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
 	return sendSemaphore(w, http.StatusOK, &filled, warnOfIgnoredKey(r, "a refill")...)
 }
 
@@ -81,7 +81,7 @@ func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *pri
 	if err != nil {
 		return err
 	}
-	s.recordActs(r, who, event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
+	s.recordAudit(r, who, event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
 	answer := templateOf(&filled)
 	answer.Warnings = append(warnOfIgnoredKey(r, "a refill"), s.warnOfUnfilled(who, pattern)...)
 	return sendJSON(w, http.StatusOK, answer)

@@ -48,7 +48,7 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *princi
 	if waits(&revoked.Lease) {
 		act = "waiter_revoked"
 	}
-	s.recordActs(r, who, actsOn(&revoked.Lease, act, reason)...)
+	s.recordAudit(r, who, eventsFor(&revoked.Lease, act, reason)...)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who))
 }
 

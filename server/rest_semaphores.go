@@ -206,7 +206,7 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
 	did.Reason = withPauseReason(did.Reason, d.PauseReason)
-	s.recordActs(r, who, did)
+	s.recordAudit(r, who, did)
 	return sendSemaphore(w, status, &put, append(warnings, warningsOf(r, false, &d, &before, &put)...)...)
 }
 
@@ -304,7 +304,7 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 			return err
 		case ok:
 			did := map[bool]string{true: "paused", false: "resumed"}[*only.Paused]
-			s.recordActs(r, who, event{
+			s.recordAudit(r, who, event{
 				Type:      "semaphore_changed",
 				Semaphore: name,
 				Rev:       after.Rev,
@@ -329,7 +329,7 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		if err != nil {
 			return err
 		}
-		s.recordActs(r, who, event{
+		s.recordAudit(r, who, event{
 			Type:           "semaphore_changed",
 			Semaphore:      name,
 			Rev:            after.Rev,
@@ -419,7 +419,7 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 		Reason:     q.Reason,
 		Definition: describeSettings(&before.Definition),
 	}
-	s.recordActs(r, who, append(brokenBy(deleted, broken), deleted)...)
+	s.recordAudit(r, who, append(brokenBy(deleted, broken), deleted)...)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
@@ -429,7 +429,7 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 func brokenBy(deleted event, broken []*rules.Lease) (acts []event) {
 	counts := map[string]int{}
 	for _, l := range broken {
-		for _, act := range actsOn(l, "lease_broken", cmp.Or(deleted.Reason, "another of its semaphores was deleted")) {
+		for _, act := range eventsFor(l, "lease_broken", cmp.Or(deleted.Reason, "another of its semaphores was deleted")) {
 			counts[act.Semaphore]++
 			if counts[act.Semaphore] == 1 && act.Semaphore != deleted.Semaphore {
 				acts = append(acts, act)

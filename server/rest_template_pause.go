@@ -346,7 +346,7 @@ func (f *freeze) record(changes ...*freezeChange) {
 		reported := pauseChange{Template: act.Template, Semaphore: act.Semaphore, Ended: pauseOf(&c.before)}
 		f.result.Changed = append(f.result.Changed, reported)
 	}
-	f.server.recordActs(f.request, f.who, acts...)
+	f.server.recordAudit(f.request, f.who, acts...)
 }
 
 // recordUnlistedCount adds one event that counts the changes which the audit log does not list, if there are any.
@@ -361,5 +361,5 @@ func (f *freeze) recordUnlistedCount() {
 	}
 	reason := withPauseReason(fmt.Sprintf("%s %d more", verb, count), f.reason)
 	act := event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
-	f.server.recordActs(f.request, f.who, act)
+	f.server.recordAudit(f.request, f.who, act)
 }

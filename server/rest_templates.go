@@ -192,7 +192,7 @@ func (s *Server) storeTemplate(
 		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
 	did.Reason = withPauseReason(did.Reason, d.PauseReason)
-	s.recordActs(r, who, did)
+	s.recordAudit(r, who, did)
 	w.Header().Set("ETag", etag(put.Rev))
 	answer := templateOf(&put)
 	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
@@ -384,7 +384,7 @@ func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *pri
 		return err
 	}
 	did := event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
-	s.recordActs(r, who, did)
+	s.recordAudit(r, who, did)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

@@ -107,7 +107,7 @@ func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *princ
 		}
 		return err
 	}
-	s.recordActs(r, who, event{Type: "secret_rotated"})
+	s.recordAudit(r, who, event{Type: "secret_rotated"})
 	for _, warning := range warnOfIgnoredKey(r, "a rotation of the secret") {
 		s.log.Warn(warning, "by", who.Name) // The answer has no body.
 	}

@@ -72,7 +72,7 @@ func (s *Server) topUp(w http.ResponseWriter, r *http.Request, who *principal) e
 	if q.Key != nil && t.Key == "" {
 		result.Warnings = append(result.Warnings, "key is empty, so a repetition adds the amount again")
 	}
-	s.recordActs(r, who, event{Type: "budget_topped_up", Semaphore: name, Reason: describeTopUp(t, result, q.Reason)})
+	s.recordAudit(r, who, event{Type: "budget_topped_up", Semaphore: name, Reason: describeTopUp(t, result, q.Reason)})
 	return sendJSON(w, http.StatusOK, toppedUp{
 		Added:      result.Added,
 		Repeated:   result.Repeated,

@@ -62,7 +62,7 @@ func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *prin
 	}
 	if s.engine.Format() != before {
 		reason := fmt.Sprintf("storage format %d → %d", before, s.engine.Format())
-		s.recordActs(r, who, event{Type: "upgrade_finished", Reason: reason})
+		s.recordAudit(r, who, event{Type: "upgrade_finished", Reason: reason})
 	}
 	return s.showUpgrade(w, r, who)
 }

@@ -69,7 +69,7 @@ func (s *Server) endpoint(scope string, h handler) echo.HandlerFunc {
 }
 
 // routes is the table of the API. Some handlers are wrapped: leader forwards the request to the leader, listing queues
-// a user's requests for lists, and ofAll needs a token for all semaphores.
+// a user's requests for lists, and unrestricted needs a token for all semaphores.
 func (s *Server) routes() {
 	handle := func(pattern, scope string, h handler) {
 		method, path, _ := strings.Cut(pattern, " ")
@@ -84,7 +84,7 @@ func (s *Server) routes() {
 	handle("GET /healthz", auth.ScopeNone, s.healthz)
 	handle("GET /readyz", auth.ScopeNone, s.readyz)
 	handle("GET /leader", auth.ScopeNone, s.isLeader)
-	handle("GET /metrics", auth.ScopeRead, ofAll(s.showMetrics))
+	handle("GET /metrics", auth.ScopeRead, unrestricted(s.showMetrics))
 	handle("GET /openapi.json", auth.ScopeNone, s.showAPI)
 	handle("GET /channel.schema.json", auth.ScopeNone, s.showSchema)
 	handle("GET /import.schema.json", auth.ScopeNone, s.showImportSchema)
@@ -121,7 +121,7 @@ func (s *Server) routes() {
 	handle("GET /v1/history", auth.ScopeRead, leader(listing(s.showHistory)))
 	handle("GET /v1/events", auth.ScopeRead, s.whileReadable(leader(s.listEvents)))
 	handle("POST /v1/tokens", auth.ScopeOperate, s.makeToken)
-	handle("POST /v1/secret/rotate", auth.ScopeOperate, ofAll(s.rotateSecret))
+	handle("POST /v1/secret/rotate", auth.ScopeOperate, unrestricted(s.rotateSecret))
 
 	const template = "/v1/templates/:pattern"
 	handle("GET /v1/templates", auth.ScopeRead, leader(listing(s.listTemplates)))
@@ -139,18 +139,18 @@ func (s *Server) routes() {
 
 	handle("GET /v1/nodes", auth.ScopeRead, s.showNodes)
 	handle("GET /v1/upgrade", auth.ScopeRead, s.showUpgrade)
-	handle("POST /v1/upgrade/finish", auth.ScopeOperate, ofAll(s.finishUpgrade))
-	handle("GET /v1/backup", auth.ScopeOperate, ofAll(leader(listing(s.backup))))
-	handle("POST /v1/nodes/resume", auth.ScopeOperate, ofAll(leader(s.resumeGrants)))
-	handle("POST /v1/nodes/recover", auth.ScopeOperate, ofAll(s.recoverNodes))
+	handle("POST /v1/upgrade/finish", auth.ScopeOperate, unrestricted(s.finishUpgrade))
+	handle("GET /v1/backup", auth.ScopeOperate, unrestricted(leader(listing(s.backup))))
+	handle("POST /v1/nodes/resume", auth.ScopeOperate, unrestricted(leader(s.resumeGrants)))
+	handle("POST /v1/nodes/recover", auth.ScopeOperate, unrestricted(s.recoverNodes))
 
 	const ofPolicy = "/v1/policies/:name"
 	policy := s.needsPolicies
 	handle("GET /v1/policies", auth.ScopeRead, policy(s.listPolicies))
 	handle("GET "+ofPolicy, auth.ScopeRead, policy(s.getPolicy))
 	handle("GET "+ofPolicy+"/decisions", auth.ScopeOperate, policy(s.listDecisions))
-	handle("PUT "+ofPolicy, auth.ScopeOperate, ofAll(policy(s.putPolicy)))
-	handle("DELETE "+ofPolicy, auth.ScopeOperate, ofAll(policy(s.deletePolicy)))
+	handle("PUT "+ofPolicy, auth.ScopeOperate, unrestricted(policy(s.putPolicy)))
+	handle("DELETE "+ofPolicy, auth.ScopeOperate, unrestricted(policy(s.deletePolicy)))
 	handle("POST "+ofPolicy+"/evaluate", auth.ScopeOperate, policy(s.evaluatePolicy))
 
 	s.deprecatedRoutes(handle)

@@ -145,7 +145,7 @@ type Server struct {
 	asking   admission.Inflight
 	listings admission.Listings
 
-	acts     actStore
+	audit    auditStore
 	leaseLog monitor.LeaseLog
 
 	// rebooting is held while a machine asks for its reboot, so that a machine that asks twice gets one permit.
@@ -182,7 +182,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg, log: cfg.Log, id: rand.Text(), origins: origins, events: newEvents(),
-		acts:   actStore{lock: make(chan struct{}, 1)},
+		audit:  auditStore{lock: make(chan struct{}, 1)},
 		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
 	}
 	s.fileReports.lastAt = map[unusableFile]time.Time{}
@@ -249,7 +249,7 @@ func (s *Server) openEngine() error {
 		s.events.add(event{
 			Type:   "budgets_emptied",
 			Reason: "recent grants may be lost; permitd refill --all fills the quotas",
-			act:    true,
+			audit:  true,
 		})
 	}
 	e, err := engine.Open(cfg)

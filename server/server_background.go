@@ -71,8 +71,8 @@ func (s *Server) observe(o *observer, now time.Time) {
 	if !o.leads {
 		return
 	}
-	s.retryActs()
-	s.work.Go(func() { _ = s.loadActs() }) // outdatedWarning needs them. After an error, the next call tries again.
+	s.retryAuditSave()
+	s.work.Go(func() { _ = s.loadAuditLog() }) // outdatedWarning needs them. After an error, the next call tries again.
 	known := o.states
 	o.states = map[string]string{}
 	for _, n := range s.engine.Nodes() {
