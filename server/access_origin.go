@@ -37,7 +37,7 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	if isForwarded(r) {
-		_, err := s.verifyForwarded(r) // the replica that signed it has made these checks
+		_, err := s.verifyForwarded(r) // The replica that forwarded the request has checked its Host and Origin.
 		return err
 	}
 	if !s.servesHost(r.Host) {
@@ -45,7 +45,8 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 			r.Host)
 	}
 	p := r.URL.EscapedPath()
-	if (strings.Contains(p, "//") || strings.Contains(p, "/.")) && path.Clean(p) != strings.TrimSuffix(p, "/") {
+	mayNeedCleaning := strings.Contains(p, "//") || strings.Contains(p, "/.")
+	if mayNeedCleaning && path.Clean(p) != strings.TrimSuffix(p, "/") {
 		return badRequest("name",
 			"the path has an empty segment, as from an empty name or id, or . or ..; for a semaphore named .. use - in the path and ?name=..")
 	}
@@ -56,8 +57,8 @@ func isHealthCheck(r *http.Request) bool {
 	return r.URL.Path == "/healthz" || r.URL.Path == "/readyz" || r.URL.Path == "/leader"
 }
 
-// servesHost reports whether requests to a Host are served. A page whose name was rebound to 127.0.0.1 still sends its
-// own name.
+// servesHost reports whether the Host header names this server. That stops DNS rebinding: the owner of evil.example can
+// make that name resolve to 127.0.0.1, but the requests of its pages still have the Host evil.example.
 func (s *Server) servesHost(host string) bool {
 	if !s.cfg.LocalOnly && len(s.cfg.AllowHosts) == 0 {
 		return true
@@ -84,8 +85,9 @@ const (
 	corsMaxAge = "600"
 )
 
-// holderPath matches release and renew, which the lease string authorises. They allow credentials, because sendBeacon
-// always sends cookies. On any other route, a page could then use the user's session at a sign-in proxy.
+// holderPath matches the routes for release and renew, which the lease string alone authorises. Only they allow CORS
+// with credentials, which a closing page needs because sendBeacon always sends cookies. On any other route, credentials
+// would let a page use the user's session at a sign-in proxy.
 var holderPath = regexp.MustCompile(`^/v1(/semaphores/[^/]+)?/(release|renew)$`)
 
 // applyCORS refuses requests of pages from other origins, and lets those that are allowed read the answer.
@@ -100,7 +102,7 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	if origin == "" {
-		// This may be a link, for instance. The other page cannot read the answer.
+		// A link from another site sends no Origin. Such a read is harmless, since that site cannot see the answer.
 		if r.Method == http.MethodGet || r.Method == http.MethodHead {
 			return nil
 		}
@@ -160,7 +162,8 @@ var notOriginScheme = regexp.MustCompile(`^(ftps?|file|wss?|[htps]*)$`)
 func normalOrigin(text string) (string, error) {
 	u, err := url.Parse(text)
 	isURL := err == nil && u.Host != "" && (defaultPorts[u.Scheme] != "" || !notOriginScheme.MatchString(u.Scheme))
-	if !isURL || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" || u.User != nil {
+	isOrigin := isURL && strings.Trim(u.Path, "/") == "" && u.RawQuery == "" && u.Fragment == "" && u.User == nil
+	if !isOrigin {
 		return "", fmt.Errorf(
 			"%q is not an origin such as https://app.example, http://localhost:3000 or tauri://localhost", text)
 	}
@@ -173,6 +176,6 @@ func normalOrigin(text string) (string, error) {
 // sameHost reports whether a normalised origin is this server's own. Behind a proxy that ends TLS the scheme differs.
 // An app such as tauri://localhost is never the server, even if the server is localhost too.
 func sameHost(origin, host string) bool {
-	scheme, own, _ := strings.Cut(origin, "://")
-	return defaultPorts[scheme] != "" && own == strings.TrimSuffix(strings.ToLower(host), defaultPorts[scheme])
+	scheme, originHost, _ := strings.Cut(origin, "://")
+	return defaultPorts[scheme] != "" && originHost == strings.TrimSuffix(strings.ToLower(host), defaultPorts[scheme])
 }

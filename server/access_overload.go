@@ -43,10 +43,16 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 // admitConnection refuses a request whose user has too many connections. Renewals, releases, health checks and the
 // links between replicas are always served. The lease channel checks for itself, since it authenticates later.
 func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *principal, scope string) error {
-	switch isReplica := who.For == "GET "+replicaPath; {
-	case scope == auth.ScopeNone && !isReplica, admission.ConnOf(r).Assign(who.Name, isReplica):
+	isReplica := who.For == "GET "+replicaPath
+	if scope == auth.ScopeNone && !isReplica {
 		return nil
-	case scope == auth.ScopeHolder:
+	}
+	// Assign counts the connection against the user's quota. It admits a replica even beyond the quota.
+	admitted := admission.ConnOf(r).Assign(who.Name, isReplica)
+	if admitted {
+		return nil
+	}
+	if scope == auth.ScopeHolder { // A renewal or release is served, but may not keep its connection.
 		w.Header().Set("Connection", "close")
 		return nil
 	}
@@ -62,8 +68,9 @@ func (s *Server) SetLowMemory(low bool) {
 	if low {
 		quotas := s.quotas()
 		frozenUser = admission.Heaviest(quotas["memory"], quotas["connections"])
+		runtimeLimit := debug.SetMemoryLimit(-1) // A negative argument only reads the limit.
 		s.log.Warn("memory is low: the heaviest user gets no more connections, waiters or leases",
-			"user", frozenUser, "limit_mib", min(int64(s.cfg.MemoryLimit), debug.SetMemoryLimit(-1))>>20)
+			"user", frozenUser, "limit_mib", min(int64(s.cfg.MemoryLimit), runtimeLimit)>>20)
 	} else {
 		s.log.Info("memory is no longer low")
 	}
@@ -83,14 +90,14 @@ func (s *Server) CloseIdleConnections() {
 			address = c.holder.Address
 		}
 	}
-	s.http.SetKeepAlivesEnabled(false)
+	s.http.SetKeepAlivesEnabled(false) // As a side effect, net/http closes its idle connections.
 	s.http.SetKeepAlivesEnabled(true)
 	s.log.Warn("memory is nearly used up: closed idle connections",
 		"user", user, "channels", closed, "one_from", address)
 }
 
-// warnOfOverload logs each quota that is nine tenths used, and full nodes, once a minute. warned has the last times by
-// resource.
+// warnOfOverload logs a warning if the nodes are full, and one for each quota that is nine tenths used. It repeats each
+// warning at most once a minute. warned has the time of the last warning for each resource, and is updated.
 func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 	quotas := s.quotas()
 	if s.engine.Full() && now.Sub(warned["nodes"]) >= time.Minute {
@@ -117,11 +124,12 @@ func (s *Server) quotas() map[string]rules.QuotaStatus {
 	return quotas
 }
 
-// listing queues a user's requests for lists, and runs h when it is this request's turn. The turn ends when the
-// response begins, since the client may read it slowly.
+// listing wraps a handler that returns a list. Lists are expensive, so only admission.ListingsMax are built for a user
+// at a time, and further requests wait for their turn. A turn starts after the request's body is read, and ends when
+// the response begins, so that a slow client does not hold up the user's other requests.
 func (s *Server) listing(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
-		body, err := readBody(w, r, bodyMax) // before the turn, since the client may send it slowly
+		body, err := readBody(w, r, bodyMax)
 		if err != nil {
 			return err
 		}

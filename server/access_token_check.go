@@ -14,6 +14,8 @@ import (
 
 // This file finds out whose token a request has, and refuses it if the token lacks the scope of the route.
 
+// forwardedHeader authenticates a request from another replica. Its value is a signed principal, whose field For ties
+// the signature to one method and URI (see signRequest).
 const forwardedHeader = "Permitd-Forwarded"
 
 type principal = auth.Principal
@@ -32,7 +34,7 @@ func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
 	}
 }
 
-// unrestricted refuses a token that is limited to some semaphores, for a handler that concerns all of them.
+// unrestricted wraps a handler that concerns all semaphores, so that it refuses a token that is limited to some.
 func unrestricted(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
 		if err := who.MayUseAll(nil); err != nil {
@@ -64,7 +66,7 @@ func (s *Server) authenticate(r *http.Request, scope string) (*principal, error)
 	switch {
 	case err == nil:
 		return who, who.May(scope)
-	case scope == auth.ScopeHolder:
+	case scope == auth.ScopeHolder: // A renewal or release needs only its lease string.
 		return auth.Nobody, nil
 	}
 	return nil, err
@@ -73,7 +75,7 @@ func (s *Server) authenticate(r *http.Request, scope string) (*principal, error)
 // isForwarded reports whether a request claims to come from another replica.
 func isForwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "" }
 
-// verifyForwarded returns who asked the replica that forwarded a request. Without its signature the request is refused.
+// verifyForwarded checks the signature of a request from another replica, and returns the request's original sender.
 func (s *Server) verifyForwarded(r *http.Request) (*principal, error) {
 	who, err := s.auth.Verify(r.Header.Get(forwardedHeader), "forward")
 	request := r.Method + " " + r.RequestURI

@@ -8,17 +8,18 @@ import (
 )
 
 // A token is checked when a request begins, but it can later be revoked, or narrowed to fewer rights. This file then
-// ends what it no longer allows: a lease channel, the waiting requests and watches of one, or an event stream.
+// ends what the token no longer allows: a whole lease channel, single requests and watches on it, or an event stream.
 
-// reauthenticate closes a channel whose token was revoked, and refuses the waiting requests that a narrowed one does
-// not allow. Leases stay: their lease string would be enough to attach them.
+// reauthenticate closes the channel if its token was revoked. If the token was narrowed, it refuses the waiting
+// requests that are no longer allowed. Leases and attaches stay, because their lease string alone authorises them.
 func (c *channel) reauthenticate() {
 	who, err := c.server.auth.CheckRevocation(c.who.Load())
 	if err != nil {
 		c.close(closeUnauthenticated)
 		return
 	}
-	if c.who.Swap(who) == who {
+	previous := c.who.Swap(who)
+	if previous == who { // The token has not changed.
 		return
 	}
 	c.serving.Lock()
@@ -72,9 +73,13 @@ func (s *Server) whileReadable(h handler) handler {
 		defer cancel()
 		watching.Go(func() {
 			defer cancel()
-			for tokens := s.auth.Changes(); s.auth.StillReads(who, who.Semaphores) == nil; tokens = s.auth.Changes() {
+			for {
+				tokensChanged := s.auth.Changes() // Subscribe before the check, so that no change is missed.
+				if s.auth.StillReads(who, who.Semaphores) != nil {
+					return
+				}
 				select {
-				case <-tokens:
+				case <-tokensChanged:
 				case <-time.After(clientCheckEvery):
 				case <-ctx.Done():
 					return

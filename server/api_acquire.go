@@ -61,9 +61,10 @@ type holdRequest struct {
 	Grace duration `json:"grace,omitempty" swaggertype:"string" default:"0s" example:"30s"`
 }
 
-// buildAcquire makes the request for the engine, which checks whether the semaphores allow it.
+// buildAcquire converts q to the engine's request, and checks it against the rights of who. name is the semaphore, or
+// "" if q.Permits names the semaphores. The engine checks whether their definitions allow the request.
 func (q *acquireRequest) buildAcquire(
-	name string, who *principal, holder engine.Holder, most time.Duration,
+	name string, who *principal, holder engine.Holder, longestWait time.Duration,
 ) (engine.Acquire, error) {
 	a := engine.Acquire{
 		Key:              q.Key,
@@ -85,7 +86,7 @@ func (q *acquireRequest) buildAcquire(
 	// A priority above the token's limit is lowered. Only one outside the general range is refused.
 	case q.Priority < -auth.PriorityMax || q.Priority > auth.PriorityMax:
 		return a, badRequest("priority", "priority must be from %d to %d", -auth.PriorityMax, auth.PriorityMax)
-	case name != "" && q.Permits.of != nil:
+	case name != "" && q.Permits.bySemaphore != nil:
 		return a, badRequest("permits", "permits of several semaphores are for /v1/acquire, without a name")
 	case name != "":
 		a.Wants = []engine.Want{{Semaphore: name, Permits: max(q.Permits.count, 1)}}
@@ -93,11 +94,11 @@ func (q *acquireRequest) buildAcquire(
 			a.Wants[0].Permits = 0
 			a.Wait = 0
 		}
-	case q.Permits.of == nil:
+	case q.Permits.bySemaphore == nil:
 		return a, badRequest("permits", `permits must name the semaphores: {"gpu":2,"licence":1}`)
 	default:
-		for _, semaphore := range slices.Sorted(maps.Keys(q.Permits.of)) {
-			a.Wants = append(a.Wants, engine.Want{Semaphore: semaphore, Permits: q.Permits.of[semaphore]})
+		for _, semaphore := range slices.Sorted(maps.Keys(q.Permits.bySemaphore)) {
+			a.Wants = append(a.Wants, engine.Want{Semaphore: semaphore, Permits: q.Permits.bySemaphore[semaphore]})
 		}
 	}
 	for _, want := range a.Wants {
@@ -107,7 +108,7 @@ func (q *acquireRequest) buildAcquire(
 	}
 	if q.Wait != nil && !a.AllFree {
 		a.Wait = time.Duration(*q.Wait)
-		if err := q.Wait.within("wait", most); err != nil {
+		if err := q.Wait.within("wait", longestWait); err != nil {
 			return a, err
 		}
 	}
@@ -134,8 +135,8 @@ func (q *holdRequest) buildHeldAcquire(name string, who *principal, holder engin
 	return acquire, q.Grace.within("grace", graceMax)
 }
 
-// ttlOf returns a TTL for the engine: 0 if none was given, and Never if it was 0. That is for operators, since a lease
-// without an end that is forgotten stays for ever.
+// ttlOf converts a request's TTL to the engine's. A missing TTL becomes 0, which means the default. An explicit 0
+// becomes engine.Never. Only operators may ask for that, since such a lease holds its permits for ever if forgotten.
 func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
 	switch {
 	case ttl == nil:
@@ -156,10 +157,12 @@ func (s *Server) requestPermits(
 	return s.engine.Ask(a, place, autoRenew, s.withSpan(ctx, a.Wants, onEvent))
 }
 
-// callHeader carries an attempt over REST. Older servers ignore a header, while they would refuse an unknown field.
+// callHeader has the two fields of attempt in a REST request, as in "Permitd-Call: k3v9 2". They are in a header
+// because older servers ignore an unknown header, but refuse an unknown field.
 const callHeader = "Permitd-Call"
 
-// attempt tells the copies of a request apart, so that one which arrives late changes nothing.
+// attempt identifies one try of a call, which is an acquire together with all its retries. Attempts are numbered, so
+// that a delayed attempt changes nothing when it arrives after a newer one.
 type attempt struct {
 	// A random id that is the same in all attempts of one call. It is also the default of `key`.
 	Call string `json:"call,omitempty" maxLength:"64"`
@@ -169,13 +172,13 @@ type attempt struct {
 
 func (t attempt) call() engine.Call { return engine.Call{ID: t.Call, Attempt: t.Attempt} }
 
-// addTo makes a request an attempt of the call. The engine validates it.
+// addTo copies the call's id and the attempt's number into the request. The engine validates them.
 func (t attempt) addTo(a *engine.Acquire) {
 	a.Call = t.call()
 	a.Key = cmp.Or(a.Key, t.Call)
 }
 
-// addCallHeader makes a request over REST an attempt of the call that its header names, if it has one.
+// addCallHeader parses the callHeader of r, if there is one, and adds that attempt to the engine's request.
 func addCallHeader(r *http.Request, a *engine.Acquire) error {
 	text := r.Header.Get(callHeader)
 	if text == "" {

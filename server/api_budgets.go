@@ -10,7 +10,9 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// budget is a token bucket with rate, or a calendar quota with quota and per.
+// This file has the JSON forms of budgets and their balances, and converts them to and from the engine's types.
+
+// budget is either a token bucket, which has Rate, or a calendar quota, which has Quota and Per.
 type budget struct {
 	// How fast the budget refills, as an amount for a duration from `1ms` to `366d`. It is empty for a quota.
 	Rate rate `json:"rate" swaggertype:"string" validate:"optional" example:"500/1m"`
@@ -28,10 +30,11 @@ type budget struct {
 	// the burst or the quota.
 	DebtMax *int64 `json:"debt_max,omitempty" minimum:"1"`
 
-	// before is the budget that a PATCH changes.
+	// before is the stored budget. A PATCH is decoded over the fields above, and before shows which ones it changed.
 	before rules.Budget
 }
 
+// rate is written as "500/1m". The zero value means that the budget has no rate.
 type rate struct {
 	amount int64
 	per    time.Duration
@@ -78,7 +81,7 @@ func budgetsOf(defined map[string]rules.Budget) map[string]*budget {
 	return out
 }
 
-// engineBudgets leaves out those that are null.
+// engineBudgets converts budgets to the engine's type. It skips nil entries, since null in a PATCH removes a budget.
 func engineBudgets(budgets map[string]*budget) map[string]rules.Budget {
 	out := map[string]rules.Budget{}
 	for name, b := range budgets {
@@ -89,20 +92,26 @@ func engineBudgets(budgets map[string]*budget) map[string]rules.Budget {
 	return out
 }
 
+// engine converts b to the engine's type, and leaves the validation to the engine.
+//
+// A PATCH may turn a rate into a quota, or the reverse. Say the stored budget has the rate 500/1m, and the PATCH is
+// {"quota":1000,"per":"day"}. After decoding, b has both. The rate is unchanged, so it is the old kind and is dropped.
+// If both are new, both stay, and the engine refuses the budget.
 func (b budget) engine() rules.Budget {
+	// The engine takes 0 for the default, but a user who writes 0 means none. So that becomes -1, which is refused.
 	given := func(n *int64) int64 {
 		if n == nil {
 			return 0
 		}
-		return cmp.Or(*n, -1) // have 0 refused: it reads as none, but would get the default
+		return cmp.Or(*n, -1)
 	}
 	r := b.Rate
-	switch { // a PATCH may turn one kind into the other
-	case b.Quota == nil || r.per == 0:
-	case r == rate{b.before.Amount, b.before.Per}:
+	hasBoth := b.Quota != nil && r.per != 0
+	switch {
+	case hasBoth && r == rate{b.before.Amount, b.before.Per}: // A quota replaces the rate.
 		r = rate{}
 		b.Burst = nil
-	case b.before.Window != "" && *b.Quota == b.before.Amount:
+	case hasBoth && b.before.Window != "" && *b.Quota == b.before.Amount: // A rate replaces the quota.
 		b.Quota = nil
 		b.Per = ""
 		b.Zone = ""
@@ -118,12 +127,12 @@ func (b budget) engine() rules.Budget {
 	}
 	if b.Quota != nil {
 		out.Amount = *b.Quota
-		out.Window = cmp.Or(b.Per, "missing")
+		out.Window = cmp.Or(b.Per, "missing") // Without a Window it would be a rate. This invalid one is refused.
 	}
 	return out
 }
 
-// report is what a grant or a refusal tells of budgets.
+// report is the part of a grant or a refusal that describes the budgets.
 type report struct {
 	// What is left of each budget, by its name. If several budgets have the same name, this is the lowest.
 	Budgets map[string]balance `json:"budgets,omitempty"`
@@ -133,7 +142,7 @@ type report struct {
 	Trial *trial `json:"trial,omitempty"`
 }
 
-// trial tells the budgets that only observe from those that are enforced.
+// trial separates the budgets of semaphores with observe_only from the budgets that are enforced.
 type trial struct {
 	// The same as `budgets`, but without the semaphores that only observe.
 	Enforced map[string]balance `json:"enforced,omitempty"`

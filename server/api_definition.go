@@ -48,7 +48,7 @@ type definition struct {
 	limits
 	deprecatedDefinition
 
-	// pausedGiven says that a PATCH names paused.
+	// pausedGiven is true if the body of a PATCH has the field "paused", even with an unchanged value.
 	pausedGiven bool
 } //	@Description	The settings of a semaphore or template. A setting that you leave out gets its default in a PUT, and is not changed by a PATCH.
 
@@ -73,10 +73,21 @@ type binding struct {
 
 func definitionOf(d *engine.Definition) definition {
 	return definition{
-		Limit: amount(d.Limit), TTL: lifetime(d.TTL), TTLMax: lifetime(d.TTLMax), MaxWaiters: amount(d.MaxWaiters),
-		MinHold: duration(d.MinHold), HoldMax: duration(d.HoldMax), ExpiresIn: duration(d.ExpiresIn), Paused: d.Paused,
-		ShareBy: d.ShareBy, ShareMax: d.ShareMax, limits: limitsOf(d.Limits), ObserveOnly: d.ObserveOnly,
-		Policy: bindingOf(&d.Policy), Shadow: bindingOf(&d.Shadow), Description: d.Description,
+		Limit:                amount(d.Limit),
+		TTL:                  lifetime(d.TTL),
+		TTLMax:               lifetime(d.TTLMax),
+		MaxWaiters:           amount(d.MaxWaiters),
+		MinHold:              duration(d.MinHold),
+		HoldMax:              duration(d.HoldMax),
+		ExpiresIn:            duration(d.ExpiresIn),
+		Paused:               d.Paused,
+		ShareBy:              d.ShareBy,
+		ShareMax:             d.ShareMax,
+		limits:               limitsOf(d.Limits),
+		ObserveOnly:          d.ObserveOnly,
+		Policy:               bindingOf(&d.Policy),
+		Shadow:               bindingOf(&d.Shadow),
+		Description:          d.Description,
 		deprecatedDefinition: deprecatedDefinition{lifetime(d.PriorityStep)},
 	}
 }
@@ -149,13 +160,13 @@ type limits struct {
 	// Budgets for up to 1,000 single tenants. The entry `"*"` applies to each tenant that is not listed.
 	ShareBudgets map[string]map[string]*budget `json:"share_budgets,omitempty"`
 
-	// slotsChanged says that a PATCH gave DisabledSlots as changes.
+	// slotsChanged says that a PATCH gave DisabledSlots as changes such as "+3", and not as a whole list.
 	slotsChanged bool
 	// relative says that a PATCH gave an amount as a change, such as "+5".
 	relative bool
 }
 
-// limitsOf makes a deep copy, since a PATCH is decoded into it.
+// limitsOf converts the engine's limits. The result shares no memory with l, because a PATCH is decoded into it.
 func limitsOf(l *rules.Limits) limits {
 	if l == nil {
 		return limits{}
@@ -176,7 +187,7 @@ func limitsOf(l *rules.Limits) limits {
 	return out
 }
 
-// engine returns nil if nothing is set.
+// engine converts l to the engine's type, without the entries that a PATCH set to null. It returns nil if l is empty.
 func (l *limits) engine() *rules.Limits {
 	out := &rules.Limits{
 		Budgets: engineBudgets(l.Budgets), ShareBudgets: map[string]map[string]rules.Budget{},
@@ -201,15 +212,16 @@ func (l *limits) engine() *rules.Limits {
 	return out
 }
 
-// removesShare reports whether an entry of share_budgets is null or has only nulls, so that the share has the budgets
-// of * again. Only {} exempts a share.
+// removesShare reports whether a tenant's entry in share_budgets asks for its removal, by being null or having only
+// nulls. The tenant then falls back to the entry "*". An empty object is kept, and exempts the tenant from "*".
 func removesShare(given map[string]*budget) bool {
 	exempt := given != nil && len(given) == 0
 	return !exempt && len(engineBudgets(given)) == 0
 }
 
+// convertNames copies slot names from one string type to another.
 func convertNames[To, From ~string](names []From) (out []To) {
-	if len(names) == 1 && names[0] == "" { // the empty list in a form
+	if len(names) == 1 && names[0] == "" { // A form writes the empty list as "slots=".
 		return nil
 	}
 	for _, name := range names {
@@ -218,7 +230,8 @@ func convertNames[To, From ~string](names []From) (out []To) {
 	return out
 }
 
-// convert turns the definition of a request into the engine's. It drops a shadow that would answer as the policy does.
+// convert turns the definition of a request into the engine's. It drops a shadow policy that has the same name, version
+// and configuration as the enforced policy, since there would be nothing to compare.
 func (d *definition) convert() (engine.Definition, error) {
 	if err := d.applyDeprecated(); err != nil {
 		return engine.Definition{}, err

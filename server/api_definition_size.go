@@ -13,30 +13,33 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
-// A definition's body has room for a million entries, which would take hundreds of MiB once they are decoded. So its
-// lists and maps are counted while they are read. The engine still checks the result, to which a PATCH brings the
-// entries from before. Other requests need no counting, because bodyMax and messageBytesMax leave them too little room.
+// This file bounds the memory that decoding a definition takes. The request's body has room for a million entries,
+// which would take hundreds of MiB once decoded. So the entries of lists and maps are counted while they are read. The
+// engine still checks the result, which after a PATCH includes the stored entries. Other requests need no counting,
+// because bodyMax and messageBytesMax keep them small.
 //
 // The entries cannot be counted before decoding. A valid PATCH may remove a thousand tenants and add a thousand, or
-// send null for every customer without an override. Only the decoder, which merges into the definition from before,
-// knows which entries add something.
+// send null for every customer without an override. Only the decoder, which merges the PATCH into the stored
+// definition, knows which entries add something.
 
+// countEntries has the decoders for budgets, share_overrides, share_budgets and the lists of slots, in that order.
 var countEntries = json.WithUnmarshalers(json.JoinUnmarshalers(
 	countedMap(rules.BudgetsMax, "must be at most %d", func(b *budget) bool { return b == nil }),
-	countedMap(rules.ShareOverridesMax, "must name at most %d shares", func(most *int) bool { return most == nil }),
+	countedMap(rules.ShareOverridesMax, "must name at most %d shares", func(n *int) bool { return n == nil }),
 	countedMap(rules.ShareOverridesMax, "must name at most %d shares", removesShare),
 	json.UnmarshalFromFunc(decodeSlots),
 ))
 
-// UnmarshalJSONFrom stops at the first entry that is too many.
+// UnmarshalJSONFrom decodes a definition, and fails as soon as a list or map has too many entries.
 func (d *definition) UnmarshalJSONFrom(in *jsontext.Decoder) error {
-	type fields definition
+	type fields definition // This type has no UnmarshalJSONFrom, so the call below does not recurse.
 	return json.UnmarshalDecode(in, (*fields)(d), countEntries)
 }
 
-// countedMap merges an object into a map, to which it may add up to most entries. It may have any number of removals.
-// Those that remove nothing only cause a warning, so no more than most of them are kept.
-func countedMap[V any](most int, refusal string, isRemoval func(V) bool) *json.Unmarshalers {
+// countedMap returns a decoder that merges a JSON object into a map. If the object adds more than maxEntries keys, the
+// decoder fails with errorFormat, whose %d is maxEntries. The object may have any number of removals. Removing a key
+// that does not exist only causes a warning later, so such removals beyond maxEntries are dropped.
+func countedMap[V any](maxEntries int, errorFormat string, isRemoval func(V) bool) *json.Unmarshalers {
 	return json.UnmarshalFromFunc(func(in *jsontext.Decoder, entries *map[string]V) error {
 		if in.PeekKind() != '{' {
 			return errors.ErrUnsupported // The usual decoder takes over.
@@ -47,7 +50,7 @@ func countedMap[V any](most int, refusal string, isRemoval func(V) bool) *json.U
 		if *entries == nil {
 			*entries = map[string]V{}
 		}
-		var added, inVain int
+		var added, noOpRemovals int
 		for in.PeekKind() != '}' {
 			token, err := in.ReadToken()
 			if err != nil {
@@ -60,12 +63,12 @@ func countedMap[V any](most int, refusal string, isRemoval func(V) bool) *json.U
 			}
 			switch {
 			case existed:
-			case isRemoval(value) && inVain == most:
+			case isRemoval(value) && noOpRemovals == maxEntries:
 				continue
 			case isRemoval(value):
-				inVain++
-			case added == most:
-				return tooManyEntries(in, refusal, most)
+				noOpRemovals++
+			case added == maxEntries:
+				return tooManyEntries(in, errorFormat, maxEntries)
 			default:
 				added++
 			}
@@ -76,7 +79,8 @@ func countedMap[V any](most int, refusal string, isRemoval func(V) bool) *json.U
 	})
 }
 
-// decodeSlots reads a list of slots. Changes, such as "-2", may name every slot that a semaphore can have.
+// decodeSlots reads a list of up to SlotNamesMax slots. Changes in disabled_slots, such as "-2", do not count against
+// that. They may name every slot that a semaphore can have, so only LimitMax bounds them.
 func decodeSlots(in *jsontext.Decoder, slots *[]slotName) error {
 	if in.PeekKind() != '[' {
 		return errors.ErrUnsupported // The usual decoder takes over.
@@ -103,8 +107,9 @@ func decodeSlots(in *jsontext.Decoder, slots *[]slotName) error {
 	return err
 }
 
-// tooManyEntries refuses the list or map of which an entry was just read, in the engine's words.
-func tooManyEntries(in *jsontext.Decoder, refusal string, most int) error {
+// tooManyEntries returns the error for the list or map that is being decoded. Its text matches the engine's own error.
+func tooManyEntries(in *jsontext.Decoder, errorFormat string, maxEntries int) error {
 	field := strings.Join(slices.Collect(in.StackPointer().Parent().Tokens()), ".")
-	return &engine.Error{Kind: kindInvalidDefinition, Field: field, Detail: field + ": " + fmt.Sprintf(refusal, most)}
+	detail := field + ": " + fmt.Sprintf(errorFormat, maxEntries)
+	return &engine.Error{Kind: kindInvalidDefinition, Field: field, Detail: detail}
 }

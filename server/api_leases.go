@@ -228,8 +228,7 @@ type waiterInfo struct {
 	deprecatedWaiter
 }
 
-// estimate says how long a request may have to wait, if leases are held as long as lately. It is left out until some
-// have ended.
+// estimate predicts a request's wait from how long recent leases were held. It is empty until some leases have ended.
 type estimate struct {
 	// An estimate of the wait, in milliseconds. It is left out until the leader has seen some leases end.
 	ExpectedMS int64 `json:"expected_ms,omitempty"`
@@ -241,7 +240,7 @@ func estimateOf(e engine.Estimate) estimate {
 	return estimate{e.Expected.Milliseconds(), e.Most.Milliseconds()}
 }
 
-// obstacle says why a request waits. Behind others in line, it is what the first one waits for.
+// obstacle says why a request waits. If other requests are ahead of it, it says why the first of them waits.
 type obstacle struct {
 	// Why the request waits, or why the first request ahead of it waits. The manual's page on the queue explains each
 	// cause.

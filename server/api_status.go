@@ -189,7 +189,7 @@ func limitsStatusOf(s *engine.Semaphore) limitsStatus {
 	case st.Obstacle.Cause == "":
 	case st.Obstacle.Semaphore == s.Name:
 		out.Blocked = new(obstacleOf(st.Obstacle))
-	default: // the reader's token may not be for that one
+	default: // The obstacle is at another semaphore, which the reader's token may have no right to see.
 		out.Blocked = &obstacle{Cause: "other_semaphore"}
 	}
 	if st.Detail == nil {

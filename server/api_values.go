@@ -13,13 +13,17 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
+// This file has the types of JSON values that have their own syntax. The text of a params.ValueError says what the
+// value must be.
+
 // duration is written with its unit: "25s", "1h30m". Only 0 needs none.
 type duration time.Duration
 
 func (d *duration) UnmarshalJSON(text []byte) error {
 	v, err := parse.Duration(params.Unquote(text))
-	switch invalid, _ := errors.AsType[*parse.Error](err); {
-	case string(text) == "null":
+	invalid, _ := errors.AsType[*parse.Error](err)
+	switch {
+	case string(text) == "null": // It does not parse, but is accepted as 0.
 	case invalid != nil:
 		return params.ValueError(invalid.Expected())
 	case v < 0:
@@ -42,8 +46,8 @@ func (d duration) within(field string, most time.Duration) error {
 	return nil
 }
 
-// lifetime is a duration that cannot be written as 0, which stands for the default and would be misunderstood as no
-// time, or for ever.
+// lifetime is a duration that refuses an explicit 0. The engine takes 0 for the default, while a user who writes 0
+// probably means "at once" or "for ever".
 type lifetime duration
 
 func (l *lifetime) UnmarshalJSON(text []byte) error {
@@ -58,9 +62,9 @@ func (l lifetime) MarshalText() ([]byte, error) { return duration(l).MarshalText
 // permits is how many permits a request asks for: a number, "all_free", or of several semaphores {"gpu":2,"licence":1}.
 // The zero value is one permit.
 type permits struct {
-	count   int
-	allFree bool
-	of      map[string]int
+	count       int
+	allFree     bool
+	bySemaphore map[string]int
 }
 
 func (p *permits) UnmarshalJSON(text []byte) error {
@@ -68,7 +72,7 @@ func (p *permits) UnmarshalJSON(text []byte) error {
 	case string(text) == `"all_free"`:
 		p.allFree = true
 	case text[0] == '{':
-		if json.Unmarshal(text, &p.of) != nil || len(p.of) == 0 {
+		if json.Unmarshal(text, &p.bySemaphore) != nil || len(p.bySemaphore) == 0 {
 			return params.ValueError(`an object of numbers, such as {"gpu":2,"licence":1}`)
 		}
 	case json.Unmarshal(text, &p.count) != nil || p.count < 1:
@@ -77,7 +81,7 @@ func (p *permits) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// amount is a number of at least 1. In a PATCH, a string with a sign changes what is there: "+5".
+// amount is a number of at least 1. In a PATCH, a string with a sign, such as "+5", is added to the stored value.
 type amount uint
 
 func (a *amount) UnmarshalJSON(text []byte) error {
@@ -88,7 +92,8 @@ func (a *amount) UnmarshalJSON(text []byte) error {
 	written := params.Unquote(text)
 	relative := text[0] == '"'
 	n, err := parse.Int(written)
-	if err != nil || (relative && strings.IndexAny(written, "+- ") != 0) { // In a form, a plus means a space.
+	hasSign := strings.IndexAny(written, "+- ") == 0 // A form decodes + to a space.
+	if err != nil || (relative && !hasSign) {
 		return params.ValueError(fmt.Sprintf(`an integer of at least 1, or a change such as "+5", not %.64s`, text))
 	}
 	if relative {
@@ -112,7 +117,8 @@ func hasRelativeAmount(patch []byte) bool {
 	return amounts.Limit.Kind() == '"' || amounts.MaxWaiters.Kind() == '"'
 }
 
-// costs are amounts by budget. An amount cannot be null, which is how JavaScript writes NaN: it would cost nothing.
+// costs has an amount for each budget. A null amount is refused: JavaScript encodes NaN as null, so a caller's
+// miscalculation would otherwise make the request free.
 type costs map[string]int64
 
 func (c *costs) UnmarshalJSON(text []byte) error {
@@ -131,5 +137,5 @@ func (c *costs) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// milliseconds returns three decimals: a node may answer within a few microseconds.
+// milliseconds converts d to milliseconds with three decimals, since a node may answer within microseconds.
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

@@ -150,7 +150,8 @@ func (c *channel) register(r *channelRequest) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case c.closeReason != nil: // The client will retry elsewhere, and this late copy would take that request over.
+	case c.closeReason != nil:
+		// The client will retry over a new connection. This request could arrive after that retry, and displace it.
 		return engine.ErrClosed
 	case c.requests[r.ref] != nil:
 		return badRequest("ref", "another request with the ref %q waits or has a lease; give each request its own ref",
@@ -231,7 +232,7 @@ func (c *channel) release(m *releaseMessage) error {
 		}
 		usage := m.usage()
 		usage.Unfinished = m.Unfinished
-		c.server.engine.ReleaseCallThen(c.semaphoreOfOld(m.Lease), m.Lease, m.Call, m.Keep, usage, onReleased)
+		c.server.engine.ReleaseCallThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, m.Call, m.Keep, usage, onReleased)
 	})
 }
 
@@ -248,12 +249,12 @@ func (c *channel) setLeaseState(lease string, state requestState) {
 
 // renew renews a lease now, perhaps with a new TTL. The engine renews the connection's own leases without being asked.
 func (c *channel) renew(m *renewMessage) error {
-	ttl, err := ttlOf(m.TTL, auth.Nobody)
+	ttl, err := ttlOf(m.TTL, auth.Nobody) // With Nobody, a TTL of 0 is refused even for an operator.
 	if err != nil {
 		return badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
-		c.server.engine.RenewThen(c.semaphoreOfOld(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
+		c.server.engine.RenewThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
 			answer(renewedOf(typeRenewed, m.Ref, l.ID, &l), err)
 		})
 	})
@@ -286,7 +287,7 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 	return nil
 }
 
-// cancel ends a request, whether it waits or has a lease. After the answer the client holds nothing by it. The message
+// cancel ends a request, whether it waits or has a lease. After the answer, that request holds nothing. The message
 // may name a call, which is the id that all retries of one acquire share. Then the leader also ends what that call has
 // asked for over other connections.
 func (c *channel) cancel(m *cancelMessage) error {
@@ -295,8 +296,9 @@ func (c *channel) cancel(m *cancelMessage) error {
 	c.mu.Unlock()
 	switch {
 	case r == nil: // The request has ended, or was made over another connection.
-	// Another caller may still work with the lease, so the leader decides in CancelCall below.
 	case m.Call != "" && !r.isAttach():
+		// Withdraw would end the lease, with which another caller may still work. So the request only ends as if its
+		// grant had not been delivered, and the leader decides the rest in CancelCall below.
 		r.inEngine.Untold()
 	default:
 		r.inEngine.Withdraw()

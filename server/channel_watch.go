@@ -30,7 +30,7 @@ const (
 	topicItems = 1000
 	// topicRequestsMax is the most leases, and the most waiters, that a topic shows.
 	topicRequestsMax = 100
-	// endTolerance is how far topicItem.ends may move without counting as a change.
+	// endTolerance is how far a lease's end may shift between two polls without counting as a change.
 	endTolerance = time.Second
 )
 
@@ -45,7 +45,7 @@ type watch struct {
 	channel *channel
 	ref     string
 	topic   string
-	// needs has the patterns of semaphore names that the token must go on covering. nil means all semaphores.
+	// needs has name patterns, or nil for all semaphores. The watch ends if the token may no longer read all of them.
 	needs []string
 	// sent is what the client knows, by key, or nil before the first message. Only the topic's poller uses it.
 	sent map[string]*topicItem
@@ -109,7 +109,7 @@ func (c *channel) unwatchAll() {
 	c.watches = nil
 }
 
-// join adds a watch in the place of another, which may be nil. It starts the poller of a topic that nobody watched.
+// join adds the watch w, and removes replaced unless that is nil. It starts the topic's poller if none runs.
 func (ts *topics) join(s *Server, w, replaced *watch) {
 	ts.leave(replaced)
 	ts.mu.Lock()
@@ -167,8 +167,10 @@ func (s *Server) pollTopic(topic string) {
 	}
 }
 
-// updateWatches reads a topic once for all its watches. If there are more semaphores than the topic holds, those of
-// others might crowd out the ones that a token is for, so it reads these again for each set of patterns.
+// updateWatches reads a topic once, and sends the changes to all its watches.
+//
+// One read is not enough if the list of semaphores is truncated. Say there are 5,000, and a token may see only "ci/*".
+// The first 1,000 may have no such name. So the list is then read again for each distinct set of the tokens' patterns.
 func (s *Server) updateWatches(topic string, watches []*watch) error {
 	all, truncated, err := s.readTopic(topic, nil)
 	if err != nil && !errors.Is(err, errNotFound) {
@@ -201,15 +203,18 @@ func (w *watch) sendChanges(items []*topicItem) {
 	who := c.who.Load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.queue) > 0 || c.watches[w.topic] != w || who.May(auth.ScopeRead) != nil {
-		return // A client that reads slowly gets all changes later, in one message.
+	clientIsBehind := len(c.queue) > 0 // Such a client gets all changes later, in one message.
+	watchEnded := c.watches[w.topic] != w
+	if clientIsBehind || watchEnded || who.May(auth.ScopeRead) != nil {
+		return
 	}
 	m := stateMessage{Type: typeState, Ref: w.ref, Topic: w.topic, Full: w.sent == nil}
 	current := make(map[string]*topicItem, len(items))
 	changed := m.Full
 	for _, i := range items {
 		if i.differs(w.sent[i.key]) {
-			if !m.add(i.value, who) {
+			visible := m.add(i.value, who)
+			if !visible {
 				continue
 			}
 			changed = true
@@ -228,7 +233,7 @@ func (w *watch) sendChanges(items []*topicItem) {
 	}
 }
 
-// add adds an item to the message, and reports whether the token may see it.
+// add adds an item to the message if the token may see it, and reports whether it did.
 func (m *stateMessage) add(value any, who *principal) bool {
 	switch v := value.(type) {
 	case semaphore:

@@ -30,7 +30,7 @@ type topicItem struct {
 	value any
 	// stable is value without the fields that change as time goes by.
 	stable any
-	// ends is when the lease ends, or the next lease of the semaphore. It is zero if there is no such time.
+	// ends is when the lease ends. For a semaphore, it is the earliest end of a lease. It is zero if there is no end.
 	ends time.Time
 }
 
@@ -38,14 +38,15 @@ func (i *topicItem) differs(other *topicItem) bool {
 	return other == nil || i.ends.Sub(other.ends).Abs() > endTolerance || !reflect.DeepEqual(i.stable, other.stable)
 }
 
-// queuedWaiter is a waiter with the limits of the semaphore that lists it.
+// queuedWaiter is a waiter with the limits of the semaphore that lists it, which visibleWaiter needs to hide costs.
 type queuedWaiter struct {
 	waiterInfo
 	limits *limits
 }
 
-// readTopic reads a topic from the REST API, so that both always agree, on every replica. For the topic "semaphores" it
-// reads the first page of those that match the patterns, where nil matches all. truncated is true if there are more.
+// readTopic reads a topic through the REST API, so that watches and REST agree on every replica. For the topic
+// "semaphores", it reads one page of the semaphores that match patterns, where nil matches all. truncated is true if
+// there are more pages.
 func (s *Server) readTopic(topic string, patterns []string) (items []*topicItem, truncated bool, err error) {
 	if topic != "semaphores" {
 		items, err = s.readOtherTopic(topic)
@@ -61,6 +62,7 @@ func (s *Server) readTopic(topic string, patterns []string) (items []*topicItem,
 	return items, found.Next != nil, err
 }
 
+// readOtherTopic reads the topic "policies", "events", "nodes" or "semaphore:NAME".
 func (s *Server) readOtherTopic(topic string) ([]*topicItem, error) {
 	switch topic {
 	case "policies":
@@ -76,7 +78,7 @@ func (s *Server) readOtherTopic(topic string) ([]*topicItem, error) {
 		var n nodes
 		err := s.get("/v1/nodes", &n)
 		stable := n
-		stable.RestingMS = min(1, n.RestingMS)
+		stable.RestingMS = min(1, n.RestingMS) // Only the start and the end of the pause are changes.
 		stable.Items = slices.Clone(n.Items)
 		for i := range stable.Items {
 			stable.Items[i].LatencyMS = 0
@@ -106,6 +108,7 @@ func semaphoreItem(v semaphore, now time.Time) *topicItem {
 	stable := v
 	stable.Status.OldestWaitMS = 0
 	stable.Status.NextEndMS = 0
+	// Of the pause after a loss of data, only the start and the end are changes. A backoff changes once a second.
 	stable.Status.RestingMS = min(1, v.Status.RestingMS)
 	stable.Status.BackoffMS = (v.Status.BackoffMS + 999) / 1000
 	if o := v.Status.Observed; o != nil {
@@ -132,7 +135,8 @@ func leaseItem(l leaseInfo, now time.Time) *topicItem {
 	return i
 }
 
-func readItems[T any](s *Server, path string, of func(T, time.Time) *topicItem) ([]*topicItem, error) {
+// readItems gets the list at a REST path, and converts each entry with toItem.
+func readItems[T any](s *Server, path string, toItem func(T, time.Time) *topicItem) ([]*topicItem, error) {
 	var found list[T]
 	if err := s.get(path, &found); err != nil {
 		return nil, err
@@ -140,7 +144,7 @@ func readItems[T any](s *Server, path string, of func(T, time.Time) *topicItem) 
 	items := make([]*topicItem, len(found.Items))
 	now := time.Now()
 	for i, v := range found.Items {
-		items[i] = of(v, now)
+		items[i] = toItem(v, now)
 	}
 	return items, nil
 }
@@ -150,7 +154,7 @@ var watcher = &principal{Name: "watch", Scopes: []string{auth.ScopeRead, auth.Sc
 
 var errNotFound = errors.New("it does not exist any more")
 
-// get makes a request to this server, which passes it on to the leader if that is another one.
+// get serves a GET in this process, and decodes the JSON answer. On a follower, the handler forwards it to the leader.
 func (s *Server) get(path string, into any) error { return s.getAs(watcher, path, into) }
 
 func (s *Server) getAs(who *principal, path string, into any) error {

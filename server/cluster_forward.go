@@ -31,12 +31,12 @@ const (
 	// replicaMessageBytesMax is the largest message between replicas, in bytes. After a change of leader, 100,000
 	// clients may ask at once.
 	replicaMessageBytesMax = 64 << 20
-	// replicaSilenceTimeout is the timeout of a read or write between replicas. The engine asks for the clock every
-	// second.
+	// replicaSilenceTimeout is the timeout of a read or write between replicas. A healthy link is never idle for that
+	// long, because a follower asks for the leader's clock every second.
 	replicaSilenceTimeout = 5 * time.Second
 	replicaDialTimeout    = 3 * time.Second
 	// forwardIdleTimeout is how long a connection to the leader is kept for the next request. It is short, because a
-	// firewall may forget the connection, and a change that is sent into it cannot be repeated.
+	// firewall may silently drop an idle connection, and a request that changes something is not safe to send again.
 	forwardIdleTimeout = 3 * time.Second
 	// forwardRetryAfter is how long a read on a reused connection may go unanswered before it is sent again.
 	forwardRetryAfter = 3 * time.Second
@@ -57,28 +57,29 @@ type proxies struct {
 	last *proxy
 }
 
-// forLeader returns the proxy for a leader. Only requests under way still use the previous one.
+// forLeader returns the proxy for the leader that wrote announced. If that is a new leader, it replaces the previous
+// proxy, whose requests in flight go on.
 func (p *proxies) forLeader(announced string, s *Server) (*proxy, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.last != nil && p.last.announced == announced {
 		return p.last, nil
 	}
-	a, at, err := readAnnouncement(announced)
+	leader, target, err := readAnnouncement(announced)
 	if err != nil {
 		return nil, err
 	}
 	if p.last != nil {
 		p.last.transport.CloseIdleConnections()
 	}
-	p.last = s.newProxy(announced, a, at)
+	p.last = s.newProxy(announced, leader, target)
 	return p.last, nil
 }
 
-// newProxy returns a proxy that forwards to the leader at the URL at. a is what readAnnouncement made of announced.
-func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy {
+// newProxy returns a proxy that forwards to target. leader and target are the parsed forms of announced.
+func (s *Server) newProxy(announced string, leader announcement, target *url.URL) *proxy {
 	transport := &http.Transport{
-		TLSClientConfig:     a.client(),
+		TLSClientConfig:     leader.client(),
 		MaxIdleConnsPerHost: 100,
 		IdleConnTimeout:     forwardIdleTimeout,
 		DialContext:         s.dialReplica,
@@ -86,10 +87,10 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 	reverse := &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
-			r.SetURL(at)
-			who := r.In.Context().Value(principalKey{}).(*principal) // made by forward for this request
+			r.SetURL(target)
+			who := r.In.Context().Value(principalKey{}).(*principal) // Server.forward made this copy for the request.
 			r.Out.Header.Set(forwardedHeader, s.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
-			resend.Prevent(r.Out.Header) // Otherwise a refill could be applied twice.
+			resend.Prevent(r.Out.Header) // If net/http resent a change, it could be applied twice.
 			if r.Out.Body != nil {
 				r.Out.Body = forwardedBody{ReadCloser: r.Out.Body}
 			} else if r.Out.Method == http.MethodGet || r.Out.Method == http.MethodHead {
@@ -97,7 +98,7 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 			}
 		},
 		ModifyResponse: func(r *http.Response) error {
-			if r.StatusCode == http.StatusUnauthorized { // the client's token was accepted here
+			if r.StatusCode == http.StatusUnauthorized { // The token was accepted here, so the signature failed.
 				return errSignatureRefused
 			}
 			for _, name := range []string{"Cache-Control", "X-Content-Type-Options", "X-Request-Id"} {
@@ -117,7 +118,7 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 				return
 			}
 			if !errors.Is(err, errLeaderChanged) && !errors.Is(err, errSignatureRefused) {
-				err = fmt.Errorf("the leader at %s cannot be reached: %w", a.URL, err)
+				err = fmt.Errorf("the leader at %s cannot be reached: %w", leader.URL, err)
 			}
 			s.fail(w, r, newProblem(kindNoLeader, "%v", err))
 		},
@@ -125,9 +126,10 @@ func (s *Server) newProxy(announced string, a announcement, at *url.URL) *proxy 
 	return &proxy{announced: announced, reverse: reverse, transport: transport}
 }
 
-// retryIfSilent returns a copy of a read that survives a firewall's forgetting the idle connections. If the read gets
-// such a connection, and no answer begins within forwardRetryAfter, that connection and all idle ones are closed.
-// net/http then repeats the read by itself. The second attempt has no time limit, because the leader may just be slow.
+// retryIfSilent returns a copy of a GET or HEAD that succeeds even if a firewall has dropped the idle connections. If
+// the request gets a reused connection, and no answer begins within forwardRetryAfter, that connection and all idle
+// ones are closed. net/http then repeats the request by itself. The second attempt has no time limit, because the
+// leader may just be slow.
 func retryIfSilent(read *http.Request, transport *http.Transport) *http.Request {
 	var timer *time.Timer
 	return read.WithContext(httptrace.WithClientTrace(read.Context(), &httptrace.ClientTrace{
@@ -147,8 +149,9 @@ func retryIfSilent(read *http.Request, transport *http.Transport) *http.Request 
 	}))
 }
 
-// signRequest returns a signature of who that is valid only for request, which is a method and a URI. It signs their
-// hash only if their text cannot work, because a leader before 0.12 accepts no hash.
+// signRequest returns a signature of who that is valid only for request, which is a method and a URI. It overwrites
+// who.For. If request is too long or is not valid UTF-8, its hash is signed instead. That is only the fallback, because
+// a leader before 0.12 accepts no hash.
 func (s *Server) signRequest(who *principal, request string) string {
 	who.For = request
 	signed, _ := s.auth.Sign(who, "forward")            // Without a secret it is empty, and the leader refuses it.
@@ -173,8 +176,8 @@ func (b forwardedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This replica has, or it
-// would not have asked.
+// checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This replica knows the
+// route, since it forwarded the request, so the leader must run an older release.
 func checkPathKnown(r *http.Response) error {
 	if r.StatusCode != http.StatusNotFound {
 		return nil
@@ -203,7 +206,7 @@ func (s *Server) onLeader(h handler) handler {
 		switch {
 		case leader.Self:
 			return h(w, r, who)
-		case leader.ID == "", isForwarded(r): // a request is only forwarded once
+		case leader.ID == "", isForwarded(r): // A request is forwarded only once.
 			return s.noLeader()
 		}
 		return s.forward(w, r, who, leader, changed)
@@ -218,8 +221,8 @@ var (
 		"the leader has just replaced the signing secret, or the token is just expiring; retry")
 )
 
-// forward passes a request on as it came, with a signature that names who asks. It gives up when changed is closed: a
-// leader whose machine has vanished never answers.
+// forward sends a request to the leader, with a signature that names who, and copies the answer to w. changed is closed
+// when the leader changes. forward then gives up, because a leader whose machine has vanished never answers.
 func (s *Server) forward(
 	w http.ResponseWriter, r *http.Request, who *principal, leader engine.Leader, changed <-chan struct{},
 ) error {
@@ -227,7 +230,8 @@ func (s *Server) forward(
 	if err != nil {
 		return newProblem(kindNoLeader, "%v", err)
 	}
-	// A client that closes its sending half still gets its answer, unless that is an endless event stream.
+	// net/http cancels the context when a client closes only its sending half, but that client still wants its answer.
+	// So only an event stream, which would otherwise never end, follows the cancellation.
 	ctx := r.Context()
 	if !wantsEventStream(r) {
 		ctx = context.WithoutCancel(ctx)
@@ -247,10 +251,10 @@ func (s *Server) forward(
 	sender.Address = s.addressOf(r, who)
 	r = r.WithContext(withPrincipal(ctx, &sender))
 	r.Header.Set("X-Request-Id", w.Header().Get("X-Request-Id"))
-	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header)) // nothing, without a span
+	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header)) // Without a span, this does nothing.
 	// ReverseProxy would drop the headers that Connection names, which the leader obeys when it is asked directly.
 	r.Header.Del("Connection")
-	// After passing on the leader's 100 Continue, it would clear the headers that this replica has set, as for CORS.
+	// After relaying a 100 Continue, ReverseProxy would clear this replica's response headers, such as those for CORS.
 	r.Header.Del("Expect")
 	to.reverse.ServeHTTP(w, r)
 	return nil

@@ -49,6 +49,7 @@ type announcement struct {
 	Fingerprint string
 }
 
+// announcement returns this server's announcement as text: "http://ADDRESS", or "https://ADDRESS FINGERPRINT".
 func (s *Server) announcement() string {
 	address := s.cfg.Advertise
 	if s.cfg.AdvertiseFunc != nil {
@@ -60,13 +61,13 @@ func (s *Server) announcement() string {
 	return "http://" + address
 }
 
-func readAnnouncement(text string) (a announcement, at *url.URL, err error) {
+func readAnnouncement(text string) (a announcement, target *url.URL, err error) {
 	a.URL, a.Fingerprint, _ = strings.Cut(text, " ")
-	at, err = url.Parse(a.URL)
-	if err != nil || at.Host == "" {
+	target, err = url.Parse(a.URL)
+	if err != nil || target.Host == "" {
 		return a, nil, fmt.Errorf("the leader's address is not known: %q", text)
 	}
-	return a, at, nil
+	return a, target, nil
 }
 
 // addressIn returns the URL in an announcement; "" if there is none.
@@ -75,11 +76,11 @@ func addressIn(text string) string {
 	return a.URL
 }
 
-// linkName is the server name with which replicas ask for the certificate that is meant for them.
+// linkName is the TLS server name (SNI) that a replica sends to get the linkCertificate.
 const linkName = "replica.permitd.internal"
 
-// linkCertificate is the certificate for other replicas. It is made anew for each process, so that the one for clients
-// can be replaced at any time.
+// linkCertificate is a self-signed certificate that each process makes, and that other replicas trust by its announced
+// fingerprint. It is separate from the certificate for clients, so that operators can replace the latter at any time.
 type linkCertificate struct {
 	certificate tls.Certificate
 	fingerprint string
@@ -96,7 +97,8 @@ func newLinkCertificate() (*linkCertificate, error) {
 		NotAfter:     time.Now().AddDate(100, 0, 0),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	return &linkCertificate{tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, fingerprintOf(der)}, err
+	certificate := tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+	return &linkCertificate{certificate: certificate, fingerprint: fingerprintOf(der)}, err
 }
 
 func fingerprintOf(der []byte) string {
@@ -104,30 +106,30 @@ func fingerprintOf(der []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// config returns a copy of own that presents this certificate to replicas, and the certificate of own to everyone else.
-// It only allows HTTP/1.1.
-func (c *linkCertificate) config(own *tls.Config) *tls.Config {
-	own = own.Clone()
-	own.NextProtos = []string{"http/1.1"}
-	links := &tls.Config{
+// config returns a copy of forClients that presents c to replicas, and its usual certificate to everyone else. The copy
+// allows only HTTP/1.1.
+func (c *linkCertificate) config(forClients *tls.Config) *tls.Config {
+	forClients = forClients.Clone()
+	forClients.NextProtos = []string{"http/1.1"}
+	forReplicas := &tls.Config{
 		Certificates: []tls.Certificate{c.certificate},
-		NextProtos:   own.NextProtos,
+		NextProtos:   forClients.NextProtos,
 		MinVersion:   tls.VersionTLS13,
 	}
-	own.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	forClients.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if hello.ServerName == linkName {
-			return links, nil
+			return forReplicas, nil
 		}
-		return nil, nil // own
+		return nil, nil // The handshake goes on with forClients.
 	}
-	return own
+	return forClients
 }
 
 // client returns a TLS configuration that trusts only the certificate with the leader's fingerprint.
 func (a *announcement) client() *tls.Config {
 	return &tls.Config{
 		ServerName: linkName, MinVersion: tls.VersionTLS13,
-		InsecureSkipVerify: true, // VerifyConnection does it
+		InsecureSkipVerify: true, // VerifyConnection checks the fingerprint instead of a chain.
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if fingerprintOf(state.PeerCertificates[0].Raw) != a.Fingerprint {
 				return errors.New("the certificate of the server at the leader's address is not the leader's")
@@ -137,14 +139,14 @@ func (a *announcement) client() *tls.Config {
 	}
 }
 
-// dial connects the engine to the leader: engine.Config.Dial.
+// dial opens the WebSocket to the leader that wrote announced. The engine calls it as engine.Config.Dial.
 func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error) {
 	select {
-	case <-s.opened:
+	case <-s.opened: // The engine may dial before s.engine is set, which signing needs.
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	a, at, err := readAnnouncement(announced)
+	a, target, err := readAnnouncement(announced)
 	if err != nil {
 		return nil, err
 	}
@@ -152,23 +154,25 @@ func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	at.Scheme = map[string]string{"http": "ws", "https": "wss"}[at.Scheme]
-	at.Path = replicaPath
+	target.Scheme = map[string]string{"http": "ws", "https": "wss"}[target.Scheme]
+	target.Path = replicaPath
 	ctx, cancel := context.WithTimeout(ctx, replicaDialTimeout)
 	defer cancel()
-	keepOpen := func() bool { return true }
-	defer func() { keepOpen() }()
+	// A frozen leader still accepts TCP connections, and the WebSocket handshake obeys only the deadline of ctx. So a
+	// cancellation of ctx closes the connection. That hook must be removed before the deferred cancel runs.
+	removeCloseHook := func() bool { return true }
+	defer func() { removeCloseHook() }()
 	d := websocket.Dialer{TLSClientConfig: a.client(), NetDial: func(network, address string) (net.Conn, error) {
 		c, err := s.dialReplica(ctx, network, address)
-		if err == nil { // a frozen leader still accepts, and the handshake heeds only the deadline of ctx
-			keepOpen = context.AfterFunc(ctx, func() { _ = c.Close() })
+		if err == nil {
+			removeCloseHook = context.AfterFunc(ctx, func() { _ = c.Close() })
 		}
 		return c, err
 	}}
-	socket, response, err := d.DialContext(ctx, at.String(), http.Header{forwardedHeader: {signed}})
+	socket, response, err := d.DialContext(ctx, target.String(), http.Header{forwardedHeader: {signed}})
 	if response != nil && errors.Is(err, websocket.ErrBadHandshake) {
 		var text bytes.Buffer
-		_, _ = text.ReadFrom(response.Body) // up to 1 KB; an error leaves a shorter text
+		_, _ = text.ReadFrom(response.Body) // The body has at most 1 KB. An error only shortens the text.
 		err = fmt.Errorf("the replica at %s answers %s: %s", a.URL, response.Status, text.Bytes())
 	}
 	if err != nil {
@@ -181,7 +185,7 @@ func errOnlyForReplicas() error {
 	return newProblem(kindForbidden, "this is for replicas of the cluster; clients use the paths in /openapi.json")
 }
 
-// serveReplica connects another replica to the engine.
+// serveReplica is the leader's side of dial. It serves a follower's WebSocket until that connection ends.
 func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *principal) error {
 	if who.For != "GET "+replicaPath {
 		return errOnlyForReplicas()
@@ -195,7 +199,7 @@ func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *princ
 	if _, err := s.verifyForwarded(r); err != nil {
 		return err
 	}
-	s.work.Add(1) // Shutdown waits for this request first, until it is upgraded
+	s.work.Add(1) // net/http's Shutdown waits for this request only until the upgrade. s.work covers the rest.
 	defer s.work.Done()
 	socket, err := s.upgrade(w, r)
 	if err != nil {

@@ -63,14 +63,15 @@ func (c *creation) UnmarshalJSONFrom(in *jsontext.Decoder) error {
 	return json.UnmarshalDecode(in, (*fields)(c))
 }
 
-// oldTicket matches a ticket that the old release issued. Its queue is gone, so the request starts at the end of the
-// line.
+// oldTicket matches a ticket that release 0.1 issued. A ticket was that release's form of a place, which gives a retry
+// its position in the queue back. The old queue is gone, so such a request starts at the end of the line.
 var oldTicket = regexp.MustCompile(`^[0z][0-9a-z]+$`)
 
 // oldTicketMin is the length of the shortest ticket, in characters.
 const oldTicketMin = 93
 
-// A ticket is a place in hex, because scripts cut it out of a header with [0-9a-z]*.
+// ticketPrefix begins the tickets of this release. The place follows in hex, because old scripts cut the ticket out of
+// a header with [0-9a-z]*.
 const ticketPrefix = "t"
 
 func ticketOf(place string) string {
@@ -85,7 +86,7 @@ func badTicket() *problem {
 		"the ticket is not from a refusal of this request; leave it out to start at the end of the line")
 }
 
-// applyDeprecated turns create into the limit and definition of a, and ticket into q.Place.
+// applyDeprecated turns q.Create into a.Limit and a.Create, and q.Ticket into q.Place.
 func (q *acquireRequest) applyDeprecated(a *engine.Acquire) error {
 	if c := q.Create; c != nil {
 		if q.Limit != 0 {
@@ -123,7 +124,7 @@ func (q *acquireRequest) applyDeprecated(a *engine.Acquire) error {
 	return nil
 }
 
-// deprecatedErrors wraps onEvent, so that errors about create and ticket have the kinds that belong to those fields.
+// deprecatedErrors wraps onEvent, so that errors about the fields create and ticket have the kinds of release 0.1.
 func (q *deprecatedAcquire) deprecatedErrors(onEvent func(engine.Event)) func(engine.Event) {
 	if *q == (deprecatedAcquire{}) {
 		return onEvent
@@ -131,7 +132,8 @@ func (q *deprecatedAcquire) deprecatedErrors(onEvent func(engine.Event)) func(en
 	hasCreate := q.Create != nil
 	hasTicket := q.Ticket != ""
 	return func(event engine.Event) {
-		switch e, ok := errors.AsType[*engine.Error](event.Failed); {
+		e, ok := errors.AsType[*engine.Error](event.Failed)
+		switch {
 		case ok && hasCreate && e.Kind == "limit_mismatch":
 			event.Failed = newProblem("definition_conflict",
 				"%s was created with another definition (limit %d); leave create out, or declare it",
@@ -166,7 +168,9 @@ func (b *binding) UnmarshalJSONFrom(in *jsontext.Decoder) error {
 	return json.UnmarshalDecode(in, (*fields)(b))
 }
 
-// applyDeprecated moves the binding to where its mode says. A mode without a name refers to the shadow.
+// applyDeprecated translates policy.mode: "enforce" leaves the binding in d.Policy, and "shadow" moves it to d.Shadow.
+// A binding with no name, or with the shadow's name, stands for the present shadow and inherits its settings. So if a
+// semaphore has only a shadow, {"policy":{"mode":"enforce"}} makes that its policy.
 func (d *definition) applyDeprecated() error {
 	if d.Shadow != nil && d.Shadow.Mode != "" {
 		return badRequest("shadow.mode", "mode belongs to policy")
@@ -231,7 +235,7 @@ func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
 	d.Requested = p.Requested
 	d.Weight = p.Weight
 	if p.Weight == 1 && len(p.Slots) == 1 {
-		d.Slots = strconv.Itoa(p.Slots[0].First) // most grants; no allocation below 100
+		d.Slots = strconv.Itoa(p.Slots[0].First) // This is the usual case, and Itoa does not allocate below 100.
 	} else {
 		d.Slots = p.Slots.String()
 	}
@@ -250,10 +254,11 @@ type deprecatedLease struct {
 }
 
 func deprecatedLeaseOf(l *engine.Lease) deprecatedLease {
+	takenOver := l.Attach > 1 // Attach grows each time that the lease moves to another caller.
 	return deprecatedLease{
 		deprecatedPermits: deprecatedPermitsOf(&l.Lease),
-		Replayed:          l.Replayed || l.Attach > 1,
-		Attached:          l.Attach > 1,
+		Replayed:          l.Replayed || takenOver,
+		Attached:          takenOver,
 	}
 }
 
@@ -294,7 +299,7 @@ func (l leaseInfo) asBroken() leaseInfo {
 }
 
 type deprecatedProblem struct {
-	// over REST; in a message, the message's type hides it
+	// Type appears only over REST. On the lease channel, the message's own field "type" hides it.
 	Type string `json:"type,omitempty" swaggerignore:"true"`
 	// Deprecated. Use `place`.
 	Ticket string `json:"ticket,omitempty"`
@@ -311,8 +316,8 @@ type deprecatedProblem struct {
 	exceeded int
 }
 
-// withDeprecatedLimit adds the limit to weight_exceeds_limit. In a problem, that name belongs to the fields of
-// no_permit.
+// withDeprecatedLimit adds the field "limit" to the error weight_exceeds_limit. That takes a wrapper, because problem
+// already uses this JSON name among the fields that only the error no_permit has.
 func (p *problem) withDeprecatedLimit() any {
 	if p.Kind != rules.ErrWeight.Kind {
 		return p
@@ -333,13 +338,13 @@ func (m refusedMessage) withDeprecatedLimit() any {
 	}{m, m.exceeded}
 }
 
-// withDeprecatedUsers adds the semaphores that the caller may see to policy_in_use.
+// withDeprecatedUsers extends the error policy_in_use with the policy's semaphores, as far as the caller may see them.
 func (s *Server) withDeprecatedUsers(err error, name string, who *principal) error {
 	if !errors.Is(err, policies.ErrInUse) {
 		return err
 	}
 	p := s.problemOf(err)
-	policy, _ := s.cfg.Policies.Get(s.ctx, name) // the refusal stands without the list
+	policy, _ := s.cfg.Policies.Get(s.ctx, name) // If this fails, the error only lacks the list.
 	for _, u := range visiblePolicy(policy, who).UsedBy {
 		p.UsedBy = append(p.UsedBy, u.Semaphore)
 	}
@@ -424,9 +429,9 @@ func deprecatedCancelledOf(r *channelRequest) deprecatedCancelled {
 	return deprecatedCancelled{"granted"}
 }
 
-// semaphoreOfOld returns the semaphore under which this connection attached a lease string of the old release, which
-// cannot be verified without it. It returns "" for other lease strings.
-func (c *channel) semaphoreOfOld(lease string) string {
+// semaphoreOfLegacyLease returns the semaphore under which this connection attached a lease string of release 0.1. Such
+// a string cannot be verified without the semaphore's name. It returns "" for other lease strings.
+func (c *channel) semaphoreOfLegacyLease(lease string) string {
 	const oldSignatureLen = 26
 	id, signature, _ := strings.Cut(lease, ".")
 	if len(signature) != oldSignatureLen {
@@ -447,8 +452,8 @@ type deprecatedState struct {
 	Items []any `json:"items,omitzero" validate:"optional"`
 }
 
-// withDeprecated repeats the items in the old layout. That doubles the message, so clients that are known to be newer
-// are spared.
+// withDeprecated repeats the items in the old layout. That doubles the message, so it is skipped for a client that
+// understands "revoked", which must be newer than 0.1.
 func (m stateMessage) withDeprecated(w *watch) stateMessage {
 	if w.channel.revocable {
 		return m
@@ -514,7 +519,8 @@ func deprecatedWaiterOf(w *engine.WaiterInfo) deprecatedWaiter {
 	return d
 }
 
-// withDeprecatedWaiters adds the waiters at other replicas: none, since the leader lists all.
+// withDeprecatedWaiters adds the field "others", for the waiters at other replicas. It is always empty, since the
+// leader lists all waiters.
 func (s *Server) withDeprecatedWaiters(waiters list[waiterInfo]) any {
 	return struct {
 		list[waiterInfo]
@@ -523,6 +529,8 @@ func (s *Server) withDeprecatedWaiters(waiters list[waiterInfo]) any {
 	}{list: waiters, Replica: s.deprecatedWelcome().Replica}
 }
 
+// policyWithDeprecated is a policy with the fields of release 0.1. Here is the module's state on the answering server,
+// and HereRev is the revision that is ready there.
 type policyWithDeprecated struct {
 	policies.Policy
 	SHA256  string          `json:"sha256"`
@@ -533,7 +541,8 @@ type policyWithDeprecated struct {
 }
 
 func withDeprecatedPolicy(p policies.Policy) policyWithDeprecated {
-	d := policyWithDeprecated{Policy: p, Here: "ready", HereRev: p.Rev} // an idle policy is loaded by its first request
+	// An idle policy counts as ready, because its first request loads it.
+	d := policyWithDeprecated{Policy: p, Here: "ready", HereRev: p.Rev}
 	switch p.State {
 	case "loading":
 		d.Here, d.HereRev = "compiling", 0
@@ -554,12 +563,12 @@ func withDeprecatedReport(name string, r policies.Report) any {
 		policies.Report
 		Name    string          `json:"name"`
 		Nested  policies.Report `json:"report"`
-		Rev     int64           `json:"rev"` // 0: nothing was stored
+		Rev     int64           `json:"rev"` // It is always 0, since a dry run stores nothing.
 		HereRev int64           `json:"here_rev"`
 	}{Report: r, Name: name, Nested: r}
 }
 
-// withDeprecatedAnswer names the version in use, unless another one was asked.
+// withDeprecatedAnswer adds the policy's revision and SHA-256 to an evaluation, unless the request named a version.
 func (s *Server) withDeprecatedAnswer(name, version string, a policies.Answer) any {
 	p, err := s.cfg.Policies.Get(s.ctx, name)
 	if err != nil || version != "" {
@@ -624,7 +633,7 @@ type deprecatedRecover struct {
 	DryRun bool `json:"dry_run,omitempty"`
 }
 
-// resolveIndexes replaces the indexes among the names of nodes.
+// resolveIndexes replaces each entry of names that is a node's index, such as "2", with that node's name.
 func (s *Server) resolveIndexes(names []string) {
 	for index, n := range s.engine.Nodes() {
 		if i := slices.Index(names, strconv.Itoa(index)); i >= 0 {

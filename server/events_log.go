@@ -16,10 +16,17 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
-// eventsMax is how many acts of operators the leader keeps, and how many other events.
+// This file keeps the recent events in memory, for the list /v1/events and for event streams. There are three kinds:
+//
+//   - An audit event, such as an operator's resize, is also stored on the nodes (events_store.go).
+//   - Other events, such as an election, are only in memory. They have their own limit, so they evict no audit event.
+//   - An unlisted event goes only to the server's log and to streams. Say pause-all changes 2,000 semaphores. Most of
+//     those events are unlisted, because they would evict the whole audit log.
+
+// eventsMax is how many audit events the leader keeps, and also how many other events.
 const eventsMax = 1000
 
-// unlistedMax is how many unlisted acts the leader keeps for streams that lag behind.
+// unlistedMax is how many unlisted events the leader keeps for streams that lag behind.
 const unlistedMax = 5000
 
 // event is something that operators did, or may want to know. Acquiring and releasing are no events.
@@ -73,9 +80,9 @@ type event struct {
 
 	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
 
-	// act says that an operator did it.
+	// audit is true if the event belongs to the audit log, because an operator caused it or it must outlast the leader.
 	audit bool
-	// unlisted says that the act goes only to the server's log and to streams. It is neither stored nor listed.
+	// unlisted says that the event goes only to the server's log and to streams. It is neither stored nor listed.
 	unlisted bool
 	// number is the number in ID, or 0 if the event was loaded from the store.
 	number int64
@@ -102,23 +109,24 @@ func previousPolicyOf(before, after *engine.Definition) *previousPolicy {
 	return &previousPolicy{Name: old.Name, Config: config}
 }
 
-// events are the last that happened. Safe for concurrent use.
+// events holds the most recent events. It is safe for concurrent use.
 type events struct {
 	// prefix begins each id. It distinguishes the ids from those of other replicas and of earlier runs.
 	prefix string
-	// savedUpTo is the number of the last act that is stored.
+	// savedUpTo is the number of the last audit event that is stored.
 	savedUpTo atomic.Int64
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// kept has the events, the oldest first.
+	// kept has the listed events, the oldest first.
 	kept []event
-	// unlisted has the unlisted acts, the oldest first. They are not in kept.
+	// unlisted has the unlisted events, the oldest first. They are not in kept.
 	unlisted []event
-	// droppedActs says that old acts were dropped to make room, by this leader or an earlier one.
+	// droppedAudit says that old audit events were dropped to make room, by this leader or an earlier one.
 	droppedAudit bool
 	// last is the number of the newest event.
-	last    int64
+	last int64
+	// changed is closed and replaced when an event is added.
 	changed chan struct{}
 }
 
@@ -126,20 +134,12 @@ func newEvents() *events {
 	return &events{prefix: strings.ToLower(rand.Text()[:8]) + "-", changed: make(chan struct{})}
 }
 
+// add gives v its id and time, appends it, and wakes the streams. It ignores a duplicate.
 func (e *events) add(v event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for _, o := range slices.Backward(e.kept) {
-		same := o.Semaphore == v.Semaphore && o.Template == v.Template && o.Policy == v.Policy
-		if v.Rev == 0 || v.unlisted || (strings.HasSuffix(o.Type, "_deleted") && same) {
-			break
-		}
-		if same && o.Rev == v.Rev && (v.Reason == "" || v.Reason == o.Reason) {
-			return // nothing has changed
-		}
-		if same && o.Rev > 0 { // earlier ones may be of a name that was dropped, and has begun at revision 1 again
-			break
-		}
+	if e.isDuplicate(&v) {
+		return
 	}
 	e.last++
 	v.number = e.last
@@ -156,22 +156,47 @@ func (e *events) add(v event) {
 	e.changed = make(chan struct{})
 }
 
-// trim drops the oldest acts, or the oldest other events, beyond eventsMax. mu is held.
-func (e *events) trim(acts bool) {
+// isDuplicate reports whether v repeats the latest revision of its semaphore, template or policy. Say a script sends
+// the same PUT twice. Both result in revision 7, so only the first is listed. The caller must hold mu.
+//
+// The search ends at the subject's latest revision or deletion. Older events may be about an earlier subject of the
+// same name, whose revision numbers are now used again.
+func (e *events) isDuplicate(v *event) bool {
+	if v.Rev == 0 || v.unlisted {
+		return false
+	}
+	for _, old := range slices.Backward(e.kept) {
+		sameSubject := old.Semaphore == v.Semaphore && old.Template == v.Template && old.Policy == v.Policy
+		if !sameSubject {
+			continue
+		}
+		if strings.HasSuffix(old.Type, "_deleted") {
+			return false
+		}
+		if old.Rev > 0 {
+			return old.Rev == v.Rev && (v.Reason == "" || v.Reason == old.Reason)
+		}
+	}
+	return false
+}
+
+// trim keeps only the newest eventsMax audit events, or, if audit is false, the newest eventsMax other events. The
+// caller must hold mu.
+func (e *events) trim(audit bool) {
 	count := 0
 	for i := len(e.kept) - 1; i >= 0; i-- {
-		if e.kept[i].audit != acts {
+		if e.kept[i].audit != audit {
 			continue
 		}
 		count++
 		if count > eventsMax {
 			e.kept = slices.Delete(e.kept, i, i+1)
-			e.droppedAudit = e.droppedAudit || acts
+			e.droppedAudit = e.droppedAudit || audit
 		}
 	}
 }
 
-// completeSince returns the time of the oldest act if older ones were dropped, and otherwise nil.
+// completeSince returns the time of the oldest audit event if older ones were dropped, and otherwise nil.
 func (e *events) completeSince() *time.Time {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -190,7 +215,7 @@ func (e *events) after(id string) []event {
 	return slices.Clone(e.kept[from:])
 }
 
-// streamAfter is like after, but includes the unlisted acts. The next event closes the channel.
+// streamAfter is like after, but includes the unlisted events, in order. changed is closed by the next event.
 func (e *events) streamAfter(id string) (found []event, changed <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -213,9 +238,10 @@ func (e *events) streamAfter(id string) (found []event, changed <-chan struct{})
 // Both are 0 if the id is unknown. The caller must hold mu.
 func (e *events) locate(id string) (from int, seen int64) {
 	from = 1 + slices.IndexFunc(e.kept, func(v event) bool { return v.ID == id })
-	text, ours := strings.CutPrefix(id, e.prefix)
-	if number, err := strconv.ParseInt(text, 10, 64); err == nil && ours && from == 0 {
-		// The event is unlisted or was dropped, but older ones may be left.
+	listed := from > 0
+	text, fromThisProcess := strings.CutPrefix(id, e.prefix)
+	if number, err := strconv.ParseInt(text, 10, 64); err == nil && fromThisProcess && !listed {
+		// The event is unlisted or was dropped. kept may still have older events, which the caller has seen.
 		for from < len(e.kept) && e.kept[from].number <= number {
 			from++
 		}
@@ -227,11 +253,11 @@ func (e *events) locate(id string) (from int, seen int64) {
 	return from, seen
 }
 
-// recordActs records what an operator did, as a stored event and in the log. Call it before the request is answered:
-// an operator who got an answer should find the act after a failover.
-func (s *Server) recordAudit(r *http.Request, who *principal, acts ...event) {
-	_ = s.loadAuditLog() // without them, a repeated request may be listed twice
-	for _, v := range acts {
+// recordAudit writes what an operator did to the server's log and to the audit log. Call it before the request is
+// answered: an operator who got an answer should find the event after a failover.
+func (s *Server) recordAudit(r *http.Request, who *principal, actions ...event) {
+	_ = s.loadAuditLog() // If this fails, add cannot see the stored events, and a repeated request may be listed twice.
+	for _, v := range actions {
 		v.By = who.Name
 		v.Issuer = who.Issuer
 		v.Address = s.addressOf(r, who)
@@ -263,18 +289,18 @@ func (s *Server) recordAudit(r *http.Request, who *principal, acts ...event) {
 	s.saveAuditLog()
 }
 
-// actsOn returns an event for each semaphore of a lease.
-func eventsFor(l *rules.Lease, act, reason string) (acts []event) {
+// eventsFor returns an event for each semaphore of a lease.
+func eventsFor(l *rules.Lease, eventType, reason string) (result []event) {
 	for _, p := range l.Permits {
-		acts = append(acts, event{
-			Type:      act,
+		result = append(result, event{
+			Type:      eventType,
 			Semaphore: p.Semaphore,
 			Lease:     l.ID,
 			Holder:    l.Holder.Name,
 			Reason:    reason,
 		})
 	}
-	return acts
+	return result
 }
 
 // issuerAttr names the issuer of a signed token in a line of the log. For other tokens it is empty, which slog leaves

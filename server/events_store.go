@@ -10,33 +10,33 @@ import (
 	"github.com/permitd/permitd/server/internal/stablejson"
 )
 
-// This file stores the audit log. An "act" is an event that an operator caused, such as a resize. Other events are only
-// in memory, but acts are also written to the nodes, so that the next leader can list them too. They are stored in a
-// ring of eventsMax records, in which the newest overwrites the oldest.
+// This file stores the audit log, which mainly has what operators did, such as a resize. Other events are only in
+// memory, but audit events are also written to the nodes, so that the next leader can list them too. They are stored
+// under engine.ActsPrefix, in a ring of eventsMax records in which the newest overwrites the oldest.
 
 const (
-	// actCountKey has the number of all acts that were ever stored.
+	// auditCountKey has the number of all audit events that were ever stored.
 	auditCountKey       = engine.ActsPrefix + "count"
 	auditEventsPerBatch = 25
-	// actTextMax is how many characters of a reason or a definition are stored. The log has the whole text.
+	// auditTextMax is how many characters of a reason or a definition are stored. The server's log has the whole text.
 	auditTextMax = 2000
 )
 
-// storedAct is a part of the storage format.
+// auditRecord is an audit event in the storage format. Number counts from 0, across all leaders.
 type auditRecord struct {
 	Number int   `json:"number"`
 	Event  event `json:"event"`
 }
 
-// actStore lets only one goroutine at a time load or save acts.
+// auditStore lets only one goroutine at a time load or save the audit log.
 type auditStore struct {
 	// lock is a mutex in the form of a channel with capacity 1. It is held while the store waits for the engine.
 	lock chan struct{}
-	// term is the term in which the acts were loaded.
+	// term is the term in which the audit log was last loaded.
 	term int64
 }
 
-// loadActs adds the stored acts to the events, once in each term.
+// loadAuditLog adds the stored audit events to the events in memory, once in each term.
 func (s *Server) loadAuditLog() error {
 	s.audit.lock <- struct{}{}
 	defer func() { <-s.audit.lock }()
@@ -50,8 +50,9 @@ func (s *Server) loadAuditLog() error {
 	}
 	var stored []auditRecord
 	for key, value := range values {
-		if a := (auditRecord{}); key != auditCountKey && json.Unmarshal([]byte(value), &a) == nil {
-			stored = append(stored, a)
+		var record auditRecord
+		if key != auditCountKey && json.Unmarshal([]byte(value), &record) == nil {
+			stored = append(stored, record)
 		}
 	}
 	slices.SortFunc(stored, func(a, b auditRecord) int { return cmp.Compare(a.Number, b.Number) })
@@ -60,7 +61,8 @@ func (s *Server) loadAuditLog() error {
 	return nil
 }
 
-// saveActs writes the unsaved acts to the nodes, and waits for that. If it fails, a later call tries again.
+// saveAuditLog writes the unsaved audit events to the nodes, and waits for that. They stay unsaved for a later call if
+// the write fails, the storage format is too old for an audit log, or the nodes are out of memory.
 func (s *Server) saveAuditLog() {
 	if s.engine.Format() < engine.FormatHistory || s.engine.Full() {
 		return
@@ -85,31 +87,31 @@ func (s *Server) saveAuditLog() {
 	}
 }
 
-// retryActs stores the acts that could not be stored when they happened.
+// retryAuditSave stores the audit events that could not be stored when they happened.
 func (s *Server) retryAuditSave() {
 	if len(s.events.unsavedAuditEvents()) > 0 {
 		s.work.Go(s.saveAuditLog)
 	}
 }
 
-func (e *events) unsavedAuditEvents() (acts []event) {
+func (e *events) unsavedAuditEvents() (unsaved []event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	saved := e.savedUpTo.Load()
 	for i := range e.kept {
 		if v := &e.kept[i]; v.audit && v.number > saved {
-			acts = append(acts, *v)
+			unsaved = append(unsaved, *v)
 		}
 	}
-	return acts
+	return unsaved
 }
 
-// merge inserts the stored acts that are not yet among the events, each at its time. It keeps the order within both
+// merge inserts the stored events that are not yet in memory, each at its time. It keeps the order within both
 // lists, even if the clocks of two leaders differed.
 func (e *events) merge(stored []auditRecord) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(stored) > 0 && stored[0].Number > 0 {
+	if len(stored) > 0 && stored[0].Number > 0 { // The ring has overwritten its first record.
 		e.droppedAudit = true
 	}
 	known := map[string]bool{}
@@ -131,5 +133,6 @@ func (e *events) merge(stored []auditRecord) {
 		merged = append(merged, a.Event)
 	}
 	e.kept = slices.Concat(merged, rest)
-	e.trim(true) // This drops the oldest acts beyond eventsMax, and no other events.
+	const audit = true
+	e.trim(audit)
 }

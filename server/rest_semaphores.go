@@ -429,7 +429,8 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 func brokenBy(deleted event, broken []*rules.Lease) (acts []event) {
 	counts := map[string]int{}
 	for _, l := range broken {
-		for _, act := range eventsFor(l, "lease_broken", cmp.Or(deleted.Reason, "another of its semaphores was deleted")) {
+		reason := cmp.Or(deleted.Reason, "another of its semaphores was deleted")
+		for _, act := range eventsFor(l, "lease_broken", reason) {
 			counts[act.Semaphore]++
 			if counts[act.Semaphore] == 1 && act.Semaphore != deleted.Semaphore {
 				acts = append(acts, act)
