@@ -7,8 +7,11 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// pauseOf returns the Pause of d, which replaces old. A pause that goes on stays as it was, unless d gives a new
-// reason.
+// An operator may want to pause deploy/api alone, while it goes on taking its limit from the template deploy/*. So a
+// semaphore can override whether its template is paused, in semaphore.ownPause.
+
+// pauseOf returns the details of the pause (why, by whom and since when) for the definition d, which replaces old. A
+// pause that goes on keeps its details, unless d gives a new reason.
 func (s *State) pauseOf(d, old *Definition, at time.Time, by string) Pause {
 	switch {
 	case !d.Paused || s.format < storage.FormatPauseDetails:
@@ -19,12 +22,14 @@ func (s *State) pauseOf(d, old *Definition, at time.Time, by string) Pause {
 	return Pause{Reason: d.Pause.Reason, By: by, At: at.UnixMilli()}
 }
 
-// SetPaused pauses or resumes one name of a template, used or not, which goes on following the template in all else. A
-// pause lasts until the name is resumed. A name that is resumed under a paused template is exempt from that pause, but
-// not from the next.
+// SetPaused pauses or resumes one semaphore that a template defines, even an unused one. The semaphore goes on
+// following the template in all else. Its pause lasts until the semaphore itself is resumed. If it is resumed while its
+// template is paused, it is exempt from that pause, but not from the template's next one. at is the wall time of the
+// change, and by is the operator.
 //
-// ok is false, and nothing changes, if no template defines the name, or if it exists and the format is below 4: Put
-// does it then. Errors are ErrInvalid, ErrRevMismatch, ErrUpgradeRequired and that of the memory quota.
+// ok is false, and nothing changes, if no template defines the name, or if the semaphore exists and the storage format
+// is below 4. The caller must then use Put. Errors are ErrInvalid, ErrRevMismatch, ErrUpgradeRequired and the error of
+// the memory quota.
 func (s *State) SetPaused(
 	now time.Duration, at time.Time, name string, paused bool, c Condition, by string,
 ) (_ Semaphore, ok bool, _ error) {
@@ -43,7 +48,8 @@ func (s *State) SetPausedWith(
 	if sem == nil || sem.template == "" || (exists && s.format < storage.FormatOwnPause) {
 		return Semaphore{}, false, nil
 	}
-	if exists && sem.def.Paused == paused && sem.changedBy == by && c.ledTo(sem.rev, s.firstRev(name)) {
+	alreadyApplied := exists && sem.def.Paused == paused && sem.changedBy == by
+	if alreadyApplied && c.ledTo(sem.rev, s.firstRev(name)) { // A retry must not fail because of its own change.
 		return s.inspect(sem), true, nil
 	}
 	err := cmp.Or(
@@ -62,7 +68,7 @@ func (s *State) SetPausedWith(
 		s.add(sem)
 	}
 	pause := s.pauseOf(&Definition{Paused: paused, Pause: Pause{Reason: reason}}, &sem.def, at, by)
-	becomesOwnPause := paused && sem.ownPause == nil // It then outlasts a pause of the template.
+	becomesOwnPause := paused && sem.ownPause == nil // The semaphore then stays paused when its template is resumed.
 	if sem.def.Paused != paused || becomesOwnPause || pause != sem.def.Pause {
 		sem.rev++
 		sem.ownPause = &paused
@@ -78,16 +84,17 @@ func (s *State) SetPausedWith(
 	return s.inspect(sem), true, nil
 }
 
-// inherited returns the definition that a template gives a semaphore, and ends an exemption from a pause that is over.
-// t may be nil.
+// inherited returns the definition that the template t gives sem, with the semaphore's own pause applied. t is nil if
+// no template matches. If sem was exempt from a pause of the template that is over, the exemption ends here.
 func (s *State) inherited(sem *semaphore, t *Template) Definition {
 	d := sem.def
 	if t != nil {
 		d = t.Definition
 	}
+	templatePaused := t != nil && d.Paused
 	switch {
 	case sem.ownPause == nil:
-	case *sem.ownPause || (t != nil && d.Paused):
+	case *sem.ownPause || templatePaused:
 		d.Paused, d.Pause = *sem.ownPause, sem.def.Pause
 	default:
 		sem.ownPause = nil
@@ -97,7 +104,8 @@ func (s *State) inherited(sem *semaphore, t *Template) Definition {
 	return d
 }
 
-// needed reports whether a semaphore has something that its template could not make again, balances aside.
+// needed reports whether sem must stay in memory, because it has state that its template and its stored balances could
+// not restore.
 func (sem *semaphore) needed() bool {
 	return sem.busy() || sem.ownPause != nil || len(sem.promotions) > 0
 }

@@ -22,7 +22,8 @@ const promotionsMax = 100
 // promotion is an operator's order to serve a request first. Its exported fields are stored.
 type promotion struct {
 	Owner string `json:"u,omitempty"`
-	// Key is the request's key, or else its ID, which becomes its key when it comes back with its place.
+	// Key is the request's key. A request without a key is known by its ID, which becomes its key when the client
+	// reconnects.
 	Key         string `json:"k"`
 	Fingerprint uint64 `json:"i"`
 	// At is when the operator acted. No two promotions have the same time, and the latest is first.
@@ -32,7 +33,7 @@ type promotion struct {
 
 	// sem is the semaphore whose record has the promotion.
 	sem *semaphore
-	// r is nil while the request is gone.
+	// r is the promoted request. It is nil while that request is in no queue, as after a failover.
 	r *request
 }
 
@@ -83,10 +84,10 @@ func (s *State) notWaiting(semaphore, id string) *Error {
 	return &Error{Kind: ErrUnknownLease.Kind, Semaphore: semaphore, Detail: detail}
 }
 
-// requeue moves a waiter to the position that it has with a promotion, or with none for nil.
+// requeue gives the waiter r the promotion p, or none if p is nil, and moves r to the position that results.
 func (s *State) requeue(r *request, p *promotion) {
 	away := r.state == stateAway
-	s.dequeue(r) // The sets find r by its position, so it leaves them before that changes.
+	s.dequeue(r) // The queues find r by its position, so r must leave them before its position changes.
 	r.setPromotion(p)
 	s.enqueue(r, away)
 	if away {
@@ -94,12 +95,14 @@ func (s *State) requeue(r *request, p *promotion) {
 	}
 }
 
-// setPromotion sets the promotion, which may be nil, and with it the position of a request that is in no queue.
+// setPromotion sets the promotion of r, which may be nil, and computes the time by which queues sort r. Without a
+// promotion, that is the arrival less the head start of the priority. r must be in no queue.
 func (r *request) setPromotion(p *promotion) {
 	w := r.waiter
 	w.promotion = p
 	if p != nil {
-		w.at = -Never/2 - p.At // This is before any arrival and head start, and behind front.
+		const beforeAllArrivals = -Never / 2 // Half the range keeps r behind the sentinel front, which is at -Never.
+		w.at = beforeAllArrivals - p.At
 		return
 	}
 	headStart := time.Duration(w.priority) * cmp.Or(r.semaphores[0].def.PriorityStep, PriorityStep)
@@ -108,7 +111,8 @@ func (r *request) setPromotion(p *promotion) {
 
 func (r *request) promoted() bool { return r.waiter.promotion != nil }
 
-// promotedFirst returns the entry of a share's head among the candidates. That is e, unless the head is promoted.
+// promotedFirst adjusts e, the sort key with which the first waiter of a share competes against other shares. A
+// promoted waiter gets a key that comes before all shares. Any other key is returned unchanged.
 func promotedFirst(e entry) entry {
 	if e.r != nil && e.r.promoted() {
 		e = e.r.waiter.entry
@@ -123,10 +127,11 @@ func (s *State) resumePromotion(r *request, a *Acquire) *promotion {
 	for _, sem := range r.semaphores {
 		for _, p := range sem.promotions {
 			sameKey := p.Key == cmp.Or(a.Key, a.ID) && p.Owner == a.Holder.owner()
-			if !sameKey || p.Fingerprint != a.fingerprint(p.Fingerprint&1 == 1) {
+			weighedByPolicy := p.Fingerprint&1 == 1
+			if !sameKey || p.Fingerprint != a.fingerprint(weighedByPolicy) {
 				continue
 			}
-			if p.r != nil { // It had no key, and came back with its place before its first call was cancelled.
+			if p.r != nil { // A client without a key has reconnected before its old request was cancelled.
 				s.requeue(p.r, nil)
 			}
 			p.r = r
@@ -138,7 +143,8 @@ func (s *State) resumePromotion(r *request, a *Acquire) *promotion {
 	return nil
 }
 
-// keepPromotion gives the request of a promotion, which is gone, PlaceValid to come back.
+// keepPromotion keeps p for the duration PlaceValid after its request has left the queue, so that the request can come
+// back.
 func (s *State) keepPromotion(p *promotion) {
 	p.r = nil
 	p.Until = s.now + PlaceValid
@@ -163,7 +169,7 @@ func (s *State) dropPromotion(p *promotion) {
 func (s *State) expirePromotions(sem *semaphore) {
 	for _, p := range slices.Clone(sem.promotions) {
 		switch {
-		case p.r != nil:
+		case p.r != nil: // The request is in the queue.
 		case p.Until == 0: // The request was in the queue of the last leader.
 			s.keepPromotion(p)
 		case p.Until <= s.now:

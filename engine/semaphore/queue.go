@@ -8,8 +8,10 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// A semaphore's queue answers two questions. Callers and operators ask who waits, and how many are ahead. serve asks
-// who is next, and must not walk the waiters to find out. So the queue keeps its waiters in two ways.
+// A semaphore's queue answers two questions. Callers and operators ask who waits, and how many are ahead. State.serve
+// asks who is next, and must not walk the waiters to find out. So the queue lists all waiters in order, and also groups
+// them into subqueues, by the semaphores that they want or by their share. Only the head of a subqueue competes for a
+// grant. It is called a candidate of the semaphore that it waits for.
 //
 // Say a and b wait for db, c waits for db and licence while the licence is taken, and d polls for db and is between two
 // calls. In the queue of db, present has a, b and c, and away has d. subqueues has two: one with a and b, and one with
@@ -17,8 +19,8 @@ import (
 
 // waiter is the part of a request that is needed only until its grant.
 type waiter struct {
-	// entry is its position, as setPromotion sets it: at is its arrival less the head start of its priority, unless it
-	// is promoted. sequence breaks ties.
+	// entry is the request's sort key in the queues. Unless the request is promoted, entry.at is its arrival less the
+	// head start of its priority. See setPromotion.
 	entry
 	// subqueue is nil unless the request is in stateWaiting.
 	subqueue *subqueue
@@ -27,7 +29,7 @@ type waiter struct {
 	waitsFor int
 	// lastPosition is the position that the caller was sent last.
 	lastPosition position
-	// lastCause is the cause that the caller heard last.
+	// lastCause is the reason for the wait that the caller was sent last.
 	lastCause cause
 	// wait is the longest Acquire.Wait of the request's calls. A client that reconnects sends only what is left of it.
 	wait time.Duration
@@ -49,32 +51,34 @@ type waiter struct {
 	priority int
 	// nestedIn is Acquire.NestedIn of the latest call.
 	nestedIn string
-	// cost is Acquire.Cost, which budget.Bucket.Cost reads.
+	// cost is Acquire.Cost.
 	cost map[string]int64
-	// paidInBatch is the latest batch that stores the cost. See State.charge.
+	// paidInBatch is the number of the last batch of writes that is needed to store the payment. See State.charge.
 	paidInBatch int64
 	// allFree is Acquire.AllFree.
 	allFree bool
 
-	// awaitsRevoked says that the request supersedes holders, so it is deferred while its group has revoked leases.
+	// awaitsRevoked is Acquire.SupersedeHolders: the request revokes the older leases of its group (group.go), and
+	// waits in stateDeferred until they have ended.
 	awaitsRevoked bool
-	// sparesHolders says that the request has yet to supersede those holders. See supersedeIfDue.
+	// sparesHolders says that the request has not revoked those leases yet, because it could not have been served
+	// within its wait anyway. See supersedeIfDue.
 	sparesHolders bool
 
 	// lackedPermits says that the request is for several semaphores, and was first when one of them had too few
 	// permits. See findBlocker.
 	lackedPermits bool
-	// lostCost says that, after lackedPermits, others drained a budget that the request needs. Its reservations of cost
-	// are firm from then on.
+	// lostCost says that, after lackedPermits was set, other requests drained a budget that this request needs. From
+	// then on it reserves budgets with reservation.firm, so that it does not starve.
 	lostCost bool
 	// timedOutBefore says that an earlier wait of the request has ended, so its caller polls. See pollerReservations.
 	timedOutBefore bool
 
-	// countedAsBack keeps the request from being counted twice as a waiter of the last leader that is back. See
-	// handover.
+	// countedAsBack keeps a new leader from counting the request twice while it waits for the last leader's waiters to
+	// come back. See handover.
 	countedAsBack bool
-	// turn is the share.turn that the request gets back after a gap between two calls, if it was its share's only
-	// waiter. Otherwise it is zero.
+	// turn saves the share's place in the round robin while its only waiter is between two calls. It is zero unless the
+	// request has timed out as that only waiter.
 	turn turn
 }
 
@@ -85,7 +89,7 @@ type queue struct {
 	// away has the requests in stateAway, by waiter.entry.
 	away requestSet
 
-	// subqueues has those that need this semaphore, whichever one they wait for.
+	// subqueues has every subqueue whose requests want this semaphore, even if they now wait for a different one.
 	subqueues btree.Map[string, *subqueue]
 	// candidates has the heads that wait for this semaphore. See firstCandidate for their order.
 	candidates requestSet
@@ -94,12 +98,12 @@ type queue struct {
 	reservations reservationTable
 	// reserver is the first candidate, if that one reserves at other semaphores.
 	reserver *request
-	// sparing has the requests that supersedeIfDue has put off. See wakeSparing.
+	// sparing has the requests that have put off revoking the leases of their groups. See wakeSparing.
 	sparing []*request
 
-	// recent has those of present that are not long waiters yet, by arrival. See failover.go.
+	// recent has the present requests that have waited for less than ReturnMax, by arrival.
 	recent requestSet
-	// long is how many long waiters the next leader would wait for.
+	// long counts the requests that have waited longer, and that the next leader would wait for. See failover.go.
 	long int
 
 	// lastGrants says when each share was last served while others waited. It outlasts the share, which is forgotten
@@ -111,8 +115,7 @@ type queue struct {
 	update positionUpdate
 }
 
-// emptyQueue is the queue of every semaphore without waiters, so that those need no memory for one. It is never
-// changed.
+// emptyQueue is the queue of every semaphore without waiters, which saves memory. It is never changed.
 var emptyQueue = newQueue()
 
 func newQueue() *queue {
@@ -127,7 +130,7 @@ func (q *queue) list(n int) []entry { return q.listFrom(front, n) }
 // front comes before every entry of a queue.
 var front = entry{at: -Never}
 
-// listFrom is list for the waiters from a position on.
+// listFrom returns the first n waiters, present or away, that do not come before from.
 func (q *queue) listFrom(from entry, n int) []entry {
 	var list []entry
 	for _, set := range []requestSet{q.present, q.away} {
@@ -177,7 +180,7 @@ func (s *State) enqueue(r *request, away bool) {
 		s.countWaiter(sem, r)
 		sem.queue.setOf(r).Set(r.waiter.entry)
 		sem.queue.demand.add(r, i)
-		if last, _ := sem.queue.present.Max(); !away && last.r != r { // Those behind r have moved back.
+		if last, _ := sem.queue.present.Max(); !away && last.r != r { // The waiters behind r have moved back.
 			s.schedulePositionUpdate(sem)
 		}
 	}

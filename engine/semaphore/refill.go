@@ -10,11 +10,16 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// Balances are set from outside in two ways: a loss of data empties them, and an operator fills them. topup.go
-// adds an amount instead.
+// When the nodes lose data, nobody knows how much of a budget was spent. So EmptyBudgets assumes that all of it was,
+// and an operator who knows better fills the budgets with Refill. To add only an amount, see topup.go.
+//
+// Say each tenant has a quota of 1,000 a day, and data is lost at noon. A tenant without a stored balance may have
+// spent its quota too. So semaphores and templates keep the time of the loss, and a balance that is created later that
+// day begins at 0 instead of 1,000. That ends at midnight, or when a refill clears the time of the loss.
 
-// EmptyBudgets is for a state that may lack recent grants: rates refill from zero, and quotas are empty until Refill or
-// their next window. So are those that are defined within an hour. The keys of top-ups are forgotten.
+// EmptyBudgets empties all budgets, because the state may lack recent grants. Rates refill from zero, and quotas stay
+// empty until Refill or their next window. Budgets that are defined within the next hour are treated alike, since their
+// definitions may have been lost too. The idempotency keys of top-ups are forgotten.
 func (s *State) EmptyBudgets() {
 	s.ledger.Empty(s.ownBalances)
 	s.dropAllTopUpKeys()
@@ -22,34 +27,39 @@ func (s *State) EmptyBudgets() {
 		s.setTemplateLoss(t, s.recentLoss())
 	}
 	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
-		sem.dataLossUnix = s.recentLoss() // Empty has marked the record
+		sem.dataLossUnix = s.recentLoss() // ledger.Empty has marked this field's record as dirty.
 		return true
 	})
 	s.markAllPending()
 	s.servePending()
 }
 
-// recentLoss returns the date of a loss of data that a new definition has to reckon with, or 0.
+// recentLoss returns the Unix time at which EmptyBudgets ran, if that was within budget.LossKept. Otherwise, or if the
+// storage format cannot store that time, it returns 0.
 func (s *State) recentLoss() int64 {
 	if s.ledger.Emptied == 0 || s.now >= s.ledger.Emptied+budget.LossKept || s.format < storage.FormatLossDates {
 		return 0
 	}
-	date, _ := s.ledger.Date(s.now)
-	return date - int64((s.now-s.ledger.Emptied)/time.Second)
+	nowUnix, _ := s.ledger.Date(s.now)
+	secondsAgo := int64((s.now - s.ledger.Emptied) / time.Second)
+	return nowUnix - secondsAgo
 }
 
-// sharesBeginEmpty reports whether a new share of a definition would find a quota empty, after a loss of data at a
-// date; 0: none.
-func (s *State) sharesBeginEmpty(d *Definition, lost int64) bool {
+// sharesBeginEmpty reports whether d gives shares a quota that begins empty, because data was lost in its present
+// window. lossUnix is the Unix time of the loss, or 0 if there was none.
+func (s *State) sharesBeginEmpty(d *Definition, lossUnix int64) bool {
+	if lossUnix == 0 {
+		return false
+	}
 	for _, budgets := range d.LimitsOrNone().ShareBudgets {
-		if empty := s.ledger.BeginsEmpty(budgets, lost); empty || lost == 0 {
-			return empty
+		if s.ledger.BeginsEmpty(budgets, lossUnix) {
+			return true
 		}
 	}
 	return false
 }
 
-// describeTemplate returns a copy of a template that says whether its quotas are emptied, and what it has observed.
+// describeTemplate returns t with the fields that are computed and not stored: Observed and Emptied.
 func (s *State) describeTemplate(t Template) Template {
 	t.Observed = s.templates.observed[t.Pattern].Observation(s.now)
 	t.Emptied = s.ledger.BeginsEmpty(t.Definition.LimitsOrNone().Budgets, t.Lost) ||
@@ -64,14 +74,13 @@ func (s *State) setTemplateLoss(t *Template, date int64) {
 	}
 }
 
-// Refill says which balances to fill. The zero value: all of a semaphore and of its shares.
+// Refill says which balances to fill. The zero value selects all budgets of a semaphore and of its shares.
 type Refill struct {
 	// Budget limits the refill to the budgets with this name.
 	Budget string
 	// Share limits the refill to the budgets of this share. It takes the same forms as TopUp.Share.
 	Share string
-	// Common limits the refill to the common budgets, so that none of any share is filled. It must not be set with
-	// Share.
+	// Common limits the refill to the budgets that all shares use together. It must not be set with Share.
 	Common bool
 }
 
@@ -104,27 +113,30 @@ func (f Refill) check(name string, d *Definition) error {
 
 func (f Refill) covers(budget string) bool { return f.Budget == "" || f.Budget == budget }
 
-// endsLoss reports whether f fills each quota of a definition, or without quotas each rate: then also those not in use
-// now.
+// endsLoss reports whether f clears the time of a loss of data, so that new balances begin full again. For that, f must
+// apply to all shares, and must cover every quota of d, or every rate if d has no quota.
 func (f Refill) endsLoss(d *Definition) bool {
 	if f.Common && len(d.LimitsOrNone().ShareBudgets) > 0 {
 		return false
 	}
-	quotas := false
-	all := true
+	hasQuota := false
+	coversAll := true
 	for name, b := range d.AllBudgets {
-		if b.Window != "" && !f.covers(name) {
+		isQuota := b.Window != ""
+		if isQuota && !f.covers(name) {
 			return false
 		}
-		quotas = quotas || b.Window != ""
-		all = all && f.covers(name)
+		hasQuota = hasQuota || isQuota
+		coversAll = coversAll && f.covers(name)
 	}
-	return f.Share == "" && (quotas || all)
+	return f.Share == "" && (hasQuota || coversAll)
 }
 
-// Refill fills budgets of a semaphore, cancels their debt, and brings the windows of all quotas back from the future. A
-// backoff goes on. Errors are ErrUnknownSemaphore, ErrInvalid if there is no such budget, and ErrTooMany for an unused
-// name of a template.
+// Refill fills the budgets of a semaphore that f selects, and cancels their debt. It does not end a backoff. If a wrong
+// clock has moved the windows of quotas into the future, Refill moves them back, for all semaphores.
+//
+// Errors are ErrUnknownSemaphore, ErrInvalid if there is no such budget, and ErrTooMany if the semaphore has to be
+// created from its template and there is no room.
 func (s *State) Refill(now time.Duration, name string, f Refill) (Semaphore, error) {
 	s.Expire(now)
 	sem, err := s.findOrCreate(name, "")
@@ -159,6 +171,7 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 		}
 		return true
 	})
+	// The ledger also has the balances of idle semaphores that are no longer in memory, and of their shares.
 	for key, b := range s.ledger.Range("", "") {
 		name, _, ofShare := strings.Cut(key, shareSeparator)
 		if f.Common && ofShare {
@@ -173,7 +186,7 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 
 func (s *State) refill(sem *semaphore, f Refill) {
 	if f.endsLoss(&sem.def) {
-		sem.dataLossUnix = 0 // The Fill below marks the record.
+		sem.dataLossUnix = 0 // sem.budgets.Fill below marks this field's record as dirty.
 	}
 	switch {
 	case f.Common:
@@ -189,7 +202,8 @@ func (s *State) refill(sem *semaphore, f Refill) {
 	s.balanceChanged(sem)
 }
 
-// balanceChanged has the waiters looked at again, after an operator has changed a balance of a semaphore or its shares.
+// balanceChanged makes the next servePending check the waiters of sem again. Call it after an operator has changed a
+// balance of the semaphore or of its shares.
 func (s *State) balanceChanged(sem *semaphore) {
 	s.updateShareCandidates(sem)
 	sem.throttled = throttling{}

@@ -11,7 +11,8 @@ import (
 //
 // One is a request for several semaphores. Say a job wants 2 of 4 GPUs and the licence, and waits for the licence.
 // Later jobs that want only GPUs could keep all 4 busy whenever the licence is free. So once the job is the first
-// candidate at licence, it reserves 2 GPUs. A later request for 2 is still granted, and one for 3 waits.
+// candidate at licence, which means that it is next to be served there, it reserves 2 GPUs. A later request for 2 is
+// still granted, and one for 3 waits.
 //
 // The other is a caller that polls, which cannot be granted anything between its calls. If it wants 3 permits, those
 // behind it could take each permit as it gets free. So it reserves 3 until its next call.
@@ -30,10 +31,10 @@ type resource struct {
 type resourceKind uint8
 
 const (
-	ofPermits resourceKind = iota
-	ofBudget
-	ofShareBudget
-	ofSharePermits
+	ofPermits      resourceKind = iota // the semaphore's permits
+	ofBudget                           // a budget that is common to all shares
+	ofShareBudget                      // a budget of one share
+	ofSharePermits                     // the room under the cap of one share
 )
 
 // reservation keeps a resource for a waiter. It has no amount: room and payableAt look up the waiter's weight or cost.
@@ -53,32 +54,32 @@ type reservationTable struct {
 	byResource map[resource]requestSet
 }
 
-func (t *reservationTable) add(of resource, r *request) {
+func (t *reservationTable) add(res resource, r *request) {
 	if t.byResource == nil {
 		t.byResource = map[resource]requestSet{}
 	}
-	if t.byResource[of] == nil {
-		t.byResource[of] = newRequestSet()
+	if t.byResource[res] == nil {
+		t.byResource[res] = newRequestSet()
 	}
-	t.byResource[of].Set(r.waiter.entry)
+	t.byResource[res].Set(r.waiter.entry)
 }
 
-func (t *reservationTable) remove(of resource, r *request) {
-	t.byResource[of].Delete(r.waiter.entry)
-	if t.byResource[of].Len() == 0 {
-		delete(t.byResource, of)
+func (t *reservationTable) remove(res resource, r *request) {
+	t.byResource[res].Delete(r.waiter.entry)
+	if t.byResource[res].Len() == 0 {
+		delete(t.byResource, res)
 	}
 }
 
 // reservedFor returns the request whose reservation of a resource r has to respect, or nil if there is none.
-func (sem *semaphore) reservedFor(of resource, r *request) *request {
-	reservers := sem.queue.reservations.byResource[of]
+func (sem *semaphore) reservedFor(res resource, r *request) *request {
+	reservers := sem.queue.reservations.byResource[res]
 	if reservers == nil || sem.observes(r) {
 		return nil
 	}
 	// Between shares, age does not decide. Whoever reserved a common resource was next in turn, so even older requests
 	// respect that, unless they are promoted.
-	common := of.kind == ofPermits || of.kind == ofBudget
+	common := res.kind == ofPermits || res.kind == ofBudget
 	if sem.shares != nil && common && !r.promoted() {
 		if first, _ := reservers.Min(); first.r != r {
 			return first.r
@@ -87,11 +88,14 @@ func (sem *semaphore) reservedFor(of resource, r *request) *request {
 	return firstBefore(reservers, r.waiter.entry)
 }
 
-// payableAt returns when the balance of a semaphore or a share can pay r beside what is reserved, and which bucket
-// takes the longest, if any. It returns Never only if the cost of r and a firm reservation do not fit into one burst. A
-// refill that takes longer than a Duration can express ends just before Never.
+// payableAt returns when balance can pay the cost of r and still cover what is reserved for another request. If r costs
+// 30 and 50 are reserved, that is when the bucket has 80. short is the bucket that takes the longest, if any. res says
+// whose balance it is, the semaphore's or a share's, and needs no budget name.
+//
+// The time is Never only if the cost of r and a firm reservation together exceed the burst. A refill that takes longer
+// than a Duration can express ends just before Never.
 func (sem *semaphore) payableAt(
-	r *request, balance *budget.Balance, of resource,
+	r *request, balance *budget.Balance, res resource,
 ) (at time.Duration, short budget.Bucket) {
 	at = balance.BackoffUntil()
 	if sem.observes(r) {
@@ -100,28 +104,31 @@ func (sem *semaphore) payableAt(
 	for b := range balance.Buckets {
 		need := b.Cost(r.waiter.cost)
 		burst := b.Capacity()
-		of.budget = b.Name()
-		if older := sem.reservedFor(of, r); older != nil && need > 0 {
+		res.budget = b.Name()
+		if older := sem.reservedFor(res, r); older != nil && need > 0 {
 			need += b.Cost(older.waiter.cost)
 			if b.ReadyAt(need) == 0 { // After a top-up, a quota may hold both although they exceed its capacity.
 				continue
 			}
-			firm := reservation{sem: sem, resource: of, firm: true}
+			firm := reservation{sem: sem, resource: res, firm: true}
 			if need > burst && slices.Contains(older.waiter.reservations, firm) {
 				return Never, b
 			}
 		}
-		if ready := min(b.ReadyAt(min(need, burst)), Never-1); ready > at {
+		need = min(need, burst) // If the bucket cannot hold both costs, r only waits until it is full.
+		if ready := min(b.ReadyAt(need), Never-1); ready > at {
 			at, short = ready, b
 		}
 	}
 	return at, short
 }
 
-// updateReservations has the first candidate of a semaphore reserve what it needs of its other semaphores, and ends the
-// reservations of the one that was first before. While the candidate waits for a refill or a backoff here, it reserves
-// only its cost, so that the permits of the others do not idle. That reservation is firm, since it is known when the
-// wait ends. At a closed semaphore it reserves nothing.
+// updateReservations makes the first candidate of sem reserve what it needs of its other semaphores, and ends the
+// reservations of the previous first candidate.
+//
+// While the candidate waits for a refill or a backoff at sem, it reserves only budgets, so that the permits of the
+// other semaphores do not idle. Those reservations are firm, since it is known when the wait ends. If sem is closed
+// (paused, or without an enabled slot), the candidate reserves nothing.
 func (s *State) updateReservations(sem *semaphore) {
 	r := sem.firstCandidate()
 	if r != nil && (len(r.semaphores) == 1 || sem.closed()) {
@@ -137,6 +144,7 @@ func (s *State) updateReservations(sem *semaphore) {
 		return
 	}
 	due, _ := sem.readyAt(r)
+	firm := due > s.now || r.waiter.lostCost
 	var reservations []reservation
 	for _, other := range r.semaphores {
 		if other == sem {
@@ -146,15 +154,15 @@ func (s *State) updateReservations(sem *semaphore) {
 			reservations = append(reservations, reservation{sem: other, resource: resource{kind: ofPermits}})
 		}
 		var next time.Duration
-		reservations, next = other.appendCostReservations(reservations, s.now, due, due > s.now || r.waiter.lostCost)
+		reservations, next = other.appendCostReservations(reservations, s.now, due, firm)
 		s.setAlarm(&sem.alarm, next)
 	}
 	s.setReservations(r, reservations)
 }
 
-// appendCostReservations reserves each budget of a semaphore that could not refill before a request is due. If the
-// request is due in 60 s, and a bucket refills in 10 s, others may use that bucket for 50 s more. next is when the next
-// budget has to be reserved, or Never.
+// appendCostReservations appends a reservation to list for each budget of sem that could not refill between now and
+// due, the time when the request can be served. If that is in 60 s, and a bucket refills in 10 s, other requests may
+// use that bucket for 50 s more. next is when the next budget has to be reserved, or Never.
 func (sem *semaphore) appendCostReservations(
 	list []reservation, now, due time.Duration, firm bool,
 ) (_ []reservation, next time.Duration) {
@@ -166,16 +174,16 @@ func (sem *semaphore) appendCostReservations(
 		if from := due - b.RefillTime(); from > now {
 			next = min(next, from)
 		} else {
-			of := resource{kind: ofBudget, budget: b.Name()}
-			list = append(list, reservation{sem: sem, resource: of, firm: firm})
+			res := resource{kind: ofBudget, budget: b.Name()}
+			list = append(list, reservation{sem: sem, resource: res, firm: firm})
 		}
 	}
 	return list, next
 }
 
-// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. r must have come back
-// after an earlier refusal: clients send keys unasked and most never call again, so each would hold up the queue for
-// PlaceKept.
+// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. Nothing is reserved
+// after the first timeout of a request. Clients send a key even if they will not ask again, and each of those requests
+// would hold up the queue for the duration PlaceKept.
 //
 // r reserves the budgets of its share, and the common resources only if it is the first candidate. A request for one
 // permit of one semaphore reserves no permit, since the next one that gets free is enough for it.
@@ -185,13 +193,14 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 		return nil
 	}
 	p := r.permits(sem)
-	reservations = s.shareBudgetReservations(sem, r, false)
+	const firm = false
+	reservations = s.shareBudgetReservations(sem, r, firm)
 	if sem.firstCandidate() != r {
 		return reservations
 	}
 	due, _ := sem.readyAt(r)
 	for _, sem := range r.semaphores {
-		reservations, _ = sem.appendCostReservations(reservations, s.now, due, false)
+		reservations, _ = sem.appendCostReservations(reservations, s.now, due, firm)
 		if due <= s.now && (p.Weight > 1 || len(r.semaphores) > 1) {
 			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: ofPermits}})
 		}
@@ -199,8 +208,9 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	return reservations
 }
 
-// reserveForPromoted updates the reservations of the promoted requests that are away from the queue of a semaphore. A
-// top-up or a refund can end their waits early, so this is done whenever the queue is served.
+// reserveForPromoted updates the reservations of the requests for sem that an operator has promoted, and that are away,
+// which means between two calls. A top-up or a refund can end their waits early, so this runs whenever the queue is
+// served.
 func (s *State) reserveForPromoted(sem *semaphore) {
 	sem.queue.away.Scan(func(e entry) bool {
 		if !e.r.promoted() { // Promoted requests come first.
@@ -211,16 +221,16 @@ func (s *State) reserveForPromoted(sem *semaphore) {
 	})
 }
 
-// promotedReservations returns what is reserved for a promoted request that is away. Unlike another poller, it reserves
-// from its first gap on, also one permit, and its cost firmly. Otherwise whatever gets free in a gap would go to the
-// backlog, and an operator has decided that this request matters more than an idle permit. It also reserves room under
-// its share's cap, or that share's own backlog would pass it.
+// promotedReservations returns what is reserved for the promoted request r between two of its calls. An operator has
+// decided that r matters more than an idle permit, so r reserves more than other pollers do. It reserves after its
+// first timeout already, it reserves even a single permit, and its reservations of budgets are firm. It also reserves
+// room under its share's cap, or the other waiters of that share would pass it.
 //
-// It reserves permits only if budgets and backoff let it be served while its place is kept: for a rate that refills in
-// 5 s, but not for a quota that is hours away. While its own share holds it back for longer, it reserves only within
-// that share.
+// r reserves permits only if budgets and backoff let it be served while its place is kept. That holds for a rate that
+// refills in 5 s, but not for a quota that is hours away. r then reserves the permits at once, or a request that costs
+// nothing could take them just before the refill.
 //
-// It does not wait for the refill to reserve, or a request that costs nothing could take the permit just before.
+// If its own share is at its cap, or cannot pay while the place is kept, r reserves only within that share.
 func (s *State) promotedReservations(r *request) (reservations []reservation) {
 	deferred := r.waiter.awaitsRevoked && r.group.revoked.Len() > 0
 	if deferred || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
@@ -254,14 +264,14 @@ func (s *State) promotedReservations(r *request) (reservations []reservation) {
 func (s *State) shareBudgetReservations(sem *semaphore, r *request, firm bool) (reservations []reservation) {
 	share := r.permits(sem).Share
 	for b := range s.shareBalance(sem, share).Buckets {
-		of := resource{kind: ofShareBudget, budget: b.Name(), share: share}
-		reservations = append(reservations, reservation{sem: sem, resource: of, firm: firm})
+		res := resource{kind: ofShareBudget, budget: b.Name(), share: share}
+		reservations = append(reservations, reservation{sem: sem, resource: res, firm: firm})
 	}
 	return reservations
 }
 
-// setReservations replaces the reservations of a waiter. That changes what fits for others, so its semaphores become
-// pending.
+// setReservations replaces the reservations of the waiter r. That changes which other requests fit, so the semaphores
+// of r are marked to be served again.
 func (s *State) setReservations(r *request, reservations []reservation) {
 	old := r.waiter.reservations
 	if slices.Equal(old, reservations) {
@@ -282,10 +292,11 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 	}
 }
 
-// reviseReservations applies the new definition of a semaphore to the heads that need it, whichever semaphore they wait
-// for. If it is closed now, they become candidates here, so that they hold up nobody elsewhere.
+// reviseReservations updates the reservations after the definition of sem has changed. It looks at the head of each
+// subqueue that wants sem, wherever that head waits. If sem is closed now, the heads wait at sem from now on, so that
+// they hold up nobody at their other semaphores.
 func (s *State) reviseReservations(sem *semaphore) {
-	if sem.shares != nil { // Its waiters need no other semaphore.
+	if sem.shares != nil { // A request for a semaphore with shares names no other semaphore.
 		return
 	}
 	for _, sub := range sem.queue.subqueues.Values() {

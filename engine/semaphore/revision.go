@@ -9,8 +9,9 @@ import (
 )
 
 // A definition that is created again must not reuse a revision of the deleted one, or a stale Condition would hold for
-// it. So the state remembers the last revisions of deleted definitions. To bound that, names share revisionSlots
-// records by their hash. Sharing only makes a new definition begin with a higher revision.
+// it. So if db is deleted at revision 7, the next db begins at 8 or higher. To bound the records for that, names are
+// hashed into revisionSlots slots, each with the highest revision that was deleted. A collision only makes a new
+// definition begin with a higher revision.
 const (
 	// revisionPrefix is followed by the number of the slot. It is stored from format 5.
 	revisionPrefix = "r/"
@@ -42,7 +43,7 @@ func (s *State) restoreRev(slot, value string) (err error) {
 	return err
 }
 
-// Condition makes a change depend on what is there. The zero value always holds.
+// Condition makes a change depend on the present revision of a semaphore or template. The zero value always holds.
 type Condition struct {
 	// IfRev, if greater than 0, allows only this revision. Any other is ErrRevMismatch.
 	IfRev int64
@@ -50,13 +51,14 @@ type Condition struct {
 	IfAbsent bool
 }
 
-// ledTo reports whether a change under this condition may have made a revision. first is that of a new definition.
+// ledTo reports whether a successful change under c would have produced the revision rev, as IfRev 7 produces 8.
+// Callers use it to recognize the retry of a change that was applied. first is the revision of a new definition.
 func (c Condition) ledTo(rev, first int64) bool {
 	return (c.IfAbsent && rev == first) || (c.IfRev > 0 && c.IfRev == rev-1)
 }
 
-// check returns ErrRevMismatch unless the condition holds for a semaphore or template with this revision; 0: there is
-// none.
+// check returns ErrRevMismatch unless c holds for the revision rev, which is 0 if the name does not exist. kind is
+// "semaphore" or "template", for the message.
 func (c Condition) check(kind, name string, rev int64) error {
 	var detail string
 	switch {

@@ -7,17 +7,19 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
-// graceMax is how long a client trusts a lease without a TTL after it has lost its connection, and with it the news of
-// a revoke. So a revoke gives such a lease at least this long, or its permit could get free while the holder still
-// works. A holder that is connected releases at once anyway.
+// graceMax is how long a client goes on trusting a lease without a TTL after it has lost its connection. Such a client
+// cannot hear of a revoke. So a revoked lease of that kind lasts at least graceMax, or its permit could get free while
+// the holder still works. A holder that is connected releases at once anyway.
 const graceMax = 10 * time.Minute
 
 // Revoke asks the holder of a lease to stop. The lease is not renewed any more, and keeps its permits until it is
-// released or expires; one without a TTL gets that of its semaphore, and at least 10 minutes if it is Kept. Revoking it
-// again changes nothing.
+// released or expires. A lease without a TTL gets the TTL of its semaphore, and at least 10 minutes if a connection
+// keeps it alive (Lease.Kept). Revoking a lease again changes nothing.
 //
-// A request that still waits leaves the queue instead, and hears ErrRevoked, as its repetitions do for EndedKept. The
-// result then has no Fence. Errors are those of Release, and ErrUpgradeRequired.
+// If id names a request that still waits, the request leaves the queue instead, and the result has no Fence. Its caller
+// gets ErrRevoked, and so do retries for the duration EndedKept.
+//
+// Revoke returns the same errors as Release, and ErrUpgradeRequired.
 func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseInfo, error) {
 	s.Expire(now)
 	defer s.servePending()
@@ -37,6 +39,7 @@ func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseIn
 	return r.leaseInfo(s.now), nil
 }
 
+// revokeWaiter removes r from the queue, and describes the lease that r had asked for.
 func (s *State) revokeWaiter(r *request, reason string) LeaseInfo {
 	l := *r.lease
 	how := endRemoved
@@ -55,6 +58,7 @@ func removedError(reason string) *Error {
 	return &Error{Kind: ErrRevoked.Kind, Reason: reason, Detail: removed + "; a request with a new key may queue again"}
 }
 
+// revoke stops the renewals of the lease that r holds, makes sure that it will expire, and tells its holder.
 func (s *State) revoke(r *request, reason string) {
 	l := s.unscheduleAndClone(r)
 	l.Revoked = true

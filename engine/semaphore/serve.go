@@ -76,7 +76,7 @@ func (s *State) servePending() {
 // another semaphore holds back moves there.
 func (s *State) serve(sem *semaphore) {
 	for {
-		s.reserveForPromoted(sem) // Whatever made the semaphore pending, and each grant, may change what they need.
+		s.reserveForPromoted(sem) // Any change, and so each grant, may alter what promoted requests must reserve.
 		if sem.queue.candidates.Len() == 0 {
 			return
 		}
@@ -185,8 +185,8 @@ func (r *request) slowestRefill(now time.Duration) int {
 	return slowest
 }
 
-// setAwaited makes a first candidate wait for its semaphore i. A request for several semaphores also records what it
-// lacked there.
+// setAwaited makes r, a first candidate, wait for r.semaphores[i]. A request for several semaphores also records what
+// it lacked there.
 func (s *State) setAwaited(r *request, i int) {
 	w := r.waiter
 	w.waitsFor = i

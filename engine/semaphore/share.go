@@ -14,8 +14,11 @@ import (
 // gamma hold 1 each, beta or gamma is next.
 //
 // Such a tie goes round robin. A share draws a new turn when it begins to wait and with each grant, and the lowest turn
-// is first. candidateEntry has both rules. While a budget is short, share_tags.go replaces the number of permits by a
-// tag, and ties go the same way.
+// is first. Only the first waiter of a share competes with other shares. It is called the share's candidate, and
+// candidateEntry sorts it by both rules.
+//
+// While a budget is short, shares are ordered by their tags instead of their permits. A tag measures a share's past
+// use, and a new share starts at a tag that is called the virtual time (share_tags.go).
 
 // shares divides a semaphore with ShareBy among its users or tenants.
 type shares struct {
@@ -23,9 +26,9 @@ type shares struct {
 	byName map[string]*share
 	// active has the shares that wait or have permits, the busiest first.
 	active *btree.BTreeG[*share]
-	// idle has the other shares while their tag is ahead of virtual, by tag.
+	// idle has the other shares, by tag. They are kept only while their tags are ahead of the virtual time.
 	idle *btree.BTreeG[*share]
-	// long says how many long waiters each share has. See failover.go.
+	// long counts the requests of each share that have waited for ReturnMax or more. See failover.go.
 	long map[string]int
 
 	// latest has the highest time and the highest sequence of all turns so far.
@@ -48,12 +51,12 @@ type share struct {
 	subqueue subqueue
 	// turn breaks ties between shares. The lowest is first.
 	turn turn
-	// tag is how many seconds of the semaphore the share has used. See share_tags.go.
+	// tag measures how much the share has used while a budget was short, in seconds. See share_tags.go.
 	tag       float64
 	holdTimes holdStats
 	// passed counts the share's waiters for a positionUpdate.
 	passed tally
-	// selfBlocked says that the share's first request cannot be served soon. See State.shareBlocks.
+	// selfBlocked says that the share's own cap or budgets keep its first request from being served within ReturnMax.
 	selfBlocked bool
 	// payable fires when the share's own budgets can pay its first request.
 	payable alarm
@@ -70,10 +73,12 @@ type share struct {
 	}
 }
 
-// idleSharesMax bounds shares.idle. Beyond it the virtual time moves on, so that newcomers without end starve nobody.
+// idleSharesMax bounds shares.idle. Beyond it, the idle share with the lowest tag is forgotten, and the virtual time
+// advances to that tag. So an endless stream of new shares cannot starve the shares with higher tags.
 const idleSharesMax = 1000
 
-// attributesKept is how many bytes of attributes a lease keeps, for a ShareBy that is switched on while it is held.
+// attributesKept is the most bytes of attributes that a lease keeps. The attributes assign the lease to a share if
+// ShareBy changes while the lease is held.
 const attributesKept = 512
 
 func newShares(sem *semaphore) *shares {
@@ -87,8 +92,8 @@ func newShares(sem *semaphore) *shares {
 		tags:   tags{byTag: newRequestSet(), scarce: map[string]bool{}},
 		active: newTree(func(a, b *share) bool {
 			return cmp.Or(
-				b.indexed.waiting-a.indexed.waiting,
-				b.indexed.permits-a.indexed.permits,
+				cmp.Compare(b.indexed.waiting, a.indexed.waiting),
+				cmp.Compare(b.indexed.permits, a.indexed.permits),
 				cmp.Compare(a.name, b.name),
 			) < 0
 		}),
@@ -129,10 +134,10 @@ func keptAttributes(attributes map[string]string) map[string]string {
 	return attributes
 }
 
-// noShare is each share that nothing is known of. It is never changed.
+// noShare is an empty share, which stands in for any share that is not in shares.byName. It is never changed.
 var noShare = &share{subqueue: subqueue{requestSet: newRequestSet()}}
 
-// of returns a share for reading, or noShare.
+// of returns the share with this name, or noShare if there is none. The caller must not change the result.
 func (ss *shares) of(name string) *share { return cmp.Or(ss.byName[name], noShare) }
 
 // open returns a share for changing, and creates it if there is none. Call updateCandidate with its subqueue
@@ -155,29 +160,34 @@ func (ss *shares) count() int {
 	return ss.active.Len()
 }
 
-// hasCommonBudgets reports whether the semaphore has common budgets, so that the order by tags is kept too.
+// hasCommonBudgets reports whether the semaphore has budgets that all shares use together. Only then are tags needed.
 func (ss *shares) hasCommonBudgets() bool { return len(ss.sem.def.LimitsOrNone().Budgets) > 0 }
 
-// candidateEntry returns the entry that r has in queue.candidates as the head of a share. This is the order of shares:
-// by their permits, and then by their turns. It changes nothing, since predecessor also asks for a request that does
-// not wait yet. predecessor also needs all requests of a share to get the same position here. sh may be noShare.
+// candidateEntry returns the sort key that r has in queue.candidates as the first waiter of sh, which may be noShare.
+// Shares are ordered by their permits, and then by their turns.
+//
+// semaphore.predecessor also calls this for requests that are not queued yet. So it must change nothing, and must give
+// all requests of a waiting share the same position.
 func (ss *shares) candidateEntry(sh *share, r *request) entry {
 	t := ss.turnOf(sh, r)
 	return entry{rank: float64(sh.permits), at: t.at, sequence: t.sequence, r: r}
 }
 
-// turnOf returns the turn of a share whose head is r. A share that had no waiter until now takes its turn from the
-// arrival of r. So a new request goes to the back, and one that returns after a reconnect or a failover has its old
-// place, unless its share was served meanwhile.
+// turnOf returns the turn of sh, whose first waiter is r. A share that already waits keeps its turn. Otherwise the turn
+// is the arrival of r, or the share's last grant if that was later. So a new request goes to the back, and a request
+// that returns after a reconnect or a failover has its old place, unless its share was served meanwhile.
 func (ss *shares) turnOf(sh *share, r *request) turn {
 	next := ss.latest.sequence + 1
 	switch {
 	case sh.indexed.waiting > 0:
 		return sh.turn
-	case r.waiter.timedOutBefore: // By arrival, a share with many old pollers would always be first.
+	case r.waiter.timedOutBefore:
+		// r polls, and gets the turn that it saved at its timeout, or else the last turn. If its arrival counted, a
+		// share with many old pollers would always be first.
 		return cmp.Or(r.waiter.turn, turn{ss.latest.at, next})
 	}
-	return turn{max(r.arrival, ss.sem.queue.lastGrants[r.lease.Permits[0].Share]), next}
+	lastGrant := ss.sem.queue.lastGrants[r.lease.Permits[0].Share]
+	return turn{at: max(r.arrival, lastGrant), sequence: next}
 }
 
 // refreshShare brings a share's turn, alarm and indexes up to date, and returns the entry of its candidate. head is its
@@ -265,8 +275,9 @@ func (s *State) countShareGrant(sem *semaphore, r *request, p *Permits) {
 	s.countShare(sem, r, p.Weight)
 }
 
-// noteGrant updates lastGrants. To bound the memory, it starts afresh once more shares were served than requests wait.
-// An old place then gains its share one turn.
+// noteGrant records when a share was last served. To bound the memory, lastGrants is cleared once its entries outnumber
+// the waiters by more than idleSharesMax. At worst, a request that then returns with an old arrival gains its share one
+// early turn.
 func (q *queue) noteGrant(share string, now time.Duration) {
 	if q == emptyQueue {
 		return
@@ -277,7 +288,7 @@ func (q *queue) noteGrant(share string, now time.Duration) {
 	q.lastGrants[share] = now
 }
 
-// countShare notes that r gives its share n permits more, or fewer.
+// countShare adds n permits to the share of r, and updates the share's holders. n is negative when permits get free.
 func (s *State) countShare(sem *semaphore, r *request, n int) {
 	if sem.shares == nil {
 		return
@@ -293,16 +304,17 @@ func (s *State) countShare(sem *semaphore, r *request, n int) {
 	s.updateCandidate(&sh.subqueue)
 }
 
-// recountShares makes the shares anew from the leases, while nobody is in the queue. With rename, ShareBy has changed.
-func (s *State) recountShares(sem *semaphore, rename bool) {
+// recountShares rebuilds the shares of sem from its leases. Nobody may be in the queue. If shareByChanged is set, each
+// lease is assigned to its new share, and the balances of the old shares are dropped.
+func (s *State) recountShares(sem *semaphore, shareByChanged bool) {
 	sem.shares = newShares(sem)
-	if rename {
+	if shareByChanged {
 		s.dropShareBalances(sem)
 	}
 	for _, r := range sem.holders.Values() {
 		i := slices.Index(r.semaphores, sem)
-		if rename {
-			r.lease = new(*r.lease)
+		if shareByChanged {
+			r.lease = new(*r.lease) // Other goroutines may be reading the old lease.
 			r.lease.Permits = slices.Clone(r.lease.Permits)
 			r.lease.Permits[i].Share = shareName(&sem.def, &r.lease.Holder, r.attributes)
 			s.markLeaseDirty(r)

@@ -9,15 +9,22 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// ShareBalance is what a share has left of its own budgets, or a name of a template of its common budgets.
+// This file lists balances for operators: what each share (tenant) of a semaphore has left, or each semaphore of a
+// template. State.ledger keeps the balances of shares, and of idle semaphores that were unloaded from memory.
+//
+// A share's name can be any text. A name that is too long or has control characters is stored and listed as its hash.
+// So an operator may also name a share by that hash.
+
+// ShareBalance is what a share has left of its own budgets. In the result of TemplateBalances, it is what one semaphore
+// has left of its common budgets.
 type ShareBalance struct {
-	// Semaphore is the name of a template. Only TemplateBalances sets it, in place of Share.
+	// Semaphore is the semaphore's name. Only TemplateBalances sets it, in place of Share.
 	Semaphore string
 	// Share is the name. A name that is over NameMax bytes or has control characters is not kept: then Share is its
 	// SHA-256 in hexadecimal, and Hashed is set.
 	Share  string
 	Hashed bool
-	// Cursor continues the list behind this share, as BalanceFilter.After. It is never empty.
+	// Cursor can be passed as BalanceFilter.After, to continue the list after this entry. It is never empty.
 	Cursor string
 	// Budgets are sorted by name. There are none if the share has no budgets of its own, or none any more.
 	Budgets []BudgetStatus
@@ -40,8 +47,8 @@ type BalanceFilter struct {
 }
 
 // ShareBalances returns at most count balances of the shares of a semaphore, in byte order of their names. A share has
-// a balance from its first charge until its budgets are full again. The cost does not depend on how many there are. The
-// error is ErrUnknownSemaphore.
+// a balance from its first charge until its budgets are full again. A call takes no longer if there are many more
+// shares than count. The error is ErrUnknownSemaphore.
 func (s *State) ShareBalances(
 	now time.Duration, name string, f BalanceFilter, count int,
 ) (list []ShareBalance, err error) {
@@ -61,25 +68,28 @@ func (s *State) ShareBalances(
 	prefix := shareKey(name, "")
 	from := ""
 	if f.After != "" {
-		from = prefix + f.After + "\x00"
+		from = prefix + f.After + "\x00" // This is the lowest possible key after the cursor.
 	}
 	for key := range s.ledger.Range(prefix+f.Prefix, from) {
 		if len(list) >= count {
 			break
 		}
 		share := key[len(prefix):]
-		// The share without a name needs a cursor too, and no name sorts before this one.
+		// A cursor must not be empty, so the share "" gets "\x01", which sorts before all other names.
 		entry := ShareBalance{Cursor: max(share, "\x01")}
-		entry.Share, entry.Hashed = strings.CutPrefix(share, shareSeparator)
-		add(entry, s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.dataLossUnix)))
+		entry.Share, entry.Hashed = strings.CutPrefix(share, shareSeparator) // A second separator marks a hash.
+		rules := s.rules(sem.def.BudgetsOf(share), sem.dataLossUnix)
+		add(entry, s.ledger.Open(key, rules))
 	}
 	return list, nil
 }
 
-// TemplateBalances returns at most count names that come after after, in byte order, and leaves idle names unloaded.
-// Only the template's names whose budgets are topped up or not full have Budgets. The others are listed so that the
-// cost depends on count alone, and the caller skips them. A declared name belongs to the template that it would follow
-// otherwise. The error is ErrUnknownTemplate.
+// TemplateBalances returns one page of the balances of a template's semaphores: at most count names that sort behind
+// after, in byte order. It loads no idle semaphore. The error is ErrUnknownTemplate.
+//
+// The caller must skip the entries without Budgets. Those are semaphores whose budgets are full and not topped up, or
+// that do not belong to the template. They are listed so that count bounds the work of a call. A declared semaphore
+// belongs to the template that it would follow otherwise.
 func (s *State) TemplateBalances(now time.Duration, pattern, after string, count int) (list []ShareBalance, err error) {
 	s.Expire(now)
 	if _, err := s.Template(pattern); err != nil {
@@ -100,7 +110,8 @@ func (s *State) TemplateBalances(now time.Duration, pattern, after string, count
 	return list, nil
 }
 
-// nextName is nextOwner, and also finds the names that are loaded.
+// nextName returns the first name of a semaphore that has the prefix and sorts behind after, or "". It looks both in
+// the ledger and among the loaded semaphores.
 func (s *State) nextName(prefix, after string) string {
 	next := s.nextOwner(prefix, after)
 	s.semaphores.Ascend(max(prefix, after+"\x00"), func(loaded string, _ *semaphore) bool {
@@ -112,7 +123,7 @@ func (s *State) nextName(prefix, after string) string {
 	return next
 }
 
-// commonBalance returns the balance of a name's common budgets, without loading the name.
+// commonBalance returns the balance of the named semaphore's common budgets, without loading the semaphore.
 func (s *State) commonBalance(name string) *budget.Balance {
 	if sem, ok := s.findLoaded(name); ok {
 		return &sem.budgets
@@ -134,10 +145,11 @@ func shareTooLong(share string) error {
 	return invalid("share", "has %d bytes, but no request can name a tenant of over %d", len(share), shareNameMax)
 }
 
-// listedHash matches how lists show a share that is Hashed. The command line and the console add the prefix.
+// listedHash matches how lists show a share that is Hashed. The command line and the console add "sha256:".
 var listedHash = regexp.MustCompile(`^(?:sha256:)?([0-9a-f]{64})$`)
 
-// hashedShareKey is shareKey, but takes a name that matches listedHash for the hash of another name.
+// hashedShareKey returns the ledger's key for a share. If share looks like a hash, the key is that of the share whose
+// name has this hash.
 func hashedShareKey(semaphore, share string) string {
 	if match := listedHash.FindStringSubmatch(share); match != nil {
 		return semaphore + shareSeparator + shareSeparator + match[1]
@@ -145,11 +157,11 @@ func hashedShareKey(semaphore, share string) string {
 	return shareKey(semaphore, share)
 }
 
-// listedShareKey is shareKey for a name that an operator may have copied from a list. A tenant's real name can look
-// like a hash too. So a hash stands for another name only while a list shows it.
+// listedShareKey returns the ledger's key for a share that an operator has named, perhaps by a hash from a list.
 //
-// A tenant that is named after the digest of its API key has no balance until it spends, and a top-up must still reach
-// it.
+// A tenant's real name can look like a hash too, such as the digest of its API key, and a top-up must reach that tenant
+// even before it has a balance. So share counts as a hash only if the ledger has a balance under that hash, and d has
+// no budgets for a share of that very name.
 func (s *State) listedShareKey(semaphore string, d *Definition, share string) string {
 	hashed := hashedShareKey(semaphore, share)
 	if _, named := d.LimitsOrNone().ShareBudgets[share]; !named && s.ledger.Find(hashed) != nil {
@@ -158,7 +170,7 @@ func (s *State) listedShareKey(semaphore string, d *Definition, share string) st
 	return shareKey(semaphore, share)
 }
 
-// listedShareBalance is shareBalance for such a name.
+// listedShareBalance returns the balance of a share that an operator has named. See listedShareKey.
 func (s *State) listedShareBalance(sem *semaphore, share string) *budget.Balance {
 	key := s.listedShareKey(sem.name, &sem.def, share)
 	return s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.dataLossUnix))

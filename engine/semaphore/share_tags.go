@@ -8,16 +8,22 @@ import (
 )
 
 // When tokens are scarce rather than permits, equal numbers of permits are not fair: the tenant with the costlier calls
-// would drain the budget. So while a budget is short, shares are ordered by start-time fair queueing. Each share has a
-// tag, each grant advances that tag by the seconds of the semaphore that it uses up, and the lowest tag is next.
+// would drain the budget. So while a budget is short, shares (tenants) are ordered by start-time fair queueing. Each
+// share has a tag, which measures its past use, and the share with the lowest tag is next. A grant advances the tag by
+// its service time: the seconds that the semaphore needs to supply what the grant takes.
 //
 // Say the budget refills 100 tokens a second, acme's calls cost 100 and beta's cost 10. A grant advances acme's tag by
 // 1 and beta's by 0.1, so beta makes ten calls for each of acme's.
+//
+// When both tags have reached 60, gamma begins to wait. With a tag of 0, gamma alone would be served for a minute. So
+// it starts at the virtual time, the highest tag at which a share was served, which is about 60. Once the budget is
+// full again, past use is forgotten, and all shares start level in the next shortage.
 
-// tags is the order of the shares while a budget is short. Both orders are kept all the time, so switching between them
-// walks nothing.
+// tags is the order of the shares while a budget is short. It is kept up to date beside the usual order by permits
+// (share.go), so switching between the two needs no sorting.
 type tags struct {
-	// byTag has the same requests as queue.candidates, with the tag as their rank.
+	// byTag has the candidates, ordered by the tags of their shares. A candidate is the first waiter of a share that
+	// its own cap and budgets do not hold back. queue.candidates has the same requests.
 	byTag requestSet
 	// asked is what those candidates ask for together.
 	asked total
@@ -29,16 +35,17 @@ type tags struct {
 	// scarce has the budgets that were short since they were last full.
 	scarce map[string]bool
 
-	// virtual is the virtual time: the highest tag that was served. A share that begins to wait starts here.
+	// virtual is the virtual time. A share that begins to wait starts with at least this tag.
 	virtual float64
 	// highest is the highest of all tags.
 	highest float64
-	// floor is what lower tags count as. It rises to highest when no budget is scarce, which forgets past use.
+	// floor is a lower bound for the tags of waiting shares. It rises to highest when no budget is scarce, which
+	// forgets past use without a walk over the shares.
 	floor float64
 }
 
-// chooseShareOrder decides which order holds now. A budget is short if a request waits for it, or if it is not full and
-// cannot pay the first request of every share.
+// chooseShareOrder decides whether the shares of sem are now ordered by tags or by permits. Tags decide if a budget is
+// short: the first candidate waits for it, or it is not full and cannot pay all candidates.
 func (s *State) chooseShareOrder(sem *semaphore) {
 	ss := sem.shares
 	if ss == nil {
@@ -46,7 +53,7 @@ func (s *State) chooseShareOrder(sem *semaphore) {
 	}
 	short := false
 	for b := range sem.budgets.Buckets {
-		tokens := b.Tokens(s.now - s.late)
+		tokens := b.Tokens(s.now - s.late) // What refilled only because a timer fired late must not hide a shortage.
 		full := tokens >= b.Capacity()
 		cannotPayAll := !full && float64(tokens) < ss.asked.cost(b)
 		if b.Name() == ss.awaitedBudget || cannotPayAll {
@@ -66,35 +73,39 @@ func (s *State) chooseShareOrder(sem *semaphore) {
 	}
 }
 
-// noteWait notes that the first candidate has to wait so long for a bucket. That counts as a shortage only if it lacks
-// no permits. ss may be nil.
+// noteWait records that r, the first candidate, cannot be served yet. wait is the time until budgets and backoff allow
+// r, and b is the slowest bucket, or zero. That budget counts as short only if enough permits are free for r. ss may be
+// nil.
 func (ss *shares) noteWait(r *request, wait time.Duration, b budget.Bucket) {
 	if ss == nil {
 		return
 	}
 	ss.awaitedBudget = ""
-	if wait > 0 && b != (budget.Bucket{}) && ss.sem.available() >= r.permits(ss.sem).Weight {
+	waitsForBudget := wait > 0 && b != (budget.Bucket{})
+	if waitsForBudget && ss.sem.available() >= r.permits(ss.sem).Weight {
 		ss.awaitedBudget = b.Name()
 	}
 }
 
-// startTag returns the tag of a share's next request. Time in which it had no candidate earns no credit.
+// startTag returns the tag with which the next request of sh competes. A share without a candidate catches up with the
+// virtual time, so that it earns no credit while it does not compete.
 func (ss *shares) startTag(sh *share) float64 {
-	if sh.subqueue.candidate.sem == nil {
+	hasCandidate := sh.subqueue.candidate.sem != nil
+	if !hasCandidate {
 		return max(sh.tag, ss.virtual)
 	}
 	return max(sh.tag, ss.floor)
 }
 
-// reindexByTag replaces the head of a share in byTag. The zero entry takes it out.
+// reindexByTag makes head the candidate of sh in byTag. If head is zero, the share is only taken out.
 func (ss *shares) reindexByTag(sh *share, head entry) {
 	if before := sh.indexed.byTag; before.r != nil {
 		ss.byTag.Delete(before)
 		ss.asked.add(before.r, -1)
 	}
 	if head.r != nil {
-		// A candidate that stays as it is keeps its place although the floor has risen, since nothing would serve the
-		// new order.
+		// An unchanged candidate keeps its tag, even if the floor has risen. The queue is served again only when a
+		// candidate changes, so reordering it here could leave a request waiting that is first and fits.
 		if head != sh.subqueue.candidate.head {
 			sh.tag = ss.startTag(sh)
 		}
@@ -109,14 +120,20 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 	}
 }
 
-// service returns how many seconds of the semaphore a grant uses up: those of its scarcest resource. No more of a cost
-// counts than a bucket can owe.
-func (sh *share) service(weight int, charged map[string]int64) float64 {
+// serviceTime returns by how many seconds a grant of weight permits and the cost charged advances the tag of sh. The
+// resource of which the grant takes the most decides. Holding 2 of 10 permits for the usual 5 s counts as 1 s, and 300
+// tokens of a scarce budget that refills 100 a second count as 3 s, so the result is 3. A cost counts only up to the
+// bucket's capacity plus its largest debt.
+func (sh *share) serviceTime(weight int, charged map[string]int64) float64 {
 	const least = 1e-6 // least makes requests that cost nothing take turns too.
 	ss := sh.shares
 	sem := sh.shares.sem
-	held := min(cmp.Or(sh.holdTimes, sem.holdTimes).mean, sem.holdTimes.mean) // See RATIONALE.md.
-	longest := max(least, float64(weight)*max(held, sem.def.MinHold.Seconds())/float64(sem.def.Limit))
+	// A share with short jobs counts its own mean hold time, so that it does not pay for the long jobs of other shares.
+	// A share with long jobs counts the semaphore's mean, or it would wait behind costly requests while permits idle.
+	ownMean := cmp.Or(sh.holdTimes, sem.holdTimes).mean
+	held := min(ownMean, sem.holdTimes.mean)
+	permitSeconds := float64(weight) * max(held, sem.def.MinHold.Seconds())
+	longest := max(least, permitSeconds/float64(sem.def.Limit))
 	for b := range sem.budgets.Buckets {
 		if ss.scarce[b.Name()] {
 			longest = max(longest, b.Seconds(charged[b.Name()]))
@@ -125,11 +142,12 @@ func (sh *share) service(weight int, charged map[string]int64) float64 {
 	return longest
 }
 
-// advanceTag counts a grant while a budget is short. A grant out of turn leaves the virtual time alone. Its share may
-// be far ahead of the others, and a new share would have to wait until they had caught up.
+// advanceTag adds the grant of p to the tag of sh. outOfTurn says that an operator promoted the request. Such a grant
+// leaves the virtual time alone: the tag of sh may be far ahead, and a new share that started there would have to wait
+// until all other shares had caught up.
 func (ss *shares) advanceTag(sh *share, p *Permits, outOfTurn bool) {
 	start := ss.startTag(sh)
-	sh.tag = start + sh.service(p.Weight, p.Cost)
+	sh.tag = start + sh.serviceTime(p.Weight, p.Cost)
 	if !outOfTurn {
 		ss.virtual = max(ss.virtual, start)
 	}
@@ -146,11 +164,11 @@ func (s *State) correctShare(sem *semaphore, l *Lease, p *Permits, charged map[s
 	}
 	s.chooseShareOrder(sem)
 	sh := ss.open(p.Share)
-	more := sh.service(p.Weight, p.Cost) - sh.service(p.Weight, charged)
+	correction := sh.serviceTime(p.Weight, p.Cost) - sh.serviceTime(p.Weight, charged)
 	if r, held := sem.holders.Get(l.Fence); held && r.tagged {
-		sh.tag = max(sh.tag, ss.floor) + more
-	} else if more > 0 { // the tag lacks the estimate, so there is nothing to give back
-		sh.tag = ss.startTag(sh) + more
+		sh.tag = max(sh.tag, ss.floor) + correction
+	} else if correction > 0 { // The tag may not include the estimated cost, so a lower real cost gives nothing back.
+		sh.tag = ss.startTag(sh) + correction
 	}
 	ss.highest = max(ss.highest, sh.tag)
 	s.updateCandidate(&sh.subqueue)

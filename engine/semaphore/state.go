@@ -36,8 +36,9 @@ import (
 //     (model.checkGrant, model.checkReplay).
 //   - No new lease is granted before restUntil (model.checkGrant).
 //   - Between calls, no waiter is left that could be served (recomputeQueues, model.checkNothingIdles). A queue may lag
-//     in three cases: a changed template has yet to be applied to it (template.go), another semaphore of its first
-//     request has become slower, or refills have ended a shortage that ordered its shares (share_tags.go).
+//     in three cases. A changed template may not be applied to it yet (template.go). Its first request may want several
+//     semaphores, and not have moved yet to the one whose refill now takes the longest (findBlocker). Or its shares may
+//     still be ordered as for a short budget, although that budget has refilled (share_tags.go).
 //   - The changes from Take keep every stored record current (compareRecords). Only a prepaid rate is stored with less
 //     than its balance, and never with more (auditRates).
 //   - A Lease that a call has published, in an event or a result, never changes afterwards, so other goroutines may
@@ -53,36 +54,37 @@ type State struct {
 	loadedAt time.Duration
 	// promotedAt is promotion.At of the latest promotion.
 	promotedAt time.Duration
-	format     int
+	// format is the storage format. See SetFormat.
+	format int
 
-	// onSpending may be nil.
+	// onSpending is the callback that OnSpending has set, or nil.
 	onSpending func(Spending)
-	// onObserved may be nil.
+	// onObserved is the callback that OnObserved has set, or nil.
 	onObserved func(semaphore, cause string)
 	// gathering says that this leader is new, and waits for the replicas to resend their waiters. See Gather.
 	gathering bool
 	// draining says that the leader's replica is sending its clients away. See Drain.
 	draining bool
 
-	// memory counts estimated bytes.
+	// memory counts the estimated bytes of the state, by user.
 	memory Quota
 	// memoryMax is set by LimitMemory.
 	memoryMax int
 	// tombstoneMemory is the part of memory that tombstones take.
 	tombstoneMemory Quota
-	// balances is the part of memory that the ledger takes, which has the budgets of shares and of unloaded semaphores.
+	// balances is the part of memory that the ledger takes.
 	balances Quota
-	// created counts the semaphores that were created on use.
+	// created counts the semaphores that requests have created, except for those that idle counts.
 	created Quota
-	// idle counts those that can be unloaded at any time, instead of created. See countCreated.
+	// idle counts the semaphores of templates that can be dropped from memory at any time. See countCreated.
 	idle Quota
-	// refusal is set by RefuseNew.
+	// refusal is the error with which new requests are refused, or nil. See RefuseNew.
 	refusal *Error
 	// refusalSize is how much memory was used when refusal was set.
 	refusalSize int
 
 	semaphores btree.Map[string, *semaphore]
-	// exceptions has those of the semaphores for which isException is true.
+	// exceptions has the semaphores that an operator has declared, or has paused or resumed apart from their template.
 	exceptions btree.Map[string, *semaphore]
 	// requests has each request by the ID of its lease, and by that of its latest call.
 	requests map[string]*request
@@ -99,17 +101,19 @@ type State struct {
 	revoked btree.Map[int64, *Lease]
 	// leases has the requests whose permits are held or cooling, by fence.
 	leases btree.Map[int64, *request]
-	// takenOver has those leases that may be older than one with a smaller fence. See raiseFence.
+	// takenOver has the leases that got a new fence when another job took them over, by fence. Only these can be older
+	// than a lease with a smaller fence. See raiseFence.
 	takenOver btree.Map[int64, *request]
-	// ended has the ended requests that are kept whole for EndedKept, in the order of their ends. See ended.go.
+	// ended has the ended requests whose retries need more than a tombstone, in the order of their ends. See ended.go.
 	ended []*request
 	// tombstones has the hashes and the outcome of the other requests that have ended.
 	tombstones *tombstone.Set
 	templates  templates
-	// definitions has the definitions that templates share with their names.
+	// definitions has one copy of each template's definition, to which the template's semaphores refer.
 	definitions *definition.Store
-	ledger      *budget.Ledger
-	topUpKeys   topUpKeys
+	// ledger has the balances of shares, and of idle semaphores that were dropped from memory.
+	ledger    *budget.Ledger
+	topUpKeys topUpKeys
 
 	// deletedRevs has the revisions of deleted definitions, by revisionSlot.
 	deletedRevs map[string]int64
@@ -124,14 +128,15 @@ type State struct {
 	// fence is the last fence that was given out.
 	fence int64
 	// ttls counts the held leases by their TTL.
-	ttls     btree.Map[time.Duration, int]
-	events   []Event
-	changes  changes
-	encoder  codec.Encoder
+	ttls    btree.Map[time.Duration, int]
+	events  []Event
+	changes changes
+	encoder codec.Encoder
+	// restOver fires at restUntil.
 	restOver alarm
 }
 
-// New returns a state without semaphores. maxCreated is the limit of the Quota of those created on use.
+// New returns a state without semaphores. maxCreated limits how many semaphores requests may create by using them.
 func New(maxCreated int) *State {
 	s := &State{
 		created:   Quota{Limit: maxCreated},
@@ -176,6 +181,7 @@ const (
 // can take over, and refuses what needs more with ErrUpgradeRequired. The format must never go down.
 func (s *State) SetFormat(format int) { s.format = format }
 
+// needsFormat returns ErrUpgradeRequired, with the name of the feature, if the storage format is below format.
 func (s *State) needsFormat(format int, feature string) error {
 	if s.format >= format {
 		return nil
@@ -185,7 +191,8 @@ func (s *State) needsFormat(format int, feature string) error {
 		s.format, feature)}
 }
 
-// Term records that the same leader goes on in a later term: fences are at least term<<21 from now on.
+// Term records that the same leader goes on in a later term. From now on fences are at least term<<21, so each term
+// begins its own range of about two million fences.
 func (s *State) Term(term int64) { s.fence = max(s.fence, term<<21-1) }
 
 // Rest pauses all grants until the time until, whatever is free. It is for a state that may lack leases after a loss of
@@ -197,7 +204,7 @@ func (s *State) Rest(until time.Duration) {
 	s.setAlarm(&s.restOver, until)
 }
 
-// EndRest ends the time of Rest early, and sends those who still wait their positions.
+// EndRest ends the pause that Rest began, and sends the remaining waiters their positions.
 func (s *State) EndRest(now time.Duration) {
 	if s.restUntil <= now {
 		return
@@ -269,7 +276,7 @@ func (s *State) Take() (changes []Change, events []Event) {
 	return s.records(), events
 }
 
-// Batch returns the number of the changes that the last Take returned. The first have the number 1.
+// Batch returns the sequence number of the batch of changes that Take returned last. The first batch is number 1.
 func (s *State) Batch() int64 { return s.changes.batch }
 
 // emit queues an event for Take.

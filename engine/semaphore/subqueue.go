@@ -8,9 +8,10 @@ import (
 // Some waiters must be passed over. Say 100,000 requests for db and licence wait for the licence, and behind them one
 // request wants only db. With a single list, each release of db would walk past all 100,000 to find it.
 //
-// So waiters that are held back for the same reason share a subqueue, and only its head is looked at. Here there are
-// two subqueues. The head of "db and licence" is a candidate at licence, and the head of "db" is the only candidate at
-// db.
+// So waiters that are held back for the same reason share a subqueue, and only its head competes for a grant. The head
+// is called a candidate at the semaphore that it waits for. Here there are two subqueues. The head of "db and licence"
+// is a candidate at licence, and the head of "db" is the only candidate at db. Many similar subqueues can form a
+// bundle, which has one candidate for all of them (bundle.go).
 
 // subqueue has waiters that are served strictly in order: all of one share, or all for the same set of semaphores.
 type subqueue struct {
@@ -24,9 +25,9 @@ type subqueue struct {
 	share *share
 	// candidate is zero while the subqueue is empty or in a bundle, or while its share is at its cap or cannot pay.
 	candidate candidate
-	// bundle stands in for the subqueue, or is nil.
+	// bundle is the bundle that the subqueue belongs to, or nil.
 	bundle *bundle
-	// bundled is the subqueue's head in that bundle.
+	// bundled is the entry of the subqueue's head in bundle.heads.
 	bundled entry
 }
 
@@ -106,11 +107,11 @@ func (s *State) updateCandidate(sub *subqueue) {
 	name := bundleName(head.r)
 	if old := sub.bundle; old != nil {
 		old.remove(sub)
-		if old.name != name { // Otherwise it is updated below.
+		if old.name != name { // If the subqueue stays in the same bundle, that is updated below.
 			s.updateBundle(old)
 		}
 	}
-	if name == "" {
+	if name == "" { // The subqueue belongs in no bundle.
 		s.setCandidate(&sub.candidate, head)
 		return
 	}
@@ -119,8 +120,9 @@ func (s *State) updateCandidate(sub *subqueue) {
 	s.updateBundle(sub.bundle)
 }
 
-// setCandidate replaces c by a new head, at the semaphore which that head waits for. The zero entry only takes c out.
-// Either may change who is first at the old and the new semaphore.
+// setCandidate withdraws the candidate c, and lists head in its place, at the semaphore that head waits for. If head is
+// zero, c is only withdrawn. Another request may then be first at the old or the new semaphore, so both are served
+// again.
 func (s *State) setCandidate(c *candidate, head entry) {
 	old := *c
 	*c = candidate{head: head}

@@ -16,6 +16,9 @@ import (
 	"github.com/permitd/permitd/engine/internal/storage"
 )
 
+// A template such as deploy/* gives one definition to deploy/api, deploy/web and every other matching name that no
+// operator has declared. This file stores templates, makes semaphores from them, and applies their changes.
+
 // Template defines the semaphores that match its pattern and are not declared.
 type Template struct {
 	// Pattern is a name in which * stands for any text.
@@ -25,10 +28,10 @@ type Template struct {
 	ChangedAt  time.Time  `json:"changed_at,omitzero"`
 	ChangedBy  string     `json:"changed_by,omitempty"`
 	Definition Definition `json:"definition"`
-	// Lost is the Unix time of a loss of data. In the window of that time, the quotas of the template's names begin
-	// empty.
+	// Lost is the Unix time of a loss of data, or 0. Until the hour, day or month of the loss is over, the calendar
+	// quotas of the template's semaphores begin empty.
 	Lost int64 `json:"lost,omitempty"`
-	// Emptied says that the window of Lost is not over, and that no refill has ended the loss.
+	// Emptied says that quotas still begin empty because of that loss.
 	Emptied bool `json:"-"`
 
 	// Observed is set with ObserveOnly, and counts all names of the template together.
@@ -43,7 +46,7 @@ type templates struct {
 	list []*Template
 	// shared has the definition of each template, by pattern.
 	shared map[string]*definition.Shared
-	// observed has the counter of each template, by pattern. It is nil unless the template only observes.
+	// observed counts the grants over the limit, by pattern. A counter is nil unless its template has ObserveOnly.
 	observed   map[string]*observation.Counter
 	generation int64
 	// sweep is set while a sweep is under way, and runs its next slice.
@@ -55,7 +58,7 @@ type templates struct {
 	evictable *btree.BTreeG[*semaphore]
 }
 
-// find returns where a pattern is in the list, or belongs.
+// find returns the index at which pattern is in the list or would be inserted, and whether it is there.
 func (ts *templates) find(pattern string) (int, bool) {
 	return slices.BinarySearchFunc(ts.list, pattern, func(t *Template, pattern string) int {
 		return ComparePatterns(t.Pattern, pattern)
@@ -65,7 +68,9 @@ func (ts *templates) find(pattern string) (int, bool) {
 // setTemplate adds or replaces a template.
 func (s *State) setTemplate(t *Template) {
 	ts := &s.templates
-	ts.shared[t.Pattern] = s.definitions.Hold(s.definitions.Intern(t.Definition), ts.shared[t.Pattern])
+	next := s.definitions.Intern(t.Definition)
+	previous := ts.shared[t.Pattern]
+	ts.shared[t.Pattern] = s.definitions.Hold(next, previous)
 	t.Definition = ts.shared[t.Pattern].Definition
 	ts.observed[t.Pattern] = s.counterFor(ts.observed[t.Pattern], t.Definition.ObserveOnly)
 	if i, ok := ts.find(t.Pattern); ok {
@@ -125,8 +130,9 @@ func (s *State) Templates() []Template {
 	return list
 }
 
-// PutTemplate sets a template as Put declares a semaphore, and applies it to the semaphores that it is the best match
-// for. Errors are ErrInvalid, also beyond TemplatesMax, ErrRevMismatch and ErrUpgradeRequired.
+// PutTemplate creates or replaces a template, and applies it to the semaphores for which it is the best match. at is
+// the wall time of the change, and by is the operator. Errors are ErrRevMismatch, ErrUpgradeRequired and ErrInvalid,
+// which is also the error for more than TemplatesMax templates.
 func (s *State) PutTemplate(
 	now time.Duration, at time.Time, pattern string, d Definition, c Condition, by string,
 ) (result Template, created bool, err error) {
@@ -141,10 +147,11 @@ func (s *State) PutTemplate(
 		return Template{}, false, err
 	}
 	d = d.WithDefaults()
-	old, _ := s.Template(pattern)
+	old, _ := s.Template(pattern) // old.Rev is 0 if the template is new.
 	d.Pause = s.pauseOf(&d, &old.Definition, at, by)
 	same := definition.Equal(old.Definition, &d)
-	if same && old.ChangedBy == by && c.ledTo(old.Rev, s.firstRev(pattern)) {
+	retriesLastChange := same && old.ChangedBy == by && c.ledTo(old.Rev, s.firstRev(pattern))
+	if retriesLastChange {
 		return old, c.IfAbsent, nil
 	}
 	if err := c.check("template", pattern, old.Rev); err != nil {
@@ -168,9 +175,10 @@ func (s *State) PutTemplate(
 	return s.describeTemplate(*t), old.Rev == 0, nil
 }
 
-// DeleteTemplate removes a template. Its semaphores follow the next best one. Without one they keep their definition
-// for those who hold and wait, and go when they are idle. If the template only observed, the next request with a Limit
-// defines such a name anew. Errors are ErrUnknownTemplate and ErrRevMismatch.
+// DeleteTemplate removes a template. Its semaphores follow the next best template. A semaphore that matches none is
+// orphaned: it keeps its definition for its holders and waiters, and is dropped when it is idle. If the template had
+// ObserveOnly, the next request with a Limit redefines such a semaphore. Errors are ErrUnknownTemplate and
+// ErrRevMismatch.
 func (s *State) DeleteTemplate(now time.Duration, pattern string, c Condition) error {
 	s.Expire(now)
 	t, err := s.Template(pattern)
@@ -181,13 +189,15 @@ func (s *State) DeleteTemplate(now time.Duration, pattern string, c Condition) e
 	i, _ := s.templates.find(pattern)
 	s.templates.list = slices.Delete(s.templates.list, i, i+1)
 	s.retireRev(pattern, t.Rev)
-	s.definitions.Hold(nil, s.templates.shared[pattern])
+	s.definitions.Hold(nil, s.templates.shared[pattern]) // This releases the template's reference to its definition.
 	delete(s.templates.shared, pattern)
 	delete(s.templates.observed, pattern)
 	s.templateChanged(pattern, "", &before)
 	return nil
 }
 
+// templateChanged stores the record of a template, which is "" for a deletion, and begins a sweep. before has the
+// templates as they were before the change.
 func (s *State) templateChanged(pattern, record string, before *templates) {
 	s.changes.set(templatePrefix+pattern, record)
 	s.templates.generation++
@@ -198,10 +208,11 @@ func (s *State) templateChanged(pattern, record string, before *templates) {
 	s.Expire(s.now)
 }
 
-// resetShareBalances drops the balances of the shares of each name to which the change of a template gives another
-// ShareBy. The sweeps cannot do that for a name that is unloaded, since a balance does not say by what it was shared.
+// resetShareBalances drops the balances of shares wherever the change of a template alters ShareBy, say from tenant to
+// user. That cannot be left to the sweep. Of an idle semaphore only the balances may be in memory, and a balance does
+// not record the ShareBy under which it was made.
 func (s *State) resetShareBalances(pattern string, before *templates) {
-	if !sharedDifferently(pattern, before, &s.templates) {
+	if !mayChangeShareBy(pattern, before, &s.templates) {
 		return
 	}
 	prefix, _, _ := strings.Cut(pattern, "*")
@@ -218,14 +229,15 @@ func (s *State) resetShareBalances(pattern string, before *templates) {
 	}
 }
 
-// sharedDifferently reports whether the change of a template may take a name from one ShareBy to another. Few changes
-// do, and the others need not look at every balance.
-func sharedDifferently(pattern string, before, after *templates) bool {
+// mayChangeShareBy reports whether the change of a template may take a semaphore from one ShareBy to another. Few
+// changes do, so this check usually saves a walk over the balances.
+func mayChangeShareBy(pattern string, before, after *templates) bool {
 	i, existed := before.find(pattern)
 	j, exists := after.find(pattern)
 	if existed && exists {
 		return before.list[i].Definition.ShareBy != after.list[j].Definition.ShareBy
 	}
+	// The template was added or deleted, so semaphores may move between it and any other template.
 	attributes := map[string]bool{}
 	for _, t := range slices.Concat(before.list, after.list) {
 		attributes[t.Definition.ShareBy] = true
@@ -257,8 +269,8 @@ func (s *State) sweepTemplates() {
 	})
 }
 
-// applyTemplates brings semaphores up to date with the templates, and reports whether that changed any. It removes
-// none.
+// applyTemplates brings semaphores up to date with the templates, and reports whether it redefined any of them. It
+// removes no semaphore from the state.
 func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 	for _, sem := range semaphores {
 		if sem.declared || sem.generation == s.templates.generation {
@@ -272,9 +284,9 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 		}
 		switch d := s.inherited(sem, t); {
 		case sem.orphaned:
-			s.redefine(sem, sem.def)
+			s.redefine(sem, sem.def) // The definition stays, but a paused orphan must reject its waiters.
 			changed = true
-		case t == nil:
+		case t == nil: // A request has defined the semaphore, and no template matches it.
 		case t.Pattern == sem.template && definition.Equal(d, &sem.def):
 			sem.def = d // All names of the template share one copy.
 		default:
@@ -289,8 +301,8 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 	return changed
 }
 
-// referTo notes which shared definition a semaphore of the state follows; nil: its own. The caller sets sem.def to
-// match.
+// referTo makes sem, which must be part of the state, refer to the definition of a template. shared is nil if sem has a
+// definition of its own from now on. The caller sets sem.def to match.
 func (s *State) referTo(sem *semaphore, shared *definition.Shared) {
 	if shared != sem.shared {
 		sem.shared = s.definitions.Hold(shared, sem.shared)
@@ -311,7 +323,7 @@ func (s *State) fromTemplate(name string) *semaphore {
 		return nil
 	}
 	sem := s.newSemaphore(name, t.Definition)
-	if sem.dataLossUnix != t.Lost {
+	if sem.dataLossUnix != t.Lost { // The template decides whether the budgets begin empty, so they are made again.
 		sem.dataLossUnix = t.Lost
 		sem.budgets = budget.Balance{}
 		s.defineBudgets(sem)
@@ -321,8 +333,9 @@ func (s *State) fromTemplate(name string) *semaphore {
 	sem.changedBy = t.ChangedBy
 	sem.shared = s.templates.shared[t.Pattern]
 	sem.usedAt = s.now
-	sem.rev += t.Rev - 1 // It counts as if it had been in use during each edit of the template.
-	if b := s.ledger.Find(name); b != nil {
+	// The revision counts each edit of the template, as if the semaphore had existed all along.
+	sem.rev += t.Rev - 1
+	if b := s.ledger.Find(name); b != nil { // The semaphore was dropped while it was idle, and left its balance.
 		sem.budgets = b.Copy()
 		s.defineBudgets(sem)
 	}

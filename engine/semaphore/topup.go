@@ -9,7 +9,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// TopUp is an amount for one balance.
+// TopUp is an amount that an operator adds to one balance, for example because a tenant has bought more tokens.
 type TopUp struct {
 	// Budget is the budget's name.
 	Budget string
@@ -114,8 +114,8 @@ func unknownShareWarning(share string) string {
 	return fmt.Sprintf("the tenant %.64q had no balance on record, so check that the name is spelled right", share)
 }
 
-// warnOfSpentQuotas warns of each quota that keeps callers from spending what was added to the budget raised. kind is
-// what the warning calls the quota.
+// warnOfSpentQuotas warns of each quota among budgets that keeps callers from spending a top-up, as an empty monthly
+// quota does when the daily one was raised. kind is what the warning calls the quota.
 func (r *Report) warnOfSpentQuotas(kind string, budgets []BudgetStatus, raised BudgetStatus, added int64) {
 	for _, b := range budgets {
 		sameCost := cmp.Or(b.Budget.Counts, b.Name) == cmp.Or(raised.Budget.Counts, raised.Name)

@@ -11,12 +11,13 @@ import (
 	"github.com/permitd/permitd/engine/internal/overload"
 )
 
-// A payment service repeats a webhook for days, and the invoice must be credited once. So a top-up with a key leaves a
-// record, in the same batch as the amount. The record belongs to no semaphore, and so outlives a deletion.
+// A payment service repeats a webhook for days, and the invoice must be credited once. So a top-up with an idempotency
+// key leaves a record, in the same batch as the amount. The record outlives a deletion of the semaphore.
 //
-// A key must go when its amount is lost, or the webhook could not be replayed. EmptyBudgets drops all keys. A leader of
-// release 0.11 leaves their records alone when it empties the budgets, but it changes the record emptiedKey. So each
-// key is stored with that value, and Load drops the keys that have another.
+// After a loss of data, EmptyBudgets wipes out the amounts. It drops all keys too, so that the webhooks can be
+// replayed. A leader of release 0.11 knows no keys, and leaves their records behind when it empties the budgets. So
+// each key is stored with the time at which the budgets were last emptied, and Load drops the key if that time has
+// changed since.
 
 const (
 	// TopUpKeyKept is how long the key of a top-up is remembered, on the leader's clock.
@@ -39,7 +40,7 @@ type topUpKeys struct {
 type topUpKey struct {
 	// At is when the top-up was applied.
 	At time.Duration `json:"t"`
-	// Emptied is the value that the record emptiedKey had then.
+	// Emptied is when the budgets were last emptied before the top-up, or 0.
 	Emptied time.Duration `json:"e,omitempty"`
 
 	hash string
@@ -56,8 +57,8 @@ func (t TopUp) keyHash(balance string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// isRepetition reports whether the key of t is known. A share that looks like a hash can stand for two tenants, and the
-// first top-up may have reached either one. See listedShareKey.
+// isRepetition reports whether t was applied before. If t.Share looks like a hash, it can be a tenant's real name or
+// the hash of a long name (see listedShareKey). The first top-up may have reached either tenant, so both are checked.
 func (s *State) isRepetition(semaphore string, t TopUp) bool {
 	known := s.topUpKeys.known
 	return known[t.keyHash(shareKey(semaphore, t.Share))] || known[t.keyHash(hashedShareKey(semaphore, t.Share))]
@@ -72,7 +73,8 @@ func (s *State) addTopUpKey(hash string) {
 	s.trimTopUpKeys()
 }
 
-// trimTopUpKeys drops the keys that are too old or too many, and updates the memory and the alarm of the others.
+// trimTopUpKeys drops the keys that are too old or too many, sets the alarm for the next expiry, and updates the count
+// of memory.
 func (s *State) trimTopUpKeys() {
 	keys := &s.topUpKeys
 	for len(keys.list) > 0 {
@@ -101,8 +103,8 @@ func (s *State) dropAllTopUpKeys() {
 	s.trimTopUpKeys()
 }
 
-// restoreTopUpKeys takes over the records of keys, and reports those that do not decode. It returns the deletions of
-// those whose budgets were emptied since.
+// restoreTopUpKeys loads the stored keys for a new leader, and calls report for each record that does not decode. It
+// skips the keys from before the budgets were last emptied, and returns the changes that delete their records.
 func (s *State) restoreTopUpKeys(records []Change, report func(key string, err error)) (deletions []Change) {
 	keys := &s.topUpKeys
 	for _, record := range records {

@@ -33,7 +33,8 @@ func (u Usage) Validate() error {
 // that are invisible or change how the text around them is shown.
 func ValidName(name string) error { return ValidText("semaphore", name, 1, NameMax) }
 
-// ValidText returns an *Error that names the field unless the text has so many bytes of UTF-8, without such characters.
+// ValidText returns an *Error that names field, unless text is valid UTF-8 of shortest to longest bytes, and has no
+// character for which IsControl is true.
 func ValidText(field, text string, shortest, longest int) error {
 	return apierror.ValidText(field, text, shortest, longest)
 }
@@ -42,7 +43,8 @@ func ValidText(field, text string, shortest, longest int) error {
 // mark.
 func IsControl(r rune) bool { return apierror.IsControl(r) }
 
-// Validate returns an *Error that names the first parameter which is out of its range, whatever the semaphores are.
+// Validate returns an *Error that names the first parameter which is out of its range. It makes only the checks that
+// need no semaphore's definition.
 func (a *Acquire) Validate() error {
 	switch {
 	case a.ID == "":
