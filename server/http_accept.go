@@ -8,10 +8,14 @@ import (
 	"strings"
 )
 
+// This file chooses the format of an answer by the request's Accept header. A weight is the header's q value, from 0
+// to 1. For example, "text/plain, */*;q=0.5" gives text/plain the weight 1, and JSON the weight 0.5.
+
+// notNamed is the position of a media type that Accept does not list by its full name.
 const notNamed = math.MaxInt
 
-// weightOf returns the weight that Accept gives a media type, which is that of the most specific range that covers it.
-// position is where the header names the type itself, or notNamed.
+// weightOf returns the weight that Accept gives mediaType. The most specific entry counts: text/plain, then its family
+// text/*, then */*. position is the index of the entry that names mediaType in full, or notNamed.
 func weightOf(r *http.Request, mediaType string) (weight float64, position int) {
 	hasFamily := false
 	for item := range strings.SplitSeq(strings.ToLower(strings.Join(r.Header["Accept"], ",")), ",") {
@@ -43,7 +47,7 @@ func qOf(parameters string) float64 {
 	return 1
 }
 
-// prefers reports whether a client names a media type and prefers it to JSON. Of equal weights, the type that it names
+// prefers reports whether Accept names mediaType and ranks it above JSON. With equal weights, the type that is named
 // first wins. Nothing is refused with 406: a client that accepts neither gets JSON.
 func prefers(r *http.Request, mediaType string) bool {
 	weight, position := weightOf(r, mediaType)
@@ -59,7 +63,8 @@ func prefers(r *http.Request, mediaType string) bool {
 // wantsText reports whether a client prefers text/plain to JSON, as scripts do.
 func wantsText(r *http.Request) bool { return prefers(r, "text/plain") }
 
-// wantsEventStream reports whether a client names the stream, which never ends, and does not give JSON more weight.
+// wantsEventStream reports whether Accept names text/event-stream, and does not give JSON more weight. A wildcard is
+// not enough, because the stream never ends.
 func wantsEventStream(r *http.Request) bool {
 	weight, position := weightOf(r, "text/event-stream")
 	json, _ := weightOf(r, "application/json")

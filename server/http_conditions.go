@@ -10,13 +10,15 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// This file reads the headers of RFC 9110 by which a client says what it expects: If-Match, If-None-Match and Accept.
+// This file reads If-Match and If-None-Match (RFC 9110). With them, a client changes a semaphore, a template or a
+// policy only if nobody else has changed it meanwhile. An entity tag is the number of a revision, such as "3".
 
-// etag names a revision of a definition. The status that comes with it changes all the time, so a GET is never answered
-// with 304.
+// etag returns the entity tag of a definition's revision. A GET is never answered with 304, because its answer also has
+// the live status, which the revision does not cover.
 func etag(rev int64) string { return `"` + strconv.FormatInt(rev, 10) + `"` }
 
-// firstTag matches the start of a list of entity tags. Scripts leave out the quotes around a revision.
+// firstTag matches the first entry of a list of entity tags, which may be *. Group 1 is a quoted tag. Group 2 is a
+// revision without quotes, as scripts send it.
 var firstTag = regexp.MustCompile(`^(?:\*|(?:W/)?(?:("[^"]*")|([1-9]\d*)))[ \t]*(?:,[, \t]*|$)`)
 
 // codingSuffix matches a revision to which compressing proxies have added their content codings, as Apache does in
@@ -62,9 +64,12 @@ func tagsOf(r *http.Request, header string) (tags []string, err error) {
 	return tags, nil
 }
 
-// conditionOf turns If-Match and If-None-Match into the condition of a change. The engine checks the two usual forms
-// itself, and recognizes their repetitions. Others are checked here against the current revision, to which the change
-// is then tied. The error reveals that revision: check the caller's rights first.
+// conditionOf turns If-Match and If-None-Match into the condition for a change of name. currentRev looks up the
+// revision of name. The error may reveal that revision, so send it only to a user who has the right to name.
+//
+// The engine itself checks the two usual forms, If-Match with one revision and a PUT with If-None-Match: *. It also
+// recognizes a retry of such a change. Any other form is checked here. For example, If-Match: "3", "4" at revision 4
+// becomes the condition that the revision is still 4.
 func (s *Server) conditionOf(
 	r *http.Request, name string, current func(name string) (int64, error),
 ) (engine.Condition, error) {

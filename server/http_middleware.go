@@ -36,12 +36,12 @@ func (s *Server) countInFlight(next echo.HandlerFunc) echo.HandlerFunc {
 		if r := c.Request(); isHealthCheck(r) || r.URL.Path == replicaPath {
 			return next(c)
 		}
-		busy := &s.busy
+		counter := &s.busy
 		if s.isDraining() {
-			busy = &s.busyLate
+			counter = &s.busyLate
 		}
-		busy.Add(1)
-		defer busy.Add(-1)
+		counter.Add(1)
+		defer counter.Add(-1)
 		return next(c)
 	}
 }

@@ -9,15 +9,15 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// Pages of lists.
+// These constants limit a page of a list. pageDefault and pageMax count items.
 const (
 	pageUsual = 100
 	pageMax   = 1000
-	// pageBytesMax ends a page with the item that reaches this size. Released clients read up to 16 MiB.
+	// pageBytesMax ends a page with the item that reaches this size. Clients of earlier releases read up to 16 MiB.
 	pageBytesMax = 4 << 20
 )
 
-// pageQuery is a page of a list.
+// pageQuery has the parameters that select a page. After is the cursor that the previous page returned as "next".
 type pageQuery struct {
 	Count int    `json:"count"`
 	After string `json:"after"`
@@ -30,7 +30,7 @@ func (q *pageQuery) count() (int, error) {
 	return cmp.Or(q.Count, pageUsual), nil
 }
 
-// page makes a page of a list. next is after for the next page; "" if there is none.
+// page makes a page of a list. next is the cursor for the following page, or "" on the last page.
 func page[T any](items []T, next string) list[T] {
 	if items == nil {
 		items = []T{}
@@ -41,18 +41,19 @@ func page[T any](items []T, next string) list[T] {
 	return list[T]{Items: items, Next: &next}
 }
 
-// pager fills a page up to count items and pageBytesMax. Offer it only items that the caller may see: next is then one
-// of their keys, so it tells nothing of the others.
+// pager fills a page up to count items and pageBytesMax. Add only items that the user may see. The cursor is the key of
+// an added item, so it then reveals nothing about hidden items.
 type pager struct {
 	count int
 	items []json.RawMessage
 	bytes int
 	// last is the key of the last item.
 	last string
+	// next is the cursor for the following page. It is empty until an item does not fit.
 	next string
 }
 
-// add adds an item with its key for after. It returns false instead if the page is full.
+// add adds an item, whose key may become the cursor. If the page is full, it adds nothing and returns false.
 func (p *pager) add(key string, item any) bool {
 	if len(p.items) == p.count || p.bytes >= pageBytesMax {
 		p.next = p.last
@@ -69,7 +70,8 @@ func (p *pager) send(w http.ResponseWriter) error {
 	return sendJSON(w, http.StatusOK, page(p.items, p.next))
 }
 
-// sendSemaphores answers with a page of the semaphores that the token is for, each as describe has it.
+// sendSemaphores answers with a page of the semaphores that begin with prefix and that the user may see. describe
+// converts each semaphore to an item.
 func sendSemaphores[T any](
 	s *Server, w http.ResponseWriter, who *principal, q pageQuery, prefix string, describe func(*engine.Semaphore) T,
 ) error {
@@ -77,11 +79,13 @@ func sendSemaphores[T any](
 	if err != nil {
 		return err
 	}
-	if own := commonPrefix(who.Semaphores); strings.HasPrefix(own, prefix) { // so that fewer names of others are read
-		prefix = own
+	// A token for ci/* sees no other names, so the scan can skip them.
+	if tokenPrefix := commonPrefix(who.Semaphores); strings.HasPrefix(tokenPrefix, prefix) {
+		prefix = tokenPrefix
 	}
 	p := pager{count: count}
 	after := q.After
+	// One extra item shows whether there is a next page. Further batches are needed only if some names are hidden.
 	for batch := count + 1; ; batch = pageMax {
 		found, more, err := s.engine.AllSemaphores(s.ctx, prefix, after, batch)
 		if err != nil {
@@ -89,7 +93,10 @@ func sendSemaphores[T any](
 		}
 		for i := range found {
 			after = found[i].Name
-			if who.Sees(after) && !p.add(after, describe(&found[i])) {
+			if !who.Sees(after) {
+				continue
+			}
+			if !p.add(after, describe(&found[i])) {
 				return p.send(w)
 			}
 		}
@@ -99,7 +106,7 @@ func sendSemaphores[T any](
 	}
 }
 
-// commonPrefix returns the beginning of all names that match one of the patterns.
+// commonPrefix returns the prefix that all names which match any of the patterns share: "ci/" for ci/a* and ci/b.
 func commonPrefix(patterns []string) (prefix string) {
 	for i, pattern := range patterns {
 		if i == 0 {
@@ -112,8 +119,8 @@ func commonPrefix(patterns []string) (prefix string) {
 	return prefix
 }
 
-// briefOf is semaphoreOf without the lists and maps of a definition that comes from a template. They are the same for
-// all its names, and may be large.
+// briefOf is like semaphoreOf, but leaves out the budgets, slots and other Limits that come from a template. They are
+// the same for all of the template's semaphores, and may be large.
 func briefOf(s *engine.Semaphore) semaphore {
 	brief := *s
 	if s.Template != "" {
@@ -122,7 +129,7 @@ func briefOf(s *engine.Semaphore) semaphore {
 	return semaphoreOf(&brief)
 }
 
-// list is a page of items. Next is the parameter after for the next page; null on the last one.
+// list is one page of items.
 type list[T any] struct {
 	// The items on this page.
 	Items []T `json:"items"`

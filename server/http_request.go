@@ -52,8 +52,8 @@ func readParameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, e
 	return params.ObjectOf(r, body, into)
 }
 
-// warnOfIgnoredKey returns a warning if the request has the header Idempotency-Key. It is for a change that is unsafe
-// to repeat, and takes no key.
+// warnOfIgnoredKey returns a warning if the request has the header Idempotency-Key. Call it for an operation that is
+// unsafe to repeat and supports no key. change names that operation, as in "a refill".
 func warnOfIgnoredKey(r *http.Request, change string) []string {
 	if params.IdempotencyKey(r) == "" {
 		return nil
@@ -61,7 +61,10 @@ func warnOfIgnoredKey(r *http.Request, change string) []string {
 	return []string{"the header Idempotency-Key is ignored: " + change + " is applied each time that you send it"}
 }
 
-// readBody reads the whole body: before its end, net/http does not notice that a client leaves.
+// readBody reads a body of up to maxBytes. It reads to the end, because only then does net/http notice a disconnect.
+//
+// Larger bodies pass more checks, so that they cannot use up the memory. The first 4 KiB are simply read. Beyond that,
+// the body counts against its user's quota of buffers. Beyond bodyMax, it also waits in awaitUploadSlot.
 func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error) {
 	if r.ContentLength == 0 || r.Body == nil {
 		return nil, nil
@@ -81,7 +84,8 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	n, err := body.ReadFrom(io.LimitReader(rest, admission.BufferUncounted))
 	if err == nil && n == admission.BufferUncounted {
 		if rw, ok := w.(*responseWriter); ok && rw.buffers != nil {
-			release, err := rw.buffers.Reserve(rw.who.Name, int(most)) // a chunked body does not announce its length
+			// Reserve the maximum, since a chunked body does not announce its length.
+			release, err := rw.buffers.Reserve(rw.who.Name, int(most))
 			if err != nil {
 				return nil, err
 			}
@@ -98,9 +102,9 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	case int64(body.Len()) > most:
 		return nil, tooLarge
 	}
-	_ = rc.SetReadDeadline(time.Time{}) // as in idleTimeoutReader
+	_ = rc.SetReadDeadline(time.Time{}) // This clears the deadline that idleTimeoutReader has set.
 	if body.Len() > largeAnswerBytes {
-		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeout)) // the upload may have used up the first one
+		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeout)) // A slow upload may have used up the time for the answer.
 	}
 	return body.Bytes(), nil
 }
@@ -123,13 +127,16 @@ func discardBody(w http.ResponseWriter, r *http.Request) {
 
 func incompleteBody() error { return badRequest("", "incomplete request body; send the request again") }
 
-// awaitUploadSlot has a body of more than bodyMax wait for its turn, and then grows its buffer in one step. The turn
-// lasts until the handler returns, because decoding takes more memory than reading.
+// awaitUploadSlot makes a body of more than bodyMax wait until memory is reserved for it, and then grows its buffer in
+// one step. body has the bytes read so far, and rest has the remainder. The reservation lasts until the handler
+// returns, because decoding takes more memory than reading.
 //
-// Sixteen bodies of 12 MiB are more than a small server has, and refusing all but one would fail a script that uploads
-// side by side. So they take turns within a sixteenth of the memory limit. A slow sender can delay the others, but only
-// a token with the scope operate may send so much.
-func (rw *responseWriter) awaitUploadSlot(r *http.Request, body *bytes.Buffer, rest io.Reader, most int64) (err error) {
+// Sixteen bodies of 12 MiB need more memory than a small server has, but refusing them would fail a script that uploads
+// in parallel. So uploads queue for a sixteenth of the memory limit. A slow sender can delay the others, but only a
+// token with the scope operate may send such a large body.
+func (rw *responseWriter) awaitUploadSlot(
+	r *http.Request, body *bytes.Buffer, rest io.Reader, most int64,
+) (err error) {
 	size := r.ContentLength
 	if size < 0 {
 		// Only reading shows whether a chunked body is large.
@@ -151,7 +158,7 @@ func (rw *responseWriter) awaitUploadSlot(r *http.Request, body *bytes.Buffer, r
 	return nil
 }
 
-// endUpload ends the turn that awaitUploadSlot has taken, if any.
+// endUpload releases the memory that awaitUploadSlot has reserved, if any.
 func (rw *responseWriter) endUpload() {
 	if rw.releaseUpload != nil {
 		rw.releaseUpload()
@@ -170,8 +177,8 @@ func (r idleTimeoutReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// nameOf returns the name of the semaphore or policy in the path, or that in ?name= if the path has "-". "" if the path
-// has no name.
+// nameOf returns the name of the semaphore or policy in the path, or "" if the route has no name. If the path has "-"
+// as the name, the query parameter "name" replaces it. That is for names such as "..", which a path cannot carry.
 func nameOf(r *http.Request) string {
 	name := r.PathValue("name")
 	if name == "-" {

@@ -21,7 +21,7 @@ var errClientLeft = errors.New("the client disconnected")
 // statusClientLeft is the status in metrics of a request whose client has left. nginx uses the same number.
 const statusClientLeft = 499
 
-// fail answers a request with a problem.
+// fail answers a request with the problem for err, which is its JSON form of RFC 9457, or with one line of text.
 func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	rw, _ := w.(*responseWriter)
 	if errors.Is(err, errClientLeft) {
@@ -34,7 +34,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 		s.log.Error("request failed",
 			"request_id", p.RequestID, "method", r.Method, "route", r.Pattern, "error", p.cause)
 	}
-	if rw.begun { // it is too late for another answer
+	if rw.begun { // It is too late for another answer.
 		return
 	}
 	if rw.allowsLargeBody {
@@ -54,7 +54,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if seconds := p.retryAfter(); seconds > 0 {
 		h.Set("Retry-After", strconv.Itoa(seconds))
 	}
-	if wantsText(r) { // one line
+	if wantsText(r) {
 		if p.Place != "" {
 			h.Set("Permitd-Place", p.Place)
 		}
@@ -70,23 +70,24 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 // the log, and carries what the middleware passes on to the handler.
 type responseWriter struct {
 	http.ResponseWriter
-	// who is nobody until the caller is known.
+	// who is auth.Nobody until the token has been checked.
 	who    *principal
 	status int
-	// begun is true once a part of the final response is written.
+	// headerSent is true once the final response has begun. A 1xx status does not count.
 	begun bool
 
-	// warnings are about the query of a GET. sendJSON adds them to the answer.
+	// warnings name the unknown query parameters that a GET has ignored. sendJSON adds them to the answer.
 	warnings []string
 
-	// buffers is nil until the caller is known.
+	// buffers limits each user's memory for large bodies and answers. It is nil until the token has been checked.
 	buffers *admission.Buffers
 	// releaseUpload is nil unless the request has a large body; see awaitUploadSlot.
 	releaseUpload func()
 	// allowsLargeBody is set once a request with the scope operate is admitted. Only then is its body worth reading
-	// before a refusal: no other request may be large, and a stranger must not keep the server reading.
+	// before a refusal: no other request may be large, and an unknown user must not keep the server reading.
 	allowsLargeBody bool
-	// refusable is true if the request changes nothing, so it may be refused when its answer is ready.
+	// refusable is true if send may replace the finished answer by an error, because the user has no buffers left. That
+	// is safe only for a request that changes nothing.
 	refusable bool
 	// onWrite is called before each write of the body. It may be nil.
 	onWrite func()
@@ -111,7 +112,7 @@ func (rw *responseWriter) Write(b []byte) (int, error) {
 // Unwrap is for http.ResponseController.
 func (rw *responseWriter) Unwrap() http.ResponseWriter { return rw.ResponseWriter }
 
-// Values of headers, shared: nobody appends to them.
+// All responses share these header values, so nobody may change them.
 var (
 	jsonType    = []string{"application/json"}
 	problemType = []string{"application/problem+json"}
@@ -150,11 +151,11 @@ func send(w http.ResponseWriter, status int, contentType []string, body []byte) 
 	return nil
 }
 
-// encode writes a line of JSON, which is safe for a terminal.
+// encode returns v as a line of JSON that is safe to print on a terminal.
 func encode(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
-		panic(err) // a type of this package that cannot be JSON
+		panic(err) // Only a bug in one of this package's types can cause this.
 	}
 	return append(parse.PrintableJSON(text), '\n')
 }
@@ -165,7 +166,8 @@ func sendJSON(w http.ResponseWriter, status int, v any) error {
 	body := encode(v)
 	if rw, ok := w.(*responseWriter); ok && rw.warnings != nil {
 		warnings := bytes.TrimSpace(encode(rw.warnings))
-		body = fmt.Appendf(bytes.TrimSuffix(body, []byte("}\n")), `,"warnings":%s}`+"\n", warnings)
+		unclosed := bytes.TrimSuffix(body, []byte("}\n"))
+		body = fmt.Appendf(unclosed, `,"warnings":%s}`+"\n", warnings)
 	}
 	return send(w, status, jsonType, body)
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// traced has a span around each request, which otelhttp names after its Pattern. Not around health checks, nor around
-// connections that last: requests for permits over a lease channel have a span of their own.
+// traced wraps h to record an OpenTelemetry span for each request, named after its route. It leaves out health checks,
+// and the long-lived connections of replicas and lease channels. withSpan traces the acquires on a lease channel.
 func (s *Server) traced(h http.Handler) http.Handler {
 	if s.cfg.Traces == nil {
 		return h
@@ -64,8 +64,8 @@ func withoutValues(query string) string {
 	return strings.Join(parameters, "&")
 }
 
-// withSpan wraps onEvent to record a span, in which are the policy, the wait in line and the commit. A request that is
-// cancelled has none.
+// withSpan wraps the callback of a request for permits, so that a span is recorded when the request is granted, is
+// refused or fails. A cancelled request gets no span.
 func (s *Server) withSpan(ctx context.Context, wants []engine.Want, onEvent func(engine.Event)) func(engine.Event) {
 	if s.cfg.Traces == nil {
 		return onEvent
@@ -79,19 +79,27 @@ func (s *Server) withSpan(ctx context.Context, wants []engine.Want, onEvent func
 	}
 }
 
-func (s *Server) trace(ctx context.Context, at time.Time, wants []engine.Want, e engine.Event) {
+// traceAcquire records the span of an acquire that began at start and has just ended with e. Its child spans are
+// reconstructed from the durations in e. All time that was not spent in the policy or the queue counts as the commit.
+func (s *Server) trace(ctx context.Context, start time.Time, wants []engine.Want, e engine.Event) {
 	names := make([]string, len(wants))
 	for i, want := range wants {
 		names[i] = withoutSecrets(want.Semaphore)
 	}
 	tracer := s.cfg.Traces.Tracer("permitd")
-	ctx, acquire := tracer.Start(ctx, "acquire", trace.WithTimestamp(at),
+	ctx, acquire := tracer.Start(ctx, "acquire", trace.WithTimestamp(start),
 		trace.WithAttributes(attribute.StringSlice("semaphores", names), attribute.Bool("granted", e.Granted != nil)))
 	defer acquire.End()
-	for _, step := range []struct {
+	steps := []struct {
 		name string
 		took time.Duration
-	}{{"policy", e.Took.Policy}, {"wait", e.Took.Wait}, {"commit", time.Since(at) - e.Took.Policy - e.Took.Wait}} {
+	}{
+		{"policy", e.Took.Policy},
+		{"wait", e.Took.Wait},
+		{"commit", time.Since(start) - e.Took.Policy - e.Took.Wait},
+	}
+	at := start
+	for _, step := range steps {
 		if step.took > 0 {
 			_, span := tracer.Start(ctx, step.name, trace.WithTimestamp(at))
 			at = at.Add(step.took)

@@ -28,12 +28,14 @@ import (
 //	                                          an idempotency key, its position is kept for a while.
 //	pending attach   anything                 The lease is not released, and is free when its TTL ends.
 //
+// To attach is to take over an existing lease on a new connection. An attach is pending until it is answered.
+//
 // The proof is a WebSocket close frame, or an input that ends with EOF or a reset while no read or write has had
 // another error. conn_errors.go in package admission says why one error is not enough.
 //
 // A network fault can reset a connection too. So a request may ask for a grace, a time for which its lease outlives the
-// close. It never exceeds the TTL, and the client libraries ask for one by default. So permitd.js does not rely on the
-// disconnect, and sends "release" when its page is left. If such a tab crashes, its permit stays taken for the grace.
+// close. The grace never exceeds the TTL, and the client libraries ask for one by default. To free its permit at once,
+// the browser client permitd.js sends "release" when its page is left. If the tab crashes, the grace applies.
 //
 // While a lease lives, its client can attach it over a new connection to any replica. Say a tab uses the WebSocket
 // directly, and holds a lease with a TTL of 60 s and no grace:
@@ -87,15 +89,17 @@ func (c *channel) causeOfDisconnect(serverReason *closeReason, err error) discon
 
 // closedByClient reports whether there is proof of a close, given the error of the read. It may close the socket.
 func (c *channel) closedByClient(err error) bool {
-	closeErr, ok := errors.AsType[*websocket.CloseError](err)
-	validFrame := ok && closeErr.Code != websocket.CloseAbnormalClosure // Package websocket reports EOF with that code.
+	closeErr, isCloseErr := errors.AsType[*websocket.CloseError](err)
+	// Package websocket also reports EOF as a CloseError, with the code CloseAbnormalClosure.
+	validFrame := isCloseErr && closeErr.Code != websocket.CloseAbnormalClosure
 	if validFrame || isRejectedCloseFrame(err) {
 		return true
 	}
 	// A write may have received the error that shows a network failure, so the writer must end first.
 	_ = c.conn.Close()
 	c.awaitWriter()
-	return (ok || admission.LooksClosed(err)) && !c.tcp.Broken()
+	sawEOFOrReset := isCloseErr || admission.LooksClosed(err)
+	return sawEOFOrReset && !c.tcp.Broken()
 }
 
 // causeOfDisconnect returns how a hold stream ended, given the result of run.
@@ -117,14 +121,16 @@ func (st *holdStream) closedByClient() bool {
 	// net/http does not report how its own read has ended. Hijack waits for that read, and lets us read to the end.
 	conn, _, err := st.rc.Hijack()
 	if err != nil {
-		return errors.Is(err, http.ErrNotSupported) // Another program serves us over HTTP/2, and we cannot know more.
+		// A program that embeds the Server may use HTTP/2, which cannot be hijacked. Then every end counts as a close.
+		return errors.Is(err, http.ErrNotSupported)
 	}
 	defer func() { _ = conn.Close() }()
 	_ = conn.SetDeadline(time.Now().Add(lingerTime)) // If this fails, so does the read.
 	_, err = io.Copy(io.Discard, conn)
 	tcp := admission.ConnOf(st.r)
 	if tcp == nil && err == nil {
-		// Another program serves us, so nothing has recorded the errors. After any of them, a write would fail.
+		// The connection did not come through Server.Serve, so its errors were not recorded. A write that succeeds
+		// shows that there was no such error.
 		_, err = io.WriteString(conn, "\n")
 		return err == nil
 	}

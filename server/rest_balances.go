@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	// balancesAtOnce is how many balances the leader reads in one step. It grants between the steps.
+	// balancesAtOnce is how many balances the leader's loop reads in one step. It grants permits between the steps.
 	balancesAtOnce = 250
-	// balancesPause lies between the steps. It leaves most of the leader's time to other callers, also while all
-	// balances are ranked.
+	// balancesPause is the sleep between two steps. It leaves most of the leader's time to other callers, even while
+	// one request reads all balances to sort them.
 	balancesPause = 2 * time.Millisecond
 )
 
-// shareBalance is what a tenant has left of its own budgets, or a semaphore of a template of its budgets.
+// shareBalance is what is left of the budgets of one tenant, or of one semaphore of a template.
 type shareBalance struct {
 	// In the list of a template, the semaphore's name. `share` is then empty.
 	Semaphore string `json:"semaphore,omitempty"`
@@ -115,7 +115,7 @@ func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, wh
 	r.SetPathValue("name", r.PathValue("pattern")) // Both nameOf and decode read it there.
 	pattern := nameOf(r)
 	if !who.SeesSome(pattern) {
-		return who.MayUse(pattern)
+		return who.MayUse(pattern) // This returns the usual error for a forbidden name.
 	}
 	var q balanceQuery
 	if err := decode(w, r, &q); err != nil {
@@ -125,7 +125,7 @@ func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, wh
 		found, err := s.engine.TemplateBalances(s.ctx, pattern, after, balancesAtOnce)
 		for i, b := range found {
 			if !who.Sees(b.Semaphore) {
-				found[i].Budgets = nil
+				found[i].Budgets = nil // sendBalances skips the entry. Removing it would signal the end of the list.
 			}
 		}
 		return found, err
@@ -147,6 +147,7 @@ func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string)
 	}
 
 	after := q.After
+	// The ranking keeps the count entries with the highest scores, and counts all that it is offered.
 	ranking := monitor.Ranking[rules.ShareBalance]{Size: count}
 	for {
 		found, err := read(after)

@@ -8,7 +8,7 @@ import (
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
-// historyColumns are the last 15 minutes of a semaphore, a column for each number.
+// historyColumns has the data for a chart of a semaphore's last 15 minutes, as one list for each measure.
 type historyColumns struct {
 	// The semaphore's name.
 	Semaphore string `json:"semaphore"`
@@ -48,8 +48,7 @@ type historyColumns struct {
 	UsualHoldMS int64 `json:"usual_hold_ms,omitempty"`
 }
 
-// recentUse is how a semaphore was used in the last 15 minutes, a number for every 30 s: for a chart as small as a
-// word.
+// recentUse has the data for a sparkline of a semaphore's last 15 minutes, in steps of 30 s.
 type recentUse struct {
 	Semaphore string  `json:"semaphore"` // The semaphore's name.
 	Limit     []int32 `json:"limit"`     // The limit in each step of 30 s.
@@ -58,10 +57,13 @@ type recentUse struct {
 	SpanMS    []int64 `json:"span_ms"`   // The milliseconds that each step really covers.
 } //	@Description	How a semaphore was used in the last 15 minutes, in steps of 30 s.
 
+// recentUseOf merges samples of 5 s into steps of 30 s. The steps are counted back from the newest sample, so only the
+// oldest step can be short: 14 samples become steps of 2, 6 and 6.
 func useOf(semaphore string, samples []monitor.Sample) recentUse {
 	u := recentUse{Semaphore: semaphore}
 	for i, v := range samples {
-		if i == 0 || (len(samples)-i)%monitor.SamplesOfUse == 0 {
+		startsStep := i == 0 || (len(samples)-i)%monitor.SamplesOfUse == 0
+		if startsStep {
 			u.Limit = append(u.Limit, v.Limit)
 			u.InUse = append(u.InUse, v.InUse)
 			u.Grants = append(u.Grants, 0)
@@ -76,7 +78,7 @@ func useOf(semaphore string, samples []monitor.Sample) recentUse {
 	return u
 }
 
-// showHistory tells the last minutes of a semaphore, or in short those of all.
+// showHistory answers with the chart data of one semaphore, or with a page of the sparkline data of all semaphores.
 //
 //	@Summary		Get the data for a chart of the last 15 minutes
 //	@Description	With `semaphore`, it returns that semaphore's numbers for every 5 s, and what each tenant spent. \

@@ -21,8 +21,8 @@ type listOfEvent struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// listEvents answers with the recorded events, the oldest first, and with Accept: text/event-stream also with those to
-// come.
+// listEvents answers with the recorded events, the oldest first. With Accept: text/event-stream, it goes on to stream
+// new events.
 //
 //	@Summary		List who did what
 //	@Description	Lists the last 1,000 events, such as changed definitions and revoked leases. Grants and releases \
@@ -61,6 +61,8 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 	return s.streamEvents(w, r, who, q.After, hidden)
 }
 
+// streamEvents sends the events that follow the id after as server-sent events, until the client leaves, its token
+// loses rights or the server shuts down. In that format, a line that begins with a colon is a comment.
 func (s *Server) streamEvents(
 	w http.ResponseWriter, r *http.Request, who *principal, after string, hidden func(event) bool,
 ) error {
@@ -73,7 +75,7 @@ func (s *Server) streamEvents(
 	alive := time.NewTicker(aliveAfter)
 	defer alive.Stop()
 	tokens := s.auth.Changes()
-	text := []byte(": events\n\n") // proxies only pass on the header with the first byte of the body
+	text := []byte(": events\n\n") // Proxies pass on the header only with the first byte of the body.
 	for {
 		found, changed := s.events.streamAfter(after)
 		if s.auth.StillReads(who, who.Semaphores) != nil {
@@ -85,12 +87,12 @@ func (s *Server) streamEvents(
 		for _, v := range found {
 			after = v.ID
 			if !hidden(v) {
-				body, _ := json.Marshal(v) // of strings and numbers: it cannot fail
+				body, _ := json.Marshal(v) // No field of an event can fail to encode.
 				text = fmt.Appendf(text, "id: %s\ndata: %s\n\n", v.ID, body)
 			}
 		}
 		if len(text) > 0 {
-			_ = rc.SetWriteDeadline(time.Now().Add(streamWriteTimeout)) // fails only without a connection
+			_ = rc.SetWriteDeadline(time.Now().Add(streamWriteTimeout)) // This fails only without a connection.
 			if _, err := w.Write(text); err != nil || rc.Flush() != nil {
 				return errClientLeft
 			}
@@ -102,7 +104,8 @@ func (s *Server) streamEvents(
 			text = append(text, ":\n\n"...)
 		case <-tokens:
 			tokens = s.auth.Changes()
-			if who.For != "" { // a replica of release 0.3 only checks the token when its client asks again
+			// A follower of release 0.3 checks a token only when a request begins, so make its client ask again.
+			if forwarded := who.For != ""; forwarded {
 				return nil
 			}
 		case <-s.draining:

@@ -29,7 +29,8 @@ type fleetlockRequest struct {
 
 var fleetlockGroup = regexp.MustCompile(`^[a-zA-Z0-9.-]+$`)
 
-// machineOf reads who asks. Unlike elsewhere unknown fields are fine, as the protocol has it.
+// machineOf returns the id of the machine that asks, and the semaphore of its group. Unlike the rest of the API, the
+// protocol allows unknown fields.
 func machineOf(w http.ResponseWriter, r *http.Request, who *principal) (id, semaphore string, err error) {
 	if r.Header.Get("fleet-lock-protocol") != "true" {
 		return "", "", badRequest("fleet-lock-protocol", "the header fleet-lock-protocol: true is missing")
@@ -51,11 +52,11 @@ func machineOf(w http.ResponseWriter, r *http.Request, who *principal) (id, sema
 	return q.Client.ID, semaphore, who.MayUse(semaphore)
 }
 
-// rebootLeases returns what a machine holds: one lease, as a rule, or none.
+// rebootLeases returns the leases that the machine id holds. There is normally at most one.
 func (s *Server) rebootLeases(id, semaphore string) (held []engine.LeaseInfo, err error) {
 	found, _, err := s.engine.Leases(s.ctx, engine.LeaseFilter{Semaphore: semaphore, Holder: id})
 	for _, l := range found {
-		if !l.Cooling {
+		if !l.Cooling { // A cooling lease has ended, and is listed only until its min_hold is over.
 			held = append(held, l)
 		}
 	}
@@ -83,7 +84,9 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 	if err != nil {
 		return err
 	}
-	s.rebooting.Lock() // a key would not do: it is not free again until a minute after the last reboot
+	// A machine that asks twice must get only one permit. An idempotency key cannot replace this lock, because a key
+	// stays taken for a minute after its lease has ended, which would block the next reboot.
+	s.rebooting.Lock()
 	defer s.rebooting.Unlock()
 	if held, err := s.rebootLeases(id, semaphore); err != nil || len(held) > 0 {
 		return err
@@ -91,9 +94,9 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 	holder := s.holderOf(r, who, "fleetlock")
 	holder.Name = id
 	wait := newPendingAcquire([]engine.Want{{Semaphore: semaphore, Permits: 1}})
-	request := s.requestPermits(r.Context(), engine.Acquire{
-		Wants: wait.wants, Limit: 1, TTL: engine.Never, Holder: holder,
-	}, "", false, wait.handleEvent)
+	acquire := engine.Acquire{Wants: wait.wants, Limit: 1, TTL: engine.Never, Holder: holder}
+	const noPlace, autoRenew = "", false
+	request := s.requestPermits(r.Context(), acquire, noPlace, autoRenew, wait.handleEvent)
 	_, err = s.await(w, r, who, wait)
 	if err != nil {
 		request.Cancel()
@@ -104,7 +107,7 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 	return err
 }
 
-// steadyState takes back what preReboot gave. A machine says so after each start.
+// steadyState releases the permit that preReboot has granted. A machine calls it after each boot.
 //
 //	@Summary		Report that a machine is up again
 //	@Description	Gives back the permit that the machine took with `pre-reboot`, if it has one.

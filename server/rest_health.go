@@ -19,7 +19,7 @@ type health struct {
 	deprecatedHealth
 }
 
-// healthz says that the process works: for a supervisor that restarts it.
+// healthz is the liveness check, for a supervisor that restarts the process.
 //
 //	@Summary		Check that the process works
 //	@Description	Answers 200 while the process works. Use it to decide on a restart.
@@ -45,7 +45,7 @@ func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) 
 	})
 }
 
-// readyz says whether requests should be sent here: for a load balancer.
+// readyz is the readiness check, by which a load balancer decides whether to send requests here.
 //
 //	@Summary		Check that the server can take requests
 //	@Description	Use it in a load balancer. It answers 503 with the reason while the server shuts down, has no \

@@ -54,9 +54,10 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 		Holder:    q.Holder,
 		OlderThan: time.Duration(q.OlderThan),
 		After:     after,
-		Count:     count + 1,
+		Count:     count + 1, // One extra lease shows whether there is a next page.
 	}
-	for p := (pager{count: count}); ; filter.Count = pageMax {
+	p := pager{count: count}
+	for {
 		found, more, err := s.engine.Leases(s.ctx, filter)
 		if err != nil {
 			return err
@@ -64,13 +65,18 @@ func (s *Server) listLeases(w http.ResponseWriter, r *http.Request, who *princip
 		for i := range found {
 			l := leaseInfoOf(&found[i], who)
 			filter.After = l.Fence
-			if len(l.Permits) > 0 && q.matchesPrincipal(&l) && !p.add(strconv.FormatInt(l.Fence, 10), l) {
+			visible := len(l.Permits) > 0 // leaseInfoOf drops the permits that the user may not see.
+			if !visible || !q.matchesPrincipal(&l) {
+				continue
+			}
+			if !p.add(strconv.FormatInt(l.Fence, 10), l) {
 				return p.send(w)
 			}
 		}
 		if !more {
 			return p.send(w)
 		}
+		filter.Count = pageMax // Some leases were skipped, so read on in larger batches.
 	}
 }
 
@@ -136,7 +142,7 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who).asBroken())
 }
 
-// listWaiters lists the requests in line.
+// listWaiters lists the requests in a semaphore's queue.
 //
 //	@Summary		List waiting requests
 //	@Description	Lists the semaphore's queue in the order of arrival, in which a priority counts as an earlier \

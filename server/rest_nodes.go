@@ -8,9 +8,11 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/permitd/permitd/engine"
 )
 
-// nodes says who leads, and how the nodes are.
+// nodes describes the leader and the state of each node.
 type nodes struct {
 	// The address at which other servers reach the leader. It is left out while there is no leader.
 	Leader string `json:"leader,omitempty"`
@@ -81,18 +83,18 @@ func (s *Server) nodes() nodes {
 // been corrected.
 const outdatedWarningLasts = 24 * time.Hour
 
-// noteSkippedPause is engine.Config.SkippedPause. The event is stored like an operator's act, so that it outlasts this
-// leader.
+// noteSkippedPause is the engine's callback for a loss of data after which grants need not pause. Its event goes into
+// the stored audit log, so that it outlasts this leader.
 func (s *Server) noteSkippedPause() {
 	s.events.add(event{Type: "pause_skipped", Reason: "the nodes lost data, but the leader had all of it", audit: true})
 }
 
-// noteOutdated is engine.Config.Outdated. The event is stored like an operator's act, so that it outlasts this leader.
+// noteOutdated is the engine's callback for a recovery that has found outdated data or none. Its event is stored too.
 func (s *Server) noteOutdated(warning string) {
 	s.events.add(event{Type: "data_outdated", Reason: warning, audit: true})
 }
 
-// outdatedWarning returns the warning of the last recent recovery that found outdated data or none, or else "".
+// outdatedWarning returns the newest warning that noteOutdated has recorded within outdatedWarningLasts, or "".
 func (s *Server) outdatedWarning() string {
 	all := s.events.after("")
 	for _, v := range slices.Backward(all) {
@@ -115,10 +117,15 @@ func (s *Server) outdatedWarning() string {
 //	@Security		Bearer
 //	@Router			/v1/nodes [get]
 func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *principal) error {
-	if leader, changed := s.engine.Leader(); !leader.Self && !isForwarded(r) && s.engine.Ready(ended) == nil {
+	if leader, changed := s.engine.Leader(); s.canForward(r, leader) {
 		return s.forward(w, r, who, leader, changed)
 	}
 	return sendJSON(w, http.StatusOK, s.nodes())
+}
+
+// canForward reports whether another replica leads and is reachable, and r has not been forwarded already.
+func (s *Server) canForward(r *http.Request, leader engine.Leader) bool {
+	return !leader.Self && !isForwarded(r) && s.engine.Ready(ended) == nil
 }
 
 // recoverRequest names nodes that are given up.
@@ -130,7 +137,8 @@ type recoverRequest struct {
 	deprecatedRecover
 }
 
-// recoverTimeout is how long a recovery may wait for a leader. An election takes two seconds.
+// recoverTimeout is how long a recovery, an upgrade or a rotation of the secret may wait for a leader. An election
+// takes two seconds.
 const recoverTimeout = 20 * time.Second
 
 // recoverNodes goes on without nodes that are lost for good. It works on every replica, since there may be no leader.
@@ -174,8 +182,9 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 	if err := s.engine.Recover(ctx, q.Without); err != nil {
 		return newProblem(kindQuorumUnavailable, "%v", err)
 	}
-	// Only the leader stores events and knows what was lost. For it, the repeated recovery changes nothing.
-	if leader, changed := s.engine.Leader(); !leader.Self && !isForwarded(r) && s.engine.Ready(ended) == nil {
+	// Only the leader stores events and knows what was lost, so it must give the answer. Repeating the recovery there
+	// changes nothing. decode has consumed the body, so the request is rebuilt from q.
+	if leader, changed := s.engine.Leader(); s.canForward(r, leader) {
 		body := encode(q)
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		r.ContentLength = int64(len(body))
@@ -209,7 +218,7 @@ type resumeRequest struct {
 	Reason string `json:"reason,omitempty"` // Why you do this, in up to 200 bytes, for the list of events.
 }
 
-// resumeGrants ends the pause that follows a loss of data. Without one it does nothing.
+// resumeGrants ends the pause that follows a loss of data. It does nothing if there is no such pause.
 //
 //	@Summary		End the pause after a loss of data
 //	@Description	Grants again without waiting for the lost leases to expire. If their holders still work, the limit \

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// troubleUsual is how many semaphores in trouble an overview names by default.
+	// troubleDefault is how many semaphores in trouble an overview names by default.
 	troubleUsual = 20
 	// offsetMax is the largest offset of a page of the overview.
 	offsetMax = 1_000_000
@@ -65,7 +65,8 @@ type overviewQuery struct {
 	IncludeWaiting bool `json:"include_waiting"`
 }
 
-// lists reports whether the items may have a semaphore. grouped says that the totals of a template count it.
+// includes reports whether v belongs among the overview's items, provided that its name matches the search. summarized
+// is true if a templateSummary counts v. Such a semaphore is listed only on request.
 func (q *overviewQuery) lists(v *engine.Semaphore, grouped bool) bool {
 	if q.Template != "" {
 		return v.Template == q.Template
@@ -120,15 +121,19 @@ func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *princ
 	return sendJSON(w, http.StatusOK, o)
 }
 
-// sortScore returns the score that puts the semaphores of one scan in an order, the highest first.
+// sortScore returns a function that scores semaphores for the parameter "sort". The highest score is listed first. The
+// function is good for only one scan of the semaphores.
 func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error) {
 	by, descending := strings.CutPrefix(cmp.Or(order, "name"), "-")
 	use := func(v *engine.Semaphore) float64 { return float64(v.Status.InUse) / float64(v.Definition.Limit) }
 	var value func(*engine.Semaphore) float64
 	switch by {
 	case "name":
-		position := 0.0 // a scan goes by name
-		value = func(*engine.Semaphore) float64 { position++; return position }
+		position := 0.0 // The scan visits the semaphores in the order of their names.
+		value = func(*engine.Semaphore) float64 {
+			position++
+			return position
+		}
 	case "use":
 		value = use
 	case "waiting":
@@ -155,6 +160,8 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 	return func(v *engine.Semaphore) float64 { return -value(v) }, nil
 }
 
+// readOverview builds an overview in one scan of all semaphores. Instead of sorting them all, it keeps those with the
+// highest scores in two rankings: one up to the end of the requested page, and one for the semaphores in trouble.
 func (s *Server) readOverview(
 	q *overviewQuery, who *principal, score func(*engine.Semaphore) float64,
 ) (*overview, error) {
@@ -195,8 +202,9 @@ func (s *Server) readOverview(
 	o.Found = found.Offered
 	o.Troubled = trouble.Offered
 	describe := s.describer(q.Brief)
-	p := pager{count: q.Count}
-	for _, e := range found.Best()[min(q.Offset, o.Found):] {
+	p := pager{count: q.Count} // The pager only says when the page is full.
+	fromOffset := found.Best()[min(q.Offset, o.Found):]
+	for _, e := range fromOffset {
 		item := overviewItem{describe(e.Item), useOf(e.Name, s.metrics.SamplesOf(e.Item))}
 		if !p.add(e.Name, item) {
 			break

@@ -13,7 +13,7 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
-// needsPolicies is onLeader for requests about policies.
+// needsPolicies wraps h so that it runs on the leader. If this server runs no policies, the answer is 404 instead.
 func (s *Server) needsPolicies(h handler) handler {
 	if s.cfg.Policies != nil {
 		return s.onLeader(h)
@@ -105,7 +105,7 @@ func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *prin
 	return sendJSON(w, status, withDeprecatedPolicy(visiblePolicy(*p, who)))
 }
 
-// change says who changes a policy, and what the change depends on.
+// policyChangeOf returns who changes a policy, and the condition from If-Match and If-None-Match.
 func (s *Server) change(r *http.Request, who *principal) (policies.Change, error) {
 	c, err := s.conditionOf(r, nameOf(r), s.policyRev)
 	return policies.Change{By: who.Name, IfRev: c.IfRev, IfAbsent: c.IfAbsent}, err
@@ -142,7 +142,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 	if strings.HasPrefix(r.Header.Get("Content-Type"), "multipart/") {
 		return badRequest("", "multipart forms are not supported; send the module itself as the body (curl -T FILE)")
 	}
-	query, err := params.ObjectOf(r, nil, &q) // the body may be a module
+	query, err := params.ObjectOf(r, nil, &q) // Only the query has parameters, since the body may be a module.
 	if err == nil {
 		err = params.Unmarshal(query, &q)
 	}
@@ -157,7 +157,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 	if err != nil {
 		return err
 	}
-	if text := params.Trim(body); bytes.HasPrefix(text, []byte("{")) { // a module begins with \0asm
+	if text := params.Trim(body); bytes.HasPrefix(text, []byte("{")) { // This is JSON: a module begins with \0asm.
 		if q.DryRun {
 			return badRequest("dry_run", "dry_run checks a module that is uploaded; a stored version has been checked")
 		}
@@ -196,7 +196,8 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 	return s.policyPut(w, r, status, "uploaded", &put, who)
 }
 
-// checkPolicy answers the dry run of an upload. An inactive version need not accept the configurations that are bound.
+// checkPolicy answers the dry run of an upload. A module that would become active must also accept the configurations
+// with which semaphores use the policy now.
 func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, inactive bool) (err error) {
 	var report policies.Report
 	if inactive {
@@ -210,6 +211,7 @@ func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, 
 	return sendJSON(w, http.StatusOK, withDeprecatedReport(name, report))
 }
 
+// revertPolicy activates the stored version that the JSON in text names.
 func (s *Server) revertPolicy(
 	w http.ResponseWriter, r *http.Request, who *principal, text []byte, c policies.Change,
 ) error {
@@ -226,7 +228,7 @@ func (s *Server) revertPolicy(
 	return s.policyPut(w, r, http.StatusOK, "switched", &put, who)
 }
 
-// policyPut records that a version has become the active one, and answers with the policy.
+// reportActivation records that a version has become the active one, and answers with the policy.
 func (s *Server) policyPut(
 	w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *principal,
 ) error {

@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
-// refillRequest says which balances to fill. Without fields: all of the semaphore and of its shares.
+// refillRequest says which balances to fill. The zero value means all balances of the semaphore and of its tenants.
 type refillRequest struct {
 	// Fills only the budgets with this name. Default: all budgets.
 	Budget string `json:"budget,omitempty"`
@@ -87,7 +87,8 @@ func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *pri
 	return sendJSON(w, http.StatusOK, answer)
 }
 
-// warnOfUnfilled names the templates and declared semaphores with budgets that the refill of a template has missed.
+// warnOfUnfilled warns of the budgets that the refill of a template has not reached. They belong to names that match
+// the pattern, but have a definition of their own or follow another template.
 func (s *Server) warnOfUnfilled(who *principal, pattern string) []string {
 	found, _ := s.exceptionsTo(pattern) // The refill is done, so its answer must not fail for a warning.
 	found = found.filter((*rules.Definition).HasBudgets)

@@ -35,12 +35,15 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *princi
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
 	}
-	revoked, err := s.engine.RevokeIf(s.ctx, name, r.PathValue("id"), reason, func(l *rules.Lease) error {
-		if !waits(l) && l.TTL != engine.Never { // its permits stay taken as long as its holder may trust it
+	// mayRevoke requires a token for all semaphores of a waiting request, or of a lease that never expires. For any
+	// other lease one semaphore is enough, since its permits stay taken for as long as its holder may trust it.
+	mayRevoke := func(l *rules.Lease) error {
+		if !waits(l) && l.TTL != engine.Never {
 			return nil
 		}
 		return who.MayEnd(l)
-	})
+	}
+	revoked, err := s.engine.RevokeIf(s.ctx, name, r.PathValue("id"), reason, mayRevoke)
 	if err != nil {
 		return err
 	}
@@ -52,5 +55,5 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *princi
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who))
 }
 
-// waits reports whether a lease has yet to be granted.
+// isWaiter reports whether l stands for a request that still waits. Only a grant sets the fence.
 func waits(l *rules.Lease) bool { return l.Fence == 0 }

@@ -18,7 +18,12 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
-// listSemaphores lists the semaphores that the token is for, with each name of a template that has a balance.
+// This file has the handlers that list, read, change and delete semaphores. A semaphore is "declared" if an operator
+// has given it a definition of its own. Otherwise it follows a template, which is one definition for all names that
+// match a pattern, or it has the limit that an acquire passed.
+
+// listSemaphores lists the semaphores that the user may see. That includes the idle semaphores of templates, of which
+// only the balance of a budget is kept.
 //
 //	@Summary		List semaphores
 //	@Description	Lists the semaphores with their definitions and their status.
@@ -53,7 +58,7 @@ func (s *Server) describer(brief bool) func(*engine.Semaphore) semaphore {
 	return func(v *engine.Semaphore) semaphore { return s.withDenials(describe(v)) }
 }
 
-// getSemaphore reads a semaphore, also a name of a template that is not in use.
+// getSemaphore reads a semaphore. That also works for an unused name, if a template matches it.
 //
 //	@Summary		Read a semaphore
 //	@Description	Returns the semaphore's definition and its status.
@@ -88,8 +93,8 @@ func sendSemaphore(w http.ResponseWriter, status int, found *engine.Semaphore, w
 	return sendJSON(w, status, answer)
 }
 
-// warningsOf returns what is doubtful in a change. given is the definition of the request, and before what it has
-// replaced. A template is passed as a semaphore that has its pattern as the name.
+// warningsOf returns warnings about a change that is valid, but may not do what the operator meant. given is the
+// definition from the request. For a template, before and after are stand-ins, and after.Name is the pattern.
 func warningsOf(
 	r *http.Request, template bool, given *definition, before, after *engine.Semaphore,
 ) (warnings []string) {
@@ -118,7 +123,9 @@ func warningsOf(
 		defaults := definitionOf(new(engine.Definition{}.WithDefaults()))
 		warnings = append(warnings, lint.Dropped(after.Name, defaults, old, next)...)
 	}
-	if !given.slotsChanged && r.Header.Get("If-Match") == "" { // who names the revision has read the list
+	// A whole new list of disabled slots may enable a slot by accident. A client that sends If-Match has read the old
+	// list, so it needs no warning.
+	if !given.slotsChanged && r.Header.Get("If-Match") == "" {
 		warnings = append(warnings, reenabledSlotWarnings(&old, &next)...)
 	}
 	if given.relative {
@@ -135,12 +142,13 @@ func warningsOf(
 	return warnings
 }
 
-// setsHoldMax reports whether a change gives a definition a hold_max, or another one.
+// setsHoldMax reports whether a change adds a hold_max or alters its value.
 func setsHoldMax(before, after *engine.Definition) bool {
 	return after.HoldMax > 0 && after.HoldMax != before.HoldMax
 }
 
-// removedInVain warns of entries that are null and were not there, so are probably misspelt.
+// warnOfUnknownRemovals warns of the entries that given removes with null, although existing lacks them. Their names
+// are probably misspelt. what is the kind of entry, such as "budget".
 func removedInVain[T any](what string, given, had map[string]*T) (warnings []string) {
 	for _, name := range slices.Sorted(maps.Keys(given)) {
 		if given[name] == nil && had[name] == nil {
@@ -183,7 +191,7 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 	}
 	var warnings []string
 	if !params.Names(text, "paused") {
-		// Keep the pause of a template, which the token may not even see.
+		// Declaring a semaphore must not end the pause that it has from its template, which the user may not even see.
 		d.Paused = !before.Declared && before.Definition.Paused
 		if d.Paused {
 			warnings = append(warnings, lint.StaysPaused(name))
@@ -207,7 +215,9 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 	}
 	did.Reason = withPauseReason(did.Reason, d.PauseReason)
 	s.recordAudit(r, who, did)
-	return sendSemaphore(w, status, &put, append(warnings, warningsOf(r, false, &d, &before, &put)...)...)
+	const isTemplate = false
+	warnings = append(warnings, warningsOf(r, isTemplate, &d, &before, &put)...)
+	return sendSemaphore(w, status, &put, warnings...)
 }
 
 // describeChanges returns what differs between two definitions: "limit 5 → 1, paused".
@@ -215,7 +225,7 @@ func describeChanges(before, after *engine.Definition) string {
 	return strings.Join(diff.Changes(definitionOf(before), definitionOf(after)), ", ")
 }
 
-// describeSettings lists the values of a definition that are no defaults: "limit 5, ttl 1m".
+// describeSettings lists the values of a definition that differ from the defaults: "limit 5, ttl 1m".
 func describeSettings(d *engine.Definition) string {
 	return strings.Join(diff.Settings(definitionOf(new(engine.Definition{}.WithDefaults())), definitionOf(d)), ", ")
 }
@@ -237,6 +247,7 @@ func (s *Server) checkDefinition(d *definition) (engine.Definition, error) {
 		if err := s.cfg.Policies.CheckBinding(s.ctx, b); err != nil {
 			return engine.Definition{}, invalidDefinition(err)
 		}
+		// The configuration of a built-in policy may use shorthands, but older servers read only its plain form.
 		plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain
 		if plain != b.Config && s.engine.Format() < engine.FormatLenientConfig {
 			return engine.Definition{}, &engine.Error{Kind: rules.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
@@ -247,7 +258,10 @@ func (s *Server) checkDefinition(d *definition) (engine.Definition, error) {
 	return want, nil
 }
 
-func (s *Server) put(name string, d *definition, c engine.Condition, who *principal) (engine.Semaphore, bool, error) {
+// storeSemaphore checks d and makes it the definition of name. The bool reports whether that created the semaphore.
+func (s *Server) put(
+	name string, d *definition, c engine.Condition, who *principal,
+) (engine.Semaphore, bool, error) {
 	want, err := s.checkDefinition(d)
 	if err != nil {
 		return engine.Semaphore{}, false, err
@@ -291,28 +305,37 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 	if err != nil {
 		return err
 	}
+	// A PATCH that only pauses or resumes lets a semaphore go on following its template. Unmarshal fails if the patch
+	// has any other field. Where SetPausedWith does not apply, as for a declared semaphore, the loop below does.
 	var only struct {
 		Paused *bool  `json:"paused"`
 		Reason string `json:"pause_reason"`
 	}
 	if params.Unmarshal(patch, &only) == nil && only.Paused != nil {
-		if err := checkPauseReason(*only.Paused, only.Reason); err != nil {
+		paused := *only.Paused
+		if err := checkPauseReason(paused, only.Reason); err != nil {
 			return err
 		}
-		switch after, ok, err := s.engine.SetPausedWith(s.ctx, name, *only.Paused, only.Reason, condition, who.Name); {
-		case err != nil:
+		after, applied, err := s.engine.SetPausedWith(s.ctx, name, paused, only.Reason, condition, who.Name)
+		if err != nil {
 			return err
-		case ok:
-			did := map[bool]string{true: "paused", false: "resumed"}[*only.Paused]
+		}
+		if applied {
+			verb := "resumed"
+			if paused {
+				verb = "paused"
+			}
 			s.recordAudit(r, who, event{
 				Type:      "semaphore_changed",
 				Semaphore: name,
 				Rev:       after.Rev,
-				Reason:    withPauseReason(did, only.Reason),
+				Reason:    withPauseReason(verb, only.Reason),
 			})
 			return sendSemaphore(w, http.StatusOK, &after)
 		}
 	}
+	// Read the definition, patch it, and store it if its revision is still the same. After a concurrent change, try
+	// again, unless the client has asked for a particular revision.
 	for range patchTries {
 		before, err := s.engine.Semaphore(s.ctx, name)
 		if err != nil {
@@ -322,7 +345,8 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		if err != nil {
 			return err
 		}
-		after, _, err := s.put(name, &d, engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)}, who)
+		unchanged := engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)}
+		after, _, err := s.put(name, &d, unchanged, who)
 		if errors.Is(err, errRevMismatch) && condition.IfRev == 0 {
 			continue
 		}
@@ -336,13 +360,17 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 			Reason:         withPauseReason(describeChanges(&before.Definition, &after.Definition), d.PauseReason),
 			PreviousPolicy: previousPolicyOf(&before.Definition, &after.Definition),
 		})
-		return sendSemaphore(w, http.StatusOK, &after, warningsOf(r, false, &d, &before, &after)...)
+		const isTemplate = false
+		return sendSemaphore(w, http.StatusOK, &after, warningsOf(r, isTemplate, &d, &before, &after)...)
 	}
 	return errRevMismatch
 }
 
-// patchBase returns the definition that a PATCH changes. The settings of a deleted trial are dropped unless the PATCH
-// names observe_only, or the name would be declared with them, and observe for ever.
+// patchBase returns the definition to which a PATCH is applied, which is normally the current one.
+//
+// The exception follows a trial, a template with observe_only, whose limits are not enforced. Say the trial ci/* is
+// deleted while ci/a is in use, so ci/a still has its settings. A PATCH would declare ci/a with them, and its limits
+// would never be enforced. So the PATCH starts from the defaults, unless it names observe_only.
 func patchBase(sem *engine.Semaphore, patch []byte) *engine.Definition {
 	old := &sem.Definition
 	if !sem.HasDeletedTrial() || params.Names(patch, "observe_only") {
@@ -355,12 +383,13 @@ func patchBase(sem *engine.Semaphore, patch []byte) *engine.Definition {
 	return &base
 }
 
-// patched applies the body of a PATCH to a copy of a definition.
+// applyPatch applies the body of a PATCH to a copy of a definition.
 func patched(before *engine.Definition, patch []byte) (definition, error) {
 	d := definitionOf(before)
 	err := params.Unmarshal(patch, &d)
 	d.pausedGiven = params.Names(patch, "paused")
 	d.relative = err == nil && hasRelativeAmount(patch)
+	// With named slots, the limit follows their number, unless the patch changes the limit itself.
 	if slots := len(convertNames[string](d.Slots)); slots > 0 && int(d.Limit) == before.Limit {
 		d.Limit = amount(slots)
 	}
@@ -370,7 +399,7 @@ func patched(before *engine.Definition, patch []byte) (definition, error) {
 	return d, err
 }
 
-// deleteSemaphore removes a semaphore, with break=true also one that has holders. Their leases end.
+// deleteSemaphore removes a semaphore. With break=true it does so even if there are holders, whose leases then end.
 //
 //	@Summary		Delete a semaphore
 //	@Description	Deletes the semaphore and refuses its waiting requests. That fails while it has holders, unless \
@@ -424,15 +453,17 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 	return nil
 }
 
-// brokenBy returns one event for each other semaphore that lost leases by a delete. It names the newest lease, and
-// counts all.
+// brokenLeaseEvents returns the audit events for the other semaphores that a delete affects. A lease may have permits
+// of both db and gpu, so deleting db also ends it on gpu. Each such semaphore gets one event, which names its newest
+// broken lease and counts them all. broken must have the newest lease first.
 func brokenBy(deleted event, broken []*rules.Lease) (acts []event) {
 	counts := map[string]int{}
+	reason := cmp.Or(deleted.Reason, "another of its semaphores was deleted")
 	for _, l := range broken {
-		reason := cmp.Or(deleted.Reason, "another of its semaphores was deleted")
 		for _, act := range eventsFor(l, "lease_broken", reason) {
 			counts[act.Semaphore]++
-			if counts[act.Semaphore] == 1 && act.Semaphore != deleted.Semaphore {
+			isNewest := counts[act.Semaphore] == 1
+			if isNewest && act.Semaphore != deleted.Semaphore {
 				acts = append(acts, act)
 			}
 		}

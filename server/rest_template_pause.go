@@ -15,17 +15,19 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
-// A change of the template deploy/* does not reach every name that begins with deploy/. The name deploy/db may be
-// declared, deploy/eu/web may follow deploy/eu/*, and deploy/shop may have been paused or resumed by name. This file
-// finds those exceptions, so that an answer can warn of them, and so that a freeze can include them.
+// A template is one definition for all semaphores whose names match a pattern. But a change of the template deploy/*
+// does not reach every name that begins with deploy/. The name deploy/db may be declared with a definition of its own,
+// deploy/eu/web may follow deploy/eu/*, and deploy/shop may have been paused or resumed by name. This file finds those
+// exceptions, so that an answer can warn of them. It also has the "freeze", which pauses or resumes a template together
+// with its exceptions.
 
-// exceptions has what defines names of a pattern in place of that pattern's template.
+// exceptions has the templates and semaphores that override a template for some of the names that it matches.
 type exceptions struct {
 	// inner has the templates that match only names of the pattern, as deploy/eu/* does.
 	inner []rules.Template
 	// overlapping has the templates that win for some names of the pattern and also match others, as */production does.
 	overlapping []rules.Template
-	// semaphores has those that are declared, or whose pause differs from that of their template.
+	// semaphores has the matching semaphores that are declared, or whose pause differs from that of their template.
 	semaphores []engine.Semaphore
 }
 
@@ -40,8 +42,8 @@ func (s *Server) exceptionsTo(pattern string) (exceptions, error) {
 	for _, t := range templates {
 		templatePaused[t.Pattern] = t.Definition.Paused
 		switch {
-		case !lint.TakesNames(t.Pattern, pattern):
-		case rules.Matches(pattern, t.Pattern): // Only a * matches a *.
+		case !lint.TakesNames(t.Pattern, pattern): // t wins for none of the pattern's names.
+		case rules.Matches(pattern, t.Pattern): // The pattern matches all names that t does.
 			found.inner = append(found.inner, t)
 		default:
 			found.overlapping = append(found.overlapping, t)
@@ -65,7 +67,7 @@ func (s *Server) exceptionsTo(pattern string) (exceptions, error) {
 	}
 }
 
-// filter returns the exceptions whose definitions keep accepts.
+// filter returns the exceptions for whose definition keep returns true.
 func (e exceptions) filter(keep func(*engine.Definition) bool) exceptions {
 	dropTemplate := func(t rules.Template) bool { return !keep(&t.Definition) }
 	dropSemaphore := func(sem engine.Semaphore) bool { return !keep(&sem.Definition) }
@@ -86,7 +88,7 @@ func (e exceptions) missedByPause(paused bool) exceptions {
 	return e.filter(func(d *engine.Definition) bool { return d.Paused != paused })
 }
 
-// namesFor returns the names of templates and semaphores for a warning. It hides those that who may not read.
+// namesFor returns the names of templates and semaphores for a warning. It hides the names that the user may not read.
 func namesFor(who *principal, templates []rules.Template, semaphores []engine.Semaphore) (names lint.Names) {
 	add := func(label, name string) {
 		if who.May(auth.ScopeRead) == nil && who.Sees(name) {
@@ -189,8 +191,8 @@ func (s *Server) resumeAll(w http.ResponseWriter, r *http.Request, who *principa
 const (
 	// freezeBatchMax is how many changes of a freeze are under way together, so that they share writes.
 	freezeBatchMax = 250
-	// freezeListedMax is how many changed exceptions the audit log lists for one freeze. It only counts the others,
-	// which would push all older acts out.
+	// freezeListedMax is how many changed exceptions the audit log lists for one freeze. The log only counts the rest,
+	// since listing them could push all older events out.
 	freezeListedMax = 50
 )
 
@@ -213,8 +215,8 @@ type freezeChange struct {
 	before engine.Definition
 }
 
-// serve makes the changes and answers. After a failure halfway the answer still lists them, since a repetition could
-// not report the reasons of the pauses that have ended.
+// serve makes the changes and answers. After a failure halfway, the answer still lists the changes made so far. A retry
+// could not report them, and the reasons of the pauses that they have ended would be lost.
 func (f *freeze) serve(w http.ResponseWriter) error {
 	f.result.Changed = []pauseChange{}
 	err := f.apply()
@@ -223,7 +225,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 	}
 	f.recordUnlistedCount()
 	if errors.Is(err, errRevMismatch) {
-		err = errRevMismatch // The engine's error has a name, which the token may lack the right to read.
+		err = errRevMismatch // The engine's own error names a semaphore or template, which the user may not read.
 	}
 	if err != nil && len(f.result.Changed) == 0 {
 		return err
@@ -269,6 +271,7 @@ func (f *freeze) apply() error {
 		return err
 	}
 
+	// The inner templates have changed, so other semaphores may differ from their template now.
 	if found, err = f.server.exceptionsTo(f.pattern); err != nil {
 		return err
 	}
@@ -326,6 +329,7 @@ func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
 	return &freezeChange{event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, sem.Definition}, nil
 }
 
+// withPause returns d, paused or resumed as the request asks.
 func (f *freeze) changed(d engine.Definition) engine.Definition {
 	d.Paused = f.paused
 	d.Pause.Reason = f.reason

@@ -14,6 +14,10 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
+// This file has the handlers for templates. A semaphore that is not declared with a definition of its own follows the
+// most specific template that matches its name. So a new template deploy/eu/* "takes" the name deploy/eu/web from
+// deploy/*. Such effects are easy to overlook, so much of this file builds the warnings in the answer to a change.
+
 // template defines every semaphore that matches its pattern and is not declared.
 type template struct {
 	// The names that the template defines. `*` matches any text.
@@ -50,12 +54,13 @@ func templateOf(t *rules.Template) template {
 	}
 }
 
-// patternOf returns the pattern in the path, or that in ?name= if the path has "-". The token must be for all that it
-// can match.
+// patternOf returns the pattern in the path, or the query parameter "name" if the path has "-". It returns an error
+// unless the token covers the pattern, which means that it is valid for every name that the pattern can match.
 func patternOf(r *http.Request, who *principal) (string, error) {
-	r.SetPathValue("name", r.PathValue("pattern")) // for nameOf and decode
+	r.SetPathValue("name", r.PathValue("pattern")) // Both nameOf and decode read it there.
 	pattern := nameOf(r)
-	if !who.Sees(pattern) { // a * only matches a *
+	// Sees takes the pattern as a name, so a token for deploy/* covers deploy/eu/*, but not the other way round.
+	if !who.Sees(pattern) {
 		return "", newProblem(kindForbidden,
 			"the token of %s is not for all semaphores that %s can match; use a narrower pattern, or a token that is for all of them",
 			who.Name, pattern)
@@ -63,7 +68,7 @@ func patternOf(r *http.Request, who *principal) (string, error) {
 	return pattern, nil
 }
 
-// visibleTemplates returns the templates that the token covers, by pattern.
+// visibleTemplates returns the templates that the token covers, sorted by pattern.
 func (s *Server) visibleTemplates(who *principal) ([]template, error) {
 	all, err := s.engine.Templates(s.ctx)
 	var visible []template
@@ -102,7 +107,11 @@ func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *prin
 	}
 	p := pager{count: count}
 	for i := range all {
-		if pattern := all[i].Pattern; pattern > q.After && who.Sees(pattern) && !p.add(pattern, templateOf(&all[i])) {
+		pattern := all[i].Pattern
+		if pattern <= q.After || !who.Sees(pattern) {
+			continue
+		}
+		if !p.add(pattern, templateOf(&all[i])) {
 			break
 		}
 	}
@@ -165,7 +174,7 @@ func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *princi
 	return s.storeTemplate(w, r, who, pattern, &d, condition)
 }
 
-// storeTemplate sets a template and answers with it.
+// storeTemplate creates or replaces a template, records that in the audit log, and answers with the template.
 func (s *Server) storeTemplate(
 	w http.ResponseWriter, r *http.Request, who *principal, pattern string, d *definition, c engine.Condition,
 ) error {
@@ -174,9 +183,11 @@ func (s *Server) storeTemplate(
 		return err
 	}
 	before, unknown := s.engine.Template(s.ctx, pattern)
+	existed := unknown == nil
 	var lifted []string
-	if unknown != nil && want.ObserveOnly {
-		lifted = s.warnOfCallerLimits(who, pattern) // Afterwards those names have the template's limit.
+	if !existed && want.ObserveOnly {
+		// This must come before the change, which replaces the callers' limits by that of the template.
+		lifted = s.warnOfCallerLimits(who, pattern)
 	}
 	put, created, err := s.engine.PutTemplate(s.ctx, pattern, want, c, who.Name)
 	if err != nil {
@@ -187,7 +198,7 @@ func (s *Server) storeTemplate(
 	if created {
 		status = http.StatusCreated
 		did.Definition = describeSettings(&put.Definition)
-	} else if unknown == nil {
+	} else if existed {
 		did.Reason = describeChanges(&before.Definition, &put.Definition)
 		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
@@ -196,9 +207,11 @@ func (s *Server) storeTemplate(
 	w.Header().Set("ETag", etag(put.Rev))
 	answer := templateOf(&put)
 	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
-	answer.Warnings = warningsOf(r, true, d, &engine.Semaphore{Definition: before.Definition}, after)
+	const isTemplate = true
+	answer.Warnings = warningsOf(r, isTemplate, d, &engine.Semaphore{Definition: before.Definition}, after)
 	if created {
-		answer.Warnings = slices.Concat(answer.Warnings, s.warnOfTakenNames(who, pattern, &answer.Definition), lifted)
+		takenWarnings := s.warnOfTakenNames(who, pattern, &answer.Definition)
+		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, lifted)
 	}
 	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
 		answer.Warnings = append(answer.Warnings, lint.PauseReplaced(pattern))
@@ -211,15 +224,16 @@ func (s *Server) storeTemplate(
 	return sendJSON(w, status, answer)
 }
 
-// searchForWarning returns the first semaphores whose names begin like a pattern. It returns none after an error, since
-// a change must not fail for its warning.
+// searchForWarning returns up to lint.SearchMax semaphores whose names begin with the text before the pattern's first
+// *. It returns none after an error, since a change must not fail just because a warning cannot be built.
 func (s *Server) searchForWarning(pattern string) []engine.Semaphore {
 	prefix, _, _ := strings.Cut(pattern, "*")
 	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.SearchMax)
 	return found
 }
 
-// warnOfEndlessLeases names the semaphores of a template that have a lease which its hold_max does not end.
+// warnOfEndlessLeases names the template's semaphores that have a lease without expiry, which a new hold_max does not
+// end.
 func (s *Server) warnOfEndlessLeases(who *principal, pattern string) []string {
 	found := slices.DeleteFunc(s.searchForWarning(pattern), func(sem engine.Semaphore) bool {
 		return sem.Template != pattern || !sem.Status.HasEndlessLease
@@ -230,13 +244,18 @@ func (s *Server) warnOfEndlessLeases(who *principal, pattern string) []string {
 	return []string{lint.EndlessLeases(namesFor(who, nil, found))}
 }
 
-// warnOfExceptions names what a change of a template has not reached. given is the definition of the request.
+// warnOfExceptions warns of the semaphores and templates that override the template of pattern, so that its change has
+// not reached them. given is the definition from the request. The warnings depend on the change:
+//
+//   - A pause or a resume names what is still in the opposite state.
+//   - Switching observe_only off names what still only observes, and so enforces no limit.
+//   - Any other PATCH names all overriding templates and declared semaphores.
 func (s *Server) warnOfExceptions(
 	r *http.Request, who *principal, pattern string, given *definition, before, after *engine.Definition,
 ) (warnings []string) {
 	setsPause := given.pausedGiven || before.Paused != after.Paused
 	endsTrial := before.ObserveOnly && !after.ObserveOnly
-	// A PUT is left out, since an import sends one for a file that lists the exceptions itself.
+	// A PUT does not count, because `permitd import` sends PUTs, and its file lists the exceptions itself.
 	edits := r.Method == http.MethodPatch && !setsPause && describeChanges(before, after) != ""
 	if !setsPause && !endsTrial && !edits {
 		return nil
@@ -256,7 +275,7 @@ func (s *Server) warnOfExceptions(
 			names = append(names, sem.Name)
 		}
 		warnings = append(warnings, lint.LeftObserving(pattern, names, who.May(auth.ScopeRead) == nil)...)
-		found.semaphores = nil
+		found.semaphores = nil // They have their warning, so only the templates are left to name.
 	}
 	if endsTrial || edits {
 		names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.semaphores)
@@ -265,31 +284,33 @@ func (s *Server) warnOfExceptions(
 	return warnings
 }
 
-// warnOfCallerLimits says that a template which is about to be created, and only observes, lifts the limits that
-// callers pass.
+// warnOfCallerLimits returns the warning for a template with observe_only that is about to be created. Say jobs run
+// with `ci/a --limit 1`. The new template ci/* overrides that limit, and enforces none itself.
 func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
-	all, _ := s.engine.Templates(s.ctx) // A change must not fail for its warning.
-	if slices.ContainsFunc(all, func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }) {
-		return nil
+	all, _ := s.engine.Templates(s.ctx) // An error only affects the warning, so it must not fail the change.
+	coversPattern := func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }
+	if slices.ContainsFunc(all, coversPattern) {
+		return nil // A wider template overrides the callers' limits already.
 	}
 	if who.May(auth.ScopeRead) != nil {
 		return []string{lint.CallerLimitsLifted(pattern, nil)}
 	}
 	limits := map[string]int{}
 	for _, sem := range s.searchForWarning(pattern) {
-		if !sem.Declared && sem.Template == "" && rules.Matches(pattern, sem.Name) {
+		hasCallerLimit := !sem.Declared && sem.Template == ""
+		if hasCallerLimit && rules.Matches(pattern, sem.Name) {
 			limits[sem.Name] = sem.Definition.Limit
 		}
 	}
 	return []string{lint.CallerLimitsLifted(pattern, limits)}
 }
 
-// warnOfTakenNames says which limits, pauses and balances end because a new template takes names from others, which the
-// token need not cover. A token without the scope read learns only that something ends.
+// warnOfTakenNames says which limits, pauses and balances end because the new template d takes names from other
+// templates. The token need not cover those templates. A token without the scope read learns only that something ends.
 func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition) (warnings []string) {
-	all, _ := s.engine.Templates(s.ctx) // the change is made: its answer must not fail for a warning
+	all, _ := s.engine.Templates(s.ctx) // The change is made, so its answer must not fail.
 	var paused []string
-	var wider *rules.Template // Of the templates that cover the whole pattern, this one defined its names.
+	var wider *rules.Template // This is the most specific other template that covers the whole pattern.
 	for _, t := range all {
 		if !lint.TakesNames(pattern, t.Pattern) {
 			continue
@@ -299,7 +320,8 @@ func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition)
 		if t.Definition.Paused && !d.Paused {
 			paused = append(paused, t.Pattern)
 		}
-		if rules.Matches(t.Pattern, pattern) && (wider == nil || rules.ComparePatterns(t.Pattern, wider.Pattern) < 0) {
+		coversPattern := rules.Matches(t.Pattern, pattern)
+		if coversPattern && (wider == nil || rules.ComparePatterns(t.Pattern, wider.Pattern) < 0) {
 			wider = &t
 		}
 	}
@@ -351,6 +373,7 @@ func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *prin
 			return err
 		}
 		err = s.storeTemplate(w, r, who, pattern, &d, engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)})
+		// Try again after a concurrent change, unless the client has asked for a particular revision.
 		if !errors.Is(err, errRevMismatch) || condition.IfRev > 0 || try == patchTries {
 			return err
 		}

@@ -95,8 +95,12 @@ func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *princ
 	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeout)
 	defer cancel()
 	leader, _ := s.engine.Leader()
-	if !leader.Self && leader.ID != "" && !isForwarded(r) && s.engine.Format() >= engine.FormatKeyring {
-		return s.forward(w, r, who, leader, ctx.Done()) // it includes an election, which must not cancel the request
+	isFollower := !leader.Self && leader.ID != ""
+	canForward := isFollower && !isForwarded(r)
+	// An older storage format allows no rotation, which RotateSecret reports below.
+	if canForward && s.engine.Format() >= engine.FormatKeyring {
+		// A rotation includes an election, so only ctx may cancel the forwarded request, and not a change of leader.
+		return s.forward(w, r, who, leader, ctx.Done())
 	}
 	if err := decode(w, r, &struct{}{}); err != nil {
 		return err

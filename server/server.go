@@ -119,7 +119,7 @@ type Server struct {
 	log    *slog.Logger
 	engine *engine.Engine
 	auth   auth.Authority
-	// led is closed once there is a leader. If this replica leads, its policies are read first.
+	// leaderReady is closed once there is a leader. If this replica leads, its policies are read first.
 	led chan struct{}
 	// opened is closed once engine is set.
 	opened chan struct{}
@@ -140,6 +140,7 @@ type Server struct {
 	// fileReports is used while this replica leads.
 	fileReports fileReports
 
+	// These four fields limit each user's connections, large messages, requests for permits and requests for lists.
 	gate     admission.Gate
 	buffers  admission.Buffers
 	asking   admission.Inflight
@@ -148,15 +149,15 @@ type Server struct {
 	audit    auditStore
 	leaseLog monitor.LeaseLog
 
-	// rebooting is held while a machine asks for its reboot, so that a machine that asks twice gets one permit.
+	// rebooting is held during a FleetLock request for a reboot, so that a machine that asks twice gets one permit.
 	rebooting sync.Mutex
 	// scanning is held during an overview, so that any number of consoles use at most one core.
 	scanning sync.Mutex
 
 	channels channels
-	// busy counts the requests under way, except health checks and those of replicas.
+	// inFlight counts the requests under way, except health checks and those of replicas.
 	busy atomic.Int64
-	// busyLate counts the requests that came during Shutdown, which busy leaves out.
+	// inFlightLate counts the requests under way that came during Shutdown, which inFlight leaves out.
 	busyLate atomic.Int64
 	// wasReady is set once Ready has returned nil.
 	wasReady atomic.Bool
@@ -175,7 +176,8 @@ func New(cfg Config) (*Server, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, requestsDefault)
-	cfg.Engine.MaxBytes = cmp.Or(cfg.Engine.MaxBytes, admission.StateBytes(cfg.MemoryLimit, cfg.Advertise != ""))
+	hasReplicas := cfg.Advertise != ""
+	cfg.Engine.MaxBytes = cmp.Or(cfg.Engine.MaxBytes, admission.StateBytes(cfg.MemoryLimit, hasReplicas))
 	origins, err := readOrigins(cfg.AllowOrigins)
 	if err != nil {
 		return nil, err
@@ -201,12 +203,12 @@ func New(cfg Config) (*Server, error) {
 	s.setUpEcho()
 	s.http = &http.Server{
 		Handler:           s.traced(s),
-		ReadHeaderTimeout: headerTimeout, // bodies have a limit of their own, see idleTimeoutReader
+		ReadHeaderTimeout: headerTimeout, // idleTimeoutReader limits the time for a body.
 		WriteTimeout:      writeTimeout,
 		IdleTimeout:       stall.IdleTimeout,
 		MaxHeaderBytes:    headerBytesMax,
 		ConnContext:       admission.WithConn,
-		ErrorLog:          slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // what broken clients do
+		ErrorLog:          slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // These are mostly clients' faults.
 	}
 	if err := s.openEngine(); err != nil {
 		return nil, err
@@ -245,7 +247,7 @@ func (s *Server) openEngine() error {
 	}
 	cfg.Outdated = s.noteOutdated
 	cfg.SkippedPause = s.noteSkippedPause
-	cfg.Emptied = func() { // stored like an operator's act, so that it outlasts this leader
+	cfg.Emptied = func() { // The event goes into the stored audit log, so that it outlasts this leader.
 		s.events.add(event{
 			Type:   "budgets_emptied",
 			Reason: "recent grants may be lost; permitd refill --all fills the quotas",
@@ -279,6 +281,7 @@ func (s *Server) awaitReady(ctx context.Context) error {
 	if err := s.engine.Ready(ctx); err != nil {
 		return err
 	}
+	// A server that is ready must say so even if ctx has ended, and a single select would choose at random.
 	select {
 	case <-s.led:
 		return nil
@@ -298,14 +301,14 @@ func (s *Server) Leads() bool {
 	return leader.Self
 }
 
-// firstAcceptTimeout is how long connections wait in the backlog for the engine, which cannot check leases or places
-// without a leader.
+// firstAcceptTimeout is how long Serve waits for a leader before it accepts connections. Without a leader, the engine
+// cannot check the lease strings and queue positions that reconnecting clients bring.
 const firstAcceptTimeout = 500 * time.Millisecond
 
 // Serve accepts connections until Shutdown, and then returns nil. It closes the listener.
 func (s *Server) Serve(l net.Listener) error {
 	starting, cancel := context.WithTimeout(s.ctx, firstAcceptTimeout)
-	_ = s.engine.Ready(starting) // /readyz reports what is wrong
+	_ = s.engine.Ready(starting) // If there is no leader yet, /readyz says why.
 	cancel()
 	l = s.gate.Listener(l)
 	if s.cfg.TLS != nil {

@@ -10,9 +10,10 @@ import (
 // policyReloadDelay is the pause before a new leader tries again to read the policies.
 const policyReloadDelay = 100 * time.Millisecond
 
-// lead has the policies read whenever this replica becomes the leader.
+// watchLeadership loads the policies whenever this replica becomes the leader. It closes leaderReady once a leader is
+// known and no loading is left to do. It runs until the server stops.
 func (s *Server) lead() {
-	led := sync.OnceFunc(func() { close(s.led) })
+	markReady := sync.OnceFunc(func() { close(s.led) })
 	for s.ctx.Err() == nil {
 		leader, changed := s.engine.Leader()
 		var again <-chan time.Time
@@ -23,7 +24,7 @@ func (s *Server) lead() {
 			}
 		}
 		if leader.ID != "" && again == nil {
-			led()
+			markReady()
 		}
 		select {
 		case <-changed:
@@ -33,7 +34,7 @@ func (s *Server) lead() {
 	}
 }
 
-// tick does what is due every second.
+// tick runs the server's periodic work once a second, until the server stops.
 func (s *Server) tick() {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -51,16 +52,18 @@ func (s *Server) tick() {
 	}
 }
 
-// observer notes, once a second, what no request reports: samples for history, and events of nodes and leases.
+// observer is what observe remembers from one tick to the next.
 type observer struct {
 	leads   bool
 	sampled time.Time
 	// states has the state in which each node was last seen.
 	states map[string]string
-	// loads has the loads of the semaphores, for Monitor.Track.
+	// loads is the last result of Monitor.Track, which its next call needs.
 	loads map[string]float64
 }
 
+// observe records what happens without a request: an election, changes of nodes, expired leases, and the samples for
+// charts. Only the leader records them.
 func (s *Server) observe(o *observer, now time.Time) {
 	leader, _ := s.engine.Leader()
 	if leader.Self && !o.leads {
@@ -72,7 +75,8 @@ func (s *Server) observe(o *observer, now time.Time) {
 		return
 	}
 	s.retryAuditSave()
-	s.work.Go(func() { _ = s.loadAuditLog() }) // outdatedWarning needs them. After an error, the next call tries again.
+	// outdatedWarning needs the stored audit log. After an error, the next tick tries again.
+	s.work.Go(func() { _ = s.loadAuditLog() })
 	known := o.states
 	o.states = map[string]string{}
 	for _, n := range s.engine.Nodes() {
@@ -84,7 +88,7 @@ func (s *Server) observe(o *observer, now time.Time) {
 	for semaphore, count := range s.metrics.TakeExpired() {
 		s.events.add(event{Type: "leases_expired", Semaphore: semaphore, Count: count})
 	}
-	// Ticks jitter, so without the rounding every other sample would wait for a sixth tick.
+	// A sample is due every fifth tick. Ticks jitter, so without the rounding many samples would wait for a sixth.
 	if now.Sub(o.sampled).Round(time.Second) < monitor.SampleEvery {
 		return
 	}

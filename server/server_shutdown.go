@@ -11,33 +11,37 @@ import (
 // This file sends clients to other replicas: when the server stops, and when it is cut off from its cluster.
 
 const (
-	reconnectMin = 10 * time.Millisecond
-	// reconnectPerClient is how much each client widens the spread of the hints, so that not all come back at once.
+	// A client that is sent away is told a random delay between reconnectMin and reconnectMax, so that not all clients
+	// come back at once. Each client widens the range by reconnectPerClient, so 1,000 spread over about 250 ms.
+	reconnectMin       = 10 * time.Millisecond
 	reconnectPerClient = 250 * time.Microsecond
 	reconnectMax       = 2500 * time.Millisecond
 
-	// drainAnswerTimeout is how long the leader may take to answer a request that is not in a queue.
+	// drainAnswerTimeout is how long a shutdown waits for the leader's answer to an acquire that is not queued.
 	drainAnswerTimeout = time.Second
 	// drainLinger gives the last bytes time to reach a client.
 	drainLinger          = 100 * time.Millisecond
 	drainPoll            = 5 * time.Millisecond
 	leaseLogFlushTimeout = 500 * time.Millisecond
-	cutOffEvery          = 200 * time.Millisecond
-	// shedEvery is the pace at which clients go from one replica to the next, if the nodes are down for all.
+	// cutOffCheckEvery is how often a replica checks whether it has lost contact with the leader.
+	cutOffEvery = 200 * time.Millisecond
+	// shedEvery is how often a replica that stays cut off closes its lease channels. If all replicas are cut off, this
+	// keeps clients from racing from one to the next.
 	shedEvery = 2 * time.Second
 )
 
-// Shutdown stops the server and the engine. Clients that wait are told to ask again, and keep their place in line.
+// Shutdown stops the server and the engine. Clients that wait are told to ask again, and keep their place in the queue.
 // Leases live on for their TTL. Shutdown waits until all requests have ended, and closes the remaining connections when
-// ctx ends. Meanwhile /readyz answers 503 and /healthz 200. The handover that follows takes at most about 3 s, if the
-// nodes do not answer.
+// ctx ends. Meanwhile /readyz answers 503 and /healthz 200. A leader then hands over to another replica, which takes at
+// most about 3 s, even if the nodes do not answer.
 func (s *Server) Shutdown(ctx context.Context) error {
-	defer context.AfterFunc(ctx, s.stop)()
+	unregister := context.AfterFunc(ctx, s.stop)
+	defer unregister()
 	s.engine.Drain()
 	close(s.draining)
 	s.drainChannels(ctx)
 	err := s.drainRequests(ctx)
-	s.engine.Close() // hands over; until then the clients of other replicas are served
+	s.engine.Close() // A leader hands over here. Until now it has served the clients of other replicas.
 	s.stop()
 	s.work.Wait()
 	s.proxies.close()
@@ -91,7 +95,7 @@ func (s *Server) drainChannels(ctx context.Context) {
 	}
 }
 
-// newDraining is the message for one of so many clients.
+// newDraining returns the message that tells a client when to reconnect. clients is how many are sent away together.
 func newDraining(clients int) drainingMessage {
 	spread := min(reconnectMin+time.Duration(clients)*reconnectPerClient, reconnectMax-reconnectMin)
 	return drainingMessage{Type: typeDraining, ReconnectAfterMS: (reconnectMin + rand.N(spread)).Milliseconds()}
@@ -107,15 +111,17 @@ func (s *Server) lingerTime() time.Duration {
 }
 
 // drainRequests closes the listener when the requests from before Shutdown have ended, and the connections when all
-// have. The error is that of ctx.
+// requests have ended. If ctx ends first, it closes them anyway, and returns the error of ctx.
 func (s *Server) drainRequests(ctx context.Context) error {
 	for s.busy.Load() > 0 && ctx.Err() == nil {
 		time.Sleep(drainPoll)
 	}
+	// http.Server.Shutdown would wait 5 s for a connection that has sent nothing. So call it with a short timeout,
+	// until it succeeds or no request is under way both before and after the call.
 	for ctx.Err() == nil {
 		idle := s.busy.Load()+s.busyLate.Load() == 0
 		lingering, cancel := context.WithTimeout(ctx, drainLinger)
-		err := s.http.Shutdown(lingering) // it would wait 5 s for a connection that has sent nothing
+		err := s.http.Shutdown(lingering)
 		cancel()
 		if err == nil || (idle && s.busyLate.Load() == 0) {
 			break
@@ -124,7 +130,8 @@ func (s *Server) drainRequests(ctx context.Context) error {
 	return errors.Join(ctx.Err(), s.http.Close())
 }
 
-// shedWhileCutOff closes the lease channels while another replica is more likely to serve them.
+// shedWhileCutOff closes the lease channels while this replica has no contact with a leader, so that their clients try
+// another replica. It runs until the server stops.
 func (s *Server) shedWhileCutOff() {
 	for pause := cutOffEvery; ; {
 		select {
