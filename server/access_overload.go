@@ -30,10 +30,10 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 				return err
 			}
 			if scope == auth.ScopeLease {
-				if err := s.asking.Enter(rw.who.Name, s.cfg.MaxRequests); err != nil {
+				if err := s.permitRequests.Enter(rw.who.Name, s.cfg.MaxRequests); err != nil {
 					return err
 				}
-				defer s.asking.Leave(rw.who.Name)
+				defer s.permitRequests.Leave(rw.who.Name)
 			}
 			return next(c)
 		}

@@ -240,7 +240,7 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	frozen.Store(true)
 	leader.expectStatus(204, "POST", "/v1/secret/rotate", "", ops)
 	testenv.Await(t, "its connection has ended", func() (any, bool) {
-		err := follower.engine.Ready(ended)
+		err := follower.engine.Ready(noWait)
 		return err, err != nil
 	})
 	token, lease := leader.signed(ops, "scopes=read"), leader.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h",

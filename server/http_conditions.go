@@ -71,7 +71,7 @@ func tagsOf(r *http.Request, header string) (tags []string, err error) {
 // recognizes a retry of such a change. Any other form is checked here. For example, If-Match: "3", "4" at revision 4
 // becomes the condition that the revision is still 4.
 func (s *Server) conditionOf(
-	r *http.Request, name string, current func(name string) (int64, error),
+	r *http.Request, name string, currentRev func(name string) (int64, error),
 ) (engine.Condition, error) {
 	match, err := tagsOf(r, "If-Match")
 	if err != nil {
@@ -81,8 +81,8 @@ func (s *Server) conditionOf(
 	if err != nil || (match == nil && noneMatch == nil) {
 		return engine.Condition{}, err
 	}
-	creates := r.Method == http.MethodPut
-	if creates && match == nil && slices.Equal(noneMatch, []string{"*"}) {
+	mayCreate := r.Method == http.MethodPut
+	if mayCreate && match == nil && slices.Equal(noneMatch, []string{"*"}) {
 		return engine.Condition{IfAbsent: true}, nil
 	}
 	if len(match) == 1 && noneMatch == nil {
@@ -90,8 +90,8 @@ func (s *Server) conditionOf(
 			return engine.Condition{IfRev: rev}, nil
 		}
 	}
-	rev, err := current(name)
-	if err != nil && (!creates || s.problemOf(err).Status != http.StatusNotFound) {
+	rev, err := currentRev(name)
+	if err != nil && (!mayCreate || s.problemOf(err).Status != http.StatusNotFound) {
 		return engine.Condition{}, err
 	}
 	exists := err == nil
@@ -107,7 +107,7 @@ func (s *Server) conditionOf(
 	case matches(noneMatch):
 		return engine.Condition{}, newProblem(errRevMismatch.Kind, "%s has revision %d, which If-None-Match excludes",
 			name, rev)
-	case !creates && noneMatch == nil && slices.Contains(match, "*"):
+	case !mayCreate && noneMatch == nil && slices.Contains(match, "*"):
 		// Any revision will do, and the change fails if there is none.
 		return engine.Condition{}, nil
 	}

@@ -36,9 +36,9 @@ func (s *Server) countInFlight(next echo.HandlerFunc) echo.HandlerFunc {
 		if r := c.Request(); isHealthCheck(r) || r.URL.Path == replicaPath {
 			return next(c)
 		}
-		counter := &s.busy
+		counter := &s.inFlight
 		if s.isDraining() {
-			counter = &s.busyLate
+			counter = &s.inFlightLate
 		}
 		counter.Add(1)
 		defer counter.Add(-1)

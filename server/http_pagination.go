@@ -11,8 +11,8 @@ import (
 
 // These constants limit a page of a list. pageDefault and pageMax count items.
 const (
-	pageUsual = 100
-	pageMax   = 1000
+	pageDefault = 100
+	pageMax     = 1000
 	// pageBytesMax ends a page with the item that reaches this size. Clients of earlier releases read up to 16 MiB.
 	pageBytesMax = 4 << 20
 )
@@ -27,7 +27,7 @@ func (q *pageQuery) count() (int, error) {
 	if q.Count < 0 || q.Count > pageMax {
 		return 0, badRequest("count", "count must be from 1 to %d", pageMax)
 	}
-	return cmp.Or(q.Count, pageUsual), nil
+	return cmp.Or(q.Count, pageDefault), nil
 }
 
 // page makes a page of a list. next is the cursor for the following page, or "" on the last page.

@@ -38,11 +38,11 @@ func decode(w http.ResponseWriter, r *http.Request, into any) error {
 
 // readParameters returns the parameters of a request as one JSON object.
 func readParameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, error) {
-	most := int64(bodyMax)
+	maxBytes := int64(bodyMax)
 	if _, ok := into.(*definition); ok {
-		most = definitionMax
+		maxBytes = definitionMax
 	}
-	body, err := readBody(w, r, most)
+	body, err := readBody(w, r, maxBytes)
 	if err != nil {
 		return nil, err
 	}
@@ -65,12 +65,12 @@ func warnOfIgnoredKey(r *http.Request, change string) []string {
 //
 // Larger bodies pass more checks, so that they cannot use up the memory. The first 4 KiB are simply read. Beyond that,
 // the body counts against its user's quota of buffers. Beyond bodyMax, it also waits in awaitUploadSlot.
-func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error) {
+func readBody(w http.ResponseWriter, r *http.Request, maxBytes int64) ([]byte, error) {
 	if r.ContentLength == 0 || r.Body == nil {
 		return nil, nil
 	}
-	tooLarge := newProblem(kindTooLarge, "the body may have up to %d bytes", most)
-	if r.ContentLength > most {
+	tooLarge := newProblem(kindTooLarge, "the body may have up to %d bytes", maxBytes)
+	if r.ContentLength > maxBytes {
 		return nil, tooLarge
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
@@ -80,17 +80,17 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	var body bytes.Buffer
 	// Do not allocate all that is announced, since it may never come.
 	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead)
-	rest := io.LimitReader(idleTimeoutReader{Reader: r.Body, rc: rc}, most+1)
+	rest := io.LimitReader(idleTimeoutReader{Reader: r.Body, rc: rc}, maxBytes+1)
 	n, err := body.ReadFrom(io.LimitReader(rest, admission.BufferUncounted))
 	if err == nil && n == admission.BufferUncounted {
 		if rw, ok := w.(*responseWriter); ok && rw.buffers != nil {
 			// Reserve the maximum, since a chunked body does not announce its length.
-			release, err := rw.buffers.Reserve(rw.who.Name, int(most))
+			release, err := rw.buffers.Reserve(rw.who.Name, int(maxBytes))
 			if err != nil {
 				return nil, err
 			}
 			defer release()
-			if err := rw.awaitUploadSlot(r, &body, rest, most); err != nil {
+			if err := rw.awaitUploadSlot(r, &body, rest, maxBytes); err != nil {
 				return nil, err
 			}
 		}
@@ -99,7 +99,7 @@ func readBody(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error
 	switch {
 	case err != nil:
 		return nil, incompleteBody()
-	case int64(body.Len()) > most:
+	case int64(body.Len()) > maxBytes:
 		return nil, tooLarge
 	}
 	_ = rc.SetReadDeadline(time.Time{}) // This clears the deadline that idleTimeoutReader has set.
@@ -135,7 +135,7 @@ func incompleteBody() error { return badRequest("", "incomplete request body; se
 // in parallel. So uploads queue for a sixteenth of the memory limit. A slow sender can delay the others, but only a
 // token with the scope operate may send such a large body.
 func (rw *responseWriter) awaitUploadSlot(
-	r *http.Request, body *bytes.Buffer, rest io.Reader, most int64,
+	r *http.Request, body *bytes.Buffer, rest io.Reader, maxBytes int64,
 ) (err error) {
 	size := r.ContentLength
 	if size < 0 {
@@ -144,7 +144,7 @@ func (rw *responseWriter) awaitUploadSlot(
 			return incompleteBody()
 		}
 		if body.Len() > bodyMax {
-			size = most
+			size = maxBytes
 		}
 	}
 	if size <= bodyMax {

@@ -34,7 +34,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 		s.log.Error("request failed",
 			"request_id", p.RequestID, "method", r.Method, "route", r.Pattern, "error", p.cause)
 	}
-	if rw.begun { // It is too late for another answer.
+	if rw.headerSent { // It is too late for another answer.
 		return
 	}
 	if rw.allowsLargeBody {
@@ -74,7 +74,7 @@ type responseWriter struct {
 	who    *principal
 	status int
 	// headerSent is true once the final response has begun. A 1xx status does not count.
-	begun bool
+	headerSent bool
 
 	// warnings name the unknown query parameters that a GET has ignored. sendJSON adds them to the answer.
 	warnings []string
@@ -96,13 +96,13 @@ type responseWriter struct {
 func (rw *responseWriter) WriteHeader(status int) {
 	if status >= http.StatusOK {
 		rw.status = status
-		rw.begun = true
+		rw.headerSent = true
 	}
 	rw.ResponseWriter.WriteHeader(status)
 }
 
 func (rw *responseWriter) Write(b []byte) (int, error) {
-	rw.begun = true
+	rw.headerSent = true
 	if rw.onWrite != nil {
 		rw.onWrite()
 	}

@@ -73,7 +73,7 @@ func (s *Server) withSpan(ctx context.Context, wants []engine.Want, onEvent func
 	at := time.Now()
 	return func(e engine.Event) {
 		if e.Granted != nil || e.Refused != nil || e.Failed != nil {
-			s.trace(ctx, at, wants, e)
+			s.traceAcquire(ctx, at, wants, e)
 		}
 		onEvent(e)
 	}
@@ -81,7 +81,7 @@ func (s *Server) withSpan(ctx context.Context, wants []engine.Want, onEvent func
 
 // traceAcquire records the span of an acquire that began at start and has just ended with e. Its child spans are
 // reconstructed from the durations in e. All time that was not spent in the policy or the queue counts as the commit.
-func (s *Server) trace(ctx context.Context, start time.Time, wants []engine.Want, e engine.Event) {
+func (s *Server) traceAcquire(ctx context.Context, start time.Time, wants []engine.Want, e engine.Event) {
 	names := make([]string, len(wants))
 	for i, want := range wants {
 		names[i] = withoutSecrets(want.Semaphore)

@@ -125,7 +125,7 @@ func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 				_, _ = accepted.Write([]byte("in flight")) // This stands for a renewal or a pong.
 				runIP(t, "route", "add", "unreachable", host.String()+"/32", "table", "local")
 				testenv.AwaitEqual(t, "the server has ended the connection", 0, func() int {
-					return len(s.channels.all()) + int(s.busy.Load())
+					return len(s.channels.all()) + int(s.inFlight.Load())
 				})
 
 				s.expectStatus(423, "POST", db+"/acquire", "wait=0s")

@@ -59,7 +59,7 @@ type recentUse struct {
 
 // recentUseOf merges samples of 5 s into steps of 30 s. The steps are counted back from the newest sample, so only the
 // oldest step can be short: 14 samples become steps of 2, 6 and 6.
-func useOf(semaphore string, samples []monitor.Sample) recentUse {
+func recentUseOf(semaphore string, samples []monitor.Sample) recentUse {
 	u := recentUse{Semaphore: semaphore}
 	for i, v := range samples {
 		startsStep := i == 0 || (len(samples)-i)%monitor.SamplesOfUse == 0
@@ -102,22 +102,22 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *princi
 		return err
 	}
 	if q.Semaphore == "" {
-		describe := func(now *engine.Semaphore) recentUse { return useOf(now.Name, s.metrics.SamplesOf(now)) }
+		describe := func(sem *engine.Semaphore) recentUse { return recentUseOf(sem.Name, s.metrics.SamplesOf(sem)) }
 		return sendSemaphores(s, w, who, q.pageQuery, "", describe)
 	}
 	if err := who.MayUse(q.Semaphore); err != nil {
 		return err
 	}
-	now, err := s.engine.Semaphore(s.ctx, q.Semaphore)
+	sem, err := s.engine.Semaphore(s.ctx, q.Semaphore)
 	if err != nil {
 		return err
 	}
-	samples := s.metrics.SamplesOf(&now)
+	samples := s.metrics.SamplesOf(&sem)
 	totals, since := s.metrics.CostByShare(q.Semaphore)
 	h := historyColumns{
 		Semaphore:   q.Semaphore,
 		Cost:        map[string][]float64{},
-		UsualHoldMS: now.Status.UsualHold.Milliseconds(),
+		UsualHoldMS: sem.Status.UsualHold.Milliseconds(),
 	}
 	if len(totals) > 0 {
 		h.ShareCost = totals

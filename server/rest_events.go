@@ -72,9 +72,9 @@ func (s *Server) streamEvents(
 	if r.Method == http.MethodHead {
 		return nil
 	}
-	alive := time.NewTicker(aliveAfter)
-	defer alive.Stop()
-	tokens := s.auth.Changes()
+	keepalive := time.NewTicker(aliveAfter)
+	defer keepalive.Stop()
+	tokensChanged := s.auth.Changes()
 	text := []byte(": events\n\n") // Proxies pass on the header only with the first byte of the body.
 	for {
 		found, changed := s.events.streamAfter(after)
@@ -100,10 +100,10 @@ func (s *Server) streamEvents(
 		text = text[:0]
 		select {
 		case <-changed:
-		case <-alive.C:
+		case <-keepalive.C:
 			text = append(text, ":\n\n"...)
-		case <-tokens:
-			tokens = s.auth.Changes()
+		case <-tokensChanged:
+			tokensChanged = s.auth.Changes()
 			// A follower of release 0.3 checks a token only when a request begins, so make its client ask again.
 			if forwarded := who.For != ""; forwarded {
 				return nil

@@ -93,11 +93,11 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 	}
 	holder := s.holderOf(r, who, "fleetlock")
 	holder.Name = id
-	wait := newPendingAcquire([]engine.Want{{Semaphore: semaphore, Permits: 1}})
-	acquire := engine.Acquire{Wants: wait.wants, Limit: 1, TTL: engine.Never, Holder: holder}
+	pending := newPendingAcquire([]engine.Want{{Semaphore: semaphore, Permits: 1}})
+	acquire := engine.Acquire{Wants: pending.wants, Limit: 1, TTL: engine.Never, Holder: holder}
 	const noPlace, autoRenew = "", false
-	request := s.requestPermits(r.Context(), acquire, noPlace, autoRenew, wait.handleEvent)
-	_, err = s.await(w, r, who, wait)
+	request := s.requestPermits(r.Context(), acquire, noPlace, autoRenew, pending.handleEvent)
+	_, err = s.await(w, r, who, pending)
 	if err != nil {
 		request.Cancel()
 	}

@@ -29,10 +29,10 @@ type health struct {
 //	@Success		200	{object}	health
 //	@Router			/healthz [get]
 func (s *Server) healthz(w http.ResponseWriter, r *http.Request, _ *principal) error {
-	return s.healthy(w, r, "ok")
+	return s.sendHealth(w, r, "ok")
 }
 
-func (s *Server) healthy(w http.ResponseWriter, r *http.Request, status string) error {
+func (s *Server) sendHealth(w http.ResponseWriter, r *http.Request, status string) error {
 	if wantsText(r) {
 		return sendText(w, "%s", status)
 	}
@@ -60,10 +60,10 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) er
 	if s.isDraining() {
 		return engine.ErrClosed
 	}
-	if s.Ready(ended) != nil {
+	if s.Ready(noWait) != nil {
 		return s.noLeader()
 	}
-	return s.healthy(w, r, "ready")
+	return s.sendHealth(w, r, "ready")
 }
 
 // isLeader is for load balancers that send requests directly to the leader.
@@ -81,5 +81,5 @@ func (s *Server) isLeader(w http.ResponseWriter, r *http.Request, _ *principal) 
 	if leader, _ := s.engine.Leader(); !leader.Self || s.isDraining() {
 		return newProblem(kindNoLeader, "this replica is not the leader")
 	}
-	return s.healthy(w, r, "leader")
+	return s.sendHealth(w, r, "leader")
 }

@@ -133,12 +133,12 @@ func (s *Server) breakLease(w http.ResponseWriter, r *http.Request, who *princip
 	if err != nil {
 		return err
 	}
-	acts := eventsFor(&broken.Lease, "lease_broken", reason)
-	for i := range acts {
-		acts[i].Policy = broken.Policy.Name
-		acts[i].Generation = broken.Policy.Generation
+	auditEvents := eventsFor(&broken.Lease, "lease_broken", reason)
+	for i := range auditEvents {
+		auditEvents[i].Policy = broken.Policy.Name
+		auditEvents[i].Generation = broken.Policy.Generation
 	}
-	s.recordAudit(r, who, acts...)
+	s.recordAudit(r, who, auditEvents...)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&broken, who).asBroken())
 }
 

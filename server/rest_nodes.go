@@ -125,7 +125,7 @@ func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *principa
 
 // canForward reports whether another replica leads and is reachable, and r has not been forwarded already.
 func (s *Server) canForward(r *http.Request, leader engine.Leader) bool {
-	return !leader.Self && !isForwarded(r) && s.engine.Ready(ended) == nil
+	return !leader.Self && !isForwarded(r) && s.engine.Ready(noWait) == nil
 }
 
 // recoverRequest names nodes that are given up.

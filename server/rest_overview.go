@@ -11,7 +11,7 @@ import (
 
 const (
 	// troubleDefault is how many semaphores in trouble an overview names by default.
-	troubleUsual = 20
+	troubleDefault = 20
 	// offsetMax is the largest offset of a page of the overview.
 	offsetMax = 1_000_000
 )
@@ -67,11 +67,11 @@ type overviewQuery struct {
 
 // includes reports whether v belongs among the overview's items, provided that its name matches the search. summarized
 // is true if a templateSummary counts v. Such a semaphore is listed only on request.
-func (q *overviewQuery) lists(v *engine.Semaphore, grouped bool) bool {
+func (q *overviewQuery) includes(v *engine.Semaphore, summarized bool) bool {
 	if q.Template != "" {
 		return v.Template == q.Template
 	}
-	return !grouped || q.Search != "" || (q.IncludeWaiting && v.Status.Waiting > 0)
+	return !summarized || q.Search != "" || (q.IncludeWaiting && v.Status.Waiting > 0)
 }
 
 // showOverview sorts, filters and searches semaphores.
@@ -179,7 +179,7 @@ func (s *Server) readOverview(
 		groups[t.Pattern] = &o.Templates[i]
 	}
 	found := monitor.Ranking[*engine.Semaphore]{Size: q.Offset + q.Count}
-	trouble := monitor.Ranking[*engine.Semaphore]{Size: cmp.Or(q.Trouble, troubleUsual)}
+	trouble := monitor.Ranking[*engine.Semaphore]{Size: cmp.Or(q.Trouble, troubleDefault)}
 	search := strings.ToLower(q.Search)
 	err = s.metrics.EachSemaphore(func(v *engine.Semaphore) {
 		if !who.Sees(v.Name) {
@@ -187,15 +187,15 @@ func (s *Server) readOverview(
 		}
 		o.Total++
 		o.Waiting += v.Status.Waiting
-		level := s.denials.Severity(v)
-		if level > 0 {
-			trouble.Offer(v.Name, level, v)
+		severity := s.denials.Severity(v)
+		if severity > 0 {
+			trouble.Offer(v.Name, severity, v)
 		}
 		group := groups[v.Template]
 		if group != nil {
-			group.add(v, level > 0)
+			group.add(v, severity > 0)
 		}
-		if q.lists(v, group != nil) && strings.Contains(strings.ToLower(v.Name), search) {
+		if q.includes(v, group != nil) && strings.Contains(strings.ToLower(v.Name), search) {
 			found.Offer(v.Name, score(v), v)
 		}
 	})
@@ -205,7 +205,7 @@ func (s *Server) readOverview(
 	p := pager{count: q.Count} // The pager only says when the page is full.
 	fromOffset := found.Best()[min(q.Offset, o.Found):]
 	for _, e := range fromOffset {
-		item := overviewItem{describe(e.Item), useOf(e.Name, s.metrics.SamplesOf(e.Item))}
+		item := overviewItem{describe(e.Item), recentUseOf(e.Name, s.metrics.SamplesOf(e.Item))}
 		if !p.add(e.Name, item) {
 			break
 		}

@@ -106,7 +106,7 @@ func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *prin
 }
 
 // policyChangeOf returns who changes a policy, and the condition from If-Match and If-None-Match.
-func (s *Server) change(r *http.Request, who *principal) (policies.Change, error) {
+func (s *Server) policyChangeOf(r *http.Request, who *principal) (policies.Change, error) {
 	c, err := s.conditionOf(r, nameOf(r), s.policyRev)
 	return policies.Change{By: who.Name, IfRev: c.IfRev, IfAbsent: c.IfAbsent}, err
 }
@@ -149,7 +149,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 	if err != nil {
 		return err
 	}
-	c, err := s.change(r, who)
+	c, err := s.policyChangeOf(r, who)
 	if err != nil {
 		return err
 	}
@@ -193,7 +193,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principa
 	if created {
 		status = http.StatusCreated
 	}
-	return s.policyPut(w, r, status, "uploaded", &put, who)
+	return s.reportActivation(w, r, status, "uploaded", &put, who)
 }
 
 // checkPolicy answers the dry run of an upload. A module that would become active must also accept the configurations
@@ -225,11 +225,11 @@ func (s *Server) revertPolicy(
 	if err != nil {
 		return err
 	}
-	return s.policyPut(w, r, http.StatusOK, "switched", &put, who)
+	return s.reportActivation(w, r, http.StatusOK, "switched", &put, who)
 }
 
 // reportActivation records that a version has become the active one, and answers with the policy.
-func (s *Server) policyPut(
+func (s *Server) reportActivation(
 	w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *principal,
 ) error {
 	v := event{
@@ -262,7 +262,7 @@ func (s *Server) policyPut(
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [delete]
 func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
-	c, err := s.change(r, who)
+	c, err := s.policyChangeOf(r, who)
 	if err := cmp.Or(err, decode(w, r, &struct{}{})); err != nil {
 		return err
 	}

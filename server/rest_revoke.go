@@ -38,7 +38,7 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *princi
 	// mayRevoke requires a token for all semaphores of a waiting request, or of a lease that never expires. For any
 	// other lease one semaphore is enough, since its permits stay taken for as long as its holder may trust it.
 	mayRevoke := func(l *rules.Lease) error {
-		if !waits(l) && l.TTL != engine.Never {
+		if !isWaiter(l) && l.TTL != engine.Never {
 			return nil
 		}
 		return who.MayEnd(l)
@@ -47,13 +47,13 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *princi
 	if err != nil {
 		return err
 	}
-	act := "lease_revoked"
-	if waits(&revoked.Lease) {
-		act = "waiter_revoked"
+	eventType := "lease_revoked"
+	if isWaiter(&revoked.Lease) {
+		eventType = "waiter_revoked"
 	}
-	s.recordAudit(r, who, eventsFor(&revoked.Lease, act, reason)...)
+	s.recordAudit(r, who, eventsFor(&revoked.Lease, eventType, reason)...)
 	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who))
 }
 
 // isWaiter reports whether l stands for a request that still waits. Only a grant sets the fence.
-func waits(l *rules.Lease) bool { return l.Fence == 0 }
+func isWaiter(l *rules.Lease) bool { return l.Fence == 0 }

@@ -96,14 +96,14 @@ func sendSemaphore(w http.ResponseWriter, status int, found *engine.Semaphore, w
 // warningsOf returns warnings about a change that is valid, but may not do what the operator meant. given is the
 // definition from the request. For a template, before and after are stand-ins, and after.Name is the pattern.
 func warningsOf(
-	r *http.Request, template bool, given *definition, before, after *engine.Semaphore,
+	r *http.Request, isTemplate bool, given *definition, before, after *engine.Semaphore,
 ) (warnings []string) {
 	old, next := definitionOf(&before.Definition), definitionOf(&after.Definition)
-	for _, w := range lint.Definition(after.Name, template, next) {
+	for _, w := range lint.Definition(after.Name, isTemplate, next) {
 		warnings = append(warnings, w.Text)
 	}
 	if after.Status.Emptied {
-		warnings = append(warnings, lint.Emptied(after.Name, template))
+		warnings = append(warnings, lint.Emptied(after.Name, isTemplate))
 	}
 	if after.Status.HasEndlessLease && setsHoldMax(&before.Definition, &after.Definition) {
 		warnings = append(warnings, lint.EndlessLeases(lint.Names{Shown: []string{after.Name}}))
@@ -131,13 +131,14 @@ func warningsOf(
 	if given.relative {
 		warnings = append(warnings, warnOfIgnoredKey(r, "a relative change")...)
 	}
-	had := old.limits
+	existing := old.limits
 	warnings = slices.Concat(warnings,
-		removedInVain("budget", given.Budgets, had.Budgets),
-		removedInVain("share override", given.ShareOverrides, had.ShareOverrides))
+		warnOfUnknownRemovals("budget", given.Budgets, existing.Budgets),
+		warnOfUnknownRemovals("share override", given.ShareOverrides, existing.ShareOverrides))
 	for _, share := range slices.Sorted(maps.Keys(given.ShareBudgets)) {
 		what := "budget of the tenant " + share + " named"
-		warnings = append(warnings, removedInVain(what, given.ShareBudgets[share], had.ShareBudgets[share])...)
+		warnings = append(warnings,
+			warnOfUnknownRemovals(what, given.ShareBudgets[share], existing.ShareBudgets[share])...)
 	}
 	return warnings
 }
@@ -149,9 +150,9 @@ func setsHoldMax(before, after *engine.Definition) bool {
 
 // warnOfUnknownRemovals warns of the entries that given removes with null, although existing lacks them. Their names
 // are probably misspelt. what is the kind of entry, such as "budget".
-func removedInVain[T any](what string, given, had map[string]*T) (warnings []string) {
+func warnOfUnknownRemovals[T any](what string, given, existing map[string]*T) (warnings []string) {
 	for _, name := range slices.Sorted(maps.Keys(given)) {
-		if given[name] == nil && had[name] == nil {
+		if given[name] == nil && existing[name] == nil {
 			warnings = append(warnings, fmt.Sprintf("there is no %.300s %.300q to remove", what, name))
 		}
 	}
@@ -181,13 +182,13 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 	var d definition
 	name := nameOf(r)
 	condition, err := s.conditionOf(r, name, s.semaphoreRev)
-	text, unread := readParameters(w, r, &d)
-	if err := cmp.Or(who.MayUse(name), err, unread, params.Unmarshal(text, &d)); err != nil {
+	text, readErr := readParameters(w, r, &d)
+	if err := cmp.Or(who.MayUse(name), err, readErr, params.Unmarshal(text, &d)); err != nil {
 		return err
 	}
-	before, unknown := s.engine.Semaphore(s.ctx, name)
-	if unknown != nil && !errors.Is(unknown, rules.ErrUnknownSemaphore) {
-		return unknown
+	before, lookupErr := s.engine.Semaphore(s.ctx, name)
+	if lookupErr != nil && !errors.Is(lookupErr, rules.ErrUnknownSemaphore) {
+		return lookupErr
 	}
 	var warnings []string
 	if !params.Names(text, "paused") {
@@ -199,22 +200,22 @@ func (s *Server) putSemaphore(w http.ResponseWriter, r *http.Request, who *princ
 			warnings = append(warnings, name+" is no longer paused: PUT replaces the whole definition, PATCH keeps what it does not name")
 		}
 	}
-	put, created, err := s.put(name, &d, condition, who)
+	put, created, err := s.storeSemaphore(name, &d, condition, who)
 	if err != nil {
 		return err
 	}
 	status := http.StatusOK
-	did := event{Type: "semaphore_changed", Semaphore: name, Rev: put.Rev}
+	auditEvent := event{Type: "semaphore_changed", Semaphore: name, Rev: put.Rev}
 	if created {
 		status = http.StatusCreated
-		did.Type = "semaphore_declared"
-		did.Definition = describeSettings(&put.Definition)
-	} else if unknown == nil {
-		did.Reason = describeChanges(&before.Definition, &put.Definition)
-		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
+		auditEvent.Type = "semaphore_declared"
+		auditEvent.Definition = describeSettings(&put.Definition)
+	} else if lookupErr == nil {
+		auditEvent.Reason = describeChanges(&before.Definition, &put.Definition)
+		auditEvent.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
-	did.Reason = withPauseReason(did.Reason, d.PauseReason)
-	s.recordAudit(r, who, did)
+	auditEvent.Reason = withPauseReason(auditEvent.Reason, d.PauseReason)
+	s.recordAudit(r, who, auditEvent)
 	const isTemplate = false
 	warnings = append(warnings, warningsOf(r, isTemplate, &d, &before, &put)...)
 	return sendSemaphore(w, status, &put, warnings...)
@@ -259,7 +260,7 @@ func (s *Server) checkDefinition(d *definition) (engine.Definition, error) {
 }
 
 // storeSemaphore checks d and makes it the definition of name. The bool reports whether that created the semaphore.
-func (s *Server) put(
+func (s *Server) storeSemaphore(
 	name string, d *definition, c engine.Condition, who *principal,
 ) (engine.Semaphore, bool, error) {
 	want, err := s.checkDefinition(d)
@@ -307,16 +308,16 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 	}
 	// A PATCH that only pauses or resumes lets a semaphore go on following its template. Unmarshal fails if the patch
 	// has any other field. Where SetPausedWith does not apply, as for a declared semaphore, the loop below does.
-	var only struct {
+	var pauseOnly struct {
 		Paused *bool  `json:"paused"`
 		Reason string `json:"pause_reason"`
 	}
-	if params.Unmarshal(patch, &only) == nil && only.Paused != nil {
-		paused := *only.Paused
-		if err := checkPauseReason(paused, only.Reason); err != nil {
+	if params.Unmarshal(patch, &pauseOnly) == nil && pauseOnly.Paused != nil {
+		paused := *pauseOnly.Paused
+		if err := checkPauseReason(paused, pauseOnly.Reason); err != nil {
 			return err
 		}
-		after, applied, err := s.engine.SetPausedWith(s.ctx, name, paused, only.Reason, condition, who.Name)
+		after, applied, err := s.engine.SetPausedWith(s.ctx, name, paused, pauseOnly.Reason, condition, who.Name)
 		if err != nil {
 			return err
 		}
@@ -329,7 +330,7 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 				Type:      "semaphore_changed",
 				Semaphore: name,
 				Rev:       after.Rev,
-				Reason:    withPauseReason(verb, only.Reason),
+				Reason:    withPauseReason(verb, pauseOnly.Reason),
 			})
 			return sendSemaphore(w, http.StatusOK, &after)
 		}
@@ -341,12 +342,12 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		if err != nil {
 			return err
 		}
-		d, err := patched(patchBase(&before, patch), patch)
+		d, err := applyPatch(patchBase(&before, patch), patch)
 		if err != nil {
 			return err
 		}
 		unchanged := engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)}
-		after, _, err := s.put(name, &d, unchanged, who)
+		after, _, err := s.storeSemaphore(name, &d, unchanged, who)
 		if errors.Is(err, errRevMismatch) && condition.IfRev == 0 {
 			continue
 		}
@@ -384,7 +385,7 @@ func patchBase(sem *engine.Semaphore, patch []byte) *engine.Definition {
 }
 
 // applyPatch applies the body of a PATCH to a copy of a definition.
-func patched(before *engine.Definition, patch []byte) (definition, error) {
+func applyPatch(before *engine.Definition, patch []byte) (definition, error) {
 	d := definitionOf(before)
 	err := params.Unmarshal(patch, &d)
 	d.pausedGiven = params.Names(patch, "paused")
@@ -448,7 +449,7 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 		Reason:     q.Reason,
 		Definition: describeSettings(&before.Definition),
 	}
-	s.recordAudit(r, who, append(brokenBy(deleted, broken), deleted)...)
+	s.recordAudit(r, who, append(brokenLeaseEvents(deleted, broken), deleted)...)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
@@ -456,22 +457,22 @@ func (s *Server) deleteSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 // brokenLeaseEvents returns the audit events for the other semaphores that a delete affects. A lease may have permits
 // of both db and gpu, so deleting db also ends it on gpu. Each such semaphore gets one event, which names its newest
 // broken lease and counts them all. broken must have the newest lease first.
-func brokenBy(deleted event, broken []*rules.Lease) (acts []event) {
+func brokenLeaseEvents(deleted event, broken []*rules.Lease) (auditEvents []event) {
 	counts := map[string]int{}
 	reason := cmp.Or(deleted.Reason, "another of its semaphores was deleted")
 	for _, l := range broken {
-		for _, act := range eventsFor(l, "lease_broken", reason) {
-			counts[act.Semaphore]++
-			isNewest := counts[act.Semaphore] == 1
-			if isNewest && act.Semaphore != deleted.Semaphore {
-				acts = append(acts, act)
+		for _, e := range eventsFor(l, "lease_broken", reason) {
+			counts[e.Semaphore]++
+			isNewest := counts[e.Semaphore] == 1
+			if isNewest && e.Semaphore != deleted.Semaphore {
+				auditEvents = append(auditEvents, e)
 			}
 		}
 	}
-	for i := range acts {
-		acts[i].Count = counts[acts[i].Semaphore]
+	for i := range auditEvents {
+		auditEvents[i].Count = counts[auditEvents[i].Semaphore]
 	}
-	return acts
+	return auditEvents
 }
 
 // decodeReason returns the reason of a request that has no other parameter.

@@ -211,7 +211,7 @@ type freeze struct {
 
 // freezeChange is a change that a freeze has made, with the definition before it.
 type freezeChange struct {
-	act    event
+	entry  event
 	before engine.Definition
 }
 
@@ -307,7 +307,7 @@ func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
 	s := f.server
 	before := t.Definition
 	unchanged := engine.Condition{IfRev: t.Rev}
-	put, _, err := s.engine.PutTemplate(s.ctx, t.Pattern, f.changed(before), unchanged, f.who.Name)
+	put, _, err := s.engine.PutTemplate(s.ctx, t.Pattern, f.withPause(before), unchanged, f.who.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -321,7 +321,7 @@ func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
 	unchanged := engine.Condition{IfRev: sem.Rev}
 	put, followsTemplate, err := s.engine.SetPausedWith(s.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
 	if err == nil && !followsTemplate {
-		put, _, err = s.engine.Put(s.ctx, sem.Name, f.changed(sem.Definition), unchanged, f.who.Name)
+		put, _, err = s.engine.Put(s.ctx, sem.Name, f.withPause(sem.Definition), unchanged, f.who.Name)
 	}
 	if err != nil {
 		return nil, err
@@ -330,7 +330,7 @@ func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
 }
 
 // withPause returns d, paused or resumed as the request asks.
-func (f *freeze) changed(d engine.Definition) engine.Definition {
+func (f *freeze) withPause(d engine.Definition) engine.Definition {
 	d.Paused = f.paused
 	d.Pause.Reason = f.reason
 	return d
@@ -338,19 +338,19 @@ func (f *freeze) changed(d engine.Definition) engine.Definition {
 
 // record adds changes to the events and to the result.
 func (f *freeze) record(changes ...*freezeChange) {
-	var acts []event
+	var auditEvents []event
 	for _, c := range changes {
-		act := c.act
-		act.Reason = withPauseReason(describeChanges(&c.before, new(f.changed(c.before))), f.reason)
-		if act.Template != f.pattern {
+		entry := c.entry
+		entry.Reason = withPauseReason(describeChanges(&c.before, new(f.withPause(c.before))), f.reason)
+		if entry.Template != f.pattern {
 			f.exceptionsChanged++
-			act.unlisted = f.exceptionsChanged > freezeListedMax
+			entry.unlisted = f.exceptionsChanged > freezeListedMax
 		}
-		acts = append(acts, act)
-		reported := pauseChange{Template: act.Template, Semaphore: act.Semaphore, Ended: pauseOf(&c.before)}
+		auditEvents = append(auditEvents, entry)
+		reported := pauseChange{Template: entry.Template, Semaphore: entry.Semaphore, Ended: pauseOf(&c.before)}
 		f.result.Changed = append(f.result.Changed, reported)
 	}
-	f.server.recordAudit(f.request, f.who, acts...)
+	f.server.recordAudit(f.request, f.who, auditEvents...)
 }
 
 // recordUnlistedCount adds one event that counts the changes which the audit log does not list, if there are any.
@@ -364,6 +364,6 @@ func (f *freeze) recordUnlistedCount() {
 		verb = "paused"
 	}
 	reason := withPauseReason(fmt.Sprintf("%s %d more", verb, count), f.reason)
-	act := event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
-	f.server.recordAudit(f.request, f.who, act)
+	entry := event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
+	f.server.recordAudit(f.request, f.who, entry)
 }

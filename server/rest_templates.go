@@ -182,28 +182,28 @@ func (s *Server) storeTemplate(
 	if err != nil {
 		return err
 	}
-	before, unknown := s.engine.Template(s.ctx, pattern)
-	existed := unknown == nil
-	var lifted []string
+	before, lookupErr := s.engine.Template(s.ctx, pattern)
+	existed := lookupErr == nil
+	var callerLimitWarnings []string
 	if !existed && want.ObserveOnly {
 		// This must come before the change, which replaces the callers' limits by that of the template.
-		lifted = s.warnOfCallerLimits(who, pattern)
+		callerLimitWarnings = s.warnOfCallerLimits(who, pattern)
 	}
 	put, created, err := s.engine.PutTemplate(s.ctx, pattern, want, c, who.Name)
 	if err != nil {
 		return invalidDefinition(err)
 	}
 	status := http.StatusOK
-	did := event{Type: "template_put", Template: pattern, Rev: put.Rev}
+	auditEvent := event{Type: "template_put", Template: pattern, Rev: put.Rev}
 	if created {
 		status = http.StatusCreated
-		did.Definition = describeSettings(&put.Definition)
+		auditEvent.Definition = describeSettings(&put.Definition)
 	} else if existed {
-		did.Reason = describeChanges(&before.Definition, &put.Definition)
-		did.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
+		auditEvent.Reason = describeChanges(&before.Definition, &put.Definition)
+		auditEvent.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
-	did.Reason = withPauseReason(did.Reason, d.PauseReason)
-	s.recordAudit(r, who, did)
+	auditEvent.Reason = withPauseReason(auditEvent.Reason, d.PauseReason)
+	s.recordAudit(r, who, auditEvent)
 	w.Header().Set("ETag", etag(put.Rev))
 	answer := templateOf(&put)
 	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
@@ -211,7 +211,7 @@ func (s *Server) storeTemplate(
 	answer.Warnings = warningsOf(r, isTemplate, d, &engine.Semaphore{Definition: before.Definition}, after)
 	if created {
 		takenWarnings := s.warnOfTakenNames(who, pattern, &answer.Definition)
-		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, lifted)
+		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, callerLimitWarnings)
 	}
 	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
 		answer.Warnings = append(answer.Warnings, lint.PauseReplaced(pattern))
@@ -368,7 +368,7 @@ func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *prin
 		if err != nil {
 			return err
 		}
-		d, err := patched(&before.Definition, patch)
+		d, err := applyPatch(&before.Definition, patch)
 		if err != nil {
 			return err
 		}
@@ -406,8 +406,8 @@ func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *pri
 	if err := s.engine.DeleteTemplate(s.ctx, pattern, condition); err != nil {
 		return err
 	}
-	did := event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
-	s.recordAudit(r, who, did)
+	auditEvent := event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
+	s.recordAudit(r, who, auditEvent)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

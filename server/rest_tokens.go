@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	signedTTL    = 10 * time.Minute
-	signedTTLMax = 24 * time.Hour
+	signedTTLDefault = 10 * time.Minute
+	signedTTLMax     = 24 * time.Hour
 )
 
 // tokenRequest asks for a signed token.
@@ -51,7 +51,7 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principa
 	if err := decode(w, r, &q); err != nil {
 		return err
 	}
-	ttl := signedTTL
+	ttl := signedTTLDefault
 	if q.TTL != nil {
 		ttl = time.Duration(*q.TTL)
 	}

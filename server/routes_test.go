@@ -24,7 +24,7 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 		c.LogRequests = true
 		c.Web = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("a bug") })
 	})
-	if err := s.asking.Enter("ops", 1); err != nil {
+	if err := s.permitRequests.Enter("ops", 1); err != nil {
 		t.Fatal(err)
 	}
 	const foreign = "Origin: https://other.example"

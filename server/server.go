@@ -120,7 +120,7 @@ type Server struct {
 	engine *engine.Engine
 	auth   auth.Authority
 	// leaderReady is closed once there is a leader. If this replica leads, its policies are read first.
-	led chan struct{}
+	leaderReady chan struct{}
 	// opened is closed once engine is set.
 	opened chan struct{}
 	// id identifies this process to other replicas.
@@ -141,10 +141,10 @@ type Server struct {
 	fileReports fileReports
 
 	// These four fields limit each user's connections, large messages, requests for permits and requests for lists.
-	gate     admission.Gate
-	buffers  admission.Buffers
-	asking   admission.Inflight
-	listings admission.Listings
+	gate           admission.Gate
+	buffers        admission.Buffers
+	permitRequests admission.Inflight
+	listings       admission.Listings
 
 	audit    auditStore
 	leaseLog monitor.LeaseLog
@@ -156,9 +156,9 @@ type Server struct {
 
 	channels channels
 	// inFlight counts the requests under way, except health checks and those of replicas.
-	busy atomic.Int64
+	inFlight atomic.Int64
 	// inFlightLate counts the requests under way that came during Shutdown, which inFlight leaves out.
-	busyLate atomic.Int64
+	inFlightLate atomic.Int64
 	// wasReady is set once Ready has returned nil.
 	wasReady atomic.Bool
 	// draining is closed when Shutdown begins.
@@ -185,7 +185,7 @@ func New(cfg Config) (*Server, error) {
 	s := &Server{
 		cfg: cfg, log: cfg.Log, id: rand.Text(), origins: origins, events: newEvents(),
 		audit:  auditStore{lock: make(chan struct{}, 1)},
-		opened: make(chan struct{}), led: make(chan struct{}), draining: make(chan struct{}),
+		opened: make(chan struct{}), leaderReady: make(chan struct{}), draining: make(chan struct{}),
 	}
 	s.fileReports.lastAt = map[unusableFile]time.Time{}
 	s.channels.needsWriter = make(chan *channel)
@@ -220,7 +220,7 @@ func New(cfg Config) (*Server, error) {
 		Quotas:   s.quotas,
 		Channels: func() int { return len(s.channels.all()) },
 	})
-	s.work.Go(s.lead)
+	s.work.Go(s.watchLeadership)
 	s.work.Go(s.tick)
 	s.work.Go(s.shedWhileCutOff)
 	s.work.Go(s.reportFiles)
@@ -283,12 +283,12 @@ func (s *Server) awaitReady(ctx context.Context) error {
 	}
 	// A server that is ready must say so even if ctx has ended, and a single select would choose at random.
 	select {
-	case <-s.led:
+	case <-s.leaderReady:
 		return nil
 	default:
 	}
 	select {
-	case <-s.led:
+	case <-s.leaderReady:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("%w: the policies are being read", engine.ErrNoLeader)

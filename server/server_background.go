@@ -12,23 +12,23 @@ const policyReloadDelay = 100 * time.Millisecond
 
 // watchLeadership loads the policies whenever this replica becomes the leader. It closes leaderReady once a leader is
 // known and no loading is left to do. It runs until the server stops.
-func (s *Server) lead() {
-	markReady := sync.OnceFunc(func() { close(s.led) })
+func (s *Server) watchLeadership() {
+	markReady := sync.OnceFunc(func() { close(s.leaderReady) })
 	for s.ctx.Err() == nil {
 		leader, changed := s.engine.Leader()
-		var again <-chan time.Time
+		var retry <-chan time.Time
 		if leader.Self && s.cfg.Policies != nil {
 			if err := s.cfg.Policies.Lead(s.ctx, s.engine); err != nil {
 				s.log.Debug("the policies cannot be read yet", "error", err)
-				again = time.After(policyReloadDelay)
+				retry = time.After(policyReloadDelay)
 			}
 		}
-		if leader.ID != "" && again == nil {
+		if leader.ID != "" && retry == nil {
 			markReady()
 		}
 		select {
 		case <-changed:
-		case <-again:
+		case <-retry:
 		case <-s.ctx.Done():
 		}
 	}
@@ -77,11 +77,11 @@ func (s *Server) observe(o *observer, now time.Time) {
 	s.retryAuditSave()
 	// outdatedWarning needs the stored audit log. After an error, the next tick tries again.
 	s.work.Go(func() { _ = s.loadAuditLog() })
-	known := o.states
+	previous := o.states
 	o.states = map[string]string{}
 	for _, n := range s.engine.Nodes() {
 		o.states[n.Name] = n.State
-		if known != nil && known[n.Name] != n.State {
+		if previous != nil && previous[n.Name] != n.State {
 			s.events.add(event{Type: "node_changed", Node: n.Name, State: n.State, Reason: n.Reason})
 		}
 	}

@@ -24,7 +24,7 @@ const (
 	drainPoll            = 5 * time.Millisecond
 	leaseLogFlushTimeout = 500 * time.Millisecond
 	// cutOffCheckEvery is how often a replica checks whether it has lost contact with the leader.
-	cutOffEvery = 200 * time.Millisecond
+	cutOffCheckEvery = 200 * time.Millisecond
 	// shedEvery is how often a replica that stays cut off closes its lease channels. If all replicas are cut off, this
 	// keeps clients from racing from one to the next.
 	shedEvery = 2 * time.Second
@@ -113,17 +113,17 @@ func (s *Server) lingerTime() time.Duration {
 // drainRequests closes the listener when the requests from before Shutdown have ended, and the connections when all
 // requests have ended. If ctx ends first, it closes them anyway, and returns the error of ctx.
 func (s *Server) drainRequests(ctx context.Context) error {
-	for s.busy.Load() > 0 && ctx.Err() == nil {
+	for s.inFlight.Load() > 0 && ctx.Err() == nil {
 		time.Sleep(drainPoll)
 	}
 	// http.Server.Shutdown would wait 5 s for a connection that has sent nothing. So call it with a short timeout,
 	// until it succeeds or no request is under way both before and after the call.
 	for ctx.Err() == nil {
-		idle := s.busy.Load()+s.busyLate.Load() == 0
+		idle := s.inFlight.Load()+s.inFlightLate.Load() == 0
 		lingering, cancel := context.WithTimeout(ctx, drainLinger)
 		err := s.http.Shutdown(lingering)
 		cancel()
-		if err == nil || (idle && s.busyLate.Load() == 0) {
+		if err == nil || (idle && s.inFlightLate.Load() == 0) {
 			break
 		}
 	}
@@ -133,13 +133,13 @@ func (s *Server) drainRequests(ctx context.Context) error {
 // shedWhileCutOff closes the lease channels while this replica has no contact with a leader, so that their clients try
 // another replica. It runs until the server stops.
 func (s *Server) shedWhileCutOff() {
-	for pause := cutOffEvery; ; {
+	for pause := cutOffCheckEvery; ; {
 		select {
 		case <-time.After(pause):
 		case <-s.ctx.Done():
 			return
 		}
-		pause = cutOffEvery
+		pause = cutOffCheckEvery
 		if s.engine.CutOff() {
 			pause = shedEvery
 			for _, c := range s.channels.all() {

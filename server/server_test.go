@@ -56,7 +56,7 @@ func TestAServerThatStopsIsHealthyButNotReadyUntilItsLastRequestIsDone(t *testin
 	t.Parallel()
 	s := serve(t)
 	upload := s.dial("POST /v1/semaphores/db/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: 7\r\n\r\nlim")
-	testenv.AwaitEqual(t, "one request has begun", 1, s.busy.Load)
+	testenv.AwaitEqual(t, "one request has begun", 1, s.inFlight.Load)
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.Shutdown(t.Context()) }()
 	testenv.AwaitEqual(t, "it drains", true, s.isDraining)
