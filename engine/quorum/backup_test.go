@@ -13,6 +13,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// Each letter is a node: subset("dab") is the list of the nodes d, a and b. mustServe runs a server on a list for a
+// while, which makes a cluster of it, and commits entries such as heldLease (lease=held). wired(killedAfter(n)) returns
+// the nodes for a restore that is killed after n changes. A survivor is a node that is left of a lost cluster.
+
 func TestABackupIsReadWholeOrNotAtAll(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		image := newCluster(t, 3).mustServe(quorum.Entry{Key: "module", Value: "\x00\xff"}).Snapshot()
@@ -57,9 +61,6 @@ func BenchmarkBackupOf100000Leases(b *testing.B) {
 		}
 	}
 }
-
-// In the tests below, each letter is a node: subset("dab") is the list of the nodes d, a and b. mustServe runs a server
-// on a list for a while, which makes a cluster of it. A survivor is a node that is left of a lost cluster.
 
 // The nodes a and b survive the cluster a, b, c. The node d is empty, and e belongs to another cluster.
 func TestARestoreUnderAnotherListCanBeRepeatedButMixesNoClusters(t *testing.T) {

@@ -9,9 +9,18 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// These tests are about replicas that stop, start or find the address late, at about the time of a loss of data.
+// These tests are about replicas that stop, start or have a stale DNS address at about the time of a loss of data.
+// Grants then pause, unless the last leader has the state in memory and the other replicas, its peers, vouch that
+// nobody else has led. A follower that stops cleanly vouches in advance, with a goodbye. The shared helpers are:
+//
+//   - runScenario gives a test the nodes a, b and c, in virtual time. wipe restarts nodes without their data.
+//   - ttl(d) is an entry that stands for a lease of d. seedOldValue stores a lease of 30 s.
+//   - startLeaderAndFollower uses only node a, and grants a lease of an hour. Its result failOver has the node lose
+//     that lease. moveTo points a replica's address to another node. A manual replica never campaigns by itself.
+//   - hold delays a replica's calls of one kind, such as "record" (a poll) or "check" (the confirmation of a vote).
+//   - The expect methods wait some seconds, and then check the pause of the only leader.
 
-// retireAndStop has a follower say goodbye and stop. The leader then lists no followers.
+// retireAndStop has a follower say goodbye, as changed by alter, and stop. The leader then lists no followers.
 func (p *scriptedReplica) retireAndStop(leader *scriptedReplica, alter ...func(*quorum.Goodbye)) {
 	p.s.Helper()
 	goodbye := p.Retire()
@@ -52,6 +61,7 @@ func TestAFollowerThatSaidGoodbyeNeedNotVouch(t *testing.T) {
 	})
 }
 
+// In each case, the goodbye does not rule out that another replica has led. So the loss must cause a pause.
 func TestAGoodbyeDoesNotCountWithoutEveryCondition(t *testing.T) {
 	for name, stop := range map[string]func(leader, follower oneNodeReplica){
 		"no commit follows": func(leader, follower oneNodeReplica) {
@@ -77,6 +87,7 @@ func TestAGoodbyeDoesNotCountWithoutEveryCondition(t *testing.T) {
 	}
 }
 
+// The follower has granted a lease on a copy of the node. If its goodbye counted, the leader would skip the pause.
 func TestAFollowerThatLedOnAnotherPrimaryStaysAPeer(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower := s.splitAcrossTwoPrimaries()
@@ -117,6 +128,7 @@ func TestNeitherALeaderNorACandidateSaysGoodbye(t *testing.T) {
 	})
 }
 
+// A follower leaves every 25 s, so the last minute has three goodbyes. Keeping all ten would leak memory.
 func TestALeaderKeepsGoodbyesForAMinute(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startOnOneNode("leader")
@@ -133,7 +145,8 @@ func TestALeaderKeepsGoodbyesForAMinute(t *testing.T) {
 	})
 }
 
-// moveAddress has node b take over from a, which stays writable but is put out. These replicas find b at once.
+// moveAddress makes node b the primary, with a copy of a. The given servers find b at once. Node a stays writable, but
+// a deleted key makes it count as having lost data.
 func (s *scenario) moveAddress(servers ...oneNodeReplica) {
 	s.nodes[b].Restart(s.nodes[a].Snapshot())
 	s.nodes[a].DeleteKey(quorum.KeySecret)
@@ -142,6 +155,8 @@ func (s *scenario) moveAddress(servers ...oneNodeReplica) {
 	}
 }
 
+// For up to a minute, DNS leads a new replica to the old primary, which the others have marked as left. If the replica
+// were elected there, its old state would have the newest term, and would later replace the leader's.
 func TestANewReplicaWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T) {
 	for _, stale := range []time.Duration{9 * time.Second, 59 * time.Second} {
 		t.Run(stale.String(), func(t *testing.T) {
@@ -152,7 +167,7 @@ func TestANewReplicaWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T)
 				leader.write(quorum.Entry{"x", "newer"})
 				fresh := s.startOnOneNode("fresh")
 				fresh.address.left.Store(s.nodes[a])
-				time.Sleep(stale - 3*time.Second)
+				time.Sleep(stale - 3*time.Second) // startOnOneNode has taken 3 s.
 				if fresh.isLeading() {
 					s.Error("the new replica leads on the old primary, want it to wait")
 				}
@@ -165,6 +180,8 @@ func TestANewReplicaWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T)
 	}
 }
 
+// The node loses data, and all replicas stay on it. A cold start takes 1 s. Before that, a follower waits 5 s for the
+// last leader, or 60 s for DNS if the node is marked as left. The node remembers again once a leader has filled it.
 func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 	for name, test := range map[string]struct {
 		left, leaderDies bool
@@ -197,19 +214,19 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 	}
 }
 
-// exchangeSkips has a follower and the leader tell each other of the losses and pauses that they know. With a new
-// pause, the leader's reign ends.
+// exchangeSkips reconnects a replica. It and the leader then tell each other of the losses and pauses that they know,
+// which MergeSkips calls skips. If a loss has had no pause, the leader begins a new reign with one.
 func (p *scriptedReplica) exchangeSkips(leader *scriptedReplica) {
 	p.reconnect(all...)
 	p.MergeSkips(leader.MergeSkips(p.MergeSkips(nil)))
 }
 
-// expectNoNewPause has the operator end the pause, and then the replica come back.
+// expectNoNewPause ends the pause as an operator would, and checks that the returning replica causes no further pause.
 func (s *scenario) expectNoNewPause(returning *scriptedReplica) {
 	s.Helper()
 	leader := s.onlyLeader()
 	leader.lastReign.EndRest()
-	leader.write(quorum.Entry{Key: quorum.KeyIncomplete})
+	leader.write(quorum.Entry{Key: quorum.KeyIncomplete}) // This deletes the mark of the loss, as the engine does.
 	returning.exchangeSkips(leader)
 	state := s.expectPause(0).lastReign.State()
 	if !leader.isLeading() || s.nodes[a].State()[quorum.KeyIncomplete] != "" {
@@ -228,6 +245,8 @@ func (s *scenario) missLoss() (leader, follower *scriptedReplica) {
 	return leader, follower
 }
 
+// A new replica takes the wiped nodes for a new cluster, and does not pause. The first replica that comes back must
+// cause the pause, and the second must not repeat it.
 func TestALossThatPassedForAFirstStartCausesOnePause(t *testing.T) {
 	for _, first := range []string{"leader", "follower"} {
 		t.Run("the "+first+" comes back first", func(t *testing.T) {
@@ -246,6 +265,8 @@ func TestALossThatPassedForAFirstStartCausesOnePause(t *testing.T) {
 	}
 }
 
+// The followers early and late saw a TTL of a minute, and only the leader knows of a lease of an hour. After the loss,
+// early pauses for a minute. That covers what late saw, but the former leader's return must cause a pause of an hour.
 func TestAReplicaThatMissedAColdStartPausesOnlyForALongerTTL(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, early, late := s.startReplica("leader"), s.startReplica("early"), s.startReplica("late")
@@ -267,6 +288,8 @@ func TestAReplicaThatMissedAColdStartPausesOnlyForALongerTTL(t *testing.T) {
 	})
 }
 
+// Twice, a new replica takes wiped nodes for a new cluster, and only the witness knows better. The first pause must not
+// count for the second loss. A new cluster takes its term from the clock, so terms that ran ahead go back.
 func TestEachLossThatPassedForAFirstStartCausesItsOwnPause(t *testing.T) {
 	for name, termsAhead := range map[string]int64{"terms follow the clock": 0, "the first terms ran ahead": 1000} {
 		t.Run(name, func(t *testing.T) {
@@ -289,7 +312,8 @@ func TestEachLossThatPassedForAFirstStartCausesItsOwnPause(t *testing.T) {
 	}
 }
 
-// The pause that the witness knows of has a larger term than all that come after it.
+// A pause covers (pays for) the losses up to its term. The witness knows of an old pause whose term is 1000 ahead of
+// the cluster's. Going by terms alone, that pause would cover the loss that follows, and grants would go on at once.
 func TestAPauseDoesNotPayForALaterLossInASmallerTerm(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		witness := s.startManualReplica("witness")
@@ -333,6 +357,7 @@ func TestAReplicaThatPausesForALossDoesNotWarnThatItMissedIt(t *testing.T) {
 	})
 }
 
+// The operator has chosen a restore without a pause, and a move loses nothing. A returning replica must accept both.
 func TestAReplicaThatMissedARestoreOrAMoveCausesNoPause(t *testing.T) {
 	for name, offline := range map[string]func(s *scenario) error{
 		"a restore": func(s *scenario) error {

@@ -7,7 +7,7 @@ func OpenByHand(cfg Config) (*Replica, error) {
 	return open(cfg, func(_ *Replica, ctx context.Context) { <-ctx.Done() })
 }
 
-// Elect holds an election in a term that is not smaller.
+// Elect holds an election in the given term, or in a later one if the replica needs that.
 func (r *Replica) Elect(ctx context.Context, term int64) {
 	r.mu.Lock()
 	r.campaignTerm = max(r.campaignTerm, term-1)
@@ -15,7 +15,7 @@ func (r *Replica) Elect(ctx context.Context, term int64) {
 	r.campaign(ctx, "a test says so")
 }
 
-// PeersKept returns how many other replicas this one keeps in mind.
+// PeersKept returns how many other replicas this replica has a record of.
 func (r *Replica) PeersKept() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()

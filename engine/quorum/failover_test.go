@@ -14,6 +14,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests are about how soon a leader is replaced. cluster.start starts a replica with one wire to each node, on
+// which a test can set a fault. Silence on all wires stands for a crash, whereas Close hands the leadership over. Among
+// the calls on a wire, "promise" asks for a vote, and "put" sends a part of a reload, which is a whole state.
+
 // latency delays each call by a round-trip time, give or take a tenth. A new connection takes two round trips more, and
 // a page of the state takes perPage more.
 func latency(rtt, perPage time.Duration) quorumtest.Fault {
@@ -120,6 +124,8 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 	}
 }
 
+// SetSolo(true) tells the nodes that no follower is connected to the leader. Another replica then takes over within 5
+// s. Each replica tries that only once, or replicas that cannot reach each other would take turns for ever.
 func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
@@ -158,6 +164,8 @@ func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 	})
 }
 
+// A follower calls Suspect if the leader's port refuses it, which cuts its election timeout to 250 ms at most. A living
+// leader calls Reassure, which writes often enough even for that timeout.
 func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
@@ -208,7 +216,7 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 		time.Sleep(2 * time.Second)
 
 		old.Close()
-		time.Sleep(500 * time.Millisecond)
+		time.Sleep(500 * time.Millisecond) // This is well below the election timeout of 1.5 s.
 
 		if len(reigns) != 1 {
 			t.Errorf("%d leaders, want 1", len(reigns))
@@ -216,7 +224,8 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 	})
 }
 
-// Each has a newer state than the nodes show, and does not know of the others'.
+// Several replicas lead in turn and are cut off, and then the nodes lose everything. Each replica takes its own state
+// for the newest. A reload of 6,000 entries takes seconds here, so none would finish if the others kept campaigning.
 func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 	const ms = time.Millisecond
 	for _, test := range []struct {
@@ -273,6 +282,7 @@ func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 	}
 }
 
+// While the winner reads the state, a node with a newer batch becomes usable. Starting over would double the outage.
 func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		const rtt, perPage = 10 * time.Millisecond, time.Second

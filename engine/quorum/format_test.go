@@ -12,13 +12,22 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// store fills the nodes as another release would: under this cluster name, and without a checksum.
+// These tests are about stored data that is older, newer or damaged. Each node has a label, Record.Cluster, with its
+// cluster's nodes and the storage format, as in "a b c; format 6". A label without a format means format 2.
+//
+// The nodes are a, b and c, and subset picks some by letter. serve and mustServe run a replica for a while, which
+// commits entries such as heldLease (lease=held), and cannot read the value "garbage". Silence on a wire cuts a replica
+// off from one node. RestsUntil is the end of the pause after a loss of data, or 0.
+
+// store fills the nodes as another release would: with name as their label, and without a checksum.
 func (c *cluster) store(name string, entries ...quorum.Entry) {
 	ctx, p := c.t.Context(), quorum.Promise{Term: 1, Replica: "other"}
 	for _, node := range c.nodes {
 		conn, _ := node.Connect(ctx)
 		_, err := conn.Promise(ctx, p, quorum.Cluster{Name: name})
-		if err := errors.Join(err, conn.Put(ctx, p, 0, entries), conn.End(ctx, p, 1, quorum.Last{Term: 1, Number: 1}), conn.Close()); err != nil {
+		putErr := conn.Put(ctx, p, 0, entries)
+		endErr := conn.End(ctx, p, 1, quorum.Last{Term: 1, Number: 1})
+		if err := errors.Join(err, putErr, endErr, conn.Close()); err != nil {
 			c.t.Fatal(err)
 		}
 	}
@@ -31,7 +40,7 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 		}
 		nodes := newCluster(t, 3)
 		nodes.store("a b c", heldLease...)
-		nodes.nodes[a].Forget()
+		nodes.nodes[a].Forget() // Even an empty node must get the old format.
 		r := nodes.start("r")
 		defer r.Close()
 		old := r.awaitReign(t)
@@ -48,7 +57,7 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 			}
 		}
 		expect(2, "a b c")
-		r.wires[c].Set(quorumtest.Silence)
+		r.wires[c].Set(quorumtest.Silence) // Node c misses the upgrade, and must catch up later.
 		old.Upgrade()
 		next := r.awaitReign(t)
 		if old.Format() != 2 || next.Format() != 6 {
@@ -62,6 +71,7 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 	})
 }
 
+// Node c misses two upgrades, from format 2 to 3 and from 3 to 6. It must still be able to rejoin.
 func TestAnUpgradeTakesAlongNodesOfEachOlderFormat(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 3)
@@ -94,7 +104,10 @@ func TestAnUpgradeTakesAlongNodesOfEachOlderFormat(t *testing.T) {
 
 func TestUnusableDataStopsAReplicaAndStaysAsItIs(t *testing.T) {
 	for name, want := range map[string]error{
-		"a b c; format 7": quorum.ErrNewerFormat, "a b c; format 3; moved to d": quorum.ErrMoved, "a b c": quorum.ErrDamaged, "a b c; format 3": quorum.ErrDamaged,
+		"a b c; format 7":             quorum.ErrNewerFormat,
+		"a b c; format 3; moved to d": quorum.ErrMoved,
+		"a b c":                       quorum.ErrDamaged,
+		"a b c; format 3":             quorum.ErrDamaged,
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			nodes := newCluster(t, 3)
@@ -153,6 +166,8 @@ func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
 	}
 }
 
+// The lease is committed on a and b. Then a is damaged, and the next replica does not reach b for 20 s. If the vote of
+// a counted, that replica would lead with the state of c, which lacks the lease.
 func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 3)
@@ -173,6 +188,8 @@ func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 	})
 }
 
+// Config.Seed supplies the first state of a new cluster. The first replica stops when it has filled 0 to 3 nodes with
+// that state. The next replica must have the state too, and call Seed again only if no node was filled.
 func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 	for filled := range 4 {
 		testenv.VirtualTime(t, func(t *testing.T) {
@@ -185,7 +202,7 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 			}
 			first := nodes.start("first", seeded, func(cfg *quorum.Config) {
 				for _, node := range cfg.Nodes[filled:] {
-					node.(*quorumtest.Wire).Set(killedAfter(2))
+					node.(*quorumtest.Wire).Set(killedAfter(2)) // The node votes and gets the entries, but no End.
 				}
 			})
 			time.Sleep(2 * time.Second)
@@ -200,12 +217,15 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 	}
 }
 
+// A node that cannot read the number of its last batch shows a zero Last, as an empty node does. Taking it for empty
+// would overwrite its leases. The second attempt comes after a restart of the node.
 func TestAStateWhoseLastBatchIsUnreadableIsNoFreshStart(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes, ctx, p := newCluster(t, 1), t.Context(), quorum.Promise{Term: 1, Replica: "other"}
 		nodes.store("a single node", heldLease...)
 		conn, _ := nodes.nodes[0].Connect(ctx)
-		if err := errors.Join(conn.Write(ctx, p, quorum.Last{Term: 1, Number: 1}, quorum.Last{}, nil), conn.Close()); err != nil {
+		stored, unreadable := quorum.Last{Term: 1, Number: 1}, quorum.Last{}
+		if err := errors.Join(conn.Write(ctx, p, stored, unreadable, nil), conn.Close()); err != nil {
 			t.Fatal(err)
 		}
 		for range 2 {

@@ -36,11 +36,11 @@ func (c labelLogConn) Promise(ctx context.Context, p quorum.Promise, cluster quo
 // Another release must be able to finish a move that this one has begun.
 func TestAMoveStoresTheLabelsThatEveryReleaseReads(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		nodes := newCluster(t, 4)
+		nodes := newCluster(t, 4) // The nodes are a, b, c and d.
 		oldList := nodes.subset("abc")
-		oldList.mustServe(heldLease...)
+		oldList.mustServe(heldLease...) // A server stores a lease on these nodes, and stops.
 		// The old names a, b and c no longer answer. The new list has a and b as new-a and new-b, and the empty new-d.
-		unreachable := oldList.wired(quorumtest.Silence)
+		unreachable := oldList.wired(quorumtest.Silence) // wired puts a network fault, if any, before each node.
 		newList := aliases(nodes.subset("abd").wired(nil))
 		renamedNode := &labelLog{Node: newList[0]}
 		emptyNode := &labelLog{Node: newList[2]}

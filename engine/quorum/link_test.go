@@ -14,6 +14,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A node fails for 150 s with an error whose text changes each time. The log takes three reasons a minute, which makes
+// nine warnings. Then the node fails for five minutes with a constant error, which is logged once.
 func TestNewReasonsForAnOutageAreLoggedButCannotFloodTheLog(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var log strings.Builder

@@ -16,9 +16,17 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// TestSimulationOfDataLoss wipes nodes at any moment, while replicas crash, stop, start and find the address late. It
-// checks the promise in doc.go, and learns what a replica has seen by listening on its connections. It also knows every
-// grant that was committed, and so whether a pause may be skipped or must come late.
+// TestSimulationOfDataLoss wipes nodes at any moment, while replicas crash, stop, or start with a stale DNS address. A
+// checker listens on all connections, so it knows what each replica has seen. It checks three rules of doc.go:
+//
+//   - A cold start waits a second for reports. It owes a pause of the longest TTL that the replicas saw which reached a
+//     quorum during that second (checkPause).
+//   - The last leader skips the pause only if it has all grants of the replicas that it could know of (checkSkip).
+//   - A new replica may take wiped nodes for a new cluster (a "first start"), and lose grants without a pause. The
+//     pause must then begin when the replica that made those grants is back (listFollowers).
+//
+// eachSeed runs each seed in virtual time. ttl(d) is an entry that stands for a lease of d, pauseOf returns what is
+// left of a pause, and markShared makes a node in memory look like a Redis that other replicas may reach.
 func TestSimulationOfDataLoss(t *testing.T) {
 	testenv.Long(t)
 	var paused, skipped, goodbyes, stale, missed int
@@ -39,6 +47,9 @@ func TestSimulationOfDataLoss(t *testing.T) {
 	}
 }
 
+// coldStartTakes is the second that a cold start waits for reports, plus a few round trips.
+const coldStartTakes = 1100 * time.Millisecond
+
 // lossChecker knows the true order of the states, and what each replica has seen of them.
 type lossChecker struct {
 	t *testing.T
@@ -50,15 +61,15 @@ type lossChecker struct {
 	pausesOwed  int       // pausesOwed counts the cold starts that had to pause.
 	trace       []string
 
-	// grants has the leaders of the committed grants that no loss has been declared for, by key.
+	// grants maps the key of each committed grant to the leader that made it, until a cold start loses the grant.
 	grants        map[string]*watchedReplica
 	lastGrant     int
 	pausesSkipped int // pausesSkipped counts the cold starts that skipped the pause.
 
-	// unpaid has the grants that a first start has lost, as grants has them, until a pause comes.
-	unpaid map[string]*watchedReplica
+	// lostWithoutPause has the entries of grants that a first start has lost, until a pause begins.
+	lostWithoutPause map[string]*watchedReplica
 
-	goodbyes     int // goodbyes counts the followers that said goodbye.
+	goodbyes     int // goodbyes counts the followers that told the leader that they stop.
 	staleStarts  int // staleStarts counts the replicas that started with a stale address.
 	missedGrants int // missedGrants counts the grants that a first start has lost.
 }
@@ -71,8 +82,8 @@ type watchedReplica struct {
 	seen               []seenState
 
 	listedAt map[string]time.Time // listedAt has when it last listed each of its followers.
-	reign    *quorum.Reign        // reign is its last one.
-	ledAt    time.Time            // ledAt is when that began.
+	reign    *quorum.Reign        // reign is the replica's latest reign.
+	ledAt    time.Time            // ledAt is when that reign began.
 
 	oldPrimary *quorum.Memory // oldPrimary is where the address of its only node leads before staleUntil.
 	staleUntil time.Time
@@ -174,8 +185,8 @@ func (lc *lossChecker) noteBatch(last quorum.Last) {
 	}
 }
 
-// owedPause returns the longest TTL in the newest state that the replica saw before the term. If it saw several states
-// while the cold start was waiting, any of them may count.
+// owedPause returns the longest TTL in the newest state that the replica saw before the cold start in term began. If it
+// saw further states of other terms since, it may have reported any of them, so the shortest of those TTLs counts.
 func (w *watchedReplica) owedPause(term int64, began time.Time) time.Duration {
 	var owed time.Duration
 	for _, s := range w.seen {
@@ -197,13 +208,12 @@ func (lc *lossChecker) checkPause(leader *watchedReplica, name string, reign *qu
 	lc.note("%s leads in term %d after %s, and pauses for %v", name, term, reign.Why(), pause)
 	leader.reign = reign
 	leader.ledAt = time.Now()
-	lc.trackUnpaid(reign)
+	lc.trackLostGrants(reign)
 	if reign.SkippedPause() {
 		lc.checkSkip(leader, reign)
 	} else if reign.Why() == "cold_start" {
 		maps.DeleteFunc(lc.grants, func(key string, _ *watchedReplica) bool { return reign.State()[key] == "" })
-		// The votes came a few round trips before the second that a cold start waits.
-		began := time.Now().Add(-time.Second - 100*time.Millisecond)
+		began := time.Now().Add(-coldStartTakes)
 		var owed time.Duration
 		for _, w := range lc.replicas {
 			if !w.reachesQuorumSince.IsZero() && w.reachesQuorumSince.Before(began) {
@@ -220,39 +230,41 @@ func (lc *lossChecker) checkPause(leader *watchedReplica, name string, reign *qu
 	}
 }
 
-// trackUnpaid notes the grants that a reign has lost by taking the nodes for new, and those that it makes up for.
-func (lc *lossChecker) trackUnpaid(reign *quorum.Reign) {
+// trackLostGrants notes the grants that a first start has lost. It forgets them if a reign has them again, or begins
+// with KeyIncomplete, the mark of a known loss.
+func (lc *lossChecker) trackLostGrants(reign *quorum.Reign) {
 	state := reign.State()
 	if state[quorum.KeyIncomplete] != "" {
-		clear(lc.unpaid)
+		clear(lc.lostWithoutPause)
 	} else if reign.Why() == "cold_start" && !reign.SkippedPause() {
 		lc.missedGrants += len(lc.grants)
-		maps.Copy(lc.unpaid, lc.grants)
+		maps.Copy(lc.lostWithoutPause, lc.grants)
 	}
-	maps.DeleteFunc(lc.unpaid, func(key string, _ *watchedReplica) bool { return state[key] != "" })
+	maps.DeleteFunc(lc.lostWithoutPause, func(key string, _ *watchedReplica) bool { return state[key] != "" })
 }
 
-// checkSkip allows a skipped pause to hide only the grants of a stranger: a replica that the leader did not list within
-// a minute, and that did not reach the nodes in time.
+// checkSkip allows a skipped pause to lose only the grants of a replica that the leader could not know of. Such a
+// replica was not listed as a follower in the last minute, and did not reach the nodes throughout the cold start.
 func (lc *lossChecker) checkSkip(leader *watchedReplica, reign *quorum.Reign) {
 	lc.pausesSkipped++
-	for key, by := range lc.grants {
+	for key, grantor := range lc.grants {
 		if reign.State()[key] != "" {
 			continue
 		}
-		known := by == leader || time.Since(leader.listedAt[by.name]) < time.Minute
-		inTime := !by.reachesQuorumSince.IsZero() && time.Since(by.reachesQuorumSince) > 1100*time.Millisecond
+		known := grantor == leader || time.Since(leader.listedAt[grantor.name]) < time.Minute
+		inTime := !grantor.reachesQuorumSince.IsZero() && time.Since(grantor.reachesQuorumSince) > coldStartTakes
 		if known || inTime {
 			lc.t.Errorf("%s skips the pause without %s of %s, which it knew: %t, and which was in time: %t",
-				leader.name, key, by.name, known, inTime)
+				leader.name, key, grantor.name, known, inTime)
 		}
-		lc.note("the skip hides %s of %s", key, by.name)
+		lc.note("the skip hides %s of %s", key, grantor.name)
 		delete(lc.grants, key)
 	}
 }
 
-// listFollowers stores which other replicas reach the nodes. Those stand for the ones that are connected to the leader,
-// and exchange their skips with it. If one of them has seen an unpaid grant lost, the reign must commit nothing more.
+// listFollowers does the engine's part. It stores the other replicas that reach a quorum as followers, and has them
+// exchange their known losses and pauses with the leader (MergeSkips). If the leader or an informed follower made a
+// grant that was lost without a pause, the reign must commit nothing more.
 func (lc *lossChecker) listFollowers(leader *watchedReplica, reign *quorum.Reign) {
 	lc.mu.Lock()
 	var names []string
@@ -279,10 +291,10 @@ func (lc *lossChecker) listFollowers(leader *watchedReplica, reign *quorum.Reign
 		for _, name := range names {
 			leader.listedAt[name] = time.Now()
 		}
-		for key, by := range lc.unpaid {
-			if by == leader || slices.Contains(informed, by) {
+		for key, grantor := range lc.lostWithoutPause {
+			if grantor == leader || slices.Contains(informed, grantor) {
 				lc.t.Errorf("a first start has lost %s of %s, which is back; %s goes on, want a pause",
-					key, by.name, leader.name)
+					key, grantor.name, leader.name)
 			}
 		}
 	})
@@ -301,8 +313,8 @@ func (lc *lossChecker) grant(leader *watchedReplica, reign *quorum.Reign, lasts 
 	})
 }
 
-// lead grants leases of changing lengths. As the engine does, it keeps the longest TTL during a pause, which it soon
-// ends.
+// lead is the replicas' Config.Lead, and grants leases of random lengths. During a pause it leaves the longest TTL
+// alone, as the engine does. It soon ends the pause, as an operator may.
 func (lc *lossChecker) lead(w *watchedReplica, name string, reign *quorum.Reign, random *rand.Rand) {
 	lc.checkPause(w, name, reign)
 	reign.Write([]quorum.Entry{{Key: quorum.KeyIncomplete}}, nil)
@@ -364,8 +376,8 @@ func (lc *lossChecker) sayGoodbye(w *watchedReplica) bool {
 	return true
 }
 
-// start starts a replica whose calls take up to 5 ms each way. For the time stale, it finds a copy of the only node as
-// it is now.
+// start starts a replica whose calls take up to 5 ms each way. If stale is not 0, the address of the only node leads to
+// an old primary for that long, which is a copy of the node as it is now.
 func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Duration) *watchedReplica {
 	w := &watchedReplica{
 		disconnected: make([]bool, c.size),
@@ -377,7 +389,7 @@ func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Du
 		lc.staleStarts++
 		w.oldPrimary = quorum.NewMemory("old")
 		w.oldPrimary.Restart(c.nodes[0].Snapshot())
-		w.oldPrimary.DeleteKey(quorum.KeySecret)
+		w.oldPrimary.DeleteKey(quorum.KeySecret) // So the copy counts as having lost data.
 	}
 	w.replica = c.start(name, func(cfg *quorum.Config) {
 		for n, node := range cfg.Nodes {
@@ -407,13 +419,14 @@ func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Du
 
 // simulateLoss injects 60 random faults, and returns the checker that has followed each reign meanwhile.
 func simulateLoss(t *testing.T, seed uint64) *lossChecker {
+	const cutOff, reachable = false, true
 	r := rand.New(rand.NewPCG(seed, 0))
 	c := newCluster(t, []int{1, 1, 3, 3, 5}[r.IntN(5)])
 	checker := &lossChecker{
-		t:      t,
-		order:  map[quorum.Last]int{},
-		grants: map[string]*watchedReplica{},
-		unpaid: map[string]*watchedReplica{},
+		t:                t,
+		order:            map[quorum.Last]int{},
+		grants:           map[string]*watchedReplica{},
+		lostWithoutPause: map[string]*watchedReplica{},
 	}
 	allNodes := r.Perm(c.size)
 	running := make([]*watchedReplica, 2+r.IntN(2))
@@ -421,38 +434,38 @@ func simulateLoss(t *testing.T, seed uint64) *lossChecker {
 		running[i] = checker.start(c, fmt.Sprint("r", i), r.Uint64(), 0)
 	}
 	snapshots := make([]quorum.Snapshot, c.size)
-	// A replica that has crashed forces a pause for a minute, so only half of the runs have any.
+	// For a minute after a replica has crashed, no pause can be skipped. So only half of the runs have crashes.
 	crashes := r.IntN(2) == 0
-	deploys := rand.New(rand.NewPCG(seed, 2))
+	deployRandom := rand.New(rand.NewPCG(seed, 2))
 	// replace stops replica i without a handover, and starts a new one, which may have a stale address.
 	replace := func(i, step int, seed uint64) {
-		checker.setReachable(running[i], false, allNodes...)
+		checker.setReachable(running[i], cutOff, allNodes...)
 		running[i].Close()
 		var stale time.Duration
-		if c.size == 1 && deploys.IntN(3) == 0 {
-			stale = time.Duration(1+deploys.IntN(9)) * time.Second
+		if c.size == 1 && deployRandom.IntN(3) == 0 {
+			stale = time.Duration(1+deployRandom.IntN(9)) * time.Second
 		}
 		running[i] = checker.start(c, fmt.Sprintf("r%d-%d", i, step), seed, stale)
 	}
 
 	for step := range 60 {
-		// Every other fault comes together with the last one.
+		// Half of the faults come at the same instant as the previous fault.
 		time.Sleep(time.Duration(r.IntN(2)*r.IntN(3000)) * time.Millisecond)
 		i, n := r.IntN(len(running)), r.IntN(c.size)
 		switch r.IntN(10) {
 		case 0:
-			checker.setReachable(running[i], false, n)
+			checker.setReachable(running[i], cutOff, n)
 		case 1:
-			checker.setReachable(running[i], false, allNodes...)
+			checker.setReachable(running[i], cutOff, allNodes...)
 		case 2, 3, 4:
-			checker.setReachable(running[i], true, allNodes...)
+			checker.setReachable(running[i], reachable, allNodes...)
 		case 5, 6: // The replica crashes, or a deploy may replace it.
 			if crashes {
 				replace(i, step, r.Uint64())
 				continue
 			}
-			if deploys.IntN(2) == 0 && checker.sayGoodbye(running[i]) {
-				replace(i, step, deploys.Uint64())
+			if deployRandom.IntN(2) == 0 && checker.sayGoodbye(running[i]) {
+				replace(i, step, deployRandom.Uint64())
 			}
 			time.Sleep(5 * time.Second)
 		case 7:
@@ -472,7 +485,7 @@ func simulateLoss(t *testing.T, seed uint64) *lossChecker {
 	}
 
 	for _, w := range running {
-		checker.setReachable(w, true, allNodes...)
+		checker.setReachable(w, reachable, allNodes...)
 	}
 	time.Sleep(15 * time.Second)
 	for _, w := range running {

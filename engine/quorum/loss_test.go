@@ -11,7 +11,15 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// These tests are about the pause after most nodes have lost data.
+// These tests are about the pause after most nodes have lost data. Each replica leaves a report with the longest TTL
+// that it saw on those nodes, and a former leader also offers the state in its memory. The candidate of the cold start
+// waits one second for reports, and then pauses grants for the longest TTL. The shared helpers are:
+//
+//   - runScenario gives a test the nodes a, b and c, in virtual time. seedOldValue stores x=old and a TTL of 30 s.
+//   - startReplica waits 3 s, so the first replica leads and later ones follow. openReplica does not wait. A replica
+//     from startManualReplica or OpenByHand polls and reports, but campaigns only when the test calls elect.
+//   - hold delays a replica's calls of one kind until deliverHeld. "check" confirms a vote, and "end" completes a
+//     reload, which replaces a node's state. reconnect and awaitReconnects take 300 ms, which is enough for a poll.
 
 const week = semaphore.TTLMaxMax
 
@@ -30,8 +38,7 @@ func (s *scenario) wipe(nodes ...int) {
 	}
 }
 
-// expectPause waits some seconds, and returns the only leader. What is left of its pause must be want, less those
-// seconds.
+// expectPause waits 6 s and returns the only leader, whose remaining pause must be want, or up to 6 s less.
 func (s *scenario) expectPause(want time.Duration) *scriptedReplica {
 	s.Helper()
 	const settle = 6 * time.Second
@@ -57,7 +64,8 @@ func (s *scenario) onlyLeader() *scriptedReplica {
 	return leaders[0]
 }
 
-// The leader and the nodes restart together, as in a reboot. Only the follower has seen the lease.
+// The leader and the nodes restart together, as in a reboot. Only the follower has seen the lease, and it cannot win
+// without node c. It comes back up to 700 ms late, so that its next poll is still within the candidate's second.
 func TestWhoeverWinsPausesForWhatAFollowerSaw(t *testing.T) {
 	for name, open := range map[string]func(quorum.Config) (*quorum.Replica, error){
 		"campaigns":       quorum.Open,
@@ -85,6 +93,7 @@ func TestWhoeverWinsPausesForWhatAFollowerSaw(t *testing.T) {
 	}
 }
 
+// The only report arrives 1 ms before the candidate's wait ends, so the candidate must read the reports once more.
 func TestAReportCountsUntilTheEndOfTheSecond(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -94,7 +103,7 @@ func TestAReportCountsUntilTheEndOfTheSecond(t *testing.T) {
 		s.awaitReconnects()
 		s.awaitReconnects()
 		fresh := s.openReplica("fresh", quorum.OpenByHand)
-		time.Sleep(100 * time.Millisecond) // Its last regular poll comes 100 ms before the end.
+		time.Sleep(100 * time.Millisecond) // So the last regular poll comes 100 ms before the wait ends.
 		fresh.elect()
 		time.Sleep(999 * time.Millisecond)
 		follower.deliverHeld("report", a)
@@ -108,7 +117,7 @@ func TestAReportThatWasReadCountsThoughItsNodeForgetsIt(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startReplica("leader")
 		follower := s.startManualReplica("follower")
-		leader.disconnect(b) // It remembers, but not the lease.
+		leader.disconnect(b) // Node b keeps its data, so it takes no reports, but it misses the lease.
 		leader.write(ttl(time.Hour))
 		s.awaitReconnects()
 		leader.crash()
@@ -118,7 +127,7 @@ func TestAReportThatWasReadCountsThoughItsNodeForgetsIt(t *testing.T) {
 		fresh := s.openReplica("fresh", quorum.OpenByHand)
 		fresh.hold("check", c)
 		fresh.elect()
-		time.Sleep(1100 * time.Millisecond)
+		time.Sleep(1100 * time.Millisecond) // The wait is over, and the report on a has been read.
 		follower.crash()
 		s.nodes[a].Forget()
 		s.awaitReconnects()
@@ -140,10 +149,11 @@ func TestAFollowerDoesNotReportATTLThatIsNoLongerInUse(t *testing.T) {
 	})
 }
 
+// Config.Seed supplies the first state of a new cluster. Only a dead follower's report shows that this one is not new.
 func TestAReportOutlivesItsReplicaAndPreventsASeed(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startReplica("leader")
-		// It sees a state without any lease, in which budgets may have been spent.
+		// The follower sees a state without any lease, in which budgets may have been spent.
 		follower := s.startManualReplica("follower")
 		leader.crash()
 		s.wipe(all...)
@@ -169,12 +179,11 @@ func (s *scenario) twoLeaders() (first, second *scriptedReplica) {
 	second.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
 	second.disconnect(all...) // It has not even polled the nodes since.
 	s.wipe(all...)
-	for _, road := range first.gates {
-		road.reset(false)
-	}
+	first.allowReconnect(all...)
 	return first, second
 }
 
+// The second leader's offer arrives while the first waits for reports. The first must give way, or x=new is lost.
 func TestTheLaterOfTwoFormerLeadersWinsIfItIsInTime(t *testing.T) {
 	for late := time.Duration(0); late < 800*time.Millisecond; late += 50 * time.Millisecond {
 		t.Run(late.String(), func(t *testing.T) {
@@ -193,13 +202,15 @@ func TestTheLaterOfTwoFormerLeadersWinsIfItIsInTime(t *testing.T) {
 func TestTheEarlierOfTwoFormerLeadersPausesForALaterOneThatCannotWin(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		first, second := s.twoLeaders()
-		second.reconnect(a, b)
+		second.reconnect(a, b) // It can report, but a cold start needs the votes of all nodes.
 		if leader := s.expectPause(time.Hour); leader != first || leader.lastReign.State()["x"] != "old" {
 			s.Errorf("%s leads with %v", leader.name, leader.lastReign.State())
 		}
 	})
 }
 
+// A former leader offers its state, but is slow to campaign. A new replica must leave it an election timeout of 1.5 s,
+// or the state is lost. The test looks after 1.4 s, when a cold start that ignored the offer would be over.
 func TestAFreshReplicaLeavesAnOfferedStateItsTime(t *testing.T) {
 	for name, late := range map[string]time.Duration{
 		"offered before it starts": 0,
@@ -230,7 +241,8 @@ func TestAFreshReplicaLeavesAnOfferedStateItsTime(t *testing.T) {
 	}
 }
 
-// A new cluster has a smaller term than the one that the follower saw before, since nobody told it of that one.
+// The follower saw a term that was 1000 ahead of the clock. After a loss that it misses, the cluster starts again in a
+// smaller term, and grants a lease of an hour. The follower must report that lease after the next loss.
 func TestAFollowerReportsAStateWhoseTermLooksOld(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.term += 1000
@@ -248,6 +260,8 @@ func TestAFollowerReportsAStateWhoseTermLooksOld(t *testing.T) {
 	})
 }
 
+// A new replica takes the wiped nodes for a new cluster, and crashes when it has filled one. The follower sees that
+// newer state without leases. It was never committed, so the follower must still report the 30 s that it saw before.
 func TestAnUnfinishedColdStartDoesNotMakeAFollowerForget(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -274,10 +288,12 @@ func TestTheOnlyCurrentNodeCountsThoughItsLastBatchIsUnreadable(t *testing.T) {
 	})
 }
 
+// The cluster moves from all three nodes to node a alone. The next leader must pause for the lease that only c had.
 func TestAMoveCountsANodeWhoseLastBatchIsUnreadable(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.leaveOneUnreadableNodeCurrent()
-		if err := quorum.Move(s.Context(), quorum.MoveConfig{From: s.wired(nil), To: s.subset("a").wired(nil)}); err != nil {
+		cfg := quorum.MoveConfig{From: s.wired(nil), To: s.subset("a").wired(nil)}
+		if err := quorum.Move(s.Context(), cfg); err != nil {
 			s.Fatal(err)
 		}
 		if left := pauseOf(s.subset("a").mustServe()); left > time.Hour || left < 59*time.Minute {
@@ -301,6 +317,7 @@ func (s *scenario) leaveOneUnreadableNodeCurrent() {
 	}
 }
 
+// The values are milliseconds. The first is 28 years, the second overflows a time.Duration, and the third an int64.
 func TestADamagedNumberPausesForAWeekAtMost(t *testing.T) {
 	for _, key := range []string{quorum.KeyLongest, quorum.KeyRests} {
 		for _, value := range []string{"900000000000", "9223372036855", "99999999999999999999"} {
@@ -367,7 +384,7 @@ func TestStoppingAllReplicasAndEmptyingTheNodesStartsAfresh(t *testing.T) {
 	})
 }
 
-// It takes the votes, a second, their confirmation, and a reload in two calls.
+// The second is the wait for reports. The round trips are the vote, its confirmation, and the two calls of a reload.
 func TestAFirstStartTakesASecondAndFourRoundTrips(t *testing.T) {
 	const roundTrip = 30 * time.Millisecond
 	runScenario(t, func(s *scenario) {

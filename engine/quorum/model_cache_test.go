@@ -10,8 +10,9 @@ import (
 	"github.com/permitd/permitd/engine/internal/millis"
 )
 
-// A step involves one replica and one node at most. Millions of worlds are made of far fewer states of replicas and of
-// nodes. So this file numbers those states, and runs the real code only once for each step and pair of states.
+// The model check (model_test.go) visits millions of worlds, which are states of the whole cluster. They are made of
+// far fewer states of replicas and of nodes, and a step involves one replica and one node at most. So this file numbers
+// those states, and has a driver run the real Replica only once for each step and pair of states.
 
 type (
 	replicaID int32 // replicaID is an index of cache.replicaStates.
@@ -23,7 +24,7 @@ type nodeState struct {
 	saved    checkpoint
 	snapshot Snapshot
 	record   Record
-	// showsLease is set if the node remembers, and has the lease or a pause that outlasts it.
+	// showsLease is set if the node has lost no data, and has the model's one lease or a pause that outlasts it.
 	showsLease bool
 }
 
@@ -31,9 +32,9 @@ type nodeState struct {
 type input struct {
 	step    step
 	replica replicaID
-	node    nodeID    // node is for a step that calls one.
+	node    nodeID    // node is set if the step calls a node.
 	broken  bool      // broken is set if the connection to that node has ended.
-	peer    replicaID // peer is for hearSkips.
+	peer    replicaID // peer is the replica that tells of its known losses and pauses, in the step hearSkips.
 }
 
 type output struct {
@@ -63,7 +64,7 @@ type cache struct {
 }
 
 func newCache(t *testing.T, b bounds) *cache {
-	ignored := append([]string{"notes.queued"}, ignoredFields...)
+	ignored := append([]string{"notes.queued"}, ignoredFields...) // driver.hashes covers the queued calls.
 	l, err := newLayout(ignored, reflect.TypeFor[Replica](), reflect.TypeFor[Memory](), reflect.TypeFor[notes]())
 	if err != nil {
 		t.Fatal(err)
@@ -112,7 +113,7 @@ func (c *cache) run(in input) output {
 func (c *cache) callNode(d *driver, in input) event {
 	node := &c.nodeStates[in.node]
 	node.saved.restore()
-	// With one connection only, the node would tell the replica that there can be no other. Memory returns no errors.
+	// A second connection keeps the node from telling the replica that it is alone. Memory returns no errors.
 	other, _ := c.memory.Connect(context.Background())
 	defer func() { _ = other.Close() }()
 	conn, _ := c.memory.Connect(context.Background())

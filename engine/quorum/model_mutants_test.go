@@ -12,8 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/mutation"
 )
 
-// neededRules has rules of the protocol, by their comments in the source. Without each, its case must break a promise.
-// Most other rules decide who leads and how soon, or matter only beyond the bounds.
+// neededRules maps a rule of the protocol, by its "rule:" comment in the source, to the case of TestModel that must
+// fail without it. Most other rules decide who leads and how soon, or matter only beyond the bounds of those cases.
 var neededRules = map[string]string{
 	"a node that is out does not vote":                                     "three nodes and a cold start",
 	"a cold start needs all nodes":                                         "three nodes and a cold start",
@@ -29,7 +29,8 @@ var neededRules = map[string]string{
 	"a cold start stores the longest TTL": "one node and a third replica between two losses",
 }
 
-// skipConfirmation stands in for the rule of that name, whose condition is in Replica.campaign.
+// skipConfirmation counts each vote as confirmed without asking the node. The rule's own condition is in
+// Replica.campaign, which the model check does not run. MUTANT is true while the mutant is switched on.
 var skipConfirmation = mutation.Mutant{
 	Name: "all voters still hold their vote",
 	File: "election.go",
@@ -37,7 +38,7 @@ var skipConfirmation = mutation.Mutant{
 	New:  "if MUTANT { l.ballot.confirmedTerm = p.Term } else { l.enqueue(l.confirmVote(p, plan.Cold)) }",
 }
 
-// forgetLongestTTL stands in for a rule that is no condition in the source.
+// forgetLongestTTL removes a rule that is a plain statement, and so has no condition to switch off.
 var forgetLongestTTL = mutation.Mutant{
 	Name: "a cold start stores the longest TTL",
 	File: "loss.go",

@@ -2,8 +2,12 @@
 
 package quorum
 
-// This file has the two promises. Any leader may grant a lease of an hour, once, at any moment. From its commit on,
-// every leader that lacks the lease tries in every state to grant its permit again. That must never be committed.
+// This file has the two promises that the model check (model_test.go) tests in each world, or state of the cluster. Any
+// leader may grant a lease of an hour, once, at any moment. From its commit on, every leader that lacks the lease tries
+// in every world to grant its permit again. That must never be committed.
+//
+// The manual makes one exception. Say A grants the lease and is cut off, the nodes are emptied, and the new replica B
+// is elected. Nobody has reported the lease, so B is excused. When A comes back, B must begin a late pause.
 
 const (
 	promiseToKeep  = "a committed batch survives while a quorum keeps its data"
@@ -14,7 +18,7 @@ const (
 type duties struct {
 	// leaseWritten is set once a leader has made the batch with the lease.
 	leaseWritten bool
-	// quorumLost is set once no quorum of the nodes has remembered. From then on a pause may take the lease's place.
+	// quorumLost is set once most nodes lack data at the same time. From then on a pause may replace the lease.
 	quorumLost bool
 	// excused is set while the manual's exception holds: no server has reported the forgotten lease.
 	excused bool
@@ -25,7 +29,7 @@ type duties struct {
 	reported [replicasMax][replicasMax]nodeSet
 }
 
-// updateDuties is called after each step.
+// updateDuties records how the step s, which caused the event e, changes what the cluster owes.
 func (m *model) updateDuties(w *world, s step, e event) {
 	d := &w.duties
 	r := m.replica(w, s.replica)
@@ -33,7 +37,7 @@ func (m *model) updateDuties(w *world, s step, e event) {
 	case grant:
 		d.leaseWritten = true
 	case emptyNodes, restartNodes:
-		d.quorumLost = d.quorumLost || !m.isQuorum(m.remembering(w))
+		d.quorumLost = d.quorumLost || !m.isQuorum(m.intactNodes(w))
 	case poll:
 		for candidate := range m.replicas {
 			waits := candidate != s.replica && m.replica(w, candidate).stage == awaitingReports
@@ -56,10 +60,10 @@ func (m *model) updateDuties(w *world, s step, e event) {
 	}
 }
 
-// judgeColdStart applies "When no server reports" of web/docs/data-loss.md.
+// judgeColdStart decides whether a cold start is excused, by "When no server reports" of web/docs/data-loss.md.
 func (m *model) judgeColdStart(w *world, candidate uint8, e event) {
 	d := &w.duties
-	if m.isCommitted(w) && !d.excused && !m.mustKnowOfLease(w, candidate, e) {
+	if m.leaseIsCommitted(w) && !d.excused && !m.mustKnowOfLease(w, candidate, e) {
 		d.excused = true
 		d.owesLatePause = true
 	}
@@ -80,12 +84,12 @@ func (m *model) mustKnowOfLease(w *world, candidate uint8, e event) bool {
 			return true
 		}
 	}
-	// A leader may not skip the pause without the word of its follower, however late that is.
+	// A has listed B as its follower. So A may not skip the pause without B's report, however late B is.
 	const a, b = 0, 1
 	return e == skippedPause && m.follower && candidate == a && m.replica(w, b).grantedLease
 }
 
-func (m *model) isCommitted(w *world) bool {
+func (m *model) leaseIsCommitted(w *world) bool {
 	for i := range m.replicas {
 		if m.replica(w, i).grantedLease {
 			return true
@@ -101,7 +105,7 @@ func respectsLease(w *world, r *replicaState) bool {
 
 // brokenPromise returns the promise that a world breaks and the leader that can grant the permit again, or "".
 func (m *model) brokenPromise(w *world) (promise string, leader uint8) {
-	if !m.isCommitted(w) || w.duties.excused {
+	if !m.leaseIsCommitted(w) || w.duties.excused {
 		return "", 0
 	}
 	for i := range m.replicas {
@@ -120,9 +124,9 @@ func (m *model) brokenPromise(w *world) (promise string, leader uint8) {
 // canGrantAgain lets a leader write a second lease to all nodes, in a copy of the world, and reports whether that is
 // committed.
 func (m *model) canGrantAgain(w world, leader uint8) bool {
-	m.move(&w, step{action: grantAgain, replica: leader})
+	m.runReplica(&w, step{action: grantAgain, replica: leader})
 	for n := range m.nodes {
-		m.move(&w, step{action: write, replica: leader, node: n})
+		m.runReplica(&w, step{action: write, replica: leader, node: n})
 	}
 	return m.replica(&w, leader).grantedAgain
 }

@@ -12,11 +12,12 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// This file lets a real Replica take one step at a time, in place of its goroutines. It is the only part of the checker
-// that uses a Replica's private parts. It restates only when a step is due: the real code carries out each step.
+// For the model check (model_test.go), this file lets a real Replica take one step at a time, in place of its
+// goroutines. It is the only part of the checker that uses a Replica's unexported fields. It only decides when a step
+// is due, and the real code carries the step out. A link is the replica's connection to one node.
 
 const (
-	// keyLease is the entry of the one lease that the promises are about.
+	// keyLease is the entry of the one lease whose permit must never be granted twice.
 	keyLease = "lease"
 	leaseTTL = time.Hour
 )
@@ -41,9 +42,10 @@ type notes struct {
 	// queued has what link.calls would have for each node.
 	queued [nodesMax]queuedCall
 
-	sawLease     bool // sawLease is set once it has granted the lease, or seen it or its pause on a node that remembers.
-	grantedLease bool // grantedLease is set once it has committed the lease.
-	grantedAgain bool // grantedAgain is set once it has committed a second lease.
+	// sawLease is set once the replica has granted the lease, or seen the lease or its pause on an intact node.
+	sawLease     bool
+	grantedLease bool // grantedLease is set once the replica has committed the lease.
+	grantedAgain bool // grantedAgain is set once the replica has committed a second lease.
 }
 
 type queuedCall struct {
@@ -59,18 +61,18 @@ type replicaState struct {
 
 	ready        []step  // ready has the steps that the real code is waiting to take.
 	connected    nodeSet // connected has the nodes to which it has a connection.
-	campaignTerm int64   // campaignTerm is that of its last election.
+	campaignTerm int64   // campaignTerm is the term of the replica's last election.
 	reignTerm    int64   // reignTerm is 0 unless it has a reign.
 	serves       bool    // serves is set if its reign takes requests.
 	hasLease     bool    // hasLease is set if the state of its reign has the lease.
 	pauses       bool    // pauses is set if its reign grants nothing until the lease has expired.
-	skips        []Skip
+	skips        []Skip  // skips has the losses and pauses that the replica knows of.
 }
 
 // replicaHashes identifies a state. Each link has a hash of its own, so that the nodes can be compared in any order.
 type replicaHashes struct {
 	links [nodesMax]uint64
-	rest  uint64
+	rest  uint64 // rest is the hash of everything but the links.
 }
 
 // driver runs a Replica.
@@ -103,8 +105,8 @@ func newDriver(index uint8, nodes int, l layout) (d *driver, stop func(), err er
 		return nil, nil, err
 	}
 	synctest.Wait()
-	d.r.spawn = func(func()) {}
-	d.r.newSecret = func() string { return fmt.Sprint(cfg.ID, d.vote.Term) }
+	d.r.spawn = func(func()) {}                                              // A reign starts no goroutines.
+	d.r.newSecret = func() string { return fmt.Sprint(cfg.ID, d.vote.Term) } // A random secret would not repeat.
 	opened := l.save(d.r)
 	return d, func() {
 		opened.restore()
@@ -118,7 +120,7 @@ func (d *driver) now() time.Duration {
 	if d.r.reign == nil {
 		return 0
 	}
-	return 1 << (4 * d.index)
+	return 1 << (4 * d.index) // This is 1, 16 or 256 ns.
 }
 
 // do takes a step that calls no node.
@@ -153,7 +155,7 @@ func (d *driver) do(s step) {
 	}
 }
 
-// await takes the calls that the real code has just queued for the links.
+// await enters the next stage. It moves the calls that the real code has just queued into d.queued, as steps of kind a.
 func (d *driver) await(next stage, a action) {
 	d.stage = next
 	for n, l := range d.r.links {
@@ -228,7 +230,7 @@ func (d *driver) listFollowers(ids string) {
 	d.r.reign.Write([]Entry{{Key: KeyFollowers, Value: ids}}, nil)
 }
 
-// hear gives the replica the skips of another one.
+// hear tells the replica of the losses and pauses that another replica knows. A leader may then stop for a late pause.
 func (d *driver) hear(skips []Skip) event {
 	served := d.serves()
 	d.r.MergeSkips(skips)

@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// This file searches all worlds breadth first, so the first history that breaks a promise is a shortest one.
+// This file has the search of the model check (model_test.go). It visits every world, or state of the cluster, and
+// checks that no permit can be granted twice there. It goes breadth first, so it finds a shortest failing history.
 
 // A case that exceeds one of these numbers fails, before it takes too much memory.
 const (
@@ -29,12 +30,13 @@ func (m *model) search() (worlds int, err error) {
 	seen := map[uint64]struct{}{m.hash(start): {}}
 	arrivals := []arrival{{}}
 	var steps []step
-	for queue, number := []world{start}, int32(0); len(queue) > 0; queue, number = queue[1:], number+1 {
+	queue := []world{start}
+	for number := int32(0); len(queue) > 0; number++ {
 		steps = m.steps(steps[:0], &queue[0])
 		for _, s := range steps {
 			w := queue[0]
 			m.apply(&w, s)
-			if m.isSettled(&w) {
+			if m.isSettled(&w) { // No later world can break a promise.
 				continue
 			}
 			hash := m.hash(w)
@@ -45,13 +47,14 @@ func (m *model) search() (worlds int, err error) {
 			arrivals = append(arrivals, arrival{from: number, step: s})
 			queue = append(queue, w)
 			if promise, _ := m.brokenPromise(&w); promise != "" {
-				return len(seen), fmt.Errorf("broken promise: %s\n%s", promise, m.tell(start, stepsToLast(arrivals)))
+				return len(seen), fmt.Errorf("broken promise: %s\n%s", promise, m.narrate(start, stepsToLast(arrivals)))
 			}
 		}
 		if len(seen) > worldsMax || len(m.replicaStates) > replicaStatesMax {
 			return len(seen), fmt.Errorf("the search gave up at %d states of the cluster and %d of its replicas: "+
 				"narrow the bounds, or see whether a new field belongs in ignoredFields", len(seen), len(m.replicaStates))
 		}
+		queue = queue[1:]
 	}
 	return len(seen), nil
 }
@@ -65,8 +68,8 @@ func stepsToLast(arrivals []arrival) (steps []step) {
 	return steps
 }
 
-// tell puts a history that breaks a promise into words. It counts the terms from 1.
-func (m *model) tell(w world, steps []step) string {
+// narrate puts a history that breaks a promise into words. It counts the terms from 1.
+func (m *model) narrate(w world, steps []step) string {
 	termZero := m.highestTerm(&w) - 1
 	lines := []string{"A leads in term 1, and no other replica has started."}
 	if m.follower {
@@ -90,7 +93,7 @@ func (m *model) tell(w world, steps []step) string {
 	return text.String()
 }
 
-// describe puts a step into words.
+// describe puts a step into words. It subtracts termZero from each term, since real terms are as large as Unix times.
 func (m *model) describe(before, after *world, s step, termZero int64) string {
 	name := replicaName(s.replica)
 	r := m.replica(after, s.replica)

@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// The search must return a replica to an earlier state, and recognise a state that it has seen. This file does both by
-// reflection, so a new field is part of the state unless it is listed here. If a field cannot be saved, or a listed
-// field is gone, the check fails and names it.
+// The model check (model_test.go) must return a replica to an earlier state, and recognise a state that it has seen.
+// This file does both by reflection, so a new field is part of the state unless it is listed here. If a field cannot be
+// saved, or a listed field is gone, the check fails and names it.
 
 // ignoredTypes hold nothing that the protocol decides by.
 var ignoredTypes = []reflect.Type{
@@ -116,7 +116,7 @@ func hashOf[T comparable](value T) uint64 { return maphash.Comparable(hashSeed, 
 
 func combine(a, b uint64) uint64 { return hashOf([2]uint64{a, b}) }
 
-// hash returns the hash of the object behind a pointer. It leaves out the other objects, which may include that one.
+// hash returns the hash of the object behind a pointer. It follows no pointer in others, except pointer itself.
 func (l layout) hash(pointer any, others ...any) uint64 {
 	w := walk{layout: l, visited: append(slices.Clip(others), pointer)}
 	return w.hash(reflect.ValueOf(pointer).Elem())
@@ -176,11 +176,15 @@ func (w *walk) save(c checkpoint, v reflect.Value) checkpoint {
 	case kind == reflect.Pointer && w.enter(v):
 		object := v.Elem()
 		saved := copyOf(object)
-		return w.save(append(c, func() { object.Set(saved) }), object)
+		c = append(c, func() { object.Set(saved) })
+		return w.save(c, object)
 	case kind == reflect.Struct:
 		for _, i := range w.layout[v.Type()] {
-			if field := v.Field(i); field.Kind() > reflect.Array && field.Kind() != reflect.String {
-				c = w.save(c, reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()) // This makes it writable.
+			field := v.Field(i)
+			// The kinds before Array are bools and numbers, and newLayout allows no arrays.
+			if field.Kind() > reflect.Array && field.Kind() != reflect.String {
+				writable := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
+				c = w.save(c, writable)
 			}
 		}
 	case kind == reflect.Slice && v.Len() > 0:
@@ -194,10 +198,11 @@ func (w *walk) save(c checkpoint, v reflect.Value) checkpoint {
 		table := copyOf(v)
 		c = append(c, table.Clear)
 		for key, value := range v.Seq2() {
-			c = w.save(append(c, func() { table.SetMapIndex(key, value) }), copyOf(value))
+			c = append(c, func() { table.SetMapIndex(key, value) })
+			c = w.save(c, copyOf(value))
 		}
 	case kind == reflect.Chan:
-		// A channel that was closed since cannot be opened again.
+		// A channel that was closed since cannot be opened again, so the restore makes a new one.
 		return append(c, func() { v.Set(reflect.MakeChan(v.Type(), v.Cap())) })
 	}
 	return c

@@ -14,6 +14,7 @@ import (
 // The model check tries every order of the steps of real replicas and nodes. It is a bounded check, and no proof.
 // modelCases has the bounds: up to three nodes, three replicas, two elections after the first, two losses of data, and
 // one lease. Any replica may campaign at any moment, and one that takes no more steps has crashed or is cut off.
+// Two promises must hold: the lease survives while a quorum keeps its data, and otherwise grants pause for its TTL.
 //
 // The check leaves these things to the simulations and the other tests:
 //
@@ -38,7 +39,7 @@ import (
 //   - model_cache_test.go and model_state_test.go save states and recognise them.
 //   - model_mutants_test.go takes rules out of the protocol, and sees the search fail.
 
-// bounds limits what can happen. Each case begins when A has been elected on empty nodes.
+// bounds limits what can happen. The replicas are A, B and C. Each case begins when A has been elected on empty nodes.
 type bounds struct {
 	nodes    uint8
 	replicas uint8
@@ -46,21 +47,21 @@ type bounds struct {
 	// No other leader lists its followers, so only A can skip a pause.
 	follower bool
 
-	// elections counts those after A's first, and electionsEach those of each replica.
+	// elections limits the elections after A's first one, and electionsEach limits them for each replica.
 	elections     uint8
 	electionsEach uint8
 	// stepDowns lets a leader step down during an election of its own.
 	stepDowns bool
-	// polls counts those on open connections. Each new connection begins with a poll that does not count.
+	// polls limits the polls on open connections. Each new connection begins with a poll that does not count.
 	polls uint8
-	// pollsOnlyToReport allows those only while another replica waits for reports.
+	// pollsOnlyToReport allows such polls only while another replica's cold start waits for reports of lost leases.
 	pollsOnlyToReport bool
 	// comebacks lets a replica connect to the leader after a loss that nobody has reported.
 	comebacks bool
 
 	// losses counts how often nodes lose data. Each loss hits any set of nodes at once.
 	losses uint8
-	// quorumKeepsData allows only losses after which a quorum still remembers.
+	// quorumKeepsData allows only losses after which a quorum of the nodes still has its data.
 	quorumKeepsData bool
 	// restarts lets nodes restart from snapshots that they took at any moment. Otherwise they are only emptied.
 	restarts bool
@@ -71,7 +72,7 @@ const unlimited = math.MaxUint8
 var modelCases = []struct {
 	name    string
 	bounds  bounds
-	reaches []event // reaches shows that the bounds leave room for what the case is about.
+	reaches []event // reaches has events that must occur, which shows that the bounds are wide enough.
 	alone   bool    // alone is for a case that needs most of the memory, so that no other runs beside it.
 }{
 	{

@@ -4,7 +4,8 @@ package quorum
 
 import "math/bits"
 
-// This file says what a state of the whole cluster is, which steps can follow it, and what they do.
+// For the model check (model_test.go), this file defines a world, which is a state of the whole cluster, and the steps
+// that lead from one world to the next. The replicas are A, B and C, and they grant a single lease.
 
 const (
 	nodesMax    = 3
@@ -36,12 +37,12 @@ const (
 	// A replica acts by itself.
 	campaign
 	countVotes
-	endWait
+	endWait // A candidate stops waiting for the other replicas' reports of lost leases.
 	stepDown
 	grant
-	grantAgain
+	grantAgain // A leader grants the lease's permit a second time, which must never commit.
 
-	// Two replicas talk. hearSkips is only a part of comeBack.
+	// A replica comes back to the leader. As a part of that, each hears the losses and pauses ("skips") of the other.
 	comeBack
 	hearSkips
 
@@ -103,11 +104,12 @@ type world struct {
 	polls     uint8
 
 	// Nobody else can see that a replica has ended its wait or made a batch. So that step may as well come right before
-	// the replica's next one, and the search tries no other order. While hasTurn is set, only the replica turn moves.
+	// the replica's next one, and the search tries no other order. While hasTurn is set, turn is the index of the
+	// only replica that may take a step.
 	hasTurn bool
 	turn    uint8
 
-	duties duties
+	duties duties // duties is what the cluster owes the holder of the lease.
 }
 
 // model is a case whose states are searched.
@@ -126,22 +128,22 @@ func (m *model) isQuorum(nodes nodeSet) bool { return nodes.size() > m.nodes/2 }
 // start returns the world in which A has been elected on empty nodes, and has listed its followers.
 func (m *model) start() (w world) {
 	const a, b = 0, 1
-	m.saveNode()
+	m.saveNode() // The empty node gets the ID 0, so all nodes of w are empty.
 	for i, d := range m.drivers {
 		w.replicas[i] = m.saveReplica(d)
 	}
 	pollAll := func(replica uint8) {
 		for n := range m.nodes {
-			m.move(&w, step{action: poll, replica: replica, node: n})
+			m.runReplica(&w, step{action: poll, replica: replica, node: n})
 		}
 	}
 	runA := func() {
 		for len(m.replica(&w, a).ready) > 0 {
-			m.move(&w, m.replica(&w, a).ready[0])
+			m.runReplica(&w, m.replica(&w, a).ready[0])
 		}
 	}
 	pollAll(a)
-	m.move(&w, step{action: campaign, replica: a})
+	m.runReplica(&w, step{action: campaign, replica: a})
 	runA()
 	m.drivers[a].restore(m.replica(&w, a))
 	if m.follower {
@@ -180,7 +182,7 @@ func (m *model) steps(steps []step, w *world) []step {
 		steps = append(steps, step{action: takeSnapshots})
 	}
 	for nodes := nodeSet(1); nodes < 1<<m.nodes; nodes++ {
-		if m.quorumKeepsData && !m.isQuorum(m.remembering(w)&^nodes) {
+		if m.quorumKeepsData && !m.isQuorum(m.intactNodes(w)&^nodes) {
 			continue
 		}
 		steps = append(steps, step{action: emptyNodes, nodes: nodes})
@@ -238,7 +240,7 @@ func (m *model) electionsAreOver(w *world) bool {
 	return !m.hasElectionsLeft(w)
 }
 
-// awaitsReportsOf reports whether another replica is in the second of a cold start.
+// awaitsReportsOf reports whether a replica other than reporter is waiting for reports in a cold start.
 func (m *model) awaitsReportsOf(w *world, reporter uint8) bool {
 	for i := range m.replicas {
 		if i != reporter && m.replica(w, i).stage == awaitingReports {
@@ -255,7 +257,7 @@ func (m *model) highestTerm(w *world) (term int64) {
 	return term
 }
 
-func (m *model) remembering(w *world) (nodes nodeSet) {
+func (m *model) intactNodes(w *world) (nodes nodeSet) {
 	for n := range m.nodes {
 		if m.node(w, n).record.Remembers {
 			nodes.add(n)
@@ -277,7 +279,7 @@ func (m *model) isInCharge(w *world, i uint8) bool {
 	return r.serves
 }
 
-// apply takes a step.
+// apply takes any step in w, counts it against the bounds, and updates the duties.
 func (m *model) apply(w *world, s step) (e event) {
 	switch s.action {
 	case takeSnapshots:
@@ -289,29 +291,29 @@ func (m *model) apply(w *world, s step) (e event) {
 		e = m.comeBack(w, s)
 	case campaign:
 		w.campaigns[s.replica]++
-		e = m.move(w, s)
+		e = m.runReplica(w, s)
 	case poll:
 		connects := !m.replica(w, s.replica).connected.has(s.node) || w.broken[s.replica].has(s.node)
 		if !connects && m.polls != unlimited {
 			w.polls++
 		}
-		e = m.move(w, s)
+		e = m.runReplica(w, s)
 	default:
-		e = m.move(w, s)
+		e = m.runReplica(w, s)
 	}
 	w.hasTurn, w.turn = false, 0
 	if s.action == endWait || s.action == grant {
 		w.hasTurn, w.turn = true, s.replica
 	}
 	m.updateDuties(w, s, e)
-	if e != noEvent && m.isCommitted(w) {
+	if e != noEvent && m.leaseIsCommitted(w) {
 		m.reached[e] = true
 	}
 	return e
 }
 
-// move lets the real code of a replica take a step.
-func (m *model) move(w *world, s step) event {
+// runReplica lets the real code of a replica take a step, without the bookkeeping of apply.
+func (m *model) runReplica(w *world, s step) event {
 	in := input{step: s, replica: w.replicas[s.replica]}
 	if s.action.callsNode() {
 		in.node = w.nodes[s.node]
@@ -358,7 +360,7 @@ func (m *model) comeBack(w *world, s step) event {
 	for n := range m.nodes {
 		// The first poll may only find that the connection is broken.
 		for range 2 {
-			m.move(w, step{action: poll, replica: s.replica, node: n})
+			m.runReplica(w, step{action: poll, replica: s.replica, node: n})
 		}
 	}
 	hear := func(listener, peer uint8) event {
@@ -390,7 +392,7 @@ func (m *model) hash(w world) uint64 {
 				column.reported[i][reporter] = w.duties.reported[i][reporter].has(n)
 			}
 		}
-		nodes += hashOf(column)
+		nodes += hashOf(column) // A sum does not depend on the order.
 	}
 	sum := nodes
 	for i := range m.replicas {

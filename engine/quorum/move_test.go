@@ -12,7 +12,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// subset is the cluster of the nodes with these letters.
+// These tests are about Move, which takes a cluster to another list of nodes, and about Restore. newCluster makes nodes
+// in memory with the names a, b, c and so on. RestsUntil is the end of a reign's pause of grants, or 0.
+
+// subset returns a cluster of some of the same nodes: subset("abd") has the nodes a, b and d.
 func (c *cluster) subset(names string) *cluster {
 	sub := &cluster{t: c.t, began: c.began, size: len(names)}
 	for _, name := range names {
@@ -21,6 +24,7 @@ func (c *cluster) subset(names string) *cluster {
 	return sub
 }
 
+// wired returns the nodes behind new wires, which pass every call through fault. With nil, the calls just arrive.
 func (c *cluster) wired(fault quorumtest.Fault) (nodes []quorum.Node) {
 	for _, node := range c.nodes {
 		w := quorumtest.NewWire(node)
@@ -30,8 +34,8 @@ func (c *cluster) wired(fault quorumtest.Fault) (nodes []quorum.Node) {
 	return nodes
 }
 
-// serve runs a replica for a while, has it write the entries, and returns its reign; nil and the reason if it does not
-// get to lead.
+// serve starts a replica, has it commit the entries, stops it, and returns its ended reign. It returns an error if the
+// replica does not get to lead.
 func (c *cluster) serve(entries ...quorum.Entry) (*quorum.Reign, error) {
 	return c.serveWith(func(cfg *quorum.Config) { cfg.Check = readable }, entries...)
 }
@@ -46,7 +50,7 @@ func (c *cluster) serveWith(option func(*quorum.Config), entries ...quorum.Entry
 	}
 	reign := r.awaitReign(c.t)
 	write(c.t, reign, entries...)
-	time.Sleep(2 * time.Second) // all nodes catch up
+	time.Sleep(2 * time.Second) // All nodes catch up.
 	return reign, nil
 }
 
@@ -59,6 +63,7 @@ func (c *cluster) mustServe(entries ...quorum.Entry) *quorum.Reign {
 	return reign
 }
 
+// readable is a Config.Check that accepts every value but "garbage".
 func readable(_, value string) error {
 	if value == "garbage" {
 		return errors.New("unreadable")
@@ -67,11 +72,12 @@ func readable(_, value string) error {
 }
 
 var (
-	heldLease = []quorum.Entry{{"lease", "held"}, {quorum.KeyLongest, "3600000"}}
+	heldLease = []quorum.Entry{{"lease", "held"}, {quorum.KeyLongest, "3600000"}} // This is a lease of an hour.
 	errKilled = errors.New("killed")
 )
 
-// killedAfter lets so many calls change a node, and no more.
+// killedAfter simulates a move or restore that is killed after the given number of changes to nodes. Later changes fail
+// with errKilled, so killedAfter(0) shows whether an operation is refused before its first change.
 func killedAfter(changes int) quorumtest.Fault {
 	return func(_ context.Context, op string, deliver func() error) error {
 		if op == "promise" || op == "put" || op == "end" {
@@ -88,8 +94,12 @@ func move(from, to *cluster, fault quorumtest.Fault) error {
 	return quorum.Move(from.t.Context(), quorum.MoveConfig{From: from.wired(fault), To: to.wired(fault)})
 }
 
+// A move is killed after 0, 1, 2 and more changes, until it finishes. Before it is repeated, a replica tries to serve
+// on each list. If both could, each would grant the same permits. What either commits must survive the second move.
 func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.T) {
-	for _, lists := range [][2]string{{"a", "b"}, {"a", "bcd"}, {"a", "abc"}, {"abc", "abcde"}, {"abc", "abd"}, {"abc", "def"}, {"abcde", "a"}} {
+	for _, lists := range [][2]string{
+		{"a", "b"}, {"a", "bcd"}, {"a", "abc"}, {"abc", "abcde"}, {"abc", "abd"}, {"abc", "def"}, {"abcde", "a"},
+	} {
 		t.Run(lists[0]+" to "+lists[1], func(t *testing.T) {
 			for steps, done := 0, false; !done && !t.Failed(); steps++ {
 				testenv.VirtualTime(t, func(t *testing.T) {
@@ -101,11 +111,11 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 					if !done && !errors.Is(err, errKilled) {
 						t.Fatalf("move killed after %d steps: %v, want success or errKilled", steps, err)
 					}
-					between := "" // what was committed between the two runs
+					between := "" // This names the lists that served. No stored value can match "oldnew".
 					if _, err := from.serve(quorum.Entry{"between", "old"}); err == nil {
 						between += "old"
 					}
-					if steps > 0 { // before, the new nodes are just empty
+					if steps > 0 { // Before the first change, empty new nodes would start a cluster of their own.
 						if _, err := to.serve(quorum.Entry{"between", "new"}); err == nil {
 							between += "new"
 						}
@@ -152,7 +162,7 @@ func TestAMoveStopsTheLeaderAndDoesWithoutADeadNode(t *testing.T) {
 		write(t, reign, heldLease...)
 		time.Sleep(time.Second)
 		cfg := quorum.MoveConfig{From: from.wired(nil), To: to.wired(nil)}
-		cfg.From[c].(*quorumtest.Wire).Set(quorumtest.Silence)
+		cfg.From[c].(*quorumtest.Wire).Set(quorumtest.Silence) // Node c is dead.
 		if err := quorum.Move(t.Context(), cfg); err != nil {
 			t.Fatal(err)
 		}
@@ -165,6 +175,7 @@ func TestAMoveStopsTheLeaderAndDoesWithoutADeadNode(t *testing.T) {
 	})
 }
 
+// There are three clusters, on abc, on d and on e. The nodes f and g are empty.
 func TestARefusedMoveChangesNothing(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 7)
@@ -172,16 +183,20 @@ func TestARefusedMoveChangesNothing(t *testing.T) {
 			nodes.subset(list).mustServe(quorum.Entry{"list", list})
 		}
 		for lists, want := range map[[2]string]error{
-			{"abc", "abd"}: quorum.ErrOtherCluster, {"d", "e"}: quorum.ErrOtherCluster, {"a", "f"}: quorum.ErrOtherCluster, {"f", "g"}: quorum.ErrNoState,
+			{"abc", "abd"}: quorum.ErrOtherCluster,
+			{"d", "e"}:     quorum.ErrOtherCluster,
+			{"a", "f"}:     quorum.ErrOtherCluster,
+			{"f", "g"}:     quorum.ErrNoState,
 		} {
-			if err := move(nodes.subset(lists[0]), nodes.subset(lists[1]), killedAfter(0)); !errors.Is(err, want) {
+			err := move(nodes.subset(lists[0]), nodes.subset(lists[1]), killedAfter(0))
+			if !errors.Is(err, want) {
 				t.Errorf("%v: %v, want %v", lists, err, want)
 			}
 		}
 		if err := move(nodes.subset("d"), nodes.subset("f"), nil); err != nil {
 			t.Fatal(err)
 		}
-		nodes.subset("f").nodes[0].Forget()
+		nodes.subset("f").nodes[0].Forget() // Even now, the outdated state on d must not be used again.
 		for _, to := range []string{"d", "f", "g"} {
 			if err := move(nodes.subset("d"), nodes.subset(to), killedAfter(0)); !errors.Is(err, quorum.ErrMoved) {
 				t.Errorf("the old store moves again, to %s: %v, want ErrMoved", to, err)
@@ -190,6 +205,7 @@ func TestARefusedMoveChangesNothing(t *testing.T) {
 	})
 }
 
+// After ten changes, the move is in the middle of its copy. A move from the old list to itself takes it back.
 func TestAnInterruptedMoveCanBeTakenBack(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 6)
@@ -207,6 +223,7 @@ func TestAnInterruptedMoveCanBeTakenBack(t *testing.T) {
 	})
 }
 
+// With one damaged node, a quorum is intact. With two, the last node might lack a lease. With three, nothing is left.
 func TestAMoveSkipsDamageAndWaitsIfLeasesMayBeLost(t *testing.T) {
 	for damaged := 1; damaged <= 3; damaged++ {
 		testenv.VirtualTime(t, func(t *testing.T) {
@@ -220,7 +237,9 @@ func TestAMoveSkipsDamageAndWaitsIfLeasesMayBeLost(t *testing.T) {
 				t.Fatalf("move with %d damaged nodes: %v, want ErrDamaged exactly with 3", damaged, err)
 			}
 			if damaged < 3 {
-				if next := to.mustServe(); next.State()["lease"] != "held" || (next.RestsUntil() > 0) != (damaged == 2) {
+				next := to.mustServe()
+				pauses, wantPause := next.RestsUntil() > 0, damaged == 2
+				if next.State()["lease"] != "held" || pauses != wantPause {
 					t.Errorf("%d damaged nodes: state %v, pause until %v; want lease=held, and a pause exactly with 2",
 						damaged, next.State(), next.RestsUntil())
 				}
@@ -229,9 +248,11 @@ func TestAMoveSkipsDamageAndWaitsIfLeasesMayBeLost(t *testing.T) {
 	}
 }
 
+// restore rebuilds the cluster from the readable entries on its own nodes, with a pause of five hours.
 func (c *cluster) restore(fault quorumtest.Fault) (quorum.Restored, error) {
 	wait := func(map[string]string) time.Duration { return 5 * time.Hour }
-	return quorum.Restore(c.t.Context(), quorum.RestoreConfig{Nodes: c.wired(fault), Salvage: true, Wait: wait, Check: readable})
+	cfg := quorum.RestoreConfig{Nodes: c.wired(fault), Salvage: true, Wait: wait, Check: readable}
+	return quorum.Restore(c.t.Context(), cfg)
 }
 
 func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {

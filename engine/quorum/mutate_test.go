@@ -10,7 +10,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/mutation"
 )
 
-// planted are bugs that are no missing rule: a piece of the source, and what replaces it.
+// planted lists the bugs that cannot be made by switching off a rule. In file, the text wrong replaces the text right.
+// doc.go explains the terms in the names.
 var planted = []struct{ name, file, right, wrong string }{
 	{"the last voter's TTL replaces a longer one", "internal/election/plan.go", "longest = max(longest, n.Longest)", "longest = n.Longest"},
 	{"a cold start waits only if a quorum may be foreign", "internal/election/campaign.go", "s.count(s.MayBeForeign) == 0", "s.count(s.MayBeForeign) < s.quorum()"},
@@ -70,7 +71,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"an acknowledged batch is not kept in mind", "../redisnode/conn.go", "c.node.history.setLastBatch(last)", ""},
 }
 
-// The simulations are left out, because each rule has a schedule of its own.
+// The simulations are left out, because each rule must have a test with a fixed order of events.
 var (
 	protocolTests = mutation.Suite{Dir: ".", Skip: "Simulation"}
 	nodeTests     = mutation.Suite{Dir: "./nodetest"}
@@ -86,7 +87,8 @@ var suitesByDir = map[string][]mutation.Suite{
 	"../redisnode":      {redisTests},
 }
 
-// TestMutants takes each rule out of the source, or plants a bug, and sees a test fail.
+// TestMutants checks that the tests notice a broken protocol. A rule is a condition in the source with a "rule:"
+// comment. Each mutant switches off one rule or plants one bug, and some test must then fail.
 func TestMutants(t *testing.T) {
 	mutants := mutation.NewSet(t)
 	for dir, suites := range suitesByDir {

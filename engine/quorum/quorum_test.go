@@ -16,7 +16,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// cluster is some nodes in memory and the replicas that a test starts.
+// This file has the basic tests of elections and replication, and the cluster on which the other test files build.
+
+// cluster is a list of nodes in memory, named a, b, c and so on. A test starts replicas on them.
 type cluster struct {
 	t     *testing.T
 	began time.Time
@@ -32,29 +34,32 @@ func newCluster(t *testing.T, size int) *cluster {
 	return c
 }
 
-// replica is a quorum.Replica with its own wires to the nodes.
+// replica is a quorum.Replica with one wire to each node. A test sets a fault on a wire to delay or fail the calls.
 type replica struct {
 	*quorum.Replica
 	name   string
 	wires  []*quorumtest.Wire
-	reigns chan *quorum.Reign // its reigns
+	reigns chan *quorum.Reign // reigns gets each reign of the replica as it begins.
 }
 
 func (c *cluster) start(name string, options ...func(*quorum.Config)) *replica {
 	return c.open(name, quorum.Open, options)
 }
 
-func (c *cluster) open(name string, open func(quorum.Config) (*quorum.Replica, error), options []func(*quorum.Config)) *replica {
+func (c *cluster) open(
+	name string, open func(quorum.Config) (*quorum.Replica, error), options []func(*quorum.Config),
+) *replica {
 	r := &replica{name: name, reigns: make(chan *quorum.Reign, 100)}
-	cfg := quorum.Config{ID: name, Announce: "http://" + name, Now: func() time.Duration { return time.Since(c.began) + time.Hour }}
+	now := func() time.Duration { return time.Since(c.began) + time.Hour }
+	cfg := quorum.Config{ID: name, Announce: "http://" + name, Now: now}
 	for _, node := range c.nodes {
 		w := quorumtest.NewWire(node)
 		r.wires = append(r.wires, w)
 		cfg.Nodes = append(cfg.Nodes, w)
 	}
-	cfg.Lead = func(term *quorum.Reign) {
-		r.reigns <- term
-		<-term.Done()
+	cfg.Lead = func(reign *quorum.Reign) {
+		r.reigns <- reign
+		<-reign.Done()
 	}
 	for _, o := range options {
 		o(&cfg)
@@ -70,40 +75,41 @@ func (c *cluster) open(name string, open func(quorum.Config) (*quorum.Replica, e
 func (r *replica) awaitReign(t *testing.T) *quorum.Reign {
 	t.Helper()
 	select {
-	case term := <-r.reigns:
-		return term
+	case reign := <-r.reigns:
+		return reign
 	case <-time.After(time.Minute):
 		t.Fatalf("%s does not lead: %+v", r.name, r.Nodes())
 		return nil
 	}
 }
 
-// write returns when the batch is committed.
-func write(t *testing.T, term *quorum.Reign, entries ...quorum.Entry) {
+// write writes the entries as one batch, and waits for its commit.
+func write(t *testing.T, reign *quorum.Reign, entries ...quorum.Entry) {
 	t.Helper()
 	committed := make(chan struct{})
-	term.Write(entries, func() { close(committed) })
+	reign.Write(entries, func() { close(committed) })
 	select {
 	case <-committed:
-	case <-term.Done():
+	case <-reign.Done():
 		t.Fatal("the reign ended before the batch was committed")
 	}
 }
 
+// A first start waits a second for other replicas to report a loss, unless the replica is alone on a single node.
 func TestTheFirstStart(t *testing.T) {
-	for size, most := range map[int]time.Duration{1: 0, 3: 1200 * time.Millisecond, 5: 1200 * time.Millisecond} {
+	for size, within := range map[int]time.Duration{1: 0, 3: 1200 * time.Millisecond, 5: 1200 * time.Millisecond} {
 		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				r := newCluster(t, size).start("r1")
 				defer r.Close()
 				began := time.Now()
-				term := r.awaitReign(t)
-				write(t, term, quorum.Entry{"x", "1"})
-				if took := time.Since(began); took > most {
-					t.Errorf("it took %v, want at most %v", took, most)
+				reign := r.awaitReign(t)
+				write(t, reign, quorum.Entry{"x", "1"})
+				if took := time.Since(began); took > within {
+					t.Errorf("it took %v, want at most %v", took, within)
 				}
-				if term.RestsUntil() != 0 {
-					t.Errorf("grants pause until %v, want no pause", term.RestsUntil())
+				if reign.RestsUntil() != 0 {
+					t.Errorf("grants pause until %v, want no pause", reign.RestsUntil())
 				}
 				if leader, _ := r.Leader(); !leader.Self || leader.ID != "r1" || leader.Announce != "http://r1" {
 					t.Errorf("Leader = %+v, want this replica, r1 at http://r1", leader)
@@ -122,9 +128,9 @@ func TestReplicasThatStartTogetherAgreeSoon(t *testing.T) {
 			led := make(chan struct{}, 100)
 			for i := range 3 {
 				r := c.start(fmt.Sprint("r", i), func(cfg *quorum.Config) {
-					cfg.Lead = func(term *quorum.Reign) {
+					cfg.Lead = func(reign *quorum.Reign) {
 						led <- struct{}{}
-						<-term.Done()
+						<-reign.Done()
 					}
 					for _, node := range cfg.Nodes {
 						node.(*quorumtest.Wire).Set(func(_ context.Context, _ string, deliver func() error) error {
@@ -140,11 +146,13 @@ func TestReplicasThatStartTogetherAgreeSoon(t *testing.T) {
 		})
 	}
 	took /= starts
-	if took > 1300*time.Millisecond { // one alone takes 1.1 s
+	if took > 1300*time.Millisecond { // A single replica takes 1.1 s.
 		t.Errorf("it took %v on average, want at most 1.3s", took)
 	}
 }
 
+// The follower's calls take 1.9 s, just under their timeout of 2 s. So its news of the leader can be older than the
+// election timeout, which it must not take for the leader's silence.
 func TestAReplicaThatHearsLateLeavesTheLeaderAlone(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
@@ -170,9 +178,9 @@ func TestAReplicaThatHearsLateLeavesTheLeaderAlone(t *testing.T) {
 
 func TestTheNextLeader(t *testing.T) {
 	for name, test := range map[string]struct {
-		end  func(*replica)
-		most time.Duration
-		why  string
+		end    func(*replica)
+		within time.Duration
+		why    string
 	}{
 		"after one that stops": {func(r *replica) { r.Close() }, 300 * time.Millisecond, "handover"},
 		"after one that dies": {func(r *replica) {
@@ -186,34 +194,35 @@ func TestTheNextLeader(t *testing.T) {
 				c := newCluster(t, 3)
 				first := c.start("first")
 				defer first.Close()
-				term := first.awaitReign(t)
-				write(t, term, quorum.Entry{"x", "1"})
+				reign := first.awaitReign(t)
+				write(t, reign, quorum.Entry{"x", "1"})
 				second := c.start("second")
 				defer second.Close()
 				time.Sleep(10 * time.Second)
-				if leader, _ := second.Leader(); leader.ID != "first" || leader.Announce != "http://first" || leader.Self {
+				leader, _ := second.Leader()
+				if leader.ID != "first" || leader.Announce != "http://first" || leader.Self {
 					t.Errorf("Leader = %+v, want the other replica, first at http://first", leader)
 				}
-				clock := term.Clock()
+				clock := reign.Clock()
 				began := time.Now()
 				test.end(first)
 				next := second.awaitReign(t)
-				if took := time.Since(began); took > test.most {
-					t.Errorf("the takeover took %v, want at most %v", took, test.most)
+				if took := time.Since(began); took > test.within {
+					t.Errorf("the takeover took %v, want at most %v", took, test.within)
 				}
-				if term.Why() != "cold_start" || next.Why() != test.why {
-					t.Errorf("elected for %s, then for %s; want cold_start, then %s", term.Why(), next.Why(), test.why)
+				if reign.Why() != "cold_start" || next.Why() != test.why {
+					t.Errorf("elected for %s, then for %s; want cold_start, then %s", reign.Why(), next.Why(), test.why)
 				}
-				if next.State()["x"] != "1" || next.Term() <= term.Term() {
+				if next.State()["x"] != "1" || next.Term() <= reign.Term() {
 					t.Errorf("term %d after %d with %v, want a later term with x=1",
-						next.Term(), term.Term(), next.State())
+						next.Term(), reign.Term(), next.State())
 				}
 				if late := clock + time.Since(began) - next.Clock(); late < 0 || late > 2500*time.Millisecond {
 					t.Errorf("the clock is %v late, want 0 to 2.5s", late)
 				}
 				time.Sleep(2 * time.Second)
 				select {
-				case <-term.Done():
+				case <-reign.Done():
 				default:
 					t.Error("the first reign is not over")
 				}
@@ -227,13 +236,13 @@ func TestANodeThatFailsSlowsNobody(t *testing.T) {
 		c := newCluster(t, 3)
 		r := c.start("r1")
 		defer r.Close()
-		term := r.awaitReign(t)
+		reign := r.awaitReign(t)
 		time.Sleep(5 * time.Second)
 		expect := func(state, reason string) {
 			t.Helper()
-			for range 100 { // writes and waits for its answers
+			for range 100 { // For 5 s, no write may wait for node b, whose status settles meanwhile.
 				began := time.Now()
-				write(t, term, quorum.Entry{"x", "1"})
+				write(t, reign, quorum.Entry{"x", "1"})
 				if took := time.Since(began); took > 0 {
 					t.Errorf("a write took %v, want no delay", took)
 				}
@@ -263,7 +272,7 @@ func TestANodeThatFailsSlowsNobody(t *testing.T) {
 			t.Error("the node was not filled again")
 		}
 		select {
-		case <-term.Done():
+		case <-reign.Done():
 			t.Error("the reign ended")
 		default:
 		}
@@ -280,24 +289,34 @@ func (a alias) Name() string { return a.name }
 
 func TestReadySaysWhyThereIsNoLeader(t *testing.T) {
 	for name, test := range map[string]struct {
-		err      error // of connections
-		before   string
-		twice    bool // b is another name of a
-		text     string
-		hopeless bool
+		err          error  // err is the result of every call to a node.
+		otherCluster string // otherCluster names a cluster that the nodes already belong to.
+		twice        bool   // twice lists node a again, under the name b.
+		want         string
+		failsAtOnce  bool // failsAtOnce is set if only an operator can help, so Ready does not wait.
 	}{
-		"a node with two names": {twice: true, text: "it is listed twice, under two names"},
-		"a missing right":       {err: fmt.Errorf("%w: the user lacks +eval", quorum.ErrInvalidNode), text: "a: the node cannot be used as it is configured: the user lacks +eval; b: ", hopeless: true},
-		"another cluster":       {before: "a b z", text: "it belongs to a b z", hopeless: true},
-		"nobody there":          {err: syscall.ECONNREFUSED, text: "no leader, 2 of 3 nodes are needed: a: connection refused; b: connection refused; c: connection refused"},
+		"a node with two names": {twice: true, want: "it is listed twice, under two names"},
+		"a missing right": {
+			err:         fmt.Errorf("%w: the user lacks +eval", quorum.ErrInvalidNode),
+			want:        "a: the node cannot be used as it is configured: the user lacks +eval; b: ",
+			failsAtOnce: true,
+		},
+		"another cluster": {otherCluster: "a b z", want: "it belongs to a b z", failsAtOnce: true},
+		"nobody there": {
+			err: syscall.ECONNREFUSED,
+			want: "no leader, 2 of 3 nodes are needed: " +
+				"a: connection refused; b: connection refused; c: connection refused",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				c := newCluster(t, 3)
-				if test.before != "" {
+				if test.otherCluster != "" {
 					for _, node := range c.nodes {
 						conn, _ := node.Connect(t.Context())
-						if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1, Replica: "x"}, quorum.Cluster{Name: test.before}); err != nil {
+						vote := quorum.Promise{Term: 1, Replica: "x"}
+						_, err := conn.Promise(t.Context(), vote, quorum.Cluster{Name: test.otherCluster})
+						if err != nil {
 							t.Fatal(err)
 						}
 					}
@@ -308,7 +327,8 @@ func TestReadySaysWhyThereIsNoLeader(t *testing.T) {
 					}
 					if test.err != nil {
 						for _, node := range cfg.Nodes {
-							node.(*quorumtest.Wire).Set(func(context.Context, string, func() error) error { return test.err })
+							fail := func(context.Context, string, func() error) error { return test.err }
+							node.(*quorumtest.Wire).Set(fail)
 						}
 					}
 				})
@@ -316,10 +336,10 @@ func TestReadySaysWhyThereIsNoLeader(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 				defer cancel()
 				err := r.Ready(ctx)
-				if err == nil || !strings.Contains(err.Error(), test.text) {
-					t.Errorf("%v, want %q", err, test.text)
+				if err == nil || !strings.Contains(err.Error(), test.want) {
+					t.Errorf("%v, want %q", err, test.want)
 				}
-				if test.hopeless != (ctx.Err() == nil) {
+				if test.failsAtOnce != (ctx.Err() == nil) {
 					t.Error("it tells at once if only a person can help, and only then")
 				}
 			})
@@ -339,12 +359,14 @@ func TestDurableNodesRememberAfterARestart(t *testing.T) {
 		}
 		second := c.start("second", durable)
 		defer second.Close()
-		if term := second.awaitReign(t); term.RestsUntil() != 0 || term.State()["x"] != "1" {
-			t.Errorf("rests until %v, state %v; want no pause and x=1", term.RestsUntil(), term.State())
+		if reign := second.awaitReign(t); reign.RestsUntil() != 0 || reign.State()["x"] != "1" {
+			t.Errorf("rests until %v, state %v; want no pause and x=1", reign.RestsUntil(), reign.State())
 		}
 	})
 }
 
+// A restart of nodes that are not durable counts as a loss, so grants pause (rest) for the longest TTL, 30 s. The
+// leader then changes every 10 s. Each must go on with what is left of the pause, and neither drop nor restart it.
 func TestTheNextLeaderRestsToo(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
@@ -354,11 +376,12 @@ func TestTheNextLeaderRestsToo(t *testing.T) {
 		for _, node := range c.nodes {
 			node.Restart(node.Snapshot())
 		}
-		for rests := 30 * time.Second; rests > 0; rests -= 10 * time.Second {
-			next := c.start(fmt.Sprint("with-", rests))
-			term := next.awaitReign(t)
-			if left := term.RestsUntil() - term.Clock(); left > rests+5*time.Second || left < rests-time.Second {
-				t.Errorf("%v are left, want %v", left, rests)
+		for wantPause := 30 * time.Second; wantPause > 0; wantPause -= 10 * time.Second {
+			next := c.start(fmt.Sprint("with-", wantPause))
+			reign := next.awaitReign(t)
+			left := reign.RestsUntil() - reign.Clock()
+			if left > wantPause+5*time.Second || left < wantPause-time.Second {
+				t.Errorf("%v are left, want %v", left, wantPause)
 			}
 			time.Sleep(10 * time.Second)
 			next.Close()
@@ -366,6 +389,7 @@ func TestTheNextLeaderRestsToo(t *testing.T) {
 	})
 }
 
+// The third replica starts after the first loss, so it knows the TTL of 30 s only if the second has stored it again.
 func TestAPauseOutlivesASecondLossOfAllData(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
@@ -378,8 +402,8 @@ func TestAPauseOutlivesASecondLossOfAllData(t *testing.T) {
 			for _, node := range c.nodes {
 				node.Restart(quorum.Snapshot{})
 			}
-			term := next.awaitReign(t)
-			if left := term.RestsUntil() - term.Clock(); left < 29*time.Second {
+			reign := next.awaitReign(t)
+			if left := reign.RestsUntil() - reign.Clock(); left < 29*time.Second {
 				t.Errorf("the %s leader pauses for %v, want 30s", name, max(0, left))
 			}
 			leader = next
@@ -390,7 +414,8 @@ func TestAPauseOutlivesASecondLossOfAllData(t *testing.T) {
 
 func TestConfigurationsThatCannotWork(t *testing.T) {
 	a, b := quorum.NewMemory("a"), quorum.NewMemory("b")
-	for want, nodes := range map[string][]quorum.Node{"an odd number": {a, b}, "0 nodes": nil, "listed twice": {a, b, a}} {
+	nodesByError := map[string][]quorum.Node{"an odd number": {a, b}, "0 nodes": nil, "listed twice": {a, b, a}}
+	for want, nodes := range nodesByError {
 		_, err := quorum.Open(quorum.Config{Nodes: nodes, Lead: func(*quorum.Reign) {}})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
@@ -398,7 +423,7 @@ func TestConfigurationsThatCannotWork(t *testing.T) {
 	}
 }
 
-// remembering counts the nodes that remember, but for one.
+// remembering counts the nodes that have lost no data. It leaves out the node whose index is without.
 func (c *cluster) remembering(without int) (n int) {
 	for i, node := range c.nodes {
 		if i != without && record(c.t, node).Remembers {
@@ -408,6 +433,7 @@ func (c *cluster) remembering(without int) (n int) {
 	return n
 }
 
+// record returns what a poll of the node would show, such as its vote and its last batch.
 func record(t *testing.T, node quorum.Node) quorum.Record {
 	conn, err := node.Connect(t.Context())
 	if err != nil {
