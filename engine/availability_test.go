@@ -9,12 +9,14 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// The leader a still reaches the nodes, but no replica can dial it. In the second case, nobody can dial b either.
+// Within 15 s a reachable replica must lead, and it must still lead in the same term a minute later.
 func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 	for _, unreachable := range [][]string{{"a"}, {"a", "b"}} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
 			replicas := []*Engine{n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg), n.start(t, "c", nodes, cfg)}
-			lease := requestLease(replicas[0], mutexRequest("db", 0), true).awaitGrant(t)
+			lease := requestLease(replicas[0], mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
 			for _, name := range unreachable {
 				n.cut(name)
 			}
@@ -34,24 +36,27 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 	}
 }
 
+// The node restarts from a snapshot while a lease of an hour is held, so grants pause for an hour. An operator ends the
+// pause. The follower and all waiters must learn that, and the next leader must not bring the pause back.
 func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), newMemoryNodes(1), Config{Now: newTestClock()}
 		before := n.start(t, "before", nodes, cfg)
-		long := mutexRequest("long", 0)
+		long := mutexRequest("long", noWait)
 		long.TTL = time.Hour
-		requestLease(before, long, false).awaitGrant(t)
+		requestLease(before, long, notRenewed).awaitGrant(t)
 		before.Close()
 		node := nodes[0].(*quorum.Memory)
 		node.Restart(node.Snapshot())
 		a := n.start(t, "a", nodes, cfg)
 		b := n.start(t, "b", nodes, cfg)
-		waiter := requestLease(b, mutexRequest("db", time.Hour), false)
+		waiter := requestLease(b, mutexRequest("db", time.Hour), notRenewed)
 		heavy := Acquire{Wants: []Want{{Semaphore: "pair", Permits: 2}}, Limit: 2, Wait: time.Hour}
-		for range 12 { // so that the last one's position hardly changes
-			requestLease(b, heavy, false)
+		// A waiter gets an update anyway when its position moves by a tenth. With 12 ahead, one grant moves it by less.
+		for range 12 {
+			requestLease(b, heavy, notRenewed)
 		}
-		behind := requestLease(b, heavy, false)
+		behind := requestLease(b, heavy, notRenewed)
 		time.Sleep(5 * time.Second)
 		if a.Resting() < 59*time.Minute || b.Resting() < 59*time.Minute {
 			t.Fatalf("the pause is %v, and %v on the other replica, want at least 59m on both",
@@ -73,17 +78,18 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 			t.Errorf("a waiter still counts the pause down: %+v", last.Waiting)
 		}
 		a.Close()
-		requestLease(b, mutexRequest("next", time.Hour), false).awaitGrant(t)
+		requestLease(b, mutexRequest("next", time.Hour), notRenewed).awaitGrant(t)
 	})
 }
 
-// The third leader has never seen the forgotten lease: it starts after the first loss.
+// The nodes lose a lease of an hour, and lose all data again during the resulting pause. The third leader starts after
+// the first loss, so it has never seen that lease. It must pause for the hour all the same.
 func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 	for _, between := range []time.Duration{10 * time.Second, 10 * time.Minute} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			w := newWorld(t, 1)
-			loseAllAnd := func(leader *replica) {
-				time.Sleep(time.Second) // for the others to poll the nodes
+			killAndEmptyNodes := func(leader *replica) {
+				time.Sleep(time.Second) // The other replicas poll the nodes meanwhile.
 				w.kill(leader)
 				for _, node := range w.nodes {
 					node.Restart(quorum.Snapshot{})
@@ -91,31 +97,33 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 				time.Sleep(10 * time.Second)
 			}
 			first, second := w.start("first"), w.start("second")
-			long := mutexRequest("long", 0)
+			long := mutexRequest("long", noWait)
 			long.TTL = time.Hour
-			requestLease(first.Engine, long, false).awaitGrant(t)
-			loseAllAnd(first)
+			requestLease(first.Engine, long, notRenewed).awaitGrant(t)
+			killAndEmptyNodes(first)
 
 			third := w.start("third")
 			time.Sleep(between)
-			// This is a change, with which the leader brings all its records up to date.
-			requestLease(third.Engine, mutexRequest("new", time.Hour), false)
-			loseAllAnd(second)
+			// This request makes the leader update its records, among them the longest TTL in use.
+			requestLease(third.Engine, mutexRequest("new", time.Hour), notRenewed)
+			killAndEmptyNodes(second)
 			if leader, _ := third.Leader(); !leader.Self || third.Resting() < 59*time.Minute {
-				t.Errorf("with %v between the losses, the pause is %v, and the leader is %+v", between, third.Resting(), leader)
+				t.Errorf("with %v between the losses, the pause is %v, and the leader is %+v",
+					between, third.Resting(), leader)
 			}
 		})
 	}
 }
 
-// The leader and the nodes restart together, and the follower reaches too few nodes to win.
+// The leader restarts, and all nodes come back empty. Only the follower knows that a lease of a minute may be held. It
+// cannot win the election, which now needs all nodes. Its report on the other nodes must make the new leader pause.
 func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 1)
 		leader := w.start("leader")
-		long := mutexRequest("db", 0)
+		long := mutexRequest("db", noWait)
 		long.TTL = time.Minute
-		requestLease(leader.Engine, long, false).awaitGrant(t)
+		requestLease(leader.Engine, long, notRenewed).awaitGrant(t)
 		follower := w.start("follower")
 		w.kill(leader)
 		follower.wires[0].Set(quorumtest.Silence)
@@ -124,7 +132,7 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 		}
 		began := time.Now()
 		restarted := w.start("restarted")
-		waiter := requestLease(restarted.Engine, mutexRequest("db", time.Hour), false)
+		waiter := requestLease(restarted.Engine, mutexRequest("db", time.Hour), notRenewed)
 		time.Sleep(time.Minute - time.Since(began))
 		for len(waiter.events) > 0 {
 			if event := <-waiter.events; event.Waiting == nil {

@@ -8,19 +8,20 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// This file passes calls about budgets, which are rates and quotas, to the State, and gives it the time for quotas.
+// A budget is a rate, such as 100 a minute, or a quota, such as 1,000 in each calendar month. This file passes calls
+// about budgets to the leader's State, and gives the State the wall time by which quotas start a new window.
 
 // Refill fills budgets of a semaphore; see semaphore.State.Refill.
 func (e *Engine) Refill(ctx context.Context, name string, which semaphore.Refill) (Semaphore, error) {
-	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
+	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (Semaphore, error) {
 		return l.state.Refill(now, name, which)
 	})
 }
 
-// TopUp adds an amount to one balance; see semaphore.State.TopUp. After an error that is no *Error, the amount may
+// TopUp adds an amount to one balance; see semaphore.State.TopUp. After an error that is not an *Error, the amount may
 // have been added. So it is safe to repeat only with a Key.
 func (e *Engine) TopUp(ctx context.Context, name string, t semaphore.TopUp) (semaphore.ToppedUp, error) {
-	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (semaphore.ToppedUp, error) {
+	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (semaphore.ToppedUp, error) {
 		return l.state.TopUp(now, name, t)
 	})
 }
@@ -29,7 +30,7 @@ func (e *Engine) TopUp(ctx context.Context, name string, t semaphore.TopUp) (sem
 func (e *Engine) RefillTemplate(
 	ctx context.Context, pattern string, which semaphore.Refill,
 ) (semaphore.Template, error) {
-	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (semaphore.Template, error) {
+	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (semaphore.Template, error) {
 		return l.state.RefillTemplate(now, pattern, which)
 	})
 }
@@ -38,23 +39,25 @@ func (e *Engine) RefillTemplate(
 func (e *Engine) ShareBalances(
 	ctx context.Context, name string, f semaphore.BalanceFilter, count int,
 ) ([]semaphore.ShareBalance, error) {
-	return runOnLeader(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
+	return runOnLeader(ctx, e, returnAtOnce, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
 		return l.state.ShareBalances(now, name, f, count)
 	})
 }
 
-// TemplateBalances looks at up to count names for the balances of a template; see semaphore.State.TemplateBalances.
+// TemplateBalances returns a page of up to count names, with balances for the names that belong to the template; see
+// semaphore.State.TemplateBalances.
 func (e *Engine) TemplateBalances(
 	ctx context.Context, pattern, after string, count int,
 ) ([]semaphore.ShareBalance, error) {
-	return runOnLeader(ctx, e, false, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
+	return runOnLeader(ctx, e, returnAtOnce, func(l *leader, now time.Duration) ([]semaphore.ShareBalance, error) {
 		return l.state.TemplateBalances(now, pattern, after, count)
 	})
 }
 
-// CalendarAhead returns how far in the future the windows of quotas lie; see semaphore.State.CalendarAhead.
+// CalendarAhead returns how far a wrong clock has moved the windows of quotas into the future; see
+// semaphore.State.CalendarAhead.
 func (e *Engine) CalendarAhead(ctx context.Context) (time.Duration, error) {
-	return runOnLeader(ctx, e, false, func(l *leader, now time.Duration) (time.Duration, error) {
+	return runOnLeader(ctx, e, returnAtOnce, func(l *leader, now time.Duration) (time.Duration, error) {
 		return l.state.CalendarAhead(now), nil
 	})
 }
@@ -80,7 +83,7 @@ type CostMeter interface {
 	Spent(semaphore.Spending)
 }
 
-// reportSpending counts cost, and logs what goes uncharged, at most once a second.
+// reportSpending passes a charge to the meter. It also warns of cost that could not be charged, at most once a second.
 func (l *leader) reportSpending(s semaphore.Spending) {
 	if m, ok := l.meterOf(s.Semaphore).(CostMeter); ok {
 		m.Spent(s)
@@ -93,7 +96,7 @@ func (l *leader) reportSpending(s semaphore.Spending) {
 	}
 }
 
-// ObservationMeter is a Meter that also records the grants of semaphores that only observe; see
+// ObservationMeter is a Meter that also records the grants of semaphores with Definition.ObserveOnly; see
 // semaphore.State.OnObserved.
 type ObservationMeter interface {
 	Meter
@@ -106,7 +109,8 @@ func (l *leader) reportObserved(name, cause string) {
 	}
 }
 
-// syncCalendar gives the state the time of the nodes, once a second. One wrong clock among them moves no quota window.
+// syncCalendar gives the state the wall time, once a second. That is the median of the nodes' clocks, so that one wrong
+// clock moves no quota window.
 func (l *leader) syncCalendar() {
 	if time.Since(l.calendarSynced) < time.Second {
 		return

@@ -8,9 +8,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// A client would repeat a cancel that fails, although a leader of release 0.4 will never understand it.
+// A leader of release 0.4 answers CancelCall with "unknown command". That must count as a success, or the client would
+// retry for ever. Any other error of the leader must reach the client.
 func TestCancellingACallSucceedsUnderALeaderThatDoesNotKnowCalls(t *testing.T) {
-	for failure, want := range map[*Error]error{errUnknownCommand: nil, semaphore.ErrOverloaded: semaphore.ErrOverloaded} {
+	wantByFailure := map[*Error]error{errUnknownCommand: nil, semaphore.ErrOverloaded: semaphore.ErrOverloaded}
+	for failure, want := range wantByFailure {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			var e Engine
 			e.clients.open(newTestClock(), func() string { return "" })

@@ -29,7 +29,7 @@ const (
 	renewAllWithin = 10 * time.Second
 )
 
-// link takes commands to the leader. It never blocks.
+// link takes commands to the leader. Its method never blocks.
 type link interface{ command(command) }
 
 // clients tracks the requests of one replica's clients, and the commands that the leader has not answered yet.
@@ -49,8 +49,8 @@ type clients struct {
 	nextConnect chan struct{}
 	// disconnectedFor is how long link has been nil.
 	disconnectedFor time.Duration
-	// silentFor is how long this replica has been connected since the leader's last answer. It adds up over all
-	// connections of a term, because a link that loses only large packets lets each new connection succeed.
+	// silentFor is how long this replica has been connected since the leader's last answer. Reconnecting within a term
+	// does not reset it: on a network that drops only large packets, each new connection opens and then stalls.
 	silentFor   time.Duration
 	pingTimer   *time.Timer
 	closed      bool
@@ -87,21 +87,22 @@ type sentCommand struct {
 func (c *sentCommand) forResend(now time.Duration) command {
 	repeated := c.command
 	if a := repeated.Acquire; a != nil {
-		repeated.Acquire = shortened(a, now-c.firstSent)
+		repeated.Acquire = withRemainingWait(a, now-c.firstSent)
 	}
 	return repeated
 }
 
-// shortened returns a copy of an acquire that has waited for some time.
-func shortened(a *Acquire, waited time.Duration) *Acquire {
+// withRemainingWait returns a copy of the acquire whose Wait is reduced by waited.
+func withRemainingWait(a *Acquire, waited time.Duration) *Acquire {
 	next := *a
 	// A request that waits keeps at least 1 ns, because a wait of 0 would mean that it never queues.
-	next.Wait = max(min(a.Wait, 1), a.Wait-waited)
+	shortest := min(a.Wait, time.Nanosecond)
+	next.Wait = max(shortest, a.Wait-waited)
 	return &next
 }
 
 func (c *clients) open(now func() time.Duration, secret func() string) {
-	// A timer's function must not run before the timer is stored, since ping resets its own.
+	// The lock keeps the timers' functions from running before the timers are stored. ping, for one, uses pingTimer.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.now = now
@@ -134,7 +135,8 @@ func (c *clients) connect(l link, term int64) {
 	}
 	// The end of a lease is announced only once, and may have been missed. An early renewal finds that out.
 	for _, r := range c.renewing {
-		if r.lease.TTL/3 > renewAllWithin || r.lease.Revoked {
+		renewalInterval := r.lease.TTL / 3
+		if renewalInterval > renewAllWithin || r.lease.Revoked {
 			c.renewals.schedule(r, now, rand.N(renewAllWithin))
 		}
 	}
@@ -171,8 +173,9 @@ func (c *clients) awaitLeader(ctx context.Context) error {
 // leaderless reports whether this replica has given up on the leader. The caller holds mu.
 func (c *clients) leaderless() bool { return max(c.disconnectedFor, c.silentFor) >= noLeaderTimeout }
 
-// countSilence counts one tick of watchContact. At noLeaderTimeout, it fails everything that waits for an answer with
-// ErrNoLeader. Releases are still resent to the next leader.
+// countSilence is called every contactEvery, and adds that time to silentFor and disconnectedFor where they apply. When
+// either reaches noLeaderTimeout, it fails everything that waits for an answer with ErrNoLeader. Releases are still
+// resent to the next leader.
 func (c *clients) countSilence() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,8 +191,9 @@ func (c *clients) countSilence() {
 	}
 }
 
-// flush waits until the leader has answered the cancels and releases so far, for flushTimeout at most. If those were
-// lost, their permits would stay taken until their TTL. The ping is answered after all earlier commands.
+// flush waits until the leader has answered the cancels and releases so far, for flushTimeout at most. If those
+// commands were lost, their permits would stay taken until their TTL. One ping is enough, because the leader answers it
+// after them.
 func (c *clients) flush() (timedOut bool) { return c.awaitPing(command{Ping: true}, nil) }
 
 // awaitPing sends a ping, and waits for its answer. It gives up after flushTimeout, or when abort is closed.
@@ -197,7 +201,7 @@ func (c *clients) awaitPing(ping command, abort <-chan struct{}) (timedOut bool)
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
 	c.mu.Lock()
-	if c.term == 0 { // Nothing was ever sent.
+	if c.term == 0 { // This replica has never had a leader, so there is nothing to wait for.
 		cancel()
 	}
 	c.send(ping, func(*answer, error) { cancel() })
@@ -229,7 +233,7 @@ func (c *clients) endAll(err error) {
 		}
 		done := sent.done
 		sent.done = nil
-		if sent.command.Release == nil {
+		if sent.command.Release == nil { // A release stays, so that the next leader frees its permits.
 			sent.charge.Release()
 			delete(c.unanswered, n)
 		}
@@ -271,9 +275,10 @@ func (c *clients) handleAnswers(answers []answer) {
 		if a.Waiting == nil { // A place in line proves nothing: even a leader that has lost its nodes reports places.
 			c.answered.Store(true)
 		}
-		if !a.isGreeting() {
+		if !a.isGreeting() { // What every new connection gets does not show that commands reach the leader.
 			c.silentFor = 0
 		}
+		// Attach counts the moves of a lease between connections. A notice about an earlier connection is ignored.
 		if a.Lost != nil {
 			if r := c.renewing[a.Lost.ID]; r != nil && r.lease.Attach <= a.Lost.Attach {
 				r.end(Event{Lost: a.Lost.Why, Reason: a.Lost.Reason})
@@ -304,7 +309,7 @@ func (c *clients) handleAnswers(answers []answer) {
 	}
 }
 
-// ping asks the leader for its clock, which keeps the estimate behind Lease.Validity close.
+// ping asks the leader for its clock, which keeps leaderClock, and so Lease.Validity, accurate.
 func (c *clients) ping() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -321,42 +326,44 @@ func (c *clients) ping() {
 // enough. Say a command is sent at 100 s on this machine's clock, and its answer shows 5,000 s. Then the leader is at
 // most 4,900 s ahead.
 type leaderClockBound struct {
-	ahead time.Duration // ahead is how far the leader's clock is ahead of this machine's, at most.
-	at    time.Duration // at is when that was learned, or 0 if no leader has answered yet.
+	ahead     time.Duration // ahead is how far the leader's clock is ahead of this machine's, at most.
+	learnedAt time.Duration // learnedAt is when ahead was set, or 0 if no leader has answered yet.
 	// newestSent is when the newest of the answered commands went out.
 	newestSent time.Duration
 }
 
-// update takes the bound from an answer. The command went out at sent, and the leader's clock showed the time shown
-// after that.
-func (c *leaderClockBound) update(sent, now, shown time.Duration) {
+// update adjusts the bound to an answer that shows leaderTime on the leader's clock. Its command went out at sent, and
+// the answer is read at now, both on this machine's clock. The bound changes if the answer tightens or disproves it.
+func (c *leaderClockBound) update(sent, now, leaderTime time.Duration) {
 	c.newestSent = max(c.newestSent, sent)
-	outdated := shown > c.latest(now) // This is another cluster's clock, or this machine's clock has stood still.
+	// The bound is too low if the leader is of another cluster, or if this machine's clock has stood still.
+	outdated := leaderTime > c.latest(now)
 	if outdated {
-		// This answer shows a later time than those before it, so it was made after their commands went out. Its own
-		// command may have waited for minutes, and clients would take such an error for the end of their leases.
+		// The command may have waited in line for minutes. A bound from its own time would be minutes too high, and
+		// clients would think that their leases had ended. newestSent is safe too: this answer shows a later time than
+		// all earlier answers, so the leader made it after their commands went out.
 		sent = c.newestSent
 	}
-	ahead := shown - sent
+	ahead := leaderTime - sent
 	tighter := ahead < c.latest(now)-now
-	if c.at == 0 || tighter || outdated {
-		c.ahead, c.at = ahead, now
+	if c.learnedAt == 0 || tighter || outdated {
+		c.ahead, c.learnedAt = ahead, now
 	}
 }
 
 // latest returns the latest time that the leader's clock may show now, or 0 if no leader has answered yet. It assumes
 // that clocks drift apart by a thousandth at most.
 func (c *leaderClockBound) latest(now time.Duration) time.Duration {
-	if c.at == 0 {
+	if c.learnedAt == 0 {
 		return 0
 	}
-	return now + c.ahead + (now-c.at)/1000
+	return now + c.ahead + (now-c.learnedAt)/1000
 }
 
 // leaseForClient adds what a holder needs to a lease: its lease string, how long to trust it and when to renew it. The
 // caller holds mu.
 func (c *clients) leaseForClient(l *semaphore.Lease) *Lease {
-	secret := leaseString(keyring(c.secret()).of(l.Fence), l.ID)
+	secret := leaseString(keyring(c.secret()).signerOf(l.Fence), l.ID)
 	t := &Lease{Lease: *l, Secret: secret, Validity: Never, RenewAfter: Never}
 	t.Clock = c.leaderClock.latest(c.now())
 	if l.End != Never {

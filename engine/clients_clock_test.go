@@ -8,7 +8,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// The leader's clock gains 0.9 ms a second. The follower is asked at all times between its pings.
+// The leader's clock gains 0.9 ms a second, just under the drift that is allowed for. If the follower's estimate fell
+// behind, holders would trust their leases for too long. Steps of 330 ms sample it at many points between two pings.
 func TestAFollowerNeverUnderestimatesALeadersClockThatRunsFast(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
@@ -28,12 +29,13 @@ func TestAFollowerNeverUnderestimatesALeadersClockThatRunsFast(t *testing.T) {
 }
 
 // The follower's VM is paused for a second. The first answer after that is to a request that has waited for ten
-// minutes. If the follower's pongs were ten minutes ahead now, its clients would give up all their leases.
+// minutes. If the follower's estimate of the leader's clock jumped ten minutes ahead, its clients would give up all
+// their leases.
 func TestALongWaitDoesNotInflateTheEstimateOfTheLeadersClock(t *testing.T) {
 	const ahead, pause = time.Hour, time.Second
 	const asked, pinged, granted = time.Second, 600 * time.Second, 601 * time.Second
 	var bound leaderClockBound
-	bound.update(pinged, pinged, pinged+ahead)
+	bound.update(pinged, pinged, pinged+ahead) // A ping is answered at once, with the leader's time.
 
 	want := granted + ahead + pause
 	bound.update(asked, granted, want)
@@ -43,16 +45,17 @@ func TestALongWaitDoesNotInflateTheEstimateOfTheLeadersClock(t *testing.T) {
 	}
 }
 
-// Timers stand still while a laptop sleeps, but the clock by which leases expire goes on.
+// Timers stand still while a laptop sleeps, but the clock by which leases expire goes on. A TTL of 30 s is renewed
+// after 10 s. So the renewal is due at once after a suspend of 12 s, and in 4 s after one of 6 s.
 func TestTheTimeOfASuspendCountsTowardsARenewal(t *testing.T) {
 	for suspend, want := range map[time.Duration]time.Duration{12 * time.Second: 0, 6 * time.Second: 4 * time.Second} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			var suspended atomic.Int64
 			awake := newTestClock()
 			e := open(t, Config{Now: func() time.Duration { return awake() + time.Duration(suspended.Load()) }})
-			request := mutexRequest("db", 0)
+			request := mutexRequest("db", noWait)
 			request.TTL = 30 * time.Second
-			holder := requestLease(e, request, true)
+			holder := requestLease(e, request, autoRenewed)
 			holder.awaitGrant(t)
 
 			suspended.Store(int64(suspend))

@@ -26,7 +26,8 @@ func (n *narrowTunnel) Send(message []byte) error {
 	return n.Conn.Send(message)
 }
 
-// Every new connection to the leader works until the follower resends the large request.
+// Every new connection to the leader works until the follower resends a request of over 2,000 bytes. Reconnecting must
+// not restart the 10 s of noLeaderTimeout, or that request would block the follower for ever.
 func TestARequestThatNeverReachesTheLeaderFailsAndTheFollowerRecovers(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
@@ -44,17 +45,19 @@ func TestARequestThatNeverReachesTheLeaderFailsAndTheFollowerRecovers(t *testing
 		}
 
 		began := time.Now()
-		event := testenv.Receive(t, "the request ends", requestLease(follower, large, false).events)
+		event := testenv.Receive(t, "the request ends", requestLease(follower, large, notRenewed).events)
 
 		took := time.Since(began)
 		if !errors.Is(event.Failed, ErrNoLeader) || took < 9*time.Second || took > 11*time.Second {
 			t.Errorf("got %+v after %v, want ErrNoLeader after about 10s", event, took)
 		}
 		time.Sleep(3 * time.Second)
-		requestLease(follower, mutexRequest("db", 0), false).awaitGrant(t)
+		requestLease(follower, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 	})
 }
 
+// One thing happens each second for 12 s, which is longer than noLeaderTimeout. Only signs of progress may keep the
+// replica from giving up. A new connection to the same leader is no such sign, nor is the answer to its first ping.
 func TestAFollowerGivesUpOnlyOnALeaderThatAnswersNothing(t *testing.T) {
 	const term = 1 << 40 // It is later than the engine's own term, so the test's link replaces the real one.
 	receive := func(a answer) func(*clients) {
@@ -92,10 +95,11 @@ func TestAFollowerGivesUpOnlyOnALeaderThatAnswersNothing(t *testing.T) {
 	}
 }
 
-// The leader answers nothing for 12 s, but it takes a part of that time to notice the outage and to step down.
+// The leader is silent for 4 s before its connection ends, and then nobody leads for 8 s. Together that is more than
+// the 10 s of noLeaderTimeout, but the election must get the whole 10 s.
 func TestTheTimeToFindALeaderCountsFromTheEndOfTheConnection(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		const term = 1 << 40
+		const term = 1 << 40 // As above, this term replaces the engine's own.
 		e := open(t, Config{})
 		silent := &countingLink{}
 		e.clients.connect(silent, term)
@@ -110,6 +114,8 @@ func TestTheTimeToFindALeaderCountsFromTheEndOfTheConnection(t *testing.T) {
 	})
 }
 
+// A waiter gets no grant for a minute, and its follower's clock jumps by another minute. Neither may count as silence
+// of the leader, which would fail the request.
 func TestAWaiterOutlastsALongWaitAndASuspendOfItsFollower(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var suspended atomic.Int64
@@ -119,9 +125,9 @@ func TestAWaiterOutlastsALongWaitAndASuspendOfItsFollower(t *testing.T) {
 		follower := n.start(t, "b", nodes, Config{Now: func() time.Duration {
 			return awake() + time.Duration(suspended.Load())
 		}})
-		holder := requestLease(leader, mutexRequest("db", 0), true)
+		holder := requestLease(leader, mutexRequest("db", noWait), autoRenewed)
 		holder.awaitGrant(t)
-		waiter := requestLease(follower, mutexRequest("db", time.Hour), true)
+		waiter := requestLease(follower, mutexRequest("db", time.Hour), autoRenewed)
 
 		time.Sleep(30 * time.Second)
 		suspended.Store(int64(time.Minute))
@@ -132,13 +138,14 @@ func TestAWaiterOutlastsALongWaitAndASuspendOfItsFollower(t *testing.T) {
 	})
 }
 
+// A release fails with ErrNoLeader. It must still reach the next leader, or the permit would stay taken for an hour.
 func TestAReleaseDuringALongOutageTakesEffectAfterwards(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
-		request := mutexRequest("db", 0)
+		request := mutexRequest("db", noWait)
 		request.TTL = time.Hour
-		lease := requestLease(e, request, false).awaitGrant(t)
+		lease := requestLease(e, request, notRenewed).awaitGrant(t)
 		wire.Set(quorumtest.Silence)
 		time.Sleep(6 * time.Second) // The reign ends, so no leader sees the release.
 
@@ -148,6 +155,6 @@ func TestAReleaseDuringALongOutageTakesEffectAfterwards(t *testing.T) {
 		wire.Set(nil)
 		time.Sleep(10 * time.Second)
 
-		requestLease(e, request, false).awaitGrant(t)
+		requestLease(e, request, notRenewed).awaitGrant(t)
 	})
 }

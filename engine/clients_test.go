@@ -13,23 +13,25 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// newWiredNode is a node in memory behind a wire.
+// newWiredNode returns one node in memory, as a list for Config.Nodes, and the wire that injects faults into its calls.
 func newWiredNode() (*quorumtest.Wire, []Node) {
 	w := quorumtest.NewWire(quorum.NewMemory("memory"))
 	return w, []Node{w}
 }
 
+// A request may wait 20 s, and is resent to new leaders after about 9 s and 18 s. If each resend began the wait anew,
+// the refusal would come after 38 s.
 func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
-		requestLease(e, mutexRequest("db", 0), true).awaitGrant(t)
+		requestLease(e, mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
 		began := time.Now()
-		waiting := requestLease(e, mutexRequest("db", 20*time.Second), false)
+		waiting := requestLease(e, mutexRequest("db", 20*time.Second), notRenewed)
 		for range 2 {
 			time.Sleep(4 * time.Second)
 			wire.Set(quorumtest.Silence)
-			time.Sleep(5 * time.Second) // the reign ends
+			time.Sleep(5 * time.Second) // The reign ends.
 			wire.Set(nil)
 		}
 		for event := range waiting.events {
@@ -44,6 +46,8 @@ func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
 	})
 }
 
+// A replica has given up on its leader, and fails 1,000 requests at once. It must queue no command for them, or a long
+// outage would use up its memory. The bound of 10 allows for the pings from the start of the outage.
 func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
@@ -51,7 +55,8 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 		wire.Set(quorumtest.Silence)
 		time.Sleep(time.Minute)
 		for range 1000 {
-			if event := <-requestLease(e, mutexRequest("db", 0), false).events; !errors.Is(event.Failed, ErrNoLeader) {
+			event := <-requestLease(e, mutexRequest("db", noWait), notRenewed).events
+			if !errors.Is(event.Failed, ErrNoLeader) {
 				t.Fatalf("with a silent node: got %+v, want ErrNoLeader", event)
 			}
 		}
@@ -63,6 +68,8 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 	})
 }
 
+// An operator breaks a lease while its follower is disconnected. The next regular renewal is 20 minutes away, or never
+// comes. So the follower must renew within the 10 s of renewAllWithin after it reconnects, and tell the holder.
 func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
@@ -70,11 +77,11 @@ func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})
 		for _, ttl := range []time.Duration{time.Hour, Never} {
-			request := mutexRequest("db", 0)
+			request := mutexRequest("db", noWait)
 			request.TTL = ttl
-			holder := requestLease(b, request, true)
+			holder := requestLease(b, request, autoRenewed)
 			lease := holder.awaitGrant(t)
-			n.cut("a") // b cannot reach it
+			n.cut("a") // Now b cannot reach the leader.
 			synctest.Wait()
 			if _, err := a.Break(t.Context(), "db", lease.ID, "it hangs"); err != nil {
 				t.Fatal(err)
@@ -95,39 +102,40 @@ func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 	})
 }
 
+// A client has waited for 30 minutes, longer than semaphore.PlaceValid, when its server restarts. It comes back with
+// its signed place, and must get ahead of a newcomer who reached the new server first.
 func TestAPlaceInLineOutlivesARestart(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		_, nodes := newWiredNode()
 		start := time.Now()
-		now := func() time.Duration { return time.Since(start) + 100*time.Hour } // the machine has run for long, the cluster has not
+		// The machine's clock is far ahead of the leader's, so that mixing up the two would show.
+		now := func() time.Duration { return time.Since(start) + 100*time.Hour }
 		first := open(t, Config{Nodes: nodes, Now: now})
-		first.Ask(mutexRequest("db", 0), "", true, func(Event) {})
+		first.Ask(mutexRequest("db", noWait), "", autoRenewed, func(Event) {})
 		time.Sleep(time.Second)
-		place := (<-requestLease(first, mutexRequest("db", time.Hour), false).events).Waiting.Place
+		place := (<-requestLease(first, mutexRequest("db", time.Hour), notRenewed).events).Waiting.Place
 		time.Sleep(30 * time.Minute)
 		first.Close()
 		second := open(t, Config{Nodes: nodes, Now: now})
 		events := make(chan Event, 10)
-		<-requestLease(second, mutexRequest("db", time.Minute), false).events
-		second.Ask(mutexRequest("db", time.Minute), place, false, func(event Event) { events <- event })
+		<-requestLease(second, mutexRequest("db", time.Minute), notRenewed).events
+		second.Ask(mutexRequest("db", time.Minute), place, notRenewed, func(event Event) { events <- event })
 		if event := <-events; event.Waiting == nil || event.Waiting.Ahead != 0 {
 			t.Errorf("the waiter that came back with its place got %+v, want it to wait with 0 ahead", event)
 		}
 	})
 }
 
-// A client that sends an old place with every request does not keep those behind it waiting.
+// A client sends the same old place with every request. The place must be good for only one lease, or that client would
+// overtake the honest waiter for ever.
 func TestAPlaceInLineGetsOneLease(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		before := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
-		place := (<-requestLease(e, mutexRequest("db", 0), false).events).Refused.Place
-		again := func() client {
-			events := make(chan Event, 10)
-			return client{e.Ask(mutexRequest("db", time.Minute), place, false, func(event Event) { events <- event }), events}
-		}
+		before := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
+		place := (<-requestLease(e, mutexRequest("db", noWait), notRenewed).events).Refused.Place
+		again := func() client { return requestAtPlace(e, mutexRequest("db", time.Minute), place) }
 		time.Sleep(time.Second)
-		honest := requestLease(e, mutexRequest("db", time.Minute), false)
+		honest := requestLease(e, mutexRequest("db", time.Minute), notRenewed)
 		first := again()
 		synctest.Wait()
 		_, _ = e.Release(t.Context(), "", before.Secret, 0)
@@ -143,6 +151,8 @@ func TestAPlaceInLineGetsOneLease(t *testing.T) {
 	})
 }
 
+// A write takes 1.5 s, and the TTL is 1 s. The client must get an error, since its permit may be somebody else's by
+// then.
 func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
@@ -153,14 +163,14 @@ func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 			}
 			return deliver()
 		})
-		short := mutexRequest("db", 0)
+		short := mutexRequest("db", noWait)
 		short.TTL = time.Second
-		if event := <-requestLease(e, short, true).events; !errors.Is(event.Failed, semaphore.ErrExpired) {
+		if event := <-requestLease(e, short, autoRenewed).events; !errors.Is(event.Failed, semaphore.ErrExpired) {
 			t.Errorf("the request with a TTL of 1s got %+v, want ErrExpired", event)
 		}
 		wire.Set(nil)
 		time.Sleep(2 * time.Second)
-		requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 	})
 }
 

@@ -15,7 +15,7 @@ func TestARenewalIsAnsweredOnlyAfterItsCommit(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
-		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		resume := make(chan struct{})
 		wire.Set(func(_ context.Context, _ string, deliver func() error) error {
 			<-resume
@@ -34,12 +34,13 @@ func TestARenewalIsAnsweredOnlyAfterItsCommit(t *testing.T) {
 	})
 }
 
+// Three acquires arrive while the node is stalled. They must share one batch, and the loop must go on meanwhile.
 func TestARoundWritesOneBatchAndDoesNotWaitForIt(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		// This grant comes after the writes with which a reign begins.
-		requestLease(e, mutexRequest("first", 0), false).awaitGrant(t)
+		requestLease(e, mutexRequest("first", noWait), notRenewed).awaitGrant(t)
 		synctest.Wait()
 		before := lastBatchNumber(t, wire.Node)
 		resumeNode, resumeLoop := make(chan struct{}), make(chan struct{})
@@ -52,7 +53,7 @@ func TestARoundWritesOneBatchAndDoesNotWaitForIt(t *testing.T) {
 
 		// The loop is blocked, so the three acquires share its next round.
 		for _, name := range []string{"a", "b", "c"} {
-			requestLease(e, mutexRequest(name, 0), false)
+			requestLease(e, mutexRequest(name, noWait), notRenewed)
 		}
 		close(resumeLoop)
 		synctest.Wait()
@@ -86,6 +87,7 @@ func lastBatchNumber(t *testing.T, node Node) int64 {
 // invoice is a top-up with a key, for the quota that declareQuota defines.
 var invoice = semaphore.TopUp{Budget: "tokens", Amount: 50, Key: "invoice-1"}
 
+// declareQuota declares the semaphore api, with a quota of 200 tokens a month.
 func declareQuota(t *testing.T, e *Engine) {
 	t.Helper()
 	quotas := map[string]semaphore.Budget{"tokens": {Amount: 200, Window: "month"}}
@@ -95,7 +97,8 @@ func declareQuota(t *testing.T, e *Engine) {
 	}
 }
 
-// A repetition writes nothing. But its answer stops the webhook, and a failover could still lose the first top-up.
+// A caller retries a top-up whose first attempt is not committed yet. The retry writes nothing, but its answer must
+// wait too: the caller then stops retrying, and a failover could still lose the first attempt.
 func TestARepeatedTopUpIsAnsweredOnlyAfterTheCommitOfTheFirst(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
@@ -130,7 +133,8 @@ func TestARepeatedTopUpIsAnsweredOnlyAfterTheCommitOfTheFirst(t *testing.T) {
 	})
 }
 
-// The leader's clock stands still while no server runs.
+// No server runs for longer than the keys of top-ups are kept. The leader's clock stands still meanwhile, so a retry
+// after the outage must still be recognized, and add nothing.
 func TestTheKeyOfATopUpOutlastsALongOutage(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newMemoryNodes(1)

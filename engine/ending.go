@@ -25,10 +25,10 @@ func (e *Engine) Delete(ctx context.Context, name string, c Condition, breaking 
 
 // DeleteIf is Delete with a Guard.
 func (e *Engine) DeleteIf(ctx context.Context, name string, c Condition, breaking bool, guard Guard) error {
-	_, err := runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (none struct{}, _ error) {
+	_, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (none struct{}, _ error) {
 		if breaking {
 			l.state.Expire(now)
-			for lease := range l.state.Held(name, math.MaxInt64) {
+			for lease := range l.state.Held(name, math.MaxInt64) { // No fence is too large, so these are all leases.
 				if err := guard(lease); err != nil {
 					return none, err
 				}
@@ -46,7 +46,7 @@ func (e *Engine) Break(ctx context.Context, semaphoreName, id, reason string) (L
 
 // BreakIf is Break with a Guard.
 func (e *Engine) BreakIf(ctx context.Context, semaphoreName, id, reason string, guard Guard) (LeaseInfo, error) {
-	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (LeaseInfo, error) {
+	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (LeaseInfo, error) {
 		if lease := l.state.Find(now, semaphoreName, id); lease != nil {
 			if err := guard(lease); err != nil {
 				return LeaseInfo{}, err
@@ -68,7 +68,7 @@ func (e *Engine) Revoke(ctx context.Context, semaphoreName, id, reason string) (
 
 // RevokeIf is Revoke with a Guard.
 func (e *Engine) RevokeIf(ctx context.Context, semaphoreName, id, reason string, guard Guard) (LeaseInfo, error) {
-	return runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (LeaseInfo, error) {
+	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (LeaseInfo, error) {
 		if lease := l.state.Find(now, semaphoreName, id); lease != nil {
 			if err := guard(lease); err != nil {
 				return LeaseInfo{}, err
@@ -91,7 +91,7 @@ func (e *Engine) Promote(
 		lease   semaphore.Lease
 		granted bool
 	}
-	p, err := runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (p promoted, err error) {
+	p, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (p promoted, err error) {
 		if lease := l.state.Find(now, semaphoreName, id); lease != nil {
 			if err := guard(lease); err != nil {
 				return p, err

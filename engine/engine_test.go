@@ -18,15 +18,15 @@ func newTestClock() func() time.Duration {
 	return func() time.Duration { return time.Since(start) + time.Hour }
 }
 
-// newSkippableClock is like newTestClock. skip lets minutes pass on the clock without all their heartbeats and polls,
-// so it is not for leases that the engine renews.
+// newSkippableClock is like newTestClock. skip advances the clock by whole minutes, but sleeps only a second for each,
+// which saves simulating their heartbeats and polls. Leases that the engine renews may expire in such a jump.
 func newSkippableClock() (now func() time.Duration, skip func(time.Duration)) {
 	var skipped atomic.Int64
 	slept := newTestClock()
 	return func() time.Duration { return slept() + time.Duration(skipped.Load()) }, func(d time.Duration) {
 		for range d / time.Minute {
 			skipped.Add(int64(time.Minute - pingEvery))
-			time.Sleep(pingEvery) // which makes the leader look at the clock
+			time.Sleep(pingEvery) // The next ping makes the leader read the clock.
 		}
 	}
 }
@@ -57,9 +57,16 @@ type client struct {
 	events chan Event
 }
 
+// These constants name the arguments of requestLease and mutexRequest.
+const (
+	autoRenewed = true
+	notRenewed  = false
+	noWait      = 0
+)
+
 // requestLease calls Engine.Ask, and collects the events.
 func requestLease(e *Engine, a Acquire, autoRenew bool) client {
-	events := make(chan Event, 100) // the engine hangs when it is full; tests make thousands of them
+	events := make(chan Event, 100) // A test must read before 100 events pile up, or the engine blocks.
 	return client{e.Ask(a, "", autoRenew, func(event Event) { events <- event }), events}
 }
 
@@ -90,8 +97,8 @@ func (c client) awaitGrant(t *testing.T) Lease {
 func TestAReleaseServesTheNextInLine(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		first := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
-		second := requestLease(e, mutexRequest("db", time.Minute), false)
+		first := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
+		second := requestLease(e, mutexRequest("db", time.Minute), notRenewed)
 		synctest.Wait()
 		if event := <-second.events; event.Waiting == nil || event.Waiting.Ahead != 0 {
 			t.Fatalf("%+v, want it to wait", event)

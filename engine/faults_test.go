@@ -26,8 +26,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// many is how often the tests below do what went wrong once in many thousand times.
-var many = flag.Int("many", 2000, "how many requests the tests of faults make")
+// requestCount is the number of requests in the tests that look for rare races. Raise it for a longer search.
+var requestCount = flag.Int("many", 2000, "how many requests the tests of faults make")
 
 // assertFree checks that nobody has permits of a semaphore, nor waits for them.
 func assertFree(t *testing.T, e *Engine, name string) {
@@ -37,12 +37,15 @@ func assertFree(t *testing.T, e *Engine, name string) {
 	}
 }
 
-// Three real servers; one of them fails in each way that a Redis can, while clients work.
+// The nodes are three real Redis servers. The first fails in one way after another, while clients keep working. Each
+// time, its status must name the cause, and it must rejoin by itself once the cause is gone.
 func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	var servers []*redistest.Server
 	var nodes []Node
 	for range 3 {
-		s := redistest.Start(t, "--busy-reply-threshold", "100", "--save", "3600 1000000", "--user", "permitd", "on", ">pw", "~permitd:*", "+@all")
+		// Redis reports a busy script after 100 ms. With a save rule, it refuses writes after a failed snapshot.
+		s := redistest.Start(t, "--busy-reply-threshold", "100", "--save", "3600 1000000",
+			"--user", "permitd", "on", ">pw", "~permitd:*", "+@all")
 		s.Do("ACL", "SETUSER", "permitd", "-hset")
 		node, err := redisnode.New(redisnode.Config{Addr: "redis://permitd:pw@" + s.Addr})
 		if err != nil {
@@ -63,7 +66,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	}
 	testenv.AwaitEqual(t, "the nodes were tried again", nil, func() error { return e.Ready(t.Context()) })
 	long := Acquire{Wants: []Want{{Semaphore: "long", Permits: 1}}, Limit: 1, TTL: time.Hour}
-	lease := requestLease(e, long, false).awaitGrant(t)
+	lease := requestLease(e, long, notRenewed).awaitGrant(t)
 	stop := startWorkers(t, e)
 
 	s := servers[0]
@@ -75,7 +78,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		inject, fix func()
 	}{
 		{"may not run HSET", do("ACL", "SETUSER", "permitd", "-hset"), do("ACL", "SETUSER", "permitd", "+hset")},
-		{"cannot save", func() { // a directory is in the way
+		{"cannot save", func() { // A directory has the name of the snapshot's file.
 			err := cmp.Or(os.RemoveAll(snapshot), os.Mkdir(snapshot, 0o700))
 			if err != nil {
 				t.Fatal(err)
@@ -89,11 +92,11 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		}},
 		{"replica of", do("REPLICAOF", "127.0.0.1", "1"), do("REPLICAOF", "NO", "ONE")},
 		{"busy with a script", func() {
-			go func() { _, _ = s.Try("EVAL", "while true do end", 0) }() // until it is killed
+			go func() { _, _ = s.Try("EVAL", "while true do end", 0) }() // This runs until SCRIPT KILL.
 		}, do("SCRIPT", "KILL")},
 		{"no answer", s.Pause, s.Resume},
 		{"connection refused", s.Kill, func() { s.Restart() }},
-		{"still loading", func() {
+		{"still loading", func() { // With 1,000 keys and a delay of 1 ms for each, the restart takes a second.
 			s.Do("EVAL", "for i = 1, 1000 do redis.call('SET', i, string.rep('x', 100)) end return 1", 0)
 			s.Do("SAVE")
 			go func() {
@@ -109,7 +112,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		fault.fix()
 		awaitNode(t, e, "up after "+fault.reason, func(n NodeStatus) bool { return n.State == "up" && n.Behind < 100 })
 	}
-	s.Do("CONFIG", "SET", "maxmemory", "1") // the two others have room, so the workers go on
+	s.Do("CONFIG", "SET", "maxmemory", "1") // The other two nodes have room, so the workers go on.
 	awaitNode(t, e, "full", func(n NodeStatus) bool {
 		return n.State == "up" && strings.Contains(n.Reason, "maxmemory is used up")
 	})
@@ -127,16 +130,17 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	}
 }
 
-// awaitNode waits until the first node is as it should be.
-func awaitNode(t *testing.T, e *Engine, should string, is func(NodeStatus) bool) {
+// awaitNode waits until the status of the first node matches. description is for the failure message.
+func awaitNode(t *testing.T, e *Engine, description string, matches func(NodeStatus) bool) {
 	t.Helper()
-	testenv.Await(t, "the node is "+should, func() (NodeStatus, bool) {
+	testenv.Await(t, "the node is "+description, func() (NodeStatus, bool) {
 		n := e.Nodes()[0]
-		return n, is(n)
+		return n, matches(n)
 	})
 }
 
-// startWorkers take and release permits of "shared" until stop is called, and check that no two have the same slot.
+// startWorkers starts 8 workers, which compete for the 3 permits of "shared" until stop is called. They check that no
+// two have the same slot.
 func startWorkers(t *testing.T, e *Engine) (stop func()) {
 	const limit = 3
 	var slots [limit]atomic.Bool
@@ -147,7 +151,7 @@ func startWorkers(t *testing.T, e *Engine) (stop func()) {
 			for ctx.Err() == nil {
 				lease := requestLease(e, Acquire{
 					Wants: []Want{{Semaphore: "shared", Permits: 1}}, Limit: limit, Wait: time.Minute,
-				}, false).awaitGrant(t)
+				}, notRenewed).awaitGrant(t)
 				slot := lease.Permits[0].Slots[0].First
 				if slots[slot].Swap(true) {
 					t.Errorf("slot %d is held twice", slot)
@@ -166,6 +170,8 @@ func startWorkers(t *testing.T, e *Engine) (stop func()) {
 	}
 }
 
+// Two of five nodes are faulty when a server starts. The other three are a quorum, so the start and 100 grants together
+// must take less time than a single answer of a late node.
 func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 	for name, fault := range map[string]quorumtest.Fault{
 		"silent": quorumtest.Silence,
@@ -190,7 +196,7 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 				began := time.Now()
 				e := open(t, Config{Nodes: nodes})
 				for range 100 {
-					requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+					requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 					if err := e.Delete(t.Context(), "db", Condition{}, true); err != nil {
 						t.Fatal(err)
 					}
@@ -203,15 +209,16 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 	}
 }
 
-// What a real full disk does to the file is tested in localnode.
+// The only node fails for ten minutes because its disk is full. The retries must not back off so far that the recovery
+// takes over a second. Package localnode tests what a real full disk does to the file.
 func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		node := quorumtest.NewWire(newMemoryNodes(1)[0])
 		e := open(t, Config{Nodes: []Node{node}})
-		requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		node.Set(func(context.Context, string, func() error) error { return errors.New("the disk is full") })
-		event := <-requestLease(e, mutexRequest("other", 0), false).events
-		ended, cancel := context.WithCancel(t.Context())
+		event := <-requestLease(e, mutexRequest("other", noWait), notRenewed).events
+		ended, cancel := context.WithCancel(t.Context()) // With this context, Ready reports the cause without waiting.
 		cancel()
 		if !errors.Is(event.Failed, ErrNoLeader) {
 			t.Errorf("the request got %+v, want ErrNoLeader", event)
@@ -225,13 +232,15 @@ func TestGrantsGoOnAtOnceWhenThereIsRoomOnTheDisk(t *testing.T) {
 		if err := e.Ready(t.Context()); err != nil {
 			t.Error(err)
 		}
-		requestLease(e, mutexRequest("other", 0), false).awaitGrant(t)
+		requestLease(e, mutexRequest("other", noWait), notRenewed).awaitGrant(t)
 		if took := time.Since(began); took > time.Second {
 			t.Errorf("the next grant came %v after there was room", took)
 		}
 	})
 }
 
+// A node with a full disk still connects and reads. That must not count as a recovery, or its status would flap and
+// fill the log. The disk fills twice, so the log must have two "down" and two "up".
 func TestAFullDiskIsOneWarningAndDownUntilAWriteSucceeds(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var log strings.Builder
@@ -249,38 +258,41 @@ func TestAFullDiskIsOneWarningAndDownUntilAWriteSucceeds(t *testing.T) {
 				if n := e.Nodes()[0]; n.State != "down" || !strings.Contains(n.Reason, "the disk is full") {
 					t.Fatalf("the node is %+v, want it down because the disk is full", n)
 				}
-				time.Sleep(17 * time.Millisecond)
+				time.Sleep(17 * time.Millisecond) // The odd interval samples all phases of the retries.
 			}
 			node.Set(nil)
 			time.Sleep(time.Second)
-			requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+			requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 			if e.Nodes()[0].State != "up" {
 				t.Errorf("with room on the disk the node is %+v, want it up", e.Nodes())
 			}
-			time.Sleep(time.Minute) // the lease expires
+			time.Sleep(time.Minute) // The lease expires.
 		}
 		e.Close()
-		if text := log.String(); strings.Count(text, `WARN msg="node is down"`) != 2 || strings.Count(text, `"node is `) != 4 {
+		text := log.String()
+		if strings.Count(text, `WARN msg="node is down"`) != 2 || strings.Count(text, `"node is `) != 4 {
 			t.Errorf("want 4 changes of the node's state, 2 of them warnings that it is down, got the log:\n%s", text)
 		}
 	})
 }
 
-// All permits are taken, all leases expire at the same moment, and all can be taken again.
+// A try is an acquire without a wait. All permits are taken by tries, all leases expire at the same moment, and all can
+// be taken again.
 func TestATryIsNeverRefusedWhilePermitsAreFree(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *many, TTL: time.Second}
+		a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *requestCount, TTL: time.Second}
 		for range 3 {
-			tries := make([]client, *many)
+			tries := make([]client, *requestCount)
 			for i := range tries {
-				tries[i] = requestLease(e, a, false)
+				tries[i] = requestLease(e, a, notRenewed)
 			}
 			for _, try := range tries {
 				try.awaitGrant(t)
 			}
-			if event := <-requestLease(e, a, false).events; event.Refused == nil || event.Refused.InUse != *many {
-				t.Errorf("one more request got %+v, want a refusal with %d in use", event, *many)
+			event := <-requestLease(e, a, notRenewed).events
+			if event.Refused == nil || event.Refused.InUse != *requestCount {
+				t.Errorf("one more request got %+v, want a refusal with %d in use", event, *requestCount)
 			}
 			time.Sleep(time.Second)
 		}
@@ -288,7 +300,8 @@ func TestATryIsNeverRefusedWhilePermitsAreFree(t *testing.T) {
 	})
 }
 
-// Leases without a TTL, so that a permit that is lost stays lost.
+// Ten clients on two replicas compete for one permit, and cancel at random moments, so that cancels cross grants. The
+// leases have no TTL, so a leaked permit is still taken at the end.
 func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
@@ -297,11 +310,14 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 		var clients sync.WaitGroup
 		for i := range 10 {
 			clients.Go(func() {
-				for range *many / 10 {
+				for range *requestCount / 10 {
 					a := mutexRequest("db", time.Hour)
 					a.TTL = Never
 					c := requestLease(replicas[i%2], a, rand.IntN(2) == 0)
-					for events := rand.IntN(3); events > 0 && (<-c.events).Granted == nil; events-- { // it waits, and is granted
+					for range rand.IntN(3) { // The client reads up to two events before it cancels.
+						if event := <-c.events; event.Granted != nil {
+							break
+						}
 					}
 					c.Cancel()
 				}
@@ -313,11 +329,13 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 	})
 }
 
+// Each request creates a semaphore with a new name. Half of the leases are released, and the others expire. If each
+// name left a record behind, the nodes would fill up over time.
 func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		node := quorum.NewMemory("memory")
 		e := open(t, Config{Nodes: []Node{node}})
-		const historyNames = 2000
+		const historyNames = 2000 // The lease history keeps this many semaphores at most.
 		count := func() (history, others int) {
 			state := node.State()
 			for key := range state {
@@ -328,37 +346,40 @@ func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 			return history, len(state) - history
 		}
 		_, before := count()
-		for i := range max(*many, historyNames+100) {
-			c := requestLease(e, mutexRequest(fmt.Sprint(i), 0), false)
+		for i := range max(*requestCount, historyNames+100) {
+			c := requestLease(e, mutexRequest(fmt.Sprint(i), noWait), notRenewed)
 			c.awaitGrant(t)
 			if i%2 == 0 {
 				c.Cancel()
 			}
 		}
 		time.Sleep(semaphore.UnusedKept + 2*semaphore.EndedKept)
-		// Besides: the last fence and the longest TTL; the timeline and what was forgotten.
+		// Two new keys may stay: the last fence and the longest TTL. The history has two keys of its own too: its
+		// timeline, and the time up to which it has dropped entries.
 		if history, after := count(); after > before+2 || history > historyNames+2 {
 			t.Errorf("%d keys are left, and %d of the history", after, history)
 		}
 	})
 }
 
+// The replica that renews many leases goes away, and all holders attach their leases to another replica at once. Each
+// must keep its ID and fence, and be renewed from then on.
 func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
 		now := newTestClock()
 		dies := n.start(t, "dies", nodes, Config{Now: now})
-		leases := make([]Lease, *many)
+		leases := make([]Lease, *requestCount)
 		for i := range leases {
 			leases[i] = requestLease(dies, Acquire{
-				Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *many,
-			}, true).awaitGrant(t)
+				Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: *requestCount,
+			}, autoRenewed).awaitGrant(t)
 		}
 		other := n.start(t, "other", nodes, Config{Now: now})
 		n.cut("dies")
 		dies.Close()
-		holders := make([]client, *many)
-		for i, lease := range leases { // all attach at once
+		holders := make([]client, *requestCount)
+		for i, lease := range leases {
 			events := make(chan Event, 100)
 			holders[i] = client{other.Attach("db", lease.Secret, func(event Event) { events <- event }), events}
 		}
@@ -367,9 +388,9 @@ func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
 				t.Fatalf("%+v, want it as before: %+v", lease, leases[i])
 			}
 		}
-		time.Sleep(70 * time.Second) // more than twice their TTL
-		if s, err := other.Semaphore(t.Context(), "db"); err != nil || s.Status.InUse != *many {
-			t.Errorf("db has the status %+v, %v, want %d permits in use", s.Status, err, *many)
+		time.Sleep(70 * time.Second) // This is more than twice the default TTL of 30 s.
+		if s, err := other.Semaphore(t.Context(), "db"); err != nil || s.Status.InUse != *requestCount {
+			t.Errorf("db has the status %+v, %v, want %d permits in use", s.Status, err, *requestCount)
 		}
 		for _, holder := range holders {
 			holder.Cancel()

@@ -13,6 +13,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// This release knows the formats up to 6, and a follower of a future release knows 7. The leader must serve it while it
+// speaks format 6, answer an unknown command with an error, and disconnect it when it speaks format 7.
 func TestALeaderRefusesUnknownCommandsAndNewerMessages(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n := newNetwork()
@@ -25,10 +27,12 @@ func TestALeaderRefusesUnknownCommandsAndNewerMessages(t *testing.T) {
 			err = errors.Join(conn.Send([]byte(message)), receive(conn, &answers))
 			return answers, err
 		}
-		if got, err := exchange(`[{"ping":true,"version":{"format":6,"newest":7}}]`); err != nil || got[0].Failed != nil {
+		got, err := exchange(`[{"ping":true,"version":{"format":6,"newest":7}}]`)
+		if err != nil || got[0].Failed != nil {
 			t.Errorf("a newer release in our format: %+v, %v", got, err)
 		}
-		if got, err := exchange(`[{"n":1,"transfer":{}}]`); err != nil || got[0].Failed == nil || got[0].Failed.Kind != "upgrade_required" {
+		got, err = exchange(`[{"n":1,"transfer":{}}]`)
+		if err != nil || got[0].Failed == nil || got[0].Failed.Kind != "upgrade_required" {
 			t.Errorf("an unknown command got %+v, %v, want upgrade_required", got, err)
 		}
 		if got, err := exchange(`[{"ping":true,"version":{"format":7,"newest":7}}]`); err == nil {
@@ -37,6 +41,8 @@ func TestALeaderRefusesUnknownCommandsAndNewerMessages(t *testing.T) {
 	})
 }
 
+// A server starts nine times, a millisecond apart, and every third start has a new, empty node. Fences must grow even
+// then, or a database that checks them would refuse the new holders.
 func TestFencesGrowThroughQuickRestartsAndFreshStarts(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var fence int64
@@ -45,7 +51,7 @@ func TestFencesGrowThroughQuickRestartsAndFreshStarts(t *testing.T) {
 			for _, name := range []string{"a", "b", "c"} {
 				time.Sleep(time.Millisecond)
 				e := open(t, Config{Nodes: nodes})
-				next := requestLease(e, mutexRequest(name, 0), false).awaitGrant(t).Fence
+				next := requestLease(e, mutexRequest(name, noWait), notRenewed).awaitGrant(t).Fence
 				if next <= fence {
 					t.Errorf("the next lease has the fence %d, want more than %d", next, fence)
 				}
@@ -56,11 +62,15 @@ func TestFencesGrowThroughQuickRestartsAndFreshStarts(t *testing.T) {
 	})
 }
 
+// A rate allows one call in 30 s. After a loss of data that call may have been made, so the first leader must empty the
+// budget, and a request waits 30 s. The leader after it must not empty the budget again. A TTLMax of 2 s keeps the
+// pause after the loss too short to matter.
 func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 	for name, lose := range map[string]func(*testing.T, *quorum.Memory){
 		"cold start": func(_ *testing.T, node *quorum.Memory) { node.Restart(node.Snapshot()) },
 		"restore": func(t *testing.T, node *quorum.Memory) {
-			done, err := quorum.Restore(t.Context(), quorum.RestoreConfig{Nodes: []Node{node}, Wait: RestoreWait, Check: semaphore.CheckRecord})
+			cfg := quorum.RestoreConfig{Nodes: []Node{node}, Wait: RestoreWait, Check: semaphore.CheckRecord}
+			done, err := quorum.Restore(t.Context(), cfg)
 			if err != nil || done.Wait != 2*time.Second {
 				t.Fatalf("Restore = %+v, %v, want a wait of 2s", done, err)
 			}
@@ -71,15 +81,16 @@ func TestBudgetsAreEmptiedOnceWhenGrantsMayBeLost(t *testing.T) {
 			var log strings.Builder
 			cfg := Config{Nodes: []Node{node}, Now: newTestClock(), Log: slog.New(slog.NewTextHandler(&log, nil))}
 			e := open(t, cfg)
-			limits := &semaphore.Limits{Budgets: map[string]semaphore.Budget{"calls": {Amount: 1, Per: 30 * time.Second}}}
-			if _, _, err := e.Put(t.Context(), "api", Definition{Limit: 1, TTLMax: 2 * time.Second, Limits: limits}, Condition{}, ""); err != nil {
+			rates := map[string]semaphore.Budget{"calls": {Amount: 1, Per: 30 * time.Second}}
+			api := Definition{Limit: 1, TTLMax: 2 * time.Second, Limits: &semaphore.Limits{Budgets: rates}}
+			if _, _, err := e.Put(t.Context(), "api", api, Condition{}, ""); err != nil {
 				t.Fatal(err)
 			}
 			e.Close()
 			lose(t, node)
 			for _, want := range []time.Duration{30 * time.Second, 0} {
 				e, began := open(t, cfg), time.Now()
-				requestLease(e, mutexRequest("api", time.Minute), false).awaitGrant(t)
+				requestLease(e, mutexRequest("api", time.Minute), notRenewed).awaitGrant(t)
 				if waited := time.Since(began).Round(10 * time.Second); waited != want {
 					t.Errorf("%s: waited %v, want %v", name, waited, want)
 				}
@@ -97,7 +108,8 @@ func TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten(t *testing.T
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var log strings.Builder
 		node := quorum.NewMemory("memory")
-		cfg := Config{Nodes: []Node{node}, Now: newTestClock(), Log: slog.New(slog.NewTextHandler(&log, nil)), RecoveryPauseMax: new(time.Duration(0))}
+		cfg := Config{Nodes: []Node{node}, Now: newTestClock(), Log: slog.New(slog.NewTextHandler(&log, nil))}
+		cfg.RecoveryPauseMax = new(time.Duration(0)) // Without a pause, the budgets are not emptied either.
 		open(t, cfg).Close()
 		node.Restart(node.Snapshot())
 		open(t, cfg).Close()
@@ -120,7 +132,7 @@ func TestALeaderLogsTheZonesThatItLacks(t *testing.T) {
 		if err := errors.Join(err1, err2, err3); err != nil {
 			t.Fatal(err)
 		}
-		// These are the records of a leader whose host has two more zones.
+		// These are the records of a leader whose host knows two time zones that this host lacks.
 		records := map[string]string{}
 		changes, _ := other.Take()
 		for _, c := range changes {

@@ -32,11 +32,11 @@ const (
 
 // gathering is the start of a reign, in which the waiters of the last leader come in. See semaphore.State.Gather.
 type gathering struct {
-	on       bool
-	began    time.Duration
-	atLeast  time.Duration
-	expected []string          // expected has the last leader's followers that have not resent their commands yet.
-	tries    []*pendingAcquire // tries has the acquires without a wait, which are held back until the end.
+	active      bool
+	began       time.Duration
+	minDuration time.Duration
+	expected    []string          // expected has the last leader's followers that have not resent their commands yet.
+	tries       []*pendingAcquire // tries has the acquires without a wait, which are held back until the end.
 }
 
 // beginGathering is called with the state of the last leader in l.values. self is the ID of this replica.
@@ -45,9 +45,9 @@ func (l *leader) beginGathering(self string) {
 		return
 	}
 	followers := strings.Fields(l.values[followersKey])
-	l.gathering = gathering{on: true, began: l.reign.Clock(), atLeast: reconnectElsewhere}
+	l.gathering = gathering{active: true, began: l.reign.Clock(), minDuration: reconnectElsewhere}
 	if len(followers) == 0 {
-		l.gathering.atLeast = reconnectHere
+		l.gathering.minDuration = reconnectHere
 	}
 	l.gathering.expected = slices.DeleteFunc(followers, func(id string) bool { return id == self })
 	l.state.Gather(true)
@@ -56,12 +56,12 @@ func (l *leader) beginGathering(self string) {
 // end returns when the gathering is over unless another follower comes, or Never if it is already over.
 func (g *gathering) end() time.Duration {
 	switch {
-	case !g.on:
+	case !g.active:
 		return Never
 	case len(g.expected) > 0:
 		return g.began + peersConnectWithin
 	}
-	return g.began + g.atLeast
+	return g.began + g.minDuration
 }
 
 // endGathering serves the waiters, and then the acquires without a wait.

@@ -6,26 +6,29 @@ import (
 	"time"
 )
 
+// While a new leader gathers the waiters of the last one, it holds back tries, which are acquires without a wait. A
+// client cancels its try in that time. If the leader applied the try afterwards, nobody would release its permit.
 func TestATryThatIsCancelledWhileTheLeaderGathersIsNotMade(t *testing.T) {
 	withThreeReplicas(t, func(t *testing.T, w *world, leader, b, c *replica) {
-		for _, hadLine := range []client{
-			requestLease(b.Engine, mutexRequest("db", time.Hour), true),
-			requestLease(b.Engine, mutexRequest("db", time.Hour), true),
+		// db must have had a queue, because only such semaphores are held back.
+		for _, earlier := range []client{
+			requestLease(b.Engine, mutexRequest("db", time.Hour), autoRenewed),
+			requestLease(b.Engine, mutexRequest("db", time.Hour), autoRenewed),
 		} {
-			hadLine.Cancel()
+			earlier.Cancel()
 		}
 		time.Sleep(time.Second)
-		w.freeze(c) // the next leader gathers until it gives up on this follower
+		w.freeze(c) // The next leader, b, waits peersConnectWithin for this follower.
 		leader.Close()
 		time.Sleep(peersConnectWithin / 2)
-		cancelled := requestLease(b.Engine, mutexRequest("db", 0), false)
+		cancelled := requestLease(b.Engine, mutexRequest("db", noWait), notRenewed)
 		time.Sleep(reconnectElsewhere)
 		synctest.Wait()
 		if len(cancelled.events) > 0 {
 			t.Fatalf("the try was not held back: %+v", <-cancelled.events)
 		}
 		cancelled.Cancel()
-		requestLease(b.Engine, mutexRequest("db", 0), false).awaitGrant(t)
+		requestLease(b.Engine, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		if sem, err := b.Semaphore(t.Context(), "db"); err != nil || sem.Status.GrantedTotal != 1 {
 			t.Errorf("%d grants, %v; want only that of the second try", sem.Status.GrantedTotal, err)
 		}

@@ -29,19 +29,19 @@ func (c client) lastEvent() (last Event) {
 // A holder must stop before the leader gives its permit away, even if its clock is slow and the grant came late.
 func TestAHolderTrustsALeaseForLessThanItsTTL(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		request := mutexRequest("db", 0)
+		request := mutexRequest("db", noWait)
 		request.TTL = 100 * time.Second
 
-		lease := requestLease(open(t, Config{}), request, false).awaitGrant(t)
+		lease := requestLease(open(t, Config{}), request, notRenewed).awaitGrant(t)
 
-		if want := 94750 * time.Millisecond; lease.Validity > want {
+		if want := 94750 * time.Millisecond; lease.Validity > want { // That is 100 s, less 5 % and 250 ms.
 			t.Errorf("got a validity of %v, want at most %v", lease.Validity, want)
 		}
 	})
 }
 
-// The nodes are replaced by those of a cluster whose clock is an hour further. With the old estimate, holders would
-// trust their leases for an hour too long.
+// The nodes are replaced by those of a cluster whose clock is an hour ahead. With the old estimate, holders would trust
+// their leases for an hour too long.
 func TestTheEstimateOfTheLeadersClockFollowsAClusterThatIsFurther(t *testing.T) {
 	var bound leaderClockBound
 	bound.update(time.Second, time.Second, time.Minute)
@@ -58,7 +58,7 @@ func TestTheEndOfAnOldConnectionDoesNotReleaseALeaseThatHasMoved(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
-		old := requestLease(e, mutexRequest("db", 0), true)
+		old := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		lease := old.awaitGrant(t)
 		resume := stallNode(wire)
 
@@ -73,11 +73,12 @@ func TestTheEndOfAnOldConnectionDoesNotReleaseALeaseThatHasMoved(t *testing.T) {
 	})
 }
 
-// After a move on the same replica, the old request is ended once more. That must not cut the new one off from news.
+// A lease moves to a new request on the same replica, and then the old request is cancelled. Both have the same lease
+// ID, but the cancel must not remove the new request from clients.renewing, where notices of the leader find it.
 func TestAHolderHearsOfABreakAfterItsOldRequestWasCancelled(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		old := requestLease(e, mutexRequest("db", 0), true)
+		old := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		lease := old.awaitGrant(t)
 		moved := attachAs(e, lease.Secret, Call{})
 		moved.awaitGrant(t)
@@ -95,7 +96,7 @@ func TestAHolderHearsOfABreakAfterItsOldRequestWasCancelled(t *testing.T) {
 func TestWithdrawingAnAbandonedRequestLeavesItsLease(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		holder := requestLease(e, mutexRequest("db", 0), true)
+		holder := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		lease := holder.awaitGrant(t)
 
 		holder.Abandon()
@@ -110,16 +111,16 @@ func TestAWithdrawnGrantIsRefunded(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		declareQuota(t, e)
-		request := onePermit("api", 0)
+		request := onePermit("api", noWait)
 		request.Cost = map[string]int64{"tokens": 200}
 		request.Key = "first"
 		request.Call = Call{ID: "first", Attempt: 1}
-		first := requestLease(e, request, true)
+		first := requestLease(e, request, autoRenewed)
 		first.awaitGrant(t)
 
 		first.Withdraw()
 
-		requestLease(e, consume("api", 200), false).awaitGrant(t)
+		requestLease(e, consumeRequest("api", 200), notRenewed).awaitGrant(t)
 	})
 }
 
@@ -127,10 +128,10 @@ func TestAWithdrawnGrantIsRefunded(t *testing.T) {
 func TestAnotherCallCannotAttachOrReleaseALeaseWithAnExclusiveKey(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		request := workerRequest(0)
+		request := workerRequest(noWait)
 		request.ExclusiveKey = true
 		request.Call = Call{ID: "owner", Attempt: 1}
-		lease := requestLease(e, request, true).awaitGrant(t)
+		lease := requestLease(e, request, autoRenewed).awaitGrant(t)
 
 		attachAs(e, lease.Secret, Call{ID: "other", Attempt: 1}).expectFailure(t, semaphore.ErrMoved)
 		attachAs(e, lease.Secret, Call{Attempt: 1}).expectFailure(t, semaphore.ErrInvalid)
@@ -147,9 +148,9 @@ func TestAnotherCallCannotAttachOrReleaseALeaseWithAnExclusiveKey(t *testing.T) 
 func TestAHolderThatAttachesARevokedLeaseIsToldToStop(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		request := mutexRequest("db", 0)
+		request := mutexRequest("db", noWait)
 		request.Revocable = true
-		old := requestLease(e, request, true)
+		old := requestLease(e, request, autoRenewed)
 		lease := old.awaitGrant(t)
 		old.Abandon()
 		testenv.NoError(t, errorOf(e.Revoke(t.Context(), "db", lease.ID, "")))
@@ -164,12 +165,12 @@ func TestAHolderThatAttachesARevokedLeaseIsToldToStop(t *testing.T) {
 func TestCloseEndsHoldersWaitersAndLaterRequests(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		holder := requestLease(e, mutexRequest("db", 0), true)
+		holder := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		holder.awaitGrant(t)
-		waiter := requestLease(e, mutexRequest("db", time.Hour), true)
+		waiter := requestLease(e, mutexRequest("db", time.Hour), autoRenewed)
 
 		e.Close()
-		late := requestLease(e, mutexRequest("db", 0), true)
+		late := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 
 		for name, c := range map[string]client{"holder": holder, "waiter": waiter, "late request": late} {
 			if event := c.lastEvent(); !errors.Is(event.Failed, ErrClosed) {
@@ -184,7 +185,7 @@ func TestARenewalThatFailedInAnOutageIsForgotten(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
-		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		wire.Set(quorumtest.Silence)
 		time.Sleep(5 * time.Second) // The reign ends.
 
@@ -194,7 +195,7 @@ func TestARenewalThatFailedInAnOutageIsForgotten(t *testing.T) {
 		wire.Set(nil)
 		time.Sleep(2 * lease.TTL)
 
-		requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		if got := e.clients.inflightQuota.Used(); got != 0 {
 			t.Errorf("got %d commands that count as under way, want none", got)
 		}

@@ -26,6 +26,8 @@ func openAlone(t *testing.T) *Engine {
 	return e
 }
 
+// The secret is replaced six times, and a lease is granted after the first and the fourth time. An old secret may have
+// leaked, so it must not verify a later lease. It must stay in the keyring only while a lease that it signed is held.
 func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 	e := openAlone(t)
 	var leases []*Lease
@@ -37,10 +39,12 @@ func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 		if i%3 != 0 {
 			continue
 		}
-		told := make(chan Event, 1)
-		e.Ask(Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 2, TTL: time.Hour}, "", false, func(e Event) { told <- e })
-		lease := testenv.Receive(t, "the request is answered", told).Granted
-		if _, err := e.Release(t.Context(), "", leaseString(old, lease.ID), 0); !errors.Is(err, semaphore.ErrUnknownLease) {
+		events := make(chan Event, 1)
+		a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 2, TTL: time.Hour}
+		e.Ask(a, "", notRenewed, func(e Event) { events <- e })
+		lease := testenv.Receive(t, "the request is answered", events).Granted
+		forged := leaseString(old, lease.ID)
+		if _, err := e.Release(t.Context(), "", forged, 0); !errors.Is(err, semaphore.ErrUnknownLease) {
 			t.Errorf("releasing a new lease that is signed with the old secret: got %v, want ErrUnknownLease", err)
 		}
 		leases = append(leases, lease)
@@ -55,21 +59,25 @@ func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 	}
 }
 
+// A second call takes a lease over with an exclusive key, which raises its fence. The old secret does not cover that
+// fence, so the lease needs a new string. Each step rotates twice, since the secret replaced last is always kept.
 func TestATakeoverGetsALargerFenceAndALeaseStringOfTheNewSecret(t *testing.T) {
 	e := openAlone(t)
 	askAndRotate := func(call Call, exclusive bool) *Lease {
-		told := make(chan Event, 1)
-		a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, TTL: time.Hour, Key: "k", Call: call, ExclusiveKey: exclusive}
-		e.Ask(a, "", false, func(e Event) { told <- e })
-		lease := testenv.Receive(t, "the request is answered", told).Granted
+		events := make(chan Event, 1)
+		a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, TTL: time.Hour, Key: "k", Call: call}
+		a.ExclusiveKey = exclusive
+		e.Ask(a, "", notRenewed, func(e Event) { events <- e })
+		lease := testenv.Receive(t, "the request is answered", events).Granted
 		if err := errors.Join(e.RotateSecret(t.Context()), e.RotateSecret(t.Context())); err != nil {
 			t.Fatal(err)
 		}
 		return lease
 	}
-	first := askAndRotate(Call{ID: "first", Attempt: 1}, false)
-	second := askAndRotate(Call{ID: "second", Attempt: 1}, true)
-	retry := askAndRotate(Call{ID: "second", Attempt: 2}, true)
+	const plainKey, exclusiveKey = false, true
+	first := askAndRotate(Call{ID: "first", Attempt: 1}, plainKey)
+	second := askAndRotate(Call{ID: "second", Attempt: 1}, exclusiveKey)
+	retry := askAndRotate(Call{ID: "second", Attempt: 2}, exclusiveKey)
 	if second.ID != first.ID || second.Fence <= first.Fence {
 		t.Errorf("the second call got %+v, want the ID of %+v with a higher fence", second, first)
 	}
@@ -81,6 +89,8 @@ func TestATakeoverGetsALargerFenceAndALeaseStringOfTheNewSecret(t *testing.T) {
 	}
 }
 
+// A leaked secret is replaced. Then the leader dies, and the node restarts from a snapshot with the leaked secret. The
+// follower must go on with the newer secret that it knows, and still accept the lease that is in the snapshot.
 func TestALeakedSignatureStaysInvalidWhenTheNodeRestartsFromAnOlderSnapshot(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n := newNetwork()
@@ -91,7 +101,7 @@ func TestALeakedSignatureStaysInvalidWhenTheNodeRestartsFromAnOlderSnapshot(t *t
 		follower := n.start(t, "follower", []Node{node}, Config{Now: now})
 		lease := requestLease(leader, Acquire{
 			Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1, TTL: time.Hour,
-		}, false).awaitGrant(t)
+		}, notRenewed).awaitGrant(t)
 		leaked := leader.Sign("token", nil)
 		snapshot := node.Snapshot()
 
@@ -116,17 +126,19 @@ func TestALeakedSignatureStaysInvalidWhenTheNodeRestartsFromAnOlderSnapshot(t *t
 				t.Errorf("got valid=%t and the error %v, want %t", got, err, want)
 			}
 		}
-		if renewed, err := follower.Renew(t.Context(), "", lease.Secret, 0); err != nil || renewed.Secret != lease.Secret {
+		renewed, err := follower.Renew(t.Context(), "", lease.Secret, 0)
+		if err != nil || renewed.Secret != lease.Secret {
 			t.Errorf("got the lease string %q and the error %v, want %q", renewed.Secret, err, lease.Secret)
 		}
 	})
 }
 
-// A leader that has ended waits for its policies before it makes way for the next.
+// A leader whose reign has ended waits for its running policies, here for 3 s, before the next reign begins. If the
+// command returned in that time, the operator's next command would fail.
 func TestANewSecretAndAnUpgradeReturnOnlyWhenTheNextLeaderServes(t *testing.T) {
 	for name, change := range changesOfLeader {
 		testenv.VirtualTime(t, func(t *testing.T) {
-			e, request := weighingSlowly(t)
+			e, request := openWithSlowPolicy(t)
 			if err := change(e, t.Context()); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
@@ -141,7 +153,7 @@ func TestANewSecretAndAnUpgradeReturnOnlyWhenTheNextLeaderServes(t *testing.T) {
 func TestANewSecretAndAnUpgradeStopWaitingWhenTheirContextEnds(t *testing.T) {
 	for name, change := range changesOfLeader {
 		testenv.VirtualTime(t, func(t *testing.T) {
-			e, request := weighingSlowly(t)
+			e, request := openWithSlowPolicy(t)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			began := time.Now()
@@ -153,8 +165,9 @@ func TestANewSecretAndAnUpgradeStopWaitingWhenTheirContextEnds(t *testing.T) {
 	}
 }
 
-// weighingSlowly returns an engine in format 4, and a request that its policy has just begun to weigh for three seconds.
-func weighingSlowly(t *testing.T) (*Engine, client) {
+// openWithSlowPolicy returns an engine in format 4, and a request that its policy has just begun to weigh for three
+// seconds.
+func openWithSlowPolicy(t *testing.T) (*Engine, client) {
 	t.Helper()
 	slow := func(request Acquire, _ []Semaphore) (Acquire, error) {
 		time.Sleep(3 * time.Second)
@@ -163,23 +176,28 @@ func weighingSlowly(t *testing.T) (*Engine, client) {
 	nodes := newMemoryNodes(1)
 	useFormat4(t, nodes[0])
 	e := open(t, Config{Nodes: nodes, Weigh: slow})
-	if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, Policy: Binding{Name: "slow"}}, Condition{}, ""); err != nil {
+	db := Definition{Limit: 1, Policy: Binding{Name: "slow"}}
+	if _, _, err := e.Put(t.Context(), "db", db, Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(peersConnectWithin)
-	request := requestLease(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, false)
+	time.Sleep(peersConnectWithin) // Otherwise FinishUpgrade would first wait for followers.
+	request := requestLease(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, notRenewed)
 	time.Sleep(time.Millisecond)
 	return e, request
 }
 
 // changesOfLeader are the commands that end the leader's reign and begin the next.
-var changesOfLeader = map[string]func(*Engine, context.Context) error{"rotate": (*Engine).RotateSecret, "upgrade": (*Engine).FinishUpgrade}
+var changesOfLeader = map[string]func(*Engine, context.Context) error{
+	"rotate":  (*Engine).RotateSecret,
+	"upgrade": (*Engine).FinishUpgrade,
+}
 
 // useFormat4 leaves a single node as release 0.4 would, so that there is an upgrade to finish.
 func useFormat4(t *testing.T, node Node) {
 	t.Helper()
 	conn, _ := node.Connect(t.Context())
-	if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 4"}); err != nil {
+	cluster := quorum.Cluster{Name: "a single node; format 4"} // A vote stores this name, which sets the format.
+	if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, cluster); err != nil {
 		t.Fatal(err)
 	}
 }

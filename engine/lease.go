@@ -36,15 +36,17 @@ func (e *Engine) ReleaseWithThen(semaphoreName, secret string, keepPermits int, 
 	e.ReleaseCallThen(semaphoreName, secret, "", keepPermits, u, done)
 }
 
-// ReleaseCallThen is ReleaseWithThen for the call with this ID. If another call with Acquire.ExclusiveKey has taken the
-// lease over, nothing changes and the error is semaphore.ErrMoved.
+// ReleaseCallThen is ReleaseWithThen for a client that names the Call with which it acquired the lease. If another call
+// with Acquire.ExclusiveKey has taken the lease over, nothing changes and the error is semaphore.ErrMoved.
 func (e *Engine) ReleaseCallThen(
 	semaphoreName, secret, callID string, keepPermits int, u Usage, done func(Released, error),
 ) {
-	sendLeaseCommand(e, semaphoreName, secret, func(ref semaphore.Ref) command {
+	makeCommand := func(ref semaphore.Ref) command {
 		ref.Call.ID = callID
 		return command{Release: &release{Ref: ref, Keep: keepPermits, Usage: u}}
-	}, func(a *answer) Released { return *a.Released }, done)
+	}
+	result := func(a *answer) Released { return *a.Released }
+	sendLeaseCommand(e, semaphoreName, secret, makeCommand, result, done)
 }
 
 // Renew extends a lease to ttl from now, or by its own TTL if ttl is 0. semaphoreName and secret are as for Release.
@@ -54,13 +56,13 @@ func (e *Engine) Renew(ctx context.Context, semaphoreName, secret string, ttl ti
 
 // RenewThen is Renew without the wait. done is called as by ReleaseThen.
 func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done func(Lease, error)) {
-	sendLeaseCommand(e, semaphoreName, secret, func(ref semaphore.Ref) command {
-		return command{Renew: &renew{Ref: ref, TTL: ttl}}
-	}, func(a *answer) Lease { return *e.clients.leaseForClient(a.Lease) }, done)
+	makeCommand := func(ref semaphore.Ref) command { return command{Renew: &renew{Ref: ref, TTL: ttl}} }
+	result := func(a *answer) Lease { return *e.clients.leaseForClient(a.Lease) }
+	sendLeaseCommand(e, semaphoreName, secret, makeCommand, result, done)
 }
 
-// sendLeaseCommand sends a command about the lease whose lease string is secret. done is called with what result takes
-// from the answer, or with an error.
+// sendLeaseCommand sends a command about the lease whose lease string is secret. The function result extracts a value
+// from the leader's answer. done is called with that value, or with an error.
 func sendLeaseCommand[T any](
 	e *Engine, semaphoreName, secret string,
 	makeCommand func(ref semaphore.Ref) command, result func(*answer) T, done func(T, error),
@@ -87,14 +89,15 @@ func sendLeaseCommand[T any](
 			done(result(a), nil)
 		}
 	})
-	if n != 0 {
+	if n != 0 { // The number 0 means that the command has failed already.
 		e.clients.unanswered[n].charge = e.clients.inflightQuota.Charge(ref.ID, 1)
 	}
 }
 
-// awaitCallback calls begin, and waits for done or the end of ctx. If over is closed first, it returns ErrNoLeader.
+// awaitCallback turns a callback into a blocking call. It calls begin, and returns what is later passed to done, unless
+// ctx ends first. If reignDone, which may be nil, is closed first, it returns ErrNoLeader.
 func awaitCallback[T any](
-	ctx context.Context, over <-chan struct{}, begin func(done func(T, error)),
+	ctx context.Context, reignDone <-chan struct{}, begin func(done func(T, error)),
 ) (result T, err error) {
 	type outcome struct {
 		result T
@@ -105,7 +108,7 @@ func awaitCallback[T any](
 	select {
 	case o := <-got:
 		return o.result, o.err
-	case <-over:
+	case <-reignDone:
 		return result, ErrNoLeader
 	case <-ctx.Done():
 		return result, ctx.Err()

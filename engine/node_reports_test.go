@@ -48,13 +48,13 @@ func TestFencesGrowWhenTheClockOfTheNodeIsSetBack(t *testing.T) {
 		node.hoursAhead.Store(1)
 		cfg := Config{Nodes: []Node{node}, Now: newTestClock()}
 		e := open(t, cfg)
-		holder := requestLease(e, mutexRequest("db", 0), true)
+		holder := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		first := holder.awaitGrant(t)
 		holder.Cancel()
 		e.Close()
 
 		node.hoursAhead.Store(0)
-		next := requestLease(open(t, cfg), mutexRequest("db", 0), false).awaitGrant(t)
+		next := requestLease(open(t, cfg), mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 
 		if next.Fence <= first.Fence {
 			t.Errorf("got the fence %d, want more than %d", next.Fence, first.Fence)
@@ -68,12 +68,12 @@ func TestTheWindowOfAQuotaFollowsTheClockOfTheNode(t *testing.T) {
 		node := &adjustableNode{Node: quorum.NewMemory("memory")}
 		e := open(t, Config{Nodes: []Node{node}})
 		declareQuota(t, e)
-		requestLease(e, consume("api", 200), false).awaitGrant(t)
+		requestLease(e, consumeRequest("api", 200), notRenewed).awaitGrant(t)
 
 		node.hoursAhead.Store(32 * 24)
 		time.Sleep(5 * time.Second)
 
-		requestLease(e, consume("api", 200), false).awaitGrant(t)
+		requestLease(e, consumeRequest("api", 200), notRenewed).awaitGrant(t)
 	})
 }
 
@@ -82,15 +82,15 @@ func TestAFullNodeRefusesNewLeasesOnlyWhileItIsFull(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		node := &adjustableNode{Node: quorum.NewMemory("memory")}
 		e := open(t, Config{Nodes: []Node{node}})
-		requestLease(e, mutexRequest("first", 0), true).awaitGrant(t)
+		requestLease(e, mutexRequest("first", noWait), autoRenewed).awaitGrant(t)
 
 		node.full.Store(true)
 		time.Sleep(5 * time.Second)
-		requestLease(e, mutexRequest("db", 0), false).expectFailure(t, ErrNodesFull)
+		requestLease(e, mutexRequest("db", noWait), notRenewed).expectFailure(t, ErrNodesFull)
 
 		node.full.Store(false)
 		time.Sleep(5 * time.Second)
-		requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 	})
 }
 
@@ -102,16 +102,16 @@ func TestFencesGrowWhenTheNodeLosesDataAndItsClockIsSetBack(t *testing.T) {
 		node := &adjustableNode{Node: memory}
 		cfg := Config{Nodes: []Node{node}, Now: newTestClock()}
 		e := open(t, cfg)
-		requestLease(e, mutexRequest("other", 0), false).awaitGrant(t)
+		requestLease(e, mutexRequest("other", noWait), notRenewed).awaitGrant(t)
 		snapshot := memory.Snapshot()
-		first := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		first := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		e.Close()
 
 		node.hoursAhead.Store(-1)
 		memory.Restart(snapshot)
 		e = open(t, cfg)
 		testenv.NoError(t, errorOf(e.Resume(t.Context())))
-		next := requestLease(e, mutexRequest("db", time.Minute), false).awaitGrant(t)
+		next := requestLease(e, mutexRequest("db", time.Minute), notRenewed).awaitGrant(t)
 
 		if next.Fence <= first.Fence {
 			t.Errorf("got the fence %d, want more than %d", next.Fence, first.Fence)

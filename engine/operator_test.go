@@ -35,8 +35,8 @@ func stallNode(wire *quorumtest.Wire) (resume func()) {
 // holdWithWaiter takes the only permit of db and queues a second request. It returns the IDs of both.
 func holdWithWaiter(t *testing.T, e *Engine) (holderID, waiterID string) {
 	t.Helper()
-	lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
-	requestLease(e, mutexRequest("db", time.Hour), false)
+	lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
+	requestLease(e, mutexRequest("db", time.Hour), notRenewed)
 	waiters, err := e.Waiters(t.Context(), "db", 1)
 	testenv.NoError(t, err)
 	return lease.ID, waiters[0].ID
@@ -99,7 +99,7 @@ func TestAHolderHearsOfABreakOnlyAfterItsCommit(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
-		holder := requestLease(e, mutexRequest("db", 0), true)
+		holder := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		lease := holder.awaitGrant(t)
 		resume := stallNode(wire)
 

@@ -23,8 +23,9 @@ var errBacklog = &Error{
 	Detail: "too many renewals and releases are under way; try again in a second",
 }
 
-// Quotas returns the use of "memory", in estimated bytes, of its part for "balances", and of "semaphores" that are
-// created on use. A replica that does not lead returns only the memory of its own clients' requests.
+// Quotas returns the use of the server's own resources, under three keys. "memory" is in estimated bytes, "balances" is
+// the part of that memory for the balances of budgets, and "semaphores" counts those that requests have created. A
+// replica that does not lead returns only the memory of its own clients' requests.
 func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 	read := func(l *leader, _ time.Duration) (map[string]semaphore.QuotaStatus, error) {
 		memory, semaphores := l.state.Quotas()
@@ -34,7 +35,7 @@ func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 			"semaphores": semaphores,
 		}, nil
 	}
-	quotas, err := runOnLeader(ctx, e, false, read)
+	quotas, err := runOnLeader(ctx, e, returnAtOnce, read)
 	if err == nil {
 		return quotas
 	}
@@ -43,8 +44,8 @@ func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 	return map[string]semaphore.QuotaStatus{"memory": e.clients.memoryQuota.Status()}
 }
 
-// FreezeMemory is for a process that is short of memory although its estimate is below Config.MaxBytes. The given user
-// may no longer raise the estimate, and others may raise it only a little (see semaphore.Quota.Freeze). This
+// FreezeMemory is for a process that is short of memory although its estimated use is below Config.MaxBytes. The given
+// user may no longer raise the estimate, and others may raise it only a little (see semaphore.Quota.Freeze). This
 // lasts, also through elections, until FreezeMemory is called with "".
 func (e *Engine) FreezeMemory(user string) {
 	e.frozenUser.Store(user)

@@ -13,43 +13,52 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-func askAs(e *Engine, user string, a Acquire) (client, Event) {
+// requestAsUser makes a request for user, with a TTL of 10 minutes, and waits for its first event.
+func requestAsUser(e *Engine, user string, a Acquire) (client, Event) {
 	a.Holder.Principal, a.TTL = user, 10*time.Minute
-	c := requestLease(e, a, false)
+	c := requestLease(e, a, notRenewed)
 	return c, <-c.events
 }
 
+// The user "bug" floods the cluster with 200 leases, waiters or new semaphores, which is more than MaxBytes or
+// MaxSemaphores allows. Before and after a failover, that user must be refused, while other users and renewals are
+// served. The tightest limit is 40 semaphores, so at least 39 requests must be admitted after the first.
 func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 	for name, test := range map[string]struct {
 		request func(i int) Acquire
 		want    error
 	}{
-		"leases": {func(int) Acquire { a := mutexRequest("bug", 0); a.Limit = 9999; return a }, semaphore.ErrOverloaded},
+		"leases": {func(int) Acquire {
+			a := mutexRequest("bug", noWait)
+			a.Limit = 9999 // All requests fit, so none waits.
+			return a
+		}, semaphore.ErrOverloaded},
 		"waiters": {func(int) Acquire {
 			a := mutexRequest("bug", time.Minute)
 			a.Attributes = map[string]string{"a": strings.Repeat("x", 1000)}
 			return a
 		}, semaphore.ErrOverloaded},
-		"semaphores": {func(i int) Acquire { return mutexRequest(fmt.Sprint("bug", i), 0) }, semaphore.ErrTooMany},
+		"semaphores": {func(i int) Acquire { return mutexRequest(fmt.Sprint("bug", i), noWait) }, semaphore.ErrTooMany},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				now, skip := newSkippableClock()
 				n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: now, MaxBytes: 200_000, MaxSemaphores: 40}
 				leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
-				_, first := askAs(follower, "bug", test.request(0))
+				_, first := requestAsUser(follower, "bug", test.request(0))
 				var admitted []client
 				for i := 1; i < 200; i++ {
-					if c, e := askAs(follower, "bug", test.request(i)); e.Failed == nil {
+					if c, e := requestAsUser(follower, "bug", test.request(i)); e.Failed == nil {
 						admitted = append(admitted, c)
 					}
 				}
 				check := func(when string) {
-					if _, e := askAs(follower, "bug", test.request(200)); !errors.Is(e.Failed, test.want) || len(admitted) < 39 {
+					_, e := requestAsUser(follower, "bug", test.request(200))
+					if !errors.Is(e.Failed, test.want) || len(admitted) < 39 {
 						t.Errorf("%s, after %d requests: got %+v, want %v after at least 39",
 							when, len(admitted), e, test.want)
 					}
-					if _, e := askAs(follower, "other", mutexRequest(when, 0)); e.Granted == nil {
+					if _, e := requestAsUser(follower, "other", mutexRequest(when, noWait)); e.Granted == nil {
 						t.Errorf("%s, another user got %+v, want a grant", when, e)
 					}
 					if _, err := follower.Renew(t.Context(), "", first.Granted.Secret, 0); err != nil {
@@ -67,7 +76,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 						}
 					}
 				}
-				skip(75 * time.Minute)
+				skip(75 * time.Minute) // The leases expire, and then the unused semaphores are dropped.
 				q := follower.Quotas(t.Context())
 				usedByClients := follower.clients.memoryQuota.Used() + follower.clients.inflightQuota.Used()
 				if q["memory"].Used+q["semaphores"].Used+usedByClients != 0 {
@@ -78,16 +87,18 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 	}
 }
 
+// A client floods a replica whose leader is silent. At about 2,000 bytes each, 50 acquires fit into MaxBytes, and each
+// adds a cancel. 40 renewals fit into inflightQuota. The renewal of another lease must still be admitted.
 func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
-		flooded := requestLease(e, mutexRequest("a", 0), false).awaitGrant(t)
-		other := requestLease(e, mutexRequest("b", 0), false).awaitGrant(t)
+		flooded := requestLease(e, mutexRequest("a", noWait), notRenewed).awaitGrant(t)
+		other := requestLease(e, mutexRequest("b", noWait), notRenewed).awaitGrant(t)
 		e.clients.inflightQuota.Limit = 40
 		working, stalled := e.clients.link, &countingLink{}
 		e.clients.connect(stalled, e.clients.term)
 		for range 200 {
-			requestLease(e, mutexRequest("a", time.Minute), true).Cancel()
+			requestLease(e, mutexRequest("a", time.Minute), autoRenewed).Cancel()
 			e.RenewThen("", flooded.Secret, 0, func(Lease, error) {})
 		}
 		if n := stalled.commands.Load(); n > 2*50+40 {
@@ -106,6 +117,8 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 	})
 }
 
+// Nobody reads the pipe. The sender hangs in its first list of answers, the next lists fill its queue up to
+// unsentAnswersMax, and one more must close the connection.
 func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 	testenv.VirtualTime(t, func(*testing.T) {
 		p := &pipe{done: make(chan struct{}), close: &sync.Once{}}
@@ -115,24 +128,28 @@ func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 			s.answer(answers)
 			synctest.Wait()
 		}
-		<-p.done // or the test fails as a deadlock
+		<-p.done // If the pipe stays open, the test fails as a deadlock.
 	})
 }
 
+// The 250 waiters of the user "bug" take about half of MaxBytes. The follower runs short of memory, stops that user
+// from taking more, and then becomes the leader. The resent waiters must not use up the room that is left for other
+// users.
 func TestWaitersThatReturnToALeaderWithLowMemoryLeaveRoomForOthers(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock(), MaxBytes: 1 << 20}
 		leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 		for range 250 {
-			askAs(follower, "bug", mutexRequest("bug", time.Hour))
+			requestAsUser(follower, "bug", mutexRequest("bug", time.Hour))
 		}
 		follower.FreezeMemory("bug")
 		leader.Close()
 		time.Sleep(10 * time.Second)
-		if _, e := askAs(follower, "other", mutexRequest("db", 0)); e.Granted == nil {
+		if _, e := requestAsUser(follower, "other", mutexRequest("db", noWait)); e.Granted == nil {
 			t.Errorf("after the failover another user got %v, want a grant", e.Failed)
 		}
-		if _, e := askAs(follower, "bug", mutexRequest("bug", time.Hour)); !errors.Is(e.Failed, semaphore.ErrOverloaded) {
+		_, e := requestAsUser(follower, "bug", mutexRequest("bug", time.Hour))
+		if !errors.Is(e.Failed, semaphore.ErrOverloaded) {
 			t.Errorf("after the failover the frozen user got %+v, want ErrOverloaded", e)
 		}
 	})

@@ -28,7 +28,7 @@ func TestTheOldConnectionOfAReplicaIsCutAndItsCommandsAreIgnored(t *testing.T) {
 		var cut atomic.Bool
 		old := &peer{replica: "b", send: func([]answer) {}, disconnect: func() { cut.Store(true) }}
 		leaderOf(e).addPeer(old)
-		late := onePermit("db", 0)
+		late := onePermit("db", noWait)
 		late.ID = newID()
 
 		connectPeer(e, "b")
@@ -61,6 +61,7 @@ func TestNothingOfANewerFormatIsStoredWhileAnOldReplicaRuns(t *testing.T) {
 		node := quorum.NewMemory("memory")
 		conn, err := node.Connect(t.Context())
 		testenv.NoError(t, err)
+		// This vote stores the cluster's name, which sets its format to 3. Each call below needs a newer format.
 		_, err = conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 3"})
 		testenv.NoError(t, err)
 		e := open(t, Config{Nodes: []Node{node}})
@@ -80,26 +81,27 @@ func TestNothingOfANewerFormatIsStoredWhileAnOldReplicaRuns(t *testing.T) {
 
 		// An old leader would take a consume for an acquire, and leak its lease. So the replica refuses it by itself.
 		e.clients.connect(&countingLink{}, e.clients.term)
-		event := requestLease(e, consume("api", 1), false).lastEvent()
+		event := requestLease(e, consumeRequest("api", 1), notRenewed).lastEvent()
 		if !errors.Is(event.Failed, semaphore.ErrUpgradeRequired) {
 			t.Errorf("a consume got %+v, want ErrUpgradeRequired", event)
 		}
 	})
 }
 
-// A user's requests pass a follower and the leader, and only one of the two is short of memory.
+// A user's requests pass a follower and the leader, and only one of the two is short of memory. That replica "freezes"
+// the user, who may then take no more memory.
 func TestEitherReplicaWithLowMemoryRefusesItsFrozenUser(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(1)
 		cfg := Config{Now: newTestClock(), MaxBytes: 1 << 20}
 		leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
-		for range 250 {
-			askAs(follower, "bug", mutexRequest("bug", time.Hour))
+		for range 250 { // These waiters take about half of MaxBytes, so only the freeze can refuse the next one.
+			requestAsUser(follower, "bug", mutexRequest("bug", time.Hour))
 		}
 
 		for name, short := range map[string]*Engine{"leader": leader, "follower": follower} {
 			short.FreezeMemory("bug")
-			_, event := askAs(follower, "bug", mutexRequest("bug", time.Hour))
+			_, event := requestAsUser(follower, "bug", mutexRequest("bug", time.Hour))
 			short.FreezeMemory("")
 
 			if !errors.Is(event.Failed, semaphore.ErrOverloaded) {

@@ -21,10 +21,12 @@ import (
 const ActsPrefix = "h/a/"
 
 const (
+	// timelineKey stores the timeline, which maps the leader's clock to wall time and lists the gaps in the history.
 	timelineKey = "h/timeline"
-	// unsavedKey has the time at which the oldest lease ended that is not stored yet. It is written in the batch that
-	// ends that lease, and a new leader that finds it knows that the history has a gap. With the time of the last save
-	// instead, an idle leader would have to keep saving, or every crash would report a gap.
+	// unsavedKey has the end time of the oldest lease that is missing from the stored history. It is written in the
+	// batch that ends that lease. A new leader that finds the key knows that the history has a gap from that time on.
+	// Storing the time of the last save would not do: an idle leader would have to keep saving, or every crash would
+	// report a gap.
 	unsavedKey = "h/unsaved"
 
 	saveAfter = 3 * time.Second
@@ -39,21 +41,21 @@ const (
 // recorder keeps the lease history of one reign. The leader's loop only queues the leases that end. A goroutine of the
 // recorder encodes them, stores them and answers queries.
 type recorder struct {
-	leader *leader
-	jobs   chan func()
-	first  chan struct{} // first signals that the queue has got its first lease. Its capacity is 1.
-	full   chan struct{} // full signals that the queue has drainAt leases. Its capacity is 1.
+	leader       *leader
+	jobs         chan func()
+	queueStarted chan struct{} // queueStarted signals that the queue has got its first lease. Its capacity is 1.
+	queueLong    chan struct{} // queueLong signals that the queue has drainAt leases. Its capacity is 1.
 
 	// Only the leader's loop uses these fields.
-	timeline history.Timeline
-	queue    []leaseSpan
-	unsaved  bool // unsaved says that unsavedKey is set.
-	steps    []func(now time.Duration)
+	timeline        history.Timeline
+	queue           []leaseSpan // queue has the ended leases that are not in the log yet.
+	unsaved         bool        // unsaved says that unsavedKey is set.
+	endOfRoundSteps []func(now time.Duration)
 
 	// Only the recorder's goroutine uses these fields.
-	log     func() *history.Log // log loads the history on first use.
-	spare   []leaseSpan
-	changed bool // changed says that the log has changed since the last save.
+	log        func() *history.Log // log loads the history on first use.
+	spareQueue []leaseSpan         // spareQueue is an emptied queue, whose memory is used again.
+	changed    bool                // changed says that the log has changed since the last save.
 }
 
 // leaseSpan is a lease with its wall times.
@@ -63,7 +65,7 @@ type leaseSpan struct {
 	outcome, reason string
 }
 
-// entry describes the permits of the lease's semaphore i.
+// entry returns the history entry for lease.Permits[i]. A lease has one entry for each of its semaphores.
 func (s *leaseSpan) entry(i int) HistoryEntry {
 	l := s.lease
 	p := &s.lease.Permits[i]
@@ -97,16 +99,20 @@ func newRecorder(l *leader) *recorder {
 		}
 	}
 	r := &recorder{
-		leader: l, jobs: make(chan func()), first: make(chan struct{}, 1), full: make(chan struct{}, 1),
-		log: sync.OnceValue(func() *history.Log { return history.Load(records) }),
+		leader:       l,
+		jobs:         make(chan func()),
+		queueStarted: make(chan struct{}, 1),
+		queueLong:    make(chan struct{}, 1),
+		log:          sync.OnceValue(func() *history.Log { return history.Load(records) }),
 	}
 	if json.Unmarshal([]byte(l.values[timelineKey]), &r.timeline) != nil {
 		r.timeline = history.Timeline{} // The history counts as complete from now on.
 	}
 	clock, wall := l.reign.Clock(), time.Now()
+	// The history has a gap if the last leader left ended leases unsaved, or if the nodes may have lost data.
 	if from, err := time.Parse(time.RFC3339, l.values[unsavedKey]); err == nil {
 		r.timeline.AddGap(from, wall)
-		r.markUnsaved()
+		r.updateUnsavedKey()
 	} else if l.values[quorum.KeyIncomplete] != "" && !r.timeline.Began.IsZero() {
 		r.timeline.AddGap(r.timeline.Wall(clock), wall)
 	}
@@ -127,8 +133,8 @@ func (r *recorder) putTimeline() {
 	r.put(timelineKey, string(value))
 }
 
-// markUnsaved records that all ended leases are stored but those in the queue.
-func (r *recorder) markUnsaved() {
+// updateUnsavedKey sets unsavedKey to the end of the first queued lease, or deletes the key if the queue is empty.
+func (r *recorder) updateUnsavedKey() {
 	r.unsaved = len(r.queue) > 0
 	if r.unsaved {
 		r.put(unsavedKey, r.queue[0].end.UTC().Format(time.RFC3339Nano))
@@ -160,7 +166,8 @@ func (r *recorder) syncClock(now time.Duration) {
 	}
 }
 
-func (r *recorder) ended(now time.Duration, e *semaphore.Ended) {
+// recordEnd queues an ended lease for the history, and has Config.Ended called after the commit.
+func (r *recorder) recordEnd(now time.Duration, e *semaphore.Ended) {
 	span := leaseSpan{
 		lease:   e.Lease,
 		start:   r.timeline.Wall(e.Lease.Granted),
@@ -179,12 +186,12 @@ func (r *recorder) ended(now time.Duration, e *semaphore.Ended) {
 	r.queue = append(r.queue, span)
 	switch len(r.queue) {
 	case 1:
-		notify(r.first)
+		notify(r.queueStarted)
 	case drainAt:
-		notify(r.full)
+		notify(r.queueLong)
 	}
 	if !r.unsaved {
-		r.markUnsaved()
+		r.updateUnsavedKey()
 	}
 	if onEnded := r.leader.cfg.Ended; onEnded != nil {
 		for i := range e.Lease.Permits {
@@ -203,42 +210,44 @@ func notify(c chan<- struct{}) {
 	}
 }
 
-// shrunk records the slots that a lease gave back when it kept only some. Its cost is recorded at its end.
-func (r *recorder) shrunk(now time.Duration, before semaphore.Lease, keepPermits int) {
+// recordShrink records the slots that a lease gave back when it kept only some. Its cost is recorded at its end.
+func (r *recorder) recordShrink(now time.Duration, before semaphore.Lease, keepPermits int) {
 	if p := before.Permits[0]; keepPermits < p.Weight {
 		p.Slots = p.Slots.Minus(p.Slots.Lowest(keepPermits))
 		p.SlotNames = p.SlotNames[min(keepPermits, len(p.SlotNames)):]
 		p.Cost = nil
 		p.Unpaid = nil
 		before.Permits = []Permits{p}
-		r.ended(now, &semaphore.Ended{Lease: &before, Why: "shrunk"})
+		r.recordEnd(now, &semaphore.Ended{Lease: &before, Why: "shrunk"})
 	}
 }
 
-// endRound runs the recorder's steps. Only now is each lease either held or queued.
+// endRound runs the steps that inLoop has queued. They wait for the end of a round because, within a round, a lease may
+// have left the state without being in the queue yet.
 func (r *recorder) endRound(now time.Duration) {
-	for _, step := range r.steps {
+	for _, step := range r.endOfRoundSteps {
 		step(now)
 	}
-	r.steps = nil
+	r.endOfRoundSteps = nil
 }
 
-// run is the recorder's goroutine. It returns when the reign is over, which is also the only error of drain and save.
+// run is the recorder's goroutine. It returns when the reign is over. drain and save fail for no other reason, so run
+// reports none of their errors.
 func (r *recorder) run() {
-	var due <-chan time.Time
+	var saveDue <-chan time.Time
 	for {
 		select {
-		case <-r.first:
-			if due == nil {
-				due = time.After(saveAfter)
+		case <-r.queueStarted:
+			if saveDue == nil {
+				saveDue = time.After(saveAfter)
 			}
-		case <-r.full:
+		case <-r.queueLong:
 			_ = r.drain(nil)
-		case <-due:
-			due = nil
+		case <-saveDue:
+			saveDue = nil
 			err := r.save()
 			if err == nil && r.changed && r.leader.reign.Format() >= storage.FormatHistory {
-				due = time.After(saveAfter) // The save is retried until the nodes have room.
+				saveDue = time.After(saveAfter) // The save is retried until the nodes have room.
 			}
 		case job := <-r.jobs:
 			job()
@@ -260,22 +269,23 @@ func (r *recorder) submit(ctx context.Context, job func()) {
 // inLoop runs a step at the end of a round of the leader's loop, and waits until it calls done.
 func (r *recorder) inLoop(step func(now time.Duration, done func())) error {
 	_, err := awaitCallback(context.Background(), r.leader.reign.Done(), func(done func(struct{}, error)) {
+		finish := func() { done(struct{}{}, nil) }
 		r.leader.push(inboxItem{step: func(time.Duration) {
-			r.steps = append(r.steps, func(now time.Duration) { step(now, func() { done(struct{}{}, nil) }) })
+			r.endOfRoundSteps = append(r.endOfRoundSteps, func(now time.Duration) { step(now, finish) })
 		}})
 	})
 	return err
 }
 
-// drain moves the queue into the log. also, if not nil, runs in the leader's loop at the instant when the queue is
-// taken.
-func (r *recorder) drain(also func(now time.Duration)) error {
-	spans := r.spare
-	r.spare = nil
+// drain moves the queue into the log. whileTaking, if not nil, runs in the leader's loop at the instant when the queue
+// is taken.
+func (r *recorder) drain(whileTaking func(now time.Duration)) error {
+	spans := r.spareQueue
+	r.spareQueue = nil
 	err := r.inLoop(func(now time.Duration, done func()) {
 		spans, r.queue = r.queue, spans
-		if also != nil {
-			also(now)
+		if whileTaking != nil {
+			whileTaking(now)
 		}
 		done()
 	})
@@ -289,9 +299,9 @@ func (r *recorder) drain(also func(now time.Duration)) error {
 		}
 		r.changed = true
 	}
-	if len(spans) <= 4*drainAt {
+	if len(spans) <= 4*drainAt { // The memory of an unusually long queue is not kept.
 		clear(spans)
-		r.spare = spans[:0]
+		r.spareQueue = spans[:0]
 	}
 	return nil
 }
@@ -315,7 +325,7 @@ func (r *recorder) save() error {
 		}
 	}
 	r.changed = false
-	return r.commit(r.markUnsaved)
+	return r.commit(r.updateUnsavedKey)
 }
 
 // commit runs change in the leader's loop, and waits until a quorum has the batch of that round.
@@ -343,7 +353,7 @@ func (r *recorder) flush() {
 // windDown stores the whole history. The caller must end the reign next: from now on this leader leaves commands
 // unanswered, so that no more leases end, and the replicas repeat them to the next leader.
 func (l *leader) windDown() {
-	l.recorder.flush() // This stores most of it while grants go on.
+	l.recorder.flush() // This stores most of the history while grants go on.
 	l.windingDown.Store(true)
 	l.recorder.flush()
 }

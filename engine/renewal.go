@@ -6,21 +6,22 @@ import (
 )
 
 const (
-	// renewalsAtOnce is how many renewals are sent before others get the lock.
+	// renewalsAtOnce is how many renewals are sent before clients.mu is unlocked for other goroutines.
 	renewalsAtOnce = 128
-	// renewalLeadMax is how much earlier a lease is renewed so that it shares a write with another. For a TTL under
-	// 3 s, the limit is a thirtieth of the TTL.
+	// renewalLeadMax is how early a renewal may be sent so that it shares a write with a renewal that is due. For a TTL
+	// under 3 s, the limit is a thirtieth of the TTL.
 	renewalLeadMax = 100 * time.Millisecond
 )
 
 // renewals is a heap of the leases that a replica renews, by when they are due. A timer for each lease would start a
 // goroutine for each, and after a failover all are due together. clients.mu guards it.
 //
-// Its times are those of Config.Now, which counts a suspend, because leases expire by that clock.
+// Its times are those of Config.Now, which keeps running while the machine is suspended, because leases expire by that
+// clock.
 type renewals struct {
-	heap  []*Request
-	timer *time.Timer   // timer calls clients.renewDue.
-	at    time.Duration // at is when the timer fires, or 0 if it is not set.
+	heap    []*Request
+	timer   *time.Timer   // timer calls clients.renewDue.
+	timerAt time.Duration // timerAt is when the timer fires, or 0 if it is not set.
 }
 
 func (q *renewals) Len() int { return len(q.heap) }
@@ -47,10 +48,10 @@ func (q *renewals) Pop() any {
 	return r
 }
 
-// schedule replaces the next renewal of r.
-func (q *renewals) schedule(r *Request, now, pause time.Duration) {
+// schedule sets the next renewal of r to now plus delay, in place of any that was scheduled before.
+func (q *renewals) schedule(r *Request, now, delay time.Duration) {
 	q.cancel(r)
-	r.renewAt = now + pause
+	r.renewAt = now + delay
 	heap.Push(q, r)
 	q.setTimer(now)
 }
@@ -63,9 +64,9 @@ func (q *renewals) cancel(r *Request) {
 
 // setTimer has the timer fire no later than the first renewal is due.
 func (q *renewals) setTimer(now time.Duration) {
-	if len(q.heap) > 0 && (q.at == 0 || q.heap[0].renewAt < q.at) {
-		q.at = q.heap[0].renewAt
-		q.timer.Reset(q.at - now)
+	if len(q.heap) > 0 && (q.timerAt == 0 || q.heap[0].renewAt < q.timerAt) {
+		q.timerAt = q.heap[0].renewAt
+		q.timer.Reset(q.timerAt - now)
 	}
 }
 
@@ -84,7 +85,7 @@ func (c *clients) renewSome() (more bool) {
 	q := &c.renewals
 	now := c.now()
 	if q.Len() == 0 || q.heap[0].renewAt > now {
-		q.at = 0
+		q.timerAt = 0
 		q.setTimer(now)
 		return false
 	}

@@ -13,12 +13,19 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A TTL of 1 s gives a holder only 700 ms of validity, and slow commits use up much of that. Each renewal must still
+// reach the holder while the lease is valid for at least the time in spare.
 func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
 	const ms = time.Millisecond
 	for _, test := range []struct {
 		nodes, leases    int
 		roundTrip, spare time.Duration
-	}{{1, 1, 120 * ms, 100 * ms}, {1, 1, 150 * ms, 50 * ms}, {3, 1, 150 * ms, 50 * ms}, {3, 7, 150 * ms, 50 * ms}} { // with 7 leases, writes never pause
+	}{
+		{nodes: 1, leases: 1, roundTrip: 120 * ms, spare: 100 * ms},
+		{nodes: 1, leases: 1, roundTrip: 150 * ms, spare: 50 * ms},
+		{nodes: 3, leases: 1, roundTrip: 150 * ms, spare: 50 * ms},
+		{nodes: 3, leases: 7, roundTrip: 150 * ms, spare: 50 * ms}, // With 7 leases, a write is always under way.
+	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			var nodes []Node
 			for i := range test.nodes {
@@ -33,7 +40,7 @@ func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
 			}
 			var holders sync.WaitGroup
 			for range test.leases {
-				time.Sleep(47 * ms)
+				time.Sleep(47 * ms) // This spreads 7 leases over the 333 ms between two renewals.
 				holders.Go(func() {
 					if err := holdShortLease(e, test.spare); err != nil {
 						t.Errorf("%+v: %v", test, err)
@@ -45,11 +52,12 @@ func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
 	}
 }
 
-// holdShortLease expects each renewal of a lease with a TTL of one second to come with validity to spare.
+// holdShortLease holds a lease with a TTL of 1 s for 100 renewals. It fails if one comes with less validity left than
+// spare.
 func holdShortLease(e *Engine, spare time.Duration) error {
-	a := mutexRequest("db", 0)
+	a := mutexRequest("db", noWait)
 	a.Limit, a.TTL = 10, time.Second
-	holder := requestLease(e, a, true)
+	holder := requestLease(e, a, autoRenewed)
 	defer holder.Abandon()
 	lease := (<-holder.events).Granted
 	for i := 0; lease != nil && i < 100; i++ {
@@ -65,15 +73,17 @@ func holdShortLease(e *Engine, spare time.Duration) error {
 	return nil
 }
 
+// A lease is renewed after a third of its TTL. So in 10.5 s, TTLs of 30, 3 and 9 s get 1, 10 and 3 renewals, even if
+// more than renewalsAtOnce are due together. Every seventh lease is abandoned, and must get none.
 func TestEachOfManyLeasesIsRenewedAtItsOwnPace(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		ttls, renewals := []time.Duration{30 * time.Second, 3 * time.Second, 9 * time.Second}, []int{1, 10, 3}
 		holders := make([]client, 6*renewalsAtOnce)
 		for i := range holders {
-			a := mutexRequest("db", 0)
+			a := mutexRequest("db", noWait)
 			a.Limit, a.TTL = len(holders), ttls[i%3]
-			holders[i] = requestLease(e, a, true)
+			holders[i] = requestLease(e, a, autoRenewed)
 			holders[i].awaitGrant(t)
 		}
 		for i := 0; i < len(holders); i += 7 {
@@ -81,13 +91,19 @@ func TestEachOfManyLeasesIsRenewedAtItsOwnPace(t *testing.T) {
 		}
 		time.Sleep(10500 * time.Millisecond)
 		for i, h := range holders {
-			if want := renewals[i%3] * min(1, i%7); len(h.events) != want {
+			want := renewals[i%3]
+			if i%7 == 0 {
+				want = 0
+			}
+			if len(h.events) != want {
 				t.Fatalf("lease %d had %d events, want %d", i, len(h.events), want)
 			}
 		}
 	})
 }
 
+// 1,000 leases are due 10 ms apart. A renewal may go out 100 ms early (renewalLeadMax) to share a write, so one cycle
+// of 10 s must need at most 100 writes.
 func TestScatteredRenewalsAreSentTogetherAndNeverLate(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		const leases, cycle = 1000, 10 * time.Second
@@ -97,10 +113,10 @@ func TestScatteredRenewalsAreSentTogetherAndNeverLate(t *testing.T) {
 		var holders sync.WaitGroup
 		for range leases {
 			time.Sleep(cycle / leases)
-			a := mutexRequest("db", 0)
+			a := mutexRequest("db", noWait)
 			a.Limit = leases
 			a.TTL = 3 * cycle
-			holder := requestLease(e, a, true)
+			holder := requestLease(e, a, autoRenewed)
 			holder.awaitGrant(t)
 			holders.Go(func() {
 				defer holder.Abandon()

@@ -20,8 +20,8 @@ import (
 type network struct {
 	mu       sync.Mutex
 	replicas map[string]*Engine
-	open     map[*pipe][2]string // who is at the ends
-	muted    sync.Map            // by name: whether a replica's messages are held up
+	open     map[*pipe][2]string // open has the names of the two replicas of each connection.
+	muted    sync.Map            // muted has true for the names of replicas whose messages are held up.
 }
 
 func newNetwork() *network {
@@ -31,13 +31,14 @@ func newNetwork() *network {
 // pipe is one end of a connection in memory.
 type pipe struct {
 	in, out chan []byte
-	done    chan struct{} // of both ends
+	done    chan struct{} // Both ends share done and close.
 	close   *sync.Once
 }
 
 // newPipes returns the two ends of a connection.
 func newPipes() (near, far *pipe) {
-	near = &pipe{in: make(chan []byte, 100), out: make(chan []byte, 100), done: make(chan struct{}), close: &sync.Once{}}
+	in, out := make(chan []byte, 100), make(chan []byte, 100)
+	near = &pipe{in: in, out: out, done: make(chan struct{}), close: &sync.Once{}}
 	far = &pipe{in: near.out, out: near.in, done: near.done, close: near.close}
 	return near, far
 }
@@ -65,7 +66,7 @@ func (p *pipe) Close() error {
 	return nil
 }
 
-// dial returns the Dial of a replica.
+// dial returns the Config.Dial of the replica named from. Each dial takes a random time of up to 100 ms.
 func (n *network) dial(from string) Dial {
 	return func(ctx context.Context, to string) (Conn, error) {
 		select {
@@ -89,7 +90,7 @@ func (n *network) dial(from string) Dial {
 	}
 }
 
-// route is a pipe between two replicas.
+// route is a pipe between two replicas, which holds messages up while either replica is muted.
 type route struct {
 	*pipe
 	network  *network
@@ -108,8 +109,9 @@ func (n *network) mute(name string, muted bool) { n.muted.Store(name, muted) }
 // awaitUnmuted waits until neither replica is muted. It returns false if done is closed before that.
 func (n *network) awaitUnmuted(from, to string, done <-chan struct{}) bool {
 	for {
-		a, _ := n.muted.Load(from)
-		if b, _ := n.muted.Load(to); a != true && b != true {
+		fromMuted, _ := n.muted.Load(from)
+		toMuted, _ := n.muted.Load(to)
+		if fromMuted != true && toMuted != true { // The value is nil for a replica that was never muted.
 			return true
 		}
 		select {
@@ -133,7 +135,7 @@ func (n *network) cut(name string) {
 	}
 }
 
-// start opens a replica.
+// start opens a replica, and waits until it is ready. So the first replica that a test starts is the leader.
 func (n *network) start(t *testing.T, name string, nodes []Node, cfg Config) *Engine {
 	t.Helper()
 	cfg.Nodes, cfg.Announce, cfg.Dial = nodes, name, n.dial(name)
@@ -153,6 +155,7 @@ func newMemoryNodes(n int) []Node {
 	return nodes
 }
 
+// The leader a stops while b has a holder and a waiter. b must take over, and pass the permit on to its waiter.
 func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
@@ -162,10 +165,10 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 		if leader, _ := b.Leader(); leader.Announce != "a" {
 			t.Fatalf("%+v leads, want replica a", leader)
 		}
-		holder := requestLease(b, mutexRequest("db", 0), true)
+		holder := requestLease(b, mutexRequest("db", noWait), autoRenewed)
 		lease := holder.awaitGrant(t)
-		first := requestLease(b, mutexRequest("db", time.Hour), true)
-		second := requestLease(a, mutexRequest("db", time.Hour), true)
+		first := requestLease(b, mutexRequest("db", time.Hour), autoRenewed)
+		second := requestLease(a, mutexRequest("db", time.Hour), autoRenewed)
 		time.Sleep(time.Second)
 		n.mu.Lock()
 		delete(n.replicas, "a")
@@ -182,11 +185,13 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 	})
 }
 
-// countingLink is a link that counts its commands.
+// countingLink stands in for a leader that never answers. It counts the commands that it is sent.
 type countingLink struct{ commands atomic.Int32 }
 
 func (s *countingLink) command(command) { s.commands.Add(1) }
 
+// A slow dial to the leader of term 1 succeeds after the replica has connected to the leader of term 2. Neither that
+// connection nor its end may replace the newer one. The periodic ping shows where commands go.
 func TestALateConnectionToAnEarlierLeaderIsNotUsed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var c clients

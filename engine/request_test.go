@@ -8,7 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// The table at the top of request.go. The outcome is what becomes of the only permit of db, or of the request's place in its queue.
+// This test checks the table at the top of request.go. It brings a request for the only permit of db into a state, and
+// calls one method. Each row has the expected outcomes in the order of methods. requestInState explains the states, and
+// fateOfPlace and fateOfPermit explain the outcomes.
 func TestEachMethodOfARequestInEachState(t *testing.T) {
 	const ttl, grace = 6 * time.Second, 2 * time.Second
 	methods := []struct {
@@ -39,14 +41,15 @@ func TestEachMethodOfARequestInEachState(t *testing.T) {
 				testenv.VirtualTime(t, func(t *testing.T) {
 					wire, nodes := newWiredNode()
 					e := open(t, Config{Nodes: nodes})
-					if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, TTL: ttl}, Condition{}, "test"); err != nil {
+					db := Definition{Limit: 1, TTL: ttl}
+					if _, _, err := e.Put(t.Context(), "db", db, Condition{}, "test"); err != nil {
 						t.Fatal(err)
 					}
 					wire.Set(func(_ context.Context, _ string, deliver func() error) error {
-						time.Sleep(time.Millisecond) // No answer overtakes the method.
+						time.Sleep(time.Millisecond) // The delay lets the method run before a commit ends.
 						return deliver()
 					})
-					c, queued := requestIn(t, e, state)
+					c, queued := requestInState(t, e, state)
 					method.call(c.Request)
 					events := len(c.events)
 					time.Sleep(100 * time.Millisecond)
@@ -68,8 +71,8 @@ func TestEachMethodOfARequestInEachState(t *testing.T) {
 	}
 }
 
-// requestIn returns a request for db in a state. queued says that somebody else had the permit first.
-func requestIn(t *testing.T, e *Engine, state string) (c client, queued bool) {
+// requestInState returns a request for db in a state. queued says that somebody else had the permit first.
+func requestInState(t *testing.T, e *Engine, state string) (c client, queued bool) {
 	attach := func(l Lease) client {
 		events := make(chan Event, 100)
 		return client{e.Attach("db", l.Secret, func(event Event) { events <- event }), events}
@@ -85,27 +88,30 @@ func requestIn(t *testing.T, e *Engine, state string) (c client, queued bool) {
 	}
 	queued = state == "waiting" || state == "waiting with key" || state == "refused"
 	if queued {
-		requestLease(e, mutexRequest("db", 0), true).awaitGrant(t)
+		requestLease(e, mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
 	}
-	c = requestLease(e, a, state != "granted")
+	autoRenew := state != "granted" // "kept" is like "granted", but the engine renews the lease.
+	c = requestLease(e, a, autoRenew)
 	switch state {
-	case "committing":
-	case "attaching":
+	case "committing": // The acquire is sent, and its grant is not committed yet.
+	case "attaching": // The request takes over an existing lease, and has no answer yet.
 		c = attach(c.awaitGrant(t))
 	case "attached":
 		c = attach(c.awaitGrant(t))
 		c.awaitGrant(t)
-	case "moved":
+	case "moved": // Another request has taken the lease over.
 		attach(c.awaitGrant(t)).awaitGrant(t)
 	case "cancelled":
 		c.awaitGrant(t)
 		c.Cancel()
-	default:
+	default: // The first event brings the request into each of the other states.
 		<-c.events
 	}
 	return c, queued
 }
 
+// fateOfPlace returns what became of the only waiter of db. It is "gone", it still "waits", or it is "away", which
+// means that its place is kept for its return.
 func fateOfPlace(t *testing.T, e *Engine) string {
 	waiters, err := e.Waiters(t.Context(), "db", 10)
 	switch {
@@ -119,6 +125,8 @@ func fateOfPlace(t *testing.T, e *Engine) string {
 	return "waits"
 }
 
+// fateOfPermit returns when the permit of db becomes free: it is "free" now, after the "grace" or after the "ttl", or
+// it stays "held".
 func fateOfPermit(t *testing.T, e *Engine, grace, ttl time.Duration) string {
 	for i, wait := range []time.Duration{0, grace, ttl - grace} {
 		time.Sleep(wait)

@@ -21,8 +21,8 @@ func (l recordingLink) command(c command) {
 	}
 }
 
-// connectRecorder makes a replica resend its commands to a new recordingLink, and send its later ones there.
-func connectRecorder(e *Engine) recordingLink {
+// connectFakeLeader makes a replica resend its commands to a new recordingLink, and send its later ones there.
+func connectFakeLeader(e *Engine) recordingLink {
 	l := make(recordingLink, 10)
 	e.clients.connect(l, e.clients.term)
 	return l
@@ -33,12 +33,12 @@ func connectRecorder(e *Engine) recordingLink {
 func TestAResentAcquireHasTheRestOfItsWait(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		connectRecorder(e)
-		requestLease(e, mutexRequest("db", 5*time.Second), false)
+		connectFakeLeader(e)
+		requestLease(e, mutexRequest("db", 5*time.Second), notRenewed)
 
 		for _, want := range []time.Duration{3 * time.Second, time.Second, time.Nanosecond} {
 			time.Sleep(2 * time.Second)
-			resent := <-connectRecorder(e)
+			resent := <-connectFakeLeader(e)
 
 			if got := resent.Acquire.Wait; got != want {
 				t.Errorf("got a wait of %v, want %v", got, want)
@@ -48,12 +48,13 @@ func TestAResentAcquireHasTheRestOfItsWait(t *testing.T) {
 	})
 }
 
-// After a loss of data, the leader has a request made anew. Its wait must not begin again.
+// After a loss of data, the leader tells a replica to repeat an acquire under a new ID, with a minute of its wait left.
+// The original wait of an hour must not begin again.
 func TestAnAcquireThatIsMadeAnewWaitsOnlyForWhatIsLeft(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		leader := connectRecorder(e)
-		requestLease(e, mutexRequest("db", time.Hour), false)
+		leader := connectFakeLeader(e)
+		requestLease(e, mutexRequest("db", time.Hour), notRenewed)
 
 		e.clients.handleAnswers([]answer{{N: (<-leader).N, Refused: &semaphore.Refusal{}, WaitLeft: time.Minute}})
 
@@ -68,11 +69,11 @@ func TestAnAcquireThatIsMadeAnewWaitsOnlyForWhatIsLeft(t *testing.T) {
 func TestACancelledWaiterIsNotResentToTheNextLeader(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		requestLease(e, mutexRequest("db", 0), true).awaitGrant(t)
-		requestLease(e, mutexRequest("db", time.Hour), true).Cancel()
+		requestLease(e, mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
+		requestLease(e, mutexRequest("db", time.Hour), autoRenewed).Cancel()
 		synctest.Wait()
 
-		if got := len(connectRecorder(e)); got != 0 {
+		if got := len(connectFakeLeader(e)); got != 0 {
 			t.Errorf("got %d resent acquires, want none", got)
 		}
 	})
@@ -82,8 +83,8 @@ func TestACancelledWaiterIsNotResentToTheNextLeader(t *testing.T) {
 func TestAttachmentsCountTowardsTheBacklog(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
-		connectRecorder(e)
+		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
+		connectFakeLeader(e)
 		e.clients.inflightQuota.Charge(lease.ID, inflightMax-1)
 		attachAs(e, lease.Secret, Call{})
 
@@ -100,16 +101,16 @@ func TestAGrantThatCameTooLateIsRefunded(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		declareQuota(t, e)
-		request := onePermit("api", 0)
+		request := onePermit("api", noWait)
 		request.Cost = map[string]int64{"tokens": 200}
 		request.TTL = time.Second
 		request.Key = "first"
 		request.Call = Call{ID: "first", Attempt: 1}
-		time.AfterFunc(800*time.Millisecond, stallNode(wire))
+		time.AfterFunc(800*time.Millisecond, stallNode(wire)) // A TTL of 1 s can be trusted for only 700 ms.
 
-		requestLease(e, request, true).expectFailure(t, semaphore.ErrExpired)
+		requestLease(e, request, autoRenewed).expectFailure(t, semaphore.ErrExpired)
 
-		requestLease(e, consume("api", 200), false).awaitGrant(t)
+		requestLease(e, consumeRequest("api", 200), notRenewed).awaitGrant(t)
 	})
 }
 
@@ -125,7 +126,7 @@ func TestAFollowerWithoutALeaderStopsResending(t *testing.T) {
 		n.cut("a")
 		synctest.Wait()
 
-		waiter := requestLease(follower, mutexRequest("db", time.Hour), false)
+		waiter := requestLease(follower, mutexRequest("db", time.Hour), notRenewed)
 		time.Sleep(noLeaderTimeout + time.Second)
 
 		if event := waiter.lastEvent(); !errors.Is(event.Failed, ErrNoLeader) {
@@ -146,6 +147,7 @@ func TestAMissingFollowerStaysStoredWhileTheLeaderWaitsForItsCommands(t *testing
 			connectPeer(b.Engine, "new")
 		}
 
+		// The first check is before the end of peersConnectWithin, and the second after it.
 		for _, want := range []bool{true, false} {
 			stored, err := b.Snapshot(t.Context())
 			testenv.NoError(t, err)

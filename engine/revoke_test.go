@@ -7,14 +7,16 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// The leader revokes a lease, and stops before the holder's replica has heard of that. The next leader must tell the
+// holder. This holder never releases and may still be working, so the waiter must get the permit only after the TTL.
 func TestARevokedHolderIsToldOnceAndKeepsItsPermitThroughAFailover(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes, now := newNetwork(), newMemoryNodes(3), newTestClock()
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})
-		holder := requestLease(b, mutexRequest("db", 0), true)
+		holder := requestLease(b, mutexRequest("db", noWait), autoRenewed)
 		lease, began := holder.awaitGrant(t), time.Now()
-		waiter := requestLease(b, mutexRequest("db", time.Hour), true)
+		waiter := requestLease(b, mutexRequest("db", time.Hour), autoRenewed)
 		n.cut("a") // So b misses the revocation.
 		if _, err := a.Revoke(t.Context(), "db", lease.ID, "stuck"); err != nil {
 			t.Fatal(err)

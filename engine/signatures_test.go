@@ -14,15 +14,15 @@ import (
 // requestAtPlace is like requestLease for a request that takes up a place in line.
 func requestAtPlace(e *Engine, a Acquire, place string) client {
 	events := make(chan Event, 100)
-	return client{e.Ask(a, place, false, func(event Event) { events <- event }), events}
+	return client{e.Ask(a, place, notRenewed, func(event Event) { events <- event }), events}
 }
 
 // Everybody who may read sees the ID of a lease. Only the whole lease string may release it or take it over.
 func TestANearMissOfALeaseStringReachesNoLease(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
-		other := requestLease(e, mutexRequest("other", 0), false).awaitGrant(t)
+		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
+		other := requestLease(e, mutexRequest("other", noWait), notRenewed).awaitGrant(t)
 
 		for name, c := range map[string]struct{ semaphore, text string }{
 			"only the ID":               {"db", lease.ID},
@@ -43,15 +43,15 @@ func TestANearMissOfALeaseStringReachesNoLease(t *testing.T) {
 func TestOnlyAGenuinePlaceOfThePresentSecretGetsAhead(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		requestLease(e, mutexRequest("db", 0), true).awaitGrant(t)
+		requestLease(e, mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
 		time.Sleep(time.Second) // An arrival at 0 would stand for no place.
-		place := (<-requestLease(e, mutexRequest("db", 0), false).events).Refused.Place
+		place := (<-requestLease(e, mutexRequest("db", noWait), notRenewed).events).Refused.Place
 		_, withoutArrival, _ := strings.Cut(place, ".")
 		time.Sleep(time.Second)
-		<-requestLease(e, mutexRequest("db", time.Minute), false).events
+		<-requestLease(e, mutexRequest("db", time.Minute), notRenewed).events
 
-		requestAtPlace(e, mutexRequest("db", 0), "-1."+withoutArrival).expectFailure(t, semaphore.ErrInvalid)
-		requestAtPlace(e, mutexRequest("db2", 0), place).expectFailure(t, semaphore.ErrInvalid)
+		requestAtPlace(e, mutexRequest("db", noWait), "-1."+withoutArrival).expectFailure(t, semaphore.ErrInvalid)
+		requestAtPlace(e, mutexRequest("db2", noWait), place).expectFailure(t, semaphore.ErrInvalid)
 
 		testenv.NoError(t, e.RotateSecret(t.Context()))
 		time.Sleep(time.Second)
@@ -85,7 +85,7 @@ func TestAReplicaWithoutTheSecretSignsNothingAndJudgesNothing(t *testing.T) {
 		if _, err := e.Renew(t.Context(), "", leaseString("", "id"), 0); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("Renew: got %v, want ErrNoLeader", err)
 		}
-		requestAtPlace(e, mutexRequest("db", 0), "some.place").expectFailure(t, ErrNoLeader)
+		requestAtPlace(e, mutexRequest("db", noWait), "some.place").expectFailure(t, ErrNoLeader)
 	})
 }
 

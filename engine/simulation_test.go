@@ -17,9 +17,8 @@ import (
 var simSeeds = testenv.SeedFlags("./engine", 1, testenv.Seeds(30))
 
 // The simulation runs three replicas on three nodes in virtual time. Clients take permits over all replicas while nodes
-// are emptied, restarted with old memory and cut off, and replicas are killed, restarted, frozen and cut off. At no
-// moment may the leases that clients may believe in have a slot in common, and after the faults everything is served
-// again and nothing is left.
+// are emptied, restarted from old snapshots and cut off, and replicas are killed, restarted, frozen and cut off. Leases
+// that clients may still trust must never share a slot. After the faults, grants must resume, and no permit may leak.
 func TestSimulation(t *testing.T) {
 	testenv.Long(t)
 	eachSeed(t, simulate)
@@ -32,35 +31,36 @@ func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 }
 
 const (
-	simClients    = 12
-	simSemaphores = 3 // "s1" has one permit, "s2" two, …
-	simFaults     = 40 * time.Second
+	simClients     = 12
+	simSemaphores  = 3 // "s1" has one permit, "s2" two, …
+	simFaultPeriod = 40 * time.Second
 )
 
-// world is what one seed plays with. What is random comes from the seed, but for how goroutines are scheduled.
+// world is a simulated cluster. All randomness of faults and clients comes from one seed, but the scheduling of
+// goroutines does not.
 type world struct {
 	t       *testing.T
 	nodes   []*quorum.Memory
 	network *network
 	now     func() time.Duration
-	latency func() time.Duration // of a healthy wire; nil: none
+	latency func() time.Duration // latency, if set, returns the delay of a healthy connection to a node.
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // mu guards the fields below.
 	rand     *rand.Rand
 	replicas []*replica
-	trusted  map[string]trustedLease // by lease ID
-	fences   map[int64]string
+	trusted  map[string]trustedLease // trusted has the leases that clients rely on, by lease ID.
+	fences   map[int64]string        // fences has the ID of the lease that got each fence.
 	grants   int
 }
 
-// replica is one engine, and its wires to the nodes.
+// replica is one engine. Its wires are its connections to the nodes, into which a test injects faults.
 type replica struct {
 	*Engine
 	name  string
 	wires []*quorumtest.Wire
 }
 
-// trustedLease is how long a client may trust its lease.
+// trustedLease has the permits of a lease, and the time until which its client may trust it.
 type trustedLease struct {
 	permits []Permits
 	until   time.Duration
@@ -82,13 +82,13 @@ func simulate(t *testing.T, seed uint64) {
 	for i := range 3 {
 		w.replicas = append(w.replicas, w.open(fmt.Sprintf("r%d", i+1)))
 	}
-	ctx, stop := context.WithTimeout(t.Context(), simFaults+20*time.Second)
+	ctx, stop := context.WithTimeout(t.Context(), simFaultPeriod+20*time.Second)
 	defer stop()
 	var clients, closing sync.WaitGroup
 	for range simClients {
-		clients.Go(func() { w.client(ctx) })
+		clients.Go(func() { w.runClient(ctx) })
 	}
-	end := time.Now().Add(simFaults)
+	end := time.Now().Add(simFaultPeriod)
 	for n := 0; time.Now().Before(end); n++ {
 		time.Sleep(w.random(3 * time.Second))
 		w.injectFault(n, &closing)
@@ -137,9 +137,11 @@ func (w *world) random(most time.Duration) time.Duration {
 	return time.Duration(w.rand.Int64N(int64(most)))
 }
 
+// pick returns a random number from 0 to n-1.
 func (w *world) pick(n int) int { return int(w.random(time.Duration(n))) }
 
-// injectFault makes one thing go wrong, or right again.
+// injectFault does one random thing. Of 14 chances, 5 harm a node or a connection to it, 4 heal a replica, and 5 harm a
+// replica. n and closing are for failReplica.
 func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 	node := w.nodes[w.pick(3)]
 	i := w.pick(3)
@@ -154,7 +156,7 @@ func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 		node.Restart(old)
 	case 3:
 		node.DeleteKey(semaphoreKey(1 + w.pick(simSemaphores)))
-	case 4: // a replica loses a node
+	case 4: // A replica loses its connection to one node.
 		w.replicas[i].wires[w.pick(3)].Set(quorumtest.Silence)
 	case 5, 6, 7, 8:
 		w.heal(w.replicas[i])
@@ -163,16 +165,17 @@ func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 	}
 }
 
-// failReplica makes the fault number n happen to replica i.
+// failReplica makes replica i fail in a random way. n numbers the fault, and makes the name of a replacement unique. A
+// replaced replica shuts down in the background, in the group closing.
 func (w *world) failReplica(i, n int, closing *sync.WaitGroup) {
 	switch w.pick(5) {
 	case 0:
 		w.freeze(w.replicas[i])
-	case 1: // a replica loses the others
+	case 1: // The replica is cut off from the other replicas.
 		w.network.mute(w.replicas[i].name, true)
-	case 2: // or all nodes
-		w.replicas[i].setWires(quorumtest.Silence)
-	case 3, 4: // a replica is stopped or killed, and another one started
+	case 2: // The replica is cut off from all nodes.
+		w.replicas[i].setNodeFault(quorumtest.Silence)
+	case 3, 4: // The replica is stopped or killed, and a new one takes its place.
 		old := w.replicas[i]
 		if w.pick(2) == 0 {
 			old.Close()
@@ -186,7 +189,7 @@ func (w *world) failReplica(i, n int, closing *sync.WaitGroup) {
 	}
 }
 
-func (r *replica) setWires(fault quorumtest.Fault) {
+func (r *replica) setNodeFault(fault quorumtest.Fault) {
 	for _, wire := range r.wires {
 		wire.Set(fault)
 	}
@@ -199,19 +202,20 @@ func slowBy(latency time.Duration) quorumtest.Fault {
 	}
 }
 
+// kill makes a replica look dead: it reaches no node, its connections break, and dials to it are refused.
 func (w *world) kill(r *replica) {
-	r.setWires(quorumtest.Silence)
+	r.setNodeFault(quorumtest.Silence)
 	w.network.cut(r.name)
 }
 
-// freeze is what the others see of a frozen replica.
+// freeze makes a replica look suspended: its connections stay open, but nothing passes until heal.
 func (w *world) freeze(r *replica) {
-	r.setWires(quorumtest.Silence)
+	r.setNodeFault(quorumtest.Silence)
 	w.network.mute(r.name, true)
 }
 
 func (w *world) heal(r *replica) {
-	r.setWires(nil)
+	r.setNodeFault(nil)
 	if w.latency != nil {
 		for _, wire := range r.wires {
 			wire.Set(slowBy(w.latency()))
@@ -228,45 +232,47 @@ func (w *world) healAll() {
 
 func semaphoreKey(n int) string { return fmt.Sprintf("s/s%d", n) }
 
-// client takes permits again and again, as ours do: with a key, which it repeats at any replica without an answer.
-func (w *world) client(ctx context.Context) {
+// runClient acquires, holds and releases permits until ctx ends. Like the client libraries, it gives each request a
+// key, and repeats the request at any replica if the answer is lost.
+func (w *world) runClient(ctx context.Context) {
 	for ctx.Err() == nil {
-		n, autoRenew := 1+w.pick(simSemaphores), w.pick(2) == 0
+		n := 1 + w.pick(simSemaphores) // n is both the number and the limit of the semaphore.
+		autoRenew := w.pick(2) == 0
 		a := Acquire{
 			Key: newID(), Wants: []Want{{Semaphore: fmt.Sprintf("s%d", n), Permits: 1 + w.pick(n)}},
 			Limit: n, Revocable: autoRenew,
 			Wait: time.Duration(w.pick(20)) * time.Second, TTL: time.Second + w.random(5*time.Second),
 		}
-		abandoned := func() {}
-		if w.pick(3) == 0 { // the answer to a first call is lost, and its replica notices that late
-			abandoned = w.anyReplica().Ask(a, "", autoRenew, func(Event) {}).Untold
+		endLostCall := func() {}
+		if w.pick(3) == 0 { // The answer to a first call is lost, and its replica notices that late.
+			endLostCall = w.anyReplica().Ask(a, "", autoRenew, func(Event) {}).Untold
 			time.Sleep(w.random(time.Second))
 		}
 		e := w.anyReplica()
-		r, lease := w.await(func(onEvent func(Event)) *Request { return e.Ask(a, "", autoRenew, onEvent) })
+		r, lease := w.awaitLease(func(onEvent func(Event)) *Request { return e.Ask(a, "", autoRenew, onEvent) })
 		time.Sleep(w.random(2 * time.Second))
-		abandoned()
+		endLostCall()
 		if lease == nil {
 			continue
 		}
 		switch w.pick(6) {
-		case 0: // its connection breaks
+		case 0: // The client's connection breaks, and it attaches the lease over a new one.
 			r.Abandon()
-			r, _ = w.await(func(onEvent func(Event)) *Request {
+			r, _ = w.awaitLease(func(onEvent func(Event)) *Request {
 				return w.anyReplica().Attach("", lease.Secret, onEvent)
 			})
 			autoRenew = true
 		case 1:
-			_, _ = e.Revoke(ctx, "", lease.ID, "") // if it leads
+			_, _ = e.Revoke(ctx, "", lease.ID, "") // This works only if e leads.
 		}
 		time.Sleep(w.random(2 * time.Second))
-		w.forget(lease.ID)
+		w.stopTrusting(lease.ID)
 		if autoRenew {
 			r.Cancel()
 			continue
 		}
 		release, cancel := context.WithTimeout(ctx, 10*time.Second)
-		_, _ = e.Release(release, "", lease.Secret, 0) // it may have expired
+		_, _ = e.Release(release, "", lease.Secret, 0) // The lease may have expired.
 		cancel()
 	}
 }
@@ -277,9 +283,9 @@ func (w *world) anyReplica() *Engine {
 	return w.replicas[w.rand.IntN(len(w.replicas))].Engine
 }
 
-// await makes a request and waits for its lease; nil if it gets none.
-func (w *world) await(request func(onEvent func(Event)) *Request) (*Request, *Lease) {
-	ended := make(chan *Lease, 2) // the grant and the loss
+// awaitLease makes a request and waits for its lease, which is nil if the request is refused or fails.
+func (w *world) awaitLease(request func(onEvent func(Event)) *Request) (*Request, *Lease) {
+	ended := make(chan *Lease, 2) // There is room for a grant and the later loss of the lease.
 	r := request(func(event Event) {
 		switch {
 		case event.Granted != nil:
@@ -307,7 +313,7 @@ func (w *world) checkAndRecordLease(l *Lease, granted bool) {
 		}
 		w.fences[l.Fence] = l.ID
 	} else if _, held := w.trusted[l.ID]; !held {
-		return // its client has let it go
+		return // The client no longer relies on this lease.
 	}
 	for id, b := range w.trusted {
 		if b.until <= now {
@@ -317,7 +323,8 @@ func (w *world) checkAndRecordLease(l *Lease, granted bool) {
 		for _, p := range b.permits {
 			for _, q := range l.Permits {
 				if id != l.ID && p.Semaphore == q.Semaphore && p.Slots.Overlaps(q.Slots) {
-					w.t.Errorf("%v: lease %s has slots %v of %s, which %s may believe to have for another %v", now, l.ID, q.Slots, q.Semaphore, id, b.until-now)
+					w.t.Errorf("%v: lease %s has slots %v of %s, which %s may believe to have for another %v",
+						now, l.ID, q.Slots, q.Semaphore, id, b.until-now)
 				}
 			}
 		}
@@ -325,7 +332,7 @@ func (w *world) checkAndRecordLease(l *Lease, granted bool) {
 	w.trusted[l.ID] = trustedLease{l.Permits, now + l.Validity}
 }
 
-func (w *world) forget(id string) {
+func (w *world) stopTrusting(id string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.trusted, id)

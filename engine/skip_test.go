@@ -12,8 +12,13 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// oneRedis is a world with one node, whose first replica leads. It has a quota of 10 calls a month, and a lease of 20 minutes.
-func oneRedis(t *testing.T) (w *world, leader, follower *replica, lease Lease) {
+// When the only Redis fails over and comes back empty, grants normally pause for the longest TTL in use. The leader may
+// skip that pause if it has the state in memory, and all its followers vouch that nobody else has led meanwhile. These
+// tests check when it does. "Skipping the pause" in quorum/doc.go has the rules.
+
+// newOneNodeWorld starts a leader and a follower on one node. The semaphore "api" has a quota of 10 calls a month, and
+// "long" has a lease of 20 minutes. So a pause after a loss of data lasts 20 minutes.
+func newOneNodeWorld(t *testing.T) (w *world, leader, follower *replica, lease Lease) {
 	w = newWorld(t, 1)
 	w.nodes = w.nodes[:1]
 	leader, follower = w.start("leader"), w.start("follower")
@@ -21,20 +26,21 @@ func oneRedis(t *testing.T) (w *world, leader, follower *replica, lease Lease) {
 	if _, _, err := leader.Put(t.Context(), "api", Definition{Limit: 5, Limits: limits}, Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
-	return w, leader, follower, hold(t, follower, "long", 20*time.Minute)
+	return w, leader, follower, mustAcquire(t, follower, "long", 20*time.Minute)
 }
 
-func hold(t *testing.T, r *replica, name string, ttl time.Duration) Lease {
+func mustAcquire(t *testing.T, r *replica, name string, ttl time.Duration) Lease {
 	t.Helper()
-	request := mutexRequest(name, 0)
+	request := mutexRequest(name, noWait)
 	request.TTL = ttl
-	return requestLease(r.Engine, request, false).awaitGrant(t)
+	return requestLease(r.Engine, request, notRenewed).awaitGrant(t)
 }
 
-// failOver empties the only node, and waits until every wait for a late replica is over.
-func (w *world) failOver() {
+// failOverToEmptyNode empties the only node, and gives the replicas 10 s to recover. They wait up to 5 s for each
+// other.
+func (w *world) failOverToEmptyNode() {
 	w.nodes[0].Restart(quorum.Snapshot{})
-	// With this connection, the first replica to come back does not take the node for its own.
+	// Without this extra connection, the first replica to come back would conclude that there are no other replicas.
 	_, _ = w.nodes[0].Connect(w.t.Context())
 	time.Sleep(10 * time.Second)
 }
@@ -57,16 +63,18 @@ func expectPause(t *testing.T, want time.Duration, replicas ...*replica) {
 
 func TestAFailoverOfTheOnlyNodeKeepsLeasesAndQuotas(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		w, leader, follower, lease := oneRedis(t)
-		w.failOver()
+		w, leader, follower, lease := newOneNodeWorld(t)
+		w.failOverToEmptyNode()
 		expectPause(t, 0, leader, follower)
 		if _, err := follower.Renew(t.Context(), "long", lease.Secret, 0); err != nil {
 			t.Errorf("renewing the lease from before: got %v, want no error", err)
 		}
-		if event := <-requestLease(follower.Engine, mutexRequest("long", 0), false).events; event.Refused == nil {
+		event := <-requestLease(follower.Engine, mutexRequest("long", noWait), notRenewed).events
+		if event.Refused == nil {
 			t.Errorf("a second caller got %+v, want a refusal", event)
 		}
-		if next := hold(t, follower, "api", time.Minute); next.Fence < lease.Fence+1<<21 {
+		const fencesPerTerm = 1 << 21 // After a loss of data, fences jump past any that may have been lost.
+		if next := mustAcquire(t, follower, "api", time.Minute); next.Fence < lease.Fence+fencesPerTerm {
 			t.Errorf("got the fence %d after %d, want a jump", next.Fence, lease.Fence)
 		}
 	})
@@ -74,8 +82,8 @@ func TestAFailoverOfTheOnlyNodeKeepsLeasesAndQuotas(t *testing.T) {
 
 func TestARollingRestartAfterASkippedPauseCausesNone(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		w, leader, follower, _ := oneRedis(t)
-		w.failOver()
+		w, leader, follower, _ := newOneNodeWorld(t)
+		w.failOverToEmptyNode()
 		running := []*replica{follower, leader}
 		for i, old := range running {
 			old.Close()
@@ -85,6 +93,8 @@ func TestARollingRestartAfterASkippedPauseCausesNone(t *testing.T) {
 	})
 }
 
+// A follower that has gone cannot vouch for the leader. The pause is skipped only if its notice of stopping was
+// committed.
 func TestOnlyAFollowerThatStoppedCleanlyIsNotMissedInAFailover(t *testing.T) {
 	for name, test := range map[string]struct {
 		before func(w *world, leader, follower *replica)
@@ -93,17 +103,17 @@ func TestOnlyAFollowerThatStoppedCleanlyIsNotMissedInAFailover(t *testing.T) {
 		"it stops":   {func(*world, *replica, *replica) {}, 0},
 		"it crashes": {func(w *world, _, follower *replica) { w.freeze(follower) }, 20 * time.Minute},
 		"it stops while the node is away": {func(_ *world, leader, follower *replica) {
-			leader.setWires(quorumtest.Silence)
-			follower.setWires(quorumtest.Silence)
+			leader.setNodeFault(quorumtest.Silence)
+			follower.setNodeFault(quorumtest.Silence)
 		}, 20 * time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				w, leader, follower, _ := oneRedis(t)
+				w, leader, follower, _ := newOneNodeWorld(t)
 				test.before(w, leader, follower)
 				follower.Close()
 				w.heal(leader)
-				w.failOver()
+				w.failOverToEmptyNode()
 				expectPause(t, test.pause, leader)
 			})
 		})
@@ -114,7 +124,7 @@ func TestAFailoverRightAfterARollingDeployCausesNoPause(t *testing.T) {
 	for _, first := range []string{"leader", "follower"} {
 		t.Run("the "+first+" is replaced first", func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				w, early, late, _ := oneRedis(t)
+				w, early, late, _ := newOneNodeWorld(t)
 				if first == "follower" {
 					early, late = late, early
 				}
@@ -123,19 +133,21 @@ func TestAFailoverRightAfterARollingDeployCausesNoPause(t *testing.T) {
 				other := w.start("new-2")
 				late.Close()
 				time.Sleep(2 * time.Second)
-				w.failOver()
+				w.failOverToEmptyNode()
 				expectPause(t, 0, one, other)
 			})
 		})
 	}
 }
 
+// A follower that stops notifies the leader (its "goodbye"), and waits up to flushTimeout for the answer. Here it stops
+// at various points of the leader's own shutdown, when that answer may never come.
 func TestAFollowerDoesNotWaitToSayGoodbyeToALeaderThatStopsToo(t *testing.T) {
 	const latency = 4 * time.Millisecond
 	for later := time.Millisecond; later < 3*latency; later += latency / 2 {
 		testenv.VirtualTime(t, func(t *testing.T) {
-			w, leader, follower, _ := oneRedis(t)
-			leader.setWires(slowBy(latency))
+			w, leader, follower, _ := newOneNodeWorld(t)
+			leader.setNodeFault(slowBy(latency))
 			go func() {
 				leader.Close()
 				w.network.cut(leader.name)
@@ -151,19 +163,22 @@ func TestAFollowerDoesNotWaitToSayGoodbyeToALeaderThatStopsToo(t *testing.T) {
 	}
 }
 
+// A new server finds the node empty while the old servers are frozen, so it begins without a pause. The first old
+// server to return must cause the pause. Once an operator has ended it, the second must not cause another.
 func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		w, leader, follower, _ := oneRedis(t)
+		w, leader, follower, _ := newOneNodeWorld(t)
 		w.freeze(leader)
 		w.freeze(follower)
-		w.failOver()
+		w.failOverToEmptyNode()
 		fresh := w.start("fresh")
 		w.heal(leader)
 		time.Sleep(10 * time.Second)
 		if got := fresh.Resting().Round(time.Minute); got != 20*time.Minute {
 			t.Errorf("got a pause of %v, want 20m", got)
 		}
-		if event := <-requestLease(fresh.Engine, mutexRequest("long", 0), false).events; event.Refused == nil {
+		event := <-requestLease(fresh.Engine, mutexRequest("long", noWait), notRenewed).events
+		if event.Refused == nil {
 			t.Errorf("a second caller got %+v, want a refusal", event)
 		}
 
@@ -172,21 +187,23 @@ func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack
 		}
 		w.heal(follower)
 		time.Sleep(10 * time.Second)
-		hold(t, follower, "next", time.Minute)
+		mustAcquire(t, follower, "next", time.Minute)
 	})
 }
 
+// While both servers are frozen, a third one leads and grants a lease of an hour, which the node then loses. The first
+// two never saw that stranger, and skip the pause. Its return must cause a pause of an hour, but only the first time.
 func TestAServerThatTheLeaderNeverKnewCausesOnePauseWhenItComesBack(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
 		t.Run(fmt.Sprint("the others restart meanwhile: ", restarts), func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				w, leader, follower, _ := oneRedis(t)
+				w, leader, follower, _ := newOneNodeWorld(t)
 				w.freeze(leader)
 				w.freeze(follower)
 				stranger := w.start("stranger")
-				hold(t, stranger, "forgotten", time.Hour)
+				mustAcquire(t, stranger, "forgotten", time.Hour)
 				w.freeze(stranger)
-				w.failOver()
+				w.failOverToEmptyNode()
 				running := []*replica{follower, leader}
 				for _, r := range running {
 					w.heal(r)
@@ -210,27 +227,30 @@ func TestAServerThatTheLeaderNeverKnewCausesOnePauseWhenItComesBack(t *testing.T
 				time.Sleep(10 * time.Second)
 				w.heal(stranger)
 				time.Sleep(10 * time.Second)
-				hold(t, stranger, "next", time.Minute)
+				mustAcquire(t, stranger, "next", time.Minute)
 			})
 		})
 	}
 }
 
+// A successor grants a lease and dies, and the node loses that lease. In format 3, the first leader has no list of the
+// followers that must vouch for it, so it must not trust its memory.
 func TestStorageFormat3PausesBecauseItListsNoFollowers(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 1)
 		w.nodes = w.nodes[:1]
 		conn, _ := w.nodes[0].Connect(t.Context())
-		if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 3"}); err != nil {
+		cluster := quorum.Cluster{Name: "a single node; format 3"} // A vote stores this name, which sets the format.
+		if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, cluster); err != nil {
 			t.Fatal(err)
 		}
 		leader, successor := w.start("leader"), w.start("successor")
-		hold(t, leader, "long", time.Hour)
+		mustAcquire(t, leader, "long", time.Hour)
 		w.freeze(leader)
 		time.Sleep(5 * time.Second)
-		hold(t, successor, "forgotten", time.Hour)
+		mustAcquire(t, successor, "forgotten", time.Hour)
 		w.kill(successor)
-		w.failOver()
+		w.failOverToEmptyNode()
 		w.heal(leader)
 		time.Sleep(10 * time.Second)
 		if got := leader.Resting(); got < 59*time.Minute || leader.Format() != 3 {
@@ -239,12 +259,13 @@ func TestStorageFormat3PausesBecauseItListsNoFollowers(t *testing.T) {
 	})
 }
 
-// A replica of release 0.9 reports, but names no witness. This one does not get through with its reports at all.
+// A follower vouches in a report that it writes to the node. Here its reports are dropped, which stands in for a
+// follower of release 0.9, whose reports do not vouch.
 func TestAFollowerThatDoesNotVouchCausesThePause(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		w, leader, follower, _ := oneRedis(t)
-		follower.setWires(dropReports)
-		w.failOver()
+		w, leader, follower, _ := newOneNodeWorld(t)
+		follower.setNodeFault(dropReports)
+		w.failOverToEmptyNode()
 		expectPause(t, 20*time.Minute, leader, follower)
 	})
 }

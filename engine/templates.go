@@ -18,7 +18,7 @@ func (e *Engine) PutTemplate(
 		template semaphore.Template
 		created  bool
 	}
-	p, err := runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (p put, err error) {
+	p, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (p put, err error) {
 		p.template, p.created, err = l.state.PutTemplate(now, time.Now(), pattern, d, c, by)
 		return p, err
 	})
@@ -27,22 +27,22 @@ func (e *Engine) PutTemplate(
 
 // DeleteTemplate removes a template and ends no lease; see semaphore.State.DeleteTemplate.
 func (e *Engine) DeleteTemplate(ctx context.Context, pattern string, c Condition) error {
-	_, err := runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (struct{}, error) {
+	_, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (struct{}, error) {
 		return struct{}{}, l.state.DeleteTemplate(now, pattern, c)
 	})
 	return err
 }
 
-// Template reads the template with exactly this pattern; semaphore.ErrUnknownTemplate if there is none.
+// Template reads the template with exactly this pattern. If there is none, it returns semaphore.ErrUnknownTemplate.
 func (e *Engine) Template(ctx context.Context, pattern string) (semaphore.Template, error) {
-	return runOnLeader(ctx, e, false, func(l *leader, _ time.Duration) (semaphore.Template, error) {
+	return runOnLeader(ctx, e, returnAtOnce, func(l *leader, _ time.Duration) (semaphore.Template, error) {
 		return l.state.Template(pattern)
 	})
 }
 
 // Templates lists all templates, at most semaphore.TemplatesMax, in the byte order of their patterns.
 func (e *Engine) Templates(ctx context.Context) ([]semaphore.Template, error) {
-	return runOnLeader(ctx, e, false, func(l *leader, _ time.Duration) ([]semaphore.Template, error) {
+	return runOnLeader(ctx, e, returnAtOnce, func(l *leader, _ time.Duration) ([]semaphore.Template, error) {
 		return l.state.Templates(), nil
 	})
 }
@@ -77,18 +77,19 @@ func (e *Engine) SetPaused(
 func (e *Engine) SetPausedWith(
 	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
 ) (s Semaphore, ok bool, err error) {
-	s, err = runOnLeader(ctx, e, true, func(l *leader, now time.Duration) (Semaphore, error) {
+	s, err = runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (Semaphore, error) {
 		s, _, err := l.state.SetPausedWith(now, time.Now(), name, paused, reason, c, by)
 		return s, err
 	})
-	return s, s.Name != "", err
+	return s, s.Name != "", err // The State returns an empty Semaphore if it changed nothing.
 }
 
-// Exceptions is like Semaphores, but lists only those that are declared, or were paused or resumed by name.
+// Exceptions is like Semaphores, but lists only the semaphores that do not just follow a template or a request: those
+// that are declared with Put, or were paused or resumed by name.
 func (e *Engine) Exceptions(
 	ctx context.Context, prefix, after string, count int,
 ) (list []Semaphore, more bool, err error) {
-	p, err := runOnLeader(ctx, e, false, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
+	p, err := runOnLeader(ctx, e, returnAtOnce, func(l *leader, now time.Duration) (p page[Semaphore], _ error) {
 		p.list, p.more = l.state.Exceptions(now, prefix, after, count)
 		return p, nil
 	})

@@ -10,34 +10,39 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// Each cancel refunds a grant that was on its way. The refund pays for the grant of the next waiter, which is being cancelled too.
+// 303 requests wait for a rate of one call a minute. After three minutes, three leases have run out, the fourth is just
+// granted, and the last 300 requests are withdrawn. Each withdrawal refunds a grant, which pays for the grant of the
+// next waiter, which is withdrawn in turn. Nobody has used those 300 leases, so they must not flood the history.
 func TestTheHistoryLeavesOutGrantsThatWereCancelledUnused(t *testing.T) {
 	const ran, cancelled = 3, 300
 	for _, test := range []struct {
-		via      string
-		numbered bool
-		want     int
+		via      string // via is the kind of the client's connection.
+		numbered bool   // numbered says that each request has a Call, as those of the client libraries do.
+		want     int    // want is the number of leases in the history.
 	}{
-		{"channel", true, ran},
-		{"http", false, ran},
-		{"hold", false, ran},
-		{"channel", false, ran + cancelled}, // a client that does not number its calls may cancel a lease that it has used
+		{via: "channel", numbered: true, want: ran},
+		{via: "http", want: ran},
+		{via: "hold", want: ran},
+		{via: "channel", want: ran + cancelled}, // Such a client may also cancel a lease that it has used.
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			logged := make(chan HistoryEntry, ran+cancelled)
-			e := open(t, Config{Nodes: newMemoryNodes(1), Now: newTestClock(), Ended: func(entry HistoryEntry) { logged <- entry }})
+			onEnded := func(entry HistoryEntry) { logged <- entry }
+			e := open(t, Config{Nodes: newMemoryNodes(1), Now: newTestClock(), Ended: onEnded})
 			limits := &semaphore.Limits{Budgets: map[string]semaphore.Budget{"calls": {Amount: 1, Per: time.Minute}}}
-			if _, _, err := e.Put(t.Context(), "db", Definition{Limit: 1000, Limits: limits}, Condition{}, ""); err != nil {
+			db := Definition{Limit: 1000, Limits: limits} // With this limit, only the rate makes requests wait.
+			if _, _, err := e.Put(t.Context(), "db", db, Condition{}, ""); err != nil {
 				t.Fatal(err)
 			}
 			var requests []*Request
 			for i := range ran + cancelled {
-				a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: 24 * time.Hour, Holder: Holder{Via: test.via}}
+				a := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: 24 * time.Hour}
+				a.Holder.Via = test.via
 				if test.numbered {
 					a.Key = fmt.Sprint("call", i)
 					a.Call = Call{ID: a.Key, Attempt: 1}
 				}
-				requests = append(requests, e.Ask(a, "", false, func(Event) {}))
+				requests = append(requests, e.Ask(a, "", notRenewed, func(Event) {}))
 			}
 			time.Sleep(ran*time.Minute + time.Second)
 			for _, r := range requests[ran:] {

@@ -41,7 +41,7 @@ func TestARequestThatIsCancelledWhileItsPolicyRunsHoldsNothing(t *testing.T) {
 			<-resume
 			return a, nil
 		})
-		request := requestLease(e, onePermit("db", time.Minute), true)
+		request := requestLease(e, onePermit("db", time.Minute), autoRenewed)
 		synctest.Wait()
 
 		request.Cancel()
@@ -67,7 +67,7 @@ func TestARequestThatIsResentWhileItsPolicyRunsGetsTheLaterDecision(t *testing.T
 			}
 			return a, nil
 		})
-		request := requestLease(e, onePermit("db", time.Minute), true)
+		request := requestLease(e, onePermit("db", time.Minute), autoRenewed)
 		time.Sleep(time.Second / 2)
 
 		e.clients.connect(e.clients.link, e.clients.term)
@@ -82,7 +82,7 @@ func TestAnEngineThatRunsNoPoliciesRefusesASemaphoreThatHasOne(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := openWithPolicy(t, nil)
 
-		requestLease(e, onePermit("db", 0), false).expectFailure(t, &Error{Kind: "policy_unavailable"})
+		requestLease(e, onePermit("db", noWait), notRenewed).expectFailure(t, &Error{Kind: "policy_unavailable"})
 	})
 }
 
@@ -95,9 +95,9 @@ func TestTheNextLeaderDoesNotWeighAWaiterAgain(t *testing.T) {
 			a.Wants = []Want{{Semaphore: "db", Permits: 1, Weight: int(weight.Load())}}
 			return a, nil
 		})
-		holder := requestLease(e, onePermit("db", 0), true)
+		holder := requestLease(e, onePermit("db", noWait), autoRenewed)
 		holder.awaitGrant(t)
-		waiter := requestLease(e, onePermit("db", time.Minute), true)
+		waiter := requestLease(e, onePermit("db", time.Minute), autoRenewed)
 		synctest.Wait()
 
 		weight.Store(3)

@@ -2,17 +2,17 @@ package engine
 
 import "time"
 
-// After a loss of data, a stored lease may be outdated, and somebody else may hold its permits. So during the pause,
-// the State withholds it: an acquire that repeats its key does not get it back as usual. Such an acquire is in no
-// queue, so the leader keeps it, and retries it until it gets another answer.
+// An acquire that repeats the key of a held lease normally gets that lease back. But after a loss of data, a stored
+// lease may be outdated, and somebody else may hold its permits. So during the pause, the State withholds the lease,
+// and does not queue the acquire either. The leader retries the acquire until the State grants, refuses or queues it.
 //
 // Say a snapshot has brought back the lease of "worker-1", with 30 s left. worker-1 acquires again, and may wait for an
 // hour. It gets a Waiting. After 30 s the lease expires, so the next retry is a new request, which joins the queue.
 
-// withheldRetry is how often the leader retries those acquires.
+// withheldRetry is how often the leader retries the withheld acquires.
 const withheldRetry = 250 * time.Millisecond
 
-// withhold keeps an acquire for retryWithheld. It reports whether its caller already knows that it waits.
+// withhold keeps an acquire for retryWithheld. It reports whether the client has been sent a Waiting before.
 func (l *leader) withhold(now time.Duration, r *pendingAcquire) (alreadyNotified bool) {
 	l.withheld = append(l.withheld, r)
 	l.retryAt = min(l.retryAt, now+withheldRetry)
@@ -21,7 +21,8 @@ func (l *leader) withhold(now time.Duration, r *pendingAcquire) (alreadyNotified
 	return alreadyNotified
 }
 
-// retryWithheld retries the acquires in the order of their arrival, so the latest one with a key still wins.
+// retryWithheld retries the acquires in the order of their arrival, so that of two acquires with the same key, the
+// later one still replaces the earlier one.
 func (l *leader) retryWithheld(now time.Duration) {
 	withheld := l.withheld
 	l.withheld = nil
@@ -30,7 +31,7 @@ func (l *leader) retryWithheld(now time.Duration) {
 		if l.requests[r.request.ID] != r { // It was cancelled or resent.
 			continue
 		}
-		r.request = shortened(r.request, now-r.received)
+		r.request = withRemainingWait(r.request, now-r.received)
 		r.received = now
 		l.acquire(now, r)
 	}

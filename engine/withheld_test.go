@@ -11,6 +11,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// An acquire that repeats the key of a held lease normally gets that lease back. In the pause after a loss of data it
+// must not, because the lease may be outdated, and its permit somebody else's. See withheld.go.
+
 // workerRequest asks for the only permit of db with a key and a TTL of 5 minutes.
 func workerRequest(wait time.Duration) Acquire {
 	a := mutexRequest("db", wait)
@@ -23,21 +26,21 @@ func workerRequest(wait time.Duration) Acquire {
 // and has forgotten who got its permit next.
 func withOldLease(t *testing.T, test func(t *testing.T, w *world, leader, follower *replica, old Lease)) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		w, first, follower, _ := oneRedis(t)
-		old := requestLease(first.Engine, workerRequest(0), false).awaitGrant(t)
+		w, first, follower, _ := newOneNodeWorld(t)
+		old := requestLease(first.Engine, workerRequest(noWait), notRenewed).awaitGrant(t)
 		snapshot := w.nodes[0].Snapshot()
 		if _, err := first.Release(t.Context(), "db", old.Secret, 0); err != nil {
 			t.Fatal(err)
 		}
-		hold(t, first, "db", 20*time.Minute)
+		mustAcquire(t, first, "db", 20*time.Minute)
 		w.kill(first)
 		w.nodes[0].Restart(snapshot)
 		time.Sleep(15 * time.Second)
-		test(t, w, follower, w.start("new"), old)
+		test(t, w, follower, w.start("new"), old) // The former follower leads now.
 	})
 }
 
-// awaitOutcome returns the first event that is no place in the queue, and how long it took.
+// awaitOutcome returns the first event other than Waiting, and how long it took.
 func (c client) awaitOutcome() (Event, time.Duration) {
 	began := time.Now()
 	for {
@@ -66,7 +69,7 @@ func TestInAPauseARepeatedAcquireIsRefusedAfterItsWholeWait(t *testing.T) {
 	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
 		for _, r := range []*replica{leader, follower} {
 			for _, wait := range []time.Duration{0, time.Millisecond, 30 * time.Second} {
-				e, took := requestLease(r.Engine, workerRequest(wait), false).awaitOutcome()
+				e, took := requestLease(r.Engine, workerRequest(wait), notRenewed).awaitOutcome()
 				if e.Refused == nil || e.Refused.Obstacle.Cause != semaphore.CauseRecovering {
 					t.Fatalf("%s, with a wait of %v: got %+v, want a refusal for the pause", r.name, wait, e)
 				}
@@ -78,6 +81,7 @@ func TestInAPauseARepeatedAcquireIsRefusedAfterItsWholeWait(t *testing.T) {
 	})
 }
 
+// A renewal or an attach shows that the old lease is still in use by its holder, and so is not outdated.
 func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
 	for name, makeSafe := range map[string]func(leader *replica, old Lease) error{
 		"the pause ends": func(leader *replica, _ Lease) error {
@@ -95,7 +99,7 @@ func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, old Lease) {
-				again := requestLease(follower.Engine, workerRequest(time.Hour), true)
+				again := requestLease(follower.Engine, workerRequest(time.Hour), autoRenewed)
 				again.expectWaiting(t)
 				if err := makeSafe(leader, old); err != nil {
 					t.Fatal(err)
@@ -111,7 +115,7 @@ func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
 
 func TestInAPauseARepeatedAcquireBecomesANewRequestWhenTheLeaseExpires(t *testing.T) {
 	withOldLease(t, func(t *testing.T, w *world, leader, follower *replica, old Lease) {
-		again := requestLease(follower.Engine, workerRequest(time.Hour), false)
+		again := requestLease(follower.Engine, workerRequest(time.Hour), notRenewed)
 		again.expectWaiting(t)
 		leader.Close() // The wait outlasts a change of leader too.
 		again.expectWaiting(t)
@@ -125,9 +129,9 @@ func TestInAPauseARepeatedAcquireBecomesANewRequestWhenTheLeaseExpires(t *testin
 
 func TestOfTwoAcquiresThatRepeatAKeyInAPauseTheLaterOneWins(t *testing.T) {
 	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
-		earlier := requestLease(follower.Engine, workerRequest(time.Hour), false)
+		earlier := requestLease(follower.Engine, workerRequest(time.Hour), notRenewed)
 		earlier.expectWaiting(t)
-		later := requestLease(leader.Engine, workerRequest(time.Hour), false)
+		later := requestLease(leader.Engine, workerRequest(time.Hour), notRenewed)
 		if e, _ := earlier.awaitOutcome(); !errors.Is(e.Failed, semaphore.ErrSuperseded) {
 			t.Errorf("the earlier one got %+v, want superseded", e)
 		}
@@ -137,9 +141,11 @@ func TestOfTwoAcquiresThatRepeatAKeyInAPauseTheLaterOneWins(t *testing.T) {
 	})
 }
 
+// A repeated acquire is withdrawn between two of the leader's retries. Then the real holder attaches the lease. If the
+// leader still retried the acquire, that would take the lease away from the holder.
 func TestAnAcquireThatIsGivenUpInAPauseDoesNotMoveTheLeaseAfterwards(t *testing.T) {
 	withOldLease(t, func(t *testing.T, _ *world, leader, _ *replica, old Lease) {
-		again := requestLease(leader.Engine, workerRequest(time.Hour), false)
+		again := requestLease(leader.Engine, workerRequest(time.Hour), notRenewed)
 		again.expectWaiting(t)
 		time.Sleep(withheldRetry / 2)
 		again.Withdraw()
@@ -153,23 +159,24 @@ func TestAnAcquireThatIsGivenUpInAPauseDoesNotMoveTheLeaseAfterwards(t *testing.
 	})
 }
 
-// The leader grants db just as it loses the node, and a successor grants the same permit. Then the node loses that, and
-// the first leader goes on with what it has in its memory.
+// The leader grants db just as it loses the node, and a successor grants the same permit. Then the node loses the
+// successor's grant, and the first leader goes on with the state in its memory. Its client must not get the first grant
+// during the pause, or the permit would have two holders.
 func TestAGrantThatWasNeverCommittedIsNotToldInThePause(t *testing.T) {
 	for name, ttl := range map[string]time.Duration{"with a TTL": time.Minute, "without one": Never} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				w, leader, successor, _ := oneRedis(t)
-				leader.setWires(quorumtest.Silence)
+				w, leader, successor, _ := newOneNodeWorld(t)
+				leader.setNodeFault(quorumtest.Silence)
 				w.network.mute(leader.name, true)
 				request := mutexRequest("db", time.Hour)
 				request.TTL = ttl
-				first := requestLease(leader.Engine, request, false)
+				first := requestLease(leader.Engine, request, notRenewed)
 				time.Sleep(2 * time.Second)
-				hold(t, successor, "db", 10*time.Minute)
+				mustAcquire(t, successor, "db", 10*time.Minute)
 				w.kill(successor)
 				w.heal(leader)
-				w.failOver()
+				w.failOverToEmptyNode()
 				first.expectWaiting(t)
 				pause := leader.Resting()
 				e, took := first.awaitOutcome()

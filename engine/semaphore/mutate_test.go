@@ -62,7 +62,7 @@ var planted = []struct {
 	},
 	{
 		"a repeated top-up is answered before the commit of the first", "../budgets.go",
-		"true, func(l *leader, now time.Duration) (semaphore.ToppedUp,",
+		"waitForCommit, func(l *leader, now time.Duration) (semaphore.ToppedUp,",
 		"!MUTANT, func(l *leader, now time.Duration) (semaphore.ToppedUp,",
 		[]suite{{Dir: "..", Run: "ARepeatedTopUpIsAnsweredOnlyAfter"}},
 	},
