@@ -66,7 +66,7 @@ func ReadBuiltinConfig(policy, config string, isBudget func(name string) bool) B
 			if len(words) > 2 && !isBudget(words[2]) {
 				r.warn("there is no budget %q, so the policy has no effect; the divisor takes no unit", words[2])
 			}
-		default:
+		default: // The policy is builtin:weights or builtin:shares.
 			r.readRow(words, policy == "builtin:shares")
 		}
 		if r.openLines > openLinesMax {
@@ -81,17 +81,19 @@ func ReadBuiltinConfig(policy, config string, isBudget func(name string) bool) B
 			r.lines[r.current] = strings.Join(words, " ")
 		}
 	}
+	// A plain form that has grown too long is not used, so the module gets the text as it was written.
 	if plain := strings.Join(r.lines, "\n"); len(plain) <= semaphore.ConfigMax {
 		config = plain
 	}
-	return BuiltinConfig{config, r.warnings}
+	return BuiltinConfig{Plain: config, Warnings: r.warnings}
 }
 
 func isSpace(c rune) bool        { return c == ' ' || c == '\t' || c == '\r' }
 func isComment(word string) bool { return word[0] == '#' }
 
-// configReader translates a configuration line by line. Its methods rewrite their argument words in place. If a line
-// becomes several, the extra lines are appended at the end, so that the module's errors have the user's line numbers.
+// configReader translates a configuration line by line. Its methods get the words of a line, and rewrite them in place.
+// If a line becomes several, the extra lines are appended at the end, so that the module's errors have the user's line
+// numbers.
 type configReader struct {
 	lines []string
 	// current is the index of the line that is being translated.

@@ -419,7 +419,8 @@ func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l
 }
 
 // warm starts instances in run, a version that is about to become active. It starts one for each configuration that the
-// version will be enforced with, and returns a *Refusal if that fails. It then adds as many as the active version has.
+// version will be enforced with, and returns a *Refusal if that fails. It then adds as many instances as the active
+// version has.
 func (h *Host) warm(run *runner, name string, uses []use) error {
 	seen := map[string]bool{}
 	for _, u := range uses {

@@ -24,7 +24,7 @@ const (
 	instanceAgeMax  = 10 * time.Minute
 	// instanceBytesMax is the size from which an instance that has grown is suspected of a leak. See mayHaveLeaked.
 	instanceBytesMax = memoryMax / 2
-	// keepStackTimeMax is the duration beyond which a call may have recursed deeply, so that its stack is discarded.
+	// keepStackTimeMax is the longest call whose stack is reused. A longer call may have grown a huge stack.
 	keepStackTimeMax = time.Millisecond
 )
 

@@ -458,8 +458,7 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 			p.Comparisons = append(p.Comparisons, log.compare(key, since))
 		}
 	}
-	// When the last binding has ended, the variant that differed last stays visible while its version is the active
-	// one.
+	// After the last binding has ended, the variant that differed last stays visible while its version is active.
 	if last := log.differences.last; len(uses) == 0 && last != nil && last.variant.sum == r.Versions[0].SHA256 {
 		p.bound[last.variant] = true
 	}

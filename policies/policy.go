@@ -19,7 +19,7 @@ const (
 	ModuleMax   = wasm.SizeMax
 	PoliciesMax = 256
 	// VersionsKept is how many versions of a policy are kept for a rollback. Beyond that, a version stays if a binding
-	// names it, or if it was uploaded for a later activation.
+	// names it, or while it is newer than the active version.
 	VersionsKept = 5
 	// ModulesMax limits the bytes of all stored modules, because a new leader reads them before anything else.
 	ModulesMax = 64 << 20

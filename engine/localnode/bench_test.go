@@ -24,8 +24,8 @@ func BenchmarkWrite(b *testing.B) {
 				b.Fatal(err)
 			}
 			lease, ended, number := strings.Repeat("l", 150), strings.Repeat("e", 1500), 0
-			// write adds grants new leases to batch, and writes it with a record of tombstones, a fence and a checksum.
-			// It returns the entries that delete the new leases.
+			// write adds the given number of new leases to batch, and writes it with a record of tombstones, a fence
+			// and a checksum. It returns the entries that delete the new leases.
 			write := func(batch []quorum.Entry, grants int) (releases []quorum.Entry) {
 				for range grants {
 					key := "l/" + rand.Text()[:16]

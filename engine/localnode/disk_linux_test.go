@@ -28,7 +28,8 @@ import (
 func TestMain(m *testing.M) {
 	flag.Parse()
 	var shm unix.Statfs_t
-	if flag.Lookup("test.bench").Value.String() == "" && unix.Statfs("/dev/shm", &shm) == nil && shm.Bavail*uint64(shm.Bsize) > 48<<20 {
+	benchmarking := flag.Lookup("test.bench").Value.String() != ""
+	if !benchmarking && unix.Statfs("/dev/shm", &shm) == nil && shm.Bavail*uint64(shm.Bsize) > 48<<20 {
 		_ = os.Setenv("TMPDIR", "/dev/shm") // the name is valid
 	}
 	m.Run()
@@ -43,8 +44,8 @@ type diskCall struct {
 	args   [6]uint64
 }
 
-// intercept runs work, and calls fails before each of its writes and flushes. If fails returns true, that system call
-// fails with EIO. bbolt has no hook for that.
+// intercept runs work, and asks the function fails before each write and flush that work makes. If fails returns true,
+// that system call fails with EIO. bbolt has no hook for that.
 func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 	const equal, answer = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
 	// This BPF program loads the system call's number. Jt jumps to the last instruction, which notifies the test.
@@ -69,7 +70,7 @@ func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 		listening <- fd
 		if errno == 0 {
 			work()
-			_ = unix.Fsync(-1) // ends the loop below
+			_ = unix.Fsync(-1) // The invalid descriptor tells the loop below to end.
 		}
 	}()
 	fd := <-listening
@@ -173,7 +174,7 @@ func lead(t *testing.T, dir string, writes int, acknowledged chan<- int64) {
 	if err != nil {
 		return
 	}
-	defer func() { _ = n.Close() }() // it may fail as well
+	defer func() { _ = n.Close() }() // The injected errors can make Close fail too.
 	conn, _ := n.Connect(t.Context())
 	p, record := quorum.Promise{Term: 1}, quorum.Record{}
 	for i := range writes {
@@ -192,15 +193,17 @@ func lead(t *testing.T, dir string, writes int, acknowledged chan<- int64) {
 	}
 }
 
-// checkCrashes runs lead, and returns the number of its writes and flushes. From the call with the number firstFailure
-// on, fails decides which calls fail. A crash is simulated before each of the first 8 of these calls, and at the end.
+// checkCrashes runs lead, and returns how many system calls it made to write or flush. writes is the number of batches.
+// From call number firstFailure on, the function fails decides which calls fail. A crash is simulated before that call,
+// before each of the next 7, and at the end.
 func checkCrashes(t *testing.T, writes, firstFailure int, fails func(call, flush int) bool) (calls int) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	testenv.NoError(t, err)
 	n := open(t, dir)
 	_, _, err = initEmpty(t.Context(), n)
 	testenv.NoError(t, errors.Join(err, n.Close()))
-	d, crashed := disk{map[page][]byte{}, map[page]bool{}}, localnode.Path(t.TempDir())
+	d := disk{stored: map[page][]byte{}, dirty: map[page]bool{}}
+	crashed := localnode.Path(t.TempDir())
 	acknowledged, flushes := make(chan int64, writes), 0
 	var newest int64
 	check := func() {
@@ -218,10 +221,11 @@ func checkCrashes(t *testing.T, writes, firstFailure int, fails func(call, flush
 			if err != nil || number < newest {
 				t.Fatalf("%s: got batch %d, %v; want at least the acknowledged batch %d", when, number, err, newest)
 			}
+			// Each batch sets "count" to its number, and adds one other key.
 			if len(image.State) > 0 && (image.State["count"] != fmt.Sprint(number) || len(image.State) != int(number)+1) {
 				t.Fatalf("%s: got %v, want the count %d and %d keys", when, image.State, number, number+1)
 			}
-			if len(d.stored) == 0 {
+			if len(d.stored) == 0 { // Everything is on disk, so a power cut would leave the same files.
 				break
 			}
 		}

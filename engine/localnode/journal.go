@@ -37,7 +37,8 @@ const (
 	linkOffset    = 512
 	frameHeadSize = 16
 
-	// journalAgeMax limits a journal's age on the leader's clock, so that a copy of the database alone lacks little.
+	// journalAgeMax limits a journal's age on the leader's clock, so that a copy of the database without its journal
+	// lacks only about a second of changes.
 	journalAgeMax = time.Second
 )
 
@@ -96,13 +97,13 @@ func writeLink(f *os.File, current, next uint64) error {
 // linkNamesJournal reports whether the journal file in data belongs to a database whose record names the journal id.
 // The link must have id as the newest journal, or as the previous journal while the newest has no batches.
 func linkNamesJournal(data []byte, id uint64) bool {
-	lastWritten, _ := readFrame(data)
+	lastWritten, _ := readFrame(data) // The header has the ID of the last journal that took a batch.
 	newest, previous := readFrame(data[linkOffset:])
 	isPrevious := len(previous) == 8 && littleEndian.Uint64(previous) == id
 	return newest == id || (isPrevious && lastWritten != newest)
 }
 
-// sealFrame fills in the head of a frame.
+// sealFrame writes the checksum, id and the body's size into the first frameHeadSize bytes of frame.
 func sealFrame(frame []byte, id uint64) []byte {
 	littleEndian.PutUint64(frame[4:], id)
 	littleEndian.PutUint32(frame[12:], uint32(len(frame)-frameHeadSize))

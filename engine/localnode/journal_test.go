@@ -53,7 +53,7 @@ func TestNodesWithAJournalAreNodes(t *testing.T) {
 	})
 }
 
-// writeBatches writes the batches with the numbers from+1 up to and including to. About 200 of them fill the journal.
+// writeBatches writes the batches with the numbers in [from+1, to]. About 200 of them fill the journal.
 func writeBatches(t *testing.T, conn quorum.Conn, p quorum.Promise, from, to int) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

@@ -81,8 +81,8 @@ type Node struct {
 type record struct {
 	Cluster  string         `json:"cluster"`
 	Promised quorum.Promise `json:"promised"`
-	// Run is the Node.runID under which the node gave the vote in Promised. That vote allows no write after a
-	// reopening.
+	// Run is the Node.runID under which the node gave the vote in Promised. After the file is reopened, that vote
+	// allows no write, because another process may have had the file in between.
 	Run  string      `json:"run"`
 	Last quorum.Last `json:"last"`
 	// HasState is false until the first reload is complete. Until then, the node refuses batches.
@@ -121,7 +121,7 @@ func Open(c Config) (*Node, error) {
 		return nil, err
 	}
 	path := filepath.Join(dir, fileName)
-	_, err := ReadFile(path)
+	_, err := ReadFile(path) // This checks for damage, on which bbolt could panic.
 	if errors.Is(err, os.ErrNotExist) {
 		err = create(path)
 	} else if errors.Is(err, quorum.ErrDamaged) {
@@ -277,8 +277,9 @@ func (n *Node) closeForReopen() {
 	n.needsReopen = true
 }
 
-// update applies the journal's batches and then change in one transaction, which is on disk if update returns nil.
-// After an error, the transaction has taken effect either completely or not at all. The caller must hold mu.
+// update runs one transaction, which applies the journal's batches and then calls the function change. The transaction
+// is on disk if update returns nil. After an error, the transaction has taken effect either completely or not at all.
+// The caller must hold mu.
 func (n *Node) update(change func(tx *bolt.Tx) error) error {
 	if err := n.rewriteMeta(); err != nil {
 		return n.wrapDiskError(err)

@@ -16,8 +16,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// writeRandomly grows and shrinks a state, and passes the file and the state to each after every batch. Keys of 60
-// bytes and values of up to 8 KiB cause branch and overflow pages. Every third batch only deletes, which frees pages.
+// writeRandomly grows and shrinks a state, and calls the function each with the file and the state after every batch.
+// Keys of 60 bytes and values of up to 8 KiB cause branch and overflow pages. Every third batch only deletes, which
+// frees pages.
 func writeRandomly(t *testing.T, batches, keys int, each func(file []byte, state map[string]string)) {
 	random, n, state := rand.New(rand.NewPCG(1, 2)), open(t, t.TempDir()), map[string]string{}
 	conn, p, err := initEmpty(t.Context(), n)

@@ -143,7 +143,7 @@ func extractChannelSchema(doc *openapi3.T) any {
 	}
 	for name, s := range doc.Components.Schemas {
 		defs[name] = s
-		if strings.HasSuffix(name, "Message") || name == "head" { // head has the fields that all messages share.
+		if strings.HasSuffix(name, "Message") || name == "head" { // head is a message with only a type and a ref.
 			delete(doc.Components.Schemas, name)
 		}
 	}

@@ -85,8 +85,9 @@ func typeFeature(t byte) feature {
 	return ""
 }
 
-// limitsFeature returns the extension for the flags of a table's or memory's limits, which must be above 1. The bit of
-// value 1 means that there is a maximum, 2 means shared, 4 means 64-bit addresses, and 8 means a custom page size.
+// limitsFeature returns the extension that defines the flags of a table's or memory's limits. flags must be above 1.
+// The bit of value 1 means that there is a maximum, 2 means shared, 4 means 64-bit addresses, and 8 means a custom page
+// size.
 func limitsFeature(flags byte) feature {
 	switch {
 	case flags < 4:

@@ -248,14 +248,14 @@ var (
 	// byte as the sub-opcode, and reads the second as an instruction, nop. We must do the same, or a module could hide
 	// a call in what we take for the rest of a sub-opcode.
 	vectorInstructions = []opcodeRange{
-		{0x0b, twoU32},
-		{0x0d, bytes16},
-		{0x14, none},
-		{0x22, byte1},
-		{0x53, none},
-		{0x5b, lane},
-		{0x5d, twoU32},
-		{0xff, none},
+		{0x0b, twoU32},  // loads and the store
+		{0x0d, bytes16}, // v128.const, i8x16.shuffle
+		{0x14, none},    // swizzle, splat
+		{0x22, byte1},   // extract_lane, replace_lane
+		{0x53, none},    // comparisons and bitwise operations
+		{0x5b, lane},    // loads and stores of one lane
+		{0x5d, twoU32},  // load32_zero, load64_zero
+		{0xff, none},    // arithmetic and conversions
 	}
 )
 

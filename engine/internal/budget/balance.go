@@ -132,9 +132,9 @@ func (b *Balance) FullAt() time.Duration {
 // User returns the user who is charged for the memory of a balance in the ledger.
 func (b *Balance) User() string { return b.memory.User() }
 
-// LateMax is how far a charge may be backdated to make up for a late timer. Say a bucket holds 1 token and refills in 1
-// ms. If a waiter's timer fires 3 ms late, the full bucket has wasted 3 tokens, and callers get less than the rate. So
-// a bucket that fills faster than LateMax is charged at the time when the waiter was due.
+// LateMax is how far a charge may be backdated to make up for a late timer. Say a bucket holds one token, and refills
+// in 1 ms. If a waiter's timer fires 3 ms late, the full bucket has wasted 3 tokens, and callers get less than the
+// rate. So a bucket that fills faster than LateMax is charged at the time when the waiter was due.
 const LateMax = 10 * time.Millisecond
 
 // Charge takes the cost of a user's request from all buckets. late is the delay of the timer that grants the request

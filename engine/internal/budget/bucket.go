@@ -8,11 +8,12 @@ import (
 
 // This file has the arithmetic of the two kinds of budget. A rate refills steadily. A quota is reset at the end of each
 // calendar window, and an operator's top-up raises it until then. Times are on the leader's clock, and dates are Unix
-// seconds. No timer refills a bucket: its tokens are computed when somebody asks.
+// seconds. A negative balance is a debt. No timer refills a bucket: its tokens are computed when somebody asks.
 //
 // Rates use integers, so that rounding loses no token. Say a rate gives 3 tokens per 1,000 ns, and is empty at time 0.
 // At 400 ns it has gained 3*400 = 1,200 thousandths of a token, so Balance is 1 and Fraction is 200. The second token
-// needs (1,000-200)/3 ns more, rounded up to 267. Such products can exceed 64 bits, so they have the halves hi and lo.
+// needs (1,000-200)/3 ns more, rounded up to 267. Such products can exceed 64 bits, so the code keeps them in two
+// halves, hi and lo.
 
 // Bucket is a read-only view of the tokens of one budget. It is valid until its Balance is defined again. The zero
 // value stands for no bucket.
@@ -21,7 +22,7 @@ type Bucket struct{ bucket *bucket }
 // Name returns the name of the budget.
 func (b Bucket) Name() string { return b.bucket.Name }
 
-// Counts returns what callers call the cost that the bucket is charged.
+// Counts returns the name of the cost that the bucket is charged, such as "tokens". Default: the budget's own name.
 func (b Bucket) Counts() string { return cmp.Or(b.bucket.rule.Counts, b.bucket.Name) }
 
 // Cost returns what the bucket is charged for a request: 1, unless the request names its cost.
@@ -53,14 +54,15 @@ func (b Bucket) RefillTime() time.Duration {
 	return time.Duration(min(b.Seconds(b.Capacity()), PeriodMax.Seconds()) * float64(time.Second))
 }
 
-// Seconds returns how long the budget takes to refill tokens, which is capped at the capacity plus the largest debt.
+// Seconds returns how long the budget takes to refill the given number of tokens. That number is capped at the capacity
+// plus the largest debt.
 func (b Bucket) Seconds(tokens int64) float64 {
 	r := b.bucket.rule
 	return float64(min(tokens, r.Capacity()+r.debtMax())) / float64(r.Amount) * r.Period().Seconds()
 }
 
-// Lost reports whether the bucket is a quota that a loss of data has emptied in the window of now, and nobody has
-// filled since.
+// Lost reports whether the bucket is a quota that a loss of data has emptied in the present window, and that no
+// operator has filled since.
 func (b Bucket) Lost(now time.Duration) bool {
 	present := b.bucket.refilled(now)
 	return present.Lost && !present.Filled
@@ -72,7 +74,8 @@ func (b Bucket) Status(now time.Duration) BudgetStatus {
 	status := BudgetStatus{Name: present.Name, Budget: present.rule.Budget, Balance: present.Balance}
 	status.TopUp = present.TopUp
 	if present.Balance < b.Capacity() {
-		status.Refill = min(present.availableAt(max(0, present.Balance)+1)-now, PeriodMax)
+		nextTokenAt := present.availableAt(max(0, present.Balance) + 1)
+		status.Refill = min(nextTokenAt-now, PeriodMax)
 	}
 	return status
 }
@@ -90,10 +93,10 @@ type bucket struct {
 	Name     string        `json:"n"`
 	Balance  int64         `json:"b"`
 	Fraction uint64        `json:"f,omitempty"` // Fraction is a part of the next token, in units of 1/Per.
-	At       time.Duration `json:"t"`           // At is when a rate begins to refill. A backoff puts it in the future.
+	At       time.Duration `json:"t"`           // At is when a rate begins to refill. pause can put it in the future.
 	Until    int64         `json:"w,omitempty"` // Until is the date at which a quota's window ends.
 	Lost     bool          `json:"l,omitempty"` // Lost says that data was lost in that window.
-	Filled   bool          `json:"r,omitempty"` // Filled says that an operator has refilled it after that loss.
+	Filled   bool          `json:"r,omitempty"` // Filled says that an operator has filled the quota since then.
 	TopUp    int64         `json:"x,omitempty"` // TopUp raises a quota in that window. Release 0.10 erases it.
 	rule     *rule
 }
@@ -138,7 +141,7 @@ func (b bucket) redefined(now time.Duration, r *rule) bucket {
 		b.Balance = max(-AmountMax, b.Balance+r.Amount-old.Amount)
 		return b
 	}
-	if !old.isQuota() {
+	if !old.isQuota() { // Convert the fraction from units of 1/old.Per to units of 1/r.Per.
 		hi, lo := bits.Mul64(b.Fraction, uint64(r.Per))
 		next.Fraction, _ = bits.Div64(hi, lo, uint64(old.Per))
 	}
@@ -186,7 +189,7 @@ func (b bucket) refilled(now time.Duration) bucket {
 	}
 	hi, lo := bits.Mul64(uint64(b.rule.Amount), uint64(now-b.At))
 	lo, carry := bits.Add64(lo, b.Fraction, 0)
-	const ample = 1 << 62 // ample fills any bucket, whatever its debt and its prepayment.
+	const ample = 1 << 62 // ample is enough tokens to fill any bucket, however negative its balance is.
 	tokens := uint64(ample)
 	if per := uint64(b.rule.Per); hi+carry < per { // Otherwise the quotient would overflow.
 		tokens, b.Fraction = bits.Div64(hi+carry, lo, per)
@@ -215,7 +218,7 @@ func (b *bucket) pause(until time.Duration) {
 	}
 }
 
-// empty takes what is left, ends a top-up, and keeps a debt.
+// empty removes all tokens after a loss of data, since they may have been spent. It ends a top-up, and keeps a debt.
 func (b *bucket) empty(now time.Duration) {
 	if b.rule.isQuota() {
 		*b = b.refilled(now)
@@ -262,8 +265,9 @@ func (b *bucket) availableAt(tokens int64) time.Duration {
 		}
 		return b.windowEnd() + time.Duration(max(0, extraWindows))*b.rule.Period()
 	}
+	// The wait is x/Amount rounded up, which is (x-1)/Amount + 1, where x = (tokens-Balance)*Per - Fraction.
 	hi, lo := bits.Mul64(uint64(tokens-b.Balance), uint64(b.rule.Per))
-	lo, borrow := bits.Sub64(lo, b.Fraction+1, 0) // with the +1 below, this rounds up
+	lo, borrow := bits.Sub64(lo, b.Fraction+1, 0)
 	if amount := uint64(b.rule.Amount); hi-borrow < amount {
 		if wait, _ := bits.Div64(hi-borrow, lo, amount); wait < uint64(never-b.At) {
 			return b.At + time.Duration(wait) + 1
@@ -289,7 +293,7 @@ func (b *bucket) inCurrentWindow(date int64) bool {
 	return date >= start
 }
 
-// windowEnd returns when a quota is full again.
+// windowEnd returns when a quota's window ends, or 0 if the calendar has already reached that date.
 func (b *bucket) windowEnd() time.Duration {
 	if c := &b.rule.ledger.calendar; b.Until > c.latest {
 		return c.clock(b.Until)

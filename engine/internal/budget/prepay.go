@@ -47,7 +47,8 @@ func (b *Balance) ChargePrepaid(
 	return charged, batch
 }
 
-// prepay returns a new prepayment. It returns nil if a bucket is a quota or refills too slowly, so no write is saved.
+// prepay returns a new prepayment. It returns nil if prepaying would save no write, because a bucket is a quota or
+// refills too slowly.
 func prepay(buckets []bucket, now time.Duration, batch int64) *prepayment {
 	until := now.Truncate(PrepayMax) + PrepayMax // the same for all balances, so that they are renewed in one write
 	if slices.ContainsFunc(buckets, func(bkt bucket) bool { return bkt.rule.refillIn(until-now) == 0 }) {

@@ -38,7 +38,7 @@ func (p *Pace) BytesMax() int {
 	return p.bytes
 }
 
-// Failed notes that a message of so many bytes got no answer. That sets a limit only if ctx, the context of the call,
+// Failed notes that a message of the given size got no answer. That sets a limit only if ctx, the context of the call,
 // has timed out, and a smaller message might have arrived.
 func (p *Pace) Failed(ctx context.Context, bytes int) {
 	if bytes <= pacedBytesMin || !errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
@@ -50,8 +50,8 @@ func (p *Pace) Failed(ctx context.Context, bytes int) {
 	p.until = time.Now().Add(paceLasts)
 }
 
-// Arrived notes how long a message of so many bytes took. One that is far below the limit changes nothing, because its
-// time shows the distance of the node and not the speed of the link.
+// Arrived notes how long a message of the given size took. A message that is far below the limit changes nothing,
+// because its time shows the distance of the node and not the speed of the link.
 func (p *Pace) Arrived(bytes int, took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -70,7 +70,8 @@ func Within(limit, bytes int) int {
 	return min(limit, bytes)
 }
 
-// WriteLimiter is a connection whose limit can change with each write, so that the one in its last record is outdated.
+// WriteLimiter is a connection whose size limit can change with each write, so the limit in its last quorum.Record may
+// be outdated.
 type WriteLimiter interface {
 	// WriteBytesMax returns what quorum.Record.WriteBytesMax would be now. It makes no call to the node.
 	WriteBytesMax() int

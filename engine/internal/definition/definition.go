@@ -74,7 +74,8 @@ type Definition struct {
 	// It needs storage format 6.
 	ObserveOnly bool `json:"observe_only,omitempty"`
 
-	// Pause has the details of Paused, from storage format 5 on. Callers set only its Reason, and the rules the rest.
+	// Pause has the details of Paused, from storage format 5 on. Callers set only its Reason, and semaphore.State fills
+	// in the other fields.
 	Pause Pause `json:"pause,omitzero"`
 }
 

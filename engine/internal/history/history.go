@@ -42,7 +42,7 @@ const (
 type Log struct {
 	series       map[string]*series
 	number       int64    // number is the number of the newest chunk.
-	droppedUntil int64    // droppedUntil is when the last lease ended of all series that were dropped as a whole.
+	droppedUntil int64    // droppedUntil is the latest end of a lease in any series that was dropped as a whole.
 	deleted      []string // deleted has the keys of such series, until Changes returns them.
 }
 
@@ -56,8 +56,8 @@ type series struct {
 
 type chunk struct {
 	number int64
-	// The chunk covers the leases that ended from since to last. since is the previous chunk's last, so a reader can
-	// tell when that chunk was dropped.
+	// The chunk covers the leases that ended from since to last. since is the previous chunk's last, so Find can tell
+	// whether that chunk is missing.
 	since, last   int64
 	entries       []byte
 	stored, dirty bool // stored says that the chunk has a record, and dirty that it has unsaved entries.

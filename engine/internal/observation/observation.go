@@ -26,7 +26,8 @@ type Observation struct {
 	OverLimit int64
 	// ByCause splits OverLimit by cause: permits, budget, share or share_budget.
 	ByCause map[string]int64
-	// Top has the 10 shares (tenants), or semaphores of a template, that were over a limit most often, in that order.
+	// Top lists the shares (tenants), or the semaphores of a template, that were over a limit most often. It has up to
+	// 10 entries, with the highest count first.
 	Top []NameCount
 	// TopShares is that list for the shares of a template, each counted over all of its semaphores.
 	TopShares []NameCount

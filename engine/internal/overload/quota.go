@@ -11,7 +11,8 @@ import (
 )
 
 // With a hard limit, one greedy user would lock out everybody else. So beyond its limit a Quota has a reserve of
-// Limit/reserveDivisor. There, a user is admitted only while having at most reserveFactor times the room that is left.
+// Limit/reserveDivisor. There, a user is admitted only if that user's own amount is at most reserveFactor times the
+// room that is left.
 //
 // Say the limit is 8,000, so the reserve ends at 9,000. A first greedy user is stopped at 8,000. A second gets 800,
 // which is 4 times the remaining 200. A third gets 160, and there is still room for users who need little.
@@ -20,9 +21,10 @@ const (
 	reserveFactor  = 4
 )
 
-// A server can run short of memory before a Quota reaches its limit. It then freezes the quota, and names its heaviest
-// user as the culprit. The culprit's limit drops to the total in use, but not below Limit/floorDivisor. The other
-// users' limit is Limit/headroomDivisor higher. Frozen at 4,000 of 8,000, these limits are 4,000 and 4,500.
+// A server can run short of memory before a Quota reaches its limit. It then freezes its quotas against the user who
+// takes the most memory overall, the culprit. The culprit may raise a quota's total only to what it was at the freeze,
+// or to Limit/floorDivisor if that is more. For other users, the reserve begins Limit/headroomDivisor above that.
+// Frozen at 4,000 of 8,000, the culprit is stopped at a total of 4,000, and the reserve begins at 4,500.
 const (
 	floorDivisor    = 32
 	headroomDivisor = 16
@@ -83,7 +85,7 @@ func (q *Quota) Ceiling() int {
 	return min(ceiling, cmp.Or(q.Max, ceiling))
 }
 
-// WithReserve returns where the whole reserve beyond a limit ends.
+// WithReserve returns limit plus its whole reserve.
 func WithReserve(limit int) int { return limit + limit/reserveDivisor }
 
 // Admits reports whether user may take n more.

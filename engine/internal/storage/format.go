@@ -68,7 +68,8 @@ const (
 	FormatOwnPause = 4
 	// FormatKeyring means that the signing secret can be replaced.
 	FormatKeyring = 4
-	// FormatRealms means that a token made by a restricted user names that user, as its realm.
+	// FormatRealms means that a signed token can have a realm, which keeps its idempotency keys apart from those of
+	// other users with the same name.
 	FormatRealms = 4
 	// FormatLenientConfig means that the configuration of a built-in policy may use shorthands, such as names of days.
 	FormatLenientConfig = 4
