@@ -6,12 +6,14 @@ import (
 	"github.com/permitd/permitd/engine/internal/overload"
 )
 
-// The leader has all waiters, leases and semaphores in memory, so callers could make it run out. This file estimates
-// the footprint of each in bytes, and refuses new ones at a limit. A Quota counts the footprints by user. Beyond its
-// limit it has a small reserve for users who have little, so that one greedy user does not lock out the others.
+// The leader has all waiters, leases and semaphores in memory, so callers could exhaust that memory. This file
+// estimates the footprint of each in bytes, and refuses new ones at a limit. A Quota counts the footprints by user.
+// Beyond its limit it has a small reserve for users who have little, so that one greedy user does not lock out the
+// others.
 //
-// A balance is what is left of the budgets of a semaphore or a share (tenant). The balances of shares, and of the idle
-// names of a template (idle.go), outlive all requests. So they have a Quota of their own within the memory limit.
+// A balance is what is left of the budgets of a semaphore or a share (tenant). The balances of shares, and of a
+// template's idle semaphores (its idle names, see idle.go), outlive all requests. So they have a Quota of their own
+// within the memory limit.
 
 // Estimates of live memory in bytes, over all layers of a server. engine/RATIONALE.md says why it is not measured.
 const (
@@ -85,6 +87,8 @@ func (r *request) footprint() int {
 	return n
 }
 
+// definitionFootprint estimates the bytes of a semaphore with the definition d. Texts and entries count twice, since
+// the stored record has a copy. An entry of ShareBudgets is a map itself, and counts as four entries.
 func definitionFootprint(d *Definition) int {
 	l := d.LimitsOrNone()
 	return semaphoreBytes + 2*(len(d.Description)+len(d.Policy.Config)+len(d.Shadow.Config)) +
@@ -172,7 +176,7 @@ func (s *State) admit(a *Acquire, size int) *Error {
 // balance, and a monthly quota keeps it for weeks. So callers who invent shares or names must not use up the memory of
 // all others.
 //
-// Dropping the oldest balance instead would give its owner a second quota.
+// Dropping the oldest balance instead would let its owner spend the same budget twice.
 func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 	if a.isResentWaiter() || s.balances.Admits(a.Holder.Principal, 1) {
 		return nil
@@ -195,8 +199,8 @@ func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 	return nil
 }
 
-// isNewShare reports whether a share has budgets, but no balance, permits or waiters, and the definition does not name
-// it.
+// isNewShare reports whether a request would add a balance for an unknown share. A share is known if it has a balance,
+// permits or waiters, or if the definition names it.
 func (s *State) isNewShare(sem *semaphore, share string) bool {
 	l := sem.def.LimitsOrNone()
 	_, named := l.ShareBudgets[share]
@@ -204,7 +208,8 @@ func (s *State) isNewShare(sem *semaphore, share string) bool {
 		sem.shares.of(share) == noShare && s.ledger.Find(shareKey(sem.name, share)) == nil
 }
 
-// isNewName reports whether a semaphore has budgets, but is not part of the state and has left no balance.
+// isNewName reports whether a request would add a balance for an unknown semaphore: sem has budgets, is not in memory,
+// and has left no balance from an earlier use.
 func (s *State) isNewName(sem *semaphore) bool {
 	_, exists := s.semaphores.Get(sem.name)
 	return !exists && sem.def.HasBudgets() && s.ledger.Find(sem.name) == nil && s.firstShareBalance(sem.name) == nil

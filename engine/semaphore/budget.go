@@ -91,8 +91,9 @@ func (s *State) charge(b *budget.Balance, r *request, p *Permits) {
 	r.waiter.paidInBatch = max(r.waiter.paidInBatch, batch)
 }
 
-// storesOnlyBalances reports whether the grant of r changes no record but balances. That takes a consume, which pays a
-// cost and keeps no lease. Such a cost can be prepaid, that is, stored as spent in advance (budget/prepay.go).
+// storesOnlyBalances reports whether the grant of r changes no record but balances. That is possible only for a
+// consume, which pays a cost and keeps no lease. Such a cost can be prepaid, that is, stored as spent in advance
+// (budget/prepay.go).
 func (r *request) storesOnlyBalances() bool {
 	recordsSlots := func(sem *semaphore) bool { return sem.def.MinHold > 0 || sem.pool.Named() }
 	return r.consumes && r.key.name == "" && r.group == nil && !slices.ContainsFunc(r.semaphores, recordsSlots)

@@ -19,8 +19,8 @@ import (
 
 // Put declares a semaphore, or replaces its whole definition with d, if the condition c holds. at and by are the wall
 // time and the user to record. Putting the same definition again changes nothing, and the retry of a conditional Put
-// gets the first answer. A name that follows a template satisfies c.IfAbsent and is reported as created, even if in
-// use.
+// gets the first answer. A semaphore that only a template has defined so far counts as absent, even while it is in use.
+// So it satisfies c.IfAbsent, and is reported as created.
 func (s *State) Put(
 	now time.Duration, at time.Time, name string, d Definition, c Condition, by string,
 ) (result Semaphore, created bool, err error) {
@@ -54,8 +54,9 @@ func (s *State) Put(
 	d.Pause = s.pauseOf(&d, &sem.def, at, by)
 	same := sem.declared && definition.Equal(sem.def, &d)
 	if same && sem.changedBy == by {
-		// This may be a retry of the Put that made the present revision, which must not fail its condition. If the name
-		// followed a template before, the revision that its declaration made is unknown, so any revision passes.
+		// This may be a retry of the Put that made the present revision, which must not fail its condition. A retry is
+		// recognized by that revision. But a semaphore of a template can have any revision when it is declared, so
+		// there the revision is not checked.
 		declaredOverTemplate := c.IfAbsent && s.templates.match(name) != nil
 		if declaredOverTemplate || c.ledTo(sem.rev, s.firstRev(name)) {
 			return s.inspect(sem), c.IfAbsent, nil
@@ -76,7 +77,7 @@ func (s *State) Put(
 		sem.creator = by
 		s.add(sem)
 	}
-	if created && sem.budgets.FullAt() <= s.now { // It has spent nothing, so its new budgets begin full.
+	if created && sem.budgets.FullAt() <= s.now { // The budgets from the template are full, so the new ones begin full.
 		sem.budgets = budget.Balance{OnChange: sem.budgets.OnChange}
 	}
 	if !sem.declared {

@@ -100,8 +100,9 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 	return m.estimate(s.now, need, weight)
 }
 
-// fairPermits returns how many permits a share with a backlog and no cap gets, which may be a fraction. Say the limit
-// is 20, and the other shares want 1, 3 and 50. The first two get what they want, and the other 16 are halved.
+// fairPermits returns how many permits the share own would get with a backlog and no cap, which may be a fraction. Say
+// the limit is 20, and the other shares want 1, 3 and 50. The first two get what they want, and the third splits the
+// remaining 16 with own, so the result is 8.
 func (ss *shares) fairPermits(own *share) float64 {
 	var demands []int
 	sample(ss.active.Len(), func(i int, _ float64) {

@@ -14,8 +14,9 @@ import (
 // refills of budgets, backoffs and MinHold. estimate.go has the part that depends on when holders release.
 //
 // Playing the queue forward would cost a walk of the queue for each request. So a forecast adds up what is taken before
-// the request, and computes when that amount is available. It goes by subqueues (subqueue.go). A subqueue has the
-// waiters of one share (tenant), or for one set of semaphores, and keeps the total of what they ask for.
+// the request, and computes when that amount is available. It looks at whole subqueues (subqueue.go), not at each
+// waiter. A subqueue has the waiters of one share (tenant), or for one set of semaphores, and keeps the total of what
+// they ask for.
 //
 // Say a budget is empty, and refills 10 tokens a second. acme's requests cost 10, and we forecast its third waiter:
 //
@@ -47,7 +48,8 @@ type total struct {
 	requests int
 	// weight is the sum of the permits that each request takes of its first semaphore.
 	weight int
-	// extra is the cost beyond the default of 1 a request, by the cost's name. The sum may exceed an int64.
+	// extra sums what the requests cost beyond the default of 1 each, by the cost's name. It has floats because a sum
+	// may exceed an int64.
 	extra map[string]float64
 }
 
@@ -184,7 +186,7 @@ func (rl *rateLimit) availableAt(now time.Duration, amount float64) time.Duratio
 }
 
 // due returns when r would be granted if all holders released at once and no new request arrived. It first counts only
-// the waiters ahead of r in its own subqueue, and then adds what other subqueues take of the common limits.
+// the waiters ahead of r in its own subqueue, and then adds what other subqueues take from the common limits.
 func (s *State) due(r *request) time.Duration {
 	due := s.now
 	for _, sem := range r.semaphores {
@@ -216,7 +218,7 @@ func (s *State) due(r *request) time.Duration {
 	return min(due, s.now+budget.PeriodMax)
 }
 
-// dueWithCompetitors returns when rl can serve r if the competitors take of it too. due is the forecast so far, and
+// dueWithCompetitors returns when rl can serve r if the competitors use rl too. due is the forecast so far, and
 // unitsAhead is what the waiters before r in its own subqueue take. The longer r waits, the more competing requests get
 // ready and delay r further, so the computation is repeated until the time stops growing.
 func (s *State) dueWithCompetitors(
@@ -289,7 +291,7 @@ func (s *State) competitors(sem *semaphore, r *request, own *subqueue) (list []c
 	var first *subqueue
 	if head := sem.firstCandidate(); head != nil && head.waiter.subqueue != own {
 		first = head.waiter.subqueue
-		list = append(list, s.newCompetitor(sem, first, r, 1))
+		list = append(list, s.newCompetitor(sem, first, r, 1 /* scale */))
 	}
 	if subqueues := &sem.queue.subqueues; sem.shares != nil || subqueues.Len() <= samplesMax {
 		sample(subqueues.Len(), func(i int, scale float64) {

@@ -16,9 +16,10 @@ import (
 // release. Until the lease has ended, build 3 is deferred (stateDeferred): it keeps its place in the queue but is
 // passed over, even if permits are free. So the two builds do not run together.
 //
-// Stopping build 1 is useless if build 3 cannot start anyway. Say build 3 may wait for 1 minute, but is due only in 30
-// minutes, which means that its budget cannot pay sooner (forecast.go). Build 3 then spares the holders: it waits, and
-// leaves their leases alone. If a refund fills the budget after 10 s, supersedeIfDue revokes the lease after all.
+// Stopping build 1 is useless if build 3 cannot start anyway. A request is due when its budgets can pay for it
+// (forecast.go). Say build 3 may wait for 1 minute, but is due only in 30 minutes. Build 3 then spares the holders: it
+// waits, and leaves their leases alone. If a refund fills the budget after 10 s, supersedeIfDue revokes the lease after
+// all.
 
 // waitRefundMax limits the time that a request gets back in resumeDeferred. The clients give up 15 s after their
 // deadline, and the answer must reach them before that.
@@ -90,8 +91,9 @@ func (s *State) leaveGroup(r *request) {
 // supersede makes r the newest request of its group, ends the older request that waits, and reports whether r may go
 // on. If the older request's caller is away between two calls, its next call gets the error.
 //
-// r may itself be an older request that comes back with its first arrival, as after a failover. Then supersede ends r
-// and returns false. It does so even if the newer request has finished, or an old deployment would undo a newer one.
+// r may itself be an older request that comes back with its original time of arrival, as after a failover. Then
+// supersede ends r and returns false. It does so even if the newer request has finished, or an old deployment would
+// undo a newer one.
 func (s *State) supersede(r *request) bool {
 	g := r.group
 	if g == nil {
@@ -178,7 +180,7 @@ func (s *State) supersedeIfDue(r *request) bool {
 	return true
 }
 
-// wakeSparing has supersedeIfDue called again for the sparing requests that need sem, at whichever semaphore they wait.
+// wakeSparing schedules another supersedeIfDue for the requests that spare holders and need sem, wherever they wait.
 // They may be due earlier now, because another waiter has left the queue of sem or a budget has gained tokens.
 func (s *State) wakeSparing(sem *semaphore) {
 	if len(sem.queue.sparing) == 0 {

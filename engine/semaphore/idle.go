@@ -10,8 +10,8 @@ import (
 )
 
 // A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the
-// memory when it has been idle for long enough. It is not idle but needed while it has holders, waiters, permits that
-// MinHold still blocks, or an operator's promotion, or while it overrides its template's pause.
+// memory when it has been idle for long enough. It is idle unless it is needed. It is needed while it has holders,
+// waiters, permits that MinHold still blocks, or an operator's promotion, or while it overrides its template's pause.
 //
 // Say user/bob has spent 30 of its 100 tokens, and goes idle. Usually it stays for UnusedKept and until its budget is
 // full again, and is then dropped without a trace. If many names are idle, it is unloaded after a minute instead: the

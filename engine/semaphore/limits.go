@@ -45,8 +45,8 @@ const (
 	PlaceKept = 15 * time.Second
 	// PlaceValid is how long a client can get its place in the queue back by sending Acquire.Arrival.
 	PlaceValid = 10 * time.Minute
-	// ReturnMax is the longest that a new leader holds grants back for the waiters of the last leader. It does so only
-	// for waiters that had been in the queue for at least ReturnMax.
+	// ReturnMax is the longest that a new leader holds grants back so that the last leader's waiters can reconnect.
+	// Only a request that had been in the queue for at least ReturnMax is awaited that long.
 	ReturnMax = 4 * time.Second
 	// EndedKept is how long the state remembers how a lease ended.
 	EndedKept = tombstone.Kept

@@ -173,7 +173,8 @@ var planted = []struct {
 	},
 	{
 		"withheld: a grant that nobody heard of stays", "repetition.go",
-		"s.Cancel(s.now, a.ID, true)", "if !MUTANT { s.Cancel(s.now, a.ID, true) }", suitesOfWithholding,
+		"s.Cancel(s.now, a.ID, true /* keepPlace */)",
+		"if !MUTANT { s.Cancel(s.now, a.ID, true) }", suitesOfWithholding,
 	},
 	{
 		"withheld: a cancelled acquire is made again", "../withheld.go",

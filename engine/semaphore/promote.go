@@ -127,7 +127,7 @@ func (s *State) resumePromotion(r *request, a *Acquire) *promotion {
 	for _, sem := range r.semaphores {
 		for _, p := range sem.promotions {
 			sameKey := p.Key == cmp.Or(a.Key, a.ID) && p.Owner == a.Holder.owner()
-			weighedByPolicy := p.Fingerprint&1 == 1
+			weighedByPolicy := p.Fingerprint&weighedBit != 0
 			if !sameKey || p.Fingerprint != a.fingerprint(weighedByPolicy) {
 				continue
 			}

@@ -45,8 +45,8 @@ func (s *State) recentLoss() int64 {
 	return nowUnix - secondsAgo
 }
 
-// sharesBeginEmpty reports whether d gives shares a quota that begins empty, because data was lost in its present
-// window. lossUnix is the Unix time of the loss, or 0 if there was none.
+// sharesBeginEmpty reports whether d gives shares (tenants) a quota that begins empty, because data was lost in the
+// quota's present window. lossUnix is the Unix time of the loss, or 0 if there was none.
 func (s *State) sharesBeginEmpty(d *Definition, lossUnix int64) bool {
 	if lossUnix == 0 {
 		return false
@@ -67,6 +67,7 @@ func (s *State) describeTemplate(t Template) Template {
 	return t
 }
 
+// setTemplateLoss stores date, a Unix time, as the time of the loss of data for t. A date of 0 clears that time.
 func (s *State) setTemplateLoss(t *Template, date int64) {
 	if t.Lost != date {
 		t.Lost = date

@@ -181,9 +181,9 @@ func (sem *semaphore) appendCostReservations(
 	return list, next
 }
 
-// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. Nothing is reserved
-// after the first timeout of a request. Clients send a key even if they will not ask again, and each of those requests
-// would hold up the queue for the duration PlaceKept.
+// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. A request reserves
+// only from its second timeout on, when it is known to poll. Clients send a key even if they will not ask again, and
+// each of those requests would otherwise hold up the queue for the duration PlaceKept.
 //
 // r reserves the budgets of its share, and the common resources only if it is the first candidate. A request for one
 // permit of one semaphore reserves no permit, since the next one that gets free is enough for it.

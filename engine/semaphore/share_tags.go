@@ -39,8 +39,8 @@ type tags struct {
 	virtual float64
 	// highest is the highest of all tags.
 	highest float64
-	// floor is a lower bound for the tags of waiting shares. It rises to highest when no budget is scarce, which
-	// forgets past use without a walk over the shares.
+	// floor is the lowest tag with which a waiting share starts its next request (startTag). It rises to highest when
+	// no budget is scarce, which forgets past use without a walk over the shares.
 	floor float64
 }
 
@@ -104,8 +104,9 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 		ss.asked.add(before.r, -1)
 	}
 	if head.r != nil {
-		// An unchanged candidate keeps its tag, even if the floor has risen. The queue is served again only when a
-		// candidate changes, so reordering it here could leave a request waiting that is first and fits.
+		// An unchanged candidate keeps its tag, even if the floor has risen. setCandidate does not have the queue
+		// served for an unchanged candidate. So a new order could leave a request waiting although it is first and
+		// fits.
 		if head != sh.subqueue.candidate.head {
 			sh.tag = ss.startTag(sh)
 		}
@@ -120,10 +121,10 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 	}
 }
 
-// serviceTime returns by how many seconds a grant of weight permits and the cost charged advances the tag of sh. The
-// resource of which the grant takes the most decides. Holding 2 of 10 permits for the usual 5 s counts as 1 s, and 300
-// tokens of a scarce budget that refills 100 a second count as 3 s, so the result is 3. A cost counts only up to the
-// bucket's capacity plus its largest debt.
+// serviceTime returns the seconds by which a grant advances the tag of sh. weight is the number of permits granted, and
+// charged is the cost by budget. The resource of which the grant takes the most decides. Holding 2 of 10 permits for
+// the usual 5 s counts as 1 s, and 300 tokens of a scarce budget that refills 100 a second count as 3 s, so the result
+// is 3. A cost counts only up to the bucket's capacity plus its largest debt.
 func (sh *share) serviceTime(weight int, charged map[string]int64) float64 {
 	const least = 1e-6 // least makes requests that cost nothing take turns too.
 	ss := sh.shares
