@@ -98,7 +98,8 @@ func engineBudgets(budgets map[string]*budget) map[string]rules.Budget {
 // {"quota":1000,"per":"day"}. After decoding, b has both. The rate is unchanged, so it is the old kind and is dropped.
 // If both are new, both stay, and the engine refuses the budget.
 func (b budget) engine() rules.Budget {
-	// The engine takes 0 for the default, but a user who writes 0 means none. So that becomes -1, which is refused.
+	// The engine takes 0 for the default, which a user who writes 0 does not mean. So given turns an explicit 0 into
+	// -1, which the engine refuses.
 	given := func(n *int64) int64 {
 		if n == nil {
 			return 0
@@ -127,7 +128,8 @@ func (b budget) engine() rules.Budget {
 	}
 	if b.Quota != nil {
 		out.Amount = *b.Quota
-		out.Window = cmp.Or(b.Per, "missing") // Without a Window it would be a rate. This invalid one is refused.
+		// An empty Window would mean a rate. So a quota without Per gets an invalid Window, which the engine refuses.
+		out.Window = cmp.Or(b.Per, "missing")
 	}
 	return out
 }

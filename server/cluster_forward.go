@@ -221,8 +221,8 @@ var (
 		"the leader has just replaced the signing secret, or the token is just expiring; retry")
 )
 
-// forward sends a request to the leader, with a signature that names who, and copies the answer to w. changed is closed
-// when the leader changes. forward then gives up, because a leader whose machine has vanished never answers.
+// forward sends a request to the leader, with a signature that names its user, and copies the answer to w. It gives up
+// when changed is closed, normally by a change of leader, because a leader whose machine has vanished never answers.
 func (s *Server) forward(
 	w http.ResponseWriter, r *http.Request, who *principal, leader engine.Leader, changed <-chan struct{},
 ) error {

@@ -120,7 +120,7 @@ type events struct {
 	mu sync.Mutex
 	// kept has the listed events, the oldest first.
 	kept []event
-	// unlisted has the unlisted events, the oldest first. They are not in kept.
+	// unlisted has the events that only streams get, the oldest first.
 	unlisted []event
 	// droppedAudit says that old audit events were dropped to make room, by this leader or an earlier one.
 	droppedAudit bool
@@ -234,14 +234,15 @@ func (e *events) streamAfter(id string) (found []event, changed <-chan struct{})
 	return append(found, unlisted...), e.changed
 }
 
-// locate returns the index in kept of the first event after an id, and the highest number of the events up to that id.
-// Both are 0 if the id is unknown. The caller must hold mu.
+// locate finds where a reader goes on whose last event had this id. from is the index in kept of its next listed event.
+// seen is the highest event number that the reader has, so it still needs the unlisted events above that. Both are 0 if
+// the id is unknown. The caller must hold mu.
 func (e *events) locate(id string) (from int, seen int64) {
 	from = 1 + slices.IndexFunc(e.kept, func(v event) bool { return v.ID == id })
 	listed := from > 0
 	text, fromThisProcess := strings.CutPrefix(id, e.prefix)
 	if number, err := strconv.ParseInt(text, 10, 64); err == nil && fromThisProcess && !listed {
-		// The event is unlisted or was dropped. kept may still have older events, which the caller has seen.
+		// The event is unlisted or was dropped. kept may still have older events, which the reader has seen.
 		for from < len(e.kept) && e.kept[from].number <= number {
 			from++
 		}

@@ -22,7 +22,7 @@ func TestOnlyTheLatestActsAreStored(t *testing.T) {
 	text := s.expectStatus(200, "GET", "/v1/events", "")
 	stored, err := s.engine.Read(t.Context(), engine.ActsPrefix)
 	if n := strings.Count(text, "semaphore_declared"); n != eventsMax || strings.Contains(text, `"db4"`) || len(stored) != eventsMax+1 {
-		t.Errorf("got %d acts in %d records, %v; want %d in %d, and none of db4",
+		t.Errorf("got %d audit events in %d records, %v; want %d in %d, and none of db4",
 			n, len(stored), err, eventsMax, eventsMax+1)
 	}
 	var oldest list[event]

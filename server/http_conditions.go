@@ -64,8 +64,8 @@ func tagsOf(r *http.Request, header string) (tags []string, err error) {
 	return tags, nil
 }
 
-// conditionOf turns If-Match and If-None-Match into the condition for a change of name. currentRev looks up the
-// revision of name. The error may reveal that revision, so send it only to a user who has the right to name.
+// conditionOf turns If-Match and If-None-Match into the condition for changing the named resource. currentRev looks up
+// its revision. The error may reveal that revision, so send it only to a user whose token covers the resource.
 //
 // The engine itself checks the two usual forms, If-Match with one revision and a PUT with If-None-Match: *. It also
 // recognizes a retry of such a change. Any other form is checked here. For example, If-Match: "3", "4" at revision 4

@@ -21,7 +21,7 @@ var errClientLeft = errors.New("the client disconnected")
 // statusClientLeft is the status in metrics of a request whose client has left. nginx uses the same number.
 const statusClientLeft = 499
 
-// fail answers a request with the problem for err, which is its JSON form of RFC 9457, or with one line of text.
+// fail answers a request with err, either as a JSON problem (RFC 9457) or as one line of text.
 func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	rw, _ := w.(*responseWriter)
 	if errors.Is(err, errClientLeft) {

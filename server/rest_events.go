@@ -61,8 +61,8 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 	return s.streamEvents(w, r, who, q.After, hidden)
 }
 
-// streamEvents sends the events that follow the id after as server-sent events, until the client leaves, its token
-// loses rights or the server shuts down. In that format, a line that begins with a colon is a comment.
+// streamEvents sends server-sent events until the client leaves, its token loses rights or the server shuts down. after
+// is the id of the last event that the client has. In this format, a line that begins with a colon is a comment.
 func (s *Server) streamEvents(
 	w http.ResponseWriter, r *http.Request, who *principal, after string, hidden func(event) bool,
 ) error {

@@ -94,7 +94,7 @@ func sendSemaphore(w http.ResponseWriter, status int, found *engine.Semaphore, w
 }
 
 // warningsOf returns warnings about a change that is valid, but may not do what the operator meant. given is the
-// definition from the request. For a template, before and after are stand-ins, and after.Name is the pattern.
+// definition from the request. A template is passed as two made-up semaphores, with its pattern as after.Name.
 func warningsOf(
 	r *http.Request, isTemplate bool, given *definition, before, after *engine.Semaphore,
 ) (warnings []string) {
@@ -259,7 +259,8 @@ func (s *Server) checkDefinition(d *definition) (engine.Definition, error) {
 	return want, nil
 }
 
-// storeSemaphore checks d and makes it the definition of name. The bool reports whether that created the semaphore.
+// storeSemaphore checks d and declares the semaphore with it. The bool is true if the semaphore is new, or has followed
+// a template so far.
 func (s *Server) storeSemaphore(
 	name string, d *definition, c engine.Condition, who *principal,
 ) (engine.Semaphore, bool, error) {
@@ -307,7 +308,7 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 		return err
 	}
 	// A PATCH that only pauses or resumes lets a semaphore go on following its template. Unmarshal fails if the patch
-	// has any other field. Where SetPausedWith does not apply, as for a declared semaphore, the loop below does.
+	// has any other field. SetPausedWith skips a semaphore without a template, which the loop below then patches.
 	var pauseOnly struct {
 		Paused *bool  `json:"paused"`
 		Reason string `json:"pause_reason"`
@@ -369,9 +370,10 @@ func (s *Server) patchSemaphore(w http.ResponseWriter, r *http.Request, who *pri
 
 // patchBase returns the definition to which a PATCH is applied, which is normally the current one.
 //
-// The exception follows a trial, a template with observe_only, whose limits are not enforced. Say the trial ci/* is
-// deleted while ci/a is in use, so ci/a still has its settings. A PATCH would declare ci/a with them, and its limits
-// would never be enforced. So the PATCH starts from the defaults, unless it names observe_only.
+// The exception is a deleted trial. A trial is a template with observe_only, whose limits are not enforced. Say the
+// trial ci/* is deleted while ci/a is in use, so ci/a keeps the trial's settings. A PATCH would declare ci/a with those
+// settings, and its limits would never be enforced. So the PATCH starts from the defaults, unless it names
+// observe_only.
 func patchBase(sem *engine.Semaphore, patch []byte) *engine.Definition {
 	old := &sem.Definition
 	if !sem.HasDeletedTrial() || params.Names(patch, "observe_only") {

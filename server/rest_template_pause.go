@@ -225,7 +225,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 	}
 	f.recordUnlistedCount()
 	if errors.Is(err, errRevMismatch) {
-		err = errRevMismatch // The engine's own error names a semaphore or template, which the user may not read.
+		err = errRevMismatch // The engine's error could reveal a name that the token may not read.
 	}
 	if err != nil && len(f.result.Changed) == 0 {
 		return err

@@ -284,8 +284,8 @@ func (s *Server) warnOfExceptions(
 	return warnings
 }
 
-// warnOfCallerLimits returns the warning for a template with observe_only that is about to be created. Say jobs run
-// with `ci/a --limit 1`. The new template ci/* overrides that limit, and enforces none itself.
+// warnOfCallerLimits returns the warning for a template with observe_only that is about to be created. Say callers pass
+// the limit 1 when they acquire ci/a. The new template ci/* overrides that limit, and enforces none itself.
 func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 	all, _ := s.engine.Templates(s.ctx) // An error only affects the warning, so it must not fail the change.
 	coversPattern := func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }

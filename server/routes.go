@@ -92,12 +92,12 @@ func (s *Server) routes() {
 	handle("GET "+channelPath, auth.ScopeNone, s.openChannel)
 	handle("GET "+replicaPath, auth.ScopeNone, s.serveReplica)
 	handle("PUT "+replicaPath, auth.ScopeNone, s.noteUnusableFile)
-	for _, of := range []string{"/v1/semaphores/:name", "/v1"} {
-		handle("POST "+of+"/acquire", auth.ScopeLease, s.acquire)
-		handle("POST "+of+"/consume", auth.ScopeLease, s.consume)
-		handle("POST "+of+"/hold", auth.ScopeLease, s.hold)
-		handle("POST "+of+"/release", auth.ScopeHolder, s.release)
-		handle("POST "+of+"/renew", auth.ScopeHolder, s.renew)
+	for _, prefix := range []string{"/v1/semaphores/:name", "/v1"} {
+		handle("POST "+prefix+"/acquire", auth.ScopeLease, s.acquire)
+		handle("POST "+prefix+"/consume", auth.ScopeLease, s.consume)
+		handle("POST "+prefix+"/hold", auth.ScopeLease, s.hold)
+		handle("POST "+prefix+"/release", auth.ScopeHolder, s.release)
+		handle("POST "+prefix+"/renew", auth.ScopeHolder, s.renew)
 	}
 
 	const semaphore = "/v1/semaphores/:name"
@@ -144,14 +144,14 @@ func (s *Server) routes() {
 	handle("POST /v1/nodes/resume", auth.ScopeOperate, unrestricted(leader(s.resumeGrants)))
 	handle("POST /v1/nodes/recover", auth.ScopeOperate, unrestricted(s.recoverNodes))
 
-	const ofPolicy = "/v1/policies/:name"
+	const policyPath = "/v1/policies/:name"
 	policy := s.needsPolicies
 	handle("GET /v1/policies", auth.ScopeRead, policy(s.listPolicies))
-	handle("GET "+ofPolicy, auth.ScopeRead, policy(s.getPolicy))
-	handle("GET "+ofPolicy+"/decisions", auth.ScopeOperate, policy(s.listDecisions))
-	handle("PUT "+ofPolicy, auth.ScopeOperate, unrestricted(policy(s.putPolicy)))
-	handle("DELETE "+ofPolicy, auth.ScopeOperate, unrestricted(policy(s.deletePolicy)))
-	handle("POST "+ofPolicy+"/evaluate", auth.ScopeOperate, policy(s.evaluatePolicy))
+	handle("GET "+policyPath, auth.ScopeRead, policy(s.getPolicy))
+	handle("GET "+policyPath+"/decisions", auth.ScopeOperate, policy(s.listDecisions))
+	handle("PUT "+policyPath, auth.ScopeOperate, unrestricted(policy(s.putPolicy)))
+	handle("DELETE "+policyPath, auth.ScopeOperate, unrestricted(policy(s.deletePolicy)))
+	handle("POST "+policyPath+"/evaluate", auth.ScopeOperate, policy(s.evaluatePolicy))
 
 	s.deprecatedRoutes(handle)
 }

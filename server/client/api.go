@@ -557,7 +557,7 @@ func (c *Client) Policies(ctx context.Context) iter.Seq2[Policy, error] {
 	return pages[Policy](ctx, c, "/v1/policies", url.Values{})
 }
 
-// Module reads the newest module of a policy, as it was uploaded.
+// Module reads the active module of a policy, as it was uploaded.
 func (c *Client) Module(ctx context.Context, name string) ([]byte, error) {
 	header := http.Header{"Accept": {"application/wasm"}}
 	module, err := c.read(ctx, http.MethodGet, resourcePath("policies", name, "", nil), header, nil)

@@ -61,8 +61,8 @@ type Balance struct {
 	RefillMS int64 `json:"refill_ms"`
 }
 
-// Trial comes with a grant or a refusal if one of the semaphores has Definition.ObserveOnly. It separates the budgets
-// that are enforced from those that are only observed.
+// Trial comes with the budgets of a grant or a refusal if one of the semaphores has Definition.ObserveOnly. It
+// separates the budgets that are enforced from those that are only observed.
 type Trial struct {
 	// Enforced is the answer's Budgets without the semaphores that only observe.
 	Enforced map[string]Balance `json:"enforced,omitempty"`

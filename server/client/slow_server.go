@@ -18,7 +18,7 @@ const (
 	// waiterServerTimeout is how long a queued request waits for a new server. That leaves time to try another server
 	// within the 4 s for which a new leader keeps the request's place in the queue.
 	waiterServerTimeout = 2500 * time.Millisecond
-	// failoverTime is how slow a change of leader can make a healthy server.
+	// failoverTime is how long a change of leader can delay the answers of a healthy server.
 	failoverTime = 3 * time.Second
 	// reconnectTime is what a holder needs to get past a frozen server, and to attach its lease at another.
 	reconnectTime = 1500 * time.Millisecond
@@ -33,14 +33,15 @@ const (
 // The caller holds channel.mu.
 func (l *Lease) spareTime(t time.Duration) time.Duration { return l.trustedUntil - l.stopGrace() - t }
 
-// newServerTimeout returns how long from t on a new server may take to send its first message, or to answer about l.
-// The result is 0 or less if l allows no more than the usual timeouts. The caller holds channel.mu.
+// newServerTimeout returns how long, counted from t, a new server may take to send its first message or to answer about
+// l. A holder allows three quarters of its spare time. The result is 0 or less if l cannot wait longer than the usual
+// timeouts. The caller holds channel.mu.
 func (l *Lease) newServerTimeout(t time.Duration) time.Duration {
 	switch {
 	// A holder with ExclusiveKey cannot wait, because another call can take its key 3 s after a disconnect.
 	case l.state == stateHeld && !l.request.ExclusiveKey:
 		return min(l.spareTime(t)/4*3, newServerTimeoutMax)
-	case l.state == stateRequesting && l.place != "":
+	case l.state == stateRequesting && l.place != "": // The request has a place in the queue.
 		return waiterServerTimeout
 	}
 	return 0
@@ -48,9 +49,9 @@ func (l *Lease) newServerTimeout(t time.Duration) time.Duration {
 
 // renewalOverdue reports whether a renewal is so late that another server should be tried. The caller holds channel.mu.
 //
-// Say the TTL is 10 s. A renewal is due after a third of that, when about 6 s are spare. It may be late by half of the
-// spare time, so by 3 s. With only 2 s to spare, all but 0.5 s would be needed for reconnecting. But a tenth of the TTL
-// is always allowed, so the client would wait 1 s.
+// Say the TTL is 10 s. A renewal is due after a third of that, when about 6 s are spare. The renewal may be late by
+// half of the spare time, but at most by failoverTime, so here by 3 s. With only 2 s to spare, reconnectTime would
+// leave just 0.5 s. But a tenth of the TTL is always allowed, so the client would wait 1 s.
 func (l *Lease) renewalOverdue(now time.Duration) bool {
 	expectsRenewals := l.isLease() && !l.renewalsEnded && l.TTLMS > 0
 	slack := max(l.ttl()/10, renewalSlackMin)
@@ -75,7 +76,7 @@ func (ch *channel) planDial(othersUntried bool) (timeout time.Duration, hedge bo
 	allCanWait, holdersCanWait := newServerTimeoutMax, newServerTimeoutMax
 	for _, l := range ch.leases {
 		allCanWait = min(allCanWait, l.newServerTimeout(now))
-		if l.detached() {
+		if l.detached() { // The lease is held, and needs a new connection.
 			holdersCanWait = min(holdersCanWait, l.newServerTimeout(now))
 		}
 	}
@@ -104,9 +105,9 @@ func (ch *channel) awaitHolderDelay() {
 	}
 }
 
-// holderDelayLeft returns how much longer awaitHolderDelay must wait, which may be negative. Each lease sets aside
-// newServerTimeoutMax for the dial, and allows half of its remaining spare time: 5 s, if it had 15 s to spare when the
-// server announced its shutdown.
+// holderDelayLeft returns how much longer awaitHolderDelay must wait, which may be negative. Each lease limits the
+// delay. Say a lease had 15 s to spare when the server announced its shutdown. It sets aside 5 s for the dial, and
+// allows half of the remaining 10 s as the delay.
 func (ch *channel) holderDelayLeft() time.Duration {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
