@@ -5,20 +5,25 @@ import (
 	"testing"
 )
 
-// A state that release 0.2 wrote has no checksum that would show the hole.
+// The node loses a key between its vote and the candidate's read. A state that release 0.2 wrote has no checksum that
+// would reveal the missing key, so readState must heed the node's own answer that it has lost data.
 func TestAStateWithoutAChecksumIsNotReadFromANodeThatHasJustLostAKey(t *testing.T) {
 	t.Parallel()
-	ctx, node, p := t.Context(), NewMemory("node"), Promise{Term: 1, Replica: "a"}
+	ctx, node, vote := t.Context(), NewMemory("node"), Promise{Term: 1, Replica: "a"}
 	conn, err := node.Connect(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = conn.Promise(ctx, p, Cluster{Name: "node"})
-	if err = errors.Join(err, conn.Put(ctx, p, 0, []Entry{{"l/a", "1"}, {"l/b", "2"}}), conn.End(ctx, p, 1, Last{Term: 1, Number: 1})); err != nil {
+	_, voteErr := conn.Promise(ctx, vote, Cluster{Name: "node"})
+	putErr := conn.Put(ctx, vote, 0, []Entry{{"l/a", "1"}, {"l/b", "2"}}) // This is the state's only part.
+	endErr := conn.End(ctx, vote, 1, Last{Term: 1, Number: 1})
+	if err := errors.Join(voteErr, putErr, endErr); err != nil {
 		t.Fatal(err)
 	}
 	node.DeleteKey("l/a")
-	if state, err := readState(ctx, conn, p, true, func(read func() error) error { return read() }); !errors.Is(err, ErrForgot) {
+	const keptDataAtVote = true
+	justRead := func(readPage func() error) error { return readPage() }
+	if state, err := readState(ctx, conn, vote, keptDataAtVote, justRead); !errors.Is(err, ErrForgot) {
 		t.Errorf("readState = %v, %v; want ErrForgot", state, err)
 	}
 }

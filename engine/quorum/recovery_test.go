@@ -13,7 +13,13 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// These tests are about which data survives a loss, and what the operator is told.
+// These tests are about which state survives when most nodes lose their data, and what the operator is told. An
+// election then needs every node that the operator has not "given up" as lost for good. The last leader "offers" the
+// state in its memory by a report on the nodes, so that the other replicas let it win.
+//
+// A scenario (scenario_test.go) has the nodes a, b and c, in virtual time. The replica that starts first leads. wipe
+// restarts nodes empty, and writing ttl(d) stands for granting a lease of d. expectPause(d) waits 6 s, checks that the
+// only leader pauses grants for d, and returns that leader.
 
 // loseAll has node a die, and the others lose their data. It returns when all election timeouts have long passed.
 func (s *scenario) loseAll() {
@@ -38,6 +44,7 @@ func (p *scriptedReplica) mustGiveUp() {
 	}
 }
 
+// expectNoLeader checks that no replica leads, even after several election timeouts.
 func (s *scenario) expectNoLeader() {
 	s.Helper()
 	time.Sleep(10 * time.Second)
@@ -48,9 +55,10 @@ func (s *scenario) expectNoLeader() {
 	}
 }
 
+// Only the leader's memory still has x=new. If the replica that gets the operator's command won, x would be lost.
 func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 	for i, name := range []string{"leader", "follower", "fresh replica"} {
-		// The others wait for five seconds.
+		// The other replicas wait five seconds for the leader, so each of these delays is short enough.
 		for late := time.Duration(0); late <= 4500*time.Millisecond; late += 900 * time.Millisecond {
 			t.Run(fmt.Sprintf("the %s does, and the leader is %v late", name, late), func(t *testing.T) {
 				runScenario(t, func(s *scenario) {
@@ -62,10 +70,7 @@ func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 					s.openReplica("fresh", quorum.Open).disconnect(a)
 					time.Sleep(10 * time.Second)
 					leader.disconnect(b, c)
-					time.AfterFunc(late, func() {
-						leader.gates[b].reset(false)
-						leader.gates[c].reset(false)
-					})
+					time.AfterFunc(late, func() { leader.allowReconnect(b, c) })
 					s.replicas[i].mustGiveUp()
 					s.awaitReconnects() // Recover can return just before Config.Lead is called.
 					if !leader.isLeading() {
@@ -79,7 +84,9 @@ func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 	}
 }
 
-// The nodes stay connected, and the offer comes shortly before the follower's election timeout.
+// All nodes lose a key but stay connected, and the leader's requests for votes ("promise") are held back. Its offer
+// arrives after a second, shortly before the follower's election timeout. The follower must then wait a whole timeout
+// again, or it would win with the damaged state.
 func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startReplica("leader")
@@ -91,7 +98,7 @@ func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		leader.deliverHeld("report", all...)
-		time.Sleep(1490 * time.Millisecond)
+		time.Sleep(1490 * time.Millisecond) // The shortest election timeout is 1.5 s.
 		if got := record(s.T, s.nodes[a]).Promised.Replica; got != "leader" {
 			s.Errorf("got a vote for the %s, want it to wait for the replica that offers its state", got)
 		}
@@ -130,7 +137,7 @@ func TestARecoveryThatFailedGivesUpNothingLater(t *testing.T) {
 		if err := follower.giveUp(); err == nil || !strings.Contains(err.Error(), "first start an empty Redis") {
 			s.Fatalf("got %v from a recovery with one node, want the advice to start another", err)
 		}
-		time.Sleep(4 * time.Second)
+		time.Sleep(4 * time.Second) // The failed command's report on node c expires in this time.
 		leader.reconnect(b)
 		s.expectNoLeader()
 	})
@@ -149,12 +156,16 @@ func (s *scenario) saveNodes() (rollBack func()) {
 	}
 }
 
+// rotate has the leader replace the signing secret. That ends its reign, so rotate also waits for the next election.
 func (p *scriptedReplica) rotate(secret string) {
-	p.write()
+	p.write() // This checks that the replica leads, and updates lastReign.
 	p.lastReign.ReplaceSecret(secret)
 	time.Sleep(time.Second)
 }
 
+// The nodes roll back to the secret "stored", while the follower that takes over has seen "known". The loss must not
+// undo a rotation, nor invalidate the stored leases, whose fences go up to 500. "B,A:900" means that B signs now, and
+// that A signed the leases up to fence 900.
 func TestTheSecretThatWasRotatedLaterSignsAfterALoss(t *testing.T) {
 	for name, test := range map[string]struct{ stored, known, want string }{
 		"no rotation":               {"A", "A", "A"},
@@ -182,6 +193,7 @@ func TestTheSecretThatWasRotatedLaterSignsAfterALoss(t *testing.T) {
 	}
 }
 
+// The follower saw the rotation to B, but never campaigns. If it kept B, it could not connect to the new leader.
 func TestAFollowerTakesTheEarlierSecretOfAWinnerThatKnewNoOther(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startReplica("leader")
@@ -200,8 +212,8 @@ func TestAFollowerTakesTheEarlierSecretOfAWinnerThatKnewNoOther(t *testing.T) {
 	})
 }
 
-// expectOutdated checks from when a leader says that its state is. It allows for the heartbeats of a leader that is cut
-// off.
+// expectOutdated checks when, by the leader's account, its outdated state was last written. A zero want means that the
+// state is not outdated. The tolerance is the 2 s for which a leader that is cut off goes on writing heartbeats.
 func (s *scenario) expectOutdated(leader *scriptedReplica, want time.Time) {
 	s.Helper()
 	if got := leader.lastReign.Outdated(); got.Sub(want).Abs() > 2*time.Second {
@@ -209,6 +221,8 @@ func (s *scenario) expectOutdated(leader *scriptedReplica, want time.Time) {
 	}
 }
 
+// The first replica is deposed, and follows the second for a minute. Then the second dies together with all data, so
+// the only state left is the one from the first reign.
 func TestAFormerLeaderSaysFromWhenItsOutdatedStateIs(t *testing.T) {
 	for name, interrupted := range map[string]bool{"at once": false, "after a reload that failed": true} {
 		t.Run(name, func(t *testing.T) {
@@ -222,7 +236,7 @@ func TestAFormerLeaderSaysFromWhenItsOutdatedStateIs(t *testing.T) {
 				second.crash()
 				s.wipe(all...)
 				if interrupted {
-					first.hold("end", all...)
+					first.hold("end", all...) // The message that would complete the copy to each node is lost.
 					time.Sleep(5 * time.Second)
 					first.reconnect(all...)
 				}
@@ -234,6 +248,8 @@ func TestAFormerLeaderSaysFromWhenItsOutdatedStateIs(t *testing.T) {
 	}
 }
 
+// In twoLeaders, the first leader is cut off for 5 s and misses its successor's lease of an hour. Then all nodes are
+// wiped. The successor reaches only two nodes, so it can offer its state, but the first replica wins.
 func TestAnOfferShowsAFormerLeaderThatItsStateIsOutdated(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		_, second := s.twoLeaders()
@@ -243,6 +259,7 @@ func TestAnOfferShowsAFormerLeaderThatItsStateIsOutdated(t *testing.T) {
 	})
 }
 
+// This begins like the test above. The winner may have missed a rotation before the first loss, but not the second.
 func TestOnlyTheReplicaThatLedLastRulesOutAnOldSecret(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		_, second := s.twoLeaders()
@@ -273,6 +290,7 @@ func TestAFollowerSaysFromWhenASnapshotIs(t *testing.T) {
 // warningCounter counts the warnings that permits may be held twice.
 type warningCounter struct{ lossWarnings atomic.Int64 }
 
+// attach is an option that sends a replica's log to the counter.
 func (l *warningCounter) attach(cfg *quorum.Config) {
 	cfg.Log = slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelWarn}))
 }
@@ -284,6 +302,7 @@ func (l *warningCounter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
+// The former leader is cut off during "meanwhile". It must warn only if another replica went on without lost batches.
 func TestAFormerLeaderWarnsOnceOfALossThatItMissed(t *testing.T) {
 	for name, test := range map[string]struct {
 		meanwhile func(s *scenario, rollBack func())
@@ -308,7 +327,7 @@ func TestAFormerLeaderWarnsOnceOfALossThatItMissed(t *testing.T) {
 				former := s.openReplica("former", quorum.Open, log.attach)
 				time.Sleep(3 * time.Second)
 				rollBack := s.saveNodes()
-				time.Sleep(20 * time.Second)
+				time.Sleep(20 * time.Second) // The snapshot falls behind by about 40 heartbeats.
 				former.disconnect(all...)
 				test.meanwhile(s, rollBack)
 				time.Sleep(3 * time.Second)

@@ -12,44 +12,54 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// newName is a node under a new name.
-type newName struct{ quorum.Node }
+// A rename is a quorum.Move in which the old names of the nodes no longer answer, but most of those nodes are in the
+// new list under other names. If the move took a mere copy for an old node, both lists could grant permits.
+//
+// The helpers are in move_test.go. subset("abd") is the cluster of the nodes a, b and d, and wired returns its nodes
+// behind a network fault. The fault killedAfter(n) lets n calls change a node, and fails all later changes. serve runs
+// a replica that commits some entries, such as heldLease, and fails if that replica cannot lead.
 
-func (a newName) Name() string { return "new-" + a.Node.Name() }
+// renamedNode is a node whose name has the prefix "new-".
+type renamedNode struct{ quorum.Node }
 
-func (a newName) Connect(ctx context.Context) (quorum.Conn, error) {
+func (a renamedNode) Name() string { return "new-" + a.Node.Name() }
+
+func (a renamedNode) Connect(ctx context.Context) (quorum.Conn, error) {
 	conn, err := a.Node.Connect(ctx)
-	return identified{conn, a.Node.Name()}, err
+	return identifiedConn{conn, a.Node.Name()}, err
 }
 
-// identified tells which server it is connected to, as Redis does.
-type identified struct {
+// identifiedConn tells which server it is connected to, as Redis does with its run_id.
+type identifiedConn struct {
 	quorum.Conn
 	server string
 }
 
-func (c identified) Record(ctx context.Context) (quorum.Record, error) {
+func (c identifiedConn) Record(ctx context.Context) (quorum.Record, error) {
 	record, err := c.Conn.Record(ctx)
 	record.Server = c.server
 	return record, err
 }
 
+// aliases returns the same nodes under their new names.
 func aliases(nodes []quorum.Node) (renamed []quorum.Node) {
 	for _, node := range nodes {
-		renamed = append(renamed, newName{node})
+		renamed = append(renamed, renamedNode{node})
 	}
 	return renamed
 }
 
 // rename moves a cluster whose old names do not answer to the new names of the nodes in to.
 func rename(from, to *cluster, fault quorumtest.Fault) error {
-	return quorum.Move(from.t.Context(), quorum.MoveConfig{From: from.wired(quorumtest.Silence), To: aliases(to.wired(fault))})
+	cfg := quorum.MoveConfig{From: from.wired(quorumtest.Silence), To: aliases(to.wired(fault))}
+	return quorum.Move(from.t.Context(), cfg)
 }
 
 func (c *cluster) serveRenamed() (*quorum.Reign, error) {
 	return c.serveWith(func(cfg *quorum.Config) { cfg.Nodes = aliases(cfg.Nodes) })
 }
 
+// Each new list has at least two of the old nodes a, b and c. The move is killed one step later in each round.
 func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.T) {
 	for _, list := range []string{"abc", "abd", "dab", "abcde"} {
 		for steps, done := 1, false; !done && !t.Failed(); steps++ {
@@ -57,7 +67,7 @@ func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testin
 				nodes := newCluster(t, 5)
 				from, to := nodes.subset("abc"), nodes.subset(list)
 				from.mustServe(heldLease...)
-				if list == "abcde" { // one may have failed over
+				if list == "abcde" { // After a restart, c cannot be told from a copy. Nodes a and b must suffice.
 					from.nodes[2].Restart(from.nodes[2].Snapshot())
 				}
 				err := rename(from, to, killedAfter(steps))
@@ -92,6 +102,7 @@ func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testin
 	}
 }
 
+// In each case, the new list seems to have a quorum of the old nodes, but has not.
 func TestARenameRefusesWhatMayNotBeTheOldNodes(t *testing.T) {
 	for name, prepare := range map[string]func(nodes *cluster) (from, to string){
 		"copies": func(nodes *cluster) (string, string) {
@@ -102,12 +113,13 @@ func TestARenameRefusesWhatMayNotBeTheOldNodes(t *testing.T) {
 		},
 		"what is left of a move that was taken back": func(nodes *cluster) (string, string) {
 			from := nodes.subset("abc")
-			// it dies after the copy
+			// The move locks the three old nodes and copies the state. It is killed at its next change to an old node.
 			cfg := quorum.MoveConfig{From: from.wired(killedAfter(3)), To: aliases(nodes.subset("def").wired(nil))}
-			if err := quorum.Move(nodes.t.Context(), cfg); !errors.Is(err, errKilled) || nodes.nodes[5].State()["lease"] != "held" {
+			err := quorum.Move(nodes.t.Context(), cfg)
+			if !errors.Is(err, errKilled) || nodes.nodes[5].State()["lease"] != "held" {
 				nodes.t.Fatalf("the copy is not complete: %v", err)
 			}
-			if err := move(from, from, nil); err != nil {
+			if err := move(from, from, nil); err != nil { // A move to the old list takes the killed move back.
 				nodes.t.Fatal(err)
 			}
 			return "abc", "def"
@@ -127,7 +139,8 @@ func TestARenameRefusesWhatMayNotBeTheOldNodes(t *testing.T) {
 			nodes := newCluster(t, 6)
 			nodes.subset("abc").mustServe(heldLease...)
 			from, to := prepare(nodes)
-			if err := rename(nodes.subset(from), nodes.subset(to), killedAfter(0)); !strings.Contains(fmt.Sprint(err), "of the old nodes must answer") {
+			err := rename(nodes.subset(from), nodes.subset(to), killedAfter(0)) // It must refuse before any change.
+			if !strings.Contains(fmt.Sprint(err), "of the old nodes must answer") {
 				t.Errorf("%s: %v, want an error with 'of the old nodes must answer'", name, err)
 			}
 		})

@@ -15,7 +15,8 @@ import (
 )
 
 // This file lets a test fix the order of events in a cluster of three nodes. The test can start each election, and
-// hold, deliver or drop the messages between each replica and each node. Time passes only in sleeps.
+// hold, deliver or drop the messages between each replica and each node. Time passes only in sleeps. The embedded types
+// cluster and replica, from quorum_test.go, are the in-memory nodes and a quorum.Replica with a channel of its reigns.
 
 // These are the indexes of the three nodes.
 const a, b, c = 0, 1, 2
@@ -26,7 +27,7 @@ var all = []int{a, b, c}
 type scenario struct {
 	*testing.T
 	*cluster
-	term     int64 // term is that of the last election that the test started.
+	term     int64 // term is the term of the last election that the test started.
 	replicas []*scriptedReplica
 }
 
@@ -53,7 +54,8 @@ type scriptedReplica struct {
 	stopped   bool
 }
 
-// startManualReplica starts a replica that does nothing by itself, and does not wait in a cold start.
+// startManualReplica starts a replica that campaigns only in elect, and writes no heartbeats. It also skips the second
+// for which a candidate waits for other replicas when no quorum of the nodes has kept its data.
 func (s *scenario) startManualReplica(name string) *scriptedReplica {
 	return s.openReplica(name, quorum.OpenByHand, func(cfg *quorum.Config) { cfg.Hasty = true })
 }
@@ -83,15 +85,16 @@ func (s *scenario) openReplica(
 	return p
 }
 
-// elect has the replica hold an election in a new term. It returns when that is over or waits for messages that are
-// held.
+// elect has the replica hold an election in a new term. It returns when the election is over, or is waiting for a held
+// message or for time to pass.
 func (p *scriptedReplica) elect() {
 	p.s.term++
 	go p.Elect(p.s.Context(), p.s.term)
 	synctest.Wait()
 }
 
-// electWithFirstVoter holds an election in which one node votes before the others, so that it is reloaded if it is out.
+// electWithFirstVoter holds an election in which the node first votes before the others. A node that has lost data is
+// reloaded, which gives it the leader's whole state, only if its vote arrives before the election is decided.
 func (p *scriptedReplica) electWithFirstVoter(first int) {
 	others := slices.DeleteFunc(slices.Clone(all), func(n int) bool { return n == first })
 	p.hold("promise", others...)
@@ -145,23 +148,23 @@ func (p *scriptedReplica) crash() {
 	}
 }
 
-// disconnect loses all messages to some nodes from now on, and those that are held.
+// disconnect drops the replica's held messages to these nodes, and fails all later ones.
 func (p *scriptedReplica) disconnect(nodes ...int) {
 	for _, n := range nodes {
-		p.gates[n].reset(true)
+		p.gates[n].reset(true /* disconnected */)
 	}
 }
 
-// reconnect undoes disconnect. The replica is connected when it returns.
+// reconnect is allowReconnect, and then waits until the replica is connected.
 func (p *scriptedReplica) reconnect(nodes ...int) {
 	p.allowReconnect(nodes...)
 	p.s.awaitReconnects()
 }
 
-// allowReconnect undoes disconnect, and lets no time pass.
+// allowReconnect undoes disconnect and hold, and lets no time pass. Held messages are dropped.
 func (p *scriptedReplica) allowReconnect(nodes ...int) {
 	for _, n := range nodes {
-		p.gates[n].reset(false)
+		p.gates[n].reset(false /* disconnected */)
 	}
 }
 
@@ -186,7 +189,7 @@ func (p *scriptedReplica) deliverHeld(op string, nodes ...int) {
 
 // awaitReconnects gives the replicas time to connect again to nodes that they have lost.
 func (s *scenario) awaitReconnects() {
-	time.Sleep(300 * time.Millisecond)
+	time.Sleep(300 * time.Millisecond) // A replica dials and polls every 250 ms.
 	synctest.Wait()
 }
 
@@ -205,7 +208,7 @@ type heldMessages struct {
 
 var errDisconnected = errors.New("connection reset")
 
-// intercept is the quorumtest.Fault of the gate.
+// intercept is the gate's quorumtest.Fault. A held message can still be delivered after its sender has timed out.
 func (g *gate) intercept(ctx context.Context, op string, deliver func() error) error {
 	g.mu.Lock()
 	disconnected, held := g.disconnected, g.held[op]
@@ -239,7 +242,7 @@ func (g *gate) hold(op string) {
 	g.held[op] = &heldMessages{deliver: make(chan struct{}), drop: make(chan struct{})}
 }
 
-// stopHolding lets later messages of this kind pass. It returns those that are held already, and stay so.
+// stopHolding lets later messages of the kind op pass. It returns the messages that are still held, or nil.
 func (g *gate) stopHolding(op string) *heldMessages {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -267,8 +270,8 @@ func (s *scenario) seedOldValue() {
 	p.crash()
 }
 
-// expectNextLeaderHas crashes all replicas and elects a new one, which reaches only these nodes. Its key x must have
-// this value.
+// expectNextLeaderHas crashes all replicas and elects a new one, which reaches only the given nodes. In its state, the
+// key "x" must have the value x.
 func (s *scenario) expectNextLeaderHas(x string, nodes ...int) {
 	s.Helper()
 	for _, p := range s.replicas {

@@ -10,9 +10,19 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// Each schedule here is the reason for a rule of the protocol: without the rule it breaks a guarantee, and make mutate
-// sees that it does. scenario_test.go has the helpers. A comment such as "on a and c" names the nodes that get a batch.
+// Each test here is an order of events that would break a guarantee without one rule of the protocol, as make mutate
+// verifies. A scenario (scenario_test.go) has the nodes a, b and c, in virtual time.
+//
+//   - A manual replica campaigns only in elect, which takes the next term. seedOldValue commits x=old and a TTL of 30
+//     s.
+//   - hold delays one kind of message until deliverHeld. "promise" asks for a vote, and "check" confirms the vote.
+//     "put" and "end" make up a reload, which replaces a node's whole state.
+//   - Forget empties a node, including its vote. A node "remembers" if it has lost nothing. An election without a
+//     quorum of such nodes is a cold start, which pauses grants for the longest TTL. The entry ttl(d) sets that TTL.
+//   - expectNextLeaderHas elects a new replica on the given nodes, and checks its value of x.
+//   - A comment such as "on a and c" names the nodes that get a batch.
 
+// If votes were not confirmed, the second replica would lead with what a and b had when they voted, and lose x=new.
 func TestAPromiseForgottenBeforeItsConfirmationDoesNotCount(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -40,6 +50,7 @@ func TestAPromiseForgottenBeforeItsConfirmationDoesNotCount(t *testing.T) {
 	})
 }
 
+// If the first replica reloaded node c, it would have a quorum again with a and c, beside the second replica.
 func TestALeaderThatWasReplacedCannotFillAnEmptiedNode(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -143,7 +154,7 @@ func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
 					leader.hold(step, c)
 					leader.electWithFirstVoter(c)
 					var large []quorum.Entry
-					for i := range 2 * quorum.MergeMax {
+					for i := range 2 * quorum.MergeMax { // That is too much for a single "put".
 						large = append(large, quorum.Entry{fmt.Sprint(i), "value"})
 					}
 					leader.mustCommit(large...)
@@ -154,7 +165,7 @@ func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
 						s.Error("the node remembers after half a reload")
 					}
 
-					// The next leader's reload must not mix with what is left of that one.
+					// The next leader's reload must not mix with what is left of the interrupted reload.
 					next := s.startManualReplica("next")
 					next.electWithFirstVoter(c)
 					next.write(quorum.Entry{"x", "new"})
@@ -183,6 +194,7 @@ func TestTwoReplicasAtAFirstStart(t *testing.T) {
 	})
 }
 
+// Only node b still has x=new. A leader that was elected by a and c would lose that committed batch.
 func TestAColdStartNeedsAllNodes(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -202,8 +214,8 @@ func TestAColdStartNeedsAllNodes(t *testing.T) {
 	})
 }
 
-// A node refuses the old term, which ends the connection. Two candidates could so keep each other from winning for
-// ever.
+// The loser's request for a vote is still queued when node b returns. The node would refuse that old term, which ends
+// the connection. In that way, two candidates could keep each other from winning for ever.
 func TestANodeThatWasAwayIsNotAskedForAnElectionThatIsOver(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -221,7 +233,8 @@ func TestANodeThatWasAwayIsNotAskedForAnElectionThatIsOver(t *testing.T) {
 	})
 }
 
-// Node a has the same last batch as the others, but they have lost the key x.
+// The operator recovers without node a. That node has the same last batch as the others, but they have lost the key x.
+// If it only got the later batches, its state would differ for good.
 func TestANodeThatWasGivenUpIsReloadedWhenItReturns(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -247,7 +260,8 @@ func TestANodeThatWasGivenUpIsReloadedWhenItReturns(t *testing.T) {
 	})
 }
 
-// The old leader has committed something on the nodes that are emptied, which only it remembers now.
+// The old leader has committed x=new on nodes that are then emptied, so only its memory has that batch. The fresh
+// replica campaigns first, and must give way.
 func TestALivingLeaderStopsAColdStart(t *testing.T) {
 	for name, lost := range map[string][]int{"a quorum is emptied": {a, b}, "all are emptied": all} {
 		t.Run(name, func(t *testing.T) {
@@ -269,7 +283,7 @@ func TestALivingLeaderStopsAColdStart(t *testing.T) {
 					s.Errorf("fresh leads: %v, old leads: %v; want only old to lead",
 						fresh.isLeading(), old.isLeading())
 				}
-				if pause := pauseOf(old.lastReign); pause < 20*time.Second {
+				if pause := pauseOf(old.lastReign); pause < 20*time.Second { // The pause of 30 s has partly passed.
 					s.Errorf("the pause is %v, want 20s or more", pause)
 				}
 				s.expectNextLeaderHas("new", all...)
@@ -333,7 +347,8 @@ func TestADeletedKeyIsNoticed(t *testing.T) {
 	})
 }
 
-// The schedule of figure 8 in the paper on Raft.
+// This is figure 8 of the Raft paper. A batch of an old term can still be replaced when a quorum has it. So it counts
+// as committed only once a batch of the present term has followed.
 func TestAnOldBatchDoesNotCommitByItself(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -359,7 +374,7 @@ func TestAnOldBatchDoesNotCommitByItself(t *testing.T) {
 		first.reconnect(c)
 		first.hold("write", c)
 		first.elect()
-		first.gates[c].held["write"].deliver <- struct{}{}
+		first.gates[c].held["write"].deliver <- struct{}{} // This lets exactly one write pass.
 		synctest.Wait()
 		if s.nodes[c].State()["x"] != "new" || !first.isLeading() {
 			s.Fatal("the old batch is not on a quorum, or its leader has stepped down")
@@ -390,13 +405,13 @@ func TestAKeyThatIsDeletedAndMadeAgainInOneWrite(t *testing.T) {
 	})
 }
 
-// Nodes that have lost everything may promise a term twice. Batches of the two leaders then have the same terms and
-// numbers.
+// Nodes that have lost everything may vote twice in one term. The two leaders' batches then have the same terms and
+// numbers, and differ only in their clocks. The former leader must read the nodes' state, and not go on from its own.
 func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		old := s.startManualReplica("old")
 		old.elect()
-		time.Sleep(100 * time.Millisecond)
+		time.Sleep(100 * time.Millisecond) // This makes the clocks in the two leaders' batches differ.
 		old.write(quorum.Entry{"x", "old"})
 		old.write(quorum.Entry{"y", "old"})
 
@@ -423,12 +438,12 @@ func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
 	})
 }
 
-// After a term was promised twice, the former leader's batches look newer than those of its successor, so a cold start
-// takes the wrong state.
+// The nodes vote twice in one term. The former leader has written more batches in that term than its successor, so a
+// cold start takes the former leader's state for the newest. The pause must still cover the successor's lease.
 func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 	for _, test := range []struct {
 		name        string
-		oldSnapshot bool // one node comes back with the former leader's state
+		oldSnapshot bool // oldSnapshot brings node a back with the former leader's state.
 		oldDies     bool
 	}{
 		{name: "the former leader has the old state"},
@@ -484,6 +499,7 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 	}
 }
 
+// The nodes roll back to a snapshot with a lease of an hour. The leader knows that only leases of 30 s were left.
 func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startManualReplica("leader")
@@ -506,6 +522,7 @@ func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
 	})
 }
 
+// Node a has more batches than node b, but only b has the committed batch of the later term.
 func TestALaterTermBeatsALongerHistory(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
@@ -523,6 +540,7 @@ func TestALaterTermBeatsALongerHistory(t *testing.T) {
 	})
 }
 
+// The batch x=new is written after the state was copied for node c. So the end of that reload must not count for it.
 func TestAReloadAcknowledgesOnlyWhatItCopied(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()

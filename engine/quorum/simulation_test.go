@@ -18,6 +18,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// Three replicas run on in-memory nodes in virtual time, while links fail, replicas crash and nodes lose data. While a
+// quorum keeps its data, no committed entry may be lost. Otherwise the next leader must pause grants until the lost
+// leases have expired. The types cluster and replica are in quorum_test.go.
+
+// simSeeds adds the flags that choose the seeds. The default is 50 seeds, from 1 on.
 var simSeeds = testenv.SeedFlags("./engine/quorum", 1, testenv.Seeds(50))
 
 // TestSimulation plays random faults and checks what every leader does against a log of all that was committed.
@@ -26,6 +31,7 @@ func TestSimulation(t *testing.T) {
 	eachSeed(t, simulate)
 }
 
+// eachSeed runs simulate once for each seed, in virtual time.
 func eachSeed(t *testing.T, simulate func(t *testing.T, seed uint64)) {
 	simSeeds.Run(t, func(t *testing.T, seed uint64) {
 		testenv.VirtualTime(t, func(t *testing.T) { simulate(t, seed) })
@@ -42,7 +48,7 @@ type commitChecker struct {
 
 	mu      sync.Mutex
 	entries map[int]string // entries is the committed log, by position.
-	length  int            // length is that of the log.
+	length  int            // length is the number of positions in the log.
 	// clockOffsets is how far each leader's clock was ahead of the true time, by term.
 	clockOffsets map[int64]time.Duration
 	pausedUntil  time.Time // pausedUntil is when the last leader's pause ends.
@@ -54,8 +60,8 @@ type commitChecker struct {
 
 const (
 	keptEntries  = 20
-	simulatedTTL = 30 * time.Second
-	warmUp       = 5 * time.Second // warmUp passes before the first fault.
+	simulatedTTL = 30 * time.Second // simulatedTTL is the TTL of the lease that each entry stands for.
+	warmUp       = 5 * time.Second  // warmUp passes before the first fault.
 )
 
 // note adds to what is printed when the simulation fails.
@@ -74,7 +80,7 @@ type checkedReign struct {
 	commits     int
 }
 
-// lead appends to the log and checks that all is there that was committed earlier.
+// lead is the Config.Lead of the replica name. It appends to the log until the reign ends, and checks each commit.
 func (c *commitChecker) lead(reign *quorum.Reign, name string) {
 	pausedUntil := time.Now().Add(reign.RestsUntil() - reign.Clock())
 	r := &checkedReign{Reign: reign, state: reign.State(), pausedUntil: pausedUntil}
@@ -84,14 +90,15 @@ func (c *commitChecker) lead(reign *quorum.Reign, name string) {
 	} else if len(r.state) < len(c.filler) {
 		c.t.Errorf("term %d has only %d entries, want at least %d", reign.Term(), len(r.state), len(c.filler))
 	}
-	reign.SetSolo(reign.Term()%4 == 0) // Others then replace a leader that is writing.
+	// Every fourth term claims that no follower reaches its leader, so that leaders are also replaced while they write.
+	reign.SetSolo(reign.Term()%4 == 0)
 	for i := r.length; ; i++ {
 		id := fmt.Sprintf("%s in %d", name, reign.Term())
 		batch := []quorum.Entry{
 			{"length", strconv.Itoa(i + 1)},
 			{logKey(i), id},
-			{logKey(i - keptEntries), ""},
-			ttl(simulatedTTL),
+			{logKey(i - keptEntries), ""}, // An empty value deletes the key.
+			ttl(simulatedTTL),             // This entry stores the longest TTL in use.
 		}
 		committed := make(chan struct{})
 		reign.Write(batch, func() {
@@ -114,7 +121,7 @@ func (c *commitChecker) lead(reign *quorum.Reign, name string) {
 	}
 }
 
-// checkCommit checks that no other leader has committed something else in this place, or in one before.
+// checkCommit runs when r has committed id at position i. No leader may have committed another entry there.
 func (c *commitChecker) checkCommit(r *checkedReign, i int, id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,8 +141,8 @@ func (c *commitChecker) checkCommit(r *checkedReign, i int, id string) {
 	c.checkClock(r)
 }
 
-// checkClock checks that the leader's clock is not ahead of an earlier leader's. A lost state may have had a slower
-// clock, which the pause makes up for.
+// checkClock checks that the leader's clock is not ahead of an earlier leader's, which would end leases early. Runs
+// that lose a quorum are exempt: a lost state may have had a slower clock, and the pause makes up for that.
 func (c *commitChecker) checkClock(r *checkedReign) {
 	ahead := r.Clock() - time.Duration(time.Now().UnixNano())
 	for term, other := range c.clockOffsets {
@@ -150,20 +157,23 @@ func (c *commitChecker) checkClock(r *checkedReign) {
 // replaced already.
 func (c *commitChecker) checkTakeover(r *checkedReign) {
 	c.note("term %d began with %d entries", r.Term(), r.length)
-	if r.RestsUntil() > 0 {
+	if r.RestsUntil() > 0 { // The state has a pause of grants.
 		c.coldStarts++
 		// A leader that is replaced during the first start causes a pause too.
 		fromFirstStart := !r.pausedUntil.After(c.began.Add(simulatedTTL + warmUp))
 		if !c.mayLoseQuorum && !fromFirstStart {
 			c.t.Errorf("term %d pauses though a quorum remembered", r.Term())
 		}
-		if r.length < c.length && r.pausedUntil.Before(c.lastCommitAt.Add(simulatedTTL-time.Second)) {
+		lostEntries := r.length < c.length
+		if lostEntries && r.pausedUntil.Before(c.lastCommitAt.Add(simulatedTTL-time.Second)) {
 			c.t.Errorf("term %d may grant in %v, %v after an entry that it has lost",
 				r.Term(), time.Until(r.pausedUntil), time.Since(c.lastCommitAt))
 		}
+		// The pause covers the loss, so this leader's log is the reference from now on.
 		maps.DeleteFunc(c.entries, func(i int, _ string) bool { return i >= r.length-keptEntries })
 		c.length = r.length
 	}
+	// A failover must not shorten a pause that is still running.
 	if time.Now().Before(c.pausedUntil) && r.pausedUntil.Before(c.pausedUntil.Add(-time.Millisecond)) {
 		c.t.Errorf("term %d may grant %v earlier than the last one", r.Term(), c.pausedUntil.Sub(r.pausedUntil))
 	}
@@ -190,7 +200,7 @@ func (c *commitChecker) awaitStateSeenByAll() {
 		}
 		time.Sleep(time.Second)
 	}
-	time.Sleep(time.Second) // Replicas poll four times as often.
+	time.Sleep(time.Second) // Each replica polls the nodes four times meanwhile.
 }
 
 // recordEntry records a committed entry, and checks that its position had no other before.
@@ -257,7 +267,7 @@ type simulation struct {
 	*cluster
 	random    *rand.Rand
 	checker   *commitChecker
-	log       warningCounter
+	log       warningCounter // log counts the replicas' warnings that data was lost.
 	replicas  [3]*replica
 	links     [3][]*linkFaults  // links is indexed by replica, then by node.
 	snapshots []quorum.Snapshot // snapshots has an old state of each node, from which it may restart.
@@ -281,7 +291,7 @@ func simulate(t *testing.T, seed uint64) {
 	for i := range s.replicas {
 		s.heal(i)
 	}
-	time.Sleep(15 * time.Second)
+	time.Sleep(15 * time.Second) // Elections settle, after which commits must go on.
 	commits := checker.commitCount()
 	time.Sleep(5 * time.Second)
 	if checker.commitCount() <= commits {
@@ -342,14 +352,14 @@ func (s *simulation) startReplica(i int) {
 // isolate cuts replica i off from all nodes.
 func (s *simulation) isolate(i int) {
 	for _, link := range s.links[i] {
-		link.set(true, 0, 0)
+		link.set(true /* disconnected */, 0, 0)
 	}
 }
 
 // heal ends all faults between replica i and the nodes.
 func (s *simulation) heal(i int) {
 	for _, link := range s.links[i] {
-		link.set(false, time.Millisecond, 0)
+		link.set(false /* disconnected */, time.Millisecond, 0)
 	}
 }
 
@@ -359,12 +369,15 @@ func (s *simulation) injectFault() {
 	i, n := random.IntN(len(s.replicas)), random.IntN(s.size)
 	switch random.IntN(13) {
 	case 0, 1: // One link breaks, or gets slow and loses messages.
-		s.links[i][n].set(random.IntN(2) == 0, time.Duration(random.IntN(600))*time.Millisecond, random.Float64()/5)
+		disconnected := random.IntN(2) == 0
+		delayMax := time.Duration(random.IntN(600)) * time.Millisecond
+		lossRate := random.Float64() / 5
+		s.links[i][n].set(disconnected, delayMax, lossRate)
 	case 2:
 		s.isolate(i)
 	case 3: // The replica is frozen or slow.
 		for _, link := range s.links[i] {
-			link.set(false, time.Duration(random.IntN(3000))*time.Millisecond, 0)
+			link.set(false /* disconnected */, time.Duration(random.IntN(3000))*time.Millisecond, 0)
 		}
 	case 4, 5, 6:
 		s.heal(i)
@@ -393,7 +406,7 @@ func (s *simulation) injectFault() {
 
 // loseData has node n lose all or some of its data, unless the run needs it for a quorum that keeps its data.
 func (s *simulation) loseData(n int) {
-	if !s.checker.mayLoseQuorum && s.remembering(n) < s.size/2+1 {
+	if !s.checker.mayLoseQuorum && s.remembering(n) < s.size/2+1 { // remembering(n) counts the other intact nodes.
 		return
 	}
 	s.checker.mu.Lock()
@@ -409,9 +422,9 @@ func (s *simulation) loseData(n int) {
 	}
 }
 
-// strandLeader has the leader write on to node n alone, which the others do not reach. As soon as a successor has
-// committed, that one is cut off. The next election then chooses between the longer history on n and the later term on
-// the other nodes.
+// strandLeader lets the leader reach only node n, and the other replicas only the other nodes. If a successor commits
+// within 5 s, it is cut off, and all other links heal. The next election must then prefer the later term on the other
+// nodes to the longer history on n.
 func (s *simulation) strandLeader(n int) {
 	replicas := s.replicas[:]
 	reach := func(reaches func(replica, node int) bool) {
@@ -425,7 +438,12 @@ func (s *simulation) strandLeader(n int) {
 	if first < 0 {
 		return
 	}
-	reach(func(i, node int) bool { return (i == first) == (node == n) })
+	reach(func(i, node int) bool {
+		if i == first {
+			return node == n
+		}
+		return node != n
+	})
 	for range 50 {
 		time.Sleep(100 * time.Millisecond)
 		second := slices.IndexFunc(replicas, func(r *replica) bool { return r != replicas[first] && r.isLeader() })

@@ -13,14 +13,25 @@ import (
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 )
 
-// These tests are about cold starts that need no pause, and about those that only seem to need none. In most, the
-// replicas share one Redis whose failover loses the last writes. doc.go has the steps, under "Skipping the pause".
+// After the nodes have lost data, the election is a "cold start", and grants pause until the lost leases have expired.
+// The last leader may skip that pause if each replica that it knows "vouches", by a report on the nodes, that nobody
+// else has led. A wrong skip grants permits twice. doc.go has the steps, under "Skipping the pause".
+//
+// A scenario (scenario_test.go) has the nodes a, b and c, in virtual time. Most tests here use only node a, as one
+// Redis whose failover loses the last writes. The replica that starts first leads.
+//
+//   - wipe restarts nodes empty. saveNodes returns a function that rolls them back to what they have now.
+//   - Writing ttl(d) stands for granting a lease of d. A state that is marked as incomplete loses its budgets'
+//     balances.
+//   - expectPause(d) waits 6 s, checks that the only leader pauses grants for d, and returns that leader.
+//   - hold delays one kind of message: "promise" asks for a vote, "check" confirms the vote, and "end" completes the
+//     copy of the winner's state to a node.
 
-// nodeAddress is the one node of a replica. It leads to one of the scenario's nodes, which other replicas may reach
-// too.
+// nodeAddress plays the host name of a managed Redis, as one replica resolves it. It leads to the node in primary.
 type nodeAddress struct {
 	primary atomic.Pointer[quorum.Memory]
-	left    atomic.Pointer[quorum.Memory] // left is the node that is marked as left whenever it is out.
+	// left is an old primary from which the address has moved. While it has lost data, its Record.Left is set.
+	left atomic.Pointer[quorum.Memory]
 }
 
 // sharedConn is a connection through a nodeAddress.
@@ -55,7 +66,7 @@ func markShared(record quorum.Record, err error) (quorum.Record, error) {
 	return record, err
 }
 
-// oneNodeReplica is a replica with one node.
+// oneNodeReplica is a replica with one node. In disconnect and hold, that node is always a, wherever the address leads.
 type oneNodeReplica struct {
 	*scriptedReplica
 	address *nodeAddress
@@ -106,7 +117,7 @@ func (s *scenario) restartNodes() {
 	rollBack()
 }
 
-// expectSkippedPause waits some seconds, after which the replica must lead with its whole state.
+// expectSkippedPause waits some seconds, after which the replica want must lead with x=new and without a pause.
 func (s *scenario) expectSkippedPause(want *scriptedReplica) {
 	s.Helper()
 	leader := s.expectPause(0)
@@ -136,6 +147,7 @@ func (s *scenario) expectPauseAfterLoss(want time.Duration) *scriptedReplica {
 	return leader
 }
 
+// The longest outage is just under the two minutes after which a leader may no longer skip the pause.
 func TestGrantsGoOnASecondAfterTheOnlyNodeIsBack(t *testing.T) {
 	for _, outage := range []time.Duration{0, 4 * time.Second, 30 * time.Second, 115 * time.Second} {
 		t.Run(outage.String(), func(t *testing.T) {
@@ -177,6 +189,8 @@ func TestReplicasWaitFiveSecondsForEachOtherOnOneNode(t *testing.T) {
 	}
 }
 
+// One follower is back at once, the leader after 4 s, and the other follower after 8 s. The early follower's own wait
+// of 5 s ends meanwhile, but it must not campaign while the leader waits for the late follower.
 func TestAnEarlyFollowerLeavesTheLeaderItsTimeForALateOne(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, _, failOver := s.startLeaderAndFollower()
@@ -193,6 +207,7 @@ func TestAnEarlyFollowerLeavesTheLeaderItsTimeForALateOne(t *testing.T) {
 	})
 }
 
+// The follower's report is the new replica's only sign that the empty node is not a new cluster.
 func TestANewReplicaWaitsForTheLeaderOfAnEmptyNodeThatHasAReport(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, _, _ := s.startLeaderAndFollower()
@@ -205,6 +220,8 @@ func TestANewReplicaWaitsForTheLeaderOfAnEmptyNodeThatHasAReport(t *testing.T) {
 	})
 }
 
+// The second failover erases the vote while the leader waits for its follower. The leader must campaign again at once,
+// instead of waiting out the 5 s.
 func TestACandidateStopsWaitingForPeersWhenItHasLostItsVote(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, failOver := s.startLeaderAndFollower()
@@ -252,6 +269,7 @@ func TestAPauseIsNotSkippedWithoutEveryCondition(t *testing.T) {
 	for name, breakCondition := range map[string]func(s *scenario, leader, follower oneNodeReplica){
 		"the leader died":   func(_ *scenario, leader, _ oneNodeReplica) { leader.crash() },
 		"the follower died": func(_ *scenario, _, follower oneNodeReplica) { follower.crash() },
+		// A former follower must vouch for a minute.
 		"the follower left 50s ago": func(_ *scenario, leader, follower oneNodeReplica) {
 			follower.crash()
 			leader.listFollowers()
@@ -294,6 +312,7 @@ func TestAReplicaThatLeftOverAMinuteAgoNeedNotVouch(t *testing.T) {
 	})
 }
 
+// The follower takes over and lists no followers. But the leader that it replaced may have led again.
 func TestAPredecessorThatFellSilentMustVouch(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, failOver := s.startLeaderAndFollower()
@@ -340,8 +359,8 @@ func TestARecoveryWithoutANodeAlwaysPauses(t *testing.T) {
 		leader := s.startReplica("leader")
 		leader.listFollowers()
 		leader.write(ttl(time.Hour))
-		s.loseAll()
-		leader.mustGiveUp()
+		s.loseAll()         // Node a dies, and the others are wiped.
+		leader.mustGiveUp() // The operator recovers without node a, which may have had another leader's batches.
 		s.expectPauseAfterLoss(time.Hour)
 	})
 }
@@ -353,7 +372,7 @@ func TestAPauseThatIsRunningGoesOnThroughASkip(t *testing.T) {
 		failOver()
 		s.expectPauseAfterLoss(time.Hour)
 		leader.listFollowers()
-		time.Sleep(10 * time.Minute)
+		time.Sleep(10 * time.Minute) // The dead follower no longer has to vouch, so the second failover adds no pause.
 		left := pauseOf(leader.lastReign)
 		failOver()
 		next := s.expectPause(left)
@@ -375,13 +394,15 @@ func TestASkipThatIsInterruptedByASecondFailoverIsRepeated(t *testing.T) {
 	})
 }
 
+// The leader decides on a pause, but has not stored it when the node is wiped. That the follower vouches in the second
+// election must not undo that decision.
 func TestAPauseThatIsInterruptedByASecondFailoverIsNotSkipped(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, failOver := s.startLeaderAndFollower()
 		follower.disconnect(a)
 		leader.hold("end", a)
 		failOver()
-		time.Sleep(6 * time.Second)
+		time.Sleep(6 * time.Second) // The leader stops waiting for the follower after 5 s.
 		s.wipe(a)
 		leader.reconnect(a)
 		follower.reconnect(a)
@@ -395,9 +416,9 @@ func (s *scenario) splitAcrossTwoPrimaries() (leader, follower oneNodeReplica) {
 	leader, follower, _ = s.startLeaderAndFollower()
 	s.nodes[b].Restart(s.nodes[a].Snapshot())
 	follower.moveTo(b)
-	time.Sleep(8 * time.Second)
+	time.Sleep(8 * time.Second) // The follower waits 5 s for the leader, and then leads on b.
 	follower.write(quorum.Entry{"x", "lost"}, ttl(2*time.Hour))
-	leader.moveTo(a)
+	leader.moveTo(a) // After a reconnect, the leader takes a new term.
 	time.Sleep(3 * time.Second)
 	if old, current := leader.lastReign.Term(), follower.lastReign.Term(); !leader.isLeading() || old <= current {
 		s.Fatalf("got the term %d on the old primary, want one above %d", old, current)
@@ -405,6 +426,8 @@ func (s *scenario) splitAcrossTwoPrimaries() (leader, follower oneNodeReplica) {
 	return leader, follower
 }
 
+// By its term, the leader's state looks like the newest. In each case, the follower's report or its batches on node b
+// must still reveal that the follower has led.
 func TestAHigherTermOnTheOldPrimaryDoesNotHideTheGrantsOnTheNewOne(t *testing.T) {
 	for name, endSplit := range map[string]func(s *scenario, leader, follower oneNodeReplica){
 		"both reach the new primary's data": func(s *scenario, leader, _ oneNodeReplica) {
@@ -418,7 +441,7 @@ func TestAHigherTermOnTheOldPrimaryDoesNotHideTheGrantsOnTheNewOne(t *testing.T)
 		"only the node tells": func(s *scenario, leader, follower oneNodeReplica) {
 			follower.crash()
 			leader.listFollowers()
-			time.Sleep(62 * time.Second)
+			time.Sleep(62 * time.Second) // The dead follower no longer has to vouch.
 			s.nodes[b].Restart(s.nodes[b].Snapshot())
 			leader.moveTo(b)
 		},
@@ -466,7 +489,8 @@ func TestAFrozenLeaderOfFormat3PausesForASuccessorThatDiedWithTheData(t *testing
 	})
 }
 
-// The nodes forget a term and promise it again, so the former leader's batches look newer than its successor's.
+// The nodes forget a term and vote in it again. The former leader has written ten batches in that term, so its state
+// looks newer than its successor's. Both replicas campaign only when the test says so.
 func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 	for name, loseData := range map[string]func(s *scenario, successor *scriptedReplica){
 		"only the successor's batches can tell": func(s *scenario, successor *scriptedReplica) {
@@ -479,13 +503,13 @@ func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				old := s.openReplica("old", quorum.OpenByHand)
 				old.elect()
-				time.Sleep(1100 * time.Millisecond)
+				time.Sleep(1100 * time.Millisecond) // A cold start waits a second for reports.
 				for range 10 {
 					old.listFollowers()
 				}
 				old.disconnect(all...)
 				s.wipe(all...)
-				s.term--
+				s.term-- // The next election repeats the last term.
 				fresh := s.startManualReplica("fresh")
 				fresh.Elect(s.Context(), s.term+1)
 				synctest.Wait()
@@ -509,13 +533,14 @@ func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 	}
 }
 
-// A cold start drops the batches that the leader keeps, so it cannot look this one up among them.
+// A cold start clears the leader's list of recent batches, so the leader cannot look up the stranger's batch there. It
+// must still notice that another replica wrote that batch.
 func TestAStrangersOldBatchOnANodeCausesThePause(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startOnOneNode("leader")
 		leader.listFollowers()
 		leader.disconnect(a)
-		for range 100 {
+		for range 100 { // These uncommitted batches put the leader's batch number far ahead of the stranger's.
 			leader.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
 		}
 
@@ -619,6 +644,7 @@ func TestARollingRestartAfterASkipCausesNoPause(t *testing.T) {
 		leader, follower, failOver := s.startLeaderAndFollower()
 		failOver()
 		s.expectSkippedPause(leader.scriptedReplica)
+		// Each new replica learns of the skip, and must not take the later commits that it sees for a hidden loss.
 		for i, old := range []oneNodeReplica{follower, leader} {
 			old.rejoin(s.onlyLeader())
 			old.Close()

@@ -9,7 +9,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// This file has a network in which a message takes as long as its bytes need.
+// This file has the simulated network of slow_test.go, in which the time of a message depends on its size.
 
 // These sizes in bytes are about those of Redis.
 const (
@@ -19,26 +19,26 @@ const (
 	packetBytes  = 1_500
 )
 
-// stepBytes is how much of a message passes before its share of the line is computed again.
+// stepBytes is how much of a message passes before its share of the bandwidth is computed again.
 const stepBytes = 4 * packetBytes
 
-// line is a bottleneck, such as the network card of a server. The messages that are under way share it equally.
-type line struct {
-	kbits    atomic.Int64 // kbits is the speed in kbit/s, or 0 for a healthy line.
-	messages atomic.Int64
+// bottleneck limits the bandwidth, as the network card of a server does. The messages under way share it equally.
+type bottleneck struct {
+	kbits    atomic.Int64 // kbits is the speed in kbit/s, or 0 for no limit.
+	messages atomic.Int64 // messages counts the messages under way.
 }
 
 // carry returns when the bytes have passed, or ctx has ended. As with a token bucket, a single packet passes an idle
-// line at once, so a slow node can be the first to vote.
-func (l *line) carry(ctx context.Context, bytes int) {
-	idle := l.messages.Add(1) == 1
-	defer l.messages.Add(-1)
-	kbits := l.kbits.Load()
+// bottleneck at once, so a slow node can be the first to vote.
+func (b *bottleneck) carry(ctx context.Context, bytes int) {
+	idle := b.messages.Add(1) == 1
+	defer b.messages.Add(-1)
+	kbits := b.kbits.Load()
 	if kbits == 0 || (idle && bytes <= packetBytes) {
 		return
 	}
 	for ; bytes > 0 && ctx.Err() == nil; bytes -= stepBytes {
-		bits := 8 * int64(min(bytes, stepBytes)) * l.messages.Load()
+		bits := 8 * int64(min(bytes, stepBytes)) * b.messages.Load()
 		select {
 		case <-time.After(time.Duration(bits) * time.Millisecond / time.Duration(kbits)):
 		case <-ctx.Done():
@@ -46,22 +46,23 @@ func (l *line) carry(ctx context.Context, bytes int) {
 	}
 }
 
-// slowNode is a node as one replica reaches it, through some lines. It sizes its messages as package redisnode does.
+// slowNode is a node as one replica reaches it, through some bottlenecks. As in package redisnode, a bulk.Pace for each
+// direction makes the messages smaller after a timeout.
 type slowNode struct {
 	quorum.Node
-	lines       []*line
+	bottlenecks []*bottleneck
 	read, write bulk.Pace
 }
 
 func (n *slowNode) carry(ctx context.Context, bytes int) error {
 	time.Sleep(time.Millisecond)
-	for _, l := range n.lines {
-		l.carry(ctx, bytes)
+	for _, b := range n.bottlenecks {
+		b.carry(ctx, bytes)
 	}
 	return ctx.Err()
 }
 
-// carryEntries is carry for a message from which the pace learns.
+// carryEntries carries a message with these entries, and tells pace how long that took or that it failed.
 func (n *slowNode) carryEntries(ctx context.Context, pace *bulk.Pace, entries []quorum.Entry) error {
 	began := time.Now()
 	bytes := callBytes
@@ -87,6 +88,7 @@ func (n *slowNode) Connect(ctx context.Context) (quorum.Conn, error) {
 	return &slowConn{Conn: conn, Reporter: conn.(quorum.Reporter), node: n}, nil
 }
 
+// slowConn delays the calls to an in-memory node. It clears Record.Alone, since replicas can share a Redis.
 type slowConn struct {
 	quorum.Conn
 	quorum.Reporter
@@ -115,14 +117,15 @@ func (c *slowConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum
 	return record, c.node.carry(ctx, 2*callBytes)
 }
 
+// Read splits the pages of Conn into pages that fit the pace. With check, it only confirms the vote.
 func (c *slowConn) Read(
 	ctx context.Context, p quorum.Promise, cursor string, check bool,
 ) (page []quorum.Entry, next string, remembers bool, err error) {
-	switch {
-	case check || (cursor != "" && len(c.unsent) > 0):
-		_, _, remembers, err = c.Conn.Read(ctx, p, "", true)
-	default:
-		c.unsent, c.cursor, remembers, err = c.Conn.Read(ctx, p, cursor, false)
+	continuesPage := cursor != "" && len(c.unsent) > 0
+	if check || continuesPage {
+		_, _, remembers, err = c.Conn.Read(ctx, p, "", true /* check */)
+	} else {
+		c.unsent, c.cursor, remembers, err = c.Conn.Read(ctx, p, cursor, false /* check */)
 	}
 	if err != nil {
 		return nil, "", false, err
@@ -141,7 +144,7 @@ func (c *slowConn) nextPage() (page []quorum.Entry, next string) {
 		room -= len(e.Key) + len(e.Value)
 		if i > 0 && room < 0 {
 			c.unsent = page[i:]
-			return page[:i], "unsent"
+			return page[:i], "unsent" // Any cursor but "" makes the caller read on.
 		}
 	}
 	c.unsent = nil

@@ -15,23 +15,33 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// slowCluster is a cluster in which each node, each server and each link between them can be slow by its bytes.
+// Votes are small and a state is large, so a server on a slow link can win every election and finish none. It must then
+// "sit out": take a longer election timeout, so that a healthy server gets a turn (slow.go).
+//
+// The tests run on in-memory nodes in virtual time, behind the bottlenecks of slow_network_test.go. Speeds are in
+// kbit/s. A call times out after 2 s, so one entry of goPolicy never arrives at 1000 kbit/s or less. The fault
+// quorumtest.Silence cuts a server off, and record reads a node's vote and last batch.
+
+// unlimited is the speed of a healthy link.
+const unlimited = 0
+
+// slowCluster is a cluster in which each node, each server and each link between them can have a limited bandwidth.
 type slowCluster struct {
 	*cluster
-	nodeLines []line
-	state     []quorum.Entry // state is what every leader must have.
-	first     *slowServer    // first is the first leader.
-	reign     *quorum.Reign  // reign is the last one that awaitLeader has seen.
-	reigns    chan *quorum.Reign
+	nodeUplinks []bottleneck
+	state       []quorum.Entry // state is what every leader must have.
+	first       *slowServer    // first is the first leader.
+	reign       *quorum.Reign  // reign is the last one that awaitLeader has seen.
+	reigns      chan *quorum.Reign
 }
 
 type slowServer struct {
 	*replica
-	line  line
-	links []line // links has one line for each node.
+	uplink bottleneck   // uplink is shared by all of the server's links.
+	links  []bottleneck // links has one bottleneck for each node.
 }
 
-// sizedEntries returns n entries whose values have so many bytes.
+// sizedEntries returns n entries, each with a value of the given size.
 func sizedEntries(prefix string, n, bytes int) (entries []quorum.Entry) {
 	value := strings.Repeat("x", bytes)
 	for i := range n {
@@ -40,31 +50,31 @@ func sizedEntries(prefix string, n, bytes int) (entries []quorum.Entry) {
 	return entries
 }
 
-// leasesOf returns a state of about so many kB.
+// leasesOf returns a state of about kB kilobytes, in entries of about 500 bytes.
 func leasesOf(kB int) []quorum.Entry { return sizedEntries("lease/", 2*kB, 490) }
 
-// goPolicy returns the entries of a policy module of 2 MiB.
+// goPolicy returns a policy module of 2 MiB, as Go compiles them, in entries of 256 KiB.
 func goPolicy() []quorum.Entry { return sizedEntries("module/", 8, 256<<10) }
 
 // newSlowCluster returns a cluster that is still healthy, and whose first leader has committed the state.
 func newSlowCluster(t *testing.T, size int, state []quorum.Entry) *slowCluster {
-	c := &slowCluster{cluster: newCluster(t, size), nodeLines: make([]line, size)}
+	c := &slowCluster{cluster: newCluster(t, size), nodeUplinks: make([]bottleneck, size)}
 	c.reigns = make(chan *quorum.Reign, 1000)
-	c.first = c.startServer("first", 0)
+	c.first = c.startServer("first", unlimited)
 	c.awaitLeader(time.Minute)
 	write(t, c.reign, state...)
 	c.state = state
-	time.Sleep(10 * time.Second) // The nodes are scrubbed meanwhile.
+	time.Sleep(10 * time.Second) // The leader verifies the nodes' states meanwhile, which reads all of them.
 	return c
 }
 
-// startServer starts a replica whose links share so many kbit/s. With 0 it is healthy.
+// startServer starts a replica whose links share the bandwidth kbits. Its reigns go to c.reigns.
 func (c *slowCluster) startServer(name string, kbits int64) *slowServer {
-	s := &slowServer{links: make([]line, c.size)}
-	s.line.kbits.Store(kbits)
+	s := &slowServer{links: make([]bottleneck, c.size)}
+	s.uplink.kbits.Store(kbits)
 	s.replica = c.start(name, sendReignsTo(c.reigns), func(cfg *quorum.Config) {
 		for n, node := range cfg.Nodes {
-			cfg.Nodes[n] = &slowNode{Node: node, lines: []*line{&s.line, &s.links[n], &c.nodeLines[n]}}
+			cfg.Nodes[n] = &slowNode{Node: node, bottlenecks: []*bottleneck{&s.uplink, &s.links[n], &c.nodeUplinks[n]}}
 		}
 	})
 	c.t.Cleanup(s.Close)
@@ -72,8 +82,8 @@ func (c *slowCluster) startServer(name string, kbits int64) *slowServer {
 }
 
 func (c *slowCluster) slowDownNodes(kbits int64) {
-	for n := range c.nodeLines {
-		c.nodeLines[n].kbits.Store(kbits)
+	for n := range c.nodeUplinks {
+		c.nodeUplinks[n].kbits.Store(kbits)
 	}
 }
 
@@ -101,8 +111,9 @@ func (s *slowServer) setFault(fault quorumtest.Fault) {
 	}
 }
 
-// The healthy server starts when the slow one has won the votes. From then on the nodes are never silent, unless the
-// slow one sits out.
+// The healthy server starts when the slow one has won the votes. From then on, its election timeout passes only if the
+// slow server sits out. A server that has seen another leader does so after one failed read. Otherwise it first wastes
+// 10 s, and a read that makes progress may take a minute. Hence the different bounds.
 func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 	for name, test := range map[string]struct {
 		state     []quorum.Entry
@@ -127,7 +138,7 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 				votedFor := func() string { return record(t, c.nodes[0]).Promised.Replica }
 				testenv.AwaitEqual(t, "the vote", "slow", votedFor)
 
-				healthy := c.startServer("healthy", 0)
+				healthy := c.startServer("healthy", unlimited)
 
 				c.awaitLeader(test.within)
 				if !healthy.isLeader() {
@@ -146,7 +157,7 @@ func TestAServerThatSatOutDoesNotDeposeTheNewLeader(t *testing.T) {
 			c.startServer("slow", 500)
 			c.first.Close()
 			time.Sleep(30 * time.Second)
-			c.startServer("healthy", 0)
+			c.startServer("healthy", unlimited)
 			c.awaitLeader(20 * time.Second)
 
 			select {
@@ -163,18 +174,20 @@ func TestAServerThatSatOutIsQuickAgainOnceAnotherHasLed(t *testing.T) {
 		c := newSlowCluster(t, 3, goPolicy())
 		slow := c.startServer("slow", 500)
 		c.first.Close()
-		time.Sleep(time.Minute)
-		healthy := c.startServer("healthy", 0)
+		time.Sleep(time.Minute) // The slow server fails to read the state, and sits out.
+		healthy := c.startServer("healthy", unlimited)
 		c.awaitLeader(20 * time.Second)
-		slow.line.kbits.Store(0)
+		slow.uplink.kbits.Store(unlimited)
 		time.Sleep(5 * time.Second)
 
 		healthy.Close()
 
-		c.awaitLeader(time.Second)
+		c.awaitLeader(time.Second) // Sitting out would take over 6 s.
 	})
 }
 
+// Elections that fail through the nodes' fault must not delay the next one. The outages are both shorter and longer
+// than the 10 s of failed elections after which a server sits out.
 func TestALoneServerDoesNotSitOutAfterAnOutage(t *testing.T) {
 	for name, o := range map[string]outage{
 		"all calls fail":        {},
@@ -205,6 +218,7 @@ type outage struct {
 	hangs bool     // hangs says that they wait for the end of the outage. Otherwise they fail at once.
 }
 
+// until returns a fault that plays the outage up to the time end.
 func (o outage) until(end time.Time) quorumtest.Fault {
 	return func(ctx context.Context, op string, deliver func() error) error {
 		if time.Now().After(end) || (o.calls != nil && !slices.Contains(o.calls, op)) {
@@ -227,11 +241,11 @@ func TestALeaderThatIsTooSlowForOneBatchIsReplaced(t *testing.T) {
 	for range 20 { // With a lucky election timeout, the healthy server gets in between two terms anyway.
 		testenv.VirtualTime(t, func(t *testing.T) {
 			c := newSlowCluster(t, 3, leasesOf(10))
-			c.first.line.kbits.Store(1000)
+			c.first.uplink.kbits.Store(1000)
 			c.reign.Write(goPolicy()[:1], nil)
 			time.Sleep(3 * time.Second)
 
-			c.startServer("healthy", 0)
+			c.startServer("healthy", unlimited)
 
 			c.awaitLeader(20 * time.Second)
 		})
@@ -242,7 +256,7 @@ func TestALeaderThatIsTooSlowForOneBatchIsReplaced(t *testing.T) {
 func TestACandidateDoesWithoutANodeThatIsTooSlowToRead(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, goPolicy())
-		next := c.startServer("next", 0)
+		next := c.startServer("next", unlimited)
 		next.links[0].kbits.Store(900)
 		for _, n := range []int{1, 2} {
 			next.wires[n].Set(func(_ context.Context, op string, deliver func() error) error {
@@ -254,6 +268,7 @@ func TestACandidateDoesWithoutANodeThatIsTooSlowToRead(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 
+		// The leader's last heartbeats reach only node 0.
 		c.first.wires[1].Set(quorumtest.Silence)
 		c.first.wires[2].Set(quorumtest.Silence)
 		time.Sleep(time.Second)
@@ -264,7 +279,7 @@ func TestACandidateDoesWithoutANodeThatIsTooSlowToRead(t *testing.T) {
 }
 
 func TestSlowNodesCostASmallMultipleOfTheTimeThatTheBytesNeed(t *testing.T) {
-	// The bytes of each state need 6 to 9 s.
+	// At these speeds, one transfer of each state needs 6 to 9 s.
 	const within = 20 * time.Second
 	for name, test := range map[string]struct {
 		nodes int
@@ -286,7 +301,7 @@ func TestSlowNodesCostASmallMultipleOfTheTimeThatTheBytesNeed(t *testing.T) {
 		}
 		run("the server restarts", func(_ *testing.T, c *slowCluster) {
 			c.first.Close()
-			c.startServer("next", 0)
+			c.startServer("next", unlimited)
 
 			c.awaitLeader(within)
 		})
@@ -321,18 +336,20 @@ func TestSimulationOfSlowLinks(t *testing.T) {
 
 func simulateSlowLinks(t *testing.T, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 0))
-	state := slices.Concat(leasesOf(10<<random.IntN(9)), goPolicy()[:random.IntN(2)*random.IntN(9)])
+	leases := leasesOf(10 << random.IntN(9))         // These are 10 kB to 2.5 MB.
+	policyEntries := random.IntN(2) * random.IntN(9) // About half of the runs have none.
+	state := slices.Concat(leases, goPolicy()[:policyEntries])
 	c := newSlowCluster(t, []int{1, 3, 3, 5}[random.IntN(4)], state)
 	servers := []*slowServer{c.first}
 	for i := range 1 + random.IntN(2) {
-		s := c.startServer(fmt.Sprint("slow", i), 0)
+		s := c.startServer(fmt.Sprint("slow", i), unlimited)
 		time.Sleep(time.Second)
 		s.slowDown(t, random)
 		servers = append(servers, s)
 	}
-	for _, n := range random.Perm(c.size)[:random.IntN(c.size/2+1)] {
-		c.nodeLines[n].kbits.Store(randomKbits(random))
-		t.Logf("node %d has %d kbit/s", n, c.nodeLines[n].kbits.Load())
+	for _, n := range random.Perm(c.size)[:random.IntN(c.size/2+1)] { // A minority of the nodes gets slow.
+		c.nodeUplinks[n].kbits.Store(randomKbits(random))
+		t.Logf("node %d has %d kbit/s", n, c.nodeUplinks[n].kbits.Load())
 	}
 	time.Sleep(3 * time.Second)
 
@@ -351,10 +368,10 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 		}
 	}
 	time.Sleep(time.Duration(random.IntN(4)) * time.Second) // The slow servers get a head start.
-	servers = append(servers, c.startServer("healthy", 0))
+	servers = append(servers, c.startServer("healthy", unlimited))
 
 	c.awaitSteadyLeader(servers, within)
-	for len(c.reigns) > 0 {
+	for len(c.reigns) > 0 { // Each reign that began meanwhile must have had the whole state.
 		c.awaitLeader(time.Second)
 	}
 }
@@ -362,11 +379,11 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 // randomKbits returns a speed from one at which no poll arrives, 16 kbit/s, to one at which everything does.
 func randomKbits(random *rand.Rand) int64 { return (16 + random.Int64N(16)) << random.IntN(8) }
 
-// slowDown makes the whole server slow, or each of its links in another degree.
+// slowDown gives a random speed either to the whole server or to each of its links.
 func (s *slowServer) slowDown(t *testing.T, random *rand.Rand) {
 	if random.IntN(2) == 0 {
-		s.line.kbits.Store(randomKbits(random))
-		t.Logf("%s has %d kbit/s", s.name, s.line.kbits.Load())
+		s.uplink.kbits.Store(randomKbits(random))
+		t.Logf("%s has %d kbit/s", s.name, s.uplink.kbits.Load())
 		return
 	}
 	for n := range s.links {
@@ -379,7 +396,7 @@ func (s *slowServer) slowDown(t *testing.T, random *rand.Rand) {
 // leader that commits nothing steps down long before that.
 func (c *slowCluster) awaitSteadyLeader(servers []*slowServer, within time.Duration) {
 	began := time.Now()
-	var leaderless time.Duration
+	var leaderless time.Duration // leaderless is the last time, since began, at which nobody led.
 	for time.Since(began) < leaderless+10*time.Second {
 		if !slices.ContainsFunc(servers, (*slowServer).isLeader) {
 			leaderless = time.Since(began)

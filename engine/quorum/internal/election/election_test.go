@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// Most of these tests list the kinds of node that matter, build every cluster of three such nodes, and check one
+// property of the decision in each. snapshot.go explains the fields. An election is "warm" if a quorum of the nodes
+// "remembers", which means that they have kept their data. Otherwise it is a cold start.
+
 const term = 10 // The candidate campaigns in this term.
 
 var (
@@ -15,8 +19,8 @@ var (
 	newer = Batch{Term: 6, Number: 3}
 )
 
-// rank orders the states of these tests without Batch.Compare. The older one has more batches, of a leader that wrote
-// on to a minority.
+// rank orders the states of these tests independently of Batch.Compare. The older state has the higher batch number, as
+// when a deposed leader goes on writing to a minority.
 var rank = map[Batch]int{{}: 0, older: 1, newer: 2}
 
 // triples yields every cluster of three nodes of these kinds, in one order.
@@ -60,19 +64,26 @@ func vary(nodes []Node, changes ...func(*Node)) []Node {
 	return varied
 }
 
-// ballots yields what a candidate may know when votes have come in.
-func ballots(yield func(Snapshot) bool) {
+// candidateSnapshots yields what a candidate may know when the votes have come in.
+func candidateSnapshots(yield func(Snapshot) bool) {
 	kinds := []Node{{Up: true, Ballot: Ballot{Term: term}}}
 	kinds = vary(kinds, func(n *Node) { n.Ballot.Last = older }, func(n *Node) { n.Ballot.Last = newer })
 	kinds = vary(kinds, func(n *Node) { n.Ballot.KeptData = true })
 	kinds = vary(kinds, func(n *Node) { n.Longest = 30 * time.Second }, func(n *Node) { n.Longest = time.Hour })
-	kinds = append(kinds, vary(kinds[:2],
+	// To keep the number of clusters small, only two kinds also get a report, or a TTL that can only be damage.
+	lostData := kinds[:2]
+	varied := vary(lostData,
 		func(n *Node) { n.Report = Report{SawState: true} },
 		func(n *Node) { n.Report = Report{SawState: true, Longest: 2 * time.Hour} },
 		func(n *Node) { n.Longest = 10_000 * 24 * time.Hour },
-	)[2:]...)
-	kinds = append(kinds, Node{}, Node{GivenUp: true}, Node{Up: true, Ballot: Ballot{Term: term - 1, KeptData: true, Last: newer}})
+	)
+	kinds = append(kinds, varied[len(lostData):]...)
+	down := Node{}
+	votedEarlier := Node{Up: true, Ballot: Ballot{Term: term - 1, KeptData: true, Last: newer}}
+	kinds = append(kinds, down, Node{GivenUp: true}, votedEarlier)
 	for nodes := range triples(kinds) {
+		// The candidate is new, a follower, the leader of either state, or a follower with a bound on the pause. All
+		// sources of a TTL have different values, so that a pause shows where it came from.
 		for _, s := range []Snapshot{
 			{},
 			{Newest: newer, Longest: time.Minute},
@@ -93,7 +104,7 @@ func ballots(yield func(Snapshot) bool) {
 }
 
 func TestNoPlanDependsOnTheOrderOfTheNodes(t *testing.T) {
-	for s := range ballots {
+	for s := range candidateSnapshots {
 		plan, _ := PlanTakeover(s)
 		for _, other := range reordered(s) {
 			if got, _ := PlanTakeover(other); !reflect.DeepEqual(got, plan) {
@@ -104,7 +115,7 @@ func TestNoPlanDependsOnTheOrderOfTheNodes(t *testing.T) {
 }
 
 func TestAPlanNeedsAQuorumThatRemembersOrElseEveryNode(t *testing.T) {
-	for s := range ballots {
+	for s := range candidateSnapshots {
 		voted := s.count(func(n Node) bool { return n.Ballot.Term == term })
 		remember := s.count(func(n Node) bool { return n.Ballot.Term == term && n.Ballot.KeptData })
 		givenUp := s.count(func(n Node) bool { return n.GivenUp })
@@ -124,27 +135,29 @@ func TestAPlanNeedsAQuorumThatRemembersOrElseEveryNode(t *testing.T) {
 }
 
 func TestNoVoterHasABetterStateThanThePlan(t *testing.T) {
-	for s := range ballots {
+	for s := range candidateSnapshots {
 		plan, ok := PlanTakeover(s)
 		if !ok {
 			continue
 		}
 		source := Ballot{Last: s.Own, KeptData: true}
 		if plan.Source != "" {
-			source = s.Nodes[plan.Source[0]-'a'].Ballot
+			source = s.Nodes[plan.Source[0]-'a'].Ballot // The nodes are named a, b and c.
 		}
 		better := s.count(func(n Node) bool {
 			order := rank[n.Ballot.Last] - rank[plan.Base]
-			return slices.Contains(plan.Voters, n.Name) && (order > 0 || (order == 0 && n.Ballot.KeptData && !source.KeptData))
+			moreComplete := order == 0 && n.Ballot.KeptData && !source.KeptData
+			return slices.Contains(plan.Voters, n.Name) && (order > 0 || moreComplete)
 		})
-		if better > 0 || source.Last != plan.Base || (plan.Cold && rank[s.Own] > rank[plan.Base]) {
+		ignoresOwnState := plan.Cold && rank[s.Own] > rank[plan.Base]
+		if better > 0 || source.Last != plan.Base || ignoresOwnState {
 			t.Fatalf("%+v\nhas the plan %+v\nwant one that is based on the newest state", s, plan)
 		}
 	}
 }
 
 func TestThePauseIsTheLongestTTLThatMayBeForgotten(t *testing.T) {
-	for s := range ballots {
+	for s := range candidateSnapshots {
 		plan, _ := PlanTakeover(s)
 		hadData := s.Newest != Batch{}
 		ttls := []time.Duration{s.Longest}
@@ -157,14 +170,14 @@ func TestThePauseIsTheLongestTTLThatMayBeForgotten(t *testing.T) {
 			}
 			hadData = hadData || n.Ballot.Last != Batch{} || n.Report.SawState
 			ttls = append(ttls, n.Report.Longest)
-			if !n.Ballot.InHistory {
+			if !n.Ballot.InHistory { // Otherwise the candidate knows what became of this node's leases.
 				ttls = append(ttls, n.Longest)
 			}
 		}
 		lost := plan.Cold && hadData
 		var want time.Duration
 		if lost {
-			want = min(slices.Max(ttls), 7*24*time.Hour)
+			want = min(slices.Max(ttls), 7*24*time.Hour) // No lease can be longer.
 		}
 		if s.PauseMax != nil {
 			want = min(want, *s.PauseMax)
@@ -175,6 +188,8 @@ func TestThePauseIsTheLongestTTLThatMayBeForgotten(t *testing.T) {
 	}
 }
 
+// A node that is down may have the newest state, unless an operator has given it up. If all nodes look empty, an
+// unconfirmed node may be the wrong Redis Cluster. All timeouts have passed, so nothing else delays the campaign.
 func TestNobodyStartsColdWhileANeededNodeIsUnheard(t *testing.T) {
 	kinds := []Node{{Up: true, Silence: time.Minute}}
 	kinds = vary(kinds, func(n *Node) { n.Last = older }, func(n *Node) { n.Last = older; n.KeptData = true })
@@ -204,17 +219,22 @@ func TestNobodyStartsColdWhileANeededNodeIsUnheard(t *testing.T) {
 
 func TestEachReasonToCampaign(t *testing.T) {
 	const ms = time.Millisecond
-	// Each test changes what a follower knows whose leader has just written.
+	// Each case starts from a follower whose leader has just written. self changes the follower, node changes all three
+	// nodes, and no want means Wait. With a Jitter of 0.5, the election timeout is 1750 ms. It is 2000 ms after a
+	// failed term, 200 ms for a closed port, and 4250 ms for a leader without followers.
 	for name, test := range map[string]struct {
 		self func(*Snapshot)
 		node func(*Node)
 		want Reason
 	}{
-		"the leader writes":   {},
-		"a short silence":     {node: func(n *Node) { n.Silence = 1749 * ms }},
-		"a long silence":      {node: func(n *Node) { n.Silence = 1750 * ms }, want: LeaderSilent},
-		"after a failed term": {self: func(s *Snapshot) { s.FailedTerms = 1 }, node: func(n *Node) { n.Silence = 1999 * ms }},
-		"the leader stopped":  {node: func(n *Node) { n.NamesLeader = false }, want: NoLeader},
+		"the leader writes": {},
+		"a short silence":   {node: func(n *Node) { n.Silence = 1749 * ms }},
+		"a long silence":    {node: func(n *Node) { n.Silence = 1750 * ms }, want: LeaderSilent},
+		"after a failed term": {
+			self: func(s *Snapshot) { s.FailedTerms = 1 },
+			node: func(n *Node) { n.Silence = 1999 * ms },
+		},
+		"the leader stopped": {node: func(n *Node) { n.NamesLeader = false }, want: NoLeader},
 		"a closed port": {
 			self: func(s *Snapshot) { s.SinceSuspicion = 200 * ms },
 			node: func(n *Node) { n.SuspectSilence = 200 * ms },
@@ -233,7 +253,11 @@ func TestEachReasonToCampaign(t *testing.T) {
 			self: func(s *Snapshot) { s.CampaignTerm = term; s.ID = "b" },
 			node: func(n *Node) { n.Vote = Vote{term, n.Name} },
 		},
-		"a former leader after a loss": {self: func(s *Snapshot) { s.Own = newer }, node: func(n *Node) { n.KeptData = false }, want: HoldsNewestState},
+		"a former leader after a loss": {
+			self: func(s *Snapshot) { s.Own = newer },
+			node: func(n *Node) { n.KeptData = false },
+			want: HoldsNewestState,
+		},
 		"which has offered its own state": {
 			self: func(s *Snapshot) { s.Own = newer },
 			node: func(n *Node) { n.KeptData = false; n.Report.OfferedTerm = newer.Term },
@@ -259,9 +283,16 @@ func TestEachReasonToCampaign(t *testing.T) {
 			self: func(s *Snapshot) { s.Own = newer; s.CampaignTerm = term },
 			node: func(n *Node) { n.KeptData = false; n.Vote.Term = term + 1 },
 		},
-		"a leader with all nodes": {self: func(s *Snapshot) { s.ReignTerm = term }, node: func(n *Node) { n.Ballot.Term = term }},
+		"a leader with all nodes": {
+			self: func(s *Snapshot) { s.ReignTerm = term },
+			node: func(n *Node) { n.Ballot.Term = term },
+		},
 		"a leader that lost them": {self: func(s *Snapshot) { s.ReignTerm = term }, want: NodeReturned},
-		"a locked file":           {self: func(s *Snapshot) { s.Nodes = s.Nodes[:1] }, node: func(n *Node) { n.Exclusive = true }, want: OnlyReplica},
+		"a locked file": {
+			self: func(s *Snapshot) { s.Nodes = s.Nodes[:1] },
+			node: func(n *Node) { n.Exclusive = true },
+			want: OnlyReplica,
+		},
 	} {
 		s := Snapshot{
 			ID: "self", Newest: newer, Jitter: 0.5, SinceCampaign: time.Hour,

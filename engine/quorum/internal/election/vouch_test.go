@@ -6,7 +6,12 @@ import (
 	"time"
 )
 
-// vouchedFor returns a cold start on three empty nodes whose pause is just skipped.
+// After a loss of data, the last leader skips the pause of grants if its peers vouch that no "rival", another replica,
+// has led (vouch.go). A peer vouches as a "witness", by a report to a node whose vote it has seen. From
+// election_test.go come the candidate's term, which is 10, and the batches older and newer, of the terms 5 and 6.
+
+// vouchedFor returns an election on three empty nodes that barely meets each condition for skipping the pause. The
+// peers p and q are witnesses on two nodes each, and the last rival led one term before the candidate began.
 func vouchedFor() Snapshot {
 	s := Snapshot{
 		ID: "self", CampaignTerm: term, Own: newer, Newest: newer, OwnLongest: time.Hour,
@@ -49,6 +54,7 @@ func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
 	}
 }
 
+// commits returns a commit for each vote. The TTL in minutes equals the term, so a pause shows which commit caused it.
 func commits(votes ...Vote) (list []Commit) {
 	for _, vote := range votes {
 		list = append(list, Commit{vote, time.Duration(vote.Term) * time.Minute})
@@ -56,6 +62,8 @@ func commits(votes ...Vote) (list []Commit) {
 	return list
 }
 
+// The witness "self" saw these commits in this order. If it led last itself, it names the term of the election, which
+// always causes a pause.
 func TestAWitnessNamesTheNewestTermOfAnotherLeader(t *testing.T) {
 	for _, test := range []struct {
 		saw  []Commit
@@ -73,6 +81,8 @@ func TestAWitnessNamesTheNewestTermOfAnotherLeader(t *testing.T) {
 	}
 }
 
+// Leader A skipped a pause in term 30, believing that it alone had led since term 10. A replica that saw another leader
+// commit in those terms, or saw the terms go back, asks for a pause of that commit's TTL. It must ask only once.
 func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
 	for _, test := range []struct {
 		name string
@@ -87,7 +97,7 @@ func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
 		{"the last term, repeated", commits(Vote{30, "X"}), 30 * time.Minute},
 		{"a term that ran ahead", commits(Vote{40, "X"}, Vote{30, "A"}), 40 * time.Minute},
 		{"a term that ran ahead of a later one", commits(Vote{40, "X"}, Vote{35, "A"}), 40 * time.Minute},
-		{"no leases", []Commit{{Vote: Vote{20, "X"}}}, time.Millisecond},
+		{"no leases", []Commit{{Vote: Vote{20, "X"}}}, time.Millisecond}, // Budgets may still have been spent.
 	} {
 		skips := []Skip{{Leader: "A", Since: 10, Term: 30}}
 		others := RecordHiddenCommits(skips, test.saw)
@@ -102,6 +112,7 @@ func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
 	}
 }
 
+// Both lists have the terms 0 to 11, in opposite orders. A merge keeps the newest eight, with the larger of each value.
 func TestReplicasAgreeOnTheNewestSkipsInAnyOrder(t *testing.T) {
 	var mine, theirs, want []Skip
 	for term := range int64(12) {
@@ -118,14 +129,16 @@ func TestReplicasAgreeOnTheNewestSkipsInAnyOrder(t *testing.T) {
 	}
 }
 
+// An old primary is a Redis from which the node's address has moved. A replica waits for DNS to lead it to the new one,
+// unless the other nodes are an intact quorum.
 func TestAPrimaryThatWasLeftDelaysOnlyAColdStart(t *testing.T) {
-	left, whole := Node{Up: true, OldPrimary: true}, Node{Up: true, KeptData: true}
+	oldPrimary, intact := Node{Up: true, OldPrimary: true}, Node{Up: true, KeptData: true}
 	for _, test := range []struct {
 		nodes []Node
 		want  Reason
 	}{
-		{[]Node{left, whole, whole}, NoLeader},
-		{[]Node{left, left, whole}, Wait},
+		{[]Node{oldPrimary, intact, intact}, NoLeader},
+		{[]Node{oldPrimary, oldPrimary, intact}, Wait},
 	} {
 		if got := ShouldCampaign(Snapshot{Nodes: test.nodes}); got != test.want {
 			t.Errorf("with the nodes %+v: got %q, want %q", test.nodes, got, test.want)
