@@ -10,11 +10,11 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/permitd/permitd/engine/quorum"
-	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 )
 
-// BenchmarkWrite writes batches one after the other, beside a plain HSET of the same entries. Half of the keys come and go.
+// BenchmarkWrite compares a node's write of a batch with a plain HSET of the same entries, which have the size of
+// leases. Two batches alternate: the first sets all keys, and the second deletes every other key.
 func BenchmarkWrite(b *testing.B) {
 	for _, size := range []int{1, 10, 100, 1000} {
 		var batches [2][]quorum.Entry
@@ -30,10 +30,10 @@ func BenchmarkWrite(b *testing.B) {
 		}
 		server := redistest.Start(b)
 		b.Run(fmt.Sprintf("%d/node", size), func(b *testing.B) {
-			conn, p, last := filled(b, node(b, redisnode.Config{Addr: server.Addr}))
+			conn, vote, last := connectAndLoad(b, nodeAt(b, server.Addr))
 			measure(b, server, func() {
 				next := quorum.Last{Term: last.Term, Number: last.Number + 1, Clock: last.Clock + time.Microsecond}
-				if err := conn.Write(b.Context(), p, last, next, batches[next.Number%2]); err != nil {
+				if err := conn.Write(b.Context(), vote, last, next, batches[next.Number%2]); err != nil {
 					b.Fatal(err)
 				}
 				last = next
@@ -52,10 +52,10 @@ func BenchmarkWrite(b *testing.B) {
 	}
 }
 
-// measure reports the median, and the time that Redis itself took for a call.
+// measure reports the median duration of call, and the processor time that Redis used for each call.
 func measure(b *testing.B, server *redistest.Server, call func()) {
 	var took []time.Duration
-	before := cpu(b, server)
+	before := cpuTime(b, server)
 	for b.Loop() {
 		began := time.Now()
 		call()
@@ -63,11 +63,11 @@ func measure(b *testing.B, server *redistest.Server, call func()) {
 	}
 	slices.Sort(took)
 	b.ReportMetric(float64(took[len(took)/2].Nanoseconds())/1000, "p50-µs")
-	b.ReportMetric(float64((cpu(b, server)-before).Nanoseconds())/1000/float64(len(took)), "redis-µs/op")
+	b.ReportMetric(float64((cpuTime(b, server)-before).Nanoseconds())/1000/float64(len(took)), "redis-µs/op")
 }
 
-// cpu is the processor time that the server has used.
-func cpu(b *testing.B, server *redistest.Server) (total time.Duration) {
+// cpuTime returns the processor time that the server has used.
+func cpuTime(b *testing.B, server *redistest.Server) (total time.Duration) {
 	client := redis.NewClient(&redis.Options{Addr: server.Addr})
 	defer func() { _ = client.Close() }()
 	for line := range strings.Lines(client.Info(b.Context(), "cpu").Val()) {

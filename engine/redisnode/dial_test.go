@@ -15,6 +15,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// Redis refuses a client by sending an error and hanging up. These tests check that the operator sees that reason.
+
 // tlsPort returns an address, and the arguments with which Redis serves TLS there.
 func tlsPort(t *testing.T, cert, key string) (addr string, args []string) {
 	addr = testenv.Address(t)
@@ -22,16 +24,18 @@ func tlsPort(t *testing.T, cert, key string) (addr string, args []string) {
 	return addr, []string{"--tls-port", port, "--tls-auth-clients", "no", "--tls-cert-file", cert, "--tls-key-file", key}
 }
 
+// Each server allows one client, and the connection that sets this limit stays open. Clients come and go, so the error
+// must not be a quorum.ErrInvalidNode, which is for faults that only an operator can fix.
 func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
 	t.Parallel()
-	cert, key := selfSigned(t)
+	cert, key := selfSignedCert(t)
 	secure, tlsArgs := tlsPort(t, cert, key)
 	server := redistest.Start(t, tlsArgs...)
 	member := redistest.StartCluster(t, 1, 0)[0]
 	sentinel := redistest.StartSentinels(t, server)[0]
 	fullSentinel := redistest.StartSentinels(t, server, "maxclients 1")[0] // Its peers take that connection.
 	for _, s := range []*redistest.Server{server, member} {
-		testenv.NoError(t, admin(t, s).ConfigSet(t.Context(), "maxclients", "1").Err())
+		testenv.NoError(t, adminClient(t, s).ConfigSet(t.Context(), "maxclients", "1").Err())
 	}
 	const full = "it refused the connection: ERR max number of clients"
 	for addr, wantText := range map[string]string{
@@ -42,14 +46,14 @@ func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
 		"redis+sentinel://" + fullSentinel.Addr + "/main": fullSentinel.Addr + ": " + full,
 		"rediss://" + secure:                              "as Redis does at its maxclients",
 	} {
-		err := awaitConnectError(t, node(t, redisnode.Config{Addr: addr, CA: cert}), wantText)
+		err := awaitConnectError(t, newNode(t, redisnode.Config{Addr: addr, CA: cert}), wantText)
 		if errors.Is(err, quorum.ErrInvalidNode) {
 			t.Errorf("%s: got %v, want an error that may pass by itself", addr, err)
 		}
 	}
 }
 
-// refusingServer sends a text to each client, and then hangs up. config may be nil.
+// refusingServer sends text to each client, and then hangs up. It uses TLS unless config is nil.
 func refusingServer(t *testing.T, config *tls.Config, text string) (addr string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	testenv.NoError(t, err)
@@ -70,10 +74,11 @@ func refusingServer(t *testing.T, config *tls.Config, text string) (addr string)
 	return l.Addr().String()
 }
 
-// Protected mode spares clients on the same machine, so a stand-in plays it.
+// A real Redis in protected mode accepts clients on the same machine, so refusingServer sends its refusal instead. The
+// error must leave out the long advice, and any password that the server echoes.
 func TestARefusalIsShownAndNotTakenForAProblemOfTLS(t *testing.T) {
 	t.Parallel()
-	cert, key := selfSigned(t)
+	cert, key := selfSignedCert(t)
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	testenv.NoError(t, err)
 	withClientCertificate := &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert}
@@ -95,7 +100,7 @@ func TestARefusalIsShownAndNotTakenForAProblemOfTLS(t *testing.T) {
 		{"redis://", nil, "", "it closed the new connection; if it uses TLS, its address must begin with rediss://"},
 	} {
 		addr := test.scheme + refusingServer(t, test.config, test.sent)
-		_, err := node(t, redisnode.Config{Addr: addr, CA: cert, Cert: cert, Key: key}).Connect(t.Context())
+		_, err := newNode(t, redisnode.Config{Addr: addr, CA: cert, Cert: cert, Key: key}).Connect(t.Context())
 		if err == nil || err.Error() != test.want {
 			t.Errorf("%s: got %v, want %s", addr, err, test.want)
 		}

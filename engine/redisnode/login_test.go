@@ -14,6 +14,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// With the option login_file, a node reads its password, or its user and password, for each new connection. If the file
+// is broken, the node falls back on the last accepted login, and warns. No message may show a password.
+
 // fallback is part of the warning of a node that did not use its login file.
 const fallback = "fell back on the last login that Redis accepted"
 
@@ -29,7 +32,8 @@ func rewrite(t *testing.T, path, content string) {
 	testenv.NoError(t, os.WriteFile(path, []byte(content), 0o600))
 }
 
-// setPassword gives the user anna this password alone, and takes the keys away from the default user.
+// setPassword makes password the only one of the user anna. It also denies the default user all keys, so that only a
+// login as anna works.
 func setPassword(password string, servers ...*redistest.Server) {
 	for _, s := range servers {
 		s.Do("ACL", "SETUSER", "anna", "reset", "on", ">"+password, "~*", "+@all")
@@ -50,7 +54,7 @@ func TestALoginFileIsReadAsUsersSaveIt(t *testing.T) {
 	server := redistest.Start(t)
 	const password = `s3 c,"ré/t#%41@`
 	setPassword(password, server)
-	utf16 := "\xff\xfe"
+	utf16 := "\xff\xfe" // This byte order mark begins little-endian UTF-16, as Windows writes it.
 	for _, r := range "anna\r\n" + password + "\r\n" {
 		utf16 += string([]byte{byte(r), 0})
 	}
@@ -65,16 +69,17 @@ func TestALoginFileIsReadAsUsersSaveIt(t *testing.T) {
 		utf16:                                "",
 	} {
 		addr := "redis://" + userInURL + server.Addr + "?login_file=" + loginFile(t, content)
-		if warning := warningOf(t, node(t, redisnode.Config{Addr: addr})); warning != "" {
+		if warning := warningOf(t, nodeAt(t, addr)); warning != "" {
 			t.Errorf("%q: got the warning %q, want none", content, warning)
 		}
 	}
+	// A long token works too, in a file whose path has special characters.
 	token := strings.Repeat(rand.Text(), 200)
 	withRequirepass := redistest.Start(t, "--requirepass", token)
 	path := filepath.Join(t.TempDir(), "permitd@1+ a&b")
 	rewrite(t, path, token+"\n")
 	escaped := strings.ReplaceAll(path, "&b", "%26b")
-	connect(t, node(t, redisnode.Config{Addr: withRequirepass.Addr + "?login_file=" + escaped}))
+	connect(t, nodeAt(t, withRequirepass.Addr+"?login_file="+escaped))
 }
 
 func TestAWrongLoginFileIsRefusedAtTheStartWithoutShowingIt(t *testing.T) {
@@ -113,7 +118,7 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 	dir, err := os.MkdirTemp("", "") // A socket's path must be short.
 	testenv.NoError(t, err)
 	defer func() { _ = os.RemoveAll(dir) }()
-	cert, key := selfSigned(t)
+	cert, key := selfSignedCert(t)
 	secure, tlsArgs := tlsPort(t, cert, key)
 	server := redistest.Start(t, append(tlsArgs, "--unixsocket", dir+"/s")...)
 	members := redistest.StartCluster(t, 2, 0)
@@ -125,10 +130,10 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 		"rediss://" + secure + "?login_file=FILE&skip_verify=true",
 		"unix://" + dir + "/s?login_file=FILE&db=2",
 		"redis+sentinel://" + sentinel.Addr + "/main?sentinel_password=own&login_file=FILE",
-		"redis+cluster://" + members[0].Addr + "/a?login_file=FILE", // The other member has that slot.
+		"redis+cluster://" + members[0].Addr + "/a?login_file=FILE", // The second member has the hash tag "a".
 	} {
 		path := loginFile(t, "anna\ns3cret-first\n")
-		n := node(t, redisnode.Config{Addr: strings.Replace(addr, "FILE", path, 1)})
+		n := newNode(t, redisnode.Config{Addr: strings.Replace(addr, "FILE", path, 1)})
 		for _, password := range []string{"s3cret-first", "s3cret-second"} {
 			setPassword(password, server, members[0], members[1])
 			rewrite(t, path, "anna\n"+password+"\n")
@@ -136,7 +141,8 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 				t.Errorf("%s with %s: got the warning %q, want none", addr, password, warning)
 			}
 		}
-		// The half "an" is a password of the default user, which takes any, but may not use the keys.
+		// These files are half written or missing. The single line "an" counts as a password of the default user, who
+		// accepts any password but may not use the keys.
 		for _, broken := range []struct{ content, wantText string }{
 			{"anna\ns3cret-sec", "it refused the login in " + path},
 			{"", "has 0 lines"},
@@ -150,7 +156,8 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 			got := warningOf(t, n)
 			if !strings.Contains(got, fallback) || !strings.Contains(got, broken.wantText) ||
 				strings.Contains(got, "s3cret") {
-				t.Errorf("%s with %q: got the warning %q, want %q and no password", addr, broken.content, got, broken.wantText)
+				t.Errorf("%s with %q: got the warning %q, want %q and no password",
+					addr, broken.content, got, broken.wantText)
 			}
 			plain := n.NewClient()
 			if err := plain.HLen(t.Context(), "permitd:{a}:other").Err(); err != nil {
@@ -169,11 +176,12 @@ func TestEachKindOfAddressFollowsItsLoginFileAndOutlastsABrokenOne(t *testing.T)
 	}
 }
 
-// The record of a vote replaces that of a poll, so the warning would otherwise vanish in each election.
+// Promise, which asks for a vote, returns a record that replaces the one from the last poll. So it must have the
+// warning too, which would otherwise vanish in each election.
 func TestAVoteAlsoWarnsOfTheLoginFile(t *testing.T) {
 	t.Parallel()
 	path := loginFile(t, "s3cret")
-	n := node(t, redisnode.Config{Addr: redistest.Start(t, "--requirepass", "s3cret").Addr + "?login_file=" + path})
+	n := newNode(t, redisnode.Config{Addr: redistest.Start(t, "--requirepass", "s3cret").Addr + "?login_file=" + path})
 	testenv.NoError(t, os.Remove(path))
 	record, err := connect(t, n).Promise(t.Context(), quorum.Promise{Term: 1, Replica: "me"}, quorum.Cluster{Name: "a"})
 	if err != nil || !strings.Contains(record.Warning, fallback) {
@@ -181,10 +189,11 @@ func TestAVoteAlsoWarnsOfTheLoginFile(t *testing.T) {
 	}
 }
 
+// Without HELLO and AUTH, Redis answers a login with "unknown command" and quotes the arguments.
 func TestAServerThatEchoesTheLoginFileDoesNotGetItIntoAnError(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t, "--rename-command", "HELLO", "", "--rename-command", "AUTH", "")
-	n := node(t, redisnode.Config{Addr: server.Addr + "?login_file=" + loginFile(t, "s3cret")})
+	n := newNode(t, redisnode.Config{Addr: server.Addr + "?login_file=" + loginFile(t, "s3cret")})
 	plain := n.NewClient()
 	defer func() { _ = plain.Close() }()
 	_, connectErr := n.Connect(t.Context())
@@ -199,7 +208,7 @@ func TestASentinelAndItsMasterMayLearnANewPasswordAtDifferentTimes(t *testing.T)
 	t.Parallel()
 	master := redistest.Start(t)
 	sentinel := redistest.StartSentinels(t, master)[0]
-	sentinelAdmin := admin(t, sentinel) // It stays logged in.
+	sentinelAdmin := adminClient(t, sentinel) // It stays logged in.
 	setSentinelPassword := func(password string) {
 		testenv.NoError(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "anna", "reset", "on", ">"+password, "+@all").Err())
 	}
@@ -207,7 +216,7 @@ func TestASentinelAndItsMasterMayLearnANewPasswordAtDifferentTimes(t *testing.T)
 	setSentinelPassword("first")
 	testenv.NoError(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "default", ">own").Err())
 	path := loginFile(t, "first")
-	n := node(t, redisnode.Config{Addr: "redis+sentinel://anna@" + sentinel.Addr + "/main?login_file=" + path})
+	n := nodeAt(t, "redis+sentinel://anna@"+sentinel.Addr+"/main?login_file="+path)
 	connect(t, n)
 	for password, setFirst := range map[string]func(string){
 		"sentinel-first": setSentinelPassword,
@@ -216,7 +225,7 @@ func TestASentinelAndItsMasterMayLearnANewPasswordAtDifferentTimes(t *testing.T)
 		rewrite(t, path, password)
 		setFirst(password)
 		connect(t, n)
-		connect(t, n)
+		connect(t, n) // One host has accepted the new password by now. The old one must still be kept for the other.
 		setPassword(password, master)
 		setSentinelPassword(password)
 		connect(t, n)

@@ -16,6 +16,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A managed Redis service may hide several shards behind one address, or leave fields out of INFO. These tests imitate
+// that with a proxy. connectAndLoad shows that a node works, by storing an empty state on it.
+
+// want is the database and the key of the state, or else a part of the error.
 func TestAPrefixMayHaveOneHashTag(t *testing.T) {
 	for _, c := range []struct{ addr, prefix, want string }{
 		{"r", "", "0 permitd:state"},
@@ -43,6 +47,7 @@ func TestAPrefixMayHaveOneHashTag(t *testing.T) {
 	}
 }
 
+// A cluster poses as a standalone server. It refuses scripts with CROSSSLOT unless their keys share a hash tag.
 func TestShardsBehindOneAddressAskForAHashTag(t *testing.T) {
 	shards := redistest.StartCluster(t, 1, 0)[0]
 	for name, replacements := range map[string][]string{
@@ -50,13 +55,13 @@ func TestShardsBehindOneAddressAskForAHashTag(t *testing.T) {
 		"after ERR":        {"redis_mode:cluster", "redis_mode:standalone", "-CROSSSLOT", "-ERR CROSSSLOT"},
 	} {
 		addr := disguise(t, shards, append(replacements, "server_mode:cluster", "server_mode:standalone")...)
-		_, err := node(t, redisnode.Config{Addr: addr}).Connect(t.Context())
+		_, err := nodeAt(t, addr).Connect(t.Context())
 		for _, want := range []string{"--redis-prefix '{permitd}'", "permitd move", "permitd restore", "CROSSSLOT"} {
 			if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: got %v, want an ErrInvalidNode with %q", name, err, want)
 			}
 		}
-		filled(t, node(t, redisnode.Config{Addr: addr, Prefix: "{permitd}"}))
+		connectAndLoad(t, newNode(t, redisnode.Config{Addr: addr, Prefix: "{permitd}"}))
 	}
 }
 
@@ -67,7 +72,7 @@ func TestAServerWhoseInfoLacksAFieldIsToldWhich(t *testing.T) {
 		for _, field := range fields {
 			replacements = append(replacements, "\n"+field+":", "\nother:")
 		}
-		return node(t, redisnode.Config{Addr: disguise(t, server, replacements...)})
+		return newNode(t, redisnode.Config{Addr: disguise(t, server, replacements...)})
 	}
 	for want, n := range map[string]*redisnode.Node{
 		"its INFO lacks role and loading": lacking("role", "run_id", "loading"),
@@ -80,10 +85,10 @@ func TestAServerWhoseInfoLacksAFieldIsToldWhich(t *testing.T) {
 			t.Errorf("got %v, want an ErrInvalidNode with %q", err, want)
 		}
 	}
-	// Release 0.10 accepts a server without these.
+	// Release 0.10 accepts a server without these fields, so later releases must too.
 	terse := lacking("run_id", "master_replid", "redis_mode", "maxmemory_policy", "aof_enabled", "connected_slaves")
-	conn, _, _ := filled(t, terse)
-	if mustRecord(t, conn).Left {
+	conn, _, _ := connectAndLoad(t, terse)
+	if mustRecord(t, conn).Left { // Left compares a stored run_id with the server's, and both are empty here.
 		t.Error("a server without a run_id counts as an old primary, want no mark")
 	}
 }

@@ -13,6 +13,13 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A managed Redis fails over by moving its address to a promoted replica, while the old primary may stay writable. Two
+// leaders could then grant, one on each primary. So a node probes its address with new connections (moved.go).
+//
+// A node "remembers" if it has lost no data, and is "out" otherwise. Record.Left marks a primary from which the address
+// has moved. Each redisnode.Node stands for one permitd server, and a poll is its call of Record. connectAndLoad gets
+// the node's vote and stores an empty state as batch 1, as a new leader would.
+
 // hostName is an address that a test points at one server after another. Open connections stay.
 type hostName struct {
 	server atomic.Pointer[redistest.Server]
@@ -24,20 +31,23 @@ func (h *hostName) DialContext(ctx context.Context, network, _ string) (net.Conn
 	return new(net.Dialer).DialContext(ctx, network, h.server.Load().Addr)
 }
 
-func (h *hostName) node(t *testing.T, at *redistest.Server) *redisnode.Node {
+// nodeAt points the name at a server, and returns a node that connects through the name.
+func (h *hostName) nodeAt(t *testing.T, at *redistest.Server) *redisnode.Node {
 	h.server.Store(at)
-	return node(t, redisnode.Config{Addr: at.Addr, Dialer: h})
+	return newNode(t, redisnode.Config{Addr: at.Addr, Dialer: h})
 }
 
-func replicated(t *testing.T) (primary, replica *redistest.Server) {
+// startReplicated starts a Redis with a replica, and waits until they are in sync.
+func startReplicated(t *testing.T) (primary, replica *redistest.Server) {
 	primary = redistest.Start(t, "--repl-diskless-sync-delay", "0")
 	replica = redistest.Start(t, "--repl-diskless-sync-delay", "0", "--replicaof", "127.0.0.1", primary.Port())
 	replica.Await("master_link_status:up", "INFO")
 	return primary, replica
 }
 
-func confirm(t *testing.T, conn quorum.Conn, p quorum.Promise) error {
-	_, _, _, err := conn.Read(t.Context(), p, "", true)
+// confirmVote asks whether the node still holds the vote, as a candidate does. That call also probes the address.
+func confirmVote(t *testing.T, conn quorum.Conn, vote quorum.Promise) error {
+	_, _, _, err := conn.Read(t.Context(), vote, "", true /* check only */)
 	return err
 }
 
@@ -45,47 +55,52 @@ func TestAConnectionEndsWhenItsAddressLeadsToAnotherPrimary(t *testing.T) {
 	for _, connected := range []string{"before the promotion", "after the promotion"} {
 		t.Run(connected, func(t *testing.T) {
 			t.Parallel()
-			primary, replica := replicated(t)
+			primary, replica := startReplicated(t)
 			if connected == "after the promotion" {
 				replica.Do("REPLICAOF", "NO", "ONE")
 				primary.Await("connected_slaves:0", "INFO")
 			}
 			var name hostName
-			conn, p, _ := filled(t, name.node(t, primary))
+			conn, vote, _ := connectAndLoad(t, name.nodeAt(t, primary))
 			replica.Do("REPLICAOF", "NO", "ONE")
 			name.server.Store(replica)
 			for what, call := range map[string]func() error{
-				"a confirmation": func() error { return confirm(t, conn, p) },
+				"a confirmation": func() error { return confirmVote(t, conn, vote) },
 				"a poll":         func() error { _, err := conn.Record(t.Context()); return err },
 			} {
 				testenv.AwaitText(t, "another primary", func() string { return what + ": " + fmt.Sprint(call()) })
 			}
-			if record, err := connect(t, node(t, redisnode.Config{Addr: primary.Addr})).Record(t.Context()); err != nil || record.Remembers || !record.Left {
-				t.Errorf("a replica that still finds the old primary gets %+v, %v; want a node that is out and left", record, err)
+			stale := connect(t, nodeAt(t, primary.Addr))
+			if record, err := stale.Record(t.Context()); err != nil || record.Remembers || !record.Left {
+				t.Errorf("a replica that still finds the old primary gets %+v, %v; want a node that is out and left",
+					record, err)
 			}
 		})
 	}
 }
 
+// Only an address that has shown signs of replication is probed. The restart erases those signs from the server.
 func TestTheAddressIsStillProbedAfterTheOldPrimaryHasRestartedAlone(t *testing.T) {
 	t.Parallel()
-	primary, replica := replicated(t)
+	primary, replica := startReplicated(t)
 	var name hostName
-	n := name.node(t, primary)
-	filled(t, n)
+	n := name.nodeAt(t, primary)
+	connectAndLoad(t, n)
 	replica.Do("REPLICAOF", "NO", "ONE")
 	primary.Restart()
-	conn, p, _ := filled(t, n)
+	conn, vote, _ := connectAndLoad(t, n)
 	name.server.Store(replica)
-	testenv.AwaitText(t, "another primary", func() string { return fmt.Sprint(confirm(t, conn, p)) })
+	testenv.AwaitText(t, "another primary", func() string { return fmt.Sprint(confirmVote(t, conn, vote)) })
 }
 
+// The address moves to the second server and back, and a leader stores its state after each move. The follower must not
+// take the first server for an outdated primary merely because it has seen that process before.
 func TestAPrimaryThatWasAReplicaMeanwhileCountsOnceItIsReloaded(t *testing.T) {
 	t.Parallel()
-	first, second := replicated(t)
+	first, second := startReplicated(t)
 	var name hostName
-	follower := name.node(t, first)
-	filled(t, node(t, redisnode.Config{Addr: first.Addr}))
+	follower := name.nodeAt(t, first)
+	connectAndLoad(t, nodeAt(t, first.Addr))
 	for _, failover := range [][2]*redistest.Server{{first, second}, {second, first}} {
 		from, to := failover[0], failover[1]
 		_, err := connect(t, follower).Record(t.Context())
@@ -94,13 +109,14 @@ func TestAPrimaryThatWasAReplicaMeanwhileCountsOnceItIsReloaded(t *testing.T) {
 		from.Do("REPLICAOF", "127.0.0.1", to.Port())
 		name.server.Store(to)
 		from.Await("master_link_status:up", "INFO")
-		filled(t, node(t, redisnode.Config{Addr: to.Addr}))
+		connectAndLoad(t, nodeAt(t, to.Addr))
 	}
 	if record, err := connect(t, follower).Record(t.Context()); err != nil || !record.Remembers {
 		t.Errorf("Record = %+v, %v; want a node that remembers", record, err)
 	}
 }
 
+// In each case, the probe fails or reaches a Redis replica. Neither proves a failover.
 func TestOnlyAnotherPrimaryEndsAConnection(t *testing.T) {
 	for cause, happen := range map[string]func(name *hostName, primary, replica *redistest.Server){
 		"a full server": func(_ *hostName, primary, _ *redistest.Server) { primary.Do("CONFIG", "SET", "maxclients", "1") },
@@ -111,21 +127,22 @@ func TestOnlyAnotherPrimaryEndsAConnection(t *testing.T) {
 	} {
 		t.Run(cause, func(t *testing.T) {
 			t.Parallel()
-			primary, replica := replicated(t)
+			primary, replica := startReplicated(t)
 			primary.Do("ACL", "SETUSER", "permitd", "on", ">old", "~*", "+@all")
 			name := new(hostName)
 			name.server.Store(primary)
-			conn, p, _ := filled(t, node(t, redisnode.Config{Addr: "redis://permitd:old@" + primary.Addr, Dialer: name}))
+			n := newNode(t, redisnode.Config{Addr: "redis://permitd:old@" + primary.Addr, Dialer: name})
+			conn, vote, _ := connectAndLoad(t, n)
 			happen(name, primary, replica)
 			before := name.dials.Load()
 			testenv.Await(t, "a whole probe has passed", func() (int64, bool) {
 				probes := name.dials.Load() - before
-				return probes, probes >= 2
+				return probes, probes >= 2 // The second probe begins when the first has ended.
 			})
 			if record, err := conn.Record(t.Context()); err != nil || !record.Remembers {
 				t.Errorf("Record = %+v, %v; want a node that remembers", record, err)
 			}
-			testenv.NoError(t, confirm(t, conn, p))
+			testenv.NoError(t, confirmVote(t, conn, vote))
 		})
 	}
 }
@@ -133,18 +150,20 @@ func TestOnlyAnotherPrimaryEndsAConnection(t *testing.T) {
 func TestAServerWithoutReplicasIsNotProbed(t *testing.T) {
 	t.Parallel()
 	var name hostName
-	conn, p, _ := filled(t, name.node(t, redistest.Start(t)))
-	testenv.NoError(t, confirm(t, conn, p))
+	conn, vote, _ := connectAndLoad(t, name.nodeAt(t, redistest.Start(t)))
+	testenv.NoError(t, confirmVote(t, conn, vote))
 	if got := name.dials.Load(); got != 1 {
 		t.Errorf("got %d connections, want 1", got)
 	}
 }
 
+// The address moves from a server with batch 5 to the server next, whose own record shows no loss. next is at its
+// maxmemory, where marking it as out must still work.
 func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) {
 	for _, test := range []struct {
 		name      string
-		wasUsed   bool
-		batch     int64
+		wasUsed   bool  // wasUsed says that the address has led to next before.
+		batch     int64 // batch is the last batch on next.
 		remembers bool
 	}{
 		{name: "it had the address before", wasUsed: true, batch: 9},
@@ -154,14 +173,14 @@ func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) 
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			load := func(server *redistest.Server, batch int64) {
-				conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-				testenv.NoError(t, conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: batch}, nil))
+				conn, vote, last := connectAndLoad(t, nodeAt(t, server.Addr))
+				testenv.NoError(t, conn.Write(t.Context(), vote, last, quorum.Last{Term: 1, Number: batch}, nil))
 			}
 			present, next := redistest.Start(t), redistest.Start(t, "--maxmemory", "1")
 			load(present, 5)
 			load(next, test.batch)
 			var name hostName
-			n := name.node(t, next)
+			n := name.nodeAt(t, next)
 			path := []*redistest.Server{present, next}
 			if test.wasUsed {
 				path = []*redistest.Server{next, present, next}
@@ -173,7 +192,7 @@ func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) 
 				record, err = connect(t, n).Record(t.Context())
 				testenv.NoError(t, err)
 			}
-			others, err := connect(t, node(t, redisnode.Config{Addr: next.Addr})).Record(t.Context())
+			others, err := connect(t, nodeAt(t, next.Addr)).Record(t.Context())
 			if err != nil || record.Remembers != test.remembers || others.Remembers != test.remembers {
 				t.Errorf("it remembers: %t, and for other replicas: %t, %v; want %t",
 					record.Remembers, others.Remembers, err, test.remembers)
@@ -193,7 +212,8 @@ func mustRecord(t *testing.T, conn quorum.Conn) quorum.Record {
 }
 
 func TestTheMarkOfAPrimaryThatWasLeftEndsWhenItIsTheNodeAgain(t *testing.T) {
-	for how, comeBack := range map[string]func(t *testing.T, name *hostName, follower *redisnode.Node, old *redistest.Server){
+	type comeBackFunc func(t *testing.T, name *hostName, follower *redisnode.Node, old *redistest.Server)
+	for how, comeBack := range map[string]comeBackFunc{
 		"the address moves back": func(t *testing.T, name *hostName, follower *redisnode.Node, old *redistest.Server) {
 			mustRecord(t, connect(t, follower))
 			name.server.Store(old)
@@ -202,20 +222,20 @@ func TestTheMarkOfAPrimaryThatWasLeftEndsWhenItIsTheNodeAgain(t *testing.T) {
 			}
 		},
 		"it is reloaded": func(t *testing.T, _ *hostName, _ *redisnode.Node, old *redistest.Server) {
-			filled(t, node(t, redisnode.Config{Addr: old.Addr}))
+			connectAndLoad(t, nodeAt(t, old.Addr))
 		},
 	} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
-			old, promoted := replicated(t)
+			old, promoted := startReplicated(t)
 			var name hostName
-			follower := name.node(t, old)
-			conn, p, _ := filled(t, follower)
+			follower := name.nodeAt(t, old)
+			conn, vote, _ := connectAndLoad(t, follower)
 			promoted.Do("REPLICAOF", "NO", "ONE")
-			old.Do("CONFIG", "SET", "maxmemory", "1")
+			old.Do("CONFIG", "SET", "maxmemory", "1") // The mark must also be set and removed on a full server.
 			name.server.Store(promoted)
-			testenv.AwaitText(t, "another primary", func() string { return fmt.Sprint(confirm(t, conn, p)) })
-			other := connect(t, node(t, redisnode.Config{Addr: old.Addr}))
+			testenv.AwaitText(t, "another primary", func() string { return fmt.Sprint(confirmVote(t, conn, vote)) })
+			other := connect(t, nodeAt(t, old.Addr))
 			if record := mustRecord(t, other); !record.Left {
 				t.Errorf("got %+v from a full primary that was left, want the mark", record)
 			}
@@ -236,32 +256,36 @@ func TestAServerThatShowsAnOlderBatchThanBeforeHasLostData(t *testing.T) {
 		{"a poll", "a vote"},
 		{"its own write", "a poll"},
 	} {
-		t.Run(fmt.Sprintf("a replica knows the batch from %s, and learns of the loss from %s", test.knows, test.learns), func(t *testing.T) {
+		name := fmt.Sprintf("a replica knows the batch from %s, and learns of the loss from %s",
+			test.knows, test.learns)
+		t.Run(name, func(t *testing.T) {
 			server.Do("FLUSHALL")
-			leader, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+			leader, vote, last := connectAndLoad(t, nodeAt(t, server.Addr))
 			conn := leader
 			if test.knows == "a poll" {
-				conn = connect(t, node(t, redisnode.Config{Addr: server.Addr}))
+				conn = connect(t, nodeAt(t, server.Addr))
 			}
 			mustRecord(t, conn)
-			server.Do("COPY", "permitd:state", "replica")
-			testenv.NoError(t, leader.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, nil))
+			server.Do("COPY", "permitd:state", "replica") // This key plays a Redis replica that misses batch 2.
+			testenv.NoError(t, leader.Write(t.Context(), vote, last, quorum.Last{Term: 1, Number: 2}, nil))
 			if test.knows == "a poll" && !mustRecord(t, conn).Remembers {
 				t.Fatal("the node is out after a write, want it to remember")
 			}
-			server.Do("RENAME", "replica", "permitd:state")
+			server.Do("RENAME", "replica", "permitd:state") // This is the failover.
 
 			var record quorum.Record
 			if test.learns == "a poll" {
 				record = mustRecord(t, conn)
 			} else {
 				var err error
-				record, err = conn.Promise(t.Context(), quorum.Promise{Term: p.Term + 1, Replica: "next"}, quorum.Cluster{Name: "a"})
+				nextVote := quorum.Promise{Term: vote.Term + 1, Replica: "next"}
+				record, err = conn.Promise(t.Context(), nextVote, quorum.Cluster{Name: "a"})
 				testenv.NoError(t, err)
 			}
-			others := mustRecord(t, connect(t, node(t, redisnode.Config{Addr: server.Addr})))
+			others := mustRecord(t, connect(t, nodeAt(t, server.Addr)))
 			if record.Remembers || others.Remembers || others.Left {
-				t.Errorf("it remembers: %t, and other replicas get %+v; want a node that is out, and not left", record.Remembers, others)
+				t.Errorf("it remembers: %t, and other replicas get %+v; want a node that is out, and not left",
+					record.Remembers, others)
 			}
 		})
 	}

@@ -12,8 +12,12 @@ import (
 	"github.com/permitd/permitd/engine/internal/mutation"
 )
 
-// condition is a piece of a script, with the texts that replace it, by the names of their mutants. Each condition is
-// removed once and weakened at least once, except that some guards against nil are only removed.
+// This file checks that the tests notice a fault in any condition of the Lua scripts. A mutant is a script with one
+// such fault. In the names below, a "promise" is the node's vote, and a "run" is one incarnation of the Redis server. A
+// node "remembers" if it has lost no data, and is "out" otherwise.
+
+// condition is a piece of text in a script. mutants maps the name of each mutant to what replaces that text. Each
+// condition is removed once and weakened at least once, except that some guards against nil are only removed.
 type condition struct {
 	script, name, text string
 	mutants            map[string]string
@@ -38,6 +42,7 @@ func sizeMutants(key string) map[string]string {
 	}
 }
 
+// durableMutants are for the rule that a restart loses nothing only if the node was durable before it, and still is.
 var durableMutants = map[string]string{
 	"removed":                   "false",
 	"ignores what the node was": "durable == '1'",
@@ -67,7 +72,8 @@ var conditions = []condition{
 		"only if the node remembers": "remembers and tonumber(term) <= tonumber(its_term or 0)",
 		"only if the node is out":    "not remembers and tonumber(term) <= tonumber(its_term or 0)",
 	}},
-	// The same guard before the test of the cluster has no mutant, because Record ignores the outcome of a poll.
+	// A poll calls promise.lua without a term. The same guard "term and" before the condition "cluster" has no mutant,
+	// because Record ignores the outcome of a poll.
 	{"promise.lua", "a poll has no term", "term and tonumber(term)", map[string]string{"removed": "tonumber(term)"}},
 	{"promise.lua", "a poll does not vote", "elseif term then", map[string]string{
 		"removed":                    "else",
@@ -217,7 +223,8 @@ var scriptTests = []mutation.Suite{
 
 // TestMutants removes or weakens each condition of the scripts, and sees a test fail.
 func TestMutants(t *testing.T) {
-	// The scripts are swapped as they are loaded, so all mutants share one binary.
+	// Each mutant swaps its script where conn.go loads it. MUTANT is true only for the active one, so that all
+	// mutants can share one binary.
 	const load = "return &script{"
 	mutants := mutation.NewSet(t)
 	for _, c := range conditions {

@@ -9,6 +9,10 @@ import (
 	"time"
 )
 
+// A piece is a single read or write, and a drop is Redis closing the connection during one. A second drop within ten
+// minutes limits pieces to half of the dropped size. A timeout limits them to 16 KiB. For ten minutes, that limit then
+// follows what the link carries in 0.8 s, and at most doubles with each piece. A limit of 0 means none.
+
 func TestDropsThatAreFarApartSetNoLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -29,13 +33,13 @@ func TestALimitFromTimeoutsRecoversAndOneFromDropsStays(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var limit pieceLimit
-		fail := func(bytes int, cause, err error) {
+		fail := func(bytes int, cause, err error) { // The piece fails with err, and its context ends with cause.
 			ctx, cancel := context.WithCancelCause(t.Context())
 			cancel(cause)
 			_ = limit.learn(ctx, time.Now(), bytes, err)
 		}
 		timeOut := func(bytes int) { fail(bytes, context.DeadlineExceeded, net.ErrClosed) }
-		send := func(pieces int, perByte time.Duration) {
+		send := func(pieces int, perByte time.Duration) { // Pieces of the largest allowed size arrive.
 			for range pieces {
 				bytes := limit.bytesMax()
 				_ = limit.learn(t.Context(), time.Now().Add(-time.Duration(bytes)*perByte), bytes, nil)

@@ -12,10 +12,15 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
-	"github.com/permitd/permitd/engine/redisnode"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
 )
+
+// Redis drops a client whose request or reply is too large for its settings, and a slow link times out. A node must
+// then read and write in smaller pieces, or a large state could never be loaded (pieces.go).
+//
+// connectAndLoad gets a node's vote and stores an empty state, as a new leader would. Put writes a part of a reload,
+// which replaces the node's whole state.
 
 // clientLimits are settings with which Redis stores the entries of policyModules, but drops a connection that carries
 // too many of them at once. The tight ones have room for little more than one entry.
@@ -38,7 +43,7 @@ func policyModules() map[string]string {
 // newNodes returns nodes that know nothing of their servers yet, like those of a process that has just started.
 func newNodes(t *testing.T, servers ...*redistest.Server) (nodes []quorum.Node) {
 	for _, server := range servers {
-		nodes = append(nodes, node(t, redisnode.Config{Addr: server.Addr}))
+		nodes = append(nodes, nodeAt(t, server.Addr))
 	}
 	return nodes
 }
@@ -112,7 +117,8 @@ func TestAStateIsMovedElectedAndBackedUpDespiteRedisLimitsForAClient(t *testing.
 			want := policyModules()
 			store(t, want, from)
 
-			testenv.NoError(t, quorum.Move(t.Context(), quorum.MoveConfig{From: newNodes(t, from), To: newNodes(t, to)}))
+			move := quorum.MoveConfig{From: newNodes(t, from), To: newNodes(t, to)}
+			testenv.NoError(t, quorum.Move(t.Context(), move))
 			reign := testenv.Receive(t, "a reign on the new node", startReplica(t, to).reigns)
 
 			expectEntries(t, reign.State(), want)
@@ -125,7 +131,7 @@ func TestARestoreWritesSmallerPiecesAfterRedisDroppedOne(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t, "--maxmemory-clients", "300kb")
 	want := map[string]string{}
-	for i := range 200 {
+	for i := range 200 { // Each entry of 8 KiB fits into the limit, but together they are five times too large.
 		want[fmt.Sprint("small/", i)] = strings.Repeat(fmt.Sprintf("%4d", i), 2<<10)
 	}
 	store(t, want, server)
@@ -140,13 +146,14 @@ func TestARestoreWritesSmallerPiecesAfterRedisDroppedOne(t *testing.T) {
 	expectEntries(t, testenv.Receive(t, "a reign", startReplica(t, server).reigns).State(), want)
 }
 
+// In a scrub, the leader reads a node's whole state to verify its checksum, and reloads the node if that is wrong.
 func TestNodesAreReloadedAndScrubbedDespiteRedisLimitsForAClient(t *testing.T) {
 	t.Parallel()
 	limits := slices.Concat(clientLimits["client memory"], clientLimits["output buffer"])
 	damaged, emptied := redistest.Start(t, limits...), redistest.Start(t, limits...)
 	r := startReplica(t, damaged, emptied, redistest.Start(t))
 	reign := testenv.Receive(t, "the first reign", r.reigns)
-	// No scrub begins while a node is away.
+	// No scrub begins while a node is away, so the first scrub will find the damage.
 	emptied.Kill()
 	commit(t, reign, policyModules())
 	commit(t, reign, map[string]string{"probe": "intact"})
@@ -162,6 +169,7 @@ func TestNodesAreReloadedAndScrubbedDespiteRedisLimitsForAClient(t *testing.T) {
 	}
 }
 
+// Batches queue up while Redis flushes, and the leader merges them into one write, which exceeds the 300 kB.
 func TestBatchesThatRedisDropsTogetherAreWrittenApart(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t, "--maxmemory-clients", "300kb", "--appendonly", "yes", "--appendfsync", "always")
@@ -195,14 +203,15 @@ func TestRedisLimitsAreNamedWhenEvenOneEntryIsTooLarge(t *testing.T) {
 	}
 }
 
+// One drop may be a network fault. From the second on, the limit is half of the dropped size, but at least 64 KiB.
 func TestWritesAreLimitedOnlyFromARepeatedDropUntilRedisRestarts(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
-	n := node(t, redisnode.Config{Addr: server.Addr})
+	n := nodeAt(t, server.Addr)
 	dropWrite := func(valueBytes int) {
-		conn, p, _ := filled(t, n)
+		conn, vote, _ := connectAndLoad(t, n)
 		server.Do("CLIENT", "KILL", "TYPE", "normal")
-		err := conn.Put(t.Context(), p, 0, []quorum.Entry{{Value: strings.Repeat("x", valueBytes)}})
+		err := conn.Put(t.Context(), vote, 0, []quorum.Entry{{Value: strings.Repeat("x", valueBytes)}})
 		if err == nil {
 			t.Fatal("a write on a closed connection succeeded, want an error")
 		}
@@ -231,20 +240,21 @@ func TestWritesAreLimitedOnlyFromARepeatedDropUntilRedisRestarts(t *testing.T) {
 func TestAnOrdinaryBreakDuringAReadLeavesThePagesAsLargeAsBefore(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
-	n := node(t, redisnode.Config{Addr: server.Addr})
-	conn, p, last := filled(t, n)
+	n := nodeAt(t, server.Addr)
+	conn, vote, last := connectAndLoad(t, n)
 	var entries []quorum.Entry
-	for i := range 200 {
+	for i := range 200 { // These 400 KiB fit into one page, unless its size is halved.
 		entries = append(entries, quorum.Entry{Key: fmt.Sprint("small/", i), Value: strings.Repeat("x", 2<<10)})
 	}
-	testenv.NoError(t, conn.Write(t.Context(), p, last, quorum.Last{Term: last.Term, Number: last.Number + 1}, entries))
+	nextBatch := quorum.Last{Term: last.Term, Number: last.Number + 1}
+	testenv.NoError(t, conn.Write(t.Context(), vote, last, nextBatch, entries))
 	server.Do("CLIENT", "KILL", "TYPE", "normal")
-	_, _, _, dropErr := conn.Read(t.Context(), p, "", false)
+	_, _, _, dropErr := conn.Read(t.Context(), vote, "", false /* check only */)
 	if dropErr == nil {
 		t.Fatal("a read on a closed connection succeeded, want an error")
 	}
 
-	page, _, _, err := connect(t, n).Read(t.Context(), p, "", false)
+	page, _, _, err := connect(t, n).Read(t.Context(), vote, "", false /* check only */)
 
 	testenv.NoError(t, err)
 	if len(page) != len(entries) {
@@ -267,14 +277,14 @@ func timeOut(t *testing.T, server *redistest.Server, call func(context.Context) 
 func TestWritesAreLimitedAfterATimeout(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
-	n := node(t, redisnode.Config{Addr: server.Addr})
-	conn, p, _ := filled(t, n)
+	n := nodeAt(t, server.Addr)
+	conn, vote, _ := connectAndLoad(t, n)
 
 	timeOut(t, server, func(ctx context.Context) error {
-		return conn.Put(ctx, p, 0, []quorum.Entry{{Key: "large", Value: strings.Repeat("x", 100<<10)}})
+		return conn.Put(ctx, vote, 0, []quorum.Entry{{Key: "large", Value: strings.Repeat("x", 100<<10)}})
 	})
 
-	if got, want := mustRecord(t, connect(t, n)).WriteBytesMax, 16<<10; got != want {
+	if got, want := mustRecord(t, connect(t, n)).WriteBytesMax, 16<<10; got != want { // A timeout sets the least limit.
 		t.Errorf("WriteBytesMax is %d, want %d", got, want)
 	}
 }
@@ -283,20 +293,21 @@ func TestWritesAreLimitedAfterATimeout(t *testing.T) {
 func TestAfterATimeoutEachLargeValueIsAPageOfItsOwn(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
-	n := node(t, redisnode.Config{Addr: server.Addr})
-	conn, p, last := filled(t, n)
+	n := nodeAt(t, server.Addr)
+	conn, vote, last := connectAndLoad(t, n)
 	large := strings.Repeat("x", 256<<10)
 	entries := []quorum.Entry{{Key: "a", Value: large}, {Key: "b", Value: large}, {Key: "c", Value: "small"}}
-	testenv.NoError(t, conn.Write(t.Context(), p, last, quorum.Last{Term: last.Term, Number: last.Number + 1}, entries))
+	nextBatch := quorum.Last{Term: last.Term, Number: last.Number + 1}
+	testenv.NoError(t, conn.Write(t.Context(), vote, last, nextBatch, entries))
 	timeOut(t, server, func(ctx context.Context) error {
-		_, _, _, err := conn.Read(ctx, p, "", false)
+		_, _, _, err := conn.Read(ctx, vote, "", false /* check only */)
 		return err
 	})
 	conn = connect(t, n)
 
 	got := map[string]string{}
 	for cursor, more := "", true; more; more = cursor != "" {
-		page, next, _, err := conn.Read(t.Context(), p, cursor, false)
+		page, next, _, err := conn.Read(t.Context(), vote, cursor, false /* check only */)
 		testenv.NoError(t, err)
 		for _, e := range page {
 			got[e.Key] = e.Value

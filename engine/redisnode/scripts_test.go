@@ -14,7 +14,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// These tests are for the conditions of the scripts that only Redis has. Package nodetest has the others.
+// These tests are for the conditions of the Lua scripts that only Redis has. Package nodetest has the others.
+//
+// A "promise" is the node's vote. A node "remembers" if it has lost no data, and is "out" otherwise. Only then does it
+// keep the replicas' reports of what they have seen. A reload collects a new state with Put, and installs it with End.
+// connectAndLoad gets the vote and reloads an empty state. node.go explains the fields that begin with a dot.
 
 func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
 	for name, command := range map[string][]any{
@@ -24,11 +28,11 @@ func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := redistest.Start(t)
-			conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-			testenv.NoError(t, conn.Put(t.Context(), p, 0, []quorum.Entry{{Key: "a", Value: "1"}}))
-			testenv.NoError(t, admin(t, server).Do(t.Context(), command...).Err())
+			conn, vote, last := connectAndLoad(t, nodeAt(t, server.Addr))
+			testenv.NoError(t, conn.Put(t.Context(), vote, 0, []quorum.Entry{{Key: "a", Value: "1"}}))
+			testenv.NoError(t, adminClient(t, server).Do(t.Context(), command...).Err())
 
-			err := conn.End(t.Context(), p, 1, last)
+			err := conn.End(t.Context(), vote, 1, last)
 
 			if !errors.Is(err, quorum.ErrRefused) {
 				t.Errorf("got the error %v, want %v", err, quorum.ErrRefused)
@@ -37,19 +41,21 @@ func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
 	}
 }
 
+// The operator declares the node durable only after a restart, in which it may have lost writes.
 func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 	for name, wantReport := range map[string]bool{"the vote comes first": false, "a report comes first": true} {
 		t.Run(name, func(t *testing.T) {
 			server := redistest.Start(t)
-			n := node(t, redisnode.Config{Addr: server.Addr})
-			filled(t, n)
+			n := nodeAt(t, server.Addr)
+			connectAndLoad(t, n)
 			server.Do("SAVE")
 			server.Restart()
 			conn := connect(t, n)
 
-			testenv.NoError(t, conn.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: wantReport}, true))
-			p := quorum.Promise{Term: 2, Replica: "me"}
-			record, err := conn.Promise(t.Context(), p, quorum.Cluster{Name: "a", Durable: true})
+			report := quorum.Report{Seen: wantReport} // Without Seen, nothing is sent.
+			testenv.NoError(t, conn.(quorum.Reporter).Report(t.Context(), report, true /* durable */))
+			vote := quorum.Promise{Term: 2, Replica: "me"}
+			record, err := conn.Promise(t.Context(), vote, quorum.Cluster{Name: "a", Durable: true})
 
 			testenv.NoError(t, err)
 			if record.Remembers {
@@ -62,11 +68,12 @@ func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 	}
 }
 
-// A server that was a replica for a while keeps its run_id, and has another server's data.
+// A server that was a replica for a while keeps its run_id, and has another server's data. So the "run" in a promise is
+// "run_id:master_replid". This test changes only the second half.
 func TestAPromiseFromAnotherRunOfTheSameProcessPutsTheNodeOut(t *testing.T) {
 	server := redistest.Start(t)
-	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-	promised := admin(t, server).HGet(t.Context(), "permitd:state", ".promised").Val()
+	conn, _, _ := connectAndLoad(t, nodeAt(t, server.Addr))
+	promised := adminClient(t, server).HGet(t.Context(), "permitd:state", ".promised").Val()
 	server.Do("HSET", "permitd:state", ".promised", strings.Replace(promised, ":", ":other", 1))
 
 	record := mustRecord(t, conn)
@@ -76,12 +83,14 @@ func TestAPromiseFromAnotherRunOfTheSameProcessPutsTheNodeOut(t *testing.T) {
 	}
 }
 
+// Release 0.7 writes .report, here with a TTL of 0 and the term 7, but not the field .witnesses.
 func TestANodeKeepsWitnessesBesideAReportOfRelease07(t *testing.T) {
 	server := redistest.Start(t)
 	server.Do("HSET", "permitd:state", ".report", "0 7", ".fields", "0")
-	conn := connect(t, node(t, redisnode.Config{Addr: server.Addr}))
+	conn := connect(t, nodeAt(t, server.Addr))
 
-	err := conn.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: true, WitnessTerm: 3, Witnesses: "a"}, false)
+	report := quorum.Report{Seen: true, WitnessTerm: 3, Witnesses: "a"}
+	err := conn.(quorum.Reporter).Report(t.Context(), report, false /* durable */)
 
 	testenv.NoError(t, err)
 	want := quorum.Report{Seen: true, Term: 7, WitnessTerm: 3, Witnesses: "a"}
@@ -90,8 +99,12 @@ func TestANodeKeepsWitnessesBesideAReportOfRelease07(t *testing.T) {
 	}
 }
 
+// read.lua takes the promise, a cursor, the entries and bytes of a page, and optionally the size above which a full
+// page omits a value. It returns whether the node remembers, the next cursor, and the page as keys and values.
+
 func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
-	// A hash of short entries is scanned at once, in the order of its keys' arrival.
+	// A hash of short entries is scanned at once, in the order of its keys' arrival. The page's 30 bytes are full at "a
+	// long key". After that, only the value of "late" has more than 4 bytes.
 	state := []string{".promised", "p", "early", "12345678", "a long key", "1234", "late", "12345", ".fields", "5"}
 	const entries, bytes, smallValue = 100, 30, 4
 	for name, test := range map[string]struct {
@@ -112,7 +125,7 @@ func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			client := admin(t, redistest.Start(t))
+			client := adminClient(t, redistest.Start(t))
 			testenv.NoError(t, client.HSet(t.Context(), "state", state).Err())
 
 			answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, test.args...).Slice()
@@ -137,7 +150,7 @@ func stateWithEntries(entries, valueBytes int) map[string]string {
 
 func TestTheReadScriptEndsALaterPageWithTheState(t *testing.T) {
 	const entries, valueBytes = 200, 100
-	client := admin(t, redistest.Start(t))
+	client := adminClient(t, redistest.Start(t))
 	testenv.NoError(t, client.HSet(t.Context(), "state", stateWithEntries(entries, valueBytes)).Err())
 	readPage := func(cursor string, pageEntries int) (next string, got int) {
 		args := []any{"p", cursor, pageEntries, 1 << 20}
@@ -159,7 +172,7 @@ func TestTheReadScriptEndsALaterPageWithTheState(t *testing.T) {
 
 func TestTheReadScriptEndsAPageSoonAfterItsBytes(t *testing.T) {
 	const entries, valueBytes, pageBytes = 200, 100, 2000
-	client := admin(t, redistest.Start(t))
+	client := adminClient(t, redistest.Start(t))
 	testenv.NoError(t, client.HSet(t.Context(), "state", stateWithEntries(entries, valueBytes)).Err())
 
 	answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, "p", "0", 1000, pageBytes).Slice()
@@ -171,8 +184,9 @@ func TestTheReadScriptEndsAPageSoonAfterItsBytes(t *testing.T) {
 	}
 }
 
+// The empty cursor asks only for a check. The node is out because it lacks .fields.
 func TestTheReadScriptReadsNoPageToCheckANodeThatIsOut(t *testing.T) {
-	client := admin(t, redistest.Start(t))
+	client := adminClient(t, redistest.Start(t))
 	testenv.NoError(t, client.HSet(t.Context(), "state", ".promised", "p").Err())
 
 	got, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, "p", "").Slice()

@@ -24,6 +24,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests are about which addresses and Redis servers a node accepts, and what it tells the operator otherwise.
+// quorum.ErrInvalidNode marks an error that only an operator can fix. A node "remembers" if it has lost no data.
+// connectAndLoad gets the node's vote and stores an empty state as batch 1, as a new leader would.
+
 func TestAddresses(t *testing.T) {
 	names := map[string]string{
 		"r1:6379":                     "r1:6379",
@@ -122,7 +126,8 @@ func TestAnUnknownOptionIsNamedUnlessItMayBePartOfAPassword(t *testing.T) {
 }
 
 func TestAServerThatMayLoseLeasesIsRefused(t *testing.T) {
-	_, bus, _ := net.SplitHostPort(testenv.Address(t)) // Redis would add 10000 to its port, and that one is not reserved
+	// The default port of the cluster bus, which is the server's port plus 10000, might be in use.
+	_, bus, _ := net.SplitHostPort(testenv.Address(t))
 	for want, args := range map[string][]string{
 		"allkeys-lru":  {"--maxmemory-policy", "allkeys-lru"},
 		"replica of":   {"--replicaof", "127.0.0.1 1"},
@@ -130,26 +135,27 @@ func TestAServerThatMayLoseLeasesIsRefused(t *testing.T) {
 		"password":     {"--requirepass", "secret"},
 	} {
 		server := redistest.Start(t, args...)
-		_, err := node(t, redisnode.Config{Addr: server.Addr}).Connect(t.Context())
+		_, err := nodeAt(t, server.Addr).Connect(t.Context())
 		assertInvalidNode(t, strings.Join(args, " "), err, want)
 	}
 }
 
 func TestAWrongPasswordIsNamedAndNotShown(t *testing.T) {
 	server := redistest.Start(t, "--requirepass", "secret")
-	_, err := node(t, redisnode.Config{Addr: "redis://:secrets@" + server.Addr}).Connect(t.Context())
+	_, err := nodeAt(t, "redis://:secrets@"+server.Addr).Connect(t.Context())
 	assertInvalidNode(t, "a wrong password", err, "password")
 	assertErrorHides(t, "a wrong password", err, "secret")
 
-	conn, err := node(t, redisnode.Config{Addr: "redis://:secret@" + server.Addr + "/3"}).Connect(t.Context())
+	conn, err := nodeAt(t, "redis://:secret@"+server.Addr+"/3").Connect(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	_ = conn.Close()
 }
 
-// rights are what the documentation tells people to allow.
-var rights = strings.Fields("+evalsha +script|load +info +config|get +hget +hmget +hlen +hscan +hset +hdel +unlink +rename +time")
+// documentedRights are the ACL rules that the manual tells people to allow.
+var documentedRights = strings.Fields(
+	"+evalsha +script|load +info +config|get +hget +hmget +hlen +hscan +hset +hdel +unlink +rename +time")
 
 func TestAMissingRightIsNamed(t *testing.T) {
 	server := redistest.Start(t)
@@ -159,13 +165,13 @@ func TestAMissingRightIsNamed(t *testing.T) {
 		for _, right := range rights {
 			command = append(command, right)
 		}
-		if err := admin(t, server).Do(t.Context(), command...).Err(); err != nil {
+		if err := adminClient(t, server).Do(t.Context(), command...).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	n := node(t, redisnode.Config{Addr: "redis://permitd:pw@" + server.Addr})
-	for i, right := range rights {
-		allow(slices.Delete(slices.Clone(rights), i, i+1))
+	n := nodeAt(t, "redis://permitd:pw@"+server.Addr)
+	for i, right := range documentedRights {
+		allow(slices.Delete(slices.Clone(documentedRights), i, i+1))
 		conn, err := n.Connect(t.Context())
 		optional := right == "+config|get" // It only shows whether the node is durable.
 		switch {
@@ -178,21 +184,21 @@ func TestAMissingRightIsNamed(t *testing.T) {
 		}
 	}
 
-	allow(rights)
-	conn, p, last := filled(t, n)
+	allow(documentedRights)
+	conn, vote, last := connectAndLoad(t, n)
 	next := quorum.Last{Term: 1, Number: 2}
 	write := func() error {
-		return conn.Write(t.Context(), p, last, next, []quorum.Entry{{Key: "a", Value: "1"}, {Key: "b", Value: ""}})
+		return conn.Write(t.Context(), vote, last, next, []quorum.Entry{{Key: "a", Value: "1"}, {Key: "b", Value: ""}})
 	}
 	if err := write(); err != nil {
 		t.Errorf("with all rights: %v", err)
 	}
-	if _, _, _, err := conn.Read(t.Context(), p, "", false); err != nil {
+	if _, _, _, err := conn.Read(t.Context(), vote, "", false /* check only */); err != nil {
 		t.Errorf("with all rights: %v", err)
 	}
 
-	// A right that is taken away later leaves no write half-done.
-	allow(slices.DeleteFunc(slices.Clone(rights), func(right string) bool { return right == "+hset" }))
+	// A right is taken away later. The write then changes nothing, since the key b that it deletes does not exist.
+	allow(slices.DeleteFunc(slices.Clone(documentedRights), func(right string) bool { return right == "+hset" }))
 	last, next = next, quorum.Last{Term: 1, Number: 3}
 	if err := write(); !errors.Is(err, quorum.ErrInvalidNode) {
 		t.Errorf("without +hset: %v, want ErrInvalidNode", err)
@@ -212,7 +218,7 @@ func TestErrorsOfRedisSayWhatToDoAndNothingIsHalfDone(t *testing.T) {
 			fault:        []any{"REPLICAOF", "127.0.0.1", "1"},
 			fix:          []any{"REPLICAOF", "NO", "ONE"},
 			wantText:     "permitd needs masters",
-			wantAfterFix: quorum.ErrRefused, // What it has may be another server's now.
+			wantAfterFix: quorum.ErrRefused, // Its data may now come from another server.
 		},
 		"it lacks replicas": {
 			fault:    []any{"CONFIG", "SET", "min-replicas-to-write", "1"},
@@ -227,21 +233,21 @@ func TestErrorsOfRedisSayWhatToDoAndNothingIsHalfDone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := redistest.Start(t)
-			n := node(t, redisnode.Config{Addr: server.Addr})
-			conn, p, last := filled(t, n)
+			n := nodeAt(t, server.Addr)
+			conn, vote, last := connectAndLoad(t, n)
 			next := quorum.Last{Term: 1, Number: 2}
 			batch := []quorum.Entry{{Key: "a", Value: "1"}, {Key: "b", Value: "1"}}
 
-			testenv.NoError(t, admin(t, server).Do(t.Context(), test.fault...).Err())
-			err := conn.Write(t.Context(), p, last, next, batch)
+			testenv.NoError(t, adminClient(t, server).Do(t.Context(), test.fault...).Err())
+			err := conn.Write(t.Context(), vote, last, next, batch)
 			assertErrorContains(t, "a write during the fault", err, test.wantText)
 
-			testenv.NoError(t, admin(t, server).Do(t.Context(), test.fix...).Err())
+			testenv.NoError(t, adminClient(t, server).Do(t.Context(), test.fix...).Err())
 			again := connect(t, n)
 			if got := mustRecord(t, again).Last; got != last {
 				t.Errorf("after the fix, the last batch is %v, want %v", got, last)
 			}
-			err = again.Write(t.Context(), p, last, next, batch)
+			err = again.Write(t.Context(), vote, last, next, batch)
 			if !errors.Is(err, test.wantAfterFix) {
 				t.Errorf("a write after the fix got the error %v, want %v", err, test.wantAfterFix)
 			}
@@ -251,26 +257,27 @@ func TestErrorsOfRedisSayWhatToDoAndNothingIsHalfDone(t *testing.T) {
 
 func TestAFullDiskIsNamed(t *testing.T) {
 	server := redistest.Start(t, "--save", "3600 1")
-	conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-	client := admin(t, server)
-	if err := os.RemoveAll(server.Dir); err != nil { // as bad as a full disk
+	conn, vote, last := connectAndLoad(t, nodeAt(t, server.Addr))
+	client := adminClient(t, server)
+	if err := os.RemoveAll(server.Dir); err != nil { // Saves now fail, as on a full disk.
 		t.Fatal(err)
 	}
-	_ = client.BgSave(t.Context()) // fails in the background
+	_ = client.BgSave(t.Context()) // The save fails in the background.
 	awaitInfo(t, client, "rdb_last_bgsave_status:err")
-	err := conn.Write(t.Context(), p, last, quorum.Last{Term: 1, Number: 2}, []quorum.Entry{{Key: "a", Value: "1"}})
+	err := conn.Write(t.Context(), vote, last, quorum.Last{Term: 1, Number: 2}, []quorum.Entry{{Key: "a", Value: "1"}})
 	if err == nil || !strings.Contains(err.Error(), "the disk may be full") {
 		t.Errorf("Write after a failed save: %v, want an error with 'the disk may be full'", err)
 	}
 }
 
+// A backup connects as a Redis replica, which gives the server a new master_replid. That is no loss of data.
 func TestABackupIsNoLossOfMemory(t *testing.T) {
 	server := redistest.Start(t)
-	n := node(t, redisnode.Config{Addr: server.Addr})
-	conn, _, _ := filled(t, n)
+	n := nodeAt(t, server.Addr)
+	conn, _, _ := connectAndLoad(t, n)
 	host, port, _ := strings.Cut(server.Addr, ":")
 	backup := redistest.Start(t, "--replicaof", host+" "+port, "--repl-diskless-load", "swapdb")
-	awaitInfo(t, admin(t, backup), "master_link_status:up")
+	awaitInfo(t, adminClient(t, backup), "master_link_status:up")
 	again, err := n.Connect(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -283,27 +290,29 @@ func TestABackupIsNoLossOfMemory(t *testing.T) {
 	}
 }
 
-// The server takes a new master_replid between the two connections, while it has no promise from which they could take
-// one name for its run.
+// A backup gives the server a new master_replid between the two connections, so they disagree on its incarnation. The
+// follower then sends a report, which is meant for a node that has lost data. If the node took it, the node would count
+// as having lost data for the leader too.
 func TestAReportOnAnOlderConnectionLeavesANodeThatRemembersAlone(t *testing.T) {
 	server := redistest.Start(t)
-	n := node(t, redisnode.Config{Addr: server.Addr})
+	n := nodeAt(t, server.Addr)
 	follower, err := n.Connect(t.Context())
 	testenv.NoError(t, err)
 	defer func() { _ = follower.Close() }()
 	host, port, _ := strings.Cut(server.Addr, ":")
 	backup := redistest.Start(t, "--replicaof", host+" "+port, "--repl-diskless-load", "swapdb")
-	awaitInfo(t, admin(t, backup), "master_link_status:up")
-	leader, _, _ := filled(t, n)
-	testenv.NoError(t, follower.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: true}, false))
+	awaitInfo(t, adminClient(t, backup), "master_link_status:up")
+	leader, _, _ := connectAndLoad(t, n)
+	testenv.NoError(t, follower.(quorum.Reporter).Report(t.Context(), quorum.Report{Seen: true}, false /* durable */))
 	if record, err := leader.Record(t.Context()); err != nil || !record.Remembers {
 		t.Errorf("Record = %+v, %v; want a node that remembers", record, err)
 	}
 }
 
+// A silent reconnect would hide the restart, in which the server may have lost data.
 func TestAConnectionThatBrokeStaysBroken(t *testing.T) {
 	server := redistest.Start(t)
-	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+	conn, _, _ := connectAndLoad(t, nodeAt(t, server.Addr))
 	server.Restart()
 	for range 3 {
 		if record, err := conn.Record(t.Context()); err == nil {
@@ -314,8 +323,8 @@ func TestAConnectionThatBrokeStaysBroken(t *testing.T) {
 
 func TestASilentServerIsLeftWhenTheContextEnds(t *testing.T) {
 	server := redistest.Start(t)
-	n := node(t, redisnode.Config{Addr: server.Addr})
-	conn, _, _ := filled(t, n)
+	n := nodeAt(t, server.Addr)
+	conn, _, _ := connectAndLoad(t, n)
 	server.Pause()
 	defer server.Resume()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -332,11 +341,11 @@ func TestASilentServerIsLeftWhenTheContextEnds(t *testing.T) {
 
 func TestAppendfsyncThatChangesEndsTheConnection(t *testing.T) {
 	server := redistest.Start(t, "--appendonly", "yes", "--appendfsync", "always")
-	conn, _, _ := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
+	conn, _, _ := connectAndLoad(t, nodeAt(t, server.Addr))
 	if record, err := conn.Record(t.Context()); err != nil || !record.Durable {
 		t.Fatalf("Record = %+v, %v; want a durable node", record, err)
 	}
-	if err := admin(t, server).ConfigSet(t.Context(), "appendfsync", "everysec").Err(); err != nil {
+	if err := adminClient(t, server).ConfigSet(t.Context(), "appendfsync", "everysec").Err(); err != nil {
 		t.Fatal(err)
 	}
 	if record, err := conn.Record(t.Context()); err == nil {
@@ -346,15 +355,15 @@ func TestAppendfsyncThatChangesEndsTheConnection(t *testing.T) {
 
 func TestTheStateIsATable(t *testing.T) {
 	server := redistest.Start(t)
-	filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-	if encoding := admin(t, server).ObjectEncoding(t.Context(), "permitd:state").Val(); encoding != "hashtable" {
+	connectAndLoad(t, nodeAt(t, server.Addr))
+	if encoding := adminClient(t, server).ObjectEncoding(t.Context(), "permitd:state").Val(); encoding != "hashtable" {
 		t.Errorf("it is a %s, which is slow to change; want a hashtable", encoding)
 	}
 }
 
 func TestACertificateMustBeSignedByTheGivenCA(t *testing.T) {
 	server := redistest.Start(t)
-	web := httptest.NewTLSServer(nil) // has a certificate
+	web := httptest.NewTLSServer(nil) // It is started only for its certificate.
 	defer web.Close()
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: web.TLS.Certificates})
 	if err != nil {
@@ -368,10 +377,10 @@ func TestACertificateMustBeSignedByTheGivenCA(t *testing.T) {
 		t.Fatal(err)
 	}
 	addr := "rediss://" + listener.Addr().String()
-	if _, err := node(t, redisnode.Config{Addr: addr}).Connect(t.Context()); err == nil {
+	if _, err := nodeAt(t, addr).Connect(t.Context()); err == nil {
 		t.Error("a certificate that nobody has signed is accepted")
 	}
-	filled(t, node(t, redisnode.Config{Addr: addr, CA: ca}))
+	connectAndLoad(t, newNode(t, redisnode.Config{Addr: addr, CA: ca}))
 }
 
 // forwardConnections passes each connection on to the server at addr, until the listener is closed.
@@ -392,8 +401,8 @@ func forwardConnections(listener net.Listener, addr string) {
 
 func TestABusyServerIsNamed(t *testing.T) {
 	server := redistest.Start(t, "--busy-reply-threshold", "1")
-	conn, p, last := filled(t, node(t, redisnode.Config{Addr: server.Addr}))
-	client := admin(t, server)
+	conn, vote, last := connectAndLoad(t, nodeAt(t, server.Addr))
+	client := adminClient(t, server)
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() { _ = client.Eval(context.Background(), "while true do end", nil).Err() })
@@ -401,7 +410,7 @@ func TestABusyServerIsNamed(t *testing.T) {
 	var err error
 	testenv.Await(t, "a write fails", func() (quorum.Last, bool) {
 		next := quorum.Last{Term: last.Term, Number: last.Number + 1}
-		err = conn.Write(t.Context(), p, last, next, nil)
+		err = conn.Write(t.Context(), vote, last, next, nil)
 		last = next
 		return last, err != nil
 	})
