@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
@@ -81,7 +82,8 @@ func TestAReplicaWithoutTheSecretSignsNothingAndJudgesNothing(t *testing.T) {
 		if !e.SecretMayBeOld() {
 			t.Error("SecretMayBeOld is false, want true")
 		}
-		wire.Set(nil) // No request may wait for the leader that is elected next.
+		synctest.Wait() // The replica now hangs in a call of the node, so no election can overtake the requests below.
+		wire.Set(nil)   // No request may wait for the leader that is elected next.
 		if _, err := e.Renew(t.Context(), "", leaseString("", "id"), 0); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("Renew: got %v, want ErrNoLeader", err)
 		}

@@ -1,0 +1,158 @@
+package engine
+
+import (
+	"errors"
+	"io"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// A replica starts while its node is down. A client retries after ErrNoLeader, but not after ErrUpgradeRequired.
+func TestAConsumeBeforeTheFormatIsKnownCanBeRetried(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		wire, nodes := newWiredNode()
+		wire.Set(quorumtest.Silence)
+		e, err := Open(Config{Nodes: nodes, Now: newTestClock()})
+		testenv.NoError(t, err)
+		defer e.Close()
+
+		requestLease(e, consume("api", 1), false).expectFailure(t, ErrNoLeader)
+	})
+}
+
+// A consume holds no permit, so its caller must get nothing that says otherwise.
+func TestAConsumeGetsNoLeaseStringAndNoValidity(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		declareQuota(t, e)
+
+		got := requestLease(e, consume("api", 1), false).awaitGrant(t)
+
+		if got.Secret != "" || got.Validity != 0 {
+			t.Errorf("got the lease string %q and the validity %v, want neither", got.Secret, got.Validity)
+		}
+	})
+}
+
+// An empty ID would match a request that was made without a Call, and take back the permit of a working holder.
+func TestACancelWithoutTheIDOfACallIsRefused(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		cancelled := make(chan error, 1)
+
+		open(t, Config{}).CancelCall(Holder{}, "worker-1", "", func(err error) { cancelled <- err })
+
+		if err := <-cancelled; !errors.Is(err, semaphore.ErrInvalid) {
+			t.Errorf("got %v, want ErrInvalid", err)
+		}
+	})
+}
+
+// A leader that has lost its nodes still reports places in line, but can grant nothing.
+func TestAPlaceInLineDoesNotCountAsContactWithTheLeader(t *testing.T) {
+	c := clients{now: newTestClock()}
+
+	c.handleAnswers([]answer{{N: 1, Waiting: &semaphore.Waiting{}}})
+
+	if c.answered.Load() {
+		t.Error("the place counts as an answer, want it ignored")
+	}
+}
+
+// unwritablePipe is a connection on which each Send fails.
+type unwritablePipe struct{ *pipe }
+
+func (unwritablePipe) Send([]byte) error { return io.ErrShortWrite }
+
+// Commands are resent only on a new connection. If the old one stayed open, a lost release would stay lost.
+func TestAFailedSendEndsTheConnection(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		conn, _ := newPipes()
+		s := newSender(unwritablePipe{conn})
+		defer s.close()
+
+		s.command(command{Ping: true})
+		synctest.Wait()
+
+		select {
+		case <-conn.done:
+		default:
+			t.Error("the connection is open, want it closed")
+		}
+	})
+}
+
+// Without its field keep, this release would free all permits of a holder that still needs one.
+func TestAMessageThatIsOnlyPartlyReadableIsAnError(t *testing.T) {
+	near, far := newPipes()
+	testenv.NoError(t, near.Send([]byte(`[{"n":1,"release":{"keep":"1"}}]`)))
+
+	var commands []command
+	if err := receive(far, &commands); err == nil {
+		t.Errorf("got %+v, want an error", commands)
+	}
+}
+
+// More policies are slow than there are kept workers. No request may be dropped, or wait for another one's policy.
+func TestAllSlowPoliciesRunAtOnce(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		denied := &Error{Kind: "denied_by_policy"}
+		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
+			time.Sleep(time.Second)
+			return a, denied
+		})
+		var last client
+		for range workersKept + 2 {
+			last = requestLease(e, onePermit("db", time.Minute), false)
+		}
+
+		time.Sleep(time.Second)
+
+		if event := last.lastEvent(); !errors.Is(event.Failed, denied) {
+			t.Errorf("got %+v, want the policy's denial", event)
+		}
+	})
+}
+
+// A reconnect brings a renewal forward. If the earlier one stayed scheduled, it would prolong an abandoned lease.
+func TestNoRenewalOfAnAbandonedLeaseIsLeftAfterAReconnect(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		holder := requestLease(e, workerRequest(0), true)
+		holder.awaitGrant(t)
+		e.clients.connect(e.clients.link, e.clients.term)
+
+		holder.Abandon()
+
+		e.clients.mu.Lock()
+		defer e.clients.mu.Unlock()
+		if got := e.clients.renewals.Len(); got != 0 {
+			t.Errorf("got %d scheduled renewals, want none", got)
+		}
+	})
+}
+
+// The first request starts a worker, and the second finds it idle. A second run could decide otherwise.
+func TestAPolicyRunsOnceForEachRequest(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		var runs atomic.Int32
+		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
+			runs.Add(1)
+			return a, nil
+		})
+
+		for range 2 {
+			requestLease(e, onePermit("db", 0), false).awaitGrant(t)
+			synctest.Wait()
+		}
+
+		if got := runs.Load(); got != 2 {
+			t.Errorf("got %d runs, want 2", got)
+		}
+	})
+}

@@ -1,0 +1,182 @@
+package engine
+
+import (
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// In each of these tests, something changes between two steps of an operation.
+
+// A lease expires while the leader is busy, and its permit is due to a waiter. A delete would break the waiter's new
+// lease, so the Guard must be asked about that one.
+func TestTheGuardOfADeleteSeesALeaseThatIsGrantedInTheSameRound(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		request := mutexRequest("db", 0)
+		request.TTL = time.Second
+		expiring := requestLease(e, request, false).awaitGrant(t)
+		requestLease(e, mutexRequest("db", time.Hour), false)
+		leaderOf(e).push(inboxItem{step: func(time.Duration) { time.Sleep(2 * request.TTL) }})
+		synctest.Wait()
+		forbidden := errors.New("forbidden")
+
+		err := e.DeleteIf(t.Context(), "db", Condition{}, true, func(l *semaphore.Lease) error {
+			if l.ID == expiring.ID {
+				return nil
+			}
+			return forbidden
+		})
+
+		if !errors.Is(err, forbidden) {
+			t.Errorf("got %v, want the guard's error", err)
+		}
+	})
+}
+
+// A follower dies while the policy of its request runs. Nobody would release that request's permit.
+func TestARequestWhoseReplicaLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
+			time.Sleep(time.Second)
+			return a, nil
+		})
+		follower := &peer{replica: "b", send: func([]answer) {}, disconnect: func() {}}
+		leaderOf(e).addPeer(follower)
+		request := onePermit("db", time.Minute)
+		request.ID = newID()
+		leaderOf(e).enqueue(follower, command{N: 1, Acquire: &request})
+
+		leaderOf(e).removePeer(follower)
+		time.Sleep(2 * time.Second)
+
+		assertFree(t, e, "db")
+	})
+}
+
+// A lease has moved to another replica, and is revoked there. The old replica has missed the move. If its request took
+// over the lease from the notice, it could release the permit while the new holder still works.
+func TestARevocationForALaterAttachmentIsIgnored(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		old := requestLease(e, mutexRequest("db", 0), true)
+		moved := old.awaitGrant(t).Lease
+		moved.Attach++
+		moved.Revoked = true
+
+		e.clients.handleAnswers([]answer{{Revoked: &moved}})
+
+		if event := old.lastEvent(); event.Revoked != nil {
+			t.Errorf("got %+v, want no event", event)
+		}
+	})
+}
+
+// A revoked lease is no longer renewed, and is broken while its replica hears nothing. Its permit is free from then
+// on, so the replica must ask about the lease when it reconnects.
+func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsReplicaMissed(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		request := mutexRequest("db", 0)
+		request.TTL = 3 * renewAllWithin
+		holder := requestLease(e, request, true)
+		lease := holder.awaitGrant(t)
+		testenv.NoError(t, errorOf(e.Revoke(t.Context(), "db", lease.ID, "")))
+		time.Sleep(request.TTL / 2) // The last scheduled renewal passes.
+		l := leaderOf(e)
+		deaf := &peer{replica: "deaf", send: func([]answer) {}, disconnect: func() {}}
+		l.addPeer(deaf)
+		l.push(inboxItem{step: func(time.Duration) { l.renewers[lease.ID] = deaf }})
+		testenv.NoError(t, errorOf(e.Break(t.Context(), "db", lease.ID, "")))
+
+		e.clients.connect(e.clients.link, e.clients.term)
+		time.Sleep(renewAllWithin)
+
+		if event := holder.lastEvent(); event.Lost != semaphore.EndBroken {
+			t.Errorf("got %+v, want the lease broken", event)
+		}
+	})
+}
+
+// A holder reconnects, and is then superseded. It must keep its permit until it has stopped, which a break would not
+// wait for.
+func TestAnAttachedHolderThatIsSupersededGetsTimeToStop(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		request := mutexRequest("db", time.Minute)
+		request.Supersede = "deploy"
+		request.SupersedeHolders = true
+		holder := attachAs(e, requestLease(e, request, true).awaitGrant(t).Secret, Call{})
+		holder.awaitGrant(t)
+		time.Sleep(time.Second)
+
+		requestLease(e, request, true)
+
+		if event := holder.lastEvent(); event.Revoked == nil {
+			t.Errorf("got %+v, want the lease revoked", event)
+		}
+	})
+}
+
+// A release fails in an outage, and takes effect afterwards. A second answer could block the engine, because the
+// caller has gone.
+func TestAReleaseThatOutlastsAnOutageIsAnsweredOnce(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		toLeader := e.clients.link
+		connectRecorder(e)
+		var answers atomic.Int32
+		e.ReleaseCallThen("db", lease.Secret, "", 0, Usage{}, func(Released, error) { answers.Add(1) })
+		time.Sleep(noLeaderTimeout + 2*time.Second)
+
+		e.clients.connect(toLeader, e.clients.term)
+		synctest.Wait()
+
+		if got := answers.Load(); got != 1 {
+			t.Errorf("got %d answers, want 1", got)
+		}
+	})
+}
+
+// The secret is replaced while a signature is compared with the old one. That signature may be of the new secret, and
+// must not be refused for good.
+func TestAKeyringThatWasReadBeforeARotationIsOutdated(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		before := e.keyring()
+
+		testenv.NoError(t, e.RotateSecret(t.Context()))
+
+		if old, present := e.mayBeOutdated(before), e.mayBeOutdated(e.keyring()); !old || present {
+			t.Errorf("got %t for the old keyring and %t for the present one, want true and false", old, present)
+		}
+	})
+}
+
+// The reign ends while FinishUpgrade waits for the other replicas. The operator must be sent to the next leader.
+func TestAnUpgradeFailsIfTheReignEndsFirst(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		node := quorum.NewMemory("memory")
+		conn, err := node.Connect(t.Context())
+		testenv.NoError(t, err)
+		_, err = conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 3"})
+		testenv.NoError(t, err)
+		e := open(t, Config{Nodes: []Node{node}})
+		finished := make(chan error, 1)
+		go func() { finished <- e.FinishUpgrade(t.Context()) }()
+		synctest.Wait()
+
+		e.Close()
+
+		if err := <-finished; !errors.Is(err, ErrNotLeader) {
+			t.Errorf("got %v, want ErrNotLeader", err)
+		}
+	})
+}
