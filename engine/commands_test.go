@@ -22,7 +22,7 @@ func TestAConsumeBeforeTheFormatIsKnownCanBeRetried(t *testing.T) {
 		testenv.NoError(t, err)
 		defer e.Close()
 
-		requestLease(e, consume("api", 1), false).expectFailure(t, ErrNoLeader)
+		requestLease(e, consumeRequest("api", 1), false).expectFailure(t, ErrNoLeader)
 	})
 }
 
@@ -32,7 +32,7 @@ func TestAConsumeGetsNoLeaseStringAndNoValidity(t *testing.T) {
 		e := open(t, Config{})
 		declareQuota(t, e)
 
-		got := requestLease(e, consume("api", 1), false).awaitGrant(t)
+		got := requestLease(e, consumeRequest("api", 1), false).awaitGrant(t)
 
 		if got.Secret != "" || got.Validity != 0 {
 			t.Errorf("got the lease string %q and the validity %v, want neither", got.Secret, got.Validity)

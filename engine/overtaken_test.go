@@ -131,7 +131,7 @@ func TestAReleaseThatOutlastsAnOutageIsAnsweredOnce(t *testing.T) {
 		e := open(t, Config{})
 		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
 		toLeader := e.clients.link
-		connectRecorder(e)
+		connectFakeLeader(e)
 		var answers atomic.Int32
 		e.ReleaseCallThen("db", lease.Secret, "", 0, Usage{}, func(Released, error) { answers.Add(1) })
 		time.Sleep(noLeaderTimeout + 2*time.Second)
