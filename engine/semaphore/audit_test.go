@@ -13,11 +13,12 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// A State keeps its queues and its records up to date step by step, through the calls in the table in serve.go. The
-// audit finds a forgotten call: it makes all of them for everything, and that must change nothing.
+// A State updates its queues and records incrementally: each change must call methods such as markPending or
+// markLeaseDirty (see the table in serve.go). A forgotten call leaves a waiter asleep, or a record stale. The audit
+// finds that: it calls all these methods for all semaphores and leases, which must change nothing.
 
-// fillerPrefix begins the names of semaphores that only make a sweep take several slices. No call uses them, so the
-// audit skips them.
+// fillerPrefix begins the names of semaphores that only prolong a sweep, which applies a changed template to sliceMax
+// semaphores at a time. No request uses them, so the audit skips them.
 const fillerPrefix = "filler"
 
 // takeAudited is Take for tests. It applies the changes to records, audits the state, and returns the events.
@@ -50,8 +51,8 @@ func nextLeader(t testing.TB, old *State, now time.Duration, records map[string]
 	return s
 }
 
-// wallClock returns the wall clock at now, as SetTime has passed it to a state. Seen from long ago, its stored date
-// lies ahead by an exact time.
+// wallClock returns the wall clock of s at now. State has no getter for it, but CalendarAhead returns how far the
+// stored date is ahead of the wall clock. That result is never negative, so wallClock asks for a time long ago.
 func wallClock(s *State, now time.Duration, records map[string]string) time.Time {
 	const longAgo = 100 * 365 * 24 * time.Hour
 	date, _ := strconv.ParseInt(records[budget.DateKey], 10, 64) // none: 0
@@ -81,13 +82,12 @@ func audit(s *State, records map[string]string) error {
 	markAllRecords(s, semaphores)
 	changes, events := s.Take()
 	for _, e := range events {
-		return fmt.Errorf("recomputing the queues tells %q that it %s", e.ID, verdict(e))
+		return fmt.Errorf("recomputing the queues tells %q that it %s", e.ID, describeEvent(e))
 	}
 	return compareRecords(records, changes)
 }
 
-// recomputeQueues makes each call that may wake a waiter, and returns an error if that mends an alarm, a reservation or
-// an order.
+// recomputeQueues makes each call that may wake a waiter, and returns an error if a queue's schedule was stale.
 func recomputeQueues(s *State, semaphores []*semaphore) error {
 	var queued []*semaphore
 	for _, sem := range semaphores {
@@ -133,16 +133,18 @@ func followsOldTemplate(s *State, sem *semaphore) bool {
 	return !sem.declared && sem.generation != s.templates.generation
 }
 
-// hasSlowerRefillElsewhere is the second case: the first request waits for a refill here, with an alarm, and another of
-// its semaphores has become slower since. It moves there when its queue is next served. See RATIONALE.md.
+// hasSlowerRefillElsewhere is the second case: the first request waits for a refill of sem, and another of its
+// semaphores has become slower since. The request moves there when sem is next served. See RATIONALE.md.
 func hasSlowerRefillElsewhere(s *State, sem *semaphore) bool {
 	r := sem.firstCandidate()
 	if r == nil || len(r.semaphores) == 1 || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
 		return false
 	}
 	ready, _ := sem.readyAt(r)
-	elsewhere := s.findBlocker(r)
-	return elsewhere >= 0 && r.semaphores[elsewhere] != sem && s.shortage(sem, r) != "" && (ready <= s.now || ready == Never || scheduleOf(sem).alarm <= ready)
+	blocker := s.findBlocker(r)
+	blockedElsewhere := blocker >= 0 && r.semaphores[blocker] != sem
+	needsNoAlarm := ready <= s.now || ready == Never
+	return blockedElsewhere && s.shortage(sem, r) != "" && (needsNoAlarm || scheduleOf(sem).alarm <= ready)
 }
 
 // isNoLongerShort is the third case: refills have ended the shortage of a budget, which changes the order of the
@@ -153,21 +155,23 @@ func isNoLongerShort(s *State, sem *semaphore) bool {
 	}
 	tags, pending := sem.shares.tags, sem.pending
 	defer func() { sem.shares.tags, sem.pending = tags, pending }()
-	sem.shares.scarce, sem.pending = maps.Clone(tags.scarce), true // so that the review leaves no trace
+	sem.shares.scarce, sem.pending = maps.Clone(tags.scarce), true // chooseShareOrder must leave no trace.
 	s.chooseShareOrder(sem)
 	return !sem.shares.budgetShort
 }
 
-// awaitsOtherBundle reports whether a subqueue is up to date, but would join or leave a bundle with its next change.
+// awaitsOtherBundle reports whether a subqueue is up to date, but updating it would move it into or out of a bundle,
+// which is a group of subqueues that compete as one (bundle.go).
 func awaitsOtherBundle(l *subqueue) bool {
 	head, _ := l.Min()
-	return l.share == nil && head == cmp.Or(l.bundled, l.candidate.head) && bundleName(head.r) != cmp.Or(l.bundle, &bundle{}).name
+	upToDate := head == cmp.Or(l.bundled, l.candidate.head)
+	return l.share == nil && upToDate && bundleName(head.r) != cmp.Or(l.bundle, &bundle{}).name
 }
 
 // schedule is what a queue has decided about the future.
 type schedule struct {
-	candidates   []string // in order
-	reservations int      // on the semaphore
+	candidates   []string // These are the IDs of the waiters that compete for the next grant, in order.
+	reservations int      // This counts what is set aside for waiters (reservation.go).
 	alarm        time.Duration
 }
 
@@ -205,6 +209,7 @@ func markAllRecords(s *State, semaphores []*semaphore) {
 	markAllBalances(s)
 }
 
+// markAllBalances has the next Take write each balance of the ledger, by handing it to the ledger again.
 func markAllBalances(s *State) {
 	for key, b := range s.ledger.Range("", "") {
 		s.ledger.Adopt(key, b.User(), b)
@@ -231,7 +236,7 @@ func compareRecords(stored map[string]string, written []Change) error {
 	return nil
 }
 
-// sameRecord ignores the one field that depends on when a record is written: by when the long waiters had arrived.
+// sameRecord compares two records, but ignores Waiters.Through, which depends on when a record is written.
 func sameRecord(key, stored, fresh string) bool {
 	if stored == fresh || !strings.HasPrefix(key, usagePrefix) {
 		return stored == fresh

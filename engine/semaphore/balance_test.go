@@ -11,11 +11,19 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
+// A balance is what is left of the budgets of a share (tenant) or of one name of a template. It must last while its
+// owner is idle and unloaded ("shelved") from memory, or the owner would get its budget twice. A sweep applies edits to
+// sliceMax balances at a time, so tests with 2*sliceMax owners have some that it reaches late, such as owner 99.
+//
+// A workload (workload_test.go) runs clients against a State in virtual time. A client is a tenant, which by default
+// asks for one permit of the semaphore api. rate(amount, per, burst) defines the budget "tokens". w.do runs calls on a
+// State, in the script language of script_test.go, and returns what they print.
+
 // spend consumes a cost, and reports whether that was granted.
 func (w *workload) spend(c client) bool {
 	a := c.request(0)
 	a.Consume = true
-	e := w.answer(a)
+	e := w.acquireNow(a)
 	if e.Failed != nil {
 		w.Fatalf("%+v: %v", c, e.Failed)
 	}
@@ -74,7 +82,7 @@ func forEachOwnerKind(t *testing.T, test func(w *workload, define func(map[strin
 	} {
 		t.Run(kind.name, func(t *testing.T) {
 			w := newWorkload(t)
-			w.state = New(3)
+			w.state = New(3 /* maxCreated */)
 			define := func(budgets map[string]Budget) { w.define("api*", kind.definition(budgets)) }
 			test(w, define, kind.owner)
 		})
@@ -87,7 +95,7 @@ func TestIdleBalancesLastUntilTheyAreFull(t *testing.T) {
 		for i := range 2 * sliceMax {
 			w.spend(owner(i))
 		}
-		e := w.answer(Acquire{Wants: []Want{{Semaphore: "lock", Permits: 1}}, Limit: 1})
+		e := w.acquireNow(Acquire{Wants: []Want{{Semaphore: "lock", Permits: 1}}, Limit: 1})
 		if e.Granted == nil {
 			w.Errorf("an unrelated lock got %v, want a grant", e.Failed)
 		}
@@ -120,7 +128,7 @@ func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 		w.state.EmptyBudgets()
 		w.failover()
 		w.checkBalance(owner(1), 0)
-		w.checkBalance(owner(1000), 0)
+		w.checkBalance(owner(1000), 0) // Even an unknown owner may have had grants that were lost.
 		if _, err := w.state.RefillTemplate(w.now, "api*", Refill{}); err != nil {
 			w.Fatal(err)
 		}
@@ -138,6 +146,7 @@ func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 	})
 }
 
+// Two names have spent 60 of 1,000 tokens, and the first is unloaded. A new ShareBy must give both full balances.
 func TestAnotherShareByResetsTheSharesOfUnloadedNames(t *testing.T) {
 	t.Parallel()
 	sharedBy := func(attribute string) Definition {
@@ -155,7 +164,7 @@ func TestAnotherShareByResetsTheSharesOfUnloadedNames(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorkload(t)
-			w.state = New(3)
+			w.state = New(3 /* maxCreated */)
 			w.define("*", sharedBy("user"))
 			w.define("api/*", sharedBy("tenant"))
 			// The tenant and the user of these clients have the same name, which is "".
@@ -179,7 +188,7 @@ func TestIdleQuotasAreFullInTheNextWindow(t *testing.T) {
 		w.run(23 * time.Hour)
 		w.failover()
 		w.checkBalance(owner(0), 40)
-		w.checkAdvice(owner(1))
+		w.checkWaitEstimate(owner(1)) // This lets a day pass.
 		w.checkBalance(owner(0), 100)
 	})
 }
@@ -202,12 +211,12 @@ func TestARefusalBlamesALossOfDataUntilTheRefill(t *testing.T) {
 	w, c := newWorkload(t), client{cost: 5}
 	w.state.EmptyBudgets()
 	w.define("api", Definition{Limits: &Limits{Budgets: map[string]Budget{"tokens": {Amount: 5, Window: "day"}}}})
-	before := w.answer(c.request(0)).Refused.Obstacle
+	before := w.acquireNow(c.request(0)).Refused.Obstacle
 	if _, err := w.state.Refill(w.now, "api", Refill{}); err != nil {
 		t.Fatal(err)
 	}
 	w.spend(c)
-	after := w.answer(c.request(0)).Refused.Obstacle
+	after := w.acquireNow(c.request(0)).Refused.Obstacle
 	if !before.Lost || after.Lost {
 		t.Errorf("the obstacle is %+v and then %+v, want Lost only in the first", before, after)
 	}
@@ -218,7 +227,7 @@ func TestOfTwoEmptyBudgetsWithOneNameTheSlowerIsReported(t *testing.T) {
 	w := newWorkload(t)
 	w.define("api", Definition{Limits: &Limits{Budgets: rate(1, time.Second, 0)}})
 	w.define("tenant", Definition{Limits: &Limits{Budgets: rate(1, time.Hour, 0)}})
-	got := w.answer(client{semaphores: []string{"api", "tenant"}, cost: 1}.request(0)).Granted.Report.Budgets
+	got := w.acquireNow(client{semaphores: []string{"api", "tenant"}, cost: 1}.request(0)).Granted.Report.Budgets
 	if len(got) != 1 || got[0].Refill != time.Hour {
 		t.Errorf("the grant reports the budgets %+v, want only the one that refills in 1h", got)
 	}
@@ -232,7 +241,7 @@ func TestBalancesCountAsMemory(t *testing.T) {
 		for i := range 300 {
 			a := owner(i).request(0)
 			a.Consume = true
-			e := w.answer(a)
+			e := w.acquireNow(a)
 			if e.Failed != nil {
 				if !errors.Is(e.Failed, ErrOverloaded) {
 					w.Errorf("balance %d got %v, want ErrOverloaded", i, e.Failed)
@@ -247,6 +256,7 @@ func TestBalancesCountAsMemory(t *testing.T) {
 	})
 }
 
+// The names beyond idleMany are unloaded after idleKept.
 func TestManyIdleNamesAreShelvedAndCanStillBeRead(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
@@ -312,9 +322,10 @@ func TestAFloodOfNamesIsShelvedAtOnce(t *testing.T) {
 	w.checkBalance(client{semaphores: []string{"0"}}, 40)
 }
 
+// Format 3 cannot unload a name that has spent tokens. So a, b and c use up the three names that may be created.
 func TestFormat3StoresNoBalancesAndNoSupersededRequests(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "format 3", "template * limit=1 rate=1/24h", "a: acquire a", "b: acquire b", "c: acquire c", "after 2h")
 	got := w.do(t, "d: acquire d",
 		"old: acquire a wait=1h supersede=g key=old", "new: acquire a wait=1h supersede=g")
@@ -328,7 +339,7 @@ func TestFormat3StoresNoBalancesAndNoSupersededRequests(t *testing.T) {
 
 func TestAGrantWritesOnlyTheBalanceOfItsShare(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put api share_by=tenant share_rate=9/1h", "a: acquire api tenant=a", "b: acquire api tenant=b")
 	a := client{name: "b", cost: 1}.request(0)
 	a.ID = "c"
@@ -338,7 +349,7 @@ func TestAGrantWritesOnlyTheBalanceOfItsShare(t *testing.T) {
 	for _, c := range changes {
 		keys = append(keys, c.Key)
 	}
-	want := "l/c b/api\tb fence"
+	want := "l/c b/api\tb fence" // These are the lease c, the balance of api's tenant b, and the last fence.
 	if got := strings.Join(keys, " "); got != want {
 		t.Errorf("the keys %q were written, want %q", got, want)
 	}
@@ -346,7 +357,7 @@ func TestAGrantWritesOnlyTheBalanceOfItsShare(t *testing.T) {
 
 func TestAConsumeWithoutAKeyLeavesOnlyTheBalance(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put api quota=1000/day", "first: consume api")
 	records, memory := len(w.records), w.memory.Used()
 	for i := range 100 {
@@ -367,7 +378,7 @@ func (w *workload) spendUntilRefused(owner func(int) client) *Error {
 	for i := range 1000 {
 		a := owner(i).request(0)
 		a.Consume = true
-		e := w.answer(a)
+		e := w.acquireNow(a)
 		if e.Failed != nil {
 			return e.Failed
 		}
@@ -378,6 +389,7 @@ func (w *workload) spendUntilRefused(owner func(int) client) *Error {
 
 var monthly = map[string]Budget{"tokens": {Amount: 1000, Window: "month"}}
 
+// A caller makes up tenants or names until their balances fill the memory. Known owners must still be served.
 func TestInventedOwnersOfBalancesKeepOnlyNewOnesOut(t *testing.T) {
 	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		w.state.LimitMemory(100_000)
@@ -394,7 +406,7 @@ func TestInventedOwnersOfBalancesKeepOnlyNewOnesOut(t *testing.T) {
 			w.Errorf("the refusal is %q, want no advice to release, which frees no balance", refusal)
 		}
 		w.checkBalance(owner(0), 940)
-		e := w.answer(client{semaphores: []string{"db"}}.request(0))
+		e := w.acquireNow(client{semaphores: []string{"db"}}.request(0))
 		if e.Granted == nil {
 			w.Errorf("another semaphore got %v, want a grant", e.Failed)
 		}
@@ -414,19 +426,20 @@ func TestKnownOwnersAreServedByALeaderThatLoadsTooManyBalances(t *testing.T) {
 			w.spend(owner(i))
 		}
 		w.deliver()
-		w.state = New(3)
+		w.state = New(3 /* maxCreated */)
 		w.state.LimitMemory(100_000)
 		if err := w.state.Load(w.now, 0, w.records); err != nil {
 			w.Fatal(err)
 		}
 		w.checkBalance(owner(0), 940)
-		e := w.answer(owner(5000).request(0))
+		e := w.acquireNow(owner(5000).request(0))
 		if !errors.Is(e.Failed, ErrOverloaded) {
 			w.Errorf("a new owner got %+v, want ErrOverloaded", e)
 		}
 	})
 }
 
+// Balances fill the memory, so new tenants are refused. The definition names acme and beta, which must still get in.
 func TestAShareThatTheDefinitionNamesIsNeverNew(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
@@ -462,7 +475,7 @@ func TestAQuotaCountsAsEmptiedUntilItsNextWindow(t *testing.T) {
 	})
 }
 
-// A full budget pays a cost until it is spent. The next caller's wait is compared with arithmetic that cannot overflow.
+// Rates, periods and costs at their bounds must not overflow. The expected wait is computed with big integers.
 func TestExtremeRatesAndCostsAreRefusedForTheirBudgetWithTheRightWait(t *testing.T) {
 	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		amounts, owners := []int64{1, 10_000, AmountMax}, 0
@@ -494,7 +507,7 @@ func (w *workload) checkExtreme(c client, b Budget, cost int64) {
 	w.spend(c)
 	c.cost = cost
 	for _, when := range []string{"before", "after"} {
-		refusal := w.answer(c.request(0)).Refused
+		refusal := w.acquireNow(c.request(0)).Refused
 		situation := fmt.Sprintf("%+v at a cost of %d, %s a failover", b, cost, when)
 		if refusal == nil {
 			w.Fatalf("%s: got no refusal, want one", situation)
@@ -518,7 +531,7 @@ func TestTheFastestRateIsFullAgainAfterAFailover(t *testing.T) {
 		w.spend(owner(0))
 		w.failover()
 		w.run(budget.PrepayMax + time.Millisecond)
-		left := w.answer(owner(0).request(0)).Granted.Report.Budgets[0].Balance
+		left := w.acquireNow(owner(0).request(0)).Granted.Report.Budgets[0].Balance
 		if want := AmountMax - owner(0).cost; left != want {
 			w.Errorf("%d tokens are left, want %d", left, want)
 		}

@@ -6,21 +6,24 @@ import (
 	"time"
 )
 
-// BenchmarkAcquireRelease is what the leader does for a lone job, with the records: the throughput of a cluster.
+// BenchmarkAcquireRelease measures an uncontended acquire and release, including the encoding of their records.
 func BenchmarkAcquireRelease(b *testing.B) {
 	for _, held := range []int{0, 100_000} {
 		b.Run(strconv.Itoa(held)+"Held", func(b *testing.B) {
 			s := New(1000)
 			now := time.Duration(0)
 			acquire := func(id string) {
-				s.Acquire(now, Acquire{ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Hour, Limit: LimitMax, Holder: Holder{Name: "anna", Address: "10.0.0.1:4711", Via: "http"}})
+				s.Acquire(now, Acquire{
+					ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Hour, Limit: LimitMax,
+					Holder: Holder{Name: "anna", Address: "10.0.0.1:4711", Via: "http"},
+				})
 			}
 			for i := range held {
 				acquire("held" + strconv.Itoa(i))
 			}
 			s.Take()
 			b.ReportAllocs()
-			var ids [50]string // how many the leader takes at once under load
+			var ids [50]string // A busy leader works in batches, so every 50th iteration does the work of all 50.
 			for i := 0; b.Loop(); i++ {
 				now += 20 * time.Microsecond
 				at := i % len(ids)
@@ -43,7 +46,7 @@ func BenchmarkAcquireRelease(b *testing.B) {
 	}
 }
 
-// BenchmarkLine passes one permit on along a line of 100,000, whose end is filled up again.
+// BenchmarkLine passes one permit along a queue of 100,000 waiters. A new waiter joins for each grant.
 func BenchmarkLine(b *testing.B) {
 	s := New(1000)
 	now, next := time.Duration(0), 0
@@ -65,7 +68,7 @@ func BenchmarkLine(b *testing.B) {
 	}
 }
 
-// BenchmarkOlderThan looks for old leases among 100,000 young ones, while all other callers wait for the leader.
+// BenchmarkOlderThan looks for old leases among 100,000 young ones. Such a search blocks the leader's loop.
 func BenchmarkOlderThan(b *testing.B) {
 	s := New(1000)
 	for i := range 100_000 {

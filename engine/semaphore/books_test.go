@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// The model's own books for rates, quotas, share budgets and backoffs. They follow the manual, and share no code with
-// the rules.
+// To judge a grant, the model (model_test.go) must know how many tokens each budget has. So it keeps books of its own,
+// which follow the manual and share no code with the rules. A budget is a rate, which refills steadily, or a quota,
+// which is reset in each calendar window. A top-up is an amount that an operator adds to a balance.
 
-// bounds is a value that the books may not know exactly. For example, they do not know whether a full balance has been
-// dropped.
+// bounds is a value that the books may not know exactly. Say a tenant's rate is full at 10, and its burst becomes 20.
+// The state may have dropped the full balance to save memory, and then starts it at 20. So the bounds are 10 and 20.
 type bounds[T float64 | time.Duration] struct{ least, most T }
 
 // exactly returns the bounds of a number of tokens that is known.
@@ -25,7 +26,7 @@ type account struct {
 	balance   bounds[float64]
 	windowEnd int64 // of a quota, in Unix seconds
 
-	raise bounds[float64] // by top-ups of a quota in its window
+	raise bounds[float64] // raise is what top-ups have added to a quota in its present window.
 	book  *book
 }
 
@@ -38,16 +39,16 @@ type book struct {
 	name         string
 	declared     bool
 	orphaned     bool  // its template was deleted, so it exists only as long as it is busy
-	ownPause     *bool // see State.SetPaused
+	ownPause     *bool // ownPause is nil unless this one name of a template was paused or resumed.
 	accounts     map[accountName]*account
 	backoffUntil bounds[time.Duration]
 
 	// A changed template reaches the name at some instant up to unsweptUntil. It is 0 once that has surely happened.
 	unsweptUntil time.Duration
 
-	mayHavePrepaid bool // under this leader
+	mayHavePrepaid bool // This leader may have stored a rate's tokens as spent in advance. See failOver.
 
-	toppedUp float64 // is the sum of all top-ups of quotas so far
+	toppedUp float64 // toppedUp is the sum of all top-ups of quotas so far.
 }
 
 var (
@@ -62,7 +63,7 @@ func (a *account) window() int64     { return map[string]int64{"hour": 3600, "da
 func (a *account) isQuota() bool     { return a.Window != "" }
 func (a *account) fill()             { a.balance = a.full() }
 
-// full returns up to where refills and refunds go. A quota keeps a higher balance that an ended top-up has left.
+// full returns the balance at which refills and refunds stop. A quota keeps a higher one that an ended top-up has left.
 func (a *account) full() bounds[float64] {
 	if !a.isQuota() {
 		return exactly(a.capacity())
@@ -81,7 +82,7 @@ func (a *account) markUnknown() {
 	a.balance = bounds[float64]{math.Inf(-1), a.capacity() + a.raise.most}
 }
 
-// add changes both bounds, up to what is full and down to the largest debt.
+// add adds least and most to the bounds of the balance, which stay between the largest debt and the full balance.
 func (a *account) add(least, most float64) {
 	changed := func(before, n, full float64) float64 {
 		floor := min(before, -a.debtMax()) // A debt that is larger already stays.
@@ -92,7 +93,7 @@ func (a *account) add(least, most float64) {
 	a.balance.most = changed(a.balance.most, most, full.most)
 }
 
-// topUp enters a top-up, and reports whether the books allow the part of it that the state has added.
+// topUp enters a top-up of amount, and reports whether the books allow added, the part that the state has applied.
 func (a *account) topUp(amount, added int64) bool {
 	asked, n := float64(amount), float64(added)
 	if !a.isQuota() {
@@ -115,8 +116,8 @@ func (a *account) openWindow(date int64) {
 	}
 }
 
-// takeOver carries a balance over to a new budget. A quota keeps what was spent, and anything else its balance.
-func (a *account) takeOver(old *account) {
+// carryOver carries old's balance over to a. Between two quotas the spent amount stays, and otherwise the balance.
+func (a *account) carryOver(old *account) {
 	if old.isQuota() && a.isQuota() {
 		more := float64(a.Amount - old.Amount)
 		a.balance = bounds[float64]{old.balance.least + more, old.balance.most + more}
@@ -133,8 +134,7 @@ func (a *account) takeOver(old *account) {
 	}
 }
 
-// narrowTo reports whether the books allow a balance that the state has shown in whole tokens, and narrows them down to
-// it.
+// narrowTo reports whether the balance that the state shows is within the bounds, and if so narrows the bounds to it.
 func (a *account) narrowTo(status BudgetStatus) bool {
 	shown, raise := float64(status.Balance), float64(status.TopUp)
 	if raise < a.raise.least || raise > a.raise.most {
@@ -165,7 +165,7 @@ func (b *book) define(d Definition, date int64) {
 			a.openWindow(date)
 			sameOwner := tenant == "" || d.ShareBy == b.ShareBy // Another ShareBy makes new shares.
 			if old := b.accounts[name]; old != nil && sameOwner {
-				a.takeOver(old)
+				a.carryOver(old)
 				if old.mayBeFull() && b.mayDrop(name) {
 					a.balance.most = max(a.balance.most, a.capacity())
 				}
@@ -195,7 +195,7 @@ func (b *book) markAccountsUnknown() {
 	}
 }
 
-// failOver loses up to 100 ms of the refill of rates that were consumed without a key.
+// failOver allows for the refill of up to 100 ms that the old leader may have stored as spent in advance.
 func (b *book) failOver() {
 	for _, a := range b.accounts {
 		if b.mayHavePrepaid && !a.isQuota() {
@@ -205,8 +205,8 @@ func (b *book) failOver() {
 	b.mayHavePrepaid = false
 }
 
-// refill lets the time from one instant to another pass, at which the calendar shows a date. A backoff stops the
-// semaphore's rates.
+// refill adds what the budgets gain between from and to. date is the wall clock at to, in Unix seconds. A backoff stops
+// the semaphore's common rates, but not those of tenants.
 func (b *book) refill(from, to time.Duration, date int64) {
 	for name, a := range b.accounts {
 		tokens := func(backoffUntil time.Duration) float64 {
@@ -266,24 +266,24 @@ func (b *book) charge(r *modelRequest) map[string]int64 {
 	return charged
 }
 
-// blockedByBudgetOrBackoff reports whether a budget or a backoff surely stops a request, and whether one may. With own,
-// only the tenant's budgets count.
-func (b *book) blockedByBudgetOrBackoff(r *modelRequest, now time.Duration, own bool) (surely, maybe bool) {
-	if !own {
+// blockedByBudgetOrBackoff reports whether a budget or a backoff surely stops a request, and whether one may. With
+// ownOnly, only the tenant's own budgets count.
+func (b *book) blockedByBudgetOrBackoff(r *modelRequest, now time.Duration, ownOnly bool) (surely, maybe bool) {
+	if !ownOnly {
 		surely, maybe = now < b.backoffUntil.least, now < b.backoffUntil.most
 	}
 	if b.observes(r) {
 		return surely, maybe
 	}
-	surelyShort, maybeShort := b.blockedByBudget(r, own)
+	surelyShort, maybeShort := b.blockedByBudget(r, ownOnly)
 	return surely || surelyShort, maybe || maybeShort
 }
 
 // blockedByBudget is blockedByBudgetOrBackoff for the budgets alone, whether or not they are enforced.
-func (b *book) blockedByBudget(r *modelRequest, own bool) (surely, maybe bool) {
+func (b *book) blockedByBudget(r *modelRequest, ownOnly bool) (surely, maybe bool) {
 	for name, cost := range b.costs(r) {
 		a := b.accounts[name]
-		if own && name.tenant == "" {
+		if ownOnly && name.tenant == "" {
 			continue
 		}
 		if cost <= 0 && a.DebtMax <= 0 { // A request that costs nothing waits for a debt only if DebtMax is set.
@@ -295,9 +295,9 @@ func (b *book) blockedByBudget(r *modelRequest, own bool) (surely, maybe bool) {
 	return surely, maybe
 }
 
-// correct replaces what a lease was charged by what it used; nil refunds everything. Unless sure, the report may not
-// count.
-func (b *book) correct(l *modelLease, charged, used map[string]int64, sure bool) {
+// correctCost replaces what a lease was charged by what it used. A nil used refunds everything. If sure is false, the
+// state may ignore the report, so the bounds widen to cover both outcomes.
+func (b *book) correctCost(l *modelLease, charged, used map[string]int64, sure bool) {
 	for name := range b.costs(l.request) {
 		a := b.accounts[name]
 		paid, wasCharged := charged[name.budget]

@@ -7,8 +7,11 @@ import (
 	"time"
 )
 
+// A waiter is told why it waits, such as for permits or for a budget. The state looks for changed causes every 2 s, in
+// slices of sliceMax waiters (cause.go). w.do runs calls in the script language of script_test.go.
+
 // causesHeard lets time pass, and returns the causes that each waiter is told meanwhile.
-func (w *scripted) causesHeard(t *testing.T, d time.Duration) map[string][]string {
+func (w *scriptRunner) causesHeard(t *testing.T, d time.Duration) map[string][]string {
 	t.Helper()
 	heard := map[string][]string{}
 	for end := w.now + d; w.now < end; {
@@ -23,6 +26,7 @@ func (w *scripted) causesHeard(t *testing.T, d time.Duration) map[string][]strin
 	return heard
 }
 
+// In each case h is granted first, and the waiter w must get the messages in want after the change.
 func TestAWaiterHearsOnceThatTheCauseOfItsWaitHasChanged(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -66,7 +70,7 @@ func TestAWaiterHearsOnceThatTheCauseOfItsWaitHasChanged(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newScripted()
+			w := newScriptRunner()
 			w.do(t, test.before...)
 			w.do(t, test.change)
 
@@ -86,9 +90,9 @@ func TestAWaiterHearsOnceThatTheCauseOfItsWaitHasChanged(t *testing.T) {
 func TestAllWaitersOfALongQueueHearOfAPause(t *testing.T) {
 	t.Parallel()
 	const waiters = 2*sliceMax + 1
-	room := newWaitingRoom(t, "put db limit=1")
+	room := newWaitingRoom(t, "put db limit=1") // It lists the waiters in room.visitors (position_test.go).
 	for range 1 + waiters {
-		room.join("", 0, "db")
+		room.join("" /* tenant */, 0 /* priority */, "db")
 	}
 	room.do(t, "put db limit=1 paused")
 
@@ -135,7 +139,7 @@ func TestManyShortQueuesAreCheckedInSlices(t *testing.T) {
 
 func TestNoCausesAreCheckedWhileNobodyWaits(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put db limit=1 ttl=1h", "h: acquire db", "w: acquire db wait=5s")
 
 	w.do(t, "after 2m")

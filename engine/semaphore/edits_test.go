@@ -6,10 +6,11 @@ import (
 	"github.com/permitd/permitd/engine/internal/definition"
 )
 
-// A new definition differs from the old one in many fields, and the bookkeeping for one of them can hide that another has none. But
-// users change one field at a time, with resize and edit. So the generator does that too.
+// The generator (generator_test.go) draws whole definitions, which differ in many fields. If the state forgot to wake
+// waiters when the limit grows, a changed budget could wake them and hide that. But users change one field at a time,
+// so the operation in this file does that too. A book is the model's copy of a semaphore.
 
-// edits each copy one field into a definition from another one that was drawn.
+// edits are functions that copy one field of from into d. resize is repeated so that it is drawn more often.
 var edits = []func(d, from *Definition){
 	resize, resize, resize, resize,
 	func(d, from *Definition) { d.Paused = from.Paused },
@@ -30,7 +31,7 @@ var edits = []func(d, from *Definition){
 
 func resize(d, from *Definition) { d.Limit = from.Limit }
 
-// copyEntry replaces a map by a copy that agrees with another map on one key.
+// copyEntry replaces *to by a copy in which key has the same value as in from, or is missing as in from.
 func copyEntry[V any](to *map[string]V, from map[string]V, key string) {
 	edited := map[string]V{}
 	maps.Copy(edited, *to)
@@ -41,7 +42,7 @@ func copyEntry[V any](to *map[string]V, from map[string]V, key string) {
 	*to = edited
 }
 
-// edit changes one field of a semaphore or of its template. Editing a name of a template declares it, with the template's other fields.
+// edit changes one field of a semaphore or of its template. Editing one name of a template declares that name.
 func (g *generator) edit() {
 	b := g.drawBook()
 	pattern := g.templateOf(b.name)
@@ -49,7 +50,7 @@ func (g *generator) edit() {
 	case b.declared:
 		g.put(b.name, g.drawEdit(b.name, b.Definition))
 	case pattern == "":
-	case g.draws("declared names of templates", 6):
+	case g.drawFeature("declared names of templates", 6):
 		inherited := b.Definition
 		inherited.ExpiresIn = 0 // The books do not know when a declared semaphore expires.
 		g.put(b.name, g.drawEdit(b.name, inherited))
@@ -58,10 +59,10 @@ func (g *generator) edit() {
 	}
 }
 
-// drawEdit returns a valid definition for a name or a pattern that differs from d in one field, or d itself if it draws none.
+// drawEdit returns a valid definition that differs from d in one field, or d itself if ten draws find none.
 func (g *generator) drawEdit(name string, d Definition) Definition {
 	for range 10 {
-		edited, from := d, g.drawDefinition(name, false)
+		edited, from := d, g.drawDefinition(name, false /* quick */)
 		edited.Limits = new(*d.Limits)
 		pick(g.random, edits...)(&edited, &from)
 		if edited.Validate() == nil && !definition.Equal(edited.WithDefaults(), new(d.WithDefaults())) {

@@ -8,7 +8,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// estimateCase is a semaphore with 20 permits at which the tenant acme meets some others.
+// These tests compare the estimate that a waiter is sent with its real wait. A workload (workload_test.go) runs clients
+// against a State in virtual time. A client is a tenant, which by default asks for one permit of the semaphore api.
+// rate(amount, per, burst) defines the budget "tokens".
+
+// estimateCase is a semaphore with 20 permits, which the tenant acme shares with a number of tenants like other.
 type estimateCase struct {
 	definition  Definition
 	acme, other client
@@ -23,6 +27,9 @@ func estimateCases() map[string]estimateCase {
 		return Definition{ShareBy: "tenant", ShareMax: most, Limits: &Limits{ShareOverrides: overrides}}
 	}
 	budgeted := func(l Limits) Definition { return Definition{ShareBy: "tenant", Limits: &l} }
+	paying := func(workers int) client { return client{workers: workers, hold: hold, cost: 1} }
+	onlyAcmeLimited := map[string]map[string]Budget{"acme": rate(1, 5*time.Second, 1)}
+	onlyOthersLimited := map[string]map[string]Budget{"*": rate(1, time.Hour, 1), "acme": {}}
 	return map[string]estimateCase{
 		"no tenants":            {Definition{}, busy, busy, 1},
 		"no tenants, few wait":  {Definition{}, client{workers: 22, hold: hold}, busy, 0},
@@ -39,14 +46,14 @@ func estimateCases() map[string]estimateCase {
 		"a higher override":     {capped(1, map[string]int{"acme": 20}), busy, busy, 0},
 		"capped neighbours":     {capped(1, map[string]int{"acme": 20}), busy, client{workers: 3, hold: hold}, 9},
 		"min_hold":              {Definition{ShareBy: "tenant", MinHold: 3 * hold}, busy, busy, 1},
-		"a common budget":       {budgeted(Limits{Budgets: rate(1, time.Second, 1)}), client{workers: 30, hold: hold, cost: 1}, client{workers: 30, hold: hold, cost: 1}, 1},
-		"a budget of its own":   {budgeted(Limits{ShareBudgets: map[string]map[string]Budget{"acme": rate(1, 5*time.Second, 1)}}), client{workers: 9, hold: hold, cost: 1}, busy, 1},
-		"neighbours out of pay": {budgeted(Limits{ShareBudgets: map[string]map[string]Budget{"*": rate(1, time.Hour, 1), "acme": {}}}), busy, client{workers: 3, hold: hold, cost: 1}, 15},
+		"a common budget":       {budgeted(Limits{Budgets: rate(1, time.Second, 1)}), paying(30), paying(30), 1},
+		"a budget of its own":   {budgeted(Limits{ShareBudgets: onlyAcmeLimited}), paying(9), busy, 1},
+		"neighbours out of pay": {budgeted(Limits{ShareBudgets: onlyOthersLimited}), busy, paying(3), 15},
 	}
 }
 
-// Each worker asks again when its job is done. They begin all at once, or spread over a hold time. Once the semaphore has settled, nine
-// in ten of acme's waits must be within a factor of 2 of what they were told first, give or take a tenth of the longest hold.
+// Each worker asks again when its job is done. Workers begin all at once, or spread over a hold time. Nine in ten of
+// acme's waits must be within a factor of 2 of their first estimate, give or take a tenth of the longest hold.
 func TestTheExpectedWaitIsTheWaitThatFollows(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -69,7 +76,7 @@ func TestTheExpectedWaitIsTheWaitThatFollows(t *testing.T) {
 				})
 				for i := range c.others {
 					c.other.name = fmt.Sprint("other", i)
-					c.other.begins = spread * time.Duration(i+1) / time.Duration(c.others+1)
+					c.other.startDelay = spread * time.Duration(i+1) / time.Duration(c.others+1)
 					w.repeatJobs(c.other, spread, func(_, _ time.Duration) {})
 				}
 				w.run(5 * time.Minute)
@@ -81,7 +88,8 @@ func TestTheExpectedWaitIsTheWaitThatFollows(t *testing.T) {
 	}
 }
 
-// repeatJobs starts the workers of a client within a time. It reports each wait that begins after the first minute.
+// repeatJobs keeps c's workers busy, and spreads their starts over the time within. After a warm-up of a minute, it
+// calls report with the first estimate and the real length of each wait.
 func (w *workload) repeatJobs(c client, within time.Duration, report func(told, waited time.Duration)) {
 	var work func()
 	work = func() {
@@ -104,7 +112,7 @@ func (w *workload) repeatJobs(c client, within time.Duration, report func(told, 
 		})
 	}
 	for i := range c.workers {
-		w.after(c.begins+within*time.Duration(i)/time.Duration(c.workers), work)
+		w.after(c.startDelay+within*time.Duration(i)/time.Duration(c.workers), work)
 	}
 }
 
@@ -117,8 +125,8 @@ func TestAVisitorsEstimateFallsWithItsPlaceInTheQueue(t *testing.T) {
 	checkedEstimates(t, 3)
 }
 
-// checkedEstimates returns what the last visitor is told while each other visitor has so many requests. It compares
-// each estimate with the wait that followed.
+// checkedEstimates returns the estimates that the last visitor is sent, and compares each with the wait that followed.
+// requests is how many requests each other visitor has at a time.
 func checkedEstimates(t *testing.T, requests int) []time.Duration {
 	const hold = 1300 * time.Millisecond
 	w := newWorkload(t)

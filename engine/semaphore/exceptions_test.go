@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// An exception is a semaphore that a change of its template may not reach, because it is declared, or was paused or
+// resumed by name. A scriptRunner (script_test.go) is a State with a clock and stored records.
+
 // auditExceptions returns an error if the index of exceptions lacks one of these semaphores, or has one too many.
 func auditExceptions(s *State, semaphores []*semaphore) error {
 	for _, sem := range semaphores {
@@ -23,18 +26,19 @@ func auditExceptions(s *State, semaphores []*semaphore) error {
 	return nil
 }
 
+// t/a and t/d are declared, and t/b is paused. t/c was resumed, so it follows its template again.
 func TestExceptionsAreListedInPagesAfterAFailover(t *testing.T) {
 	t.Parallel()
-	w, at := newScripted(), time.UnixMilli(1000)
+	w, at := newScriptRunner(), time.UnixMilli(1000)
 	check := failOnPutError(t)
 	w.SetFormat(6)
 	check(w.PutTemplate(w.now, at, "t/*", Definition{Limit: 1}, Condition{}, "ops"))
 	for _, name := range []string{"a", "t/a", "t/d", "z"} {
 		check(w.Put(w.now, at, name, Definition{Limit: 1}, Condition{}, "ops"))
 	}
-	check(w.SetPaused(w.now, at, "t/b", true, Condition{}, "ops"))
-	check(w.SetPaused(w.now, at, "t/c", true, Condition{}, "ops"))
-	check(w.SetPaused(w.now, at, "t/c", false, Condition{}, "ops"))
+	check(w.SetPaused(w.now, at, "t/b", true /* paused */, Condition{}, "ops"))
+	check(w.SetPaused(w.now, at, "t/c", true /* paused */, Condition{}, "ops"))
+	check(w.SetPaused(w.now, at, "t/c", false /* paused */, Condition{}, "ops"))
 	w.do(t, "new leader")
 
 	first, moreAfterFirst := w.Exceptions(w.now, "t/", "", 2)

@@ -13,7 +13,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// The simulations here judge outcomes: that everybody gets what is theirs. model_test.go checks that nobody gets more.
+// These simulations check that each tenant gets its fair part. model_test.go checks that no limit is exceeded.
+//
+// A workload (workload_test.go) runs clients against a State in virtual time. A client is a tenant, which by default
+// asks for one permit of the semaphore api. start keeps a client's workers busy, and submit asks for a number of jobs
+// once. pick draws one of its arguments, and rate(amount, per, burst) defines the budget "tokens".
 
 // drawLimits returns a semaphore with shares, and clients who always have a backlog.
 func drawLimits(random dice) (Definition, []client) {
@@ -22,7 +26,8 @@ func drawLimits(random dice) (Definition, []client) {
 		d.Limits.Budgets = drawBudget(random, pick[int64](random, 100, 300, 1000))
 	}
 	if random.oneIn(3) {
-		d.ShareMax, d.Limits.ShareOverrides = 3+random.IntN(5), map[string]int{"t0": 2 + random.IntN(6)}
+		d.ShareMax = 3 + random.IntN(5)
+		d.Limits.ShareOverrides = map[string]int{"t0": 2 + random.IntN(6)}
 	}
 	if random.oneIn(2) {
 		d.Limits.ShareBudgets = map[string]map[string]Budget{pick(random, "*", "t0"): drawBudget(random, 100), "t1": drawBudget(random, 30)}
@@ -36,14 +41,16 @@ func drawLimits(random dice) (Definition, []client) {
 	clients := make([]client, 2+random.IntN(3))
 	for i := range clients {
 		clients[i] = client{
-			name: fmt.Sprint("t", i), workers: d.Limit + 2, weight: pick(random, 1, 1, 1, 2), cost: pick[int64](random, 10, 40, 100),
-			hold: pick[time.Duration](random, 1, 2, 6) * time.Second, begins: time.Duration(random.IntN(10)) * time.Second,
+			name: fmt.Sprint("t", i), workers: d.Limit + 2,
+			weight: pick(random, 1, 1, 1, 2), cost: pick[int64](random, 10, 40, 100),
+			hold:       pick[time.Duration](random, 1, 2, 6) * time.Second,
+			startDelay: time.Duration(random.IntN(10)) * time.Second,
 		}
 	}
 	return d, clients
 }
 
-// drawBudget returns one budget of so many tokens a second.
+// drawBudget returns one random budget that refills by amount tokens a second.
 func drawBudget(random dice, amount int64) map[string]Budget {
 	name, b := "tokens", Budget{Amount: amount, Per: time.Second, Burst: pick[int64](random, 300, 1000)}
 	b.DebtMax = pick[int64](random, 0, 5000)
@@ -68,39 +75,42 @@ func ownBudgets(d Definition, name string) map[string]Budget {
 	return d.Limits.ShareBudgets["*"]
 }
 
-// appetite is which part of the permits and of the tokens a client takes with one grant a second, and how many its own limits allow.
-type appetite struct{ permits, tokens, most float64 }
+// clientDemand has the fractions of all permits and of the common rate that a client uses at one grant a second.
+// grantsMax is how many grants a second the client's own cap and budget allow.
+type clientDemand struct{ permits, tokens, grantsMax float64 }
 
-func appetiteOf(d Definition, c client) appetite {
-	taken := 0.0 // seconds, on average
+func demandOf(d Definition, c client) clientDemand {
+	// A job takes 50 to 150 % of c.hold, and blocks its permits for at least MinHold. Average that over 100 steps.
+	meanSeconds := 0.0
 	for i := range 100 {
-		taken += max(d.MinHold.Seconds(), c.hold.Seconds()*(0.505+float64(i)/100)) / 100
+		meanSeconds += max(d.MinHold.Seconds(), c.hold.Seconds()*(0.505+float64(i)/100)) / 100
 	}
 	common, _ := perSecond(d.Limits.Budgets)
 	own, _ := perSecond(ownBudgets(d, c.name))
 	leases := cmp.Or(d.Limits.ShareOverrides[c.name], d.ShareMax, d.Limit) / c.weight
-	return appetite{
-		permits: float64(c.weight) * taken / float64(d.EnabledSlots()),
-		tokens:  float64(c.cost) / common,
-		most:    min(float64(leases)/taken, own/float64(c.cost)),
+	return clientDemand{
+		permits:   float64(c.weight) * meanSeconds / float64(d.EnabledSlots()),
+		tokens:    float64(c.cost) / common,
+		grantsMax: min(float64(leases)/meanSeconds, own/float64(c.cost)),
 	}
 }
 
-// scarcest returns which part of the scarcest resource is used by so many grants a second.
-func scarcest(appetites []appetite, grants []float64) float64 {
+// utilization returns the fraction of the scarcest resource that is used if client i gets grants[i] a second.
+func utilization(demands []clientDemand, grants []float64) float64 {
 	var permits, tokens float64
-	for i, a := range appetites {
+	for i, a := range demands {
 		permits, tokens = permits+grants[i]*a.permits, tokens+grants[i]*a.tokens
 	}
 	return max(permits, tokens)
 }
 
-// maxMinFair returns the grants a second if all get an equal part of what each needs most, and what one cannot use goes to the others.
-func maxMinFair(appetites []appetite) []float64 {
-	grants := make([]float64, len(appetites))
-	for part := 0.0; part < 1 && scarcest(appetites, grants) < 1; part += 0.001 {
-		for i, a := range appetites {
-			grants[i] = min(a.most, part/max(a.permits, a.tokens))
+// maxMinFair returns each client's fair grants a second, by dominant resource fairness. All get the same fraction of
+// the resource that they need most. That fraction grows until a resource is used up, and a client stops at grantsMax.
+func maxMinFair(demands []clientDemand) []float64 {
+	grants := make([]float64, len(demands))
+	for part := 0.0; part < 1 && utilization(demands, grants) < 1; part += 0.001 {
+		for i, a := range demands {
+			grants[i] = min(a.grantsMax, part/max(a.permits, a.tokens))
 		}
 	}
 	return grants
@@ -127,7 +137,8 @@ func TestSimulationOfFairParts(t *testing.T) {
 	eachSeed(t, fewSeeds(), simulateFairParts)
 }
 
-// In these rare runs, the floor of the tags rises while shares wait, and then a budget is short again at once.
+// These seeds hit a rare case: a budget becomes full while tenants wait, so their past use is forgotten
+// (share_tags.go), and is short again at once.
 func TestSimulationOfSharesThatWaitWhileTheirPastUseIsForgotten(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -136,6 +147,7 @@ func TestSimulationOfSharesThatWaitWhileTheirPastUseIsForgotten(t *testing.T) {
 	}
 }
 
+// simulateFairParts runs busy tenants, and compares their grants with maxMinFair after a warm-up of 50 s.
 func simulateFairParts(t *testing.T, random dice) {
 	d, clients := drawLimits(random)
 	w := newWorkload(t)
@@ -143,35 +155,35 @@ func simulateFairParts(t *testing.T, random dice) {
 	w.start(clients...)
 	w.run(200 * time.Second)
 	w.checkRate(d.Limits.Budgets, clients...)
-	var appetites []appetite
+	var demands []clientDemand
 	var got []float64
 	for _, c := range clients {
 		w.checkRate(ownBudgets(d, c.name), c)
-		grants, _ := w.lately(c.name, 150*time.Second)
-		appetites, got = append(appetites, appetiteOf(d, c)), append(got, grants)
+		grants, _ := w.recentUse(c.name, 150*time.Second)
+		demands, got = append(demands, demandOf(d, c)), append(got, grants)
 	}
-	fair := maxMinFair(appetites)
+	fair := maxMinFair(demands)
 	t.Logf("%+v\n%+v\n%+v\ngrants a second: %.2f, fair: %.2f", d, d.Limits, clients, got, fair)
 	for i, c := range clients {
 		if got[i] < fair[i]/2 { // permits are whole: a part of 1.9 may be 1
 			t.Errorf("%s got %.0f %% of its part, want at least half", c.name, 100*got[i]/fair[i])
 		}
 	}
-	if used, possible := scarcest(appetites, got), scarcest(appetites, fair); used < 0.8*possible {
+	if used, possible := utilization(demands, got), utilization(demands, fair); used < 0.8*possible {
 		t.Errorf("%.0f %% of the scarcest resource were used, and %.0f %% could be", 100*used, 100*possible)
 	}
 }
 
-// drawSeveral has the clients name a semaphore of their own and two common ones, instead of shares.
-func drawSeveral(random dice, d *Definition, clients []client) {
+// replaceSharesBySemaphores removes d's shares. Each client asks for api, a semaphore of its own, and perhaps db.
+func replaceSharesBySemaphores(random dice, d *Definition, clients []client) {
 	d.ShareBy, d.ShareMax, d.Limits = "", 0, &Limits{Budgets: d.Limits.Budgets}
 	for i, c := range clients {
 		clients[i].semaphores = []string{"api", "tenant/" + c.name, "db"}[:2+random.IntN(2)]
 	}
 }
 
-// grantsOf returns who of the clients is served when. prepare comes before them.
-func grantsOf(t *testing.T, d Definition, clients []client, prepare func(w *workload)) []served {
+// grantsOf runs the clients for a minute, and returns their grants. prepare is called a minute before they start.
+func grantsOf(t *testing.T, d Definition, clients []client, prepare func(w *workload)) []loggedGrant {
 	w := newWorkload(t)
 	w.define("api", d)
 	w.define("db", Definition{Limit: 6})
@@ -184,7 +196,7 @@ func grantsOf(t *testing.T, d Definition, clients []client, prepare func(w *work
 	return w.grants
 }
 
-func checkSameGrants(t *testing.T, got, want []served) {
+func checkSameGrants(t *testing.T, got, want []loggedGrant) {
 	for i := range want {
 		if i >= len(got) || got[i] != want[i] {
 			t.Fatalf("grant %d of %d is %v, want %v", i, len(want), got[i:min(i+1, len(got))], want[i])
@@ -192,11 +204,12 @@ func checkSameGrants(t *testing.T, got, want []served) {
 	}
 }
 
+// The same clients run twice, the second time with further limits that they never reach. No grant may change.
 func TestSimulationOfALimitThatIsNeverReached(t *testing.T) {
 	eachSeed(t, fewSeeds(), func(t *testing.T, random dice) {
 		d, clients := drawLimits(random)
 		if random.oneIn(3) {
-			drawSeveral(random, &d, clients)
+			replaceSharesBySemaphores(random, &d, clients)
 		}
 		want := grantsOf(t, d, clients, func(*workload) {})
 		ample := map[string]Budget{"ample": pick(random,
@@ -212,6 +225,7 @@ func TestSimulationOfALimitThatIsNeverReached(t *testing.T) {
 	})
 }
 
+// A tenant has spent its budget for the day. The others must get the same grants whether or not it has waiters.
 func TestSimulationOfATenantThatCannotPay(t *testing.T) {
 	eachSeed(t, fewSeeds(), func(t *testing.T, random dice) {
 		d, clients := drawLimits(random)
@@ -221,29 +235,30 @@ func TestSimulationOfATenantThatCannotPay(t *testing.T) {
 			maps.Copy(own, d.Limits.ShareBudgets)
 			d.Limits.ShareBudgets = own
 		} else {
-			drawSeveral(random, &d, clients)
+			replaceSharesBySemaphores(random, &d, clients)
 			broke.semaphores = []string{"api", "db", "tenant/broke"}
 		}
-		with := func(workers int) []served {
-			broke.workers, broke.begins = workers, time.Duration(random.IntN(30))*time.Second
+		grantsWithWaiters := func(workers int) []loggedGrant {
+			broke.workers, broke.startDelay = workers, time.Duration(random.IntN(30))*time.Second
 			return grantsOf(t, d, append(clients, broke), func(w *workload) {
 				w.define("tenant/broke", Definition{Limit: 2, Limits: &Limits{Budgets: daily}})
 				w.submit(broke, 1)
 			})
 		}
-		checkSameGrants(t, with(3), with(0))
+		checkSameGrants(t, grantsWithWaiters(3), grantsWithWaiters(0))
 	})
 }
 
-func (w *workload) checkAdvice(c client) {
-	if err := w.judgeAdvice(c); err != nil {
+func (w *workload) checkWaitEstimate(c client) {
+	if err := w.compareWaitEstimate(c); err != nil {
 		w.Error(err)
 	}
 }
 
-// judgeAdvice returns an error unless what a client is told of its wait, by a refusal and in the queue, is right within a factor of 2.
-func (w *workload) judgeAdvice(c client) error {
-	try := w.answer(c.request(0))
+// compareWaitEstimate has c try once and then wait. It returns an error unless the refusal's RetryAfter and the first
+// estimate in the queue are both within a factor of 2 of the real wait.
+func (w *workload) compareWaitEstimate(c client) error {
+	try := w.acquireNow(c.request(0))
 	if try.Granted != nil {
 		return nil
 	}
@@ -257,26 +272,27 @@ func (w *workload) judgeAdvice(c client) error {
 	})
 	w.run(WaitMax)
 	if retry := try.Refused.RetryAfter; min(retry, expected) < waited/2 || max(retry, expected) > 2*waited {
-		return fmt.Errorf("%+v was told to retry after %v and to expect %v, and waited %v for %+v", c, retry, expected, waited, try.Refused.Obstacle)
+		return fmt.Errorf("%+v was told to retry after %v and to expect %v, and waited %v for %+v",
+			c, retry, expected, waited, try.Refused.Obstacle)
 	}
 	return nil
 }
 
-// Jobs take no time here, so time alone decides. The forecast takes each limit by itself, and may miss once in a hundred where several
-// are short at once: who just misses the last permit waits for a whole MinHold.
+// Jobs take no time here, so waits can be forecast. The forecast takes each limit by itself, so one seed in a hundred
+// may fail where several are short at once: a request that just misses the last permit waits for a whole MinHold.
 func TestSimulationOfAdvice(t *testing.T) {
 	misses := uint64(0)
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		d, clients := drawLimits(random)
 		d.MinHold = pick(random, 0, 0, time.Minute)
 		if random.oneIn(3) {
-			drawSeveral(random, &d, clients)
+			replaceSharesBySemaphores(random, &d, clients)
 		}
 		w := newWorkload(t)
 		w.define("api", d)
 		w.define("db", Definition{Limits: &Limits{Budgets: drawBudget(random, pick[int64](random, 10, 1000))}})
 		w.define("tenant/*", Definition{Limits: &Limits{Budgets: drawBudget(random, pick[int64](random, 1, 1000))}})
-		first := w.answer(clients[0].request(0)).Granted
+		first := w.acquireNow(clients[0].request(0)).Granted
 		w.release(first, Usage{Used: tokens(pick[int64](random, 0, 2000)), Backoff: pick(random, 0, 0, 5*time.Second)})
 		for _, c := range clients {
 			c.hold, c.workers = 0, random.IntN(40)
@@ -285,7 +301,7 @@ func TestSimulationOfAdvice(t *testing.T) {
 		}
 		t.Logf("%+v\n%+v", d, d.Limits)
 		w.run(time.Duration(random.IntN(1000)) * time.Millisecond)
-		if err := w.judgeAdvice(pick(random, clients...)); err != nil {
+		if err := w.compareWaitEstimate(pick(random, clients...)); err != nil {
 			t.Log(err)
 			misses++
 			if misses > simSeeds.Count/100 {
@@ -295,8 +311,8 @@ func TestSimulationOfAdvice(t *testing.T) {
 	})
 }
 
-// verdict sums up what an event says of a request.
-func verdict(e Event) string {
+// describeEvent sums up what an event says of a request.
+func describeEvent(e Event) string {
 	switch {
 	case e.Granted != nil:
 		return "holds " + e.Granted.ID
@@ -306,7 +322,8 @@ func verdict(e Event) string {
 	return "waits"
 }
 
-// Builds of one branch supersede each other. Within a minute, any of them is repeated with its key at any time.
+// Builds of one branch supersede each other, and old builds are retried with their keys while those are remembered. A
+// retry must get its old lease or learn how it ended. It must never count as a new build, which would oust the latest.
 func TestSimulationOfRepeatedRequests(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w := newWorkload(t)
@@ -316,7 +333,7 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 		leases := map[string]*Lease{} // by key
 		call := func(a Acquire) (told string) {
 			w.acquireThen(a, func(e Event) {
-				told = verdict(e)
+				told = describeEvent(e)
 				if e.Granted != nil {
 					leases[a.Key] = e.Granted
 				}
@@ -359,7 +376,8 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 	})
 }
 
-// Tenants name their own semaphore and some common ones, so many that their subqueues form bundles. All have the same to do.
+// Each job asks for its tenant's semaphore and for some of the common ones in names. There are enough tenants for their
+// waiters to move between queues in bundles (bundle.go). No job may get lost, even across a pause.
 func TestSimulationOfManyTenants(t *testing.T) {
 	testenv.Long(t)
 	eachSeed(t, fewSeeds(), func(t *testing.T, random dice) {
@@ -368,19 +386,22 @@ func TestSimulationOfManyTenants(t *testing.T) {
 		w.define("tenant/*", Definition{Limit: 1 + random.IntN(2)})
 		redefine := func(paused bool) {
 			for _, name := range names {
-				w.define(name, Definition{Limit: 2 + random.IntN(4), Paused: paused && random.oneIn(2), Limits: &Limits{Budgets: drawBudget(random, 100)}})
+				d := Definition{Limit: 2 + random.IntN(4), Paused: paused && random.oneIn(2)}
+				d.Limits = &Limits{Budgets: drawBudget(random, 100)}
+				w.define(name, d)
 			}
 		}
 		redefine(false)
 		w.start(client{name: "single", semaphores: names[:1], workers: 2, cost: 50, hold: 5 * time.Second})
 		for i := range tenants * jobs {
 			common := pick(random, names, names[1:], names[:2])
-			w.submit(client{semaphores: append([]string{fmt.Sprint("tenant/", i%tenants)}, common...), cost: random.Int64N(100), hold: time.Second}, 1)
+			semaphores := append([]string{fmt.Sprint("tenant/", i%tenants)}, common...)
+			w.submit(client{semaphores: semaphores, cost: random.Int64N(100), hold: time.Second}, 1)
 		}
 		w.after(5*time.Second, func() { redefine(true) })
 		w.after(10*time.Second, func() { redefine(false) })
 		w.run((20 + tenants*jobs) * time.Second) // enough for one after the other
-		done := slices.DeleteFunc(w.grants, func(g served) bool { return g.client == "single" })
+		done := slices.DeleteFunc(w.grants, func(g loggedGrant) bool { return g.client == "single" })
 		if left := len(w.state.subqueues) + len(w.state.bundles); len(done) != tenants*jobs || left > 1 {
 			t.Errorf("%d of %d were served, and %d subqueues and bundles are left", len(done), tenants*jobs, left)
 		}

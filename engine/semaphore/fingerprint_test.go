@@ -41,7 +41,7 @@ func TestFingerprintsAreThoseOfFormat2(t *testing.T) {
 		_, _ = hash.Write([]byte(c.text + "\n"))
 		want := hash.Sum64() &^ 1 // The lowest bit marks a request that a policy has weighed.
 
-		if got := c.request.fingerprint(false); got != want {
+		if got := c.request.fingerprint(false /* weighed */); got != want {
 			t.Errorf("%s: got the fingerprint %x, want %x", name, got, want)
 		}
 	}

@@ -14,11 +14,12 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// TestSimulationOfEveryFeature draws operations at random. After each, the audit and the model check the state. Twice
-// in a run, everybody who waits must be served although newcomers keep the semaphores busy.
+// TestSimulationOfEveryFeature runs random operations on a State. After each, the audit (audit_test.go) looks for stale
+// queues and records, and the model (model_test.go) judges each grant and wait by its books, which are its own copies
+// of the definitions and balances. Twice in a run, all waiters must be served although newcomers keep arriving.
 //
 // To add a feature, add a line to operations, or draw it in drawDefinition or drawRequest. A new field also needs a
-// line in edits.
+// line in edits_test.go.
 func TestSimulationOfEveryFeature(t *testing.T) {
 	testenv.Long(t)
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
@@ -81,20 +82,21 @@ var (
 func isTemplateName(name string) bool { return slices.Contains(templateNames, name) }
 
 const (
-	limitOnUse = 3 // of a semaphore that is neither declared nor from a template
-	createdMax = 2 // so that idle names are dropped all the time
-	sweepTime  = 10 * time.Millisecond
+	limitOnUse = 3 // This is the limit of a semaphore that is neither declared nor from a template.
+	createdMax = 2 // So few may be created on use that idle names are dropped all the time.
+	// sweepTime is ample for a sweep, which applies a changed template to the semaphores in slices of sliceMax.
+	sweepTime = 10 * time.Millisecond
 )
 
 // generator draws operations. Each run leaves out half of the features: with all at once, few requests would get far.
 type generator struct {
 	model
 	random     dice
-	operations []func(*generator) // each as often as its weight says
+	operations []func(*generator) // Each operation is listed as often as its weight says.
 	features   map[string]bool
 	names      []string
 	templates  map[string]Definition
-	ended      []*modelLease // without a report of usage
+	ended      []*modelLease // These leases were broken or disconnected, and may report their usage late.
 	calls      int
 
 	// These stay the same in a run, so the books need not know when a sweep reaches a name.
@@ -106,6 +108,7 @@ func newGenerator(t *testing.T, random dice) *generator {
 		model: model{
 			T: t, state: New(createdMax), records: map[string]string{}, now: time.Minute,
 			books: map[string]*book{}, held: map[string]*modelLease{},
+			// The run begins shortly before midnight, when quotas are reset.
 			wallOffset: time.Duration(time.Date(2026, 3, 1, 23, 57, 0, 0, time.UTC).UnixNano()),
 		},
 		random: random, features: map[string]bool{}, templates: map[string]Definition{},
@@ -127,10 +130,10 @@ func newGenerator(t *testing.T, random dice) *generator {
 	g.putFillers()
 	for _, name := range g.names {
 		if !isTemplateName(name) {
-			g.put(name, g.drawDefinition(name, true))
+			g.put(name, g.drawDefinition(name, true /* quick */))
 		}
 	}
-	g.setTemplate("t/*", g.drawDefinition("t/*", true))
+	g.setTemplate("t/*", g.drawDefinition("t/*", true /* quick */))
 	return g
 }
 
@@ -138,7 +141,7 @@ func newGenerator(t *testing.T, random dice) *generator {
 // date. The others make the first slice of a template's sweep end before it reaches a name.
 func (g *generator) putFillers() {
 	d := Definition{Limits: &Limits{Budgets: map[string]Budget{"tokens": {Amount: 1, Window: "day"}}}}
-	for i := 0; i == 0 || g.has("long sweeps") && i < sliceMax; i++ {
+	for i := 0; i == 0 || g.hasFeature("long sweeps") && i < sliceMax; i++ {
 		_, _, err := g.state.Put(g.now, time.Time{}, fmt.Sprint(fillerPrefix, i), d, Condition{}, "")
 		g.succeeded(err, ErrUpgradeRequired)
 		d = Definition{Limit: 1}
@@ -146,16 +149,18 @@ func (g *generator) putFillers() {
 	g.drainEvents()
 }
 
-// has reports whether this run has a feature.
-func (g *generator) has(feature string) bool {
+// hasFeature reports whether this run has a feature. The first call for a feature decides that at random.
+func (g *generator) hasFeature(feature string) bool {
 	if _, drawn := g.features[feature]; !drawn {
 		g.features[feature] = g.random.oneIn(2)
 	}
 	return g.features[feature]
 }
 
-// draws reports whether to use a feature now: one in n times, if the run has it.
-func (g *generator) draws(feature string, n int) bool { return g.has(feature) && g.random.oneIn(n) }
+// drawFeature reports whether to use a feature now: one in n times, if the run has it.
+func (g *generator) drawFeature(feature string, n int) bool {
+	return g.hasFeature(feature) && g.random.oneIn(n)
+}
 
 // succeeded reports whether err is nil, and fails the test unless it is nil or expected.
 func (g *generator) succeeded(err error, expected ...error) bool {
@@ -168,7 +173,7 @@ func (g *generator) succeeded(err error, expected ...error) bool {
 
 func (g *generator) drawBook() *book { return g.books[pick(g.random, g.names...)] }
 
-// drawLease returns nil if none is held.
+// drawLease returns a random held lease, or nil if there is none.
 func (g *generator) drawLease() *modelLease {
 	if len(g.held) == 0 {
 		return nil
@@ -183,49 +188,52 @@ func (g *generator) newID() string {
 
 // Definitions.
 
-// drawDefinition returns a definition for a name or a pattern. A quick one is open, and its budgets refill within
-// seconds.
+// drawDefinition returns a random definition for a name or a pattern. With quick, nobody has to wait long: the
+// semaphore is not paused, has an enabled slot, and its budgets refill within seconds.
 func (g *generator) drawDefinition(name string, quick bool) Definition {
 	n := g.random.IntN
 	l := &Limits{BackoffMax: &g.backoffMax, Budgets: map[string]Budget{}}
-	d := Definition{Limit: 2 + n(4), TTL: time.Hour, MinHold: g.templateMinHold, Paused: !quick && g.draws("paused", 5), Limits: l}
+	d := Definition{Limit: 2 + n(4), TTL: time.Hour, MinHold: g.templateMinHold, Limits: l}
+	d.Paused = !quick && g.drawFeature("paused", 5)
 	if !strings.HasPrefix(name, "t/") {
-		d.MinHold = time.Duration(n(5)/3) * 2 * time.Second
+		d.MinHold = pick(g.random, 0, 0, 0, 2*time.Second, 2*time.Second)
 	}
-	if strings.Contains(name, "*") && g.draws("expires_in", 2) {
+	if strings.Contains(name, "*") && g.drawFeature("expires_in", 2) {
 		d.ExpiresIn = time.Second
 	}
-	if g.draws("max_waiters", 4) {
+	if g.drawFeature("max_waiters", 4) {
 		d.MaxWaiters = 3
 	}
-	if g.draws("hold_max", 3) {
+	if g.drawFeature("hold_max", 3) {
 		d.HoldMax = 2 * time.Second
 	}
 	if !g.random.oneIn(3) {
 		l.Budgets["tokens"] = g.drawBudget("", quick)
 	}
-	if g.draws("second budget", 3) {
+	if g.drawFeature("second budget", 3) {
 		l.Budgets["second"] = g.drawBudget(pick(g.random, "", "tokens"), quick)
 	}
-	if g.draws("shares", 2) {
+	if g.drawFeature("shares", 2) {
 		g.drawShares(&d, quick)
 	}
-	if g.has("slots") {
+	if g.hasFeature("slots") {
 		g.drawSlots(&d, !quick && g.random.oneIn(8))
 	}
-	d.ObserveOnly = d.MinHold == 0 && len(l.Slots)+len(l.DisabledSlots) == 0 && g.state.format >= 6 && g.draws("observing", 2)
+	canObserve := d.MinHold == 0 && len(l.Slots)+len(l.DisabledSlots) == 0 && g.state.format >= 6
+	d.ObserveOnly = canObserve && g.drawFeature("observing", 2)
 	return d
 }
 
 func (g *generator) drawBudget(counts string, quick bool) Budget {
 	b := Budget{Amount: 3 + g.random.Int64N(20), Per: time.Second, Burst: 7 + g.random.Int64N(20), Counts: counts}
 	switch {
-	case !quick && g.draws("quotas", 2):
-		b = Budget{Amount: 7 + g.random.Int64N(60), Window: pick(g.random, "hour", "day"), Zone: pick(g.random, "", "Asia/Kolkata"), Counts: counts}
-	case !quick && g.draws("slow rates", 2):
+	case !quick && g.drawFeature("quotas", 2):
+		b = Budget{Amount: 7 + g.random.Int64N(60), Window: pick(g.random, "hour", "day"), Counts: counts}
+		b.Zone = pick(g.random, "", "Asia/Kolkata") // Its hours begin half an hour off those of UTC.
+	case !quick && g.drawFeature("slow rates", 2):
 		b.Per = pick(g.random, 10*time.Second, time.Hour)
 	}
-	if g.draws("debt_max", 3) {
+	if g.drawFeature("debt_max", 3) {
 		b.DebtMax = 1 + g.random.Int64N(20)
 	}
 	return b
@@ -234,7 +242,8 @@ func (g *generator) drawBudget(counts string, quick bool) Budget {
 func (g *generator) drawShares(d *Definition, quick bool) {
 	d.ShareBy = pick(g.random, "tenant", "tenant", "user")
 	if g.random.oneIn(2) {
-		d.ShareMax, d.Limits.ShareOverrides = g.random.IntN(d.Limit+1), map[string]int{"0": 1 + g.random.IntN(d.Limit)}
+		d.ShareMax = g.random.IntN(d.Limit + 1)
+		d.Limits.ShareOverrides = map[string]int{"0": 1 + g.random.IntN(d.Limit)}
 	}
 	d.Limits.ShareBudgets = map[string]map[string]Budget{}
 	for _, share := range []string{"*", "1"} {
@@ -258,7 +267,7 @@ func (g *generator) drawSlots(d *Definition, disableAll bool) {
 	}
 }
 
-func (g *generator) noteDefinition(name string, d Definition) {
+func (g *generator) logDefinition(name string, d Definition) {
 	text, _ := json.Marshal(d)
 	g.logStep("put %s %s", name, text)
 }
@@ -272,14 +281,14 @@ func (g *generator) define(b *book, d Definition) {
 }
 
 func (g *generator) declare() {
-	if name := pick(g.random, g.names...); !isTemplateName(name) || g.draws("declared names of templates", 3) {
-		g.put(name, g.drawDefinition(name, false))
+	if name := pick(g.random, g.names...); !isTemplateName(name) || g.drawFeature("declared names of templates", 3) {
+		g.put(name, g.drawDefinition(name, false /* quick */))
 	}
 }
 
 func (g *generator) put(name string, d Definition) {
-	g.catchUp(g.books[name])
-	g.noteDefinition(name, d)
+	g.applyPendingTemplate(g.books[name])
+	g.logDefinition(name, d)
 	if _, _, err := g.state.Put(g.now, time.Time{}, name, d, Condition{}, ""); g.succeeded(err, ErrUpgradeRequired) {
 		b := g.books[name]
 		g.define(b, d)
@@ -290,14 +299,14 @@ func (g *generator) put(name string, d Definition) {
 
 func (g *generator) putTemplate() {
 	pattern := pick(g.random, patterns...)
-	g.setTemplate(pattern, g.drawDefinition(pattern, false))
+	g.setTemplate(pattern, g.drawDefinition(pattern, false /* quick */))
 }
 
 func (g *generator) setTemplate(pattern string, d Definition) {
 	if slices.ContainsFunc(g.names, func(name string) bool { return g.books[name].ownPause != nil }) {
 		g.passTime(sweepTime) // an exemption from a pause ends only if the sweep sees the template without that pause
 	}
-	g.noteDefinition(pattern, d)
+	g.logDefinition(pattern, d)
 	if _, _, err := g.state.PutTemplate(g.now, time.Time{}, pattern, d, Condition{}, ""); g.succeeded(err, ErrUpgradeRequired) {
 		g.templates[pattern] = d
 		g.followTemplates()
@@ -312,33 +321,34 @@ func (g *generator) deleteTemplate() {
 	if g.succeeded(g.state.DeleteTemplate(g.now, pattern, Condition{}), ErrUnknownTemplate) {
 		delete(g.templates, pattern)
 		g.followTemplates()
-		g.endTrial(g.drawBook())
+		g.redefineObservingOrphan(g.drawBook())
 	}
 }
 
-// endTrial asks with a limit for a name whose template only observed and is gone, which defines the name anew.
-func (g *generator) endTrial(b *book) {
+// redefineObservingOrphan acts if b's template was ObserveOnly and has been deleted. It then sends a request with a
+// Limit, which gives the semaphore a new definition that is enforced.
+func (g *generator) redefineObservingOrphan(b *book) {
 	if !b.orphaned || !b.ObserveOnly || b.ownPause != nil {
 		return
 	}
 	g.drainEvents()
 	g.passTime(sweepTime)
-	r := g.newRequest(pick(g.random, tenantNames...), 1)
+	r := g.newRequest(pick(g.random, tenantNames...), 1 /* cost */)
 	r.Wants = []Want{{Semaphore: b.name, Permits: 1}}
 	r.Limit = limitOnUse
 	g.define(b, Definition{Limit: limitOnUse})
 	g.sendAcquire(r)
 }
 
-// followTemplates enters a change of the templates in the books. In a long sweep, it is open when each balance gets its
-// new budget.
+// followTemplates enters a change of the templates in the books. In a long sweep, the model cannot know when each
+// balance gets its new budget.
 func (g *generator) followTemplates() {
 	for _, b := range g.books {
 		if !isTemplateName(b.name) || b.declared {
 			continue
 		}
 		g.inherit(b)
-		if g.has("long sweeps") {
+		if g.hasFeature("long sweeps") {
 			b.markAccountsUnknown()
 			g.sweepUntil = g.now + sweepTime
 			b.unsweptUntil = g.sweepUntil
@@ -346,10 +356,10 @@ func (g *generator) followTemplates() {
 	}
 }
 
-// catchUp comes before an operation that changes the books of a name. If the sweep has yet to reach the name, the
-// operation first applies the changed template, which may serve or refuse waiters. Inspecting the name does the same,
-// so the model can judge the two steps apart.
-func (g *generator) catchUp(b *book) {
+// applyPendingTemplate must precede an operation that changes b. If the sweep has yet to reach the semaphore, that
+// operation would first apply the changed template, which may serve or refuse waiters. Inspecting the semaphore applies
+// the template now, so that the model can judge the two steps separately.
+func (g *generator) applyPendingTemplate(b *book) {
 	if g.now < b.unsweptUntil && slices.ContainsFunc(g.waiting, func(r *modelRequest) bool { return r.wants(b.name) }) {
 		g.inspectBook(b)
 	}
@@ -372,7 +382,8 @@ func (g *generator) inherit(b *book) {
 		d = b.Definition
 	}
 	if b.ownPause != nil {
-		if !*b.ownPause && (!found || !d.Paused) {
+		exemptionIsOver := !*b.ownPause && (!found || !d.Paused)
+		if exemptionIsOver {
 			b.ownPause = nil
 		}
 		d.Paused = b.ownPause != nil && *b.ownPause
@@ -383,7 +394,7 @@ func (g *generator) inherit(b *book) {
 
 func (g *generator) pause() {
 	b, paused := g.drawBook(), g.random.oneIn(2)
-	g.catchUp(b)
+	g.applyPendingTemplate(b)
 	g.logStep("pause %s: %v", b.name, paused)
 	_, done, err := g.state.SetPaused(g.now, time.Time{}, b.name, paused, Condition{}, "")
 	if g.succeeded(err, ErrUpgradeRequired) && done && (paused || b.Paused) {
@@ -394,17 +405,17 @@ func (g *generator) pause() {
 
 func (g *generator) delete() {
 	b, breaking := g.drawBook(), g.random.oneIn(2)
-	g.catchUp(b)
+	g.applyPendingTemplate(b)
 	g.logStep("delete %s, break: %v", b.name, breaking)
 	if !g.succeeded(g.state.Delete(g.now, b.name, Condition{}, breaking), ErrUnknownSemaphore, ErrInUse) {
 		return
 	}
-	// The promotion may be gone.
+	// The deletion may have ended promotions, so promoted clients that are away do not come back.
 	g.away = slices.DeleteFunc(g.away, func(r *modelRequest) bool { return r.promotedAt > 0 && r.wants(b.name) })
 	returnsToTemplate := b.declared && !breaking && g.templateOf(b.name) != ""
 	b.declared = false
 	if !returnsToTemplate {
-		*b = book{name: b.name, Definition: Definition{Limit: limitOnUse}} // without MinHold, so nothing cools
+		*b = book{name: b.name, Definition: Definition{Limit: limitOnUse}} // No MinHold keeps released permits back.
 		g.dropCooled()
 		g.handleEvents()
 	}
@@ -418,22 +429,22 @@ func (g *generator) delete() {
 // checkNobodyStarves checks that everybody who waits is served while newcomers keep each semaphore busy. Leases are
 // released one at a time, so a request for several permits or semaphores is served only if the state saves up for it.
 func (g *generator) checkNobodyStarves() {
-	const progressTimeout = 2 * time.Minute // This is the longest time between two of their grants.
+	const progressTimeout = 2 * time.Minute // One of the old waiters must leave the queue within this time.
 	g.openEverything()
 	for range 3 {
 		g.sendAcquire(g.drawRequest())
 	}
-	last, progress := g.now, g.now
+	began, progressAt := g.now, g.now
 	old := func() []*modelRequest {
-		return slices.DeleteFunc(slices.Clone(g.waiting), func(r *modelRequest) bool { return r.Arrival > last })
+		return slices.DeleteFunc(slices.Clone(g.waiting), func(r *modelRequest) bool { return r.Arrival > began })
 	}
 	for left := len(old()); left > 0; {
 		g.keepBusy()
 		g.releaseOldest()
 		g.passTime(time.Second)
 		if len(old()) < left {
-			left, progress = len(old()), g.now
-		} else if g.now > progress+progressTimeout {
+			left, progressAt = len(old()), g.now
+		} else if g.now > progressAt+progressTimeout {
 			g.Fatalf("these starve: %v", old())
 		}
 	}
@@ -454,13 +465,14 @@ func (g *generator) releaseOldest() {
 	}
 }
 
-// openEverything declares each semaphore anew that is closed or takes minutes to refill.
+// openEverything redefines each semaphore that is paused, has no enabled slot, or has a slow rate or a quota.
 func (g *generator) openEverything() {
 	g.logStep("everybody must be served")
 	for _, name := range g.names {
 		b := g.books[name]
-		for b.closed() || slices.ContainsFunc(slices.Collect(maps.Values(b.accounts)), func(a *account) bool { return a.Per != time.Second }) {
-			g.put(name, g.drawDefinition(name, true))
+		isSlow := func(a *account) bool { return a.Per != time.Second }
+		for b.closed() || slices.ContainsFunc(slices.Collect(maps.Values(b.accounts)), isSlow) {
+			g.put(name, g.drawDefinition(name, true /* quick */))
 		}
 	}
 }
@@ -469,7 +481,7 @@ func (g *generator) openEverything() {
 func (g *generator) keepBusy() {
 	for _, name := range g.names {
 		if !slices.ContainsFunc(g.waiting, func(r *modelRequest) bool { return len(r.Wants) == 1 && r.wants(name) }) {
-			r := g.newRequest(pick(g.random, tenantNames...), 3)
+			r := g.newRequest(pick(g.random, tenantNames...), 3 /* cost */)
 			r.Wants = []Want{{Semaphore: name, Permits: 1}}
 			g.sendAcquire(r)
 		}
@@ -484,17 +496,21 @@ func (g *generator) checkNothingIsLeft() {
 	}
 	all, _ := s.Semaphores(g.now, "", "", 2*sliceMax)
 	for _, sem := range all {
-		g.succeeded(s.Delete(g.now, sem.Name, Condition{}, true), ErrUnknownSemaphore)
+		g.succeeded(s.Delete(g.now, sem.Name, Condition{}, true /* breaking */), ErrUnknownSemaphore)
 	}
 	for end := g.now + 2*EndedKept; s.Next() <= end; {
 		s.Expire(s.Next())
 	}
 	takeAudited(g, s, g.records)
-	maps.DeleteFunc(g.records, func(key, _ string) bool { return !strings.Contains(key, "/") || strings.HasPrefix(key, revisionPrefix) }) // the fence and last revisions stay
+	maps.DeleteFunc(g.records, func(key, _ string) bool { // Global records, such as the fence, and revisions stay.
+		return !strings.Contains(key, "/") || strings.HasPrefix(key, revisionPrefix)
+	})
 	if memory, created := s.Quotas(); len(g.records)+memory.Used+created.Used > 0 || s.Next() != Never {
 		g.Fatalf("left: %q, %+v, %+v, and an alarm at %v", g.records, memory, created, s.Next())
 	}
-	if len(s.requests)+len(s.keys)+len(s.groups)+len(s.subqueues)+s.leases.Len()+s.revoked.Len()+s.ttls.Len()+s.templates.evictable.Len() > 0 {
+	inMaps := len(s.requests) + len(s.keys) + len(s.groups) + len(s.subqueues)
+	inTrees := s.leases.Len() + s.revoked.Len() + s.ttls.Len() + s.templates.evictable.Len()
+	if inMaps+inTrees > 0 {
 		g.Fatalf("an index is not empty: %+v", s)
 	}
 }

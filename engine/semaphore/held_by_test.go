@@ -17,6 +17,9 @@ func refusalOf(tb testing.TB, s *State, now time.Duration, a Acquire) *Refusal {
 	return events[0].Refused
 }
 
+// The tenant acme holds the lease a, and beta holds b. Another request of beta is refused, and must name the lease in
+// want, or none. A released lease "cools" while min_hold keeps its permit back, and is not named. w.do runs calls in
+// the script language of script_test.go.
 func TestARefusalNamesTheOldestLeaseInItsWay(t *testing.T) {
 	for name, c := range map[string]struct {
 		definition string
@@ -36,7 +39,7 @@ func TestARefusalNamesTheOldestLeaseInItsWay(t *testing.T) {
 		"consume":         {definition: "limit=2", consume: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newScripted()
+			w := newScriptRunner()
 			w.do(t, "put db "+c.definition, "a: acquire db tenant=acme", "b: acquire db tenant=beta")
 			w.do(t, c.then...)
 

@@ -9,10 +9,14 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// Beyond idleMax idle names of templates, each new name evicts the oldest from memory. Here some names get a lease, a
+// pause, a min_hold, a spent quota or a backoff, and then a flood of new names arrives. After a failover, each of those
+// limits must still hold. w.do runs calls on a State, in the script language of script_test.go, and returns what they
+// print.
 func TestIdleNamesWithoutBudgetsMakeRoomAndNothingIsForgotten(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	w := newScripted()
+	w := newScriptRunner()
 	const semaphoresMax = 10 * idleMax // This limit must not be what evicts.
 	w.State = New(semaphoresMax)
 	backsOff := Definition{Limit: 1, Limits: &Limits{BackoffMax: new(time.Minute)}}

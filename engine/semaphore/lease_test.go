@@ -48,9 +48,9 @@ func TestAPublishedLeaseNeverChanges(t *testing.T) {
 }
 
 // newStateWithLease returns a state in which the lease a holds two permits of db, and the Lease of its grant's event.
-func newStateWithLease(t *testing.T, definition string) (*scripted, *Lease) {
+func newStateWithLease(t *testing.T, definition string) (*scriptRunner, *Lease) {
 	t.Helper()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, definition)
 	w.Acquire(w.now, Acquire{
 		ID:         "a",

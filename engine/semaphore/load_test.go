@@ -11,49 +11,61 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// A state that is saved and loaded at any point answers calls about leases as the original does, late and repeated ones included.
+// These tests check what a new leader makes of the stored records. w.do runs calls on a State, in the script language
+// of script_test.go, and returns what they print. The call "new leader" replaces the State by one that is loaded.
+
+// Two states get the same random calls, and one of them often changes its leader. Their answers must be the same.
 func TestSimulationOfSavingAndLoading(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	for offset := range simSeeds.Count {
 		seed := simSeeds.First + offset
-		n := rand.New(rand.NewPCG(seed, 2)).IntN
-		original, loaded := newScripted(), newScripted()
-		calls := []string{fmt.Sprint("format ", 2+min(seed%5, 3)), "put db limit=3"}
+		random := dice{rand.New(rand.NewPCG(seed, 2))}
+		original, loaded := newScriptRunner(), newScriptRunner()
+		calls := []string{fmt.Sprint("format ", 2+min(seed%5, 3)), "put db limit=3"} // Seeds cover the formats 2 to 5.
 		for i := range 400 {
-			id := fmt.Sprint("r", i/4+n(4))
-			acquire := fmt.Sprintf("%s: %s db=%d key=k%d tenant=%d cost=3", id, []string{"acquire", "consume"}[n(5)/4], 1+n(9)/8, i/30+n(4), n(9)/8)
-			calls = append(calls, []string{
-				acquire, acquire, acquire, acquire, "cancel " + id + " keep", "cancel " + id, "release " + id + " used=1", "release " + id + " keep=1",
-				"attach " + id, "renew " + id + " attach=1", "revoke " + id, "break " + id, "leave " + id + " grace=2s", "leases", "status db",
-				fmt.Sprintf("after %ds", n(12)),
-				"put db " + []string{
-					"limit=3 min_hold=5s", "slots=a,b,c", "slots=d,b,a disabled=b", "limit=3 rate=9/1m", "limit=3 share_by=tenant share_max=2",
-					"limit=3 quota=30/hour min_hold=1s", "limit=3 share_by=tenant share_rate=9/1m", "limit=3 share_by=tenant share_quota=12/hour",
-				}[n(8)],
-				[]string{"refill db", "after 20m", "status db"}[n(3)],
-			}[n(18)])
+			// IDs and keys come from small sliding ranges, so that many calls are repeated or come late.
+			id := fmt.Sprint("r", i/4+random.IntN(4))
+			verb := pick(random, "acquire", "acquire", "acquire", "acquire", "consume")
+			permits := 1 + random.IntN(9)/8 // One request in nine asks for 2.
+			key := i/30 + random.IntN(4)
+			tenant := random.IntN(9) / 8
+			acquire := fmt.Sprintf("%s: %s db=%d key=k%d tenant=%d cost=3", id, verb, permits, key, tenant)
+			calls = append(calls, pick(random,
+				acquire, acquire, acquire, acquire, "cancel "+id+" keep", "cancel "+id,
+				"release "+id+" used=1", "release "+id+" keep=1", "attach "+id, "renew "+id+" attach=1",
+				"revoke "+id, "break "+id, "leave "+id+" grace=2s", "leases", "status db",
+				fmt.Sprintf("after %ds", random.IntN(12)),
+				"put db "+pick(random,
+					"limit=3 min_hold=5s", "slots=a,b,c", "slots=d,b,a disabled=b", "limit=3 rate=9/1m",
+					"limit=3 share_by=tenant share_max=2", "limit=3 quota=30/hour min_hold=1s",
+					"limit=3 share_by=tenant share_rate=9/1m", "limit=3 share_by=tenant share_quota=12/hour"),
+				pick(random, "refill db", "after 20m", "status db"),
+			))
 		}
 		for i, call := range calls {
-			if n(4) == 0 {
-				loaded.run(t, "new leader")
+			if random.oneIn(4) {
+				loaded.runLine(t, "new leader")
 			}
 			if want, got := original.do(t, call), loaded.do(t, call); got != want {
-				t.Fatalf("seed %d, after\n%s\nthe loaded state says\n%sthe original\n%s", seed, strings.Join(calls[max(0, i-20):i+1], "\n"), got, want)
+				t.Fatalf("seed %d, after\n%s\nthe loaded state says\n%sthe original\n%s",
+					seed, strings.Join(calls[max(0, i-20):i+1], "\n"), got, want)
 			}
 		}
 	}
 }
 
+// A released key must be remembered for a minute, or a late retry would take a second permit. That holds even if more
+// than EndedMax other leases end meanwhile, and remembering those must take only a few records.
 func TestOtherClientsDoNotEvictAReleasedKey(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "a: acquire db limit=1 key=mine", "release a")
 	for i := range EndedMax + 1000 {
 		id := fmt.Sprint(i)
 		w.Acquire(w.now, Acquire{ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}})
-		w.Cancel(w.now, id, false)
+		w.Cancel(w.now, id, false /* keepPlace */)
 		if i%1000 == 0 {
 			changes, _ := w.Take()
 			applyChanges(w.records, changes)
@@ -67,7 +79,7 @@ func TestOtherClientsDoNotEvictAReleasedKey(t *testing.T) {
 
 func TestADamagedRecordIsReportedAndKept(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "template db* limit=2 rate=5/1s", "a: acquire db", "b: acquire db", "release b")
 	for key, value := range w.records {
 		if err := CheckRecord(key, value); err != nil {
@@ -91,11 +103,15 @@ func TestADamagedRecordIsReportedAndKept(t *testing.T) {
 	}
 }
 
+// An old release may become the leader in storage format 2, so features that need newer records must be refused.
 func TestFormat2HasOnlyTheRecordsOfItsRelease(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "format 2", "a: acquire db limit=1 key=k", "release a", "data lost")
-	for _, call := range []string{"put db limit=1 rate=1/1s", "put db slots=a", "put db limit=1 policy=builtin:size", "template x* limit=1", "revoke a"} {
+	for _, call := range []string{
+		"put db limit=1 rate=1/1s", "put db slots=a", "put db limit=1 policy=builtin:size", "template x* limit=1",
+		"revoke a",
+	} {
 		if got := w.do(t, call); !strings.Contains(got, "permitd upgrade finish") {
 			t.Errorf("%s: got %q, want it to suggest `permitd upgrade finish`", call, got)
 		}

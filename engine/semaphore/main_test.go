@@ -8,9 +8,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// simSeeds has the seeds that each simulation runs with. The flags -sim.seed and -sim.seeds set them.
 var simSeeds = testenv.SeedFlags("./engine/semaphore", 0, testenv.Seeds(10))
 
-// longIfRacing leaves a test out of the short run under the race detector. It is for tests that compute much, on one goroutine.
+// longIfRacing skips a test under -short -race. It is for slow tests on one goroutine, which can have no race.
 func longIfRacing(t *testing.T) {
 	t.Helper()
 	if testenv.Racing() {
@@ -18,7 +19,7 @@ func longIfRacing(t *testing.T) {
 	}
 }
 
-// seedsUpTo is for simulations to which further seeds add little.
+// seedsUpTo returns the number of seeds to run, capped at most. It is for simulations that gain little from more.
 func seedsUpTo(most uint64) uint64 { return min(most, simSeeds.Count) }
 
 func TestMain(m *testing.M) {

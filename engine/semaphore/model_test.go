@@ -13,8 +13,9 @@ import (
 )
 
 // model is an independent account of what a state should do. It sees only the state's exported methods and events, and
-// judges each grant and each wait by the manual. generator_test.go draws the operations, and books_test.go keeps the
-// balances.
+// judges each grant and each wait by the manual. generator_test.go draws the operations. A book (books_test.go) has the
+// definition and balances of one semaphore. It knows a balance only within bounds, so a request may lack tokens
+// "surely" or "maybe". A grant is wrong only in the first case, and a wait is allowed in both.
 type model struct {
 	*testing.T
 	state   *State
@@ -22,24 +23,24 @@ type model struct {
 	log     []string // the operations so far
 
 	now        time.Duration
-	wallOffset time.Duration // of the wall clock from now
-	date       int64         // the latest that the wall clock has shown, in Unix seconds
+	wallOffset time.Duration // The wall clock shows now + wallOffset.
+	date       int64         // date is the latest time that the wall clock has shown, in Unix seconds.
 
 	books   map[string]*book
 	waiting []*modelRequest // in the order of the queue
 	away    []*modelRequest // their clients may come back
 	held    map[string]*modelLease
-	cooling []*modelLease // each with the permits that cool of one semaphore
+	cooling []*modelLease // Each has released permits of one semaphore, which MinHold still keeps back.
 	fence   int64
 
-	// arriving is a request that is being made during a sweep. The state applies the templates first, which may serve
-	// younger ones.
+	// arriving is a request that is being made during a sweep, which applies a changed template in steps. The state
+	// applies the template before it queues the request, and so may serve younger waiters first.
 	arriving *modelRequest
 
 	lostData      bool
-	sweepUntil    time.Duration // the sweep after the change of a template may last until then
-	restUntil     time.Duration // nothing may be granted before
-	disorderUntil time.Duration // until then waiters may be held back: after a failover, or for one who polls
+	sweepUntil    time.Duration // A sweep may last until then.
+	restUntil     time.Duration // The pause after a loss of data lasts until then.
+	heldBackUntil time.Duration // Until then, waiters may be held back for clients that are expected to return.
 	refillUntil   time.Duration // up to this instant the oldest waiter has waited for a refill or a backoff
 }
 
@@ -69,7 +70,7 @@ func (r *modelRequest) tenant() string { return r.Holder.Principal }
 
 func (r *modelRequest) mayBePrepaid() bool { return r.Consume && r.Key == "" }
 
-// rank orders the queue.
+// rank returns r's sort key in the queue. The latest promotion comes first, and a priority is a head start.
 func (r *modelRequest) rank() time.Duration {
 	if r.promotedAt > 0 {
 		return -time.Hour - r.promotedAt
@@ -88,6 +89,7 @@ func (r *modelRequest) String() string {
 
 func (b *book) closed() bool { return b.Paused || len(b.LimitsOrNone().DisabledSlots) == b.Limit }
 
+// observes reports whether the semaphore would grant r beyond its limits, and only mark the lease as OverLimit.
 func (b *book) observes(r *modelRequest) bool { return b.ObserveOnly && !r.AllFree }
 
 func (b *book) shareLimit(tenant string) int {
@@ -117,7 +119,7 @@ func (m *model) dequeue(id string) *modelRequest {
 	return r
 }
 
-// passTime lets time pass as the leader's loop does: the state is called only when it has asked for that.
+// passTime lets the time d pass as the leader's loop does, which wakes at each time that State.Next returns.
 func (m *model) passTime(d time.Duration) {
 	for end := m.now + d; m.now < end; {
 		next := min(end, max(m.now, m.state.Next()))
@@ -147,7 +149,7 @@ func (m *model) drainEvents() {
 		m.state.Expire(m.now)
 		m.handleEvents()
 	}
-	if m.orderly() {
+	if m.queueDecides() {
 		m.checkNothingIdles()
 	}
 }
@@ -217,7 +219,7 @@ func (m *model) handle(e Event) {
 	}
 }
 
-// withholds reports whether a repetition must not get the lease.
+// withholds reports whether a retry must not get l, because grants are paused and its holder has not shown up.
 func (m *model) withholds(l *modelLease) bool { return m.now < m.restUntil && !l.confirmed }
 
 // checkReplay checks the answer to a repetition. Only a takeover gets a new fence.
@@ -238,8 +240,8 @@ func (m *model) checkReplay(caller string, got *Lease) {
 	m.fence = max(m.fence, got.Fence)
 }
 
-// handleRefusal keeps a request with a key, whose client may poll. From its second refusal on, it reserves what it
-// needs.
+// handleRefusal remembers a refused request with a key, since its client may ask again. From the second refusal on, the
+// state reserves what the request needs.
 func (m *model) handleRefusal(r *modelRequest) {
 	if r.Key == "" {
 		return
@@ -248,7 +250,7 @@ func (m *model) handleRefusal(r *modelRequest) {
 	m.reserveIfPromoted(r)
 	r.refusals++
 	if r.refusals > 1 {
-		m.disorderUntil = max(m.disorderUntil, m.now+PlaceKept+1)
+		m.heldBackUntil = max(m.heldBackUntil, m.now+PlaceKept+1)
 	}
 }
 
@@ -256,7 +258,7 @@ func (m *model) handleRefusal(r *modelRequest) {
 // kept.
 func (m *model) reserveIfPromoted(r *modelRequest) {
 	if r.promotedAt > 0 {
-		m.disorderUntil = max(m.disorderUntil, m.now+PlaceKept+1)
+		m.heldBackUntil = max(m.heldBackUntil, m.now+PlaceKept+1)
 	}
 }
 
@@ -275,7 +277,7 @@ func (m *model) mayFail(r *modelRequest, err error) bool {
 	return m.unservable(r)
 }
 
-// anySemaphore reports whether something is true of one of the semaphores of a request.
+// anySemaphore reports whether the predicate holds for any semaphore of r.
 func (m *model) anySemaphore(r *modelRequest, is func(w Want, b *book) bool) bool {
 	return slices.ContainsFunc(r.Wants, func(w Want) bool { return is(w, m.books[w.Semaphore]) })
 }
@@ -298,8 +300,8 @@ func (m *model) taken(name string) (list []Permits) {
 	return list
 }
 
-// room returns how many permits are free by the limit, and how many a tenant may still have.
-func (m *model) room(b *book, tenant string) (all, share int) {
+// freePermits returns how many permits are free by the limit, and how many a tenant may still have.
+func (m *model) freePermits(b *book, tenant string) (all, share int) {
 	all, share = b.Limit, b.shareLimit(tenant)
 	for _, p := range m.taken(b.name) {
 		all -= p.Weight
@@ -331,7 +333,7 @@ func (m *model) unservable(r *modelRequest) bool {
 // lacksTokens reports whether a budget or a backoff surely holds r back.
 func (m *model) lacksTokens(r *modelRequest) bool {
 	return m.anySemaphore(r, func(_ Want, b *book) bool {
-		surely, _ := b.blockedByBudgetOrBackoff(r, m.now, false)
+		surely, _ := b.blockedByBudgetOrBackoff(r, m.now, false /* ownOnly */)
 		return surely
 	})
 }
@@ -339,15 +341,15 @@ func (m *model) lacksTokens(r *modelRequest) bool {
 // mayLackTokens reports whether a budget or a backoff may hold r back.
 func (m *model) mayLackTokens(r *modelRequest) bool {
 	return m.anySemaphore(r, func(_ Want, b *book) bool {
-		_, maybe := b.blockedByBudgetOrBackoff(r, m.now, false)
+		_, maybe := b.blockedByBudgetOrBackoff(r, m.now, false /* ownOnly */)
 		return maybe
 	})
 }
 
-// fits reports whether a request is surely within all limits, also if no disabled slot is among those that are taken.
+// fits reports whether r is surely within all limits. It assumes the worst case, that all disabled slots are free ones.
 func (m *model) fits(r *modelRequest) bool {
 	return !m.mayLackTokens(r) && !m.anySemaphore(r, func(w Want, b *book) bool {
-		all, share := m.room(b, r.tenant())
+		all, share := m.freePermits(b, r.tenant())
 		room := min(all-len(b.LimitsOrNone().DisabledSlots), share)
 		return b.closed() || (!b.observes(r) && w.Permits > room)
 	})
@@ -363,9 +365,9 @@ func (m *model) oldest() *modelRequest {
 	return nil
 }
 
-// orderly reports whether only the limits and the queue decide who is served now.
-func (m *model) orderly() bool {
-	if m.now < max(m.restUntil, m.sweepUntil, m.disorderUntil) {
+// queueDecides reports whether only the limits and the queue decide who is served now.
+func (m *model) queueDecides() bool {
+	if m.now < max(m.restUntil, m.sweepUntil, m.heldBackUntil) {
 		return false
 	}
 	return !slices.ContainsFunc(m.waiting, func(r *modelRequest) bool { return r.SupersedeHolders })
@@ -424,7 +426,7 @@ func (m *model) checkGrant(r *modelRequest, l Lease) {
 // that may be waiting for a refill or a backoff reserves less.
 func (m *model) protectedFrom(r *modelRequest) *modelRequest {
 	oldest := m.oldest()
-	if !m.orderly() || oldest == nil || oldest.rank() >= r.rank() {
+	if !m.queueDecides() || oldest == nil || oldest.rank() >= r.rank() {
 		return nil
 	}
 	if m.mayLackTokens(oldest) || m.now <= m.refillUntil {
@@ -440,7 +442,7 @@ func (m *model) checkReservationsAreKept(oldest, granted *modelRequest, paidFrom
 		m.Fatalf("%v took tokens that the oldest waiter needs: %v", granted, oldest)
 	}
 	tookPermits := m.anyEnforced(oldest, func(w Want, b *book) bool {
-		free, _ := m.room(b, "")
+		free, _ := m.freePermits(b, "")
 		return granted.wants(b.name) && free < w.Permits
 	})
 	if tookPermits {
@@ -448,11 +450,11 @@ func (m *model) checkReservationsAreKept(oldest, granted *modelRequest, paidFrom
 	}
 }
 
-// checkOverLimit checks permits whose slots lie beyond the limit: a limit is in their way, they are free of charge, and
-// their slots are their own.
+// checkOverLimit checks permits that an observing semaphore has granted beyond its limits. A limit must really be
+// exceeded, nothing may be charged, and no other lease may have the slots.
 func (m *model) checkOverLimit(b *book, r *modelRequest, p Permits) {
-	all, share := m.room(b, r.tenant())
-	_, unpaid := b.blockedByBudget(r, false)
+	all, share := m.freePermits(b, r.tenant())
+	_, unpaid := b.blockedByBudget(r, false /* ownOnly */)
 	overlaps := slices.ContainsFunc(m.taken(b.name), func(other Permits) bool {
 		return other.Slots.Overlaps(p.Slots)
 	})
@@ -473,13 +475,13 @@ func (m *model) checkOverLimit(b *book, r *modelRequest, p Permits) {
 
 // checkPermits checks permits that were granted within the limits of a semaphore.
 func (m *model) checkPermits(b *book, r *modelRequest, p Permits) {
-	if unpaid, _ := b.blockedByBudget(r, false); unpaid {
+	if unpaid, _ := b.blockedByBudget(r, false /* ownOnly */); unpaid {
 		m.Fatalf("%v got %+v beyond a budget, without the mark", r, p)
 	}
 	if b.closed() {
 		m.Fatalf("%v got %+v, want no grant of the closed %+v", r, p, b.Definition)
 	}
-	if all, share := m.room(b, r.tenant()); p.Weight > min(all, share) {
+	if all, share := m.freePermits(b, r.tenant()); p.Weight > min(all, share) {
 		m.Fatalf("%v got %d permits of %s, which has %d free, and %d for the tenant", r, p.Weight, b.name, all, share)
 	}
 	m.checkSlots(b, r, p)
@@ -537,18 +539,18 @@ func (m *model) mayPass(b *book, r, older *modelRequest) bool {
 		return false
 	}
 	// Between tenants, only a promoted waiter counts as older.
-	return older.promotedAt == 0 || !m.orderly() || m.mayWaitForOwnLimit(b, older)
+	return older.promotedAt == 0 || !m.queueDecides() || m.mayWaitForOwnLimit(b, older)
 }
 
 // mayWaitForOwnLimit reports whether the cap or a budget of its tenant may hold a request back.
 func (m *model) mayWaitForOwnLimit(b *book, r *modelRequest) bool {
-	_, room := m.room(b, r.tenant())
-	_, unpaid := b.blockedByBudgetOrBackoff(r, m.now, true)
+	_, room := m.freePermits(b, r.tenant())
+	_, unpaid := b.blockedByBudgetOrBackoff(r, m.now, true /* ownOnly */)
 	return unpaid || room < r.Wants[0].Permits
 }
 
-// checkNothingIdles checks that the oldest waiter does not fit, and that in each queue somebody who may be first does
-// not.
+// checkNothingIdles checks that nobody waits without a reason. The oldest waiter must not fit. The model does not know
+// which tenant's turn it is, so at each semaphore it is enough that one of the first waiters may be blocked.
 func (m *model) checkNothingIdles() {
 	if r := m.oldest(); r != nil && m.fits(r) {
 		m.Fatalf("the oldest waiter fits: %v", r)
@@ -575,8 +577,8 @@ func (m *model) heads(b *book) (heads []*modelRequest) {
 			return []*modelRequest{r}
 		default:
 			seen[r.tenant()] = true
-			_, room := m.room(b, r.tenant())
-			unpaid, _ := b.blockedByBudgetOrBackoff(r, m.now, true)
+			_, room := m.freePermits(b, r.tenant())
+			unpaid, _ := b.blockedByBudgetOrBackoff(r, m.now, true /* ownOnly */)
 			withinOwnLimits := room >= r.Wants[0].Permits && !unpaid
 			if withinOwnLimits || b.observes(r) {
 				heads = append(heads, r)
@@ -593,7 +595,7 @@ func (m *model) checkStatus(b *book, sem Semaphore) {
 	for _, p := range m.taken(b.name) {
 		taken[p.Share] += p.Weight
 	}
-	free, _ := m.room(b, "")
+	free, _ := m.freePermits(b, "")
 	if s.InUse+s.Cooling != b.Limit-free {
 		m.Fatalf("%s shows %+v, want %d permits in use or cooling: the tenants have %v", b.name, s, b.Limit-free, taken)
 	}

@@ -9,7 +9,11 @@ import (
 	"github.com/permitd/permitd/engine/internal/mutation"
 )
 
-// bookkeeping has the methods of the table in serve.go, and those with which a balance marks its record, by the directory of their package.
+// `make mutate` checks the tests themselves. It switches on one deliberate fault, a mutant, at a time, and some test
+// must then fail. The names of the mutants use the terms of the files that they change.
+
+// bookkeeping lists, by package directory, the methods that keep queues and records up to date (see serve.go). Leaving
+// out one call of such a method is a mutant.
 var bookkeeping = map[string][]string{
 	".": {
 		"markPending", "markAllPending", "updateReservations", "reviseReservations", "updateCandidate", "updateBundle", "updateShareCandidates",
@@ -21,7 +25,8 @@ var bookkeeping = map[string][]string{
 	"../internal/budget": {"markChanged", "OnChange", "keep", "queueRecord"},
 }
 
-// planted are further mutants, in any package of the module. Paths begin in this directory. In the new text, MUTANT is true while the mutant is switched on.
+// planted has the handwritten mutants. Each replaces the text old by new in a file, and one of its suites of tests must
+// fail. Paths are relative to this directory. In new, MUTANT is true while the mutant is switched on.
 var planted = []struct {
 	name, file, old, new string
 	suites               []suite
@@ -351,7 +356,7 @@ var suitesOfTombstones = []suite{{Dir: "../internal/tombstone"}}
 
 var suitesOfTheClient = []suite{{Dir: "../../server/client", Run: "TestATryOutlasts|TestADeployThatGaveUp"}}
 
-// TestMutants disables each bookkeeping call in turn, and sees a test fail. A survivor needs a test, best a script in testdata.
+// TestMutants fails for each mutant that no test notices. Such a mutant needs a test, ideally a script in testdata.
 func TestMutants(t *testing.T) {
 	mutants := mutation.NewSet(t)
 	for dir, methods := range bookkeeping {

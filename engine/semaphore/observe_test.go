@@ -10,8 +10,11 @@ import (
 	"time"
 )
 
-// The twin is a second state with the same definition, but enforced. It must refuse exactly what the first one marks, and be charged
-// the same. Each lease is released before the next call, since the twin lacks those that are over the limit.
+// A semaphore that only observes (ObserveOnly) grants what its limits would refuse. It marks such a lease OverLimit,
+// and counts its cost as unpaid instead of charging it. w.do runs calls in the script language of script_test.go.
+
+// The twin is a second state that enforces the same definition. It must refuse exactly what the first one marks, and be
+// charged the same. Each lease ends before the next call, since the twin lacks those that are over the limit.
 func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		definition := fmt.Sprint(pick(random, "put t/1", "template t/*"), " limit=3 ",
@@ -22,7 +25,8 @@ func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
 		if strings.Contains(definition, "quota") {
 			budget = "quota"
 		}
-		observing, twin := &meteredState{scripted: newScripted(), budget: budget}, &meteredState{scripted: newScripted(), budget: budget}
+		observing := &meteredState{scriptRunner: newScriptRunner(), budget: budget}
+		twin := &meteredState{scriptRunner: newScriptRunner(), budget: budget}
 		observing.do(t, definition+" observe")
 		twin.do(t, definition)
 		var demand int64
@@ -35,7 +39,8 @@ func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
 				name = pick(random, "t/1", "t/1", "t/2")
 			}
 			a := Acquire{
-				ID: fmt.Sprint("r", i), Consume: random.oneIn(2), Wants: []Want{{Semaphore: name, Permits: pick(random, 1, 1, 1, 1, 3, 4)}}, TTL: time.Hour,
+				ID: fmt.Sprint("r", i), Consume: random.oneIn(2),
+				Wants: []Want{{Semaphore: name, Permits: pick(random, 1, 1, 1, 1, 3, 4)}}, TTL: time.Hour,
 				Cost: tokens(pick[int64](random, 0, 1, 2, 4, 8, 70)), Attributes: map[string]string{"tenant": tenant},
 			}
 			step := pick(random, "after 1ms", "after 150ms", "after 1s", "after 1s", "after 10s")
@@ -50,14 +55,16 @@ func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
 			if got != nil && got.Report != nil {
 				got.Report.Trial = nil // Only this field may tell the two apart.
 			}
-			if got == nil || got.OverLimit != (want == nil) || (want != nil && !reflect.DeepEqual(got.Report, want.Report)) {
+			twinRefused := want == nil
+			if got == nil || got.OverLimit != twinRefused ||
+				(!twinRefused && !reflect.DeepEqual(got.Report, want.Report)) {
 				t.Fatalf("%s, call %d, %+v: got %+v, and the twin %+v", definition, i, a, got, want)
 			}
 			if used == nil {
 				used = a.Cost
 			}
 			demand += used["tokens"]
-			if want == nil {
+			if twinRefused {
 				refused++
 				byName[name]++
 				byTenant[tenant]++
@@ -94,7 +101,7 @@ func TestOverLimitMarksWhatAnEnforcedTwinRefuses(t *testing.T) {
 
 // meteredState adds up the cost of one budget, as the metrics do.
 type meteredState struct {
-	*scripted
+	*scriptRunner
 	budget       string
 	paid, unpaid int64
 }
@@ -107,7 +114,7 @@ func (w *meteredState) spent(s Spending) {
 	}
 }
 
-// call makes a request, takes a step of a script, and then releases the lease if there is one. It returns the grant, or nil.
+// call makes the request a, runs the script line step, and releases the lease. It returns the grant, or nil.
 func (w *meteredState) call(t *testing.T, a Acquire, step string, used map[string]int64) *Lease {
 	w.OnSpending(w.spent)
 	w.Acquire(w.now, a)
@@ -129,8 +136,10 @@ func countsOf(top []NameCount) map[string]int64 {
 	return counts
 }
 
+// a pays 8 of 10 tokens, so the others are over the limit. b uses 1, c is cancelled, and d reports 300 after its lease
+// has expired. That makes 301 unpaid tokens. Nothing was charged for them, so nothing may flow back to the budgets.
 func TestUnpaidCostCountsALateReportAndIsNeverRefunded(t *testing.T) {
-	w := &meteredState{scripted: newScripted(), budget: "tokens"}
+	w := &meteredState{scriptRunner: newScriptRunner(), budget: "tokens"}
 	w.OnSpending(w.spent)
 	w.do(t, "put api quota=10/day rate=10/8760h observe", "a: consume api cost=8",
 		"b: acquire api cost=5", "release b used=1",
@@ -146,10 +155,13 @@ func TestUnpaidCostCountsALateReportAndIsNeverRefunded(t *testing.T) {
 }
 
 func TestATemplateCountsItsNamesTogetherAlsoWhenTheyAreIdle(t *testing.T) {
-	w := newScripted()
-	w.do(t, "template t/* rate=1/1m observe", "a: consume t/1", "b: consume t/1", "c: consume t/2 cost=2", "d: consume t/2 cost=2", "after 2h",
-		"template t/* rate=2/1m observe")
-	want := &Observation{For: 2 * time.Hour, Requests: 4, OverLimit: 3, ByCause: map[string]int64{CauseBudget: 3}, Top: []NameCount{{Name: "t/2", Count: 2}, {Name: "t/1", Count: 1}}}
+	w := newScriptRunner()
+	w.do(t, "template t/* rate=1/1m observe", "a: consume t/1", "b: consume t/1", "c: consume t/2 cost=2",
+		"d: consume t/2 cost=2", "after 2h", "template t/* rate=2/1m observe")
+	want := &Observation{
+		For: 2 * time.Hour, Requests: 4, OverLimit: 3, ByCause: map[string]int64{CauseBudget: 3},
+		Top: []NameCount{{Name: "t/2", Count: 2}, {Name: "t/1", Count: 1}},
+	}
 	if got := w.Templates()[0].Observed; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
@@ -170,7 +182,7 @@ func TestObservingNeedsFormat6(t *testing.T) {
 }
 
 func TestObservingStopsBeforeTheNumbersOfSlotsOverflow(t *testing.T) {
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put db limit=1 observe")
 	sem, _ := w.semaphores.Get("db")
 	sem.inUse = observedMax

@@ -10,7 +10,10 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
-// What the generator has clients, operators, clocks and leaders do. Definitions are drawn in generator_test.go.
+// This file has the random operations of TestSimulationOfEveryFeature (generator_test.go). Each one calls the State,
+// and enters the expected effect in the model, which has a book with the definition and balances of each semaphore.
+// drainEvents then has the model judge the events. drawFeature(name, n) is true one in n times if the run has that
+// feature, and passTime(1) gives an operation a nanosecond of its own. A sweep applies a changed template in steps.
 
 // Requests.
 
@@ -23,31 +26,31 @@ func (g *generator) drawRequest() *modelRequest {
 	for _, i := range shuffled[:count] {
 		r.Wants = append(r.Wants, Want{Semaphore: g.names[i], Permits: pick(g.random, 1, 1, 1, 2, 2)})
 	}
-	if g.draws("short waits", 2) {
+	if g.drawFeature("short waits", 2) {
 		r.Wait = time.Duration(g.random.IntN(4)) * time.Second
 	}
-	if g.draws("keys", 2) {
+	if g.drawFeature("keys", 2) {
 		r.Key = r.ID
 	}
-	if g.draws("calls", 2) {
+	if g.drawFeature("calls", 2) {
 		r.Call = Call{ID: "call of " + r.ID, Attempt: 1}
 		r.Key = pick(g.random, r.Call.ID, r.ID)
 		r.ExclusiveKey = r.Key == r.ID
 	}
-	if g.draws("priorities", 4) {
+	if g.drawFeature("priorities", 4) {
 		r.Priority = pick(g.random, -1, 1)
 	}
-	if g.draws("short TTLs", 3) {
+	if g.drawFeature("short TTLs", 3) {
 		r.TTL = pick(g.random, time.Second, 5*time.Second, Never)
 	}
 	switch {
-	case g.draws("consume", 5):
+	case g.drawFeature("consume", 5):
 		r.Consume = true
-	case g.draws("all_free", 10):
+	case g.drawFeature("all_free", 10):
 		r.AllFree = true
 		r.Wants = []Want{{Semaphore: r.Wants[0].Semaphore}}
 		r.Wait = 0
-	case r.Wait > 0 && g.draws("groups", 4):
+	case r.Wait > 0 && g.drawFeature("groups", 4):
 		r.Supersede = "main"
 		r.SupersedeHolders = g.random.oneIn(2)
 		r.Revocable = g.random.oneIn(2)
@@ -111,7 +114,7 @@ func (g *generator) nextAttempt(r *modelRequest) {
 	}
 }
 
-// repeat makes a request that waits or holds again, with its key. The earlier attempt of a call then arrives once more.
+// repeat retries a request that waits or holds, with its key. A delayed copy of the earlier attempt then arrives.
 func (g *generator) repeat() {
 	var earlier Acquire
 	if l := g.drawLease(); l != nil && l.request.Key != "" && g.random.oneIn(2) {
@@ -128,7 +131,7 @@ func (g *generator) repeat() {
 	} else if i := slices.IndexFunc(g.waiting, func(r *modelRequest) bool { return r.Key != "" }); i >= 0 {
 		r := g.waiting[i]
 		for _, w := range r.Wants {
-			g.catchUp(g.books[w.Semaphore])
+			g.applyPendingTemplate(g.books[w.Semaphore])
 		}
 		if g.dequeue(r.ID) == nil {
 			return
@@ -140,7 +143,8 @@ func (g *generator) repeat() {
 	g.arriveLate(earlier)
 }
 
-// repeatWithheld repeats a lease that is withheld, which must change nothing.
+// repeatWithheld asks for l again during the pause after a loss of data, when the state withholds a lease until its
+// holder has renewed or attached it. The lease must not change.
 func (g *generator) repeatWithheld(l *modelLease) {
 	again := *l.request
 	if again.AllFree { // It would be refused, and the model knows only refusals of requests in the queue.
@@ -157,7 +161,7 @@ func (g *generator) repeatWithheld(l *modelLease) {
 	g.drainEvents()
 }
 
-// takeOver has an exclusive call take over a lease that does not keep its key from others.
+// takeOver has a new call with ExclusiveKey take over a random lease whose key is not exclusive.
 func (g *generator) takeOver() {
 	l := g.drawLease()
 	if l == nil || l.request.Key == "" || l.request.ExclusiveKey || l.Revoked || g.withholds(l) {
@@ -175,7 +179,7 @@ func (g *generator) takeOver() {
 
 // checkOlderThan compares the search for old leases with a filter of all leases.
 func (g *generator) checkOlderThan(all []LeaseInfo) {
-	if g.has("long sweeps") { // Each search goes on with the sweep, which can grant leases.
+	if g.hasFeature("long sweeps") { // Each search goes on with the sweep, which can grant leases.
 		return
 	}
 	for _, youngest := range all {
@@ -210,7 +214,7 @@ func (g *generator) cancel() {
 // cancelLease cancels the call that was granted l. That refunds and ends the lease, unless somebody may be using it.
 func (g *generator) cancelLease(l *modelLease) {
 	if !l.mayBeInUse {
-		g.correct(l, nil, true)
+		g.correctCost(l, nil /* used */, true /* sure */)
 		l.undone = l.request.Call.ID != ""
 	}
 	g.sendCancel(l.request)
@@ -224,7 +228,7 @@ func (g *generator) cancelLease(l *modelLease) {
 // cancelWaiter has a random waiter cancelled by its client, or revoked by an operator.
 func (g *generator) cancelWaiter() {
 	r := g.dequeue(pick(g.random, g.waiting...).ID)
-	if !g.draws("revoked waiters", 2) {
+	if !g.drawFeature("revoked waiters", 2) {
 		g.sendCancel(r)
 		return
 	}
@@ -237,7 +241,7 @@ func (g *generator) cancelWaiter() {
 func (g *generator) sendCancel(r *modelRequest) {
 	g.logStep("cancel %s", r.ID)
 	if r.Call.ID == "" {
-		g.state.Cancel(g.now, r.ID, false)
+		g.state.Cancel(g.now, r.ID, false /* keepPlace */)
 		return
 	}
 	g.succeeded(g.state.CancelCall(g.now, r.Holder, r.Key, r.Call.ID))
@@ -260,16 +264,16 @@ func (g *generator) goAway() {
 	if g.random.oneIn(2) {
 		g.state.Away(g.now, r.ID)
 	} else {
-		g.state.Cancel(g.now, r.ID, true)
+		g.state.Cancel(g.now, r.ID, true /* keepPlace */)
 	}
 }
 
 // Leases.
 
-// correct enters a lease's usage in the books of all its semaphores. See book.correct.
-func (g *generator) correct(l *modelLease, used map[string]int64, sure bool) {
+// correctCost enters a lease's real cost in the books of all its semaphores. See book.correctCost.
+func (g *generator) correctCost(l *modelLease, used map[string]int64, sure bool) {
 	for _, p := range l.Permits {
-		g.books[p.Semaphore].correct(l, p.Cost, used, sure)
+		g.books[p.Semaphore].correctCost(l, p.Cost, used, sure)
 	}
 }
 
@@ -282,7 +286,7 @@ func (g *generator) release() {
 	var u Usage
 	if g.random.oneIn(2) {
 		u.Used = tokens(pick[int64](g.random, 0, 2, 8, 12, 40))
-		g.correct(l, u.Used, true)
+		g.correctCost(l, u.Used, true /* sure */)
 	}
 	if g.random.oneIn(10) {
 		u.Backoff = pick(g.random, time.Second, 30*time.Second)
@@ -293,13 +297,13 @@ func (g *generator) release() {
 			b.backoffUntil.most = max(b.backoffUntil.most, until)
 		}
 	}
-	u.Unfinished = g.draws("unfinished jobs", 4)
+	u.Unfinished = g.drawFeature("unfinished jobs", 4)
 	g.logStep("release %s %+v", l.ID, u)
 	for range 1 + g.random.IntN(2) { // A second release must change nothing.
 		_, err := g.state.ReleaseWith(g.now, Ref{ID: l.ID}, 0, u)
 		g.succeeded(err)
 		g.drainEvents()
-		if g.draws("failovers within a release", 40) {
+		if g.drawFeature("failovers within a release", 40) {
 			g.failOver()
 		}
 	}
@@ -315,7 +319,7 @@ func (g *generator) shrink() {
 		return
 	}
 	g.logStep("shrink %s", l.ID)
-	_, err := g.state.Release(g.now, Ref{ID: l.ID}, 1)
+	_, err := g.state.Release(g.now, Ref{ID: l.ID}, 1 /* keepPermits */)
 	g.succeeded(err)
 	kept, rest := l.Permits[0], l.Permits[0]
 	named := min(1, len(kept.SlotNames))
@@ -367,7 +371,7 @@ func (g *generator) reportLate() {
 	g.ended = g.ended[:len(g.ended)-1]
 	if g.held[l.ID] == nil {
 		g.logStep("late report of %s: %v", l.ID, used)
-		g.correct(l, used, false)
+		g.correctCost(l, used, false /* sure */)
 		_, err := g.state.ReleaseWith(g.now, Ref{ID: l.ID}, 0, Usage{Used: used})
 		g.succeeded(err, ErrBroken, ErrExpired, ErrUnknownLease)
 	}
@@ -384,7 +388,7 @@ func (g *generator) wait() {
 func (g *generator) idle() {
 	g.logStep("idle")
 	for len(g.waiting) > 0 {
-		g.state.Cancel(g.now, g.dequeue(g.waiting[0].ID).ID, false)
+		g.state.Cancel(g.now, g.dequeue(g.waiting[0].ID).ID, false /* keepPlace */)
 		g.drainEvents()
 	}
 	g.away = nil
@@ -409,7 +413,7 @@ func (g *generator) inspectBook(b *book) {
 func (g *generator) refill() {
 	b := g.drawBook()
 	which := Refill{Budget: pick(g.random, "", "", "tokens", "own"), Share: pick(g.random, "", "", "1")}
-	g.catchUp(b)
+	g.applyPendingTemplate(b)
 	filled, ahead := []*book{b}, g.state.CalendarAhead(g.now) > 0
 	var err error
 	if pattern := g.templateOf(b.name); pattern != "" && g.random.oneIn(2) {
@@ -445,7 +449,7 @@ func (g *generator) topUp() {
 	own := accountName{tenant: pick(g.random, tenantNames...), budget: "own"}
 	name := pick(g.random, accountName{budget: "tokens"}, accountName{budget: "second"}, own)
 	t := TopUp{Budget: name.budget, Share: name.tenant, Amount: pick[int64](g.random, 1, 8, 100, -5, -100)}
-	g.catchUp(b)
+	g.applyPendingTemplate(b)
 	g.logStep("top up %s %+v", b.name, t)
 	result, err := g.state.TopUp(g.now, b.name, t)
 	a := b.accounts[name]
@@ -474,7 +478,7 @@ func (g *generator) promote() {
 	}
 	r := pick(g.random, g.waiting...)
 	for _, w := range r.Wants {
-		g.catchUp(g.books[w.Semaphore])
+		g.applyPendingTemplate(g.books[w.Semaphore])
 	}
 	if g.dequeue(r.ID) == nil {
 		return
@@ -486,8 +490,8 @@ func (g *generator) promote() {
 	g.succeeded(err)
 }
 
-// rewindCalendar brings the windows of all quotas back from the future. What a quota has then depends on the window in
-// which it was last used.
+// rewindCalendar moves the windows of all quotas to the present date, as a refill does after the wall clock has jumped
+// back. A quota's balance then depends on the window in which it was last used, which the books do not know.
 func (g *generator) rewindCalendar() {
 	g.date = int64((g.now + g.wallOffset) / time.Second)
 	for _, b := range g.books {
@@ -514,7 +518,7 @@ func (g *generator) syncWallClock() {
 	g.state.SetTime(g.now, time.Unix(0, int64(g.now+g.wallOffset)))
 }
 
-// rest stops all grants for 3 s, and sometimes ends that early.
+// rest pauses all grants for 3 s, as after a loss of data, and sometimes ends the pause early.
 func (g *generator) rest() {
 	g.logStep("rest")
 	g.restUntil = g.now + 3*time.Second
@@ -528,7 +532,7 @@ func (g *generator) rest() {
 
 // loseData empties all budgets, as a leader does after a loss of data.
 func (g *generator) loseData() {
-	if !g.has("losses of data") {
+	if !g.hasFeature("losses of data") {
 		return
 	}
 	g.logStep("data is lost")
@@ -565,17 +569,17 @@ func (g *generator) failOver() {
 	after, _, _ := g.state.Leases(g.now, "", "", 0, 0, 1000)
 	g.checkOlderThan(after)
 	diff := cmp.Diff(before, after, cmpopts.IgnoreFields(Lease{}, "Report", "FirstID"))
-	if diff != "" && !g.has("long sweeps") {
+	if diff != "" && !g.hasFeature("long sweeps") {
 		g.Fatalf("the next leader has other leases: %s", diff)
 	}
 	returning := g.waiting
 	g.waiting = nil
 	g.restUntil = 0
-	g.disorderUntil = max(g.disorderUntil, g.now+ReturnMax)
+	g.heldBackUntil = max(g.heldBackUntil, g.now+ReturnMax)
 	g.state.Gather(true)
 	g.random.Shuffle(len(returning), func(i, j int) { returning[i], returning[j] = returning[j], returning[i] })
 	for _, r := range returning {
-		if g.draws("late returns", 8) {
+		if g.drawFeature("late returns", 8) {
 			g.away = append(g.away, r)
 		} else {
 			g.sendAcquire(r)

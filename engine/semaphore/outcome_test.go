@@ -10,17 +10,27 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// Workloads in which settings get in each other's way, with the outcome that is right.
+// These tests combine limits that could get in each other's way, and check who is served in the end.
+//
+// A workload (workload_test.go) runs clients against a State in virtual time. A client is a tenant, which by default
+// asks for one permit of the semaphore api. start keeps a client's workers busy, and submit asks for a number of jobs
+// once. rate(amount, per, burst) defines the budget "tokens".
 
+// Tenants with a backlog must get equal parts of what is scarce, be it permits or tokens. In "ample budget", each holds
+// half of the permits, although one's jobs take 30 times as long. In "short budget", each gets half of the tokens,
+// although one's jobs cost 100 times as much. The results may be off by 5 percentage points.
 func TestSharesDivideWhateverIsShort(t *testing.T) {
 	testenv.Long(t)
 	longIfRacing(t)
 	t.Parallel()
-	type tenant struct{ cost, hold, begins, permits, tokens float64 } // seconds, and the per cent that it gets
+	type tenant struct {
+		cost, holdSeconds, startSeconds float64
+		permits, tokens                 float64 // The tenant should get these percentages of the limit and of the rate.
+	}
 	for name, c := range map[string]struct {
 		limit       int
 		rate, burst int64
-		end, span   time.Duration // seconds
+		end, span   time.Duration // The run lasts for end seconds, of which the last span seconds are measured.
 		tenants     []tenant
 	}{
 		"ample budget":         {10, 1e6, 1e6, 600, 500, []tenant{{1, 1, 0, 50, 0}, {1, 30, 0, 50, 0}}},
@@ -33,18 +43,23 @@ func TestSharesDivideWhateverIsShort(t *testing.T) {
 		"a lock, ample budget": {1, 1e5, 6e6, 300, 300, []tenant{{1, 1, 0, 50, 0}, {1000, 1, 0, 50, 0}}},
 		"a lock, short budget": {1, 1000, 1e4, 150, 100, []tenant{{100, .02, 0, 10, 50}, {2000, .02, 0, 0, 50}}},
 		"a newcomer":           {50, 1000, 6e4, 130, 30, []tenant{{100, .2, 0, 2, 50}, {100, .2, 100, 2, 50}}},
-		"more than permits":    {2, 1e5, 6e6, 300, 300, []tenant{{1, 1, 0, 20, 0}, {10, 1, 0, 20, 0}, {100, 1, 0, 20, 0}, {1000, 1, 0, 20, 0}, {1000, 1, 0, 20, 0}}},
+		"more than permits": {2, 1e5, 6e6, 300, 300, []tenant{
+			{1, 1, 0, 20, 0}, {10, 1, 0, 20, 0}, {100, 1, 0, 20, 0}, {1000, 1, 0, 20, 0}, {1000, 1, 0, 20, 0},
+		}},
 	} {
 		w := newWorkload(t)
 		w.define("api", Definition{Limit: c.limit, ShareBy: "tenant", Limits: &Limits{Budgets: rate(c.rate, time.Second, c.burst)}})
 		var clients []client
-		for i, of := range c.tenants {
-			clients = append(clients, client{name: fmt.Sprint(i), workers: c.limit + 2, cost: int64(of.cost), hold: seconds(of.hold), begins: seconds(of.begins)})
+		for i, spec := range c.tenants {
+			clients = append(clients, client{
+				name: fmt.Sprint(i), workers: c.limit + 2, cost: int64(spec.cost),
+				hold: seconds(spec.holdSeconds), startDelay: seconds(spec.startSeconds),
+			})
 		}
 		w.start(clients...)
 		w.run(c.end * time.Second)
 		for i, want := range c.tenants {
-			grants, leases := w.lately(fmt.Sprint(i), c.span*time.Second)
+			grants, leases := w.recentUse(fmt.Sprint(i), c.span*time.Second)
 			permits, tokens := 100*leases/float64(c.limit), 100*grants*want.cost/float64(c.rate)
 			if math.Abs(permits-want.permits) > 5 || math.Abs(tokens-want.tokens) > 5 {
 				t.Errorf("%s: %+v got %.0f %% of the permits and %.0f %% of the tokens", name, want, permits, tokens)
@@ -53,6 +68,7 @@ func TestSharesDivideWhateverIsShort(t *testing.T) {
 	}
 }
 
+// Tenant a empties the budget twice, and it refills. If that use still counted, a would wait behind b's 100 jobs.
 func TestASpentBurstIsForgottenOnceTheBucketIsFull(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
@@ -63,11 +79,14 @@ func TestASpentBurstIsForgottenOnceTheBucketIsFull(t *testing.T) {
 	w.submit(client{name: "b", cost: 5, hold: time.Second}, 100)
 	w.submit(client{name: "a", cost: 1000}, 1)
 	w.run(3 * time.Hour)
-	if before := slices.IndexFunc(w.grants, func(g served) bool { return g.client == "a" }); before < 0 || before > 2 {
+	before := slices.IndexFunc(w.grants, func(g loggedGrant) bool { return g.client == "a" })
+	if before < 0 || before > 2 {
 		t.Errorf("%d were served before a (-1: a was not served), want 0 to 2", before)
 	}
 }
 
+// Each of 20 tenants has a second job that waits for the tenant's own semaphore. Those jobs must not hold up api, whose
+// rate of 100 a second pays for the 20 first jobs in 200 ms.
 func TestATenantAtItsOwnLimitLeavesTheCommonRateToOthers(t *testing.T) {
 	t.Parallel()
 	for name, own := range map[string]Definition{
@@ -88,9 +107,12 @@ func TestATenantAtItsOwnLimitLeavesTheCommonRateToOthers(t *testing.T) {
 	}
 }
 
+// Small requests keep api and db busy. A request for both, which costs a whole burst, starves unless they save up.
 func TestARequestForTwoBusyLimitsIsServed(t *testing.T) {
 	t.Parallel()
-	for name, db := range map[string]Definition{"budget": {Limit: 9, Limits: &Limits{Budgets: rate(10, 7*time.Second, 0)}}, "permits": {Limit: 1}} {
+	for name, db := range map[string]Definition{
+		"budget": {Limit: 9, Limits: &Limits{Budgets: rate(10, 7*time.Second, 0)}}, "permits": {Limit: 1},
+	} {
 		w := newWorkload(t)
 		w.define("api", Definition{Limit: 9, Limits: &Limits{Budgets: rate(10, time.Second, 0)}})
 		w.define("db", db)
@@ -98,12 +120,14 @@ func TestARequestForTwoBusyLimitsIsServed(t *testing.T) {
 		w.run(10 * time.Second)
 		w.submit(client{name: "both", semaphores: []string{"api", "db"}, cost: 10}, 1)
 		w.run(20 * time.Second)
-		if grants, _ := w.lately("both", time.Minute); grants == 0 {
+		if grants, _ := w.recentUse("both", time.Minute); grants == 0 {
 			t.Errorf("%s: the request still waits, want it granted", name)
 		}
 	}
 }
 
+// A large request waits for 25 s at a time, and asks again with its key a second later. It would starve if the other
+// clients could take its turn, or what was saved up for it, between two calls.
 func TestALargeRequestThatPollsIsServed(t *testing.T) {
 	t.Parallel()
 	budget, costly := rate(100, 100*time.Second, 0), client{name: "large", cost: 100}
@@ -143,6 +167,8 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 	}
 }
 
+// Jobs take no time here, so waits can be computed. Each case prepares a backlog, and returns a client whose RetryAfter
+// and estimate must be within a factor of 2 of its real wait.
 func TestAdviceIsRightWhereTimeAloneDecides(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -162,7 +188,7 @@ func TestAdviceIsRightWhereTimeAloneDecides(t *testing.T) {
 			return one
 		},
 		"backoff on an empty budget": func(w *workload) client {
-			w.release(w.answer(both.request(0)).Granted, Usage{Backoff: time.Second})
+			w.release(w.acquireNow(both.request(0)).Granted, Usage{Backoff: time.Second})
 			return client{semaphores: []string{"slow"}, cost: 1}
 		},
 		"two semaphores": func(w *workload) client {
@@ -200,11 +226,13 @@ func TestAdviceIsRightWhereTimeAloneDecides(t *testing.T) {
 			w := newWorkload(t)
 			w.define("api", limited)
 			w.define("slow", Definition{Limit: 9, Limits: &Limits{Budgets: rate(1, time.Hour, 0)}})
-			w.checkAdvice(prepare(w))
+			w.checkWaitEstimate(prepare(w))
 		})
 	}
 }
 
+// A rate of 1,000 a second with a burst of 1 overflows whenever the leader's timer is late. The state makes up for a
+// delay of up to 10 ms (budget.LateMax), which is 10 tokens. At 49 ms, that leaves about 10 grants in each 50 ms.
 func TestLateTimersLoseNoTokens(t *testing.T) {
 	t.Parallel()
 	budget := rate(1000, time.Second, 1)
@@ -212,9 +240,12 @@ func TestLateTimersLoseNoTokens(t *testing.T) {
 		{Limit: 99, Limits: &Limits{Budgets: budget}},
 		{Limit: 99, ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": budget}}},
 	} {
-		for late, least := range map[time.Duration]int{160 * time.Microsecond: 990, 5 * time.Millisecond: 990, 49 * time.Millisecond: 200} {
+		grantsMin := map[time.Duration]int{
+			160 * time.Microsecond: 990, 5 * time.Millisecond: 990, 49 * time.Millisecond: 200,
+		}
+		for late, least := range grantsMin {
 			w, c := newWorkload(t), client{cost: 1, workers: 50}
-			w.late = late
+			w.timerDelay = late
 			w.define("api", d)
 			w.start(c)
 			w.run(time.Second)

@@ -15,11 +15,13 @@ func failOnPutError(t *testing.T) func(any, bool, error) {
 	}
 }
 
+// The users ops and ci pause and edit semaphores. A pause keeps its author, time and reason until an edit gives a new
+// reason or resumes. A scriptRunner (script_test.go) is a State with a clock and stored records.
 func TestAPauseKeepsWhoMadeItAndWhy(t *testing.T) {
 	t.Parallel()
-	w, at := newScripted(), time.UnixMilli(1000)
+	w, at := newScriptRunner(), time.UnixMilli(1000)
 	check := failOnPutError(t)
-	expect := func(name string, want Pause) {
+	expectAfterFailover := func(name string, want Pause) {
 		t.Helper()
 		w.do(t, "new leader")
 		if got := w.Preview(w.now, name).Definition.Pause; got != want {
@@ -30,26 +32,27 @@ func TestAPauseKeepsWhoMadeItAndWhy(t *testing.T) {
 		return Definition{Limit: limit, Paused: true, Pause: Pause{Reason: reason}}
 	}
 
-	w.SetFormat(4)
+	w.SetFormat(4) // This storage format has no room for the details.
 	check(w.Put(w.now, at, "old", paused(1, "repair"), Condition{}, "ops"))
-	expect("old", Pause{})
+	expectAfterFailover("old", Pause{})
 
 	w.SetFormat(5)
 	check(w.Put(w.now, at, "db", paused(1, "repair"), Condition{}, "ops"))
 	check(w.Put(w.now, at.Add(time.Hour), "db", paused(2, ""), Condition{}, "ci"))
-	expect("db", Pause{Reason: "repair", By: "ops", At: 1000})
+	expectAfterFailover("db", Pause{Reason: "repair", By: "ops", At: 1000})
 	check(w.Put(w.now, at, "db", paused(2, "audit"), Condition{}, "ci"))
-	expect("db", Pause{Reason: "audit", By: "ci", At: 1000})
+	expectAfterFailover("db", Pause{Reason: "audit", By: "ci", At: 1000})
 	check(w.Put(w.now, at, "db", Definition{Limit: 2}, Condition{}, "ci"))
-	expect("db", Pause{})
+	expectAfterFailover("db", Pause{})
 
+	// Names inherit their template's pause, unless they were paused or resumed by name.
 	check(w.PutTemplate(w.now, at, "db/*", paused(1, "all"), Condition{}, "ops"))
-	check(w.SetPausedWith(w.now, at, "db/own", true, "one", Condition{}, "ci"))
-	check(w.SetPaused(w.now, at, "db/exempt", false, Condition{}, "ci"))
+	check(w.SetPausedWith(w.now, at, "db/own", true /* paused */, "one", Condition{}, "ci"))
+	check(w.SetPaused(w.now, at, "db/exempt", false /* paused */, Condition{}, "ci"))
 	check(w.PutTemplate(w.now, at, "db/*", paused(2, ""), Condition{}, "ci"))
-	expect("db/other", Pause{Reason: "all", By: "ops", At: 1000})
-	expect("db/exempt", Pause{})
+	expectAfterFailover("db/other", Pause{Reason: "all", By: "ops", At: 1000})
+	expectAfterFailover("db/exempt", Pause{})
 	check(w.PutTemplate(w.now, at, "db/*", Definition{Limit: 2}, Condition{}, "ops"))
-	expect("db/own", Pause{Reason: "one", By: "ci", At: 1000})
-	expect("db/other", Pause{})
+	expectAfterFailover("db/own", Pause{Reason: "one", By: "ci", At: 1000})
+	expectAfterFailover("db/other", Pause{})
 }

@@ -11,6 +11,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A waiter is sent its position, which is the number of waiters ahead. To save messages, it gets an update only when
+// that has moved by a tenth, and at most once a second. A scriptRunner (script_test.go) is a State with a clock. Its do
+// runs lines of a script, and its grantedBy also returns the IDs that they grant.
+
 // visitor is a waiter as its caller knows it.
 type visitor struct {
 	Acquire
@@ -22,7 +26,7 @@ type visitor struct {
 
 // waitingRoom is a model of the queues: one sorted list, which it builds from its own calls and from the grants.
 type waitingRoom struct {
-	*scripted
+	*scriptRunner
 	t        *testing.T
 	visitors []*visitor
 	holders  []string
@@ -31,14 +35,15 @@ type waitingRoom struct {
 }
 
 func newWaitingRoom(t *testing.T, definitions ...string) *waitingRoom {
-	room := &waitingRoom{scripted: newScripted(), t: t}
+	room := &waitingRoom{scriptRunner: newScriptRunner(), t: t}
 	room.do(t, definitions...)
 	return room
 }
 
+// join adds a request for one permit of each semaphore. The requests get the IDs 1, 2 and so on.
 func (room *waitingRoom) join(tenant string, priority int, semaphores ...string) {
 	room.joined++
-	room.pass(time.Microsecond)
+	room.passTime(time.Microsecond)
 	v := &visitor{rank: room.now - time.Duration(priority)*PriorityStep}
 	v.Acquire = Acquire{
 		ID: fmt.Sprint(room.joined), Wait: time.Hour, TTL: time.Hour, Priority: priority, Arrival: room.now, Told: Never,
@@ -55,10 +60,10 @@ func (room *waitingRoom) join(tenant string, priority int, semaphores ...string)
 func (room *waitingRoom) ask(v *visitor) {
 	v.away = false
 	room.Acquire(room.now, v.Acquire)
-	room.listen()
+	room.handleEvents()
 }
 
-func (room *waitingRoom) listen() {
+func (room *waitingRoom) handleEvents() {
 	changes, events := room.Take()
 	applyChanges(room.records, changes)
 	for _, e := range events {
@@ -71,16 +76,16 @@ func (room *waitingRoom) listen() {
 			room.visitors = slices.Delete(room.visitors, i, i+1)
 			room.holders = append(room.holders, e.ID)
 		case e.Failed != nil, e.Refused != nil:
-			room.t.Fatalf("request %s %s, want it to wait or be granted", e.ID, verdict(e))
+			room.t.Fatalf("request %s %s, want it to wait or be granted", e.ID, describeEvent(e))
 		}
 	}
 }
 
-func (room *waitingRoom) pass(d time.Duration) {
+func (room *waitingRoom) passTime(d time.Duration) {
 	for end := room.now + d; room.now < end; {
 		room.now = min(end, max(room.now, room.Next()))
 		room.Expire(room.now)
-		room.listen()
+		room.handleEvents()
 	}
 }
 
@@ -92,22 +97,22 @@ func (room *waitingRoom) releaseOldest() {
 		room.t.Fatal(err)
 	}
 	room.holders = room.holders[1:]
-	room.listen()
+	room.handleEvents()
 }
 
 // restart has the waiters come back to a new leader, the last one first.
 func (room *waitingRoom) restart() {
 	room.State = nextLeader(room.t, room.State, room.now, room.records)
-	room.pass(time.Millisecond)
+	room.passTime(time.Millisecond)
 	for _, v := range slices.Backward(slices.Clone(room.visitors)) {
 		room.ask(v)
 	}
 }
 
-// check waits for the next update, and then compares what each waiter heard last with its place in the list.
-func (room *waitingRoom) check() {
+// checkPositions waits for the next update, and then compares what each waiter heard last with its place in the list.
+func (room *waitingRoom) checkPositions() {
 	room.t.Helper()
-	room.pass(1100 * time.Millisecond)
+	room.passTime(1100 * time.Millisecond)
 	isClose := func(heard, actual int) bool { return heard == actual || 9*heard < 10*actual && 10*actual < 11*heard }
 	ofAll := map[string]int{}
 	ofTenant := map[[2]string]int{}
@@ -119,7 +124,8 @@ func (room *waitingRoom) check() {
 		at := room.requests[v.ID].blockedAt().name
 		ahead := ofTenant[[2]string{at, tenant}]
 		if !isClose(v.heard.Ahead, ahead) || !isClose(*v.heard.AheadTotal, ofAll[at]) {
-			room.t.Fatalf("request %s at %s: got %d ahead and %d in total, want %d and %d", v.ID, at, v.heard.Ahead, *v.heard.AheadTotal, ahead, ofAll[at])
+			room.t.Fatalf("request %s at %s: got %d ahead and %d in total, want %d and %d",
+				v.ID, at, v.heard.Ahead, *v.heard.AheadTotal, ahead, ofAll[at])
 		}
 		for _, want := range v.Wants {
 			ofAll[want.Semaphore]++
@@ -132,10 +138,10 @@ func TestWaitersThatComeBackInReverseOrderHearTheirPlaces(t *testing.T) {
 	t.Parallel()
 	room := newWaitingRoom(t, "put game limit=1")
 	for range 6 {
-		room.join("", 0, "game")
+		room.join("", 0 /* priority */, "game")
 	}
 	room.restart()
-	room.pass(time.Second)
+	room.passTime(time.Second)
 	var got []int
 	for _, v := range room.visitors {
 		got = append(got, v.heard.Ahead)
@@ -156,12 +162,12 @@ func TestTenantsThatComeBackAreServedInTheOrderThatTheyWereTold(t *testing.T) {
 	} {
 		room := newWaitingRoom(t, "put game limit=1 share_by=tenant share_max=1")
 		for i := range 6 {
-			room.join(fmt.Sprint(i), 0, "game")
+			room.join(fmt.Sprint(i), 0 /* priority */, "game")
 		}
 		interrupt(room)
 		var got []string
 		for range 5 {
-			room.check()
+			room.checkPositions()
 			room.releaseOldest()
 			got = append(got, room.holders...)
 		}
@@ -171,43 +177,48 @@ func TestTenantsThatComeBackAreServedInTheOrderThatTheyWereTold(t *testing.T) {
 	}
 }
 
+// acme has had its turn with a1. Its request a2 claims an arrival before all others, but beta must be next.
 func TestAnOldPlaceGivesATenantNoSecondTurn(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
-	w.do(t, "put game limit=1 share_by=tenant", "first: acquire game", "a1: acquire game tenant=acme wait=1h", "b: acquire game tenant=beta wait=1h")
-	got := w.grants(t, "after 1s", "release first", "a2: acquire game tenant=acme wait=1h arrival=1s", "release a1")
+	w := newScriptRunner()
+	w.do(t, "put game limit=1 share_by=tenant", "first: acquire game",
+		"a1: acquire game tenant=acme wait=1h", "b: acquire game tenant=beta wait=1h")
+	got := w.grantedBy(t, "after 1s", "release first", "a2: acquire game tenant=acme wait=1h arrival=1s", "release a1")
 	if want := []string{"a1", "b"}; !slices.Equal(got, want) {
 		t.Errorf("got the grants %v, want %v", got, want)
 	}
 }
 
-// A tenant that neither holds nor waits has no share, which could remember its last turn.
+// The state forgets acme's last turn once acme neither holds nor waits. Even so, the early arrival that a2 claims must
+// not put it before gamma.
 func TestTenantsThatReuseOldPlacesStarveNobody(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put game limit=1 share_by=tenant", "first: acquire game",
 		"a1: acquire game tenant=acme wait=1h", "b1: acquire game tenant=beta wait=1h", "c: acquire game tenant=gamma wait=1h")
-	got := w.grants(t, "after 1s", "release first", "release a1", "a2: acquire game tenant=acme wait=1h arrival=1s", "release b1")
+	got := w.grantedBy(t, "after 1s", "release first", "release a1",
+		"a2: acquire game tenant=acme wait=1h arrival=1s", "release b1")
 	if want := []string{"a1", "b1", "c"}; !slices.Equal(got, want) {
 		t.Errorf("got the grants %v, want %v", got, want)
 	}
 }
 
+// The waiters return to a new leader in reverse order, so each one moves all that returned before it.
 func TestALongQueueIsNotToldOfEachStepOfItsReturn(t *testing.T) {
 	t.Parallel()
 	const waiters = 6 * sliceMax
 	room := newWaitingRoom(t, "put game limit=1")
 	for range 1 + waiters {
-		room.join("", 0, "game")
+		room.join("", 0 /* priority */, "game")
 	}
-	room.pass(2 * ReturnMax)
+	room.passTime(2 * ReturnMax)
 	room.State = nextLeader(t, room.State, room.now, room.records)
 	room.messages = 0
 	for _, v := range slices.Backward(room.visitors) {
-		room.pass(2 * time.Millisecond)
+		room.passTime(2 * time.Millisecond)
 		room.ask(v)
 	}
-	room.check()
+	room.checkPositions()
 	if want := 2*waiters + sliceMax; room.messages > want {
 		t.Errorf("got %d messages, want at most %d: an answer and about one correction for each waiter", room.messages, want)
 	}
@@ -235,11 +246,12 @@ func TestEveryWaiterKnowsItsPlaceWithinATenth(t *testing.T) {
 				room := newWaitingRoom(t, scene.definitions...)
 				for range 200 {
 					for len(room.visitors) < scene.waiters {
-						room.join(fmt.Sprint(random.IntN(scene.tenants)), random.IntN(3), scene.wants[random.IntN(len(scene.wants))]...)
+						tenant, priority := fmt.Sprint(random.IntN(scene.tenants)), random.IntN(3)
+						room.join(tenant, priority, scene.wants[random.IntN(len(scene.wants))]...)
 					}
-					room.check()
+					room.checkPositions()
 					room.disturb(random)
-					room.check()
+					room.checkPositions()
 				}
 			})
 		}
@@ -255,11 +267,11 @@ func (room *waitingRoom) disturb(random *rand.Rand) {
 		room.restart()
 	case draw < 10:
 		room.visitors = slices.Delete(room.visitors, i, i+1)
-		room.Cancel(room.now, v.ID, false)
+		room.Cancel(room.now, v.ID, false /* keepPlace */)
 	case draw < 20:
 		v.away = true
 		room.Away(room.now, v.ID)
-		room.check()
+		room.checkPositions()
 		room.ask(v)
 	default:
 		room.releaseOldest()
@@ -270,7 +282,7 @@ func TestGrantsAndArrivalsDoNotWalkTheQueue(t *testing.T) {
 	t.Parallel()
 	room := newWaitingRoom(t, "put game limit=1 share_by=tenant")
 	for i := range 1000 {
-		room.join(fmt.Sprint(i), 0, "game")
+		room.join(fmt.Sprint(i), 0 /* priority */, "game")
 	}
 	game, _ := room.semaphores.Get("game")
 	if got := game.nextUpdate(); got != Never || game.positionsSentAt != 0 {
@@ -280,8 +292,8 @@ func TestGrantsAndArrivalsDoNotWalkTheQueue(t *testing.T) {
 	for range 10 {
 		room.releaseOldest()
 	}
-	room.check()
-	// The first grant is a tenth of the way for 10 waiters, and all ten grants are for another 90.
+	room.checkPositions()
+	// The first grant changes the positions of 10 waiters by a tenth, and all ten grants those of another 90.
 	if room.messages > 110 {
 		t.Errorf("got %d messages for ten grants, want at most 110", room.messages)
 	}

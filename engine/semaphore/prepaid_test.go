@@ -9,7 +9,13 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// auditRates returns an error if a record leaves more in a rate than the state has, or less by more than PrepayMax of its refill.
+// A busy rate is prepaid: its record counts the refill of up to 100 ms (PrepayMax) as spent, so that consumes need no
+// write meanwhile. The record must never leave the next leader more tokens than there are.
+//
+// A workload (workload_test.go) drives a State in virtual time, and rate(amount, per, burst) defines the budget
+// "tokens". w.do runs calls on a State, in the script language of script_test.go, and returns what they print.
+
+// auditRates returns an error if a rate's record has more tokens than the state, or fewer than prepaying explains.
 func auditRates(s *State, semaphores []*semaphore, records map[string]string) error {
 	balances := map[string]*budget.Balance{}
 	for _, sem := range semaphores {
@@ -37,11 +43,11 @@ func auditRates(s *State, semaphores []*semaphore, records map[string]string) er
 	return nil
 }
 
-// storedTokens returns what a record leaves in a rate now.
-func storedTokens(s *State, value string, of BudgetStatus) (int64, error) {
+// storedTokens returns the tokens that a new leader would find in the given rate, if it loaded the record value now.
+func storedTokens(s *State, value string, status BudgetStatus) (int64, error) {
 	record, err := decode[budget.Record](value)
 	var b budget.Balance
-	s.ledger.Define(&b, budget.Rules{Budgets: map[string]Budget{of.Name: of.Budget}}, 0)
+	s.ledger.Define(&b, budget.Rules{Budgets: map[string]Budget{status.Name: status.Budget}}, 0)
 	b.Restore(record)
 	for bucket := range b.Buckets {
 		return bucket.Tokens(s.now), err
@@ -49,7 +55,7 @@ func storedTokens(s *State, value string, of BudgetStatus) (int64, error) {
 	return 0, err
 }
 
-// Busy rates are called in all ways, while leaders fail. The audit checks the records after each call.
+// Consumes come at most 15 ms apart, mixed with leases, edits and failovers. The workload runs auditRates after each.
 func TestSimulationOfBusyRates(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w, name := newWorkload(t), pick(random, "api", "api*")
@@ -73,12 +79,12 @@ func TestSimulationOfBusyRates(t *testing.T) {
 			case random.oneIn(50):
 				define()
 			case random.oneIn(20):
-				if e := w.answer(a); e.Granted != nil {
+				if e := w.acquireNow(a); e.Granted != nil {
 					w.release(e.Granted, Usage{Used: tokens(random.Int64N(30))})
 				}
 			default:
 				a.Consume = true
-				if w.answer(a).Prepaid > 0 {
+				if w.acquireNow(a).Prepaid > 0 {
 					prepaid++
 				}
 			}
@@ -90,13 +96,17 @@ func TestSimulationOfBusyRates(t *testing.T) {
 	})
 }
 
+// Only a plain consume whose budgets are all busy rates is prepaid. Rare or costly calls, slow rates and quotas need a
+// write each time. So do calls with no budget, or with a key, a group, a slot name, a MinHold or a lease.
 func TestOnlyAConsumeOfABusyRateNeedsNoWrite(t *testing.T) {
 	const fast = " rate=1000/1s"
 	for _, test := range []struct {
 		definitions []string
 		call        string
 		every       time.Duration
-		want        int // of 20 calls. The first is not busy yet, the second pays in advance, and so does the one at 100 ms
+		// want is how many of 20 calls need no write. The first finds the rate not busy, the second writes the
+		// prepayment, and the call at 100 ms renews it. That leaves 17.
+		want int
 	}{
 		{[]string{"put api" + fast}, "consume api", 10 * time.Millisecond, 17},
 		{[]string{"template api* " + fast}, "consume api", 10 * time.Millisecond, 17},
@@ -117,7 +127,7 @@ func TestOnlyAConsumeOfABusyRateNeedsNoWrite(t *testing.T) {
 		{[]string{"put api" + fast}, "consume api supersede=x wait=1s", 10 * time.Millisecond, 0},
 		{[]string{"put api limit=100" + fast}, "acquire api", 10 * time.Millisecond, 0},
 	} {
-		w, prepaid := newScripted(), 0
+		w, prepaid := newScriptRunner(), 0
 		w.do(t, test.definitions...)
 		for i := range 20 {
 			w.do(t, strings.ReplaceAll("rNUMBER: "+test.call, "NUMBER", fmt.Sprint(i)))
@@ -133,19 +143,20 @@ func TestOnlyAConsumeOfABusyRateNeedsNoWrite(t *testing.T) {
 	}
 }
 
-// An edit that drops a budget may be lost in a failover. The consumes that it has let through must not have been told by then.
+// Two consumes use up the common budget, and prepay the tenant's rate. An edit then drops the common budget. A failover
+// could lose that edit, so the next grant must wait for the edit's batch. Event.Prepaid names the batch to wait for.
 func TestAPrepaidShareWaitsForAnEditOfItsSemaphore(t *testing.T) {
 	for _, name := range []string{"api", "api*"} {
 		w, shares := newWorkload(t), map[string]map[string]Budget{"*": rate(1000, time.Second, 1000)}
 		a := client{name: "acme", cost: 1}.request(0)
 		a.Consume = true
 		w.define(name, Definition{ShareBy: "tenant", Limits: &Limits{Budgets: rate(2, time.Hour, 2), ShareBudgets: shares}})
-		w.answer(a)
-		w.answer(a)
+		w.acquireNow(a)
+		w.acquireNow(a)
 		before := w.state.Batch()
 		w.define(name, Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: shares}})
 		w.run(0)
-		if e := w.answer(a); e.Granted == nil || e.Prepaid <= before {
+		if e := w.acquireNow(a); e.Granted == nil || e.Prepaid <= before {
 			t.Errorf("%s: %+v, want a grant that waits for the edit, which came after batch %d", name, e, before)
 		}
 	}

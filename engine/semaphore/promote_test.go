@@ -9,8 +9,12 @@ import (
 	"time"
 )
 
+// An operator promotes a waiter to put it before all others. A poller is a client that waits in several short calls
+// with one key. w.do runs calls on a State, in the script language of script_test.go, and returns what they print.
+// w.grantedBy returns the IDs of the requests that they grant instead.
+
 // promoteAndHear promotes a waiter, and returns what it is told.
-func (w *scripted) promoteAndHear(t *testing.T, id string) Waiting {
+func (w *scriptRunner) promoteAndHear(t *testing.T, id string) Waiting {
 	t.Helper()
 	if _, _, err := w.Promote(w.now, "", id); err != nil {
 		t.Fatal(err)
@@ -24,15 +28,17 @@ func (w *scripted) promoteAndHear(t *testing.T, id string) Waiting {
 	return Waiting{}
 }
 
+// While tokens are scarce, the tenant that has used the fewest is next, and a new tenant starts level with the one that
+// was served last. If a promoted grant counted for that, the new tenant would wait behind the whole backlog of small.
 func TestAPromotionOutOfTurnDoesNotDelayANewTenant(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put api share_by=tenant rate=10/1s burst=1000", "drain: consume api tenant=x cost=1000",
 		"big1: consume api tenant=big cost=900 wait=1h", "big2: consume api tenant=big cost=10 wait=1h")
 	for i := range 30 {
 		w.do(t, fmt.Sprintf("s%d: consume api tenant=small cost=10 wait=1h", i))
 	}
-	// The tenant big is now 90 s ahead of the tenant small.
+	// big1 takes 90 s of the refill, so without its promotion big2 would come after all requests of small.
 	if got := w.do(t, "after 95s", "promote big2", "after 1s"); !strings.Contains(got, "big2 < consumed") {
 		t.Fatalf("got\n%s\nwant big2 granted", got)
 	}
@@ -41,6 +47,7 @@ func TestAPromotionOutOfTurnDoesNotDelayANewTenant(t *testing.T) {
 	}
 }
 
+// In both cases a grant is possible every 10 s. After 1 s the last of 40 waiters is promoted, so it should expect 9 s.
 func TestAPromotedRequestIsToldThatItIsFirstAmongTenants(t *testing.T) {
 	t.Parallel()
 	usualHolds := []string{"put api limit=1 share_by=tenant"}
@@ -51,7 +58,7 @@ func TestAPromotedRequestIsToldThatItIsFirstAmongTenants(t *testing.T) {
 		"tokens":  {"put api share_by=tenant rate=10/1s burst=100", "drain: consume api cost=100"},
 		"permits": append(usualHolds, "h: acquire api"),
 	} {
-		w := newScripted()
+		w := newScriptRunner()
 		w.do(t, scene...)
 		arrival := w.now
 		for i := range 40 {
@@ -68,7 +75,7 @@ func TestAPromotedRequestIsToldThatItIsFirstAmongTenants(t *testing.T) {
 
 func TestPromotionsAreLimited(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put db limit=1", "h: acquire db", "last: acquire db wait=1h")
 	for i := range promotionsMax {
 		w.do(t, fmt.Sprintf("w%d: acquire db wait=1h", i), fmt.Sprintf("promote w%d", i))
@@ -84,7 +91,7 @@ func TestPromotionsAreLimited(t *testing.T) {
 
 func TestPromotingAWaiterAgainReplacesItsPromotion(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put db limit=1", "h: acquire db", "again: acquire db wait=1h", "other: acquire db wait=1h")
 	for range promotionsMax {
 		w.do(t, "promote again")
@@ -96,7 +103,8 @@ func TestPromotingAWaiterAgainReplacesItsPromotion(t *testing.T) {
 	}
 }
 
-// In each case the call p1 of a promoted poller times out after 1 s, and p2 is its next call. The backlog is b.
+// The call p1 of a promoted poller times out after 1 s. What it waited for, which names the case, becomes available
+// before its next call p2. The older waiter b must not take that meanwhile.
 func TestNobodyPassesAPromotedPollerWhoseWaitEndsBetweenTwoCalls(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -160,13 +168,13 @@ func TestNobodyPassesAPromotedPollerWhoseWaitEndsBetweenTwoCalls(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newScripted()
+			w := newScriptRunner()
 			poll := "acquire " + test.request + " key=p wait=1s"
 			w.do(t, test.before...)
 			w.do(t, "p1: "+poll, "promote p1", "after 1s")
 
-			between := w.grants(t, test.between...)
-			next := w.grants(t, "p2: "+poll)
+			between := w.grantedBy(t, test.between...)
+			next := w.grantedBy(t, "p2: "+poll)
 
 			if len(between) > 0 {
 				t.Errorf("between the calls: got the grants %v, want none", between)
@@ -185,11 +193,11 @@ func TestAPromotedPollerReservesNoPermitWhileItsQuotaIsHoursAway(t *testing.T) {
 		"its tenant's quota": "put db limit=1 share_by=tenant share_quota=1/day",
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newScripted()
+			w := newScriptRunner()
 			w.do(t, definition, "h: acquire db tenant=acme", "b: acquire db tenant=beta cost=0 wait=1h",
 				"p1: acquire db tenant=acme key=p wait=1s", "promote p1", "after 1s")
 
-			got := w.grants(t, "release h")
+			got := w.grantedBy(t, "release h")
 
 			if want := []string{"b"}; !slices.Equal(got, want) {
 				t.Errorf("got the grants %v, want %v", got, want)

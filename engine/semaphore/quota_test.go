@@ -10,13 +10,21 @@ import (
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
+// These tests are about the limit on the leader's memory (admission.go). The user "heavy" fills it, and the user
+// "light" must still get the small reserve beyond it. A tombstone is what remains of an ended lease or a cancelled
+// call, for EndedKept. w.do runs calls on a State, in the script language of script_test.go, and returns what they
+// print.
+
+// The memory has room for 1,000 tombstones, so nearly that many leases can end before their user is refused.
 func TestReleasedLeasesCountAsMemoryWhileTheyAreRemembered(t *testing.T) {
 	s, calls := New(1), 0
+	wants := []Want{{Semaphore: "db", Permits: 1}}
 	s.LimitMemory(1000 * tombstone.Bytes)
-	pairs := func(now time.Duration, user string) (n int) {
+	// cycles acquires and releases up to 2,000 times, and returns how often that succeeded.
+	cycles := func(now time.Duration, user string) (n int) {
 		for ; n < 2000; n++ {
 			calls++
-			s.Acquire(now, Acquire{ID: fmt.Sprint(calls), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 101, Holder: Holder{Principal: user}})
+			s.Acquire(now, Acquire{ID: fmt.Sprint(calls), Wants: wants, Limit: 101, Holder: Holder{Principal: user}})
 			_, err := s.Release(now, Ref{ID: fmt.Sprint(calls)}, 0)
 			s.Take()
 			if err != nil {
@@ -25,24 +33,27 @@ func TestReleasedLeasesCountAsMemoryWhileTheyAreRemembered(t *testing.T) {
 		}
 		return n
 	}
-	heavy, light, later := pairs(1, "heavy"), pairs(1, "light"), pairs(1+EndedKept, "heavy")
+	heavy, light, later := cycles(1, "heavy"), cycles(1, "light"), cycles(1+EndedKept, "heavy")
 	if heavy < 900 || heavy > 1000 || light < 50 || later != heavy {
 		t.Errorf("heavy got %d leases, light %d, and heavy later %d, want 900 to 1000, at least 50, and as at first",
 			heavy, light, later)
 	}
+	// When the nodes are full instead, tombstones do not count. The 100 held leases give the reserve its size.
 	s.LimitMemory(0)
 	for i := range 100 {
-		s.Acquire(time.Hour, Acquire{ID: fmt.Sprint("held", i), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 101})
+		s.Acquire(time.Hour, Acquire{ID: fmt.Sprint("held", i), Wants: wants, Limit: 101})
 	}
 	s.RefuseNew(&Error{Kind: "nodes_full"})
-	if n := pairs(time.Hour, "light"); n != 2000 {
+	if n := cycles(time.Hour, "light"); n != 2000 {
 		t.Errorf("full nodes refused a user who holds nothing after %d pairs", n)
 	}
 }
 
+// A cancel must leave a tombstone, or a late attempt of its call would take a permit. So cancels have a spare 32nd of
+// the memory, which here is 100 tombstones. A cancel that succeeds prints nothing.
 func TestACancelIsHonouredWhileMemoryIsFullButAFloodOfThemIsNot(t *testing.T) {
 	const limit = 3200 * tombstone.Bytes
-	w := newScripted()
+	w := newScriptRunner()
 	w.LimitMemory(limit)
 	w.do(t, "put db limit=1")
 	ballast := w.memory.Charge("heavy", limit)
@@ -62,12 +73,14 @@ func TestACancelIsHonouredWhileMemoryIsFullButAFloodOfThemIsNot(t *testing.T) {
 	}
 }
 
+// The nodes become full at 800 leases of one user. Another user still gets the reserve, about a tenth of that.
 func TestFullNodesRefuseTheHeaviestUserFirst(t *testing.T) {
 	s, full, calls := New(1), &Error{Kind: "nodes_full"}, 0
+	wants := []Want{{Semaphore: "db", Permits: 1}}
 	take := func(user string) (granted int) {
 		for range 800 {
 			calls++
-			s.Acquire(1, Acquire{ID: fmt.Sprint(calls), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 9999, Holder: Holder{Principal: user}})
+			s.Acquire(1, Acquire{ID: fmt.Sprint(calls), Wants: wants, Limit: 9999, Holder: Holder{Principal: user}})
 			if _, events := s.Take(); events[0].Failed == nil {
 				granted++
 			}

@@ -6,7 +6,10 @@ import (
 	"time"
 )
 
+// A client has read revision 1 of a definition, which is then removed and created again. If the new definition began at
+// revision 1 too, the client's conditional change would overwrite it. A new leader must also begin at 2.
 func TestARevisionOfADeletedDefinitionNeverMatchesTheNextOne(t *testing.T) {
+	const breaking = false
 	putSemaphore := func(s *State, d Definition, c Condition) (int64, error) {
 		sem, _, err := s.Put(s.now, time.Time{}, "db", d, c, "ops")
 		return sem.Rev, err
@@ -19,7 +22,7 @@ func TestARevisionOfADeletedDefinitionNeverMatchesTheNextOne(t *testing.T) {
 		put    func(*State, Definition, Condition) (int64, error)
 		remove func(*State) error
 	}{
-		"deleted":  {putSemaphore, func(s *State) error { return s.Delete(s.now, "db", Condition{}, false) }},
+		"deleted":  {putSemaphore, func(s *State) error { return s.Delete(s.now, "db", Condition{}, breaking) }},
 		"expired":  {putSemaphore, func(s *State) error { s.Expire(s.now + 2*time.Hour); return nil }},
 		"template": {putTemplate, func(s *State) error { return s.DeleteTemplate(s.now, "db/*", Condition{}) }},
 	} {
@@ -29,7 +32,7 @@ func TestARevisionOfADeletedDefinitionNeverMatchesTheNextOne(t *testing.T) {
 			t.Fatalf("%s: created with revision %d and removed with the error %v, want revision 1 and no error",
 				name, stale, err)
 		}
-		takeAudited(t, s, records)
+		takeAudited(t, s, records) // This stores the changes in records.
 		for _, s := range []*State{s, nextLeader(t, s, s.now, records)} {
 			for range 2 { // the repetition is answered as the first was
 				if rev, err := kind.put(s, Definition{Limit: 2}, Condition{IfAbsent: true}); rev != 2 || err != nil {

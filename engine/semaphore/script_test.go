@@ -14,12 +14,13 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// The scripts in testdata show the rules at work. Each line under "do" is a call. Behind the dashes is what the calls answer,
-// and what is told to whom. Run with -rewrite to write that anew.
+// The scripts in testdata show the rules at work. Each line under "do" is a call of the State. The expected output
+// follows the dashes, and -rewrite updates it. There, "a < granted a db[0] for 30s" says that the caller a is sent
+// the lease a, with slot 0 of db. Here are examples of calls, separated by "·". runLine has their meanings.
 //
 //	after 5s                                  time passes
-//	put db limit=2 min_hold=1s if_rev=1       declares it; with observe, it only observes
-//	a: acquire db=2 gpu wait=10s key=k by=anna   a request with the ID a
+//	put db limit=2 min_hold=1s if_rev=1       declares the semaphore db
+//	a: acquire db=2 gpu wait=10s key=k by=anna   the request a asks for 2 permits of db and 1 of gpu
 //	release a keep=1 attach=1 of=db           likewise leave, renew, attach, break
 //	cancel a keep · away a · delete db break · rest 5s · new leader · gather on · drain
 //	a: acquire db call=x#2 · attach a call=x#3 · cancel x call key=k   attempts of the call x, and its cancel
@@ -31,35 +32,35 @@ import (
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		w := newScripted()
+		w := newScriptRunner()
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			return w.do(t, strings.Split(d.Input, "\n")...)
 		})
 	})
 }
 
-// scripted is a state that a script talks to.
-type scripted struct {
+// scriptRunner runs script lines on a State, and stands in for the leader's clock and the nodes' records.
+type scriptRunner struct {
 	*State
 	records map[string]string
 	now     time.Duration
 	out     strings.Builder
 }
 
-func newScripted() *scripted {
-	return &scripted{State: New(3), records: map[string]string{}, now: time.Minute}
+func newScriptRunner() *scriptRunner {
+	return &scriptRunner{State: New(3 /* maxCreated */), records: map[string]string{}, now: time.Minute}
 }
 
-// do runs calls and returns what they print.
-func (w *scripted) do(t *testing.T, calls ...string) string {
+// do runs calls, which are lines of a script, and returns what they print. It audits the state after each call.
+func (w *scriptRunner) do(t *testing.T, calls ...string) string {
 	w.out.Reset()
 	for _, call := range calls {
-		w.run(t, call)
+		w.runLine(t, call)
 	}
 	return w.out.String()
 }
 
-func (w *scripted) print(format string, args ...any) { fmt.Fprintf(&w.out, format+"\n", args...) }
+func (w *scriptRunner) print(format string, args ...any) { fmt.Fprintf(&w.out, format+"\n", args...) }
 
 // options are the words name=value of a line.
 type options map[string]string
@@ -72,16 +73,19 @@ func (o options) duration(name string) time.Duration {
 	return d
 }
 
-func (o options) int(name string) int {
-	n, _ := strconv.Atoi(o[name])
+func (o options) int(name string) int { return intOrZero(o[name]) }
+
+func intOrZero(text string) int {
+	n, _ := strconv.Atoi(text)
 	return n
 }
 
 func (o options) holder() Holder { return Holder{Principal: o["by"], Realm: o["realm"]} }
 
+// call reads the option call=x#2, which names attempt 2 of the call x.
 func (o options) call() Call {
 	id, attempt, _ := strings.Cut(o["call"], "#")
-	return Call{id, uint32(options{"": attempt}.int(""))}
+	return Call{id, uint32(intOrZero(attempt))}
 }
 
 // tokens reads an amount of the budget that rate= defines.
@@ -92,17 +96,22 @@ func (o options) tokens(name string) map[string]int64 {
 	return map[string]int64{"tokens": int64(o.int(name))}
 }
 
+// limits reads the options for slots, budgets and tenants. acme= and acme_rate= limit only the tenant acme.
 func (o options) limits() *Limits {
 	comma := func(r rune) bool { return r == ',' }
-	l := &Limits{Slots: strings.FieldsFunc(o["slots"], comma), DisabledSlots: strings.FieldsFunc(o["disabled"], comma), Budgets: map[string]Budget{}}
+	l := &Limits{Slots: strings.FieldsFunc(o["slots"], comma), DisabledSlots: strings.FieldsFunc(o["disabled"], comma)}
+	l.Budgets = map[string]Budget{}
 	for option, name := range map[string]string{"rate": "tokens", "requests": "requests"} {
 		if amount, per, ok := strings.Cut(o[option], "/"); ok {
 			rate := options{"amount": amount, "per": per}
-			l.Budgets[name] = Budget{Amount: int64(rate.int("amount")), Per: rate.duration("per"), Burst: int64(o.int("burst")), DebtMax: int64(o.int("debt_max"))}
+			l.Budgets[name] = Budget{
+				Amount: int64(rate.int("amount")), Per: rate.duration("per"),
+				Burst: int64(o.int("burst")), DebtMax: int64(o.int("debt_max")),
+			}
 		}
 	}
 	if amount, per, ok := strings.Cut(o["quota"], "/"); ok {
-		l.Budgets["quota"] = Budget{Amount: int64(options{"": amount}.int("")), Window: per, Zone: o["zone"], Counts: "tokens"}
+		l.Budgets["quota"] = Budget{Amount: int64(intOrZero(amount)), Window: per, Zone: o["zone"], Counts: "tokens"}
 	}
 	if o["monthly"] != "" {
 		l.Budgets["monthly"] = Budget{Amount: int64(o.int("monthly")), Window: "month", Counts: "tokens"}
@@ -122,7 +131,8 @@ func (o options) limits() *Limits {
 	return l
 }
 
-func (w *scripted) run(t *testing.T, line string) {
+// runLine runs one line of the form "[id:] verb [first] [options]", and prints its result and its events.
+func (w *scriptRunner) runLine(t *testing.T, line string) {
 	words := strings.Fields(line)
 	id := ""
 	if before, ok := strings.CutSuffix(words[0], ":"); ok {
@@ -151,8 +161,8 @@ func (w *scripted) run(t *testing.T, line string) {
 	case "rest":
 		d, _ := time.ParseDuration(first)
 		w.Rest(w.now + d)
-	case "new":
-		w.take(t)
+	case "new": // "new leader"
+		w.flush(t)
 		w.State = nextLeader(t, w.State, w.now, w.records)
 	case "gather":
 		w.Gather(first == "on")
@@ -164,7 +174,7 @@ func (w *scripted) run(t *testing.T, line string) {
 			w.markSemaphoreDirty(sem)
 			return true
 		})
-	case "data":
+	case "data": // "data lost"
 		w.EmptyBudgets()
 	case "put", "template":
 		err = w.put(verb, first, o)
@@ -191,7 +201,7 @@ func (w *scripted) run(t *testing.T, line string) {
 	case "why":
 		sem, _ := w.Semaphore(w.now, first)
 		text, _ := json.Marshal(sem.Status.Obstacle)
-		w.print("%s%s", text, map[bool]string{true: ", held unusually long"}[sem.Status.HeldLong])
+		w.print("%s%s", text, textIf(sem.Status.HeldLong, ", held unusually long"))
 	case "clock":
 		var wall time.Time
 		wall, err = time.Parse(time.RFC3339, first)
@@ -200,7 +210,8 @@ func (w *scripted) run(t *testing.T, line string) {
 			w.print("windows are %v ahead", w.CalendarAhead(w.now))
 		}
 	case "refill":
-		if which := (Refill{Budget: o["budget"], Share: o["tenant"], Common: o["only"] == "common"}); strings.Contains(first, "*") {
+		which := Refill{Budget: o["budget"], Share: o["tenant"], Common: o["only"] == "common"}
+		if strings.Contains(first, "*") {
 			_, err = w.RefillTemplate(w.now, first, which)
 		} else {
 			_, err = w.Refill(w.now, first, which)
@@ -213,22 +224,22 @@ func (w *scripted) run(t *testing.T, line string) {
 		_, unfinished := o["unfinished"]
 		usage := Usage{Used: o.tokens("used"), Backoff: o.duration("backoff"), Unfinished: unfinished}
 		if r, err = w.ReleaseWith(w.now, ref, o.int("keep"), usage); err == nil {
-			w.print("released, %d held%s", r.Weight, map[bool]string{true: ", again"}[r.Again])
+			w.print("released, %d held%s", r.Weight, textIf(r.Again, ", again"))
 		}
 	case "renew":
 		var l Lease
 		if l, err = w.Renew(w.now, ref, o.duration("ttl")); err == nil {
-			w.print("renewed %s", w.lease(&l))
+			w.print("renewed %s", w.leaseText(&l))
 		}
 	case "attach":
 		var l Lease
 		if l, err = w.Attach(w.now, ref); err == nil {
-			w.print("attached %s", w.lease(&l))
+			w.print("attached %s", w.leaseText(&l))
 		}
 	case "break":
 		var l LeaseInfo
 		if l, err = w.Break(w.now, o["of"], first, o["reason"]); err == nil {
-			w.print("broke %s, %v old", w.lease(&l.Lease), l.Age)
+			w.print("broke %s, %v old", w.leaseText(&l.Lease), l.Age)
 		}
 	case "leave":
 		w.Disconnected(w.now, ref, o.duration("grace"))
@@ -243,19 +254,19 @@ func (w *scripted) run(t *testing.T, line string) {
 	case "delete":
 		err = w.Delete(w.now, first, Condition{IfRev: int64(o.int("if_rev"))}, breaking)
 	case "status":
-		err = w.status(first)
+		err = w.printStatus(first)
 	case "leases":
 		list, _, _ := w.Leases(w.now, first, "", o.duration("older"), 0, 100)
 		for _, l := range list {
 			if _, fences := o["fences"]; fences {
 				fmt.Fprintf(&w.out, "fence %d: ", l.Fence)
 			}
-			w.print("%s%s", w.lease(&l.Lease), map[bool]string{true: ", cooling"}[l.Cooling])
+			w.print("%s%s", w.leaseText(&l.Lease), textIf(l.Cooling, ", cooling"))
 		}
 	case "line":
 		list, _ := w.Waiters(w.now, first, 100)
 		for _, l := range list {
-			w.print("%s for %v%s%s", l.ID, l.Waited, map[bool]string{true: ", away"}[l.Away], map[bool]string{true: ", promoted"}[l.Promoted])
+			w.print("%s for %v%s%s", l.ID, l.Waited, textIf(l.Away, ", away"), textIf(l.Promoted, ", promoted"))
 		}
 	default:
 		t.Fatalf("unknown command %q", line)
@@ -265,17 +276,18 @@ func (w *scripted) run(t *testing.T, line string) {
 	} else if err != nil {
 		t.Fatalf("%s: %v", line, err)
 	}
-	w.take(t)
+	w.flush(t)
 }
 
-func (w *scripted) put(verb, name string, o options) error {
+func (w *scriptRunner) put(verb, name string, o options) error {
 	_, paused := o["paused"]
 	_, absent := o["if_absent"]
 	_, observe := o["observe"]
 	d := Definition{
-		Limit: o.int("limit"), TTL: o.duration("ttl"), TTLMax: o.duration("ttl_max"), MaxWaiters: o.int("max_waiters"), MinHold: o.duration("min_hold"),
-		ShareBy: o["share_by"], ShareMax: o.int("share_max"), HoldMax: o.duration("hold_max"), ExpiresIn: o.duration("expires_in"), Paused: paused, Policy: Binding{Name: o["policy"]},
-		Limits: o.limits(), ObserveOnly: observe,
+		Limit: o.int("limit"), TTL: o.duration("ttl"), TTLMax: o.duration("ttl_max"),
+		MaxWaiters: o.int("max_waiters"), MinHold: o.duration("min_hold"), HoldMax: o.duration("hold_max"),
+		ShareBy: o["share_by"], ShareMax: o.int("share_max"), ExpiresIn: o.duration("expires_in"), Paused: paused,
+		Policy: Binding{Name: o["policy"]}, Limits: o.limits(), ObserveOnly: observe,
 	}
 	if verb == "template" {
 		_, _, err := w.PutTemplate(w.now, time.Time{}, name, d, Condition{IfRev: int64(o.int("if_rev"))}, "")
@@ -283,20 +295,23 @@ func (w *scripted) put(verb, name string, o options) error {
 	}
 	sem, created, err := w.Put(w.now, time.Time{}, name, d, Condition{IfRev: int64(o.int("if_rev")), IfAbsent: absent}, o["by"])
 	if err == nil {
-		w.print("revision %d%s", sem.Rev, map[bool]string{true: ", created"}[created])
+		w.print("revision %d%s", sem.Rev, textIf(created, ", created"))
 	}
 	return err
 }
 
-func (w *scripted) acquire(id string, words []string, o options) {
-	known := []string{"wait", "ttl", "key", "by", "realm", "priority", "limit", "all_free", "arrival", "told", "weight", "supersede", "holders", "tenant", "cost", "call", "exclusive", "revocable"}
+// acquire makes the request id. Each of the words that is no known option names a semaphore.
+func (w *scriptRunner) acquire(id string, words []string, o options) {
+	known := strings.Fields(`wait ttl key by realm priority limit all_free arrival told weight supersede holders tenant
+		cost call exclusive revocable`)
 	_, revocable := o["revocable"]
 	_, allFree := o["all_free"]
 	_, exclusive := o["exclusive"]
 	_, holders := o["holders"]
 	a := Acquire{
 		Supersede: o["supersede"], SupersedeHolders: holders, Attributes: map[string]string{"tenant": o["tenant"]},
-		ID: id, Key: cmp.Or(o["key"], o.call().ID), Call: o.call(), AllFree: allFree, Wait: o.duration("wait"), TTL: o.duration("ttl"), Priority: o.int("priority"), Limit: o.int("limit"),
+		ID: id, Key: cmp.Or(o["key"], o.call().ID), Call: o.call(), AllFree: allFree,
+		Wait: o.duration("wait"), TTL: o.duration("ttl"), Priority: o.int("priority"), Limit: o.int("limit"),
 		Holder: o.holder(), Arrival: o.duration("arrival"), Told: cmp.Or(o.duration("told"), Never),
 		Cost: o.tokens("cost"), Revocable: revocable, ExclusiveKey: exclusive, Consume: o["verb"] == "consume",
 	}
@@ -320,7 +335,7 @@ func (w *scripted) acquire(id string, words []string, o options) {
 	}
 }
 
-func (w *scripted) status(name string) error {
+func (w *scriptRunner) printStatus(name string) error {
 	sem, err := w.Semaphore(w.now, name)
 	if err != nil {
 		return err
@@ -329,18 +344,19 @@ func (w *scripted) status(name string) error {
 		w.print("not in memory")
 	}
 	s := sem.Status
-	w.print("%d in use, %d cooling, %d available, %d over, %d wait%s", s.InUse, s.Cooling, s.Available, s.OverCommitted, s.Waiting, rests(s.Resting))
+	w.print("%d in use, %d cooling, %d available, %d over, %d wait%s",
+		s.InUse, s.Cooling, s.Available, s.OverCommitted, s.Waiting, restText(s.Resting))
 	if s.NextEnd > 0 {
 		w.print("next end in %v", s.NextEnd)
 	}
 	if d := s.Detail; d != nil {
 		for _, b := range d.Budgets {
-			w.print("%d %s%s", b.Balance, b.Name, raised(b))
+			w.print("%d %s%s", b.Balance, b.Name, topUpText(b))
 		}
 		for _, sh := range d.Shares {
 			w.print("{Name:%s Permits:%d Waiting:%d Max:%d}", sh.Name, sh.Permits, sh.Waiting, sh.Max)
 			for _, b := range cmp.Or(sh.Budgets, &Report{}).Budgets {
-				w.print("  %d %s%s", b.Balance, b.Name, raised(b))
+				w.print("  %d %s%s", b.Balance, b.Name, topUpText(b))
 			}
 		}
 		for _, slot := range d.Slots {
@@ -356,21 +372,13 @@ func (w *scripted) status(name string) error {
 	return nil
 }
 
-func raised(b BudgetStatus) string {
-	if b.TopUp == 0 {
-		return ""
-	}
-	return fmt.Sprint(", raised by ", b.TopUp)
+func topUpText(b BudgetStatus) string {
+	return textIf(b.TopUp != 0, fmt.Sprint(", raised by ", b.TopUp))
 }
 
-func rests(d time.Duration) string {
-	if d == 0 {
-		return ""
-	}
-	return fmt.Sprint(", no grants for ", d)
-}
+func restText(d time.Duration) string { return textIf(d != 0, fmt.Sprint(", no grants for ", d)) }
 
-func (w *scripted) lease(l *Lease) string {
+func (w *scriptRunner) leaseText(l *Lease) string {
 	text := l.ID
 	for _, p := range l.Permits {
 		text += fmt.Sprintf(" %s[%s]%s", p.Semaphore, p.Slots, strings.Join(p.SlotNames, ","))
@@ -386,20 +394,28 @@ func (w *scripted) lease(l *Lease) string {
 	if l.Final {
 		text += ", final"
 	}
-	return text + overLimit(l)
+	return text + overLimitText(l)
 }
 
-func overLimit(l *Lease) string { return map[bool]string{true: ", over the limit"}[l.OverLimit] }
+func overLimitText(l *Lease) string { return textIf(l.OverLimit, ", over the limit") }
 
-// take prints what is told, keeps the records, and audits the state.
-func (w *scripted) take(t *testing.T) {
+func textIf(condition bool, text string) string {
+	if condition {
+		return text
+	}
+	return ""
+}
+
+// flush stores the changed records, audits the state (audit_test.go), and prints the events.
+func (w *scriptRunner) flush(t *testing.T) {
 	for _, e := range takeAudited(t, w.State, w.records) {
 		switch {
 		case e.Withheld:
-			w.print("%s < withheld, ask again%s", e.ID, map[bool]string{true: " with a new ID"}[e.Refused != nil])
+			w.print("%s < withheld, ask again%s", e.ID, textIf(e.Refused != nil, " with a new ID"))
 		case e.Waiting != nil:
-			w.print("%s < %d ahead%s%s", e.ID, e.Waiting.Ahead, map[bool]string{true: ", paused"}[e.Waiting.Paused], rests(e.Waiting.Resting))
-		case e.Granted != nil && e.Granted.End == Never && e.Granted.TTL != Never:
+			w.print("%s < %d ahead%s%s",
+				e.ID, e.Waiting.Ahead, textIf(e.Waiting.Paused, ", paused"), restText(e.Waiting.Resting))
+		case e.Granted != nil && e.Granted.End == Never && e.Granted.TTL != Never: // This grant is for a consume.
 			left := ""
 			for _, b := range cmp.Or(e.Granted.Report, &Report{}).Budgets {
 				left += fmt.Sprintf(", %d %s left", b.Balance, b.Name)
@@ -407,14 +423,15 @@ func (w *scripted) take(t *testing.T) {
 			if e.Prepaid > 0 {
 				left += ", paid in advance"
 			}
-			w.print("%s < consumed%s%s", e.ID, map[bool]string{true: " before"}[e.Granted.Replayed], left+overLimit(e.Granted))
+			w.print("%s < consumed%s%s", e.ID, textIf(e.Granted.Replayed, " before"), left+overLimitText(e.Granted))
 		case e.Granted != nil:
-			w.print("%s < granted %s", e.ID, w.lease(e.Granted))
+			w.print("%s < granted %s", e.ID, w.leaseText(e.Granted))
 		case e.Refused != nil:
 			r := e.Refused
-			w.print("%s < refused by %s: %d of %d in use, %d wait, %d ahead, retry after %v", e.ID, r.Semaphore, r.InUse, r.Limit, r.Waiting, r.Ahead, r.RetryAfter)
+			w.print("%s < refused by %s: %d of %d in use, %d wait, %d ahead, retry after %v",
+				e.ID, r.Semaphore, r.InUse, r.Limit, r.Waiting, r.Ahead, r.RetryAfter)
 		case e.Revoked != nil:
-			w.print("revoked %s: %s", w.lease(e.Revoked), e.Revoked.RevokeReason)
+			w.print("revoked %s: %s", w.leaseText(e.Revoked), e.Revoked.RevokeReason)
 		case e.Failed != nil:
 			w.print("%s < %s: %s", e.ID, e.Failed.Kind, e.Failed.Detail)
 		default:

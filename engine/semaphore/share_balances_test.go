@@ -7,10 +7,13 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// Ten names of api/* spend tokens, which take years to refill, and most are then unloaded from memory. Pages of three
+// must list their balances and that of the declared api/own, but no full balance and none of another template. w.do
+// runs calls in the script language of script_test.go.
 func TestATemplateListsItsLoadedAndIdleNamesAndLoadsNone(t *testing.T) {
 	t.Parallel()
 	const budget = " limit=9 rate=1/8760h burst=100"
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "template api/*"+budget, "template api/gold/*"+budget, "put api/own"+budget, "put other"+budget)
 	w.do(t, "a: consume api/gold/1 cost=5", "b: consume api/own cost=5", "c: consume other cost=5", "d: consume api/full cost=0")
 	var want []string

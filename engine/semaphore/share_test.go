@@ -9,20 +9,21 @@ import (
 	"time"
 )
 
-// tenants is a simple model of a semaphore with ShareBy.
-type tenants struct {
-	limit, most int
-	inLine      []*asking // in order
-	held        map[string]*asking
-	turns       []string // a tenant goes to the back when it begins to wait and when it is served
+// shareModel is a simple model of a semaphore with ShareBy, which gives each tenant a queue of its own.
+type shareModel struct {
+	limit, shareMax int
+	waiting         []*shareRequest // in order
+	held            map[string]*shareRequest
+	turns           []string // a tenant goes to the back when it begins to wait and when it is served
 }
 
-type asking struct {
+type shareRequest struct {
 	id, tenant string
 	weight     int
 }
 
-func (m *tenants) has(tenant string) (n int) {
+// heldBy returns the permits that a tenant holds, or with "" those of all tenants.
+func (m *shareModel) heldBy(tenant string) (n int) {
 	for _, r := range m.held {
 		if r.tenant == tenant || tenant == "" {
 			n += r.weight
@@ -31,11 +32,12 @@ func (m *tenants) has(tenant string) (n int) {
 	return n
 }
 
-// next returns who is served next: the first request of the tenant that has the fewest permits, of those that may have more.
-func (m *tenants) next() (next *asking) {
+// next returns the first request of the tenant that holds the fewest permits, among those that stay within shareMax.
+func (m *shareModel) next() (next *shareRequest) {
 	seen := map[string]bool{}
-	for _, r := range m.inLine {
-		if !seen[r.tenant] && m.has(r.tenant)+r.weight <= m.most && (next == nil || m.before(r.tenant, next.tenant)) {
+	for _, r := range m.waiting {
+		eligible := !seen[r.tenant] && m.heldBy(r.tenant)+r.weight <= m.shareMax
+		if eligible && (next == nil || m.before(r.tenant, next.tenant)) {
 			next = r
 		}
 		seen[r.tenant] = true
@@ -43,17 +45,20 @@ func (m *tenants) next() (next *asking) {
 	return next
 }
 
-func (m *tenants) before(a, b string) bool {
-	return m.has(a) < m.has(b) || m.has(a) == m.has(b) && slices.Index(m.turns, a) < slices.Index(m.turns, b)
+func (m *shareModel) before(a, b string) bool {
+	if m.heldBy(a) != m.heldBy(b) {
+		return m.heldBy(a) < m.heldBy(b)
+	}
+	return slices.Index(m.turns, a) < slices.Index(m.turns, b)
 }
 
-func (m *tenants) toBack(tenant string) {
+func (m *shareModel) toBack(tenant string) {
 	m.turns = append(slices.DeleteFunc(m.turns, func(other string) bool { return other == tenant }), tenant)
 }
 
-func (m *tenants) serve() (granted []string) {
-	for next := m.next(); next != nil && m.has("")+next.weight <= m.limit; next = m.next() {
-		m.inLine = slices.DeleteFunc(m.inLine, func(r *asking) bool { return r == next })
+func (m *shareModel) serve() (granted []string) {
+	for next := m.next(); next != nil && m.heldBy("")+next.weight <= m.limit; next = m.next() {
+		m.waiting = slices.DeleteFunc(m.waiting, func(r *shareRequest) bool { return r == next })
 		m.held[next.id] = next
 		m.toBack(next.tenant)
 		granted = append(granted, next.id)
@@ -61,33 +66,36 @@ func (m *tenants) serve() (granted []string) {
 	return granted
 }
 
+// After each random acquire, release, cancel or resize, the State must grant the same requests as the model.
 func TestSimulationOfWhoHasTheFewestPermits(t *testing.T) {
 	t.Parallel()
 	for offset := range seedsUpTo(50) {
 		seed := simSeeds.First + offset
 		random := rand.New(rand.NewPCG(seed, 0))
-		s, records, m := New(0), map[string]string{}, &tenants{held: map[string]*asking{}}
+		s, records, m := New(0), map[string]string{}, &shareModel{held: map[string]*shareRequest{}}
 		declare := func() {
 			m.limit = 3 + random.IntN(6)
-			m.most = 3 + random.IntN(m.limit-2)
-			if _, _, err := s.Put(0, time.Time{}, "db", Definition{Limit: m.limit, ShareBy: "tenant", ShareMax: m.most}, Condition{}, ""); err != nil {
+			m.shareMax = 3 + random.IntN(m.limit-2)
+			d := Definition{Limit: m.limit, ShareBy: "tenant", ShareMax: m.shareMax}
+			if _, _, err := s.Put(0, time.Time{}, "db", d, Condition{}, ""); err != nil {
 				t.Fatal(err)
 			}
 		}
 		declare()
 		for i := range 500 {
-			tried := ""
+			tried := "" // This is the ID of a request with a Wait of 0, which does not stay in the queue.
 			switch n := random.IntN(10); {
 			case n < 5:
-				r := &asking{id: fmt.Sprint(i), tenant: string(rune('a' + random.IntN(4))), weight: 1 + random.IntN(3)}
+				tenant := string(rune('a' + random.IntN(4)))
+				r := &shareRequest{id: fmt.Sprint(i), tenant: tenant, weight: 1 + random.IntN(3)}
 				a := Acquire{
 					ID: r.id, Wants: []Want{{Semaphore: "db", Permits: r.weight}}, Attributes: map[string]string{"tenant": r.tenant},
 					Wait: time.Duration(n) * time.Hour, TTL: time.Hour,
 				}
-				if !slices.ContainsFunc(m.inLine, func(other *asking) bool { return other.tenant == r.tenant }) {
+				if !slices.ContainsFunc(m.waiting, func(other *shareRequest) bool { return other.tenant == r.tenant }) {
 					m.toBack(r.tenant)
 				}
-				m.inLine = append(m.inLine, r)
+				m.waiting = append(m.waiting, r)
 				s.Acquire(0, a)
 				if n == 0 {
 					tried = r.id
@@ -98,17 +106,17 @@ func TestSimulationOfWhoHasTheFewestPermits(t *testing.T) {
 				if _, err := s.Release(0, Ref{ID: id}, 0); err != nil {
 					t.Fatal(err)
 				}
-			case n < 9 && len(m.inLine) > 0:
-				r := m.inLine[random.IntN(len(m.inLine))]
-				m.inLine = slices.DeleteFunc(m.inLine, func(other *asking) bool { return other == r })
-				s.Cancel(0, r.id, false)
+			case n < 9 && len(m.waiting) > 0:
+				r := m.waiting[random.IntN(len(m.waiting))]
+				m.waiting = slices.DeleteFunc(m.waiting, func(other *shareRequest) bool { return other == r })
+				s.Cancel(0, r.id, false /* keepPlace */)
 			case n == 9:
 				declare()
 			}
 			want := m.serve()
-			m.inLine = slices.DeleteFunc(m.inLine, func(r *asking) bool { return r.id == tried })
+			m.waiting = slices.DeleteFunc(m.waiting, func(r *shareRequest) bool { return r.id == tried })
 			var got []string
-			for _, e := range takeAudited(t, s, records) {
+			for _, e := range takeAudited(t, s, records) { // This is State.Take with the checks of audit_test.go.
 				if e.Granted != nil {
 					got = append(got, e.ID)
 				}
@@ -120,8 +128,8 @@ func TestSimulationOfWhoHasTheFewestPermits(t *testing.T) {
 		for id := range m.held {
 			_, _ = s.Release(0, Ref{ID: id}, 0)
 		}
-		for _, r := range m.inLine {
-			s.Cancel(0, r.id, false)
+		for _, r := range m.waiting {
+			s.Cancel(0, r.id, false /* keepPlace */)
 			_, _ = s.Release(0, Ref{ID: r.id}, 0)
 		}
 		if sem, _ := s.semaphores.Get("db"); len(sem.shares.byName) > 0 {
@@ -153,31 +161,31 @@ func TestATenantWithManyJobsHoldsUpNobody(t *testing.T) {
 	}
 }
 
-// Jobs of one to three seconds wait for five permits. What they were told when they came is compared with how long it took.
+// 2,000 jobs of one to three seconds share five permits. Each job's first estimate is compared with its real wait.
 func TestEstimatesAreHonest(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 1))
 	s, now := New(1), time.Duration(0)
-	came, told, ends := map[string]time.Duration{}, map[string]Estimate{}, map[string]time.Duration{}
+	arrivals, told, ends := map[string]time.Duration{}, map[string]Estimate{}, map[string]time.Duration{}
 	var took, expected time.Duration
 	waits, longer := 0, 0
 	for i := 0; i < 2000 || len(ends) > 0; {
-		next := slices.MinFunc(append(slices.Collect(maps.Keys(ends)), ""), func(a, b string) int { // "": the next job comes
-			at := func(id string) time.Duration {
-				if id != "" {
-					return ends[id]
-				}
-				if i >= 2000 {
-					return Never
-				}
-				return time.Duration(i) * 390 * time.Millisecond // 2.6 jobs a second, where 2.5 can be served
+		// dueAt returns when the job id ends, or with "" when the next job arrives.
+		dueAt := func(id string) time.Duration {
+			if id != "" {
+				return ends[id]
 			}
-			return int(at(a) - at(b))
-		})
+			if i >= 2000 {
+				return Never
+			}
+			return time.Duration(i) * 390 * time.Millisecond // 2.6 jobs arrive each second, and 2.5 can be served.
+		}
+		ids := append(slices.Collect(maps.Keys(ends)), "")
+		next := slices.MinFunc(ids, func(a, b string) int { return int(dueAt(a) - dueAt(b)) })
 		if next == "" {
 			now = max(now, time.Duration(i)*390*time.Millisecond)
 			id := fmt.Sprint(i)
-			came[id] = now
+			arrivals[id] = now
 			s.Acquire(now, Acquire{ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 5, Wait: WaitMax, TTL: time.Hour})
 			i++
 		} else {
@@ -193,9 +201,9 @@ func TestEstimatesAreHonest(t *testing.T) {
 				ends[e.ID] = now + time.Second + time.Duration(random.Int64N(int64(2*time.Second)))
 				if first != (Estimate{}) {
 					waits++
-					took += now - came[e.ID]
+					took += now - arrivals[e.ID]
 					expected += first.Expected
-					if now-came[e.ID] > first.Most {
+					if now-arrivals[e.ID] > first.Most {
 						longer++
 					}
 				}

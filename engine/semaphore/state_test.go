@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,18 +15,21 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// job takes permits, holds them for a while, and begins again times times.
-type job struct {
-	wants map[string]int
-	hold  time.Duration
-	times int
+// These tests check the basic promises of a semaphore. Several are modelled on issues of other projects, which they
+// name. takeAudited is State.Take with the consistency checks of audit_test.go.
 
-	longest time.Duration // that it waited
-	asked   time.Duration
+// job repeatedly takes the permits in wants, holds them, and releases them.
+type job struct {
+	wants    map[string]int
+	hold     time.Duration
+	runsLeft int
+
+	longestWait time.Duration
+	askedAt     time.Duration
 }
 
-// work runs jobs to their ends and returns how long that took.
-func work(t *testing.T, limits map[string]int, jobs ...*job) time.Duration {
+// runJobs runs all jobs in virtual time, on semaphores with the given limits, and returns how long that took.
+func runJobs(t *testing.T, limits map[string]int, jobs ...*job) time.Duration {
 	s, records := New(0), map[string]string{}
 	for name, limit := range limits {
 		if _, _, err := s.Put(0, time.Time{}, name, Definition{Limit: limit}, Condition{}, ""); err != nil {
@@ -34,11 +38,11 @@ func work(t *testing.T, limits map[string]int, jobs ...*job) time.Duration {
 	}
 	now := time.Duration(0)
 	requestPermits := func(i int) {
-		a := Acquire{ID: fmt.Sprintf("%d/%d", i, jobs[i].times), Wait: WaitMax, TTL: time.Hour}
+		a := Acquire{ID: fmt.Sprintf("%d/%d", i, jobs[i].runsLeft), Wait: WaitMax, TTL: time.Hour}
 		for _, name := range slices.Sorted(maps.Keys(jobs[i].wants)) {
 			a.Wants = append(a.Wants, Want{Semaphore: name, Permits: jobs[i].wants[name]})
 		}
-		jobs[i].asked = now
+		jobs[i].askedAt = now
 		s.Acquire(now, a)
 	}
 	for i := range jobs {
@@ -50,56 +54,61 @@ func work(t *testing.T, limits map[string]int, jobs ...*job) time.Duration {
 			if e.Granted != nil {
 				i := 0
 				_, _ = fmt.Sscanf(e.ID, "%d/", &i)
-				jobs[i].longest = max(jobs[i].longest, now-jobs[i].asked)
+				jobs[i].longestWait = max(jobs[i].longestWait, now-jobs[i].askedAt)
 				ends[i] = now + jobs[i].hold
 			}
 		}
 		if len(ends) == 0 {
 			break
 		}
-		order := slices.SortedFunc(maps.Keys(ends), func(a, b int) int { return int(ends[a]-ends[b])*len(jobs) + a - b })
+		order := slices.SortedFunc(maps.Keys(ends), func(a, b int) int {
+			return cmp.Or(cmp.Compare(ends[a], ends[b]), cmp.Compare(a, b))
+		})
 		i := order[0]
 		now = ends[i]
 		delete(ends, i)
-		if _, err := s.Release(now, Ref{ID: fmt.Sprintf("%d/%d", i, jobs[i].times)}, 0); err != nil {
+		if _, err := s.Release(now, Ref{ID: fmt.Sprintf("%d/%d", i, jobs[i].runsLeft)}, 0); err != nil {
 			t.Fatal(err)
 		}
-		jobs[i].times--
-		if jobs[i].times > 0 {
+		jobs[i].runsLeft--
+		if jobs[i].runsLeft > 0 {
 			requestPermits(i)
 		}
 	}
 	for i, j := range jobs {
-		if j.times > 0 {
-			t.Errorf("job %d was never served: %d times are left", i, j.times)
+		if j.runsLeft > 0 {
+			t.Errorf("job %d was never served: %d times are left", i, j.runsLeft)
 		}
 	}
 	return now
 }
 
-func TestNoFreedPermitIdles(t *testing.T) { // Prefect 23183
+// A long job has one of two permits. Twenty short jobs must pass the other on without a gap (Prefect issue 23183).
+func TestNoFreedPermitIdles(t *testing.T) {
 	t.Parallel()
-	jobs := []*job{{wants: map[string]int{"db": 1}, hold: time.Minute, times: 1}}
+	jobs := []*job{{wants: map[string]int{"db": 1}, hold: time.Minute, runsLeft: 1}}
 	for range 20 {
-		jobs = append(jobs, &job{wants: map[string]int{"db": 1}, hold: 50 * time.Millisecond, times: 1})
+		jobs = append(jobs, &job{wants: map[string]int{"db": 1}, hold: 50 * time.Millisecond, runsLeft: 1})
 	}
-	work(t, map[string]int{"db": 2}, jobs...)
-	if waited := jobs[20].longest; waited != 19*50*time.Millisecond {
+	runJobs(t, map[string]int{"db": 2}, jobs...)
+	if waited := jobs[20].longestWait; waited != 19*50*time.Millisecond {
 		t.Errorf("the last of twenty jobs of 50 ms waited %v", waited)
 	}
 }
 
-func TestLightAndHeavyRequestsWaitForABoundedTime(t *testing.T) { // golang/go 56910, airflow 29474
+// One job needs all 10 permits, and 30 need one each. Serving everybody once takes 400 ms, so nobody may wait much
+// longer (golang/go issue 56910, Airflow issue 29474).
+func TestLightAndHeavyRequestsWaitForABoundedTime(t *testing.T) {
 	t.Parallel()
-	heavy := &job{wants: map[string]int{"db": 10}, hold: 100 * time.Millisecond, times: 20}
+	heavy := &job{wants: map[string]int{"db": 10}, hold: 100 * time.Millisecond, runsLeft: 20}
 	jobs := []*job{heavy}
 	for range 30 {
-		jobs = append(jobs, &job{wants: map[string]int{"db": 1}, hold: 100 * time.Millisecond, times: 100})
+		jobs = append(jobs, &job{wants: map[string]int{"db": 1}, hold: 100 * time.Millisecond, runsLeft: 100})
 	}
-	work(t, map[string]int{"db": 10}, jobs...)
+	runJobs(t, map[string]int{"db": 10}, jobs...)
 	for i, j := range jobs {
-		if j.longest > 500*time.Millisecond {
-			t.Errorf("job %d waited %v, want at most 500ms", i, j.longest)
+		if j.longestWait > 500*time.Millisecond {
+			t.Errorf("job %d waited %v, want at most 500ms", i, j.longestWait)
 		}
 	}
 }
@@ -115,7 +124,7 @@ func TestSimulationOfRequestsForSeveralSemaphores(t *testing.T) {
 		all := slices.Sorted(maps.Keys(limits))
 		var jobs []*job
 		for i := range 24 {
-			j := &job{wants: map[string]int{}, hold: time.Duration(80+random.IntN(40)) * time.Millisecond, times: 40}
+			j := &job{wants: map[string]int{}, hold: time.Duration(80+random.IntN(40)) * time.Millisecond, runsLeft: 40}
 			several := 1
 			if i < 8 {
 				several = 2 + random.IntN(3)
@@ -125,16 +134,17 @@ func TestSimulationOfRequestsForSeveralSemaphores(t *testing.T) {
 			}
 			jobs = append(jobs, j)
 		}
-		work(t, limits, jobs...)
+		runJobs(t, limits, jobs...)
 		for i, j := range jobs {
-			if j.longest > 24*2*120*time.Millisecond { // each of the others twice, one after the other
-				t.Errorf("seed %d: job %d, for %v, waited %v", seed, i, j.wants, j.longest)
+			if j.longestWait > 24*2*120*time.Millisecond { // In this time each of the 24 jobs could run twice, alone.
+				t.Errorf("seed %d: job %d, for %v, waited %v", seed, i, j.wants, j.longestWait)
 			}
 		}
 	}
 }
 
-func TestCancellingAtTheInstantOfTheGrantLeavesNothing(t *testing.T) { // golang/go 63615, Prefect 22542
+// A waiter cancels, twice, just as it is granted. The permit must not leak (golang/go issue 63615, Prefect 22542).
+func TestCancellingAtTheInstantOfTheGrantLeavesNothing(t *testing.T) {
 	t.Parallel()
 	s := New(1)
 	want := []Want{{Semaphore: "db", Permits: 1}}
@@ -143,21 +153,23 @@ func TestCancellingAtTheInstantOfTheGrantLeavesNothing(t *testing.T) { // golang
 		first, second := fmt.Sprint("a", i), fmt.Sprint("b", i)
 		s.Acquire(now, Acquire{ID: first, Wants: want, Wait: time.Minute, Limit: 1})
 		s.Acquire(now, Acquire{ID: second, Wants: want, Wait: time.Minute})
-		s.Cancel(now, first, false) // the second has it now, and does not know
-		s.Cancel(now, second, false)
-		s.Cancel(now, second, false)
+		s.Cancel(now, first, false /* keepPlace */) // the second has it now, and does not know
+		s.Cancel(now, second, false /* keepPlace */)
+		s.Cancel(now, second, false /* keepPlace */)
 	}
 	if sem, err := s.Semaphore(10*time.Second, "db"); err != nil || sem.Status.InUse != 0 || sem.Status.Waiting != 0 {
 		t.Errorf("db has the status %+v, %v, want no holders and no waiters", sem.Status, err)
 	}
 }
 
+// 10,000 leases are granted each second and expire after a second, so a limit of 10,001 always has a free permit.
 func TestTriesAreNotRefusedWhilePermitsAreFree(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	s := New(1)
 	for i := range 30_000 {
-		s.Acquire(time.Duration(i)*100*time.Microsecond, Acquire{ID: fmt.Sprint(i), Wants: []Want{{Semaphore: "db", Permits: 1}}, TTL: time.Second, Limit: 10_001})
+		a := Acquire{ID: fmt.Sprint(i), Wants: []Want{{Semaphore: "db", Permits: 1}}, TTL: time.Second, Limit: 10_001}
+		s.Acquire(time.Duration(i)*100*time.Microsecond, a)
 		_, events := s.Take()
 		if last := events[len(events)-1]; last.Granted == nil {
 			t.Fatalf("try %d got %+v, want a grant", i, last)
@@ -165,7 +177,8 @@ func TestTriesAreNotRefusedWhilePermitsAreFree(t *testing.T) {
 	}
 }
 
-func TestNamesUsedOnceLeaveNothing(t *testing.T) { // redisson 4100, 6302
+// Only the records of the last fence and of the longest TTL may stay (Redisson issues 4100 and 6302).
+func TestNamesUsedOnceLeaveNothing(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	s := New(100_000)
@@ -174,7 +187,7 @@ func TestNamesUsedOnceLeaveNothing(t *testing.T) { // redisson 4100, 6302
 		id := fmt.Sprint(i)
 		s.Acquire(0, Acquire{ID: id, Wants: []Want{{Semaphore: id, Permits: 1}}, Limit: 1})
 		if i%2 == 0 {
-			s.Cancel(0, id, false)
+			s.Cancel(0, id, false /* keepPlace */)
 		}
 		if i%100 == 0 {
 			changes, _ := s.Take()
@@ -198,7 +211,7 @@ func TestParametersOutOfRangeAreRefused(t *testing.T) {
 		change(&a)
 		return a.Validate()
 	}
-	for field, errs := range map[string][]error{
+	for field, errs := range map[string][]error{ // Each error must name its field. The cases under "" are valid.
 		"": {
 			acquire(func(*Acquire) {}),
 			acquire(func(a *Acquire) { a.TTL = Never }),

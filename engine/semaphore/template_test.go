@@ -10,7 +10,11 @@ import (
 	"github.com/permitd/permitd/engine/internal/definition"
 )
 
-// withTenants returns a definition with the budgets of so many named shares.
+// From storage format 5 on, the names of a template refer to one shared record of its definition, instead of each
+// storing a copy. After an edit, a sweep moves them to the new definition, sliceMax names at a time. A workload
+// (workload_test.go) drives a State in virtual time, and w.records is what the nodes would store.
+
+// withTenants returns a definition with this limit and the budgets of n tenants, so its size grows with n.
 func withTenants(limit, n int) Definition {
 	shares := map[string]map[string]Budget{"*": rate(100, time.Hour, 0)}
 	for i := 1; i < n; i++ {
@@ -19,10 +23,10 @@ func withTenants(limit, n int) Definition {
 	return Definition{Limit: limit, ShareBy: "tenant", Description: strings.Repeat("x", n), Limits: &Limits{ShareBudgets: shares}}
 }
 
-// hold takes a lease of each of the names m/0 to m/n-1.
-func (w *workload) hold(n int) {
+// holdNames takes a lease of each of the names m/0 to m/n-1.
+func (w *workload) holdNames(n int) {
 	for i := range n {
-		if e := w.answer(client{semaphores: []string{fmt.Sprint("m/", i)}}.request(0)); e.Granted == nil {
+		if e := w.acquireNow(client{semaphores: []string{fmt.Sprint("m/", i)}}.request(0)); e.Granted == nil {
 			w.Fatalf("name %d: %+v", i, e)
 		}
 	}
@@ -38,7 +42,7 @@ func (w *workload) sharedRecords() (keys []string) {
 	return keys
 }
 
-// checkHeld checks that a name has its lease, a limit and the budgets of its tenants.
+// checkHeld checks that a name has one permit in use, and the definition withTenants(limit, tenants).
 func (w *workload) checkHeld(name string, limit, tenants int, paused bool) {
 	w.Helper()
 	sem, _ := w.state.semaphores.Get(name) // as it was loaded: a call would apply the templates first
@@ -62,9 +66,9 @@ func TestTheRecordAndTheEstimateOfANameDoNotGrowWithItsTemplate(t *testing.T) {
 	measure := func(tenants int) [2]int {
 		w := newWorkload(t)
 		w.define("m/*", withTenants(5, tenants))
-		w.hold(10)
+		w.holdNames(10)
 		w.failover()
-		w.checkHeld("m/9", 5, tenants, false)
+		w.checkHeld("m/9", 5, tenants, false /* paused */)
 		return [2]int{len(w.records[semaphorePrefix+"m/9"]), w.state.memory.Used()}
 	}
 	if small, large := measure(1), measure(ShareOverridesMax); small != large {
@@ -74,13 +78,13 @@ func TestTheRecordAndTheEstimateOfANameDoNotGrowWithItsTemplate(t *testing.T) {
 
 func TestAnOldDefinitionIsStoredUntilItsLastNameHasLeftIt(t *testing.T) {
 	t.Parallel()
-	w, last := newWorkload(t), "m/99"
+	w, last := newWorkload(t), "m/99" // As text, this name sorts last.
 	w.define("m/*", withTenants(5, 3))
-	w.hold(2 * sliceMax)
+	w.holdNames(2 * sliceMax)
 	w.define("m/*", withTenants(7, 4))
 	w.deliver()
 	w.failover() // in the middle of the sweep
-	w.checkHeld(last, 5, 3, false)
+	w.checkHeld(last, 5, 3, false /* paused */)
 	w.run(time.Second)
 	if len(w.sharedRecords()) != 1 {
 		t.Errorf("after the sweep the shared definitions are %v, want one", w.sharedRecords())
@@ -90,8 +94,8 @@ func TestAnOldDefinitionIsStoredUntilItsLastNameHasLeftIt(t *testing.T) {
 	}
 	w.run(time.Second)
 	w.failover()
-	w.checkHeld(last, 7, 4, false)
-	w.run(25 * time.Hour)
+	w.checkHeld(last, 7, 4, false /* paused */)
+	w.run(25 * time.Hour) // The leases expire after 24 hours.
 	if len(w.sharedRecords()) != 0 {
 		t.Errorf("after the last lease the shared definitions are %v, want none", w.sharedRecords())
 	}
@@ -102,8 +106,8 @@ func TestTheFirstLeaderOfFormat5ReplacesTheCopiesOfATemplate(t *testing.T) {
 	w := newWorkload(t)
 	w.state.SetFormat(4)
 	w.define("m/*", withTenants(5, 100))
-	w.hold(3)
-	if _, _, err := w.state.SetPaused(w.now, time.Time{}, "m/1", true, Condition{}, ""); err != nil {
+	w.holdNames(3)
+	if _, _, err := w.state.SetPaused(w.now, time.Time{}, "m/1", true /* paused */, Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
 	w.run(time.Second)
@@ -115,8 +119,8 @@ func TestTheFirstLeaderOfFormat5ReplacesTheCopiesOfATemplate(t *testing.T) {
 	w.state.SetFormat(5)
 	for range 2 {
 		w.failover()
-		w.checkHeld("m/0", 5, 100, false)
-		w.checkHeld("m/1", 5, 100, true)
+		w.checkHeld("m/0", 5, 100, false /* paused */)
+		w.checkHeld("m/1", 5, 100, true /* paused */)
 		w.run(time.Second)
 		if len(w.records[semaphorePrefix+"m/0"]) > 100 || len(w.sharedRecords()) != 1 {
 			t.Errorf("format 5 has the record %q and the shared definitions %v, want at most 100 bytes and one",
@@ -125,18 +129,20 @@ func TestTheFirstLeaderOfFormat5ReplacesTheCopiesOfATemplate(t *testing.T) {
 	}
 }
 
+// The nodes lose the shared record, which the next leader must restore from the template. Then they lose all other
+// records, and the shared one must be deleted.
 func TestLeasesOfANameOutliveTheLossOfItsSharedDefinition(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
 	w.define("m/*", withTenants(5, 3))
-	w.hold(1)
+	w.holdNames(1)
 	key, before := w.sharedRecords()[0], maps.Clone(w.records)
 	if CheckRecord(key, before[key]) != nil || CheckRecord(key, before[key][1:]) == nil {
 		t.Error("a damaged definition is not told from a whole one")
 	}
 	delete(w.records, key)
 	w.failover()
-	w.checkHeld("m/0", 5, 3, false)
+	w.checkHeld("m/0", 5, 3, false /* paused */)
 	w.deliver()
 	if w.records[key] != before[key] {
 		t.Error("the definition is not stored again")
@@ -148,12 +154,13 @@ func TestLeasesOfANameOutliveTheLossOfItsSharedDefinition(t *testing.T) {
 	}
 }
 
+// The record of m/0 is set back to before an edit, so it refers to a shared definition that has been deleted.
 func TestAReferenceToALostDefinitionIsReplacedByOneThatIsStored(t *testing.T) {
 	t.Parallel()
 	const key = semaphorePrefix + "m/0"
 	w := newWorkload(t)
 	w.define("m/*", withTenants(5, 3))
-	w.hold(1)
+	w.holdNames(1)
 	w.run(time.Second)
 	outdated := w.records[key]
 	w.define("m/*", withTenants(7, 4))

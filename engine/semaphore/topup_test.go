@@ -12,7 +12,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func (w *scripted) mustTopUp(t *testing.T, name string, topUp TopUp) ToppedUp {
+// A top-up adds tokens to a balance. One with a key is applied only once within a week, so that an invoice is not
+// credited twice. w.do runs calls on a State, in the script language of script_test.go, and returns what they print.
+
+func (w *scriptRunner) mustTopUp(t *testing.T, name string, topUp TopUp) ToppedUp {
 	t.Helper()
 	result, err := w.TopUp(w.now, name, topUp)
 	if err != nil {
@@ -23,13 +26,14 @@ func (w *scripted) mustTopUp(t *testing.T, name string, topUp TopUp) ToppedUp {
 
 func isKeyRecord(key, _ string) bool { return strings.HasPrefix(key, topUpKeyPrefix) }
 
-func (w *scripted) keyRecords() map[string]string {
+func (w *scriptRunner) keyRecords() map[string]string {
 	records := maps.Clone(w.records)
 	maps.DeleteFunc(records, func(key, value string) bool { return !isKeyRecord(key, value) })
 	return records
 }
 
-// The model is a map of when each top-up was applied.
+// Random top-ups are repeated across failovers, deletions and losses of data. The map applied says which of them must
+// count as repetitions. A loss of data loses the amounts, so the keys must be forgotten too.
 func TestSimulationOfTopUpKeys(t *testing.T) {
 	type invoice struct {
 		semaphore string
@@ -38,7 +42,7 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 	const week = 7 * 24 * time.Hour
 	const budgets = " quota=100/day monthly=1000 share_by=tenant share_quota=10/day"
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
-		w := newScripted()
+		w := newScriptRunner()
 		w.do(t, "put db"+budgets, "template api/*"+budgets)
 		applied := map[invoice]time.Duration{}
 		dbExists := true
@@ -57,7 +61,7 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 					w.do(t, "data lost")
 					clear(applied)
 				}
-			case "lose data in 0.11": // It leaves the records of keys as they were.
+			case "lose data in 0.11": // A leader of release 0.11 leaves the records of keys as they were.
 				if random.oneIn(10) {
 					kept := w.keyRecords()
 					w.do(t, "after 1ns", "data lost")
@@ -77,7 +81,7 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 			before := w.balanceOf(sent.semaphore, sent.TopUp)
 
 			got, err := w.TopUp(w.now, sent.semaphore, sent.TopUp)
-			w.take(t)
+			w.flush(t)
 
 			if wantRefused := !hasBudget && !wantRepeated; (err != nil) != wantRefused {
 				t.Fatalf("step %d, %+v: got the error %v, want an error: %t", step, sent, err, wantRefused)
@@ -85,7 +89,7 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 			if got.Repeated != wantRepeated {
 				t.Fatalf("step %d, %+v: repeated is %t, want %t", step, sent, got.Repeated, wantRepeated)
 			}
-			wantAdded := max(sent.Amount, -before.TopUp)
+			wantAdded := max(sent.Amount, -before.TopUp) // A negative amount takes back only earlier top-ups.
 			if wantRepeated || err != nil {
 				wantAdded = 0
 			} else if sent.Key != "" {
@@ -103,7 +107,7 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 }
 
 // balanceOf returns the budget that a top-up names, or zero if there is none.
-func (w *scripted) balanceOf(name string, t TopUp) BudgetStatus {
+func (w *scriptRunner) balanceOf(name string, t TopUp) BudgetStatus {
 	var budgets []BudgetStatus
 	if t.Share != "" {
 		shares, _ := w.ShareBalances(w.now, name, BalanceFilter{Share: t.Share}, 1)
@@ -123,7 +127,7 @@ func (w *scripted) balanceOf(name string, t TopUp) BudgetStatus {
 
 func TestAKeyIsStoredInTheBatchOfItsAmountUnderAHashThatNeverChanges(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put api quota=10/day")
 
 	w.mustTopUp(t, "api", TopUp{Budget: "quota", Amount: 5, Key: "invoice"})
@@ -133,6 +137,7 @@ func TestAKeyIsStoredInTheBatchOfItsAmountUnderAHashThatNeverChanges(t *testing.
 	for _, c := range changes {
 		got = append(got, c.Key)
 	}
+	// The hashed text has the balance "api\t", the budget, the amount and the key. Strings are in hexadecimal.
 	sum := sha256.Sum256([]byte("61706909 71756f7461 5 696e766f696365"))
 	if diff := cmp.Diff([]string{fmt.Sprintf("k/%x", sum[:16]), "u/api"}, got); diff != "" {
 		t.Errorf("the records of the batch (-want +got):\n%s", diff)
@@ -141,7 +146,7 @@ func TestAKeyIsStoredInTheBatchOfItsAmountUnderAHashThatNeverChanges(t *testing.
 
 func TestBeyondTheLimitTheOldestKeyIsForgottenAndKeysCountAsMemory(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put api quota=10/day")
 	without, _ := w.Quotas()
 	invoice := func(i int) TopUp { return TopUp{Budget: "quota", Amount: 1, Key: fmt.Sprint(i)} }
@@ -170,7 +175,7 @@ func TestBeyondTheLimitTheOldestKeyIsForgottenAndKeysCountAsMemory(t *testing.T)
 	if w.mustTopUp(t, "api", invoice(0)).Repeated {
 		t.Error("the oldest key was kept, want it forgotten")
 	}
-	w.take(t)
+	w.flush(t)
 	expectKeys("beyond the limit", 20_000)
 
 	w.do(t, "data lost")
@@ -190,6 +195,8 @@ func TestTheDamagedRecordOfAKeyIsReported(t *testing.T) {
 	}
 }
 
+// Lists show a hash for a tenant whose name has over 200 bytes or control characters. In each case the spender has 4 of
+// 10 tokens left before the call.
 func TestATenantCanBeNamedByTheHashThatAListShows(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 201)
@@ -211,7 +218,7 @@ func TestATenantCanBeNamedByTheHashThatAListShows(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newScripted()
+			w := newScriptRunner()
 			w.do(t, "template api/* share_by=tenant share_quota=10/day", "a: consume api/1 cost=6 tenant="+c.spender)
 
 			w.do(t, c.call)
@@ -230,7 +237,7 @@ func TestATenantCanBeNamedByTheHashThatAListShows(t *testing.T) {
 
 func TestAKeyBelongsToATenantUnderItsNameAndItsHash(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "put api share_by=tenant share_quota=10/day")
 	w.mustTopUp(t, "api", TopUp{Budget: "quota", Share: "acme\r", Amount: 5, Key: "k"})
 	listed := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte("acme\r")))
@@ -242,7 +249,8 @@ func TestAKeyBelongsToATenantUnderItsNameAndItsHash(t *testing.T) {
 	}
 }
 
-// The tenant is listed from its first request until its day ends. Only meanwhile does the hash reach it.
+// A hash names a tenant only while that tenant's balance is listed, here from its first request until the day ends. At
+// other times the hash is taken as the real name of another tenant.
 func TestAKeyBelongsToTheTenantThatItsTopUpHasReached(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 201)
@@ -271,7 +279,7 @@ func TestAKeyBelongsToTheTenantThatItsTopUpHasReached(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newScripted()
+			w := newScriptRunner()
 			w.do(t, "put api share_by=tenant share_quota=10/day")
 			w.do(t, c.before...)
 
@@ -288,7 +296,7 @@ func TestOnlyATenantThatARequestCouldNameIsToppedUpOrRefilled(t *testing.T) {
 	t.Parallel()
 	for _, call := range []string{"topup api/1 budget=quota amount=5", "refill api/1", "refill api/*"} {
 		for length, wantRefused := range map[int]bool{1024: false, 1025: true} {
-			w := newScripted()
+			w := newScriptRunner()
 			w.do(t, "template api/* share_by=tenant share_quota=10/day")
 
 			got := w.do(t, call+" tenant="+strings.Repeat("x", length))

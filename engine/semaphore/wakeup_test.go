@@ -9,6 +9,9 @@ import (
 
 // After an edit, a sweep applies it to the semaphores and tenants that no request touches. A sweep works in slices of
 // sliceMax, with slicePause between them. These tests are about what the sweep has not reached yet.
+//
+// A workload (workload_test.go) drives a State in virtual time, and its clients are tenants that by default use api.
+// rate(amount, per, burst) defines a budget. w.do runs calls in the script language of script_test.go.
 
 // Put returns the balances of the first SharesListed tenants, which applies the edit to those. The sweep does the rest.
 func TestIdleSharesRefillAtTheNewRateFromTheEditOn(t *testing.T) {
@@ -34,7 +37,7 @@ func TestIdleSharesRefillAtTheNewRateFromTheEditOn(t *testing.T) {
 // copy that already equals the unpaused template, so only the end of the exemption causes it to be written.
 func TestAnIdleNameLosesItsExemptionFromAPauseIfTheLeaderChangesInTheSweep(t *testing.T) {
 	t.Parallel()
-	w := newScripted()
+	w := newScriptRunner()
 	w.do(t, "format 4")
 	for i := range sliceMax { // These semaphores fill the first slice of each sweep, so p/1 is in the second.
 		w.do(t, fmt.Sprintf("put %s%d limit=1", fillerPrefix, i))

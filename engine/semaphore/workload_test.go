@@ -11,31 +11,32 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// workload runs clients against a state on virtual time. It sees only their events.
+// workload runs clients against a State in virtual time, and stands in for the leader and the nodes. A test calls
+// define for its semaphores, start or submit for its clients, and run to let time pass. It then looks at grants.
 type workload struct {
 	*testing.T
-	state   *State
-	records map[string]string
-	now     time.Duration
-	late    time.Duration // the leader's timer fires so much too late
-	agenda  btree.Map[time.Duration, []func()]
-	callers map[string]func(Event) // by the ID of the call
-	grants  []served
+	state      *State
+	records    map[string]string
+	now        time.Duration
+	timerDelay time.Duration // The leader's timer fires late by this time.
+	scheduled  btree.Map[time.Duration, []func()]
+	callers    map[string]func(Event) // These callbacks get the events, by Acquire.ID.
+	grants     []loggedGrant
 
 	auditedAt time.Duration
 }
 
 // client is a tenant whose workers ask, hold, release and ask again.
 type client struct {
-	name         string
-	semaphores   []string // api
-	workers      int
-	weight       int // 1
-	cost         int64
-	hold, begins time.Duration
+	name             string
+	semaphores       []string // Default: api.
+	workers          int
+	weight           int   // weight is the number of permits in a request. Default: 1.
+	cost             int64 // cost is the number of tokens that a request pays.
+	hold, startDelay time.Duration
 }
 
-type served struct {
+type loggedGrant struct {
 	client   string
 	at, hold time.Duration
 }
@@ -43,13 +44,15 @@ type served struct {
 const workloadStart = time.Minute
 
 func newWorkload(t *testing.T) *workload {
-	return &workload{T: t, state: New(1000), records: map[string]string{}, now: workloadStart, callers: map[string]func(Event){}}
+	return &workload{
+		T: t, state: New(1000), records: map[string]string{}, now: workloadStart, callers: map[string]func(Event){},
+	}
 }
 
-// fewSeeds is for simulations of minutes at full load, which take ten times as long as others.
+// fewSeeds returns the number of seeds for simulations at full load, which take ten times as long as others.
 func fewSeeds() uint64 { return 1 + simSeeds.Count/5 }
 
-// eachSeed runs a simulation. The name of a failed subtest has its seed.
+// eachSeed runs simulate for that number of seeds, each in a subtest that is named after its seed.
 func eachSeed(t *testing.T, seeds uint64, simulate func(t *testing.T, random dice)) {
 	t.Parallel()
 	for offset := range seeds {
@@ -58,6 +61,7 @@ func eachSeed(t *testing.T, seeds uint64, simulate func(t *testing.T, random dic
 	}
 }
 
+// dice is a seeded source of random numbers.
 type dice struct{ *rand.Rand }
 
 func newDice(seed uint64) dice { return dice{rand.New(rand.NewPCG(seed, 4))} }
@@ -68,6 +72,7 @@ func pick[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))] 
 
 func tokens(n int64) map[string]int64 { return map[string]int64{"tokens": n} }
 
+// rate returns the budget "tokens", which refills by amount in each period per. A burst of 0 means amount.
 func rate(amount int64, per time.Duration, burst int64) map[string]Budget {
 	return map[string]Budget{"tokens": {Amount: amount, Per: per, Burst: burst}}
 }
@@ -87,17 +92,17 @@ func (w *workload) define(name string, d Definition) {
 }
 
 func (w *workload) after(d time.Duration, do func()) {
-	list, _ := w.agenda.Get(w.now + d)
-	w.agenda.Set(w.now+d, append(list, do))
+	list, _ := w.scheduled.Get(w.now + d)
+	w.scheduled.Set(w.now+d, append(list, do))
 }
 
-// run lets time pass. The state is called only when a client acts, or when it has asked for that.
+// run lets the time d pass. It jumps to the next scheduled callback or to the state's timer, whichever is earlier.
 func (w *workload) run(d time.Duration) {
 	for end := w.now + d; ; {
 		w.deliver()
-		timer := min(w.state.Next(), end+1) + w.late
-		if at, list, ok := w.agenda.Min(); ok && at <= min(timer, end) {
-			w.agenda.Delete(at)
+		timer := min(w.state.Next(), end+1) + w.timerDelay // Next may be Never, which would overflow.
+		if at, list, ok := w.scheduled.Min(); ok && at <= min(timer, end) {
+			w.scheduled.Delete(at)
 			w.now = at
 			for _, do := range list {
 				do()
@@ -152,8 +157,8 @@ func (w *workload) acquireThen(a Acquire, onEvent func(Event)) {
 	w.state.Acquire(w.now, a)
 }
 
-// answer returns the last event that a call gets before any time passes.
-func (w *workload) answer(a Acquire) Event {
+// acquireNow makes a request, and returns the last event that it gets before any time passes.
+func (w *workload) acquireNow(a Acquire) Event {
 	var last Event
 	w.acquireThen(a, func(e Event) { last = e })
 	w.run(0)
@@ -173,7 +178,7 @@ func (w *workload) job(c client, done func()) {
 			w.Fatalf("%+v: %v", c, e.Failed)
 		}
 		if e.Granted != nil {
-			w.grants = append(w.grants, served{client: c.name, at: w.now, hold: c.hold})
+			w.grants = append(w.grants, loggedGrant{client: c.name, at: w.now, hold: c.hold})
 			w.after(c.hold, func() {
 				w.release(e.Granted, Usage{})
 				done()
@@ -182,7 +187,7 @@ func (w *workload) job(c client, done func()) {
 	})
 }
 
-// submit asks for so many jobs at once.
+// submit starts the given number of jobs at once. They are not repeated.
 func (w *workload) submit(c client, jobs int) {
 	for range jobs {
 		w.job(c, func() {})
@@ -190,7 +195,7 @@ func (w *workload) submit(c client, jobs int) {
 	w.run(0)
 }
 
-// start keeps the workers of clients busy. Their hold times vary by half, in the same way in each workload.
+// start keeps the workers of clients busy. Their hold times vary by ±50 %, in the same way in each workload.
 func (w *workload) start(clients ...client) {
 	for i, c := range clients {
 		random := rand.New(rand.NewPCG(uint64(i), 5))
@@ -201,13 +206,13 @@ func (w *workload) start(clients ...client) {
 			w.job(next, work)
 		}
 		for range c.workers {
-			w.after(c.begins, work)
+			w.after(c.startDelay, work)
 		}
 	}
 }
 
-// lately returns how many grants a client got in each second of the last span, and how many leases it had on average.
-func (w *workload) lately(name string, span time.Duration) (grants, leases float64) {
+// recentUse returns a client's grants a second and its number of held leases, as averages over the last span.
+func (w *workload) recentUse(name string, span time.Duration) (grants, leases float64) {
 	for _, g := range w.grants {
 		if g.client == name && g.at >= w.now-span {
 			grants += 1 / span.Seconds()
