@@ -18,14 +18,14 @@ type contention struct {
 	hold             time.Duration
 }
 
-// contentionResult has the throughput of such a workload, and how long each acquire waited.
+// contentionResult has the throughput under contention, and how long each acquire waited.
 type contentionResult struct {
 	// rate is in grants a second.
 	rate  float64
 	waits timings
 }
 
-// work has each client take a permit, hold it and release it, again and again.
+// work has each client take a permit, keep it for c.hold and release it, in a loop. It checks that the limit holds.
 func (c contention) work(b *bench, acquire func(client int) (release func())) (t contentionResult) {
 	m := limitChecker{limit: c.permits, hold: c.hold}
 	waits := make([]timings, c.clients)

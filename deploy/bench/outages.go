@@ -18,19 +18,28 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// These are indexes into the servers of a new cluster. They choose the victim of a fault.
+const leaderIndex, followerIndex = 0, 1
+
 // outageRows inject a fault while the callers of traffic.go run, and measure the longest time for which a caller is not
-// served. The victim of a fault is an index into the servers: 0 is the leader, and 1 a follower.
+// served. A server is frozen with SIGSTOP, so that its connections stay open but silent.
 var outageRows = []row{
 	{"rolling", "rolling restart of three servers, fsync: the longest pause of a caller", func(b *bench) {
-		b.judge(0.15, b.rolling())
+		b.checkOutage(0.15, b.rolling())
 	}},
 	{"upgrade", "the same, from the release to the checkout and back", (*bench).rollingUpgrade},
-	{"killed", "the same, leader killed", func(b *bench) { b.judge(0.5, b.killed()) }},
-	{"frozen", "the same, leader frozen", func(b *bench) { b.judge(2.5, b.frozen(0)) }},
-	{"frozen2", "the same, follower frozen", func(b *bench) { b.judge(2.5, b.frozen(1)) }},
-	{"cutnodes", "the same, leader cut off from the nodes", func(b *bench) { b.judge(4, b.cutFromNodes(0)) }},
-	{"cutnodes2", "the same, follower cut off from the nodes", func(b *bench) { b.judge(4, b.cutFromNodes(1)) }},
-	{"cutleader", "the same, follower cut off from the leader", func(b *bench) { b.judge(4, b.cutFromLeader()) }},
+	{"killed", "the same, leader killed", func(b *bench) { b.checkOutage(0.5, b.killed()) }},
+	{"frozen", "the same, leader frozen", func(b *bench) { b.checkOutage(2.5, b.frozen(leaderIndex)) }},
+	{"frozen2", "the same, follower frozen", func(b *bench) { b.checkOutage(2.5, b.frozen(followerIndex)) }},
+	{"cutnodes", "the same, leader cut off from the nodes", func(b *bench) {
+		b.checkOutage(4, b.cutFromNodes(leaderIndex))
+	}},
+	{"cutnodes2", "the same, follower cut off from the nodes", func(b *bench) {
+		b.checkOutage(4, b.cutFromNodes(followerIndex))
+	}},
+	{"cutleader", "the same, follower cut off from the leader", func(b *bench) {
+		b.checkOutage(4, b.cutFromLeader())
+	}},
 	{
 		"frozenwaiter",
 		"a follower freezes under a waiter of over 5 s: its permit idles, with a list of URLs; with one",
@@ -47,15 +56,15 @@ var outageRows = []row{
 	{"calm10k", "nothing fails: 150 ms to the nodes, 10,000 connections", func(b *bench) { b.calm(10_000, 0) }},
 }
 
-// judge fails the row if a caller paused for more than maxSeconds, or if judgeResults finds a fault.
-func (b *bench) judge(maxSeconds float64, e outageResult) {
+// checkOutage is checkNoFailures, and also fails the benchmark if a caller paused for more than maxSeconds.
+func (b *bench) checkOutage(maxSeconds float64, e outageResult) {
 	b.atMost(maxSeconds, e.pause.Seconds(), "s")
 	b.note += e.pauses
-	b.judgeResults(e)
+	b.checkNoFailures(e)
 }
 
-// judgeResults fails the row if a caller got an error, or a permit was left without a holder.
-func (b *bench) judgeResults(e outageResult) {
+// checkNoFailures fails the benchmark if a caller got an error, or a permit is stranded: taken, but without a holder.
+func (b *bench) checkNoFailures(e outageResult) {
 	b.atMost(0, float64(len(e.errors)), "errors")
 	b.atMost(0, float64(e.stranded), "stranded")
 	if len(e.errors) > 0 {
@@ -73,22 +82,23 @@ func victimFirst(servers []*process, victim int) []*process {
 	return slices.Concat(servers[victim:], servers[:victim])
 }
 
+// rolling restarts each server of a cluster. os.Args[0], the benchmark's own executable, acts as permitd.
 func (b *bench) rolling() outageResult {
 	return b.restartInTurn(b.threeServers(b.startNodes(fsync...)), os.Args[0])
 }
 
-// rollingUpgrade upgrades a cluster from the last release, and rolls it back. The target allows for up to three
-// elections, after each of which the new leader may grant nothing for 4 s while former waiters reconnect.
+// rollingUpgrade upgrades a cluster from the last release, and rolls it back. It accepts a long pause, because a new
+// leader may grant nothing for 4 s while former waiters reconnect, and the next restart may begin that wait anew.
 func (b *bench) rollingUpgrade() {
 	nodes := b.startNodes(fsync...)
 	servers := []*process{b.startBaseline(nodes...), b.startBaseline(nodes...), b.startBaseline(nodes...)}
-	b.judge(7, b.restartInTurn(servers, os.Args[0], servers[0].program))
+	b.checkOutage(7, b.restartInTurn(servers, os.Args[0], servers[0].program))
 }
 
 // restartInTurn does one rolling restart for each executable in programs. Even acquires that may not wait must succeed.
 func (b *bench) restartInTurn(servers []*process, programs ...string) outageResult {
 	t := b.startTraffic(servers...)
-	finish := t.holdAndQueue()
+	finish := t.holdAndQueue() // A lease and the order of two waiters must survive the restarts.
 	for _, program := range programs {
 		for _, p := range servers {
 			p.end(syscall.SIGTERM)
@@ -134,10 +144,11 @@ func (b *bench) frozenWaiter() {
 	follower := servers[1]
 	var held []*client.Lease
 	var waiters sync.WaitGroup
-	// granted[0] has the times of the grants for the case with two URLs, and granted[1] for the case with one.
+	// granted has the time of the next grant for each lock. There are ten locks for each kind of client.
+	const twoURLs, oneURL = 0, 1
 	var granted [2][10]time.Time
-	for i := range len(granted[0]) {
-		for kind, url := range []string{follower.url + "," + servers[2].url, follower.url} {
+	for i := range len(granted[twoURLs]) {
+		for kind, url := range []string{twoURLs: follower.url + "," + servers[2].url, oneURL: follower.url} {
 			name := fmt.Sprint("lock", kind, i)
 			lease, err := leader.Acquire(context.Background(), name, client.Request{Limit: 1})
 			b.check(err)
@@ -160,8 +171,8 @@ func (b *bench) frozenWaiter() {
 	inParallel(len(held), len(held), func(i int) { b.check(held[i].Release()) })
 	waiters.Wait()
 	b.check(follower.Process.Signal(syscall.SIGCONT))
-	b.atMost(3, slices.MaxFunc(granted[0][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
-	b.report(slices.MaxFunc(granted[1][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
+	b.atMost(3, slices.MaxFunc(granted[twoURLs][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
+	b.report(slices.MaxFunc(granted[oneURL][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
 }
 
 // cutFromNodes drops all data between the victim and the nodes. All servers must use the same addresses for the nodes,
@@ -226,10 +237,10 @@ func (b *bench) restart(delay time.Duration) {
 		e.errors = append(e.errors, err)
 	}
 	b.note = fmt.Sprintf("down %.2f s; ", down.Seconds())
-	b.judge(0.3, e)
+	b.checkOutage(0.3, e)
 }
 
-// largeFailovers has the release and then the checkout fail over with the same leases.
+// largeFailovers compares the pause of a failover with that of the last release, on the same 100,000 leases.
 func (b *bench) largeFailovers() {
 	const leases = 100_000
 	nodes := b.startNodes(fsync...)
@@ -291,7 +302,7 @@ func (b *bench) calm(connections, busyLoops int) {
 		b.check(p.Start())
 		spinners = append(spinners, p)
 	}
-	leader := 0
+	leader := leaderIndex
 	for end := time.Now().Add(b.length); time.Now().Before(end); time.Sleep(time.Second / 10) {
 		if now := slices.IndexFunc(servers, b.leads); now != leader {
 			leader = now

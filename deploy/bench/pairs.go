@@ -36,7 +36,7 @@ type sample struct {
 	pairs, seconds float64
 	// medians has the median time of a pair in each turn.
 	medians timings
-	// tails has the p99 of each turn, if the driver prints it.
+	// p99s has the p99 of each turn, if the driver prints it.
 	p99s                 timings
 	serverCPU, clientCPU time.Duration
 }
@@ -94,15 +94,15 @@ func (b *bench) runTurn(d *driver, length time.Duration, s *sample) {
 	_, err := fmt.Fprintln(d.in, length.Milliseconds())
 	b.check(err)
 	var pairs, seconds float64
-	var median, tail time.Duration
+	var median, p99 time.Duration
 	line, _ := d.out.ReadString('\n') // After a read error, the line has too few numbers.
-	if n, err := fmt.Sscan(line, &pairs, &seconds, &median, &tail); n < 3 {
+	if n, err := fmt.Sscan(line, &pairs, &seconds, &median, &p99); n < 3 {
 		b.Fatalf("bench: the driver failed: %v", err)
 	}
 	s.pairs += pairs
 	s.seconds += seconds
 	s.medians = append(s.medians, median)
-	s.p99s = append(s.p99s, tail)
+	s.p99s = append(s.p99s, p99)
 }
 
 // alternate warms two drivers up, and measures them by turns.

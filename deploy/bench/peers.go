@@ -46,7 +46,9 @@ var peerRows = []row{
 		b.besideEtcdPause(b.rolling(), syscall.SIGTERM)
 	}},
 	{"etcdkilled", "the same, leader killed", func(b *bench) { b.besideEtcdPause(b.killed(), syscall.SIGKILL) }},
-	{"etcdfrozen", "the same, leader frozen", func(b *bench) { b.besideEtcdPause(b.frozen(0), syscall.SIGSTOP) }},
+	{"etcdfrozen", "the same, leader frozen", func(b *bench) {
+		b.besideEtcdPause(b.frozen(leaderIndex), syscall.SIGSTOP)
+	}},
 }
 
 func (b *bench) besideEtcd() {
@@ -118,5 +120,5 @@ func (b *bench) besideEtcdPause(ours outageResult, signal syscall.Signal) {
 	b.check(driver.Wait())
 	b.report(ours.pause.Seconds()/theirs, "x etcd")
 	b.note = fmt.Sprintf("%.2f s beside %.2f s", ours.pause.Seconds(), theirs)
-	b.judgeResults(ours)
+	b.checkNoFailures(ours)
 }

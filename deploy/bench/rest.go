@@ -33,7 +33,7 @@ func (b *bench) follower() {
 	b.checkRateRegression(forwarded/direct, b.baselineResult())
 }
 
-// restRates puts the same load on two servers in alternating turns, and returns the calls of restPair a second of each.
+// restRates puts the same load on two servers in alternating turns, and returns each server's pairs a second.
 func (b *bench) restRates(ours, theirs *client.Client) (ourRate, theirRate float64) {
 	for range turns {
 		ourRate += runLoad(connections, b.length/turns/2, func(caller int) { b.restPair(ours, caller) }) / turns

@@ -15,7 +15,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// scaleRows show that no step of the leader grows with the size of the state.
+// scaleRows show that the leader's operations do not get slower as its state grows.
 var scaleRows = []row{
 	{"several", "a release with 1,000 requests for two semaphores, and with 10,000", func(b *bench) {
 		b.compareTenfold(1000, releaseAmongSeveral)
@@ -36,7 +36,7 @@ var scaleRows = []row{
 	},
 	{"lowest", "the same while the lowest of 100,000 balances are found", (*bench).balancesBesideListing},
 	{"stall-waiters", "longest stall of the leader with 100,000 waiters, engine in memory", func(b *bench) {
-		b.stalls(1, 1)
+		b.stalls(1 /* semaphores */, 1 /* shares */)
 	}},
 	{"stall-shares", "the same with 100,000 shares", func(b *bench) { b.stalls(1, 100_000) }},
 	{"stall-semaphores", "the same with 100,000 semaphores", func(b *bench) { b.stalls(100_000, 1) }},
@@ -49,9 +49,11 @@ const startTime = 0
 type leaderState struct {
 	*semaphore.State
 	*bench
+	// calls is a counter from which unique IDs and descriptions are made.
 	calls int
 }
 
+// acquire submits a, with one permit of each semaphore in names. Unless a has a Limit, a new semaphore is a lock.
 func (r *leaderState) acquire(a semaphore.Acquire, names ...string) {
 	r.calls++
 	a.ID = strconv.Itoa(r.calls)
@@ -67,9 +69,10 @@ func (r *leaderState) acquire(a semaphore.Acquire, names ...string) {
 // returns the operation. The two sizes are timed in turns, and their medians are compared.
 func (b *bench) compareTenfold(size int, prepare func(r *leaderState, size int) (operation func())) {
 	const rounds, repeats = 101, 200
+	const semaphoresMax = 10
 	var took [2][]time.Duration
-	small := prepare(&leaderState{State: semaphore.New(10), bench: b}, size)
-	large := prepare(&leaderState{State: semaphore.New(10), bench: b}, 10*size)
+	small := prepare(&leaderState{State: semaphore.New(semaphoresMax), bench: b}, size)
+	large := prepare(&leaderState{State: semaphore.New(semaphoresMax), bench: b}, 10*size)
 	for range rounds {
 		for i, operation := range []func(){small, large} {
 			began := time.Now()
@@ -81,8 +84,9 @@ func (b *bench) compareTenfold(size int, prepare func(r *leaderState, size int) 
 	}
 	slices.Sort(took[0])
 	slices.Sort(took[1])
-	b.atMost(1.5, float64(took[1][rounds/2])/float64(took[0][rounds/2]), "x")
-	b.note = fmt.Sprint(took[0][rounds/2], " and ", took[1][rounds/2])
+	smallMedian, largeMedian := took[0][rounds/2], took[1][rounds/2]
+	b.atMost(1.5, float64(largeMedian)/float64(smallMedian), "x")
+	b.note = fmt.Sprint(smallMedian, " and ", largeMedian)
 }
 
 // releaseAmongSeveral queues size requests each for the lock A, the lock B, and both. Ahead of them, a request for A
@@ -90,7 +94,7 @@ func (b *bench) compareTenfold(size int, prepare func(r *leaderState, size int) 
 // and asks for the same locks again, so the queues keep their length.
 func releaseAmongSeveral(r *leaderState, size int) func() {
 	r.acquire(semaphore.Acquire{}, "C")
-	r.Take()
+	r.Take() // This discards the grant of C, so that the operation never releases it.
 	recurring := slices.Repeat([][]string{{"A", "B"}, {"A"}, {"B"}}, size)
 	for _, names := range slices.Concat([][]string{{"A"}, {"B"}, {"C"}, {"A", "C"}}, recurring) {
 		r.acquire(semaphore.Acquire{}, names...)
@@ -108,7 +112,7 @@ func releaseAmongSeveral(r *leaderState, size int) func() {
 			names = append(names, p.Semaphore)
 		}
 		r.acquire(semaphore.Acquire{}, names...)
-		_, err := r.Release(startTime, semaphore.Ref{ID: held[0].ID}, 0)
+		_, err := r.Release(startTime, semaphore.Ref{ID: held[0].ID}, 0 /* keepPermits */)
 		r.check(err)
 		held = held[1:]
 	}
@@ -150,8 +154,8 @@ func supersedeAmongHolders(r *leaderState, size int) func() {
 	return supersede
 }
 
-// stalls spreads 100,000 requests over the given numbers of semaphores and tenants. It measures for how long the leader
-// is blocked by a scrape of the metrics, by a change of the template, and by updates of queue positions.
+// stalls spreads 100,000 requests over the given numbers of semaphores and shares (tenants). It measures how long the
+// leader is blocked by a scrape of the metrics, by a change of the template, and by updates of queue positions.
 func (b *bench) stalls(semaphores, shares int) {
 	ctx := context.Background()
 	e, err := engine.Open(engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}})
@@ -199,6 +203,7 @@ func (b *bench) stalls(semaphores, shares int) {
 	})
 	b.longestStall(e, "ms template", func() { setLimit(1) })
 	// Over a tenth of the requests leave, which is enough for all waiters behind them to be told their new positions.
+	// The first two requests stay, because they hold permits.
 	b.longestStall(e, "ms positions", func() {
 		for part := range slices.Chunk(requests[2:11_000], 50) {
 			for _, r := range part {

@@ -35,8 +35,8 @@ var trafficKinds = []struct {
 	}, 0},
 }
 
-// traffic is a set of callers that record their pauses and errors during an outage. Each semaphore has four callers. A
-// Go client, a REST caller and a proxy try the servers from first to last, and another Go client in reverse.
+// traffic is a set of callers that record their pauses and errors during an outage. On each semaphore, a Go client and
+// a proxy try the servers from first to last, and another Go client in reverse. A cluster also gets a REST caller.
 type traffic struct {
 	b *bench
 	// client tries the first server first.
@@ -224,7 +224,8 @@ type outageResult struct {
 func (t *traffic) stop() (e outageResult) {
 	t.stopped.Store(true)
 	t.workers.Wait()
-	if left := t.held.Validity(); left < heldTTL/2 { // A benchmark is too short for the lease to expire.
+	// Most benchmarks end before the lease could expire, so only a low validity shows that its renewals have stopped.
+	if left := t.held.Validity(); left < heldTTL/2 {
 		e.errors = append(e.errors, fmt.Errorf("the held lease is not renewed: %v left", left))
 	}
 	if err := t.held.Release(); err != nil {

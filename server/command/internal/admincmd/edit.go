@@ -132,8 +132,8 @@ func PatchAndPrint(
 	return printSemaphore(r, cmd, s)
 }
 
-// applyPatch changes the semaphore name, or the template if name is a pattern. The returned template is nil if it has
-// changed a semaphore. It warns if the change declares the semaphore, which then no longer follows any template.
+// applyPatch changes the semaphore name, or the template if name is a pattern. For a semaphore, the returned template
+// is nil. applyPatch warns if the change declares the semaphore, which then no longer follows any template.
 func applyPatch(
 	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, fields map[string]any,
 ) (client.Semaphore, *client.Template, error) {

@@ -87,8 +87,8 @@ func ratesForPeople(d *client.Definition) string {
 	return strings.TrimPrefix(text, ", ")
 }
 
-// foldIdleNames replaces the rows of a template's idle semaphores, if it has several, with one row such as "deploy/*
-// (12 idle)". rows[i] must be the row of list[i].
+// foldIdleNames replaces the rows of a template's idle semaphores, if it has several, with one row such as
+// "deploy/* (12 idle)". rows[i] must be the row of list[i].
 func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string) {
 	const stateColumn, leftColumn = 6, 8
 	isIdle := func(i int) bool {

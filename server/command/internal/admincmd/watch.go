@@ -98,7 +98,7 @@ func (w *watcher) show(list []client.Semaphore) error {
 	// That text lacks the state "denies everybody", which only a terminal shows. Appending the names of such semaphores
 	// makes a change of that state cause a redraw.
 	for i := range list {
-		if redraws && list[i].Status.DeniesEverybody { // Only a terminal shows this state.
+		if redraws && list[i].Status.DeniesEverybody {
 			table.WriteString(list[i].Name)
 		}
 	}

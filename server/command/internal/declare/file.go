@@ -40,8 +40,8 @@ func Read(text []byte, readFile func(path string) ([]byte, error)) (*File, error
 	return ReadWithin(text, readFile, nil)
 }
 
-// ReadWithin is like Read, but within a memory limit. It often calls checkMemory with the bytes that its next step
-// needs, and stops if that returns an error. An import of the file calls checkMemory too, from several goroutines.
+// ReadWithin is like Read, but within a memory limit. It calls checkMemory repeatedly, with the bytes that its next
+// step needs, and stops at an error. An import of the file calls checkMemory too, from several goroutines.
 func ReadWithin(text []byte, readFile func(string) ([]byte, error), checkMemory func(int) error) (f *File, err error) {
 	f = &File{memoryGuard: checkMemory}
 	// JSON is parsed as YAML, for which // starts no comment. So a slot that was commented out of a list would still be

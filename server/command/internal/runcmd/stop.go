@@ -42,7 +42,8 @@ const (
 	// timers stand still while the machine is suspended.
 	validityPollInterval = 100 * time.Millisecond
 	// watchdogLag is the time from permitd run's own SIGKILL to the supervisor's deadline. With a short TTL, that
-	// deadline is after the end of the validity. This is safe, because the permits stay taken for 300 ms or more.
+	// deadline is after the end of the validity. This is safe, because the permits stay taken for at least 300 ms
+	// after that end.
 	watchdogLag = 100 * time.Millisecond
 	// keyedGraceMax is the most time that a job gets to stop after its permitd run with --key has died. The job must be
 	// gone before another run with that key can take the lease over.
@@ -63,8 +64,12 @@ const (
 // stopMargins returns how much validity is left when the job gets SIGTERM, and how much when it gets SIGKILL.
 //
 // A healthy lease must never reach these margins, so both shrink with a short TTL. Just before a renewal, a lease with
-// a TTL of 1 s is valid for only 370 ms less the time of a commit. Its margins are 50 ms and 0. With a TTL of 2 s they
-// are 500 ms and 100 ms. From 4 s on, they are up to a third of the TTL and 300 ms.
+// a TTL of 1 s is valid for only 370 ms less the time of a commit. With a long enough --stop-grace, the margins are:
+//
+//	TTL             term     kill
+//	1 s             50 ms    0
+//	2 s             500 ms   100 ms
+//	4 s to 27 min   TTL/3    300 ms
 func (r *runOptions) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 	beyondOneSecond := max(0, ttl-time.Second)
 	kill = min(killMarginMax, beyondOneSecond/10)
@@ -76,7 +81,8 @@ func (r *runOptions) stopMargins(ttl time.Duration) (term, kill time.Duration) {
 	return max(kill, term), kill
 }
 
-// ttlOf returns the TTL on which the margins are based. A lease that --key took over may have none, and gets a minute.
+// ttlOf returns the TTL on which the margins are based. It returns a minute for a lease without a TTL, which a run
+// can get by taking over an existing lease with --key.
 func ttlOf(lease *client.Lease) time.Duration { return cmp.Or(cli.Millis(lease.TTLMS), time.Minute) }
 
 // warnOfShortGrace warns a person who has passed --stop-grace that a job may get less time when its lease is lost.

@@ -87,7 +87,7 @@ func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seed
 	}
 }
 
-// withDeclareToken appends the token with which the server calls its own API to the text of the file of --tokens. An
+// withDeclareToken adds s.declareToken, with which the server calls its own API, to the text of the tokens file. An
 // invalid text stays as it is, and the caller reports the error when it parses the text.
 func (s *serveOptions) withDeclareToken(text []byte) []byte {
 	if _, err := server.ReadTokens(text); s.declareToken == "" || err != nil {

@@ -167,7 +167,7 @@ func (s *storeOptions) restore(ctx context.Context, cfg quorum.RestoreConfig, ou
 	} else if cfg.Nodes, err = s.redisNodes("--redis", s.redis, s.prefix); err == nil {
 		restored, err = quorum.Restore(ctx, cfg)
 	}
-	if cli.HasExitCode(err) { // The user has not confirmed the question of cfg.Adopt.
+	if cli.HasExitCode(err) { // The flags for Redis are invalid, or the user has declined cfg.Adopt's question.
 		return err
 	}
 	if err != nil {
