@@ -22,7 +22,7 @@ import (
 const keyFence = "fence"
 
 // recordLoss returns the entries that record a loss of data. The longest TTL is among them, so that other replicas
-// pause as well if the nodes forget again.
+// pause as well if the nodes lose their data again.
 func (r *Replica) recordLoss(plan election.Plan) []Entry {
 	entries := []Entry{{KeyLongest, formatMillis(plan.Longest)}}
 	if r.cfg.RecoveryPauseMax != nil {
@@ -93,9 +93,9 @@ func recoverSecret(known string, state map[string]string) string {
 	return fmt.Sprintf("%s,%s:%d%s", signer(known), signer(stored), max(rotatedAt(known), lastFence), earlier)
 }
 
-// learnSecret adopts the secret that a quorum of the nodes shows. It undoes a rotation only for a leader that has
-// committed with the earlier secret, since this replica could not connect to that leader otherwise. The caller must
-// hold Replica.mu.
+// learnSecret adopts the secret that a quorum of the nodes shows. If this replica knows a newer secret, it keeps that,
+// unless the last commit that it saw was made with the older secret. The replica then needs the older secret to connect
+// to the leader. The caller must hold Replica.mu.
 func (r *Replica) learnSecret(secret string) {
 	if rotatedLater(r.secret, secret) && secret != r.lastCommit.secret { // rule: an old snapshot does not make a follower forget a rotation
 		return
@@ -103,13 +103,14 @@ func (r *Replica) learnSecret(secret string) {
 	r.secret = cmp.Or(secret, r.secret)
 }
 
-// loss describes what a state may lack after a cold start. The methods of Reign explain the fields.
+// loss describes what a state may lack after a cold start. The first four fields are explained at the methods of Reign
+// with the same names, such as Reign.Outdated.
 type loss struct {
 	outdated       time.Time
 	lostAll        bool
 	secretMayBeOld bool
 	skippedPause   bool
-	// pausesFor is the longest TTL among the lost leases that the reign's pause makes up for, or 0 if it begins none.
+	// pausesFor is the longest TTL among the lost leases that the reign's pause covers, or 0 without a new pause.
 	pausesFor time.Duration
 }
 
@@ -124,7 +125,7 @@ func (r *Replica) assessLoss(plan election.Plan) loss {
 	if plan.Cold {
 		found.skippedPause = plan.SkipsPause
 	}
-	// Restore marks the state as incomplete and leaves it without a leader. A cold start does only the former.
+	// Both Restore and a cold start mark the state as incomplete, but a cold start also names its leader.
 	restored := r.history.state[KeyIncomplete] != "" && r.history.state[KeyLeader] == ""
 	switch {
 	case plan.Lost: // rule: a returning replica does not repeat the pause of a cold start
@@ -154,8 +155,8 @@ func (t *Reign) LostAll() bool { return t.loss.lostAll }
 func (t *Reign) SecretMayBeOld() bool { return t.loss.secretMayBeOld }
 
 // Outdated returns when the state was last written, if the reign began with one that is known to lack later batches.
-// Otherwise it returns the zero time. For a state from a node the time is an estimate, which is too late by the time
-// that the cluster has since had no leader.
+// Otherwise it returns the zero time. For a state from a node the time is an estimate from the leaders' clock, which
+// stands still while nobody leads. So a minute without a leader can make the estimate a minute too late.
 func (t *Reign) Outdated() time.Time { return t.loss.outdated }
 
 // dateOf returns when the last batch of the planned state was written. The caller must hold Replica.mu.
@@ -169,8 +170,8 @@ func (r *Replica) dateOf(plan election.Plan) time.Time {
 // commitPoint describes a batch that was committed. Comparing two of them can reveal a loss; see follows.
 type commitPoint struct {
 	term   int64
-	number int64 // number is the number of the batch.
-	secret string
+	number int64
+	secret string // secret is the signing secret in the state.
 
 	longestTTL time.Duration // longestTTL is the longest TTL in the state.
 	// lostFrom is the term under which a loss of this state would be recorded. It is above the terms of all pauses that

@@ -149,8 +149,8 @@ type Conn interface {
 	// Put adds part i (0, 1, …) of a reload, which is kept beside the state. It has at most MergeMax entries, but see
 	// Record.Bulk.
 	Put(ctx context.Context, p Promise, i int, entries []Entry) error
-	// End finishes a reload, which must have had exactly parts calls of Put, and at least one. The parts replace the
-	// state, and last becomes the node's newest batch. The node remembers from now on.
+	// End finishes a reload. parts must be the number of its calls of Put, and at least 1. The parts replace the state,
+	// and last becomes the node's newest batch. The node remembers from now on.
 	End(ctx context.Context, p Promise, parts int, last Last) error
 
 	Close() error

@@ -143,8 +143,8 @@ func (s *session) relabelInTerm(members []*member, to label) error {
 			if err != nil {
 				return err
 			}
-			// The session may have relabelled this node under its other name. After anybody else's change, m.record
-			// keeps the old label, so that Promise fails.
+			// The session may have relabelled this node under its other name. If anybody else has relabelled it,
+			// m.record keeps the old label, so that Promise fails.
 			if record.Promised.Replica == s.promise.Replica {
 				m.record = record
 			}

@@ -19,7 +19,8 @@ import (
 // still reach b and c would go on granting, beside the servers on x, y and z.
 //
 // An old node that a move has reached under a new name is labelled with statusRenamed, so that a repeated move can tell
-// it from the other targets. Their copy of the state goes stale if the move is taken back.
+// it from the other targets. Those must not count as sources, because their copy of the state goes stale if the move is
+// taken back.
 
 // locationOf returns where on its server a node is, such as its database and prefix, if a server can have several.
 func locationOf(node Node) string {
@@ -87,12 +88,13 @@ func (m *move) hasLabelOfOldNode(target *member) bool {
 	if l.nodes == m.oldList {
 		return l.status == statusInService || l.status == statusMoved(m.destination) || l.status.isRenamed()
 	}
-	return m.isRelabelledEarly(target)
+	return m.isAheadOfOtherTargets(target)
 }
 
-// isRelabelledEarly reports whether the target has the label of the new list, while another target still waits for that
-// label. An earlier run of this move was then interrupted in its last step, when the old list was already locked out.
-func (m *move) isRelabelledEarly(target *member) bool {
+// isAheadOfOtherTargets reports whether the target has the label of the new list, while another target still waits for
+// that label. An earlier run of this move was then interrupted in its last step, when the old list was already locked
+// out.
+func (m *move) isAheadOfOtherTargets(target *member) bool {
 	return target.label().nodes == m.newList && slices.ContainsFunc(m.targets, func(other *member) bool {
 		l := other.label()
 		inThisMove := l.status == statusMoving(m.destination) || l.status == statusMoved(m.destination)

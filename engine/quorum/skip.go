@@ -58,8 +58,8 @@ func (r *Replica) isRecentPeer(id string) bool {
 	return r.peers[id].notedAt >= r.history.tenure.committedAt-peerMemory
 }
 
-// noteFollowers keeps the listed followers as peers if batch replaces KeyFollowers. Call it before batch is applied.
-// The caller must hold Replica.mu.
+// noteFollowers notes the followers in KeyFollowers as peers if batch replaces that list, so that a follower which has
+// just left still counts. Call it before batch is applied. The caller must hold Replica.mu.
 func (r *Replica) noteFollowers(batch []Entry) {
 	if slices.ContainsFunc(batch, func(e Entry) bool { return e.Key == KeyFollowers }) {
 		r.history.tenure.listsFollowers = true
@@ -118,8 +118,8 @@ func (r *Replica) Retire() *Goodbye {
 // Dismiss takes a follower's goodbye. From the next commit on, a cold start can skip its pause without that follower's
 // report. Dismiss does nothing if the follower has seen a sign of another leader since this one took over.
 //
-// Dismiss needs that commit because an unknown replica might lead already, and the follower would have been the one to
-// report it. The commit proves that this leader still had the nodes' votes.
+// The goodbye counts only after a commit, because an unknown replica might lead already, and the follower would have
+// been the one to report it. The commit proves that this leader still had the nodes' votes.
 func (t *Reign) Dismiss(goodbye Goodbye) {
 	r := t.r
 	r.mu.Lock()

@@ -240,9 +240,10 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	return err
 }
 
-// Read implements quorum.Conn. With check, it also makes sure that the server is still the node. Otherwise it reads a
-// page in one of three ways. scan is the fastest, but cannot bound the bytes. So scanBounded reads the first page,
-// pages of large entries, and all pages under a size limit. fetchOmitted gets the values that scanBounded has left out.
+// Read implements quorum.Conn. If check is true, it confirms the vote, and that the server is still the node. If check
+// is false, it reads a page in one of three ways. scan is the fastest, but cannot bound the bytes. So scanBounded reads
+// the first page, pages of large entries, and all pages under a size limit. fetchOmitted gets the values that
+// scanBounded has left out.
 func (c *conn) Read(
 	ctx context.Context, p quorum.Promise, cursor string, check bool,
 ) (page []quorum.Entry, next string, remembers bool, err error) {

@@ -133,8 +133,8 @@ func (f *loginFile) earlierLogins(host string, refused login) []login {
 	return slices.DeleteFunc(logins, func(l login) bool { return l == refused })
 }
 
-// noteOutcome keeps the login used if err shows that the host accepted it. fallbackCause is why the file's login could
-// not be used, or nil.
+// noteOutcome keeps the login that was tried, if err shows that the host accepted it. fallbackCause is why the file's
+// login could not be used, or nil.
 func (f *loginFile) noteOutcome(host string, used login, err, fallbackCause error) {
 	if _, moved := redis.IsMovedError(err); err != nil && !moved {
 		return

@@ -55,9 +55,9 @@ func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
 	return err == nil && info["role"] == "master" && info["run_id"] != c.runID
 }
 
-// leave is called before the connection ends for the reason why, and returns that reason. If the address has moved, it
-// marks the old primary as having lost data, and sets quorum.Record.Left there. A permitd replica that learns of the
-// move later then waits for the new primary, instead of being elected on the old one.
+// leave takes the error with which the connection is about to end, and returns it. If the address has moved, leave
+// first marks the old primary as having lost data, and sets quorum.Record.Left there. A permitd replica that learns of
+// the move later then waits for the new primary, instead of being elected on the old one.
 func (c *conn) leave(ctx context.Context, why error) error {
 	if errors.Is(why, errAddressMoved) { // rule: a primary is marked when its address has moved
 		c.beginScript(leaveScript, c.runID)
@@ -86,8 +86,8 @@ func (t *serverHistory) setLastBatch(last quorum.Last) {
 }
 
 // distrustIfOutdated marks a server as having lost data if its record looks complete, but it lacks what was committed
-// on another server. Say the address moves from server A to B at batch 100, and back to A at batch 150. A has never
-// restarted, so its record shows no loss, but it lacks 50 batches.
+// on another server. Say the address moves from server A to B at batch 100, and back to A at batch 150. A lacks 50
+// batches. But A has never restarted, so its record shows no loss unless leave was able to mark it.
 //
 // The signs are that the server has had the address before, or that its last batch is older than one seen at the
 // address. The latter can happen with the same run_id too, if a proxy keeps that through a failover. newestSeen is

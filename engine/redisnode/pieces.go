@@ -7,7 +7,7 @@ package redisnode
 // retry. So if a page of 8 MiB fails twice, later pages have at most 4 MiB, and after another failure 2 MiB.
 //
 // A piece can also be too large for a slow link, and time out. The limit then follows the speed of the link for a while
-// (bulk.Pace). A limit that was learned from dropped connections stays, and is never exceeded.
+// (bulk.Pace). A limit that was learned from dropped connections stays until Redis restarts, and is never exceeded.
 
 import (
 	"context"
@@ -62,8 +62,8 @@ func (l *pieceLimit) bytesMax() int {
 	return l.bytes
 }
 
-// learn adjusts the limit after a piece of the size bytes, which started at began and ended with err. It returns err,
-// or the error with which lowerIfDropped replaces it.
+// learn adjusts the limit after a read or write, from its start time, its size and its error. It returns err, or the
+// error with which lowerIfDropped replaces it.
 func (l *pieceLimit) learn(ctx context.Context, began time.Time, bytes int, err error) error {
 	if err == nil {
 		l.pace.Arrived(bytes, time.Since(began))
@@ -73,9 +73,9 @@ func (l *pieceLimit) learn(ctx context.Context, began time.Time, bytes int, err 
 	return l.lowerIfDropped(err, bytes)
 }
 
-// lowerIfDropped handles the error of a piece of the size bytes. If Redis dropped the connection and the piece was
-// large, it returns a bulk.ErrDropped. A second drop within repeatedDropWindow also lowers the limit to half of that
-// size. Other errors are returned unchanged.
+// lowerIfDropped handles the error of a piece, whose size is given in bytes. If Redis dropped the connection and the
+// piece was large, it returns a bulk.ErrDropped. A second drop within repeatedDropWindow also lowers the limit to half
+// of that size, but not below bulk.BytesMin. Other errors are returned unchanged.
 func (l *pieceLimit) lowerIfDropped(err error, bytes int) error {
 	dropped := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
 		errno.Of(err) == syscall.ECONNRESET || errno.Of(err) == syscall.EPIPE

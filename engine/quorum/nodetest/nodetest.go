@@ -232,7 +232,7 @@ func pages(n *node) {
 	}))
 
 	large := strings.Repeat("x", 256<<10)
-	for i := range 40 {
+	for i := range 40 { // These 10 MiB exceed the largest page of 8 MiB.
 		n.must(n.write(fmt.Sprintf("module/%d=%s", i, large)))
 	}
 	scale := 1
@@ -247,7 +247,7 @@ func pages(n *node) {
 			for _, e := range page {
 				size += len(e.Value)
 			}
-			over := size - 10*len(large) // A page may be scanned by ten entries at a time.
+			over := size - 10*len(large) // Redis scans ten entries at a time, so a page may have ten too many.
 			if over > scale*quorum.PartMax || (read == 0 && over > quorum.PartMax) {
 				n.Errorf("a page has %d bytes; want at most about %d, or %d on the first page",
 					size, scale*quorum.PartMax, quorum.PartMax)
@@ -272,6 +272,7 @@ func values(n *node) {
 	n.wantState(want...)
 }
 
+// largeBatch sets and deletes as many keys at once as the largest part of a reload has.
 func largeBatch(n *node) {
 	n.fill("kept=1")
 	const size = bulk.ScaleMax * quorum.MergeMax
@@ -291,7 +292,8 @@ func largeBatch(n *node) {
 	}
 }
 
-// reload stops a reload at each of its steps; a new promise starts over.
+// reload interrupts reloads after 0 to 3 parts. The node must refuse parts out of order, keep its old state meanwhile,
+// and drop the parts with the next promise. Only the last reload ends, and replaces the state.
 func reload(n *node) {
 	n.fill("a=1", "b=1")
 	for step := range 4 {
@@ -450,6 +452,8 @@ func deletedKey(n *node) {
 	n.wantState("d=1")
 }
 
+// emptied wipes a node in the middle of a reload, as FLUSHALL does. The node has lost its promise too, so the leader
+// can neither finish that reload nor begin a new one.
 func emptied(n *node) {
 	n.fill("a=1")
 	n.must(n.put(0, "b=1"))

@@ -6,7 +6,8 @@ import (
 )
 
 // This file decides when a replica starts an election. Too early, it deposes a working leader or splits the votes. Too
-// late, nobody is served. The package comment in snapshot.go explains "cold start", "rival", "offers" and "reload".
+// late, nobody is served. The package comment in snapshot.go explains "cold start", "offers" and "reload". In this
+// file, a "rival" is any other replica that has got a vote, even if it has never led.
 
 const (
 	// Timeout is the election timeout. A follower campaigns when the nodes have shown no new batch or vote for this

@@ -24,9 +24,9 @@ const skipsMax = 8
 type Skip struct {
 	// Leader is the ID of the replica whose state was used. It is empty in the results of MissedLoss and Paused.
 	Leader string `json:"leader"`
-	// Since is the term from which on that replica believes to have been the only leader; see Tenure.Since.
+	// Since is that replica's Tenure.Since. The skip assumes that no other replica led from Since to Term.
 	Since int64 `json:"since"`
-	// Term is the term of the cold start, the loss or the pause.
+	// Term is the term of the cold start or the pause. For a missed loss, it is a lower bound.
 	Term int64 `json:"term"`
 	// Owed is the longest TTL in the committed batches that the state is known to lack, or 0 if it lacks none.
 	Owed time.Duration `json:"owed,omitempty"`
@@ -43,7 +43,8 @@ func MissedLoss(term int64, longest time.Duration) Skip {
 	return Skip{Since: afterAllTerms, Term: term, Owed: max(longest, time.Millisecond)}
 }
 
-// Paused returns the entry for a committed pause. The pause covers all losses up to term whose TTL is at most longest.
+// Paused returns the entry for a committed pause. The pause covers each loss in term or earlier, unless the lost state
+// had a TTL above longest.
 func Paused(term int64, longest time.Duration) Skip {
 	return Skip{Since: afterAllTerms, Term: term, Paid: longest}
 }
@@ -57,7 +58,7 @@ func LastTerm(term int64, skips []Skip) int64 {
 }
 
 // MergeSkips returns the newest skips of both lists, in the order of their terms. Entries with the same term and leader
-// become one entry. Neither list is changed.
+// become one entry, and each pause raises Skip.Paid of the entries up to its term. Neither list is changed.
 func MergeSkips(known, heard []Skip) []Skip {
 	all := slices.Concat(known, heard)
 	order := func(a, b Skip) int { return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Leader, b.Leader)) }
@@ -80,8 +81,9 @@ func MergeSkips(known, heard []Skip) []Skip {
 	return merged[max(0, len(merged)-skipsMax):]
 }
 
-// RecordHiddenCommits raises Skip.Owed for each commit that a skip has hidden. It returns the other commits, so that
-// each counts once. The commits are in the order in which they were seen.
+// RecordHiddenCommits raises Skip.Owed for each commit that a skip has hidden, which means that the commit was lost
+// although no pause followed. It returns the other commits, so that each counts once. The commits are in the order in
+// which they were seen.
 func RecordHiddenCommits(skips []Skip, commits []Commit) (others []Commit) {
 	for i, c := range commits {
 		at := slices.IndexFunc(skips, func(skip Skip) bool { return skip.hides(c, commits[i+1:]) })

@@ -16,8 +16,8 @@
 //     then, so the winner "pauses" grants until those leases have expired.
 //   - The leader "reloads" a node by replacing its whole state, which it sends in "parts".
 //   - A replica that led last "offers" the state in its memory after the nodes have lost theirs.
-//   - A "witness" is a replica that reported to a node after it saw that node's vote. A "rival" is a leader other than
-//     the candidate that got the vote.
+//   - A "witness" is a replica that reported to a node after it saw that node's vote. It reports whether it has seen a
+//     "rival", which is any leader but the candidate.
 //
 // # An example
 //
@@ -188,8 +188,8 @@ func (s Snapshot) HoldsNewest() bool {
 	return s.Own != Batch{} && s.Own.Compare(s.Newest) >= 0
 }
 
-// BetterOffer returns the term of a state that another replica offers, if that is better than any which this replica
-// could use. Otherwise it returns 0.
+// BetterOffer returns the term of a state that another replica offers, if that term is later than that of Own, and not
+// earlier than that of Newest. Otherwise it returns 0.
 func (s Snapshot) BetterOffer() int64 {
 	var term int64
 	for _, n := range s.Nodes {
@@ -211,8 +211,8 @@ func (s Snapshot) Deposed() bool {
 	return s.ReignTerm != 0 && s.countUp(s.votedForSuccessor) >= s.quorum()
 }
 
-// votedForSuccessor reports that the node has voted for another replica after this replica's reign began. A node that
-// lost its data does not count, because this replica may have the only copy of that data.
+// votedForSuccessor reports that the node has voted for another replica in a term after ReignTerm. A node that lost its
+// data does not count, because this replica may have the only copy of that data.
 func (s Snapshot) votedForSuccessor(n Node) bool {
 	return n.KeptData && n.Vote.Replica != s.ID && n.Vote.Term > s.ReignTerm
 }

@@ -132,7 +132,8 @@ type Commit struct {
 }
 
 // RivalTerm returns the newest term in which somebody other than vote.Replica committed, or 0. self is the ID of the
-// reporting replica, which has seen the commits in this order and then the vote.
+// reporting replica, which has seen the commits in this order and then the vote. If self is not the candidate and made
+// the last of the commits, the result is vote.Term, which always causes a pause.
 func RivalTerm(self string, commits []Commit, vote Vote) int64 {
 	var term int64
 	for i, c := range commits {
