@@ -52,7 +52,8 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 		b := n.start(t, "b", nodes, cfg)
 		waiter := requestLease(b, mutexRequest("db", time.Hour), notRenewed)
 		heavy := Acquire{Wants: []Want{{Semaphore: "pair", Permits: 2}}, Limit: 2, Wait: time.Hour}
-		// A waiter gets an update anyway when its position moves by a tenth. With 12 ahead, one grant moves it by less.
+		// The last waiter must get its update because the pause ends, and not because it moves up. A move is reported
+		// only if it is a tenth of the position, and one grant among 12 waiters ahead is less.
 		for range 12 {
 			requestLease(b, heavy, notRenewed)
 		}
@@ -116,7 +117,8 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 }
 
 // The leader restarts, and all nodes come back empty. Only the follower knows that a lease of a minute may be held. It
-// cannot win the election, which now needs all nodes. Its report on the other nodes must make the new leader pause.
+// cannot reach one node, so it cannot win the election, which now needs all nodes. The report that it writes to the
+// other two nodes must make the new leader pause.
 func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 1)

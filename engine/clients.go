@@ -275,10 +275,10 @@ func (c *clients) handleAnswers(answers []answer) {
 		if a.Waiting == nil { // A place in line proves nothing: even a leader that has lost its nodes reports places.
 			c.answered.Store(true)
 		}
-		if !a.isGreeting() { // What every new connection gets does not show that commands reach the leader.
+		if !a.isGreeting() { // Every new connection is greeted, even if its commands then get stuck.
 			c.silentFor = 0
 		}
-		// Attach counts the moves of a lease between connections. A notice about an earlier connection is ignored.
+		// Attach rises whenever a lease moves to a new connection. A notice about an earlier connection is ignored.
 		if a.Lost != nil {
 			if r := c.renewing[a.Lost.ID]; r != nil && r.lease.Attach <= a.Lost.Attach {
 				r.end(Event{Lost: a.Lost.Why, Reason: a.Lost.Reason})

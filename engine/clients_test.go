@@ -103,7 +103,8 @@ func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 }
 
 // A client has waited for 30 minutes, longer than semaphore.PlaceValid, when its server restarts. It comes back with
-// its signed place, and must get ahead of a newcomer who reached the new server first.
+// its signed place, and must get ahead of a newcomer who reached the new server first. That works because a new
+// leader counts PlaceValid from its own start.
 func TestAPlaceInLineOutlivesARestart(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		_, nodes := newWiredNode()
@@ -151,8 +152,7 @@ func TestAPlaceInLineGetsOneLease(t *testing.T) {
 	})
 }
 
-// A write takes 1.5 s, and the TTL is 1 s. The client must get an error, since its permit may be somebody else's by
-// then.
+// A write takes 1.5 s, and the TTL is 1 s. The client must get an error, since somebody else may have its permit.
 func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()

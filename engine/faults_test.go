@@ -46,7 +46,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 		// Redis reports a busy script after 100 ms. With a save rule, it refuses writes after a failed snapshot.
 		s := redistest.Start(t, "--busy-reply-threshold", "100", "--save", "3600 1000000",
 			"--user", "permitd", "on", ">pw", "~permitd:*", "+@all")
-		s.Do("ACL", "SETUSER", "permitd", "-hset")
+		s.Do("ACL", "SETUSER", "permitd", "-hset") // At first no node accepts writes, and Ready must say why.
 		node, err := redisnode.New(redisnode.Config{Addr: "redis://permitd:pw@" + s.Addr})
 		if err != nil {
 			t.Fatal(err)
@@ -74,7 +74,7 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 	restarted := make(chan struct{})
 	snapshot := filepath.Join(s.Dir, "dump.rdb")
 	for _, fault := range []struct {
-		reason      string
+		reason      string // reason must appear in the node's status.
 		inject, fix func()
 	}{
 		{"may not run HSET", do("ACL", "SETUSER", "permitd", "-hset"), do("ACL", "SETUSER", "permitd", "+hset")},
@@ -110,12 +110,14 @@ func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
 			return n.State != "up" && strings.Contains(n.Reason, fault.reason)
 		})
 		fault.fix()
+		// The workers keep writing, so even a healthy node may be some batches behind.
 		awaitNode(t, e, "up after "+fault.reason, func(n NodeStatus) bool { return n.State == "up" && n.Behind < 100 })
 	}
 	s.Do("CONFIG", "SET", "maxmemory", "1") // The other two nodes have room, so the workers go on.
 	awaitNode(t, e, "full", func(n NodeStatus) bool {
 		return n.State == "up" && strings.Contains(n.Reason, "maxmemory is used up")
 	})
+	// The node loses all its data, and then only the record of "shared". The leader must restore it each time.
 	for _, loss := range [][]any{{"FLUSHALL"}, {"HDEL", "permitd:state", "s/shared"}} {
 		s.Do(loss...)
 		awaitNode(t, e, fmt.Sprint("filled again after ", loss), func(n NodeStatus) bool {
@@ -188,7 +190,7 @@ func TestNodesThatDoNotAnswerAtTheStartSlowNobody(t *testing.T) {
 				nodes := newMemoryNodes(5)
 				first, second := quorumtest.NewWire(nodes[0]), quorumtest.NewWire(nodes[1])
 				nodes[0], nodes[1] = first, second
-				before := open(t, Config{Nodes: nodes})
+				before := open(t, Config{Nodes: nodes}) // This creates the cluster, which needs all five nodes.
 				first.Set(fault)
 				second.Set(fault)
 				time.Sleep(5 * time.Second)
@@ -313,7 +315,8 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 				for range *requestCount / 10 {
 					a := mutexRequest("db", time.Hour)
 					a.TTL = Never
-					c := requestLease(replicas[i%2], a, rand.IntN(2) == 0)
+					autoRenew := rand.IntN(2) == 0
+					c := requestLease(replicas[i%2], a, autoRenew)
 					for range rand.IntN(3) { // The client reads up to two events before it cancels.
 						if event := <-c.events; event.Granted != nil {
 							break
@@ -353,7 +356,7 @@ func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 				c.Cancel()
 			}
 		}
-		time.Sleep(semaphore.UnusedKept + 2*semaphore.EndedKept)
+		time.Sleep(semaphore.UnusedKept + 2*semaphore.EndedKept) // Ended leases and unused semaphores are dropped.
 		// Two new keys may stay: the last fence and the longest TTL. The history has two keys of its own too: its
 		// timeline, and the time up to which it has dropped entries.
 		if history, after := count(); after > before+2 || history > historyNames+2 {

@@ -109,7 +109,7 @@ func TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten(t *testing.T
 		var log strings.Builder
 		node := quorum.NewMemory("memory")
 		cfg := Config{Nodes: []Node{node}, Now: newTestClock(), Log: slog.New(slog.NewTextHandler(&log, nil))}
-		cfg.RecoveryPauseMax = new(time.Duration(0)) // Without a pause, the budgets are not emptied either.
+		cfg.RecoveryPauseMax = new(time.Duration(0)) // With any bound on the pause, budgets keep their balances.
 		open(t, cfg).Close()
 		node.Restart(node.Snapshot())
 		open(t, cfg).Close()

@@ -27,7 +27,8 @@ func openAlone(t *testing.T) *Engine {
 }
 
 // The secret is replaced six times, and a lease is granted after the first and the fourth time. An old secret may have
-// leaked, so it must not verify a later lease. It must stay in the keyring only while a lease that it signed is held.
+// leaked, so it must not verify a later lease. A rotation must keep only the secret that it replaces, and the older
+// secrets that signed a lease which is still held.
 func TestAReplacedSecretVerifiesNoLaterLeaseAndGoesWithItsOwn(t *testing.T) {
 	e := openAlone(t)
 	var leases []*Lease
@@ -165,8 +166,7 @@ func TestANewSecretAndAnUpgradeStopWaitingWhenTheirContextEnds(t *testing.T) {
 	}
 }
 
-// openWithSlowPolicy returns an engine in format 4, and a request that its policy has just begun to weigh for three
-// seconds.
+// openWithSlowPolicy returns an engine in format 4, and a request whose policy has just begun a run of 3 s.
 func openWithSlowPolicy(t *testing.T) (*Engine, client) {
 	t.Helper()
 	slow := func(request Acquire, _ []Semaphore) (Acquire, error) {

@@ -61,7 +61,7 @@ func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done
 	sendLeaseCommand(e, semaphoreName, secret, makeCommand, result, done)
 }
 
-// sendLeaseCommand sends a command about the lease whose lease string is secret. The function result extracts a value
+// sendLeaseCommand sends a command about the lease whose lease string is secret. The parameter result extracts a value
 // from the leader's answer. done is called with that value, or with an error.
 func sendLeaseCommand[T any](
 	e *Engine, semaphoreName, secret string,

@@ -87,8 +87,9 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 	}
 }
 
-// A client floods a replica whose leader is silent. At about 2,000 bytes each, 50 acquires fit into MaxBytes, and each
-// adds a cancel. 40 renewals fit into inflightQuota. The renewal of another lease must still be admitted.
+// A client floods a replica whose leader is silent. An acquire counts as just over 2,000 bytes, so fewer than 50 fit
+// into MaxBytes, and each adds a cancel. 40 renewals fill inflightQuota. The renewal of another lease must still be
+// admitted, from the reserve that a quota has beyond its limit.
 func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
@@ -133,8 +134,7 @@ func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 }
 
 // The 250 waiters of the user "bug" take about half of MaxBytes. The follower runs short of memory, stops that user
-// from taking more, and then becomes the leader. The resent waiters must not use up the room that is left for other
-// users.
+// from taking more, and then becomes the leader. The resent waiters must leave room for other users.
 func TestWaitersThatReturnToALeaderWithLowMemoryLeaveRoomForOthers(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock(), MaxBytes: 1 << 20}

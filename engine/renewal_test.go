@@ -52,8 +52,8 @@ func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
 	}
 }
 
-// holdShortLease holds a lease with a TTL of 1 s for 100 renewals. It fails if one comes with less validity left than
-// spare.
+// holdShortLease holds a lease with a TTL of 1 s for 100 renewals. It fails if a renewal arrives when the remaining
+// validity is shorter than spare.
 func holdShortLease(e *Engine, spare time.Duration) error {
 	a := mutexRequest("db", noWait)
 	a.Limit, a.TTL = 10, time.Second
@@ -109,7 +109,7 @@ func TestScatteredRenewalsAreSentTogetherAndNeverLate(t *testing.T) {
 		const leases, cycle = 1000, 10 * time.Second
 		e := open(t, Config{})
 		var mu sync.Mutex
-		moments := map[time.Time]bool{}
+		moments := map[time.Time]bool{} // Renewals that arrive at the same moment count as one write.
 		var holders sync.WaitGroup
 		for range leases {
 			time.Sleep(cycle / leases)

@@ -19,7 +19,8 @@ func (e *Engine) Snapshot(ctx context.Context) (quorum.Image, error) {
 
 // RestoreWait returns how long grants must pause after records are restored from a backup. The backup lacks the leases
 // that were granted later, and those must expire first. So the wait is the largest ttl_max of a semaphore or a
-// template, or its default of one hour if there is none. Leases without a TTL can last longer.
+// template, or its default of one hour if there is none. It is at least the longest TTL that was in use. Leases without
+// a TTL can last longer.
 func RestoreWait(records map[string]string) time.Duration {
 	state := semaphore.New(len(records))
 	_ = state.Load(0, 0, records) // Time and term do not matter here. Load keeps the usable records even if it fails.

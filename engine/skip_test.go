@@ -36,8 +36,8 @@ func mustAcquire(t *testing.T, r *replica, name string, ttl time.Duration) Lease
 	return requestLease(r.Engine, request, notRenewed).awaitGrant(t)
 }
 
-// failOverToEmptyNode empties the only node, and gives the replicas 10 s to recover. They wait up to 5 s for each
-// other.
+// failOverToEmptyNode empties the only node, and gives the replicas 10 s to recover. That is twice as long as they
+// wait for each other.
 func (w *world) failOverToEmptyNode() {
 	w.nodes[0].Restart(quorum.Snapshot{})
 	// Without this extra connection, the first replica to come back would conclude that there are no other replicas.
@@ -93,8 +93,8 @@ func TestARollingRestartAfterASkippedPauseCausesNone(t *testing.T) {
 	})
 }
 
-// A follower that has gone cannot vouch for the leader. The pause is skipped only if its notice of stopping was
-// committed.
+// A follower that has gone cannot vouch for the leader. The pause is skipped only if the follower told the leader that
+// it was stopping, and the leader could still commit a batch after that.
 func TestOnlyAFollowerThatStoppedCleanlyIsNotMissedInAFailover(t *testing.T) {
 	for name, test := range map[string]struct {
 		before func(w *world, leader, follower *replica)

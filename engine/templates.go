@@ -81,11 +81,11 @@ func (e *Engine) SetPausedWith(
 		s, _, err := l.state.SetPausedWith(now, time.Now(), name, paused, reason, c, by)
 		return s, err
 	})
-	return s, s.Name != "", err // The State returns an empty Semaphore if it changed nothing.
+	return s, s.Name != "", err // The Semaphore is empty exactly if the State's ok is false.
 }
 
-// Exceptions is like Semaphores, but lists only the semaphores that do not just follow a template or a request: those
-// that are declared with Put, or were paused or resumed by name.
+// Exceptions is like Semaphores, but lists only the semaphores that an operator has set one by one: those that are
+// declared with Put, or were paused or resumed by name.
 func (e *Engine) Exceptions(
 	ctx context.Context, prefix, after string, count int,
 ) (list []Semaphore, more bool, err error) {

@@ -23,7 +23,7 @@ func TestTheHistoryLeavesOutGrantsThatWereCancelledUnused(t *testing.T) {
 		{via: "channel", numbered: true, want: ran},
 		{via: "http", want: ran},
 		{via: "hold", want: ran},
-		{via: "channel", want: ran + cancelled}, // Such a client may also cancel a lease that it has used.
+		{via: "channel", want: ran + cancelled}, // A channel client without Calls may cancel a used lease too.
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			logged := make(chan HistoryEntry, ran+cancelled)
