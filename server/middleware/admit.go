@@ -1,8 +1,8 @@
 package middleware
 
 // This file makes a request wait for its permit. If permitd is unavailable and Config.LocalLimit or DryRun is set, an
-// outage begins. Requests then skip permitd, and take one of this process's LocalLimit places instead, until a probe in
-// the background finds that permitd is back.
+// outage begins. Requests then skip permitd until a probe in the background finds that it is back. Meanwhile, if
+// LocalLimit is set, each request takes one of that many places in this process.
 
 import (
 	"context"

@@ -64,7 +64,7 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 		s.acquire.Cost = map[string]int64{}
 		maps.Copy(s.acquire.Cost, l.cfg.Request.Cost)
 	}
-	cleaned := path.Clean("/" + r.URL.Path) // The attribute path may be truncated.
+	cleaned := path.Clean("/" + r.URL.Path) // attributes["path"] will not do, since it may be truncated.
 	if name := usage.Deployment(cleaned); name != "" && l.lacksDeployment(attributes) {
 		attributes["deployment"] = sanitize(name)
 	}
@@ -187,9 +187,12 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 	return cut
 }
 
-// completeUsage fills the gaps in used, which has the amounts found in a response, by budget. A request that failed or
-// ran no model pays no tokens. Any other pays its estimate, or s.leastTokens if that is more. So a stream that was
-// estimated at 500 tokens, and breaks off after about 800, pays 800. s.report.Cost must have the estimates.
+// completeUsage fills the gaps in used, which has the amounts found in a response, by budget. s.report.Cost must have
+// the estimates.
+//
+// A request pays no tokens if it was not sent, got a status from 300 up, or ran no model. If the model's reply ended in
+// an error, s.leastTokens replaces the estimate. Any other request pays its estimate, or s.leastTokens if that is more.
+// So a stream that was estimated at 500 tokens, and breaks off after about 800, pays 800.
 //
 // The result lists the budgets that the response did not report, although it succeeded or delivered output.
 func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status int) (missing []string) {

@@ -212,7 +212,7 @@ type requestState struct {
 	roundedUp []string
 }
 
-// unsent reports whether the backend got nothing of the request, because it was refused or could not be delivered.
+// unsent reports whether the backend has not begun the request, because it got no permit or could not be delivered.
 func (s *requestState) unsent() bool { return s.exchange.Result == exchange.Unsent }
 
 // New checks a configuration. It does not contact the server.
@@ -387,8 +387,8 @@ func (l *Limiter) release(s *requestState) {
 }
 
 // settle puts a request's real cost into its report, and sets the cost and the backoff that the lease's release will
-// send. used has the amounts found in the response, by budget. Under the local limit or in a dry run, there may be no
-// lease.
+// send. used has the amounts found in the response, by budget. s.lease is nil under the local limit, and if a dry run
+// got no permit.
 func (l *Limiter) settle(s *requestState, w *responseWriter, used map[string]int64) {
 	// Wait for the status, which an outer framework may write after the handler has returned.
 	if requestDone := s.body.source.Context().Done(); requestDone != nil {

@@ -9,8 +9,8 @@ import (
 	"unicode"
 )
 
-// routePattern matches the patterns of http.ServeMux that Config.Pass accepts. A pattern may have no host, since a
-// caller can send any Host header, and no unusual method, which is probably a typo.
+// routePattern matches the patterns of http.ServeMux that Config.Pass accepts. It refuses a host, since a
+// caller can send any Host header. It also refuses an unusual method, which is probably a typo.
 var routePattern = regexp.MustCompile(`^((GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS)[ \t]+)?/[^\s,*?]*$`)
 
 // routes are the routes of Config.Pass, which need no permit. Each has its own mux, so that patterns may overlap.

@@ -33,8 +33,7 @@ func isOverload(status int) bool {
 	return status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == statusOverloaded
 }
 
-// responseWriter passes the handler's response on, and records its status, its real cost and any delay that it asks
-// for.
+// responseWriter passes the handler's response on, and records its status, its real cost and any retry delay.
 type responseWriter struct {
 	http.ResponseWriter
 	state   *requestState

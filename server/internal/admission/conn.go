@@ -16,7 +16,8 @@ import (
 // Limits of connections.
 const (
 	defaultConnections = 20_000
-	// otherFiles is how many file descriptors the limit of connections leaves free. The reserve may take half of them.
+	// otherFiles is how many file descriptors the limit of connections leaves free. The Gate's reserve, which admits
+	// light users beyond that limit, may take half of them.
 	otherFiles = 100
 	// SpareMax is how many connections may be open beyond the limit and its reserve.
 	SpareMax = 16
@@ -206,8 +207,7 @@ func Gone(r *http.Request, probe func()) bool {
 	// Give the client's kernel time to answer the probe, which it does with a reset if the client has left.
 	for pause := time.Millisecond; pause < 100*time.Millisecond; pause *= 2 {
 		time.Sleep(pause)
-		const cancelled = true
-		if c.state(cancelled) == tcpClosed {
+		if c.state(true /* cancelled */) == tcpClosed {
 			return true
 		}
 	}

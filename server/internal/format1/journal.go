@@ -48,17 +48,20 @@ func lastJournal(dir string) (last int) {
 	return last
 }
 
-// readJournal replaces s.leases, which has the leases without a TTL from registers.db, with the journal's leases. now
-// is the time on the clock of the boot bootID. The journal was never synced, so after a reboot it may be incomplete.
-// Grants then pause, and the leases without a TTL are still taken from registers.db.
+// readJournal replaces s.leases, which has the leases without a TTL from registers.db, with the journal's leases.
+// bootID identifies the machine's current boot, and now is the time since that boot.
+//
+// The journal was never synced, so after a reboot it may be incomplete. Grants then pause, and the leases without a TTL
+// are still taken from registers.db.
 func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
-	writtenUnder, entries, err := replayJournal(dir)
+	journalBootID, entries, err := replayJournal(dir)
 	if err != nil {
 		return err
 	}
-	rebooted := writtenUnder != bootID
-	if rebooted { // the old clock is gone, so assume that no time has passed since the last write
+	rebooted := journalBootID != bootID
+	if rebooted {
 		s.pauseFor(s.longestTTL, "the machine was restarted, so the lease journal may lack its last writes")
+		// The old boot's clock is gone, so assume that no time has passed since the last change of a lease.
 		now = 0
 		for _, entry := range entries {
 			if d := (&decoder{rest: entry}); d.byte() == entryLease {

@@ -41,7 +41,7 @@ type Job struct {
 	events chan Event
 	stderr io.Writer
 
-	// commandFirst is Spec.CommandFirst.
+	// commandFirst means that a stop signal goes to the command alone, as long as the command runs.
 	commandFirst bool
 	// withheld has the signals that the other processes get once the command has ended.
 	withheld []syscall.Signal
@@ -63,11 +63,11 @@ type Job struct {
 
 	// exitedAt is when the command ended.
 	exitedAt time.Time
-	// killed is what Killed reports.
+	// killed names the processes that killLeftovers has killed.
 	killed []string
 
 	roster roster
-	// awaited is what Awaited reports, or nil.
+	// awaited is the sharer for which the job last waited after the command had succeeded, or nil.
 	awaited *processInfo
 }
 
@@ -82,7 +82,7 @@ func Start(cmd *exec.Cmd, spec Spec, stderr io.Writer) (*Job, error) {
 		supervisor: cmd, conn: conn, encoder: gob.NewEncoder(conn), events: make(chan Event),
 		stderr: stderr, reported: map[int]bool{}, roster: lockRoster(spec.Roster),
 	}
-	_ = j.encoder.Encode(spec) // a failure closes events
+	_ = j.encoder.Encode(spec) // If the supervisor is gone, events is closed.
 	go readJobEvents(conn, j.events)
 	first, ok := <-j.events
 	if first.PID == 0 {
@@ -181,7 +181,7 @@ func (j *Job) Handle(e Event, ok bool) {
 func (j *Job) SetDeadline(d time.Duration) {
 	if at := time.Now().Add(d); at.Sub(j.deadline).Abs() > 10*time.Millisecond {
 		j.deadline = at
-		_ = j.encoder.Encode(d) // a failure closes events
+		_ = j.encoder.Encode(d) // If the supervisor is gone, events is closed.
 	}
 }
 
@@ -195,12 +195,13 @@ func (j *Job) Forward(s syscall.Signal) {
 		}
 		j.Stop(s)
 	case j.status == nil:
-		_ = syscall.Kill(j.tree.target(), s) // it may have ended
+		_ = syscall.Kill(j.tree.target(), s) // The command may just have ended.
 	}
 }
 
 // Stop sends a signal to all processes. From then on the job lasts until the last of them has ended. With
-// Spec.CommandFirst, Advance sends it to the others once the command has ended, unless it is SIGKILL.
+// Spec.CommandFirst, a signal other than SIGKILL goes only to the command at first. Advance sends it to the other
+// processes once the command has ended.
 func (j *Job) Stop(s syscall.Signal) {
 	j.stopping = true
 	fromKeyboard := (s == syscall.SIGINT || s == syscall.SIGQUIT) && !j.tree.ownGroup && Foreground()
@@ -268,7 +269,8 @@ func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 	return false
 }
 
-// killLeftovers kills what a successful command left in a process group of its own, and reports whether that is gone.
+// killLeftovers kills the processes that remain in a successful command's own process group, once grace has passed
+// since the command ended. It reports whether they are gone, apart from any that it may not signal.
 func (j *Job) killLeftovers(grace time.Duration) (gone bool) {
 	if !j.tree.ownGroup || errors.Is(syscall.Kill(j.tree.target(), 0), syscall.ESRCH) {
 		return true
@@ -276,7 +278,8 @@ func (j *Job) killLeftovers(grace time.Duration) (gone bool) {
 	if time.Since(j.exitedAt) < grace { // A helper may still be finishing, like the gzip of tee >(gzip).
 		return false
 	}
-	defer func() { _ = syscall.Kill(j.tree.target(), syscall.SIGKILL) }() // The loop must list them first.
+	// The kill is deferred, so that the loop can still find the names of the processes.
+	defer func() { _ = syscall.Kill(j.tree.target(), syscall.SIGKILL) }()
 	gone = true
 	for _, p := range j.tree.members() {
 		if p.group != j.tree.command {

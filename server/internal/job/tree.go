@@ -52,7 +52,8 @@ func (t *processTree) target() int {
 func (t *processTree) members() []processInfo { return t.filter(listProcesses()) }
 
 // filter picks the job's processes from a process table, and records them in t.known. They are the supervisor's
-// children, the command's process group, the processes known before, and all their descendants.
+// children, the command's process group, the processes known before, and all their descendants. The result leaves out
+// the daemons that keepDaemons spares.
 func (t *processTree) filter(table []processInfo) (members []processInfo) {
 	children := map[int][]processInfo{}
 	for _, p := range table {

@@ -9,25 +9,26 @@ import (
 // Guard stops a task whose need of memory is not known beforehand, such as parsing a file, before the process dies.
 // It ignores GOMEMLIMIT, which a process may exceed. It is safe for concurrent use.
 type Guard struct {
-	// ceiling is the most bytes of live heap.
+	// ceiling is the limit of the live heap, in bytes.
 	ceiling int64
 }
 
-// slackDivisor divides the ceiling to give the slack. The heap may exceed the ceiling by the slack before Check
-// collects garbage. A task may also allocate the slack if the heap was at the ceiling when the task began.
+// slackDivisor divides the ceiling to give the slack, which has two uses. Say the ceiling is 100 MiB, so the slack is
+// 5 MiB. Check then collects garbage only beyond 105 MiB, so that a task near the ceiling does not collect at every
+// step. And if 98 MiB are live when a task begins, NewGuard raises the ceiling to 103 MiB, so that a small task fits.
 const slackDivisor = 20
 
 // Ceiling returns how many bytes of heap the process can hold with some room to spare. Without a limit it is huge.
 func (l *Limit) Ceiling() int64 {
-	// Measure again what is mapped apart from the heap, since that counts against the rlimits. It grows over time: with
-	// cgo, each new thread maps megabytes for its stack.
-	now := newLimit(l.root)
+	// The rlimits count all mapped memory, so what is mapped outside the heap is lost to the heap. l has that amount
+	// from the start of the process. Measure it again, since with cgo each new thread maps megabytes for its stack.
+	current := newLimit(l.root)
 	heap := heapBytes("objects") + heapBytes("unused") + heapBytes("free") + heapBytes("released")
-	for name := range now.mappedKiB {
-		now.mappedKiB[name] -= heap >> 10
+	for name := range current.mappedKiB {
+		current.mappedKiB[name] -= heap >> 10
 	}
 	usablePhysical := l.physical() / 5 * 4 // A fifth stays free.
-	return min(usablePhysical, l.mappable(), now.mappable())
+	return min(usablePhysical, l.mappable(), current.mappable())
 }
 
 // NewGuard returns a guard for a task that begins now. ceiling is in bytes.
@@ -39,7 +40,7 @@ func NewGuard(ceiling int64) Guard {
 	return Guard{max(ceiling, heapBytes("objects")+slack)}
 }
 
-// Check returns an error if the heap cannot grow by the given bytes. Near the ceiling it collects garbage first.
+// Check returns an error if the heap cannot grow by the given bytes. It collects garbage before it gives up.
 func (g Guard) Check(bytes int) error {
 	room := g.ceiling - int64(bytes)
 	if heapBytes("objects") <= room+g.ceiling/slackDivisor {

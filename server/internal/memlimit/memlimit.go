@@ -48,8 +48,8 @@ func newLimit(root fs.FS) *Limit {
 // Apply sets the garbage collector's limit to nine tenths of what the system allows now, or to a lower GOMEMLIMIT, and
 // returns it in bytes; 0 if none is known. The system's limits are only known on Linux.
 func (l *Limit) Apply() int {
-	// -1 only reads the limit. It stays while the system's limits are unreadable, as when no file descriptor is free.
-	limit := debug.SetMemoryLimit(-1)
+	// The current limit stays while the system's limits are unreadable, as when no file descriptor is free.
+	limit := debug.SetMemoryLimit(-1) // A negative argument changes nothing.
 	if system := l.system(); system != unlimited {
 		limit = min(l.fromEnv, system/10*9)
 		debug.SetMemoryLimit(limit)

@@ -18,7 +18,8 @@ const yamlPreamble = `^(?:\s|#[^\r\n]*[\r\n]|---)*`
 var (
 	// flowStart matches a text that begins like JSON or flow style. Other texts are not searched for comments.
 	flowStart = regexp.MustCompile(yamlPreamble + `[{\[/]`)
-	// jsonStart matches a text whose first name has double quotes, or follows a comment.
+	// jsonStart matches a text that is taken for JSON, because its first key or item has double quotes or begins with
+	// a slash. In other flow style, only the comments that match unlikeName are refused.
 	jsonStart = regexp.MustCompile(yamlPreamble + `[\s{\[]*["/]`)
 	// flowToken matches the next token, by the first alternative that fits. Only comments are captured in a group.
 	flowToken = regexp.MustCompile(strings.Join([]string{
@@ -60,11 +61,12 @@ func refuseComments(text string, harmful func(comment string) bool) error {
 		if span == nil {
 			return nil
 		}
-		before := text[:end+span[0]]
+		start := end + span[0]
 		end += span[1]
-		token := strings.TrimRight(text[len(before):end], "\r\n")
+		token := strings.TrimRight(text[start:end], "\r\n")
 		isComment := span[2] >= 0 || span[4] >= 0 // Group 1 or group 2 has matched.
 		if isComment && (isJSON || unlikeName.MatchString(token)) && harmful(token) {
+			before := text[:start] // Its lines may end in LF, CR or both.
 			line := 1 + strings.Count(before, "\n") + strings.Count(before, "\r") - strings.Count(before, "\r\n")
 			return fmt.Errorf("line %d: invalid JSON: remove the comments, such as %.*q", line, valueMax, token)
 		}

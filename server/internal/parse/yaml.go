@@ -145,8 +145,7 @@ func decodeDocuments(text string, into any, memory *memoryCheck) (Lines, error) 
 		case err != nil:
 			return nil, syntaxError(text, err)
 		case !isNull(document.Content[0]):
-			const insideAnchor = false
-			d.noteAnchored(&document, insideAnchor)
+			d.noteAnchored(&document, false /* inside an anchor */)
 			d.decode(document.Content[0], reflect.ValueOf(into).Elem(), "the file", nil)
 		}
 	}

@@ -63,8 +63,9 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if e.Permit != nil && u.cfg.FinishTimeout > 0 {
 		detached, cancel := context.WithCancel(context.WithoutCancel(ctx))
 		defer cancel()
-		stopWatching := context.AfterFunc(ctx, func() {
-			// ctx also ends if the permit is lost or the proxy aborts all requests. Both cancel at once.
+		stopWatching := context.AfterFunc(r.Context(), func() {
+			// r's context also ends if the permit is lost or the proxy aborts all requests. Either event cancels the
+			// request to the upstream at once, even during awaitFinish.
 			defer context.AfterFunc(e.Permit, cancel)()
 			defer context.AfterFunc(u.stopped, cancel)()
 			u.awaitFinish(detached, responseBegun)
@@ -73,6 +74,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer stopWatching()
 		ctx = detached
 	}
+	// Once there is a connection, the upstream may have received the request.
 	var sent atomic.Bool
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent.Store(true) }}
 	ctx = httptrace.WithClientTrace(ctx, trace)
@@ -84,7 +86,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	result := exchange.Complete
 	reverse.ModifyResponse = func(response *http.Response) error {
 		close(responseBegun)
-		w.Header()["Content-Type"] = nil // or net/http would guess one that the upstream left out
+		w.Header()["Content-Type"] = nil // Otherwise net/http would guess a type if the upstream sends none.
 		for _, name := range []string{"Location", "Content-Location"} {
 			if location := response.Header.Get(name); location != "" {
 				response.Header.Set(name, relocate(location, u.cfg.Upstream, response.Request))
@@ -100,14 +102,14 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		e.TimedOut = os.IsTimeout(err)
 		u.fail(w, r, err)
 	}
-	reverse.ServeHTTP(tunnelWriter{w}, r.WithContext(ctx)) // panics if the response is cut short
+	reverse.ServeHTTP(tunnelWriter{w}, r.WithContext(ctx)) // This panics if the response is cut short.
 	e.Result = result
 }
 
 // awaitFinish is called when the caller has left, and returns when the request to the upstream should be cancelled.
 // That is at once if the response has already begun. Otherwise it waits up to FinishTimeout for the response, which is
-// the only sign that the upstream has done its work. A request whose body is incomplete fails by itself, which ends
-// ctx.
+// the only sign that the upstream has done its work. It then allows halfCloseLinger for forwarding the response.
+// If the caller has left during its upload, the request fails by itself, which ends ctx.
 func (u *upstream) awaitFinish(ctx context.Context, responseBegun <-chan struct{}) {
 	select {
 	case <-responseBegun:
@@ -128,7 +130,7 @@ func (u *upstream) awaitFinish(ctx context.Context, responseBegun <-chan struct{
 }
 
 func (u *upstream) rewrite(r *httputil.ProxyRequest) {
-	// ReverseProxy drops query parameters that Go cannot parse. The proxy reads none, so they can safely be restored.
+	// ReverseProxy drops query parameters that Go cannot parse. Restoring them is safe: the proxy ignores queries.
 	r.Out.URL.RawQuery = r.In.URL.RawQuery
 	r.Out.Trailer = r.In.Trailer // This map is filled when the body ends.
 	urlpath.KeepEscapes(r.Out.URL)
@@ -183,7 +185,7 @@ func relocate(location string, upstream *url.URL, out *http.Request) string {
 		return location
 	}
 	target.RawPath = cmp.Or(path, "/")
-	target.Path, _ = url.PathUnescape(target.RawPath) // EscapedPath is valid
+	target.Path, _ = url.PathUnescape(target.RawPath) // The result of EscapedPath is always valid.
 	return target.String()
 }
 

@@ -65,13 +65,14 @@ type Call struct {
 	// Model is empty if the request names none.
 	Model    string
 	Estimate Tokens
-	// Streams means that a lenient server may stream the reply: a field stream, in any case, is neither false nor null.
+	// Streams means that a lenient server may stream the reply. The request has a field "stream", in upper or lower
+	// case, whose value is neither false nor null.
 	Streams bool
 
 	// models counts how often the request names a model.
 	models                        int
 	textBytes, outputMax, choices int64
-	// streamIsTrue is stricter than Streams: the field is spelt stream, and its value is true.
+	// streamIsTrue is stricter than Streams: the field is in lower case, and its value is true.
 	streamIsTrue bool
 	// beyondMetadata means that the document has a field other than metadata.
 	beyondMetadata bool

@@ -31,8 +31,11 @@ type framing int
 const (
 	// framingNone means that the body is not searched.
 	framingNone framing = iota
+	// framingWhole is a single document.
 	framingWhole
+	// framingLines is NDJSON, with a document in each line.
 	framingLines
+	// framingEvents is a stream of server-sent events, with a document in each event.
 	framingEvents
 )
 
@@ -47,8 +50,9 @@ type Meter struct {
 	// current document, which count only once that document is complete.
 	used, pending map[string]float64
 
-	// line has the first bytes of the current line.
-	line    []byte
+	// line has the first bytes of the current line, enough to recognise dataField.
+	line []byte
+	// afterCR means that the last byte was a CR, so an LF that follows ends no further line.
 	afterCR bool
 
 	hideUsage bool
@@ -87,7 +91,7 @@ func NewMeter(out io.Writer, h http.Header, outEncoding string, sources []Source
 
 func (m *Meter) visit(v value) {
 	m.reply.visit(v)
-	if len(v.path) == 0 {
+	if len(v.path) == 0 { // The document is complete.
 		maps.Copy(m.used, m.pending)
 		return
 	}
@@ -143,8 +147,7 @@ func (m *Meter) splitLines(p []byte) error {
 	return nil
 }
 
-// scanLine passes the JSON in part, the next piece of a line, to the scanner. In an event, that is what follows
-// "data:".
+// scanLine passes the next part of a line to the scanner. In an event stream, it passes only what follows "data:".
 func (m *Meter) scanLine(part []byte) {
 	prefixBytesLeft := max(0, len(dataField)-len(m.line))
 	m.line = appendBounded(m.line, part, len(dataField))
@@ -171,8 +174,8 @@ func (m *Meter) endLine() bool {
 	return true
 }
 
-// hold buffers p, the next bytes of an event. It writes the event at its end unless it is hidden, or once it is too
-// long.
+// hold buffers p, the next bytes of an event. When the event ends, hold writes it unless it is hidden. An event that
+// exceeds heldMax is written without waiting for its end.
 func (m *Meter) hold(p []byte, eventEnded bool) (err error) {
 	m.held = append(m.held, p...)
 	m.tooLong = !eventEnded && (m.tooLong || len(m.held) > heldMax)

@@ -1,8 +1,7 @@
 package usage
 
 // This file reads the token counts in a model's reply, without knowing the provider. It records each field that any
-// provider uses, by its path in the scanner's notation, and in the end takes the format whose fields add up to the
-// most.
+// provider uses, by its path in the scanner's notation, and in the end takes the format with the highest sum.
 
 import (
 	"bytes"
@@ -130,8 +129,7 @@ var (
 	}()
 )
 
-// reply collects the token counts in a model's reply. A stream reports running totals, so a count replaces the last
-// one.
+// reply collects the token counts in a model's reply. A stream reports running totals, so the latest count wins.
 type reply struct {
 	// counts is indexed by field.
 	counts map[string]int64

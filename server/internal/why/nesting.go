@@ -29,6 +29,7 @@ type user struct{ name, realm string }
 
 func userOf(h *engine.Holder) user { return user{h.Principal, h.Realm} }
 
+// holding says that a program has permits of a semaphore.
 type holding struct {
 	program
 	semaphore string
@@ -38,6 +39,7 @@ func byName(h *engine.Holder) program { return program{user: userOf(h), name: h.
 
 func byLease(h *engine.Holder, id string) program { return program{user: userOf(h), lease: id} }
 
+// newNesting indexes the leases. Call add for each waiter before calling requestInside.
 func newNesting(leases iter.Seq[*engine.LeaseInfo]) *nesting {
 	n := &nesting{held: map[holding]bool{}, longest: map[program]wait{}}
 	for l := range leases {
@@ -66,8 +68,9 @@ func (n *nesting) add(w *engine.WaiterInfo) {
 	}
 }
 
+// addTo makes w the longest wait of p, unless p has no lease or has a request that has waited at least as long.
 func (n *nesting) addTo(p program, w *engine.WaiterInfo) {
-	if known, holds := n.longest[p]; holds && (known.id == "" || w.Waited > known.waited) {
+	if known, hasLease := n.longest[p]; hasLease && (known.id == "" || w.Waited > known.waited) {
 		n.longest[p] = wait{w.ID, w.Waited}
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// reader reads the listings for one answer to asker, the user who has asked. Its methods return no errors. They come
-// back empty-handed instead, and err keeps the first error.
+// reader reads the listings for one answer to asker, the user who has asked. Its methods return no errors. A read that
+// fails finds nothing, and err keeps the first error.
 type reader struct {
 	ctx    context.Context
 	source Source
