@@ -13,7 +13,7 @@ import (
 
 // A balance is what is left of the budgets of a share (tenant) or of one name of a template. It must last while its
 // owner is idle and unloaded ("shelved") from memory, or the owner would get its budget twice. A sweep applies edits to
-// sliceMax balances at a time, so tests with 2*sliceMax owners have some that it reaches late, such as owner 99.
+// the balances in steps. 2*sliceMax owners need more than one step, and owner 99 comes last, as names sort as text.
 //
 // A workload (workload_test.go) runs clients against a State in virtual time. A client is a tenant, which by default
 // asks for one permit of the semaphore api. rate(amount, per, burst) defines the budget "tokens". w.do runs calls on a
@@ -256,7 +256,7 @@ func TestBalancesCountAsMemory(t *testing.T) {
 	})
 }
 
-// The names beyond idleMany are unloaded after idleKept.
+// 100 more names are idle than idleMany allows, so 100 must be unloaded once the time idleKept has passed.
 func TestManyIdleNamesAreShelvedAndCanStillBeRead(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)

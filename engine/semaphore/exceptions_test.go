@@ -26,7 +26,7 @@ func auditExceptions(s *State, semaphores []*semaphore) error {
 	return nil
 }
 
-// t/a and t/d are declared, and t/b is paused. t/c was resumed, so it follows its template again.
+// t/a and t/d are declared, and t/b is paused. t/c is paused and then resumed, so it follows its template again.
 func TestExceptionsAreListedInPagesAfterAFailover(t *testing.T) {
 	t.Parallel()
 	w, at := newScriptRunner(), time.UnixMilli(1000)

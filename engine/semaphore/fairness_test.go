@@ -60,7 +60,7 @@ func drawBudget(random dice, amount int64) map[string]Budget {
 	return map[string]Budget{name: b}
 }
 
-// perSecond returns the rate and the burst of what drawBudget made.
+// perSecond returns the rate and the burst of a result of drawBudget. Without a budget, the rate is infinite.
 func perSecond(budgets map[string]Budget) (rate, burst float64) {
 	for _, b := range budgets {
 		return float64(b.Amount), float64(b.Burst)
@@ -80,7 +80,8 @@ func ownBudgets(d Definition, name string) map[string]Budget {
 type clientDemand struct{ permits, tokens, grantsMax float64 }
 
 func demandOf(d Definition, c client) clientDemand {
-	// A job takes 50 to 150 % of c.hold, and blocks its permits for at least MinHold. Average that over 100 steps.
+	// A job takes 50 to 150 % of c.hold, and blocks its permits for at least MinHold. Average that time over the
+	// midpoints of 100 steps, from 50.5 % to 149.5 %.
 	meanSeconds := 0.0
 	for i := range 100 {
 		meanSeconds += max(d.MinHold.Seconds(), c.hold.Seconds()*(0.505+float64(i)/100)) / 100
@@ -137,8 +138,8 @@ func TestSimulationOfFairParts(t *testing.T) {
 	eachSeed(t, fewSeeds(), simulateFairParts)
 }
 
-// These seeds hit a rare case: a budget becomes full while tenants wait, so their past use is forgotten
-// (share_tags.go), and is short again at once.
+// These seeds hit a rare case. A budget becomes full while tenants wait, so their past use is forgotten
+// (share_tags.go). Right afterwards, the budget is short again.
 func TestSimulationOfSharesThatWaitWhileTheirPastUseIsForgotten(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -165,7 +166,7 @@ func simulateFairParts(t *testing.T, random dice) {
 	fair := maxMinFair(demands)
 	t.Logf("%+v\n%+v\n%+v\ngrants a second: %.2f, fair: %.2f", d, d.Limits, clients, got, fair)
 	for i, c := range clients {
-		if got[i] < fair[i]/2 { // permits are whole: a part of 1.9 may be 1
+		if got[i] < fair[i]/2 { // Permits are whole, so a fair part of 1.9 may come out as 1.
 			t.Errorf("%s got %.0f %% of its part, want at least half", c.name, 100*got[i]/fair[i])
 		}
 	}
@@ -349,12 +350,12 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 				a.Supersede, a.SupersedeHolders, a.Revocable = "main", random.oneIn(2), random.oneIn(2)
 				builds = append(builds, a)
 			}
-			call(builds[len(builds)-1]) // the latest one polls
+			call(builds[len(builds)-1]) // The latest build asks, or asks again.
 			if len(builds) == 1 {
 				continue
 			}
 			old, want := pick(random, builds[:len(builds)-1]...), ErrSuperseded.Kind
-			if l := leases[old.Key]; l != nil {
+			if l := leases[old.Key]; l != nil { // A renewal finds out what has become of the old build's lease.
 				switch _, err := w.state.Renew(w.now, Ref{ID: l.ID}, 0); {
 				case err == nil && random.oneIn(2):
 					w.release(l, Usage{})
@@ -376,8 +377,8 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 	})
 }
 
-// Each job asks for its tenant's semaphore and for some of the common ones in names. There are enough tenants for their
-// waiters to move between queues in bundles (bundle.go). No job may get lost, even across a pause.
+// Each job asks for its tenant's semaphore and for some of the common semaphores a, b and c. With this many tenants,
+// the waiters move between queues in groups, called bundles (bundle.go). No job may get lost, even across a pause.
 func TestSimulationOfManyTenants(t *testing.T) {
 	testenv.Long(t)
 	eachSeed(t, fewSeeds(), func(t *testing.T, random dice) {
@@ -391,16 +392,16 @@ func TestSimulationOfManyTenants(t *testing.T) {
 				w.define(name, d)
 			}
 		}
-		redefine(false)
+		redefine(false /* paused */)
 		w.start(client{name: "single", semaphores: names[:1], workers: 2, cost: 50, hold: 5 * time.Second})
 		for i := range tenants * jobs {
 			common := pick(random, names, names[1:], names[:2])
 			semaphores := append([]string{fmt.Sprint("tenant/", i%tenants)}, common...)
 			w.submit(client{semaphores: semaphores, cost: random.Int64N(100), hold: time.Second}, 1)
 		}
-		w.after(5*time.Second, func() { redefine(true) })
-		w.after(10*time.Second, func() { redefine(false) })
-		w.run((20 + tenants*jobs) * time.Second) // enough for one after the other
+		w.after(5*time.Second, func() { redefine(true /* paused */) })
+		w.after(10*time.Second, func() { redefine(false /* paused */) })
+		w.run((20 + tenants*jobs) * time.Second) // That is enough to run the jobs one after the other.
 		done := slices.DeleteFunc(w.grants, func(g loggedGrant) bool { return g.client == "single" })
 		if left := len(w.state.subqueues) + len(w.state.bundles); len(done) != tenants*jobs || left > 1 {
 			t.Errorf("%d of %d were served, and %d subqueues and bundles are left", len(done), tenants*jobs, left)

@@ -83,7 +83,7 @@ func isTemplateName(name string) bool { return slices.Contains(templateNames, na
 
 const (
 	limitOnUse = 3 // This is the limit of a semaphore that is neither declared nor from a template.
-	createdMax = 2 // So few may be created on use that idle names are dropped all the time.
+	createdMax = 2 // So few semaphores may be created on use that idle ones are dropped all the time.
 	// sweepTime is ample for a sweep, which applies a changed template to the semaphores in slices of sliceMax.
 	sweepTime = 10 * time.Millisecond
 )
@@ -304,7 +304,9 @@ func (g *generator) putTemplate() {
 
 func (g *generator) setTemplate(pattern string, d Definition) {
 	if slices.ContainsFunc(g.names, func(name string) bool { return g.books[name].ownPause != nil }) {
-		g.passTime(sweepTime) // an exemption from a pause ends only if the sweep sees the template without that pause
+		// A name that was resumed is exempt from its template's pause until a sweep sees the template unpaused. So let
+		// the previous sweep finish.
+		g.passTime(sweepTime)
 	}
 	g.logDefinition(pattern, d)
 	if _, _, err := g.state.PutTemplate(g.now, time.Time{}, pattern, d, Condition{}, ""); g.succeeded(err, ErrUpgradeRequired) {
@@ -315,7 +317,7 @@ func (g *generator) setTemplate(pattern string, d Definition) {
 }
 
 func (g *generator) deleteTemplate() {
-	g.passTime(sweepTime) // a name without a template keeps the definition that it has, so it must have the latest
+	g.passTime(sweepTime) // A name keeps its definition when its template goes, so let the last sweep finish first.
 	pattern := pick(g.random, patterns...)
 	g.logStep("delete %s", pattern)
 	if g.succeeded(g.state.DeleteTemplate(g.now, pattern, Condition{}), ErrUnknownTemplate) {
@@ -415,8 +417,8 @@ func (g *generator) delete() {
 	returnsToTemplate := b.declared && !breaking && g.templateOf(b.name) != ""
 	b.declared = false
 	if !returnsToTemplate {
-		*b = book{name: b.name, Definition: Definition{Limit: limitOnUse}} // No MinHold keeps released permits back.
-		g.dropCooled()
+		*b = book{name: b.name, Definition: Definition{Limit: limitOnUse}}
+		g.dropCooled() // The new book has no MinHold, so its released permits are free at once.
 		g.handleEvents()
 	}
 	if isTemplateName(b.name) {

@@ -59,8 +59,8 @@ func TestARefusalNamesTheOldestLeaseInItsWay(t *testing.T) {
 	}
 }
 
-// fullSemaphore returns a state in which all permits of db are taken by the leases 0, 1 and so on. The first of them
-// are released, and cool.
+// fullSemaphore returns a state in which all permits of db are taken by the leases 0, 1 and so on. cooling is how many
+// of the oldest leases are released while MinHold keeps their permits back, and held is the number of the others.
 func fullSemaphore(tb testing.TB, cooling, held int) *State {
 	s := New(1000)
 	for i := range cooling + held {

@@ -83,8 +83,8 @@ func TestSharesGetEqualPartsOfABudgetWhateverTheyEstimate(t *testing.T) {
 	}
 }
 
-// The requests 2 and 3 are older than "both", but are stuck behind 1 at C. They must not keep "both" from reserving A
-// and B, or the younger b2 and a3 would pass it.
+// The requests 2 and 3 are older than "both", but are stuck behind 1 at C. They must not keep "both" from reserving
+// A or B, or the younger b2 and a3 would pass it. Only a2 passes, since 3 is still first at B when A becomes free.
 func TestARequestForTwoSemaphoresIsServedThoughOlderOnesWaitElsewhere(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()

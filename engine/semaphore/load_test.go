@@ -29,7 +29,7 @@ func TestSimulationOfSavingAndLoading(t *testing.T) {
 			verb := pick(random, "acquire", "acquire", "acquire", "acquire", "consume")
 			permits := 1 + random.IntN(9)/8 // One request in nine asks for 2.
 			key := i/30 + random.IntN(4)
-			tenant := random.IntN(9) / 8
+			tenant := random.IntN(9) / 8 // One request in nine is of tenant 1.
 			acquire := fmt.Sprintf("%s: %s db=%d key=k%d tenant=%d cost=3", id, verb, permits, key, tenant)
 			calls = append(calls, pick(random,
 				acquire, acquire, acquire, acquire, "cancel "+id+" keep", "cancel "+id,
@@ -77,6 +77,7 @@ func TestOtherClientsDoNotEvictAReleasedKey(t *testing.T) {
 	}
 }
 
+// Each record in turn gets a byte too many. A new leader must report that, and must delete nothing.
 func TestADamagedRecordIsReportedAndKept(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()
@@ -117,7 +118,7 @@ func TestFormat2HasOnlyTheRecordsOfItsRelease(t *testing.T) {
 		}
 	}
 	w.do(t, "after 1s")
-	if len(w.records) != 4 || w.records["l/a"] == "" {
+	if len(w.records) != 4 || w.records["l/a"] == "" { // They are db, the lease a, the fence and the longest TTL.
 		t.Errorf("the records are %q, want 4 with l/a among them", w.records)
 	}
 }

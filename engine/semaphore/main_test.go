@@ -19,8 +19,8 @@ func longIfRacing(t *testing.T) {
 	}
 }
 
-// seedsUpTo returns the number of seeds to run, capped at most. It is for simulations that gain little from more.
-func seedsUpTo(most uint64) uint64 { return min(most, simSeeds.Count) }
+// seedsUpTo returns the number of seeds to run, up to limit. It is for simulations that gain little from more seeds.
+func seedsUpTo(limit uint64) uint64 { return min(limit, simSeeds.Count) }
 
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400) // the tests have small heaps and much garbage

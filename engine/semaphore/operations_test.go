@@ -114,7 +114,8 @@ func (g *generator) nextAttempt(r *modelRequest) {
 	}
 }
 
-// repeat retries a request that waits or holds, with its key. A delayed copy of the earlier attempt then arrives.
+// repeat retries a request that waits or holds, with its key. If the request names a Call, a delayed copy of the
+// earlier attempt then arrives.
 func (g *generator) repeat() {
 	var earlier Acquire
 	if l := g.drawLease(); l != nil && l.request.Key != "" && g.random.oneIn(2) {

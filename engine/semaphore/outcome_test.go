@@ -33,6 +33,8 @@ func TestSharesDivideWhateverIsShort(t *testing.T) {
 		end, span   time.Duration // The run lasts for end seconds, of which the last span seconds are measured.
 		tenants     []tenant
 	}{
+		// The first case has 10 permits and a million tokens a second. Its second tenant pays 1 token for a job of
+		// 30 s, starts at once, and should get 50 % of the permits and about 0 % of the tokens.
 		"ample budget":         {10, 1e6, 1e6, 600, 500, []tenant{{1, 1, 0, 50, 0}, {1, 30, 0, 50, 0}}},
 		"burst of one":         {10, 1000, 1, 600, 500, []tenant{{1, 1, 0, 50, 0}, {1, 30, 0, 50, 0}}},
 		"short budget":         {50, 33333, 2e6, 150, 100, []tenant{{1e3, .2, 0, 7, 50}, {1e5, 2, 0, 1, 50}}},
@@ -68,7 +70,8 @@ func TestSharesDivideWhateverIsShort(t *testing.T) {
 	}
 }
 
-// Tenant a empties the budget twice, and it refills. If that use still counted, a would wait behind b's 100 jobs.
+// Tenant a empties the budget twice, and the budget then refills completely. If that past use still counted, a's next
+// job would wait behind the 100 jobs of tenant b.
 func TestASpentBurstIsForgottenOnceTheBucketIsFull(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
@@ -107,7 +110,8 @@ func TestATenantAtItsOwnLimitLeavesTheCommonRateToOthers(t *testing.T) {
 	}
 }
 
-// Small requests keep api and db busy. A request for both, which costs a whole burst, starves unless they save up.
+// Small requests keep api and db busy. A request for both, which costs a whole burst, would starve unless the state
+// reserved tokens and permits for it.
 func TestARequestForTwoBusyLimitsIsServed(t *testing.T) {
 	t.Parallel()
 	for name, db := range map[string]Definition{
@@ -252,7 +256,7 @@ func TestLateTimersLoseNoTokens(t *testing.T) {
 			if len(w.grants) < least {
 				t.Errorf("%d grants with timers that are %v late", len(w.grants), late)
 			}
-			w.checkRate(rate(1000, time.Second, 1+10), c)
+			w.checkRate(rate(1000, time.Second, 1+10), c) // The burst may be exceeded by those 10 tokens.
 		}
 	}
 }

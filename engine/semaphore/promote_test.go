@@ -103,8 +103,8 @@ func TestPromotingAWaiterAgainReplacesItsPromotion(t *testing.T) {
 	}
 }
 
-// The call p1 of a promoted poller times out after 1 s. What it waited for, which names the case, becomes available
-// before its next call p2. The older waiter b must not take that meanwhile.
+// The call p1 of a promoted poller times out after 1 s. Each case is named for what holds the poller back. That
+// obstacle ends before the next call p2, and the older waiter b must not be served meanwhile.
 func TestNobodyPassesAPromotedPollerWhoseWaitEndsBetweenTwoCalls(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {

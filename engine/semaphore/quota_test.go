@@ -15,7 +15,8 @@ import (
 // call, for EndedKept. w.do runs calls on a State, in the script language of script_test.go, and returns what they
 // print.
 
-// The memory has room for 1,000 tombstones, so nearly that many leases can end before their user is refused.
+// The memory has room for 1,000 tombstones, so nearly that many leases can end before their user is refused. Once the
+// tombstones have expired, that user gets as many again.
 func TestReleasedLeasesCountAsMemoryWhileTheyAreRemembered(t *testing.T) {
 	s, calls := New(1), 0
 	wants := []Want{{Semaphore: "db", Permits: 1}}
@@ -73,10 +74,12 @@ func TestACancelIsHonouredWhileMemoryIsFullButAFloodOfThemIsNot(t *testing.T) {
 	}
 }
 
-// The nodes become full at 800 leases of one user. Another user still gets the reserve, about a tenth of that.
+// The nodes become full at 800 leases of one user. The reserve is an eighth of that, and a second user may take four
+// fifths of the reserve, which is about 80 leases.
 func TestFullNodesRefuseTheHeaviestUserFirst(t *testing.T) {
 	s, full, calls := New(1), &Error{Kind: "nodes_full"}, 0
 	wants := []Want{{Semaphore: "db", Permits: 1}}
+	// take asks for 800 leases and keeps them.
 	take := func(user string) (granted int) {
 		for range 800 {
 			calls++
@@ -96,6 +99,7 @@ func TestFullNodesRefuseTheHeaviestUserFirst(t *testing.T) {
 	}
 }
 
+// Names take memory too, so fewer than 50 semaphores fit. Then heavy may still edit a semaphore, and light may add one.
 func TestDeclaredSemaphoresCountAsMemory(t *testing.T) {
 	s := New(1)
 	s.LimitMemory(50 * semaphoreBytes)

@@ -12,7 +12,7 @@ import (
 )
 
 // workload runs clients against a State in virtual time, and stands in for the leader and the nodes. A test calls
-// define for its semaphores, start or submit for its clients, and run to let time pass. It then looks at grants.
+// define for its semaphores, start or submit for its clients, and run to let time pass. It then checks w.grants.
 type workload struct {
 	*testing.T
 	state      *State
@@ -52,7 +52,7 @@ func newWorkload(t *testing.T) *workload {
 // fewSeeds returns the number of seeds for simulations at full load, which take ten times as long as others.
 func fewSeeds() uint64 { return 1 + simSeeds.Count/5 }
 
-// eachSeed runs simulate for that number of seeds, each in a subtest that is named after its seed.
+// eachSeed runs simulate for the given number of seeds, each in a subtest that is named after its seed.
 func eachSeed(t *testing.T, seeds uint64, simulate func(t *testing.T, random dice)) {
 	t.Parallel()
 	for offset := range seeds {
