@@ -13,7 +13,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// A replica starts while its node is down. A client retries after ErrNoLeader, but not after ErrUpgradeRequired.
+// These tests cover edge cases of commands, which are the acquires, renewals, releases and cancels that a replica sends
+// to the leader. A consume is an acquire that only pays a cost.
+
+// A replica starts while its node is down, so it cannot know whether the storage format allows consumes. It must answer
+// ErrNoLeader, after which a client retries, and not ErrUpgradeRequired.
 func TestAConsumeBeforeTheFormatIsKnownCanBeRetried(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
@@ -22,7 +26,7 @@ func TestAConsumeBeforeTheFormatIsKnownCanBeRetried(t *testing.T) {
 		testenv.NoError(t, err)
 		defer e.Close()
 
-		requestLease(e, consumeRequest("api", 1), false).expectFailure(t, ErrNoLeader)
+		requestLease(e, consumeRequest("api", 1 /* cost */), notRenewed).expectFailure(t, ErrNoLeader)
 	})
 }
 
@@ -32,7 +36,7 @@ func TestAConsumeGetsNoLeaseStringAndNoValidity(t *testing.T) {
 		e := open(t, Config{})
 		declareQuota(t, e)
 
-		got := requestLease(e, consumeRequest("api", 1), false).awaitGrant(t)
+		got := requestLease(e, consumeRequest("api", 1 /* cost */), notRenewed).awaitGrant(t)
 
 		if got.Secret != "" || got.Validity != 0 {
 			t.Errorf("got the lease string %q and the validity %v, want neither", got.Secret, got.Validity)
@@ -45,7 +49,7 @@ func TestACancelWithoutTheIDOfACallIsRefused(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		cancelled := make(chan error, 1)
 
-		open(t, Config{}).CancelCall(Holder{}, "worker-1", "", func(err error) { cancelled <- err })
+		open(t, Config{}).CancelCall(Holder{}, "worker-1", "" /* id */, func(err error) { cancelled <- err })
 
 		if err := <-cancelled; !errors.Is(err, semaphore.ErrInvalid) {
 			t.Errorf("got %v, want ErrInvalid", err)
@@ -87,7 +91,8 @@ func TestAFailedSendEndsTheConnection(t *testing.T) {
 	})
 }
 
-// Without its field keep, this release would free all permits of a holder that still needs one.
+// The field keep is a string here, where a number is expected. If that field were skipped, the release would free all
+// permits of a holder that still needs one.
 func TestAMessageThatIsOnlyPartlyReadableIsAnError(t *testing.T) {
 	near, far := newPipes()
 	testenv.NoError(t, near.Send([]byte(`[{"n":1,"release":{"keep":"1"}}]`)))
@@ -98,7 +103,8 @@ func TestAMessageThatIsOnlyPartlyReadableIsAnError(t *testing.T) {
 	}
 }
 
-// More policies are slow than there are kept workers. No request may be dropped, or wait for another one's policy.
+// A policy takes a second, and more requests arrive at once than the leader keeps worker goroutines (workersKept). Even
+// the last request must be answered after that second, and not be dropped or wait for a worker.
 func TestAllSlowPoliciesRunAtOnce(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		denied := &Error{Kind: "denied_by_policy"}
@@ -108,7 +114,7 @@ func TestAllSlowPoliciesRunAtOnce(t *testing.T) {
 		})
 		var last client
 		for range workersKept + 2 {
-			last = requestLease(e, onePermit("db", time.Minute), false)
+			last = requestLease(e, onePermit("db", time.Minute), notRenewed)
 		}
 
 		time.Sleep(time.Second)
@@ -119,11 +125,12 @@ func TestAllSlowPoliciesRunAtOnce(t *testing.T) {
 	})
 }
 
-// A reconnect brings a renewal forward. If the earlier one stayed scheduled, it would prolong an abandoned lease.
+// A reconnect to the leader moves a lease's next renewal to an earlier time. If the original renewal stayed scheduled
+// too, it would prolong the lease after Abandon.
 func TestNoRenewalOfAnAbandonedLeaseIsLeftAfterAReconnect(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		holder := requestLease(e, workerRequest(0), true)
+		holder := requestLease(e, workerRequest(noWait), autoRenewed)
 		holder.awaitGrant(t)
 		e.clients.connect(e.clients.link, e.clients.term)
 
@@ -137,7 +144,8 @@ func TestNoRenewalOfAnAbandonedLeaseIsLeftAfterAReconnect(t *testing.T) {
 	})
 }
 
-// The first request starts a worker, and the second finds it idle. A second run could decide otherwise.
+// The first request starts a worker goroutine, and the second reuses it. Neither way may run the policy twice, since
+// the two runs could decide differently.
 func TestAPolicyRunsOnceForEachRequest(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var runs atomic.Int32
@@ -147,7 +155,7 @@ func TestAPolicyRunsOnceForEachRequest(t *testing.T) {
 		})
 
 		for range 2 {
-			requestLease(e, onePermit("db", 0), false).awaitGrant(t)
+			requestLease(e, onePermit("db", noWait), notRenewed).awaitGrant(t)
 			synctest.Wait()
 		}
 

@@ -15,19 +15,19 @@ import (
 // In each of these tests, something changes between two steps of an operation.
 
 // A lease expires while the leader is busy, and its permit is due to a waiter. A delete would break the waiter's new
-// lease, so the Guard must be asked about that one.
+// lease. So the Guard, which decides whether the caller may break a lease, must be asked about the new lease.
 func TestTheGuardOfADeleteSeesALeaseThatIsGrantedInTheSameRound(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		request := mutexRequest("db", 0)
+		request := mutexRequest("db", noWait)
 		request.TTL = time.Second
-		expiring := requestLease(e, request, false).awaitGrant(t)
-		requestLease(e, mutexRequest("db", time.Hour), false)
-		leaderOf(e).push(inboxItem{step: func(time.Duration) { time.Sleep(2 * request.TTL) }})
+		expiring := requestLease(e, request, notRenewed).awaitGrant(t)
+		requestLease(e, mutexRequest("db", time.Hour), notRenewed)
+		leaderOf(e).push(inboxItem{step: func(time.Duration) { time.Sleep(2 * request.TTL) }}) // This blocks the loop.
 		synctest.Wait()
 		forbidden := errors.New("forbidden")
 
-		err := e.DeleteIf(t.Context(), "db", Condition{}, true, func(l *semaphore.Lease) error {
+		err := e.DeleteIf(t.Context(), "db", Condition{}, true /* breaking */, func(l *semaphore.Lease) error {
 			if l.ID == expiring.ID {
 				return nil
 			}
@@ -60,12 +60,12 @@ func TestARequestWhoseReplicaLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) 
 	})
 }
 
-// A lease has moved to another replica, and is revoked there. The old replica has missed the move. If its request took
-// over the lease from the notice, it could release the permit while the new holder still works.
+// A lease has moved to another replica, and is revoked there. The old replica has missed the move. If it adopted the
+// new Attach number from the revocation, its client could release the permit while the new holder still works.
 func TestARevocationForALaterAttachmentIsIgnored(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		old := requestLease(e, mutexRequest("db", 0), true)
+		old := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		moved := old.awaitGrant(t).Lease
 		moved.Attach++
 		moved.Revoked = true
@@ -83,12 +83,13 @@ func TestARevocationForALaterAttachmentIsIgnored(t *testing.T) {
 func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		request := mutexRequest("db", 0)
+		request := mutexRequest("db", noWait)
 		request.TTL = 3 * renewAllWithin
-		holder := requestLease(e, request, true)
+		holder := requestLease(e, request, autoRenewed)
 		lease := holder.awaitGrant(t)
 		testenv.NoError(t, errorOf(e.Revoke(t.Context(), "db", lease.ID, "")))
 		time.Sleep(request.TTL / 2) // The last scheduled renewal passes.
+		// Have the leader report the break to a peer that drops all answers, and not to the holder's replica.
 		l := leaderOf(e)
 		deaf := &peer{replica: "deaf", send: func([]answer) {}, disconnect: func() {}}
 		l.addPeer(deaf)
@@ -104,19 +105,19 @@ func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsReplicaMissed(t *testing.T)
 	})
 }
 
-// A holder reconnects, and is then superseded. It must keep its permit until it has stopped, which a break would not
-// wait for.
+// A holder attaches its lease after a reconnect, and a newer request then supersedes it. The lease must be revoked,
+// which lets the holder stop first. A break would free the permit at once.
 func TestAnAttachedHolderThatIsSupersededGetsTimeToStop(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		request := mutexRequest("db", time.Minute)
 		request.Supersede = "deploy"
 		request.SupersedeHolders = true
-		holder := attachAs(e, requestLease(e, request, true).awaitGrant(t).Secret, Call{})
+		holder := attachAs(e, requestLease(e, request, autoRenewed).awaitGrant(t).Secret, Call{})
 		holder.awaitGrant(t)
 		time.Sleep(time.Second)
 
-		requestLease(e, request, true)
+		requestLease(e, request, autoRenewed)
 
 		if event := holder.lastEvent(); event.Revoked == nil {
 			t.Errorf("got %+v, want the lease revoked", event)
@@ -129,11 +130,12 @@ func TestAnAttachedHolderThatIsSupersededGetsTimeToStop(t *testing.T) {
 func TestAReleaseThatOutlastsAnOutageIsAnsweredOnce(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
-		lease := requestLease(e, mutexRequest("db", 0), false).awaitGrant(t)
+		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		toLeader := e.clients.link
-		connectFakeLeader(e)
+		connectFakeLeader(e) // The fake leader never answers.
 		var answers atomic.Int32
-		e.ReleaseCallThen("db", lease.Secret, "", 0, Usage{}, func(Released, error) { answers.Add(1) })
+		countAnswer := func(Released, error) { answers.Add(1) }
+		e.ReleaseCallThen("db", lease.Secret, "" /* callID */, 0 /* keepPermits */, Usage{}, countAnswer)
 		time.Sleep(noLeaderTimeout + 2*time.Second)
 
 		e.clients.connect(toLeader, e.clients.term)
@@ -145,8 +147,8 @@ func TestAReleaseThatOutlastsAnOutageIsAnsweredOnce(t *testing.T) {
 	})
 }
 
-// The secret is replaced while a signature is compared with the old one. That signature may be of the new secret, and
-// must not be refused for good.
+// The signing secret is rotated while a replica checks a signature against its earlier copy of the secrets, a keyring.
+// The signature may have been made with the new secret, so a mismatch must not be final.
 func TestAKeyringThatWasReadBeforeARotationIsOutdated(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
@@ -163,6 +165,7 @@ func TestAKeyringThatWasReadBeforeARotationIsOutdated(t *testing.T) {
 // The reign ends while FinishUpgrade waits for the other replicas. The operator must be sent to the next leader.
 func TestAnUpgradeFailsIfTheReignEndsFirst(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
+		// The first vote marks the node as being in storage format 3, so that there is an upgrade to finish.
 		node := quorum.NewMemory("memory")
 		conn, err := node.Connect(t.Context())
 		testenv.NoError(t, err)

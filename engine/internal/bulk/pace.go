@@ -14,18 +14,19 @@ const (
 	// pacedTime is how long a message should take after a timeout. It is about half of the election timeout, because
 	// other replicas see no sign of life during a message.
 	pacedTime = 800 * time.Millisecond
-	// paceLasts is for how long a timeout limits the messages.
-	paceLasts = 10 * time.Minute
+	// limitLifetime is how long the size limit stays in force after a timeout.
+	limitLifetime = 10 * time.Minute
 )
 
 // Pace fits the messages in one direction to a link that has proved slow. Say 512 KiB time out at 1 Mbit/s. The next
-// messages then have 16, 32 and 64 KiB, and all later ones 100 kB. If the link is fast again, they go on doubling.
+// messages then have 16, 32 and 64 KiB, and all later ones 100 kB, which is what the link carries in pacedTime. If the
+// link becomes fast again, the sizes go on doubling.
 //
 // The zero value sets no limit. It is safe for concurrent use.
 type Pace struct {
 	mu    sync.Mutex
-	bytes int
-	until time.Time
+	bytes int       // bytes is the size limit, or 0 before the first timeout.
+	until time.Time // until is when the limit ends.
 }
 
 // BytesMax returns the most bytes that the next message should have, or 0 if there is no limit.
@@ -47,7 +48,7 @@ func (p *Pace) Failed(ctx context.Context, bytes int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.bytes = pacedBytesMin
-	p.until = time.Now().Add(paceLasts)
+	p.until = time.Now().Add(limitLifetime)
 }
 
 // Arrived notes how long a message of the given size took. A message that is far below the limit changes nothing,
@@ -58,8 +59,9 @@ func (p *Pace) Arrived(bytes int, took time.Duration) {
 	if p.bytes == 0 || bytes < p.bytes/2 {
 		return
 	}
-	fitting := float64(bytes) * float64(pacedTime) / float64(max(took, 1))
-	p.bytes = max(pacedBytesMin, int(min(fitting, float64(2*p.bytes))))
+	bytesInPacedTime := float64(bytes) * float64(pacedTime) / float64(max(took, 1))
+	doubled := float64(2 * p.bytes)
+	p.bytes = max(pacedBytesMin, int(min(bytesInPacedTime, doubled)))
 }
 
 // Within returns bytes, or the limit if that is smaller. A limit of 0 means none.
