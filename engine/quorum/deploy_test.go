@@ -181,7 +181,8 @@ func TestANewReplicaWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T)
 }
 
 // The node loses data, and all replicas stay on it. A cold start takes 1 s. Before that, a follower waits 5 s for the
-// last leader, or 60 s for DNS if the node is marked as left. The node remembers again once a leader has filled it.
+// last leader, or 60 s for DNS if the node is marked as an old primary ("left"). Record.Remembers is true again once a
+// leader has stored its state on the node.
 func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 	for name, test := range map[string]struct {
 		left, leaderDies bool
@@ -201,7 +202,7 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 				if test.leaderDies {
 					leader.crash()
 				}
-				s.moveAddress()
+				s.moveAddress() // No replica finds node b.
 				began := time.Now()
 				for !record(s.T, s.nodes[a]).Remembers && time.Since(began) < 2*time.Minute {
 					time.Sleep(250 * time.Millisecond)
@@ -218,7 +219,9 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 // which MergeSkips calls skips. If a loss has had no pause, the leader begins a new reign with one.
 func (p *scriptedReplica) exchangeSkips(leader *scriptedReplica) {
 	p.reconnect(all...)
-	p.MergeSkips(leader.MergeSkips(p.MergeSkips(nil)))
+	fromReplica := p.MergeSkips(nil)
+	fromLeader := leader.MergeSkips(fromReplica)
+	p.MergeSkips(fromLeader)
 }
 
 // expectNoNewPause ends the pause as an operator would, and checks that the returning replica causes no further pause.
@@ -271,7 +274,9 @@ func TestAReplicaThatMissedAColdStartPausesOnlyForALongerTTL(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, early, late := s.startReplica("leader"), s.startReplica("early"), s.startReplica("late")
 		leader.write(ttl(time.Minute))
-		time.Sleep(time.Minute) // The secret survives, so the loss shows only by the smaller number of batches.
+		// The signing secret will survive, so only a drop in the batch number can show the loss. A minute of
+		// heartbeats makes that number large.
+		time.Sleep(time.Minute)
 		early.disconnect(all...)
 		late.disconnect(all...)
 		leader.hold("record", c)

@@ -124,8 +124,8 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 	}
 }
 
-// SetSolo(true) tells the nodes that no follower is connected to the leader. Another replica then takes over within 5
-// s. Each replica tries that only once, or replicas that cannot reach each other would take turns for ever.
+// SetSolo(true) tells the nodes that no follower is connected to the leader. Another replica then takes over within
+// 5 s. Each replica tries that only once, or replicas that cannot reach each other would take turns for ever.
 func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)

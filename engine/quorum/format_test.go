@@ -125,6 +125,7 @@ func TestUnusableDataStopsAReplicaAndStaysAsItIs(t *testing.T) {
 	}
 }
 
+// The state's checksum reveals each kind of damage. One sound node is enough to repair the others.
 func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
 	for kind, damage := range map[string]func(*quorum.Memory){
 		"value":               func(m *quorum.Memory) { m.SetKey("lease", "hold") },
@@ -209,7 +210,9 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 			first.Close()
 			next := nodes.start("next", seeded)
 			defer next.Close()
-			if state := next.awaitReign(t).State(); state["lease"] != "held" || (calls == 1) != (filled > 0) {
+			state := next.awaitReign(t).State()
+			seededOnce, wantOnce := calls == 1, filled > 0
+			if state["lease"] != "held" || seededOnce != wantOnce {
 				t.Errorf("%d nodes were filled: %v after %d calls; want lease=held, and a single call exactly if a node was filled",
 					filled, state, calls)
 			}

@@ -19,8 +19,8 @@ import (
 // TestSimulationOfDataLoss wipes nodes at any moment, while replicas crash, stop, or start with a stale DNS address. A
 // checker listens on all connections, so it knows what each replica has seen. It checks three rules of doc.go:
 //
-//   - A cold start waits a second for reports. It owes a pause of the longest TTL that the replicas saw which reached a
-//     quorum during that second (checkPause).
+//   - A cold start waits a second for reports. If a replica reaches a quorum throughout that second, the pause must
+//     cover the longest TTL that this replica saw (checkPause).
 //   - The last leader skips the pause only if it has all grants of the replicas that it could know of (checkSkip).
 //   - A new replica may take wiped nodes for a new cluster (a "first start"), and lose grants without a pause. The
 //     pause must then begin when the replica that made those grants is back (listFollowers).
@@ -145,7 +145,7 @@ func (c watchedConn) Record(ctx context.Context) (quorum.Record, error) {
 	return c.noteRecord(c.Conn.Record(ctx))
 }
 
-// Promise counts as a sighting, because a vote shows a candidate the node's state as a poll does.
+// Promise notes the record too, because a vote shows a candidate the node's state as a poll does.
 func (c watchedConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
 	return c.noteRecord(c.Conn.Promise(ctx, p, cluster))
 }
@@ -263,8 +263,9 @@ func (lc *lossChecker) checkSkip(leader *watchedReplica, reign *quorum.Reign) {
 }
 
 // listFollowers does the engine's part. It stores the other replicas that reach a quorum as followers, and has them
-// exchange their known losses and pauses with the leader (MergeSkips). If the leader or an informed follower made a
-// grant that was lost without a pause, the reign must commit nothing more.
+// exchange their known losses and pauses with the leader (MergeSkips). A follower is informed once it has had a second
+// to poll the nodes. If the leader or an informed follower made a grant that was lost without a pause, the reign must
+// commit nothing more.
 func (lc *lossChecker) listFollowers(leader *watchedReplica, reign *quorum.Reign) {
 	lc.mu.Lock()
 	var names []string

@@ -310,6 +310,7 @@ func (s *scenario) leaveOneUnreadableNodeCurrent() {
 	leader.crash()
 	s.nodes[a].Restart(old)
 	s.nodes[b].Restart(old)
+	// A node shows an unreadable batch number as the zero Last.
 	r := record(s.T, s.nodes[c])
 	conn, _ := s.nodes[c].Connect(s.Context())
 	if err := errors.Join(conn.Write(s.Context(), r.Promised, r.Last, quorum.Last{}, nil), conn.Close()); err != nil {
@@ -384,7 +385,7 @@ func TestStoppingAllReplicasAndEmptyingTheNodesStartsAfresh(t *testing.T) {
 	})
 }
 
-// The second is the wait for reports. The round trips are the vote, its confirmation, and the two calls of a reload.
+// The wait for reports takes 1 s. The round trips are the vote, its confirmation, and the two calls of a reload.
 func TestAFirstStartTakesASecondAndFourRoundTrips(t *testing.T) {
 	const roundTrip = 30 * time.Millisecond
 	runScenario(t, func(s *scenario) {

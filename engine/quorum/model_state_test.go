@@ -116,7 +116,8 @@ func hashOf[T comparable](value T) uint64 { return maphash.Comparable(hashSeed, 
 
 func combine(a, b uint64) uint64 { return hashOf([2]uint64{a, b}) }
 
-// hash returns the hash of the object behind a pointer. It follows no pointer in others, except pointer itself.
+// hash returns the hash of the object behind pointer. It leaves out the objects in others wherever that object refers
+// to them. others may include pointer itself.
 func (l layout) hash(pointer any, others ...any) uint64 {
 	w := walk{layout: l, visited: append(slices.Clip(others), pointer)}
 	return w.hash(reflect.ValueOf(pointer).Elem())

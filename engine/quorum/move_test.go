@@ -111,7 +111,7 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 					if !done && !errors.Is(err, errKilled) {
 						t.Fatalf("move killed after %d steps: %v, want success or errKilled", steps, err)
 					}
-					between := "" // This names the lists that served. No stored value can match "oldnew".
+					between := "" // If both lists serve, this becomes "oldnew", which fails the check below.
 					if _, err := from.serve(quorum.Entry{"between", "old"}); err == nil {
 						between += "old"
 					}

@@ -259,7 +259,8 @@ func TestAnOfferShowsAFormerLeaderThatItsStateIsOutdated(t *testing.T) {
 	})
 }
 
-// This begins like the test above. The winner may have missed a rotation before the first loss, but not the second.
+// As in the test above, the first replica wins with an outdated state, so it may have missed a rotation of the secret.
+// At the second loss it is the last leader, and can have missed none.
 func TestOnlyTheReplicaThatLedLastRulesOutAnOldSecret(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		_, second := s.twoLeaders()
@@ -302,7 +303,8 @@ func (l *warningCounter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// The former leader is cut off during "meanwhile". It must warn only if another replica went on without lost batches.
+// The former leader is cut off during "meanwhile". It must warn only if another replica has taken over with a state
+// that lacks committed batches.
 func TestAFormerLeaderWarnsOnceOfALossThatItMissed(t *testing.T) {
 	for name, test := range map[string]struct {
 		meanwhile func(s *scenario, rollBack func())
@@ -327,7 +329,7 @@ func TestAFormerLeaderWarnsOnceOfALossThatItMissed(t *testing.T) {
 				former := s.openReplica("former", quorum.Open, log.attach)
 				time.Sleep(3 * time.Second)
 				rollBack := s.saveNodes()
-				time.Sleep(20 * time.Second) // The snapshot falls behind by about 40 heartbeats.
+				time.Sleep(20 * time.Second) // The snapshot falls behind by about 50 heartbeats.
 				former.disconnect(all...)
 				test.meanwhile(s, rollBack)
 				time.Sleep(3 * time.Second)

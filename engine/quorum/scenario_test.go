@@ -54,8 +54,8 @@ type scriptedReplica struct {
 	stopped   bool
 }
 
-// startManualReplica starts a replica that campaigns only in elect, and writes no heartbeats. It also skips the second
-// for which a candidate waits for other replicas when no quorum of the nodes has kept its data.
+// startManualReplica starts a replica that campaigns only in elect, and writes no heartbeats. When no quorum of the
+// nodes has kept its data, this replica does not wait the usual second for other replicas.
 func (s *scenario) startManualReplica(name string) *scriptedReplica {
 	return s.openReplica(name, quorum.OpenByHand, func(cfg *quorum.Config) { cfg.Hasty = true })
 }
@@ -93,7 +93,7 @@ func (p *scriptedReplica) elect() {
 	synctest.Wait()
 }
 
-// electWithFirstVoter holds an election in which the node first votes before the others. A node that has lost data is
+// electWithFirstVoter holds an election in which the given node votes before the others. A node that has lost data is
 // reloaded, which gives it the leader's whole state, only if its vote arrives before the election is decided.
 func (p *scriptedReplica) electWithFirstVoter(first int) {
 	others := slices.DeleteFunc(slices.Clone(all), func(n int) bool { return n == first })

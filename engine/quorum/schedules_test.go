@@ -13,8 +13,8 @@ import (
 // Each test here is an order of events that would break a guarantee without one rule of the protocol, as make mutate
 // verifies. A scenario (scenario_test.go) has the nodes a, b and c, in virtual time.
 //
-//   - A manual replica campaigns only in elect, which takes the next term. seedOldValue commits x=old and a TTL of 30
-//     s.
+//   - A manual replica campaigns only in elect, which takes the next term.
+//   - seedOldValue commits x=old and a TTL of 30 s.
 //   - hold delays one kind of message until deliverHeld. "promise" asks for a vote, and "check" confirms the vote.
 //     "put" and "end" make up a reload, which replaces a node's whole state.
 //   - Forget empties a node, including its vote. A node "remembers" if it has lost nothing. An election without a
@@ -214,8 +214,8 @@ func TestAColdStartNeedsAllNodes(t *testing.T) {
 	})
 }
 
-// The loser's request for a vote is still queued when node b returns. The node would refuse that old term, which ends
-// the connection. In that way, two candidates could keep each other from winning for ever.
+// Node b is away during the loser's election. If the request for its vote stayed queued, b would later refuse that old
+// term, which ends the connection. In that way, two candidates could keep each other from winning for ever.
 func TestANodeThatWasAwayIsNotAskedForAnElectionThatIsOver(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()

@@ -21,8 +21,8 @@ import (
 // Redis whose failover loses the last writes. The replica that starts first leads.
 //
 //   - wipe restarts nodes empty. saveNodes returns a function that rolls them back to what they have now.
-//   - Writing ttl(d) stands for granting a lease of d. A state that is marked as incomplete loses its budgets'
-//     balances.
+//   - Writing ttl(d) stands for granting a lease of d.
+//   - A state that is marked as incomplete loses its budgets' balances.
 //   - expectPause(d) waits 6 s, checks that the only leader pauses grants for d, and returns that leader.
 //   - hold delays one kind of message: "promise" asks for a vote, "check" confirms the vote, and "end" completes the
 //     copy of the winner's state to a node.
@@ -312,7 +312,8 @@ func TestAReplicaThatLeftOverAMinuteAgoNeedNotVouch(t *testing.T) {
 	})
 }
 
-// The follower takes over and lists no followers. But the leader that it replaced may have led again.
+// The follower takes over and lists no followers. After the loss it must still pause, because the silent leader that it
+// replaced may have led again.
 func TestAPredecessorThatFellSilentMustVouch(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, failOver := s.startLeaderAndFollower()
@@ -520,7 +521,7 @@ func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 
 				loseData(s, fresh)
 				old.reconnect(all...)
-				s.term++
+				s.term++ // Unlike elect, Elect has not counted the repeated term.
 				old.elect()
 				time.Sleep(1100 * time.Millisecond)
 

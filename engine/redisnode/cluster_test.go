@@ -113,7 +113,7 @@ func TestAListedMemberOfAnotherClusterIsNotBelieved(t *testing.T) {
 	hosts.point("x", foreign.Addr)
 	awaitConnect(t, n) // All members agree now, as when the cluster was built anew.
 
-	// A new node reaches only the foreign member at first. Its connection must end once x contradicts.
+	// A new node reaches only the foreign member at first. Its connection must end once x answers.
 	n, hosts = nodeWithMembers("", "", foreign.Addr)
 	misled := awaitConnect(t, n)
 	hosts.point("x", ours[0].Addr)

@@ -97,7 +97,7 @@ func connectAndLoad(t testing.TB, n *redisnode.Node) (quorum.Conn, quorum.Promis
 }
 
 // Replicas report what they have seen to a node that lost data. A witness is a replica that has seen the node's vote in
-// some term, and rival is the last term in which it saw another leader. The Lua must merge reports as the Go does.
+// some term, and rival is the last term in which it saw another leader. Redis must merge reports as Memory does.
 func TestANodeKeepsTheWitnessesOfTheNewestVote(t *testing.T) {
 	for name, n := range map[string]quorum.Node{
 		"Redis":  nodeAt(t, redistest.Start(t).Addr),

@@ -16,9 +16,9 @@ import (
 
 // These tests are for the conditions of the Lua scripts that only Redis has. Package nodetest has the others.
 //
-// A "promise" is the node's vote. A node "remembers" if it has lost no data, and is "out" otherwise. Only then does it
-// keep the replicas' reports of what they have seen. A reload collects a new state with Put, and installs it with End.
-// connectAndLoad gets the vote and reloads an empty state. node.go explains the fields that begin with a dot.
+// A "promise" is the node's vote. A node "remembers" if it has lost no data, and is "out" otherwise. Only a node that
+// is out keeps the replicas' reports of what they have seen. A reload collects a new state with Put, and installs it
+// with End. connectAndLoad gets the vote and reloads an empty state. node.go explains the fields that begin with a dot.
 
 func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
 	for name, command := range map[string][]any{
@@ -103,8 +103,8 @@ func TestANodeKeepsWitnessesBesideAReportOfRelease07(t *testing.T) {
 // page omits a value. It returns whether the node remembers, the next cursor, and the page as keys and values.
 
 func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
-	// A hash of short entries is scanned at once, in the order of its keys' arrival. The page's 30 bytes are full at "a
-	// long key". After that, only the value of "late" has more than 4 bytes.
+	// A hash of short entries is scanned at once, in the order of its keys' arrival. The page's 30 bytes are full at
+	// "a long key". After that, only the value of "late" has more than 4 bytes.
 	state := []string{".promised", "p", "early", "12345678", "a long key", "1234", "late", "12345", ".fields", "5"}
 	const entries, bytes, smallValue = 100, 30, 4
 	for name, test := range map[string]struct {

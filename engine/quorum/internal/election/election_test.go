@@ -219,9 +219,9 @@ func TestNobodyStartsColdWhileANeededNodeIsUnheard(t *testing.T) {
 
 func TestEachReasonToCampaign(t *testing.T) {
 	const ms = time.Millisecond
-	// Each case starts from a follower whose leader has just written. self changes the follower, node changes all three
-	// nodes, and no want means Wait. With a Jitter of 0.5, the election timeout is 1750 ms. It is 2000 ms after a
-	// failed term, 200 ms for a closed port, and 4250 ms for a leader without followers.
+	// Each case starts from a follower whose leader has just written. The function self changes that follower, and node
+	// changes all three nodes. The default of want is Wait. With a Jitter of 0.5, the election timeout is 1750 ms. It
+	// is 2000 ms after a failed term, 200 ms for a closed port, and 4250 ms for a leader without followers.
 	for name, test := range map[string]struct {
 		self func(*Snapshot)
 		node func(*Node)

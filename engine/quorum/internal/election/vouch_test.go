@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// After a loss of data, the last leader skips the pause of grants if its peers vouch that no "rival", another replica,
-// has led (vouch.go). A peer vouches as a "witness", by a report to a node whose vote it has seen. From
-// election_test.go come the candidate's term, which is 10, and the batches older and newer, of the terms 5 and 6.
+// After a loss of data, the last leader skips the pause of grants if its peers vouch that no other replica (a "rival")
+// has led. A peer vouches as a "witness", by a report to a node whose vote it has seen. These tests share three values
+// with election_test.go: term is the candidate's term, 10, and older and newer are batches of the terms 5 and 6.
 
 // vouchedFor returns an election on three empty nodes that barely meets each condition for skipping the pause. The
 // peers p and q are witnesses on two nodes each, and the last rival led one term before the candidate began.
