@@ -340,14 +340,15 @@ func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 
-		// It is back just long enough to see that vote.
+		// The leader is back just long enough to see that vote, and cannot replace it with a vote for itself.
+		leader.allowReconnect(a)
 		leader.hold("promise", a)
-		leader.reconnect(a)
+		s.awaitReconnects()
 		leader.disconnect(a)
 
 		// The unlisted replica wins and commits, and is then lost together with the data.
 		unlisted.deliverHeld("check", a)
-		unlisted.write(quorum.Entry{"x", "lost"})
+		unlisted.mustCommit(quorum.Entry{"x", "lost"})
 		unlisted.crash()
 		s.wipe(a)
 		leader.reconnect(a)

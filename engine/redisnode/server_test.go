@@ -6,6 +6,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"io"
+	"maps"
 	"net"
 	"net/http/httptest"
 	"os"
@@ -187,24 +188,42 @@ func TestAMissingRightIsNamed(t *testing.T) {
 	allow(documentedRights)
 	conn, vote, last := connectAndLoad(t, n)
 	next := quorum.Last{Term: 1, Number: 2}
-	write := func() error {
-		return conn.Write(t.Context(), vote, last, next, []quorum.Entry{{Key: "a", Value: "1"}, {Key: "b", Value: ""}})
-	}
-	if err := write(); err != nil {
+	batch := []quorum.Entry{{Key: "a", Value: "1"}, {Key: "b", Value: ""}}
+	if err := conn.Write(t.Context(), vote, last, next, batch); err != nil {
 		t.Errorf("with all rights: %v", err)
 	}
 	if _, _, _, err := conn.Read(t.Context(), vote, "", false /* check only */); err != nil {
 		t.Errorf("with all rights: %v", err)
 	}
 
-	// A right is taken away later. The write then changes nothing, since the key b that it deletes does not exist.
-	allow(slices.DeleteFunc(slices.Clone(documentedRights), func(right string) bool { return right == "+hset" }))
+	// A right is taken away later. Redis does not roll a script back, and a write deletes keys before it sets any. So
+	// a refused write must either change nothing, or leave a node that counts as having lost data.
 	last, next = next, quorum.Last{Term: 1, Number: 3}
-	if err := write(); !errors.Is(err, quorum.ErrInvalidNode) {
-		t.Errorf("without +hset: %v, want ErrInvalidNode", err)
-	}
-	if record := mustRecord(t, conn); record.Last != last || !record.Remembers {
-		t.Errorf("after the refused write, got %+v, want a node that remembers the batch %v", record, last)
+	client := adminClient(t, server)
+	for _, step := range []struct {
+		without, deletes string
+		wantIntact       bool
+	}{
+		{without: "+hdel", deletes: "a", wantIntact: true},
+		{without: "+hset", deletes: "missing", wantIntact: true},
+		{without: "+hset", deletes: "a", wantIntact: false},
+	} {
+		allow(slices.DeleteFunc(slices.Clone(documentedRights), func(r string) bool { return r == step.without }))
+		before, err := client.HGetAll(t.Context(), "permitd:state").Result()
+		testenv.NoError(t, err)
+
+		err = conn.Write(t.Context(), vote, last, next, []quorum.Entry{{Key: "c", Value: "1"}, {Key: step.deletes}})
+
+		if !errors.Is(err, quorum.ErrInvalidNode) {
+			t.Errorf("%+v: got %v, want ErrInvalidNode", step, err)
+		}
+		if record := mustRecord(t, conn); record.Last != last || record.Remembers != step.wantIntact {
+			t.Errorf("%+v: got %+v, want the batch %v and Remembers=%t", step, record, last, step.wantIntact)
+		}
+		after := client.HGetAll(t.Context(), "permitd:state").Val()
+		if step.wantIntact && !maps.Equal(after, before) {
+			t.Errorf("%+v: got the state %v, want still %v", step, after, before)
+		}
 	}
 }
 
