@@ -98,7 +98,7 @@ func definitionFootprint(d *Definition) int {
 // footprint estimates the bytes of a semaphore. If the semaphore only refers to its template's definition, the
 // definition does not count, but the semaphore's own token buckets and slots do.
 func (s *State) footprint(sem *semaphore) int {
-	if l := sem.def.LimitsOrNone(); s.storesReference(sem) {
+	if l := sem.def.LimitsOrNone(); s.storesTemplateReference(sem) {
 		return 2*len(sem.name) + semaphoreBytes + 2*entryBytes*(len(l.Budgets)+len(l.Slots)+len(l.DisabledSlots))
 	}
 	return 2*len(sem.name) + definitionFootprint(&sem.def)
@@ -144,14 +144,15 @@ func (s *State) RefuseNew(err *Error) {
 	s.refusal = err
 }
 
-// isResentWaiter reports whether a replica sends the request again, after a leader had admitted and queued it.
+// isResentWaiter reports whether a replica sends the request again, after a leader had admitted and queued it. The
+// replica marks such a request by setting Told to Never.
 func (a *Acquire) isResentWaiter() bool { return a.Told == Never }
 
 // admit returns an error unless there is room for a new request of size bytes.
 func (s *State) admit(a *Acquire, size int) *Error {
 	user := a.Holder.Principal
 	q := &s.memory
-	if s.refusal != nil && a.Arrival == 0 {
+	if s.refusal != nil && a.Arrival == 0 { // RefuseNew is in force, and the request has not waited before.
 		used := max(q.Used()-s.tombstoneMemory.Used(), s.refusalSize)
 		usedByUser := q.UsedBy(user) - s.tombstoneMemory.UsedBy(user)
 		if !overload.FitsReserve(overload.WithReserve(s.refusalSize), used+size, usedByUser) {
@@ -163,9 +164,9 @@ func (s *State) admit(a *Acquire, size int) *Error {
 		return nil
 	}
 	// Evict idle semaphores until the request fits, but not so many that the leader stalls.
-	for range sliceMax {
+	for range itemsPerSlice {
 		fits := q.Limit == 0 || q.Used()+size <= q.Limit
-		if fits || !s.evict(nil) {
+		if fits || !s.evict(nil /* spared */) {
 			break
 		}
 	}

@@ -12,7 +12,7 @@ type alarm struct {
 	fire     func()
 }
 
-func earlier(a, b *alarm) bool { return a.at < b.at || (a.at == b.at && a.sequence < b.sequence) }
+func firesBefore(a, b *alarm) bool { return a.at < b.at || (a.at == b.at && a.sequence < b.sequence) }
 
 // setAlarm sets an alarm, unless it is set to an earlier time.
 func (s *State) setAlarm(a *alarm, at time.Duration) {

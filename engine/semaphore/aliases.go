@@ -38,7 +38,7 @@ type (
 	// SlotStatus is a slot as it is now.
 	SlotStatus = slots.SlotStatus
 
-	// Observation is what a semaphore or template that only observes has seen.
+	// Observation counts the requests over the limits of a semaphore or template with ObserveOnly.
 	Observation = observation.Observation
 	// NameCount says how often a share or a name was over a limit.
 	NameCount = observation.NameCount

@@ -17,8 +17,8 @@ import (
 // markLeaseDirty (see the table in serve.go). A forgotten call leaves a waiter asleep, or a record stale. The audit
 // finds that: it calls all these methods for all semaphores and leases, which must change nothing.
 
-// fillerPrefix begins the names of semaphores that only prolong a sweep, which applies a changed template to sliceMax
-// semaphores at a time. No request uses them, so the audit skips them.
+// fillerPrefix begins the names of semaphores that only prolong a sweep, which applies a changed template to
+// itemsPerSlice semaphores at a time. No request uses them, so the audit skips them.
 const fillerPrefix = "filler"
 
 // takeAudited is Take for tests. It applies the changes to records, audits the state, and returns the events.
@@ -137,14 +137,14 @@ func followsOldTemplate(s *State, sem *semaphore) bool {
 // semaphores has become slower since. The request moves there when sem is next served. See RATIONALE.md.
 func hasSlowerRefillElsewhere(s *State, sem *semaphore) bool {
 	r := sem.firstCandidate()
-	if r == nil || len(r.semaphores) == 1 || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
+	if r == nil || len(r.semaphores) == 1 || slices.ContainsFunc(r.semaphores, (*semaphore).pausedOrDisabled) {
 		return false
 	}
-	ready, _ := sem.readyAt(r)
+	ready, _ := sem.budgetsReadyAt(r)
 	blocker := s.findBlocker(r)
 	blockedElsewhere := blocker >= 0 && r.semaphores[blocker] != sem
 	needsNoAlarm := ready <= s.now || ready == Never
-	return blockedElsewhere && s.shortage(sem, r) != "" && (needsNoAlarm || scheduleOf(sem).alarm <= ready)
+	return blockedElsewhere && s.shortageCause(sem, r) != "" && (needsNoAlarm || scheduleOf(sem).alarm <= ready)
 }
 
 // isNoLongerShort is the third case: refills have ended the shortage of a budget, which changes the order of the

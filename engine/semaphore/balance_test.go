@@ -13,7 +13,8 @@ import (
 
 // A balance is what is left of the budgets of a share (tenant) or of one name of a template. It must last while its
 // owner is idle and unloaded ("shelved") from memory, or the owner would get its budget twice. A sweep applies edits to
-// the balances in steps. 2*sliceMax owners need more than one step, and owner 99 comes last, as names sort as text.
+// the balances in steps. 2*itemsPerSlice owners need more than one step, and owner 99 comes last, as names sort as
+// text.
 //
 // A workload (workload_test.go) runs clients against a State in virtual time. A client is a tenant, which by default
 // asks for one permit of the semaphore api. rate(amount, per, burst) defines the budget "tokens". w.do runs calls on a
@@ -92,7 +93,7 @@ func forEachOwnerKind(t *testing.T, test func(w *workload, define func(map[strin
 func TestIdleBalancesLastUntilTheyAreFull(t *testing.T) {
 	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(rate(100, 100*time.Hour, 0))
-		for i := range 2 * sliceMax {
+		for i := range 2 * itemsPerSlice {
 			w.spend(owner(i))
 		}
 		e := w.acquireNow(Acquire{Wants: []Want{{Semaphore: "lock", Permits: 1}}, Limit: 1})
@@ -104,7 +105,7 @@ func TestIdleBalancesLastUntilTheyAreFull(t *testing.T) {
 		}
 		w.run(2 * time.Hour)
 		w.failover()
-		for i := range 2 * sliceMax {
+		for i := range 2 * itemsPerSlice {
 			w.checkBalance(owner(i), 100-60+2) // One token refills each hour.
 		}
 		w.run(101 * time.Hour)
@@ -117,7 +118,7 @@ func TestIdleBalancesLastUntilTheyAreFull(t *testing.T) {
 func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(rate(100, 100*time.Hour, 0))
-		for i := range 2 * sliceMax {
+		for i := range 2 * itemsPerSlice {
 			w.spend(owner(i))
 		}
 		w.run(2 * time.Hour)
@@ -196,7 +197,7 @@ func TestIdleQuotasAreFullInTheNextWindow(t *testing.T) {
 func TestAChangedQuotaKeepsWhatWasSpentIfTheLeaderChangesInItsSweep(t *testing.T) {
 	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(map[string]Budget{"tokens": {Amount: 100, Window: "day"}})
-		for i := range 2 * sliceMax {
+		for i := range 2 * itemsPerSlice {
 			w.spend(owner(i))
 		}
 		define(map[string]Budget{"tokens": {Amount: 1000, Window: "day"}})
@@ -284,7 +285,7 @@ func TestAListingLeavesOutTheIdleNamesOfADeletedTemplate(t *testing.T) {
 	w := newWorkload(t)
 	w.state = New(100_000)
 	w.define("*", Definition{Limits: &Limits{Budgets: monthly}})
-	const names = idleMany + 4*sliceMax
+	const names = idleMany + 4*itemsPerSlice
 	for i := range names {
 		w.spend(client{semaphores: []string{fmt.Sprint(i)}, cost: 60})
 	}

@@ -83,11 +83,11 @@ func (s *State) shareBalance(sem *semaphore, share string) *budget.Balance {
 func (s *State) charge(b *budget.Balance, r *request, p *Permits) {
 	user := r.lease.Holder.Principal
 	if !r.storesOnlyBalances() {
-		p.Cost = b.Charge(user, r.waiter.cost, s.late, p.Cost)
+		p.Cost = b.Charge(user, r.waiter.cost, s.alarmLateness, p.Cost)
 		return
 	}
 	var batch int64
-	p.Cost, batch = b.ChargePrepaid(user, r.waiter.cost, s.late, p.Cost, s.Batch()+1)
+	p.Cost, batch = b.ChargePrepaid(user, r.waiter.cost, s.alarmLateness, p.Cost, s.Batch()+1)
 	r.waiter.paidInBatch = max(r.waiter.paidInBatch, batch)
 }
 
@@ -127,9 +127,9 @@ func (s *State) firstShareBalance(name string) *budget.Balance {
 	return nil
 }
 
-// nextOwner returns the first semaphore name that begins with prefix, sorts behind after, and has a balance in the
-// ledger, its own or a share's. It returns "" if there is none.
-func (s *State) nextOwner(prefix, after string) string {
+// nextInLedger returns the first semaphore name that begins with prefix, sorts behind after, and has a balance in
+// the ledger, its own or a share's. It returns "" if there is none.
+func (s *State) nextInLedger(prefix, after string) string {
 	// The newline sorts behind the keys of the name's shares, and before each longer name.
 	for key := range s.ledger.Range(prefix, after+"\n") {
 		name, _, _ := strings.Cut(key, shareSeparator)
@@ -197,7 +197,7 @@ func (s *State) UnknownZones() map[string]string {
 	return owners
 }
 
-// rewindCalendar brings windows that lie in the future back to the present.
+// rewindCalendar brings the windows of quotas back to the present, if a wrong clock has moved them into the future.
 func (s *State) rewindCalendar() {
 	if s.ledger.Ahead(s.now) > 0 {
 		s.ledger.Rewind(s.ownBalances)

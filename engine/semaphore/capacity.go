@@ -8,29 +8,31 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// This file decides whether a request fits into a semaphore, now (shortage) or ever (unservable, unaffordable). Say the
-// limit is 10, 5 permits are in use, 1 is cooling (released, but blocked until MinHold is over) and 2 are reserved for
-// an older request (reservation.go). Then 4 are available, and a younger request has room for 2. One that wants 3 waits
-// with CauseReserved, one that wants 5 with CausePermits, and one that wants 11 is refused.
+// This file decides whether a request fits into a semaphore, now (shortageCause) or ever (checkServable,
+// checkAffordable). Say the limit is 10, 5 permits are in use, 1 is cooling (released, but blocked until MinHold is
+// over) and 2 are reserved for an older request (reservation.go). Then 4 are available, and a younger request has room
+// for 2. One that wants 3 waits with CauseReserved, one that wants 5 with CausePermits, and one that wants 11 is
+// refused.
 
-// shortage returns why r does not fit into a semaphore now, as an Obstacle.Cause; "" if it does. Whose turn it is does
-// not matter here.
-func (s *State) shortage(sem *semaphore, r *request) string {
+// shortageCause returns why r does not fit into a semaphore now, as an Obstacle.Cause; "" if it does. Whose turn it is
+// does not matter here.
+func (s *State) shortageCause(sem *semaphore, r *request) string {
 	p := r.permits(sem)
-	ready, _ := sem.readyAt(r)
-	shareReady, _ := s.shareReadyAt(sem, r)
+	ready, _ := sem.budgetsReadyAt(r)
+	shareReady, _ := s.shareBudgetsReadyAt(sem, r)
 	switch {
-	case sem.closed():
+	case sem.pausedOrDisabled():
 		return CausePaused
 	case s.now < s.restUntil || s.awaitsFormerWaiters(sem, r):
-		return CauseRecovering
-	case sem.capped(r):
+		return CauseRecovering // Grants pause after a loss of data, and briefly after a failover.
+	case sem.exceedsShareCap(r):
 		return CauseShare
 	case s.now < sem.budgets.BackoffUntil():
 		return CauseBackoff
 	case s.now < max(ready, shareReady):
 		return CauseBudget
-	case sem.observes(r) && sem.inUse < observedMax: // With ObserveOnly, r needs no free permit (observe.go).
+	case sem.observeOnlyFor(r) && sem.inUse < observeOnlyInUseMax:
+		// The limit is not enforced, so r needs no free permit (observe.go).
 	case sem.available() < p.Weight:
 		return CausePermits
 	case sem.room(r) < p.Weight:
@@ -39,19 +41,20 @@ func (s *State) shortage(sem *semaphore, r *request) string {
 	return ""
 }
 
-// closed reports whether nothing is granted until an operator acts.
-func (sem *semaphore) closed() bool { return sem.def.Paused || sem.def.EnabledSlots() == 0 }
+// pausedOrDisabled reports whether nothing is granted until an operator acts.
+func (sem *semaphore) pausedOrDisabled() bool { return sem.def.Paused || sem.def.EnabledSlots() == 0 }
 
-// capped reports whether r would take its share (tenant) beyond the cap, the most permits that the share may hold.
-func (sem *semaphore) capped(r *request) bool {
-	return sem.roomUnderCap(r) < r.permits(sem).Weight && !sem.observes(r)
+// exceedsShareCap reports whether r would take its share (tenant) beyond the cap, the most permits that the share may
+// hold.
+func (sem *semaphore) exceedsShareCap(r *request) bool {
+	return sem.roomUnderCap(r) < r.permits(sem).Weight && !sem.observeOnlyFor(r)
 }
 
 // roomUnderCap returns how many permits the cap of its share leaves for r.
 func (sem *semaphore) roomUnderCap(r *request) int {
 	share := r.permits(sem).Share
 	room := sem.shareRoom(share)
-	if older := sem.reservedFor(resource{kind: ofSharePermits, share: share}, r); older != nil {
+	if older := sem.priorReserver(resource{kind: resourceSharePermits, share: share}, r); older != nil {
 		room -= older.permits(sem).Weight
 	}
 	return room
@@ -59,31 +62,33 @@ func (sem *semaphore) roomUnderCap(r *request) int {
 
 // available returns how many permits can be granted: those that are not held, cooling or disabled.
 func (sem *semaphore) available() int {
+	// Parked counts the disabled slots that are neither held nor cooling, so no slot is subtracted twice.
 	return max(0, sem.def.Limit-sem.inUse-sem.cooling-sem.pool.Parked())
 }
 
 // room returns how many of the available permits r may take.
 func (sem *semaphore) room(r *request) int {
 	room := sem.available()
-	if older := sem.reservedFor(resource{kind: ofPermits}, r); older != nil {
+	if older := sem.priorReserver(resource{kind: resourcePermits}, r); older != nil {
 		room -= older.permits(sem).Weight
 	}
 	return min(room, sem.roomUnderCap(r))
 }
 
-// readyAt returns when budgets and backoff allow r, and the bucket that takes longest, if any.
-func (sem *semaphore) readyAt(r *request) (time.Duration, budget.Bucket) {
-	return sem.payableAt(r, &sem.budgets, resource{kind: ofBudget})
+// budgetsReadyAt returns when the budgets of sem can pay for r and any backoff (a pause that a holder asked for) is
+// over. It also returns the token bucket that takes longest, if any.
+func (sem *semaphore) budgetsReadyAt(r *request) (time.Duration, budget.Bucket) {
+	return sem.payableAt(r, &sem.budgets, resource{kind: resourceBudget})
 }
 
-// shareReadyAt is readyAt for the budgets of r's share.
-func (s *State) shareReadyAt(sem *semaphore, r *request) (time.Duration, budget.Bucket) {
+// shareBudgetsReadyAt is budgetsReadyAt for the budgets of r's share.
+func (s *State) shareBudgetsReadyAt(sem *semaphore, r *request) (time.Duration, budget.Bucket) {
 	share := r.permits(sem).Share
-	return sem.payableAt(r, s.shareBalance(sem, share), resource{kind: ofShareBudget, share: share})
+	return sem.payableAt(r, s.shareBalance(sem, share), resource{kind: resourceShareBudget, share: share})
 }
 
-// Refuses returns the error with which a semaphore refuses a request of this weight however much is free, or nil. It
-// looks at no other semaphore of the request.
+// Refuses returns an error if s would refuse the request a even with all permits free and all budgets full. weight is
+// the number of permits that a takes. Refuses looks at no other semaphore of the request.
 func Refuses(s *Semaphore, a *Acquire, weight int) *Error {
 	sem := &semaphore{name: s.Name, def: s.Definition}
 	p := Permits{Weight: weight, Share: shareName(&sem.def, &a.Holder, a.Attributes)}
@@ -91,11 +96,15 @@ func Refuses(s *Semaphore, a *Acquire, weight int) *Error {
 		p.Weight = 1
 	}
 	const wantsSeveral = false
-	return cmp.Or(sem.unservable(&p, wantsSeveral), sem.unweighable(a), sem.unaffordable(p.Share, a.Cost, a.AllFree))
+	return cmp.Or(
+		sem.checkServable(&p, wantsSeveral),
+		sem.checkAllFree(a),
+		sem.checkAffordable(p.Share, a.Cost, a.AllFree),
+	)
 }
 
-// unweighable refuses a request for all free permits if a policy would have to weigh it.
-func (sem *semaphore) unweighable(a *Acquire) *Error {
+// checkAllFree refuses a request for all free permits if a policy would have to weigh it.
+func (sem *semaphore) checkAllFree(a *Acquire) *Error {
 	if a.AllFree && sem.def.Policy.Name != "" {
 		return invalid("permits",
 			"%s has a policy, which decides how much a number of permits weighs: say how many, not all_free", sem.name)
@@ -103,9 +112,9 @@ func (sem *semaphore) unweighable(a *Acquire) *Error {
 	return nil
 }
 
-// unservable returns why a request for the permits p can never be served, or nil if it can. wantsSeveral says that the
-// request also names other semaphores.
-func (sem *semaphore) unservable(p *Permits, wantsSeveral bool) *Error {
+// checkServable returns why a request for the permits p can never be served, or nil if it can. wantsSeveral says that
+// the request also names other semaphores.
+func (sem *semaphore) checkServable(p *Permits, wantsSeveral bool) *Error {
 	d := &sem.def
 	tooHeavy := func(limit int, why string) *Error {
 		return &Error{
@@ -118,7 +127,7 @@ func (sem *semaphore) unservable(p *Permits, wantsSeveral bool) *Error {
 		}
 	}
 	switch shareCap := d.CapOf(p.Share); {
-	case sem.orphaned && sem.closed(): // Its template was deleted, so nobody is going to open it.
+	case sem.orphaned && sem.pausedOrDisabled(): // Its template was deleted, so nobody is going to resume it.
 		return unknownSemaphore(sem.name)
 	case d.ShareBy != "" && wantsSeveral: // The request's turn would differ from queue to queue.
 		return invalid("permits", "%s has share_by: ask for it in a request of its own", sem.name)
@@ -143,22 +152,26 @@ func (sem *semaphore) unservable(p *Permits, wantsSeveral bool) *Error {
 	return nil
 }
 
-// unaffordable returns an error if cost exceeds what a budget of the semaphore or of the share holds when it is full.
-// The error names the smallest such budget. allFree is Acquire.AllFree, for which even observed limits are enforced.
-func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree bool) (err *Error) {
+// checkAffordable returns an error if cost exceeds what a budget of the semaphore or of the share holds when it is
+// full. The error names the smallest such budget. A semaphore with ObserveOnly accepts any cost, unless the request
+// asks for all free permits (allFree).
+func (sem *semaphore) checkAffordable(share string, cost map[string]int64, allFree bool) (err *Error) {
 	if sem.def.ObserveOnly && !allFree {
 		return nil
 	}
 	var smallest int64
 	for i, budgets := range []map[string]Budget{sem.def.LimitsOrNone().Budgets, sem.def.BudgetsOf(share)} {
 		for name, b := range budgets {
+			// A budget is charged the cost that b.Counts names, or by default the cost with its own name.
 			n := cost[cmp.Or(b.Counts, name)]
 			burst := b.Capacity()
 			if n <= burst {
 				continue
 			}
+			// Keep the error so far if its budget is smaller than b. Of two equal budgets, the first by name is
+			// reported, so that the error does not depend on the order of the map.
 			if err != nil && cmp.Or(cmp.Compare(burst, smallest), cmp.Compare(name, err.Budget)) >= 0 {
-				continue // The error has a smaller budget already. The name breaks ties, since a map has no order.
+				continue
 			}
 			owner := sem.name
 			setting := "burst"
@@ -187,7 +200,7 @@ func (sem *semaphore) unaffordable(share string, cost map[string]int64, allFree 
 type demand struct {
 	weight int
 	cost   map[string]int64
-	// unknown says that callers have named more budgets than cost keeps.
+	// unknown says that cost has reached CostsMax names, and so may lack the costs of some waiters.
 	unknown bool
 }
 
@@ -220,5 +233,5 @@ func (sem *semaphore) meetsDemand() bool {
 		}
 	}
 	fitsShareMax := sem.def.ShareMax == 0 || d.weight <= sem.def.ShareMax
-	return !d.unknown && fitsShareMax && sem.unservable(&Permits{Weight: d.weight}, false /* wantsSeveral */) == nil
+	return !d.unknown && fitsShareMax && sem.checkServable(&Permits{Weight: d.weight}, false /* wantsSeveral */) == nil
 }

@@ -11,14 +11,14 @@ import (
 // position.go sends nothing.
 //
 // Nearly any change can alter a cause, and so can time alone. So all queues are polled every two seconds, and a waiter
-// gets a message only if its cause differs from the one that it heard last. A check goes in slices of sliceMax waiters,
-// with a pause after each, so that grants go on in between.
+// gets a message only if its cause differs from the one that it heard last. A check goes in slices of itemsPerSlice
+// waiters, with a pause after each, so that grants go on in between.
 
 const (
 	// causeCheckInterval is the time from the end of one check to the start of the next.
 	causeCheckInterval = 2 * time.Second
-	// causeSlicePause bounds the work to 25,000 waiters a second. It is longer than slicePause, because the checks go
-	// on for as long as anybody waits.
+	// causeSlicePause bounds the work to 25,000 waiters a second. It is longer than the pause of other background work
+	// (slicePause), because the checks go on for as long as anybody waits.
 	causeSlicePause = 10 * time.Millisecond
 )
 
@@ -27,7 +27,7 @@ type cause struct{ name, semaphore, budget string }
 
 func causeOf(o Obstacle) cause { return cause{name: o.Cause, semaphore: o.Semaphore, budget: o.Budget} }
 
-// causeCheck is the recurring pass over all queues. It takes sliceMax waiters at a time.
+// causeCheck is the recurring pass over all queues. It takes itemsPerSlice waiters at a time.
 type causeCheck struct {
 	// queued has the semaphores that have waiters, by name.
 	queued btree.Map[string, *semaphore]
@@ -62,7 +62,7 @@ func (s *State) checkDueCauses() {
 	firstSemaphore, firstWaiter := check.nextSemaphore, check.nextWaiter
 	check.nextSemaphore, check.nextWaiter = "", entry{}
 	check.at = s.now + causeCheckInterval
-	left := sliceMax
+	left := itemsPerSlice
 	// take counts one more waiter for this slice. If the slice is full, it saves e as the start of the next slice.
 	take := func(sem *semaphore, e entry) bool {
 		if left == 0 {
@@ -76,9 +76,9 @@ func (s *State) checkDueCauses() {
 	check.queued.Ascend(firstSemaphore, func(name string, sem *semaphore) bool {
 		if sem.queue.present.Len() == 0 {
 			// No caller is listening here. The queue counts as one waiter, since there may be any number like it.
-			return take(sem, front)
+			return take(sem, queueStart)
 		}
-		from := front
+		from := queueStart
 		if name == firstSemaphore {
 			from = firstWaiter
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // A waiter is told why it waits, such as for permits or for a budget. The state looks for changed causes every 2 s, in
-// slices of sliceMax waiters (cause.go). w.do runs calls in the script language of script_test.go.
+// slices of itemsPerSlice waiters (cause.go). w.do runs calls in the script language of script_test.go.
 
 // causesHeard lets time pass, and returns the causes that each waiter is told meanwhile.
 func (w *scriptRunner) causesHeard(t *testing.T, d time.Duration) map[string][]string {
@@ -89,7 +89,7 @@ func TestAWaiterHearsOnceThatTheCauseOfItsWaitHasChanged(t *testing.T) {
 
 func TestAllWaitersOfALongQueueHearOfAPause(t *testing.T) {
 	t.Parallel()
-	const waiters = 2*sliceMax + 1
+	const waiters = 2*itemsPerSlice + 1
 	room := newWaitingRoom(t, "put db limit=1") // It lists the waiters in room.visitors (position_test.go).
 	for range 1 + waiters {
 		room.join("" /* tenant */, 0 /* priority */, "db")
@@ -107,7 +107,7 @@ func TestAllWaitersOfALongQueueHearOfAPause(t *testing.T) {
 
 func TestManyShortQueuesAreCheckedInSlices(t *testing.T) {
 	t.Parallel()
-	const queues = 2*sliceMax + 1
+	const queues = 2*itemsPerSlice + 1
 	for name, gap := range map[string]time.Duration{"they began together": 0, "they began one by one": time.Microsecond} {
 		t.Run(name, func(t *testing.T) {
 			s := New(queues)
@@ -130,7 +130,7 @@ func TestManyShortQueuesAreCheckedInSlices(t *testing.T) {
 				}
 			}
 
-			if want := []int{sliceMax, sliceMax, 1}; !slices.Equal(toldPerWakeUp, want) {
+			if want := []int{itemsPerSlice, itemsPerSlice, 1}; !slices.Equal(toldPerWakeUp, want) {
 				t.Errorf("waiters told at each wake-up: got %v, want %v", toldPerWakeUp, want)
 			}
 		})

@@ -30,14 +30,14 @@ func (s *State) Put(
 	}
 	d = d.WithDefaults()
 	sem, added := s.findOrPreview(name) // added is false for an unused name of a template.
-	if err := s.storable(&d); err != nil {
+	if err := s.checkStorable(&d); err != nil {
 		return Semaphore{}, false, err
 	}
 	if sem == nil {
 		if err := c.check("semaphore", name, 0); err != nil {
 			return Semaphore{}, false, err
 		}
-		d.Pause = s.pauseOf(&d, &Definition{}, at, by)
+		d.Pause = s.pauseDetails(&d, &Definition{}, at, by)
 		sem = s.newSemaphore(name, d)
 		if err := s.memory.CheckMemory(by, s.footprint(sem)); err != nil {
 			return Semaphore{}, false, err
@@ -47,19 +47,19 @@ func (s *State) Put(
 		sem.changedBy = by
 		sem.creator = by
 		s.add(sem)
-		return s.inspect(sem), true, nil
+		return s.describeInDetail(sem), true, nil
 	}
 
 	sem.usedAt = s.now
-	d.Pause = s.pauseOf(&d, &sem.def, at, by)
+	d.Pause = s.pauseDetails(&d, &sem.def, at, by)
 	same := sem.declared && definition.Equal(sem.def, &d)
 	if same && sem.changedBy == by {
 		// This may be a retry of the Put that made the present revision, which must not fail its condition. A retry is
 		// recognized by that revision. But a semaphore of a template can have any revision when it is declared, so
 		// there the revision is not checked.
 		declaredOverTemplate := c.IfAbsent && s.templates.match(name) != nil
-		if declaredOverTemplate || c.ledTo(sem.rev, s.firstRev(name)) {
-			return s.inspect(sem), c.IfAbsent, nil
+		if declaredOverTemplate || c.wouldProduceRev(sem.rev, s.firstRev(name)) {
+			return s.describeInDetail(sem), c.IfAbsent, nil
 		}
 	}
 	created = sem.template != ""
@@ -68,7 +68,7 @@ func (s *State) Put(
 		return Semaphore{}, false, err
 	}
 	if same {
-		return s.inspect(sem), false, nil
+		return s.describeInDetail(sem), false, nil
 	}
 	if !added {
 		if err := s.memory.CheckMemory(by, 2*len(name)+definitionFootprint(&d)); err != nil {
@@ -87,18 +87,18 @@ func (s *State) Put(
 		sem.ownPause = nil
 		s.indexException(sem)
 		sem.created.Release()
-		s.referTo(sem, nil)
+		s.setSharedDefinition(sem, nil)
 	}
 	sem.rev++
 	sem.changedAt, sem.changedBy = at, by
 	s.redefine(sem, d)
 	s.Expire(now)
-	return s.inspect(sem), created, nil
+	return s.describeInDetail(sem), created, nil
 }
 
-// storable returns ErrUpgradeRequired if d needs a newer storage format than the cluster has. An older server that
+// checkStorable returns ErrUpgradeRequired if d needs a newer storage format than the cluster has. An older server that
 // became the leader would drop a part of d, or fail to run it.
-func (s *State) storable(d *Definition) error {
+func (s *State) checkStorable(d *Definition) error {
 	return s.needsFormat(definition.FormatOf(d))
 }
 
@@ -123,7 +123,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	sem.def = d
 	sem.ownCosts = nil
 	sem.editedInBatch = s.Batch() + 1
-	sem.observed = s.counterFor(sem.observed, d.ObserveOnly && sem.template == "")
+	sem.observed = s.observationCounter(sem.observed, d.ObserveOnly && sem.template == "")
 	sem.memory.Resize(s.footprint(sem))
 	sem.pool.Define(d.LimitsOrNone().Slots, d.LimitsOrNone().DisabledSlots)
 	s.defineBudgets(sem)
@@ -132,7 +132,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	} else if d.ShareMax != old.ShareMax ||
 		!maps.Equal(d.LimitsOrNone().ShareOverrides, old.LimitsOrNone().ShareOverrides) {
 		for _, r := range sem.holders.Values() { // Only a share that has permits can be at its cap.
-			s.countShare(sem, r, 0) // This adds no permits, but checks the share against its new cap.
+			s.addSharePermits(sem, r, 0) // This adds no permits, but checks the share against its new cap.
 		}
 	}
 	for i, e := range slices.Concat(present, away) {
@@ -171,7 +171,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 // order of the shares, and the balances of the shares.
 func (s *State) reviseBudgets(sem *semaphore, old *Limits) {
 	l := sem.def.LimitsOrNone()
-	if sem.closed() || !maps.Equal(l.Budgets, old.Budgets) {
+	if sem.pausedOrDisabled() || !maps.Equal(l.Budgets, old.Budgets) {
 		s.reviseReservations(sem)
 	}
 	if sem.shares != nil {
@@ -186,8 +186,8 @@ func (s *State) reviseBudgets(sem *semaphore, old *Limits) {
 // rejectHopeless rejects r if sem can never serve it, and reports whether it has rejected r.
 func (s *State) rejectHopeless(sem *semaphore, r *request) bool {
 	err := cmp.Or(
-		sem.unservable(r.permits(sem), len(r.semaphores) > 1),
-		sem.unaffordable(r.permits(sem).Share, r.waiter.cost, false /* allFree */),
+		sem.checkServable(r.permits(sem), len(r.semaphores) > 1),
+		sem.checkAffordable(r.permits(sem).Share, r.waiter.cost, false /* allFree */),
 	)
 	if err != nil {
 		s.reject(r, err)
@@ -217,7 +217,7 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 		s.applyTemplates(sem)
 		return nil
 	}
-	if sem.ends.Len() > 0 && !breaking {
+	if sem.leasesByEnd.Len() > 0 && !breaking {
 		return &Error{
 			Kind:      ErrInUse.Kind,
 			Semaphore: name,
@@ -227,10 +227,10 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 	for _, e := range sem.queue.list(sem.queue.len()) {
 		s.reject(e.r, unknownSemaphore(name))
 	}
-	for _, e := range sem.ends.Items() {
+	for _, e := range sem.leasesByEnd.Items() {
 		s.endLease(e.r, EndDeleted)
 	}
-	for _, e := range sem.cool.Items() {
+	for _, e := range sem.coolingLeases.Items() {
 		s.endCooldown(e.r, sem)
 	}
 	s.dropShareBalances(sem)

@@ -27,8 +27,8 @@ const (
 	// endRemoved means that the request was revoked before its grant. It occurs only in records, from format 5.
 	endRemoved = "removed"
 
-	// endConsumedOverLimit is endConsumed for a request over an observed limit. It occurs only in records, from format
-	// 6.
+	// endConsumedOverLimit is endConsumed for a request over a limit that ObserveOnly does not enforce. It occurs only
+	// in records, from format 6.
 	endConsumedOverLimit = "consumed over the limit"
 )
 
@@ -83,7 +83,7 @@ func (s *State) trimEnded(r *request) {
 // forget drops an ended lease. Before EndedKept is over it leaves a tombstone, if the storage format has them.
 func (s *State) forget(r *request) {
 	keylessConsume := r.wasConsumed() && r.key.name == ""
-	if s.format >= storage.FormatTombstones && s.storesEnd(r) && s.now < r.endedAt+EndedKept && !keylessConsume {
+	if s.format >= storage.FormatTombstones && s.canStoreEndCause(r) && s.now < r.endedAt+EndedKept && !keylessConsume {
 		s.addTombstone(r)
 	}
 	r.state = stateForgotten

@@ -60,7 +60,7 @@ type waitModel struct {
 // estimate returns how long it may take until holders have released enough permits for r. ahead is the number of
 // waiters before r, and counts only r's own share if the semaphore has shares.
 func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
-	if sem.holdTimes.count < holdSamplesMin || sem.closed() {
+	if sem.holdTimes.count < holdSamplesMin || sem.pausedOrDisabled() {
 		return Estimate{}
 	}
 	p := r.permits(sem)
@@ -73,14 +73,14 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 	if sem.shares == nil {
 		return m.estimate(s.now, need, weight)
 	}
-	if r.promoted() && !sem.capped(r) {
+	if r.promoted() && !sem.exceedsShareCap(r) {
 		// An operator has put r first. It takes no turns with other shares, and only later promotions are ahead.
 		need = float64(countBefore(sem.queue.present, r.waiter.entry))*weight + float64(p.Weight)
 		return m.estimate(s.now, need, weight)
 	}
 	sh := sem.shares.of(p.Share)
 	fair := sem.shares.fairPermits(sh)
-	allotted := min(fair, float64(cmp.Or(sem.def.CapOf(p.Share), LimitMax)))
+	allotted := min(fair, float64(cmp.Or(sem.def.CapOf(p.Share), LimitMax))) // CapOf is 0 without a cap.
 	// Even with r, the share stays below its fair part and within its cap, so it gets the next free permits.
 	if wanted := float64(sh.permits) + need; wanted < fair && wanted <= allotted {
 		return m.estimate(s.now, need, weight)

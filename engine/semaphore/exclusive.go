@@ -29,16 +29,17 @@ type exclusion struct {
 
 func (a *Acquire) exclusive() bool { return a.ExclusiveKey && a.Call.ID != "" }
 
-// excludes reports whether a must be refused, because r waits or holds with the same exclusive key for another call.
-func (s *State) excludes(r *request, a *Acquire) bool {
+// keyInUse reports whether a must be refused, because r waits or holds with the same exclusive key for another call.
+func (s *State) keyInUse(r *request, a *Acquire) bool {
+	// A waiter in stateAway has no caller at the moment, so another call may take its key.
 	present := r.state == stateHeld || (r.inQueue() && r.state != stateAway)
 	reconnectTimedOut := r.exclusion.takeoverAt > 0 && s.now >= r.exclusion.takeoverAt
 	return r.exclusion.on && present && !reconnectTimedOut && a.exclusive() && a.Call.ID != r.call.ID
 }
 
-// exclude refuses a with ErrKeyInUse. If the holder of r is disconnected, the first refusal starts TakeoverDelay. The
-// delay starts no earlier, because only a call that gets through shows that the holder could have reconnected.
-func (s *State) exclude(r *request, a *Acquire) {
+// failKeyInUse refuses a with ErrKeyInUse. If the holder of r is disconnected, the first refusal starts TakeoverDelay.
+// The delay starts no earlier, because only a call that gets through shows that the holder could have reconnected.
+func (s *State) failKeyInUse(r *request, a *Acquire) {
 	err := &Error{Kind: ErrKeyInUse.Kind, Detail: fmt.Sprintf("the key %q is in use", r.key.name)}
 	if r.lease.Holder.Name != "" {
 		err.Detail += " by " + r.lease.Holder.Name
@@ -70,7 +71,7 @@ func (s *State) raiseFence(r *request) {
 	oldCooling := r.coolingEntry()
 	s.fence++
 	s.unscheduleAndClone(r).Fence = s.fence
-	s.schedule(r)
+	s.scheduleExpiry(r)
 	reindex := func(byFence *btree.Map[int64, *request]) {
 		if _, found := byFence.Delete(old); found {
 			byFence.Set(s.fence, r)
@@ -84,8 +85,8 @@ func (s *State) raiseFence(r *request) {
 		if sem.shares != nil {
 			reindex(&sem.shares.open(r.lease.Permits[i].Share).holders)
 		}
-		if _, found := sem.cool.Delete(oldCooling); found {
-			sem.cool.Set(r.coolingEntry())
+		if _, found := sem.coolingLeases.Delete(oldCooling); found {
+			sem.coolingLeases.Set(r.coolingEntry())
 		}
 	}
 }
@@ -93,7 +94,7 @@ func (s *State) raiseFence(r *request) {
 // yieldsTo reports whether the waiter r must give its exclusive key up to a. That is so if a has waited for longer, and
 // r got the key only by reaching a new leader first.
 func (s *State) yieldsTo(r *request, a *Acquire) bool {
-	return r.inQueue() && s.excludes(r, a) && 0 < a.Arrival && a.Arrival < r.arrival
+	return r.inQueue() && s.keyInUse(r, a) && 0 < a.Arrival && a.Arrival < r.arrival
 }
 
 // checkCall returns ErrMoved if a lease with an exclusive key belongs to another call than the one that attaches or

@@ -83,7 +83,7 @@ func (s *State) Premature(a *Acquire) bool {
 	r, _ := s.findRepeated(a)
 	return r == nil && slices.ContainsFunc(a.Wants, func(want Want) bool {
 		sem, ok := s.semaphores.Get(want.Semaphore)
-		return ok && s.gathers(sem)
+		return ok && s.awaitsResentWaiters(sem)
 	})
 }
 
@@ -91,12 +91,14 @@ func (s *State) Premature(a *Acquire) bool {
 // expected back.
 func (s *State) Drain() { s.draining = true }
 
-// gathers reports whether Gather holds back the grants of a semaphore.
-func (s *State) gathers(sem *semaphore) bool { return s.gathering && sem.handover.hadWaiters }
+// awaitsResentWaiters reports whether Gather holds back the grants of a semaphore.
+func (s *State) awaitsResentWaiters(sem *semaphore) bool {
+	return s.gathering && sem.handover.hadWaiters
+}
 
 // awaitsFormerWaiters reports whether r is held back for the waiters of the last leader.
 func (s *State) awaitsFormerWaiters(sem *semaphore, r *request) bool {
-	if s.gathers(sem) {
+	if s.awaitsResentWaiters(sem) {
 		return true
 	}
 	// Formats before 4 do not count who is back. They hold back only the requests that arrived under this leader.
@@ -172,8 +174,8 @@ func (s *State) shareBlocks(sem *semaphore, r *request) bool {
 	if sem.shares == nil || s.format < storage.FormatSelfBlockedShares {
 		return false
 	}
-	ready, _ := s.shareReadyAt(sem, r)
-	return ready > s.now+ReturnMax || sem.capped(r)
+	ready, _ := s.shareBudgetsReadyAt(sem, r)
+	return ready > s.now+ReturnMax || sem.exceedsShareCap(r)
 }
 
 // awaitable reports whether a new leader waits for r, if r is a long waiter.

@@ -20,7 +20,7 @@ import (
 //
 // Say a budget is empty, and refills 10 tokens a second. acme's requests cost 10, and we forecast its third waiter:
 //
-//   - If only acme waits, the three requests need 30 tokens, so the third is due in 3 s (State.due).
+//   - If only acme waits, the three requests need 30 tokens, so the third is due in 3 s (forecastGrantTime).
 //   - Now beta also waits, with 100 requests that cost 5. Shares get equal amounts, so 4 of those match the 20 tokens
 //     of acme's first two, and a fifth may win the tie (turnsBefore). That makes 55 tokens, or 5.5 s.
 //   - If an empty budget of its own allows beta only one request in 2 s, just one is ready within the 3 s
@@ -94,7 +94,7 @@ func (rl *rateLimit) isTokens() bool { return rl.bucket != budget.Bucket{} }
 // rateLimits returns the rate limits that can delay r, at all its semaphores.
 func (s *State) rateLimits(r *request) (list []rateLimit) {
 	for i, sem := range r.semaphores {
-		if sem.observes(r) {
+		if sem.observeOnlyFor(r) {
 			continue
 		}
 		share := r.lease.Permits[i].Share
@@ -104,7 +104,7 @@ func (s *State) rateLimits(r *request) (list []rateLimit) {
 		for b := range s.shareBalance(sem, share).Buckets {
 			list = append(list, rateLimit{sem: sem, perShare: true, bucket: b})
 		}
-		if sem.def.MinHold == 0 || sem.closed() {
+		if sem.def.MinHold == 0 || sem.pausedOrDisabled() {
 			continue
 		}
 		list = append(list, rateLimit{
@@ -178,16 +178,17 @@ func (rl *rateLimit) availableAt(now time.Duration, amount float64) time.Duratio
 	sample(min(int(missing), rl.holders.Len()), func(i int, scale float64) {
 		if _, r, _ := rl.holders.GetAt(i); missing > 0 {
 			at = max(now, r.lease.Granted+hold)
-			freed := r.taken(slices.Index(r.semaphores, rl.sem))
+			freed := r.heldOrCooling(slices.Index(r.semaphores, rl.sem))
 			missing -= scale * float64(freed)
 		}
 	})
 	return at + min(time.Duration(rounds), budget.PeriodMax/hold)*hold // The bound prevents an overflow.
 }
 
-// due returns when r would be granted if all holders released at once and no new request arrived. It first counts only
-// the waiters ahead of r in its own subqueue, and then adds what other subqueues take from the common limits.
-func (s *State) due(r *request) time.Duration {
+// forecastGrantTime returns when r would be granted if all holders released at once and no new request arrived. It
+// first counts only the waiters ahead of r in its own subqueue, and then adds what other subqueues take from the common
+// limits.
+func (s *State) forecastGrantTime(r *request) time.Duration {
 	due := s.now
 	for _, sem := range r.semaphores {
 		due = max(due, sem.budgets.BackoffUntil())
@@ -326,8 +327,8 @@ func (s *State) newCompetitor(sem *semaphore, sub *subqueue, r *request, scale f
 		p := head.r.permits(other)
 		capped := other.shareRoom(p.Share) < p.Weight
 		fullElsewhere := !slices.Contains(r.semaphores, other) && other.available() < p.Weight
-		waitsForHolders := (capped || fullElsewhere) && other.cooling == 0 && !other.observes(head.r)
-		if other.closed() || waitsForHolders { // Time alone does not end such a wait.
+		waitsForHolders := (capped || fullElsewhere) && other.cooling == 0 && !other.observeOnlyFor(head.r)
+		if other.pausedOrDisabled() || waitsForHolders { // Time alone does not end such a wait.
 			c.first = Never
 		}
 	}

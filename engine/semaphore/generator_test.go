@@ -84,7 +84,7 @@ func isTemplateName(name string) bool { return slices.Contains(templateNames, na
 const (
 	limitOnUse = 3 // This is the limit of a semaphore that is neither declared nor from a template.
 	createdMax = 2 // So few semaphores may be created on use that idle ones are dropped all the time.
-	// sweepTime is ample for a sweep, which applies a changed template to the semaphores in slices of sliceMax.
+	// sweepTime is ample for a sweep, which applies a changed template to the semaphores in slices of itemsPerSlice.
 	sweepTime = 10 * time.Millisecond
 )
 
@@ -141,7 +141,7 @@ func newGenerator(t *testing.T, random dice) *generator {
 // date. The others make the first slice of a template's sweep end before it reaches a name.
 func (g *generator) putFillers() {
 	d := Definition{Limits: &Limits{Budgets: map[string]Budget{"tokens": {Amount: 1, Window: "day"}}}}
-	for i := 0; i == 0 || g.hasFeature("long sweeps") && i < sliceMax; i++ {
+	for i := 0; i == 0 || g.hasFeature("long sweeps") && i < itemsPerSlice; i++ {
 		_, _, err := g.state.Put(g.now, time.Time{}, fmt.Sprint(fillerPrefix, i), d, Condition{}, "")
 		g.succeeded(err, ErrUpgradeRequired)
 		d = Definition{Limit: 1}
@@ -496,7 +496,7 @@ func (g *generator) checkNothingIsLeft() {
 	for _, t := range s.Templates() {
 		g.succeeded(s.DeleteTemplate(g.now, t.Pattern, Condition{}))
 	}
-	all, _ := s.Semaphores(g.now, "", "", 2*sliceMax)
+	all, _ := s.Semaphores(g.now, "", "", 2*itemsPerSlice)
 	for _, sem := range all {
 		g.succeeded(s.Delete(g.now, sem.Name, Condition{}, true /* breaking */), ErrUnknownSemaphore)
 	}

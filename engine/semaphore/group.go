@@ -136,8 +136,8 @@ func (s *State) endWaiter(r *request, endCause, reason string, err *Error) {
 	s.trimEnded(r)
 }
 
-// storesEnd reports whether the cluster's storage format can store r.endCause.
-func (s *State) storesEnd(r *request) bool {
+// canStoreEndCause reports whether the cluster's storage format can store r.endCause.
+func (s *State) canStoreEndCause(r *request) bool {
 	return r.endCause != endSuperseded || s.format >= storage.FormatSuperseded
 }
 
@@ -152,17 +152,17 @@ func (r *request) hasNewerInGroup() bool {
 
 // dueWithin reports whether budgets, backoffs, MinHold and the pause after a loss of data all allow r within wait.
 func (s *State) dueWithin(r *request, wait time.Duration) bool {
-	return max(s.restUntil, s.due(r)) < s.now+wait
+	return max(s.restUntil, s.forecastGrantTime(r)) < s.now+wait
 }
 
 // supersedeIfDue is called when it is the turn of r, which has spared the holders of its group so far. If r is due now
 // or could be granted, supersedeIfDue supersedes those holders and returns true. Otherwise it arranges to be called
-// again, by an alarm or by wakeSparing. It does nothing while a semaphore of r is closed, as by an operator's pause.
+// again, by an alarm or by wakeSparing. It does nothing while a semaphore of r is paused or has no enabled slot.
 func (s *State) supersedeIfDue(r *request) bool {
-	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
+	if slices.ContainsFunc(r.semaphores, (*semaphore).pausedOrDisabled) {
 		return false
 	}
-	due := max(s.restUntil, s.due(r))
+	due := max(s.restUntil, s.forecastGrantTime(r))
 	mustWait := due > s.now && s.findBlocker(r) >= 0
 	if mustWait {
 		s.setAlarm(&r.awaitedAsHead().alarm, due)
@@ -205,11 +205,12 @@ func (s *State) stopSparing(r *request) {
 }
 
 // supersedeHolders revokes the leases of r's group. If the holder's client or the storage format does not support
-// revocation, it breaks the lease instead, which ends it at once. It does nothing while a semaphore of r is closed.
+// revocation, it breaks the lease instead, which ends it at once. It does nothing while a semaphore of r is paused or
+// has no enabled slot.
 //
 // r then waits for revoked leases even if permits are free, because its caller wants the old work to be over.
 func (s *State) supersedeHolders(r *request) {
-	if slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
+	if slices.ContainsFunc(r.semaphores, (*semaphore).pausedOrDisabled) {
 		return
 	}
 	for _, e := range r.group.holders.Items() {
@@ -239,14 +240,15 @@ func (s *State) resumeDeferred(g *group) {
 	s.setAlarm(&r.waiter.timeout, max(s.now, r.waiter.deadline)+refund)
 }
 
-// handoverToOutlast returns the time before which r must not time out because of a failover, or 0 if there is none.
+// earliestTimeoutAfterFailover returns the time before which r must not time out because of a failover, or 0 if there
+// is none.
 //
 // A new leader holds grants back for up to ReturnMax, until the last leader's waiters are back (failover.go). r may
 // have spent its wait on stopping the old job under the last leader, and would now time out with nothing gained. So a
 // request with SupersedeHolders whose group has no holder left waits until that handover is over. It does not outlast
 // the pause after a loss of data, which can take hours.
-func (s *State) handoverToOutlast(r *request) (until time.Duration) {
-	hasSuperseded := r.waiter.awaitsRevoked && r.group.holders.Len() == 0
+func (s *State) earliestTimeoutAfterFailover(r *request) (until time.Duration) {
+	hasSuperseded := r.waiter.supersedesHolders && r.group.holders.Len() == 0
 	if !hasSuperseded || r.state != stateWaiting || s.now < s.restUntil {
 		return 0
 	}

@@ -10,19 +10,19 @@ import (
 )
 
 // A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the
-// memory when it has been idle for long enough. It is idle unless it is needed. It is needed while it has holders,
+// memory when it has been idle for long enough. It is not idle (see mustStayLoaded) while it has holders,
 // waiters, permits that MinHold still blocks, or an operator's promotion, or while it overrides its template's pause.
 //
-// Say user/bob has spent 30 of its 100 tokens, and goes idle. Usually it stays for UnusedKept and until its budget is
-// full again, and is then dropped without a trace. If many names are idle, it is unloaded after a minute instead: the
-// semaphore is dropped, and only its balance of 70 stays in the ledger, which is the map of such balances. Its next
-// request makes the semaphore again from the template and that balance (find.go).
+// Say user/bob has spent 30 of its 100 tokens, and goes idle. Usually it stays for an hour (UnusedKept) and until its
+// budget is full again, and is then dropped without a trace. If many names are idle, it is unloaded after a minute
+// instead: the semaphore is dropped, and only its balance of 70 stays in the ledger, which is the map of such balances.
+// Its next request makes the semaphore again from the template and that balance (find.go).
 //
 // An idle name is not unloaded at once, because loading it again writes three records, and operators expect to find a
 // name that was just used in the lists.
 //
 // To evict is to unload a semaphore before its time, because a new request needs the room. An orphan is a semaphore
-// whose template was deleted. Nothing could make it again, so it stays while it is needed, and is then dropped at once.
+// whose template was deleted. Nothing could make it again, so it stays until it is idle, and is then dropped at once.
 
 const (
 	// idleMany is how many names of templates may be idle before those with budgets are unloaded after idleKept.
@@ -43,7 +43,7 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	} else if !sem.declared {
 		idleTimeout = cmp.Or(idleTimeout, UnusedKept)
 	}
-	if sem.needed() || (idleTimeout > 0 && s.wouldLoseState(sem)) {
+	if sem.mustStayLoaded() || (idleTimeout > 0 && s.wouldLoseState(sem)) {
 		sem.usedAt = s.now
 	}
 	until := sem.usedAt + idleTimeout
@@ -54,7 +54,7 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	switch {
 	case sem.orphaned && waitersMayReturn:
 		s.setAlarm(&sem.alarm, s.loadedAt+ReturnMax)
-	case sem.orphaned && !sem.needed():
+	case sem.orphaned && !sem.mustStayLoaded():
 		s.dropShareBalances(sem)
 		s.drop(sem)
 	case idleTimeout > 0 && s.now >= until:
@@ -90,7 +90,7 @@ func (s *State) unload(sem *semaphore) {
 // unloaded at any time counts in State.idle instead, so that it keeps nobody from creating another.
 func (s *State) countCreated(sem *semaphore) {
 	q := &s.created
-	if s.unloadable(sem) && !sem.needed() {
+	if s.unloadable(sem) && !sem.mustStayLoaded() {
 		q = &s.idle
 	}
 	overload.Move(&sem.created, q)
@@ -113,7 +113,7 @@ func evictedBefore(a, b *semaphore) bool {
 // that list when it is used again, so evict checks each entry.
 func (s *State) offerForEviction(sem *semaphore) {
 	s.countCreated(sem)
-	if sem.template == "" || sem.needed() {
+	if sem.template == "" || sem.mustStayLoaded() {
 		return
 	}
 	if at := s.evictableAt(sem); at < sem.evictAt {
@@ -136,7 +136,7 @@ func (s *State) evict(spared []*semaphore) bool {
 		if sem == nil || (sem.evictAt > s.now && s.format < storage.FormatStoredBalances) {
 			return false
 		}
-		if sem.template != "" && !sem.needed() && s.evictableAt(sem) <= s.now {
+		if sem.template != "" && !sem.mustStayLoaded() && s.evictableAt(sem) <= s.now {
 			s.unload(sem)
 			return true
 		}

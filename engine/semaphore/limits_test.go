@@ -9,7 +9,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// These tests check fairness between tenants, and that long work is split into slices of sliceMax items. w.do runs
+// These tests check fairness between tenants, and that long work is split into slices of itemsPerSlice items. w.do runs
 // calls on a State, in the script language of script_test.go, and returns what they print.
 
 var grantLine = regexp.MustCompile(`(\S+) < granted`)
@@ -105,7 +105,7 @@ func TestATemplateChangeHoldsAtOnceAndIsWrittenInSlices(t *testing.T) {
 	w := newScriptRunner()
 	w.created.Limit = 10_000
 	w.do(t, "template * limit=2", "y1: acquire y", "y2: acquire y", "y3: acquire y wait=1h", "z1: acquire z")
-	for i := range 4 * sliceMax {
+	for i := range 4 * itemsPerSlice {
 		w.do(t, fmt.Sprintf("%d: acquire cust/%d", i, i))
 	}
 	got := w.grantedBy(t, "template * limit=1", "release y1", "z2: acquire z")
@@ -121,17 +121,17 @@ func TestATemplateChangeHoldsAtOnceAndIsWrittenInSlices(t *testing.T) {
 func TestALongLineHearsItsPositionsInSlices(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()
-	for i := range 4*sliceMax + 1 {
+	for i := range 4*itemsPerSlice + 1 {
 		w.do(t, fmt.Sprintf("%d: acquire db limit=1 wait=1h", i))
 	}
-	for i := range sliceMax {
+	for i := range itemsPerSlice {
 		w.do(t, fmt.Sprint("cancel ", i+1))
 	}
 	first, rest := w.do(t, "after 1s"), w.do(t, "after 10ms")
-	if told := strings.Count(first, "ahead"); told != sliceMax {
-		t.Errorf("the first slice told %d waiters their position, want %d", told, sliceMax)
+	if told := strings.Count(first, "ahead"); told != itemsPerSlice {
+		t.Errorf("the first slice told %d waiters their position, want %d", told, itemsPerSlice)
 	}
-	if want := fmt.Sprintf("%d < %d ahead\n", 4*sliceMax, 3*sliceMax-1); !strings.HasSuffix(rest, want) {
+	if want := fmt.Sprintf("%d < %d ahead\n", 4*itemsPerSlice, 3*itemsPerSlice-1); !strings.HasSuffix(rest, want) {
 		t.Errorf("the other slices end with %q, want %q", rest[max(0, len(rest)-100):], want)
 	}
 }

@@ -134,7 +134,7 @@ var planted = []struct {
 	},
 	{
 		"a pause uses up the chance to supersede holders", "group.go",
-		"(*semaphore).closed) {\n\t\treturn false", "(*semaphore).closed) && !MUTANT {\n\t\treturn false",
+		"(*semaphore).pausedOrDisabled) {\n\t\treturn false", "(*semaphore).pausedOrDisabled) && !MUTANT {\n\t\treturn false",
 		[]suite{{Dir: ".", Run: "TestScripts/superseded"}},
 	},
 	{
@@ -219,7 +219,7 @@ var planted = []struct {
 	},
 	{
 		"a late attach is accepted", "lease.go",
-		"if s.isLate(", "if !MUTANT && s.isLate(", suitesOfCalls,
+		"if s.isStaleAttempt(", "if !MUTANT && s.isStaleAttempt(", suitesOfCalls,
 	},
 	{
 		"an unfinished job keeps its key", "lease.go",
@@ -255,7 +255,7 @@ var planted = []struct {
 	},
 	{
 		"a place is kept for a key that nobody knows", "request.go",
-		"|| r.hasPrivateKey() {", "|| !MUTANT && r.hasPrivateKey() {", suitesOfCalls,
+		"|| r.keyIsCallID() {", "|| !MUTANT && r.keyIsCallID() {", suitesOfCalls,
 	},
 	{
 		"the cancel of an older client skips min_hold", "request.go",

@@ -185,7 +185,7 @@ func TestObservingStopsBeforeTheNumbersOfSlotsOverflow(t *testing.T) {
 	w := newScriptRunner()
 	w.do(t, "put db limit=1 observe")
 	sem, _ := w.semaphores.Get("db")
-	sem.inUse = observedMax
+	sem.inUse = observeOnlyInUseMax
 	w.Acquire(w.now, Acquire{ID: "a", Wants: []Want{{Semaphore: "db", Permits: 1}}})
 	if _, events := w.Take(); events[0].Refused == nil {
 		t.Errorf("the request got %+v, want a refusal", events[0])

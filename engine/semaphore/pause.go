@@ -10,9 +10,9 @@ import (
 // An operator may want to pause deploy/api alone, while it goes on taking its limit from the template deploy/*. So a
 // semaphore can override whether its template is paused, in semaphore.ownPause.
 
-// pauseOf returns the details of the pause (why, by whom and since when) for the definition d, which replaces old. A
-// pause that goes on keeps its details, unless d gives a new reason.
-func (s *State) pauseOf(d, old *Definition, at time.Time, by string) Pause {
+// pauseDetails returns the details of the pause (why, by whom and since when) for the definition d, which replaces old.
+// A pause that goes on keeps its details, unless d gives a new reason.
+func (s *State) pauseDetails(d, old *Definition, at time.Time, by string) Pause {
 	switch {
 	case !d.Paused || s.format < storage.FormatPauseDetails:
 		return Pause{}
@@ -49,8 +49,9 @@ func (s *State) SetPausedWith(
 		return Semaphore{}, false, nil
 	}
 	alreadyApplied := exists && sem.def.Paused == paused && sem.changedBy == by
-	if alreadyApplied && c.ledTo(sem.rev, s.firstRev(name)) { // A retry must not fail because of its own change.
-		return s.inspect(sem), true, nil
+	// A retry must not fail because of its own change.
+	if alreadyApplied && c.wouldProduceRev(sem.rev, s.firstRev(name)) {
+		return s.describeInDetail(sem), true, nil
 	}
 	err := cmp.Or(
 		ValidName(name),
@@ -67,7 +68,7 @@ func (s *State) SetPausedWith(
 		sem.creator = by
 		s.add(sem)
 	}
-	pause := s.pauseOf(&Definition{Paused: paused, Pause: Pause{Reason: reason}}, &sem.def, at, by)
+	pause := s.pauseDetails(&Definition{Paused: paused, Pause: Pause{Reason: reason}}, &sem.def, at, by)
 	becomesOwnPause := paused && sem.ownPause == nil // The semaphore then stays paused when its template is resumed.
 	if sem.def.Paused != paused || becomesOwnPause || pause != sem.def.Pause {
 		sem.rev++
@@ -76,17 +77,17 @@ func (s *State) SetPausedWith(
 		sem.changedAt = at
 		sem.changedBy = by
 		sem.usedAt = s.now
-		d := s.inherited(sem, s.templates.match(name))
+		d := s.inheritedDefinition(sem, s.templates.match(name))
 		d.Paused, d.Pause = paused, pause
 		s.redefine(sem, d)
 		s.Expire(now)
 	}
-	return s.inspect(sem), true, nil
+	return s.describeInDetail(sem), true, nil
 }
 
-// inherited returns the definition that the template t gives sem, with the semaphore's own pause applied. t is nil if
-// no template matches. If sem was exempt from a pause of the template that is over, the exemption ends here.
-func (s *State) inherited(sem *semaphore, t *Template) Definition {
+// inheritedDefinition returns the definition that the template t gives sem, with the semaphore's own pause applied. t
+// is nil if no template matches. If sem was exempt from a pause of the template that is over, the exemption ends here.
+func (s *State) inheritedDefinition(sem *semaphore, t *Template) Definition {
 	d := sem.def
 	if t != nil {
 		d = t.Definition
@@ -104,8 +105,8 @@ func (s *State) inherited(sem *semaphore, t *Template) Definition {
 	return d
 }
 
-// needed reports whether sem must stay in memory, because it has state that its template and its stored balances could
-// not restore.
-func (sem *semaphore) needed() bool {
+// mustStayLoaded reports whether sem must stay in memory, because it has state that its template and its stored
+// balances could not restore.
+func (sem *semaphore) mustStayLoaded() bool {
 	return sem.busy() || sem.ownPause != nil || len(sem.promotions) > 0
 }

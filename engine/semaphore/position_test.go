@@ -206,7 +206,7 @@ func TestTenantsThatReuseOldPlacesStarveNobody(t *testing.T) {
 // The waiters return to a new leader in reverse order, so each one moves all that returned before it.
 func TestALongQueueIsNotToldOfEachStepOfItsReturn(t *testing.T) {
 	t.Parallel()
-	const waiters = 6 * sliceMax
+	const waiters = 6 * itemsPerSlice
 	room := newWaitingRoom(t, "put game limit=1")
 	for range 1 + waiters {
 		room.join("", 0 /* priority */, "game")
@@ -219,7 +219,7 @@ func TestALongQueueIsNotToldOfEachStepOfItsReturn(t *testing.T) {
 		room.ask(v)
 	}
 	room.checkPositions()
-	if want := 2*waiters + sliceMax; room.messages > want {
+	if want := 2*waiters + itemsPerSlice; room.messages > want {
 		t.Errorf("got %d messages, want at most %d: an answer and about one correction for each waiter", room.messages, want)
 	}
 }
@@ -237,7 +237,7 @@ func TestEveryWaiterKnowsItsPlaceWithinATenth(t *testing.T) {
 		"one queue":          {[]string{"put game limit=2"}, game, 1, 10},
 		"few tenants":        {[]string{byTenant}, game, 3, 20},
 		"a tenant for each":  {[]string{"template * limit=5 share_by=tenant share_max=1"}, game, 1_000_000, 20},
-		"several slices":     {[]string{byTenant}, game, 40, 2*sliceMax + 50},
+		"several slices":     {[]string{byTenant}, game, 40, 2*itemsPerSlice + 50},
 		"several semaphores": {[]string{"put a limit=1", "put b limit=2"}, [][]string{{"a"}, {"b"}, {"a", "b"}}, 1, 10},
 	} {
 		for seed := range uint64(5) {
@@ -285,7 +285,7 @@ func TestGrantsAndArrivalsDoNotWalkTheQueue(t *testing.T) {
 		room.join(fmt.Sprint(i), 0 /* priority */, "game")
 	}
 	game, _ := room.semaphores.Get("game")
-	if got := game.nextUpdate(); got != Never || game.positionsSentAt != 0 {
+	if got := game.nextPositionUpdate(); got != Never || game.positionsSentAt != 0 {
 		t.Errorf("got passes at %v and %v, want none for waiters that join at the end", game.positionsSentAt, got)
 	}
 	room.messages = 0

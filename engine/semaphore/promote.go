@@ -86,8 +86,8 @@ func (s *State) notWaiting(semaphore, id string) *Error {
 
 // requeue gives the waiter r the promotion p, or none if p is nil, and moves r to the position that results.
 func (s *State) requeue(r *request, p *promotion) {
-	away := r.state == stateAway
-	s.dequeue(r) // The queues find r by its position, so r must leave them before its position changes.
+	away := r.state == stateAway // No caller waits at the moment, and only the place of r is kept.
+	s.dequeue(r)                 // The queues find r by its position, so r must leave them before its position changes.
 	r.setPromotion(p)
 	s.enqueue(r, away)
 	if away {
@@ -101,7 +101,7 @@ func (r *request) setPromotion(p *promotion) {
 	w := r.waiter
 	w.promotion = p
 	if p != nil {
-		const beforeAllArrivals = -Never / 2 // Half the range keeps r behind the sentinel front, which is at -Never.
+		const beforeAllArrivals = -Never / 2 // Half the range keeps r behind queueStart, which is at -Never.
 		w.at = beforeAllArrivals - p.At
 		return
 	}
@@ -143,7 +143,7 @@ func (s *State) resumePromotion(r *request, a *Acquire) *promotion {
 	return nil
 }
 
-// keepPromotion keeps p for the duration PlaceValid after its request has left the queue, so that the request can come
+// keepPromotion keeps p for 10 minutes (PlaceValid) after its request has left the queue, so that the request can come
 // back.
 func (s *State) keepPromotion(p *promotion) {
 	p.r = nil

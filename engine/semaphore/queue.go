@@ -58,9 +58,9 @@ type waiter struct {
 	// allFree is Acquire.AllFree.
 	allFree bool
 
-	// awaitsRevoked is Acquire.SupersedeHolders: the request revokes the older leases of its group (group.go), and
+	// supersedesHolders is Acquire.SupersedeHolders: the request revokes the older leases of its group (group.go), and
 	// waits in stateDeferred until they have ended.
-	awaitsRevoked bool
+	supersedesHolders bool
 	// sparesHolders says that the request has not revoked those leases yet, because it could not have been served
 	// within its wait anyway. See supersedeIfDue.
 	sparesHolders bool
@@ -68,9 +68,9 @@ type waiter struct {
 	// lackedPermits says that the request is for several semaphores, and was first when one of them had too few
 	// permits. See findBlocker.
 	lackedPermits bool
-	// lostCost says that, after lackedPermits was set, other requests drained a budget that this request needs. From
-	// then on it reserves budgets with reservation.firm, so that it does not starve.
-	lostCost bool
+	// budgetWasDrained says that, after lackedPermits was set, other requests drained a budget that this request needs.
+	// From then on it reserves budgets with reservation.firm, so that it does not starve.
+	budgetWasDrained bool
 	// timedOutBefore says that an earlier wait of the request has ended, so its caller polls. See pollerReservations.
 	timedOutBefore bool
 
@@ -125,10 +125,10 @@ func newQueue() *queue {
 func (q *queue) len() int { return q.present.Len() + q.away.Len() }
 
 // list returns the first n waiters, present or away.
-func (q *queue) list(n int) []entry { return q.listFrom(front, n) }
+func (q *queue) list(n int) []entry { return q.listFrom(queueStart, n) }
 
-// front comes before every entry of a queue.
-var front = entry{at: -Never}
+// queueStart comes before every entry of a queue.
+var queueStart = entry{at: -Never}
 
 // listFrom returns the first n waiters, present or away, that do not come before from.
 func (q *queue) listFrom(from entry, n int) []entry {
@@ -166,7 +166,7 @@ func (s *State) enqueue(r *request, away bool) {
 	switch {
 	case away:
 		r.state = stateAway
-	case r.waiter.awaitsRevoked && r.group.revoked.Len() > 0:
+	case r.waiter.supersedesHolders && r.group.revoked.Len() > 0:
 		r.state = stateDeferred
 		r.waiter.deferredAt = cmp.Or(r.waiter.deferredAt, s.now) // A promotion or an edit enqueues r again.
 	default:

@@ -140,7 +140,7 @@ func (f Refill) endsLoss(d *Definition) bool {
 // created from its template and there is no room.
 func (s *State) Refill(now time.Duration, name string, f Refill) (Semaphore, error) {
 	s.Expire(now)
-	sem, err := s.findOrCreate(name, "")
+	sem, err := s.findOrCreate(name, "" /* user */)
 	if err == nil {
 		err = f.check(name, &sem.def)
 	}
@@ -150,7 +150,7 @@ func (s *State) Refill(now time.Duration, name string, f Refill) (Semaphore, err
 	s.rewindCalendar()
 	s.refill(sem, f)
 	s.servePending()
-	return s.inspect(sem), nil
+	return s.describeInDetail(sem), nil
 }
 
 // RefillTemplate is Refill for all semaphores of a template. Errors are ErrUnknownTemplate and ErrInvalid.

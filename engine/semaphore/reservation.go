@@ -20,7 +20,7 @@ import (
 // A reservation takes no permits or tokens. semaphore.room and semaphore.payableAt subtract it when they check another
 // request. Of the reservations of a resource only the oldest is in force, and only against younger requests, where a
 // priority counts as age. So the oldest request waits for no reservation, and there is no deadlock. Shares have an
-// exception, see reservedFor.
+// exception, see priorReserver.
 
 // resource is a part of a semaphore that can be reserved: its permits or one of its budgets, or those of a share.
 type resource struct {
@@ -31,10 +31,10 @@ type resource struct {
 type resourceKind uint8
 
 const (
-	ofPermits      resourceKind = iota // the semaphore's permits
-	ofBudget                           // a budget that is common to all shares
-	ofShareBudget                      // a budget of one share
-	ofSharePermits                     // the room under the cap of one share
+	resourcePermits      resourceKind = iota // the semaphore's permits
+	resourceBudget                           // a budget that is common to all shares
+	resourceShareBudget                      // a budget of one share
+	resourceSharePermits                     // the room under the cap of one share
 )
 
 // reservation keeps a resource for a waiter. It has no amount: room and payableAt look up the waiter's weight or cost.
@@ -71,15 +71,16 @@ func (t *reservationTable) remove(res resource, r *request) {
 	}
 }
 
-// reservedFor returns the request whose reservation of a resource r has to respect, or nil if there is none.
-func (sem *semaphore) reservedFor(res resource, r *request) *request {
+// priorReserver returns the other request that has reserved res ahead of r, or nil if there is none. r must leave
+// enough of res for that request.
+func (sem *semaphore) priorReserver(res resource, r *request) *request {
 	reservers := sem.queue.reservations.byResource[res]
-	if reservers == nil || sem.observes(r) {
+	if reservers == nil || sem.observeOnlyFor(r) {
 		return nil
 	}
 	// Between shares, age does not decide. Whoever reserved a common resource was next in turn, so even older requests
 	// respect that, unless they are promoted.
-	common := res.kind == ofPermits || res.kind == ofBudget
+	common := res.kind == resourcePermits || res.kind == resourceBudget
 	if sem.shares != nil && common && !r.promoted() {
 		if first, _ := reservers.Min(); first.r != r {
 			return first.r
@@ -98,14 +99,14 @@ func (sem *semaphore) payableAt(
 	r *request, balance *budget.Balance, res resource,
 ) (at time.Duration, short budget.Bucket) {
 	at = balance.BackoffUntil()
-	if sem.observes(r) {
+	if sem.observeOnlyFor(r) {
 		return at, short
 	}
 	for b := range balance.Buckets {
 		need := b.Cost(r.waiter.cost)
 		burst := b.Capacity()
 		res.budget = b.Name()
-		if older := sem.reservedFor(res, r); older != nil && need > 0 {
+		if older := sem.priorReserver(res, r); older != nil && need > 0 {
 			need += b.Cost(older.waiter.cost)
 			if b.ReadyAt(need) == 0 { // After a top-up, a quota may hold both although they exceed its capacity.
 				continue
@@ -127,11 +128,11 @@ func (sem *semaphore) payableAt(
 // reservations of the previous first candidate.
 //
 // While the candidate waits for a refill or a backoff at sem, it reserves only budgets, so that the permits of the
-// other semaphores do not idle. Those reservations are firm, since it is known when the wait ends. If sem is closed
-// (paused, or without an enabled slot), the candidate reserves nothing.
+// other semaphores do not idle. Those reservations are firm, since it is known when the wait ends. If sem is paused or
+// has no enabled slot, the candidate reserves nothing.
 func (s *State) updateReservations(sem *semaphore) {
 	r := sem.firstCandidate()
-	if r != nil && (len(r.semaphores) == 1 || sem.closed()) {
+	if r != nil && (len(r.semaphores) == 1 || sem.pausedOrDisabled()) {
 		r = nil
 	}
 	if former := sem.queue.reserver; former != r {
@@ -143,15 +144,15 @@ func (s *State) updateReservations(sem *semaphore) {
 	if r == nil {
 		return
 	}
-	due, _ := sem.readyAt(r)
-	firm := due > s.now || r.waiter.lostCost
+	due, _ := sem.budgetsReadyAt(r)
+	firm := due > s.now || r.waiter.budgetWasDrained
 	var reservations []reservation
 	for _, other := range r.semaphores {
 		if other == sem {
 			continue
 		}
 		if due <= s.now {
-			reservations = append(reservations, reservation{sem: other, resource: resource{kind: ofPermits}})
+			reservations = append(reservations, reservation{sem: other, resource: resource{kind: resourcePermits}})
 		}
 		var next time.Duration
 		reservations, next = other.appendCostReservations(reservations, s.now, due, firm)
@@ -174,7 +175,7 @@ func (sem *semaphore) appendCostReservations(
 		if from := due - b.RefillTime(); from > now {
 			next = min(next, from)
 		} else {
-			res := resource{kind: ofBudget, budget: b.Name()}
+			res := resource{kind: resourceBudget, budget: b.Name()}
 			list = append(list, reservation{sem: sem, resource: res, firm: firm})
 		}
 	}
@@ -189,7 +190,7 @@ func (sem *semaphore) appendCostReservations(
 // permit of one semaphore reserves no permit, since the next one that gets free is enough for it.
 func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	sem := r.blockedAt()
-	if !r.waiter.timedOutBefore || r.state != stateWaiting || sem.closed() {
+	if !r.waiter.timedOutBefore || r.state != stateWaiting || sem.pausedOrDisabled() {
 		return nil
 	}
 	p := r.permits(sem)
@@ -198,11 +199,11 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	if sem.firstCandidate() != r {
 		return reservations
 	}
-	due, _ := sem.readyAt(r)
+	due, _ := sem.budgetsReadyAt(r)
 	for _, sem := range r.semaphores {
 		reservations, _ = sem.appendCostReservations(reservations, s.now, due, firm)
 		if due <= s.now && (p.Weight > 1 || len(r.semaphores) > 1) {
-			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: ofPermits}})
+			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: resourcePermits}})
 		}
 	}
 	return reservations
@@ -232,29 +233,29 @@ func (s *State) reserveForPromoted(sem *semaphore) {
 //
 // If its own share is at its cap, or cannot pay while the place is kept, r reserves only within that share.
 func (s *State) promotedReservations(r *request) (reservations []reservation) {
-	deferred := r.waiter.awaitsRevoked && r.group.revoked.Len() > 0
-	if deferred || slices.ContainsFunc(r.semaphores, (*semaphore).closed) {
+	deferred := r.waiter.supersedesHolders && r.group.revoked.Len() > 0
+	if deferred || slices.ContainsFunc(r.semaphores, (*semaphore).pausedOrDisabled) {
 		return nil
 	}
 	const firm = true
 	keptUntil := r.waiter.timeout.at
 	if sem := r.semaphores[0]; sem.shares != nil {
 		reservations = s.shareBudgetReservations(sem, r, firm)
-		own := resource{kind: ofSharePermits, share: r.permits(sem).Share}
+		own := resource{kind: resourceSharePermits, share: r.permits(sem).Share}
 		reservations = append(reservations, reservation{sem: sem, resource: own})
-		if ready, _ := s.shareReadyAt(sem, r); ready > keptUntil || sem.capped(r) {
+		if ready, _ := s.shareBudgetsReadyAt(sem, r); ready > keptUntil || sem.exceedsShareCap(r) {
 			return reservations
 		}
 	}
 	var due time.Duration
 	for _, sem := range r.semaphores {
-		ready, _ := sem.readyAt(r)
+		ready, _ := sem.budgetsReadyAt(r)
 		due = max(due, ready)
 	}
 	for _, sem := range r.semaphores {
 		reservations, _ = sem.appendCostReservations(reservations, keptUntil, due, firm)
 		if due <= keptUntil {
-			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: ofPermits}})
+			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: resourcePermits}})
 		}
 	}
 	return reservations
@@ -264,7 +265,7 @@ func (s *State) promotedReservations(r *request) (reservations []reservation) {
 func (s *State) shareBudgetReservations(sem *semaphore, r *request, firm bool) (reservations []reservation) {
 	share := r.permits(sem).Share
 	for b := range s.shareBalance(sem, share).Buckets {
-		res := resource{kind: ofShareBudget, budget: b.Name(), share: share}
+		res := resource{kind: resourceShareBudget, budget: b.Name(), share: share}
 		reservations = append(reservations, reservation{sem: sem, resource: res, firm: firm})
 	}
 	return reservations
@@ -293,15 +294,15 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 }
 
 // reviseReservations updates the reservations after the definition of sem has changed. It looks at the head of each
-// subqueue that wants sem, wherever that head waits. If sem is closed now, the heads wait at sem from now on, so that
-// they hold up nobody at their other semaphores.
+// subqueue that wants sem, wherever that head waits. If sem is now paused or has no enabled slot, the heads wait at sem
+// from now on, so that they hold up nobody at their other semaphores.
 func (s *State) reviseReservations(sem *semaphore) {
 	if sem.shares != nil { // A request for a semaphore with shares names no other semaphore.
 		return
 	}
 	for _, sub := range sem.queue.subqueues.Values() {
 		head, _ := sub.Min()
-		if sem.closed() {
+		if sem.pausedOrDisabled() {
 			head.r.waiter.waitsFor = slices.Index(head.r.semaphores, sem)
 			s.updateCandidate(sub)
 		}

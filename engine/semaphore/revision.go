@@ -51,9 +51,9 @@ type Condition struct {
 	IfAbsent bool
 }
 
-// ledTo reports whether a successful change under c would have produced the revision rev, as IfRev 7 produces 8.
-// Callers use it to recognize the retry of a change that was applied. first is the revision of a new definition.
-func (c Condition) ledTo(rev, first int64) bool {
+// wouldProduceRev reports whether a successful change under c would have produced the revision rev, as IfRev 7 produces
+// 8. Callers use it to recognize the retry of a change that was applied. first is the revision of a new definition.
+func (c Condition) wouldProduceRev(rev, first int64) bool {
 	return (c.IfAbsent && rev == first) || (c.IfRev > 0 && c.IfRev == rev-1)
 }
 

@@ -17,7 +17,7 @@ const graceMax = 10 * time.Minute
 // keeps it alive (Lease.Kept). Revoking a lease again changes nothing.
 //
 // If id names a request that still waits, the request leaves the queue instead, and the result has no Fence. Its caller
-// gets ErrRevoked, and so do retries for the duration EndedKept.
+// gets ErrRevoked, and so do retries for a minute (EndedKept).
 //
 // Revoke returns the same errors as Release, and ErrUpgradeRequired.
 func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseInfo, error) {
@@ -72,7 +72,7 @@ func (s *State) revoke(r *request, reason string) {
 		l.End = min(l.End, s.now+l.TTL)
 		s.countTTL(l.TTL, 1)
 	}
-	s.schedule(r)
+	s.scheduleExpiry(r)
 	s.emit(Event{Revoked: l})
 }
 

@@ -21,7 +21,7 @@ import (
 //	-----------------------------------------------------------  -----------------------------------------------
 //	a semaphore's free permits, or anything that holds it back   markPending
 //	its budgets, other than by a grant, or its definition        updateReservations, then markPending
-//	the definition of its budgets, or one that closes it         reviseReservations
+//	the definition of its budgets, a pause, or no enabled slot   reviseReservations
 //	the calendar or all budgets, or the end of Rest or Gather    markAllPending
 //	a balance, by an operator                                    balanceChanged
 //	a waiter's promotion                                         requeue
@@ -83,7 +83,7 @@ func (s *State) serve(sem *semaphore) {
 		s.chooseShareOrder(sem)
 		r := sem.firstCandidate()
 		changed := s.applyTemplates(r.semaphores...)
-		if !changed && r.waiter.sparesHolders {
+		if !changed && r.waiter.sparesHolders { // r has put off revoking older leases of its group (group.go).
 			changed = s.supersedeIfDue(r)
 		}
 		if changed { // Somebody else may be first now.
@@ -101,7 +101,7 @@ func (s *State) serve(sem *semaphore) {
 			s.updateCandidate(r.waiter.subqueue)
 			continue
 		}
-		ready, short := sem.readyAt(r)
+		ready, short := sem.budgetsReadyAt(r)
 		if ready > s.now { // No call announces a refill or the end of a backoff.
 			s.setAlarm(&sem.alarm, ready)
 		}
@@ -145,12 +145,12 @@ func (sem *semaphore) predecessor(r *request) *request {
 // findBlocker returns the index of a semaphore that cannot serve r now, or -1 if all can. r then waits there, and holds
 // up the candidates behind it. So of several blockers it returns the one where that costs the least:
 //
-//  1. A closed semaphore, which is paused or has no enabled slot, and so serves nobody anyway.
+//  1. A semaphore that is paused or has no enabled slot, and so serves nobody anyway.
 //  2. The one whose budgets or backoff take the longest. This is skipped once r has lacked permits. Otherwise r would
 //     go back to a budget each time that it is short, and take a turn there that it cannot use.
 //  3. The one that r waits for already, or else the next one that blocks it.
 func (s *State) findBlocker(r *request) int {
-	if i := slices.IndexFunc(r.semaphores, (*semaphore).closed); i >= 0 {
+	if i := slices.IndexFunc(r.semaphores, (*semaphore).pausedOrDisabled); i >= 0 {
 		return i
 	}
 	if len(r.semaphores) > 1 && !r.waiter.lackedPermits {
@@ -160,7 +160,7 @@ func (s *State) findBlocker(r *request) int {
 	}
 	for offset := range r.semaphores {
 		i := (r.waiter.waitsFor + offset) % len(r.semaphores)
-		if sem := r.semaphores[i]; sem.predecessor(r) != nil || s.shortage(sem, r) != "" {
+		if sem := r.semaphores[i]; sem.predecessor(r) != nil || s.shortageCause(sem, r) != "" {
 			return i
 		}
 	}
@@ -174,7 +174,7 @@ func (r *request) slowestRefill(now time.Duration) int {
 	for i, sem := range r.semaphores {
 		at := sem.budgets.BackoffUntil()
 		for b := range sem.budgets.Buckets {
-			if !sem.observes(r) {
+			if !sem.observeOnlyFor(r) {
 				at = max(at, b.ReadyAt(b.Cost(r.waiter.cost)))
 			}
 		}
@@ -193,10 +193,10 @@ func (s *State) setAwaited(r *request, i int) {
 	if len(r.semaphores) == 1 {
 		return
 	}
-	switch s.shortage(r.awaitedAsHead(), r) {
+	switch s.shortageCause(r.awaitedAsHead(), r) {
 	case CausePermits, CauseReserved:
 		w.lackedPermits = true
 	case CauseBudget:
-		w.lostCost = w.lackedPermits
+		w.budgetWasDrained = w.lackedPermits
 	}
 }

@@ -28,7 +28,8 @@ type shares struct {
 	active *btree.BTreeG[*share]
 	// idle has the other shares, by tag. They are kept only while their tags are ahead of the virtual time.
 	idle *btree.BTreeG[*share]
-	// long counts the requests of each share that have waited for ReturnMax or more. See failover.go.
+	// long counts the requests of each share that have waited for ReturnMax (4 s) or more. A new leader gives such
+	// requests that much time to reconnect (failover.go).
 	long map[string]int
 
 	// latest has the highest time and the highest sequence of all turns so far.
@@ -46,7 +47,7 @@ type turn struct {
 type share struct {
 	shares *shares
 	name   string
-	// permits counts those that are in use or cooling.
+	// permits counts the share's permits that are held, or released but still blocked by MinHold.
 	permits  int
 	subqueue subqueue
 	// turn breaks ties between shares. The lowest is first.
@@ -202,7 +203,7 @@ func (s *State) refreshShare(sh *share, head *request) (e entry) {
 		sh.turn = turn{e.at, e.sequence}
 		ss.latest = turn{max(ss.latest.at, e.at), max(ss.latest.sequence, e.sequence)}
 		e = promotedFirst(e)
-		ready, _ := s.shareReadyAt(ss.sem, head)
+		ready, _ := s.shareBudgetsReadyAt(ss.sem, head)
 		if ready > s.now {
 			sh.payable.fire = func() { s.updateCandidate(&sh.subqueue) }
 			s.setAlarm(&sh.payable, ready)
@@ -210,7 +211,7 @@ func (s *State) refreshShare(sh *share, head *request) (e entry) {
 		if sh.selfBlocked && ready > s.now+ReturnMax {
 			s.setAlarm(&sh.payable, ready-ReturnMax) // Then the share is no longer self-blocked.
 		}
-		if ready > s.now || ss.sem.capped(head) {
+		if ready > s.now || ss.sem.exceedsShareCap(head) {
 			e = entry{}
 		}
 	}
@@ -272,7 +273,7 @@ func (s *State) countShareGrant(sem *semaphore, r *request, p *Permits) {
 	ss.latest = turn{s.now, ss.latest.sequence + 1}
 	sh.turn = ss.latest
 	sem.queue.noteGrant(p.Share, s.now)
-	s.countShare(sem, r, p.Weight)
+	s.addSharePermits(sem, r, p.Weight)
 }
 
 // noteGrant records when a share was last served. To bound the memory, lastGrants is cleared once its entries outnumber
@@ -288,15 +289,16 @@ func (q *queue) noteGrant(share string, now time.Duration) {
 	q.lastGrants[share] = now
 }
 
-// countShare adds n permits to the share of r, and updates the share's holders. n is negative when permits get free.
-func (s *State) countShare(sem *semaphore, r *request, n int) {
+// addSharePermits adds n permits to the share of r, and updates the share's holders. n is negative when permits get
+// free.
+func (s *State) addSharePermits(sem *semaphore, r *request, n int) {
 	if sem.shares == nil {
 		return
 	}
 	i := slices.Index(r.semaphores, sem)
 	sh := sem.shares.open(r.lease.Permits[i].Share)
 	sh.permits += n
-	if n > 0 || r.taken(i) > 0 {
+	if n > 0 || r.heldOrCooling(i) > 0 {
 		sh.holders.Set(r.lease.Fence, r)
 	} else {
 		sh.holders.Delete(r.lease.Fence)
@@ -319,16 +321,16 @@ func (s *State) recountShares(sem *semaphore, shareByChanged bool) {
 			r.lease.Permits[i].Share = shareName(&sem.def, &r.lease.Holder, r.attributes)
 			s.markLeaseDirty(r)
 		}
-		s.countShare(sem, r, r.taken(i))
+		s.addSharePermits(sem, r, r.heldOrCooling(i))
 	}
 }
 
-// displaced returns the waiter that has to make room for r in a full queue: the last one of the share with the most
-// waiters. It returns nil without shares, or if the share of r would then have more waiters than that one.
+// waiterToDisplace returns the waiter that has to make room for r in a full queue: the last one of the share with the
+// most waiters. It returns nil without shares, or if the share of r would then have more waiters than that one.
 //
 // A fixed part of MaxWaiters for each share would refuse a lone tenant although the queue has room. And if new shares
 // could exceed MaxWaiters, the queue would have no bound.
-func (sem *semaphore) displaced(r *request) *request {
+func (sem *semaphore) waiterToDisplace(r *request) *request {
 	if sem.shares.count() == 0 {
 		return nil
 	}

@@ -113,7 +113,7 @@ func (s *State) TemplateBalances(now time.Duration, pattern, after string, count
 // nextName returns the first name of a semaphore that has the prefix and sorts behind after, or "". It looks both in
 // the ledger and among the loaded semaphores.
 func (s *State) nextName(prefix, after string) string {
-	next := s.nextOwner(prefix, after)
+	next := s.nextInLedger(prefix, after)
 	s.semaphores.Ascend(max(prefix, after+"\x00"), func(loaded string, _ *semaphore) bool {
 		if strings.HasPrefix(loaded, prefix) && (next == "" || loaded < next) {
 			next = loaded

@@ -53,7 +53,8 @@ func (s *State) chooseShareOrder(sem *semaphore) {
 	}
 	short := false
 	for b := range sem.budgets.Buckets {
-		tokens := b.Tokens(s.now - s.late) // What refilled only because a timer fired late must not hide a shortage.
+		// What refilled only because a timer fired late must not hide a shortage.
+		tokens := b.Tokens(s.now - s.alarmLateness)
 		full := tokens >= b.Capacity()
 		cannotPayAll := !full && float64(tokens) < ss.asked.cost(b)
 		if b.Name() == ss.awaitedBudget || cannotPayAll {

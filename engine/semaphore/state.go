@@ -30,7 +30,7 @@ import (
 // audit (audit_test.go) after each of its operations.
 //
 //   - No slot is held or cooling twice. A grant fits the limit, its share's cap and the budgets, unless the semaphore
-//     only observes (model.checkPermits, model.checkOverLimit). Use may exceed a limit that was lowered afterwards.
+//     has ObserveOnly (model.checkPermits, model.checkOverLimit). Use may exceed a limit that was lowered later.
 //   - Each grant and each takeover by another job gets a larger fence than all before, except that a prepaid consume
 //     has the fence 0. That is an Acquire.Consume whose cost was stored in advance, so that it needs no write
 //     (model.checkGrant, model.checkReplay).
@@ -46,8 +46,8 @@ import (
 type State struct {
 	// now is the latest time that a call has passed in.
 	now time.Duration
-	// late is how long ago the alarm that is firing was due, up to budget.LateMax. Otherwise it is 0.
-	late time.Duration
+	// alarmLateness is how long ago the alarm that is firing was due, up to budget.LateMax. Otherwise it is 0.
+	alarmLateness time.Duration
 	// restUntil is the time before which nothing is granted. See Rest.
 	restUntil time.Duration
 	// loadedAt is when this leader began.
@@ -147,7 +147,7 @@ func New(maxCreated int) *State {
 		groups:    map[groupKey]*group{},
 		subqueues: map[string]*subqueue{},
 		bundles:   map[string]*bundle{},
-		alarms:    newTree(earlier),
+		alarms:    newTree(firesBefore),
 		causes:    causeCheck{at: Never},
 	}
 	s.deletedRevs = map[string]int64{}
@@ -173,8 +173,8 @@ func New(maxCreated int) *State {
 
 // Work that grows with the number of waiters or semaphores is done in slices, so that grants go on in between.
 const (
-	sliceMax   = 250
-	slicePause = time.Millisecond
+	itemsPerSlice = 250
+	slicePause    = time.Millisecond
 )
 
 // SetFormat sets the storage format, 2 to 6; a new State has 6. It writes only records that a leader of that format
@@ -235,10 +235,10 @@ func (s *State) Expire(now time.Duration) {
 			break
 		}
 		s.stopAlarm(a)
-		s.late = min(s.now-a.at, budget.LateMax)
+		s.alarmLateness = min(s.now-a.at, budget.LateMax)
 		a.fire()
 		s.servePending()
-		s.late = 0
+		s.alarmLateness = 0
 	}
 	s.checkDueCauses()
 	for len(s.ended) > 0 && (s.ended[0].endedAt+EndedKept <= s.now || len(s.ended) > EndedMax) {

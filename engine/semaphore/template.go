@@ -40,7 +40,7 @@ type Template struct {
 
 // templates has the templates of a state. Changing 100,000 semaphores at once would stall the leader, so a change of a
 // template only begins a new generation. A semaphore catches up when it is next used or looked at. The others are
-// reached by the sweep, which is a pass over all semaphores in the order of their names, sliceMax at a time.
+// reached by the sweep, which is a pass over all semaphores in the order of their names, itemsPerSlice at a time.
 type templates struct {
 	// list has the most specific template first.
 	list []*Template
@@ -72,7 +72,7 @@ func (s *State) setTemplate(t *Template) {
 	previous := ts.shared[t.Pattern]
 	ts.shared[t.Pattern] = s.definitions.Hold(next, previous)
 	t.Definition = ts.shared[t.Pattern].Definition
-	ts.observed[t.Pattern] = s.counterFor(ts.observed[t.Pattern], t.Definition.ObserveOnly)
+	ts.observed[t.Pattern] = s.observationCounter(ts.observed[t.Pattern], t.Definition.ObserveOnly)
 	if i, ok := ts.find(t.Pattern); ok {
 		ts.list[i] = t
 	} else {
@@ -141,16 +141,16 @@ func (s *State) PutTemplate(
 		ValidText("pattern", pattern, 1, NameMax),
 		d.Validate(),
 		s.needsFormat(storage.FormatTemplates, "templates"),
-		s.storable(&d),
+		s.checkStorable(&d),
 	)
 	if err != nil {
 		return Template{}, false, err
 	}
 	d = d.WithDefaults()
 	old, _ := s.Template(pattern) // old.Rev is 0 if the template is new.
-	d.Pause = s.pauseOf(&d, &old.Definition, at, by)
+	d.Pause = s.pauseDetails(&d, &old.Definition, at, by)
 	same := definition.Equal(old.Definition, &d)
-	retriesLastChange := same && old.ChangedBy == by && c.ledTo(old.Rev, s.firstRev(pattern))
+	retriesLastChange := same && old.ChangedBy == by && c.wouldProduceRev(old.Rev, s.firstRev(pattern))
 	if retriesLastChange {
 		return old, c.IfAbsent, nil
 	}
@@ -256,7 +256,7 @@ func (ts *templates) shareBy(name string) string {
 
 // sweepTemplates applies the templates to the next slice of the semaphores.
 func (s *State) sweepTemplates() {
-	left := sliceMax
+	left := itemsPerSlice
 	s.semaphores.Ascend(s.templates.sweepFrom, func(name string, sem *semaphore) bool {
 		left--
 		if left < 0 {
@@ -280,9 +280,9 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 		sem.generation = s.templates.generation
 		sem.orphaned = t == nil && sem.template != ""
 		if t != nil {
-			s.referTo(sem, s.templates.shared[t.Pattern])
+			s.setSharedDefinition(sem, s.templates.shared[t.Pattern])
 		}
-		switch d := s.inherited(sem, t); {
+		switch d := s.inheritedDefinition(sem, t); {
 		case sem.orphaned:
 			s.redefine(sem, sem.def) // The definition stays, but a paused orphan must reject its waiters.
 			changed = true
@@ -301,18 +301,18 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 	return changed
 }
 
-// referTo makes sem, which must be part of the state, refer to the definition of a template. shared is nil if sem has a
-// definition of its own from now on. The caller sets sem.def to match.
-func (s *State) referTo(sem *semaphore, shared *definition.Shared) {
+// setSharedDefinition makes sem, which must be part of the state, refer to the definition of a template. shared is nil
+// if sem has a definition of its own from now on. The caller sets sem.def to match.
+func (s *State) setSharedDefinition(sem *semaphore, shared *definition.Shared) {
 	if shared != sem.shared {
 		sem.shared = s.definitions.Hold(shared, sem.shared)
 		s.markSemaphoreDirty(sem)
 	}
 }
 
-// storesReference reports whether the record of a semaphore refers to its template's definition, instead of having a
-// copy.
-func (s *State) storesReference(sem *semaphore) bool {
+// storesTemplateReference reports whether the record of a semaphore refers to its template's definition, instead of
+// having a copy.
+func (s *State) storesTemplateReference(sem *semaphore) bool {
 	return sem.shared != nil && s.format >= storage.FormatSharedDefinitions
 }
 

@@ -11,7 +11,7 @@ import (
 )
 
 // From storage format 5 on, the names of a template refer to one shared record of its definition, instead of each
-// storing a copy. After an edit, a sweep moves them to the new definition, sliceMax names at a time. A workload
+// storing a copy. After an edit, a sweep moves them to the new definition, itemsPerSlice names at a time. A workload
 // (workload_test.go) drives a State in virtual time, and w.records is what the nodes would store.
 
 // withTenants returns a definition with this limit and the budgets of n tenants, so its size grows with n.
@@ -80,7 +80,7 @@ func TestAnOldDefinitionIsStoredUntilItsLastNameHasLeftIt(t *testing.T) {
 	t.Parallel()
 	w, last := newWorkload(t), "m/99" // As text, this name sorts last.
 	w.define("m/*", withTenants(5, 3))
-	w.holdNames(2 * sliceMax)
+	w.holdNames(2 * itemsPerSlice)
 	w.define("m/*", withTenants(7, 4))
 	w.deliver()
 	w.failover() // in the middle of the sweep

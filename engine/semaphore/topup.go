@@ -42,7 +42,7 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 	defer s.servePending()
 	sem, inUse := s.findOrPreview(name)
 	switch {
-	case s.isRepetition(name, t):
+	case s.isRepeatedTopUp(name, t):
 		return s.repeatedTopUp(sem, t), nil
 	case sem == nil && strings.Contains(name, "*"):
 		return ToppedUp{}, invalid("name", "%s is a pattern; a top-up is for one semaphore", name)
@@ -52,7 +52,7 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 	if err := t.check(name, &sem.def); err != nil {
 		return ToppedUp{}, err
 	}
-	sem, err := s.findOrCreate(name, "")
+	sem, err := s.findOrCreate(name, "" /* user */)
 	if err != nil {
 		return ToppedUp{}, err
 	}
@@ -118,6 +118,7 @@ func unknownShareWarning(share string) string {
 // quota does when the daily one was raised. kind is what the warning calls the quota.
 func (r *Report) warnOfSpentQuotas(kind string, budgets []BudgetStatus, raised BudgetStatus, added int64) {
 	for _, b := range budgets {
+		// Counts names the cost that a budget is charged. By default that is the budget's own name.
 		sameCost := cmp.Or(b.Budget.Counts, b.Name) == cmp.Or(raised.Budget.Counts, raised.Name)
 		lastsLonger := b.Budget.Period() > raised.Budget.Period()
 		switch {

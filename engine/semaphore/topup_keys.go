@@ -57,9 +57,9 @@ func (t TopUp) keyHash(balance string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// isRepetition reports whether t was applied before. If t.Share looks like a hash, it can be a tenant's real name or
+// isRepeatedTopUp reports whether t was applied before. If t.Share looks like a hash, it can be a tenant's real name or
 // the hash of a long name (see listedShareKey). The first top-up may have reached either tenant, so both are checked.
-func (s *State) isRepetition(semaphore string, t TopUp) bool {
+func (s *State) isRepeatedTopUp(semaphore string, t TopUp) bool {
 	known := s.topUpKeys.known
 	return known[t.keyHash(shareKey(semaphore, t.Share))] || known[t.keyHash(hashedShareKey(semaphore, t.Share))]
 }

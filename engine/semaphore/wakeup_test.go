@@ -8,7 +8,7 @@ import (
 )
 
 // After an edit, a sweep applies it to the semaphores and tenants that no request touches. A sweep works in slices of
-// sliceMax, with slicePause between them. These tests are about what the sweep has not reached yet.
+// itemsPerSlice, with slicePause between them. These tests are about what the sweep has not reached yet.
 //
 // A workload (workload_test.go) drives a State in virtual time, and its clients are tenants that by default use api.
 // rate(amount, per, burst) defines a budget. w.do runs calls in the script language of script_test.go.
@@ -39,7 +39,8 @@ func TestAnIdleNameLosesItsExemptionFromAPauseIfTheLeaderChangesInTheSweep(t *te
 	t.Parallel()
 	w := newScriptRunner()
 	w.do(t, "format 4")
-	for i := range sliceMax { // These semaphores fill the first slice of each sweep, so p/1 is in the second.
+	// These semaphores fill the first slice of each sweep, so p/1 is in the second.
+	for i := range itemsPerSlice {
 		w.do(t, fmt.Sprintf("put %s%d limit=1", fillerPrefix, i))
 	}
 	w.do(t, "template p/* limit=1 paused", "resume p/1")
@@ -66,7 +67,8 @@ func TestAWindowThatBeginsInTheSweepOfATemplateComesBeforeTheEdit(t *testing.T) 
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorkload(t)
-			for i := range sliceMax { // These semaphores fill the first slice of each sweep, so p/1 is in the second.
+			// These semaphores fill the first slice of each sweep, so p/1 is in the second.
+			for i := range itemsPerSlice {
 				w.define(fmt.Sprint(fillerPrefix, i), Definition{Limit: 1})
 			}
 			caller := client{semaphores: []string{"p/1"}, cost: 3}
