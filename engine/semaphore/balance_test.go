@@ -11,16 +11,17 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// A balance is what is left of the budgets of a share (tenant) or of one name of a template. It must last while its
-// owner is idle and unloaded ("shelved") from memory, or the owner would get its budget twice. A sweep applies edits to
-// the balances in steps. 2*itemsPerSlice owners need more than one step, and owner 99 comes last, as names sort as
-// text.
+// A balance is what is left of the budgets of an owner, which is a share (tenant) or one name of a template. An idle
+// owner is unloaded ("shelved") from memory. Its balance must stay, or the owner would get its budget twice.
+//
+// After a definition is edited, a sweep updates the balances, itemsPerSlice (250) per step. Tests that need several
+// steps make 2*itemsPerSlice owners, 0 to 499. The sweep reaches owner 99 last, because names sort as text.
 //
 // A workload (workload_test.go) runs clients against a State in virtual time. A client is a tenant, which by default
 // asks for one permit of the semaphore api. rate(amount, per, burst) defines the budget "tokens". w.do runs calls on a
 // State, in the script language of script_test.go, and returns what they print.
 
-// spend consumes a cost, and reports whether that was granted.
+// spend sends a consume, which pays c.cost without taking a lease, and reports whether it was granted without a wait.
 func (w *workload) spend(c client) bool {
 	a := c.request(0)
 	a.Consume = true
@@ -92,6 +93,8 @@ func forEachOwnerKind(t *testing.T, test func(w *workload, define func(map[strin
 
 func TestIdleBalancesLastUntilTheyAreFull(t *testing.T) {
 	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
+		// Each owner spends 60 of 100 tokens and goes idle. Idle owners must not use up the three semaphores that
+		// callers may create. Their balances must survive a failover, and be dropped once they are full.
 		define(rate(100, 100*time.Hour, 0))
 		for i := range 2 * itemsPerSlice {
 			w.spend(owner(i))
@@ -126,6 +129,7 @@ func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 		w.run(10*time.Minute + time.Second)
 		w.checkBalance(owner(99), 100-60+2+10) // Two hours refill at the old rate, and ten minutes at the new.
 
+		// A leader empties all budgets after a loss of data, since it cannot know what was spent.
 		w.state.EmptyBudgets()
 		w.failover()
 		w.checkBalance(owner(1), 0)
@@ -171,6 +175,7 @@ func TestAnotherShareByResetsTheSharesOfUnloadedNames(t *testing.T) {
 			// The tenant and the user of these clients have the same name, which is "".
 			caller := func(i int) client { return client{semaphores: []string{fmt.Sprint("api/x", i)}, cost: 60} }
 			w.spend(caller(0))
+			// api/x0 is unloaded meanwhile, because UnusedKept is how long an unused semaphore stays in memory.
 			w.run(2 * UnusedKept)
 			w.spend(caller(1))
 			c.change(w)
@@ -257,7 +262,8 @@ func TestBalancesCountAsMemory(t *testing.T) {
 	})
 }
 
-// 100 more names are idle than idleMany allows, so 100 must be unloaded once the time idleKept has passed.
+// While more than idleMany names are idle, a name is unloaded after the short time idleKept. The test makes 100 names
+// too many, so 100 must be unloaded, each of which leaves a record of its balance.
 func TestManyIdleNamesAreShelvedAndCanStillBeRead(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
@@ -309,6 +315,7 @@ func TestAListingLeavesOutTheIdleNamesOfADeletedTemplate(t *testing.T) {
 	}
 }
 
+// Once idleMax names are idle, each new name unloads another without any delay. So 100 further names unload 100.
 func TestAFloodOfNamesIsShelvedAtOnce(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
@@ -328,6 +335,7 @@ func TestFormat3StoresNoBalancesAndNoSupersededRequests(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()
 	w.do(t, "format 3", "template * limit=1 rate=1/24h", "a: acquire a", "b: acquire b", "c: acquire c", "after 2h")
+	// The request new supersedes (replaces) the waiter old, as both are in the group g. Later formats would store that.
 	got := w.do(t, "d: acquire d",
 		"old: acquire a wait=1h supersede=g key=old", "new: acquire a wait=1h supersede=g")
 	if !strings.HasPrefix(got, "d < too_many_semaphores") {
@@ -524,7 +532,9 @@ func (w *workload) checkExtreme(c client, b Budget, cost int64) {
 	}
 }
 
-// The record of a busy rate is charged 100 ms of its refill in advance, which at this rate is far more than any debt.
+// To save writes, a rate that is charged twice in quick succession stores up to PrepayMax (100 ms) of its refill as
+// spent in advance. At this rate that is up to 100 full budgets, which the next leader loads as a debt. The refill of
+// 100 ms must pay off all of that debt, and one more millisecond must fill the budget.
 func TestTheFastestRateIsFullAgainAfterAFailover(t *testing.T) {
 	forEachOwnerKind(t, func(w *workload, define func(map[string]Budget), owner func(int) client) {
 		define(rate(AmountMax, time.Millisecond, 0))

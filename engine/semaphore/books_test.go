@@ -26,8 +26,9 @@ type account struct {
 	balance   bounds[float64]
 	windowEnd int64 // of a quota, in Unix seconds
 
-	raise bounds[float64] // raise is what top-ups have added to a quota in its present window.
-	book  *book
+	// topUps is the amount by which top-ups have raised a quota above its capacity, until its present window ends.
+	topUps bounds[float64]
+	book   *book
 }
 
 // accountName is a budget of a tenant, or with the tenant "" one of the semaphore.
@@ -48,7 +49,9 @@ type book struct {
 
 	mayHavePrepaid bool // This leader may have stored a rate's tokens as spent in advance. See failOver.
 
-	toppedUp float64 // toppedUp is the sum of all top-ups of quotas so far.
+	// toppedUp is the sum of all positive top-ups of this semaphore's quotas. No account's topUps can exceed it, so
+	// markUnknown uses it as the upper bound.
+	toppedUp float64
 }
 
 var (
@@ -63,23 +66,24 @@ func (a *account) window() int64     { return map[string]int64{"hour": 3600, "da
 func (a *account) isQuota() bool     { return a.Window != "" }
 func (a *account) fill()             { a.balance = a.full() }
 
-// full returns the balance at which refills and refunds stop. A quota keeps a higher one that an ended top-up has left.
+// full returns the balance at which refills and refunds stop: the capacity, plus a quota's top-ups. A quota can hold
+// more, if an edit of its window has ended a top-up but kept the tokens (carryOver). That balance is then not cut.
 func (a *account) full() bounds[float64] {
 	if !a.isQuota() {
 		return exactly(a.capacity())
 	}
 	return bounds[float64]{
-		least: max(a.capacity()+a.raise.least, a.balance.least),
-		most:  max(a.capacity()+a.raise.most, a.balance.most),
+		least: max(a.capacity()+a.topUps.least, a.balance.least),
+		most:  max(a.capacity()+a.topUps.most, a.balance.most),
 	}
 }
 
 // markUnknown widens the bounds to every balance that the budget can have.
 func (a *account) markUnknown() {
 	if a.isQuota() {
-		a.raise = bounds[float64]{0, a.book.toppedUp}
+		a.topUps = bounds[float64]{0, a.book.toppedUp}
 	}
-	a.balance = bounds[float64]{math.Inf(-1), a.capacity() + a.raise.most}
+	a.balance = bounds[float64]{math.Inf(-1), a.capacity() + a.topUps.most}
 }
 
 // add adds least and most to the bounds of the balance, which stay between the largest debt and the full balance.
@@ -93,17 +97,19 @@ func (a *account) add(least, most float64) {
 	a.balance.most = changed(a.balance.most, most, full.most)
 }
 
-// topUp enters a top-up of amount, and reports whether the books allow added, the part that the state has applied.
+// topUp enters a top-up in the books. The operator asked for amount, and the state says that it applied added. topUp
+// reports whether added is a possible result.
 func (a *account) topUp(amount, added int64) bool {
 	asked, n := float64(amount), float64(added)
 	if !a.isQuota() {
 		a.add(asked, asked)
 		return 0 <= added && added <= amount
 	}
-	// A negative amount takes back no more than earlier top-ups have added.
-	allowed := max(asked, -a.raise.most) <= n && n <= max(asked, -a.raise.least)
+	// A positive amount is applied in full. A negative one takes back no more than earlier top-ups have added: if those
+	// are between 3 and 5, then asking for -10 must add between -5 and -3.
+	allowed := max(asked, -a.topUps.most) <= n && n <= max(asked, -a.topUps.least)
 	a.book.toppedUp += max(0, n)
-	a.raise = bounds[float64]{max(0, a.raise.least+n), a.raise.most + n}
+	a.topUps = bounds[float64]{max(0, a.topUps.least+n), a.topUps.most + n}
 	a.balance = bounds[float64]{a.balance.least + n, a.balance.most + n}
 	return allowed
 }
@@ -122,7 +128,7 @@ func (a *account) carryOver(old *account) {
 		more := float64(a.Amount - old.Amount)
 		a.balance = bounds[float64]{old.balance.least + more, old.balance.most + more}
 		if a.Window == old.Window && a.Zone == old.Zone {
-			a.raise = old.raise
+			a.topUps = old.topUps
 		}
 		return
 	}
@@ -136,11 +142,12 @@ func (a *account) carryOver(old *account) {
 
 // narrowTo reports whether the balance that the state shows is within the bounds, and if so narrows the bounds to it.
 func (a *account) narrowTo(status BudgetStatus) bool {
-	shown, raise := float64(status.Balance), float64(status.TopUp)
-	if raise < a.raise.least || raise > a.raise.most {
+	// The state also shows the sum of the window's top-ups, which is checked and narrowed first.
+	shown, shownTopUps := float64(status.Balance), float64(status.TopUp)
+	if shownTopUps < a.topUps.least || shownTopUps > a.topUps.most {
 		return false
 	}
-	a.raise = exactly(raise)
+	a.topUps = exactly(shownTopUps)
 	// The state rounds down, so a rate may have up to one token more than is shown. A quota has whole tokens only.
 	if shown > a.balance.most+roundingError || shown+1 < a.balance.least-roundingError {
 		return false
@@ -216,13 +223,15 @@ func (b *book) refill(from, to time.Duration, date int64) {
 			return float64(a.Amount) * float64(max(0, to-max(from, backoffUntil))) / float64(a.Per)
 		}
 		if !a.isQuota() {
+			// The latest end of the backoff gives the fewest tokens, and the earliest end gives the most.
 			a.add(tokens(b.backoffUntil.most), tokens(b.backoffUntil.least))
 		} else if date >= a.windowEnd {
-			a.raise = exactly(0)
+			a.topUps = exactly(0)
 			a.balance = exactly(a.capacity())
 			a.openWindow(date)
 			if to <= b.unsweptUntil {
-				// The name may get this quota only in the new window, and then carries its old balance over.
+				// A changed template may not have reached this name yet. If it arrives only in the new window, the
+				// state carries the old budget's balance over, so the quota need not be full.
 				a.markUnknown()
 			}
 		}

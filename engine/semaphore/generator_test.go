@@ -99,7 +99,8 @@ type generator struct {
 	ended      []*modelLease // These leases were broken or disconnected, and may report their usage late.
 	calls      int
 
-	// These stay the same in a run, so the books need not know when a sweep reaches a name.
+	// backoffMax is the BackoffMax of all drawn definitions, and templateMinHold is the MinHold of those under t/. They
+	// are fixed for a run, because the model cannot tell at which instant a sweep would bring a name a new value.
 	backoffMax, templateMinHold time.Duration
 }
 
@@ -120,6 +121,7 @@ func newGenerator(t *testing.T, random dice) *generator {
 			g.operations = append(g.operations, slices.Repeat([]func(*generator){o.do}, o.weight)...)
 		}
 	}
+	// Some runs use an old storage format, in which newer features, such as quotas, fail with ErrUpgradeRequired.
 	if random.oneIn(8) {
 		g.state.SetFormat(3)
 	}
@@ -137,8 +139,9 @@ func newGenerator(t *testing.T, random dice) *generator {
 	return g
 }
 
-// putFillers declares semaphores that no request names. One has a quota, so that the state always keeps the latest
-// date. The others make the first slice of a template's sweep end before it reaches a name.
+// putFillers declares semaphores that no request names. The first has a quota: the model always remembers the latest
+// date that the wall clock has shown, but the state does so only if a quota needs it. With "long sweeps", plain
+// semaphores follow, up to itemsPerSlice in all. They use up a sweep's first slice, so a template arrives late.
 func (g *generator) putFillers() {
 	d := Definition{Limits: &Limits{Budgets: map[string]Budget{"tokens": {Amount: 1, Window: "day"}}}}
 	for i := 0; i == 0 || g.hasFeature("long sweeps") && i < itemsPerSlice; i++ {
@@ -219,6 +222,7 @@ func (g *generator) drawDefinition(name string, quick bool) Definition {
 	if g.hasFeature("slots") {
 		g.drawSlots(&d, !quick && g.random.oneIn(8))
 	}
+	// ObserveOnly, which reports limits without enforcing them, needs storage format 6, and excludes MinHold and slots.
 	canObserve := d.MinHold == 0 && len(l.Slots)+len(l.DisabledSlots) == 0 && g.state.format >= 6
 	d.ObserveOnly = canObserve && g.drawFeature("observing", 2)
 	return d
@@ -304,8 +308,8 @@ func (g *generator) putTemplate() {
 
 func (g *generator) setTemplate(pattern string, d Definition) {
 	if slices.ContainsFunc(g.names, func(name string) bool { return g.books[name].ownPause != nil }) {
-		// A name that was resumed is exempt from its template's pause until a sweep sees the template unpaused. So let
-		// the previous sweep finish.
+		// Some name was paused or resumed on its own. A resumed name is exempt from its template's pause until a sweep
+		// finds the template unpaused. The books end that exemption at once, so let the previous sweep catch up.
 		g.passTime(sweepTime)
 	}
 	g.logDefinition(pattern, d)
@@ -333,6 +337,7 @@ func (g *generator) redefineObservingOrphan(b *book) {
 	if !b.orphaned || !b.ObserveOnly || b.ownPause != nil {
 		return
 	}
+	// Let the sweep of the deletion finish, so that the state, too, knows that the semaphore has no template.
 	g.drainEvents()
 	g.passTime(sweepTime)
 	r := g.newRequest(pick(g.random, tenantNames...), 1 /* cost */)
@@ -383,6 +388,8 @@ func (g *generator) inherit(b *book) {
 	if !found {
 		d = b.Definition
 	}
+	// A name's own pause (true) or resumption (false) overrides its template. The pause lasts until the name is
+	// resumed. The resumption is an exemption that lasts only while the template is paused.
 	if b.ownPause != nil {
 		exemptionIsOver := !*b.ownPause && (!found || !d.Paused)
 		if exemptionIsOver {
@@ -399,6 +406,7 @@ func (g *generator) pause() {
 	g.applyPendingTemplate(b)
 	g.logStep("pause %s: %v", b.name, paused)
 	_, done, err := g.state.SetPaused(g.now, time.Time{}, b.name, paused, Condition{}, "")
+	// done is false if the name cannot have a pause of its own. Resuming a name that is not paused changes nothing.
 	if g.succeeded(err, ErrUpgradeRequired) && done && (paused || b.Paused) {
 		b.ownPause = &paused
 		g.inherit(b)
@@ -419,6 +427,7 @@ func (g *generator) delete() {
 	if !returnsToTemplate {
 		*b = book{name: b.name, Definition: Definition{Limit: limitOnUse}}
 		g.dropCooled() // The new book has no MinHold, so its released permits are free at once.
+		// Enter the ends of the broken leases now, before inherit can give the book a MinHold again.
 		g.handleEvents()
 	}
 	if isTemplateName(b.name) {
@@ -452,9 +461,9 @@ func (g *generator) checkNobodyStarves() {
 	}
 }
 
-// releaseOldest releases the oldest lease that has permits of an enforced limit, and all older ones. Semaphores that
-// only observe grant to every newcomer, so their leases would otherwise pile up in front of those that somebody waits
-// for.
+// releaseOldest releases leases, oldest first, until it has released one of a semaphore that enforces its limit. An
+// ObserveOnly semaphore grants to every newcomer. With only one release a call, its leases would pile up and delay the
+// releases that waiters need.
 func (g *generator) releaseOldest() {
 	for enforced := false; !enforced && len(g.held) > 0; {
 		first := slices.MinFunc(slices.Collect(maps.Values(g.held)), func(a, b *modelLease) int {

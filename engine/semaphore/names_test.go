@@ -16,6 +16,7 @@ import (
 // Two states get the same random calls, and must answer alike. Between calls, one idles for hours or fails over.
 func TestAnswersAboutATemplatesNamesDoNotDependOnIdleTimes(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
+		// The clock of busy stands still, so its names stay in memory. Only idle gets the idle times and failovers.
 		busy, idle := newScriptRunner(), newScriptRunner()
 		var log []string
 		for i := range 40 {
@@ -37,7 +38,8 @@ func TestAnswersAboutATemplatesNamesDoNotDependOnIdleTimes(t *testing.T) {
 				t.Fatalf("%s\nlists %v after idle times, and %v without", strings.Join(log, "\n"), got, want)
 			}
 			idle.do(t, pick(random, "after 2h", "after 2h", "new leader"))
-			if random.oneIn(2) { // A flood of other names would evict one in this way.
+			// Sometimes unload an idle name early, as a flood of other names would. The nil spares no name.
+			if random.oneIn(2) {
 				idle.evict(nil)
 			}
 		}
@@ -64,8 +66,9 @@ func namesWithABalance(w *scriptRunner) map[string]int64 {
 	return balances
 }
 
-// Only three of the templates' names fit in memory, so a listing must merge them with the balances of the others. The
-// names are prefixes of each other, and some have balances of two tenants. Every page size is tried.
+// Nine names of templates spend tokens, but a scriptRunner keeps only three in memory. A listing must merge those with
+// the unloaded names, of which only balances are left, and must load none. To test the merge, some names are prefixes
+// of others, and some have the balances of two tenants. Every page size is tried.
 func TestPagesListEachNameWithABalanceOnceAndLeaveItIdle(t *testing.T) {
 	w := newScriptRunner()
 	w.do(t, "template t/own* quota=9/month", "template t/shares* share_by=tenant share_quota=9/month",
@@ -84,11 +87,13 @@ func TestPagesListEachNameWithABalanceOnceAndLeaveItIdle(t *testing.T) {
 	}
 	slices.Sort(want)
 	present := w.semaphores.Len()
+	// This checks the setup: the merge is tested only if several of the wanted names, at least three, are unloaded.
 	if present > len(want)-3 {
 		t.Fatalf("%d names are in memory, so too few are idle", present)
 	}
 	for count := 1; count <= len(want)+1; count++ {
 		var got []string
+		// Read all pages. Each begins after the last name of the previous page.
 		for after, more := "", true; more; after = got[len(got)-1] {
 			var page []Semaphore
 			page, more = w.AllSemaphores(w.now, "t/", after, count)
@@ -115,6 +120,8 @@ func TestTheRevisionOfAnUnusedNameGuardsAChange(t *testing.T) {
 	if _, _, err := w.Put(w.now, time.Time{}, "t/1", read.Definition, Condition{IfRev: read.Rev}, ""); err == nil {
 		t.Error("a change of the template went unnoticed")
 	}
+	// The template now has revision 2. So the first put succeeds and makes revision 3, and the second is refused. The
+	// consume of 50 tokens shows that the first put's rate applies.
 	const want = "revision 3, created\nrev_mismatch: t/1 was changed meanwhile: it has revision 3, you named 2; " +
 		"read it again\na < consumed, 0 tokens left\n"
 	if got := w.do(t, "put t/1 rate=50/1h if_rev=2", "put t/1 rate=7/1h if_rev=2", "a: consume t/1 cost=50"); got != want {

@@ -544,7 +544,7 @@ func (g *generator) loseData() {
 			// A rate keeps the debt of its last use, even if refills have paid that off: the lost grants may have spent
 			// them.
 			a.balance = bounds[float64]{min(-a.debtMax(), a.balance.least), min(0, a.balance.most)}
-			a.raise = exactly(0)
+			a.topUps = exactly(0)
 		}
 	}
 }

@@ -45,6 +45,7 @@ func (room *waitingRoom) join(tenant string, priority int, semaphores ...string)
 	room.joined++
 	room.passTime(time.Microsecond)
 	v := &visitor{rank: room.now - time.Duration(priority)*PriorityStep}
+	// Arrival keeps the request's place when it is sent again. Told: Never says that its caller has waited ever since.
 	v.Acquire = Acquire{
 		ID: fmt.Sprint(room.joined), Wait: time.Hour, TTL: time.Hour, Priority: priority, Arrival: room.now, Told: Never,
 		Attributes: map[string]string{"tenant": tenant},
@@ -183,6 +184,7 @@ func TestAnOldPlaceGivesATenantNoSecondTurn(t *testing.T) {
 	w := newScriptRunner()
 	w.do(t, "put game limit=1 share_by=tenant", "first: acquire game",
 		"a1: acquire game tenant=acme wait=1h", "b: acquire game tenant=beta wait=1h")
+	// The clock starts at one minute, so arrival=1s is earlier than every real arrival.
 	got := w.grantedBy(t, "after 1s", "release first", "a2: acquire game tenant=acme wait=1h arrival=1s", "release a1")
 	if want := []string{"a1", "b"}; !slices.Equal(got, want) {
 		t.Errorf("got the grants %v, want %v", got, want)
@@ -196,6 +198,7 @@ func TestTenantsThatReuseOldPlacesStarveNobody(t *testing.T) {
 	w := newScriptRunner()
 	w.do(t, "put game limit=1 share_by=tenant", "first: acquire game",
 		"a1: acquire game tenant=acme wait=1h", "b1: acquire game tenant=beta wait=1h", "c: acquire game tenant=gamma wait=1h")
+	// When a2 comes, a1 is released and b1 holds. The clock starts at one minute, so arrival=1s is earlier than c's.
 	got := w.grantedBy(t, "after 1s", "release first", "release a1",
 		"a2: acquire game tenant=acme wait=1h arrival=1s", "release b1")
 	if want := []string{"a1", "b1", "c"}; !slices.Equal(got, want) {
@@ -206,11 +209,13 @@ func TestTenantsThatReuseOldPlacesStarveNobody(t *testing.T) {
 // The waiters return to a new leader in reverse order, so each one moves all that returned before it.
 func TestALongQueueIsNotToldOfEachStepOfItsReturn(t *testing.T) {
 	t.Parallel()
+	// Positions are updated in slices of itemsPerSlice waiters. A longer queue gets no update while its waiters return.
 	const waiters = 6 * itemsPerSlice
 	room := newWaitingRoom(t, "put game limit=1")
 	for range 1 + waiters {
 		room.join("", 0 /* priority */, "game")
 	}
+	// A new leader awaits only requests that have waited for ReturnMax (4 s). Twice that time is safely enough.
 	room.passTime(2 * ReturnMax)
 	room.State = nextLeader(t, room.State, room.now, room.records)
 	room.messages = 0
@@ -219,6 +224,7 @@ func TestALongQueueIsNotToldOfEachStepOfItsReturn(t *testing.T) {
 		room.ask(v)
 	}
 	room.checkPositions()
+	// The extra itemsPerSlice allows for an update while the queue was still short.
 	if want := 2*waiters + itemsPerSlice; room.messages > want {
 		t.Errorf("got %d messages, want at most %d: an answer and about one correction for each waiter", room.messages, want)
 	}
@@ -234,9 +240,10 @@ func TestEveryWaiterKnowsItsPlaceWithinATenth(t *testing.T) {
 		wants            [][]string
 		tenants, waiters int
 	}{
-		"one queue":          {[]string{"put game limit=2"}, game, 1, 10},
-		"few tenants":        {[]string{byTenant}, game, 3, 20},
-		"a tenant for each":  {[]string{"template * limit=5 share_by=tenant share_max=1"}, game, 1_000_000, 20},
+		"one queue":         {[]string{"put game limit=2"}, game, 1, 10},
+		"few tenants":       {[]string{byTenant}, game, 3, 20},
+		"a tenant for each": {[]string{"template * limit=5 share_by=tenant share_max=1"}, game, 1_000_000, 20},
+		// An update of positions handles itemsPerSlice waiters at a time, so this queue takes three slices.
 		"several slices":     {[]string{byTenant}, game, 40, 2*itemsPerSlice + 50},
 		"several semaphores": {[]string{"put a limit=1", "put b limit=2"}, [][]string{{"a"}, {"b"}, {"a", "b"}}, 1, 10},
 	} {
@@ -285,6 +292,7 @@ func TestGrantsAndArrivalsDoNotWalkTheQueue(t *testing.T) {
 		room.join(fmt.Sprint(i), 0 /* priority */, "game")
 	}
 	game, _ := room.semaphores.Get("game")
+	// A pass is a walk of the queue that sends new positions. None may be due, and none may have run.
 	if got := game.nextPositionUpdate(); got != Never || game.positionsSentAt != 0 {
 		t.Errorf("got passes at %v and %v, want none for waiters that join at the end", game.positionsSentAt, got)
 	}
@@ -293,7 +301,8 @@ func TestGrantsAndArrivalsDoNotWalkTheQueue(t *testing.T) {
 		room.releaseOldest()
 	}
 	room.checkPositions()
-	// The first grant changes the positions of 10 waiters by a tenth, and all ten grants those of another 90.
+	// The first grant moves the first 10 waiters by a tenth or more, and all ten grants do that to another 90. That
+	// makes about 100 messages, and 110 leaves a margin. Telling every waiter even once would take about 1,000.
 	if room.messages > 110 {
 		t.Errorf("got %d messages for ten grants, want at most 110", room.messages)
 	}
