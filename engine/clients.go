@@ -36,7 +36,8 @@ type link interface{ command(command) }
 type clients struct {
 	now    func() time.Duration
 	secret func() string
-	// answered is set when a leader answers. watchContact clears it at each tick.
+	// answered is set by any answer of a leader except a place in line. watchContact clears it at each tick, and uses
+	// it for CutOff, which tells clients to use another replica. silentFor, in contrast, decides when requests fail.
 	answered atomic.Bool
 
 	// mu guards the fields below. It is held while callbacks run.
@@ -66,8 +67,8 @@ type clients struct {
 	renewals renewals
 	// memoryQuota limits the estimated bytes of the requests, by user.
 	memoryQuota semaphore.Quota
-	// inflightQuota limits the unanswered commands about leases. It counts by lease ID, because these commands need no
-	// token.
+	// inflightQuota limits the number of unanswered commands about existing leases, such as renewals. Their callers
+	// need no API token, so there may be no user to charge, and the quota counts by lease ID.
 	inflightQuota semaphore.Quota
 }
 
@@ -180,7 +181,8 @@ func (c *clients) countSilence() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	wasLeaderless := c.leaderless()
-	if c.disconnectedFor == 0 { // There was a connection since the last tick, however briefly.
+	// connect resets disconnectedFor, so 0 means that there was a connection since the last tick, however briefly.
+	if c.disconnectedFor == 0 {
 		c.silentFor += contactEvery
 	}
 	if c.link == nil {
@@ -272,13 +274,17 @@ func (c *clients) handleAnswers(answers []answer) {
 	now := c.now()
 	for i := range answers {
 		a := &answers[i]
-		if a.Waiting == nil { // A place in line proves nothing: even a leader that has lost its nodes reports places.
+		// A place in line shows that commands get through, so it resets silentFor below. It does not set answered,
+		// because even a leader that has lost its nodes, and can grant nothing, reports places.
+		if a.Waiting == nil {
 			c.answered.Store(true)
 		}
 		if !a.isGreeting() { // Every new connection is greeted, even if its commands then get stuck.
 			c.silentFor = 0
 		}
-		// Attach rises whenever a lease moves to a new connection. A notice about an earlier connection is ignored.
+		// Attach is a lease's count of attachments, which rises whenever the lease moves to a new connection. A loss at
+		// the count 2 ends the attachments 1 and 2, but not 3. A revocation carries the lease itself, with its count,
+		// so only the request with exactly that count may take it.
 		if a.Lost != nil {
 			if r := c.renewing[a.Lost.ID]; r != nil && r.lease.Attach <= a.Lost.Attach {
 				r.end(Event{Lost: a.Lost.Why, Reason: a.Lost.Reason})
@@ -340,8 +346,11 @@ func (c *leaderClockBound) update(sent, now, leaderTime time.Duration) {
 	outdated := leaderTime > c.latest(now)
 	if outdated {
 		// The command may have waited in line for minutes. A bound from its own time would be minutes too high, and
-		// clients would think that their leases had ended. newestSent is safe too: this answer shows a later time than
-		// all earlier answers, so the leader made it after their commands went out.
+		// clients would think that their leases had ended.
+		//
+		// Any instant before the leader made this answer gives a valid bound, and newestSent is such an instant. This
+		// answer exceeds the bound that covered all earlier answers, so it was made after them, and each of them was
+		// made after its command went out.
 		sent = c.newestSent
 	}
 	ahead := leaderTime - sent

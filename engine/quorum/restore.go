@@ -12,6 +12,10 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
+// Each node in use stores a label with its cluster's list of nodes, the storage format and a status, such as "a b c;
+// format 3; restoring". Replicas refuse a node whose label has another list, or the status "restoring". So a restore
+// sets that status, writes the state, and then clears the status.
+
 // RestoreConfig says what Restore puts where.
 type RestoreConfig struct {
 	// Nodes must all answer.
@@ -22,17 +26,19 @@ type RestoreConfig struct {
 	Salvage bool
 	// Wait returns for how long nothing is granted. It is required.
 	Wait func(state map[string]string) time.Duration
-	// Longest is the longest TTL in a store that Nodes replace. Before Wait is called, KeyLongest in the state is
-	// raised to Longest, and to the longest TTL that Nodes know of.
+	// Longest is the longest TTL of an old store that is not among Nodes, such as a file that the restore replaces. Its
+	// leases may still be held. So before Wait is called, KeyLongest in the state is raised to Longest, and to the
+	// longest TTL that Nodes know of.
 	Longest time.Duration
 	// Durable is as in Config.
 	Durable bool
 	// Check is as in Config, but required.
 	Check func(key, value string) error
 
-	// Adopt is called before any change if Nodes are labelled with another list of nodes, as are snapshots at new
-	// addresses and the survivors of a lost cluster. former names that list, and nodes is its length. With a Backup,
-	// the list must be the backup's. An error from Adopt ends the restore. Default: such nodes are refused.
+	// Adopt is asked, before any change, whether to take over nodes whose labels name a list other than Nodes. That
+	// happens with snapshots at new addresses, and with the survivors of a lost cluster. former is the list in the
+	// labels, and nodes is its length. With a Backup, former must be the backup's list. An error from Adopt ends the
+	// restore. Default: such nodes are refused.
 	Adopt func(former string, nodes int) error
 }
 
@@ -73,8 +79,10 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	format := formatOf(members)
 	if backup := cfg.Backup; backup != nil {
 		l := parseLabel(backup.Record.Cluster)
+		// With a single candidate, choose only checks for damage, and salvages if that is allowed.
 		image, done.Salvaged, err = cfg.choose([]Image{*backup})
-		// The backup may be from any list of nodes, so only the format and the status of its label are checked.
+		// The backup may be from any list of nodes. Checking its label against its own list tests only the format and
+		// the status. An error of the label is reported in preference to damage.
 		if err := cmp.Or(l.check(l.nodes), err); err != nil {
 			return done, err
 		}
@@ -103,6 +111,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (done Restored, _ error) {
 	// The nodes may know the TTL of a lease that was granted after the backup.
 	image.raise(KeyLongest, cfg.Longest)
 	done.Wait = cfg.Wait(image.State)
+	// KeyRests is the end of any earlier pause. image.pause only raises it, so an old value could outlast done.Wait.
 	delete(image.State, KeyRests)
 	image.pause(done.Wait)
 	if err := s.writeImage(members, image); err != nil {
@@ -118,7 +127,8 @@ func (cfg RestoreConfig) formerList(members []*member, list string) string {
 	for _, m := range members {
 		stored := m.label().nodes
 		isOtherList := stored != "" && stored != list
-		// All single nodes have the same label, so it does not show that a node belonged to the backup's cluster.
+		// A survivor is a node of the cluster from which the backup was taken. Every one-node cluster stores singleNode
+		// in place of an address, so a match of that list proves nothing.
 		survivor := cfg.Backup != nil && stored == parseLabel(cfg.Backup.Record.Cluster).nodes && stored != singleNode
 		if isOtherList && cfg.Adopt != nil && (cfg.Backup == nil || survivor) {
 			former = stored
@@ -151,6 +161,7 @@ func (cfg RestoreConfig) choose(images []Image) (image Image, salvaged bool, err
 // checkStopped fails with ErrInUse if a leader still writes to the members, which it watches for an election timeout.
 // It also refuses a member that belongs neither to formerList nor to an interrupted restore on list.
 func (s *session) checkStopped(members []*member, list, formerList string) error {
+	// Give a live leader the time to write. That is needless for a node that is Alone: no other replica can reach it.
 	if slices.ContainsFunc(members, func(m *member) bool { return m.record.Leader != "" && !m.record.Alone }) {
 		select {
 		case <-time.After(election.Timeout):
@@ -167,6 +178,7 @@ func (s *session) checkStopped(members []*member, list, formerList string) error
 			return err
 		}
 		l := m.label()
+		// An interrupted restore may be repeated. Undo its relabelling in this copy of the label, so that check passes.
 		if l.status == statusRestoring {
 			l.status = statusInService
 			if l.nodes == list {

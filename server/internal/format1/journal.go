@@ -13,6 +13,9 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// This file reads the lease journal that release 0.1 left in its data directory, so that an upgrade keeps the leases.
+// That release also kept the leases without a TTL in a second file, registers.db.
+
 const (
 	journalFile = "leases-%d.log"
 	// journalBlock is the unit in which a journal file grows, in bytes. The unused part is zeros.
@@ -48,7 +51,7 @@ func lastJournal(dir string) (last int) {
 	return last
 }
 
-// readJournal replaces s.leases, which has the leases without a TTL from registers.db, with the journal's leases.
+// readJournal sets s.leases to the journal's leases. On entry, s.leases has the leases that registers.db stored.
 // bootID identifies the machine's current boot, and now is the time since that boot.
 //
 // The journal was never synced, so after a reboot it may be incomplete. Grants then pause, and the leases without a TTL
@@ -61,15 +64,19 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 	rebooted := journalBootID != bootID
 	if rebooted {
 		s.pauseFor(s.longestTTL, "the machine was restarted, so the lease journal may lack its last writes")
-		// The old boot's clock is gone, so assume that no time has passed since the last change of a lease.
+		// The journal's times count from the old boot, so they cannot be compared with now. Use the time of the last
+		// change of any lease instead. That assumes that no time has passed since, so no lease ends early.
 		now = 0
 		for _, entry := range entries {
 			if d := (&decoder{rest: entry}); d.byte() == entryLease {
+				// Only the time of the change is needed, which does not depend on the argument.
 				_, changed := d.lease(0)
 				now = max(now, changed)
 			}
 		}
 	}
+	// Without a reboot, all leases come from the journal. After one, the leases without a TTL (whose time left is
+	// Never) come from registers.db, and the journal adds only those with a TTL.
 	var leases []lease
 	if rebooted {
 		leases = s.leases
@@ -90,6 +97,7 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 		case entrySemaphore:
 			_ = d.string() // This is the semaphore.
 			_ = d.int()    // This is its longest TTL.
+			// The next field is the end of a pause of grants. After a reboot, the pause above takes its place.
 			if !rebooted {
 				s.pauseFor(d.time()-now, alreadyPaused)
 			}

@@ -33,7 +33,8 @@ var (
 		"semaphore", "budget")
 )
 
-// Costs are amounts by budget. Each sample and each share has its own, and maps would take ten times the memory.
+// Costs are amounts by budget. Every point of a chart and every share keeps a Costs, so it is a slice: a map would take
+// ten times the memory.
 type Costs []Cost
 
 // Cost is an entry of Costs.
@@ -62,6 +63,8 @@ func newShareTotals(since time.Time) shareTotals {
 	return shareTotals{since: since, costs: map[string]map[string]Costs{}}
 }
 
+// add adds cost to the totals of a share. A new share gets an entry of its own while totalsShares and totalsSharesAll
+// allow. Otherwise its cost goes to the semaphore's share _other, or is dropped if the semaphore has no entry yet.
 func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 	shares := t.costs[semaphore]
 	switch {
@@ -71,6 +74,7 @@ func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 	case shares == nil: // There is no room for another semaphore.
 		return
 	default:
+		// Surplus shares get the same name as surplus semaphores, _other.
 		share = otherSemaphores
 	}
 	if shares == nil {
@@ -86,22 +90,24 @@ func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 func (m meter) Spent(s rules.Spending) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.tallyOf(s.Semaphore)
-	a := m.active[s.Semaphore]
-	label := func(budget string) string {
+	t := m.tallyOf(s.Semaphore) // The tally has the counters for the metrics.
+	a := m.active[s.Semaphore]  // The activity becomes the next point of the charts.
+	// A semaphore with neither a template nor a tally of its own is counted under _other. Such semaphores could have
+	// any number of budget names, each a time series, so their budgets are labelled _other too.
+	budgetLabel := func(budget string) string {
 		if m.template == "" && m.tallies[s.Semaphore] == nil {
-			return otherSemaphores // The semaphores under _other could have any number of budget names.
+			return otherSemaphores
 		}
 		return budget
 	}
 	for budget, n := range s.Uncharged {
-		t[series{unchargedTotal, label(budget)}] += float64(n)
+		t[series{unchargedTotal, budgetLabel(budget)}] += float64(n)
 	}
 	for budget, n := range s.Cost {
-		t[series{costTotal, label(budget)}] += float64(n)
-		t[series{unchargedTotal, label(budget)}] += 0 // Start at 0, or a rate would miss the first increase.
+		t[series{costTotal, budgetLabel(budget)}] += float64(n)
+		t[series{unchargedTotal, budgetLabel(budget)}] += 0 // Start at 0, or a rate would miss the first increase.
 		if s.OverLimit {
-			t[series{overCostTotal, label(budget)}] += float64(n)
+			t[series{overCostTotal, budgetLabel(budget)}] += float64(n)
 		}
 		a.cost = a.cost.plus(budget, float64(n))
 	}

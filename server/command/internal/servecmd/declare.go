@@ -71,10 +71,12 @@ func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seed
 	checked := false // An election may be repeated, and the check can be slow, so it runs only once.
 	return func(ctx context.Context) (map[string]string, error) {
 		records, err := seed(ctx)
+		// If there are records, they were migrated from release 0.1, so the cluster does not start empty.
 		if err != nil || records != nil || checked {
 			return records, err
 		}
 		checked = true
+		// Borrow the parsed file from declareLoop's queue, and put it back for the import.
 		select {
 		case d := <-s.pendingImport:
 			defer s.requeueImport(d)
@@ -107,6 +109,8 @@ func (s *serveOptions) declareLoop(
 	if s.tlsCert != "" {
 		scheme = "https://"
 	}
+	// An import raises limits, but lowers them only with --declare-lower, since an operator may have raised one by
+	// hand.
 	im := &declare.Importer{
 		Lower:     s.declareLower,
 		LowerFlag: "--declare-lower",
@@ -149,7 +153,8 @@ func (s *serveOptions) declareLoop(
 			time.Sleep(time.Second)
 			continue
 		}
-		// A limit that stays higher is no fault of the file, and the rest of it was imported.
+		// Without --declare-lower, a limit that the file would lower stays as it is, and Import returns that as a
+		// problem. The rest of the file was imported, so such problems alone are logged but do not count as a failure.
 		problems, _ := errors.AsType[*declare.Problems](err)
 		onlyLimits := problems != nil && problems.OnlyLimits
 		s.importFailed.Store(err != nil && !onlyLimits)
@@ -184,6 +189,7 @@ func guardMemory(memory *memlimit.Limit) func(bytes int) error {
 
 // checkTextFits refuses a large file unread, unless there is room for its bytes and their decoded copy.
 func checkTextFits(path string, memory *memlimit.Limit) error {
+	// A small file needs no check. A file that is missing or exceeds DocumentMax gets its error when it is read.
 	if info, err := os.Stat(path); err == nil && info.Size() > textfile.SmallMax && info.Size() < textfile.DocumentMax {
 		return guardMemory(memory)(2 * int(info.Size()))
 	}
@@ -197,7 +203,8 @@ func readDeclared(text []byte, readFile func(string) ([]byte, error), memory *me
 	return declare.ReadWithin(text, readFile, guardMemory(memory))
 }
 
-// checkStateFits refuses a file of which this server, as the leader, could declare only a part.
+// checkStateFits refuses a file with more tenants' budgets than fit in this server's memory. If this server were the
+// leader, the import of such a file would fail halfway.
 func checkStateFits(file *declare.File, memory *memlimit.Limit) error {
 	tenants := file.TenantsWithBudgets()
 	if most := memory.Allowed() / tenantBytes; int64(tenants) > most {
