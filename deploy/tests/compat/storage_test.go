@@ -238,7 +238,7 @@ func populateKeyAndFreeze(s *server, a answers) {
 
 func verifyKeyAndFreeze(s *server) {
 	const name = semaphores + "frozen-api"
-	s.expect(200, "GET "+name, "").has(s.t, "paused=true", "status.balances.tokens=50")
+	s.expect(200, "GET "+name, "").has(s.t, "definition.paused=true", "status.balances.tokens=50")
 	s.expect(200, "POST "+name+"/topup", keyedTopUp).has(s.t, "added=0", "repeated=true")
 }
 

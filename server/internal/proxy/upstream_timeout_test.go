@@ -53,6 +53,8 @@ func TestAnUpstreamThatStopsReadingTimesOut(t *testing.T) {
 	t.Parallel()
 	for _, http2 := range []bool{false, true} {
 		testenv.VirtualTime(t, func(t *testing.T) {
+			// After an unread body, net/http sleeps for 500 ms before it closes. Virtual time stops when the test ends.
+			t.Cleanup(func() { time.Sleep(time.Second) })
 			began := time.Now()
 
 			got := uploadTo(t, func(http.ResponseWriter, *http.Request) { <-t.Context().Done() }, http2, 0)
