@@ -75,6 +75,7 @@ func NewMeter(out io.Writer, h http.Header, outEncoding string, sources []Source
 	switch mediaType, _, _ := mime.ParseMediaType(h.Get("Content-Type")); {
 	// A compressed body cannot be searched.
 	case encoding != "" && encoding != outEncoding && !strings.EqualFold(encoding, "identity"):
+		m.framing = framingNone
 	case mediaType == "text/event-stream":
 		m.framing = framingEvents
 		m.hideUsage = hideUsage
