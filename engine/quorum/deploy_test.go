@@ -281,6 +281,7 @@ func TestAReplicaThatMissedAColdStartPausesOnlyForALongerTTL(t *testing.T) {
 		late.disconnect(all...)
 		leader.hold("record", c)
 		s.awaitReconnects()
+		leader.hold("write", c) // Otherwise c could get the lease, and show it to a second poll.
 		leader.write(ttl(time.Hour))
 		leader.deliverHeld("record", c) // The leader's last poll does not show the lease.
 		leader.disconnect(all...)

@@ -119,32 +119,38 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 		state     []quorum.Entry
 		sawLeader bool
 		within    time.Duration
+		// With a lucky election timeout, the healthy server gets in between two terms anyway. Repeats rule that out.
+		repeats int
 	}{
-		"it could read the state slowly":  {state: leasesOf(800), sawLeader: true, within: 25 * time.Second},
+		"it could read the state slowly": {
+			state: leasesOf(800), sawLeader: true, within: 25 * time.Second, repeats: 15,
+		},
 		"it can never read the state":     {state: goPolicy(), sawLeader: true, within: 25 * time.Second},
 		"it has seen no other server":     {state: goPolicy(), within: 35 * time.Second},
 		"it would read for over a minute": {state: leasesOf(4000), within: 95 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
-				c := newSlowCluster(t, 3, test.state)
-				if !test.sawLeader {
+			for range 1 + test.repeats {
+				testenv.VirtualTime(t, func(t *testing.T) {
+					c := newSlowCluster(t, 3, test.state)
+					if !test.sawLeader {
+						c.first.setFault(quorumtest.Silence)
+						time.Sleep(time.Second)
+					}
+					c.startServer("slow", 500)
+					time.Sleep(2 * time.Second)
 					c.first.setFault(quorumtest.Silence)
-					time.Sleep(time.Second)
-				}
-				c.startServer("slow", 500)
-				time.Sleep(2 * time.Second)
-				c.first.setFault(quorumtest.Silence)
-				votedFor := func() string { return record(t, c.nodes[0]).Promised.Replica }
-				testenv.AwaitEqual(t, "the vote", "slow", votedFor)
+					votedFor := func() string { return record(t, c.nodes[0]).Promised.Replica }
+					testenv.AwaitEqual(t, "the vote", "slow", votedFor)
 
-				healthy := c.startServer("healthy", unlimited)
+					healthy := c.startServer("healthy", unlimited)
 
-				c.awaitLeader(test.within)
-				if !healthy.isLeader() {
-					t.Error("the slow server leads, want the healthy one")
-				}
-			})
+					c.awaitLeader(test.within)
+					if !healthy.isLeader() {
+						t.Error("the slow server leads, want the healthy one")
+					}
+				})
+			}
 		})
 	}
 }
