@@ -56,9 +56,9 @@ type world struct {
 	dir      string     // of the logs, and the judge's files
 	workMu   sync.Mutex // workMu is held during a step of work.
 
-	entrances []string  // the names of the nodes
-	emptied   int       // the last node that lost its data
-	emptiedAt time.Time // zero: none has
+	entrances  []string // the names of the nodes
+	emptied    int      // the last node that lost its data
+	anyEmptied bool     // anyEmptied says that some node has lost its data.
 }
 
 func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
