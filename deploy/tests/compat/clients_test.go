@@ -208,6 +208,11 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 			{"run deploy/web --wait 0 -- true", "paused", 75},
 			{"resume deploy/* --all", "deploy/web", 0},
 		},
+		released.V13: {
+			{"health --live", "", 0},
+			{"acquire lock --limit 1 --holder ann --ttl 1h", "", 0},
+			{"run lock --wait 0 -- true", "ann", 75},
+		},
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		if scripts[r] == nil {
