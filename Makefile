@@ -90,7 +90,7 @@ chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, r
 
 bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or ROWS="lone rest" for some
 	$(GO) run ./deploy/bench -time $(BENCHTIME) $(ROWS)
-	[ -n "$(ROWS)" ] || $(GO) test -run '^$$' -bench Console -benchtime 1x ./web
+	[ -n "$(ROWS)" ] || $(GO) test -run '^$$' -bench Console -benchtime 1x ./web/tests
 
 bench-peers: tools ## measure beside Redisson and etcd, which it downloads (needs Maven and Java 17)
 	$(GO) run ./deploy/bench -time $(BENCHTIME) peers
@@ -105,7 +105,7 @@ docs: ## write the manual's tables of commands, flags and metrics anew, from the
 	$(GO) test -count=1 ./server/command/tests -run TablesOfTheManual -rewrite
 
 screenshots: ## take the manual's screenshots of the console anew, after a seeded scene of SCENETIME=2m (needs Chromium)
-	$(GO) test -count=1 -timeout 0 ./web -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
+	$(GO) test -count=1 -timeout 0 ./web/tests -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
 
 openapi: ## write the documents in openapi/ anew, from the comments and types of package server
 	$(SWAG) fmt -d server -g doc.go

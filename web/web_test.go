@@ -1,12 +1,13 @@
 package web
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -47,63 +48,6 @@ func TestEveryReleasedAddressOfTheManualEndsAtAPageAndItsSection(t *testing.T) {
 			t.Errorf("%s leads to %s, which has no such section", address, at)
 		}
 	}
-}
-
-// documents returns the pages of the manual, and the other Markdown files that people read in the repository.
-func documents() []string {
-	files, _ := filepath.Glob("docs/*.md") // The patterns are valid.
-	for _, dirs := range []string{"../", "../*/", "../*/*/", "../*/*/*/"} {
-		for _, name := range []string{"README.md", "RATIONALE.md", "PROTOCOL.md"} {
-			found, _ := filepath.Glob(dirs + name)
-			files = append(files, found...)
-		}
-	}
-	return append(files, "../ARCHITECTURE.md", "../CHANGELOG.md", "../CONTRIBUTING.md")
-}
-
-func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
-	t.Parallel()
-	files, err := filepath.Glob("docs/*.md")
-	if err != nil || len(files) != len(manual()) {
-		t.Errorf("got %d files, %d pages and the error %v, want a page for each file", len(files), len(manual()), err)
-	}
-	for _, file := range documents() {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, link := range regexp.MustCompile(`\]\(([^)]+)\)`).FindAllStringSubmatch(string(text), -1) {
-			to, section, _ := strings.Cut(link[1], "#")
-			if strings.Contains(to, "://") {
-				continue
-			}
-			path := filepath.Join(filepath.Dir(file), to)
-			if to == "" {
-				path = file
-			}
-			if _, err := os.Stat(path); err != nil || section != "" && !hasAnchor(t, path, section) {
-				t.Errorf("%s: %s leads nowhere", file, link[1])
-			}
-		}
-	}
-}
-
-var (
-	fencedCode      = regexp.MustCompile("(?ms)^```.*?^```")
-	markdownHeading = regexp.MustCompile(`(?m)^#+ (.*)`)
-	punctuation     = regexp.MustCompile(`[^\pL\pN_ -]`)
-)
-
-// hasAnchor looks into a page of the manual as permitd serves it, and into any other file as GitHub shows it.
-func hasAnchor(t *testing.T, file, anchor string) bool {
-	t.Helper()
-	if p := manual()[strings.TrimSuffix(filepath.Base(file), ".md")]; p != nil {
-		return strings.Contains(string(p.Body), ` id="`+anchor+`"`)
-	}
-	headings := markdownHeading.FindAllStringSubmatch(fencedCode.ReplaceAllString(string(readPage(t, file)), ""), -1)
-	return slices.ContainsFunc(headings, func(h []string) bool {
-		return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == anchor
-	})
 }
 
 func TestTheNextLinksLeadThroughAllPagesAndThePreviousLinksBack(t *testing.T) {
@@ -181,6 +125,27 @@ func TestAFileIsCompressedOnlyForThoseWhoTakeIt(t *testing.T) {
 		fileHandler("a.js", nil, "").ServeHTTP(w, r)
 		if got := w.Header().Get("Content-Encoding"); got != want {
 			t.Errorf("Accept-Encoding %q: got the Content-Encoding %q, want %q", accepted, got, want)
+		}
+	}
+}
+
+func TestTheLibrariesAreThoseOfNpm(t *testing.T) {
+	t.Parallel()
+	sums, err := os.ReadFile("vendor/SHA256SUMS")
+	if err != nil {
+		t.Fatal(err)
+	}
+	listed := map[string]bool{}
+	for line := range strings.Lines(string(sums)) {
+		sum, name, _ := strings.Cut(strings.TrimSpace(line), "  ")
+		listed[name] = true
+		if text, err := os.ReadFile("vendor/" + name); err != nil || fmt.Sprintf("%x", sha256.Sum256(text)) != sum {
+			t.Errorf("%s is not what vendor/update.sh fetched: %v", name, err)
+		}
+	}
+	for _, name := range list("vendor") {
+		if !listed[path.Base(name)] {
+			t.Errorf("%s has no checksum", name)
 		}
 	}
 }

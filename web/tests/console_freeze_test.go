@@ -1,0 +1,84 @@
+package tests
+
+import (
+	"strings"
+	"testing"
+)
+
+func (p *permitd) assertPaused(name string, want bool) {
+	p.t.Helper()
+	got := p.mustRequest("GET", "semaphores/-?name="+name, "")
+	if strings.Contains(got, `"paused":true`) != want {
+		p.t.Errorf("got %s, want paused to be %t", got, want)
+	}
+}
+
+func TestAnOperatorFreezesAndThawsATemplate(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/deploy%2F*", "limit=1")
+	s.mustRequest("POST", "semaphores/deploy%2Fshop/acquire", "ttl=1h")
+	s.mustRequest("PUT", "semaphores/deploy%2Fdb", "limit=1")
+	s.mustRequest("PUT", "semaphores/deploy%2Fmail", "limit=1")
+	s.mustRequest("PATCH", "semaphores/deploy%2Fmail", `{"paused":true,"pause_reason":"the disk is full"}`)
+	v := openTab(t, s.url)
+	v.click("deploy/*")
+	v.click("Freeze…")
+	v.typeInto("reason", "release 7")
+	v.pictures("freeze")
+	s.assertPaused("deploy/db", false)
+
+	v.click("Pause all names")
+	v.waitForText("Paused.", "by anonymous", "release 7")
+	v.waitUntil(`!document.querySelector("dialog")`)
+	s.assertPaused("deploy/db", true)
+	s.assertPaused("deploy/shop", true)
+	v.pictures("frozen")
+
+	// An edit keeps the pause and its reason.
+	v.click("Edit the template…")
+	v.typeInto("limit", "2")
+	v.click("Save the template")
+	v.waitForText("of 2 used", "release 7")
+	v.click("Overview")
+	v.waitForElementTexts("[aria-label=Templates] .tag", "paused")
+	v.waitForElementTexts("[aria-label=Semaphores] .tag", "paused", "paused")
+	v.pictures("overview")
+
+	// A second freeze catches a name that was resumed for a hotfix.
+	s.mustRequest("PATCH", "semaphores/deploy%2Fshop", `{"paused":false}`)
+	v.click("deploy/*")
+	v.click("Freeze again…")
+	v.click("Pause all names")
+	v.click("Thaw…")
+	s.assertPaused("deploy/shop", true)
+
+	v.click("Resume all names")
+	v.waitForElementTexts("dialog li", "deploy/mail, paused by anonymous: the disk is full")
+	v.pictures("thawed")
+	for _, name := range []string{"deploy/db", "deploy/shop", "deploy/mail"} {
+		s.assertPaused(name, false)
+	}
+}
+
+func TestAFreezeNamesTheTemplateThatItLeavesOpen(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/deploy%2F*", "limit=1")
+	s.mustRequest("PUT", "templates/*%2Fproduction", "limit=1")
+	v := openTab(t, s.url+"/#/?template=deploy/*")
+	v.click("Freeze…")
+	v.click("Pause all names")
+	v.waitForText("Not all names are paused", "*/production")
+}
+
+func TestAFreezeThatStopsHalfwayAsksForARepetition(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/deploy%2F*", "limit=1")
+	const halfway = `{"changed":[{"template":"deploy/*"}],"complete":false,"failure":{"detail":"there is no leader"}}`
+	v := openTab(t, replay(t, s, map[string]string{"/v1/templates/-/pause-all": halfway})+"/#/?template=deploy/*")
+	v.click("Freeze…")
+	v.click("Pause all names")
+	v.waitForText("stopped halfway", "there is no leader", "Pause all names")
+}

@@ -1,0 +1,75 @@
+package tests
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestThePageOfASemaphoreHasOneGrid(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/llm", `{"slots":["red","green"],"share_by":"tenant",
+		"budgets":{"tokens":{"quota":9000,"per":"month"}},"share_budgets":{"*":{"tokens":{"rate":"500/1h"}}}}`)
+	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=1h&holder=chat&attr.tenant=acme&cost.tokens=100")
+	v := openTab(t, s.url+"/#/semaphores/llm")
+	assertAligned := func(selector string) {
+		t.Helper()
+		const edges = `[...new Set([...document.querySelectorAll(%q)].map(e => e.getBoundingClientRect())
+			.map(box => Math.round(box.left) + " to " + Math.round(box.right)))]`
+		if found := fmt.Sprintf(edges, selector); v.evalNumber(found+".length") != 1 {
+			t.Errorf("%s reach from %s px, want the same edges for all", selector, v.evalText(found+".join()"))
+		}
+	}
+	v.waitForText("nobody waits", "Values as a table")
+	assertAligned("main section")
+
+	s.enqueueWaiters("semaphores/llm/acquire", "wait=10m&holder=batch&permits=2&attr.tenant=beta&cost.tokens=1")
+	v.waitForText("batch")
+	for _, width := range []int64{1280, 1920} {
+		v.runActions(size(width))
+		assertAligned("section > table")
+		assertAligned("th.name")
+		assertAligned(".compact th:nth-child(2)")
+	}
+	v.pictures("grid")
+}
+
+func TestTheTitleOfTheChartsSaysHowMuchTimeTheyCover(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/db", "limit=1")
+	for last, want := range map[string]string{
+		"00:15": "Last 20 seconds", "01:05": "Last 70 seconds", "03:00": "Last 3 minutes", "14:55": "Last 15 minutes",
+	} {
+		history := `{"at":["2026-01-01T00:00:00Z","2026-01-01T00:` + last + `Z"],"limit":[1,1],"in_use":[0,1],
+			"waiting":[0,0],"oldest_wait_ms":[0,0],"grants":[0,1],"refusals":[0,0],
+			"wait_p50_ms":[0,0],"wait_p99_ms":[0,0]}`
+		v := openTab(t, replay(t, s, map[string]string{"/v1/historydb": history})+"/#/semaphores/db")
+		v.waitForElementTexts("section:has(figure) h2", want)
+		v.close()
+	}
+}
+
+func TestDurationsHaveLabelsOnAPhone(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("POST", "semaphores/db/acquire", "limit=1&ttl=1h&holder=export")
+	s.enqueueWaiters("semaphores/db/acquire", "wait=10m&holder=report")
+	v := openTab(t, s.url+"/#/semaphores/db")
+	awaitLabel := func(table, label string) {
+		t.Helper()
+		rows := fmt.Sprintf(`document.querySelector("[aria-label=%s] tbody")?.innerText ?? ""`, table)
+		testenv.AwaitText(t, label, func() string { return v.evalText(rows) })
+		v.screenshot(v.evalText("document.title") + table + ".png")
+	}
+	v.runActions(size(390))
+	awaitLabel("Holders", "held for ")
+	awaitLabel("Queue", "waited ")
+	v.click("Who held it before?")
+	awaitLabel("Leases", "held for ")
+	v.click("Leases")
+	v.waitForText("1 in all")
+	awaitLabel("Leases", "held for ")
+}

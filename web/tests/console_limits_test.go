@@ -1,0 +1,214 @@
+package tests
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
+
+	"github.com/chromedp/chromedp"
+)
+
+func TestAnOperatorSeesAndChangesBudgetsSlotsAndTemplates(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/llm", `{"limit":50,"share_by":"tenant","share_max":10,"share_overrides":{"acme":25},
+		"budgets":{"requests":{"rate":"500/1m","burst":20},"tokens":{"rate":"2000000/24h"}}}`)
+	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=1h&holder=summary-7&attr.tenant=acme&cost.tokens=1500000")
+	s.enqueueWaiters("semaphores/llm/acquire", "wait=10m&holder=chat-2&attr.tenant=beta&cost.tokens=900000")
+	s.mustRequest("PUT", "semaphores/staging", `{"slots":["staging-a","staging-b"],"disabled_slots":["staging-b"]}`)
+	s.enqueueWaiters("semaphores/staging/hold", "holder=pr-17&ttl=1h")
+	s.mustRequest("PUT", "templates/cust-*", "limit=3")
+	for i := range 1100 {
+		s.mustRequest("POST", fmt.Sprintf("semaphores/cust-%04d/acquire", i), "ttl=1h")
+	}
+	s.mustRequest("PUT", "semaphores/zzz", "limit=1&ttl=1s")
+	s.mustRequest("POST", "semaphores/zzz/acquire", "ttl=0")
+	s.enqueueWaiters("semaphores/zzz/acquire", "wait=10m")
+
+	v := openTab(t, s.url)
+	v.waitForText("1,103 in all", "1,100 semaphores are grouped", "stalled", "See who holds it")
+	v.waitForText("for the budget tokens to refill. The next grant is in about 4 h")
+	v.pictures("templates")
+	v.click("cust-*")
+	v.waitForText("1–60 of 1,100")
+	v.click("Next")
+	v.waitForText("61–120 of 1,100", "cust-0060")
+	v.click("Edit the template…")
+	v.typeInto("limit", "7")
+	v.click("Save the template")
+	v.waitForText("1 of 7")
+
+	v.runActions(chromedp.Navigate(s.url + "/#/semaphores/llm"))
+	v.waitForText("The first waits for the budget tokens to refill.", "Throttled.", "not the order of service", "1 of 25", "2,000,000/24h")
+	v.pictures("budgets")
+	v.click("Edit…")
+	v.typeInto("budgets", "requests=9/1s,burst=3")
+	v.click("Save the settings")
+	v.waitForText("Nobody waits.", "of the budget tokens; that is forgotten")
+	v.click("Close")
+	const want = `"budgets":{"requests":{"rate":"9/1s","burst":3}},"share_overrides":{"acme":25}`
+	if now := s.mustRequest("GET", "semaphores/llm", ""); !strings.Contains(now, want) {
+		t.Errorf("the saved semaphore is %s, want it to contain %s", now, want)
+	}
+
+	v.runActions(chromedp.Navigate(s.url + "/#/semaphores/staging"))
+	v.waitForText("The leases renew while their holders are connected.", "renews", "disabled")
+	v.clickSelector(`[aria-label="Revoke the lease of pr-17"]`)
+	v.typeInto("reason", "needed for a release")
+	v.click("Revoke the lease")
+	v.waitForText("Full.", "revoked", "at the latest", "Break…")
+	v.pictures("slots")
+	v.clickSelector(`[aria-label="Enable staging-b"]`)
+	v.click("Enable the slot")
+	v.waitForText("1 of 2 free.")
+}
+
+func TestAnOperatorSeesWhoIsThrottledAndRefills(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/llm", `{"share_by":"tenant","share_budgets":{"*":{"tokens":{"rate":"1M/2400h"}},"ops":{}},"budgets":{
+		"tokens":{"rate":"2M/24h","debt_max":9000000},"daily":{"quota":500000000,"per":"day","zone":"America/Los_Angeles","counts":"tokens"}}}`)
+	s.mustRequest("POST", "semaphores/llm/consume", "attr.tenant=acme&cost.tokens=900000")
+	s.mustRequest("POST", "semaphores/llm/consume", "attr.tenant=beta&cost.tokens=300000")
+	s.mustRequest("POST", "semaphores/llm/acquire", "attr.tenant=beta&cost.tokens=5000&ttl=1h&holder=chat-2")
+
+	v := openTab(t, s.url+"/#/semaphores/llm")
+	v.evalText(`String(fetch("v1/semaphores/llm/consume?attr.tenant=ops&cost.tokens=2000000", {method: "POST"}))`)
+	v.waitForText("Throttled.", "refused in the last minute: the budget tokens was short", "500M each day", "900K daily\n900K tokens", "695K of 1M tokens", "100K of 1M tokens")
+	v.waitUntil(`document.querySelectorAll(".chart").length === 4`) // They show grants, permits in use, and the two budgets.
+	v.pictures("quotas")
+	v.click("Refill…")
+	v.click("Refill the budgets")
+	v.waitForText("2,000,000 of 2M")
+	v.click("Edit…")
+	v.pictures("form")
+	v.typeInto("quotas", v.evalText(`document.querySelector("[name=quotas]").value`)+"\nx=5/hour")
+	v.typeInto("share_budgets", v.evalText(`document.querySelector("[name=share_budgets]").value`)+"\na:b:x=1k/s")
+	v.click("Save the settings")
+	v.waitForText("5 each hour", "Each tenant: tokens 1,000,000/2400h. a:b: x 1,000/s. ops: none.", "Saved, with warnings")
+	v.click("Close")
+	const want = `"zone":"America/Los_Angeles","counts":"tokens"},"tokens":{"rate":"2000000/24h","debt_max":9000000}`
+	if now := s.mustRequest("GET", "semaphores/llm", ""); !strings.Contains(now, want) {
+		t.Errorf("the saved semaphore is %s, want it to contain %s", now, want)
+	}
+	s.mustRequest("PUT", "templates/key%2F*", `{"budgets":{"requests":{"rate":"100/1s"}}}`)
+	v.click("Overview")
+	v.waitForText("requests 100/s")
+}
+
+func TestThePageOfARateLeadsWithItsGrantsAndFindsTheLowestTenants(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/api", `{"budgets":{"requests":{"rate":"600/1m"}},"share_by":"tenant","share_budgets":{"*":{"tokens":{"rate":"1/366d","burst":100}}}}`)
+	for i := range 30 {
+		s.mustRequest("POST", "semaphores/api/consume", fmt.Sprintf("attr.tenant=customer-%d&cost.tokens=%d", i, 10+3*i))
+	}
+	v := openTab(t, s.url+"/#/semaphores/api")
+	v.waitForText("Grants, last", "600/min", "the 10 that use the most of at least 30")
+	v.waitUntil(`/customer-29\s+0 used\s+0\s+3 of 100 tokens/.test(document.querySelector("[aria-label=Tenants] tbody tr").innerText)`)
+	v.waitUntil(`[...document.querySelectorAll("main h2")].map(h => h.innerText).slice(0, 3).join().match(/^Last \d+ \w+,Budgets,Tenants$/)`)
+	v.waitUntil(`!/Holders|Queue/.test(document.querySelector("main").innerText)`)
+	v.pictures("rate")
+	v.click("Show more")
+	v.waitForText("customer-0")
+	v.typeInto("tenant", "customer-7")
+	v.waitUntil(`document.querySelectorAll("[aria-label=Tenants] tbody tr").length === 1`)
+	v.waitForText("69 of 100 tokens")
+}
+
+func TestAnOperatorSeesAQuotaThatALossOfDataHasEmptiedAndRefillsIt(t *testing.T) {
+	t.Parallel()
+	memory := quorum.NewMemory("memory")
+	s := serveOn(t, []engine.Node{memory})
+	s.mustRequest("PUT", "semaphores/api", `{"budgets":{"monthly":{"quota":1000,"per":"month"}}}`)
+	s.stop()
+	noPause := func(map[string]string) time.Duration { return 0 }
+	if _, err := quorum.Restore(t.Context(), quorum.RestoreConfig{Nodes: s.nodes, Wait: noPause, Check: semaphore.CheckRecord}); err != nil {
+		t.Fatal(err)
+	}
+	s.start()
+
+	v := openTab(t, s.url+"/")
+	v.waitForText("quota emptied", "a quota stays empty until a refill")
+	v.pictures("emptied")
+	v.click("See the budgets")
+	v.waitForText("A loss of data has emptied a quota.")
+	v.click("Refill…")
+	v.click("Refill the budgets")
+	v.waitForText("1,000 of 1,000 monthly left")
+	v.click("Events")
+	v.waitForText("all budgets were emptied")
+}
+
+func TestThrottledAndPausedHaveDifferentIcons(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/db", `{"limit":1,"paused":true}`)
+	s.mustRequest("PUT", "semaphores/sms", `{"budgets":{"requests":{"rate":"1/h"}}}`)
+	s.mustRequest("POST", "semaphores/sms/consume", "")
+	s.enqueueWaiters("semaphores/sms/acquire", "wait=10m")
+	v := openTab(t, s.url+"/#/?sort=Name")
+	v.waitForElementTexts("td .tag", "paused", "throttled")
+	v.waitForElementTexts("td.use", "0 of 1 used", "1 of 1 used")
+	v.waitUntil(`new Set([...document.querySelectorAll("td .tag path")].map(e => e.getAttribute("d"))).size === 2`)
+	v.pictures("icons")
+	v.runActions(size(1920))
+	v.screenshot("icons-1920.png")
+	v.click("sms")
+	v.waitForElementTexts(".figures div:last-child dd", "0 of 1 requests left")
+	v.waitForElementTexts("[aria-label=Budgets] td.at-2", "0 of 1 left")
+	v.screenshot("sms-1920.png")
+}
+
+func TestAnOperatorSeesWhatALimitWouldHoldBackAndEnforcesIt(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/exports", "limit=1&share_by=tenant&observe_only=true")
+	s.mustRequest("PUT", "templates/sms-*", `{"budgets":{"messages":{"rate":"1/24h"}},"share_by":"tenant","observe_only":true}`)
+	for range 3 {
+		s.mustRequest("POST", "semaphores/exports/acquire", "ttl=1h&holder=nightly&attr.tenant=acme")
+		s.mustRequest("POST", "semaphores/sms-beta/consume", "attr.tenant=initech")
+	}
+	v := openTab(t, s.url)
+	v.waitForText("observing")
+	v.click("sms-*")
+	v.waitForText("It would have held back 2 of 3 requests: 2 for a budget of the semaphore.", "sms-beta", "may leave out idle names")
+	v.waitForText("initech", "That count is for callers that do not wait.")
+	v.pictures("observing-template")
+	v.runActions(chromedp.Navigate(s.url + "/#/semaphores/exports"))
+	v.waitForText("Only observing.", "It would have held back 2 of 3 requests: 2 for the permits.", "over the limit")
+	v.pictures("observing")
+	v.click("Edit…")
+	v.clickSelector("[name=observe_only]")
+	v.click("Save the settings")
+	v.waitForText("2 over the limit.", "is enforced from now on")
+	v.evalText(`String(fetch("v1/semaphores/exports/acquire", {method: "POST"}).then(r => r.json()).then(a => answer = a))`)
+	v.waitUntil(`answer.kind === "no_permit"`)
+	v.click("Close")
+	v.click("Edit…")
+	v.clickSelector("[name=observe_only]")
+	v.click("Save the settings")
+	v.waitForText("no longer enforced: the limit of 1")
+	v.pictures("observing-warning")
+}
+
+func TestTheBarOfARateFillsAsTheRateIsSpent(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	for name, cost := range map[string]int{"fresh": 0, "quarter": 25, "spent": 100} {
+		s.mustRequest("PUT", "semaphores/"+name, `{"budgets":{"tokens":{"rate":"1/366d","burst":100}}}`)
+		s.mustRequest("POST", "semaphores/"+name+"/consume", fmt.Sprint("cost.tokens=", cost))
+	}
+	v := openTab(t, s.url+"/#/?sort=Name")
+	v.waitForElementTexts("td.use", "0 of 100 used", "25 of 100 used", "100 of 100 used")
+	got := v.evalText(`[...document.querySelectorAll(".rate .held")].map(bar => bar.getBBox().width).join()`)
+	if want := "0,20,80"; got != want {
+		t.Errorf("the bars are filled for %s of 80 px, want %s", got, want)
+	}
+	v.screenshot("spent.png")
+}

@@ -1,0 +1,161 @@
+package tests
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestAnOperatorTriesAndBindsABuiltinPolicy(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/db", `{"limit":100}`)
+	v := openTab(t, s.url+"/#/policies")
+	v.waitForText("builtin:size", "bytes 1000")
+	v.clickSelector(`[aria-label="Try builtin:weights"]`)
+	v.click("Ask the policy")
+	v.waitForText("2 permits")
+	v.clickSelector(`[aria-label="Bind builtin:weights"]`)
+	v.typeInto("timeout", "500ms") // the machine may be busy
+	v.click("Bind the policy")
+	v.waitForElementTexts(".bindings td.name", "db")
+	v.waitUntil(`!document.querySelector("dialog")`)
+	v.pictures("builtin-policies")
+	if held := s.mustRequest("POST", "semaphores/db/acquire", ""); !strings.Contains(held, `"weight":4`) {
+		t.Errorf("the policy does not decide: %s", held)
+	}
+}
+
+func TestTheConsoleBindsToATemplateAndWarnsOfADoubtfulLine(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/jobs*", `{"limit":9,"policy":{"name":"builtin:weights","config":"attribute tier\ngold: 2"}}`)
+	v := openTab(t, s.url+"/#/policies")
+	v.clickSelector(`[aria-label="Bind builtin:weights"]`)
+	v.waitForText("jobs* (template)")
+	v.pictures("bind-template")
+	v.click("Bind the policy")
+	v.waitForText("Saved, with warnings", "line 2 (gold: 2)")
+	v.pictures("bind-warning")
+}
+
+func TestAnOperatorReadsTheLogTriesADecisionAndEditsBindings(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	module, err := os.ReadFile("../../policies/testdata/crash-rust.wasm")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.mustRequest("PUT", "policies/crash", string(module))
+	s.mustRequest("PUT", "semaphores/db", `{"limit":9,"policy":{"name":"crash","config":"for db","timeout":"400ms","on_fault":"allow_requested"},
+		"shadow":{"name":"builtin:size","config":"bytes 10","timeout":"400ms"}}`)
+	s.mustRequest("PUT", "semaphores/other", `{"limit":5}`)
+	s.mustRequest("POST", "semaphores/db/acquire", "permits=2&holder=crasher&attr.note=a+b&attr.bytes=50")
+	s.mustRequest("POST", "semaphores/db/acquire", "holder=sound&attr.bytes=30")
+	expectBinding := func(name, want string) {
+		t.Helper()
+		if got := s.mustRequest("GET", "semaphores/"+name, ""); !strings.Contains(got, want) {
+			t.Errorf("%s should have %s: %s", name, want, got)
+		}
+	}
+
+	v := openTab(t, s.url+"/#/policies/crash")
+	holds := func(field, text string) {
+		v.waitUntil(`document.querySelector("` + field + `").value === "` + text + `"`)
+	}
+	closed := func() { v.waitUntil(`!document.querySelector("dialog")`) }
+	v.waitForText("sound", "crasher", "no tier for 2 permits", "allow_requested")
+	holds(".trial [name=config]", "for db")
+	v.click("Faults")
+	v.waitUntil(`document.querySelectorAll(".decisions li").length === 1`)
+	v.clickSelector(".decisions button")
+	holds("[name=attributes]", "bytes=50 note=a b")
+	v.click("Ask the policy")
+	v.waitUntil(`document.querySelector("#trial [role=status]").innerText.includes("no tier for 2 permits")`)
+	v.pictures("decisions")
+
+	v.click("Bind…")
+	holds("dialog [name=config]", "for db")
+	holds("[name=on_fault]", "allow_requested")
+	v.pictures("binding")
+	v.waitUntil(`(e => (e.value = "other", e.dispatchEvent(new Event("change"))))(document.querySelector("[name=target]"))`)
+	holds("dialog [name=config]", "")
+	v.click("Bind the version")
+	closed()
+	expectBinding("other", `"policy":{"name":"crash"}`)
+
+	v.click("Settings…")
+	holds("[name=timeout]", "400ms")
+	v.waitUntil(`document.querySelector("[name=on_fault]").value = "unavailable", document.querySelector("[name=timeout]").value = "", true`)
+	v.click("Save the binding")
+	closed()
+	expectBinding("db", `"policy":{"name":"crash","config":"for db","on_fault":"unavailable"}`)
+	v.click("Unbind…")
+	v.click("Unbind the policy")
+	closed()
+	if got := s.mustRequest("GET", "semaphores/db", ""); strings.Contains(got, `"crash"`) || !strings.Contains(got, "builtin:size") {
+		t.Errorf("only the policy should be gone: %s", got)
+	}
+
+	v.click("Policies /")
+	v.click("builtin:size")
+	v.waitForText("Decisions of builtin:size")
+	v.click("Differences")
+	v.waitUntil(`document.querySelector(".decisions").innerText.includes("Enforced")`)
+	holds(".trial [name=config]", "bytes 10")
+	v.typeInto("cost", "tokens=-1")
+	v.click("Ask the policy")
+	v.waitForText("must be between 0 and 2^53")
+}
+
+func TestDenialsAreShownAndLeadToThePolicysDecisions(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const policy = `"policy":{"name":"builtin:weights","timeout":"500ms","config":"attribute tier\n%s"}`
+	s.mustRequest("PUT", "semaphores/denied", `{"budgets":{"requests":{"rate":"5/h"}},`+fmt.Sprintf(policy, "* 0")+`}`)
+	s.mustRequest("PUT", "semaphores/heavy", `{"limit":3,`+fmt.Sprintf(policy, "* 2")+`}`)
+	s.mustRequest("PUT", "semaphores/plain", `{"limit":1}`)
+	v := openTab(t, s.url)
+	for _, name := range []string{"denied", "heavy", "plain"} {
+		for range 10 {
+			v.evalText(`String(fetch("v1/semaphores/` + name + `/acquire?permits=2", {method: "POST"}))`)
+		}
+	}
+	v.waitForElementTexts(".attention strong", "denied", "heavy", "plain")
+	v.waitForElementTexts("td .tag", "denies everybody", "denies everybody", "denies everybody")
+	v.waitForText("were denied by the policy builtin:weights, or as too large.", "were denied as too large.")
+	v.pictures("denials-overview")
+	for _, name := range []string{"denied", "heavy"} {
+		v.click(name)
+		v.waitForText("Denies everybody.", "10 requests were denied by the policy, or as too large")
+		v.waitUntil(`document.querySelector(".values thead").textContent.includes("Denials")`)
+		if keepsArtifacts() {
+			v.pictures(name)
+		}
+		v.click("See the policy's decisions")
+		v.waitForText("Decisions of builtin:weights")
+		v.waitUntil(`scrollY > 0 && document.getElementById("decisions").getBoundingClientRect().top < innerHeight / 2`)
+		v.click("Overview")
+	}
+	v.click("plain")
+	v.waitForText("10 requests were denied as too large")
+	v.waitForElementTexts(".denials a")
+}
+
+func TestATemplateAndANewVersionThatDenyEverybodyNeedAttention(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	versions := s.uploadVersions(1, -1)
+	s.bindPolicy("templates/jobs*", versions[1], "-")
+	s.bindPolicy("semaphores/db", "", "-")
+	s.assertDecisions(map[string]string{"db": "1"})
+	s.bindPolicy("semaphores/db", versions[1], "-")
+	for range 5 {
+		s.assertDecisions(map[string]string{"db": "denied_by_policy", "jobs1": "denied_by_policy"})
+	}
+	v := openTab(t, s.url)
+	v.waitForElementTexts(".attention strong", "jobs*", "gold") // The last grant of db is not yet ten minutes old.
+	v.waitForText("It has denied all 10 requests for jobs*, db.")
+	v.waitForElementTexts("[aria-label=Templates] .tag", "denies everybody")
+}

@@ -1,0 +1,57 @@
+package tests
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestTheExplorerBeginsWithAcquireAndItsExamplesWorkAsTheyAre(t *testing.T) {
+	t.Parallel()
+	v := openTab(t, serve(t).url+"/docs/explorer")
+	v.waitUntil(`[...document.querySelectorAll(".opblock")].map(o => +o.matches(".opblock-deprecated")).join("").match(/^0+1+$/)`)
+	for _, route := range []struct{ id, answer string }{
+		{"leases-semaphores-acquire", `"ttl_ms": 300000`},
+		{"leases-renew", `"ttl_ms": 300000`},
+		{"leases-release", `"state": "released"`},
+		{"semaphores-put-semaphore", `"rate": "100/1m"`},
+		{"policies-evaluate-policy", `"weight": 4`},
+	} {
+		block := "#operations-" + route.id
+		for _, button := range []string{".opblock-summary-control", ".try-out__btn", ".execute"} {
+			v.clickSelector(block + " " + button)
+		}
+		v.waitUntil(fmt.Sprintf(`document.querySelector("%s .live-responses-table").innerText.includes(%q)`, block, route.answer))
+	}
+	v.waitUntil(`document.querySelector(".opblock").id === "operations-leases-semaphores-acquire"`) // also once it has been opened
+	v.clickSelector("#operations-leases-hold .opblock-summary-control")
+	v.waitUntil(`document.querySelector("#operations-leases-hold .responses-wrapper") && !document.querySelector("#operations-leases-hold .try-out__btn")`)
+}
+
+func TestTheExplorerFollowsTheTheme(t *testing.T) {
+	t.Parallel()
+	v := openTab(t, serve(t).url+"/docs/explorer")
+	v.clickSelector(".opblock-summary-control")
+	v.clickSelector(".try-out__btn")
+	const textIsBright = `getComputedStyle(document.querySelector(".opblock-tag")).color.match(/\d+/)[0] > 128`
+	for _, colours := range []string{"dark", "light"} {
+		v.runActions(theme(colours))
+		v.waitUntil(fmt.Sprintf(`getComputedStyle(document.getElementById("swagger")).colorScheme.startsWith(%q)`, colours))
+		v.waitUntil(fmt.Sprintf("%s === %t", textIsBright, colours == "dark"))
+		v.screenshot("explorer-" + colours + ".png")
+	}
+}
+
+func TestTheExplorerIsAccessible(t *testing.T) {
+	t.Parallel()
+	v := openTab(t, serve(t).url+"/docs/explorer")
+	for _, button := range []string{".opblock-summary-control", ".try-out__btn", ".execute"} {
+		v.clickSelector(button)
+	}
+	v.waitUntil(`document.querySelector(".live-responses-table")`)
+	v.clickSelector("#operations-leases-renew .opblock-summary-control")
+	v.clickSelector("#operations-leases-renew [data-name=model]")
+	v.pictures("explorer")
+	v.clickSelector(".btn.authorize")
+	v.waitForText("Available authorizations")
+	v.assertAccessible("authorize")
+}

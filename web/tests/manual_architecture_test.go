@@ -1,0 +1,99 @@
+package tests
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// Each piece of code in ARCHITECTURE.md is a target of make, a command, a path from the root, or a Go name.
+func TestEverythingThatTheArchitecturePageNamesExists(t *testing.T) {
+	t.Parallel()
+	page := string(readPage(t, "../../ARCHITECTURE.md"))
+	makefile := string(readPage(t, "../../Makefile"))
+	commands := string(readPage(t, "../docs/commands.md"))
+	names := declaredNames(t, "../../engine", "../../policies", "../../server")
+
+	quotes := regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(page, -1)
+	if len(quotes) == 0 {
+		t.Fatal("got no code in ARCHITECTURE.md, want files and names")
+	}
+	for _, quote := range quotes {
+		code := quote[1]
+		var exists bool
+		switch program, argument, _ := strings.Cut(code, " "); {
+		case program == "make":
+			exists = strings.Contains(makefile, "\n"+argument+":")
+		case program == "permitd":
+			exists = regexp.MustCompile("`(permitd )?" + regexp.QuoteMeta(argument) + "[ `]").MatchString(commands)
+		case strings.Contains(code, "/") || strings.HasSuffix(code, ".go"):
+			_, err := os.Stat(filepath.Join("../..", code))
+			exists = err == nil
+		default:
+			exists = names[code]
+		}
+		if !exists {
+			t.Errorf("ARCHITECTURE.md names %q, which does not exist", code)
+		}
+	}
+}
+
+// declaredNames returns the functions, types, methods and fields of the Go files below some folders, in the forms Name,
+// package.Name and Type.member.
+func declaredNames(t *testing.T, folders ...string) map[string]bool {
+	t.Helper()
+	names := map[string]bool{}
+	addFile := func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || filepath.Ext(path) != ".go" {
+			return err
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+		if err != nil {
+			return err
+		}
+		for node := range ast.Preorder(file) {
+			for _, name := range namesDeclaredBy(node, file.Name.Name) {
+				names[name] = true
+			}
+		}
+		return nil
+	}
+	for _, folder := range folders {
+		if err := filepath.WalkDir(folder, addFile); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return names
+}
+
+// namesDeclaredBy returns the names of a function, of a method, or of a type and its fields. Other nodes have none.
+func namesDeclaredBy(node ast.Node, packageName string) []string {
+	switch node := node.(type) {
+	case *ast.FuncDecl:
+		if node.Recv == nil {
+			return []string{node.Name.Name, packageName + "." + node.Name.Name}
+		}
+		for part := range ast.Preorder(node.Recv.List[0].Type) {
+			if receiver, ok := part.(*ast.Ident); ok {
+				return []string{receiver.Name + "." + node.Name.Name}
+			}
+		}
+	case *ast.TypeSpec:
+		names := []string{node.Name.Name, packageName + "." + node.Name.Name}
+		if structure, ok := node.Type.(*ast.StructType); ok {
+			for _, field := range structure.Fields.List {
+				for _, name := range field.Names {
+					names = append(names, node.Name.Name+"."+name.Name)
+				}
+			}
+		}
+		return names
+	}
+	return nil
+}

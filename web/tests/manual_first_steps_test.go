@@ -1,0 +1,103 @@
+package tests
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/gorilla/websocket"
+)
+
+func TestAServerThatIsNotInstalledSuggestsACommandThatWorks(t *testing.T) {
+	t.Parallel()
+	bin := build(t)
+	r := newReader(t, bin)
+	r.run("cp -R " + bin + " 'my build'")
+	_, suggestion, _ := strings.Cut(r.serve("env PATH=/nowhere 'my build/permitd'"), "Try it: ")
+	suggestion = strings.Replace(suggestion, "sleep 10", "/bin/echo ran", 1)
+	if got, _ := r.run("cd /; PATH=/nowhere " + suggestion); !strings.HasSuffix(got, "ran\n") {
+		t.Errorf("%s: got %q, want it to run", suggestion, got)
+	}
+}
+
+func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
+	t.Parallel()
+	r := newReader(t, build(t))
+	for _, file := range []string{"../../README.md", "../docs/tutorial.md", "../docs/semaphores.md"} {
+		r.followFile(file)
+		if t.Failed() {
+			t.Fatalf("%s does not work after the pages before it", file)
+		}
+	}
+}
+
+// save writes one file of a page, with the replacements of a strings.Replacer.
+func (r *manualRunner) save(page, name string, replacements ...string) {
+	for _, b := range blocksOf(readPage(r.t, page)) {
+		if b.note == name {
+			b.text = strings.NewReplacer(replacements...).Replace(b.text)
+			r.follow(b)
+		}
+	}
+}
+
+var webSocketExamples = map[string]string{"../../README.md": "node hold.mjs", "../docs/channel.md": "python hold.py"}
+
+func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
+	t.Parallel()
+	for page, command := range webSocketExamples {
+		t.Run(command, func(t *testing.T) {
+			t.Parallel()
+			r := newReader(t, build(t))
+			r.save(page, strings.Fields(command)[1])
+			r.mustRun(0, "lease=$(permitd acquire exports=5 --limit 5 --ttl 1h)")
+			const onceItWaits = "until permitd line exports | grep -q .; do sleep 0.1; done; "
+			got := r.mustRun(0, command+" & "+onceItWaits+`permitd release "$lease" >/dev/null; wait $!`)
+			if got != "exporting" {
+				t.Errorf("after a wait, got %q, want exporting", got)
+			}
+
+			r.save(page, strings.Fields(command)[1], `"1h"`, `"0s"`)
+			got = r.mustRun(0, "permitd acquire exports=5 --ttl 1h >/dev/null; "+command+`; echo "exit $?"`)
+			if !strings.Contains(got, "5 of 5 permits") || !strings.HasSuffix(got, "exit 1") {
+				t.Errorf("after a refusal, got %q, want the reason and exit 1", got)
+			}
+		})
+	}
+}
+
+// A reverse proxy may close its WebSockets cleanly when it reloads.
+func TestTheWebSocketExamplesFailIfTheOtherSideCloses(t *testing.T) {
+	t.Parallel()
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ws, err := (&websocket.Upgrader{Subprotocols: []string{"permitd.v1"}}).Upgrade(w, r, nil)
+		if err != nil {
+			return
+		}
+		defer func() { _ = ws.Close() }()
+		_, _, _ = ws.ReadMessage()
+		_ = ws.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseGoingAway, ""))
+		_, _, _ = ws.ReadMessage()
+	}))
+	defer proxy.Close()
+	r := newReader(t, build(t))
+	for page, command := range webSocketExamples {
+		r.save(page, strings.Fields(command)[1], "127.0.0.1:7707", proxy.Listener.Addr().String())
+		got := r.mustRun(0, command+`; echo "exit $?"`)
+		if !strings.Contains(got, "Error: no connection to permitd") || !strings.HasSuffix(got, "exit 1") {
+			t.Errorf("%s: got %q, want the reason and exit 1", command, got)
+		}
+	}
+}
+
+func TestThePythonHolderStopsItsWorkWhenItLosesThePermit(t *testing.T) {
+	t.Parallel()
+	r := newReader(t, build(t))
+	r.save("../docs/channel.md", "hold.py", "sleep(1)", "sleep(3600)")
+	r.mustRun(0, "python -u hold.py >hold.log 2>&1 & until grep -qs exporting hold.log; do sleep 0.1; done")
+	got := r.mustRun(0, `permitd break exports "$(permitd ps | cut -f 2)" --yes; ! wait $! && cat hold.log`)
+	if !strings.Contains(got, `"reason":"broken"`) {
+		t.Errorf("got %q, want it to end with the reason of the loss", got)
+	}
+}
