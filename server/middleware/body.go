@@ -177,6 +177,13 @@ func (b *requestBody) setExtra(bytes int) {
 	b.changed.Broadcast()
 }
 
+// shrink frees the part of the buffer that has been read, so that a waiting call does not keep its body twice.
+func (b *requestBody) shrink() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.buffer = *bytes.NewBuffer(bytes.Clone(b.buffer.Bytes()))
+}
+
 // complete reports whether the whole body has arrived.
 func (b *requestBody) complete() bool {
 	b.mu.Lock()

@@ -4,11 +4,11 @@ package middleware
 // request's JSON. After the response, completeUsage decides what to charge where the response reports no real cost.
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"mime"
 	"net/http"
 	"path"
 	"regexp"
@@ -82,21 +82,23 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 	if !needsBody {
 		return nil
 	}
-	call, err := usage.ReadCall(cleaned, &callReader{state: s, total: &l.buffered, began: time.Now()})
-	originalLength := len(call.Body)
+	reader := &callReader{state: s, total: &l.buffered, began: time.Now(), declared: documentLength(r)}
+	call, err := usage.ReadCall(cleaned, reader)
+	s.body.shrink()
+	originalLength := call.Size
 	s.leastTokens.Input = call.Estimate.Input
 	if err == nil && askForUsage {
 		s.hideUsage = call.AskForUsage()
 	}
 	if s.hideUsage && r.ContentLength > 0 {
-		r.ContentLength += int64(len(call.Body) - originalLength)
+		r.ContentLength += int64(call.Size - originalLength)
 		r.Header.Set("Content-Length", strconv.FormatInt(r.ContentLength, 10))
 	}
 	if originalLength > 0 {
 		r.Body = struct {
 			io.Reader
 			io.Closer
-		}{io.MultiReader(bytes.NewReader(call.Body), s.body), s.body}
+		}{io.MultiReader(&call.Body, s.body), s.body}
 	}
 	if call.Model != "" && !l.isHeader("model") {
 		attributes["model"] = sanitize(call.Model)
@@ -131,6 +133,19 @@ func (l *Limiter) waiveTokens(s *requestState) {
 	}
 }
 
+// documentLength returns the declared length of a large body that must be one JSON document, and otherwise 0. Any
+// other body may be a file of JSON lines, of which only the first line is read.
+func documentLength(r *http.Request) int64 {
+	if r.ContentLength <= readAheadBytesMax {
+		return 0
+	}
+	mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	if mediaType != "application/json" && !usage.Generates(r) {
+		return 0
+	}
+	return r.ContentLength
+}
+
 // callReader bounds the time and the memory that reading a whole request takes.
 type callReader struct {
 	state *requestState
@@ -138,14 +153,18 @@ type callReader struct {
 	total *atomic.Int64
 	began time.Time
 	read  int
+	// declared is the result of documentLength. It counts once the document has outlasted readAheadBytesMax.
+	declared int64
 }
 
 func (c *callReader) Read(p []byte) (int, error) {
+	large := c.read > readAheadBytesMax
+	toCome := max(0, c.declared-int64(c.read))
 	switch {
-	case c.read >= callBytesMax:
+	case c.read >= callBytesMax, large && c.declared > callBytesMax:
 		detail := fmt.Sprintf("the request has more than %d MiB of JSON", callBytesMax>>20)
 		return 0, &refusal{status: http.StatusRequestEntityTooLarge, kind: "too_large", detail: detail}
-	case c.read > readAheadBytesMax && c.total.Load() > bufferedBytesMax:
+	case large && c.total.Load()+toCome > bufferedBytesMax:
 		return 0, client.ErrOverloaded
 	// Each readAheadBytesMax bytes that have arrived extend the deadline by one bodyTimeout.
 	case time.Since(c.began) > bodyTimeout*time.Duration(1+c.read/readAheadBytesMax):

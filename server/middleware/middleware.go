@@ -52,7 +52,8 @@ type Config struct {
 
 	// Headers become attributes, named in lower case. A value is hashed if the name ends in auth, authorization,
 	// cookie, key, password, secret or token. SecretHeaders are always hashed. If a name ends in api-key, a request
-	// with two different values gets 400.
+	// with two different values gets 400. A hashed header is taken for the caller's own credential, so a model API's
+	// refusal for a cause other than load, such as a daily quota, then makes no other caller back off.
 	Headers, SecretHeaders []string
 
 	// Used maps the name of a budget to the place where a response reports the real cost. "header:X-Tokens" is a
@@ -117,13 +118,15 @@ type Config struct {
 	// OverloadHold makes the limit adapt to the backend's capacity. A request that the handler answers with 429, 503 or
 	// 529, or with a model's stream that ends in an overload, keeps its permit for a random time up to this long, after
 	// any AbortGrace, and asks for no backoff. No permit is kept if the handler writes a model API's error that names a
-	// cause other than load, such as insufficient_quota.
+	// cause other than load, such as insufficient_quota. Calls to models reach the handler with Accept-Encoding:
+	// identity, so that their streams can be read.
 	//
 	// A dry run keeps nothing. A semaphore that has only a rate keeps nothing and still backs off, provided that the
 	// Client may read its definition. See also Limiter.DrainOverloadHolds. Default: the permit is released at once.
 	OverloadHold time.Duration
-	// OverloadFloor is how many of a semaphore's lowest slots OverloadHold never keeps, and how many places it leaves
-	// under LocalLimit. If it is above 0, a 504 counts as an overload too. Default: all permits can be kept.
+	// OverloadFloor is how many of each semaphore's lowest slots OverloadHold spares, and how many places it leaves
+	// under LocalLimit. After eight overloads in a row, these too are kept for the delay that a response names, for at
+	// most 1 s. If OverloadFloor is above 0, a 504 counts as an overload too. Default: all permits can be kept.
 	OverloadFloor int
 }
 
@@ -153,7 +156,9 @@ type Limiter struct {
 	kept atomic.Int64
 	// keptLocal has an element for each local place that OverloadHold keeps. It has room for all but OverloadFloor.
 	keptLocal chan struct{}
-	pureRates purerate.Cache
+	// overloadsInARow is kept by countOverloads, for all semaphores together.
+	overloadsInARow atomic.Int64
+	pureRates       purerate.Cache
 	// begun and ended count the requests that have entered and left the handler with a permit or a local place.
 	begun, ended atomic.Int64
 
@@ -197,6 +202,8 @@ type requestState struct {
 	lease *client.Lease
 	// local means that the request has a place under the local limit.
 	local bool
+	// followsOverload means that Limiter.overloadsInARow was above 0 when the request entered the handler.
+	followsOverload bool
 	// aborted means that the request ended before its work did.
 	aborted bool
 
@@ -204,7 +211,7 @@ type requestState struct {
 	leastTokens usage.Tokens
 	// modelFailed means that the model's reply has ended in an error.
 	modelFailed bool
-	// retryDelay is the delay that the body of the response asks for.
+	// retryDelay is the delay that the response asks for. Until settle, it leaves out responseWriter.backoff.
 	retryDelay time.Duration
 	// cause is the cause of a refusal that the body of the response names.
 	cause usage.Cause
@@ -281,6 +288,7 @@ func (l *Limiter) Handler(next http.Handler) http.Handler {
 			return
 		}
 		if permit := s.exchange.Permit; permit != nil {
+			s.followsOverload = l.overloadsInARow.Load() > 0
 			l.begun.Add(1)
 			defer l.ended.Add(1)
 			defer context.AfterFunc(permit, func() { cancel(context.Cause(permit)) })()
@@ -306,7 +314,9 @@ func (l *Limiter) enter(s *requestState, w http.ResponseWriter) bool {
 		s.report.Outcome = Passed
 		return true
 	}
-	if usage.InBody(l.used) {
+	watchesStreams := l.cfg.OverloadHold > 0 || len(l.tokenBudgets) > 0
+	readsResponse := usage.InBody(l.used) || (watchesStreams && usage.Generates(r))
+	if readsResponse {
 		r.Header = r.Header.Clone()
 	}
 	switch err := l.admit(s); {
@@ -329,7 +339,7 @@ func (l *Limiter) enter(s *requestState, w http.ResponseWriter) bool {
 		s.report.Outcome = Served
 		s.exchange.Permit = s.lease.Context()
 	}
-	if usage.InBody(l.used) {
+	if readsResponse {
 		r.Header.Set("Accept-Encoding", "identity")
 	}
 	return true
@@ -357,6 +367,7 @@ func (l *Limiter) finish(s *requestState, w *responseWriter, panicked bool) {
 			l.cfg.Observe(s.report)
 		}
 		cause := l.refusalCause(s, w)
+		inARow := l.countOverloads(s, cause)
 		holdApplies := cause != usage.CauseNone && l.overloadHoldApplies(s)
 		if holdApplies && s.lease != nil {
 			// OverloadHold replaces the backoff that settle has set. That goes even for a refusal whose permit is not
@@ -366,9 +377,9 @@ func (l *Limiter) finish(s *requestState, w *responseWriter, panicked bool) {
 		if backendMayStillWork && (s.local || s.lease != nil) {
 			time.Sleep(l.cfg.AbortGrace)
 		}
-		if holdApplies && cause == usage.CauseLoad && !l.belowFloor(s) {
+		if holdApplies && cause == usage.CauseLoad {
 			// A new goroutine lets the response be garbage-collected while the permit is kept.
-			l.active.Go(func() { l.keepThenRelease(s) })
+			l.active.Go(func() { l.keepThenRelease(s, inARow) })
 			return
 		}
 		l.release(s)
@@ -403,8 +414,10 @@ func (l *Limiter) settle(s *requestState, w *responseWriter, used map[string]int
 	case <-w.begun:
 		status = w.status
 		fromBackend := !s.unsent() && s.exchange.Result != exchange.Failed
-		if s.lease != nil && fromBackend {
-			s.lease.Backoff(cmp.Or(w.backoff, s.retryDelay))
+		s.retryDelay = cmp.Or(w.backoff, s.retryDelay)
+		wouldStopOtherKeys := s.cause == usage.CauseCaller && l.keysShareASemaphore()
+		if s.lease != nil && fromBackend && !wouldStopOtherKeys {
+			s.lease.Backoff(s.retryDelay)
 		}
 	default:
 	}

@@ -21,6 +21,11 @@ const (
 	// drainStep is how long the handler must be idle before holds end. A shorter pause may only mean that a permit is
 	// on its way to the next request.
 	drainStep = 250 * time.Millisecond
+
+	// floorPauseAfter is how many overloads in a row show that the whole backend refuses calls, and not just one route.
+	floorPauseAfter = 8
+	// floorPauseMax is the longest time for which a slot of the floor is kept.
+	floorPauseMax = time.Second
 )
 
 // DrainOverloadHolds waits until no request waits, no request runs, or 10 s have passed, and then calls
@@ -94,7 +99,7 @@ func (l *Limiter) overloadHoldApplies(s *requestState) bool {
 	})
 }
 
-// belowFloor reports whether a request's lease has one of the slots that are never kept. A grant takes the lowest free
+// belowFloor reports whether a request's lease has one of the slots that holds spare. A grant takes the lowest free
 // slots, so all processes spare the same ones.
 func (l *Limiter) belowFloor(s *requestState) bool {
 	return !s.local && slices.ContainsFunc(s.lease.Permits, func(permits client.Permits) bool {
@@ -102,17 +107,48 @@ func (l *Limiter) belowFloor(s *requestState) bool {
 	})
 }
 
-// keepThenRelease releases a request's permit after a random time, or when the lease or all holds end. A place under
-// the local limit is released at once if the floor needs it.
-func (l *Limiter) keepThenRelease(s *requestState) {
+// countOverloads notes how a request has ended, and returns the number of overloads in a row. A success ends the
+// row, unless that request began before the overloads did.
+func (l *Limiter) countOverloads(s *requestState, cause usage.Cause) int64 {
+	switch {
+	case s.exchange.Permit == nil: // A health check succeeds even during an overload.
+	case cause == usage.CauseLoad:
+		return l.overloadsInARow.Add(1)
+	case cause == usage.CauseNone && s.followsOverload && !s.aborted && !s.unsent():
+		l.overloadsInARow.Store(0)
+	}
+	return l.overloadsInARow.Load()
+}
+
+// floorPause returns how long a refused request keeps its slot of the floor. Without a pause, the whole queue would
+// rush through that slot and fail during a short outage. A pause never takes the requests behind this one past half of
+// their wait, or a busy route that always fails would make the rare calls to a healthy route time out.
+func (l *Limiter) floorPause(s *requestState, overloadsInARow int64) time.Duration {
+	if overloadsInARow <= floorPauseAfter {
+		return 0
+	}
+	return max(0, min(s.retryDelay, floorPauseMax, l.cfg.OverloadHold, l.cfg.Request.Wait/2-s.report.Wait))
+}
+
+// keepThenRelease releases a request's permit after a random time, or when the lease or all holds end. A slot or a
+// local place that the floor needs is kept only for floorPause.
+func (l *Limiter) keepThenRelease(s *requestState, overloadsInARow int64) {
 	defer l.release(s)
+	inFloor := l.belowFloor(s)
 	if s.local {
 		select {
 		case l.keptLocal <- struct{}{}:
 			defer func() { <-l.keptLocal }()
 		default:
-			return
+			inFloor = true
 		}
+	}
+	hold := rand.N(l.cfg.OverloadHold)
+	if inFloor {
+		hold = l.floorPause(s, overloadsInARow)
+	}
+	if hold == 0 {
+		return
 	}
 	// The lease refers to the request's state, which must not keep the body and the connection in memory.
 	s.request = nil
@@ -122,7 +158,7 @@ func (l *Limiter) keepThenRelease(s *requestState) {
 	l.warn(s, "the upstream is overloaded, so the permits of refused requests are kept for a while",
 		"kept", kept, "for_up_to", l.cfg.OverloadHold)
 	select {
-	case <-time.After(rand.N(l.cfg.OverloadHold)):
+	case <-time.After(hold):
 	case <-l.holds.Done():
 	case <-s.exchange.Permit.Done():
 	}

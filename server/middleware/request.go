@@ -193,6 +193,13 @@ func (l *Limiter) isHeader(attribute string) bool {
 	return slices.ContainsFunc(l.headers, func(h headerAttribute) bool { return h.name == attribute })
 }
 
+// keysShareASemaphore reports whether callers are told apart by credentials, and yet have a semaphore in common.
+func (l *Limiter) keysShareASemaphore() bool {
+	return slices.ContainsFunc(l.headers, func(h headerAttribute) bool {
+		return h.secret && (h.name != l.cfg.NameBy || len(l.cfg.Request.Also) > 0)
+	})
+}
+
 // prepare fills in what a request acquires, or returns why the request is refused.
 func (l *Limiter) prepare(s *requestState) error {
 	s.acquire = l.describe(s.request)

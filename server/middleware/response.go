@@ -147,6 +147,9 @@ func (w *responseWriter) finish() map[string]int64 {
 	s.cause, s.retryDelay = readRefusal(w.overloadBody)
 	if !s.showsEarlierCall() {
 		cause, delay := meter.Refusal()
+		if cause != usage.CauseNone && w.status == http.StatusOK {
+			delay = cmp.Or(retryAfter(w.Header()), delay) // Azure names the delay in the head of the stream.
+		}
 		s.cause = max(s.cause, cause)
 		s.retryDelay = cmp.Or(s.retryDelay, min(delay, backoffMax))
 	}

@@ -509,6 +509,7 @@ func TestOverloadHoldWarnsAtTheStartOfWhatMaySurprise(t *testing.T) {
 		"only a rate":           {args: "pure", url: url, warning: "pure has only a rate"},
 		"a rate and a limit":    {args: "pure plain", url: url, warning: "pure has a budget"},
 		"a floor":               {args: "plain --overload-floor 2", url: url},
+		"a floor for tenants":   {args: "api plain --name-by path --overload-floor 2", url: url, warning: "share_max"},
 		"a floor too high":      {args: "new --limit 2 --overload-floor 2", url: url, warning: "lower --overload"},
 		"a floor alone":         {args: "plain --overload-floor 2 --overload-hold 0", url: url, warning: "is ignored"},
 		"named slots":           {args: "named --overload-floor 2", url: url, warning: "named or disabled slots"},

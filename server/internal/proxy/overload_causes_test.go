@@ -30,12 +30,15 @@ func TestA429KeepsNoPermitIfItNamesACauseOtherThanLoad(t *testing.T) {
 	t.Parallel()
 	for fields, kept := range map[string]int{
 		`"type":"insufficient_quota"`:           0,
+		`"code":"billing_not_active"`:           0,
 		`"code":"credit_balance_exhausted"`:     0,
 		`"code":"project_spend_limit_exceeded"`: 0,
 
 		`"message":"Request too large for gpt-4o on tokens per min (TPM)","code":"rate_limit_exceeded"`: 0,
 		`"message":"Rate limit reached on requests per day (RPD)","code":"rate_limit_exceeded"`:         0,
 		`"type":"rate_limit_error","details":{"error_code":"enforced_spend_limit_reached"}`:             0,
+		`"type":"rate_limit_error","message":"Extra usage is required for long context requests."`:      0,
+		`"type":"rate_limit_error","message":"Usage credits are required for long context requests."`:   0,
 		`"code":429,"message":"Your prepayment credits are depleted."`:                                  0,
 		`"code":429,"message":"Your project has exceeded its monthly spending cap."`:                    0,
 		`"code":429,"message":"Quota exceeded for metric: requests, limit: 0, model: pro"`:              0,
@@ -171,4 +174,123 @@ func TestARateThatGetsALimitBeginsToKeepPermits(t *testing.T) {
 
 		f.expectInUseAfter(time.Second, 1)
 	})
+}
+
+func TestOneKeysQuotaMakesNoOtherKeyBackOff(t *testing.T) {
+	t.Parallel()
+	const key, ofKey = "authorization", "svc/ba7816bf8f01cfea"
+	for name, test := range map[string]struct {
+		header, nameBy, quota string
+		also                  map[string]int
+		// semaphore is the one that is checked. Default: svc.
+		semaphore string
+		backsOff  bool
+	}{
+		"a key's daily quota":    {header: key, quota: "PerDay"},
+		"Gemini's own header":    {header: "x-goog-api-key", quota: "PerDay"},
+		"a rate limit":           {header: key, quota: "PerMinute", backsOff: true},
+		"tenants share one key":  {header: "x-tenant", quota: "PerDay", backsOff: true},
+		"a key's own semaphore":  {header: key, nameBy: key, quota: "PerDay", semaphore: ofKey, backsOff: true},
+		"a common one beside it": {header: key, nameBy: key, quota: "PerDay", also: map[string]int{"svc": 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				svc := client.Definition{Limit: 4, BackoffMax: "1m"}
+				if test.nameBy == "" {
+					svc.ShareBy = test.header
+				}
+				f := startFleet(t, svc, scripted)
+				must(f.operator.PutTemplate(t.Context(), "svc/*", svc, 0))
+				proxy := f.startProxy(func(c *Config) {
+					c.OverloadHold = 0
+					c.Headers = []string{test.header}
+					c.NameBy = test.nameBy
+					c.Request.Also = test.also
+				})
+				refusal := `{"error":{"code":429,"details":[{"violations":[{"quotaId":"Requests` + test.quota +
+					`"}]},{"retryDelay":"40s"}]}}`
+				request := must(http.NewRequest("POST", proxy.url+"?status=429", strings.NewReader(refusal)))
+				request.Header.Set(test.header, "abc")
+
+				got := string(must(io.ReadAll(must(f.RoundTrip(request)).Body)))
+
+				if got != refusal {
+					t.Fatalf("got the response %s, want the upstream's refusal", got)
+				}
+				f.expectInUseAfter(time.Second, 0)
+				f.expectBackoff(cmp.Or(test.semaphore, "svc"), test.backsOff)
+			})
+		})
+	}
+}
+
+// overloadedStream is an upstream whose stream ends in an overload. It is compressed if the caller accepts that.
+func overloadedStream(w http.ResponseWriter, r *http.Request) {
+	var body io.Writer = w
+	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		w.Header().Set("Content-Encoding", "gzip")
+		zipped := gzip.NewWriter(w)
+		defer func() { _ = zipped.Close() }()
+		body = zipped
+	}
+	w.Header().Set("Content-Type", "text/event-stream")
+	must(io.WriteString(body, "event: error\ndata: "+`{"type":"error","error":{"type":"overloaded_error"}}`+"\n\n"))
+}
+
+func TestOnlyAModelsStreamLosesItsCompressionToAHold(t *testing.T) {
+	t.Parallel()
+	for route, kept := range map[string]int{
+		"POST /v1/messages?beta=true":                 1,
+		"POST /openai/v1/responses":                   1,
+		"POST /openai/deployments/d/chat/completions": 1,
+		"POST /v1beta/models/g:streamGenerateContent": 1,
+		"GET /v1/messages":                            0,
+		"POST /rooms/7/messages":                      0,
+	} {
+		t.Run(route, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				f := startFleet(t, client.Definition{Limit: 4}, overloadedStream)
+				method, path, _ := strings.Cut(route, " ")
+
+				response := must(send(t.Context(), method, f.startProxy(nil).url+path, ""))
+				must(io.ReadAll(response.Body))
+
+				f.expectInUseAfter(time.Second, kept)
+				if got, want := response.Uncompressed, kept == 0; got != want {
+					t.Errorf("the response came with gzip: %t, want %t", got, want)
+				}
+			})
+		})
+	}
+}
+
+func TestAStreamsRefusalBacksOffWhereverItNamesItsDelay(t *testing.T) {
+	t.Parallel()
+	const (
+		azure = `data: {"type":"error","error":{"type":"too_many_requests"}}` + "\n\n" +
+			`data: {"type":"response.failed"}` + "\n\n"
+		gemini = `{"error":{"code":429,"message":"Exhausted.","details":[{"retryDelay":"20s"}]}}`
+	)
+	for name, test := range map[string]struct {
+		header, stream string
+		backsOff       bool
+	}{
+		"Azure":         {header: "Retry-After=20", stream: azure, backsOff: true},
+		"Gemini":        {stream: gemini, backsOff: true},
+		"no delay":      {stream: azure},
+		"a success":     {header: "Retry-After=20", stream: `data: {"type":"response.completed"}`},
+		"another error": {header: "Retry-After=20", stream: `data: {"type":"error","code":"invalid_prompt"}`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				f := startFleet(t, client.Definition{Limit: 4, BackoffMax: "1m"}, scripted)
+				proxy := f.startProxy(func(c *Config) { c.OverloadHold = 0 })
+
+				mustCall(t, "POST", proxy.url+"?Content-Type=text/event-stream&"+test.header, test.stream)
+
+				f.expectInUseAfter(time.Second, 0)
+				f.expectBackoff("svc", test.backsOff)
+			})
+		})
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -189,4 +190,115 @@ func TestTheLocalQueueIsServedWhilePermitdOnlySeemsReady(t *testing.T) {
 			t.Errorf("got the statuses %v, want %v", got, want)
 		}
 	})
+}
+
+// Eight calls run and 100 wait when the upstream begins to refuse everything for two seconds. The running calls still
+// succeed, one after another.
+func TestTheQueueDoesNotRushThroughTheFloorDuringAShortOutage(t *testing.T) {
+	t.Parallel()
+	for name, localLimit := range map[string]int{"with permitd": 0, "under the local limit": 8} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				var calls atomic.Int64
+				var down atomic.Bool
+				f := startFleet(t, client.Definition{Limit: 8}, func(w http.ResponseWriter, _ *http.Request) {
+					n := calls.Add(1)
+					if n == 9 {
+						down.Store(true)
+						time.AfterFunc(2*time.Second, func() { down.Store(false) })
+					}
+					if down.Load() {
+						w.Header().Set("Retry-After", "2")
+						w.WriteHeader(http.StatusTooManyRequests)
+						return
+					}
+					time.Sleep(time.Duration(min(n, 8)) * 100 * time.Millisecond)
+				})
+				if localLimit > 0 {
+					f.permitdURL = "http://" + testenv.Address(t)
+				}
+				proxy := f.startProxy(func(c *Config) {
+					c.OverloadFloor = 2
+					c.LocalLimit = localLimit
+					c.MaxWaiting = 200
+				})
+
+				got := callTogether(t, 108, proxy.url)
+
+				if got[200] < 108-20 {
+					t.Errorf("got the statuses %v, want at most 20 failures", got)
+				}
+			})
+		})
+	}
+}
+
+// A broken route answers 503 with Retry-After five times a second, so that only the floor is left.
+func TestTheFloorServesAllHealthyCallsBesideABrokenRoute(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		brokenPerHealthy int
+		wait, delayMax   time.Duration
+	}{
+		"as many healthy calls":   {brokenPerHealthy: 1, wait: time.Minute, delayMax: 100 * time.Millisecond},
+		"few healthy calls":       {brokenPerHealthy: 30, wait: 4 * time.Second, delayMax: 2100 * time.Millisecond},
+		"callers that never wait": {brokenPerHealthy: 30, wait: client.NoWait, delayMax: 100 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				f := startFleet(t, client.Definition{Limit: 2}, answerAsAsked)
+				proxy := f.startProxy(func(c *Config) {
+					c.OverloadFloor = 2
+					c.Request.Wait = test.wait
+				})
+				expectServed := func() {
+					began := time.Now()
+					status, _ := call(t.Context(), proxy.url+"/200")
+					if took := time.Since(began); status != 200 || took > test.delayMax {
+						t.Errorf("got the status %d after %v, want 200 within %v", status, took, test.delayMax)
+					}
+				}
+
+				var callers sync.WaitGroup
+				for i := 1; i <= 60; i++ {
+					callers.Go(func() { call(t.Context(), proxy.url+"/503") })
+					if i%test.brokenPerHealthy == 0 {
+						callers.Go(expectServed)
+					}
+					time.Sleep(time.Second / 5)
+				}
+				callers.Wait()
+			})
+		})
+	}
+}
+
+func TestOnlyASuccessWithAPermitEndsThePausesOfTheFloor(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		path string
+		kept int
+	}{
+		"a success":           {path: "/200"},
+		"a health check":      {path: "/204", kept: 1},
+		"a broken connection": {path: "/close", kept: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
+				proxy := f.startProxy(func(c *Config) {
+					c.OverloadFloor = 1
+					c.Pass = []string{"/204"}
+				})
+				callTogether(t, 8, proxy.url+"/503")
+				proxy.expectKept(t, 0)
+
+				call(t.Context(), proxy.url+test.path)
+				call(t.Context(), proxy.url+"/503")
+
+				f.expectInUseAfter(900*time.Millisecond, test.kept)
+				f.expectInUseAfter(200*time.Millisecond, 0)
+			})
+		})
+	}
 }

@@ -5,20 +5,26 @@ package usage
 
 import (
 	"bytes"
-	"encoding/json"
+	"cmp"
+	"encoding/hex"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"path"
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
 )
 
 const (
 	bytesPerToken = 4
 	// choicesMax is OpenAI's limit. It keeps the estimate from overflowing.
 	choicesMax = 128
+	// chunkBytesMax is the largest piece of Call.Body.
+	chunkBytesMax = 64 << 10
 
 	// vertexCounting ends the path that counts tokens for Claude on Vertex. The model is in the body.
 	vertexCounting = "/models/count-tokens:rawPredict"
@@ -50,6 +56,9 @@ var (
 	countingPath = regexp.MustCompile(
 		`(/messages/count_tokens|/responses/input_tokens|/models/[^/]+:countTokens|` + vertexCounting + `)$`)
 	storedCompletionPath = regexp.MustCompile(`/chat/completions/[\w-]+$`)
+	// generatingPath matches the endpoints at which OpenAI, Azure, Anthropic and Gemini can stream a model's reply.
+	generatingPath = regexp.MustCompile(`(/(v1|v1beta1?|openai)/(messages|responses|completions|interactions)|` +
+		`/chat/completions|:streamGenerateContent|:streamRawPredict)$`)
 
 	// deploymentInPath matches the paths of Azure. The upstream's URL may end in /openai.
 	deploymentInPath = regexp.MustCompile(`(?i)(?:^|/openai)/deployments/([^/]+)/`)
@@ -60,8 +69,11 @@ var ErrTwoModels = errors.New("the request names its model twice")
 
 // Call is a request to a model API.
 type Call struct {
-	// Body has as much of the body as was read.
-	Body []byte
+	// Body has as much of the body as was read. It is in chunks, because one growing slice would leave several times
+	// its size as garbage.
+	Body net.Buffers
+	// Size is the number of bytes that were put into Body.
+	Size int
 	// Model is empty if the request names none.
 	Model    string
 	Estimate Tokens
@@ -76,10 +88,56 @@ type Call struct {
 	streamIsTrue bool
 	// beyondMetadata means that the document has a field other than metadata.
 	beyondMetadata bool
-	// options has the offsets of the value of stream_options in Body.
-	options value
+	// text measures the current string.
+	text textSize
+	// usageEdit makes stream_options ask for the usage. It is zero if the request has no stream_options.
+	usageEdit edit
+	// memberEdit sets the last include_usage in stream_options to true.
+	memberEdit edit
+	// lastMember is the offset of the last other value in stream_options.
+	lastMember int
 	// end is the offset at which the JSON document ends, or 0 if there is none.
 	end int
+}
+
+// edit replaces the bytes of Call.Body from start to end by text. Without a text, nothing is to be changed.
+type edit struct {
+	start, end int
+	text       string
+}
+
+// textSize measures a JSON string that arrives in pieces, as it would be after decoding.
+type textSize struct {
+	bytes    int
+	hasSpace bool
+	// escape has the bytes of an unfinished escape sequence.
+	escape []byte
+}
+
+func (t *textSize) write(p []byte) {
+	t.hasSpace = t.hasSpace || bytes.IndexByte(p, ' ') >= 0
+	for _, c := range p {
+		switch {
+		case len(t.escape) == 0 && c != '\\', len(t.escape) == 1 && c != 'u':
+			t.bytes++
+			t.escape = t.escape[:0]
+		case len(t.escape) < len(`\u000`):
+			t.escape = append(t.escape, c)
+		default:
+			t.bytes += encodedSize(append(t.escape[len(`\u`):], c))
+			t.escape = t.escape[:0]
+		}
+	}
+}
+
+// encodedSize returns how many bytes of UTF-8 the four hex digits of an escape sequence stand for.
+func encodedSize(digits []byte) int {
+	var code [2]byte
+	_, _ = hex.Decode(code[:], digits) // The upstream will refuse invalid digits.
+	if r := rune(code[0])<<8 | rune(code[1]); !utf16.IsSurrogate(r) {
+		return utf8.RuneLen(r)
+	}
+	return utf8.UTFMax / 2
 }
 
 // tokensIn estimates the tokens in size bytes of text.
@@ -92,6 +150,11 @@ func Free(method string) bool {
 		return true
 	}
 	return false
+}
+
+// Generates reports whether the head of r shows a call to a model whose reply can be a stream.
+func Generates(r *http.Request) bool {
+	return r.Method == http.MethodPost && generatingPath.MatchString(path.Clean(r.URL.Path))
 }
 
 // OnlyCounts reports whether sent, an uncleaned path, is an endpoint that counts a prompt's tokens without running it.
@@ -124,17 +187,25 @@ func Deployment(path string) string {
 // anywhere. It fails with body's error or ErrTwoModels, and even then returns a Call whose Body has the bytes read.
 func ReadCall(path string, body io.Reader) (*Call, error) {
 	c := &Call{}
-	var s scanner
+	s := scanner{visitText: c.text.write}
 	s.visit = func(v value) {
 		c.visit(v)
+		c.visitOptions(v)
+		c.text = textSize{escape: c.text.escape[:0]}
 		s.stopped = c.end > 0
 	}
+	var chunk []byte
 	for !s.stopped {
-		read := len(c.Body)
-		c.Body = slices.Grow(c.Body, bytes.MinRead)
-		n, err := body.Read(c.Body[read:cap(c.Body)])
-		c.Body = c.Body[:read+n]
-		s.write(c.Body[read:])
+		if len(chunk) == cap(chunk) {
+			chunk = make([]byte, 0, min(max(bytes.MinRead, c.Size), chunkBytesMax))
+			c.Body = append(c.Body, chunk)
+		}
+		room := chunk[len(chunk):cap(chunk)]
+		n, err := body.Read(room)
+		chunk = chunk[:len(chunk)+n]
+		c.Body[len(c.Body)-1] = chunk
+		c.Size += n
+		s.write(room[:n])
 		if errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
@@ -154,61 +225,77 @@ func ReadCall(path string, body io.Reader) (*Call, error) {
 }
 
 func (c *Call) visit(v value) {
-	var text []byte
-	if raw := c.Body[v.start:v.end]; raw[0] == '"' {
-		text = raw[1 : len(raw)-1]
-	}
-	path := string(v.path)
-	if path != "" && path != ".metadata" && !strings.HasPrefix(path, ".metadata.") {
+	if len(v.path) > 0 && string(v.path) != ".metadata" && !bytes.HasPrefix(v.path, []byte(".metadata.")) {
 		c.beyondMetadata = true
 	}
-	key := path[strings.LastIndexByte(path, '.')+1:]
-	isUnquotedScalar := text == nil && v.text != nil
+	isUnquotedScalar := !v.quoted && v.text != nil
 	switch {
-	case path == "":
+	case len(v.path) == 0:
 		c.end = v.end
-	case strings.EqualFold(path, ".model"): // Servers written in Go ignore the case of keys.
-		c.Model = strings.TrimPrefix(string(unescape(text)), "models/")
+	case bytes.EqualFold(v.path, []byte(".model")): // Servers written in Go ignore the case of keys.
+		if v.quoted {
+			c.Model = strings.TrimPrefix(string(unescape(v.text)), "models/")
+		}
 		c.models++
-	case strings.EqualFold(path, ".stream"):
-		raw := string(c.Body[v.start:v.end])
-		c.Streams = c.Streams || (raw != "false" && raw != "null")
-		if path == ".stream" {
+	case bytes.EqualFold(v.path, []byte(".stream")):
+		c.Streams = c.Streams || (!v.is("false") && !v.is("null"))
+		if string(v.path) == ".stream" {
 			c.streamIsTrue = string(v.text) == "true"
 		}
-	case path == ".stream_options":
-		c.options = value{start: v.start, end: v.end}
-	case slices.Contains(outputFields, path):
+	case v.at(outputFields):
 		n, _ := parseAmount(string(v.text))
 		c.outputMax = max(c.outputMax, n)
-	case slices.Contains(choicesFields, path):
+	case v.at(choicesFields):
 		c.choices, _ = parseAmount(string(v.text))
-	case isUnquotedScalar && slices.Contains(tokenArrays, path):
+	case isUnquotedScalar && v.at(tokenArrays):
 		c.textBytes += bytesPerToken
-	case !slices.Contains(notText, key) || bytes.IndexByte(text, ' ') >= 0:
-		c.textBytes += int64(len(unescape(text)))
+	case v.quoted && (c.text.hasSpace || !slices.ContainsFunc(notText, v.hasKey)):
+		c.textBytes += int64(c.text.bytes)
+	}
+}
+
+// visitOptions works out the edit that makes stream_options ask for the usage. The members of an object are visited
+// before the object. If a key is repeated, the last one counts.
+func (c *Call) visitOptions(v value) {
+	switch {
+	case string(v.path) == ".stream_options.include_usage" && v.is("true"):
+		c.memberEdit = edit{start: v.start, end: v.start}
+	case string(v.path) == ".stream_options.include_usage":
+		c.memberEdit = edit{start: v.start, end: v.end, text: "true"}
+	case bytes.HasPrefix(v.path, []byte(".stream_options.")):
+		c.lastMember = v.start
+	case string(v.path) != ".stream_options":
+	case c.memberEdit.start > v.start:
+		c.usageEdit = c.memberEdit
+	case c.lastMember > v.start:
+		c.usageEdit = edit{start: v.end - 1, end: v.end - 1, text: `,"include_usage":true`}
+	case v.object, v.is("null"):
+		c.usageEdit = edit{start: v.start, end: v.end, text: `{"include_usage":true}`}
+	default: // The upstream will refuse options of any other type.
+		c.usageEdit = edit{start: v.start, end: v.start}
 	}
 }
 
 // AskForUsage sets stream_options.include_usage in the Body of a stream that lacks it, and reports whether it did. The
 // other fields keep their bytes. Call it at most once.
 func (c *Call) AskForUsage() bool {
-	if !c.streamIsTrue || c.end == 0 {
+	e := cmp.Or(c.usageEdit, edit{start: c.end - 1, end: c.end - 1, text: `,"stream_options":{"include_usage":true}`})
+	if !c.streamIsTrue || c.end == 0 || e.text == "" {
 		return false
 	}
-	if c.options.end == 0 {
-		c.Body = slices.Insert(c.Body, c.end-1, []byte(`,"stream_options":{"include_usage":true}`)...)
-		return true
-	}
-	var options map[string]any
-	if json.Unmarshal(c.Body[c.options.start:c.options.end], &options) != nil || options["include_usage"] == true {
-		return false
-	}
-	if options == nil {
-		options = map[string]any{}
-	}
-	options["include_usage"] = true
-	text, _ := json.Marshal(options) // it came from JSON
-	c.Body = slices.Replace(c.Body, c.options.start, c.options.end, text...)
+	c.Body = slices.Concat(c.slice(0, e.start), net.Buffers{[]byte(e.text)}, c.slice(e.end, c.Size))
+	c.Size += len(e.text) - (e.end - e.start)
 	return true
+}
+
+// slice returns the bytes of Body from start to end, without copying them.
+func (c *Call) slice(start, end int) (chunks net.Buffers) {
+	for _, chunk := range c.Body {
+		if start < len(chunk) && end > 0 {
+			chunks = append(chunks, chunk[max(0, start):min(end, len(chunk))])
+		}
+		start -= len(chunk)
+		end -= len(chunk)
+	}
+	return chunks
 }

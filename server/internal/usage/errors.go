@@ -22,15 +22,18 @@ var (
 		"429",
 	}
 	// overloadCodes say that the provider is busy, whatever the caller's rate is.
-	overloadCodes = []string{"overloaded_error", "server_is_overloaded", "slow_down", "UNAVAILABLE", "503", "529"}
+	overloadCodes = []string{
+		"overloaded_error", "server_is_overloaded", "slow_down", "no_capacity", "UNAVAILABLE", "503", "529",
+	}
 
 	// billingCode matches the codes with which OpenAI and Anthropic say that a key has no credit left. Both have a code
 	// for each level of spend limit, such as project_spend_limit_exceeded and contract_spend_limit_reached.
 	billingCode = regexp.MustCompile(`insufficient_quota|credit_balance_exhausted|organization_usage_limit_exceeded|` +
-		`_spend_limit_(exceeded|reached)`)
+		`billing_not_active|billing_hard_limit_reached|_spend_limit_(exceeded|reached)`)
 	// callerInText matches the messages of a CauseCaller that has the code of an ordinary rate limit. The first line is
-	// for OpenAI, and the second for Gemini.
+	// for OpenAI, the second for Anthropic, and the third for Gemini.
 	callerInText = regexp.MustCompile(`Request too large|per day \([RT]PD\)|` +
+		`(Extra usage is|Usage credits are) required|` +
 		`credits are depleted|spending cap|, limit: 0\b`)
 )
 
@@ -49,7 +52,7 @@ const (
 // errorText is what one JSON document says in the fields in which providers describe an error. No model writes into
 // these fields.
 type errorText struct {
-	// delay is how long the message asks the caller to wait.
+	// delay is how long the error asks the caller to wait.
 	delay time.Duration
 	// rateLimited is true if the code is one of rateLimitCodes.
 	rateLimited bool
@@ -70,6 +73,8 @@ func (e *errorText) visit(v value) {
 		if callerInText.Match(v.text) {
 			e.cause = CauseCaller
 		}
+	case ".error.details[].retryDelay":
+		e.delay, _ = time.ParseDuration(string(v.text))
 	case ".error.details[].violations[].quotaId":
 		if bytes.Contains(v.text, []byte("PerDay")) {
 			e.cause = CauseCaller

@@ -1,6 +1,11 @@
 package usage
 
-import "testing"
+import (
+	"io"
+	"net/http"
+	"slices"
+	"testing"
+)
 
 func TestAnErrorsCodeAndMessageTogetherGiveItsCause(t *testing.T) {
 	const tokenLimit = `"message":"See https://www.alibabacloud.com/help/en/model-studio/error-code#token-limit"`
@@ -15,6 +20,35 @@ func TestAnErrorsCodeAndMessageTogetherGiveItsCause(t *testing.T) {
 	} {
 		if got, _ := ReadError([]byte(`{"error":{` + fields + `}}`)); got != want {
 			t.Errorf("%s: got the cause %d, want %d", fields, got, want)
+		}
+	}
+}
+
+func TestABareErrorInAStreamIsFoundHoweverItIsSplit(t *testing.T) {
+	const (
+		text = "data: {\"candidates\":[]}\r\n\r\n"
+		bare = "{\n  \"error\": {\n    \"code\": 503,\n    \"message\": \"Busy.\"\n  }\n}"
+	)
+	for name, test := range map[string]struct {
+		stream string
+		want   Cause
+	}{
+		"alone":                 {bare, CauseLoad},
+		"after text":            {text + bare + "\n", CauseLoad},
+		"after a broken object": {"{\"a\n\n" + text + bare, CauseLoad},
+		"the stream goes on":    {bare + "\n" + text, CauseNone},
+		"in a comment":          {text + `: {"error":{"code":503,"message":"Busy."}}`, CauseNone},
+	} {
+		for size := 1; size <= len(test.stream); size++ {
+			m := NewMeter(io.Discard, http.Header{"Content-Type": {"text/event-stream"}}, "", nil, false)
+
+			for part := range slices.Chunk([]byte(test.stream), size) {
+				_, _ = m.Write(part)
+			}
+
+			if got, _ := m.Refusal(); got != test.want {
+				t.Fatalf("%s, in parts of %d: got the cause %d, want %d", name, size, got, test.want)
+			}
 		}
 	}
 }

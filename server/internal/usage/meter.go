@@ -52,6 +52,8 @@ type Meter struct {
 
 	// line has the first bytes of the current line, enough to recognise dataField.
 	line []byte
+	// bare means that the current line belongs to a JSON object that stands between events, without dataField.
+	bare bool
 	// afterCR means that the last byte was a CR, so an LF that follows ends no further line.
 	afterCR bool
 
@@ -148,11 +150,13 @@ func (m *Meter) splitLines(p []byte) error {
 	return nil
 }
 
-// scanLine passes the next part of a line to the scanner. In an event stream, it passes only what follows "data:".
+// scanLine passes the next part of a line to the scanner. In an event stream, it passes only what follows "data:",
+// and bare objects, which is how Gemini sends an error.
 func (m *Meter) scanLine(part []byte) {
 	prefixBytesLeft := max(0, len(dataField)-len(m.line))
 	m.line = appendBounded(m.line, part, len(dataField))
-	if m.framing == framingLines {
+	m.bare = m.bare || bytes.HasPrefix(m.line, []byte("{"))
+	if m.framing == framingLines || m.bare {
 		m.scanner.write(part)
 	} else if bytes.HasPrefix(m.line, []byte(dataField)) {
 		m.scanner.write(part[prefixBytesLeft:])
@@ -164,6 +168,7 @@ func (m *Meter) scanLine(part []byte) {
 func (m *Meter) endLine() bool {
 	blank := len(m.line) == 0
 	m.line = m.line[:0]
+	m.bare = m.bare && !blank && len(m.scanner.open) > 0
 	if m.framing == framingEvents && !blank {
 		return false
 	}

@@ -81,32 +81,32 @@ const (
 )
 
 // textFields are the paths of a model's output text, except where OpenAI's Responses API repeats text already streamed.
-var textFields = map[string]bool{
+var textFields = []string{
 	// OpenAI and its imitations
-	".choices[].delta.content":                         true,
-	".choices[].delta.reasoning_content":               true,
-	".choices[].delta.reasoning":                       true,
-	".choices[].delta.tool_calls[].function.arguments": true,
-	".choices[].message.content":                       true,
-	".choices[].text":                                  true,
-	".delta":                                           true,
-	".output[].content[].text":                         true,
+	".choices[].delta.content",
+	".choices[].delta.reasoning_content",
+	".choices[].delta.reasoning",
+	".choices[].delta.tool_calls[].function.arguments",
+	".choices[].message.content",
+	".choices[].text",
+	".delta",
+	".output[].content[].text",
 
 	// Anthropic, and Gemini's interactions
-	".delta.text":         true,
-	".delta.thinking":     true,
-	".delta.partial_json": true,
-	".content[].text":     true,
+	".delta.text",
+	".delta.thinking",
+	".delta.partial_json",
+	".content[].text",
 
 	// Gemini
-	".candidates[].content.parts[].text":   true,
-	"[].candidates[].content.parts[].text": true,
+	".candidates[].content.parts[].text",
+	"[].candidates[].content.parts[].text",
 
 	// Ollama
-	".message.content":  true,
-	".message.thinking": true,
-	".response":         true,
-	".thinking":         true,
+	".message.content",
+	".message.thinking",
+	".response",
+	".thinking",
 }
 
 var (
@@ -170,7 +170,7 @@ func (r *reply) visit(v value) {
 	case ".eval_count":
 		r.final = true
 	case "[]": // a chat stream ends with [DONE], which the scanner takes for an array
-		r.final = r.final || (!v.quoted && string(v.text) == "DONE")
+		r.final = r.final || v.is("DONE")
 	case ".choices[]":
 		r.hasChoices = true
 	case ".error", ".error.message", "[].error.message":
@@ -184,14 +184,14 @@ func (r *reply) visit(v value) {
 	if !v.quoted && v.text != nil && bytes.HasSuffix(v.path, []byte("[]")) {
 		return
 	}
-	if v.quoted && textFields[string(v.path)] {
+	if v.quoted && v.at(textFields) {
 		r.written += int64(v.end - v.start - len(`""`))
 	}
 	for _, envelope := range envelopes {
 		v.path = bytes.TrimPrefix(v.path, []byte(envelope))
 	}
 	if field, ok := bytes.CutPrefix(v.path, []byte(iterationsField)); ok {
-		r.visitIterations(string(field), string(v.text))
+		r.visitIterations(field, v.text)
 	}
 	for _, field := range countFields {
 		if field != string(v.path) {
@@ -231,15 +231,15 @@ func (r *reply) endEvent() {
 func (r *reply) add(field string, n int64) { r.sums[field] = min(r.sums[field]+n, amountMax) }
 
 // visitIterations adds up the side iterations in iterationsField.
-func (r *reply) visitIterations(field, text string) {
-	n, _ := parseAmount(text)
-	switch field {
+func (r *reply) visitIterations(field, text []byte) {
+	switch string(field) {
 	case "[].type":
-		r.side = text == "compaction" || text == "advisor_message"
+		r.side = string(text) == "compaction" || string(text) == "advisor_message"
 	case "[].input_tokens", "[].cache_creation_input_tokens", "[].cache_read_input_tokens":
+		n, _ := parseAmount(string(text))
 		r.iteration.Input = min(r.iteration.Input+n, amountMax)
 	case "[].output_tokens":
-		r.iteration.Output = n
+		r.iteration.Output, _ = parseAmount(string(text))
 	case "[]": // the entry is complete
 		if r.side {
 			r.add(sideInput, r.iteration.Input)

@@ -3,6 +3,7 @@ package usage
 import (
 	"bytes"
 	"encoding/json"
+	"slices"
 )
 
 const (
@@ -14,7 +15,8 @@ const (
 
 // value is a complete JSON value. Its slices are valid only during the call of scanner.visit that receives it.
 type value struct {
-	// path is empty for a whole document, and otherwise looks like .choices[].text.
+	// path is empty for a whole document, and otherwise looks like .choices[].text. It can have 128 KiB for each
+	// of a million values, so a visitor must not copy, hash or search it.
 	path []byte
 	// text has the first tokenMax bytes of a scalar, without quotes.
 	text []byte
@@ -22,7 +24,23 @@ type value struct {
 	start, end int
 	// quoted means that the value is a string.
 	quoted bool
+	// object means that the value is an object.
+	object bool
 }
+
+// at reports whether the value has one of the paths.
+func (v value) at(paths []string) bool {
+	return slices.ContainsFunc(paths, func(path string) bool { return path == string(v.path) })
+}
+
+// hasKey reports whether the last step of the value's path is key.
+func (v value) hasKey(key string) bool {
+	dot := len(v.path) - len(key) - 1
+	return dot >= 0 && v.path[dot] == '.' && string(v.path[dot+1:]) == key
+}
+
+// is reports whether the value is a literal such as true or null.
+func (v value) is(literal string) bool { return !v.quoted && string(v.text) == literal }
 
 // scanner reads JSON that arrives in pieces, in constant memory, and calls visit at the end of each value. For
 // {"a":[7]} it visits 7 with the path ".a[]", then the array with ".a", and then the document with an empty path. It
@@ -31,8 +49,10 @@ type value struct {
 // A decoder, even that of jsontext, keeps a whole string in memory, and one image in a reply can have many megabytes.
 // It also pulls from a reader, which would take a goroutine and a pipe for each response.
 type scanner struct {
-	visit   func(value)
-	stopped bool
+	visit func(value)
+	// visitText, if set, gets all bytes between the quotes of a string, in pieces, before visit gets that value.
+	visitText func([]byte)
+	stopped   bool
 
 	offset int
 	path   []byte
@@ -56,7 +76,7 @@ type container struct {
 }
 
 func (s *scanner) reset() {
-	*s = scanner{visit: s.visit, path: s.path[:0], open: s.open[:0], token: s.token[:0]}
+	*s = scanner{visit: s.visit, visitText: s.visitText, path: s.path[:0], open: s.open[:0], token: s.token[:0]}
 }
 
 func (s *scanner) write(p []byte) {
@@ -76,15 +96,22 @@ func (s *scanner) write(p []byte) {
 func (s *scanner) scanString(p []byte) int {
 	for i, c := range p {
 		if c == '"' && !s.escaped {
-			s.token = appendBounded(s.token, p[:i], tokenMax)
+			s.addText(p[:i])
 			s.endToken(s.offset + i + 1)
 			s.inString = false
 			return i + 1
 		}
 		s.escaped = c == '\\' && !s.escaped
 	}
-	s.token = appendBounded(s.token, p, tokenMax)
+	s.addText(p)
 	return len(p)
+}
+
+func (s *scanner) addText(p []byte) {
+	s.token = appendBounded(s.token, p, tokenMax)
+	if s.visitText != nil && !s.isKey && s.tooDeep == 0 {
+		s.visitText(p)
+	}
 }
 
 // scanOther takes one byte of p, or the digits of a number, and returns how many it took.
@@ -146,7 +173,7 @@ func (s *scanner) pop() {
 	c := s.open[len(s.open)-1]
 	s.open = s.open[:len(s.open)-1]
 	s.path = s.path[:c.pathLength]
-	s.visit(value{path: s.path, start: c.start, end: s.offset + 1})
+	s.visit(value{path: s.path, start: c.start, end: s.offset + 1, object: c.object})
 }
 
 // endToken handles the token that ends at the offset end. A key replaces the path's last step, and a scalar is visited.

@@ -209,8 +209,12 @@ func FuzzAskingForUsageChangesNothingElse(f *testing.F) {
 			options = map[string]any{}
 		}
 		want["stream_options"], options["include_usage"] = options, true
-		if err := json.Unmarshal(c.Body, &got); err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
-			t.Errorf("%s became %s, want %v", body, c.Body, want)
+		edited := bytes.Join(c.Body, nil)
+		if c.Size != len(edited) {
+			t.Errorf("got the size %d, want %d", c.Size, len(edited))
+		}
+		if err := json.Unmarshal(edited, &got); err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
+			t.Errorf("%s became %s, want %v", body, edited, want)
 		}
 	})
 }
@@ -268,6 +272,32 @@ func TestADelayIsReadAsProvidersWriteIt(t *testing.T) {
 	} {
 		if _, got := ReadError([]byte(`{"error":{"message":"` + text + `"}}`)); got != want {
 			t.Errorf("%.60s: got the delay %v, want %v", text, got, want)
+		}
+	}
+}
+
+func TestAskingForUsageEditsTheOptionsWhereverAChunkEnds(t *testing.T) {
+	const repeated = `{"a":1,"include_usage":true},"stream_options":`
+	for options, want := range map[string]string{
+		`null`:                          `{"include_usage":true}`,
+		`{ }`:                           `{"include_usage":true}`,
+		`{"b":1e400,"a":[]}`:            `{"b":1e400,"a":[],"include_usage":true}`,
+		`{"include_usage":false,"a":1}`: `{"include_usage":true,"a":1}`,
+		`{"include_usage":"true"}`:      `{"include_usage":true}`,
+		`{"include_usage":{"a":1}}`:     `{"include_usage":true}`,
+		`{"include_usage": true }`:      `{"include_usage": true }`,
+		`[{}]`:                          `[{}]`,
+		repeated + `{}`:                 repeated + `{"include_usage":true}`,
+	} {
+		for padding := range bytes.MinRead {
+			head := strings.Repeat(" ", padding) + `{"stream":true,"stream_options":`
+			call, _ := ReadCall("", strings.NewReader(head+options+"}"))
+
+			asked := call.AskForUsage()
+
+			if got := string(bytes.Join(call.Body, nil)); got != head+want+"}" || asked != (want != options) {
+				t.Fatalf("%s after %d spaces: got %s and %t, want the options %s", options, padding, got, asked, want)
+			}
 		}
 	}
 }

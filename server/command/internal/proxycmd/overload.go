@@ -39,6 +39,10 @@ func (o *proxyOptions) warnOfOverloadHold(cmd *cobra.Command) {
 		return
 	}
 	floor := o.cfg.OverloadFloor
+	if floor > 0 && len(names) > 1 {
+		cli.Warn(cmd, "--overload-floor applies to each semaphore, so a request with a low slot in any of them "+
+			"keeps no permit: for tenants, use one semaphore with share_by and share_max")
+	}
 	for _, name := range names {
 		d := definitions[name]
 		if allowsBackoff(d) {

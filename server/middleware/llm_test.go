@@ -1,0 +1,74 @@
+package middleware
+
+import (
+	"cmp"
+	"net/http"
+	"net/http/httptest"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+// prepareCall reads r as a limiter does before it asks for a permit. others is the number of bytes that other requests
+// have buffered. The status is that of the refusal, or 0.
+func prepareCall(t *testing.T, r *http.Request, others int64) (s *requestState, status int) {
+	l := &Limiter{cfg: Config{NameBy: "model"}, askForUsage: true}
+	l.buffered.Store(others)
+	s = &requestState{}
+	s.request, s.body = readAhead(t.Context(), r)
+	t.Cleanup(func() { _ = s.body.Close() })
+	if err := l.prepare(s); err != nil {
+		refused, _ := l.refusalFor(s, err)
+		return s, refused.status
+	}
+	return s, 0
+}
+
+// Only the first 2 MiB of each body exist, so a refusal cannot have waited for the rest.
+func TestADeclaredLengthRefusesOnlyADocumentThatCannotFit(t *testing.T) {
+	const json, huge = "application/json; charset=utf-8", 70 << 20
+	document := `{"text":"` + strings.Repeat("x", 2<<20)
+	for name, test := range map[string]struct {
+		path, contentType, start string
+		length, others           int64
+		status                   int
+	}{
+		"JSON":               {contentType: json, start: document, length: 64<<20 + 1, status: 413},
+		"a model's endpoint": {path: "/v1/messages", start: document, length: huge, status: 413},
+		"too little room":    {contentType: json, start: document, length: 60 << 20, others: 200 << 20, status: 429},
+		"the largest JSON":   {contentType: json, start: document, length: 64 << 20},
+		"no JSON after all":  {contentType: json, start: "RIFF" + document, length: huge},
+		"lines sent as JSON": {contentType: json, start: "{}\n" + document, length: huge},
+		"a long first line":  {start: document + "\"}\n", length: huge, others: 200 << 20},
+	} {
+		r := httptest.NewRequest("POST", cmp.Or(test.path, "/upload"), strings.NewReader(test.start))
+		r.Header.Set("Content-Type", test.contentType)
+		r.ContentLength = test.length
+
+		_, status := prepareCall(t, r, test.others)
+
+		if status != test.status {
+			t.Errorf("%s: got the status %d, want %d", name, status, test.status)
+		}
+	}
+}
+
+func TestAWaitingCallTakesAsMuchMemoryAsItsBody(t *testing.T) {
+	const size = 8 << 20
+	body := `{"stream":true,"text":"\n` + strings.Repeat("x", size) + `"}`
+	r := httptest.NewRequest("POST", "/v1/chat/completions", strings.NewReader(body))
+	var before, after runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&before)
+
+	s, _ := prepareCall(t, r, 0)
+
+	runtime.GC()
+	runtime.ReadMemStats(&after)
+	runtime.KeepAlive(s)
+	kept := (float64(after.HeapAlloc) - float64(before.HeapAlloc)) / size
+	allocated := float64(after.TotalAlloc-before.TotalAlloc) / size
+	if kept > 1.1 || allocated > 4 {
+		t.Errorf("kept %.2f and allocated %.2f times the body, want at most 1.1 and 4", kept, allocated)
+	}
+}
