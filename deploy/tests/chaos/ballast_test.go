@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	rtt     = flag.Duration("rtt", 0, "round-trip time of all ways")
+	rtt     = flag.Duration("rtt", 0, "round-trip time of all links")
 	ballast = flag.Int("leases", 0, "idle leases, which each new leader must read and each emptied node must be given")
 )
 

@@ -49,8 +49,8 @@ type world struct {
 	began    time.Time
 	nodes    []*redistest.Server
 	replicas []*replica
-	ways     []*way         // from each replica to each node, and to each replica from the others
-	fronts   string         // the list of all replicas, over the ways of clients
+	links    []*link        // from each replica to each node, and to each replica from the others
+	fronts   string         // the list of all replicas, over the links of clients
 	roaming  *client.Client // uses that list
 	history  history
 	dir      string     // of the logs, and the judge's files
@@ -68,7 +68,7 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	t.Logf("again: go test ./deploy/tests/chaos -time %v -seed %d -rtt %v -leases %d -mixed=%v -one-redis=%v",
 		*length, *seed, *rtt, *ballast, *mixed, *single)
 	w := newWorld(t)
-	kinds := [][]fault{nodeFaults, replicaFaults, wayFaults, clientFaults}
+	kinds := [][]fault{nodeFaults, replicaFaults, linkFaults, clientFaults}
 	if *single {
 		kinds = [][]fault{w.startOnManagedRedis(replicas).faults(3 * time.Second)}
 	} else {
@@ -137,18 +137,18 @@ func (w *world) startRedis(users int, args ...string) *redistest.Server {
 	return redistest.Start(w.t, args...)
 }
 
-// startNodes starts count nodes, and gives each of their users its own way to each node.
+// startNodes starts count nodes, and gives each of their users its own link to each node.
 func (w *world) startNodes(count, users int, args ...string) {
 	for i := range count {
 		node := w.startRedis(users, args...)
 		w.nodes = append(w.nodes, node)
-		from := map[string]*way{}
+		from := map[string]*link{}
 		for n := range users {
 			name := fmt.Sprintf("replica%d", n)
-			from[name] = w.newWay(fmt.Sprintf("%s-node%d", name, i), node.Addr)
+			from[name] = w.newLink(fmt.Sprintf("%s-node%d", name, i), node.Addr)
 		}
 		// All replicas must be told the same addresses of the nodes. They say who they are when they log in.
-		w.entrances = append(w.entrances, w.entrance(func(first []byte) *way { return from[string(user.Find(first))] }))
+		w.entrances = append(w.entrances, w.entrance(func(first []byte) *link { return from[string(user.Find(first))] }))
 	}
 }
 

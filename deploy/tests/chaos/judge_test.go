@@ -32,7 +32,7 @@ func (w *world) runJobs(ctx context.Context) {
 	codes := map[int]int{}
 	for ctx.Err() == nil {
 		limit, cancel := context.WithTimeout(w.t.Context(), recoveryTimeout)
-		job := exec.CommandContext(limit, os.Args[0], "run", "two", "--limit", "2", "--url", w.fronts, "--ttl", ttlMin.String(),
+		job := exec.CommandContext(limit, current, "run", "two", "--limit", "2", "--url", w.fronts, "--ttl", ttlMin.String(),
 			"--wait", waitMax.String(), "-c", "while "+judge.ShellWork+"; do sleep 0.02; done & sleep 1")
 		job.Env = append(os.Environ(), "WORK="+w.workFile("two"))
 		job.WaitDelay = requestTimeout

@@ -167,7 +167,7 @@ func (c *lossCase) setUp(nodeCount int) {
 	c.holdOverREST(held, secret)
 
 	// A holder that reaches no server is not told of the loss, and works for as long as its lease is valid.
-	c.blockIf("cut", (*way).cut, func(x *way) bool { return strings.HasPrefix(x.name, fromClients) })
+	c.blockIf("cut", (*link).cut, func(l *link) bool { return strings.HasPrefix(l.name, fromClients) })
 	for _, r := range c.replicas {
 		c.startContender(r)
 	}
@@ -220,7 +220,7 @@ func (c *lossCase) followerOfFrozenLeaderFirst(leader, follower *replica) {
 }
 
 func (c *lossCase) followerOfDeadLeaderFirst(leader, follower *replica) {
-	leader.end(syscall.SIGKILL)
+	leader.Kill()
 	c.loseData(follower)
 	c.awaitElection(follower)
 	leader.start()
@@ -228,7 +228,7 @@ func (c *lossCase) followerOfDeadLeaderFirst(leader, follower *replica) {
 
 // restartedLeaderAfterReport elects a server that knows of the lost leases only from a follower's report.
 func (c *lossCase) restartedLeaderAfterReport(leader, follower *replica) {
-	leader.end(syscall.SIGKILL)
+	leader.Kill()
 	c.loseData(follower)
 	for i, node := range c.nodes {
 		// On a slow machine the follower may be elected before this looks, which removes its report.
@@ -284,7 +284,7 @@ func (c *lossCase) maybeLoseDataAgain() {
 // hitAllNodes makes all nodes lose their data. It holds the servers' traffic back meanwhile, so that no leader can
 // fill the first node again before the last has lost its data.
 func (c *lossCase) hitAllNodes() {
-	_, resume := c.blockIf("silent", (*way).silence, func(x *way) bool { return strings.Contains(x.name, "-node") })
+	_, resume := c.blockIf("silent", (*link).silence, func(l *link) bool { return strings.Contains(l.name, "-node") })
 	defer resume()
 	c.loss.lose(c)
 	c.staleLeaders = nil
@@ -297,8 +297,8 @@ func (c *lossCase) hitAllNodes() {
 
 // cutOff keeps a server from reaching the nodes.
 func (c *lossCase) cutOff(r *replica) {
-	leadsToNode := func(x *way) bool { return strings.HasPrefix(x.name, r.name+"-node") }
-	_, c.reconnects[r] = c.blockIf("cut", (*way).cut, leadsToNode)
+	leadsToNode := func(l *link) bool { return strings.HasPrefix(l.name, r.name+"-node") }
+	_, c.reconnects[r] = c.blockIf("cut", (*link).cut, leadsToNode)
 }
 
 // awaitElection waits until a leader has filled all nodes again, and answers through these servers.
@@ -367,8 +367,8 @@ func (c *lossCase) copyToStandbys() {
 func (c *lossCase) promoteStandbys() {
 	for i, node := range c.nodes {
 		node.Kill()
-		for _, x := range c.ways {
-			x.redirect(node.Addr, c.standbys[i].Addr)
+		for _, l := range c.links {
+			l.Redirect(node.Addr, c.standbys[i].Addr)
 		}
 	}
 	c.nodes = c.standbys

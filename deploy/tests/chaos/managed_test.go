@@ -23,7 +23,7 @@ type managed struct {
 	w                *world
 	primary, standby *redistest.Server
 	password         string
-	ways             map[route]*way
+	links            map[route]*link
 
 	mu      sync.Mutex                   // mu guards leadsTo.
 	leadsTo map[string]*redistest.Server // leadsTo says where the address leads for each user.
@@ -49,19 +49,19 @@ func (w *world) startOnManagedRedis(count int) *managed {
 		w:       w,
 		primary: redistest.Start(w.t, args...),
 		standby: redistest.Start(w.t, args...),
-		ways:    map[route]*way{},
+		links:   map[route]*link{},
 		leadsTo: map[string]*redistest.Server{},
 	}
-	address := w.entrance(func(first []byte) *way {
+	address := w.entrance(func(first []byte) *link {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		name := string(user.Find(first))
-		return m.ways[route{name, m.leadsTo[name]}]
+		return m.links[route{name, m.leadsTo[name]}]
 	})
 	for i := range count {
 		name := fmt.Sprintf("replica%d", i)
 		for _, s := range []*redistest.Server{m.primary, m.standby} {
-			m.ways[route{name, s}] = w.newWay(name+"-"+s.Addr, s.Addr)
+			m.links[route{name, s}] = w.newLink(name+"-"+s.Addr, s.Addr)
 		}
 		m.lead(name, m.primary)
 		w.replicas = append(w.replicas, w.newReplica(i, "redis://"+address+"?login_file="+m.loginFile(name)))

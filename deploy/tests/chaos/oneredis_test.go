@@ -31,14 +31,14 @@ func TestTwoServersOnOneManagedRedisServeThroughFailoversAndNewPasswords(t *test
 	}
 
 	for _, r := range w.replicas {
-		r.end(syscall.SIGTERM)
+		r.Stop(syscall.SIGTERM)
 		r.start()
 		m.settle()
 	}
 	u.expectNothingLost("a rolling restart")
 	u.releaseAll()
 	for _, r := range w.replicas {
-		log, err := os.ReadFile(r.log)
+		log, err := os.ReadFile(r.LogFile)
 		if err != nil || bytes.Contains(log, []byte(passwordPrefix)) {
 			t.Errorf("%s: got the error %v and this log, want no password in it:\n%s", r.name, err, log)
 		}

@@ -53,7 +53,7 @@ func underRun(t *testing.T, env ...string) *actor {
 		case "connect":
 			clients[o.Client] = o
 		case "acquire":
-			job := exec.Command(os.Args[0], runArguments(clients[o.Client], o)...)
+			job := exec.Command(current, runArguments(clients[o.Client], o)...)
 			job.Env = append(environment(env...), "WORK="+cmp.Or(o.Work, os.DevNull), fmt.Sprint("LINGER=", o.Linger))
 			input, output := must(job.StdinPipe()), must(job.StdoutPipe())
 			job.Stderr = job.Stdout

@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -282,7 +281,7 @@ var (
 // inGo runs the Go actor in this process, unless it needs an environment of its own. On virtual time it gets none.
 func inGo(t *testing.T, env ...string) *actor {
 	if env != nil && bubbleOf(t) == nil {
-		return process(t, env, os.Args[0], "actor")
+		return process(t, env, current, "actor")
 	}
 	a := newActor(t)
 	orders, in := io.Pipe()

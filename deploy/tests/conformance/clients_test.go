@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -18,30 +17,21 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/internal/launch"
 	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
-	"github.com/permitd/permitd/server/command"
 )
 
-// TestMain makes this program a permitd and the Go actor, too.
+// current is the test binary, which stands in for this tree's permitd and for the Go actor.
+var current string
+
 func TestMain(m *testing.M) {
-	policies.CompileChild()
-	if len(os.Args) > 1 && os.Args[1] == "serve" {
-		go func() {
-			_, _ = io.Copy(io.Discard, os.Stdin) // ends with the test, however that ends
-			os.Exit(1)
-		}()
-		os.Exit(command.Run(context.Background(), os.Args[1:], nil, os.Stdout, os.Stderr))
-	}
-	if len(os.Args) > 1 && os.Args[1] == "run" {
-		os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
-	}
 	if len(os.Args) > 1 && os.Args[1] == "actor" {
 		goActor(os.Stdin, os.Stdout, client.Config{})
 		return
 	}
+	current = launch.ActAsPermitd()
 	closeBrowser := prepareBrowser()
 	code := m.Run()
 	closeBrowser()
@@ -59,8 +49,7 @@ type permitd struct {
 	addr, url      string
 	program        string
 	args           []string
-	process        *exec.Cmd
-	life           io.Closer      // its standard input
+	process        *launch.Server
 	virtual        *virtualServer // instead of the process, on virtual time
 }
 
@@ -71,7 +60,7 @@ func serverProgram(t *testing.T) string {
 	if *useRelease {
 		return lastRelease(t)
 	}
-	return os.Args[0]
+	return current
 }
 
 func lastRelease(t *testing.T) string { return releasedProgram(t, released.Last) }
@@ -89,11 +78,18 @@ func start(t *testing.T, args ...string) *permitd {
 // startFor starts a server that this operator can use, whose URL is only the scheme.
 func startFor(t *testing.T, program string, operator client.Config, args ...string) *permitd {
 	t.Helper()
-	addr := address(t)
-	operator.URL, operator.HTTP = operator.URL+addr, httpClient(t)
-	p := &permitd{t: t, addr: addr, url: operator.URL, program: program, args: args}
+	p := &permitd{t: t, program: program, args: args}
+	if bubbleOf(t) != nil {
+		p.addr = address(t)
+		t.Cleanup(func() { p.end(syscall.SIGKILL) })
+	} else {
+		p.process = launch.NewServer(t)
+		p.addr = p.process.Addr
+	}
+	p.url = operator.URL + p.addr
+	operator.URL = p.url
+	operator.HTTP = httpClient(t)
 	p.Client = must(client.New(operator))
-	t.Cleanup(func() { p.end(syscall.SIGKILL) })
 	t.Cleanup(p.Close)
 	p.start()
 	return p
@@ -105,7 +101,8 @@ func (p *permitd) start() {
 	if b := bubbleOf(p.t); b != nil {
 		p.virtual = b.serve(p.t, p.addr, p.args)
 	} else {
-		p.launch()
+		args := []string{"serve", "--allow-origin", pages.URL}
+		p.process.Start(p.program, append(args, p.args...)...)
 	}
 	testenv.Await(p.t, "the server is ready", func() (any, bool) {
 		err := p.Ready(p.t.Context())
@@ -113,27 +110,13 @@ func (p *permitd) start() {
 	})
 }
 
-func (p *permitd) launch() {
-	p.t.Helper()
-	p.process = exec.Command(p.program, append([]string{"serve", "--listen", p.addr, "--allow-origin", pages.URL}, p.args...)...)
-	p.process.Stderr = p.t.Output()
-	p.life = must(p.process.StdinPipe())
-	if err := p.process.Start(); err != nil {
-		p.t.Fatal(err)
-	}
-}
-
 // end sends a signal, and waits for the end of the server.
 func (p *permitd) end(with syscall.Signal) {
-	p.signal(with)
-	if p.process == nil {
-		return
+	if p.process != nil {
+		p.process.Stop(with)
+	} else {
+		p.signal(with) // A virtual server has ended when this returns.
 	}
-	defer time.AfterFunc(waitTimeout, func() {
-		p.t.Errorf("the server goes on %v after the signal %q", waitTimeout, with)
-		p.signal(syscall.SIGQUIT) // it logs what it does
-	}).Stop()
-	_ = p.process.Wait() // a killed process ends with an error
 }
 
 // signal sends a signal. After SIGSTOP, it waits until all threads of the server have stopped.
@@ -142,9 +125,9 @@ func (p *permitd) signal(s syscall.Signal) {
 	case p.virtual != nil:
 		p.virtual.signal(s)
 	case p.process != nil:
-		err := p.process.Process.Signal(s) // it may have ended
+		err := p.process.Signal(s) // it may have ended
 		if err == nil && s == syscall.SIGSTOP {
-			must(syscall.Wait4(p.process.Process.Pid, nil, syscall.WUNTRACED, nil))
+			must(syscall.Wait4(p.process.PID(), nil, syscall.WUNTRACED, nil))
 		}
 	}
 }

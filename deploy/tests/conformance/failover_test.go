@@ -88,13 +88,13 @@ func releaseOnDisconnect(t *testing.T, a *actor) {
 		after()
 		second.awaitSent(t, before+1, "granted")
 	}
-	second.down.Store(true)
+	second.refuse()
 	a.connect("anna", first.url+","+second.url, "")
 	k := a.request("anna", "gpu", request{Limit: 1, TTL: anHour, ReleaseOnDisconnect: true})
 	lease := k.expect("granted")
 	attached(func() { // the server would see it if the client closed its connection first
 		first.dropAnswers.Store(true)
-		first.down.Store(true)
+		first.refuse()
 		a.request("anna", "unknown", request{}) // a call that is outstanding
 		second.restore()
 	})
@@ -114,7 +114,7 @@ func hangUpAfterAMessage(t *testing.T, a *actor) {
 	a.connect("anna", l.url, "")
 	k := a.request("anna", "gpu", request{Limit: 1, TTL: anHour, ReleaseOnDisconnect: true})
 	k.expect("granted")
-	l.down.Store(true)
+	l.refuse()
 	l.hangUp.Store(true)
 	a.request("anna", "gpu", request{Wait: "0ms"}).expect("failed")
 	k.isLostAs("disconnected")

@@ -85,7 +85,7 @@ func TestTheJavaClientFitsItsRuntime(t *testing.T) {
 	store := filepath.Join(t.TempDir(), "trust.p12") // trusted as the JVM's own certificates are
 	java := must(filepath.EvalSymlinks(must(exec.LookPath("java"))))
 	succeeds(t, "", nil, filepath.Join(java, "../keytool"), "-importcert", "-noprompt", "-file", ca, "-keystore", store, "-storepass", "changeit")
-	env := []string{"URL=" + s.url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t), fmt.Sprint("SERVER_PID=", s.process.Process.Pid)}
+	env := []string{"URL=" + s.url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t), fmt.Sprint("SERVER_PID=", s.process.PID())}
 	env = append(env, "OPERATE_TOKEN="+operateToken)
 	succeeds(t, "", env, java, append(options, "-Djavax.net.ssl.trustStore="+store, "-Djavax.net.ssl.trustStorePassword=changeit", "RuntimeCases")...)
 }

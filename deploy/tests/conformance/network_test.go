@@ -20,6 +20,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/deploy/internal/relay"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
@@ -89,14 +90,18 @@ func deadURL(t *testing.T) string { return "http://" + address(t) }
 
 // link is a faulty network between clients and a server.
 type link struct {
-	url                       string
-	latency                   time.Duration // each way
-	down                      atomic.Bool   // new connections are reset
+	relay *relay.Relay
+	url   string
+	// latency delays each direction.
+	latency time.Duration
+	// accepted counts the connections of clients, also the refused ones.
+	accepted atomic.Int64
+
 	dropRequests, dropAnswers atomic.Bool
-	accepted                  atomic.Int64
-	conns                     sync.Map
-	stalls                    atomic.Bool // what a client sends after the welcome is kept until deliver, and the server never sees it hang up
-	hangUp                    atomic.Bool // a connection ends right after the next thing that the server says
+	// stalls keeps what a client sends after the welcome until deliver is called. The server never sees it hang up.
+	stalls atomic.Bool
+	// hangUp ends a connection right after the next thing that the server says.
+	hangUp atomic.Bool
 
 	mu      sync.Mutex
 	stalled map[net.Conn][]byte // by the connection to the server
@@ -107,28 +112,17 @@ func (p *permitd) link(latency time.Duration) *link {
 	listener := listen(p.t)
 	scheme, server, _ := strings.Cut(p.url, "://")
 	l := &link{url: scheme + "://" + listener.Addr().String(), latency: latency, stalled: map[net.Conn][]byte{}}
-	var accepting, copying sync.WaitGroup
-	accepting.Go(func() {
-		for near, err := listener.Accept(); err == nil; near, err = listener.Accept() {
-			l.accepted.Add(1)
-			l.conns.Store(near, nil)
-			if !l.down.Load() {
-				if far, err := dial(p.t, server); err == nil {
-					l.conns.Store(far, nil)
-					var welcomed atomic.Bool
-					copying.Go(func() { l.copyRequests(far, near, &welcomed) })
-					copying.Go(func() { l.copyAnswers(near, far, &welcomed) })
-					continue
-				}
-			}
-			_ = near.Close()
-		}
+	l.relay = relay.New(server, func(_, addr string) (net.Conn, error) { return dial(p.t, addr) })
+	stop := relay.Accept(listener, func(client net.Conn) {
+		l.accepted.Add(1)
+		var welcomed atomic.Bool
+		l.relay.Carry(client,
+			func(server net.Conn) { l.copyRequests(server, client, &welcomed) },
+			func(server net.Conn) { l.copyAnswers(client, server, &welcomed) })
 	})
 	p.t.Cleanup(func() {
-		_ = listener.Close()
-		accepting.Wait()
-		l.reset()
-		copying.Wait()
+		l.cut()
+		stop()
 	})
 	return l
 }
@@ -226,17 +220,13 @@ func (l *link) deliver() {
 }
 
 // reset ends all connections.
-func (l *link) reset() {
-	for conn := range l.conns.Range {
-		_ = conn.(net.Conn).Close()
-	}
-}
+func (l *link) reset() { l.relay.Reset() }
+
+// refuse ends new connections, and leaves the present ones alone.
+func (l *link) refuse() { l.relay.Refuse() }
 
 // cut ends all connections and refuses new ones.
-func (l *link) cut() {
-	l.down.Store(true)
-	l.reset()
-}
+func (l *link) cut() { l.relay.Cut() }
 
 // silence loses everything, and closes nothing.
 func (l *link) silence() {
@@ -248,7 +238,7 @@ func (l *link) silence() {
 func (l *link) restore() {
 	l.dropRequests.Store(false)
 	l.dropAnswers.Store(false)
-	l.down.Store(false)
+	l.relay.Restore()
 }
 
 type message = map[string]any

@@ -98,14 +98,14 @@ func timeOutAtFrozenServer(t *testing.T, a *actor) {
 func cancelElsewhere(t *testing.T, a *actor) {
 	s := startStrict(t)
 	first, second := s.link(0), s.link(0)
-	second.down.Store(true)
+	second.refuse()
 	a.connect("anna", first.url+","+second.url, "")
 	a.request("anna", "other", request{Limit: 1, TTL: anHour}).expect("granted")
 	first.dropAnswers.Store(true)
 	calls := a.takeAll("anna", "2000ms")
 	s.await("llm", 5, 0)
 	first.silence()
-	first.down.Store(true)
+	first.refuse()
 	for _, k := range calls {
 		k.failsAs("unavailable")
 	}
@@ -124,11 +124,11 @@ type stalledCall struct {
 func (p *permitd) stall(a *actor, r request, work string) stalledCall {
 	first, second := p.link(0), p.link(0)
 	first.stalls.Store(true)
-	second.down.Store(true)
+	second.refuse()
 	a.connect(first.url, first.url+","+second.url, "")
 	k := a.ask(order{Do: "acquire", Client: first.url, Semaphore: "gpu", Request: r, Work: work})
 	first.awaitStalled(p.t, acquireSizeMin)
-	first.down.Store(true)
+	first.refuse()
 	second.restore()
 	return stalledCall{ask: k, first: first, second: second}
 }

@@ -4,7 +4,6 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -49,7 +48,7 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 	var replicas [2]*permitd
 	for i := range replicas {
 		replicas[i] = startFor(t, lastRelease(t), client.Config{URL: "http://"}, "--redis", strings.Join(nodes, ","))
-		replicas[i].program = os.Args[0]
+		replicas[i].program = current
 	}
 	c := &crowd{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
 	var work sync.WaitGroup

@@ -42,7 +42,7 @@ func TestClientsFitTheirRuntime(t *testing.T) {
 				t.Parallel()
 				s, ca := startSecure(t) // trusted as the system's certificates are
 				env := []string{"SSL_CERT_FILE=" + ca, "NODE_EXTRA_CA_CERTS=" + ca, "URL=" + s.link(0).url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t)}
-				env = append(env, fmt.Sprint("SERVER_PID=", s.process.Process.Pid), "PERMITD="+os.Args[0])
+				env = append(env, fmt.Sprint("SERVER_PID=", s.process.PID()), "PERMITD="+current)
 				if said := succeeds(t, "", env, interpreter, script, name[1]); said != "" {
 					t.Errorf("want no output, but the script printed:\n%s", said)
 				}

@@ -37,7 +37,7 @@ type tokenServer struct {
 
 func startWithToken(t *testing.T, first string) tokenServer {
 	entries := testenv.TempFile(t, tokenEntries(first))
-	return tokenServer{startFor(t, os.Args[0], client.Config{URL: "http://", Token: token}, "--data", ":memory:", "--tokens", entries), entries}
+	return tokenServer{startFor(t, current, client.Config{URL: "http://", Token: token}, "--data", ":memory:", "--tokens", entries), entries}
 }
 
 // tokenEntries has the operator's token, and these.

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/internal/launch"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -40,8 +41,8 @@ func TestNginxChargesEachRequestOnceWhateverElseTheSiteDoes(t *testing.T) {
 	needProgram(t)
 	permitd := serve(t, "--data", ":memory:")
 	permitd.want(0, "", "template", "put", "api/*", "--rate", "2/24h")
-	proxy := start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.url,
-		"--header", "X-Api-Key", "--name-by", "x-api-key", "--pass", "GET /health")).await(`proxy on http://([\d.:]+),`)
+	proxy := launch.Start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.URL,
+		"--header", "X-Api-Key", "--name-by", "x-api-key", "--pass", "GET /health")).AwaitLog(`proxy on http://([\d.:]+),`)
 	const page = "the page"
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, page) }))
 	defer service.Close()
@@ -79,8 +80,8 @@ func TestNginxTellsCallersApartBehindTwoLoadBalancers(t *testing.T) {
 	needProgram(t)
 	permitd := serve(t, "--data", ":memory:")
 	permitd.want(0, "", "template", "put", "api/*", "--rate", "1/24h")
-	proxy := start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.url,
-		"--name-by", "client_network", "--pass", "GET /health")).await(`proxy on http://([\d.:]+),`)
+	proxy := launch.Start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.URL,
+		"--name-by", "client_network", "--pass", "GET /health")).AwaitLog(`proxy on http://([\d.:]+),`)
 	service := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer service.Close()
 	c := gateway{file: "api.conf", command: nginx}.start(t, proxy, service.Listener.Addr().String(), true)
@@ -169,7 +170,7 @@ func (g gateway) start(t *testing.T, proxy, service string, balanced bool) calle
 	file, _, _ = strings.Cut(file, "```")
 	file = strings.NewReplacer("127.0.0.1:8081", proxy, "127.0.0.1:8000", service).Replace(file)
 	c := caller{t: t, address: testenv.Address(t)}
-	start(t, g.command(t, t.TempDir(), file, c.address, balanced))
+	launch.Start(t, g.command(t, t.TempDir(), file, c.address, balanced))
 	testenv.Await(t, "the gateway serves", func() (any, bool) {
 		response, _, err := c.send("GET /health", "", "")
 		return fmt.Sprint(response, err), err == nil && response.StatusCode == http.StatusOK
@@ -182,9 +183,9 @@ func (g gateway) test(t *testing.T) {
 	needProgram(t)
 	permitd := serve(t, "--data", ":memory:")
 	permitd.want(0, "", "template", "put", "api/*", "9", "--share-by", "client_network", "--share-budget", "*:requests=2/24h")
-	proxy := start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.url,
+	proxy := launch.Start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.URL,
 		"--header", "X-Api-Key", "--name-by", "x-api-key", "--pass", "GET /health"))
-	proxyAddress := proxy.await(`proxy on http://([\d.:]+),`)
+	proxyAddress := proxy.AwaitLog(`proxy on http://([\d.:]+),`)
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body) // The caller checks what arrived.
 		if r.URL.Path == "/broken" {
@@ -201,10 +202,10 @@ func (g gateway) test(t *testing.T) {
 	c.want(http.StatusBadRequest, "GET /", "X-Api-Key: a\nX-Api-Key: b\n", "")
 	g.testBalancer(g.start(t, proxyAddress, service.Listener.Addr().String(), true))
 
-	permitd.kill()
+	permitd.Kill()
 	c.want(http.StatusServiceUnavailable, "GET /", "X-Api-Key: honest\n", "")
 	c.want(http.StatusOK, "GET /health", "", "")
-	proxy.kill()
+	proxy.Kill()
 	c.want(g.withoutProxy, "GET /", "X-Api-Key: honest\n", "")
 }
 

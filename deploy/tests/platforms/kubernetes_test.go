@@ -16,6 +16,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/deploy/internal/launch"
 	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/testenv"
 )
@@ -167,10 +168,10 @@ func startAPIServer(t *testing.T) string {
 	}
 	key := write("key.pem", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(private)})))
 	etcd, peer, address := "http://"+testenv.Address(t), "http://"+testenv.Address(t), testenv.Address(t)
-	start(t, exec.Command("etcd", "--data-dir", filepath.Join(dir, "etcd"), "--listen-client-urls", etcd, "--advertise-client-urls", etcd,
+	launch.Start(t, exec.Command("etcd", "--data-dir", filepath.Join(dir, "etcd"), "--listen-client-urls", etcd, "--advertise-client-urls", etcd,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default="+peer))
 	host, port, _ := net.SplitHostPort(address)
-	start(t, exec.Command("kube-apiserver", "--etcd-servers", etcd, "--bind-address", host, "--advertise-address", host, "--secure-port", port,
+	launch.Start(t, exec.Command("kube-apiserver", "--etcd-servers", etcd, "--bind-address", host, "--advertise-address", host, "--secure-port", port,
 		"--cert-dir", dir, "--token-auth-file", write("tokens.csv", token+",admin,1,system:masters\n"), "--endpoint-reconciler-type", "none",
 		"--service-account-key-file", key, "--service-account-signing-key-file", key, "--service-account-issuer", "https://"+address,
 		"--service-cluster-ip-range", "10.0.0.0/24"))

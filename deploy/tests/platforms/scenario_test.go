@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/internal/launch"
 	"github.com/permitd/permitd/engine/testenv"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 	"github.com/permitd/permitd/server/client"
@@ -67,7 +68,7 @@ func testServing(t *testing.T) {
 			t.Errorf("%s: %d %s, want %s", path, status, contentType, want)
 		}
 	}
-	suggestion := s.await(`Try it: \S+ (.*)\n`)
+	suggestion := s.AwaitLog(`Try it: \S+ (.*)\n`)
 	s.want(0, "", strings.Fields(strings.Replace(suggestion, "sleep 10", "true", 1))...)
 }
 
@@ -84,7 +85,7 @@ func testPolicies(t *testing.T) {
 	s.want(0, `(?m)^db\s+100\s+3\s`, "ls") // 100 % 7 + 1
 	s.want(0, "", "policy", "put", "gold", "../../../policies/guests/rust/gold.wasm")
 	s.want(0, "^allow 3", "policy", "eval", "builtin:size", "--config", "bytes 1000", "--attr", "bytes=2500")
-	if strings.Contains(s.log(), "interpreted") {
+	if strings.Contains(s.Log(), "interpreted") {
 		t.Error("the policies were not compiled")
 	}
 }
@@ -114,7 +115,7 @@ func testKillAndRestart(t *testing.T) {
 	data := t.TempDir()
 	s := serve(t, "--data", data)
 	lease := s.want(0, "", "acquire", "db", "--limit", "1", "--ttl", "1h")
-	s.kill()
+	s.Kill()
 	s = serve(t, "--data", data)
 	s.want(75, "", "acquire", "db", "--wait", "0")
 	s.want(0, "", "release", lease)
@@ -128,7 +129,7 @@ func testBackupAndRestore(t *testing.T) {
 	s.want(0, "", "backup", file)
 	s.want(0, "", "resize", "db", "9")
 	s.want(0, "", "backup", file) // replaces the first
-	s.kill()
+	s.Kill()
 	s.want(0, "", "restore", file, "--data", data, "--wait", "0s")
 	s = serve(t, "--data", data)
 	s.want(0, "", "acquire", "db=9", "--ttl", "1h")
@@ -140,7 +141,7 @@ func testFailover(t *testing.T) {
 	leader := serve(t, flags...)
 	follower := serve(t, flags...)
 	held := follower.want(0, "", "acquire", "db", "--limit", "1", "--ttl", "1h")
-	c, err := client.New(client.Config{URL: follower.url + "," + leader.url})
+	c, err := client.New(client.Config{URL: follower.URL + "," + leader.URL})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -151,13 +152,13 @@ func testFailover(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if cluster.Leader == follower.url { // a busy machine can cause an election
+	if cluster.Leader == follower.URL { // a busy machine can cause an election
 		leader, follower = follower, leader
 	}
-	if cluster.Leader != leader.url {
-		t.Fatalf("the leader is %q, want %q", cluster.Leader, leader.url)
+	if cluster.Leader != leader.URL {
+		t.Fatalf("the leader is %q, want %q", cluster.Leader, leader.URL)
 	}
-	leader.kill()
+	leader.Kill()
 	killed := time.Now()
 	if _, err := c.Acquire(ctx, "other", client.Request{Limit: 1}); err != nil {
 		t.Fatal(err)
@@ -178,7 +179,7 @@ func redisNodes(t *testing.T) string {
 	for range 3 {
 		address := testenv.Address(t)
 		host, port, _ := net.SplitHostPort(address)
-		start(t, exec.Command("redis-server", "--bind", host, "--port", port, "--dir", t.TempDir(), "--appendonly", "yes", "--appendfsync", "always"))
+		launch.Start(t, exec.Command("redis-server", "--bind", host, "--port", port, "--dir", t.TempDir(), "--appendonly", "yes", "--appendfsync", "always"))
 		addresses = append(addresses, address)
 	}
 	return strings.Join(addresses, ",")
@@ -186,28 +187,24 @@ func redisNodes(t *testing.T) string {
 
 // server is a running permitd.
 type server struct {
-	*process
-	url string
+	*launch.Server
+	t *testing.T
 }
 
 // serve starts a server, and waits until it is ready.
 func serve(t *testing.T, flags ...string) *server {
 	t.Helper()
-	temporary := t.TempDir()
-	cmd := exec.Command(*program, append([]string{"serve", "--listen", "127.0.0.1:0"}, flags...)...)
-	cmd.Env = append(os.Environ(), "TMPDIR="+temporary, "TMP="+temporary) // a killed server leaves files there
-	s := &server{process: start(t, cmd)}
-	s.url = s.await(`permitd \S+ on (http://[\d.:]+),`)
-	testenv.AwaitEqual(t, "the server is ready", http.StatusOK, func() int {
-		status, _ := s.get("/readyz")
-		return status
-	})
+	s := &server{Server: launch.NewServer(t), t: t}
+	s.Addr = "127.0.0.1:0" // The server must pick a port, and print it.
+	s.Start(*program, append([]string{"serve"}, flags...)...)
+	s.URL = s.AwaitLog(`permitd \S+ on (http://[\d.:]+),`)
+	s.AwaitReady()
 	return s
 }
 
 // get returns the status 0 if the server does not answer.
 func (s *server) get(path string) (status int, contentType string) {
-	response, err := testenv.HTTP.Get(s.url + path)
+	response, err := testenv.HTTP.Get(s.URL + path)
 	if err != nil {
 		return 0, ""
 	}
@@ -223,7 +220,7 @@ func (s *server) want(exitCode int, pattern string, args ...string) string {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, *program, args...)
 	var stderr bytes.Buffer
-	cmd.Env, cmd.Stderr = append(os.Environ(), "PERMITD_URL="+s.url), &stderr
+	cmd.Env, cmd.Stderr = append(os.Environ(), "PERMITD_URL="+s.URL), &stderr
 	stdout, err := cmd.Output()
 	if cmd.ProcessState.ExitCode() != exitCode || !regexp.MustCompile(pattern).Match(stdout) {
 		s.t.Fatalf("permitd %s: %v, want the exit code %d and %q\n%s%s", strings.Join(args, " "), err, exitCode, pattern, stdout, &stderr)
