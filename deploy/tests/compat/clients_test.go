@@ -16,8 +16,10 @@ import (
 func TestReleasedGoClientsWork(t *testing.T) {
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		source, program := must(r.Source()), must(filepath.Abs("testdata/"+r.String()+"/main.go"))
-		for _, server := range []string{must(r.Program()), current} { // the first shows that the program expects the right things
-			url, module := start(t, server, "--data=:memory:").url, filepath.Join(source, "policies/guests/c/gold.wasm")
+		// The released server shows that the program expects the right things.
+		for _, server := range []string{must(r.Program()), current} {
+			url := start(t, server, "--data=:memory:").url
+			module := filepath.Join(source, "policies/guests/c/gold.wasm")
 			// Unlike go build, go run caches the program.
 			compile(t, "go", "run", "-C", source, r.BuildFlag(), "-buildvcs=false", program, url, module)
 		}
@@ -27,7 +29,8 @@ func TestReleasedGoClientsWork(t *testing.T) {
 func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 	const tools = "../../clients/.venv/bin/" // see make tools
 	testenv.Need(t, tools+"python", tools+"node")
-	eachPairing(t, []released.Release{released.V02, released.V04, released.V10}, func(t *testing.T, program, source, url string) {
+	writtenFor := []released.Release{released.V02, released.V04, released.V10}
+	eachPairing(t, writtenFor, func(t *testing.T, program, source, url string) {
 		run(t, 0, tools+"python", "-B", program+"/client_test.py", url, filepath.Join(source, "deploy/clients/python"))
 		run(t, 0, tools+"node", program+"/client.test.mjs", url, filepath.Join(source, "web/static/permitd.js"))
 	})
@@ -35,8 +38,11 @@ func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 
 func TestTheReleasedJavaClientWorks(t *testing.T) {
 	testenv.Need(t, "java", "javac", "mvn")
-	eachPairing(t, []released.Release{released.V03, released.V04, released.V09, released.V10}, func(t *testing.T, program, source, url string) {
-		java := []string{"java", "-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", compileJava(t, program, source)}
+	writtenFor := []released.Release{released.V03, released.V04, released.V09, released.V10}
+	eachPairing(t, writtenFor, func(t *testing.T, program, source, url string) {
+		java := []string{
+			"java", "-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", compileJava(t, program, source),
+		}
 		run(t, 0, "env", append(java, "Program", url)...)
 		if program == "testdata/0.3" && source != must(filepath.Abs("../../..")) { // once for each released client
 			refusesFinally(t, url, append(java, "Waiter", url)...)
@@ -60,9 +66,9 @@ func compileJava(t *testing.T, program, source string) string {
 	return classes + ":" + libraries
 }
 
-// eachPairing runs the programs that were written for these releases, side by side. Each uses the client of its release and of all later
-// ones with today's server, and today's client with the last released server. program is its directory in testdata, and source the
-// client's tree.
+// eachPairing runs the programs that were written for these releases, side by side. Each uses the client of its release
+// and of all later ones with today's server, and today's client with the last released server. program is its directory
+// in testdata, and source the client's tree.
 func eachPairing(t *testing.T, written []released.Release, use func(t *testing.T, program, source, url string)) {
 	eachRelease(t, written, func(t *testing.T, first released.Release) {
 		pair := func(name, source, server string) {
@@ -82,140 +88,145 @@ func eachPairing(t *testing.T, written []released.Release, use func(t *testing.T
 	})
 }
 
+// commandStep is a command line, a part of its output, and its exit code.
+type commandStep struct {
+	line, prints string
+	code         int
+}
+
+// commandScripts tries what each release has added. A script begins with the semaphore db, whose limit is 1. MODULE
+// stands for the file of a policy, and PERMITD for the binary.
+var commandScripts = map[released.Release][]commandStep{
+	released.V01: {
+		{"health", "ready", 0},
+		{"nodes", "memory", 0},
+		{"policy put gold MODULE --dry-run", "sha256", 0},
+		{"policy put gold MODULE", "evaluate", 0},
+		{"policy ls", "ready", 0},
+		{"policy shadow db gold", "db", 0},
+		{"policy bind db", "gold", 0},
+		{"policy bind db --none", "db", 0},
+		{"policy rm gold --yes", "", 0},
+	},
+	released.V02: {
+		{"health", "", 0},
+		{"nodes", "memory", 0},
+		{"run db -- printenv PERMITD_SLOTS", "0", 0},
+		{"acquire db --ttl 1h --holder nightly", ".", 0},
+		{"run db --wait 0 -- true", "in use", 75},
+		{"ps", "nightly", 0},
+		{"resize db 7", "7", 0},
+		{"ls", "db", 0},
+		{"export", "limit: 7", 0},
+		{"policy put gold MODULE", "sha256", 0},
+		{"policy bind db gold", "db", 0},
+		{"policy ls", "db", 0},
+		{"get none", "none", 64},
+	},
+	released.V03: {
+		{"template put llm/* --slots a,b --budget tokens=100/24h", "llm/*", 0},
+		{"run llm/x --cost tokens=80 -- printenv PERMITD_SLOT_NAME", "a", 0},
+		{"acquire llm/x --cost tokens=80 --wait 0", "tokens", 75},
+		{"get llm/x", "llm/*", 0},
+		{"history llm/x", "tokens=80", 0},
+		{"edit db 4 --share-by tenant --share-override acme=2", "db", 0},
+		{"export", "rate: 100/24h", 0},
+		{"upgrade status", "up to date", 0},
+		{"template rm llm/* --yes", "", 0},
+	},
+	released.V04: {
+		{"create api 5 --budget tokens=100/8760h --quota monthly=1k/month,counts=tokens", "api", 0},
+		{"consume api --cost tokens=80", "", 0},
+		{"consume api --cost tokens=80", "tokens", 75},
+		{"refill api", "", 0},
+		{"run api --cost tokens=80 --timeout 1m --release-on-disconnect -- printenv PERMITD_SLOTS", "0", 0},
+		{"edit db 4 --share-by tenant --share-budget *:starts=100/1h", "db", 0},
+		{"export", "per: month", 0},
+	},
+	released.V05: {
+		{"create sms --rate 2/day", "requests=2/24h", 0},
+		{"consume sms", "", 0},
+		{"refill --all", "refilled sms", 0},
+		{"pause db --reason disk", "paused", 0},
+		{"get db", "disk", 0},
+		{"queue db", "", 0},
+		{"why", "", 0},
+		{"policy put gold MODULE", "sha256", 0},
+		{"policy versions gold", "active", 0},
+		{"policy log gold", "", 0},
+		{"rm sms --yes", "", 0},
+	},
+	released.V06: {
+		{"create sms --rate 1/day --observe-only", "observing", 0},
+		{"consume sms", "", 0},
+		{"consume sms", "", 0},
+		{"why sms", "1 of 2 requests", 0},
+		{"export", "observe_only: true", 0},
+		{"edit sms --observe-only=false", "sms", 0},
+		{"consume sms", "requests", 75},
+		{"refill sms --common", "", 0},
+		{"consume sms", "", 0},
+		{"edit db 2 --disabled-slots +0", "db", 0},
+		{"run db --key nightly -- printenv PERMITD_SLOTS", "1", 0},
+	},
+	released.V07: {
+		{"create api --share-by tenant --share-budget *:calls=100/8760h", "api", 0},
+		{"consume api --attr tenant=acme --cost calls=75", "", 0},
+		{"balances api", "25%", 0},
+		{"balances api beta", "100%", 0},
+		{"balances none", "none", 64},
+		{"run db --kill-mode mixed -- printenv PERMITD_SLOTS", "0", 0},
+		{"template put deploy/* 1 --max-waiters 7", "max_waiters", 0},
+		{"why deploy/*", "", 0},
+		{"policy put gold MODULE", "sha256", 0},
+		{"events --json", "uploaded", 0},
+	},
+	released.V08: {
+		{"template put api/* --budget calls=100/8760h", "api/*", 0},
+		{"consume api/acme --cost calls=75", "", 0},
+		{"balances api/*", "25%", 0},
+		{"create sms 3 --rate 2/day", "sms", 0},
+		{"resize sms none", "sms", 0},
+		{"ls --headers Access-Secret:s3c", "sms", 0},
+	},
+	released.V09: {
+		{"create sms --rate 1/300d", "sms", 0},
+		{"consume sms", "", 0},
+		{"consume sms --wait 0", `too little left in its budget "requests"`, 75},
+	},
+	released.V10: {
+		{"run db --keep-daemons -- printenv PERMITD_SLOTS", "0", 0},
+		{"run db -- PERMITD run db --wait 0 -- true", "in use", 75},
+		{"run db -- PERMITD run db --wait 0 --reentrant -- echo shared", "shared", 0},
+	},
+	released.V11: {
+		{"create api --quota tokens=100/month", "api", 0},
+		{"topup api tokens 50", "150 of 150", 0},
+		{"topup api tokens 50 --undo", "100 of 100", 0},
+		{"policy put gold MODULE", "sha256", 0},
+		{"policy bind db gold", "db", 0},
+		{"policy shadow db gold --keep-settings", "db", 0},
+	},
+	released.V12: {
+		{"create api --quota tokens=100/month", "api", 0},
+		{"topup api tokens 50 --key invoice-1 --reason paid", "150 of 150", 0},
+		{"topup api tokens 50 --key invoice-1 --reason paid", "150 of 150", 0},
+		{"template put deploy/* 1", "deploy/*", 0},
+		{"create deploy/web 2", "deploy/web", 0},
+		{"pause deploy/* --all --reason freeze", "deploy/web", 0},
+		{"run deploy/web --wait 0 -- true", "paused", 75},
+		{"resume deploy/* --all", "deploy/web", 0},
+	},
+	released.V13: {
+		{"health --live", "", 0},
+		{"acquire lock --limit 1 --holder ann --ttl 1h", "", 0},
+		{"run lock --wait 0 -- true", "ann", 75},
+	},
+}
+
 func TestReleasedCommandLinesWork(t *testing.T) {
-	type step struct {
-		line, prints string
-		code         int
-	}
-	scripts := map[released.Release][]step{
-		released.V01: {
-			{"health", "ready", 0},
-			{"nodes", "memory", 0},
-			{"policy put gold MODULE --dry-run", "sha256", 0},
-			{"policy put gold MODULE", "evaluate", 0},
-			{"policy ls", "ready", 0},
-			{"policy shadow db gold", "db", 0},
-			{"policy bind db", "gold", 0},
-			{"policy bind db --none", "db", 0},
-			{"policy rm gold --yes", "", 0},
-		},
-		released.V02: {
-			{"health", "", 0},
-			{"nodes", "memory", 0},
-			{"run db -- printenv PERMITD_SLOTS", "0", 0},
-			{"acquire db --ttl 1h --holder nightly", ".", 0},
-			{"run db --wait 0 -- true", "in use", 75},
-			{"ps", "nightly", 0},
-			{"resize db 7", "7", 0},
-			{"ls", "db", 0},
-			{"export", "limit: 7", 0},
-			{"policy put gold MODULE", "sha256", 0},
-			{"policy bind db gold", "db", 0},
-			{"policy ls", "db", 0},
-			{"get none", "none", 64},
-		},
-		released.V03: {
-			{"template put llm/* --slots a,b --budget tokens=100/24h", "llm/*", 0},
-			{"run llm/x --cost tokens=80 -- printenv PERMITD_SLOT_NAME", "a", 0},
-			{"acquire llm/x --cost tokens=80 --wait 0", "tokens", 75},
-			{"get llm/x", "llm/*", 0},
-			{"history llm/x", "tokens=80", 0},
-			{"edit db 4 --share-by tenant --share-override acme=2", "db", 0},
-			{"export", "rate: 100/24h", 0},
-			{"upgrade status", "up to date", 0},
-			{"template rm llm/* --yes", "", 0},
-		},
-		released.V04: {
-			{"create api 5 --budget tokens=100/8760h --quota monthly=1k/month,counts=tokens", "api", 0},
-			{"consume api --cost tokens=80", "", 0},
-			{"consume api --cost tokens=80", "tokens", 75},
-			{"refill api", "", 0},
-			{"run api --cost tokens=80 --timeout 1m --release-on-disconnect -- printenv PERMITD_SLOTS", "0", 0},
-			{"edit db 4 --share-by tenant --share-budget *:starts=100/1h", "db", 0},
-			{"export", "per: month", 0},
-		},
-		released.V05: {
-			{"create sms --rate 2/day", "requests=2/24h", 0},
-			{"consume sms", "", 0},
-			{"refill --all", "refilled sms", 0},
-			{"pause db --reason disk", "paused", 0},
-			{"get db", "disk", 0},
-			{"queue db", "", 0},
-			{"why", "", 0},
-			{"policy put gold MODULE", "sha256", 0},
-			{"policy versions gold", "active", 0},
-			{"policy log gold", "", 0},
-			{"rm sms --yes", "", 0},
-		},
-		released.V06: {
-			{"create sms --rate 1/day --observe-only", "observing", 0},
-			{"consume sms", "", 0},
-			{"consume sms", "", 0},
-			{"why sms", "1 of 2 requests", 0},
-			{"export", "observe_only: true", 0},
-			{"edit sms --observe-only=false", "sms", 0},
-			{"consume sms", "requests", 75},
-			{"refill sms --common", "", 0},
-			{"consume sms", "", 0},
-			{"edit db 2 --disabled-slots +0", "db", 0},
-			{"run db --key nightly -- printenv PERMITD_SLOTS", "1", 0},
-		},
-		released.V07: {
-			{"create api --share-by tenant --share-budget *:calls=100/8760h", "api", 0},
-			{"consume api --attr tenant=acme --cost calls=75", "", 0},
-			{"balances api", "25%", 0},
-			{"balances api beta", "100%", 0},
-			{"balances none", "none", 64},
-			{"run db --kill-mode mixed -- printenv PERMITD_SLOTS", "0", 0},
-			{"template put deploy/* 1 --max-waiters 7", "max_waiters", 0},
-			{"why deploy/*", "", 0},
-			{"policy put gold MODULE", "sha256", 0},
-			{"events --json", "uploaded", 0},
-		},
-		released.V08: {
-			{"template put api/* --budget calls=100/8760h", "api/*", 0},
-			{"consume api/acme --cost calls=75", "", 0},
-			{"balances api/*", "25%", 0},
-			{"create sms 3 --rate 2/day", "sms", 0},
-			{"resize sms none", "sms", 0},
-			{"ls --headers Access-Secret:s3c", "sms", 0},
-		},
-		released.V09: {
-			{"create sms --rate 1/300d", "sms", 0},
-			{"consume sms", "", 0},
-			{"consume sms --wait 0", `too little left in its budget "requests"`, 75},
-		},
-		released.V10: {
-			{"run db --keep-daemons -- printenv PERMITD_SLOTS", "0", 0},
-			{"run db -- PERMITD run db --wait 0 -- true", "in use", 75},
-			{"run db -- PERMITD run db --wait 0 --reentrant -- echo shared", "shared", 0},
-		},
-		released.V11: {
-			{"create api --quota tokens=100/month", "api", 0},
-			{"topup api tokens 50", "150 of 150", 0},
-			{"topup api tokens 50 --undo", "100 of 100", 0},
-			{"policy put gold MODULE", "sha256", 0},
-			{"policy bind db gold", "db", 0},
-			{"policy shadow db gold --keep-settings", "db", 0},
-		},
-		released.V12: {
-			{"create api --quota tokens=100/month", "api", 0},
-			{"topup api tokens 50 --key invoice-1 --reason paid", "150 of 150", 0},
-			{"topup api tokens 50 --key invoice-1 --reason paid", "150 of 150", 0},
-			{"template put deploy/* 1", "deploy/*", 0},
-			{"create deploy/web 2", "deploy/web", 0},
-			{"pause deploy/* --all --reason freeze", "deploy/web", 0},
-			{"run deploy/web --wait 0 -- true", "paused", 75},
-			{"resume deploy/* --all", "deploy/web", 0},
-		},
-		released.V13: {
-			{"health --live", "", 0},
-			{"acquire lock --limit 1 --holder ann --ttl 1h", "", 0},
-			{"run lock --wait 0 -- true", "ann", 75},
-		},
-	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
-		if scripts[r] == nil {
+		if commandScripts[r] == nil {
 			t.Fatal("the release has no script")
 		}
 		programs := []string{must(r.Program())}
@@ -225,8 +236,10 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 		for _, program := range programs {
 			s := start(t, current, "--data=:memory:")
 			s.expect(201, "PUT "+semaphores+"db", "limit=1")
-			paths := map[string]string{"MODULE": filepath.Join(must(r.Source()), "policies/guests/c/gold.wasm"), "PERMITD": program}
-			for _, step := range scripts[r] {
+			paths := map[string]string{
+				"MODULE": filepath.Join(must(r.Source()), "policies/guests/c/gold.wasm"), "PERMITD": program,
+			}
+			for _, step := range commandScripts[r] {
 				args := []string{"PERMITD_URL=" + s.url, program}
 				for arg := range strings.FieldsSeq(step.line) {
 					args = append(args, cmp.Or(paths[arg], arg))
@@ -243,7 +256,9 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 func TestRunWorksAgainstReleasedServers(t *testing.T) {
 	eachRelease(t, releases[1:], func(t *testing.T, r released.Release) { // Release 0.1 had no run.
 		s := start(t, must(r.Program()), "--data=:memory:")
-		for _, flags := range []string{"", "--key nightly --holder anna --ttl 1m --priority 1 --attr tier=gold --cost tokens=1 --supersede main"} {
+		for _, flags := range []string{
+			"", "--key nightly --holder anna --ttl 1m --priority 1 --attr tier=gold --cost tokens=1 --supersede main",
+		} {
 			run(t, 0, current, strings.Fields("run db --limit 1 --url "+s.url+" "+flags+" -- true")...)
 			s.expect(200, "GET "+semaphores+"db", "").has(t, "status.in_use=0")
 		}

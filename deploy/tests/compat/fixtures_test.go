@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"bytes"
 	"compress/gzip"
 	"encoding/json"
 	"errors"
@@ -44,12 +45,12 @@ func TestStoredFixturesOpenWhole(t *testing.T) {
 		if _, err := os.Stat(path); err != nil && *record {
 			recordFixture(t, r, kind, path)
 		}
-		var f fixture
-		testenv.NoError(t, json.NewDecoder(must(gzip.NewReader(strings.NewReader(string(must(os.ReadFile(path))))))).Decode(&f))
+		f := readFixture(t, path)
 		data := newStore(t, kind)
 		data.restore(t, f.Content)
-		s := start(t, current, data.flags(confirm, "--durable-nodes")...)
-		if strings.Contains(s.log(), "the machine was restarted") { // format 1 trusts its journal only within one boot
+		s := start(t, current, data.flags(oldServersStopped, "--durable-nodes")...)
+		// Format 1 trusts its journal only within one boot.
+		if strings.Contains(s.process.Log(), "the machine was restarted") {
 			s.expect(423, "POST "+semaphores+"weighed/acquire", "wait=0")
 			run(t, 0, current, "nodes", "resume", "--yes", "--url", s.url)
 		}
@@ -65,11 +66,21 @@ func recordFixture(t *testing.T, r released.Release, kind, path string) {
 	old.kill()
 	file := must(os.Create(path))
 	w := gzip.NewWriter(file)
-	testenv.NoError(t, errors.Join(json.NewEncoder(w).Encode(fixture{a, data.dump(t)}), w.Close(), file.Close()))
+	err := json.NewEncoder(w).Encode(fixture{Answers: a, Content: data.dump(t)})
+	testenv.NoError(t, errors.Join(err, w.Close(), file.Close()))
 }
 
+func readFixture(t *testing.T, path string) (f fixture) {
+	compressed := must(os.ReadFile(path))
+	text := must(gzip.NewReader(bytes.NewReader(compressed)))
+	testenv.NoError(t, json.NewDecoder(text).Decode(&f))
+	return f
+}
+
+// dump returns all files or keys of the store.
 func (s *store) dump(t *testing.T) map[string]value {
-	content, ctx := map[string]value{}, t.Context()
+	content := map[string]value{}
+	ctx := t.Context()
 	if s.dir != "" {
 		testenv.NoError(t, fs.WalkDir(os.DirFS(s.dir), ".", func(name string, entry fs.DirEntry, err error) error {
 			if err == nil && !entry.IsDir() {
@@ -88,7 +99,8 @@ func (s *store) dump(t *testing.T) map[string]value {
 					v.Hash[field] = []byte(text)
 				}
 			case "set":
-				v.Set = slices.Sorted(slices.Values(must(c.SMembers(ctx, key).Result())))
+				v.Set = must(c.SMembers(ctx, key).Result())
+				slices.Sort(v.Set)
 			case "zset":
 				v.Sorted = must(c.ZRangeWithScores(ctx, key, 0, -1).Result())
 			case "string":
@@ -100,12 +112,14 @@ func (s *store) dump(t *testing.T) map[string]value {
 	return content
 }
 
+// restore fills an empty store with what dump has returned.
 func (s *store) restore(t *testing.T, content map[string]value) {
 	ctx := t.Context()
 	for name, v := range content {
 		if s.dir != "" {
 			path := filepath.Join(s.dir, name)
-			testenv.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, v.Bytes, 0o600)))
+			testenv.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+			testenv.WriteFile(t, path, v.Bytes)
 			continue
 		}
 		node, key, _ := strings.Cut(name, " ")
@@ -114,7 +128,8 @@ func (s *store) restore(t *testing.T, content map[string]value) {
 			for field, text := range v.Hash {
 				if field == ".cluster" { // it begins with the nodes' addresses, which differ in each run
 					nodes, _, _ := strings.Cut(string(text), ";")
-					text = append([]byte(strings.Join(slices.Sorted(slices.Values(s.addresses())), " ")), text[len(nodes):]...)
+					addresses := slices.Sorted(slices.Values(s.addresses()))
+					text = append([]byte(strings.Join(addresses, " ")), text[len(nodes):]...)
 				}
 				testenv.NoError(t, c.HSet(ctx, key, field, text).Err())
 			}

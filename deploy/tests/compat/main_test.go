@@ -1,5 +1,5 @@
-// Package compat guards two promises: what a release stored opens whole, and a program written for a release keeps working.
-// Its tests run the released programs and clients, which they build from git history.
+// Package compat guards two promises: what a release stored opens whole, and a program written for a release keeps
+// working. Its tests run the released programs and clients, which they build from git history.
 package compat
 
 import (
@@ -12,13 +12,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
+	"github.com/permitd/permitd/deploy/internal/launch"
 	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/policies"
-	"github.com/permitd/permitd/server/command"
 )
 
 const waitTimeout = testenv.Patience
@@ -29,14 +27,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
-	policies.CompileChild()
-	if os.Getenv("BE_PERMITD") != "" {
-		os.Exit(command.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
-	}
-	current = must(os.Executable())
-	if err := os.Setenv("BE_PERMITD", "1"); err != nil { // for all children
-		panic(err)
-	}
+	current = launch.ActAsPermitd()
 	m.Run()
 }
 
@@ -59,6 +50,8 @@ func must[T any](v T, err error) T {
 	}
 	return v
 }
+
+func readFile(path string) string { return string(must(os.ReadFile(path))) }
 
 // run runs a program to its end, checks the exit code and returns the output.
 func run(t *testing.T, code int, program string, args ...string) string {
@@ -85,48 +78,23 @@ func runIn(ctx context.Context, t *testing.T, code int, program string, args ...
 	return string(out)
 }
 
+// server is a permitd of any release, to which a test sends requests.
 type server struct {
 	t       *testing.T
 	url     string
-	logFile string
-	kill    func()
+	process *launch.Server
 }
 
-// launch starts a server and does not wait for it.
-func launch(t *testing.T, program string, args ...string) *server {
-	addr := testenv.Address(t)
-	s := &server{t: t, url: "http://" + addr, logFile: filepath.Join(t.TempDir(), "log")}
-	log := must(os.Create(s.logFile))
-	cmd := exec.Command(program, append([]string{"--listen=" + addr}, args...)...)
-	cmd.Stdout, cmd.Stderr, cmd.Env = log, log, append(os.Environ(), "TMPDIR="+t.TempDir())
-	testenv.NoError(t, cmd.Start())
-	s.kill = sync.OnceFunc(func() { _, _, _ = cmd.Process.Kill(), cmd.Wait(), log.Close() })
-	t.Cleanup(func() {
-		s.kill()
-		if t.Failed() {
-			t.Logf("%s %q:\n%s", program, args, s.log())
-		}
-	})
-	return s
-}
-
+// start starts a server, and waits until it is ready.
 func start(t *testing.T, program string, args ...string) *server {
 	t.Helper()
-	s := launch(t, program, args...)
-	testenv.Await(t, "the server is ready", func() (any, bool) {
-		if strings.Contains("\n"+s.log(), "\npermitd: ") {
-			t.Fatal("the server refused to start")
-		}
-		response, err := testenv.HTTP.Get(s.url + "/readyz")
-		if err != nil {
-			return err, false
-		}
-		return response.Status, response.Body.Close() == nil && response.StatusCode == http.StatusOK
-	})
-	return s
+	process := launch.NewServer(t)
+	process.Start(program, args...)
+	process.AwaitReady()
+	return &server{t: t, url: process.URL, process: process}
 }
 
-func (s *server) log() string { return string(must(os.ReadFile(s.logFile))) }
+func (s *server) kill() { s.process.Kill() }
 
 // request sends "METHOD /path".
 func (s *server) request(line, body string) (status int, answer string) {
@@ -138,8 +106,8 @@ func (s *server) request(line, body string) (status int, answer string) {
 	return response.StatusCode, string(must(io.ReadAll(response.Body)))
 }
 
-// expect checks the status of a request. It repeats one that gets 503, as the API tells every client to: a server answers so while it
-// compiles a policy or elects a leader, and a released one cannot be changed.
+// expect checks the status of a request. It repeats one that gets 503, as the API tells every client to: a server
+// answers so while it compiles a policy or elects a leader, and a released one cannot be changed.
 func (s *server) expect(want int, line, body string) document {
 	s.t.Helper()
 	var status int
@@ -200,5 +168,5 @@ func (d document) has(t *testing.T, pairs ...string) {
 
 // guest returns a compiled example policy of a release.
 func guest(r released.Release, name string) string {
-	return string(must(os.ReadFile(filepath.Join(must(r.Source()), "policies/guests", name))))
+	return readFile(filepath.Join(must(r.Source()), "policies/guests", name))
 }

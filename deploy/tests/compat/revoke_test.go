@@ -11,8 +11,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// refusesFinally starts a program that waits for the paused semaphore "closed", and revokes its request. The program must fail with the
-// reason; one that asked again would wait on.
+// refusesFinally starts a program that waits for the paused semaphore "closed", and revokes its request. The program
+// must fail with the reason; one that asked again would wait on.
 func refusesFinally(t *testing.T, url string, program ...string) {
 	t.Helper()
 	s := &server{t: t, url: url}
@@ -38,13 +38,18 @@ func refusesFinally(t *testing.T, url string, program ...string) {
 func TestReleasedClientsGiveUpWhenTheirWaiterIsRevoked(t *testing.T) {
 	const tools = "../../clients/.venv/bin/" // see make tools
 	testenv.Need(t, tools+"python", tools+"node")
-	const python = "import sys; sys.path.insert(0, sys.argv[2]); import permitd; permitd.Client(sys.argv[1]).acquire('closed')"
+	const python = "import sys; sys.path.insert(0, sys.argv[2]); import permitd; " +
+		"permitd.Client(sys.argv[1]).acquire('closed')"
 	const node = `const {Permitd} = await import(process.argv[2]); await new Permitd(process.argv[1]).acquire("closed")`
 	eachRelease(t, releases[1:], func(t *testing.T, r released.Release) {
-		source, program, url := must(r.Source()), must(r.Program()), start(t, current, "--data=:memory:").url
-		refusesFinally(t, url, program, "run", "--url", url, "closed", "--", "true")    // the Go client over the lease channel
-		refusesFinally(t, url, program, "acquire", "--url", url, "closed", "--wait=5m") // and over REST
+		source := must(r.Source())
+		program := must(r.Program())
+		url := start(t, current, "--data=:memory:").url
+		// The command run uses the Go client over the lease channel, and acquire uses REST.
+		refusesFinally(t, url, program, "run", "--url", url, "closed", "--", "true")
+		refusesFinally(t, url, program, "acquire", "--url", url, "closed", "--wait=5m")
 		refusesFinally(t, url, tools+"python", "-B", "-c", python, url, filepath.Join(source, "deploy/clients/python"))
-		refusesFinally(t, url, tools+"node", "--input-type=module", "-e", node, url, filepath.Join(source, "web/static/permitd.js"))
+		refusesFinally(t, url, tools+"node", "--input-type=module", "-e", node, url,
+			filepath.Join(source, "web/static/permitd.js"))
 	})
 }

@@ -26,18 +26,21 @@ func TestAScriptOfTheLastReleaseGetsTheSameResults(t *testing.T) {
 	compareScript(t, must(released.Last.Program()), current, changesSince(t, released.Last))
 }
 
-// compareScript runs the script with both programs, each against a server of its own. changelog must explain each accepted difference.
+// compareScript runs the script with both programs, each against a server of its own. changelog must explain each
+// accepted difference.
 func compareScript(t *testing.T, oldProgram, newProgram, changelog string) {
 	old, next := newTerminal(t, oldProgram), newTerminal(t, newProgram)
-	for i, line := range strings.Split(string(must(os.ReadFile(scriptFile))), "\n") {
+	for i, line := range strings.Split(readFile(scriptFile), "\n") {
 		if line == "" || line[0] == '#' {
 			continue
 		}
 		command, note, _ := strings.Cut(line, " # ")
 		accepted, explanation, _ := strings.Cut(note, ": ")
-		was, is := old.run(command), next.run(command)
+		was := old.run(command)
+		is := next.run(command)
 		if found := differences(was, is); found != accepted {
-			t.Errorf("%s:%d: %s\ndiffers in %q, and the script accepts %q\nwas %s\nis  %s", scriptFile, i+1, command, found, accepted, was, is)
+			t.Errorf("%s:%d: %s\ndiffers in %q, and the script accepts %q\nwas %s\nis  %s",
+				scriptFile, i+1, command, found, accepted, was, is)
 		}
 		if accepted != "" && (explanation == "" || !strings.Contains(changelog, explanation)) {
 			t.Errorf("%s:%d: the changelog since the last release does not say %q", scriptFile, i+1, explanation)
@@ -47,7 +50,7 @@ func compareScript(t *testing.T, oldProgram, newProgram, changelog string) {
 
 // changesSince returns the part of the changelog that is newer than a release, on one line.
 func changesSince(t *testing.T, r released.Release) string {
-	newer, _, found := strings.Cut(string(must(os.ReadFile("../../../CHANGELOG.md"))), "\n## "+r.String()+".0")
+	newer, _, found := strings.Cut(readFile("../../../CHANGELOG.md"), "\n## "+r.String()+".0")
 	if !found {
 		t.Fatalf("the changelog lacks the release %s", r)
 	}
@@ -64,7 +67,7 @@ type terminal struct {
 func newTerminal(t *testing.T, program string) *terminal {
 	dir := t.TempDir()
 	testenv.NoError(t, os.Symlink(program, filepath.Join(dir, "permitd")))
-	testenv.NoError(t, os.WriteFile(filepath.Join(dir, "gold.wasm"), []byte(guest(released.Last, "c/gold.wasm")), 0o600))
+	testenv.WriteFile(t, filepath.Join(dir, "gold.wasm"), guest(released.Last, "c/gold.wasm"))
 	url := start(t, program, "--data=:memory:").url
 	env := append(os.Environ(), "PERMITD_URL="+url, "PATH="+dir+":"+os.Getenv("PATH"))
 	return &terminal{t: t, dir: dir, env: env}

@@ -1,24 +1,29 @@
 package compat
 
+// In this file, the populate functions have a released server store something. The verify functions then look for it on
+// a server of this tree, which has opened the same store.
+
 import (
 	"encoding/binary"
 	"fmt"
 	"net/url"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/permitd/permitd/deploy/internal/launch"
 	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
 const (
-	semaphores = "/v1/semaphores/"
-	confirm    = "--old-servers-stopped"
+	semaphores        = "/v1/semaphores/"
+	oldServersStopped = "--old-servers-stopped"
 )
 
 var oddName = url.PathEscape("ci/größe: 1, *")
@@ -39,7 +44,8 @@ func newStore(t *testing.T, kind string) *store {
 		node := redistest.Start(t, "--appendonly", "yes")
 		client := redis.NewClient(&redis.Options{Addr: node.Addr})
 		t.Cleanup(func() { _ = client.Close() })
-		s.nodes, s.clients = append(s.nodes, node), append(s.clients, client)
+		s.nodes = append(s.nodes, node)
+		s.clients = append(s.clients, client)
 	}
 	return s
 }
@@ -77,7 +83,8 @@ type answers map[string]document
 // populate stores one of everything that does not expire.
 func populate(s *server, r released.Release) answers {
 	const padding = 600 << 10 // a custom section, so that both formats store the module in several pieces
-	large := guest(r, "c/gold.wasm") + string(binary.AppendUvarint([]byte{0}, padding)) + "\x03pad" + strings.Repeat("x", padding-4)
+	sectionHeader := string(binary.AppendUvarint([]byte{0}, padding)) + "\x03pad"
+	large := guest(r, "c/gold.wasm") + sectionHeader + strings.Repeat("x", padding-4)
 	s.expect(201, "PUT /v1/policies/gold", guest(r, "rust/gold.wasm"))
 	a := answers{"policy": s.expect(200, "PUT /v1/policies/gold", large)}
 	shadow := `"shadow":{"name":"gold"}`
@@ -87,9 +94,10 @@ func populate(s *server, r released.Release) answers {
 	for name, definition := range map[string]string{
 		"db":      `{"limit":1}`,
 		"deleted": `{"limit":1}`,
-		"weighed": `{"limit":100,"policy":{"name":"gold","config":"x","on_fault":"unavailable","timeout":"500ms","isolation":"fresh"}}`,
-		"tried":   `{"limit":3,"paused":true,` + shadow + `}`,
-		oddName:   `{"limit":9,"ttl":"45s","ttl_max":"2h","max_waiters":7,"description":"größer \"x\""}`,
+		"weighed": `{"limit":100,"policy":{"name":"gold","config":"x",
+			"on_fault":"unavailable","timeout":"500ms","isolation":"fresh"}}`,
+		"tried": `{"limit":3,"paused":true,` + shadow + `}`,
+		oddName: `{"limit":9,"ttl":"45s","ttl_max":"2h","max_waiters":7,"description":"größer \"x\""}`,
 	} {
 		s.expect(201, "PUT "+semaphores+name, definition)
 	}
@@ -124,11 +132,14 @@ func populate(s *server, r released.Release) answers {
 
 // populateLimits stores what format 3 added.
 func populateLimits(s *server, a answers) {
-	a["template"] = s.expect(201, "PUT /v1/templates/llm-*", `{"slots":["a","b","c"],"disabled_slots":["a"],"budgets":{"tokens":{"rate":"100/8760h"}},
-		"backoff_max":"24h","share_by":"tenant","share_max":1,"share_overrides":{"acme":2},"policy":{"name":"builtin:size","config":"bytes 1","timeout":"500ms"}}`)
+	a["template"] = s.expect(201, "PUT /v1/templates/llm-*", `{"slots":["a","b","c"],"disabled_slots":["a"],
+		"budgets":{"tokens":{"rate":"100/8760h"}},
+		"backoff_max":"24h","share_by":"tenant","share_max":1,"share_overrides":{"acme":2},
+		"policy":{"name":"builtin:size","config":"bytes 1","timeout":"500ms"}}`)
 	const request = "ttl=0&cost.tokens=60&attr.tenant=acme"
 	a["charged"] = s.expect(200, "POST "+semaphores+"llm-held/acquire", request+"&key=k")
-	s.expect(200, "POST /v1/release", "used.tokens=130&backoff=24h&lease="+s.expect(200, "POST "+semaphores+"llm-idle/acquire", request).text("lease"))
+	ended := s.expect(200, "POST "+semaphores+"llm-idle/acquire", request)
+	s.expect(200, "POST /v1/release", "used.tokens=130&backoff=24h&lease="+ended.text("lease"))
 }
 
 func verifyLimits(s *server, a answers) {
@@ -138,8 +149,10 @@ func verifyLimits(s *server, a answers) {
 	}
 	s.expect(423, "POST "+semaphores+"llm-idle/acquire", "wait=0&cost.tokens=0").has(s.t, "cause=backoff")
 	s.expect(200, "GET "+semaphores+"llm-idle", "").has(s.t, "status.balances.tokens=-30", "status.template=llm-*")
-	s.expect(200, "POST "+semaphores+"llm-held/acquire", "ttl=0&cost.tokens=60&attr.tenant=acme&key=k").has(s.t, "id="+a["charged"].text("id"), "permits.0.slot_names.0=b")
-	s.expect(200, "GET "+semaphores+"llm-held", "").has(s.t, "status.balances.tokens=40", "status.shares.0.name=acme", "status.shares.0.permits=1")
+	s.expect(200, "POST "+semaphores+"llm-held/acquire", "ttl=0&cost.tokens=60&attr.tenant=acme&key=k").
+		has(s.t, "id="+a["charged"].text("id"), "permits.0.slot_names.0=b")
+	s.expect(200, "GET "+semaphores+"llm-held", "").
+		has(s.t, "status.balances.tokens=40", "status.shares.0.name=acme", "status.shares.0.permits=1")
 	s.expect(200, "POST /v1/release", "used.tokens=10&lease="+a["charged"].text("lease"))
 	s.expect(200, "GET "+semaphores+"llm-held", "").has(s.t, "status.balances.tokens=90")
 }
@@ -169,7 +182,8 @@ func verifyQuotas(s *server, a answers) {
 	s.expect(200, "GET "+semaphores+"llm-paused", "").has(s.t, "definition.paused=true", "status.template=llm-*")
 }
 
-// populatePauses stores what format 5 added: who paused and why, the revisions of deleted definitions, and a name that refers to its template.
+// populatePauses stores what format 5 added: who paused and why, the revisions of deleted definitions, and a name that
+// refers to its template.
 func populatePauses(s *server, a answers) {
 	a["paused"] = s.expect(201, "PUT "+semaphores+"repaired", `{"limit":1,"paused":true,"pause_reason":"a new disk"}`)
 	s.expect(201, "PUT /v1/templates/jobs-*", `{"limit":2}`)
@@ -182,9 +196,12 @@ func populatePauses(s *server, a answers) {
 
 func verifyPauses(s *server, a answers) {
 	s.expect(200, "GET "+semaphores+"repaired", "").has(s.t,
-		"status.pause.reason=a new disk", "status.pause.by=anonymous", "status.pause.at="+a["paused"].text("status.pause.at"))
-	s.expect(200, "GET /v1/templates/jobs-*", "").has(s.t, "pause.reason=a freeze", "pause.at="+a["paused template"].text("pause.at"))
-	s.expect(200, "GET "+semaphores+"jobs-a", "").has(s.t, "definition.limit=2", "definition.paused=true", "status.template=jobs-*", "status.in_use=1")
+		"status.pause.reason=a new disk", "status.pause.by=anonymous",
+		"status.pause.at="+a["paused"].text("status.pause.at"))
+	s.expect(200, "GET /v1/templates/jobs-*", "").
+		has(s.t, "pause.reason=a freeze", "pause.at="+a["paused template"].text("pause.at"))
+	s.expect(200, "GET "+semaphores+"jobs-a", "").
+		has(s.t, "definition.limit=2", "definition.paused=true", "status.template=jobs-*", "status.in_use=1")
 	s.expect(200, "POST /v1/release", "lease="+a["follower"].text("lease"))
 	if rev := s.expect(201, "PUT "+semaphores+"recreated", "limit=1").number("rev"); rev <= a["deleted"].number("rev") {
 		s.t.Errorf("the revision %v was used before", rev)
@@ -193,7 +210,8 @@ func verifyPauses(s *server, a answers) {
 
 // exclusiveAcquire is the message with which a call asks for a lease that no other call may take over.
 func exclusiveAcquire(call string) string {
-	return fmt.Sprintf(`{"type":"acquire","ref":%[1]q,"semaphore":"job","limit":1,"ttl":"1h","key":"job","exclusive_key":true,"call":%[1]q,"attempt":1}`, call)
+	return fmt.Sprintf(`{"type":"acquire","ref":%[1]q,"semaphore":"job","limit":1,"ttl":"1h","key":"job",`+
+		`"exclusive_key":true,"call":%[1]q,"attempt":1}`, call)
 }
 
 // populateObserving stores what format 6 added: limits that only observe, and a lease beyond such a limit.
@@ -207,7 +225,8 @@ func populateObserving(s *server, a answers) {
 func verifyObserving(s *server, a answers) {
 	s.expect(200, "POST "+semaphores+"trial-a/acquire", "wait=0&permits=2").has(s.t, "over_limit=true")
 	s.expect(200, "GET "+semaphores+"observed", "").has(s.t, "definition.observe_only=true", "status.in_use=2")
-	s.expect(200, "POST "+semaphores+"observed/acquire", "ttl=0&key=over").has(s.t, "id="+a["over limit"].text("id"), "over_limit=true")
+	s.expect(200, "POST "+semaphores+"observed/acquire", "ttl=0&key=over").
+		has(s.t, "id="+a["over limit"].text("id"), "over_limit=true")
 }
 
 // populateTopUps stores what release 0.11 added to a budget.
@@ -244,7 +263,6 @@ func verifyKeyAndFreeze(s *server) {
 
 // verify checks that a server has all that populate stored, and that the holders can go on.
 func verify(s *server, r released.Release, a answers) {
-	t := s.t
 	if r.Since(released.V03) {
 		verifyLimits(s, a)
 	}
@@ -263,10 +281,18 @@ func verify(s *server, r released.Release, a answers) {
 	if r.Since(released.V12) {
 		verifyKeyAndFreeze(s)
 	}
+	verifyDefinitions(s, r, a)
+	verifyPolicy(s, a)
+	verifyLeases(s, a)
+}
+
+func verifyDefinitions(s *server, r released.Release, a answers) {
+	t := s.t
 	got := s.expect(200, "GET "+semaphores+oddName, "")
 	for path, want := range a["definition"] {
-		stored := !strings.HasPrefix(path, "status.") && !strings.HasPrefix(path, "warnings.") // only the answer to a change warns
-		if stored && path != "changed_at" && path != "definition.priority_step" {              // the default step is not shown
+		// Only the response to a change has warnings, and the default priority step is not shown.
+		stored := !strings.HasPrefix(path, "status.") && !strings.HasPrefix(path, "warnings.")
+		if stored && path != "changed_at" && path != "definition.priority_step" {
 			got.has(t, fmt.Sprint(path, "=", want))
 		}
 	}
@@ -282,13 +308,24 @@ func verify(s *server, r released.Release, a answers) {
 		tried.has(t, "definition.priority_step=1m")
 	}
 	s.expect(200, "GET "+semaphores+"weighed", "").has(t,
-		"definition.policy.config=x", "definition.policy.on_fault=unavailable", "definition.policy.timeout=500ms", "definition.policy.isolation=fresh")
+		"definition.policy.config=x", "definition.policy.on_fault=unavailable",
+		"definition.policy.timeout=500ms", "definition.policy.isolation=fresh")
+}
 
-	s.expect(200, "GET /v1/policies/gold", "").has(t, "rev="+a["policy"].text("rev"), "versions.0.sha256="+a["policy"].text("versions.0.sha256"))
+// verifyPolicy checks that the active version still doubles a weight, and that the earlier one can be activated.
+func verifyPolicy(s *server, a answers) {
+	t := s.t
+	s.expect(200, "GET /v1/policies/gold", "").
+		has(t, "rev="+a["policy"].text("rev"), "versions.0.sha256="+a["policy"].text("versions.0.sha256"))
 	s.expect(200, "POST "+semaphores+"weighed/acquire", "permits=3").has(t, "permits.0.weight=6")
 	s.expect(200, "PUT /v1/policies/gold", fmt.Sprintf(`{"sha256":%q}`, a["policy"]["versions.1.sha256"]))
+}
 
-	s.expect(200, "GET "+semaphores+"db/leases", "").has(t, "items.0.id="+a["db"].text("id"), "items.0.holder=nightly", "items.0.ends_in_ms=<nil>")
+// verifyLeases checks that the leases are held, that only their own lease strings end them, and that fences grow.
+func verifyLeases(s *server, a answers) {
+	t := s.t
+	s.expect(200, "GET "+semaphores+"db/leases", "").
+		has(t, "items.0.id="+a["db"].text("id"), "items.0.holder=nightly", "items.0.ends_in_ms=<nil>")
 	s.expect(423, "POST "+semaphores+"db/acquire", "wait=0")
 	s.expect(404, "POST "+semaphores+"db/release", "lease="+a["db"].text("id")+"."+strings.Repeat("0", 26))
 	s.expect(404, "POST "+semaphores+"db/release", "lease="+a["partial"].text("lease"))
@@ -303,6 +340,7 @@ func verify(s *server, r released.Release, a answers) {
 	}
 }
 
+// Unlike a fixture, this store also has what expires: a lease with a TTL, a cooling permit and an exclusive key.
 func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 	released.Need(t)
 	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
@@ -310,18 +348,20 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		old := start(t, must(r.Program()), data.flags()...)
 		a := populate(old, r)
 		old.expect(201, "PUT "+semaphores+"rate", "limit=2&min_hold=1h")
-		old.expect(200, "POST "+semaphores+"rate/release", "lease="+old.expect(200, "POST "+semaphores+"rate/acquire", "").text("lease"))
+		ended := old.expect(200, "POST "+semaphores+"rate/acquire", "")
+		old.expect(200, "POST "+semaphores+"rate/release", "lease="+ended.text("lease"))
 		timed := old.expect(200, "POST "+semaphores+"rate/acquire", "ttl=1h").text("lease")
 		if r.Since(released.V06) {
 			old.dial().exchange(exclusiveAcquire("first"), "granted")
 		}
 		old.kill()
 
-		start(t, current, data.flags(confirm)...).kill()
+		start(t, current, data.flags(oldServersStopped)...).kill()
 		s := start(t, current, data.flags()...)
 		rate := s.expect(200, "GET "+semaphores+"rate", "")
 		rate.has(t, "status.in_use=1", "status.cooling=1", "status.available=0", "status.resting_ms=<nil>")
-		if left := time.Duration(rate.number("status.next_end_ms")) * time.Millisecond; left > time.Hour || left < 30*time.Minute {
+		left := time.Duration(rate.number("status.next_end_ms")) * time.Millisecond
+		if left > time.Hour || left < 30*time.Minute {
 			t.Errorf("the lease of an hour ends in %v", left)
 		}
 		verify(s, r, a)
@@ -330,11 +370,13 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		if r.Since(released.V06) {
 			c.exchange(exclusiveAcquire("second"), "refused").has(t, "kind=key_in_use")
 		}
-		c.exchange(`{"type":"attach","ref":"1","semaphore":"rate","lease":"`+timed+`"}`, "granted").has(t, "ttl_ms=3.6e+06")
+		c.exchange(`{"type":"attach","ref":"1","semaphore":"rate","lease":"`+timed+`"}`, "granted").
+			has(t, "ttl_ms=3.6e+06")
 		c.exchange(`{"type":"renew","ref":"2","lease":"`+timed+`"}`, "renewed")
 		c.exchange(`{"type":"release","ref":"3","lease":"`+timed+`"}`, "released")
 		s.kill()
-		start(t, current, data.flags(confirm)...).expect(200, "GET "+semaphores+"rate", "").has(t, "status.in_use=0", "status.cooling=2")
+		start(t, current, data.flags(oldServersStopped)...).expect(200, "GET "+semaphores+"rate", "").
+			has(t, "status.in_use=0", "status.cooling=2")
 	})
 }
 
@@ -350,39 +392,32 @@ func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testi
 		}
 		old := start(t, must(r.Program()), data.flags()...)
 		a := populate(old, r)
-		refuses("still running", data.flags(confirm)...)
+		refuses("still running", data.flags(oldServersStopped)...)
 		old.kill()
 		if kind == "redis" {
-			refuses(confirm, data.flags()...)
+			refuses(oldServersStopped, data.flags()...)
 		}
+
 		before := data.dump(t)
-		for i := range 4 { // killed during the start, and right after reading the old data
-			s := launch(t, current, data.flags(confirm)...)
-			time.Sleep(time.Duration(i) * 10 * time.Millisecond)
-			for end := time.Now().Add(waitTimeout); i == 3; time.Sleep(200 * time.Microsecond) {
-				if log := s.log(); strings.Contains(log, "migrating") || strings.Contains(log, "msg=ready") {
-					break
-				} else if time.Now().After(end) {
-					t.Fatal("the server does not read the old data:\n", log)
-				}
-			}
-			s.kill()
-		}
+		interruptMigration(t, data)
 		written := 0 // nodes that have the new state
 		for _, node := range data.clients {
 			if node.HExists(t.Context(), "permitd:state", "leader").Val() {
 				written++
 			}
 		}
-		s := start(t, current, data.flags(confirm)...)
+		s := start(t, current, data.flags(oldServersStopped)...)
 		if written == 1 { // one of three looks like a loss of data
 			s.expect(200, "POST /v1/nodes/resume", "reason=killed")
 		}
 		verify(s, r, a)
+
 		after := data.dump(t)
 		for name, content := range before {
-			// Release 0.1 has none of these. A server that reads slowly writes the key reload as its heartbeat, also if it then refuses.
-			ours := strings.HasPrefix(name, "permitd.") || strings.HasSuffix(name, ":state") || strings.HasSuffix(name, ":reload")
+			// Release 0.1 has none of these. A server that reads slowly writes the key reload as its heartbeat, also if
+			// it then refuses.
+			ours := strings.HasPrefix(name, "permitd.") || strings.HasSuffix(name, ":state") ||
+				strings.HasSuffix(name, ":reload")
 			if !ours && !reflect.DeepEqual(content, after[name]) {
 				t.Errorf("%s was changed", name)
 			}
@@ -390,6 +425,28 @@ func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testi
 	})
 }
 
+// interruptMigration kills three servers during their start, and a fourth right after it has read the old data.
+func interruptMigration(t *testing.T, data *store) {
+	s := launch.NewServer(t)
+	for _, lifetime := range []time.Duration{0, 10 * time.Millisecond, 20 * time.Millisecond} {
+		s.Start(current, data.flags(oldServersStopped)...)
+		time.Sleep(lifetime)
+		s.Kill()
+	}
+	s.Start(current, data.flags(oldServersStopped)...)
+	defer s.Kill()
+	// AwaitLog would look too rarely to catch the server before its first write.
+	hasRead := regexp.MustCompile("migrating|msg=ready")
+	deadline := time.Now().Add(waitTimeout)
+	for !hasRead.MatchString(s.Log()) {
+		if time.Now().After(deadline) {
+			t.Fatal("the server does not read the old data")
+		}
+		time.Sleep(200 * time.Microsecond)
+	}
+}
+
+// Node 1 is emptied and refilled. Node 0 then misses a release and a new limit. The migration must take the newer data.
 func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
@@ -408,7 +465,7 @@ func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 	old.kill()
 	data.nodes[0].Restart()
 
-	s := start(t, current, data.flags(confirm)...)
+	s := start(t, current, data.flags(oldServersStopped)...)
 	s.expect(200, "GET "+semaphores+"stale", "").has(t, "definition.limit=4", "status.in_use=0")
 	verify(s, released.V01, a)
 }
@@ -421,13 +478,17 @@ func TestGrantsPauseIfMostNodesOfFormat1MayHaveLostLeases(t *testing.T) {
 	lease := old.expect(200, "POST "+semaphores+"db/acquire", "create=2&ttl=1h")
 	testenv.Await(t, "the last node has the lease", func() ([]string, bool) {
 		keys := data.clients[2].Keys(t.Context(), "permitd:sem:*").Val()
-		return keys, len(keys) == 1 && strings.Contains(data.clients[2].HGet(t.Context(), keys[0], "state").Val(), " 3600000000 ")
+		if len(keys) != 1 {
+			return keys, false
+		}
+		state := data.clients[2].HGet(t.Context(), keys[0], "state").Val()
+		return keys, strings.Contains(state, " 3600000000 ") // That is the TTL in microseconds.
 	})
 	old.kill()
 	for _, client := range data.clients[:2] {
 		testenv.NoError(t, client.FlushAll(t.Context()).Err())
 	}
-	s := start(t, current, data.flags(confirm)...)
+	s := start(t, current, data.flags(oldServersStopped)...)
 	s.expect(423, "POST "+semaphores+"db/acquire", "wait=0").has(t, "in_use=1")
 	s.expect(200, "POST "+semaphores+"db/renew", "lease="+lease.text("lease"))
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -58,131 +57,158 @@ var metricLine = regexp.MustCompile(`(?m)^# TYPE (permitd_\w+) (\w+)`)
 
 // tour uses the API as a program written for r does, and returns all answers.
 func tour(s *server, r released.Release) answers {
+	v := &visitor{server: s, channel: s.dial(), seen: answers{}}
+	v.useLeasesAndPolicies(r)
+	v.useAdditionsUpToFormat6(r)
+	v.useLaterAdditions(r)
+	v.listMetricsAndRoutes()
+	return v.seen
+}
+
+// visitor sends the requests of a tour, and records the responses.
+type visitor struct {
+	*server
+	channel *channel
+	seen    answers
+}
+
+func (v *visitor) rest(status int, line, body string) document {
+	response := v.expect(status, line, body)
+	v.seen[fmt.Sprint(line, " ", status)] = response
+	return response
+}
+
+func (v *visitor) message(text, wantType string) document {
+	response := v.channel.exchange(text, wantType)
+	v.seen[wantType+" "+response.text("ref")] = response
+	return response
+}
+
+func (v *visitor) useLeasesAndPolicies(r released.Release) {
 	const db = semaphores + "db"
-	a, c := answers{}, s.dial()
-	rest := func(status int, line, body string) document {
-		d := s.expect(status, line, body)
-		a[fmt.Sprint(line, " ", status)] = d
-		return d
-	}
-	message := func(text, answer string) document {
-		d := c.exchange(text, answer)
-		a[answer+" "+d.text("ref")] = d
-		return d
-	}
-	message("", "welcome")
-	rest(201, "PUT /v1/policies/gold", guest(r, "c/gold.wasm"))
-	rest(200, "PUT /v1/policies/gold?dry_run=true", guest(r, "c/gold.wasm"))
-	rest(422, "PUT /v1/policies/bad", "\x00asm")
-	rest(200, "POST /v1/policies/gold/evaluate", "requested=2")
-	rest(201, "PUT "+db, `{"limit":3,"policy":{"name":"gold","timeout":"500ms","on_fault":"unavailable"}}`)
-	rest(409, "DELETE /v1/policies/gold", "")
-	lease := rest(200, "POST "+db+"/acquire", "permits=2&ttl=1h&attr.tier=gold")
-	rest(200, "POST "+db+"/renew", "lease="+lease.text("lease"))
-	rest(423, "POST "+db+"/acquire", "permits=2&wait=200ms&key=waiter&attr.tier=gold")
-	rest(422, "POST "+db+"/acquire", "permits=4&attr.tier=gold")
-	rest(400, "POST "+db+"/acquire", "wait=soon")
-	rest(404, "POST "+semaphores+"none/acquire", "")
+	v.message("", "welcome")
+	v.rest(201, "PUT /v1/policies/gold", guest(r, "c/gold.wasm"))
+	v.rest(200, "PUT /v1/policies/gold?dry_run=true", guest(r, "c/gold.wasm"))
+	v.rest(422, "PUT /v1/policies/bad", "\x00asm")
+	v.rest(200, "POST /v1/policies/gold/evaluate", "requested=2")
+	v.rest(201, "PUT "+db, `{"limit":3,"policy":{"name":"gold","timeout":"500ms","on_fault":"unavailable"}}`)
+	v.rest(409, "DELETE /v1/policies/gold", "")
+	lease := v.rest(200, "POST "+db+"/acquire", "permits=2&ttl=1h&attr.tier=gold")
+	v.rest(200, "POST "+db+"/renew", "lease="+lease.text("lease"))
+	v.rest(423, "POST "+db+"/acquire", "permits=2&wait=200ms&key=waiter&attr.tier=gold")
+	v.rest(422, "POST "+db+"/acquire", "permits=4&attr.tier=gold")
+	v.rest(400, "POST "+db+"/acquire", "wait=soon")
+	v.rest(404, "POST "+semaphores+"none/acquire", "")
 
 	const acquire = `{"type":"acquire","semaphore":"db","ttl":"1h","attributes":{"tier":"gold"},`
-	held := message(acquire+`"ref":"held"}`, "granted")
-	message(`{"type":"renew","ref":"renew","lease":"`+held.text("lease")+`"}`, "renewed")
-	message(acquire+`"ref":"try","wait":"0"}`, "refused")
-	message(acquire+`"ref":"waiter","wait":"1h"}`, "waiting")
-	rest(403, "POST "+db+"/acquire", "")
+	held := v.message(acquire+`"ref":"held"}`, "granted")
+	v.message(`{"type":"renew","ref":"renew","lease":"`+held.text("lease")+`"}`, "renewed")
+	v.message(acquire+`"ref":"try","wait":"0"}`, "refused")
+	v.message(acquire+`"ref":"waiter","wait":"1h"}`, "waiting")
+	v.rest(403, "POST "+db+"/acquire", "")
 	for _, path := range []string{
-		"/healthz", "/readyz", "/v1/nodes", "/v1/semaphores", db, db + "/leases", db + "/waiters", "/v1/leases", "/v1/policies", "/v1/policies/gold",
+		"/healthz", "/readyz", "/v1/nodes", "/v1/semaphores", db, db + "/leases", db + "/waiters",
+		"/v1/leases", "/v1/policies", "/v1/policies/gold",
 	} {
-		rest(200, "GET "+path, "")
+		v.rest(200, "GET "+path, "")
 	}
 	for _, topic := range []string{"semaphores", "semaphore:db", "nodes", "policies", "events"} {
-		message(fmt.Sprintf(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic), "state")
-		message(fmt.Sprintf(`{"type":"unwatch","ref":"unwatch","topic":%q}`, topic), "unwatched")
+		v.message(fmt.Sprintf(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic), "state")
+		v.message(fmt.Sprintf(`{"type":"unwatch","ref":"unwatch","topic":%q}`, topic), "unwatched")
 	}
 	if r.Since(released.V05) {
-		rest(200, "GET /v1/why", "")
-		rest(200, "GET /v1/policies/gold/decisions", "")
-		message(acquire+`"ref":"call","wait":"1h","call":"f3k9x2","attempt":2}`, "waiting")
-		message(`{"type":"cancel","ref":"cancel call","of":"call","call":"f3k9x2"}`, "cancelled")
+		v.rest(200, "GET /v1/why", "")
+		v.rest(200, "GET /v1/policies/gold/decisions", "")
+		v.message(acquire+`"ref":"call","wait":"1h","call":"f3k9x2","attempt":2}`, "waiting")
+		v.message(`{"type":"cancel","ref":"cancel call","of":"call","call":"f3k9x2"}`, "cancelled")
 	}
-	message(`{"type":"cancel","ref":"cancel","of":"waiter"}`, "cancelled")
-	message(`{"type":"ping","ref":"ping"}`, "pong")
-	a["break"] = s.expect(200, "DELETE "+db+"/leases/"+held.text("id"), "")
-	message("", "lost")
-	rest(200, "POST "+db+"/release", "keep=1&lease="+lease.text("lease"))
-	message(`{"type":"attach","ref":"attach","semaphore":"db","lease":"`+lease.text("lease")+`"}`, "granted")
-	message(`{"type":"release","ref":"release","lease":"`+lease.text("lease")+`"}`, "released")
-	rest(410, "POST "+db+"/renew", "lease="+lease.text("lease"))
+	v.message(`{"type":"cancel","ref":"cancel","of":"waiter"}`, "cancelled")
+	v.message(`{"type":"ping","ref":"ping"}`, "pong")
+	v.seen["break"] = v.expect(200, "DELETE "+db+"/leases/"+held.text("id"), "")
+	v.message("", "lost")
+	v.rest(200, "POST "+db+"/release", "keep=1&lease="+lease.text("lease"))
+	v.message(`{"type":"attach","ref":"attach","semaphore":"db","lease":"`+lease.text("lease")+`"}`, "granted")
+	v.message(`{"type":"release","ref":"release","lease":"`+lease.text("lease")+`"}`, "released")
+	v.rest(410, "POST "+db+"/renew", "lease="+lease.text("lease"))
+}
 
+func (v *visitor) useAdditionsUpToFormat6(r released.Release) {
 	if r.Since(released.V03) {
-		populateLimits(s, a)
+		populateLimits(v.server, v.seen)
 		const llm = semaphores + "llm-held"
-		rest(423, "POST "+llm+"/acquire", "wait=0&cost.tokens=99")
-		rest(422, "POST "+llm+"/acquire", "cost.tokens=101")
+		v.rest(423, "POST "+llm+"/acquire", "wait=0&cost.tokens=99")
+		v.rest(422, "POST "+llm+"/acquire", "cost.tokens=101")
 		for _, path := range []string{"/v1/templates", "/v1/upgrade", llm, llm + "/leases", llm + "/history"} {
-			rest(200, "GET "+path, "")
+			v.rest(200, "GET "+path, "")
 		}
-		a["revoke"] = s.expect(200, "POST "+llm+"/leases/"+a["charged"].text("id")+"/revoke", "")
+		v.seen["revoke"] = v.expect(200, "POST "+llm+"/leases/"+v.seen["charged"].text("id")+"/revoke", "")
 	}
 	if r.Since(released.V04) {
-		populateQuotas(s, a)
+		populateQuotas(v.server, v.seen)
 		const metered = semaphores + "metered"
-		rest(429, "POST "+metered+"/consume", "cost.tokens=99&attr.tenant=acme")
-		message(`{"type":"consume","ref":"consume","semaphore":"metered","cost":{"tokens":1}}`, "consumed")
-		rest(200, "GET "+metered, "")
-		rest(200, "POST "+metered+"/refill", "")
+		v.rest(429, "POST "+metered+"/consume", "cost.tokens=99&attr.tenant=acme")
+		v.message(`{"type":"consume","ref":"consume","semaphore":"metered","cost":{"tokens":1}}`, "consumed")
+		v.rest(200, "GET "+metered, "")
+		v.rest(200, "POST "+metered+"/refill", "")
 	}
 	if r.Since(released.V05) {
-		populatePauses(s, a)
-		rest(200, "GET /v1/semaphores?brief=true", "")
+		populatePauses(v.server, v.seen)
+		v.rest(200, "GET /v1/semaphores?brief=true", "")
 	}
 	if r.Since(released.V06) {
-		populateObserving(s, a)
-		message(exclusiveAcquire("first"), "granted")
-		message(exclusiveAcquire("second"), "refused")
-		for _, path := range []string{semaphores + "observed", semaphores + "observed/leases", "/v1/templates/trial-*", "/v1/overview?trouble=5"} {
-			rest(200, "GET "+path, "")
+		populateObserving(v.server, v.seen)
+		v.message(exclusiveAcquire("first"), "granted")
+		v.message(exclusiveAcquire("second"), "refused")
+		for _, path := range []string{
+			semaphores + "observed", semaphores + "observed/leases", "/v1/templates/trial-*", "/v1/overview?trouble=5",
+		} {
+			v.rest(200, "GET "+path, "")
 		}
 	}
+}
+
+func (v *visitor) useLaterAdditions(r released.Release) {
 	if r.Since(released.V07) {
-		rest(200, "GET "+semaphores+"metered/balances?share=acme", "")
+		v.rest(200, "GET "+semaphores+"metered/balances?share=acme", "")
 	}
 	if r.Since(released.V08) {
-		s.expect(201, "PUT /v1/templates/paid%2F*", `{"budgets":{"calls":{"rate":"100/8760h"}}}`)
-		s.expect(200, "POST "+semaphores+"paid%2Facme/consume", "cost.calls=75")
-		rest(200, "GET /v1/templates/paid%2F*/balances", "")
-		rest(200, "GET /v1/overview?include_waiting=true", "")
+		v.expect(201, "PUT /v1/templates/paid%2F*", `{"budgets":{"calls":{"rate":"100/8760h"}}}`)
+		v.expect(200, "POST "+semaphores+"paid%2Facme/consume", "cost.calls=75")
+		v.rest(200, "GET /v1/templates/paid%2F*/balances", "")
+		v.rest(200, "GET /v1/overview?include_waiting=true", "")
 	}
 	if r.Since(released.V10) {
-		rest(200, "GET /v1/policies/gold/decisions?denials=true", "")
+		v.rest(200, "GET /v1/policies/gold/decisions?denials=true", "")
 	}
 	if r.Since(released.V11) {
-		populateTopUps(s, a)
-		rest(200, "GET "+semaphores+"topped-up", "")
-		rest(404, "POST "+semaphores+"topped-up/waiters/0000000000000000/promote", "")
+		populateTopUps(v.server, v.seen)
+		v.rest(200, "GET "+semaphores+"topped-up", "")
+		v.rest(404, "POST "+semaphores+"topped-up/waiters/0000000000000000/promote", "")
 	}
 	if r.Since(released.V12) {
-		populateKeyAndFreeze(s, a)
-		rest(200, "POST /v1/templates/frozen-*/resume-all", "")
+		populateKeyAndFreeze(v.server, v.seen)
+		v.rest(200, "POST /v1/templates/frozen-*/resume-all", "")
 	}
+}
 
-	_, metrics := s.request("GET /metrics", "")
-	a["metrics"] = document{}
+func (v *visitor) listMetricsAndRoutes() {
+	_, metrics := v.request("GET /metrics", "")
+	v.seen["metrics"] = document{}
 	for _, m := range metricLine.FindAllStringSubmatch(metrics, -1) {
-		a["metrics"][m[1]+".kind"] = m[2]
+		v.seen["metrics"][m[1]+".kind"] = m[2]
 	}
-	for path := range s.expect(200, "GET /openapi.json", "") {
+	for path := range v.expect(200, "GET /openapi.json", "") {
 		if route, ok := strings.CutSuffix(path, ".operationId"); ok {
-			a[route] = document{"route": true}
+			v.seen[route] = document{"route": true}
 		}
 	}
-	return a
 }
 
 var (
 	indexes = regexp.MustCompile(`\.\d+`)
 	// These have the same value in every run, outside of lists.
-	stableField = regexp.MustCompile(`(^|\.)(kind|status|type|state|semaphore|requested|weight|limit|replayed|was|ttl_ms|in_use|priority_step)$`)
+	stableField = regexp.MustCompile(
+		`(^|\.)(kind|status|type|state|semaphore|requested|weight|limit|replayed|was|ttl_ms|in_use|priority_step)$`)
 	// Whether these appear depends on timing.
 	unsteadyField = regexp.MustCompile(`^state events: events.node$|warnings|fault\.|evaluate_ns$`)
 )
@@ -207,7 +233,7 @@ func (a answers) shape() map[string]string {
 func TestAnswersMessagesAndMetricsHaveAllThatAReleaseHad(t *testing.T) {
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		var exceptions []*regexp.Regexp
-		for line := range strings.Lines(string(must(os.ReadFile("testdata/0.1-exceptions.txt")))) {
+		for line := range strings.Lines(readFile("testdata/0.1-exceptions.txt")) {
 			line = strings.TrimSpace(line)
 			if r == released.V01 && line != "" && line[0] != '#' {
 				exceptions = append(exceptions, regexp.MustCompile(line))
@@ -216,7 +242,8 @@ func TestAnswersMessagesAndMetricsHaveAllThatAReleaseHad(t *testing.T) {
 		was := tour(start(t, must(r.Program()), "--data=:memory:"), r).shape()
 		is := tour(start(t, current, "--data=:memory:"), r).shape()
 		for _, field := range slices.Sorted(maps.Keys(was)) {
-			if was[field] != is[field] && !slices.ContainsFunc(exceptions, func(e *regexp.Regexp) bool { return e.MatchString(field) }) {
+			matchesField := func(e *regexp.Regexp) bool { return e.MatchString(field) }
+			if was[field] != is[field] && !slices.ContainsFunc(exceptions, matchesField) {
 				t.Errorf("%s: %s was %s, is %q", r, field, was[field], is[field])
 			}
 		}
@@ -228,6 +255,8 @@ var (
 	helpCommand = regexp.MustCompile(`(?m)^  ([a-z]+) +[A-Z0-9]`)
 )
 
+// The test walks through the help texts of a release. It gives each of today's commands all flags that the command had,
+// with sample values. --help makes the command parse them and do nothing.
 func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
 	samples := map[string]string{ // by type, or by flag
 		"": "true", " duration": "1s", " int": "1", " time": "1h", " BUDGET": "a=1", " SHARE": "a=1", " TENANT": "a=1",
@@ -245,18 +274,20 @@ func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
 				}
 			}
 			for _, m := range helpFlag.FindAllStringSubmatch(help, -1) {
-				sample, typed := samples[m[3]]
+				short, long, valueType := m[1], m[2], m[3]
+				sample, typed := samples[valueType]
 				if !typed {
 					sample = "1"
 				}
-				sample = cmp.Or(samples[m[2]], sample)
-				for name := range strings.FieldsSeq(m[1] + " " + m[2]) {
+				sample = cmp.Or(samples[long], sample)
+				for name := range strings.FieldsSeq(short + " " + long) {
 					args = append(args, name+"="+sample)
 				}
 			}
 			var out strings.Builder
 			code := command.Run(t.Context(), args, nil, &out, &out)
-			if usage := strings.Join(append([]string{"  permitd"}, commands[i]...), " "); code != 0 || !strings.Contains(out.String(), usage) {
+			usage := strings.Join(append([]string{"  permitd"}, commands[i]...), " ")
+			if code != 0 || !strings.Contains(out.String(), usage) {
 				t.Errorf("%q: exit code %d, want 0 and%s in\n%s", args, code, usage, &out)
 			}
 		}
@@ -270,11 +301,13 @@ func TestReleasedPolicyModulesDecideAsBefore(t *testing.T) {
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		for _, language := range []string{"c", "rust", "assemblyscript"} {
 			module := filepath.Join(must(r.Source()), "policies/guests", language, "gold.wasm")
-			flatten(run(t, 0, current, "policy", "eval", module, "-n3", "--wasm-engine=interpreter", "--json")).has(t, "weight=6", "ttl_ms=5000")
+			decision := run(t, 0, current, "policy", "eval", module, "-n3", "--wasm-engine=interpreter", "--json")
+			flatten(decision).has(t, "weight=6", "ttl_ms=5000")
 		}
 	})
 }
 
+// 5a33b60 is the commit of release 0.1.
 func TestFlagsAndVariablesOf5a33b60TakeEffect(t *testing.T) {
 	released.Need(t)
 	t.Setenv("PERMITD_METRICS_SEMAPHORES", "1")
@@ -282,7 +315,8 @@ func TestFlagsAndVariablesOf5a33b60TakeEffect(t *testing.T) {
 	s := start(t, current, "--data=:memory:", "--wasm-engine=interpreter", "--max-requests=50", "--max-connections=50")
 	s.expect(201, "PUT "+semaphores+"a", "limit=1")
 	s.expect(201, "PUT "+semaphores+"b", "limit=7")
-	if _, metrics := s.request("GET /metrics", ""); !strings.Contains(metrics, `permitd_semaphore_limit{semaphore="_other"} 7`) {
+	_, metrics := s.request("GET /metrics", "")
+	if !strings.Contains(metrics, `permitd_semaphore_limit{semaphore="_other"} 7`) {
 		t.Error("PERMITD_METRICS_SEMAPHORES is ignored")
 	}
 	first := s.expect(201, "PUT /v1/policies/gold", guest(released.V01, "c/gold.wasm")).text("sha256")

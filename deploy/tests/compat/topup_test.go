@@ -27,6 +27,8 @@ func (s *server) awaitLeading() {
 	})
 }
 
+// Release 0.11 knows no keys of top-ups. While it leads, a top-up with a key is refused, but the stored key must
+// survive.
 func TestTheKeyOfATopUpSurvivesFailoversToAndFromRelease011(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
@@ -90,12 +92,15 @@ func moveToFile(t *testing.T, program string, from *store) *store {
 }
 
 func backUpAndRestore(t *testing.T, program string, from *store) *store {
-	backup, to := filepath.Join(t.TempDir(), "backup"), newStore(t, "file")
+	backup := filepath.Join(t.TempDir(), "backup")
+	to := newStore(t, "file")
 	run(t, 0, program, "backup", backup, "--url", start(t, program, from.flags()...).url)
 	run(t, 0, program, "restore", backup, "--data", to.dir, "--wait", "0s")
 	return restartWith()(t, program, to)
 }
 
+// A quota of 200 is topped up by 50, and that top-up is repeated after a step. If the step has emptied the quota, the
+// repetition must count.
 func TestTheKeyOfATopUpIsKeptExactlyWhenItsAmountIs(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
@@ -121,7 +126,8 @@ func TestTheKeyOfATopUpIsKeptExactlyWhenItsAmountIs(t *testing.T) {
 
 				data = c.step(t, program, data)
 
-				start(t, current, data.flags()...).expect(200, "POST "+semaphores+"api/topup", invoice).has(t, c.want...)
+				s = start(t, current, data.flags()...)
+				s.expect(200, "POST "+semaphores+"api/topup", invoice).has(t, c.want...)
 			})
 		}
 	}

@@ -1,7 +1,6 @@
 package compat
 
 import (
-	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -17,8 +16,9 @@ func TestTheProgramAndEveryPackageHaveTheSameVersion(t *testing.T) {
 		"deploy/kubernetes/kustomization.yaml": `newTag: `,
 		"CHANGELOG.md":                         `## `,
 	} {
-		m := regexp.MustCompile(`(?m)^ *` + before + `([\w.-]+)`).FindSubmatch(must(os.ReadFile("../../../" + file)))
-		if m == nil || string(m[1]) != want {
+		text := readFile("../../../" + file)
+		m := regexp.MustCompile(`(?m)^ *` + before + `([\w.-]+)`).FindStringSubmatch(text)
+		if m == nil || m[1] != want {
 			t.Errorf("%s has %q, want %s", file, m, want)
 		}
 	}
