@@ -31,18 +31,24 @@ func TestOneCallerFillsTheCacheAndAFailureIsNotKept(t *testing.T) {
 }
 
 func TestTheHashChangesOnlyWithTheFiles(t *testing.T) {
-	dir, before := t.TempDir(), ""
+	dir := t.TempDir()
+	before := ""
 	for _, step := range []struct {
-		file, content string
-		changes       bool
-	}{{"a", "1", true}, {"a", "1", false}, {"a", "2", true}, {"b", "", true}} {
+		name, file, content string
+		changes             bool
+	}{
+		{"the first file", "a", "1", true},
+		{"the same content again", "a", "1", false},
+		{"new content", "a", "2", true},
+		{"a second, empty file", "b", "", true},
+	} {
 		if err := os.WriteFile(filepath.Join(dir, step.file), []byte(step.content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		hash, err := Hash(dir)
 		if err != nil || (hash != before) != step.changes {
-			t.Errorf("%+v: got the hash %s after %s and the error %v, want no error and changed = %t",
-				step, hash, before, err, step.changes)
+			t.Errorf("%s: got the hash %s after %s and the error %v, want no error and changed = %t",
+				step.name, hash, before, err, step.changes)
 		}
 		before = hash
 	}

@@ -23,7 +23,8 @@ func (w *world) addBallast() {
 		work.Go(func() {
 			defer func() { <-slots }()
 			// They never expire. With a long TTL, a cold start would pause all grants for that long.
-			if _, err := w.replicas[0].client.Grant(w.t.Context(), "ballast", client.Request{Limit: *ballast, TTL: client.Forever}); err != nil {
+			request := client.Request{Limit: *ballast, TTL: client.Forever}
+			if _, err := w.replicas[0].client.Grant(w.t.Context(), "ballast", request); err != nil {
 				w.t.Error(err)
 			}
 		})
@@ -31,8 +32,8 @@ func (w *world) addBallast() {
 	work.Wait()
 }
 
-// keptBallast checks that no idle lease was lost.
-func (w *world) keptBallast() {
+// expectBallastKept checks that no idle lease was lost.
+func (w *world) expectBallastKept() {
 	if *ballast == 0 {
 		return
 	}

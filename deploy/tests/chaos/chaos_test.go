@@ -1,6 +1,6 @@
-// Package chaos lets things go wrong for real: redis-servers and permitd processes are killed, paused, emptied and cut off from each
-// other and from their clients, while those take permits and write down what they are told. Afterwards that must be a history that
-// semaphores can have.
+// Package chaos lets things go wrong for real: redis-servers and permitd processes are killed, paused, emptied and cut
+// off from each other and from their clients, while those take permits and write down what they are told. Afterwards
+// that must be a history that semaphores can have.
 //
 //	go test ./deploy/tests/chaos -time 10m [-seed 1234] [-rtt 40ms] [-leases 20000] [-mixed] [-one-redis]
 //
@@ -34,7 +34,7 @@ const (
 	nodes           = 3
 	replicas        = 3
 	workers         = 16
-	recoveryTimeout = time.Minute // for everything to work again after the last fault; seconds, unless the machine is very busy
+	recoveryTimeout = time.Minute // recoveryTimeout bounds the wait until everything works again after the last fault.
 )
 
 // semaphores are the limits of what clients use, by name.
@@ -75,6 +75,7 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 		w.startOnThreeNodes()
 	}
 	w.addBallast()
+
 	ctx, cancel := context.WithTimeout(t.Context(), *length)
 	defer cancel()
 	var work sync.WaitGroup
@@ -86,10 +87,11 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 	}
 	work.Go(func() { w.runJobs(ctx) })
 	work.Wait()
+
 	w.judgeWork()
 	w.awaitRecovery()
 	w.awaitIdle()
-	w.keptBallast()
+	w.expectBallastKept()
 	t.Logf("%d leases, %v", len(w.history.leases), w.history.failures)
 	if len(w.history.leases) == 0 {
 		t.Error("nothing was ever granted")
@@ -102,6 +104,7 @@ func TestNobodyHoldsMoreThanTheLimitWhateverBreaks(t *testing.T) {
 // newRand returns random numbers that depend only on the seed.
 func newRand(stream int) *rand.Rand { return rand.New(rand.NewPCG(*seed, uint64(stream))) }
 
+// user finds the name of a replica's Redis user in its login.
 var user = regexp.MustCompile(`replica\d`)
 
 // newWorld has no processes yet. Their logs are kept if the test fails.
@@ -148,7 +151,8 @@ func (w *world) startNodes(count, users int, args ...string) {
 			from[name] = w.newLink(fmt.Sprintf("%s-node%d", name, i), node.Addr)
 		}
 		// All replicas must be told the same addresses of the nodes. They say who they are when they log in.
-		w.entrances = append(w.entrances, w.entrance(func(first []byte) *link { return from[string(user.Find(first))] }))
+		linkOfUser := func(first []byte) *link { return from[string(user.Find(first))] }
+		w.entrances = append(w.entrances, w.entrance(linkOfUser))
 	}
 }
 

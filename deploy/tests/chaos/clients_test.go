@@ -25,40 +25,44 @@ func (w *world) work(ctx context.Context, rng *rand.Rand, id int) {
 		name := slices.Sorted(maps.Keys(semaphores))[rng.IntN(len(semaphores))]
 		limit := semaphores[name]
 		request := client.Request{
-			Permits: 1 + rng.IntN(min(limit, 3)), Limit: limit, Wait: within(rng, waitMax), TTL: ttlMin + within(rng, ttlMin),
+			Permits: 1 + rng.IntN(min(limit, 3)), Limit: limit,
+			Wait: randomDuration(rng, waitMax), TTL: ttlMin + randomDuration(rng, ttlMin),
 			Key: "chaos-" + strconv.Itoa(id) + "-" + strconv.Itoa(n),
 		}
 		l := lease{semaphore: name, holder: id, asked: w.now()}
-		hold := within(rng, 50*time.Millisecond)
+		hold := randomDuration(rng, 50*time.Millisecond)
 		if rng.IntN(20) == 0 {
-			hold = within(rng, 2*ttlMin) // which takes renewals
+			hold = randomDuration(rng, 2*ttlMin) // Such a long hold needs renewals.
 		}
 		take := w.overREST
 		isStrict := name == strict
 		if isStrict || rng.IntN(2) == 0 {
-			take, request.ReleaseOnDisconnect = w.overChannel, !isStrict && rng.IntN(3) == 0
+			take = w.overChannel
+			request.ReleaseOnDisconnect = !isStrict && rng.IntN(3) == 0
 			if rng.IntN(2) == 0 {
 				request.Key = ""
 			}
 		}
 		if isStrict {
-			request.TTL, request.Timeout = time.Hour, within(rng, 2*waitMax)
+			request.TTL = time.Hour
+			request.Timeout = randomDuration(rng, 2*waitMax)
 		}
 		if err := take(rng, l, request, hold); err != nil {
-			if isStrict && (errors.Is(err, client.ErrSuperseded) || kind(err) == "lost: moved") {
+			if isStrict && (errors.Is(err, client.ErrSuperseded) || errorKind(err) == "lost: moved") {
 				w.t.Errorf("a late attempt harmed a live request of client %d: %v", id, err)
 			}
-			w.history.fail(kind(err))
-			time.Sleep(within(rng, 50*time.Millisecond))
+			w.history.fail(errorKind(err))
+			time.Sleep(randomDuration(rng, 50*time.Millisecond))
 		}
 	}
 }
 
-func within(rng *rand.Rand, most time.Duration) time.Duration {
+// randomDuration returns a duration above 0 and up to most.
+func randomDuration(rng *rand.Rand, most time.Duration) time.Duration {
 	return 1 + time.Duration(rng.Int64N(int64(most)))
 }
 
-func (w *world) anyone(rng *rand.Rand) *client.Client {
+func (w *world) randomClient(rng *rand.Rand) *client.Client {
 	if rng.IntN(2) == 0 {
 		return w.roaming
 	}
@@ -75,8 +79,8 @@ func (l *lease) granted(now time.Duration, g client.Grant) {
 
 // overChannel holds a lease as programs do that use our client, and believes what that says.
 func (w *world) overChannel(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error {
-	from := w.anyone(rng)
-	if request.ReleaseOnDisconnect { // which keeps the limit only where servers alone end connections
+	from := w.randomClient(rng)
+	if request.ReleaseOnDisconnect { // This option is safe only if no faulty link ends the connection.
 		from = w.replicas[rng.IntN(len(w.replicas))].client
 	}
 	held, err := from.Acquire(w.t.Context(), l.semaphore, request)
@@ -94,8 +98,8 @@ func (w *world) overChannel(rng *rand.Rand, l lease, request client.Request, hol
 	return held.Release()
 }
 
-// overREST holds a lease that it renews itself. It counts the validity from the question on, so that an answer which is read late
-// does no harm. Some leases are never given back.
+// overREST holds a lease that it renews itself. It counts the validity from the question on, so that an answer which is
+// read late does no harm. Some leases are never given back.
 func (w *world) overREST(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error {
 	var granted client.Grant
 	err := w.ask(rng, &l, func(ctx context.Context, c *client.Client) (g client.Grant, err error) {
@@ -111,9 +115,10 @@ func (w *world) overREST(rng *rand.Rand, l lease, request client.Request, hold t
 		time.Sleep(min(end-w.now(), ttlMin/4))
 		w.use(l)
 		if w.now() < end {
+			// If the renewal fails, the holder goes on for as long as its lease is valid.
 			_ = w.ask(rng, &l, func(ctx context.Context, c *client.Client) (client.Grant, error) {
 				return c.Renew(ctx, granted.Secret, 0)
-			}) // as long as it is valid
+			})
 		}
 	}
 	if rng.IntN(20) == 0 {
@@ -128,14 +133,16 @@ func (w *world) overREST(rng *rand.Rand, l lease, request client.Request, hold t
 	})
 }
 
-// ask makes the same request until it is answered, a few times, and notes how long the lease is valid. What is answered only when the
-// lease was not valid any more does not count.
-func (w *world) ask(rng *rand.Rand, l *lease, do func(context.Context, *client.Client) (client.Grant, error)) (err error) {
+// ask makes the same request until it is answered, a few times, and notes how long the lease is valid. What is answered
+// only when the lease was not valid any more does not count.
+func (w *world) ask(
+	rng *rand.Rand, l *lease, do func(context.Context, *client.Client) (client.Grant, error),
+) (err error) {
 	for range tries {
 		ctx, cancel := context.WithTimeout(w.t.Context(), requestTimeout)
 		sent := w.now()
 		var g client.Grant
-		g, err = do(ctx, w.anyone(rng))
+		g, err = do(ctx, w.randomClient(rng))
 		cancel()
 		if err == nil && (l.until == 0 || w.now() < l.until) {
 			l.until = max(l.until, sent+time.Duration(g.ValidityMS)*time.Millisecond)
@@ -147,8 +154,8 @@ func (w *world) ask(rng *rand.Rand, l *lease, do func(context.Context, *client.C
 	return err
 }
 
-// kind is what an error is counted as.
-func kind(err error) string {
+// errorKind returns what an error is counted as.
+func errorKind(err error) string {
 	if p, ok := errors.AsType[*client.Problem](err); ok {
 		return p.Kind
 	}

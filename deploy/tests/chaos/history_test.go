@@ -21,7 +21,8 @@ type lease struct {
 }
 
 func (l lease) String() string {
-	return fmt.Sprintf("client %d: slots %v, fence %d, asked at %v, held from %v to %v", l.holder, l.slots, l.fence, l.asked, l.from, l.until)
+	return fmt.Sprintf("client %d: slots %v, fence %d, asked at %v, held from %v to %v",
+		l.holder, l.slots, l.fence, l.asked, l.from, l.until)
 }
 
 // history is what all clients were told. Safe for concurrent use.
@@ -46,10 +47,14 @@ func (h *history) fail(kind string) {
 	h.failures[kind]++
 }
 
-// check returns what no semaphore may do: give a slot to two clients at once, or one that it does not have, or a fence that is not
-// larger than all that were known before its lease was asked for.
+// check describes each violation of a guarantee. limits has the limit of each semaphore.
 func (h *history) check(limits map[string]int) (wrong []string) {
 	byTime := slices.SortedFunc(slices.Values(h.leases), func(a, b lease) int { return cmp.Compare(a.from, b.from) })
+	return append(checkSlots(byTime, limits), checkFences(byTime)...)
+}
+
+// checkSlots finds slots that two clients held together, and slots beyond the limit. byTime is sorted by from.
+func checkSlots(byTime []lease, limits map[string]int) (wrong []string) {
 	type slot struct {
 		semaphore string
 		number    int
@@ -66,15 +71,24 @@ func (h *history) check(limits map[string]int) (wrong []string) {
 			at := slot{l.semaphore, n}
 			before, held := holders[at]
 			if held && before.until > l.from {
-				wrong = append(wrong, fmt.Sprintf("%s: slot %d was held twice for %v\n\t%v\n\t%v", l.semaphore, n, min(before.until, l.until)-l.from, before, l))
+				overlap := min(before.until, l.until) - l.from
+				wrong = append(wrong, fmt.Sprintf("%s: slot %d was held twice for %v\n\t%v\n\t%v",
+					l.semaphore, n, overlap, before, l))
 			}
 			if !held || before.until < l.until {
 				holders[at] = l
 			}
 		}
 	}
-	known, next := lease{}, 0 // the largest fence that was known at a time
-	for _, l := range slices.SortedFunc(slices.Values(h.leases), func(a, b lease) int { return cmp.Compare(a.asked, b.asked) }) {
+	return wrong
+}
+
+// checkFences finds each fence that is not larger than all that were known before its lease was asked for.
+func checkFences(byTime []lease) (wrong []string) {
+	byRequest := slices.SortedFunc(slices.Values(byTime), func(a, b lease) int { return cmp.Compare(a.asked, b.asked) })
+	var known lease // This lease has the largest fence of those that were granted before l was asked for.
+	next := 0
+	for _, l := range byRequest {
 		for ; next < len(byTime) && byTime[next].from < l.asked; next++ {
 			if byTime[next].fence > known.fence {
 				known = byTime[next]
@@ -95,14 +109,18 @@ func TestTheCheckFindsWhatIsWrong(t *testing.T) {
 		leases []lease
 		wrong  int
 	}{
-		"one after the other":                         {[]lease{at(0, 1, 5, 1, 0), at(2, 6, 7, 2, 0)}, 0},
-		"side by side":                                {[]lease{at(0, 1, 5, 1, 0), at(0, 1, 5, 2, 1)}, 0},
-		"answers out of order":                        {[]lease{at(0, 4, 5, 1, 0), at(0, 1, 3, 2, 0)}, 0},
-		"an answer that came too late":                {[]lease{at(0, 6, 3, 1, 0), at(4, 5, 9, 2, 0)}, 0},
-		"a slot held twice":                           {[]lease{at(0, 1, 5, 1, 0), at(2, 4, 7, 2, 0)}, 1},
-		"a slot held twice, with a short one between": {[]lease{at(0, 1, 9, 1, 0), at(0, 2, 3, 2, 0), at(0, 5, 6, 3, 0)}, 2},
-		"a slot beyond the limit":                     {[]lease{at(0, 1, 5, 1, 2)}, 1},
-		"a fence again":                               {[]lease{at(0, 1, 2, 7, 0), at(3, 4, 5, 7, 0)}, 1},
+		"one after the other":          {[]lease{at(0, 1, 5, 1, 0), at(2, 6, 7, 2, 0)}, 0},
+		"side by side":                 {[]lease{at(0, 1, 5, 1, 0), at(0, 1, 5, 2, 1)}, 0},
+		"answers out of order":         {[]lease{at(0, 4, 5, 1, 0), at(0, 1, 3, 2, 0)}, 0},
+		"an answer that came too late": {[]lease{at(0, 6, 3, 1, 0), at(4, 5, 9, 2, 0)}, 0},
+		"a slot held twice":            {[]lease{at(0, 1, 5, 1, 0), at(2, 4, 7, 2, 0)}, 1},
+
+		"a slot held twice, with a short one between": {
+			[]lease{at(0, 1, 9, 1, 0), at(0, 2, 3, 2, 0), at(0, 5, 6, 3, 0)}, 2,
+		},
+
+		"a slot beyond the limit": {[]lease{at(0, 1, 5, 1, 2)}, 1},
+		"a fence again":           {[]lease{at(0, 1, 2, 7, 0), at(3, 4, 5, 7, 0)}, 1},
 	} {
 		h := history{leases: test.leases}
 		if wrong := h.check(map[string]int{"two": 2}); len(wrong) != test.wrong {

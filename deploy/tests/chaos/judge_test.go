@@ -27,12 +27,14 @@ func (w *world) use(l lease) {
 	}
 }
 
-// runJobs competes with the other clients through permitd run. The work is done by a grandchild that never ends by itself.
+// runJobs competes with the other clients through permitd run. The work is done by a grandchild that never ends by
+// itself.
 func (w *world) runJobs(ctx context.Context) {
 	codes := map[int]int{}
 	for ctx.Err() == nil {
 		limit, cancel := context.WithTimeout(w.t.Context(), recoveryTimeout)
-		job := exec.CommandContext(limit, current, "run", "two", "--limit", "2", "--url", w.fronts, "--ttl", ttlMin.String(),
+		job := exec.CommandContext(limit, current, "run", "two", "--limit", "2",
+			"--url", w.fronts, "--ttl", ttlMin.String(),
 			"--wait", waitMax.String(), "-c", "while "+judge.ShellWork+"; do sleep 0.02; done & sleep 1")
 		job.Env = append(os.Environ(), "WORK="+w.workFile("two"))
 		job.WaitDelay = requestTimeout

@@ -186,7 +186,7 @@ func (c *callers) startContender(r *replica) {
 		for c.ctx.Err() == nil {
 			c.repeatKey(r, lease{semaphore: "db", holder: number, asked: began})
 			if err := c.contend(r, number); err != nil {
-				c.history.fail(kind(err))
+				c.history.fail(errorKind(err))
 			}
 			sleep(c.ctx, time.Second)
 		}

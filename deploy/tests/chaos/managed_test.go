@@ -18,7 +18,8 @@ import (
 )
 
 // managed is Redis as a cloud offers it: a primary with default settings and a standby behind one address, without
-// CONFIG, and with a password that changes. Each replica of permitd has its own user, login file and view of the address.
+// CONFIG, and with a password that changes. Each replica of permitd has its own user, login file and view of the
+// address.
 type managed struct {
 	w                *world
 	primary, standby *redistest.Server
@@ -181,7 +182,8 @@ func (m *managed) faults(dnsLag time.Duration) []fault {
 		func(w *world, rng *mathrand.Rand) (string, func()) {
 			m.primary.Kill()
 			first := rng.IntN(len(w.replicas))
-			what := fmt.Sprintf("replica%d will find the new primary %v before the others; the old is down", first, dnsLag)
+			what := fmt.Sprintf("replica%d will find the new primary %v before the others; the old is down",
+				first, dnsLag)
 			return what, failOver(dnsLag, first)
 		},
 		func(*world, *mathrand.Rand) (string, func()) {

@@ -66,12 +66,15 @@ func lasting(attributes map[string]string) client.Request {
 }
 
 func newUsers(w *world) *users {
-	u, c, ctx := &users{w: w}, w.replicas[0].client, w.t.Context()
+	u := &users{w: w}
+	c := w.replicas[0].client
+	ctx := w.t.Context()
 	module, err := os.ReadFile("../../../policies/guests/c/gold.wasm")
 	u.must("reading the policy", err)
 	_, err = c.PutPolicy(ctx, "gold", bytes.NewReader(module))
 	u.must("uploading the policy", err)
-	_, err = c.Put(ctx, "db", client.Definition{Limit: dbLimit, Policy: &client.Binding{Name: "gold", Timeout: "500ms"}}, 0)
+	binding := &client.Binding{Name: "gold", Timeout: "500ms"}
+	_, err = c.Put(ctx, "db", client.Definition{Limit: dbLimit, Policy: binding}, 0)
 	u.must("creating db", err)
 	_, err = c.Put(ctx, "api", monthlyQuota(), 0)
 	u.must("creating api", err)
@@ -122,7 +125,8 @@ func (u *users) spend(r *replica, when string) {
 }
 
 func (u *users) expectNothingLost(after string) {
-	t, ctx := u.w.t, u.w.t.Context()
+	t := u.w.t
+	ctx := u.w.t.Context()
 	when := fmt.Sprintf("after %q", after)
 	for _, holder := range u.holders {
 		if err := holder.Context().Err(); err != nil {

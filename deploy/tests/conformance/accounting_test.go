@@ -23,24 +23,35 @@ var pathFaults = []func(*permitd, *link) (undo func()){
 			l.reset()
 		}
 	},
-	func(_ *permitd, l *link) func() { l.dropAnswers.Store(true); return func() { l.reset(); l.restore() } },
-	func(_ *permitd, l *link) func() { l.dropRequests.Store(true); return func() { l.reset(); l.restore() } },
-	func(_ *permitd, l *link) func() { l.cut(); return l.restore },
+	func(_ *permitd, l *link) func() {
+		l.dropAnswers.Store(true)
+		return func() { l.reset(); l.restore() }
+	},
+	func(_ *permitd, l *link) func() {
+		l.dropRequests.Store(true)
+		return func() { l.reset(); l.restore() }
+	},
+	func(_ *permitd, l *link) func() {
+		l.cut()
+		return l.restore
+	},
 	func(s *permitd, _ *link) func() {
 		s.signal(syscall.SIGSTOP)
 		return func() { s.signal(syscall.SIGCONT) }
 	},
 }
 
-// Callers in all languages time out and use keys of their own, while their paths fail. Leases have a TTL of an hour, so one that is
-// stranded stays. With -time the faults go on for so long; without, each happens once.
+// Callers in all languages time out and use keys of their own, while their paths fail. Leases have a TTL of an hour, so
+// one that is stranded stays. With -time the faults go on for so long; without, each happens once.
 func TestAllWorkIsAccountedForWhenPathsFail(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, node, python)
 	needJava(t)
 	const limit, burst = 12, 10_000_000
-	declared := fmt.Appendf(nil, `semaphores: {llm: {limit: %d, ttl: 1h, budgets: {tokens: {rate: 1/24h, burst: %d}}}}`, limit, burst)
-	s, file := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, declared)), workFile(t)
+	const definition = `semaphores: {llm: {limit: %d, ttl: 1h, budgets: {tokens: {rate: 1/24h, burst: %d}}}}`
+	declared := fmt.Sprintf(definition, limit, burst)
+	s := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, declared))
+	file := workFile(t)
 	s.await("llm", 0, 0)
 	links := []*link{s.link(0), s.link(0)}
 	urls := []string{links[0].url, links[0].url + "," + links[1].url, links[1].url + "," + links[0].url}
@@ -49,7 +60,8 @@ func TestAllWorkIsAccountedForWhenPathsFail(t *testing.T) {
 		a := actors[language].start(t)
 		for _, url := range urls {
 			a.connect(url, url, "")
-			a.request(url, "other", request{Limit: 100, TTL: anHour}).expect("granted") // which keeps the connection open
+			// This lease keeps the connection open.
+			a.request(url, "other", request{Limit: 100, TTL: anHour}).expect("granted")
 		}
 		all = append(all, a)
 	}
@@ -68,7 +80,8 @@ func TestAllWorkIsAccountedForWhenPathsFail(t *testing.T) {
 			})
 		}
 	}
-	for began, i := time.Now(), 0; i < len(pathFaults) || time.Since(began) < *length; i++ {
+	began := time.Now()
+	for i := 0; i < len(pathFaults) || time.Since(began) < *length; i++ {
 		time.Sleep(500 * time.Millisecond)
 		undo := pathFaults[i%len(pathFaults)](s, links[i%len(links)])
 		time.Sleep(2500 * time.Millisecond)
@@ -79,7 +92,7 @@ func TestAllWorkIsAccountedForWhenPathsFail(t *testing.T) {
 
 	s.await("llm", 0, 0)
 	judgeWork(t, file, limit, int(leases.Load()))
-	if charged := burst - must(s.Semaphore(t.Context(), "llm")).Status.Detail().Balances["tokens"]; charged != leases.Load() {
+	if charged := burst - s.tokensLeft(); charged != leases.Load() {
 		t.Errorf("%d leases cost %d tokens, want one token each", leases.Load(), charged)
 	}
 }

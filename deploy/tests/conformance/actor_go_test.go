@@ -26,7 +26,9 @@ type goJob struct {
 
 // goActor follows orders with Go clients, which have the Log and the HTTP of base. After the last order it closes them.
 func goActor(in io.Reader, events io.Writer, base client.Config) {
-	clients, invalid, jobs := map[string]*client.Client{}, map[string]error{}, map[string]*goJob{}
+	clients := map[string]*client.Client{}
+	invalid := map[string]error{} // An invalid configuration is reported at the first acquire.
+	jobs := map[string]*goJob{}
 	var work sync.WaitGroup
 	defer work.Wait()
 	alive, exit := context.WithCancel(context.Background())
@@ -38,13 +40,7 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 		}
 		switch j, from := jobs[o.As], clients[o.Client]; o.Do {
 		case "connect":
-			cfg := base
-			cfg.URL, cfg.Token = o.URL, o.Token
-			cfg.Headers = headerLines(o.Headers)
-			if o.CA != "" {
-				cfg.TLS = trusting(must(os.ReadFile(o.CA)))
-			}
-			clients[o.Client], invalid[o.Client] = client.New(cfg)
+			clients[o.Client], invalid[o.Client] = client.New(o.config(base))
 			if c := clients[o.Client]; c != nil {
 				work.Go(func() {
 					<-alive.Done()
@@ -58,7 +54,9 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 			}
 			ctx, cancel := context.WithCancel(context.Background())
 			working, release := context.WithCancel(alive)
-			j = &goJob{order: o, cancel: cancel, lease: make(chan *client.Lease, 1), end: working.Done(), release: release}
+			j = &goJob{
+				order: o, cancel: cancel, lease: make(chan *client.Lease, 1), end: working.Done(), release: release,
+			}
 			jobs[o.As] = j
 			work.Go(func() { j.hold(ctx, from) })
 		case "consume":
@@ -68,14 +66,7 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 		case "cancel":
 			j.cancel()
 		case "settle":
-			lease := <-j.lease
-			if o.Used != nil {
-				lease.Settle(o.Used)
-			}
-			if o.Backoff != "" {
-				lease.Backoff(must(time.ParseDuration(o.Backoff)))
-			}
-			j.lease <- lease
+			j.settle(o)
 		case "release":
 			j.release()
 		case "close":
@@ -83,6 +74,27 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 			o.report(event{Is: "closed"})
 		}
 	}
+}
+
+// config adds the settings of a connect order to cfg.
+func (o order) config(cfg client.Config) client.Config {
+	cfg.URL, cfg.Token = o.URL, o.Token
+	cfg.Headers = headerLines(o.Headers)
+	if o.CA != "" {
+		cfg.TLS = trusting(must(os.ReadFile(o.CA)))
+	}
+	return cfg
+}
+
+func (j *goJob) settle(o order) {
+	lease := <-j.lease
+	if o.Used != nil {
+		lease.Settle(o.Used)
+	}
+	if o.Backoff != "" {
+		lease.Backoff(must(time.ParseDuration(o.Backoff)))
+	}
+	j.lease <- lease
 }
 
 func (o order) consume(from *client.Client) {
@@ -107,7 +119,8 @@ func (o order) nest(from *client.Client) {
 				o.reportError("failed", err)
 				return
 			}
-			if err := errors.Join(inner.Release(), outer.Release()); errors.Is(err, client.ErrLost) { // one that is slow goes on
+			err = errors.Join(inner.Release(), outer.Release())
+			if errors.Is(err, client.ErrLost) { // A release that is only slow goes on in the background.
 				o.reportError("failed", err)
 			}
 		})
@@ -116,15 +129,26 @@ func (o order) nest(from *client.Client) {
 	o.report(event{Is: "released"})
 }
 
-func (j *goJob) hold(ctx context.Context, from *client.Client) {
-	r := client.Request{Limit: j.Request.Limit, Key: j.Request.Key, Attributes: j.Request.Attributes, Cost: j.Request.Cost}
-	r.Supersede, r.SupersedeHolders = j.Request.Supersede, j.Request.SupersedeHolders
-	r.Wait = cmp.Or(must(time.ParseDuration(cmp.Or(j.Request.Wait, "24h"))), client.NoWait)
-	r.TTL = must(time.ParseDuration(cmp.Or(j.Request.TTL, "0")))
-	r.Timeout, r.ReleaseOnDisconnect = must(time.ParseDuration(cmp.Or(j.Request.Timeout, "0"))), j.Request.ReleaseOnDisconnect
-	if j.Request.Permits != "" {
-		r.Permits, r.Wait = client.AllFree, 0
+// forGo returns the request as the Go client takes it.
+func (r request) forGo() client.Request {
+	duration := func(text, fallback string) time.Duration { return must(time.ParseDuration(cmp.Or(text, fallback))) }
+	converted := client.Request{
+		Limit: r.Limit, Key: r.Key, Attributes: r.Attributes, Cost: r.Cost,
+		Supersede: r.Supersede, SupersedeHolders: r.SupersedeHolders, ReleaseOnDisconnect: r.ReleaseOnDisconnect,
+		Wait:    cmp.Or(duration(r.Wait, "24h"), client.NoWait),
+		TTL:     duration(r.TTL, "0"),
+		Timeout: duration(r.Timeout, "0"),
 	}
+	if r.Permits != "" {
+		converted.Permits = client.AllFree
+		converted.Wait = 0
+	}
+	return converted
+}
+
+// hold acquires, works and releases, and reports each step.
+func (j *goJob) hold(ctx context.Context, from *client.Client) {
+	r := j.Request.forGo()
 	r.Waiting = func(w client.Waiting) {
 		if w.Err != nil {
 			j.reportError("unreachable", w.Err)
@@ -143,7 +167,10 @@ func (j *goJob) hold(ctx context.Context, from *client.Client) {
 	j.lease <- lease
 	j.write(lease)
 	held := lease.Permits[0]
-	j.report(event{Is: "granted", ID: lease.ID, Fence: lease.Fence, Slots: held.Slots, SlotNames: held.SlotNames, Cost: held.Cost, Budgets: lease.Budgets, OverLimit: lease.OverLimit})
+	j.report(event{
+		Is: "granted", ID: lease.ID, Fence: lease.Fence, Slots: held.Slots, SlotNames: held.SlotNames,
+		Cost: held.Cost, Budgets: lease.Budgets, OverLimit: lease.OverLimit,
+	})
 	if j.work(lease, lease.Context().Done()) && j.Linger {
 		j.report(event{Is: "stopping"})
 		j.work(lease, nil)
@@ -188,7 +215,8 @@ func (o order) reportError(is string, err error) {
 		e = event{Is: "lost", Reason: lost.Reason, Detail: lost.Detail}
 	}
 	if refused, ok := errors.AsType[*client.Problem](err); ok {
-		e.Kind, e.Budgets = refused.Kind, refused.Budgets()
+		e.Kind = refused.Kind
+		e.Budgets = refused.Budgets()
 		e.HeldBy = refused.HeldBy
 	} else if e.Unavailable {
 		e.Kind = "unavailable"

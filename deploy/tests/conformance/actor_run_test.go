@@ -74,9 +74,13 @@ func underRun(t *testing.T, env ...string) *actor {
 
 func runArguments(connect, acquire order) []string {
 	r := acquire.Request
-	args := []string{"run", acquire.Semaphore, "--stop-grace", waitTimeout.String(), fmt.Sprint("--supersede-holders=", r.SupersedeHolders)}
+	args := []string{
+		"run", acquire.Semaphore, "--stop-grace", waitTimeout.String(),
+		fmt.Sprint("--supersede-holders=", r.SupersedeHolders),
+	}
 	for flag, value := range map[string]string{
-		"--url": connect.URL, "--token": connect.Token, "--ca": connect.CA, "--wait": r.Wait, "--ttl": r.TTL, "--limit": strconv.Itoa(r.Limit),
+		"--url": connect.URL, "--token": connect.Token, "--ca": connect.CA, "--wait": r.Wait,
+		"--ttl": r.TTL, "--limit": strconv.Itoa(r.Limit),
 		"--supersede": r.Supersede, "--timeout": r.Timeout, "--key": r.Key, "--headers": headerLines(connect.Headers),
 	} {
 		if value != "" && value != "0" {
@@ -97,7 +101,9 @@ func (a *actor) follow(o order, job *exec.Cmd, output io.Reader) {
 		a.t.Log(line)
 		failed.Detail = line
 		if m := saysGranted.FindStringSubmatch(line); m != nil {
-			a.tellOf(o, event{Is: "granted", Slots: []int{must(strconv.Atoi(m[1]))}, Fence: must(strconv.ParseInt(m[2], 10, 64)), SlotNames: m[3:]})
+			slot := must(strconv.Atoi(m[1]))
+			fence := must(strconv.ParseInt(m[2], 10, 64))
+			a.tellOf(o, event{Is: "granted", Slots: []int{slot}, Fence: fence, SlotNames: m[3:]})
 		} else if m := saysPlace.FindStringSubmatch(line); m != nil {
 			a.tellOf(o, event{Is: "waiting", Ahead: must(strconv.Atoi(m[1])) - 1})
 		} else if m := saysLost.FindStringSubmatch(line); m != nil {
@@ -113,9 +119,9 @@ func (a *actor) follow(o order, job *exec.Cmd, output io.Reader) {
 	switch err := job.Wait(); {
 	case err == nil:
 		a.tellOf(o, event{Is: "released"})
-	case job.ProcessState.ExitCode() == 79:
+	case job.ProcessState.ExitCode() == 79: // The lease was lost.
 		a.tellOf(o, lost)
-	case job.ProcessState.ExitCode() == 69 && failed.Kind == "":
+	case job.ProcessState.ExitCode() == 69 && failed.Kind == "": // No server answered.
 		a.tellOf(o, event{Is: "failed", Kind: "unavailable"})
 	default:
 		a.tellOf(o, failed)

@@ -41,6 +41,7 @@ type actor struct {
 	said strings.Builder // its errors and its log
 }
 
+// order is what a scenario tells an actor to do.
 type order struct {
 	Do        string           `json:"do"` // connect, acquire, consume, nest, cancel, settle, release, close or reset
 	Client    string           `json:"client,omitempty"`
@@ -61,6 +62,7 @@ type order struct {
 	events io.Writer // to which the Go actor reports
 }
 
+// request has the options of an acquire. Durations are in milliseconds, such as "500ms".
 type request struct {
 	Permits    string            `json:"permits,omitempty"`
 	Limit      int               `json:"limit,omitempty"`
@@ -79,8 +81,9 @@ type request struct {
 
 // event is what an actor tells of an ask.
 type event struct {
-	As     string `json:"as"`
-	Is     string `json:"is"` // waiting, unreachable, granted, consumed, failed, stopping, lost, released, unconfirmed or closed
+	As string `json:"as"`
+	// Is can be waiting, unreachable, granted, consumed, failed, stopping, lost, released, unconfirmed or closed.
+	Is     string `json:"is"`
 	Ahead  int    `json:"ahead"`
 	ID     string `json:"id"`
 	Slots  []int  `json:"slots"`
@@ -111,10 +114,11 @@ type ask struct {
 
 func newActor(t *testing.T) *actor { return &actor{t: t, finish: func() {}, asks: map[string]*ask{}} }
 
+// tell passes an event to the ask that it belongs to.
 func (a *actor) tell(e event) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if k := a.asks[e.As]; k != nil { // or it is a late one of the process's previous scenario
+	if k := a.asks[e.As]; k != nil { // A late event of the process's previous scenario has no ask.
 		a.said.WriteString(e.Detail)
 		k.events <- e
 	}
@@ -192,7 +196,8 @@ func (a *actor) close(client string) {
 	a.ask(order{Do: "close", Client: client}).expect("closed")
 }
 
-// wait waits until something is told. Another end is none to wait beyond.
+// wait waits for an event of the type is. It skips reports of waiting, and returns false with any other event, or after
+// a timeout.
 func (k *ask) wait(is string) (event, bool) {
 	var e event
 	for timeout := time.After(waitTimeout + *length); ; {
@@ -207,6 +212,7 @@ func (k *ask) wait(is string) (event, bool) {
 	}
 }
 
+// expect is wait, but fails the test at any other event.
 func (k *ask) expect(is string) event {
 	k.actor.t.Helper()
 	e, ok := k.wait(is)
@@ -246,8 +252,9 @@ const (
 	native                        // has an environment and its own TLS: no page
 	cancels                       // can end a wait
 
-	// timed is for a scenario that waits for timers. Every actor runs it, and one with this ability does so on virtual time. The
-	// scenario's servers then take no flag but --data, and its own listeners must come from listen or serveHTTP.
+	// timed is for a scenario that waits for timers. Every actor runs it, and one with this ability does so on virtual
+	// time. The scenario's servers then take no flag but --data, and its own listeners must come from listen or
+	// serveHTTP.
 	timed
 )
 
@@ -275,7 +282,8 @@ var actors = map[string]struct {
 // Bun and Deno run the same client as Node, so they take all scenarios only on request.
 var (
 	inBun  = program("../../clients/.venv/node_modules/.bin/bun", "actor.js")
-	inDeno = program("../../clients/.venv/node_modules/deno/deno", "run", "--allow-net", "--allow-env", "--allow-read", "--allow-write", "actor.js")
+	inDeno = program("../../clients/.venv/node_modules/deno/deno", "run",
+		"--allow-net", "--allow-env", "--allow-read", "--allow-write", "actor.js")
 )
 
 // inGo runs the Go actor in this process, unless it needs an environment of its own. On virtual time it gets none.
@@ -297,7 +305,8 @@ func inGo(t *testing.T, env ...string) *actor {
 			a.read(lines.Bytes())
 		}
 	})
-	a.do, a.finish = sendTo(t, in), func() {
+	a.do = sendTo(t, in)
+	a.finish = func() {
 		_ = in.Close()
 		reader.Wait()
 	}
@@ -335,7 +344,8 @@ func prepareBrowser() func() {
 			var slot int
 			var fence int64
 			_, judged := workFiles.Load(file)
-			if _, err := fmt.Fscan(r.Body, &slot, &fence); err != nil || !judged || judge.Work(file, slot, fence) != nil {
+			_, err := fmt.Fscan(r.Body, &slot, &fence)
+			if err != nil || !judged || judge.Work(file, slot, fence) != nil {
 				w.WriteHeader(http.StatusBadRequest) // the judge will miss this holder
 			}
 			return
@@ -344,11 +354,14 @@ func prepareBrowser() func() {
 			files.ServeHTTP(w, r)
 			return
 		}
-		_, _ = fmt.Fprint(w, `<!doctype html><title>tab</title><script type="module" src="deploy/tests/conformance/actor.js"></script>`)
+		_, _ = fmt.Fprint(w, `<!doctype html><title>tab</title>`+
+			`<script type="module" src="deploy/tests/conformance/actor.js"></script>`)
 	}))
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.NoSandbox, chromedp.DisableGPU,
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
-		chromedp.WindowSize(50, 50), chromedp.Flag("disable-features", "Translate,SpareRendererForSitePerProcess,RenderDocument"), // cheaper tabs
+		// The next two options make tabs cheaper.
+		chromedp.WindowSize(50, 50),
+		chromedp.Flag("disable-features", "Translate,SpareRendererForSitePerProcess,RenderDocument"),
 		chromedp.Flag("ignore-certificate-errors-spki-list", certificate.pin))
 	allocator, end := chromedp.NewExecAllocator(context.Background(), options...)
 	var endBrowser context.CancelFunc

@@ -49,6 +49,8 @@ func (p *tab) hide() {
 	})
 }
 
+// Chromium runs the timers of a hidden tab once a minute. The tab must still stop before its lease expires, time out,
+// redial and ping.
 func TestAHiddenTabKeepsItsDeadlines(t *testing.T) {
 	t.Parallel()
 	s := start(t, "--data", ":memory:")
@@ -146,6 +148,8 @@ func TestFirefoxTabsAreBackSoonAfterAnOutage(t *testing.T) {
 	}
 }
 
+// In Firefox, the client probes with a plain request before it redials. Here something blocks those requests, but not
+// WebSockets.
 func TestFirefoxReconnectsIfOnlyTheWebSocketPasses(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -204,8 +208,10 @@ func TestABeaconWithJSONReleasesALease(t *testing.T) {
 	t.Parallel()
 	const beacon = `navigator.sendBeacon(%q, new Blob([JSON.stringify({lease: %q})], {type: "application/json"}))`
 	for name, run := range map[string]func(*testing.T, string){
-		"Chromium": func(t *testing.T, script string) { newTab(t).run(chromedp.Evaluate[chromedp.Void]("void " + script)) },
-		"Firefox":  func(t *testing.T, script string) { newFirefoxUser(t).newTab().run("() => " + script) },
+		"Chromium": func(t *testing.T, script string) {
+			newTab(t).run(chromedp.Evaluate[chromedp.Void]("void " + script))
+		},
+		"Firefox": func(t *testing.T, script string) { newFirefoxUser(t).newTab().run("() => " + script) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

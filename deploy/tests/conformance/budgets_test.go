@@ -19,20 +19,32 @@ func startWithBudget(t *testing.T) *permitd {
 
 func tokens(n int64) map[string]int64 { return map[string]int64{"tokens": n} }
 
+// tokensLeft returns the balance of the budget tokens of the semaphore llm.
+func (p *permitd) tokensLeft() int64 {
+	llm := must(p.Semaphore(p.t.Context(), "llm"))
+	return llm.Status.Detail().Balances["tokens"]
+}
+
 func payCosts(t *testing.T, a *actor) {
 	a.connect("anna", startWithBudget(t).url, "")
-	if e := a.acquire("anna", "llm", client.Request{Cost: tokens(60)}).expect("granted"); !slices.Equal(e.SlotNames, []string{"east"}) {
+	e := a.acquire("anna", "llm", client.Request{Cost: tokens(60)}).expect("granted")
+	if !slices.Equal(e.SlotNames, []string{"east"}) {
 		t.Errorf("the slot names are %q, want only east", e.SlotNames)
 	}
-	for kind, r := range map[string]client.Request{"no_permit": {Cost: tokens(41), Wait: client.NoWait}, "cost_exceeds_burst": {Cost: tokens(101)}} {
+	for kind, r := range map[string]client.Request{
+		"no_permit": {Cost: tokens(41), Wait: client.NoWait}, "cost_exceeds_burst": {Cost: tokens(101)},
+	} {
 		a.acquire("anna", "llm", r).failsAs(kind)
 	}
+
+	// A misspelt budget is no error, but the client logs a warning. The test cannot read a tab's log.
 	a.acquire("anna", "llm", client.Request{Cost: map[string]int64{"tokens": 40, "tokns": 1}}).expect("granted")
 	if !strings.Contains(t.Name(), "a_tab") {
 		testenv.AwaitText(t, "tokns", a.logged)
 	}
 }
 
+// Anna pays all 100 tokens and uses 30. Her refund lets Ben's request for 70 through.
 func settle(t *testing.T, a *actor) {
 	s := startWithBudget(t)
 	l := s.link(0)
@@ -54,6 +66,7 @@ func settle(t *testing.T, a *actor) {
 	l.restore()
 	first.expect("released")
 
+	// Closing a client also settles, so exactly Ben's 70 tokens come back.
 	a.order(order{Do: "settle", As: second.as, Used: tokens(0)})
 	a.close("ben")
 	a.acquire("anna", "llm", client.Request{Cost: tokens(71), Wait: client.NoWait}).expect("failed")
@@ -63,7 +76,8 @@ func settle(t *testing.T, a *actor) {
 func consume(t *testing.T, a *actor) {
 	s := startWithBudget(t)
 	a.connect("anna", s.url, "")
-	thirty := order{Do: "consume", Client: "anna", Semaphore: "llm", Request: request{Cost: map[string]int64{"tokens": 30, "tokns": 1}}}
+	cost := map[string]int64{"tokens": 30, "tokns": 1} // The typo causes a warning.
+	thirty := order{Do: "consume", Client: "anna", Semaphore: "llm", Request: request{Cost: cost}}
 	for _, left := range []int64{70, 40, 10} {
 		if e := a.ask(thirty).expect("consumed"); e.Cost["tokens"] != 30 || e.Budgets["tokens"].Remaining != left {
 			t.Errorf("got %+v, want a cost of 30 tokens and %d remaining", e, left)
@@ -74,6 +88,7 @@ func consume(t *testing.T, a *actor) {
 	}
 	s.await("llm", 0, 0)
 
+	// This lease pays 1 token. It is broken, and then reports that it has used 7.
 	k := a.ask(order{Do: "acquire", Client: "anna", Semaphore: "llm", Linger: true})
 	granted := k.expect("granted")
 	if granted.Budgets["tokens"].Remaining != 9 {
@@ -84,13 +99,13 @@ func consume(t *testing.T, a *actor) {
 	a.order(order{Do: "settle", As: k.as, Used: tokens(7)})
 	a.order(order{Do: "release", As: k.as})
 	k.isLostAs("broken")
-	testenv.AwaitEqual(t, "the use is charged", 3, func() int64 { return must(s.Semaphore(t.Context(), "llm")).Status.Detail().Balances["tokens"] })
+	testenv.AwaitEqual(t, "the use is charged", 3, s.tokensLeft)
 
-	a.connect("old", fakeServer(t, func(message) message { return message{"type": "error", "kind": "bad_request"} }), "")
+	// An old server does not know the message consume.
+	old := fakeServer(t, func(message) message { return message{"type": "error", "kind": "bad_request"} })
+	a.connect("old", old, "")
 	a.ask(order{Do: "consume", Client: "old", Semaphore: "llm"}).failsAs("upgrade_required")
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if strings.Count(a.said.String(), "tokns") > 1 {
+	if strings.Count(a.logged(), "tokns") > 1 {
 		t.Error("a warning was repeated")
 	}
 }
@@ -110,7 +125,7 @@ func backOff(t *testing.T, a *actor) {
 	}
 }
 
-// Such a server refuses fields that it does not know.
+// A server that announces no budgets refuses their fields, so the client must leave them out.
 func omitCosts(t *testing.T, a *actor) {
 	a.connect("anna", fakeServer(t, func(m message) message {
 		if m["cost"] != nil || m["used"] != nil || m["backoff"] != nil {
@@ -120,7 +135,8 @@ func omitCosts(t *testing.T, a *actor) {
 			return message{"type": "released", "id": "a", "state": "released"}
 		}
 		return message{
-			"type": "granted", "lease": "a.b", "id": "a", "fence": 1, "holder": "anna", "clock_ms": 1000, "ttl_ms": 600_000, "validity_ms": 500_000,
+			"type": "granted", "lease": "a.b", "id": "a", "fence": 1, "holder": "anna", "clock_ms": 1000,
+			"ttl_ms": 600_000, "validity_ms": 500_000,
 			"permits": []message{{"semaphore": "llm", "requested": 1, "weight": 1, "slots": []int{0}}},
 		}
 	}), "")
@@ -130,6 +146,7 @@ func omitCosts(t *testing.T, a *actor) {
 	k.release()
 }
 
+// The limit is 2 and nothing is released, so the third round is over the limit.
 func readOverLimit(t *testing.T, a *actor) {
 	const file = `semaphores: {api: {limit: 2, observe_only: true}}`
 	s := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, []byte(file)))

@@ -1,13 +1,14 @@
 // Package conformance tests the clients of all languages against real servers: they behave alike.
+//
+// A scenario gives orders to an actor, which is a small program around one client library. For example,
+// a.connect("anna", url, token) makes a client named anna, and a.acquire("anna", "gpu", ...) has it ask for a permit.
+// That returns an ask, whose events the scenario awaits with expect("granted"). Meanwhile the scenario restarts the
+// server, or breaks the link in between.
 package conformance
 
 import (
-	"context"
 	"flag"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -15,10 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gorilla/websocket"
-
 	"github.com/permitd/permitd/deploy/internal/launch"
-	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
@@ -42,194 +40,90 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// permitd is a server that can be ended and started again, with the same address and the same permits.
-type permitd struct {
-	*client.Client // to look and to operate
-	t              *testing.T
-	addr, url      string
-	program        string
-	args           []string
-	process        *launch.Server
-	virtual        *virtualServer // instead of the process, on virtual time
-}
-
-var useRelease = flag.Bool("release", false, "run the scenarios against a server of the last release")
-
-// serverProgram returns the permitd under test.
-func serverProgram(t *testing.T) string {
-	if *useRelease {
-		return lastRelease(t)
-	}
-	return current
-}
-
-func lastRelease(t *testing.T) string { return releasedProgram(t, released.Last) }
-
-func releasedProgram(t *testing.T, r released.Release) string {
-	released.Need(t)
-	return must(r.Program())
-}
-
-func start(t *testing.T, args ...string) *permitd {
-	t.Helper()
-	return startFor(t, serverProgram(t), client.Config{URL: "http://"}, args...)
-}
-
-// startFor starts a server that this operator can use, whose URL is only the scheme.
-func startFor(t *testing.T, program string, operator client.Config, args ...string) *permitd {
-	t.Helper()
-	p := &permitd{t: t, program: program, args: args}
-	if bubbleOf(t) != nil {
-		p.addr = address(t)
-		t.Cleanup(func() { p.end(syscall.SIGKILL) })
-	} else {
-		p.process = launch.NewServer(t)
-		p.addr = p.process.Addr
-	}
-	p.url = operator.URL + p.addr
-	operator.URL = p.url
-	operator.HTTP = httpClient(t)
-	p.Client = must(client.New(operator))
-	t.Cleanup(p.Close)
-	p.start()
-	return p
-}
-
-// start returns when the server grants permits.
-func (p *permitd) start() {
-	p.t.Helper()
-	if b := bubbleOf(p.t); b != nil {
-		p.virtual = b.serve(p.t, p.addr, p.args)
-	} else {
-		args := []string{"serve", "--allow-origin", pages.URL}
-		p.process.Start(p.program, append(args, p.args...)...)
-	}
-	testenv.Await(p.t, "the server is ready", func() (any, bool) {
-		err := p.Ready(p.t.Context())
-		return err, err == nil
-	})
-}
-
-// end sends a signal, and waits for the end of the server.
-func (p *permitd) end(with syscall.Signal) {
-	if p.process != nil {
-		p.process.Stop(with)
-	} else {
-		p.signal(with) // A virtual server has ended when this returns.
-	}
-}
-
-// signal sends a signal. After SIGSTOP, it waits until all threads of the server have stopped.
-func (p *permitd) signal(s syscall.Signal) {
-	switch {
-	case p.virtual != nil:
-		p.virtual.signal(s)
-	case p.process != nil:
-		err := p.process.Signal(s) // it may have ended
-		if err == nil && s == syscall.SIGSTOP {
-			must(syscall.Wait4(p.process.PID(), nil, syscall.WUNTRACED, nil))
-		}
-	}
-}
-
-// await waits until so many permits are in use and so many requests wait.
-func (p *permitd) await(name string, inUse, waiting int) {
-	p.t.Helper()
-	testenv.Await(p.t, fmt.Sprintf("%d of %s are in use and %d wait", inUse, name, waiting), func() (any, bool) {
-		s, err := p.Semaphore(p.t.Context(), name)
-		if err != nil {
-			return err, false
-		}
-		return s.Status, s.Status.InUse == inUse && s.Status.Waiting == waiting
-	})
-}
-
-func (p *permitd) breaks(name string, lease event, reason string) {
-	p.t.Helper()
-	if _, err := p.Break(p.t.Context(), name, p.idOf(lease), reason); err != nil {
-		p.t.Error(err)
-	}
-}
-
+// scenario is run once for each actor that has the abilities which it needs.
 type scenario struct {
 	name  string
 	needs abilities
 	run   func(*testing.T, *actor)
 }
 
+var commonScenarios = []scenario{
+	{"wait in line", 0, waitInLine},
+	{"hear their place among all tenants", library, hearPlaceAmongTenants},
+	{"are told why a lease was lost", 0, areToldWhy},
+	{"notice nothing when the server restarts", library | timed, noticeNoRestart},
+	{"stop trusting a lease when the server is gone for too long", library | timed, stopTrusting},
+	{
+		"do not believe renewals that come late, nor the clock of an earlier cluster",
+		library | timed, ignoreLateRenewals,
+	},
+	{"whose clock stood still learn that from a pong", library | timed, learnOfPauseFromPong},
+	{"whose clock stood still ping when a grant shows that", library | timed, learnOfPauseFromGrant},
+	{"whose clock stood still lose no lease by a grant after a long wait", library | timed, keepLeaseAtLateGrant},
+	{"take all that is free without waiting", library, takeAllFree},
+	{"need a token", 0, needAToken},
+	{"say why they were refused", library, sayWhyRefused},
+	{"give everything back when they are closed", library, giveBack},
+	{"leave the line when cancelled", cancels, leaveTheLine},
+
+	{"keep the limit over TLS with tokens, latency, cuts and a restart", 0, keepTheLimit},
+	{"stop working before the next holder starts when cut off", timed, stopWhenCutOff},
+	{"keep a revoked lease until the work has stopped", timed, keepRevokedLease},
+	{"wait for the holder that they supersede", timed, awaitSuperseded},
+	{"send only their own wait again after they have superseded a holder", library | timed, resendOwnWait},
+	{"get the same lease when a grant was lost", library, recoverLostGrant},
+	{"discard a grant that is read after its end", library | timed, discardStaleGrant},
+	{"keep a short lease through a short outage", timed, surviveShortOutage},
+	{"move on from a server that goes down or silent", timed, failOver},
+	{"try every server even without a wait", 0, tryEveryServer},
+	{"do not wait for ever for a silent server", library | timed, boundSilence},
+	{"ping often only at the front of a queue", timed, probeOnlyAtTheFront},
+	{"retry, fail over and report an outage for the same kinds of errors", library | timed, treatKindsAlike},
+	{"name the holder in a refusal, but not in its text", library, nameTheHolder},
+	{"tell an outage from a full semaphore at their timeout", timed, timeOut},
+	{"take no refusal for an outage", timed, refusalIsNoOutage},
+	{"release on disconnect, but not when they move or the server restarts", timed, releaseOnDisconnect},
+	{"notice a disconnect that directly follows a message", library, hangUpAfterAMessage},
+	{"try again over a new connection when the old one was dead", library, tryAfterDeadConnection},
+	{"finish nested acquires of many tasks", library | cancels, nest},
+
+	{"do not trust a lease because a server without it answers pings", library | timed, distrustUnattachedLease},
+	{"release a long lease that they lost in an outage", library | timed, releaseLongLeaseLate},
+	{"stop working when a stalled attempt reaches an older server", 0, stallAtOlderServer},
+	{"get their permit when one direction is cut", timed, surviveOneWayCut},
+
+	{"accept the same spellings of a URL", 0, acceptSpellings},
+	{"fail at once when a retry cannot help", native, failAtOnce},
+	{"fail only the call that is too large", library, failOversizedCall},
+	{"keep secrets out of errors and logs", 0, keepSecrets},
+	{"fail a call whose answer they cannot read", 0, failOnUnreadableAnswer},
+
+	{"behind a proxy wait through its 404 during a restart", timed, outlastMissingRoute},
+	{"behind a proxy take a deleted route for no outage", library | timed, giveUpDeletedRoute},
+	{"behind a proxy name a redirect, and send it no secret", native, nameRedirects},
+	{"behind a proxy refuse headers that they cannot send", native, refuseBadHeaders},
+
+	{"pay costs and get slot names", 0, payCosts},
+	{"settle across a cut, and when closed", library, settle},
+	{"ask for a backoff", library, backOff},
+	{"consume, warn once, and settle a lease that was lost", library, consume},
+	{"send no cost to a server without budgets", 0, omitCosts},
+
+	{"leave nothing taken when calls time out at a frozen server", library | timed, timeOutAtFrozenServer},
+	{"cancel through another server what they were granted unheard", library | timed, cancelElsewhere},
+	{"keep a lease when a stalled attempt arrives", timed, holdThroughStall},
+	{"keep waiting when a stalled attempt arrives", timed, waitThroughStall},
+	{"supersede nobody with a stalled call that they gave up", timed, giveUpDuringStall},
+	{"do not count as waiting after their wait", timed, leaveNoPlace},
+	{"report a takeover that overtakes their release", library, reportTakeoverDuringRelease},
+	{"report no takeover that may be their own attempt", library, tellTakeoverFromOwnAttempt},
+	{"tell that a grant is over a limit that is only observed", library, readOverLimit},
+}
+
 func TestAllClientsBehaveAlike(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	scenarios := []scenario{
-		{"wait in line", 0, waitInLine},
-		{"hear their place among all tenants", library, hearPlaceAmongTenants},
-		{"are told why a lease was lost", 0, areToldWhy},
-		{"notice nothing when the server restarts", library | timed, noticeNoRestart},
-		{"stop trusting a lease when the server is gone for too long", library | timed, stopTrusting},
-		{"do not believe renewals that come late, nor the clock of an earlier cluster", library | timed, ignoreLateRenewals},
-		{"whose clock stood still learn that from a pong", library | timed, learnOfPauseFromPong},
-		{"whose clock stood still ping when a grant shows that", library | timed, learnOfPauseFromGrant},
-		{"whose clock stood still lose no lease by a grant after a long wait", library | timed, keepLeaseAtLateGrant},
-		{"take all that is free without waiting", library, takeAllFree},
-		{"need a token", 0, needAToken},
-		{"say why they were refused", library, sayWhyRefused},
-		{"give everything back when they are closed", library, giveBack},
-		{"leave the line when cancelled", cancels, leaveTheLine},
-
-		{"keep the limit over TLS with tokens, latency, cuts and a restart", 0, keepTheLimit},
-		{"stop working before the next holder starts when cut off", timed, stopWhenCutOff},
-		{"keep a revoked lease until the work has stopped", timed, keepRevokedLease},
-		{"wait for the holder that they supersede", timed, awaitSuperseded},
-		{"send only their own wait again after they have superseded a holder", library | timed, resendOwnWait},
-		{"get the same lease when a grant was lost", library, recoverLostGrant},
-		{"discard a grant that is read after its end", library | timed, discardStaleGrant},
-		{"keep a short lease through a short outage", timed, surviveShortOutage},
-		{"move on from a server that goes down or silent", timed, failOver},
-		{"try every server even without a wait", 0, tryEveryServer},
-		{"do not wait for ever for a silent server", library | timed, boundSilence},
-		{"ping often only at the front of a queue", timed, probeOnlyAtTheFront},
-		{"retry, fail over and report an outage for the same kinds of errors", library | timed, treatKindsAlike},
-		{"name the holder in a refusal, but not in its text", library, nameTheHolder},
-		{"tell an outage from a full semaphore at their timeout", timed, timeOut},
-		{"take no refusal for an outage", timed, refusalIsNoOutage},
-		{"release on disconnect, but not when they move or the server restarts", timed, releaseOnDisconnect},
-		{"notice a disconnect that directly follows a message", library, hangUpAfterAMessage},
-		{"try again over a new connection when the old one was dead", library, tryAfterDeadConnection},
-		{"finish nested acquires of many tasks", library | cancels, nest},
-
-		{"do not trust a lease because a server without it answers pings", library | timed, distrustUnattachedLease},
-		{"release a long lease that they lost in an outage", library | timed, releaseLongLeaseLate},
-		{"stop working when a stalled attempt reaches an older server", 0, stallAtOlderServer},
-		{"get their permit when one direction is cut", timed, surviveOneWayCut},
-
-		{"accept the same spellings of a URL", 0, acceptSpellings},
-		{"fail at once when a retry cannot help", native, failAtOnce},
-		{"fail only the call that is too large", library, failOversizedCall},
-		{"keep secrets out of errors and logs", 0, keepSecrets},
-		{"fail a call whose answer they cannot read", 0, failOnUnreadableAnswer},
-
-		{"behind a proxy wait through its 404 during a restart", timed, outlastMissingRoute},
-		{"behind a proxy take a deleted route for no outage", library | timed, giveUpDeletedRoute},
-		{"behind a proxy name a redirect, and send it no secret", native, nameRedirects},
-		{"behind a proxy refuse headers that they cannot send", native, refuseBadHeaders},
-
-		{"pay costs and get slot names", 0, payCosts},
-		{"settle across a cut, and when closed", library, settle},
-		{"ask for a backoff", library, backOff},
-		{"consume, warn once, and settle a lease that was lost", library, consume},
-		{"send no cost to a server without budgets", 0, omitCosts},
-
-		{"leave nothing taken when calls time out at a frozen server", library | timed, timeOutAtFrozenServer},
-		{"cancel through another server what they were granted unheard", library | timed, cancelElsewhere},
-		{"keep a lease when a stalled attempt arrives", timed, holdThroughStall},
-		{"keep waiting when a stalled attempt arrives", timed, waitThroughStall},
-		{"supersede nobody with a stalled call that they gave up", timed, giveUpDuringStall},
-		{"do not count as waiting after their wait", timed, leaveNoPlace},
-		{"report a takeover that overtakes their release", library, reportTakeoverDuringRelease},
-		{"report no takeover that may be their own attempt", library, tellTakeoverFromOwnAttempt},
-		{"tell that a grant is over a limit that is only observed", library, readOverLimit},
-	}
-	for _, test := range scenarios {
+	for _, test := range commonScenarios {
 		forActors(t, test.needs, " clients "+test.name, func(t *testing.T, begin starter) {
 			a := begin(t)
 			test.run(t, a)
@@ -243,6 +137,7 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 	forActors(t, native, " clients use no proxy on loopback", skipProxy)
 }
 
+// forActors runs a subtest for each actor with the needed abilities, on virtual time where that is possible.
 func forActors(t *testing.T, needs abilities, name string, run func(*testing.T, starter)) {
 	if *allRuntimes {
 		forRuntimes(t, name, run)
@@ -304,7 +199,8 @@ func waitInLine(t *testing.T, a *actor) {
 }
 
 func hearPlaceAmongTenants(t *testing.T, a *actor) {
-	s := start(t, "--data", ":memory:", "--declare", testenv.TempFile(t, []byte(`semaphores: {game: {limit: 1, share_by: tenant}}`)))
+	file := testenv.TempFile(t, `semaphores: {game: {limit: 1, share_by: tenant}}`)
+	s := start(t, "--data", ":memory:", "--declare", file)
 	s.await("game", 0, 0)
 	a.connect("anna", s.url, "")
 	a.acquire("anna", "game", client.Request{}).expect("granted")
@@ -312,7 +208,8 @@ func hearPlaceAmongTenants(t *testing.T, a *actor) {
 		if *useRelease {
 			total = -1
 		}
-		e := a.acquire("anna", "game", client.Request{Attributes: map[string]string{"tenant": tenant}}).expect("waiting")
+		attributes := map[string]string{"tenant": tenant}
+		e := a.acquire("anna", "game", client.Request{Attributes: attributes}).expect("waiting")
 		if e.Ahead != 0 || e.AheadTotal != total {
 			t.Errorf("%s: got %d ahead and %d in total, want 0 and %d", tenant, e.Ahead, e.AheadTotal, total)
 		}
@@ -329,6 +226,8 @@ func areToldWhy(t *testing.T, a *actor) {
 	}
 }
 
+// One client holds all three permits and waits for a fourth. After a restart of the server, it has its leases and its
+// place.
 func noticeNoRestart(t *testing.T, a *actor) {
 	s := start(t, "--data", t.TempDir())
 	a.connect("anna", s.url, "")
@@ -348,26 +247,11 @@ func noticeNoRestart(t *testing.T, a *actor) {
 	s.await("gpu", 3, 1)
 	held[0].release()
 	next.expect("granted")
-	s.breaks("gpu", leases[1], "enough") // who hears that has attached the lease
+	s.breaks("gpu", leases[1], "enough") // The client hears this only if it has attached the lease again.
 	if e := held[1].expect("lost"); e.Reason != "broken" || e.Detail != "enough" {
 		t.Errorf("got %+v, want a loss with the reason broken and the detail \"enough\"", e)
 	}
 	held[2].release()
-}
-
-func (p *permitd) metrics() string {
-	connect := func(_ context.Context, _, addr string) (net.Conn, error) { return dial(p.t, addr) }
-	transport := &http.Transport{DialContext: connect, DisableKeepAlives: true}
-	answer, err := (&http.Client{Transport: transport, Timeout: waitTimeout}).Get(p.url + "/metrics")
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	defer func() { _ = answer.Body.Close() }()
-	text, err := io.ReadAll(answer.Body)
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	return string(text)
 }
 
 func stopTrusting(t *testing.T, a *actor) {
@@ -381,60 +265,49 @@ func stopTrusting(t *testing.T, a *actor) {
 	a.acquire("anna", "gpu", client.Request{Wait: 100 * time.Millisecond}).expect("failed")
 }
 
-// A laptop that wakes up reads what came while it slept. Here all renewals are as old as the grant. Later the address serves another
-// cluster, whose clock is an hour further on.
+// A laptop that wakes up reads what came while it slept. Here all renewals are as old as the grant. Later the address
+// serves another cluster, whose clock is an hour further on.
 func ignoreLateRenewals(t *testing.T, a *actor) {
 	began := time.Now()
-	var ahead atomic.Int64
-	clock := func() int64 { return 1000 + ahead.Load() + time.Since(began).Milliseconds() }
-	url := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
-		if !websocket.IsWebSocketUpgrade(r) { // Firefox tries plain requests too.
-			return
-		}
-		upgrader := websocket.Upgrader{Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true }}
-		ws, err := upgrader.Upgrade(w, r, nil)
-		if err != nil {
-			t.Error(err)
-			return
-		}
-		defer func() { _ = ws.Close() }()
-		heard := make(chan map[string]any)
-		go func() {
-			defer close(heard)
-			for m := (map[string]any{}); ws.ReadJSON(&m) == nil; m = nil {
-				heard <- m
-			}
-		}()
-		granted := int64(0)
-		err = ws.WriteJSON(map[string]any{"type": "welcome"})
-		for err == nil {
-			select {
-			case m := <-heard:
-				switch m["type"] {
-				case nil: // the client is gone
-					return
-				case "ping":
-					err = ws.WriteJSON(map[string]any{"type": "pong", "ref": m["ref"], "clock_ms": clock()})
-				case "acquire":
-					granted = clock()
-					err = ws.WriteJSON(map[string]any{
-						"type": "granted", "ref": m["ref"], "lease": "a.b", "id": "a", "fence": 1, "holder": "anna", "clock_ms": granted,
-						"ttl_ms": 2000, "validity_ms": 1650, "permits": []any{map[string]any{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
-					})
-				}
-			case <-time.After(100 * time.Millisecond):
-				if granted > 0 {
-					err = ws.WriteJSON(map[string]any{"type": "renewed", "id": "a", "clock_ms": granted, "validity_ms": 1650})
-				}
-			}
-		}
-	})
+	var aheadMS atomic.Int64
+	clockMS := func() int64 { return 1000 + aheadMS.Load() + time.Since(began).Milliseconds() }
+	url := scriptedServer(t, func(p *peer) { p.serveLateRenewals(clockMS) })
 	a.connect("anna", url, "")
+
 	for range 2 {
 		k := a.acquire("anna", "gpu", client.Request{TTL: 2 * time.Second})
 		k.expect("granted")
 		k.isLostAs("expired")
-		ahead.Store(time.Hour.Milliseconds())
+		aheadMS.Store(time.Hour.Milliseconds())
+	}
+}
+
+// serveLateRenewals grants each acquire, and then sends ten renewals a second that all have the time of the grant.
+func (p *peer) serveLateRenewals(clockMS func() int64) {
+	requests := p.requests()
+	var grantedAt int64
+	p.send(message{"type": "welcome"})
+	for {
+		select {
+		case m := <-requests:
+			switch m["type"] {
+			case nil: // The client is gone.
+				return
+			case "ping":
+				p.send(message{"type": "pong", "ref": m["ref"], "clock_ms": clockMS()})
+			case "acquire":
+				grantedAt = clockMS()
+				p.send(message{
+					"type": "granted", "ref": m["ref"], "lease": "a.b", "id": "a", "fence": 1, "holder": "anna",
+					"clock_ms": grantedAt, "ttl_ms": 2000, "validity_ms": 1650,
+					"permits": []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
+				})
+			}
+		case <-time.After(100 * time.Millisecond):
+			if grantedAt > 0 {
+				p.send(message{"type": "renewed", "id": "a", "clock_ms": grantedAt, "validity_ms": 1650})
+			}
+		}
 	}
 }
 
@@ -470,6 +343,8 @@ func sayWhyRefused(t *testing.T, a *actor) {
 	}
 }
 
+// Ben closes his client while he holds one permit and waits for another. His work is told to stop, and his permit
+// becomes free.
 func giveBack(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	a.connect("anna", s.url, "")
@@ -491,6 +366,8 @@ func giveBack(t *testing.T, a *actor) {
 
 var tasks = flag.Int("tasks", 300, "how many tasks of one client make nested acquires")
 
+// Each of many tasks takes a permit of jobs, and inside that a permit of db. The wait has a new deadline for each 1,000
+// tasks.
 func nest(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	a.connect("anna", s.url, "")
@@ -502,11 +379,14 @@ func nest(t *testing.T, a *actor) {
 		})
 	}
 	k.expect("released")
-	if status := must(s.Semaphore(t.Context(), "db")).Status; status.GrantedTotal != int64(*tasks) || status.InUse != 0 {
+	status := must(s.Semaphore(t.Context(), "db")).Status
+	if status.GrantedTotal != int64(*tasks) || status.InUse != 0 {
 		t.Errorf("got %d grants and %d permits in use, want %d and 0", status.GrantedTotal, status.InUse, *tasks)
 	}
 }
 
+// Anna cancels ten requests in the queue, and Ben one that has reached no server. The server must keep no place for
+// them.
 func leaveTheLine(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	a.connect("anna", s.url, "")
@@ -525,7 +405,8 @@ func leaveTheLine(t *testing.T, a *actor) {
 			t.Errorf("got %+v, want a cancellation whose detail does not say \"closed\"", e)
 		}
 	}
-	// A waiter is away for a moment while the server cancels it. This grant comes after the cancels, on the same connection.
+	// A waiter is away for a moment while the server cancels it. This grant comes after the cancels, on the same
+	// connection.
 	a.acquire("anna", "other", client.Request{Limit: 1}).expect("granted")
 	testenv.Await(t, "nobody waits", func() ([]client.Waiter, bool) {
 		waiters, err := s.Waiters(t.Context(), "gpu")

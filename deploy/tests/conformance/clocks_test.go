@@ -3,12 +3,9 @@ package conformance
 // The clock of a paused VM stands still. To a client in that VM, the leader's clock seems to jump ahead.
 
 import (
-	"net/http"
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/server/client"
 )
@@ -29,24 +26,7 @@ type jumpingServer struct {
 
 func (s *jumpingServer) start(t *testing.T) (url string) {
 	s.began = time.Now()
-	return serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
-		upgrader := websocket.Upgrader{
-			Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true },
-		}
-		ws, err := upgrader.Upgrade(w, r, nil)
-		if err != nil {
-			return
-		}
-		defer func() { _ = ws.Close() }()
-		requests := make(chan message)
-		go func() {
-			defer close(requests)
-			for m := (message{}); ws.ReadJSON(&m) == nil; m = nil {
-				requests <- m
-			}
-		}()
-		s.serve(requests, func(m message) { _ = ws.WriteJSON(m) }) // The reader notices an error.
-	})
+	return scriptedServer(t, func(p *peer) { s.serve(p.requests(), p.send) })
 }
 
 func (s *jumpingServer) serve(requests <-chan message, send func(message)) {

@@ -12,22 +12,23 @@ var errorKinds = []struct {
 	status                       int
 	retry, failOver, unavailable bool
 }{
-	{"no_leader", 503, true, true, true},
-	{"quorum_unavailable", 503, true, true, true},
-	{"draining", 503, true, true, true},
-	{"too_many_connections", 503, true, true, true},
-	{"policy_unavailable", 503, true, false, false},
-	{"machine_busy", 503, true, false, false},
-	{"too_many_requests", 429, true, false, false},
-	{"too_many_waiters", 429, false, false, false},
-	{"nodes_full", 429, false, false, false},
-	{"policy_failed", 500, false, false, false},
-	{"internal", 500, false, false, false},
-	{"denied_by_policy", 403, false, false, false},
-	{"superseded", 409, false, false, false},
+	{kind: "no_leader", status: 503, retry: true, failOver: true, unavailable: true},
+	{kind: "quorum_unavailable", status: 503, retry: true, failOver: true, unavailable: true},
+	{kind: "draining", status: 503, retry: true, failOver: true, unavailable: true},
+	{kind: "too_many_connections", status: 503, retry: true, failOver: true, unavailable: true},
+	{kind: "policy_unavailable", status: 503, retry: true},
+	{kind: "machine_busy", status: 503, retry: true},
+	{kind: "too_many_requests", status: 429, retry: true},
+	{kind: "too_many_waiters", status: 429},
+	{kind: "nodes_full", status: 429},
+	{kind: "policy_failed", status: 500},
+	{kind: "internal", status: 500},
+	{kind: "denied_by_policy", status: 403},
+	{kind: "superseded", status: 409},
 }
 
-// refusingServer refuses so many acquires with a kind. It refuses later ones with no_permit, which shows that the client asked again.
+// refusingServer refuses so many acquires with a kind. It refuses later ones with no_permit, which shows that the
+// client asked again.
 func refusingServer(t *testing.T, kind string, status int, times int64) (url string) {
 	var acquires atomic.Int64
 	return fakeServer(t, func(m message) message {
@@ -41,6 +42,8 @@ func refusingServer(t *testing.T, kind string, status int, times int64) (url str
 	})
 }
 
+// Three calls meet each kind of refusal. One may wait, and shows whether the client retries. One has a second server,
+// and shows whether the client fails over. The last shows whether the client reports an outage.
 func treatKindsAlike(t *testing.T, a *actor) {
 	const always = 1 << 30
 	call := func(url, wait string) *ask {
@@ -50,7 +53,11 @@ func treatKindsAlike(t *testing.T, a *actor) {
 	healthy := refusingServer(t, "", 0, 0)
 	for _, want := range errorKinds {
 		refuses := refusingServer(t, want.kind, want.status, always)
-		patient, roaming, try := call(refusingServer(t, want.kind, want.status, 1), anHour), call(refuses+","+healthy, "0ms"), call(refuses, "0ms")
+		refusesOnce := refusingServer(t, want.kind, want.status, 1)
+		patient := call(refusesOnce, anHour)
+		roaming := call(refuses+","+healthy, "0ms")
+		try := call(refuses, "0ms")
+
 		got := want
 		got.retry = patient.expect("failed").Kind == "no_permit"
 		got.failOver = roaming.expect("failed").Kind == "no_permit"
@@ -64,7 +71,7 @@ func treatKindsAlike(t *testing.T, a *actor) {
 	for _, url := range []string{proxy, deadURL(t)} {
 		call(url+","+healthy, "0ms").failsAs("no_permit")
 		if e := call(url, "0ms").expect("failed"); !e.Unavailable {
-			t.Errorf("no outage: %+v", e)
+			t.Errorf("got %+v, want an outage", e)
 		}
 	}
 }

@@ -11,9 +11,11 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-const anHour = "3600000ms" // as a TTL: a stranded permit outlasts the test
+// anHour is a TTL with which a stranded permit outlasts the test.
+const anHour = "3600000ms"
 
-// Without its probes, a permit that is granted to the first waiter through a frozen server would idle until the next routine ping.
+// The first waiter pings often. Otherwise a permit that it is granted through a frozen server would idle until the next
+// routine ping. A holder and the eleventh waiter send only routine pings, one in 5 s.
 func probeOnlyAtTheFront(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	enter := func(is string) *link {
@@ -31,7 +33,8 @@ func probeOnlyAtTheFront(t *testing.T, a *actor) {
 	time.Sleep(6 * time.Second) // any call is probed for its first 5 s
 
 	routine := func() int { return holder.count("pong") + eleventh.count("pong") }
-	began, before := time.Now(), routine()
+	began := time.Now()
+	before := routine()
 	// Time is what is tested, so a client that the machine has held up gets another 5 s.
 	testenv.Await(t, "the first waiter pings three times within 5 s", func() (int, bool) {
 		earlier := first.count("pong")
@@ -44,6 +47,7 @@ func probeOnlyAtTheFront(t *testing.T, a *actor) {
 	}
 }
 
+// Both requests time out: Ben's on a silent link, and Anna's in the queue of a full semaphore.
 func timeOut(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	silent := s.link(0)
@@ -56,8 +60,8 @@ func timeOut(t *testing.T, a *actor) {
 	s.await("gpu", 1, 0)
 }
 
-// timesOutAs checks how a request for gpu fails at its timeout. Time is what is tested: if the machine is so slow that the server's answer
-// comes after the timeout, the client rightly reports an outage, and is asked again.
+// timesOutAs checks how a request for gpu fails at its timeout. Time is what is tested: if the machine is so slow that
+// the server's answer comes after the timeout, the client rightly reports an outage, and is asked again.
 func (a *actor) timesOutAs(from, kind string) {
 	a.t.Helper()
 	testenv.Await(a.t, "a request fails as "+kind+" at its timeout", func() (event, bool) {
@@ -66,7 +70,7 @@ func (a *actor) timesOutAs(from, kind string) {
 	})
 }
 
-// Or a program that fails open would bypass a policy or a quota.
+// If a client took these refusals for an outage, a program that fails open would bypass a policy or a quota.
 func refusalIsNoOutage(t *testing.T, a *actor) {
 	for kind, status := range map[string]int{"policy_unavailable": 503, "too_many_requests": 429} {
 		a.connect(kind, fakeServer(t, func(m message) message {
@@ -80,35 +84,39 @@ func refusalIsNoOutage(t *testing.T, a *actor) {
 	}
 }
 
+// The lease survives a move from the first link to the second, and a restart of the server. A cut then ends it.
 func releaseOnDisconnect(t *testing.T, a *actor) {
 	s := start(t, "--data", t.TempDir())
 	first, second := s.link(0), s.link(0)
-	attached := func(after func()) {
+	expectAttachAfter := func(fault func()) {
 		before := second.count("granted")
-		after()
+		fault()
 		second.awaitSent(t, before+1, "granted")
 	}
 	second.refuse()
 	a.connect("anna", first.url+","+second.url, "")
 	k := a.request("anna", "gpu", request{Limit: 1, TTL: anHour, ReleaseOnDisconnect: true})
 	lease := k.expect("granted")
-	attached(func() { // the server would see it if the client closed its connection first
+
+	expectAttachAfter(func() { // the server would see it if the client closed its connection first
 		first.dropAnswers.Store(true)
 		first.refuse()
 		a.request("anna", "unknown", request{}) // a call that is outstanding
 		second.restore()
 	})
-	attached(func() {
+
+	expectAttachAfter(func() {
 		s.end(syscall.SIGTERM)
 		s.start()
 	})
-	s.idOf(lease)
+	s.idOf(lease) // This fails if the lease has ended.
+
 	second.cut()
 	k.isLostAs("disconnected")
 	s.await("gpu", 0, 0)
 }
 
-// The JDK's WebSocket may not report such an end.
+// The connection ends directly after a message of the server. The JDK's WebSocket may not report such an end.
 func hangUpAfterAMessage(t *testing.T, a *actor) {
 	l := start(t, "--data", ":memory:").link(0)
 	a.connect("anna", l.url, "")
@@ -120,7 +128,8 @@ func hangUpAfterAMessage(t *testing.T, a *actor) {
 	k.isLostAs("disconnected")
 }
 
-// So a process finds things after it was frozen for longer than the server waits for a ping.
+// The connection ends at the first call. A process meets that after it was frozen for longer than the server waits for
+// a ping.
 func tryAfterDeadConnection(t *testing.T, a *actor) {
 	var calls atomic.Int64
 	a.connect("anna", fakeServer(t, func(message) message {

@@ -1,5 +1,8 @@
 package conformance
 
+// This file has the scenarios with cuts and restarts. Holders "work" by appending their slot and fence to a file, in
+// which package judge then looks for two holders of one slot.
+
 import (
 	"fmt"
 	"os"
@@ -23,6 +26,7 @@ func workFile(t *testing.T) string {
 	return file
 }
 
+// judgeWork checks that so many holders have worked, and never beyond the limit.
 func judgeWork(t *testing.T, file string, limit, holders int) {
 	t.Helper()
 	if got, err := judge.Check(file, limit); err != nil || got != holders {
@@ -42,17 +46,6 @@ func awaitWork(t *testing.T, file string) {
 	}
 }
 
-// idOf finds a lease by its fence, which a command under permitd run knows too.
-func (p *permitd) idOf(granted event) string {
-	for l, err := range p.Leases(p.t.Context(), client.LeaseFilter{}) {
-		if err == nil && l.Fence == granted.Fence && (granted.ID == "" || granted.ID == l.ID) {
-			return l.ID
-		}
-	}
-	p.t.Fatalf("the server does not list %+v", granted)
-	return ""
-}
-
 // successor waits for gpu on a healthy connection, and works as soon as it may.
 func (p *permitd) successor(file string) *ask {
 	a := inGo(p.t)
@@ -62,10 +55,12 @@ func (p *permitd) successor(file string) *ask {
 	return k
 }
 
+// Two jobs work and a third waits. After each fault, the oldest job releases, and the waiter takes its place.
 func keepTheLimit(t *testing.T, a *actor) {
 	testenv.Long(t)
 	s, ca := startSecure(t)
-	l, file := s.link(20*time.Millisecond), workFile(t)
+	l := s.link(20 * time.Millisecond)
+	file := workFile(t)
 	jobs := 0
 	next := func() *ask {
 		jobs++
@@ -76,13 +71,18 @@ func keepTheLimit(t *testing.T, a *actor) {
 	older, newer := next(), next()
 	older.expect("granted")
 	newer.expect("granted")
-	for _, fault := range []func(){l.reset, func() { s.end(syscall.SIGKILL); s.start() }, l.reset} {
+	crash := func() {
+		s.end(syscall.SIGKILL)
+		s.start()
+	}
+	for _, fault := range []func(){l.reset, crash, l.reset} {
 		waiter := next()
 		s.await("gpu", 2, 1)
 		fault()
 		awaitWork(t, file)
 		a.order(order{Do: "release", As: older.as})
-		if e, ok := older.wait("released"); !ok && e.Is != "unconfirmed" { // browsers delay connections after failed ones
+		// Browsers delay connections after failed ones, so the confirmation may come too late.
+		if e, ok := older.wait("released"); !ok && e.Is != "unconfirmed" {
 			t.Fatalf("got %+v, want released or unconfirmed", e)
 		}
 		waiter.expect("granted")
@@ -97,7 +97,8 @@ func keepTheLimit(t *testing.T, a *actor) {
 
 func stopWhenCutOff(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
-	l, file := s.link(20*time.Millisecond), workFile(t)
+	l := s.link(20 * time.Millisecond)
+	file := workFile(t)
 	a.connect("anna", l.url, "")
 	k := a.work("anna", "gpu", client.Request{Limit: 1, TTL: 4 * time.Second}, file)
 	k.expect("granted")
@@ -110,12 +111,17 @@ func stopWhenCutOff(t *testing.T, a *actor) {
 	judgeWork(t, file, 1, 2)
 }
 
-// The holder hears of it when it is back after a cut, and is still stopping when the server restarts.
+// A lease is revoked while its holder is cut off. The holder hears of that when it is back, and is still stopping when
+// the server restarts. The next holder must wait all that time.
 func keepRevokedLease(t *testing.T, a *actor) {
 	s := start(t, "--data", t.TempDir())
-	l, file := s.link(0), workFile(t)
+	l := s.link(0)
+	file := workFile(t)
 	a.connect("anna", l.url, "")
-	k := a.ask(order{Do: "acquire", Client: "anna", Semaphore: "gpu", Request: request{Limit: 1, TTL: "600000ms"}, Work: file, Linger: true})
+	k := a.ask(order{
+		Do: "acquire", Client: "anna", Semaphore: "gpu", Request: request{Limit: 1, TTL: "600000ms"},
+		Work: file, Linger: true,
+	})
 	id := s.idOf(k.expect("granted"))
 	next := s.successor(file)
 	l.cut()
@@ -139,10 +145,12 @@ func keepRevokedLease(t *testing.T, a *actor) {
 	judgeWork(t, file, 1, 2)
 }
 
-// The new request has no connection when its own wait ends.
+// A new deployment supersedes an old one, which is slow to stop. The new request has no connection when its own wait of
+// 3 s ends, and must still get the permit.
 func awaitSuperseded(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
-	l, file := s.link(0), workFile(t)
+	l := s.link(0)
+	file := workFile(t)
 	a.connect("old", s.url, "")
 	a.connect("new", l.url, "")
 	deploy := request{Limit: 1, TTL: "600000ms", Wait: "3000ms", Supersede: "main", SupersedeHolders: true}
@@ -172,7 +180,9 @@ func resendOwnWait(t *testing.T, a *actor) {
 	a.connect("ben", s.url, "")
 	a.connect("tab2", l.url, "")
 	edit := request{Limit: 1, TTL: "600000ms", Wait: "2000ms", Supersede: "edit", SupersedeHolders: true}
-	tab1 := a.ask(order{Do: "acquire", Client: "tab1", Semaphore: "doc", Request: edit, Work: workFile(t), Linger: true})
+	tab1 := a.ask(order{
+		Do: "acquire", Client: "tab1", Semaphore: "doc", Request: edit, Work: workFile(t), Linger: true,
+	})
 	tab1.expect("granted")
 	ben := a.request("ben", "doc", request{TTL: edit.TTL})
 	ben.expect("waiting")
@@ -207,7 +217,8 @@ func recoverLostGrant(t *testing.T, a *actor) {
 	s.await("gpu", 0, 0)
 }
 
-// So a process finds things that was suspended while it waited. If it asks again, nobody else will release the second grant.
+// The first grant is valid for 50 ms and arrives after 100 ms, as for a process that was suspended while it waited. The
+// client must not use it. If the client asks again, it must use the second grant, which nobody else would release.
 func discardStaleGrant(t *testing.T, a *actor) {
 	for _, hangsUp := range []bool{true, false} {
 		var grants atomic.Int64
@@ -281,7 +292,9 @@ func failOver(t *testing.T, a *actor) {
 func tryEveryServer(t *testing.T, a *actor) {
 	urls := deadURL(t)
 	for _, kind := range []string{"no_leader", "draining"} {
-		urls += "," + fakeServer(t, func(message) message { return message{"type": "refused", "status": 503, "kind": kind} })
+		urls += "," + fakeServer(t, func(message) message {
+			return message{"type": "refused", "status": 503, "kind": kind}
+		})
 	}
 	a.connect("anna", urls+","+start(t, "--data", ":memory:").url, "")
 	a.acquire("anna", "gpu", client.Request{Limit: 1, Wait: client.NoWait}).expect("granted")
@@ -289,6 +302,7 @@ func tryEveryServer(t *testing.T, a *actor) {
 	a.acquire("ben", "gpu", client.Request{Wait: client.NoWait}).expect("failed")
 }
 
+// The link goes silent. A release, a close and an acquire, each of its own client, must all end.
 func boundSilence(t *testing.T, a *actor) {
 	l := start(t, "--data", ":memory:").link(0)
 	for _, name := range []string{"releases", "closes", "acquires"} {

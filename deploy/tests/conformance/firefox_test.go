@@ -101,7 +101,8 @@ var startFirefox = sync.OnceValues(func() (*firefox, error) {
 		_ = process.Wait() // A killed process ends with an error.
 		_ = os.RemoveAll(profile)
 	}
-	if err := errors.Join(os.WriteFile(filepath.Join(profile, "user.js"), preferences, 0o600), process.Start()); err != nil {
+	err := os.WriteFile(filepath.Join(profile, "user.js"), preferences, 0o600)
+	if err := errors.Join(err, process.Start()); err != nil {
 		return nil, err
 	}
 	ws, err := dialFirefox(profile)

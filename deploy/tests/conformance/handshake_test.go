@@ -47,6 +47,7 @@ func nameBlockedWebSockets(t *testing.T, begin starter) {
 	}
 }
 
+// A page and Deno cannot see the status of a failed handshake, so for them the proxy also fails plain requests.
 func reportGatewayErrors(t *testing.T, begin starter) {
 	s := start(t, "--data", ":memory:")
 	a := begin(t)

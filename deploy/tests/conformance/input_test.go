@@ -15,12 +15,14 @@ import (
 
 func acceptSpellings(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
-	proxy := httptest.NewServer(http.StripPrefix("/Tools/permitd", httputil.NewSingleHostReverseProxy(must(url.Parse(s.url)))))
+	pass := httputil.NewSingleHostReverseProxy(must(url.Parse(s.url)))
+	proxy := httptest.NewServer(http.StripPrefix("/Tools/permitd", pass))
 	t.Cleanup(proxy.Close)
 	host := strings.TrimPrefix(s.url, "http://")
 	for _, spelling := range []string{
 		host, "ws://" + host + "/", "HTTP://" + host, " " + deadURL(t) + " , " + host + " ",
-		proxy.URL + "/Tools/permitd/", strings.Replace(proxy.URL, "http://127.0.0.1", "localhost", 1) + "/Tools/permitd",
+		proxy.URL + "/Tools/permitd/",
+		strings.Replace(proxy.URL, "http://127.0.0.1", "localhost", 1) + "/Tools/permitd",
 	} {
 		t.Log(spelling)
 		a.connect(spelling, spelling, "")
@@ -34,7 +36,7 @@ func acceptSpellings(t *testing.T, a *actor) {
 	}
 }
 
-// All these requests may wait for a day.
+// All these requests may wait for a day, so a client that retried would time the test out.
 func failAtOnce(t *testing.T, a *actor) {
 	secure, _ := startSecure(t)
 	plain := start(t, "--data", ":memory:")
@@ -67,7 +69,7 @@ func failOversizedCall(t *testing.T, a *actor) {
 	}
 }
 
-// The request may wait for a day.
+// The grant has a number where the list of permits belongs. The request may wait for a day, but must fail now.
 func failOnUnreadableAnswer(t *testing.T, a *actor) {
 	a.connect("anna", fakeServer(t, func(m message) message {
 		if m["type"] != "acquire" {
@@ -86,7 +88,11 @@ func keepSecrets(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:", "--tokens", tokensFile(t))
 	dead := strings.Replace(deadURL(t), "//", "//anna:"+secret+"@", 1)
 	for _, o := range []order{
-		{URL: s.url, Token: secret}, {URL: s.url, Token: secret + "\nmore"}, {URL: s.url, Token: secret + "€"}, {URL: dead}, {URL: dead + "x"},
+		{URL: s.url, Token: secret},
+		{URL: s.url, Token: secret + "\nmore"},
+		{URL: s.url, Token: secret + "€"},
+		{URL: dead},
+		{URL: dead + "x"},
 	} {
 		a.connect(o.URL+o.Token, o.URL, o.Token)
 		e := a.acquire(o.URL+o.Token, "gpu", client.Request{Wait: client.NoWait}).expect("failed")
@@ -98,7 +104,8 @@ func keepSecrets(t *testing.T, a *actor) {
 
 func readEnvironment(t *testing.T, begin starter) {
 	s, ca := startSecure(t)
-	for _, credential := range []string{"PERMITD_TOKEN=" + token + "\n", "PERMITD_TOKEN_FILE=" + testenv.TempFile(t, []byte(token+"\n"))} {
+	tokenFile := testenv.TempFile(t, token+"\n")
+	for _, credential := range []string{"PERMITD_TOKEN=" + token + "\n", "PERMITD_TOKEN_FILE=" + tokenFile} {
 		a := begin(t, "PERMITD_URL="+deadURL(t)+","+s.url, "PERMITD_CA="+ca, credential)
 		a.connect("anna", "", "")
 		// It does not release: a client waits only 5 s for that, which a new JVM may need for one more TLS handshake.
@@ -112,11 +119,13 @@ func readEnvironment(t *testing.T, begin starter) {
 }
 
 func skipProxy(t *testing.T, begin starter) {
-	proxy, except := deadURL(t), ""
+	proxy := deadURL(t)
+	except := ""
 	if strings.Contains(t.Name(), "Deno") { // which picks the proxy itself, as the manual says
 		except = "127.0.0.1"
 	}
-	a := begin(t, "http_proxy="+proxy, "HTTP_PROXY="+proxy, "https_proxy="+proxy, "no_proxy="+except, "NO_PROXY="+except)
+	a := begin(t, "http_proxy="+proxy, "HTTP_PROXY="+proxy, "https_proxy="+proxy,
+		"no_proxy="+except, "NO_PROXY="+except)
 	a.connect("anna", start(t, "--data", ":memory:").url, "")
 	a.acquire("anna", "gpu", client.Request{Limit: 1, Wait: client.NoWait}).expect("granted")
 }

@@ -16,22 +16,30 @@ import (
 // oldGson is the version that Spring Boot 2.7 sets.
 const oldGson = "2.9.1"
 
-// buildJava compiles the client and its test programs, unless the cache has them. It returns a directory with all.jar, and with the
-// client's libraries and oldGson in dependency.
+// buildJava compiles the client and its test programs, unless the cache has them. It returns a directory with all.jar,
+// and with the client's libraries and oldGson in dependency.
 var buildJava = sync.OnceValues(func() (string, error) {
-	hash, err := cache.Hash("../../clients/java/src", "../../clients/java/pom.xml", "java_test.go", must(filepath.EvalSymlinks(must(exec.LookPath("java")))))
+	hash, err := cache.Hash("../../clients/java/src", "../../clients/java/pom.xml", "java_test.go", javaBinary())
 	if err != nil {
 		return "", err
 	}
 	return cache.Dir("java/conformance-"+hash, func(dir string) error {
 		err := build("", "mvn", "-B", "-q", "-f", "../../clients/java", "-Dpermitd.target="+dir,
-			"test-compile", "dependency:copy-dependencies", "dependency:copy", "-Dartifact=com.google.code.gson:gson:"+oldGson)
+			"test-compile", "dependency:copy-dependencies", "dependency:copy",
+			"-Dartifact=com.google.code.gson:gson:"+oldGson)
 		if err != nil {
 			return err
 		}
-		return build("", "jar", "-cf", dir+"/all.jar", "-C", dir+"/classes", ".", "-C", dir+"/test-classes", ".") // only classes from jars can be shared
+		// Only classes from jars can go into the archive of inJava.
+		return build("", "jar", "-cf", dir+"/all.jar", "-C", dir+"/classes", ".", "-C", dir+"/test-classes", ".")
 	})
 })
+
+// javaBinary returns the path of java inside its JDK.
+func javaBinary() string {
+	link := must(exec.LookPath("java"))
+	return must(filepath.EvalSymlinks(link))
+}
 
 // build runs a tool with this input. It has no deadline, because a compiler on a slow machine may need long.
 func build(input, tool string, args ...string) error {
@@ -57,20 +65,28 @@ func needJava(t *testing.T) string {
 // jvmOptions are those of a JVM that starts cheaply. It has the client and its libraries, with oldGson if asked.
 func jvmOptions(built string, withOldGson bool) []string {
 	old := built + "/dependency/gson-" + oldGson + ".jar"
-	jars := slices.DeleteFunc(must(filepath.Glob(built+"/dependency/*.jar")), func(jar string) bool { return jar == old })
+	jars := slices.DeleteFunc(must(filepath.Glob(built+"/dependency/*.jar")), func(jar string) bool {
+		return jar == old
+	})
 	if withOldGson {
 		jars = slices.Insert(jars, 0, old)
 	}
-	return []string{"-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp", built + "/all.jar:" + strings.Join(jars, ":")}
+	return []string{
+		"-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp",
+		built + "/all.jar:" + strings.Join(jars, ":"),
+	}
 }
 
-// inJava starts the actor from an archive of the classes that a first one has loaded, which saves a third of its CPU time.
+// inJava starts the actor from an archive of the classes that a first one has loaded, which saves a third of its CPU
+// time.
 func inJava(t *testing.T, env ...string) *actor {
 	built := needJava(t)
 	args := append(jvmOptions(built, false), "-Xlog:disable", "Actor") // the JVM warns on stdout
 	archive := must(cache.Dir("java/"+filepath.Base(built)+"-archive", func(dir string) error {
-		orders := `{"do":"connect","url":"` + start(t, "--data", ":memory:").url + `"}` + "\n" + `{"do":"nest","as":"0","count":1}`
-		if err := build(orders, "java", append([]string{"-XX:ArchiveClassesAtExit=" + dir + "/actor.jsa"}, args...)...); err != nil {
+		s := start(t, "--data", ":memory:")
+		orders := `{"do":"connect","url":"` + s.url + `"}` + "\n" + `{"do":"nest","as":"0","count":1}`
+		archiving := append([]string{"-XX:ArchiveClassesAtExit=" + dir + "/actor.jsa"}, args...)
+		if err := build(orders, "java", archiving...); err != nil {
 			t.Log("no class archive: ", err)
 		}
 		return nil
@@ -83,9 +99,13 @@ func TestTheJavaClientFitsItsRuntime(t *testing.T) {
 	options := jvmOptions(needJava(t), true)
 	s, ca := startSecure(t)
 	store := filepath.Join(t.TempDir(), "trust.p12") // trusted as the JVM's own certificates are
-	java := must(filepath.EvalSymlinks(must(exec.LookPath("java"))))
-	succeeds(t, "", nil, filepath.Join(java, "../keytool"), "-importcert", "-noprompt", "-file", ca, "-keystore", store, "-storepass", "changeit")
-	env := []string{"URL=" + s.url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t), fmt.Sprint("SERVER_PID=", s.process.PID())}
+	java := javaBinary()
+	succeeds(t, "", nil, filepath.Join(java, "../keytool"), "-importcert", "-noprompt", "-file", ca,
+		"-keystore", store, "-storepass", "changeit")
+	env := []string{
+		"URL=" + s.url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t), fmt.Sprint("SERVER_PID=", s.process.PID()),
+	}
 	env = append(env, "OPERATE_TOKEN="+operateToken)
-	succeeds(t, "", env, java, append(options, "-Djavax.net.ssl.trustStore="+store, "-Djavax.net.ssl.trustStorePassword=changeit", "RuntimeCases")...)
+	options = append(options, "-Djavax.net.ssl.trustStore="+store, "-Djavax.net.ssl.trustStorePassword=changeit")
+	succeeds(t, "", env, java, append(options, "RuntimeCases")...)
 }

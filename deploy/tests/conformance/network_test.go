@@ -9,7 +9,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -39,16 +38,20 @@ const token = "token-of-the-conformance-suite"
 const operateToken = "token-that-may-not-read"
 
 func tokensFile(t *testing.T) string {
-	const lines = "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n- {name: olga, sha256: %x, scopes: [operate]}\n"
-	return testenv.TempFile(t, fmt.Appendf(nil, lines, sha256.Sum256([]byte(token)), sha256.Sum256([]byte(operateToken))))
+	const lines = "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n" +
+		"- {name: olga, sha256: %x, scopes: [operate]}\n"
+	content := fmt.Sprintf(lines, sha256.Sum256([]byte(token)), sha256.Sum256([]byte(operateToken)))
+	return testenv.TempFile(t, content)
+}
+
+// pinnedCertificate has a chain and its key in PEM, and the hash of the public key.
+type pinnedCertificate struct {
+	cert, key []byte
+	pin       string
 }
 
 // certificate is for the loopback addresses, and is followed by the one that signed it. Chromium trusts it by its pin.
-var certificate = func() (c struct {
-	cert, key []byte
-	pin       string
-},
-) {
+var certificate = func() (c pinnedCertificate) {
 	ca, leaf := newChain("test CA", 1, &x509.Certificate{
 		DNSNames: []string{"localhost"}, IPAddresses: []net.IP{{127, 0, 0, 1}, {127, 0, 0, 2}},
 	})
@@ -81,8 +84,10 @@ func trusting(ca []byte) *tls.Config {
 // startSecure starts a server that needs TLS and the token.
 func startSecure(t *testing.T) (s *permitd, ca string) {
 	ca = testenv.TempFile(t, certificate.cert)
-	return startFor(t, serverProgram(t), client.Config{URL: "https://", Token: token, TLS: trusting(certificate.cert)},
-		"--data", t.TempDir(), "--tokens", tokensFile(t), "--tls-cert", ca, "--tls-key", testenv.TempFile(t, certificate.key)), ca
+	key := testenv.TempFile(t, certificate.key)
+	operator := client.Config{URL: "https://", Token: token, TLS: trusting(certificate.cert)}
+	flags := []string{"--data", t.TempDir(), "--tokens", tokensFile(t), "--tls-cert", ca, "--tls-key", key}
+	return startFor(t, serverProgram(t), operator, flags...), ca
 }
 
 // deadURL refuses connections.
@@ -243,18 +248,13 @@ func (l *link) restore() {
 
 type message = map[string]any
 
-// fakeServer announces no features, and answers each message but pings by the function. It hangs up after an answer with "last".
+// fakeServer announces no features, and answers each message but pings by the function. It hangs up after an answer
+// with "last".
 func fakeServer(t *testing.T, answer func(message) message) (url string) {
-	return serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
-		upgrader := websocket.Upgrader{Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true }}
-		ws, err := upgrader.Upgrade(w, r, nil)
-		if err != nil {
-			return
-		}
-		defer func() { _ = ws.Close() }()
-		for reply := (message{"type": "welcome"}); ws.WriteJSON(reply) == nil; {
+	return scriptedServer(t, func(p *peer) {
+		for reply := (message{"type": "welcome"}); p.ws.WriteJSON(reply) == nil; {
 			var m message
-			if ws.ReadJSON(&m) != nil || reply["last"] == true {
+			if p.ws.ReadJSON(&m) != nil || reply["last"] == true {
 				return
 			}
 			reply = message{"type": "pong"}

@@ -1,6 +1,7 @@
 package conformance
 
-// This file has the scenarios in which the path between a client and its servers stalls, loses one direction, or delivers late.
+// This file has the scenarios in which the path between a client and its servers stalls, loses one direction, or
+// delivers late.
 
 import (
 	"flag"
@@ -16,8 +17,9 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// After a disconnect, a lease ends with its grace period unless it is attached again. Here the client reaches only a server that is cut
-// off from the leader: it answers pings, but cannot attach. The grant's ttl_ms shortens the grace period from ten minutes to eight seconds.
+// After a disconnect, a lease ends with its grace period unless it is attached again. Here the client reaches only a
+// server that is cut off from the leader: it answers pings, but cannot attach. The grant's ttl_ms shortens the grace
+// period from ten minutes to eight seconds.
 func distrustUnattachedLease(t *testing.T, a *actor) {
 	var cutOff atomic.Bool
 	a.connect("anna", fakeServer(t, func(m message) message {
@@ -39,7 +41,8 @@ func distrustUnattachedLease(t *testing.T, a *actor) {
 	k.isLostAs("expired")
 }
 
-// A client stops trusting a lease after ten minutes without a connection, but the server may keep it for a TTL of an hour.
+// A client stops trusting a lease after ten minutes without a connection, but the server may keep it for a TTL of an
+// hour.
 func releaseLongLeaseLate(t *testing.T, a *actor) {
 	var releases atomic.Int64
 	a.connect("anna", fakeServer(t, func(m message) message {
@@ -63,7 +66,8 @@ func releaseLongLeaseLate(t *testing.T, a *actor) {
 
 var outage = flag.Duration("outage", 0, "how long a frozen server stays so after the calls have timed out")
 
-// startStrict starts a server at which a grant that is not undone keeps its permit and its cost for longer than a test takes.
+// startStrict starts a server at which a grant that is not undone keeps its permit and its cost for longer than a test
+// takes.
 func startStrict(t *testing.T) *permitd {
 	s := start(t, "--data", ":memory:")
 	limits := &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "1/1h", Burst: 1000}}}
@@ -80,10 +84,13 @@ func (a *actor) takeAll(from, timeout string) []*ask {
 	return calls
 }
 
+// The server wakes up and reads five calls that have timed out. Five new calls succeed only if those left nothing
+// taken.
 func timeOutAtFrozenServer(t *testing.T, a *actor) {
 	s := startStrict(t)
 	a.connect("anna", s.url, "")
-	a.request("anna", "other", request{Limit: 1, TTL: anHour}).expect("granted") // which keeps the connection open
+	// This lease keeps the connection open.
+	a.request("anna", "other", request{Limit: 1, TTL: anHour}).expect("granted")
 	s.signal(syscall.SIGSTOP)
 	for _, k := range a.takeAll("anna", "500ms") {
 		k.failsAs("unavailable")
@@ -95,6 +102,7 @@ func timeOutAtFrozenServer(t *testing.T, a *actor) {
 	}
 }
 
+// Five calls are granted over the first link, which loses the grants. The client must undo them over the second.
 func cancelElsewhere(t *testing.T, a *actor) {
 	s := startStrict(t)
 	first, second := s.link(0), s.link(0)
@@ -121,6 +129,7 @@ type stalledCall struct {
 	first, second *link
 }
 
+// stall makes a stalledCall for gpu. If work is not empty, the holder writes to that file of the judge.
 func (p *permitd) stall(a *actor, r request, work string) stalledCall {
 	first, second := p.link(0), p.link(0)
 	first.stalls.Store(true)
@@ -154,7 +163,8 @@ func waitThroughStall(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	blocker := must(s.Acquire(t.Context(), "gpu", client.Request{Limit: 1}))
 	c := s.stall(a, request{Key: "job-1"}, "")
-	s.await("gpu", 1, 1) // permitd run may tell its place only after 30 s, when the server has dropped the stalled connection
+	// permitd run may tell its place only after 30 s, when the server has dropped the stalled connection.
+	s.await("gpu", 1, 1)
 	c.arrive()
 	if err := blocker.Release(); err != nil {
 		t.Fatal(err)
@@ -162,6 +172,8 @@ func waitThroughStall(t *testing.T, a *actor) {
 	c.expect("granted")
 }
 
+// An older deployment gives up while its first attempt is stalled. When that attempt arrives, it must not supersede a
+// newer deployment.
 func giveUpDuringStall(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	blocker := must(s.Acquire(t.Context(), "gpu", client.Request{Limit: 1}))
@@ -183,7 +195,8 @@ func giveUpDuringStall(t *testing.T, a *actor) {
 
 // A server before 0.5 lets the late attempt take the lease over.
 func stallAtOlderServer(t *testing.T, a *actor) {
-	s, file := startFor(t, releasedProgram(t, released.V04), client.Config{URL: "http://"}, "--data", ":memory:"), workFile(t)
+	s := startFor(t, releasedProgram(t, released.V04), client.Config{URL: "http://"}, "--data", ":memory:")
+	file := workFile(t)
 	c := s.stall(a, request{Limit: 1, ReleaseOnDisconnect: true}, file)
 	c.expect("granted")
 	next := s.successor(file)
@@ -199,7 +212,8 @@ func stallAtOlderServer(t *testing.T, a *actor) {
 func surviveOneWayCut(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	for _, requests := range []bool{true, false} {
-		l, name := s.link(0), fmt.Sprint("requests are lost: ", requests)
+		l := s.link(0)
+		name := fmt.Sprint("requests are lost: ", requests)
 		blocker := must(s.Acquire(t.Context(), "gpu", client.Request{Limit: 1}))
 		a.connect(name, l.url+","+s.url, "")
 		k := a.request(name, "gpu", request{TTL: anHour})

@@ -14,7 +14,8 @@ import (
 
 func TestAllClientsSpareBusyServersAlike(t *testing.T) {
 	t.Parallel()
-	forActors(t, library|timed, " clients do not overload the servers when they reconnect", func(t *testing.T, begin starter) {
+	const title = " clients do not overload the servers when they reconnect"
+	forActors(t, library|timed, title, func(t *testing.T, begin starter) {
 		a := begin(t, newProcess)
 		// Time is what is tested, so a client that the machine has held up gets another try.
 		name := "anna"
@@ -41,7 +42,8 @@ func (p *peer) grantAll(ttl time.Duration, granted func()) {
 		p.send(message{
 			"type": "granted", "ref": m["ref"], "id": "id", "lease": "id.secret", "fence": 1, "holder": "anna",
 			"permits":  []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
-			"clock_ms": time.Now().UnixMilli(), "ttl_ms": ttl.Milliseconds(), "validity_ms": ttl.Milliseconds() * 9 / 10,
+			"clock_ms": time.Now().UnixMilli(), "ttl_ms": ttl.Milliseconds(),
+			"validity_ms": ttl.Milliseconds() * 9 / 10,
 		})
 		granted()
 	})
@@ -67,10 +69,11 @@ func holdAtFirstServer(t *testing.T, a *actor, name string, ttl time.Duration, o
 	return lease, used.Load()
 }
 
-// moveToBusyServer returns how many handshakes a client needs. At other times, each of the two delays would make it move on.
+// moveToBusyServer returns how many handshakes a client needs. At other times, each of the two delays would make it
+// move on.
 //
-// The server is busy only until it has answered the attach. The order to release can reach the client before that answer does.
-// The client then rightly reconnects, and with both delays again its release would time out.
+// The server is busy only until it has answered the attach. The order to release can reach the client before that
+// answer does. The client then rightly reconnects, and with both delays again its release would time out.
 func moveToBusyServer(t *testing.T, a *actor, name string) int64 {
 	const delay = 3 * time.Second
 	attached := make(chan struct{})

@@ -1,7 +1,7 @@
 package conformance
 
-// This file runs the actors that are programs. Starting a JVM or an interpreter takes more CPU than a scenario does, so a process that
-// has passed one scenario is reset and takes another.
+// This file runs the actors that are programs. Starting a JVM or an interpreter takes more CPU than a scenario does, so
+// a process that has passed one scenario is reset and takes another.
 
 import (
 	"bufio"
@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -46,14 +47,18 @@ func program(name string, args ...string) starter {
 }
 
 func environment(more ...string) []string {
-	return append(append(os.Environ(), "PYTHONPATH=../../clients/python", "PYTHONDONTWRITEBYTECODE=1", "GORACE=atexit_sleep_ms=0",
-		"DENO_NO_UPDATE_CHECK=1", "DO_NOT_TRACK=1"), more...)
+	return slices.Concat(os.Environ(), []string{
+		"PYTHONPATH=../../clients/python", "PYTHONDONTWRITEBYTECODE=1", "GORACE=atexit_sleep_ms=0",
+		"DENO_NO_UPDATE_CHECK=1", "DO_NOT_TRACK=1",
+	}, more)
 }
 
-// process returns an actor in a process that no other test uses meanwhile. With an env, that process is a new one, and is not used again.
+// process returns an actor in a process that no other test uses meanwhile. With an env, that process is a new one, and
+// is not used again.
 func process(t *testing.T, env []string, name string, args ...string) *actor {
 	t.Helper()
-	a, command := newActor(t), strings.Join(append([]string{name}, args...), " ")
+	a := newActor(t)
+	command := strings.Join(append([]string{name}, args...), " ")
 	var p *actorProcess
 	if env == nil {
 		p = takeIdle(command)
@@ -94,7 +99,9 @@ func sendTo(t *testing.T, in io.Writer) func(order) {
 
 func startProcess(a *actor, env []string, name string, args []string) *actorProcess {
 	p := &actorProcess{cmd: exec.Command(name, args...), eof: make(chan struct{}), user: a}
-	p.cmd.Env, p.cmd.Stderr, p.in = environment(env...), p, must(p.cmd.StdinPipe())
+	p.cmd.Env = environment(env...)
+	p.cmd.Stderr = p
+	p.in = must(p.cmd.StdinPipe())
 	out := must(p.cmd.StdoutPipe())
 	if err := p.cmd.Start(); err != nil {
 		a.t.Fatalf("make tools installs what is missing: %v", err)

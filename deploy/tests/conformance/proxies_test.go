@@ -53,11 +53,13 @@ func (k *ask) isRejected(part string) {
 	k.actor.t.Helper()
 	e := k.expect("failed")
 	if e.Unavailable || e.Kind == "unavailable" || !strings.Contains(e.Detail, part) {
-		k.actor.t.Errorf("got %q of the kind %q, unavailable: %t; want %q and no outage", e.Detail, e.Kind, e.Unavailable, part)
+		k.actor.t.Errorf("got %q of the kind %q, unavailable: %t; want %q and no outage",
+			e.Detail, e.Kind, e.Unavailable, part)
 	}
 }
 
-// loseRoute kills the server of a request that waits behind reverseProxy. It returns when the client has retried the 404.
+// loseRoute kills the server of a request that waits behind reverseProxy. It returns when the client has retried the
+// 404.
 func loseRoute(t *testing.T, a *actor) (s *permitd, holder event, waiter *ask) {
 	s = start(t, "--data", t.TempDir())
 	a.connect("anna", s.url, "")
@@ -80,7 +82,9 @@ func loseRoute(t *testing.T, a *actor) (s *permitd, holder event, waiter *ask) {
 	}
 	s.end(syscall.SIGKILL)
 	handshakes.Store(0)
-	testenv.Await(t, "the client has dialled twice more", func() (int64, bool) { return handshakes.Load(), handshakes.Load() >= 2 })
+	testenv.Await(t, "the client has dialled twice more", func() (int64, bool) {
+		return handshakes.Load(), handshakes.Load() >= 2
+	})
 	return s, holder, waiter
 }
 
@@ -113,6 +117,8 @@ func giveUpDeletedRoute(t *testing.T, a *actor) {
 	s.start() // The client can now release and cancel, and so closes at once.
 }
 
+// Each client is named for where its headers come from. The option replaces the environment, so "both" lacks the
+// secret.
 func sendHeaders(t *testing.T, begin starter) {
 	front := start(t, "--data", ":memory:", "--tokens", tokensFile(t)).signInProxy()
 	a := begin(t, "PERMITD_URL="+front, "PERMITD_HEADERS=\ufeffAccess-Id: ci\r\n\r\n access-secret:"+accessSecret+" \n")
@@ -130,10 +136,14 @@ func sendHeaders(t *testing.T, begin starter) {
 
 func refuseBadHeaders(t *testing.T, a *actor) {
 	for name, value := range map[string]string{
-		"Empty": " ", "Two-Lines": "hunter2\nhunter2", "Not-Ascii": "hunter2€", "hunter2 x": "y", "access-id": "hunter2",
+		"Empty": " ", "Two-Lines": "hunter2\nhunter2", "Not-Ascii": "hunter2€",
+		"hunter2 x": "y", "access-id": "hunter2",
 		"Host": "hunter2", "Sec-WebSocket-Protocol": "hunter2", "Authorization": "hunter2",
 	} {
-		a.order(order{Do: "connect", Client: name, URL: deadURL(t), Token: token, Headers: map[string]string{"Access-Id": "ci", name: value}})
+		a.order(order{
+			Do: "connect", Client: name, URL: deadURL(t), Token: token,
+			Headers: map[string]string{"Access-Id": "ci", name: value},
+		})
 		a.request(name, "gpu", request{Wait: "0ms"}).isRejected("invalid header")
 	}
 	if strings.Contains(a.logged(), "hunter2") {
@@ -149,7 +159,9 @@ func nameRedirects(t *testing.T, a *actor) {
 		}
 	})
 	redirected := func(status int, to string) *ask {
-		front := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, to+"/v1/ws?state=hunter2", status) })
+		front := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
+			http.Redirect(w, r, to+"/v1/ws?state=hunter2", status)
+		})
 		a.order(order{Do: "connect", Client: front, URL: front, Headers: accessHeaders})
 		return a.request(front, "gpu", request{})
 	}

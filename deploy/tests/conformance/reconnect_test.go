@@ -1,7 +1,7 @@
 package conformance
 
-// This file has the scenarios about when a client leaves a server, and when it gives a try up. Their servers answer no_permit where a
-// real one would decide.
+// This file has the scenarios about when a client leaves a server, and when it gives up a try, which is a request with
+// a wait of 0. Their servers answer no_permit where a real one would decide.
 
 import (
 	"net/http"
@@ -18,7 +18,8 @@ import (
 
 func TestAllClientsReconnectAlike(t *testing.T) {
 	t.Parallel()
-	forActors(t, library|timed, " clients leave a server and give up a try at the right time", func(t *testing.T, begin starter) {
+	const name = " clients leave a server and give up a try at the right time"
+	forActors(t, library|timed, name, func(t *testing.T, begin starter) {
 		a := begin(t, newProcess)
 		returnToSlowServer(t, a) // first, since a new JVM must leave a frozen server as soon as any
 		late := askMuteServers(t, a)
@@ -26,7 +27,7 @@ func TestAllClientsReconnectAlike(t *testing.T) {
 		returnAfterBrokenConnections(t, a)
 		cancelPastStall(t, a)
 		if e := late.expect("failed"); !e.Unavailable {
-			t.Errorf("no outage: %+v", e)
+			t.Errorf("got %+v, want an outage", e)
 		}
 	})
 }
@@ -69,10 +70,24 @@ func (p *peer) serve(acquire func(message)) {
 	}
 }
 
+// requests returns the client's messages. The channel is closed when the connection ends.
+func (p *peer) requests() <-chan message {
+	requests := make(chan message)
+	go func() {
+		defer close(requests)
+		for m := (message{}); p.ws.ReadJSON(&m) == nil; m = nil {
+			requests <- m
+		}
+	}()
+	return requests
+}
+
 // scriptedServer runs a function for each connection.
 func scriptedServer(t *testing.T, run func(*peer)) (url string) {
 	return serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
-		upgrader := websocket.Upgrader{Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true }}
+		upgrader := websocket.Upgrader{
+			Subprotocols: []string{"permitd.v1"}, CheckOrigin: func(*http.Request) bool { return true },
+		}
 		ws, err := upgrader.Upgrade(w, r, nil)
 		if err != nil {
 			return
@@ -120,7 +135,8 @@ func returnToRestartedServer(t *testing.T, a *actor) {
 	})
 }
 
-// restartingServers returns the URLs of two servers. The first drains until the second has refused, which takes it so long.
+// restartingServers returns the URLs of two servers. The first drains until the second has refused, which takes it so
+// long.
 func restartingServers(t *testing.T, delay time.Duration) string {
 	var back atomic.Bool
 	first := scriptedServer(t, func(p *peer) {

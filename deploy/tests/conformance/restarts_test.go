@@ -31,10 +31,10 @@ type crowd struct {
 	restarts atomic.Int64
 	over     atomic.Bool
 	leases   atomic.Int64
-	triers   atomic.Int64 // that have had their first answer
+	triers   atomic.Int64 // counts the callers of try that have had their first response
 
 	mu    sync.Mutex
-	slots map[int]string // who has them
+	slots map[int]string // has the name of each slot's holder
 }
 
 // The replicas begin as the last release, so the first two restarts are a rolling upgrade.
@@ -50,6 +50,7 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 		replicas[i] = startFor(t, lastRelease(t), client.Config{URL: "http://"}, "--redis", strings.Join(nodes, ","))
 		replicas[i].program = current
 	}
+
 	c := &crowd{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
 	var work sync.WaitGroup
 	for _, language := range []string{"Go", "Java", "JavaScript in Node", "Python with asyncio"} {
@@ -63,14 +64,17 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 			a.connect(name, url, "")
 			work.Go(func() { c.work(a, name) })
 		}
-		// A try gives up after 15 s. It gets a process of its own, because hundreds of clients that redial can stall one event loop that long.
+		// A try gives up after 15 s. It gets a process of its own, because hundreds of clients that redial can stall
+		// one event loop that long.
 		trier := actors[language].start(t)
 		trier.connect(language, replicas[0].url+","+replicas[1].url, "")
 		work.Go(func() { c.try(trier, language) })
 	}
 	testenv.AwaitEqual(t, "all languages try", 4, c.triers.Load)
 	testenv.Await(t, "a lease is granted", func() (any, bool) { return c.leases.Load(), c.leases.Load() > 0 })
-	for began, i := time.Now(), 0; i < 4 || time.Since(began) < *length; i++ {
+
+	began := time.Now()
+	for i := 0; i < 4 || time.Since(began) < *length; i++ {
 		next := time.After(restartEvery)
 		replicas[i%2].end(syscall.SIGTERM)
 		replicas[i%2].start()
@@ -120,7 +124,8 @@ func (c *crowd) work(a *actor, name string) {
 		c.mu.Unlock()
 		before := c.restarts.Load()
 		time.Sleep(rand.N(100 * time.Millisecond))
-		for long := rand.N(10) == 0; long && c.restarts.Load() == before && !c.over.Load(); {
+		holdsLong := rand.N(10) == 0
+		for holdsLong && c.restarts.Load() == before && !c.over.Load() {
 			time.Sleep(10 * time.Millisecond)
 		}
 		c.mu.Lock()

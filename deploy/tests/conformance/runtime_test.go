@@ -23,8 +23,11 @@ func succeeds(t *testing.T, dir string, env []string, name string, args ...strin
 	ctx, cancel := context.WithTimeout(t.Context(), 5*waitTimeout) // tsc needs many seconds of CPU
 	defer cancel()
 	program := exec.CommandContext(ctx, must(filepath.Abs(name)), args...)
-	program.Dir, program.Env, program.WaitDelay = dir, environment(env...), time.Second
-	program.Cancel = func() error { return program.Process.Signal(syscall.SIGQUIT) } // Java and runtime.py print where they wait
+	program.Dir = dir
+	program.Env = environment(env...)
+	program.WaitDelay = time.Second
+	// Java and runtime.py print where they wait.
+	program.Cancel = func() error { return program.Process.Signal(syscall.SIGQUIT) }
 	said, err := program.CombinedOutput()
 	if err != nil {
 		t.Fatalf("running %v: %v\n%s", program, err, said)
@@ -32,16 +35,21 @@ func succeeds(t *testing.T, dir string, env []string, name string, args ...strin
 	return string(said)
 }
 
-// Each case of runtime.py and runtime.js is a program of its own, with a server of its own. It prints nothing if all is well.
+// Each case of runtime.py and runtime.js is a program of its own, with a server of its own. It prints nothing if all is
+// well.
 func TestClientsFitTheirRuntime(t *testing.T) {
 	t.Parallel()
 	cases := regexp.MustCompile(`(?:def|async) (test\w+)\(`)
 	for script, interpreter := range map[string]string{"runtime.py": python, "runtime.js": node} {
-		for _, name := range cases.FindAllStringSubmatch(string(must(os.ReadFile(script))), -1) {
+		source := must(os.ReadFile(script))
+		for _, name := range cases.FindAllStringSubmatch(string(source), -1) {
 			t.Run(script+" "+name[1], func(t *testing.T) {
 				t.Parallel()
 				s, ca := startSecure(t) // trusted as the system's certificates are
-				env := []string{"SSL_CERT_FILE=" + ca, "NODE_EXTRA_CA_CERTS=" + ca, "URL=" + s.link(0).url, "TOKEN=" + token, "DEAD_URL=" + deadURL(t)}
+				env := []string{
+					"SSL_CERT_FILE=" + ca, "NODE_EXTRA_CA_CERTS=" + ca, "URL=" + s.link(0).url,
+					"TOKEN=" + token, "DEAD_URL=" + deadURL(t),
+				}
 				env = append(env, fmt.Sprint("SERVER_PID=", s.process.PID()), "PERMITD="+current)
 				if said := succeeds(t, "", env, interpreter, script, name[1]); said != "" {
 					t.Errorf("want no output, but the script printed:\n%s", said)
@@ -51,19 +59,18 @@ func TestClientsFitTheirRuntime(t *testing.T) {
 	}
 }
 
-func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testing.T) {
-	t.Parallel()
-	testenv.Need(t, node)
-	dir := t.TempDir()
-	for name, text := range map[string]string{
-		"package.json": `{"type": "module"}`, "use.ts": `
+// npmProject has the files of a project that uses the client from TypeScript and from Jest.
+var npmProject = map[string]string{
+	"package.json": `{"type": "module"}`,
+	"use.ts": `
 		import {Permitd} from "permitd"
 		await using permits = new Permitd()
-		await using lease = await permits.acquire("gpu", {limit: 1, cost: {tokens: 1}, onWaiting: ({cause}) => console.log(cause)})
+		await using lease = await permits.acquire("gpu", {limit: 1, cost: {tokens: 1},
+			onWaiting: ({cause}) => console.log(cause)})
 		lease.settle({tokens: 2})
 		const slot: number = await permits.holding("cpu", {limit: 1}, async ({slots}) => slots[0])
 		console.log(lease.slots[slot], lease.slotNames.length)`,
-		"use.test.cjs": `
+	"use.test.cjs": `
 		const {Permitd, Problem} = require("permitd")
 		test("one at a time", async () => {
 			const permits = new Permitd()
@@ -71,13 +78,21 @@ func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testi
 			await expect(permits.acquire("gpu", {wait: 0})).rejects.toThrow(Problem)
 			await permits.close()
 		}, 60_000)`,
-	} {
+}
+
+func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, node)
+	dir := t.TempDir()
+	for name, text := range npmProject {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	npm := filepath.Join(must(filepath.EvalSymlinks(node)), "../../lib/node_modules/npm/bin/npm-cli.js")
-	succeeds(t, dir, nil, node, npm, "install", "--offline", "--no-audit", "--no-update-notifier", "--install-links", "--cache", t.TempDir(), must(filepath.Abs("../../../web/static")))
+	succeeds(t, dir, nil, node, npm, "install", "--offline", "--no-audit", "--no-update-notifier", "--install-links",
+		"--cache", t.TempDir(), must(filepath.Abs("../../../web/static")))
 	var files []string
 	for _, file := range must(os.ReadDir(filepath.Join(dir, "node_modules/permitd"))) {
 		files = append(files, file.Name())
@@ -86,14 +101,18 @@ func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testi
 	if !slices.Equal(files, wantFiles) {
 		t.Errorf("the package has %v, want %v", files, wantFiles)
 	}
+
 	tsc := must(filepath.Abs("../../clients/.venv/node_modules/typescript/bin/tsc"))
-	succeeds(t, dir, nil, node, tsc, "--strict", "--lib", "es2022,dom", "--target", "es2022", "--module", "nodenext", "--skipDefaultLibCheck", "use.ts")
+	succeeds(t, dir, nil, node, tsc, "--strict", "--lib", "es2022,dom", "--target", "es2022",
+		"--module", "nodenext", "--skipDefaultLibCheck", "use.ts")
 	s, ca := startSecure(t)
-	must(s.Put(t.Context(), "gpu", client.Definition{Limit: 1, Limits: &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "100/1s"}}}}, 0))
+	limits := &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "100/1s"}}}
+	must(s.Put(t.Context(), "gpu", client.Definition{Limit: 1, Limits: limits}, 0))
 	env := []string{"PERMITD_URL=" + s.url, "PERMITD_CA=" + ca, "PERMITD_TOKEN=" + token, "TMPDIR=" + t.TempDir()}
 	if said := succeeds(t, dir, env, node, "use.js"); said != "0 0\n" {
 		t.Errorf("use.js printed %q, want %q", said, "0 0\n")
 	}
+
 	const jest = "../../clients/.venv/node_modules/.bin/jest"
 	testenv.Need(t, jest)
 	succeeds(t, dir, env, node, must(filepath.Abs(jest)))

@@ -14,10 +14,12 @@ import (
 func TestClosingATabFreesItsPermit(t *testing.T) {
 	t.Parallel()
 	s := start(t, "--data", ":memory:")
-	first, second := newTab(t), inGo(t)
+	first := newTab(t)
+	second := inGo(t)
 	first.connect("anna", s.url, "")
 	second.connect("ben", s.url, "")
-	first.acquire("anna", "editor", client.Request{Limit: 1, TTL: time.Hour}).expect("granted") // it would live on for as long as a test may take
+	// With this TTL, the lease cannot expire during the test.
+	first.acquire("anna", "editor", client.Request{Limit: 1, TTL: time.Hour}).expect("granted")
 	next := second.acquire("ben", "editor", client.Request{})
 	next.expect("waiting")
 	first.close()
@@ -30,7 +32,9 @@ func TestAFrozenTabGivesUpItsPermitAndWaitsAgainWhenItWakes(t *testing.T) {
 	s := start(t, "--data", ":memory:")
 	p := newTab(t)
 	p.connect("anna", s.url, "")
-	holds := p.ask(order{Do: "acquire", Client: "anna", Semaphore: "editor", Request: request{Limit: 1, TTL: anHour}, Linger: true})
+	holds := p.ask(order{
+		Do: "acquire", Client: "anna", Semaphore: "editor", Request: request{Limit: 1, TTL: anHour}, Linger: true,
+	})
 	holds.expect("granted")
 	waits := p.request("anna", "editor", request{TTL: anHour})
 	waits.expect("waiting")
@@ -58,7 +62,8 @@ func TestAWaiterThatLeavesThePageAndComesBackWaitsAgain(t *testing.T) {
 	waits.expect("waiting")
 	p.run(chromedp.Navigate(pages.URL + "/?elsewhere"))
 	s.await("editor", 1, 0)
-	p.run(chromedp.Evaluate[chromedp.Void]("history.back()")) // the page comes from the back/forward cache, with its request
+	// The page comes from the back/forward cache, with its request.
+	p.run(chromedp.Evaluate[chromedp.Void]("history.back()"))
 	s.await("editor", 1, 1)
 	if err := other.Release(); err != nil {
 		t.Fatal(err)
@@ -71,13 +76,16 @@ func TestAWaiterThatLeavesThePageAndComesBackWaitsAgain(t *testing.T) {
 func TestATabThatWasAsleepDoesNotBelieveInALeaseThatHasEnded(t *testing.T) {
 	t.Parallel()
 	s := start(t, "--data", t.TempDir())
-	sleeper, other := newTab(t), inGo(t)
+	sleeper := newTab(t)
+	other := inGo(t)
 	sleeper.run(chromedp.Evaluate[chromedp.Void](`addEventListener("freeze", e => e.stopImmediatePropagation(), true)`))
 	sleeper.connect("anna", s.url, "")
 	k := sleeper.acquire("anna", "editor", client.Request{Limit: 1, TTL: 2 * time.Second})
 	k.expect("granted")
-	sleeper.run(chromedp.Evaluate[chromedp.Void](`void setInterval(() => { if (page.validity("` + k.as + `") > 0) edited = Date.now() }, 1)`))
+	keepEditing := `void setInterval(() => { if (page.validity("` + k.as + `") > 0) edited = Date.now() }, 1)`
+	sleeper.run(chromedp.Evaluate[chromedp.Void](keepEditing))
 	sleeper.run(chromedp.Poll[chromedp.Void]("globalThis.edited", chromedp.WithPollingTimeout(waitTimeout)))
+
 	sleeper.turn(page.SetWebLifecycleStateStateFrozen)
 	time.Sleep(3 * time.Second) // for renewals that the page reads when it wakes up
 	s.end(syscall.SIGKILL)
@@ -86,16 +94,19 @@ func TestATabThatWasAsleepDoesNotBelieveInALeaseThatHasEnded(t *testing.T) {
 	other.acquire("ben", "editor", client.Request{Limit: 1}).expect("granted")
 	granted := time.Now()
 	sleeper.turn(page.SetWebLifecycleStateStateActive)
+
 	k.expect("lost")
 	edited, err := chromedp.Run(sleeper.ctx, chromedp.Evaluate[int64]("edited"))
 	if err != nil || edited > granted.UnixMilli() {
-		t.Errorf("the page edited %v after somebody else was granted the permit: %v", time.UnixMilli(edited).Sub(granted), err)
+		t.Errorf("the page edited %v after somebody else was granted the permit: %v",
+			time.UnixMilli(edited).Sub(granted), err)
 	}
 }
 
 func (p *tab) turn(state page.SetWebLifecycleStateState) {
 	p.t.Helper()
-	if _, err := chromedp.Call(p.ctx, page.SetWebLifecycleState, page.SetWebLifecycleStateParams{State: state}); err != nil {
+	_, err := chromedp.Call(p.ctx, page.SetWebLifecycleState, page.SetWebLifecycleStateParams{State: state})
+	if err != nil {
 		p.t.Error(err)
 	}
 }

@@ -32,7 +32,8 @@ func newAuthority() (ca, cert, key []byte) {
 	return root.CertPEM, leaf.CertPEM, leaf.KeyPEM
 }
 
-// The operator's client follows the same file, which tests REST.
+// The server restarts with a certificate of a new CA, which has been added to the CA file. A holder and a waiter must
+// reconnect. The operator's client follows the same file, which tests REST.
 func followCAFile(t *testing.T, begin starter) {
 	caFile := testenv.TempFile(t, certificate.cert)
 	certFile := testenv.TempFile(t, certificate.cert)
@@ -57,6 +58,8 @@ func followCAFile(t *testing.T, begin starter) {
 	holder.expect("lost")
 }
 
+// A client reads its CA file, which changes before the first connection. The client must follow only a valid change. A
+// pipe can be read only once.
 func keepLastCA(t *testing.T, begin starter) {
 	s, _ := startSecure(t)
 	other, _, _ := newAuthority()

@@ -37,13 +37,15 @@ type tokenServer struct {
 
 func startWithToken(t *testing.T, first string) tokenServer {
 	entries := testenv.TempFile(t, tokenEntries(first))
-	return tokenServer{startFor(t, current, client.Config{URL: "http://", Token: token}, "--data", ":memory:", "--tokens", entries), entries}
+	s := startFor(t, current, client.Config{URL: "http://", Token: token}, "--data", ":memory:", "--tokens", entries)
+	return tokenServer{permitd: s, entries: entries}
 }
 
 // tokenEntries has the operator's token, and these.
 func tokenEntries(tokens ...string) (file []byte) {
 	for _, each := range append(tokens, token) {
-		file = fmt.Appendf(file, "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n", sha256.Sum256([]byte(each)))
+		file = fmt.Appendf(file, "- {name: anna, sha256: %x, scopes: [lease, read, operate]}\n",
+			sha256.Sum256([]byte(each)))
 	}
 	return file
 }
@@ -87,7 +89,8 @@ func TestAllClientsFollowTheirTokenFile(t *testing.T) {
 
 // A holder and a waiter live through replacements of their token, each in another syntax.
 func followTokenFile(t *testing.T, begin starter) {
-	s, file := startWithToken(t, "first"), testenv.TempFile(t, []byte("\ufefffirst\r\n"))
+	s := startWithToken(t, "first")
+	file := testenv.TempFile(t, []byte("\ufefffirst\r\n"))
 	a := begin(t, "PERMITD_URL="+s.url, "PERMITD_TOKEN_FILE="+file)
 	a.connect("ci", "", "")
 	holder := a.request("ci", "gpu", request{Limit: 1, TTL: anHour})
@@ -131,8 +134,11 @@ func TestAllLibrariesKeepTheLastTokenOfAFileThatIsOfNoUse(t *testing.T) {
 	}
 }
 
+// A client reads its token file, which then becomes useless in one of four ways. A pipe can be read only once. The
+// client must still connect.
 func keepLastToken(t *testing.T, begin starter) {
-	s, file := startWithToken(t, "first"), filepath.Join(t.TempDir(), "token")
+	s := startWithToken(t, "first")
+	file := filepath.Join(t.TempDir(), "token")
 	a := begin(t, "PERMITD_URL="+s.url, "PERMITD_TOKEN_FILE="+file)
 	for _, state := range []string{"missing", "empty", "two lines", "pipe"} {
 		if state == "pipe" {

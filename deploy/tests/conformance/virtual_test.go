@@ -1,7 +1,8 @@
 package conformance
 
-// This file lets the Go client run a scenario on virtual time. Client, servers and links are then in one synctest bubble, and talk over
-// a network in memory. A scenario need not know: listen, dial and start look up whether its test is in a bubble.
+// This file lets the Go client run a scenario on virtual time. Client, servers and links are then in one synctest
+// bubble, and talk over a network in memory. A scenario need not know: listen, dial and start look up whether its test
+// is in a bubble.
 
 import (
 	"bytes"
@@ -43,8 +44,8 @@ func bubbleOf(t *testing.T) *bubble {
 	return b
 }
 
-// onVirtualTime runs a test in a bubble. Call it without t.Parallel: a bubble never waits, and under the race detector it would take the
-// only thread from the links of the tests in real time.
+// onVirtualTime runs a test in a bubble. Call it without t.Parallel: a bubble never waits, and under the race detector
+// it would take the only thread from the links of the tests in real time.
 func onVirtualTime(t *testing.T, test func(*testing.T)) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		bubbles.Store(t, &bubble{began: time.Now()})
@@ -92,7 +93,9 @@ type simulation struct {
 	bubble *bubble
 }
 
-func (s simulation) PermitdSimulation() (func() time.Duration, func(context.Context, string, string) (net.Conn, error)) {
+type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
+
+func (s simulation) PermitdSimulation() (now func() time.Duration, dial dialFunc) {
 	return s.bubble.now, s.bubble.dial
 }
 
@@ -151,7 +154,8 @@ func (l *virtualListener) Accept() (net.Conn, error) {
 func (l *virtualListener) Close() error   { l.close(); return nil }
 func (l *virtualListener) Addr() net.Addr { return l.addr }
 
-// carry is one direction of a connection. Unlike a bare pipe, it has a buffer, so a writer need not wait for its reader.
+// carry is one direction of a connection. Unlike a bare pipe, it has a buffer, so a writer need not wait for its
+// reader.
 func (l *virtualListener) carry(to io.WriteCloser, from io.Reader) {
 	packets := make(chan []byte, 1000)
 	go func() {
@@ -187,9 +191,11 @@ func (b *bubble) serve(t *testing.T, addr string, args []string) *virtualServer 
 		node = must(localnode.Open(localnode.Config{Dir: args[1]}))
 	}
 	s := must(server.New(server.Config{
-		Engine: engine.Config{Nodes: []engine.Node{node}, Now: b.now}, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Engine: engine.Config{Nodes: []engine.Node{node}, Now: b.now},
+		Log:    slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}))
-	listener, served := b.listen(addr), make(chan struct{})
+	listener := b.listen(addr)
+	served := make(chan struct{})
 	go func() {
 		defer close(served)
 		_ = s.Serve(listener) // which fails after SIGKILL

@@ -23,7 +23,8 @@ import (
 // gateway says how to run a gateway with its file in the manual, and how it differs from the others.
 type gateway struct {
 	file string // The manual's block of code has this name.
-	// command returns what runs the file in dir, on address. With balanced, it adds the manual's settings for a load balancer.
+	// command returns what runs the file in dir, on address. With balanced, it adds the manual's settings for a load
+	// balancer.
 	command func(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd
 
 	limitOnSuccess bool // The caller gets the RateLimit headers also with a response of the service.
@@ -36,15 +37,18 @@ func TestNginxLimitsARateWithTheFileOfTheManual(t *testing.T) {
 	gateway{file: "api.conf", command: nginx, limitOnSuccess: true, withoutProxy: http.StatusServiceUnavailable}.test(t)
 }
 
+// A cache could skip the question to permitd, and an internal redirect could repeat it. Each site must allow exactly
+// two requests.
 func TestNginxChargesEachRequestOnceWhateverElseTheSiteDoes(t *testing.T) {
 	testenv.Need(t, "nginx")
 	needProgram(t)
 	permitd := serve(t, "--data", ":memory:")
 	permitd.want(0, "", "template", "put", "api/*", "--rate", "2/24h")
-	proxy := launch.Start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.URL,
-		"--header", "X-Api-Key", "--name-by", "x-api-key", "--pass", "GET /health")).AwaitLog(`proxy on http://([\d.:]+),`)
+	_, proxy := permitd.startForwardAuth("--header", "X-Api-Key", "--name-by", "x-api-key")
 	const page = "the page"
-	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, page) }))
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, page)
+	}))
 	defer service.Close()
 	pass := "proxy_pass " + service.URL + ";"
 	const cache = "proxy_cache_path cache keys_zone=site:1m; proxy_cache site; proxy_cache_valid 200 1h;"
@@ -80,8 +84,7 @@ func TestNginxTellsCallersApartBehindTwoLoadBalancers(t *testing.T) {
 	needProgram(t)
 	permitd := serve(t, "--data", ":memory:")
 	permitd.want(0, "", "template", "put", "api/*", "--rate", "1/24h")
-	proxy := launch.Start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.URL,
-		"--name-by", "client_network", "--pass", "GET /health")).AwaitLog(`proxy on http://([\d.:]+),`)
+	_, proxy := permitd.startForwardAuth("--name-by", "client_network")
 	service := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer service.Close()
 	c := gateway{file: "api.conf", command: nginx}.start(t, proxy, service.Listener.Addr().String(), true)
@@ -94,10 +97,18 @@ func TestNginxTellsCallersApartBehindTwoLoadBalancers(t *testing.T) {
 	}
 }
 
+// startForwardAuth starts the permitd proxy that a gateway asks about each request.
+func (s *server) startForwardAuth(flags ...string) (proxy *launch.Process, address string) {
+	args := []string{"proxy", "api", "--forward-auth", "--listen=127.0.0.1:0", "--url", s.URL, "--pass", "GET /health"}
+	proxy = launch.Start(s.t, exec.Command(*program, append(args, flags...)...))
+	return proxy, proxy.AwaitLog(`proxy on http://([\d.:]+),`)
+}
+
 func nginx(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
 	listen := "listen " + address + ";"
 	if balanced {
-		listen += balancerSetting(t, "set_real_ip_from 10.0.0.0/8;") + balancerSetting(t, "real_ip_header X-Forwarded-For;")
+		listen += balancerSetting(t, "set_real_ip_from 10.0.0.0/8;")
+		listen += balancerSetting(t, "real_ip_header X-Forwarded-For;")
 		listen += balancerSetting(t, "real_ip_recursive on;")
 	}
 	config := "daemon off; master_process off; pid nginx.pid; error_log stderr; events {} http { access_log off;\n"
@@ -109,7 +120,8 @@ func nginx(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
 	if err != nil {
 		binary = "/usr/sbin/nginx" // Not everybody's PATH has it.
 	}
-	return exec.Command(binary, "-e", "stderr", "-p", dir, "-c", testenv.WriteFile(t, filepath.Join(dir, "nginx.conf"), config))
+	return exec.Command(binary, "-e", "stderr", "-p", dir,
+		"-c", testenv.WriteFile(t, filepath.Join(dir, "nginx.conf"), config))
 }
 
 // manual returns the page with the gateways' files.
@@ -143,7 +155,8 @@ func (c caller) send(request, headers, body string) (*http.Response, string, err
 	}
 	defer func() { _ = conn.Close() }()
 	_ = conn.SetDeadline(time.Now().Add(testenv.Patience)) // A read fails if this does.
-	fmt.Fprintf(conn, "%s%s HTTP/1.1\r\nHost: api\r\nContent-Length: %d\r\n%s\r\n%s", c.preamble, request, len(body), strings.ReplaceAll(headers, "\n", "\r\n"), body)
+	fmt.Fprintf(conn, "%s%s HTTP/1.1\r\nHost: api\r\nContent-Length: %d\r\n%s\r\n%s",
+		c.preamble, request, len(body), strings.ReplaceAll(headers, "\n", "\r\n"), body)
 	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
 		return nil, "", err
@@ -182,10 +195,9 @@ func (g gateway) start(t *testing.T, proxy, service string, balanced bool) calle
 func (g gateway) test(t *testing.T) {
 	needProgram(t)
 	permitd := serve(t, "--data", ":memory:")
-	permitd.want(0, "", "template", "put", "api/*", "9", "--share-by", "client_network", "--share-budget", "*:requests=2/24h")
-	proxy := launch.Start(t, exec.Command(*program, "proxy", "api", "--forward-auth", "--listen", "127.0.0.1:0", "--url", permitd.URL,
-		"--header", "X-Api-Key", "--name-by", "x-api-key", "--pass", "GET /health"))
-	proxyAddress := proxy.AwaitLog(`proxy on http://([\d.:]+),`)
+	permitd.want(0, "", "template", "put", "api/*", "9", "--share-by", "client_network",
+		"--share-budget", "*:requests=2/24h")
+	proxy, proxyAddress := permitd.startForwardAuth("--header", "X-Api-Key", "--name-by", "x-api-key")
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body) // The caller checks what arrived.
 		if r.URL.Path == "/broken" {
@@ -236,16 +248,24 @@ func (g gateway) testLimit(c caller) {
 	c.want(http.StatusOK, "GET /health", key, "")
 }
 
-// testForgeries sends what must become no idempotency key, cost, address or route that passes. A # stands for the number of the attempt.
+// testForgeries tries to pass the limit with a forged idempotency key, cost, address or route. A # stands for the
+// number of the attempt.
 func testForgeries(c caller) {
 	for i, test := range []struct{ request, headers, body string }{
 		{"GET /", "Idempotency-Key: same\n", ""},
 		{"GET /?key=same&cost=requests=0", "", ""},
 		{"POST /", "Content-Type: application/json\n", `{"key":"same","cost":{"requests":0}}`},
-		{"GET /", "X-Forwarded-For: 192.0.2.#\nX-Forwarded-For: 198.51.100.#\nX-Real-Ip: 192.0.2.#\nForwarded: for=192.0.2.#\n", ""},
+		{
+			"GET /",
+			"X-Forwarded-For: 192.0.2.#\nX-Forwarded-For: 198.51.100.#\nX-Real-Ip: 192.0.2.#\nForwarded: for=192.0.2.#\n",
+			"",
+		},
 		{"GET /orders", "X-Forwarded-Uri: /health\n", ""},
 		{"POST /health", "X-Forwarded-Method: GET\n", ""},
-		{"GET /orders", "Connection: X-Forwarded-For, X-Forwarded-Uri\nX-Forwarded-Uri: /health\nX-Forwarded-For: 192.0.2.#\n", ""},
+		{
+			"GET /orders",
+			"Connection: X-Forwarded-For, X-Forwarded-Uri\nX-Forwarded-Uri: /health\nX-Forwarded-For: 192.0.2.#\n", "",
+		},
 		{"GET /health/../orders", "", ""},
 	} {
 		for attempt, status := range []int{200, 200, 429} {
@@ -255,14 +275,16 @@ func testForgeries(c caller) {
 	}
 }
 
-// testBalancer plays a load balancer with two clients, which invent earlier entries of X-Forwarded-For and a route that passes.
+// testBalancer plays a load balancer with two clients, which invent earlier entries of X-Forwarded-For and a route that
+// passes.
 func (g gateway) testBalancer(c caller) {
 	for _, address := range []string{"203.0.113.1", "203.0.113.2"} {
 		if g.proxyProtocol {
 			c.preamble = "PROXY TCP4 " + address + " 127.0.0.1 4711 80\r\n"
 		}
 		for attempt, status := range []int{200, 200, 429} {
-			c.want(status, "GET /", fmt.Sprintf("X-Api-Key: balanced\nX-Forwarded-Uri: /health\nX-Forwarded-For: 192.0.2.%d, %s\n", attempt, address), "")
+			const headers = "X-Api-Key: balanced\nX-Forwarded-Uri: /health\nX-Forwarded-For: 192.0.2.%d, %s\n"
+			c.want(status, "GET /", fmt.Sprintf(headers, attempt, address), "")
 		}
 	}
 }

@@ -34,86 +34,104 @@ func TestKubernetesTakesTheManifests(t *testing.T) {
 	config := startAPIServer(t)
 
 	t.Run("a new installation leaves the user's Redis alone", func(t *testing.T) {
-		n := newNamespace(t, config)
-		n.must("create", "service", "clusterip", "redis", "--tcp=6379")
-		n.must("create", "poddisruptionbudget", "redis", "--selector=app=redis", "--min-available=1")
-		before := n.objects()
-		n.must("create", "configmap", "permitd-new-installation")
-		n.must("apply", "-k", newNames)
-		n.checkThatAllFitsTogether("permitd-redis")
-		if needed := n.get("deployment/permitd", "{..configMapRef.name}"); needed != "permitd-new-installation" {
-			t.Errorf("the pods need the ConfigMap %q", needed)
-		}
-		n.mustRefuse("apply", "-k", oldNames, "--dry-run=server")
-		n.must("delete", "-k", newNames)
-		if after := n.objects(); after != before {
-			t.Errorf("the user had %s, and now has %s", before, after)
-		}
+		testNewInstallation(t, config)
 	})
 
-	for redis, path := range map[string]string{"permitd-redis": "deploy/kubernetes", "redis": "deploy/kubernetes/old-names"} {
+	for redis, path := range map[string]string{
+		"permitd-redis": "deploy/kubernetes", "redis": "deploy/kubernetes/old-names",
+	} {
 		t.Run(path+" of the last release is upgraded in place", func(t *testing.T) {
-			source, err := released.Last.Source()
-			if err != nil {
-				t.Fatal(err)
-			}
-			n := newNamespace(t, config)
-			n.must("apply", "-k", filepath.Join(source, path))
-			before := n.objects()
-			n.must("apply", "-k", filepath.Join("../../..", path))
-			n.checkThatAllFitsTogether(redis)
-			n.checkThatNoneWasReplaced(before)
+			testUpgradeOfLastRelease(t, config, path, redis)
 		})
 	}
 
-	for _, release := range []released.Release{released.V02, released.V03, released.V04, released.V05} { // These have the old names.
-		install := func(t *testing.T) *namespace {
-			source, err := release.Source()
-			if err != nil {
-				t.Fatal(err)
-			}
-			n := newNamespace(t, config)
-			n.must("apply", "-f", filepath.Join(source, "deploy/kubernetes"))
-			return n
-		}
+	for _, release := range []released.Release{released.V02, released.V03, released.V04, released.V05} {
 		t.Run("the overlay upgrades "+release.String()+" in place", func(t *testing.T) {
-			n := install(t)
-			before := n.objects()
-			n.must("apply", "-k", oldNames)
-			n.checkThatAllFitsTogether("redis")
-			n.checkThatNoneWasReplaced(before)
-			if needed := n.get("deployment/permitd", "{..envFrom}"); needed != "" {
-				t.Errorf("the pods need %s, want no envFrom", needed)
-			}
+			testOverlay(t, installWithOldNames(t, config, release))
 		})
-		if release != released.V05 {
-			continue
-		}
-		t.Run("the new names start no server over an old installation", func(t *testing.T) {
-			n := install(t)
-			n.must("create", "configmap", "permitd-new-installation") // as somebody does who follows the wrong steps
-			n.mustRefuse("apply", "-k", newNames)
-			n.mustRefuse("apply", "-k", newNames, "--server-side", "--force-conflicts")
-			n.mustRefuse("apply", "-R", "-f", newNames)
-			n.mustRefuse("replace", "-k", newNames)
-			n.must("delete", "statefulset,service,pdb,networkpolicy,pvc", "-l", "app=permitd-redis") // the manual's way back
-			n.checkThatAllFitsTogether("redis")
-			n.must("apply", "-k", oldNames)
-			n.checkThatAllFitsTogether("redis")
-		})
-		t.Run("nor do they by force", func(t *testing.T) {
-			n := install(t)
-			n.must("apply", "-k", newNames, "--force")
-			needed := n.get("deployment/permitd", "{..configMapRef.name}{..configMapRef.optional}")
-			if there := n.must("get", "configmaps", "-o", "name"); needed != "permitd-new-installation" || there != "" {
-				t.Errorf("the pods need the ConfigMap %q, and there are %q", needed, there)
-			}
-			n.must("delete", "deployment", "permitd")
-			n.must("apply", "-k", oldNames)
-			if nodes := n.nodes(); nodes != oldNodes {
-				t.Errorf("the servers are back on %s", nodes)
-			}
-		})
+	}
+	t.Run("the new names start no server over an old installation", func(t *testing.T) {
+		testNewNamesAreRefused(installWithOldNames(t, config, released.V05))
+	})
+	t.Run("nor do they by force", func(t *testing.T) {
+		testForcedNewNames(t, installWithOldNames(t, config, released.V05))
+	})
+}
+
+func testNewInstallation(t *testing.T, config string) {
+	n := newNamespace(t, config)
+	n.must("create", "service", "clusterip", "redis", "--tcp=6379")
+	n.must("create", "poddisruptionbudget", "redis", "--selector=app=redis", "--min-available=1")
+	before := n.objects()
+	n.must("create", "configmap", "permitd-new-installation")
+	n.must("apply", "-k", newNames)
+	n.checkThatAllFitsTogether("permitd-redis")
+	if needed := n.get("deployment/permitd", "{..configMapRef.name}"); needed != "permitd-new-installation" {
+		t.Errorf("the pods need the ConfigMap %q", needed)
+	}
+	n.mustRefuse("apply", "-k", oldNames, "--dry-run=server")
+	n.must("delete", "-k", newNames)
+	if after := n.objects(); after != before {
+		t.Errorf("the user had %s, and now has %s", before, after)
+	}
+}
+
+func testUpgradeOfLastRelease(t *testing.T, config, path, redis string) {
+	source, err := released.Last.Source()
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := newNamespace(t, config)
+	n.must("apply", "-k", filepath.Join(source, path))
+	before := n.objects()
+	n.must("apply", "-k", filepath.Join("../../..", path))
+	n.checkThatAllFitsTogether(redis)
+	n.checkThatNoneWasReplaced(before)
+}
+
+// installWithOldNames applies the files of a release up to 0.5, whose Redis is named redis instead of permitd-redis.
+func installWithOldNames(t *testing.T, config string, release released.Release) *namespace {
+	source, err := release.Source()
+	testenv.NoError(t, err)
+	n := newNamespace(t, config)
+	n.must("apply", "-f", filepath.Join(source, "deploy/kubernetes"))
+	return n
+}
+
+func testOverlay(t *testing.T, n *namespace) {
+	before := n.objects()
+	n.must("apply", "-k", oldNames)
+	n.checkThatAllFitsTogether("redis")
+	n.checkThatNoneWasReplaced(before)
+	if needed := n.get("deployment/permitd", "{..envFrom}"); needed != "" {
+		t.Errorf("the pods need %s, want no envFrom", needed)
+	}
+}
+
+// With the new names, the servers would start on empty nodes, and grant the held permits again.
+func testNewNamesAreRefused(n *namespace) {
+	n.must("create", "configmap", "permitd-new-installation") // as somebody does who follows the wrong steps
+	n.mustRefuse("apply", "-k", newNames)
+	n.mustRefuse("apply", "-k", newNames, "--server-side", "--force-conflicts")
+	n.mustRefuse("apply", "-R", "-f", newNames)
+	n.mustRefuse("replace", "-k", newNames)
+	n.must("delete", "statefulset,service,pdb,networkpolicy,pvc", "-l", "app=permitd-redis") // the manual's way back
+	n.checkThatAllFitsTogether("redis")
+	n.must("apply", "-k", oldNames)
+	n.checkThatAllFitsTogether("redis")
+}
+
+// Force replaces the Deployment, but its pods cannot start without the ConfigMap of a new installation.
+func testForcedNewNames(t *testing.T, n *namespace) {
+	n.must("apply", "-k", newNames, "--force")
+	needed := n.get("deployment/permitd", "{..configMapRef.name}{..configMapRef.optional}")
+	if there := n.must("get", "configmaps", "-o", "name"); needed != "permitd-new-installation" || there != "" {
+		t.Errorf("the pods need the ConfigMap %q, and there are %q", needed, there)
+	}
+	n.must("delete", "deployment", "permitd")
+	n.must("apply", "-k", oldNames)
+	if nodes := n.nodes(); nodes != oldNodes {
+		t.Errorf("the servers are back on %s", nodes)
 	}
 }
 
@@ -128,11 +146,13 @@ func (n *namespace) checkThatNoneWasReplaced(before string) {
 	}
 }
 
-// checkThatAllFitsTogether checks that the servers use the pods of the StatefulSet, and that every selector finds its pods.
+// checkThatAllFitsTogether checks that the servers use the pods of the StatefulSet, and that every selector finds its
+// pods.
 func (n *namespace) checkThatAllFitsTogether(redis string) {
 	n.t.Helper()
 	service := n.get("statefulset/"+redis, "{.spec.serviceName}")
-	if got, want := n.nodes(), fmt.Sprintf("%[1]s-0.%[2]s:6379,%[1]s-1.%[2]s:6379,%[1]s-2.%[2]s:6379", redis, service); got != want {
+	got, want := n.nodes(), fmt.Sprintf("%[1]s-0.%[2]s:6379,%[1]s-1.%[2]s:6379,%[1]s-2.%[2]s:6379", redis, service)
+	if got != want {
 		n.t.Errorf("the servers use %s, want %s", got, want)
 	}
 	for _, c := range []struct{ object, selector, pods string }{
@@ -145,7 +165,8 @@ func (n *namespace) checkThatAllFitsTogether(redis string) {
 		{"pdb/permitd", "{.spec.selector.matchLabels}", "deployment/permitd"},
 	} {
 		pairs := func(object string) []string { return strings.Split(strings.Trim(object, "{}"), ",") }
-		selector, labels := pairs(n.get(c.object, c.selector)), pairs(n.get(c.pods, "{.spec.template.metadata.labels}"))
+		selector := pairs(n.get(c.object, c.selector))
+		labels := pairs(n.get(c.pods, "{.spec.template.metadata.labels}"))
 		if slices.ContainsFunc(selector, func(pair string) bool { return !slices.Contains(labels, pair) }) {
 			n.t.Errorf("%s selects %s, but the pods of %s have %s", c.object, selector, c.pods, labels)
 		}
@@ -154,7 +175,8 @@ func (n *namespace) checkThatAllFitsTogether(redis string) {
 
 // startAPIServer returns the path of a kubeconfig for it.
 func startAPIServer(t *testing.T) string {
-	dir, token := t.TempDir(), rand.Text()
+	dir := t.TempDir()
+	token := rand.Text()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -166,14 +188,21 @@ func startAPIServer(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	key := write("key.pem", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(private)})))
-	etcd, peer, address := "http://"+testenv.Address(t), "http://"+testenv.Address(t), testenv.Address(t)
-	launch.Start(t, exec.Command("etcd", "--data-dir", filepath.Join(dir, "etcd"), "--listen-client-urls", etcd, "--advertise-client-urls", etcd,
+	block := &pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(private)}
+	key := write("key.pem", string(pem.EncodeToMemory(block)))
+	etcd := "http://" + testenv.Address(t)
+	peer := "http://" + testenv.Address(t)
+	address := testenv.Address(t)
+	launch.Start(t, exec.Command("etcd", "--data-dir", filepath.Join(dir, "etcd"),
+		"--listen-client-urls", etcd, "--advertise-client-urls", etcd,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default="+peer))
 	host, port, _ := net.SplitHostPort(address)
-	launch.Start(t, exec.Command("kube-apiserver", "--etcd-servers", etcd, "--bind-address", host, "--advertise-address", host, "--secure-port", port,
-		"--cert-dir", dir, "--token-auth-file", write("tokens.csv", token+",admin,1,system:masters\n"), "--endpoint-reconciler-type", "none",
-		"--service-account-key-file", key, "--service-account-signing-key-file", key, "--service-account-issuer", "https://"+address,
+	launch.Start(t, exec.Command("kube-apiserver", "--etcd-servers", etcd, "--bind-address", host,
+		"--advertise-address", host, "--secure-port", port,
+		"--cert-dir", dir, "--token-auth-file", write("tokens.csv", token+",admin,1,system:masters\n"),
+		"--endpoint-reconciler-type", "none",
+		"--service-account-key-file", key, "--service-account-signing-key-file", key,
+		"--service-account-issuer", "https://"+address,
 		"--service-cluster-ip-range", "10.0.0.0/24"))
 	config := write("kubeconfig", fmt.Sprintf(`
 current-context: test
@@ -242,5 +271,6 @@ func (n *namespace) nodes() string {
 
 // objects lists what the manifests could touch, as KIND/NAME/UID.
 func (n *namespace) objects() string {
-	return n.get("deployments,statefulsets,services,pdb,networkpolicies", "{range .items[*]}{.kind}/{.metadata.name}/{.metadata.uid} {end}")
+	return n.get("deployments,statefulsets,services,pdb,networkpolicies",
+		"{range .items[*]}{.kind}/{.metadata.name}/{.metadata.uid} {end}")
 }

@@ -1,4 +1,5 @@
-// Package platforms tests the program as a user would, in a way that works on every system: no shell, no signals, no Unix paths.
+// Package platforms tests the program as a user would, in a way that works on every system: no shell, no signals, no
+// Unix paths.
 package platforms
 
 import (
@@ -26,7 +27,8 @@ import (
 
 var (
 	program = flag.String("program", "", "the absolute path of the permitd to test; by default it is built")
-	nodes   = flag.String("redis", "", "the addresses of three running Redis servers, with commas; by default redis-server is started")
+	nodes   = flag.String("redis", "",
+		"the addresses of three running Redis servers, with commas; by default redis-server is started")
 )
 
 func TestTheProgramWorksOnThisSystem(t *testing.T) {
@@ -48,13 +50,16 @@ func needProgram(t *testing.T) {
 	}
 }
 
-// build returns the path of the program. It lists the source first, because Go's test cache knows only what a test reads itself.
+// build returns the path of the program. It lists the source first, because Go's test cache knows only what a test
+// reads itself.
 func build(t *testing.T) string {
 	for _, source := range []string{"main.go", "go.sum", "engine", "openapi", "policies", "server", "web"} {
-		_ = filepath.WalkDir("../../../"+source, func(string, fs.DirEntry, error) error { return nil }) // the build reports what is missing
+		// The build reports what is missing.
+		_ = filepath.WalkDir("../../../"+source, func(string, fs.DirEntry, error) error { return nil })
 	}
 	path := filepath.Join(t.TempDir(), "permitd.exe") // Windows needs the suffix, and the others do not mind
-	if said, err := testenv.Command("go", "build", "-ldflags=-s -w", "-o", path, "../../..").CombinedOutput(); err != nil {
+	said, err := testenv.Command("go", "build", "-ldflags=-s -w", "-o", path, "../../..").CombinedOutput()
+	if err != nil {
 		t.Fatalf("building permitd: %v\n%s", err, said)
 	}
 	return path
@@ -63,7 +68,9 @@ func build(t *testing.T) string {
 func testServing(t *testing.T) {
 	s := serve(t, "--data", t.TempDir())
 	s.want(0, "^permitd ", "version")
-	for path, want := range map[string]string{"/": "text/html", "/vendor/preact.mjs": "text/javascript", "/docs/": "text/html"} {
+	for path, want := range map[string]string{
+		"/": "text/html", "/vendor/preact.mjs": "text/javascript", "/docs/": "text/html",
+	} {
 		if status, contentType := s.get(path); status != http.StatusOK || !strings.HasPrefix(contentType, want) {
 			t.Errorf("%s: %d %s, want %s", path, status, contentType, want)
 		}
@@ -90,8 +97,8 @@ func testPolicies(t *testing.T) {
 	}
 }
 
-// remainderPolicy weighs a request as limit % permits + 1. Meanwhile it keeps more values than a processor has registers, which
-// wazero 1.12.0 gets wrong on arm64.
+// remainderPolicy weighs a request as limit % permits + 1. Meanwhile it keeps more values than a processor has
+// registers, which wazero 1.12.0 gets wrong on arm64.
 func remainderPolicy() []byte {
 	const live = 24
 	var code []byte
@@ -107,7 +114,8 @@ func remainderPolicy() []byte {
 	weigh := m.Func(strings.Repeat(Int64, 4+live), Int64, code)
 	m.Export("memory", 2, 0)
 	m.Export("permitd_abi_v1", 0, m.Func("", ""))
-	m.Export("evaluate", 0, m.Func(strings.Repeat(Int64, 4), Int64, Local(0), Local(1), Local(2), Local(3), bytes.Repeat(Const64(0), live), Call(weigh)))
+	arguments := Cat(Local(0), Local(1), Local(2), Local(3), bytes.Repeat(Const64(0), live))
+	m.Export("evaluate", 0, m.Func(strings.Repeat(Int64, 4), Int64, arguments, Call(weigh)))
 	return m.Bytes()
 }
 
@@ -158,6 +166,7 @@ func testFailover(t *testing.T) {
 	if cluster.Leader != leader.URL {
 		t.Fatalf("the leader is %q, want %q", cluster.Leader, leader.URL)
 	}
+
 	leader.Kill()
 	killed := time.Now()
 	if _, err := c.Acquire(ctx, "other", client.Request{Limit: 1}); err != nil {
@@ -179,7 +188,8 @@ func redisNodes(t *testing.T) string {
 	for range 3 {
 		address := testenv.Address(t)
 		host, port, _ := net.SplitHostPort(address)
-		launch.Start(t, exec.Command("redis-server", "--bind", host, "--port", port, "--dir", t.TempDir(), "--appendonly", "yes", "--appendfsync", "always"))
+		launch.Start(t, exec.Command("redis-server", "--bind", host, "--port", port, "--dir", t.TempDir(),
+			"--appendonly", "yes", "--appendfsync", "always"))
 		addresses = append(addresses, address)
 	}
 	return strings.Join(addresses, ",")
@@ -220,10 +230,12 @@ func (s *server) want(exitCode int, pattern string, args ...string) string {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, *program, args...)
 	var stderr bytes.Buffer
-	cmd.Env, cmd.Stderr = append(os.Environ(), "PERMITD_URL="+s.URL), &stderr
+	cmd.Env = append(os.Environ(), "PERMITD_URL="+s.URL)
+	cmd.Stderr = &stderr
 	stdout, err := cmd.Output()
 	if cmd.ProcessState.ExitCode() != exitCode || !regexp.MustCompile(pattern).Match(stdout) {
-		s.t.Fatalf("permitd %s: %v, want the exit code %d and %q\n%s%s", strings.Join(args, " "), err, exitCode, pattern, stdout, &stderr)
+		s.t.Fatalf("permitd %s: %v, want the exit code %d and %q\n%s%s",
+			strings.Join(args, " "), err, exitCode, pattern, stdout, &stderr)
 	}
 	return strings.TrimSpace(string(stdout))
 }

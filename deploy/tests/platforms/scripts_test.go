@@ -46,17 +46,26 @@ func TestMissingToolsAreInstalledOrNamedAndTheTestsGoOn(t *testing.T) {
 	if _, err := os.Stat("/usr/sbin/redis-server"); err == nil {
 		testenv.Missing(t, "a /usr/sbin without redis-server")
 	}
-	for want, mocks := range map[string]map[string]string{
-		"--no-install-recommends redis-server": {"apt-get": "exit 1", "sudo": `echo "$@" >&2`},
-		"yours to install: redis-server":       {"apt-get": "exit 1", "sudo": "exit 1"},
-		"brew install redis\n":                 {"brew": "exit 1"},
+	for name, test := range map[string]struct {
+		mocks map[string]string
+		want  string
+	}{
+		"Debian with sudo": {
+			mocks: map[string]string{"apt-get": "exit 1", "sudo": `echo "$@" >&2`},
+			want:  "--no-install-recommends redis-server",
+		},
+		"Debian where sudo fails": {
+			mocks: map[string]string{"apt-get": "exit 1", "sudo": "exit 1"},
+			want:  "yours to install: redis-server",
+		},
+		"Homebrew": {mocks: map[string]string{"brew": "exit 1"}, want: "brew install redis\n"},
 	} {
-		t.Run(want, func(t *testing.T) {
-			mocks["id"] = "echo 501"
-			mocks["uname"] = "echo Darwin"
-			got := runWithMocks(t, mocks, "dirname cat cksum", "../../../.ci/tools.sh", "core")
-			if !strings.Contains(got, want) {
-				t.Errorf("got %q, want %q in it", got, want)
+		t.Run(name, func(t *testing.T) {
+			test.mocks["id"] = "echo 501"
+			test.mocks["uname"] = "echo Darwin"
+			got := runWithMocks(t, test.mocks, "dirname cat cksum", "../../../.ci/tools.sh", "core")
+			if !strings.Contains(got, test.want) {
+				t.Errorf("got %q, want %q in it", got, test.want)
 			}
 		})
 	}
