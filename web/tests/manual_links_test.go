@@ -20,7 +20,7 @@ type releasedHeading struct{ old, now string }
 func releasedHeadings(t *testing.T) (headings []releasedHeading) {
 	t.Helper()
 	var lists []byte
-	for _, release := range []string{"0.10", "0.11", "0.12"} {
+	for _, release := range []string{"0.10", "0.11", "0.12", "0.13"} {
 		lists = append(lists, readPage(t, "../testdata/headings-"+release+".txt")...)
 	}
 	for line := range strings.Lines(string(lists)) {
