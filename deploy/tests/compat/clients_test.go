@@ -59,8 +59,9 @@ func compileJava(t *testing.T, program, source string) string {
 	})) + "/*"
 	javac, client := must(filepath.EvalSymlinks(must(exec.LookPath("javac")))), source+"/deploy/clients/java/src/main/java"
 	classes := must(cache.Dir("java/compat-"+must(cache.Hash(javac, pom, client, program, waiter)), func(dir string) error {
+		// With the client on the source path, javac would take the programs for parts of the client's module.
 		compile(t, javac, "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-encoding", "UTF-8",
-			"-cp", libraries, "-d", dir, "-sourcepath", client, program+"/Program.java", waiter)
+			"-cp", libraries+":"+client, "-d", dir, program+"/Program.java", waiter)
 		return nil
 	}))
 	return classes + ":" + libraries

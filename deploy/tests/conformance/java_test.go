@@ -94,6 +94,23 @@ func inJava(t *testing.T, env ...string) *actor {
 	return process(t, env, "java", append([]string{"-XX:SharedArchiveFile=" + archive + "/actor.jsa"}, args...)...)
 }
 
+// The program names only the client's module, which must bring Gson and the JDK's HTTP client along.
+func TestTheJavaClientIsAModuleWithItsLicense(t *testing.T) {
+	t.Parallel()
+	built := needJava(t)
+	bin := filepath.Dir(must(filepath.EvalSymlinks(must(exec.LookPath("javac")))))
+	app := t.TempDir()
+	modules := app + ":" + built + "/classes:" + built + "/dependency/gson-" + oldGson + ".jar"
+	env := []string{"PERMITD_URL=" + start(t, "--data", ":memory:").url}
+
+	succeeds(t, "testdata/module", nil, bin+"/javac", "-p", modules, "-d", app, "module-info.java", "Main.java")
+	got := succeeds(t, "", env, bin+"/java", "-p", modules, "-m", "app/app.Main")
+
+	if want := "slots [0], Apache License"; !strings.Contains(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestTheJavaClientFitsItsRuntime(t *testing.T) {
 	t.Parallel()
 	options := jvmOptions(needJava(t), true)

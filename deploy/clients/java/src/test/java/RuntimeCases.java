@@ -18,8 +18,10 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
@@ -28,6 +30,7 @@ import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.logging.Logger;
+import java.util.stream.Stream;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManagerFactory;
 
@@ -59,11 +62,18 @@ final class RuntimeCases {
     aTimeoutOnADerivedStageEndsTheWait();
     callbacksMayBlockAndThrow();
     aLossIsSignalledAndThrown();
+    onLostIsDoneOnceTheLeaseIsLost();
+    manyCallbacksOnOneLeaseNeedFewThreads();
+    aCallerOfOnLostSilencesNoOther();
+    aCallbackCannotEndTheLeaseOfTheNextHolder();
+    aHugeResponseIsCutOff();
+    exceptionsCanBeMadeInTests();
     aLeaseTimeEndsAForgottenLease();
     badInputFailsItsOwnCallOnly();
     anOutageIsLoggedOnceAndIsNoEmptyResult();
     anEmptyTrustStoreFailsAtOnce();
     loopbackSkipsTheProxy();
+    aReleasePassesACrowdOfAcquires();
     renewalsThatWaitedForAPausedJvmCount();
     theJvmExitsWithALeaseAWaiterAndASilentServer();
   }
@@ -157,8 +167,10 @@ final class RuntimeCases {
     CompletableFuture<Lease> both = queued(s, Request.permits(2));
     assert s.tryAcquire().isEmpty() && s.tryAcquire(Duration.ofMillis(10)).isEmpty();
     assert !refused("no_permit", s::consume).retryAfter().isZero();
+    assert s.getQueueLength() == 1 : "got " + s.getQueueLength() + " waiters, want 1";
     first.close();
     both.get().close();
+    assert s.getQueueLength() == 0 : "got " + s.getQueueLength() + " waiters, want 0";
   }
 
   static void anyThreadReleasesAndOnlyOnce() throws Exception {
@@ -258,6 +270,91 @@ final class RuntimeCases {
     refused("closed", other.semaphore("losses")::availablePermits);
   }
 
+  static void onLostIsDoneOnceTheLeaseIsLost() throws Exception {
+    Permitd client = connect(URL);
+    Lease lease = client.semaphore("polls").acquire(ONE.limit(1));
+
+    client.close();
+
+    long pending = Stream.generate(lease::onLost).limit(1000).filter(future -> !future.isDone()).count();
+    assert pending == 0 : "got " + pending + " pending futures, want none";
+  }
+
+  static void manyCallbacksOnOneLeaseNeedFewThreads() throws Exception {
+    Permitd client = connect(URL);
+    Lease lease = client.semaphore("polls").acquire(ONE.limit(1));
+    Set<Thread> threads = ConcurrentHashMap.newKeySet();
+    List<CompletableFuture<LeaseLostException>> futures = Stream.generate(lease::onLost).limit(2000).toList();
+    List<CompletableFuture<Void>> callbacks =
+        futures.stream().map(future -> future.thenRun(() -> threads.add(Thread.currentThread()))).toList();
+
+    client.close();
+    callbacks.forEach(CompletableFuture::join);
+
+    int kept = Set.copyOf(futures).size();
+    assert kept <= 33 && threads.size() <= 33 : "got " + kept + " futures and " + threads.size() + " threads, want at most 33";
+  }
+
+  /** The first callers get futures of their own, and the later ones share one. */
+  static void aCallerOfOnLostSilencesNoOther() throws Exception {
+    Permitd client = connect(URL);
+    Lease lease = client.semaphore("polls").acquire(ONE.limit(1));
+    List<CompletableFuture<LeaseLostException>> listeners = new CopyOnWriteArrayList<>();
+    for (int i = 0; i < 50; i++) {
+      listeners.add(lease.onLost());
+      lease.onLost().cancel(true);
+      lease.onLost().complete(null);
+      thrown(ExecutionException.class, lease.onLost().orTimeout(1, TimeUnit.NANOSECONDS)::get);
+    }
+
+    client.close();
+
+    for (CompletableFuture<LeaseLostException> listener : listeners) {
+      assert listener.get().reason().equals("released") : "got " + listener.get() + ", want the loss released";
+    }
+  }
+
+  static void aCallbackCannotEndTheLeaseOfTheNextHolder() throws Exception {
+    RemoteSemaphore s = declare("takeover", 1);
+    Lease old = s.acquire(ONE.key("job"));
+    CompletableFuture<Void> callback = old.onLost().thenRun(old::close);
+
+    try (Lease next = connect(URL).semaphore("takeover").acquire(ONE.key("job"))) {
+      thrown(ExecutionException.class, callback::get);
+
+      assert s.tryAcquire().isEmpty() : "got a free permit, want it held by " + next;
+    }
+  }
+
+  /** The JDK would read the whole body, of a refused handshake and of a REST call. */
+  static void aHugeResponseIsCutOff() throws Exception {
+    HttpServer download = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
+    download.createContext("/", exchange -> {
+      exchange.sendResponseHeaders(200, 0);
+      for (int megabytes = 0; megabytes < 64; megabytes++) {
+        exchange.getResponseBody().write(new byte[1 << 20]);
+      }
+      exchange.close();
+    });
+    download.start();
+    try (Permitd client = Permitd.create("127.0.0.1:" + download.getAddress().getPort())) {
+      RemoteSemaphore s = client.semaphore("db");
+      for (Action call : List.<Action>of(s::acquire, s::availablePermits)) {
+        PermitdException error = refused("unreachable", call);
+        assert error.detail().contains("too large") && !error.isUnavailable() : "got " + error + ", want it rejected as too large";
+      }
+    } finally {
+      download.stop(0);
+    }
+  }
+
+  static void exceptionsCanBeMadeInTests() {
+    assert new PermitdException("unreachable", "a test").isUnavailable() : "got no outage, want one";
+    assert !new PermitdException("no_permit", "a test").isUnavailable() : "got an outage, want none";
+    String message = new LeaseLostException("expired", "a test").getMessage();
+    assert message.equals("the lease was lost (expired): a test") : "got " + message + ", want the reason and the detail";
+  }
+
   static void aLeaseTimeEndsAForgottenLease() throws Exception {
     RemoteSemaphore s = declare("lease-time", 1);
     Request brief = ONE.ttl(Duration.ofHours(1)).leaseTime(Duration.ofMillis(200));
@@ -323,6 +420,21 @@ final class RuntimeCases {
     ProxySelector.setDefault(ProxySelector.of(new InetSocketAddress(dead.getHost(), dead.getPort())));
     declare("proxy", 1);
     connect(URL).semaphore("proxy").tryAcquire().orElseThrow().close();
+  }
+
+  /** The frozen server stands for one that is busy. A try can get the permit only if the later release has passed it. */
+  static void aReleasePassesACrowdOfAcquires() throws Exception {
+    try (Permitd client = connect(URL)) {
+      RemoteSemaphore s = client.semaphore("crowd");
+      Lease lease = s.acquire(ONE.limit(1));
+
+      shell("kill -STOP $0", System.getenv("SERVER_PID"));
+      List<CompletableFuture<Optional<Lease>>> tries = Stream.generate(s::tryAcquireAsync).limit(10_000).toList();
+      lease.releaseAsync();
+      shell("kill -CONT $0", System.getenv("SERVER_PID"));
+
+      assert tries.stream().anyMatch(each -> each.join().isPresent()) : "no try got the permit, want one";
+    }
   }
 
   static void renewalsThatWaitedForAPausedJvmCount() throws Exception {

@@ -1,6 +1,7 @@
 package io.github.permitd;
 
 import com.google.gson.JsonElement;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -41,12 +42,14 @@ final class Channel {
   final Clock clock = new Clock();
   final Set<Waiter<?>> waiters = new LinkedHashSet<>();
   final Map<String, Grant> grants = new HashMap<>(); // by id
+  final SendWindow window = new SendWindow();
   final Connection connection;
   final int serverCount;
   List<String> features = List.of();
 
   private final ScheduledThreadPoolExecutor loop = new ScheduledThreadPoolExecutor(1, Futures::daemon);
   private final Map<String, Pending> pending = new HashMap<>(); // by ref
+  private final List<Runnable> awaitingPing = new ArrayList<>();
   private final CompletableFuture<Void> closed = new CompletableFuture<>();
   private final Set<String> warned = ConcurrentHashMap.newKeySet();
   private ScheduledFuture<?> ticker; // null while idle
@@ -132,7 +135,16 @@ final class Channel {
 
   /** For patience milliseconds, the lack of an answer is no reason to probe the server or to leave it. */
   String send(String type, Map<String, Object> fields, double patience, Consumer<Message> handler) {
-    String ref = Long.toString(++lastRef);
+    return sendAs(Long.toString(++lastRef), type, fields, patience, handler);
+  }
+
+  /** Releases a whole lease. The ref tells the server whose release it is, since two calls with one key share a lease. */
+  void release(String holderRef, Map<String, Object> fields, Consumer<Message> handler) {
+    String ref = "-" + holderRef;
+    sendAs(pending.containsKey(ref) ? Long.toString(++lastRef) : ref, "release", fields, 0, handler);
+  }
+
+  private String sendAs(String ref, String type, Map<String, Object> fields, double patience, Consumer<Message> handler) {
     Map<String, Object> message = new HashMap<>(fields);
     message.put("type", type);
     message.put("ref", ref);
@@ -147,10 +159,12 @@ final class Channel {
     Map<String, Object> fields = new HashMap<>(call.cancelFields(features));
     fields.put("of", ref);
     send("cancel", fields, handler);
+    window.settled(ref);
   }
 
   void opened(Message welcome) {
     features = welcome.list("features", JsonElement::getAsString);
+    awaitingPing.clear();
     ping();
     grants.values().forEach(Grant::reconnected);
     List.copyOf(waiters).forEach(Waiter::send);
@@ -158,6 +172,7 @@ final class Channel {
 
   void failed(PermitdException error, boolean wasOpen, boolean permanent) {
     pending.clear();
+    window.clear();
     for (Waiter<?> waiter : List.copyOf(waiters)) {
       waiter.connectionFailed(error, wasOpen);
       if (permanent) {
@@ -179,6 +194,10 @@ final class Channel {
   void receive(Message message) {
     silence = 0;
     message.list("warnings", JsonElement::getAsString).forEach(this::warnOnce);
+    if (message.has("clock_ms") && clock.isInFuture(message.number("clock_ms"))) {
+      clock.jumped = true;
+      pingOnce();
+    }
     Pending request = pending.get(message.text("ref"));
     if (request != null && ANSWERS.contains(message.type())) {
       answer(request, message);
@@ -203,14 +222,15 @@ final class Channel {
       if (clock.jumped && message.is("pong")) {
         clock.jumped = false;
         grants.values().forEach(Grant::clockJumped);
-      } else if (clock.jumped && !pinging) {
-        ping(); // The request may have waited for minutes, so only a ping can measure the jump.
+      } else if (clock.jumped) {
+        pingOnce(); // The request may have waited for minutes, so only a ping can measure the jump.
       }
     }
     if (message.is("pong")) {
       grants.values().forEach(grant -> grant.connectedAt(request.sent()));
     }
     request.handler().accept(message);
+    window.settled(message.text("ref"));
   }
 
   /** Returns whether no call or release waits for a server. */
@@ -228,13 +248,31 @@ final class Channel {
     return grants.values().stream().mapToDouble(grant -> grant.until).min().orElse(Clock.NEVER) - Clock.now();
   }
 
+  /** Runs an action when a ping that is sent after this moment is answered, unless the connection fails first. */
+  void afterFreshPong(Runnable action) {
+    awaitingPing.add(action);
+    pingOnce();
+  }
+
+  private void pingOnce() {
+    if (!pinging) {
+      ping();
+    }
+  }
+
   private void ping() {
+    List<Runnable> actions = List.copyOf(awaitingPing);
+    awaitingPing.clear();
     pinging = true;
     pingedAt = Clock.now();
     silence = 0;
     send("ping", Map.of(), pong -> {
       pinging = false;
       roundTrip = Clock.now() - pingedAt;
+      actions.forEach(Runnable::run);
+      if (!awaitingPing.isEmpty()) {
+        ping();
+      }
     });
   }
 
@@ -273,6 +311,7 @@ final class Channel {
       roundTrip = allowedSilence(); // if all servers are slow, moving on and on would make it worse
       connection.fail(new TimeoutException("the server stopped answering"));
     }
+    window.tick();
     connection.closeParked();
     connection.probe(now);
     boolean busy = !waiters.isEmpty() || !grants.isEmpty();
@@ -284,7 +323,7 @@ final class Channel {
       List.copyOf(grants.values()).forEach(grant -> grant.finish(false));
       stop();
       closed.complete(null);
-    } else if (busy) {
+    } else if (busy || connection.isDialing()) { // A dial that outlasts its call serves the next call.
       connection.tick(now);
     } else if (!connection.isOpen() || now - busyAt > IDLE_MS) {
       stop();
@@ -318,6 +357,7 @@ final class Channel {
   private void stop() {
     connection.drop();
     pending.clear();
+    window.clear();
     ticker.cancel(false);
     ticker = null;
   }

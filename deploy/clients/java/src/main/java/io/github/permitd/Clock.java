@@ -32,9 +32,14 @@ final class Clock {
     return after + suspended;
   }
 
+  /** Returns whether the leader's clock cannot show this time yet, unless it has jumped ahead. */
+  boolean isInFuture(long leaderTime) {
+    return leaderTime + 1.0 - now() > bound() + JITTER;
+  }
+
   void learn(long leaderTime, double sent) {
     double shown = leaderTime + 1.0;
-    if (shown - now() > bound() + JITTER) {
+    if (isInFuture(leaderTime)) {
       jumped = true;
     }
     if (shown - sent <= bound() || shown - now() > bound()) {

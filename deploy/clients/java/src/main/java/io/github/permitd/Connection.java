@@ -1,7 +1,6 @@
 package io.github.permitd;
 
 import java.io.IOException;
-import java.net.URI;
 import java.net.http.WebSocket;
 import java.nio.ByteBuffer;
 import java.security.InvalidAlgorithmParameterException;
@@ -77,6 +76,10 @@ final class Connection {
     return socket != null && socket.openedAt != Clock.NEVER;
   }
 
+  boolean isDialing() {
+    return socket != null && !isOpen();
+  }
+
   String describeFailure() {
     return isOpen() || lastError == null ? "" : "; " + lastError.getMessage();
   }
@@ -113,7 +116,7 @@ final class Connection {
     boolean othersGoFirst = now < holdersDialAt && channel.onlyHolds();
     if (socket == null && now >= retryAt && !othersGoFirst) {
       connect();
-    } else if (socket != null && !isOpen() && now >= dialedAt + dialTimeout) {
+    } else if (isDialing() && now >= dialedAt + dialTimeout) {
       fail(new TimeoutException("no answer while connecting"));
     } else if (now >= hedgeAt) {
       hedge();
@@ -157,8 +160,7 @@ final class Connection {
     WebSocket.Builder builder = servers.http().newWebSocketBuilder()
         .subprotocols(LINES, Servers.subprotocols(token)).connectTimeout(Duration.ofMillis((long) dialTimeout));
     servers.headers(server, token).forEach(builder::header);
-    CompletableFuture.completedFuture(URI.create(server.url().replaceFirst("^http", "ws") + "/v1/ws"))
-        .thenComposeAsync(uri -> builder.buildAsync(uri, attempt), Futures.POOL)
+    servers.guard.open(builder, server.url() + "/v1/ws", attempt)
         .exceptionally(error -> {
           attempt.onError(null, error);
           return null;
@@ -326,6 +328,7 @@ final class Connection {
     public CompletionStage<?> onText(WebSocket webSocket, CharSequence part, boolean last) {
       if (partial.append(part).length() > MAX_MESSAGE_CHARS) {
         onError(webSocket, new IOException("a message from the server is too large"));
+        webSocket.abort();
       } else if (last) {
         // Parsed on this thread, since all callers wait for the loop. The future takes an error there.
         var parsed = CompletableFuture.completedFuture(partial.toString()).thenApply(text -> text.lines().map(Message::parse).toList());

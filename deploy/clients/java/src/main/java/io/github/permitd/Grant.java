@@ -57,6 +57,7 @@ final class Grant {
   private double releasedAt = Clock.NEVER;
   private double retryAt = Clock.NEVER;
   private double end; // on the leader's clock
+  private String ref; // of the latest acquire or attach
   private double heardAt;
   private double sentAt;
   private State state = State.VERIFYING;
@@ -73,9 +74,10 @@ final class Grant {
     this.channel = channel;
     this.grace = grace;
     this.call = call;
-    id = granted.text("id");
+    id = granted.requiredText("id");
+    ref = granted.text("ref");
     leaseTimeEnd = Clock.now() + leaseTime;
-    secret = granted.text("lease");
+    secret = granted.requiredText("lease");
     ttl = granted.number("ttl_ms") > 0 ? granted.number("ttl_ms") : Clock.NEVER;
     receive(granted);
   }
@@ -308,7 +310,7 @@ final class Grant {
       noteSocket();
       Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "grace", grace));
       fields.putAll(call.nextAttempt(channel.features));
-      channel.send("attach", fields, patience(sentAt), answer -> {
+      ref = channel.send("attach", fields, patience(sentAt), answer -> {
         if (!isReleasing()) { // otherwise the answer to the release decides
           answered(answer);
         }
@@ -349,7 +351,7 @@ final class Grant {
       fields.put("used", used.isEmpty() ? null : used); // nulls are left out
       fields.put("backoff", backoff);
     }
-    channel.send("release", fields, answer -> {
+    channel.release(ref, fields, answer -> {
       if (settles && Set.of("bad_request", "upgrade_required").contains(answer.text("kind"))) {
         Futures.warn("releasing lease " + id + " without settle and backoff: " + answer.text("detail"));
         used = Map.of();

@@ -18,6 +18,7 @@ public final class Lease implements AutoCloseable {
   public record Permits(String semaphore, int requested, int weight, List<Integer> slots, List<String> slotNames, Map<String, Long> cost) {}
 
   private final Grant grant;
+  private final LossSignal lossSignal;
   private final Message granted;
   private final List<Permits> permits;
   /** What the lease still has of the semaphore that acquire was called on. */
@@ -26,6 +27,7 @@ public final class Lease implements AutoCloseable {
   Lease(Grant grant, Message granted, String semaphore) {
     this.grant = grant;
     this.granted = granted;
+    lossSignal = new LossSignal(grant.lost);
     permits = granted.list("permits", json -> {
       Message item = new Message(json.getAsJsonObject());
       return new Permits(item.text("semaphore"), (int) item.number("requested"), (int) item.number("weight"),
@@ -85,9 +87,14 @@ public final class Lease implements AutoCloseable {
     return grant.isOver() ? Duration.ZERO : Duration.ofMillis((long) Math.max(0, end - Clock.now()));
   }
 
-  /** Returns a future that completes when the lease is lost, and never after a clean release. Stop the work, then close the lease. */
+  /**
+   * Returns a future that completes when the lease is lost, and never after a clean release. Stop the work, then close the lease.
+   *
+   * <p>Cancelling the future affects no other caller. While 32 such futures are pending, further calls share one future, which cannot be
+   * cancelled and runs its callbacks one after another.
+   */
   public CompletableFuture<LeaseLostException> onLost() {
-    return grant.lost.thenApplyAsync(LeaseLostException::copy, Futures.POOL);
+    return lossSignal.subscribe();
   }
 
   /** Throws {@link LeaseLostException} unless the lease is held. After a long pause of the JVM it waits up to 1 s for unread renewals. */

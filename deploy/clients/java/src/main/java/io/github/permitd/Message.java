@@ -4,6 +4,7 @@ import com.google.gson.Gson;
 import com.google.gson.GsonBuilder;
 import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
+import com.google.gson.JsonParseException;
 import com.google.gson.JsonParser;
 import com.google.gson.JsonPrimitive;
 import java.nio.charset.StandardCharsets;
@@ -17,6 +18,7 @@ import java.util.stream.StreamSupport;
 /** A JSON object from the server, which leaves out fields that are zero or empty. It uses only what Gson 2.9 has. */
 record Message(JsonObject json, String type) {
   private static final int MAX_BYTES = 63 * 1024; // the server's limit, less room for ref and place
+  private static final int MAX_DEPTH = 64;
   private static final Gson GSON = new GsonBuilder().disableHtmlEscaping().create();
 
   Message(JsonObject json) {
@@ -24,7 +26,26 @@ record Message(JsonObject json, String type) {
   }
 
   static Message parse(String text) {
+    checkDepth(text);
     return new Message(JsonParser.parseString(text).getAsJsonObject());
+  }
+
+  /** Before Gson 2.12, the parser has no limit of its own, and a few megabytes of "[" would fill the heap. */
+  private static void checkDepth(String text) {
+    int depth = 0;
+    boolean inString = false;
+    for (int i = 0; i < text.length() && depth <= MAX_DEPTH; i++) {
+      switch (text.charAt(i)) {
+        case '\\' -> i++;
+        case '"' -> inString = !inString;
+        case '[', '{' -> depth += inString ? 0 : 1;
+        case ']', '}' -> depth -= inString ? 0 : 1;
+        default -> { }
+      }
+    }
+    if (depth > MAX_DEPTH) {
+      throw new JsonParseException("invalid response from the server: it is nested too deeply");
+    }
   }
 
   static String encode(Map<String, ?> fields) {
@@ -64,6 +85,14 @@ record Message(JsonObject json, String type) {
   String text(String field) {
     JsonElement value = json.get(field);
     return value == null || value.isJsonNull() ? "" : value.getAsString();
+  }
+
+  String requiredText(String field) {
+    String value = text(field);
+    if (value.isEmpty()) {
+      throw new JsonParseException("invalid response from the server: " + type + " lacks the field " + field);
+    }
+    return value;
   }
 
   long number(String field) {

@@ -1,9 +1,11 @@
 package io.github.permitd;
 
+import java.net.HttpURLConnection;
 import java.net.http.HttpResponse;
 import java.net.http.WebSocketHandshakeException;
 import java.time.Duration;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 
 /** The server refused a request, or could not be reached. */
@@ -15,8 +17,9 @@ public class PermitdException extends RuntimeException {
   private final String problem; // JSON
   private int unexpectedStatus; // It is the HTTP status of a failed handshake or of an answer that is not permitd's, or else 0.
 
-  PermitdException(String kind, String detail) {
-    this(kind, detail, "{}", null);
+  /** Creates an exception for a test of your own code. With the {@link #kind} "unreachable", it stands for an outage. */
+  public PermitdException(String kind, String detail) {
+    this(Objects.requireNonNull(kind, "kind"), Objects.requireNonNull(detail, "detail"), "{}", null);
   }
 
   PermitdException(Message refusal) {
@@ -64,6 +67,13 @@ public class PermitdException extends RuntimeException {
     }
     PermitdException error = new PermitdException("unreachable", detail, "{}", cause);
     error.unexpectedStatus = status;
+    return error;
+  }
+
+  /** Describes a response that was cut off for its size. Whatever its status was, it counts as a rejection. */
+  static PermitdException hugeResponse(String url) {
+    PermitdException error = new PermitdException("unreachable", url + ": the response is too large; check that the URL leads to permitd");
+    error.unexpectedStatus = HttpURLConnection.HTTP_ENTITY_TOO_LARGE;
     return error;
   }
 

@@ -116,6 +116,11 @@ public final class RemoteSemaphore {
     return Futures.join(availablePermitsAsync());
   }
 
+  /** Returns the number of requests that wait, from all clients. It needs what {@link #availablePermits} needs. */
+  public int getQueueLength() {
+    return Futures.join(getQueueLengthAsync());
+  }
+
   /**
    * Declares the semaphore with a limit of 1 to 1,000,000. If it exists, also through a template, this returns false and changes
    * nothing. It logs one warning if a template has another limit. Needs the scope operate.
@@ -189,6 +194,11 @@ public final class RemoteSemaphore {
   /** {@link #availablePermits()} without blocking. */
   public CompletableFuture<Integer> availablePermitsAsync() {
     return rest.get(name).thenApply(semaphore -> (int) semaphore.object("status").number("available"));
+  }
+
+  /** {@link #getQueueLength()} without blocking. */
+  public CompletableFuture<Integer> getQueueLengthAsync() {
+    return rest.get(name).thenApply(semaphore -> (int) semaphore.object("status").number("waiting"));
   }
 
   /** {@link #trySetPermits(int)} without blocking. */

@@ -54,7 +54,7 @@ final class Rest {
     if (method.equals("PUT")) {
       request.header("If-None-Match", "*");
     }
-    return servers.http().sendAsync(request.build(), HttpResponse.BodyHandlers.ofString())
+    return servers.http().sendAsync(request.build(), info -> new LimitedBody(server.url()))
         .orTimeout(TIMEOUT.toMillis(), TimeUnit.MILLISECONDS) // the request's timeout does not cover the body
         .thenApplyAsync(response -> read(response, index), Futures.POOL)
         .exceptionallyComposeAsync(thrown -> {

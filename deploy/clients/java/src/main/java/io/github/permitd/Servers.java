@@ -45,6 +45,7 @@ final class Servers {
 
   final List<Server> list;
   final Token token;
+  final HandshakeGuard guard = new HandshakeGuard();
   volatile boolean routed; // A URL has led to permitd, so a proxy's 404 is no sign of a wrong URL.
   private final Map<String, String> extraHeaders;
   private final Path caFile;
@@ -89,8 +90,9 @@ final class Servers {
     }
   }
 
-  private static HttpClient newHttpClient(SSLContext tls) {
-    HttpClient.Builder builder = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).executor(Futures.POOL).proxy(new Proxies());
+  private HttpClient newHttpClient(SSLContext tls) {
+    HttpClient.Builder builder = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1)
+        .executor(guard).cookieHandler(guard).proxy(new Proxies());
     return (tls == null ? builder : builder.sslContext(tls)).build();
   }
 

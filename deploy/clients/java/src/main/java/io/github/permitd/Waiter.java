@@ -74,8 +74,9 @@ final class Waiter<R> {
     }
     if (isWithdrawn()) {
       channel.cancel(ref, call, this::cancelAnswered);
-    } else if (!result.isDone()) {
-      ask();
+    } else {
+      sent = true;
+      channel.window.whenRoom(this::ask);
     }
   }
 
@@ -88,6 +89,9 @@ final class Waiter<R> {
   }
 
   private void ask() {
+    if (result.isDone()) {
+      return;
+    }
     if (consumes && !channel.features.contains("consume")) {
       fail(new PermitdException("upgrade_required", "consume needs permitd 0.4 or newer: upgrade the server"));
       return;
@@ -99,8 +103,8 @@ final class Waiter<R> {
       message.remove("cost");
     }
     message.putAll(call.nextAttempt(channel.features));
-    sent = true;
     ref = channel.send(consumes ? "consume" : "acquire", message, patience(), this::answered);
+    channel.window.sent(ref);
   }
 
   private void answered(Message answer) {
@@ -154,7 +158,7 @@ final class Waiter<R> {
     if (grant.until - Clock.now() > Math.min(answer.number("validity_ms"), Grant.GRACE_MS) / 2.0) {
       deliver(lease);
     } else {
-      channel.send("ping", Map.of(), pong -> deliver(lease)); // the grant was read late, or the clocks need comparing
+      channel.afterFreshPong(() -> deliver(lease)); // the grant was read late, or the clocks need comparing
     }
   }
 
