@@ -34,6 +34,7 @@ func TestHostsAreServedAsAllowed(t *testing.T) {
 	}
 	s := serve(t)
 	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example")
+	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: a.localhost.other.example")
 	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": ")
 	s.expectStatus(401, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": permitd1.e30.e30")
 	for _, path := range []string{"/healthz", "/readyz", "/leader"} { // of a health check: a pod's address, or none
