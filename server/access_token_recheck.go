@@ -15,7 +15,7 @@ import (
 func (c *channel) reauthenticate() {
 	who, err := c.server.auth.CheckRevocation(c.who.Load())
 	if err != nil {
-		c.close(closeUnauthenticated)
+		c.close(closeUnauthenticated(err))
 		return
 	}
 	previous := c.who.Swap(who)

@@ -87,7 +87,8 @@ func (q *acquireRequest) buildAcquire(
 	case q.Priority < -auth.PriorityMax || q.Priority > auth.PriorityMax:
 		return a, badRequest("priority", "priority must be from %d to %d", -auth.PriorityMax, auth.PriorityMax)
 	case name != "" && q.Permits.bySemaphore != nil:
-		return a, badRequest("permits", "permits of several semaphores are for /v1/acquire, without a name")
+		return a, badRequest("permits", "permits of several semaphores are for /v1/acquire, without a name, "+
+			"or on the lease channel for a message without the field semaphore")
 	case name != "":
 		a.Wants = []engine.Want{{Semaphore: name, Permits: max(q.Permits.count, 1)}}
 		if a.AllFree {
@@ -95,7 +96,9 @@ func (q *acquireRequest) buildAcquire(
 			a.Wait = 0
 		}
 	case q.Permits.bySemaphore == nil:
-		return a, badRequest("permits", `permits must name the semaphores: {"gpu":2,"licence":1}`)
+		return a, badRequest("permits", "no semaphore is named: put it in the path, as in "+
+			"POST /v1/semaphores/{name}/acquire, or on the lease channel in the field semaphore; "+
+			`for several, permits must name the semaphores: {"gpu":2,"licence":1}`)
 	default:
 		for _, semaphore := range slices.Sorted(maps.Keys(q.Permits.bySemaphore)) {
 			a.Wants = append(a.Wants, engine.Want{Semaphore: semaphore, Permits: q.Permits.bySemaphore[semaphore]})

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"errors"
 
 	"github.com/go-json-experiment/json"
 
@@ -13,6 +14,13 @@ import (
 // Which fields a message may have depends on its type. So {"type":"renew","ref":"7","lease":"…"} is decoded twice:
 // first its head, which is the type and the ref, and then all of it as a renewMessage. The three most frequent types
 // skip the first step where they can.
+
+// These texts lead from a guessed message to a valid one.
+const (
+	clientTypes = "acquire, release, renew, cancel, consume, attach, watch, unwatch, ping"
+	howToSend   = `a message looks like {"type":"acquire","ref":"1","semaphore":"db"}, ` +
+		"and /channel.schema.json lists all fields"
+)
 
 // handle serves a message. An invalid one is answered by an error and changes nothing else.
 func (c *channel) handle(text []byte) {
@@ -58,7 +66,8 @@ func (c *channel) dispatch(h *head, text []byte) error {
 			return nil
 		})
 	}
-	return badRequest("type", "unknown type %q; /channel.schema.json lists the messages", h.Type)
+	return badRequest("type", "unknown type %.64q (known: %s); %s; everything else is done over REST, where %s",
+		h.Type, clientTypes, howToSend, howToCreate)
 }
 
 // tryDispatchAs serves a valid message of a frequent type without decoding its head first. It returns false and does
@@ -95,11 +104,12 @@ func decodeAndHandle[M any](text []byte, handle func(*M) error) error {
 
 // unmarshalHead reads only the fields that all messages of the lease channel have.
 func unmarshalHead(text []byte, h *head) error {
-	if err := params.Explain(json.Unmarshal(text, h)); err != nil {
-		return err
+	const advice = howToSend + "; the types are " + clientTypes
+	if e, ok := errors.AsType[*params.Error](params.Explain(json.Unmarshal(text, h))); ok {
+		return badRequest(e.Field, "%s; %s", e.Detail, advice)
 	}
 	if h.Ref == "" || len(h.Ref) > refMax {
-		return badRequest("ref", "ref must be a string of 1 to %d bytes", refMax)
+		return badRequest("ref", "ref must be a string of 1 to %d bytes, which the response repeats; %s", refMax, advice)
 	}
 	return nil
 }

@@ -56,10 +56,10 @@ type (
 		head
 		// The semaphore's name. Leave it out if `permits` names several semaphores.
 		Semaphore string `json:"semaphore,omitempty"`
+		holdRequest
 		// The ids of the leases that you keep while you wait, separated by commas, or `none`. They are used only to
 		// find deadlocks.
 		NestedIn string `json:"nested_in,omitempty" maxLength:"512"`
-		holdRequest
 		attempt
 		// If true, other calls with this key and `exclusive_key` get `key_in_use` while this call is connected. It
 		// needs `key` and `call`.
@@ -176,6 +176,8 @@ type (
 		// The leader's clock when this was sent, in milliseconds. Client libraries compare it with the clock in a
 		// `pong`.
 		ClockMS int64 `json:"clock_ms"`
+		// Why your `renew` has not extended the lease, or has not set the TTL that you asked for.
+		Warnings []string `json:"warnings,omitempty"`
 		deprecatedRenewed
 	}
 	lostMessage struct {
@@ -193,6 +195,8 @@ type (
 		Type string `json:"type"` // The type of the message.
 		Ref  string `json:"ref"`  // The `ref` of the message that this one answers.
 		Of   string `json:"of"`   // The `ref` of the request that was withdrawn.
+		// Why nothing was withdrawn, if your message named no request.
+		Warnings []string `json:"warnings,omitempty"`
 		deprecatedCancelled
 	}
 	pongMessage struct {

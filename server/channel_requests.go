@@ -255,7 +255,9 @@ func (c *channel) renew(m *renewMessage) error {
 	}
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
 		c.server.engine.RenewThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
-			answer(renewedOf(typeRenewed, m.Ref, l.ID, &l), err)
+			renewed := renewedOf(typeRenewed, m.Ref, l.ID, &l)
+			renewed.Warnings = renewalWarnings(&l, ttl)
+			answer(renewed, err)
 		})
 	})
 }
@@ -314,6 +316,9 @@ func (c *channel) cancel(m *cancelMessage) error {
 		deprecatedCancelled: deprecatedCancelledOf(r),
 	}
 	c.mu.Unlock()
+	if m.Of == "" && m.Call == "" {
+		cancelled.Warnings = []string{`nothing was cancelled: put the ref of your acquire into the field "of"`}
+	}
 	if m.Call == "" {
 		c.send(cancelled)
 		return nil

@@ -130,15 +130,18 @@ func answerErrors(next echo.HandlerFunc) echo.HandlerFunc {
 // outside /v1/.
 func (s *Server) handleError(err error, c echo.Context) {
 	w, r := responseWriterOf(c), c.Request()
-	if errors.Is(err, echo.ErrNotFound) && s.cfg.Web != nil && !strings.HasPrefix(r.URL.Path, "/v1/") {
-		s.cfg.Web.ServeHTTP(w, r)
-		return
-	}
-	if errors.Is(err, echo.ErrMethodNotAllowed) {
+	switch {
+	case errors.Is(err, echo.ErrNotFound) && s.cfg.Web != nil && !strings.HasPrefix(r.URL.Path, "/v1/"):
+		s.serveWeb(w, r)
+	case errors.Is(err, echo.ErrNotFound):
+		s.fail(w, r, pathNotFound(r))
+	case errors.Is(err, echo.ErrMethodNotAllowed):
 		allowed := strings.TrimPrefix(w.Header().Get("Allow"), "OPTIONS, ")
-		err = newProblem(kindMethodNotAllowed, "method %s is not allowed here; use %s", r.Method, allowed)
+		s.fail(w, r, newProblem(kindMethodNotAllowed,
+			"method %s is not allowed here, only %s; %s", r.Method, allowed, routeAdvice(r)))
+	default:
+		s.fail(w, r, withBodyAdvice(r, err))
 	}
-	s.fail(w, r, err)
 }
 
 // decodePath copies the route and its parameters into the request, where handlers, metrics and traces read them.

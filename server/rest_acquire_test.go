@@ -198,7 +198,7 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 		{400, "POST", db + "/release", "keep=-1&lease=" + held, "bad_request", "keep"},
 		{404, "DELETE", db + "/leases/nobody", "", "unknown_lease", ""},
 		{404, "GET", "/v1/nothing", "", "not_found", ""},
-		{405, "GET", acquire, "", "method_not_allowed", "use POST"},
+		{405, "GET", acquire, "", "method_not_allowed", "only POST"},
 		{413, "POST", acquire, strings.Repeat("x", bodyMax+1), "too_large", "65536"},
 	} {
 		request := fmt.Sprintf("%s %s %.80s", test.method, test.path, test.body)

@@ -8,7 +8,7 @@ import (
 
 // showAPI answers with the OpenAPI document.
 //
-//	@Summary		Get this document
+//	@Summary		Get the OpenAPI document
 //	@Description	Returns the description of the API in OpenAPI 3.0, from which you can generate a client.
 //	@ID				openapi
 //	@Tags			about

@@ -52,3 +52,19 @@ func TestARenewalWarnsThatItCannotShortenALeaseThatAConnectionKeeps(t *testing.T
 	assertContains(t, longer, `"ttl_ms":3600000`)
 	assertLacks(t, longer, "warnings")
 }
+
+func TestARenewalOverTheChannelWarnsAsOneOverRESTDoes(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveOnVirtualTime(t)
+		s.expectStatus(201, "PUT", db, "limit=1&hold_max=2s")
+		lease := s.mustAcquire("db", "ttl=30s")
+		time.Sleep(5 * time.Second)
+		w := s.open()
+
+		w.send(`{"type":"renew","ref":"1","lease":%q}`, lease)
+
+		want := []any{"the lease was not extended, because it has reached hold_max; it ends in 25s"}
+		hasFields(t, w.expect("renewed"), message{"warnings": want})
+	})
+}

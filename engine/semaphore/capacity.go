@@ -116,14 +116,20 @@ func (sem *semaphore) checkAllFree(a *Acquire) *Error {
 // the request also names other semaphores.
 func (sem *semaphore) checkServable(p *Permits, wantsSeveral bool) *Error {
 	d := &sem.def
-	tooHeavy := func(limit int, why string) *Error {
+	tooHeavy := func(limit int, why, howToRaise string) *Error {
+		howToLower := "ask for fewer"
+		if d.Policy.Name != "" && p.Weight > p.Requested {
+			// This stays in the last clause, which the middleware hides from the callers of a protected service.
+			howToLower = fmt.Sprintf("the policy %s made %d of the %d that you asked for, so send a request that "+
+				"weighs less", d.Policy.Name, p.Weight, p.Requested)
+		}
 		return &Error{
 			Kind:      ErrWeight.Kind,
 			Semaphore: sem.name,
 			Limit:     limit,
 			Requested: p.Requested,
 			Weight:    p.Weight,
-			Detail:    sem.name + " " + why,
+			Detail:    fmt.Sprintf("%s %s; %s, or %s", sem.name, why, howToLower, howToRaise),
 		}
 	}
 	switch shareCap := d.CapOf(p.Share); {
@@ -133,21 +139,17 @@ func (sem *semaphore) checkServable(p *Permits, wantsSeveral bool) *Error {
 		return invalid("permits", "%s has share_by: ask for it in a request of its own", sem.name)
 	case d.ObserveOnly: // The limits below are not enforced.
 	case p.Weight > d.Limit:
-		return tooHeavy(d.Limit, fmt.Sprintf(
-			"has the limit %d, and the request takes %d permits; ask for fewer, or raise the limit with `permitd resize`",
-			d.Limit, p.Weight))
+		return tooHeavy(d.Limit, fmt.Sprintf("has the limit %d, and the request takes %d permits",
+			d.Limit, p.Weight), "raise the limit with `permitd resize`")
 	case p.Weight > d.EnabledSlots() && d.EnabledSlots() > 0:
-		return tooHeavy(d.EnabledSlots(), fmt.Sprintf(
-			"has %d of its %d slots enabled, and the request takes %d; ask for fewer, or enable more with `permitd edit --disabled-slots`",
-			d.EnabledSlots(), d.Limit, p.Weight))
+		return tooHeavy(d.EnabledSlots(), fmt.Sprintf("has %d of its %d slots enabled, and the request takes %d",
+			d.EnabledSlots(), d.Limit, p.Weight), "enable more with `permitd edit --disabled-slots`")
 	case shareCap > 0 && p.Weight > shareCap && shareCap == d.ShareMax:
-		return tooHeavy(shareCap, fmt.Sprintf(
-			"gives at most %d permits to each %s, and the request takes %d; ask for fewer, or raise the cap with `permitd edit --share-max`",
-			shareCap, d.ShareBy, p.Weight))
+		return tooHeavy(shareCap, fmt.Sprintf("gives at most %d permits to each %s, and the request takes %d",
+			shareCap, d.ShareBy, p.Weight), "raise the cap with `permitd edit --share-max`")
 	case shareCap > 0 && p.Weight > shareCap:
-		return tooHeavy(shareCap, fmt.Sprintf(
-			"gives at most %d permits to the %s %q, and the request takes %d; ask for fewer, or raise the cap with `permitd edit --share-override`",
-			shareCap, d.ShareBy, p.Share, p.Weight))
+		return tooHeavy(shareCap, fmt.Sprintf("gives at most %d permits to the %s %q, and the request takes %d",
+			shareCap, d.ShareBy, p.Share, p.Weight), "raise the cap with `permitd edit --share-override`")
 	}
 	return nil
 }

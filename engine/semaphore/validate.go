@@ -55,8 +55,10 @@ func (a *Acquire) Validate() error {
 		return invalid("all_free", "is for one semaphore, without permits and wait")
 	case a.Wait < 0 || a.Wait > WaitMax:
 		return invalid("wait", "must be 0 to %v", WaitMax)
-	case a.TTL != 0 && a.TTL != Never && (a.TTL < TTLMin || a.TTL > TTLMaxMax):
-		return invalid("ttl", "must be %v to %v", TTLMin, TTLMaxMax)
+	case a.TTL != 0 && a.TTL != Never && a.TTL < TTLMin:
+		return invalid("ttl", "must be at least %v, not %v", TTLMin, a.TTL)
+	case a.TTL != Never && a.TTL > TTLMaxMax:
+		return invalid("ttl", "must be %v to %v, not %v", TTLMin, TTLMaxMax, a.TTL)
 	case a.Priority < -PriorityMax || a.Priority > PriorityMax:
 		return invalid("priority", "must be %d to %d", -PriorityMax, PriorityMax)
 	case a.Limit < 0 || a.Limit > LimitMax:

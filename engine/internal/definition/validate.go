@@ -25,7 +25,9 @@ func (d Definition) Validate() error {
 		return apierror.Invalid("limit", "must be 1 to %d", LimitMax)
 	case full.TTLMax < TTLMin || full.TTLMax > TTLMaxMax:
 		return apierror.Invalid("ttl_max", "must be %v to %v", TTLMin, TTLMaxMax)
-	case full.TTL < TTLMin || full.TTL > full.TTLMax:
+	case full.TTL < TTLMin:
+		return apierror.Invalid("ttl", "must be at least %v, not %v", TTLMin, full.TTL)
+	case full.TTL > full.TTLMax:
 		return apierror.Invalid("ttl", "must be %v to ttl_max, which is %v", TTLMin, full.TTLMax)
 	case d.MaxWaiters < 0 || d.MaxWaiters > MaxWaitersMax:
 		return apierror.Invalid("max_waiters", "must be 1 to %d", MaxWaitersMax)

@@ -121,7 +121,9 @@ func Ignored(r *http.Request, into any) (warnings []string) {
 	for _, name := range slices.Sorted(maps.Keys(r.URL.Query())) {
 		namesResource := name == "name" && r.PathValue("name") == "-"
 		if fields[name] == noField && !namesResource && len(warnings) < ignoredMax {
-			known := strings.Join(slices.Sorted(maps.Keys(fields)), ", ")
+			names := appendFields(nil, reflect.TypeOf(into).Elem())
+			slices.Sort(names)
+			known := strings.Join(names, ", ")
 			warnings = append(warnings, fmt.Sprintf("the parameter %.64q is ignored (known: %s)", name, known))
 		}
 	}
@@ -307,13 +309,13 @@ func Explain(err error) error {
 		expected, isValueError := errors.AsType[ValueError](e.Err)
 		switch {
 		case errors.Is(e.Err, json.ErrUnknownName):
-			return badRequest(field, "unknown field %.500q", field)
+			return unknownField(field, e.GoType)
 		case isValueError:
 			return badRequest(field, "%s must be %s", field, string(expected))
 		case e.GoType != nil && field != "" && len(e.JSONValue) > 0:
-			return badRequest(field, "%s must be %s, not %.64s", field, kindWords[e.GoType.Kind()], e.JSONValue)
+			return badRequest(field, "%s must be %s, not %.64s", field, describeValue(e.GoType), e.JSONValue)
 		case e.GoType != nil && field != "":
-			return badRequest(field, "%s must be %s", field, kindWords[e.GoType.Kind()])
+			return badRequest(field, "%s must be %s", field, describeValue(e.GoType))
 		}
 		return badRequest(field, "the parameters must be a JSON object")
 	}
@@ -321,13 +323,8 @@ func Explain(err error) error {
 		field := e.JSONPointer.LastToken()
 		return badRequest(field, "%s is given twice", field)
 	}
-	return badRequest("", "invalid JSON: %s", strings.TrimPrefix(err.Error(), "jsontext: "))
-}
-
-// kindWords describe the values of a field.
-var kindWords = map[reflect.Kind]string{
-	reflect.String: "a string", reflect.Bool: "true or false", reflect.Int: "an integer", reflect.Int64: "an integer",
-	reflect.Map: "an object", reflect.Struct: "an object", reflect.Slice: "a list",
+	return badRequest("", `invalid JSON: %s; write one object with double quotes, as in {"a":"text","b":3}`,
+		strings.TrimPrefix(err.Error(), "jsontext: "))
 }
 
 // ValueError says what a value must be. Types that have their own UnmarshalJSON return it.

@@ -49,6 +49,8 @@ type runOptions struct {
 	outer []outerRun
 	// nestingNotice warns that an outer run holds some of the wanted permits. It is cleared once it was printed.
 	nestingNotice string
+	// timeoutNotice explains --timeout 0, which flock takes as "do not wait". It is cleared once it was printed.
+	timeoutNotice string
 	// messages queues run's own output, so that a stalled stderr holds up no renewal and no release.
 	messages *cli.LogQueue
 }
@@ -98,6 +100,9 @@ The exit code is that of the command, or
 			}
 			if cmd.Flags().Changed("wait") && r.request.Wait == 0 {
 				r.request.Wait = client.NoWait
+			}
+			if cmd.Flags().Changed("timeout") && r.request.Timeout == 0 && r.request.Wait != client.NoWait {
+				r.timeoutNotice = "--timeout 0 means no timeout; to give up immediately, pass --wait 0"
 			}
 			if cmd.Flags().Changed("stop-grace") {
 				r.leftoverGrace = r.stopGrace
@@ -405,9 +410,11 @@ func (r *runOptions) waitForPermits(
 			if r.quiet {
 				continue
 			}
-			if r.nestingNotice != "" {
-				cli.PrintNotice(stderr, "%s", r.nestingNotice)
-				r.nestingNotice = ""
+			for _, notice := range []*string{&r.nestingNotice, &r.timeoutNotice} {
+				if *notice != "" {
+					cli.PrintNotice(stderr, "%s", *notice)
+					*notice = ""
+				}
 			}
 			p.Show()
 		}

@@ -1,0 +1,136 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/policies/wasm"
+	"github.com/permitd/permitd/server/internal/params"
+)
+
+// This file leads from a guessed request to the right one. POST /v1/semaphores/db/unlock stays an error, but the word
+// "unlock" shows what the caller wants, so the error names POST /v1/release.
+
+const (
+	howToAcquire = "POST /v1/semaphores/{name}/acquire takes a permit"
+	howToRelease = `POST /v1/release with {"lease":LEASE} gives the permits of a lease back`
+	howToRenew   = `POST /v1/renew with {"lease":LEASE} extends a lease`
+	howToCreate  = `PUT /v1/semaphores/{name} with {"limit":3} creates a semaphore`
+	howToUpload  = "PUT /v1/policies/{name} uploads a policy, with the .wasm file as the body (curl -T FILE)"
+	howToConnect = "GET /v1/ws opens the WebSocket, whose messages name the semaphore"
+	howToSetRate = `PUT /v1/semaphores/{name} with {"budgets":{"requests":{"rate":"10/s"}}} defines a rate`
+	whereRoutes  = "the API is under /v1/, and /openapi.json and /docs/api#endpoints list its routes"
+)
+
+// routeHints has the calls for each topic, and the words by which a guessed path may name that topic.
+var routeHints = []struct{ words, hint string }{
+	{"acquire try-acquire lock take reserve wait", howToAcquire + "; " + howToRelease},
+	{"release unlock free return", howToRelease},
+	{"renew extend refresh heartbeat keepalive", howToRenew},
+	{"lease permit holder", howToAcquire + "; " + howToRelease + "; " + howToRenew +
+		"; GET /v1/semaphores/{name}/leases lists the holders"},
+	{"waiter queue", "GET /v1/semaphores/{name}/waiters lists the queue"},
+	{"revoke break cancel", "POST /v1/semaphores/{name}/leases/{id}/revoke ends a lease or a waiting request"},
+	{"semaphore sem locks create", howToCreate + ", which GET reads, PATCH changes and DELETE removes; " +
+		howToAcquire + "; GET /v1/semaphores lists all"},
+	{"limit resize capacity", `PATCH /v1/semaphores/{name} with {"limit":5} changes the limit`},
+	{"pause resume drain", `PATCH /v1/semaphores/{name} with {"paused":true} or false pauses or resumes grants`},
+	{
+		"consume rate ratelimit rate-limit quota budget",
+		howToSetRate + "; POST /v1/semaphores/{name}/consume counts a call",
+	},
+	{
+		"policy policies plugin wasm bind",
+		howToUpload + `; PATCH /v1/semaphores/{name} with {"policy":{"name":NAME}} binds it, and null unbinds it` +
+			"; POST /v1/policies/{name}/evaluate tries it",
+	},
+	{"template", `PUT /v1/templates/{pattern} with {"limit":3} creates a template`},
+	{"ws websocket socket channel connect", howToConnect},
+	{"event watch stream subscribe", `GET /v1/ws opens a WebSocket, on which the message "watch" follows changes; ` +
+		"GET /v1/events has the audit log"},
+	{"health healthz ready readyz livez ping version", "GET /healthz and GET /readyz check this server"},
+	{"status stat info metric", "GET /v1/semaphores/{name} shows a semaphore's use, GET /v1/nodes the cluster, " +
+		"and GET /metrics the metrics"},
+	{"node cluster quorum leader", "GET /v1/nodes shows the leader and the nodes"},
+	{"token auth login", "POST /v1/tokens makes a token, which callers send as Authorization: Bearer TOKEN"},
+}
+
+// routeAdvice says which calls a request without a route may have meant, and where all routes are listed. The last
+// segment of the path that names a topic decides, in the singular or the plural.
+func routeAdvice(r *http.Request) string {
+	if strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
+		return howToConnect + "; " + whereRoutes
+	}
+	const segmentsMax = 8
+	for _, segment := range slices.Backward(strings.SplitN(strings.ToLower(r.URL.EscapedPath()), "/", segmentsMax)) {
+		for _, word := range []string{segment, strings.TrimSuffix(segment, "s")} {
+			for _, topic := range routeHints {
+				if slices.Contains(strings.Fields(topic.words), word) {
+					return topic.hint + "; " + whereRoutes
+				}
+			}
+		}
+	}
+	return whereRoutes
+}
+
+// pathNotFound returns the problem of an unknown path. Other servers match the first three words of its detail.
+func pathNotFound(r *http.Request) *problem {
+	slashes := "a / within a name is written %2F"
+	if strings.HasSuffix(r.URL.Path, "/") {
+		slashes = "no route ends with a /"
+	}
+	return newProblem(kindNotFound, "path not found; %s; %s", routeAdvice(r), slashes)
+}
+
+// serveWeb passes a request to Config.Web, and adds routeAdvice to a refusal in plain text. That refusal must not
+// become a problem, because clients take the kind not_found for a server of an older release.
+func (s *Server) serveWeb(w *responseWriter, r *http.Request) {
+	s.cfg.Web.ServeHTTP(w, r)
+	h := w.Header()
+	refused := w.status == http.StatusNotFound || w.status == http.StatusMethodNotAllowed
+	isText := slices.Equal(h["Content-Type"], textType)
+	canAppend := isText && h.Get("Content-Length") == "" && h.Get("Content-Encoding") == ""
+	if refused && canAppend {
+		_, _ = fmt.Fprintln(w, routeAdvice(r)) // A client that has left needs no advice.
+	}
+}
+
+// withBodyAdvice adds the right call to an error about the body of r, where the error alone would not lead to it.
+func withBodyAdvice(r *http.Request, err error) error {
+	if e, ok := errors.AsType[*policies.Refusal](err); ok && e.Stage == wasm.StageHeader {
+		sentAsForm := r.Header.Get("Content-Type") == "application/x-www-form-urlencoded"
+		if sentAsForm {
+			advised := *e
+			advised.Hint += "; with curl, use -T FILE, because -d drops bytes of a binary file"
+			return &advised
+		}
+	}
+	e, ok := errors.AsType[*params.Error](err)
+	if !ok || !strings.HasPrefix(e.Detail, params.UnknownField) {
+		return err
+	}
+	var advice string
+	switch r.Pattern {
+	case "/v1/acquire", "/v1/consume", "/v1/hold":
+		advice = "for one semaphore, use POST /v1/semaphores/{name}/" + path.Base(r.Pattern) +
+			`, and for several send {"permits":{"gpu":2,"licence":1}}`
+	case "/v1/policies/:name":
+		if r.Method == http.MethodPut {
+			advice = howToUpload
+		}
+	case "/v1/semaphores/:name":
+		if slices.Contains([]string{"rate", "rate_limit", "burst", "quota", "per", "window"}, e.Field) {
+			advice = howToSetRate
+		}
+	}
+	if advice == "" {
+		return err
+	}
+	return badRequest(e.Field, "%s; %s", e.Detail, advice)
+}

@@ -1,0 +1,67 @@
+package params
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// This file describes for an error message what a Go type accepts.
+
+// UnknownField begins the detail of the error for an unknown field. Released clients match these words.
+const UnknownField = "unknown field"
+
+// fieldLike matches what somebody may have meant as the name of a field.
+var fieldLike = regexp.MustCompile(`^[A-Za-z_][\w.*-]*$`)
+
+// unknownField returns the error for a field that the struct type t lacks.
+func unknownField(field string, t reflect.Type) error {
+	detail := fmt.Sprintf("%s %.500q (known: %s)", UnknownField, field, listFields(t))
+	if !fieldLike.MatchString(field) { // A body in YAML or XML, say, is read as a form with one odd name.
+		detail += `; send a JSON object, {"FIELD":VALUE}, or a form, FIELD=VALUE`
+	}
+	return &Error{Field: field, Detail: detail}
+}
+
+// listFields lists the JSON names of the struct type t in the order of their declaration, so declare the usual fields
+// first. It leaves out the embedded structs whose names begin with "deprecated".
+func listFields(t reflect.Type) string {
+	return cmp.Or(strings.Join(appendFields(nil, t), ", "), "none")
+}
+
+func appendFields(names []string, t reflect.Type) []string {
+	for f := range t.Fields() {
+		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		switch {
+		case strings.HasPrefix(f.Name, "deprecated"):
+		case f.Anonymous && f.Type.Kind() == reflect.Struct:
+			names = appendFields(names, f.Type)
+		case name != "" && name != "-" && !slices.Contains(names, name):
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// describeValue says which JSON values the type t takes, such as "an integer".
+func describeValue(t reflect.Type) string {
+	switch t.Kind() {
+	case reflect.Pointer:
+		return describeValue(t.Elem())
+	case reflect.Struct:
+		return "an object with the fields " + listFields(t)
+	case reflect.Map:
+		return "an object that maps each name to " + describeValue(t.Elem())
+	case reflect.Slice:
+		return "a list in which each item is " + describeValue(t.Elem())
+	case reflect.String:
+		return "a string"
+	case reflect.Bool:
+		return "true or false"
+	default:
+		return "an integer"
+	}
+}
