@@ -3,6 +3,7 @@
 package tests
 
 import (
+	"encoding/json"
 	"flag"
 	"fmt"
 	"io"
@@ -18,6 +19,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/openapi"
 	"github.com/permitd/permitd/server/command"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/command/internal/proxycmd"
@@ -25,7 +27,7 @@ import (
 	"github.com/permitd/permitd/server/command/internal/servecmd"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the manual's tables of commands, flags and metrics anew")
+var rewrite = flag.Bool("rewrite", false, "write the manual's tables of commands, flags, metrics and endpoints anew")
 
 const manualDir = "../../../web/docs/"
 
@@ -37,7 +39,8 @@ func TestTheTablesOfTheManualAreThoseOfTheProgram(t *testing.T) {
 	tables := commandTables()
 	maps.Copy(tables, flagTables())
 	maps.Copy(tables, metricTables(t))
-	for _, page := range []string{"commands.md", "metrics.md"} {
+	tables["endpoints"] = endpointTable(t)
+	for _, page := range []string{"api.md", "commands.md", "metrics.md"} {
 		old := readFile(t, manualDir+page)
 		fresh := markedTable.ReplaceAllStringFunc(old, func(found string) string {
 			name := markedTable.FindStringSubmatch(found)[1]
@@ -230,6 +233,44 @@ func metricTables(t *testing.T) map[string]string {
 		tables[table] = tableHeader("metric", "meaning") + strings.Join(list, "")
 	}
 	return tables
+}
+
+// endpointTable lists the calls of the OpenAPI document, grouped by tag and without the deprecated ones. Calls
+// with the same summary share a row.
+func endpointTable(t *testing.T) string {
+	var document struct {
+		Paths map[string]map[string]struct {
+			Summary    string
+			Tags       []string
+			Deprecated bool
+		}
+	}
+	testenv.NoError(t, json.Unmarshal(openapi.Document, &document))
+	summariesByTag := map[string][]string{}
+	callsBySummary := map[string][]string{}
+	for _, path := range slices.Sorted(maps.Keys(document.Paths)) {
+		for _, method := range []string{"GET", "POST", "PUT", "PATCH", "DELETE"} {
+			call, found := document.Paths[path][strings.ToLower(method)]
+			if !found || call.Deprecated {
+				continue
+			}
+			if callsBySummary[call.Summary] == nil {
+				summariesByTag[call.Tags[0]] = append(summariesByTag[call.Tags[0]], call.Summary)
+			}
+			callsBySummary[call.Summary] = append(callsBySummary[call.Summary], "`"+method+" "+path+"`")
+		}
+	}
+	table := tableHeader("call", "meaning")
+	for _, tag := range strings.Fields("leases semaphores policies tokens cluster fleetlock health about") {
+		for _, summary := range summariesByTag[tag] {
+			table += tableRow(strings.Join(callsBySummary[summary], ", "), summary)
+		}
+		delete(summariesByTag, tag)
+	}
+	if len(summariesByTag) > 0 {
+		t.Errorf("the order of the endpoints lacks the tags of %v", summariesByTag)
+	}
+	return table
 }
 
 func tableHeader(left, right string) string { return tableRow(left, right) + "|---|---|\n" }
