@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test test-short test-all compat cold-test cold-test-all race ci deploy-check redis-matrix platforms release tools sim model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
+.PHONY: help run quorum .run/permitd cluster build test test-short test-all compat cold-test cold-test-all race ci deploy-check redis-matrix platforms release tools sim model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -18,10 +18,16 @@ help: ## this list
 
 # `go run` would leave the server running when make is terminated. -buildvcs=false is for a checkout that another user
 # owns, which git refuses to read.
-run: ## serve on 127.0.0.1:7707 from ./permitd-data
+.run/permitd:
 	@[ "$$($(GO) list -f '{{.Stale}}' ./server/command)" = false ] || echo "Compiling permitd. The first time, that takes a few minutes."
 	$(GO) build -buildvcs=false -o .run/permitd .
+
+run: .run/permitd ## serve on 127.0.0.1:7707 from ./permitd-data
 	.run/permitd
+
+quorum: .run/permitd ## serve on SERVER_PORTS="7707 7708" from Redis nodes on NODE_PORTS="6381 6382 6383"; installs Redis
+	@.ci/tools.sh core
+	@exec deploy/quorum.sh .run/permitd
 
 cluster: tools ## run what deploy/compose.yaml describes without Docker; PROFILE=observe adds Prometheus
 	cd deploy/tests/check && $(GO) run . $(PROFILE)
@@ -101,7 +107,7 @@ guests: ## rebuild the compiled example policies (clang, lld, rustc with wasm32,
 lint: ## install and run the linters and type checkers; LANGUAGES="go python" for some
 	@.ci/lint.sh $(LANGUAGES)
 
-docs: ## write the manual's tables of commands, flags and metrics anew, from their help texts
+docs: ## write the manual's tables of commands, flags, metrics and endpoints anew
 	$(GO) test -count=1 ./server/command/tests -run TablesOfTheManual -rewrite
 
 screenshots: ## take the manual's screenshots of the console anew, after a seeded scene of SCENETIME=2m (needs Chromium)

@@ -328,7 +328,7 @@ func (r *manualRunner) follow(b block) {
 	}
 }
 
-var serves = regexp.MustCompile(`^permitd( serve| --|$)`)
+var serves = regexp.MustCompile(`^permitd( serve| --|$)|^make quorum`)
 
 var toolCall = regexp.MustCompile(`\b(curl|make|start_nodes|redis-server|redis-cli|java|javac|mvn|python|pytest|pip|node|npm)3?(?: |$)`)
 
@@ -504,9 +504,21 @@ func (r *manualRunner) stopServer() {
 	r.server = nil
 }
 
+// quorumCommand returns what make quorum runs once it has built the binary, with free ports.
+func (r *manualRunner) quorumCommand() string {
+	r.needToolsOf("redis-server")
+	script, err := filepath.Abs("../../deploy/quorum.sh")
+	testenv.NoError(r.t, err)
+	ports := r.ports.Replace("SERVER_PORTS='7707 7708' NODE_PORTS='6381 6382 6383'")
+	return fmt.Sprintf("env %s %q permitd", ports, script)
+}
+
 // serve starts a server instead of the one before, and waits until it grants permits.
 func (r *manualRunner) serve(command string) (said string) {
 	r.stopServer()
+	if strings.HasPrefix(command, "make quorum") {
+		command = r.quorumCommand()
+	}
 	var out <-chan string
 	r.server, _, out = r.start(command + " 2>>log")
 	said = r.readUntil("Try it", command, out)

@@ -29,6 +29,7 @@ func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
 		if t.Failed() {
 			t.Fatalf("%s does not work after the pages before it", file)
 		}
+		r.stopServer() // A page may end on make quorum. The next command starts the single server with its data again.
 	}
 }
 

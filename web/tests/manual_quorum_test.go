@@ -1,0 +1,91 @@
+package tests
+
+import (
+	"net"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// These tests run the script of make quorum. The tutorial's transcript shows that a job survives its failover.
+
+// expectNoListeners fails if a port of the quorum still accepts connections.
+func (r *manualRunner) expectNoListeners() {
+	r.t.Helper()
+	for _, port := range []string{"7707", "7708", "6381", "6382", "6383"} {
+		if conn, err := net.Dial("tcp", "127.0.0.1:"+r.ports[port]); err == nil {
+			_ = conn.Close()
+			r.t.Errorf("got a listener on the port for %s, want none", port)
+		}
+	}
+}
+
+func TestTheQuorumStopsWholeAndStartsAgainWithItsData(t *testing.T) {
+	t.Parallel()
+	testenv.Extended(t)
+	for name, stop := range map[string]func(pid int) error{
+		"SIGTERM": func(pid int) error { return syscall.Kill(pid, syscall.SIGTERM) },
+		"Ctrl-C":  func(pid int) error { return syscall.Kill(-pid, syscall.SIGINT) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newReader(t, build(t))
+			r.mustRun(0, "make quorum")
+			r.mustRun(0, "permitd acquire db --limit 1 --ttl 1h --holder nightly")
+
+			testenv.NoError(t, stop(r.server.Process.Pid))
+			ended := make(chan error, 1)
+			go func() { ended <- r.server.Wait() }()
+			testenv.NoError(t, testenv.Receive(t, "the script ends", ended))
+			r.server = nil
+
+			r.expectNoListeners()
+			r.mustRun(0, "make quorum")
+			if got := r.mustRun(0, "permitd ps"); !strings.Contains(got, "nightly") {
+				t.Errorf("after a second start, got the leases %q, want that of nightly", got)
+			}
+		})
+	}
+}
+
+func TestTheCommandsThatTheQuorumPrintsWork(t *testing.T) {
+	t.Parallel()
+	testenv.Extended(t)
+	r := newReader(t, build(t))
+	printed := r.mustRun(0, "make quorum")
+	r.mustRun(0, "await_nodes 3 && curl -fsS http://127.0.0.1:7707/leader")
+
+	for _, label := range []string{"Use both servers", "Kill a node", "Kill the leader"} {
+		_, rest, found := strings.Cut(printed, label)
+		if !found {
+			t.Fatalf("got\n%s\nwant %q in it", printed, label)
+		}
+		command, _, _ := strings.Cut(rest, "\n")
+		r.mustRun(0, command)
+	}
+
+	r.mustRun(0, "permitd run db --limit 1 -- true && await_nodes 2 && curl -fsS http://127.0.0.1:7708/leader")
+	r.stopServer()
+	r.expectNoListeners()
+}
+
+func TestTheQuorumLeavesAnotherRedisAlone(t *testing.T) {
+	t.Parallel()
+	testenv.Extended(t)
+	testenv.Need(t, "redis-server", "redis-cli")
+	for _, port := range []string{"6382", "7708"} {
+		r := newReader(t, build(t))
+		r.run("start_nodes " + r.ports[port])
+
+		said, code := r.run(r.quorumCommand())
+
+		if want := "port " + r.ports[port] + " is taken"; code != "1" || !strings.Contains(said, want) {
+			t.Errorf("got %q and the exit code %s, want %q and 1", said, code, want)
+		}
+		if keys, _ := r.run("redis-cli --raw -p " + r.ports[port] + " dbsize"); keys != "0\n" {
+			t.Errorf("the other Redis answers DBSIZE with %q, want 0", keys)
+		}
+	}
+}
