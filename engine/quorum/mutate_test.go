@@ -62,6 +62,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"a slow node is asked for its vote at once", "election.go", "r.reign == nil && l.isSlow()", "false"},
 	{"reads that time out are no reason to sit out", "slow.go", "r.setbacks.needsSlowNode = true", ""},
 	{"sitting out ends with the first news of a leader", "slow.go", "> answerTimeout+pollEvery", ">= 0"},
+	{"a healthy node waits for a reload", "internal/election/campaign.go", "intact < s.quorum()", "intact >= 0"},
 	{"a first batch may time out for ever", "reign.go", "r.setbacks.wastedTime += commitTimeout", ""},
 	{"only a new server's batch is kept in mind", "../redisnode/moved.go", "\t}\n\tt.last = record.Last", "t.last = record.Last\n}"},
 	{"only a new server can be outdated", "../redisnode/moved.go", "|| record.Last.Compare", "|| changed && record.Last.Compare"},

@@ -333,7 +333,7 @@ func TestSlowNodesCostASmallMultipleOfTheTimeThatTheBytesNeed(t *testing.T) {
 	}
 }
 
-// TestSimulationOfSlowLinks checks that somebody leads within a bound if one server and a quorum of the nodes are
+// TestSimulationOfSlowLinks checks that writes commit within a bound if one server and a quorum of the nodes are
 // healthy, however slow the others are.
 func TestSimulationOfSlowLinks(t *testing.T) {
 	testenv.Long(t)
@@ -346,12 +346,11 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 	policyEntries := random.IntN(2) * random.IntN(9) // About half of the runs have none.
 	state := slices.Concat(leases, goPolicy()[:policyEntries])
 	c := newSlowCluster(t, []int{1, 3, 3, 5}[random.IntN(4)], state)
-	servers := []*slowServer{c.first}
-	for i := range 1 + random.IntN(2) {
+	slowServers := 1 + random.IntN(2)
+	for i := range slowServers {
 		s := c.startServer(fmt.Sprint("slow", i), unlimited)
 		time.Sleep(time.Second)
 		s.slowDown(t, random)
-		servers = append(servers, s)
 	}
 	for _, n := range random.Perm(c.size)[:random.IntN(c.size/2+1)] { // A minority of the nodes gets slow.
 		c.nodeUplinks[n].kbits.Store(randomKbits(random))
@@ -360,7 +359,7 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 	time.Sleep(3 * time.Second)
 
 	// Each slow server may take a minute for one read. The rest is for the elections that fail before and after.
-	within := 40*time.Second + time.Duration(len(servers)-1)*time.Minute
+	within := 40*time.Second + time.Duration(slowServers)*time.Minute
 	switch random.IntN(3) {
 	case 0:
 		c.first.Close()
@@ -374,12 +373,9 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 		}
 	}
 	time.Sleep(time.Duration(random.IntN(4)) * time.Second) // The slow servers get a head start.
-	servers = append(servers, c.startServer("healthy", unlimited))
+	c.startServer("healthy", unlimited)
 
-	c.awaitSteadyLeader(servers, within)
-	for len(c.reigns) > 0 { // Each reign that began meanwhile must have had the whole state.
-		c.awaitLeader(time.Second)
-	}
+	c.awaitSteadyCommits(within)
 }
 
 // randomKbits returns a speed from one at which no poll arrives, 16 kbit/s, to one at which everything does.
@@ -398,19 +394,23 @@ func (s *slowServer) slowDown(t *testing.T, random *rand.Rand) {
 	}
 }
 
-// awaitSteadyLeader ends the test unless somebody leads in time, and for ten seconds from then on. A
-// leader that commits nothing steps down long before that.
-func (c *slowCluster) awaitSteadyLeader(servers []*slowServer, within time.Duration) {
+// awaitSteadyCommits ends the test unless writes begin to commit in time, and go on doing so for ten seconds. Each
+// reign that begins meanwhile must have the whole state.
+func (c *slowCluster) awaitSteadyCommits(within time.Duration) {
 	began := time.Now()
-	var leaderless time.Duration // leaderless is the last time, since began, at which nobody led.
-	for time.Since(began) < leaderless+10*time.Second {
-		if !slices.ContainsFunc(servers, (*slowServer).isLeader) {
-			leaderless = time.Since(began)
+	var failedAt time.Duration // failedAt is the last time, since began, at which a write failed.
+	for time.Since(began) < failedAt+10*time.Second {
+		for len(c.reigns) > 0 {
+			c.awaitLeader(time.Second)
 		}
-		if leaderless > within {
-			c.t.Fatalf("got no steady leader, want one within %v: %+v", within, record(c.t, c.nodes[0]))
+		err := commit(c.reign, 5*time.Second)
+		if err != nil {
+			failedAt = time.Since(began)
 		}
-		time.Sleep(100 * time.Millisecond)
+		if failedAt > within {
+			c.t.Fatalf("writes still fail after %v: %v: %+v", within, err, record(c.t, c.nodes[0]))
+		}
+		time.Sleep(500 * time.Millisecond)
 	}
-	c.t.Logf("a steady leader after %.1f s", leaderless.Seconds())
+	c.t.Logf("steady commits after %.1f s", failedAt.Seconds())
 }

@@ -170,18 +170,26 @@ func (s Snapshot) namesCurrentLeader(n Node) bool {
 
 // shouldReadmit decides whether the leader takes a new term, because a node that dropped out of the present term
 // answers again.
+//
+// A node that is being reloaded can neither vote nor commit, and on a slow link that lasts for minutes. The leader
+// waits for the reload only if the other nodes cannot elect it. Otherwise the reload goes on beside the new term, and
+// its node joins that term afterwards.
 func (s Snapshot) shouldReadmit() bool {
-	inTerm := func(n Node) bool { return n.Ballot.Term == s.ReignTerm }
+	loading := s.count(func(n Node) bool { return n.Loading })
+	intact := s.countUp(func(n Node) bool { return n.KeptData && !n.Loading })
+	if loading > 0 && intact < s.quorum() {
+		return false
+	}
+	inTerm := func(n Node) bool { return n.Ballot.Term == s.ReignTerm && !n.Loading }
 	returned := s.countUp(func(n Node) bool {
 		electing := s.votedForSuccessor(n) && n.SinceChange < StepTimeout // The other replica may finish first.
-		return !inTerm(n) && !electing
+		return !inTerm(n) && !n.Loading && !electing
 	})
-	loading := s.count(func(n Node) bool { return n.Loading })
 	interval := healthyInterval
 	if s.count(inTerm) < s.quorum() {
 		interval = retryInterval
 	}
-	return returned > 0 && loading == 0 && s.SinceCampaign >= interval
+	return returned > 0 && s.SinceCampaign >= interval
 }
 
 // shouldChallenge decides whether this replica replaces a living leader that no replica reaches.
