@@ -20,6 +20,7 @@ var scaleRows = []row{
 	{"several", "a release with 1,000 requests for two semaphores, and with 10,000", func(b *bench) {
 		b.compareTenfold(1000, releaseAmongSeveral)
 	}},
+	{"ring", "grants for pairs in a ring of 50 locks with one stuck lock, beside those with none", (*bench).stuckRing},
 	{"list", "listing one semaphore's lease among 10,000 others, and among 100,000", func(b *bench) {
 		b.compareTenfold(10_000, listOneLease)
 	}},
@@ -116,6 +117,37 @@ func releaseAmongSeveral(r *leaderState, size int) func() {
 		r.check(err)
 		held = held[1:]
 	}
+}
+
+// stuckRing checks that one stuck lock stops only the workers next to it.
+func (b *bench) stuckRing() {
+	stuck, healthy := b.grantsInRing("0"), b.grantsInRing("unrelated")
+	b.atLeast(0.8, float64(stuck)/float64(healthy), "x")
+	b.note = fmt.Sprint(stuck, " and ", healthy, " grants")
+}
+
+// grantsInRing counts the grants of workers that each need two neighbouring locks, while stuckLock stays held. In each
+// round, all holders release their locks and ask for them again.
+func (b *bench) grantsInRing(stuckLock string) (grants int) {
+	const workers, rounds = 50, 1000
+	r := &leaderState{State: semaphore.New(workers + 1), bench: b}
+	r.acquire(semaphore.Acquire{}, stuckLock)
+	r.Take() // This discards the grant, so that no round releases it.
+	for i := range workers {
+		r.acquire(semaphore.Acquire{}, strconv.Itoa(i), strconv.Itoa((i+1)%workers))
+	}
+	for range rounds {
+		_, events := r.Take()
+		for _, e := range slices.Clone(events) { // The calls below overwrite events.
+			if lease := e.Granted; lease != nil {
+				grants++
+				_, err := r.Release(startTime, semaphore.Ref{ID: lease.ID}, 0 /* keepPermits */)
+				r.check(err)
+				r.acquire(semaphore.Acquire{}, lease.Permits[0].Semaphore, lease.Permits[1].Semaphore)
+			}
+		}
+	}
+	return grants
 }
 
 func listOneLease(r *leaderState, size int) func() {

@@ -21,6 +21,9 @@ import (
 // request. Of the reservations of a resource only the oldest is in force, and only against younger requests, where a
 // priority counts as age. So the oldest request waits for no reservation, and there is no deadlock. Shares have an
 // exception, see priorReserver.
+//
+// Reservations must not form a chain. Say the lock 0 is stuck, and requests wait for {0,1}, {1,2}, {2,3} and so on. The
+// first reserves 1. If the second reserved 2 in turn, all locks would idle. See mayReservePermits.
 
 // resource is a part of a semaphore that can be reserved: its permits or one of its budgets, or those of a share.
 type resource struct {
@@ -47,6 +50,8 @@ type reservation struct {
 	// is firm, it has to wait.
 	firm bool
 }
+
+func (res reservation) isOfPermits() bool { return res.kind == resourcePermits }
 
 // reservationTable says who has reserved the resources of one semaphore. The zero value is empty.
 type reservationTable struct {
@@ -87,6 +92,21 @@ func (sem *semaphore) priorReserver(res resource, r *request) *request {
 		}
 	}
 	return firstBefore(reservers, r.waiter.entry)
+}
+
+// mayReservePermits reports whether r, the first candidate of sem, may reserve permits of its other semaphores. It may
+// not while an older reservation would exclude it even with every permit of sem free, since no release can help it.
+//
+// If r reserves permits already, it keeps them until only the older reservation is in its way. In a chain of held
+// locks, each change at the front would otherwise switch the reservations of all requests behind it.
+func (s *State) mayReservePermits(sem *semaphore, r *request) bool {
+	older := sem.priorReserver(resource{kind: resourcePermits}, r)
+	excluded := older != nil && older.permits(sem).Weight+r.permits(sem).Weight > sem.def.EnabledSlots()
+	if !excluded {
+		return true
+	}
+	reservesAlready := slices.ContainsFunc(r.waiter.reservations, reservation.isOfPermits)
+	return reservesAlready && s.shortageCause(sem, r) != CauseReserved
 }
 
 // payableAt returns when balance can pay the cost of r and still cover what is reserved for another request. If r costs
@@ -146,12 +166,13 @@ func (s *State) updateReservations(sem *semaphore) {
 	}
 	due, _ := sem.budgetsReadyAt(r)
 	firm := due > s.now || r.waiter.budgetWasDrained
+	withPermits := due <= s.now && s.mayReservePermits(sem, r)
 	var reservations []reservation
 	for _, other := range r.semaphores {
 		if other == sem {
 			continue
 		}
-		if due <= s.now {
+		if withPermits {
 			reservations = append(reservations, reservation{sem: other, resource: resource{kind: resourcePermits}})
 		}
 		var next time.Duration
@@ -200,9 +221,13 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 		return reservations
 	}
 	due, _ := sem.budgetsReadyAt(r)
+	withPermits := p.Weight > 1
+	if len(r.semaphores) > 1 {
+		withPermits = s.mayReservePermits(sem, r)
+	}
 	for _, sem := range r.semaphores {
 		reservations, _ = sem.appendCostReservations(reservations, s.now, due, firm)
-		if due <= s.now && (p.Weight > 1 || len(r.semaphores) > 1) {
+		if due <= s.now && withPermits {
 			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: resourcePermits}})
 		}
 	}
@@ -289,6 +314,16 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 		s.markPending(sem)
 		if sem.shares != nil {
 			s.updateCandidate(&sem.shares.open(r.permits(sem).Share).subqueue)
+		}
+	}
+	// A younger request that r has excluded may reserve now. It must do so before another queue is served, or the
+	// permits that it needs could be taken each time.
+	for _, res := range old {
+		if !res.isOfPermits() || slices.Contains(reservations, res) {
+			continue
+		}
+		if next := res.sem.firstCandidate(); next != nil && r.waiter.before(next.waiter.entry) {
+			s.updateReservations(res.sem)
 		}
 	}
 }
