@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +26,9 @@ var tenantRows = []row{
 	}},
 	{"balances", "a grant with 10,000 share balances, and with 100,000", func(b *bench) {
 		b.compareTenfold(10_000, grantAmongBalances)
+	}},
+	{"topup", "a top-up and a refill of one tenant while 1,000 tenants wait, and 10,000", func(b *bench) {
+		b.compareTenfold(1000, topUpAmongTenants)
 	}},
 	{"names", "a page of ten names of a template among 10,000 that have a balance, and among 100,000", func(b *bench) {
 		b.compareTenfold(10_000, listIdleNames)
@@ -102,6 +107,34 @@ func grantAmongBalances(r *leaderState, size int) func() {
 		r.spend("llm", i)
 	}
 	return func() { r.spend("llm", rand.IntN(size)) }
+}
+
+// topUpAmongTenants has each tenant wait for a permit. The operation tops up and refills two of them: one by its name,
+// and one by the hash of a name that is too long to be stored.
+func topUpAmongTenants(r *leaderState, size int) func() {
+	lock := dailyShares
+	lock.Limit = 1
+	r.put("llm", lock)
+	acquireFor := func(tenant string) {
+		cost := map[string]int64{"tokens": 10}
+		r.acquire(semaphore.Acquire{Cost: cost, Attributes: map[string]string{"tenant": tenant}}, "llm")
+	}
+	long := strings.Repeat("x", semaphore.NameMax+1)
+	hash := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(long)))
+	acquireFor(long) // This request holds the permit, and its cost gives the tenant a balance under the hash.
+	acquireFor(long)
+	for i := range size {
+		acquireFor(strconv.Itoa(i))
+	}
+	return func() {
+		for _, tenant := range []string{"0", hash} {
+			_, err := r.TopUp(startTime, "llm", semaphore.TopUp{Budget: "tokens", Share: tenant, Amount: 1})
+			r.check(err)
+			_, err = r.Refill(startTime, "llm", semaphore.Refill{Share: tenant})
+			r.check(err)
+		}
+		r.Take()
+	}
 }
 
 // listIdleNames lists random pages of a template's semaphores, most of which are unloaded except for their balances.

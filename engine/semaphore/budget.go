@@ -23,12 +23,17 @@ const shareSeparator = "\t"
 
 // shareKey returns the key of a share's balance. With the share "" it is also the prefix of the keys of all shares.
 func shareKey(semaphore, share string) string {
-	// A share is named by an attribute, which may be any text. An invalid name is hashed. No definition can list such a
-	// share, so it has the default budgets, those of "*", with or without the hash.
+	return semaphore + shareSeparator + storedShareName(share)
+}
+
+// storedShareName returns the name of a share as it stands in a key. A share is named by an attribute, which may be any
+// text, so an invalid name is hashed. No definition can list such a share, so it has the default budgets, those of "*",
+// with or without the hash.
+func storedShareName(share string) string {
 	if ValidText("share", share, 0, NameMax) != nil {
-		share = fmt.Sprintf("%s%x", shareSeparator, sha256.Sum256([]byte(share)))
+		return fmt.Sprintf("%s%x", shareSeparator, sha256.Sum256([]byte(share)))
 	}
-	return semaphore + shareSeparator + share
+	return share
 }
 
 // rulesOfKey returns the budgets that apply to a balance of the ledger now; none if its semaphore and its template are

@@ -20,7 +20,7 @@ var bookkeeping = map[string][]string{
 		"wakeSparing", "chooseShareOrder", "markLeaseDirty", "markUsageDirty", "markSemaphoreDirty", "Redefine",
 		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveForPromoted", "requeue",
 		"addTopUpKey", "trimTopUpKeys", "dropTopUpKey", "dropAllTopUpKeys",
-		"startCauseChecks", "stopCauseChecks", "checkDueCauses",
+		"startCauseChecks", "stopCauseChecks", "checkDueCauses", "updateOwnerCandidate",
 	},
 	"../internal/budget": {"markChanged", "OnChange", "keep", "queueRecord"},
 }

@@ -173,16 +173,33 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 		return true
 	})
 	// The ledger also has the balances of idle semaphores that are no longer in memory, and of their shares.
-	for key, b := range s.ledger.Range("", "") {
-		name, _, ofShare := strings.Cut(key, shareSeparator)
-		if f.Common && ofShare {
-			continue
-		}
-		if s.TemplateOf(name) == pattern && (f.Share == "" || key == s.listedShareKey(name, &t.Definition, f.Share)) {
-			b.Fill(f.Budget)
+	prefix, _, _ := strings.Cut(pattern, "*")
+	for name := s.nextInLedger(prefix, ""); name != ""; name = s.nextInLedger(prefix, name) {
+		if s.TemplateOf(name) == pattern {
+			s.refillInLedger(name, &t.Definition, f)
 		}
 	}
 	return s.Template(pattern)
+}
+
+// refillInLedger fills those balances of a semaphore that f selects and the ledger has.
+func (s *State) refillInLedger(name string, d *Definition, f Refill) {
+	key := name
+	if f.Share != "" {
+		key = s.listedShareKey(name, d, f.Share)
+	}
+	if b := s.ledger.Find(key); b != nil {
+		b.Fill(f.Budget)
+	}
+	if f.Share == "" && !f.Common {
+		s.refillAllShares(name, f)
+	}
+}
+
+func (s *State) refillAllShares(name string, f Refill) {
+	for _, b := range s.ledger.Range(shareKey(name, ""), "") {
+		b.Fill(f.Budget)
+	}
 }
 
 func (s *State) refill(sem *semaphore, f Refill) {
@@ -194,19 +211,26 @@ func (s *State) refill(sem *semaphore, f Refill) {
 		sem.budgets.Fill(f.Budget)
 	case f.Share == "":
 		sem.budgets.Fill(f.Budget)
-		for _, b := range s.ledger.Range(shareKey(sem.name, ""), "") {
-			b.Fill(f.Budget)
-		}
+		s.refillAllShares(sem.name, f)
+		s.updateShareCandidates(sem)
 	default:
+		key := s.listedShareKey(sem.name, &sem.def, f.Share)
 		s.listedShareBalance(sem, f.Share).Fill(f.Budget)
+		s.updateOwnerCandidate(sem, key)
 	}
 	s.balanceChanged(sem)
 }
 
-// balanceChanged makes the next servePending check the waiters of sem again. Call it after an operator has changed a
-// balance of the semaphore or of its shares.
+// updateOwnerCandidate is updateCandidate for the share whose balance has this key in the ledger, if that share waits.
+func (s *State) updateOwnerCandidate(sem *semaphore, key string) {
+	if sh := sem.shares.ownerOf(key); sh != nil && sh.subqueue.Len() > 0 {
+		s.updateCandidate(&sh.subqueue)
+	}
+}
+
+// balanceChanged makes the next servePending check the candidates of sem again. Call it after an operator has changed a
+// balance. If that is the balance of a share, first update the share's candidate.
 func (s *State) balanceChanged(sem *semaphore) {
-	s.updateShareCandidates(sem)
 	sem.throttled = throttling{}
 	s.updateReservations(sem)
 	s.markPending(sem)

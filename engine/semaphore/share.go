@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -24,6 +25,8 @@ import (
 type shares struct {
 	sem    *semaphore
 	byName map[string]*share
+	// byHash has those of byName whose names are stored as a hash, by storedShareName. An operator may know only that.
+	byHash map[string]*share
 	// active has the shares that wait or have permits, the busiest first.
 	active *btree.BTreeG[*share]
 	// idle has the other shares, by tag. They are kept only while their tags are ahead of the virtual time.
@@ -89,6 +92,7 @@ func newShares(sem *semaphore) *shares {
 	return &shares{
 		sem:    sem,
 		byName: map[string]*share{},
+		byHash: map[string]*share{},
 		long:   map[string]int{},
 		tags:   tags{byTag: newRequestSet(), scarce: map[string]bool{}},
 		active: newTree(func(a, b *share) bool {
@@ -149,8 +153,26 @@ func (ss *shares) open(name string) *share {
 		sh = &share{shares: ss, name: name}
 		sh.subqueue = subqueue{requestSet: newRequestSet(), name: name, share: sh}
 		ss.byName[name] = sh
+		if stored := storedShareName(name); stored != name {
+			ss.byHash[stored] = sh
+		}
 	}
 	return sh
+}
+
+// forget undoes open.
+func (ss *shares) forget(sh *share) {
+	delete(ss.byName, sh.name)
+	delete(ss.byHash, storedShareName(sh.name))
+}
+
+// ownerOf returns the share whose balance has this key in the ledger, or nil if that share is not open. ss may be nil.
+func (ss *shares) ownerOf(key string) *share {
+	if ss == nil {
+		return nil
+	}
+	_, stored, _ := strings.Cut(key, shareSeparator)
+	return cmp.Or(ss.byHash[stored], ss.byName[stored])
 }
 
 // count returns how many shares wait or have permits. ss may be nil.
@@ -245,7 +267,7 @@ func (ss *shares) reindex(sh *share) {
 	case sh.tag > ss.virtual:
 		ss.idle.Set(sh)
 	default:
-		delete(ss.byName, sh.name)
+		ss.forget(sh)
 	}
 	for {
 		first, ok := ss.idle.Min()
@@ -255,7 +277,7 @@ func (ss *shares) reindex(sh *share) {
 		}
 		ss.virtual = max(ss.virtual, first.tag)
 		ss.idle.Delete(first)
-		delete(ss.byName, first.name)
+		ss.forget(first)
 	}
 }
 

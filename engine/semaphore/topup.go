@@ -83,6 +83,9 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 	if t.Key != "" {
 		s.addTopUpKey(t.keyHash(balanceKey))
 	}
+	if t.Share != "" {
+		s.updateOwnerCandidate(sem, balanceKey)
+	}
 	s.balanceChanged(sem)
 	return ToppedUp{Added: added, Status: status, Warnings: report.Warnings}, nil
 }

@@ -307,3 +307,27 @@ func TestOnlyATenantThatARequestCouldNameIsToppedUpOrRefilled(t *testing.T) {
 		}
 	}
 }
+
+func TestATopUpOrRefillWakesTheWaiterOfAHashedTenant(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("x", 201)
+	listed := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(long)))
+	for name, call := range map[string]string{
+		"a top-up by name":             "topup api/1 budget=quota amount=5 tenant=" + long,
+		"a top-up by hash":             "topup api/1 budget=quota amount=5 tenant=" + listed,
+		"a refill by hash":             "refill api/1 tenant=" + listed,
+		"a template's refill, by hash": "refill api/* tenant=" + listed,
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newScriptRunner()
+			w.do(t, "template api/* share_by=tenant share_quota=10/day", "a: consume api/1 cost=10 tenant="+long)
+			w.do(t, "b: acquire api/1 cost=5 wait=24h tenant="+long)
+
+			got := w.do(t, call)
+
+			if !strings.Contains(got, "b < granted") {
+				t.Errorf("got %q, want a grant for b", got)
+			}
+		})
+	}
+}
