@@ -93,7 +93,9 @@ func (s *Server) newProxy(announced string, leader announcement, target *url.URL
 			resend.Prevent(r.Out.Header) // If net/http resent a change, it could be applied twice.
 			if r.Out.Body != nil {
 				r.Out.Body = forwardedBody{ReadCloser: r.Out.Body}
-			} else if r.Out.Method == http.MethodGet || r.Out.Method == http.MethodHead {
+			}
+			isRead := r.Out.Body == nil && (r.Out.Method == http.MethodGet || r.Out.Method == http.MethodHead)
+			if isRead || r.In.URL.Path == replicaPath { // A replica repeats its own requests when they fail.
 				r.Out = retryIfSilent(r.Out, transport)
 			}
 		},

@@ -79,6 +79,7 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	a.expectStatus(403, "GET", replicaPath, "")
 	for _, s := range []*replica{leader, a} {
 		s.expectStatus(403, "PUT", replicaPath+"?flag=--tokens", "")
+		s.expectStatus(403, "POST", replicaPath, `{"names":["db"],"digests":[0]}`)
 	}
 }
 

@@ -1,0 +1,272 @@
+package server
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/go-json-experiment/json"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
+)
+
+// This file decides when a watched topic is read, and by which goroutine.
+//
+// Thousands of pages may each watch their own lock. So the topics "semaphore:NAME" share one poller, which asks the
+// leader what has changed (channel_watch_query.go). Each of listTopics has its own poller, which reads the REST API.
+// A semaphore gets such a poller too if it is so large that it would delay the others, or if the leader is too old to
+// know digests. A topic has only one poller at a time.
+
+const (
+	// topicEvery is the time from one poll of a topic to the next, unless polls are slow.
+	topicEvery = 250 * time.Millisecond
+	// topicPauseFactor makes the pause of a topic's own poller at least this many times as long as the poll took.
+	topicPauseFactor = 9
+	// ownPollsMax is the number of polls after which a semaphore's own poller hands it back to the shared poller.
+	ownPollsMax = 40
+	// ownReadsMax is how many semaphores their own pollers read at once. It bounds the connections to the leader.
+	ownReadsMax = 32
+)
+
+// topics are what lease channels watch.
+type topics struct {
+	mu sync.Mutex
+	// open has the watches of each topic. Only a topic's poller removes the topic.
+	open map[string]map[*watch]struct{}
+	// incoming has the topics that the shared poller has yet to take over, and wake tells it of them.
+	incoming []string
+	wake     chan struct{}
+	// ownReads has an element for each read that counts against ownReadsMax.
+	ownReads chan struct{}
+}
+
+// join adds the watch w, and removes replaced unless that is nil. It gives the topic a poller if it has none.
+func (ts *topics) join(s *Server, w, replaced *watch) {
+	ts.leave(replaced)
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	if ts.open == nil {
+		ts.open = map[string]map[*watch]struct{}{}
+		ts.wake = make(chan struct{}, 1)
+		ts.ownReads = make(chan struct{}, ownReadsMax)
+		s.channels.work.Go(s.runSharedPoller)
+	}
+	if ts.open[w.topic] == nil {
+		ts.open[w.topic] = map[*watch]struct{}{}
+		if slices.Contains(listTopics, w.topic) {
+			s.channels.work.Go(func() { s.runListPoller(w.topic) })
+		} else {
+			ts.shareLocked(w.topic)
+		}
+	}
+	ts.open[w.topic][w] = struct{}{}
+}
+
+func (ts *topics) leave(w *watch) {
+	if w == nil {
+		return
+	}
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	delete(ts.open[w.topic], w)
+}
+
+// shareLocked hands a topic to the shared poller.
+func (ts *topics) shareLocked(topic string) {
+	ts.incoming = append(ts.incoming, topic)
+	select {
+	case ts.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (ts *topics) takeIncoming() []string {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	incoming := ts.incoming
+	ts.incoming = nil
+	return incoming
+}
+
+// dueWatches returns the watches of a topic that may get a message now, and ends those that their token no longer
+// allows. If nobody watches the topic, dueWatches removes it and returns false, and the poller must drop it.
+func (ts *topics) dueWatches(topic string) (due []*watch, watched bool) {
+	ts.mu.Lock()
+	all := slices.Collect(maps.Keys(ts.open[topic]))
+	if all == nil {
+		delete(ts.open, topic)
+	}
+	ts.mu.Unlock()
+	return slices.DeleteFunc(all, func(w *watch) bool { return !w.allowed() || w.isBehind() }), all != nil
+}
+
+// runSharedPoller polls semaphores until the server drains. It reads an incoming topic immediately.
+func (s *Server) runSharedPoller() {
+	shared := map[string]bool{}
+	var nextRound <-chan time.Time // It is nil while there is nothing to poll.
+	for {
+		pause := topicEvery
+		select {
+		case <-s.topics.wake:
+			incoming := s.topics.takeIncoming()
+			for _, topic := range incoming {
+				shared[topic] = true
+			}
+			_ = s.pollShared(incoming, shared) // The next round tries again.
+		case <-nextRound:
+			start := time.Now()
+			err := s.pollShared(slices.Collect(maps.Keys(shared)), shared)
+			pause = pauseAfterPoll(start, 1, err)
+			nextRound = nil
+		case <-s.draining:
+			return
+		}
+		if nextRound == nil && len(shared) > 0 {
+			nextRound = time.After(pause)
+		}
+	}
+}
+
+// pollShared sends the changes of some topics of the shared poller to their watches. It deletes from shared the topics
+// that nobody watches, and those that get their own poller.
+func (s *Server) pollShared(topics []string, shared map[string]bool) error {
+	pending := make([][]*watch, 0, len(topics))
+	for _, topic := range topics {
+		if due, watched := s.topics.dueWatches(topic); !watched {
+			delete(shared, topic)
+		} else if len(due) > 0 {
+			pending = append(pending, due)
+		}
+	}
+	for len(pending) > 0 {
+		changes, err := s.queryLeader(queryFor(pending[:min(len(pending), queryNamesMax)]))
+		if err != nil {
+			return err
+		}
+		readAt := time.Now()
+		for i, change := range changes {
+			if change != nil && !change.sendTo(pending[i], readAt) {
+				topic := pending[i][0].topic
+				delete(shared, topic)
+				s.channels.work.Go(func() { s.runOwnPoller(topic) })
+			}
+		}
+		pending = pending[len(changes):]
+	}
+	return nil
+}
+
+// queryFor returns the query for watches that are grouped by topic.
+func queryFor(byTopic [][]*watch) digestQuery {
+	q := digestQuery{Names: make([]string, len(byTopic)), Digests: make([]uint64, len(byTopic))}
+	for i, watches := range byTopic {
+		first := watches[0]
+		// A name that is too long could make the whole query too large. The empty name does not exist either.
+		if name := strings.TrimPrefix(first.topic, semaphoreTopicPrefix); len(name) <= rules.NameMax {
+			q.Names[i] = name
+		}
+		if !slices.ContainsFunc(watches, func(w *watch) bool { return w.digest != first.digest }) {
+			q.Digests[i] = first.digest
+		}
+	}
+	return q
+}
+
+// sendTo updates the watches of the semaphore that has changed. It returns false if c has no usable view.
+func (c *viewChange) sendTo(watches []*watch, readAt time.Time) bool {
+	var view semaphoreView
+	if json.Unmarshal(c.View, &view) != nil {
+		return false
+	}
+	items := view.items(readAt)
+	for _, w := range watches {
+		w.sendChanges(items, c.Digest)
+	}
+	return true
+}
+
+// runOwnPoller polls one semaphore for a while. Then the shared poller tries again, because the semaphore may have
+// shrunk, or the leader may have been upgraded.
+func (s *Server) runOwnPoller(topic string) {
+	for range ownPollsMax {
+		s.topics.ownReads <- struct{}{}
+		pause, goOn := s.pollTopic(topic)
+		<-s.topics.ownReads
+		if !goOn || !s.sleepUnlessDraining(pause) {
+			return
+		}
+	}
+	s.topics.mu.Lock()
+	defer s.topics.mu.Unlock()
+	s.topics.shareLocked(topic)
+}
+
+// runListPoller polls one of listTopics until nobody watches it.
+func (s *Server) runListPoller(topic string) {
+	for {
+		pause, goOn := s.pollTopic(topic)
+		if !goOn || !s.sleepUnlessDraining(pause) {
+			return
+		}
+	}
+}
+
+// pollTopic polls a topic once through the REST API. It returns the pause before the next poll, if there is to be one.
+func (s *Server) pollTopic(topic string) (pause time.Duration, goOn bool) {
+	due, watched := s.topics.dueWatches(topic)
+	if !watched || s.isDraining() {
+		return 0, false
+	}
+	start := time.Now()
+	err := s.updateWatches(topic, due)
+	return pauseAfterPoll(start, topicPauseFactor, err), true
+}
+
+// pauseAfterPoll returns the rest of topicEvery, but at least factor times as long as the poll took.
+func pauseAfterPoll(start time.Time, factor time.Duration, err error) time.Duration {
+	if err != nil {
+		return topicEvery // The time went into waiting for a leader, and not into work.
+	}
+	took := time.Since(start)
+	return max(topicEvery-took, took*factor)
+}
+
+// sleepUnlessDraining returns true after the pause, or false as soon as the server drains.
+func (s *Server) sleepUnlessDraining(pause time.Duration) bool {
+	select {
+	case <-time.After(pause):
+		return true
+	case <-s.draining:
+		return false
+	}
+}
+
+// updateWatches reads a topic once, and sends the changes to the watches.
+//
+// One read is not enough if the list of semaphores is truncated. Say there are 5,000, and a token may see only "ci/*".
+// The first 1,000 may have no such name. So the list is then read again for each distinct set of the tokens' patterns.
+func (s *Server) updateWatches(topic string, watches []*watch) error {
+	all, truncated, err := s.readTopic(topic, nil)
+	if err != nil && !errors.Is(err, errNotFound) {
+		return err
+	}
+	byPatterns := map[string][]*topicItem{"": all}
+	for _, w := range watches {
+		var patterns []string
+		if truncated {
+			patterns = w.channel.who.Load().Semaphores
+		}
+		key := strings.Join(patterns, "\n")
+		if _, read := byPatterns[key]; !read {
+			byPatterns[key], _, err = s.readTopic(topic, patterns)
+			if err != nil {
+				return err
+			}
+		}
+		w.sendChanges(byPatterns[key], 0)
+	}
+	return nil
+}

@@ -1,0 +1,325 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
+)
+
+// watchCluster is two servers on virtual time. It counts and disturbs the HTTP requests between them.
+type watchCluster struct {
+	leader, follower *replica
+	// connections, queries and restReads count what the follower has opened and sent.
+	connections, queries, restReads atomic.Int32
+	// oldLeader makes the leader refuse queries, as release 0.13 does.
+	oldLeader atomic.Bool
+	// dropQuery loses the next query without an error, as a firewall may.
+	dropQuery atomic.Bool
+	// restDelay is the time.Duration that each REST read takes.
+	restDelay atomic.Int64
+}
+
+func newWatchCluster(t *testing.T, change ...func(*Config)) *watchCluster {
+	c := &watchCluster{}
+	start := time.Now()
+	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
+	serveBeside := func(own, other *testio.PipeListener) *replica {
+		return serveAt(t, own, own.Dial, nodes, append(change, func(cfg *Config) {
+			cfg.Engine.Now = func() time.Duration { return time.Hour + time.Since(start) }
+			cfg.DialReplica = func(ctx context.Context, network, address string) (net.Conn, error) {
+				c.connections.Add(1)
+				conn, err := other.Dial(ctx, network, address)
+				return &watchClusterConn{Conn: conn, cluster: c}, err
+			}
+		})...)
+	}
+	first, second := testio.NewPipeListener("127.0.0.1:7707"), testio.NewPipeListener("127.0.0.1:7708")
+	c.leader = serveBeside(first, second)
+	c.follower = serveBeside(second, first)
+	return c
+}
+
+type watchClusterConn struct {
+	net.Conn
+	cluster    *watchCluster
+	refuseNext atomic.Bool
+	dropped    bool
+}
+
+func (c *watchClusterConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if c.refuseNext.Swap(false) {
+		copy(p[:n], "HTTP/1.1 405")
+	}
+	return n, err
+}
+
+func (c *watchClusterConn) Write(p []byte) (int, error) {
+	switch {
+	case bytes.HasPrefix(p, []byte("GET /v1/semaphores/")):
+		c.cluster.restReads.Add(1)
+		time.Sleep(time.Duration(c.cluster.restDelay.Load()))
+	case bytes.HasPrefix(p, []byte("POST "+replicaPath)):
+		c.cluster.queries.Add(1)
+		c.dropped = c.cluster.dropQuery.Swap(false)
+		c.refuseNext.Store(c.cluster.oldLeader.Load())
+	}
+	if c.dropped {
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+// watchAll opens a channel that watches the semaphores, and reads their first states.
+func (s *replica) watchAll(names ...string) *wsClient {
+	w := s.open(revocable)
+	w.skipSchema = true
+	w.expect("welcome")
+	for _, name := range names {
+		w.send(`{"type":"watch","ref":"w","topic":"semaphore:%s"}`, name)
+	}
+	for range names {
+		w.expect("state")
+	}
+	return w
+}
+
+// expectStates reads count states, checks that they come within limit, and returns the last.
+func (w *wsClient) expectStates(count int, limit time.Duration) (last message) {
+	w.t.Helper()
+	start := time.Now()
+	for range count {
+		last = w.expect("state")
+	}
+	if took := time.Since(start); took > limit {
+		w.t.Errorf("%d states took %v, want at most %v", count, took, limit)
+	}
+	return last
+}
+
+// declareLocks declares a template, and returns count names that match it.
+func (s *replica) declareLocks(count int, definition string) (names []string) {
+	s.expectStatus(201, "PUT", "/v1/templates/lock-*", definition)
+	for i := range count {
+		names = append(names, fmt.Sprint("lock-", i))
+	}
+	return names
+}
+
+// definitionOfSize returns a definition whose JSON has about this many KB.
+func definitionOfSize(kilobytes int) string {
+	var overrides []string
+	for i := range 10 * kilobytes {
+		overrides = append(overrides, fmt.Sprintf(`"%095d":1`, i))
+	}
+	return `{"limit":5,"share_by":"tenant","share_overrides":{` + strings.Join(overrides, ",") + `}}`
+}
+
+func TestAllWatchesOfAFollowerShareFourQueriesASecond(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newWatchCluster(t)
+		w := c.follower.watchAll(c.leader.declareLocks(100, "limit=1")...)
+		time.Sleep(100 * time.Millisecond)
+		c.queries.Store(0)
+
+		time.Sleep(time.Second)
+
+		assertEqual(t, "queries", c.queries.Load(), 4)
+		assertEqual(t, "REST reads", c.restReads.Load(), 0)
+
+		c.leader.expectStatus(200, "PATCH", "/v1/templates/lock-*", "limit=2")
+
+		w.expectStates(100, topicEvery)
+	})
+}
+
+func TestTimeAloneChangesNoDigest(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveOnVirtualTime(t)
+		const quota = `{"tokens":{"quota":9,"per":"month"}}`
+		s.expectStatus(201, "PUT", "/v1/templates/d*",
+			`{"limit":1,"share_by":"tenant","budgets":`+quota+`,"share_budgets":{"acme":`+quota+`}}`)
+		const request = `{"wait":"1m","cost":{"tokens":1},"attributes":{"tenant":"acme"}}`
+		s.mustAcquire("db", request)
+		go s.doRequest("POST", db+"/acquire", request)
+		s.awaitWaiting(1)
+		q := digestQuery{Names: []string{"db", "disk", "unknown"}, Digests: make([]uint64, 3)}
+		first, err := s.findChanges(q)
+		testenv.NoError(t, err)
+		for i, change := range first {
+			q.Digests[i] = change.Digest
+		}
+
+		time.Sleep(3*time.Second + time.Microsecond)
+		later, err := s.findChanges(q)
+
+		testenv.NoError(t, err)
+		assertEqual(t, "changes", later, []*viewChange{nil, nil, nil})
+	})
+}
+
+// The status has only the earliest end of a lease, so it stays the same here.
+func TestAWatchHearsOfTheRenewalOfALaterLease(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveOnVirtualTime(t)
+		s.mustAcquire("db", "limit=2&ttl=10s")
+		later := s.mustAcquire("db", "ttl=1m")
+		w := s.watchAll("db")
+		time.Sleep(2 * time.Second)
+
+		s.expectStatus(200, "POST", "/v1/renew", "lease="+later)
+
+		state := w.expectStates(1, topicEvery)
+		hasFields(t, state, message{"semaphores": nil})
+		assertAtLeast(t, state["leases"].([]any)[0].(message), "ends_in_ms", 59_000)
+	})
+}
+
+func TestChangesOfOverAMegabyteComeInSeveralResponsesOfOneRound(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newWatchCluster(t)
+		w := c.follower.watchAll(c.leader.declareLocks(60, "limit=1")...)
+		time.Sleep(100 * time.Millisecond)
+		c.queries.Store(0)
+
+		c.leader.expectStatus(200, "PUT", "/v1/templates/lock-*", definitionOfSize(25))
+
+		w.expectStates(60, topicEvery)
+		assertEqual(t, "queries for 1.5 MB", c.queries.Load(), 2)
+		assertEqual(t, "REST reads", c.restReads.Load(), 0)
+	})
+}
+
+// Two semaphores change together. Reading the huge one takes three requests of half a second.
+func TestAHugeSemaphoreDelaysNoOtherWatch(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newWatchCluster(t)
+		w := c.follower.watchAll("huge", "db")
+		c.restDelay.Store(int64(500 * time.Millisecond))
+
+		c.leader.expectStatus(201, "PUT", "/v1/semaphores/huge", definitionOfSize(90))
+		for range 3 {
+			c.leader.mustAcquire("huge", "")
+			c.leader.mustAcquire("db", "limit=3")
+
+			hasFields(t, w.expectStates(1, topicEvery), message{"topic": "semaphore:db"})
+		}
+		hasFields(t, w.expect("state"), message{"topic": "semaphore:huge"})
+	})
+}
+
+// The semaphore is unknown at first and again at last, so the leader computes the same digest both times. In between,
+// the client has seen it through REST. It is deleted just before its own poller hands it back.
+func TestADigestIsForgottenWhileASemaphoreHasItsOwnPoller(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveOnVirtualTime(t)
+		w := s.watchAll("db")
+		s.expectStatus(201, "PUT", db, definitionOfSize(35))
+		w.expect("state")
+		time.Sleep(ownPollsMax*topicEvery - time.Millisecond)
+
+		s.expectStatus(204, "DELETE", db, "")
+
+		hasFields(t, w.expectStates(1, topicEvery), message{"gone": []any{"db"}})
+	})
+}
+
+func TestAnOldLeaderIsReadOverFewConnections(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newWatchCluster(t)
+		c.oldLeader.Store(true)
+		c.restDelay.Store(int64(time.Millisecond))
+		w := c.follower.watchAll(c.leader.declareLocks(100, "limit=1")...)
+
+		c.leader.mustAcquire("lock-7", "")
+
+		hasFields(t, w.expectStates(1, topicEvery), message{"topic": "semaphore:lock-7"})
+		// net/http may dial for a request that then gets another connection.
+		if got := c.connections.Load(); got > 2*ownReadsMax {
+			t.Errorf("got %d connections for 100 watches, want at most %d", got, 2*ownReadsMax)
+		}
+		time.Sleep(100 * time.Millisecond) // The reads of this round end.
+	})
+}
+
+func TestRESTReadsEndSoonAfterTheLeaderIsUpgraded(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newWatchCluster(t)
+		c.oldLeader.Store(true)
+		w := c.follower.watchAll("db")
+
+		c.oldLeader.Store(false)
+		time.Sleep(11 * time.Second)
+		c.restReads.Store(0)
+		c.leader.mustAcquire("db", "limit=1")
+
+		w.expectStates(1, topicEvery)
+		assertEqual(t, "REST reads", c.restReads.Load(), 0)
+	})
+}
+
+func TestALostQueryDelaysWatchesByAFewSeconds(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newWatchCluster(t)
+		w := c.follower.watchAll("db")
+
+		c.dropQuery.Store(true)
+		c.leader.mustAcquire("db", "limit=1")
+
+		w.expectStates(1, 4*time.Second)
+	})
+}
+
+func TestBadNamesDisturbNoOtherWatch(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newWatchCluster(t)
+		names := []string{"db", "", "*", "..", "a b", `\u0000`}
+		for i := range 8 { // JSON has six bytes for each "<", so these names would exceed queryBytesMax.
+			names = append(names, fmt.Sprint(strings.Repeat("<", 60_000), i))
+		}
+		w := c.follower.watchAll(names...)
+
+		c.leader.mustAcquire("db", "limit=1")
+
+		hasFields(t, w.expectStates(1, topicEvery), message{"topic": "semaphore:db"})
+	})
+}
+
+// One client reads nothing during five changes, while another keeps up. Nothing changes after that.
+func TestAWatchThatWasBehindCatchesUp(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveOnVirtualTime(t)
+		slow, fast := s.watchAll("db"), s.watchAll("db")
+
+		for range 5 {
+			s.mustAcquire("db", "limit=5")
+			fast.expectStates(1, topicEvery)
+		}
+
+		// The first state was being written, and the second was queued.
+		last := slow.expectStates(3, topicEvery)
+		assertEqual(t, "leases in the third state", len(last["leases"].([]any)), 3)
+	})
+}
+
+func TestAnIdleWatchEndsWithItsToken(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveOnVirtualTime(t, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry)) })
+		w := s.open(s.signed(ops, "semaphores=db&scopes=read&ttl=2s"))
+
+		w.send(`{"type":"watch","ref":"w","topic":"semaphore:db"}`)
+
+		w.expect("state")
+		hasFields(t, w.expect("refused"), message{"ref": "w", "kind": kindUnauthenticated})
+	})
+}

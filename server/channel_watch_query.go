@@ -1,0 +1,126 @@
+package server
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/permitd/permitd/engine"
+)
+
+// This file finds out which of many watched semaphores have changed. A server sends the leader their names, each with
+// the digest of what its clients have. The leader returns only the semaphores whose digest differs now, and remembers
+// nothing.
+//
+// A semaphore and its digest must come from the same moment. Otherwise a waiter could arrive after the digest, be read,
+// and leave again. The digest would match once more, and the client would keep that waiter.
+
+const (
+	// queryNamesMax is the most names in a digestQuery, and queryBytesMax has room for them.
+	queryNamesMax = 1000
+	queryBytesMax = 2 << 20
+	// changesBytesMax is the size of the views after which the leader leaves the remaining names for the next query.
+	changesBytesMax = 1 << 20
+	// viewBytesMax is the size of the largest view that the leader returns. A larger one would delay the others.
+	viewBytesMax = 32 << 10
+)
+
+// digestQuery has a digest for each name. The digest 0 asks for the semaphore in any case.
+type digestQuery struct {
+	Names   []string `json:"names"`
+	Digests []uint64 `json:"digests"`
+}
+
+// viewChange says that a semaphore does not have the digest of the query.
+type viewChange struct {
+	Digest uint64 `json:"digest"`
+	// View is a semaphoreView. If it is left out, the semaphore must be read through the REST API.
+	View jsontext.Value `json:"view,omitzero"`
+}
+
+// queryLeader returns the leader's result of findChanges.
+func (s *Server) queryLeader(q digestQuery) (changes []*viewChange, err error) {
+	leader, leaderChanged := s.engine.Leader()
+	if leader.Self {
+		return s.findChanges(q)
+	}
+	r, _ := http.NewRequestWithContext(s.ctx, http.MethodPost, replicaPath, bytes.NewReader(encode(q)))
+	b := &responseBuffer{header: http.Header{}}
+	if err := s.forward(&responseWriter{ResponseWriter: b}, r, watcher, leader, leaderChanged); err != nil {
+		return nil, err
+	}
+	switch b.status {
+	case http.StatusOK:
+		err = json.Unmarshal(b.body.Bytes(), &changes)
+		return changes, err
+	case http.StatusMethodNotAllowed, http.StatusNotFound: // A leader before 0.14 has only the REST API.
+		return slices.Repeat([]*viewChange{{}}, len(q.Names)), nil
+	}
+	return nil, fmt.Errorf("POST %s: %d %s", replicaPath, b.status, b.body.Bytes())
+}
+
+// serveDigestQuery is the leader's side of queryLeader. No client can call it, since its route is never forwarded.
+func (s *Server) serveDigestQuery(w http.ResponseWriter, r *http.Request, _ *principal) error {
+	if !isForwarded(r) {
+		return errOnlyForReplicas()
+	}
+	var q digestQuery
+	err := json.UnmarshalRead(io.LimitReader(r.Body, queryBytesMax), &q)
+	if err != nil || len(q.Names) != len(q.Digests) {
+		return incompleteBody()
+	}
+	changes, err := s.findChanges(q)
+	if err != nil {
+		return err
+	}
+	return sendJSON(w, http.StatusOK, changes)
+}
+
+// findChanges returns an entry for each of the first names of q, at least one. An unchanged semaphore's entry is nil.
+func (s *Server) findChanges(q digestQuery) (changes []*viewChange, _ error) {
+	leader, _ := s.engine.Leader()
+	size := 0
+	for len(changes) < len(q.Names) {
+		views, err := s.engine.Views(s.ctx, q.Names[len(changes):], topicRequestsMax)
+		if err != nil {
+			return nil, err
+		}
+		for _, found := range views {
+			digest := s.digestOf(found, leader.Term)
+			if digest == q.Digests[len(changes)] {
+				changes = append(changes, nil)
+				continue
+			}
+			view := encode(s.viewOf(found))
+			size += len(view)
+			if len(view) > viewBytesMax {
+				view = nil
+			}
+			changes = append(changes, &viewChange{Digest: digest, View: view})
+			if size >= changesBytesMax {
+				return changes, nil
+			}
+		}
+	}
+	return changes, nil
+}
+
+// viewOf converts found, which may be nil, as the REST API does.
+func (s *Server) viewOf(found *engine.View) (view semaphoreView) {
+	if found == nil {
+		return view
+	}
+	view.Semaphore = new(s.detailedSemaphoreOf(&found.Semaphore))
+	for i := range found.Leases {
+		view.Leases = append(view.Leases, leaseInfoOf(&found.Leases[i], watcher))
+	}
+	for i := range found.Waiters {
+		view.Waiters = append(view.Waiters, waiterInfoOf(&found.Waiters[i], i))
+	}
+	return view
+}
