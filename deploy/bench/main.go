@@ -81,7 +81,7 @@ var rows = slices.Concat([]row{
 		b.proxyMemory(streamSize, jsonFlags)
 	}},
 	{"proxyllm", "the same with llm, a reply of 100 MB", func(b *bench) { b.proxyMemory(replySize, llmFlags) }},
-}, outageRows, holderRows, networkRows, scaleRows, tenantRows)
+}, outageRows, holderRows, watchRows, networkRows, scaleRows, tenantRows)
 
 // soakRow comes after all others, since it takes about as long as they do together.
 var soakRow = row{
