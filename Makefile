@@ -6,6 +6,8 @@ SHELL := /bin/sh
 GO          ?= go
 export GO
 GOFUMPT     := $(GO) run mvdan.cc/gofumpt@v0.12.0
+SPOTLESS    := mvn -B -q -f deploy/clients/java spotless
+FORMATTED   := $(or $(LANGUAGES),go java)
 SWAG        := $(GO) tool swag
 SEEDS       ?= 200
 FUZZTIME    ?= 10s
@@ -128,11 +130,21 @@ openapi/into:
 	@swagger=$$(mktemp -d) && $(SWAG) init -q -d server,policies -g doc.go --ot json --requiredByDefault -o $$swagger && \
 		$(GO) run ./openapi/generate $$swagger/swagger.json $(INTO) && rm -rf $$swagger
 
-fmt: ## format
+fmt: ## format Go and Java (needs Maven); LANGUAGES=go for Go alone
+ifneq ($(filter go modules guests,$(FORMATTED)),)
 	$(GOFUMPT) -l -w .
+endif
+ifneq ($(filter java,$(FORMATTED)),)
+	$(SPOTLESS):apply
+endif
 
 fmtcheck: ## fail where fmt would change something
+ifneq ($(filter go modules guests,$(FORMATTED)),)
 	@changed=$$($(GOFUMPT) -l .) && [ -z "$$changed" ] || { echo "make fmt would change:"; echo "$$changed"; exit 1; }
+endif
+ifneq ($(filter java,$(FORMATTED)),)
+	$(SPOTLESS):check
+endif
 
 tidy: ## fail where go mod tidy would change something
 	$(GO) mod tidy -diff

@@ -4,7 +4,7 @@
   <module name="FileTabCharacter"/>
   <module name="NewlineAtEndOfFile"/>
   <module name="LineLength">
-    <property name="max" value="140"/>
+    <property name="max" value="120"/>
   </module>
   <module name="TreeWalker">
     <module name="AvoidStarImport"/>

@@ -32,182 +32,286 @@ import java.util.stream.Stream;
 
 /** Drives the client for the conformance suite. deploy/clients/README.md has the protocol. */
 final class Actor {
-  private static final Gson GSON = new GsonBuilder().setFieldNamingPolicy(FieldNamingPolicy.LOWER_CASE_WITH_UNDERSCORES).create();
-  private static final Map<String, CompletableFuture<Permitd>> CLIENTS = new HashMap<>();
-  private static final Map<String, Actor> JOBS = new HashMap<>();
+    private static final Gson GSON = new GsonBuilder()
+            .setFieldNamingPolicy(FieldNamingPolicy.LOWER_CASE_WITH_UNDERSCORES)
+            .create();
+    private static final Map<String, CompletableFuture<Permitd>> CLIENTS = new HashMap<>();
+    private static final Map<String, Actor> JOBS = new HashMap<>();
 
-  record Order(String client, String as, String url, String token, String ca, String semaphore, Options request, String work,
-      boolean linger, Map<String, Long> used, String backoff, int count, Map<String, String> headers, @SerializedName("do") String verb) {}
+    record Order(
+            String client,
+            String as,
+            String url,
+            String token,
+            String ca,
+            String semaphore,
+            Options request,
+            String work,
+            boolean linger,
+            Map<String, Long> used,
+            String backoff,
+            int count,
+            Map<String, String> headers,
+            @SerializedName("do") String verb) {}
 
-  record Options(String permits, int limit, String ttl, Map<String, String> attributes, Map<String, Long> cost, String supersede,
-      boolean supersedeHolders, @SerializedName("wait") String maxWait, String timeout, boolean releaseOnDisconnect, String key) {}
+    record Options(
+            String permits,
+            int limit,
+            String ttl,
+            Map<String, String> attributes,
+            Map<String, Long> cost,
+            String supersede,
+            boolean supersedeHolders,
+            @SerializedName("wait") String maxWait,
+            String timeout,
+            boolean releaseOnDisconnect,
+            String key) {}
 
-  private final Order order;
-  private final Thread thread;
-  private final CountDownLatch release = new CountDownLatch(1);
-  private volatile Lease lease;
+    private final Order order;
+    private final Thread thread;
+    private final CountDownLatch release = new CountDownLatch(1);
+    private volatile Lease lease;
 
-  private Actor(Order order, CompletableFuture<Permitd> client) {
-    this.order = order;
-    thread = new Thread(() -> run(client));
-    thread.setDaemon(true);
-  }
-
-  public static void main(String[] args) {
-    new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8)).lines().forEach(line -> {
-      JsonObject json = JsonParser.parseString(line).getAsJsonObject();
-      obey(json.get("do").getAsString(), GSON.fromJson(json, Order.class));
-    });
-  }
-
-  private static void obey(String verb, Order order) {
-    Actor job = JOBS.get(order.as);
-    switch (verb) {
-      case "connect" -> CLIENTS.put(order.client, CompletableFuture.supplyAsync(
-          Permitd.builder().url(order.url).token(order.token).headers(order.headers)
-              .ca(order.ca == null ? null : Path.of(order.ca))::build, Runnable::run));
-      case "acquire", "consume" -> JOBS.computeIfAbsent(order.as, name -> new Actor(order, CLIENTS.get(order.client))).thread.start();
-      case "nest" -> {
-        Stream.generate(() -> nest(CLIENTS.get(order.client).join())).limit(order.count).toList().forEach(CompletableFuture::join);
-        tell(order, "released", Map.of());
-      }
-      case "cancel" -> job.thread.interrupt();
-      case "release" -> job.release.countDown();
-      case "shrink" -> new Thread(() -> job.shrink(order.count)).start();
-      case "settle" -> {
-        orEmpty(order.used).forEach(job.lease::settle);
-        Optional.ofNullable(order.backoff).map(Actor::duration).ifPresent(job.lease::backoff);
-      }
-      case "close" -> {
-        CLIENTS.get(order.client).join().close();
-        tell(order, "closed", Map.of());
-      }
-      case "reset" -> {
-        JOBS.values().forEach(each -> each.release.countDown());
-        CLIENTS.values().forEach(client -> client.thenAccept(Permitd::close));
-        JOBS.clear();
-        CLIENTS.clear();
-        tell(order, "closed", Map.of());
-      }
-      default -> throw new IllegalArgumentException(verb);
+    private Actor(Order order, CompletableFuture<Permitd> client) {
+        this.order = order;
+        thread = new Thread(() -> run(client));
+        thread.setDaemon(true);
     }
-  }
 
-  private static CompletableFuture<Void> nest(Permitd client) {
-    Request one = Request.permits(1).limit(10);
-    return client.semaphore("jobs").acquireAsync(one).thenCompose(job ->
-        client.semaphore("db").acquireAsync(one).thenCompose(Actor::release).thenCompose(released -> release(job)));
-  }
-
-  /** A release that is slow goes on. */
-  private static CompletableFuture<Void> release(Lease lease) {
-    return lease.releaseAsync().exceptionallyCompose(error -> error.getCause() instanceof PermitdException e && e.kind().equals("timeout")
-        ? CompletableFuture.completedFuture(null) : CompletableFuture.failedFuture(error));
-  }
-
-  private static Map<String, Object> fieldsOf(HeldBy by) {
-    return Map.of("id", by.id(), "holder", by.holder(), "principal", by.principal(), "age_ms", by.age().toMillis());
-  }
-
-  private static Map<String, ?> remaining(Map<String, Balance> budgets) {
-    return budgets.keySet().stream().collect(Collectors.toMap(name -> name, name -> Map.of("remaining", budgets.get(name).remaining())));
-  }
-
-  private void run(CompletableFuture<Permitd> client) {
-    try {
-      if (order.verb.equals("consume")) {
-        Consumed consumed = client.join().semaphore(order.semaphore).consume(request(order.request));
-        tell(order, "consumed", Map.of("cost", consumed.cost(), "budgets", remaining(consumed.budgets())));
-        return;
-      }
-      try (Lease held = client.join().semaphore(order.semaphore).acquire(request(order.request).onWaiting(this::waiting))) {
-        lease = held;
-        work();
-      }
-      tell(order, "released", Map.of());
-    } catch (LeaseLostException e) {
-      tell(order, "lost", Map.of("reason", e.reason(), "detail", e.detail()));
-    } catch (PermitdException e) {
-      String kind = e.isUnavailable() && e.status() == 0 ? "unavailable" : e.kind();
-      tell(order, lease == null ? "failed" : "unconfirmed",
-          Map.of("kind", kind, "unavailable", e.isUnavailable(), "detail", describe(e), "budgets", remaining(e.budgets()),
-              "held_by", e.heldBy().map(Actor::fieldsOf).orElse(Map.of())));
-    } catch (IOException | InterruptedException | RuntimeException e) {
-      tell(order, "failed", Map.of("detail", describe(e)));
+    public static void main(String[] args) {
+        new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8))
+                .lines()
+                .forEach(line -> {
+                    JsonObject json = JsonParser.parseString(line).getAsJsonObject();
+                    obey(json.get("do").getAsString(), GSON.fromJson(json, Order.class));
+                });
     }
-  }
 
-  private void work() throws IOException, InterruptedException {
-    write();
-    tell(order, "granted",
-        Map.of("id", lease.id(), "fence", lease.fence(), "slots", lease.slots(), "slot_names", lease.slotNames(), "cost", lease.cost(),
-            "budgets", remaining(lease.budgets()), "over_limit", lease.overLimit()));
-    lease.onLost().thenRun(order.linger ? () -> tell(order, "stopping", Map.of()) : release::countDown);
-    while (!release.await(20, TimeUnit.MILLISECONDS)) {
-      write();
+    private static void obey(String verb, Order order) {
+        Actor job = JOBS.get(order.as);
+        switch (verb) {
+            case "connect" ->
+                CLIENTS.put(
+                        order.client,
+                        CompletableFuture.supplyAsync(
+                                Permitd.builder()
+                                        .url(order.url)
+                                        .token(order.token)
+                                        .headers(order.headers)
+                                        .ca(order.ca == null ? null : Path.of(order.ca))::build,
+                                Runnable::run));
+            case "acquire", "consume" ->
+                JOBS.computeIfAbsent(order.as, name -> new Actor(order, CLIENTS.get(order.client)))
+                        .thread
+                        .start();
+            case "nest" -> {
+                Stream.generate(() -> nest(CLIENTS.get(order.client).join()))
+                        .limit(order.count)
+                        .toList()
+                        .forEach(CompletableFuture::join);
+                tell(order, "released", Map.of());
+            }
+            case "cancel" -> job.thread.interrupt();
+            case "release" -> job.release.countDown();
+            case "shrink" -> new Thread(() -> job.shrink(order.count)).start();
+            case "settle" -> {
+                orEmpty(order.used).forEach(job.lease::settle);
+                Optional.ofNullable(order.backoff).map(Actor::duration).ifPresent(job.lease::backoff);
+            }
+            case "close" -> {
+                CLIENTS.get(order.client).join().close();
+                tell(order, "closed", Map.of());
+            }
+            case "reset" -> {
+                JOBS.values().forEach(each -> each.release.countDown());
+                CLIENTS.values().forEach(client -> client.thenAccept(Permitd::close));
+                JOBS.clear();
+                CLIENTS.clear();
+                tell(order, "closed", Map.of());
+            }
+            default -> throw new IllegalArgumentException(verb);
+        }
     }
-  }
 
-  private void shrink(int count) {
-    try {
-      lease.release(count);
-      tell(order, "shrunk", Map.of("slots", lease.slots(), "slot_names", lease.permits().get(0).slotNames()));
-    } catch (RuntimeException e) {
-      tell(order, "failed", Map.of("detail", describe(e)));
+    private static CompletableFuture<Void> nest(Permitd client) {
+        Request one = Request.permits(1).limit(10);
+        return client.semaphore("jobs")
+                .acquireAsync(one)
+                .thenCompose(job -> client.semaphore("db")
+                        .acquireAsync(one)
+                        .thenCompose(Actor::release)
+                        .thenCompose(released -> release(job)));
     }
-  }
 
-  private void write() throws IOException {
-    if (order.work != null && (order.linger || !lease.validity().isZero())) {
-      Files.writeString(Path.of(order.work), lease.slots().get(0) + " " + lease.fence() + "\n", StandardOpenOption.APPEND);
+    /** A release that is slow goes on. */
+    private static CompletableFuture<Void> release(Lease lease) {
+        return lease.releaseAsync()
+                .exceptionallyCompose(error -> error.getCause() instanceof PermitdException e
+                                && e.kind().equals("timeout")
+                        ? CompletableFuture.completedFuture(null)
+                        : CompletableFuture.failedFuture(error));
     }
-  }
 
-  private void waiting(Waiting waiting) {
-    waiting.error().ifPresentOrElse(
-        error -> tell(order, "unreachable", Map.of("detail", describe(error))),
-        () -> tell(order, "waiting", Map.of(
-            "ahead", waiting.ahead(), "ahead_total", waiting.aheadTotal().orElse(-1),
-            "cause", waiting.cause(), "budget", waiting.budget())));
-  }
-
-  private static Request request(Options o) {
-    if (o == null) {
-      return Request.permits(1);
+    private static Map<String, Object> fieldsOf(HeldBy by) {
+        return Map.of(
+                "id",
+                by.id(),
+                "holder",
+                by.holder(),
+                "principal",
+                by.principal(),
+                "age_ms",
+                by.age().toMillis());
     }
-    Request r = o.permits == null ? Request.permits(1) : Request.allFree();
-    r = o.limit == 0 ? r : r.limit(o.limit);
-    r = o.maxWait == null ? r : r.maxWait(duration(o.maxWait));
-    r = o.timeout == null ? r : r.timeout(duration(o.timeout));
-    r = o.releaseOnDisconnect ? r.releaseOnDisconnect() : r;
-    r = o.key == null ? r : r.key(o.key);
-    r = o.ttl == null ? r : r.ttl(duration(o.ttl));
-    r = o.supersede == null ? r : o.supersedeHolders ? r.supersedeHolders(o.supersede) : r.supersede(o.supersede);
-    for (var attribute : orEmpty(o.attributes).entrySet()) {
-      r = r.attribute(attribute.getKey(), attribute.getValue());
+
+    private static Map<String, ?> remaining(Map<String, Balance> budgets) {
+        return budgets.keySet().stream()
+                .collect(Collectors.toMap(
+                        name -> name,
+                        name -> Map.of("remaining", budgets.get(name).remaining())));
     }
-    for (var cost : orEmpty(o.cost).entrySet()) {
-      r = r.cost(cost.getKey(), cost.getValue());
+
+    private void run(CompletableFuture<Permitd> client) {
+        try {
+            if (order.verb.equals("consume")) {
+                Consumed consumed = client.join().semaphore(order.semaphore).consume(request(order.request));
+                tell(order, "consumed", Map.of("cost", consumed.cost(), "budgets", remaining(consumed.budgets())));
+                return;
+            }
+            try (Lease held = client.join()
+                    .semaphore(order.semaphore)
+                    .acquire(request(order.request).onWaiting(this::waiting))) {
+                lease = held;
+                work();
+            }
+            tell(order, "released", Map.of());
+        } catch (LeaseLostException e) {
+            tell(order, "lost", Map.of("reason", e.reason(), "detail", e.detail()));
+        } catch (PermitdException e) {
+            String kind = e.isUnavailable() && e.status() == 0 ? "unavailable" : e.kind();
+            tell(
+                    order,
+                    lease == null ? "failed" : "unconfirmed",
+                    Map.of(
+                            "kind",
+                            kind,
+                            "unavailable",
+                            e.isUnavailable(),
+                            "detail",
+                            describe(e),
+                            "budgets",
+                            remaining(e.budgets()),
+                            "held_by",
+                            e.heldBy().map(Actor::fieldsOf).orElse(Map.of())));
+        } catch (IOException | InterruptedException | RuntimeException e) {
+            tell(order, "failed", Map.of("detail", describe(e)));
+        }
     }
-    return r;
-  }
 
-  private static <T> Map<String, T> orEmpty(Map<String, T> map) {
-    return map == null ? Map.of() : map;
-  }
+    private void work() throws IOException, InterruptedException {
+        write();
+        tell(
+                order,
+                "granted",
+                Map.of(
+                        "id",
+                        lease.id(),
+                        "fence",
+                        lease.fence(),
+                        "slots",
+                        lease.slots(),
+                        "slot_names",
+                        lease.slotNames(),
+                        "cost",
+                        lease.cost(),
+                        "budgets",
+                        remaining(lease.budgets()),
+                        "over_limit",
+                        lease.overLimit()));
+        lease.onLost().thenRun(order.linger ? () -> tell(order, "stopping", Map.of()) : release::countDown);
+        while (!release.await(20, TimeUnit.MILLISECONDS)) {
+            write();
+        }
+    }
 
-  private static Duration duration(String text) {
-    return Duration.ofMillis(Long.parseLong(text.replace("ms", "")));
-  }
+    private void shrink(int count) {
+        try {
+            lease.release(count);
+            tell(
+                    order,
+                    "shrunk",
+                    Map.of(
+                            "slots",
+                            lease.slots(),
+                            "slot_names",
+                            lease.permits().get(0).slotNames()));
+        } catch (RuntimeException e) {
+            tell(order, "failed", Map.of("detail", describe(e)));
+        }
+    }
 
-  private static String describe(Throwable error) {
-    return error == null ? "" : error + "\n" + describe(error.getCause());
-  }
+    private void write() throws IOException {
+        if (order.work != null && (order.linger || !lease.validity().isZero())) {
+            Files.writeString(
+                    Path.of(order.work), lease.slots().get(0) + " " + lease.fence() + "\n", StandardOpenOption.APPEND);
+        }
+    }
 
-  private static void tell(Order order, String is, Map<String, Object> fields) {
-    Map<String, Object> event = new HashMap<>(fields);
-    event.put("as", order.as);
-    event.put("is", is);
-    System.out.println(GSON.toJson(event));
-  }
+    private void waiting(Waiting waiting) {
+        waiting.error()
+                .ifPresentOrElse(
+                        error -> tell(order, "unreachable", Map.of("detail", describe(error))),
+                        () -> tell(
+                                order,
+                                "waiting",
+                                Map.of(
+                                        "ahead",
+                                        waiting.ahead(),
+                                        "ahead_total",
+                                        waiting.aheadTotal().orElse(-1),
+                                        "cause",
+                                        waiting.cause(),
+                                        "budget",
+                                        waiting.budget())));
+    }
+
+    private static Request request(Options o) {
+        if (o == null) {
+            return Request.permits(1);
+        }
+        Request r = o.permits == null ? Request.permits(1) : Request.allFree();
+        r = o.limit == 0 ? r : r.limit(o.limit);
+        r = o.maxWait == null ? r : r.maxWait(duration(o.maxWait));
+        r = o.timeout == null ? r : r.timeout(duration(o.timeout));
+        r = o.releaseOnDisconnect ? r.releaseOnDisconnect() : r;
+        r = o.key == null ? r : r.key(o.key);
+        r = o.ttl == null ? r : r.ttl(duration(o.ttl));
+        r = o.supersede == null ? r : o.supersedeHolders ? r.supersedeHolders(o.supersede) : r.supersede(o.supersede);
+        for (var attribute : orEmpty(o.attributes).entrySet()) {
+            r = r.attribute(attribute.getKey(), attribute.getValue());
+        }
+        for (var cost : orEmpty(o.cost).entrySet()) {
+            r = r.cost(cost.getKey(), cost.getValue());
+        }
+        return r;
+    }
+
+    private static <T> Map<String, T> orEmpty(Map<String, T> map) {
+        return map == null ? Map.of() : map;
+    }
+
+    private static Duration duration(String text) {
+        return Duration.ofMillis(Long.parseLong(text.replace("ms", "")));
+    }
+
+    private static String describe(Throwable error) {
+        return error == null ? "" : error + "\n" + describe(error.getCause());
+    }
+
+    private static void tell(Order order, String is, Map<String, Object> fields) {
+        Map<String, Object> event = new HashMap<>(fields);
+        event.put("as", order.as);
+        event.put("is", is);
+        System.out.println(GSON.toJson(event));
+    }
 }

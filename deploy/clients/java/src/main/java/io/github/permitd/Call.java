@@ -4,43 +4,48 @@ import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 
-/** One acquire or consume of the program. Its id and the numbers of its attempts let the leader ignore attempts that arrive late. */
+/**
+ * One acquire or consume of the program. Its id and the numbers of its attempts let the leader ignore attempts that
+ * arrive late.
+ */
 final class Call {
-  final String key; // the caller's, or the id; empty if the request has none, and then its messages name no call
+    final String key; // the caller's, or the id; empty if the request has none, and then its messages name no call
 
-  private final String id;
-  private int attempts;
+    private final String id;
+    private int attempts;
 
-  Call(String callersKey, boolean needsKey) {
-    id = needsKey || !callersKey.isEmpty() ? UUID.randomUUID().toString() : "";
-    key = callersKey.isEmpty() ? id : callersKey;
-  }
+    Call(String callersKey, boolean needsKey) {
+        id = needsKey || !callersKey.isEmpty() ? UUID.randomUUID().toString() : "";
+        key = callersKey.isEmpty() ? id : callersKey;
+    }
 
-  boolean hasPrivateKey() {
-    return key.equals(id);
-  }
+    boolean hasPrivateKey() {
+        return key.equals(id);
+    }
 
-  boolean wasRepeated() {
-    return attempts > 1;
-  }
+    boolean wasRepeated() {
+        return attempts > 1;
+    }
 
-  /** Returns whether a move of the lease may be due to a stalled attempt of this call, rather than to a second caller. */
-  boolean mayOvertakeItself(List<String> features) {
-    return wasRepeated() && (hasPrivateKey() || !isNamed(features));
-  }
+    /**
+     * Returns whether a move of the lease may be due to a stalled attempt of this call, rather than to a second caller.
+     */
+    boolean mayOvertakeItself(List<String> features) {
+        return wasRepeated() && (hasPrivateKey() || !isNamed(features));
+    }
 
-  /** Counts an acquire, consume or attach, and returns its fields for a server with these features. */
-  Map<String, Object> nextAttempt(List<String> features) {
-    attempts++;
-    return isNamed(features) ? Map.of("call", id, "attempt", attempts) : Map.of();
-  }
+    /** Counts an acquire, consume or attach, and returns its fields for a server with these features. */
+    Map<String, Object> nextAttempt(List<String> features) {
+        attempts++;
+        return isNamed(features) ? Map.of("call", id, "attempt", attempts) : Map.of();
+    }
 
-  /** Returns the fields with which a cancel ends all attempts, through any server. */
-  Map<String, Object> cancelFields(List<String> features) {
-    return isNamed(features) ? Map.of("call", id, "key", key) : Map.of();
-  }
+    /** Returns the fields with which a cancel ends all attempts, through any server. */
+    Map<String, Object> cancelFields(List<String> features) {
+        return isNamed(features) ? Map.of("call", id, "key", key) : Map.of();
+    }
 
-  private boolean isNamed(List<String> features) {
-    return !id.isEmpty() && features.contains("calls");
-  }
+    private boolean isNamed(List<String> features) {
+        return !id.isEmpty() && features.contains("calls");
+    }
 }

@@ -7,75 +7,81 @@ import java.util.concurrent.Executors;
 
 /** The boundary between the client's event loop and the program's threads. */
 final class Futures {
-  /** Runs whatever may block: the program's callbacks, logging, name lookups. The event loop must stay free to watch the clock. */
-  static final Executor POOL = Executors.newCachedThreadPool(Futures::daemon);
+    /**
+     * Runs whatever may block: the program's callbacks, logging, name lookups. The event loop must stay free to watch
+     * the clock.
+     */
+    static final Executor POOL = Executors.newCachedThreadPool(Futures::daemon);
 
-  private Futures() {}
+    private Futures() {}
 
-  static Thread daemon(Runnable task) {
-    Thread thread = new Thread(null, task, "permitd", 0, false);
-    thread.setDaemon(true);
-    return thread;
-  }
-
-  static void warn(String text) {
-    POOL.execute(() -> System.getLogger("io.github.permitd").log(System.Logger.Level.WARNING, text));
-  }
-
-  static Throwable unwrap(Throwable thrown) {
-    return thrown instanceof CompletionException ? thrown.getCause() : thrown;
-  }
-
-  static boolean hasKind(Throwable thrown, String kind) {
-    return unwrap(thrown) instanceof PermitdException error && error.kind().equals(kind);
-  }
-
-  static RuntimeException unchecked(Throwable cause) {
-    return cause instanceof PermitdException error ? error.copy() : new CompletionException(cause);
-  }
-
-  /** Waits through interrupts and keeps the thread's flag. Only for futures that have a timeout. */
-  static <T> T join(CompletableFuture<T> future) {
-    try {
-      return future.join();
-    } catch (CompletionException e) {
-      throw unchecked(e.getCause());
-    }
-  }
-
-  /** Ends a wait when it or a stage derived from it is completed from outside, as by acquireAsync().thenApply(f).orTimeout(t, unit). */
-  static final class Cancelling<T> extends CompletableFuture<T> {
-    private final CompletableFuture<?> root;
-
-    Cancelling(CompletableFuture<?> root) {
-      this.root = root == null ? this : root;
+    static Thread daemon(Runnable task) {
+        Thread thread = new Thread(null, task, "permitd", 0, false);
+        thread.setDaemon(true);
+        return thread;
     }
 
-    @Override
-    public <U> CompletableFuture<U> newIncompleteFuture() {
-      return new Cancelling<>(root);
+    static void warn(String text) {
+        POOL.execute(() -> System.getLogger("io.github.permitd").log(System.Logger.Level.WARNING, text));
     }
 
-    @Override
-    public boolean cancel(boolean mayInterrupt) {
-      return cancelRoot(super.cancel(mayInterrupt));
+    static Throwable unwrap(Throwable thrown) {
+        return thrown instanceof CompletionException ? thrown.getCause() : thrown;
     }
 
-    @Override
-    public boolean complete(T value) {
-      return cancelRoot(super.complete(value));
+    static boolean hasKind(Throwable thrown, String kind) {
+        return unwrap(thrown) instanceof PermitdException error && error.kind().equals(kind);
     }
 
-    @Override
-    public boolean completeExceptionally(Throwable error) {
-      return cancelRoot(super.completeExceptionally(error));
+    static RuntimeException unchecked(Throwable cause) {
+        return cause instanceof PermitdException error ? error.copy() : new CompletionException(cause);
     }
 
-    private boolean cancelRoot(boolean completed) {
-      if (!root.isDone()) {
-        root.cancel(false);
-      }
-      return completed;
+    /** Waits through interrupts and keeps the thread's flag. Only for futures that have a timeout. */
+    static <T> T join(CompletableFuture<T> future) {
+        try {
+            return future.join();
+        } catch (CompletionException e) {
+            throw unchecked(e.getCause());
+        }
     }
-  }
+
+    /**
+     * Ends a wait when it or a stage derived from it is completed from outside, as by
+     * acquireAsync().thenApply(f).orTimeout(t, unit).
+     */
+    static final class Cancelling<T> extends CompletableFuture<T> {
+        private final CompletableFuture<?> root;
+
+        Cancelling(CompletableFuture<?> root) {
+            this.root = root == null ? this : root;
+        }
+
+        @Override
+        public <U> CompletableFuture<U> newIncompleteFuture() {
+            return new Cancelling<>(root);
+        }
+
+        @Override
+        public boolean cancel(boolean mayInterrupt) {
+            return cancelRoot(super.cancel(mayInterrupt));
+        }
+
+        @Override
+        public boolean complete(T value) {
+            return cancelRoot(super.complete(value));
+        }
+
+        @Override
+        public boolean completeExceptionally(Throwable error) {
+            return cancelRoot(super.completeExceptionally(error));
+        }
+
+        private boolean cancelRoot(boolean completed) {
+            if (!root.isDone()) {
+                root.cancel(false);
+            }
+            return completed;
+        }
+    }
 }

@@ -11,8 +11,8 @@ import java.time.Duration;
  * @param age the time from the grant to the refusal
  */
 public record HeldBy(String id, String holder, String principal, Duration age) {
-  static HeldBy of(Message lease) {
-    Duration age = Duration.ofMillis(lease.number("age_ms"));
-    return new HeldBy(lease.text("id"), lease.text("holder"), lease.text("principal"), age);
-  }
+    static HeldBy of(Message lease) {
+        Duration age = Duration.ofMillis(lease.number("age_ms"));
+        return new HeldBy(lease.text("id"), lease.text("holder"), lease.text("principal"), age);
+    }
 }

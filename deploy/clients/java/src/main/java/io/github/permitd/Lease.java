@@ -12,169 +12,197 @@ import java.util.concurrent.locks.LockSupport;
 
 /** Permits that are held, and renewed, until {@link #close}. Any thread may use and close a lease. */
 public final class Lease implements AutoCloseable {
-  private static final long CHECK_TIMEOUT_MS = 1000;
+    private static final long CHECK_TIMEOUT_MS = 1000;
 
-  /** What a lease has of one semaphore. The weight is the number of permits, which a policy may have changed from what was requested. */
-  public record Permits(String semaphore, int requested, int weight, List<Integer> slots, List<String> slotNames, Map<String, Long> cost) {}
+    /**
+     * What a lease has of one semaphore. The weight is the number of permits, which a policy may have changed from what
+     * was requested.
+     */
+    public record Permits(
+            String semaphore,
+            int requested,
+            int weight,
+            List<Integer> slots,
+            List<String> slotNames,
+            Map<String, Long> cost) {}
 
-  private final Grant grant;
-  private final LossSignal lossSignal;
-  private final Message granted;
-  private final List<Permits> permits;
-  /** What the lease still has of the semaphore that acquire was called on. */
-  private volatile Permits own;
+    private final Grant grant;
+    private final LossSignal lossSignal;
+    private final Message granted;
+    private final List<Permits> permits;
+    /** What the lease still has of the semaphore that acquire was called on. */
+    private volatile Permits own;
 
-  Lease(Grant grant, Message granted, String semaphore) {
-    this.grant = grant;
-    this.granted = granted;
-    lossSignal = new LossSignal(grant.lost);
-    permits = granted.list("permits", json -> {
-      Message item = new Message(json.getAsJsonObject());
-      return new Permits(item.text("semaphore"), (int) item.number("requested"), (int) item.number("weight"),
-          item.list("slots", JsonElement::getAsInt), item.list("slot_names", JsonElement::getAsString), item.numbers("cost"));
-    });
-    own = permits.stream().filter(item -> item.semaphore().equals(semaphore)).findFirst().orElse(permits.get(0));
-  }
-
-  /** Returns the public id, which lists and logs show. */
-  public String id() {
-    return grant.id;
-  }
-
-  /** Returns the fencing token, which is larger than that of every earlier grant. */
-  public long fence() {
-    return granted.number("fence");
-  }
-
-  /** Returns the holder's name. */
-  public String holder() {
-    return granted.text("holder");
-  }
-
-  /** Returns the permits of all semaphores in the lease. */
-  public List<Permits> permits() {
-    return permits.size() == 1 ? List.of(own) : permits;
-  }
-
-  /** Returns the numbers, from 0, of the permits of the semaphore that acquire was called on. */
-  public List<Integer> slots() {
-    return own.slots();
-  }
-
-  /** Returns their names, if the semaphore names its slots. */
-  public List<String> slotNames() {
-    return own.slotNames();
-  }
-
-  /** Returns what that semaphore charged, by budget. */
-  public Map<String, Long> cost() {
-    return own.cost();
-  }
-
-  /** Returns whether a semaphore that only observes would have held the request back. */
-  public boolean overLimit() {
-    return granted.text("over_limit").equals("true");
-  }
-
-  /** Returns what remained of each budget after the grant. */
-  public Map<String, Balance> budgets() {
-    return Balance.of(granted);
-  }
-
-  /** Returns how long the lease can be trusted without a renewal: zero once it is lost or released. */
-  public Duration validity() {
-    double end = Math.min(grant.until, grant.leaseTimeEnd);
-    return grant.isOver() ? Duration.ZERO : Duration.ofMillis((long) Math.max(0, end - Clock.now()));
-  }
-
-  /**
-   * Returns a future that completes when the lease is lost, and never after a clean release. Stop the work, then close the lease.
-   *
-   * <p>Cancelling the future affects no other caller. While 32 such futures are pending, further calls share one future, which cannot be
-   * cancelled and runs its callbacks one after another.
-   */
-  public CompletableFuture<LeaseLostException> onLost() {
-    return lossSignal.subscribe();
-  }
-
-  /** Throws {@link LeaseLostException} unless the lease is held. After a long pause of the JVM it waits up to 1 s for unread renewals. */
-  public void check() {
-    double deadline = Clock.now() + CHECK_TIMEOUT_MS;
-    while (validity().isZero()) {
-      if (grant.isOver() || Clock.now() > deadline) {
-        throw grant.lost.getNow(new LeaseLostException(grant.isOver() ? "released" : "expired", "")).copy();
-      }
-      LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(5));
+    Lease(Grant grant, Message granted, String semaphore) {
+        this.grant = grant;
+        this.granted = granted;
+        lossSignal = new LossSignal(grant.lost);
+        permits = granted.list("permits", json -> {
+            Message item = new Message(json.getAsJsonObject());
+            return new Permits(
+                    item.text("semaphore"),
+                    (int) item.number("requested"),
+                    (int) item.number("weight"),
+                    item.list("slots", JsonElement::getAsInt),
+                    item.list("slot_names", JsonElement::getAsString),
+                    item.numbers("cost"));
+        });
+        own = permits.stream()
+                .filter(item -> item.semaphore().equals(semaphore))
+                .findFirst()
+                .orElse(permits.get(0));
     }
-  }
 
-  /** Notes what the work really used of a budget, from 0 to 2^53. The release refunds or charges the difference from the cost. */
-  public synchronized void settle(String budget, long used) {
-    Map<String, Long> amounts = new HashMap<>(grant.used);
-    amounts.put(Objects.requireNonNull(budget, "budget"), Request.checkAmount(used));
-    Message.checkSendable(amounts);
-    grant.used = amounts;
-  }
-
-  /** Notes that the semaphore should grant nothing for this long after the release, up to its backoff_max. */
-  public void backoff(Duration pause) {
-    grant.backoff = Message.duration(pause);
-  }
-
-  /**
-   * Gives back some permits, and keeps the lowest slots. Giving back all that are left is {@link #close}, and only that
-   * sends what {@link #settle} and {@link #backoff} have noted.
-   *
-   * <p>The lease shrinks at once, and the call waits up to 5 s for the server. If permits are left, it then returns
-   * without an error, since a repeated call would give back more. The client keeps trying while it has the lease.
-   *
-   * @throws IllegalArgumentException if count is negative, or more than the lease holds
-   * @throws IllegalStateException if the lease has several semaphores
-   * @throws LeaseLostException if the lease was lost
-   */
-  public void release(int count) {
-    Futures.join(giveBack(count));
-    if (grant.lost.isDone()) {
-      throw grant.lost.join().copy();
+    /** Returns the public id, which lists and logs show. */
+    public String id() {
+        return grant.id;
     }
-  }
 
-  private synchronized CompletableFuture<Void> giveBack(int count) {
-    if (permits.size() > 1) {
-      throw new IllegalStateException("a lease of several semaphores is released only as a whole: call close()");
+    /** Returns the fencing token, which is larger than that of every earlier grant. */
+    public long fence() {
+        return granted.number("fence");
     }
-    int held = grant.closing ? 0 : own.weight();
-    if (count < 0 || count > held) {
-      throw new IllegalArgumentException("cannot release " + count + " permits: the lease holds " + held);
+
+    /** Returns the holder's name. */
+    public String holder() {
+        return granted.text("holder");
     }
-    int keep = held - count;
-    List<Integer> slots = own.slots().stream().limit(keep).toList();
-    List<String> slotNames = own.slotNames().stream().limit(keep).toList();
-    own = new Permits(own.semaphore(), own.requested(), keep, slots, slotNames, own.cost());
-    if (keep == 0) {
-      return grant.release();
+
+    /** Returns the permits of all semaphores in the lease. */
+    public List<Permits> permits() {
+        return permits.size() == 1 ? List.of(own) : permits;
     }
-    return grant.shrink(keep).completeOnTimeout(null, Channel.RELEASE_TIMEOUT_MS, TimeUnit.MILLISECONDS);
-  }
 
-  /** {@link #close} without blocking. Cancelling the future does not stop the release. */
-  public CompletableFuture<Void> releaseAsync() {
-    return grant.release().whenCompleteAsync((done, error) -> {}, Futures.POOL);
-  }
+    /** Returns the numbers, from 0, of the permits of the semaphore that acquire was called on. */
+    public List<Integer> slots() {
+        return own.slots();
+    }
 
-  /**
-   * Releases the permits and waits up to 5 s for the server, also in an interrupted thread. Calling it again has the same outcome.
-   *
-   * @throws LeaseLostException if the lease was lost, so that the work may not have been protected to its end
-   * @throws PermitdException of the kind timeout if the server has not confirmed it; the client keeps trying while the lease is valid
-   */
-  @Override
-  public void close() {
-    Futures.join(grant.release());
-  }
+    /** Returns their names, if the semaphore names its slots. */
+    public List<String> slotNames() {
+        return own.slotNames();
+    }
 
-  @Override
-  public String toString() {
-    return "Lease[" + id() + ", " + own.semaphore() + " " + slots() + "]";
-  }
+    /** Returns what that semaphore charged, by budget. */
+    public Map<String, Long> cost() {
+        return own.cost();
+    }
+
+    /** Returns whether a semaphore that only observes would have held the request back. */
+    public boolean overLimit() {
+        return granted.text("over_limit").equals("true");
+    }
+
+    /** Returns what remained of each budget after the grant. */
+    public Map<String, Balance> budgets() {
+        return Balance.of(granted);
+    }
+
+    /** Returns how long the lease can be trusted without a renewal: zero once it is lost or released. */
+    public Duration validity() {
+        double end = Math.min(grant.until, grant.leaseTimeEnd);
+        return grant.isOver() ? Duration.ZERO : Duration.ofMillis((long) Math.max(0, end - Clock.now()));
+    }
+
+    /**
+     * Returns a future that completes when the lease is lost, and never after a clean release. Stop the work, then
+     * close the lease.
+     *
+     * <p>Cancelling the future affects no other caller. While 32 such futures are pending, further calls share one
+     * future, which cannot be cancelled and runs its callbacks one after another.
+     */
+    public CompletableFuture<LeaseLostException> onLost() {
+        return lossSignal.subscribe();
+    }
+
+    /**
+     * Throws {@link LeaseLostException} unless the lease is held. After a long pause of the JVM it waits up to 1 s for
+     * unread renewals.
+     */
+    public void check() {
+        double deadline = Clock.now() + CHECK_TIMEOUT_MS;
+        while (validity().isZero()) {
+            if (grant.isOver() || Clock.now() > deadline) {
+                throw grant.lost
+                        .getNow(new LeaseLostException(grant.isOver() ? "released" : "expired", ""))
+                        .copy();
+            }
+            LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(5));
+        }
+    }
+
+    /**
+     * Notes what the work really used of a budget, from 0 to 2^53. The release refunds or charges the difference from
+     * the cost.
+     */
+    public synchronized void settle(String budget, long used) {
+        Map<String, Long> amounts = new HashMap<>(grant.used);
+        amounts.put(Objects.requireNonNull(budget, "budget"), Request.checkAmount(used));
+        Message.checkSendable(amounts);
+        grant.used = amounts;
+    }
+
+    /** Notes that the semaphore should grant nothing for this long after the release, up to its backoff_max. */
+    public void backoff(Duration pause) {
+        grant.backoff = Message.duration(pause);
+    }
+
+    /**
+     * Gives back some permits, and keeps the lowest slots. Giving back all that are left is {@link #close}, and only
+     * that sends what {@link #settle} and {@link #backoff} have noted.
+     *
+     * <p>The lease shrinks at once, and the call waits up to 5 s for the server. If permits are left, it then returns
+     * without an error, since a repeated call would give back more. The client keeps trying while it has the lease.
+     *
+     * @throws IllegalArgumentException if count is negative, or more than the lease holds
+     * @throws IllegalStateException if the lease has several semaphores
+     * @throws LeaseLostException if the lease was lost
+     */
+    public void release(int count) {
+        Futures.join(giveBack(count));
+        if (grant.lost.isDone()) {
+            throw grant.lost.join().copy();
+        }
+    }
+
+    private synchronized CompletableFuture<Void> giveBack(int count) {
+        if (permits.size() > 1) {
+            throw new IllegalStateException("a lease of several semaphores is released only as a whole: call close()");
+        }
+        int held = grant.closing ? 0 : own.weight();
+        if (count < 0 || count > held) {
+            throw new IllegalArgumentException("cannot release " + count + " permits: the lease holds " + held);
+        }
+        int keep = held - count;
+        List<Integer> slots = own.slots().stream().limit(keep).toList();
+        List<String> slotNames = own.slotNames().stream().limit(keep).toList();
+        own = new Permits(own.semaphore(), own.requested(), keep, slots, slotNames, own.cost());
+        if (keep == 0) {
+            return grant.release();
+        }
+        return grant.shrink(keep).completeOnTimeout(null, Channel.RELEASE_TIMEOUT_MS, TimeUnit.MILLISECONDS);
+    }
+
+    /** {@link #close} without blocking. Cancelling the future does not stop the release. */
+    public CompletableFuture<Void> releaseAsync() {
+        return grant.release().whenCompleteAsync((done, error) -> {}, Futures.POOL);
+    }
+
+    /**
+     * Releases the permits and waits up to 5 s for the server, also in an interrupted thread. Calling it again has the
+     * same outcome.
+     *
+     * @throws LeaseLostException if the lease was lost, so that the work may not have been protected to its end
+     * @throws PermitdException of the kind timeout if the server has not confirmed it; the client keeps trying while
+     *     the lease is valid
+     */
+    @Override
+    public void close() {
+        Futures.join(grant.release());
+    }
+
+    @Override
+    public String toString() {
+        return "Lease[" + id() + ", " + own.semaphore() + " " + slots() + "]";
+    }
 }

@@ -10,127 +10,146 @@ import java.util.Optional;
 
 /** The server refused a request, or could not be reached. */
 public class PermitdException extends RuntimeException {
-  private static final long serialVersionUID = 1;
+    private static final long serialVersionUID = 1;
 
-  private final String kind;
-  private final String detail;
-  private final String problem; // JSON
-  private int unexpectedStatus; // It is the HTTP status of a failed handshake or of an answer that is not permitd's, or else 0.
+    private final String kind;
+    private final String detail;
+    private final String problem; // JSON
+    private int
+            unexpectedStatus; // It is the HTTP status of a failed handshake or of an answer that is not permitd's, or
+    // else 0.
 
-  /** Creates an exception for a test of your own code. With the {@link #kind} "unreachable", it stands for an outage. */
-  public PermitdException(String kind, String detail) {
-    this(Objects.requireNonNull(kind, "kind"), Objects.requireNonNull(detail, "detail"), "{}", null);
-  }
-
-  PermitdException(Message refusal) {
-    this(refusal.text("kind"), refusal.text("detail"), refusal.json().toString(), null);
-  }
-
-  private PermitdException(String kind, String detail, String problem, Throwable cause) {
-    super(kind + ": " + detail, cause);
-    this.kind = kind;
-    this.detail = detail;
-    this.problem = problem;
-  }
-
-  static PermitdException closed() {
-    return new PermitdException("closed", "the client is closed; create another with Permitd.create()");
-  }
-
-  static PermitdException internal(Throwable cause) {
-    return new PermitdException("internal", "unexpected error in the permitd client: " + cause, "{}", cause);
-  }
-
-  static PermitdException from(String url, Throwable thrown) {
-    Throwable cause = Futures.unwrap(thrown);
-    if (cause instanceof PermitdException known) {
-      return known;
+    /**
+     * Creates an exception for a test of your own code. With the {@link #kind} "unreachable", it stands for an outage.
+     */
+    public PermitdException(String kind, String detail) {
+        this(Objects.requireNonNull(kind, "kind"), Objects.requireNonNull(detail, "detail"), "{}", null);
     }
-    if (cause instanceof WebSocketHandshakeException refused) {
-      return unexpected(url + ": the WebSocket upgrade", refused.getResponse(), cause);
+
+    PermitdException(Message refusal) {
+        this(refusal.text("kind"), refusal.text("detail"), refusal.json().toString(), null);
     }
-    return new PermitdException("unreachable", url + ": " + cause, "{}", cause);
-  }
 
-  /** Describes a response such as a proxy's. The address of a redirect is shown without its query and its password. */
-  static PermitdException unexpected(String request, HttpResponse<?> response, Throwable cause) {
-    String redirect = response.headers().firstValue("Location")
-        .map(location -> " and was redirected to " + location.replaceFirst("[?#].*", "").replaceFirst("//[^/]*@", "//"))
-        .orElse("");
-    int status = response.statusCode();
-    String detail = request + " got HTTP status " + status + redirect + "; check the URL's scheme and path, and any proxy";
-    if (cause instanceof WebSocketHandshakeException && redirect.isEmpty() && status < 502) {
-      detail += "; a proxy may block WebSockets: make it pass WebSockets on";
+    private PermitdException(String kind, String detail, String problem, Throwable cause) {
+        super(kind + ": " + detail, cause);
+        this.kind = kind;
+        this.detail = detail;
+        this.problem = problem;
     }
-    if (status < 400 || status == 401 || status == 403) {
-      detail += "; pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS, one header on each line";
+
+    static PermitdException closed() {
+        return new PermitdException("closed", "the client is closed; create another with Permitd.create()");
     }
-    PermitdException error = new PermitdException("unreachable", detail, "{}", cause);
-    error.unexpectedStatus = status;
-    return error;
-  }
 
-  /** Describes a response that was cut off for its size. Whatever its status was, it counts as a rejection. */
-  static PermitdException hugeResponse(String url) {
-    PermitdException error = new PermitdException("unreachable", url + ": the response is too large; check that the URL leads to permitd");
-    error.unexpectedStatus = HttpURLConnection.HTTP_ENTITY_TOO_LARGE;
-    return error;
-  }
+    static PermitdException internal(Throwable cause) {
+        return new PermitdException("internal", "unexpected error in the permitd client: " + cause, "{}", cause);
+    }
 
-  /** Returns whether something answers at the URL and turns this client away. That is no outage. */
-  boolean isRejection() {
-    return unexpectedStatus > 0 && unexpectedStatus < 500 && unexpectedStatus != 408 && unexpectedStatus != 429;
-  }
+    static PermitdException from(String url, Throwable thrown) {
+        Throwable cause = Futures.unwrap(thrown);
+        if (cause instanceof PermitdException known) {
+            return known;
+        }
+        if (cause instanceof WebSocketHandshakeException refused) {
+            return unexpected(url + ": the WebSocket upgrade", refused.getResponse(), cause);
+        }
+        return new PermitdException("unreachable", url + ": " + cause, "{}", cause);
+    }
 
-  boolean isMissingRoute() {
-    return unexpectedStatus == 404;
-  }
+    /**
+     * Describes a response such as a proxy's. The address of a redirect is shown without its query and its password.
+     */
+    static PermitdException unexpected(String request, HttpResponse<?> response, Throwable cause) {
+        String redirect = response.headers()
+                .firstValue("Location")
+                .map(location -> " and was redirected to "
+                        + location.replaceFirst("[?#].*", "").replaceFirst("//[^/]*@", "//"))
+                .orElse("");
+        int status = response.statusCode();
+        String detail =
+                request + " got HTTP status " + status + redirect + "; check the URL's scheme and path, and any proxy";
+        if (cause instanceof WebSocketHandshakeException && redirect.isEmpty() && status < 502) {
+            detail += "; a proxy may block WebSockets: make it pass WebSockets on";
+        }
+        if (status < 400 || status == 401 || status == 403) {
+            detail += "; pass the headers that a sign-in proxy needs, as with PERMITD_HEADERS, one header on each line";
+        }
+        PermitdException error = new PermitdException("unreachable", detail, "{}", cause);
+        error.unexpectedStatus = status;
+        return error;
+    }
 
-  /** Returns the server's stable kind, such as no_permit, or the client's: unreachable, timeout, closed, lease_lost, internal. */
-  public String kind() {
-    return kind;
-  }
+    /** Describes a response that was cut off for its size. Whatever its status was, it counts as a rejection. */
+    static PermitdException hugeResponse(String url) {
+        PermitdException error = new PermitdException(
+                "unreachable", url + ": the response is too large; check that the URL leads to permitd");
+        error.unexpectedStatus = HttpURLConnection.HTTP_ENTITY_TOO_LARGE;
+        return error;
+    }
 
-  /** Returns whether no server could serve the call in time, so that nothing is known about the permits. */
-  public boolean isUnavailable() {
-    return kind.equals("unreachable") && !isRejection() || kind.equals("timeout") || Channel.FAILOVER_KINDS.contains(kind);
-  }
+    /** Returns whether something answers at the URL and turns this client away. That is no outage. */
+    boolean isRejection() {
+        return unexpectedStatus > 0 && unexpectedStatus < 500 && unexpectedStatus != 408 && unexpectedStatus != 429;
+    }
 
-  /** Returns what remains of each budget after a refusal of the kind no_permit. */
-  public Map<String, Balance> budgets() {
-    return Balance.of(Message.parse(problem));
-  }
+    boolean isMissingRoute() {
+        return unexpectedStatus == 404;
+    }
 
-  /** Returns the oldest lease in the way after no_permit, if the server named one. The token needs the scope read. */
-  public Optional<HeldBy> heldBy() {
-    Message refusal = Message.parse(problem);
-    return refusal.has("held_by") ? Optional.of(HeldBy.of(refusal.object("held_by"))) : Optional.empty();
-  }
+    /**
+     * Returns the server's stable kind, such as no_permit, or the client's: unreachable, timeout, closed, lease_lost,
+     * internal.
+     */
+    public String kind() {
+        return kind;
+    }
 
-  /** Returns when to try again after a refusal, or zero if the server does not say. */
-  public Duration retryAfter() {
-    return Duration.ofMillis(Message.parse(problem).number("retry_after_ms"));
-  }
+    /** Returns whether no server could serve the call in time, so that nothing is known about the permits. */
+    public boolean isUnavailable() {
+        return kind.equals("unreachable") && !isRejection()
+                || kind.equals("timeout")
+                || Channel.FAILOVER_KINDS.contains(kind);
+    }
 
-  /** Returns what went wrong, for people. */
-  public String detail() {
-    return detail;
-  }
+    /** Returns what remains of each budget after a refusal of the kind no_permit. */
+    public Map<String, Balance> budgets() {
+        return Balance.of(Message.parse(problem));
+    }
 
-  /** Returns the HTTP status of a refusal, or 0. */
-  public int status() {
-    return (int) Message.parse(problem).number("status");
-  }
+    /** Returns the oldest lease in the way after no_permit, if the server named one. The token needs the scope read. */
+    public Optional<HeldBy> heldBy() {
+        Message refusal = Message.parse(problem);
+        return refusal.has("held_by") ? Optional.of(HeldBy.of(refusal.object("held_by"))) : Optional.empty();
+    }
 
-  /** Returns another field of a refusal, such as place, cause or retry_after_ms. */
-  public Optional<String> field(String name) {
-    return Optional.ofNullable(Message.parse(problem).json().get(name)).map(v -> v.isJsonPrimitive() ? v.getAsString() : v.toString());
-  }
+    /** Returns when to try again after a refusal, or zero if the server does not say. */
+    public Duration retryAfter() {
+        return Duration.ofMillis(Message.parse(problem).number("retry_after_ms"));
+    }
 
-  /** Each throw needs its own instance: for the caller's stack trace, and because try-with-resources cannot suppress one in itself. */
-  PermitdException copy() {
-    PermitdException copy = new PermitdException(kind, detail, problem, getCause());
-    copy.unexpectedStatus = unexpectedStatus;
-    return copy;
-  }
+    /** Returns what went wrong, for people. */
+    public String detail() {
+        return detail;
+    }
+
+    /** Returns the HTTP status of a refusal, or 0. */
+    public int status() {
+        return (int) Message.parse(problem).number("status");
+    }
+
+    /** Returns another field of a refusal, such as place, cause or retry_after_ms. */
+    public Optional<String> field(String name) {
+        return Optional.ofNullable(Message.parse(problem).json().get(name))
+                .map(v -> v.isJsonPrimitive() ? v.getAsString() : v.toString());
+    }
+
+    /**
+     * Each throw needs its own instance: for the caller's stack trace, and because try-with-resources cannot suppress
+     * one in itself.
+     */
+    PermitdException copy() {
+        PermitdException copy = new PermitdException(kind, detail, problem, getCause());
+        copy.unexpectedStatus = unexpectedStatus;
+        return copy;
+    }
 }

@@ -10,176 +10,192 @@ import java.util.function.Consumer;
 
 /** What to acquire. It is immutable: each method returns a changed copy, so a request can be shared and reused. */
 public final class Request {
-  private static final Duration MAX_WAIT = Duration.ofHours(24);
-  private static final long MAX_AMOUNT = 1L << 53;
+    private static final Duration MAX_WAIT = Duration.ofHours(24);
+    private static final long MAX_AMOUNT = 1L << 53;
 
-  final Consumer<Waiting> listener; // may be null
-  private final Duration maxWait; // null: the default of the call
-  private final Map<String, Object> fields;
+    final Consumer<Waiting> listener; // may be null
+    private final Duration maxWait; // null: the default of the call
+    private final Map<String, Object> fields;
 
-  private Request(Map<String, Object> fields, Duration maxWait, Consumer<Waiting> listener) {
-    this.fields = fields;
-    this.maxWait = maxWait;
-    this.listener = listener;
-  }
-
-  /** Asks for 1 to 10,000 permits. */
-  public static Request permits(int permits) {
-    return new Request(Map.of("permits", positive("permits", permits)), null, null);
-  }
-
-  /** Asks for as many permits as are free now, without waiting. */
-  public static Request allFree() {
-    return new Request(Map.of("permits", "all_free"), Duration.ZERO, null);
-  }
-
-  /** Limits the wait in the queue, to at most 24 hours. That is the default, except for consume. Zero or less only tries. */
-  public Request maxWait(Duration wait) {
-    return new Request(fields, wait.isNegative() ? Duration.ZERO : wait.compareTo(MAX_WAIT) > 0 ? MAX_WAIT : wait, listener);
-  }
-
-  /**
-   * Limits the whole call, connecting included. It then fails with the kind no_permit if it is in the queue, and otherwise as
-   * {@linkplain PermitdException#isUnavailable unavailable}. A late grant is released. It must be positive; the default is none.
-   */
-  public Request timeout(Duration timeout) {
-    if (timeout.isNegative() || timeout.isZero()) {
-      throw new IllegalArgumentException("a timeout must be positive, not " + timeout + "; to try without waiting, set maxWait to zero");
+    private Request(Map<String, Object> fields, Duration maxWait, Consumer<Waiting> listener) {
+        this.fields = fields;
+        this.maxWait = maxWait;
+        this.listener = listener;
     }
-    return with("timeout", timeout);
-  }
 
-  /** Frees the permits as soon as the connection ends, not after the TTL. A broken connection is then a lost lease. */
-  public Request releaseOnDisconnect() {
-    return with("grace", Grant.NO_GRACE);
-  }
-
-  /** Creates a missing semaphore with this limit. Without it, a missing one is the error unknown_semaphore. */
-  public Request limit(int limit) {
-    return with("limit", positive("limit", limit));
-  }
-
-  /** Sets how long the lease outlives a dead holder: 1 s or more, by default the semaphore's. */
-  public Request ttl(Duration ttl) {
-    return with("ttl", Message.duration(ttl));
-  }
-
-  /**
-   * Ends the lease this long after its grant, as Redisson's leaseTime does. The lease is then lost with the reason expired, and the
-   * client gives it back, even if the work still runs. So call {@link Lease#settle} before that. If the holder dies, {@link #ttl}
-   * applies instead. It must be positive; by default the lease is renewed until it is closed.
-   */
-  public Request leaseTime(Duration leaseTime) {
-    if (leaseTime.isNegative() || leaseTime.isZero()) {
-      throw new IllegalArgumentException("a leaseTime must be positive, not " + leaseTime + "; to hold until close(), leave it out");
+    /** Asks for 1 to 10,000 permits. */
+    public static Request permits(int permits) {
+        return new Request(Map.of("permits", positive("permits", permits)), null, null);
     }
-    return with("leaseTime", leaseTime);
-  }
 
-  /** Adds permits of another semaphore to the lease. All are granted, or none. */
-  public Request also(String semaphore, int permits) {
-    return withEntry("also", semaphore, positive("permits", permits));
-  }
-
-  /** Sets what the work is expected to use of a budget, from 0 to 2^53. The default is 1. */
-  public Request cost(String budget, long amount) {
-    return withEntry("cost", budget, checkAmount(amount));
-  }
-
-  /** Sets an attribute for the semaphore's policy and its share_by. */
-  public Request attribute(String name, String value) {
-    return withEntry("attributes", name, value);
-  }
-
-  /** Names the holder for people, in up to 128 bytes. The default is user and address. */
-  public Request holder(String holder) {
-    return with("holder", holder);
-  }
-
-  /** Sets a head start in the queue of 10 s each, from -100 to 100. */
-  public Request priority(int priority) {
-    return with("priority", priority);
-  }
-
-  /** Sets the idempotency key: asking again with it, on any machine, takes over the same request. The default is random. */
-  public Request key(String key) {
-    return with("key", key);
-  }
-
-  /** Resumes the place in the queue that an earlier refusal names in its field "place". */
-  public Request place(String place) {
-    return with("place", place);
-  }
-
-  /** Ends the waiting requests of the same group, user and semaphore. */
-  public Request supersede(String group) {
-    return with("supersede", group);
-  }
-
-  /** Like {@link #supersede}, but also revokes the group's leases and waits until they have ended. */
-  public Request supersedeHolders(String group) {
-    return supersede(group).with("supersede_holders", true);
-  }
-
-  /** Calls the listener, one call at a time, when the request is queued, moves up, or is retried after a failure. */
-  public Request onWaiting(Consumer<Waiting> listener) {
-    return new Request(fields, maxWait, listener);
-  }
-
-  Duration waitOf(boolean consumes) {
-    return Objects.requireNonNullElse(maxWait, consumes ? Duration.ZERO : MAX_WAIT);
-  }
-
-  Optional<Duration> callTimeout() {
-    return Optional.ofNullable((Duration) fields.get("timeout"));
-  }
-
-  double leaseTimeMillis() {
-    return fields.get("leaseTime") instanceof Duration time ? TimeUnit.NANOSECONDS.convert(time) / 1e6 : Clock.NEVER;
-  }
-
-  /** The fields of one acquire, except for its wait and a random key. */
-  Map<String, Object> message(String semaphore) {
-    Map<String, Object> message = new HashMap<>(fields);
-    if (message.remove("also") instanceof Map<?, ?> also) {
-      Map<Object, Object> permits = new HashMap<>(also);
-      if (permits.put(semaphore, fields.get("permits")) != null) {
-        throw new IllegalArgumentException("the request names " + semaphore + " twice; leave it out of Request.also");
-      }
-      message.put("permits", permits);
-    } else {
-      message.put("semaphore", semaphore);
+    /** Asks for as many permits as are free now, without waiting. */
+    public static Request allFree() {
+        return new Request(Map.of("permits", "all_free"), Duration.ZERO, null);
     }
-    message.remove("timeout");
-    message.remove("leaseTime");
-    message.putIfAbsent("grace", Grant.GRACE);
-    Message.checkSendable(message);
-    return message;
-  }
 
-  static long checkAmount(long amount) {
-    if (amount < 0 || amount > MAX_AMOUNT) {
-      throw new IllegalArgumentException("an amount must be from 0 to 2^53, not " + amount);
+    /**
+     * Limits the wait in the queue, to at most 24 hours. That is the default, except for consume. Zero or less only
+     * tries.
+     */
+    public Request maxWait(Duration wait) {
+        return new Request(
+                fields, wait.isNegative() ? Duration.ZERO : wait.compareTo(MAX_WAIT) > 0 ? MAX_WAIT : wait, listener);
     }
-    return amount;
-  }
 
-  static int positive(String name, int value) {
-    if (value < 1) {
-      throw new IllegalArgumentException(name + " must be at least 1, not " + value);
+    /**
+     * Limits the whole call, connecting included. It then fails with the kind no_permit if it is in the queue, and
+     * otherwise as {@linkplain PermitdException#isUnavailable unavailable}. A late grant is released. It must be
+     * positive; the default is none.
+     */
+    public Request timeout(Duration timeout) {
+        if (timeout.isNegative() || timeout.isZero()) {
+            throw new IllegalArgumentException(
+                    "a timeout must be positive, not " + timeout + "; to try without waiting, set maxWait to zero");
+        }
+        return with("timeout", timeout);
     }
-    return value;
-  }
 
-  private Request with(String field, Object value) {
-    Map<String, Object> changed = new HashMap<>(fields);
-    changed.put(field, Objects.requireNonNull(value, field));
-    return new Request(changed, maxWait, listener);
-  }
+    /**
+     * Frees the permits as soon as the connection ends, not after the TTL. A broken connection is then a lost lease.
+     */
+    public Request releaseOnDisconnect() {
+        return with("grace", Grant.NO_GRACE);
+    }
 
-  private Request withEntry(String field, String name, Object value) {
-    Map<Object, Object> entries = new HashMap<>((Map<?, ?>) fields.getOrDefault(field, Map.of()));
-    entries.put(Objects.requireNonNull(name, "name"), Objects.requireNonNull(value, name));
-    return with(field, entries);
-  }
+    /** Creates a missing semaphore with this limit. Without it, a missing one is the error unknown_semaphore. */
+    public Request limit(int limit) {
+        return with("limit", positive("limit", limit));
+    }
+
+    /** Sets how long the lease outlives a dead holder: 1 s or more, by default the semaphore's. */
+    public Request ttl(Duration ttl) {
+        return with("ttl", Message.duration(ttl));
+    }
+
+    /**
+     * Ends the lease this long after its grant, as Redisson's leaseTime does. The lease is then lost with the reason
+     * expired, and the client gives it back, even if the work still runs. So call {@link Lease#settle} before that. If
+     * the holder dies, {@link #ttl} applies instead. It must be positive; by default the lease is renewed until it is
+     * closed.
+     */
+    public Request leaseTime(Duration leaseTime) {
+        if (leaseTime.isNegative() || leaseTime.isZero()) {
+            throw new IllegalArgumentException(
+                    "a leaseTime must be positive, not " + leaseTime + "; to hold until close(), leave it out");
+        }
+        return with("leaseTime", leaseTime);
+    }
+
+    /** Adds permits of another semaphore to the lease. All are granted, or none. */
+    public Request also(String semaphore, int permits) {
+        return withEntry("also", semaphore, positive("permits", permits));
+    }
+
+    /** Sets what the work is expected to use of a budget, from 0 to 2^53. The default is 1. */
+    public Request cost(String budget, long amount) {
+        return withEntry("cost", budget, checkAmount(amount));
+    }
+
+    /** Sets an attribute for the semaphore's policy and its share_by. */
+    public Request attribute(String name, String value) {
+        return withEntry("attributes", name, value);
+    }
+
+    /** Names the holder for people, in up to 128 bytes. The default is user and address. */
+    public Request holder(String holder) {
+        return with("holder", holder);
+    }
+
+    /** Sets a head start in the queue of 10 s each, from -100 to 100. */
+    public Request priority(int priority) {
+        return with("priority", priority);
+    }
+
+    /**
+     * Sets the idempotency key: asking again with it, on any machine, takes over the same request. The default is
+     * random.
+     */
+    public Request key(String key) {
+        return with("key", key);
+    }
+
+    /** Resumes the place in the queue that an earlier refusal names in its field "place". */
+    public Request place(String place) {
+        return with("place", place);
+    }
+
+    /** Ends the waiting requests of the same group, user and semaphore. */
+    public Request supersede(String group) {
+        return with("supersede", group);
+    }
+
+    /** Like {@link #supersede}, but also revokes the group's leases and waits until they have ended. */
+    public Request supersedeHolders(String group) {
+        return supersede(group).with("supersede_holders", true);
+    }
+
+    /** Calls the listener, one call at a time, when the request is queued, moves up, or is retried after a failure. */
+    public Request onWaiting(Consumer<Waiting> listener) {
+        return new Request(fields, maxWait, listener);
+    }
+
+    Duration waitOf(boolean consumes) {
+        return Objects.requireNonNullElse(maxWait, consumes ? Duration.ZERO : MAX_WAIT);
+    }
+
+    Optional<Duration> callTimeout() {
+        return Optional.ofNullable((Duration) fields.get("timeout"));
+    }
+
+    double leaseTimeMillis() {
+        return fields.get("leaseTime") instanceof Duration time
+                ? TimeUnit.NANOSECONDS.convert(time) / 1e6
+                : Clock.NEVER;
+    }
+
+    /** The fields of one acquire, except for its wait and a random key. */
+    Map<String, Object> message(String semaphore) {
+        Map<String, Object> message = new HashMap<>(fields);
+        if (message.remove("also") instanceof Map<?, ?> also) {
+            Map<Object, Object> permits = new HashMap<>(also);
+            if (permits.put(semaphore, fields.get("permits")) != null) {
+                throw new IllegalArgumentException(
+                        "the request names " + semaphore + " twice; leave it out of Request.also");
+            }
+            message.put("permits", permits);
+        } else {
+            message.put("semaphore", semaphore);
+        }
+        message.remove("timeout");
+        message.remove("leaseTime");
+        message.putIfAbsent("grace", Grant.GRACE);
+        Message.checkSendable(message);
+        return message;
+    }
+
+    static long checkAmount(long amount) {
+        if (amount < 0 || amount > MAX_AMOUNT) {
+            throw new IllegalArgumentException("an amount must be from 0 to 2^53, not " + amount);
+        }
+        return amount;
+    }
+
+    static int positive(String name, int value) {
+        if (value < 1) {
+            throw new IllegalArgumentException(name + " must be at least 1, not " + value);
+        }
+        return value;
+    }
+
+    private Request with(String field, Object value) {
+        Map<String, Object> changed = new HashMap<>(fields);
+        changed.put(field, Objects.requireNonNull(value, field));
+        return new Request(changed, maxWait, listener);
+    }
+
+    private Request withEntry(String field, String name, Object value) {
+        Map<Object, Object> entries = new HashMap<>((Map<?, ?>) fields.getOrDefault(field, Map.of()));
+        entries.put(Objects.requireNonNull(name, "name"), Objects.requireNonNull(value, name));
+        return with(field, entries);
+    }
 }

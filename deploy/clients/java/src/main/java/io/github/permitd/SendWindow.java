@@ -13,43 +13,43 @@ import java.util.Set;
  * response at all. Releases, cancels and pings pass them.
  */
 final class SendWindow {
-  private static final int SIZE = 1000;
+    private static final int SIZE = 1000;
 
-  /** So many requests pass a full window at each tick, so that one semaphore's slow policy cannot block all calls. */
-  private static final int EXTRA_PER_TICK = 50;
+    /** So many requests pass a full window at each tick, so that one semaphore's slow policy cannot block all calls. */
+    private static final int EXTRA_PER_TICK = 50;
 
-  private final Queue<Runnable> backlog = new ArrayDeque<>();
-  private final Set<String> unansweredRefs = new HashSet<>();
+    private final Queue<Runnable> backlog = new ArrayDeque<>();
+    private final Set<String> unansweredRefs = new HashSet<>();
 
-  /** Runs sender as soon as there is room. If it then sends a request, it must call {@link #sent}. */
-  void whenRoom(Runnable sender) {
-    backlog.add(sender);
-    fillTo(SIZE);
-  }
-
-  void sent(String ref) {
-    unansweredRefs.add(ref);
-  }
-
-  /** Frees the room of a request that was answered or cancelled. Other refs are ignored. */
-  void settled(String ref) {
-    unansweredRefs.remove(ref);
-    fillTo(SIZE);
-  }
-
-  void tick() {
-    fillTo(unansweredRefs.size() + EXTRA_PER_TICK);
-  }
-
-  /** Forgets everything at the end of a connection. The calls ask again over the next one. */
-  void clear() {
-    backlog.clear();
-    unansweredRefs.clear();
-  }
-
-  private void fillTo(int size) {
-    while (!backlog.isEmpty() && unansweredRefs.size() < size) {
-      backlog.remove().run();
+    /** Runs sender as soon as there is room. If it then sends a request, it must call {@link #sent}. */
+    void whenRoom(Runnable sender) {
+        backlog.add(sender);
+        fillTo(SIZE);
     }
-  }
+
+    void sent(String ref) {
+        unansweredRefs.add(ref);
+    }
+
+    /** Frees the room of a request that was answered or cancelled. Other refs are ignored. */
+    void settled(String ref) {
+        unansweredRefs.remove(ref);
+        fillTo(SIZE);
+    }
+
+    void tick() {
+        fillTo(unansweredRefs.size() + EXTRA_PER_TICK);
+    }
+
+    /** Forgets everything at the end of a connection. The calls ask again over the next one. */
+    void clear() {
+        backlog.clear();
+        unansweredRefs.clear();
+    }
+
+    private void fillTo(int size) {
+        while (!backlog.isEmpty() && unansweredRefs.size() < size) {
+            backlog.remove().run();
+        }
+    }
 }
