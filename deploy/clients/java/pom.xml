@@ -76,6 +76,7 @@
         <version>3.5.3</version>
         <configuration>
           <useModulePath>false</useModulePath>
+          <failIfNoTests>true</failIfNoTests>
         </configuration>
       </plugin>
       <plugin>

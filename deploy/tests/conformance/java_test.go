@@ -25,8 +25,8 @@ var buildJava = sync.OnceValues(func() (string, error) {
 	}
 	return cache.Dir("java/conformance-"+hash, func(dir string) error {
 		err := build("", "mvn", "-B", "-q", "-f", "../../clients/java", "-Dpermitd.target="+dir,
-			"test-compile", "dependency:copy-dependencies", "dependency:copy",
-			"-Dartifact=com.google.code.gson:gson:"+oldGson)
+			"test-compile", "dependency:copy-dependencies", "-DincludeScope=runtime",
+			"dependency:copy", "-Dartifact=com.google.code.gson:gson:"+oldGson)
 		if err != nil {
 			return err
 		}
@@ -92,6 +92,16 @@ func inJava(t *testing.T, env ...string) *actor {
 		return nil
 	}))
 	return process(t, env, "java", append([]string{"-XX:SharedArchiveFile=" + archive + "/actor.jsa"}, args...)...)
+}
+
+func TestTheJavaClientPassesItsUnitTests(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, "java", "javac", "mvn")
+	must(cache.Hash("../../clients/java/src")) // Go's cache of test results notices only the files that a test reads.
+
+	err := build("", "mvn", "-B", "-q", "-f", "../../clients/java", "-Dpermitd.target="+t.TempDir(), "test")
+
+	testenv.NoError(t, err)
 }
 
 // The program names only the client's module, which must bring Gson and the JDK's HTTP client along.

@@ -9,9 +9,10 @@ import java.util.UUID;
  * arrive late.
  */
 final class Call {
-    final String key; // the caller's, or the id; empty if the request has none, and then its messages name no call
-
+    /** The id is empty if the call has no key, and then its messages name no call. */
     private final String id;
+
+    private final String key;
     private int attempts;
 
     Call(String callersKey, boolean needsKey) {
@@ -19,6 +20,12 @@ final class Call {
         key = callersKey.isEmpty() ? id : callersKey;
     }
 
+    /** Returns the idempotency key: the program's, or else the id. */
+    String key() {
+        return key;
+    }
+
+    /** Returns whether the key is random, so that no other call can take the lease over. */
     boolean hasPrivateKey() {
         return key.equals(id);
     }

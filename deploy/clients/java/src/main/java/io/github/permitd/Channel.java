@@ -1,382 +1,378 @@
 package io.github.permitd;
 
 import com.google.gson.JsonElement;
-import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ScheduledFuture;
-import java.util.concurrent.ScheduledThreadPoolExecutor;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
-import java.util.function.Consumer;
 import java.util.stream.DoubleStream;
 
 /**
- * The lease channel, as deploy/clients/PROTOCOL.md describes it. One thread, the event loop, owns the state of this
- * class, Connection, Waiter and Grant. Other threads enter through submit, close and execute. The program's code never
- * runs on the loop.
+ * The client's side of the lease channel, which deploy/clients/PROTOCOL.md describes. It knows all calls and leases,
+ * and routes messages, reconnects and ticks to them. It belongs to the {@link EventLoop}, but any thread may call
+ * {@link #submit} and {@link #close}. An acquire takes this way:
+ *
+ * <ol>
+ *   <li>{@link #submit} registers a {@link Waiter}, and the next tick makes the {@link Connection} dial.
+ *   <li>{@link #opened} lets the waiter send its request through {@link Exchanges}.
+ *   <li>{@link #receive} passes "granted" to the waiter, which registers a {@link Grant} and returns its {@link Lease}.
+ *   <li>{@link #receive} passes renewals to that grant, and each tick checks its deadlines.
+ * </ol>
  */
-final class Channel {
+final class Channel implements Liveness.Traffic {
+    /** The program waits this long for a release, and for the closing of the client. */
     static final long RELEASE_TIMEOUT_MS = 5000;
+
+    /** A request that was refused temporarily is repeated after this time. */
     static final long RETRY_MS = 1000;
-    static final long CLEANUP_MS = Grant.GRACE_MS; // at least, for which a cancel or a late release is retried
-    static final Set<String> FAILOVER_KINDS =
-            Set.of("no_leader", "quorum_unavailable", "draining", "too_many_connections");
-    private static final long TICK_MS = 50;
-    private static final long PAUSE_MS = 1000; // a longer gap between ticks means that the JVM was paused
-    private static final long CATCH_UP_MS = 250; // then messages are read for this long before anything times out
-    private static final long PING_MS = 5000;
-    private static final long PROBE_MS = 400; // of silence while a call is outstanding
-    private static final long PROBE_FRONT_MS =
-            1000; // of silence while a request is at the front of a queue and there is another server
-    private static final long MIN_SILENCE_MS = 1000; // after a ping
-    private static final long MAX_SILENCE_MS = 7000;
-    private static final int MAX_WARNINGS = 100; // distinct ones that are logged
+
+    /** A connection without calls and leases is closed after this time. */
     private static final long IDLE_MS = 60_000;
-    private static final Set<String> ANSWERS =
-            Set.of("waiting", "granted", "consumed", "refused", "error", "released", "cancelled", "pong");
 
-    private record Pending(String type, double sent, double patience, Consumer<Message> handler) {}
-
-    final Clock clock = new Clock();
-    final Set<Waiter<?>> waiters = new LinkedHashSet<>();
-    final Map<String, Grant> grants = new HashMap<>(); // by id
-    final SendWindow window = new SendWindow();
-    final Connection connection;
-    final int serverCount;
-    List<String> features = List.of();
-
-    private final ScheduledThreadPoolExecutor loop = new ScheduledThreadPoolExecutor(1, Futures::daemon);
-    private final Map<String, Pending> pending = new HashMap<>(); // by ref
-    private final List<Runnable> awaitingPing = new ArrayList<>();
-    private final CompletableFuture<Void> closed = new CompletableFuture<>();
-    private final Set<String> warned = ConcurrentHashMap.newKeySet();
-    private ScheduledFuture<?> ticker; // null while idle
-    private long lastRef;
-    private boolean pinging;
-    private boolean catchingUp;
-    private double pingedAt;
-    private double silence; // counted in ticks, since a pause of this process is not the fault of the server
-    private double roundTrip;
-    private double tickedAt;
-    private double resumedAt;
-    private double busyAt;
-    private double closeBy = Clock.NEVER;
-
-    Channel(Servers servers) {
-        connection = new Connection(this, servers);
-        serverCount = servers.list.size();
-        loop.setRemoveOnCancelPolicy(true);
-        loop.setKeepAliveTime(1, TimeUnit.SECONDS);
-        loop.allowCoreThreadTimeOut(true); // so it needs no shutdown, and a late call is never rejected
+    private enum State {
+        ACCEPTING,
+        /** The program has closed the client. Cancels and releases go on until closeDeadline. */
+        CLOSED
     }
 
-    void execute(Runnable task) {
-        loop.execute(() -> guard(task));
+    private final EventLoop loop;
+    private final Ticker ticker;
+    private final Connection connection;
+    private final Exchanges exchanges;
+    private final Liveness liveness;
+    private final LeaderClock leaderClock;
+    private final Warnings warnings;
+    private final int serverCount;
+
+    private final Set<Waiter<?>> waiters = new LinkedHashSet<>();
+    private final Map<String, Grant> grantsById = new HashMap<>();
+    private final CompletableFuture<Void> closed = new CompletableFuture<>();
+    private State state = State.ACCEPTING;
+    private List<String> features = List.of();
+    private double lastBusyAt;
+    private double closeDeadline;
+
+    /**
+     * Whether the leader's clock has jumped ahead, as after a pause of this VM, and the leases are not corrected yet.
+     */
+    private boolean clockJumped;
+
+    Channel(Servers servers, Clock clock, Warnings warnings) {
+        this.warnings = warnings;
+        serverCount = servers.count();
+        loop = new EventLoop(clock, this::failAllCalls);
+        ticker = new Ticker(loop, this::tick);
+        connection = new Connection(this, loop, servers);
+        exchanges = new Exchanges(loop, text -> connection.socket().send(text));
+        liveness = new Liveness(loop, this, serverCount > 1);
+        leaderClock = new LeaderClock(loop);
     }
 
     /**
-     * Fails the callers after whatever the executor would swallow, such as a NoSuchMethodError. Leases go on over
-     * another connection.
+     * Starts an acquire or a consume. The future completes on the event loop, and cancelling it ends the request.
+     *
+     * @param resultType Lease for an acquire, or Consumed for a consume
      */
-    private void guard(Runnable task) {
-        try {
-            task.run();
-        } catch (RuntimeException | Error cause) {
-            PermitdException error = PermitdException.internal(Futures.unwrap(cause));
-            waiters.forEach(waiter -> waiter.result.completeExceptionally(error));
-            connection.fail(error);
-            List.copyOf(waiters).forEach(Waiter::withdraw);
-        }
-    }
-
-    /** The future completes on the event loop. Cancelling it ends the request. */
-    <R> CompletableFuture<R> submit(Class<R> type, String semaphore, Request request) {
-        Waiter<R> waiter = new Waiter<>(this, type, semaphore, request);
-        execute(() -> {
-            if (closeBy != Clock.NEVER) {
+    <R> CompletableFuture<R> submit(Class<R> resultType, String semaphore, Request request) {
+        Waiter<R> waiter = new Waiter<>(this, resultType, semaphore, request);
+        loop.execute(() -> {
+            if (state == State.CLOSED) {
                 waiter.fail(PermitdException.closed());
                 return;
             }
             waiters.add(waiter);
-            busyAt = Clock.now();
+            lastBusyAt = loop.now();
             startTicking();
-            waiter.send();
+            waiter.start();
         });
-        waiter.result.whenComplete((lease, error) -> {
-            if (waiter.result.isCancelled()) {
-                execute(waiter::withdraw);
+        waiter.result().whenComplete((value, error) -> {
+            if (waiter.result().isCancelled()) {
+                loop.execute(waiter::withdraw);
             }
         });
-        request.callTimeout().map(TimeUnit.NANOSECONDS::convert).ifPresent(nanos -> {
-            ScheduledFuture<?> timer = loop.schedule(() -> guard(waiter::timeOut), nanos, TimeUnit.NANOSECONDS);
-            waiter.result.whenComplete((value, error) -> timer.cancel(false));
-        });
-        return waiter.result;
+        return waiter.result();
     }
 
+    /** Ends all calls and releases all leases. The future completes when that is confirmed, or has timed out. */
     CompletableFuture<Void> close() {
-        execute(() -> {
-            closeBy = Math.min(closeBy, Clock.now() + RELEASE_TIMEOUT_MS);
-            List.copyOf(waiters).forEach(waiter -> waiter.fail(PermitdException.closed()));
-            for (Grant grant : grants.values()) {
-                if (!grant.isOver()) {
-                    grant.lost.complete(new LeaseLostException("released", "the client was closed"));
-                }
-                grant.release();
+        loop.execute(() -> {
+            if (state == State.ACCEPTING) {
+                state = State.CLOSED;
+                closeDeadline = loop.now() + RELEASE_TIMEOUT_MS;
             }
+            List.copyOf(waiters).forEach(waiter -> waiter.fail(PermitdException.closed()));
+            grantsById.values().forEach(Grant::clientClosed);
             startTicking();
         });
         return closed;
     }
 
-    /** Sends a request on the open connection and returns its ref. The handler is dropped if the connection fails. */
-    String send(String type, Map<String, Object> fields, Consumer<Message> handler) {
-        return send(type, fields, 0, handler);
+    /** Handles an unreadable message, or a bug such as a NoSuchMethodError. Leases go on over another connection. */
+    private void failAllCalls(Throwable cause) {
+        PermitdException error = PermitdException.internal(Futures.unwrap(cause));
+        waiters.forEach(waiter -> waiter.result().completeExceptionally(error));
+        connection.fail(error);
+        List.copyOf(waiters).forEach(Waiter::withdraw);
     }
 
-    /** For patience milliseconds, the lack of an answer is no reason to probe the server or to leave it. */
-    String send(String type, Map<String, Object> fields, double patience, Consumer<Message> handler) {
-        return sendAs(Long.toString(++lastRef), type, fields, patience, handler);
-    }
+    // The connection reports its events through the following methods.
 
-    /**
-     * Releases a whole lease. The ref tells the server whose release it is, since two calls with one key share a lease.
-     */
-    void release(String holderRef, Map<String, Object> fields, Consumer<Message> handler) {
-        String ref = "-" + holderRef;
-        sendAs(pending.containsKey(ref) ? Long.toString(++lastRef) : ref, "release", fields, 0, handler);
-    }
-
-    private String sendAs(
-            String ref, String type, Map<String, Object> fields, double patience, Consumer<Message> handler) {
-        Map<String, Object> message = new HashMap<>(fields);
-        message.put("type", type);
-        message.put("ref", ref);
-        pending.put(ref, new Pending(type, Clock.now(), patience, handler));
-        connection.send(Message.encode(message));
-        return ref;
-    }
-
-    /** Ends a request, whose own answer is ignored from now on. */
-    void cancel(String ref, Call call, Consumer<Message> handler) {
-        pending.remove(ref);
-        Map<String, Object> fields = new HashMap<>(call.cancelFields(features));
-        fields.put("of", ref);
-        send("cancel", fields, handler);
-        window.settled(ref);
-    }
-
+    /** Sends everything that is outstanding over a new connection. */
     void opened(Message welcome) {
         features = welcome.list("features", JsonElement::getAsString);
-        awaitingPing.clear();
-        ping();
-        grants.values().forEach(Grant::reconnected);
+        liveness.connected();
+        grantsById.values().forEach(Grant::reconnected);
         List.copyOf(waiters).forEach(Waiter::send);
     }
 
-    void failed(PermitdException error, boolean wasOpen, boolean permanent) {
-        pending.clear();
-        window.clear();
+    /** Tells the waiters that the connection or a dial has failed. A permanent failure ends them, but no lease. */
+    void failed(PermitdException error, Connection.Evidence evidence, boolean permanent) {
+        exchanges.clear();
         for (Waiter<?> waiter : List.copyOf(waiters)) {
-            waiter.connectionFailed(error, wasOpen);
+            waiter.connectionFailed(error, evidence);
             if (permanent) {
                 waiter.fail(error);
                 waiters.remove(waiter);
             } else {
-                waiter.tick(Clock.now());
+                waiter.tick(loop.now());
             }
         }
     }
 
-    /** Logs a warning unless this client has logged it before. Any thread may call it. */
-    void warnOnce(String warning) {
-        if (warned.size() < MAX_WARNINGS && warned.add(warning)) {
-            Futures.warn(warning);
-        }
-    }
-
+    /** Passes a message to the request that it responds to, or to the lease that it is about. */
     void receive(Message message) {
-        silence = 0;
-        message.list("warnings", JsonElement::getAsString).forEach(this::warnOnce);
-        if (message.has("clock_ms") && clock.isInFuture(message.number("clock_ms"))) {
-            clock.jumped = true;
-            pingOnce();
+        liveness.messageArrived();
+        message.list("warnings", JsonElement::getAsString).forEach(warnings::logOnce);
+        if (message.has("clock_ms") && leaderClock.isInFuture(message.number("clock_ms"))) {
+            clockJumped = true;
+            liveness.ping();
         }
-        Pending request = pending.get(message.text("ref"));
-        if (request != null && ANSWERS.contains(message.type())) {
-            answer(request, message);
-        } else if (!message.has("ref") && grants.containsKey(message.text("id"))) {
-            grants.get(message.text("id")).receive(message);
+        if (exchanges.expects(message)) {
+            receiveResponse(message);
+        } else if (!message.has("ref") && grantsById.containsKey(message.text("id"))) {
+            grantsById.get(message.text("id")).receive(message);
         }
     }
 
-    private void answer(Pending request, Message message) {
-        String kind = message.text("kind");
-        if (kind.equals("draining")
-                || serverCount > 1 && FAILOVER_KINDS.contains(kind)
-                || connection.hasOldToken(kind)) {
-            connection.fail(new PermitdException(message));
+    private void receiveResponse(Message response) {
+        String kind = response.text("kind");
+        boolean otherServerMayWork = serverCount > 1 && PermitdException.isOutage(kind);
+        if (kind.equals("draining") || otherServerMayWork || connection.refusesOldToken(kind)) {
+            connection.fail(new PermitdException(response));
             return;
         }
-        if (message.is("waiting")) {
-            pending.put(message.text("ref"), new Pending(request.type(), request.sent(), 0, request.handler()));
-        } else {
-            pending.remove(message.text("ref"));
-        }
-        if (message.is("granted") || message.is("pong") && message.has("clock_ms")) {
-            clock.learn(message.number("clock_ms"), request.sent());
-            if (clock.jumped && message.is("pong")) {
-                clock.jumped = false;
-                grants.values().forEach(Grant::clockJumped);
-            } else if (clock.jumped) {
-                pingOnce(); // The request may have waited for minutes, so only a ping can measure the jump.
+        if (response.is("pong")) {
+            applyPong(response, exchanges.requestSentAt(response));
+        } else if (response.is("granted")) {
+            leaderClock.measure(response.number("clock_ms"), exchanges.requestSentAt(response));
+            if (clockJumped) {
+                // The request may have waited for minutes, so only a ping can measure the jump.
+                liveness.ping();
             }
         }
-        if (message.is("pong")) {
-            grants.values().forEach(grant -> grant.connectedAt(request.sent()));
-        }
-        request.handler().accept(message);
-        window.settled(message.text("ref"));
+        exchanges.dispatch(response);
     }
 
-    /** Returns whether no call or release waits for a server. */
-    boolean onlyHolds() {
-        return waiters.isEmpty() && grants.values().stream().noneMatch(Grant::isReleasing);
-    }
-
-    /** Returns how long a new server may take to welcome the client. */
-    double patience(double now) {
-        DoubleStream ofGrants = grants.values().stream().mapToDouble(grant -> grant.patience(now));
-        return DoubleStream.concat(ofGrants, waiters.stream().mapToDouble(Waiter::patience))
-                .min()
-                .orElse(0);
-    }
-
-    double shortestValidity() {
-        return grants.values().stream().mapToDouble(grant -> grant.until).min().orElse(Clock.NEVER) - Clock.now();
-    }
-
-    /** Runs an action when a ping that is sent after this moment is answered, unless the connection fails first. */
-    void afterFreshPong(Runnable action) {
-        awaitingPing.add(action);
-        pingOnce();
-    }
-
-    private void pingOnce() {
-        if (!pinging) {
-            ping();
-        }
-    }
-
-    private void ping() {
-        List<Runnable> actions = List.copyOf(awaitingPing);
-        awaitingPing.clear();
-        pinging = true;
-        pingedAt = Clock.now();
-        silence = 0;
-        send("ping", Map.of(), pong -> {
-            pinging = false;
-            roundTrip = Clock.now() - pingedAt;
-            actions.forEach(Runnable::run);
-            if (!awaitingPing.isEmpty()) {
-                ping();
+    private void applyPong(Message pong, double pingSentAt) {
+        if (pong.has("clock_ms")) {
+            leaderClock.measure(pong.number("clock_ms"), pingSentAt);
+            if (clockJumped) {
+                clockJumped = false;
+                grantsById.values().forEach(Grant::clockJumped);
             }
-        });
+        }
+        grantsById.values().forEach(grant -> grant.connectionWorkedAt(pingSentAt));
     }
 
-    boolean isResponsive() {
-        return !pinging || Clock.now() - pingedAt <= MIN_SILENCE_MS;
-    }
+    // The following methods let time pass. The ticker runs while there is a call, a lease or a connection.
 
-    void startTicking() {
-        if (ticker == null) {
-            connection.outageAt = Clock.now();
-            tickedAt = Clock.now();
-            ticker = loop.scheduleWithFixedDelay(() -> guard(this::tick), 0, TICK_MS, TimeUnit.MILLISECONDS);
+    private void startTicking() {
+        if (ticker.isStopped()) {
+            connection.resetBackoff();
+            ticker.start();
         }
     }
 
     private void tick() {
-        double now = Clock.now();
-        silence += TICK_MS;
-        boolean probe = silence >= PROBE_MS + 4 * roundTrip && hasCallSince(now - PING_MS)
-                || silence >= PROBE_FRONT_MS + 4 * roundTrip
-                        && serverCount > 1
-                        && waiters.stream().anyMatch(Waiter::isAtFront);
-        if (connection.isOpen() && !pinging && (probe || now - pingedAt >= PING_MS)) {
-            ping();
+        double now = ticker.tickedAt();
+        if (connection.isOpen()) {
+            liveness.tick();
         }
-        if (now - tickedAt > PAUSE_MS && !catchingUp) {
-            resumedAt = now;
-            catchingUp = true;
-        }
-        tickedAt = now;
-        if (catchingUp && now - resumedAt < CATCH_UP_MS) {
+        if (ticker.isCatchingUp()) {
             return;
         }
-        catchingUp = false;
-        List.copyOf(grants.values()).forEach(grant -> grant.tick(now));
+        List.copyOf(grantsById.values()).forEach(grant -> grant.tick(now));
         List.copyOf(waiters).forEach(waiter -> waiter.tick(now));
-        if (connection.isOpen() && isSilent(now)) {
-            roundTrip = allowedSilence(); // if all servers are slow, moving on and on would make it worse
+        if (connection.isOpen() && (liveness.isDead() || shouldRenewElsewhere(now))) {
+            liveness.leftSlowServer();
             connection.fail(new TimeoutException("the server stopped answering"));
         }
-        window.tick();
+        exchanges.tick();
         connection.closeParked();
-        connection.probe(now);
-        boolean busy = !waiters.isEmpty() || !grants.isEmpty();
-        if (busy) {
-            busyAt = now;
-        }
-        if (now >= closeBy || closeBy != Clock.NEVER && isDrained(busy)) {
+        connection.probe();
+        dialOrStop(now);
+    }
+
+    private boolean shouldRenewElsewhere(double now) {
+        return serverCount > 1 && grantsById.values().stream().anyMatch(grant -> grant.isRenewalOverdue(now));
+    }
+
+    private void dialOrStop(double now) {
+        if (state == State.CLOSED && (now >= closeDeadline || isDrained())) {
             waiters.clear();
-            List.copyOf(grants.values()).forEach(grant -> grant.finish(false));
+            List.copyOf(grantsById.values()).forEach(Grant::abandon);
             stop();
             closed.complete(null);
-        } else if (busy || connection.isDialing()) { // A dial that outlasts its call serves the next call.
-            connection.tick(now);
-        } else if (!connection.isOpen() || now - busyAt > IDLE_MS) {
+        } else if (isBusy()) {
+            lastBusyAt = now;
+            connection.advanceDial(now);
+        } else if (connection.isDialing()) {
+            // A dial that outlasts its call serves the next call.
+            connection.advanceDial(now);
+        } else if (!connection.isOpen() || now - lastBusyAt > IDLE_MS) {
             stop();
         }
     }
 
-    /** Whether close has nothing to wait for. Cancels and late releases do not hold it up in an outage. */
-    private boolean isDrained(boolean busy) {
-        return !busy && pending.isEmpty()
-                || connection.hasTriedAll() && grants.values().stream().allMatch(Grant::isReleasingLate);
+    private boolean isBusy() {
+        return !waiters.isEmpty() || hasGrants();
     }
 
-    private boolean hasCallSince(double time) {
-        double now = Clock.now();
-        return pending.values().stream()
-                .filter(request -> now >= request.sent() + request.patience())
-                .anyMatch(request -> request.sent() >= time && !request.type().equals("ping"));
-    }
-
-    /** A cancel can overtake its stalled request over a new connection, even to the same server. */
-    private double allowedSilence() {
-        boolean cancelling = features.contains("calls")
-                && pending.values().stream().anyMatch(request -> request.type().equals("cancel"));
-        boolean mayMove = hasCallSince(0) && serverCount > 1;
-        return cancelling || mayMove ? Math.min(MIN_SILENCE_MS + 4 * roundTrip, MAX_SILENCE_MS) : MAX_SILENCE_MS;
-    }
-
-    private boolean isSilent(double now) {
-        return pinging && silence > allowedSilence()
-                || serverCount > 1 && grants.values().stream().anyMatch(grant -> grant.isRenewalOverdue(now));
+    /** Returns whether close has nothing to wait for. In an outage, it does not wait for cancels and late releases. */
+    private boolean isDrained() {
+        boolean allConfirmed = !isBusy() && exchanges.isEmpty();
+        return allConfirmed
+                || connection.hasTriedAll() && grantsById.values().stream().allMatch(Grant::isReleasingLate);
     }
 
     private void stop() {
-        connection.drop();
-        pending.clear();
-        window.clear();
-        ticker.cancel(false);
-        ticker = null;
+        connection.disconnect();
+        exchanges.clear();
+        ticker.stop();
+    }
+
+    // Waiters and grants enter and leave the registries through the following methods.
+
+    /** Adds a new grant. If another call of this client has the same key, and so the same lease, that call loses it. */
+    void register(Grant grant) {
+        Grant previous = grantsById.put(grant.id(), grant);
+        if (previous != null) {
+            previous.lose("moved", "another request has the same key");
+        }
+    }
+
+    /** Adds an ended grant again for its release. Returns false if another call has its lease by now. */
+    boolean registerAgain(Grant grant) {
+        startTicking();
+        return grantsById.putIfAbsent(grant.id(), grant) == null;
+    }
+
+    void forget(Grant grant) {
+        grantsById.remove(grant.id(), grant);
+    }
+
+    void forget(Waiter<?> waiter) {
+        waiters.remove(waiter);
+    }
+
+    // The following methods tell Connection and Liveness how urgently a server is needed.
+
+    boolean hasGrants() {
+        return !grantsById.isEmpty();
+    }
+
+    /** Returns whether no call or release waits for a server. */
+    boolean onlyHolds() {
+        return waiters.isEmpty() && grantsById.values().stream().noneMatch(Grant::isReleasing);
+    }
+
+    /** Returns how long the most urgent call or lease lets a new server take for its welcome. */
+    double patience() {
+        DoubleStream ofGrants = grantsById.values().stream().mapToDouble(Grant::patience);
+        DoubleStream ofWaiters = waiters.stream().mapToDouble(Waiter::patience);
+        return DoubleStream.concat(ofGrants, ofWaiters).min().orElse(0);
+    }
+
+    /** Returns the {@link #patience} of the held leases alone. */
+    double holderPatience() {
+        return grantsById.values().stream()
+                .filter(grant -> !grant.isReleasing())
+                .mapToDouble(Grant::patience)
+                .min()
+                .orElse(Clock.NEVER);
+    }
+
+    /** Returns the time until the first lease expires. */
+    double shortestValidity() {
+        double firstExpiry = grantsById.values().stream()
+                .mapToDouble(Grant::validUntil)
+                .min()
+                .orElse(Clock.NEVER);
+        return firstExpiry - loop.now();
+    }
+
+    /** Returns the leases with releaseOnDisconnect that the server may release when this socket ends. */
+    List<Grant> grantsEndingWith(Socket socket) {
+        return grantsById.values().stream()
+                .filter(grant -> grant.endsWith(socket))
+                .toList();
+    }
+
+    @Override
+    public boolean hasCallSince(double time) {
+        return exchanges.hasCallSince(time);
+    }
+
+    @Override
+    public boolean isCancelling() {
+        return features.contains("calls") && exchanges.hasCancel();
+    }
+
+    @Override
+    public boolean hasWaiterAtFront() {
+        return waiters.stream().anyMatch(Waiter::isAtFront);
+    }
+
+    @Override
+    public void sendPing(Runnable onPong) {
+        exchanges.send("ping", Map.of(), pong -> onPong.run());
+    }
+
+    // All waiters and grants share the following parts.
+
+    EventLoop loop() {
+        return loop;
+    }
+
+    Connection connection() {
+        return connection;
+    }
+
+    Exchanges exchanges() {
+        return exchanges;
+    }
+
+    Liveness liveness() {
+        return liveness;
+    }
+
+    LeaderClock leaderClock() {
+        return leaderClock;
+    }
+
+    /** Returns the optional parts of the protocol that the server has named in its welcome. */
+    List<String> features() {
+        return features;
+    }
+
+    int serverCount() {
+        return serverCount;
+    }
+
+    int waiterCount() {
+        return waiters.size();
     }
 }

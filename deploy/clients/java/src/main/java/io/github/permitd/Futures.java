@@ -21,10 +21,6 @@ final class Futures {
         return thread;
     }
 
-    static void warn(String text) {
-        POOL.execute(() -> System.getLogger("io.github.permitd").log(System.Logger.Level.WARNING, text));
-    }
-
     static Throwable unwrap(Throwable thrown) {
         return thrown instanceof CompletionException ? thrown.getCause() : thrown;
     }
@@ -33,11 +29,12 @@ final class Futures {
         return unwrap(thrown) instanceof PermitdException error && error.kind().equals(kind);
     }
 
+    /** Returns what to throw in the caller's thread for a future that has failed. */
     static RuntimeException unchecked(Throwable cause) {
         return cause instanceof PermitdException error ? error.copy() : new CompletionException(cause);
     }
 
-    /** Waits through interrupts and keeps the thread's flag. Only for futures that have a timeout. */
+    /** Waits through interrupts and keeps the thread's flag. The future must have a timeout. */
     static <T> T join(CompletableFuture<T> future) {
         try {
             return future.join();
@@ -53,6 +50,7 @@ final class Futures {
     static final class Cancelling<T> extends CompletableFuture<T> {
         private final CompletableFuture<?> root;
 
+        /** The root is the first future of the chain, or null if this is the first. */
         Cancelling(CompletableFuture<?> root) {
             this.root = root == null ? this : root;
         }

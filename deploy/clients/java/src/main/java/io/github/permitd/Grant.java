@@ -3,30 +3,27 @@ package io.github.permitd;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.Map;
+import java.util.Optional;
+import java.util.OptionalDouble;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * The protocol state of a lease. It belongs to the event loop, except for isOver, shrink, release, and the volatile and
- * final fields.
+ * The protocol behind a {@link Lease}. It attaches the lease to each new connection, reports its loss, and repeats its
+ * release until that is confirmed. See "Loss and release" in deploy/clients/PROTOCOL.md.
  */
 final class Grant {
-    static final long GRACE_MS = 600_000;
-    static final String GRACE = GRACE_MS + "ms";
+    // The field "grace" says how long the server keeps a lease after its connection has ended.
+    static final String GRACE = Validity.GRACE_MS + "ms";
     static final String NO_GRACE = "0s";
-    // A change of leader can make a healthy server this slow.
-    static final double FAILOVER_MS = 3000;
-    // A holder needs this long to get past a frozen server.
-    private static final double RECONNECT_MS = 1500;
-    private static final double MIN_RENEWAL_SLACK_MS = 500;
 
     /**
      * Where a lease is in its life. The state says what to send over each new connection.
      *
      * <pre>
      * State           Event                                               Next state      Method
-     * VERIFYING       its waiter has compared the clocks                  HELD            deliver
-     *                 it is lost, or its waiter gives up or asks again    ENDED           finish
+     * VERIFYING       its waiter has compared the clocks                  HELD            delivered
+     *                 it is lost, or its waiter gives up or asks again    ENDED           lose, abandon
      * HELD            it is renewed, revoked or partly released           HELD            receive, shrink
      *                 the program releases it                             RELEASING       release
      *                 its leaseTime is over                               RELEASING       tick
@@ -44,260 +41,109 @@ final class Grant {
         ENDED
     }
 
-    final String id;
-    final double leaseTimeEnd;
-    final CompletableFuture<LeaseLostException> lost = new CompletableFuture<>();
-    volatile double until;
-    volatile Map<String, Long> used = Map.of();
-    volatile String backoff;
-    // closing tells other threads of a release before the event loop has changed the state.
-    volatile boolean closing;
-
     private final Channel channel;
-    private final String secret;
-    private final double ttl;
-    private final String grace;
+    private final EventLoop loop;
     private final Call call;
-    private final Set<Connection.Socket> sockets = new HashSet<>(); // whose end may release the lease
-    private final CompletableFuture<Void> outcome = new CompletableFuture<>(); // of the release
-    private double releasedAt = Clock.NEVER;
-    private double retryAt = Clock.NEVER;
-    private double end; // on the leader's clock
-    private String ref; // of the latest acquire or attach
-    private double heardAt;
-    private double sentAt;
+    private final String id;
+    private final String secret;
+    private final String grace;
+    private final Validity validity;
+    private final Settlement settlement = new Settlement();
+    private final CompletableFuture<LeaseLostException> lost = new CompletableFuture<>();
+    private final LossSignal lossSignal = new LossSignal(lost);
+    private final CompletableFuture<Void> releaseOutcome = new CompletableFuture<>();
+
+    /** With NO_GRACE, the sockets whose end may release the lease. There are several while an attach is unanswered. */
+    private final Set<Socket> sockets = new HashSet<>();
+
     private State state = State.VERIFYING;
-    // attached says that the present connection keeps the lease.
-    private boolean attached;
-    // renewable is false once the server has said that it renews the lease no more.
-    private boolean renewable = true;
-    // keep is the smallest number of permits that the program has asked to keep.
+    private double retryAt = Clock.NEVER;
+
+    /** The ref of the latest acquire or attach. */
+    private String ref;
+
+    /** Tells other threads of the program's release before the event loop has set releasedAt. */
+    private volatile boolean releaseCalled;
+
+    private OptionalDouble releasedAt = OptionalDouble.empty();
+
+    /** The smallest number of permits that the program has asked to keep. */
     private int keep = Integer.MAX_VALUE;
-    // shrunk is incomplete while the server has yet to confirm keep.
-    private CompletableFuture<Void> shrunk = CompletableFuture.completedFuture(null);
+
+    private CompletableFuture<Void> keepConfirmed = CompletableFuture.completedFuture(null);
 
     Grant(Channel channel, Message granted, String grace, Call call, double leaseTime) {
         this.channel = channel;
         this.grace = grace;
         this.call = call;
+        loop = channel.loop();
         id = granted.requiredText("id");
-        ref = granted.text("ref");
-        leaseTimeEnd = Clock.now() + leaseTime;
         secret = granted.requiredText("lease");
-        ttl = granted.number("ttl_ms") > 0 ? granted.number("ttl_ms") : Clock.NEVER;
-        receive(granted);
+        ref = granted.text("ref");
+        double ttl = granted.number("ttl_ms") > 0 ? granted.number("ttl_ms") : Clock.NEVER;
+        validity = new Validity(loop, channel.leaderClock(), ttl, leaseTime);
+        renew(granted);
     }
 
-    void deliver() {
-        state = State.HELD;
+    // Any thread may call the following methods.
+
+    String id() {
+        return id;
+    }
+
+    Settlement settlement() {
+        return settlement;
+    }
+
+    Optional<LeaseLostException> loss() {
+        return Optional.ofNullable(lost.getNow(null));
+    }
+
+    CompletableFuture<LeaseLostException> onLost() {
+        return lossSignal.subscribe();
+    }
+
+    boolean wasReleaseCalled() {
+        return releaseCalled;
     }
 
     boolean isOver() {
-        return closing || lost.isDone();
+        return releaseCalled || lost.isDone();
+    }
+
+    /** Returns how long the program may still work, or 0. */
+    double remaining() {
+        return isOver() ? 0 : validity.remaining();
     }
 
     /** Gives back all but this many permits. The future completes when that is confirmed, or the lease has ended. */
     CompletableFuture<Void> shrink(int permits) {
         CompletableFuture<Void> done = new CompletableFuture<>();
-        channel.execute(() -> {
+        loop.execute(() -> {
             keep = Math.min(keep, permits);
             if (state == State.HELD) {
-                if (shrunk.isDone()) {
-                    shrunk = new CompletableFuture<>();
+                if (keepConfirmed.isDone()) {
+                    keepConfirmed = new CompletableFuture<>();
                 }
                 sendKeep();
             }
-            shrunk.thenAccept(done::complete);
+            keepConfirmed.thenAccept(done::complete);
         });
         return done;
     }
 
+    /** Gives back all permits. The future fails if the lease was lost, or if the server does not confirm in time. */
     CompletableFuture<Void> release() {
-        closing = true;
-        double now = Clock.now();
-        channel.execute(() -> {
-            if (releasedAt != Clock.NEVER) {
-                return;
-            }
-            releasedAt = now;
-            if (now >= leaseTimeEnd) { // The program may be faster than the next tick.
-                reportLeaseTimeOver();
-            }
-            if (state == State.ENDED) {
-                releaseLate();
-            } else {
-                state = State.RELEASING;
-                send();
-            }
-        });
-        return outcome;
+        releaseCalled = true;
+        double now = loop.now();
+        loop.execute(() -> startRelease(now));
+        return releaseOutcome;
     }
 
-    /** Releases a lease that is over, if the servers may still hold it or have yet to hear what it used. */
-    private void releaseLate() {
-        String reason = lost.isDone() ? lost.join().reason() : "expired";
-        boolean outlivesTrust =
-                ttl > GRACE_MS && call.hasPrivateKey(); // with the caller's key, another may have it by now
-        boolean matters =
-                reason.equals("disconnected") || (outlivesTrust || hasSettlement()) && !reason.equals("moved");
-        if (matters && channel.grants.putIfAbsent(id, this) == null) {
-            state = State.RELEASING_LATE;
-            renewable = false;
-            attached = false;
-            until = Clock.now() + Math.max(Channel.CLEANUP_MS, ttl == Clock.NEVER ? 0 : ttl);
-            channel.startTicking();
-            send();
-        }
-    }
+    // All remaining methods belong to the event loop.
 
-    private boolean hasSettlement() {
-        return !used.isEmpty() || backoff != null;
-    }
-
-    boolean dependsOn(Connection.Socket socket) {
-        return state == State.HELD && sockets.contains(socket);
-    }
-
-    private void noteSocket() {
-        if (grace.equals(NO_GRACE)) {
-            sockets.add(channel.connection.socket);
-        }
-    }
-
-    void receive(Message message) {
-        switch (message.type()) {
-            case "granted", "renewed" -> extend(message);
-            case "expiring" -> {
-                renewable = false;
-                extend(message);
-            }
-            case "revoked" -> {
-                renewable = false;
-                extend(message);
-                until = Math.min(until, channel.clock.local(end));
-                lost.complete(new LeaseLostException("revoked", message.text("detail")));
-            }
-            case "lost" -> {
-                boolean ownMove = message.text("reason").equals("moved") && call.mayOvertakeItself(channel.features);
-                if (!ownMove || !isReleasing()) { // Otherwise the answer to the release decides.
-                    lose(message.text("reason"), message.text("detail"));
-                }
-            }
-            default -> {}
-        }
-    }
-
-    private void extend(Message message) {
-        long clock = message.number("clock_ms");
-        end = message.is("granted") && message.number("ttl_ms") == 0
-                ? Clock.NEVER
-                : clock + message.number("validity_ms");
-        attached = true;
-        sockets.clear();
-        noteSocket();
-        heardAt = Clock.now();
-        connectedAt(channel.clock.local(clock));
-    }
-
-    /** The connection was up at this time, so the server's grace period began no earlier. */
-    void connectedAt(double time) {
-        if (attached) {
-            until = Math.max(until, Math.min(channel.clock.local(end), time + Math.min(ttl, GRACE_MS) * 0.95 - 250));
-        }
-    }
-
-    /** Takes back the time that an outdated offset has added to the validity. */
-    void clockJumped() {
-        if (state != State.RELEASING_LATE) { // In that state, until is the deadline of the release.
-            until = Math.min(until, channel.clock.local(end));
-        }
-    }
-
-    void reconnected() {
-        attached = false;
-        send();
-    }
-
-    /** Returns how long from this time on a new server may take to welcome the client, or to attach the lease. */
-    double patience(double time) {
-        return isReleasing() ? 0 : Math.min((until - time) * 3 / 4, Connection.MAX_CONNECT_MS);
-    }
-
-    /** Returns whether another server should be tried. A renewal is due at each third of the TTL. */
-    boolean isRenewalOverdue(double now) {
-        double slack = Math.max(ttl / 10, MIN_RENEWAL_SLACK_MS);
-        double due = heardAt + ttl / 3;
-        double spare = until - due;
-        double allowed = Math.max(slack, Math.min(Math.min(spare / 2, spare - RECONNECT_MS), FAILOVER_MS));
-        double attachTime = Math.max(patience(sentAt), Math.min(2 * slack, Connection.FIRST_CONNECT_MS));
-        boolean attaching = !attached && now <= sentAt + attachTime;
-        return renewable && now > due + allowed && !attaching;
-    }
-
-    void tick(double now) {
-        if (state != State.VERIFYING && now >= until) {
-            expire();
-            return;
-        }
-        if (state == State.HELD && now >= leaseTimeEnd && !closing) {
-            reportLeaseTimeOver();
-            state = State.RELEASING;
-            send();
-        }
-        if (now >= releasedAt + Channel.RELEASE_TIMEOUT_MS && !outcome.isDone()) {
-            report(false);
-        }
-        if (now >= retryAt) {
-            send();
-        }
-    }
-
-    private void reportLeaseTimeOver() {
-        lost.complete(
-                new LeaseLostException("expired", "its leaseTime is over; raise Request.leaseTime to hold for longer"));
-    }
-
-    private void expire() {
-        if (releasedAt >= until) {
-            String detail = renewable
-                    ? "no renewal arrived in time" + channel.connection.describeFailure()
-                            + "; raise Request.ttl to outlast longer outages"
-                    : "hold_max was reached; raise the semaphore's hold_max to hold for longer";
-            lost.complete(new LeaseLostException("expired", detail));
-        }
-        if (renewable && channel.connection.isOpen()) {
-            sendRelease();
-        }
-        boolean wasReleasing = state == State.RELEASING;
-        finish(false);
-        if (wasReleasing) {
-            releaseLate();
-        }
-    }
-
-    void lose(String reason, String detail) {
-        if (!(isReleasing() && reason.equals("released"))) {
-            lost.complete(new LeaseLostException(reason, detail));
-        }
-        finish(true);
-    }
-
-    void finish(boolean confirmed) {
-        state = State.ENDED;
-        channel.grants.remove(id, this);
-        shrunk.complete(null);
-        report(confirmed);
-    }
-
-    private void report(boolean confirmed) {
-        if (lost.isDone()) {
-            outcome.completeExceptionally(lost.join());
-        } else if (confirmed) {
-            outcome.complete(null);
-        } else {
-            outcome.completeExceptionally(new PermitdException(
-                    "timeout", "the release was not confirmed; the permits are free within the TTL"));
-        }
+    double validUntil() {
+        return validity.until();
     }
 
     boolean isReleasing() {
@@ -308,87 +154,297 @@ final class Grant {
         return state == State.RELEASING_LATE;
     }
 
-    private void send() {
-        retryAt = Clock.NEVER;
-        if (!channel.connection.isOpen()) {
-            return;
-        }
-        sentAt = Clock.now();
-        if (isReleasing()) {
-            sendRelease();
-        } else if (attached) {
-            sendKeep();
-        } else {
-            noteSocket();
-            Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "grace", grace));
-            fields.putAll(call.nextAttempt(channel.features));
-            ref = channel.send("attach", fields, patience(sentAt), answer -> {
-                if (!isReleasing()) { // otherwise the answer to the release decides
-                    answered(answer);
+    /** Returns whether the end of this socket means the loss of the lease. */
+    boolean endsWith(Socket socket) {
+        return state == State.HELD && sockets.contains(socket);
+    }
+
+    /** Returns how long a new server may take to welcome the client, or to attach the lease. */
+    double patience() {
+        return isReleasing() ? 0 : validity.patience(loop.now());
+    }
+
+    boolean isRenewalOverdue(double now) {
+        return validity.isRenewalOverdue(now, isReleasing());
+    }
+
+    void delivered() {
+        state = State.HELD;
+    }
+
+    /** Handles a message that the server has sent about this lease without being asked. */
+    void receive(Message message) {
+        switch (message.type()) {
+            case "granted", "renewed" -> renew(message);
+            case "expiring" -> {
+                validity.endRenewals();
+                renew(message);
+            }
+            case "revoked" -> {
+                // The permits stay taken until the program has stopped its work and releases them.
+                validity.endRenewals();
+                renew(message);
+                validity.shorten();
+                reportLoss("revoked", message.text("detail"));
+            }
+            case "lost" -> {
+                // If a stalled attempt of this call may have moved the lease, the response to the release decides.
+                boolean ownMove = message.text("reason").equals("moved") && call.mayOvertakeItself(channel.features());
+                if (!ownMove || !isReleasing()) {
+                    lose(message.text("reason"), message.text("detail"));
                 }
-            });
+            }
+            default -> {}
         }
     }
 
-    /** Sends an unconfirmed keep. On a new connection the attach comes first, since the lease may have moved. */
-    private void sendKeep() {
-        if (shrunk.isDone() || !attached || !channel.connection.isOpen()) {
+    private void renew(Message message) {
+        boolean neverExpires = message.is("granted") && message.number("ttl_ms") == 0;
+        validity.renewed(message.number("clock_ms"), neverExpires ? Clock.NEVER : message.number("validity_ms"));
+        sockets.clear();
+        noteSocket();
+    }
+
+    private void noteSocket() {
+        if (grace.equals(NO_GRACE)) {
+            sockets.add(channel.connection().socket());
+        }
+    }
+
+    void connectionWorkedAt(double time) {
+        validity.connectionWorkedAt(time);
+    }
+
+    void clockJumped() {
+        // The deadline of a late release does not come from the leader's clock.
+        if (state != State.RELEASING_LATE) {
+            validity.shorten();
+        }
+    }
+
+    void reconnected() {
+        validity.detach();
+        send();
+    }
+
+    void disconnected() {
+        lose("disconnected", "the connection broke, and the lease has releaseOnDisconnect");
+    }
+
+    void clientClosed() {
+        if (!isOver()) {
+            reportLoss("released", "the client was closed");
+        }
+        release();
+    }
+
+    void tick(double now) {
+        if (state != State.VERIFYING && now >= validity.until()) {
+            expire();
             return;
         }
-        int sent = keep;
-        channel.send("release", Map.of("lease", secret, "keep", sent), answer -> {
-            if (sent == keep && state == State.HELD) { // Otherwise the answer to a later message decides.
-                keepAnswered(answer);
+        if (state == State.HELD && validity.isLeaseTimeOver(now) && !releaseCalled) {
+            reportLeaseTimeOver();
+            state = State.RELEASING;
+            send();
+        }
+        if (releasedAt.isPresent() && now >= releasedAt.getAsDouble() + Channel.RELEASE_TIMEOUT_MS) {
+            reportUnconfirmedRelease();
+        }
+        if (now >= retryAt) {
+            send();
+        }
+    }
+
+    private void startRelease(double calledAt) {
+        if (releasedAt.isPresent()) {
+            return;
+        }
+        releasedAt = OptionalDouble.of(calledAt);
+        // The program may be faster than the next tick.
+        if (validity.isLeaseTimeOver(calledAt)) {
+            reportLeaseTimeOver();
+        }
+        if (state == State.ENDED) {
+            releaseLate();
+        } else {
+            state = State.RELEASING;
+            send();
+        }
+    }
+
+    /** Releases a lease that has ended, if the servers may still hold it or have yet to hear what it used. */
+    private void releaseLate() {
+        String reason = loss().map(LeaseLostException::reason).orElse("expired");
+        // With a key that the program chose, another process may have the lease by now.
+        boolean mayBeHeld = reason.equals("disconnected") || validity.outlastsGrace() && call.hasPrivateKey();
+        boolean needed = !reason.equals("moved") && (mayBeHeld || !settlement.isEmpty());
+        if (needed && channel.registerAgain(this)) {
+            state = State.RELEASING_LATE;
+            validity.extendForLateRelease();
+            send();
+        }
+    }
+
+    private void expire() {
+        boolean workEndedInTime = releasedAt.isPresent() && releasedAt.getAsDouble() < validity.until();
+        if (!workEndedInTime) {
+            reportLoss("expired", describeExpiry());
+        }
+        // The server may still be renewing the lease.
+        if (validity.isRenewable() && channel.connection().isOpen()) {
+            sendRelease();
+        }
+        boolean wasReleasing = state == State.RELEASING;
+        abandon();
+        if (wasReleasing) {
+            releaseLate();
+        }
+    }
+
+    private String describeExpiry() {
+        if (!validity.isRenewable()) {
+            return "hold_max was reached; raise the semaphore's hold_max to hold for longer";
+        }
+        String failure = channel.connection().describeFailure();
+        return "no renewal arrived in time" + failure + "; raise Request.ttl to outlast longer outages";
+    }
+
+    /** Ends a lease that is gone. That is a loss, unless its own release is the cause. */
+    void lose(String reason, String detail) {
+        boolean ownRelease = isReleasing() && reason.equals("released");
+        if (!ownRelease) {
+            reportLoss(reason, detail);
+        }
+        endConfirmed();
+    }
+
+    /** Stops tracking a lease that the servers may still hold. */
+    void abandon() {
+        end();
+        reportUnconfirmedRelease();
+    }
+
+    private void endConfirmed() {
+        end();
+        loss().ifPresentOrElse(releaseOutcome::completeExceptionally, () -> releaseOutcome.complete(null));
+    }
+
+    private void end() {
+        state = State.ENDED;
+        channel.forget(this);
+        keepConfirmed.complete(null);
+    }
+
+    /** Tells the program to stop its work. Only the first loss counts. */
+    private void reportLoss(String reason, String detail) {
+        lost.complete(new LeaseLostException(reason, detail));
+    }
+
+    private void reportLeaseTimeOver() {
+        reportLoss("expired", "its leaseTime is over; raise Request.leaseTime to hold for longer");
+    }
+
+    private void reportUnconfirmedRelease() {
+        loss().ifPresent(releaseOutcome::completeExceptionally);
+        if (!releaseOutcome.isDone()) {
+            String detail = "the release was not confirmed; the permits are free within the TTL";
+            releaseOutcome.completeExceptionally(new PermitdException("timeout", detail));
+        }
+    }
+
+    /** Sends what the server has yet to confirm, if there is a connection. */
+    private void send() {
+        retryAt = Clock.NEVER;
+        if (!channel.connection().isOpen()) {
+            return;
+        }
+        validity.requestSent();
+        if (isReleasing()) {
+            sendRelease();
+        } else if (validity.isAttached()) {
+            sendKeep();
+        } else {
+            sendAttach();
+        }
+    }
+
+    private void sendAttach() {
+        noteSocket();
+        Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "grace", grace));
+        fields.putAll(call.nextAttempt(channel.features()));
+        ref = channel.exchanges().send("attach", fields, patience(), response -> {
+            // Once the program has released the lease, the response to that release decides.
+            if (!isReleasing()) {
+                answered(response);
             }
         });
     }
 
-    private void keepAnswered(Message answer) {
-        String kind = answer.text("kind");
-        if (answer.text("state").equals("held")) {
-            shrunk.complete(null);
-        } else if (answer.is("released")) {
+    /**
+     * Sends an unconfirmed partial release. On a new connection the attach comes first, since the lease may have moved.
+     */
+    private void sendKeep() {
+        if (keepConfirmed.isDone()
+                || !validity.isAttached()
+                || !channel.connection().isOpen()) {
+            return;
+        }
+        int sentKeep = keep;
+        channel.exchanges().send("release", Map.of("lease", secret, "keep", sentKeep), response -> {
+            // If the program has released more since, the response to that later message decides.
+            if (sentKeep == keep && state == State.HELD) {
+                keepAnswered(response);
+            }
+        });
+    }
+
+    private void keepAnswered(Message response) {
+        String kind = response.text("kind");
+        if (response.text("state").equals("held")) {
+            keepConfirmed.complete(null);
+        } else if (response.is("released")) {
             lose("released", "somebody else has released the lease");
         } else if (kind.startsWith("lease_") || kind.equals("unknown_lease")) {
-            answered(answer);
+            answered(response);
         } else {
-            retryAt = Clock.now() + Channel.RETRY_MS;
+            retryAt = loop.now() + Channel.RETRY_MS;
         }
     }
 
     private void sendRelease() {
         Map<String, Object> fields = new HashMap<>(Map.of("lease", secret));
-        boolean settles = channel.features.contains("budgets") && hasSettlement();
+        boolean settles = channel.features().contains("budgets") && !settlement.isEmpty();
         if (settles) {
-            fields.put("used", used.isEmpty() ? null : used); // nulls are left out
-            fields.put("backoff", backoff);
+            settlement.addTo(fields);
         }
-        channel.release(ref, fields, answer -> {
-            if (settles && Set.of("bad_request", "upgrade_required").contains(answer.text("kind"))) {
-                Futures.warn("releasing lease " + id + " without settle and backoff: " + answer.text("detail"));
-                used = Map.of();
-                backoff = null;
+        channel.exchanges().release(ref, fields, response -> {
+            if (settles && Set.of("bad_request", "upgrade_required").contains(response.text("kind"))) {
+                // A wrong amount must not keep the permits taken.
+                Warnings.log("releasing lease " + id + " without settle and backoff: " + response.text("detail"));
+                settlement.clear();
                 sendRelease();
             } else {
-                answered(answer);
+                answered(response);
             }
         });
     }
 
-    private void answered(Message answer) {
+    /** Handles the response to an attach or a release. */
+    private void answered(Message response) {
         if (state == State.ENDED) {
             return;
         }
-        String kind = answer.text("kind");
-        if (answer.is("granted")) {
-            extend(answer);
+        String kind = response.text("kind");
+        if (response.is("granted")) {
+            renew(response);
             sendKeep();
-        } else if (answer.is("released")) {
-            finish(true);
-        } else if (answer.number("status") >= 500 || kind.equals("too_many_requests")) {
-            retryAt = Clock.now() + Channel.RETRY_MS;
+        } else if (response.is("released")) {
+            endConfirmed();
+        } else if (response.number("status") >= 500 || kind.equals("too_many_requests")) {
+            retryAt = loop.now() + Channel.RETRY_MS;
         } else {
-            lose(kind.equals("unknown_lease") ? "expired" : kind.replaceFirst("^lease_", ""), answer.text("reason"));
+            lose(kind.equals("unknown_lease") ? "expired" : kind.replaceFirst("^lease_", ""), response.text("reason"));
         }
     }
 }

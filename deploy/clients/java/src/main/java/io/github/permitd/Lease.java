@@ -2,7 +2,6 @@ package io.github.permitd;
 
 import com.google.gson.JsonElement;
 import java.time.Duration;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -27,16 +26,16 @@ public final class Lease implements AutoCloseable {
             Map<String, Long> cost) {}
 
     private final Grant grant;
-    private final LossSignal lossSignal;
+    private final Clock clock;
     private final Message granted;
     private final List<Permits> permits;
     /** What the lease still has of the semaphore that acquire was called on. */
     private volatile Permits own;
 
-    Lease(Grant grant, Message granted, String semaphore) {
+    Lease(Grant grant, Message granted, String semaphore, Clock clock) {
         this.grant = grant;
         this.granted = granted;
-        lossSignal = new LossSignal(grant.lost);
+        this.clock = clock;
         permits = granted.list("permits", json -> {
             Message item = new Message(json.getAsJsonObject());
             return new Permits(
@@ -55,7 +54,7 @@ public final class Lease implements AutoCloseable {
 
     /** Returns the public id, which lists and logs show. */
     public String id() {
-        return grant.id;
+        return grant.id();
     }
 
     /** Returns the fencing token, which is larger than that of every earlier grant. */
@@ -100,8 +99,7 @@ public final class Lease implements AutoCloseable {
 
     /** Returns how long the lease can be trusted without a renewal: zero once it is lost or released. */
     public Duration validity() {
-        double end = Math.min(grant.until, grant.leaseTimeEnd);
-        return grant.isOver() ? Duration.ZERO : Duration.ofMillis((long) Math.max(0, end - Clock.now()));
+        return Duration.ofMillis((long) grant.remaining());
     }
 
     /**
@@ -112,19 +110,20 @@ public final class Lease implements AutoCloseable {
      * future, which cannot be cancelled and runs its callbacks one after another.
      */
     public CompletableFuture<LeaseLostException> onLost() {
-        return lossSignal.subscribe();
+        return grant.onLost();
     }
 
     /**
-     * Throws {@link LeaseLostException} unless the lease is held. After a long pause of the JVM it waits up to 1 s for
-     * unread renewals.
+     * Checks that the lease is held. After a long pause of the JVM it waits up to 1 s for unread renewals.
+     *
+     * @throws LeaseLostException if the lease was lost or released
      */
     public void check() {
-        double deadline = Clock.now() + CHECK_TIMEOUT_MS;
+        double deadline = clock.now() + CHECK_TIMEOUT_MS;
         while (validity().isZero()) {
-            if (grant.isOver() || Clock.now() > deadline) {
-                throw grant.lost
-                        .getNow(new LeaseLostException(grant.isOver() ? "released" : "expired", ""))
+            if (grant.isOver() || clock.now() > deadline) {
+                throw grant.loss()
+                        .orElse(new LeaseLostException(grant.isOver() ? "released" : "expired", ""))
                         .copy();
             }
             LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(5));
@@ -134,17 +133,20 @@ public final class Lease implements AutoCloseable {
     /**
      * Notes what the work really used of a budget, from 0 to 2^53. The release refunds or charges the difference from
      * the cost.
+     *
+     * @throws IllegalArgumentException if used is out of range, or the budget's name cannot be sent
      */
-    public synchronized void settle(String budget, long used) {
-        Map<String, Long> amounts = new HashMap<>(grant.used);
-        amounts.put(Objects.requireNonNull(budget, "budget"), Request.checkAmount(used));
-        Message.checkSendable(amounts);
-        grant.used = amounts;
+    public void settle(String budget, long used) {
+        grant.settlement().setUsed(Objects.requireNonNull(budget, "budget"), Request.checkAmount(used));
     }
 
-    /** Notes that the semaphore should grant nothing for this long after the release, up to its backoff_max. */
+    /**
+     * Notes that the semaphore should grant nothing for this long after the release, up to its backoff_max.
+     *
+     * @throws IllegalArgumentException if pause is negative
+     */
     public void backoff(Duration pause) {
-        grant.backoff = Message.duration(pause);
+        grant.settlement().setBackoff(pause);
     }
 
     /**
@@ -160,8 +162,8 @@ public final class Lease implements AutoCloseable {
      */
     public void release(int count) {
         Futures.join(giveBack(count));
-        if (grant.lost.isDone()) {
-            throw grant.lost.join().copy();
+        if (grant.loss().isPresent()) {
+            throw grant.loss().get().copy();
         }
     }
 
@@ -169,7 +171,7 @@ public final class Lease implements AutoCloseable {
         if (permits.size() > 1) {
             throw new IllegalStateException("a lease of several semaphores is released only as a whole: call close()");
         }
-        int held = grant.closing ? 0 : own.weight();
+        int held = grant.wasReleaseCalled() ? 0 : own.weight();
         if (count < 0 || count > held) {
             throw new IllegalArgumentException("cannot release " + count + " permits: the lease holds " + held);
         }

@@ -17,7 +17,9 @@ import java.util.stream.StreamSupport;
 
 /** A JSON object from the server, which leaves out fields that are zero or empty. It uses only what Gson 2.9 has. */
 record Message(JsonObject json, String type) {
-    private static final int MAX_BYTES = 63 * 1024; // the server's limit, less room for ref and place
+    /** The server accepts 64 KiB. The rest is for the fields that an attempt adds, such as ref and place. */
+    private static final int MAX_BYTES = 63 * 1024;
+
     private static final int MAX_DEPTH = 64;
     private static final Gson GSON = new GsonBuilder().disableHtmlEscaping().create();
 

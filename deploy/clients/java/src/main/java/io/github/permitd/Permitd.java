@@ -20,21 +20,28 @@ import javax.net.ssl.SSLContext;
 public final class Permitd implements AutoCloseable {
     private final Channel channel;
     private final Rest rest;
+    private final Warnings warnings = new Warnings();
 
     private Permitd(Servers servers) {
-        channel = new Channel(servers);
+        channel = new Channel(servers, new SystemClock(), warnings);
         rest = new Rest(servers);
     }
 
     /**
      * Returns a client configured by PERMITD_URL (default http://127.0.0.1:7707), PERMITD_TOKEN_FILE or PERMITD_TOKEN,
      * PERMITD_HEADERS and PERMITD_CA.
+     *
+     * @throws IllegalArgumentException if one of these variables, or a file that it names, is invalid
      */
     public static Permitd create() {
         return builder().build();
     }
 
-    /** Returns a client without a token. See {@link Builder#url}. */
+    /**
+     * Returns a client without a token. See {@link Builder#url}.
+     *
+     * @throws IllegalArgumentException if the URL is invalid
+     */
     public static Permitd create(String url) {
         return builder().url(url).build();
     }
@@ -46,7 +53,7 @@ public final class Permitd implements AutoCloseable {
 
     /** Returns a handle for the semaphore of this name. It sends no request. */
     public RemoteSemaphore semaphore(String name) {
-        return new RemoteSemaphore(Objects.requireNonNull(name, "name"), channel, rest);
+        return new RemoteSemaphore(Objects.requireNonNull(name, "name"), channel, rest, warnings);
     }
 
     /**

@@ -7,17 +7,22 @@ import java.time.Duration;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 
 /** The server refused a request, or could not be reached. */
 public class PermitdException extends RuntimeException {
     private static final long serialVersionUID = 1;
+    private static final Set<String> OUTAGE_KINDS =
+            Set.of("no_leader", "quorum_unavailable", "draining", "too_many_connections");
 
     private final String kind;
     private final String detail;
-    private final String problem; // JSON
-    private int
-            unexpectedStatus; // It is the HTTP status of a failed handshake or of an answer that is not permitd's, or
-    // else 0.
+
+    /** The server's refusal as JSON text, which unlike a Message is serializable. */
+    private final String problem;
+
+    /** The HTTP status of a failed handshake or of a response that is not permitd's, or else 0. */
+    private int unexpectedStatus;
 
     /**
      * Creates an exception for a test of your own code. With the {@link #kind} "unreachable", it stands for an outage.
@@ -45,6 +50,7 @@ public class PermitdException extends RuntimeException {
         return new PermitdException("internal", "unexpected error in the permitd client: " + cause, "{}", cause);
     }
 
+    /** Describes why a dial or a request to this URL has failed. */
     static PermitdException from(String url, Throwable thrown) {
         Throwable cause = Futures.unwrap(thrown);
         if (cause instanceof PermitdException known) {
@@ -92,6 +98,11 @@ public class PermitdException extends RuntimeException {
         return unexpectedStatus > 0 && unexpectedStatus < 500 && unexpectedStatus != 408 && unexpectedStatus != 429;
     }
 
+    /** Returns whether a refusal of this kind means that its server cannot serve anybody now. */
+    static boolean isOutage(String kind) {
+        return OUTAGE_KINDS.contains(kind);
+    }
+
     boolean isMissingRoute() {
         return unexpectedStatus == 404;
     }
@@ -106,9 +117,7 @@ public class PermitdException extends RuntimeException {
 
     /** Returns whether no server could serve the call in time, so that nothing is known about the permits. */
     public boolean isUnavailable() {
-        return kind.equals("unreachable") && !isRejection()
-                || kind.equals("timeout")
-                || Channel.FAILOVER_KINDS.contains(kind);
+        return kind.equals("unreachable") && !isRejection() || kind.equals("timeout") || isOutage(kind);
     }
 
     /** Returns what remains of each budget after a refusal of the kind no_permit. */

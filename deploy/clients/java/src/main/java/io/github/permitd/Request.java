@@ -4,7 +4,6 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
-import java.util.Optional;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
@@ -13,9 +12,12 @@ public final class Request {
     private static final Duration MAX_WAIT = Duration.ofHours(24);
     private static final long MAX_AMOUNT = 1L << 53;
 
-    final Consumer<Waiting> listener; // may be null
-    private final Duration maxWait; // null: the default of the call
+    /** The options by their names in the protocol. {@link #message} takes out "also", "timeout" and "leaseTime". */
     private final Map<String, Object> fields;
+
+    // These two are null unless the program has set them.
+    private final Duration maxWait;
+    private final Consumer<Waiting> listener;
 
     private Request(Map<String, Object> fields, Duration maxWait, Consumer<Waiting> listener) {
         this.fields = fields;
@@ -23,7 +25,11 @@ public final class Request {
         this.listener = listener;
     }
 
-    /** Asks for 1 to 10,000 permits. */
+    /**
+     * Asks for 1 to 10,000 permits.
+     *
+     * @throws IllegalArgumentException if permits is less than 1
+     */
     public static Request permits(int permits) {
         return new Request(Map.of("permits", positive("permits", permits)), null, null);
     }
@@ -38,14 +44,16 @@ public final class Request {
      * tries.
      */
     public Request maxWait(Duration wait) {
-        return new Request(
-                fields, wait.isNegative() ? Duration.ZERO : wait.compareTo(MAX_WAIT) > 0 ? MAX_WAIT : wait, listener);
+        Duration capped = wait.compareTo(MAX_WAIT) > 0 ? MAX_WAIT : wait;
+        return new Request(fields, wait.isNegative() ? Duration.ZERO : capped, listener);
     }
 
     /**
      * Limits the whole call, connecting included. It then fails with the kind no_permit if it is in the queue, and
-     * otherwise as {@linkplain PermitdException#isUnavailable unavailable}. A late grant is released. It must be
-     * positive; the default is none.
+     * otherwise as {@linkplain PermitdException#isUnavailable unavailable}. A late grant is released. Default: no
+     * timeout.
+     *
+     * @throws IllegalArgumentException if timeout is not positive
      */
     public Request timeout(Duration timeout) {
         if (timeout.isNegative() || timeout.isZero()) {
@@ -62,12 +70,20 @@ public final class Request {
         return with("grace", Grant.NO_GRACE);
     }
 
-    /** Creates a missing semaphore with this limit. Without it, a missing one is the error unknown_semaphore. */
+    /**
+     * Creates a missing semaphore with this limit. Without it, a missing one is the error unknown_semaphore.
+     *
+     * @throws IllegalArgumentException if limit is less than 1
+     */
     public Request limit(int limit) {
         return with("limit", positive("limit", limit));
     }
 
-    /** Sets how long the lease outlives a dead holder: 1 s or more, by default the semaphore's. */
+    /**
+     * Sets how long the lease outlives a dead holder: 1 s or more, by default the semaphore's.
+     *
+     * @throws IllegalArgumentException if ttl is negative
+     */
     public Request ttl(Duration ttl) {
         return with("ttl", Message.duration(ttl));
     }
@@ -75,8 +91,9 @@ public final class Request {
     /**
      * Ends the lease this long after its grant, as Redisson's leaseTime does. The lease is then lost with the reason
      * expired, and the client gives it back, even if the work still runs. So call {@link Lease#settle} before that. If
-     * the holder dies, {@link #ttl} applies instead. It must be positive; by default the lease is renewed until it is
-     * closed.
+     * the holder dies, {@link #ttl} applies instead. By default the lease is renewed until it is closed.
+     *
+     * @throws IllegalArgumentException if leaseTime is not positive
      */
     public Request leaseTime(Duration leaseTime) {
         if (leaseTime.isNegative() || leaseTime.isZero()) {
@@ -86,12 +103,20 @@ public final class Request {
         return with("leaseTime", leaseTime);
     }
 
-    /** Adds permits of another semaphore to the lease. All are granted, or none. */
+    /**
+     * Adds permits of another semaphore to the lease. All are granted, or none.
+     *
+     * @throws IllegalArgumentException if permits is less than 1
+     */
     public Request also(String semaphore, int permits) {
         return withEntry("also", semaphore, positive("permits", permits));
     }
 
-    /** Sets what the work is expected to use of a budget, from 0 to 2^53. The default is 1. */
+    /**
+     * Sets what the work is expected to use of a budget, from 0 to 2^53. The default is 1.
+     *
+     * @throws IllegalArgumentException if amount is out of range
+     */
     public Request cost(String budget, long amount) {
         return withEntry("cost", budget, checkAmount(amount));
     }
@@ -143,17 +168,23 @@ public final class Request {
         return Objects.requireNonNullElse(maxWait, consumes ? Duration.ZERO : MAX_WAIT);
     }
 
-    Optional<Duration> callTimeout() {
-        return Optional.ofNullable((Duration) fields.get("timeout"));
+    Consumer<Waiting> listener() {
+        return listener;
+    }
+
+    double timeoutMillis() {
+        return millisOrNever("timeout");
     }
 
     double leaseTimeMillis() {
-        return fields.get("leaseTime") instanceof Duration time
-                ? TimeUnit.NANOSECONDS.convert(time) / 1e6
-                : Clock.NEVER;
+        return millisOrNever("leaseTime");
     }
 
-    /** The fields of one acquire, except for its wait and a random key. */
+    private double millisOrNever(String field) {
+        return fields.get(field) instanceof Duration time ? TimeUnit.NANOSECONDS.convert(time) / 1e6 : Clock.NEVER;
+    }
+
+    /** Returns the fields of one acquire, except for its wait and a random key. */
     Map<String, Object> message(String semaphore) {
         Map<String, Object> message = new HashMap<>(fields);
         if (message.remove("also") instanceof Map<?, ?> also) {

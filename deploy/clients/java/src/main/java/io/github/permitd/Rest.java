@@ -10,12 +10,15 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 
-/** Reads and changes semaphores over REST. */
+/** Reads and changes semaphores over REST. It is safe for concurrent use. */
 final class Rest {
     private static final Duration TIMEOUT = Duration.ofSeconds(10);
 
     private final Servers servers;
-    private volatile int preferred; // the server that answered last
+
+    /** The index of the server that responded last. */
+    private volatile int preferred;
+
     private volatile boolean closed;
 
     Rest(Servers servers) {
@@ -27,11 +30,11 @@ final class Rest {
     }
 
     CompletableFuture<Message> get(String name) {
-        return send("GET", name, null, preferred, servers.list.size());
+        return send("GET", name, null, preferred, servers.count());
     }
 
     CompletableFuture<Message> create(String name, int limit) {
-        return send("PUT", name, limit, preferred, servers.list.size());
+        return send("PUT", name, limit, preferred, servers.count());
     }
 
     /** Sends the change once, since a repeated "+5" would add ten. The read before it finds a server that works. */
@@ -39,14 +42,15 @@ final class Rest {
         return get(name).thenCompose(found -> send("PATCH", name, limit, preferred, 1));
     }
 
+    /** Tries this many servers in turn, starting at index. The limit is null for a request without a body. */
     private CompletableFuture<Message> send(String method, String name, Object limit, int index, int attempts) {
         if (closed) {
             return CompletableFuture.failedFuture(PermitdException.closed());
         }
-        Servers.Server server = servers.list.get(index);
-        URI uri = URI.create(server.url() + "/v1/semaphores/-?name=" + URLEncoder.encode(name, StandardCharsets.UTF_8));
+        String url = servers.url(index);
+        URI uri = URI.create(url + "/v1/semaphores/-?name=" + URLEncoder.encode(name, StandardCharsets.UTF_8));
         HttpRequest.Builder request = HttpRequest.newBuilder(uri).timeout(TIMEOUT);
-        servers.headers(server, servers.token.current()).forEach(request::header);
+        servers.headers(index, servers.token()).forEach(request::header);
         if (limit != null) {
             request.method(method, HttpRequest.BodyPublishers.ofString(Message.encode(Map.of("limit", limit))));
             request.header("Content-Type", "application/json");
@@ -54,15 +58,16 @@ final class Rest {
         if (method.equals("PUT")) {
             request.header("If-None-Match", "*");
         }
+        // The request's own timeout does not cover the body of the response.
         return servers.http()
-                .sendAsync(request.build(), info -> new LimitedBody(server.url()))
-                .orTimeout(TIMEOUT.toMillis(), TimeUnit.MILLISECONDS) // the request's timeout does not cover the body
+                .sendAsync(request.build(), info -> new LimitedBody(url))
+                .orTimeout(TIMEOUT.toMillis(), TimeUnit.MILLISECONDS)
                 .thenApplyAsync(response -> read(response, index), Futures.POOL)
                 .exceptionallyComposeAsync(
                         thrown -> {
-                            PermitdException error = PermitdException.from(server.url(), thrown);
+                            PermitdException error = PermitdException.from(url, thrown);
                             if (attempts > 1 && (error.status() == 0 || error.status() >= 500)) {
-                                return send(method, name, limit, (index + 1) % servers.list.size(), attempts - 1);
+                                return send(method, name, limit, (index + 1) % servers.count(), attempts - 1);
                             }
                             return CompletableFuture.failedFuture(error);
                         },
@@ -75,10 +80,10 @@ final class Rest {
             throw new PermitdException(answer);
         }
         if (!answer.has("rev")) {
-            throw PermitdException.unexpected(servers.list.get(index).url() + ": the request", response, null);
+            throw PermitdException.unexpected(servers.url(index) + ": the request", response, null);
         }
         preferred = index;
-        servers.routed = true;
+        servers.markReached();
         return answer;
     }
 }

@@ -1,22 +1,12 @@
 package io.github.permitd;
 
-import java.io.IOException;
-import java.io.InputStream;
-import java.net.Proxy;
-import java.net.ProxySelector;
-import java.net.SocketAddress;
 import java.net.URI;
 import java.net.URISyntaxException;
 import java.net.http.HttpClient;
+import java.net.http.WebSocket;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
 import java.nio.file.Path;
-import java.nio.file.attribute.BasicFileAttributes;
-import java.security.GeneralSecurityException;
-import java.security.KeyStore;
-import java.security.cert.Certificate;
-import java.security.cert.CertificateException;
-import java.security.cert.CertificateFactory;
+import java.time.Duration;
 import java.util.Arrays;
 import java.util.Base64;
 import java.util.Collection;
@@ -24,16 +14,15 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.TreeMap;
-import java.util.regex.Pattern;
 import javax.net.ssl.SSLContext;
-import javax.net.ssl.TrustManagerFactory;
 
-/** Where the servers are and how to reach them. No error made here quotes a token or a password. */
+/**
+ * Where the servers are and how to sign in to them. A server is named by its index. It is safe for concurrent use. No
+ * error made here quotes a token or a password.
+ */
 final class Servers {
-    private static final Pattern LOOPBACK = Pattern.compile("(?i)(.+\\.)?localhost\\.?|127(\\.\\d+){3}|\\[[0:]*:0*1]");
-
-    /** The URL is http(s), without credentials or a trailing slash. */
-    record Server(String url, String login) {
+    /** The URL is http(s), without credentials or a trailing slash. The login is "user:password", or null. */
+    private record Server(String url, String login) {
         /** The JDK's headers can carry only ASCII, so they leave any other token out. */
         Map<String, String> headers(String token) {
             if (!token.isEmpty()) {
@@ -45,15 +34,12 @@ final class Servers {
         }
     }
 
-    final List<Server> list;
-    final Token token;
-    final HandshakeGuard guard = new HandshakeGuard();
-    volatile boolean routed; // A URL has led to permitd, so a proxy's 404 is no sign of a wrong URL.
+    private final List<Server> list;
+    private final Token token;
     private final Map<String, String> extraHeaders;
-    private final Path caFile;
-    // caVersion is the version of caFile that http trusts. It is null if there is no file to read again.
-    private String caVersion;
-    private HttpClient http;
+    private final HandshakeGuard guard = new HandshakeGuard();
+    private final Transport transport;
+    private volatile boolean reached;
 
     Servers(String urls, Token token, Collection<Map.Entry<String, String>> extraHeaders, SSLContext tls, Path caFile) {
         this.token = token;
@@ -65,58 +51,60 @@ final class Servers {
         if (list.isEmpty()) {
             throw invalidUrl();
         }
-        this.caFile = caFile;
-        boolean usesFile = tls == null && caFile != null;
-        caVersion = usesFile ? versionOf(caFile) : null;
-        http = newHttpClient(usesFile ? trusting(caFile) : tls);
+        transport = new Transport(tls, caFile, guard);
     }
 
-    /** Returns a client that trusts what the CA file has now, or its last valid content. */
-    synchronized HttpClient http() {
-        String version = caVersion == null ? null : versionOf(caFile);
-        if (version != null && !version.equals(caVersion)) {
-            try {
-                http = newHttpClient(trusting(caFile));
-                caVersion = version;
-            } catch (IllegalArgumentException invalid) {
-                // The file may be in the middle of being replaced.
-            }
-        }
-        return http;
+    int count() {
+        return list.size();
     }
 
-    /** Returns what changes with a file's content. It is null for a missing file, and for a pipe, which could block. */
-    private static String versionOf(Path file) {
-        try {
-            BasicFileAttributes info = Files.readAttributes(file, BasicFileAttributes.class);
-            return info.isRegularFile() ? info.fileKey() + " " + info.size() + " " + info.lastModifiedTime() : null;
-        } catch (IOException missing) {
+    String url(int server) {
+        return list.get(server).url();
+    }
+
+    /** Returns the token to use now, or an empty string. */
+    String token() {
+        return token.current();
+    }
+
+    HttpClient http() {
+        return transport.http();
+    }
+
+    /** Returns whether a URL has ever led to permitd. After that, a proxy's 404 is no sign of a wrong URL. */
+    boolean wereReached() {
+        return reached;
+    }
+
+    void markReached() {
+        reached = true;
+    }
+
+    /** Starts to open the lease channel of a server. The socket hears how that ends. */
+    void dial(int server, String token, Duration timeout, Socket socket) {
+        WebSocket.Builder builder = http().newWebSocketBuilder()
+                .subprotocols(Socket.LINES_PROTOCOL, subprotocols(token))
+                .connectTimeout(timeout);
+        headers(server, token).forEach(builder::header);
+        guard.open(builder, url(server) + "/v1/ws", socket).exceptionally(error -> {
+            socket.fail(error);
             return null;
-        }
-    }
-
-    private HttpClient newHttpClient(SSLContext tls) {
-        HttpClient.Builder builder = HttpClient.newBuilder()
-                .version(HttpClient.Version.HTTP_1_1)
-                .executor(guard)
-                .cookieHandler(guard)
-                .proxy(new Proxies());
-        return (tls == null ? builder : builder.sslContext(tls)).build();
+        });
     }
 
     /**
      * Returns the headers of a request or a handshake. They reach no other host, since the HTTP client follows no
      * redirect.
      */
-    Map<String, String> headers(Server server, String token) {
+    Map<String, String> headers(int server, String token) {
         Map<String, String> headers = new TreeMap<>(String.CASE_INSENSITIVE_ORDER);
-        headers.putAll(server.headers(token));
+        headers.putAll(list.get(server).headers(token));
         headers.putAll(extraHeaders);
         return headers;
     }
 
     /** Returns the subprotocols to offer besides the first. They carry a token that no header can. */
-    static String[] subprotocols(String token) {
+    private static String[] subprotocols(String token) {
         if (isAscii(token)) {
             return new String[] {"permitd.v1", "permitd.revoke"};
         }
@@ -153,43 +141,7 @@ final class Servers {
     }
 
     private static IllegalArgumentException invalidUrl() {
-        return new IllegalArgumentException(
-                "invalid server URL: use host:port or http(s)://host:port/prefix, "
-                        + "with commas between servers and no underscore in a host");
-    }
-
-    private static SSLContext trusting(Path pemFile) {
-        try (InputStream in = Files.newInputStream(pemFile)) {
-            KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
-            store.load(null, null);
-            for (Certificate certificate :
-                    CertificateFactory.getInstance("X.509").generateCertificates(in)) {
-                store.setCertificateEntry("ca" + store.size(), certificate);
-            }
-            if (store.size() == 0) {
-                throw new CertificateException("the file is empty");
-            }
-            TrustManagerFactory trust = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
-            trust.init(store);
-            SSLContext context = SSLContext.getInstance("TLS");
-            context.init(null, trust.getTrustManagers(), null);
-            return context;
-        } catch (IOException | GeneralSecurityException e) {
-            throw new IllegalArgumentException("cannot read CA certificates from " + pemFile + ": " + e, e);
-        }
-    }
-
-    /** The JVM's proxies, except for loopback addresses. */
-    private static final class Proxies extends ProxySelector {
-        @Override
-        public List<Proxy> select(URI uri) {
-            ProxySelector system = ProxySelector.getDefault();
-            return system == null || LOOPBACK.matcher(uri.getHost()).matches()
-                    ? List.of(Proxy.NO_PROXY)
-                    : system.select(uri);
-        }
-
-        @Override
-        public void connectFailed(URI uri, SocketAddress address, IOException error) {}
+        return new IllegalArgumentException("invalid server URL: use host:port or http(s)://host:port/prefix, "
+                + "with commas between servers and no underscore in a host");
     }
 }

@@ -15,7 +15,9 @@ final class Token {
     private static final Pattern PADDING = Pattern.compile("(?U)\\A[\\s\\uFEFF]+|\\s+\\z");
     private static final Pattern INVALID = Pattern.compile("[\\p{Cc}\\uFFFD]");
 
-    private final Path file; // that is read again, or null
+    /** The file to read again, or null. */
+    private final Path file;
+
     private volatile String last;
 
     private Token(String token, Path file) {
@@ -29,7 +31,8 @@ final class Token {
 
     static Token in(Path file) {
         try {
-            return new Token(read(file), Files.isRegularFile(file) ? file : null); // reading a pipe again could block
+            // Reading a pipe again could block.
+            return new Token(read(file), Files.isRegularFile(file) ? file : null);
         } catch (IOException e) {
             throw new IllegalArgumentException("cannot read PERMITD_TOKEN_FILE: " + e, e);
         }

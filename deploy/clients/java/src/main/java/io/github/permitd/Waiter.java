@@ -1,253 +1,312 @@
 package io.github.permitd;
 
 import com.google.gson.JsonObject;
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
 
 /**
- * An acquire or a consume, until its result or its confirmed cancel. After its construction it belongs to the event
- * loop.
+ * An acquire or a consume, until it has its result or its cancel is confirmed. It asks again over each new connection.
+ * After its construction it belongs to the event loop. See "Acquiring" in deploy/clients/PROTOCOL.md.
+ *
+ * @param <R> Lease for an acquire, or Consumed for a consume
  */
 final class Waiter<R> {
-    private static final long ANSWER_TIMEOUT_MS = 15_000; // after the wait
-    private static final long MISSING_ROUTE_MS = 30_000; // A proxy's 404 is retried for so long, if the URL has worked.
-    private static final long CANCEL_MS = 86_400_000; // for which a cancel is retried,
-    private static final int MAX_BACKLOG = 1000; // while there are fewer waiters
-    private static final int FRONT = 10; // so many requests are at the front of a queue
-    // A new leader keeps a place for 4 s.
+    /** After the end of the wait, a server gets this long to respond. It may look for a leader for 10 s. */
+    private static final long RESPONSE_TIMEOUT_MS = 15_000;
+
+    /** A proxy's 404 is retried for this long, if the URL has worked before. */
+    private static final long MISSING_ROUTE_MS = 30_000;
+
+    // A cancel is retried for a day. With many waiters that time is shorter, so that an outage cannot fill the memory.
+    private static final long CANCEL_MS = 86_400_000;
+    private static final long SHORT_CANCEL_MS = Validity.GRACE_MS;
+    private static final int MANY_WAITERS = 1000;
+
+    /** This many requests count as the front of a queue. */
+    private static final int FRONT_SIZE = 10;
+
+    /** A waiter with a place in the queue gives a new server this long, since a new leader keeps that place for 4 s. */
     private static final double PATIENCE_MS = 2500;
 
-    final CompletableFuture<R> result = new CompletableFuture<>();
+    /** The states follow each other in this order, and any may be skipped. A failed attempt leads back to the first. */
+    private enum State {
+        /** No attempt is under way. The waiter needs a connection, or waits for retryAt. */
+        UNSENT,
+        /** An attempt is on its way, and has had no response. */
+        SENT,
+        /** The server has responded with "waiting". */
+        QUEUED,
+        /** The grant has arrived, but the program does not have it yet. */
+        VERIFYING,
+        /** The call is over for good. Only its cancel may still need to be sent. */
+        WITHDRAWN
+    }
 
     private final Channel channel;
-    private final Class<R> type; // Lease or Consumed
-    private final boolean consumes;
-    private final Call call;
-    private final double began = Clock.now();
+    private final EventLoop loop;
+    private final Class<R> resultType;
     private final String semaphore;
     private final Request request;
+    private final Call call;
+    private final CompletableFuture<R> result = new CompletableFuture<>();
+    private final double beganAt;
+
+    /** The fields that all attempts have. */
     private final Map<String, Object> fields;
-    private CompletableFuture<Void> notified = CompletableFuture.completedFuture(null);
-    private double deadline;
+
+    private State state = State.UNSENT;
+    private double waitDeadline;
+    private double cancelDeadline;
     private double retryAt = Clock.NEVER;
-    private String ref; // of the last attempt; null if no server can have anything of the request
-    private Grant grant; // until it is delivered
-    private boolean sent; // over this connection, and without a final answer
-    private boolean queued; // the server has confirmed that it has the request
-    private double dropAt = Clock.NEVER; // when to give up the cancel
-    private long ahead; // requests before it, while it is queued
-    private int failures; // how many servers in a row have just failed it
+    private long requestsAhead;
+    private int refusalsInARow;
     private PermitdException lastError;
 
-    Waiter(Channel channel, Class<R> type, String semaphore, Request request) {
+    /** The ref of the last attempt. It is null if no server can have anything of this call. */
+    private String refToCancel;
+
+    /** The grant while the state is VERIFYING. */
+    private Grant grant;
+
+    /** Completes when the program's onWaiting listener has heard all events so far. */
+    private CompletableFuture<Void> notified = CompletableFuture.completedFuture(null);
+
+    Waiter(Channel channel, Class<R> resultType, String semaphore, Request request) {
         this.channel = channel;
-        this.type = type;
+        this.resultType = resultType;
         this.semaphore = semaphore;
         this.request = request;
-        consumes = type == Consumed.class;
+        loop = channel.loop();
+        beganAt = loop.now();
+        waitDeadline = beganAt + request.waitOf(consumes()).toMillis();
         fields = request.message(semaphore);
-        deadline = began + request.waitOf(consumes).toMillis();
-        call = new Call(
-                (String) fields.getOrDefault("key", ""),
-                !consumes || deadline > began); // servers remember each key for a minute
-        if (!call.key.isEmpty()) {
-            fields.put("key", call.key);
+        // Servers remember each key for a minute, which is too costly for a consume that does not wait.
+        boolean needsKey = !consumes() || waitDeadline > beganAt;
+        call = new Call((String) fields.getOrDefault("key", ""), needsKey);
+        if (!call.key().isEmpty()) {
+            fields.put("key", call.key());
         }
-        if (consumes) {
+        if (consumes()) {
             fields.remove("grace");
         }
     }
 
-    boolean isWithdrawn() {
-        return dropAt != Clock.NEVER;
+    CompletableFuture<R> result() {
+        return result;
     }
 
     boolean isAtFront() {
-        return queued && ahead < FRONT;
+        return state == State.QUEUED && requestsAhead < FRONT_SIZE;
     }
 
-    /** Returns how long a new server may take to welcome the client, or to answer this request. */
+    /** Returns how long a new server may take to welcome the client, or to respond to this request. */
     double patience() {
-        return !isWithdrawn() && fields.containsKey("place") ? PATIENCE_MS : 0;
+        return state != State.WITHDRAWN && fields.containsKey("place") ? PATIENCE_MS : 0;
     }
 
+    private boolean consumes() {
+        return resultType == Consumed.class;
+    }
+
+    /** Starts the call's timeout, and sends the first attempt if there is a connection. */
+    void start() {
+        if (Double.isFinite(request.timeoutMillis())) {
+            EventLoop.Timer timer = loop.schedule(beganAt + request.timeoutMillis(), this::timeOut);
+            result.whenComplete((value, error) -> loop.cancel(timer));
+        }
+        send();
+    }
+
+    /** Sends the next attempt or the cancel, if there is a connection. */
     void send() {
         retryAt = Clock.NEVER;
-        if (!channel.connection.isOpen()) {
+        if (!channel.connection().isOpen()) {
             return;
         }
-        if (isWithdrawn()) {
-            channel.cancel(ref, call, this::cancelAnswered);
+        if (state == State.WITHDRAWN) {
+            channel.exchanges().cancel(refToCancel, call.cancelFields(channel.features()), this::cancelAnswered);
         } else {
-            sent = true;
-            channel.window.whenRoom(this::ask);
+            state = State.SENT;
+            channel.exchanges().whenRoom(this::sendAttempt);
         }
     }
 
-    private void cancelAnswered(Message answer) {
-        if (Channel.FAILOVER_KINDS.contains(answer.text("kind"))) {
-            retryAt = Clock.now() + Channel.RETRY_MS;
-        } else { // also after a refusal: repeating the cancel would add to an overload
-            channel.waiters.remove(this);
-        }
-    }
-
-    private void ask() {
+    private void sendAttempt() {
         if (result.isDone()) {
             return;
         }
-        if (consumes && !channel.features.contains("consume")) {
+        if (consumes() && !channel.features().contains("consume")) {
             fail(new PermitdException("upgrade_required", "consume needs permitd 0.4 or newer: upgrade the server"));
             return;
         }
         Map<String, Object> message = new HashMap<>(fields);
-        long wait = request.waitOf(consumes).toMillis()
-                - (long) (Clock.now() - began); // without an extension by revoking_ms
-        message.put("wait", Math.max(wait, request.waitOf(consumes).isZero() ? 0 : 1) + "ms");
-        if (!channel.features.contains("budgets")) {
+        message.put("wait", remainingWait() + "ms");
+        if (!channel.features().contains("budgets")) {
             message.remove("cost");
         }
-        message.putAll(call.nextAttempt(channel.features));
-        ref = channel.send(consumes ? "consume" : "acquire", message, patience(), this::answered);
-        channel.window.sent(ref);
+        message.putAll(call.nextAttempt(channel.features()));
+        refToCancel = channel.exchanges().send(consumes() ? "consume" : "acquire", message, patience(), this::answered);
     }
 
-    private void answered(Message answer) {
-        queued = answer.is("waiting");
-        sent = queued;
-        if (answer.has("place")) {
-            fields.put("place", answer.text("place"));
+    /** Returns what is left of the program's own wait. That is 0 only for a request that never wanted to wait. */
+    private long remainingWait() {
+        long elapsed = (long) (loop.now() - beganAt);
+        Duration wait = request.waitOf(consumes());
+        return Math.max(wait.toMillis() - elapsed, wait.isZero() ? 0 : 1);
+    }
+
+    private void answered(Message response) {
+        if (response.has("place")) {
+            fields.put("place", response.text("place"));
         }
-        if (answer.is("waiting")) {
-            ahead = answer.number("ahead");
-            failures = 0;
-            lastError = null;
-            if (answer.has("revoking_ms")) {
-                deadline = Math.max(deadline, Clock.now() + answer.number("revoking_ms"));
-            }
-            notifyListener(new Waiting(answer, null));
-            return;
-        }
-        if (answer.is("granted")) {
-            granted(answer);
-            return;
-        }
-        if (answer.is("consumed") || answer.text("kind").equals("no_permit") || !call.wasRepeated()) {
-            ref = null; // after any other refusal, an earlier attempt may have been granted, or may still arrive
-        }
-        if (answer.is("consumed")) {
-            result.complete(type.cast(new Consumed(
-                    answer.numbers("cost"),
-                    Balance.of(answer),
-                    answer.text("repeated").equals("true"))));
-            channel.waiters.remove(this);
-        } else if (answer.text("field").equals("place") && fields.remove("place") != null) {
-            send();
-        } else if (answer.number("status") == 503 || answer.text("kind").equals("too_many_requests")) {
-            if (failures == 0) {
-                Futures.warn("acquiring " + semaphore + ": " + answer.text("detail"));
-            }
-            retryAt = Clock.now() + Channel.RETRY_MS;
-            failures++;
-            attemptFailed(new PermitdException(answer));
-        } else {
-            fail(new PermitdException(answer));
+        switch (response.type()) {
+            case "waiting" -> queued(response);
+            case "granted" -> granted(response);
+            case "consumed" -> consumed(response);
+            default -> refused(response);
         }
     }
 
-    private void granted(Message answer) {
-        Grant given = new Grant(channel, answer, (String) fields.get("grace"), call, request.leaseTimeMillis());
-        Lease lease = new Lease(given, answer, semaphore); // if this throws, the request can still be cancelled
-        grant = given;
-        Grant sameKey = channel.grants.put(grant.id, grant);
-        if (sameKey != null) {
-            sameKey.lose("moved", "another request has the same key");
+    private void queued(Message waiting) {
+        state = State.QUEUED;
+        requestsAhead = waiting.number("ahead");
+        refusalsInARow = 0;
+        lastError = null;
+        if (waiting.has("revoking_ms")) {
+            // The server extends the wait until the holders that this request supersedes have stopped.
+            waitDeadline = Math.max(waitDeadline, loop.now() + waiting.number("revoking_ms"));
         }
-        if (grant.until - Clock.now() > Math.min(answer.number("validity_ms"), Grant.GRACE_MS) / 2.0) {
-            deliver(lease);
-        } else {
-            channel.afterFreshPong(() -> deliver(lease)); // the grant was read late, or the clocks need comparing
-        }
+        notifyListener(new Waiting(waiting, null));
     }
 
-    private void deliver(Lease lease) {
-        if (grant == null) {
-            return;
-        }
-        if (Clock.now() >= grant.until) {
-            grant.lose("expired", "no renewal arrived in time; raise Request.ttl to outlast longer outages");
-        }
-        if (grant.lost.isDone()) {
-            result.completeExceptionally(grant.lost.join());
-        } else if (result.complete(type.cast(lease))) {
-            grant.deliver();
-            grant = null;
-            ref = null;
-        }
+    private void consumed(Message response) {
+        refToCancel = null;
+        boolean repeated = response.text("repeated").equals("true");
+        result.complete(resultType.cast(new Consumed(response.numbers("cost"), Balance.of(response), repeated)));
         withdraw();
     }
 
-    void connectionFailed(PermitdException error, boolean wasOpen) {
-        // A broken connection, or a dial with a short timeout, says nothing about its server.
-        if (error.status() == 0 && (wasOpen || channel.connection.wasCutShort())) {
-            failures = 0;
-        } else {
-            failures = channel.connection.tookLong() ? 1 : failures + 1;
+    private void refused(Message refusal) {
+        // After any other refusal, an earlier attempt may have been granted, or may still arrive.
+        if (refusal.text("kind").equals("no_permit") || !call.wasRepeated()) {
+            refToCancel = null;
         }
+        if (refusal.text("field").equals("place") && fields.containsKey("place")) {
+            fields.remove("place");
+            send();
+        } else if (refusal.number("status") == 503 || refusal.text("kind").equals("too_many_requests")) {
+            if (refusalsInARow == 0) {
+                Warnings.log("acquiring " + semaphore + ": " + refusal.text("detail"));
+            }
+            retryAt = loop.now() + Channel.RETRY_MS;
+            refusalsInARow++;
+            attemptFailed(new PermitdException(refusal));
+        } else {
+            fail(new PermitdException(refusal));
+        }
+    }
+
+    private void granted(Message response) {
+        // Both constructors throw if the response is invalid. Nothing is registered by then, so a cancel cleans up.
+        grant = new Grant(channel, response, (String) fields.get("grace"), call, request.leaseTimeMillis());
+        Lease lease = new Lease(grant, response, semaphore, loop);
+        state = State.VERIFYING;
+        channel.register(grant);
+        double expectedValidity = Math.min(response.number("validity_ms"), Validity.GRACE_MS);
+        if (grant.validUntil() - loop.now() > expectedValidity / 2) {
+            deliver(lease);
+        } else {
+            // Either the grant was read late, or the estimate of the leader's clock is poor. A pong shows which.
+            channel.liveness().afterFreshPong(() -> deliver(lease));
+        }
+    }
+
+    /** Hands the lease to the program, unless the lease is already lost or the program has given up. */
+    private void deliver(Lease lease) {
+        if (state != State.VERIFYING) {
+            return;
+        }
+        if (loop.now() >= grant.validUntil()) {
+            grant.lose("expired", "no renewal arrived in time; raise Request.ttl to outlast longer outages");
+        }
+        grant.loss().ifPresent(result::completeExceptionally);
+        boolean delivered = result.complete(resultType.cast(lease));
+        if (delivered) {
+            grant.delivered();
+            state = State.WITHDRAWN;
+            channel.forget(this);
+        } else {
+            withdraw();
+        }
+    }
+
+    void connectionFailed(PermitdException error, Connection.Evidence evidence) {
+        refusalsInARow = switch (evidence) {
+            case NONE -> 0;
+            case SLOW_REFUSAL -> 1;
+            case REFUSAL -> refusalsInARow + 1;
+        };
         attemptFailed(error);
     }
 
     private void attemptFailed(PermitdException error) {
-        if (grant != null) {
-            grant.finish(false); // asking again with the key returns it
-            grant = null;
+        if (state == State.WITHDRAWN) {
+            return;
         }
-        sent = false;
-        queued = false;
+        if (state == State.VERIFYING) {
+            // The next attempt has the same key, so it gets the same lease.
+            grant.abandon();
+        }
+        state = State.UNSENT;
         lastError = error;
-        if (!isWithdrawn()) {
-            notifyListener(new Waiting(new Message(new JsonObject()), error));
-        }
+        notifyListener(new Waiting(new Message(new JsonObject()), error));
     }
 
     void tick(double now) {
-        boolean triedAll =
-                !sent && grant == null && failures >= channel.serverCount && !channel.connection.isRestarting(began);
-        double routeDeadline = Math.max(channel.connection.routeMissingSince, began) + MISSING_ROUTE_MS;
-        if (now >= dropAt) {
-            channel.waiters.remove(this);
-        } else if (!isWithdrawn() && now >= deadline && triedAll) {
+        if (state == State.WITHDRAWN && now >= cancelDeadline) {
+            channel.forget(this);
+        } else if (state == State.UNSENT && now >= waitDeadline && haveAllServersRefused()) {
             fail(lastError);
-        } else if (!isWithdrawn() && now >= Math.min(deadline + ANSWER_TIMEOUT_MS, routeDeadline)) {
-            fail(unanswered());
+        } else if (state != State.WITHDRAWN && now >= responseDeadline()) {
+            fail(unansweredError());
         } else if (now >= retryAt) {
             send();
         }
     }
 
-    void timeOut() {
-        if (queued && channel.isResponsive()) {
-            fail(new PermitdException(
-                    "no_permit",
-                    "no permit of " + semaphore + " within the timeout; raise Request.timeout to wait longer"));
+    private boolean haveAllServersRefused() {
+        return refusalsInARow >= channel.serverCount() && !channel.connection().isRestarting(beganAt);
+    }
+
+    private double responseDeadline() {
+        double routeMissingSince = channel.connection().routeMissingSince().orElse(Clock.NEVER);
+        return Math.min(waitDeadline + RESPONSE_TIMEOUT_MS, Math.max(routeMissingSince, beganAt) + MISSING_ROUTE_MS);
+    }
+
+    /** Ends the call at its Request.timeout. Programs fail open in an outage, so nothing else may look like one. */
+    private void timeOut() {
+        if (state == State.QUEUED && channel.liveness().isResponsive()) {
+            String detail = "no permit of " + semaphore + " within the timeout; raise Request.timeout to wait longer";
+            fail(new PermitdException("no_permit", detail));
+        } else if (lastError != null && lastError.status() != 0) {
+            fail(lastError);
         } else {
-            fail(
-                    lastError != null && lastError.status() != 0
-                            ? lastError
-                            : unanswered()); // a refusal that was being retried is no outage
+            fail(unansweredError());
         }
     }
 
-    private PermitdException unanswered() {
-        if (channel.connection.routeMissingSince
-                != Clock.NEVER) { // Nobody should fail open because a route was deleted.
-            return channel.connection.lastError;
+    private PermitdException unansweredError() {
+        Connection connection = channel.connection();
+        if (connection.routeMissingSince().isPresent()) {
+            // Nobody should fail open because a route was deleted.
+            return connection.lastError();
         }
-        return new PermitdException(
-                "timeout",
-                "the server did not answer the request for " + semaphore + channel.connection.describeFailure()
-                        + "; check that permitd runs, or raise Request.maxWait or Request.timeout");
+        String detail = "the server did not answer the request for " + semaphore + connection.describeFailure()
+                + "; check that permitd runs, or raise Request.maxWait or Request.timeout";
+        return new PermitdException("timeout", detail);
     }
 
     void fail(PermitdException error) {
@@ -255,31 +314,39 @@ final class Waiter<R> {
         withdraw();
     }
 
-    /**
-     * Gives up whatever a server may still have of this request. The cancel is repeated over later connections until it
-     * is confirmed.
-     */
+    /** Gives up whatever a server may still have of this call. The cancel is repeated until it is confirmed. */
     void withdraw() {
-        if (isWithdrawn()) {
+        if (state == State.WITHDRAWN) {
             return;
         }
-        dropAt = Clock.now() + (channel.waiters.size() < MAX_BACKLOG ? CANCEL_MS : Channel.CLEANUP_MS);
-        if (grant != null) { // no work has begun, so the cancel can undo it
-            grant.finish(false);
-            grant = null;
+        if (state == State.VERIFYING) {
+            // No work has begun, so the cancel can undo the grant.
+            grant.abandon();
         }
-        if (ref == null) {
-            channel.waiters.remove(this);
+        state = State.WITHDRAWN;
+        cancelDeadline = loop.now() + (channel.waiterCount() < MANY_WAITERS ? CANCEL_MS : SHORT_CANCEL_MS);
+        if (refToCancel == null) {
+            channel.forget(this);
         } else {
             send();
         }
     }
 
+    private void cancelAnswered(Message response) {
+        if (PermitdException.isOutage(response.text("kind"))) {
+            retryAt = loop.now() + Channel.RETRY_MS;
+        } else {
+            // This includes other refusals, because repeating the cancel would add to an overload.
+            channel.forget(this);
+        }
+    }
+
     private void notifyListener(Waiting waiting) {
-        if (request.listener != null) {
-            notified = notified.thenRunAsync(() -> request.listener.accept(waiting), Futures.POOL)
+        Consumer<Waiting> listener = request.listener();
+        if (listener != null) {
+            notified = notified.thenRunAsync(() -> listener.accept(waiting), Futures.POOL)
                     .exceptionally(error -> {
-                        Futures.warn("onWaiting threw " + Futures.unwrap(error));
+                        Warnings.log("onWaiting threw " + Futures.unwrap(error));
                         return null;
                     });
         }

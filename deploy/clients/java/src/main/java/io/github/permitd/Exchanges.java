@@ -1,0 +1,129 @@
+package io.github.permitd;
+
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Set;
+import java.util.function.Consumer;
+
+/**
+ * Sends requests over the open connection, and matches the responses to them. It belongs to the event loop.
+ *
+ * <p>Each request has an id, its ref, which the responses repeat. Any response but "waiting" is final. If the
+ * connection fails first, the request's handler is never called, and its sender must ask again over the next
+ * connection.
+ */
+final class Exchanges {
+    private static final Set<String> RESPONSE_TYPES =
+            Set.of("waiting", "granted", "consumed", "refused", "error", "released", "cancelled", "pong");
+
+    /** A request without a final response. For the duration patience, that is no reason to doubt the server. */
+    private record Pending(String type, double sentAt, double patience, Consumer<Message> handler) {}
+
+    private final Clock clock;
+    private final Consumer<String> writer;
+    private final Map<String, Pending> pendingByRef = new HashMap<>();
+    private final SendWindow window = new SendWindow();
+    private long lastRef;
+
+    Exchanges(Clock clock, Consumer<String> writer) {
+        this.clock = clock;
+        this.writer = writer;
+    }
+
+    /** Runs sender when the {@link SendWindow} has room for an acquire or a consume. */
+    void whenRoom(Runnable sender) {
+        window.whenRoom(sender);
+    }
+
+    /** Sends a request whose response is due immediately. */
+    void send(String type, Map<String, Object> fields, Consumer<Message> handler) {
+        send(type, fields, 0, handler);
+    }
+
+    /** Sends a request whose response may take the duration patience, and returns its ref. */
+    String send(String type, Map<String, Object> fields, double patience, Consumer<Message> handler) {
+        String ref = nextRef();
+        write(ref, fields, new Pending(type, clock.now(), patience, handler));
+        if (type.equals("acquire") || type.equals("consume")) {
+            window.sent(ref);
+        }
+        return ref;
+    }
+
+    /**
+     * Releases a whole lease. Two calls with one key share a lease, so the ref tells the server whose release this is.
+     *
+     * @param holderRef the ref of the call's latest acquire or attach
+     */
+    void release(String holderRef, Map<String, Object> fields, Consumer<Message> handler) {
+        String ref = "-" + holderRef;
+        write(pendingByRef.containsKey(ref) ? nextRef() : ref, fields, new Pending("release", clock.now(), 0, handler));
+    }
+
+    /** Cancels the request with this ref, whose own responses are ignored from now on. */
+    void cancel(String ref, Map<String, Object> fields, Consumer<Message> handler) {
+        pendingByRef.remove(ref);
+        Map<String, Object> message = new HashMap<>(fields);
+        message.put("of", ref);
+        send("cancel", message, handler);
+        window.settled(ref);
+    }
+
+    private String nextRef() {
+        return Long.toString(++lastRef);
+    }
+
+    private void write(String ref, Map<String, Object> fields, Pending request) {
+        Map<String, Object> message = new HashMap<>(fields);
+        message.put("type", request.type());
+        message.put("ref", ref);
+        pendingByRef.put(ref, request);
+        writer.accept(Message.encode(message));
+    }
+
+    /** Returns whether a message responds to a pending request. The next two methods need such a message. */
+    boolean expects(Message message) {
+        return pendingByRef.containsKey(message.text("ref")) && RESPONSE_TYPES.contains(message.type());
+    }
+
+    double requestSentAt(Message response) {
+        return pendingByRef.get(response.text("ref")).sentAt();
+    }
+
+    /** Passes a response to the handler of its request. */
+    void dispatch(Message response) {
+        String ref = response.text("ref");
+        Pending request = pendingByRef.remove(ref);
+        if (response.is("waiting")) {
+            pendingByRef.put(ref, new Pending(request.type(), request.sentAt(), 0, request.handler()));
+        }
+        request.handler().accept(response);
+        window.settled(ref);
+    }
+
+    /** Returns whether a request other than a ping was sent at this time or later, and has outlasted its patience. */
+    boolean hasCallSince(double time) {
+        double now = clock.now();
+        return pendingByRef.values().stream()
+                .filter(request -> now >= request.sentAt() + request.patience())
+                .anyMatch(request -> request.sentAt() >= time && !request.type().equals("ping"));
+    }
+
+    boolean hasCancel() {
+        return pendingByRef.values().stream().anyMatch(request -> request.type().equals("cancel"));
+    }
+
+    boolean isEmpty() {
+        return pendingByRef.isEmpty();
+    }
+
+    void tick() {
+        window.tick();
+    }
+
+    /** Forgets all requests at the end of a connection. */
+    void clear() {
+        pendingByRef.clear();
+        window.clear();
+    }
+}

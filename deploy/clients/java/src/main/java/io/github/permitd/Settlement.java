@@ -1,0 +1,40 @@
+package io.github.permitd;
+
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.Map;
+
+/** What the program has noted for the release of a lease: its real costs, and a backoff. Any thread may use it. */
+final class Settlement {
+    private volatile Map<String, Long> usedByBudget = Map.of();
+    private volatile String backoff = "";
+
+    synchronized void setUsed(String budget, long amount) {
+        Map<String, Long> changed = new HashMap<>(usedByBudget);
+        changed.put(budget, amount);
+        Message.checkSendable(changed);
+        usedByBudget = changed;
+    }
+
+    void setBackoff(Duration pause) {
+        backoff = Message.duration(pause);
+    }
+
+    boolean isEmpty() {
+        return usedByBudget.isEmpty() && backoff.isEmpty();
+    }
+
+    void addTo(Map<String, Object> release) {
+        if (!usedByBudget.isEmpty()) {
+            release.put("used", usedByBudget);
+        }
+        if (!backoff.isEmpty()) {
+            release.put("backoff", backoff);
+        }
+    }
+
+    void clear() {
+        usedByBudget = Map.of();
+        backoff = "";
+    }
+}
