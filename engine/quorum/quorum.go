@@ -31,7 +31,7 @@ type Config struct {
 	Lead func(*Reign)
 	// Durable declares that the nodes keep what they acknowledged whatever happens to them, though they do not say so.
 	Durable bool
-	// Now is a clock that only grows and counts suspends. Default: CLOCK_BOOTTIME.
+	// Now is a clock that only grows and counts suspends. Default: the function Now.
 	Now func() time.Duration
 	// Log gets what operators should know. Default: it is discarded.
 	Log *slog.Logger
