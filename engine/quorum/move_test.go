@@ -320,3 +320,64 @@ func TestARestoreIsRefusedWhileAServerRuns(t *testing.T) {
 		}
 	})
 }
+
+// behindSlowLink returns the nodes as they are reached through one link of 250 kbit/s.
+func (c *cluster) behindSlowLink() (nodes []quorum.Node) {
+	link := &bottleneck{}
+	link.kbits.Store(250)
+	for _, node := range c.nodes {
+		nodes = append(nodes, &slowNode{Node: node, bottlenecks: []*bottleneck{link}})
+	}
+	return nodes
+}
+
+// A thousand leases of 300 bytes take 10 s to pass the link, and 7,000 take over a minute.
+func TestAMoveAndARestoreEndOverASlowLink(t *testing.T) {
+	for _, count := range []int{1200, 7000} {
+		t.Run(fmt.Sprint(count, " leases"), func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				nodes := newCluster(t, 2)
+				from, to := nodes.subset("a"), nodes.subset("b")
+				var leases []quorum.Entry
+				for i := range count {
+					leases = append(leases, quorum.Entry{Key: fmt.Sprint("lease/", i), Value: fmt.Sprintf("%300d", i)})
+				}
+				from.mustServe(leases...)
+
+				err := quorum.Move(t.Context(), quorum.MoveConfig{From: from.behindSlowLink(), To: to.behindSlowLink()})
+				testenv.NoError(t, err)
+				testenv.NoError(t, restoreFromSurvivors(t, to.behindSlowLink()))
+
+				state := to.mustServe().State()
+				for _, lease := range leases {
+					if got := state[lease.Key]; got != lease.Value {
+						t.Fatalf("got %s=%q, want %q", lease.Key, got, lease.Value)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestAMoveGivesUpOnANodeThatFallsSilentDuringTheCopy(t *testing.T) {
+	for _, silentAt := range []string{"read", "put"} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			nodes := newCluster(t, 2)
+			from, to := nodes.subset("a"), nodes.subset("b")
+			from.mustServe(heldLease...)
+			began := time.Now()
+
+			err := move(from, to, func(ctx context.Context, op string, deliver func() error) error {
+				if op == silentAt {
+					return quorumtest.Silence(ctx, op, deliver)
+				}
+				return deliver()
+			})
+
+			timedOut := errors.Is(err, quorum.ErrInterrupted) && errors.Is(err, context.DeadlineExceeded)
+			if took := time.Since(began); !timedOut || took != time.Minute {
+				t.Errorf("silent at %s: got %v after %v, want a timeout after a minute", silentAt, err, took)
+			}
+		})
+	}
+}

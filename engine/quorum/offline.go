@@ -17,8 +17,12 @@ import (
 // they ask each node for its vote in a new term, which shuts out the leader. With that vote the node gets a label
 // (label.go) that replicas refuse, and its whole state can then be read or replaced.
 
-// offlineCallTimeout bounds each call to a node during a move or a restore.
-const offlineCallTimeout = 5 * time.Second
+const (
+	// offlineCallTimeout bounds each small call to a node during a move or a restore.
+	offlineCallTimeout = 5 * time.Second
+	// offlinePartTimeout bounds a call that reads or writes a part of the state. PartMax bytes take 17 s at 250 kbit/s.
+	offlinePartTimeout = time.Minute
+)
 
 // dropsMax is how often a move or a restore connects again to copy one state. Redis drops a connection whose message is
 // too large. Each drop after the first halves the size of the messages, down to bulk.BytesMin.
@@ -74,9 +78,14 @@ func (s *session) close() {
 	}
 }
 
-// call bounds the time of do, and names the node in its error.
+// call is callWithin for a small call.
 func (s *session) call(m *member, do func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(s.ctx, offlineCallTimeout)
+	return s.callWithin(offlineCallTimeout, m, do)
+}
+
+// callWithin bounds the time of do, and names the node in its error.
+func (s *session) callWithin(timeout time.Duration, m *member, do func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(s.ctx, timeout)
 	defer cancel()
 	if err := do(ctx); err != nil {
 		return nodeError{m.name, cmp.Or(ctx.Err(), err)}
@@ -165,12 +174,16 @@ func (s *session) relabelInTerm(members []*member, to label) error {
 func (s *session) readImages(members []*member) (images []Image, _ error) {
 	for _, m := range members {
 		err := s.retryIfDropped(m, func() error {
-			ctx, cancel := context.WithTimeout(s.ctx, readStateTimeout)
-			defer cancel()
-			justRead := func(read func() error) error { return read() }
-			state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, justRead)
+			ctx, cancel := context.WithCancelCause(s.ctx)
+			defer cancel(nil)
+			readInTime := func(readPage func() error) error {
+				deadline := time.AfterFunc(offlinePartTimeout, func() { cancel(context.DeadlineExceeded) })
+				defer deadline.Stop()
+				return readPage()
+			}
+			state, err := readState(ctx, m.conn, s.promise, m.record.Remembers, readInTime)
 			if err != nil {
-				return nodeError{m.name, err}
+				return nodeError{m.name, cmp.Or(context.Cause(ctx), err)}
 			}
 			images = append(images, Image{m.record, state})
 			return nil
@@ -245,7 +258,7 @@ func (s *session) reload(m *member, h *history) error {
 		part := nextPart(entries, scale, m.record.WriteBytesMax)
 		entries = entries[len(part):]
 		putPart := func(ctx context.Context) error { return m.conn.Put(ctx, s.promise, next, part) }
-		if err := s.call(m, putPart); err != nil {
+		if err := s.callWithin(offlinePartTimeout, m, putPart); err != nil {
 			return err
 		}
 		next++
