@@ -52,22 +52,51 @@ func WriteBackup(w io.Writer, image Image) error {
 // ReadBackup returns the image for RestoreConfig.Backup. It fails with ErrNotBackup, or with ErrDamaged if the backup
 // is cut or changed.
 func ReadBackup(r io.Reader) (Image, error) {
+	return ReadBackupWithin(r, func(int) error { return nil })
+}
+
+// ReadBackupWithin is ReadBackup for a file that may not fit into memory, since it can unpack to a thousand times its
+// size. While it reads, it asks checkMemory whether so many more bytes fit, and returns the first error of that.
+func ReadBackupWithin(r io.Reader, checkMemory func(bytes int) error) (Image, error) {
 	packed, err := gzip.NewReader(r)
 	if err != nil || packed.Comment != backupComment {
 		return Image{}, ErrNotBackup
 	}
 	var header backupHeader
-	values := cbor.NewDecoder(packed)
+	checked := &checkedReader{Reader: packed, checkMemory: checkMemory}
+	values := cbor.NewDecoder(checked)
 	state := map[string]string{}
 	for err = values.Decode(&header); err == nil; {
+		checked.entryBytes = 0
 		var entry [2]cbor.ByteString
 		if err = values.Decode(&entry); err == nil {
 			state[string(entry[0])] = string(entry[1])
 		}
+	}
+	if checked.err != nil {
+		return Image{}, checked.err
 	}
 	// gzip returns io.EOF only after it has verified its own checksum.
 	if !errors.Is(err, io.EOF) {
 		return Image{}, fmt.Errorf("%w (%w)", ErrDamaged, err)
 	}
 	return Image{Record{Cluster: header.Cluster, Remembers: true, Last: header.Last}, state}, nil
+}
+
+// checkedReader stops the decoder of a backup before memory runs out, also in the middle of a huge entry.
+type checkedReader struct {
+	io.Reader
+	checkMemory func(bytes int) error
+	entryBytes  int   // entryBytes is how much was read for the present entry.
+	err         error // err is the error of checkMemory.
+}
+
+func (r *checkedReader) Read(b []byte) (int, error) {
+	// The decoder may move the entry to a buffer of twice its size, and then copies the entry out of that.
+	if r.err = r.checkMemory(3 * r.entryBytes); r.err != nil {
+		return 0, r.err
+	}
+	n, err := r.Reader.Read(b)
+	r.entryBytes += n
+	return n, err
 }

@@ -16,11 +16,26 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/memlimit"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // A backup or a damaged store may lack leases whose holders are still working. So permitd restore writes the data
 // together with a pause, during which the servers grant nothing and those leases run out.
+
+var errBackupTooLarge = errors.New("the unpacked backup is too large")
+
+// unpackBackup reads a backup. It fails with errBackupTooLarge before the process runs out of memory.
+func unpackBackup(r io.Reader) (quorum.Image, error) {
+	guard := memlimit.NewGuard(memlimit.New().Ceiling())
+	return quorum.ReadBackupWithin(r, func(bytes int) error {
+		if err := guard.Check(bytes); err != nil {
+			return fmt.Errorf("%w: %w. Check where it came from, or give this command more memory",
+				errBackupTooLarge, err)
+		}
+		return nil
+	})
+}
 
 func readBackupFile(path string) (quorum.Image, error) {
 	file, err := os.Open(path)
@@ -29,7 +44,7 @@ func readBackupFile(path string) (quorum.Image, error) {
 	}
 	// The file is only read, so an error of Close loses nothing.
 	defer func() { _ = file.Close() }()
-	image, err := quorum.ReadBackup(file)
+	image, err := unpackBackup(file)
 	if err != nil {
 		err = fmt.Errorf("%s: %w", path, err)
 	}
@@ -110,8 +125,8 @@ func (s *storeOptions) readBackup(stdin io.Reader, args []string, mayBeMissing b
 		if cli.IsTerminal(stdin) {
 			return nil, errors.New("standard input is a terminal: redirect a backup into it, or name a file")
 		}
-		image, err := quorum.ReadBackup(stdin)
-		if err != nil {
+		image, err := unpackBackup(stdin)
+		if err != nil && !errors.Is(err, errBackupTooLarge) {
 			err = fmt.Errorf("standard input: %w: pipe in a whole file of `permitd backup`, or name a copy of permitd.db by its path",
 				err)
 		}
