@@ -61,7 +61,8 @@
 //
 // For each request, a worker of the engine calls Host.Weigh (weigh.go). Host.askPolicy finds the runner of the bound
 // version (host.go). runner.answer checks the caller's circuit breaker (breaker.go), and takes a pooled instance
-// (runner.go). instance.run has wazero call evaluate (instance.go), which may call back into abi.go.
+// (runner.go). instance.run has wazero call evaluate (instance.go), which may call back into abi.go. A new leader loads
+// the bound versions before they are asked for (preload.go).
 //
 // A Host has policies, and a policy has versions. A runner runs one version, in several instances: each serves one call
 // at a time. A runner is closed after its version was replaced and its last call has ended. Each answer goes into the

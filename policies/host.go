@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,6 +55,11 @@ type Host struct {
 	evaluateSlots chan struct{}
 	// shadowSlots has an element for each call of a shadow under way.
 	shadowSlots chan struct{}
+	// interpreterRoom is sized by the memory limit that the Go runtime has when New is called.
+	interpreterRoom *interpreterRoom
+	// enforcedLoaded is closed by markEnforcedLoaded, when this server has first loaded all enforced policies.
+	enforcedLoaded     chan struct{}
+	markEnforcedLoaded func()
 	// ctx ends with Close, which calls cancel and then waits for work.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -109,6 +115,9 @@ func New(cfg Config) (*Host, error) {
 		policies:      map[string]*policy{},
 		reloaded:      make(chan struct{}),
 	}
+	h.interpreterRoom = newInterpreterRoom(debug.SetMemoryLimit(-1)) // A negative argument only reads the limit.
+	h.enforcedLoaded = make(chan struct{})
+	h.markEnforcedLoaded = sync.OnceFunc(func() { close(h.enforcedLoaded) })
 	if h.slots == 0 {
 		h.slots = max(4, 2*runtime.GOMAXPROCS(0))
 	}
@@ -199,7 +208,7 @@ func (h *Host) leaderStore() (Store, error) {
 // Lead reads the policies from the store. It must be called each time this replica becomes the leader, and again if it
 // fails, because requests wait until the policies have been read. It loads the versions that have a binding, and the
 // other versions are loaded on demand. Versions that ran here before go on running. Lead returns the store's errors,
-// but only logs that a version cannot be loaded.
+// but only logs that a version cannot be loaded. It does not wait for versions that have to wait for memory.
 func (h *Host) Lead(ctx context.Context, s Store) error {
 	h.beginReload(s)
 	if err := h.reload(ctx, s); err != nil {
@@ -209,28 +218,7 @@ func (h *Host) Lead(ctx context.Context, s Store) error {
 	if err != nil {
 		return fmt.Errorf("read which semaphores have policies: %w", err)
 	}
-	for _, shadow := range []bool{false, true} { // Enforced policies are loaded before shadows.
-		for name, bindings := range uses {
-			seen := map[string]bool{}
-			for _, u := range bindings {
-				if u.Shadow != shadow || seen[u.Version] {
-					continue
-				}
-				seen[u.Version] = true
-				r, err := h.acquireRunner(ctx, name, u.Version)
-				switch {
-				case err == nil:
-					r.release()
-				case ctx.Err() != nil:
-					return ctx.Err()
-				default:
-					h.log.Error("a semaphore has a policy that cannot run",
-						"semaphore", u.Semaphore, "policy", name, "error", err)
-				}
-			}
-		}
-	}
-	return nil
+	return h.preload(ctx, uses)
 }
 
 // beginReload makes requests wait until the policies have been read again.
@@ -370,6 +358,12 @@ func (h *Host) loadVersion(s Store, name, sum string, l *loadedVersion) {
 		firstEngine = Interpreter
 	}
 	module, err := readModule(h.ctx, s, name, sum)
+	if err == nil && firstEngine != h.engine {
+		var release func()
+		if release, err = h.interpreterRoom.reserve(h.ctx, module); err == nil {
+			defer release()
+		}
+	}
 	if err == nil {
 		err = h.startRunner(firstEngine, name, sum, module, l)
 	}

@@ -53,6 +53,12 @@ func (h *Host) askShadow(b engine.Binding, q *request, enforced Answer) {
 	}
 	started := h.background(func() {
 		defer func() { <-h.shadowSlots }()
+		// Asking the shadow loads it, which must not take the memory that an enforced policy needs.
+		select {
+		case <-h.enforcedLoaded:
+		case <-h.ctx.Done():
+			return
+		}
 		const shadow = true
 		a, sum := h.askPolicy(&b, q, shadow)
 		if s := q.shadowed; s != nil {
