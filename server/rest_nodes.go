@@ -18,6 +18,8 @@ type nodes struct {
 	Leader string `json:"leader,omitempty"`
 	// The number of the leader's term, which grows with each election.
 	Term int64 `json:"term"`
+	// How many servers are connected, including the leader. It is left out while this server cannot reach a leader.
+	Servers int `json:"servers,omitempty"`
 	// How many nodes must work.
 	Quorum int `json:"quorum"`
 	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
@@ -56,6 +58,7 @@ func (s *Server) nodes() nodes {
 	result := nodes{
 		Leader:    addressIn(leader.Announce),
 		Term:      leader.Term,
+		Servers:   s.engine.ConnectedReplicas(),
 		Quorum:    len(found)/2 + 1,
 		RestingMS: s.engine.Resting().Milliseconds(),
 		Items:     make([]node, len(found)),

@@ -404,6 +404,9 @@ type Nodes struct {
 	Warning string `json:"warning,omitempty"`
 	// UnusableFiles has the files that servers watch and cannot use. The log of each server says why.
 	UnusableFiles []UnusableFile `json:"unusable_files,omitempty"`
+	// Servers counts the leader and the servers that are connected to it. It is 0 if no leader can be reached, or the
+	// leader's release is older than 0.14.
+	Servers int `json:"servers,omitempty"`
 }
 
 // UnusableFile is a file that has changed since its server started, so that the server cannot use it.

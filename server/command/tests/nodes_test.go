@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestARecoveryThroughAFollowerKeepsTheFormerLeadersLeases(t *testing.T) {
@@ -44,4 +45,25 @@ func TestNodesPrintsTheServersWarningToStandardError(t *testing.T) {
 	}))
 	defer server.Close()
 	expectRun(t, 0, "", "permitd: outdated data\n", "nodes", "--url", server.URL)
+}
+
+func TestNodesCountsTheServersUntilOneIsKilled(t *testing.T) {
+	t.Parallel()
+	node := redistest.Start(t)
+	leader := serve(t, "--redis", node.Addr)
+	process, follower := startServer(t, "--redis", node.Addr)
+	awaitServers := func(url string, want int) {
+		t.Helper()
+		shown := func() string { return onTerminal(t, "nodes", "--url", url) }
+		testenv.AwaitText(t, fmt.Sprint("servers connected: ", want), shown)
+	}
+	awaitServers(leader, 2)
+	awaitServers(follower, 2)
+
+	testenv.NoError(t, process.Process.Kill())
+
+	awaitServers(leader, 1)
+	if piped := mustRun(t, "nodes", "--url", leader); strings.Count(piped, "\n") != 1 {
+		t.Errorf("a pipe got %q, want only the row of the node", piped)
+	}
 }

@@ -140,6 +140,9 @@ func printNodes(r *cli.Remote, cmd *cobra.Command, n client.Nodes) error {
 	}
 	fmt.Fprintf(out, "%d of %d are up, %d are needed; leader: %s\n",
 		up, len(n.Items), n.Quorum, cmp.Or(n.Leader, "none (`permitd health` says why)"))
+	if n.Servers > 0 {
+		fmt.Fprintf(out, "servers connected: %d\n", n.Servers)
+	}
 	return nil
 }
 
