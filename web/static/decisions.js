@@ -4,6 +4,7 @@ import {escapeControls} from "./bidi.js"
 import {api, at, useAnswer} from "./live.js"
 import {limitMax} from "./rates.js"
 import {link, route} from "./route.js"
+import {commandFor} from "./syntax.js"
 import {clock, count, exact, Field, html, micros, Name, Pairs, plural, Tag} from "./ui.js"
 
 /** @param {string} sha the SHA-256 of a version */
@@ -67,7 +68,7 @@ function Log({name, onTry}) {
     <ul class="decisions">${page.items?.map(entry => html`<${Entry} key=${entry.id} entry=${entry} onTry=${onTry} />`)}</ul>
     ${!page.items?.length && html`<p class="hint">${page.error ?? (page.items && "None yet. The log starts empty after a restart or a failover.")}</p>`}
     ${page.next && (size < entriesMax ? html`<button class="plain" onClick=${() => setSize(entriesMax)}>Show more</button>`
-      : html`<p class="hint">For older entries, run <code>permitd policy log ${name}</code>.</p>`)}
+      : html`<p class="hint">For older entries, run <code>${commandFor("policy log", name)}</code>.</p>`)}
   </section>`
 }
 

@@ -2,7 +2,7 @@ import {signal} from "@preact/signals"
 import {FoundWaiters, Opens, showLease} from "./details.js"
 import {api, heldSince, may, useAnswer} from "./live.js"
 import {route, toSemaphore} from "./route.js"
-import {badges, breakColumn, Ends} from "./semaphore.js"
+import {badges, breakColumn, endsColumn} from "./semaphore.js"
 import {Table} from "./table.js"
 import {count, Empty, html, Name, Since, Unknown} from "./ui.js"
 
@@ -41,10 +41,7 @@ const columns = [
     title: "Held for", class: "right at-2", width: 128, down: true, sort: l => -l.fence,
     cell: l => html`<span class="phone">held for </span><${Since} at=${heldSince(l)} />`,
   },
-  {
-    title: "Ends in", class: "right", width: 112,
-    cell: l => html`<${Ends} of=${l} />`,
-  },
+  endsColumn,
   {title: "From", class: "from at-4", width: 170, sort: l => l.address, cell: l => html`<${Name} of=${l.address || "–"} />`},
   {title: "Id", class: "recent", width: 160, cell: l => html`<span class="mono">${l.id}</span>`},
 ]

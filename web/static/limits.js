@@ -75,10 +75,16 @@ export function RateStrip({of}) {
 /** @type {(amount: number) => string} */
 export const toppedUp = amount => `topped up by ${compact(amount)}`
 
+/** @param {{balance: number, burst: number}} budget */
+function balanceLeft({balance, burst}) {
+  const show = burst < 1e6 ? count : compact
+  return html`<b title=${count(balance)}>${show(balance)}</b> of ${show(burst)} left`
+}
+
 /** @type {Column[]} */
 const budgetColumns = [
   {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="throttled">short<//>`}`},
-  {title: "Balance", class: "at-2", cell: b => html`<b>${count(b.balance)}</b> of ${(b.burst < 1e6 ? count : compact)(b.burst)} left`},
+  {title: "Balance", class: "at-2", cell: balanceLeft},
   {title: "Used", cell: b => html`<${Bar} left=${b.balance / b.burst} />`},
   {
     title: "Refills", class: "at-4",

@@ -2,7 +2,7 @@ import {useEffect, useMemo, useState} from "preact/hooks"
 import {Chart} from "./chart.js"
 import {cluster, nodesUp, useTopic} from "./live.js"
 import {Table} from "./table.js"
-import {clock, faint, html, micros, Name, Pairs, Since, Tag, Unknown} from "./ui.js"
+import {clock, faint, html, Icon, micros, Name, Pairs, Since, Tag, Unknown} from "./ui.js"
 
 const states = {up: "works", loading: "is brought up to date", out: "cannot be used", down: "does not answer"}
 
@@ -31,6 +31,7 @@ export function Nodes() {
   const at = useMemo(() => measured.map(m => m.at), [measured])
   if (!nodes || error?.status === 403) return html`<${Unknown} state=${{error}} />`
   const elected = [...events.values()].findLast(e => e.type === "leader_elected")
+  const isShared = nodes.leader !== "this server" // A leader with the embedded store has no address.
   const lines = nodes.items.map((n, i) => ({
     name: n.name, kind: ["plain", "limit", "dotted"][i % 3], values: measured.map(m => m.of[i] ?? null), show: latency,
   }))
@@ -38,8 +39,10 @@ export function Nodes() {
     <header class="title"><div><h1>Nodes</h1><p class="answer"><${Answer} of=${nodes} /></p></div></header>
     <${Pairs} class="facts" of=${{
       Leader: nodes.leader ?? "none", "Leads for": nodes.leader && elected && html`<${Since} at=${new Date(elected.at)} />`,
-      Term: nodes.leader && nodes.term,
+      Term: nodes.leader && nodes.term, "Servers connected": nodes.servers,
     }} />
+    ${nodes.servers === 1 && isShared && html`<p class="no-standby"><${Icon} of="warn" />
+      ${" "}Only one server is connected, so none could take over if it fails.</p>`}
     <section><${Table} label="Nodes" items=${nodes.items} columns=${columns} head=${html`<h2>Storage nodes</h2>`} /></section>
     ${measured.length > 1 && html`<section>
       <div class="head"><h2>Latency</h2><p>since ${clock(measured[0].at)}, when you opened this page</p></div>

@@ -3,7 +3,7 @@ import {useState} from "preact/hooks"
 import {api, at, heldSince, now} from "./live.js"
 import {isRateLimit} from "./rates.js"
 import {link, toSemaphore} from "./route.js"
-import {amount, integer, readBudgets, writeBudgets} from "./syntax.js"
+import {amount, integer, readBudgets, readCaps, readNames, writeBudgets, writeCaps, writeNames} from "./syntax.js"
 import {ask, count, Field, html, Name, plural, span, Until} from "./ui.js"
 
 const path = (name, below) => at("semaphores", name, below)
@@ -188,7 +188,7 @@ const settingGroups = {
   Tenants: [
     ["share_by", "Tell tenants apart by", "user, or the attribute that names the tenant"],
     ["share_max", "Permits per tenant", "The most that one tenant may hold; 0: no cap"],
-    ["share_overrides", "Other caps", "For some tenants: acme=25, beta=5"],
+    ["share_overrides", "Other caps", 'For some tenants: acme=25, "Beta, Inc."=5'],
     ["share_budgets", "Rates per tenant", "As for --share-budget, with * for each other tenant: *:tokens=200k/1m"],
     ["share_quotas", "Quotas per tenant", "As for --share-quota: acme:daily=5M/day", "share_budgets"],
   ],
@@ -201,26 +201,13 @@ const settingGroups = {
 /** @type {Record<string, string>} the server's defaults, which decide only whether a group starts closed */
 const defaults = {ttl: "30s", ttl_max: "1h", hold_max: "0s", min_hold: "0s", max_waiters: "100000", share_max: "0"}
 
-/** @type {(text: string) => string[]} */
-const items = text => text.split(",").map(item => item.trim()).filter(Boolean)
-
-/** @type {(text: string, pattern: RegExp, example: string) => string[][]} */
-const pairs = (text, pattern, example) => items(text).map(item => {
-  const found = item.match(pattern)
-  if (!found) throw new Error(`Cannot read “${item}”: write ${example}`)
-  return found.slice(1)
-})
-
 /** @type {Record<string, {write?: (value: any) => string, read: (text: string) => unknown}>} the settings that are not plain text */
 const formats = {
   limit: {read: integer}, max_waiters: {read: integer}, share_max: {read: integer},
   observe_only: {write: on => on ? "on" : "", read: Boolean},
-  slots: {write: list => list.join(", "), read: items},
-  disabled_slots: {write: list => list.join(", "), read: items},
-  share_overrides: {
-    write: caps => Object.entries(caps).map(pair => pair.join("=")).join(", "),
-    read: text => Object.fromEntries(pairs(text, /^(.+?)\s*=\s*(.+)$/, "acme=25").map(([share, cap]) => [share, integer(cap)])),
-  },
+  slots: {write: writeNames, read: readNames},
+  disabled_slots: {write: writeNames, read: readNames},
+  share_overrides: {write: writeCaps, read: readCaps},
 }
 
 /** @type {(of: any, name: string) => string} */

@@ -26,7 +26,8 @@ const Rate = ({of}) => {
  */
 function Use({of}) {
   const {definition, status} = of
-  if (!isRateLimit(definition)) return html`<b>${count(status.in_use)}</b> of ${(definition.limit < limitMax ? count : compact)(definition.limit)} used`
+  const show = definition.limit < limitMax ? count : compact
+  if (!isRateLimit(definition)) return html`<b>${show(status.in_use)}</b> of ${show(definition.limit)} used`
   const budget = lowestBudget(of)
   if (!budget) return html`<b>${count(status.in_use)}</b>`
   return html`<b>${compact(Math.max(0, budget.burst - budget.balance))}</b> of ${compact(budget.burst)} used`

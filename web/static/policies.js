@@ -1,6 +1,6 @@
 // Policies: upload, try, shadow, enforce, roll back. Versions are named by the first letters of their SHA-256.
 import {signal} from "@preact/signals"
-import {useRef, useState} from "preact/hooks"
+import {useState} from "preact/hooks"
 import {Bindings, countColumns, countsOf, describeUse} from "./bindings.js"
 import {Configuration, Decisions, pathOf, short, verdict} from "./decisions.js"
 import {api, at, may, useTopic} from "./live.js"
@@ -72,8 +72,11 @@ function PolicyList({policies, semaphores}) {
  */
 function PolicyPage({policy, policies, semaphores}) {
   const bound = (policy.results ?? []).toSorted((a, b) => Number(Boolean(a.shadow)) - Number(Boolean(b.shadow)))
+  const mayDelete = may("operate") && !policy.builtin && !policy.used_by.length
   return html`
-    <div class="title"><h1><a href=${link("policies")}>Policies /</a> <${Name} of=${policy.name} /></h1></div>
+    <div class="title"><h1><a href=${link("policies")}>Policies /</a> <${Name} of=${policy.name} /></h1>
+      ${mayDelete && html`<span class="actions">
+        <button onClick=${() => askToDelete(policy)}>Delete…</button></span>`}</div>
     ${policy.state === "failed" && html`<p class="refused"><${Icon} of="bad" />The active version cannot be loaded: ${policy.reason}.</p>`}
     ${!policy.used_by.length && html`<p class="answer">It is not bound, so it decides nothing.</p>`}
     <div class="policy-page">
@@ -91,6 +94,18 @@ function PolicyPage({policy, policies, semaphores}) {
         versions=${[...bound.map(r => r.sha256), policy.versions[0].sha256, policy.versions.at(-1).sha256]} />`}
     </div>`
 }
+
+/** @param {{name: string, rev: number, versions: unknown[]}} policy */
+const askToDelete = ({name, rev, versions}) => ask({
+  title: `Delete ${name}?`,
+  body: html`<p>This deletes the policy and its ${plural(versions.length, "version")}. It cannot be undone.</p>`,
+  verb: "Delete the policy", danger: true,
+  run: async () => {
+    await api("DELETE", at("policies", name), undefined, {"If-Match": `"${rev}"`})
+    lastUpload.value = undefined
+    location.hash = link("policies")
+  },
+})
 
 /** Offers the policies that come with permitd. */
 function Builtins({policies, semaphores}) {
@@ -128,13 +143,13 @@ async function askToBind(as, shownPolicy, sha256, semaphores, only) {
     ...(await readSemaphores()).map(({name, definition, status}) => ({semaphore: name, follows: status.template, definition})),
   ]
   const find = text => targets.find(t => title(t) === text)
-  const used = policy.used_by.find(u => !u.shadow)
   const active = policy.versions[0].sha256
   const pinned = only ? targets[0].definition[as]?.version ?? "" : sha256 === active ? "" : sha256
   const pins = only ? policy.versions.map(v => pinned && v.sha256.startsWith(pinned) ? pinned : v.sha256) : [pinned || active]
   const versions = Object.fromEntries(["", ...pins].map(pin => [pin, versionText(pin)]))
-  const Body = () => {
-    const [chosen, choose] = useState(title(used && find(title(used)) || targets[0]))
+  // A shadow or a pin is usually meant for where the policy decides already. For a new binding, any guess is a risk.
+  const preselected = only ?? ((shadow || pinned) && policy.used_by.find(user => !user.shadow))
+  const Settings = ({chosen}) => {
     const {definition, follows} = find(chosen)
     const present = definition[as]
     const own = [present, definition.policy, definition.shadow].find(binding => binding?.name === policy.name)
@@ -142,17 +157,8 @@ async function askToBind(as, shownPolicy, sha256, semaphores, only) {
     const [edited, setEdited] = useState()
     const config = (own ?? policy.builtin)?.config
     const next = edited ?? {version: pinned, config, on_fault, timeout, isolation}
-    const pick = event => {
-      choose(event.target.value)
-      setEdited(undefined)
-    }
     return html`
-      <p>${shadow ? "It is asked about each request and decides nothing. You see here what it would have decided differently."
-        : "It decides what new requests weigh. Leases keep the weight they have."}</p>
-      <label class="field"><span>Semaphore</span>
-        <select name="target" value=${chosen} onChange=${pick}>
-          ${targets.map(title).map(text => html`<option value=${text}>${text}</option>`)}</select></label>
-      <div key=${chosen} onInput=${e => setEdited(Object.fromEntries(new FormData(e.target.form)))}>
+      <div onInput=${e => setEdited(Object.fromEntries(new FormData(e.target.form)))}>
         <${Configuration} value=${config} />
         <div class="fields">
           ${!policy.builtin && html`<${Choice} name="version" label="Version" value=${pinned} options=${versions} />`}
@@ -164,6 +170,17 @@ async function askToBind(as, shownPolicy, sha256, semaphores, only) {
       <div aria-live="polite">${decidesAlike(policy, definition.policy, next) && html`<${NoChange}>
         The same version already decides on ${chosen}, with the same settings. Choose another version, or change a setting.<//>`}</div>
       <${Detaches} template=${follows} />`
+  }
+  const Body = () => {
+    const [chosen, choose] = useState(preselected && find(title(preselected)) ? title(preselected) : "")
+    return html`
+      <p>${shadow ? "It is asked about each request and decides nothing. You see here what it would have decided differently."
+        : "It decides what new requests weigh. Leases keep the weight they have."}</p>
+      <label class="field"><span>Semaphore</span>
+        <select name="target" required value=${chosen} onChange=${event => choose(event.target.value)}>
+          ${!only && html`<option value="" disabled>Choose a semaphore or a template</option>`}
+          ${targets.map(title).map(text => html`<option value=${text}>${text}</option>`)}</select></label>
+      ${chosen && html`<${Settings} key=${chosen} chosen=${chosen} />`}`
   }
   const bind = pinned ? "Pin" : "Bind"
   const verb = only ? "Save the binding"
@@ -294,14 +311,25 @@ async function upload(file, name, before) {
   }
 }
 
-/** @param {{into?: string, policies: Map<string, any>, semaphores: Map<string, any>}} props into is the policy whose page this is */
+/**
+ * Takes a file. On the page of the policy into, it uploads the file immediately. On the list, it waits for a name.
+ * @param {{into?: string, policies: Map<string, any>, semaphores: Map<string, any>}} props
+ */
 function Upload({into, policies, semaphores}) {
   const [over, setOver] = useState(false)
-  const name = useRef()
+  const [chosen, setChosen] = useState()
+  const [typedName, setTypedName] = useState()
+  const name = typedName ?? chosen?.name.replace(/\.wasm$/, "") ?? ""
   const last = lastUpload.value
   const take = ([file]) => {
-    const as = into || name.current.value || file?.name.replace(/\.wasm$/, "")
-    if (file) upload(file, as, policies.get(as))
+    if (!file) return
+    if (into) upload(file, into, policies.get(into))
+    else setChosen(file)
+  }
+  const submit = event => {
+    event.preventDefault()
+    upload(chosen, name, policies.get(name))
+    setChosen(undefined) // A browser cannot read the file again once it has been rebuilt.
   }
   const choose = ({target}) => {
     take(target.files)
@@ -315,10 +343,14 @@ function Upload({into, policies, semaphores}) {
   return html`<section>
     <div class="head"><h2>${into ? "Upload a version" : "Upload"}</h2><p>${into ? "It is stored as inactive" : "Uploading never binds"}</p></div>
     <div class="drop ${over ? "over-it" : ""}" onDragOver=${drag} onDragLeave=${drag} onDrop=${drag}>
-      <p>Drop a .wasm file here, or</p>
+      <p>${chosen ? html`<b>${chosen.name}</b> is ready to upload` : "Drop a .wasm file here, or"}</p>
       <label>Choose a file<input type="file" accept=".wasm,application/wasm" onChange=${choose} /></label>
-      ${!into && html`<input ref=${name} aria-label="Name of the policy" placeholder="Name: that of the file" maxlength="200" />`}
     </div>
+    ${!into && html`<form class="upload" onSubmit=${submit}>
+      <${Field} name="name" label="Name of the policy" required maxlength="200" value=${name}
+        onInput=${event => setTypedName(event.target.value)} />
+      <button class="main" disabled=${!chosen}>Upload</button></form>`}
+    ${policies.has(name) && html`<p class="hint">That policy exists. The file becomes an inactive version of it.</p>`}
     <div role="status">${last && (!into || last.name === into) && html`<${Uploaded} ...${last}
       policy=${policies.get(last.name) ?? last.policy} semaphores=${semaphores} />`}</div>
   </section>`

@@ -163,12 +163,14 @@ function NextEnd({leases, all}) {
  * Ends is the cell that says when a lease ends.
  * @param {{of: any}} props
  */
-export function Ends({of: l}) {
+function Ends({of: l}) {
   if (l.cooling) return "cooling"
   if (l.kept) return html`<span title="It is renewed while its holder is connected">renews</span>`
-  if (l.ends_in_ms === undefined) return "–"
-  return html`<${Until} at=${l.told + l.ends_in_ms} />`
+  if (l.ends_in_ms === undefined) return html`never<span class="phone"> expires</span>`
+  return html`<span class="phone">ends in </span><${Until} at=${l.told + l.ends_in_ms} />`
 }
+
+export const endsColumn = {title: "Ends in", class: "right ends at-6", width: 112, cell: l => html`<${Ends} of=${l} />`}
 
 /**
  * Unusual warns of a lease that is held much longer than others were.
@@ -187,11 +189,14 @@ function Slots({of, n}) {
   if (n > slotsMax) return html`<span class="mono">${of.slice(0, 8).join(", ")}${of.length > 8 && "…"}</span>`
   const wide = pitch(n)
   const mark = i => of.includes(i) ? `M${i * wide} 0h${wide - 4}v14h-${wide - 4}z` : `M${(i + 0.5) * wide - 2.5} 6.5h1v1h-1z`
-  return html`<svg class="slots" role="img" aria-label="Slots ${of.join(", ")}" width=${n * wide} height="14">
+  return html`<svg class="slots" role="img" aria-label="Slots ${of.join(", ")}" width=${n * wide} height="14"
+    viewBox="0 0 ${n * wide} 14">
     <path class="held" d=${Array.from({length: n}, (_, i) => mark(i)).join("")} /></svg>`
 }
 
-const SlotNumbers = ({n}) => html`<span class="numbers" aria-label="Slots">${Array.from({length: n}, (_, i) => html`<span>${i}</span>`)}</span>`
+// Labels of two digits would touch, so beyond ten slots only every other slot has one.
+const SlotNumbers = ({n}) => html`<span class="numbers" aria-label="Slots">
+  ${Array.from({length: n}, (_, i) => html`<span>${n > 10 && i % 2 ? "" : i}</span>`)}</span>`
 
 /** @type {(of: {share?: string, revoked?: boolean, over_limit?: boolean}) => unknown} what stands behind the name of a holder or waiter */
 export const badges = ({share, revoked, over_limit: over}) => html`${share && html` <span class="shadow" title="Its tenant"><${Name} of=${share} /></span>`}
@@ -209,7 +214,7 @@ const holderColumns = (name, n, named, usual, heldLong, mayBreak) => [
     cell: l => html`<span class="phone">held for </span><${Since} at=${heldSince(l)} />`,
   },
   {title: "Usual", unseen: true, class: "odd", width: 150, cell: lease => html`<${Unusual} ...${{lease, usual, heldLong}} />`},
-  {title: "Ends in", class: "right", width: 112, cell: l => html`<${Ends} of=${l} />`},
+  endsColumn,
   {title: "From", class: "from at-4", width: 170, cell: l => html`<${Name} of=${l.address || "–"} />`},
   {title: "Fence", class: "fence", width: 96, cell: l => html`<span class="mono" title=${l.fence}>…${String(l.fence).slice(-4)}</span>`},
   ...mayBreak ? [breakColumn(() => name)] : [],

@@ -96,15 +96,22 @@ async function rest(x, y) {
 }
 
 // steps draws values as steps: each holds until the next.
-const steps = (values, x, y) => values.map((v, i) => `${i ? "V" : "M0 "}${y(v)}H${x(i + 1)}`).join("")
+const steps = (values, x, y) => values.map((v, i) => `${i ? "V" : `M${x(0)} `}${y(v)}H${x(i + 1)}`).join("")
 
-/** @param {{values: number[], limits?: number[]}} props */
+const sparkSteps = 30 // Steps of 30 s cover 15 minutes.
+
+/**
+ * Sparkline ends at the right edge, and leaves the time before its first value empty.
+ * @param {{values: number[], limits?: number[]}} props
+ */
 function Sparkline({values, limits = []}) {
   const top = Math.max(...limits, ...values) || 1
-  const [x, y] = [i => (96 * i / values.length).toFixed(1), v => (21 - 20 * v / top).toFixed(1)]
+  const unknownSteps = sparkSteps - values.length
+  const x = i => (96 * (unknownSteps + i) / sparkSteps).toFixed(1)
+  const y = v => (21 - 20 * v / top).toFixed(1)
   const line = steps(values, x, y)
   return html`<svg class="spark" width="96" height="22" aria-hidden="true">
-    <path class="soft" d="${line}V22H0z" /><path class="in-use" d=${line} /><path class="limit" d=${steps(limits, x, y)} />
+    <path class="soft" d="${line}V22H${x(0)}z" /><path class="in-use" d=${line} /><path class="limit" d=${steps(limits, x, y)} />
   </svg>`
 }
 

@@ -1,4 +1,5 @@
-// Numbers and budgets as the command line writes them, so that an example of the manual also works in a form. A test compares the two.
+// How forms write numbers, budgets and lists of names, and how a suggested command writes a name. Numbers and budgets
+// are as on the command line, so that an example of the manual also works in a form. A test compares the two.
 // The server reads rates and durations, and checks all ranges.
 
 /** @typedef {Record<string, string | number>} Budget as the API has it */
@@ -101,3 +102,42 @@ export function writeBudgets({budgets = {}, share_budgets: shares = {}}) {
   }
   return Object.fromEntries(Object.entries(fields).map(([name, list]) => [name, list.join("\n")]))
 }
+
+/** @type {(name: string) => string} puts a name in double quotes, as JSON does, if a list could misread it */
+const writeName = name => /^$|^\s|\s$|[,="\n\r]/.test(name) ? JSON.stringify(name) : name
+
+/** @type {(text: string) => string} */
+function readName(text) {
+  try {
+    return text.startsWith('"') ? JSON.parse(text) : text
+  } catch {
+    return refuse(text, 'put the whole name in quotes, as in "Beta, Inc."')
+  }
+}
+
+/** An item of a list may begin with a name in quotes, and then reaches to the next comma. */
+const listItem = /\s*("(\\.|[^"\\])*")?[^,]*/g
+
+/** @type {(text: string) => string[]} */
+const items = text => [...text.matchAll(listItem)].map(([item]) => item.trim()).filter(Boolean)
+
+/** @type {(names: string[]) => string} */
+export const writeNames = names => names.map(writeName).join(", ")
+
+/** @type {(text: string) => string[]} */
+export const readNames = text => items(text).map(readName)
+
+/** @type {(caps: Record<string, number>) => string} */
+export const writeCaps = caps => Object.entries(caps).map(([tenant, cap]) => `${writeName(tenant)}=${cap}`).join(", ")
+
+/** @type {(text: string) => Record<string, number>} */
+export const readCaps = text => Object.fromEntries(items(text).map(item => {
+  const [, tenant, cap] = item.match(/^(".*"|[^=]+?)\s*=\s*(.+)$/s) ?? refuse(item, 'write acme=25 or "Beta, Inc."=5')
+  return [readName(tenant), integer(cap)]
+}))
+
+/** @type {(word: string) => string} writes a word as a POSIX shell needs it */
+export const shellQuote = word => /^[\w./:@+,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`
+
+/** @type {(verb: string, name: string) => string} writes a command that can be pasted, whatever the name is */
+export const commandFor = (verb, name) => `permitd ${verb} ${name.startsWith("-") ? "-- " : ""}${shellQuote(name)}`

@@ -2,6 +2,7 @@
 import {signal} from "@preact/signals"
 import {useEffect, useState} from "preact/hooks"
 import {client, heldSince, may, permitsOf, useTopic} from "./live.js"
+import {shellQuote} from "./syntax.js"
 import {clock, Copy, Empty, html, Name, Pairs, plural, span} from "./ui.js"
 
 const semaphore = "playground"
@@ -157,16 +158,17 @@ const Mine = ({lease}) => html`<${Pairs} of=${{
 
 const here = new URL(".", location.href).href
 const url = here.replace(/\/$/, "")
+const urlFlag = url === "http://127.0.0.1:7707" ? "" : ` --url ${shellQuote(url)}`
 
 // run is a command that holds a permit for a minute.
-export const run = (name, limit) => `permitd run ${name} --limit ${limit}${url === "http://127.0.0.1:7707" ? "" : ` --url ${url}`} -- sleep 60`
+export const run = (name, limit) => `permitd run ${shellQuote(name)} --limit ${limit}${urlFlag} -- sleep 60`
 
 const programs = {
   "permitd run": run(semaphore, limit),
   curl: `# holds a permit for as long as curl runs
 curl -N --fail-with-body -X POST -H 'Accept: text/plain' \\${sessionStorage.token ? `
   -H "Authorization: Bearer $PERMITD_TOKEN" \\` : ""}
-  '${url}/v1/semaphores/${semaphore}/hold?limit=${limit}&wait=1h'`,
+  ${shellQuote(`${url}/v1/semaphores/${semaphore}/hold?limit=${limit}&wait=1h`)}`,
   Go: `c, err := client.New(client.Config{URL: "${url}"})
 if err != nil {
 	log.Fatal(err)

@@ -31,9 +31,11 @@ export function micros(ns) {
 export const {format: count} = new Intl.NumberFormat("en") // toLocaleString took as long as all of Preact
 export const {format: compact} = new Intl.NumberFormat("en", {notation: "compact", maximumSignificantDigits: 3})
 export const plural = (n, one, many = one + "s") => `${count(n)} ${n === 1 ? one : many}`
-export const sentence = text => text[0].toUpperCase() + text.slice(1) + "." // of what a server says
+export const sentence = text => text[0].toUpperCase() + text.slice(1).replace(/\.?$/, ".") // of what a server says
+// Names may have backticks too. So a backtick ends no code if a command has it in quotes, or begins after it.
+const codeSpan = /`(permitd (?:'[^']*'|\\'|[^`'\\])+|[^`]+)`(?!permitd )/
 /** @type {(text: string) => unknown[]} sets the `commands` in a text of the server as code */
-export const withCode = text => text.split(/`([^`]+)`/).map((part, i) => i % 2 ? html`<code>${part}</code>` : part)
+export const withCode = text => text.split(codeSpan).map((part, i) => i % 2 ? html`<code>${part}</code>` : part)
 export const bytes = n => n < 1e6 ? `${Math.ceil(n / 1e3)} kB` : `${(n / 1e6).toFixed(1)} MB`
 
 export const theme = signal(localStorage.theme ?? "system")
@@ -138,10 +140,10 @@ export function Dialog() {
     if (!asked) return
     ref.current.showModal()
     // Typing goes to the first field. If there is none, or the act is dangerous, Enter cancels.
-    const field = asked.danger ? null : ref.current.querySelector("input, .fields textarea")
+    const field = asked.danger ? null : ref.current.querySelector("input, .fields textarea, select:invalid")
     const first = field ?? ref.current.querySelector("footer button")
     first.focus()
-    field?.select()
+    field?.select?.()
   }, [asked])
   useEffect(() => { // in a long form, the error would be out of sight
     if (error) ref.current?.querySelector("footer").scrollIntoView({block: "nearest"})

@@ -158,3 +158,25 @@ func TestATopUpHasAReasonAndCountsOnceIfItIsRepeated(t *testing.T) {
 	v.click("Events")
 	v.waitForText("tokens: +20, reason: goodwill")
 }
+
+func TestACapCanBeAddedWhateverTheOtherTenantsAreCalled(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const caps = `" padded ":1,"\"quoted\"":2,"Acme, Inc.":3,"CN=bob,OU=4":4,"back\\slash":5`
+	s.mustRequest("PUT", "semaphores/db", `{"limit":9,"share_by":"tenant","share_overrides":{`+caps+`}}`)
+	v := openTab(t, s.url+"/#/semaphores/db")
+	v.click("Edit…")
+	v.waitForText("Other caps")
+	field := chromedp.CSS("[name=share_overrides]")
+	shown := v.evalText(`document.querySelector("[name=share_overrides]").value`)
+
+	v.runActions(chromedp.SetValue(field, shown+", zeta, Ltd.=6"))
+	v.click("Save the settings")
+	v.waitForText(`Cannot read “zeta”: write acme=25 or "Beta, Inc."=5`)
+	v.pictures("caps")
+	v.runActions(chromedp.SetValue(field, shown+`, "zeta, Ltd."=6`))
+	v.click("Save the settings")
+	v.waitForText("Saved, with warnings") // The server warns of the spaces around a name.
+
+	expectParts(t, s.mustRequest("GET", "semaphores/db", ""), `"share_overrides":{`+caps+`,"zeta, Ltd.":6}`)
+}

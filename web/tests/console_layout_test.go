@@ -2,6 +2,7 @@ package tests
 
 import (
 	"fmt"
+	"regexp"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -72,4 +73,54 @@ func TestDurationsHaveLabelsOnAPhone(t *testing.T) {
 	v.click("Leases")
 	v.waitForText("1 in all")
 	awaitLabel("Leases", "held for ")
+}
+
+func TestAWidePageIsCentredAndItsFiguresAreLegible(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/llm", `{"limit":16,"budgets":{"tokens":{"quota":50000000,"per":"month"}}}`)
+	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=1h&permits=12&cost.tokens=820000")
+	v := openTab(t, s.url+"/#/semaphores/llm")
+
+	v.runActions(size(1920))
+
+	v.waitForText("49.2M of 50M left", "1 lease holds")
+	v.screenshot("wide.png")
+	if got := v.evalNumber(`document.querySelector("main section").getBoundingClientRect().left`); got != 260 {
+		t.Errorf("the content of 1400 px begins at %v px, want 260", got)
+	}
+	v.waitForElementTexts(".numbers span:not(:empty)", "0", "2", "4", "6", "8", "10", "12", "14")
+}
+
+func TestAPhoneShowsWhenEachLeaseEnds(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/db", `{"limit":16,"ttl_max":"100h"}`)
+	s.mustRequest("POST", "semaphores/db/acquire", "ttl=72h30m&holder=export")
+	s.mustRequest("POST", "semaphores/db/acquire", "ttl=0&holder=migration")
+	for name, page := range map[string]string{"holders": "/#/semaphores/db", "leases": "/#/leases"} {
+		v := openTab(t, s.url+page)
+		v.runActions(size(390))
+		v.waitForText("ends in 3 d 0 h", "never expires")
+		v.pictures(name)
+	}
+}
+
+// A sparkline has 96 px for 15 minutes, so two minutes take its last 13 px.
+func TestASparklineLeavesTheUnknownTimeEmpty(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("POST", "semaphores/db/acquire", "limit=4&ttl=1h")
+	const twoMinutes = `"recent":{"limit":[4,4,4,4],"in_use":[1,3,2,1],"grants":[1,2,0,0]}`
+	overview := regexp.MustCompile(`"recent":\{.*?\}`).ReplaceAllString(s.mustRequest("GET", "overview", ""), twoMinutes)
+
+	v := openTab(t, replay(t, s, map[string]string{"/v1/overview": overview}))
+
+	const extents = `[...document.querySelectorAll(".spark path")].map(path => path.getBBox())
+		.map(box => Math.round(box.x) + "-" + Math.round(box.x + box.width)).join(" ")`
+	testenv.AwaitEqual(t, "the area, the line and the limit", "83-96 83-96 83-96", func() string {
+		return v.evalText(extents)
+	})
+	v.runActions(size(1920))
+	v.screenshot("sparkline.png")
 }

@@ -84,7 +84,7 @@ func TestAnOperatorSeesWhoIsThrottledAndRefills(t *testing.T) {
 	v.pictures("quotas")
 	v.click("Refill…")
 	v.click("Refill the budgets")
-	v.waitForText("2,000,000 of 2M")
+	v.waitUntil(`document.querySelector("[aria-label=Budgets] [title='2,000,000']").innerText === "2M"`)
 	v.click("Edit…")
 	v.pictures("form")
 	v.typeInto("quotas", v.evalText(`document.querySelector("[name=quotas]").value`)+"\nx=5/hour")

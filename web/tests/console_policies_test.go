@@ -7,6 +7,14 @@ import (
 	"testing"
 )
 
+// chooseTarget chooses the semaphore or the template in the dialog that binds a policy.
+func (v *browserTab) chooseTarget(target string) {
+	v.t.Helper()
+	const choose = `(e => (e.value = %q, e.dispatchEvent(new Event("change"))))(document.querySelector("[name=target]"))`
+	v.waitUntil(fmt.Sprintf(choose, target))
+	v.waitUntil(`document.querySelector("dialog [name=config]")`)
+}
+
 func TestAnOperatorTriesAndBindsABuiltinPolicy(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -17,6 +25,7 @@ func TestAnOperatorTriesAndBindsABuiltinPolicy(t *testing.T) {
 	v.click("Ask the policy")
 	v.waitForText("2 permits")
 	v.clickSelector(`[aria-label="Bind builtin:weights"]`)
+	v.chooseTarget("db")
 	v.typeInto("timeout", "500ms") // the machine may be busy
 	v.click("Bind the policy")
 	v.waitForElementTexts(".bindings td.name", "db")
@@ -33,7 +42,7 @@ func TestTheConsoleBindsToATemplateAndWarnsOfADoubtfulLine(t *testing.T) {
 	s.mustRequest("PUT", "templates/jobs*", `{"limit":9,"policy":{"name":"builtin:weights","config":"attribute tier\ngold: 2"}}`)
 	v := openTab(t, s.url+"/#/policies")
 	v.clickSelector(`[aria-label="Bind builtin:weights"]`)
-	v.waitForText("jobs* (template)")
+	v.chooseTarget("jobs* (template)")
 	v.pictures("bind-template")
 	v.click("Bind the policy")
 	v.waitForText("Saved, with warnings", "line 2 (gold: 2)")
@@ -76,10 +85,13 @@ func TestAnOperatorReadsTheLogTriesADecisionAndEditsBindings(t *testing.T) {
 	v.pictures("decisions")
 
 	v.click("Bind…")
+	holds("[name=target]:invalid", "")
+	v.pictures("bind-nothing-chosen")
+	v.chooseTarget("db")
 	holds("dialog [name=config]", "for db")
 	holds("[name=on_fault]", "allow_requested")
 	v.pictures("binding")
-	v.waitUntil(`(e => (e.value = "other", e.dispatchEvent(new Event("change"))))(document.querySelector("[name=target]"))`)
+	v.chooseTarget("other")
 	holds("dialog [name=config]", "")
 	v.click("Bind the version")
 	closed()
@@ -158,4 +170,41 @@ func TestATemplateAndANewVersionThatDenyEverybodyNeedAttention(t *testing.T) {
 	v.waitForElementTexts(".attention strong", "jobs*", "gold") // The last grant of db is not yet ten minutes old.
 	v.waitForText("It has denied all 10 requests for jobs*, db.")
 	v.waitForElementTexts("[aria-label=Templates] .tag", "denies everybody")
+}
+
+func TestAPolicyGetsTheNameThatIsTypedAfterItsFileWasChosen(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	v := openTab(t, s.url+"/#/policies")
+	v.waitForText("There is no policy yet")
+
+	v.dropFile(abs(t, "../../policies/guests/c/gold.wasm"))
+	v.waitForText("gold.wasm is ready to upload")
+	v.typeInto("name", "tiers")
+	v.pictures("upload")
+	v.click("Upload")
+
+	v.waitForText("Versions of tiers")
+	if got := s.mustRequest("GET", "policies", ""); strings.Contains(got, `"name":"gold"`) {
+		t.Errorf("got %s, want no policy with the name of the file", got)
+	}
+}
+
+func TestAPolicyCanBeDeletedOnceItIsUnbound(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.uploadVersions(2, 3)
+	s.bindPolicy("semaphores/db", "", "-")
+	v := openTab(t, s.url+"/#/policies/gold")
+	v.waitForText("decides on db")
+	v.waitForElementTexts(".title button")
+
+	v.click("Unbind…")
+	v.submitDialog("Unbind the policy")
+	v.click("Delete…")
+	v.waitForText("This deletes the policy and its 2 versions.")
+	v.pictures("delete-policy")
+	v.submitDialog("Delete the policy")
+
+	v.waitForText("There is no policy yet")
 }

@@ -175,7 +175,7 @@ func TestAVersionGoesToOneOfTwentyBindingsThenToAllAndIsTakenBack(t *testing.T) 
 	// The new version is tried on svc07, and on a template whose shadow stays to the end.
 	for _, target := range []string{"svc07", "svc19-* (template)"} {
 		v.clickBeside(".versions", f.versions[3][:8], "Shadow…")
-		v.waitUntil(fmt.Sprintf(`(e => (e.value = %q, e.dispatchEvent(new Event("change"))))(document.querySelector("[name=target]"))`, target))
+		v.chooseTarget(target)
 		v.waitUntil(`document.querySelector("dialog [name=config]").value !== "tier r"`)
 		v.submitDialog("Run the shadow")
 	}
