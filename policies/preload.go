@@ -3,6 +3,7 @@ package policies
 import (
 	"context"
 	"errors"
+	"runtime/debug"
 	"sync"
 
 	"golang.org/x/sync/semaphore"
@@ -38,8 +39,8 @@ func newInterpreterRoom(memoryLimit int64) *interpreterRoom {
 	return r
 }
 
-// reserve waits until there is room for module, or ctx ends. A module that exceeds the whole room runs alone. The caller
-// must call release once the module is compiled.
+// reserve waits until there is room for module, or ctx ends. A module that exceeds the whole room runs alone. The
+// caller must call release once the module is compiled.
 func (r *interpreterRoom) reserve(ctx context.Context, module []byte) (release func(), _ error) {
 	if len(module) <= smallModuleBytesMax {
 		return func() {}, nil
@@ -50,6 +51,7 @@ func (r *interpreterRoom) reserve(ctx context.Context, module []byte) (release f
 		if err := r.bytes.Acquire(ctx, needed); err != nil {
 			return nil, err
 		}
+		debug.FreeOSMemory() // The module that made room is garbage now, but still takes its memory.
 	}
 	return func() { r.bytes.Release(needed) }, nil
 }

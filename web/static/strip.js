@@ -111,7 +111,8 @@ function Sparkline({values, limits = []}) {
   const y = v => (21 - 20 * v / top).toFixed(1)
   const line = steps(values, x, y)
   return html`<svg class="spark" width="96" height="22" aria-hidden="true">
-    <path class="soft" d="${line}V22H${x(0)}z" /><path class="in-use" d=${line} /><path class="limit" d=${steps(limits, x, y)} />
+    <path class="soft" d="${line}V22H${x(0)}z" /><path class="in-use" d=${line} />
+    <path class="limit" d=${steps(limits, x, y)} />
   </svg>`
 }
 
