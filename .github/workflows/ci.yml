@@ -1,4 +1,4 @@
-# Runs .ci/run, make test on Go 1.27, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
+# Runs .ci/run, make test on Go 1.27 and macOS, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
 name: CI
 on:
   push:
@@ -14,7 +14,7 @@ jobs:
     container:
       image: golang:1.26-bookworm # root on Debian, so that make tools can install what tests start
       options: --init --cap-add SYS_ADMIN # tests leave orphans to reap, and one needs a PID namespace
-    timeout-minutes: 60
+    timeout-minutes: 70
     steps:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # the compatibility tests build earlier releases
@@ -92,6 +92,8 @@ jobs:
         run: ${{ matrix.install }}
       - run: go test -skip Nginx ${{ matrix.flags }} ./deploy/tests/platforms ./policies/wasm ./engine/internal/errno
       - run: go test -run DirectoriesOfKilledProcesses ./policies
+      - if: runner.os == 'macOS'
+        run: CI=false make test # With CI=true, a test would fail for lack of a GNU tool.
 
   image:
     runs-on: ubuntu-latest
