@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/labstack/echo/v4"
+
+	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // This file keeps other sites' web pages from using the server through a visitor's browser. It checks the Host header
@@ -127,7 +129,7 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	}
 	s.log.Warn("refused a request of a web page from another origin; --allow-origin allows it",
 		"origin", origin, "host", r.Host)
-	advice := "--allow-origin " + origin + " allows it"
+	advice := "--allow-origin " + cmdline.Quote(origin) + " allows it"
 	if err != nil {
 		advice = "--allow-origin cannot allow that origin, so serve the page over HTTP"
 	}

@@ -418,3 +418,29 @@ tests:
           - {labels: '{alertname="PermitdLeasesLost",semaphore="early"}', value: 1}
           - {labels: '{alertname="PermitdPolicyFails",policy="new"}', value: 1}
       - {expr: *early, eval_time: 26m}
+  - name: a suggested command quotes the name
+    interval: 1m
+    input_series:
+      - {series: 'permitd_semaphore_stalled{semaphore="Bob''s a\\b"}', values: 1x9}
+      - {series: 'permitd_semaphore_starved_seconds{semaphore="Bob''s a\\b"}', values: 4000x9}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: PermitdStalled
+        exp_alerts:
+          - exp_labels: {severity: page, semaphore: Bob's a\b}
+            exp_annotations:
+              summary: Bob's a\b is stuck
+              description: >-
+                Somebody waits, and for longer than the longest TTL nothing was granted, renewed or released.
+                `permitd ps -- 'Bob'\''s a'\\'b'` lists the holders,
+                `permitd revoke` stops one, `permitd break` frees the permits of one that is gone.
+                For a template or _other, `permitd ls | grep stalled` finds the names.
+      - eval_time: 9m
+        alertname: PermitdStarving
+        exp_alerts:
+          - exp_labels: {severity: ticket, semaphore: Bob's a\b}
+            exp_annotations:
+              summary: Bob's a\b has granted nothing for an hour, and somebody waits
+              description: >-
+                Its holders live, but may hang: `permitd ps -- 'Bob'\''s a'\\'b'`.
+                `hold_max` ends such leases by itself.

@@ -109,7 +109,8 @@ groups:
           summary: "{{ $labels.semaphore }} is stuck"
           description: >-
             Somebody waits, and for longer than the longest TTL nothing was granted, renewed or released.
-            `permitd ps '{{ $labels.semaphore }}'` lists the holders, `permitd revoke` stops one, `permitd break` frees the permits of one that is gone.
+            `permitd ps -- '{{ $labels.semaphore | reReplaceAll "['\\\\]" "'\\$0'" }}'` lists the holders,
+            `permitd revoke` stops one, `permitd break` frees the permits of one that is gone.
             For a template or _other, `permitd ls | grep stalled` finds the names.
       - alert: PermitdStarving # the first line finds one name among those of a template; the rest also a semaphore without holders
         expr: >-
@@ -122,7 +123,9 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.semaphore }} has granted nothing for an hour, and somebody waits"
-          description: "Its holders live, but may hang: `permitd ps '{{ $labels.semaphore }}'`. `hold_max` ends such leases by itself."
+          description: >-
+            Its holders live, but may hang: `permitd ps -- '{{ $labels.semaphore | reReplaceAll "['\\\\]" "'\\$0'" }}'`.
+            `hold_max` ends such leases by itself.
       # The last line bridges the gaps between jobs that give up waiting.
       - alert: PermitdPaused
         expr: >-

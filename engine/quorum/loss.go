@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/permitd/permitd/engine/internal/shellword"
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
@@ -48,7 +49,8 @@ func (r *Replica) recoveryAdvice() string {
 		return "a recovery needs most nodes to answer, so first start an empty Redis at the address of a lost one"
 	case quorumAnswers && hadData && len(missing) > 0 && r.snapshot().Cold():
 		return "data was lost, so all nodes must answer. Do not restart the servers, which may have the only copy. " +
-			"If a node is gone for good, run `permitd nodes recover --without " + strings.Join(missing, ",") + "`"
+			"If a node is gone for good, run `permitd nodes recover --without " +
+			shellword.Quote(strings.Join(missing, ",")) + "`"
 	}
 	return ""
 }

@@ -2,10 +2,9 @@ package semaphore
 
 import (
 	"fmt"
-	"regexp"
-	"strings"
 
 	"github.com/permitd/permitd/engine/internal/overload"
+	"github.com/permitd/permitd/engine/internal/shellword"
 )
 
 // The leader has all waiters, leases and semaphores in memory, so callers could exhaust that memory. This file
@@ -186,9 +185,9 @@ func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 	}
 	for _, sem := range semaphores {
 		owner := "this new name of " + sem.label()
-		remedy := "permitd refill " + shellQuote(sem.name)
+		remedy := "permitd refill " + shellword.Argument(sem.name)
 		if sem.template != "" {
-			remedy = "permitd template refill " + shellQuote(sem.template)
+			remedy = "permitd template refill " + shellword.Argument(sem.template)
 		}
 		if share := shareName(&sem.def, &a.Holder, a.Attributes); s.isNewShare(sem, share) {
 			owner = fmt.Sprintf("the new share %.64q of %s", share, sem.name)
@@ -200,16 +199,6 @@ func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 				"A balance goes once its budgets have refilled, which an operator can do now with `%s`", owner, remedy)}
 	}
 	return nil
-}
-
-var plainWord = regexp.MustCompile(`^[\w./:@+,-]+$`)
-
-// shellQuote returns a name as one word for a POSIX shell.
-func shellQuote(name string) string {
-	if plainWord.MatchString(name) {
-		return name
-	}
-	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
 // isNewShare reports whether a request would add a balance for an unknown share. A share is known if it has a balance,

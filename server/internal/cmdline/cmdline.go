@@ -11,7 +11,7 @@ import (
 // Format writes a command line that can be pasted into a shell, whatever the arguments are.
 func Format(verb string, args ...string) string {
 	words := []string{"permitd", verb}
-	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
+	if slices.ContainsFunc(args, looksLikeFlag) {
 		words = append(words, "--")
 	}
 	for _, arg := range args {
@@ -20,12 +20,25 @@ func Format(verb string, args ...string) string {
 	return strings.Join(words, " ")
 }
 
+// FormatWithFlags is Format with flags, which must be quoted already. They come last, unless the arguments need "--".
+func FormatWithFlags(verb, flags string, args ...string) string {
+	if slices.ContainsFunc(args, looksLikeFlag) {
+		return Format(verb+" "+flags, args...)
+	}
+	return Format(verb, args...) + " " + flags
+}
+
+func looksLikeFlag(arg string) bool { return strings.HasPrefix(arg, "-") }
+
 var plainWord = regexp.MustCompile(`^[\w./:@+,-]+$`)
 
-// Quote returns a word as a POSIX shell needs it.
+// escapes puts backslashes outside the quotes too, because fish reads them as escapes even between single quotes.
+var escapes = strings.NewReplacer(`'`, `'\''`, `\`, `'\\'`)
+
+// Quote returns a word as POSIX shells and fish need it.
 func Quote(word string) string {
 	if plainWord.MatchString(word) {
 		return word
 	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	return "'" + escapes.Replace(word) + "'"
 }

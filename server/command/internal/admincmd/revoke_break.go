@@ -134,7 +134,8 @@ func holderQuestion(ctx context.Context, c *client.Client, semaphore, id string)
 				l.Holder, l.Address, semaphore, parse.FormatAge(cli.Millis(l.AgeMS))), nil
 		}
 	}
-	return "", cli.ExitWith(cli.ExitUsage, fmt.Errorf("%s has no lease %s; permitd ps %[1]s lists them", semaphore, id))
+	return "", cli.ExitWith(cli.ExitUsage,
+		fmt.Errorf("%s has no lease %s; %s lists them", semaphore, id, cmdline.Format("ps", semaphore)))
 }
 
 // waiterQuestion returns the question whether to remove the waiter id, or "" if it does not wait for the semaphore.

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -176,5 +177,5 @@ func PermissionWarning(path string) string {
 	if info, err := os.Stat(path); err != nil || info.Mode()&0o004 == 0 || runtime.GOOS == "windows" {
 		return ""
 	}
-	return fmt.Sprintf("everyone on this machine can read %s: chmod o-r %[1]s", path)
+	return fmt.Sprintf("everyone on this machine can read %s: chmod o-r %s", path, cmdline.Quote(path))
 }

@@ -103,9 +103,10 @@ func activateVersion(
 	if refusal, ok := errors.AsType[*client.Problem](err); ok {
 		// The server's text goes on like this: the configuration of the semaphore "db".
 		if config, ok := strings.CutPrefix(refusal.Want, "a module that takes "); ok {
+			flags := fmt.Sprintf("--version %.12s --keep-settings --config CONFIG", digits)
 			return cli.ExitWith(cli.ExitData, fmt.Errorf("nothing was changed, because version %.12s refuses %s (%s). "+
-				"First pin each such binding: permitd policy bind NAME %s --version %.12[1]s --keep-settings --config CONFIG",
-				digits, config, refusal.Got, cmdline.Quote(name)))
+				"First pin each such binding: %s",
+				digits, config, refusal.Got, cmdline.FormatWithFlags("policy bind", flags, "NAME", name)))
 		}
 	}
 	if err != nil {
@@ -135,15 +136,15 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, act
 	switch {
 	case anyFollowsActive && previous != active: // The switch has an effect.
 	case pinned != "":
-		cli.Warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, "+
-			"run `permitd policy bind %[1]s %s --version %.12s --keep-settings`",
-			cmdline.Quote(pinned), cmdline.Quote(p.Name), active)
+		flags := fmt.Sprintf("--version %.12s --keep-settings", active)
+		cli.Warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, run `%s`",
+			cmdline.Quote(pinned), cmdline.FormatWithFlags("policy bind", flags, pinned, p.Name))
 	case anyEnforced:
 		cli.Warn(cmd, "this changes no decision, because version %.12s decides already. "+
-			"`permitd policy versions %s` lists the others", active, cmdline.Quote(p.Name))
+			"`%s` lists the others", active, cmdline.Format("policy versions", p.Name))
 	default:
-		cli.Warn(cmd, "this changes no decision until you bind the policy: permitd policy bind NAME %s",
-			cmdline.Quote(p.Name))
+		cli.Warn(cmd, "this changes no decision until you bind the policy: %s",
+			cmdline.Format("policy bind", "NAME", p.Name))
 	}
 }
 
@@ -207,8 +208,8 @@ func describeInactive(p *client.Policy, version string) string {
 	if len(pinned) > 0 {
 		return "stored, and decides where it is pinned: " + strings.Join(pinned, ", ")
 	}
-	return fmt.Sprintf("stored, but not active. Try it with: permitd policy shadow NAME %s --version %.12s%s",
-		cmdline.Quote(p.Name), version, keepFlag)
+	flags := fmt.Sprintf("--version %.12s%s", version, keepFlag)
+	return "stored, but not active. Try it with: " + cmdline.FormatWithFlags("policy shadow", flags, "NAME", p.Name)
 }
 
 // usersOf lists the semaphores and templates that use a version of p, such as "db" or "db (shadow, pinned)".

@@ -86,7 +86,7 @@ func (s *serveOptions) announce(stdout io.Writer, at net.Addr) (tryIt string) {
 	}
 	url := fmt.Sprintf("%s://%s", scheme, localAddress(at))
 	if url != "http://"+cli.ListenDefault {
-		flags += " --url " + url
+		flags += " --url " + cmdline.Quote(url)
 	}
 	if s.isInteractive(stdout) {
 		fmt.Fprintf(stdout, "permitd %s on %s://%s, %s\n", s.version, scheme, at, access)

@@ -1,0 +1,17 @@
+package shellword
+
+import "testing"
+
+func TestANameStaysOneArgument(t *testing.T) {
+	for name, want := range map[string]string{
+		"ci/main":      `ci/main`,
+		"Bob's report": `'Bob'\''s report'`,
+		`a\b`:          `'a'\\'b'`,
+		"[::1]:6379":   `'[::1]:6379'`,
+		"--all":        `-- --all`,
+	} {
+		if got := Argument(name); got != want {
+			t.Errorf("%s: got %s, want %s", name, got, want)
+		}
+	}
+}
