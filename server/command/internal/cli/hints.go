@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -51,7 +52,7 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.HeldBy.ID != "" {
 		return text + "\n" + heldByLine(p.HeldBy)
 	}
-	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted && cmd.Flag("ca") != nil {
+	if isUntrustedCertificate(err) && cmd.Flag("ca") != nil {
 		return text + "; pass the CA certificate with --ca or PERMITD_CA"
 	}
 	if refusedBy(err) != "" {
@@ -65,6 +66,16 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 		return strings.ReplaceAll(text, fmt.Sprint("the limit stays ", semaphore.LimitMax), "the limit stays as it is")
 	}
 	return text
+}
+
+// isUntrustedCertificate reports whether a certificate was refused for another reason than its dates or its host. On
+// macOS, the error for an unknown CA need not be an x509.UnknownAuthorityError.
+func isUntrustedCertificate(err error) bool {
+	_, refused := errors.AsType[*tls.CertificateVerificationError](err)
+	_, wrongHost := errors.AsType[x509.HostnameError](err)
+	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
+	expired := isInvalid && invalid.Reason == x509.Expired
+	return refused && !wrongHost && !expired
 }
 
 // heldByLine says who holds the permits that a request did not get. It escapes the holder's name, in which a newline

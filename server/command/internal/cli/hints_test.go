@@ -1,6 +1,9 @@
 package cli
 
 import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -53,6 +56,26 @@ func TestTheHolderGetsOneLineWhateverItsName(t *testing.T) {
 		got := ErrorText(&cobra.Command{Use: "run"}, nil, err)
 		if want := "no_permit\nheld by " + shown + " for 4m12s"; got != want {
 			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestOnlyAnUntrustedCertificateGetsTheHintToPassItsCA(t *testing.T) {
+	t.Parallel()
+	cmd := &cobra.Command{Use: "ls"}
+	cmd.Flags().String("ca", "", "")
+	for name, c := range map[string]struct {
+		cause    error
+		wantHint bool
+	}{
+		"unknown authority":  {x509.UnknownAuthorityError{}, true},
+		"untrusted on macOS": {errors.New("x509: certificate is not standards compliant"), true},
+		"expired":            {x509.CertificateInvalidError{Reason: x509.Expired}, false},
+		"wrong host":         {x509.HostnameError{Certificate: &x509.Certificate{}, Host: "db"}, false},
+	} {
+		got := ErrorText(cmd, nil, &tls.CertificateVerificationError{Err: c.cause})
+		if strings.Contains(got, "--ca") != c.wantHint {
+			t.Errorf("%s: got %q, want the hint: %v", name, got, c.wantHint)
 		}
 	}
 }
