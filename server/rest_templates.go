@@ -189,6 +189,7 @@ func (s *Server) storeTemplate(
 		// This must come before the change, which replaces the callers' limits by that of the template.
 		callerLimitWarnings = s.warnOfCallerLimits(who, pattern)
 	}
+	mayHaveSpent := !existed && s.takesUsedNames(pattern) // The change may drop the balances that show this.
 	put, created, err := s.engine.PutTemplate(s.ctx, pattern, want, c, who.Name)
 	if err != nil {
 		return invalidDefinition(err)
@@ -210,7 +211,7 @@ func (s *Server) storeTemplate(
 	const isTemplate = true
 	answer.Warnings = warningsOf(r, isTemplate, d, &engine.Semaphore{Definition: before.Definition}, after)
 	if created {
-		takenWarnings := s.warnOfTakenNames(who, pattern, &answer.Definition)
+		takenWarnings := s.warnOfTakenNames(who, pattern, &answer.Definition, mayHaveSpent)
 		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, callerLimitWarnings)
 	}
 	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
@@ -305,9 +306,30 @@ func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
 	return []string{lint.CallerLimitsLifted(pattern, limits)}
 }
 
+// takesUsedNames reports whether a new template would take a name from another template that is in use or has a
+// balance. If it cannot tell, it reports true.
+func (s *Server) takesUsedNames(pattern string) bool {
+	all, err := s.engine.Templates(s.ctx)
+	all = slices.DeleteFunc(all, func(t rules.Template) bool { return !lint.TakesNames(pattern, t.Pattern) })
+	if len(all) == 0 {
+		return err != nil
+	}
+	declared := map[string]bool{}
+	for _, sem := range s.searchForWarning(pattern) {
+		declared[sem.Name] = sem.Declared
+	}
+	isTaken := func(b rules.ShareBalance) bool { return rules.Matches(pattern, b.Semaphore) && !declared[b.Semaphore] }
+	return slices.ContainsFunc(all, func(t rules.Template) bool {
+		names, err := s.engine.TemplateBalances(s.ctx, t.Pattern, "", lint.SearchMax)
+		return err != nil || len(names) == lint.SearchMax || slices.ContainsFunc(names, isTaken)
+	})
+}
+
 // warnOfTakenNames says which limits, pauses and balances end because the new template d takes names from other
 // templates. The token need not cover those templates. A token without the scope read learns only that something ends.
-func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition) (warnings []string) {
+func (s *Server) warnOfTakenNames(
+	who *principal, pattern string, d *definition, mayHaveSpent bool,
+) (warnings []string) {
 	all, _ := s.engine.Templates(s.ctx) // The change is made, so its answer must not fail.
 	var paused []string
 	var wider *rules.Template // This is the most specific other template that covers the whole pattern.
@@ -315,7 +337,9 @@ func (s *Server) warnOfTakenNames(who *principal, pattern string, d *definition)
 		if !lint.TakesNames(pattern, t.Pattern) {
 			continue
 		}
-		warnings = append(warnings, lint.Forgotten(pattern, definitionOf(&t.Definition), d, nil)...)
+		if mayHaveSpent {
+			warnings = append(warnings, lint.Forgotten(pattern, definitionOf(&t.Definition), d, nil)...)
+		}
 		warnings = append(warnings, lint.Lifted(pattern, definitionOf(&t.Definition), d)...)
 		if t.Definition.Paused && !d.Paused {
 			paused = append(paused, t.Pattern)

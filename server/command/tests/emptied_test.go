@@ -68,7 +68,8 @@ func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
 	mustRunAll(t, url, "create renamed --quota calls=10/month", "create deleted --rate 10/24h",
 		"create unused --rate 10/24h", "create kind --rate 10/24h",
 		"create tenants --share-by tenant --share-quota *:calls=5/month", "template put key/* --quota calls=7/month",
-		"create key/own --quota calls=9/month", "consume renamed --cost calls=3", "consume deleted", "consume key/own")
+		"create key/own --quota calls=9/month", "consume renamed --cost calls=3", "consume deleted", "consume key/own",
+		"consume key/a1")
 	for _, c := range []struct{ command, wantWarning string }{
 		{"import - --dry-run", "renamed may have used some of the quota calls"},
 		{"import -", "renamed has used 3 of the quota calls; that is forgotten"},
@@ -90,6 +91,25 @@ func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
 			expectAbsent(t, c.command, r.stderr, "forgotten")
 		}
 	}
+}
+
+func TestANewTemplateWarnsOfForgottenSpendingOnlyIfItTakesAUsedName(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const file = `
+semaphores: {api/pro/own: {limit: 1}}
+templates:
+  api/*: {share_by: tenant, share_budgets: {"*": {calls: {quota: 5, per: month}}}}
+  api/pro/*: {budgets: {tokens: {quota: 50, per: month}}}`
+
+	first := permitd(t, file, "import", "-", "--url", url)
+	mustRun(t, "consume", "api/used/1", "--attr", "tenant=acme", "--url", url)
+	unused := permitd(t, "", "template", "put", "api/unused/*", "1", "--url", url)
+	used := permitd(t, "", "template", "put", "api/used/*", "1", "--url", url)
+
+	expectAbsent(t, "the first import", first.stderr, "forgotten")
+	expectAbsent(t, "a template for unused names", unused.stderr, "forgotten")
+	used.expectStderr(t, "a template for a used name", 0, "may have used some of the quota calls")
 }
 
 func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
