@@ -44,6 +44,8 @@ type world struct {
 	network *network
 	now     func() time.Duration
 	latency func() time.Duration // latency, if set, returns the delay of a healthy connection to a node.
+	// delayAcquires is the Config.DelayAcquires of new replicas.
+	delayAcquires func() <-chan struct{}
 
 	mu       sync.Mutex // mu guards the fields below.
 	rand     *rand.Rand
@@ -121,7 +123,9 @@ func (w *world) open(name string) *replica {
 	}
 	w.heal(r)
 	var err error
-	r.Engine, err = Open(Config{Nodes: nodes, Announce: name, Dial: w.network.dial(name), Now: w.now})
+	r.Engine, err = Open(Config{
+		Nodes: nodes, Announce: name, Dial: w.network.dial(name), Now: w.now, DelayAcquires: w.delayAcquires,
+	})
 	if err != nil {
 		w.t.Fatal(err)
 	}

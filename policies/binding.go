@@ -1,6 +1,7 @@
 package policies
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"strings"
@@ -94,13 +95,11 @@ func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
 		return err
 	}
 	defer r.release()
-	if builtin := builtins[b.Name]; builtin != nil && builtin.record.has(r.sum) && b.Version != "" {
-		return invalid("version", "a built-in policy is upgraded with permitd: leave the version out")
-	}
-	return r.program.checkConfig(b.Config)
+	return r.program.checkBinding(b)
 }
 
-// CheckModuleBinding is CheckBinding for a module that is not stored. It ignores the binding's name and version.
+// CheckModuleBinding is CheckBinding for a module that is not stored. It ignores the binding's name and version, unless
+// the module is that of the built-in policy which the binding names.
 // It fails with semaphore.ErrInvalid for a bad binding, and with another error if the module is unusable.
 func CheckModuleBinding(module []byte, b engine.Binding) error {
 	if err := checkBindingFields(b); err != nil {
@@ -115,6 +114,17 @@ func CheckModuleBinding(module []byte, b engine.Binding) error {
 		return err
 	}
 	defer p.close()
+	if bytes.Equal(module, BuiltinModule(b.Name)) {
+		p.builtin = b.Name
+	}
+	return p.checkBinding(b)
+}
+
+// checkBinding makes the checks of a binding that depend on its module.
+func (p *program) checkBinding(b engine.Binding) error {
+	if p.builtin != "" && b.Version != "" {
+		return invalid("version", "a built-in policy is upgraded with permitd: leave the version out")
+	}
 	return p.checkConfig(b.Config)
 }
 

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"embed"
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -60,6 +61,9 @@ func newBuiltin(file string, about Builtin) *builtin {
 	r := &record{Versions: []Version{{Report: report}}, builtin: &about}
 	return &builtin{Builtin: about, module: module, record: r}
 }
+
+// BuiltinNames returns the sorted names of the policies that come with permitd.
+func BuiltinNames() []string { return slices.Sorted(maps.Keys(builtins)) }
 
 // BuiltinModule returns the module of a policy such as builtin:weights, or nil if there is none of that name.
 func BuiltinModule(name string) []byte {

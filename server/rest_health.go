@@ -63,6 +63,11 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) er
 	if s.Ready(noWait) != nil {
 		return s.noLeader()
 	}
+	if delay := s.cfg.Engine.DelayAcquires; delay != nil && delay() != nil {
+		p := newProblem(kindNoLeader, "")
+		p.Detail = "the first definitions are being imported; retry" // The usual advice is about a missing leader.
+		return p
+	}
 	return s.sendHealth(w, r, "ready")
 }
 

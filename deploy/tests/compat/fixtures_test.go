@@ -56,7 +56,18 @@ func TestStoredFixturesOpenWhole(t *testing.T) {
 		}
 		s.expect(200, "POST /v1/upgrade/finish", "").has(t, "format=6")
 		verify(s, r, f.Answers)
+		if kind == "file" {
+			t.Run("a first start accepts its definitions", func(t *testing.T) { declareExport(t, s) })
+		}
 	})
+}
+
+// declareExport starts a new server with the definitions of s, which it must have as soon as it is ready.
+func declareExport(t *testing.T, s *server) {
+	testenv.Extended(t)
+	file := testenv.TempFile(t, run(t, 0, current, "export", "--url", s.url))
+	fresh := start(t, current, "--data", ":memory:", "--declare", file)
+	run(t, 0, current, "import", file, "--dry-run", "--exit-code", "--url", fresh.url)
 }
 
 func recordFixture(t *testing.T, r released.Release, kind, path string) {

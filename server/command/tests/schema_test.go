@@ -57,7 +57,7 @@ func TestTheSchemaHasTheFieldsThatImportKnows(t *testing.T) {
 		"semaphores: {a: {budgets: {b: {x: 1}}}}": schema.Defs["budget"], "policies: {p: {x: 1}}": schema.Defs["module"],
 	} {
 		known := "(known: " + strings.Join(slices.Sorted(maps.Keys(of.Properties)), ", ") + ")"
-		if _, err := declare.Read([]byte(file), os.ReadFile); err == nil || !strings.Contains(err.Error(), known) {
+		if _, err := declare.Read([]byte(file), os.ReadFile, nil); err == nil || !strings.Contains(err.Error(), known) {
 			t.Errorf("got %v, want an error that lists the schema's fields %s", err, known)
 		}
 	}

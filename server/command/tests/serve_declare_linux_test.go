@@ -112,3 +112,25 @@ func TestASmallServerDeclaresALargeInlineModule(t *testing.T) {
 	_, log, _ := startDeclaring(t, withTenants(3)+"policies:\n  p:\n    module: !!binary "+module)
 	testenv.AwaitText(t, "declared s2", log.String)
 }
+
+func TestImportRefusesAliasesThatOutgrowItsMemory(t *testing.T) {
+	t.Parallel()
+	testenv.Extended(t)
+	var file strings.Builder
+	file.WriteString(strings.Replace(withTenants(1), "s0:", "s0: &large", 1))
+	for i := range 1000 {
+		fmt.Fprintf(&file, "  copy%d: *large\n", i)
+	}
+	cmd := newProcess(t, "import", testenv.TempFile(t, file.String()), "--url", testenv.Address(t))
+	capMemory(t, cmd)
+	cmd.Env = append(cmd.Env, "GOMAXPROCS=2")
+	output := &testio.Buffer{}
+	cmd.Stderr = output
+
+	_ = cmd.Run()
+
+	const want = "the file is too large"
+	if code := cmd.ProcessState.ExitCode(); code != cli.ExitData || !strings.Contains(output.String(), want) {
+		t.Errorf("got the exit code %d and %.300s, want 65 and %s", code, output, want)
+	}
+}

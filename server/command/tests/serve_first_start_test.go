@@ -1,8 +1,10 @@
 package tests
 
 import (
+	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
@@ -25,6 +27,7 @@ func TestAFirstStartFailsWithAFileThatIsInvalidByItself(t *testing.T) {
 		"templates: {db/*: {budgets: {t: {quota: 5, per: day, zone: Europe/Rom}}}}":   "Europe/Rom",
 		`semaphores: {"a\tb": {limit: 1}}`:                                            "control character",
 		"semaphores: {db: {limit: 1, policy: {name: 'builtin:size', config: bytes}}}": "does not accept it",
+		"semaphores: {db: {limit: 1, policy: {name: 'builtin:hour'}}}":                "builtin:hours, builtin:shares",
 		"policies: {gold: {module: !!binary AAAA}}":                                   "line 1: gold: ",
 	} {
 		expectFailedStart(t, file, want, "--data", inMemory)
@@ -71,4 +74,47 @@ func TestAnInvalidFileStopsNoServerAfterALossOfData(t *testing.T) {
 
 	recovered := func(r result) bool { return strings.Contains(r.out, "leader_elected") }
 	awaitResult(t, "the other server leads", recovered, "events", "--url", url)
+}
+
+// startWithLongImport starts a new server whose file limits z to 2, after many other definitions. It returns as soon as
+// the server answers.
+func startWithLongImport(t *testing.T) (url string) {
+	t.Helper()
+	var file strings.Builder
+	file.WriteString("semaphores:\n  z: {limit: 2}\n")
+	for i := range 50 {
+		fmt.Fprintf(&file, "  s%d: {limit: 1}\n", i)
+	}
+	address := testenv.Address(t)
+	server := newProcess(t, "serve", "--listen", address, "--data", inMemory,
+		"--declare", testenv.TempFile(t, file.String()))
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	awaitExit(t, 0, "nodes", "--url", address)
+	return "http://" + address
+}
+
+func TestEarlyCallersOfAFirstStartFindWhatTheFileDeclares(t *testing.T) {
+	t.Parallel()
+	for name, call := range map[string]func(t *testing.T, url string) result{
+		"an acquire": func(t *testing.T, url string) result {
+			return permitd(t, "", "acquire", "z=2", "--wait", "0", "--url", url)
+		},
+		"a read after the health check": func(t *testing.T, url string) result {
+			awaitExit(t, 0, "health", "--url", url)
+			return permitd(t, "", "get", "z", "--url", url)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			began := time.Now()
+
+			got := call(t, startWithLongImport(t))
+
+			// On an overloaded machine, the server rightly stops waiting for its import.
+			if got.code != 0 && time.Since(began) < 10*time.Second {
+				t.Errorf("got %+v, want exit code 0, or a delay of 10 s", got)
+			}
+		})
+	}
 }

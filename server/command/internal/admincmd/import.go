@@ -89,9 +89,10 @@ func readDefinitions(cmd *cobra.Command, path string, im *declare.Importer) (*de
 	if err != nil {
 		return nil, err
 	}
-	file, err := declare.Read(text, func(module string) ([]byte, error) {
+	readModule := func(module string) ([]byte, error) {
 		return textfile.ReadFile(declare.ResolvePath(path, module), policies.ModuleMax)
-	})
+	}
+	file, err := declare.Read(text, readModule, cli.GuardYAMLMemory())
 	if err == nil && im.Prune {
 		err = im.CheckNotEmpty(file)
 	}

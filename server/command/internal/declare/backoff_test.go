@@ -27,7 +27,7 @@ func importThrough(t *testing.T, url string, proxy testio.RoundTripperFunc) erro
 	defer c.Close()
 	im := Importer{Prune: true, Report: func(string) {}, Warn: func(string) {}}
 	file := "semaphores: {a: {limit: 1}, b: {limit: 2}}\ntemplates: {c/*: {limit: 3}}"
-	return im.Import(t.Context(), c, must(Read([]byte(file), noFiles)))
+	return im.Import(t.Context(), c, must(Read([]byte(file), noFiles, nil)))
 }
 
 func TestEveryStepOfAnImportBacksOffAfterA429(t *testing.T) {

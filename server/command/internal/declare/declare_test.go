@@ -26,7 +26,7 @@ func importText(t *testing.T, c *client.Client, im Importer, text string) (repor
 	im.LowerFlag = "--lower"
 	im.Report = func(line string) { reported = append(reported, line) }
 	im.Warn = func(line string) { t.Log(line) }
-	err = im.Import(t.Context(), c, must(Read([]byte(text), noFiles)))
+	err = im.Import(t.Context(), c, must(Read([]byte(text), noFiles, nil)))
 	return reported, err
 }
 
@@ -117,7 +117,7 @@ func TestPruneRemovesOnlyIdleNamesUnderItsPrefix(t *testing.T) {
 	im := Importer{Prune: true, Prefix: "ci/"}
 	expectImport(t, c, im, "semaphores: {ci/kept: {limit: 1}}", "skipped ci/held: it is held", "removed ci/idle")
 	must(c.Semaphore(t.Context(), "other"))
-	if im.CheckNotEmpty(must(Read([]byte("semaphores: {other: {limit: 1}}"), noFiles))) == nil {
+	if im.CheckNotEmpty(must(Read([]byte("semaphores: {other: {limit: 1}}"), noFiles, nil))) == nil {
 		t.Error("a file with nothing under the prefix may prune")
 	}
 }
@@ -162,7 +162,7 @@ func TestAPolicyOfAFileNeedsOneReadableWasmModule(t *testing.T) {
 		"{file: notes.txt}":    "must be the path of a .wasm file",
 		"{file: missing.wasm}": fs.ErrNotExist.Error(),
 	} {
-		_, err := Read([]byte("policies:\n  gold: "+policy), noFiles)
+		_, err := Read([]byte("policies:\n  gold: "+policy), noFiles, nil)
 		if err == nil || !strings.HasPrefix(err.Error(), "line 2: gold: ") || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", policy, err, want)
 		}

@@ -30,19 +30,16 @@ type File struct {
 
 	// lines has the line number of each value, for errors and warnings.
 	lines parse.Lines
-	// memoryGuard is the checkMemory argument of ReadWithin. It may be nil.
+	// memoryGuard is the checkMemory argument of Read. It may be nil.
 	memoryGuard func(bytes int) error
 }
 
 // Read reads the text of a file strictly. readFile returns a module that the file names, by its path as it is written
 // there. The error has all problems, with their lines.
-func Read(text []byte, readFile func(path string) ([]byte, error)) (*File, error) {
-	return ReadWithin(text, readFile, nil)
-}
-
-// ReadWithin is like Read, but within a memory limit. It calls checkMemory repeatedly, with the bytes that its next
-// step needs, and stops at an error. An import of the file calls checkMemory too, from several goroutines.
-func ReadWithin(text []byte, readFile func(string) ([]byte, error), checkMemory func(int) error) (f *File, err error) {
+//
+// Unless checkMemory is nil, Read calls it repeatedly with the bytes that its next step needs, and stops at an error.
+// An import of the file calls checkMemory too, from several goroutines.
+func Read(text []byte, readFile func(string) ([]byte, error), checkMemory func(int) error) (f *File, err error) {
 	f = &File{memoryGuard: checkMemory}
 	// JSON is parsed as YAML, for which // starts no comment. So a slot that was commented out of a list would still be
 	// a slot, and be granted.

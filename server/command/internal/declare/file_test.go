@@ -46,7 +46,7 @@ func TestACommentInJSONIsRefusedWithItsLine(t *testing.T) {
 		"\"limit\": 1,\n// \"ttl\": \"1m\"\n",
 	} {
 		for form, file := range savedForms(`{"semaphores": {"db": {` + fields + `}}}`) {
-			_, err := Read([]byte(file), noFiles)
+			_, err := Read([]byte(file), noFiles, nil)
 			const want = "line 2: invalid JSON: remove the comments"
 			if err == nil || !strings.HasPrefix(err.Error(), want) {
 				t.Errorf("%q, %s: got the error %v, want %s", fields, form, err, want)
@@ -63,7 +63,7 @@ func TestSlashesInANameAreNoComment(t *testing.T) {
 		"\nsemaphores:\n  db:\n    slots:\n    - //nas\n    - a // b":     "//nas|a // b",
 	} {
 		for form, file := range savedForms(text) {
-			f, err := Read([]byte(file), noFiles)
+			f, err := Read([]byte(file), noFiles, nil)
 			if err != nil {
 				t.Errorf("%q, %s: got the error %v, want none", text, form, err)
 			} else if got := strings.Join(f.Semaphores["db"].Slots, "|"); got != want {

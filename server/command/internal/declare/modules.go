@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/parse"
@@ -35,6 +36,17 @@ const versionDigitsMin = 8
 
 func versionOf(wasm []byte) string { return fmt.Sprintf("%x", sha256.Sum256(wasm)) }
 
+// find returns the module whose hash begins with version, or nil. For "" it returns the active module.
+func (m module) find(version string) []byte {
+	for _, wasm := range append([][]byte{m.Module}, m.Pinned...) {
+		matchesPin := len(version) >= versionDigitsMin && strings.HasPrefix(versionOf(wasm), version)
+		if version == "" || matchesPin {
+			return wasm
+		}
+	}
+	return nil
+}
+
 // bindingChecker checks bindings against the modules of a file in this process, since the server may not have them yet.
 type bindingChecker struct {
 	client  *client.Client
@@ -53,11 +65,8 @@ func (c *bindingChecker) loadModule(ctx context.Context, b client.Binding) ([]by
 	if !inFile {
 		return c.client.ModuleVersion(ctx, b.Name, b.Version)
 	}
-	for _, wasm := range append([][]byte{m.Module}, m.Pinned...) {
-		matchesPin := len(b.Version) >= versionDigitsMin && strings.HasPrefix(versionOf(wasm), b.Version)
-		if b.Version == "" || matchesPin {
-			return wasm, nil
-		}
+	if wasm := m.find(b.Version); wasm != nil {
+		return wasm, nil
 	}
 	wasm, err := c.client.ModuleVersion(ctx, b.Name, b.Version)
 	if isNotFound(err) {
@@ -89,7 +98,10 @@ func checkBinding(wasm []byte, b client.Binding) error {
 	if err != nil {
 		return invalid("timeout %w", err)
 	}
-	binding := engine.Binding{Config: b.Config, OnFault: b.OnFault, Timeout: timeout, Isolation: b.Isolation}
+	binding := engine.Binding{
+		Name: b.Name, Version: b.Version, Config: b.Config,
+		OnFault: b.OnFault, Timeout: timeout, Isolation: b.Isolation,
+	}
 	if err = policies.CheckModuleBinding(wasm, binding); err != nil {
 		return invalidError{err}
 	}
@@ -148,6 +160,9 @@ func (im *Importer) checkModules(
 			_, err := check(ctx, name, bytes.NewReader(wasm))
 			if isForbidden(err) && im.DryRun {
 				err = checkModuleLocally(ctx, wasm)
+				if p.Name == "" {
+					err = cmp.Or(checkNewPolicyName(name), err)
+				}
 			}
 			size += len(wasm)
 			uploads++
@@ -179,6 +194,14 @@ func protectedSize(p client.Policy) (size int) {
 		}
 	}
 	return size
+}
+
+// checkNewPolicyName returns an error if the server would refuse to create a policy of this name.
+func checkNewPolicyName(name string) error {
+	if slices.Contains(policies.BuiltinNames(), name) {
+		return invalid("%s is built in and cannot be replaced", name)
+	}
+	return asProblem(semaphore.ValidText("name", name, 1, semaphore.NameMax))
 }
 
 func checkModuleLocally(ctx context.Context, wasm []byte) error {

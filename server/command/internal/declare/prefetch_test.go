@@ -52,7 +52,7 @@ func expectReportInOrder(t *testing.T, c *client.Client) {
 	}
 	note := func(line string) { got = append(got, line) }
 	im := Importer{Report: note, Warn: note}
-	err := im.Import(t.Context(), c, must(Read([]byte(strings.Join(file, "\n")), noFiles)))
+	err := im.Import(t.Context(), c, must(Read([]byte(strings.Join(file, "\n")), noFiles, nil)))
 	got = append(got, strings.Split(fmt.Sprint(err), "\n")...)
 	if diff := cmp.Diff(append(warnings, problems...), got); diff != "" {
 		t.Errorf("report (-want +got):\n%s", diff)

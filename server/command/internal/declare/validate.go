@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
@@ -17,6 +18,9 @@ import (
 func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 	problems := &Problems{file: f}
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
+		if err := checkNewPolicyName(name); err != nil {
+			problems.add(err, sectionPolicies, name)
+		}
 		_, err := host.Check(ctx, f.Policies[name].Module)
 		if _, refused := errors.AsType[*policies.Refusal](err); refused && ctx.Err() == nil {
 			problems.add(invalidError{err}, sectionPolicies, name)
@@ -52,15 +56,19 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 // validateBinding checks a binding, which may be nil, if its module is built in or in the file. It skips the bindings
 // in checked, and adds this one.
 func (f *File) validateBinding(b *client.Binding, checked map[client.Binding]bool) error {
-	if b == nil || b.Version != "" || checked[*b] {
+	if b == nil || checked[*b] {
 		return nil
 	}
 	checked[*b] = true
-	if f.hasModule(b) {
-		return checkBinding(f.Policies[b.Name].Module, *b)
+	if wasm := f.Policies[b.Name].find(b.Version); wasm != nil {
+		return checkBinding(wasm, *b)
 	}
 	if wasm := policies.BuiltinModule(b.Name); wasm != nil {
 		return checkBinding(wasm, *b)
+	}
+	if strings.HasPrefix(b.Name, "builtin:") && !f.hasModule(b) {
+		return invalid("there is no policy %q; the built-in policies are %s",
+			b.Name, strings.Join(policies.BuiltinNames(), ", "))
 	}
 	return nil
 }

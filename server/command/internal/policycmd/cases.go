@@ -245,7 +245,7 @@ func readCases(content []byte) ([]testCase, error) {
 		return readLoggedCases(text)
 	}
 	var written []writtenCase
-	lines, err := parse.YAML(content, &written)
+	lines, err := parse.YAMLWith(content, &written, parse.Options{CheckMemory: cli.GuardYAMLMemory()})
 	if err != nil {
 		return nil, err
 	}

@@ -66,7 +66,8 @@ type seedFunc = func(context.Context) (map[string]string, error)
 
 // withDeclareCheck wraps seed, so that an empty new cluster does not start with an invalid file of --declare. Such a
 // cluster would have no definitions, and grant whatever its callers ask for. The engine calls Seed only for a store
-// that was never used. After an error the engine stores nothing, so the next start checks the file again.
+// that was never used. After an error the engine stores nothing, so the next start checks the file again. With a
+// valid file, s.firstImport begins.
 func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seedFunc {
 	checked := false // An election may be repeated, and the check can be slow, so it runs only once.
 	return func(ctx context.Context) (map[string]string, error) {
@@ -83,6 +84,7 @@ func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seed
 			if err := d.Validate(ctx, host); err != nil {
 				return nil, fmt.Errorf("--declare: %w", err)
 			}
+			s.firstImport.begin()
 		default: // The server has no --declare.
 		}
 		return records, nil
@@ -143,10 +145,14 @@ func (s *serveOptions) declareLoop(
 		}
 		if err := checkStateFits(d, memory); err != nil && srv.Leads() {
 			s.importFailed.Store(true)
+			s.firstImport.end()
 			log.Error("--declare: " + err.Error())
 			continue
 		}
 		err := declare.WithExitCode(im.Import(ctx, c, d))
+		if ctx.Err() != nil { // The server stops, and must not decide the delayed acquires by half of the file.
+			return
+		}
 		// The cluster was unavailable, as during a change of leader, so the import is repeated.
 		if cli.ExitCode(err) == cli.ExitUnavailable {
 			s.requeueImport(d)
@@ -158,7 +164,8 @@ func (s *serveOptions) declareLoop(
 		problems, _ := errors.AsType[*declare.Problems](err)
 		onlyLimits := problems != nil && problems.OnlyLimits
 		s.importFailed.Store(err != nil && !onlyLimits)
-		if err != nil && ctx.Err() == nil {
+		s.firstImport.end()
+		if err != nil {
 			for line := range strings.SplitSeq(err.Error(), "\n") {
 				log.Error("--declare: " + line)
 			}
@@ -200,7 +207,7 @@ func checkTextFits(path string, memory *memlimit.Limit) error {
 func readDeclared(text []byte, readFile func(string) ([]byte, error), memory *memlimit.Limit) (*declare.File, error) {
 	// Until the next collection, the parser's garbage would count as low memory, and callers would be refused.
 	defer runtime.GC()
-	return declare.ReadWithin(text, readFile, guardMemory(memory))
+	return declare.Read(text, readFile, guardMemory(memory))
 }
 
 // checkStateFits refuses a file with more tenants' budgets than fit in this server's memory. If this server were the

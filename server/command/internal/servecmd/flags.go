@@ -51,6 +51,8 @@ type serveOptions struct {
 	pendingImport chan *declare.File
 	// importFailed says that the last such file could not be imported.
 	importFailed atomic.Bool
+	// firstImport is under way while that file is imported into a store that was never used.
+	firstImport firstImport
 	// declareToken is a token that this process gives itself to declare that file.
 	declareToken string
 	// stderr takes the log.

@@ -124,6 +124,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 	}
 	defer func() { _ = cfg.Policies.Close() }() // The server has closed it, unless the start failed.
 	cfg.Engine.Seed = s.withDeclareCheck(cfg.Engine.Seed, cfg.Policies)
+	cfg.Engine.DelayAcquires = s.firstImport.underWay
 	srv, err := server.New(cfg)
 	if err != nil {
 		return cli.Misconfigured("%w", err)
@@ -204,6 +205,7 @@ func (s *serveOptions) serveUntilStopped(
 	}
 	work.Go(func() {
 		if waitUntilReady(ctx, readyUnlessFailed, log) {
+			s.firstImport.wait(ctx)
 			close(ready)
 		}
 	})
