@@ -18,7 +18,7 @@ func main() {
 
 	must(c.Acquire(ctx, "lock", client.Request{Limit: 1, Holder: "ann"}))
 	_, err := c.Acquire(ctx, "lock", client.Request{Wait: client.NoWait})
-	refusal, ok := errors.AsType[*client.Error](err)
+	refusal, ok := errors.AsType[*client.Problem](err)
 	expect(ok && refusal.HeldBy.Holder == "ann", err)
 
 	events := must(c.EventList(ctx, ""))
