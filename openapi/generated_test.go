@@ -10,6 +10,8 @@ import (
 	"github.com/permitd/permitd/server/client/permitdtest"
 )
 
+// The test downloads OpenAPI Generator, and generates a Go client from the document. testdata/main.go then uses that
+// client against a server, and fails if a call goes wrong.
 func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T) {
 	testenv.Need(t, "java", "mvn")
 	const version = "7.27.0"
@@ -20,10 +22,15 @@ func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T)
 	if err := os.CopyFS(dir, os.DirFS("testdata")); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, args := range [][]string{
-		{"mvn", "-B", "-q", "dependency:copy", "-Dartifact=org.openapitools:openapi-generator-cli:" + version, "-DoutputDirectory=."},
 		{
-			"java", "-jar", "openapi-generator-cli-" + version + ".jar", "generate", "-g", "go", "-i", "openapi.json", "-o", "api",
+			"mvn", "-B", "-q", "dependency:copy",
+			"-Dartifact=org.openapitools:openapi-generator-cli:" + version, "-DoutputDirectory=.",
+		},
+		{
+			"java", "-jar", "openapi-generator-cli-" + version + ".jar", "generate",
+			"-g", "go", "-i", "openapi.json", "-o", "api",
 			"-p", "withGoMod=false", "--global-property", "apiTests=false,apiDocs=false,modelDocs=false",
 		},
 		{"go", "mod", "init", "example.com/generated"},
@@ -31,7 +38,9 @@ func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T)
 		{"go", "run", ".", permitdtest.Start(t).URL},
 	} {
 		cmd := testenv.Command(args[0], args[1:]...)
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC") // for short runs
+		cmd.Dir = dir
+		// These options make short runs of Java faster.
+		cmd.Env = append(os.Environ(), "JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC")
 		cmd.Env = append(cmd.Env, testenv.DownloadEnv()...)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("running %v: %v\n%s", cmd, err, out)

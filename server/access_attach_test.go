@@ -8,6 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// serveTokens starts a server on which db has one permit. opsEntry and ciEntry are lines of its token file, and
+// s.open(ci) opens a lease channel with the token of ciEntry.
+
 // A holder reconnects, and its token loses the scope lease before the leader has answered the attach. The lease string
 // is enough for an attach, so only the channel's waiter may be refused.
 func TestNarrowingATokenDoesNotEndAnAttachThatIsUnderWay(t *testing.T) {
@@ -25,7 +28,8 @@ func TestNarrowingATokenDoesNotEndAnAttachThatIsUnderWay(t *testing.T) {
 	c.requests[attach.ref] = attach
 	c.mu.Unlock()
 
-	testenv.NoError(t, tokens.Replace([]byte(opsEntry+strings.Replace(ciEntry, "[lease]", "[read]", 1))))
+	ciReadOnly := strings.Replace(ciEntry, "[lease]", "[read]", 1)
+	testenv.NoError(t, tokens.Replace([]byte(opsEntry+ciReadOnly)))
 
 	hasFields(t, w.expect("refused"), message{"ref": "waiter"})
 	c.mu.Lock()

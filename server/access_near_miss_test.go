@@ -11,6 +11,12 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// These tests try requests that come close to what an access rule allows.
+//
+// serveTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
+// everything, ci may only lease db and ci/*, and team has all scopes for team/*. The constant db is the path
+// /v1/semaphores/db.
+
 // Anybody can register a name that resembles an allowed one, and rebind it to the server's address.
 func TestAHostThatOnlyResemblesAnAllowedOneIsNotServed(t *testing.T) {
 	t.Parallel()
@@ -33,6 +39,7 @@ func TestOnlyHealthChecksAndReplicasSkipTheCheckOfTheHost(t *testing.T) {
 	s := serve(t)
 
 	s.expectStatus(421, "PUT", "/v1/semaphores/healthz", "limit=1", "Host: other.example")
+	// The signature is forged.
 	s.expectStatus(401, "GET", "/", "", "Host: other.example", forwardedHeader+": permitd1.e30.e30")
 }
 
@@ -113,7 +120,8 @@ func TestNarrowingATokenEndsAChannelsWaiterButNotItsLease(t *testing.T) {
 	w.send(`{"type":"acquire","ref":"waiter","semaphore":"db","wait":"1h"}`)
 	w.expect("waiting")
 
-	testenv.NoError(t, tokens.Replace([]byte(opsEntry+strings.Replace(ciEntry, ", db]", "]", 1))))
+	ciWithoutDB := strings.Replace(ciEntry, ", db]", "]", 1)
+	testenv.NoError(t, tokens.Replace([]byte(opsEntry+ciWithoutDB)))
 
 	hasFields(t, w.expect("refused"), message{"ref": "waiter", "kind": kindForbidden})
 	w.send(`{"type":"acquire","ref":"waiter","semaphore":"ci/a","limit":1}`) // The ref is free again.

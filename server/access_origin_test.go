@@ -10,75 +10,98 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// These tests cover the checks of the headers Host and Origin, which keep foreign web pages out. s.expectStatus sends a
+// request, checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
+
 func TestHostsAreServedAsAllowed(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
-		local  bool
-		allow  []string
-		serves []string
-		not    string
+	for name, test := range map[string]struct {
+		local   bool
+		allow   []string
+		serves  []string
+		refuses string
 	}{
-		{true, nil, []string{"localhost:7707", "127.0.0.1", "[::1]:7707", "a.localhost."}, "permitd.example"},
-		{true, []string{"Permitd.example"}, []string{"permitd.example:8443", "localhost"}, "evil.example"},
-		{false, nil, []string{"permitd.example", "10.0.0.1:80"}, ""},
+		"local only": {
+			local:   true,
+			serves:  []string{"localhost:7707", "127.0.0.1", "[::1]:7707", "a.localhost."},
+			refuses: "permitd.example",
+		},
+		"local, and one allowed host": {
+			local:   true,
+			allow:   []string{"Permitd.example"},
+			serves:  []string{"permitd.example:8443", "localhost"},
+			refuses: "evil.example",
+		},
+		"public": {local: false, serves: []string{"permitd.example", "10.0.0.1:80"}},
 	} {
 		s := &Server{cfg: Config{LocalOnly: test.local, AllowHosts: test.allow}}
 		for _, host := range test.serves {
 			if !s.servesHost(host) {
-				t.Errorf("%+v: %s is not served", test, host)
+				t.Errorf("%s: %s is refused, want it served", name, host)
 			}
 		}
-		if test.not != "" && s.servesHost(test.not) {
-			t.Errorf("%+v: %s is served", test, test.not)
+		if test.refuses != "" && s.servesHost(test.refuses) {
+			t.Errorf("%s: %s is served, want it refused", name, test.refuses)
 		}
 	}
+
 	s := serve(t)
 	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example")
 	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: a.localhost.other.example")
+
+	// A request does not pass for a replica's with an empty or a forged signature.
 	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": ")
 	s.expectStatus(401, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": permitd1.e30.e30")
-	for _, path := range []string{"/healthz", "/readyz", "/leader"} { // of a health check: a pod's address, or none
+
+	// A health check may have a pod's address as its Host, or none.
+	for _, path := range []string{"/healthz", "/readyz", "/leader"} {
 		s.expectStatus(200, "GET", path, "", "Host: 10.0.0.7:7707")
 		s.expectStatus(200, "GET", path, "", "Host: ")
 	}
 }
 
+// Each page sends a preflight and an acquire, and opens a lease channel. The server's own page is allowed without CORS.
 func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 	t.Parallel()
 	logged := &testio.Buffer{}
 	s := serve(t, func(c *Config) {
-		c.AllowOrigins, c.LocalOnly, c.Log = []string{"https://App.example:443", "tauri://localhost", "chrome-extension://abc/"}, false, logged.Logger()
+		c.AllowOrigins = []string{"https://App.example:443", "tauri://localhost", "chrome-extension://abc/"}
+		c.LocalOnly = false
+		c.Log = logged.Logger()
 	})
 	for _, test := range []struct {
-		origin, host   string
-		allowed, other bool // other: the page needs CORS
+		origin, host       string
+		allowed, needsCORS bool
 	}{
-		{"https://app.example", "permitd.example", true, true},
-		{"https://APP.example:443", "permitd.example", true, true},
-		{"https://permitd.example", "permitd.example", true, false},
-		{"https://permitd.example:443", "permitd.example", true, false},
-		{"https://permitd.example", "permitd.example:443", true, false}, // a proxy wrote the port out
-		{"http://permitd.example", "permitd.example:80", true, false},
-		{"https://permitd.example:8443", "permitd.example", false, false},
-		{"http://app.example", "permitd.example", false, false},
-		{"https://evil.example", "permitd.example", false, false},
-		{"tauri://localhost", "permitd.example", true, true},
-		{"chrome-extension://abc", "permitd.example", true, true},
-		{"chrome-extension://abd", "permitd.example", false, false},
-		{"tauri://localhost:80", "permitd.example", false, false},
-		{"capacitor://localhost", "localhost", false, false}, // An app is never the server's own page.
-		{"null", "permitd.example", false, false},
+		{origin: "https://app.example", host: "permitd.example", allowed: true, needsCORS: true},
+		{origin: "https://APP.example:443", host: "permitd.example", allowed: true, needsCORS: true},
+		{origin: "https://permitd.example", host: "permitd.example", allowed: true},
+		{origin: "https://permitd.example:443", host: "permitd.example", allowed: true},
+		{origin: "https://permitd.example", host: "permitd.example:443", allowed: true}, // A proxy added the port.
+		{origin: "http://permitd.example", host: "permitd.example:80", allowed: true},
+		{origin: "https://permitd.example:8443", host: "permitd.example", allowed: false},
+		{origin: "http://app.example", host: "permitd.example", allowed: false},
+		{origin: "https://evil.example", host: "permitd.example", allowed: false},
+		{origin: "tauri://localhost", host: "permitd.example", allowed: true, needsCORS: true},
+		{origin: "chrome-extension://abc", host: "permitd.example", allowed: true, needsCORS: true},
+		{origin: "chrome-extension://abd", host: "permitd.example", allowed: false},
+		{origin: "tauri://localhost:80", host: "permitd.example", allowed: false},
+		// An app is never the server's own page.
+		{origin: "capacitor://localhost", host: "localhost", allowed: false},
+		{origin: "null", host: "permitd.example", allowed: false},
 	} {
 		preflight := s.doRequest("OPTIONS", db+"/acquire", "", "Host: "+test.host, "Origin: "+test.origin,
 			"Access-Control-Request-Method: POST")
 		request := s.doRequest("POST", db+"/acquire", "limit=100", "Host: "+test.host, "Origin: "+test.origin)
 		if (preflight.Code == 204) != test.allowed || (request.Code == 200) != test.allowed {
-			t.Errorf("%+v: got %d for the preflight and %d for the request, want 204 and 200 if and only if it is allowed", test, preflight.Code, request.Code)
+			t.Errorf("%+v: got %d for the preflight and %d for the request; want 204 and 200: %v",
+				test, preflight.Code, request.Code, test.allowed)
 		}
-		if shared := request.Header().Get("Access-Control-Allow-Origin"); (shared == test.origin) != test.other {
+		if shared := request.Header().Get("Access-Control-Allow-Origin"); (shared == test.origin) != test.needsCORS {
 			t.Errorf("%+v: got Access-Control-Allow-Origin %q; want the page's origin there: %v",
-				test, shared, test.other)
+				test, shared, test.needsCORS)
 		}
+
 		_, response, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+channelPath,
 			http.Header{"Origin": {test.origin}, "Host": {test.host}})
 		if (err == nil) != test.allowed {
@@ -87,6 +110,8 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 	}
 	assertContains(t, logged.String(), "--allow-origin", "https://evil.example")
 	assertContains(t, s.expectStatus(403, "POST", db+"/acquire", "", "Origin: null"), "cannot allow that origin")
+
+	// A server does not start with an invalid entry in AllowOrigins.
 	for _, origin := range []string{
 		"app.example", "https://*.example", "https://app.example/path", "*", "null", "chrome-extension://*", "tauri://",
 		"ftp://app.example", "htp://app.example", "htttps://app.example", "ws://app.example", "WSS://app.example",

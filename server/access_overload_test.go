@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -22,6 +21,12 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/admission"
 )
+
+// Near a limit of connections or memory, the server refuses the heaviest user, who takes the most, and serves the
+// others.
+//
+// withUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease. s.open opens a
+// lease channel, on which expect awaits a message of the given type. The constant db is the path /v1/semaphores/db.
 
 const (
 	// leaseBytes is roughly what the engine counts for a lease of these tests, with its texts.
@@ -43,6 +48,7 @@ func withUsers(t *testing.T) func(*Config) {
 	return func(c *Config) { c.Tokens = tokens }
 }
 
+// ci takes all connections. It can then acquire nothing more, but can still renew and release, and ops is served.
 func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -56,7 +62,8 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	s.open(ci).expectClose(websocket.CloseTryAgainLater)
 	s.open(ops).expect("welcome")
 
-	proxy := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{}} // one connection for several users
+	// Like a proxy, this client sends the requests of several users over one connection.
+	proxy := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{}}
 	defer proxy.CloseIdleConnections()
 	for _, step := range []struct {
 		token, path, body string
@@ -80,7 +87,9 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 		}
 	}
 
-	serveOn(t, nodes, withUsers(t)).expectStatus(200, "POST", db+"/acquire", "", ops) // another replica gets in, too
+	// Another replica can connect too.
+	follower := serveOn(t, nodes, withUsers(t))
+	follower.expectStatus(200, "POST", db+"/acquire", "", ops)
 	assertContains(t, s.expectStatus(200, "GET", "/metrics", "", ops),
 		fmt.Sprint(`permitd_quota_heaviest_user{resource="connections",user="ci"} `, maxConnections))
 }
@@ -118,7 +127,8 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	s.expectStatus(200, "POST", db+"/acquire", "", ops)
 
 	// A second check within a minute warns of nothing again.
-	warned, now := map[string]time.Time{}, time.Now()
+	warned := map[string]time.Time{}
+	now := time.Now()
 	s.warnOfOverload(warned, now)
 	s.warnOfOverload(warned, now.Add(time.Second))
 	assertEqual(t, "times of the warnings", warned, map[string]time.Time{"connections": now, "memory": now})
@@ -151,6 +161,7 @@ func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T)
 	}
 }
 
+// The buffers for large messages and responses have a limit. Only the user who has filled them is refused.
 func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	t.Parallel()
 	const (
@@ -203,13 +214,7 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	s.expectStatus(200, "GET", "/v1/leases", "", ops)
 
 	// A half-sent chunked body counts as the largest possible one too.
-	chunked, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = chunked.Close() }()
-	_, _ = io.WriteString(chunked,
-		"POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n"+padding)
+	s.dial("POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n" + padding)
 	awaitBuffered(bodyMax)
 }
 
@@ -240,6 +245,7 @@ func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 	}
 }
 
+// The server builds only admission.ListingsMax lists for a user at a time. That user's other lists wait for a turn.
 func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var s Server
@@ -297,14 +303,14 @@ func TestAPrincipalHasOnlySoManyRequestsUnderWay(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := serve(t, func(c *Config) { c.Tokens, c.MaxRequests = tokens, 1 })
-	signed := "Authorization: Bearer " + s.expectStatus(200, "POST", "/v1/tokens", "scopes=lease,read", ops,
-		"Accept: text/plain")
+	signed := s.signed(ops, "scopes=lease,read")
 	held := s.expectStatus(200, "POST", db+"/acquire", "limit=1", signed, "Accept: text/plain")
 	waited := make(chan int, 1)
 	go func() { waited <- s.doRequest("POST", db+"/acquire", "wait=1m", signed).Code }()
 	s.awaitText(`"waiting":1`, db, signed)
+
 	s.expectStatus(429, "POST", db+"/acquire", "", signed)
-	s.expectStatus(200, "POST", db+"/release", "lease="+held) // never held up
+	s.expectStatus(200, "POST", db+"/release", "lease="+held) // The limit does not apply to a release.
 	if code := testenv.Receive(t, "the waiting call is answered", waited); code != 200 {
 		t.Errorf("the waiting call got %d, want 200", code)
 	}

@@ -17,6 +17,12 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// To find leaks, a test plants marked texts wherever the server keeps a text. It then reads every route and topic with
+// tokens of different rights, and compares the markers that each token sees with those that it may see.
+//
+// The header ops carries a token for everything, and team one for team/*. s.signed(issuer, rights) returns the header
+// of a new signed token.
+
 // A text that begins with foreign- belongs to semaphores outside of team/*. One that begins with private- needs the
 // scope operate.
 var markers = regexp.MustCompile(`(foreign|private)-[a-z]+`)
@@ -28,73 +34,112 @@ func leakingPolicy() string {
 		attribute := m.Import("permitd_v1", "attr_get", Int32+Int32+Int32+Int32, Int32)
 		setReason := m.Import("permitd_v1", "set_reason", Int32+Int32, "")
 		log := m.Import("permitd_v1", "log", Int32+Int32+Int32, "")
-		m.Data(0, "note")
-		m.Data(100, "panic: private-panic")
-		m.Data(200, "private-log ")
-		m.Data(300, "private-reason ")
-		note := func(at int64) []byte {
-			return Cat(Const32(0), Const32(4), Const32(at), Const32(40), Call(attribute), Drop)
+
+		// These are addresses in the module's memory. The note is copied behind the texts of the log and the reason.
+		const keyAt, panicAt, logAt, reasonAt = 0, 100, 200, 300
+		const key, panicText, logText, reasonText = "note", "panic: private-panic", "private-log ", "private-reason "
+		const noteBytes, levelInfo, levelError = 40, 1, 3
+		m.Data(keyAt, key)
+		m.Data(panicAt, panicText)
+		m.Data(logAt, logText)
+		m.Data(reasonAt, reasonText)
+		span := func(at, length int) []byte { return Cat(Const32(int64(at)), Const32(int64(length))) }
+		copyNote := func(to int) []byte {
+			return Cat(span(keyAt, len(key)), span(to, noteBytes), Call(attribute), Drop)
 		}
-		return Cat(note(212), note(315), Const32(1), Const32(200), Const32(52), Call(log), Const32(300), Const32(55), Call(setReason),
-			ifRequested(3, Const32(3), Const32(100), Const32(20), Call(log), Unreachable), Local(0), Const64(2), Mul64)
+		return Cat(
+			copyNote(logAt+len(logText)),
+			copyNote(reasonAt+len(reasonText)),
+			Const32(levelInfo), span(logAt, len(logText)+noteBytes), Call(log),
+			span(reasonAt, len(reasonText)+noteBytes), Call(setReason),
+			ifRequested(3, Const32(levelError), span(panicAt, len(panicText)), Call(log), Unreachable),
+			Local(0), Const64(2), Mul64, // The weight is twice the requested permits.
+		)
 	})
 }
 
-// markedScene gives the semaphores of team/* and foreign ones all that can be read, and requests that span both.
+// plantMarkers fills the semaphores whose names begin with prefix: with definitions, leases, events and a waiter on w.
+// In its requests, side replaces SIDE, note replaces NOTE, and the other capitals stand for names.
+func plantMarkers(s *replica, w *wsClient, side, prefix, note string) {
+	fillIn := strings.NewReplacer(
+		"SIDE", side,
+		"NOTE", note,
+		"PLAIN", url.PathEscape(prefix+"db"),
+		"SHARED", url.PathEscape(prefix+"tenants"),
+		"PATTERN", url.PathEscape(prefix+"jobs-*"),
+		"JOB", url.PathEscape(prefix+"jobs-one"),
+	).Replace
+	do := func(status int, method, path, body string) string {
+		return s.expectStatus(status, method, fillIn("/v1/"+path), fillIn(body), ops, asText)
+	}
+	const common = `"description":"SIDE-description","budgets":{"SIDE-budget":{"rate":"1000/1h"}},`
+	const binding = `{"name":"tattler","config":"SIDE-config","timeout":"500ms"}`
+	const request = `"ttl":"1h","holder":"SIDE-holder","attributes":{"note":"NOTE","tenant":"SIDE-tenant"},` +
+		`"cost":{"SIDE-budget":5}`
+	const onePermit, threePermits = `{` + request + `,"permits":1}`, `{` + request + `,"permits":3}`
+
+	do(201, "PUT", "semaphores/PLAIN", `{`+common+`"limit":10,"policy":`+binding+`}`)
+	do(201, "PUT", "semaphores/SHARED",
+		`{`+common+`"slots":["SIDE-slot","b","c","d","e"],"share_by":"tenant","shadow":`+binding+`}`)
+	do(201, "PUT", "templates/PATTERN", `{`+common+`"limit":10,"shadow":`+binding+`}`)
+
+	// These semaphores only observe, and the second lease of each is over the limit.
+	const observing = `{` + common + `"limit":1,"share_by":"tenant","observe_only":true}`
+	do(201, "PUT", "semaphores/PLAIN-observed", observing)
+	do(201, "PUT", "templates/PLAIN-observed-*", observing)
+	for _, name := range slices.Repeat([]string{"PLAIN-observed", "PLAIN-observed-one"}, 2) {
+		do(200, "POST", "semaphores/"+name+"/acquire", onePermit)
+	}
+
+	// Each of these semaphores gets a broken lease and a held one.
+	for _, name := range []string{"PLAIN", "SHARED", "JOB"} {
+		id, _, _ := strings.Cut(do(200, "POST", "semaphores/"+name+"/acquire", onePermit), ".")
+		do(200, "DELETE", "semaphores/"+name+"/leases/"+id+"?reason=SIDE-break", "")
+		do(200, "POST", "semaphores/"+name+"/acquire", onePermit)
+	}
+
+	// The policy panics, first where it is enforced and then as a shadow.
+	do(500, "POST", "semaphores/PLAIN/acquire", threePermits)
+	do(200, "POST", "semaphores/SHARED/acquire", threePermits)
+
+	do(200, "POST", "semaphores/PLAIN/refill", "")
+	do(200, "POST", "templates/PATTERN/refill", "")
+	do(200, "PATCH", "semaphores/SHARED", "paused=true&pause_reason=SIDE-pause")
+	const waiter = `{"type":"acquire","ref":"SIDE","wait":"1h","semaphore":%q,` + request + `,"permits":1}`
+	w.send(fillIn(waiter), prefix+"tenants")
+	w.expect("waiting")
+}
+
+// markedScene plants markers in team/* and in foreign semaphores, and adds a lease and a waiter that span both sides.
 func markedScene(s *replica) {
 	s.expectStatus(201, "PUT", "/v1/policies/tattler", leakingPolicy(), ops)
 	w := s.open(ops)
-	for side, names := range map[string][3]string{
-		"team":    {"team/db", "team/tenants", "team/jobs-*"},
-		"foreign": {"foreign-db", "foreign-tenants", "foreign-jobs-*"},
-	} {
-		own := strings.NewReplacer("SIDE", side, "NOTE", map[string]string{"team": "private-note", "foreign": "foreign-note"}[side],
-			"PLAIN", url.PathEscape(names[0]), "SHARED", url.PathEscape(names[1]), "PATTERN", url.PathEscape(names[2]),
-			"JOB", url.PathEscape(strings.Replace(names[2], "*", "one", 1))).Replace
-		do := func(status int, method, path, body string) string {
-			return s.expectStatus(status, method, own("/v1/"+path), own(body), ops, asText)
-		}
-		const common = `"description":"SIDE-description","budgets":{"SIDE-budget":{"rate":"1000/1h"}},`
-		const binding = `{"name":"tattler","config":"SIDE-config","timeout":"500ms"}`
-		const request = `{"ttl":"1h","holder":"SIDE-holder","attributes":{"note":"NOTE","tenant":"SIDE-tenant"},"cost":{"SIDE-budget":5},"permits":`
-		do(201, "PUT", "semaphores/PLAIN", `{`+common+`"limit":10,"policy":`+binding+`}`)
-		do(201, "PUT", "semaphores/SHARED",
-			`{`+common+`"slots":["SIDE-slot","b","c","d","e"],"share_by":"tenant","shadow":`+binding+`}`)
-		do(201, "PUT", "templates/PATTERN", `{`+common+`"limit":10,"shadow":`+binding+`}`)
-		const observing = `{` + common + `"limit":1,"share_by":"tenant","observe_only":true}`
-		do(201, "PUT", "semaphores/PLAIN-observed", observing)
-		do(201, "PUT", "templates/PLAIN-observed-*", observing)
-		for _, name := range slices.Repeat([]string{"PLAIN-observed", "PLAIN-observed-one"}, 2) {
-			do(200, "POST", "semaphores/"+name+"/acquire", request+"1}")
-		}
-		for _, name := range []string{"PLAIN", "SHARED", "JOB"} {
-			id, _, _ := strings.Cut(do(200, "POST", "semaphores/"+name+"/acquire", request+"1}"), ".")
-			do(200, "DELETE", "semaphores/"+name+"/leases/"+id+"?reason=SIDE-break", "")
-			do(200, "POST", "semaphores/"+name+"/acquire", request+"1}")
-		}
-		do(500, "POST", "semaphores/PLAIN/acquire", request+"3}")
-		do(200, "POST", "semaphores/SHARED/acquire", request+"3}")
-		do(200, "POST", "semaphores/PLAIN/refill", "")
-		do(200, "POST", "templates/PATTERN/refill", "")
-		do(200, "PATCH", "semaphores/SHARED", "paused=true&pause_reason=SIDE-pause")
-		w.send(own(`{"type":"acquire","ref":"SIDE","wait":"1h","semaphore":%q,`+request[1:]+"1}"), names[1])
-		w.expect("waiting")
+	sides := map[string]struct{ prefix, note string }{
+		"team":    {prefix: "team/", note: "private-note"},
+		"foreign": {prefix: "foreign-", note: "foreign-note"},
 	}
-	const both = `"holder":"both","ttl":"1h","permits":{"foreign-db":%d,"team/db":1},"cost":{"foreign-budget":7,"team-budget":7}}`
-	s.expectStatus(200, "POST", "/v1/acquire", fmt.Sprintf("{"+both, 1), ops)
-	w.send(`{"type":"acquire","ref":"both","wait":"1h",`+both, 4)
+	for name, side := range sides {
+		plantMarkers(s, w, name, side.prefix, side.note)
+	}
+
+	const both = `"holder":"both","ttl":"1h","cost":{"foreign-budget":7,"team-budget":7}`
+	s.expectStatus(200, "POST", "/v1/acquire", `{"permits":{"foreign-db":1,"team/db":1},`+both+`}`, ops)
+	w.send(`{"type":"acquire","ref":"both","wait":"1h","permits":{"foreign-db":4,"team/db":1},%s}`, both)
 	w.expect("waiting")
-	go func() { // reading answers the server's pings, without which it would drop the waiters on a slow machine
+
+	// Reading answers the server's pings, without which it would drop the waiters on a slow machine.
+	go func() {
 		for err := w.SetReadDeadline(time.Time{}); err == nil; {
 			_, _, err = w.ReadMessage()
 		}
 	}()
 	testenv.Await(s.t, "the shadows have answered", func() (string, bool) {
 		log := s.doRequest("GET", "/v1/policies/tattler/decisions", "", ops).Body.String()
-		return log, strings.Count(log, `"shadow":true`) == 12
+		return log, strings.Count(log, `"shadow":true`) == 12 // Six requests of each side have a shadow.
 	})
 }
 
+// queryParameters returns the documented parameters of all GET routes, in the form "/v1/semaphores?prefix".
 var queryParameters = sync.OnceValue(func() map[string]bool {
 	var doc struct {
 		Paths map[string]struct {
@@ -119,21 +164,26 @@ func takes(route, query string) bool {
 	return queryParameters()[route+"?"+parameter]
 }
 
-// readEverything returns the answers of all routes and topics by request, for each name of the scene. The names that a request has
-// itself are taken out of its answer.
+// readEverything returns the answers of all routes and topics by request, for each name of the scene. The names that a
+// request has itself are taken out of its answer.
 func (s *replica) readEverything(token string) map[string]string {
 	answers := map[string]string{}
-	names := []string{"team/db", "team/tenants", "team/jobs-*", "team/jobs-one", "foreign-db", "foreign-tenants", "foreign-jobs-*", "foreign-jobs-one", "tattler", "both"}
+	names := []string{
+		"team/db", "team/tenants", "team/jobs-*", "team/jobs-one",
+		"foreign-db", "foreign-tenants", "foreign-jobs-*", "foreign-jobs-one",
+		"tattler", "both",
+	}
 	for _, observed := range []string{"-observed", "-observed-*", "-observed-one"} {
 		names = append(names, "team/db"+observed, "foreign-db"+observed)
 	}
+
 	for _, name := range names {
 		queries := []string{"", "builtin=true", "differences=true", "faults=true"}
 		for _, parameter := range []string{"semaphore", "q", "search", "prefix", "template", "holder"} {
 			queries = append(queries, parameter+"="+url.QueryEscape(name))
 		}
 		for _, route := range s.echo.Routes() {
-			if route.Method != "GET" || strings.HasSuffix(route.Path, ".json") { // these documents are compiled in
+			if route.Method != "GET" || strings.HasSuffix(route.Path, ".json") { // The JSON documents are constant.
 				continue
 			}
 			path := pathNames.ReplaceAllString(route.Path, url.PathEscape(name))
@@ -146,11 +196,12 @@ func (s *replica) readEverything(token string) map[string]string {
 			}
 		}
 	}
+
 	topics := slices.Clone(listTopics)
 	for _, name := range names {
 		topics = append(topics, semaphoreTopicPrefix+name)
 	}
-	w := s.open(token) // its messages also have the layout of the first release
+	w := s.open(token) // Its messages also have the fields of the first release.
 	for _, topic := range topics {
 		w.send(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic)
 		var m message
@@ -169,8 +220,9 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 	s := serve(t, withPolicies(t), func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry)) })
 	markedScene(s)
 	const private = "private-log private-note private-panic private-reason"
-	const foreign = "foreign-break foreign-budget foreign-config foreign-db foreign-description foreign-holder foreign-jobs foreign-pause " +
-		"foreign-slot foreign-tenant foreign-tenants"
+	const foreign = "foreign-break foreign-budget foreign-config foreign-db foreign-description foreign-holder " +
+		"foreign-jobs foreign-pause foreign-slot foreign-tenant foreign-tenants"
+
 	for rights, visible := range map[string]string{
 		`{"scopes":["read","operate"]}`:                         foreign + " foreign-note " + private,
 		`{"scopes":["read"]}`:                                   foreign,
@@ -179,17 +231,21 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 	} {
 		missing := strings.Fields(visible)
 		for request, answer := range s.readEverything(s.signed(ops, rights)) {
-			for _, marker := range slices.Compact(slices.Sorted(slices.Values(markers.FindAllString(answer, -1)))) {
+			seen := markers.FindAllString(answer, -1)
+			slices.Sort(seen)
+			for _, marker := range slices.Compact(seen) {
 				if !slices.Contains(strings.Fields(visible), marker) {
-					t.Errorf("%s sees %s in %s", rights, marker, request)
+					t.Errorf("%s sees %s in %s, want it hidden", rights, marker, request)
 				}
 				missing = slices.DeleteFunc(missing, func(m string) bool { return m == marker })
 			}
 		}
 		if len(missing) > 0 {
-			t.Errorf("%s never sees %v", rights, missing)
+			t.Errorf("%s never sees %v, want them shown", rights, missing)
 		}
 	}
+
+	// A token for team/* sees its own part of a cost, and only the shadows' counts of its own semaphores.
 	narrow := s.signed(ops, `{"scopes":["read","operate"],"semaphores":["team/*"]}`)
 	assertContains(t, s.expectStatus(200, "GET", "/v1/semaphores/team%2Fdb/waiters", "", narrow),
 		`"cost":{"team-budget":7}`)
@@ -202,6 +258,8 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 	}
 }
 
+// Two issuers can each name a user anna. A realm keeps the idempotency keys of those users apart. A request with a key
+// that its user has used before gets the same lease.
 func TestATokenMadeByATokenKeepsItsRealm(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)

@@ -10,9 +10,18 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// These tests cover what the scopes and the semaphores of a token allow.
+//
+// serveTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
+// everything, ci may only lease db and ci/*, and team has all scopes for team/*. s.signed(issuer, rights) returns the
+// header of a new signed token. s.refusesRoutes expects a status from each route that needs a token and has the given
+// text in its path.
+
 func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
+
+	// team may touch neither db nor what concerns all semaphores. No signed token gets a backup.
 	s.refusesRoutes(403, "/semaphores/db", team)
 	s.refusesRoutes(403, "/templates/db", team)
 	for _, part := range []string{"/backup", "/secret/", "/metrics", "/nodes/", "/upgrade/"} {
@@ -22,6 +31,8 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	for _, method := range []string{"PUT", "DELETE"} {
 		s.expectStatus(403, method, "/v1/policies/p", "", team)
 	}
+
+	// These requests name a foreign semaphore outside of their path.
 	for _, route := range []string{"acquire", "hold", "consume"} {
 		s.expectStatus(403, "POST", "/v1/"+route, `{"permits":{"team/x":1,"db":1}}`, team)
 	}
@@ -31,41 +42,57 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 		s.expectStatus(403, "POST", fleetlockPath+route, `{"client_params":{"id":"m","group":"g"}}`, team,
 			"fleet-lock-protocol: true")
 	}
+
+	// Every route refuses these tokens. The second has expired by the time of day, but not by the cluster's clock.
 	for status, who := range map[int]*principal{
 		403: {Name: "no scopes"},
-		401: {Name: "restored", Scopes: auth.Everyone.Scopes, Expires: s.engine.Clock() + time.Hour, Until: time.Now().UnixMilli() - 1},
+		401: {
+			Name:    "restored",
+			Scopes:  auth.Everyone.Scopes,
+			Expires: s.engine.Clock() + time.Hour,
+			Until:   time.Now().UnixMilli() - 1,
+		},
 	} {
 		token, _ := s.auth.Sign(who, "token")
 		s.refusesRoutes(status, "", "Authorization: Bearer "+token)
 	}
 }
 
+// For each scope, a token with all other scopes tries the routes and the channel messages that need the missing one.
 func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	lease := regexp.MustCompile(`/(acquire|consume|hold)$|^/fleetlock/`)
+	leaseRoutes := regexp.MustCompile(`/(acquire|consume|hold)$|^/fleetlock/`)
 	for _, scope := range auth.Everyone.Scopes {
 		others := slices.DeleteFunc(slices.Clone(auth.Everyone.Scopes),
 			func(other string) bool { return other == scope })
 		token := s.signed(ops, "scopes="+strings.Join(others, ","))
 		for method, path := range s.guardedRoutes() {
+			reads := method == "GET" || method == "HEAD"
+			onlyForOperators := path == "/v1/backup" || strings.HasSuffix(path, "/decisions")
 			needs := auth.ScopeOperate
-			if lease.MatchString(path) {
+			if leaseRoutes.MatchString(path) {
 				needs = auth.ScopeLease
-			} else if (method == "GET" || method == "HEAD") && path != "/v1/backup" && !strings.HasSuffix(path, "/decisions") {
+			} else if reads && !onlyForOperators {
 				needs = auth.ScopeRead
 			}
 			if needs == scope {
 				assertContains(t, s.expectStatus(403, method, path, "", token), "the scope "+scope)
 			}
 		}
+
+		messagesByScope := map[string][]string{
+			auth.ScopeLease: messagesOfDB[:2], // These are acquire and consume.
+			auth.ScopeRead:  messagesOfDB[2:], // This is watch.
+		}
 		w := s.open(token)
-		for _, m := range map[string][]string{auth.ScopeLease: messagesOfDB[:2], auth.ScopeRead: messagesOfDB[2:]}[scope] {
+		for _, m := range messagesByScope[scope] {
 			w.refuses(m, kindForbidden)
 		}
 	}
 }
 
+// team issues a token for anna. Neither can take the name ops, and the audit log names both.
 func TestARestrictedIssuerCannotActAsOthers(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
@@ -75,11 +102,13 @@ func TestARestrictedIssuerCannotActAsOthers(t *testing.T) {
 	s.expectStatus(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", anna)
 	assertContains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), `"by":"anna","issuer":"team"`,
 		`"definition":"limit 9"`)
+
+	// A repeated idempotency key gets the same lease only for an anna of the same issuer.
 	take := func(token string) string {
 		return s.expectStatus(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
 	}
 	own := take(anna)
-	s.expectStatus(204, "POST", "/v1/secret/rotate", "", ops) // the next leader loads the keys
+	s.expectStatus(204, "POST", "/v1/secret/rotate", "", ops) // This makes a new leader load the stored keys.
 	if take(s.signed(ops, "name=anna")) == own || take(s.signed(team, "name=anna")) != own {
 		t.Error("keys must be shared by the tokens of one issuer, and by no others")
 	}
@@ -89,12 +118,16 @@ func TestEndingALeaseNeedsATokenForAllItsSemaphores(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	const own = "/v1/semaphores/team%2Fx"
-	id, _, _ := strings.Cut(s.expectStatus(200, "POST", "/v1/acquire",
-		`{"permits":{"db":1,"team/x":1},"limit":1,"ttl":"1h"}`, ops, asText), ".")
+	lease := s.expectStatus(200, "POST", "/v1/acquire",
+		`{"permits":{"db":1,"team/x":1},"limit":1,"ttl":"1h"}`, ops, asText)
+	id, _, _ := strings.Cut(lease, ".")
+
+	// team may not break the lease. It may revoke it, which leaves the permit of db taken.
 	s.expectStatus(403, "DELETE", own+"/leases/"+id, "", team)
 	s.expectStatus(403, "DELETE", own+"?break=true", "", team)
 	s.expectStatus(200, "POST", own+"/leases/"+id+"/revoke", "", team)
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0", ops)
+
 	s.expectStatus(204, "DELETE", own+"?break=true", "", ops)
 	assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops), "lease_revoked", "lease_broken")
 }
@@ -102,25 +135,26 @@ func TestEndingALeaseNeedsATokenForAllItsSemaphores(t *testing.T) {
 func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
+	const noToken = "X: y"
 	for _, test := range []struct {
 		status            int
 		method, path, who string
 	}{
-		{401, "GET", "/v1/semaphores", "X: y"},
+		{401, "GET", "/v1/semaphores", noToken},
 		{401, "GET", "/v1/semaphores", "Authorization: Bearer other"},
-		{401, "GET", "/metrics", "X: y"},
+		{401, "GET", "/metrics", noToken},
 		{403, "GET", "/v1/semaphores", ci},
 		{200, "GET", "/v1/semaphores", ops},
-		{200, "GET", "/healthz", "X: y"},
+		{200, "GET", "/healthz", noToken},
 		{200, "POST", "/v1/semaphores/ci%2Fbuild/acquire?limit=1", ci},
 		{403, "POST", "/v1/semaphores/backup/acquire?limit=1", ci},
 		{403, "POST", db + "/acquire?ttl=0", ci},
 		{403, "PUT", db, ci},
 		{403, "DELETE", db, ci},
-		{401, "POST", db + "/acquire", "X: y"},
+		{401, "POST", db + "/acquire", noToken},
 		{201, "PUT", "/v1/semaphores/team%2Fx?limit=1", team},
 		{403, "PUT", "/v1/semaphores/x?limit=1", team},
-		{403, "POST", "/v1/nodes/recover", team}, // concerns all semaphores
+		{403, "POST", "/v1/nodes/recover", team}, // This concerns all semaphores.
 		{403, "POST", "/v1/upgrade/finish", team},
 		{403, "GET", "/v1/backup", team},
 		{403, "GET", "/v1/backup", ci},
@@ -128,7 +162,8 @@ func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {
 	} {
 		s.expectStatus(test.status, test.method, test.path, "", test.who)
 	}
+
 	lease := s.expectStatus(200, "POST", db+"/acquire", "priority=100", ci, "Accept: text/plain")
-	s.expectStatus(200, "POST", db+"/renew", "lease="+lease) // whoever has the lease needs no token
+	s.expectStatus(200, "POST", db+"/renew", "lease="+lease) // Whoever has the lease string needs no token.
 	s.expectStatus(200, "POST", db+"/release", "lease="+lease)
 }

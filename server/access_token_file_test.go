@@ -7,25 +7,29 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
+// opsEntry and ciEntry are valid lines of a token file. ciEntry ends with "priority_max: 10}".
+
 func TestAFileOfTokensIsReadStrictly(t *testing.T) {
 	t.Parallel()
-	for text, wantErr := range map[string]string{
-		"":                        "empty",
-		"[]":                      "",
-		opsEntry + ciEntry:        "",
-		opsEntry + opsEntry:       "twice",
-		"- {name: x}":             "sha256",
-		"- {name: x, color: red}": "color",
-		strings.Replace(ciEntry, "[lease]", "[root]", 1):    "scopes",
-		strings.Replace(ciEntry, "name: ci", "name: ''", 1): "name",
-		strings.Replace(ciEntry, "10}", "101}", 1):          "priority_max",
+	ciWith := func(from, to string) string { return strings.Replace(ciEntry, from, to, 1) }
+	for name, test := range map[string]struct{ file, wantErr string }{
+		"no tokens":           {file: "[]"},
+		"two tokens":          {file: opsEntry + ciEntry},
+		"an empty file":       {file: "", wantErr: "empty"},
+		"a repeated token":    {file: opsEntry + opsEntry, wantErr: "twice"},
+		"no hash":             {file: "- {name: x}", wantErr: "sha256"},
+		"an unknown field":    {file: "- {name: x, color: red}", wantErr: "color"},
+		"an unknown scope":    {file: ciWith("[lease]", "[root]"), wantErr: "scopes"},
+		"an empty name":       {file: ciWith("name: ci", "name: ''"), wantErr: "name"},
+		"too high a priority": {file: ciWith("10}", "101}"), wantErr: "priority_max"},
 	} {
-		_, err := ReadTokens([]byte(text))
-		if wantErr == "" && err != nil {
-			t.Errorf("%s: got the error %v, want none", text, err)
+		_, err := ReadTokens([]byte(test.file))
+
+		if test.wantErr == "" && err != nil {
+			t.Errorf("%s: got the error %v, want none", name, err)
 		}
-		if wantErr != "" && (err == nil || !strings.Contains(err.Error(), wantErr)) {
-			t.Errorf("%s: got the error %v, want %q in it", text, err, wantErr)
+		if test.wantErr != "" && (err == nil || !strings.Contains(err.Error(), test.wantErr)) {
+			t.Errorf("%s: got the error %v, want %q in it", name, err, test.wantErr)
 		}
 	}
 }
@@ -47,8 +51,9 @@ func TestPatternsNameSemaphores(t *testing.T) {
 		{"a*b*c", "a-b-b-c", true},
 		{"a*b*c", "acb", false},
 		{"a*a", "a", false},
+		// The text can be a pattern too, which the first pattern must cover.
 		{"ci/*", "ci/a*", true},
-		{"ci/a*", "ci/*", false}, // one pattern covers another
+		{"ci/a*", "ci/*", false},
 	} {
 		if got := rules.Matches(test.pattern, test.text); got != test.want {
 			t.Errorf("Matches(%q, %q): got %v, want %v", test.pattern, test.text, got, test.want)

@@ -27,12 +27,22 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// These tests cover what happens to open waits, watches and streams when a token loses its rights, or when the
+// cluster's secret is rotated.
+//
+// opsEntry, ciEntry and dbEntry are lines of a token file, and the headers ops, ci and dba carry their tokens. A lease
+// channel is closed with the code 4401 if its token is invalid. The constant db is the path /v1/semaphores/db.
+
 // tokenEnd is a way in which the token of a user of db stops being enough.
 type tokenEnd struct {
+	// signed says that the user has a token named page, which dba has signed. Otherwise the user is dba.
 	signed bool
-	entry  string // of its issuer afterwards
+	// entry replaces dbEntry in the token file.
+	entry string
+	// rotate says that the cluster's secret is replaced too.
 	rotate bool
-	kind   string
+	// kind is the error that the user must get afterwards.
+	kind string
 }
 
 var ends = map[string]tokenEnd{
@@ -40,25 +50,36 @@ var ends = map[string]tokenEnd{
 	"other semaphores": {entry: strings.Replace(dbEntry, "[db]", "[other]", 1), kind: kindForbidden},
 	"other scopes":     {entry: strings.Replace(dbEntry, "lease, operate, read", "operate", 1), kind: kindForbidden},
 	"issuer removed":   {signed: true, kind: kindUnauthenticated},
-	"issuer narrowed":  {signed: true, entry: strings.Replace(dbEntry, "[db]", "[other]", 1), kind: kindUnauthenticated},
-	"name taken":       {signed: true, entry: dbEntry + strings.Replace(ciEntry, "name: ci", "name: page", 1), kind: kindUnauthenticated},
-	"secret replaced":  {signed: true, entry: dbEntry, rotate: true, kind: kindUnauthenticated},
+	"issuer narrowed": {
+		signed: true,
+		entry:  strings.Replace(dbEntry, "[db]", "[other]", 1),
+		kind:   kindUnauthenticated,
+	},
+	"name taken": {
+		signed: true,
+		entry:  dbEntry + strings.Replace(ciEntry, "name: ci", "name: page", 1),
+		kind:   kindUnauthenticated,
+	},
+	"secret replaced": {signed: true, entry: dbEntry, rotate: true, kind: kindUnauthenticated},
 }
 
 var dbEntry = "- {name: dba, sha256: " + hashOf("db-token") + ", scopes: [lease, operate, read], semaphores: [db]}\n"
 
 const dba, asText = "Authorization: Bearer db-token", "Accept: text/plain"
 
+// signed requests a signed token with the header issuer, and returns the header that carries the new token.
 func (s *replica) signed(issuer, parameters string) string {
 	return "Authorization: Bearer " + s.expectStatus(200, "POST", "/v1/tokens", parameters, issuer, asText)
 }
 
-// eventStream returns a function that waits for the end of the stream.
+// eventStream opens the stream of events, and returns a function that waits for its end.
 func (s *replica) eventStream(header string) func() {
 	r, _ := http.NewRequestWithContext(s.t.Context(), "GET", s.url+"/v1/events", nil)
 	name, value, _ := strings.Cut(header, ": ")
 	r.Header = http.Header{"Accept": {"text/event-stream"}, name: {value}}
-	response, err := (&http.Client{Timeout: time.Hour, Transport: &http.Transport{DialContext: s.dialContext, DisableKeepAlives: true}}).Do(r)
+	transport := &http.Transport{DialContext: s.dialContext, DisableKeepAlives: true}
+	client := &http.Client{Timeout: time.Hour, Transport: transport}
+	response, err := client.Do(r)
 	if err != nil || response.StatusCode != 200 {
 		s.t.Fatalf("got %v, %v; want the status 200", response, err)
 	}
@@ -68,29 +89,35 @@ func (s *replica) eventStream(header string) func() {
 		late := time.AfterFunc(time.Minute, func() { _ = response.Body.Close() })
 		_, _ = io.Copy(io.Discard, response.Body)
 		if !late.Stop() {
-			s.t.Error("the event stream goes on")
+			s.t.Error("the event stream goes on, want it to end")
 		}
 	}
 }
 
 var (
-	openRoutes   = regexp.MustCompile(`^/(healthz|readyz|leader|problems|v1/ws|v1/replica|.*\.json|.*/release|.*/renew)$`)
-	pathNames    = regexp.MustCompile(`:\w+`)
-	messagesOfDB = []string{`"acquire","semaphore":"db"`, `"consume","semaphore":"db"`, `"watch","topic":"semaphore:db"`}
+	// openRoutes matches the routes that do not ask for a token first.
+	openRoutes = regexp.MustCompile(`^/(healthz|readyz|leader|problems|v1/ws|v1/replica|.*\.json|.*/release|.*/renew)$`)
+	// pathNames matches the parameters in a route, such as :name.
+	pathNames = regexp.MustCompile(`:\w+`)
+	// messagesOfDB has the type and the fields of each channel message that needs a right to db.
+	messagesOfDB = []string{
+		`"acquire","semaphore":"db"`, `"consume","semaphore":"db"`, `"watch","topic":"semaphore:db"`,
+	}
 )
 
 // guardedRoutes yields the method and the path of each route that needs a token, with db for every name.
 func (s *replica) guardedRoutes() iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for _, route := range s.echo.Routes() {
-			if !openRoutes.MatchString(route.Path) && !yield(route.Method, pathNames.ReplaceAllString(route.Path, "db")) {
+			path := pathNames.ReplaceAllString(route.Path, "db")
+			if !openRoutes.MatchString(route.Path) && !yield(route.Method, path) {
 				return
 			}
 		}
 	}
 }
 
-// refusesRoutes asks each of them that has this in its path.
+// refusesRoutes expects status from each guarded route that has part in its path.
 func (s *replica) refusesRoutes(status int, part, token string) {
 	for method, path := range s.guardedRoutes() {
 		if strings.Contains(path, part) {
@@ -99,6 +126,7 @@ func (s *replica) refusesRoutes(status int, part, token string) {
 	}
 }
 
+// refuses sends one of messagesOfDB, and expects a refusal of this kind.
 func (w *wsClient) refuses(message, kind string) {
 	w.t.Helper()
 	w.send(`{"ref":"2","type":%s}`, message)
@@ -110,7 +138,7 @@ func (w *wsClient) refuses(message, kind string) {
 func TestRoutesMessagesAndStreamsEndWithTheirToken(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	var rows sync.WaitGroup // they mostly sleep, so all run at once
+	var rows sync.WaitGroup // The cases mostly sleep, so all run at once.
 	for name, end := range ends {
 		rows.Go(func() { t.Run(name+" on the leader", func(t *testing.T) { end.check(t, 1) }) })
 		rows.Go(func() { t.Run(name+" on a follower", func(t *testing.T) { end.check(t, 2) }) })
@@ -118,16 +146,19 @@ func TestRoutesMessagesAndStreamsEndWithTheirToken(t *testing.T) {
 	rows.Wait()
 }
 
-// check runs on the last of so many servers.
+// check starts count servers. At the last one, the user holds db, waits for it in three ways, and follows the events in
+// two. When the token ends, all of that must end except the lease.
 func (end tokenEnd) check(t *testing.T, count int) {
-	s := serveReplicas(t, count, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry + dbEntry)) })[count-1]
+	servers := serveReplicas(t, count, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry + dbEntry)) })
+	s := servers[count-1]
 	token := dba
 	if end.signed {
 		token = s.signed(dba, "name=page&scopes=lease,read,operate")
 	}
 	lease := s.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h", token, asText)
-	waiter, watcher, hold, events := s.open(token), s.open(token), s.openHoldStream("wait=1h",
-		token), s.eventStream(token)
+	waiter, watcher := s.open(token), s.open(token)
+	hold := s.openHoldStream("wait=1h", token)
+	awaitEndOfEvents := s.eventStream(token)
 	waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 	rest := make(chan int, 1)
 	go func() { rest <- s.doRequest("POST", db+"/acquire", "wait=1m", token).Code }()
@@ -147,15 +178,16 @@ func (end tokenEnd) check(t *testing.T, count int) {
 		s.expectStatus(403, "POST", "/v1/secret/rotate", "", dba)
 		s.expectStatus(204, "POST", "/v1/secret/rotate", "", ops)
 	}
-	events()
-	if code, m := testenv.Receive(t, "the waiting call is answered", rest), hold.expect("error"); code != statuses[end.kind] || m["kind"] != end.kind {
+
+	awaitEndOfEvents()
+	code := testenv.Receive(t, "the waiting call is answered", rest)
+	if m := hold.expect("error"); code != statuses[end.kind] || m["kind"] != end.kind {
 		t.Errorf("got %d over REST and %v on the hold stream, want %d and the kind %s",
 			code, m, statuses[end.kind], end.kind)
 	}
 	if end.kind == kindUnauthenticated {
-		if a, b := waiter.awaitCloseCode(), watcher.awaitCloseCode(); a != 4401 || b != 4401 {
-			t.Errorf("got the close codes %d for the waiter and %d for the watcher, want 4401 for both", a, b)
-		}
+		waiter.expectClose(4401)
+		watcher.expectClose(4401)
 		s.refusesRoutes(401, "", token)
 	} else {
 		watcher.expectEndOfWatch(end.kind)
@@ -164,10 +196,11 @@ func (end tokenEnd) check(t *testing.T, count int) {
 			waiter.refuses(m, end.kind)
 		}
 	}
-	awaitWaiting(0) // and the lease stays
+	awaitWaiting(0) // This also checks that the lease is still there.
 	assertContains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+lease), lease)
 }
 
+// expectEndOfWatch skips messages up to an error of this kind.
 func (w *wsClient) expectEndOfWatch(kind string) {
 	w.t.Helper()
 	w.startWait()
@@ -182,16 +215,19 @@ func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 		start := time.Now()
 		token := s.signed(dba, "ttl=5s&scopes=lease,read")
 		lease := s.expectStatus(200, "POST", db+"/acquire", "limit=1", token, asText)
-		waiter, watcher, events := s.open(token), s.open(token), s.eventStream(token)
+		waiter := s.open(token)
+		watcher := s.open(token)
+		awaitEndOfEvents := s.eventStream(token)
 		waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 		waiter.expect("waiting")
 		watcher.send(`{"type":"watch","ref":"1","topic":"semaphores"}`)
+
 		watcher.expectEndOfWatch(kindUnauthenticated)
-		events()
+		awaitEndOfEvents()
 		if after := time.Since(start); after < 5*time.Second || after > 8*time.Second {
-			t.Errorf("they ended after %v, want 5s to 8s", after)
+			t.Errorf("the watch and the stream ended after %v, want 5s to 8s", after)
 		}
-		time.Sleep(time.Second) // the estimate of the leader's clock may be corrected backwards
+		time.Sleep(time.Second) // The estimate of the leader's clock may be corrected backwards.
 		for _, m := range messagesOfDB {
 			watcher.refuses(m, kindUnauthenticated)
 		}
@@ -200,7 +236,7 @@ func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 	})
 }
 
-// stale is a node whose record does not change while frozen is set.
+// stale is a node that reports no change of the leader's record while frozen is set.
 type stale struct {
 	engine.Node
 	frozen *atomic.Bool
@@ -226,6 +262,8 @@ func (c *staleConn) Record(ctx context.Context) (quorum.Record, error) {
 	return record, err
 }
 
+// The leader rotates the secret, and the follower's nodes hide that. The follower cannot verify the new tokens, lease
+// strings and places. It must tell their clients to try again, since they would give up what is called invalid.
 func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -233,26 +271,28 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	var nodes, lagging []engine.Node
 	for _, name := range []string{"a", "b", "c"} {
 		node := quorum.NewMemory(name)
-		nodes, lagging = append(nodes, node), append(lagging, stale{node, &frozen})
+		nodes = append(nodes, node)
+		lagging = append(lagging, stale{node, &frozen})
 	}
 	tokens := func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry)) }
 	leader, follower := serveOn(t, nodes, tokens), serveOn(t, lagging, tokens)
+
 	frozen.Store(true)
 	leader.expectStatus(204, "POST", "/v1/secret/rotate", "", ops)
 	testenv.Await(t, "its connection has ended", func() (any, bool) {
 		err := follower.engine.Ready(noWait)
 		return err, err != nil
 	})
-	token, lease := leader.signed(ops, "scopes=read"), leader.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h",
-		ops, asText)
+	token := leader.signed(ops, "scopes=read")
+	lease := leader.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h", ops, asText)
 	place := leader.doRequest("POST", db+"/acquire", "wait=1ms", ops, asText).Header().Get("Permitd-Place")
+
 	follower.expectStatus(503, "GET", db, "", ops)
 	follower.expectStatus(503, "GET", "/v1/nodes", "", token)
 	follower.expectStatus(503, "POST", "/v1/renew", "lease="+lease)
 	follower.expectStatus(503, "POST", db+"/acquire", "place="+place, ops)
-	if code := follower.open(token).awaitCloseCode(); code != websocket.CloseServiceRestart {
-		t.Errorf("got the close code %d, want %d", code, websocket.CloseServiceRestart)
-	}
+	follower.open(token).expectClose(websocket.CloseServiceRestart)
+
 	frozen.Store(false)
 	follower.awaitOK(db, token)
 }
@@ -273,8 +313,10 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing
 		t.Fatal(err)
 	}
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
+
 	_, want := s.authenticate(request, auth.ScopeNone)
-	if got := s.serveReplica(httptest.NewRecorder(), request, who); want == nil || got == nil || got.Error() != want.Error() {
+	got := s.serveReplica(httptest.NewRecorder(), request, who)
+	if want == nil || got == nil || got.Error() != want.Error() {
 		t.Errorf("the handler answers %v, want the refusal %v", got, want)
 	}
 }
@@ -310,8 +352,10 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = socket.Close() }()
+
 	const ended = "the connection of a replica ended"
-	if _, why, _ := strings.Cut(testenv.AwaitText(t, ended, log.String), ended); !strings.Contains(why, engine.ErrNotLeader.Error()) {
+	_, why, _ := strings.Cut(testenv.AwaitText(t, ended, log.String), ended)
+	if !strings.Contains(why, engine.ErrNotLeader.Error()) {
 		t.Errorf("the replica was served until%s, want the reason %q", why, engine.ErrNotLeader)
 	}
 }
@@ -329,6 +373,7 @@ func TestAReplicaJoinsOnlyTheReignThatAuthenticatedIt(t *testing.T) {
 	before, _ := s.engine.Leader()
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
 	after, _ := s.engine.Leader()
+
 	for term, want := range map[int64]error{before.Term: engine.ErrNotLeader, after.Term: io.EOF} {
 		if err := s.engine.ServeTerm(hungUp{}, "follower", term); !errors.Is(err, want) {
 			t.Errorf("term %d, with a leader of term %d: %v, want %v", term, after.Term, err, want)
@@ -341,10 +386,12 @@ func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {
 	s := serve(t)
 	early := s.mustAcquire("db", "limit=2&ttl=1h")
 	forged, _ := s.auth.Sign(&principal{Scopes: auth.Everyone.Scopes, For: "GET /v1/events"}, "forward")
-	events := s.eventStream(forwardedHeader + ": " + forged)
+	awaitEndOfEvents := s.eventStream(forwardedHeader + ": " + forged)
+
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
-	events()
+	awaitEndOfEvents()
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
+
 	assertContains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+early), early)
 	s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", ""))
 	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), "secret_rotated")
@@ -361,18 +408,16 @@ func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
 	waiting := make(chan int, 1)
 	go func() { waiting <- s.doRequest("POST", db+"/acquire", "wait=1m", ci).Code }()
 	s.awaitText(`"waiting":2`, db, ops)
+
 	if err := tokens.Replace([]byte(opsEntry)); err != nil {
 		t.Fatal(err)
 	}
+
 	if code := testenv.Receive(t, "the waiting call is answered", waiting); code != 401 {
 		t.Errorf("the waiting call got %d, want 401", code)
 	}
 	hasFields(t, stream.expect("error"), message{"kind": "unauthenticated"})
-	if code := w.awaitCloseCode(); code != 4401 {
-		t.Errorf("got the close code %d, want 4401", code)
-	}
-	if code := s.open(ci).awaitCloseCode(); code != 4401 {
-		t.Errorf("got the close code %d, want 4401", code)
-	}
+	w.expectClose(4401)
+	s.open(ci).expectClose(4401)
 	assertContains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`)
 }

@@ -7,13 +7,21 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A client that retries gives its call an id, and numbers the attempts, so that a late attempt takes no permit. Over
+// REST it sends "Permitd-Call: ID ATTEMPT".
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. s.open opens a lease
+// channel, on which expect awaits a message of the given type.
+
 func TestAnAttemptOverRESTIsRefusedOnceALaterOneHasArrived(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for _, verb := range []string{"acquire", "consume"} {
-		target := "/v1/semaphores/" + verb + "/" + verb
+		target := "/v1/semaphores/" + verb + "/" + verb // Each verb has a semaphore of its own.
 		s.expectStatus(200, "POST", target, "limit=2", "Permitd-Call: "+verb+" 2")
-		if p := problemIn(t, s.expectStatus(409, "POST", target, "limit=2", "Permitd-Call: "+verb+" 1")); p.Kind != "superseded" || p.Field != "attempt" {
+
+		late := s.expectStatus(409, "POST", target, "limit=2", "Permitd-Call: "+verb+" 1")
+		if p := problemIn(t, late); p.Kind != "superseded" || p.Field != "attempt" {
 			t.Errorf("%s: got %s for the field %q, want superseded for attempt", verb, p.Kind, p.Field)
 		}
 	}
@@ -22,9 +30,20 @@ func TestAnAttemptOverRESTIsRefusedOnceALaterOneHasArrived(t *testing.T) {
 func TestAMalformedCallHeaderIsRefused(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	for _, header := range []string{"x", "x 0", "x -1", "x one", "x 1 2", " 1", "x 2147483648", "\xff 1", strings.Repeat("x", 65) + " 1"} {
-		if p := problemIn(t, s.expectStatus(400, "POST", "/v1/semaphores/db/acquire", "limit=1", "Permitd-Call: "+header)); p.Field != callHeader {
-			t.Errorf("%q: got an error for the field %q, want %q", header, p.Field, callHeader)
+	for name, header := range map[string]string{
+		"no attempt":              "x",
+		"the attempt 0":           "x 0",
+		"a negative attempt":      "x -1",
+		"a word as the attempt":   "x one",
+		"a third part":            "x 1 2",
+		"no id":                   " 1",
+		"too high an attempt":     "x 2147483648",
+		"an id that is not UTF-8": "\xff 1",
+		"too long an id":          strings.Repeat("x", 65) + " 1",
+	} {
+		refusal := s.expectStatus(400, "POST", "/v1/semaphores/db/acquire", "limit=1", "Permitd-Call: "+header)
+		if p := problemIn(t, refusal); p.Field != callHeader {
+			t.Errorf("%s: got an error for the field %q, want %q", name, p.Field, callHeader)
 		}
 	}
 }
@@ -38,6 +57,7 @@ func TestTheErrorForARepeatedRequestKeepsItsFirstWords(t *testing.T) {
 	first := make(chan string)
 	go func() { first <- s.expectStatus(409, "POST", target, body) }()
 	s.awaitWaiting(1)
+
 	s.expectStatus(423, "POST", target, "key=k&wait=1ms")
 	p := problemIn(t, testenv.Receive(t, "the first call is answered", first))
 	if p.Kind != "superseded" || p.Field != "key" || !strings.HasPrefix(p.Detail, "the same request") {
@@ -54,9 +74,12 @@ func TestACancelEndsItsCallOverAnotherConnection(t *testing.T) {
 	second.expect("welcome")
 	first.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"key":"k","call":"x","attempt":1}`)
 	first.expect("granted")
+
 	second.send(`{"type":"cancel","ref":"2","of":"1","call":"x","key":"k"}`)
 	second.expect("cancelled")
 	first.expect("lost")
+
+	// A later attempt does not revive the cancelled call.
 	first.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"k","call":"x","attempt":2}`)
 	if m := first.expect("refused"); m["field"] != "attempt" || s.status("db").InUse != 0 {
 		t.Errorf("got %v with %d permits in use, want the field attempt and none in use", m, s.status("db").InUse)
@@ -82,6 +105,8 @@ func TestAnInvalidCallOnTheChannelNamesItsField(t *testing.T) {
 	}
 }
 
+// The default holder is USER@ADDRESS, in at most 128 bytes. "@127.0.0.1" leaves 118 for the user, whose name is cut
+// between two characters.
 func TestTheDefaultHolderFitsWhateverTheUserIsCalled(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)

@@ -13,6 +13,11 @@ import (
 	"github.com/permitd/permitd/policies"
 )
 
+// A body with very many small entries could take far more memory once it is decoded. These tests send such bodies, and
+// measure what the server allocates.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body.
+
 // numbered repeats an entry n times, with commas between, and with its number in place of #.
 func numbered(entry string, n int) string {
 	entries := make([]string, n)
@@ -23,9 +28,12 @@ func numbered(entry string, n int) string {
 }
 
 // overfilled returns a JSON value for each list and map within a type, in which that list or map takes nearly size
-// bytes.
+// bytes. For a definition, one of them is {"slots":["0","1","2",…]}.
 func overfilled(t reflect.Type, size int) (values []string) {
-	fill := func(entry string) string { return numbered(entry, size/(len(entry)+len(fmt.Sprint(size)))) }
+	fill := func(entry string) string {
+		entryBytes := len(entry) + len(fmt.Sprint(size)) // This leaves room for the entry's number.
+		return numbered(entry, size/entryBytes)
+	}
 	switch t.Kind() {
 	case reflect.Pointer:
 		return overfilled(t.Elem(), size)
@@ -36,7 +44,13 @@ func overfilled(t reflect.Type, size int) (values []string) {
 		if element.Kind() == reflect.Pointer {
 			element = element.Elem()
 		}
-		samples := map[reflect.Kind]string{reflect.Int: "1", reflect.Int64: "1", reflect.String: `""`, reflect.Struct: "{}", reflect.Map: `{"a":{}}`}
+		samples := map[reflect.Kind]string{
+			reflect.Int:    "1",
+			reflect.Int64:  "1",
+			reflect.String: `""`,
+			reflect.Struct: "{}",
+			reflect.Map:    `{"a":{}}`,
+		}
 		values = append(values, "{"+fill(`"#":`+samples[element.Kind()])+"}")
 		for _, inner := range overfilled(element, size) {
 			values = append(values, `{"a":`+inner+"}")
@@ -58,7 +72,8 @@ func overfilled(t reflect.Type, size int) (values []string) {
 	return values
 }
 
-// allocatesAtMost counts garbage too, and that of the whole process, so its test must not be parallel.
+// allocatesAtMost checks how many bytes do allocates. It counts garbage too, and that of the whole process, so its test
+// must not be parallel.
 func allocatesAtMost(t *testing.T, most uint64, what string, do func()) {
 	t.Helper()
 	var before, after runtime.MemStats
@@ -74,8 +89,10 @@ func TestEachListAndMapOfADefinitionIsCountedBeforeItTakesMemory(t *testing.T) {
 	testenv.Long(t)
 	const size = 2 << 20
 	s := serve(t)
-	bodies := append(overfilled(reflect.TypeFor[definition](), size), "slots="+numbered("#", size/16),
-		"disabled_slots="+numbered("#", size/16))
+	bodies := overfilled(reflect.TypeFor[definition](), size)
+	longList := numbered("#", size/16)
+	bodies = append(bodies, "slots="+longList, "disabled_slots="+longList) // A form can have lists too.
+
 	for _, path := range []string{"/v1/semaphores/db", "/v1/templates/ci*?share_by=tenant"} {
 		s.expectStatus(201, "PUT", path, "limit=1")
 		for _, method := range []string{"PUT", "PATCH"} {
@@ -84,7 +101,9 @@ func TestEachListAndMapOfADefinitionIsCountedBeforeItTakesMemory(t *testing.T) {
 				allocatesAtMost(t, 12*size, what, func() {
 					got := problemIn(t, s.doRequest(method, path, body).Body.String())
 					field, _, _ := strings.Cut(got.Field, ".")
-					if got.Kind != kindInvalidDefinition || !strings.Contains(got.Detail, "at most") || field == "" || !strings.Contains(what, field) {
+					namesField := field != "" && strings.Contains(what, field)
+					namesLimit := strings.Contains(got.Detail, "at most")
+					if got.Kind != kindInvalidDefinition || !namesField || !namesLimit {
 						t.Errorf("%s: got %s in %q: %s, want an invalid_definition with the field and its limit",
 							what, got.Kind, got.Field, got.Detail)
 					}
@@ -94,6 +113,7 @@ func TestEachListAndMapOfADefinitionIsCountedBeforeItTakesMemory(t *testing.T) {
 	}
 }
 
+// The overfilled bodies of several kinds of request go to every route, and into messages of the lease channel.
 func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 	testenv.Long(t)
 	const most = 8 << 20
@@ -104,10 +124,13 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 	s := serve(t, func(c *Config) { c.Policies = host })
 	s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=1000")
 	var bodies []string
-	for _, request := range []any{holdRequest{}, releaseRequest{}, tokenRequest{}, recoverRequest{}, policies.Question{}} {
+	for _, request := range []any{
+		holdRequest{}, releaseRequest{}, tokenRequest{}, recoverRequest{}, policies.Question{},
+	} {
 		bodies = append(bodies, overfilled(reflect.TypeOf(request), bodyMax)...)
 	}
 	tooLarge := overfilled(reflect.TypeFor[releaseRequest](), definitionMax)
+
 	names := strings.NewReplacer(":name", "db", ":", "")
 	for _, route := range s.echo.Routes() {
 		sent := bodies
@@ -120,12 +143,13 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 				func() { s.doRequest(route.Method, path, body) })
 		}
 	}
+
 	w := s.open()
 	w.expect("welcome")
 	for _, kind := range []string{"acquire", "consume", "attach", "release", "cancel", "watch"} {
 		for _, body := range bodies {
 			allocatesAtMost(t, most, kind+" "+body[:20], func() {
-				w.send(`{"type":%q,"ref":"r",%s`, kind, body[1:])
+				w.send(`{"type":%q,"ref":"r",%s`, kind, body[1:]) // The body's own opening brace is dropped.
 				if got := w.next("an answer")["type"]; got != "error" && got != "refused" {
 					t.Errorf("%s %.20s: got %v, want a refusal", kind, body, got)
 				}
@@ -138,10 +162,10 @@ func TestALongTextInADefinitionIsNotMultiplied(t *testing.T) {
 	testenv.Long(t)
 	const size = 2 << 20
 	s := serve(t)
-	for body, want := range map[string]int{
-		strings.Repeat("\x00", size): 400,
-		`{"limit":1,"share_budgets":{"` + strings.Repeat("a", size/2-2) + `":{` + numbered(`"#":null`, 8) + "}}}": 201,
-	} {
+	zeros := strings.Repeat("\x00", size)
+	longName := strings.Repeat("a", size/2-2)
+	removalsUnderLongName := `{"limit":1,"share_budgets":{"` + longName + `":{` + numbered(`"#":null`, 8) + "}}}"
+	for body, want := range map[string]int{zeros: 400, removalsUnderLongName: 201} {
 		allocatesAtMost(t, 12*size, fmt.Sprintf("%.40q", body), func() {
 			if got := s.doRequest("PUT", "/v1/semaphores/db", body).Code; got != want {
 				t.Errorf("%.40q: got %d, want %d", body, got, want)
@@ -150,33 +174,45 @@ func TestALongTextInADefinitionIsNotMultiplied(t *testing.T) {
 	}
 }
 
+// db has 8 budgets and 1,000 entries in each other list. One patch adds as many new entries, and removes the old ones
+// and many unknown ones, so the patch itself exceeds the limits. db must then equal a twin that was declared with the
+// new entries.
 func TestAPatchCanReplaceEveryEntryOfAFullDefinition(t *testing.T) {
 	t.Parallel()
 	budgets := func(prefix string) string { return numbered(`"`+prefix+`#":{"rate":"1/s"}`, 8) }
 	shares := func(prefix, value string) string { return numbered(`"`+prefix+`#":`+value, 1000) }
-	const form = `{"limit":2000,"share_by":"tenant","budgets":{%s},"share_overrides":{%s},"share_budgets":{%s},"disabled_slots":[%s]}`
-	var upper []string
+	const form = `{"limit":2000,"share_by":"tenant",` +
+		`"budgets":{%s},"share_overrides":{%s},"share_budgets":{%s},"disabled_slots":[%s]}`
+	join := func(entries ...string) string { return strings.Join(entries, ",") }
+	var upperSlots []string
 	for i := range 1000 {
-		upper = append(upper, fmt.Sprintf(`"+%d"`, 1000+i))
+		upperSlots = append(upperSlots, fmt.Sprintf(`"+%d"`, 1000+i))
 	}
-	disable := strings.Join(upper, ",")
-	removed := numbered(`"old#":null`, 8)
+	disableUpper := join(upperSlots...)
+	enableLower := numbered(`"-#"`, 1000)
+	removeBudgets := numbered(`"old#":null`, 8)
+	oldShareBudgets := shares("old", "{"+budgets("old")+"}")
+	newShareBudgets := shares("new", "{"+budgets("new")+"}")
+	before := fmt.Sprintf(form, budgets("old"), shares("old", "1"), oldShareBudgets, numbered("#", 1000))
+	patch := fmt.Sprintf(form,
+		join(budgets("new"), shares("unknown", "null"), removeBudgets),
+		join(shares("new", "2"), numbered(`"unknown#":null`, 5000), shares("old", "null")),
+		join(newShareBudgets, numbered(`"unknown#":{"a":null}`, 5000), shares("old", "{"+removeBudgets+"}")),
+		join(disableUpper, disableUpper, enableLower),
+	)
+	newDisabled := strings.ReplaceAll(disableUpper, "+", "")
+	after := fmt.Sprintf(form, budgets("new"), shares("new", "2"), newShareBudgets, newDisabled)
 	s := serve(t)
-	s.expectStatus(201, "PUT", "/v1/semaphores/db", fmt.Sprintf(form, budgets("old"), shares("old", "1"),
-		shares("old", "{"+budgets("old")+"}"), numbered("#", 1000)))
+	s.expectStatus(201, "PUT", "/v1/semaphores/db", before)
+
+	patched := s.expectStatus(200, "PATCH", "/v1/semaphores/db", patch)
+	twin := s.expectStatus(201, "PUT", "/v1/semaphores/twin", after)
+
 	var got, want struct {
 		Definition map[string]any `json:"definition"`
 	}
-	mustUnmarshal(t, s.expectStatus(200, "PATCH", "/v1/semaphores/db", fmt.Sprintf(form,
-		budgets("new")+","+shares("unknown", "null")+","+removed,
-		shares("new", "2")+","+numbered(`"unknown#":null`, 5000)+","+shares("old", "null"),
-		shares("new", "{"+budgets("new")+"}")+","+numbered(`"unknown#":{"a":null}`, 5000)+","+shares("old",
-			"{"+removed+"}"),
-		disable+","+disable+","+numbered(`"-#"`, 1000),
-	)), &got)
-	mustUnmarshal(t, s.expectStatus(201, "PUT", "/v1/semaphores/twin", fmt.Sprintf(form,
-		budgets("new"), shares("new", "2"), shares("new", "{"+budgets("new")+"}"), strings.ReplaceAll(disable, "+", ""),
-	)), &want)
+	mustUnmarshal(t, patched, &got)
+	mustUnmarshal(t, twin, &want)
 	if !reflect.DeepEqual(want, got) {
 		t.Errorf("definition (-want +got):\n%s", cmp.Diff(want, got))
 	}
@@ -187,8 +223,10 @@ func TestRemovalsOfWhatIsNotThereAreNotAllKept(t *testing.T) {
 	var got struct {
 		Warnings []string `json:"warnings"`
 	}
-	mustUnmarshal(t, serve(t).expectStatus(201, "PUT", "/v1/semaphores/db",
-		`{"limit":1,"share_budgets":{`+numbered(`"#":{"a":null}`, 5000)+"}}"), &got)
+	removals := `{"limit":1,"share_budgets":{` + numbered(`"#":{"a":null}`, 5000) + "}}"
+
+	mustUnmarshal(t, serve(t).expectStatus(201, "PUT", "/v1/semaphores/db", removals), &got)
+
 	if len(got.Warnings) != 1000 {
 		t.Errorf("got %d warnings, want 1000", len(got.Warnings))
 	}
@@ -197,20 +235,21 @@ func TestRemovalsOfWhatIsNotThereAreNotAllKept(t *testing.T) {
 func TestAValueInNeedlessQuotesIsToldSo(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	for line, want := range map[string]string{
-		`PUT db {"limit": "1"}`:                      `limit must be written without quotes: 1, not "1"`,
-		`PUT db {"paused":"true"}`:                   `paused must be written without quotes: true, not "true"`,
-		`PUT db {"budgets":{"a":{"burst": "5"}}}`:    `budgets.a.burst must be written without quotes: 5, not "5"`,
-		`PUT db {"share_overrides":{"a":"5"}}`:       `share_overrides.a must be written without quotes`,
-		`POST db/acquire {"permits": "2"}`:           `permits must be written without quotes`,
-		`POST db/acquire {"create": "2"}`:            `create must be written without quotes`,
-		`POST db/acquire?wait=0s {"priority": "-2"}`: `priority must be written without quotes`,
-		`PUT db {"ttl":"5"}`:                         `ttl must be a duration with its unit`,
-		`PUT db {"limit":"0"}`:                       `limit must be an integer of at least 1`,
+	for _, test := range []struct{ method, path, body, want string }{
+		{"PUT", "db", `{"limit": "1"}`, `limit must be written without quotes: 1, not "1"`},
+		{"PUT", "db", `{"paused":"true"}`, `paused must be written without quotes: true, not "true"`},
+		{"PUT", "db", `{"budgets":{"a":{"burst": "5"}}}`, `budgets.a.burst must be written without quotes: 5, not "5"`},
+		{"PUT", "db", `{"share_overrides":{"a":"5"}}`, `share_overrides.a must be written without quotes`},
+		{"POST", "db/acquire", `{"permits": "2"}`, `permits must be written without quotes`},
+		{"POST", "db/acquire", `{"create": "2"}`, `create must be written without quotes`},
+		{"POST", "db/acquire?wait=0s", `{"priority": "-2"}`, `priority must be written without quotes`},
+		// These values would be wrong without quotes too.
+		{"PUT", "db", `{"ttl":"5"}`, `ttl must be a duration with its unit`},
+		{"PUT", "db", `{"limit":"0"}`, `limit must be an integer of at least 1`},
 	} {
-		request := strings.SplitN(line, " ", 3)
-		if got := problemIn(t, s.expectStatus(400, request[0], "/v1/semaphores/"+request[1], request[2])).Detail; !strings.HasPrefix(got, want) {
-			t.Errorf("%s: got %q, want %q", line, got, want)
+		refusal := s.expectStatus(400, test.method, "/v1/semaphores/"+test.path, test.body)
+		if got := problemIn(t, refusal).Detail; !strings.HasPrefix(got, test.want) {
+			t.Errorf("%s %s %s: got %q, want %q", test.method, test.path, test.body, got, test.want)
 		}
 	}
 }

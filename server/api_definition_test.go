@@ -7,6 +7,12 @@ import (
 	"testing"
 )
 
+// These tests cover budgets, shares, slots and templates as the API defines and shows them.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
+// lease string. s.open opens a lease channel, on which expect awaits a message of the given type. The constant db is
+// the path /v1/semaphores/db.
+
 // failOver stops the leader, and waits until the next one serves.
 func failOver(t *testing.T, leader, next *replica) {
 	t.Helper()
@@ -17,22 +23,23 @@ func failOver(t *testing.T, leader, next *replica) {
 	next.awaitOK("/v1/templates")
 }
 
+// Five semaphores have one kind of limit each, and are partly used. After a failover, each must grant exactly what was
+// left.
 func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 	t.Parallel()
 	leader, others := awaitLeader(t, serveReplicas(t, 2))
 	s := others[0]
 	const at = "/v1/semaphores/"
-	for path, d := range map[string]string{
-		at + "llm":                 `{"limit":50,"budgets":{"tokens":{"rate":"1/24h","burst":1000}},"share_by":"tenant"}`,
-		at + "throttled":           `{"limit":1,"backoff_max":"1h"}`,
-		at + "jobs":                `{"limit":100,"share_by":"customer","share_max":3,"share_overrides":{"acme":10}}`,
-		at + "staging":             `{"slots":["a","b","c"],"disabled_slots":["b"]}`,
-		"/v1/templates/deploy%2F*": `{"limit":1,"hold_max":"30m"}`,
-	} {
-		s.expectStatus(201, "PUT", path, d)
-	}
-	settled, unsettled := s.mustAcquire("llm", "cost.tokens=500&ttl=10m"), s.mustAcquire("llm",
-		"cost.tokens=400&ttl=10m")
+	s.expectStatus(201, "PUT", at+"llm",
+		`{"limit":50,"budgets":{"tokens":{"rate":"1/24h","burst":1000}},"share_by":"tenant"}`)
+	s.expectStatus(201, "PUT", at+"throttled", `{"limit":1,"backoff_max":"1h"}`)
+	s.expectStatus(201, "PUT", at+"jobs",
+		`{"limit":100,"share_by":"customer","share_max":3,"share_overrides":{"acme":10}}`)
+	s.expectStatus(201, "PUT", at+"staging", `{"slots":["a","b","c"],"disabled_slots":["b"]}`)
+	s.expectStatus(201, "PUT", "/v1/templates/deploy%2F*", `{"limit":1,"hold_max":"30m"}`)
+
+	settled := s.mustAcquire("llm", "cost.tokens=500&ttl=10m")
+	unsettled := s.mustAcquire("llm", "cost.tokens=400&ttl=10m")
 	s.expectStatus(200, "POST", "/v1/release", "used.tokens=300&lease="+settled)
 	s.expectStatus(200, "POST", "/v1/release", "backoff=1h&lease="+s.mustAcquire("throttled", ""))
 	s.mustAcquire("jobs", "permits=3&attr.customer=small&ttl=10m")
@@ -41,12 +48,14 @@ func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 	s.mustAcquire("staging", "ttl=10m")
 
 	failOver(t, leader, s)
-	s.expectStatus(200, "POST", "/v1/release", "used.tokens=300&lease="+settled) // counts once
+
+	// The repeated release counts once, so llm has 1000 - 300 - 450 = 250 tokens left.
+	s.expectStatus(200, "POST", "/v1/release", "used.tokens=300&lease="+settled)
 	s.expectStatus(200, "POST", "/v1/release", "used.tokens=450&lease="+unsettled)
 	for _, step := range []struct {
-		name, request string
-		status        int
-		want          string
+		semaphore, request string
+		status             int
+		want               string
 	}{
 		{"llm", "cost.tokens=251", 423, `"cause":"budget","budget":"tokens"`},
 		{"llm", "cost.tokens=250&cost.other=5", 200, `"cost":{"tokens":250}`},
@@ -59,8 +68,8 @@ func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 		{"staging", "", 200, `"slot_names":["c"]`},
 		{"staging", "", 423, "1 of 3 slots are disabled"},
 	} {
-		assertContains(t, s.expectStatus(step.status, "POST", at+step.name+"/acquire?wait=0&ttl=10m", step.request),
-			step.want)
+		got := s.expectStatus(step.status, "POST", at+step.semaphore+"/acquire?wait=0&ttl=10m", step.request)
+		assertContains(t, got, step.want)
 	}
 }
 
@@ -83,6 +92,8 @@ func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","cost":{"tokens":60}}`)
 	granted := w.expect("granted")
 	assertContains(t, fmt.Sprint(granted["permits"]), "cost:map[tokens:60]", "slot_names:[a]")
+
+	// 40 tokens are left, so requests for more have to wait.
 	retry := s.doRequest("POST", db+"/acquire", "cost.tokens=41&wait=0").Header().Get("Retry-After")
 	if seconds, _ := strconv.Atoi(retry); seconds < 85_000 || seconds > 86_401 {
 		t.Errorf("got Retry-After %q, want 85000 to 86401, since a token takes a day", retry)
@@ -93,6 +104,8 @@ func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
 		`"balances":{"tokens":40}`)
 	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
 		`permitd_budget_balance{budget="tokens",semaphore="db"} 40`)
+
+	// The release refunds 20 tokens, which makes the 60 that the hold stream waits for.
 	w.send(`{"type":"release","ref":"2","lease":"%s","used":{"tokens":40}}`, granted["lease"])
 	w.expect("released")
 	assertContains(t, fmt.Sprint(h.expect("granted")["permits"]), "cost:map[tokens:60]", "slot_names:[b]")
@@ -105,15 +118,19 @@ func TestAPatchMergesObjectsAndReplacesLists(t *testing.T) {
 	s := serve(t)
 	s.expectStatus(201, "PUT", db,
 		`{"limit":4,"share_by":"user","budgets":{"a":{"rate":"5/m","burst":2}},"disabled_slots":[3]}`)
-	for _, step := range [][2]string{
-		{`{"budgets":{"a":{"rate":"6/m"},"b":{"rate":"1/s"}}}`, `"budgets":{"a":{"rate":"6/1m","burst":2},"b":{"rate":"1/1s"}},"disabled_slots":["3"]`},
-		{`{"budgets":{"a":null}}`, `"budgets":{"b":`},
-		{`share_overrides.a.com=2`, `"share_overrides":{"a.com":2}`},
-		{`slots=x,y&disabled_slots=`, `"limit":2,`},
-		{`{"slots":["y","z","x"]}`, `"limit":3,`},
+	for _, step := range []struct{ patch, want string }{
+		{
+			patch: `{"budgets":{"a":{"rate":"6/m"},"b":{"rate":"1/s"}}}`,
+			want:  `"budgets":{"a":{"rate":"6/1m","burst":2},"b":{"rate":"1/1s"}},"disabled_slots":["3"]`,
+		},
+		{patch: `{"budgets":{"a":null}}`, want: `"budgets":{"b":`},
+		{patch: `share_overrides.a.com=2`, want: `"share_overrides":{"a.com":2}`},
+		{patch: `slots=x,y&disabled_slots=`, want: `"limit":2,`},
+		{patch: `{"slots":["y","z","x"]}`, want: `"limit":3,`},
 	} {
-		assertContains(t, s.expectStatus(200, "PATCH", db, step[0]), step[1])
+		assertContains(t, s.expectStatus(200, "PATCH", db, step.patch), step.want)
 	}
+
 	text := s.expectStatus(200, "PATCH", db, `{"budgets":null,"slots":null,"share_overrides":{"a.com":null}}`)
 	assertLacks(t, text, "budgets", "slots", "overrides")
 }
@@ -125,6 +142,7 @@ func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
 	lease := s.mustAcquire("db", "ttl=1h")
 	definition := func() string { return strings.Split(s.expectStatus(200, "GET", db, ""), `"status"`)[0] }
 	before := definition()
+
 	for _, test := range []struct {
 		status             int
 		method, path, body string
@@ -149,12 +167,14 @@ func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
 	} {
 		assertContains(t, s.expectStatus(test.status, test.method, db+test.path, test.body), test.want)
 	}
+
 	if after, st := definition(), s.status("db"); after != before || st.InUse != 1 || st.Balances["t"] != 4 {
 		t.Errorf("got %d in use, the balance %v and the definition\n%s\nwant 1, 4 and\n%s",
 			st.InUse, st.Balances["t"], after, before)
 	}
 }
 
+// The token ops may do everything, ci may only lease, and team has all scopes for team/*.
 func TestATemplateTakesATokenForAllThatItCanMatch(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
@@ -167,13 +187,18 @@ func TestATemplateTakesATokenForAllThatItCanMatch(t *testing.T) {
 			s.expectStatus(403, method, at+pattern, "", team)
 		}
 	}
+
+	// A pattern within team/* works as usual, with conditions too.
 	s.expectStatus(201, "PUT", at+"team/a*", "limit=1", team)
 	s.expectStatus(412, "PUT", at+"team/a*", "limit=2", team, "If-None-Match: *")
 	s.expectStatus(412, "PATCH", at+"team/a*", "limit=2", team, `If-Match: "7"`)
 	s.expectStatus(422, "PUT", at+"team/a*", "ttl=1m", team, `If-Match: "7"`)
 	assertContains(t, s.expectStatus(200, "PATCH", at+"team/a*", `{"limit":"+2"}`, team), `"rev":2`, `"limit":3`)
+
+	// Lists show team only its own template, and ops both.
 	for _, path := range []string{"/v1/templates", "/v1/events", "/v1/overview"} {
-		if text := s.expectStatus(200, "GET", path, "", team); strings.Contains(text, "secret") || !strings.Contains(text, "team/a*") {
+		text := s.expectStatus(200, "GET", path, "", team)
+		if strings.Contains(text, "secret") || !strings.Contains(text, "team/a*") {
 			t.Errorf(`%s: got %s, want "team/a*" in it, but not "secret"`, path, text)
 		}
 	}
@@ -189,18 +214,20 @@ func TestACancelThatCrossesItsGrantIsRefundedUnlessAnotherCallHadTheLease(t *tes
 	t.Parallel()
 	s := serve(t)
 	s.expectStatus(201, "PUT", db, `{"limit":1,"budgets":{"tokens":{"rate":"1/24h","burst":100}}}`)
-	for i, balance := range []int{100, 40} {
+	for i, test := range []struct{ calls, wantBalance int }{
+		{calls: 1, wantBalance: 100},
+		{calls: 2, wantBalance: 40}, // The second call has the same key, and takes the lease over.
+	} {
 		var w *wsClient
-		for range i + 1 { // the second call with a key takes the lease over
+		for range test.calls {
 			w = s.open()
 			w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"job-%d","ttl":"10m","cost":{"tokens":60}}`, i)
 			w.expect("granted")
 		}
+
 		w.send(`{"type":"cancel","ref":"2","of":"1"}`)
 		w.expect("cancelled")
 		s.awaitFree()
-		if got := s.expectStatus(200, "GET", db, ""); !strings.Contains(got, fmt.Sprintf(`"balances":{"tokens":%d}`, balance)) {
-			t.Fatalf("want a balance of %d: %s", balance, got)
-		}
+		assertContains(t, s.expectStatus(200, "GET", db, ""), fmt.Sprintf(`"balances":{"tokens":%d}`, test.wantBalance))
 	}
 }

@@ -1,7 +1,8 @@
 package server
 
-// These tests fail while a field of a request for permits is half added. Each field has a sample, which takes every way
-// to the leader.
+// These tests fail if a new field of an acquire gets lost on one of its ways to the leader: REST, the lease channel or
+// the Go client. They find the fields by reflection. For each field, they send a request without it and one with its
+// sample, and compare what arrives at the leader. A message is a JSON object as a map.
 
 import (
 	"encoding/json"
@@ -43,43 +44,91 @@ func fieldSamples(place string) map[string]fieldSample {
 		a.Call = engine.Call{ID: "c", Attempt: 3}
 	}
 	return map[string]fieldSample{
-		"permits":    {message{"permits": 2}, &client.Request{Permits: 2}, func(a *acquire) { a.Wants[0].Permits = 2 }},
-		"wait":       {message{"wait": "10m"}, &client.Request{Wait: 10 * time.Minute}, func(a *acquire) { a.Wait = 10 * time.Minute }},
-		"ttl":        {message{"ttl": "7s"}, &client.Request{TTL: 7 * time.Second}, func(a *acquire) { a.TTL = 7 * time.Second }},
-		"holder":     {message{"holder": "anna"}, &client.Request{Holder: "anna"}, func(a *acquire) { a.Holder.Name = "anna" }},
-		"priority":   {message{"priority": -4}, &client.Request{Priority: -4}, func(a *acquire) { a.Priority = -4 }},
-		"limit":      {message{"limit": 9}, &client.Request{Limit: 9}, func(a *acquire) { a.Limit = 9 }},
-		"place":      {message{"place": place}, &client.Request{Place: place}, func(a *acquire) { a.Key = "placed" }},
-		"ticket":     {message{"ticket": ticketOf(place)}, nil, func(a *acquire) { a.Key = "placed" }},
-		"key":        {message{"key": "k"}, &client.Request{Key: "k"}, func(a *acquire) { a.Key = "k" }},
-		"attributes": {message{"attributes": tier}, &client.Request{Attributes: tier}, func(a *acquire) { a.Attributes = tier }},
-		"cost":       {message{"cost": cost}, &client.Request{Cost: cost}, func(a *acquire) { a.Cost = cost }},
-		"nested_in":  {message{"nested_in": "none"}, &client.Request{NestedIn: "none"}, func(a *acquire) { a.NestedIn = "none" }},
-		"supersede":  {message{"supersede": "main"}, &client.Request{Supersede: "main"}, func(a *acquire) { a.Supersede = "main" }},
-		"call":       {message{"key": "k", "call": "c", "attempt": 3}, nil, call},
-		"attempt":    {message{"key": "k", "call": "c", "attempt": 3}, nil, call},
+		"permits": {
+			json:   message{"permits": 2},
+			inGo:   &client.Request{Permits: 2},
+			effect: func(a *acquire) { a.Wants[0].Permits = 2 },
+		},
+		"wait": {
+			json:   message{"wait": "10m"},
+			inGo:   &client.Request{Wait: 10 * time.Minute},
+			effect: func(a *acquire) { a.Wait = 10 * time.Minute },
+		},
+		"ttl": {
+			json:   message{"ttl": "7s"},
+			inGo:   &client.Request{TTL: 7 * time.Second},
+			effect: func(a *acquire) { a.TTL = 7 * time.Second },
+		},
+		"holder": {
+			json:   message{"holder": "anna"},
+			inGo:   &client.Request{Holder: "anna"},
+			effect: func(a *acquire) { a.Holder.Name = "anna" },
+		},
+		"priority": {
+			json:   message{"priority": -4},
+			inGo:   &client.Request{Priority: -4},
+			effect: func(a *acquire) { a.Priority = -4 },
+		},
+		"limit": {
+			json:   message{"limit": 9},
+			inGo:   &client.Request{Limit: 9},
+			effect: func(a *acquire) { a.Limit = 9 },
+		},
+		"place": {
+			json:   message{"place": place},
+			inGo:   &client.Request{Place: place},
+			effect: func(a *acquire) { a.Key = "placed" },
+		},
+		"ticket": {json: message{"ticket": ticketOf(place)}, effect: func(a *acquire) { a.Key = "placed" }},
+		"key": {
+			json:   message{"key": "k"},
+			inGo:   &client.Request{Key: "k"},
+			effect: func(a *acquire) { a.Key = "k" },
+		},
+		"attributes": {
+			json:   message{"attributes": tier},
+			inGo:   &client.Request{Attributes: tier},
+			effect: func(a *acquire) { a.Attributes = tier },
+		},
+		"cost": {
+			json:   message{"cost": cost},
+			inGo:   &client.Request{Cost: cost},
+			effect: func(a *acquire) { a.Cost = cost },
+		},
+		"nested_in": {
+			json:   message{"nested_in": "none"},
+			inGo:   &client.Request{NestedIn: "none"},
+			effect: func(a *acquire) { a.NestedIn = "none" },
+		},
+		"supersede": {
+			json:   message{"supersede": "main"},
+			inGo:   &client.Request{Supersede: "main"},
+			effect: func(a *acquire) { a.Supersede = "main" },
+		},
+		"call":    {json: message{"key": "k", "call": "c", "attempt": 3}, effect: call},
+		"attempt": {json: message{"key": "k", "call": "c", "attempt": 3}, effect: call},
 		"semaphore": {
-			message{"semaphore": "", "permits": message{"db": 1, "gpu": 2}},
-			&client.Request{Also: map[string]int{"gpu": 2}},
-			func(a *acquire) { a.Wants = append(a.Wants, engine.Want{Semaphore: "gpu", Permits: 2}) },
+			json:   message{"semaphore": "", "permits": message{"db": 1, "gpu": 2}},
+			inGo:   &client.Request{Also: map[string]int{"gpu": 2}},
+			effect: func(a *acquire) { a.Wants = append(a.Wants, engine.Want{Semaphore: "gpu", Permits: 2}) },
 		},
 		"supersede_holders": {
-			message{"supersede": "main", "supersede_holders": true},
-			&client.Request{Supersede: "main", SupersedeHolders: true},
-			func(a *acquire) {
+			json: message{"supersede": "main", "supersede_holders": true},
+			inGo: &client.Request{Supersede: "main", SupersedeHolders: true},
+			effect: func(a *acquire) {
 				a.Supersede = "main"
 				a.SupersedeHolders = true
 			},
 		},
 		"exclusive_key": {
-			message{"key": "k", "call": "c", "attempt": 3, "exclusive_key": true},
-			&client.Request{Key: "k", ExclusiveKey: true},
-			func(a *acquire) {
+			json: message{"key": "k", "call": "c", "attempt": 3, "exclusive_key": true},
+			inGo: &client.Request{Key: "k", ExclusiveKey: true},
+			effect: func(a *acquire) {
 				call(a)
 				a.ExclusiveKey = true
 			},
 		},
-		"create": {message{"create": message{"limit": 9}}, nil, func(a *acquire) {
+		"create": {json: message{"create": message{"limit": 9}}, effect: func(a *acquire) {
 			a.Limit = 9
 			a.Create = &engine.Definition{Limit: 9}
 		}},
@@ -124,12 +173,16 @@ func newFieldProbe(t *testing.T) *fieldProbe {
 		}
 	}))
 	leader.expectStatus(201, "PUT", "/v1/semaphores/gpu", "limit=9")
+
+	// The samples need a valid place in line, so one request waits for the paused db, and cancels.
 	leader.expectStatus(201, "PUT", db, "limit=9&paused=true")
 	w := leader.open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"placed","wait":"1h"}`)
 	place := w.expect("waiting")["place"].(string)
 	w.send(`{"type":"cancel","ref":"2","of":"1"}`)
 	leader.awaitWaiting(0)
+
+	// Binding a policy makes the leader call Weigh.
 	recording := engine.Definition{Limit: 9, Policy: engine.Binding{Name: "recorder"}}
 	if _, _, err := leader.engine.Put(t.Context(), "db", recording, engine.Condition{}, "test"); err != nil {
 		t.Fatal(err)
@@ -160,7 +213,9 @@ func (p *fieldProbe) received(t *testing.T, what string, answer any) (a engine.A
 }
 
 // check sends a request without a field and with it. The two must differ by the effect of the field's sample.
-func (p *fieldProbe) check(t *testing.T, way, field string, send func(fieldSample) (answer any), ignored ...cmp.Option) {
+func (p *fieldProbe) check(
+	t *testing.T, way, field string, send func(fieldSample) (answer any), ignored ...cmp.Option,
+) {
 	t.Helper()
 	what := field + " in " + way
 	sample, ok := p.samples[field]
@@ -184,8 +239,9 @@ func TestEveryFieldOfARequestArrivesOverREST(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	p := newFieldProbe(t)
+	requests := map[string]any{"acquire": acquireRequest{}, "hold": holdRequest{}, "consume": consumeRequest{}}
 	for role, s := range p.replicas {
-		for verb, request := range map[string]any{"acquire": acquireRequest{}, "hold": holdRequest{}, "consume": consumeRequest{}} {
+		for verb, request := range requests {
 			for _, field := range fieldsForTheLeader(request) {
 				p.check(t, verb+" at "+role, field, func(sample fieldSample) any {
 					_, line := s.firstLine("POST", db+"/"+verb, mergedJSON(message{"wait": "5m"}, sample.json))
@@ -205,8 +261,8 @@ func TestEveryFieldOfARequestArrivesOverTheChannel(t *testing.T) {
 		for verb, request := range map[string]any{"acquire": acquireMessage{}, "consume": consumeMessage{}} {
 			for _, field := range fieldsForTheLeader(request) {
 				p.check(t, verb+" at "+role, field, func(sample fieldSample) any {
-					w.send("%s",
-						mergedJSON(message{"type": verb, "ref": "1", "semaphore": "db", "wait": "5m"}, sample.json))
+					base := message{"type": verb, "ref": "1", "semaphore": "db", "wait": "5m"}
+					w.send("%s", mergedJSON(base, sample.json))
 					return w.expect("refused")
 				})
 			}
@@ -247,8 +303,8 @@ func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 		}
 		for _, field := range fieldsForTheLeader(method.request) {
 			if p.samples[field].inGo != nil {
-				p.check(t, method.name, field, send,
-					cmpopts.IgnoreFields(engine.Acquire{}, "Call")) // The client names its calls at random.
+				// The client names its calls at random.
+				p.check(t, method.name, field, send, cmpopts.IgnoreFields(engine.Acquire{}, "Call"))
 			}
 		}
 	}
@@ -274,7 +330,11 @@ func TestEveryFieldOfTheGoClientsRequestHasASample(t *testing.T) {
 func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 	t.Parallel()
 	// These are the fields of release 0.2, which announces no features. The list never grows.
-	known := strings.Fields("type ref semaphore permits wait ttl holder priority limit place key attributes supersede supersede_holders grace")
+	known := []string{
+		"type", "ref", "semaphore", "permits", "wait", "ttl", "holder", "priority", "limit", "place", "key",
+		"attributes", "supersede", "supersede_holders", "grace",
+	}
+	// This stub of release 0.2 refuses each acquire, and lists the fields that it does not know.
 	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, err := new(websocket.Upgrader).Upgrade(w, r, nil)
 		if err != nil {
@@ -291,12 +351,19 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 			if m["type"] == "acquire" {
 				unknown := slices.DeleteFunc(slices.Sorted(maps.Keys(m)),
 					func(field string) bool { return slices.Contains(known, field) })
-				answer = message{"type": "refused", "ref": m["ref"], "status": 403, "kind": "denied_by_policy", "detail": fmt.Sprint("unknown fields ", unknown)}
+				answer = message{
+					"type":   "refused",
+					"ref":    m["ref"],
+					"status": 403,
+					"kind":   "denied_by_policy",
+					"detail": fmt.Sprint("unknown fields ", unknown),
+				}
 			}
 		}
 	}))
 	t.Cleanup(old.Close)
 	c := newGoClient(t, old.URL)
+
 	for field, sample := range fieldSamples("place") {
 		if sample.inGo == nil {
 			if !slices.Contains([]string{"ticket", "create", "call", "attempt"}, field) {
@@ -304,7 +371,8 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 			}
 			continue
 		}
-		if _, err := c.Acquire(t.Context(), "db", *sample.inGo); !strings.Contains(fmt.Sprint(err), "unknown fields []") {
+		_, err := c.Acquire(t.Context(), "db", *sample.inGo)
+		if !strings.Contains(fmt.Sprint(err), "unknown fields []") {
 			t.Errorf("%s: got %v, want no unknown fields; send a new field only if the server announces its feature",
 				field, err)
 		}

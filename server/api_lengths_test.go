@@ -1,7 +1,7 @@
 package server
 
 // These tests find each maxLength in the API's documents. The server must accept a text of that length, and refuse a
-// longer one.
+// longer one. A message is a JSON object as a map, and mergedJSON encodes several of them as one object.
 
 import (
 	"bufio"
@@ -49,6 +49,7 @@ func boundedTexts(schema *openapi3.SchemaRef) (found []boundedText) {
 		wrap := func(text string) any { return []any{item.wrap(text)} }
 		found = append(found, boundedText{path: "[]" + item.path, maxLength: item.maxLength, wrap: wrap})
 	}
+	// The key "any" stands for each key of a map.
 	properties := openapi3.Schemas{"any": s.AdditionalProperties.Schema}
 	maps.Copy(properties, s.Properties)
 	for name, property := range properties {
@@ -95,6 +96,8 @@ func (s *replica) firstLine(method, path, body string) (status int, line string)
 	return response.StatusCode, line
 }
 
+// Each text is put into the documented example of its request. The server has the policy, the template and the
+// semaphore that the requests name, and a real lease string replaces LEASE.
 func TestEveryMaxLengthOfRESTIsTrue(t *testing.T) {
 	t.Parallel()
 	checked := 0
@@ -114,6 +117,7 @@ func TestEveryMaxLengthOfRESTIsTrue(t *testing.T) {
 			if texts == nil {
 				continue
 			}
+
 			s := servePolicies(t)
 			s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
 			s.expectStatus(201, "PUT", "/v1/templates/demo*", "limit=100")
@@ -127,11 +131,12 @@ func TestEveryMaxLengthOfRESTIsTrue(t *testing.T) {
 						request = before + s.mustAcquire("db", "") + after
 					}
 					status, line := s.firstLine(method, target, request)
-					return line, status < 300 && !strings.Contains(line, `"kind"`)
+					return line, status < 300 && !strings.Contains(line, `"kind"`) // Only an error has a kind.
 				})
 			}
 		}
 	}
+
 	if checked < 35 {
 		t.Errorf("found %d texts with a maxLength, want at least 35", checked)
 	}
@@ -142,13 +147,15 @@ func channelSchemas(t *testing.T) openapi3.Schemas {
 	t.Helper()
 	var channel message
 	mustUnmarshal(t, strings.ReplaceAll(string(openapi.Channel), "#/$defs/", "#/components/schemas/"), &channel)
-	doc, err := openapi3.NewLoader().LoadFromData([]byte(mergedJSON(message{"openapi": "3.1.0", "components": message{"schemas": channel["$defs"]}})))
+	asOpenAPI := mergedJSON(message{"openapi": "3.1.0", "components": message{"schemas": channel["$defs"]}})
+	doc, err := openapi3.NewLoader().LoadFromData([]byte(asOpenAPI))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return doc.Components.Schemas
 }
 
+// Each text is put into an otherwise valid message of its type.
 func TestEveryMaxLengthOfTheChannelIsTrue(t *testing.T) {
 	t.Parallel()
 	checked := 0
@@ -177,6 +184,7 @@ func TestEveryMaxLengthOfTheChannelIsTrue(t *testing.T) {
 			})
 		}
 	}
+
 	if checked < 22 {
 		t.Errorf("found %d texts with a maxLength, want at least 22", checked)
 	}

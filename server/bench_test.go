@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// nowhere is an answer that nobody reads.
+// nowhere is an http.ResponseWriter that discards the response.
 type nowhere struct{ header http.Header }
 
 func (n nowhere) Header() http.Header         { return n.header }
@@ -18,7 +18,7 @@ func (n nowhere) Write(b []byte) (int, error) { return len(b), nil }
 func (n nowhere) WriteHeader(int)             {}
 func (n nowhere) Flush()                      {}
 
-// BenchmarkAcquire is what a request over REST costs beside the connection and the nodes.
+// BenchmarkAcquire measures an acquire over REST, without a connection and with a node in memory.
 func BenchmarkAcquire(b *testing.B) {
 	s, err := New(Config{Engine: engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}}, LocalOnly: true})
 	if err != nil {
@@ -33,7 +33,9 @@ func BenchmarkAcquire(b *testing.B) {
 		for p.Next() {
 			body := strings.NewReader(`{"limit":100000,"ttl":"1s"}`)
 			r, _ := http.NewRequest("POST", "http://localhost"+db+"/acquire", io.NopCloser(body))
-			r.ContentLength, r.RemoteAddr, r.RequestURI = body.Size(), "127.0.0.1:5000", db+"/acquire"
+			r.ContentLength = body.Size()
+			r.RemoteAddr = "127.0.0.1:5000"
+			r.RequestURI = db + "/acquire"
 			s.ServeHTTP(nowhere{http.Header{}}, r)
 		}
 	})

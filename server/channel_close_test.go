@@ -9,9 +9,13 @@ import (
 	"github.com/gorilla/websocket"
 )
 
+// These tests cover how the server closes a lease channel. s.open returns the client's end of a new channel, and
+// s.channels has the server's ends.
+
 // unmaskedFrame is an empty text frame, which a client must not send without a mask.
 var unmaskedFrame = []byte{0x81, 0}
 
+// The channel ends while the server may still be writing pongs. That is a race, so each case has 30 tries.
 func TestACloseFrameArrivesAfterABurstOfMessages(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -26,7 +30,9 @@ func TestACloseFrameArrivesAfterABurstOfMessages(t *testing.T) {
 			want: websocket.CloseGoingAway,
 		},
 		"a message is too large": {
-			end:  func(w *wsClient) error { return w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageBytesMax)) },
+			end: func(w *wsClient) error {
+				return w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageBytesMax))
+			},
 			want: websocket.CloseMessageTooBig,
 		},
 		"a frame breaks the protocol, and more input follows": {

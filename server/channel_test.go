@@ -19,12 +19,20 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// These tests cover the lease channel, the WebSocket over which clients acquire and hold. A client names each request
+// with a ref, which the server's messages repeat.
+//
+// hasFields compares only the fields that it is given. s.expectStatus sends a request, checks the status of the
+// response, and returns its body. The constant db is the path /v1/semaphores/db.
+
 // wsClient is the client's end of a lease channel, which a test drives message by message.
 type wsClient struct {
 	*websocket.Conn
-	t          *testing.T
-	last       []byte // the last message, for a wait that fails
-	skipSchema bool   // messages are not compared with the schema, which takes longer than the server does
+	t *testing.T
+	// last is the last message that was read, which a failure shows.
+	last []byte
+	// skipSchema turns off the check of each message against the schema, which is slow.
+	skipSchema bool
 }
 
 // message is a decoded JSON object.
@@ -88,7 +96,7 @@ func (w *wsClient) expect(want string) message {
 	for {
 		m := w.next(want)
 		if !w.skipSchema {
-			if err := serverMessages.Validate(m); err != nil { // whatever the test is about
+			if err := serverMessages.Validate(m); err != nil {
 				w.t.Errorf("%v: got %v, want it to fit the schema", m, err)
 			}
 		}
@@ -170,6 +178,7 @@ func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 	s.awaitFree()
 }
 
+// One channel holds a lease, and then sends invalid messages and requests that are refused. It must stay open.
 func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -254,6 +263,7 @@ func TestALeaseThatIsAttachedElsewhereMoves(t *testing.T) {
 	if err := first.Close(); err != nil { // The close of an earlier connection must not end the lease.
 		t.Fatal(err)
 	}
+
 	id, _, _ := strings.Cut(lease, ".")
 	s.expectStatus(200, "DELETE", db+"/leases/"+id+"?reason=maintenance", "")
 	hasFields(t, second.expect("lost"), message{"reason": "broken", "detail": "maintenance"})
@@ -265,6 +275,7 @@ func TestARestartTellsItsChannelsAndLeavesTheirLeases(t *testing.T) {
 	w := s.open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1}`)
 	w.expect("granted")
+
 	stopped := make(chan error, 1)
 	go func() {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -293,6 +304,7 @@ func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
 	c.mu.Lock()
 	c.pendingCommits = requestsMax - room
 	c.mu.Unlock()
+
 	go func() {
 		for i := range room + 1 {
 			w.trySend(`{"type":"acquire","ref":"%d","semaphore":"db","wait":"1h"}`, i)
@@ -305,6 +317,7 @@ func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
 	s.awaitWaiting(0)
 }
 
+// Over 10,000 requests of a channel wait for jobs. The same channel must still be able to acquire db.
 func TestWaitersLeaveRoomForWhatTheHolderAsksNext(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -339,11 +352,12 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 					m := w.expect("granted")
 					leases.Store(fmt.Sprint(i, " ", m["ref"]), m["lease"])
 				}
-				_ = w.Close() // the leases have a grace
+				_ = w.Close() // The grace keeps the leases.
 			})
 		}
 		all.Wait()
 	}
+
 	holdAll(func(_, j int) string {
 		return fmt.Sprintf(`{"type":"acquire","ref":"%d","semaphore":"db","limit":%d,"grace":"5m"}`, j,
 			connections*each)
@@ -352,6 +366,7 @@ func TestThousandsOfHoldersComeBackAtOnce(t *testing.T) {
 		lease, _ := leases.Load(fmt.Sprint(i, " ", j))
 		return fmt.Sprintf(`{"type":"attach","ref":"%d","lease":"%s","grace":"5m"}`, j, lease)
 	})
+
 	if st := s.status("db"); st.InUse != connections*each {
 		t.Errorf("got %d permits in use, want %d", st.InUse, connections*each)
 	}
@@ -365,7 +380,7 @@ func TestAClientThatAnswersPingsStays(t *testing.T) {
 		start := time.Now()
 		for time.Since(start) < 5*time.Minute {
 			last := time.Now()
-			if _, _, err := w.ReadMessage(); err != nil { // answers pings
+			if _, _, err := w.ReadMessage(); err != nil { // Reading answers the pings.
 				t.Fatal(err)
 			}
 			if quiet := time.Since(last); quiet > aliveAfter {
@@ -378,6 +393,8 @@ func TestAClientThatAnswersPingsStays(t *testing.T) {
 
 var errDown = errors.New("the disk is full")
 
+// The only node fails all writes, so nobody can lead. The server closes its channels, and names the cause over REST.
+// Once the node works again, the lease is still there.
 func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -390,6 +407,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 		holder, idle := s.open(), s.open()
 		holder.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"10m"}`)
 		holder.expect("granted")
+
 		node.Set(quorumtest.FailWrites(errDown))
 		failed := time.Now()
 		var both sync.WaitGroup
@@ -400,6 +418,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 		if after := time.Since(failed); after < 10*time.Second || after > 30*time.Second {
 			t.Errorf("closed after %v, want 10s to 30s", after)
 		}
+
 		for path, status := range map[string]int{"/readyz": 503, db: 503, "/v1/nodes": 200, "/healthz": 200} {
 			text := s.expectStatus(status, "GET", path, "")
 			if path != "/healthz" && !strings.Contains(text, errDown.Error()) {
@@ -407,6 +426,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 			}
 		}
 		assertContains(t, s.expectStatus(503, "POST", "/v1/nodes/recover", "without=memory"), errDown.Error())
+
 		node.Set(nil)
 		s.awaitOK("/readyz")
 		if st := s.status("db"); st.InUse != 1 {
@@ -415,6 +435,8 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 	})
 }
 
+// The leader announces an address at which nothing listens. A follower must refuse a release, and not leave its client
+// waiting.
 func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -430,6 +452,8 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 				c.Engine.Announce = "http://127.0.0.1:1"
 			})
 		lease := leader.mustAcquire("db", `{"limit":1,"ttl":"10m"}`)
+
+		// The follower never becomes ready, so serveAt cannot start it.
 		l = listenOnPipe()
 		s, err := New(Config{Engine: engine.Config{Nodes: nodes, Now: now}, Advertise: "127.0.0.1:2", LocalOnly: true})
 		if err != nil {
@@ -438,7 +462,9 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		var served sync.WaitGroup
 		served.Go(func() { _ = s.Serve(l) })
 		time.Sleep(time.Second)
-		w := (&replica{Server: s, t: t, url: "http://127.0.0.1:7707", dialContext: l.Dial}).open()
+
+		follower := &replica{Server: s, t: t, url: "http://127.0.0.1:7707", dialContext: l.Dial}
+		w := follower.open()
 		w.send(`{"type":"release","ref":"1","lease":%q}`, lease)
 		hasFields(t, w.expect("refused"), message{"kind": kindNoLeader})
 		if err := s.Shutdown(t.Context()); err != nil {
@@ -453,9 +479,11 @@ func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 	s := serve(t)
 	s.expectStatus(422, "PUT", db, "limit=2&share_max=1")
 	s.expectStatus(201, "PUT", db, "limit=2&share_by=tenant&share_max=1")
-	for range 3 { // so that there are estimates
+	for range 3 { // Ended leases let the server estimate waits.
 		s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "attr.tenant=x"))
 	}
+
+	// The tenant x is at its cap, so only y gets the free permit.
 	held := s.mustAcquire("db", "attr.tenant=x")
 	p := problemIn(t, s.expectStatus(423, "POST", db+"/acquire", "wait=0&attr.tenant=x"))
 	assertEqual(t, "kind", p.Kind, kindNoPermit)
@@ -463,6 +491,7 @@ func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 	assertEqual(t, "limit", p.Limit, 2)
 	s.mustAcquire("db", "attr.tenant=y")
 
+	// A newer waiter supersedes the older one of its group.
 	w := s.open()
 	ask := func(ref string) {
 		w.send(`{"type":"acquire","ref":"%s","semaphore":"db","wait":"1m",`+

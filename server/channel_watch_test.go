@@ -9,6 +9,12 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A client watches a topic over the lease channel, and gets state messages: first everything, and then what changes.
+//
+// s.open opens a lease channel, on which expect awaits a message of the given type. serveTokens starts a server on
+// which db has one permit. The headers ops, ci and team carry its tokens: ops may do everything, ci may only lease db
+// and ci/*, and team has all scopes for team/*.
+
 // awaitState reads states until done accepts one, and returns it.
 func (w *wsClient) awaitState(what string, done func(message) bool) message {
 	w.t.Helper()
@@ -17,6 +23,9 @@ func (w *wsClient) awaitState(what string, done func(message) bool) message {
 		return m, done(m)
 	})
 }
+
+// firstIn returns the first item of a list in a message.
+func firstIn(m message, list string) message { return m[list].([]any)[0].(message) }
 
 func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	t.Parallel()
@@ -39,9 +48,11 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	hasFields(t, changed[0].(message)["status"].(message), message{"in_use": 1.0})
 
 	s.expectStatus(204, "DELETE", "/v1/semaphores/idle", "")
-	if m := w.awaitState("one is gone", func(m message) bool { return m["gone"] != nil }); fmt.Sprint(m["gone"]) != "[idle]" {
-		t.Errorf("got %v as gone, want [idle]", m["gone"])
+	deletion := w.awaitState("one is gone", func(m message) bool { return m["gone"] != nil })
+	if fmt.Sprint(deletion["gone"]) != "[idle]" {
+		t.Errorf("got %v as gone, want [idle]", deletion["gone"])
 	}
+
 	w.send(`{"type":"unwatch","ref":"u","topic":"semaphores"}`)
 	w.expect("unwatched")
 }
@@ -54,14 +65,17 @@ func TestTimeAloneChangesNoWatchedSemaphore(t *testing.T) {
 		v.Status.NextEndMS = nextEndMS
 		return semaphoreItem(v, now.Add(after))
 	}
-	if read(5*time.Second, 0).differs(read(0, 0)) {
-		t.Error("an idle semaphore has changed")
-	}
-	if read(5*time.Second, 25_000).differs(read(0, 30_000)) {
-		t.Error("a semaphore has changed whose lease only got older")
-	}
-	if !read(5*time.Second, 30_000).differs(read(0, 30_000)) {
-		t.Error("a renewal is no change")
+	for name, test := range map[string]struct {
+		// These are the times until the next lease ends, in two readings that are 5 s apart.
+		firstMS, secondMS int64
+		wantChanged       bool
+	}{
+		"an idle semaphore":      {firstMS: 0, secondMS: 0, wantChanged: false},
+		"a lease only got older": {firstMS: 30_000, secondMS: 25_000, wantChanged: false},
+		"a lease was renewed":    {firstMS: 30_000, secondMS: 30_000, wantChanged: true},
+	} {
+		first, second := read(0, test.firstMS), read(5*time.Second, test.secondMS)
+		assertEqual(t, name+": changed", second.differs(first), test.wantChanged)
 	}
 }
 
@@ -73,12 +87,14 @@ func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
 		held := s.mustAcquire("db", "limit=1&holder=anna")
 		w := s.open()
 		w.send(`{"type":"watch","ref":"w","topic":"semaphore:db"}`)
-		if m := w.expect("state"); m["leases"].([]any)[0].(message)["holder"] != "anna" || len(m["semaphores"].([]any)) != 1 {
-			t.Errorf("got %v, want one semaphore, and anna's lease first", m)
-		}
+		state := w.expect("state")
+		hasFields(t, firstIn(state, "leases"), message{"holder": "anna"})
+		assertEqual(t, "semaphores in the state", len(state["semaphores"].([]any)), 1)
+
 		go s.doRequest("POST", db+"/acquire", "wait=1m&holder=bert&ttl=1s")
 		m := w.awaitState("it has waiters", func(m message) bool { return m["waiters"] != nil })
-		hasFields(t, m["waiters"].([]any)[0].(message), message{"holder": "bert", "ahead": 0.0})
+		hasFields(t, firstIn(m, "waiters"), message{"holder": "bert", "ahead": 0.0})
+
 		s.expectStatus(200, "POST", "/v1/release", "lease="+held)
 		s.awaitFree()
 	}
@@ -92,18 +108,19 @@ func TestNodesAndEventsAreWatchedByThoseWhoMay(t *testing.T) {
 	if m := w.expect("state"); m["nodes"].(message)["quorum"] != 1.0 {
 		t.Errorf("got %v, want nodes with the quorum 1", m)
 	}
+
 	w.send(`{"type":"watch","ref":"e","topic":"events"}`)
 	w.expect("state")
 	s.expectStatus(200, "PATCH", db, "limit=7", ops)
 	m := w.awaitState("an event comes", func(m message) bool { return m["topic"] == "events" })
-	if m["events"].([]any)[0].(message)["type"] != "semaphore_changed" {
-		t.Errorf("got %v, want semaphore_changed as the first event", m)
-	}
+	hasFields(t, firstIn(m, "events"), message{"type": "semaphore_changed"})
+
 	other := s.open(ci)
 	other.send(`{"type":"watch","ref":"w","topic":"nodes"}`)
 	hasFields(t, other.expect("refused"), message{"kind": "forbidden"})
 }
 
+// A page has a token that may read only db. It must not learn the name of the semaphore secret.
 func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
@@ -115,12 +132,16 @@ func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 	operator := s.open(ops)
 	operator.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
 	operator.expect("state")
+
+	// The operator hears of the deletion. The page's next state has only the later change of db.
 	s.expectStatus(204, "DELETE", "/v1/semaphores/secret", "", ops)
 	operator.awaitState("the deletion is published", func(m message) bool { return m["gone"] != nil })
 	s.expectStatus(200, "PATCH", db, "limit=7", ops)
 	if m := w.expect("state"); m["gone"] != nil || len(m["semaphores"].([]any)) != 1 {
 		t.Errorf("got %v, want one semaphore, and none that is gone", m)
 	}
+
+	// A lease and a waiter that span both semaphores are listed without secret.
 	s.expectStatus(201, "PUT", "/v1/semaphores/secret", "limit=1", ops)
 	both := `{"permits":{"db":1,"secret":1},"wait":"1m"}`
 	s.expectStatus(200, "POST", "/v1/acquire", both, ops)

@@ -17,6 +17,9 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// A follower keeps idle connections to the leader, which a firewall may forget without telling either side. The
+// follower may send a read again when it gets no response, but never a change.
+
 // firewalledLeader is a stub of a leader, and a server that forwards to it through a firewall.
 type firewalledLeader struct {
 	t        *testing.T
@@ -58,6 +61,8 @@ func newFirewalledLeader(t *testing.T) *firewalledLeader {
 		cfg.DialReplica = dial
 		cfg.Engine.Now = func() time.Duration { return time.Hour + time.Since(began) }
 	})
+
+	// Five slow requests at the same time open five connections.
 	var requests sync.WaitGroup
 	for range 5 {
 		requests.Go(func() { l.forward("GET", "header=1s") })
@@ -78,8 +83,10 @@ func (l *firewalledLeader) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// forward has the follower forward one request, and checks that the whole response arrives.
 func (l *firewalledLeader) forward(method, query string) {
-	w, r := httptest.NewRecorder(), httptest.NewRequest(method, db+"?"+query, nil)
+	w := httptest.NewRecorder()
+	r := httptest.NewRequest(method, db+"?"+query, nil)
 	leader := engine.Leader{Announce: "http://127.0.0.1:7707"}
 	err := l.follower.forward(&responseWriter{ResponseWriter: w}, r, auth.Everyone, leader, nil)
 	if err != nil || w.Body.String() != "headerbody" {
@@ -92,9 +99,9 @@ func TestForgottenConnectionsCostAForwardedRequestAFewSecondsAtMost(t *testing.T
 		method       string
 		idle, within time.Duration
 	}{
-		"a read at once":         {"GET", 0, 3 * time.Second},
-		"a read after a while":   {"GET", 4 * time.Second, 0},
-		"a change after a while": {"POST", 4 * time.Second, 0},
+		"a read at once":         {method: "GET", idle: 0, within: 3 * time.Second},
+		"a read after a while":   {method: "GET", idle: 4 * time.Second, within: 0},
+		"a change after a while": {method: "POST", idle: 4 * time.Second, within: 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
@@ -116,21 +123,22 @@ func TestForgottenConnectionsCostAForwardedRequestAFewSecondsAtMost(t *testing.T
 func TestASlowLeaderGetsAChangeOnceAndAReadTwiceAtMost(t *testing.T) {
 	for _, test := range []struct {
 		method, query string
-		want          int32
+		wantRequests  int32
 	}{
-		{"POST", "header=20s", 1},
-		{"PUT", "header=20s", 1},
-		{"DELETE", "header=20s", 1},
-		{"GET", "body=20s", 1},
-		{"GET", "header=20s", 2},
+		{method: "POST", query: "header=20s", wantRequests: 1},
+		{method: "PUT", query: "header=20s", wantRequests: 1},
+		{method: "DELETE", query: "header=20s", wantRequests: 1},
+		{method: "GET", query: "body=20s", wantRequests: 1},
+		{method: "GET", query: "header=20s", wantRequests: 2},
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			leader := newFirewalledLeader(t)
 
 			leader.forward(test.method, test.query)
 
-			if got := leader.requests.Load(); got != test.want {
-				t.Errorf("%s with %s: the leader got %d requests, want %d", test.method, test.query, got, test.want)
+			if got := leader.requests.Load(); got != test.wantRequests {
+				t.Errorf("%s with %s: the leader got %d requests, want %d",
+					test.method, test.query, got, test.wantRequests)
 			}
 		})
 	}

@@ -10,6 +10,8 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// Go's HTTP client resends a request with an idempotency header when its connection breaks. These changes ignore that
+// header, so the leader would apply them twice. s.forward sends a request on to a leader, here a stub.
 func TestAFollowerSendsAChangeOnlyOnceWhenItsConnectionBreaks(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -33,7 +35,8 @@ func TestAFollowerSendsAChangeOnlyOnceWhenItsConnectionBreaks(t *testing.T) {
 			}))
 			defer leader.Close()
 			forward := func(method, target string) int {
-				w, r := httptest.NewRecorder(), httptest.NewRequest(method, target, nil)
+				w := httptest.NewRecorder()
+				r := httptest.NewRequest(method, target, nil)
 				r.Header.Set(test.header, "nightly")
 				err := s.forward(&responseWriter{ResponseWriter: w}, r, auth.Everyone,
 					engine.Leader{Announce: leader.URL}, nil)

@@ -20,6 +20,11 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// These tests cover what a follower passes on to the leader, and what its clients see of that.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. s.open opens a lease
+// channel, on which expect awaits a message of the given type. The constant db is the path /v1/semaphores/db.
+
 // serveReplicas starts servers on three nodes in memory.
 func serveReplicas(t *testing.T, n int, change ...func(*Config)) []*replica {
 	t.Helper()
@@ -65,17 +70,23 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 		}
 		s.expectStatus(404, "GET", "/v1/semaphores/none", "")
 	}
+
+	// A lease from one follower is listed and released at the other.
 	lease := a.expectStatus(200, "POST", "/v1/semaphores/team%2Fdb/acquire", "permits=2", "Accept: text/plain",
 		"X-Request-Id: mine")
 	text := b.expectStatus(200, "GET", "/v1/leases", "")
 	assertContains(t, text, `"address":"127.0.0.1"`)
 	b.expectStatus(200, "POST", "/v1/release", "lease="+lease)
+
+	// Headers and the client's address survive the forwarding.
 	w := a.doRequest("PATCH", "/v1/semaphores/team%2Fdb", `{"limit":"+5"}`, "X-Request-Id: mine", `If-Match: W/"1"`)
 	assertEqual(t, "status", w.Code, 200)
 	assertEqual(t, "ETag", w.Header().Get("ETag"), `"2"`)
 	assertEqual(t, "X-Request-Id", w.Header()["X-Request-Id"], []string{"mine"})
 	assertContains(t, leader.expectStatus(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
-	leader.expectStatus(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30") // a forged signature
+
+	// A client cannot pass for a replica, with a forged signature or without one.
+	leader.expectStatus(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30")
 	a.expectStatus(403, "GET", replicaPath, "")
 	for _, s := range []*replica{leader, a} {
 		s.expectStatus(403, "PUT", replicaPath+"?flag=--tokens", "")
@@ -93,12 +104,15 @@ func TestAClientNoticesNothingWhenTheLeaderStops(t *testing.T) {
 	other := others[1].open()
 	other.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 	other.expect("waiting")
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := leader.Shutdown(ctx); err != nil {
 		t.Error(err)
 	}
-	for range 3 { // renewed by the next leader
+
+	// The next leader renews the lease, so none of the holder's next messages reports a loss.
+	for range 3 {
 		if _, m, err := w.ReadMessage(); err != nil || strings.Contains(string(m), "lost") {
 			t.Fatalf("got %s, %v; want any message but lost", m, err)
 		}
@@ -108,6 +122,7 @@ func TestAClientNoticesNothingWhenTheLeaderStops(t *testing.T) {
 	other.expect("granted")
 }
 
+// The leader's port takes connections and never responds. After 50 ms the follower learns of a change of leader.
 func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -115,14 +130,18 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = silent.Close() }() // it never accepted
-	changed, told := make(chan struct{}), httptest.NewRecorder()
-	time.AfterFunc(50*time.Millisecond, func() { close(changed) })
+	defer func() { _ = silent.Close() }()
+	leaderChanged := make(chan struct{})
+	response := httptest.NewRecorder()
+	time.AfterFunc(50*time.Millisecond, func() { close(leaderChanged) })
 	leader := engine.Leader{Announce: "http://" + silent.Addr().String()}
-	if err := s.forward(&responseWriter{ResponseWriter: told}, httptest.NewRequest("GET", "/v1/semaphores", nil), auth.Everyone, leader, changed); err != nil {
+
+	request := httptest.NewRequest("GET", "/v1/semaphores", nil)
+	err = s.forward(&responseWriter{ResponseWriter: response}, request, auth.Everyone, leader, leaderChanged)
+	if err != nil {
 		t.Error(err)
 	}
-	if p := problemIn(t, told.Body.String()); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "retry") {
+	if p := problemIn(t, response.Body.String()); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "retry") {
 		t.Errorf("got %s: %s; want %s with the advice to retry", p.Kind, p.Detail, kindNoLeader)
 	}
 }
@@ -142,11 +161,14 @@ func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 	}))
 	others[0].expectStatus(201, "PUT", db, "limit=1")
 	others[0].mustAcquire("db", "")
+
+	// A client that trusts the certificate reaches the leader too.
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(nil)
 	certificate, _ := x509.ParseCertificate(own.Certificate[0])
 	roots.AddCert(certificate)
-	client := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "permitd.example"}}}
+	trusting := &tls.Config{RootCAs: roots, ServerName: "permitd.example"}
+	client := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{TLSClientConfig: trusting}}
 	defer client.CloseIdleConnections()
 	response, err := client.Get(leader.url + "/healthz")
 	if err != nil {
@@ -174,6 +196,7 @@ func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = response.Body.Close() }()
+
 	lines := bufio.NewScanner(response.Body)
 	for rev := 1; rev <= 3; rev++ {
 		for lines.Scan() && !strings.HasPrefix(lines.Text(), "data: ") {
@@ -206,18 +229,24 @@ func TestAFollowerTellsAWaiterThatAnotherTenantHasPassedIt(t *testing.T) {
 	hears("a: 0 ahead, 1 in total")
 }
 
+// A stub of the leader responds with 404. The follower rewrites the text only if the leader does not know the path.
 func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for _, test := range []struct{ kind, detail, want string }{
-		{"not_found", "path not found; a / within a name is written %2F", "the leader still runs an older release"},
-		{"not_found", "this server runs no policies", "this server runs no policies"},
-		{"unknown_semaphore", "there is no semaphore path not found", "there is no semaphore"},
+		{
+			kind:   "not_found",
+			detail: "path not found; a / within a name is written %2F",
+			want:   "the leader still runs an older release",
+		},
+		{kind: "not_found", detail: "this server runs no policies", want: "this server runs no policies"},
+		{kind: "unknown_semaphore", detail: "there is no semaphore path not found", want: "there is no semaphore"},
 	} {
 		old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(http.StatusNotFound)
 			_, _ = io.WriteString(w, `{"status":404,"kind":"`+test.kind+`","detail":"`+test.detail+`"}`)
 		}))
+
 		w := httptest.NewRecorder()
 		err := s.forward(&responseWriter{ResponseWriter: w, who: &principal{}},
 			httptest.NewRequest("GET", db+"/balances", nil), &principal{}, engine.Leader{Announce: old.URL}, nil)

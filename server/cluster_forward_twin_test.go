@@ -18,6 +18,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A client must not notice whether it talks to the leader or to a follower, which forwards its request. These tests
+// send unusual HTTP to both, and compare the responses.
+
 // oddRequest is what a test adds to each route. It is sent byte for byte, since net/http's client would mend it.
 type oddRequest struct {
 	// name stands for a semaphore in the path. Default: db.
@@ -80,6 +83,35 @@ func (s *replica) forwardedRoutes() (routes []string) {
 	return routes
 }
 
+var oddRequests = map[string]oddRequest{
+	"nothing odd":                    {},
+	"an escaped slash and a bar":     {name: "ci%2Fa|b"},
+	"an escaped slash and UTF-8":     {name: "ci%2fä"},
+	"escaped slashes and quotes":     {name: `a%2F%2F"{^}"`},
+	"an escaped percent sign":        {name: "a%252F|"},
+	"needless escapes":               {name: "%64b%3A[1];x"},
+	"a name that is not UTF-8":       {name: "a%2F\xff"},
+	"a name in the query":            {name: "-", query: "?name=a%2F..|b"},
+	"a semicolon in the query":       {query: "?share=a;b"},
+	"a semicolon in a name":          {name: "-", query: "?name=a;b"},
+	"an invalid escape in the query": {query: "?share=%zz"},
+	"a query that is not UTF-8":      {query: "?share=\xff"},
+	"an empty query":                 {query: "?"},
+	"a repeated parameter":           {query: "?share=b&share=a&&#"},
+	"a long query":                   {query: "?share=" + strings.Repeat("a", headerBytesMax*3/4)},
+	"a query of 7 KB":                {query: "?share=" + strings.Repeat("a", 7000)},
+	"a query that JSON makes long":   {query: "?share=" + strings.Repeat("<", 1500)},
+	"a condition":                    {headers: "If-Match: \"99\"\nIf-None-Match: *\n"},
+	"Connection names a condition":   {headers: "Connection: If-Match, X-Request-Id\nIf-Match: \"99\"\n"},
+	"an upgrade":                     {headers: "Connection: Upgrade\nUpgrade: h2c\n"},
+	"an invalid upgrade":             {headers: "Connection: Upgrade\nUpgrade: ä\n"},
+	"an allowed origin":              {headers: "Origin: https://app.example\n"},
+	"an origin expects 100":          {headers: "Origin: https://app.example\nExpect: 100-continue\n"},
+	"text, perhaps compressed":       {headers: "Accept: text/plain\nAccept-Encoding: gzip\nTe: trailers\n"},
+	"headers of a proxy":             {headers: "X-Forwarded-For: 192.0.2.1\nForwarded: for=x\nEmpty:\n"},
+	"a compressed body":              {headers: "Content-Encoding: gzip\n", body: "x"},
+}
+
 // Two clusters get the same requests, one at its leader and one at a follower.
 func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 	t.Parallel()
@@ -89,34 +121,7 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 	_, followers := awaitLeader(t, serveReplicas(t, 2, allowOrigin))
 	// These answers describe the cluster, so only their heads are the same.
 	ofCluster := regexp.MustCompile(` /v1/(nodes|upgrade|backup|events|overview|history)`)
-	for name, odd := range map[string]oddRequest{
-		"nothing odd":                    {},
-		"an escaped slash and a bar":     {name: "ci%2Fa|b"},
-		"an escaped slash and UTF-8":     {name: "ci%2fä"},
-		"escaped slashes and quotes":     {name: `a%2F%2F"{^}"`},
-		"an escaped percent sign":        {name: "a%252F|"},
-		"needless escapes":               {name: "%64b%3A[1];x"},
-		"a name that is not UTF-8":       {name: "a%2F\xff"},
-		"a name in the query":            {name: "-", query: "?name=a%2F..|b"},
-		"a semicolon in the query":       {query: "?share=a;b"},
-		"a semicolon in a name":          {name: "-", query: "?name=a;b"},
-		"an invalid escape in the query": {query: "?share=%zz"},
-		"a query that is not UTF-8":      {query: "?share=\xff"},
-		"an empty query":                 {query: "?"},
-		"a repeated parameter":           {query: "?share=b&share=a&&#"},
-		"a long query":                   {query: "?share=" + strings.Repeat("a", headerBytesMax*3/4)},
-		"a query of 7 KB":                {query: "?share=" + strings.Repeat("a", 7000)},
-		"a query that JSON makes long":   {query: "?share=" + strings.Repeat("<", 1500)},
-		"a condition":                    {headers: "If-Match: \"99\"\nIf-None-Match: *\n"},
-		"Connection names a condition":   {headers: "Connection: If-Match, X-Request-Id\nIf-Match: \"99\"\n"},
-		"an upgrade":                     {headers: "Connection: Upgrade\nUpgrade: h2c\n"},
-		"an invalid upgrade":             {headers: "Connection: Upgrade\nUpgrade: ä\n"},
-		"an allowed origin":              {headers: "Origin: https://app.example\n"},
-		"an origin expects 100":          {headers: "Origin: https://app.example\nExpect: 100-continue\n"},
-		"text, perhaps compressed":       {headers: "Accept: text/plain\nAccept-Encoding: gzip\nTe: trailers\n"},
-		"headers of a proxy":             {headers: "X-Forwarded-For: 192.0.2.1\nForwarded: for=x\nEmpty:\n"},
-		"a compressed body":              {headers: "Content-Encoding: gzip\n", body: "x"},
-	} {
+	for name, odd := range oddRequests {
 		t.Run(name, func(t *testing.T) {
 			semaphore := cmp.Or(odd.name, "db")
 			fill := strings.NewReplacer(":name", semaphore, ":pattern", semaphore+"*", ":id", "0123456789abcdef")

@@ -7,6 +7,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// A semaphore and a template go through the same changes. The event of a change has previous_policy only if the policy
+// changed. That field is empty if there was no policy, and its configuration is cut at auditTextMax.
 func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
@@ -32,7 +34,7 @@ func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 			mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events", ""), &events)
 			var got *previousPolicy
 			for _, e := range events.Items {
-				if e.By != "" {
+				if e.By != "" { // The last event that names a user is that of the change.
 					got = e.PreviousPolicy
 				}
 			}

@@ -7,24 +7,30 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
+// An act is an event of the audit log, which keeps eventsMax of them. The test declares five semaphores more than that,
+// from db0 on. After a restart on the same node, the log must begin with db5.
 func TestOnlyTheLatestActsAreStored(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for i := range eventsMax + 5 {
 		s.expectStatus(201, "PUT", fmt.Sprint(db, i), "limit=1")
 	}
+
 	if err := s.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	s = serveOn(t, s.cfg.Engine.Nodes)
+
 	text := s.expectStatus(200, "GET", "/v1/events", "")
 	stored, err := s.engine.Read(t.Context(), engine.ActsPrefix)
-	if n := strings.Count(text, "semaphore_declared"); n != eventsMax || strings.Contains(text, `"db4"`) || len(stored) != eventsMax+1 {
-		t.Errorf("got %d audit events in %d records, %v; want %d in %d, and none of db4",
-			n, len(stored), err, eventsMax, eventsMax+1)
-	}
+	testenv.NoError(t, err)
+	assertEqual(t, "listed declarations", strings.Count(text, "semaphore_declared"), eventsMax)
+	assertEqual(t, "stored records, of which one is a counter", len(stored), eventsMax+1)
+	assertLacks(t, text, `"db4"`)
+
 	var oldest list[event]
 	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db5", ""), &oldest)
 	assertContains(t, text, `"complete_since":"`+oldest.Items[0].At.Format(time.RFC3339Nano))

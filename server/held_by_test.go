@@ -9,6 +9,12 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests cover what callers learn of a holder: from held_by in a refusal, which needs the scope read, and from the
+// list of leases.
+//
+// withUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease. The constant
+// db is the path /v1/semaphores/db.
+
 // onlyLease returns the one item in the list of db's leases.
 func (s *replica) onlyLease(headers ...string) message {
 	s.t.Helper()
@@ -59,9 +65,11 @@ func TestARefusalNamesTheHolderOnlyToReadersAtAFollowerAndAfterAFailover(t *test
 	check()
 }
 
+// ops waits in three ways, and meanwhile its entry in the token file is replaced. Then the waits time out.
 func TestARefusalNamesTheHolderOnlyIfTheWaiterStillMayRead(t *testing.T) {
 	t.Parallel()
-	for entry, wantNamed := range map[string]bool{opsEntry: true, strings.Replace(opsEntry, ", read", "", 1): false} {
+	withoutRead := strings.Replace(opsEntry, ", read", "", 1)
+	for entry, wantNamed := range map[string]bool{opsEntry: true, withoutRead: false} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			s := serveOnVirtualTime(t, withUsers(t))
 			s.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=10m", ci)
@@ -78,7 +86,11 @@ func TestARefusalNamesTheHolderOnlyIfTheWaiterStillMayRead(t *testing.T) {
 
 			var overREST message
 			mustUnmarshal(t, <-rest, &overREST)
-			refusals := map[string]message{"REST": overREST, "hold": hold.expect("refused"), "channel": w.expect("refused")}
+			refusals := map[string]message{
+				"REST":    overREST,
+				"hold":    hold.expect("refused"),
+				"channel": w.expect("refused"),
+			}
 			for way, refusal := range refusals {
 				hasFields(t, refusal, message{"kind": "no_permit"})
 				assertEqual(t, way+" names the holder", refusal["held_by"] != nil, wantNamed)

@@ -6,6 +6,7 @@ import (
 	"testing"
 )
 
+// Each Accept header chooses the format of the response. A newline separates two lines of the header.
 func TestAcceptIsReadWithItsWeights(t *testing.T) {
 	t.Parallel()
 	const json, text, stream = "", "text", "stream"
@@ -13,7 +14,7 @@ func TestAcceptIsReadWithItsWeights(t *testing.T) {
 		"":                                    json,
 		"*/*":                                 json,
 		"image/png":                           json,
-		"application/json, text/plain, */*":   json, // axios
+		"application/json, text/plain, */*":   json, // axios sends this.
 		"text/html, */*;q=0.8":                json,
 		"text/plain;q=0":                      json,
 		"text/plain;q=0.5, application/json":  json,

@@ -13,25 +13,30 @@ import (
 
 func TestAddressesAreThoseThatTrustedProxiesTell(t *testing.T) {
 	t.Parallel()
-	s := &Server{cfg: Config{TrustedProxies: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}}}
-	for _, test := range []struct{ remote, forwarded, want string }{
-		{"192.0.2.7:5000", "", "192.0.2.7"},
-		{"192.0.2.7:5000", "198.51.100.1", "192.0.2.7"}, // who is not trusted can tell anything
-		{"10.1.1.1:80", "198.51.100.1", "198.51.100.1"},
-		{"10.1.1.1:80", "", "10.1.1.1"},
-		{"10.1.1.1:80", "6.6.6.6, 198.51.100.1", "198.51.100.1"}, // the client began the header itself
-		{"10.1.1.1:80", "198.51.100.1, 10.2.2.2,10.3.3.3", "198.51.100.1"},
-		{"10.1.1.1:80", "unknown, 10.2.2.2", "10.2.2.2"},
-		{"[fd00::1]:80", "[2001:db8::1]:4711", "2001:db8::1"},
-		{"[::ffff:10.1.1.1]:80", "2001:db8::1", "2001:db8::1"},
-		{"@", "2001:db8::1", "@"},
+	trusted := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}
+	s := &Server{cfg: Config{TrustedProxies: trusted}}
+	for name, test := range map[string]struct{ remote, forwarded, want string }{
+		"no proxy":             {remote: "192.0.2.7:5000", want: "192.0.2.7"},
+		"an untrusted proxy":   {remote: "192.0.2.7:5000", forwarded: "198.51.100.1", want: "192.0.2.7"},
+		"a trusted proxy":      {remote: "10.1.1.1:80", forwarded: "198.51.100.1", want: "198.51.100.1"},
+		"no header":            {remote: "10.1.1.1:80", want: "10.1.1.1"},
+		"a forged first entry": {remote: "10.1.1.1:80", forwarded: "6.6.6.6, 198.51.100.1", want: "198.51.100.1"},
+		"a chain of proxies": {
+			remote:    "10.1.1.1:80",
+			forwarded: "198.51.100.1, 10.2.2.2,10.3.3.3",
+			want:      "198.51.100.1",
+		},
+		"an invalid entry": {remote: "10.1.1.1:80", forwarded: "unknown, 10.2.2.2", want: "10.2.2.2"},
+		"IPv6 with a port": {remote: "[fd00::1]:80", forwarded: "[2001:db8::1]:4711", want: "2001:db8::1"},
+		"IPv4 within IPv6": {remote: "[::ffff:10.1.1.1]:80", forwarded: "2001:db8::1", want: "2001:db8::1"},
+		"a Unix socket":    {remote: "@", forwarded: "2001:db8::1", want: "@"},
 	} {
 		r := &http.Request{RemoteAddr: test.remote, Header: http.Header{}}
 		if test.forwarded != "" {
 			r.Header.Set("X-Forwarded-For", test.forwarded)
 		}
 		if got := s.addressOf(r, auth.Nobody); got != test.want {
-			t.Errorf("%+v: got %s, want %s", test, got, test.want)
+			t.Errorf("%s: got %s, want %s", name, got, test.want)
 		}
 	}
 }

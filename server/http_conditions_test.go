@@ -8,6 +8,10 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// These tests cover If-Match and If-None-Match. The ETag of a definition is its revision, which begins at 1 and grows
+// with each change. The steps of a table run in order, and the step that sets the limit N makes the revision N. The
+// constant db is the path /v1/semaphores/db.
+
 func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -16,10 +20,12 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 			status                int
 			method, body, headers string
 		}{
+			// Nothing exists at first.
 			{412, "PUT", "limit=1", "If-Match: *"},
 			{404, "PATCH", "limit=1", "If-Match: *"},
 			{404, "DELETE", "", "If-None-Match: *"},
 			{201, "PUT", "limit=1", `If-None-Match: "1"`},
+			// At revision 1, all these conditions fail, or are malformed. A newline separates two headers.
 			{412, "DELETE", "", "If-None-Match: *"},
 			{412, "PATCH", "limit=2", "If-None-Match: *"},
 			{412, "PUT", "limit=2", `If-None-Match: "7", W/"1"`},
@@ -27,12 +33,15 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 			{412, "PUT", "limit=2", `If-Match: "0"`},
 			{412, "PUT", "limit=2", "If-Match: \"1\"\nIf-None-Match: *"},
 			{400, "PUT", "limit=2", `If-Match: "1" "2"`},
+			// A star, a list, a bare number and two headers can match.
 			{200, "PUT", "limit=2", "If-Match: *"},
 			{200, "PATCH", "limit=3", `If-Match: ,"a,b" ,, "2"`},
 			{200, "PATCH", "limit=4", "If-Match: 3"},
 			{200, "PATCH", "limit=5", "If-Match: \"4\"\nIf-None-Match: \"3\""},
+			// The revision is 5. A read ignores conditions.
 			{200, "GET", "", `If-None-Match: "5"`},
 			{412, "DELETE", "", `If-Match: "3", "4"`},
+			// A proxy that compresses appends its encoding to the tag.
 			{412, "PATCH", "limit=6", `If-Match: "4-gzip"`},
 			{412, "PATCH", "limit=6", `If-Match: "5-brand"`},
 			{412, "PATCH", "limit=6", `If-None-Match: "5-gzip"`},
@@ -41,7 +50,8 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 			{200, "PATCH", "limit=8", `If-Match: 7--gzip-br`},
 			{204, "DELETE", "", `If-Match: "7", "8"`},
 		} {
-			if w := s.doRequest(step.method, path, step.body, strings.Split(step.headers, "\n")...); w.Code != step.status {
+			w := s.doRequest(step.method, path, step.body, strings.Split(step.headers, "\n")...)
+			if w.Code != step.status {
 				t.Errorf("%s %+v: got %d %s, want %d", path, step, w.Code, w.Body, step.status)
 			}
 		}
@@ -50,7 +60,10 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 
 func TestIfMatchTakesWhatRelease03Took(t *testing.T) {
 	t.Parallel()
-	for tag, rev := range map[string]int64{`""7""`: 7, `07`: 7, `"07"`: 7, `+7`: 7, `"7`: 7, `7"`: 7, `W/""+07`: 7, `W/`: 0, ``: 0} {
+	for tag, rev := range map[string]int64{
+		`""7""`: 7, `07`: 7, `"07"`: 7, `+7`: 7, `"7`: 7, `7"`: 7, `W/""+07`: 7,
+		`W/`: 0, ``: 0, // An empty tag sets no condition.
+	} {
 		r := &http.Request{Method: http.MethodPut, Header: http.Header{"If-Match": {tag}}}
 		if c, err := new(Server).conditionOf(r, "db", nil); err != nil || c != (engine.Condition{IfRev: rev}) {
 			t.Errorf("%s: got %+v, %v; want only IfRev %d", tag, c, err, rev)
@@ -58,11 +71,14 @@ func TestIfMatchTakesWhatRelease03Took(t *testing.T) {
 	}
 }
 
+// If-Match: * demands that the semaphore exists. Only a PUT could create it, so only a PUT needs a condition.
 func TestAStarTiesOnlyAPutToARevision(t *testing.T) {
 	t.Parallel()
+	currentRev := func(string) (int64, error) { return 7, nil }
 	for method, rev := range map[string]int64{"PUT": 7, "PATCH": 0, "DELETE": 0} {
 		r := &http.Request{Method: method, Header: http.Header{"If-Match": {"*"}}}
-		if c, err := new(Server).conditionOf(r, "db", func(string) (int64, error) { return 7, nil }); err != nil || c != (engine.Condition{IfRev: rev}) {
+		c, err := new(Server).conditionOf(r, "db", currentRev)
+		if err != nil || c != (engine.Condition{IfRev: rev}) {
 			t.Errorf("%s: got %+v, %v; want only IfRev %d", method, c, err, rev)
 		}
 	}
@@ -77,10 +93,10 @@ func TestChangesDependOnTheRevisionTheyName(t *testing.T) {
 	}{
 		{412, "PUT", "limit=1", `If-Match: "1"`},
 		{201, "PUT", "limit=1", "If-None-Match: *"},
-		{201, "PUT", "limit=1", "If-None-Match: *"}, // repeated
+		{201, "PUT", "limit=1", "If-None-Match: *"}, // A retry gets the same status.
 		{412, "PUT", "limit=2", "If-None-Match: *"},
 		{200, "PUT", "limit=2", `If-Match: "1"`},
-		{200, "PUT", "limit=2", `If-Match: W/"1"`}, // repeated, and weakened by a proxy
+		{200, "PUT", "limit=2", `If-Match: W/"1"`}, // This is a retry, whose tag a proxy has weakened.
 		{412, "PUT", "limit=3", `If-Match: "1"`},
 		{200, "PATCH", "limit=3", `If-Match: "2"`},
 		{412, "PATCH", "limit=4", `If-Match: "2"`},
@@ -95,6 +111,7 @@ func TestChangesDependOnTheRevisionTheyName(t *testing.T) {
 	}
 }
 
+// Both names match the template t*, and only the first is in use.
 func TestANameThatOnlyMatchesATemplateCountsAsAbsent(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -105,7 +122,7 @@ func TestANameThatOnlyMatchesATemplateCountsAsAbsent(t *testing.T) {
 		if got := s.expectStatus(201, "PUT", target, "limit=5", ifAbsent); strings.Contains(got, `"hold_max":"1h`) {
 			t.Errorf("%s: got %s, want nothing of the template's definition", target, got)
 		}
-		s.expectStatus(201, "PUT", target, "limit=5", ifAbsent)
+		s.expectStatus(201, "PUT", target, "limit=5", ifAbsent) // A retry gets the same status.
 		s.expectStatus(412, "PUT", target, "limit=6", ifAbsent)
 	}
 }

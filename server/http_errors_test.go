@@ -14,14 +14,18 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 )
 
+// Each kind of error must have an HTTP status in statuses, a row in the manual, and advice on what to do. The advice is
+// either part of the error's own text, or is appended from adviceByKind.
+
 func TestEveryKindOfRefusalHasAWayOut(t *testing.T) {
 	t.Parallel()
 	// Each text of these kinds names its own way out, or the rule that the input has to follow.
 	inTheText := []string{
-		kindBadRequest, kindForbidden, kindOriginRefused, kindNotFound, kindMethodNotAllowed, kindWrongHost, kindInvalidDefinition,
-		kindInvalidModule, kindNoPermit, kindTooManyRequests, kindInternal, kindDraining, kindTooManyConnections, fleetlockFull,
-		"unknown_semaphore", "unknown_policy", "limit_mismatch", "semaphore_in_use", "too_many_policies", "upgrade_required", "lease_revoked",
-		"weight_exceeds_limit", "key_reused", "nodes_full", "machine_busy", "definition_conflict", "not_needed", "bad_ticket",
+		kindBadRequest, kindForbidden, kindOriginRefused, kindNotFound, kindMethodNotAllowed, kindWrongHost,
+		kindInvalidDefinition, kindInvalidModule, kindNoPermit, kindTooManyRequests, kindInternal, kindDraining,
+		kindTooManyConnections, fleetlockFull, "unknown_semaphore", "unknown_policy", "limit_mismatch",
+		"semaphore_in_use", "too_many_policies", "upgrade_required", "lease_revoked", "weight_exceeds_limit",
+		"key_reused", "nodes_full", "machine_busy", "definition_conflict", "not_needed", "bad_ticket",
 	}
 	for kind := range statuses {
 		detail := problemOfEngine(&engine.Error{Kind: kind, Detail: "it failed"}).Detail
@@ -39,9 +43,15 @@ func TestEveryKindOfRefusalHasAWayOut(t *testing.T) {
 func TestARequestThatGotNoPermitIsToldWhatWouldHelp(t *testing.T) {
 	t.Parallel()
 	for cause, want := range map[string]string{
-		"": "permitd resize", rules.CausePermits: "permitd resize", rules.CauseReserved: "permitd why", rules.CauseBudget: "raise the budget",
-		rules.CauseBackoff: "--backoff-max", rules.CauseShare: "--share-max", rules.CausePaused: "permitd resume",
-		rules.CauseRecovering: "permitd nodes", rules.CauseRevoking: "wait that long",
+		"":                    "permitd resize",
+		rules.CausePermits:    "permitd resize",
+		rules.CauseReserved:   "permitd why",
+		rules.CauseBudget:     "raise the budget",
+		rules.CauseBackoff:    "--backoff-max",
+		rules.CauseShare:      "--share-max",
+		rules.CausePaused:     "permitd resume",
+		rules.CauseRecovering: "permitd nodes",
+		rules.CauseRevoking:   "wait that long",
 	} {
 		var r engine.Refusal
 		r.Obstacle.Cause = cause
@@ -55,28 +65,31 @@ func TestARequestThatGotNoPermitIsToldWhatWouldHelp(t *testing.T) {
 func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 	t.Parallel()
 	const spent = `sms has too little left in its budget "daily"`
-	for want, o := range map[string]rules.Obstacle{
+	for want, obstacle := range map[string]rules.Obstacle{
 		spent + "; try again in about 1h":             {For: time.Hour},
 		spent + "; it refills too slowly to wait for": {For: rules.ForecastMax},
 
 		`the tenant "acme" of ` + spent + "; try again in about 1s":               {Share: "acme"},
 		spent + ", which was emptied after a loss of data; try again in about 1s": {Lost: true},
 	} {
-		o.Cause = rules.CauseBudget
-		o.Semaphore = "sms"
-		o.Budget = "daily"
-		got := noPermit(&engine.Refusal{Refusal: rules.Refusal{Obstacle: o}}).Detail
+		obstacle.Cause = rules.CauseBudget
+		obstacle.Semaphore = "sms"
+		obstacle.Budget = "daily"
+		got := noPermit(&engine.Refusal{Refusal: rules.Refusal{Obstacle: obstacle}}).Detail
 		advice, found := strings.CutPrefix(got, want+"; ")
 		if !found || strings.Contains(advice, "; ") || !strings.Contains(advice, "`permitd ") {
 			t.Errorf("got %q, want %q and one clause with a command", got, want)
 		}
-		if got := explainObstacle(o); strings.Contains(got, "try again") {
+		if got := explainObstacle(obstacle); strings.Contains(got, "try again") {
 			t.Errorf("a waiter got %q, want no advice to try again", got)
 		}
 	}
-	assertContains(t, noPermit(&engine.Refusal{Refusal: rules.Refusal{Waiting: 1}}).Detail, ", 1 request waits; ")
+
+	oneWaiter := &engine.Refusal{Refusal: rules.Refusal{Waiting: 1}}
+	assertContains(t, noPermit(oneWaiter).Detail, ", 1 request waits; ")
 }
 
+// The test finds the kinds of error in the source of the engine and of the policy host.
 func TestEveryErrorHasItsStatus(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -87,16 +100,19 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, kind := range kinds.FindAllStringSubmatch(string(text), -1) {
+		for _, match := range kinds.FindAllStringSubmatch(string(text), -1) {
 			found++
-			if p := s.problemOf(&engine.Error{Kind: kind[1] + kind[2]}); p.Status == 0 || p.Kind == kindInternal {
-				t.Errorf("%s has no status", kind[1]+kind[2])
+			kind := match[1] + match[2] // Only one of the two groups matches.
+			if p := s.problemOf(&engine.Error{Kind: kind}); p.Status == 0 || p.Kind == kindInternal {
+				t.Errorf("%s has no status, want one in statuses", kind)
 			}
 		}
 	}
 	if found < 20 {
 		t.Errorf("got %d kinds, want at least 20", found)
 	}
+
+	// The API has other names for these errors.
 	for err, want := range map[error]string{
 		&engine.Error{Kind: "invalid", Field: "x"}: kindBadRequest,
 		engine.ErrClosed:     kindDraining,

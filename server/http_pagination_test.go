@@ -10,14 +10,21 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// A list comes in pages: count limits the items, and the field next of one page is the parameter after of the following
+// one.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. The header ops carries a
+// token for everything.
+
 // narrow is the header of the token for a/* and z/*.
 const narrow = "Authorization: Bearer narrow-token"
 
 // serveTeam starts a server with a token for everything, and one for a/* and z/*.
 func serveTeam(t *testing.T) *replica {
 	t.Helper()
-	tokens, err := ReadTokens([]byte(opsEntry +
-		"- {name: team, sha256: " + hashOf("narrow-token") + ", scopes: [lease, operate, read], semaphores: [a/*, z/*]}\n"))
+	entry := "- {name: team, sha256: " + hashOf("narrow-token") +
+		", scopes: [lease, operate, read], semaphores: [a/*, z/*]}\n"
+	tokens, err := ReadTokens([]byte(opsEntry + entry))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,6 +33,7 @@ func serveTeam(t *testing.T) *replica {
 
 func pathOfName(name string) string { return "/v1/semaphores/" + url.PathEscape(name) }
 
+// More foreign semaphores than a watch can show lie between a/1 and z/1. They must neither appear nor crowd out z/1.
 func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
@@ -79,7 +87,7 @@ func TestPagesAreBoundedInBytes(t *testing.T) {
 	}
 	s.expectStatus(201, "PUT", "/v1/templates/m*",
 		`{"limit":1,"share_by":"t","share_overrides":{`+strings.Join(overrides, ",")+`}}`)
-	const names = 25 // of 205 kB each
+	const names = 25 // The definition of each name takes 205 kB.
 	for i := range names {
 		s.mustAcquire(fmt.Sprint("m", i), "ttl=1h")
 	}
@@ -87,7 +95,7 @@ func TestPagesAreBoundedInBytes(t *testing.T) {
 	var first list[struct{}]
 	text := s.expectStatus(200, "GET", "/v1/semaphores", "")
 	mustUnmarshal(t, text, &first)
-	if most := pageBytesMax + 300_000; len(text) > most {
+	if most := pageBytesMax + 300_000; len(text) > most { // The last item may exceed the bound.
 		t.Errorf("got %d bytes with %d items, want at most %d bytes", len(text), len(first.Items), most)
 	}
 	if first.Next == nil {
@@ -141,6 +149,7 @@ func TestAMisspeltParameterOfAListGetsAWarning(t *testing.T) {
 	}
 }
 
+// There are 7 semaphores, and job0 has 7 leases, whose holders alternate between h0 and h1.
 func TestListsComeInPages(t *testing.T) {
 	t.Parallel()
 	s := serve(t)

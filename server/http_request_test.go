@@ -14,6 +14,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests cover how the server reads a request. decode fills a struct from the query and the body.
+
 func TestParametersComeAsJSONAFormOrInTheQuery(t *testing.T) {
 	t.Parallel()
 	type decoded struct {
@@ -54,28 +56,28 @@ func TestParametersComeAsJSONAFormOrInTheQuery(t *testing.T) {
 func TestWhatIsUnknownOrWrongIsRefusedWithItsField(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ query, body, field, detail string }{
-		{"", `{"color":"red"}`, "color", `unknown field "color"`},
-		{"", `{"Permits":1}`, "Permits", "unknown"},
-		{"", "color=red", "color", "unknown"},
-		{"wait=1s&wait=1s", "", "wait", "given twice"},
-		{"wait=1s", "wait=1s", "wait", "given twice"},
-		{"wait=1s", `{"wait":"1s"}`, "wait", "given twice"},
-		{"", `{"attributes":{"a":"1","a":"2"}}`, "a", "given twice"},
-		{"", `{"holder":7}`, "holder", "holder must be a string"},
-		{"", `{"priority":"high"}`, "priority", "priority must be an integer"},
-		{"", "priority=high", "priority", "priority must be an integer"},
-		{"", "priority=1.5", "priority", "priority must be an integer"},
-		{"", `{"attributes":{"a":1}}`, "attributes.a", "attributes.a must be a string"},
-		{"", `{"attributes":[]}`, "attributes", "attributes must be an object"},
-		{"", `{"wait":5}`, "wait", `such as "25s"`},
-		{"", "wait=-5s", "wait", "not negative"},
-		{"", "wait=soon", "wait", `such as "25s"`},
-		{"", `{"wait":"5s"`, "", "invalid JSON"},
-		{"", `{"wait":"5s"} {}`, "", "invalid JSON"},
-		{"", "{\"holder\":\"\xff\"}", "", "UTF-8"},
-		{"holder=%FF", "", "", "UTF-8"},
-		{"holder=%zz", "", "", "query"},
-		{"lease=secret", "", "lease", "not in the URL"},
+		{body: `{"color":"red"}`, field: "color", detail: `unknown field "color"`},
+		{body: `{"Permits":1}`, field: "Permits", detail: "unknown"},
+		{body: "color=red", field: "color", detail: "unknown"},
+		{query: "wait=1s&wait=1s", field: "wait", detail: "given twice"},
+		{query: "wait=1s", body: "wait=1s", field: "wait", detail: "given twice"},
+		{query: "wait=1s", body: `{"wait":"1s"}`, field: "wait", detail: "given twice"},
+		{body: `{"attributes":{"a":"1","a":"2"}}`, field: "a", detail: "given twice"},
+		{body: `{"holder":7}`, field: "holder", detail: "holder must be a string"},
+		{body: `{"priority":"high"}`, field: "priority", detail: "priority must be an integer"},
+		{body: "priority=high", field: "priority", detail: "priority must be an integer"},
+		{body: "priority=1.5", field: "priority", detail: "priority must be an integer"},
+		{body: `{"attributes":{"a":1}}`, field: "attributes.a", detail: "attributes.a must be a string"},
+		{body: `{"attributes":[]}`, field: "attributes", detail: "attributes must be an object"},
+		{body: `{"wait":5}`, field: "wait", detail: `such as "25s"`},
+		{body: "wait=-5s", field: "wait", detail: "not negative"},
+		{body: "wait=soon", field: "wait", detail: `such as "25s"`},
+		{body: `{"wait":"5s"`, detail: "invalid JSON"},
+		{body: `{"wait":"5s"} {}`, detail: "invalid JSON"},
+		{body: "{\"holder\":\"\xff\"}", detail: "UTF-8"},
+		{query: "holder=%FF", detail: "UTF-8"},
+		{query: "holder=%zz", detail: "query"},
+		{query: "lease=secret", field: "lease", detail: "not in the URL"},
 	} {
 		r := httptest.NewRequest("POST", "/?"+test.query, strings.NewReader(test.body))
 		err := decode(httptest.NewRecorder(), r, &acquireRequest{})

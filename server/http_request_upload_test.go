@@ -13,6 +13,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// With little memory, the server reads only one body of over 64 KiB at a time. While such an upload stalls, smaller
+// bodies must pass, although their size is not known in advance.
 func TestOnlyALargeBodyWaitsForASlowUpload(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -21,6 +23,7 @@ func TestOnlyALargeBodyWaitsForASlowUpload(t *testing.T) {
 		s := serveAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, small)
 		s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=1")
 		putChunked := func(body io.Reader) int {
+			// MultiReader hides the length of the body.
 			r := httptest.NewRequest("PUT", "http://localhost/v1/semaphores/db", io.MultiReader(body))
 			r.RemoteAddr = "127.0.0.1:50000"
 			w := httptest.NewRecorder()
@@ -31,6 +34,8 @@ func TestOnlyALargeBodyWaitsForASlowUpload(t *testing.T) {
 			const text = `{"limit":2}`
 			return strings.NewReader(strings.Repeat(" ", size-len(text)) + text)
 		}
+
+		// This upload sends 1 MiB, and then stalls until the pipe is closed.
 		stall, end := io.Pipe()
 		slow := make(chan int)
 		go func() { slow <- putChunked(io.MultiReader(definitionOf(1<<20), stall)) }()
@@ -45,6 +50,7 @@ func TestOnlyALargeBodyWaitsForASlowUpload(t *testing.T) {
 		if got := putChunked(definitionOf(64<<10 + 1)); got != 429 {
 			t.Errorf("a second large body: got %d, want 429", got)
 		}
+
 		_ = end.Close()
 		if got := <-slow; got != 200 {
 			t.Errorf("the slow upload: got %d, want 200", got)

@@ -12,6 +12,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests record the server's OpenTelemetry spans. s.mustAcquire returns a lease string, which has the form
+// ID.SECRET. The constant db is the path /v1/semaphores/db.
+
+// A request that belongs to a client's trace waits for db, until the holder releases. Its spans must form a tree below
+// the client's span.
 func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 	t.Parallel()
 	spans := tracetest.NewSpanRecorder()
@@ -21,25 +26,28 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 		s.awaitText(`"id"`, db+"/waiters")
 		s.expectStatus(200, "POST", "/v1/release", "lease="+lease)
 	}()
+
 	request, err := http.NewRequestWithContext(t.Context(), "POST", s.url+db+"/acquire", strings.NewReader("wait=1m"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	request.Header.Set("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
+	const traceID, clientSpanID = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
+	request.Header.Set("traceparent", "00-"+traceID+"-"+clientSpanID+"-01")
 	answer, err := testenv.HTTP.Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_ = answer.Body.Close()
+
 	const route = "POST /v1/semaphores/:name/acquire"
 	parents := map[string]string{}
 	testenv.Await(t, "the request has its span", func() (map[string]string, bool) {
-		names := map[string]string{"b7ad6b7169203331": "the client's"}
+		names := map[string]string{clientSpanID: "the client's"}
 		for _, span := range spans.Ended() {
 			names[span.SpanContext().SpanID().String()] = span.Name()
 		}
 		for _, span := range spans.Ended() {
-			if span.SpanContext().TraceID().String() == "0af7651916cd43dd8448eb211c80319c" {
+			if span.SpanContext().TraceID().String() == traceID {
 				parents[span.Name()] = names[span.Parent().SpanID().String()]
 			}
 		}
@@ -57,9 +65,10 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 	s := serve(t, func(c *Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
 	lease := s.mustAcquire("db", "limit=1&ttl=1h")
 	id, secret, _ := strings.Cut(lease, ".")
+
 	for path, status := range map[string]int{
 		db + "/leases/" + lease:                  200,
-		"/v1/semaphores/" + lease + "/leases/db": 404, // the arguments of permitd break were swapped
+		"/v1/semaphores/" + lease + "/leases/db": 404, // The arguments of permitd break were swapped.
 	} {
 		request, err := http.NewRequestWithContext(t.Context(), "DELETE", s.url+path, nil)
 		if err != nil {
@@ -74,6 +83,7 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 			t.Errorf("%s: got %s, want %d", path, answer.Status, status)
 		}
 	}
+
 	exported := testenv.Await(t, "both requests have a span with the lease's ID", func() (string, bool) {
 		text, _ := json.Marshal(tracetest.SpanStubsFromReadOnlySpans(spans.Ended()))
 		return string(text), strings.Count(string(text), "/"+id) == 2
@@ -99,7 +109,8 @@ func TestNoSpanHasASecretThatACallerHasMisplaced(t *testing.T) {
 			t.Parallel()
 			spans := tracetest.NewSpanRecorder()
 			s := serve(t, func(c *Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
-			request, err := http.NewRequestWithContext(t.Context(), "POST", s.url+c.target, strings.NewReader("limit=1"))
+			body := strings.NewReader("limit=1")
+			request, err := http.NewRequestWithContext(t.Context(), "POST", s.url+c.target, body)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -18,12 +18,17 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// This file has the helpers that most tests of the package use. Those for the lease channel are in channel_test.go,
+// those for tokens in rest_tokens_test.go, and those for a cluster in cluster_forward_test.go.
+
 // replica is a server of a test, on a port of loopback.
 type replica struct {
 	*Server
-	t           *testing.T
-	url         string
-	dialContext func(ctx context.Context, network, address string) (net.Conn, error) // nil: over TCP
+	t   *testing.T
+	url string
+
+	// dialContext connects to the server. It is nil for TCP.
+	dialContext func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // serve starts a server on a node in memory. It is stopped with the test.
@@ -138,7 +143,7 @@ func mustUnmarshal(t *testing.T, text string, into any) {
 // problemIn decodes the body of an error response.
 func problemIn(t *testing.T, text string) problem {
 	t.Helper()
-	p := problem{busy: &busy{}} // encoding/json makes none
+	p := problem{busy: &busy{}} // encoding/json cannot allocate an unexported embedded struct.
 	mustUnmarshal(t, text, &p)
 	return p
 }

@@ -19,6 +19,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// If a holder closes its connection, its permit is free immediately. If the network fails, the holder may still be at
+// work, so its lease must last for the TTL. These tests check that the server tells the two apart by the errors of the
+// socket. s.awaitFree waits until no permit of db is in use.
+
 // holderKinds are the two ways to tie a lease to a connection. Each takes the only permit of db, with a TTL of 5
 // minutes.
 var holderKinds = map[string]func(*replica){
@@ -92,24 +96,25 @@ type faultyListener struct {
 
 func (l *faultyListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
-	return &faultyConn{Conn: conn, of: l}, err
+	return &faultyConn{Conn: conn, listener: l}, err
 }
 
+// faultyConn returns each error of its listener's fault once, and delays either the read or the write.
 type faultyConn struct {
 	net.Conn
-	of                  *faultyListener
+	listener            *faultyListener
 	readOnce, writeOnce sync.Once
 }
 
 func (c *faultyConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if err == nil || !c.of.armed.Load() {
+	if err == nil || !c.listener.armed.Load() {
 		return n, err
 	}
 	err = io.EOF
 	c.readOnce.Do(func() {
-		err = c.of.fault.read
-		if c.of.fault.slowRead {
+		err = c.listener.fault.read
+		if c.listener.fault.slowRead {
 			time.Sleep(time.Millisecond)
 		}
 	})
@@ -117,14 +122,14 @@ func (c *faultyConn) Read(b []byte) (int, error) {
 }
 
 func (c *faultyConn) Write(b []byte) (int, error) {
-	if !c.of.armed.Load() {
+	if !c.listener.armed.Load() {
 		return c.Conn.Write(b)
 	}
 	err := socketError(syscall.EPIPE)
 	c.writeOnce.Do(func() {
-		err = c.of.fault.write
+		err = c.listener.fault.write
 		_ = c.Close() // This ends the read.
-		if !c.of.fault.slowRead {
+		if !c.listener.fault.slowRead {
 			time.Sleep(time.Millisecond)
 		}
 	})
@@ -144,6 +149,8 @@ func socketError(errno syscall.Errno) error {
 	return &net.OpError{Op: "test", Net: "tcp", Err: os.NewSyscallError("test", errno)}
 }
 
+// The holder's connection fails at the server's next write. The time until a second request gets the permit shows
+// whether the lease was kept.
 func TestALeaseEndsEarlyOnlyIfTheErrorsOfItsSocketProveAClose(t *testing.T) {
 	t.Parallel()
 	var (
@@ -151,25 +158,36 @@ func TestALeaseEndsEarlyOnlyIfTheErrorsOfItsSocketProveAClose(t *testing.T) {
 		brokenPipe  = socketError(syscall.EPIPE)
 		unreachable = socketError(syscall.EHOSTUNREACH)
 		timedOut    = socketError(syscall.ETIMEDOUT)
+
+		windowsNetReset = socketError(10052) // WSAENETRESET
+		windowsAborted  = socketError(10053) // WSAECONNABORTED
+		windowsReset    = socketError(10054) // WSAECONNRESET
 	)
 	for name, test := range map[string]struct {
 		fault socketFault
 		kept  bool
 	}{
-		"a close":                         {socketFault{read: io.EOF}, false},
-		"a write notices a close":         {socketFault{read: io.EOF, write: brokenPipe, slowRead: true}, false},
-		"the read gets a reset":           {socketFault{read: reset, write: brokenPipe}, false},
-		"the write gets a reset":          {socketFault{read: io.EOF, write: reset, slowRead: true}, false},
-		"the read gets a Windows reset":   {socketFault{read: socketError(10054)}, false},
-		"the read gets a timeout":         {socketFault{read: timedOut}, true},
-		"the read gets no route to host":  {socketFault{read: unreachable, write: brokenPipe}, true},
-		"EPIPE overtakes the cause":       {socketFault{read: unreachable, write: brokenPipe, slowRead: true}, true},
-		"the write gets no route to host": {socketFault{read: io.EOF, write: unreachable, slowRead: true}, true},
-		"EOF overtakes the cause":         {socketFault{read: io.EOF, write: unreachable}, true},
-		"the network is unreachable":      {socketFault{read: socketError(syscall.ENETUNREACH)}, true},
-		"Windows aborts the connection":   {socketFault{read: socketError(10053)}, true},
-		"a keepalive fails on Windows":    {socketFault{read: socketError(10052), write: socketError(10054)}, true},
-		"a write times out":               {socketFault{read: io.EOF, write: os.ErrDeadlineExceeded, slowRead: true}, true},
+		"a close":                       {fault: socketFault{read: io.EOF}},
+		"a write notices a close":       {fault: socketFault{read: io.EOF, write: brokenPipe, slowRead: true}},
+		"the read gets a reset":         {fault: socketFault{read: reset, write: brokenPipe}},
+		"the write gets a reset":        {fault: socketFault{read: io.EOF, write: reset, slowRead: true}},
+		"the read gets a Windows reset": {fault: socketFault{read: windowsReset}},
+
+		"the read gets a timeout":        {kept: true, fault: socketFault{read: timedOut}},
+		"the read gets no route to host": {kept: true, fault: socketFault{read: unreachable, write: brokenPipe}},
+		"EOF overtakes the cause":        {kept: true, fault: socketFault{read: io.EOF, write: unreachable}},
+		"the network is unreachable":     {kept: true, fault: socketFault{read: socketError(syscall.ENETUNREACH)}},
+		"Windows aborts the connection":  {kept: true, fault: socketFault{read: windowsAborted}},
+		"a keepalive fails on Windows":   {kept: true, fault: socketFault{read: windowsNetReset, write: windowsReset}},
+		"EPIPE overtakes the cause": {
+			kept: true, fault: socketFault{read: unreachable, write: brokenPipe, slowRead: true},
+		},
+		"the write gets no route to host": {
+			kept: true, fault: socketFault{read: io.EOF, write: unreachable, slowRead: true},
+		},
+		"a write times out": {
+			kept: true, fault: socketFault{read: io.EOF, write: os.ErrDeadlineExceeded, slowRead: true},
+		},
 	} {
 		for kind, hold := range holderKinds {
 			for transport, overTLS := range transports {
@@ -223,6 +241,7 @@ func listenOnLoopback(t *testing.T) net.Listener {
 
 func TestThePermitOfAKilledHolderIsFreeAtOnce(t *testing.T) {
 	t.Parallel()
+	// With a linger of 0, Close sends a reset. -1 is the default.
 	for ending, linger := range map[string]int{"close": -1, "reset": 0} {
 		for kind, hold := range holderKinds {
 			for transport, overTLS := range transports {

@@ -13,6 +13,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests break real sockets, to check what the server concludes from the errors of Linux. Each of holderKinds
+// takes the only permit of db over a connection, and transports runs a case with TLS and without.
+
 // inOwnNetwork reports whether the test runs in a network namespace of its own, which has only a loopback. If it does
 // not, inOwnNetwork runs the test again in one.
 func inOwnNetwork(t *testing.T) bool {
@@ -77,13 +80,14 @@ func (l acceptRecorder) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// Linux ends such a connection with EHOSTUNREACH in place of ETIMEDOUT.
+// The route to a holder vanishes while data is in flight. Linux ends such a connection with EHOSTUNREACH in place of
+// ETIMEDOUT. The holder may still be at work, so its permit must stay taken.
 func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 	t.Parallel()
 	if !inOwnNetwork(t) {
 		return
 	}
-	lastHost := byte(8)
+	lastHost := byte(8) // Each case has its own client address, so that it can lose its route alone.
 	for name, test := range map[string]struct {
 		kind string
 		// halfClosed says that the client has closed its sending half, so that no read is left to get the error.
@@ -115,6 +119,7 @@ func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 					return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 1500)
 				})
 
+				// The client drops all packets from now on, so it acknowledges nothing.
 				control(t, client.last, func(fd int) error {
 					dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
 					return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll)
@@ -134,7 +139,8 @@ func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 	}
 }
 
-// Linux keeps what a socket has received readable after a reset.
+// A client releases all its leases but one, and closes before the server has read the releases. Linux keeps what a
+// socket has received readable after a reset, so the server must serve them although its writes fail.
 func TestReleasesAreServedAlthoughTheirAnswersCannotBeWritten(t *testing.T) {
 	t.Parallel()
 	const leases = 300
@@ -175,6 +181,7 @@ func TestReleasesAreServedAlthoughTheirAnswersCannotBeWritten(t *testing.T) {
 				})
 				return unsent
 			})
+
 			_ = w.Close()
 			testenv.AwaitEqual(t, "a write has failed", true, func() bool {
 				c.send(plainMessage{Type: "alive"})

@@ -15,6 +15,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests end a lease channel in different ways and at awkward moments, and check what becomes of its leases.
+//
+// s.open returns the client's end of a new channel, and s.channels has the server's ends. s.awaitWaiting waits until db
+// has so many waiters, and s.awaitFree until no permit of db is in use.
+
 // closeWithFrame sends a close frame, which need not be valid, and closes the socket.
 func closeWithFrame(code uint16, reason string) func(*wsClient) error {
 	return func(w *wsClient) error {
@@ -23,41 +28,47 @@ func closeWithFrame(code uint16, reason string) func(*wsClient) error {
 	}
 }
 
+func closeNormally(w *wsClient) error {
+	frame := websocket.FormatCloseMessage(websocket.CloseNormalClosure, "")
+	return w.WriteControl(websocket.CloseMessage, frame, time.Now().Add(time.Second))
+}
+
+func closeWithReset(w *wsClient) error {
+	return errors.Join(w.NetConn().(*net.TCPConn).SetLinger(0), w.Close())
+}
+
+func sendTooLargeAMessage(w *wsClient) error {
+	err := w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageBytesMax))
+	w.expectClose(websocket.CloseMessageTooBig)
+	return err
+}
+
+func sendInvalidFrame(w *wsClient) error {
+	_, err := w.NetConn().Write(unmaskedFrame)
+	w.expectClose(websocket.CloseProtocolError)
+	return errors.Join(err, w.Close())
+}
+
+// A channel holds db, and waits for it again. The waiter always ends with the connection. The lease lives on if it has
+// a grace, or if it was the server that closed.
 func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		leave func(*wsClient) error
-		grace string
-		held  bool // the lease lives on
+		leave    func(*wsClient) error
+		grace    string
+		wantHeld bool
 	}{
-		"closed": {func(w *wsClient) error {
-			return w.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(1000, ""),
-				time.Now().Add(time.Second))
-		}, "0s", false},
-		"closed with the code 0":       {closeWithFrame(0, ""), "0s", false},
-		"closed with the code 1005":    {closeWithFrame(1005, ""), "0s", false},
-		"closed with the code 1006":    {closeWithFrame(1006, ""), "0s", false},
-		"closed with the code 1014":    {closeWithFrame(1014, ""), "0s", false},
-		"closed with half a character": {closeWithFrame(1000, "caf\xc3"), "0s", false},
-		"without a close frame":        {func(w *wsClient) error { return w.Close() }, "0s", false},
-		"reset": {func(w *wsClient) error {
-			return errors.Join(w.NetConn().(*net.TCPConn).SetLinger(0), w.Close())
-		}, "0s", false},
-		"closed, with a grace": {func(w *wsClient) error { return w.Close() }, "10m", true},
-		"a message that is too large": {func(w *wsClient) error {
-			err := w.WriteMessage(websocket.TextMessage, make([]byte, 2*messageBytesMax))
-			if code := w.awaitCloseCode(); code != websocket.CloseMessageTooBig {
-				return fmt.Errorf("closed with %d", code)
-			}
-			return err
-		}, "0s", true},
-		"a frame that breaks the protocol": {func(w *wsClient) error {
-			_, err := w.NetConn().Write(unmaskedFrame)
-			if code := w.awaitCloseCode(); code != websocket.CloseProtocolError {
-				return fmt.Errorf("closed with %d", code)
-			}
-			return errors.Join(err, w.Close())
-		}, "0s", true},
+		"closed":                           {leave: closeNormally, grace: "0s"},
+		"closed with the code 0":           {leave: closeWithFrame(0, ""), grace: "0s"},
+		"closed with the code 1005":        {leave: closeWithFrame(1005, ""), grace: "0s"},
+		"closed with the code 1006":        {leave: closeWithFrame(1006, ""), grace: "0s"},
+		"closed with the code 1014":        {leave: closeWithFrame(1014, ""), grace: "0s"},
+		"closed with half a character":     {leave: closeWithFrame(1000, "caf\xc3"), grace: "0s"},
+		"without a close frame":            {leave: (*wsClient).Close, grace: "0s"},
+		"reset":                            {leave: closeWithReset, grace: "0s"},
+		"closed, with a grace":             {leave: (*wsClient).Close, grace: "10m", wantHeld: true},
+		"a message that is too large":      {leave: sendTooLargeAMessage, grace: "0s", wantHeld: true},
+		"a frame that breaks the protocol": {leave: sendInvalidFrame, grace: "0s", wantHeld: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -67,11 +78,13 @@ func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 			lease := w.expect("granted")["lease"]
 			w.send(`{"type":"acquire","ref":"2","semaphore":"db","wait":"24h"}`)
 			w.expect("waiting")
+
 			if err := test.leave(w); err != nil {
 				t.Fatal(err)
 			}
+
 			s.awaitWaiting(0)
-			if test.held {
+			if test.wantHeld {
 				other := s.open()
 				other.send(`{"type":"attach","ref":"1","lease":"%s"}`, lease)
 				other.expect("granted")
@@ -82,6 +95,8 @@ func TestWhatHappensToALeaseDependsOnHowItsConnectionEnds(t *testing.T) {
 	}
 }
 
+// In each round, the holder releases while the waiter cancels or disconnects. Whichever comes first, the permit must be
+// free for the next round.
 func TestCancelsAndDisconnectsAtTheInstantOfTheGrantLeaveNothingBehind(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -90,10 +105,11 @@ func TestCancelsAndDisconnectsAtTheInstantOfTheGrantLeaveNothingBehind(t *testin
 		w := s.open()
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1m"}`)
 		w.expect("waiting")
+
 		var both sync.WaitGroup
 		both.Go(func() { s.expectStatus(200, "POST", db+"/release", "lease="+held) })
 		both.Go(func() {
-			time.Sleep(rand.N(200 * time.Microsecond)) // about as long as a grant takes
+			time.Sleep(rand.N(200 * time.Microsecond)) // A grant takes about so long.
 			if i%2 == 0 {
 				w.send(`{"type":"cancel","ref":"2","of":"1"}`)
 			} else if err := w.Close(); err != nil {
@@ -101,6 +117,7 @@ func TestCancelsAndDisconnectsAtTheInstantOfTheGrantLeaveNothingBehind(t *testin
 			}
 		})
 		both.Wait()
+
 		held = s.expectStatus(200, "POST", db+"/acquire", "wait=1m", "Accept: text/plain")
 	}
 }
@@ -113,18 +130,23 @@ func TestAGrantThatComesTooLateToBeToldIsGivenBack(t *testing.T) {
 	const ask = `{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","ttl":"10m","key":"once"}`
 	w.send(ask)
 	w.expect("waiting")
+
+	// The channel's lock holds the grant back until the channel is closed.
 	c := s.channels.all()[0]
 	c.mu.Lock()
 	go s.doRequest("POST", "/v1/release", "lease="+held)
 	s.awaitWaiting(0)
 	c.closeLocked(closeRestart)
 	c.mu.Unlock()
+
+	// The permit is free, and the key can be used again.
 	s.awaitFree()
 	again := s.open()
 	again.send(ask)
 	again.expect("granted")
 }
 
+// The server closes each channel as soon as it has the attach, which may be before the leader has answered.
 func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -134,7 +156,7 @@ func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
 		w.expect("welcome")
 		c := s.channels.all()[0]
 		w.send("%s", attach)
-		end := func() bool {
+		closeIfAttaching := func() bool {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			if len(c.requests) == 0 {
@@ -143,7 +165,7 @@ func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
 			c.closeLocked(closeRestart)
 			return true
 		}
-		for began := time.Now(); !end(); {
+		for began := time.Now(); !closeIfAttaching(); {
 			if time.Since(began) > time.Minute {
 				t.Fatalf("the lease is not attached: %+v", s.status("db"))
 			}
@@ -151,6 +173,7 @@ func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
 		_ = w.Close()
 		testenv.AwaitEqual(t, "no channel is open", 0, func() int { return len(s.channels.all()) })
 	}
+
 	w := s.open()
 	w.send("%s", attach)
 	w.expect("granted")
@@ -165,7 +188,9 @@ func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"10m","grace":"1s"}`)
 		granted := time.Now()
 		w.expect("granted")
-		s.expectStatus(200, "POST", db+"/acquire", "wait=10m") // and nobody reads w
+
+		// Nobody reads w any more, so the server's pings get no response.
+		s.expectStatus(200, "POST", db+"/acquire", "wait=10m")
 		if held := time.Since(granted); held < 10*time.Minute-time.Second {
 			t.Errorf("the next holder came after %v, want the TTL of 10m to pass first", held)
 		}

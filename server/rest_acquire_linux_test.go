@@ -1,6 +1,9 @@
 package server
 
 // Only on Linux does the server ask the kernel whether a client is still there.
+//
+// s.dial sends raw HTTP over a new connection, and waitingRequest is an acquire that waits up to a minute for db.
+// s.awaitWaiting waits until db has so many waiters, and s.awaitFree until no permit of db is in use.
 
 import (
 	"bufio"
@@ -24,12 +27,14 @@ func TestAClientThatPipelinesARequestAndLeavesWhileItWaitsLeavesTheLine(t *testi
 	held := s.mustAcquire("db", "limit=1")
 	conn := s.dial(waitingRequest)
 	s.awaitWaiting(1)
+
 	_, err := io.WriteString(conn, waitingRequest)
-	// The server should have begun to read it.
+	// This gives the server time to begin reading the second request.
 	time.Sleep(10 * time.Millisecond)
 	if err := errors.Join(err, conn.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	s.awaitWaiting(0)
 	s.expectStatus(200, "POST", db+"/release", "lease="+held)
 	s.awaitFree()
@@ -44,10 +49,12 @@ func TestAClientThatPipelinesARequestAndLeavesJustBeforeItsGrantHoldsNothing(t *
 		held := s.mustAcquire("db", "limit=1")
 		conn := s.dial(strings.Replace(waitingRequest, "acquire?", way+"?ttl=1h&", 1))
 		s.awaitWaiting(1)
+
 		_, err := io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
 		if err := errors.Join(err, conn.Close()); err != nil {
 			t.Fatal(err)
 		}
+
 		s.expectStatus(200, "POST", db+"/release", "lease="+held)
 		s.awaitFree()
 	}
@@ -60,9 +67,11 @@ func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
 	held := s.mustAcquire("db", "limit=1")
 	conn := s.dial(waitingRequest)
 	s.awaitWaiting(1)
+
 	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
+
 	reader := bufio.NewReader(conn)
 	if probe, err := http.ReadResponse(reader, nil); err != nil || probe.StatusCode != http.StatusProcessing {
 		t.Fatalf("got %v, %v; want the status 102, by which the server checks whether its client is there", probe, err)
@@ -71,6 +80,8 @@ func TestAClientThatClosesItsSendingHalfGetsItsAnswer(t *testing.T) {
 	readLeaseResponse(t, reader)
 }
 
+// In each round, the holder's release races with the waiter's half-close. The waiter must get its lease, and is the
+// holder of the next round.
 func TestAClientThatClosesItsSendingHalfAtTheInstantOfTheGrantIsTold(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -79,17 +90,19 @@ func TestAClientThatClosesItsSendingHalfAtTheInstantOfTheGrantIsTold(t *testing.
 	for range *rounds {
 		conn := s.dial(waitingRequest)
 		s.awaitWaiting(1)
+
 		var both sync.WaitGroup
 		both.Go(func() { s.expectStatus(200, "POST", db+"/release", "lease="+held) })
 		both.Go(func() {
-			time.Sleep(rand.N(300 * time.Microsecond)) // about as long as a grant takes
+			time.Sleep(rand.N(300 * time.Microsecond)) // A grant takes about so long.
 			if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
 				t.Error(err)
 			}
 		})
 		both.Wait()
+
 		held = readLeaseResponse(t, conn)
-		_ = conn.Close() // it was read to its end
+		_ = conn.Close()
 	}
 	s.expectStatus(200, "POST", db+"/release", "lease="+held)
 }

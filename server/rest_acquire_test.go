@@ -20,14 +20,19 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests cover acquiring, renewing and releasing over REST.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
+// lease string. s.awaitWaiting waits until db has so many waiters, and s.awaitFree until no permit of db is in use.
+
 const db = "/v1/semaphores/db"
 
 func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	var got lease
-	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", `{"permits":2,"limit":3,"ttl":"1m","holder":"anna"}`),
-		&got)
+	granted := s.expectStatus(200, "POST", db+"/acquire", `{"permits":2,"limit":3,"ttl":"1m","holder":"anna"}`)
+	mustUnmarshal(t, granted, &got)
 	if !strings.HasPrefix(got.Lease, got.ID+".") {
 		t.Errorf("got the lease string %q, want it to begin with %q", got.Lease, got.ID+".")
 	}
@@ -89,6 +94,8 @@ func TestALeaseMayHavePermitsOfSeveralSemaphores(t *testing.T) {
 	s.expectStatus(423, "POST", "/v1/semaphores/licence/acquire", "wait=0")
 	s.expectStatus(200, "POST", "/v1/release", "lease="+got.Lease)
 	s.expectStatus(200, "POST", "/v1/semaphores/licence/acquire", "wait=0")
+
+	// /v1/acquire needs a count for each semaphore, and a semaphore's own route needs a single count.
 	for _, body := range []string{
 		"", `{"permits":2}`, `{"permits":{}}`, `{"permits":{"gpu":"2"}}`, `{"permits":{"gpu":1,"gpu":1}}`,
 	} {
@@ -101,7 +108,7 @@ func TestAllThatIsFreeIsTakenOrNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.mustAcquire("db", "limit=5")
-	for _, body := range []string{"permits=all_free", `{"permits":"all_free","wait":"1m"}`} { // it never waits
+	for _, body := range []string{"permits=all_free", `{"permits":"all_free","wait":"1m"}`} { // all_free never waits.
 		var got lease
 		mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", body), &got)
 		if got.Permits[0].Weight != 4 {
@@ -120,6 +127,8 @@ func TestARequestWithAKeyIsTheSameWhenItIsMadeAgain(t *testing.T) {
 	if again != first {
 		t.Errorf("got %s, want the first lease %s", again, first)
 	}
+
+	// The key fits no other request, and gets no new lease after the release.
 	s.expectStatus(422, "POST", db+"/acquire", "key=nightly&permits=1&ttl=5s&limit=1&priority=3")
 	s.expectStatus(200, "POST", db+"/release", "lease="+first)
 	s.expectStatus(410, "POST", db+"/acquire", "limit=1&key=nightly")
@@ -142,7 +151,7 @@ func (unwritable) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 
 // missGrant acquires a permit of db for a client to which the answer cannot be written.
 func (s *replica) missGrant(query string) {
-	defer func() { _ = recover() }() // http.ErrAbortHandler: there is nobody to answer
+	defer func() { _ = recover() }() // The handler aborts with http.ErrAbortHandler.
 	request := httptest.NewRequest("POST", "http://localhost"+db+"/acquire?"+query, nil)
 	s.ServeHTTP(unwritable{httptest.NewRecorder()}, request)
 }
@@ -163,7 +172,7 @@ func TestAGrantThatCannotBeWrittenIsGivenBack(t *testing.T) {
 	s.awaitFree()
 }
 
-// Each of these leaves the count as it is.
+// Each request is sent twice, for an error in JSON and in plain text. None may take or free a permit.
 func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 	t.Parallel()
 	s := serve(t, func(c *Config) { c.Web = http.NotFoundHandler() })
@@ -258,7 +267,7 @@ func TestEveryNameIsServedAsGiven(t *testing.T) {
 	}
 }
 
-// rounds of a race. One takes about a millisecond.
+// rounds is how often a test repeats a race. One round takes about a millisecond.
 var rounds = flag.Int("rounds", 30, "how often each race is run")
 
 // dial opens a connection and sends text over it.
@@ -276,6 +285,7 @@ func (s *replica) dial(text string) net.Conn {
 	return conn
 }
 
+// waitingRequest is an acquire in raw HTTP that waits up to a minute for db.
 const waitingRequest = "POST /v1/semaphores/db/acquire?wait=1m HTTP/1.1\r\nHost: localhost\r\nAccept: text/plain\r\n\r\n"
 
 func TestAClientThatLeavesWhileItWaitsLeavesTheLine(t *testing.T) {
@@ -330,11 +340,13 @@ func TestAStoppedServerTellsWhoWaitsItsPlace(t *testing.T) {
 	answer := make(chan string, 1)
 	go func() { answer <- s.doRequest("POST", db+"/acquire", "wait=1m").Body.String() }()
 	s.awaitWaiting(1)
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := s.Shutdown(ctx); err != nil {
 		t.Error(err)
 	}
+
 	p := problemIn(t, testenv.Receive(t, "the waiter is answered", answer))
 	if p.Kind != kindDraining || p.Place == "" {
 		t.Errorf("got %s with the place %q, want %s with a place", p.Kind, p.Place, kindDraining)
@@ -353,6 +365,7 @@ func TestWhoWaitsKeepsThePlaceThroughARestartOfTheOnlyServer(t *testing.T) {
 	answer := make(chan string, 1)
 	go func() { answer <- first.doRequest("POST", db+"/acquire", "wait=1m").Body.String() }()
 	first.awaitWaiting(1)
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := first.Shutdown(ctx); err != nil {
@@ -371,6 +384,6 @@ func TestWhoWaitsKeepsThePlaceThroughARestartOfTheOnlyServer(t *testing.T) {
 	if waiters.Items[0].Holder != "earlier" {
 		t.Errorf(`got the waiters %+v, want the holder "earlier" first`, waiters.Items)
 	}
-	second.expectStatus(200, "POST", "/v1/release", "lease="+held) // which has lived through the restart
+	second.expectStatus(200, "POST", "/v1/release", "lease="+held) // The lease has survived the restart.
 	second.awaitWaiting(1)
 }

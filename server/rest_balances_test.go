@@ -13,9 +13,18 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// The budgets refill by less than one token during a test.
+// These tests cover the lists of what tenants have left of their budgets, and top-ups. An item's left is the smallest
+// fraction that remains of any of its budgets.
+//
+// On a server of serveTeam, the header ops carries a token for everything, and narrow one for a/* and z/*.
+// s.expectStatus sends a request, checks the status of the response, and returns its body.
+
+// plans gives each tenant 1,000 tokens and 4 calls, except big and ops. The budgets refill by less than one token
+// during a test.
 const plans = `{"share_by":"tenant","share_budgets":{
-	"*":{"tokens":{"rate":"1/366d","burst":1000},"calls":{"rate":"1/366d","burst":4}},"big":{"tokens":{"rate":"1/366d","burst":8000}},"ops":{}}}`
+	"*":{"tokens":{"rate":"1/366d","burst":1000},"calls":{"rate":"1/366d","burst":4}},
+	"big":{"tokens":{"rate":"1/366d","burst":8000}},
+	"ops":{}}}`
 
 // balances reads all pages of a list, and returns each item as "name left".
 func (s *replica) balances(target string, headers ...string) (items []string) {
@@ -33,46 +42,61 @@ func (s *replica) balances(target string, headers ...string) (items []string) {
 	}
 }
 
+// More tenants than the leader reads in one step spend different amounts. The map left says what a follower must list
+// for each of them.
 func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	leader, others := awaitLeader(t, serveReplicas(t, 2))
-	s, api := others[0], pathOfName("api/eu")
+	s := others[0]
+	api := pathOfName("api/eu")
 	s.expectStatus(201, "PUT", "/v1/templates/api%2F*", plans)
 	s.expectStatus(200, "POST", pathOfName("api/eu2")+"/consume", "attr.tenant=neighbour")
-	long, left := strings.Repeat("x", 300), map[string]float64{}
+
+	long := strings.Repeat("x", 300)
+	left := map[string]float64{}
 	spend := func(tenant string, tokens int) {
 		leader.expectStatus(200, "POST", api+"/consume", fmt.Sprintf("attr.tenant=%s&cost.tokens=%d", tenant, tokens))
-		left[tenant] = min(0.75, float64(1000-tokens)/1000)
+		left[tenant] = min(0.75, float64(1000-tokens)/1000) // Each tenant also spends one of its 4 calls.
 	}
 	for i := range balancesAtOnce + 51 {
-		spend(fmt.Sprint("c", i), i*37%1001)
+		spend(fmt.Sprint("c", i), i*37%1001) // This scatters the costs from 0 to 1,000.
 	}
 	for _, tenant := range []string{"", long, "big", "ops"} {
 		spend(tenant, 1000)
 	}
-	left["big"] = 0.875
+	left["big"] = 0.875                                        // 7,000 of its 8,000 tokens remain.
 	left[fmt.Sprintf("\t%x", sha256.Sum256([]byte(long)))] = 0 // Hashed names sort before all others.
 	delete(left, long)
-	delete(left, "ops")
+	delete(left, "ops") // This tenant has no budgets.
 
 	byName := slices.Sorted(maps.Keys(left))
 	byLeft := slices.SortedStableFunc(slices.Values(byName),
 		func(a, b string) int { return cmp.Compare(left[a], left[b]) })
 	for query, names := range map[string][]string{
-		"count=1000": byName, "count=1": byName, "count=250": byName, "sort=left&count=62": byLeft[:62], "sort=left&count=1000": byLeft,
-		"prefix=c30&count=1": {"c30", "c300"}, "share=c30": {"c30"}, "share=ops": nil, "prefix=nobody": nil,
+		"count=1000":           byName,
+		"count=1":              byName,
+		"count=250":            byName,
+		"sort=left&count=62":   byLeft[:62],
+		"sort=left&count=1000": byLeft,
+		"prefix=c30&count=1":   {"c30", "c300"},
+		"share=c30":            {"c30"},
+		"share=ops":            nil,
+		"prefix=nobody":        nil,
 	} {
 		var want []string
 		for _, name := range names {
 			want = append(want, fmt.Sprint(strings.TrimSpace(name), " ", left[name]))
 		}
 		if got := s.balances(api + "/balances?" + query); !slices.Equal(got, want) {
-			t.Errorf("%s: %q, want %q", query, got, want)
+			t.Errorf("%s: got %q, want %q", query, got, want)
 		}
 	}
+
 	assertContains(t, s.expectStatus(200, "GET", api+"/balances?sort=left&count=2", ""), `"hashed":true`,
 		fmt.Sprintf(`"total":%d`, len(left)))
+
+	// A tenant that has spent nothing has full budgets.
 	assertContains(t, s.expectStatus(200, "GET", api+"/balances?share=new", ""), `"left":1,`, `"remaining":1000,`,
 		`"capacity":1000`)
 
@@ -86,7 +110,12 @@ func TestBalancesAreRefusedForBadInputAndForeignTokens(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
 	s.expectStatus(201, "PUT", db, plans, ops)
-	for query, field := range map[string]string{"sort=size": "sort", "count=1001": "count", "sort=left&after=a": "after", "share=a&prefix=a": "share"} {
+	for query, field := range map[string]string{
+		"sort=size":         "sort",
+		"count=1001":        "count",
+		"sort=left&after=a": "after",
+		"share=a&prefix=a":  "share",
+	} {
 		assertContains(t, s.expectStatus(400, "GET", db+"/balances?"+query, "", ops), `"field":"`+field+`"`)
 	}
 	s.expectStatus(403, "GET", db+"/balances", "", narrow)
@@ -101,6 +130,7 @@ func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
 	for name, tokens := range map[string]int{"a/1/eu": 1, "a/2/eu": 3, "secret/eu": 2} {
 		s.expectStatus(200, "POST", pathOfName(name)+"/consume", fmt.Sprint("cost.tokens=", tokens), ops)
 	}
+
 	for _, test := range []struct{ token, query, want string }{
 		{ops, "count=1", "a/1/eu 0.75, a/2/eu 0.25, secret/eu 0.5"},
 		{ops, "sort=left&count=2", "a/2/eu 0.25, secret/eu 0.5"},
@@ -111,6 +141,7 @@ func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", test.query, got, test.want)
 		}
 	}
+
 	assertContains(t, s.expectStatus(200, "GET", template+"/balances?sort=left", "", narrow), `"total":2`)
 	assertContains(t, s.expectStatus(200, "GET", template+"/balances?count=2", "", narrow), `"next":null`)
 	assertContains(t, s.expectStatus(400, "GET", template+"/balances?sort=size", "", ops), `"field":"sort"`)
@@ -125,8 +156,15 @@ func TestATopUpChecksItsRequestAndIsShownAndLogged(t *testing.T) {
 		const quota = `{"tokens":{"quota":200,"per":"day"}}`
 		s.expectStatus(201, "PUT", db, `{"share_by":"tenant","budgets":`+quota+`,"share_budgets":{"*":`+quota+`}}`)
 		for _, bad := range []string{
-			"", "budget=tokens", "amount=5", "budget=tokens&amount=0", "budget=tokens&amount=", "budget=tokens&amount=1.5",
-			"budget=tokens&amount=5&share=", `{"budget":"tokens","amount":5,"share":""}`, "budget=other&amount=5",
+			"",
+			"budget=tokens",
+			"amount=5",
+			"budget=tokens&amount=0",
+			"budget=tokens&amount=",
+			"budget=tokens&amount=1.5",
+			"budget=tokens&amount=5&share=",
+			`{"budget":"tokens","amount":5,"share":""}`,
+			"budget=other&amount=5",
 			"budget=tokens&amount=-9223372036854775808",
 		} {
 			s.expectStatus(400, "POST", db+"/topup", bad)
@@ -134,11 +172,13 @@ func TestATopUpChecksItsRequestAndIsShownAndLogged(t *testing.T) {
 		s.expectStatus(404, "POST", "/v1/semaphores/other/topup", "budget=tokens&amount=5")
 		assertLacks(t, s.expectStatus(200, "GET", db, ""), "top_ups")
 
+		// One top-up goes to the common budget, and one to the tenant 42.
 		assertContains(t, s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=1k"),
 			`"added":1000,"remaining":1200,"quota":1200`, `"capacity":1200,"top_up":1000`)
 		assertContains(t, s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=50&share=42"), `"added":50`,
 			"had no balance")
-		assertContains(t, s.expectStatus(200, "GET", db, ""), `"rev":1,`, `"balances":{"tokens":1200},"top_ups":{"tokens":1000}`,
+		assertContains(t, s.expectStatus(200, "GET", db, ""), `"rev":1,`,
+			`"balances":{"tokens":1200},"top_ups":{"tokens":1000}`,
 			`"balances":{"tokens":250},"top_ups":{"tokens":50}`)
 		assertContains(t, s.expectStatus(200, "GET", db+"/balances", ""), `"share":"42","left":1`,
 			`"capacity":250,"top_up":50`)
@@ -153,6 +193,7 @@ func TestATopUpChecksItsRequestAndIsShownAndLogged(t *testing.T) {
 	})
 }
 
+// The token ci lacks the scope operate, and team has it only for team/*.
 func TestATopUpNeedsOperateForItsSemaphore(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)

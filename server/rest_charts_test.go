@@ -2,7 +2,6 @@ package server
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -10,20 +9,30 @@ import (
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
+// The leader samples its semaphores for the console's charts, which /v1/history returns.
+//
+// s.observe is one tick of the loop that does so, and s.metrics.Track takes a sample immediately. s.expectStatus sends
+// a request, checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
+
 func TestTheLastMinutesAreRemembered(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.mustAcquire("db", "limit=1")
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0")
+
+	// Five samples more are taken than the history keeps.
 	var o observer
 	for i := range monitor.SamplesMax + 5 {
 		s.observe(&o, time.Now().Add(time.Duration(i)*monitor.SampleEvery))
 	}
+
 	var h historyColumns
 	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 	assertEqual(t, "samples of the time", len(h.At), monitor.SamplesMax)
 	assertEqual(t, "samples of the wait", len(h.WaitP99MS), monitor.SamplesMax)
 	assertEqual(t, "first sample of the use", h.InUse[0], 1)
+
+	// The list of all semaphores has a coarser series.
 	var all list[recentUse]
 	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history", ""), &all)
 	use := all.Items[0]
@@ -31,11 +40,12 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 	assertEqual(t, "first use in the list", use.InUse[0], 1)
 	assertEqual(t, "first limit in the list", use.Limit[0], 1)
 	s.expectStatus(404, "GET", "/v1/history?semaphore=none", "")
+
+	// A deleted semaphore leaves the metrics with the next sample.
 	s.expectStatus(204, "DELETE", db+"?break=true", "")
 	s.metrics.Track(nil)
-	if text := s.expectStatus(200, "GET", "/metrics", ""); strings.Contains(text, `permitd_acquires_total{outcome="granted",semaphore="db"}`) {
-		t.Error("a semaphore that is no more has metrics")
-	}
+	metrics := s.expectStatus(200, "GET", "/metrics", "")
+	assertLacks(t, metrics, `permitd_acquires_total{outcome="granted",semaphore="db"}`)
 }
 
 func TestATickThatComesAMomentEarlyTakesItsSample(t *testing.T) {
@@ -43,12 +53,15 @@ func TestATickThatComesAMomentEarlyTakesItsSample(t *testing.T) {
 	s := serve(t)
 	o := observer{sampled: time.Now()}
 	tick := o.sampled.Add(monitor.SampleEvery - time.Millisecond)
+
 	s.observe(&o, tick)
+
 	if !o.sampled.Equal(tick) {
 		t.Errorf("got the last sample at %v, want %v", o.sampled, tick)
 	}
 }
 
+// db is granted every 100 ms. However long a sample is, its span must be 100 ms for each of its grants.
 func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -62,6 +75,7 @@ func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
 				s.metrics.Track(nil) // This sample is off the beat, like that of a late tick.
 			}
 		}
+
 		var h historyColumns
 		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 		var o overview
@@ -81,16 +95,19 @@ func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
 	})
 }
 
+// A refusal means that no permit was free. The other four errors count as denials. Outside its own tier, the policy
+// gold doubles a request's weight, and denies it if less than a quarter is free.
 func TestDenialsAreCountedApartFromRefusals(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
 	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
 	s.expectStatus(201, "PUT", db,
 		`{"limit":8000,"budgets":{"tokens":{"rate":"9/1h"}},"policy":{"name":"gold","timeout":"500ms"}}`)
+
 	assertContains(t, s.expectStatus(422, "POST", db+"/acquire", "permits=4001"), "weight_exceeds_limit")
 	assertContains(t, s.expectStatus(422, "POST", db+"/acquire", "cost.tokens=10"), "cost_exceeds_burst")
 	assertContains(t, s.expectStatus(500, "POST", db+"/acquire", "permits=6000"), "policy_failed")
-	s.mustAcquire("db", "permits=4000")
+	s.mustAcquire("db", "permits=4000") // This takes all 8,000 permits.
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0&attr.tier=gold")
 	assertContains(t, s.expectStatus(403, "POST", db+"/acquire", ""), "denied_by_policy")
 	s.metrics.Track(nil)

@@ -8,8 +8,15 @@ import (
 	"testing"
 )
 
+// FleetLock is the protocol by which machines take turns to reboot: pre-reboot takes a permit of the machine's group,
+// and steady-state gives it back.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body.
+
 const fromMachine = "fleet-lock-protocol: true"
 
+// machine returns the body of a request from a machine of the group workers. Its field "later" is unknown to the
+// server, which must ignore it.
 func machine(id string) string {
 	return fmt.Sprintf(`{"client_params":{"id":%q,"group":"workers"},"later":1}`, id)
 }
@@ -21,26 +28,31 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 		t.Helper()
 		return s.expectStatus(status, "POST", "/fleetlock/v1/"+what, machine(id), fromMachine)
 	}
-	ask(200, "steady-state", "a") // before there is a semaphore
+	ask(200, "steady-state", "a") // This works before the semaphore exists.
+
+	// Five requests of one machine take one permit, so a limit of 2 leaves room for b, but not for c.
 	var asked sync.WaitGroup
 	for range 5 {
 		asked.Go(func() { ask(200, "pre-reboot", "a") })
 	}
 	asked.Wait()
-	s.expectStatus(200, "PATCH", "/v1/semaphores/fleetlock%2Fworkers",
-		"limit=2") // with one lease, there is room for one more
+	s.expectStatus(200, "PATCH", "/v1/semaphores/fleetlock%2Fworkers", "limit=2")
 	ask(200, "pre-reboot", "b")
 	var refused struct{ Kind, Value string }
 	mustUnmarshal(t, ask(409, "pre-reboot", "c"), &refused)
 	if refused.Kind != fleetlockFull || !strings.Contains(refused.Value, "2 of 2") {
 		t.Errorf(`got %+v, want %s with "2 of 2"`, refused, fleetlockFull)
 	}
-	for range 3 { // also twice within a minute
+
+	// A machine can repeat its release, and reboot again immediately.
+	for range 3 {
 		ask(200, "steady-state", "a")
 		ask(200, "steady-state", "a")
 		ask(200, "pre-reboot", "a")
 	}
 	ask(409, "pre-reboot", "c")
+
+	// The leases never expire.
 	leases := s.expectStatus(200, "GET", "/v1/leases", "")
 	assertContains(t, leases, `"via":"fleetlock"`)
 	assertLacks(t, leases, "ends_in_ms")
@@ -49,19 +61,22 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	for _, test := range []struct {
+	for name, test := range map[string]struct {
 		status                    int
 		token, body, header, kind string
 	}{
-		{200, "ops-token", machine("a"), fromMachine, ""},
-		{401, "other", machine("a"), fromMachine, kindUnauthenticated},
-		{403, "ci-token", machine("a"), fromMachine, kindForbidden},
-		{400, "ops-token", machine("a"), "fleet-lock-protocol: yes", kindBadRequest},
-		{400, "ops-token", machine(""), fromMachine, kindBadRequest},
-		{400, "ops-token", `{"client_params":{"id":"a","group":"a/b"}}`, fromMachine, kindBadRequest},
-		{400, "ops-token", "id=a", fromMachine, kindBadRequest},
+		"a valid request":  {200, "ops-token", machine("a"), fromMachine, ""},
+		"an unknown token": {401, "other", machine("a"), fromMachine, kindUnauthenticated},
+		"a narrow token":   {403, "ci-token", machine("a"), fromMachine, kindForbidden},
+		"a wrong header":   {400, "ops-token", machine("a"), "fleet-lock-protocol: yes", kindBadRequest},
+		"no id":            {400, "ops-token", machine(""), fromMachine, kindBadRequest},
+		"an invalid group": {
+			400, "ops-token", `{"client_params":{"id":"a","group":"a/b"}}`, fromMachine, kindBadRequest,
+		},
+		"a form": {400, "ops-token", "id=a", fromMachine, kindBadRequest},
 	} {
-		inURL := base64.StdEncoding.EncodeToString([]byte("zincati:" + test.token)) // http://zincati:TOKEN@…/fleetlock
+		// A machine has its token in the URL, http://zincati:TOKEN@HOST/fleetlock, and so sends it as a password.
+		inURL := base64.StdEncoding.EncodeToString([]byte("zincati:" + test.token))
 		text := s.expectStatus(test.status, "POST", "/fleetlock/v1/pre-reboot", test.body, test.header,
 			"Authorization: Basic "+inURL)
 		if test.status == 200 {
@@ -70,7 +85,7 @@ func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
 		var refusal struct{ Kind, Value string }
 		mustUnmarshal(t, text, &refusal)
 		if refusal.Kind != test.kind || refusal.Value == "" {
-			t.Errorf("%+v: got %s, want the kind %s and a value", test, text, test.kind)
+			t.Errorf("%s: got %s, want the kind %s and a value", name, text, test.kind)
 		}
 	}
 }

@@ -17,6 +17,12 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// A hold stream is a request whose response stays open, with one message a line. The server renews the lease for as
+// long as the client is connected.
+//
+// s.awaitWaiting waits until db has so many waiters, and s.awaitFree until no permit of db is in use. The constant db
+// is the path /v1/semaphores/db.
+
 // holdStreamClient is a hold stream as a test reads it.
 type holdStreamClient struct {
 	t     *testing.T
@@ -26,7 +32,7 @@ type holdStreamClient struct {
 	last string // the last line, for a wait that fails
 }
 
-// openHoldStream opens a hold stream. Its client leaves with the test.
+// openHoldStream opens a hold stream for db. Its client disconnects on leave, or when the test ends.
 func (s *replica) openHoldStream(parameters string, headers ...string) *holdStreamClient {
 	s.t.Helper()
 	ctx, leave := context.WithCancel(s.t.Context())
@@ -96,9 +102,11 @@ func TestAHoldStreamHoldsAsLongAsItsClientIsThere(t *testing.T) {
 		t.Errorf("got %v, want Content-Type: application/x-ndjson and X-Accel-Buffering: no", h)
 	}
 	hasFields(t, first.expect("granted"), message{"holder": "anna"})
+
 	second := s.openHoldStream(`{"wait":"1h"}`)
 	hasFields(t, second.expect("waiting"), message{"ahead": 0.0})
 	first.expect("renewed")
+
 	first.leave()
 	second.expect("granted")
 	second.leave()
@@ -113,6 +121,7 @@ func TestAHoldStreamInTextIsForScripts(t *testing.T) {
 	if word != "granted" || !strings.Contains(lease, ".") {
 		t.Errorf(`got %s %s, want "granted" and a lease string`, word, lease)
 	}
+
 	second := s.openHoldStream("wait=300ms", "Accept: text/plain")
 	if line := second.line(); line != "waiting 0" {
 		t.Errorf(`got %q, want "waiting 0"`, line)
@@ -123,6 +132,8 @@ func TestAHoldStreamInTextIsForScripts(t *testing.T) {
 	if line := first.line(); !strings.HasPrefix(line, "renewed ") {
 		t.Errorf(`got %q, want it to begin with "renewed "`, line)
 	}
+
+	// Breaking the lease ends the stream, perhaps after further renewals.
 	id, _, _ := strings.Cut(lease, ".")
 	s.expectStatus(200, "DELETE", db+"/leases/"+id, "")
 	defer time.AfterFunc(testenv.Patience, first.leave).Stop()
@@ -156,13 +167,16 @@ func TestARestartEndsHoldStreamsAndLeavesTheirLeases(t *testing.T) {
 	first.expect("granted")
 	second := s.openHoldStream("wait=1h")
 	second.expect("waiting")
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := s.Shutdown(ctx); err != nil {
 		t.Error(err)
 	}
+
 	for _, h := range []*holdStreamClient{first, second} {
-		if m := h.expect("draining"); m["reconnect_after_ms"].(float64) < 10 || m["reconnect_after_ms"].(float64) > 25 {
+		m := h.expect("draining")
+		if after := m["reconnect_after_ms"].(float64); after < 10 || after > 25 {
 			t.Errorf("got %v, want a reconnect_after_ms of 10 to 25", m)
 		}
 		if line := h.line(); line != "" || h.lines.Err() != nil {
@@ -182,21 +196,24 @@ func (u *unread) Write(b []byte) (int, error) {
 	return u.ResponseRecorder.Write(b)
 }
 
+// While the handler is stuck in a write, its request is granted and its client leaves. The handler may notice either
+// first. If it does not write the grant, the permit must be free in spite of the grace.
 func TestAClientThatLeavesBeforeItIsToldOfItsGrantHoldsNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	held := s.mustAcquire("db", "limit=1")
-	for range 10 { // in half of the rounds the grant is told
+	for range 10 {
 		ctx, leave := context.WithCancel(t.Context())
 		r := httptest.NewRequestWithContext(ctx, "POST", "http://localhost"+db+"/hold?wait=1h&grace=10m", nil)
 		r.Header.Set("Accept", "text/plain")
 		w := &unread{httptest.NewRecorder(), make(chan struct{})}
 		var stream sync.WaitGroup
 		stream.Go(func() {
-			defer func() { _ = recover() }() // http.ErrAbortHandler: there is nobody to answer
+			defer func() { _ = recover() }() // The handler aborts with http.ErrAbortHandler.
 			s.ServeHTTP(w, r)
 		})
 		s.awaitWaiting(1)
+
 		s.expectStatus(200, "POST", "/v1/release", "lease="+held)
 		s.awaitWaiting(0)
 		leave()
@@ -218,9 +235,10 @@ func serveOnVirtualTime(t *testing.T, change ...func(*Config)) *replica {
 	t.Helper()
 	start := time.Now()
 	l := listenOnPipe()
-	return serveAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, append(change, func(c *Config) {
+	virtualClock := func(c *Config) {
 		c.Engine.Now = func() time.Duration { return time.Since(start) + time.Second }
-	})...)
+	}
+	return serveAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, append(change, virtualClock)...)
 }
 
 func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {

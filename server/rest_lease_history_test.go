@@ -5,7 +5,6 @@ import (
 	"io"
 	"log/slog"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,6 +14,15 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// These tests cover the two records of past leases: the history that the API lists, and the lease log that the server
+// writes.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. The header ops carries a
+// token for everything, team one for team/*, and narrow one for a/* and z/*. The constant db is the path
+// /v1/semaphores/db.
+
+// ann releases a lease in two steps, and bob's lease is revoked with the reason "repair". Then the leader stops. The
+// next leader must list both leases, and both acts of the operator: the declaration and the revocation.
 func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -31,13 +39,14 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	s.revoke(held.ID)
 	var events list[event]
 	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &events)
+
 	failOver(t, leader, s)
+
 	assertContains(t, log.String(), "msg=lease semaphore=db", "outcome=shrunk slot_names=b,c",
 		"outcome=released slot_names=a share=acme cost.tokens=9")
-	if strings.Contains(log.String(), secret) {
-		t.Error("the lease string is in the log")
-	}
+	assertLacks(t, log.String(), secret)
 
+	// The first page has bob's lease, and the second ann's.
 	var first leaseHistory
 	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/history?since=1h&count=1", ""), &first)
 	if len(first.Items) != 1 || first.Next == nil {
@@ -46,10 +55,12 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	assertEqual(t, "outcome", first.Items[0].Outcome, "held")
 	assertEqual(t, "reason", first.Items[0].Reason, "repair")
 	assertContains(t, s.expectStatus(200, "GET", db+"/history?count=1&after="+*first.Next, ""),
-		`"slots":[1,2],"slot_names":["b","c"],"holder":"ann"`, `"cost":{"tokens":9}`, `"next":null`, `"gaps":[],"stored":true`)
+		`"slots":[1,2],"slot_names":["b","c"],"holder":"ann"`, `"cost":{"tokens":9}`,
+		`"next":null`, `"gaps":[],"stored":true`)
 	assertContains(t, s.expectStatus(200, "GET", db+"/history?at=1h", ""), `"items":[]`)
 
-	s.expectStatus(200, "PUT", db, definition) // changes nothing
+	// A PUT that changes nothing adds no act, and a flood of other events pushes none out.
+	s.expectStatus(200, "PUT", db, definition)
 	s.events.add(event{Type: "leases_expired"})
 	before := s.events.after("")
 	for range eventsMax {
@@ -58,9 +69,13 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	var kept list[event]
 	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &kept)
 	if len(kept.Items) != 2 || !slices.Equal(kept.Items, events.Items) {
-		t.Errorf("%+v, want %+v", kept.Items, events.Items)
+		t.Errorf("got the events %+v, want the two from before the failover: %+v", kept.Items, events.Items)
 	}
-	for _, id := range []string{events.Items[1].ID, before[len(before)-1].ID} { // of the last leader, and a dropped one
+
+	// A client can go on from an event of the former leader, and from one that the flood has pushed out.
+	ofFormerLeader := events.Items[1].ID
+	dropped := before[len(before)-1].ID
+	for _, id := range []string{ofFormerLeader, dropped} {
 		assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db&after="+id, ""), `"items":[]`)
 	}
 }
@@ -70,24 +85,31 @@ func TestLeaseHistoryRefusesBadTimesAndOtherPeoplesSemaphores(t *testing.T) {
 	s, _ := serveTokens(t)
 	s.expectStatus(403, "GET", db+"/history", "", team)
 	s.expectStatus(401, "GET", db+"/history", "")
-	for _, query := range []string{"at=03:00", "since=-1h", "until=x", "at=1h&since=2h", "since=1h&until=2h", "after=x", "count=1001"} {
+	for _, query := range []string{
+		"at=03:00", "since=-1h", "until=x", "at=1h&since=2h", "since=1h&until=2h", "after=x", "count=1001",
+	} {
 		s.expectStatus(400, "GET", db+"/history?"+query, "", ops)
 	}
 }
 
+// The first lease uses 9 of 10 tokens. The second is over the limit, and is granted since db only observes.
 func TestTheLeaseLogHasTheMarkAndTheCostOfALeaseOverTheLimit(t *testing.T) {
 	t.Parallel()
 	log := &testio.Buffer{}
 	s := serve(t, func(c *Config) { c.LeaseLog = log.Logger() })
 	s.expectStatus(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/24h"}},"observe_only":true}`)
 	s.expectStatus(200, "POST", "/v1/release", "used.tokens=9&lease="+s.mustAcquire("db", "cost.tokens=5"))
+
 	over := s.mustAcquire("db", "permits=2&cost.tokens=5")
 	s.expectStatus(200, "POST", "/v1/release", "keep=1&lease="+over)
 	s.expectStatus(200, "POST", "/v1/release", "used.tokens=70&lease="+over)
+
 	testenv.AwaitText(t, "outcome=released over_limit=true cost.tokens=70\n", log.String)
 	assertContains(t, log.String(), "outcome=released cost.tokens=9\n", "outcome=shrunk over_limit=true\n")
 }
 
+// The log goes to a pipe that nobody empties, and its queue is full. Three leases then end, and their lines are
+// dropped.
 func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
 	t.Parallel()
 	out, in := io.Pipe()
@@ -95,13 +117,14 @@ func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
 	s := serve(t, func(c *Config) { c.LeaseLog = slog.New(slog.NewTextHandler(in, nil)) })
 	s.leaseLog.Add(engine.HistoryEntry{})
 	late := time.AfterFunc(testenv.Patience, func() { _ = out.Close() })
-	_, _ = out.Read(make([]byte, 1)) // the rest of this line blocks the log
+	_, _ = out.Read(make([]byte, 1)) // The rest of this line blocks the log.
 	if !late.Stop() {
 		t.Fatal("timed out waiting for the first byte of the log")
 	}
 	for range monitor.LeaseLogMax {
 		s.leaseLog.Add(engine.HistoryEntry{})
 	}
+
 	for range 3 {
 		s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "limit=1"))
 	}
@@ -109,6 +132,8 @@ func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
 	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""), "permitd_lease_log_dropped_total 3")
 }
 
+// a/1 has leases of its own, and leases that also span the semaphore foreign, one ended and one held. Neither a page
+// nor its cursor may give away anything of foreign.
 func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
@@ -119,8 +144,8 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 	for _, held := range []bool{false, true} {
 		s.expectStatus(200, "POST", pathOfName("a/1")+"/acquire", "holder=own&ttl=1h", narrow)
 		var both, other struct{ Lease string }
-		mustUnmarshal(t, s.expectStatus(200, "POST", "/v1/acquire",
-			`{"permits":{"foreign":1,"a/1":1},"holder":"both","ttl":"1h"}`, ops), &both)
+		const spanning = `{"permits":{"foreign":1,"a/1":1},"holder":"both","ttl":"1h"}`
+		mustUnmarshal(t, s.expectStatus(200, "POST", "/v1/acquire", spanning, ops), &both)
 		mustUnmarshal(t, s.expectStatus(200, "POST", pathOfName("foreign")+"/acquire", "holder=foreign", ops), &other)
 		s.expectStatus(200, "POST", "/v1/release", "lease="+other.Lease)
 		if !held {
@@ -128,6 +153,7 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 		}
 		want = append(want, "both", "own")
 	}
+
 	var holders []string
 	for after := new("0"); after != nil; {
 		var page leaseHistory
@@ -140,10 +166,9 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 		if page.Next != nil && *page.Next != fmt.Sprint(page.Items[0].Fence) {
 			t.Fatalf("got %s, want as next either nothing or that lease's fence", text)
 		}
-		holders, after = append(holders, page.Items[0].Holder), page.Next
+		holders = append(holders, page.Items[0].Holder)
+		after = page.Next
 	}
-	if !slices.Equal(holders, want) {
-		t.Errorf("%q, want %q", holders, want)
-	}
+	assertEqual(t, "holders, the newest first", holders, want)
 	s.expectStatus(403, "GET", pathOfName("foreign")+"/history", "", narrow)
 }

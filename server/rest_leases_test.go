@@ -9,6 +9,11 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// These tests cover the list of waiters, and ending a lease by its path.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
+// lease string, which has the form ID.SECRET. The constant db is the path /v1/semaphores/db.
+
 func TestWhoWaitsIsListedInOrder(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -17,21 +22,25 @@ func TestWhoWaitsIsListedInOrder(t *testing.T) {
 		go s.doRequest("POST", db+"/acquire", fmt.Sprintf("wait=1m&holder=%d&priority=%d", i, priority))
 		s.awaitWaiting(i + 1)
 	}
+
 	var line list[waiterInfo]
 	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", ""), &line)
-	order := ""
+	var got []string
 	for _, w := range line.Items {
-		order += fmt.Sprint(w.Ahead, w.Holder, w.Permits, " ")
+		got = append(got, fmt.Sprintf("holder %s wants %v, %d ahead", w.Holder, w.Permits, w.Ahead))
 	}
-	if order != "0 2 map[db:1] 1 0 map[db:1] 2 1 map[db:1] " && order != "02map[db:1] 10map[db:1] 21map[db:1] " {
-		t.Errorf("got %q, want the holders 2, 0 and 1, with 0, 1 and 2 ahead and 1 permit of db each", order)
-	}
-	s.expectStatus(204, "DELETE", db+"?break=true", "")
+	assertEqual(t, "waiters", got, []string{
+		"holder 2 wants map[db:1], 0 ahead",
+		"holder 0 wants map[db:1], 1 ahead",
+		"holder 1 wants map[db:1], 2 ahead",
+	})
+	s.expectStatus(204, "DELETE", db+"?break=true", "") // This ends the waiting requests.
 }
 
 func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
 	t.Parallel()
 	s := serve(t, func(c *Config) {
+		// This stands for a policy that gives 5 permits the weight 1.
 		c.Engine.Weigh = func(a engine.Acquire, _ []engine.Semaphore) (engine.Acquire, error) {
 			a.Wants, a.Weighed = []engine.Want{{Semaphore: "db", Permits: 5, Weight: 1}}, true
 			return a, nil
@@ -41,8 +50,10 @@ func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
 	if _, _, err := s.engine.Put(t.Context(), "db", d, engine.Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
+
 	go s.doRequest("POST", db+"/acquire", "permits=5&wait=1m")
 	s.awaitWaiting(1)
+
 	assertContains(t, s.expectStatus(200, "GET", db+"/waiters", ""), `"permits":{"db":1}`)
 	s.expectStatus(204, "DELETE", db+"?break=true", "")
 }
@@ -52,15 +63,17 @@ func TestAWholeLeaseStringEndsItsLeaseAndIsNotLogged(t *testing.T) {
 	var log testio.Buffer
 	s := serve(t, func(c *Config) { c.Log, c.LogRequests = log.Logger(), true })
 	broken, revoked := s.mustAcquire("a%2Fb", "limit=2"), s.mustAcquire("a%2Fb", "")
+
 	s.expectStatus(200, "DELETE", pathOfName("a/b")+"/leases/"+broken, "")
 	s.expectStatus(200, "POST", pathOfName("a/b")+"/leases/"+revoked+"/revoke", "")
 	s.expectStatus(404, "GET", pathOfName(revoked), "")
+
 	if held := s.status("a%2Fb").Leases; held != 1 {
-		t.Errorf("got %d leases, want 1", held)
+		t.Errorf("got %d leases, want only the revoked one", held)
 	}
 	for _, lease := range []string{broken, revoked} {
-		if id, secret, _ := strings.Cut(lease, "."); !strings.Contains(log.String(), "/leases/"+id) || strings.Contains(log.String(), secret) {
-			t.Errorf("got the log %s, want /leases/%s in it, but not the secret %s", log.String(), id, secret)
-		}
+		id, secret, _ := strings.Cut(lease, ".")
+		assertContains(t, log.String(), "/leases/"+id)
+		assertLacks(t, log.String(), secret)
 	}
 }

@@ -9,13 +9,15 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// alertMinutes is for how long the metrics are scraped, in virtual time.
 const alertMinutes = 70
 
-// Each template has one name in trouble, beside idle and busy ones that must not hide it.
+// The names of a template share one label in the metrics. Each template here has one name in trouble, beside idle and
+// busy ones that must not hide it. promtool replays the server's metrics against the shipped alert rules, and checks
+// which alerts fire.
 func TestAlertsFindOneNameOfATemplate(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "promtool")
@@ -39,6 +41,7 @@ tests:
           - {value: 1, labels: '{alertname="PermitdThrottled", semaphore="short/*"}'}
     input_series:
 %s`, rulesFile, alertMinutes-1, inputSeries(scrapes))
+
 	file := filepath.Join(t.TempDir(), "test.yml")
 	if err := os.WriteFile(file, []byte(test), 0o600); err != nil {
 		t.Fatal(err)
@@ -48,15 +51,19 @@ tests:
 	}
 }
 
-// scrapeTroubledTemplates returns the metrics of each minute.
+// scrapeTroubledTemplates gets the name x of each template into trouble, and returns the metrics of each minute.
 func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
-	start, l := time.Now(), listenOnPipe()
-	s := serveAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) {
-		c.Engine.Now, c.Engine.MaxSemaphores = func() time.Duration { return time.Since(start) + time.Second }, 40
-	})
+	s := serveOnVirtualTime(t, func(c *Config) { c.Engine.MaxSemaphores = 40 })
 	const daily = `{"budgets":{"requests":{"rate":"1/24h"}}}`
-	templates := map[string]string{"hung": "limit=1", "leaked": "limit=1", "lost": "limit=1", "lowered": "limit=2", "short": daily, "refusing": daily}
-	templates["paused"] = "limit=1"
+	templates := map[string]string{
+		"hung":     "limit=1", // A holder renews for ever, and a request waits.
+		"leaked":   "limit=1", // A lease never expires, and a request waits.
+		"lost":     "limit=1", // A lease expires.
+		"lowered":  "limit=2", // The limit drops below what is in use.
+		"paused":   "limit=1", // A request waits during a pause.
+		"short":    daily,     // A request waits for the budget.
+		"refusing": daily,     // The budget refuses requests, but nobody waits, so no alert fires.
+	}
 	for name, definition := range templates {
 		s.expectStatus(201, "PUT", "/v1/templates/"+name+"%2F*", definition)
 	}
@@ -68,10 +75,15 @@ func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
 	s.expectStatus(200, "PATCH", "/v1/semaphores/paused%2Fx", "paused=true")
 	// Nobody waits for this name, so its pause is not to blame for the queue of hung/x.
 	s.expectStatus(200, "PATCH", "/v1/semaphores/hung%2Fretired", "paused=true")
+
+	// The first requests for hung/x and short/x are granted, and the others wait.
 	for _, name := range []string{"hung/x", "hung/x", "leaked/x", "short/x", "short/x", "paused/x"} {
-		s.engine.Ask(engine.Acquire{Wants: []engine.Want{{Semaphore: name, Permits: 1}}, Wait: 2 * time.Hour}, "", true,
-			func(engine.Event) {})
+		const autoRenew = true
+		request := engine.Acquire{Wants: []engine.Want{{Semaphore: name, Permits: 1}}, Wait: 2 * time.Hour}
+		s.engine.Ask(request, "", autoRenew, func(engine.Event) {})
 	}
+
+	// Each minute, a new name of each template is used without trouble.
 	for minute := range alertMinutes {
 		for name := range templates {
 			s.expectStatus(200, "POST", fmt.Sprintf("/v1/semaphores/%s%%2F%d/consume", name, minute), "")
@@ -91,7 +103,7 @@ func inputSeries(scrapes []string) string {
 			if at := strings.LastIndexByte(line, ' '); strings.HasPrefix(line, "permitd_") {
 				series := line[:at]
 				for len(values[series]) < i {
-					values[series] = append(values[series], "_")
+					values[series] = append(values[series], "_") // This marks a missing sample.
 				}
 				values[series] = append(values[series], strings.TrimSpace(line[at:]))
 			}
@@ -104,6 +116,7 @@ func inputSeries(scrapes []string) string {
 	return out.String()
 }
 
+// Only two of the four semaphores get a label of their own. The rest are counted as _other.
 func TestMetricsTellWhatHappens(t *testing.T) {
 	t.Parallel()
 	s := serve(t, func(c *Config) { c.MetricsSemaphores = 2 })
@@ -111,6 +124,7 @@ func TestMetricsTellWhatHappens(t *testing.T) {
 		s.mustAcquire(fmt.Sprint("s", i), "limit=1")
 	}
 	s.expectStatus(423, "POST", "/v1/semaphores/s0/acquire", "wait=0")
+
 	text := s.expectStatus(200, "GET", "/metrics", "")
 	for _, line := range []string{
 		`permitd_acquires_total{outcome="granted",semaphore="s0"} 1`,

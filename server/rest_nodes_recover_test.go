@@ -15,6 +15,10 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// In these tests, one of three nodes dies, and the other two restart with old data or none. An operator then recovers
+// the cluster without the dead node, and the response must warn of what was lost. A wire is one server's link to one
+// node, and quorumtest.Silence cuts it.
+
 // recoveryScene has servers on the nodes a, b and c, in virtual time.
 type recoveryScene struct {
 	t         *testing.T
@@ -27,6 +31,7 @@ type recoveryScene struct {
 	leader, follower *replica
 }
 
+// playRecovery starts a leader and a follower, declares db, and then runs play as a parallel test.
 func playRecovery(t *testing.T, play func(*testing.T, *recoveryScene)) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -77,7 +82,8 @@ func (s *recoveryScene) start(address string) *replica {
 	return r
 }
 
-// lose has node a die, and restarts the others with a snapshot. The frozen servers reach no node from now on.
+// lose has node a die, and restarts b and c from the snapshot left. The frozen servers reach no node from now on, so
+// they cannot bring back the data that they have in memory.
 func (s *recoveryScene) lose(left quorum.Snapshot, frozen ...*replica) {
 	s.lostA = true
 	for _, wires := range s.wires {
@@ -103,7 +109,7 @@ func (s *recoveryScene) rotateAfterSnapshot() quorum.Snapshot {
 	return old
 }
 
-// recoverAt returns the warning of a recovery, and checks its event.
+// recoverAt asks r to recover without node a, checks the event of that, and returns the response's warning.
 func (s *recoveryScene) recoverAt(r *replica) string {
 	s.t.Helper()
 	var got nodes
@@ -119,9 +125,12 @@ func (s *recoveryScene) recoverAt(r *replica) string {
 func TestARecoveryWithoutDataSaysThatTheClusterIsEmpty(t *testing.T) {
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
 		s.lose(quorum.Snapshot{}, s.leader)
+
 		assertContains(t, s.recoverAt(s.follower), "empty", "`permitd restore`")
+
 		s.follower.expectStatus(404, "GET", "/v1/semaphores/db", "")
-		assertContains(t, s.start("later:1").expectStatus(200, "GET", "/v1/nodes", ""), "empty", "`permitd restore`")
+		later := s.start("later:1")
+		assertContains(t, later.expectStatus(200, "GET", "/v1/nodes", ""), "empty", "`permitd restore`")
 	})
 }
 
@@ -129,18 +138,23 @@ func TestARecoveryThatLooksLikeAFirstStartSaysThatTheClusterIsEmpty(t *testing.T
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
 		assertLacks(t, s.leader.expectStatus(200, "GET", "/v1/nodes", ""), "warning")
 		s.lose(quorum.Snapshot{}, s.leader, s.follower)
+
 		warning := s.recoverAt(s.start("restarted:1"))
+
 		assertContains(t, warning, "empty", "`permitd restore`")
 		assertLacks(t, warning, "rotate-secret") // The secret is new.
 	})
 }
 
+// The snapshot brings an old secret back, and with it the signed tokens that a rotation had ended.
 func TestARecoveryFromASnapshotWarnsOfEndedTokens(t *testing.T) {
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
 		s.lose(s.rotateAfterSnapshot(), s.leader, s.follower)
 		restarted := s.start("restarted:1")
 		s.start("rival:1")
+
 		warning := s.recoverAt(restarted)
+
 		assertContains(t, warning, "`permitd token rotate-secret`")
 		assertLacks(t, warning, "empty")
 		restarted.expectStatus(200, "GET", "/v1/semaphores/db", "")
@@ -148,6 +162,7 @@ func TestARecoveryFromASnapshotWarnsOfEndedTokens(t *testing.T) {
 	})
 }
 
+// No server is frozen, so the former leader still has the current data in memory.
 func TestARecoveryWithTheFormerLeadersDataWarnsOfNothing(t *testing.T) {
 	for _, at := range []string{"leader", "follower"} {
 		t.Run("at the "+at, func(t *testing.T) {
@@ -166,7 +181,8 @@ func TestARecoveryThatCannotAskTheLeaderSucceedsAndSaysSo(t *testing.T) {
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
 		s.lose(quorum.Snapshot{})
 		s.listeners.Delete("leader:1")
-		assertContains(t, s.follower.expectStatus(200, "POST", "/v1/nodes/recover", "without=a"), "cannot tell",
-			"rotate-secret")
+
+		response := s.follower.expectStatus(200, "POST", "/v1/nodes/recover", "without=a")
+		assertContains(t, response, "cannot tell", "rotate-secret")
 	})
 }

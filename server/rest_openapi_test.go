@@ -21,6 +21,11 @@ import (
 	"github.com/permitd/permitd/openapi"
 )
 
+// These tests compare the server with its OpenAPI document, and with the JSON Schema of the lease channel.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. gold returns the module of a
+// sample policy. The constant db is the path /v1/semaphores/db.
+
 func TestEveryRouteIsDocumentedAndNoOther(t *testing.T) {
 	t.Parallel()
 	var doc struct{ Paths map[string]map[string]any }
@@ -31,12 +36,14 @@ func TestEveryRouteIsDocumentedAndNoOther(t *testing.T) {
 			documented = append(documented, strings.ToUpper(method)+" "+path)
 		}
 	}
+
 	for _, route := range serve(t).echo.Routes() {
 		path := regexp.MustCompile(`:(\w+)`).ReplaceAllString(route.Path, "{$1}")
 		if route.Method != http.MethodHead && path != replicaPath {
 			served = append(served, route.Method+" "+path)
 		}
 	}
+
 	slices.Sort(documented)
 	slices.Sort(served)
 	if !slices.Equal(documented, served) {
@@ -65,12 +72,13 @@ func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) 
 	var checkProperties func(name string, schema *openapi3.Schema)
 	checkProperties = func(name string, schema *openapi3.Schema) {
 		for field, property := range schema.Properties {
-			check(name+"."+field, property.Value.Description) // a bare reference has the description of its schema
+			check(name+"."+field, property.Value.Description) // A bare reference has its schema's description.
 			if property.Ref == "" {
 				checkProperties(name+"."+field, property.Value)
 			}
 		}
 	}
+
 	doc := apiDocument(t)
 	for name, schema := range doc.Components.Schemas {
 		checkProperties(name, schema.Value)
@@ -86,6 +94,8 @@ func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) 
 			}
 		}
 	}
+
+	// The channel's schema has further definitions, which the OpenAPI document lacks.
 	var channel struct {
 		Defs map[string]struct {
 			Properties map[string]struct{ Description string }
@@ -101,52 +111,62 @@ func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) 
 	}
 }
 
-func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
-	t.Parallel()
-	doc, s := apiDocument(t), servePolicies(t)
-	s.expectStatus(201, "PUT", "/v1/policies/demo", gold(t))
-	send := func(method, path string) {
-		op := doc.Paths.Value(path).GetOperation(method)
-		example := op.RequestBody.Value.Content["application/json"].Example
-		body, isText := example.(string)
-		if !isText {
-			text, _ := json.Marshal(example)
-			body = string(text)
-		}
-		if before, after, found := strings.Cut(body, "LEASE"); found {
-			body = before + s.mustAcquire("demo", "wait=0") + after
-		}
-		body = strings.NewReplacer("NODE", "memory", "HASH",
-			fmt.Sprintf("%x", sha256.Sum256([]byte(gold(t))))).Replace(body)
-		header := http.Header{"Content-Type": {"application/json"}}
-		for _, p := range op.Parameters {
-			if value, ok := p.Value.Example.(string); ok && p.Value.In == "header" {
-				header.Set(p.Value.Name, value)
-			} else if ok {
-				path = strings.Replace(path, "{"+p.Value.Name+"}", url.PathEscape(value), 1)
-			}
-		}
-		r, err := http.NewRequestWithContext(t.Context(), method, s.url+path, strings.NewReader(body))
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Header = header
-		answer, err := testenv.HTTP.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer func() { _ = answer.Body.Close() }()
-		firstLine, _ := bufio.NewReader(answer.Body).ReadString('\n') // a hold stream has no end
-		if example == nil || answer.StatusCode >= 300 || strings.Contains(firstLine, `"refused"`) || strings.Contains(firstLine, `"fault"`) {
-			t.Errorf("%s %s with the example %s: got %s %s, want an example that succeeds without a refusal or fault",
-				method, path, body, answer.Status, firstLine)
+// sendExample sends the documented example of an operation, which must succeed. Real values replace the placeholders
+// LEASE, NODE and HASH.
+func sendExample(t *testing.T, s *replica, doc *openapi3.T, method, path string) {
+	t.Helper()
+	op := doc.Paths.Value(path).GetOperation(method)
+	example := op.RequestBody.Value.Content["application/json"].Example
+	body, isText := example.(string)
+	if !isText {
+		text, _ := json.Marshal(example)
+		body = string(text)
+	}
+	if before, after, found := strings.Cut(body, "LEASE"); found {
+		body = before + s.mustAcquire("demo", "wait=0") + after
+	}
+	hash := fmt.Sprintf("%x", sha256.Sum256([]byte(gold(t))))
+	body = strings.NewReplacer("NODE", "memory", "HASH", hash).Replace(body)
+	header := http.Header{"Content-Type": {"application/json"}}
+	for _, p := range op.Parameters {
+		if value, ok := p.Value.Example.(string); ok && p.Value.In == "header" {
+			header.Set(p.Value.Name, value)
+		} else if ok {
+			path = strings.Replace(path, "{"+p.Value.Name+"}", url.PathEscape(value), 1)
 		}
 	}
-	send("POST", "/v1/semaphores/{name}/acquire") // the explorer's first route needs nothing before it
+
+	r, err := http.NewRequestWithContext(t.Context(), method, s.url+path, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Header = header
+	answer, err := testenv.HTTP.Do(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = answer.Body.Close() }()
+
+	firstLine, _ := bufio.NewReader(answer.Body).ReadString('\n') // A hold stream has no end.
+	failed := strings.Contains(firstLine, `"refused"`) || strings.Contains(firstLine, `"fault"`)
+	if example == nil || answer.StatusCode >= 300 || failed {
+		t.Errorf("%s %s with the example %s: got %s %s, want an example that succeeds without a refusal or fault",
+			method, path, body, answer.Status, firstLine)
+	}
+}
+
+func TestTheExampleOfEveryRequestBodyIsAccepted(t *testing.T) {
+	t.Parallel()
+	doc := apiDocument(t)
+	s := servePolicies(t)
+	s.expectStatus(201, "PUT", "/v1/policies/demo", gold(t))
+
+	// The API explorer shows this route first, so it must work before any semaphore is declared.
+	sendExample(t, s, doc, "POST", "/v1/semaphores/{name}/acquire")
 	for _, method := range []string{"PUT", "PATCH", "POST"} {
 		for _, path := range doc.Paths.InMatchingOrder() {
 			if op := doc.Paths.Value(path).GetOperation(method); op != nil && op.RequestBody != nil {
-				send(method, path)
+				sendExample(t, s, doc, method, path)
 			}
 		}
 	}
@@ -171,11 +191,12 @@ func TestAnswersFitTheirSchemas(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
 	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
-	s.expectStatus(201, "PUT", db, `{"limit":2,"policy":{"name":"gold","timeout":"500ms"},"shadow":{"name":"gold","config":"other","timeout":"500ms"}}`)
+	s.expectStatus(201, "PUT", db, `{"limit":2,"policy":{"name":"gold","timeout":"500ms"},`+
+		`"shadow":{"name":"gold","config":"other","timeout":"500ms"}}`)
 	held := s.expectStatus(200, "POST", db+"/acquire", "attr.tier=gold")
 	var l lease
 	mustUnmarshal(t, held, &l)
-	answers := map[string]string{
+	responsesBySchema := map[string]string{
 		"lease":           held,
 		"problem":         s.expectStatus(423, "POST", db+"/acquire", "permits=2&attr.tier=gold&wait=0"),
 		"semaphore":       s.expectStatus(200, "GET", db, ""),
@@ -190,8 +211,9 @@ func TestAnswersFitTheirSchemas(t *testing.T) {
 		"signedToken":     s.expectStatus(200, "POST", "/v1/tokens", ""),
 		"released":        s.expectStatus(200, "POST", "/v1/release", "lease="+l.Lease),
 	}
+
 	doc := apiDocument(t)
-	for name, text := range answers {
+	for name, text := range responsesBySchema {
 		var v any
 		mustUnmarshal(t, text, &v)
 		if err := doc.Components.Schemas[name].Value.VisitJSON(v); err != nil {
@@ -204,7 +226,8 @@ func TestMessagesOfClientsFitTheSchema(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{
 		`{"type":"acquire","ref":"1","semaphore":"db"}`,
-		`{"type":"acquire","ref":"1","semaphore":"db","permits":2,"wait":"1h","ttl":"1m","holder":"x","priority":-5,"limit":3,"key":"k","attributes":{"a":"b"},"grace":"30s"}`,
+		`{"type":"acquire","ref":"1","semaphore":"db","permits":2,"wait":"1h","ttl":"1m","holder":"x","priority":-5,` +
+			`"limit":3,"key":"k","attributes":{"a":"b"},"grace":"30s"}`,
 		`{"type":"attach","ref":"1","lease":"x"}`,
 		`{"type":"release","ref":"1","lease":"x","keep":1}`,
 		`{"type":"renew","ref":"1","lease":"x","ttl":"1m"}`,

@@ -15,6 +15,9 @@ import (
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
+// /v1/overview sorts, searches and sums up all semaphores, and names those in trouble. s.expectStatus sends a request,
+// checks the status of the response, and returns its body. s.mustAcquire returns a lease string.
+
 // namesIn returns the names of an overview's items, in their order.
 func namesIn(o *overview) (names []string) {
 	for _, item := range o.Items {
@@ -23,6 +26,8 @@ func namesIn(o *overview) (names []string) {
 	return names
 }
 
+// Among 3,000 idle semaphores, three are stalled and one is busy. The overview, the charts and the metrics must show
+// them, although the idle ones came first.
 func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -46,11 +51,15 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 			s.expectStatus(201, "PUT", fmt.Sprintf("/v1/semaphores/cust%%2F%04d", i), "limit=1")
 		}
 		time.Sleep(2 * monitor.SampleEvery) // The idle semaphores take all labels and charts.
+
+		// zzz and two names of a template stall: their leases never expire, and a request waits for each.
 		s.expectStatus(201, "PUT", "/v1/templates/deploy-*", "limit=1")
 		for _, name := range []string{"zzz", "deploy-a", "deploy-b"} {
 			s.mustAcquire(name, "limit=1&ttl=0")
 			go s.doRequest("POST", "/v1/semaphores/"+name+"/acquire", "wait=10m")
 		}
+
+		// db is busy, and the semaphore once is used a single time.
 		for range busySamples * grantsPerSample {
 			s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "limit=5"))
 			time.Sleep(time.Second)
@@ -102,8 +111,8 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 			`stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
 			`{outcome="granted",semaphore="db"}`, `{outcome="granted",semaphore="deploy-*"} 2`,
 			fmt.Sprint(`permitd_semaphores{semaphore="_other"} `, listed-labelled))
-		assertLacks(t, text, `"deploy-a"`,
-			`"once"`) // Neither a template's name nor one that was used once gets a label.
+		// Neither a template's name nor one that was used once gets a label.
+		assertLacks(t, text, `"deploy-a"`, `"once"`)
 	})
 }
 
@@ -181,6 +190,7 @@ func BenchmarkScan(b *testing.B) {
 	}
 }
 
+// The policy needs a number in the attribute rows, so it denies each request with rows=many.
 func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
@@ -195,7 +205,7 @@ func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 		dbDenies, templateDenies bool
 	}
 	current := func() trouble {
-		s.observe(&observer{leads: true}, time.Now())
+		s.observe(&observer{leads: true}, time.Now()) // This is a tick of the leader's monitoring.
 		var o overview
 		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview", ""), &o)
 		return trouble{

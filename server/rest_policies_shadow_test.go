@@ -14,6 +14,11 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// A shadow is a policy on trial: it sees each request and logs what it would change, but decides nothing. The tests
+// assemble their policies from WebAssembly instructions, such as Const64 and Call, which Cat concatenates. The
+// arguments of a call come before it.
+
+// withPolicies lets a server run policies.
 func withPolicies(t *testing.T) func(*Config) {
 	return func(c *Config) {
 		var err error
@@ -25,11 +30,13 @@ func withPolicies(t *testing.T) func(*Config) {
 
 // policyModule returns a policy whose evaluate has the code that build returns.
 func policyModule(build func(*Builder) []byte) string {
-	m := &Builder{Memories: [][]byte{{0, 1}}}
+	const exportFunction, exportMemory = 0, 2
+	onePage := []byte{0, 1}
+	m := &Builder{Memories: [][]byte{onePage}}
 	code := build(m)
-	m.Export("evaluate", 0, m.Func(Int64+Int64+Int64+Int64, Int64, code))
-	m.Export("permitd_abi_v1", 0, m.Func("", ""))
-	m.Export("memory", 2, 0)
+	m.Export("evaluate", exportFunction, m.Func(Int64+Int64+Int64+Int64, Int64, code))
+	m.Export("permitd_abi_v1", exportFunction, m.Func("", ""))
+	m.Export("memory", exportMemory, 0)
 	return string(m.Bytes())
 }
 
@@ -38,22 +45,29 @@ func ifRequested(n int64, code ...[]byte) []byte {
 	return Cat(Local(0), Const64(n), Sub64, IfZero64, Cat(code...), End)
 }
 
+// oneOf picks a choice at random. A repeated choice is more likely.
 func oneOf[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
 
-// randomPolicy has a fixed answer for 1, 2 and 3 permits.
+// randomPolicy returns a module with a fixed answer for each of 1, 2 and 3 permits. An answer may set the priority, the
+// TTL and the cost, and some values are invalid.
 func randomPolicy(r *rand.Rand) string {
 	return policyModule(func(m *Builder) (code []byte) {
 		setPriority := m.Import("permitd_v1", "set_priority", Int32, "")
 		setTTL := m.Import("permitd_v1", "set_ttl_ms", Int64, "")
 		setCost := m.Import("permitd_v1", "set_cost", Int32+Int32+Int64, "")
 		m.Data(0, "tokens")
-		for n := range int64(3) {
-			code = Cat(code, ifRequested(n+1,
-				oneOf(r, nil, nil, Cat(Const32(oneOf[int64](r, 0, 5)), Call(setPriority))),
-				oneOf(r, nil, nil, Cat(Const64(oneOf[int64](r, 30_000, 60_000)), Call(setTTL))),
-				oneOf(r, nil, Cat(Const32(0), Const32(6), Const64(oneOf[int64](r, -1, 1, 1, 10, 10, 20, 20, 70, 200)),
-					Call(setCost))),
-				Const64(oneOf[int64](r, -2, -1, 0, 0, 0, 0, 0, 0, 0, n+1, n+1, 4, 6, 90, 20_000)), Return))
+		budgetName := Cat(Const32(0), Const32(int64(len("tokens"))))
+		for permits := int64(1); permits <= 3; permits++ {
+			priority := oneOf[int64](r, 0, 5)
+			maybeSetPriority := oneOf(r, nil, nil, Cat(Const32(priority), Call(setPriority)))
+			ttlMS := oneOf[int64](r, 30_000, 60_000)
+			maybeSetTTL := oneOf(r, nil, nil, Cat(Const64(ttlMS), Call(setTTL)))
+			cost := oneOf[int64](r, -1, 1, 1, 10, 10, 20, 20, 70, 200)
+			maybeSetCost := oneOf(r, nil, Cat(budgetName, Const64(cost), Call(setCost)))
+			// A positive result is the weight, 0 is no opinion, and -1 is a denial.
+			result := oneOf(r, -2, -1, 0, 0, 0, 0, 0, 0, 0, permits, permits, 4, 6, 90, 20_000)
+			answer := Cat(maybeSetPriority, maybeSetTTL, maybeSetCost, Const64(result), Return)
+			code = Cat(code, ifRequested(permits, answer))
 		}
 		return Cat(code, Const64(0))
 	})
@@ -66,7 +80,8 @@ func randomLimits(r *rand.Rand) engine.Definition {
 	d := engine.Definition{Limit: oneOf(r, 5, 100), Limits: &rules.Limits{Budgets: tokens(100)}}
 	d.Limits.DisabledSlots = oneOf(r, nil, []string{"0", "1"})
 	if r.IntN(2) == 0 {
-		d.ShareBy, d.ShareMax = "tenant", oneOf(r, 0, 3)
+		d.ShareBy = "tenant"
+		d.ShareMax = oneOf(r, 0, 3)
 		d.Limits.ShareBudgets = map[string]map[string]rules.Budget{"small": tokens(50)}
 	}
 	if r.IntN(5) == 0 {
@@ -100,6 +115,8 @@ func (s *replica) treats(name string, d engine.Definition, a engine.Acquire, per
 	if e.Failed != nil {
 		return treatment{refused: true}
 	}
+
+	// The priority is read from the queue, before the pause ends.
 	waiters, err := s.engine.Waiters(s.ctx, name, 1)
 	put(false)
 	for e.Waiting != nil {
@@ -110,10 +127,16 @@ func (s *replica) treats(name string, d engine.Definition, a engine.Acquire, per
 	}
 	p := e.Granted.Permits[0]
 	cost := p.Cost["tokens"]
-	if d.ObserveOnly { // a request that is over the limit is charged nothing
+	if d.ObserveOnly { // A request that is over the limit is charged nothing.
 		cost = cmp.Or(waiters[0].Cost["tokens"], 1)
 	}
-	return treatment{faulted: p.Note.Fault != "", weight: p.Weight, priority: waiters[0].Priority, ttl: e.Granted.TTL, cost: cost}
+	return treatment{
+		faulted:  p.Note.Fault != "",
+		weight:   p.Weight,
+		priority: waiters[0].Priority,
+		ttl:      e.Granted.TTL,
+		cost:     cost,
+	}
 }
 
 // change names the first way in which two treatments differ, as a shadow's comparison does.
@@ -146,34 +169,48 @@ func (s *replica) shadowed(policy, name string) policies.Decision {
 	})[0]
 }
 
+// Each case sends one random request to two semaphores with the same limits. One tries a policy as its shadow, and the
+// other enforces that policy. The difference that the shadow logs must be the real one between the two.
 func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	const modules, cases = 20, 200
-	s, r := serve(t, withPolicies(t)), rand.New(rand.NewPCG(1, 2))
+	s := serve(t, withPolicies(t))
+	r := rand.New(rand.NewPCG(1, 2))
 	for i := range modules {
 		s.expectStatus(201, "PUT", fmt.Sprint("/v1/policies/p", i), randomPolicy(r))
 	}
 	binding := func() engine.Binding {
-		return engine.Binding{Name: fmt.Sprint("p", r.IntN(modules)), Timeout: time.Minute, OnFault: oneOf(r, "", policies.OnFaultAllow)}
+		return engine.Binding{
+			Name:    fmt.Sprint("p", r.IntN(modules)),
+			Timeout: time.Minute,
+			OnFault: oneOf(r, "", policies.OnFaultAllow),
+		}
 	}
 	kinds := map[string]bool{}
 	for i := range cases {
 		tried := randomLimits(r)
 		enforced := tried
-		tried.Policy, tried.Shadow = oneOf(r, engine.Binding{}, binding()), binding()
+		tried.Policy = oneOf(r, engine.Binding{}, binding())
+		tried.Shadow = binding()
 		enforced.Policy = tried.Shadow
-		name, permits := fmt.Sprint("s", i), 1+r.IntN(3)
+		name := fmt.Sprint("s", i)
+		permits := 1 + r.IntN(3)
 		a := engine.Acquire{
-			Priority: oneOf(r, 0, 5), TTL: oneOf(r, 0,
-				time.Minute), Attributes: map[string]string{"tenant": oneOf(r, "small", "large")},
-			Cost: oneOf(r, nil, map[string]int64{"tokens": oneOf[int64](r, 1, 10, 200)}),
+			Priority:   oneOf(r, 0, 5),
+			TTL:        oneOf(r, 0, time.Minute),
+			Attributes: map[string]string{"tenant": oneOf(r, "small", "large")},
+			Cost:       oneOf(r, nil, map[string]int64{"tokens": oneOf[int64](r, 1, 10, 200)}),
 		}
+
 		now, then := s.treats(name, tried, a, permits), s.treats(name+"-enforced", enforced, a, permits)
-		entry, want := s.shadowed(tried.Shadow.Name, name), now.change(then)
+
+		entry := s.shadowed(tried.Shadow.Name, name)
+		want := now.change(then)
 		if entry.Answer.Fault != nil {
 			want = policies.WouldFail
-			if allowed := tried.Shadow.OnFault == policies.OnFaultAllow; !then.refused && (!allowed || !then.faulted) {
+			grantedDespiteFault := tried.Shadow.OnFault == policies.OnFaultAllow && then.faulted
+			if !then.refused && !grantedDespiteFault {
 				t.Errorf("case %d: the shadow failed, but enforcing does %+v", i, then)
 			}
 		} else if !then.refused && entry.Answer.Weight != int64(then.weight) {
@@ -195,14 +232,18 @@ func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 	s := serve(t, withPolicies(t))
 	s.expectStatus(201, "PUT", "/v1/policies/p", policyModule(func(*Builder) []byte { return Const64(0) }))
 	s.expectStatus(201, "PUT", db, `{"limit":5,"shadow":{"name":"p","timeout":"500ms"}}`)
+
 	s.mustAcquire("db", "permits=all_free")
 	if entry := s.shadowed("p", "db"); entry.Difference != policies.WouldDeny {
 		t.Errorf("got %+v, want the difference %v", entry, policies.WouldDeny)
 	}
+
 	s.expectStatus(200, "PATCH", db, `{"policy":{"name":"p","timeout":"500ms"}}`)
 	s.expectStatus(400, "POST", db+"/acquire", "permits=all_free")
 }
 
+// The shadow would make a request weigh as much as its rows. 90 rows fit the template's limit, and exceed that of db.
+// The counts begin anew after a failover.
 func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -226,23 +267,27 @@ func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 			mustUnmarshal(t, s.doRequest("GET", "/v1/policies/builtin:size", "").Body.String(), &p)
 			got := ""
 			for _, c := range p.Comparisons {
-				got += fmt.Sprint(c.Semaphore, " ", c.Requests, c.Differs, len(c.Differences),
-					!c.Since.Before(since.Truncate(time.Millisecond)), "; ")
+				fresh := !c.Since.Before(since.Truncate(time.Millisecond))
+				got += fmt.Sprintf("%s: %d requests, %v, %d examples, fresh %t; ",
+					c.Semaphore, c.Requests, c.Differs, len(c.Differences), fresh)
 			}
 			return got
 		})
 	}
+
 	began := time.Now()
 	for _, name := range []string{"db", "jobs-a", "jobs-b"} {
 		s.mustAcquire(name, "attr.rows=90")
 	}
 	s.mustAcquire("db", "attr.rows=1")
-	expect("jobs-* 2 map[weight:2] 2 true; db 2 map[deny:1] 1 true; ", began)
+	expect("jobs-*: 2 requests, map[weight:2], 2 examples, fresh true; "+
+		"db: 2 requests, map[deny:1], 1 examples, fresh true; ", began)
 
 	leader, others := awaitLeader(t, servers)
-	s, began = others[0], time.Now()
+	s = others[0]
+	began = time.Now()
 	if err := leader.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	expect("jobs-* 0 map[] 0 true; db 0 map[] 0 true; ", began)
+	expect("jobs-*: 0 requests, map[], 0 examples, fresh true; db: 0 requests, map[], 0 examples, fresh true; ", began)
 }

@@ -14,7 +14,11 @@ import (
 	"github.com/permitd/permitd/policies"
 )
 
-// gold lets clients of the tier gold go first at face value; for others a permit weighs double.
+// These tests cover uploading, binding and deleting policies, which are WebAssembly modules. s.expectStatus sends a
+// request, checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
+
+// gold returns the module of a policy that lets clients of the tier gold go first. The requests of others weigh double,
+// and are denied if less than a quarter of the permits is free.
 func gold(t *testing.T) string {
 	t.Helper()
 	module, err := os.ReadFile("../policies/guests/c/gold.wasm")
@@ -38,28 +42,33 @@ func servePolicies(t *testing.T) *replica {
 func TestAPolicyWeighsRequests(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
+
+	// A dry run stores nothing, so no semaphore can use the policy yet.
 	assertContains(t, s.expectStatus(200, "PUT", "/v1/policies/gold?dry_run=true", gold(t)), `"sha256"`)
 	s.expectStatus(404, "GET", "/v1/policies/gold", "")
-	if p := problemIn(t, s.expectStatus(422, "PUT", db, `{"limit":100,"policy":{"name":"gold"}}`)); p.Kind != kindInvalidDefinition {
-		t.Errorf("got %s: %s; want %s", p.Kind, p.Detail, kindInvalidDefinition)
-	}
+	refusal := s.expectStatus(422, "PUT", db, `{"limit":100,"policy":{"name":"gold"}}`)
+	assertEqual(t, "kind", problemIn(t, refusal).Kind, kindInvalidDefinition)
+
+	// Once it is uploaded and bound, the policy weighs requests.
 	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
 	if s.expectStatus(200, "GET", "/v1/policies/gold", "", "Accept: application/wasm") != gold(t) {
-		t.Error("the module has changed")
+		t.Error("the download differs, want the uploaded module")
 	}
 	s.expectStatus(201, "PUT", db, `{"limit":100,"policy":{"name":"gold","timeout":"500ms"}}`)
-	for body, weight := range map[string]string{"permits=3&attr.tier=gold": `"weight":3`, "permits=3": `"weight":6`} {
-		if text := s.expectStatus(200, "POST", db+"/acquire", body); !strings.Contains(text, weight) {
-			t.Errorf("%s: got %s, want %s in it", body, text, weight)
-		}
-	}
-	s.expectStatus(400, "POST", db+"/acquire", "attr.permitd.client=root")
+	assertContains(t, s.expectStatus(200, "POST", db+"/acquire", "permits=3&attr.tier=gold"), `"weight":3`)
+	assertContains(t, s.expectStatus(200, "POST", db+"/acquire", "permits=3"), `"weight":6`)
+	s.expectStatus(400, "POST", db+"/acquire", "attr.permitd.client=root") // Only the server sets permitd.*.
+
+	// The weight 12,000 is more than a policy may return, although it fits the limit.
 	s.expectStatus(201, "PUT", "/v1/semaphores/huge", `{"limit":1000000,"policy":{"name":"gold","timeout":"500ms"}}`)
-	assertContains(t, s.expectStatus(500, "POST", "/v1/semaphores/huge/acquire", "permits=6000"), "policy_failed",
-		"12000")
+	fault := s.expectStatus(500, "POST", "/v1/semaphores/huge/acquire", "permits=6000")
+	assertContains(t, fault, "policy_failed", "12000")
 	s.expectStatus(204, "DELETE", "/v1/semaphores/huge", "")
-	assertContains(t,
-		s.expectStatus(200, "POST", "/v1/policies/gold/evaluate", `{"requested":2,"limit":10,"available":1}`), `"deny"`)
+
+	evaluated := s.expectStatus(200, "POST", "/v1/policies/gold/evaluate", `{"requested":2,"limit":10,"available":1}`)
+	assertContains(t, evaluated, `"deny"`)
+
+	// A policy can be deleted only when no semaphore uses it.
 	assertContains(t, s.expectStatus(200, "GET", "/v1/policies", ""), `"semaphore":"db"`)
 	s.expectStatus(409, "DELETE", "/v1/policies/gold", "")
 	s.expectStatus(200, "PATCH", db, `{"policy":null}`)
@@ -69,16 +78,21 @@ func TestAPolicyWeighsRequests(t *testing.T) {
 func TestWhatIsNoPolicyIsRefusedWithItsReason(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	p := problemIn(t, s.expectStatus(422, "PUT", "/v1/policies/x", "\x00asm\x01\x00\x00\x00"))
+	const emptyModule = "\x00asm\x01\x00\x00\x00"
+	p := problemIn(t, s.expectStatus(422, "PUT", "/v1/policies/x", emptyModule))
 	if p.Kind != kindInvalidModule || p.Refusal == nil || p.Stage == "" {
 		t.Errorf("got %+v, want %s with the stage that refused it", p, kindInvalidModule)
 	}
 	s.expectStatus(413, "PUT", "/v1/policies/x", strings.Repeat("x", policies.ModuleMax+1))
 	s.expectStatus(404, "PUT", "/v1/policies/x", `{"sha256":"abc"}`)
-	for _, path := range []string{"?dry_run=true", "?dryrun=true", "?dry_run=perhaps"} { // or it would be put to work
+
+	// A dry run that is unsupported or misspelt must not be carried out for real.
+	for _, path := range []string{"?dry_run=true", "?dryrun=true", "?dry_run=perhaps"} {
 		s.expectStatus(400, "PUT", "/v1/policies/x"+path, `{"sha256":"abc"}`)
 	}
 	s.expectStatus(400, "DELETE", "/v1/policies/x?dry_run=true", "")
+
+	// This server runs no policies.
 	serve(t).expectStatus(404, "GET", "/v1/policies", "")
 }
 
@@ -91,17 +105,19 @@ func TestAModuleInAMultipartFormIsToldHowToUpload(t *testing.T) {
 	assertContains(t, text, "curl -T")
 }
 
+// If the server closed the connection with the body unread, such a client would see a failed write and no status.
 func TestAClientThatReadsOnlyAfterSendingGetsItsRefusal(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
 	body := strings.Repeat("x", 16<<20)
 	sized := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body)
+	chunked := fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(body), body)
 	for name, c := range map[string]struct {
 		query, rest string
 		want        int
 	}{
 		"too large":        {rest: sized, want: 413},
-		"chunked":          {rest: fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(body), body), want: 413},
+		"chunked":          {rest: chunked, want: 413},
 		"a wrong query":    {query: "?dryrun=true", rest: sized, want: 400},
 		"waits to be told": {rest: "Content-Length: 9000000\r\nExpect: 100-continue\r\n\r\n", want: 413},
 	} {
@@ -133,15 +149,15 @@ func TestAClientThatReadsOnlyAfterSendingGetsItsRefusal(t *testing.T) {
 func TestOnlyAnOperatorsLargeBodyIsReadBeforeARefusal(t *testing.T) {
 	t.Parallel()
 	s := serve(t, withUsers(t), withPolicies(t))
-	const size = 13 << 20
+	const size, policy = 13 << 20, "/v1/policies/x"
 	for name, c := range map[string]struct {
 		method, path, token, origin string
 		status, read                int
 	}{
-		"an operator":              {method: "PUT", path: "/v1/policies/x", token: "ops-token", status: 413, read: size},
-		"no token":                 {method: "PUT", path: "/v1/policies/x", status: 401},
-		"a token for leases":       {method: "PUT", path: "/v1/policies/x", token: "ci-token", status: 403},
-		"a foreign page":           {method: "PUT", path: "/v1/policies/x", origin: "https://other.example", status: 403},
+		"an operator":              {method: "PUT", path: policy, token: "ops-token", status: 413, read: size},
+		"no token":                 {method: "PUT", path: policy, status: 401},
+		"a token for leases":       {method: "PUT", path: policy, token: "ci-token", status: 403},
+		"a foreign page":           {method: "PUT", path: policy, origin: "https://other.example", status: 403},
 		"a route without a token":  {method: "POST", path: "/v1/release", status: 413},
 		"a route for small bodies": {method: "POST", path: db + "/acquire", token: "ci-token", status: 413},
 		"an unknown path":          {method: "POST", path: "/v1/unknown", status: 404},

@@ -6,56 +6,58 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A policy's reasons and panics can quote the attributes of a request, so they need the scope operate for the
+// semaphore. ops may operate everything, dba only db, and reader may only lease and read. The policy double gives a
+// reason for its weight, and the policy crash panics.
 func TestOnlyOperatorsOfASemaphoreSeeWhatItsPolicySaid(t *testing.T) {
 	t.Parallel()
 	const reader = "Authorization: Bearer read-token"
-	tokens, err := ReadTokens([]byte(opsEntry + dbEntry + "- {name: reader, sha256: " + hashOf("read-token") + ", scopes: [lease, read]}\n"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	host, err := policies.New(policies.Config{Engine: policies.Interpreter})
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := serve(t, func(c *Config) { c.Policies, c.Tokens = host, tokens })
+	readerEntry := "- {name: reader, sha256: " + hashOf("read-token") + ", scopes: [lease, read]}\n"
+	tokens, err := ReadTokens([]byte(opsEntry + dbEntry + readerEntry))
+	testenv.NoError(t, err)
+	s := serve(t, withPolicies(t), func(c *Config) { c.Tokens = tokens })
 	for name, file := range map[string]string{"double": "guests/c/starter.wasm", "crash": "testdata/crash-rust.wasm"} {
 		module, err := os.ReadFile("../policies/" + file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testenv.NoError(t, err)
 		s.expectStatus(201, "PUT", "/v1/policies/"+name, string(module), ops)
 	}
-	expect := func(text, has, lacks string) {
-		t.Helper()
-		if !strings.Contains(text, has) || strings.Contains(text, lacks) {
-			t.Errorf("want %q and no %q: %s", has, lacks, text)
-		}
-	}
-	const other, log, panicked, reason = "/v1/semaphores/other", "/v1/policies/crash/decisions", `"detail":"panicked at`, "only gold"
+	const other, log = "/v1/semaphores/other", "/v1/policies/crash/decisions"
+	const panicked, reason = `"detail":"panicked at`, "only gold"
 	s.expectStatus(201, "PUT", db,
 		`{"limit":10,"policy":{"name":"double","timeout":"500ms"},"shadow":{"name":"crash","timeout":"500ms"}}`, ops)
 	s.expectStatus(201, "PUT", other,
 		`{"limit":10,"policy":{"name":"crash","timeout":"500ms","on_fault":"allow_requested"}}`, ops)
 
-	expect(s.expectStatus(200, "POST", db+"/acquire", "permits=2&attr.key=secret", reader), `"weight":4`, reason)
-	expect(s.expectStatus(200, "POST", other+"/acquire", "permits=2", reader), `"policy_fault":"trap"`, "panicked")
-	expect(s.expectStatus(200, "GET", db+"/leases", "", dba), `"policy_reason":"only gold`, "policy_fault")
-	expect(s.expectStatus(200, "GET", db+"/leases", "", reader), `"weight":4`, reason)
+	// The caller learns the weight and the kind of a fault, but no text of the policy.
+	doubled := s.expectStatus(200, "POST", db+"/acquire", "permits=2&attr.key=secret", reader)
+	assertContains(t, doubled, `"weight":4`)
+	assertLacks(t, doubled, reason)
+	faulted := s.expectStatus(200, "POST", other+"/acquire", "permits=2", reader)
+	assertContains(t, faulted, `"policy_fault":"trap"`)
+	assertLacks(t, faulted, "panicked")
 
-	s.awaitText("secret", log+"?differences=true", dba)
+	s.awaitText("secret", log+"?differences=true", dba) // The shadow of db runs in the background.
 	s.expectStatus(403, "GET", log, "", reader)
 	s.expectStatus(403, "GET", log+"?semaphore=other", "", dba)
 	s.expectStatus(400, "GET", log+"?faults=true&differences=true", "", dba)
 	s.expectStatus(404, "GET", "/v1/policies/none/decisions", "", dba)
-	expect(s.expectStatus(200, "GET", log, "", dba), panicked, `"other"`)
-	expect(s.expectStatus(200, "GET", log+"?semaphore=other&faults=true", "", ops), `"on_fault":"allow_requested"`,
-		"secret")
-	expect(s.expectStatus(200, "GET", "/v1/policies/crash", "", reader), `"kind":"trap"`, panicked)
-	expect(s.expectStatus(200, "GET", "/v1/policies/crash", "", dba), panicked, `"other"`)
+	for _, read := range []struct{ token, path, has, lacks string }{
+		{token: dba, path: db + "/leases", has: `"policy_reason":"only gold`, lacks: "policy_fault"},
+		{token: reader, path: db + "/leases", has: `"weight":4`, lacks: reason},
+		{token: dba, path: log, has: panicked, lacks: `"other"`},
+		{token: ops, path: log + "?semaphore=other&faults=true", has: `"on_fault":"allow_requested"`, lacks: "secret"},
+		{token: reader, path: "/v1/policies/crash", has: `"kind":"trap"`, lacks: panicked},
+		{token: dba, path: "/v1/policies/crash", has: panicked, lacks: `"other"`},
+	} {
+		got := s.expectStatus(200, "GET", read.path, "", read.token)
+		assertContains(t, got, read.has)
+		assertLacks(t, got, read.lacks)
+	}
 
+	// The same holds for watches on the lease channel.
 	for topic, text := range map[string]string{"semaphore:db": reason, "policies": "detail:panicked at"} {
 		for token, sees := range map[string]bool{dba: true, reader: false} {
 			w := s.open(token)

@@ -8,12 +8,20 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// An operator can revoke a lease, which asks its holder to stop, and can remove or promote a waiter.
+//
+// serveTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
+// everything, ci may only lease db and ci/*, and team has all scopes for team/*. waitsForTwo makes the holder big-job
+// wait for team/gpu and db, with the key k.
+
+// revocable is the header of a lease channel whose client understands the message revoked.
 const revocable = "Sec-WebSocket-Protocol: permitd.v1, permitd.revoke"
 
+// revoke revokes a lease of db with the reason "repair".
 func (s *replica) revoke(id any) {
 	s.t.Helper()
-	assertContains(s.t, s.expectStatus(200, "POST", fmt.Sprintf("%s/leases/%s/revoke", db, id), "reason=repair"),
-		`"revoked":true`)
+	response := s.expectStatus(200, "POST", fmt.Sprintf("%s/leases/%s/revoke", db, id), "reason=repair")
+	assertContains(s.t, response, `"revoked":true`)
 }
 
 func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
@@ -26,16 +34,20 @@ func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"1h"}`)
 	granted := w.expect("granted")
 	assertContains(t, s.expectStatus(200, "GET", db+"/leases", ""), `"kept":true`)
+
 	s.revoke(granted["id"])
-	s.revoke(granted["id"])
+	s.revoke(granted["id"]) // A revocation can be repeated.
 	revoked := w.expect("revoked")
 	hasFields(t, revoked, message{"id": granted["id"], "detail": "repair"})
 	assertAtLeast(t, revoked, "validity_ms", 1)
 	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), `"type":"lease_revoked"`, `"reason":"repair"`)
 
+	// Under the next leader, the lease is still revoked, and still has its permit.
 	failOver(t, leader, s)
 	assertContains(t, s.expectStatus(410, "POST", "/v1/renew", fmt.Sprint("lease=", granted["lease"])), "lease_revoked")
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0")
+
+	// A holder that reconnects is told again.
 	w = s.open(revocable)
 	w.send(`{"type":"attach","ref":"1","lease":"%s"}`, granted["lease"])
 	w.expect("granted")
@@ -49,30 +61,38 @@ func TestAClientThatDoesNotUnderstandRevokingHearsBrokenAndItsPermitLastsForTheT
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveOnVirtualTime(t)
-		w, h := s.open(), s.openHoldStream("limit=2&ttl=5s")
+		w := s.open()
+		h := s.openHoldStream("limit=2&ttl=5s")
 		w.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"5s"}`)
+
 		for _, expect := range []func(string) message{w.expect, h.expect} {
 			s.revoke(expect("granted")["id"])
 			hasFields(t, expect("lost"), message{"reason": "broken", "detail": "repair"})
 		}
 		time.Sleep(4 * time.Second)
 		s.expectStatus(423, "POST", db+"/acquire", "wait=0")
-		w.send(`{"type":"acquire","ref":"1","semaphore":"db","permits":2}`) // the ref is free, and the old lease's end is not told again
+
+		// Both permits are free after the TTL. The ref can be used again, and the old loss is not repeated.
+		w.send(`{"type":"acquire","ref":"1","semaphore":"db","permits":2}`)
 		w.expect("granted")
 		_ = w.Close()
 	})
 }
 
+// The new request revokes the holder of its group. It waits for that holder, who has about an hour, although its own
+// wait is only 1 ms.
 func TestSupersedingWaitsForARevokedHoldStream(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	old := s.openHoldStream("limit=1&ttl=1h&supersede=main", "Permitd-Features: other, Revoke", "Accept: text/plain")
 	assertContains(t, old.line(), "granted ")
+
 	next := s.openHoldStream("supersede=main&supersede_holders=true&wait=1ms")
 	if m := next.expect("waiting"); m["cause"] != "revoking" || m["revoking_ms"].(float64) < 3e6 {
 		t.Errorf("got %v, want the cause revoking and a revoking_ms of at least 3000000", m)
 	}
 	assertContains(t, old.line(), "revoked ")
+
 	old.leave()
 	next.expect("granted")
 }
@@ -94,6 +114,7 @@ func TestACancelledRequestWithAKeyKeepsNoPlace(t *testing.T) {
 	w := s.open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"k","wait":"1h"}`)
 	w.expect("waiting")
+
 	w.send(`{"type":"cancel","ref":"2","of":"1"}`)
 	w.expect("cancelled")
 	if st := s.status("db"); st.Waiting != 0 {
@@ -106,13 +127,17 @@ func TestRemovingAWaiterNeedsAllItsSemaphoresAndIsFinal(t *testing.T) {
 	s, _ := serveTokens(t)
 	w, id := waitsForTwo(t, s)
 	path := "/v1/semaphores/team%2Fgpu/leases/" + id + "/revoke"
+
 	s.expectStatus(403, "POST", path, "", team)
 	s.expectStatus(404, "DELETE", db+"/leases/"+id, "", ops)
 	s.expectStatus(404, "POST", "/v1/semaphores/other/leases/"+id+"/revoke", "", ops)
+
 	assertContains(t, s.expectStatus(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
 	hasFields(t, w.expect("refused"), message{"kind": "lease_revoked", "reason": "too large"})
-	assertContains(t, s.expectStatus(410, "POST", "/v1/acquire",
-		`{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`, ops), "too large")
+
+	// A retry with the same key does not get back in line.
+	const retry = `{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`
+	assertContains(t, s.expectStatus(410, "POST", "/v1/acquire", retry, ops), "too large")
 	assertContains(t, s.expectStatus(200, "GET", db, "", ops), `"waiting":0`)
 	assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops),
 		`"type":"waiter_revoked","by":"ops"`, id, `"reason":"too large"`)
@@ -151,6 +176,7 @@ func TestAPromotionThroughAFollowerSurvivesAFailover(t *testing.T) {
 	backlog.expect("waiting")
 	urgent.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","holder":"urgent"}`)
 	urgent.expect("waiting")
+
 	var waiters list[waiterInfo]
 	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", ""), &waiters)
 	s.expectStatus(200, "POST", db+"/waiters/"+waiters.Items[1].FirstID+"/promote", "")

@@ -9,16 +9,31 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// These tests cover declaring and editing semaphores.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. The header ops carries a
+// token for everything, and narrow one for a/* and z/*. The constant db is the path /v1/semaphores/db.
+
 func TestChangesAreTold(t *testing.T) {
 	t.Parallel()
 	before := engine.Definition{Limit: 5, TTL: 30 * time.Second, Shadow: engine.Binding{Name: "gold"}}
-	after := engine.Definition{Limit: 1, TTL: time.Minute, Policy: engine.Binding{Name: "gold"}, Description: "long", Paused: true}
-	if got, want := describeChanges(&before, &after), "description none → long, limit 5 → 1, paused, policy.name none → gold, shadow.name gold → none, ttl 30s → 1m"; got != want {
+	after := engine.Definition{
+		Limit:       1,
+		TTL:         time.Minute,
+		Policy:      engine.Binding{Name: "gold"},
+		Description: "long",
+		Paused:      true,
+	}
+	const want = "description none → long, limit 5 → 1, paused, policy.name none → gold, " +
+		"shadow.name gold → none, ttl 30s → 1m"
+	if got := describeChanges(&before, &after); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if got := describeChanges(&after, &after); got != "" {
 		t.Errorf("got %q, want no changes between equal definitions", got)
 	}
+
+	// The event of a change has such a description as its reason.
 	s := serve(t)
 	s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=5")
 	s.expectStatus(200, "PUT", "/v1/semaphores/db", "limit=1")
@@ -35,7 +50,9 @@ func TestADefinitionAsReadCanBePutBack(t *testing.T) {
 	var before struct{ Definition definition }
 	text := s.expectStatus(200, "GET", db, "")
 	mustUnmarshal(t, text, &before)
+
 	again := s.expectStatus(200, "PUT", db, string(encode(before.Definition)))
+
 	assertContains(t, again, `"rev":1,`,
 		`"ttl":"1m30s","ttl_max":"1h30m","max_waiters":100000,"min_hold":"250ms","hold_max":"12h"`)
 }
@@ -45,28 +62,47 @@ func TestAPatchChangesWhatItNames(t *testing.T) {
 	s := serve(t)
 	s.expectStatus(404, "PATCH", db, "limit=1")
 	s.expectStatus(201, "PUT", db, `{"limit":3,"ttl":"1m","max_waiters":7,"description":"x"}`)
-	for _, test := range []struct{ patch, says string }{
+	for _, test := range []struct{ patch, want string }{
 		{`{"limit":20}`, `"limit":20,"ttl":"1m"`},
 		{`{"limit":"+5"}`, `"limit":25,`},
 		{"limit=-5", `"limit":20,`},
-		{"limit=+1", `"limit":21,`}, // a form has a space for the plus
-		{`{"paused":true,"ttl":null}`, `"limit":21,"ttl":"30s","ttl_max":"1h","max_waiters":7,"min_hold":"0s","hold_max":"0s","expires_in":"0s","share_by":"","share_max":0,"paused":true`},
+		{"limit=+1", `"limit":21,`}, // A form decodes the plus as a space.
+		{
+			`{"paused":true,"ttl":null}`,
+			`"limit":21,"ttl":"30s","ttl_max":"1h","max_waiters":7,"min_hold":"0s","hold_max":"0s","expires_in":"0s",` +
+				`"share_by":"","share_max":0,"paused":true`,
+		},
 		{"paused=false&description=", `"paused":false,"description":""`},
 	} {
-		if text := s.expectStatus(200, "PATCH", db, test.patch); !strings.Contains(text, test.says) {
-			t.Errorf("%s: got %s, want %s in it", test.patch, text, test.says)
+		if text := s.expectStatus(200, "PATCH", db, test.patch); !strings.Contains(text, test.want) {
+			t.Errorf("%s: got %s, want %s in it", test.patch, text, test.want)
 		}
 	}
-	for _, patch := range []string{`{"limit":0}`, `{"limit":"-21"}`, `{"limit":"5"}`, `{"limit":1.5}`, `{"limits":5}`, `{"ttl":0}`, `{"ttl_max":"0s"}`, `{"paused":"yes"}`} {
+
+	// These patches are bad requests.
+	for _, patch := range []string{
+		`{"limit":0}`,
+		`{"limit":"-21"}`,
+		`{"limit":"5"}`,
+		`{"limit":1.5}`,
+		`{"limits":5}`,
+		`{"ttl":0}`,
+		`{"ttl_max":"0s"}`,
+		`{"paused":"yes"}`,
+	} {
 		s.expectStatus(400, "PATCH", db, patch)
 	}
+
+	// These patches are well-formed, but make an invalid definition.
 	for _, patch := range []string{`{"limit":1000001}`, `{"ttl":"2h"}`, `{"ttl_max":"1000h"}`} {
-		if p := problemIn(t, s.expectStatus(422, "PATCH", db, patch)); p.Kind != kindInvalidDefinition || p.Field == "" {
+		p := problemIn(t, s.expectStatus(422, "PATCH", db, patch))
+		if p.Kind != kindInvalidDefinition || p.Field == "" {
 			t.Errorf("%s: got %s for the field %q, want %s with a field", patch, p.Kind, p.Field, kindInvalidDefinition)
 		}
 	}
 }
 
+// The template * is paused. A PUT that does not mention the pause either keeps it or ends it, and warns in both cases.
 func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 	t.Parallel()
 	s := serveTeam(t)
@@ -77,11 +113,16 @@ func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 		path, body, warning string
 		paused              bool
 	}{
-		{pathOfName("a/new"), "limit=5", "a/new stays paused", true},
-		{pathOfName("a/used"), "limit=5", "a/used stays paused", true},
-		{pathOfName("a/new"), "limit=6", "a/new is no longer paused", false},
-		{pathOfName("a/meant"), "limit=5&paused=false", "", false},
-		{"/v1/templates/z%2F*", "limit=5", "the names that z/* takes from the template * are no longer paused", false},
+		{path: pathOfName("a/new"), body: "limit=5", warning: "a/new stays paused", paused: true},
+		{path: pathOfName("a/used"), body: "limit=5", warning: "a/used stays paused", paused: true},
+		{path: pathOfName("a/new"), body: "limit=6", warning: "a/new is no longer paused", paused: false},
+		{path: pathOfName("a/meant"), body: "limit=5&paused=false", paused: false},
+		{
+			path:    "/v1/templates/z%2F*",
+			body:    "limit=5",
+			warning: "the names that z/* takes from the template * are no longer paused",
+			paused:  false,
+		},
 	} {
 		var got template
 		mustUnmarshal(t, s.doRequest("PUT", c.path, c.body, narrow).Body.String(), &got)
@@ -104,10 +145,12 @@ func TestAPauseHasItsReasonInTheStatusAndTheEvents(t *testing.T) {
 	for i, path := range []string{db, "/v1/semaphores/ci%2Fone", template} {
 		s.expectStatus(400, "PATCH", path, "paused=false&pause_reason=repair", ops)
 		s.expectStatus(400, "PATCH", path, "paused=true&pause_reason=a%0Ab", ops)
+
 		reason := fmt.Sprint("repair ", i)
 		s.expectStatus(200, "PATCH", path, "paused=true&pause_reason="+reason, ops)
 		assertContains(t, s.expectStatus(200, "PATCH", path, "limit=2", ops), `"pause":{"by":"ops"`, reason)
 		assertContains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), "paused, reason for the pause: "+reason)
+
 		assertLacks(t, s.expectStatus(200, "PATCH", path, "paused=false", ops), reason)
 	}
 }

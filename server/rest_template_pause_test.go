@@ -18,6 +18,12 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// A freeze (pause-all) pauses a template, and also the semaphores and templates that are declared under its pattern. A
+// thaw (resume-all) resumes them.
+//
+// s.expectStatus sends a request, checks the status of the response, and returns its body. The constant db is the path
+// /v1/semaphores/db.
+
 func TestAFreezeThroughAFollowerSurvivesAFailover(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -68,6 +74,7 @@ func serveFarFromItsNode(t *testing.T) *replica {
 	return s
 }
 
+// One write for each of the 1,000 semaphores would take at least 20 s.
 func TestTheChangesOfAFreezeShareWrites(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -88,7 +95,9 @@ func TestTheChangesOfAFreezeShareWrites(t *testing.T) {
 // Once the first of 300 names is paused, the freeze has read the last one, and has yet to write it.
 func TestAnEditBetweenTheReadAndTheWriteOfAFreezeSurvives(t *testing.T) {
 	t.Parallel()
-	for kind, format := range map[string]string{"semaphore": "/v1/semaphores/d%03d", "template": "/v1/templates/d%03d*"} {
+	for kind, format := range map[string]string{
+		"semaphore": "/v1/semaphores/d%03d", "template": "/v1/templates/d%03d*",
+	} {
 		t.Run(kind, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				s := serveFarFromItsNode(t)
@@ -126,6 +135,7 @@ func TestAFreezeReachesANameBehind250Others(t *testing.T) {
 	s.expectStatus(423, "POST", "/v1/semaphores/dz/acquire", "wait=0")
 }
 
+// Of the 500 changes of a freeze or a thaw, the audit log lists 50, and only counts the other 450.
 func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
 	t.Parallel()
 	log := &testio.Buffer{}
@@ -173,6 +183,7 @@ func TestTheStreamOfEventsHasEveryChangeOfAFreezeOnceAndInOrder(t *testing.T) {
 		s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
 		s.declareNumbered(1200)
 		var want []string
+		// Each name comes once for the freeze, and once for the thaw.
 		for i := range 2 * 1200 {
 			want = append(want, fmt.Sprintf(`"d%04d"`, i%1200))
 		}

@@ -8,8 +8,12 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// A top-up adds tokens to a budget. One with an idempotency key is applied only once. s.expectStatus sends a request,
+// checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
+
 const dailyTokens = `{"limit":5,"budgets":{"tokens":{"quota":200,"per":"day"}}}`
 
+// Each case sends the same top-up twice, with its key in the header Idempotency-Key or in the field key.
 func TestATopUpWithAKeyIsAppliedOnce(t *testing.T) {
 	t.Parallel()
 	const form, object = "budget=tokens&amount=50", `{"budget":"tokens","amount":50}`
@@ -60,6 +64,7 @@ func TestATopUpLogsItsReasonAndItsRepetition(t *testing.T) {
 		`"tokens: +50, reason: invoice 42"`, `"tokens: +0, a repetition of +50"`)
 }
 
+// ops tops up, and billing repeats that. The token team is not for db, so it is refused even a repetition.
 func TestAKeyOfATopUpHoldsForEachUserWhoMayTopUp(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)

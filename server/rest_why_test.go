@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-
-	"github.com/getkin/kin-openapi/openapi3"
-
-	"github.com/permitd/permitd/openapi"
 )
+
+// /v1/why explains why a request waits.
+//
+// serveTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
+// everything, ci may only lease db and ci/*, and team has all scopes for team/*. s.expectStatus sends a request, checks
+// the status of the response, and returns its body.
 
 // waitsForTwo has a request wait for team/gpu, which is free, and db, which is not. It returns its connection and its
 // id.
@@ -29,12 +31,16 @@ func TestTheBlockingSemaphoreIsNamedOnlyToATokenForIt(t *testing.T) {
 	s, _ := serveTokens(t)
 	_, id := waitsForTwo(t, s)
 	const gpu = "/v1/semaphores/team%2Fgpu"
-	for path, want := range map[string]string{gpu: `"blocked_at":"db"`, gpu + "/waiters": `"blocked_at":"db"`, "/v1/why?q=" + id: "db (1 of 1) is held by backup"} {
+	for path, want := range map[string]string{
+		gpu:               `"blocked_at":"db"`,
+		gpu + "/waiters":  `"blocked_at":"db"`,
+		"/v1/why?q=" + id: "db (1 of 1) is held by backup",
+	} {
 		assertContains(t, s.expectStatus(200, "GET", path, "", ops), want)
-		if narrow := s.expectStatus(200, "GET", path, "", team); strings.Contains(narrow, `"db"`) || strings.Contains(narrow, "backup") {
-			t.Errorf("%s: got %s, want neither db nor backup in it", path, narrow)
-		}
+		assertLacks(t, s.expectStatus(200, "GET", path, "", team), `"db"`, "backup")
 	}
+
+	// A watch on the lease channel hides it too.
 	w := s.open(team)
 	w.send(`{"type":"watch","ref":"1","topic":"semaphore:team/gpu"}`)
 	state := fmt.Sprint(w.expect("state"))
@@ -49,10 +55,8 @@ func TestWhyChecksItsRequestAndFitsItsSchema(t *testing.T) {
 	s.expectStatus(403, "GET", "/v1/why", "", ci)
 	s.expectStatus(400, "GET", "/v1/why?q=a%0Ab", "", ops)
 	s.expectStatus(400, "GET", "/v1/why?q="+strings.Repeat("a", 201), "", ops)
-	doc, err := openapi3.NewLoader().LoadFromData(openapi.Document)
-	if err != nil {
-		t.Fatal(err)
-	}
+
+	doc := apiDocument(t)
 	for _, text := range []string{"", "nobody"} {
 		var v any
 		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/why?q="+text, "", ops), &v)

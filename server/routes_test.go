@@ -9,6 +9,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// Most requests here would fail at two steps of the middleware, so their status shows which step comes first. opsEntry
+// is a line of a token file, and the header ops carries its token.
 func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 	t.Parallel()
 	tokens, err := ReadTokens([]byte(opsEntry))
@@ -24,6 +26,7 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 		c.LogRequests = true
 		c.Web = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("a bug") })
 	})
+	// This takes the one request that ops may have under way.
 	if err := s.permitRequests.Enter("ops", 1); err != nil {
 		t.Fatal(err)
 	}
@@ -44,11 +47,17 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 	} {
 		id := fmt.Sprint("request-", i)
 		before := log.String()
+
 		w := s.doRequest(test.method, test.path, "", append(test.headers, "X-Request-Id: "+id)...)
+
 		if w.Code != test.want {
 			t.Errorf("%s: got %d %s, want %d", test.name, w.Code, w.Body, test.want)
 		}
-		for name, want := range map[string]string{"X-Request-Id": id, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"} {
+		for name, want := range map[string]string{
+			"X-Request-Id":           id,
+			"Cache-Control":          "no-store",
+			"X-Content-Type-Options": "nosniff",
+		} {
 			if got := w.Header().Get(name); got != want {
 				t.Errorf("%s: got %s %q, want %q", test.name, name, got, want)
 			}
@@ -62,6 +71,7 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 	}
 }
 
+// net/http cuts the connection only if the panic reaches it. The log has the status 499 for such a request.
 func TestAnAbortedAnswerIsLoggedAndStillCutsTheConnection(t *testing.T) {
 	t.Parallel()
 	var log testio.Buffer
@@ -78,5 +88,6 @@ func TestAnAbortedAnswerIsLoggedAndStillCutsTheConnection(t *testing.T) {
 			t.Errorf("got the log %q, want status=499 in it", got)
 		}
 	}()
+
 	s.doRequest("GET", "/console", "")
 }

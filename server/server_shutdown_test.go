@@ -18,23 +18,30 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests cover how a server sends its clients away, when it stops or loses its nodes. s.open opens a lease
+// channel, and awaitCloseCode reads it until the server closes it.
+
+// A try is an acquire that does not wait. One is half sent when the server stops, and must still be granted. Neither a
+// silent connection nor a channel whose client does not hang up may delay the shutdown.
 func TestAStoppingServerAnswersTriesAndWaitsForNoIdleConnection(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveOnVirtualTime(t)
-		conns := make([]net.Conn, 2) // the second sends nothing
-		for i := range conns {
-			conns[i], _ = s.dialContext(t.Context(), "", "")
-		}
+		try, _ := s.dialContext(t.Context(), "", "")
+		_, _ = s.dialContext(t.Context(), "", "") // This connection stays silent.
 		channel := s.open()
-		_, _ = conns[0].Write([]byte("POST /v1/semaphores/db/acquire?wait=0 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 7\r\n\r\nlim"))
+		const head = "POST /v1/semaphores/db/acquire?wait=0 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 7\r\n\r\n"
+		_, _ = try.Write([]byte(head + "lim"))
 		synctest.Wait()
-		began, stopped := time.Now(), make(chan error)
+
+		began := time.Now()
+		stopped := make(chan error)
 		go func() { stopped <- s.Shutdown(t.Context()) }()
 		channel.expect("draining")
-		channel.awaitCloseCode() // and does not hang up
-		_, _ = conns[0].Write([]byte("it=1"))
-		response, err := http.ReadResponse(bufio.NewReader(conns[0]), nil)
+		channel.awaitCloseCode()
+		_, _ = try.Write([]byte("it=1"))
+
+		response, err := http.ReadResponse(bufio.NewReader(try), nil)
 		if err != nil || response.StatusCode != http.StatusOK {
 			t.Errorf("the try got %v, %v; want the status 200", response, err)
 		}
@@ -44,6 +51,7 @@ func TestAStoppingServerAnswersTriesAndWaitsForNoIdleConnection(t *testing.T) {
 	})
 }
 
+// The delays of 10,000 clients must be spread over 2.5 s, so that each tenth of a second gets some.
 func TestManyClientsAreToldToComeBackAtDifferentTimes(t *testing.T) {
 	t.Parallel()
 	tenths := map[int64]bool{}
@@ -55,6 +63,9 @@ func TestManyClientsAreToldToComeBackAtDifferentTimes(t *testing.T) {
 	}
 }
 
+// The leader is cut off from all nodes, while a second server still reaches them. After about three seconds the leader
+// closes its channel, so that the client tries another server. A client that comes back is not sent away again
+// immediately.
 func TestALeaderThatLostTheNodesSendsItsClientsAwayAtIntervals(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -66,20 +77,23 @@ func TestALeaderThatLostTheNodesSendsItsClientsAwayAtIntervals(t *testing.T) {
 	s := serveOn(t, wires)
 	serveOn(t, nodes).mustAcquire("db", "limit=1")
 	w := s.open()
+
 	for _, wire := range wires {
 		wire.(*quorumtest.Wire).Set(quorumtest.Silence)
 	}
 	lost := time.Now()
+
 	if code := w.awaitCloseCode(); code != websocket.CloseServiceRestart || s.engine.Leaderless() {
 		t.Errorf("got the close code %d with Leaderless %v, want %d before the long wait for a leader is over",
 			code, s.engine.Leaderless(), websocket.CloseServiceRestart)
 	}
 	s.open().awaitCloseCode()
-	if took := time.Since(lost); took < 4*time.Second { // 3 s until it is cut off
+	if took := time.Since(lost); took < 4*time.Second {
 		t.Errorf("a client was sent away twice in %v, want at least 4s in between", took)
 	}
 }
 
+// The leader accepts the connection, and never responds. The context is cancelled once the handshake has begun.
 func TestADialToAFrozenLeaderEndsWithItsContext(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -95,6 +109,7 @@ func TestADialToAFrozenLeaderEndsWithItsContext(t *testing.T) {
 		}
 		cancel()
 	}()
+
 	if _, err := serve(t).Server.dial(ctx, "http://"+l.Addr().String()); err == nil || isTimeout(err) {
 		t.Errorf("got %v, want an error that is no timeout", err)
 	}
@@ -110,9 +125,12 @@ func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
 		s.channels.work.Go(func() { <-stuck })
 		ctx, cancel := context.WithTimeout(t.Context(), allowed)
 		defer cancel()
+
 		began := time.Now()
-		if err := s.Shutdown(ctx); time.Since(began) < allowed || time.Since(began) > 2*allowed {
-			t.Errorf("it took %v and returned %v, want %v to %v", time.Since(began), err, allowed, 2*allowed)
+		err := s.Shutdown(ctx)
+
+		if took := time.Since(began); took < allowed || took > 2*allowed {
+			t.Errorf("Shutdown took %v and returned %v, want %v to %v", took, err, allowed, 2*allowed)
 		}
 	})
 }

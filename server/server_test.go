@@ -11,6 +11,10 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 )
 
+// These tests cover health checks and common headers. s.dial opens a TCP connection and sends a text over it, and
+// s.open opens a lease channel.
+
+// Silent connections fill the limit, and then the spare connections beyond it three times over.
 func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {
 	t.Parallel()
 	s := serve(t, func(c *Config) { c.MaxConnections = 10 })
@@ -18,8 +22,9 @@ func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {
 		s.dial("")
 	}
 	for range 3 * admission.SpareMax {
-		s.dial("") // silent, too
+		s.dial("")
 	}
+
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: time.Minute}
 	for path, want := range map[string]int{"/healthz": 200, "/readyz": 200, "/v1/semaphores": 503} {
 		response, err := client.Get(s.url + path)
@@ -31,9 +36,7 @@ func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {
 			t.Errorf("%s: got %s, want %d", path, response.Status, want)
 		}
 	}
-	if code := s.open().awaitCloseCode(); code != websocket.CloseTryAgainLater {
-		t.Errorf("got the close code %d, want %d", code, websocket.CloseTryAgainLater)
-	}
+	s.open().expectClose(websocket.CloseTryAgainLater)
 }
 
 func TestHEADAndRequestIDs(t *testing.T) {
@@ -44,9 +47,12 @@ func TestHEADAndRequestIDs(t *testing.T) {
 	assertEqual(t, "X-Request-Id", w.Header().Get("X-Request-Id"), "mine")
 	assertEqual(t, "Cache-Control", w.Header().Get("Cache-Control"), "no-store")
 	assertEqual(t, "X-Content-Type-Options", w.Header().Get("X-Content-Type-Options"), "nosniff")
-	if id := s.doRequest("GET", "/healthz", "", "X-Request-Id: a b").Header().Get("X-Request-Id"); id == "a b" || id == "" {
+
+	w = s.doRequest("GET", "/healthz", "", "X-Request-Id: a b")
+	if id := w.Header().Get("X-Request-Id"); id == "a b" || id == "" {
 		t.Errorf("got the request id %q, want a new one in place of the invalid one", id)
 	}
+
 	for _, path := range []string{"/openapi.json", "/channel.schema.json", "/import.schema.json"} {
 		s.expectStatus(200, "GET", path, "")
 	}
@@ -55,11 +61,14 @@ func TestHEADAndRequestIDs(t *testing.T) {
 func TestAServerThatStopsIsHealthyButNotReadyUntilItsLastRequestIsDone(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
+	// This request stays under way, since only 3 of its 7 bytes are sent.
 	upload := s.dial("POST /v1/semaphores/db/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: 7\r\n\r\nlim")
 	testenv.AwaitEqual(t, "one request has begun", 1, s.inFlight.Load)
+
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.Shutdown(t.Context()) }()
 	testenv.AwaitEqual(t, "it drains", true, s.isDraining)
+
 	client := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	for path, want := range map[string]int{"/healthz": 200, "/readyz": 503} {
 		response, err := client.Get(s.url + path)
@@ -71,7 +80,9 @@ func TestAServerThatStopsIsHealthyButNotReadyUntilItsLastRequestIsDone(t *testin
 			t.Errorf("%s: got %s, want %d", path, response.Status, want)
 		}
 	}
-	if _, err := upload.Write([]byte("it=")); err != nil { // and does not wait for the rest
+
+	// The client leaves before its last byte, which ends the request and lets the server stop.
+	if _, err := upload.Write([]byte("it=")); err != nil {
 		t.Fatal(err)
 	}
 	_ = upload.Close()
