@@ -57,8 +57,11 @@ func compileJava(t *testing.T, program, source string) string {
 		compile(t, "mvn", "-B", "-q", "-f", pom, "dependency:copy-dependencies", "-DoutputDirectory="+dir)
 		return nil
 	})) + "/*"
-	javac, client := must(filepath.EvalSymlinks(must(exec.LookPath("javac")))), source+"/deploy/clients/java/src/main/java"
-	classes := must(cache.Dir("java/compat-"+must(cache.Hash(javac, pom, client, program, waiter)), func(dir string) error {
+	link := must(exec.LookPath("javac"))
+	javac := must(filepath.EvalSymlinks(link))
+	client := source + "/deploy/clients/java/src/main/java"
+	hash := must(cache.Hash(javac, pom, client, program, waiter))
+	classes := must(cache.Dir("java/compat-"+hash, func(dir string) error {
 		// With the client on the source path, javac would take the programs for parts of the client's module.
 		compile(t, javac, "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-encoding", "UTF-8",
 			"-cp", libraries+":"+client, "-d", dir, program+"/Program.java", waiter)
