@@ -80,6 +80,7 @@ var buildOnce = sync.OnceValues(func() ([]byte, error) {
 // build returns a directory with the program.
 func build(t *testing.T) string {
 	t.Helper()
+	testenv.Need(t, "bash") // newReader would skip the test without it, but only after the build.
 	if said, err := buildOnce(); err != nil {
 		t.Fatalf("the build failed: %v\n%s", err, said)
 	}
