@@ -23,13 +23,13 @@ type backupHeader struct {
 var ErrNotBackup = errors.New("not a file of `permitd backup`")
 
 // Snapshot copies the state as of the newest batch. That is committed once a batch written after the call is.
-func (t *Reign) Snapshot() Image {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	h := t.r.history
+func (reign *Reign) Snapshot() Image {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	h := reign.r.history
 	state := maps.Clone(h.state)
 	state[keyChecksum] = h.checksum.entry(h.newest()).Value
-	cluster := label{nodes: t.r.nodeList, format: t.format}.String()
+	cluster := label{nodes: reign.r.nodeList, format: reign.format}.String()
 	return Image{Record{Cluster: cluster, Remembers: true, Last: h.newest()}, state}
 }
 

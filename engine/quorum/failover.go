@@ -45,19 +45,19 @@ func (l *link) putPart(ctx context.Context, conn Conn, p Promise, part []Entry) 
 
 // SetSolo stores on the nodes whether no other replica is connected to this one. After some seconds of that, another
 // replica takes over. A reign that never calls SetSolo is never replaced for this reason.
-func (t *Reign) SetSolo(solo bool) {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	if solo != t.solo {
-		t.solo = solo
-		t.write([]Entry{t.leaderEntry()}, nil)
+func (reign *Reign) SetSolo(solo bool) {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	if solo != reign.solo {
+		reign.solo = solo
+		reign.write([]Entry{reign.leaderEntry()}, nil)
 	}
 }
 
 // leaderEntry returns the entry KeyLeader for this reign. The caller must hold Replica.mu.
-func (t *Reign) leaderEntry() Entry {
-	value := fmt.Sprint(t.firstTerm, " ", t.r.cfg.ID, " ", t.r.secret, " ", t.announce)
-	if t.solo {
+func (reign *Reign) leaderEntry() Entry {
+	value := fmt.Sprint(reign.firstTerm, " ", reign.r.cfg.ID, " ", reign.r.secret, " ", reign.announce)
+	if reign.solo {
 		value = soloMark + value
 	}
 	return Entry{KeyLeader, value}

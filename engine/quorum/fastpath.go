@@ -62,18 +62,18 @@ func (r *Replica) Suspect(leader Leader) {
 
 // Reassure writes fast heartbeats for three seconds, or until the reign is over, and then returns. Call it when a
 // follower's connection has ended. That follower may call Suspect, and the heartbeats keep it from campaigning.
-func (t *Reign) Reassure() {
+func (reign *Reign) Reassure() {
 	for range fastHeartbeatFor / fastHeartbeatEvery {
 		select {
-		case <-t.done:
+		case <-reign.done:
 			return
 		case <-time.After(fastHeartbeatEvery):
 		}
-		t.r.mu.Lock()
-		if time.Since(t.r.history.writtenAt) >= fastHeartbeatEvery {
-			t.write(nil, nil)
+		reign.r.mu.Lock()
+		if time.Since(reign.r.history.writtenAt) >= fastHeartbeatEvery {
+			reign.write(nil, nil)
 		}
-		t.r.mu.Unlock()
+		reign.r.mu.Unlock()
 	}
 }
 

@@ -39,38 +39,38 @@ func (r *Replica) Format() int {
 }
 
 // Format returns the storage format, which is the same throughout a reign.
-func (t *Reign) Format() int { return t.format }
+func (reign *Reign) Format() int { return reign.format }
 
 // Upgrade ends the reign and has this replica campaign again in the newest format. That election relabels the nodes,
 // which cannot be undone. Upgrade does nothing if the reign is over or already has the newest format.
-func (t *Reign) Upgrade() {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	if !t.ended && t.format < newestFormat {
-		t.r.format = newestFormat
-		t.end("the storage format is being upgraded")
-		signal(t.r.wake)
+func (reign *Reign) Upgrade() {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	if !reign.ended && reign.format < newestFormat {
+		reign.r.format = newestFormat
+		reign.end("the storage format is being upgraded")
+		signal(reign.r.wake)
 	}
 }
 
 // upgradeEmbedded upgrades the format if the only node is a local file, which no older server can share. It saves a
 // copy of the file first.
-func (t *Reign) upgradeEmbedded() {
-	nodes := t.r.cfg.Nodes
-	log := t.r.cfg.Log
+func (reign *Reign) upgradeEmbedded() {
+	nodes := reign.r.cfg.Nodes
+	log := reign.r.cfg.Log
 	file, ok := nodes[0].(interface {
 		Backup(suffix string) (string, error)
 	})
-	if !ok || len(nodes) > 1 || t.format == newestFormat {
+	if !ok || len(nodes) > 1 || reign.format == newestFormat {
 		return
 	}
-	path, err := file.Backup(fmt.Sprint(".format", t.format))
+	path, err := file.Backup(fmt.Sprint(".format", reign.format))
 	if err != nil {
-		log.Warn("the store keeps its format until a copy can be saved", "format", t.format, "error", err)
+		log.Warn("the store keeps its format until a copy can be saved", "format", reign.format, "error", err)
 		return
 	}
 	log.Info("upgrading the store", "format", newestFormat, "copy", path)
-	t.Upgrade()
+	reign.Upgrade()
 }
 
 // chooseFormat sets the label for an election. A reign in an older format cannot continue under that label. The caller
@@ -99,10 +99,10 @@ func (l *link) cluster() Cluster {
 func (r *Replica) Failed() <-chan struct{} { return r.failed }
 
 // Fail ends the reign and stops the replica for good; see Replica.Failed.
-func (t *Reign) Fail(err error) {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	t.r.fail(err)
+func (reign *Reign) Fail(err error) {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	reign.r.fail(err)
 }
 
 // fail stops the replica. The caller must hold Replica.mu.

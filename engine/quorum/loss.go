@@ -150,16 +150,16 @@ func (r *Replica) assessLoss(plan election.Plan) loss {
 }
 
 // LostAll reports that the reign began without any state, after a loss of data or after nodes were given up.
-func (t *Reign) LostAll() bool { return t.loss.lostAll }
+func (reign *Reign) LostAll() bool { return reign.loss.lostAll }
 
 // SecretMayBeOld reports that the reign began after a loss of data, with a secret that may have been replaced before.
 // Only the replica that led last can rule that out, since any other may have missed the rotation.
-func (t *Reign) SecretMayBeOld() bool { return t.loss.secretMayBeOld }
+func (reign *Reign) SecretMayBeOld() bool { return reign.loss.secretMayBeOld }
 
 // Outdated returns when the state was last written, if the reign began with one that is known to lack later batches.
 // Otherwise it returns the zero time. For a state from a node the time is an estimate from the leaders' clock, which
 // stands still while nobody leads. So a minute without a leader can make the estimate a minute too late.
-func (t *Reign) Outdated() time.Time { return t.loss.outdated }
+func (reign *Reign) Outdated() time.Time { return reign.loss.outdated }
 
 // dateOf returns when the last batch of the planned state was written. The caller must hold Replica.mu.
 func (r *Replica) dateOf(plan election.Plan) time.Time {

@@ -54,18 +54,18 @@ type commitCallback struct {
 }
 
 // Term is the present term.
-func (t *Reign) Term() int64 {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	return t.vote.Term
+func (reign *Reign) Term() int64 {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	return reign.vote.Term
 }
 
 // Time is the wall clock of the nodes: their median, so that one wrong clock does not count.
-func (t *Reign) Time() time.Time {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	clocks := make([]time.Time, len(t.r.links))
-	for i, l := range t.r.links {
+func (reign *Reign) Time() time.Time {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	clocks := make([]time.Time, len(reign.r.links))
+	for i, l := range reign.r.links {
 		if !l.polledAt.IsZero() {
 			clocks[i] = l.record.Time.Add(time.Since(l.polledAt))
 		}
@@ -76,45 +76,45 @@ func (t *Reign) Time() time.Time {
 
 // Why returns the cause of the election. It is "handover" if the last leader had stopped, "silence" if it no longer
 // wrote, "unreachable" if no replica reached it, and "cold_start" if the nodes had lost their state or never had one.
-func (t *Reign) Why() string { return t.why }
+func (reign *Reign) Why() string { return reign.why }
 
 // State is the state as the reign began. It belongs to the caller.
-func (t *Reign) State() map[string]string { return t.state }
+func (reign *Reign) State() map[string]string { return reign.state }
 
 // RestsUntil is the time on the leader's clock before which nothing may be granted, because leases may have been
 // forgotten; 0 if there is no such time.
-func (t *Reign) RestsUntil() time.Duration {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	return t.pausedUntil
+func (reign *Reign) RestsUntil() time.Duration {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	return reign.pausedUntil
 }
 
 // EndRest ends the pause of grants. That holds for later leaders, too, once a batch written after it is committed.
-func (t *Reign) EndRest() {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	t.pausedUntil = 0
-	t.write([]Entry{{KeyRests, ""}}, nil)
+func (reign *Reign) EndRest() {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	reign.pausedUntil = 0
+	reign.write([]Entry{{KeyRests, ""}}, nil)
 }
 
 // ReplaceSecret stores another Replica.Secret, a word without spaces, and ends the reign: replicas learn a secret with
 // their leader. It returns when the reign is over, and reports whether the secret is known to be committed.
-func (t *Reign) ReplaceSecret(secret string) (committed bool) {
-	t.Write([]Entry{{KeySecret, secret}}, func() {
-		t.r.mu.Lock()
-		defer t.r.mu.Unlock()
+func (reign *Reign) ReplaceSecret(secret string) (committed bool) {
+	reign.Write([]Entry{{KeySecret, secret}}, func() {
+		reign.r.mu.Lock()
+		defer reign.r.mu.Unlock()
 		committed = true
-		t.end("the signing secret is being replaced")
-		signal(t.r.wake)
+		reign.end("the signing secret is being replaced")
+		signal(reign.r.wake)
 	})
-	<-t.done
+	<-reign.done
 	return committed
 }
 
 // Full reports that there is no quorum without nodes that are at their memory limit. Writes work, but the state should
 // not grow.
-func (t *Reign) Full() bool {
-	r := t.r
+func (reign *Reign) Full() bool {
+	r := reign.r
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	full := r.countLinks(func(l *link) bool { return l.up && l.record.Full })
@@ -126,41 +126,41 @@ func (t *Reign) Full() bool {
 }
 
 // LowMemory reports that a node is at or near its memory limit.
-func (t *Reign) LowMemory() bool {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	return t.r.countLinks(func(l *link) bool { return l.up && (l.record.Full || l.record.LowMemory) }) > 0
+func (reign *Reign) LowMemory() bool {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	return reign.r.countLinks(func(l *link) bool { return l.up && (l.record.Full || l.record.LowMemory) }) > 0
 }
 
 // Clock is the leader's clock. It is never ahead of that of an earlier leader.
-func (t *Reign) Clock() time.Duration { return t.r.cfg.Now() + t.clockOffset }
+func (reign *Reign) Clock() time.Duration { return reign.r.cfg.Now() + reign.clockOffset }
 
 // Done is closed when the reign is over. No callback of Write is called after that.
-func (t *Reign) Done() <-chan struct{} { return t.done }
+func (reign *Reign) Done() <-chan struct{} { return reign.done }
 
 // Write sends a batch to the nodes; an empty batch is written and committed like any other. Write never blocks.
 // committed, if not nil, is called once a quorum has the batch, in the order of the writes and one at a time; it must
 // not block, and may call Write. The batch must not be changed any more. All of it becomes part of the state, or
 // nothing. After the end of the reign Write does nothing.
-func (t *Reign) Write(batch []Entry, committed func()) {
-	t.r.mu.Lock()
-	defer t.r.mu.Unlock()
-	t.write(batch, committed)
+func (reign *Reign) Write(batch []Entry, committed func()) {
+	reign.r.mu.Lock()
+	defer reign.r.mu.Unlock()
+	reign.write(batch, committed)
 }
 
 // write is Write with Replica.mu held.
-func (t *Reign) write(batch []Entry, committed func()) {
-	if t.ended || t.resigned {
+func (reign *Reign) write(batch []Entry, committed func()) {
+	if reign.ended || reign.resigned {
 		return
 	}
-	last := Last{Term: t.vote.Term, Number: t.r.history.newest().Number + 1, Clock: t.Clock()}
-	t.r.noteFollowers(batch)
-	t.r.history.add(last, batch)
+	last := Last{Term: reign.vote.Term, Number: reign.r.history.newest().Number + 1, Clock: reign.Clock()}
+	reign.r.noteFollowers(batch)
+	reign.r.history.add(last, batch)
 	if committed != nil {
-		t.callbacks = append(t.callbacks, commitCallback{number: last.Number, run: committed})
+		reign.callbacks = append(reign.callbacks, commitCallback{number: last.Number, run: committed})
 	}
-	for _, l := range t.r.links {
-		if l.ballot.term == t.vote.Term {
+	for _, l := range reign.r.links {
+		if l.ballot.term == reign.vote.Term {
 			signal(l.wake)
 		}
 	}
@@ -169,47 +169,47 @@ func (t *Reign) write(batch []Entry, committed func()) {
 // advanceCommit finds out which batches a quorum has by now. If three nodes have acknowledged the batches 7, 9 and 12,
 // all batches up to 9 are committed. As in Raft, a batch of an earlier term commits only together with the first batch
 // of the present term. The caller must hold Replica.mu.
-func (t *Reign) advanceCommit() {
+func (reign *Reign) advanceCommit() {
 	acknowledged := make([]int64, 0, 16) // A constant capacity keeps the slice on the stack.
-	for _, l := range t.r.links {
-		if l.ballot.term == t.vote.Term {
+	for _, l := range reign.r.links {
+		if l.ballot.term == reign.vote.Term {
 			acknowledged = append(acknowledged, l.acknowledged)
 		}
 	}
-	if len(acknowledged) < t.r.quorum {
+	if len(acknowledged) < reign.r.quorum {
 		return
 	}
 	slices.Sort(acknowledged)
-	number := acknowledged[len(acknowledged)-t.r.quorum]
-	if number < t.termStartBatch { // rule: old batches do not commit by themselves
+	number := acknowledged[len(acknowledged)-reign.r.quorum]
+	if number < reign.termStartBatch { // rule: old batches do not commit by themselves
 		return
 	}
-	if number <= t.committed {
+	if number <= reign.committed {
 		return
 	}
-	if t.committed == 0 && t.loss.pausesFor > 0 { // rule: a replica has not missed a loss for which it pauses
-		t.r.lastCommit = commitPoint{}
+	if reign.committed == 0 && reign.loss.pausesFor > 0 { // rule: a replica has not missed a loss for which it pauses
+		reign.r.lastCommit = commitPoint{}
 	}
-	t.committed = number
-	t.r.setbacks = setbacks{}
-	t.r.history.tenure.committedAt = t.r.cfg.Now()
-	longest := t.r.history.longestTTL()
-	point := commitPoint{term: t.vote.Term, number: number, secret: t.r.secret, longestTTL: longest}
-	t.r.checkForLoss(point, t.announce)
-	t.r.noteCommit(t.vote, longest)
-	t.progressAt = time.Now()
-	signal(t.wake)
+	reign.committed = number
+	reign.r.setbacks = setbacks{}
+	reign.r.history.tenure.committedAt = reign.r.cfg.Now()
+	longest := reign.r.history.longestTTL()
+	point := commitPoint{term: reign.vote.Term, number: number, secret: reign.r.secret, longestTTL: longest}
+	reign.r.checkForLoss(point, reign.announce)
+	reign.r.noteCommit(reign.vote, longest)
+	reign.progressAt = time.Now()
+	signal(reign.wake)
 }
 
 // runCommitCallbacks calls the callbacks of committed batches, without the lock, until the reign is over.
-func (t *Reign) runCommitCallbacks() {
-	defer close(t.done)
+func (reign *Reign) runCommitCallbacks() {
+	defer close(reign.done)
 	var ready []commitCallback
-	for range t.wake {
-		t.r.mu.Lock()
-		ready = t.takeCommitted(ready[:0])
-		ended := t.ended
-		t.r.mu.Unlock()
+	for range reign.wake {
+		reign.r.mu.Lock()
+		ready = reign.takeCommitted(ready[:0])
+		ended := reign.ended
+		reign.r.mu.Unlock()
 		if ended {
 			return
 		}
@@ -222,29 +222,29 @@ func (t *Reign) runCommitCallbacks() {
 }
 
 // takeCommitted moves the callbacks whose batches are committed to the end of ready. The caller must hold Replica.mu.
-func (t *Reign) takeCommitted(ready []commitCallback) []commitCallback {
+func (reign *Reign) takeCommitted(ready []commitCallback) []commitCallback {
 	n := 0
-	for n < len(t.callbacks) && t.callbacks[n].number <= t.committed {
+	for n < len(reign.callbacks) && reign.callbacks[n].number <= reign.committed {
 		n++
 	}
-	ready = append(ready, t.callbacks[:n]...)
-	t.callbacks = slices.Delete(t.callbacks, 0, n)
+	ready = append(ready, reign.callbacks[:n]...)
+	reign.callbacks = slices.Delete(reign.callbacks, 0, n)
 	return ready
 }
 
 // end ends the reign. The caller must hold Replica.mu.
-func (t *Reign) end(why string) {
-	if t.ended {
+func (reign *Reign) end(why string) {
+	if reign.ended {
 		return
 	}
-	if t.leads {
-		t.r.cfg.Log.Info("this replica is no longer the leader", "term", t.vote.Term, "reason", why)
+	if reign.leads {
+		reign.r.cfg.Log.Info("this replica is no longer the leader", "term", reign.vote.Term, "reason", why)
 	}
-	t.ended = true
-	t.callbacks = nil
-	t.r.reign = nil
-	t.r.updateLeader()
-	signal(t.wake)
+	reign.ended = true
+	reign.callbacks = nil
+	reign.r.reign = nil
+	reign.r.updateLeader()
+	signal(reign.wake)
 }
 
 // heartbeatOrStepDown keeps the reign of this replica alive, if it has one, or ends it. The caller must hold
@@ -297,7 +297,7 @@ func (r *Replica) becomeLeader(p Promise, plan election.Plan, clockOffset time.D
 
 // newReign returns a reign that has written nothing yet. The caller must hold Replica.mu.
 func (r *Replica) newReign(p Promise, plan election.Plan, clockOffset time.Duration) *Reign {
-	t := &Reign{
+	reign := &Reign{
 		r:           r,
 		firstTerm:   p.Term,
 		format:      parseLabel(r.cluster.Name).format,
@@ -309,51 +309,51 @@ func (r *Replica) newReign(p Promise, plan election.Plan, clockOffset time.Durat
 		done:        make(chan struct{}),
 	}
 	if r.cfg.AnnounceFunc != nil {
-		t.announce = r.cfg.AnnounceFunc()
+		reign.announce = r.cfg.AnnounceFunc()
 	}
 	switch {
 	case plan.Cold:
-		t.why = "cold_start"
+		reign.why = "cold_start"
 	case r.challengedTerm == p.Term:
-		t.why = "unreachable"
+		reign.why = "unreachable"
 	case r.snapshot().Vacant():
-		t.why = "handover"
+		reign.why = "handover"
 	default:
-		t.why = "silence"
+		reign.why = "silence"
 	}
-	return t
+	return reign
 }
 
 // beginTerm writes the first batch of a term: the entries, and the leader's name. The caller must hold Replica.mu.
-func (t *Reign) beginTerm(p Promise, entries []Entry, committed func()) {
-	t.vote = p
-	t.termStartBatch = t.r.history.newest().Number + 1
-	t.write(append(entries, t.leaderEntry()), committed)
+func (reign *Reign) beginTerm(p Promise, entries []Entry, committed func()) {
+	reign.vote = p
+	reign.termStartBatch = reign.r.history.newest().Number + 1
+	reign.write(append(entries, reign.leaderEntry()), committed)
 }
 
 // startServing hands the reign to Config.Lead, after the previous call of Lead has returned. It is the commit callback
 // of the reign's first batch.
-func (t *Reign) startServing() {
-	t.upgradeEmbedded()
-	r := t.r
+func (reign *Reign) startServing() {
+	reign.upgradeEmbedded()
+	r := reign.r
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if t.ended {
+	if reign.ended {
 		return
 	}
-	pause := max(0, t.pausedUntil-t.Clock())
-	r.cfg.Log.Info("this replica leads", "term", t.vote.Term, "reason", t.why, "rests", pause)
-	if t.SkippedPause() {
+	pause := max(0, reign.pausedUntil-reign.Clock())
+	r.cfg.Log.Info("this replica leads", "term", reign.vote.Term, "reason", reign.why, "rests", pause)
+	if reign.SkippedPause() {
 		r.cfg.Log.Info("the nodes lost data, but this replica had all of it, so no new pause is needed and budgets are kept")
 	}
 	if pause > 0 {
 		r.cfg.Log.Warn("grants are paused, because leases may have been forgotten: see permitd nodes",
 			"for", pause.Round(time.Second))
 	}
-	t.leads = true
+	reign.leads = true
 	var paused []Skip
-	if t.loss.pausesFor > 0 {
-		paused = append(paused, election.Paused(t.firstTerm, t.loss.pausesFor))
+	if reign.loss.pausesFor > 0 {
+		paused = append(paused, election.Paused(reign.firstTerm, reign.loss.pausesFor))
 	}
 	r.mergeSkips(paused...) // If a known loss still needs a pause, this reign grants nothing.
 	r.sawState = true
@@ -365,7 +365,7 @@ func (t *Reign) startServing() {
 	r.spawn(func() {
 		<-previousReturned
 		defer close(returned)
-		r.cfg.Lead(t)
+		r.cfg.Lead(reign)
 	})
 }
 

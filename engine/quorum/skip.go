@@ -120,8 +120,8 @@ func (r *Replica) Retire() *Goodbye {
 //
 // The goodbye counts only after a commit, because an unknown replica might lead already, and the follower would have
 // been the one to report it. The commit proves that this leader still had the nodes' votes.
-func (t *Reign) Dismiss(goodbye Goodbye) {
-	r := t.r
+func (reign *Reign) Dismiss(goodbye Goodbye) {
+	r := reign.r
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -129,10 +129,10 @@ func (t *Reign) Dismiss(goodbye Goodbye) {
 		return
 	case goodbye.RivalTerm >= r.history.tenure.since: // rule: a follower that saw a rival stays a peer
 		return
-	case goodbye.Newest > t.vote.Term: // rule: a follower that saw a newer term stays a peer
+	case goodbye.Newest > reign.vote.Term: // rule: a follower that saw a newer term stays a peer
 		return
 	}
-	t.write(nil, func() {
+	reign.write(nil, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.peers[goodbye.ID] = peer{notedAt: r.cfg.Now(), retired: true}
@@ -171,7 +171,7 @@ func (r *Replica) awaitPeers(ctx context.Context, p Promise, plan election.Plan)
 
 // SkippedPause reports that the reign began after the nodes had lost data, and that nothing was lost: this replica had
 // the whole state in its memory, and the others vouched for it.
-func (t *Reign) SkippedPause() bool { return t.loss.skippedPause }
+func (reign *Reign) SkippedPause() bool { return reign.loss.skippedPause }
 
 // MergeSkips takes in the losses and pauses that another replica knows of, and returns all that this replica knows of
 // now, which are 8 at most. The caller must not change the result.
@@ -196,24 +196,24 @@ func (r *Replica) mergeSkips(heard ...Skip) {
 }
 
 // MergeSkips is Replica.MergeSkips of the replica that leads.
-func (t *Reign) MergeSkips(heard []Skip) []Skip { return t.r.MergeSkips(heard) }
+func (reign *Reign) MergeSkips(heard []Skip) []Skip { return reign.r.MergeSkips(heard) }
 
 // pauseLate makes up for a pause that was wrongly left out. It stores the loss as a cold start does, in the last batch
 // of the reign. The next reign then begins with the pause and with empty budgets, whoever leads. The caller must hold
 // Replica.mu.
-func (t *Reign) pauseLate() {
-	r := t.r
+func (reign *Reign) pauseLate() {
+	r := reign.r
 	r.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
 		"stop the jobs that `permitd ps` does not list, and import your definitions again")
 	plan := election.PlanLatePause(r.snapshot(), r.recoveryLog)
-	pause := election.Paused(election.LastTerm(t.vote.Term, r.recoveryLog), election.Owed(r.recoveryLog))
-	entries := append(r.recordLoss(plan), Entry{KeyRests, formatMillis(r.pauseEnd(t.Clock(), plan))})
-	t.write(entries, func() {
+	pause := election.Paused(election.LastTerm(reign.vote.Term, r.recoveryLog), election.Owed(r.recoveryLog))
+	entries := append(r.recordLoss(plan), Entry{KeyRests, formatMillis(r.pauseEnd(reign.Clock(), plan))})
+	reign.write(entries, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.mergeSkips(pause)
-		t.end("it begins anew with a pause")
+		reign.end("it begins anew with a pause")
 		signal(r.wake)
 	})
-	t.resigned = true
+	reign.resigned = true
 }
