@@ -29,6 +29,7 @@ import (
 //	           it ends, or is attached elsewhere              (ended)     "lost"
 //	           no leader answers a renewal                    (ended)     closeRestart
 //	           the client releases all of its permits         releasing
+//	           another call with the same key releases it     (ended)     "lost"
 //	releasing  the lease is released                          (ended)     "released", and no "lost"
 //	           the release fails (all else is as in held)     held        "refused" or "error"
 //	any        the client cancels                             (ended)     "cancelled"
@@ -65,16 +66,44 @@ type channelRequest struct {
 	grace time.Duration
 	// semaphore is the name as the client gave it.
 	semaphore string
+	// callID is the id that all attempts of one acquire share, or "" if the client sent none.
+	callID string
 
 	// channel.mu guards the fields below.
 	state requestState
 	// leaseID is set with the grant.
 	leaseID string
+	// inherited says that the lease has belonged to an earlier request, of any call and on any connection.
+	inherited bool
+	// displacedCall says that the lease was taken from another call on this connection.
+	displacedCall bool
 }
 
 func (r *channelRequest) granted() bool { return r.state == stateHeld || r.state == stateReleasing }
 
 func (r *channelRequest) isAttach() bool { return r.wants == nil }
+
+// continues reports whether r is a further attempt of the same call as an earlier request. Without ids of calls, only
+// an attach is taken for one.
+func (r *channelRequest) continues(earlier *channelRequest) bool {
+	if r.callID == "" {
+		return r.isAttach()
+	}
+	return r.callID == earlier.callID
+}
+
+// ownsRelease reports whether a release of r's lease, with the ref releaseRef, comes from r's own caller.
+//
+// Say two calls of one client share a key, and the first releases just as the second takes the lease over. Both have
+// the same lease string, so the release ends the lease, and the second call must get "lost". A release can name its
+// request by the ref "-7" for the request "7". If it names none after such a takeover, "lost" is the safe answer.
+func (r *channelRequest) ownsRelease(releaseRef string) bool {
+	requestRef, namesRequest := strings.CutPrefix(releaseRef, "-")
+	if r.inherited && namesRequest {
+		return requestRef == r.ref
+	}
+	return !r.displacedCall
+}
 
 // acquire asks the engine for permits. The answer comes through handleEvent.
 func (c *channel) acquire(m *acquireMessage) error {
@@ -99,6 +128,7 @@ func (c *channel) acquire(m *acquireMessage) error {
 		ref:       m.Ref,
 		wants:     acquire.Wants,
 		semaphore: m.Semaphore,
+		callID:    m.Call,
 		grace:     time.Duration(m.Grace),
 	}
 	if err := c.register(r); err != nil {
@@ -136,7 +166,13 @@ func (c *channel) attach(m *attachMessage) error {
 	if err := m.Grace.within("grace", graceMax); err != nil {
 		return err
 	}
-	r := &channelRequest{state: stateWaiting, ref: m.Ref, semaphore: m.Semaphore, grace: time.Duration(m.Grace)}
+	r := &channelRequest{
+		state:     stateWaiting,
+		ref:       m.Ref,
+		semaphore: m.Semaphore,
+		callID:    m.Call,
+		grace:     time.Duration(m.Grace),
+	}
 	if err := c.register(r); err != nil {
 		return err
 	}
@@ -180,6 +216,9 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	if e.Revoked != nil && !c.revocable {
 		e = asBroken(e.Revoked)
 	}
+	if e.Lost == rules.EndMoved {
+		c.lastMoved = r
+	}
 	switch {
 	case e.Granted != nil && r.state == stateConsuming:
 		c.forget(r)
@@ -190,6 +229,9 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	case e.Granted != nil:
 		r.state = stateHeld
 		r.leaseID = e.Granted.ID
+		r.inherited = e.Granted.Attach > 1
+		// The engine reports a move directly before the grant that causes it.
+		r.displacedCall = c.lastMoved != nil && c.lastMoved.leaseID == r.leaseID && !r.continues(c.lastMoved)
 		c.leases[r.leaseID] = r
 		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
 	case e.Waiting != nil, e.Renewed != nil, e.Revoked != nil:
@@ -222,11 +264,11 @@ func (c *channel) release(m *releaseMessage) error {
 	if m.Keep != 0 {
 		state = stateHeld
 	}
-	c.setLeaseState(m.Lease, state)
+	c.setLeaseState(m, state)
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
 		onReleased := func(done engine.Released, err error) {
 			if err != nil {
-				c.setLeaseState(m.Lease, stateHeld)
+				c.setLeaseState(m, stateHeld)
 			}
 			answer(releasedMessage{Type: typeReleased, Ref: m.Ref, released: releasedOf(done)}, err)
 		}
@@ -236,13 +278,13 @@ func (c *channel) release(m *releaseMessage) error {
 	})
 }
 
-// setLeaseState sets the state of the request that holds a lease, given the lease string. It ignores the leases of
-// other connections.
-func (c *channel) setLeaseState(lease string, state requestState) {
-	id, _, _ := strings.Cut(lease, ".")
+// setLeaseState sets the state of the request whose caller has sent the release m. It ignores the leases of other
+// connections and of other calls.
+func (c *channel) setLeaseState(m *releaseMessage, state requestState) {
+	id, _, _ := strings.Cut(m.Lease, ".")
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r := c.leases[id]; r != nil {
+	if r := c.leases[id]; r != nil && r.ownsRelease(m.Ref) {
 		r.state = state
 	}
 }
