@@ -176,7 +176,7 @@ export interface State {
   gone?: string[]
 }
 
-/** A client. It keeps one connection for all its leases and watches, as long as there are any. An idle client lets Node exit. */
+/** A client. It keeps one connection for all its leases and watches. An idle client lets Node exit. */
 export class Permitd implements AsyncDisposable {
   /**
    * url is a server, or several with commas between: host:port, or a URL that may have a path. In a page it may be relative. Without it,
