@@ -26,10 +26,14 @@ class Clock:
         """Takes in what the leader's clock showed some time after sent."""
         ahead, time = shown - sent, now()
         known = self._ahead + (time - self._at) / 1000  # clocks drift apart by a thousandth at most
-        if shown - time > known + JITTER:
+        if self.is_in_future(shown):
             self.jumped = True
         if ahead <= known or shown - time > known:  # or it is another cluster's
             self._ahead, self._at = ahead, time
+
+    def is_in_future(self, shown: float) -> bool:
+        """Whether shown is later than the leader's clock can be by now."""
+        return self.when(shown) > now() + JITTER
 
     def when(self, t: float) -> float:
         """The earliest time on this machine's clock at which the leader's may show t."""

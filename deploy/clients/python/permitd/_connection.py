@@ -11,7 +11,7 @@ from ._log import warn
 from ._patience import FAILOVER_TIME, PATIENCE_MIN
 from ._request import Problem
 from ._servers import Servers, permanent
-from ._socket import Socket
+from ._socket import InvalidResponse, Socket
 
 TICK = 0.2  # seconds, as all times here
 DIAL_TIME_MAX = 5.0
@@ -219,7 +219,11 @@ class Connection:
         self._hedges.pop(socket, None)
         if not socket.planned:
             self._listener.disconnected(socket)
-        if socket is self.socket:
+        if socket is not self.socket:
+            return
+        if self.open and isinstance(error, InvalidResponse):
+            self._listener.crashed(error)
+        else:
             self.leave(error)
 
     def _receive(self, socket: Socket, m: dict[str, Any]) -> None:

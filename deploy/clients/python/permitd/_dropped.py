@@ -47,9 +47,13 @@ class DropWatch:
         self._site = site
         self._warn_at = math.inf
 
+    def has_warning(self) -> bool:
+        """Whether the lease was dropped, and its site has had no warning yet."""
+        return self._lease() is None and self._site not in _warned
+
     def tick(self, time: float) -> None:
         """Logs the warning when it is due, once for each site. Call it only while the lease is held."""
-        if self._lease() is not None or self._site in _warned:
+        if not self.has_warning():
             return
         self._warn_at = min(self._warn_at, time + RELEASE_TIME)
         if time >= self._warn_at and not _is_exiting():

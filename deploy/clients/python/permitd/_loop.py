@@ -67,7 +67,12 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
 
     def run_forever(self) -> None:
         self._ident = _unpatched("_thread", "get_ident")()
-        super().run_forever()
+        while True:
+            try:
+                return super().run_forever()
+            except (SystemExit, KeyboardInterrupt) as error:
+                # asyncio lets these two errors of a callback stop the loop, on which all leases depend.
+                self.call_exception_handler({"message": "permitd: a callback failed", "exception": error})
 
     def is_current(self) -> bool:
         """Whether the caller runs in this loop's thread."""

@@ -28,8 +28,7 @@ def is_renewal_overdue(a: Asked, time: float) -> bool:
     """Whether another server should be tried. A renewal is due at each third of the TTL."""
     ttl: float = a.grant.get("ttl_ms", math.inf) / 1000
     slack = max(ttl / 10, RENEWAL_SLACK_MIN)
-    due = a.renewed + ttl / 3
-    spare = a.until - due
-    late = time > due + max(slack, min(spare / 2, spare - RECONNECT_TIME, FAILOVER_TIME))
+    spare = a.until - a.renewal_due
+    late = time > a.renewal_due + max(slack, min(spare / 2, spare - RECONNECT_TIME, FAILOVER_TIME))
     attaching = not a.attached and time <= a.asked + max(patience(a, a.asked), min(2 * slack, PATIENCE_MIN))
     return late and not attaching and not a.final

@@ -38,13 +38,18 @@ class ProxyError(ConnectionError):
 
 
 class _Connect(connect):
-    """Drops the secret headers at a redirect to another server. websockets drops at most those that HTTP defines."""
+    """Keeps secrets from following a redirect to another server. Depending on its version, websockets would send all of
+    them along, or drop only the headers that HTTP defines."""
 
     secret_names: frozenset[str] = frozenset()  # They are in lower case.
+    has_token = False
 
     def process_redirect(self, exc: Exception) -> Exception | str:
         target = super().process_redirect(exc)
         if isinstance(target, str) and _origin(target) != _origin(self.uri):
+            # A token may be among the subprotocols, which cannot be changed any more.
+            if self.has_token and not _only_adds_tls(self.uri, target):
+                return InvalidURI(target, "it is another server")
             sent = Headers(self.additional_headers or {})
             self.additional_headers = {name: value for name, value in sent.items() if name not in self.secret_names}
         return target
@@ -124,6 +129,7 @@ class Servers:
             logger=_wire_log,
         )
         connecting.secret_names = frozenset(self._headers)
+        connecting.has_token = bool(token)
         return await connecting
 
 
@@ -142,6 +148,12 @@ def _parse(text: str) -> SplitResult:
 def _origin(url: str) -> tuple[bool, str, int]:
     parsed = parse_uri(url)
     return parsed.secure, parsed.host, parsed.port
+
+
+def _only_adds_tls(url: str, target: str) -> bool:
+    """Whether a redirect goes from ws to wss on the same host."""
+    before, after = parse_uri(url), parse_uri(target)
+    return before.host == after.host and after.secure and not before.secure
 
 
 def _redact(url: str) -> str:

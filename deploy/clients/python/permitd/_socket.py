@@ -19,6 +19,18 @@ FRAME_MAX = 4000  # bytes of joined messages; from 4 KB, a frame counts against 
 PLANNED = (1009, 1012, 1013, 4401, 4408, 4429)  # close codes after which the server keeps all leases
 
 
+class InvalidResponse(RuntimeError):
+    """The server has sent what permitd never would. That is no outage, and a retry would not help."""
+
+
+def _decode(line: str) -> dict[str, Any]:
+    with contextlib.suppress(ValueError, RecursionError):
+        message = json.loads(line)
+        if isinstance(message, dict) and "type" in message:
+            return message
+    raise InvalidResponse("invalid response from the server: a message is unreadable")
+
+
 class Socket:
     """Connects, and reports each message and the end, until close is called."""
 
@@ -73,7 +85,7 @@ class Socket:
             while not self._closed:
                 frame = await ws.recv(decode=True)
                 for line in frame.rstrip().split("\n"):
-                    message = json.loads(line)
+                    message = _decode(line)
                     if message["type"] == "welcome":
                         self.features = message.get("features") or []
                     elif message["type"] == "draining":
