@@ -160,6 +160,42 @@ const cases = {
     await assert.rejects(permits.holding("gpu", lease => lose(lease).then(() => JSON.parse("{"))), SyntaxError)
   },
 
+  async testAReleaseAtTheLossLeavesTheLeaseToItsNewHolder() {
+    const first = await permits.acquire("gpu", {limit: 1, key: "job"})
+    const release = new Promise(resolve => first.signal.onabort = () => resolve(first.release()))
+    const reported = assert.rejects(release, {reason: "moved"})
+    const second = await new Permitd(url, {token}).acquire("gpu", {limit: 1, key: "job"})
+    await reported
+    await assert.rejects(permits.acquire("gpu", {wait: 0}), {kind: "no_permit"})
+    await second.release()
+  },
+
+  async testACallbackThatThrowsHarmsNoLease() {
+    const logged = new Set()
+    console.error = (_, error) => logged.add(error.message)
+    const client = new Permitd(url, {token, onConnection: () => assert.fail("onConnection")})
+    const lease = await client.acquire("gpu", {limit: 1})
+    const onWaiting = async () => assert.fail("onWaiting")
+    await assert.rejects(client.acquire("gpu", {wait: 500, onWaiting}), {kind: "no_permit"})
+    await lease.release()
+    assert.deepEqual([...logged], ["onConnection", "onWaiting"])
+  },
+
+  async testAWatchReportsABadTokenOnceAndRetries() {
+    const tokens = ["expired", "expired", "expired"]
+    const client = new Permitd(url, {token: () => tokens.shift() ?? token})
+    const errors = []
+    await new Promise(resolve => client.watch("semaphores", resolve, error => errors.push(error.kind)))
+    assert.deepEqual(errors, ["unauthenticated"])
+    await client.close()
+  },
+
+  async testAnIdleConnectionLetsTheProgramExit() {
+    const close = mock.method(WebSocket.prototype, "close")
+    await (await permits.acquire("gpu", {limit: 1})).release()
+    process.on("exit", () => assert.equal(close.mock.callCount(), 0, "the program waited for its connection to close"))
+  },
+
   async testAnOutageIsLoggedOnce() {
     await assert.rejects(new Permitd(DEAD_URL).acquire("gpu", {wait: 500}), /no answer/)
     assert.equal(warnings.length, 1)

@@ -747,5 +747,25 @@ async def test_only_a_block_that_asks_for_its_own_semaphore_says_that_it_is_nest
         check.assertEqual(sent[-1], set())
 
 
+def test_whatever_on_waiting_raises_harms_no_lease():
+    logging.getLogger("asyncio").addHandler(logging.NullHandler())
+    with permits.acquire("gpu", limit=1):
+        for error in (ValueError, SystemExit, KeyboardInterrupt):
+            on_waiting = mock.Mock(side_effect=error)
+            check.assertRaises(permitd.NoPermit, permits.acquire, "gpu", wait=0.3, on_waiting=on_waiting)
+            on_waiting.assert_called()
+
+
+def test_a_tick_skips_idle_leases():
+    channel, connection = permitd._channel.Channel, permitd._connection.Connection
+    with (
+        permits.acquire("gpu", limit=1, ttl="1h"),
+        mock.patch.object(channel, "_look_at") as look_at,
+        mock.patch.object(connection, "tick") as tick,
+    ):
+        await_equal("two ticks have passed", lambda: tick.call_count >= 2, True)
+        look_at.assert_not_called()
+
+
 if inspect.iscoroutine(result := globals()[sys.argv[1]]()):
     asyncio.run(result)
