@@ -1,221 +1,249 @@
-"""The connection to one server at a time: when to leave it, and when to try the next."""
+"""Keeps the lease channel connected to one server at a time. All times are in seconds.
+
+An attempt begins with _dial, is open from the server's welcome on, and ends with leave, which schedules the attempt at
+the next server. _liveness.py decides when a server counts as frozen, and _redial.py how long to pause between attempts.
+The requests and leases belong to the channel, which sends them again over each new connection.
+"""
 
 import asyncio
 import math
-import random
 from functools import partial
 from typing import Any, Protocol
 
 from ._clock import now
+from ._liveness import Liveness
 from ._log import warn
 from ._patience import FAILOVER_TIME, PATIENCE_MIN
+from ._redial import PAUSE_MIN, Redial
 from ._request import Problem
-from ._servers import Servers, permanent
+from ._servers import Servers
 from ._socket import InvalidResponse, Socket
 
-TICK = 0.2  # seconds, as all times here
-DIAL_TIME_MAX = 5.0
-FAILURE_STALE = 1.0  # after a connection or a dial that took so long, the servers that failed before may be back
-PING_EVERY = 5.0
-PROBE_AFTER = 0.4  # of silence while a call is outstanding
-PROBE_TIME = 5.0  # for which a call has the server probed
-PROBE_FRONT = 1.0  # of silence while a request is at the front of a queue and there is another server
-SILENCE_MIN = 1.0  # after a ping
-SILENCE_MAX = 7.0
-REDIAL_MIN = 0.05
-REDIAL_MAX = 2.0
-REDIAL_RESTART = 0.1  # while a server restarts,
-DOWNTIME_MAX = 60.0  # for so long
-RESTART_TIME = 2.0  # for a server that drains to be replaced
-# For a lease that cannot wait, the other servers are dialled this often during an attempt.
+# DIAL_TIMEOUT bounds a dial, including the welcome. A dial may get less time while other servers are untried.
+DIAL_TIMEOUT = 5.0
+# FAILURE_STALE_AFTER is how long a failure shows that a server is down. After that the server may be back.
+FAILURE_STALE_AFTER = 1.0
+# If a lease cannot wait for a slow dial, the other servers are dialled in parallel after HEDGE_AFTER.
 HEDGE_AFTER = 0.5
-HOLDER_DELAY_FACTOR = 3  # A client that only holds leases stretches reconnect_after_ms by this.
 
 
 class Listener(Protocol):
-    """What a connection needs of its channel."""
+    """The channel, as its connection sees it."""
 
-    def opened(self) -> None: ...
-    def hear(self, m: dict[str, Any]) -> None: ...
-    def pong(self, m: dict[str, Any], sent: float) -> None: ...
-    def broke(self, error: Exception, was_open: bool, final: bool) -> None: ...
-    def disconnected(self, socket: Socket) -> None: ...
-    def crashed(self, error: Exception) -> None: ...
-    def needs(self, socket: Socket) -> bool: ...
-    def time_left(self) -> float: ...
-    def least_patience(self, time: float, *, holders_only: bool) -> float: ...
-    def only_holds(self) -> bool: ...
+    def opened(self) -> None:
+        """Sends all that is outstanding, because a server has welcomed the client."""
+
+    def hear(self, message: dict[str, Any], /) -> None:
+        """Handles any message but welcome, pong and draining."""
+
+    def pong(self, message: dict[str, Any], ping_sent_at: float, /) -> None:
+        """Handles the answer to a ping."""
+
+    def broke(self, error: Exception, was_open: bool, final: bool) -> None:
+        """Handles the end of an attempt. final says that no retry can help."""
+
+    def disconnected(self, socket: Socket) -> None:
+        """Reports the loss of the leases that the server releases because this socket broke."""
+
+    def crashed(self, error: Exception, /) -> None:
+        """Fails the waiting calls and leaves the server, after a message that could not be handled."""
+
+    def needs(self, socket: Socket) -> bool:
+        """Whether closing this socket could release a lease that is in use."""
+
+    def time_left(self) -> float:
+        """Returns the shortest validity of all leases, or infinity."""
+
+    def least_patience(self, time: float, *, holders_only: bool) -> float:
+        """Returns how long after time the most urgent request or lease can wait for a welcome."""
+
+    def only_holds(self) -> bool:
+        """Whether no call or release waits for a server."""
 
 
 class Connection:
-    """Goes round the servers between start and stop."""
+    """Tries the servers in turn, from start until stop. All methods must run in the channel's event loop."""
 
     def __init__(self, servers: Servers, listener: Listener) -> None:
-        self.socket: Socket | None = None  # None between attempts
-        self.open = False  # the server has sent its welcome
-        self.error: Exception | None = None  # why the last attempt ended
+        # socket belongs to the current attempt, and is None between attempts.
+        self.socket: Socket | None = None
+        # open says that the server has sent its welcome.
+        self.open = False
+        # error says why the last attempt ended. A welcome clears it.
+        self.error: Exception | None = None
+
         self._servers = servers
         self._listener = listener
-        self._parked: set[Socket] = set()  # left but open, since closing them would release leases
-        self._redial: asyncio.TimerHandle | None = None
-        self._turn = 0  # counts attempts
-        self._token = ""  # of the latest attempt
-        self._failures = 0  # in this outage
-        self._rejections = 0  # permanent failures in a row
-        self._outage = 0.0  # when it began
-        self._good_from = 0.0  # when the open connection counts as the end of the outage
-        self._pause = 0.0  # between rounds, as the server that restarts wishes
-        self._restart_ends = 0.0
-        # _hedges has the dials beside the current attempt, each with its turn.
+        self._liveness = Liveness()
+        self._redial = Redial(len(servers), listener.time_left)
+        self._dial_timer: asyncio.TimerHandle | None = None
+
+        # These four describe the latest attempt. _turn counts the attempts, and so selects the server.
+        self._turn = 0
+        self._token = ""
+        self._dialed_at = 0.0
+        self._dial_timeout = 0.0
+
+        # _hedges has the dials that run in parallel to the current one, each with its turn.
         self._hedges: dict[Socket, int] = {}
         self._hedge_at = math.inf
-        self._holders_dial_at = 0.0  # After a shutdown, a client that only holds leases does not dial earlier.
-        self._logged: set[str] = set()  # since a server last served a request
-        self._silence = 0.0  # counted in ticks, since a pause of this process is not the server's fault
-        self._dialed = 0.0  # when the last attempt began
-        self._dial_time = 0.0
-        self._round_trip = 0.0
-        self._pinged = 0.0  # when the ping was sent that is not answered; 0: there is none
-        self._next_ping = 0.0
+        # _abandoned has the sockets that are no longer used, but whose end would release leases.
+        self._abandoned: set[Socket] = set()
+        # _logged has the errors that were logged since a server last accepted a request.
+        self._logged: set[str] = set()
 
     def start(self) -> None:
-        self._failures, self._outage = 0, now()
+        self._redial.reset_backoff()
         self._dial()
 
     def stop(self) -> set[asyncio.Task[None]]:
         """Closes all sockets, and returns their cancelled tasks."""
-        if self._redial:
-            self._redial.cancel()
-        sockets = self._parked | self._stop_hedging() | ({self.socket} if self.socket else set())
-        self.socket, self.open, self._parked = None, False, set()
+        if self._dial_timer:
+            self._dial_timer.cancel()
+        sockets = self._abandoned | set(self._hedges)
+        if self.socket:
+            sockets.add(self.socket)
+        self._stop_hedging()
+        self.socket = None
+        self.open = False
+        self._abandoned = set()
         for socket in sockets:
             socket.close()
         return {task for socket in sockets for task in socket.tasks}
 
     def send(self, message: dict[str, Any]) -> None:
-        if self.socket and self.open:  # or all is said again over the next connection
+        """Sends a message, or drops it if the connection is not open. Listener.opened makes up for that."""
+        if self.socket and self.open:
             self.socket.send(message)
 
     def has(self, feature: str) -> bool:
+        """Whether the current server has announced a feature."""
         return self.socket is not None and feature in self.socket.features
 
     def is_responsive(self) -> bool:
-        return self.open and not (self._pinged and now() - self._pinged > SILENCE_MIN)
+        return self.open and not self._liveness.is_pong_late()
 
-    def is_restarting(self, began: float) -> bool:
-        """Whether a server has just announced its end, so that a call which began then should not fail yet."""
-        return now() < min(self._restart_ends, began + RESTART_TIME)
+    def is_restarting(self, call_began: float) -> bool:
+        """Whether a server has just announced its restart, so that a call should not fail yet."""
+        return self._redial.is_restarting(call_began)
 
     def has_old_token(self, error: Exception) -> bool:
-        """Whether an error refuses a token that has been replaced in its file, so that the next connection may work."""
-        return isinstance(error, Problem) and error.status == 401 and self._servers.token.current() != self._token
+        """Whether error refuses a token that has been replaced in its file, so that the next connection may work."""
+        return _is_unauthenticated(error) and self._servers.token.current() != self._token
 
     def took_long(self) -> bool:
-        """Whether the last attempt outdates the failures before it."""
-        return now() - self._dialed >= FAILURE_STALE
+        """Whether the last attempt took so long that the servers which failed before it may be back."""
+        return now() - self._dialed_at >= FAILURE_STALE_AFTER
 
     def was_cut_short(self) -> bool:
-        """Whether the last attempt to connect was slow, and did not get the full time."""
-        return self.took_long() and self._dial_time < DIAL_TIME_MAX
+        """Whether the last dial was slow, and had less time than DIAL_TIMEOUT."""
+        return self.took_long() and self._dial_timeout < DIAL_TIMEOUT
 
     def ping(self) -> None:
-        if not self._pinged:
-            self._pinged, self._next_ping, self._silence = now(), now() + PING_EVERY, 0
+        """Sends a ping, unless one is unanswered. So it is always clear which ping a pong answers."""
+        if not self._liveness.awaits_pong():
+            self._liveness.note_ping()
             self.send({"type": "ping", "ref": "ping"})
 
-    def tick(self, waited: float, at_front: bool, cancelling: bool) -> None:
-        """Is called every TICK. waited is the age of the newest outstanding call, or infinity. at_front says that one is due soon.
-        cancelling says that one is a cancel, which can overtake its stalled request over a new connection."""
-        self._close_parked()
-        self._silence += TICK
-        may_move = waited < math.inf and len(self._servers) > 1
-        patience = min(SILENCE_MIN + 4 * self._round_trip, SILENCE_MAX) if may_move or cancelling and self.has("calls") else SILENCE_MAX
-        probe_after = PROBE_AFTER if waited < PROBE_TIME else PROBE_FRONT if may_move and at_front else math.inf
-        if not self.open:
-            if self._silence > self._dial_time:
-                self.leave(TimeoutError("timed out while connecting"))
-            elif now() >= self._hedge_at:
-                self._hedge()
-        elif self._pinged and self._silence > patience:
-            self._round_trip = patience  # if all servers are slow, moving on and on would make it worse
-            self.leave(ConnectionError("it is connected but does not answer"))
-        elif now() >= self._next_ping or self._silence >= probe_after + 4 * self._round_trip:
-            self.ping()
+    def tick(self, newest_call_age: float, at_front: bool, cancelling: bool) -> None:
+        """Does what is due by the clock. The channel must call it at every TICK, and describe its unanswered calls.
+
+        newest_call_age is infinity if there is no such call. at_front says that a request is at the front of a queue,
+        and cancelling that a cancel is unanswered."""
+        self._close_abandoned()
+        self._liveness.note_tick()
+        if self.open:
+            self._check_silence(newest_call_age, at_front, cancelling)
+        elif self._liveness.is_silent_for(self._dial_timeout):
+            self.leave(TimeoutError("timed out while connecting"))
+        elif now() >= self._hedge_at:
+            self._hedge()
 
     def leave(self, error: Exception) -> None:
-        """Gives up this attempt and plans the next."""
+        """Ends the current attempt because of error, and schedules the attempt at the next server."""
         if not self.socket:
             return
         if self.has_old_token(error):
             error = ConnectionError("the token was replaced in its file")
-        was_open, time = self.open, now()
+        was_open = self.open
         self._stop_hedging()
-        self._parked.add(self.socket)
-        self.socket, self.open, self.error = None, False, error
-        self._close_parked()
-        if was_open and time >= self._good_from:
-            self._failures, self._outage = 0, time
-        if isinstance(error, Problem) and error.kind == "draining":
-            self._restart_ends = time + RESTART_TIME
-        self._failures += 1
-        self._rejections = self._rejections + 1 if permanent(error) else 0
-        pause = 0.0
-        if self._failures % len(self._servers) == 0:
-            pause = min(max((time - self._outage) / 10, REDIAL_MIN), REDIAL_MAX)
-            if self._pause and time < self._restart_ends + DOWNTIME_MAX:
-                pause = max(min(pause, REDIAL_RESTART), self._pause)
-            pause *= random.uniform(0.5, 1.5)  # not all clients at once
-            pause = min(pause, max(REDIAL_MIN, self._listener.time_left() / 8))  # or a lease is lost by it
-        self._redial = asyncio.get_running_loop().call_later(pause, self._dial)
-        final = self._rejections >= len(self._servers) or isinstance(error, Problem) and error.status == 401
+        self._abandoned.add(self.socket)
+        self.socket = None
+        self.open = False
+        self.error = error
+        self._close_abandoned()
+
+        self._redial.note_failure(error, was_open)
+        self._dial_after(self._redial.pause())
+        final = self._redial.is_rejected_by_all() or _is_unauthenticated(error)
+        # The listener may call stop, which cancels that dial, and log_retry, which needs the old turn.
         self._listener.broke(error, was_open, final)
         self._turn += 1
 
     def log_retry(self, error: Exception) -> None:
         """Logs each kind of error once for each server and outage."""
-        name = self._servers.name(self._turn)
-        if (key := f"{name} {getattr(error, 'kind', type(error))}") not in self._logged:
+        server = self._servers.name(self._turn)
+        key = f"{server} {getattr(error, 'kind', type(error))}"
+        if key not in self._logged:
             self._logged.add(key)
-            warn("permitd at %s: %s; retrying", name, error)
+            warn("permitd at %s: %s; retrying", server, error)
+
+    def _check_silence(self, newest_call_age: float, at_front: bool, cancelling: bool) -> None:
+        # Reconnecting soon helps a call if another server can answer it. It helps a cancel even with one server: the
+        # cancel may be stuck behind its request in this connection, and would arrive first over a new one.
+        can_fail_over = newest_call_age < math.inf and len(self._servers) > 1
+        cancel_can_overtake = cancelling and self.has("calls")
+        timeout = self._liveness.pong_timeout(urgent=can_fail_over or cancel_can_overtake)
+        if self._liveness.awaits_pong() and self._liveness.is_silent_for(timeout):
+            self._liveness.note_missed_pong(timeout)
+            self.leave(ConnectionError("it is connected but does not answer"))
+        elif self._liveness.is_ping_due(newest_call_age, at_front and can_fail_over):
+            self.ping()
+
+    def _dial_after(self, pause: float) -> None:
+        self._dial_timer = asyncio.get_running_loop().call_later(pause, self._dial)
 
     def _dial(self) -> None:
-        if now() < self._holders_dial_at and self._listener.only_holds():
-            self._redial = asyncio.get_running_loop().call_later(REDIAL_MIN, self._dial)
+        """Begins an attempt. The most urgent request or lease decides how long the server may take."""
+        if self._redial.delays_holders() and self._listener.only_holds():
+            self._dial_after(PAUSE_MIN)
             return
-        self._silence, self._pinged, self._dialed = 0, 0, now()
-        self._dial_time = DIAL_TIME_MAX
-        if self._failures < len(self._servers) - 1:
-            self._dial_time = max(PATIENCE_MIN, self._listener.least_patience(self._dialed, holders_only=False))
-        if self._listener.least_patience(self._dialed, holders_only=True) < max(self._dial_time, FAILOVER_TIME):
+        self._liveness.note_dial()
+        self._dialed_at = now()
+        self._dial_timeout = DIAL_TIMEOUT
+        if self._redial.has_untried_servers():
+            all_can_wait = self._listener.least_patience(self._dialed_at, holders_only=False)
+            self._dial_timeout = max(PATIENCE_MIN, all_can_wait)
+        holders_can_wait = self._listener.least_patience(self._dialed_at, holders_only=True)
+        if holders_can_wait < max(self._dial_timeout, FAILOVER_TIME):
             self._hedge_at = now() + HEDGE_AFTER
         self._token = self._servers.token.current()
         self.socket = self._connect(self._turn)
 
     def _connect(self, turn: int) -> Socket:
-        return Socket(partial(self._servers.connect, turn, self._token), self._receive, self._ended)
+        return Socket(partial(self._servers.connect, turn, self._token), self._on_message, self._on_end)
 
     def _hedge(self) -> None:
-        """Dials the other servers too. The first welcome wins."""
+        """Dials each other server that is not being dialled already. The first server that answers is used."""
         self._hedge_at = now() + HEDGE_AFTER
         for turn in range(self._turn + 1, self._turn + len(self._servers)):
             if turn not in self._hedges.values():
                 self._hedges[self._connect(turn)] = turn
 
-    def _stop_hedging(self) -> set[Socket]:
-        """Closes those dials, and returns them."""
-        sockets = set(self._hedges)
+    def _stop_hedging(self) -> None:
+        for socket in self._hedges:
+            socket.close()
         self._hedges.clear()
         self._hedge_at = math.inf
-        for socket in sockets:
-            socket.close()
-        return sockets
 
-    def _close_parked(self) -> None:
-        for socket in [socket for socket in self._parked if not self._listener.needs(socket)]:
-            self._parked.remove(socket)
-            socket.close()
+    def _close_abandoned(self) -> None:
+        for socket in list(self._abandoned):
+            if not self._listener.needs(socket):
+                self._abandoned.remove(socket)
+                socket.close()
 
-    def _ended(self, socket: Socket, error: Exception) -> None:
+    def _on_end(self, socket: Socket, error: Exception) -> None:
+        """Handles the failure of any socket: the current one, a hedge or an abandoned one."""
         self._hedges.pop(socket, None)
         if not socket.planned:
             self._listener.disconnected(socket)
@@ -226,39 +254,43 @@ class Connection:
         else:
             self.leave(error)
 
-    def _receive(self, socket: Socket, m: dict[str, Any]) -> None:
+    def _on_message(self, socket: Socket, message: dict[str, Any]) -> None:
+        """Handles a message of any socket. A hedge becomes the current socket, and an abandoned one is ignored."""
         if self.socket and socket in self._hedges:
             self.socket.close()
             self.socket = socket
             self._turn = self._hedges.pop(socket)
         if socket is not self.socket:
             return
-        self._silence = 0
+        self._liveness.note_message()
         try:
-            self._dispatch(m)
+            self._dispatch(message)
         except Exception as error:
             self._listener.crashed(error)
 
-    def _dispatch(self, m: dict[str, Any]) -> None:
-        match m["type"]:
+    def _dispatch(self, message: dict[str, Any]) -> None:
+        match message["type"]:
             case "welcome":
-                self.open, self.error, self._rejections, self._good_from = True, None, 0, now() + REDIAL_MAX
-                self._pause = 0
-                self._holders_dial_at = 0
+                self.open = True
+                self.error = None
+                self._redial.note_welcome()
                 self._stop_hedging()
                 self.ping()
                 self._listener.opened()
             case "pong":
-                sent, self._pinged = self._pinged, 0
-                self._round_trip = now() - sent
-                self._listener.pong(m, sent)
+                ping_sent_at = self._liveness.note_pong()
+                self._listener.pong(message, ping_sent_at)
             case "draining":
-                self._pause, self._restart_ends = m.get("reconnect_after_ms", 0) / 1000, now() + RESTART_TIME
-                self._holders_dial_at = now() + min(HOLDER_DELAY_FACTOR * self._pause, self._listener.time_left() / 3)
-                self.leave(ConnectionError("it is restarting"))  # the close may be reported a second later
-            case kind:
-                self._listener.hear(m)
-                if kind in ("waiting", "granted", "consumed"):
+                self._redial.note_restart(message.get("reconnect_after_ms", 0) / 1000)
+                # The server closes the connection next, but websockets may report that a second later.
+                self.leave(ConnectionError("it is restarting"))
+            case message_type:
+                self._listener.hear(message)
+                if message_type in ("waiting", "granted", "consumed"):
                     self._logged.clear()
-                if kind in ("granted", "consumed"):
-                    self._good_from = 0
+                if message_type in ("granted", "consumed"):
+                    self._redial.note_grant()
+
+
+def _is_unauthenticated(error: Exception) -> bool:
+    return isinstance(error, Problem) and error.status == 401

@@ -1,8 +1,16 @@
 """What holding returns: a decorator, and a context manager that acquires anew for each `with` block.
 
-Python does not tell __exit__ which block ends, and neither does the thread: generators interleave, change threads, and
-are closed by the collector. But `with` and ExitStack look __exit__ up just before they call __enter__, and keep what
-they found until the block ends. So each lookup makes a new __exit__ with a slot, and __enter__ puts its lease there.
+Say `gpu = client.holding("gpu")` is shared, and two generators are each inside `with gpu:`. When one block ends,
+__exit__ must release that block's lease. But Python does not tell __exit__ which block ends. Neither does the thread,
+because generators interleave, change threads, and are closed by the garbage collector.
+
+What does identify a block is the order in which `with` and ExitStack work:
+
+1. They look up gpu.__exit__, and keep it. Each lookup returns a new function, which is bound to an empty _Cell.
+2. They call __enter__. It claims the cell of this thread's last lookup, and puts its lease there.
+3. They call the function from step 1, which finds the lease in its cell.
+
+A program that calls __enter__ and __exit__ itself skips step 1. Its calls are paired by thread or task instead.
 
 A subclass or a mock may replace acquire. So a lease here is whatever context manager acquire has returned.
 """
@@ -25,71 +33,92 @@ P = ParamSpec("P")
 T = TypeVar("T")
 L = TypeVar("L")
 
-_latest = threading.local()  # Its attribute slot is a weak reference to the slot of this thread's last lookup.
+# _last_lookup.cell is a weak reference to the cell that this thread has made last, until __enter__ claims it.
+_last_lookup = threading.local()
 
 
-class _Slot:
+class _Cell:
+    """Carries the lease of one block from its __enter__ to its __exit__."""
+
     def __init__(self, looked_up_on: object) -> None:
-        self.looked_up_on = looked_up_on  # This is the holding, or None for its class.
+        # looked_up_on is the holding, or None if __exit__ was looked up on the class, as ExitStack does.
+        self.looked_up_on = looked_up_on
         self.has_exited = False
         self.lease: Any = None
 
 
-def _claim_slot(looked_up_on: object) -> _Slot | None:
-    """Returns the slot of the block that begins, or None if the program calls __enter__ itself. The last lookup then
-    belongs to an earlier block: its exit may still be running, or ExitStack.push may have kept it."""
-    ref: weakref.ref[_Slot] | None = vars(_latest).pop("slot", None)
-    slot = ref() if ref else None
-    return slot if slot and slot.looked_up_on is looked_up_on and not slot.has_exited else None
+def _claim_cell(looked_up_on: object) -> _Cell | None:
+    """Returns the cell of the block that begins, or None if the program calls __enter__ itself."""
+    reference: weakref.ref[_Cell] | None = vars(_last_lookup).pop("cell", None)
+    cell = reference() if reference else None
+    # The cell may be left over from an earlier block, whose exit still runs or was kept by ExitStack.push.
+    if cell is None or cell.has_exited or cell.looked_up_on is not looked_up_on:
+        return None
+    return cell
 
 
-class _WithSlot:
-    """Passes the slot of their block to the methods that enter and exit it."""
+class _CellMethod:
+    """A descriptor for the methods that enter and exit a block. It passes them the block's cell as an argument."""
 
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method
 
     def __get__(self, holding: object, _class: type | None = None) -> Callable[..., Any]:
-        def enter(target: object) -> Any:
-            return self._method(target, slot=_claim_slot(holding))
-
-        method: Callable[..., Any] = enter
-        if self._method.__name__ in ("__exit__", "__aexit__"):
-            slot = _Slot(holding)
-            _latest.slot = weakref.ref(slot)
-            method = functools.partial(self._method, slot=slot)
+        is_exit = self._method.__name__ in ("__exit__", "__aexit__")
+        method = self._exit_with_new_cell(holding) if is_exit else self._enter_with_last_cell(holding)
+        # As with any method, only a lookup on an instance binds self.
         return method if holding is None else functools.partial(method, holding)
 
+    def _exit_with_new_cell(self, looked_up_on: object) -> Callable[..., Any]:
+        cell = _Cell(looked_up_on)
+        _last_lookup.cell = weakref.ref(cell)
+        return functools.partial(self._method, cell=cell)
 
-def _with_slot(method: T) -> T:
-    return cast(T, _WithSlot(cast(Callable[..., Any], method)))
+    def _enter_with_last_cell(self, looked_up_on: object) -> Callable[..., Any]:
+        # The cell is claimed only at the call, because __enter__ may be looked up before __exit__.
+        def enter(holding: object) -> Any:
+            return self._method(holding, cell=_claim_cell(looked_up_on))
+
+        return enter
+
+
+def _with_cell(method: T) -> T:
+    """Makes a method a _CellMethod, and keeps its signature for type checkers."""
+    return cast(T, _CellMethod(cast(Callable[..., Any], method)))
 
 
 class _Leases(Generic[L]):
-    """Keeps the lease of each block. Calls of __enter__ and __exit__ without a slot are paired by thread or task."""
+    """Keeps the lease of each open block of one holding."""
 
     def __init__(self) -> None:
-        self._without_slot: list[tuple[object, L]] = []
+        # _without_cell has the leases of direct calls of __enter__, oldest first, each after its thread or task.
+        self._without_cell: list[tuple[object, L]] = []
 
-    def put(self, slot: _Slot | None, lease: L) -> None:
-        if slot:
-            slot.lease = lease
+    def put(self, cell: _Cell | None, lease: L) -> None:
+        if cell:
+            cell.lease = lease
         else:
-            self._without_slot.append((current_owner(), lease))
+            self._without_cell.append((current_owner(), lease))
 
-    def take(self, slot: _Slot | None) -> L:
-        if slot:
-            slot.has_exited = True
-            lease, slot.lease = slot.lease, None
+    def take(self, cell: _Cell | None) -> L:
+        """Removes and returns the lease of the block that ends. Raises RuntimeError if that block is ambiguous."""
+        if cell:
+            cell.has_exited = True
+            lease = cell.lease
+            cell.lease = None
             if lease:
                 return cast(L, lease)
-        entries = self._without_slot.copy()
-        own = [entry for entry in entries if entry[0] is current_owner()]
+        return self._take_without_cell()
+
+    def _take_without_cell(self) -> L:
+        """Takes the newest lease of this thread or task, or else the only lease that there is."""
+        entries = self._without_cell.copy()  # Other threads may change the list.
+        own = [(owner, lease) for owner, lease in entries if owner is current_owner()]
         if not own and len(entries) != 1:
             raise RuntimeError("cannot tell which block of holding() ends: use `with`, or acquire() and release()")
-        entry = (own or entries)[-1]
-        self._without_slot.remove(entry)
-        return entry[1]
+        owner, lease = (own or entries)[-1]
+        self._without_cell.remove((owner, lease))
+        return lease
 
 
 def _check_decorated(function: Callable[..., object], is_async: bool) -> None:
@@ -119,19 +148,19 @@ class Holding:
 
         return hold
 
-    @_with_slot
-    def __enter__(self, *, slot: _Slot | None = None) -> "Lease":
+    @_with_cell
+    def __enter__(self, *, cell: _Cell | None = None) -> "Lease":
         lease = self._acquire()
         entered = lease.__enter__()
-        self._leases.put(slot, lease)
+        self._leases.put(cell, lease)
         return entered
 
-    @_with_slot
+    @_with_cell
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None,
-        *, slot: _Slot | None = None,
+        *, cell: _Cell | None = None,
     ) -> None:
-        return self._leases.take(slot).__exit__(kind, error, trace)
+        return self._leases.take(cell).__exit__(kind, error, trace)
 
 
 class AsyncHolding:
@@ -157,17 +186,17 @@ class AsyncHolding:
 
         return hold
 
-    @_with_slot
-    async def __aenter__(self, *, slot: _Slot | None = None) -> "AsyncLease":
+    @_with_cell
+    async def __aenter__(self, *, cell: _Cell | None = None) -> "AsyncLease":
         lease = await self._next_lease()
         entered = await lease.__aenter__()
-        self._leases.put(slot, lease)
+        self._leases.put(cell, lease)
         return entered
 
-    @_with_slot
+    @_with_cell
     def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None,
-        *, slot: _Slot | None = None,
+        *, cell: _Cell | None = None,
     ) -> Coroutine[Any, Any, None]:
         # The lease is chosen at the call, because asyncio.shield would run an async def in another task.
-        return self._leases.take(slot).__aexit__(kind, error, trace)
+        return self._leases.take(cell).__aexit__(kind, error, trace)

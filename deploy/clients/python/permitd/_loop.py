@@ -1,4 +1,14 @@
-"""The event loop behind Client: one for each process, in a thread of the operating system, also under gevent."""
+"""The event loop that runs the channels of the blocking Client.
+
+Leases need their renewals read while the program's threads are busy. So each process has one loop in a background
+thread, to which callers hand their work. Three things make that harder than it sounds:
+
+- gevent replaces threads with greenlets, which run only when the program yields. So this module uses the original
+  functions, which _unpatched returns.
+- A forked child inherits the loop without its thread. So the child starts a loop of its own.
+- The garbage collector can run a finalizer in any thread, and that finalizer may release a lease. If it waited for the
+  loop in one of the library's own threads, it would deadlock. may_wait tells whether it may.
+"""
 
 import asyncio
 import importlib
@@ -13,28 +23,34 @@ from typing import Any
 
 
 def uses_gevent() -> bool:
-    """Whether gevent has turned threads into greenlets. A loop in one of those would seem to run in the program's own thread."""
+    """Whether gevent has turned threads into greenlets."""
     monkey = sys.modules.get("gevent.monkey")
     return bool(monkey and monkey.is_module_patched("threading"))
 
 
 def _unpatched(module: str, name: str) -> Any:
+    """Returns an attribute of a standard module, as it was before gevent patched it."""
     if monkey := sys.modules.get("gevent.monkey"):
         return monkey.get_original(module, name)
-    return getattr(sys.modules[module], name)  # A finalizer must not import: it may have interrupted another import.
+    # This must not import the module, because a finalizer may have interrupted another import.
+    return getattr(sys.modules[module], name)
 
 
+# _this_thread has the attribute is_of_library in the threads of _start_daemon.
 _this_thread = _unpatched("_thread", "_local")()
 
 
 def may_wait() -> bool:
-    """Whether the caller may wait for the loop. The loop waits for the library's threads, and stops when Python exits."""
+    """Whether the caller may block until the loop has done something. The library's threads may not, because the loop
+    runs in one and waits for the others. Nobody may while Python exits, because the loop has stopped by then."""
     return not (hasattr(_this_thread, "is_of_library") or sys.is_finalizing())
 
 
 def _start_daemon(work: Callable[[], None], name: str = "") -> None:
-    """Starts a thread of the library. The loop must not pass a name: Thread.start waits for the new thread, in which a
-    finalizer may already be waiting for the loop."""
+    """Runs work in a new thread of the operating system, which does not delay the program's exit.
+
+    Code in the loop must not pass a name. A name needs Thread.start, which waits for the new thread, and a finalizer
+    in that thread may already be waiting for the loop."""
 
     def run() -> None:
         _this_thread.is_of_library = True
@@ -47,12 +63,13 @@ def _start_daemon(work: Callable[[], None], name: str = "") -> None:
 
 
 def _selector() -> selectors.BaseSelector:
-    """Not epoll: a forked child shares its state, and could unregister the parent's sockets."""
+    """Returns a selector other than epoll, through which a forked child could unregister the parent's sockets."""
     if not (hasattr(selectors, "PollSelector") and hasattr(select, "poll")):
         return selectors.SelectSelector()
 
     class NativePollSelector(selectors.PollSelector):
-        _selector_cls = _unpatched("select", "poll")  # gevent's works only in the thread that made it
+        # gevent's poll works only in the thread that made it.
+        _selector_cls = _unpatched("select", "poll")
 
     return NativePollSelector() if uses_gevent() else selectors.PollSelector()
 
@@ -63,10 +80,10 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         super().__init__(_selector())
         self._pid = os.getpid()
-        self._ident = 0
+        self._unpatched_thread_id = 0
 
     def run_forever(self) -> None:
-        self._ident = _unpatched("_thread", "get_ident")()
+        self._unpatched_thread_id = _unpatched("_thread", "get_ident")()
         while True:
             try:
                 return super().run_forever()
@@ -76,20 +93,24 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
 
     def is_current(self) -> bool:
         """Whether the caller runs in this loop's thread."""
-        return bool(self._ident == _unpatched("_thread", "get_ident")())
+        return bool(self._unpatched_thread_id == _unpatched("_thread", "get_ident")())
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        if self._pid == os.getpid():  # a child would report the parent's tasks as unfinished
+        # A forked child would report the parent's tasks as unfinished when it collects them.
+        if self._pid == os.getpid():
             super().call_exception_handler(context)
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
-        """Resolves a name in a daemon thread. The default executor's threads are joined at exit, and are greenlets under gevent."""
+        """Resolves a name in a daemon thread. asyncio would use its default executor, whose threads delay the exit of
+        the program, and are greenlets under gevent."""
         result: Future[Any] = Future()
+        # A running future cannot be cancelled, so it still accepts its result after the dial was given up.
         result.set_running_or_notify_cancel()
 
         def resolve() -> None:
             try:
-                self.call_soon_threadsafe(result.set_result, _unpatched("socket", "getaddrinfo")(host, port, **options))
+                addresses = _unpatched("socket", "getaddrinfo")(host, port, **options)
+                self.call_soon_threadsafe(result.set_result, addresses)
             except (OSError, ValueError) as error:
                 self.call_soon_threadsafe(result.set_exception, error)
 
@@ -97,15 +118,18 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
         return await asyncio.wrap_future(result)
 
 
-_loops: dict[int, BackgroundLoop] = {}  # by process id. No lock guards it: a fork could copy that while it is held
+# _loops has the loops by process id. It has no lock, because a fork could copy a lock while that is held.
+_loops: dict[int, BackgroundLoop] = {}
 
 
 def background_loop() -> BackgroundLoop:
-    """The loop of this process, started at the first call."""
+    """Returns the loop of this process. The first call starts it."""
     pid = os.getpid()
     if pid not in _loops:
         loop = BackgroundLoop()
-        if _loops.setdefault(pid, loop) is loop:
+        # If several threads get here at once, setdefault picks one of their loops.
+        winner = _loops.setdefault(pid, loop)
+        if winner is loop:
             _start_daemon(loop.run_forever, name="permitd")
         else:
             loop.close()
@@ -118,14 +142,17 @@ class GeventResult:
     def __init__(self) -> None:
         self._error: BaseException | None = None
         self._ready = importlib.import_module("gevent.event").Event()
-        self._wakeup = sys.modules["gevent"].get_hub().loop.async_()  # unlike gevent's queues, safe across threads
+        # Unlike gevent's events and queues, an async watcher may be signalled from another thread.
+        self._wakeup = sys.modules["gevent"].get_hub().loop.async_()
         self._wakeup.start(self._ready.set)
 
     def put(self, error: BaseException | None) -> None:
+        """Wakes the greenlet. error is None if the work has succeeded."""
         self._error = error
         self._wakeup.send()
 
     def get(self) -> BaseException | None:
+        """Waits for put, and returns its error."""
         try:
             self._ready.wait()
         finally:

@@ -1,4 +1,8 @@
-"""Which servers a client uses, how it connects to them, and what a failure means."""
+"""A client's configuration, and the WebSocket handshake that uses it.
+
+Servers reads the URLs and credentials, and dials. explain turns what websockets raises into the errors that a program
+sees. No such error may quote a token, a header, a password or a URL's query.
+"""
 
 import base64
 import ipaddress
@@ -12,7 +16,14 @@ from urllib.parse import SplitResult, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.datastructures import Headers
-from websockets.exceptions import ConnectionClosed, InvalidMessage, InvalidProxy, InvalidStatus, InvalidURI, SecurityError
+from websockets.exceptions import (
+    ConnectionClosed,
+    InvalidMessage,
+    InvalidProxy,
+    InvalidStatus,
+    InvalidURI,
+    SecurityError,
+)
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
@@ -23,12 +34,15 @@ from ._token import Token
 
 DEFAULT_URL = "http://127.0.0.1:7707"
 SCHEMES = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
-LINES = Subprotocol("permitd.lines")  # several messages in a frame
+# With LINES, a frame may hold several messages, one on each line.
+LINES = Subprotocol("permitd.lines")
 SUBPROTOCOLS = [LINES, Subprotocol("permitd.v1"), Subprotocol("permitd.revoke")]
-UNAUTHENTICATED = 4401  # close code
-ANSWER_MAX = 16 << 20  # bytes
+CLOSE_CODE_UNAUTHENTICATED = 4401
+MESSAGE_BYTES_MAX = 16 << 20
+# OpenSSL gives these reasons for an untrusted certificate, and for a server that does not speak TLS.
+PERMANENT_TLS_REASONS = ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
-# At DEBUG, websockets logs headers and frames: the token and the secrets of leases.
+# At DEBUG, websockets logs headers and frames, which contain the token and the secrets of leases.
 _wire_log = logging.getLogger("permitd.websockets")
 _wire_log.setLevel(logging.INFO)
 
@@ -41,7 +55,8 @@ class _Connect(connect):
     """Keeps secrets from following a redirect to another server. Depending on its version, websockets would send all of
     them along, or drop only the headers that HTTP defines."""
 
-    secret_names: frozenset[str] = frozenset()  # They are in lower case.
+    # secret_names has the names of the program's own headers, in lower case.
+    secret_names: frozenset[str] = frozenset()
     has_token = False
 
     def process_redirect(self, exc: Exception) -> Exception | str:
@@ -56,35 +71,49 @@ class _Connect(connect):
 
 
 class Servers:
-    """A list of servers, with the credentials for them. Turn n is that of server n modulo their number."""
+    """A list of servers, with the credentials for them.
 
-    of_test: ClassVar["Servers | None"] = None  # while permitd.testing runs a server
+    A connection counts its attempts, and calls that number its turn. With the servers A and B, the turns 0, 1 and 2
+    select A, B and A again."""
 
-    def __init__(self, url: str | None, token: str | None, tls: ssl.SSLContext | None, headers: Mapping[str, str] | None = None) -> None:
+    # of_test is the server that permitd.testing runs at the moment, if any.
+    of_test: ClassVar["Servers | None"] = None
+
+    def __init__(
+        self, url: str | None, token: str | None, tls: ssl.SSLContext | None, headers: Mapping[str, str] | None = None
+    ) -> None:
+        """Raises ValueError for a malformed URL, token or header, and OSError for an unreadable file."""
+        self._from_environment = not url
+        self._made_during = Servers.of_test
         self._given_tls = tls
-        self._from_environment, self._made_during = not url, Servers.of_test
+        self._tls = tls
         self._ca: CAFile | None = None
-        file = None
+        token_file = None
         header_pairs = list((headers or {}).items())
-        if not url:  # only then: the environment's token is not meant for a server that the program names
+        # The environment's credentials are not meant for a server that the program names.
+        if not url:
             url = os.environ.get("PERMITD_URL") or DEFAULT_URL
             if not token:
-                token, file = os.environ.get("PERMITD_TOKEN"), os.environ.get("PERMITD_TOKEN_FILE")
+                token = os.environ.get("PERMITD_TOKEN")
+                token_file = os.environ.get("PERMITD_TOKEN_FILE")
             header_pairs = header_pairs or split_headers(os.environ.get("PERMITD_HEADERS", ""))
-            if not tls and (ca := os.environ.get("PERMITD_CA")):
-                try:
-                    self._ca = CAFile(ca)
-                except OSError as error:
-                    raise OSError(f"PERMITD_CA: cannot read certificates from {ca}: {error}") from error
-        self._urls = [_parse(item.strip()) for item in url.split(",") if item.strip()] or [_parse("")]
-        self.token = Token(token, file)
-        self._headers = checked_headers(header_pairs, has_token=bool(token or file))
-        self._tls = tls
-        self.routed = False  # A URL has led to permitd, so a proxy's 404 is no sign of a wrong URL.
+            if not tls:
+                self._ca = _ca_of_environment()
+        items = [item.strip() for item in url.split(",") if item.strip()]
+        # An empty list is refused like an empty URL.
+        self._urls = [_channel_url(item) for item in items or [""]]
+        self.token = Token(token, token_file)
+        self._headers = checked_headers(header_pairs, has_token=bool(token or token_file))
+        # routed says that a URL has led to permitd, so a proxy's 404 is no sign of a wrong URL.
+        self.routed = False
 
     def __getstate__(self) -> dict[str, object]:
+        """Leaves out the SSLContext, which cannot be pickled. The copy makes its own."""
         if self._given_tls:
-            raise TypeError("cannot pickle a client that was given an SSLContext: create it in the other process, or use PERMITD_CA")
+            raise TypeError(
+                "cannot pickle a client that was given an SSLContext: "
+                "create it in the other process, or use PERMITD_CA"
+            )
         return self.__dict__ | {"_tls": None}
 
     def __len__(self) -> int:
@@ -94,54 +123,75 @@ class Servers:
         return ", ".join(map(self.name, range(len(self))))
 
     def in_effect(self) -> "Servers":
-        """The test's server, if these come from an environment that the running test has replaced. Otherwise these."""
+        """Returns the servers to use, which are these unless permitd.testing runs a server.
+
+        Say a module creates its Client() when it is imported, and a test later starts a server. That client has read
+        the environment too early, so it gets the test's server."""
         if Servers.of_test and self._from_environment and self._made_during is not Servers.of_test:
             return Servers.of_test
         return self
 
     def name(self, turn: int) -> str:
-        """The URL without its credentials."""
+        """Returns the URL of a turn's server, without its credentials."""
         return _redact(self._urls[turn % len(self)].geturl())
 
     async def connect(self, turn: int, token: str) -> ClientConnection:
-        """Opens a connection. The caller bounds the time."""
+        """Opens a connection. It has no timeout, so the caller must cancel a dial that takes too long."""
         url = self._urls[turn % len(self)]
-        if url.scheme == "wss" and self._ca:
-            self._tls = self._ca.current()
-        elif url.scheme == "wss" and not self._tls:
-            self._tls = ssl.create_default_context()
         subprotocols = list(SUBPROTOCOLS)
         headers = dict(self._headers)
-        if not token.isascii():  # which a header cannot carry
-            subprotocols.append(Subprotocol("permitd.token." + base64.urlsafe_b64encode(token.encode()).decode().rstrip("=")))
+        if not token.isascii():
+            # A header cannot carry this token, so it goes as a subprotocol, as from a browser.
+            encoded = base64.urlsafe_b64encode(token.encode()).decode().rstrip("=")
+            subprotocols.append(Subprotocol("permitd.token." + encoded))
         elif token:
             headers["Authorization"] = f"Bearer {token}"
         connecting = _Connect(
             url.geturl(),
             subprotocols=subprotocols,
             additional_headers=headers,
-            ssl=self._tls if url.scheme == "wss" else None,
+            ssl=self._current_tls() if url.scheme == "wss" else None,
+            # True selects the proxy that the environment names.
             proxy=None if _is_loopback(url.hostname or "") else True,
             open_timeout=None,
             ping_interval=None,
             close_timeout=1,
-            max_size=ANSWER_MAX,
+            max_size=MESSAGE_BYTES_MAX,
             logger=_wire_log,
         )
         connecting.secret_names = frozenset(self._headers)
         connecting.has_token = bool(token)
         return await connecting
 
+    def _current_tls(self) -> ssl.SSLContext:
+        """Returns the context for a new connection, for which the CA file is read again."""
+        if self._ca:
+            self._tls = self._ca.current()
+        elif not self._tls:
+            self._tls = ssl.create_default_context()
+        return self._tls
 
-def _parse(text: str) -> SplitResult:
-    """Makes the URL of the lease channel from that of a server."""
+
+def _ca_of_environment() -> CAFile | None:
+    path = os.environ.get("PERMITD_CA")
     try:
-        url = urlsplit("http://" + text if re.fullmatch(r"[^/]+:\d+(/.*)?", text) else text)
-        url = SplitResult(SCHEMES[url.scheme], url.netloc, url.path.rstrip("/") + "/v1/ws", "", "")
-        if parse_uri(url.geturl()).host.encode("idna") and not re.search(r"\s", text):
+        return CAFile(path) if path else None
+    except OSError as error:
+        raise OSError(f"PERMITD_CA: cannot read certificates from {path}: {error}") from error
+
+
+def _channel_url(text: str) -> SplitResult:
+    """Returns the URL of a server's lease channel: ws://db:7707/v1/ws for db:7707. Raises ValueError."""
+    lacks_scheme = re.fullmatch(r"[^/]+:\d+(/.*)?", text)
+    try:
+        url = urlsplit("http://" + text if lacks_scheme else text)
+        url = SplitResult(SCHEMES[url.scheme], url.netloc, url.path.rstrip("/") + "/v1/ws", query="", fragment="")
+        # This raises for a host or a port that every dial would fail on.
+        host = parse_uri(url.geturl()).host.encode("idna")
+        if host and not re.search(r"\s", text):
             return url
     except (ValueError, KeyError, InvalidURI):
-        pass  # not chained: its text may quote a password
+        pass  # The error is not chained, because its text may quote a password.
     raise ValueError(f"invalid server URL {_redact(text)!r}: use host:port, or an http, https, ws or wss URL")
 
 
@@ -157,6 +207,7 @@ def _only_adds_tls(url: str, target: str) -> bool:
 
 
 def _redact(url: str) -> str:
+    """Removes the user, the password and the query, even from a malformed URL."""
     return re.sub(r"^(\w+://)?.*@", r"\1", url, flags=re.DOTALL).partition("?")[0]
 
 
@@ -172,13 +223,14 @@ def explain(error: Exception) -> Exception:
     match error:
         case InvalidStatus(response=response):
             return problem_of(response.status_code, response.body)
-        case InvalidMessage() if "HTTP/1.0 400" in str(error.__cause__):  # how a TLS port answers plain text
+        case InvalidMessage() if "HTTP/1.0 400" in str(error.__cause__):  # A TLS port answers plain text like this.
             return Problem("unexpected", "the server answered with the status 400; does it need https?", 400)
-        case ConnectionClosed(rcvd=close) if close and close.code == UNAUTHENTICATED:
-            return Problem("unauthenticated", "the token is missing, invalid or expired; pass a valid one as token=", 401)
-        case InvalidProxy():  # its own text has the proxy's password
+        case ConnectionClosed(rcvd=close) if close and close.code == CLOSE_CODE_UNAUTHENTICATED:
+            detail = "the token is missing, invalid or expired; pass a valid one as token="
+            return Problem("unauthenticated", detail, 401)
+        case InvalidProxy():  # Its own text has the proxy's password.
             return ProxyError(f"invalid proxy in the environment: {error.msg}")
-        case ImportError():  # SOCKS needs another package
+        case ImportError():  # A SOCKS proxy needs another package.
             return ProxyError(str(error))
         case InvalidURI(uri=location):
             address = _redact(re.split("[?#]", location)[0])  # Sign-in pages carry tokens in the query.
@@ -187,7 +239,7 @@ def explain(error: Exception) -> Exception:
             return Problem("unexpected", f"redirected in a loop, or from wss to ws; {CHECK_PROXY}", 302)
         case TimeoutError():
             return TimeoutError("timed out while connecting")
-        case ssl.SSLError():  # ConnectionError is what callers catch
+        case ssl.SSLError():  # Callers catch ConnectionError.
             failure = ConnectionError(f"TLS failed: {error}")
             failure.__cause__ = error
             return failure
@@ -199,10 +251,10 @@ def is_missing_route(error: Exception) -> bool:
     return isinstance(error, Problem) and error.status == 404 and error.kind == "unexpected"
 
 
-def permanent(error: Exception) -> bool:
+def is_permanent(error: Exception) -> bool:
     """Whether connecting to the same server again cannot cure an error that explain returned."""
     if isinstance(error, Problem):
         return error.status < 500 and error.status not in (408, 429)
-    if isinstance(tls := error.__cause__, ssl.SSLError):  # the last two: the server does not speak TLS
-        return getattr(tls, "reason", "") in ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+    if isinstance(error.__cause__, ssl.SSLError):
+        return getattr(error.__cause__, "reason", "") in PERMANENT_TLS_REASONS
     return isinstance(error, ProxyError)
