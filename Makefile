@@ -94,6 +94,7 @@ chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, r
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=NoLoss -all-losses -parallel=8 -slack=15s
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=Restarted -clients=200 -time=$(CHAOSTIME)
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=AccountedFor -time=$(CHAOSTIME)
+	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=RandomPrograms -sim.seeds=20
 	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=Alike/frozen -outage=70s
 
 bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or ROWS="lone rest" for some

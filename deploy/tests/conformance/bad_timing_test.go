@@ -26,18 +26,6 @@ func TestAllClientsSurviveBadTiming(t *testing.T) {
 	})
 }
 
-func runScenarios(t *testing.T, scenarios []scenario) {
-	for _, test := range scenarios {
-		forActors(t, test.needs, " clients "+test.name, func(t *testing.T, begin starter) {
-			a := begin(t)
-			test.run(t, a)
-			if !t.Failed() {
-				a.finish()
-			}
-		})
-	}
-}
-
 // Two calls of one client share a key. The first releases after the second has taken the lease over, but before the
 // client has heard of that.
 func reportReleaseByOtherCall(t *testing.T, a *actor) {

@@ -123,7 +123,14 @@ var commonScenarios = []scenario{
 func TestAllClientsBehaveAlike(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	for _, test := range commonScenarios {
+	runScenarios(t, commonScenarios)
+	forActors(t, native, " clients read the environment only without a URL", readEnvironment)
+	forActors(t, native, " clients behind a proxy send its sign-in headers", sendHeaders)
+	forActors(t, native, " clients use no proxy on loopback", skipProxy)
+}
+
+func runScenarios(t *testing.T, scenarios []scenario) {
+	for _, test := range scenarios {
 		forActors(t, test.needs, " clients "+test.name, func(t *testing.T, begin starter) {
 			a := begin(t)
 			test.run(t, a)
@@ -132,9 +139,6 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 			}
 		})
 	}
-	forActors(t, native, " clients read the environment only without a URL", readEnvironment)
-	forActors(t, native, " clients behind a proxy send its sign-in headers", sendHeaders)
-	forActors(t, native, " clients use no proxy on loopback", skipProxy)
 }
 
 // forActors runs a subtest for each actor with the needed abilities, on virtual time where that is possible.
