@@ -23,6 +23,7 @@ func TestAllClientsSurviveAWrongServer(t *testing.T) {
 	runScenarios(t, []scenario{
 		{"start no work without a lease", 0, refuseGrantWithoutLease},
 		{"fail a call whose answer is nested without end", 0, refuseDeepNesting},
+		{"report the status of a refusal that is nested without end", native, reportNestedRefusal},
 		{"keep only the beginning of a huge refusal", native, boundRefusals},
 		{"send no token after a redirect to another server", native, keepTokenAtRedirect},
 	})
@@ -89,6 +90,9 @@ func refuseDeepNesting(t *testing.T, a *actor) {
 			t.Errorf("%s of 3 MB of [: got %+v, want a failure that is no outage", name, e)
 		}
 	}
+}
+
+func reportNestedRefusal(t *testing.T, a *actor) {
 	a.connect("refused", serveHTTP(t, func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, strings.Repeat("[", 50_000), http.StatusForbidden)
 	}), "")
