@@ -120,6 +120,7 @@ func (c *clients) open(now func() time.Duration, secret func() string) {
 func (c *clients) connect(l link, term int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// The check of closed is a second guard, because send also refuses callers after a close.
 	if c.closed || term < c.term {
 		return
 	}

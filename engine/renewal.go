@@ -53,7 +53,7 @@ func (q *renewals) schedule(r *Request, now, delay time.Duration) {
 	q.cancel(r)
 	r.renewAt = now + delay
 	heap.Push(q, r)
-	q.setTimer(now)
+	q.setTimer(now) // This is a second guard, because watchContact has the timer set every 100 ms.
 }
 
 func (q *renewals) cancel(r *Request) {

@@ -191,7 +191,7 @@ func (c *call) begin(r *request, now time.Time) {
 	c.now = now.UnixMilli()
 	c.keys = nil
 	c.effects = effects{}
-	c.fault = nil
+	c.fault = nil // This is a second guard, because an instance is closed after a fault.
 }
 
 // answer combines what evaluate returned with what the module set.
@@ -280,6 +280,7 @@ func attrGet(c *call, memory api.Memory, stack []uint64) {
 	buffer := c.memoryAt(memory, stack[2], stack[3])
 	const notFound = -1
 	stack[0] = i32(notFound)
+	// No attribute has so long a key. The check saves copying the key.
 	if len(key) > attributeKeyMax {
 		return
 	}

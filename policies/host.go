@@ -269,7 +269,7 @@ func (h *Host) reload(ctx context.Context, s Store) error {
 		close(h.reloaded)
 	}
 	h.mu.Unlock()
-	releaseAll(ended)
+	releaseAll(ended) // No request can find these versions any more, so this only frees their memory.
 	return nil
 }
 

@@ -142,6 +142,7 @@ func inspect(module []byte) (*wasm.Module, []byte, error) {
 func checkImports(m *wasm.Module) *Refusal {
 	for _, i := range m.Imports {
 		got := quote(i.Module) + " " + quote(i.Name)
+		// The later checks would refuse such an import too, but with a less helpful message.
 		if i.Kind != wasm.Function {
 			return refuse(
 				StageImports, fmt.Sprintf("the %s %s", i.Kind, got), "functions only",

@@ -35,6 +35,7 @@ func (a *Authority) PrincipalOf(token string) (*Principal, error) {
 	if a.Tokens == nil {
 		return Everyone, nil
 	}
+	// An empty token would be refused below too, but with a less helpful message.
 	if token == "" {
 		return nil, unauthenticated(
 			"a token is needed: Authorization: Bearer TOKEN; for the command line PERMITD_TOKEN or --token-file")
@@ -190,6 +191,7 @@ func (a *Authority) Verify(signed, purpose string) (*Principal, error) {
 	encodedText, encodedSignature, _ := strings.Cut(strings.TrimPrefix(signed, signedPrefix), ".")
 	text, textErr := base64.RawURLEncoding.DecodeString(encodedText)
 	signature, signatureErr := base64.RawURLEncoding.DecodeString(encodedSignature)
+	// The check of signatureErr is a second guard, because the signature is compared afterwards.
 	if !Fits(signed) || textErr != nil || signatureErr != nil {
 		return nil, unauthenticated("unknown token")
 	}
