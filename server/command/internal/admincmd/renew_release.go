@@ -63,9 +63,10 @@ func NewRelease() *cobra.Command {
 	var options client.ReleaseOptions
 	var timeout time.Duration
 	cmd := &cobra.Command{
-		Use:     "release LEASE",
-		Short:   "Release a lease; safe to retry",
-		Long:    "Releases a lease. While no server is available, it retries until --timeout. Running it again is safe.",
+		Use:   "release LEASE",
+		Short: "Release a lease; safe to retry",
+		Long: "Releases a lease. While no server is available, it retries until --timeout.\n" +
+			"Running it again frees nothing more. After a minute the lease is forgotten, and it exits with 64.",
 		Example: "  permitd release \"$lease\"\n  permitd release \"$lease\" --used tokens=9000",
 		Args:    cobra.MatchAll(cobra.ExactArgs(1), checkLeaseArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
