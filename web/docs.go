@@ -42,7 +42,7 @@ var contents = []struct {
 	{"Deploying", []string{"operating", "security", "redis", "monitoring"}},
 	{"Maintenance", []string{"backups", "upgrading", "performance", "moving", "redis-sentinel"}},
 	{"When it fails", []string{"troubleshooting", "alerts", "stepping-in", "history", "redis-failures", "data-loss"}},
-	{"Reference", []string{"commands", "definitions", "messages", "metrics", "policy-abi", "explorer", "glossary"}},
+	{"Reference", []string{"commands", "definitions", "metrics", "policy-abi", "explorer", "glossary"}},
 }
 
 // moved maps each removed page of an earlier release to the page or section that has its content now.
@@ -72,6 +72,7 @@ var moved = map[string]string{
 	"readers-writer":    "scripts#readers-and-one-writer",
 	"interactive-first": "tenants#interactive-work-first",
 	"upgrading-older":   "upgrading",
+	"messages":          "troubleshooting#error-messages-and-warnings",
 }
 
 // handleDocs adds the routes of the manual and of search.json to mux. Both are rendered on the first request, so that a

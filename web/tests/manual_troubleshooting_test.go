@@ -41,11 +41,11 @@ var (
 		`^(db|gpu|my-job|big-job|render-7)$`)
 )
 
-// Whatever else troubleshooting.md and messages.md have in backticks, the program must have printed in a transcript, or a Go test must provoke it.
+// Whatever else troubleshooting.md has in backticks, the program must have printed in a transcript, or a Go test must provoke it.
 func TestEveryMessageThatTroubleshootingQuotesIsProvokedByATest(t *testing.T) {
 	t.Parallel()
 	read := func(file string) string { return string(readPage(t, file)) }
-	page := read("../docs/troubleshooting.md") + read("../docs/messages.md")
+	page := read("../docs/troubleshooting.md")
 	printed := slices.Concat(outputsOf(page), outputsOf(read("../testdata/transcripts/troubleshooting-messages.md")))
 	for _, p := range provokedInGo {
 		_, body, _ := strings.Cut(read("../../"+p.file), "\nfunc "+p.test+"(")
