@@ -223,7 +223,7 @@ type resumeRequest struct {
 
 // resumeGrants ends the pause that follows a loss of data. It does nothing if there is no such pause.
 //
-//	@Summary		End the pause after a loss of data
+//	@Summary		End the recovery pause
 //	@Description	Grants again without waiting for the lost leases to expire. If their holders still work, the limit \
 //	@Description	can be exceeded.
 //	@ID				resume-grants

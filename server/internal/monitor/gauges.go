@@ -100,7 +100,7 @@ var (
 	leads     = desc("leader", "1 if this server is the leader.")
 	term      = desc("term", "A number that grows with each election.")
 	connected = desc("leader_connected", "1 if this server is the leader or is connected to it.")
-	recovery  = desc("recovery_remaining_seconds", "The time that is left of the pause after a loss of data.")
+	recovery  = desc("recovery_remaining_seconds", "The time that is left of the recovery pause.")
 	nodesFull = desc("nodes_full",
 		"1 on the leader while it refuses new requests because Redis has reached its maxmemory.")
 	nodesAll      = desc("nodes_configured", "The number of nodes.")

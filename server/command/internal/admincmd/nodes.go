@@ -200,7 +200,7 @@ func newResumeGrants() *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
 		Use:   "resume",
-		Short: "End the pause that follows a loss of data",
+		Short: "End the recovery pause",
 		Long: "After the nodes lost data, nothing is granted until all leases that may be missing have expired. " +
 			"This ends the pause now.\n" +
 			"Make sure first that everyone who still works under a permit is listed by permitd ps, " +
