@@ -50,8 +50,10 @@ func TestAnInterruptedAcquireGivesBackWhatItHasNotPrinted(t *testing.T) {
 		"interrupt": {signals: []syscall.Signal{syscall.SIGINT}},
 		"terminate": {flags: "--supersede main --json", signals: []syscall.Signal{syscall.SIGTERM}},
 		"hangup":    {signals: []syscall.Signal{syscall.SIGHUP}},
-		"ignored":   {env: "--ignore-signal=INT,HUP", signals: []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM}},
-		"key":       {flags: "--key job-7", signals: []syscall.Signal{syscall.SIGTERM}, keeps: true},
+		"ignored": {
+			env: "--ignore-signal=INT,HUP", signals: []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM},
+		},
+		"key": {flags: "--key job-7", signals: []syscall.Signal{syscall.SIGTERM}, keeps: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			// Time itself is tested: on a busy machine, acquire may rightly say that its second was too short.
@@ -153,7 +155,9 @@ func TestAnAcquireThatIsInterruptedInItsSecondPollReservesNothingAndCountsOnce(t
 func TestAcquireGivesBackALeaseThatItCannotPrint(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	for name, want := range map[string]string{"full": "exit status 69", "closed": "exit status 141", "blocked": "signal: terminated"} {
+	for name, want := range map[string]string{
+		"full": "exit status 69", "closed": "exit status 141", "blocked": "signal: terminated",
+	} {
 		t.Run(name, func(t *testing.T) {
 			cmd := newProcess(t, "acquire", name, "--limit", "1", "--ttl", "1h", "--url", url)
 			reader, writer := newPipe(t)

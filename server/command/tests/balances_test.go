@@ -35,11 +35,13 @@ func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 	}
 	shown := screenOf(t, "balances", "api", url)
 	if !strings.HasPrefix(shown, "TENANT LEFT BALANCE FULL\nc21 29% tokens=29 tokens=100\nc20 30% ") ||
-		!strings.HasSuffix(shown, "c2 48% tokens=48 tokens=100\npermitd: these are the 20 lowest of 22 tenants; --all lists the others too") {
+		!strings.HasSuffix(shown,
+			"c2 48% tokens=48 tokens=100\npermitd: these are the 20 lowest of 22 tenants; --all lists the others too") {
 		t.Errorf("balances on a terminal: got\n%s\nwant c21 (29%%), c20 (30%%) up to c2 (48%%), then a hint at --all",
 			shown)
 	}
-	if all, piped := screenOf(t, "balances", "api", "--all", url), mustRun(t, "balances", "api", url); !strings.Contains(all, "c0 50%") || strings.Count(piped, "\n") != 22 {
+	all, piped := screenOf(t, "balances", "api", "--all", url), mustRun(t, "balances", "api", url)
+	if !strings.Contains(all, "c0 50%") || strings.Count(piped, "\n") != 22 {
 		t.Errorf("balances: got with --all\n%s\nand in a pipe\n%s\nwant c0 at 50%% and 22 rows", all, piped)
 	}
 	expectEqual(t, "the balance of c1", mustRun(t, "balances", "api", "c1", url), "c1\t49%\ttokens=49\ttokens=100\n")
@@ -106,7 +108,8 @@ func TestARefillOfOverAYearIsNotToldAsAboutAYear(t *testing.T) {
 		"consume", "api", "--cost", "requests=10k", url)
 }
 
-// readInConsole has the console read each form of its input, write the result into a form, and read that again. A refusal is null.
+// readInConsole has the console read each form of its input, write the result into a form, and read that again. A
+// refusal is null.
 const readInConsole = `
 import {readFileSync} from "node:fs"
 import {readBudgets, writeBudgets} from "../../../web/static/syntax.js"
@@ -131,7 +134,10 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 			"a=5/s,zone=UTC", "a=5/s,burst=1,burst=2",
 			"a=5/s burst 2", "a=5/s,b=6/s", "a=5/fortnight", "=5/s",
 		},
-		"quota": {"daily=20k/day,zone=Asia/Tokyo,counts=chars", "a=5/ month,debt_max=1G", "a=5/week", "a=5/day,burst=1", "a=0.5/day", "a=5", "5/day"},
+		"quota": {
+			"daily=20k/day,zone=Asia/Tokyo,counts=chars", "a=5/ month,debt_max=1G", "a=5/week",
+			"a=5/day,burst=1", "a=0.5/day", "a=5", "5/day",
+		},
 	} {
 		for _, text := range texts {
 			inputs = append(inputs, input{flag: flag, field: flag + "s", text: text})

@@ -41,7 +41,9 @@ type frontProxy struct {
 func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "nginx", "haproxy", "curl")
-	direct := runScenarioBehind(t, frontProxy{start: func(_ *testing.T, server string) string { return "http://" + server }})
+	direct := runScenarioBehind(t, frontProxy{
+		start: func(_ *testing.T, server string) string { return "http://" + server },
+	})
 	for _, command := range commandsThatCallAServer(newRoot()) {
 		if !direct.commands[command] {
 			t.Errorf("%s calls a server, so add it to the scenario in behind_scenario_test.go", command)
@@ -75,7 +77,9 @@ func commandsThatCallAServer(parent *cobra.Command) (paths []string) {
 
 // onLoopback replaces the addresses in the configuration of a proxy.
 func onLoopback(t *testing.T, config, listen, server string) string {
-	for pattern, replacement := range map[string]string{`(listen |bind ):?80\b`: "${1}" + listen, `[\d.]+:7707\b`: server} {
+	for pattern, replacement := range map[string]string{
+		`(listen |bind ):?80\b`: "${1}" + listen, `[\d.]+:7707\b`: server,
+	} {
 		address := regexp.MustCompile(pattern)
 		if !address.MatchString(config) {
 			t.Fatalf("got no address like %s in:\n%s", pattern, config)
@@ -85,7 +89,8 @@ func onLoopback(t *testing.T, config, listen, server string) string {
 	return config
 }
 
-// startProxyProgram runs a command with the path of the configuration as its last argument, and returns the proxy's URL.
+// startProxyProgram runs a command with the path of the configuration as its last argument, and returns the proxy's
+// URL.
 func startProxyProgram(t *testing.T, command, config, server string) string {
 	listen := testenv.Address(t)
 	dir := t.TempDir()
@@ -121,13 +126,14 @@ func startNginxOfTheManual(t *testing.T, server string) string {
 	return startNginx(t, "server { listen 80;\n"+example+"}", server) + "/permitd"
 }
 
-// startApacheMock acts as Apache 2.4 does with the manual's settings and mod_deflate. It notices that a caller has left only when it
-// writes to that caller, and it changes the ETag of what it compresses.
+// startApacheMock acts as Apache 2.4 does with the manual's settings and mod_deflate. It notices that a caller has left
+// only when it writes to that caller, and it changes the ETag of what it compresses.
 func startApacheMock(t *testing.T, server string) string {
 	proxy := quietProxyTo(server)
 	proxy.ModifyResponse = func(r *http.Response) error {
 		tag, tagged := strings.CutSuffix(r.Header.Get("ETag"), `"`)
-		if !tagged || r.Header.Get("Content-Encoding") != "" || !strings.Contains(r.Request.Header.Get("Accept-Encoding"), "gzip") {
+		if !tagged || r.Header.Get("Content-Encoding") != "" ||
+			!strings.Contains(r.Request.Header.Get("Accept-Encoding"), "gzip") {
 			return nil
 		}
 		var body bytes.Buffer
@@ -140,10 +146,13 @@ func startApacheMock(t *testing.T, server string) string {
 		r.Header.Set("ETag", tag+`-gzip"`)
 		return err
 	}
-	return startMockProxy(t, func(w http.ResponseWriter, r *http.Request) { proxy.ServeHTTP(w, r.WithContext(t.Context())) })
+	return startMockProxy(t, func(w http.ResponseWriter, r *http.Request) {
+		proxy.ServeHTTP(w, r.WithContext(t.Context()))
+	})
 }
 
-// startSignInMock demands the header that the scenario sends. It answers 404 while the server is down, as a proxy does that discovers its routes.
+// startSignInMock demands the header that the scenario sends. It answers 404 while the server is down, as a proxy does
+// that discovers its routes.
 func startSignInMock(t *testing.T, server string) string {
 	proxy := quietProxyTo(server)
 	proxy.ErrorHandler = func(w http.ResponseWriter, r *http.Request, _ error) { http.NotFound(w, r) }

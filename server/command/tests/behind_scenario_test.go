@@ -24,7 +24,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// proxyScenario is one run of the scenario, with a server of its own. Commands are split at spaces, and then $NAME becomes vars[NAME].
+// proxyScenario is one run of the scenario, with a server of its own. Commands are split at spaces, and then $NAME
+// becomes vars[NAME].
 type proxyScenario struct {
 	*testing.T
 	proxy frontProxy
@@ -43,8 +44,11 @@ func runScenarioBehind(t *testing.T, proxy frontProxy) *proxyScenario {
 	token := permitd(t, "", "token", "new", "ops", "--scopes", "lease,read,operate")
 	s := &proxyScenario{
 		T: t, proxy: proxy, commands: map[string]bool{},
-		vars:       map[string]string{"dir": dir, "token": strings.TrimSpace(token.stderr)},
-		serverArgs: []string{"--listen", address, "--data", dir + "/data", "--tokens", testenv.WriteFile(t, dir+"/tokens.yaml", token.out)},
+		vars: map[string]string{"dir": dir, "token": strings.TrimSpace(token.stderr)},
+		serverArgs: []string{
+			"--listen", address, "--data", dir + "/data", "--tokens",
+			testenv.WriteFile(t, dir+"/tokens.yaml", token.out),
+		},
 	}
 	s.startServer()
 	s.vars["url"] = proxy.start(t, address)
@@ -366,7 +370,8 @@ func (s *proxyScenario) runAndRecord(code int, command string) string {
 	return out
 }
 
-// find runs a command whose output has times or random IDs. It returns what the pattern matches there, or its last group.
+// find runs a command whose output has times or random IDs. It returns what the pattern matches there, or its last
+// group.
 func (s *proxyScenario) find(pattern, command string) string {
 	s.Helper()
 	out := s.awaitExitOf(s.start(command), 0)

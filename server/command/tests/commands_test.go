@@ -116,7 +116,9 @@ func TestAnImportTellsAllProblemsWithTheirLines(t *testing.T) {
 	} {
 		permitd(t, test.file, "import", "-", "--url", url).expectStderr(t, test.file, cli.ExitData, test.wantText)
 	}
-	r := permitd(t, "semaphores:\n  a: {limit: 1}\n  b: {limit: 0}\n  c: {limit: 1, ttl: 1ms}\n  db: {limit: 2}\npolicies:\n  p: {module: x}\n", "import", "-", "--url", url)
+	r := permitd(t,
+		"semaphores:\n  a: {limit: 1}\n  b: {limit: 0}\n  c: {limit: 1, ttl: 1ms}\n  db: {limit: 2}\npolicies:\n  p: {module: x}\n",
+		"import", "-", "--url", url)
 	r.expectCode(t, "import", cli.ExitData)
 	expectEqual(t, "the output of import", r.out, "")
 	if strings.Count(r.stderr, "\n") != 4 {
@@ -216,7 +218,8 @@ func TestBreakAsksWhoseLeaseShallEnd(t *testing.T) {
 	}
 	var out testio.Buffer
 	code := command.Run(t.Context(), []string{"break", "db", id, "--url", url}, terminal, &out, &out)
-	if printed := out.String(); code != 0 || !strings.HasPrefix(printed, "End the lease of anna at 127.0.0.1, who has had db for ") {
+	printed := out.String()
+	if code != 0 || !strings.HasPrefix(printed, "End the lease of anna at 127.0.0.1, who has had db for ") {
 		t.Errorf("break: got exit code %d and %q, want 0 and a question about the lease of anna at 127.0.0.1",
 			code, printed)
 	}
@@ -226,7 +229,8 @@ func TestWatchPrintsWhatHasChanged(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	ctx, stop := context.WithCancel(t.Context())
-	out, code := &testio.Buffer{}, make(chan int)
+	out := &testio.Buffer{}
+	code := make(chan int)
 	go func() { code <- command.Run(ctx, []string{"watch", "--every", "10ms", "--url", url}, nil, out, out) }()
 	mustRun(t, "create", "a", "1", "--url", url)
 	testenv.AwaitEqual(t, "the first is shown", "a\t1\t0\t1\t0\t0s\tok\n", out.String)

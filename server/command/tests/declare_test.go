@@ -27,7 +27,8 @@ func TestAnExportHasEveryPinnedVersion(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	for i := range policies.VersionsKept + 1 {
 		// with a custom section
-		wasm, name := append(policies.BuiltinModule("builtin:size"), 0, 2, 1, byte('a'+i)), fmt.Sprint("s", i)
+		wasm := append(policies.BuiltinModule("builtin:size"), 0, 2, 1, byte('a'+i))
+		name := fmt.Sprint("s", i)
 		expectRun(t, 0, "", string(wasm), "policy", "put", "p", "-", "--url", url)
 		mustRun(t, "create", name, "5", "--url", url)
 		mustRun(t, "policy", "bind", name, "p", "--version", versionOf(wasm)[:8], "--config", "bytes 1", "--url", url)
@@ -86,7 +87,10 @@ func TestTemplatesBudgetsAndSlotsAreDeclaredAndExported(t *testing.T) {
 templates:
   deploy/*: {limit: 2, hold_max: PT30M, policy: {name: gold, timeout: 500ms}}
 `, "import", "-", "--url", url)
-	for _, want := range []string{"limit: 50", "rate: 2000000/24h", "burst: 1000", "backoff_max: 5m", `"010": 25`, `"no":`, `- "1e3"`, `- "null"`, "hold_max: 30m"} {
+	for _, want := range []string{
+		"limit: 50", "rate: 2000000/24h", "burst: 1000", "backoff_max: 5m", `"010": 25`,
+		`"no":`, `- "1e3"`, `- "null"`, "hold_max: 30m",
+	} {
 		expectRun(t, 0, want, "", "export", "--url", url)
 	}
 	exportAndImport(t, url)

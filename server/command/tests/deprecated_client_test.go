@@ -23,7 +23,8 @@ func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 	if p, err := c.Policy(ctx, "gold"); err != nil || p.Rev != 1 {
 		t.Errorf("Policy: got %+v, %v; want revision 1", p, err)
 	}
-	if text, err := c.EvaluatePolicy(ctx, "gold", client.Evaluate{Requested: 3}); !strings.Contains(string(text), `"weight":6`) {
+	if text, err := c.EvaluatePolicy(ctx, "gold", client.Evaluate{Requested: 3}); !strings.Contains(string(text),
+		`"weight":6`) {
 		t.Errorf("EvaluatePolicy: got %s, %v; want the weight 6", text, err)
 	}
 	for _, step := range []struct {

@@ -34,7 +34,9 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 		}
 	}
 	wantEmptied("api tenants key/*")
-	for _, metric := range []string{`permitd_semaphore_emptied{semaphore="api"} 1`, `permitd_template_emptied{semaphore="key/*"} 1`} {
+	for _, metric := range []string{
+		`permitd_semaphore_emptied{semaphore="api"} 1`, `permitd_template_emptied{semaphore="key/*"} 1`,
+	} {
 		(&redisCluster{url: url}).awaitMetric(t, metric)
 	}
 	expectRun(t, 0, "budgets_emptied", "", "events", "--url", url)

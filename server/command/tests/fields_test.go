@@ -21,19 +21,25 @@ import (
 
 // samples has two valid values for each field of a definition, as the server spells them. Neither is a default.
 var samples = map[string][2]any{
-	"limit": {3, 3}, "ttl": {"1m", "2m"}, "ttl_max": {"2h", "3h"}, "max_waiters": {7, 8}, "min_hold": {"1s", "2s"}, "hold_max": {"4h", "5h"},
-	"expires_in": {"6h", "7h"}, "share_by": {"tenant", "user"}, "share_max": {1, 2}, "paused": {true, false}, "description": {"one", "two"},
-	"observe_only": {false, true}, "backoff_max": {"3m", "4m"}, "priority_step": {"20s", "40s"}, "share_overrides": {map[string]int{"acme": 2}, map[string]int{"acme": 3}},
-	"slots": {[]string{"a", "b", "c"}, []string{"a", "b", "d"}}, "disabled_slots": {[]string{"a"}, []string{"b"}},
+	"limit": {3, 3}, "ttl": {"1m", "2m"}, "ttl_max": {"2h", "3h"}, "max_waiters": {7, 8},
+	"min_hold": {"1s", "2s"}, "hold_max": {"4h", "5h"},
+	"expires_in": {"6h", "7h"}, "share_by": {"tenant", "user"}, "share_max": {1, 2},
+	"paused": {true, false}, "description": {"one", "two"},
+	"observe_only": {false, true}, "backoff_max": {"3m", "4m"}, "priority_step": {"20s", "40s"},
+	"share_overrides": {map[string]int{"acme": 2}, map[string]int{"acme": 3}},
+	"slots":           {[]string{"a", "b", "c"}, []string{"a", "b", "d"}},
+	"disabled_slots":  {[]string{"a"}, []string{"b"}},
 
 	"rate": {"5/1m", "6/1m"}, "burst": {9, 10}, "counts": {"tokens", "bytes"}, "debt_max": {11, 12},
 	"quota": {100, 200}, "per": {"day", "month"}, "zone": {"Asia/Tokyo", "Europe/Paris"},
 
-	"name": {"p", "q"}, "config": {"bytes 1", "bytes 2"}, "on_fault": {"unavailable", "allow_requested"}, "timeout": {"100ms", "200ms"},
+	"name": {"p", "q"}, "config": {"bytes 1", "bytes 2"}, "on_fault": {"unavailable", "allow_requested"},
+	"timeout":   {"100ms", "200ms"},
 	"isolation": {"fresh", "pooled"},
 }
 
-// fieldsOf returns the paths of all fields of a type, such as policy.timeout. A map of budgets has one entry, with the key k.
+// fieldsOf returns the paths of all fields of a type, such as policy.timeout. A map of budgets has one entry, with the
+// key k.
 func fieldsOf(t reflect.Type, path ...string) (paths [][]string) {
 	switch {
 	case t.Kind() == reflect.Pointer:
@@ -155,8 +161,10 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 	file := mustRun(t, "export", "--url", url)
 	shown := showDefinitions(t, url)
 	for _, path := range paths {
-		field, second := strings.Join(path, "."), values(path)[1]
-		if field == "limit" || field == "observe_only" { // the first follows from the slots, and the second excludes them: see observe_test.go
+		field := strings.Join(path, ".")
+		second := values(path)[1]
+		// the first follows from the slots, and the second excludes them: see observe_test.go
+		if field == "limit" || field == "observe_only" {
 			continue
 		}
 		patch := setField(nil, path, second)

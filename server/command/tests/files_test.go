@@ -61,8 +61,14 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 		{server + "--declare BINARY", "disk.img: invalid text", cli.ExitConfiguration},
 		{server + "--tls-cert DEFINITIONS --tls-key BINARY", "more than 16 MiB", cli.ExitConfiguration},
 		{"serve --listen 127.0.0.1:0" + redis + "--redis-ca BINARY", "more than 16 MiB", cli.ExitConfiguration},
-		{"serve --listen 127.0.0.1:0" + redis + "--redis-cert BINARY --redis-key DEFINITIONS", "more than 16 MiB", cli.ExitConfiguration},
-		{"serve --listen 127.0.0.1:0" + redis + "--redis-cert DEFINITIONS --redis-key BINARY", "more than 16 MiB", cli.ExitConfiguration},
+		{
+			"serve --listen 127.0.0.1:0" + redis + "--redis-cert BINARY --redis-key DEFINITIONS",
+			"more than 16 MiB", cli.ExitConfiguration,
+		},
+		{
+			"serve --listen 127.0.0.1:0" + redis + "--redis-cert DEFINITIONS --redis-key BINARY",
+			"more than 16 MiB", cli.ExitConfiguration,
+		},
 		{"restore --yes" + redis + "--redis-ca BINARY", "more than 16 MiB", cli.ExitConfiguration},
 		{"restore BINARY --data DIR", "is not a backup", cli.ExitConfiguration},
 		{"backup BINARY --url URL", "is not a backup", cli.ExitConfiguration},
@@ -100,7 +106,9 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 
 func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 	t.Parallel()
-	for size, wantText := range map[int]string{policies.ModuleMax: "header: got 7878", policies.ModuleMax + 1: "standard input: too large"} {
+	for size, wantText := range map[int]string{
+		policies.ModuleMax: "header: got 7878", policies.ModuleMax + 1: "standard input: too large",
+	} {
 		r := permitd(t, strings.Repeat("x", size), "policy", "check", "-")
 		if r.code != cli.ExitData || !strings.Contains(r.stderr, wantText) {
 			t.Errorf("policy check of %d bytes: got %+v, want exit code %d and %q", size, r, cli.ExitData, wantText)

@@ -172,7 +172,9 @@ func TestAFreezeShowsOnlyNamesThatTheTokenMayRead(t *testing.T) {
 				t.Fatal(err)
 			}
 			url := serve(t, "--data", inMemory, "--tokens", file)
-			for _, line := range []string{"template put deploy/* 1", "template put */production 1", "create deploy/db 1"} {
+			for _, line := range []string{
+				"template put deploy/* 1", "template put */production 1", "create deploy/db 1",
+			} {
 				mustRunAll(t, url, line+" --token admin")
 			}
 

@@ -119,7 +119,8 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 	}
 }
 
-// expectCompletion asks as a shell does. Completion gives up after 300 ms, but virtual time stands still while it waits for the server.
+// expectCompletion asks as a shell does. Completion gives up after 300 ms, but virtual time stands still while it waits
+// for the server.
 func expectCompletion(t *testing.T, want string, typed ...string) {
 	t.Helper()
 	testenv.VirtualTime(t, func(t *testing.T) {

@@ -34,9 +34,10 @@ func TestAnEmptyHistoryNamesTheTimesThatWereSearched(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	zone, _ := time.Date(2020, 3, 1, 3, 0, 0, 0, time.Local).Zone()
 	for flags, want := range map[string]string{
-		"":                                       "",
-		"--at 2020-03-01T03:00":                  " at 2020-03-01 03:00:00 " + zone,
-		"--since 23:00 --until 2020-03-01T04:00": " since 2020-02-29 23:00:00 " + zone + " until 2020-03-01 04:00:00 " + zone,
+		"":                      "",
+		"--at 2020-03-01T03:00": " at 2020-03-01 03:00:00 " + zone,
+		"--since 23:00 --until 2020-03-01T04:00": " since 2020-02-29 23:00:00 " +
+			zone + " until 2020-03-01 04:00:00 " + zone,
 	} {
 		r := permitd(t, "", append([]string{"history", "db", "--url", url}, strings.Fields(flags)...)...)
 		r.expectStderr(t, "history "+flags, 0, "No lease of db is on record"+want+".\n")

@@ -131,7 +131,9 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	awaitOutput(t, "\twaits\t", "line", "ci/awaited", "--url", url)
 
 	before := exportOf(t, url)
-	for flags, wantText := range map[string]string{"--prefix=ci/": "needs --prune", "--prune --prefix=": "needs --prune", "--prune --prefix=ci/*": "without a *"} {
+	for flags, wantText := range map[string]string{
+		"--prefix=ci/": "needs --prune", "--prune --prefix=": "needs --prune", "--prune --prefix=ci/*": "without a *",
+	} {
 		expectRun(t, cli.ExitUsage, wantText, file,
 			append([]string{"import", "-", "--url", url}, strings.Fields(flags)...)...)
 	}
@@ -142,7 +144,8 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 		"import", "-", "--prune", "--prefix", "out", "--url", url)
 	expectRun(t, cli.ExitData, "with its unit", "semaphores: {ci/kept: {limit: 1, ttl: 5}}",
 		"import", "-", "--prune", "--url", url)
-	dry := expectImport(t, url, file, `would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, policy.timeout 500ms → none, shadow.config "b 2" → none, shadow.name builtin:size → none
+	dry := expectImport(t, url, file,
+		`would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, policy.timeout 500ms → none, shadow.config "b 2" → none, shadow.name builtin:size → none
 would skip ci/awaited: it is awaited
 would remove ci/busy/own: limit 2 → the template ci/busy/* (limit 1)
 would skip ci/held: it is held
@@ -170,7 +173,9 @@ would skip the template ci/one/*: ci/one/1 is paused
 		t.Errorf("got %s, want 6 skipped and 3 removed", r.out)
 	}
 	after := mustRun(t, "export", "--all", "--url", url)
-	for text, count := range map[string]int{"ci/old": 0, "ci/busy/own": 0, "builtin:size": 2, "outside": 1, "ci/created": 1, "c*x": 1, "ci/held": 1} {
+	for text, count := range map[string]int{
+		"ci/old": 0, "ci/busy/own": 0, "builtin:size": 2, "outside": 1, "ci/created": 1, "c*x": 1, "ci/held": 1,
+	} {
 		if strings.Count(after, text) != count {
 			t.Errorf("the export has %q %d times, want %d:\n%s", text, strings.Count(after, text), count, after)
 		}
@@ -253,7 +258,8 @@ func TestAnImportThatChangesNothingIsNoAct(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	expectRun(t, 0, "declared llm", everyField, "import", "-", "--url", url)
 	front := startInterceptor(t, url, func(r *http.Request) {
-		if r.Method != http.MethodGet && r.Header.Get("If-Match") != fmt.Sprintf(`"%d"`, int64(math.MaxInt64)) { // which only checks
+		// which only checks
+		if r.Method != http.MethodGet && r.Header.Get("If-Match") != fmt.Sprintf(`"%d"`, int64(math.MaxInt64)) {
 			t.Errorf("got %s %s, want only requests that read or check", r.Method, r.URL)
 		}
 	})

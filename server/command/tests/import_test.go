@@ -32,12 +32,15 @@ func TestADefinitionThatEditsMadeLargeCanBeExportedAndImported(t *testing.T) {
 func TestAFileNamesAModuleBesideIt(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	dir, size := t.TempDir(), policies.BuiltinModule("builtin:size")
+	dir := t.TempDir()
+	size := policies.BuiltinModule("builtin:size")
 	file := testenv.WriteFile(t, filepath.Join(dir, "permitd.yaml"),
 		"policies:\n  p: {file: p.wasm}\nsemaphores:\n  db: {limit: 9, policy: {name: p, config: bytes 1}}\n")
 	imported := serve(t, "--data", inMemory)
 	expectRun(t, cli.ExitData, "line 2: p: open "+dir, "", "import", file, "--url", imported)
-	for entry, wantText := range map[string]string{"{file: permitd.yaml}": "a .wasm file", "{file: p.wasm, module: x}": "either file", "{}": "either file"} {
+	for entry, wantText := range map[string]string{
+		"{file: permitd.yaml}": "a .wasm file", "{file: p.wasm, module: x}": "either file", "{}": "either file",
+	} {
 		expectRun(t, cli.ExitData, wantText, "policies: {p: "+entry+"}", "import", "-", "--url", imported)
 	}
 	module := testenv.WriteFile(t, filepath.Join(dir, "p.wasm"), string(size))
@@ -91,12 +94,24 @@ func TestADryRunNeedsOnlyTheScopeRead(t *testing.T) {
 		{"semaphores: {db: {limit: 6}}", "--dry-run --exit-code", exitDrift, "would change db"},
 		{"semaphores: {db: {limit: 4}}", "--dry-run --exit-code", exitDrift, "the limit stays 5"},
 		{"semaphores: {db: {limit: 5}}", "--dry-run --exit-code --prune", exitDrift, "would remove old"},
-		{"semaphores:\n  db:\n    limit: 4\n    ttl: 1ms", "--dry-run --exit-code", cli.ExitData, "line 4: db: invalid_definition: ttl"},
+		{
+			"semaphores:\n  db:\n    limit: 4\n    ttl: 1ms", "--dry-run --exit-code",
+			cli.ExitData, "line 4: db: invalid_definition: ttl",
+		},
 		{"templates: {\"a\\tb*\": {limit: 1}}", "--dry-run", cli.ExitData, "control character"},
-		{"semaphores: {db: {limit: 5, policy: {name: stored, config: attribute tier}}}", "--dry-run", 0, "policy.name none → stored"},
+		{
+			"semaphores: {db: {limit: 5, policy: {name: stored, config: attribute tier}}}",
+			"--dry-run", 0, "policy.name none → stored",
+		},
 		{"semaphores: {db: {limit: 5, policy: {name: missing}}}", "--dry-run", cli.ExitData, "missing"},
-		{"semaphores: {db: {limit: 5, policy: {name: 'builtin:size', config: bytes 1}}}", "--dry-run", 0, "builtin:size"},
-		{"semaphores: {db: {limit: 5, policy: {name: 'builtin:size', config: nonsense}}}", "--dry-run", cli.ExitData, "config"},
+		{
+			"semaphores: {db: {limit: 5, policy: {name: 'builtin:size', config: bytes 1}}}",
+			"--dry-run", 0, "builtin:size",
+		},
+		{
+			"semaphores: {db: {limit: 5, policy: {name: 'builtin:size', config: nonsense}}}",
+			"--dry-run", cli.ExitData, "config",
+		},
 		{"policies: {new: " + weights + "}", "--dry-run", 0, "would upload the policy new"},
 		{"policies: {new: {file: " + broken + "}}", "--dry-run", cli.ExitData, "line 1: new"},
 		{"policies: {new: " + weights + "}", "", cli.ExitForbidden, "the scope operate"},
@@ -167,14 +182,18 @@ func TestUsersTextStaysTextInEveryOutput(t *testing.T) {
 	quoted, _ := json.Marshal(text)
 	file := `{"semaphores": {"db": {"limit": 1, "description": ` + strings.NewReplacer("\u009b", `\u009b`, "\x7f",
 		`\u007f`).Replace(string(quoted)) + `}}}`
-	for _, command := range []string{"import - --dry-run", "import -", "get db", "get db --json", "ls --json", "events", "events --json", "export", "get " + text} {
+	for _, command := range []string{
+		"import - --dry-run", "import -", "get db", "get db --json", "ls --json", "events",
+		"events --json", "export", "get " + text,
+	} {
 		r := permitd(t, file, append(strings.SplitN(command, " ", 3), "--url", url)...)
 		if strings.ContainsAny(r.out+r.stderr, "\x1b\u009b\u202e\x7f\r") {
 			t.Errorf("%q: got %q, want no raw control characters", command, r.out+r.stderr)
 		}
 	}
 	var got struct{ Definition struct{ Description string } }
-	if err := json.Unmarshal([]byte(mustRun(t, "get", "db", "--json", "--url", url)), &got); err != nil || got.Definition.Description != text {
+	err := json.Unmarshal([]byte(mustRun(t, "get", "db", "--json", "--url", url)), &got)
+	if err != nil || got.Definition.Description != text {
 		t.Errorf("get --json: got the description %q, %v; want %q", got.Definition.Description, err, text)
 	}
 }

@@ -33,7 +33,9 @@ func TestImportsGoOneWay(t *testing.T) {
 		}
 	}
 	// The rules import nothing of permitd but their parts, and these parts never see the state or a request.
-	parts := []string{"apierror", "budget", "codec", "definition", "observation", "overload", "slots", "storage", "tombstone"}
+	parts := []string{
+		"apierror", "budget", "codec", "definition", "observation", "overload", "slots", "storage", "tombstone",
+	}
 	for i, name := range parts {
 		parts[i] = own + "engine/internal/" + name
 	}
@@ -45,18 +47,33 @@ func TestImportsGoOneWay(t *testing.T) {
 		}
 	}
 	for name, forbidden := range map[string][]string{
-		"engine/semaphore":  {websocket, wasm, redis, bolt, metrics},
-		"engine/quorum":     {own + "engine/semaphore", own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server", redis, bolt},
-		"engine/redisnode":  {own + "engine/semaphore", own + "engine/localnode", own + "policies", own + "server", bolt},
-		"engine/localnode":  {own + "engine/semaphore", own + "engine/redisnode", own + "policies", own + "server", redis},
-		"engine":            {own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server", websocket, wasm, redis, bolt, metrics},
-		batch:               {own},
-		callopt:             {own},
-		stall:               {own},
-		textfile:            {own},
-		"policies/wasm":     {own},
-		"policies":          {own + "engine/redisnode", own + "engine/localnode", own + "server", websocket, redis, bolt, metrics},
-		"server":            {own + "engine/redisnode", own + "engine/localnode", own + "server/client", own + "server/command", redis, bolt},
+		"engine/semaphore": {websocket, wasm, redis, bolt, metrics},
+		"engine/quorum": {
+			own + "engine/semaphore", own + "engine/redisnode", own + "engine/localnode",
+			own + "policies", own + "server", redis, bolt,
+		},
+		"engine/redisnode": {
+			own + "engine/semaphore", own + "engine/localnode", own + "policies", own + "server", bolt,
+		},
+		"engine/localnode": {
+			own + "engine/semaphore", own + "engine/redisnode", own + "policies", own + "server", redis,
+		},
+		"engine": {
+			own + "engine/redisnode", own + "engine/localnode", own + "policies", own + "server",
+			websocket, wasm, redis, bolt, metrics,
+		},
+		batch:           {own},
+		callopt:         {own},
+		stall:           {own},
+		textfile:        {own},
+		"policies/wasm": {own},
+		"policies": {
+			own + "engine/redisnode", own + "engine/localnode", own + "server", websocket, redis, bolt, metrics,
+		},
+		"server": {
+			own + "engine/redisnode", own + "engine/localnode", own + "server/client",
+			own + "server/command", redis, bolt,
+		},
 		"server/middleware": {own + "engine", own + "policies", wasm, redis, bolt, metrics},
 		"server/client":     {own + "engine", own + "policies", own + "server", wasm, redis, bolt, metrics},
 	} {

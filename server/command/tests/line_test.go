@@ -40,7 +40,8 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 		"An operator has promoted it.", "is held by backup")
 	poll()
 	expectContains(t, "line --json", run("line", "db", "--json"), `"first_id": "`+id, `"promoted": true`)
-	if got := strings.Split(strings.TrimSpace(run("line", "db")), "\t"); len(got) != 11 || got[4] != "0" || got[10] != id {
+	got := strings.Split(strings.TrimSpace(run("line", "db")), "\t")
+	if len(got) != 11 || got[4] != "0" || got[10] != id {
 		t.Errorf("line: got %q, want 11 columns with the priority 0 and the id %s", got, id)
 	}
 	run("revoke", "db", id, "--yes")

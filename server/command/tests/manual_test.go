@@ -91,7 +91,8 @@ func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 func TestEveryAlertIsInTheManual(t *testing.T) {
 	t.Parallel()
 	page := readFile(t, manualDir+"alerts.md")
-	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(readFile(t, "../../../deploy/prometheus/permitd.rules.yml"), -1)
+	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(readFile(t,
+		"../../../deploy/prometheus/permitd.rules.yml"), -1)
 	for _, alert := range alerts {
 		if !strings.Contains(page, "| `"+alert[1]+"` |") {
 			t.Errorf("alerts.md lacks %s", alert[1])
@@ -111,19 +112,25 @@ func readFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-// explainedAt has the place in the manual to which the row of a command links. A subcommand without an entry links to that of its parent.
+// explainedAt has the place in the manual to which the row of a command links. A subcommand without an entry links to
+// that of its parent.
 var explainedAt = map[string]string{
-	"run": "run.md", "proxy": "proxy.md", "acquire": "leases.md#renewing-a-lease-yourself", "consume": "rates.md#consume",
-	"why": "troubleshooting.md#my-job-waits", "history": "history.md", "events": "history.md#audit-log",
+	"run": "run.md", "proxy": "proxy.md", "acquire": "leases.md#renewing-a-lease-yourself",
+	"consume": "rates.md#consume",
+	"why":     "troubleshooting.md#my-job-waits", "history": "history.md", "events": "history.md#audit-log",
 	"create": "definitions.md", "edit": "definitions.md", "template": "semaphores.md#templates",
 	"pause": "stepping-in.md#pausing-a-semaphore", "refill": "stepping-in.md#refilling-a-budget",
-	"revoke": "stepping-in.md#freeing-a-stuck-permit-force-unlock", "break": "stepping-in.md#freeing-a-stuck-permit-force-unlock",
+	"revoke":  "stepping-in.md#freeing-a-stuck-permit-force-unlock",
+	"break":   "stepping-in.md#freeing-a-stuck-permit-force-unlock",
 	"promote": "stepping-in.md#serving-one-request-next", "topup": "stepping-in.md#topping-up-a-budget",
 	"export": "limits-in-git.md", "import": "limits-in-git.md", "policy": "policies.md",
-	"policy new": "policy-writing.md", "policy check": "policy-writing.md", "policy eval": "policy-writing.md", "policy test": "policy-writing.md",
+	"policy new": "policy-writing.md", "policy check": "policy-writing.md",
+	"policy eval": "policy-writing.md", "policy test": "policy-writing.md",
 	"policy put": "policy-writing.md#uploading-a-policy", "policy versions": "policy-writing.md#replacing-a-policy",
-	"policy log": "policy-writing.md#the-decision-log", "policy shadow": "policy-writing.md#trying-a-change-as-a-shadow",
-	"serve": "#flags-of-serve", "nodes": "redis-failures.md", "token": "security.md#tokens", "health": "troubleshooting.md#nothing-is-granted",
+	"policy log":    "policy-writing.md#the-decision-log",
+	"policy shadow": "policy-writing.md#trying-a-change-as-a-shadow",
+	"serve":         "#flags-of-serve", "nodes": "redis-failures.md", "token": "security.md#tokens",
+	"health":        "troubleshooting.md#nothing-is-granted",
 	"nodes recover": "data-loss.md#when-a-node-does-not-come-back", "nodes resume": "data-loss.md#ending-the-pause",
 	"upgrade": "upgrading.md", "move": "moving.md", "backup": "backups.md", "restore": "backups.md",
 }
@@ -191,7 +198,8 @@ func flagTable(flags, except *pflag.FlagSet) string {
 			names = "`-" + f.Shorthand + "`, " + names
 		}
 		for _, variable := range f.Annotations["environment"] {
-			names, usage = names+", `"+variable+"`", strings.TrimSuffix(usage, " ($"+variable+")")
+			names = names + ", `" + variable + "`"
+			usage = strings.TrimSuffix(usage, " ($"+variable+")")
 		}
 		meaning := helpAsSentence(defaultInWords.ReplaceAllString(usage, ". Default: $1"))
 		if !slices.Contains([]string{"", "0", "0s", "false", "[]"}, f.DefValue) {
@@ -202,8 +210,8 @@ func flagTable(flags, except *pflag.FlagSet) string {
 	return table
 }
 
-// declaredMetric matches the name and the help of a metric in the source: the first two arguments of a function that declares metrics,
-// or the fields of Prometheus's options. The last group is the first label, if that is semaphore.
+// declaredMetric matches the name and the help of a metric in the source: the first two arguments of a function that
+// declares metrics, or the fields of Prometheus's options. The last group is the first label, if that is semaphore.
 var declaredMetric = regexp.MustCompile(`\b(desc\(|gaugeOf\(|counters?\(|histogram\(|flag\(|Name:)\s*"(\w+)",` +
 	`\s+(?:Help: +)?"([^"]+)"(,\s+"semaphore")?`)
 
@@ -213,7 +221,9 @@ func metricTables(t *testing.T) map[string]string {
 	rows := map[string][]string{}
 	for _, file := range append(files, "../../internal/proxy/admin.go") {
 		for _, m := range declaredMetric.FindAllStringSubmatch(readFile(t, file), -1) {
-			name, help, table := strings.TrimPrefix(m[2], "permitd_"), m[3], "metrics of servers"
+			name := strings.TrimPrefix(m[2], "permitd_")
+			help := m[3]
+			table := "metrics of servers"
 			switch {
 			case strings.HasPrefix(help, "Deprecated"):
 				continue
@@ -280,7 +290,8 @@ func tableRow(left, right string) string {
 	return "| " + escape(left) + " | " + escape(right) + " |\n"
 }
 
-// codeInHelp matches what help texts cannot mark as code: flags, URLs, paths, 'quotations', and words with = or _ in them.
+// codeInHelp matches what help texts cannot mark as code: flags, URLs, paths, 'quotations', and words with = or _ in
+// them.
 var codeInHelp = regexp.MustCompile(`--[a-z][a-z-]*|[a-z+]+://([\w.]*\w)?|\B/[\w/]+|\B'[^']+'|\B:\w+:?|\w+=[^ ,;]*[^ ,;.:]|[a-z]+_[a-z_.]*[a-z]`)
 
 // helpAsSentence turns a help text into Markdown that begins with a capital and ends with a period.

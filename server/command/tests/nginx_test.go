@@ -19,8 +19,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// nginxConf is what a person would write to put nginx in front of permitd. /hasty gives up on an answer after a second, and may
-// then try the other way to the server.
+// nginxConf is what a person would write to put nginx in front of permitd. /hasty gives up on an answer after a second,
+// and may then try the other way to the server.
 const nginxConf = `
 daemon off;
 master_process off;

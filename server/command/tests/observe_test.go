@@ -44,7 +44,8 @@ func TestATrialTellsATenantsOwnBudgetFromTheCommonOne(t *testing.T) {
 		s.expectOutput("consume api --attr tenant=" + tenant)
 	}
 	s.expectOutput("why api", "1 for a budget of the semaphore and 2 for a tenant's own budget")
-	if line := `permitd_over_limit_total{cause="share_budget",semaphore="api"} 2`; !strings.Contains(s.metrics(), line+"\n") {
+	line := `permitd_over_limit_total{cause="share_budget",semaphore="api"} 2`
+	if !strings.Contains(s.metrics(), line+"\n") {
 		t.Errorf("the metrics lack %s", line)
 	}
 }

@@ -47,11 +47,13 @@ func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 		},
 		{
 			name: "narrower template", setUp: []string{"template put t/* 1 --hold-max 1h"},
-			command: "template put t/eu/* 2", want: "the names that t/eu/* takes from t/* lose these settings: hold_max 1h",
+			command: "template put t/eu/* 2",
+			want:    "the names that t/eu/* takes from t/* lose these settings: hold_max 1h",
 		},
 		{
-			name: "first budget of a tenant", setUp: []string{tenants}, command: "edit api --share-budget acme:tokens=50/s",
-			want: "the quota requests of * does not limit the tenant acme of api",
+			name: "first budget of a tenant", setUp: []string{tenants},
+			command: "edit api --share-budget acme:tokens=50/s",
+			want:    "the quota requests of * does not limit the tenant acme of api",
 		},
 		{
 			name: "new budget for all tenants", setUp: []string{tenants, "edit api --share-budget acme:tokens=50/s"},
@@ -59,7 +61,8 @@ func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 			want:    "the budget images of * does not limit the tenant acme of api",
 		},
 		{
-			name: "other edit beside a tenant's budget", setUp: []string{tenants, "edit api --share-budget acme:tokens=50/s"},
+			name:    "other edit beside a tenant's budget",
+			setUp:   []string{tenants, "edit api --share-budget acme:tokens=50/s"},
 			command: "edit api --ttl 1m",
 		},
 		{
@@ -101,7 +104,8 @@ func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 				"template put t/* 1", "acquire t/a --ttl 0", "acquire t/b --ttl 1h",
 				"template put t/eu/* 1", "acquire t/eu/c --ttl 0",
 			},
-			command: "template edit t/* --hold-max 1h", want: "hold_max does not end the leases that never expire at t/a;",
+			command: "template edit t/* --hold-max 1h",
+			want:    "hold_max does not end the leases that never expire at t/a;",
 		},
 		{
 			name: "hold_max for a lease that expires", setUp: []string{"create db 1", "acquire db --ttl 1h"},
@@ -175,7 +179,11 @@ func TestARefusalOfAnArgumentNamesItsCause(t *testing.T) {
 		{"empty pattern", []string{"template", "get", ""}, "PATTERN is empty"},
 		{"long name", []string{"get", strings.Repeat("a", 30_000)}, "a name has at most 200 bytes"},
 		{"long name in a request", []string{"acquire", strings.Repeat("a", 30_000)}, "at most 200 bytes"},
-		{"long token", []string{"get", "db", "--token", strings.Repeat("a", 30_000)}, "the token or a header is too long"},
+		{
+			"long token",
+			[]string{"get", "db", "--token", strings.Repeat("a", 30_000)},
+			"the token or a header is too long",
+		},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -212,7 +220,10 @@ func TestARefusalOfAFileNamesTheLineOfTheMistake(t *testing.T) {
 			"tenant with a dot", importFile,
 			head + "    share_by: t\n    share_budgets:\n      x.com:\n        tokens: {rate: 0/s}\n", "line 9: ",
 		},
-		{"scope of a token", serveTokens, "- name: a\n  sha256: " + sha256Hex("a") + "\n  scopes: [leases]\n", "line 3: "},
+		{
+			"scope of a token", serveTokens, "- name: a\n  sha256: " + sha256Hex("a") + "\n  scopes: [leases]\n",
+			"line 3: ",
+		},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -253,7 +264,9 @@ func TestNodesAsksEachOfSeveralServers(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	first := serve(t, "--data", inMemory)
-	silent := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
+	silent := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		<-r.Context().Done()
+	}))
 	t.Cleanup(silent.Close)
 	cases := []struct{ name, second, want string }{
 		{"down", "http://user:secret@" + testenv.Address(t), "could not be checked: cannot reach"},

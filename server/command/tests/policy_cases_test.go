@@ -18,7 +18,8 @@ func TestTheStartersPassTheirCases(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	mustRun(t, "policy", "new", dir)
-	for _, language := range []string{"c", "assemblyscript"} { // the manual's test runs that of Go, and rust_test.go that of Rust
+	// the manual's test runs that of Go, and rust_test.go that of Rust
+	for _, language := range []string{"c", "assemblyscript"} {
 		expectRun(t, 0, "3 of 3 cases passed", "",
 			"policy", "test", guests+language+"/starter.wasm", filepath.Join(dir, "cases.yaml"))
 	}
@@ -48,12 +49,19 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 - {expect: {decision: none}}
 - {available: 0, expect: {priority: 0}}
 - {permits: 60, expect: {weight: 120}}`, 1, "8 of 8 cases failed"},
-		{size, `[{"config": "bytes 4 tokens", "attributes": {"bytes": 9}, "expect": {"decision": "none", "cost": {"tokens": 3}}}]`, 0, "passed"},
+		{
+			size,
+			`[{"config": "bytes 4 tokens", "attributes": {"bytes": 9}, "expect": {"decision": "none", "cost": {"tokens": 3}}}]`,
+			0, "passed",
+		},
 		{size, "- {config: nonsense, expect: {weight: 1}}", 1, "line 1 logged: "},
 		{hours, `
 - {config: &c open Mon-Fri 08:00-18:00, time: 2026-01-05T09:00:00Z, expect: {decision: allow}}
 - {config: *c, time: "2026-01-05 09:00+02:00", expect: {decision: deny}}`, 0, "2 of 2"},
-		{hours, "- {time: 2026-01-05 09:00, expect: {weight: 1}}", cli.ExitData, "line 1: time must be a date and time with its zone"},
+		{
+			hours, "- {time: 2026-01-05 09:00, expect: {weight: 1}}", cli.ExitData,
+			"line 1: time must be a date and time with its zone",
+		},
 		{gold, "- permits: 2", cli.ExitData, "line 1: the case expects nothing"},
 		{gold, "- {permits: 0, expect: {weight: 1}}", cli.ExitData, "1 or more"},
 		{gold, "- {expect: {wieght: 2}}", cli.ExitData, "unknown field wieght"},
@@ -61,7 +69,10 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 		{gold, "- {name: mine, attributes: {permitd.client: me}, expect: {weight: 1}}", cli.ExitData, "mine: "},
 		{gold, "[]", cli.ExitData, "there are no cases"},
 		{gold, `[{"request": {}}]`, cli.ExitData, "entry 1: answer.decision"},
-		{gold, `{"request": {}, "answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}} {"request"`, cli.ExitData, "invalid output"},
+		{
+			gold, `{"request": {}, "answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}} {"request"`,
+			cli.ExitData, "invalid output",
+		},
 		{gold, `{"items": [{"answer": {"decision": "fault", "fault": {"kind": "overloaded"}}}], "next": null}
 {"answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}}`, 0, "1 of 1"},
 		{guests + "c/gold.c", "- expect: {weight: 1}", cli.ExitData, "header"},
@@ -108,7 +119,8 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 
 	logged := run("", "policy", "log", "p", "--json").out
 	var entries []struct{ Request map[string]any }
-	if err := json.Unmarshal([]byte(logged), &entries); err != nil || !strings.Contains(run("", "ps").out, entries[0].Request["request_id"].(string)) {
+	err := json.Unmarshal([]byte(logged), &entries)
+	if err != nil || !strings.Contains(run("", "ps").out, entries[0].Request["request_id"].(string)) {
 		t.Errorf("the log does not name the lease: %s, %v", logged, err)
 	}
 	expectRun(t, 0, "1 of 1 cases passed", logged, "policy", "test", first, "-")
@@ -120,12 +132,15 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 	version := strings.Fields(run("not active", "policy", "put", "p", second, "--inactive").out)[1][:12]
 	run("", "policy", "shadow", "db", "p", "--version", version, "--timeout", "500ms")
 	rows := strings.Split(run(old+"\tactive", "policy", "versions", "p").out, "\n")
-	if !strings.HasSuffix(rows[0], "\tdb (pinned)") || !strings.HasPrefix(rows[1], version+"\tinactive") || !strings.HasSuffix(rows[1], "\tdb (shadow)") {
+	if !strings.HasSuffix(rows[0], "\tdb (pinned)") || !strings.HasPrefix(rows[1], version+"\tinactive") ||
+		!strings.HasSuffix(rows[1], "\tdb (shadow)") {
 		t.Errorf("policy versions: got %q, want the version that db pins, then %s as its inactive shadow",
 			rows, version)
 	}
 	run("", "acquire", "db")
-	testenv.AwaitText(t, "shadow    allow 2 ttl 5s", func() string { return run("", "policy", "log", "p", "--differences").out })
+	testenv.AwaitText(t, "shadow    allow 2 ttl 5s", func() string {
+		return run("", "policy", "log", "p", "--differences").out
+	})
 	run("still pinned to version "+old+": db.", "policy", "put", "p", "--version", version)
 }
 

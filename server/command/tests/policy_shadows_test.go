@@ -28,8 +28,11 @@ func TestAnUnchangedPolicyPassesItsLogWhileAShadowIsBound(t *testing.T) {
 	if !strings.Contains(ofShadow, "gives at most 2 permits") {
 		t.Errorf("the cap would refuse the request: %s", ofShadow)
 	}
-	for module, log := range map[string]string{starter: mustRun(t, "policy", "log", "p", "--json", url, server), guests + "c/size.wasm": ofShadow} {
-		if r := permitd(t, log, "policy", "test", module, "-"); r.code != 0 || !strings.Contains(r.out, "1 of 1 cases passed") {
+	for module, log := range map[string]string{
+		starter: mustRun(t, "policy", "log", "p", "--json", url, server), guests + "c/size.wasm": ofShadow,
+	} {
+		r := permitd(t, log, "policy", "test", module, "-")
+		if r.code != 0 || !strings.Contains(r.out, "1 of 1 cases passed") {
 			t.Errorf("policy test %s: got %+v, want exit code 0 and 1 of 1 cases passed", module, r)
 		}
 	}

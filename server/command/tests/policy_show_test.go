@@ -55,7 +55,8 @@ shadow p
   config \* 2
   on_fault deny
 changed `)
-	expect(shown("policy", "bind", "db", "p", "--version", second, "--config", "attribute tier\r\n* 2\n"), `(?s)^policy p
+	expect(shown("policy", "bind", "db", "p", "--version", second, "--config", "attribute tier\r\n* 2\n"),
+		`(?s)^policy p
   version SECOND, pinned.*
 policy was p
   version FIRST, follows.*
@@ -84,7 +85,13 @@ shadow was p
 			got = append(got, [3]string{e.Action, e.PreviousSHA256, e.SHA256})
 		}
 	}
-	want := [][3]string{{"uploaded", "", first}, {"uploaded_inactive", "", second}, {"switched", first, second}, {"switched", second, first}, {"uploaded", first, second}}
+	want := [][3]string{
+		{"uploaded", "", first},
+		{"uploaded_inactive", "", second},
+		{"switched", first, second},
+		{"switched", second, first},
+		{"uploaded", first, second},
+	}
 	if !slices.Equal(got, want) {
 		t.Errorf("the next leader lists %q, want %q", got, want)
 	}
@@ -104,7 +111,10 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 		{"shadow db p", first, "until you bind the policy: permitd policy bind NAME p"},
 		{"bind db p", second, ""},
 		{"bind db p", second, "because version " + second + " decides already. `permitd policy versions p`"},
-		{"bind db p --version " + second, first, "run `permitd policy bind db p --version " + first + " --keep-settings`"},
+		{
+			"bind db p --version " + second, first,
+			"run `permitd policy bind db p --version " + first + " --keep-settings`",
+		},
 		{"bind db p --version " + second, second, "because version " + second + " decides already"},
 	} {
 		mustRun(t, strings.Fields("policy "+step.before+" --url "+url)...)
@@ -147,7 +157,10 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 		{"shadow --keep-settings", 64, "has no policy yet: leave out --keep-settings", nil, nil},
 		{"shadow", 64, "set the configuration with --config", nil, nil},
 		{"bind --config rows_5 --on-fault unavailable --timeout 400ms --isolation fresh", 0, "", live, nil},
-		{"shadow", 64, `without --keep-settings, the shadow lacks these settings of the bound policy: --config`, live, nil},
+		{
+			"shadow", 64, `without --keep-settings, the shadow lacks these settings of the bound policy: --config`,
+			live, nil,
+		},
 		{"shadow --version CANARY", 0, `--config (was "rows 5"), --on-fault (was unavailable)`, live, bare},
 		{"shadow --version CANARY --keep-settings --config=", 0, "is empty", live, binding(canary, "", "unavailable")},
 		{"shadow --version CANARY --keep-settings", 0, "", live, pinned},
@@ -173,7 +186,8 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 				got.expectSilence(t, what)
 			}
 			var after struct{ Definition client.Definition }
-			if err := json.Unmarshal([]byte(mustRun(t, strings.Fields(get+" --json --url "+url)...)), &after); err != nil {
+			err := json.Unmarshal([]byte(mustRun(t, strings.Fields(get+" --json --url "+url)...)), &after)
+			if err != nil {
 				t.Fatal(err)
 			}
 			want := []*client.Binding{step.policy, step.shadow}
@@ -240,7 +254,9 @@ func TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody(t *testing.T) {
 func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
 	t.Parallel()
 	tokens := filepath.Join(t.TempDir(), "tokens.yaml")
-	if err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: ci, sha256: %s, scopes: [operate]}", sha256Hex("secret")), 0o600); err != nil {
+	err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: ci, sha256: %s, scopes: [operate]}", sha256Hex("secret")),
+		0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	as := []string{"--token", "secret", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}

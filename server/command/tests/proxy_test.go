@@ -106,7 +106,9 @@ func echoMessages(ws *websocket.Conn) {
 
 // startProxy starts permitd proxy for the semaphore "svc", and returns its process and its URL.
 func (s *countingService) startProxy(t *testing.T, url string, args ...string) (*exec.Cmd, string) {
-	cmd := newProcess(t, append([]string{"proxy", "svc", "--limit", fmt.Sprint(s.limit), "--listen", "127.0.0.1:0", "--upstream", s.url, "--url", url}, args...)...)
+	cmd := newProcess(t, append([]string{
+		"proxy", "svc", "--limit", fmt.Sprint(s.limit), "--listen", "127.0.0.1:0", "--upstream", s.url, "--url", url,
+	}, args...)...)
 	return cmd, announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
 }
 
@@ -163,7 +165,12 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 		path   string
 		status int
 		seen   atomic.Int64
-	}{{path: "/", status: 200}, {path: "/stream", status: 200}, {path: "/hang", status: 504}, {path: "/crash", status: 502}}
+	}{
+		{path: "/", status: 200},
+		{path: "/stream", status: 200},
+		{path: "/hang", status: 504},
+		{path: "/crash", status: 502},
+	}
 	ctx, stop := context.WithCancel(t.Context())
 	var callers sync.WaitGroup
 	for caller := range 16 {
@@ -254,7 +261,9 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 		fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: svc\r\n", rest)
 		awaitOutput(t, "waits", "line", "svc", "--url", url)
 		refusal, err := io.ReadAll(expectStatus(t, 429, proxy, nil).Body)
-		for _, want := range []string{`"kind":"no_permit"`, "too many requests, waiters or semaphores", "--max-waiting"} {
+		for _, want := range []string{
+			`"kind":"no_permit"`, "too many requests, waiters or semaphores", "--max-waiting",
+		} {
 			if !strings.Contains(string(refusal), want) {
 				t.Errorf("the refusal lacks %s: %s, %v", want, refusal, err)
 			}
@@ -388,7 +397,8 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	trusted := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw})
 	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+testenv.TempFile(t, string(trusted)))
 	proxy = announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
-	if got, _ := io.ReadAll(expectStatus(t, 200, proxy, strings.NewReader("hello")).Body); !strings.HasPrefix(string(got), "/ 5 ") {
+	got, _ := io.ReadAll(expectStatus(t, 200, proxy, strings.NewReader("hello")).Body)
+	if !strings.HasPrefix(string(got), "/ 5 ") {
 		t.Errorf("the upstream got %q, want the path / and a body of 5 bytes", got)
 	}
 	_ = expectStatus(t, 200, proxy+"/stream", nil).Body.Close()
@@ -407,7 +417,9 @@ func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", ":memory:")
 	service := newCountingService(t, 2)
-	r := permitd(t, `semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`, "import", "-", "--url", url)
+	r := permitd(t,
+		`semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`,
+		"import", "-", "--url", url)
 	if r.code != 0 {
 		t.Fatalf("import: got %+v, want exit code 0", r)
 	}
@@ -433,7 +445,9 @@ func TestTheMiddlewareWorksInEcho(t *testing.T) {
 	url := serve(t, "--data", ":memory:")
 	c, _ := client.New(client.Config{URL: url})
 	defer c.Close()
-	limiter, err := middleware.New(middleware.Config{Client: c, Semaphore: "svc", Request: client.Request{Limit: 1, Wait: client.NoWait}})
+	limiter, err := middleware.New(middleware.Config{
+		Client: c, Semaphore: "svc", Request: client.Request{Limit: 1, Wait: client.NoWait},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -455,11 +469,16 @@ func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 	t.Parallel()
 	service := newCountingService(t, 1)
 	for flag, wantText := range map[string]string{
-		"--upstream=": "http or https URL", "--upstream=http://a:b@" + service.url[7:]: "credentials", "--listen=" + service.url[7:]: "own address",
-		"--used=tokens=usage": "json:usage.total_tokens", "--used=tokens=json:a..b": "invalid source", "--header=X-A: b": "name of a header",
-		"--header=Path": "built-in", "--local-limit=-1": "local-limit", "--max-waiting=0": "above 0", "--ttl=1ms": "ttl", "--key=k": "unknown flag",
-		"--cost=tokens=llm:in": "llm:input", "--cost=a=llm,a=1": "twice", "--cost=a=1,a=llm": "twice", "--used=tokens=LLM": "tokens=llm", "--name-by=modle": "use model",
-		"--pass=health": "GET /health", "--pass=get /health": "GET /health", "--pass=/a,/b": "write one", "--pass=/a/*": "/static/", "--pass=/{a": "wildcard", "--pass=": "route",
+		"--upstream=": "http or https URL", "--upstream=http://a:b@" + service.url[7:]: "credentials",
+		"--listen=" + service.url[7:]: "own address",
+		"--used=tokens=usage":         "json:usage.total_tokens", "--used=tokens=json:a..b": "invalid source",
+		"--header=X-A: b": "name of a header",
+		"--header=Path":   "built-in", "--local-limit=-1": "local-limit", "--max-waiting=0": "above 0",
+		"--ttl=1ms": "ttl", "--key=k": "unknown flag",
+		"--cost=tokens=llm:in": "llm:input", "--cost=a=llm,a=1": "twice", "--cost=a=1,a=llm": "twice",
+		"--used=tokens=LLM": "tokens=llm", "--name-by=modle": "use model",
+		"--pass=health": "GET /health", "--pass=get /health": "GET /health", "--pass=/a,/b": "write one",
+		"--pass=/a/*": "/static/", "--pass=/{a": "wildcard", "--pass=": "route",
 		"--finish-timeout=-1s": "negative", "--upstream-idle-timeout=0": "above 0",
 		"--trusted-proxies=cdn": "neither an address nor a CIDR",
 	} {
@@ -486,7 +505,9 @@ func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 	}
 	_ = cmd.Process.Signal(syscall.SIGTERM)
 	awaitEnd(t, cmd)
-	for _, wantText := range []string{"--wait", "--local-limit", "--no-stream-usage", "--attr path", "literally", "--max-waiting", "tokn", "tokems"} {
+	for _, wantText := range []string{
+		"--wait", "--local-limit", "--no-stream-usage", "--attr path", "literally", "--max-waiting", "tokn", "tokems",
+	} {
 		if n := strings.Count(log.String(), wantText); n != 1 {
 			t.Errorf("the log has %q %d times, want once:\n%s", wantText, n, log)
 		}
@@ -595,7 +616,8 @@ func TestByDefaultARequestOutlastsItsCallerAndARestartOfPermitd(t *testing.T) {
 
 func TestBehindTrustedProxiesEachCallerHasOneAllowance(t *testing.T) {
 	t.Parallel()
-	url, upstream := serve(t, "--data", inMemory), newCountingService(t, 9).url
+	url := serve(t, "--data", inMemory)
+	upstream := newCountingService(t, 9).url
 	mustRun(t, "template", "put", "*", "--rate", "2/24h", "--url", url)
 	// The first caller invents the beginning of the header. The last request comes from a second caller.
 	chains := []string{"198.51.100.1, 192.0.2.7", "198.51.100.2, 192.0.2.7", "10.0.0.9, 192.0.2.7", "192.0.2.8"}
@@ -634,13 +656,18 @@ func TestForwardAuthRefusesFlagsThatItCannotHonourWithTheReason(t *testing.T) {
 	t.Parallel()
 	unused := "http://" + testenv.Address(t)
 	for reason, flags := range map[string][]string{
-		"no upstream":      {"--upstream=" + unused, "--preserve-host", "--upstream-timeout=1s", "--upstream-idle-timeout=1s", "--refuse-websockets"},
+		"no upstream": {
+			"--upstream=" + unused, "--preserve-host", "--upstream-timeout=1s",
+			"--upstream-idle-timeout=1s", "--refuse-websockets",
+		},
 		"nor the response": {"--used=tokens=header:X-Tokens", "--no-stream-usage"},
 		"holds no permit": {
 			"--ttl=1m", "--release-on-disconnect", "--abort-grace=1s", "--finish-timeout=1s",
 			"--overload-hold=1s", "--overload-floor=1",
 		},
-		"sees no body":     {"--cost=tokens=llm", "--name-by=model", "--name-by=deployment", "--name-by=content_length"},
+		"sees no body": {
+			"--cost=tokens=llm", "--name-by=model", "--name-by=deployment", "--name-by=content_length",
+		},
 		"X-Forwarded-Host": {"--header=Host"},
 	} {
 		for _, flag := range flags {
@@ -665,12 +692,14 @@ func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 		"api":                          "api is not defined",
 	} {
 		log := &testio.Buffer{}
-		cmd := newProcess(t, strings.Fields("proxy --forward-auth --listen 127.0.0.1:0 --unavailable-after 1m --url "+url+" "+args)...)
+		cmd := newProcess(t,
+			strings.Fields("proxy --forward-auth --listen 127.0.0.1:0 --unavailable-after 1m --url "+url+" "+args)...)
 		cmd.Stderr = log
 		startAndReadLine(t, cmd)
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		awaitEnd(t, cmd)
-		if text := log.String(); !strings.Contains(text, wantText) || strings.Contains(text, "warning") != (wantText != "") {
+		text := log.String()
+		if !strings.Contains(text, wantText) || strings.Contains(text, "warning") != (wantText != "") {
 			t.Errorf("%s: got the log %q, want the warning %q (none if that is empty)", args, text, wantText)
 		}
 	}
@@ -692,7 +721,9 @@ func TestForwardAuthAnswers503WhileGrantsPauseAfterALossOfData(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		call.Header = http.Header{"X-Forwarded-Method": {"GET"}, "X-Forwarded-Uri": {"/"}, "X-Forwarded-For": {"192.0.2.1"}}
+		call.Header = http.Header{
+			"X-Forwarded-Method": {"GET"}, "X-Forwarded-Uri": {"/"}, "X-Forwarded-For": {"192.0.2.1"},
+		}
 		got, err := testenv.HTTP.Do(call)
 		if err != nil {
 			t.Fatal(err)

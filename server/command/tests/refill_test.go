@@ -62,7 +62,10 @@ func TestTopUpChangesOneBalanceAndNoDefinition(t *testing.T) {
 		{"topup api/* tokens 5", 64, "is a pattern"},
 		{"topup api/acme requests 1 --undo", 64, "is a rate"},
 		{"topup api/acme tokens 1k", 0, "api/acme had no balance on record"},
-		{"topup api/acme tokens 400 --undo", 0, "Took back 400 from tokens of api/acme. The balance is 800 of 800. The quota of 200 is raised by 600"},
+		{
+			"topup api/acme tokens 400 --undo", 0,
+			"Took back 400 from tokens of api/acme. The balance is 800 of 800. The quota of 200 is raised by 600",
+		},
 		{"topup api/acme requests 1", 0, "added only 0 of 1"},
 		{"get api/acme", 0, "top_up       tokens=600\n"},
 		{"balances api/*", 0, "api/acme\t100%\trequests=5,tokens=800\trequests=5,tokens=800\n"},

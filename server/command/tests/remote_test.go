@@ -70,7 +70,9 @@ func TestNoCommandTakesASignInPageForSuccess(t *testing.T) {
 			_, _ = io.WriteString(w, page)
 			return true
 		})
-		for _, line := range append([]string{"ls", "get db", "export", "health", "nodes", "renew a.b", "backup -"}, changingCommands...) {
+		for _, line := range append([]string{
+			"ls", "get db", "export", "health", "nodes", "renew a.b", "backup -",
+		}, changingCommands...) {
 			expectAt(t, front, line, cli.ExitUnavailable, "not permitd's answer")
 		}
 	}
@@ -97,7 +99,8 @@ func TestAFailureAfterARedirectNamesTheNewAddress(t *testing.T) {
 		cli.ExitUsage: func(w http.ResponseWriter, r *http.Request) {
 			http.Redirect(w, r, r.RequestURI, http.StatusPermanentRedirect)
 		},
-		cli.ExitForbidden: func(w http.ResponseWriter, _ *http.Request) { // A token does not follow a redirect to another host.
+		// A token does not follow a redirect to another host.
+		cli.ExitForbidden: func(w http.ResponseWriter, _ *http.Request) {
 			http.Error(w, `{"kind":"unauthenticated"}`, http.StatusUnauthorized)
 		},
 	} {
@@ -239,7 +242,8 @@ func TestCommandsSendTheHeadersOfTheEnvironment(t *testing.T) {
 	expectAt(t, front, "ls --headers Access-Id:other", cli.ExitForbidden, "PERMITD_HEADERS")
 	for _, wrong := range []string{"s3c", "Access-Secret: s3c\xff"} {
 		t.Setenv("PERMITD_HEADERS", wrong)
-		if r := permitd(t, "", "ls", "--url", front); r.code != cli.ExitConfiguration || strings.Contains(r.stderr, "s3c") {
+		r := permitd(t, "", "ls", "--url", front)
+		if r.code != cli.ExitConfiguration || strings.Contains(r.stderr, "s3c") {
 			t.Errorf("%q: got exit %d and %q, want %d and no secret", wrong, r.code, r.stderr, cli.ExitConfiguration)
 		}
 	}

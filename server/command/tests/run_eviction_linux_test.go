@@ -69,7 +69,8 @@ func TestAWaitingRunReplacesAnEvictedOneOnceItsJobIsGone(t *testing.T) {
 	awaitEnd(t, first)
 	got := testenv.Receive(t, "the second run ends", codes)
 	if got != 42 {
-		t.Errorf("got the exit code %d, want 42 (0: the command did not run, 1: it ran too early, 2: its fence is no larger)", got)
+		t.Errorf("got the exit code %d, want 42 (0: the command did not run, 1: it ran too early, 2: its fence is no larger)",
+			got)
 	}
 }
 

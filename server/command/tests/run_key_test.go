@@ -89,7 +89,8 @@ func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
 	job, fence, _ := strings.Cut(line, " ")
 	_ = first.Process.Signal(syscall.SIGKILL)
 	awaitEnd(t, first)
-	testenv.Await(t, "a try takes over", func() (*testio.Buffer, bool) { // the server may not have seen the connection end yet
+	// the server may not have seen the connection end yet
+	testenv.Await(t, "a try takes over", func() (*testio.Buffer, bool) {
 		try := make(chan int, 1)
 		stderr := startRivalRun(t, url, try, "--wait=0", "-c", `[ "$PERMITD_FENCE" -gt `+fence+` ]`)
 		code := <-try

@@ -35,7 +35,8 @@ type testJob struct {
 // newTestJob prepares a run, in its own session, for the only permit of a semaphore that has the test's name.
 func newTestJob(t *testing.T, url string, args ...string) testJob {
 	j := testJob{Cmd: newProcess(t, append([]string{"run", t.Name(), "--limit", "1", "--url", url}, args...)...), t: t}
-	j.Dir, j.SysProcAttr = t.TempDir(), &syscall.SysProcAttr{Setsid: true}
+	j.Dir = t.TempDir()
+	j.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	j.needToolsOf(strings.Join(args, " "))
 	j.writeFile("worker", slowWorker)
 	return j
@@ -155,7 +156,8 @@ func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
 	}
 }
 
-// provisioner stands in for Terraform. When it is stopped, it needs an answer from each of its helpers in order to save its state.
+// provisioner stands in for Terraform. When it is stopped, it needs an answer from each of its helpers in order to save
+// its state.
 const provisioner = `trap 'stopping=1' TERM INT
 sh helper grouped &
 setsid -f env --default-signal sh helper orphan
@@ -316,7 +318,8 @@ func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
 
 func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
 	t.Parallel()
-	j := newTestJob(t, serve(t, "--data", ":memory:"), "-c", `orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.05; done
+	j := newTestJob(t, serve(t, "--data", ":memory:"),
+		"-c", `orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.05; done
 		setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done; echo > finish; kill -USR1 $$`)
 	j.SysProcAttr.Cloneflags = syscall.CLONE_NEWPID
 	if err := j.Start(); err != nil {
@@ -339,7 +342,8 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 	}
 	url := serve(t, "--data", ":memory:")
 	j := newTestJob(t, url, "--stop-grace", "0", "-c", "setpriv --reuid 65534 sh -c 'echo $$; read line'; echo done")
-	j.Path, j.Args = withoutKill.Path, append(withoutKill.Args, j.Args...)
+	j.Path = withoutKill.Path
+	j.Args = append(withoutKill.Args, j.Args...)
 	var stderr testio.Buffer
 	j.Stderr = &stderr
 	input, err := j.StdinPipe()
@@ -374,7 +378,8 @@ func TestRunStartsWhatAShellStarts(t *testing.T) {
 		j.writeFile("plain", "echo plain $1\n")
 		j.writeFile(oddName, "echo odd")
 		j.writeFile("foreign", "\x7fELF\x00\x00")
-		j.Path, j.Args = "/bin/sh", append([]string{"sh", "-c", test.script, "sh"}, j.Args...)
+		j.Path = "/bin/sh"
+		j.Args = append([]string{"sh", "-c", test.script, "sh"}, j.Args...)
 		if out, err := combinedOutput(t, j.Cmd); err != nil || out != test.want {
 			t.Errorf("%s: got %q, %v; want %q", test.script, out, err, test.want)
 		}
@@ -410,7 +415,8 @@ func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
 func TestAnUnknownKillModeIsRefused(t *testing.T) {
 	t.Parallel()
 	cmd := newProcess(t, "run", "db", "--url", serve(t, "--data", inMemory), "--kill-mode", "process", "--", "true")
-	if out, _ := combinedOutput(t, cmd); cmd.ProcessState.ExitCode() != cli.ExitUsage || !strings.Contains(out, "--kill-mode must be all or mixed") {
+	out, _ := combinedOutput(t, cmd)
+	if cmd.ProcessState.ExitCode() != cli.ExitUsage || !strings.Contains(out, "--kill-mode must be all or mixed") {
 		t.Errorf("got %v and %q, want exit status %d and that --kill-mode must be all or mixed",
 			cmd.ProcessState, out, cli.ExitUsage)
 	}

@@ -32,31 +32,74 @@ func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 	const weighed = `{ $P create NAME 2; $P policy bind NAME builtin:weights --config "$(printf 'attribute a\n* 2')"; } >log 2>&1; `
 	for i, test := range []struct{ name, script, want string }{
 		{"the same permits", `$run NAME=2 -- ` + again + `NAME=2 -c 'echo $PERMITD_SLOTS; exit 7'`, "0,1\n7"},
-		{"fewer permits", `$run NAME-b NAME=2 -- ` + again + `NAME -- printenv PERMITD_SEMAPHORE PERMITD_SLOTS PERMITD_SLOTS_2`, "NAME\n0,1\n1"},
-		{"all that are free", `$run NAME=all_free --wait 0 -- ` + again + `NAME=2 -- ` + again + `NAME=all_free -- true`, "0"},
+		{
+			"fewer permits",
+			`$run NAME-b NAME=2 -- ` + again + `NAME -- printenv PERMITD_SEMAPHORE PERMITD_SLOTS PERMITD_SLOTS_2`,
+			"NAME\n0,1\n1",
+		},
+		{
+			"all that are free",
+			`$run NAME=all_free --wait 0 -- ` + again + `NAME=2 -- ` + again + `NAME=all_free -- true`, "0",
+		},
 		{"A in B in A", `$run NAME=2 -c 'sh show >a; $run NAME-b -- ` + again + `NAME -- sh show | cmp - a'`, "0"},
-		{"B in A in B in A", `$run NAME=2 -- $run NAME-b=2 -- ` + again + `NAME -- ` + again + `NAME-b -c 'echo $PERMITD_LEASE_IDS | tr , " " | wc -w'`, "2\n0"},
+		{
+			"B in A in B in A",
+			`$run NAME=2 -- $run NAME-b=2 -- ` + again + `NAME -- ` + again +
+				`NAME-b -c 'echo $PERMITD_LEASE_IDS | tr , " " | wc -w'`, "2\n0",
+		},
 		{"a script without #!", `$run NAME=2 -- ` + again + `NAME -- ./plain 'a b'`, "plain a b\n0"},
-		{"a foreign program", `$run NAME=2 -- ` + again + `NAME -- ./foreign`, "permitd: ./foreign: exec format error\n126"},
+		{
+			"a foreign program", `$run NAME=2 -- ` + again + `NAME -- ./foreign`,
+			"permitd: ./foreign: exec format error\n126",
+		},
 		{"a slash after the URL", `$run NAME=2 -- ` + again + `NAME --url $PERMITD_URL/ -- true`, "0"},
-		{"another server", `$run NAME=2 -- ` + again + `NAME --url ` + otherURL + ` -c '$P ps --url ` + otherURL + ` | wc -l'`, "1\n0"},
+		{
+			"another server",
+			`$run NAME=2 -- ` + again + `NAME --url ` + otherURL + ` -c '$P ps --url ` + otherURL + ` | wc -l'`, "1\n0",
+		},
 		{"another semaphore", `$run NAME -- ` + again + `NAME-b -c '$P ps NAME-b | wc -l'`, "1\n0"},
 		{"no flag", `$run NAME=2 -- $run NAME --wait 0 -q -- true`, "75"},
 		{"more permits", `$run NAME -- ` + again + `NAME=2 -- true`, "ask for all of it in the outer run\n64"},
-		{"a request that a policy weighs", weighed + `$run NAME -- ` + again + `NAME -- printenv PERMITD_SLOTS`, "0,1\n0"},
-		{"more than was weighed", weighed + `$run NAME -- ` + again + `NAME=2 -- true`, "ask for all of it in the outer run\n64"},
-		{"a further semaphore", `$run NAME -- ` + again + `NAME NAME-b -- true`, "ask for all of it in the outer run\n64"},
-		{"parts in two runs", `$run NAME -- $run NAME-b -- ` + again + `NAME NAME-b -- true`, "ask for all of it in the outer run\n64"},
+		{
+			"a request that a policy weighs", weighed + `$run NAME -- ` + again + `NAME -- printenv PERMITD_SLOTS`,
+			"0,1\n0",
+		},
+		{
+			"more than was weighed", weighed + `$run NAME -- ` + again + `NAME=2 -- true`,
+			"ask for all of it in the outer run\n64",
+		},
+		{
+			"a further semaphore", `$run NAME -- ` + again + `NAME NAME-b -- true`,
+			"ask for all of it in the outer run\n64",
+		},
+		{
+			"parts in two runs", `$run NAME -- $run NAME-b -- ` + again + `NAME NAME-b -- true`,
+			"ask for all of it in the outer run\n64",
+		},
 		{"a part inside the whole", `$run NAME NAME-b -- $run NAME -- ` + again + `NAME NAME-b -- true`, "0"},
 		{"a cost", again + `NAME --cost tokens=1 -- true`, "pays nothing\n64"},
 		{"a damaged variable", `_PERMITD_RUNS='[{' ` + again + `NAME -c '$P ps NAME | wc -l'`, "1\n0"},
-		{"a reused pid", `$run NAME=2 -c '_PERMITD_RUNS=$(echo "$_PERMITD_RUNS" | sed "s/started...\(.\)/&9/") ` + again + `NAME -- true'`, "75"},
+		{
+			"a reused pid",
+			`$run NAME=2 -c '_PERMITD_RUNS=$(echo "$_PERMITD_RUNS" | sed "s/started...\(.\)/&9/") ` +
+				again + `NAME -- true'`, "75",
+		},
 		{"a session in the job", `$run NAME=2 -- setsid -fw ` + again + `NAME -- true`, "0"},
 		{"a kept daemon", `$run NAME=2 --keep-daemons -- setsid -fw ` + again + `NAME -- true`, "75"},
 		{"no temporary directory", `TMPDIR=/nonexistent $run NAME=2 -- ` + again + `NAME -- true`, "0"},
-		{"a sharer that is killed", `$run NAME=2 -q --stop-grace 0 -c '` + again + `NAME -c "echo >on; exec sleep 1000" & ` + untilOn + `'`, "0"},
-		{"a sharer's daemon", `$run NAME=2 -- ` + again + `NAME -- setsid -f sh -c 'exec >&- 2>&-; ` + untilOn + `'; echo >on`, "0"},
-		{"a sharer that becomes a kept daemon", `$run NAME=2 -q --keep-daemons -c '` + again + `NAME -- setsid sh daemon & ` + untilOn + `'; rm on`, "0"},
+		{
+			"a sharer that is killed",
+			`$run NAME=2 -q --stop-grace 0 -c '` + again + `NAME -c "echo >on; exec sleep 1000" & ` + untilOn + `'`,
+			"0",
+		},
+		{
+			"a sharer's daemon",
+			`$run NAME=2 -- ` + again + `NAME -- setsid -f sh -c 'exec >&- 2>&-; ` + untilOn + `'; echo >on`, "0",
+		},
+		{
+			"a sharer that becomes a kept daemon",
+			`$run NAME=2 -q --keep-daemons -c '` + again + `NAME -- setsid sh daemon & ` + untilOn + `'; rm on`, "0",
+		},
 		{"a job that keeps daemons", `$run NAME=2 --keep-daemons -- timeout 200 ` + again + `NAME -- true`, "0"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -145,9 +188,10 @@ func TestARunWaitsForTheSharersThatItsCommandLeaves(t *testing.T) {
 				j.writeFile("launcher", launcher)
 				j.start(onTerminal)
 				build := j.awaitFile("build.pid")
-				testenv.AwaitText(t, fmt.Sprintf("waiting for sh (%d), which shares its permits", build), func() string {
-					return readFile(t, filepath.Join(j.Dir, "said"))
-				})
+				testenv.AwaitText(t, fmt.Sprintf("waiting for sh (%d), which shares its permits", build),
+					func() string {
+						return readFile(t, filepath.Join(j.Dir, "said"))
+					})
 				switch how {
 				case "finish":
 					j.writeFile("build.signalled", "by the test")
@@ -195,8 +239,8 @@ func TestAReentrantRunThatComesTooLateTakesItsOwnPermit(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	for name, script := range map[string]string{
 		"ended": `$run NAME -- sh -c 'echo $PERMITD_FENCE >outer; setsid -f sh late'; echo >go; cat done`,
-		// The second name keeps the roster as it is between its closing and the end of the supervisor. The copy takes no
-		// lock, so it waits until run has written the roster.
+		// The second name keeps the roster as it is between its closing and the end of the supervisor. The copy takes
+		// no lock, so it waits until run has written the roster.
 		"closed": `$run NAME -c 'ln $TMPDIR/permitd-roster-* kept'
 			$run NAME -c 'until [ -s $TMPDIR/permitd-roster-* ]; do sleep 0.05; done
 				echo $PERMITD_FENCE >outer; cp kept $TMPDIR/permitd-roster-*; echo >go; sh late & cat done'`,

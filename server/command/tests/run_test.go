@@ -113,7 +113,8 @@ func TestWhyTakesTwoRunsOfOneCommandForAQueue(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for range 2 {
-		if err := newProcess(t, "run", "backup", "--limit", "1", "--url", url, "--", "sleep", "100").Start(); err != nil {
+		err := newProcess(t, "run", "backup", "--limit", "1", "--url", url, "--", "sleep", "100").Start()
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -171,7 +172,8 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 			if s == syscall.SIGQUIT && exec.Command("sh", "-c", "ulimit -c 0; kill -QUIT $$").Run() == nil {
 				testenv.Missing(t, "an sh that SIGQUIT ends, unlike BusyBox's")
 			}
-			// If SIGINT arrives while sh starts a command, sh waits for that command, which has missed the signal. So the commands are short.
+			// If SIGINT arrives while sh starts a command, sh waits for that command, which has missed the signal. So
+			// the commands are short.
 			cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url,
 				"-c", "echo on; while :; do sleep 0.01; done")
 			startAndReadLine(t, cmd)
@@ -239,7 +241,9 @@ func procStatus(pid int) string {
 
 func awaitGone(t *testing.T, pid int) {
 	t.Helper()
-	testenv.Await(t, fmt.Sprint("process ", pid, " is gone"), func() (string, bool) { return procStatus(pid), !isAlive(pid) })
+	testenv.Await(t, fmt.Sprint("process ", pid, " is gone"), func() (string, bool) {
+		return procStatus(pid), !isAlive(pid)
+	})
 }
 
 func TestAKilledWrapperLeavesNoChildAndItsPermitIsFreeWithinTheTTL(t *testing.T) {
@@ -310,7 +314,8 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 	}
 }
 
-// The server stops answering, but its connections stay: the command must be gone before anyone else can have the permit.
+// The server stops answering, but its connections stay: the command must be gone before anyone else can have the
+// permit.
 func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
 	t.Parallel()
 	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", t.TempDir())
@@ -373,7 +378,9 @@ func TestRunSurvivesARestartOfTheServer(t *testing.T) {
 			awaitEnd(t, server)
 		}
 	}
-	awaitResult(t, "the lease is attached", func(r result) bool { return strings.Contains(r.out, "job") }, "ps", "job", "--url", url)
+	awaitResult(t, "the lease is attached", func(r result) bool {
+		return strings.Contains(r.out, "job")
+	}, "ps", "job", "--url", url)
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -395,7 +402,9 @@ func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 	waits := make(chan result)
 	go func() { waits <- permitd(t, "", "acquire", "job", "--wait", "10m", "--url", url) }()
 	for _, end := range []os.Signal{syscall.SIGTERM, syscall.SIGKILL} {
-		awaitResult(t, "it waits", func(r result) bool { return strings.Contains(r.out, "waits") }, "line", "job", "--url", url)
+		awaitResult(t, "it waits", func(r result) bool {
+			return strings.Contains(r.out, "waits")
+		}, "line", "job", "--url", url)
 		if err := server.Process.Signal(end); err != nil {
 			t.Fatal(err)
 		}
@@ -421,7 +430,10 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shell := exec.Command("bash", "-c", `for i in 1 2 3; do BE_PERMITD=1 "$0" run job --limit 1 --url "$1" -c 'echo round '$i'; exec sleep 1000'; done; echo the loop went on`, self, url)
+	shell := exec.Command("bash",
+		"-c",
+		`for i in 1 2 3; do BE_PERMITD=1 "$0" run job --limit 1 --url "$1" -c 'echo round '$i'; exec sleep 1000'; done; echo the loop went on`,
+		self, url)
 	if shell.Err != nil {
 		testenv.Missing(t, "bash") // Need would leave the test to make test-all.
 	}

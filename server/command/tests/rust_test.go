@@ -34,7 +34,8 @@ func (p rustProject) shell(script string) (string, error) {
 		return "", err
 	}
 	cmd := testenv.Command("sh", "-c", script)
-	cmd.Dir, cmd.Env = p.dir, append(os.Environ(), "PATH="+tools+":"+os.Getenv("PATH"))
+	cmd.Dir = p.dir
+	cmd.Env = append(os.Environ(), "PATH="+tools+":"+os.Getenv("PATH"))
 	cmd.Env = append(cmd.Env, testenv.DownloadEnv()...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
@@ -43,7 +44,8 @@ func (p rustProject) shell(script string) (string, error) {
 // build runs a script that must compile without a warning.
 func (p rustProject) build(script string) {
 	p.t.Helper()
-	if out, err := p.shell(script); err != nil || strings.Contains(out, "warning: `p") || strings.Contains(out, " emitted") {
+	out, err := p.shell(script)
+	if err != nil || strings.Contains(out, "warning: `p") || strings.Contains(out, " emitted") {
 		p.t.Fatalf("%s: got the error %v and this output, want success without warnings:\n%s", script, err, out)
 	}
 }
@@ -55,7 +57,8 @@ func (p rustProject) write(name, text string) {
 	}
 }
 
-// expectCases runs cases.yaml against policy.wasm. Virtual time stands still while the policy computes, so it cannot time out.
+// expectCases runs cases.yaml against policy.wasm. Virtual time stands still while the policy computes, so it cannot
+// time out.
 func (p rustProject) expectCases(code int, printed string) {
 	p.t.Helper()
 	testenv.VirtualTime(p.t, func(t *testing.T) {

@@ -36,7 +36,8 @@ func compileImportSchema(t *testing.T) *jsonschema.Schema {
 func validateWithSchema(t *testing.T, schema *jsonschema.Schema, file string) error {
 	t.Helper()
 	var value any
-	if err := yaml.Unmarshal([]byte(strings.ReplaceAll(file, "{010:", "{'010':")), &value); err != nil { // keys are text in JSON
+	// keys are text in JSON
+	if err := yaml.Unmarshal([]byte(strings.ReplaceAll(file, "{010:", "{'010':")), &value); err != nil {
 		t.Fatal(err)
 	}
 	return schema.Validate(value)
@@ -53,8 +54,10 @@ func TestTheSchemaHasTheFieldsThatImportKnows(t *testing.T) {
 		t.Fatal(err)
 	}
 	for file, of := range map[string]object{
-		"x: 1": schema.object, "semaphores: {a: {x: 1}}": schema.Defs["definition"], "semaphores: {a: {policy: {x: 1}}}": schema.Defs["binding"],
-		"semaphores: {a: {budgets: {b: {x: 1}}}}": schema.Defs["budget"], "policies: {p: {x: 1}}": schema.Defs["module"],
+		"x: 1": schema.object, "semaphores: {a: {x: 1}}": schema.Defs["definition"],
+		"semaphores: {a: {policy: {x: 1}}}":       schema.Defs["binding"],
+		"semaphores: {a: {budgets: {b: {x: 1}}}}": schema.Defs["budget"],
+		"policies: {p: {x: 1}}":                   schema.Defs["module"],
 	} {
 		known := "(known: " + strings.Join(slices.Sorted(maps.Keys(of.Properties)), ", ") + ")"
 		if _, err := declare.Read([]byte(file), os.ReadFile, nil); err == nil || !strings.Contains(err.Error(), known) {
@@ -70,9 +73,13 @@ func TestTheSchemaAndImportAgree(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	mustRun(t, "policy", "put", "gold", "../../../policies/guests/c/gold.wasm", "--url", url)
 	expectRun(t, 0, "", everyField, "import", "-", "--url", url)
-	valid := map[string]bool{"": true, "semaphores:": true, everyField: true, mustRun(t, "export", "--url", url): true, "semaphore: {}": false, "policies: {p: {}}": false}
+	valid := map[string]bool{
+		"": true, "semaphores:": true, everyField: true, mustRun(t, "export", "--url", url): true,
+		"semaphore: {}": false, "policies: {p: {}}": false,
+	}
 	maps.Copy(valid, map[string]bool{
-		"x-usual: {limit: 1}": true, "policies: {gold: {file: ../../../policies/guests/c/gold.wasm}}": true, "policies: {p: {file: p.yaml}}": false,
+		"x-usual: {limit: 1}": true, "policies: {gold: {file: ../../../policies/guests/c/gold.wasm}}": true,
+		"policies: {p: {file: p.yaml}}": false,
 	})
 	pages, _ := filepath.Glob("../../../web/docs/*.md")
 	examples := 0
@@ -81,7 +88,8 @@ func TestTheSchemaAndImportAgree(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, block := range regexp.MustCompile("(?s)```yaml[^\n]*\n((?:#[^\n]*\n)*(?:semaphores|templates):.*?)```").FindAllSubmatch(text, -1) {
+		for _, block := range regexp.MustCompile("(?s)```yaml[^\n]*\n((?:#[^\n]*\n)*(?:semaphores|templates):.*?)```").FindAllSubmatch(text,
+			-1) {
 			valid[string(block[1])], examples = true, examples+1
 		}
 	}

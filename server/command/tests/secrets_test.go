@@ -28,7 +28,10 @@ func TestNoPartOfAPasswordIsShown(t *testing.T) {
 	} {
 		check(permitd(t, "", args...))
 	}
-	for _, password := range []string{`s3c,s3c`, `s3c"s3c`, `4711,s3c,s3c`, `s3c@s3c,s3c:s3c`, `4711#s3c`, `s3c/s3c`, `s3c?s3c`, `s3c%s3c`, `s3c s3c`, "s3c\ns3c"} {
+	for _, password := range []string{
+		`s3c,s3c`, `s3c"s3c`, `4711,s3c,s3c`, `s3c@s3c,s3c:s3c`, `4711#s3c`, `s3c/s3c`,
+		`s3c?s3c`, `s3c%s3c`, `s3c s3c`, "s3c\ns3c",
+	} {
 		t.Setenv("PERMITD_REDIS", "redis://:"+password+"@127.0.0.1:0")
 		r := permitd(t, "", "serve", "--listen", "127.0.0.1:0")
 		check(r)

@@ -18,7 +18,9 @@ import (
 )
 
 // startDeclaring starts a server that dies if it maps more than 256 MiB. replace changes its file of --declare.
-func startDeclaring(t *testing.T, text string, flags ...string) (server *exec.Cmd, log *testio.Buffer, replace func(string)) {
+func startDeclaring(
+	t *testing.T, text string, flags ...string,
+) (server *exec.Cmd, log *testio.Buffer, replace func(string)) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "limits.yaml")
 	replace = func(text string) {

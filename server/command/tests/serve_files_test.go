@@ -42,7 +42,8 @@ func (b bearer) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // unusableFileNotice returns the line with which permitd nodes reports that a server cannot use the file of a flag.
 func unusableFileNotice(server, flag string) string {
-	return "permitd: " + server + " cannot use the file of " + flag + ", and may not restart with it. Its log says why\n"
+	return "permitd: " + server + " cannot use the file of " + flag +
+		", and may not restart with it. Its log says why\n"
 }
 
 func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {

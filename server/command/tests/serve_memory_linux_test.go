@@ -78,7 +78,10 @@ func TestASmallServerSurvivesSeveralHugeBodiesAtOnce(t *testing.T) {
 	} {
 		body := c.start + fillBody(c.entry) + c.end
 		var senders sync.WaitGroup
-		for _, reader := range []io.Reader{strings.NewReader(body), strings.NewReader(body), io.MultiReader(strings.NewReader(body))} { // The last is chunked.
+		// The last is chunked.
+		for _, reader := range []io.Reader{
+			strings.NewReader(body), strings.NewReader(body), io.MultiReader(strings.NewReader(body)),
+		} {
 			senders.Go(func() {
 				if got := send("PATCH", "/v1/semaphores/db?limit=5", reader); !strings.Contains(got, c.want) {
 					t.Errorf("%.40q: got %.200q, want %q", body, got, c.want)
@@ -92,7 +95,8 @@ func TestASmallServerSurvivesSeveralHugeBodiesAtOnce(t *testing.T) {
 	var senders sync.WaitGroup
 	for range 16 {
 		senders.Go(func() {
-			if got := send("PUT", "/v1/policies/p", strings.NewReader(module)); !strings.Contains(got, "invalid_module") {
+			got := send("PUT", "/v1/policies/p", strings.NewReader(module))
+			if !strings.Contains(got, "invalid_module") {
 				t.Errorf("got %.200q, want an invalid_module", got)
 			}
 		})

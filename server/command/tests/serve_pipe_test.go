@@ -34,7 +34,9 @@ func TestAFileThatBlocksHoldsUpNeitherOtherFilesNorTheShutdown(t *testing.T) {
 
 	renewed := newAuthority()
 	renewed.issue(t, dir, time.Now().Add(24*time.Hour))
-	ls := []string{"ls", "--url", "https://" + address, "--ca", testenv.WriteFile(t, dir+"/ca", renewed.pem), "--token-file"}
+	ls := []string{
+		"ls", "--url", "https://" + address, "--ca", testenv.WriteFile(t, dir+"/ca", renewed.pem), "--token-file",
+	}
 	awaitExit(t, 0, append(ls, testenv.WriteFile(t, dir+"/token", "first"))...)
 	go admit("second")
 	awaitExit(t, 0, append(ls, testenv.WriteFile(t, dir+"/token", "second"))...)

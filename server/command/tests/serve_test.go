@@ -49,7 +49,10 @@ func TestAStartThatCannotWorkSaysWhatToDo(t *testing.T) {
 		{"--redis http://u:secret@x", 78, "--redis"},
 		{"--tokens " + dir + "/none", 78, "no such file"},
 		{"--tokens " + tokens, 78, "token 1"},
-		{"--tls-cert " + cert + " --tls-key " + key + " --listen " + strings.TrimPrefix(url, "http://"), 78, "chmod o-r " + key},
+		{
+			"--tls-cert " + cert + " --tls-key " + key + " --listen " + strings.TrimPrefix(url, "http://"),
+			78, "chmod o-r " + key,
+		},
 		{"--tokens " + tokens + " --insecure", 78, "not both"},
 		{"--tls-cert " + cert, 78, "need each other"},
 		{"--tls-cert " + cert + " --tls-key " + cert, 78, "--tls-cert"},
@@ -187,7 +190,9 @@ func TestWhatAFileDeclaresIsThereAfterTheStartAndAfterAChange(t *testing.T) {
 	url := serve(t, "--data", inMemory, "--tokens", testenv.WriteFile(t, dir+"/tokens", entry.out), "--declare", file)
 	lists := func(lines string) {
 		t.Helper()
-		awaitResult(t, "it lists "+lines, func(r result) bool { return r.out == lines }, "ls", "--url", url, "--token", words[len(words)-1])
+		awaitResult(t, "it lists "+lines, func(r result) bool {
+			return r.out == lines
+		}, "ls", "--url", url, "--token", words[len(words)-1])
 	}
 	lists("db\t3\t0\t3\t0\t0s\tok\n")
 	testenv.WriteFile(t, file, "semaphores:\n  db: {limit: 4}\n  gpu: {limit") // half of it
@@ -260,7 +265,9 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 		stop[round%2]()
 		begin(round % 2)
 		goal := grants.Load() + clients
-		testenv.Await(t, fmt.Sprint("the grants exceed ", goal), func() (any, bool) { return grants.Load(), grants.Load() > goal })
+		testenv.Await(t, fmt.Sprint("the grants exceed ", goal), func() (any, bool) {
+			return grants.Load(), grants.Load() > goal
+		})
 	}
 	enough()
 	work.Wait()
@@ -268,7 +275,9 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 		release(l)
 	}
 	want := fmt.Sprintf("held\t%d\t0\t%[1]d\t0\t0s\tok\n", clients)
-	testenv.AwaitEqual(t, "all is given back", want, func() string { return mustRun(t, "ls", "held", "--url", urls[0]) })
+	testenv.AwaitEqual(t, "all is given back", want, func() string {
+		return mustRun(t, "ls", "held", "--url", urls[0])
+	})
 }
 
 func TestSystemdIsToldWhenTheServerIsReady(t *testing.T) {
@@ -299,11 +308,14 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 	var urls []string
 	for range 3 {
 		s := redistest.Start(t, "--requirepass", password)
-		servers, urls = append(servers, s), append(urls, "redis://:"+password+"@"+s.Addr)
+		servers = append(servers, s)
+		urls = append(urls, "redis://:"+password+"@"+s.Addr)
 	}
 	url := serve(t, "--redis", strings.Join(urls, ","))
 	// A node that is lost before all are filled leaves no quorum that has the state.
-	awaitResult(t, "all nodes are up", func(r result) bool { return strings.Count(r.out, "\tup\t") == 3 }, "nodes", "--url", url)
+	awaitResult(t, "all nodes are up", func(r result) bool {
+		return strings.Count(r.out, "\tup\t") == 3
+	}, "nodes", "--url", url)
 	servers[0].Kill()
 	mustRun(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
 	servers[1].Kill()
@@ -312,7 +324,8 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 		namesBoth := strings.Contains(r.stderr, servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
 		return r, r.code == 69 && namesBoth
 	})
-	if r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true"); r.code != 69 || strings.Contains(r.stderr, password) {
+	if r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true"); r.code != 69 ||
+		strings.Contains(r.stderr, password) {
 		t.Errorf("run: got %+v, want exit code 69 and no password", r)
 	}
 	servers[1].Restart() // it has lost its memory, so that two of three have

@@ -113,7 +113,8 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 		s.expectOnTerminal(command, "2/1h", "!1000000")
 	}
 	lower := openWindow(t, "import", testenv.TempFile(t, "templates: {sms/*: {limit: 1}}"), "--dry-run", "--url", s.url)
-	if got, want := strings.ReplaceAll(lower.end(), "\n  ", " "), "the limit stays as it is"; !strings.Contains(got, want) {
+	got, want := strings.ReplaceAll(lower.end(), "\n  ", " "), "the limit stays as it is"
+	if !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	s.expectOutput("get sms/a", "limit        1000000\n", "free         1000000\n")
@@ -222,7 +223,9 @@ func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
 	testenv.AwaitText(t, "waiting for the server to compile and check gold · 0:", put.text)
 	s.expectOutput("resume db")
 	open()
-	for w, want := range map[*window]string{acquire: `\w+\.\w+\n$`, consume: `permitd: warning: consume limits no rate.*\n$`, put: `\w`} {
+	for w, want := range map[*window]string{
+		acquire: `\w+\.\w+\n$`, consume: `permitd: warning: consume limits no rate.*\n$`, put: `\w`,
+	} {
 		if got := w.end(); !regexp.MustCompile(`\r\x1b\[K` + want).MatchString(got) {
 			t.Errorf("got %q, want an erased line and then %s", got, want)
 		}
@@ -235,7 +238,9 @@ func TestRunWarnsATerminalIfTheTTLCutsTheGraceShort(t *testing.T) {
 	const run = "run job --limit 1 -c true "
 	s.expectOnTerminal(run+"--stop-grace 5m", "the TTL of 30s", "SIGKILL may come 10s after SIGTERM; pass --ttl 15m\n")
 	s.expectOnTerminal(run+"--stop-grace 20m --ttl 1h", "the most is 9m")
-	for _, flags := range []string{"--stop-grace 5m --ttl 15m", "--stop-grace 5m -q", "--stop-grace 5m --on-lost ignore", "--ttl 25s"} {
+	for _, flags := range []string{
+		"--stop-grace 5m --ttl 15m", "--stop-grace 5m -q", "--stop-grace 5m --on-lost ignore", "--ttl 25s",
+	} {
 		s.expectOnTerminal(run+flags, "!warning")
 	}
 	s.expectOutput(run+"--stop-grace 5m", "!warning")

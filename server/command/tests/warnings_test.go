@@ -28,13 +28,19 @@ func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 		{"create e --budget tokens=5/s --quota d=9/day,counts=tokns", "tokens and tokns are two different costs"},
 		{"create f --budget tokens=5/s --quota d=9/day,counts=Tokens", "Tokens and tokens are two different costs"},
 		{"create g --budget tokens=5/s --quota d=9/day,counts=tokesn", "tokens and tokesn are two different costs"},
-		{"create h --budget tokens=5M/1m --quota cap=9M/day", "the quota cap is charged 1 for each request, whatever it costs in tokens"},
+		{
+			"create h --budget tokens=5M/1m --quota cap=9M/day",
+			"the quota cap is charged 1 for each request, whatever it costs in tokens",
+		},
 		{"create i --quota tokens=5M/day --quota monthly=99M/month", "the quota monthly is charged 1"},
 		{"create j 1 --share-by X-Tenant", `share_by "X-Tenant" is case-sensitive`},
 		{"create k 1 --share-by apiKey", "share_by apiKey: the names of tenants appear"},
 		{"template put x/[0-9]* 1", `the "[" in "x/[0-9]*" stands for itself`},
 		{"template put x/ 1", "the template x/ matches only this name"},
-		{"policy bind db builtin:size --config bytes_1_KB", `builtin:size, line 1 (bytes 1 KB): there is no budget "KB"`},
+		{
+			"policy bind db builtin:size --config bytes_1_KB",
+			`builtin:size, line 1 (bytes 1 KB): there is no budget "KB"`,
+		},
 		{"policy bind db builtin:size --config bytes_4_tokens --timeout 0", "--timeout 0 does not mean none"},
 		{"acquire db --cost token=5000 --wait 30m", `cost "token" is ignored`},
 		{"release " + lease + " --keep 5", "nothing was released"},
@@ -70,7 +76,8 @@ func TestUsualDefinitionsGetNoWarning(t *testing.T) {
 func TestWarningsAboutATokenStayOutOfItsFile(t *testing.T) {
 	t.Parallel()
 	r := permitd(t, "", "token", "new", "ci", "--semaphores", "a, b")
-	if !strings.HasPrefix(r.out, `# warning: --semaphores: the " " in " b"`) || !strings.Contains(r.out, sha256Hex(strings.TrimSpace(r.stderr))) {
+	if !strings.HasPrefix(r.out, `# warning: --semaphores: the " " in " b"`) ||
+		!strings.Contains(r.out, sha256Hex(strings.TrimSpace(r.stderr))) {
 		t.Errorf("token new: got %+v, want the hash under a comment that warns of the space, and only the token on stderr",
 			r)
 	}

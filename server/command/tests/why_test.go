@@ -44,7 +44,10 @@ $`).FindStringSubmatch(run("why my-job"))
 	(<-big).expectStderr(t, "big-job", cli.ExitLost, "removed the request from the queue: stuck")
 	(<-small).expectCode(t, "my-job", 0)
 	run("pause gpu --reason drivers")
-	if got := run("get gpu") + run("why"); !strings.Contains(got, "pause_reason drivers\n") || !strings.HasSuffix(got, "\nNo request waits. If callers are refused, `permitd why NAME` says what a request for that semaphore would meet.\n") {
+	got := run("get gpu") + run("why")
+	if !strings.Contains(got, "pause_reason drivers\n") ||
+		!strings.HasSuffix(got,
+			"\nNo request waits. If callers are refused, `permitd why NAME` says what a request for that semaphore would meet.\n") {
 		t.Errorf("get and why: got %q, want the pause_reason drivers, and last the hint that no request waits", got)
 	}
 }

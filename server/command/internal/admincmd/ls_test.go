@@ -11,7 +11,9 @@ import (
 func TestPeopleSeeNoLimitOfAMillionForARate(t *testing.T) {
 	t.Parallel()
 	s := client.Semaphore{Name: "api"}
-	s.Definition.Limit, s.Definition.Limits = semaphore.LimitMax, &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "10/1s"}}}
+	s.Definition.Limit, s.Definition.Limits = semaphore.LimitMax, &client.Limits{
+		Budgets: map[string]client.Budget{"requests": {Rate: "10/1s"}},
+	}
 	s.Status.StatusDetail = &client.StatusDetail{Balances: map[string]int64{"requests": 7}}
 	want := []string{"api", "-", "0", "-", "0", "0s", "ok", "requests=10/1s", "requests=7"}
 	if got := semaphoreRow(&s, true); !slices.Equal(got, want) {

@@ -27,7 +27,9 @@ func TestWhoWaitsIsToldWhenTheConnectionIsLostAndBack(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	p := &Progress{what: "job", to: &out, began: time.Now()}
-	for _, w := range []client.Waiting{{Ahead: 2}, {Ahead: 1}, {Err: syscall.ECONNREFUSED}, {Err: syscall.ECONNREFUSED}, {Ahead: 0}} {
+	for _, w := range []client.Waiting{
+		{Ahead: 2}, {Ahead: 1}, {Err: syscall.ECONNREFUSED}, {Err: syscall.ECONNREFUSED}, {Ahead: 0},
+	} {
 		p.Update(w)
 		p.Show()
 	}

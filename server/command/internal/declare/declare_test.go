@@ -90,7 +90,8 @@ func TestAPauseStaysAndALimitGoesDownOnlyOnRequest(t *testing.T) {
 	must(c.Put(t.Context(), "db", client.Definition{Limit: 5, Paused: true}, 0))
 	expect := func(limit int) {
 		t.Helper()
-		if d := must(c.Semaphore(t.Context(), "db")).Definition; d.Limit != limit || !d.Paused || d.Description != "orders" {
+		d := must(c.Semaphore(t.Context(), "db")).Definition
+		if d.Limit != limit || !d.Paused || d.Description != "orders" {
 			t.Errorf("got %+v, want the limit %d, the pause and the description", d, limit)
 		}
 	}
@@ -146,7 +147,8 @@ func TestTemplateForChoosesAsTheServerDoes(t *testing.T) {
 	}
 	templates := must(listTemplates(t.Context(), c))
 	for _, name := range []string{"a", "b", "ab", "abc", "abcb", "axb", "aü", "üb"} {
-		if got, want := TemplateFor(templates, name).Pattern, must(c.Semaphore(t.Context(), name)).Status.Template; got != want {
+		got, want := TemplateFor(templates, name).Pattern, must(c.Semaphore(t.Context(), name)).Status.Template
+		if got != want {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 	}

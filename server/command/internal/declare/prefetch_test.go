@@ -19,7 +19,8 @@ import (
 	"github.com/permitd/permitd/server/client/permitdtest"
 )
 
-// throughGateway returns a client of a new server. The gateway answers the n-th PUT with 429 unless admit(n) lets it pass.
+// throughGateway returns a client of a new server. The gateway answers the n-th PUT with 429 unless admit(n) lets it
+// pass.
 func throughGateway(t *testing.T, admit func(n int64) bool) (_ *client.Client, puts *atomic.Int64) {
 	puts = new(atomic.Int64)
 	proxy := httputil.NewSingleHostReverseProxy(must(url.Parse(permitdtest.Start(t).URL)))

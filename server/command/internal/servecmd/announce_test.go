@@ -16,7 +16,8 @@ func TestWhyAServerIsNotReadyIsLoggedOncePerReason(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var log bytes.Buffer
-		tries, began := 0, time.Now()
+		tries := 0
+		began := time.Now()
 		ready := func(context.Context) error { // fails at once, as with a wrong password
 			tries++
 			switch {
@@ -27,7 +28,8 @@ func TestWhyAServerIsNotReadyIsLoggedOncePerReason(t *testing.T) {
 			}
 			return nil
 		}
-		if !waitUntilReady(t.Context(), ready, slog.New(slog.NewTextHandler(&log, nil))) || time.Since(began) < 10*time.Second {
+		if !waitUntilReady(t.Context(), ready, slog.New(slog.NewTextHandler(&log, nil))) ||
+			time.Since(began) < 10*time.Second {
 			t.Errorf("waitUntilReady returned after %d tries and %v, want true after at least 10s",
 				tries, time.Since(began))
 		}

@@ -15,13 +15,19 @@ import (
 func TestEmptyNodesRecoverWithoutALostOneUnlessThereIsDataToMigrate(t *testing.T) {
 	t.Parallel()
 	lost := redistest.Start(t)
-	s := &serveOptions{storeOptions: storeOptions{redis: []string{lost.Addr, redistest.Start(t).Addr, redistest.Start(t).Addr}}, oldServersStopped: true}
+	s := &serveOptions{
+		storeOptions:      storeOptions{redis: []string{lost.Addr, redistest.Start(t).Addr, redistest.Start(t).Addr}},
+		oldServersStopped: true,
+	}
 	lost.Kill()
 	nodes, err := s.redisNodes("--redis", s.redis, "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	replica, err := quorum.Open(quorum.Config{Nodes: nodes, Hasty: true, Lead: func(*quorum.Reign) {}, Seed: s.migrateFormat1(nodes, slog.New(slog.DiscardHandler))})
+	replica, err := quorum.Open(quorum.Config{
+		Nodes: nodes, Hasty: true, Lead: func(*quorum.Reign) {},
+		Seed: s.migrateFormat1(nodes, slog.New(slog.DiscardHandler)),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +53,8 @@ func TestRedisErrorsOfANewClusterDoNotBlameOldData(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.migrateFormat1(nodes, slog.New(slog.DiscardHandler))(t.Context()); err == nil || strings.Contains(err.Error(), "release") {
+	if _, err := s.migrateFormat1(nodes, slog.New(slog.DiscardHandler))(t.Context()); err == nil ||
+		strings.Contains(err.Error(), "release") {
 		t.Errorf("migration: got %v, want an error that does not mention a release", err)
 	}
 }

@@ -21,7 +21,9 @@ func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = conn.Close()
-	for flag, want := range map[string]string{"": "127.0.0.1:7707", "10.0.0.5": "10.0.0.5:7707", "fd00::5": "[fd00::5]:7707", "me:1": "me:1"} {
+	for flag, want := range map[string]string{
+		"": "127.0.0.1:7707", "10.0.0.5": "10.0.0.5:7707", "fd00::5": "[fd00::5]:7707", "me:1": "me:1",
+	} {
 		s.advertise = flag
 		if got := s.advertisedAddress(everywhere, nodes); got != want {
 			t.Errorf("--advertise %q: got %s, want %s", flag, got, want)

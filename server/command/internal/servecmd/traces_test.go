@@ -22,7 +22,9 @@ func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
 		t.Errorf("without a variable: got %v, %v; want no traces and no error", traces, err)
 	}
 	asked := make(chan string, 1)
-	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { asked <- r.URL.Path }))
+	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		asked <- r.URL.Path
+	}))
 	defer collector.Close()
 	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.URL)
 	traces, err := startTraces(t.Context(), "1.2.3", slog.Default())
