@@ -19,6 +19,10 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// permitd acquire must not leak a permit when it is interrupted, or cannot print its lease. newScript prepares a shell
+// script in which $P is permitd. inFrontOf starts a proxy, whose handler returns true to keep a request from the
+// server.
+
 // withholdGrant starts a proxy that passes its first request on, closes granted at the answer, and keeps that answer.
 func withholdGrant(t *testing.T, server string) (url string, granted <-chan struct{}) {
 	var seen atomic.Bool
@@ -39,6 +43,8 @@ func withholdGrant(t *testing.T, server string) (url string, granted <-chan stru
 	}), answered
 }
 
+// The server grants a lease, a proxy withholds the response, and then acquire gets a signal. It must release the lease
+// and get its cost back, unless it has a --key with which the caller can ask for that lease again.
 func TestAnInterruptedAcquireGivesBackWhatItHasNotPrinted(t *testing.T) {
 	t.Parallel()
 	server := serve(t, "--data", inMemory)
@@ -118,6 +124,8 @@ func acquiresCounted(t *testing.T, url string) (sum int) {
 	return sum
 }
 
+// One of two permits is held, and acquire waits for both. Its first long poll times out, and SIGTERM ends the second.
+// The free permit must not stay reserved for it.
 func TestAnAcquireThatIsInterruptedInItsSecondPollReservesNothingAndCountsOnce(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -142,7 +150,7 @@ func TestAnAcquireThatIsInterruptedInItsSecondPollReservesNothingAndCountsOnce(t
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		awaitEnd(t, cmd)
 
-		counted = acquiresCounted(t, url) - before - 1
+		counted = acquiresCounted(t, url) - before - 1 // The first poll is left out.
 		return printed.String(), printed.String() == ""
 	})
 	if counted != 1 {
@@ -152,6 +160,7 @@ func TestAnAcquireThatIsInterruptedInItsSecondPollReservesNothingAndCountsOnce(t
 	permitd(t, "", "acquire", gpu, "--wait", "0", "--url", url).expectCode(t, "a try for the free permit", 0)
 }
 
+// Standard output is a full disk, a closed pipe (141 is 128 + SIGPIPE), or a pipe that blocks until SIGTERM.
 func TestAcquireGivesBackALeaseThatItCannotPrint(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)

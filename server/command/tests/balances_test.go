@@ -13,6 +13,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests cover how commands show and read budgets. The exit code 64 is a usage error, and 75 a refusal.
+// expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
+
 // screenOf returns the lines that a command shows on a terminal, with single spaces between the columns.
 func screenOf(t *testing.T, args ...string) string {
 	t.Helper()
@@ -23,6 +26,7 @@ func screenOf(t *testing.T, args ...string) string {
 	return strings.Join(lines, "\n")
 }
 
+// The 22 tenants c0 to c21 spend 50 to 71 of their 100 tokens. A terminal shows only the 20 with the least left.
 func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -34,9 +38,10 @@ func TestBalancesListsTheLowestFirstAndFindsOne(t *testing.T) {
 		mustRun(t, "consume", "api", "--attr", fmt.Sprint("tenant=c", i), "--cost", fmt.Sprint("tokens=", 50+i), url)
 	}
 	shown := screenOf(t, "balances", "api", url)
-	if !strings.HasPrefix(shown, "TENANT LEFT BALANCE FULL\nc21 29% tokens=29 tokens=100\nc20 30% ") ||
-		!strings.HasSuffix(shown,
-			"c2 48% tokens=48 tokens=100\npermitd: these are the 20 lowest of 22 tenants; --all lists the others too") {
+	const wantStart = "TENANT LEFT BALANCE FULL\nc21 29% tokens=29 tokens=100\nc20 30% "
+	const wantEnd = "c2 48% tokens=48 tokens=100\n" +
+		"permitd: these are the 20 lowest of 22 tenants; --all lists the others too"
+	if !strings.HasPrefix(shown, wantStart) || !strings.HasSuffix(shown, wantEnd) {
 		t.Errorf("balances on a terminal: got\n%s\nwant c21 (29%%), c20 (30%%) up to c2 (48%%), then a hint at --all",
 			shown)
 	}
@@ -93,8 +98,8 @@ func TestATerminalCountsIdleNamesAndShowsRatesWhilePipesListAll(t *testing.T) {
 	piped := mustRun(t, "ls", url)
 	if !strings.Contains(piped, "key/b\t1000000\t0\t1000000\t0\t0s\tok\trequests=2/24h\trequests=1\n") ||
 		!strings.HasSuffix(piped, "plans\t1000000\t0\t1000000\t0\t0s\tok\t\t\n") {
-		t.Errorf("ls in a pipe: got %q, want key/b with the limit 1000000 and its budget, and last plans without a budget",
-			piped)
+		t.Errorf("ls in a pipe: got %q, want key/b with the limit 1000000 and its budget, "+
+			"and last plans without a budget", piped)
 	}
 	expectEqual(t, "template ls in a pipe", mustRun(t, "template", "ls", url), "key/*\t1000000\t\nlock/*\t1\t\n")
 }
@@ -119,12 +124,11 @@ console.log(JSON.stringify(JSON.parse(readFileSync(0)).map(fields => {
   return {share_by: "tenant", ...readBudgets(writeBudgets(read))}
 })))`
 
-func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
-	t.Parallel()
-	testenv.Need(t, "node")
-	// An input is a text that is given both to a flag and to a field of the console's form.
-	type input struct{ flag, field, text string }
-	var inputs []input
+// budgetInput is a text that is given both to a flag and to a field of the console's form.
+type budgetInput struct{ flag, field, text string }
+
+// budgetInputs returns valid and invalid spellings of budgets and quotas, for a semaphore and for its tenants.
+func budgetInputs() (inputs []budgetInput) {
 	for flag, texts := range map[string][]string{
 		"budget": {
 			"requests=500/1m,burst=20", "tokens=2M/1m,burst=1.5k,debt_max=50k,counts=chars", "a=0.5/s", "a=2e6 / 30 s",
@@ -140,17 +144,24 @@ func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
 		},
 	} {
 		for _, text := range texts {
-			inputs = append(inputs, input{flag: flag, field: flag + "s", text: text})
+			inputs = append(inputs, budgetInput{flag: flag, field: flag + "s", text: text})
 			for _, share := range []string{"*:", "eu:acme corp:"} {
 				ofShare := share + strings.ReplaceAll(text, "\n", "\n"+share)
-				inputs = append(inputs, input{flag: "share-" + flag, field: "share_" + flag + "s", text: ofShare})
+				inputs = append(inputs, budgetInput{flag: "share-" + flag, field: "share_" + flag + "s", text: ofShare})
 			}
 		}
 	}
-	inputs = append(inputs,
-		input{flag: "rate", field: "budgets", text: "500/1m,burst=20"},
-		input{flag: "share-budget", field: "share_budgets", text: "a=5/s"})
+	return append(inputs,
+		budgetInput{flag: "rate", field: "budgets", text: "500/1m,burst=20"},
+		budgetInput{flag: "share-budget", field: "share_budgets", text: "a=5/s"})
+}
 
+// Each input creates two semaphores: one through permitd create, and one through a PUT of the body that the console's
+// JavaScript makes of it. Both must get the same definition, or both be refused.
+func TestTheConsoleReadsBudgetsAsTheFlagsDo(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, "node")
+	inputs := budgetInputs()
 	var forms []map[string]string
 	for _, in := range inputs {
 		forms = append(forms, map[string]string{in.field: in.text})

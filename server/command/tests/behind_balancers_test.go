@@ -12,6 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A balancer with a configuration from deploy/ has a stopped server, and a mock that fails its readiness check.
+// Each POST must reach the mock exactly once, also if the mock drops the connection, since a retry could acquire twice.
 func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "nginx", "haproxy")
@@ -27,7 +29,7 @@ func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *t
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			var checks, posts atomic.Int32
-			running := strings.TrimPrefix(startMockProxy(t, func(w http.ResponseWriter, r *http.Request) {
+			mock := startMockProxy(t, func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/readyz" {
 					checks.Add(1)
 					w.WriteHeader(http.StatusServiceUnavailable)
@@ -38,7 +40,8 @@ func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *t
 				if r.URL.Path == "/crash" {
 					panic(http.ErrAbortHandler)
 				}
-			}), "http://")
+			})
+			running := strings.TrimPrefix(mock, "http://")
 			stopped := testenv.Address(t)
 			config := readFile(t, "../../../deploy/"+test.file)
 			config = strings.NewReplacer("10.0.0.1:7707", stopped, "check inter 1s", test.checks).Replace(config)

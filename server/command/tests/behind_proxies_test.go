@@ -38,6 +38,7 @@ type frontProxy struct {
 	checksHealth bool
 }
 
+// The scenario runs once without a proxy, and must then record the same results behind each proxy.
 func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "nginx", "haproxy", "curl")
@@ -107,7 +108,8 @@ func startProxyProgram(t *testing.T, command, config, server string) string {
 
 func startNginx(t *testing.T, site, server string) string {
 	const start = `daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
-		http { access_log off; client_body_temp_path b; proxy_temp_path p; fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;`
+		http { access_log off; client_body_temp_path b; proxy_temp_path p;
+		fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;`
 	return startProxyProgram(t, "nginx -e stderr -p . -c", start+site+"}", server)
 }
 

@@ -3,6 +3,8 @@
 package tests
 
 // This file has a scenario of every command that calls a server, and of each way to take, hold and abandon a permit.
+// behind_proxies_test.go runs it. runAndRecord takes the wanted exit code, and keeps the output for a comparison.
+// find takes a pattern that the output must match, and await repeats its command until the pattern matches.
 
 import (
 	"encoding/binary"
@@ -175,7 +177,8 @@ func (s *proxyScenario) takePermits() {
 
 	s.vars["service"] = newCountingService(s.T, 1).url
 	proxy := s.start("proxy ci/linux --listen 127.0.0.1:0 --unavailable-after 1m --upstream $service")
-	expectStatus(s.T, http.StatusOK, announcedURL.FindStringSubmatch(s.awaitOutputOf(proxy, "permits of"))[1], nil)
+	proxyURL := announcedURL.FindStringSubmatch(s.awaitOutputOf(proxy, "permits of"))[1]
+	expectStatus(s.T, http.StatusOK, proxyURL, nil)
 	terminate(s.T, proxy)
 
 	for _, step := range []string{"pre-reboot", "steady-state"} {

@@ -14,6 +14,10 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// These tests go through the everyday commands. permitd(t, stdin, args...) runs a command in this process.
+// The exit codes are 64 (usage), 65 (invalid data), 75 (no permit), 78 (configuration) and 79 (lease lost).
+// A row of ls has the name, the limit, the permits in use and free, the waiters, the oldest wait and the state.
+
 // Each step has a command, its exit code, and a part of its output. LEASE stands for the latest lease.
 func TestSemaphoresAndLeasesFromTheCommandLine(t *testing.T) {
 	t.Parallel()
@@ -116,9 +120,17 @@ func TestAnImportTellsAllProblemsWithTheirLines(t *testing.T) {
 	} {
 		permitd(t, test.file, "import", "-", "--url", url).expectStderr(t, test.file, cli.ExitData, test.wantText)
 	}
-	r := permitd(t,
-		"semaphores:\n  a: {limit: 1}\n  b: {limit: 0}\n  c: {limit: 1, ttl: 1ms}\n  db: {limit: 2}\npolicies:\n  p: {module: x}\n",
-		"import", "-", "--url", url)
+
+	// The entries b, c and p are invalid, and db would lower its limit. The valid entry a must not be stored either.
+	const fourProblems = `semaphores:
+  a: {limit: 1}
+  b: {limit: 0}
+  c: {limit: 1, ttl: 1ms}
+  db: {limit: 2}
+policies:
+  p: {module: x}
+`
+	r := permitd(t, fourProblems, "import", "-", "--url", url)
 	r.expectCode(t, "import", cli.ExitData)
 	expectEqual(t, "the output of import", r.out, "")
 	if strings.Count(r.stderr, "\n") != 4 {
@@ -207,7 +219,7 @@ func TestBreakAsksWhoseLeaseShallEnd(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	mustRun(t, "acquire", "db", "--limit", "1", "--holder", "anna", "--url", url)
-	id := strings.Fields(mustRun(t, "ps", "db", "--url", url))[1]
+	id := firstLeaseID(t, url, "db")
 	keys, terminal, err := pty.Open()
 	if err != nil {
 		t.Fatal(err)
@@ -255,6 +267,7 @@ func TestHelpNamesEachFlagWithItsVariable(t *testing.T) {
 	}
 }
 
+// The last line of a completion, ":4", tells the shell to offer no file names.
 func TestShellsCompleteNames(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)

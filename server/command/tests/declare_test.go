@@ -14,6 +14,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// These tests cover files of definitions: what import reads and refuses, and what export writes.
+// expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
+
 // exportOf returns the export of a server, without the comment in its first line.
 func exportOf(t *testing.T, url string) string {
 	t.Helper()
@@ -21,12 +24,13 @@ func exportOf(t *testing.T, url string) string {
 	return file
 }
 
+// More versions of the policy p are uploaded than the server usually keeps, and a semaphore pins each of them.
 func TestAnExportHasEveryPinnedVersion(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	for i := range policies.VersionsKept + 1 {
-		// with a custom section
+		// A custom section with a one-letter name makes each module another version.
 		wasm := append(policies.BuiltinModule("builtin:size"), 0, 2, 1, byte('a'+i))
 		name := fmt.Sprint("s", i)
 		expectRun(t, 0, "", string(wasm), "policy", "put", "p", "-", "--url", url)
@@ -34,7 +38,7 @@ func TestAnExportHasEveryPinnedVersion(t *testing.T) {
 		mustRun(t, "policy", "bind", name, "p", "--version", versionOf(wasm)[:8], "--config", "bytes 1", "--url", url)
 	}
 	mustRun(t, "policy", "shadow", "s0", "p", "--config", "bytes 2", "--url", url)
-	// accepts none of these configurations
+	// The new active version accepts none of these configurations, so the unpinned shadow cannot be exported.
 	mustRun(t, "policy", "put", "p", "../../../policies/guests/c/weights.wasm", "--url", url)
 	expectRun(t, 0, "left out the shadow of s0", "", "export", "--url", url)
 	printed := exportAndImport(t, url)
@@ -43,6 +47,7 @@ func TestAnExportHasEveryPinnedVersion(t *testing.T) {
 	}
 }
 
+// Each file has a valid document, and then an invalid one in line 4.
 func TestARefusedImportChangesNothing(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -50,26 +55,30 @@ func TestARefusedImportChangesNothing(t *testing.T) {
 	expectRun(t, 0, "", "semaphores: {db: {limit: 1, policy: {name: used}}}", "import", "-", "--url", url)
 	before := exportOf(t, url)
 	size := "{module: !!binary " + base64.StdEncoding.EncodeToString(policies.BuiltinModule("builtin:size")) + "}"
-	for document, wantText := range map[string]string{
-		"semaphores: {z: {limit: 1, policy: {name: a, version: 01234567}}}": "line 4: z: neither the file nor the server has version 01234567",
-		"semaphores: {z: {limit: 1, policy: {name: a, config: bytes}}}":     "line 1: bytes; expected",
-		"semaphores: {z: {limit: 1, shadow: {name: a, on_fault: no}}}":      "on_fault",
-		"semaphores: {z: {limit: 1, policy: {name: none}}}":                 "there is no policy",
-		"semaphores: {z: {limit: 1.000}}":                                   "line 4: limit must be an integer",
-		"semaphores: {z: {limit: 1, share_max: 0.5}}":                       `not "0.5"`,
-		"semaphores: {z: {limit: 1, ttl: 30}}":                              "with its unit",
-		"templates: {z/*: {limit: 1, budgets: {b: {rate: 5}}}}":             "line 4: z/*",
-		"policies: {used: " + size + "}":                                    `configuration of the semaphore "db"`,
-		"policies: {'builtin:size': " + size + "}":                          "is built in",
+	valid := "policies: {a: " + size + "}\nsemaphores: {a: {limit: 1}}\n---\n"
+	for _, c := range []struct{ document, wantText string }{
+		{
+			"semaphores: {z: {limit: 1, policy: {name: a, version: 01234567}}}",
+			"line 4: z: neither the file nor the server has version 01234567",
+		},
+		{"semaphores: {z: {limit: 1, policy: {name: a, config: bytes}}}", "line 1: bytes; expected"},
+		{"semaphores: {z: {limit: 1, shadow: {name: a, on_fault: no}}}", "on_fault"},
+		{"semaphores: {z: {limit: 1, policy: {name: none}}}", "there is no policy"},
+		{"semaphores: {z: {limit: 1.000}}", "line 4: limit must be an integer"},
+		{"semaphores: {z: {limit: 1, share_max: 0.5}}", `not "0.5"`},
+		{"semaphores: {z: {limit: 1, ttl: 30}}", "with its unit"},
+		{"templates: {z/*: {limit: 1, budgets: {b: {rate: 5}}}}", "line 4: z/*"},
+		{"policies: {used: " + size + "}", `configuration of the semaphore "db"`},
+		{"policies: {'builtin:size': " + size + "}", "is built in"},
 	} {
-		expectRun(t, cli.ExitData, wantText, "policies: {a: "+size+"}\nsemaphores: {a: {limit: 1}}\n---\n"+document,
-			"import", "-", "--url", url)
+		expectRun(t, cli.ExitData, c.wantText, valid+c.document, "import", "-", "--url", url)
 		if exportOf(t, url) != before {
-			t.Fatalf("%.80s changed something", document)
+			t.Fatalf("%.80s changed the export, want no change", c.document)
 		}
 	}
 }
 
+// The file has values that YAML would take for octal numbers, floats, false or null. Names among them must stay text.
 func TestTemplatesBudgetsAndSlotsAreDeclaredAndExported(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -127,6 +136,7 @@ func TestAnEmptyListOfSemaphoresMakesNoToken(t *testing.T) {
 		"serve", "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", tokens)
 }
 
+// The tokens file, the file of definitions and the caller's token are saved as UTF-16 with CRLF.
 func TestFilesFromWindowsWork(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -154,6 +164,8 @@ func TestAStarterOverwritesNothing(t *testing.T) {
 	expectRun(t, cli.ExitUsage, "go, rust, c or assemblyscript", "", "policy", "new", t.TempDir(), "--lang", "zig")
 }
 
+// The policies a to d fill the store with two large versions each, numbered 1 to 8. An import adds a ninth module and
+// pins the oldest version, 1. So the next inactive version, 3, must make room.
 func TestAnImportMakesRoomButKeepsWhatItPins(t *testing.T) {
 	t.Parallel()
 	testenv.Extended(t)
@@ -163,8 +175,9 @@ func TestAnImportMakesRoomButKeepsWhatItPins(t *testing.T) {
 		return wasmtest.Cat(policies.BuiltinModule("builtin:size"),
 			wasmtest.Section(0, wasmtest.Text("notes"), []byte(padding)))
 	}
-	for _, upload := range []string{"a1", "a2", "b3", "b4", "c5", "c6", "d7", "d8"} {
-		expectRun(t, 0, "", string(large(upload[1:])), "policy", "put", upload[:1], "-", "--url", url)
+	for i, policy := range []string{"a", "a", "b", "b", "c", "c", "d", "d"} {
+		module := large(fmt.Sprint(i + 1))
+		expectRun(t, 0, "", string(module), "policy", "put", policy, "-", "--url", url)
 	}
 	dir := t.TempDir()
 	file := fmt.Sprintf("policies: {e: {file: e.wasm}, f: {file: e.wasm}}\n"+

@@ -8,6 +8,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// These tests cover the flags and fields that define budgets, quotas, tenants, slots and templates.
+// The exit codes are 64 (usage), 75 (no permit) and 79 (lease lost).
+
 func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
 	t.Parallel()
 	const file = `semaphores:
@@ -33,6 +36,8 @@ func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
 	expectEqual(t, "export", strings.TrimSpace(exportOf(t, url)), strings.TrimSpace(file))
 }
 
+// The steps run in order on one server, and each must print its text. LEASE and ID stand for the latest lease and its
+// ID, and CONFIG for a file that configures builtin:hours.
 func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -43,6 +48,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		code     int
 		wantText string
 	}{
+		// A budget with tenants is spent, edited and refunded.
 		{"create llm", 64, "LIMIT is missing"},
 		{"create llm 5 --budget tokens=many", 64, "the rate must be"},
 		{"create llm 5 --budget tokens=1/1m,burst=0", 64, "burst must be"},
@@ -64,6 +70,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"get llm", 0, "balance      tokens=90\n"},
 		{"ls llm", 0, "\tbackoff for "},
 
+		// A rate with a quota is spent and refilled.
 		{"create api --quota daily=5", 64, "write NAME=N/hour"},
 		{"create api --quota 1000/month", 64, `put a name and an equals sign before "1000/month"`},
 		{"create api --rate 1000/month", 64, "for a calendar month, use a quota"},
@@ -71,12 +78,15 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"create api --quota a=5/day --budget a=1/s", 64, "each name once"},
 		{"create api --share-budget a=1/s", 64, "write TENANT:NAME=VALUE"},
 		{
-			"create api --budget t=0.5/12h,burst=2k,debt_max=1M --quota m=1G/month,zone=Asia/Tokyo,counts=t --share-by user --share-budget *:t=9k/1m",
+			"create api --budget t=0.5/12h,burst=2k,debt_max=1M --quota m=1G/month,zone=Asia/Tokyo,counts=t " +
+				"--share-by user --share-budget *:t=9k/1m",
 			0, "api\t1000000\t",
 		},
 		{
 			"get api", 0,
-			"quota        m=1000000000/month,zone=Asia/Tokyo,counts=t\nbudget       t=1/24h,burst=2000,debt_max=1000000\nshare_budget *:t=9000/1m\n",
+			"quota        m=1000000000/month,zone=Asia/Tokyo,counts=t\n" +
+				"budget       t=1/24h,burst=2000,debt_max=1000000\n" +
+				"share_budget *:t=9000/1m\n",
 		},
 		{"consume api --cost t=1500 --json", 0, "999998500"},
 		{"consume api --cost t=1500", 75, `api has too little left in its budget "t"`},
@@ -88,6 +98,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"refill api t", 0, "\tok\tm=1000000000/month,t=1/24h\tm=999998499,t=2000\n"},
 		{"consume api --cost t=1500", 0, ""},
 
+		// Slots are disabled and named, and their lease is revoked.
 		{"create gpu 2 --disabled-slots 0", 0, "\t1 disabled\n"},
 		{"get gpu", 0, "disabled     0\n"},
 		{"edit gpu --slots a,b,c --disabled-slots=", 0, "gpu\t3\t0\t3\t"},
@@ -99,6 +110,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"renew LEASE", 79, "lease_revoked: the lease was revoked (repair)"},
 		{"release LEASE", 0, ""},
 
+		// Names follow a template until they are declared.
 		{"template put deploy/* 1 --hold-max 30m", 0, "hold_max     30m\n"},
 		{"acquire deploy/shop --limit 9", 0, "."},
 		{"get deploy/shop", 0, "template     deploy/*\n"},
@@ -136,6 +148,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 	}
 }
 
+// --slots replaces the whole list, so the refusal suggests the list that was probably meant.
 func TestAnEditRefusesSlotsThatAreWrittenAsChanges(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -150,6 +163,8 @@ func TestAnEditRefusesSlotsThatAreWrittenAsChanges(t *testing.T) {
 	} {
 		runLine(t, url, line).expectStderr(t, line, cli.ExitUsage, want)
 	}
+
+	// In these cases, the sign is taken as a part of the slot's name.
 	mustRunAll(t, url, "edit phones --slots +15550100,+15550101", "edit signed --slots +f", "edit mixed --slots a,+f",
 		"edit numbered --slots +f")
 }

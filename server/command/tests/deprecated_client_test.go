@@ -9,6 +9,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// Programs may still use the Go client's deprecated calls for policies. Bind knows only one binding, whose mode says
+// whether it is the enforced policy or the shadow, and it keeps the fields that a call leaves out.
 func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -23,18 +25,18 @@ func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 	if p, err := c.Policy(ctx, "gold"); err != nil || p.Rev != 1 {
 		t.Errorf("Policy: got %+v, %v; want revision 1", p, err)
 	}
-	if text, err := c.EvaluatePolicy(ctx, "gold", client.Evaluate{Requested: 3}); !strings.Contains(string(text),
-		`"weight":6`) {
+	text, err := c.EvaluatePolicy(ctx, "gold", client.Evaluate{Requested: 3}) // The policy doubles the weight.
+	if !strings.Contains(string(text), `"weight":6`) {
 		t.Errorf("EvaluatePolicy: got %s, %v; want the weight 6", text, err)
 	}
 	for _, step := range []struct {
 		binding        *client.Binding
 		policy, shadow bool
 	}{
-		{&client.Binding{Name: "gold", Mode: "shadow"}, false, true},
-		{&client.Binding{Config: "x"}, false, true},
-		{&client.Binding{Mode: "enforce"}, true, false},
-		{nil, false, false},
+		{binding: &client.Binding{Name: "gold", Mode: "shadow"}, shadow: true},
+		{binding: &client.Binding{Config: "x"}, shadow: true},
+		{binding: &client.Binding{Mode: "enforce"}, policy: true},
+		{binding: nil},
 	} {
 		s, err := c.Bind(ctx, "db", step.binding) //nolint:staticcheck // as above
 		if err != nil {

@@ -9,6 +9,10 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// The operator must be told when permitd no longer knows what was spent: after a restore, which empties the quotas, and
+// after a change that drops a budget.
+// expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
+
 func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -18,8 +22,8 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 		"create rated --rate 10/h",
 		"create tenants --share-by tenant --share-quota *:calls=5/month",
 		"template put key/* --quota calls=7/month", "template put job/* 1")
-	expectRun(t, 0, "permitd refill --all", mustRun(t, "backup", "-", "--url", before),
-		"restore", "-", "--data", dir, "--wait", "0s")
+	backup := mustRun(t, "backup", "-", "--url", before)
+	expectRun(t, 0, "permitd refill --all", backup, "restore", "-", "--data", dir, "--wait", "0s")
 	url := serve(t, "--data", dir)
 	wantEmptied := func(want string) {
 		t.Helper()
@@ -33,6 +37,8 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 			t.Errorf("emptied: %q, want %q", got, want)
 		}
 	}
+
+	// Lists, metrics, events and warnings show what was emptied. Rates and plain limits are not affected.
 	wantEmptied("api tenants key/*")
 	for _, metric := range []string{
 		`permitd_semaphore_emptied{semaphore="api"} 1`, `permitd_template_emptied{semaphore="key/*"} 1`,
@@ -47,11 +53,13 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	expectRun(t, 0, "until their next window; permitd template refill 'key/*' fills", "",
 		"template", "edit", "key/*", "--ttl", "1m", "--url", url)
 
+	// A semaphore counts as emptied until all its quotas are refilled, for all tenants.
 	mustRunAll(t, url, "refill api monthly", "refill tenants --share acme")
 	wantEmptied("api later tenants key/*")
-	mustRunAll(t, url, "refill api second", "consume api --cost second=10") // spent is not emptied
+	mustRunAll(t, url, "refill api second", "consume api --cost second=10") // A spent quota is not an emptied one.
 	wantEmptied("later tenants key/*")
 
+	// refill --all takes neither a name nor a tenant, and fills the rest.
 	for _, args := range []string{"refill", "refill --all api", "refill --all --share acme"} {
 		expectRun(t, cli.ExitUsage, "", "", append(strings.Fields(args), "--url", url)...)
 	}
@@ -118,15 +126,16 @@ func TestADryRunWarnsOfWhatNamesForgetWhenTheyLeaveTheirTemplate(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	mustRunAll(t, url, "template put key/* --quota calls=7/month", "consume key/spent")
-	for file, want := range map[string]int{
+	for file, wantWarnings := range map[string]int{
 		"semaphores: {key/spent: {limit: 1}}":                                 1,
 		"templates: {key/s*: {limit: 1}}":                                     1,
 		"semaphores: {key/spent: {budgets: {calls: {quota: 9, per: month}}}}": 0,
 		"templates: {other/*: {limit: 1}}":                                    0,
 	} {
 		r := permitd(t, file, "import", "-", "--dry-run", "--url", url)
-		if r.code != 0 || strings.Count(r.stderr, "quota calls; that is forgotten") != want {
-			t.Errorf("%s: got %+v, want exit code 0 and %d warnings that the quota calls is forgotten", file, r, want)
+		if r.code != 0 || strings.Count(r.stderr, "quota calls; that is forgotten") != wantWarnings {
+			t.Errorf("%s: got %+v, want exit code 0 and %d warnings that the quota calls is forgotten",
+				file, r, wantWarnings)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// The audit log keeps 1,000 actions. Creating db and 999 more semaphores fills it, and the next action drops db's.
 func TestEventsSaysHowFarBackAFullAuditLogReaches(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -24,7 +25,7 @@ func TestEventsSaysHowFarBackAFullAuditLogReaches(t *testing.T) {
 
 	mustRunAll(t, url, "create last 1")
 
-	const notice = "the audit log reaches back to 2"
+	const notice = "the audit log reaches back to 2" // The 2 begins the year.
 	runLine(t, url, "events db").expectStderr(t, "an empty list", 0, notice)
 	runLine(t, url, "events db --json").expectStderr(t, "an empty list in JSON", 0, notice)
 	runLine(t, url, "events last").expectSilence(t, "a piped list")

@@ -8,6 +8,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// This file has the checks that the tests share. A result is the exit code and the output of a command.
+
 // expectCode checks the exit code. Here and below, what names the command or the case in a failure.
 func (r result) expectCode(t *testing.T, what string, code int) {
 	t.Helper()

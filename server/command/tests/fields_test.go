@@ -15,27 +15,42 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 )
 
+// A definition passes many lists of its fields: in the client, the API, the store, export, import and get. This file
+// finds all fields by reflection, and checks that none gets lost. A field is named by its path, such as policy.timeout.
+
 // samples has two valid values for each field of a definition, as the server spells them. Neither is a default.
 var samples = map[string][2]any{
-	"limit": {3, 3}, "ttl": {"1m", "2m"}, "ttl_max": {"2h", "3h"}, "max_waiters": {7, 8},
-	"min_hold": {"1s", "2s"}, "hold_max": {"4h", "5h"},
-	"expires_in": {"6h", "7h"}, "share_by": {"tenant", "user"}, "share_max": {1, 2},
-	"paused": {true, false}, "description": {"one", "two"},
-	"observe_only": {false, true}, "backoff_max": {"3m", "4m"}, "priority_step": {"20s", "40s"},
+	// These are the fields of the definition itself.
+	"limit":           {3, 3},
+	"ttl":             {"1m", "2m"},
+	"ttl_max":         {"2h", "3h"},
+	"max_waiters":     {7, 8},
+	"min_hold":        {"1s", "2s"},
+	"hold_max":        {"4h", "5h"},
+	"expires_in":      {"6h", "7h"},
+	"share_by":        {"tenant", "user"},
+	"share_max":       {1, 2},
+	"paused":          {true, false},
+	"description":     {"one", "two"},
+	"observe_only":    {false, true},
+	"backoff_max":     {"3m", "4m"},
+	"priority_step":   {"20s", "40s"},
 	"share_overrides": {map[string]int{"acme": 2}, map[string]int{"acme": 3}},
 	"slots":           {[]string{"a", "b", "c"}, []string{"a", "b", "d"}},
 	"disabled_slots":  {[]string{"a"}, []string{"b"}},
 
+	// These are the fields of a budget.
 	"rate": {"5/1m", "6/1m"}, "burst": {9, 10}, "counts": {"tokens", "bytes"}, "debt_max": {11, 12},
 	"quota": {100, 200}, "per": {"day", "month"}, "zone": {"Asia/Tokyo", "Europe/Paris"},
 
+	// These are the fields of a policy or a shadow.
 	"name": {"p", "q"}, "config": {"bytes 1", "bytes 2"}, "on_fault": {"unavailable", "allow_requested"},
-	"timeout":   {"100ms", "200ms"},
-	"isolation": {"fresh", "pooled"},
+	"timeout": {"100ms", "200ms"}, "isolation": {"fresh", "pooled"},
 }
 
 // fieldsOf returns the paths of all fields of a type, such as policy.timeout. A map of budgets has one entry, with the
@@ -82,8 +97,7 @@ func definitionFrom(t *testing.T, object map[string]any) (d client.Definition) {
 	return d
 }
 
-// A new field of a definition fails this test until it has samples, and until every list of fields on its way knows it.
-func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
+func TestTheClientHasEveryFieldOfTheEnginesDefinition(t *testing.T) {
 	t.Parallel()
 	paths := fieldsOf(reflect.TypeFor[client.Definition]())
 	for _, path := range fieldsOf(reflect.TypeFor[semaphore.Definition]()) {
@@ -94,99 +108,120 @@ func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
 			t.Errorf("the client lacks the engine's field %q", path)
 		}
 	}
+}
 
+// samplesOf returns two valid values for a field.
+func samplesOf(t *testing.T, path []string) [2]any {
+	t.Helper()
+	field := path[len(path)-1]
+	both, ok := samples[field]
+	switch {
+	case field == "version":
+		version := versionOf(policies.BuiltinModule("builtin:size"))
+		return [2]any{version, version[:8]}
+	case path[0] == "shadow" && field == "name": // A shadow that equals the policy would be dropped.
+		return [2]any{"r", "s"}
+	case !ok:
+		t.Fatalf("add two samples for the field %q", path)
+	}
+	return both
+}
+
+// fullDefinition returns a definition in which every field has its first sample, and the paths of those fields.
+func fullDefinition(t *testing.T) (full map[string]any, paths [][]string) {
+	t.Helper()
+	paths = fieldsOf(reflect.TypeFor[client.Definition]())
+	for _, path := range paths {
+		// A budget is either a rate or a quota, so each map of budgets gets one of each kind in place of k.
+		if slices.Contains(path, "k") {
+			kind := "rate"
+			if field := path[len(path)-1]; field == "quota" || field == "per" || field == "zone" {
+				kind = "quota"
+			}
+			path[len(path)-2] = path[0] + "-" + kind
+		}
+		full = setField(full, path, samplesOf(t, path)[0])
+	}
+	return full, paths
+}
+
+func newQuietClient(t *testing.T, url string) *client.Client {
+	t.Helper()
+	c, err := client.New(client.Config{URL: url, Log: slog.New(slog.DiscardHandler)})
+	testenv.NoError(t, err)
+	t.Cleanup(c.Close)
+	return c
+}
+
+// expectDefinitions ends the test unless the semaphore all and the template all/* both have the definition want.
+func expectDefinitions(t *testing.T, way string, c *client.Client, want client.Definition) {
+	t.Helper()
+	s, err := c.Semaphore(t.Context(), "all")
+	if err != nil {
+		t.Fatalf("%s: reading the semaphore: %v", way, err)
+	}
+	template, err := c.Template(t.Context(), "all/*")
+	if err != nil {
+		t.Fatalf("%s: reading the template: %v", way, err)
+	}
+	got := []client.Definition{s.Definition, template.Definition}
+	if diff := cmp.Diff([]client.Definition{want, want}, got); diff != "" {
+		t.Fatalf("%s: the semaphore and the template (-want +got):\n%s", way, diff)
+	}
+}
+
+// A new field of a definition fails this test until it has samples, and until every list of fields on its way knows it.
+func TestEveryFieldOfADefinitionSurvivesEveryWay(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
-	leader, url := startServer(t, "--data", dir, "--listen", "127.0.0.1:0")
+	leader, url := startServer(t, "--data", dir)
 	wasm := policies.BuiltinModule("builtin:size")
 	for _, policy := range []string{"p", "q", "r", "s"} {
 		expectRun(t, 0, "", string(wasm), "policy", "put", policy, "-", "--url", url)
 	}
-	values := func(path []string) [2]any {
-		last := path[len(path)-1]
-		both, ok := samples[last]
-		switch {
-		case last == "version":
-			return [2]any{versionOf(wasm), versionOf(wasm)[:8]}
-		case path[0] == "shadow" && last == "name": // one that equals the policy is dropped
-			return [2]any{"r", "s"}
-		case !ok:
-			t.Fatalf("add two samples for the field %q", path)
-		}
-		return both
-	}
-	var full map[string]any
-	for _, path := range paths {
-		if slices.Contains(path, "k") { // a budget is either a rate or a quota, so each map gets one of both
-			kind := map[bool]string{true: "quota", false: "rate"}[slices.Contains([]string{"quota", "per", "zone"},
-				path[len(path)-1])]
-			path[len(path)-2] = path[0] + "-" + kind
-		}
-		full = setField(full, path, values(path)[0])
-	}
+	full, paths := fullDefinition(t)
 	want := definitionFrom(t, full)
-
-	connect := func(url string) *client.Client {
-		c, err := client.New(client.Config{URL: url, Log: slog.New(slog.DiscardHandler)})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { c.Close() })
-		return c
-	}
-	expect := func(way string, c *client.Client, want client.Definition) {
-		t.Helper()
-		s, err := c.Semaphore(t.Context(), "all")
-		if err != nil {
-			t.Fatalf("%s: reading the semaphore: %v", way, err)
-		}
-		template, err := c.Template(t.Context(), "all/*")
-		if err != nil {
-			t.Fatalf("%s: reading the template: %v", way, err)
-		}
-		got := []client.Definition{s.Definition, template.Definition}
-		if diff := cmp.Diff([]client.Definition{want, want}, got); diff != "" {
-			t.Fatalf("%s: the semaphore and the template (-want +got):\n%s", way, diff)
-		}
-	}
-	c := connect(url)
-	put := func() {
+	c := newQuietClient(t, url)
+	putFull := func() {
 		_, err := c.Put(t.Context(), "all", want, 0)
-		_, unput := c.PutTemplate(t.Context(), "all/*", want, 0)
-		if err := errors.Join(err, unput); err != nil {
-			t.Fatal(err)
-		}
-		expect("PUT", c, want)
+		_, templateErr := c.PutTemplate(t.Context(), "all/*", want, 0)
+		testenv.NoError(t, errors.Join(err, templateErr))
+		expectDefinitions(t, "PUT", c, want)
 	}
-	put()
+	putFull()
 	file := mustRun(t, "export", "--url", url)
 	shown := showDefinitions(t, url)
+
+	// Each field in turn is patched to its second sample. The API, a dry run and get must all show the change.
 	for _, path := range paths {
 		field := strings.Join(path, ".")
-		second := values(path)[1]
-		// the first follows from the slots, and the second excludes them: see observe_test.go
+		// The limit follows from the slots, and observe_only excludes slots. observe_test.go covers it.
 		if field == "limit" || field == "observe_only" {
 			continue
 		}
+		second := samplesOf(t, path)[1]
 		patch := setField(nil, path, second)
 		changed := definitionFrom(t, setField(full, path, second))
 		_, err := c.Patch(t.Context(), "all", patch)
-		_, unpatched := c.PatchTemplate(t.Context(), "all/*", patch)
-		expect(fmt.Sprintf("PATCH of %s (%v)", field, errors.Join(err, unpatched)), c, changed)
+		_, templateErr := c.PatchTemplate(t.Context(), "all/*", patch)
+		expectDefinitions(t, fmt.Sprintf("PATCH of %s (%v)", field, errors.Join(err, templateErr)), c, changed)
 		dry := permitd(t, file, "import", "-", "--dry-run", "--url", url)
 		if !strings.HasPrefix(dry.out, "would change all: "+field) {
-			t.Errorf("a dry run misses %s: %+v", field, dry)
+			t.Errorf("a dry run: got %+v, want a change of %s", dry, field)
 		}
 		if now := showDefinitions(t, url); now[0] == shown[0] || now[1] == shown[1] {
 			t.Errorf("permitd get or permitd template get does not show %s:\n%s", field, now)
 		}
-		put()
+		putFull()
 	}
 
+	// The full definition survives a restart, and an import at another server.
 	terminate(t, leader)
-	expect("the next leader", connect(serve(t, "--data", dir)), want)
+	restarted := serve(t, "--data", dir)
+	expectDefinitions(t, "the next leader", newQuietClient(t, restarted), want)
 	other := serve(t, "--data", inMemory)
 	expectRun(t, 0, "declared all", file, "import", "-", "--url", other)
-	expect("export and import", connect(other), want)
+	expectDefinitions(t, "export and import", newQuietClient(t, other), want)
 	expectImport(t, other, file, "", "--dry-run", "--exit-code")
 }
 

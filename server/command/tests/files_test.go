@@ -17,6 +17,8 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// Every argument and flag that takes a file gets a wrong one by mistake. In the command lines, HUGE is a sparse file of
+// over 1 GiB, BINARY one of 900 MiB that is not text, and DEFINITIONS a small file that names HUGE as a policy.
 // This test is not parallel, because it counts the allocations of the whole process.
 func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 	testenv.Long(t)
@@ -89,6 +91,12 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 			t.Errorf("%s: %d bytes were allocated, want at most 100 MiB", c.line, allocated)
 		}
 	}
+	expectEveryFileInputTested(t, tested)
+}
+
+// expectEveryFileInputTested checks that tested has the name of each command and flag that takes a file.
+func expectEveryFileInputTested(t *testing.T, tested map[string]bool) {
+	t.Helper()
 	namesFile := regexp.MustCompile(`^(PEM |YAML )?file\b`)
 	for commands := []*cobra.Command{newRoot()}; len(commands) > 0; {
 		cmd := commands[0]
@@ -107,7 +115,8 @@ func TestNoCommandReadsAHugeFileBeforeItRefusesIt(t *testing.T) {
 func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 	t.Parallel()
 	for size, wantText := range map[int]string{
-		policies.ModuleMax: "header: got 7878", policies.ModuleMax + 1: "standard input: too large",
+		policies.ModuleMax:     "header: got 7878", // The input was read, and 78 is x in hexadecimal.
+		policies.ModuleMax + 1: "standard input: too large",
 	} {
 		r := permitd(t, strings.Repeat("x", size), "policy", "check", "-")
 		if r.code != cli.ExitData || !strings.Contains(r.stderr, wantText) {
@@ -119,7 +128,10 @@ func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 func TestACommentInJSONDoesNotBecomeASlot(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	for slots, want := range map[string]int{`"a/*", "*/b"`: 0, "\"a\",\n // \"b\",\n \"c\"": cli.ExitData} {
+	for slots, want := range map[string]int{
+		`"a/*", "*/b"`:               0,
+		"\"a\",\n // \"b\",\n \"c\"": cli.ExitData,
+	} {
 		r := permitd(t, `{"templates": {"deploy/*": {"slots": [`+slots+`]}}}`, "import", "-", "--url", url)
 		if r.code != want || strings.Contains(r.stderr, "remove the comments") != (want != 0) {
 			t.Errorf("%q: got the exit code %d and %q, want %d", slots, r.code, r.stderr, want)

@@ -13,6 +13,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// A freeze, pause PATTERN --all, pauses a template with all semaphores and templates under it. A thaw, resume PATTERN
+// --all, ends it. Without --all, a pause misses whatever has a definition of its own.
+
 // serveDeployments starts a server with two nested templates, a declared name, and a template beside them.
 func serveDeployments(t *testing.T) (url string) {
 	t.Helper()
@@ -51,7 +54,8 @@ func TestAPauseOfATemplateNamesWhatItHasNotReached(t *testing.T) {
 	}{
 		{
 			name: "declared name and narrower template", command: "pause deploy/*",
-			want: "still granting under deploy/*: the template deploy/eu/*, deploy/db; `permitd pause --all 'deploy/*'`",
+			want: "still granting under deploy/*: the template deploy/eu/*, deploy/db; " +
+				"`permitd pause --all 'deploy/*'`",
 		},
 		{
 			name: "name resumed for a hotfix", setUp: []string{"pause deploy/* --all", "resume deploy/shop"},
@@ -95,18 +99,24 @@ func TestAFreezeLetsOneHotfixThroughAndLeavesNoTrace(t *testing.T) {
 	t.Parallel()
 	url := serveDeployments(t)
 	const everything = "ci/web deploy/db deploy/eu/web deploy/mail deploy/shop"
+	const thawHint = "to thaw, run: permitd resume --all 'deploy/*'\n"
 	steps := []struct{ command, stderr, granting string }{
-		{"pause deploy/db --reason migration", "", "ci/web deploy/eu/web deploy/mail deploy/shop"},
-		{"pause deploy/* --all --reason freeze", "paused the template deploy/*\npaused the template deploy/eu/*\n" +
-			"to thaw, run: permitd resume --all 'deploy/*'\n", "ci/web"},
-		{"pause deploy/* --all --reason again", "to thaw, run: permitd resume --all 'deploy/*'\n", "ci/web"},
-		{"resume deploy/shop", "", "ci/web deploy/shop"},
-		{"pause deploy/* --all", "paused deploy/shop\nto thaw, run: permitd resume --all 'deploy/*'\n", "ci/web"},
-		{"resume deploy/* --all", "resumed the template deploy/*, which anonymous had paused: freeze\n" +
-			"resumed the template deploy/eu/*, which anonymous had paused: freeze\n" +
-			"resumed deploy/db, which anonymous had paused: migration\n" +
-			"resumed deploy/shop, which anonymous had paused: freeze\n", everything},
-		{"resume deploy/* --all", "", everything},
+		{command: "pause deploy/db --reason migration", granting: "ci/web deploy/eu/web deploy/mail deploy/shop"},
+		{
+			command: "pause deploy/* --all --reason freeze", granting: "ci/web",
+			stderr: "paused the template deploy/*\npaused the template deploy/eu/*\n" + thawHint,
+		},
+		{command: "pause deploy/* --all --reason again", granting: "ci/web", stderr: thawHint},
+		{command: "resume deploy/shop", granting: "ci/web deploy/shop"},
+		{command: "pause deploy/* --all", granting: "ci/web", stderr: "paused deploy/shop\n" + thawHint},
+		{
+			command: "resume deploy/* --all", granting: everything,
+			stderr: "resumed the template deploy/*, which anonymous had paused: freeze\n" +
+				"resumed the template deploy/eu/*, which anonymous had paused: freeze\n" +
+				"resumed deploy/db, which anonymous had paused: migration\n" +
+				"resumed deploy/shop, which anonymous had paused: freeze\n",
+		},
+		{command: "resume deploy/* --all", granting: everything},
 	}
 	for _, step := range steps {
 		r := runLine(t, url, step.command)
@@ -243,9 +253,9 @@ func TestAnImportSaysThatItLeavesAPause(t *testing.T) {
 	url := serveDeployments(t)
 	mustRunAll(t, url, "pause deploy/* --all")
 	for _, c := range []struct {
-		file string
-		code int
-		want string
+		file       string
+		dryRunCode int
+		want       string
 	}{
 		{"semaphores: {deploy/db: {limit: 9}}", 0, "still paused: deploy/db; an import ends no pause"},
 		{"templates: {deploy/*: {limit: 9}}", 0, "still paused: the template deploy/*;"},
@@ -258,7 +268,7 @@ func TestAnImportSaysThatItLeavesAPause(t *testing.T) {
 		dryRun := permitd(t, c.file, "import", "-", "--dry-run", "--exit-code", "--url", url)
 		applied := permitd(t, c.file, "import", "-", "--url", url)
 
-		dryRun.expectStderr(t, c.file, c.code, c.want)
+		dryRun.expectStderr(t, c.file, c.dryRunCode, c.want)
 		applied.expectStderr(t, c.file, 0, c.want)
 		if c.want == "" {
 			applied.expectSilence(t, c.file)

@@ -11,6 +11,8 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// These tests cover what helps people to find a command: examples, aliases and shell completion.
+
 func TestEveryCommandHasAnExampleWithFlagsThatExist(t *testing.T) {
 	t.Parallel()
 	var visit func(*cobra.Command)
@@ -49,6 +51,7 @@ func TestTheTopHelpPageLeavesOutTheFlagsOfTheServerWhichStillWork(t *testing.T) 
 		cli.ExitConfiguration, "must be text or json")
 }
 
+// The steps run in order on one server. The exit code 64 is a usage error.
 func TestWhatPeopleGuessWorks(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -83,6 +86,8 @@ func TestWhatPeopleGuessWorks(t *testing.T) {
 	}
 }
 
+// Each key is what was typed before Tab, where URL stands for the flag --url. A completion ends with Cobra's directive
+// to the shell: ":0" offers file names, ":4" offers none, and ":6" also appends no space.
 func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)

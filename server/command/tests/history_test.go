@@ -10,6 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// 1,001 leases are more than fit on one page of the API.
 func TestHistoryListsAllPagesTheOldestFirst(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)

@@ -18,6 +18,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// import --dry-run says what a file would change, and import --prune also removes what the file lacks.
+// expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
+
 // expectImport imports a file, and checks that this succeeds and prints exactly want. It returns the warnings.
 func expectImport(t *testing.T, url, file, want string, flags ...string) string {
 	t.Helper()
@@ -76,6 +79,8 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 	mustRunAll(t, url, "create llm 5", "acquire short --limit 1 --ttl 1h")
 	file := everyField + "policies: {p: {module: !!binary " + base64.StdEncoding.EncodeToString(size) + "}}"
 	before := exportOf(t, url)
+
+	// The dry run changes nothing, and prints a line for each entry.
 	lines := strings.Split(permitd(t, file, "import", "-", "--dry-run", "--url", url).out, "\n")
 	expectEqual(t, "the export after the dry run", exportOf(t, url), before)
 	if events := mustRun(t, "events", "--url", url); strings.Count(events, "\tanonymous\t") != 1 {
@@ -92,9 +97,11 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 		"would declare the template jobs/*: limit 1, ttl 2h, ttl_max 2h",
 	} {
 		if !strings.HasPrefix(lines[i], want) {
-			t.Errorf("%s\nwant %s", lines[i], want)
+			t.Errorf("got the line %q, want it to begin with %q", lines[i], want)
 		}
 	}
+
+	// The import makes those changes, and the audit log describes them in the same words.
 	warnings := expectImport(t, url, file,
 		"uploaded the policy p\ndeclared gpu\nchanged llm\nchanged short\ndeclared the template jobs/*\n")
 	if warnings != "" {
@@ -106,6 +113,8 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 			t.Errorf("the audit log lacks %q: %s", change, events)
 		}
 	}
+
+	// Afterwards, neither the file nor an export would change anything.
 	expectEqual(t, "import --dry-run --prune", expectImport(t, url, file, "", "--dry-run", "--prune"),
 		"permitd: nothing would change\n")
 	expectImport(t, url, mustRun(t, "export", "--url", url), "", "--dry-run", "--prune")
@@ -113,23 +122,31 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 		"import", "-", "--dry-run", "--url", url)
 }
 
+// Under ci/, the file names only ci/kept. The server has more semaphores and templates there: idle, held, awaited and
+// paused ones. Pruning ci/ removes the idle ones and the policies of ci/kept, and touches nothing outside ci/.
 func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
-	const bound = `{limit: 1, policy: {name: "builtin:size", config: b 1, timeout: 500ms}, shadow: {name: "builtin:size", config: b 2}}`
+	const bound = `{limit: 1, policy: {name: "builtin:size", config: b 1, timeout: 500ms}, ` +
+		`shadow: {name: "builtin:size", config: b 2}}`
 	const file = "semaphores: {ci/kept: {limit: 1}, other: {limit: 1}}"
 	expectRun(t, 0, "", "semaphores: {ci/kept: "+bound+", other: "+bound+"}", "import", "-", "--url", url)
-	mustRunAll(t, url, "create ci/old 3", "create outside 1", "create ci/held 1", "acquire ci/held --ttl 1h",
+	mustRunAll(t, url,
+		"create ci/old 3", "create outside 1",
+		"create ci/held 1", "acquire ci/held --ttl 1h",
 		"create ci/paused 1", "pause ci/paused",
 		"create ci/awaited 1 --disabled-slots 0", "consume ci/created --limit 1", "acquire ci/kept --ttl 1h",
-		"template put ci/old/* 2", "consume ci/old/idle", "template put ci/busy/* 1",
-		"acquire ci/busy/1 --ttl 1h", "create ci/busy/own 2",
-		"template put ci/one/* 1", "pause ci/one/1", "template put ci/all/* 1", "pause ci/all/*", "template put c*x 1")
+		"template put ci/old/* 2", "consume ci/old/idle",
+		"template put ci/busy/* 1", "acquire ci/busy/1 --ttl 1h", "create ci/busy/own 2",
+		"template put ci/one/* 1", "pause ci/one/1",
+		"template put ci/all/* 1", "pause ci/all/*",
+		"template put c*x 1")
 	waiter := make(chan result)
 	go func() { waiter <- permitd(t, "", "acquire", "ci/awaited", "--wait", "1h", "--url", url) }()
 	awaitOutput(t, "\twaits\t", "line", "ci/awaited", "--url", url)
 
+	// Wrong flags, empty or invalid files and a dry run change nothing.
 	before := exportOf(t, url)
 	for flags, wantText := range map[string]string{
 		"--prefix=ci/": "needs --prune", "--prune --prefix=": "needs --prune", "--prune --prefix=ci/*": "without a *",
@@ -145,7 +162,8 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 	expectRun(t, cli.ExitData, "with its unit", "semaphores: {ci/kept: {limit: 1, ttl: 5}}",
 		"import", "-", "--prune", "--url", url)
 	dry := expectImport(t, url, file,
-		`would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, policy.timeout 500ms → none, shadow.config "b 2" → none, shadow.name builtin:size → none
+		`would change ci/kept: policy.config "b 1" → none, policy.name builtin:size → none, `+
+			`policy.timeout 500ms → none, shadow.config "b 2" → none, shadow.name builtin:size → none
 would skip ci/awaited: it is awaited
 would remove ci/busy/own: limit 2 → the template ci/busy/* (limit 1)
 would skip ci/held: it is held
@@ -157,9 +175,10 @@ would remove the template ci/old/*: limit 2
 would skip the template ci/one/*: ci/one/1 is paused
 `, "--prune", "--prefix", "ci/", "--dry-run")
 	if exportOf(t, url) != before {
-		t.Fatal("something was changed")
+		t.Fatal("the export has changed, want no change before the real import")
 	}
 
+	// The real import does what the dry run announced.
 	r := permitd(t, file, "import", "-", "--prune", "--prefix", "ci/", "--url", url)
 	const anew = "permitd: warning: once it is removed, a caller can create NAME anew, with a limit of its own\n"
 	want := strings.Replace(anew, "NAME", "ci/old", 1) + strings.Replace(anew, "NAME", "ci/old/*", 1)
@@ -197,6 +216,7 @@ func TestARestrictedTokenPrunesOnlyItsOwnNames(t *testing.T) {
 	expectImport(t, url, "semaphores: {ci/a: {limit: 1}}", "removed ci/b\n", "--prune", "--token", ci.stderr)
 }
 
+// An operator pauses both semaphores just before the import's first write, which expects revision 1.
 func TestWhatHappensDuringAnImportIsNotUndone(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -223,19 +243,23 @@ func TestNothingInAFileIsSilentlyIgnored(t *testing.T) {
 	mustRunAll(t, url, "pause jobs/paused")
 	expectRun(t, 0, "limit 1, paused", "semaphores: {jobs/paused: {limit: 1}}",
 		"import", "-", "--dry-run", "--url", url)
-	for entry, wantText := range map[string]string{
-		"db: {limit: 1, paused: false}":                                "db: it stays paused",
-		"a: {limit: 1, max_waiters: 0}":                                "a: max_waiters is 0, which does not mean none",
-		"a: {limit: 1, hold_max: }":                                    "a: hold_max is blank",
-		"a: {limit: 0, budgets: {t: {rate: 1/s}}}":                     "a: limit is 0,",
-		"a: {budgets: {t: {rate: 1/s, debt_max: 0}}}":                  "a: budgets.t.debt_max is 0,",
-		"a*: {limit: 1}":                                               "a*: a* is the literal name",
-		"'a ': {limit: 1}":                                             `a : the spaces around "a "`,
-		"jobs/new: {limit: 2}":                                         "jobs/new: once declared, jobs/new no longer follows the template jobs/*",
-		"a: {limit: 1, policy: " + size + ", shadow: " + size + "}":    "a: the shadow is ignored",
-		"a: {limit: 1, shadow: {name: 'builtin:size', config: b 1 t}}": `a: builtin:size, line 1 (b 1 t): there is no budget "t"`,
+	for _, c := range []struct{ entry, wantWarning string }{
+		{"db: {limit: 1, paused: false}", "db: it stays paused"},
+		{"a: {limit: 1, max_waiters: 0}", "a: max_waiters is 0, which does not mean none"},
+		{"a: {limit: 1, hold_max: }", "a: hold_max is blank"},
+		{"a: {limit: 0, budgets: {t: {rate: 1/s}}}", "a: limit is 0,"},
+		{"a: {budgets: {t: {rate: 1/s, debt_max: 0}}}", "a: budgets.t.debt_max is 0,"},
+		{"a*: {limit: 1}", "a*: a* is the literal name"},
+		{"'a ': {limit: 1}", `a : the spaces around "a "`},
+		{"jobs/new: {limit: 2}", "jobs/new: once declared, jobs/new no longer follows the template jobs/*"},
+		{"a: {limit: 1, policy: " + size + ", shadow: " + size + "}", "a: the shadow is ignored"},
+		{
+			"a: {limit: 1, shadow: {name: 'builtin:size', config: b 1 t}}",
+			`a: builtin:size, line 1 (b 1 t): there is no budget "t"`,
+		},
 	} {
-		expectRun(t, 0, "warning: line 2: "+wantText, "semaphores:\n  "+entry, "import", "-", "--dry-run", "--url", url)
+		file := "semaphores:\n  " + c.entry
+		expectRun(t, 0, "warning: line 2: "+c.wantWarning, file, "import", "-", "--dry-run", "--url", url)
 	}
 }
 
@@ -258,7 +282,7 @@ func TestAnImportThatChangesNothingIsNoAct(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	expectRun(t, 0, "declared llm", everyField, "import", "-", "--url", url)
 	front := startInterceptor(t, url, func(r *http.Request) {
-		// which only checks
+		// A write that expects an impossible revision only validates.
 		if r.Method != http.MethodGet && r.Header.Get("If-Match") != fmt.Sprintf(`"%d"`, int64(math.MaxInt64)) {
 			t.Errorf("got %s %s, want only requests that read or check", r.Method, r.URL)
 		}
@@ -303,6 +327,8 @@ func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {
 	}
 }
 
+// Just before the import's first write, one template gets a holder and another is paused, so both must stay. old/* can
+// go, because its held name moves to the new template old/a/*.
 func TestPruneLooksAtTemplatesAfterTheChanges(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)

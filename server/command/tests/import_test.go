@@ -14,6 +14,10 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// These tests cover permitd import and serve --declare.
+// expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
+// token new prints the entry for the tokens file to stdout, and the token itself to stderr.
+
 func TestADefinitionThatEditsMadeLargeCanBeExportedAndImported(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -46,8 +50,9 @@ func TestAFileNamesAModuleBesideIt(t *testing.T) {
 	module := testenv.WriteFile(t, filepath.Join(dir, "p.wasm"), string(size))
 	expectRun(t, 0, "uploaded the policy p\ndeclared db", "", "import", file, "--url", imported)
 
+	// A server with --declare also notices when only the module changes, here by a custom section.
 	declared := serve(t, "--data", inMemory, "--declare", file)
-	for _, wasm := range [][]byte{size, append(size, 0, 2, 1, 'a')} { // with a custom section
+	for _, wasm := range [][]byte{size, append(size, 0, 2, 1, 'a')} {
 		if err := os.WriteFile(module, wasm, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -123,6 +128,8 @@ func TestADryRunNeedsOnlyTheScopeRead(t *testing.T) {
 	}
 }
 
+// The template deploy/* is paused, and the shop team's token covers only deploy/shop*. Semaphores that the team
+// declares stay paused. A narrower template does not, and gets a warning.
 func TestATeamsImportEndsNoPauseThatItsTokenCannotSee(t *testing.T) {
 	t.Parallel()
 	admin := permitd(t, "", "token", "new", "admin", "--scopes", "read,operate")
@@ -175,13 +182,14 @@ func TestAnchorsAndTheEscapesOfJSONAreRead(t *testing.T) {
 	expectRun(t, 0, "ttl          1m", "", "get", "db", "--url", url)
 }
 
+// A description has terminal escapes, a right-to-left override and other control characters.
 func TestUsersTextStaysTextInEveryOutput(t *testing.T) {
 	t.Parallel()
 	const text = "a\x1b[2J\u009b2J\u202e\x7f\r\n"
 	url := serve(t, "--data", inMemory)
 	quoted, _ := json.Marshal(text)
-	file := `{"semaphores": {"db": {"limit": 1, "description": ` + strings.NewReplacer("\u009b", `\u009b`, "\x7f",
-		`\u007f`).Replace(string(quoted)) + `}}}`
+	escaped := strings.NewReplacer("\u009b", `\u009b`, "\x7f", `\u007f`).Replace(string(quoted))
+	file := `{"semaphores": {"db": {"limit": 1, "description": ` + escaped + `}}}`
 	for _, command := range []string{
 		"import - --dry-run", "import -", "get db", "get db --json", "ls --json", "events",
 		"events --json", "export", "get " + text,
@@ -204,7 +212,7 @@ func TestACostMayEndInAMultiplierAndBreakTakesAWholeLeaseString(t *testing.T) {
 	mustRunAll(t, url, "create llm --quota tokens=5k/month")
 	lease := strings.TrimSpace(mustRun(t, "acquire", "llm", "--cost", "tokens=1.5k", "--ttl", "1h", "--url", url))
 	expectRun(t, 0, "tokens=3500", "", "get", "llm", "--url", url)
-	// it has found the lease to ask about
+	// break asks for --yes only once it has found the lease.
 	expectRun(t, cli.ExitUsage, "pass --yes", "", "break", "llm", lease, "--url", url)
 	expectRun(t, 0, "", "", "break", "llm", lease, "--yes", "--url", url)
 	leases := mustRun(t, "ps", "llm", "--url", url)

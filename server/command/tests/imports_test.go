@@ -12,6 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests enforce the architecture of ARCHITECTURE.md on the dependencies that go list reports.
+
 // The architecture: a request goes server -> policies -> engine -> nodes, and imports go the same way.
 func TestImportsGoOneWay(t *testing.T) {
 	t.Parallel()
@@ -26,12 +28,15 @@ func TestImportsGoOneWay(t *testing.T) {
 		stall           = "server/internal/stall"
 	)
 	packages := listDependencies(t)
+
+	// The server's internal packages depend on neither the server nor the command line.
 	for name, deps := range packages {
 		dependsUpward := slices.Contains(deps, own+"server") || slices.Contains(deps, own+"server/command")
 		if strings.HasPrefix(name, own+"server/internal/") && dependsUpward {
 			t.Errorf("%s depends on server or command", name)
 		}
 	}
+
 	// The rules import nothing of permitd but their parts, and these parts never see the state or a request.
 	parts := []string{
 		"apierror", "budget", "codec", "definition", "observation", "overload", "slots", "storage", "tombstone",
@@ -46,6 +51,8 @@ func TestImportsGoOneWay(t *testing.T) {
 			}
 		}
 	}
+
+	// Each of these packages must not depend on the listed packages, nor on any below them.
 	for name, forbidden := range map[string][]string{
 		"engine/semaphore": {websocket, wasm, redis, bolt, metrics},
 		"engine/quorum": {

@@ -24,6 +24,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// The reader of a log may stall or go away. That must stop no server, and keep no permit taken.
+
 func newPipe(t *testing.T) (reader, writer *os.File) {
 	t.Helper()
 	reader, writer, err := os.Pipe()
@@ -74,6 +76,8 @@ func textAt(c *http.Client, url string) string {
 	return string(body)
 }
 
+// A server and a proxy write to a pipe that is full or closed. Both must go on serving, count the lines that they lose,
+// and still be able to exit.
 func TestServeAndProxyOutliveTheReaderOfTheirOutput(t *testing.T) {
 	t.Parallel()
 	for _, state := range []string{"stalled", "closed"} {
@@ -208,6 +212,7 @@ func TestTheGoClientConnectsAndAcquiresWhileItsLogBlocks(t *testing.T) {
 	}
 }
 
+// The reader stalls until the server is told to stop, and then takes 10 ms for each lease line.
 // Time itself is tested here, so a machine that stalls the reader gets further attempts.
 func TestAServerThatStopsWritesAllLeaseLinesToASteadyReader(t *testing.T) {
 	t.Parallel()

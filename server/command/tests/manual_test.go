@@ -27,6 +27,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/servecmd"
 )
 
+// The manual's tables of commands, flags, metrics and endpoints are generated from the program. These tests fail if a
+// table is out of date. With -rewrite, as in make docs, they update it.
+
 var rewrite = flag.Bool("rewrite", false, "write the manual's tables of commands, flags, metrics and endpoints anew")
 
 const manualDir = "../../../web/docs/"
@@ -82,8 +85,9 @@ func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 	}
 	page := readFile(t, manualDir+"metrics.md")
 	for _, m := range metrics {
-		if m[2] != "Deprecated" && !strings.Contains(page, "| `"+m[1]+"` |") {
-			t.Errorf("metrics.md lacks %s", m[1])
+		name, firstWordOfHelp := m[1], m[2]
+		if firstWordOfHelp != "Deprecated" && !strings.Contains(page, "| `"+name+"` |") {
+			t.Errorf("metrics.md lacks %s", name)
 		}
 	}
 }
@@ -91,8 +95,8 @@ func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 func TestEveryAlertIsInTheManual(t *testing.T) {
 	t.Parallel()
 	page := readFile(t, manualDir+"alerts.md")
-	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(readFile(t,
-		"../../../deploy/prometheus/permitd.rules.yml"), -1)
+	rules := readFile(t, "../../../deploy/prometheus/permitd.rules.yml")
+	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(rules, -1)
 	for _, alert := range alerts {
 		if !strings.Contains(page, "| `"+alert[1]+"` |") {
 			t.Errorf("alerts.md lacks %s", alert[1])
@@ -292,7 +296,8 @@ func tableRow(left, right string) string {
 
 // codeInHelp matches what help texts cannot mark as code: flags, URLs, paths, 'quotations', and words with = or _ in
 // them.
-var codeInHelp = regexp.MustCompile(`--[a-z][a-z-]*|[a-z+]+://([\w.]*\w)?|\B/[\w/]+|\B'[^']+'|\B:\w+:?|\w+=[^ ,;]*[^ ,;.:]|[a-z]+_[a-z_.]*[a-z]`)
+var codeInHelp = regexp.MustCompile(`--[a-z][a-z-]*|[a-z+]+://([\w.]*\w)?|\B/[\w/]+|\B'[^']+'|\B:\w+:?|` +
+	`\w+=[^ ,;]*[^ ,;.:]|[a-z]+_[a-z_.]*[a-z]`)
 
 // helpAsSentence turns a help text into Markdown that begins with a capital and ends with a period.
 func helpAsSentence(help string) string {

@@ -9,6 +9,7 @@ import (
 )
 
 // Any caller chooses names and holders, and an operator's shell must never evaluate them.
+// expectCompletion takes the wanted offers, and then the typed words. The final ":4" means no file names.
 func TestCompletionOffersNothingThatAShellWouldEvaluate(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)

@@ -133,6 +133,7 @@ func TestAHoldStreamThroughNginxIsHeardAtOnceAndEndsWithItsClient(t *testing.T) 
 	awaitFree(t, url, "db")
 }
 
+// Two requests in turn wait for a held permit until nginx times out. Neither they nor a retry may stay in the queue.
 func TestNginxThatGivesUpLeavesNoSecondRequestBehind(t *testing.T) {
 	t.Parallel()
 	url, nginx := behindNginx(t)

@@ -11,6 +11,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// One of three Redis nodes dies and the other two restart empty, so only the leader's memory has the lease.
+// Both servers report that they are unavailable (exit code 69), and the operator recovers through the follower.
 func TestARecoveryThroughAFollowerKeepsTheFormerLeadersLeases(t *testing.T) {
 	t.Parallel()
 	a := redistest.Start(t)
@@ -44,7 +46,10 @@ func TestNodesPrintsTheServersWarningToStandardError(t *testing.T) {
 		fmt.Fprint(w, `{"term":1,"quorum":1,"warning":"outdated data","items":[]}`)
 	}))
 	defer server.Close()
-	expectRun(t, 0, "", "permitd: outdated data\n", "nodes", "--url", server.URL)
+
+	r := permitd(t, "", "nodes", "--url", server.URL)
+
+	r.expectStderr(t, "nodes", 0, "permitd: outdated data\n")
 }
 
 func TestNodesCountsTheServersUntilOneIsKilled(t *testing.T) {

@@ -9,6 +9,12 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// A semaphore with --observe-only is on trial: it grants requests over its limits, and counts them. These tests cover
+// trials, and the warnings of other changes that lift a limit.
+// The shell s runs command lines against its own server. Each text after a command must be printed, but one that begins
+// with "!" must not. expectExit first takes the exit code and the standard input.
+
+// Of four requests, the third exceeds the limit of 1 and the rate of 2, and the fourth only the limit.
 func TestALimitIsTriedAndThenEnforced(t *testing.T) {
 	s := newShell(t)
 	s.expectOutput("create api 1 --rate 2/day --share-by tenant --observe-only", "observing")
@@ -62,7 +68,8 @@ func TestReplacingADefinitionSaysThatItEndsObservingOrEnforcing(t *testing.T) {
 	s.expectExit(0, file, "import -", "line 1: api: api only observed",
 		"line 2: sms/*: sms/* only observed", "!warning: api only")
 	s.expectOutput("ls", "!observing")
-	const trial = "semaphores: {api: {limit: 1, observe_only: true}, new: {limit: 1, observe_only: true}}\ntemplates: {sms/*: {limit: 1, observe_only: true}}"
+	const trial = "semaphores: {api: {limit: 1, observe_only: true}, new: {limit: 1, observe_only: true}}\n" +
+		"templates: {sms/*: {limit: 1, observe_only: true}}"
 	for _, command := range []string{"import - --dry-run", "import -"} {
 		s.expectExit(0, trial, command, "api was enforced, and only observes",
 			"sms/* was enforced, and only observes", "!new was enforced")
@@ -78,6 +85,7 @@ func TestEveryWayIntoATrialNamesWhatIsNoLongerEnforced(t *testing.T) {
 	s.expectOutput("edit partner --rate 4/1m", "!warning")
 	s.expectOutput("create fresh 1 --observe-only", "!warning")
 
+	// A name leaves an enforced template, or falls back to one that only observes.
 	s.expectOutput("template put api/* --rate 5/1m")
 	s.expectOutput("create api/one 1 --observe-only", "api/one was enforced",
 		"no longer enforced: the budget requests of 5/1m\n")
@@ -92,11 +100,13 @@ func TestEveryWayIntoATrialNamesWhatIsNoLongerEnforced(t *testing.T) {
 	s.expectExit(0, "templates: {api/*: {limit: 1, observe_only: true}}", "import - --lower --prune --prefix api/",
 		"no longer enforced: the limit of 5\n")
 
+	// A new template covers a name whose limit came from its callers.
 	s.expectOutput("acquire job/a --limit 1 --ttl 1h")
 	s.expectOutput("create job/declared 1")
 	const (
 		file   = "templates: {job/*: {limit: 9, observe_only: true}}"
-		lifted = "no longer enforced: any limit that callers pass for its names, as with --limit, the limit of 1 on job/a\n"
+		lifted = "no longer enforced: any limit that callers pass for its names, as with --limit, " +
+			"the limit of 1 on job/a\n"
 	)
 	s.expectExit(0, file, "import - --dry-run", lifted)
 	s.expectExit(0, file, "import -", lifted, "!warning: the new template") // The server's warning is not repeated.
@@ -133,9 +143,9 @@ func TestDeletingANameOfATemplateWarnsExactlyIfItsQuotaIsRefilled(t *testing.T) 
 		name, flags        string
 		declared, refilled bool
 	}{
-		{"sms/a", "", false, true},
-		{"sms/b", "", true, false},
-		{"sms/c", " --break", true, true},
+		{name: "sms/a", refilled: true},
+		{name: "sms/b", declared: true},
+		{name: "sms/c", flags: " --break", declared: true, refilled: true},
 	} {
 		s.expectOutput("consume " + test.name)
 		if test.declared {
@@ -151,8 +161,8 @@ func TestDeletingANameOfATemplateWarnsExactlyIfItsQuotaIsRefilled(t *testing.T) 
 }
 
 func TestANameStartsFromItsTemplateWhetherOrNotItWasUsed(t *testing.T) {
-	for _, used := range []bool{false, true} {
-		t.Run(map[bool]string{false: "unused", true: "used"}[used], func(t *testing.T) {
+	for state, used := range map[string]bool{"unused": false, "used": true} {
+		t.Run(state, func(t *testing.T) {
 			s := newShell(t)
 			s.expectOutput("template put deploy/* 1 --hold-max 1h")
 			mustRun(t, "policy", "bind", "deploy/*", "builtin:size", "--config", "bytes 10",
@@ -215,6 +225,7 @@ func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
 	s.expectOutput("consume api/acme/v1")
 	s.expectExit(cli.ExitNoPermit, "", "consume api/acme/v1")
 
+	// Of 300 such names, only the first ten are listed.
 	s.expectOutput("template put job/* 1 --observe-only")
 	var file strings.Builder
 	for i := range 300 {

@@ -15,15 +15,14 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// A command must say when its outcome differs from what the operator probably expects, and a refusal must say why.
+
+// Each case sets up a new server, and runs one command. That succeeds, with the wanted warning or with none.
 func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 	t.Parallel()
 	const tenants = "create api 5 --share-by t --share-budget *:tokens=9/s --share-quota *:requests=99/day"
 	const module = "../../../policies/guests/c/gold.wasm"
-	code, err := os.ReadFile(module)
-	if err != nil {
-		t.Fatal(err)
-	}
-	version := sha256Hex(string(code))[:8]
+	version := sha256Hex(readFile(t, module))[:8]
 	cases := []struct {
 		name    string
 		setUp   []string

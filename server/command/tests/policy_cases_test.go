@@ -12,19 +12,24 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// These tests cover the commands for authors of policies, above all policy test, which runs a module against cases.
+// expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
+
 const guests = "../../../policies/guests/"
 
 func TestTheStartersPassTheirCases(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	mustRun(t, "policy", "new", dir)
-	// the manual's test runs that of Go, and rust_test.go that of Rust
+	// The manual's test runs the starter for Go, and rust_test.go that for Rust.
 	for _, language := range []string{"c", "assemblyscript"} {
 		expectRun(t, 0, "3 of 3 cases passed", "",
 			"policy", "test", guests+language+"/starter.wasm", filepath.Join(dir, "cases.yaml"))
 	}
 }
 
+// The policy gold gives the tier gold the priority 10. It denies others if less than a quarter is free, and otherwise
+// doubles their weight and gives them a TTL of 5 s. policy test exits with 1 if a case fails.
 func TestACaseChecksWhatItNames(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -34,6 +39,7 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 		code          int
 		printed       string
 	}{
+		// Each kind of expectation can pass, and can fail.
 		{gold, `
 - {attributes: {tier: gold}, expect: {priority: 10}}
 - {permits: 2, expect: {weight: 4, ttl: 5s, cost: {tokens: 1}}}
@@ -49,15 +55,20 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 - {expect: {decision: none}}
 - {available: 0, expect: {priority: 0}}
 - {permits: 60, expect: {weight: 120}}`, 1, "8 of 8 cases failed"},
+
+		// A case may set the configuration and the time.
 		{
 			size,
-			`[{"config": "bytes 4 tokens", "attributes": {"bytes": 9}, "expect": {"decision": "none", "cost": {"tokens": 3}}}]`,
+			`[{"config": "bytes 4 tokens", "attributes": {"bytes": 9}, ` +
+				`"expect": {"decision": "none", "cost": {"tokens": 3}}}]`,
 			0, "passed",
 		},
 		{size, "- {config: nonsense, expect: {weight: 1}}", 1, "line 1 logged: "},
 		{hours, `
 - {config: &c open Mon-Fri 08:00-18:00, time: 2026-01-05T09:00:00Z, expect: {decision: allow}}
 - {config: *c, time: "2026-01-05 09:00+02:00", expect: {decision: deny}}`, 0, "2 of 2"},
+
+		// Malformed cases are refused.
 		{
 			hours, "- {time: 2026-01-05 09:00, expect: {weight: 1}}", cli.ExitData,
 			"line 1: time must be a date and time with its zone",
@@ -68,6 +79,8 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 		{gold, "- {expect: {decision: denied}}", cli.ExitData, "decision must be"},
 		{gold, "- {name: mine, attributes: {permitd.client: me}, expect: {weight: 1}}", cli.ExitData, "mine: "},
 		{gold, "[]", cli.ExitData, "there are no cases"},
+
+		// Entries of the decision log serve as cases too.
 		{gold, `[{"request": {}}]`, cli.ExitData, "entry 1: answer.decision"},
 		{
 			gold, `{"request": {}, "answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}} {"request"`,
@@ -75,12 +88,12 @@ func TestACaseChecksWhatItNames(t *testing.T) {
 		},
 		{gold, `{"items": [{"answer": {"decision": "fault", "fault": {"kind": "overloaded"}}}], "next": null}
 {"answer": {"decision": "allow", "weight": 2, "ttl_ms": 5000}}`, 0, "1 of 1"},
+
+		// Source code is not a module.
 		{guests + "c/gold.c", "- expect: {weight: 1}", cli.ExitData, "header"},
 	} {
 		r := permitd(t, c.cases, "policy", "test", c.module, "-")
-		if r.code != c.code || !strings.Contains(r.out+r.stderr, c.printed) {
-			t.Errorf("%s\nwant %d and %q: %+v", c.cases, c.code, c.printed, r)
-		}
+		r.expectOutput(t, c.cases, c.code, c.printed)
 	}
 }
 
@@ -88,9 +101,11 @@ func TestEvalTakesATimeAndSaysWhatTheServerWouldRefuse(t *testing.T) {
 	t.Parallel()
 	expectRun(t, 0, "outside office hours", "",
 		"policy", "eval", "builtin:hours", "--config", "open Mon 08:00-18:00", "--time", "2026-01-05T07:59:00Z")
-	for _, flag := range [][2]string{{"user", "client"}, {"semaphore", "semaphore"}, {"holder", "holder"}} {
+	for flag, attribute := range map[string]string{
+		"--user": "client", "--semaphore": "semaphore", "--holder": "holder",
+	} {
 		expectRun(t, 0, "weight_exceeds_limit: the weight 101", "",
-			"policy", "eval", "builtin:weights", "--config", "attribute permitd."+flag[1]+"\nx 101", "--"+flag[0], "x")
+			"policy", "eval", "builtin:weights", "--config", "attribute permitd."+attribute+"\nx 101", flag, "x")
 	}
 }
 
@@ -106,9 +121,11 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 		return r
 	}
 	const first, second = guests + "c/starter.wasm", guests + "c/gold.wasm"
+
+	// The first module is uploaded and bound, and its decision is logged.
 	run("", "create", "db", "100")
 	expectRun(t, cli.ExitUsage, "leave out --inactive", "", "policy", "put", "p", first, "--inactive", "--url", url)
-	old := strings.Fields(run("sha256", "policy", "put", "p", first).out)[1][:12]
+	old := printedVersion(run("sha256", "policy", "put", "p", first).out)[:12]
 	run("", "policy", "bind", "db", "p", "--timeout", "400ms", "--isolation", "fresh")
 	run("defaults: --isolation (was fresh)\n", "policy", "bind", "db", "p",
 		"--config", "x", "--timeout", "500ms", "--version", old)
@@ -117,6 +134,7 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 		"policy", "log", "p")
 	run("only gold pays face value", "ps")
 
+	// A replay of the log passes with the first module, and shows how the second one differs.
 	logged := run("", "policy", "log", "p", "--json").out
 	var entries []struct{ Request map[string]any }
 	err := json.Unmarshal([]byte(logged), &entries)
@@ -129,7 +147,8 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 	expectEqual(t, "policy test of the second module", changed.out,
 		"#1\tpermits=1 tier=silver\tallow 2: only gold pays face value\tallow 2 ttl 5s\n")
 
-	version := strings.Fields(run("not active", "policy", "put", "p", second, "--inactive").out)[1][:12]
+	// The second module runs as a shadow, and is then activated.
+	version := printedVersion(run("not active", "policy", "put", "p", second, "--inactive").out)[:12]
 	run("", "policy", "shadow", "db", "p", "--version", version, "--timeout", "500ms")
 	rows := strings.Split(run(old+"\tactive", "policy", "versions", "p").out, "\n")
 	if !strings.HasSuffix(rows[0], "\tdb (pinned)") || !strings.HasPrefix(rows[1], version+"\tinactive") ||
@@ -143,6 +162,9 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 	})
 	run("still pinned to version "+old+": db.", "policy", "put", "p", "--version", version)
 }
+
+// printedVersion returns the SHA-256 in the output of policy put. Lists show its first 12 digits.
+func printedVersion(out string) string { return strings.Fields(out)[1] }
 
 // writeRecursivePolicy writes a policy that calls a function once more for each permit, and returns its path.
 func writeRecursivePolicy(t *testing.T) string {
@@ -162,6 +184,7 @@ func writeRecursivePolicy(t *testing.T) string {
 	return path
 }
 
+// A recursion of 2,500 calls is too deep for the interpreter, but not for compiled code.
 func TestACaseThatOnlyWorksCompiledPassesWithAWarning(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)

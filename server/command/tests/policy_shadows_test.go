@@ -7,39 +7,45 @@ import (
 	"testing"
 )
 
+// A shadow is a second policy that sees requests but decides nothing. policy log --differences lists the requests on
+// which it disagreed, and policy test replays a log against a module.
+
 func TestAnUnchangedPolicyPassesItsLogWhileAShadowIsBound(t *testing.T) {
 	t.Parallel()
-	const url, starter = "--url", guests + "c/starter.wasm"
-	server := serve(t, "--data", inMemory)
-	mustRun(t, "create", "db", "50", "--share-by", "user", "--share-max", "2", url, server)
-	mustRun(t, "policy", "put", "p", starter, url, server)
-	mustRun(t, "policy", "bind", "db", "p", "--timeout", "500ms", url, server)
-	version := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--inactive", url, server))[1]
-	mustRun(t, "policy", "shadow", "db", "p", "--version", version,
-		"--config", "rows 1", "--timeout", "500ms", url, server)
-	differences := func(want string) result {
-		want = "the shadow of db differed on " + want + " requests since 20"
-		wantText := func(r result) bool { return strings.Contains(r.stderr, want) }
-		return awaitResult(t, want, wantText, "policy", "log", "p", "--differences", "--json", url, server)
+	const starter, size = guests + "c/starter.wasm", guests + "c/size.wasm"
+	url := serve(t, "--data", inMemory)
+	run := func(args ...string) string { return mustRun(t, append(args, "--url", url)...) }
+	run("create", "db", "50", "--share-by", "user", "--share-max", "2")
+	run("policy", "put", "p", starter)
+	run("policy", "bind", "db", "p", "--timeout", "500ms")
+	version := printedVersion(run("policy", "put", "p", size, "--inactive"))
+	run("policy", "shadow", "db", "p", "--version", version, "--config", "rows 1", "--timeout", "500ms")
+	awaitDifferences := func(count string) result {
+		want := "the shadow of db differed on " + count + " requests since 20" // The 20 begins the year.
+		hasCount := func(r result) bool { return strings.Contains(r.stderr, want) }
+		return awaitResult(t, want, hasCount, "policy", "log", "p", "--differences", "--json", "--url", url)
 	}
-	differences("0 of 0")
-	mustRun(t, "acquire", "db", "--attr", "rows=7", url, server)
-	ofShadow := differences("1 of 1").out
-	if !strings.Contains(ofShadow, "gives at most 2 permits") {
-		t.Errorf("the cap would refuse the request: %s", ofShadow)
-	}
+	awaitDifferences("0 of 0")
+
+	// The shadow weighs this request as 7 permits, which is above the tenant's cap of 2.
+	run("acquire", "db", "--attr", "rows=7")
+	ofShadow := awaitDifferences("1 of 1").out
+	expectContains(t, "the log of differences", ofShadow, "gives at most 2 permits")
+
+	// Each module passes a replay of its own log.
 	for module, log := range map[string]string{
-		starter: mustRun(t, "policy", "log", "p", "--json", url, server), guests + "c/size.wasm": ofShadow,
+		starter: run("policy", "log", "p", "--json"),
+		size:    ofShadow,
 	} {
 		r := permitd(t, log, "policy", "test", module, "-")
 		if r.code != 0 || !strings.Contains(r.out, "1 of 1 cases passed") {
 			t.Errorf("policy test %s: got %+v, want exit code 0 and 1 of 1 cases passed", module, r)
 		}
 	}
+
 	const observed = `{"request":{"limit":1,"observe_only":true},"answer":{"decision":"allow","weight":2}}`
-	if r := permitd(t, observed, "policy", "test", starter, "-"); r.code != 0 {
-		t.Errorf("a semaphore that only observes refuses no weight: %+v", r)
-	}
+	r := permitd(t, observed, "policy", "test", starter, "-")
+	r.expectCode(t, "a weight above the limit of a semaphore that only observes", 0)
 }
 
 // The command asks twice: for the counts and for the entries. Here the shadow differs once more before each request.

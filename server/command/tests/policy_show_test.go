@@ -3,8 +3,6 @@ package tests
 import (
 	"encoding/json"
 	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,6 +15,12 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// These tests cover what the policy commands tell an operator. onTerminal returns what a command shows on a terminal,
+// and expectAt checks the exit code and stderr of a command line. The exit codes are 64 (usage), 65 (invalid data) and
+// 77 (forbidden).
+
+// The policy p gets two versions, whose hashes appear as FIRST and SECOND. The expectations are regular expressions,
+// matched after the padding between columns is removed.
 func TestAnOperatorSeesWhichPolicyRunsAndWhatRanBefore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -28,11 +32,13 @@ func TestAnOperatorSeesWhichPolicyRunsAndWhatRanBefore(t *testing.T) {
 	shown := func(args ...string) string { return names.Replace(onTerminal(t, append(args, "--url", url)...)) }
 	expect := func(got, pattern string) {
 		t.Helper()
-		if !regexp.MustCompile(pattern).MatchString(regexp.MustCompile(`\b  +`).ReplaceAllString(got, " ")) {
+		unpadded := regexp.MustCompile(`\b  +`).ReplaceAllString(got, " ")
+		if !regexp.MustCompile(pattern).MatchString(unpadded) {
 			t.Errorf("want\n%s\ngot\n%s", pattern, got)
 		}
 	}
 
+	// The first version is uploaded and bound.
 	piped("create", "db", "9")
 	expect(shown("policy", "put", "p", guests+"c/size.wasm"), "(?s)^sha256.*\nactive FIRST\nused_by nobody\n$")
 	expect(shown("policy", "bind", "db", "p", "--config", "rows 1", "--on-fault", "unavailable"), `^policy p
@@ -41,6 +47,8 @@ func TestAnOperatorSeesWhichPolicyRunsAndWhatRanBefore(t *testing.T) {
   on_fault unavailable
 policy was none
 $`)
+
+	// The second version runs as a shadow, and then replaces the first in the binding.
 	expect(shown("policy", "put", "p", guests+"c/weights.wasm", "--inactive"), "\nactive FIRST\nused_by db\n$")
 	expect(piped("policy", "shadow", "db", "p", "--version", second, "--config", "attribute tier\r\n* 2\n"),
 		"^db\t9\t0\t9\t0\t0s\tok\n$")
@@ -63,29 +71,36 @@ policy was p
 shadow none
 shadow was p
 .*defaults: --on-fault \(was unavailable\)`)
+
+	// The active version is switched back and forth.
 	expect(shown("policy", "put", "p", "--version", second),
 		`^.* changes no decision.*\nactive SECOND\nactive was FIRST\nused_by db \(pinned\)\n$`)
 	expect(shown("policy", "put", "p", "--version", second), "\nactive SECOND\nactive was the same\n")
 	expect(piped("policy", "put", "p", "--version", first), "^sha256 FIRST.*\nsize .*\ncompile ")
 	piped("policy", "put", "p", guests+"c/weights.wasm")
+
+	// A template's configuration of 22 lines is cut after 20.
 	piped("template", "put", "jobs*", "3")
 	expect(shown("policy", "shadow", "jobs*", "builtin:size", "--config", strings.Repeat("#\n", 21)+"rows 1"),
-		`^shadow builtin:size\n  version built in\n(  config #\n){20}  config \(and 2 more.*\n  on_fault deny\nshadow was none\n$`)
+		`^shadow builtin:size\n  version built in\n(  config #\n){20}  config \(and 2 more.*\n`+
+			`  on_fault deny\nshadow was none\n$`)
 	expect(shown("policy", "bind", "jobs*", "--none"), "^policy none\npolicy was the same\nshadow builtin:size\n")
 
+	// After a restart, the audit log still has each upload and switch.
 	terminate(t, leader)
 	url = serve(t, "--data", dir)
 	var events []client.Event
 	if err := json.Unmarshal([]byte(mustRun(t, "events", "--json", "--url", url)), &events); err != nil {
 		t.Fatal(err)
 	}
-	var got [][3]string
+	type change struct{ action, from, to string }
+	var got []change
 	for _, e := range events {
 		if e.Type == "policy_put" {
-			got = append(got, [3]string{e.Action, e.PreviousSHA256, e.SHA256})
+			got = append(got, change{e.Action, e.PreviousSHA256, e.SHA256})
 		}
 	}
-	want := [][3]string{
+	want := []change{
 		{"uploaded", "", first},
 		{"uploaded_inactive", "", second},
 		{"switched", first, second},
@@ -103,7 +118,7 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	upload := func(file string) string {
-		return strings.Fields(mustRun(t, "policy", "put", "p", guests+file, "--url", url))[1][:12]
+		return printedVersion(mustRun(t, "policy", "put", "p", guests+file, "--url", url))[:12]
 	}
 	first, second := upload("c/starter.wasm"), upload("c/gold.wasm")
 	mustRun(t, "create", "db", "9", "--url", url)
@@ -129,16 +144,16 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 	}
 }
 
+// The canary is an inactive version of the policy p. Each step runs policy bind or policy shadow, and names the policy
+// and the shadow that must be bound afterwards. All steps run for a semaphore, and for a template. In a command line,
+// CANARY stands for that version, FILE for a configuration file, and _ for a space within an argument.
 func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	mustRunAll(t, url, "create db 9", "template put jobs* 9")
-	active := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[1][:12]
-	canary := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/starter.wasm", "--inactive", "--url", url))[1]
-	file := filepath.Join(t.TempDir(), "config")
-	if err := os.WriteFile(file, []byte("rows 7"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	active := printedVersion(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[:12]
+	canary := printedVersion(mustRun(t, "policy", "put", "p", guests+"c/starter.wasm", "--inactive", "--url", url))
+	file := testenv.TempFile(t, "rows 7")
 	binding := func(version, config, onFault string) *client.Binding {
 		return &client.Binding{
 			Name: "p", Version: version, Config: config, OnFault: onFault, Timeout: "400ms", Isolation: "fresh",
@@ -153,24 +168,36 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 		stderr         string
 		policy, shadow *client.Binding
 	}{
-		{"bind --keep-settings", 64, "has no policy yet: leave out --keep-settings", nil, nil},
-		{"shadow --keep-settings", 64, "has no policy yet: leave out --keep-settings", nil, nil},
-		{"shadow", 64, "set the configuration with --config", nil, nil},
-		{"bind --config rows_5 --on-fault unavailable --timeout 400ms --isolation fresh", 0, "", live, nil},
+		{line: "bind --keep-settings", code: 64, stderr: "has no policy yet: leave out --keep-settings"},
+		{line: "shadow --keep-settings", code: 64, stderr: "has no policy yet: leave out --keep-settings"},
+		{line: "shadow", code: 64, stderr: "set the configuration with --config"},
+		{line: "bind --config rows_5 --on-fault unavailable --timeout 400ms --isolation fresh", policy: live},
 		{
-			"shadow", 64, `without --keep-settings, the shadow lacks these settings of the bound policy: --config`,
-			live, nil,
+			line: "shadow", code: 64, policy: live,
+			stderr: `without --keep-settings, the shadow lacks these settings of the bound policy: --config`,
 		},
-		{"shadow --version CANARY", 0, `--config (was "rows 5"), --on-fault (was unavailable)`, live, bare},
-		{"shadow --version CANARY --keep-settings --config=", 0, "is empty", live, binding(canary, "", "unavailable")},
-		{"shadow --version CANARY --keep-settings", 0, "", live, pinned},
-		{"bind --version CANARY --keep-settings", 0, "", pinned, nil},
-		{"shadow --keep-settings", 0, "", pinned, live},
-		{"bind --keep-settings", 0, active + " decides now. To keep the pin, add --version " + canary[:12], live, nil},
-		{"bind --keep-settings --version " + active, 0, "", binding(active, "rows 5", "unavailable"), nil},
-		{"bind --keep-settings", 0, "", live, nil},
-		{"bind --keep-settings --config-file FILE --on-fault deny", 0, "", binding("", "rows 7", "deny"), nil},
-		{"bind --version CANARY", 0, "without --keep-settings, bind replaces the whole binding", bare, nil},
+		{
+			line: "shadow --version CANARY", policy: live, shadow: bare,
+			stderr: `--config (was "rows 5"), --on-fault (was unavailable)`,
+		},
+		{
+			line: "shadow --version CANARY --keep-settings --config=", stderr: "is empty",
+			policy: live, shadow: binding(canary, "", "unavailable"),
+		},
+		{line: "shadow --version CANARY --keep-settings", policy: live, shadow: pinned},
+		{line: "bind --version CANARY --keep-settings", policy: pinned},
+		{line: "shadow --keep-settings", policy: pinned, shadow: live},
+		{
+			line: "bind --keep-settings", policy: live,
+			stderr: active + " decides now. To keep the pin, add --version " + canary[:12],
+		},
+		{line: "bind --keep-settings --version " + active, policy: binding(active, "rows 5", "unavailable")},
+		{line: "bind --keep-settings", policy: live},
+		{line: "bind --keep-settings --config-file FILE --on-fault deny", policy: binding("", "rows 7", "deny")},
+		{
+			line: "bind --version CANARY", policy: bare,
+			stderr: "without --keep-settings, bind replaces the whole binding",
+		},
 	}
 	values := strings.NewReplacer("CANARY", canary, "FILE", file, "_", " ")
 	for name, get := range map[string]string{"db": "get db", "jobs*": "template get jobs*"} {
@@ -186,10 +213,8 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 				got.expectSilence(t, what)
 			}
 			var after struct{ Definition client.Definition }
-			err := json.Unmarshal([]byte(mustRun(t, strings.Fields(get+" --json --url "+url)...)), &after)
-			if err != nil {
-				t.Fatal(err)
-			}
+			printed := mustRun(t, strings.Fields(get+" --json --url "+url)...)
+			testenv.NoError(t, json.Unmarshal([]byte(printed), &after))
 			want := []*client.Binding{step.policy, step.shadow}
 			if diff := cmp.Diff(want, []*client.Binding{after.Definition.Policy, after.Definition.Shadow}); diff != "" {
 				t.Errorf("the policy and the shadow of %s after %s (-want +got):\n%s", name, step.line, diff)
@@ -205,8 +230,8 @@ func TestACanaryKeepsTheSettingsOfTheBoundPolicy(t *testing.T) {
 func TestARefusedActivationSaysWhatToDoAndNothingElse(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	old := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[1][:12]
-	active := strings.Fields(mustRun(t, "policy", "put", "p", guests+"c/starter.wasm", "--url", url))[1]
+	old := printedVersion(mustRun(t, "policy", "put", "p", guests+"c/size.wasm", "--url", url))[:12]
+	active := printedVersion(mustRun(t, "policy", "put", "p", guests+"c/starter.wasm", "--url", url))
 	mustRunAll(t, url, "create db 9", "policy bind db p --config new")
 	expectAt(t, url, "policy put p --version "+old, 65, "nothing was changed, because version "+old+
 		` refuses the configuration of the semaphore "db" (bad_result: configure answered 1). `+
@@ -222,13 +247,10 @@ func TestARefusedActivationSaysWhatToDoAndNothingElse(t *testing.T) {
 
 func TestAnActivationWarnsBeforeItRunsOrElseFromItsAnswer(t *testing.T) {
 	t.Parallel()
-	tokens := filepath.Join(t.TempDir(), "tokens.yaml")
-	if err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: blind, sha256: %s, scopes: [operate]}\n"+
-		"- {name: reader, sha256: %s, scopes: [read]}", sha256Hex("blind"), sha256Hex("reader")), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	const entries = "- {name: blind, sha256: %s, scopes: [operate]}\n- {name: reader, sha256: %s, scopes: [read]}"
+	tokens := testenv.TempFile(t, fmt.Sprintf(entries, sha256Hex("blind"), sha256Hex("reader")))
 	put := []string{"policy", "put", "p", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}
-	version := strings.Fields(mustRun(t, append(put, guests+"c/starter.wasm", "--token", "blind")...))[1]
+	version := printedVersion(mustRun(t, append(put, guests+"c/starter.wasm", "--token", "blind")...))
 	// The reader's activation is refused, so its warning cannot have come from the answer.
 	for token, code := range map[string]int{"blind": 0, "reader": 77} {
 		got := permitd(t, "", append(put, "--version", version, "--token", token)...)
@@ -253,12 +275,7 @@ func TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody(t *testing.T) {
 
 func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
 	t.Parallel()
-	tokens := filepath.Join(t.TempDir(), "tokens.yaml")
-	err := os.WriteFile(tokens, fmt.Appendf(nil, "- {name: ci, sha256: %s, scopes: [operate]}", sha256Hex("secret")),
-		0o600)
-	if err != nil {
-		t.Fatal(err)
-	}
+	tokens := testenv.TempFile(t, fmt.Sprintf("- {name: ci, sha256: %s, scopes: [operate]}", sha256Hex("secret")))
 	as := []string{"--token", "secret", "--url", serve(t, "--data", inMemory, "--tokens", tokens)}
 	mustRun(t, append(as, "create", "db", "1")...)
 	mustRun(t, append(as, "policy", "put", "p", guests+"c/starter.wasm")...)
@@ -276,7 +293,8 @@ func TestATokenThatCannotReadIsToldOnlyWhatItHasBound(t *testing.T) {
 func TestPolicyLsNamesASemaphoreOnceAndTellsAShadowFromAnEnforcedPolicy(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	const enforced, shadow = `policy: {name: "builtin:size", config: rows 1}`, `shadow: {name: "builtin:size", config: rows 2}`
+	const enforced = `policy: {name: "builtin:size", config: rows 1}`
+	const shadow = `shadow: {name: "builtin:size", config: rows 2}`
 	file := fmt.Sprintf("semaphores: {a: {limit: 1, %s}, b: {limit: 1, %s}, c: {limit: 1, %[1]s, %[2]s}}",
 		enforced, shadow)
 	r := permitd(t, file, "import", "-", "--url", url)

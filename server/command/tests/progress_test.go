@@ -9,13 +9,17 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// While permitd run waits, a terminal shows a progress line. openWindow starts a command on a terminal. Nothing listens
+// on the addresses of these tests.
+
 func TestRunWithoutAServerShowsTheCauseFirst(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	address := testenv.Address(t)
 	w := openWindow(t, "run", "exports", "--wait", "3s", "--url", "http://"+address, "--", "true")
 	got := testenv.AwaitText(t, "connection refused", w.text)
-	if want := "\x1b[?7lconnection refused by " + address + " · waiting for exports"; !strings.Contains(got, want) {
+	const noWrap = "\x1b[?7l" // This escape sequence begins the progress line.
+	if want := noWrap + "connection refused by " + address + " · waiting for exports"; !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q in it", got, want)
 	}
 }

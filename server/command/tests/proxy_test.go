@@ -34,6 +34,9 @@ import (
 	"github.com/permitd/permitd/server/middleware"
 )
 
+// permitd proxy holds a permit for each request that it passes to an upstream. These tests run it as a process, in
+// front of a countingService. serve runs a server in this process, and startServer in a process of its own.
+
 // countingService is an upstream that counts its own requests.
 type countingService struct {
 	url   string
@@ -109,7 +112,7 @@ func (s *countingService) startProxy(t *testing.T, url string, args ...string) (
 	cmd := newProcess(t, append([]string{
 		"proxy", "svc", "--limit", fmt.Sprint(s.limit), "--listen", "127.0.0.1:0", "--upstream", s.url, "--url", url,
 	}, args...)...)
-	return cmd, announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
+	return cmd, startAndReadURL(t, cmd)
 }
 
 // postOnNewConnection sends a POST on a new connection.
@@ -149,6 +152,8 @@ func awaitNoLeases(t *testing.T, url string) {
 	awaitResult(t, "no lease is left", func(r result) bool { return r == result{} }, "ps", "--url", url)
 }
 
+// Sixteen callers send requests that succeed, stream, hang and crash through two proxies with a common limit of 6.
+// Meanwhile the leader is killed, and then one proxy. The upstream must never see more than 6, and no lease may stay.
 func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 	t.Parallel()
 	redis := redistest.Start(t).Addr
@@ -157,9 +162,10 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 	_, second := startServer(t, "--listen", "127.0.0.1:0", "--redis", redis)
 	service := newCountingService(t, 6)
 	flags := []string{"--ttl", "8s", "--upstream-timeout", "500ms", "--abort-grace", "1s"}
-	doomed, a := service.startProxy(t, first+","+second, flags...)
-	_, b := service.startProxy(t, first+","+second, flags...)
-	expectStatus(t, 200, a+"/stream", nil) // held until its proxy is killed
+	doomed, doomedURL := service.startProxy(t, first+","+second, flags...)
+	_, survivorURL := service.startProxy(t, first+","+second, flags...)
+	proxies := []string{doomedURL, survivorURL}
+	expectStatus(t, 200, doomedURL+"/stream", nil) // This permit is held until its proxy is killed.
 
 	outcomes := []struct {
 		path   string
@@ -177,7 +183,7 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 		callers.Go(func() {
 			for i := caller / 2; ctx.Err() == nil; i++ {
 				o := &outcomes[i%len(outcomes)]
-				r, err := postOnNewConnection(ctx, []string{a, b}[caller%2]+o.path, nil)
+				r, err := postOnNewConnection(ctx, proxies[caller%2]+o.path, nil)
 				if err != nil {
 					time.Sleep(100 * time.Millisecond)
 					continue
@@ -215,7 +221,7 @@ func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
 
 func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	_, proxy := newCountingService(t, 1).startProxy(t, url, "--wait", "0", "--token", "permitd-only")
 	upload := strings.NewReader(strings.Repeat("x", 3<<20))
 	got, _ := io.ReadAll(expectStatus(t, 200, proxy+"/a%2Fb//c?x=1;y", upload).Body)
@@ -236,7 +242,7 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 		fmt.Fprintln(send, i+1)
 	}
 	if expectStatus(t, 429, proxy, nil).Header.Get("Retry-After") == "" {
-		t.Error("no Retry-After")
+		t.Error("got a 429 without Retry-After, want that header")
 	}
 	_ = send.Close()
 	awaitNoLeases(t, url)
@@ -244,11 +250,12 @@ func TestTheProxyPassesRequestsUnchangedAndHoldsThePermitToTheLastByte(t *testin
 
 func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	service := newCountingService(t, 1)
 	_, proxy := service.startProxy(t, url, "--wait", "1h", "--max-waiting", "1")
 	held := strings.TrimSpace(mustRun(t, "acquire", "svc", "--limit", "1", "--ttl", "1h", "--url", url))
 	full := strings.Repeat("x", 1<<20)
+	// The request has no body, 1 MiB with its length, 1 MiB as a chunk, or an unfinished chunk.
 	for _, rest := range []string{
 		"\r\n", "Content-Length: 1048576\r\n\r\n" + full,
 		"Transfer-Encoding: chunked\r\n\r\n100000\r\n" + full + "\r\n0\r\n\r\n",
@@ -283,12 +290,12 @@ func TestACallerThatLeavesWhileWaitingNeverReachesTheUpstream(t *testing.T) {
 
 func TestALostLeaseOrAStalledCallerCancelsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	service := newCountingService(t, 1)
 	_, proxy := service.startProxy(t, url, "--send-timeout", "1s", "--ttl", "1h")
 	for _, how := range []string{"break", "revoke"} {
 		r := expectStatus(t, 200, proxy+"/stream", nil)
-		mustRun(t, how, "svc", strings.Fields(mustRun(t, "ps", "svc", "--url", url))[1], "--yes", "--url", url)
+		mustRun(t, how, "svc", firstLeaseID(t, url, "svc"), "--yes", "--url", url)
 		if _, err := io.ReadAll(r.Body); err == nil || errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("%s: the response is not cut: %v", how, err)
 		}
@@ -300,10 +307,10 @@ func TestALostLeaseOrAStalledCallerCancelsTheUpstreamRequest(t *testing.T) {
 
 func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	for _, second := range []bool{false, true} {
 		cmd, proxy := newCountingService(t, 1).startProxy(t, url, "--wait", "0")
-		ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
+		ws, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(proxy, "http")+"/socket", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -331,9 +338,10 @@ func TestAStoppingProxyLetsAWebSocketFinishUntilASecondSignal(t *testing.T) {
 	}
 }
 
+// The server is suspended and later resumed. Meanwhile, only a proxy with --local-limit lets a request through.
 func TestWithoutPermitdAProxyAnswers503OrUsesItsLocalLimit(t *testing.T) {
 	t.Parallel()
-	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", ":memory:")
+	server, url := startServer(t, "--listen", "127.0.0.1:0", "--data", inMemory)
 	service := newCountingService(t, 1)
 	_, strict := service.startProxy(t, url, "--unavailable-after", "100ms", "--wait", "1h")
 	_, lenient := service.startProxy(t, url, "--unavailable-after", "1s", "--wait", "0", "--local-limit", "1")
@@ -353,7 +361,7 @@ func TestWithoutPermitdAProxyAnswers503OrUsesItsLocalLimit(t *testing.T) {
 
 func TestProxyAndRunReportUsageAndBackOff(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	const definition = "{limit: 1, backoff_max: 10m, budgets: {tokens: {rate: 1/1h, burst: 1000}}}"
 	r := permitd(t, "semaphores: {svc: "+definition+", job: "+definition+"}", "import", "-", "--url", url)
 	if r.code != 0 {
@@ -383,7 +391,7 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	if runtime.GOOS == "darwin" {
 		testenv.Missing(t, "Linux") // SSL_CERT_FILE has no effect
 	}
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	service := &countingService{limit: 1}
 	upstream := httptest.NewUnstartedServer(service)
 	upstream.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
@@ -396,13 +404,13 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 	cmd := newProcess(t, untrusting.Args[1:]...)
 	trusted := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: upstream.Certificate().Raw})
 	cmd.Env = append(cmd.Env, "SSL_CERT_FILE="+testenv.TempFile(t, string(trusted)))
-	proxy = announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
+	proxy = startAndReadURL(t, cmd)
 	got, _ := io.ReadAll(expectStatus(t, 200, proxy, strings.NewReader("hello")).Body)
 	if !strings.HasPrefix(string(got), "/ 5 ") {
 		t.Errorf("the upstream got %q, want the path / and a body of 5 bytes", got)
 	}
 	_ = expectStatus(t, 200, proxy+"/stream", nil).Body.Close()
-	ws, _, err := websocket.DefaultDialer.Dial("ws"+proxy[4:]+"/socket", nil)
+	ws, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(proxy, "http")+"/socket", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -415,7 +423,7 @@ func TestTheProxyVerifiesAnHTTPSUpstreamAndStreamsFromIt(t *testing.T) {
 
 func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	service := newCountingService(t, 2)
 	r := permitd(t,
 		`semaphores: {svc: {limit: 2, policy: {name: "builtin:size", config: content_length 1, timeout: 500ms}}}`,
@@ -442,7 +450,7 @@ func TestTheProxyAnswersFinalRefusalsItselfEvenWithALocalLimit(t *testing.T) {
 
 func TestTheMiddlewareWorksInEcho(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	c, _ := client.New(client.Config{URL: url})
 	defer c.Close()
 	limiter, err := middleware.New(middleware.Config{
@@ -468,19 +476,34 @@ func TestTheMiddlewareWorksInEcho(t *testing.T) {
 func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 	t.Parallel()
 	service := newCountingService(t, 1)
+	upstreamAddress := strings.TrimPrefix(service.url, "http://")
 	for flag, wantText := range map[string]string{
-		"--upstream=": "http or https URL", "--upstream=http://a:b@" + service.url[7:]: "credentials",
-		"--listen=" + service.url[7:]: "own address",
-		"--used=tokens=usage":         "json:usage.total_tokens", "--used=tokens=json:a..b": "invalid source",
-		"--header=X-A: b": "name of a header",
-		"--header=Path":   "built-in", "--local-limit=-1": "local-limit", "--max-waiting=0": "above 0",
-		"--ttl=1ms": "ttl", "--key=k": "unknown flag",
-		"--cost=tokens=llm:in": "llm:input", "--cost=a=llm,a=1": "twice", "--cost=a=1,a=llm": "twice",
-		"--used=tokens=LLM": "tokens=llm", "--name-by=modle": "use model",
-		"--pass=health": "GET /health", "--pass=get /health": "GET /health", "--pass=/a,/b": "write one",
-		"--pass=/a/*": "/static/", "--pass=/{a": "wildcard", "--pass=": "route",
-		"--finish-timeout=-1s": "negative", "--upstream-idle-timeout=0": "above 0",
-		"--trusted-proxies=cdn": "neither an address nor a CIDR",
+		"--upstream=": "http or https URL",
+		"--upstream=http://a:b@" + upstreamAddress: "credentials",
+		"--listen=" + upstreamAddress:              "own address",
+
+		"--used=tokens=usage":       "json:usage.total_tokens",
+		"--used=tokens=json:a..b":   "invalid source",
+		"--used=tokens=LLM":         "tokens=llm",
+		"--header=X-A: b":           "name of a header",
+		"--header=Path":             "built-in",
+		"--local-limit=-1":          "local-limit",
+		"--max-waiting=0":           "above 0",
+		"--ttl=1ms":                 "ttl",
+		"--key=k":                   "unknown flag",
+		"--cost=tokens=llm:in":      "llm:input",
+		"--cost=a=llm,a=1":          "twice",
+		"--cost=a=1,a=llm":          "twice",
+		"--name-by=modle":           "use model",
+		"--pass=health":             "GET /health",
+		"--pass=get /health":        "GET /health",
+		"--pass=/a,/b":              "write one",
+		"--pass=/a/*":               "/static/",
+		"--pass=/{a":                "wildcard",
+		"--pass=":                   "route",
+		"--finish-timeout=-1s":      "negative",
+		"--upstream-idle-timeout=0": "above 0",
+		"--trusted-proxies=cdn":     "neither an address nor a CIDR",
 	} {
 		r := permitd(t, "", "proxy", "svc", "--listen", "127.0.0.1:0",
 			"--url", service.url, "--upstream", service.url, flag)
@@ -490,7 +513,7 @@ func TestTheProxyRefusesWrongFlagsAtItsStart(t *testing.T) {
 
 func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	log := &testio.Buffer{}
 	mustRun(t, "create", "svc", "9", "--budget", "tokens=1000/1s", "--url", url)
 	cmd := newProcess(t, "proxy", "svc", "--listen=127.0.0.1:0", "--url", url,
@@ -499,7 +522,7 @@ func TestTheProxyWarnsOnceOfWhatHasNoEffect(t *testing.T) {
 		"--max-waiting=5", "--max-waiting=6",
 		"--cost=tokn=llm", "--used=tokems=json:usage.total")
 	cmd.Stderr = log
-	proxy := announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
+	proxy := startAndReadURL(t, cmd)
 	for range 3 {
 		_, _ = io.ReadAll(expectStatus(t, 200, proxy+"/usage", nil).Body)
 	}
@@ -570,7 +593,7 @@ func TestANegativeOverloadHoldOrFloorIsRefused(t *testing.T) {
 
 func TestAKilledProxyFreesItsPermitsWithReleaseOnDisconnect(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	cmd, proxy := newCountingService(t, 1).startProxy(t, url, "--release-on-disconnect", "--ttl", "1h")
 	expectStatus(t, 200, proxy+"/stream", nil)
 	_ = cmd.Process.Kill()
@@ -579,7 +602,7 @@ func TestAKilledProxyFreesItsPermitsWithReleaseOnDisconnect(t *testing.T) {
 
 func TestWithAnAbortGraceACallerThatLeavesCancelsItsRequest(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	service := newCountingService(t, 1)
 	_, proxy := service.startProxy(t, url, "--abort-grace", "1h")
 	ctx, leave := context.WithCancel(t.Context())
@@ -631,7 +654,7 @@ func TestBehindTrustedProxiesEachCallerHasOneAllowance(t *testing.T) {
 		const common = "proxy --name-by client_network --wait 0 --unavailable-after 1m --listen 127.0.0.1:0 --url "
 		cmd := newProcess(t, strings.Fields(common+url+" "+args)...)
 		cmd.Env = append(cmd.Env, "PERMITD_TRUSTED_PROXIES=127.0.0.1,10.0.0.0/8") // It is only for serve.
-		proxy := announcedURL.FindStringSubmatch(startAndReadLine(t, cmd))[1]
+		proxy := startAndReadURL(t, cmd)
 		var statuses []int
 		for _, chain := range chains {
 			r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, proxy, nil)
@@ -716,8 +739,7 @@ func TestForwardAuthAnswers503WhileGrantsPauseAfterALossOfData(t *testing.T) {
 	for _, flag := range []string{"--wait=0", "--wait=50ms", "--local-limit=1"} {
 		proxy := newProcess(t, "proxy", "api/a", "--forward-auth", "--unavailable-after", "1m",
 			"--listen", "127.0.0.1:0", "--url", url, flag)
-		call, err := http.NewRequest(http.MethodGet,
-			announcedURL.FindStringSubmatch(startAndReadLine(t, proxy))[1], nil)
+		call, err := http.NewRequest(http.MethodGet, startAndReadURL(t, proxy), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

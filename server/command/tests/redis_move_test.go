@@ -14,6 +14,9 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// permitd move takes a cluster's data to another store, or to new addresses of the same nodes. Where a test needs three
+// nodes, they are three databases of one Redis.
+
 // expectMoveRefused runs permitd move, which must refuse with a message that contains a text.
 func expectMoveRefused(t *testing.T, wantText string, args ...string) {
 	t.Helper()
@@ -41,6 +44,8 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	testenv.AwaitText(t, "msg=ready", log.String)
 	c := &redisCluster{url: "http://" + addr}
 	lease := strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", c.url))
+
+	// One of the three old Sentinels is dead. The nodes stay up, with a warning and a metric.
 	testenv.Await(t, "the first dead Sentinel shows", func() (string, bool) {
 		const warning = "cannot ask 1 of its 3 Sentinels ("
 		nodes := mustRun(t, "nodes", "--url", c.url)
@@ -51,6 +56,7 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	c.awaitMetric(t, fmt.Sprintf("permitd_node_hosts_down{node=%q} 1", name))
 	old[1].Kill()
 
+	// After a second one has died, the cluster moves to new Sentinels of the same master.
 	before := master.Do("HGET", "permitd:state", ".cluster")
 	expectContains(t, "move --dry-run", mustRun(t, "move", "--redis", list(old), "--to-redis", list(next), "--dry-run"),
 		"ready to move")
@@ -59,12 +65,12 @@ func TestRedisSentinelsThatDieAreWarnedOfAndReplacedByAMove(t *testing.T) {
 	}
 	mustRun(t, "move", "--redis", list(old), "--to-redis", list(next)) // the old server is left running
 	awaitExit(t, cli.ExitUnavailable, "health", "--url", c.url)
+
+	// A server with the new Sentinels still knows the lease.
 	url := serve(t, "--redis", list(next))
 	awaitExit(t, 0, "health", "--url", url)
 	r := permitd(t, "", "acquire", "db", "--wait", "0", "--url", url)
-	if r.code != cli.ExitNoPermit {
-		t.Errorf("while the permit is held: %+v", r)
-	}
+	r.expectCode(t, "acquire while the permit is held", cli.ExitNoPermit)
 	mustRun(t, "release", lease, "--url", url)
 	mustRun(t, "run", "db", "--url", url, "--", "true")
 }
@@ -84,6 +90,8 @@ func TestRedisSentinelThatIsDeadIsLogged(t *testing.T) {
 	testenv.AwaitText(t, "cannot ask 1 of its 3 Sentinels", log.String)
 }
 
+// The old addresses are dead, because their Sentinel is. A move may then go to the same nodes under new addresses. It
+// must refuse copies of their data, because the originals could go on as a second cluster.
 func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 	t.Parallel()
 	original := redistest.Start(t)
@@ -99,6 +107,8 @@ func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 	_ = server.Process.Signal(syscall.SIGTERM)
 	awaitEnd(t, server)
 	sentinel.Kill()
+
+	// The state is copied to the databases 3 to 5, to the prefix copy, and to another Redis.
 	for db := range 3 {
 		original.Do("EVAL",
 			"redis.call('SELECT', ARGV[1]) return redis.call('COPY', KEYS[1], KEYS[1], 'DB', ARGV[1] + 3)",
@@ -111,6 +121,7 @@ func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	other.Restart()
+
 	expectMoveRefused(t, "was restarted, failed over or copied", "--redis", old,
 		"--to-redis", databases(other, 0), "--durable-nodes")
 	expectMoveRefused(t, "cannot be told from copies", "--redis", old, "--to-redis", databases(other, 0), "--dry-run")
@@ -120,7 +131,7 @@ func TestRedisCopiesAreNotTakenForTheOldNodesUnderNewNames(t *testing.T) {
 	twice := fmt.Sprintf("%[1]s,localhost:%[2]s,%[1]s/9", original.Addr, original.Port())
 	r := permitd(t, "", "move", "--redis", old, "--to-redis", twice)
 	if r.code == 0 || !strings.Contains(r.stderr, "2 of the old nodes must answer") {
-		t.Errorf("one node under two names: %+v", r)
+		t.Errorf("one node under two names: got %+v, want a failure because 2 old nodes must answer", r)
 	}
 	mustRun(t, "move", "--redis", old, "--to-redis", databases(original, 0))
 }
@@ -148,6 +159,7 @@ func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testi
 	mustRun(t, "run", "db", "--url", url, "--", "true")
 }
 
+// The target's Redis user may run only the listed commands, and only on keys that begin with {permitd}.
 func TestRedisDataMovesToAPrefixWithAHashTagAndIsBackedUpAndRestoredThere(t *testing.T) {
 	t.Parallel()
 	redis := redistest.Start(t)

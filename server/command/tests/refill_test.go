@@ -9,6 +9,9 @@ import (
 	"testing"
 )
 
+// refill fills a budget, and topup adds an amount to it. The exit codes are 64 (usage) and 69 (unavailable).
+// expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
+
 func TestRefillTopUpAndPromoteSayWhenTheServerIsTooOld(t *testing.T) {
 	t.Parallel()
 	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -22,6 +25,7 @@ func TestRefillTopUpAndPromoteSayWhenTheServerIsTooOld(t *testing.T) {
 	expectRun(t, 64, "upgrade_required: an older release", "", "promote", "api", "id", "--url", old.URL)
 }
 
+// Without a key, a retry at the second server could add the amount twice.
 func TestATopUpIsSentOnlyOnce(t *testing.T) {
 	t.Parallel()
 	var sent atomic.Int64

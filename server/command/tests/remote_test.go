@@ -15,6 +15,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// These tests put a faulty proxy between a command and its server. No command may take the proxy's response for a
+// success, and each error must name the cause. "a.b" is a made-up lease string.
+
 // inFrontOf starts a reverse proxy for a server. It passes on the requests that intercept has not answered.
 func inFrontOf(t *testing.T, server string, intercept func(http.ResponseWriter, *http.Request) (answered bool)) string {
 	pass := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: strings.TrimPrefix(server, "http://")})
@@ -42,8 +45,9 @@ var changingCommands = []string{
 	"delete other --yes",
 }
 
+// After a 301, 302 or 303, an HTTP client would repeat a change as a GET. 307 and 308 keep the method and the body.
 func TestARedirectThatWouldDropAChangeFailsAndNamesTheNewAddress(t *testing.T) {
-	server := serve(t, "--data", ":memory:")
+	server := serve(t, "--data", inMemory)
 	mustRun(t, "create", "db", "2", "--url", server)
 	for _, status := range []int{301, 302, 303, 307, 308} {
 		front := inFrontOf(t, server, func(w http.ResponseWriter, r *http.Request) bool {
@@ -117,7 +121,7 @@ func TestAFailureAfterARedirectNamesTheNewAddress(t *testing.T) {
 }
 
 func TestTheAnswerToAnotherRequestIsNoSuccess(t *testing.T) {
-	server := serve(t, "--data", ":memory:")
+	server := serve(t, "--data", inMemory)
 	front := inFrontOf(t, server, func(w http.ResponseWriter, r *http.Request) bool {
 		http.Redirect(w, r, server+"/v1/semaphores", http.StatusFound)
 		return true
@@ -127,7 +131,7 @@ func TestTheAnswerToAnotherRequestIsNoSuccess(t *testing.T) {
 }
 
 func TestErrorsNameAProxyThatRewritesOrRefusesAnEscapedSlash(t *testing.T) {
-	server := serve(t, "--data", ":memory:")
+	server := serve(t, "--data", inMemory)
 	mustRun(t, "create", "ci/linux", "2", "--url", server)
 	rewriting := inFrontOf(t, server, func(_ http.ResponseWriter, r *http.Request) bool {
 		r.URL.RawPath = ""
@@ -156,7 +160,7 @@ func TestErrorsNameAProxyThatRewritesOrRefusesAnEscapedSlash(t *testing.T) {
 }
 
 func TestErrorsNameAProxyThatDoesNotPassWebSocketsOn(t *testing.T) {
-	front := inFrontOf(t, serve(t, "--data", ":memory:"), func(_ http.ResponseWriter, r *http.Request) bool {
+	front := inFrontOf(t, serve(t, "--data", inMemory), func(_ http.ResponseWriter, r *http.Request) bool {
 		r.Header.Del("Upgrade")
 		return false
 	})
@@ -165,7 +169,9 @@ func TestErrorsNameAProxyThatDoesNotPassWebSocketsOn(t *testing.T) {
 
 func TestReleaseAndAcquireOutlastARestartButRenewDoesNot(t *testing.T) {
 	testenv.Long(t)
-	server := serve(t, "--data", ":memory:")
+	server := serve(t, "--data", inMemory)
+	const dropConnection = 0
+	// restarting starts a proxy that answers its first requests with these statuses, and passes later ones on.
 	restarting := func(statuses ...int) string {
 		var requests atomic.Int64
 		return inFrontOf(t, server, func(w http.ResponseWriter, _ *http.Request) bool {
@@ -173,7 +179,7 @@ func TestReleaseAndAcquireOutlastARestartButRenewDoesNot(t *testing.T) {
 			if n > len(statuses) {
 				return false
 			}
-			if statuses[n-1] == 0 {
+			if statuses[n-1] == dropConnection {
 				panic(http.ErrAbortHandler)
 			}
 			w.WriteHeader(statuses[n-1])
@@ -181,7 +187,7 @@ func TestReleaseAndAcquireOutlastARestartButRenewDoesNot(t *testing.T) {
 		})
 	}
 	expectAt(t, restarting(404), "acquire db --limit 1 --wait 1h", cli.ExitUsage, "404")
-	for _, status := range []int{0, 502, 404} {
+	for _, status := range []int{dropConnection, 502, 404} {
 		lease := mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--wait", "0", "--url", server)
 		expectAt(t, restarting(502), "renew "+lease, cli.ExitUnavailable, "502")
 		expectAt(t, restarting(403), "release "+lease, cli.ExitForbidden, "403")
@@ -190,6 +196,7 @@ func TestReleaseAndAcquireOutlastARestartButRenewDoesNot(t *testing.T) {
 	expectAt(t, restarting(502, 404), "acquire db --limit 1 --wait 1m", 0, "")
 }
 
+// The proxy fails a number of requests. release retries twice a second, by default for 20 seconds.
 func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
 	t.Parallel()
 	server := serve(t, "--data", inMemory)
@@ -198,11 +205,11 @@ func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
 		failures, code int
 		took           time.Duration
 	}{
-		{"", 16, 0, 8 * time.Second},
-		{"", 1000, cli.ExitUnavailable, 20 * time.Second},
-		{"--timeout 2s", 1000, cli.ExitUnavailable, 2 * time.Second},
-		{"--timeout 1m", 100, 0, 50 * time.Second},
-		{"--timeout 0", 0, cli.ExitUsage, 0},
+		{failures: 16, took: 8 * time.Second},
+		{failures: 1000, code: cli.ExitUnavailable, took: 20 * time.Second},
+		{flags: "--timeout 2s", failures: 1000, code: cli.ExitUnavailable, took: 2 * time.Second},
+		{flags: "--timeout 1m", failures: 100, took: 50 * time.Second},
+		{flags: "--timeout 0", code: cli.ExitUsage},
 	} {
 		lease := mustRun(t, "acquire", "db", "--limit", "9", "--ttl", "1h", "--url", server)
 		var requests atomic.Int64
@@ -218,7 +225,8 @@ func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
 			began := time.Now()
 			r := permitd(t, "", strings.Fields("release "+lease+" --url "+front+" "+test.flags)...)
 			if took := time.Since(began); r.code != test.code || took != test.took {
-				t.Errorf("%+v: got %+v after %v", test, r, took)
+				t.Errorf("%q with %d failures: got %+v after %v, want exit code %d after %v",
+					test.flags, test.failures, r, took, test.code, test.took)
 			}
 			if test.code == cli.ExitUnavailable {
 				expectContains(t, "the error", r.stderr, "502", "may still be taken", "safe to repeat")
@@ -229,7 +237,7 @@ func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
 
 func TestCommandsSendTheHeadersOfTheEnvironment(t *testing.T) {
 	t.Setenv("PERMITD_HEADERS", "Access-Id: ci\r\n\r\n access-secret:s3c, a: b\n")
-	front := inFrontOf(t, serve(t, "--data", ":memory:"), func(w http.ResponseWriter, r *http.Request) bool {
+	front := inFrontOf(t, serve(t, "--data", inMemory), func(w http.ResponseWriter, r *http.Request) bool {
 		refused := r.Header.Get("Access-Id") != "ci" || r.Header.Get("Access-Secret") != "s3c, a: b"
 		if refused {
 			w.WriteHeader(http.StatusForbidden)

@@ -12,6 +12,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// A scheduler evicts a job with SIGTERM, and starts it again. startKeyedRun starts the first permitd run, with the key
+// v42, and startRivalRun a second one with the same key. The second job exits with 42 to show that it ran.
+
 // stoppableJob prints its fence. At a signal it waits for the end of its input, and then does what follows in its trap.
 func stoppableJob(onSignal string) string {
 	return `trap 'cat; ` + onSignal + `' TERM INT; echo $PERMITD_FENCE; while :; do sleep 0.1; done`
@@ -69,8 +72,8 @@ func TestAWaitingRunReplacesAnEvictedOneOnceItsJobIsGone(t *testing.T) {
 	awaitEnd(t, first)
 	got := testenv.Receive(t, "the second run ends", codes)
 	if got != 42 {
-		t.Errorf("got the exit code %d, want 42 (0: the command did not run, 1: it ran too early, 2: its fence is no larger)",
-			got)
+		t.Errorf("got the exit code %d, want 42 "+
+			"(0: the command did not run, 1: it ran too early, 2: its fence is no larger)", got)
 	}
 }
 

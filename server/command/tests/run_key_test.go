@@ -17,6 +17,9 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// Of several permitd run with the same --key, only one may run its command, even if more permits are free. A try is a
+// run with --wait=0.
+
 // startKeyedRun starts a run with the key v42 that works until its input is closed, and returns the first line of its
 // job.
 func startKeyedRun(t *testing.T, url, script string) (cmd *exec.Cmd, input io.Closer, line string) {
@@ -48,6 +51,9 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 	data := t.TempDir()
 	server, url := startServer(t, "--listen", address, "--data", data)
 	first, input, _ := startKeyedRun(t, url, "echo $$; cat")
+
+	// Rivals wait for the first run. With -E 3 they exit with 3 when they give up, while their command would exit with
+	// 1.
 	const others = 29
 	codes := make(chan int, others)
 	var printed []*testio.Buffer
@@ -59,6 +65,8 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 		testenv.AwaitText(t, "unless it is renewed, and `permitd break` ends it if its machine is known to be dead",
 			stderr.String)
 	}
+
+	// The key stays in use across a crash of the server.
 	_ = server.Process.Kill()
 	awaitEnd(t, server)
 	startServer(t, "--listen", address, "--data", data)
@@ -69,10 +77,12 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 			t.Errorf("%s: got exit code %d and %q, want %d and key_in_use", patience, code, stderr, cli.ExitNoPermit)
 		}
 	}
+
+	// The first run ends, and no rival repeats its work.
 	_ = input.Close()
 	status := awaitEnd(t, first)
 	if status != 0 {
-		t.Error("the first run ended with", status.ExitStatus())
+		t.Errorf("the first run exited with %d, want 0", status.ExitStatus())
 	}
 	for range others {
 		if code := <-codes; code != 3 {
@@ -82,14 +92,16 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 	expectContains(t, "a waiting run", printed[0].String(), "has ended, so the command was not run again")
 }
 
+// The first run is killed, and its job ignores SIGTERM. A second run takes over with a larger fence.
 func TestEvenATryTakesOverFromADeadRunWhoseJobIsKilledEarly(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	first, _, line := startKeyedRun(t, url, "trap '' TERM; echo $$ $PERMITD_FENCE; exec sleep 600")
 	job, fence, _ := strings.Cut(line, " ")
 	_ = first.Process.Signal(syscall.SIGKILL)
 	awaitEnd(t, first)
-	// the server may not have seen the connection end yet
+
+	// The try is repeated, because the server may not have seen the connection end yet.
 	testenv.Await(t, "a try takes over", func() (*testio.Buffer, bool) {
 		try := make(chan int, 1)
 		stderr := startRivalRun(t, url, try, "--wait=0", "-c", `[ "$PERMITD_FENCE" -gt `+fence+` ]`)

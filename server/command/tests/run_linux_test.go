@@ -19,6 +19,11 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// permitd run must stop every process of its job before the permit is free. The jobs here are shell scripts that talk
+// to the test through files: "sh worker a" writes a.pid when it starts and a.signalled at a signal. Once the test has
+// also written "finish", it writes a.finished and ends. Scripts also end when "worker" is deleted with the test.
+// A worker called orphan runs in a session of its own, and one called grouped in the job's session.
+
 // slowWorker ends only when it got a signal and the test then lets it.
 const slowWorker = `trap 'echo > $1.signalled' TERM INT
 echo $$ > $1.pid
@@ -106,9 +111,11 @@ func (j testJob) start(onTerminal bool) (keyboard io.Writer) {
 	return terminal
 }
 
+// The job is stopped by a signal to run, by the end of its lease, or by a crash of its shell. Both workers must get a
+// signal and the time to finish. Only a break frees the permit before they have ended.
 func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	for _, how := range []string{"term", "interrupt", "kill9", "killgroup", "break", "revoke", "crash"} {
 		for _, onTerminal := range []bool{false, true} {
 			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
@@ -132,8 +139,7 @@ func TestAllDescendantsOfAStoppedJobGetTheSignalAndTheGrace(t *testing.T) {
 				case "crash":
 					j.must(syscall.Kill(j.awaitFile("shell.pid"), syscall.SIGKILL))
 				default:
-					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
-						"--yes", "--url", url)
+					mustRun(t, how, t.Name(), firstLeaseID(t, url, t.Name()), "--yes", "--url", url)
 				}
 				j.awaitFile("orphan.signalled")
 				j.awaitFile("grouped.signalled")
@@ -194,8 +200,7 @@ func TestInMixedModeHelpersAreSignalledOnceTheCommandHasExited(t *testing.T) {
 				case "kill9":
 					j.must(j.Process.Kill())
 				default:
-					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
-						"--yes", "--url", url)
+					mustRun(t, how, t.Name(), firstLeaseID(t, url, t.Name()), "--yes", "--url", url)
 				}
 				j.awaitFile("state")
 				j.awaitFile("grouped.signalled")
@@ -213,7 +218,8 @@ func TestInMixedModeHelpersAreSignalledOnceTheCommandHasExited(t *testing.T) {
 func TestInMixedModeCtrlCReachesTheWholeGroup(t *testing.T) {
 	t.Parallel()
 	j := newTestJob(t, serve(t, "--data", inMemory), "--kill-mode", "mixed", "--stop-grace", "3m", "-c",
-		"trap : INT; setsid -f sh helper orphan; sh helper grouped; echo > question; until [ -e orphan.answer -o ! -e worker ]; do sleep 0.05; done")
+		"trap : INT; setsid -f sh helper orphan; sh helper grouped; echo > question; "+
+			"until [ -e orphan.answer -o ! -e worker ]; do sleep 0.05; done")
 	j.writeFile("helper", helper)
 	keyboard := j.start(true)
 	j.awaitFile("orphan.ready")
@@ -225,6 +231,7 @@ func TestInMixedModeCtrlCReachesTheWholeGroup(t *testing.T) {
 	awaitEnd(t, j.Cmd)
 }
 
+// The test never lets the workers finish, so both must be killed when the grace is over.
 func TestMixedModeMovesNoDeadline(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -237,8 +244,7 @@ func TestMixedModeMovesNoDeadline(t *testing.T) {
 			if how == "kill9" {
 				j.must(j.Process.Kill())
 			} else {
-				mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
-					"--yes", "--url", url)
+				mustRun(t, how, t.Name(), firstLeaseID(t, url, t.Name()), "--yes", "--url", url)
 			}
 			awaitGone(t, workers[0])
 			awaitGone(t, workers[1])
@@ -248,7 +254,7 @@ func TestMixedModeMovesNoDeadline(t *testing.T) {
 
 func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	for s, grace := range map[syscall.Signal]string{syscall.SIGTERM: "100ms", syscall.SIGKILL: "1h"} {
 		t.Run(s.String(), func(t *testing.T) {
 			j := newTestJob(t, url, "--ttl", "4s", "--stop-grace", grace, "-c", "timeout 200 sh worker a; echo done")
@@ -265,7 +271,7 @@ func TestAWorkerThatDoesNotStopIsKilledBeforeTheNextHolderStarts(t *testing.T) {
 
 func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	t.Parallel()
-	j := newTestJob(t, serve(t, "--data", ":memory:"), "--ttl", "3s", "-c", "sh worker a; echo done")
+	j := newTestJob(t, serve(t, "--data", inMemory), "--ttl", "3s", "-c", "sh worker a; echo done")
 	printed := &testio.Buffer{}
 	j.Stderr = printed
 	j.start(false)
@@ -284,7 +290,7 @@ func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 
 func TestWhatASuccessfulCommandLeavesMayFinishUnderItsPermit(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	j := newTestJob(t, url, "--stop-grace", "3m", "-c", "echo $$ > shell.pid; echo > left.signalled; sh worker left &")
 	j.start(false)
 	shell := j.awaitFile("shell.pid")
@@ -302,7 +308,7 @@ func TestWhatASuccessfulCommandLeavesMayFinishUnderItsPermit(t *testing.T) {
 
 func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	for _, onTerminal := range []bool{false, true} {
 		j := newTestJob(t, url, "-c", "setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done")
 		j.start(onTerminal)
@@ -316,9 +322,10 @@ func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
 	}
 }
 
+// run is PID 1 of a new namespace, as in a container. The script's first loop ends only once run has reaped the orphan.
 func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
 	t.Parallel()
-	j := newTestJob(t, serve(t, "--data", ":memory:"),
+	j := newTestJob(t, serve(t, "--data", inMemory),
 		"-c", `orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.05; done
 		setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done; echo > finish; kill -USR1 $$`)
 	j.SysProcAttr.Cloneflags = syscall.CLONE_NEWPID
@@ -333,6 +340,7 @@ func TestRunAsPID1ReapsOrphansAndExitsWith128PlusTheSignal(t *testing.T) {
 	j.awaitFile("a.finished")
 }
 
+// run lacks CAP_KILL, and its job has a process of another user, which ends when its input is closed.
 func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.T) {
 	t.Parallel()
 	withoutKill := exec.Command("setpriv", "--bounding-set", "-kill")
@@ -340,7 +348,7 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 	if os.Getuid() != 0 {
 		testenv.Missing(t, "root")
 	}
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	j := newTestJob(t, url, "--stop-grace", "0", "-c", "setpriv --reuid 65534 sh -c 'echo $$; read line'; echo done")
 	j.Path = withoutKill.Path
 	j.Args = append(withoutKill.Args, j.Args...)
@@ -352,7 +360,7 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 	j.must(j.Process.Signal(syscall.SIGTERM))
 	testenv.AwaitText(t, "not permitted to signal process "+pid+" (sh)", stderr.String)
 	if isFree(t, url, t.Name()) {
-		t.Error("the permit is free")
+		t.Error("the permit is free while the descendant runs")
 	}
 	j.must(input.Close())
 	status := awaitEnd(t, j.Cmd)
@@ -361,9 +369,10 @@ func TestADescendantThatMayNotBeSignalledIsReportedAndKeepsThePermit(t *testing.
 	}
 }
 
+// In the scripts, "$@" is permitd run. The file plain is a script without #!, and foreign an invalid binary.
 func TestRunStartsWhatAShellStarts(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	oddName := "a\t\xff" + strings.Repeat("ü", 120)
 	for _, test := range []struct{ script, want string }{
 		{`"$@" -- ./plain 'a b'`, "plain a b\n"},
@@ -396,12 +405,13 @@ func combinedOutput(t *testing.T, cmd *exec.Cmd) (string, error) {
 
 func TestVariablesFollowTheOrderOfTheCommandLine(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	cmd := newProcess(t, "run", "gpu=2", "db", "memory=3", "--limit", "4", "--url", url,
 		"-c", "env | grep -E '^PERMITD_(SEM|SLOT)' | LC_ALL=C sort")
 	cmd.Env = append(cmd.Env, "PERMITD_SLOT_NAME=outer", "PERMITD_SLOTS_4=outer")
 	out, err := combinedOutput(t, cmd)
-	want := "SEMAPHORE=gpu SEMAPHORE_2=db SEMAPHORE_3=memory SLOT=0 SLOTS=0,1 SLOTS_2=0 SLOTS_3=0,1,2 SLOT_2=0 SLOT_3=0 "
+	want := "SEMAPHORE=gpu SEMAPHORE_2=db SEMAPHORE_3=memory " +
+		"SLOT=0 SLOTS=0,1 SLOTS_2=0 SLOTS_3=0,1,2 SLOT_2=0 SLOT_3=0 "
 	if got := strings.NewReplacer("PERMITD_", "", "\n", " ").Replace(out); got != want {
 		t.Errorf("got the variables %.300q, %v; want %q", got, err, want)
 	}

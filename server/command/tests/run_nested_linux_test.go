@@ -12,6 +12,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A permitd run --reentrant inside another run shares the outer run's permits, and is called a sharer. It finds the
+// outer runs in $_PERMITD_RUNS, and registers in a file, the roster, so that the outer run waits for it. A kept daemon
+// is a process in a session of its own under --keep-daemons. run_linux_test.go explains testJob and its workers.
+
 // newScript returns a shell in which $run is permitd run with a limit of 2, and $P is permitd.
 func newScript(t *testing.T, url, script string) testJob {
 	j := newTestJob(t, url)
@@ -23,96 +27,89 @@ func newScript(t *testing.T, url, script string) testJob {
 	return j
 }
 
+// Each script nests runs, and want is its output followed by its exit code. NAME is a semaphore with two permits, so
+// inside NAME=2 a run that does not share exits with 75. $share is a reentrant run that does not wait.
 func TestAReentrantRunSharesOnlyWhatARunAroundItHolds(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	otherURL := serve(t, "--data", inMemory)
-	const again = "$run --reentrant --wait 0 -q "
 	const untilOn = "until [ -e on -o ! -e worker ]; do sleep 0.05; done"
-	const weighed = `{ $P create NAME 2; $P policy bind NAME builtin:weights --config "$(printf 'attribute a\n* 2')"; } >log 2>&1; `
+	const doubleWeights = `{ $P create NAME 2; ` +
+		`$P policy bind NAME builtin:weights --config "$(printf 'attribute a\n* 2')"; } >log 2>&1; `
+	const refused = "ask for all of it in the outer run\n64"
 	for i, test := range []struct{ name, script, want string }{
-		{"the same permits", `$run NAME=2 -- ` + again + `NAME=2 -c 'echo $PERMITD_SLOTS; exit 7'`, "0,1\n7"},
+		// The inner run shares permits.
+		{"the same permits", `$run NAME=2 -- $share NAME=2 -c 'echo $PERMITD_SLOTS; exit 7'`, "0,1\n7"},
 		{
 			"fewer permits",
-			`$run NAME-b NAME=2 -- ` + again + `NAME -- printenv PERMITD_SEMAPHORE PERMITD_SLOTS PERMITD_SLOTS_2`,
+			`$run NAME-b NAME=2 -- $share NAME -- printenv PERMITD_SEMAPHORE PERMITD_SLOTS PERMITD_SLOTS_2`,
 			"NAME\n0,1\n1",
 		},
-		{
-			"all that are free",
-			`$run NAME=all_free --wait 0 -- ` + again + `NAME=2 -- ` + again + `NAME=all_free -- true`, "0",
-		},
-		{"A in B in A", `$run NAME=2 -c 'sh show >a; $run NAME-b -- ` + again + `NAME -- sh show | cmp - a'`, "0"},
+		{"all that are free", `$run NAME=all_free --wait 0 -- $share NAME=2 -- $share NAME=all_free -- true`, "0"},
+		{"A in B in A", `$run NAME=2 -c 'sh show >a; $run NAME-b -- $share NAME -- sh show | cmp - a'`, "0"},
 		{
 			"B in A in B in A",
-			`$run NAME=2 -- $run NAME-b=2 -- ` + again + `NAME -- ` + again +
-				`NAME-b -c 'echo $PERMITD_LEASE_IDS | tr , " " | wc -w'`, "2\n0",
+			`$run NAME=2 -- $run NAME-b=2 -- $share NAME -- ` +
+				`$share NAME-b -c 'echo $PERMITD_LEASE_IDS | tr , " " | wc -w'`,
+			"2\n0",
 		},
-		{"a script without #!", `$run NAME=2 -- ` + again + `NAME -- ./plain 'a b'`, "plain a b\n0"},
+		{"a script without #!", `$run NAME=2 -- $share NAME -- ./plain 'a b'`, "plain a b\n0"},
+		{"a foreign program", `$run NAME=2 -- $share NAME -- ./foreign`, "permitd: ./foreign: exec format error\n126"},
+		{"a slash after the URL", `$run NAME=2 -- $share NAME --url $PERMITD_URL/ -- true`, "0"},
 		{
-			"a foreign program", `$run NAME=2 -- ` + again + `NAME -- ./foreign`,
-			"permitd: ./foreign: exec format error\n126",
-		},
-		{"a slash after the URL", `$run NAME=2 -- ` + again + `NAME --url $PERMITD_URL/ -- true`, "0"},
-		{
-			"another server",
-			`$run NAME=2 -- ` + again + `NAME --url ` + otherURL + ` -c '$P ps --url ` + otherURL + ` | wc -l'`, "1\n0",
-		},
-		{"another semaphore", `$run NAME -- ` + again + `NAME-b -c '$P ps NAME-b | wc -l'`, "1\n0"},
-		{"no flag", `$run NAME=2 -- $run NAME --wait 0 -q -- true`, "75"},
-		{"more permits", `$run NAME -- ` + again + `NAME=2 -- true`, "ask for all of it in the outer run\n64"},
-		{
-			"a request that a policy weighs", weighed + `$run NAME -- ` + again + `NAME -- printenv PERMITD_SLOTS`,
+			"a request that a policy weighs", doubleWeights + `$run NAME -- $share NAME -- printenv PERMITD_SLOTS`,
 			"0,1\n0",
 		},
+		{"a part inside the whole", `$run NAME NAME-b -- $run NAME -- $share NAME NAME-b -- true`, "0"},
+		{"a session in the job", `$run NAME=2 -- setsid -fw $share NAME -- true`, "0"},
+		{"no temporary directory", `TMPDIR=/nonexistent $run NAME=2 -- $share NAME -- true`, "0"},
+		{"a job that keeps daemons", `$run NAME=2 --keep-daemons -- timeout 200 $share NAME -- true`, "0"},
+
+		// The inner run asks for a permit of its own.
+		{"another server", `$run NAME=2 -- $share NAME --url OTHER_URL -c '$P ps --url OTHER_URL | wc -l'`, "1\n0"},
+		{"another semaphore", `$run NAME -- $share NAME-b -c '$P ps NAME-b | wc -l'`, "1\n0"},
+		{"no flag", `$run NAME=2 -- $run NAME --wait 0 -q -- true`, "75"},
+		{"a damaged variable", `_PERMITD_RUNS='[{' $share NAME -c '$P ps NAME | wc -l'`, "1\n0"},
 		{
-			"more than was weighed", weighed + `$run NAME -- ` + again + `NAME=2 -- true`,
-			"ask for all of it in the outer run\n64",
+			"a reused pid", // sed changes the start time of the recorded process.
+			`$run NAME=2 -c '_PERMITD_RUNS=$(echo "$_PERMITD_RUNS" | sed "s/started...\(.\)/&9/") $share NAME -- true'`,
+			"75",
 		},
-		{
-			"a further semaphore", `$run NAME -- ` + again + `NAME NAME-b -- true`,
-			"ask for all of it in the outer run\n64",
-		},
-		{
-			"parts in two runs", `$run NAME -- $run NAME-b -- ` + again + `NAME NAME-b -- true`,
-			"ask for all of it in the outer run\n64",
-		},
-		{"a part inside the whole", `$run NAME NAME-b -- $run NAME -- ` + again + `NAME NAME-b -- true`, "0"},
-		{"a cost", again + `NAME --cost tokens=1 -- true`, "pays nothing\n64"},
-		{"a damaged variable", `_PERMITD_RUNS='[{' ` + again + `NAME -c '$P ps NAME | wc -l'`, "1\n0"},
-		{
-			"a reused pid",
-			`$run NAME=2 -c '_PERMITD_RUNS=$(echo "$_PERMITD_RUNS" | sed "s/started...\(.\)/&9/") ` +
-				again + `NAME -- true'`, "75",
-		},
-		{"a session in the job", `$run NAME=2 -- setsid -fw ` + again + `NAME -- true`, "0"},
-		{"a kept daemon", `$run NAME=2 --keep-daemons -- setsid -fw ` + again + `NAME -- true`, "75"},
-		{"no temporary directory", `TMPDIR=/nonexistent $run NAME=2 -- ` + again + `NAME -- true`, "0"},
+		{"a kept daemon", `$run NAME=2 --keep-daemons -- setsid -fw $share NAME -- true`, "75"},
+
+		// The inner run is a usage error.
+		{"more permits", `$run NAME -- $share NAME=2 -- true`, refused},
+		{"more than was weighed", doubleWeights + `$run NAME -- $share NAME=2 -- true`, refused},
+		{"a further semaphore", `$run NAME -- $share NAME NAME-b -- true`, refused},
+		{"parts in two runs", `$run NAME -- $run NAME-b -- $share NAME NAME-b -- true`, refused},
+		{"a cost", `$share NAME --cost tokens=1 -- true`, "pays nothing\n64"},
+
+		// The outer run ends although a process is left.
 		{
 			"a sharer that is killed",
-			`$run NAME=2 -q --stop-grace 0 -c '` + again + `NAME -c "echo >on; exec sleep 1000" & ` + untilOn + `'`,
-			"0",
+			`$run NAME=2 -q --stop-grace 0 -c '$share NAME -c "echo >on; exec sleep 1000" & ` + untilOn + `'`, "0",
 		},
 		{
 			"a sharer's daemon",
-			`$run NAME=2 -- ` + again + `NAME -- setsid -f sh -c 'exec >&- 2>&-; ` + untilOn + `'; echo >on`, "0",
+			`$run NAME=2 -- $share NAME -- setsid -f sh -c 'exec >&- 2>&-; ` + untilOn + `'; echo >on`, "0",
 		},
 		{
 			"a sharer that becomes a kept daemon",
-			`$run NAME=2 -q --keep-daemons -c '` + again + `NAME -- setsid sh daemon & ` + untilOn + `'; rm on`, "0",
+			`$run NAME=2 -q --keep-daemons -c '$share NAME -- setsid sh daemon & ` + untilOn + `'; rm on`, "0",
 		},
-		{"a job that keeps daemons", `$run NAME=2 --keep-daemons -- timeout 200 ` + again + `NAME -- true`, "0"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			named := strings.NewReplacer("NAME", fmt.Sprint("s", i)).Replace
-			j := newScript(t, url, named(test.script)+"; printf $?")
+			expand := strings.NewReplacer(
+				"NAME", fmt.Sprint("s", i), "OTHER_URL", otherURL, "$share", "$run --reentrant --wait 0 -q").Replace
+			j := newScript(t, url, expand(test.script)+"; printf $?")
 			j.writeFile("show",
 				"echo $PERMITD_FENCE $PERMITD_SLOTS $PERMITD_HOLDER $PERMITD_REPORT ${PERMITD_LEASE_IDS%%,*}")
 			j.writeFile("plain", "echo plain $1")
 			j.writeFile("daemon", "echo >on; while [ -e on ]; do sleep 0.05; done")
 			j.writeFile("foreign", "\x7fELF\x00\x00")
 			got, err := combinedOutput(t, j.Cmd)
-			if want := named(test.want); err != nil || (got != want && !strings.HasSuffix(got, " "+want)) {
+			if want := expand(test.want); err != nil || (got != want && !strings.HasSuffix(got, " "+want)) {
 				t.Errorf("got %q and %v, want the output and exit code %q", got, err, want)
 			}
 		})
@@ -182,16 +179,17 @@ func TestARunWaitsForTheSharersThatItsCommandLeaves(t *testing.T) {
 		for _, onTerminal := range []bool{false, true} {
 			t.Run(fmt.Sprint(how, "-", onTerminal), func(t *testing.T) {
 				// Without a terminal, run kills the command's process group, which timeout leaves.
-				prefix := map[bool]string{false: "timeout 200", true: "nohup"}[onTerminal]
+				prefix := "timeout 200"
+				if onTerminal {
+					prefix = "nohup"
+				}
 				j := newScript(t, url, fmt.Sprintf("TMPDIR=. exec $P run %s --limit 1 --keep-daemons "+
 					"--ttl 10m --stop-grace 3m -- sh launcher '%s' 2>said", t.Name(), prefix))
 				j.writeFile("launcher", launcher)
 				j.start(onTerminal)
 				build := j.awaitFile("build.pid")
-				testenv.AwaitText(t, fmt.Sprintf("waiting for sh (%d), which shares its permits", build),
-					func() string {
-						return readFile(t, filepath.Join(j.Dir, "said"))
-					})
+				stderr := func() string { return readFile(t, filepath.Join(j.Dir, "said")) }
+				testenv.AwaitText(t, fmt.Sprintf("waiting for sh (%d), which shares its permits", build), stderr)
 				switch how {
 				case "finish":
 					j.writeFile("build.signalled", "by the test")
@@ -200,8 +198,7 @@ func TestARunWaitsForTheSharersThatItsCommandLeaves(t *testing.T) {
 				case "kill9":
 					j.must(j.Process.Kill())
 				default:
-					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
-						"--yes", "--url", url)
+					mustRun(t, how, t.Name(), firstLeaseID(t, url, t.Name()), "--yes", "--url", url)
 				}
 				j.awaitFile("build.signalled")
 				if isFree(t, url, t.Name()) {
@@ -234,6 +231,8 @@ func TestTheRosterDropsSharersThatHaveEnded(t *testing.T) {
 	}
 }
 
+// The script late starts its run after the outer run has ended, or has closed its roster. A fence above the outer
+// run's shows that it got a lease of its own.
 func TestAReentrantRunThatComesTooLateTakesItsOwnPermit(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -281,8 +280,7 @@ func TestAKeptDaemonIsNeitherSignalledNorAwaitedButAllOthersAre(t *testing.T) {
 				case "kill9":
 					j.must(j.Process.Kill())
 				default:
-					mustRun(t, how, t.Name(), strings.Fields(mustRun(t, "ps", t.Name(), "--url", url))[1],
-						"--yes", "--url", url)
+					mustRun(t, how, t.Name(), firstLeaseID(t, url, t.Name()), "--yes", "--url", url)
 				}
 				j.awaitFile("grouped.signalled")
 				if isFree(t, url, t.Name()) {

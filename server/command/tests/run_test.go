@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -22,6 +23,10 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/testio"
 )
+
+// These tests cover permitd run on every Unix. newProcess prepares permitd as a process. A job prints a first line,
+// such as "on", to tell the test that it runs. serve runs a server in this process, and startServer in a process of its
+// own.
 
 // awaitEnd waits for a process to end, and returns its status.
 func awaitEnd(t *testing.T, cmd *exec.Cmd) syscall.WaitStatus {
@@ -62,6 +67,13 @@ func startAndReadLine(t *testing.T, cmd *exec.Cmd) string {
 	return strings.TrimSpace(line)
 }
 
+// startAndReadURL starts a proxy, and returns the URL that it announces in its first line.
+func startAndReadURL(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	line := startAndReadLine(t, cmd)
+	return announcedURL.FindStringSubmatch(line)[1]
+}
+
 // isFree reports whether a semaphore has the limit 1, and that permit is free.
 func isFree(t *testing.T, url, name string) bool {
 	return strings.Contains(mustRun(t, "ls", name, "--url", url), name+"\t1\t0\t1\t")
@@ -74,7 +86,7 @@ func awaitFree(t *testing.T, url, name string) {
 
 func TestRunHoldsAPermitWhileTheCommandRuns(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	cmd := newProcess(t, "run", "gpu=2", "--limit", "4", "--holder", "anna", "--url", url, "-c",
 		`echo $PERMITD_SEMAPHORE $PERMITD_SLOTS $PERMITD_SLOT $PERMITD_HOLDER; read line; cat; echo "$line"; exit 7`)
 	cmd.Stdin = strings.NewReader("first\nsecond\n")
@@ -89,9 +101,11 @@ func TestRunHoldsAPermitWhileTheCommandRuns(t *testing.T) {
 	expectEqual(t, "ls after the run", mustRun(t, "ls", "--url", url), "gpu\t4\t0\t4\t0\t0s\tok\n")
 }
 
+// A run holds gpu, a run inside it holds db, and a third inside that waits for gpu. The command that why suggests ends
+// the deadlock.
 func TestWhyFindsTheDeadlockOfNestedRuns(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	run := "BE_PERMITD=1 '" + newProcess(t).Path + "' run --limit 1 --url " + url
 	outer := newProcess(t, "run", "gpu", "--limit", "1", "--holder", "anna", "--url", url,
 		"-c", run+" db -- env "+run+" gpu -- true")
@@ -126,7 +140,7 @@ func TestWhyTakesTwoRunsOfOneCommandForAQueue(t *testing.T) {
 
 func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	mustRun(t, "acquire", "one", "--limit", "1", "--ttl", "1h", "--url", url)
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -152,7 +166,7 @@ func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
 	} {
 		args := strings.Fields(test.args)
 		if !strings.Contains(test.args, "--url") {
-			args = append(args[:2:2], append([]string{"--url", url}, args[2:]...)...)
+			args = slices.Insert(args, 2, "--url", url)
 		}
 		r := permitd(t, "", args...)
 		r.stderr = strings.TrimPrefix(r.stderr, "permitd: waiting for two\n") // A slow machine prints this first.
@@ -165,7 +179,7 @@ func TestRunEndsWithACodeThatSaysWhy(t *testing.T) {
 
 func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT} {
 		t.Run(s.String(), func(t *testing.T) {
 			testenv.Need(t, "sh")
@@ -194,6 +208,8 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 			}
 		})
 	}
+
+	// A job that handles a signal decides the exit code itself.
 	cmd := newProcess(t, "run", "job", "--url", url,
 		"-c", `trap 'echo got it; exit 5' USR1; echo on; while :; do sleep 0.01; done`)
 	startAndReadLine(t, cmd)
@@ -207,7 +223,7 @@ func TestRunPassesSignalsOnAndEndsByThem(t *testing.T) {
 
 func TestASignalWhileWaitingLeavesTheLineAtOnce(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	mustRun(t, "acquire", "job", "--limit", "1", "--ttl", "1h", "--url", url)
 	cmd := newProcess(t, "run", "job", "--url", url, "--", "true")
 	if err := cmd.Start(); err != nil {
@@ -248,7 +264,7 @@ func awaitGone(t *testing.T, pid int) {
 
 func TestAKilledWrapperLeavesNoChildAndItsPermitIsFreeWithinTheTTL(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	cmd := newProcess(t, "run", "job", "--limit", "1", "--ttl", "2s", "--url", url, "-c", "echo $$; exec sleep 1000")
 	child, err := strconv.Atoi(startAndReadLine(t, cmd))
 	if err != nil {
@@ -267,7 +283,7 @@ func TestAKilledWrapperLeavesNoChildAndItsPermitIsFreeWithinTheTTL(t *testing.T)
 
 func TestWhatTheCommandLeavesBehindIsKilled(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url, "-c", "sleep 1000 >/dev/null & echo $!")
 	var printed strings.Builder
 	cmd.Stderr = &printed
@@ -285,7 +301,7 @@ func TestWhatTheCommandLeavesBehindIsKilled(t *testing.T) {
 
 func TestALostLeaseStopsTheCommand(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	for _, test := range []struct {
 		onLost, command string
 		code            int
@@ -300,7 +316,7 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 		var stderr testio.Buffer
 		cmd.Stderr = &stderr
 		startAndReadLine(t, cmd)
-		id := strings.Fields(mustRun(t, "ps", "job", "--url", url))[1]
+		id := firstLeaseID(t, url, "job")
 		mustRun(t, "break", "job", id, "--yes", "--reason", "maintenance", "--url", url)
 		testenv.AwaitText(t, "broken: maintenance", stderr.String)
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -362,22 +378,16 @@ func TestRunSurvivesARestartOfTheServer(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(t.TempDir(), "go")
-	var cmd *exec.Cmd
-	url := ""
 	listen := testenv.Address(t)
-	for range 2 {
-		var server *exec.Cmd
-		server, url = startServer(t, "--listen", listen, "--data", dir)
-		if cmd == nil {
-			cmd = newProcess(t, "run", "job", "--limit", "1", "--url", url,
-				"-c", "echo on; until [ -e "+file+" ]; do sleep 0.01; done")
-			startAndReadLine(t, cmd)
-			if err := server.Process.Kill(); err != nil { // without a goodbye
-				t.Fatal(err)
-			}
-			awaitEnd(t, server)
-		}
-	}
+	server, url := startServer(t, "--listen", listen, "--data", dir)
+	cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url,
+		"-c", "echo on; until [ -e "+file+" ]; do sleep 0.01; done")
+	startAndReadLine(t, cmd)
+
+	testenv.NoError(t, server.Process.Kill())
+	awaitEnd(t, server)
+	startServer(t, "--listen", listen, "--data", dir)
+
 	awaitResult(t, "the lease is attached", func(r result) bool {
 		return strings.Contains(r.out, "job")
 	}, "ps", "job", "--url", url)
@@ -425,15 +435,15 @@ func TestAcquireSurvivesARestartOfTheServer(t *testing.T) {
 func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	shell := exec.Command("bash",
-		"-c",
-		`for i in 1 2 3; do BE_PERMITD=1 "$0" run job --limit 1 --url "$1" -c 'echo round '$i'; exec sleep 1000'; done; echo the loop went on`,
-		self, url)
+	const loop = `for i in 1 2 3; do ` +
+		`BE_PERMITD=1 "$0" run job --limit 1 --url "$1" -c 'echo round '$i'; exec sleep 1000'; ` +
+		`done; echo the loop went on`
+	shell := exec.Command("bash", "-c", loop, self, url)
 	if shell.Err != nil {
 		testenv.Missing(t, "bash") // Need would leave the test to make test-all.
 	}
@@ -473,7 +483,7 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 
 func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 	t.Parallel()
-	url := serve(t, "--data", ":memory:")
+	url := serve(t, "--data", inMemory)
 	secret := strings.TrimSpace(mustRun(t, "acquire", "gpu=2", "--limit", "2", "--ttl", "1h", "--url", url))
 	cmd := newProcess(t, "run", "gpu=2", "--url", url, "--", "echo", "done")
 	terminal, err := pty.Start(cmd)
@@ -497,7 +507,7 @@ func TestATerminalShowsWhatIsWaitedFor(t *testing.T) {
 		}
 	}
 	if !strings.Contains(seen.String(), "\r\x1b[Kdone") {
-		t.Errorf("what was shown is still there: %q", seen.String())
+		t.Errorf("got %q, want the progress line erased before the job's output", seen.String())
 	}
 }
 

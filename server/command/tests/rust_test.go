@@ -9,6 +9,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests build policies from the Rust starter that permitd policy new writes, and run them with policy test.
+
 // rustProject is the directory of a Rust starter.
 type rustProject struct {
 	t   *testing.T
@@ -19,7 +21,8 @@ func newRustProject(t *testing.T) rustProject {
 	t.Helper()
 	testenv.Need(t, "make")
 	p := rustProject{t, t.TempDir()}
-	const probe = `command -v cargo && test -d "$(rustc --edition 2024 --target wasm32-unknown-unknown --print target-libdir)"`
+	const probe = `command -v cargo && ` +
+		`test -d "$(rustc --edition 2024 --target wasm32-unknown-unknown --print target-libdir)"`
 	if _, err := p.shell(probe); err != nil {
 		testenv.Missing(t, "Rust for wasm32-unknown-unknown")
 	}
@@ -63,9 +66,7 @@ func (p rustProject) expectCases(code int, printed string) {
 	p.t.Helper()
 	testenv.VirtualTime(p.t, func(t *testing.T) {
 		r := permitd(t, "", "policy", "test", filepath.Join(p.dir, "policy.wasm"), filepath.Join(p.dir, "cases.yaml"))
-		if r.code != code || !strings.Contains(r.out+r.stderr, printed) {
-			t.Errorf("%+v; want %d and %q", r, code, printed)
-		}
+		r.expectOutput(t, "policy test", code, printed)
 	})
 }
 
@@ -96,7 +97,8 @@ pub extern "C" fn evaluate(n: i64, _: i64, _: i64, _: i64) -> i64 {
 	p.expectCases(1, "panicked at src/lib.rs:4:5: no tier for 77")
 
 	p.write("policy.rs", "#![no_std]\nmod permitd;\n"+policy)
-	p.build("cp permitd/permitd.rs . && rustc --target wasm32-unknown-unknown -O -C panic=abort --crate-type cdylib policy.rs")
+	p.build("cp permitd/permitd.rs . && " +
+		"rustc --target wasm32-unknown-unknown -O -C panic=abort --crate-type cdylib policy.rs")
 	p.expectCases(1, "panicked at policy.rs:5:5: no tier for 77")
 }
 
@@ -116,8 +118,8 @@ func TestTheManualsRustPolicyUsesSerdeAndItsPanicReachesTheFault(t *testing.T) {
 	p.write("src/lib.rs", source)
 	p.build("make build")
 	p.expectCases(0, "3 of 3 cases passed") // These are the starter's own cases.
-	p.write("cases.yaml",
-		`[{attributes: {items: "[1, {}, 3]"}, expect: {weight: 3}}, {attributes: {items: "[]"}, expect: {decision: none}}]`)
+	p.write("cases.yaml", `[{attributes: {items: "[1, {}, 3]"}, expect: {weight: 3}}, `+
+		`{attributes: {items: "[]"}, expect: {decision: none}}]`)
 	p.expectCases(0, "2 of 2 cases passed")
 	p.write("cases.yaml", "- {attributes: {items: all}, expect: {decision: deny}}")
 	p.expectCases(1, "trap: panicked at src/lib.rs:4:73: items is a list: ")

@@ -9,6 +9,7 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// Every secret here consists of s3c and 4711, and each command fails with a message that could quote it.
 func TestNoPartOfAPasswordIsShown(t *testing.T) {
 	check := func(r result) {
 		t.Helper()
@@ -28,6 +29,8 @@ func TestNoPartOfAPasswordIsShown(t *testing.T) {
 	} {
 		check(permitd(t, "", args...))
 	}
+
+	// These passwords have characters that must be escaped in a URL. The error explains that, with %2C as its example.
 	for _, password := range []string{
 		`s3c,s3c`, `s3c"s3c`, `4711,s3c,s3c`, `s3c@s3c,s3c:s3c`, `4711#s3c`, `s3c/s3c`,
 		`s3c?s3c`, `s3c%s3c`, `s3c s3c`, "s3c\ns3c",

@@ -38,6 +38,7 @@ func TestTheLogSaysThatThePasswordOfRedisHasChanged(t *testing.T) {
 	}
 }
 
+// One certificate serves both for TLS and for Redis. It has an hour left, and is then replaced by one with a day left.
 func TestCertificatesThatExpireSoonAreInTheLogAndTheMetricsUntilTheyAreReplaced(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -17,6 +17,9 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// A file of definitions that is too large for the memory must be refused before it crashes the process. capMemory
+// limits a process to 256 MiB, in which 45,000 tenants can be parsed but not declared.
+
 // startDeclaring starts a server that dies if it maps more than 256 MiB. replace changes its file of --declare.
 func startDeclaring(
 	t *testing.T, text string, flags ...string,

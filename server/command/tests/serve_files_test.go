@@ -13,6 +13,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A server reads the files of its flags again when they change. If one is broken, the server goes on with the last good
+// version, and reports the file in a metric and in permitd nodes.
+
 // awaitUnusable waits until the gauge of each file has a value.
 func awaitUnusable(t *testing.T, scrape func() string, value int, files ...string) {
 	t.Helper()
@@ -69,6 +72,7 @@ func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
 	names := []string{"declare", "tls-cert", "tokens"}
 	awaitUnusable(t, scrape, 0, names...)
 
+	// All three files break. Both servers report that, and the follower's old certificate and token still work.
 	before := map[string]string{}
 	for _, path := range []string{declared, key, tokens} {
 		before[path] = readFile(t, path)

@@ -11,6 +11,9 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// On a store that was never used, an invalid file of --declare stops the server, and callers wait for the import of a
+// valid one. On a used store, an invalid file must not cause an outage.
+
 const invalidLimits = "semaphores: {db: {limit: 2, ttl: 2h, ttl_max: 1h}}"
 
 // expectFailedStart checks that a server with this text as its file of --declare exits with 78, and says want.

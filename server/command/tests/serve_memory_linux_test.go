@@ -41,6 +41,8 @@ func startSmallServer(t *testing.T) string {
 	return readAnnouncedURL(t, out)
 }
 
+// A server with 256 MiB gets bodies of 12 MiB, three at a time, and then 16 modules of 8 MiB at once. It must answer
+// each request, and not run out of memory.
 func TestASmallServerSurvivesSeveralHugeBodiesAtOnce(t *testing.T) {
 	t.Parallel()
 	url := startSmallServer(t)
@@ -60,6 +62,7 @@ func TestASmallServerSurvivesSeveralHugeBodiesAtOnce(t *testing.T) {
 	}
 	send("PUT", "/v1/semaphores/db", strings.NewReader("limit=5"))
 
+	// A body is start, then entry repeated, then end. The response must contain want.
 	for _, c := range []struct{ start, entry, end, want string }{
 		{`{"share_budgets":{`, `"%x":{"a":{"rate":"1/s"}},`, `"z":{}}}`, "at most 1000 shares"},
 		{`{"share_budgets":{"a":{`, `"%x":{},`, `"z":{}}}}`, "at most 8"},
@@ -78,7 +81,7 @@ func TestASmallServerSurvivesSeveralHugeBodiesAtOnce(t *testing.T) {
 	} {
 		body := c.start + fillBody(c.entry) + c.end
 		var senders sync.WaitGroup
-		// The last is chunked.
+		// MultiReader hides the length, so the third body is sent in chunks.
 		for _, reader := range []io.Reader{
 			strings.NewReader(body), strings.NewReader(body), io.MultiReader(strings.NewReader(body)),
 		} {

@@ -12,6 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// The tokens file is a named pipe, so each read blocks until the test writes to it. Meanwhile the server must still
+// load a renewed certificate, and stop at SIGTERM.
 func TestAFileThatBlocksHoldsUpNeitherOtherFilesNorTheShutdown(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
@@ -32,6 +34,7 @@ func TestAFileThatBlocksHoldsUpNeitherOtherFilesNorTheShutdown(t *testing.T) {
 	// Any answer shows that the server has read its files.
 	testenv.AwaitText(t, "certificate", func() string { return textAt(testenv.HTTP, "https://"+address) })
 
+	// ls trusts only the new CA, so it succeeds once the server has the new certificate and the token.
 	renewed := newAuthority()
 	renewed.issue(t, dir, time.Now().Add(24*time.Hour))
 	ls := []string{

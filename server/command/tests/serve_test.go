@@ -23,6 +23,10 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// These tests cover how permitd serve starts, reloads its files and stops. serve runs a server in this process, and
+// startServer in a process of its own.
+// The exit codes are 64 (usage), 69 (unavailable), 77 (forbidden) and 78 (configuration).
+
 func TestAStartThatCannotWorkSaysWhatToDo(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -99,15 +103,16 @@ func TestFlagsHaveTwinsInTheEnvironment(t *testing.T) {
 func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "tokens")
-	make := func(name string) (token string) {
+	replaceToken := func(name string) (token string) {
 		r := permitd(t, "", "token", "new", name, "--scopes", "read,lease")
 		testenv.WriteFile(t, file, r.out)
 		return strings.TrimSpace(r.stderr)
 	}
-	first := make("first")
+	first := replaceToken("first")
 	cmd, url := startServer(t, "--listen", "127.0.0.1:0", "--data", inMemory, "--tokens", file)
 	mustRun(t, "ls", "--url", url, "--token", first)
-	second := make("second")
+
+	second := replaceToken("second")
 	if err := cmd.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
@@ -115,6 +120,7 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	permitd(t, "", "ls", "--url", url, "--token", first).expectCode(t, "ls with the old token", 77)
 	permitd(t, "", "ls", "--url", url).expectStderr(t, "ls without a token", 77, "PERMITD_TOKEN or --token-file")
 
+	// SIGTERM closes an open WebSocket with the code for a restart.
 	conn, _, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(url, "http")+"/v1/ws",
 		http.Header{"Authorization": {"Bearer " + second}})
 	if err != nil {
@@ -124,7 +130,8 @@ func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	for err = conn.SetReadDeadline(time.Now().Add(testenv.Patience)); err == nil; {
+	err = conn.SetReadDeadline(time.Now().Add(testenv.Patience))
+	for err == nil {
 		_, _, err = conn.ReadMessage()
 	}
 	if !websocket.IsCloseError(err, websocket.CloseServiceRestart) {
@@ -210,16 +217,17 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 	var urls [2]string
 	var stop [2]func()
 	listen := [2]string{testenv.Address(t), testenv.Address(t)}
-	begin := func(i int) {
+	start := func(i int) {
 		cmd, url := startServer(t, "--listen", listen[i], "--redis", strings.Join(nodes, ","))
 		urls[i] = url
 		stop[i] = func() { terminate(t, cmd) }
 	}
-	begin(0)
-	begin(1)
+	start(0)
+	start(1)
+
 	const clients, limit = 40, 5
-	ctx, enough := context.WithCancel(t.Context())
-	defer enough()
+	ctx, stopCompeting := context.WithCancel(t.Context())
+	defer stopCompeting()
 	var holders [limit]atomic.Int32 // by slot
 	var grants atomic.Int32
 	release := func(l *client.Lease) {
@@ -246,6 +254,8 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 			release(l)
 		}
 	}
+
+	// Each client keeps one lease throughout, and competes for the five contended permits.
 	var leases []*client.Lease
 	var work sync.WaitGroup
 	for i := range clients {
@@ -261,15 +271,18 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 		leases = append(leases, l)
 		work.Go(func() { compete(c) })
 	}
+
+	// Each replica is restarted twice, and grants must go on after each restart.
 	for round := range 4 {
 		stop[round%2]()
-		begin(round % 2)
+		start(round % 2)
 		goal := grants.Load() + clients
 		testenv.Await(t, fmt.Sprint("the grants exceed ", goal), func() (any, bool) {
 			return grants.Load(), grants.Load() > goal
 		})
 	}
-	enough()
+
+	stopCompeting()
 	work.Wait()
 	for _, l := range leases {
 		release(l)
@@ -324,14 +337,15 @@ func TestThreeRedisNodesServeWithoutOneOfThemAndSayWhyNotWithoutTwo(t *testing.T
 		namesBoth := strings.Contains(r.stderr, servers[0].Addr) && strings.Contains(r.stderr, servers[1].Addr)
 		return r, r.code == 69 && namesBoth
 	})
-	if r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true"); r.code != 69 ||
-		strings.Contains(r.stderr, password) {
+	r := permitd(t, "", "run", "db", "--wait", "0", "--url", url, "--", "true")
+	if r.code != 69 || strings.Contains(r.stderr, password) {
 		t.Errorf("run: got %+v, want exit code 69 and no password", r)
 	}
-	servers[1].Restart() // it has lost its memory, so that two of three have
-	expectContains(t, "nodes recover",
-		mustRun(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url),
-		servers[0].Addr+"\tdown\t")
+
+	// The second node comes back empty. Only one of three has the data, so the operator must recover.
+	servers[1].Restart()
+	nodes := mustRun(t, "nodes", "recover", "--without", servers[0].Addr, "--yes", "--url", url)
+	expectContains(t, "nodes recover", nodes, servers[0].Addr+"\tdown\t")
 	mustRun(t, "nodes", "resume", "--yes", "--url", url)
 	mustRun(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
 }

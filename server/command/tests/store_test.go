@@ -12,6 +12,9 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// The default store is ./permitd-data, so it is easy to confuse a volume v with v/permitd-data. If one of the two has a
+// store, a command must not create an empty one in the other, which would know none of the leases.
+
 // makeStores creates an empty embedded store in each of these directories below root.
 func makeStores(t *testing.T, root string, dirs ...string) {
 	t.Helper()
@@ -53,7 +56,12 @@ func runIn(t *testing.T, dir, command string) (output string, code int) {
 func TestNoStoreIsCreatedOneLevelFromAnother(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	for _, c := range []struct{ command, store, refused, advice string }{
+	for _, c := range []struct {
+		command string
+		store   string // This directory has a store.
+		refused string // This directory must not get one.
+		advice  string // The error has this text before the path of the existing store.
+	}{
 		{"serve --data v", "v/permitd-data", "v", "--data "},
 		{"restore --wait 1s --data v", "v/permitd-data", "v", "--data "},
 		{"move --data old --to-data v", "v/permitd-data", "v", "--to-data "},
@@ -98,8 +106,9 @@ func TestOtherStoresOpenAndASecondOneIsWarnedOf(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	for _, c := range []struct {
-		command, stores string
-		warns           bool
+		command string
+		stores  string // These directories, separated by spaces, have a store.
+		warns   bool
 	}{
 		{"serve", ". permitd-data", true},
 		{"serve --data v", "v v/permitd-data", true},
@@ -121,7 +130,8 @@ func TestOtherStoresOpenAndASecondOneIsWarnedOf(t *testing.T) {
 		root := t.TempDir()
 		makeStores(t, root, strings.Fields(c.stores)...)
 		if out, code := runIn(t, root, c.command); code != 0 || strings.Contains(out, "two stores") != c.warns {
-			t.Errorf("%+v: got the exit code %d and %q, want 0", c, code, out)
+			t.Errorf("%s with stores in %q: got the exit code %d and %q, want 0 and a warning: %t",
+				c.command, c.stores, code, out, c.warns)
 		}
 	}
 }

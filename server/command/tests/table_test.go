@@ -10,6 +10,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A terminal of 80 columns, which openWindow provides, gets tables whose cells are shortened with an ellipsis. A pipe
+// gets them whole. s.expectOutput checks piped output, which must have each text, except one that begins with "!".
+
 func TestListsFitATerminalAndKeepNamesAndIDsWhole(t *testing.T) {
 	testenv.Long(t)
 	s := newShell(t)

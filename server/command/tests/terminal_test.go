@@ -21,6 +21,10 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// These tests cover what people see on a terminal. openWindow starts a command on one with 80 columns.
+// The shell s runs command lines against its own server. Each text after a command must be printed, but one that begins
+// with "!" must not.
+
 // expectOnTerminal runs a command line on a terminal, which must then show each text.
 func (s shell) expectOnTerminal(command string, texts ...string) {
 	s.Helper()
@@ -31,6 +35,7 @@ func (s shell) expectOnTerminal(command string, texts ...string) {
 func TestEveryHelpPageFitsATerminalAndLosesNoWord(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
+	// Help says tenant and queue rather than share and line, and does not spell out the values of a switch.
 	unwanted := regexp.MustCompile(`true\|false|\b(one|this|any|each|all) shares?\b|\bin line\b|SHARE`)
 	words := func(text string) []string { return strings.Fields(strings.ReplaceAll(text, "\\\n", "")) }
 	var visit func(*cobra.Command)
@@ -66,7 +71,8 @@ func TestATerminalShowsThatAReleaseIsRetried(t *testing.T) {
 func TestAMistakeIsAnsweredWithTheNextStep(t *testing.T) {
 	s := newShell(t)
 	for command, want := range map[string]string{
-		"run backup -c true":         "no semaphore backup\npermitd: pass --limit 1, or declare it first: permitd create backup 1\n",
+		"run backup -c true": "no semaphore backup\n" +
+			"permitd: pass --limit 1, or declare it first: permitd create backup 1\n",
 		"acquire a&b":                "permitd create 'a&b' 1\n",
 		"consume sms":                "permitd create --rate 10/s sms\n",
 		"run backup --limit 1 ls -l": "put -- before the command",
@@ -100,6 +106,7 @@ func TestErrorsAndWarningsFitATerminalAndRowsEndWithoutPadding(t *testing.T) {
 	}
 }
 
+// A semaphore with only a rate has the largest limit, 1000000. Pipes get that number, but it would confuse people.
 func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 	testenv.Long(t)
 	s := newShell(t)
@@ -113,7 +120,8 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 		s.expectOnTerminal(command, "2/1h", "!1000000")
 	}
 	lower := openWindow(t, "import", testenv.TempFile(t, "templates: {sms/*: {limit: 1}}"), "--dry-run", "--url", s.url)
-	got, want := strings.ReplaceAll(lower.end(), "\n  ", " "), "the limit stays as it is"
+	got := strings.ReplaceAll(lower.end(), "\n  ", " ")
+	const want = "the limit stays as it is"
 	if !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -125,6 +133,7 @@ func TestATerminalNeverShowsTheLimitOfAPureRate(t *testing.T) {
 	s.expectOnTerminal("events large", "limit 1000000")
 }
 
+// revoke asks whether to remove a waiter. Before the operator answers yes, that waiter gets the permit.
 func TestRevokeStopsNoHolderIfItsWaiterIsGrantedDuringTheQuestion(t *testing.T) {
 	s := newShell(t)
 	lease := strings.TrimSpace(mustRun(t, "acquire", "deploy", "--limit", "1", "--ttl", "10m", "--url", s.url))
@@ -153,6 +162,7 @@ func TestRevokeStopsNoHolderIfItsWaiterIsGrantedDuringTheQuestion(t *testing.T) 
 	s.expectOutput("ps deploy --json", "next", "!revoked")
 }
 
+// A poller repeats a short acquire with one key. Its lease gets a new ID, but the ID from the queue must still work.
 func TestTheIDInTheLineNamesAPollersLeaseEverywhere(t *testing.T) {
 	s := newShell(t)
 	const poll = "acquire db --key k --holder poller --wait 1ms --ttl 1h"
@@ -205,6 +215,7 @@ func TestRevokeTellsATerminalWhenThePermitIsFree(t *testing.T) {
 	s.expectOnTerminal("revoke spaced --yes "+id, "free in 3h", "!break")
 }
 
+// Two commands wait for a paused semaphore, and a third for a proxy that holds its request back.
 func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
 	testenv.Long(t)
 	s := newShell(t)
@@ -224,7 +235,9 @@ func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
 	s.expectOutput("resume db")
 	open()
 	for w, want := range map[*window]string{
-		acquire: `\w+\.\w+\n$`, consume: `permitd: warning: consume limits no rate.*\n$`, put: `\w`,
+		acquire: `\w+\.\w+\n$`,
+		consume: `permitd: warning: consume limits no rate.*\n$`,
+		put:     `\w`,
 	} {
 		if got := w.end(); !regexp.MustCompile(`\r\x1b\[K` + want).MatchString(got) {
 			t.Errorf("got %q, want an erased line and then %s", got, want)
@@ -252,12 +265,15 @@ func TestRunSaysSoIfAJobNeededSIGKILL(t *testing.T) {
 	for name, c := range map[string]struct {
 		trap, grace string
 		killed      bool
-	}{"deaf": {"''", "100ms", true}, "obedient": {"-", "1m", false}} {
+	}{
+		"deaf":     {trap: "''", grace: "100ms", killed: true},
+		"obedient": {trap: "-", grace: "1m"},
+	} {
 		script := "trap " + c.trap + " TERM; echo began; exec sleep 600"
 		w := openWindow(t, "run", name, "--limit", "1", "--ttl", "10m",
 			"--stop-grace", c.grace, "--url", s.url, "-c", script)
 		testenv.AwaitText(t, "began", w.text)
-		s.expectOutput("revoke --yes " + name + " " + strings.Fields(mustRun(t, "ps", name, "--url", s.url))[1])
+		s.expectOutput("revoke --yes " + name + " " + firstLeaseID(t, s.url, name))
 		if got := w.end(); strings.Contains(got, "sent SIGKILL, because the job still ran") != c.killed {
 			t.Errorf("%s: got %q, want it to tell of SIGKILL: %v", name, got, c.killed)
 		}

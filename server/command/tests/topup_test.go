@@ -11,12 +11,16 @@ import (
 	"testing"
 )
 
+// permitd topup adds an amount to a balance, and with --key it is safe to repeat. The exit code 64 is a usage error.
+// expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
+
 func answerWithProblem(w http.ResponseWriter, status int, problem string) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(status)
 	_, _ = io.WriteString(w, problem)
 }
 
+// A proxy passes the first attempt on, and drops the connection in place of the response.
 func TestATopUpWithAKeyIsRetriedAndAppliedOnceWhenItsAnswerIsLost(t *testing.T) {
 	t.Parallel()
 	direct := serve(t, "--data", inMemory)
@@ -83,6 +87,7 @@ func TestANegativeTopUpIsToldOfUndo(t *testing.T) {
 	}
 }
 
+// A tenant whose name has a control character is listed by its hash, which --share must accept.
 func TestWhatBalancesListsCanBeToppedUpAndRefilled(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)

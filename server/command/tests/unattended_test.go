@@ -22,6 +22,8 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// Two servers go through what happens in months of operation: a stalled log, a new CA, a new token, restarts and
+// thousands of new names. Throughout, two holders keep their leases, and six callers get permits within the limit.
 func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	testenv.Extended(t)
 	t.Parallel()
@@ -40,6 +42,7 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 		"--timeout", "500ms", "--on-fault", "unavailable")
 	c.mustRun("template", "put", "order/*", "1")
 
+	// A job and a Go client hold their leases until the end. The callers upload with the weights 1 to 3.
 	const ttl = 20 * time.Second
 	job := newProcess(t, c.withServer("run", "held", "--ttl", ttl.String(), "-c", "echo started; cat")...)
 	job.Stderr = c.log
@@ -63,6 +66,7 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	go func() { _, _ = c.log.Write(make([]byte, 4<<20)) }() // This fills the pipe, which nobody reads.
 	c.awaitGrants("the log has stalled")
 
+	// Callers trust both CAs while the servers change their certificate.
 	c.replace("ca", oldCA.pem+newCA.pem)
 	newCA.issue(t, c.dir, time.Now().Add(24*time.Hour))
 	c.awaitServers(0, "--ca", testenv.WriteFile(t, c.dir+"/new-ca", newCA.pem))
@@ -73,6 +77,7 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	c.replace("ca", newCA.pem)
 	c.awaitGrants("a new CA and certificate")
 
+	// The servers admit both tokens while the callers change theirs.
 	c.admit("old-token", "new-token")
 	c.awaitServers(0, "--token-file", testenv.WriteFile(t, c.dir+"/new-token", "new-token"))
 	c.replace("token", "new-token")
@@ -86,6 +91,8 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 		c.start(i)
 		c.awaitGrants("a restart")
 	}
+
+	// The servers keep only about 10,000 idle names.
 	renewedSince := time.After(ttl)
 	c.useNames(12_000)
 	if got := strings.Count(c.mustRun("ls", "order/"), "\n"); got < 10_000 || got > 10_000+orderCallers {
@@ -94,6 +101,7 @@ func TestAClusterServesOnWhileItsSurroundingsChange(t *testing.T) {
 	<-renewedSince // Time itself is tested: a lease that was not renewed has expired by now.
 	c.awaitGrants("a stream of new names")
 
+	// Both holders still have their leases.
 	if err := errors.Join(context.Cause(held.Context()), held.Release()); err != nil {
 		t.Errorf("the library lost its lease: %v", err)
 	}

@@ -10,13 +10,14 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
+// Each command succeeds with a warning. An underscore stands for a space within an argument.
 func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	mustRunAll(t, url, "create db 5 --share-by tenant --budget tokens=5M/1m --share-budget *:tokens=1M/1m")
 	lease := strings.TrimSpace(mustRun(t, "acquire", "db=2", "--ttl", "1h", "--url", url))
-	for _, c := range [][2]string{ // _ is a space
+	for _, c := range []struct{ command, wantWarning string }{
 		{"create a 1 --ttl 1m --ttl 2m", "--ttl is given 2 times"},
 		{"create b 1 --max-waiters 0", "--max-waiters 0 does not mean none"},
 		{"create c 1 --share-by User", `share_by "User" is the name of an attribute`},
@@ -46,11 +47,12 @@ func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 		{"release " + lease + " --keep 5", "nothing was released"},
 		{"ls d*", "the * in d* stands for itself"},
 	} {
-		args := strings.Fields(c[0])
+		args := strings.Fields(c.command)
 		for i := range args {
 			args[i] = strings.ReplaceAll(args[i], "_", " ")
 		}
-		permitd(t, "", append(args, "--url", url)...).expectStderr(t, c[0], 0, "permitd: warning: "+c[1])
+		r := permitd(t, "", append(args, "--url", url)...)
+		r.expectStderr(t, c.command, 0, "permitd: warning: "+c.wantWarning)
 	}
 }
 
@@ -58,15 +60,18 @@ func TestUsualDefinitionsGetNoWarning(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for i, flags := range []string{
-		"--budget requests=5/s --quota daily=9/day", "--budget tokens=5/s --quota daily=9/day,counts=tokens",
+		"--budget requests=5/s --quota daily=9/day",
+		"--budget tokens=5/s --quota daily=9/day,counts=tokens",
 		"--budget tokens=5/s --quota daily=9/day,counts=daily",
-		"--budget tokens=5/s --quota requests=9/day", "--quota daily=9/day --quota monthly=99/month",
+		"--budget tokens=5/s --quota requests=9/day",
+		"--quota daily=9/day --quota monthly=99/month",
 		"--budget rpm=5/1m --budget tpm=9/1m",
-		"--budget gpt45=5/s --budget gpt54=5/s", "1 --share-by tenantId",
-		"1 --share-by authorization", "1 --share-by x-api-key",
+		"--budget gpt45=5/s --budget gpt54=5/s",
+		"1 --share-by tenantId",
+		"1 --share-by authorization",
+		"1 --share-by x-api-key",
 	} {
-		r := permitd(t, "",
-			append([]string{"template", "put", string(rune('a'+i)) + "*", "--url", url}, strings.Fields(flags)...)...)
+		r := runLine(t, url, fmt.Sprintf("template put %c* %s", 'a'+i, flags))
 		if r.code != 0 || r.stderr != "" {
 			t.Errorf("%s: got %+v, want exit code 0 and no warning", flags, r)
 		}
@@ -78,8 +83,8 @@ func TestWarningsAboutATokenStayOutOfItsFile(t *testing.T) {
 	r := permitd(t, "", "token", "new", "ci", "--semaphores", "a, b")
 	if !strings.HasPrefix(r.out, `# warning: --semaphores: the " " in " b"`) ||
 		!strings.Contains(r.out, sha256Hex(strings.TrimSpace(r.stderr))) {
-		t.Errorf("token new: got %+v, want the hash under a comment that warns of the space, and only the token on stderr",
-			r)
+		t.Errorf("token new: got %+v, want the hash under a comment that warns of the space, "+
+			"and only the token on stderr", r)
 	}
 	got := fmt.Sprint(lint.Tokens([]byte(r.out + "  priority_max:\n")))
 	expectContains(t, "warnings", got, `line 5: the " " in " b"`, "line 6: priority_max is empty")

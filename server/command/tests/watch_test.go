@@ -14,7 +14,7 @@ import (
 func TestWatchOutlastsARestartOnceItHasShownATable(t *testing.T) {
 	t.Parallel()
 	address := testenv.Address(t)
-	expectRun(t, cli.ExitUnavailable, "", "", "watch", "--url", "http://"+address)
+	permitd(t, "", "watch", "--url", "http://"+address).expectCode(t, "watch without a server", cli.ExitUnavailable)
 	server, url := startServer(t, "--data", inMemory, "--listen", address)
 	mustRunAll(t, url, "create before 1")
 	ctx, stop := context.WithCancel(t.Context())

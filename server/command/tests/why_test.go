@@ -10,11 +10,14 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// permitd why explains a wait, and suggests commands that end it. These tests run the suggested commands.
+
+// render-7 holds the licence. big-job waits for it and reserves 3 of the 4 GPUs, so my-job cannot get 2 of them.
 func TestTheCommandThatWhyPrintsRemovesTheWaiter(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	run := func(line string) string { return mustRun(t, append(strings.Fields(line), "--url", url)...) }
-	ask := func(line string) <-chan result {
+	startJob := func(line string) <-chan result {
 		done := make(chan result, 1)
 		go func() { done <- permitd(t, "", append([]string{"run", "--url", url}, strings.Fields(line)...)...) }()
 		return done
@@ -22,20 +25,24 @@ func TestTheCommandThatWhyPrintsRemovesTheWaiter(t *testing.T) {
 	run("create gpu 4")
 	run("create licence 1")
 	run("acquire licence --ttl 1h --holder render-7")
-	big := ask("gpu=3 licence --holder big-job -- true")
+	big := startJob("gpu=3 licence --holder big-job -- true")
 	testenv.AwaitText(t, "\twaits\t\t\tlicence\t", func() string { return run("line gpu") })
 	expectContains(t, "get gpu", run("get gpu"), "waits_for    other_semaphore licence\n")
-	small := ask("gpu=2 --holder my-job -- true")
+	small := startJob("gpu=2 --holder my-job -- true")
 	testenv.AwaitText(t, "my-job", func() string { return run("line gpu") })
 
-	found := regexp.MustCompile(`^my-job has waited \w+ for 2 permits of gpu. All 4 are free, but 3 are reserved for big-job.
-big-job has waited \w+ for gpu=3 and licence. licence \(1 of 1\) is held by render-7, for \w+. render-7 has no connection, .+ a break exceeds the limit.
+	// The groups are the command that removes big-job, and the ID in that command.
+	explanation := regexp.MustCompile(`^my-job has waited \w+ for 2 permits of gpu. ` +
+		`All 4 are free, but 3 are reserved for big-job.
+big-job has waited \w+ for gpu=3 and licence. licence \(1 of 1\) is held by render-7, for \w+. ` +
+		`render-7 has no connection, .+ a break exceeds the limit.
 
   To stop that holder:   permitd revoke licence \w+
   To remove big-job:     permitd (revoke gpu (\w+))
 
 To serve my-job next, run .permitd promote gpu \w+.\. To remove the request, run .permitd revoke gpu \w+.\.
-$`).FindStringSubmatch(run("why my-job"))
+$`)
+	found := explanation.FindStringSubmatch(run("why my-job"))
 	if found == nil || !strings.Contains(run("line gpu"), "\t"+found[2]+"\n") {
 		t.Fatalf("why my-job: got\n%s\nwant the chain of causes, and a command that removes big-job by its ID in\n%s",
 			run("why my-job"), run("line gpu"))
@@ -43,11 +50,12 @@ $`).FindStringSubmatch(run("why my-job"))
 	run(found[1] + " --yes --reason stuck")
 	(<-big).expectStderr(t, "big-job", cli.ExitLost, "removed the request from the queue: stuck")
 	(<-small).expectCode(t, "my-job", 0)
+
 	run("pause gpu --reason drivers")
 	got := run("get gpu") + run("why")
-	if !strings.Contains(got, "pause_reason drivers\n") ||
-		!strings.HasSuffix(got,
-			"\nNo request waits. If callers are refused, `permitd why NAME` says what a request for that semaphore would meet.\n") {
+	const hint = "\nNo request waits. If callers are refused, " +
+		"`permitd why NAME` says what a request for that semaphore would meet.\n"
+	if !strings.Contains(got, "pause_reason drivers\n") || !strings.HasSuffix(got, hint) {
 		t.Errorf("get and why: got %q, want the pause_reason drivers, and last the hint that no request waits", got)
 	}
 }
@@ -78,6 +86,8 @@ func TestTheCommandsThatWhyPrintsOpenAClosedSemaphoreAndRefillATenant(t *testing
 	done := make(chan result, 1)
 	go func() { done <- permitd(t, "", "acquire", "db", "--attr", "tenant=acme", "--wait", "5m", "--url", url) }()
 	testenv.AwaitText(t, "has waited", func() string { return run("why db") })
+
+	// The first two commands end the pause and enable the slot. Then a third refills the tenant's budget.
 	for _, want := range []int{2, 1} {
 		printed := run("why db")
 		if len(suggestedCommands(printed)) != want {
@@ -90,6 +100,8 @@ func TestTheCommandsThatWhyPrintsOpenAClosedSemaphoreAndRefillATenant(t *testing
 	(<-done).expectCode(t, "the waiter", 0)
 }
 
+// acme spends its own 100 tokens, which leaves 50 in the common budget. beta waits for 100. Refilling the common budget
+// serves beta, and must leave acme's own budget empty.
 func TestTheRefillThatWhyOffersLeavesTheTenantsQuotasAlone(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)

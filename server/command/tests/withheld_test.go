@@ -10,6 +10,8 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
+// A lease in a backup may have ended since. So during the recovery pause after a restore, a repeated acquire with its
+// key is refused until the holder has renewed it. A machine that holds a FleetLock reboot slot can still go on.
 func TestAfterARestoreAKeyGetsItsLeaseOnlyOnceThatIsRenewedAndFleetLockGoesOn(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", t.TempDir())

@@ -7,6 +7,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// get shows 10 tenants, and counts the rest. The server lists at most 100, and counts only the active ones. So with
+// budgets for tenants, a full list may hide idle tenants that have a balance.
 func TestGetSaysWhenItCannotCountAllShares(t *testing.T) {
 	t.Parallel()
 	budgets := &client.Limits{ShareBudgets: map[string]map[string]client.Budget{"*": {"calls": {Rate: "3/24h"}}}}
@@ -15,13 +17,14 @@ func TestGetSaysWhenItCannotCountAllShares(t *testing.T) {
 		listed, active int
 		want           string
 	}{
-		{budgets, 99, 0, "and 89 more"},
-		{budgets, 100, 0, "and at least 90 more"},
-		{budgets, 100, 150, "and at least 140 more"},
-		{nil, 100, 150, "and 140 more"},
+		{limits: budgets, listed: 99, want: "and 89 more"},
+		{limits: budgets, listed: 100, want: "and at least 90 more"},
+		{limits: budgets, listed: 100, active: 150, want: "and at least 140 more"},
+		{listed: 100, active: 150, want: "and 140 more"},
 	} {
 		var s client.Semaphore
-		s.Definition.Limits, s.Status.ShareCount = c.limits, c.active
+		s.Definition.Limits = c.limits
+		s.Status.ShareCount = c.active
 		s.Status.StatusDetail = &client.StatusDetail{Shares: make([]client.ShareStatus, c.listed)}
 		var out strings.Builder
 		rows := semaphoreDetails(&s)

@@ -42,6 +42,7 @@ func TestALogThatKeepsUpLosesNothingHoweverMuchIsWritten(t *testing.T) {
 	}
 }
 
+// 900 lines are queued. Finish gives up after 500 ms without progress, or after 5 s in all.
 func TestTheLastFlushGoesOnWhileTheReaderMakesProgress(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -77,6 +78,7 @@ func TestTheLastFlushGoesOnWhileTheReaderMakesProgress(t *testing.T) {
 	}
 }
 
+// The reader takes 200 ms for a line, so it begins 23 of the 100 lines in the 4.5 s before the rest is dropped.
 func TestTheLastFlushSaysHowManyLinesItGaveUp(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -101,6 +103,8 @@ func TestTheLastFlushSaysHowManyLinesItGaveUp(t *testing.T) {
 	})
 }
 
+// The disk has room for 0 or 4 bytes while the lines 0 to 2 are written, and then enough. A line that was cut short
+// must be ended before the warning.
 func TestAfterAFullDiskAWholeLineSaysHowManyWereLost(t *testing.T) {
 	t.Parallel()
 	const warning = `{"level":"WARN","msg":"the log could not be written: lines were lost","count":3}` + "\n"

@@ -33,7 +33,10 @@ func TestWhoWaitsIsToldWhenTheConnectionIsLostAndBack(t *testing.T) {
 		p.Update(w)
 		p.Show()
 	}
-	want := "permitd: waiting for job · 3rd in line\npermitd: waiting for job · no answer yet: connection refused\npermitd: waiting for job · 1st in line\n"
+	// A mere move in the queue and a repeated error print no new line.
+	want := "permitd: waiting for job · 3rd in line\n" +
+		"permitd: waiting for job · no answer yet: connection refused\n" +
+		"permitd: waiting for job · 1st in line\n"
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Errorf("progress (-want +got):\n%s", diff)
 	}

@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 )
 
+// shorteners has a function for each column that may be shortened. No column is narrower than its title.
 func TestShortenedTextFitsItsColumnAtEveryWidth(t *testing.T) {
 	t.Parallel()
 	for title, shorten := range shorteners {

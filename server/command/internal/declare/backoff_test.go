@@ -22,6 +22,7 @@ func respond(status int, body string) (*http.Response, error) {
 	return recorder.Result(), err
 }
 
+// importThrough imports two semaphores and a template, and prunes the rest. Each request goes through proxy.
 func importThrough(t *testing.T, url string, proxy testio.RoundTripperFunc) error {
 	c := must(client.New(client.Config{URL: url, HTTP: &http.Client{Transport: proxy}}))
 	defer c.Close()
@@ -30,6 +31,7 @@ func importThrough(t *testing.T, url string, proxy testio.RoundTripperFunc) erro
 	return im.Import(t.Context(), c, must(Read([]byte(file), noFiles, nil)))
 }
 
+// Every other request gets a 429.
 func TestEveryStepOfAnImportBacksOffAfterA429(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -53,6 +55,8 @@ func TestEveryStepOfAnImportBacksOffAfterA429(t *testing.T) {
 	}
 }
 
+// The mock answers lists, reads and validations as an empty server does, and every real write with a 429. The import
+// must wait for one minute in all, and not for a minute for each entry.
 func TestALasting429IsWaitedForOnceAndIsNotTheFilesFault(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		began := time.Now()

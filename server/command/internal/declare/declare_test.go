@@ -147,7 +147,8 @@ func TestTemplateForChoosesAsTheServerDoes(t *testing.T) {
 	}
 	templates := must(listTemplates(t.Context(), c))
 	for _, name := range []string{"a", "b", "ab", "abc", "abcb", "axb", "aü", "üb"} {
-		got, want := TemplateFor(templates, name).Pattern, must(c.Semaphore(t.Context(), name)).Status.Template
+		got := TemplateFor(templates, name).Pattern
+		want := must(c.Semaphore(t.Context(), name)).Status.Template
 		if got != want {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}

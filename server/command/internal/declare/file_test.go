@@ -30,6 +30,7 @@ func savedForms(text string) map[string]string {
 	}
 }
 
+// JSON is read as YAML, which could take a comment for a value, such as the name of a slot. Each comment is in line 2.
 func TestACommentInJSONIsRefusedWithItsLine(t *testing.T) {
 	for _, fields := range []string{
 		"\"slots\": [\"a\",\n// \"b\"\n]",
@@ -55,6 +56,7 @@ func TestACommentInJSONIsRefusedWithItsLine(t *testing.T) {
 	}
 }
 
+// Each file maps to the slots that it must yield, joined by "|".
 func TestSlashesInANameAreNoComment(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"semaphores": {"db": {"slots": ["a/*", "*/b", "// \" // c"]}}}`: `a/*|*/b|// " // c`,

@@ -19,6 +19,9 @@ import (
 	"github.com/permitd/permitd/server/client/permitdtest"
 )
 
+// An import has the server validate each entry with a PUT. It sends up to prefetchWorkers of those at the same time,
+// and must still report in the order of the entries.
+
 // throughGateway returns a client of a new server. The gateway answers the n-th PUT with 429 unless admit(n) lets it
 // pass.
 func throughGateway(t *testing.T, admit func(n int64) bool) (_ *client.Client, puts *atomic.Int64) {

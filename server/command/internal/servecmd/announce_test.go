@@ -28,8 +28,10 @@ func TestWhyAServerIsNotReadyIsLoggedOncePerReason(t *testing.T) {
 			}
 			return nil
 		}
-		if !waitUntilReady(t.Context(), ready, slog.New(slog.NewTextHandler(&log, nil))) ||
-			time.Since(began) < 10*time.Second {
+
+		isReady := waitUntilReady(t.Context(), ready, slog.New(slog.NewTextHandler(&log, nil)))
+
+		if !isReady || time.Since(began) < 10*time.Second {
 			t.Errorf("waitUntilReady returned after %d tries and %v, want true after at least 10s",
 				tries, time.Since(began))
 		}

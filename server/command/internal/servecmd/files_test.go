@@ -10,6 +10,9 @@ import (
 	"testing"
 )
 
+// A watchedFile is read again and again, and its apply gets the texts when they have changed. A pipe, as in --tokens
+// <(command), has its text only at the first read.
+
 func TestADrainedPipeDoesNotReplaceWhatItHad(t *testing.T) {
 	t.Parallel()
 	reader, writer, err := os.Pipe()
@@ -41,6 +44,7 @@ func TestADrainedPipeOfAKeyIsNoChange(t *testing.T) {
 	defer func() { _ = reader.Close() }()
 	_, _ = writer.WriteString("key")
 	_ = writer.Close()
+	// doc.go stands in for a certificate in a regular file.
 	f := &watchedFile{paths: []string{"doc.go", fmt.Sprint("/dev/fd/", reader.Fd())}, limit: 1 << 20}
 	f.apply = func([][]byte) error { return nil }
 	for _, want := range []bool{true, false} {
@@ -50,6 +54,7 @@ func TestADrainedPipeOfAKeyIsNoChange(t *testing.T) {
 	}
 }
 
+// In this test, a file is valid if it has a number.
 func TestAFileIsUnusableUntilItIsMended(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")

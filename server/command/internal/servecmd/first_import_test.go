@@ -12,9 +12,9 @@ func TestCallersWaitForTheFirstImportForAtMostTenSeconds(t *testing.T) {
 		firstStart       bool
 		importTime, want time.Duration
 	}{
-		"a later start":  {false, time.Hour, 0},
-		"a quick import": {true, time.Second, time.Second},
-		"a slow import":  {true, time.Hour, 10 * time.Second},
+		"a later start":  {importTime: time.Hour, want: 0},
+		"a quick import": {firstStart: true, importTime: time.Second, want: time.Second},
+		"a slow import":  {firstStart: true, importTime: time.Hour, want: 10 * time.Second},
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			var first firstImport

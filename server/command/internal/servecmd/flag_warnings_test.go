@@ -29,6 +29,7 @@ func logOfStart(t *testing.T, args ...string) string {
 	return testenv.AwaitText(t, "stopping", log.String)
 }
 
+// Flags that map to an empty text must get no warning.
 func TestAValueThatCanHaveNoEffectGetsAWarningAndTheServerStarts(t *testing.T) {
 	testenv.Long(t)
 	certificate := testenv.NewCertificate(&x509.Certificate{NotAfter: time.Now().AddDate(1, 0, 0)}, nil)

@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// Nobody reads the log until three times as many lines are written as its queue holds.
 func TestNoLineWaitsForABlockedLog(t *testing.T) {
 	t.Parallel()
 	out, in := io.Pipe()

@@ -12,6 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 )
 
+// A new cluster first looks on its nodes for data in storage format 1. Here one of three nodes is dead. While the other
+// two are empty, a recovery may go on without it.
 func TestEmptyNodesRecoverWithoutALostOneUnlessThereIsDataToMigrate(t *testing.T) {
 	t.Parallel()
 	lost := redistest.Start(t)
@@ -38,14 +40,16 @@ func TestEmptyNodesRecoverWithoutALostOneUnlessThereIsDataToMigrate(t *testing.T
 		t.Fatal(err)
 	}
 
+	// Once a node has a key of format 1, the dead node is needed too.
 	admin := nodes[1].(*redisnode.Node).NewClient()
 	defer func() { _ = admin.Close() }()
 	admin.HSet(ctx, "permitd:node", "ever_ok", "1")
 	if _, err := s.readFormat1(ctx, nodes); !isConnectionError(err) {
-		t.Errorf("a migration must wait for all nodes: %v", err)
+		t.Errorf("got %v, want a connection error, because a migration must wait for all nodes", err)
 	}
 }
 
+// Redis wants a password that the server lacks, so the search for old data fails.
 func TestRedisErrorsOfANewClusterDoNotBlameOldData(t *testing.T) {
 	t.Parallel()
 	s := &serveOptions{storeOptions: storeOptions{redis: []string{redistest.Start(t, "--requirepass", "secret").Addr}}}
@@ -53,8 +57,11 @@ func TestRedisErrorsOfANewClusterDoNotBlameOldData(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.migrateFormat1(nodes, slog.New(slog.DiscardHandler))(t.Context()); err == nil ||
-		strings.Contains(err.Error(), "release") {
+	migrate := s.migrateFormat1(nodes, slog.New(slog.DiscardHandler))
+
+	_, err = migrate(t.Context())
+
+	if err == nil || strings.Contains(err.Error(), "release") {
 		t.Errorf("migration: got %v, want an error that does not mention a release", err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 )
 
+// A server that listens on all interfaces advertises the address from which it reaches Redis, unless a flag names one.
 func TestTheAdvertisedAddressIsFoundAfterConnecting(t *testing.T) {
 	t.Parallel()
 	s := &serveOptions{storeOptions: storeOptions{redis: []string{redistest.Start(t).Addr}}}

@@ -41,6 +41,7 @@ func TestTracesGoWhereOpenTelemetrysVariablesSay(t *testing.T) {
 	}
 }
 
+// Each key lists variables without their prefix OTEL_. The value is the content type that is sent, or empty for none.
 func TestTracesObeyOpenTelemetrysSwitchesAndProtocol(t *testing.T) {
 	for settings, want := range map[string]string{
 		"SDK_DISABLED=True": "", "TRACES_EXPORTER=none": "", "TRACES_EXPORTER=zipkin": "",
