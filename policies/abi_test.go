@@ -16,6 +16,10 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// These tests cover the host functions that a policy imports. They assemble their modules from the WebAssembly
+// instructions of wasmtest: Const32 pushes an argument, and Call calls a function. policyOf makes such code the body of
+// evaluate. onTriggerTrap runs it only if triggerTrap permits are requested, so the module passes the upload's trial.
+
 func TestPointersAndLengthsOutsideOfMemoryAreFaults(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
@@ -119,6 +123,7 @@ func TestAllAttributesComeSortedByKey(t *testing.T) {
 	t.Parallel()
 	c := &call{request: &request{semaphore: "db", client: "c", attributes: map[string]string{"zone": "eu", "a": ""}}}
 
+	// Each attribute is encoded as two lengths of 16 bits, its key and its value.
 	encoded := make([]byte, c.attributesSize())
 	c.appendAttributes(encoded[:0])
 
@@ -171,6 +176,7 @@ func TestPriorityAndTTLAreClamped(t *testing.T) {
 	}
 }
 
+// A policy denies with a reason of 3,000 bytes that has control characters. It logs that text at the levels 0 to 11.
 func TestReasonAndLogAreBounded(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
@@ -285,6 +291,7 @@ func TestAFaultDropsWhatTheModuleSet(t *testing.T) {
 	}
 }
 
+// _initialize may call no host function, and configure may call only those of its phase.
 func TestImportsOutOfTurnAreFaults(t *testing.T) {
 	t.Parallel()
 	h := newFollowerHost(t, Config{Engine: Interpreter})

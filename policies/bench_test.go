@@ -6,9 +6,11 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-// BenchmarkEvaluate is what a request pays for its policy, which reads one attribute.
+// BenchmarkEvaluate measures what a request pays for its policy, which reads one attribute.
 func BenchmarkEvaluate(b *testing.B) {
-	q := &request{semaphore: "db", requested: 1, limit: 100, available: 50, attributes: map[string]string{"tier": "gold"}}
+	q := &request{
+		semaphore: "db", requested: 1, limit: 100, available: 50, attributes: map[string]string{"tier": "gold"},
+	}
 	for _, language := range languages {
 		module := guest(b, language, "gold")
 		h, _ := newHost(b, Config{})
@@ -27,7 +29,8 @@ func BenchmarkEvaluate(b *testing.B) {
 		b.Run(language+"/parallel", func(b *testing.B) {
 			b.RunParallel(func(pb *testing.PB) {
 				for pb.Next() {
-					if a, _ := h.askPolicy(&engine.Binding{Name: "gold", Timeout: generousTimeout}, q, false); a.Weight != 1 {
+					binding := &engine.Binding{Name: "gold", Timeout: generousTimeout}
+					if a, _ := h.askPolicy(binding, q, false); a.Weight != 1 {
 						b.Errorf("got %v, want the weight 1", a)
 					}
 				}
@@ -36,7 +39,7 @@ func BenchmarkEvaluate(b *testing.B) {
 	}
 }
 
-// BenchmarkEvaluateNumeric is the policy that may take 2 µs: numbers in, a number out.
+// BenchmarkEvaluateNumeric measures the policy that may take 2 µs: numbers in, a number out.
 func BenchmarkEvaluateNumeric(b *testing.B) {
 	h, _ := newHost(b, Config{})
 	mustPut(b, h, "p", constantPolicy(2))
@@ -50,7 +53,7 @@ func BenchmarkEvaluateNumeric(b *testing.B) {
 	}
 }
 
-// BenchmarkInstantiate is a new instance.
+// BenchmarkInstantiate measures a new instance.
 func BenchmarkInstantiate(b *testing.B) {
 	for _, language := range languages {
 		module := guest(b, language, "gold")
@@ -70,7 +73,7 @@ func BenchmarkInstantiate(b *testing.B) {
 	}
 }
 
-// BenchmarkUpload is an upload of a Go module: new, so that it has to be compiled, and again.
+// BenchmarkUpload measures an upload of a Go module: new, so that it has to be compiled, and again.
 func BenchmarkUpload(b *testing.B) {
 	h, _ := newHost(b, Config{})
 	for _, again := range []bool{false, true} {
@@ -87,7 +90,7 @@ func BenchmarkUpload(b *testing.B) {
 	}
 }
 
-// BenchmarkLead is how long a new leader needs until a Go policy answers.
+// BenchmarkLead measures how long a new leader needs until a Go policy answers.
 func BenchmarkLead(b *testing.B) {
 	first, s := newHost(b, Config{})
 	mustPut(b, first, "gold", goGuest(b, "gold"))
@@ -108,14 +111,14 @@ func BenchmarkLead(b *testing.B) {
 	}
 }
 
-// BenchmarkSwaps is 500 uploads of a Go module while eight ask it.
+// BenchmarkSwaps measures 500 uploads of a Go module while eight goroutines ask it.
 func BenchmarkSwaps(b *testing.B) {
 	for b.Loop() {
 		swapUnderLoad(b, 500)
 	}
 }
 
-// BenchmarkWeighByTable is builtin:weights, compiled.
+// BenchmarkWeighByTable measures builtin:weights, compiled.
 func BenchmarkWeighByTable(b *testing.B) {
 	h, _ := newHost(b, Config{})
 	weights := builtins["builtin:weights"]

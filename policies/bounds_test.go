@@ -12,6 +12,10 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// These tests check the bounds within which the host keeps a policy. The modules come from modules_test.go:
+// onTriggerTrap runs its code if triggerTrap permits are requested. semaphoreWith takes the names of a policy and a
+// shadow, and policyWithEffects takes a weight, a priority and a TTL in milliseconds.
+
 // A negative cost would fill a budget, and endless names would fill the server's memory.
 func TestACostOutOfBoundsFailsTheRequest(t *testing.T) {
 	t.Parallel()

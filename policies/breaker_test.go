@@ -8,6 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A caller, which is a user of a semaphore, becomes a suspect when a policy fails on its request. Each suspect has a
+// circuit breaker. Repeated timeouts open the breaker, which then refuses calls until a probe is answered in time.
+
 // openBreaker records as many timeouts as open a breaker.
 func openBreaker(b *breaker, at time.Time) {
 	for range breakerTimeouts {
@@ -30,9 +33,9 @@ func TestABreakerThatHasClosedBeginsAfresh(t *testing.T) {
 			t.Fatalf("round %d: got allowed=%t and probe=%t, want a probe", round, allowed, probe)
 		}
 
-		b.recordResult(at, !timedOut, probe)
+		b.recordResult(at, answered, probe)
 		for range breakerTimeouts {
-			b.recordResult(at, !timedOut, ordinaryCall)
+			b.recordResult(at, answered, ordinaryCall)
 		}
 		b.recordResult(at, timedOut, ordinaryCall)
 

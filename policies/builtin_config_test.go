@@ -8,12 +8,16 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// isTokens stands for a semaphore whose only budget is called tokens.
 func isTokens(name string) bool { return name == "tokens" }
 
+// Each case requests 6 of 100 permits with the attribute a=9. The answer "none 6" means that the policy has no opinion,
+// so the request keeps its 6 permits. 5 January 2026 is a Monday.
 func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
-	const nights, closed = "utc +02:00 # summer\r\nopen Mon-Fri 22:00-06:00", "deny 0: outside office hours"
+	const nights = "utc +02:00 # summer\r\nopen Mon-Fri 22:00-06:00"
+	const closed = "deny 0: outside office hours"
 	for _, c := range []struct{ policy, config, now, want string }{
 		{"hours", nights, "2026-01-05T03:00:00Z", closed}, // Monday morning belongs to Sunday's night
 		{"hours", nights, "2026-01-05T19:59:00Z", closed},
@@ -39,7 +43,11 @@ func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 			t.Errorf("%s with %q: got the warnings %q, want none", c.policy, c.config, warnings)
 		}
 	}
-	for _, line := range []string{"open Mon-Fry 8:00-9:00", "open T 8:00-9:00", "open Mon 8:00-8:00", "open Mon 25:00-8:00", "utc +02:60"} {
+
+	invalidLines := []string{
+		"open Mon-Fry 8:00-9:00", "open T 8:00-9:00", "open Mon 8:00-8:00", "open Mon 25:00-8:00", "utc +02:60",
+	}
+	for _, line := range invalidLines {
 		err := h.CheckBinding(t.Context(), engine.Binding{Name: "builtin:hours", Config: nights + "\n" + line})
 		if err == nil || !strings.Contains(err.Error(), "line 3: "+line) {
 			t.Errorf("%q: got %v, want an error that quotes it as line 3", line, err)
@@ -47,6 +55,7 @@ func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 	}
 }
 
+// A line that passes midnight counts as two. If its days also pass the end of the week, it counts as four.
 func TestTooManyOpenLinesAreRefusedAtTheFirstThatDoesNotFit(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
@@ -68,21 +77,27 @@ func TestTooManyOpenLinesAreRefusedAtTheFirstThatDoesNotFit(t *testing.T) {
 
 func TestADoubtfulLineKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ policy, first, lines string }{
-		{"weights", "attribute tier", `gold: 2·"gold" 2·gold,silver 2·release/* 1`},
-		{"shares", "# quoted", `attribute "tenant"`},
-		{"size", "", "bytes: 1000·bytes 1 KB"},
-		{"hours", "open 1 8:00-9:00", "utc +2·utc -0300"},
-		{"hours", "utc +60", "utc +120"},
+	for _, c := range []struct {
+		policy, firstLine string
+		doubtful          []string
+	}{
+		{"weights", "attribute tier", []string{"gold: 2", `"gold" 2`, "gold,silver 2", "release/* 1"}},
+		{"shares", "# quoted", []string{`attribute "tenant"`}},
+		{"size", "", []string{"bytes: 1000", "bytes 1 KB"}},
+		{"hours", "open 1 8:00-9:00", []string{"utc +2", "utc -0300"}},
+		{"hours", "utc +60", []string{"utc +120"}},
 	} {
-		for line := range strings.SplitSeq(c.lines, "·") {
-			config := c.first + "\n" + line
+		for _, line := range c.doubtful {
+			config := c.firstLine + "\n" + line
 			got := ReadBuiltinConfig("builtin:"+c.policy, config, nil)
-			if got.Plain != config || len(got.Warnings) != 1 || !strings.HasPrefix(got.Warnings[0], "line 2 ("+line+"): ") {
+			warnsOfLine := len(got.Warnings) == 1 && strings.HasPrefix(got.Warnings[0], "line 2 ("+line+"): ")
+			if got.Plain != config || !warnsOfLine {
 				t.Errorf("%q: got %q, want the configuration unchanged, and one warning that quotes line 2", line, got)
 			}
 		}
 	}
+
+	// The valid configurations of guests_test.go are not rewritten either.
 	for _, example := range examples {
 		for config := range example.questions {
 			if got := ReadBuiltinConfig("builtin:"+example.name, config, isTokens).Plain; got != config {

@@ -15,19 +15,26 @@ func TestBuiltinPoliciesRunTheirExamplesAndCannotBeChanged(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})
 	for name, b := range builtins {
-		if a, err := h.Evaluate(t.Context(), name, Question{Config: b.Config, Attributes: b.Attributes}); err != nil || a.Weight < 1 {
+		a, err := h.Evaluate(t.Context(), name, Question{Config: b.Config, Attributes: b.Attributes})
+		if err != nil || a.Weight < 1 {
 			t.Errorf("the example of %s: got %v, %v; want a weight of 1 or more", name, a, err)
 		}
-		err := h.CheckBinding(t.Context(), engine.Binding{Name: name, Config: strings.Repeat("# comment\r\n", 11) + "what is this\r\n"})
+
+		invalid := strings.Repeat("# comment\r\n", 11) + "what is this\r\n"
+		err = h.CheckBinding(t.Context(), engine.Binding{Name: name, Config: invalid})
 		if err == nil || !strings.Contains(err.Error(), "line 12: what is this; expected") {
 			t.Errorf(`%s: got %v, want an error with "line 12: what is this; expected"`, name, err)
 		}
-		_, _, replaced := h.Put(t.Context(), name, constantPolicy(1), Change{})
-		pinned := h.CheckBinding(t.Context(), engine.Binding{Name: name, Config: b.Config, Version: b.record.Versions[0].SHA256})
-		for i, err := range []error{replaced, pinned, h.Delete(t.Context(), name, Change{})} {
+
+		pinned := engine.Binding{Name: name, Config: b.Config, Version: b.record.Versions[0].SHA256}
+		_, _, putErr := h.Put(t.Context(), name, constantPolicy(1), Change{})
+		for change, err := range map[string]error{
+			"replacing": putErr,
+			"pinning":   h.CheckBinding(t.Context(), pinned),
+			"deleting":  h.Delete(t.Context(), name, Change{}),
+		} {
 			if !errors.Is(err, semaphore.ErrInvalid) {
-				t.Errorf("%s %s: got %v, want the kind invalid",
-					[]string{"replacing", "pinning", "deleting"}[i], name, err)
+				t.Errorf("%s %s: got %v, want the kind invalid", change, name, err)
 			}
 		}
 	}
@@ -36,6 +43,7 @@ func TestBuiltinPoliciesRunTheirExamplesAndCannotBeChanged(t *testing.T) {
 	}
 }
 
+// The store has an upload named builtin:size, from before that policy was built in. It decides until it is deleted.
 func TestAnUploadWithTheNameOfABuiltinPolicyKeepsIt(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{Engine: Interpreter})
@@ -50,6 +58,8 @@ func TestAnUploadWithTheNameOfABuiltinPolicyKeepsIt(t *testing.T) {
 	}
 }
 
+// The configuration names an attribute, a divisor and perhaps a budget. An answer is a decision and a weight, where
+// "none" means that the policy has no opinion on the weight.
 func TestSizeDividesAndRoundsUp(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
@@ -71,13 +81,16 @@ func TestSizeDividesAndRoundsUp(t *testing.T) {
 		{"bytes 1 a b", "1", FaultBadResult},
 		{"bytes 1\nbytes 2", "1", FaultBadResult},
 	} {
-		a, err := h.Evaluate(t.Context(), "builtin:size", Question{Config: c.config, Attributes: map[string]string{"bytes": c.bytes}})
+		q := Question{Config: c.config, Attributes: map[string]string{"bytes": c.bytes}}
+		a, err := h.Evaluate(t.Context(), "builtin:size", q)
 		if got, _, _ := strings.Cut(a.String(), ":"); err != nil || got != c.want {
 			t.Errorf("%q with bytes=%s: got %v, %v; want %s", c.config, c.bytes, a, err, c.want)
 		}
 	}
 }
 
+// A request needs two semaphores. The policy of a doubles its cost in tokens, and the policy of b sets that cost to the
+// attribute bytes. The higher cost counts.
 func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -86,9 +99,11 @@ func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
 		t.Run(language, func(t *testing.T) {
 			h, s := newHost(t, Config{Engine: Interpreter})
 			mustPut(t, h, "double", guest(t, language, "estimate"))
+			double := engine.Binding{Name: "double", Timeout: generousTimeout}
+			bySize := engine.Binding{Name: "builtin:size", Config: "bytes 1 tokens", Timeout: generousTimeout}
 			semaphores := []engine.Semaphore{
-				s.bind("a", engine.Binding{Name: "double", Timeout: generousTimeout}, engine.Binding{}),
-				s.bind("b", engine.Binding{Name: "builtin:size", Config: "bytes 1 tokens", Timeout: generousTimeout}, engine.Binding{}),
+				s.bind("a", double, engine.Binding{}),
+				s.bind("b", bySize, engine.Binding{}),
 			}
 			for _, c := range []struct {
 				bytes      string
@@ -97,9 +112,12 @@ func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
 				{"0", nil, costs{"tokens": 2}},
 				{"9", costs{"tokens": 1 << 40, "calls": 3}, costs{"tokens": 1 << 41, "calls": 3}},
 				{"9", costs{"tokens": 4}, costs{"tokens": 9}},
-				{"9", costs{"tokens": 1 << 53}, nil},
+				{"9", costs{"tokens": 1 << 53}, nil}, // The doubled cost is too large, so the request fails.
 			} {
-				a := engine.Acquire{Wants: []engine.Want{{Permits: 1}, {Permits: 1}}, Cost: maps.Clone(c.cost), Attributes: map[string]string{"bytes": c.bytes}}
+				a := engine.Acquire{
+					Wants: []engine.Want{{Permits: 1}, {Permits: 1}}, Cost: maps.Clone(c.cost),
+					Attributes: map[string]string{"bytes": c.bytes},
+				}
 				got, err := h.Weigh(a, semaphores)
 				if errors.Is(err, ErrFailed) != (c.want == nil) || c.want != nil && !maps.Equal(got.Cost, c.want) {
 					t.Errorf("%s, bytes=%s, cost %v: got %v, %v; want the cost %v (policy_failed if empty)",

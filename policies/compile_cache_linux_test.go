@@ -16,7 +16,7 @@ func TestAModuleWithoutCodeDoesNotCountAsCompiled(t *testing.T) {
 	c, err := newCompiler(t.TempDir())
 	testenv.NoError(t, err)
 	defer func() { testenv.NoError(t, c.dir.remove()) }()
-	const sum = "sum"
+	const sum = "sum" // This stands for the SHA-256 of the module.
 	dir := filepath.Join(c.dir.path, sum)
 	malformed := []byte("no module")
 

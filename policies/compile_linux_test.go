@@ -23,19 +23,26 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// The host compiles a module in a child process with limits, and interprets it where compiling is impossible. Some
+// tests run themselves again in a restricted process, which has POLICIES_CONFINED set. faultInjectingPolicy answers
+// ordinary requests with the weight 3.
+
 // The child is this program too. At its usual priority it would get almost no processor time beside other tests.
 func init() { childNice = 0 }
 
-// bomb is a module of 480 KB with blocks nested 20,000 deep, which keep the compiler busy for much longer than it may be.
+// bomb is a module of 480 KB with blocks nested 20,000 deep, which keep the compiler busy for much longer than it may
+// be.
 func bomb() []byte {
 	return policyOf(func(m *Builder) [][]byte {
+		block := []byte{0x02, 0x40}
 		for range 8 {
-			m.Func("", "", bytes.Repeat([]byte{0x02, 0x40}, 20_000), bytes.Repeat(End, 20_000))
+			m.Func("", "", bytes.Repeat(block, 20_000), bytes.Repeat(End, 20_000))
 		}
 		return [][]byte{Const64(1)}
 	})
 }
 
+// While the bomb is compiled, another policy keeps answering. Afterwards the host still accepts uploads.
 func TestACompileBombIsRefusedAndHarmsNobody(t *testing.T) {
 	testenv.Long(t)
 	// Not parallel: it measures the memory of the whole process.
@@ -69,6 +76,7 @@ func TestACompileBombIsRefusedAndHarmsNobody(t *testing.T) {
 	}
 }
 
+// A child that is killed for being late, but has used hardly any processor time, was starved by the machine.
 func TestABusyMachineIsNotTheModulesFault(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("true")
@@ -86,7 +94,7 @@ func TestDamagedCodeIsMadeAnewAndThatOfDeletedPoliciesRemoved(t *testing.T) {
 	dir := t.TempDir()
 	h, _ := newHost(t, Config{Dir: dir, Engine: Compiler})
 	mustPut(t, h, "p", faultInjectingPolicy())
-	if files := truncate(t, dir); files != 1 {
+	if files := halveFiles(t, dir); files != 1 {
 		t.Errorf("got %d files of compiled code, want 1", files)
 	}
 	mustPut(t, h, "p", constantPolicy(1))
@@ -97,13 +105,13 @@ func TestDamagedCodeIsMadeAnewAndThatOfDeletedPoliciesRemoved(t *testing.T) {
 	if err := h.Delete(t.Context(), "p", Change{}); err != nil {
 		t.Error(err)
 	}
-	if files := truncate(t, dir); files != 0 {
+	if files := halveFiles(t, dir); files != 0 {
 		t.Errorf("%d files are left of deleted policies, want none", files)
 	}
 }
 
-// truncate cuts all files in half and tells how many there are.
-func truncate(t *testing.T, dir string) (files int) {
+// halveFiles cuts all files in half and tells how many there are.
+func halveFiles(t *testing.T, dir string) (files int) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
@@ -150,7 +158,8 @@ func TestWithAFullTemporaryFolderAnUploadRunsInterpreted(t *testing.T) {
 	}
 }
 
-// probeCommand makes the test program a process that may not make machine code, and prints which engine a host has there.
+// probeCommand makes the test program a process that may not make machine code, and prints which engine a host has
+// there.
 const probeCommand = "probe-without-machine-code"
 
 func init() {
@@ -183,7 +192,8 @@ func forbidMachineCode() error {
 		return fmt.Errorf("no new privileges: %w", err)
 	}
 	filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
-	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&filter)))
+	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
+		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&filter)))
 	if errno != 0 {
 		return fmt.Errorf("seccomp: %w", errno)
 	}
@@ -222,8 +232,10 @@ func TestAModuleCompilesUnderLowerLimitsAndWithoutTheProgramsFile(t *testing.T) 
 	}
 	cmd := testenv.Command("sh", "-c", script, os.Args[0], filepath.Join(t.TempDir(), "copy"), t.Name())
 	cmd.Env = append(os.Environ(), "POLICIES_CONFINED=1")
-	runtime.LockOSThread() // for good: its children lack root's rights to raise limits, which other users lack anyway
-	_, _ = unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_NICE, 0, 0, 0), unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_RESOURCE, 0, 0, 0)
+	// The thread stays locked for good. Its children lack root's rights to raise limits, as other users do anyway.
+	runtime.LockOSThread()
+	_ = unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_NICE, 0, 0, 0)
+	_ = unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_RESOURCE, 0, 0, 0)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("the test failed under lower limits: %v\n%s", err, out)
 	}

@@ -6,22 +6,28 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
-// It is not parallel: a process that another test starts would inherit the lock, and hold it until its exec.
+// A process holds a lock on its private directory. The next process removes those that are both unlocked and old.
+// Not parallel: a process that another test starts would inherit the lock, and hold it until its exec.
 func TestDirectoriesOfKilledProcessesAreRemoved(t *testing.T) {
 	parent := t.TempDir()
-	killed, err1 := newPrivateDir(parent)
-	alive, err2 := newPrivateDir(parent)
-	young, err3 := os.MkdirTemp(parent, privateDirName) // of a process that is about to lock it
+	killed, err := newPrivateDir(parent)
+	testenv.NoError(t, err)
+	alive, err := newPrivateDir(parent)
+	testenv.NoError(t, err)
+	young, err := os.MkdirTemp(parent, privateDirName) // Its process is about to lock it.
+	testenv.NoError(t, err)
+	testenv.NoError(t, killed.lock.Close())
 	old := time.Now().Add(-2 * time.Minute)
-	if err := errors.Join(err1, err2, err3, killed.lock.Close(), os.Chtimes(killed.path, old, old), os.Chtimes(alive.path, old, old)); err != nil {
-		t.Fatal(err)
-	}
+	testenv.NoError(t, os.Chtimes(killed.path, old, old))
+	testenv.NoError(t, os.Chtimes(alive.path, old, old))
+
 	next, err := newPrivateDir(parent)
-	if err != nil {
-		t.Fatal(err)
-	}
+
+	testenv.NoError(t, err)
 	if _, err := os.Stat(killed.path); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the directory of the killed process: got %v, want it not to exist", err)
 	}

@@ -11,6 +11,9 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// An evaluation asks a policy about an invented request, called a Question. constantPolicy(n) answers with the weight
+// n. triggerTrap is the number of permits at which the other test modules misbehave.
+
 // A policy relies on the bounds of a real request, so an invented one must keep them too.
 func TestAQuestionOutOfBoundsIsRefused(t *testing.T) {
 	t.Parallel()
@@ -74,10 +77,10 @@ func TestAFollowerEvaluatesNoStoredPolicy(t *testing.T) {
 // Two idle instances have leaked nearly all their memory. A call that fails in one must not be retried in the other.
 func TestTheRetryAfterALeakGetsAnUnusedInstance(t *testing.T) {
 	t.Parallel()
-	r := newTestRunner(t, leakingPolicy([]byte{0, 1}, Unreachable))
+	r := newTestRunner(t, leakingPolicy(onePageMemory, Unreachable))
 	for _, i := range []*instance{mustTakeInstance(t, r, ""), mustTakeInstance(t, r, "")} {
 		i.answer(&request{requested: 1}, generousTimeout)
-		i.module.Memory().Grow(memoryMax>>16 - 2)
+		i.module.Memory().Grow(memoryMax/wasmPageBytes - 2)
 		r.returnInstance(i, true)
 	}
 

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +16,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests run guests, which are policies that real compilers have built: the examples in guests/, and the Go
+// programs in testdata/.
+
 // goGuests are the policies written in Go, by name: the examples, and those of testdata. They are built once.
 var goGuests = sync.OnceValues(func() (map[string][]byte, error) {
 	dir, err := os.MkdirTemp("", "permitd-guests-")
@@ -23,9 +27,13 @@ var goGuests = sync.OnceValues(func() (map[string][]byte, error) {
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	guests := map[string][]byte{}
-	for _, source := range []string{"guests/go/gold", "guests/go/weights", "guests/go/shares", "guests/go/hours", "guests/go/estimate", "guests/go/starter", "testdata/moody", "testdata/large", "testdata/hungry"} {
+	for _, source := range []string{
+		"guests/go/gold", "guests/go/weights", "guests/go/shares", "guests/go/hours", "guests/go/estimate",
+		"guests/go/starter", "testdata/moody", "testdata/large", "testdata/hungry",
+	} {
 		name := filepath.Base(source)
-		build := testenv.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", filepath.Join(dir, name), "./"+source)
+		build := testenv.Command("go", "build", "-buildmode=c-shared", "-ldflags=-s -w", "-o", filepath.Join(dir, name),
+			"./"+source)
 		build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm", "CGO_ENABLED=0")
 		if output, err := build.CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%s: %w\n%s", source, err, output)
@@ -78,8 +86,9 @@ func TestExamplesAnswerTheSameInAllLanguages(t *testing.T) {
 				h, _ := newHost(t, Config{})
 				mustPut(t, h, "p", guest(t, language, example.name))
 				for config, questions := range example.questions {
+					binding := &engine.Binding{Name: "p", Config: config, Timeout: generousTimeout}
 					for _, c := range questions {
-						if a, _ := h.askPolicy(&engine.Binding{Name: "p", Config: config, Timeout: generousTimeout}, c.request(t), false); a.String() != c.want {
+						if a, _ := h.askPolicy(binding, c.request(t), false); a.String() != c.want {
 							t.Errorf("%+v: got %q, want %q", c, a, c.want)
 						}
 					}
@@ -87,7 +96,7 @@ func TestExamplesAnswerTheSameInAllLanguages(t *testing.T) {
 				for _, config := range example.wrong {
 					a, err := h.Evaluate(t.Context(), "p", Question{Config: config})
 					if err != nil || faultKind(a) != FaultBadResult || len(a.Logs) == 0 {
-						t.Errorf("the invalid configuration %q: got %v, %v and the log %v; want bad_result and a log line",
+						t.Errorf("configuration %q: got %v, %v and the log %v; want bad_result and a log line",
 							config, a, err, a.Logs)
 					}
 				}
@@ -102,6 +111,8 @@ type example struct {
 	wrong     []string              // configurations that it refuses
 }
 
+// question is a request and the wanted answer, which begins with the decision and the weight. The decision "none" means
+// that the policy has no opinion.
 type question struct {
 	requested, limit, available int64
 	attribute                   string // key=value
@@ -123,8 +134,9 @@ func (q question) request(t *testing.T) *request {
 	return r
 }
 
+// The columns of a question are: requested permits, limit, available permits, attribute, time, wanted answer.
 var examples = []example{
-	{"gold", map[string][]question{"": {
+	{name: "gold", questions: map[string][]question{"": {
 		{3, 100, 0, "tier=gold", "", "allow 3 priority 10"},
 		{3, 100, 25, "tier=silver", "", "allow 6 ttl 5s"},
 		{3, 100, 24, "tier=silver", "", "deny 0: less than a quarter is free"},
@@ -132,8 +144,8 @@ var examples = []example{
 		{1, 100, 100, "tier=golden", "", "allow 2 ttl 5s"},
 		{1, 100, 100, "tier=gol", "", "allow 2 ttl 5s"},
 		{1, 100, 100, "tier=" + strings.Repeat("gold", 100), "", "allow 2 ttl 5s"},
-	}}, nil},
-	{"weights", map[string][]question{
+	}}},
+	{name: "weights", questions: map[string][]question{
 		"# by tier\n\nattribute tier\r\ngold 1\nsilver\t2\nbanned 0\n* 4\n* 5": {
 			{3, 10, 10, "tier=gold", "", "allow 3"},
 			{3, 10, 10, "tier=silver", "", "allow 6"},
@@ -146,11 +158,12 @@ var examples = []example{
 			{10_000, 10, 10, "tier=gold", "", "allow 9999990000"},
 			{3, 10, 10, "tier=silver", "", "none 3"},
 		},
-	}, []string{
-		"", "gold 1", "attribute", "attribute a b", "attribute tier\ngold", "attribute tier\ngold 1 2", "attribute tier\ngold -1",
+	}, wrong: []string{
+		"", "gold 1", "attribute", "attribute a b", "attribute tier\ngold",
+		"attribute tier\ngold 1 2", "attribute tier\ngold -1",
 		"attribute tier\ngold 1.5", "attribute tier\ngold 1234567",
 	}},
-	{"shares", map[string][]question{
+	{name: "shares", questions: map[string][]question{
 		"attribute tenant\nacme 50\n* 10\nover deny\n": {
 			{5, 100, 10, "tenant=acme", "", "none 5"},
 			{6, 100, 10, "tenant=acme", "", "deny 0: more than its share of what is available"},
@@ -162,11 +175,13 @@ var examples = []example{
 			{6, 100, 10, "tenant=acme", "", "none 6 priority -20"},
 			{100, 100, 10, "tenant=other", "", "none 100"},
 		},
-	}, []string{
-		"", "over deny", "attribute tenant\nover", "attribute tenant\nover deny now", "attribute tenant\nover priority 20",
-		"attribute tenant\nover priority -101", "attribute tenant\nover priority -0", "attribute tenant\nover priority -",
+	}, wrong: []string{
+		"", "over deny", "attribute tenant\nover", "attribute tenant\nover deny now",
+		"attribute tenant\nover priority 20",
+		"attribute tenant\nover priority -101", "attribute tenant\nover priority -0",
+		"attribute tenant\nover priority -",
 	}},
-	{"hours", map[string][]question{
+	{name: "hours", questions: map[string][]question{
 		"utc +60\nopen 1-5 08:00-18:00\nopen 6 9:30-12:00\noutside deny": {
 			{2, 10, 10, "", "2026-01-05T07:00:00Z", "none 2"}, // a Monday, 8:00 there
 			{2, 10, 10, "", "2026-01-05T06:59:59Z", "deny 0: outside office hours"},
@@ -182,15 +197,18 @@ var examples = []example{
 			{2, 10, 10, "", "2026-01-12T04:59:00Z", "none 2"},
 			{2, 10, 10, "", "2026-01-12T05:00:00Z", "allow 6"},
 		},
-	}, []string{
-		"", "outside deny", "open", "open 1-5", "open 0-5 8:00-9:00", "open 1-8 8:00-9:00", "open 5-1 8:00-9:00", "open 1 9:00-8:00",
-		"open 1 8:00", "open 1 8:0-9:00", "open 1 8:60-9:00", "open 1 8:00-24:01", "open 1 8:00-9:00 10:00", "utc 60 60\nopen 1 8:00-9:00",
-		"utc 1441\nopen 1 8:00-9:00", "utc +-1\nopen 1 8:00-9:00", "open 1 8:00-9:00\noutside", "open 1 8:00-9:00\noutside times 0",
+	}, wrong: []string{
+		"", "outside deny", "open", "open 1-5", "open 0-5 8:00-9:00", "open 1-8 8:00-9:00",
+		"open 5-1 8:00-9:00", "open 1 9:00-8:00",
+		"open 1 8:00", "open 1 8:0-9:00", "open 1 8:60-9:00", "open 1 8:00-24:01",
+		"open 1 8:00-9:00 10:00", "utc 60 60\nopen 1 8:00-9:00",
+		"utc 1441\nopen 1 8:00-9:00", "utc +-1\nopen 1 8:00-9:00", "open 1 8:00-9:00\noutside",
+		"open 1 8:00-9:00\noutside times 0",
 		"open 1 8:00-9:00\noutside deny 3", "closed 1 8:00-9:00", strings.Repeat("open 1 8:00-9:00\n", 33),
 	}},
 }
 
-// What testdata/moody is asked for.
+// testdata/moody answers with the weight 7, unless one of these numbers of permits is requested.
 const (
 	goExit = 3_000_001 + iota
 	goBlock
@@ -205,35 +223,50 @@ const (
 	goStack
 )
 
+// After each kind of misbehaviour, the next request gets an ordinary answer. The subtests share the runner, because
+// loading the module takes seconds.
 func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 	t.Parallel()
 	r := newTestRunner(t, goGuest(t, "moody"))
 	healthy := &engine.Binding{Timeout: generousTimeout}
-	for n, want := range map[int64]string{
-		goExit: FaultExit, goPanic: FaultExit + FaultTrap, goLoop: FaultTimeout, goRecurse: FaultTimeout, goLeak: "",
-		goBlock: FaultTimeout + FaultExit + FaultTrap, goSleep: FaultTimeout + FaultExit + FaultTrap, // not an hour
+	for name, c := range map[string]struct {
+		trigger   int64
+		wantOneOf []string
+	}{
+		"exit":             {goExit, []string{FaultExit}},
+		"panic":            {goPanic, []string{FaultExit, FaultTrap}},
+		"loop":             {goLoop, []string{FaultTimeout}},
+		"recursion":        {goRecurse, []string{FaultTimeout}},
+		"leaked goroutine": {goLeak, nil},
+		"deadlock":         {goBlock, []string{FaultTimeout, FaultExit, FaultTrap}},
+		"an hour's sleep":  {goSleep, []string{FaultTimeout, FaultExit, FaultTrap}},
 	} {
-		r.evaluate(healthy, &request{requested: 1}) // so that there is an instance
+		r.evaluate(healthy, &request{requested: 1}) // This makes sure that there is an instance.
 		b := healthy
-		if strings.Contains(want, FaultTimeout) {
-			b = &engine.Binding{}
+		if slices.Contains(c.wantOneOf, FaultTimeout) {
+			b = &engine.Binding{} // It has the short default timeout.
 		}
-		a := r.evaluate(b, &request{requested: n})
-		if want == "" && a.Weight != 7 {
-			t.Errorf("%d: got %v, want the weight 7", n, a)
+		a := r.evaluate(b, &request{requested: c.trigger})
+		if c.wantOneOf == nil && a.Weight != 7 {
+			t.Errorf("%s: got %v, want the weight 7", name, a)
 		}
-		if want != "" && (faultKind(a) == "" || !strings.Contains(want, faultKind(a))) {
-			t.Errorf("%d: got %v, want a fault among %q", n, a, want)
+		if c.wantOneOf != nil && !slices.Contains(c.wantOneOf, faultKind(a)) {
+			t.Errorf("%s: got %v, want a fault among %q", name, a, c.wantOneOf)
 		}
 		if a := r.evaluate(healthy, &request{requested: 1}); a.Weight != 7 {
-			t.Errorf("after %d: got %v, want the weight 7", n, a)
+			t.Errorf("%s, the next request: got %v, want the weight 7", name, a)
 		}
 	}
 	t.Run("output and the cause of a crash are kept", func(t *testing.T) {
-		for n, want := range map[int64]string{goPanic: "panic: on demand", goMemory: "out of memory (a policy has 16 MiB): fatal error: out of memory", goStack: "stack overflow"} {
-			slow := &engine.Binding{Timeout: 10 * generousTimeout} // Go needs seconds of processor time to overflow its stack
-			if a := r.evaluate(slow, &request{requested: n}); !strings.Contains(a.String(), want) || len(a.Logs) > logLinesMax {
-				t.Errorf("want %q: %v, %v", want, a, a.Logs)
+		slow := &engine.Binding{Timeout: 10 * generousTimeout} // Go needs seconds to overflow its stack.
+		for trigger, want := range map[int64]string{
+			goPanic:  "panic: on demand",
+			goMemory: "out of memory (a policy has 16 MiB): fatal error: out of memory",
+			goStack:  "stack overflow",
+		} {
+			a := r.evaluate(slow, &request{requested: trigger})
+			if !strings.Contains(a.String(), want) || len(a.Logs) > logLinesMax {
+				t.Errorf("got %v and the log %v, want %q and at most %d lines", a, a.Logs, want, logLinesMax)
 			}
 		}
 		const printed = "[{1 to stdout} {3 to stderr} {1 without an end}]"
@@ -244,14 +277,17 @@ func TestAGoPolicyThatExitsBlocksSleepsOrPanicsIsReplaced(t *testing.T) {
 			t.Errorf("the next request has the log %v, want none", a.Logs)
 		}
 	})
-	t.Run("the package reads all attributes", func(t *testing.T) { // here, since loading the module takes seconds
-		q := &request{requested: goAttributes, attributes: map[string]string{"tier": strings.Repeat("x", attributeValueMax), "b": ""}}
-		if a := r.evaluate(healthy, q); a.Weight != 6+100*attributeValueMax {
-			t.Errorf("got %v, want the weight %d", a, 6+100*attributeValueMax)
+	t.Run("the package reads all attributes", func(t *testing.T) {
+		attributes := map[string]string{"tier": strings.Repeat("x", attributeValueMax), "b": ""}
+		const want = 6 + 100*attributeValueMax // The guest counts these 2 and permitd's 4, and 100 per byte of tier.
+		if a := r.evaluate(healthy, &request{requested: goAttributes, attributes: attributes}); a.Weight != want {
+			t.Errorf("got %v, want the weight %d", a, want)
 		}
 	})
 }
 
+// testdata/hungry allocates 64 KiB in each call, and leaks them if 2 permits are requested. It answers with the number
+// of calls that its instance has had, so the weight 1 marks a new instance.
 func TestAGoPolicyKeepsItsInstanceUnlessItLeaks(t *testing.T) {
 	t.Parallel()
 	r := newTestRunner(t, goGuest(t, "hungry"))
@@ -263,9 +299,10 @@ func TestAGoPolicyKeepsItsInstanceUnlessItLeaks(t *testing.T) {
 		"a leak":  {requested: 2, replaced: true},
 	} {
 		t.Run(name, func(t *testing.T) {
+			binding := &engine.Binding{Config: name, Timeout: generousTimeout}
 			instances := 0
 			for call := range 600 {
-				a := r.evaluate(&engine.Binding{Config: name, Timeout: generousTimeout}, &request{requested: c.requested})
+				a := r.evaluate(binding, &request{requested: c.requested})
 				if a.Fault != nil {
 					t.Fatalf("call %d: got %v, want an answer", call, a)
 				}
@@ -298,7 +335,7 @@ func TestSwapsOfGoPoliciesUnderLoadLeaveNothingBehind(t *testing.T) {
 	swapUnderLoad(t, 4)
 }
 
-// swapUnderLoad replaces a Go policy many times while eight ask it.
+// swapUnderLoad replaces a Go policy many times while eight goroutines ask it. gold answers 2, and moody 7.
 func swapUnderLoad(t testing.TB, swaps int) {
 	h, _ := newHost(t, Config{Slots: 4}) // each may keep an instance of some MiB
 	modules := [][]byte{goGuest(t, "gold"), goGuest(t, "moody")}
@@ -331,7 +368,8 @@ func swapUnderLoad(t testing.TB, swaps int) {
 	if len(failures) > 0 && !racing { // interpreted and raced, an answer may take too long
 		t.Errorf("got the faults %v, want none but overloaded", failures)
 	}
-	if grown := int64(after.HeapInuse) - int64(before.HeapInuse); grown > min(64, 6*int64(swaps))<<20 || len(h.policies["p"].versions) != 1 {
+	grown := int64(after.HeapInuse) - int64(before.HeapInuse)
+	if grown > min(64, 6*int64(swaps))<<20 || len(h.policies["p"].versions) != 1 {
 		t.Errorf("%d KiB more are in use and %d versions run, want at most %d MiB and 1 version",
 			grown>>10, len(h.policies["p"].versions), min(64, 6*swaps))
 	}

@@ -19,12 +19,17 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// These tests cover a policy's life in the host: uploads, versions, bindings, deletion and a change of leader.
+// constantPolicy(n) answers with the weight n, and faultInjectingPolicy with 3, so the weight that ask returns shows
+// which module runs. s is the store in memory, and s.bind declares a semaphore with a policy and a shadow.
+
 // tryPut uploads a module, and returns the policy, whether it was created, and the error.
 func tryPut(t *testing.T, h *Host, name string, module []byte, c Change) (Policy, bool, error) {
 	t.Helper()
 	return h.Put(t.Context(), name, module, c)
 }
 
+// Seven versions with the weights 1 to 7 are uploaded. Then the policy is rolled back to the fourth.
 func TestAPolicyKeepsFiveVersionsAndGoesBack(t *testing.T) {
 	t.Parallel()
 	h, s := newHost(t, Config{})

@@ -9,6 +9,10 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// Nothing of one call of a policy may reach another. The modules are assembled from WebAssembly instructions, see
+// modules_test.go: onTriggerTrap runs its code only if triggerTrap permits are requested. askWith asks the policy p,
+// and semaphoreWith takes the names of a policy and a shadow.
+
 // setCosts returns code that sets a cost for each of the budgets.
 func setCosts(m *Builder, cost int64, budgets ...string) (code []byte) {
 	set := addImport(m, hostModule, "set_cost")
@@ -59,7 +63,7 @@ func TestEachRequestHasItsOwnListOfAttributes(t *testing.T) {
 	without := askWith(h, &request{})
 	with := askWith(h, &request{attributes: map[string]string{"tier": "gold"}})
 
-	if got := with.Weight - without.Weight; got != 12 {
+	if got := with.Weight - without.Weight; got != 12 { // The two lengths take 4 bytes, and the two texts 8.
 		t.Errorf("tier=gold adds %d bytes to the list, want 12", got)
 	}
 }

@@ -14,6 +14,9 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// These tests cover the log of decisions. semaphoreWith takes the names of a policy and of a shadow, which is a policy
+// that is only compared. faultInjectingPolicy crashes if triggerTrap permits are requested, and loops on triggerLoop.
+
 // weigh asks the policies of a semaphore, and waits for its shadow.
 func weigh(t *testing.T, h *Host, s engine.Semaphore, a engine.Acquire, permits int) (engine.Acquire, error) {
 	a.Wants = []engine.Want{{Semaphore: s.Name, Permits: permits}}
@@ -24,9 +27,12 @@ func weigh(t *testing.T, h *Host, s engine.Semaphore, a engine.Acquire, permits 
 
 func awaitShadows(t *testing.T, h *Host) {
 	t.Helper()
-	testenv.Await(t, "no shadow is being asked", func() (int, bool) { return len(h.shadowSlots), len(h.shadowSlots) == 0 })
+	testenv.Await(t, "no shadow is being asked", func() (int, bool) {
+		return len(h.shadowSlots), len(h.shadowSlots) == 0
+	})
 }
 
+// decisions returns all pages of a policy's log, the newest decision first.
 func decisions(t *testing.T, h *Host, name string, f LogFilter) (all []Decision) {
 	t.Helper()
 	for more := true; more; {
@@ -43,6 +49,8 @@ func decisions(t *testing.T, h *Host, name string, f LogFilter) (all []Decision)
 	return all
 }
 
+// The policy answers with the time in milliseconds, which is too large for a weight. A later replay gives the same
+// answer only if it uses the logged time.
 func TestALoggedDecisionHasTheWholeInputAndCanBeAskedAgain(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
@@ -53,22 +61,31 @@ func TestALoggedDecisionHasTheWholeInputAndCanBeAskedAgain(t *testing.T) {
 	})
 	sum := mustPut(t, h, "p", module).Versions[0].SHA256
 	s := semaphoreWith("p", "")
-	s.Definition.Policy.Config, s.Definition.Policy.Timeout = "c", TimeoutMax
+	s.Definition.Policy.Config = "c"
+	s.Definition.Policy.Timeout = TimeoutMax
 	a := engine.Acquire{
-		ID: "lease1", Holder: engine.Holder{Name: "job", Principal: "ci"}, Attributes: map[string]string{"a": "b"}, Cost: map[string]int64{"tokens": 5},
+		ID: "lease1", Holder: engine.Holder{Name: "job", Principal: "ci"}, Attributes: map[string]string{"a": "b"},
+		Cost: map[string]int64{"tokens": 5},
 	}
 	if _, err := weigh(t, h, s, a, 3); !errors.Is(err, ErrFailed) {
 		t.Errorf("a weight of billions: got %v, want %v", err, ErrFailed)
 	}
+
 	logged := decisions(t, h, "p", LogFilter{})
 	q, answer := logged[0].Request, logged[0].Answer
-	got := fmt.Sprintln(q.Version, q.Config, q.Semaphore, q.Client, q.Holder, q.RequestID, q.Requested, q.Limit, *q.Available, q.Waiting, q.Attributes, q.Cost)
-	if want := sum + " c db ci job lease1 3 10 8 2 map[a:b] map[tokens:5]\n"; got != want {
+	got := fmt.Sprintln(q.Version, q.Config, q.Semaphore, q.Client, q.Holder, q.RequestID) +
+		fmt.Sprintln(q.Requested, q.Limit, *q.Available, q.Waiting) +
+		fmt.Sprintln(q.Attributes, q.Cost)
+	want := fmt.Sprintln(sum, "c", "db", "ci", "job", "lease1") +
+		fmt.Sprintln(3, s.Definition.Limit, s.Status.Available, s.Status.Waiting) +
+		"map[a:b] map[tokens:5]\n"
+	if got != want {
 		t.Errorf("got the logged request %q, want %q", got, want)
 	}
 	if answer.Reason != "because" || answer.EvaluateNS == 0 {
 		t.Errorf(`got the reason %q after %d ns, want "because" and a duration`, answer.Reason, answer.EvaluateNS)
 	}
+
 	time.Sleep(2 * time.Millisecond)
 	again, err := h.Replay(t.Context(), module, logged)
 	if err != nil {
@@ -86,7 +103,8 @@ func TestFaultsOutliveTheLastThousandDecisions(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
 	mustPut(t, h, "p", faultInjectingPolicy())
-	if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{ID: "crash"}, triggerTrap); !errors.Is(err, ErrFailed) {
+	_, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{ID: "crash"}, triggerTrap)
+	if !errors.Is(err, ErrFailed) {
 		t.Fatalf("got %v, want %v", err, ErrFailed)
 	}
 	for n := range DecisionsKept + 5 {
@@ -114,7 +132,9 @@ func TestFaultsOutliveTheLastThousandDecisions(t *testing.T) {
 func TestDenialsOutliveTheLastThousandDecisions(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
-	mustPut(t, h, "p", policyOf(func(*Builder) [][]byte { return [][]byte{Const64(3), Local(0), Sub64} })) // It denies 4.
+	mustPut(t, h, "p", policyOf(func(*Builder) [][]byte { // It returns 3 - requested, so it denies 4 permits.
+		return [][]byte{Const64(3), Local(0), Sub64}
+	}))
 	if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{ID: "denied"}, 4); !errors.Is(err, ErrDenied) {
 		t.Fatalf("got %v, want %v", err, ErrDenied)
 	}
@@ -134,6 +154,8 @@ func TestDenialsOutliveTheLastThousandDecisions(t *testing.T) {
 	}
 }
 
+// One policy logs small requests. Then further policies log DecisionsKept requests each, until the log is full. If
+// their requests are larger, the first policy must lose no entry.
 func TestTheLogStaysWithinItsMemoryAndSparesSmallPolicies(t *testing.T) {
 	// Not parallel: it measures the memory of the whole process.
 	heap := func() int64 {
@@ -165,6 +187,7 @@ func TestTheLogStaysWithinItsMemoryAndSparesSmallPolicies(t *testing.T) {
 	}
 }
 
+// The shadow answers 4 where 1 permit is requested. Its counts begin at 0 with each new configuration or version.
 func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 	t.Parallel()
 	h, store := newHost(t, Config{})
@@ -176,7 +199,8 @@ func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: Get failed: %v", when, err)
 		}
-		if int(p.Differs[OtherWeight]) != differences || len(p.Differences) != differences || len(logged) != differences {
+		if int(p.Differs[OtherWeight]) != differences || len(p.Differences) != differences ||
+			len(logged) != differences {
 			t.Errorf("%s: got %v differences counted, %d listed and %d logged, want %d each",
 				when, p.Differs[OtherWeight], len(p.Differences), len(logged), differences)
 		}
@@ -194,11 +218,14 @@ func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 	}
 	mustPut(t, h, "p", constantPolicy(1))
 	expect("with a new version", 0, 0)
-	if logged := decisions(t, h, "p", LogFilter{Differences: true, Version: old[:8]}); len(logged) != 2 || logged[0].Enforced.Weight != 1 {
+	logged := decisions(t, h, "p", LogFilter{Differences: true, Version: old[:8]})
+	if len(logged) != 2 || logged[0].Enforced.Weight != 1 {
 		t.Errorf("differences of the old version: got %+v, want 2, the newest with the enforced weight 1", logged)
 	}
 }
 
+// A policy allows one request for the semaphore a in 1 s. As the shadow of b, it traps twice, in 2 s each. When b later
+// enforces the policy, those traps must not appear in its results.
 func TestAShadowsCallsAndFaultsAreNotCountedAsEnforced(t *testing.T) {
 	t.Parallel()
 	var log decisionLog
@@ -209,14 +236,24 @@ func TestAShadowsCallsAndFaultsAreNotCountedAsEnforced(t *testing.T) {
 	log.add(b, "sum", &request{semaphore: "b"}, trapped, allowed)
 	log.add(b, "sum", &request{semaphore: "b"}, trapped, allowed)
 	r := &record{Versions: []Version{{Report: Report{SHA256: "sum"}}}}
-	for bIsShadow, want := range map[bool]string{
-		true:  "[{sum [a] map[allow:1] map[] false 1 map[]} {sum [b] map[fault:2] map[fail:2] true 4 map[trap:2]}]",
-		false: "[{sum [a b] map[allow:1] map[] false 1 map[]}]",
+	type counts = map[string]uint64
+	for bIsShadow, want := range map[bool][]Result{
+		true: {
+			{SHA256: "sum", Semaphores: []string{"a"}, Calls: counts{"allow": 1}, Seconds: 1},
+			{
+				SHA256: "sum", Semaphores: []string{"b"}, Calls: counts{"fault": 2}, Seconds: 4,
+				Shadow: true, Differs: counts{"fail": 2}, Failures: counts{"trap": 2},
+			},
+		},
+		false: {{SHA256: "sum", Semaphores: []string{"a", "b"}, Calls: counts{"allow": 1}, Seconds: 1}},
 	} {
 		p := Policy{Name: "p"}
-		log.describe(&p, r, []use{{Use: Use{Semaphore: "a"}}, {Use: Use{Semaphore: "b", Shadow: bIsShadow}}}, time.Time{})
-		if got := fmt.Sprint(p.Results); got != want || p.Differs[WouldFail] != 2 {
-			t.Errorf("got %s and %v, want %s", got, p.Differs, want)
+		uses := []use{{Use: Use{Semaphore: "a"}}, {Use: Use{Semaphore: "b", Shadow: bIsShadow}}}
+
+		log.describe(&p, r, uses, time.Time{})
+
+		if fmt.Sprint(p.Results) != fmt.Sprint(want) || p.Differs[WouldFail] != 2 {
+			t.Errorf("got %+v and the differences %v, want %+v and 2 failures", p.Results, p.Differs, want)
 		}
 	}
 }
@@ -232,7 +269,8 @@ func TestCrashesFailOnlyTheirOwnRequests(t *testing.T) {
 	for range 30 {
 		jobs.Go(func() {
 			for range 10 {
-				if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{}, triggerTrap); !errors.Is(err, ErrFailed) {
+				_, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{}, triggerTrap)
+				if !errors.Is(err, ErrFailed) {
 					t.Errorf("a crash: got %v, want %v", err, ErrFailed)
 				}
 				if _, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{}, 1); err != nil {
@@ -253,16 +291,20 @@ func TestTimeoutsOpenTheBreakerOnlyForTheirSemaphoreAndUser(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
 	mustPut(t, h, "p", faultInjectingPolicy())
-	ask := func(semaphore, user string, permits int64, timeout time.Duration) string {
-		a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: timeout}, &request{semaphore: semaphore, client: user, requested: permits}, false)
+	faultOf := func(semaphore, user string, permits int64, timeout time.Duration) string {
+		req := &request{semaphore: semaphore, client: user, requested: permits}
+		a, _ := h.askPolicy(&engine.Binding{Name: "p", Timeout: timeout}, req, false)
 		return faultKind(a)
 	}
-	for n := 0; ask("db", "bad", triggerLoop, time.Millisecond) != FaultBreakerOpen; n++ {
+	for n := 0; faultOf("db", "bad", triggerLoop, time.Millisecond) != FaultBreakerOpen; n++ {
 		if n == 100 {
 			t.Fatal("the breaker does not open")
 		}
 	}
-	if otherUser, otherSemaphore := ask("db", "good", 1, generousTimeout), ask("api", "bad", 1, generousTimeout); otherUser != "" || otherSemaphore != "" {
+
+	otherUser := faultOf("db", "good", 1, generousTimeout)
+	otherSemaphore := faultOf("api", "bad", 1, generousTimeout)
+	if otherUser != "" || otherSemaphore != "" {
 		t.Errorf("got the fault %q for another user and %q for another semaphore, want none", otherUser, otherSemaphore)
 	}
 }

@@ -21,7 +21,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// racing is set under the race detector, which makes everything slow: above all the child that compiles, which is this program too.
+// racing is set under the race detector, which makes everything slow: above all the child that compiles, which is this
+// program too.
 var racing = testenv.Racing()
 
 // sharedCode is a directory with the machine code of large modules: see shareCode.
@@ -163,7 +164,8 @@ func mustPut(t testing.TB, h *Host, name string, module []byte) Policy {
 	return p
 }
 
-// shareCode links a host's directory for a module to one that all tests share, so that the compiler finds what it has made before.
+// shareCode links a host's directory for a module to one that all tests share, so that the compiler finds what it has
+// made before.
 func shareCode(t *testing.T, h *Host, module []byte) {
 	sum := fmt.Sprintf("%x", sha256.Sum256(module))
 	shared := filepath.Join(sharedCode, sum)

@@ -4,18 +4,28 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// These functions assemble the policies of the tests from WebAssembly instructions. A policy exports
+// evaluate(requested, limit, available, waiting), which returns a weight, 0 for no opinion, or -1 to deny.
+
+// wasmPageBytes is the unit in which WebAssembly declares and grows memory.
+const wasmPageBytes = 64 << 10
+
+// onePageMemory declares a memory that has no maximum and begins with one page.
+var onePageMemory = []byte{0, 1}
+
 // policyOf returns a module whose evaluate has the code that build returns. build can also add imports and data.
 func policyOf(build func(m *Builder) [][]byte) []byte {
-	m := &Builder{Memories: [][]byte{{0, 1}}}
+	m := &Builder{Memories: [][]byte{onePageMemory}}
 	code := build(m)
 	return finishPolicy(m, m.Func(Int64+Int64+Int64+Int64, Int64, code...))
 }
 
 // finishPolicy exports what every policy exports.
 func finishPolicy(m *Builder, evaluate int) []byte {
-	m.Export(exportMemory, 2, 0)
-	m.Export(exportABIMarker, 0, m.Func("", ""))
-	m.Export(exportEvaluate, 0, evaluate)
+	const kindFunction, kindMemory = 0, 2
+	m.Export(exportMemory, kindMemory, 0)
+	m.Export(exportABIMarker, kindFunction, m.Func("", ""))
+	m.Export(exportEvaluate, kindFunction, evaluate)
 	return m.Bytes()
 }
 
@@ -70,13 +80,13 @@ func onTriggerLoop(code func(m *Builder) []byte) []byte {
 // countingPolicy denies each third request that an instance gets.
 func countingPolicy() []byte {
 	return policyOf(func(m *Builder) [][]byte {
-		m.Globals = [][]byte{Cat([]byte(Int64), []byte{1}, Const64(0), End)}
-		get, set := []byte{0x23, 0}, []byte{0x24, 0}
+		mutable := []byte{1}
+		m.Globals = [][]byte{Cat([]byte(Int64), mutable, Const64(0), End)}
+		getCount, setCount := []byte{0x23, 0}, []byte{0x24, 0} // global.get, global.set
+		remainder := []byte{0x82}                              // i64.rem_u
 		return [][]byte{
-			get, Const64(1), Add64, set,
-			get, Const64(3),
-			{0x82},
-			IfZero64, Const64(-1), Return, End, // if count % 3 == 0
+			getCount, Const64(1), Add64, setCount,
+			getCount, Const64(3), remainder, IfZero64, Const64(-1), Return, End,
 			Const64(1),
 		}
 	})
@@ -84,7 +94,7 @@ func countingPolicy() []byte {
 
 // policyWithConfigure is a policy whose configure has this code, and whose evaluate returns a constant.
 func policyWithConfigure(evaluate int64, code func(m *Builder) []byte) []byte {
-	m := &Builder{Memories: [][]byte{{0, 1}}}
+	m := &Builder{Memories: [][]byte{onePageMemory}}
 	configure := code(m)
 	m.Export(exportConfigure, 0, m.Func("", Int32, configure))
 	return finishPolicy(m, m.Func(Int64+Int64+Int64+Int64, Int64, Const64(evaluate)))

@@ -13,12 +13,18 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// These tests cover what a policy prints and logs, and how a fault explains a crash. ask requests a number of permits,
+// by which the test modules choose what to do. Modules are assembled from WebAssembly instructions: see
+// modules_test.go.
+
 func TestAFaultSaysWhyRustOrAssemblyScriptCrashed(t *testing.T) {
 	t.Parallel()
 	for language, faults := range map[string]map[int64]string{
 		"rust": {2: "trap: panicked at ../testdata/crash.rs:10:14: no tier for 2 permits", 3: "trap: stack overflow"},
 		"assemblyscript": {
-			2: "trap: abort: no tier at ../testdata/crash.ts:6:23", 3: "stack overflow", 4: "trap: out of memory (a policy has 16 MiB)",
+			2: "trap: abort: no tier at ../testdata/crash.ts:6:23",
+			3: "stack overflow",
+			4: "trap: out of memory (a policy has 16 MiB)",
 		},
 	} {
 		module, err := os.ReadFile("testdata/crash-" + language + ".wasm")
@@ -33,7 +39,8 @@ func TestAFaultSaysWhyRustOrAssemblyScriptCrashed(t *testing.T) {
 				if !strings.Contains(a.String(), want) {
 					t.Errorf("%s, %s: got %q, want %q in it", language, by, a, want)
 				}
-				if wantLog := fmt.Sprint("asked for ", permits); language == "assemblyscript" && a.Logs[0].Text != wantLog {
+				wantLog := fmt.Sprint("asked for ", permits)
+				if language == "assemblyscript" && a.Logs[0].Text != wantLog {
 					t.Errorf("%s, %s: got the log %v, want %q first", language, by, a.Logs, wantLog)
 				}
 			}
@@ -45,9 +52,11 @@ func TestAFaultSaysWhyRustOrAssemblyScriptCrashed(t *testing.T) {
 func printing(text string, then []byte) []byte {
 	return onTriggerTrap(func(m *Builder) []byte {
 		write := addImport(m, wasiModule, "fd_write")
-		m.Data(0, string(binary.LittleEndian.AppendUint32([]byte{16, 0, 0, 0}, uint32(len(text)))))
-		m.Data(16, text)
-		return Cat(Const32(2), Const32(0), Const32(1), Const32(8), Call(write), Drop, then)
+		const stderr, vectorAt, writtenAt, textAt = 2, 0, 8, 16
+		vector := binary.LittleEndian.AppendUint32([]byte{textAt, 0, 0, 0}, uint32(len(text)))
+		m.Data(vectorAt, string(vector))
+		m.Data(textAt, text)
+		return Cat(Const32(stderr), Const32(vectorAt), Const32(1), Const32(writtenAt), Call(write), Drop, then)
 	})
 }
 
@@ -55,8 +64,12 @@ func TestOutputIsBoundedAndNeverReachesTheCaller(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
 	noise := strings.Repeat("\x1b[2J"+strings.Repeat("x", 2000)+"\r\n", 12)
-	mustPut(t, h, "p", printing(noise+"\nthread '<unnamed>' (1) panicked at src/lib.rs:3:5:\nthe secret\nnote: run with `RUST_BACKTRACE=1`\n", Unreachable))
+	const rustPanic = "\nthread '<unnamed>' (1) panicked at src/lib.rs:3:5:\nthe secret\n" +
+		"note: run with `RUST_BACKTRACE=1`\n"
+	mustPut(t, h, "p", printing(noise+rustPanic, Unreachable))
+
 	_, err := weigh(t, h, semaphoreWith("p", ""), engine.Acquire{}, triggerTrap)
+
 	if e, ok := errors.AsType[*engine.Error](err); !ok || e.Detail != `the policy "p" failed: trap` || e.Reason != "" {
 		t.Errorf(`the caller got %#v, want only: the policy "p" failed: trap`, err)
 	}
@@ -75,7 +88,8 @@ func TestAPanicThatOutlastsTheTimeoutIsStillACrash(t *testing.T) {
 	for _, text := range []string{"panic: slowly\n", "panic: "} {
 		mustPut(t, h, "p", printing(text, Forever))
 		got, want := "", "trap: "+strings.TrimSpace(text)
-		for n := 0; n < 20 && got != want; n++ { // time is what is tested: on a busy machine, it may be over before it has printed anything
+		// On a busy machine, the time may be over before the policy has printed anything, so the test tries again.
+		for n := 0; n < 20 && got != want; n++ {
 			got = ask(h, engine.Binding{Name: "p", Timeout: 100 * time.Millisecond}, triggerTrap).String()
 		}
 		if got != want {
@@ -101,13 +115,16 @@ func TestARefusalNamesWasmBindgen(t *testing.T) {
 	}
 }
 
+// configure logs the eleven lines a to k, and then refuses its configuration. Eight lines are kept, so the error i and
+// the warning k displace the last debug lines.
 func TestErrorsAndWarningsAreKeptBeforeOtherLines(t *testing.T) {
 	t.Parallel()
 	module := policyWithConfigure(1, func(m *Builder) []byte {
 		log := addImport(m, hostModule, "log")
 		m.Data(0, "abcdefghijkl")
 		var code []byte
-		for at, level := range []int64{1, 0, 0, 0, 0, 0, 0, 0, 3, 0, 2} {
+		const debug, info, warn, failure = 0, 1, 2, 3
+		for at, level := range []int64{info, debug, debug, debug, debug, debug, debug, debug, failure, debug, warn} {
 			code = Cat(code, Const32(level), Const32(int64(at)), Const32(1), Call(log))
 		}
 		return Cat(code, Const32(1))
@@ -123,13 +140,19 @@ func TestErrorsAndWarningsAreKeptBeforeOtherLines(t *testing.T) {
 func TestTheDepthOfTheManualWorksInterpretedAndAFaultBeyondItSaysWhy(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})
-	mustPut(t, h, "p", policyOf(func(m *Builder) [][]byte { // It is as many calls deep as triggerTrap is exceeded, and two more.
+	const triggerWithin, triggerBeyond = triggerTrap + 1998, triggerTrap + 1999
+	mustPut(t, h, "p", policyOf(func(m *Builder) [][]byte {
+		// down(n) recurses until n is 0. Together with evaluate, that makes n+2 nested calls.
 		down := m.Func(Int64, "", Local(0), IfZero64, Return, End, Local(0), Const64(1), Sub64, Call(m.Next()))
-		return [][]byte{ifRequested(triggerTrap+1998, Const64(1998), Call(down)), ifRequested(triggerTrap+1999, Const64(1999), Call(down)), Const64(1)}
+		return [][]byte{
+			ifRequested(triggerWithin, Const64(1998), Call(down)),
+			ifRequested(triggerBeyond, Const64(1999), Call(down)),
+			Const64(1),
+		}
 	}))
 
-	within := ask(h, engine.Binding{Name: "p"}, triggerTrap+1998)
-	beyond := ask(h, engine.Binding{Name: "p"}, triggerTrap+1999)
+	within := ask(h, engine.Binding{Name: "p"}, triggerWithin)
+	beyond := ask(h, engine.Binding{Name: "p"}, triggerBeyond)
 
 	if within.Weight != 1 {
 		t.Errorf("2,000 calls deep: got %v, want the weight 1", within)

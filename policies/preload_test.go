@@ -47,7 +47,7 @@ func TestANewLeaderInterpretsAsManyPoliciesAsFitAndTheEnforcedOnesFirst(t *testi
 			}
 			h := newFollowerHost(t, Config{Engine: Compiler})
 			h.interpreterRoom = newInterpreterRoom(c.memoryLimit)
-			h.compiler.childSlot <- struct{}{}
+			h.compiler.childSlot <- struct{}{} // This occupies the compiler.
 
 			h.askShadow(shadow, &request{semaphore: "a", requested: 1, limit: 10}, Answer{})
 			testenv.NoError(t, h.Lead(t.Context(), store))
@@ -61,7 +61,7 @@ func TestANewLeaderInterpretsAsManyPoliciesAsFitAndTheEnforcedOnesFirst(t *testi
 				t.Errorf("a small policy answered %v, want the weight 7 without waiting for room", a)
 			}
 
-			<-h.compiler.childSlot
+			<-h.compiler.childSlot // The compiler is free again.
 			testenv.AwaitEqual(t, "all policies run", 4, func() int { return countRunning(h, "a", "b", "c", "shadow") })
 		})
 	}

@@ -13,6 +13,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// An upload decides which versions stay. A policy keeps its last five, as far as all modules together fit into 32 MiB.
+// The version that an upload replaces may stay beyond that. The store never holds more than 64 MiB.
+
 // history is a registry without a store, in which a version is called a3 if it is the third upload of the policy a.
 type history struct {
 	records map[string]*record
@@ -48,8 +51,12 @@ func (h *history) String() string {
 	return strings.Join(all, " ")
 }
 
-// run takes steps such as a1:8, an upload of 8 MiB; +a2:8, an inactive upload; and @a1, a pin. It returns the results of
-// the last upload.
+// run performs steps, and returns the results of the last upload. The steps are:
+//
+//	a1     upload and activate a tiny version a1, which is a rollback if it is an earlier version
+//	a1:8   the same, with a module of 8 MiB
+//	+a2:8  upload a2 without activating it, which stages it
+//	@a1    pin a binding to a1
 func (h *history) run(t *testing.T, steps string) (warned []string, err error) {
 	t.Helper()
 	for step := range strings.FieldsSeq(steps) {
@@ -68,6 +75,8 @@ func (h *history) run(t *testing.T, steps string) (warned []string, err error) {
 	return warned, err
 }
 
+// want lists the versions that stay, with each policy's active version first. warned lists those that the last upload
+// has deleted for lack of room.
 func TestAnUploadDeletesOnlyWhatItMust(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -15,6 +15,10 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// A runner calls one version of a policy. It has a pool of instances, slots that bound its concurrent calls, and
+// circuit breakers. faultInjectingPolicy answers with the weight 3, but crashes if triggerTrap permits are requested,
+// and loops on triggerLoop.
+
 // newTestRunner uploads a module and returns its runner, which has two slots and is held until the test ends.
 func newTestRunner(t *testing.T, module []byte) *runner {
 	t.Helper()
@@ -59,8 +63,8 @@ func TestSpentInstancesAreNotUsedAgain(t *testing.T) {
 		"uses": func(i *instance) { i.uses = instanceUsesMax },
 		"age":  func(i *instance) { i.createdAt = i.createdAt.Add(-instanceAgeMax) },
 		"memory": func(i *instance) {
-			i.module.Memory().Grow(memoryMax / 2 >> 16)
-			i.module.Memory().Grow(memoryMax / 2 >> 16)
+			i.module.Memory().Grow(memoryMax / 2 / wasmPageBytes)
+			i.module.Memory().Grow(memoryMax / 2 / wasmPageBytes)
 		},
 		"closed": func(i *instance) { i.close() },
 	} {
@@ -85,7 +89,10 @@ func leakingPolicy(memory, withoutMemory []byte) []byte {
 	return policyOf(func(m *Builder) [][]byte {
 		m.Memories = [][]byte{memory}
 		return [][]byte{
-			ifRequested(triggerTrap, Const32(3<<20>>16), Grow, Extend, Const64(1), Add64, IfZero64, withoutMemory, End),
+			ifRequested(triggerTrap,
+				Const32((3<<20)/wasmPageBytes), Grow, Extend,
+				Const64(1), Add64, IfZero64, withoutMemory, End, // Grow returns -1 if it fails.
+			),
 			Const64(1),
 		}
 	})
@@ -93,12 +100,11 @@ func leakingPolicy(memory, withoutMemory []byte) []byte {
 
 func TestNoRequestFailsBecauseEarlierOnesLeaked(t *testing.T) {
 	t.Parallel()
-	unlimited := []byte{0, 1} // It has one page and no maximum.
-	limited := Cat([]byte{1, 1}, Uint(12<<20>>16))
+	limited := Cat([]byte{1, 1}, Uint((12<<20)/wasmPageBytes)) // It has one page, and a maximum of 12 MiB.
 	deny := Cat(Const64(-1), Return)
 	for name, module := range map[string][]byte{
-		"it crashes without memory":     leakingPolicy(unlimited, Unreachable),
-		"it denies without memory":      leakingPolicy(unlimited, deny),
+		"it crashes without memory":     leakingPolicy(onePageMemory, Unreachable),
+		"it denies without memory":      leakingPolicy(onePageMemory, deny),
 		"it declares a smaller maximum": leakingPolicy(limited, deny),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -117,7 +123,7 @@ func TestNoRequestFailsBecauseEarlierOnesLeaked(t *testing.T) {
 func TestIdleInstancesAreBoundedByNumberAndMemory(t *testing.T) {
 	t.Parallel()
 	large := newTestRunner(t, policyOf(func(m *Builder) [][]byte {
-		m.Memories = [][]byte{Cat([]byte{0}, Uint(instanceBytesMax>>16))}
+		m.Memories = [][]byte{Cat([]byte{0}, Uint(instanceBytesMax/wasmPageBytes))}
 		return [][]byte{Const64(1)}
 	}))
 	small := newTestRunner(t, constantPolicy(1))
@@ -243,6 +249,7 @@ func TestAnOverloadedPolicySaysSoInTime(t *testing.T) {
 	}
 }
 
+// countingPolicy denies each third request that one instance gets.
 func TestAPolicyThatCountsIsStableInFreshInstances(t *testing.T) {
 	t.Parallel()
 	for isolation, want := range map[string]int{IsolationPooled: 10, IsolationFresh: 0} {

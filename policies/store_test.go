@@ -14,6 +14,9 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// These tests cover how a host reads and writes its store, also while another leader does. constantPolicy(n) answers
+// with the weight n, so the weight that ask returns shows which module runs.
+
 // interruptedStore lets a test act just before a host's next changes, as another leader could.
 type interruptedStore struct {
 	*memoryStore

@@ -7,20 +7,22 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// A C compiler puts global constructors into __wasm_call_ctors, which the host does not call. This module answers with
+// the first byte of its memory. That byte is 1, and the constructor sets it to 7.
 func TestAModuleWhoseConstructorsNeverRunGetsAWarning(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
 	setWeight := Cat(Const32(0), Const32(7), []byte{0x3a, 0, 0}) // i32.store8
 	for name, c := range map[string]struct {
 		constructors []byte
-		caller       string
+		caller       string // This export calls the constructors.
 		weight       int64
 		warns        bool
 	}{
-		"left to the host":     {setWeight, "", 1, true},
-		"without constructors": {nil, "", 1, false},
-		"a reactor":            {setWeight, exportInitialize, 7, false},
-		"called by evaluate":   {setWeight, exportEvaluate, 7, false},
+		"left to the host":     {constructors: setWeight, weight: 1, warns: true},
+		"without constructors": {weight: 1},
+		"a reactor":            {constructors: setWeight, caller: exportInitialize, weight: 7},
+		"called by evaluate":   {constructors: setWeight, caller: exportEvaluate, weight: 7},
 	} {
 		p := mustPut(t, h, name, policyOf(func(m *Builder) (code [][]byte) {
 			m.Data(0, "\x01")
@@ -34,6 +36,7 @@ func TestAModuleWhoseConstructorsNeverRunGetsAWarning(t *testing.T) {
 			}
 			return append(code, Const32(0), Load8, Extend)
 		}))
+
 		if got := strings.Join(p.Versions[0].Warnings, "\n"); strings.Contains(got, "-mexec-model=reactor") != c.warns {
 			t.Errorf("%s: got the warnings %q, want one: %t", name, got, c.warns)
 		}
@@ -43,6 +46,7 @@ func TestAModuleWhoseConstructorsNeverRunGetsAWarning(t *testing.T) {
 	}
 }
 
+// mustPut uploads as the user test. Neither a rollback nor a repeated upload by another user changes that record.
 func TestAVersionKeepsWhenAndByWhomItWasUploaded(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})

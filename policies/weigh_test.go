@@ -13,6 +13,9 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// Weigh asks the policies of a request's semaphores, and returns the request with their weights, priority and TTL.
+// constantPolicy(n) answers with the weight n. faultInjectingPolicy crashes if triggerTrap permits are requested.
+
 // semaphoreWith returns a semaphore with 8 of 10 permits available, and with a policy and a shadow unless they are "".
 func semaphoreWith(policy, shadow string) engine.Semaphore {
 	s := engine.Semaphore{Name: "db", Status: engine.Status{Available: 8, Waiting: 2}}
@@ -26,11 +29,13 @@ func semaphoreWith(policy, shadow string) engine.Semaphore {
 	return s
 }
 
-// policyWithEffects returns a policy that calls setEffects and answers n.
+// policyWithEffects returns a policy that sets a priority, a TTL and the reason "because", and answers n.
 func policyWithEffects(n, priority, ttlMS int64) []byte {
 	return policyOf(func(m *Builder) [][]byte { return [][]byte{setEffects(m, priority, ttlMS), Const64(n)} })
 }
 
+// A request with the priority 1 and a TTL of a minute asks for 3 permits of one or two semaphores. The first table has
+// the policies that let it through, and the second has those that refuse it.
 func TestARequestIsWeighedByThePoliciesOfItsSemaphores(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})
@@ -204,6 +209,7 @@ func TestTheBindingSaysWhatAFaultMeans(t *testing.T) {
 	}
 }
 
+// A shadow is asked beside the semaphore's policy. Only the policy decides, and the host records how the two differ.
 func TestAShadowIsComparedAndChangesNothing(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{})

@@ -18,12 +18,13 @@ import (
 
 // releasedNames are the pages and files below /docs/ that people may have linked to.
 const releasedNames = `style.css search.js search.json explorer.js
-	alerts api api-admin api-keys api-retries backups benchmarks changing-limits channel ci-locks clients commands configuration
-	console cron definitions editor-lock explorer glossary go gpus guarantees hard-limits history how-it-works install
-	interactive-first java javascript kubernetes leases limits limits-in-git middleware model-apis monitoring one-leader openai
-	operating overload performance policies policy-abi policy-testing policy-writing proxy python queue rates readers-writer recipes
-	redis redis-failures redis-maintenance redis-sentinel run security semaphores sizing tenants troubleshooting tutorial upgrading
-	upgrading-older workers writing-a-client`
+	alerts api api-admin api-keys api-retries backups benchmarks changing-limits channel ci-locks clients commands
+	configuration console cron definitions editor-lock explorer glossary go gpus guarantees hard-limits history
+	how-it-works install interactive-first java javascript kubernetes leases limits limits-in-git middleware
+	model-apis monitoring one-leader openai operating overload performance policies policy-abi policy-testing
+	policy-writing proxy python queue rates readers-writer recipes redis redis-failures redis-maintenance
+	redis-sentinel run security semaphores sizing tenants troubleshooting tutorial upgrading upgrading-older workers
+	writing-a-client`
 
 func TestEveryReleasedAddressOfTheManualEndsAtAPageAndItsSection(t *testing.T) {
 	t.Parallel()
@@ -66,7 +67,8 @@ func TestTheNextLinksLeadThroughAllPagesAndThePreviousLinksBack(t *testing.T) {
 		if i < len(pages)-1 {
 			want = append(want, "next", pages[i+1].Path)
 		}
-		for _, link := range regexp.MustCompile(`<a rel="(\w+)" href="(.*?)"`).FindAllStringSubmatch(string(p.html), -1) {
+		relation := regexp.MustCompile(`<a rel="(\w+)" href="(.*?)"`)
+		for _, link := range relation.FindAllStringSubmatch(string(p.html), -1) {
 			got = append(got, link[1:]...)
 		}
 		if !slices.Equal(got, want) {
@@ -79,11 +81,12 @@ func TestACommandIsMarkedWithItsContinuationLinesAndWithoutItsPrompt(t *testing.
 	t.Parallel()
 	got := markCommands("<code>$ a \\\n  $1 &gt;$ x\ncosts $ 5 \\\n$ b\n</code>")
 	if want := "<code><kbd>a \\\n  $1 &gt;$ x</kbd>\ncosts $ 5 \\\n<kbd>b</kbd>\n</code>"; got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
-// A proxy may serve permitd below a path, so no link may lead to the root.
+// A proxy may serve permitd below a path, so no link may lead to the root. The test crawls all links from the
+// console's page, and must reach every page of the manual.
 func TestEveryPageIsFoundBelowAPath(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.StripPrefix("/below", Handler()))
@@ -119,7 +122,9 @@ func TestEveryPageIsFoundBelowAPath(t *testing.T) {
 
 func TestAFileIsCompressedOnlyForThoseWhoTakeIt(t *testing.T) {
 	t.Parallel()
-	for accepted, want := range map[string]string{"": "", "br, gzip": "gzip", "gzip;q=0.5": "gzip", "gzip; q=0.0, br": ""} {
+	for accepted, want := range map[string]string{
+		"": "", "br, gzip": "gzip", "gzip;q=0.5": "gzip", "gzip; q=0.0, br": "",
+	} {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
 		r.Header.Set("Accept-Encoding", accepted)
 		fileHandler("a.js", nil, "").ServeHTTP(w, r)

@@ -16,6 +16,10 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
+// Parse refuses malformed and oversized modules, and Interruptible adds checks of the deadline to their code. The
+// inputs are written in WebAssembly's binary format, https://webassembly.github.io/spec/core/binary/. Most sections
+// begin with the count of their entries, and a function's body begins with its locals.
+
 // file is a module of given sections.
 func file(sections ...[]byte) []byte { return Cat([]byte(Header), Cat(sections...)) }
 
@@ -31,6 +35,7 @@ func calls(globals ...[]byte) []byte {
 	return m.Bytes()
 }
 
+// refusalOf returns why Parse or Interruptible refuses a module, or nil.
 func refusalOf(binary []byte) *Refusal {
 	m, err := Parse(binary)
 	if err == nil {
@@ -40,9 +45,12 @@ func refusalOf(binary []byte) *Refusal {
 	return refusal
 }
 
+// Each module has one defect. Those "by count" announce more entries than the file has. The refusal must name the stage
+// that found the defect, what it found, and what it expected.
 func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 	t.Parallel()
-	oneType, oneFunction := Section(sectionType, []byte{1, 0x60, 0, 0}), Section(sectionFunction, []byte{1, 0})
+	oneType := Section(sectionType, []byte{1, 0x60, 0, 0}) // () -> ()
+	oneFunction := Section(sectionFunction, []byte{1, 0})
 	body := func(code ...[]byte) []byte {
 		all := Cat(code...)
 		return file(oneType, oneFunction, Section(sectionCode, []byte{1}, Uint(len(all)), all))
@@ -56,7 +64,7 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 		name   string
 		binary []byte
 		stage  string
-		got    string // part of it
+		got    string // Refusal.Got must contain this text.
 	}{
 		{"nothing", nil, StageHeader, "nothing"},
 		{"text", []byte("(module)"), StageHeader, "286d6f64"},
@@ -67,10 +75,19 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 		{"a section twice", file(oneType, oneType), StageSections, "section 1"},
 		{"an unknown section", file(Section(13)), StageSections, "section 13"},
 		{"bytes after a section's content", file(Section(sectionType, []byte{0, 0})), StageSections, "1 bytes after"},
-		{"a number too long", file(Section(sectionType, []byte{0x80, 0x80, 0x80, 0x80, 0x80, 0})), StageSections, "longer number"},
-		{"a number too large", file(Section(sectionType, []byte{0xff, 0xff, 0xff, 0xff, 0x7f})), StageSections, "larger number"},
+		{
+			"a number too long", file(Section(sectionType, []byte{0x80, 0x80, 0x80, 0x80, 0x80, 0})),
+			StageSections, "longer number",
+		},
+		{
+			"a number too large", file(Section(sectionType, []byte{0xff, 0xff, 0xff, 0xff, 0x7f})),
+			StageSections, "larger number",
+		},
 		{"types by count", file(Section(sectionType, huge)), StageLimits, "4294967295 types"},
-		{"parameters by count", file(Section(sectionType, []byte{1, 0x60}, huge)), StageLimits, "4294967295 parameters"},
+		{
+			"parameters by count", file(Section(sectionType, []byte{1, 0x60}, huge)),
+			StageLimits, "4294967295 parameters",
+		},
 		{"imports by count", file(Section(sectionImport, huge)), StageLimits, "4294967295 imports"},
 		{"a name by count", file(Section(sectionImport, []byte{1}, Uint(1000))), StageSections, "1000 bytes of a name"},
 		{"functions by count", file(oneType, Section(sectionFunction, huge)), StageLimits, "4294967295 functions"},
@@ -78,20 +95,38 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 		{"memories by count", file(Section(sectionMemory, huge)), StageLimits, "4294967295 memories"},
 		{"globals by count", file(Section(sectionGlobal, huge)), StageLimits, "4294967295 globals"},
 		{"exports by count", file(Section(sectionExport, huge)), StageLimits, "4294967295 exports"},
-		{"60,000 exports", file(Section(sectionExport, Uint(60_000), bytes.Repeat([]byte{1, 'a', 0, 0}, 60_000))), StageLimits, "60000 exports"},
+		{
+			"60,000 exports", file(Section(sectionExport, Uint(60_000), bytes.Repeat([]byte{1, 'a', 0, 0}, 60_000))),
+			StageLimits, "60000 exports",
+		},
 		{"element segments by count", file(Section(sectionElement, huge)), StageLimits, "4294967295 element segments"},
-		{"elements by count", file(Section(sectionElement, []byte{1, 0, 0x41, 0, 0x0b}, huge)), StageLimits, "4294967295 elements"},
-		{"bodies by count", file(oneType, oneFunction, Section(sectionCode, huge)), StageLimits, "4294967295 function bodies"},
+		{
+			"elements by count", file(Section(sectionElement, []byte{1, 0, 0x41, 0, 0x0b}, huge)),
+			StageLimits, "4294967295 elements",
+		},
+		{
+			"bodies by count", file(oneType, oneFunction, Section(sectionCode, huge)),
+			StageLimits, "4294967295 function bodies",
+		},
 		{"data by count", file(Section(sectionData, huge)), StageLimits, "4294967295 data segments"},
-		{"bytes of data by count", file(Section(sectionData, []byte{1, 0, 0x41, 0, 0x0b}, huge)), StageLimits, "4294967295 bytes of data"},
+		{
+			"bytes of data by count", file(Section(sectionData, []byte{1, 0, 0x41, 0, 0x0b}, huge)),
+			StageLimits, "4294967295 bytes of data",
+		},
 		{"groups of locals by count", body(huge), StageLimits, "4294967295 groups"},
 		{"locals by count", body([]byte{1}, huge, []byte{I32, opEnd}), StageLimits, "4294967295 locals"},
 		{"2,001 locals", body([]byte{1}, Uint(2001), []byte{I32, opEnd}), StageLimits, "2001 locals"},
 		{"a body of 65 KiB", body([]byte{0}, make([]byte, 65<<10), End), StageLimits, "66562 bytes"},
 		{"a body without an end", body([]byte{0, 1}), StageSections, "without an end"},
 		{"a function without a body", file(oneType, oneFunction), StageSections, "0 bodies"},
-		{"100,000 nested blocks", function(bytes.Repeat([]byte{0x02, 0x40}, 100_000), bytes.Repeat(End, 100_000)), StageLimits, "bytes in function 0"},
-		{"a table of 2^27", file(Section(sectionTable, []byte{1, 0x70, 0}, Uint(1<<27))), StageMemory, "134217728 elements"},
+		{
+			"100,000 nested blocks", function(bytes.Repeat([]byte{0x02, 0x40}, 100_000), bytes.Repeat(End, 100_000)),
+			StageLimits, "bytes in function 0",
+		},
+		{
+			"a table of 2^27", file(Section(sectionTable, []byte{1, 0x70, 0}, Uint(1<<27))),
+			StageMemory, "134217728 elements",
+		},
 		{"two tables", file(Section(sectionTable, []byte{2, 0x70, 0, 1, 0x70, 0, 1})), StageLimits, "2 tables"},
 		{"a table of references", file(Section(sectionTable, []byte{1, 0x6f, 0, 1})), StageSections, "0x6f"},
 		{"a memory of 17 MiB", file(Section(sectionMemory, []byte{1, 0}, Uint(257))), StageMemory, "257 pages"},
@@ -104,7 +139,10 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 			return m.Bytes()
 		}(), StageLimits, "more than 16777216 bytes of code"},
 		{"a global after the last", function(Const32(1), []byte{opGlobalSet, 0}), StageSections, "global 0"},
-		{"an export of it", file(Section(sectionExport, []byte{1}, Text("g"), []byte{3, 0})), StageSections, "global 0"},
+		{
+			"an export of it", file(Section(sectionExport, []byte{1}, Text("g"), []byte{3, 0})),
+			StageSections, "global 0",
+		},
 		{"an instruction about references", function([]byte{0xd2, 0}, Drop), StageSections, "0xd2"},
 		{"an operation on tables of references", function([]byte{0xfc, 0x10, 0}, Drop), StageSections, "0xfc"},
 		{"an instruction that goes on after its body", function([]byte{0x44}), StageSections, "1 bytes"},
@@ -126,6 +164,7 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 	}
 }
 
+// Each module has an instruction, a type or a flag of a WebAssembly proposal. Those of the last group belong to none.
 func TestAFeatureThatIsNotSupportedIsNamedAndNotCalledDamage(t *testing.T) {
 	t.Parallel()
 	function := func(code string) []byte {
@@ -150,7 +189,9 @@ func TestAFeatureThatIsNotSupportedIsNamedAndNotCalledDamage(t *testing.T) {
 			section(sectionType, "\x01\x60\x01\x6f\x00"), section(sectionTable, "\x01\x6f\x00\x01"),
 			section(sectionTable, "\x02\x70\x00\x01\x70\x00\x01"), section(sectionElement, "\x01\x05\x70\x00"),
 		},
-		"uses typed function references,":     {function("\x00\x14\x00"), section(sectionGlobal, "\x01\x63\x00\x00\xd0\x00\x0b")},
+		"uses typed function references,": {
+			function("\x00\x14\x00"), section(sectionGlobal, "\x01\x63\x00\x00\xd0\x00\x0b"),
+		},
 		"uses garbage collection,":            {function("\x41\x00\xfb\x1c\x1a"), section(sectionType, "\x01\x5f\x00")},
 		"uses threads and atomics,":           {function("\xfe\x03\x00"), section(sectionMemory, "\x01\x03\x01\x01")},
 		"uses 64-bit memory,":                 {section(sectionMemory, "\x01\x04\x01")},
@@ -192,7 +233,8 @@ func TestHugeCountsCostNoMemory(t *testing.T) {
 func TestAHundredThousandDataSegmentsAreFine(t *testing.T) {
 	t.Parallel()
 	segments := bytes.Repeat([]byte{0, 0x41, 0, opEnd, 1, 'x'}, 100_000)
-	if r := refusalOf(file(Section(sectionMemory, []byte{1, 0, 1}), Section(sectionData, Uint(100_000), segments))); r != nil {
+	r := refusalOf(file(Section(sectionMemory, []byte{1, 0, 1}), Section(sectionData, Uint(100_000), segments)))
+	if r != nil {
 		t.Errorf("got %v, want no refusal", r)
 	}
 }
@@ -231,32 +273,42 @@ func TestCustomSectionsAreLeftOut(t *testing.T) {
 	}
 }
 
+// Calls and longer functions get ticks, which count towards the next check of the deadline. A bulk operation gets a check of its own. The
+// opcodes are 0x01 nop, 0x10 call, 0x11 call_indirect, 0x1a drop, 0x41 to 0x44 constants, 0xfc bulk and 0xfd vector.
 func TestCodeIsCheckedWhereItMayRunForLong(t *testing.T) {
 	t.Parallel()
 	m := &Module{imported: 2, globals: 3}
-	const T = "TICK"
-	C := string(deadlineCheck)
+	const tick = "TICK"
+	check := string(deadlineCheck)
 	fill, longCall := "\xfc\x0b\x00", "\x10\x82\x80\x00"
 	for _, c := range []struct{ name, code, want string }{
 		{"a constant", "\x41\x01\x1a", "\x41\x01\x1a"},
-		{"a call", "\x10\x02\x01", T + "\x10\x02" + T + "\x01"},
-		{"a call with a long number", longCall, T + longCall + T},
-		{"a call of the host", "\x10\x01\x01", T + "\x10\x01\x01"},
-		{"an indirect call", "\x11\x00\x00", T + "\x11\x00\x00" + T},
-		{"a fill", "\x01" + fill + fill, "\x01" + C + fill + C + fill},
+		{"a call", "\x10\x02\x01", tick + "\x10\x02" + tick + "\x01"},
+		{"a call with a long number", longCall, tick + longCall + tick},
+		{"a call of the host", "\x10\x01\x01", tick + "\x10\x01\x01"},
+		{"an indirect call", "\x11\x00\x00", tick + "\x11\x00\x00" + tick},
+		{"a fill", "\x01" + fill + fill, "\x01" + check + fill + check + fill},
 		{
-			"a copy, an init and those of tables", "\xfc\x0a\x00\x00\xfc\x08\x07\x00\xfc\x0c\x00\x00\xfc\x8e\x00\x00\x00",
-			C + "\xfc\x0a\x00\x00" + C + "\xfc\x08\x07\x00" + C + "\xfc\x0c\x00\x00" + C + "\xfc\x8e\x00\x00\x00",
+			"a copy, an init and those of tables",
+			"\xfc\x0a\x00\x00\xfc\x08\x07\x00\xfc\x0c\x00\x00\xfc\x8e\x00\x00\x00",
+			check + "\xfc\x0a\x00\x00" + check + "\xfc\x08\x07\x00" + check + "\xfc\x0c\x00\x00" +
+				check + "\xfc\x8e\x00\x00\x00",
 		},
 		{"a dropped segment", "\xfc\x09\x00\xfc\x0d\x00", "\xfc\x09\x00\xfc\x0d\x00"},
-		{"constants that look like calls", "\x42\x10\x41\x11\x44\xfc\x0b\x00\xfc\x0b\x00\xfc\x0b", T + "\x42\x10\x41\x11\x44\xfc\x0b\x00\xfc\x0b\x00\xfc\x0b"},
-		{"a vector that looks like calls", "\xfd\x0c" + strings.Repeat("\x10", 16), T + "\xfd\x0c" + strings.Repeat("\x10", 16)},
-		{"a call after a vector", "\xfd\x80\x01\x10\x02", T + "\xfd\x80\x01\x10\x02" + T},
-		{"a call that a long number would hide", "\xfd\x80\x10\x02", T + "\xfd\x80\x10\x02" + T},
+		{
+			"constants that look like calls", "\x42\x10\x41\x11\x44\xfc\x0b\x00\xfc\x0b\x00\xfc\x0b",
+			tick + "\x42\x10\x41\x11\x44\xfc\x0b\x00\xfc\x0b\x00\xfc\x0b",
+		},
+		{
+			"a vector that looks like calls", "\xfd\x0c" + strings.Repeat("\x10", 16),
+			tick + "\xfd\x0c" + strings.Repeat("\x10", 16),
+		},
+		{"a call after a vector", "\xfd\x80\x01\x10\x02", tick + "\xfd\x80\x01\x10\x02" + tick},
+		{"a call that a long number would hide", "\xfd\x80\x10\x02", tick + "\xfd\x80\x10\x02" + tick},
 	} {
 		r := &reader{bytes: []byte(c.code)}
-		if got := string(m.appendInterruptible(nil, r, []byte(T))); got != c.want || !r.ok() {
-			t.Errorf("%s: %x, want %x; %v", c.name, got, c.want, r.refusal)
+		if got := string(m.appendInterruptible(nil, r, []byte(tick))); got != c.want || !r.ok() {
+			t.Errorf("%s: got %x, want %x; %v", c.name, got, c.want, r.refusal)
 		}
 	}
 }
@@ -321,27 +373,41 @@ func FuzzParse(f *testing.F) {
 			t.Errorf("%d bytes became %d, want at most %d", len(binary), len(out), most)
 		}
 		again, err := Parse(out)
-		if refusal, _ := errors.AsType[*Refusal](err); err != nil && refusal.Stage != StageLimits { // a body at its limit grows
+		// A body that was at its limit has grown beyond it.
+		if refusal, _ := errors.AsType[*Refusal](err); err != nil && refusal.Stage != StageLimits {
 			t.Fatalf("the interruptible module is refused: %v", err)
 		}
-		if err == nil && fmt.Sprint(again.types, again.Imports, again.Exports) != fmt.Sprint(m.types, m.Imports, m.Exports) {
-			t.Error("it became another module")
+		interfaceOf := func(m *Module) string { return fmt.Sprint(m.types, m.Imports, m.Exports) }
+		if err == nil && interfaceOf(again) != interfaceOf(m) {
+			t.Errorf("got the types, imports and exports %s, want %s", interfaceOf(again), interfaceOf(m))
 		}
 	})
 }
 
-// FuzzInterruptible looks whether the compiler and we read instructions alike: it must take what we make exactly if it takes the original.
+// FuzzInterruptible looks whether the compiler and we read instructions alike: it must take what we make exactly if it
+// takes the original.
 func FuzzInterruptible(f *testing.F) {
 	for _, code := range []string{
-		"\x00", "\x10\x00\x41\x80\x10\x1a", "\x41\x00\x41\x00\x41\x00\xfc\x0b\x00\x10\x01", "\x41\x00\x11\x00\x00", "\x41\x00\xfd\x0f\xfd\x80\x01\x1a\x10\x01",
-		"\x02\x40\x41\x00\x0e\x01\x00\x00\x0b\x10\x01", "\x41\x00\xfd\x00\x04\x80\x08\x1a\x10\x01", "\x00\xfd\x54\x00\x00\x01\x10\x01", "\x44\x10\x10\x10\x10\x10\x10\x10\x10\x1a",
-		"\x41\x07\x41\x02\x6f\x1a", "\x00\x82\x1a", "\x42\x07\x41\x02\x81\x1a", "\x41\x07\x20\x00\x70\x1a",
+		"\x00",                     // unreachable
+		"\x10\x00\x41\x80\x10\x1a", // call, i32.const
+		"\x41\x00\x41\x00\x41\x00\xfc\x0b\x00\x10\x01", // memory.fill
+		"\x41\x00\x11\x00\x00",                         // call_indirect
+		"\x41\x00\xfd\x0f\xfd\x80\x01\x1a\x10\x01",     // i8x16.splat, i16x8.abs
+		"\x02\x40\x41\x00\x0e\x01\x00\x00\x0b\x10\x01", // br_table
+		"\x41\x00\xfd\x00\x04\x80\x08\x1a\x10\x01",     // v128.load
+		"\x00\xfd\x54\x00\x00\x01\x10\x01",             // v128.load8_lane
+		"\x44\x10\x10\x10\x10\x10\x10\x10\x10\x1a",     // f64.const
+		"\x41\x07\x41\x02\x6f\x1a",                     // i32.rem_s
+		"\x00\x82\x1a",                                 // i64.rem_u
+		"\x42\x07\x41\x02\x81\x1a",                     // i64.rem_s
+		"\x41\x07\x20\x00\x70\x1a",                     // i32.rem_u
 	} {
 		f.Add([]byte(code))
 	}
 	ctx := context.Background()
 	features := api.CoreFeaturesV2 &^ api.CoreFeatureReferenceTypes
-	compiler := wazero.NewRuntimeWithConfig(ctx, wazero.NewRuntimeConfigCompiler().WithCloseOnContextDone(true).WithCoreFeatures(features))
+	compiler := wazero.NewRuntimeWithConfig(ctx,
+		wazero.NewRuntimeConfigCompiler().WithCloseOnContextDone(true).WithCoreFeatures(features))
 	f.Cleanup(func() { _ = compiler.Close(ctx) })
 	takes := func(binary []byte) error {
 		compiled, err := compiler.CompileModule(ctx, binary)
@@ -364,7 +430,8 @@ func FuzzInterruptible(f *testing.F) {
 		refusal, _ := errors.AsType[*Refusal](err)
 		switch {
 		case refusal != nil && refusal.Stage == StageLimits:
-		case refusal != nil && strings.HasPrefix(refusal.Got, "instruction 0xfd "): // The compiler misreads newer vectors.
+		case refusal != nil && strings.HasPrefix(refusal.Got, "instruction 0xfd "):
+			// The compiler misreads newer vectors.
 		case refusal != nil && before == nil:
 			t.Errorf("the compiler takes %x, we do not: %v", code, refusal)
 		case refusal == nil:

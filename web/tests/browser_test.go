@@ -32,8 +32,8 @@ import (
 	"github.com/permitd/permitd/web"
 )
 
-// What the console promises is tried here as people use it: in Chromium, with a real server. A page that writes anything to the browser's
-// console, or that breaks its content policy, fails its test.
+// What the console promises is tried here as people use it: in Chromium, with a real server. A page that writes
+// anything to the browser's console, or that breaks its content policy, fails its test.
 
 // waitTimeout is how long a test waits for what it expects. Nothing takes so long, but machines may be busy.
 const waitTimeout = time.Minute
@@ -49,6 +49,7 @@ type permitd struct {
 	token string
 }
 
+// serve starts a server with one node in memory, which stops with the test. Each change edits its configuration.
 func serve(t testing.TB, change ...func(*server.Config)) *permitd {
 	t.Helper()
 	return serveOn(t, []engine.Node{quorum.NewMemory("memory")}, change...)
@@ -72,7 +73,9 @@ func (p *permitd) start(change ...func(*server.Config)) {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	cfg := server.Config{Engine: engine.Config{Nodes: p.nodes}, Policies: host, Version: "1.0.0", LocalOnly: true, Web: web.Handler()}
+	cfg := server.Config{
+		Engine: engine.Config{Nodes: p.nodes}, Policies: host, Version: "1.0.0", LocalOnly: true, Web: web.Handler(),
+	}
 	for _, c := range change {
 		c(&cfg)
 	}
@@ -122,7 +125,8 @@ func (p *permitd) mustRequestWith(c *http.Client, method, path, body string) str
 	if p.t.Context().Err() != nil {
 		return ""
 	}
-	refused := answer.StatusCode > 299 && answer.StatusCode != http.StatusServiceUnavailable && method != http.MethodDelete
+	refused := answer.StatusCode > 299 && answer.StatusCode != http.StatusServiceUnavailable &&
+		method != http.MethodDelete
 	if err != nil || refused {
 		p.t.Errorf("%s %s: got %s %s and the error %v, want success", method, path, answer.Status, text, err)
 	}
@@ -132,10 +136,14 @@ func (p *permitd) mustRequestWith(c *http.Client, method, path, body string) str
 // breaksAll breaks the leases that REST and stopped programs have left.
 func (p *permitd) breaksAll(name string) {
 	p.t.Helper()
-	for _, id := range regexp.MustCompile(`"id":"(\w+)"`).FindAllStringSubmatch(p.mustRequest("GET", "semaphores/"+name+"/leases", ""), -1) {
+	leases := p.mustRequest("GET", "semaphores/"+name+"/leases", "")
+	for _, id := range regexp.MustCompile(`"id":"(\w+)"`).FindAllStringSubmatch(leases, -1) {
 		p.mustRequest("DELETE", "semaphores/"+name+"/leases/"+id[1], "")
 	}
 }
+
+// leaseIn returns the lease string of a grant, which begins with {"lease":"…".
+func leaseIn(grant string) string { return strings.Split(grant, `"`)[3] }
 
 // enqueueWaiters has requests wait in line until the test ends.
 func (p *permitd) enqueueWaiters(path string, bodies ...string) {
@@ -154,9 +162,11 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 		panic(err)
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.DisableGPU, chromedp.UserDataDir(dir),
-		chromedp.Flag("no-sandbox", os.Getuid() == 0), chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("no-sandbox", os.Getuid() == 0), chromedp.Flag("disable-quic", true),
+		chromedp.Flag("disable-component-update", true),
 		chromedp.Flag("host-resolver-rules", "MAP "+hostName+" 127.0.0.1"))
-	if shell, err := exec.LookPath("chromium-headless-shell"); err == nil { // the same engine without windows, for half of the CPU time
+	// The headless shell is the same engine without windows, and takes half of the CPU time.
+	if shell, err := exec.LookPath("chromium-headless-shell"); err == nil {
 		options = append(options, chromedp.ExecPath(shell), chromedp.Flag("enable-bfcache", true))
 	}
 	allocator, _ := chromedp.NewExecAllocator(context.Background(), options...)
@@ -191,7 +201,8 @@ type browserTab struct {
 	close func()
 }
 
-// browsersOwn are messages of the browser itself: a page has no icon, the API has refused something, or the server is gone.
+// browsersOwn are messages of the browser itself: a page has no icon, the API has refused something, or the server is
+// gone.
 var browsersOwn = regexp.MustCompile(`favicon.ico|/v1/|WebSocket connection to|502 \(Bad Gateway\)|ERR_CONNECTION`)
 
 // retryDuringShutdown is what the library logs if it reconnects to a restarting server before that has closed its port.
@@ -233,8 +244,10 @@ func (v *browserTab) runActions(actions ...chromedp.Action[chromedp.Void]) {
 	ctx, cancel := context.WithTimeout(v.ctx, waitTimeout)
 	defer cancel()
 	if err := chromedp.Do(ctx, actions...); err != nil {
-		const files = `performance.getEntries().filter(e => e.responseEnd).map(e => e.name + " after " + Math.round(e.responseEnd) + " ms").join("\n")`
-		v.t.Fatalf("%v\nThe page has loaded:\n%s\nIt says:\n%s", err, v.evalText(files), v.evalText("document.body.innerText"))
+		const files = `performance.getEntries().filter(e => e.responseEnd)
+			.map(e => e.name + " after " + Math.round(e.responseEnd) + " ms").join("\n")`
+		v.t.Fatalf("%v\nThe page has loaded:\n%s\nIt says:\n%s",
+			err, v.evalText(files), v.evalText("document.body.innerText"))
 	}
 }
 
@@ -266,7 +279,8 @@ func (v *browserTab) waitUntil(condition string) {
 			return
 		}
 		if time.Now().After(end) {
-			v.t.Fatalf("never %s (error: %v)\nThe page says:\n%s", condition, err, v.evalText("document.body.innerText"))
+			v.t.Fatalf("never %s (error: %v)\nThe page says:\n%s",
+				condition, err, v.evalText("document.body.innerText"))
 		}
 	}
 }
@@ -283,7 +297,8 @@ func (v *browserTab) waitForText(texts ...string) {
 func (v *browserTab) click(text string) {
 	v.t.Helper()
 	path := fmt.Sprintf(`//*[self::button or self::a][normalize-space()=%q]`, text)
-	v.reaches(fmt.Sprintf("document.evaluate(%q, document, null, XPathResult.FIRST_ORDERED_NODE_TYPE).singleNodeValue", path))
+	v.reaches(fmt.Sprintf("document.evaluate(%q, document, null, XPathResult.FIRST_ORDERED_NODE_TYPE).singleNodeValue",
+		path))
 }
 
 // clickSelector clicks what a selector finds first.
@@ -292,8 +307,8 @@ func (v *browserTab) clickSelector(selector string) {
 	v.reaches(fmt.Sprintf("document.querySelector(%q)", selector))
 }
 
-// reaches clicks an element as soon as a pointer would hit it: not while a dialog that closes still covers it. One script looks and clicks,
-// so that no update moves the element in between.
+// reaches clicks an element as soon as a pointer would hit it: not while a dialog that closes still covers it. One
+// script looks and clicks, so that no update moves the element in between.
 func (v *browserTab) reaches(element string) {
 	v.t.Helper()
 	const click = `(e => {
@@ -326,7 +341,8 @@ func (v *browserTab) dropFile(file string) {
 	v.t.Helper()
 	const zone = `document.querySelector(".drop").getBoundingClientRect()`
 	drag := input.DispatchDragEventParams{
-		X: v.evalNumber(zone+".x") + 20, Y: v.evalNumber(zone+".y") + 20, Data: &input.DragData{Files: []string{file}, DragOperationsMask: 1},
+		X: v.evalNumber(zone+".x") + 20, Y: v.evalNumber(zone+".y") + 20,
+		Data: &input.DragData{Files: []string{file}, DragOperationsMask: 1},
 	}
 	for _, drag.Type = range []input.DispatchDragEventType{"dragEnter", "dragOver", "drop"} {
 		v.runActions(command(input.DispatchDragEvent, drag))
@@ -342,6 +358,7 @@ func abs(t testing.TB, file string) string {
 	return path
 }
 
+// size sets the width of the window, in pixels.
 func size(width int64) chromedp.Action[chromedp.Void] { return window(width, 800) }
 
 func window(width, height int64) chromedp.Action[chromedp.Void] {
@@ -356,6 +373,7 @@ func theme(name string) chromedp.Action[chromedp.Void] {
 	}})
 }
 
+// command turns a command of the DevTools protocol into an action.
 func command[P any](c cdp.Command[P, cdp.Empty], params P) chromedp.Action[chromedp.Void] {
 	return chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
 		_, err := chromedp.Call(ctx, c, params)
@@ -370,13 +388,14 @@ func (v *browserTab) assertAccessible(name string) {
 		r => r.violations.flatMap(v => v.nodes.map(n => v.id + ": " + n.target + " " + n.failureSummary)).join("\n"))`
 	axe := string(readPage(v.t, "../testdata/axe.min.js"))
 	v.runActions(chromedp.Evaluate[chromedp.Void]("if (!window.axe) {" + axe + "}"))
-	if found, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](run, chromedp.EvalAwaitPromise)); err != nil || found != "" {
+	found, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](run, chromedp.EvalAwaitPromise))
+	if err != nil || found != "" {
 		v.t.Errorf("%s: want no accessibility violations, got the error %v and these:\n%s", name, err, found)
 	}
 }
 
-// pictures writes what the page looks like in both themes, on a desk and on a phone, as artefacts: go test -artifacts. Each theme and
-// each size must be accessible, and must not scroll sideways.
+// pictures writes what the page looks like in both themes, on a desk and on a phone, as artefacts: go test -artifacts.
+// Each theme and each size must be accessible, and must not scroll sideways.
 func (v *browserTab) pictures(name string) {
 	v.t.Helper()
 	for _, width := range []int64{1280, 390} {
@@ -386,7 +405,7 @@ func (v *browserTab) pictures(name string) {
 				v.t.Errorf("%s scrolls sideways: it has %v px, the window %d", name, wide, width)
 			}
 			v.screenshot(fmt.Sprintf("%s-%d-%s.png", name, width, colours))
-			if (width == 1280) == (colours == "light") {
+			if (width == 1280) == (colours == "light") { // Two checks cover both sizes and both themes.
 				v.assertAccessible(fmt.Sprint(name, width, colours))
 			}
 		}

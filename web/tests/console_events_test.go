@@ -41,6 +41,7 @@ func TestEventsAreFilteredBySemaphoreAndKind(t *testing.T) {
 	v.waitForElementTexts("td.name", "set the template deploy/*")
 }
 
+// A freeze pauses 57 semaphores. The events list 50 of them, and one more event counts the other 7.
 func TestEventsCountTheChangesOfAFreezeThatAreNotListed(t *testing.T) {
 	t.Parallel()
 	s := serve(t)

@@ -27,16 +27,19 @@ var knownSemaphores = map[string]string{
 	"backup": `{"limit":1}`,
 }
 
-// playKnownScene plays eight minutes in virtual time, and returns the server's answers about them by path and semaphore.
-// A browser cannot enter virtual time, so it gets them from replay.
+// playKnownScene plays eight minutes in virtual time, and returns the server's answers about them by path and
+// semaphore. A browser cannot enter virtual time, so it gets them from replay.
 //
-// Each job of backup takes 80 s. mail gets a request each second, and sms one every 100 s. In the last two minutes, api gets eight a second.
+// Each job of backup takes 80 s. mail gets a request each second, and sms one every 100 s. In the last two minutes, api
+// gets eight a second.
 func playKnownScene(t *testing.T) map[string]string {
 	answers := map[string]string{}
 	testenv.VirtualTime(t, func(t *testing.T) {
 		start := time.Now()
 		now := func() time.Duration { return time.Since(start) + time.Second }
-		s, err := server.New(server.Config{Engine: engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}, Now: now}})
+		s, err := server.New(server.Config{
+			Engine: engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}, Now: now},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -58,9 +61,11 @@ func playKnownScene(t *testing.T) map[string]string {
 		for at := time.Duration(0); at < 8*time.Minute; at += step {
 			if at%(80*time.Second) == 0 {
 				ask("POST", "release", "lease="+job)
-				job = strings.Split(ask("POST", "semaphores/backup/acquire", "ttl=10m"), `"`)[3]
+				job = leaseIn(ask("POST", "semaphores/backup/acquire", "ttl=10m"))
 			}
-			for name, due := range map[string]bool{"mail": at%time.Second == 0, "sms": at%(100*time.Second) == 0, "api": at >= 6*time.Minute} {
+			for name, due := range map[string]bool{
+				"mail": at%time.Second == 0, "sms": at%(100*time.Second) == 0, "api": at >= 6*time.Minute,
+			} {
 				if due {
 					ask("POST", "semaphores/"+name+"/consume", "")
 				}
@@ -100,7 +105,8 @@ func (v *browserTab) waitForElementTexts(selector string, want ...string) {
 	testenv.AwaitEqual(v.t, selector, strings.Join(want, " | "), func() string { return v.evalText(texts) })
 }
 
-// showsNoLimitMax also looks into what is folded away.
+// showsNoLimitMax waits until the page does not mention the limit of 1,000,000, which stands for no limit. It also
+// looks into what is folded away.
 func (v *browserTab) showsNoLimitMax() {
 	v.t.Helper()
 	v.waitUntil(`!/1,?000,?000|of 1M/.test(document.body.textContent)`)
@@ -117,15 +123,19 @@ func TestTheFiguresAreThoseOfAKnownScene(t *testing.T) {
 	v.waitForElementTexts("a.row", "api", "backup", "mail", "sms")
 	v.waitForElementTexts("td:nth-child(7)", "5", "0", "1", "0") // Grants/s
 	v.waitForElementTexts(".rate", "requests 5/s", "requests 120/min", "requests 2/h")
-	v.waitUntil(`document.querySelector(".spark .in-use").getBBox().height === 20`)
+	v.waitUntil(`document.querySelector(".spark .in-use").getBBox().height === 20`) // The first sparkline is full.
 	v.showsNoLimitMax()
 
+	// Each rate has a page with figures and a chart. The chart is a canvas, so the test records the texts drawn on it.
 	const noteDrawnTexts = `{
 		const {fillText} = CanvasRenderingContext2D.prototype
 		window.drawn = new Set()
-		CanvasRenderingContext2D.prototype.fillText = function (text, x, y) { drawn.add(text), fillText.call(this, text, x, y) }
+		CanvasRenderingContext2D.prototype.fillText = function (text, x, y) {
+			drawn.add(text)
+			fillText.call(this, text, x, y)
+		}
 	}`
-	v.runActions(chromedp.Evaluate[chromedp.Void](noteDrawnTexts))
+	v.runScript(noteDrawnTexts)
 	for name, want := range map[string]struct{ figures, chart []string }{
 		"api":  {[]string{"5/s", "3/s", "5/s"}, []string{"grants 5/s", "refusals 3/s", "rate 5/s", "6/s"}},
 		"mail": {[]string{"60/min", "0/min", "120/min"}, []string{"grants 60/min", "rate 120/min", "200/min"}},
@@ -143,32 +153,39 @@ func TestTheFiguresAreThoseOfAKnownScene(t *testing.T) {
 		v.click("Overview")
 	}
 
+	// A holder of backup is not marked after 75 s, but it is once it has held far longer than the usual 80 s.
 	s.mustRequest("POST", "semaphores/backup/acquire", "ttl=1h&holder=nightly")
 	v.click("backup")
 	v.waitForText("nightly", "Usually held\n1 min 20 s")
 	v.pressKey("p") // The console's clock stands still, so the test can set it.
 	const passes = `void import("./live.js").then(({now}) => now.value += %d * 1000)`
-	v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(passes, 75)))
+	v.runScript(fmt.Sprintf(passes, 75))
 	v.waitUntil(`document.querySelector("td.at-2").innerText.includes("min")`)
 	v.waitForElementTexts("td.odd", "")
-	v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(passes, 800)))
+	v.runScript(fmt.Sprintf(passes, 800))
 	v.waitForElementTexts("td.odd", "usually 1 min 20 s")
 	v.pictures("backup")
 }
 
+// All samples mean 5 grants a second. A late sample covers more time, which span_ms states. An older leader sends no
+// span_ms, so a sample counts as 5 s in the history and as 30 s in the overview.
 func TestARateIsTrueAfterALateTickAndFromAnOlderLeader(t *testing.T) {
 	t.Parallel()
 	v := openTab(t, serve(t).url)
 	const figures = `import("./rates.js").then(({grantRates, lately, rateLines, rateOf}) => {
 		const rate = rateOf({rate: "5/1s"})
 		const history = {at: ["2026-03-01T03:00:00Z", "2026-03-01T03:00:08Z"], %s}
-		return [lately(history, history.grants, rate).value, rateLines(history, [{values: history.grants}], rate)[0].values, grantRates({%s})].join(" ")
+		const figure = lately(history, history.grants, rate).value
+		const chartLine = rateLines(history, [{values: history.grants}], rate)[0].values
+		const overview = grantRates({%s})
+		return [figure, chartLine, overview].join(" ")
 	})`
 	for history, recent := range map[string]string{
 		"grants: [25, 40], span_ms: [5000, 8000]": "grants: [165], span_ms: [33000]",
 		"grants: [25, 25]":                        "grants: [150]",
 	} {
-		got, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](fmt.Sprintf(figures, history, recent), chromedp.EvalAwaitPromise))
+		got, err := chromedp.Run(v.ctx,
+			chromedp.Evaluate[string](fmt.Sprintf(figures, history, recent), chromedp.EvalAwaitPromise))
 		if want := "5/s 5,5 5"; got != want {
 			t.Errorf("%s: got %q (%v), want %q", history, got, err, want)
 		}
@@ -179,7 +196,8 @@ func TestTheOverviewTellsAnEnforcedPolicyFromAShadow(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	const binding = `{"name":"builtin:size","config":"gigabytes 80"}`
-	s.mustRequest("PUT", "semaphores/both", `{"limit":8,"policy":`+binding+`,"shadow":{"name":"builtin:size","config":"gigabytes 40"}}`)
+	s.mustRequest("PUT", "semaphores/both",
+		`{"limit":8,"policy":`+binding+`,"shadow":{"name":"builtin:size","config":"gigabytes 40"}}`)
 	s.mustRequest("PUT", "semaphores/enforced", `{"limit":8,"policy":`+binding+`}`)
 	s.mustRequest("PUT", "semaphores/shadowed", `{"limit":8,"shadow":`+binding+`}`)
 	v := openTab(t, s.url+"/#/?sort=Name")

@@ -22,6 +22,7 @@ func (v *browserTab) submitDialog(verb string) {
 	v.waitUntil(`!document.querySelector("dialog")`)
 }
 
+// Each form opens the groups that its semaphore uses. Saving it must add no event, and job-1 must keep its template.
 func TestSavingAnUntouchedFormChangesNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -29,7 +30,8 @@ func TestSavingAnUntouchedFormChangesNothing(t *testing.T) {
 	s.mustRequest("POST", "semaphores/job-1/acquire", "ttl=1h")
 	s.mustRequest("PUT", "semaphores/lock", `{"limit":1,"paused":true,"pause_reason":"repairs"}`)
 	s.mustRequest("PUT", "semaphores/pool", `{"slots":["a","b"],"disabled_slots":["b"],"max_waiters":5}`)
-	s.mustRequest("PUT", "semaphores/llm", `{"limit":9,"observe_only":true,"share_by":"tenant","share_overrides":{"acme":5},
+	s.mustRequest("PUT", "semaphores/llm",
+		`{"limit":9,"observe_only":true,"share_by":"tenant","share_overrides":{"acme":5},
 		"budgets":{"daily":{"quota":500,"per":"day"}},"share_budgets":{"*":{"tokens":{"rate":"1M/1h"}},"ops":{}}}`)
 	changes := func() int { return strings.Count(s.mustRequest("GET", "events", ""), `"rev":`) }
 	before := changes()
@@ -63,7 +65,7 @@ func TestAnEditKeepsClosedGroupsAndTheCheckbox(t *testing.T) {
 	v.click("Edit…")
 	v.typeInto("hold_max", "2h")
 	v.pictures("edit")
-	v.clickSelector("dialog details[open] > summary")
+	v.clickSelector("dialog details[open] > summary") // This closes the edited group.
 	v.expandGroup("Queue")
 	v.typeInto("max_waiters", "7")
 	v.submitDialog("Save the settings")
@@ -87,6 +89,8 @@ func TestAConflictIsExplainedWithoutHeaders(t *testing.T) {
 		v.waitForElementTexts(".refused", c.name+" exists already. Choose another name, or cancel and edit it.")
 		v.submitDialog("Cancel")
 	}
+
+	// Somebody else changes db while its form is open.
 	v.click("db")
 	v.click("Edit…")
 	v.typeInto("ttl", "45s")

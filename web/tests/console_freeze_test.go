@@ -5,6 +5,9 @@ import (
 	"testing"
 )
 
+// A freeze pauses a template and all semaphores that match it, and a thaw resumes them. v is a browser tab, and
+// v.pictures checks the page's accessibility and width. replay puts a proxy with fixed responses before the server.
+
 func (p *permitd) assertPaused(name string, want bool) {
 	p.t.Helper()
 	got := p.mustRequest("GET", "semaphores/-?name="+name, "")

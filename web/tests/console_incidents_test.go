@@ -13,7 +13,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// In these tests an operator who does not know what is wrong follows the advice of the console, or of the commands, until the work goes on.
+// In these tests an operator who does not know what is wrong follows the advice of the console, or of the commands,
+// until the work goes on.
 
 // incident is a cluster with the template of the manual's CI recipe.
 type incident struct {
@@ -114,6 +115,7 @@ func expectParts(t *testing.T, got string, parts ...string) {
 	}
 }
 
+// The holder is gone and its lease has two hours left. A revoke cannot reach it, so the advice leads on to a break.
 func TestAnOperatorFreesTheStuckPermitOfADeadRunner(t *testing.T) {
 	t.Parallel()
 	const dies = "permitd acquire deploy/shop --ttl 2h --holder runner-7"
@@ -144,6 +146,7 @@ func TestAnOperatorFreesTheStuckPermitOfADeadRunner(t *testing.T) {
 	})
 }
 
+// The holder is still connected, so a revoke is enough.
 func TestAnOperatorStopsAHolderThatHangs(t *testing.T) {
 	t.Parallel()
 	const hangs = "permitd run deploy/shop --ttl 2h --holder runner-7 -- sleep 3600"
@@ -166,6 +169,7 @@ func TestAnOperatorStopsAHolderThatHangs(t *testing.T) {
 	})
 }
 
+// Two of three nodes fail. A tab from before the outage, a new tab and the command line must all name them.
 func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 	t.Parallel()
 	resolve(t, func(i *incident) {
@@ -175,7 +179,9 @@ func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 		i.await("permitd health", "quorum_unavailable")
 		later := openTab(i.t, i.url)
 		for _, v := range []*browserTab{earlier, later} {
-			v.waitForText("No quorum", "This server cannot grant or renew. It can use 1 of 3 nodes, and needs 2. If it alone is cut off", "redis-2", "redis-3", "connection refused")
+			v.waitForText("No quorum",
+				"This server cannot grant or renew. It can use 1 of 3 nodes, and needs 2. If it alone is cut off",
+				"redis-2", "redis-3", "connection refused")
 		}
 		earlier.pictures("stale")
 		later.pictures("outage")
@@ -197,7 +203,8 @@ func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 		i.setMajorityDown(true)
 		i.await("permitd health", "quorum_unavailable")
 		advice := i.enter(`permitd why; echo "exit $?"`)
-		expectParts(i.t, advice, "redis-2", "redis-3", "Start the nodes", "If it alone is cut off", "redis-failures#node-failure", "exit 69")
+		expectParts(i.t, advice, "redis-2", "redis-3", "Start the nodes", "If it alone is cut off",
+			"redis-failures#node-failure", "exit 69")
 		i.setMajorityDown(false)
 	})
 }
@@ -219,7 +226,8 @@ func TestTheOverviewShowsTheFilesThatServersCannotUse(t *testing.T) {
 
 func TestThePageOfNodesShowsThePauseOfARecovery(t *testing.T) {
 	t.Parallel()
-	const nodes = `{"quorum":1,"resting_ms":3600000,"items":[{"name":"redis-1","state":"up","since":"2026-01-01T00:00:00Z","latency_ms":1}]}`
+	const nodes = `{"quorum":1,"resting_ms":3600000,
+		"items":[{"name":"redis-1","state":"up","since":"2026-01-01T00:00:00Z","latency_ms":1}]}`
 	v := openTab(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
 	v.click("Nodes")
 	v.waitForText("Nothing is granted until", "earlier leases must end first")

@@ -8,6 +8,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests measure the console's layout in a browser tab. size sets the window's width, and 390 px is a phone.
+// v.pictures checks accessibility and width. replay puts a proxy with fixed responses before the server, which are
+// keyed by the path followed by the semaphore's name.
+
 func TestThePageOfASemaphoreHasOneGrid(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -37,6 +41,7 @@ func TestThePageOfASemaphoreHasOneGrid(t *testing.T) {
 	v.pictures("grid")
 }
 
+// The history has two samples of 5 s. The first is from 00:00, and each case gives the minute and second of the last.
 func TestTheTitleOfTheChartsSaysHowMuchTimeTheyCover(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -112,7 +117,8 @@ func TestASparklineLeavesTheUnknownTimeEmpty(t *testing.T) {
 	s := serve(t)
 	s.mustRequest("POST", "semaphores/db/acquire", "limit=4&ttl=1h")
 	const twoMinutes = `"recent":{"limit":[4,4,4,4],"in_use":[1,3,2,1],"grants":[1,2,0,0]}`
-	overview := regexp.MustCompile(`"recent":\{.*?\}`).ReplaceAllString(s.mustRequest("GET", "overview", ""), twoMinutes)
+	overview := s.mustRequest("GET", "overview", "")
+	overview = regexp.MustCompile(`"recent":\{.*?\}`).ReplaceAllString(overview, twoMinutes)
 
 	v := openTab(t, replay(t, s, map[string]string{"/v1/overview": overview}))
 

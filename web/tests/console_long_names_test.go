@@ -22,6 +22,7 @@ func (v *browserTab) showsWhole(text string) {
 	})`, text))
 }
 
+// Realistic long names must be shown whole on each page at each width. A name of 200 letters must not widen the page.
 func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 	t.Parallel()
 	const (
@@ -35,7 +36,8 @@ func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 	s := serve(t)
 	for _, name := range []string{north, south, endless} {
 		s.mustRequest("PUT", "semaphores/"+name, "limit=1&share_by=tenant")
-		s.mustRequest("POST", "semaphores/"+name+"/acquire", "ttl=1h&attr.tenant=acme-international-holdings&holder="+holder)
+		s.mustRequest("POST", "semaphores/"+name+"/acquire",
+			"ttl=1h&attr.tenant=acme-international-holdings&holder="+holder)
 	}
 	s.mustRequest("PATCH", "semaphores/"+north, `{"paused":true,"pause_reason":"`+reason+`"}`)
 	s.enqueueWaiters("semaphores/"+north+"/acquire", "wait=10m&holder="+endless[:128])
@@ -64,6 +66,7 @@ func TestNamesAndReasonsAreShortenedOnlyIfTheyDoNotFit(t *testing.T) {
 		}
 	}
 
+	// A shortened name shows whole as a tooltip.
 	const shortened = `document.querySelector("td a[href$=WWW] bdi")`
 	const box = shortened + ".getBoundingClientRect()"
 	v.runActions(chromedp.MouseEvent(chromedp.MouseMoved, v.evalNumber(box+".x")+5, v.evalNumber(box+".y")+5))

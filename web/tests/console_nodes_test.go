@@ -25,7 +25,7 @@ func TestThePageOfNodesSaysWhenNoServerCouldTakeOver(t *testing.T) {
 	leader, follower := start(), start()
 	v := openTab(t, follower.url+"/#/nodes")
 	v.waitForText("Servers connected\n2")
-	v.waitForElementTexts(".no-standby")
+	v.waitForElementTexts(".no-standby") // The page has no such warning.
 
 	leader.stop()
 
@@ -37,5 +37,5 @@ func TestThePageOfNodesExpectsNoSecondServerOfAnEmbeddedStore(t *testing.T) {
 	t.Parallel()
 	v := openTab(t, serve(t).url+"/#/nodes")
 	v.waitForText("Servers connected\n1")
-	v.waitForElementTexts(".no-standby")
+	v.waitForElementTexts(".no-standby") // The page has no such warning.
 }

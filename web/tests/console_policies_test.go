@@ -7,10 +7,15 @@ import (
 	"testing"
 )
 
+// These tests use the console's pages for policies. s is a server, and v is a browser tab. s.uploadVersions gives the
+// policy gold a version for each weight, where -1 denies. s.bindPolicy takes the versions of a policy and of a shadow.
+// v.waitForElementTexts without texts waits until the selector finds nothing.
+
 // chooseTarget chooses the semaphore or the template in the dialog that binds a policy.
 func (v *browserTab) chooseTarget(target string) {
 	v.t.Helper()
-	const choose = `(e => (e.value = %q, e.dispatchEvent(new Event("change"))))(document.querySelector("[name=target]"))`
+	const choose = `(e => (e.value = %q, e.dispatchEvent(new Event("change"))))(
+		document.querySelector("[name=target]"))`
 	v.waitUntil(fmt.Sprintf(choose, target))
 	v.waitUntil(`document.querySelector("dialog [name=config]")`)
 }
@@ -32,14 +37,15 @@ func TestAnOperatorTriesAndBindsABuiltinPolicy(t *testing.T) {
 	v.waitUntil(`!document.querySelector("dialog")`)
 	v.pictures("builtin-policies")
 	if held := s.mustRequest("POST", "semaphores/db/acquire", ""); !strings.Contains(held, `"weight":4`) {
-		t.Errorf("the policy does not decide: %s", held)
+		t.Errorf("got the grant %s, want the policy's weight 4", held)
 	}
 }
 
 func TestTheConsoleBindsToATemplateAndWarnsOfADoubtfulLine(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.mustRequest("PUT", "templates/jobs*", `{"limit":9,"policy":{"name":"builtin:weights","config":"attribute tier\ngold: 2"}}`)
+	s.mustRequest("PUT", "templates/jobs*",
+		`{"limit":9,"policy":{"name":"builtin:weights","config":"attribute tier\ngold: 2"}}`)
 	v := openTab(t, s.url+"/#/policies")
 	v.clickSelector(`[aria-label="Bind builtin:weights"]`)
 	v.chooseTarget("jobs* (template)")
@@ -49,6 +55,8 @@ func TestTheConsoleBindsToATemplateAndWarnsOfADoubtfulLine(t *testing.T) {
 	v.pictures("bind-warning")
 }
 
+// db has a policy that crashes if 2 permits are requested, and builtin:size as its shadow. One request has crashed the
+// policy, and one was sound.
 func TestAnOperatorReadsTheLogTriesADecisionAndEditsBindings(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -57,7 +65,8 @@ func TestAnOperatorReadsTheLogTriesADecisionAndEditsBindings(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.mustRequest("PUT", "policies/crash", string(module))
-	s.mustRequest("PUT", "semaphores/db", `{"limit":9,"policy":{"name":"crash","config":"for db","timeout":"400ms","on_fault":"allow_requested"},
+	s.mustRequest("PUT", "semaphores/db", `{"limit":9,
+		"policy":{"name":"crash","config":"for db","timeout":"400ms","on_fault":"allow_requested"},
 		"shadow":{"name":"builtin:size","config":"bytes 10","timeout":"400ms"}}`)
 	s.mustRequest("PUT", "semaphores/other", `{"limit":5}`)
 	s.mustRequest("POST", "semaphores/db/acquire", "permits=2&holder=crasher&attr.note=a+b&attr.bytes=50")
@@ -70,57 +79,66 @@ func TestAnOperatorReadsTheLogTriesADecisionAndEditsBindings(t *testing.T) {
 	}
 
 	v := openTab(t, s.url+"/#/policies/crash")
-	holds := func(field, text string) {
+	awaitValue := func(field, text string) {
 		v.waitUntil(`document.querySelector("` + field + `").value === "` + text + `"`)
 	}
-	closed := func() { v.waitUntil(`!document.querySelector("dialog")`) }
+	awaitClosedDialog := func() { v.waitUntil(`!document.querySelector("dialog")`) }
+
+	// The operator finds the fault in the log, and asks the policy the same again.
 	v.waitForText("sound", "crasher", "no tier for 2 permits", "allow_requested")
-	holds(".trial [name=config]", "for db")
+	awaitValue(".trial [name=config]", "for db")
 	v.click("Faults")
 	v.waitUntil(`document.querySelectorAll(".decisions li").length === 1`)
 	v.clickSelector(".decisions button")
-	holds("[name=attributes]", "bytes=50 note=a b")
+	awaitValue("[name=attributes]", "bytes=50 note=a b")
 	v.click("Ask the policy")
 	v.waitUntil(`document.querySelector("#trial [role=status]").innerText.includes("no tier for 2 permits")`)
 	v.pictures("decisions")
 
+	// The dialog shows the settings of the chosen semaphore.
 	v.click("Bind…")
-	holds("[name=target]:invalid", "")
+	awaitValue("[name=target]:invalid", "")
 	v.pictures("bind-nothing-chosen")
 	v.chooseTarget("db")
-	holds("dialog [name=config]", "for db")
-	holds("[name=on_fault]", "allow_requested")
+	awaitValue("dialog [name=config]", "for db")
+	awaitValue("[name=on_fault]", "allow_requested")
 	v.pictures("binding")
 	v.chooseTarget("other")
-	holds("dialog [name=config]", "")
+	awaitValue("dialog [name=config]", "")
 	v.click("Bind the version")
-	closed()
+	awaitClosedDialog()
 	expectBinding("other", `"policy":{"name":"crash"}`)
 
+	// The binding of db is edited, and then removed.
 	v.click("Settings…")
-	holds("[name=timeout]", "400ms")
-	v.waitUntil(`document.querySelector("[name=on_fault]").value = "unavailable", document.querySelector("[name=timeout]").value = "", true`)
+	awaitValue("[name=timeout]", "400ms")
+	v.waitUntil(`document.querySelector("[name=on_fault]").value = "unavailable",
+		document.querySelector("[name=timeout]").value = "", true`)
 	v.click("Save the binding")
-	closed()
+	awaitClosedDialog()
 	expectBinding("db", `"policy":{"name":"crash","config":"for db","on_fault":"unavailable"}`)
 	v.click("Unbind…")
 	v.click("Unbind the policy")
-	closed()
-	if got := s.mustRequest("GET", "semaphores/db", ""); strings.Contains(got, `"crash"`) || !strings.Contains(got, "builtin:size") {
+	awaitClosedDialog()
+	got := s.mustRequest("GET", "semaphores/db", "")
+	if strings.Contains(got, `"crash"`) || !strings.Contains(got, "builtin:size") {
 		t.Errorf("only the policy should be gone: %s", got)
 	}
 
+	// The shadow's page shows its differences, and refuses an invalid trial.
 	v.click("Policies /")
 	v.click("builtin:size")
 	v.waitForText("Decisions of builtin:size")
 	v.click("Differences")
 	v.waitUntil(`document.querySelector(".decisions").innerText.includes("Enforced")`)
-	holds(".trial [name=config]", "bytes 10")
+	awaitValue(".trial [name=config]", "bytes 10")
 	v.typeInto("cost", "tokens=-1")
 	v.click("Ask the policy")
 	v.waitForText("must be between 0 and 2^53")
 }
 
+// Each semaphore refuses ten requests for 2 permits. The policy of denied denies them, the policy of heavy doubles them
+// beyond the limit, and plain has no policy but a limit of 1.
 func TestDenialsAreShownAndLeadToThePolicysDecisions(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -159,10 +177,10 @@ func TestATemplateAndANewVersionThatDenyEverybodyNeedAttention(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	versions := s.uploadVersions(1, -1)
-	s.bindPolicy("templates/jobs*", versions[1], "-")
-	s.bindPolicy("semaphores/db", "", "-")
+	s.bindPolicy("templates/jobs*", versions[1], unbound)
+	s.bindPolicy("semaphores/db", followActive, unbound)
 	s.assertDecisions(map[string]string{"db": "1"})
-	s.bindPolicy("semaphores/db", versions[1], "-")
+	s.bindPolicy("semaphores/db", versions[1], unbound)
 	for range 5 {
 		s.assertDecisions(map[string]string{"db": "denied_by_policy", "jobs1": "denied_by_policy"})
 	}
@@ -194,7 +212,7 @@ func TestAPolicyCanBeDeletedOnceItIsUnbound(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.uploadVersions(2, 3)
-	s.bindPolicy("semaphores/db", "", "-")
+	s.bindPolicy("semaphores/db", followActive, unbound)
 	v := openTab(t, s.url+"/#/policies/gold")
 	v.waitForText("decides on db")
 	v.waitForElementTexts(".title button")

@@ -20,6 +20,10 @@ import (
 	"github.com/permitd/permitd/server"
 )
 
+// These tests roll versions of the policy gold out and back in the console. A binding either follows the active version
+// or is pinned to one, and a shadow is only compared. Each version gives another weight, so real requests show which
+// one decides. A version is a SHA-256, of which the console shows eight digits. v is a browser tab.
+
 // constantPolicy returns a module that gives every request one weight, and its version. The weight -1 denies.
 func constantPolicy(weight int64) (module, version string) {
 	m := &wasmtest.Builder{Memories: [][]byte{{0, 1}}}
@@ -42,13 +46,18 @@ func (p *permitd) uploadVersions(weights ...int64) (versions []string) {
 	return versions
 }
 
-// bindPolicy gives a semaphore or a template the policy gold and its shadow. An empty version follows the active one, and
-// "-" leaves the binding out.
+// bindPolicy accepts these in the place of a version.
+const (
+	followActive = ""
+	unbound      = "-"
+)
+
+// bindPolicy binds a semaphore or a template to two versions of gold, as its policy and as its shadow.
 func (p *permitd) bindPolicy(path, policy, shadow string) {
 	p.t.Helper()
 	definition := `{"limit":1000`
 	for field, version := range map[string]string{"policy": policy, "shadow": shadow} {
-		if version != "-" {
+		if version != unbound {
 			definition += fmt.Sprintf(`,%q:{"name":"gold","version":%q,"timeout":"500ms"}`, field, version)
 		}
 	}
@@ -89,7 +98,8 @@ func pinnedTo(version string) string { return version[:8] + " pinned" }
 func (v *browserTab) clickBeside(selector, text, button string) {
 	v.t.Helper()
 	v.reaches(fmt.Sprintf(`[...[...document.querySelectorAll(%q)].find(row => row.innerText.startsWith(%q))
-		.querySelectorAll("button")].find(button => button.innerText.startsWith(%q))`, selector+" :is(tr, li)", text, button))
+		.querySelectorAll("button")].find(button => button.innerText.startsWith(%q))`,
+		selector+" :is(tr, li)", text, button))
 }
 
 // numbered returns a module, and its version, that tells by its weight which version and configuration decide. With the
@@ -140,20 +150,23 @@ func fleetPath(n int) string {
 	return fmt.Sprintf("semaphores/svc%02d", n)
 }
 
-// sets changes one setting of the policy of binding n.
-func (f *fleet) sets(n int, setting, value string) {
+// setBinding changes one setting of the policy of binding n.
+func (f *fleet) setBinding(n int, setting, value string) {
 	f.t.Helper()
 	f.mustRequest("PATCH", fleetPath(n), fmt.Sprintf(`{"policy":{"name":"gold",%q:%q}}`, setting, value))
 }
 
-func (f *fleet) activates(number int) {
+func (f *fleet) activate(number int) {
 	f.t.Helper()
 	f.mustRequest("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, f.versions[number]))
 }
 
-// runs asks every semaphore, and wants the version with a number to decide with the binding's own configuration. The
-// exceptions have the numbers of other versions, by binding.
-func (f *fleet) runs(number int, exceptions map[int]int) {
+// exceptBindings maps the number of a binding to the number of the version that decides there.
+type exceptBindings map[int]int
+
+// assertVersion asks every semaphore, and wants the version with a number to decide with the binding's own
+// configuration.
+func (f *fleet) assertVersion(number int, exceptions exceptBindings) {
 	f.t.Helper()
 	want := map[string]string{}
 	for n := 1; n <= fleetBindings; n++ {
@@ -163,11 +176,13 @@ func (f *fleet) runs(number int, exceptions map[int]int) {
 	f.assertDecisions(want)
 }
 
+// Version 3 runs as a shadow, then decides on svc07, and then is activated. The rollback to version 2 is refused until
+// two bindings have their old configurations again. svc12 is pinned to version 1 on the way, and must stay there.
 func TestAVersionGoesToOneOfTwentyBindingsThenToAllAndIsTakenBack(t *testing.T) {
 	t.Parallel()
 	f := serveFleet(t)
 	v := openTab(t, f.url+"/#/policies")
-	f.runs(2, nil)
+	f.assertVersion(2, nil)
 	v.waitForElementTexts("[aria-label=Policies] :is(td.at-3, td.calls)", "decides on 20 bindings", "20")
 	v.pictures("twenty-list")
 	v.click("gold")
@@ -179,7 +194,7 @@ func TestAVersionGoesToOneOfTwentyBindingsThenToAllAndIsTakenBack(t *testing.T) 
 		v.waitUntil(`document.querySelector("dialog [name=config]").value !== "tier r"`)
 		v.submitDialog("Run the shadow")
 	}
-	f.runs(2, nil)
+	f.assertVersion(2, nil)
 	v.waitForElementTexts(".comparison tbody b", "319 permits", "307 permits")
 	v.waitForElementTexts(".bindings tr:nth-child(-n+5) td.name",
 		"svc19-* (template)", "shadow svc19-* (template)", "svc07", "shadow svc07", "svc18-* (template)")
@@ -187,21 +202,22 @@ func TestAVersionGoesToOneOfTwentyBindingsThenToAllAndIsTakenBack(t *testing.T) 
 		.every(e => e.getBoundingClientRect().bottom + scrollY < innerHeight)`)
 	v.pictures("twenty-shadows")
 
+	// The shadow of svc07 becomes a pin, and two more bindings are pinned.
 	v.clickBeside(".bindings", "shadow svc07", "Enforce…")
 	v.clickSelector("[value=pin]")
 	v.submitDialog("Enforce the version")
-	f.runs(2, map[int]int{7: 3})
-	f.sets(20, "version", f.versions[3][:8])
-	f.sets(12, "version", f.versions[1])
+	f.assertVersion(2, exceptBindings{7: 3})
+	f.setBinding(20, "version", f.versions[3][:8])
+	f.setBinding(12, "version", f.versions[1])
 	v.waitForElementTexts(".bindings td.at-2 b", "pinned", "pinned", "pinned", "pinned")
 
 	v.clickBeside(".versions", f.versions[3][:8], "Activate…")
 	v.submitDialog("Activate the version")
-	f.runs(3, map[int]int{12: 1})
+	f.assertVersion(3, exceptBindings{12: 1})
 
 	// Two followers get a configuration that only the new version accepts.
-	f.sets(3, "config", "tier c, burst 5")
-	f.sets(18, "config", "tier r, burst 5")
+	f.setBinding(3, "config", "tier c, burst 5")
+	f.setBinding(18, "config", "tier r, burst 5")
 	v.waitForElementTexts(".versions li:first-child .mono", f.versions[3][:8])
 	v.clickBeside(".bindings", "svc01", "Roll back…")
 	v.click("Roll back for all…")
@@ -211,14 +227,15 @@ func TestAVersionGoesToOneOfTwentyBindingsThenToAllAndIsTakenBack(t *testing.T) 
 	v.clickBeside(".refusals", "svc03", "Roll back…")
 	v.rollsBackWith("tier c")
 	v.waitForElementTexts(".refusals bdi", "svc18-* (template)")
-	f.runs(3, map[int]int{3: 2, 12: 1})
+	f.assertVersion(3, exceptBindings{3: 2, 12: 1})
 	v.clickBeside(".refusals", "svc18", "Roll back…")
 	v.rollsBackWith("tier r")
-	v.waitForText("Also move the pins of svc20-* (template), svc07", "miss the next activation", "svc12 to "+f.versions[1][:8])
-	f.runs(3, map[int]int{3: 2, 18: 2, 12: 1})
+	v.waitForText("Also move the pins of svc20-* (template), svc07",
+		"miss the next activation", "svc12 to "+f.versions[1][:8])
+	f.assertVersion(3, exceptBindings{3: 2, 18: 2, 12: 1})
 	v.pictures("twenty-roll-back")
 	v.submitDialog("Roll back for all")
-	f.runs(2, map[int]int{12: 1})
+	f.assertVersion(2, exceptBindings{12: 1})
 
 	// Only the operator's own pins are left, and the shadow still has the new version.
 	v.waitForElementTexts(".bindings tr:has(.at-2 b) :is(.name, .at-2)",
@@ -238,22 +255,22 @@ func (v *browserTab) rollsBackWith(config string) {
 func TestARollbackForAllLeavesPinsIfAskedAndNamesThoseThatItCannotMove(t *testing.T) {
 	t.Parallel()
 	f := serveFleet(t)
-	f.activates(3)
+	f.activate(3)
 	for _, n := range []int{5, 7} {
-		f.sets(n, "version", f.versions[3])
+		f.setBinding(n, "version", f.versions[3])
 	}
-	f.sets(5, "config", "tier e, burst 5")
+	f.setBinding(5, "config", "tier e, burst 5")
 	v := openTab(t, f.url+"/#/policies/gold")
 	v.clickBeside(".versions", f.versions[2][:8], "Roll back")
 	v.clickSelector("dialog .main")
 	v.waitForText("The pin of svc05 was not changed to " + f.versions[2][:8])
 	v.submitDialog("Close")
-	f.runs(2, map[int]int{5: 3})
+	f.assertVersion(2, exceptBindings{5: 3})
 
 	v.clickBeside(".versions", f.versions[1][:8], "Roll back")
-	v.clickSelector("[name=pins]")
+	v.clickSelector("[name=pins]") // This time, the pins stay.
 	v.submitDialog("Roll back for all")
-	f.runs(1, map[int]int{5: 3, 7: 2})
+	f.assertVersion(1, exceptBindings{5: 3, 7: 2})
 }
 
 func TestARollbackForAllKeepsAPinThatSomebodyMovesDuringTheActivation(t *testing.T) {
@@ -261,17 +278,19 @@ func TestARollbackForAllKeepsAPinThatSomebodyMovesDuringTheActivation(t *testing
 	s := serve(t)
 	versions := s.uploadVersions(2, 3, 4)
 	s.mustRequest("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, versions[1]))
-	s.bindPolicy("semaphores/db", versions[1], "-")
-	s.bindPolicy("semaphores/mail", versions[1], "-")
+	s.bindPolicy("semaphores/db", versions[1], unbound)
+	s.bindPolicy("semaphores/mail", versions[1], unbound)
 	v := openTab(t, s.url+"/#/policies/gold")
 	v.click("Roll back to it…")
+
+	// The page's activation is held back until the test has moved the pin of db and calls resume.
 	v.waitUntil(`(send => window.fetch = async (url, request) => {
 		if (request.method === "PUT") await new Promise(resolve => window.resume = resolve)
 		return send(url, request)
 	})(fetch)`)
 	v.click("Roll back for all")
 	v.waitUntil("window.resume")
-	s.bindPolicy("semaphores/db", versions[2], "-")
+	s.bindPolicy("semaphores/db", versions[2], unbound)
 	v.waitUntil("!resume()")
 	v.waitForText("The pin of db was not changed to " + versions[0][:8] + ": Somebody has changed it meanwhile.")
 	s.assertDecisions(map[string]string{"db": "4", "mail": "2"})
@@ -280,13 +299,14 @@ func TestARollbackForAllKeepsAPinThatSomebodyMovesDuringTheActivation(t *testing
 func TestAnActivationThatFollowersRefuseNamesThemAndChangesNothing(t *testing.T) {
 	t.Parallel()
 	f := serveFleet(t)
-	f.activates(3)
+	f.activate(3)
 	module, version := numbered(4, 6)
 	f.mustRequest("PUT", "policies/gold?inactive=true", module)
 	for _, n := range []int{3, 7, 18} {
-		f.sets(n, "config", fmt.Sprintf("tier %c, burst 5", 'a'+n-1))
+		f.setBinding(n, "config", fmt.Sprintf("tier %c, burst 5", 'a'+n-1))
 	}
-	f.mustRequest("PATCH", fleetPath(7), fmt.Sprintf(`{"shadow":{"name":"gold","version":%q,"config":"tier g"}}`, version))
+	f.mustRequest("PATCH", fleetPath(7),
+		fmt.Sprintf(`{"shadow":{"name":"gold","version":%q,"config":"tier g"}}`, version))
 	v := openTab(t, f.url+"/#/policies/gold")
 	refusal := "Nothing was changed, because " + version[:8] + " refuses the configuration of svc18-* (template), svc03"
 
@@ -299,20 +319,21 @@ func TestAnActivationThatFollowersRefuseNamesThemAndChangesNothing(t *testing.T)
 	v.clickBeside(".versions", version[:8], "Activate…")
 	v.click("Activate the version")
 	v.waitForText(refusal + ", svc07.")
-	f.runs(3, nil)
+	f.assertVersion(3, nil)
 }
 
 func TestABindingGoesBackToTheLatestEarlierUploadWithItsConfiguration(t *testing.T) {
 	t.Parallel()
 	f := serveFleet(t)
-	f.activates(1) // The server now lists the versions in the order 1, 2, 3.
-	f.sets(7, "version", f.versions[3])
-	f.sets(7, "config", "tier z, burst 5")
+	f.activate(1) // The server now lists the versions in the order 1, 2, 3.
+	f.setBinding(7, "version", f.versions[3])
+	f.setBinding(7, "config", "tier z, burst 5")
 	module, later := numbered(4, 6)
 	f.mustRequest("PUT", "policies/gold?inactive=true", module)
 	v := openTab(t, f.url+"/#/policies/gold")
 	v.clickBeside(".bindings", "svc07", "Roll back…")
-	v.waitForElementTexts("dialog fieldset span", f.versions[2][:8], f.versions[1][:8]+", the active version", later[:8]+", a later upload")
+	v.waitForElementTexts("dialog fieldset span", f.versions[2][:8],
+		f.versions[1][:8]+", the active version", later[:8]+", a later upload")
 	v.waitForText(`Before its last change, it was "tier g".`)
 	v.waitUntil(`document.querySelector("dialog form").version.value === "` + f.versions[2] + `"`)
 	v.waitUntil(`document.querySelector("dialog").innerText.match(/uploaded .+ by anonymous/g).length === 3`)
@@ -321,7 +342,7 @@ func TestABindingGoesBackToTheLatestEarlierUploadWithItsConfiguration(t *testing
 	v.pictures("roll-back-one")
 	v.rollsBackWith("tier g")
 	v.waitUntil(`!document.querySelector("dialog")`)
-	f.runs(1, map[int]int{7: 2})
+	f.assertVersion(1, exceptBindings{7: 2})
 }
 
 func TestTheOnlyFollowerGoesBackWithItsConfigurationAndStillFollows(t *testing.T) {
@@ -331,7 +352,8 @@ func TestTheOnlyFollowerGoesBackWithItsConfigurationAndStillFollows(t *testing.T
 	next, _ := numbered(2, 64)
 	s.mustRequest("PUT", "policies/gold", old)
 	s.mustRequest("PUT", "policies/gold", next)
-	s.mustRequest("PUT", "semaphores/db", `{"limit":999,"policy":{"name":"gold","config":"tier b, burst 5","timeout":"500ms"}}`)
+	s.mustRequest("PUT", "semaphores/db",
+		`{"limit":999,"policy":{"name":"gold","config":"tier b, burst 5","timeout":"500ms"}}`)
 	v := openTab(t, s.url+"/#/policies/gold")
 	v.clickBeside(".bindings", "db", "Roll back…")
 	v.rollsBackWith("tier a")
@@ -344,7 +366,7 @@ func TestAnOperatorRollsOutAVersionAndTakesItBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	first := s.uploadVersions(2)[0]
-	s.bindPolicy("semaphores/db", "", "-")
+	s.bindPolicy("semaphores/db", followActive, unbound)
 	v := openTab(t, s.url+"/#/policies/gold")
 	v.hasActive(first, first[:8])
 	v.waitUntil(`!document.body.innerText.includes("Roll back…")`)
@@ -390,13 +412,15 @@ func TestAnOperatorRollsOutAVersionAndTakesItBack(t *testing.T) {
 		[...document.querySelectorAll("h2, table, .versions, .bindings")].map(e => e.innerText).join())`)
 }
 
+// jobs* and db follow the active version, and have a newer one as their shadow. The operator enforces it on jobs* as a
+// pin, then on db for all followers, and finally rolls back db alone. old stays pinned to the first version.
 func TestAnOperatorChoosesBetweenAllFollowersAndAPin(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	versions := s.uploadVersions(2, 3)
-	s.bindPolicy("templates/jobs*", "", versions[1])
-	s.bindPolicy("semaphores/db", "", versions[1])
-	s.bindPolicy("semaphores/old", versions[0], "-")
+	s.bindPolicy("templates/jobs*", followActive, versions[1])
+	s.bindPolicy("semaphores/db", followActive, versions[1])
+	s.bindPolicy("semaphores/old", versions[0], unbound)
 	v := openTab(t, s.url+"/#/policies/gold")
 
 	v.clickSelector(".comparison .main")
@@ -408,7 +432,7 @@ func TestAnOperatorChoosesBetweenAllFollowersAndAPin(t *testing.T) {
 	v.waitUntil(`document.querySelectorAll(".comparison").length === 1`)
 	s.assertDecisions(map[string]string{"jobs1": "3", "db": "2", "old": "2"})
 
-	s.bindPolicy("templates/jobs*", "", "-")
+	s.bindPolicy("templates/jobs*", followActive, unbound)
 	v.hasActive(versions[0], versions[0][:8], pinnedTo(versions[1]), pinnedTo(versions[0]), versions[0][:8])
 	v.clickSelector(".comparison .main")
 	v.waitForText("Others follow the active version too: jobs* (template).")
@@ -453,6 +477,7 @@ func TestAPinStaysAPinAndWhatChangesNothingSaysSo(t *testing.T) {
 	v.waitUntil(`!document.querySelector("dialog .warned")`)
 }
 
+// The token team may change db, but may not activate a version, which would also change the semaphore hidden.
 func TestAnOperatorOfOneSemaphoreIsToldThatItsBindingIsPinned(t *testing.T) {
 	t.Parallel()
 	tokens, err := server.ReadTokens(fmt.Appendf(nil,
@@ -465,8 +490,8 @@ func TestAnOperatorOfOneSemaphoreIsToldThatItsBindingIsPinned(t *testing.T) {
 	s := serve(t, func(c *server.Config) { c.Tokens = tokens })
 	s.token = "all"
 	versions := s.uploadVersions(2, 3)
-	s.bindPolicy("semaphores/db", "", versions[1])
-	s.bindPolicy("semaphores/hidden", "", "-")
+	s.bindPolicy("semaphores/db", followActive, versions[1])
+	s.bindPolicy("semaphores/hidden", followActive, unbound)
 	v := openTab(t, s.url+"/#/policies/gold")
 	v.typeInto("token", "team")
 	v.click("Use the token")
@@ -480,7 +505,7 @@ func TestAnOperatorOfOneSemaphoreIsToldThatItsBindingIsPinned(t *testing.T) {
 	v.submitDialog("Roll back the binding")
 	s.assertDecisions(map[string]string{"db": "2", "hidden": "2"})
 
-	s.bindPolicy("semaphores/db", "", "-")
+	s.bindPolicy("semaphores/db", followActive, unbound)
 	s.mustRequest("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, versions[1]))
 	v.click("Roll back to it…")
 	v.click("Roll back for all")
@@ -492,9 +517,9 @@ func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	versions := s.uploadVersions(2, 3, 4)
-	activates := func(i int) { s.mustRequest("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, versions[i])) }
-	activates(1)
-	s.bindPolicy("semaphores/db", "", "-")
+	activate := func(i int) { s.mustRequest("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, versions[i])) }
+	activate(1)
+	s.bindPolicy("semaphores/db", followActive, unbound)
 	v := openTab(t, s.url+"/#/policies/gold")
 	isRefused := func(button, verb string, meanwhile func()) {
 		t.Helper()
@@ -507,7 +532,9 @@ func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
 	}
 
 	// The activation of the earlier version would succeed, and the new pin would go on deciding.
-	isRefused(".versions li:last-child button", "Roll back for all", func() { s.bindPolicy("semaphores/db", versions[1], "-") })
+	isRefused(".versions li:last-child button", "Roll back for all", func() {
+		s.bindPolicy("semaphores/db", versions[1], unbound)
+	})
 	v.hasActive(versions[1], pinnedTo(versions[1]))
 
 	// The dialog would overwrite the new configuration.
@@ -516,9 +543,9 @@ func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
 	})
 
 	// The binding would follow another version than the one in the dialog's title.
-	s.bindPolicy("semaphores/db", "", versions[1])
+	s.bindPolicy("semaphores/db", followActive, versions[1])
 	v.hasActive(versions[1], versions[1][:8], pinnedTo(versions[1]))
-	isRefused(".comparison .main", "Enforce the version", func() { activates(2) })
+	isRefused(".comparison .main", "Enforce the version", func() { activate(2) })
 	v.hasActive(versions[2], versions[2][:8], pinnedTo(versions[1]))
 
 	// The shadow's new configuration would be lost.
@@ -533,7 +560,7 @@ func TestBindingStartsFromThePresentSettingsThoughThePageIsBehind(t *testing.T) 
 	t.Parallel()
 	s := serve(t)
 	versions := s.uploadVersions(2, 3)
-	s.bindPolicy("semaphores/db", "", "-")
+	s.bindPolicy("semaphores/db", followActive, unbound)
 	v := openTab(t, s.url+"/#/policies/gold")
 	v.waitForText("decides on db")
 	v.pressKey("p")

@@ -32,7 +32,9 @@ func newScene(t *testing.T) *scene {
 	if err := json.Unmarshal(readPage(t, "../static/package.json"), &release); err != nil {
 		t.Fatal(err)
 	}
-	nodes := []engine.Node{quorum.NewMemory("redis-1:6379"), quorum.NewMemory("redis-2:6379"), quorum.NewMemory("redis-3:6379")}
+	nodes := []engine.Node{
+		quorum.NewMemory("redis-1:6379"), quorum.NewMemory("redis-2:6379"), quorum.NewMemory("redis-3:6379"),
+	}
 	s := &scene{permitd: serveOn(t, nodes, func(c *server.Config) { c.Version = release.Version })}
 	var err error
 	s.client, err = client.New(client.Config{URL: s.url})
@@ -53,7 +55,9 @@ func newScene(t *testing.T) *scene {
 
 func (s *scene) hold(semaphore, holder string, permits int) *client.Lease {
 	s.t.Helper()
-	lease, err := s.client.Acquire(s.t.Context(), semaphore, client.Request{Holder: holder, Permits: permits, Wait: client.NoWait})
+	lease, err := s.client.Acquire(s.t.Context(), semaphore, client.Request{
+		Holder: holder, Permits: permits, Wait: client.NoWait,
+	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -63,7 +67,8 @@ func (s *scene) hold(semaphore, holder string, permits int) *client.Lease {
 // queue lets a request wait until the test ends.
 func (s *scene) queue(semaphore, holder string, permits int) {
 	s.waiters.Go(func() {
-		_, _ = s.client.Acquire(s.t.Context(), semaphore, client.Request{Holder: holder, Permits: permits}) // The test's end cancels it.
+		// The test's end cancels it.
+		_, _ = s.client.Acquire(s.t.Context(), semaphore, client.Request{Holder: holder, Permits: permits})
 	})
 }
 
@@ -102,7 +107,8 @@ func (v *browserTab) shoot(name string, height int64) {
 	}
 }
 
-// `make screenshots` runs this test with the flag -screenshots. Without the flag, the test only checks that the pages show what console.md says.
+// `make screenshots` runs this test with the flag -screenshots. Without the flag, the test only checks that the pages
+// show what console.md says.
 func TestTheSceneOfTheScreenshotsShowsWhatTheManualSays(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)

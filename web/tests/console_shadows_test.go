@@ -10,34 +10,45 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
+// A shadow is a policy whose answers are only compared with those that take effect. builtin:size with the configuration
+// "rows 10" weighs a request by its attribute rows, divided by 10. crash-rust.wasm crashes if 2 permits are requested.
+// v is a browser tab, and v.pictures checks the page's accessibility and width.
+
 func TestEachShadowHasItsOwnComparisonAndKeepsItsSettings(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	const shadow = `"shadow":{"name":"builtin:size","config":"rows %d","on_fault":"allow_requested","timeout":"500ms"}}`
-	s.mustRequest("PUT", "semaphores/db", fmt.Sprintf(`{"limit":5,"policy":{"name":"builtin:size","config":"rows 90","isolation":"fresh","timeout":"400ms"},`+shadow, 1))
-	s.mustRequest("PUT", "semaphores/other", fmt.Sprintf(`{"limit":5,`+shadow, 2))
+	s.mustRequest("PUT", "semaphores/db", `{"limit":5,
+		"policy":{"name":"builtin:size","config":"rows 90","isolation":"fresh","timeout":"400ms"},
+		"shadow":{"name":"builtin:size","config":"rows 1","on_fault":"allow_requested","timeout":"500ms"}}`)
+	s.mustRequest("PUT", "semaphores/other", `{"limit":5,
+		"shadow":{"name":"builtin:size","config":"rows 2","on_fault":"allow_requested","timeout":"500ms"}}`)
 	s.mustRequest("POST", "semaphores/db/acquire", "holder=anna&attr.rows=90")
 	v := openTab(t, s.url+"/#/policies/builtin:size")
 	v.waitForText("1 of 1 request differently since", "refused: 90 permits", "0 of 0 requests differently since")
 	v.waitUntil(`/Refused, was allowed\s+1/.test(document.body.innerText)`)
 	v.pictures("shadows")
+
+	// Enforcing the shadow of db replaces all settings of its policy.
 	v.clickSelector(".comparison .main")
 	v.waitForText("allow what it asked for")
 	v.pictures("enforce-shadow")
 	v.click("Enforce the version")
 	v.waitUntil(`document.querySelectorAll(".comparison").length === 1`)
-	if db := s.mustRequest("GET", "semaphores/db", ""); !strings.Contains(db, `"policy":{"name":"builtin:size","config":"rows 1","on_fault":"allow_requested","timeout":"500ms"}`) {
-		t.Errorf("the policy should be what the shadow was: %s", db)
-	}
+	expectParts(t, s.mustRequest("GET", "semaphores/db", ""),
+		`"policy":{"name":"builtin:size","config":"rows 1","on_fault":"allow_requested","timeout":"500ms"}`)
+
+	// The other shadow is untouched until it is removed.
 	v.click("Stop comparing…")
 	v.waitForText("Unbind builtin:size from other?")
-	if other := s.mustRequest("GET", "semaphores/other", ""); !strings.Contains(other, "rows 2") || strings.Contains(other, `"policy"`) {
+	other := s.mustRequest("GET", "semaphores/other", "")
+	if !strings.Contains(other, "rows 2") || strings.Contains(other, `"policy"`) {
 		t.Errorf("the other shadow should be as it was: %s", other)
 	}
 	v.click("Remove the shadow")
 	v.waitUntil(`!document.querySelector(".comparison")`)
 }
 
+// The second version of batch decides seven requests for db. The first version is db's shadow, and crashes on each.
 func TestEachBindingHasItsOwnCountsAndTheListLeavesOutThoseOfShadows(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -57,9 +68,12 @@ func TestEachBindingHasItsOwnCountsAndTheListLeavesOutThoseOfShadows(t *testing.
 		s.mustRequest("POST", "semaphores/db/acquire", fmt.Sprint("permits=2&ttl=1h&holder=job-", i))
 	}
 	v := openTab(t, s.url+"/#/policies")
+
+	// Each cell is a regular expression. The last four columns are calls, denials, faults and the time of a call.
 	hasRow := func(cells ...string) {
 		t.Helper()
-		v.waitUntil(`[...document.querySelectorAll("tr")].some(row => /` + strings.Join(cells, `\s+`) + `/.test(row.innerText))`)
+		pattern := strings.Join(cells, `\s+`)
+		v.waitUntil(`[...document.querySelectorAll("tr")].some(row => /` + pattern + `/.test(row.innerText))`)
 	}
 	hasRow("batch", versions[1][:8], "decides on 2 bindings, shadow on db", "shadow fails", "7", "0", "0", ".*s$")
 	v.pictures("policy-list")
@@ -71,12 +85,16 @@ func TestEachBindingHasItsOwnCountsAndTheListLeavesOutThoseOfShadows(t *testing.
 	v.pictures("policy-page")
 	v.click("Show the last 7")
 	v.waitUntil(`document.querySelectorAll(".comparison tbody tr").length === 7`)
+
+	// Bindings with the same version and configuration share their counts.
 	s.mustRequest("PUT", "semaphores/twin", `{"limit":99,"policy":{"name":"batch","config":"rows 10"}}`)
 	hasRow("^twin", versions[1][:8], "rows 10", "7", "for 2 bindings")
 	v.runActions(chromedp.Navigate(s.url + "/#/policies/gone"))
 	v.waitForText("There is no policy “gone”")
 }
 
+// Of the semaphores a to e, b, c and d have shadows. The shadow of d and the policy of e each deny a request, because
+// "many" is no number. Nothing is notable about a, so it comes last.
 func TestWhatNeedsAttentionComesFirstAndAShadowsTableHidesNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -111,7 +129,8 @@ func TestAPolicysPageFitsEveryWindowWithLongNamesAndManyBindings(t *testing.T) {
 	for i := range 70 {
 		s.mustRequest("PUT", fmt.Sprint("semaphores/svc", i), `{"limit":9,`+policy+`}`)
 	}
-	s.mustRequest("PUT", "templates/"+long+"*", fmt.Sprintf(`{"limit":9,%s,"shadow":{"name":%q,"version":%q}}`, policy, long, first))
+	s.mustRequest("PUT", "templates/"+long+"*",
+		fmt.Sprintf(`{"limit":9,%s,"shadow":{"name":%q,"version":%q}}`, policy, long, first))
 	s.mustRequest("POST", "semaphores/"+long+"1/acquire", "holder="+long)
 	v := openTab(t, s.url+"/#/policies/"+long)
 	v.waitForText("1–60 of 72", "1 of 1 request", "for 71 bindings")
@@ -145,6 +164,7 @@ func TestAFailingPolicyIsReportedOnlyWhileItIsBoundAndAllWarningsOpen(t *testing
 	upload("guests/c/starter.wasm")
 	v.waitUntil(`!document.querySelector(".attention")`)
 
+	// Of 25 semaphores that are over their limits, the overview shows five at first.
 	for i := range 25 {
 		path := fmt.Sprint("semaphores/lowered-", i)
 		s.mustRequest("POST", path+"/acquire", "limit=2&permits=2&ttl=1h")

@@ -24,7 +24,9 @@ func TestASuggestedCommandKeepsAnyNameWhole(t *testing.T) {
 		render(withCode(name + " is paused, so run \x60" + commandFor("resume", name) + "\x60."), sentence)
 		return sentence.querySelector("code:last-of-type").innerText
 	})(%q)`
-	for _, name := range []string{"db", "Bob's report", "two  spaces", "$(echo x)", "a`b", "`echo x`", `a\`, "*", "-x"} {
+	for _, name := range []string{
+		"db", "Bob's report", "two  spaces", "$(echo x)", "a`b", "`echo x`", `a\`, "*", "-x",
+	} {
 		shown, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](fmt.Sprintf(show, name), chromedp.EvalAwaitPromise))
 		testenv.NoError(t, err)
 

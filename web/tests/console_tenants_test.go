@@ -6,6 +6,8 @@ import (
 	"testing"
 )
 
+// acme holds permits and waits for more, and ops has no budget. The third tenant has spent all its tokens, and is
+// called constructor because every JavaScript object has a property of that name.
 func TestEachTenantHasOneRowWithItsPermitsWaitersAndBalance(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -35,8 +37,11 @@ func TestEachTenantHasOneRowWithItsPermitsWaitersAndBalance(t *testing.T) {
 	for i := range 120 {
 		s.mustRequest("POST", "semaphores/llm/consume", fmt.Sprintf("attr.tenant=t%03d&cost.tokens=%d", i, 100+i))
 	}
-	v.waitForElementTexts(names, "acme", "constructor", "t119", "t118", "t117", "t116", "t115", "t114", "t113", "t112", "t111", "ops")
+	v.waitForElementTexts(names, "acme", "constructor", "t119", "t118", "t117", "t116",
+		"t115", "t114", "t113", "t112", "t111", "ops")
 	v.waitForText("495 of 500 tokens left")
+
+	// The search finds tenants by the beginning of their names.
 	v.typeInto("tenant", "t105")
 	v.waitForElementTexts(figures, "t105", "0 of 2 used", "0", "295 of 500 tokens left")
 	v.typeInto("tenant", "op")
@@ -45,7 +50,8 @@ func TestEachTenantHasOneRowWithItsPermitsWaitersAndBalance(t *testing.T) {
 	v.waitForText("No active tenant was found whose name begins with “nobody”.")
 }
 
-// The list of balances has only the SHA-256 of such a name, while the status and the costs have the name itself.
+// The list of balances has only the SHA-256 of a name over 200 bytes, while the status and the costs have the name
+// itself.
 func TestATenantWithAHashedNameHasOneRow(t *testing.T) {
 	t.Parallel()
 	s := serve(t)

@@ -32,13 +32,23 @@ import (
 	"github.com/permitd/permitd/server"
 )
 
+// These tests use the console as people do. serve starts a server, and openTab opens a tab of Chromium. A tab's method
+// pictures checks that the page is accessible and fits a desktop and a phone. The helpers are in browser_test.go.
+
 // populate gives a server what a busy one has.
 func populate(p *permitd) {
 	for name, definition := range map[string]string{
-		"nightly-exports": `{"limit":3,"ttl":"1s","ttl_max":"1s"}`, "ci/builds": `{"limit":31}`, "gpu-a100": `{"limit":8}`,
+		"nightly-exports":     `{"limit":3,"ttl":"1s","ttl_max":"1s"}`,
+		"ci/builds":           `{"limit":31}`,
+		"gpu-a100":            `{"limit":8}`,
 		"db-primary":          `{"limit":10,"hold_max":"1h"}`,
-		"payments:stripe-api": `{"limit":25,"min_hold":"5m"}`, "browser-pool": `{"limit":64}`, "crawler-egress": `{"limit":5000}`,
-		"search-reindex-elastic-customer-documents": `{"limit":6}`, "thumbnails": `{"limit":48}`, "licence-matlab": `{"limit":5}`, "backup": `{"limit":1}`,
+		"payments:stripe-api": `{"limit":25,"min_hold":"5m"}`,
+		"browser-pool":        `{"limit":64}`,
+		"crawler-egress":      `{"limit":5000}`,
+		"search-reindex-elastic-customer-documents": `{"limit":6}`,
+		"thumbnails":     `{"limit":48}`,
+		"licence-matlab": `{"limit":5}`,
+		"backup":         `{"limit":1}`,
 	} {
 		p.mustRequest("PUT", "semaphores/"+strings.ReplaceAll(name, "/", "%2F"), definition)
 	}
@@ -50,7 +60,8 @@ func populate(p *permitd) {
 	p.mustRequest("POST", "semaphores/nightly-exports/acquire", "permits=3&ttl=0&holder=exporter")
 	take("ci%2Fbuilds", "runner-1&permits=20", "runner-2&permits=11")
 	take("gpu-a100", "train&permits=8")
-	take("db-primary", "import-worker-3", "report-weekly&permits=3", "api-7c9f&permits=2", "anna@laptop", "api-55d1&permits=2", "api-90ab")
+	take("db-primary", "import-worker-3", "report-weekly&permits=3", "api-7c9f&permits=2",
+		"anna@laptop", "api-55d1&permits=2", "api-90ab")
 	take("browser-pool", "tests&permits=41")
 	take("crawler-egress", "spider&permits=3218")
 	take("search-reindex-elastic-customer-documents", "indexer&permits=4")
@@ -59,15 +70,18 @@ func populate(p *permitd) {
 	take("backup", "nas")
 	take("payments:stripe-api", "checkout&permits=9")
 	for range 3 {
-		p.mustRequest("POST", "release", "lease="+strings.Split(p.mustRequest("POST", "semaphores/payments:stripe-api/acquire", "permits=4"), `"`)[3])
+		grant := p.mustRequest("POST", "semaphores/payments:stripe-api/acquire", "permits=4")
+		p.mustRequest("POST", "release", "lease="+leaseIn(grant))
 	}
 	p.mustRequest("PATCH", "semaphores/ci%2Fbuilds", `{"limit":24}`)
 	p.mustRequest("PATCH", "semaphores/backup", `{"paused":true}`)
 	p.enqueueWaiters("semaphores/backup/acquire", "wait=10m&holder=offsite", "wait=10m&holder=tape")
-	p.enqueueWaiters("semaphores/nightly-exports/acquire", "wait=10m&holder=a", "wait=10m&holder=b", "wait=10m&holder=c")
+	p.enqueueWaiters("semaphores/nightly-exports/acquire", "wait=10m&holder=a",
+		"wait=10m&holder=b", "wait=10m&holder=c")
 	p.enqueueWaiters("semaphores/ci%2Fbuilds/acquire", "wait=10m", "wait=10m", "wait=10m")
 	p.enqueueWaiters("semaphores/db-primary/acquire",
-		"wait=10m&permits=3&holder=nightly-sync", "wait=10m&holder=api-7c9f", "wait=10m&permits=2&priority=2&holder=checkout-eu-2")
+		"wait=10m&permits=3&holder=nightly-sync", "wait=10m&holder=api-7c9f",
+		"wait=10m&permits=2&priority=2&holder=checkout-eu-2")
 }
 
 func TestEveryPageIsAccessibleInBothThemesAndSizes(t *testing.T) {
@@ -89,9 +103,12 @@ func TestEveryPageIsAccessibleInBothThemesAndSizes(t *testing.T) {
 	p.runActions(chromedp.Navigate(s.url + "/#/nodes"))
 	p.waitForText("It works.", "when you opened this page") // the chart has two values
 	p.pictures("nodes")
+
+	// The page of a policy is checked with a shadow, a refused upload and a trial on it.
 	p.runActions(chromedp.Navigate(s.url + "/#/policies"))
 	p.waitForText("There is no policy yet")
-	p.runActions(chromedp.SetUploadFiles(chromedp.CSS("[type=file]"), []string{abs(t, "../../policies/guests/c/gold.wasm")}))
+	p.runActions(chromedp.SetUploadFiles(chromedp.CSS("[type=file]"),
+		[]string{abs(t, "../../policies/guests/c/gold.wasm")}))
 	p.click("Upload")
 	p.waitForText("is stored", "Versions of gold")
 	p.click("Shadow…")
@@ -106,6 +123,8 @@ func TestEveryPageIsAccessibleInBothThemesAndSizes(t *testing.T) {
 	p.waitForText("web.go was refused")
 	p.click("Ask the policy")
 	p.pictures("policies")
+
+	// The playground is checked with all three permits taken, and a waiter.
 	s.enqueueWaiters("semaphores/playground/hold", "limit=3&holder=curl@laptop")
 	p.runActions(chromedp.Navigate(s.url + "/#/try"))
 	p.waitForText("curl@laptop")
@@ -161,8 +180,10 @@ func TestTheProgramsOfTheTryItPageTakeAPermit(t *testing.T) {
 		},
 		"JavaScript": func(program string) func() {
 			tab := openTab(t, s.url+"/#/nodes")
-			program = regexp.MustCompile(`import (\S+) from (\S+)`).ReplaceAllString(program, "const $1 = await import($2)")
-			tab.runActions(chromedp.Evaluate[chromedp.Void]("(async () => {" + strings.ReplaceAll(program, "console.log", "void ") + "})()"))
+			staticImport := regexp.MustCompile(`import (\S+) from (\S+)`)
+			program = staticImport.ReplaceAllString(program, "const $1 = await import($2)")
+			program = strings.ReplaceAll(program, "console.log", "void ") // Output would fail the test.
+			tab.runScript("(async () => {" + program + "})()")
 			return tab.close
 		},
 	} {
@@ -213,6 +234,8 @@ func startCommand(t *testing.T, env []string, command string, args ...string) (s
 	return stop
 }
 
+// One of three nodes is down, and exports is stalled by leases that never expire. The operator finds both on the
+// overview, breaks a lease, lowers the limit and pauses grants.
 func TestAnOperatorSeesWhatIsWrongAndMendsIt(t *testing.T) {
 	t.Parallel()
 	lost := quorumtest.NewWire(quorum.NewMemory("redis-3"))
@@ -276,6 +299,7 @@ func TestAnOperatorChangesShares(t *testing.T) {
 	v.waitUntil(`!/share_by|share_max/.test(document.body.innerText)`)
 }
 
+// An operator uploads a policy, tries it, runs it as a shadow and enforces it. A second version goes the same way.
 func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -291,6 +315,7 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	first := v.evalText(`document.querySelector(".versions .mono").textContent`)
 	v.click("Ask the policy")
 	v.waitForText("2 permits, TTL 5 s")
+
 	shadow := func() {
 		v.clickSelector("article .main")
 		v.chooseTarget("db")
@@ -308,9 +333,10 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	}
 	enforce()
 	if held := s.mustRequest("POST", "semaphores/db/acquire", ""); !strings.Contains(held, `"weight":2`) {
-		t.Errorf("the policy does not decide: %s", held)
+		t.Errorf("got the grant %s, want the policy's weight 2", held)
 	}
 
+	// The policy is bound now, so a new upload stays inactive until it is enforced.
 	v.dropFile(abs(t, "../../policies/guests/rust/gold.wasm"))
 	v.waitUntil(`document.querySelectorAll(".versions li").length === 2`)
 	v.waitForText("is stored, but not active")
@@ -325,8 +351,11 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	v.waitUntil(`document.querySelector(".versions li:last-child").innerText.startsWith("` + first + `")`)
 	v.waitUntil(`document.querySelector(".versions li").innerText.includes("decides on db")`)
 	second := v.evalText(`document.querySelector(".versions .mono").textContent`)
-	v.waitUntil(`document.querySelector("[role=status] h3").innerText.endsWith("` + second + ` is stored, and decides on db")`)
+	v.waitUntil(`document.querySelector("[role=status] h3").innerText.endsWith("` +
+		second + ` is stored, and decides on db")`)
 	v.screenshot("versions.png")
+
+	// The first version becomes active again, and db is then pinned to the second.
 	v.click("Roll back to it…")
 	v.submitDialog("Roll back for all")
 	v.hasActive(first, first)
@@ -353,6 +382,8 @@ func TestUpdatesDoNotGetInTheWay(t *testing.T) {
 	strip := `document.querySelector(".strip").getBoundingClientRect()`
 	v.runActions(chromedp.MouseEvent(chromedp.MouseMoved, v.evalNumber(strip+".x")+3, v.evalNumber(strip+".y")+7))
 	v.waitForText("Slot 0 anonymous@127.0.0.1")
+
+	// While a row has the focus, the rows keep their order, although c now has the most waiters.
 	v.runActions(chromedp.MouseEvent(chromedp.MouseMoved, 3, 3))
 	v.runActions(chromedp.Focus(chromedp.CSS("tbody a.row")))
 	s.enqueueWaiters("semaphores/c/acquire", "wait=10m", "wait=10m")
@@ -365,12 +396,14 @@ func TestUpdatesDoNotGetInTheWay(t *testing.T) {
 	v.runActions(chromedp.Focus(chromedp.CSS("tbody a.row")), chromedp.KeyEvent(kb.Enter))
 	v.waitForText("Semaphores / c")
 
+	// An update does not overwrite what is being typed.
 	v.click("Resize…")
 	v.typeInto("limit", "7")
 	s.mustRequest("PATCH", "semaphores/c", `{"limit":3}`)
 	v.waitUntil(`document.querySelector(".facts dd").textContent === "3" && document.activeElement.value === "7"`)
 	v.runActions(chromedp.KeyEvent(kb.Escape))
 
+	// The page says when its updates are paused, and when the server is gone.
 	v.pressKey("p")
 	v.waitForText("Paused at")
 	v.pressKey("p")
@@ -396,7 +429,8 @@ func TestAThousandSemaphoresAndTenThousandLeases(t *testing.T) {
 		}
 	}()
 	for i := range 10_000 {
-		message := fmt.Sprintf(`{"type":"acquire","ref":"%d","semaphore":"job-%03d","limit":64,"ttl":"1h","holder":"worker-%d"}`, i, i%1000, i%1000)
+		const acquire = `{"type":"acquire","ref":"%d","semaphore":"job-%03d","limit":64,"ttl":"1h","holder":"worker-%d"}`
+		message := fmt.Sprintf(acquire, i, i%1000, i%1000)
 		if err := ws.WriteMessage(websocket.TextMessage, []byte(message)); err != nil {
 			t.Fatal(err)
 		}
@@ -418,9 +452,11 @@ func TestAThousandSemaphoresAndTenThousandLeases(t *testing.T) {
 func TestWhoMayOnlyLookSeesNoButtons(t *testing.T) {
 	t.Parallel()
 	entry := func(name, scopes string) string {
-		return fmt.Sprintf("- {name: %s, sha256: %x, scopes: [%s]}\n", name, sha256.Sum256([]byte(name+"-token")), scopes)
+		return fmt.Sprintf("- {name: %s, sha256: %x, scopes: [%s]}\n",
+			name, sha256.Sum256([]byte(name+"-token")), scopes)
 	}
-	tokens, err := server.ReadTokens([]byte(entry("ops", "lease, operate, read") + entry("guest", "read") + entry("job", "lease")))
+	file := entry("ops", "lease, operate, read") + entry("guest", "read") + entry("job", "lease")
+	tokens, err := server.ReadTokens([]byte(file))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -435,7 +471,9 @@ func TestWhoMayOnlyLookSeesNoButtons(t *testing.T) {
 	v.click("Use the token")
 	v.waitForText("guest", "1 in all")
 	const buttons = `[...document.querySelectorAll("main button:not(.sort, .row)")].map(b => b.textContent).join()`
-	for page, text := range map[string]string{"#/semaphores/db": "anna", "#/leases": "anna", "#/policies": "There is no policy yet", "#/": "1 in all"} {
+	for page, text := range map[string]string{
+		"#/semaphores/db": "anna", "#/leases": "anna", "#/policies": "There is no policy yet", "#/": "1 in all",
+	} {
 		v.runActions(chromedp.Evaluate[chromedp.Void](`location.hash = "` + page + `"`))
 		v.waitForText(text)
 		if found := v.evalText(buttons); found != "" {
@@ -444,11 +482,15 @@ func TestWhoMayOnlyLookSeesNoButtons(t *testing.T) {
 	}
 	v.click("Try it")
 	v.waitForText("Not allowed")
+
+	// A token with only the scope lease can read no page, but can take a permit.
 	v.runActions(chromedp.Evaluate[chromedp.Void](`sessionStorage.token = "job-token"`), chromedp.Reload())
 	v.click("Overview")
 	v.waitForText("Not allowed")
 	v.pictures("not-allowed")
-	for _, page := range []string{"leases", "nodes", "policies", "policies/gold", "events", "semaphores/db", "semaphores/db?view=history"} {
+	for _, page := range []string{
+		"leases", "nodes", "policies", "policies/gold", "events", "semaphores/db", "semaphores/db?view=history",
+	} {
 		v.click("Try it")
 		v.waitForText("you need the scope “read”")
 		v.runActions(chromedp.Evaluate[chromedp.Void](`location.hash = "#/` + page + `"`))
@@ -456,7 +498,8 @@ func TestWhoMayOnlyLookSeesNoButtons(t *testing.T) {
 	}
 	v.click("Try it")
 	v.click("Take a permit")
-	v.waitUntil(`document.querySelector(".answer").innerText.trim() === "You hold slot 0."`) // It cannot know how many are free.
+	// The page cannot know how many permits are free.
+	v.waitUntil(`document.querySelector(".answer").innerText.trim() === "You hold slot 0."`)
 	v.pictures("try-without-read")
 }
 
@@ -467,10 +510,11 @@ func TestItWorksBelowAPathWithNamesOfAnyCharacters(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	proxy := httptest.NewServer(http.StripPrefix("/below", &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		r.SetURL(to)
-		r.Out.Host = r.In.Host
-	}}))
+	proxy := httptest.NewServer(http.StripPrefix("/below",
+		&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+			r.SetURL(to)
+			r.Out.Host = r.In.Host
+		}}))
 	t.Cleanup(proxy.Close)
 	v := openTab(t, proxy.URL+"/below/")
 	v.waitForText("There is no semaphore yet", "Live")
@@ -511,10 +555,10 @@ func BenchmarkConsole(b *testing.B) {
 	}
 	slices.Sort(paints)
 	b.Log("paints", paints)
-	transferred := v.evalNumber(`[...performance.getEntriesByType("navigation"), ...performance.getEntriesByType("resource")].reduce(
-		(sum, r) => sum + r.transferSize, 0)`)
+	transferred := v.evalNumber(`[...performance.getEntriesByType("navigation"),
+		...performance.getEntriesByType("resource")].reduce((sum, r) => sum + r.transferSize, 0)`)
 
-	const rows, wanted = 60, 10 * time.Second
+	const rows, duration = 60, 10 * time.Second
 	stop := make(chan struct{})
 	var working sync.WaitGroup
 	for i := range rows {
@@ -522,13 +566,13 @@ func BenchmarkConsole(b *testing.B) {
 		s.mustRequest("PUT", name, `{"limit":20}`)
 		working.Go(func() {
 			for tick := time.NewTicker(100 * time.Millisecond); ; {
-				lease := s.mustRequest("POST", name+"/acquire", "ttl=10m&permits=7")
+				grant := s.mustRequest("POST", name+"/acquire", "ttl=10m&permits=7")
 				select {
 				case <-tick.C:
 				case <-stop:
 					return
 				}
-				s.mustRequest("POST", "release", "lease="+strings.Split(lease, `"`)[3])
+				s.mustRequest("POST", "release", "lease="+leaseIn(grant))
 				<-tick.C
 			}
 		})
@@ -546,10 +590,12 @@ func BenchmarkConsole(b *testing.B) {
 		}
 		return 0
 	}
-	v.runActions(command(performance.Enable, performance.EnableParams{TimeDomain: performance.EnableTimeDomainThreadTicks}))
+	v.runActions(command(performance.Enable, performance.EnableParams{
+		TimeDomain: performance.EnableTimeDomainThreadTicks,
+	}))
 	for b.Loop() {
 		before, begun := busy(), time.Now()
-		time.Sleep(wanted)
+		time.Sleep(duration)
 		b.ReportMetric(100*(busy()-before)/time.Since(begun).Seconds(), "%core")
 	}
 	close(stop)

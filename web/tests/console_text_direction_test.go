@@ -6,11 +6,15 @@ import (
 	"testing"
 )
 
-// serveOddNames has a holder and a waiter of the tenant a, U+202E, emc, and a holder with names in Hebrew and Arabic.
+// Callers choose names, and a name must not reorder the text around it. U+202E is the right-to-left override, which
+// draws the characters after it in reverse.
+
+// serveOddNames has a holder and a waiter of the tenant a, U+202E, mc, and a holder with names in Hebrew and Arabic.
 func serveOddNames(t *testing.T) *permitd {
 	t.Helper()
 	s := serve(t)
-	s.mustRequest("PUT", "semaphores/llm", `{"limit":2,"share_by":"tenant","policy":{"name":"builtin:size","config":"rows 1"},
+	s.mustRequest("PUT", "semaphores/llm", `{"limit":2,"share_by":"tenant",
+		"policy":{"name":"builtin:size","config":"rows 1"},
 		"share_budgets":{"*":{"tokens":{"quota":500,"per":"day"}}}}`)
 	reversed := "attr.tenant=" + url.QueryEscape("a\u202emc")
 	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=1h&holder=one&"+reversed)
@@ -41,7 +45,8 @@ func TestDirectionControlsShowAsEscapesInEveryView(t *testing.T) {
 			v.waitForText(`a\u202emc`)
 
 			v.screenshot(name + ".png")
-			shown := v.evalText(`document.body.outerHTML + [...document.querySelectorAll("input")].map(input => input.value)`)
+			shown := v.evalText(`document.body.outerHTML +
+				[...document.querySelectorAll("input")].map(input => input.value)`)
 			if before, _, found := strings.Cut(shown, "\u202e"); found {
 				t.Errorf("got U+202E after %q, want none in the page", before[max(0, len(before)-100):])
 			}

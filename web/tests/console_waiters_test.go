@@ -8,6 +8,7 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
+// big-job needs three GPUs and the licence, which is taken. Its reservation makes my-job wait until it is removed.
 func TestAnOperatorClicksAWaiterToSeeWhyItWaitsAndRemovesIt(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -19,7 +20,8 @@ func TestAnOperatorClicksAWaiterToSeeWhyItWaitsAndRemovesIt(t *testing.T) {
 	v.waitForText("big-job needs licence too", "The first also needs licence")
 	s.enqueueWaiters("semaphores/gpu/acquire", "permits=2&wait=10m&ttl=10m&holder=my-job")
 	v.click("my-job")
-	v.waitForText("All 4 are free, but 3 are reserved for big-job.", "licence (1 of 1) is held by render-7", "permitd revoke licence ")
+	v.waitForText("All 4 are free, but 3 are reserved for big-job.",
+		"licence (1 of 1) is held by render-7", "permitd revoke licence ")
 	v.pictures("why")
 	v.click("Close")
 	v.click("big-job")
@@ -36,6 +38,8 @@ func TestAnOperatorClicksAWaiterToSeeWhyItWaitsAndRemovesIt(t *testing.T) {
 	v.waitForText("removed big-job from the queue", "too large")
 }
 
+// big-job waits for two holders of gpu. chat-job waits for llm, which is paused, has its only slot disabled, and lacks
+// tokens. The explanation of each wait has a button for each remedy.
 func TestAnOperatorFindsAWaiterAndPressesTheButtonOfEachCommand(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -44,7 +48,8 @@ func TestAnOperatorFindsAWaiterAndPressesTheButtonOfEachCommand(t *testing.T) {
 	s.mustRequest("POST", "acquire", `{"permits":{"gpu":2,"licence":1},"ttl":"10m","holder":"render-7"}`)
 	s.mustRequest("POST", "semaphores/gpu/acquire", "ttl=10m&holder=render-8")
 	s.enqueueWaiters("semaphores/gpu/acquire", "permits=3&wait=10m&ttl=10m&holder=big-job")
-	s.mustRequest("PUT", "semaphores/llm", `{"limit":1,"share_by":"tenant","budgets":{"tokens":{"rate":"150/2400h"}},"share_budgets":{"*":{"tokens":{"rate":"100/2400h"}}}}`)
+	s.mustRequest("PUT", "semaphores/llm", `{"limit":1,"share_by":"tenant","budgets":{"tokens":{"rate":"150/2400h"}},
+		"share_budgets":{"*":{"tokens":{"rate":"100/2400h"}}}}`)
 	s.mustRequest("POST", "semaphores/llm/consume", "attr.tenant=acme&cost.tokens=100")
 	s.mustRequest("PATCH", "semaphores/llm", `{"paused":true,"disabled_slots":["0"]}`)
 	s.enqueueWaiters("semaphores/llm/acquire", "attr.tenant=beta&cost.tokens=100&wait=10m&ttl=10m&holder=chat-job")
@@ -74,6 +79,8 @@ func TestAnOperatorFindsAWaiterAndPressesTheButtonOfEachCommand(t *testing.T) {
 		v.clickSelector("dialog .main")
 	}
 	v.waitForText("chat-job does not wait. It has held llm")
+
+	// The refill has left the budget of the other tenant alone.
 	const want = "The tenant acme has its own budget tokens, which has 0 left"
 	if said := s.mustRequest("GET", "why?q=llm", ""); !strings.Contains(said, want) {
 		t.Errorf("the explanation is %s, want it to contain %q", said, want)
@@ -88,11 +95,13 @@ func TestAClickOnALeaseShowsItsDetails(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.mustRequest("PUT", "policies/starter", string(module))
-	s.mustRequest("PUT", "semaphores/llm", `{"limit":8,"share_by":"tenant","budgets":{"tokens":{"rate":"9000/1h"}},"policy":{"name":"starter","timeout":"500ms"}}`)
+	s.mustRequest("PUT", "semaphores/llm", `{"limit":8,"share_by":"tenant","budgets":{"tokens":{"rate":"9000/1h"}},
+		"policy":{"name":"starter","timeout":"500ms"}}`)
 	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=10m&holder=chat-1&attr.tenant=acme&cost.tokens=1200")
 	v := openTab(t, s.url+"/#/semaphores/llm")
 	v.click("chat-1")
-	v.waitForText("The lease of chat-1", "Tenant\nacme", "1,200 tokens", "2, for 1 requested", "Policy's reason\nonly gold pays face value")
+	v.waitForText("The lease of chat-1", "Tenant\nacme", "1,200 tokens", "2, for 1 requested",
+		"Policy's reason\nonly gold pays face value")
 	v.pictures("lease")
 	v.click("Close")
 	v.runActions(chromedp.Navigate(s.url+"/#/leases"), chromedp.Reload())
@@ -104,10 +113,12 @@ func TestAClickOnALeaseShowsItsDetails(t *testing.T) {
 	v.waitUntil(`!document.querySelector("dialog")`)
 }
 
+// hotfix waits behind a request with a higher priority, and costs 80K tokens while its tenant acme has 50K left.
 func TestAnOperatorPromotesAWaiterAndTopsUpQuotas(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.mustRequest("PUT", "semaphores/llm", `{"limit":1,"share_by":"tenant","budgets":{"tokens":{"quota":900000,"per":"month"}},
+	s.mustRequest("PUT", "semaphores/llm", `{"limit":1,"share_by":"tenant",
+		"budgets":{"tokens":{"quota":900000,"per":"month"}},
 		"share_budgets":{"*":{"tokens":{"quota":200000,"per":"month"}}}}`)
 	s.mustRequest("POST", "semaphores/llm/acquire", "ttl=10m&holder=chat-1&attr.tenant=acme&cost.tokens=150000")
 	s.enqueueWaiters("semaphores/llm/acquire", "wait=10m&holder=backlog&attr.tenant=beta&priority=100")
@@ -124,6 +135,7 @@ func TestAnOperatorPromotesAWaiterAndTopsUpQuotas(t *testing.T) {
 	v.click("Close")
 	v.waitUntil(`/hotfix[^]*promoted/.test(document.querySelector("[aria-label=Queue] tbody tr").innerText)`)
 
+	// The operator tops up the quota of acme, and then the common one.
 	v.click("Top up…")
 	v.typeInto("amount", "50k")
 	v.typeInto("share", "acme")
@@ -136,14 +148,19 @@ func TestAnOperatorPromotesAWaiterAndTopsUpQuotas(t *testing.T) {
 	v.waitForText("757,000 of 907,000 left", "topped up by 7K", "this is the common budget")
 	v.click("Close")
 	v.pictures("topped-up")
+
+	// A negative amount takes back no more than was added.
 	v.click("Top up…")
 	v.typeInto("amount", "-9k")
 	v.click("Add the amount")
 	v.waitForText("took back only 7000 of 9000", "750,000 of 900,000 left")
 	v.click("Close")
+
+	// The next top-up gets no response.
 	v.click("Top up…")
 	v.typeInto("amount", "1")
-	v.waitUntil(`(send => window.fetch = (url, request) => url.includes("/topup") ? Promise.reject() : send(url, request))(fetch)`)
+	v.waitUntil(`(send => window.fetch = (url, request) =>
+		url.includes("/topup") ? Promise.reject() : send(url, request))(fetch)`)
 	v.click("Add the amount")
 	v.waitForText("may have applied it")
 	v.click("Cancel")

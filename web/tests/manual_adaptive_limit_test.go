@@ -5,6 +5,9 @@ import (
 	"testing"
 )
 
+// The recipe in adaptive-limit.md has 32 permits. When the service refuses a call with 429 or 503, the recipe holds
+// that call's permit for a while. newReader opens a shell with a permitd, and r.save writes a file of the manual there.
+
 // adaptiveCalls calls the recipe against a service that answers with the status in the path. After each call it takes
 // all permits that should become free. The last hold must not keep the program from ending.
 const adaptiveCalls = `python -u - <<'END'

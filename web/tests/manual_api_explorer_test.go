@@ -5,10 +5,16 @@ import (
 	"testing"
 )
 
+// The explorer is the manual's Swagger UI, in which each route is an .opblock. Three buttons open a route, enable its
+// form and send its request. v is a browser tab, and v.pictures checks the page's accessibility and width.
+
 func TestTheExplorerBeginsWithAcquireAndItsExamplesWorkAsTheyAre(t *testing.T) {
 	t.Parallel()
 	v := openTab(t, serve(t).url+"/docs/explorer")
-	v.waitUntil(`[...document.querySelectorAll(".opblock")].map(o => +o.matches(".opblock-deprecated")).join("").match(/^0+1+$/)`)
+	const deprecatedRoutesComeLast = `[...document.querySelectorAll(".opblock")]
+		.map(route => Number(route.matches(".opblock-deprecated"))).join("").match(/^0+1+$/)`
+	v.waitUntil(deprecatedRoutesComeLast)
+
 	for _, route := range []struct{ id, answer string }{
 		{"leases-semaphores-acquire", `"ttl_ms": 300000`},
 		{"leases-renew", `"ttl_ms": 300000`},
@@ -20,11 +26,17 @@ func TestTheExplorerBeginsWithAcquireAndItsExamplesWorkAsTheyAre(t *testing.T) {
 		for _, button := range []string{".opblock-summary-control", ".try-out__btn", ".execute"} {
 			v.clickSelector(block + " " + button)
 		}
-		v.waitUntil(fmt.Sprintf(`document.querySelector("%s .live-responses-table").innerText.includes(%q)`, block, route.answer))
+		const responseHas = `document.querySelector("%s .live-responses-table").innerText.includes(%q)`
+		v.waitUntil(fmt.Sprintf(responseHas, block, route.answer))
 	}
-	v.waitUntil(`document.querySelector(".opblock").id === "operations-leases-semaphores-acquire"`) // also once it has been opened
+
+	// Acquire is still the first route after it was opened.
+	v.waitUntil(`document.querySelector(".opblock").id === "operations-leases-semaphores-acquire"`)
+
+	// The route of hold streams is described, but has no button to try it.
 	v.clickSelector("#operations-leases-hold .opblock-summary-control")
-	v.waitUntil(`document.querySelector("#operations-leases-hold .responses-wrapper") && !document.querySelector("#operations-leases-hold .try-out__btn")`)
+	v.waitUntil(`document.querySelector("#operations-leases-hold .responses-wrapper") &&
+		!document.querySelector("#operations-leases-hold .try-out__btn")`)
 }
 
 func TestTheExplorerFollowsTheTheme(t *testing.T) {
@@ -35,7 +47,8 @@ func TestTheExplorerFollowsTheTheme(t *testing.T) {
 	const textIsBright = `getComputedStyle(document.querySelector(".opblock-tag")).color.match(/\d+/)[0] > 128`
 	for _, colours := range []string{"dark", "light"} {
 		v.runActions(theme(colours))
-		v.waitUntil(fmt.Sprintf(`getComputedStyle(document.getElementById("swagger")).colorScheme.startsWith(%q)`, colours))
+		v.waitUntil(fmt.Sprintf(`getComputedStyle(document.getElementById("swagger")).colorScheme.startsWith(%q)`,
+			colours))
 		v.waitUntil(fmt.Sprintf("%s === %t", textIsBright, colours == "dark"))
 		v.screenshot("explorer-" + colours + ".png")
 	}

@@ -17,6 +17,9 @@ import (
 	"github.com/permitd/permitd/server"
 )
 
+// These tests run the manual's examples for browsers: an editor's lock, a game's waiting room, and a React hook. A
+// manualRunner has a shell with a permitd, and r.ports replaces the manual's ports by free ones.
+
 // visit tests an example page of the manual in several tabs. The test of the manual's commands calls it.
 func (r *manualRunner) visit(page string) {
 	r.t.Helper()

@@ -11,25 +11,37 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
+// These tests read the manual in a browser tab, v. v.pictures checks the page's accessibility and width. blocksOf
+// returns the code blocks of a Markdown page, and a block's note is the word after its language, such as a file name.
+
 func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	v := openTab(t, s.url+"/docs/")
-	v.waitForText("Documentation", "Start", "Concepts", "Guides", "APIs and languages", "Deploying", "Maintenance", "When it fails", "Reference")
+	v.waitForText("Documentation", "Start", "Concepts", "Guides", "APIs and languages",
+		"Deploying", "Maintenance", "When it fails", "Reference")
 	v.pictures("docs")
-	const commandAndOutput = `[document.querySelector("kbd"), document.querySelector("kbd").parentNode].map(e => getComputedStyle(e))`
-	v.waitUntil(`(([command, output]) => command.color !== output.color && command.fontWeight !== output.fontWeight)(` + commandAndOutput + `)`)
-	copied := v.evalText(`getSelection().selectAllChildren(document.querySelector("kbd").parentNode), getSelection().toString()`)
+
+	// A command looks different from its output, and a selection leaves out the prompts.
+	v.waitUntil(`(kbd => {
+		const command = getComputedStyle(kbd), output = getComputedStyle(kbd.parentNode)
+		return command.color !== output.color && command.fontWeight !== output.fontWeight
+	})(document.querySelector("kbd"))`)
+	copied := v.evalText(`getSelection().selectAllChildren(document.querySelector("kbd").parentNode),
+		getSelection().toString()`)
 	if !strings.HasPrefix(copied, "permitd ") || strings.Contains(copied, "\n$ ") {
 		t.Errorf("a copy has prompts:\n%s", copied)
 	}
+
+	// The menu leads to the reference, whose tables keep each name on one line.
 	v.click("Next: Tutorial")
 	v.waitForText("Previous: What permitd is")
 	v.clickSelector("#menu details:last-of-type summary")
 	v.clickSelector(`nav a[href="commands"]`)
 	v.waitForText("PERMITD_LISTEN")
 	v.pictures("docs-commands")
-	const broken = `[...document.querySelectorAll("td code")].filter(c => !c.innerText.includes(" ") && c.offsetHeight > 30).map(c => c.innerText).join()`
+	const broken = `[...document.querySelectorAll("td code")]
+		.filter(c => !c.innerText.includes(" ") && c.offsetHeight > 30).map(c => c.innerText).join()`
 	if names := v.evalText(broken); names != "" {
 		t.Errorf("a table breaks the names %s", names)
 	}
@@ -41,7 +53,7 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 func TestTheCopyButtonCopiesAFileWholeAndOfATranscriptOnlyTheCommands(t *testing.T) {
 	t.Parallel()
 	v := openTab(t, serve(t).url+"/docs/tutorial")
-	v.runActions(chromedp.Evaluate[chromedp.Void](`void (navigator.clipboard.writeText = async text => window.copied = text)`))
+	v.runScript(`void (navigator.clipboard.writeText = async text => window.copied = text)`)
 	blocks := blocksOf(readPage(t, "../docs/tutorial.md"))
 	script := blocks[slices.IndexFunc(blocks, func(b block) bool { return b.note == "export.sh" })]
 	const consume = "permitd consume emails"
@@ -69,7 +81,8 @@ func TestEveryPictureLoadsAndHasATextAlternative(t *testing.T) {
 		v.runActions(chromedp.Navigate(docs + p.path))
 		const pictures = `[...document.querySelectorAll("article img")]`
 		v.waitUntil(pictures + `.every(img => img.naturalWidth > 0 && img.alt.endsWith("."))`)
-		shown = append(shown, strings.Fields(v.evalText(pictures+`.map(img => "../docs/" + img.getAttribute("src")).join(" ")`))...)
+		sources := v.evalText(pictures + `.map(img => "../docs/" + img.getAttribute("src")).join(" ")`)
+		shown = append(shown, strings.Fields(sources)...)
 		if keepsArtifacts() {
 			v.pictures(name)
 		}
@@ -87,18 +100,20 @@ func TestAPhoneShowsTheTextFirstAndEveryTableWhole(t *testing.T) {
 	v := openTab(t, serve(t).url+"/docs/")
 	v.runActions(size(375))
 	if top := v.evalNumber(`document.querySelector("article").offsetTop`); top > 160 {
-		t.Errorf("the text begins at %v px", top)
+		t.Errorf("the text begins at %v px, want at most 160", top)
 	}
 	v.clickSelector("#menu > summary")
 	v.click("Which limit do you need?")
 	v.waitUntil(`location.pathname === "/docs/limits" && document.querySelector(".turn")`)
-	if label := v.evalText(`getComputedStyle(document.querySelector("tbody td:nth-child(4)"), "::before").content`); !strings.HasPrefix(label, `"etcd's mutex`) {
-		t.Errorf("the cell about etcd has the label %s", label)
+	label := v.evalText(`getComputedStyle(document.querySelector("tbody td:nth-child(4)"), "::before").content`)
+	if !strings.HasPrefix(label, `"etcd's mutex`) {
+		t.Errorf("the cell about etcd has the label %s, want its column's heading", label)
 	}
 	// Each page's text is put into this page, which is much faster than loading them all.
 	const tooWide = `(article => {
 		article.innerHTML = %s
-		const cut = [document.documentElement, ...article.querySelectorAll("table")].filter(e => e.scrollWidth > Math.min(e.clientWidth, 375))
+		const cut = [document.documentElement, ...article.querySelectorAll("table")]
+			.filter(e => e.scrollWidth > Math.min(e.clientWidth, 375))
 		return cut.map(e => e.innerText.slice(0, 100)).join("\n\n")
 	})(document.querySelector("article"))`
 	for name, p := range manualPages(t) {
@@ -125,7 +140,7 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"priorities":             "queue#priority", // another ending
 		"restore":                "backups#restoring",
 		"how do I renew a lease": "leases#renewing-a-lease-yourself", // a question
-		"failover":               "how-it-works#failover",            // of several such headings, the one that other pages link to
+		"failover":               "how-it-works#failover",            // the most linked of such headings
 		"rate limit":             "rates#rates-and-quotas",
 		"kuberntes":              "operating#kubernetes", // a typo
 		"architecture":           "how-it-works#architecture",
@@ -139,8 +154,9 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"health check":           "operating#health-checks",
 		"fencin":                 "leases#fencing-tokens", // half typed
 	} {
-		const paste = `void Object.assign(document.querySelector("[name=search]"), {value: %q}).dispatchEvent(new Event("input"))`
-		v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf(paste, query)))
+		const paste = `void Object.assign(document.querySelector("[name=search]"), {value: %q})
+			.dispatchEvent(new Event("input"))`
+		v.runScript(fmt.Sprintf(paste, query))
 		v.waitForText("Results for “" + query + "”")
 		if got := v.evalText(`document.querySelector("#found a").getAttribute("href")`); got != want {
 			t.Errorf("%q finds %s first, want %s", query, got, want)
@@ -171,20 +187,22 @@ func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
 		"cron":                             "/docs/scripts#a-cron-job-on-ten-machines",
 		"cron#rerunning-a-job-that-failed": "/docs/scripts#rerunning-a-job-that-failed",
 		"gpus#what-a-failure-does":         "/docs/scripts#give-each-job-its-own-gpus", // the heading is gone
-		"workers#failing-open":             "/docs/clients#failing-open",               // it went elsewhere than its page
-		"operating#backup":                 "/docs/backups#backup",                     // its page stayed
-		"guarantees#how-it-works":          "/docs/how-it-works#how-it-works",
-		"guarantees#failover":              "/docs/how-it-works#failover", // Performance has such a heading too.
-		"operating#the-console":            "/docs/console#the-console",
-		"upgrading#from-release-04":        "/docs/upgrading#from-release-05-or-older",
-		"upgrading#the-api":                "/docs/upgrading#from-release-05-or-older",
-		"tenants#shares":                   "/docs/tenants#a-queue-for-each-tenant",
-		"run#exit-codes":                   "/docs/commands#exit-codes", // its page was gone, and is back without it
-		"overload#too-many-balances":       "/docs/alerts#too-many-balances",
-		"install":                          "/docs/#installing",
+		// This heading went elsewhere than the rest of its page.
+		"workers#failing-open":       "/docs/clients#failing-open",
+		"operating#backup":           "/docs/backups#backup", // its page stayed
+		"guarantees#how-it-works":    "/docs/how-it-works#how-it-works",
+		"guarantees#failover":        "/docs/how-it-works#failover", // Performance has such a heading too.
+		"operating#the-console":      "/docs/console#the-console",
+		"upgrading#from-release-04":  "/docs/upgrading#from-release-05-or-older",
+		"upgrading#the-api":          "/docs/upgrading#from-release-05-or-older",
+		"tenants#shares":             "/docs/tenants#a-queue-for-each-tenant",
+		"run#exit-codes":             "/docs/commands#exit-codes", // its page was gone, and is back without it
+		"overload#too-many-balances": "/docs/alerts#too-many-balances",
+		"install":                    "/docs/#installing",
 	} {
-		v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+old)))
-		v.waitUntil(fmt.Sprintf(`location.pathname + location.hash === %q && document.querySelector(":target").getBoundingClientRect().top < 400`, want))
+		v.runScript(fmt.Sprintf("void location.assign(%q)", docs+old))
+		v.waitUntil(fmt.Sprintf(`location.pathname + location.hash === %q &&
+			document.querySelector(":target").getBoundingClientRect().top < 400`, want))
 	}
 }
 
@@ -198,8 +216,9 @@ func TestTheExplorerSendsARequestToItsServer(t *testing.T) {
 	v.click("Try it out")
 	v.click("Execute")
 	v.waitForText(`"name": "explored"`)
-	elsewhere := `performance.getEntriesByType("resource").map(r => r.name).filter(url => !url.startsWith(location.origin)).join()`
+	elsewhere := `performance.getEntriesByType("resource").map(r => r.name)
+		.filter(url => !url.startsWith(location.origin)).join()`
 	if urls := strings.TrimSpace(v.evalText(elsewhere)); urls != "" {
-		t.Errorf("the explorer asked for %s", urls)
+		t.Errorf("the explorer asked for %s, want nothing from other hosts", urls)
 	}
 }

@@ -14,6 +14,9 @@ import (
 	"github.com/permitd/permitd/server"
 )
 
+// blocksOf returns the code blocks of a Markdown page. A block's note is the text after its language, which for an
+// example file is a name such as export.sh or Dockerfile. manualPages returns the same pages as HTML.
+
 func TestEveryExampleFileHasItsNameAsACaption(t *testing.T) {
 	t.Parallel()
 	caption := regexp.MustCompile(`<figcaption><code>(.*?)</code>`)
@@ -41,8 +44,9 @@ func TestCodeIsColouredAndKeepsItsText(t *testing.T) {
 		v.runActions(chromedp.Navigate(docs + name))
 		for _, b := range blocksOf(readPage(t, "../docs/"+name+".md")) {
 			if strings.Contains(b.note, ".") {
-				const coloured = `[...document.querySelectorAll("figure pre code")].some(code => code.textContent === %q &&
-					[...code.querySelectorAll("span")].some(span => getComputedStyle(span).color !== getComputedStyle(code).color))`
+				const coloured = `[...document.querySelectorAll("figure pre code")].some(code =>
+					code.textContent === %q && [...code.querySelectorAll("span")].some(span =>
+						getComputedStyle(span).color !== getComputedStyle(code).color))`
 				v.waitUntil(fmt.Sprintf(coloured, b.text))
 			}
 		}
@@ -60,6 +64,9 @@ func TestTheManualCopiesOverPlainHTTPWithAHostName(t *testing.T) {
 		window.copied = event.target.value.slice(event.target.selectionStart, event.target.selectionEnd)
 		event.preventDefault()
 	})`))
-	v.runActions(chromedp.Focus(chromedp.CSS("pre:has(.language-console) + button")), chromedp.KeyEvent(kb.Enter)) // A click from a script may not copy.
-	testenv.AwaitEqual(t, "the copied text", "permitd serve", func() string { return v.evalText(`String(window.copied)`) })
+	// A click from a script may not copy.
+	v.runActions(chromedp.Focus(chromedp.CSS("pre:has(.language-console) + button")), chromedp.KeyEvent(kb.Enter))
+	testenv.AwaitEqual(t, "the copied text", "permitd serve", func() string {
+		return v.evalText(`String(window.copied)`)
+	})
 }

@@ -27,13 +27,14 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// All that the documentation tells people to type is typed here, page by page: each has a shell, an empty directory and a
-// permitd. What counts is the first line of a block of code:
+// All that the documentation tells people to type is typed here, page by page: each has a shell, an empty directory and
+// a permitd. What counts is the first line of a block of code:
 //
 //	```console          lines that begin with "$ " are commands, the others what they print: see fits
 //	```console varies   the same, where times and other numbers differ from run to run
-//	```console @name    another terminal. Its command goes on in the background, with its pid in $name, and the test waits for
-//	                    the output. A later block without a command has what that terminal prints next. "varies" may follow
+//	```console @name    another terminal. Its command goes on in the background, with its pid in $name, and the test
+//	                    waits for the output. A later block without a command has what that terminal prints next.
+//	                    "varies" may follow
 //	```sh               a script, in which each command must end well
 //	```nginx            locations of a server on port 8000
 //	```messages         what a client sends (→) and is told (←) over the lease channel
@@ -44,8 +45,8 @@ import (
 //
 // Those scripts can call the functions in shellFunctions.
 //
-// A command that serves goes on in the background, and replaces the permitd that the page had. The files in testdata/transcripts are
-// followed in the same way. They have the cases that are too rare for the manual.
+// A command that serves goes on in the background, and replaces the permitd that the page had. The files in
+// testdata/transcripts are followed in the same way. They have the cases that are too rare for the manual.
 func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "bash")
@@ -87,7 +88,7 @@ func build(t *testing.T) string {
 	return programDir
 }
 
-// block is a fenced block of code.
+// block is a fenced block of code. Its note is what follows the language in its first line.
 type block struct {
 	line           int
 	language, note string
@@ -96,6 +97,7 @@ type block struct {
 
 func (b block) varies() bool { return strings.HasSuffix(b.note, "varies") }
 
+// blocksOf returns the code blocks of a Markdown page. A hidden script is a block of the language "test".
 func blocksOf(source []byte) (blocks []block) {
 	document := goldmark.DefaultParser().Parse(text.NewReader(source))
 	_ = ast.Walk(document, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // fails only if this function does
@@ -103,7 +105,9 @@ func blocksOf(source []byte) (blocks []block) {
 			start := comment.Lines().At(0).Start
 			if script, found := strings.CutPrefix(string(source[start:]), "<!-- test:"); found {
 				script, _, _ = strings.Cut(script, "-->")
-				blocks = append(blocks, block{line: 1 + strings.Count(string(source[:start]), "\n"), language: "test", text: script})
+				blocks = append(blocks, block{
+					line: 1 + strings.Count(string(source[:start]), "\n"), language: "test", text: script,
+				})
 			}
 		}
 		code, ok := n.(*ast.FencedCodeBlock)
@@ -144,7 +148,8 @@ func (m portMap) Replace(text string) string {
 }
 
 func TestOnlyWholePortsAreReplaced(t *testing.T) {
-	got := portMap{"6383": "20001"}.Replace("-p 6383 :6383,6383.log /tmp/tutorial.md1638392/001 /tmp/tutorial.md6383/001 16383")
+	ports := portMap{"6383": "20001"}
+	got := ports.Replace("-p 6383 :6383,6383.log /tmp/tutorial.md1638392/001 /tmp/tutorial.md6383/001 16383")
 	want := "-p 20001 :20001,20001.log /tmp/tutorial.md1638392/001 /tmp/tutorial.md6383/001 16383"
 	if got != want {
 		t.Errorf("replacing the port 6383: got %q, want %q", got, want)
@@ -156,10 +161,16 @@ func (r *manualRunner) asDocumented(output string) string {
 	return r.names.Replace(strings.ReplaceAll(output, r.ports.Replace(" --url http://127.0.0.1:7707"), ""))
 }
 
+// newReader opens a shell in an empty directory, as a reader of the manual would. bin is the directory with permitd.
 func newReader(t *testing.T, bin string) *manualRunner {
 	testenv.Need(t, "bash")
-	r := &manualRunner{t: t, dir: t.TempDir(), ports: portMap{}, names: portMap{}, commandTimeout: testenv.Patience, seen: map[string]int{}}
-	for _, port := range []string{"7707", "7708", "7709", "9090", "8000", "8080", "8081", "6381", "6382", "6383", "6384"} {
+	r := &manualRunner{
+		t: t, dir: t.TempDir(), ports: portMap{}, names: portMap{},
+		commandTimeout: testenv.Patience, seen: map[string]int{},
+	}
+	for _, port := range []string{
+		"7707", "7708", "7709", "9090", "8000", "8080", "8081", "6381", "6382", "6383", "6384",
+	} {
 		_, free, _ := net.SplitHostPort(testenv.Address(t))
 		r.ports[port], r.names[free] = free, port
 	}
@@ -173,22 +184,27 @@ func newReader(t *testing.T, bin string) *manualRunner {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.env = append(os.Environ(), "GOBIN="+bin, "PATH="+bin+":"+clients+"/.venv/bin:"+os.Getenv("PATH")+":/usr/sbin", "GOWORK="+work,
+	r.env = append(os.Environ(), "GOBIN="+bin, "PATH="+bin+":"+clients+"/.venv/bin:"+os.Getenv("PATH")+":/usr/sbin",
+		"GOWORK="+work,
 		"PYTHONPATH="+clients+"/python", "PYTHONDONTWRITEBYTECODE=1",
 		r.ports.Replace("PERMITD_URL=http://127.0.0.1:7707"), r.ports.Replace("PERMITD_LISTEN=127.0.0.1:7707"))
 	r.openShell()
 	return r
 }
 
-// start starts a process and all its children in a group, which ends with the test, also if that is killed. The channel has the lines of its output.
+// start starts a process and all its children in a group, which ends with the test, also if that is killed. The channel
+// has the lines of its output.
 func (r *manualRunner) start(command string) (*exec.Cmd, io.Writer, <-chan string) {
+	// A background job reads from the pipe alive, and kills the group when the test's end of that pipe closes.
 	cmd := exec.Command("bash", "-c", "{ read -r <&3; kill -KILL 0; } & exec 3<&-; exec "+command)
 	alive, hold, err := os.Pipe()
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	cmd.ExtraFiles = []*os.File{alive} // nothing ever comes there but its end
-	cmd.Dir, cmd.Env, cmd.SysProcAttr = r.dir, r.env, &syscall.SysProcAttr{Setpgid: true}
+	cmd.Dir = r.dir
+	cmd.Env = r.env
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		r.t.Fatal(err)
@@ -226,8 +242,8 @@ func (r *manualRunner) start(command string) (*exec.Cmd, io.Writer, <-chan strin
 	return cmd, in, lines
 }
 
-// readUntil returns a command's output up to the line that contains end. If that does not come in time, it fails with all that a person would
-// look at.
+// readUntil returns a command's output up to the line that contains end. If that does not come in time, it fails with
+// all that a person would look at.
 func (r *manualRunner) readUntil(end, command string, lines <-chan string) (said string) {
 	r.t.Helper()
 	for late := time.After(r.commandTimeout); ; {
@@ -260,8 +276,8 @@ func (r *manualRunner) logs() (text string) {
 
 func tail(text string) string { return text[max(0, len(text)-2000):] }
 
-// shellFunctions are what the hidden scripts of many pages need. await repeats a command until it succeeds, start_nodes starts
-// a Redis on each port, and await_nodes waits until so many nodes are up.
+// shellFunctions are what the hidden scripts of many pages need. await repeats a command until it succeeds, start_nodes
+// starts a Redis on each port, and await_nodes waits until so many nodes are up.
 const shellFunctions = `
 await() { for _ in $(seq 600); do eval "$1" && return; sleep 0.1; done; false; }
 await_nodes() { await "permitd nodes | cut -f2 | grep -cx up | grep -qx $1"; }
@@ -290,6 +306,7 @@ func (r *manualRunner) followFile(file string) {
 	}
 }
 
+// follow does what one block says, as described at the top of this file.
 func (r *manualRunner) follow(b block) {
 	r.t.Helper()
 	switch {
@@ -331,7 +348,8 @@ func (r *manualRunner) follow(b block) {
 
 var serves = regexp.MustCompile(`^permitd( serve| --|$)|^make quorum`)
 
-var toolCall = regexp.MustCompile(`\b(curl|make|start_nodes|redis-server|redis-cli|java|javac|mvn|python|pytest|pip|node|npm)3?(?: |$)`)
+var toolCall = regexp.MustCompile(
+	`\b(curl|make|start_nodes|redis-server|redis-cli|java|javac|mvn|python|pytest|pip|node|npm)3?(?: |$)`)
 
 // needToolsOf skips the rest of the page if the script calls a program that is not installed.
 func (r *manualRunner) needToolsOf(script string) {
@@ -367,7 +385,8 @@ func (r *manualRunner) otherTerminal(b block) {
 		var command string
 		command, want = cutCommand(step)
 		// With job control the command gets SIGINT as in a terminal, but leaves the group that ends with the test.
-		pid := r.mustRun(b.line, fmt.Sprintf("set -m; %s >%s 2>&1 & %s=$!; set +m; disown; echo $%[3]s", command, log, name))
+		pid := r.mustRun(b.line,
+			fmt.Sprintf("set -m; %s >%s 2>&1 & %s=$!; set +m; disown; echo $%[3]s", command, log, name))
 		r.t.Cleanup(func() { _ = exec.Command("bash", "-c", "kill -KILL -"+pid).Run() }) // it may have ended
 		r.seen[name] = 0
 	}
@@ -387,7 +406,8 @@ func (r *manualRunner) otherTerminal(b block) {
 	}
 }
 
-// mustRun runs a command that must end well, and returns what it prints.
+// mustRun runs a command that must succeed, and returns what it prints. It starts a server if none runs. A failure
+// names line, which is the command's line in its page, or 0.
 func (r *manualRunner) mustRun(line int, command string) string {
 	r.t.Helper()
 	r.needToolsOf(command)
@@ -412,15 +432,17 @@ func (r *manualRunner) mustRun(line int, command string) string {
 var (
 	// overwritten matches what a command shows while it waits, and erases afterwards.
 	overwritten = regexp.MustCompile(`\r\x1b\[K(\x1b\[\?7l.*?\x1b\[\?7h)?`)
-	// unique matches what differs in every run: lease strings and tokens, ids and hashes, places, dates, times of day, and fences.
-	unique = regexp.MustCompile(`"(replica|place)":"[^"]+"|\b[0-9a-z]{16}\.[\w.~-]+|\b[0-9a-hjkmnp-tv-z]{16}\b|\b[0-9a-f]{12,}\b|` +
+	// unique matches what differs in every run: lease strings and tokens, ids and hashes, places, dates, times of day,
+	// and fences.
+	unique = regexp.MustCompile(`"(replica|place)":"[^"]+"|` +
+		`\b[0-9a-z]{16}\.[\w.~-]+|\b[0-9a-hjkmnp-tv-z]{16}\b|\b[0-9a-f]{12,}\b|` +
 		`\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?Z?)?|\d\d:\d\d:\d\d(\.\d+)?|\d{10,}`)
 	spaces = regexp.MustCompile(`[ \t]+`)
 	number = regexp.MustCompile(`-?\d[\d.,]*((ns|µs|ms|[smhdkM])(\d[\d.]*(ms|[smh]))*\b)?`)
 )
 
-// fits reports whether a text is the one that the documentation has. Ids, dates and the width of columns may differ, and so may
-// all numbers and durations if they vary.
+// fits reports whether a text is the one that the documentation has. Ids, dates and the width of columns may differ,
+// and so may all numbers and durations if they vary.
 func fits(got, want string, numbersVary bool) bool {
 	plain := func(text string) string {
 		text = unique.ReplaceAllString(text, "#")
@@ -451,7 +473,8 @@ func (r *manualRunner) playChannelMessages(b block) {
 			for strings.HasPrefix(string(got), `{"type":"renewed"`) { // whenever a third of the TTL is over
 				_, got, failed = ws.ReadMessage()
 			}
-			if err = failed; !fits(string(got), message, b.varies()) {
+			err = failed
+			if !fits(string(got), message, b.varies()) {
 				r.t.Errorf("the server says\n%s\nthe documentation has\n%s", got, message)
 			}
 		}
@@ -480,7 +503,7 @@ func (r *manualRunner) proxy(locations string) {
 func (r *manualRunner) run(command string) (said, code string) {
 	const end = "\x01 ended with "
 	if computes.MatchString(command) {
-		r.commandTimeout = 10 * testenv.Patience // for the rest of the page, since the command may go on in the background
+		r.commandTimeout = 10 * testenv.Patience // It stays, since the command may go on in the background.
 	}
 	if _, err := fmt.Fprintf(r.in, "{ %s\n} </dev/null\nprintf '\\001 ended with %%d\\n' $?\n", command); err != nil {
 		r.t.Fatal(err)
@@ -497,7 +520,9 @@ func (r *manualRunner) stopServer() {
 	if r.server != nil {
 		_ = r.server.Process.Signal(syscall.SIGTERM)
 		server := r.server.Process
-		defer time.AfterFunc(r.commandTimeout, func() { _ = server.Signal(syscall.SIGQUIT) }).Stop() // it logs what it does
+		// SIGQUIT makes a server that hangs log its goroutines.
+		watchdog := time.AfterFunc(r.commandTimeout, func() { _ = server.Signal(syscall.SIGQUIT) })
+		defer watchdog.Stop()
 		if err := r.server.Wait(); err != nil {
 			r.t.Errorf("the server before ended with %v\n%s", err, r.logs())
 		}

@@ -9,6 +9,10 @@ import (
 	"github.com/gorilla/websocket"
 )
 
+// These tests run the examples that a newcomer meets first. newReader opens a shell in an empty directory. r.mustRun
+// runs a command there against a permitd, and returns its output. Its first argument is only a line number for
+// failures.
+
 func TestAServerThatIsNotInstalledSuggestsACommandThatWorks(t *testing.T) {
 	t.Parallel()
 	bin := build(t)
@@ -43,6 +47,7 @@ func (r *manualRunner) save(page, name string, replacements ...string) {
 	}
 }
 
+// webSocketExamples has the command that runs each page's example. Its second word is the example's file.
 var webSocketExamples = map[string]string{"../../README.md": "node hold.mjs", "../docs/channel.md": "python hold.py"}
 
 func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
@@ -52,6 +57,8 @@ func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 			t.Parallel()
 			r := newReader(t, build(t))
 			r.save(page, strings.Fields(command)[1])
+
+			// All permits are taken, and are released once the example waits.
 			r.mustRun(0, "lease=$(permitd acquire exports=5 --limit 5 --ttl 1h)")
 			const onceItWaits = "until permitd line exports | grep -q .; do sleep 0.1; done; "
 			got := r.mustRun(0, command+" & "+onceItWaits+`permitd release "$lease" >/dev/null; wait $!`)
@@ -59,6 +66,7 @@ func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 				t.Errorf("after a wait, got %q, want exporting", got)
 			}
 
+			// With a wait of 0 s, the example is refused.
 			r.save(page, strings.Fields(command)[1], `"1h"`, `"0s"`)
 			got = r.mustRun(0, "permitd acquire exports=5 --ttl 1h >/dev/null; "+command+`; echo "exit $?"`)
 			if !strings.Contains(got, "5 of 5 permits") || !strings.HasSuffix(got, "exit 1") {

@@ -31,16 +31,19 @@ func restExample(t *testing.T, header string) string {
 	return code
 }
 
-// The program has twelve steps here, each of 5 s on a clock of its own. Its lease is valid for a good 28 s, and due for renewal after 10 s.
+// renew.py runs behind a proxy that makes renewals fail. It has twelve steps here, each of 5 s on a clock of its own.
+// Its lease is valid for a good 28 s, and due for renewal after 10 s.
 func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
 	t.Parallel()
 	const python = "../../deploy/clients/.venv/bin/python"
 	testenv.Need(t, python)
 	const ownClock = "import time\nclock = [1000]\ntime.monotonic = lambda: clock[0]\n"
 	for name, c := range map[string]struct {
-		outage          int32 // so many renewals fail after the first
-		status          int   // with which they fail
-		broken          bool  // before the second renewal
+		outage int32 // so many renewals fail after the first
+		status int   // with which they fail
+		broken bool  // before the second renewal
+
+		// These are the wanted numbers of steps and renewals, and the wanted end of the output.
 		steps, renewals int
 		last            string
 	}{
@@ -73,11 +76,17 @@ func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
 			}))
 			defer front.Close()
 			edit := strings.NewReplacer(
-				"http://127.0.0.1:7707", front.URL, "range(3)", "range(12)", "timeout=2,", "timeout=60,", `print("step", step)`, `print("step", step); clock[0] += 5`,
+				"http://127.0.0.1:7707", front.URL,
+				"range(3)", "range(12)",
+				"timeout=2,", "timeout=60,",
+				`print("step", step)`, `print("step", step); clock[0] += 5`,
 			)
 			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			defer cancel()
-			out, err := exec.CommandContext(ctx, python, "-u", "-c", ownClock+edit.Replace(restExample(t, "python renew.py"))).CombinedOutput()
+			program := ownClock + edit.Replace(restExample(t, "python renew.py"))
+
+			out, err := exec.CommandContext(ctx, python, "-u", "-c", program).CombinedOutput()
+
 			said := string(out)
 			if strings.Count(said, "step ") != c.steps || !strings.HasSuffix(said, c.last+"\n") {
 				t.Errorf("got the output\n%s\nwant %d steps, and %q at the end", said, c.steps, c.last)
@@ -95,12 +104,14 @@ func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
 	}
 }
 
+// A fake server grants hold.sh a permit. Once the work has begun, the server sends lastLine, or ends the stream. The
+// script must stop the work and fail. trap is how the work reacts to SIGTERM, where ":" sets no handler.
 func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "bash", "curl")
 	script := restExample(t, "bash hold.sh")
 	const slowToStop = `trap "sleep 0.3; touch stopped; exit" TERM`
-	for name, c := range map[string]struct{ last, trap string }{
+	for name, c := range map[string]struct{ lastLine, trap string }{
 		"the stream ends":       {"", ":"},
 		"lost":                  {"lost broken\n", ":"},
 		"expiring":              {"expiring 28250\n", ":"},
@@ -111,7 +122,8 @@ func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing
 			t.Parallel()
 			dir, working := t.TempDir(), make(chan struct{})
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if features := r.Header.Get("Permitd-Features"); r.Method != http.MethodPost || r.ContentLength != 0 || features != "revoke" {
+				features := r.Header.Get("Permitd-Features")
+				if r.Method != http.MethodPost || r.ContentLength != 0 || features != "revoke" {
 					t.Errorf("got a %s with %d bytes and the features %q, want an empty POST with revoke",
 						r.Method, r.ContentLength, features)
 				}
@@ -121,8 +133,8 @@ func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing
 				}
 				say("waiting 0\n\ngranted LEASE\nrenewed 28250\n\n")
 				<-working
-				say(c.last)
-				if c.last != "" {
+				say(c.lastLine)
+				if c.lastLine != "" {
 					<-r.Context().Done()
 				}
 				if _, err := os.Stat(filepath.Join(dir, "stopped")); c.trap == slowToStop && err != nil {
@@ -130,11 +142,16 @@ func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing
 				}
 			}))
 			defer server.Close()
+
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			work := "sh -c '" + c.trap + "; echo working; for i in $(seq 200); do sleep 0.2; done; echo finished'; :"
-			const watching = "watcher=$!" // after which a busy machine holds the script up
-			edit := strings.NewReplacer("http://127.0.0.1:7707", server.URL, `echo "exporting"`, work, watching, watching+"; sleep 1")
+			const watching = "watcher=$!" // A sleep after this line stands for a busy machine.
+			edit := strings.NewReplacer(
+				"http://127.0.0.1:7707", server.URL,
+				`echo "exporting"`, work,
+				watching, watching+"; sleep 1",
+			)
 			cmd := exec.CommandContext(ctx, "bash", "-c", edit.Replace(script))
 			cmd.Dir = dir
 			pipe, err := cmd.StdoutPipe()
@@ -144,6 +161,7 @@ func TestTheManualsHoldScriptSendsNoBodyAndStopsItsWorkWithoutAPermit(t *testing
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			out := bufio.NewReader(pipe)
 			began, _ := out.ReadString('\n')
 			close(working)
@@ -168,7 +186,11 @@ func TestTheManualsHoldScriptStopsItsWorkAndFreesItsPermitAfterKill9(t *testing.
 			s := serve(t)
 			const work = `sh -c 'trap "echo stopped; exit" TERM; echo working; for i in $(seq 600); do sleep 0.2; done'; :`
 			const waiting = `wait "$job"`
-			edit := strings.NewReplacer("http://127.0.0.1:7707", s.url, `echo "exporting"`, work, waiting, "echo waiting; "+waiting)
+			edit := strings.NewReplacer(
+				"http://127.0.0.1:7707", s.url,
+				`echo "exporting"`, work,
+				waiting, "echo waiting; "+waiting,
+			)
 			cmd := exec.Command("bash", "-c", edit.Replace(restExample(t, "bash hold.sh")))
 			cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 			log, err := os.Create(filepath.Join(t.TempDir(), "log"))
@@ -190,6 +212,8 @@ func TestTheManualsHoldScriptStopsItsWorkAndFreesItsPermitAfterKill9(t *testing.
 			}
 			testenv.AwaitText(t, "working", said)
 			testenv.AwaitText(t, "waiting", said)
+
+			// A negative pid names the process group.
 			if err := syscall.Kill(sign*cmd.Process.Pid, syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}

@@ -27,7 +27,8 @@ var languagePages = []languagePage{
 		file:         "../docs/java.md",
 		emptyProject: `mkdir -p src/test/java && cp "$SRC/web/testdata/projects/Instances.java" src/test/java`,
 		more:         "../testdata/projects/java.md",
-		uninstall:    "sed -i.bak -E '/io.github.permitd/s/<version>[^<]+/<version>0.0.1/' pom.xml", // Maven's local repository keeps both jars
+		// Maven's local repository keeps both jars.
+		uninstall:    "sed -i.bak -E '/io.github.permitd/s/<version>[^<]+/<version>0.0.1/' pom.xml",
 		checkRelease: `cmp "$DIST"/permitd_0.0.1_java_sources.jar "${installed%/*/*}"/0.0.1/permitd-0.0.1-sources.jar`,
 	},
 	{file: "../docs/go.md", emptyProject: "go mod init example/export"},
@@ -45,11 +46,13 @@ var languagePages = []languagePage{
 
 // installsSomething reports whether the test in this file follows the page.
 func installsSomething(file string) bool {
-	return file == installPage || slices.ContainsFunc(languagePages, func(page languagePage) bool { return page.file == file })
+	hasFile := func(page languagePage) bool { return page.file == file }
+	return file == installPage || slices.ContainsFunc(languagePages, hasFile)
 }
 
-// The program is installed twice, from the checkout and from release files. Each language's page is followed in an empty project of its own,
-// with the program from the checkout. Then the project changes to the released program and library, and the page's test runs once more.
+// The program is installed twice, from the checkout and from release files. Each language's page is followed in an
+// empty project of its own, with the program from the checkout. Then the project changes to the released program and
+// library, and the page's test runs once more.
 func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 	t.Parallel()
 	const venv = "../../deploy/clients/.venv/bin/"
@@ -65,8 +68,10 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 	pinned := filepath.Join(root, ".ci/requirements.txt") // also for what the pages install
 	newProject := func(t *testing.T) *manualRunner {
 		r := newReader(t, checkoutBin)
-		r.env = append(r.env, "SRC="+root, "BIN="+releaseBin, "DIST="+dist, "GOWORK=off", "PYTHONPATH=", "PIP_COMPILE=false",
-			"JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC", "npm_config_audit=false", "npm_config_update_notifier=false",
+		r.env = append(r.env, "SRC="+root, "BIN="+releaseBin, "DIST="+dist, "GOWORK=off",
+			"PYTHONPATH=", "PIP_COMPILE=false",
+			"JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC", "npm_config_audit=false",
+			"npm_config_update_notifier=false",
 			"PIP_CONSTRAINT="+pinned, "PIP_BUILD_CONSTRAINT="+pinned)
 		r.env = append(r.env, testenv.DownloadEnv()...)
 		r.openShell()
@@ -74,9 +79,11 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 	}
 	const useRelease = `PATH=$BIN:$PATH && permitd version | grep -F 0.0.1`
 
+	// Build the release files of a version 0.0.1, and install the program in both ways.
 	machine := newProject(t)
 	machine.script(`"$SRC/deploy/release.sh" --host "$DIST" v0.0.1
-		(cd "$DIST" && sha256sum -c checksums.txt && test "$(grep -cE 'permitd-0.0.1[-.]|_java_sources.jar' checksums.txt)" = 4)`)
+		(cd "$DIST" && sha256sum -c checksums.txt)
+		(cd "$DIST" && test "$(grep -cE 'permitd-0.0.1[-.]|_java_sources.jar' checksums.txt)" = 4)`)
 	install, introduction := splitSection(t, installPage, "From a checkout", "From release files")
 	for _, b := range install {
 		machine.script(strings.ReplaceAll(b.text, "linux_amd64", runtime.GOOS+"_"+runtime.GOARCH))
@@ -106,15 +113,18 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 				r.followAll(page.more, blocksOf(readPage(t, page.more)))
 			}
 
+			// Change to the release files, and repeat the commands of the section Testing.
 			r.script(page.uninstall + "\n" + useRelease)
 			tests, _ := splitSection(t, page.file, "Testing")
-			r.followAll(page.file, append(install, slices.DeleteFunc(tests, func(b block) bool { return b.language != "console" })...))
+			testCommands := slices.DeleteFunc(tests, func(b block) bool { return b.language != "console" })
+			r.followAll(page.file, append(install, testCommands...))
 			r.script(page.checkRelease)
 		})
 	}
 }
 
-// splitSection separates the blocks under the given second-level headings from the page's other blocks. Each heading must have a block.
+// splitSection separates the blocks under the given second-level headings from the page's other blocks. Each heading
+// must have a block.
 func splitSection(t *testing.T, file string, headings ...string) (inside, outside []block) {
 	t.Helper()
 	page := readPage(t, file)
@@ -148,7 +158,8 @@ func (r *manualRunner) followAll(file string, blocks []block) {
 	}
 }
 
-// script runs each line as a command that must end well. It starts no server, so it works before the program is installed.
+// script runs each line as a command that must end well. It starts no server, so it works before the program is
+// installed.
 func (r *manualRunner) script(text string) {
 	r.t.Helper()
 	for command := range strings.Lines(text) {

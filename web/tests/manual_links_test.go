@@ -17,6 +17,7 @@ import (
 // releasedHeading is a link to a heading of a release since 0.10, and the link to the place that has its text today.
 type releasedHeading struct{ old, now string }
 
+// releasedHeadings reads testdata/headings-*.txt. Each line has a link, and then its new place if the heading moved.
 func releasedHeadings(t *testing.T) (headings []releasedHeading) {
 	t.Helper()
 	var lists []byte
@@ -69,8 +70,8 @@ func TestTheBrowserFollowsEveryReleasedHeadingThatMoved(t *testing.T) {
 }
 
 var (
-	// linkToManual matches docs/api#errors as a server has it, and docs/api.md#errors as the repository has it. The groups
-	// are the URL of another site if the link begins with one, the page, the file's ending and the heading.
+	// linkToManual matches docs/api#errors as a server has it, and docs/api.md#errors as the repository has it. The
+	// groups are the URL of another site if the link begins with one, the page, the file's ending and the heading.
 	linkToManual = regexp.MustCompile(`(https://\S*)?\bdocs/([a-z][a-z-]*)(\.\w+|/)?(#[\w-]+)?`)
 	// foreignFolders have what tools have installed or built, and other people's code.
 	foreignFolders = []string{".git", ".venv", "node_modules", "target", "dist", "vendor", "__pycache__"}

@@ -10,6 +10,8 @@ import (
 )
 
 // These tests run the script of make quorum. The tutorial's transcript shows that a job survives its failover.
+// r is a shell, in which r.mustRun runs a command with the manual's ports replaced by free ones. Its first argument is
+// only a line number for failures. The servers have the ports 7707 and 7708, and the Redis nodes 6381 to 6383.
 
 // expectNoListeners fails if a port of the quorum still accepts connections.
 func (r *manualRunner) expectNoListeners() {

@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// A fake server gives wait.sh one failure, and then the lease "a.b". The script prints that lease only if it retries.
 func TestTheManualsWaitScriptRetriesOnlyWhatMayPass(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "curl")
@@ -41,7 +42,9 @@ func TestTheManualsWaitScriptRetriesOnlyWhatMayPass(t *testing.T) {
 		}))
 		t.Cleanup(front.Close)
 		edit := strings.NewReplacer("http://127.0.0.1:7707", front.URL, "sleep 1", ":")
+
 		out, err := testenv.Command("sh", "-c", edit.Replace(restExample(t, "sh wait.sh")), "wait.sh", "key").Output()
+
 		if (string(out) == "a.b\n") != first.retried || (err == nil) != first.retried {
 			t.Errorf("%d %q: got %q and %v, want a retry: %t", first.status, first.body, out, err, first.retried)
 		}

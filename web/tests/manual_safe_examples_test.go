@@ -17,17 +17,20 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// People copy examples into scripts that must not work on without a permit. The tests in this file look for three hazards in every shell example.
+// People copy examples into scripts that must not work on without a permit. The tests in this file look for three
+// hazards in every shell example.
 const (
 	silentCurl   = "curl exits with 0 when it is refused; pass --fail-with-body"
 	hiddenReason = `the reason of a refusal stays in the variable; add || { echo "$lease" >&2; exit 1; }`
 	unquoted     = "the shell splits this variable into words; quote it"
 )
 
-// reportsRefusal matches the options with which curl fails on a refusal, or prints the status because the example is about the status.
+// reportsRefusal matches the options with which curl fails on a refusal, or prints the status because the example is
+// about the status.
 var reportsRefusal = regexp.MustCompile(`^(--fail|--fail-with-body|-[a-zA-Z]*[fi][a-zA-Z]*)$`)
 
-// hazardsOf returns what makes a script unsafe to copy. Each item has a line of the script, and then one of the three hazards.
+// hazardsOf returns what makes a script unsafe to copy. Each item has a line of the script, and then one of the three
+// hazards.
 func hazardsOf(script string) (hazards []string) {
 	file, err := syntax.NewParser().Parse(strings.NewReader(script), "")
 	if err != nil {
@@ -49,7 +52,7 @@ func hazardsOf(script string) (hazards []string) {
 		case *syntax.WhileClause:
 			tested[node.Cond[0].Cmd] = true
 		case *syntax.CallExpr:
-			if callsCurl(node) && !slices.ContainsFunc(node.Args, func(w *syntax.Word) bool { return reportsRefusal.MatchString(w.Lit()) }) {
+			if callsCurl(node) && !slices.ContainsFunc(node.Args, isReportingOption) {
 				report(node, silentCurl)
 			}
 			if slices.ContainsFunc(node.Assigns, capturesCurl) && !tested[node] {
@@ -63,6 +66,8 @@ func hazardsOf(script string) (hazards []string) {
 	})
 	return hazards
 }
+
+func isReportingOption(word *syntax.Word) bool { return reportsRefusal.MatchString(word.Lit()) }
 
 func callsCurl(call *syntax.CallExpr) bool {
 	words := call.Args
@@ -82,7 +87,8 @@ func capturesCurl(assignment *syntax.Assign) (found bool) {
 	return found
 }
 
-// isSplit reports whether a word has a variable or a command's output outside quotes. The numbers $?, $$ and $! are always one word.
+// isSplit reports whether a word has a variable or a command's output outside quotes. The numbers $?, $$ and $! are
+// always one word.
 func isSplit(word *syntax.Word) bool {
 	return slices.ContainsFunc(word.Parts, func(part syntax.WordPart) bool {
 		if variable, ok := part.(*syntax.ParamExp); ok {
@@ -116,7 +122,7 @@ func TestTheHazardsOfAScriptAreFound(t *testing.T) {
 	} {
 		_, got, _ := strings.Cut(strings.Join(hazardsOf(script), "\n"), "\n")
 		if got != want {
-			t.Errorf("%s: %q, want %q", script, got, want)
+			t.Errorf("%s: got the hazard %q, want %q", script, got, want)
 		}
 	}
 }

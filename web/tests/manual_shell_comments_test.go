@@ -47,7 +47,8 @@ func TestNoBlockForThePromptHasAComment(t *testing.T) {
 		}
 		for _, b := range blocksOf(readPage(t, file)) {
 			if comment := pastedComment(b); comment != "" {
-				t.Errorf("%s:%d: the block has the comment %q, want it in the text beside the block", file, b.line, comment)
+				t.Errorf("%s:%d: the block has the comment %q, want it in the text beside the block",
+					file, b.line, comment)
 			}
 		}
 		return nil
