@@ -26,7 +26,8 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 				for i, e := range replicas {
 					leader, _ := e.Leader()
 					if _, err := e.Renew(t.Context(), "db", lease.Secret, 0); err != nil || leader.Term != first.Term {
-						t.Errorf("without %v, replica %d: the renewal got %v and %+v leads, want no error and still %+v",
+						t.Errorf("without %v, replica %d: the renewal got %v and %+v leads, "+
+							"want no error and still %+v",
 							unreachable, i, err, leader, first)
 					}
 				}

@@ -9,7 +9,8 @@ import (
 
 func TestNothingHereImportsDeployNotEvenATest(t *testing.T) {
 	t.Parallel()
-	out, err := testenv.Command("go", "list", "-f", "{{.ImportPath}} imports {{.Imports}} {{.TestImports}} {{.XTestImports}}", "./...").Output()
+	out, err := testenv.Command("go", "list",
+		"-f", "{{.ImportPath}} imports {{.Imports}} {{.TestImports}} {{.XTestImports}}", "./...").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -105,7 +105,8 @@ func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
 					t.Fatal(err)
 				}
 				e, took := again.awaitOutcome()
-				if e.Granted == nil || e.Granted.ID != old.ID || e.Granted.Validity < 4*time.Minute || took > time.Second {
+				if e.Granted == nil || e.Granted.ID != old.ID || e.Granted.Validity < 4*time.Minute ||
+					took > time.Second {
 					t.Errorf("got %+v after %v, want the lease %s, renewed, within a second", e, took, old.ID)
 				}
 			})

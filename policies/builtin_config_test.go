@@ -55,7 +55,7 @@ func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 	}
 }
 
-// A line that passes midnight counts as two. If its days also pass the end of the week, it counts as four.
+// A line that passes midnight counts as two. If its days also pass the end of the week, it counts as up to four.
 func TestTooManyOpenLinesAreRefusedAtTheFirstThatDoesNotFit(t *testing.T) {
 	t.Parallel()
 	h, _ := newHost(t, Config{Engine: Interpreter})

@@ -34,7 +34,8 @@ func BenchmarkWrite(b *testing.B) {
 				}
 				batch = append(batch, quorum.Entry{Key: fmt.Sprintf("e/%012d", number), Value: ended},
 					quorum.Entry{Key: fmt.Sprintf("e/%012d", number-1000)},
-					quorum.Entry{Key: "fence", Value: fmt.Sprint(number)}, quorum.Entry{Key: "checksum", Value: fmt.Sprint(number)})
+					quorum.Entry{Key: "fence", Value: fmt.Sprint(number)},
+					quorum.Entry{Key: "checksum", Value: fmt.Sprint(number)})
 				if err := conn.Write(b.Context(), p, last(number), last(number+1), batch); err != nil {
 					b.Fatal(err)
 				}

@@ -66,7 +66,8 @@ func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 		signals.Val[0] = 1<<(unix.SIGURG-1) | 1<<(unix.SIGPROF-1) | 1<<(unix.SIGCHLD-1)
 		_ = unix.PthreadSigmask(unix.SIG_BLOCK, &signals, nil) // an interrupted call would come again, and count twice
 		filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
-		fd, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_NEW_LISTENER, uintptr(unsafe.Pointer(&filter)))
+		fd, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
+			unix.SECCOMP_FILTER_FLAG_NEW_LISTENER, uintptr(unsafe.Pointer(&filter)))
 		listening <- fd
 		if errno == 0 {
 			work()
@@ -80,7 +81,8 @@ func intercept(t *testing.T, work func(), fails func(diskCall) bool) {
 	defer func() { _ = unix.Close(int(fd)); <-done }()
 	for {
 		var call diskCall
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, fd, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno != 0 {
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, fd, unix.SECCOMP_IOCTL_NOTIF_RECV,
+			uintptr(unsafe.Pointer(&call))); errno != 0 {
 			continue // A signal has interrupted the wait.
 		}
 		if int32(call.args[0]) < 0 {
@@ -186,7 +188,10 @@ func lead(t *testing.T, dir string, writes int, acknowledged chan<- int64) {
 		}
 		next := quorum.Last{Term: 1, Number: record.Last.Number + 1, Clock: time.Duration(i) * 400 * time.Millisecond}
 		count := strconv.FormatInt(next.Number, 10)
-		if err = conn.Write(t.Context(), p, record.Last, next, []quorum.Entry{{Key: "count", Value: count}, {Key: fmt.Sprint("key", i), Value: "v"}}); err == nil {
+		err = conn.Write(t.Context(), p, record.Last, next, []quorum.Entry{
+			{Key: "count", Value: count}, {Key: fmt.Sprint("key", i), Value: "v"},
+		})
+		if err == nil {
 			record.Last = next
 			acknowledged <- next.Number
 		}
@@ -222,7 +227,8 @@ func checkCrashes(t *testing.T, writes, firstFailure int, fails func(call, flush
 				t.Fatalf("%s: got batch %d, %v; want at least the acknowledged batch %d", when, number, err, newest)
 			}
 			// Each batch sets "count" to its number, and adds one other key.
-			if len(image.State) > 0 && (image.State["count"] != fmt.Sprint(number) || len(image.State) != int(number)+1) {
+			if len(image.State) > 0 &&
+				(image.State["count"] != fmt.Sprint(number) || len(image.State) != int(number)+1) {
 				t.Fatalf("%s: got %v, want the count %d and %d keys", when, image.State, number, number+1)
 			}
 			if len(d.stored) == 0 { // Everything is on disk, so a power cut would leave the same files.

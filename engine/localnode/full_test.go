@@ -50,7 +50,8 @@ func TestAFullDiskIsNamedAndDoesNoHarm(t *testing.T) {
 		limit(size)
 		for range 3 { // Repeated failures must do no harm either.
 			err := writeUntilError(t.Context(), conn, p, written, func(i int) { written = i })
-			if !errors.Is(err, quorum.ErrUnwritable) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "full") {
+			if !errors.Is(err, quorum.ErrUnwritable) || !strings.Contains(err.Error(), dir) ||
+				!strings.Contains(err.Error(), "full") {
 				t.Fatalf("with room for %d bytes: %v, want an ErrUnwritable that says 'full' and names %s",
 					size, err, dir)
 			}

@@ -68,7 +68,9 @@ func last(number int) quorum.Last { return quorum.Last{Term: 1, Number: int64(nu
 // acknowledged. Each batch sets "count" to its number and adds a key of 5 KB, so about 200 batches fill the journal.
 func writeUntilError(ctx context.Context, conn quorum.Conn, p quorum.Promise, from int, acknowledged func(int)) error {
 	for i := from; ; i++ {
-		batch := []quorum.Entry{{Key: "count", Value: strconv.Itoa(i + 1)}, {Key: fmt.Sprint("key", i), Value: strings.Repeat("v", 5000)}}
+		batch := []quorum.Entry{
+			{Key: "count", Value: strconv.Itoa(i + 1)}, {Key: fmt.Sprint("key", i), Value: strings.Repeat("v", 5000)},
+		}
 		if err := conn.Write(ctx, p, last(i), last(i+1), batch); err != nil {
 			return err
 		}

@@ -52,7 +52,8 @@ func TestAReplacedStoreKeepsItsOwnerAndItsCopyIsNotGivenAway(t *testing.T) {
 
 	// The store is now a link to a file of root. The directory's owner must get neither that file nor a copy of it.
 	private := filepath.Join(t.TempDir(), "private")
-	if err := errors.Join(os.WriteFile(private, []byte("only for root"), 0o600), os.Remove(path), os.Symlink(private, path)); err != nil {
+	if err := errors.Join(os.WriteFile(private, []byte("only for root"), 0o600),
+		os.Remove(path), os.Symlink(private, path)); err != nil {
 		t.Fatal(err)
 	}
 	replace(ofDirectory)

@@ -24,7 +24,8 @@ func breakMmap(t *testing.T, n *localnode.Node) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(unix.Dup3(int(writeOnly.Fd()), int(n.File().Fd()), unix.O_CLOEXEC), writeOnly.Close()); err != nil {
+	if err := errors.Join(unix.Dup3(int(writeOnly.Fd()), int(n.File().Fd()), unix.O_CLOEXEC),
+		writeOnly.Close()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -112,7 +113,9 @@ func TestAReplicaCommitsTheBatchWhoseRemapFailed(t *testing.T) {
 	testenv.Await(t, "the batch is committed", func() (any, bool) {
 		if now := reign.Load(); now != writtenTo { // On a slow machine, a new reign may need the batch again.
 			writtenTo = now
-			now.Write([]quorum.Entry{{Key: "large", Value: strings.Repeat("v", 2<<20)}}, func() { committed.Store(true) })
+			now.Write([]quorum.Entry{{Key: "large", Value: strings.Repeat("v", 2<<20)}}, func() {
+				committed.Store(true)
+			})
 		}
 		return r.Nodes(), committed.Load()
 	})

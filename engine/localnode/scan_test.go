@@ -68,7 +68,8 @@ func TestDamageIsRefusedWithoutAPanicOrAWrite(t *testing.T) {
 		n, err := localnode.Open(localnode.Config{Dir: dir})
 		if err != nil {
 			after, _ := os.ReadFile(localnode.Path(dir))
-			if !errors.Is(err, quorum.ErrDamaged) || !strings.Contains(err.Error(), dir) || !bytes.Equal(after, damaged) {
+			if !errors.Is(err, quorum.ErrDamaged) || !strings.Contains(err.Error(), dir) ||
+				!bytes.Equal(after, damaged) {
 				t.Fatalf("Open: %v, file unchanged: %t; want an ErrDamaged that names %s, and no change",
 					err, bytes.Equal(after, damaged), dir)
 			}

@@ -179,7 +179,9 @@ func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 		write(t, reign, heldLease...)
 		first.Close()
 		nodes.nodes[a].SetKey("lease", "hold")
-		next := nodes.start("next", func(cfg *quorum.Config) { cfg.Nodes[b].(*quorumtest.Wire).Set(quorumtest.Silence) })
+		next := nodes.start("next", func(cfg *quorum.Config) {
+			cfg.Nodes[b].(*quorumtest.Wire).Set(quorumtest.Silence)
+		})
 		defer next.Close()
 		time.Sleep(20 * time.Second)
 		next.wires[b].Set(nil)
@@ -213,7 +215,8 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 			state := next.awaitReign(t).State()
 			seededOnce, wantOnce := calls == 1, filled > 0
 			if state["lease"] != "held" || seededOnce != wantOnce {
-				t.Errorf("%d nodes were filled: %v after %d calls; want lease=held, and a single call exactly if a node was filled",
+				t.Errorf("%d nodes were filled: %v after %d calls; "+
+					"want lease=held, and a single call exactly if a node was filled",
 					filled, state, calls)
 			}
 		})

@@ -146,7 +146,9 @@ func (d *driver) do(s step) {
 	case stepDown:
 		r.reign.end("a timeout")
 	case grant:
-		r.reign.Write([]Entry{{Key: keyLease, Value: "held"}, {Key: KeyLongest, Value: formatMillis(leaseTTL)}}, func() {
+		r.reign.Write([]Entry{
+			{Key: keyLease, Value: "held"}, {Key: KeyLongest, Value: formatMillis(leaseTTL)},
+		}, func() {
 			d.sawLease = true
 			d.grantedLease = true
 		})

@@ -52,7 +52,8 @@ func (m *model) search() (worlds int, err error) {
 		}
 		if len(seen) > worldsMax || len(m.replicaStates) > replicaStatesMax {
 			return len(seen), fmt.Errorf("the search gave up at %d states of the cluster and %d of its replicas: "+
-				"narrow the bounds, or see whether a new field belongs in ignoredFields", len(seen), len(m.replicaStates))
+				"narrow the bounds, or see whether a new field belongs in ignoredFields",
+				len(seen), len(m.replicaStates))
 		}
 		queue = queue[1:]
 	}
@@ -103,7 +104,8 @@ func (m *model) describe(before, after *world, s step, termZero int64) string {
 	case countVotes:
 		voters := strings.Join(r.plan.Voters, " and node ")
 		if r.plan.Cold {
-			return fmt.Sprintf("%s has the vote of node %s. No quorum remembers, so it waits for reports.", name, voters)
+			return fmt.Sprintf("%s has the vote of node %s. No quorum remembers, so it waits for reports.",
+				name, voters)
 		}
 		return fmt.Sprintf("%s has the vote of node %s, and asks for confirmation.", name, voters)
 	case endWait:
@@ -152,7 +154,8 @@ func (m *model) describeCall(before, after *world, s step, termZero int64) strin
 			text += ", and pauses grants"
 		}
 	case write:
-		text = fmt.Sprintf("writes to %s, up to batch %d of term %d", node, record.Last.Number, record.Last.Term-termZero)
+		text = fmt.Sprintf("writes to %s, up to batch %d of term %d",
+			node, record.Last.Number, record.Last.Term-termZero)
 		if is.serves && !was.serves {
 			text += ", and now leads"
 		}

@@ -73,7 +73,8 @@ func newLayout(ignored []string, roots ...reflect.Type) (layout, error) {
 				}
 			}
 		default:
-			problems = append(problems, fmt.Errorf("cannot save %s, a %v: add it to ignoredFields if it is no state", name, t))
+			problems = append(problems,
+				fmt.Errorf("cannot save %s, a %v: add it to ignoredFields if it is no state", name, t))
 		}
 	}
 	for _, root := range roots {

@@ -126,7 +126,8 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 					next := to.mustServe()
 					state := next.State()
 					if state["lease"] != "held" || state["between"] != between {
-						t.Errorf("after %d steps: got %v, want the lease held, and %q as the one that served in between",
+						t.Errorf("after %d steps: got %v, want the lease held, "+
+							"and %q as the one that served in between",
 							steps, state, between)
 					}
 					if state[quorum.KeySecret] != first.State()[quorum.KeySecret] {

@@ -310,8 +310,10 @@ func TestAFormerLeaderWarnsOnceOfALossThatItMissed(t *testing.T) {
 		meanwhile func(s *scenario, rollBack func())
 		want      int64
 	}{
-		"a failover":                           {func(s *scenario, _ func()) { s.startReplica("next") }, 0},
-		"rotations":                            {func(s *scenario, _ func()) { s.startReplica("next").rotate("C,B:900") }, 0},
+		"a failover": {func(s *scenario, _ func()) { s.startReplica("next") }, 0},
+		"rotations": {
+			func(s *scenario, _ func()) { s.startReplica("next").rotate("C,B:900") }, 0,
+		},
 		"a loss from which it recovers itself": {func(s *scenario, _ func()) { s.wipe(all...) }, 0},
 		"a fresh start that has written more batches": {func(s *scenario, _ func()) {
 			s.wipe(all...)

@@ -21,7 +21,9 @@ import (
 func tlsPort(t *testing.T, cert, key string) (addr string, args []string) {
 	addr = testenv.Address(t)
 	_, port, _ := net.SplitHostPort(addr)
-	return addr, []string{"--tls-port", port, "--tls-auth-clients", "no", "--tls-cert-file", cert, "--tls-key-file", key}
+	return addr, []string{
+		"--tls-port", port, "--tls-auth-clients", "no", "--tls-cert-file", cert, "--tls-key-file", key,
+	}
 }
 
 // Each server allows one client, and the connection that sets this limit stays open. Clients come and go, so the error

@@ -210,7 +210,8 @@ func TestASentinelAndItsMasterMayLearnANewPasswordAtDifferentTimes(t *testing.T)
 	sentinel := redistest.StartSentinels(t, master)[0]
 	sentinelAdmin := adminClient(t, sentinel) // It stays logged in.
 	setSentinelPassword := func(password string) {
-		testenv.NoError(t, sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "anna", "reset", "on", ">"+password, "+@all").Err())
+		testenv.NoError(t,
+			sentinelAdmin.Do(t.Context(), "ACL", "SETUSER", "anna", "reset", "on", ">"+password, "+@all").Err())
 	}
 	setPassword("first", master)
 	setSentinelPassword("first")

@@ -119,7 +119,9 @@ func TestAPrimaryThatWasAReplicaMeanwhileCountsOnceItIsReloaded(t *testing.T) {
 // In each case, the probe fails or reaches a Redis replica. Neither proves a failover.
 func TestOnlyAnotherPrimaryEndsAConnection(t *testing.T) {
 	for cause, happen := range map[string]func(name *hostName, primary, replica *redistest.Server){
-		"a full server": func(_ *hostName, primary, _ *redistest.Server) { primary.Do("CONFIG", "SET", "maxclients", "1") },
+		"a full server": func(_ *hostName, primary, _ *redistest.Server) {
+			primary.Do("CONFIG", "SET", "maxclients", "1")
+		},
 		"a new password": func(_ *hostName, primary, _ *redistest.Server) {
 			primary.Do("ACL", "SETUSER", "permitd", "<old", ">new")
 		},

@@ -175,7 +175,8 @@ func TestTheReadScriptEndsAPageSoonAfterItsBytes(t *testing.T) {
 	client := adminClient(t, redistest.Start(t))
 	testenv.NoError(t, client.HSet(t.Context(), "state", stateWithEntries(entries, valueBytes)).Err())
 
-	answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"}, "p", "0", 1000, pageBytes).Slice()
+	answer, err := client.Eval(t.Context(), redisnode.ReadScript(), []string{"state"},
+		"p", "0", 1000, pageBytes).Slice()
 
 	testenv.NoError(t, err)
 	// The script scans about ten entries at a time, so a page has 20 to 35.

@@ -31,7 +31,8 @@ func TestAServerAtMaxmemorySaysSoAndTakesAllWrites(t *testing.T) {
 	if page, _, _, err := conn.Read(t.Context(), vote, "", false /* check only */); err != nil || len(page) != 1 {
 		t.Errorf("Read = %v, %v; want one entry", page, err)
 	}
-	if record, err := conn.Record(t.Context()); err != nil || !record.Full || !strings.Contains(record.Warning, "raise it") {
+	if record, err := conn.Record(t.Context()); err != nil || !record.Full ||
+		!strings.Contains(record.Warning, "raise it") {
 		t.Errorf("Record = %+v, %v; want Full, and a warning with 'raise it'", record, err)
 	}
 	testenv.NoError(t, adminClient(t, server).ConfigSet(t.Context(), "maxmemory", "0").Err())
@@ -95,7 +96,8 @@ func TestAPromotedReplicaIsNotTrustedThoughDeclaredDurable(t *testing.T) {
 				if _, err := conn.Record(ctx); err == nil {
 					t.Error("the node has a replica now, and its record goes on saying that it is durable")
 				}
-				if _, record := promise(primary); !record.Remembers || !strings.Contains(record.Warning, "has replicas") {
+				_, record := promise(primary)
+				if !record.Remembers || !strings.Contains(record.Warning, "has replicas") {
 					t.Errorf("the primary: %+v, want Remembers and a warning with 'has replicas'", record)
 				}
 				awaitSync()

@@ -192,7 +192,8 @@ func scheduleOf(sem *semaphore) schedule {
 
 // covers reports whether a schedule is as good as a fresh one. An alarm may fire too early.
 func (old schedule) covers(fresh schedule) bool {
-	return slices.Equal(old.candidates, fresh.candidates) && old.reservations == fresh.reservations && old.alarm <= fresh.alarm
+	return slices.Equal(old.candidates, fresh.candidates) && old.reservations == fresh.reservations &&
+		old.alarm <= fresh.alarm
 }
 
 // markAllRecords has the next Take write the records of semaphores, leases and balances.
@@ -222,7 +223,8 @@ func compareRecords(stored map[string]string, written []Change) error {
 	for _, c := range written {
 		fresh[c.Key] = true
 		if !sameRecord(c.Key, stored[c.Key], c.Value) {
-			return fmt.Errorf("the record %q is out of date\nstored: %s\nnow:    %s", c.Key, showRecord(stored[c.Key]), showRecord(c.Value))
+			return fmt.Errorf("the record %q is out of date\nstored: %s\nnow:    %s",
+				c.Key, showRecord(stored[c.Key]), showRecord(c.Value))
 		}
 	}
 	for key := range stored {

@@ -51,7 +51,9 @@ func BenchmarkLine(b *testing.B) {
 	s := New(1000)
 	now, next := time.Duration(0), 0
 	requestPermits := func() {
-		s.Acquire(now, Acquire{ID: strconv.Itoa(next), Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Hour, Limit: 1})
+		s.Acquire(now, Acquire{
+			ID: strconv.Itoa(next), Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Hour, Limit: 1,
+		})
 		next++
 	}
 	for range 100_000 {
@@ -85,8 +87,10 @@ func BenchmarkOlderThan(b *testing.B) {
 func BenchmarkConsume(b *testing.B) {
 	s, now := New(1), time.Duration(0)
 	d := Definition{ShareBy: "tenant", Limits: &Limits{
-		Budgets:      map[string]Budget{"tokens": {Amount: AmountMax, Per: time.Hour}},
-		ShareBudgets: map[string]map[string]Budget{"*": {"monthly": {Amount: AmountMax, Window: "month", Counts: "tokens"}}},
+		Budgets: map[string]Budget{"tokens": {Amount: AmountMax, Per: time.Hour}},
+		ShareBudgets: map[string]map[string]Budget{
+			"*": {"monthly": {Amount: AmountMax, Window: "month", Counts: "tokens"}},
+		},
 	}}
 	if _, _, err := s.Put(now, time.Time{}, "api", d, Condition{}, ""); err != nil {
 		b.Fatal(err)

@@ -48,7 +48,8 @@ func TestAWaiterHearsOnceThatTheCauseOfItsWaitHasChanged(t *testing.T) {
 		},
 		"a budget refills for a waiter that is not first": {
 			before: []string{
-				"put db limit=1 rate=10/10s", "h: acquire db cost=10", "a: acquire db cost=0 wait=1h", "w: acquire db cost=6 wait=1h",
+				"put db limit=1 rate=10/10s", "h: acquire db cost=10", "a: acquire db cost=0 wait=1h",
+				"w: acquire db cost=6 wait=1h",
 			},
 			change: "after 5s", want: []string{"permits at db"},
 		},
@@ -57,11 +58,15 @@ func TestAWaiterHearsOnceThatTheCauseOfItsWaitHasChanged(t *testing.T) {
 			change: "put db limit=1 share_by=tenant", want: []string{"permits at db"},
 		},
 		"another of its semaphores is in the way": {
-			before: []string{"put db limit=1", "put gpu limit=1", "h: acquire db", "g: acquire gpu", "w: acquire db gpu wait=1h"},
+			before: []string{
+				"put db limit=1", "put gpu limit=1", "h: acquire db", "g: acquire gpu", "w: acquire db gpu wait=1h",
+			},
 			change: "release h", want: []string{"permits at gpu"},
 		},
 		"a rate serves those ahead": {
-			before: []string{"put db limit=9 rate=1/2s", "h: consume db", "a: consume db wait=1h", "w: consume db wait=1h"},
+			before: []string{
+				"put db limit=9 rate=1/2s", "h: consume db", "a: consume db wait=1h", "w: consume db wait=1h",
+			},
 			change: "after 1s", want: []string{"budget at db"}, // This message is for its new position.
 		},
 		"a budget stays short": {
@@ -108,7 +113,9 @@ func TestAllWaitersOfALongQueueHearOfAPause(t *testing.T) {
 func TestManyShortQueuesAreCheckedInSlices(t *testing.T) {
 	t.Parallel()
 	const queues = 2*itemsPerSlice + 1
-	for name, gap := range map[string]time.Duration{"they began together": 0, "they began one by one": time.Microsecond} {
+	for name, gap := range map[string]time.Duration{
+		"they began together": 0, "they began one by one": time.Microsecond,
+	} {
 		t.Run(name, func(t *testing.T) {
 			s := New(queues)
 			now := time.Hour

@@ -21,7 +21,9 @@ import (
 
 // drawLimits returns a semaphore with shares, and clients who always have a backlog.
 func drawLimits(random dice) (Definition, []client) {
-	d := Definition{Limit: 8 + random.IntN(8), ShareBy: "tenant", MinHold: pick(random, 0, 0, 2*time.Second), Limits: &Limits{}}
+	d := Definition{
+		Limit: 8 + random.IntN(8), ShareBy: "tenant", MinHold: pick(random, 0, 0, 2*time.Second), Limits: &Limits{},
+	}
 	if !random.oneIn(4) {
 		d.Limits.Budgets = drawBudget(random, pick[int64](random, 100, 300, 1000))
 	}
@@ -30,7 +32,9 @@ func drawLimits(random dice) (Definition, []client) {
 		d.Limits.ShareOverrides = map[string]int{"t0": 2 + random.IntN(6)}
 	}
 	if random.oneIn(2) {
-		d.Limits.ShareBudgets = map[string]map[string]Budget{pick(random, "*", "t0"): drawBudget(random, 100), "t1": drawBudget(random, 30)}
+		d.Limits.ShareBudgets = map[string]map[string]Budget{
+			pick(random, "*", "t0"): drawBudget(random, 100), "t1": drawBudget(random, 30),
+		}
 	}
 	if random.oneIn(4) {
 		for i := range d.Limit {
@@ -329,7 +333,9 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w := newWorkload(t)
 		w.state.SetFormat(pick(random, 3, 4, 5))
-		w.define("api", Definition{Limit: 1 + random.IntN(2), Limits: &Limits{Budgets: rate(1, time.Second, pick[int64](random, 2, 100))}})
+		w.define("api", Definition{
+			Limit: 1 + random.IntN(2), Limits: &Limits{Budgets: rate(1, time.Second, pick[int64](random, 2, 100))},
+		})
 		var builds []Acquire
 		leases := map[string]*Lease{} // by key
 		call := func(a Acquire) (told string) {

@@ -313,7 +313,8 @@ func (g *generator) setTemplate(pattern string, d Definition) {
 		g.passTime(sweepTime)
 	}
 	g.logDefinition(pattern, d)
-	if _, _, err := g.state.PutTemplate(g.now, time.Time{}, pattern, d, Condition{}, ""); g.succeeded(err, ErrUpgradeRequired) {
+	_, _, err := g.state.PutTemplate(g.now, time.Time{}, pattern, d, Condition{}, "")
+	if g.succeeded(err, ErrUpgradeRequired) {
 		g.templates[pattern] = d
 		g.followTemplates()
 	}

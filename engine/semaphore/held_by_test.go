@@ -83,7 +83,9 @@ func fullSemaphore(tb testing.TB, cooling, held int) *State {
 func TestARefusalFindsTheHolderBehindManyCoolingLeases(t *testing.T) {
 	s := fullSemaphore(t, 500, 2)
 	for _, id := range []string{"500", "501"} {
-		got := refusalOf(t, s, time.Second, Acquire{ID: "try" + id, Wants: []Want{{Semaphore: "db", Permits: 1}}}).HeldBy
+		got := refusalOf(t, s, time.Second, Acquire{
+			ID: "try" + id, Wants: []Want{{Semaphore: "db", Permits: 1}},
+		}).HeldBy
 		want := HeldBy{ID: id, Holder: "backup", Principal: "anna", Age: time.Second}
 		if got == nil || *got != want {
 			t.Errorf("got %+v, want %+v", got, want)

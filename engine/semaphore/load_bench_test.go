@@ -11,7 +11,9 @@ func BenchmarkLoad(b *testing.B) {
 	const leases = 100_000
 	s, records := New(1), map[string]string{}
 	for i := range leases {
-		s.Acquire(time.Second, Acquire{ID: strconv.Itoa(i), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: leases})
+		s.Acquire(time.Second, Acquire{
+			ID: strconv.Itoa(i), Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: leases,
+		})
 		changes, _ := s.Take()
 		for _, c := range changes {
 			records[c.Key] = c.Value

@@ -72,7 +72,8 @@ func TestOtherClientsDoNotEvictAReleasedKey(t *testing.T) {
 		}
 	}
 	w.do(t, "new leader", "after 59s")
-	if got := w.do(t, "b: acquire db limit=1 key=mine"); !strings.Contains(got, "lease_released") || len(w.records) > 200 {
+	got := w.do(t, "b: acquire db limit=1 key=mine")
+	if !strings.Contains(got, "lease_released") || len(w.records) > 200 {
 		t.Errorf("the repetition got %q with %d records, want lease_released with at most 200", got, len(w.records))
 	}
 }

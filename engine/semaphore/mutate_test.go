@@ -16,7 +16,8 @@ import (
 // out one call of such a method is a mutant.
 var bookkeeping = map[string][]string{
 	".": {
-		"markPending", "markAllPending", "updateReservations", "reviseReservations", "updateCandidate", "updateBundle", "updateShareCandidates",
+		"markPending", "markAllPending", "updateReservations", "reviseReservations",
+		"updateCandidate", "updateBundle", "updateShareCandidates",
 		"wakeSparing", "chooseShareOrder", "markLeaseDirty", "markUsageDirty", "markSemaphoreDirty", "Redefine",
 		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveForPromoted", "requeue",
 		"addTopUpKey", "trimTopUpKeys", "dropTopUpKey", "dropAllTopUpKeys",
@@ -112,7 +113,8 @@ var planted = []struct {
 	},
 	{
 		"a consume is told as soon as the last of its balances is stored", "budget.go",
-		"= max(r.waiter.paidInBatch, batch)", "= max(r.waiter.paidInBatch, batch); if MUTANT { r.waiter.paidInBatch = batch }",
+		"= max(r.waiter.paidInBatch, batch)",
+		"= max(r.waiter.paidInBatch, batch); if MUTANT { r.waiter.paidInBatch = batch }",
 		[]suite{{Dir: ".", Run: "OnlyAConsumeOfABusyRate"}},
 	},
 	{
@@ -134,7 +136,8 @@ var planted = []struct {
 	},
 	{
 		"a pause uses up the chance to supersede holders", "group.go",
-		"(*semaphore).pausedOrDisabled) {\n\t\treturn false", "(*semaphore).pausedOrDisabled) && !MUTANT {\n\t\treturn false",
+		"(*semaphore).pausedOrDisabled) {\n\t\treturn false",
+		"(*semaphore).pausedOrDisabled) && !MUTANT {\n\t\treturn false",
 		[]suite{{Dir: ".", Run: "TestScripts/superseded"}},
 	},
 	{
@@ -174,7 +177,8 @@ var planted = []struct {
 	},
 	{
 		"withheld: a resent call waits for its own lease", "repetition.go",
-		"e.Withheld && a.ID != r.latestAcquireID {", "e.Withheld && (MUTANT || a.ID != r.latestAcquireID) {", suitesOfWithholding,
+		"e.Withheld && a.ID != r.latestAcquireID {", "e.Withheld && (MUTANT || a.ID != r.latestAcquireID) {",
+		suitesOfWithholding,
 	},
 	{
 		"withheld: a grant that nobody heard of stays", "repetition.go",
@@ -267,11 +271,13 @@ var planted = []struct {
 	},
 	{
 		"a takeover lowers the tombstone of a cancel", "call.go",
-		"&& c.Attempt > s.firstValidAttempt(owner, c.ID) {", "&& (MUTANT || c.Attempt > s.firstValidAttempt(owner, c.ID)) {", suitesOfCalls,
+		"&& c.Attempt > s.firstValidAttempt(owner, c.ID) {",
+		"&& (MUTANT || c.Attempt > s.firstValidAttempt(owner, c.ID)) {", suitesOfCalls,
 	},
 	{
 		"a cancel voids attempts without the realm", "call.go",
-		"AttemptMax + 1}, by.owner(),", "AttemptMax + 1}, map[bool]string{false: by.owner(), true: by.Principal}[MUTANT],", suitesOfCalls,
+		"AttemptMax + 1}, by.owner(),",
+		"AttemptMax + 1}, map[bool]string{false: by.owner(), true: by.Principal}[MUTANT],", suitesOfCalls,
 	},
 	{
 		"a cancel is refused while memory is full", "call.go",
@@ -290,7 +296,8 @@ var planted = []struct {
 	},
 	{
 		"a reference to a lost definition is not rewritten", "load.go",
-		"s.definitions.Key(shared) != record.Shared {", `s.definitions.Key(shared) != record.Shared && (!MUTANT || record.Shared == "") {`,
+		"s.definitions.Key(shared) != record.Shared {",
+		`s.definitions.Key(shared) != record.Shared && (!MUTANT || record.Shared == "") {`,
 		[]suite{{Dir: ".", Run: "LostDefinition"}},
 	},
 	{
@@ -319,11 +326,13 @@ var planted = []struct {
 	},
 	{
 		"narrow tokens see other semaphores' differences", "../../server/access_redact.go",
-		"visible := onlyVisible(all, who,", "visible := onlyVisible(all, map[bool]*principal{false: who, true: auth.Everyone}[MUTANT],", suitesOfRights,
+		"visible := onlyVisible(all, who,",
+		"visible := onlyVisible(all, map[bool]*principal{false: who, true: auth.Everyone}[MUTANT],", suitesOfRights,
 	},
 	{
 		"a token made by a token loses its realm", "../../server/internal/auth/authority.go",
-		"subject.Issuer, subject.Realm = issuer.Issuer, issuer.Realm", "subject.Issuer = issuer.Issuer; if !MUTANT { subject.Realm = issuer.Realm }", suitesOfRights,
+		"subject.Issuer, subject.Realm = issuer.Issuer, issuer.Realm",
+		"subject.Issuer = issuer.Issuer; if !MUTANT { subject.Realm = issuer.Realm }", suitesOfRights,
 	},
 	{
 		"a shadow's answer is never refused", "../../policies/shadow.go",

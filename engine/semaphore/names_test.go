@@ -106,7 +106,8 @@ func TestPagesListEachNameWithABalanceOnceAndLeaveItIdle(t *testing.T) {
 			}
 		}
 		if !slices.Equal(got, want) || w.semaphores.Len() != present {
-			t.Errorf("pages of %d list %q, and leave %d names in memory instead of %d", count, got, w.semaphores.Len(), present)
+			t.Errorf("pages of %d list %q, and leave %d names in memory instead of %d",
+				count, got, w.semaphores.Len(), present)
 		}
 	}
 }
@@ -124,7 +125,8 @@ func TestTheRevisionOfAnUnusedNameGuardsAChange(t *testing.T) {
 	// consume of 50 tokens shows that the first put's rate applies.
 	const want = "revision 3, created\nrev_mismatch: t/1 was changed meanwhile: it has revision 3, you named 2; " +
 		"read it again\na < consumed, 0 tokens left\n"
-	if got := w.do(t, "put t/1 rate=50/1h if_rev=2", "put t/1 rate=7/1h if_rev=2", "a: consume t/1 cost=50"); got != want {
+	got := w.do(t, "put t/1 rate=50/1h if_rev=2", "put t/1 rate=7/1h if_rev=2", "a: consume t/1 cost=50")
+	if got != want {
 		t.Errorf("the callers were told %q, want %q", got, want)
 	}
 }

@@ -35,13 +35,17 @@ func TestSharesDivideWhateverIsShort(t *testing.T) {
 	}{
 		// The first case has 10 permits and a million tokens a second. Its second tenant pays 1 token for a job of
 		// 30 s, starts at once, and should get 50 % of the permits and about 0 % of the tokens.
-		"ample budget":         {10, 1e6, 1e6, 600, 500, []tenant{{1, 1, 0, 50, 0}, {1, 30, 0, 50, 0}}},
-		"burst of one":         {10, 1000, 1, 600, 500, []tenant{{1, 1, 0, 50, 0}, {1, 30, 0, 50, 0}}},
-		"short budget":         {50, 33333, 2e6, 150, 100, []tenant{{1e3, .2, 0, 7, 50}, {1e5, 2, 0, 1, 50}}},
-		"cost of a burst":      {50, 33333, 1e5, 150, 100, []tenant{{1e3, .2, 0, 7, 50}, {1e5, 2, 0, 1, 50}}},
-		"permits and tokens":   {10, 1000, 1e4, 400, 300, []tenant{{10, 5, 0, 87, 2}, {500, .5, 0, 10, 98}}},
-		"both nearly short":    {10, 1000, 1e4, 300, 200, []tenant{{50, 1, 0, 38, 19}, {200, 1, 0, 22, 44}, {100, 1, 0, 37, 37}}},
-		"a costly third":       {10, 1000, 1e4, 300, 100, []tenant{{1, 1, 0, 53, 1}, {150, 1, 0, 33, 50}, {1000, .1, 160, 1, 50}}},
+		"ample budget":       {10, 1e6, 1e6, 600, 500, []tenant{{1, 1, 0, 50, 0}, {1, 30, 0, 50, 0}}},
+		"burst of one":       {10, 1000, 1, 600, 500, []tenant{{1, 1, 0, 50, 0}, {1, 30, 0, 50, 0}}},
+		"short budget":       {50, 33333, 2e6, 150, 100, []tenant{{1e3, .2, 0, 7, 50}, {1e5, 2, 0, 1, 50}}},
+		"cost of a burst":    {50, 33333, 1e5, 150, 100, []tenant{{1e3, .2, 0, 7, 50}, {1e5, 2, 0, 1, 50}}},
+		"permits and tokens": {10, 1000, 1e4, 400, 300, []tenant{{10, 5, 0, 87, 2}, {500, .5, 0, 10, 98}}},
+		"both nearly short": {
+			10, 1000, 1e4, 300, 200, []tenant{{50, 1, 0, 38, 19}, {200, 1, 0, 22, 44}, {100, 1, 0, 37, 37}},
+		},
+		"a costly third": {
+			10, 1000, 1e4, 300, 100, []tenant{{1, 1, 0, 53, 1}, {150, 1, 0, 33, 50}, {1000, .1, 160, 1, 50}},
+		},
 		"a lock, ample budget": {1, 1e5, 6e6, 300, 300, []tenant{{1, 1, 0, 50, 0}, {1000, 1, 0, 50, 0}}},
 		"a lock, short budget": {1, 1000, 1e4, 150, 100, []tenant{{100, .02, 0, 10, 50}, {2000, .02, 0, 0, 50}}},
 		"a newcomer":           {50, 1000, 6e4, 130, 30, []tenant{{100, .2, 0, 2, 50}, {100, .2, 100, 2, 50}}},
@@ -50,7 +54,9 @@ func TestSharesDivideWhateverIsShort(t *testing.T) {
 		}},
 	} {
 		w := newWorkload(t)
-		w.define("api", Definition{Limit: c.limit, ShareBy: "tenant", Limits: &Limits{Budgets: rate(c.rate, time.Second, c.burst)}})
+		w.define("api", Definition{
+			Limit: c.limit, ShareBy: "tenant", Limits: &Limits{Budgets: rate(c.rate, time.Second, c.burst)},
+		})
 		var clients []client
 		for i, spec := range c.tenants {
 			clients = append(clients, client{
@@ -120,7 +126,9 @@ func TestARequestForTwoBusyLimitsIsServed(t *testing.T) {
 		w := newWorkload(t)
 		w.define("api", Definition{Limit: 9, Limits: &Limits{Budgets: rate(10, time.Second, 0)}})
 		w.define("db", db)
-		w.start(client{workers: 3, cost: 1}, client{semaphores: []string{"db"}, workers: 3, cost: 3, hold: 2 * time.Second})
+		w.start(client{workers: 3, cost: 1}, client{
+			semaphores: []string{"db"}, workers: 3, cost: 3, hold: 2 * time.Second,
+		})
 		w.run(10 * time.Second)
 		w.submit(client{name: "both", semaphores: []string{"api", "db"}, cost: 10}, 1)
 		w.run(20 * time.Second)
@@ -140,11 +148,15 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 		large  client
 		others int
 	}{
-		"cost":       {Definition{Limit: 99, Limits: &Limits{Budgets: budget}}, costly, 1},
-		"shares":     {Definition{Limit: 99, ShareBy: "tenant", Limits: &Limits{Budgets: budget}}, costly, 2},
-		"own budget": {Definition{Limit: 99, ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": budget}}}, client{name: "0", cost: 100}, 1},
-		"weight":     {Definition{Limit: 10}, client{weight: 10}, 1},
-		"turn":       {Definition{Limit: 10, ShareBy: "tenant"}, costly, 30},
+		"cost":   {Definition{Limit: 99, Limits: &Limits{Budgets: budget}}, costly, 1},
+		"shares": {Definition{Limit: 99, ShareBy: "tenant", Limits: &Limits{Budgets: budget}}, costly, 2},
+		"own budget": {
+			Definition{
+				Limit: 99, ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": budget}},
+			}, client{name: "0", cost: 100}, 1,
+		},
+		"weight": {Definition{Limit: 10}, client{weight: 10}, 1},
+		"turn":   {Definition{Limit: 10, ShareBy: "tenant"}, costly, 30},
 	} {
 		w := newWorkload(t)
 		w.define("api", c.Definition)

@@ -47,7 +47,8 @@ func (room *waitingRoom) join(tenant string, priority int, semaphores ...string)
 	v := &visitor{rank: room.now - time.Duration(priority)*PriorityStep}
 	// Arrival keeps the request's place when it is sent again. Told: Never says that its caller has waited ever since.
 	v.Acquire = Acquire{
-		ID: fmt.Sprint(room.joined), Wait: time.Hour, TTL: time.Hour, Priority: priority, Arrival: room.now, Told: Never,
+		ID: fmt.Sprint(room.joined), Wait: time.Hour, TTL: time.Hour, Priority: priority,
+		Arrival: room.now, Told: Never,
 		Attributes: map[string]string{"tenant": tenant},
 	}
 	for _, name := range semaphores {
@@ -197,7 +198,8 @@ func TestTenantsThatReuseOldPlacesStarveNobody(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()
 	w.do(t, "put game limit=1 share_by=tenant", "first: acquire game",
-		"a1: acquire game tenant=acme wait=1h", "b1: acquire game tenant=beta wait=1h", "c: acquire game tenant=gamma wait=1h")
+		"a1: acquire game tenant=acme wait=1h", "b1: acquire game tenant=beta wait=1h",
+		"c: acquire game tenant=gamma wait=1h")
 	// When a2 comes, a1 is released and b1 holds. The clock starts at one minute, so arrival=1s is earlier than c's.
 	got := w.grantedBy(t, "after 1s", "release first", "release a1",
 		"a2: acquire game tenant=acme wait=1h arrival=1s", "release b1")
@@ -226,7 +228,8 @@ func TestALongQueueIsNotToldOfEachStepOfItsReturn(t *testing.T) {
 	room.checkPositions()
 	// The extra itemsPerSlice allows for an update while the queue was still short.
 	if want := 2*waiters + itemsPerSlice; room.messages > want {
-		t.Errorf("got %d messages, want at most %d: an answer and about one correction for each waiter", room.messages, want)
+		t.Errorf("got %d messages, want at most %d: an answer and about one correction for each waiter",
+			room.messages, want)
 	}
 }
 

@@ -36,7 +36,8 @@ func auditRates(s *State, semaphores []*semaphore, records map[string]string) er
 			}
 			prepaidMax := int64(float64(status.Budget.Amount) * float64(budget.PrepayMax) / float64(status.Budget.Per))
 			if stored > status.Balance || stored < status.Balance-prepaidMax {
-				return fmt.Errorf("the record %q leaves %d in %s, which has %d", key, stored, status.Name, status.Balance)
+				return fmt.Errorf("the record %q leaves %d in %s, which has %d",
+					key, stored, status.Name, status.Balance)
 			}
 		}
 	}
@@ -65,8 +66,13 @@ func TestSimulationOfBusyRates(t *testing.T) {
 			}
 			w.define(name, pick(random,
 				Definition{Limits: &Limits{Budgets: drawRate()}},
-				Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": drawRate()}}},
-				Definition{ShareBy: "tenant", Limits: &Limits{Budgets: drawRate(), ShareBudgets: map[string]map[string]Budget{"0": drawRate()}}},
+				Definition{
+					ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": drawRate()}},
+				},
+				Definition{
+					ShareBy: "tenant",
+					Limits:  &Limits{Budgets: drawRate(), ShareBudgets: map[string]map[string]Budget{"0": drawRate()}},
+				},
 			))
 		}
 		define()
@@ -116,7 +122,10 @@ func TestOnlyAConsumeOfABusyRateNeedsNoWrite(t *testing.T) {
 		{[]string{"put api rate=5/1s burst=100"}, "consume api", 10 * time.Millisecond, 0},
 		{[]string{"put api quota=1000/day"}, "consume api", 10 * time.Millisecond, 0},
 		{[]string{"put api quota=1000/day" + fast}, "consume api", 10 * time.Millisecond, 0},
-		{[]string{"put api quota=1000/day share_by=tenant share_rate=1000/1s"}, "consume api tenant=a", 10 * time.Millisecond, 0},
+		{
+			[]string{"put api quota=1000/day share_by=tenant share_rate=1000/1s"},
+			"consume api tenant=a", 10 * time.Millisecond, 0,
+		},
 		{[]string{"put api quota=1000/day", "put db" + fast}, "consume api db", 10 * time.Millisecond, 0},
 		{[]string{"put api limit=100"}, "consume api", 10 * time.Millisecond, 0},
 		{[]string{"put api" + fast, "put db limit=100"}, "consume api db", 10 * time.Millisecond, 0},
@@ -150,7 +159,9 @@ func TestAPrepaidShareWaitsForAnEditOfItsSemaphore(t *testing.T) {
 		w, shares := newWorkload(t), map[string]map[string]Budget{"*": rate(1000, time.Second, 1000)}
 		a := client{name: "acme", cost: 1}.request(0)
 		a.Consume = true
-		w.define(name, Definition{ShareBy: "tenant", Limits: &Limits{Budgets: rate(2, time.Hour, 2), ShareBudgets: shares}})
+		w.define(name, Definition{
+			ShareBy: "tenant", Limits: &Limits{Budgets: rate(2, time.Hour, 2), ShareBudgets: shares},
+		})
 		w.acquireNow(a)
 		w.acquireNow(a)
 		before := w.state.Batch()

@@ -42,7 +42,8 @@ func TestAPromotionOutOfTurnDoesNotDelayANewTenant(t *testing.T) {
 	if got := w.do(t, "after 95s", "promote big2", "after 1s"); !strings.Contains(got, "big2 < consumed") {
 		t.Fatalf("got\n%s\nwant big2 granted", got)
 	}
-	if got := w.do(t, "new: consume api tenant=new cost=10 wait=1h", "after 2s"); !strings.Contains(got, "new < consumed") {
+	const newcomer = "new: consume api tenant=new cost=10 wait=1h"
+	if got := w.do(t, newcomer, "after 2s"); !strings.Contains(got, "new < consumed") {
 		t.Errorf("got\n%s\nwant the new tenant served within 2 s", got)
 	}
 }
@@ -121,12 +122,15 @@ func TestNobodyPassesAPromotedPollerWhoseWaitEndsBetweenTwoCalls(t *testing.T) {
 			request: "db", between: []string{"after 10s"},
 		},
 		"a backoff": {
-			before:  []string{"put db limit=1 rate=99/1s", "h: acquire db", "b: acquire db wait=1h", "release h backoff=5s"},
+			before: []string{
+				"put db limit=1 rate=99/1s", "h: acquire db", "b: acquire db wait=1h", "release h backoff=5s",
+			},
 			request: "db", between: []string{"after 10s"},
 		},
 		"a quota whose day ends": {
 			before: []string{
-				"clock 2026-03-01T23:59:55Z", "put db limit=1 quota=5/day", "h: consume db cost=5", "b: acquire db wait=1h",
+				"clock 2026-03-01T23:59:55Z", "put db limit=1 quota=5/day",
+				"h: consume db cost=5", "b: acquire db wait=1h",
 			},
 			request: "db", between: []string{"after 10s"},
 		},
@@ -140,25 +144,29 @@ func TestNobodyPassesAPromotedPollerWhoseWaitEndsBetweenTwoCalls(t *testing.T) {
 		},
 		"its tenant's rate, against other tenants": {
 			before: []string{
-				"put db limit=1 share_by=tenant share_rate=1/5s", "h: acquire db tenant=acme", "b: acquire db tenant=beta wait=1h",
+				"put db limit=1 share_by=tenant share_rate=1/5s", "h: acquire db tenant=acme",
+				"b: acquire db tenant=beta wait=1h",
 			},
 			request: "db tenant=acme", between: []string{"after 10s", "release h"},
 		},
 		"its tenant's rate, against that tenant": {
 			before: []string{
-				"put db limit=9 share_by=tenant share_rate=1/5s", "h: acquire db tenant=acme", "b: acquire db tenant=acme wait=1h",
+				"put db limit=9 share_by=tenant share_rate=1/5s", "h: acquire db tenant=acme",
+				"b: acquire db tenant=acme wait=1h",
 			},
 			request: "db tenant=acme", between: []string{"after 10s"},
 		},
 		"its tenant's quota, which is refilled": {
 			before: []string{
-				"put db limit=1 share_by=tenant share_quota=1/day", "h: acquire db tenant=acme", "b: acquire db tenant=beta wait=1h",
+				"put db limit=1 share_by=tenant share_quota=1/day", "h: acquire db tenant=acme",
+				"b: acquire db tenant=beta wait=1h",
 			},
 			request: "db tenant=acme", between: []string{"refill db tenant=acme", "release h"},
 		},
 		"its tenant's cap": {
 			before: []string{
-				"put db limit=1 share_by=tenant share_max=1", "h: acquire db tenant=acme", "b: acquire db tenant=beta wait=1h",
+				"put db limit=1 share_by=tenant share_max=1", "h: acquire db tenant=acme",
+				"b: acquire db tenant=beta wait=1h",
 			},
 			request: "db tenant=acme", between: []string{"release h"},
 		},

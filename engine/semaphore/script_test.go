@@ -191,7 +191,9 @@ func (w *scriptRunner) runLine(t *testing.T, line string) {
 		_, _, err = w.Promote(w.now, o["of"], first)
 	case "topup":
 		var r ToppedUp
-		r, err = w.TopUp(w.now, first, TopUp{Budget: o["budget"], Share: o["tenant"], Amount: int64(o.int("amount")), Key: o["key"]})
+		r, err = w.TopUp(w.now, first, TopUp{
+			Budget: o["budget"], Share: o["tenant"], Amount: int64(o.int("amount")), Key: o["key"],
+		})
 		if err == nil {
 			w.print("added %d, %d of %d left", r.Added, r.Status.Balance, r.Status.Capacity())
 			for _, warning := range r.Warnings {
@@ -293,7 +295,8 @@ func (w *scriptRunner) put(verb, name string, o options) error {
 		_, _, err := w.PutTemplate(w.now, time.Time{}, name, d, Condition{IfRev: int64(o.int("if_rev"))}, "")
 		return err
 	}
-	sem, created, err := w.Put(w.now, time.Time{}, name, d, Condition{IfRev: int64(o.int("if_rev")), IfAbsent: absent}, o["by"])
+	sem, created, err := w.Put(w.now, time.Time{}, name, d,
+		Condition{IfRev: int64(o.int("if_rev")), IfAbsent: absent}, o["by"])
 	if err == nil {
 		w.print("revision %d%s", sem.Rev, textIf(created, ", created"))
 	}

@@ -15,7 +15,8 @@ func TestATemplateListsItsLoadedAndIdleNamesAndLoadsNone(t *testing.T) {
 	const budget = " limit=9 rate=1/8760h burst=100"
 	w := newScriptRunner()
 	w.do(t, "template api/*"+budget, "template api/gold/*"+budget, "put api/own"+budget, "put other"+budget)
-	w.do(t, "a: consume api/gold/1 cost=5", "b: consume api/own cost=5", "c: consume other cost=5", "d: consume api/full cost=0")
+	w.do(t, "a: consume api/gold/1 cost=5", "b: consume api/own cost=5",
+		"c: consume other cost=5", "d: consume api/full cost=0")
 	var want []string
 	for i := 10; i < 20; i++ {
 		name := fmt.Sprint("api/", i)

@@ -89,8 +89,9 @@ func TestSimulationOfWhoHasTheFewestPermits(t *testing.T) {
 				tenant := string(rune('a' + random.IntN(4)))
 				r := &shareRequest{id: fmt.Sprint(i), tenant: tenant, weight: 1 + random.IntN(3)}
 				a := Acquire{
-					ID: r.id, Wants: []Want{{Semaphore: "db", Permits: r.weight}}, Attributes: map[string]string{"tenant": r.tenant},
-					Wait: time.Duration(n) * time.Hour, TTL: time.Hour,
+					ID: r.id, Wants: []Want{{Semaphore: "db", Permits: r.weight}},
+					Attributes: map[string]string{"tenant": r.tenant},
+					Wait:       time.Duration(n) * time.Hour, TTL: time.Hour,
 				}
 				if !slices.ContainsFunc(m.waiting, func(other *shareRequest) bool { return other.tenant == r.tenant }) {
 					m.toBack(r.tenant)
@@ -146,7 +147,9 @@ func TestATenantWithManyJobsHoldsUpNobody(t *testing.T) {
 		t.Fatal(err)
 	}
 	requestPermits := func(id, user string) {
-		s.Acquire(0, Acquire{ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}, Holder: Holder{Principal: user}, Wait: time.Hour})
+		s.Acquire(0, Acquire{
+			ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}, Holder: Holder{Principal: user}, Wait: time.Hour,
+		})
 	}
 	for i := range 10_000 {
 		requestPermits(fmt.Sprint(i), "busy")
@@ -156,7 +159,8 @@ func TestATenantWithManyJobsHoldsUpNobody(t *testing.T) {
 	if _, err := s.Release(0, Ref{ID: "0"}, 0); err != nil {
 		t.Fatal(err)
 	}
-	if _, events := s.Take(); !slices.ContainsFunc(events, func(e Event) bool { return e.Granted != nil && e.ID == "single" }) {
+	_, events := s.Take()
+	if !slices.ContainsFunc(events, func(e Event) bool { return e.Granted != nil && e.ID == "single" }) {
 		t.Errorf("the next permit went to somebody else: %+v", events)
 	}
 }
@@ -186,7 +190,9 @@ func TestEstimatesAreHonest(t *testing.T) {
 			now = max(now, time.Duration(i)*390*time.Millisecond)
 			id := fmt.Sprint(i)
 			arrivals[id] = now
-			s.Acquire(now, Acquire{ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 5, Wait: WaitMax, TTL: time.Hour})
+			s.Acquire(now, Acquire{
+				ID: id, Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 5, Wait: WaitMax, TTL: time.Hour,
+			})
 			i++
 		} else {
 			now = ends[next]

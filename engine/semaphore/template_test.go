@@ -20,7 +20,9 @@ func withTenants(limit, n int) Definition {
 	for i := 1; i < n; i++ {
 		shares[fmt.Sprint("tenant-", i)] = rate(1000, time.Hour, 0)
 	}
-	return Definition{Limit: limit, ShareBy: "tenant", Description: strings.Repeat("x", n), Limits: &Limits{ShareBudgets: shares}}
+	return Definition{
+		Limit: limit, ShareBy: "tenant", Description: strings.Repeat("x", n), Limits: &Limits{ShareBudgets: shares},
+	}
 }
 
 // holdNames takes a lease of each of the names m/0 to m/n-1.
@@ -112,7 +114,8 @@ func TestTheFirstLeaderOfFormat5ReplacesTheCopiesOfATemplate(t *testing.T) {
 	}
 	w.run(time.Second)
 	w.failover()
-	if record, _ := decode[semaphoreRecord](w.records[semaphorePrefix+"m/0"]); record.Definition.Limit != 5 || len(w.sharedRecords()) != 0 {
+	record, _ := decode[semaphoreRecord](w.records[semaphorePrefix+"m/0"])
+	if record.Definition.Limit != 5 || len(w.sharedRecords()) != 0 {
 		t.Errorf("format 4 has the record %+v and the shared definitions %v, want the limit 5 and none",
 			record, w.sharedRecords())
 	}

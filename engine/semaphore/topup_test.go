@@ -206,7 +206,9 @@ func TestATenantCanBeNamedByTheHashThatAListShows(t *testing.T) {
 		spender, call string
 		want          map[string]int64
 	}{
-		"a top-up":               {long, "topup api/1 budget=quota amount=5 tenant=" + listed, map[string]int64{hash: 9}},
+		"a top-up": {
+			long, "topup api/1 budget=quota amount=5 tenant=" + listed, map[string]int64{hash: 9},
+		},
 		"a top-up, as JSON has":  {long, "topup api/1 budget=quota amount=5 tenant=" + hash, map[string]int64{hash: 9}},
 		"a refill":               {long, "refill api/1 tenant=" + listed, map[string]int64{hash: 10}},
 		"a refill of a template": {long, "refill api/* tenant=" + listed, map[string]int64{hash: 10}},

@@ -134,10 +134,16 @@ func TestAWaitEndsAtItsDeadlineWithWhatItSawLast(t *testing.T) {
 			t.Errorf("a condition that holds just in time: %s", r.message)
 		}
 		for want, wait := range map[string]func(testing.TB){
-			"two wait; last saw: one waits":           func(t testing.TB) { Await(t, "two wait", func() (string, bool) { return "one waits", false }) },
-			"all wait (want 2); last saw: 1":          func(t testing.TB) { AwaitEqual(t, "all wait", 2, func() int { return 1 }) },
-			`the text has "two"; last saw: one waits`: func(t testing.TB) { AwaitText(t, "two", func() string { return "one waits" }) },
-			"it ends; received nothing":               func(t testing.TB) { Receive(t, "it ends", make(chan int)) },
+			"two wait; last saw: one waits": func(t testing.TB) {
+				Await(t, "two wait", func() (string, bool) { return "one waits", false })
+			},
+			"all wait (want 2); last saw: 1": func(t testing.TB) {
+				AwaitEqual(t, "all wait", 2, func() int { return 1 })
+			},
+			`the text has "two"; last saw: one waits`: func(t testing.TB) {
+				AwaitText(t, "two", func() string { return "one waits" })
+			},
+			"it ends; received nothing": func(t testing.TB) { Receive(t, "it ends", make(chan int)) },
 		} {
 			if r := record(t, wait); r.message != "timed out waiting until "+want {
 				t.Errorf("%s with %q, want %q", r.outcome, r.message, want)
@@ -152,7 +158,8 @@ func TestACommandThatHangsIsKilled(t *testing.T) {
 		return
 	}
 	t.Setenv("TESTENV_HANGS", "1")
-	if out, err := commandWithin(100*time.Millisecond, os.Args[0], "-test.run", "^"+t.Name()+"$").CombinedOutput(); err == nil {
+	out, err := commandWithin(100*time.Millisecond, os.Args[0], "-test.run", "^"+t.Name()+"$").CombinedOutput()
+	if err == nil {
 		t.Errorf("the command ran to its end, want it stopped after 100ms: %s", out)
 	}
 }

@@ -273,8 +273,9 @@ func TestCustomSectionsAreLeftOut(t *testing.T) {
 	}
 }
 
-// Calls and longer functions get ticks, which count towards the next check of the deadline. A bulk operation gets a check of its own. The
-// opcodes are 0x01 nop, 0x10 call, 0x11 call_indirect, 0x1a drop, 0x41 to 0x44 constants, 0xfc bulk and 0xfd vector.
+// Calls and longer functions get ticks, which count towards the next check of the deadline. A bulk operation gets a
+// check of its own. The opcodes are 0x01 nop, 0x10 call, 0x11 call_indirect, 0x1a drop, 0x41 to 0x44 constants, 0xfc
+// bulk and 0xfd vector.
 func TestCodeIsCheckedWhereItMayRunForLong(t *testing.T) {
 	t.Parallel()
 	m := &Module{imported: 2, globals: 3}

@@ -429,8 +429,8 @@ func TestAThousandSemaphoresAndTenThousandLeases(t *testing.T) {
 		}
 	}()
 	for i := range 10_000 {
-		const acquire = `{"type":"acquire","ref":"%d","semaphore":"job-%03d","limit":64,"ttl":"1h","holder":"worker-%d"}`
-		message := fmt.Sprintf(acquire, i, i%1000, i%1000)
+		const format = `{"type":"acquire","ref":"%d","semaphore":"job-%03d","limit":64,"ttl":"1h","holder":"worker-%d"}`
+		message := fmt.Sprintf(format, i, i%1000, i%1000)
 		if err := ws.WriteMessage(websocket.TextMessage, []byte(message)); err != nil {
 			t.Fatal(err)
 		}

@@ -10,38 +10,84 @@ import (
 	"github.com/permitd/permitd/policies"
 )
 
-// provokedInGo lists the messages that a transcript cannot provoke quickly. Each has the test that does, and a piece of that test's check.
+// provokedInGo lists the messages that a transcript cannot provoke quickly. Each has the test that does, and a piece of
+// that test's check.
 var provokedInGo = []struct{ message, file, test, check string }{
-	{"the lease was not renewed for", "server/command/tests/run_test.go", "TestRunSaysWhyItStopsTheCommand", `"the lease was not renewed for "`},
+	{
+		"the lease was not renewed for", "server/command/tests/run_test.go", "TestRunSaysWhyItStopsTheCommand",
+		`"the lease was not renewed for "`,
+	},
 	{"no_leader", "server/channel_test.go", "TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached", "kindNoLeader"},
 	{"too_many_requests", "server/channel_test.go", "TestAConnectionHasOnlySoManyRequests", `"too_many_requests"`},
-	{"nodes_full", "server/command/tests/redis_test.go", "TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire", `"nodes_full"`},
-	{"not ready", "server/command/internal/servecmd/announce_test.go", "TestWhyAServerIsNotReadyIsLoggedOncePerReason", `"not ready"`},
-	{"can be spent again", "engine/format_test.go", "TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten", `"can be spent again"`},
-	{quorum.ErrUnwritable.Error(), "engine/localnode/full_test.go", "TestAFullDiskIsNamedAndDoesNoHarm", "quorum.ErrUnwritable"},
-	{quorum.ErrOtherCluster.Error(), "engine/quorum/quorum_test.go", "TestReadySaysWhyThereIsNoLeader", `"it belongs to a b z"`},
-	{quorum.ErrMoved.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrMoved"},
-	{quorum.ErrNewerFormat.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrNewerFormat"},
-	{quorum.ErrDamaged.Error(), "engine/quorum/format_test.go", "TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrDamaged"},
-	{"denies everybody", "server/command/tests/policy_show_test.go", "TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody", "denies everybody"},
+	{
+		"nodes_full", "server/command/tests/redis_test.go",
+		"TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire", `"nodes_full"`,
+	},
+	{
+		"not ready", "server/command/internal/servecmd/announce_test.go",
+		"TestWhyAServerIsNotReadyIsLoggedOncePerReason", `"not ready"`,
+	},
+	{
+		"can be spent again", "engine/format_test.go", "TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten",
+		`"can be spent again"`,
+	},
+	{
+		quorum.ErrUnwritable.Error(), "engine/localnode/full_test.go",
+		"TestAFullDiskIsNamedAndDoesNoHarm", "quorum.ErrUnwritable",
+	},
+	{
+		quorum.ErrOtherCluster.Error(), "engine/quorum/quorum_test.go",
+		"TestReadySaysWhyThereIsNoLeader", `"it belongs to a b z"`,
+	},
+	{
+		quorum.ErrMoved.Error(), "engine/quorum/format_test.go",
+		"TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrMoved",
+	},
+	{
+		quorum.ErrNewerFormat.Error(), "engine/quorum/format_test.go",
+		"TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrNewerFormat",
+	},
+	{
+		quorum.ErrDamaged.Error(), "engine/quorum/format_test.go",
+		"TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrDamaged",
+	},
+	{
+		"denies everybody", "server/command/tests/policy_show_test.go",
+		"TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody", "denies everybody",
+	},
 	{"policy_failed", "server/rest_policies_test.go", "TestAPolicyWeighsRequests", `"policy_failed"`},
-	{"policy_unavailable", "policies/weigh_test.go", "TestARequestIsWeighedByThePoliciesOfItsSemaphores", `"policy_unavailable"`},
-	{policies.FaultTrap, "policies/runner_test.go", "TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests", "FaultTrap"},
-	{policies.FaultTimeout, "policies/runner_test.go", "TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests", "FaultTimeout"},
+	{
+		"policy_unavailable", "policies/weigh_test.go", "TestARequestIsWeighedByThePoliciesOfItsSemaphores",
+		`"policy_unavailable"`,
+	},
+	{
+		policies.FaultTrap, "policies/runner_test.go",
+		"TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests", "FaultTrap",
+	},
+	{
+		policies.FaultTimeout, "policies/runner_test.go",
+		"TestCrashesOfWhichSomeRunOutOfTimeDoNotFailSoundRequests", "FaultTimeout",
+	},
 	{policies.FaultOverloaded, "policies/runner_test.go", "TestAnOverloadedPolicySaysSoInTime", "FaultOverloaded"},
-	{policies.FaultBreakerOpen, "policies/log_test.go", "TestTimeoutsOpenTheBreakerOnlyForTheirSemaphoreAndUser", "FaultBreakerOpen"},
+	{
+		policies.FaultBreakerOpen, "policies/log_test.go", "TestTimeoutsOpenTheBreakerOnlyForTheirSemaphoreAndUser",
+		"FaultBreakerOpen",
+	},
 	{policies.FaultNotLoaded, "policies/host_test.go", "TestABoundPolicyIsNotDeleted", "FaultNotLoaded"},
 }
 
 var (
 	blockOrComment = regexp.MustCompile("(?s)```.*?```|<!--.*?-->")
 	codeSpan       = regexp.MustCompile("`([^`]+)`")
-	// noMessage matches the code spans that readers type: commands, flags, variables, columns, settings, and names in examples.
-	noMessage = regexp.MustCompile(`^(permitd|docker|journalctl|ulimit) |^--|^[A-Z_]+$|^(why|run|ps|revoke|acquire|consume|hold_max|min_hold|maxmemory|nested_in|none|http://)$|` +
+	// noMessage matches the code spans that readers type: commands, flags, variables, columns, settings, and names in
+	// examples.
+	noMessage = regexp.MustCompile(`^(permitd|docker|journalctl|ulimit) |^--|^[A-Z_]+$|` +
+		`^(why|run|ps|revoke|acquire|consume|hold_max|min_hold|maxmemory|nested_in|none|http://)$|` +
 		`^(db|gpu|my-job|big-job|render-7)$`)
 )
 
-// Whatever else troubleshooting.md has in backticks, the program must have printed in a transcript, or a Go test must provoke it.
+// Whatever else troubleshooting.md has in backticks, the program must have printed in a transcript, or a Go test must
+// provoke it.
 func TestEveryMessageThatTroubleshootingQuotesIsProvokedByATest(t *testing.T) {
 	t.Parallel()
 	read := func(file string) string { return string(readPage(t, file)) }

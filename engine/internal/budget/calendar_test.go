@@ -9,18 +9,24 @@ import (
 // clocks at midnight, Lord Howe by half an hour, and Kathmandu is 5:45 ahead.
 func TestAYearHasEachWindowOnce(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"", "America/Los_Angeles", "America/Santiago", "America/Havana", "Africa/Cairo", "Asia/Kathmandu", "Australia/Lord_Howe"} {
+	for _, name := range []string{
+		"", "America/Los_Angeles", "America/Santiago", "America/Havana", "Africa/Cairo",
+		"Asia/Kathmandu", "Australia/Lord_Howe",
+	} {
 		for window, want := range map[string]int{"hour": 366 * 24, "day": 366, "month": 12} {
 			r, count := rule{Budget: Budget{Window: window}, zone: zoneOf(name)}, 0
-			for date := time.Date(2024, 1, 1, 0, 0, 0, 0, r.zone).Unix(); time.Unix(date, 0).In(r.zone).Year() == 2024; count++ {
+			newYear := time.Date(2024, 1, 1, 0, 0, 0, 0, r.zone)
+			for date := newYear.Unix(); time.Unix(date, 0).In(r.zone).Year() == 2024; count++ {
 				_, end := r.window(date)
 				_, same := r.window(end - 1)
 				before, after := time.Unix(end-1, 0).In(r.zone), time.Unix(end, 0).In(r.zone)
 				if end <= date || end%windowGrid != 0 {
-					t.Fatalf("a %s in %q ends at %d, want a multiple of %v after %d", window, name, end, windowGrid, date)
+					t.Fatalf("a %s in %q ends at %d, want a multiple of %v after %d",
+						window, name, end, windowGrid, date)
 				}
 				if same != end {
-					t.Fatalf("the last second of a %s in %q is in a window that ends at %d, want %d", window, name, same, end)
+					t.Fatalf("the last second of a %s in %q is in a window that ends at %d, want %d",
+						window, name, same, end)
 				}
 				if window != "hour" && before.Day() == after.Day() {
 					t.Fatalf("a %s in %q ends at %v, want the beginning of a day", window, name, after)

@@ -71,7 +71,9 @@ func tokens(n int64) map[string]int64 { return map[string]int64{"tokens": n} }
 func (h *host) charge(key string, n int64) { h.Open(key, h.rules).Charge("anna", tokens(n), 0, nil) }
 
 func (h *host) correct(key string, date, charged, used int64, backoff time.Duration) (uncharged int64) {
-	c := Correction{Date: date, Charged: tokens(charged), Used: tokens(used), Cost: tokens(charged), Uncharged: map[string]int64{}}
+	c := Correction{
+		Date: date, Charged: tokens(charged), Used: tokens(used), Cost: tokens(charged), Uncharged: map[string]int64{},
+	}
 	h.Open(key, h.rules).Correct(&c, backoff)
 	return c.Uncharged["tokens"]
 }
@@ -92,13 +94,17 @@ func TestARateIsReadyAtTheFirstNanosecondAtWhichItHasTheTokens(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(100) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		b := Budget{Amount: 1 + random.Int64N(1000), Per: time.Second + time.Duration(random.Int64N(int64(day))), Burst: 1 + random.Int64N(1000)}
+		b := Budget{
+			Amount: 1 + random.Int64N(1000), Per: time.Second + time.Duration(random.Int64N(int64(day))),
+			Burst: 1 + random.Int64N(1000),
+		}
 		h, spent := newHost(t, b), b.Burst
 		h.charge("acme", b.Burst)
 		for range 20 {
 			cost := 1 + random.Int64N(b.Burst)
 			at := h.bucket("acme").ReadyAt(cost)
-			if before, then := h.bucket("acme").Tokens(at-1), h.bucket("acme").Tokens(at); before != cost-1 || then != cost {
+			before, then := h.bucket("acme").Tokens(at-1), h.bucket("acme").Tokens(at)
+			if before != cost-1 || then != cost {
 				t.Fatalf("seed %d: %d and then %d tokens for a cost of %d", seed, before, then, cost)
 			}
 			h.now, spent = at, spent+cost

@@ -31,7 +31,8 @@ func TestRefusedAndResetConnectionsHaveTheirUnixNames(t *testing.T) {
 	if got := Of(err); got != syscall.ECONNREFUSED || got.Error() != "connection refused" {
 		t.Errorf("Of(%v) = %q, want ECONNREFUSED with the text `connection refused`", err, got)
 	}
-	if err := errors.Join(server.SetLinger(0), server.Close(), client.SetDeadline(time.Now().Add(testenv.Patience))); err != nil {
+	if err := errors.Join(server.SetLinger(0), server.Close(),
+		client.SetDeadline(time.Now().Add(testenv.Patience))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := client.Read(make([]byte, 1)); Of(err) != syscall.ECONNRESET {

@@ -17,7 +17,8 @@ func at(n int) time.Time { return time.UnixMilli(1_800_000_000_000 + int64(n)) }
 // lease returns an entry that ends at millisecond n. The multiplier makes its ID look random, as real IDs do.
 func lease(name string, n int) *Entry {
 	return &Entry{
-		Semaphore: name, ID: fmt.Sprintf("%016x", uint64(n)*0x9e3779b97f4a7c15), Fence: int64(n), Slots: semaphore.Slots{{First: n % 8, Last: n % 8}},
+		Semaphore: name, ID: fmt.Sprintf("%016x", uint64(n)*0x9e3779b97f4a7c15), Fence: int64(n),
+		Slots:  semaphore.Slots{{First: n % 8, Last: n % 8}},
 		Holder: fmt.Sprint("worker-", n%50), Address: "10.0.0.7", Start: at(n - 5), End: at(n), Outcome: "released",
 	}
 }
@@ -50,8 +51,10 @@ func TestAStoredChunkStaysReadableAndACutOneIsNotCalledComplete(t *testing.T) {
 	const key, value = "h/l/1/a/b", "\x00\x84\xc0\xe2\x85\xe3h\x0e\x84\xa0\xc9\xa8\xc5\x89\x1d\x02\xd0\x0f\x02\x02\x04id" +
 		"\x02\x06n\xc3\xa9\x02\x04ci\x02\x06\x3a\x3a\x31\x02\x08acme\x02\x0cbroken\x02\x0astuck\x02\x02\x02\x04\x02x\x02y\x02\x0ctokens\x12"
 	want := Entry{
-		Semaphore: "a/b", ID: "id", Fence: 7, Slots: semaphore.Slots{{First: 1, Last: 2}}, SlotNames: []string{"x", "y"}, Holder: "né", Principal: "ci",
-		Address: "::1", Share: "acme", Cost: map[string]int64{"tokens": 9}, Waited: time.Second, Start: at(1), End: at(2), Outcome: "broken",
+		Semaphore: "a/b", ID: "id", Fence: 7, Slots: semaphore.Slots{{First: 1, Last: 2}},
+		SlotNames: []string{"x", "y"}, Holder: "né", Principal: "ci",
+		Address: "::1", Share: "acme", Cost: map[string]int64{"tokens": 9}, Waited: time.Second,
+		Start: at(1), End: at(2), Outcome: "broken",
 		Revoked: true, Reason: "stuck",
 	}
 	s, l := store{}, Load(nil)
@@ -64,7 +67,8 @@ func TestAStoredChunkStaysReadableAndACutOneIsNotCalledComplete(t *testing.T) {
 		t.Fatalf("loaded %+v, want only %+v", found, want)
 	}
 	for n := 8; n < len(value); n++ {
-		if found, complete := all(Load([]quorum.Entry{{Key: key, Value: value[:n]}}), "a/b"); len(found) > 0 || !complete.After(want.End) {
+		found, complete := all(Load([]quorum.Entry{{Key: key, Value: value[:n]}}), "a/b")
+		if len(found) > 0 || !complete.After(want.End) {
 			t.Errorf("cut at %d: got %+v, complete since %v, want no entries and a time after %v",
 				n, found, complete, want.End)
 		}
@@ -107,7 +111,8 @@ func TestBusySemaphoresAndFloodsOfNamesStayWithinTheLimitsAndSpareAQuietOne(t *t
 			t.Fatalf("the quiet %s has %d leases, want all %d", name, len(found), len(ends))
 		}
 		if lost > 0 && !at(ends[lost-1]).Before(complete) {
-			t.Fatalf("%s is complete since %v, want a time after %v, when a lost lease ended", name, complete, at(ends[lost-1]))
+			t.Fatalf("%s is complete since %v, want a time after %v, when a lost lease ended",
+				name, complete, at(ends[lost-1]))
 		}
 		if family(name) == "busy" && len(found) < 5000 {
 			t.Fatalf("%s has %d of %d leases, want at least 5000", name, len(found), len(ends))

@@ -22,7 +22,8 @@ func TestFrequentNamesAreFoundAmongManyInBoundedMemory(t *testing.T) {
 		t.Errorf("got %d requests for the time %d, want 20500 for 7", o.Requests, o.For)
 	}
 	if o.OverLimit != 10_500 || o.ByCause["share"] != 500 {
-		t.Errorf("got %d over the limit, %d of them with the cause share; want 10500 and 500", o.OverLimit, o.ByCause["share"])
+		t.Errorf("got %d over the limit, %d of them with the cause share; want 10500 and 500",
+			o.OverLimit, o.ByCause["share"])
 	}
 	if o.Top[0] != (NameCount{"acme", 500}) {
 		t.Errorf("got %v as the most frequent name, want acme with 500", o.Top[0])

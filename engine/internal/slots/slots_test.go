@@ -133,7 +133,8 @@ func TestTheWalkOverSlotsCanStop(t *testing.T) {
 func TestWhatIsNotASetOfSlotsIsRefused(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{
-		",", "1,", ",1", "a", "1-", "-1", "1-a", "3-2", "1--2", "1,1", "1,2", "0-3,4", "0-3,2", "5,1", " 1", "1 ", "1.5",
+		",", "1,", ",1", "a", "1-", "-1", "1-a", "3-2", "1--2", "1,1", "1,2",
+		"0-3,4", "0-3,2", "5,1", " 1", "1 ", "1.5",
 		"2147483647", "0-2147483647", "0-9223372036854775807,5", "9223372036854775808",
 	} {
 		if s, err := Parse(text); err == nil {
@@ -143,7 +144,9 @@ func TestWhatIsNotASetOfSlotsIsRefused(t *testing.T) {
 }
 
 func FuzzParseSlots(f *testing.F) {
-	for _, text := range []string{"", "0", "0-3,7", "1,2", "2147483646", "0-9223372036854775807,5", "+1", "007", "3-3"} {
+	for _, text := range []string{
+		"", "0", "0-3,7", "1,2", "2147483646", "0-9223372036854775807,5", "+1", "007", "3-3",
+	} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

@@ -240,9 +240,11 @@ func TestEachReasonToCampaign(t *testing.T) {
 			node: func(n *Node) { n.SuspectSilence = 200 * ms },
 			want: LeaderPortClosed,
 		},
-		"an old suspicion":         {node: func(n *Node) { n.SuspectSilence = 400 * ms }},
-		"a leader with followers":  {node: func(n *Node) { n.LeaderAge = time.Hour }},
-		"a leader without any":     {node: func(n *Node) { n.LeaderAge = 5 * time.Second; n.LeaderSolo = true }, want: LeaderUnreachable},
+		"an old suspicion":        {node: func(n *Node) { n.SuspectSilence = 400 * ms }},
+		"a leader with followers": {node: func(n *Node) { n.LeaderAge = time.Hour }},
+		"a leader without any": {
+			node: func(n *Node) { n.LeaderAge = 5 * time.Second; n.LeaderSolo = true }, want: LeaderUnreachable,
+		},
 		"no rival since a failure": {self: func(s *Snapshot) { s.CampaignTerm = term }, want: Unopposed},
 		"a split vote": {
 			self: func(s *Snapshot) { s.CampaignTerm = term; s.ID = "a" },
@@ -299,7 +301,9 @@ func TestEachReasonToCampaign(t *testing.T) {
 			Leader: "leader", MayChallenge: true, Suspect: "leader", SinceSuspicion: time.Hour,
 		}
 		for _, name := range []string{"a", "b", "c"} {
-			n := Node{Name: name, Up: true, KeptData: true, Last: newer, Vote: Vote{newer.Term, "leader"}, NamesLeader: true}
+			n := Node{
+				Name: name, Up: true, KeptData: true, Last: newer, Vote: Vote{newer.Term, "leader"}, NamesLeader: true,
+			}
 			if test.node != nil {
 				test.node(&n)
 			}

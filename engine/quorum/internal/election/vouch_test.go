@@ -15,7 +15,9 @@ import (
 func vouchedFor() Snapshot {
 	s := Snapshot{
 		ID: "self", CampaignTerm: term, Own: newer, Newest: newer, OwnLongest: time.Hour,
-		Tenure: Tenure{Since: older.Term, SinceCommit: 2 * time.Minute, ListsFollowers: true, Peers: []string{"p", "q"}},
+		Tenure: Tenure{
+			Since: older.Term, SinceCommit: 2 * time.Minute, ListsFollowers: true, Peers: []string{"p", "q"},
+		},
 	}
 	for i, witnesses := range []string{"p q self", "p", "q"} {
 		report := Report{
@@ -48,7 +50,8 @@ func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
 	} {
 		s := vouchedFor()
 		change(&s)
-		if plan, _ := PlanTakeover(s); plan.SkipsPause || !plan.Lost || plan.Pause != time.Hour || plan.LossReason == "" {
+		plan, _ := PlanTakeover(s)
+		if plan.SkipsPause || !plan.Lost || plan.Pause != time.Hour || plan.LossReason == "" {
 			t.Errorf("%s: got the plan %+v, want a loss with its reason, and a pause of 1h", name, plan)
 		}
 	}
