@@ -10,7 +10,8 @@ import (
 	"github.com/permitd/permitd/server/client/permitdtest"
 )
 
-// BenchmarkPairs has client, server and engine in one process, for -cpuprofile and -memprofile.
+// BenchmarkPairs measures an acquire and its release. Each caller has a semaphore of its own, so nobody waits.
+// Client, server and engine run in one process, for -cpuprofile and -memprofile.
 func BenchmarkPairs(b *testing.B) {
 	const callers = 100
 	c := permitdtest.Start(b).Client

@@ -12,10 +12,15 @@ import (
 	"github.com/permitd/permitd/server/client/permitdtest"
 )
 
+// A request pays its Cost from a budget, and Settle corrects that to what was really used. From client_test.go,
+// acquire must get a lease, and await waits for a number of permits in use and a number of waiters.
+
 // withBudget returns a client of a server whose semaphore llm has one named slot, and 1,000 tokens that hardly refill.
 func withBudget(t *testing.T) *client.Client {
 	c := permitdtest.Start(t).Client
-	limits := &client.Limits{Slots: []string{"key-a"}, Budgets: map[string]client.Budget{"tokens": {Rate: "1/1h", Burst: 1000}}}
+	limits := &client.Limits{
+		Slots: []string{"key-a"}, Budgets: map[string]client.Budget{"tokens": {Rate: "1/1h", Burst: 1000}},
+	}
 	if _, err := c.Put(t.Context(), "llm", client.Definition{Limit: 1, Limits: limits}, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -27,6 +32,8 @@ func tokens(n int64) map[string]int64 { return map[string]int64{"tokens": n} }
 func TestCostsAreChargedSettledAndNamedInAWait(t *testing.T) {
 	t.Parallel()
 	c := withBudget(t)
+
+	// A lease pays all 1,000 tokens and uses 400, so 600 are left.
 	l := acquire(t, c, "llm", client.Request{Cost: tokens(1000)})
 	if p := l.Permits[0]; p.Cost["tokens"] != 1000 || p.SlotNames[0] != "key-a" {
 		t.Errorf("got the permit %+v, want a cost of 1000 tokens and the slot key-a", p)
@@ -35,11 +42,16 @@ func TestCostsAreChargedSettledAndNamedInAWait(t *testing.T) {
 	if err := l.Release(); err != nil {
 		t.Fatal(err)
 	}
+
+	// A request for 700 has to wait. It gives up immediately, with the reason for its wait as the error.
 	ctx, cancel := context.WithCancelCause(t.Context())
-	_, err := c.Acquire(ctx, "llm", client.Request{Cost: tokens(700), Waiting: func(w client.Waiting) { cancel(errors.New(w.Cause + " " + w.Budget)) }})
+	giveUp := func(w client.Waiting) { cancel(errors.New(w.Cause + " " + w.Budget)) }
+	_, err := c.Acquire(ctx, "llm", client.Request{Cost: tokens(700), Waiting: giveUp})
 	if err == nil || err.Error() != "budget tokens" {
 		t.Fatalf("the request waited for %v, want budget tokens", err)
 	}
+
+	// A request for 500 is granted. Its holder reports a back-off, which holds up the next request.
 	l = acquire(t, c, "llm", client.Request{Cost: tokens(500), Wait: client.NoWait})
 	l.Backoff(time.Minute)
 	if err := l.Release(); err != nil {
@@ -54,7 +66,9 @@ func TestCostsAreChargedSettledAndNamedInAWait(t *testing.T) {
 func TestAWrongSettlementStillFreesThePermit(t *testing.T) {
 	t.Parallel()
 	c := withBudget(t)
-	for _, used := range []map[string]int64{tokens(-1), {strings.Repeat("x", 70_000): 1}} {
+	negative := tokens(-1)
+	nameTooLong := map[string]int64{strings.Repeat("x", 70_000): 1}
+	for _, used := range []map[string]int64{negative, nameTooLong} {
 		l := acquire(t, c, "llm", client.Request{Wait: client.NoWait})
 		l.Settle(used)
 		if err := l.Release(); !errors.Is(err, client.ErrInvalid) {

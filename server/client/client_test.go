@@ -20,6 +20,8 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// These tests run the client against one real server on a loopback port, which keeps its data in memory.
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // place is where a server runs: it may be stopped and started again, with the same address and the same permits.
@@ -31,6 +33,7 @@ type place struct {
 	served chan error
 }
 
+// start runs a server until the test ends.
 func start(t *testing.T) *place {
 	p := &place{t: t, node: quorum.NewMemory("memory"), addr: testenv.Address(t)}
 	p.start()
@@ -45,7 +48,8 @@ func (p *place) start() {
 		p.t.Fatal(err)
 	}
 	p.served = make(chan error, 1)
-	if p.server, err = server.New(server.Config{Engine: engine.Config{Nodes: []engine.Node{p.node}}, LocalOnly: true}); err != nil {
+	p.server, err = server.New(server.Config{Engine: engine.Config{Nodes: []engine.Node{p.node}}, LocalOnly: true})
+	if err != nil {
 		p.t.Fatal(err)
 	}
 	go func() { p.served <- p.server.Serve(l) }()
@@ -66,6 +70,7 @@ func (p *place) stop() {
 	p.server = nil
 }
 
+// connect returns a client of the server at addr, which may also be a list of addresses with commas.
 func connect(t *testing.T, addr string) *client.Client {
 	t.Helper()
 	c, err := client.New(client.Config{URL: "http://" + addr})
@@ -76,6 +81,7 @@ func connect(t *testing.T, addr string) *client.Client {
 	return c
 }
 
+// acquire returns a lease, or ends the test.
 func acquire(t *testing.T, c *client.Client, name string, r client.Request) *client.Lease {
 	t.Helper()
 	l, err := c.Acquire(t.Context(), name, r)
@@ -151,18 +157,22 @@ func TestACancelledRequestLeavesTheLine(t *testing.T) {
 	c := connect(t, start(t).addr)
 	acquire(t, c, "db", client.Request{Limit: 1})
 	ctx, cancel := context.WithCancelCause(t.Context())
-	boring := errors.New("boring")
+	errGaveUp := errors.New("the caller gave up")
 	places := make(chan client.Waiting, 10)
 	go func() {
 		if w := <-places; w.Ahead != 0 || w.Err != nil {
 			t.Errorf("got the place %+v, want nobody ahead and no error", w)
 		}
-		cancel(boring)
+		cancel(errGaveUp)
 	}()
-	if _, err := c.Acquire(ctx, "db", client.Request{Waiting: func(w client.Waiting) { places <- w }}); !errors.Is(err, boring) {
-		t.Errorf("cancelled Acquire: got %v, want the context's cause %q", err, boring)
+
+	_, err := c.Acquire(ctx, "db", client.Request{Waiting: func(w client.Waiting) { places <- w }})
+
+	if !errors.Is(err, errGaveUp) {
+		t.Errorf("cancelled Acquire: got %v, want the context's cause %q", err, errGaveUp)
 	}
-	_, err := c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait}) // follows the cancel on the same connection
+	// This request follows the cancel on the same connection, so the server has seen the cancel by then.
+	_, err = c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait})
 	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Waiting != 0 {
 		t.Errorf("Acquire after the cancellation: got %v, want a problem with no waiters", err)
 	}
@@ -182,7 +192,9 @@ func TestCloseGivesEverythingBack(t *testing.T) {
 		waits <- err
 	}()
 	await(t, other, "db", 5, 1)
+
 	c.Close()
+
 	if err := testenv.Receive(t, "the waiting call ends", waits); err == nil {
 		t.Error("a closed client has got a lease")
 	}
@@ -196,7 +208,7 @@ func TestCloseGivesEverythingBack(t *testing.T) {
 		}
 	}
 	if _, err := c.Acquire(t.Context(), "db", client.Request{}); err == nil {
-		t.Error("a closed client asks")
+		t.Error("Acquire after Close: got a lease, want an error")
 	}
 }
 
@@ -234,10 +246,11 @@ func TestRefusalsHaveTheirKind(t *testing.T) {
 		}
 	}
 	if _, err := c.Acquire(t.Context(), "unknown", client.Request{}); err == nil {
-		t.Error("there is no such semaphore")
+		t.Error("Acquire of an unknown semaphore: got a lease, want an error")
 	}
 }
 
+// One caller holds the only permit, and three queue up one after the other. Then the server restarts.
 func TestLeasesAndPlacesInLineSurviveARestartOfTheOnlyServer(t *testing.T) {
 	t.Parallel()
 	p := start(t)
@@ -260,8 +273,10 @@ func TestLeasesAndPlacesInLineSurviveARestartOfTheOnlyServer(t *testing.T) {
 		}()
 		testenv.Receive(t, "the request waits", waits)
 	}
+
 	p.stop()
 	p.start()
+
 	other := connect(t, p.addr)
 	await(t, other, "db", 1, 3)
 	if err := context.Cause(held.Context()); err != nil {
@@ -275,7 +290,7 @@ func TestLeasesAndPlacesInLineSurviveARestartOfTheOnlyServer(t *testing.T) {
 		got = append(got, testenv.Receive(t, fmt.Sprint("a waiter is served after ", got), order))
 	}
 	if !slices.IsSorted(got) {
-		t.Errorf("the line was served as %v", got)
+		t.Errorf("the waiters were served in the order %v, want [0 1 2]", got)
 	}
 }
 
@@ -290,9 +305,11 @@ func TestWhoWaitsGoesOnWaitingWhenTheServerHasForgottenEverything(t *testing.T) 
 		got <- err
 	}()
 	await(t, connect(t, p.addr), "db", 1, 1)
+
 	p.stop()
-	p.node = quorum.NewMemory("another")
+	p.node = quorum.NewMemory("another") // The server comes back without its data.
 	p.start()
+
 	testenv.Receive(t, "the forgotten lease is lost", held.Context().Done())
 	if err := testenv.Receive(t, "the waiter is granted", got); err != nil {
 		t.Error(err)
@@ -383,12 +400,14 @@ func TestWithoutAServerARequestFailsWhenItsWaitIsOver(t *testing.T) {
 	c := connect(t, testenv.Address(t)) // nobody answers there
 	for _, wait := range []time.Duration{client.NoWait, 300 * time.Millisecond} {
 		told := make(chan client.Waiting, 100)
-		_, err := c.Acquire(t.Context(), "db", client.Request{Wait: wait, Waiting: func(w client.Waiting) { told <- w }})
+		_, err := c.Acquire(t.Context(), "db", client.Request{
+			Wait: wait, Waiting: func(w client.Waiting) { told <- w },
+		})
 		if _, isProblem := errors.AsType[*client.Problem](err); err == nil || isProblem {
 			t.Errorf("Acquire with a wait of %v: got %v, want an error that is not a Problem", wait, err)
 		}
 		if w := testenv.Receive(t, "Waiting is called", told); w.Err == nil {
-			t.Error("it was in line")
+			t.Errorf("Waiting got %+v, want the error of the connection", w)
 		}
 	}
 }
@@ -397,7 +416,8 @@ func TestListsHaveWhatWasAskedFor(t *testing.T) {
 	t.Parallel()
 	c := connect(t, start(t).addr)
 	for i := range 3 {
-		if _, err := c.Put(t.Context(), fmt.Sprintf("a%d", i), client.Definition{Limit: i + 1}, client.IfAbsent); err != nil {
+		_, err := c.Put(t.Context(), fmt.Sprintf("a%d", i), client.Definition{Limit: i + 1}, client.IfAbsent)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -6,6 +6,12 @@ import (
 	"time"
 )
 
+// The leader stamps its messages with its own clock, clock_ms. The client measures the offset to that clock, so that
+// it can subtract the age of a message from a lease's validity. These tests let the two clocks drift apart.
+//
+// The script of clock_test.go plays the server, and s.now is the client's clock. s.ping takes the round trip and the
+// leader's time in the pong. s.hold returns the lease "a", granted at the leader's time 100 s and valid for 28 s.
+
 func expectValidity(t *testing.T, when string, l *Lease, want time.Duration) {
 	t.Helper()
 	if got := l.Validity(); !near(got, want) {
@@ -24,13 +30,13 @@ func TestAValidityAllowsForALeadersClockThatRunsFast(t *testing.T) {
 	expectValidity(t, "after the renewal", l, 28*time.Second)
 }
 
-// The connection may have broken right after the renewal was sent, so five of the grace's 9.5 minutes may be over.
+// A lease outlives its connection by a grace, of which the client trusts 9.5 minutes. A renewal arrives five minutes
+// late. The connection may have broken right after it was sent, so only 4.5 minutes are left.
 func TestTheGraceCountsFromWhenALateRenewalWasSent(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
 	l := s.acquire()
-	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b",` +
-		`"ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
+	s.grantedForAnHour()
 
 	s.now += 6 * time.Minute
 	s.receive(`{"type":"renewed","id":"a","validity_ms":3400000,"clock_ms":160000}`)
@@ -47,7 +53,7 @@ func TestAPongAfterAPauseOfTheClockShortensTheValidity(t *testing.T) {
 		l := s.hold()
 		s.receive(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":110000}`)
 		if reconnects {
-			s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
+			s.reconnect()
 		}
 
 		s.ping(0, 118*time.Second)

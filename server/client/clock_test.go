@@ -11,6 +11,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// These tests check how long the client trusts a lease. Each message has the leader's time, clock_ms, and a validity
+// that counts from then. A ping tells the client how its own clock, s.now, relates to the leader's.
+// The first request has the ref "1", its release the ref "-1", and its lease the ID "a".
+
 // script plays the server against a channel without a connection. The clock stands still between the steps.
 type script struct {
 	t   *testing.T
@@ -21,14 +25,22 @@ type script struct {
 func newScript(t *testing.T) *script {
 	s := &script{t: t, ch: newChannel(&Client{system: &system{}}), now: time.Hour}
 	s.ch.now = func() time.Duration { return s.now }
-	s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
+	s.reconnect()
 	s.ch.started = true // nothing runs but the test
 	return s
 }
 
+// reconnect gives the channel a new connection, to which no lease is attached yet.
+func (s *script) reconnect() {
+	s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
+}
+
 // acquire begins a request.
 func (s *script) acquire() *Lease {
-	l := &Lease{channel: s.ch, semaphore: "db", request: Request{Wait: waitMax}, answer: make(chan error, 1), done: make(chan struct{})}
+	l := &Lease{
+		channel: s.ch, semaphore: "db", request: Request{Wait: waitMax},
+		answer: make(chan error, 1), done: make(chan struct{}),
+	}
 	l.ctx, l.cancel = context.WithCancelCause(s.t.Context())
 	if err := s.ch.track(l); err != nil {
 		s.t.Fatal(err)
@@ -44,18 +56,41 @@ func (s *script) receive(format string, args ...any) {
 	}
 }
 
-// ping sends a ping, lets the time after pass, and receives a pong in which the leader's clock is at shown.
-func (s *script) ping(after, shown time.Duration) {
+// ping sends a ping, and receives the pong after roundTrip.
+func (s *script) ping(roundTrip, leaderTime time.Duration) {
 	s.ch.mu.Lock()
 	s.ch.ping()
 	s.ch.mu.Unlock()
-	s.now += after
-	s.receive(`{"type":"pong","ref":"ping","clock_ms":%d}`, shown.Milliseconds())
+	s.now += roundTrip
+	s.receive(`{"type":"pong","ref":"ping","clock_ms":%d}`, leaderTime.Milliseconds())
 }
 
-// granted receives the grant of the first request, in which the leader's clock is at shown.
-func (s *script) granted(shown, validity time.Duration) {
-	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":30000,"validity_ms":%d,"clock_ms":%d}`, validity.Milliseconds(), shown.Milliseconds())
+// granted receives the grant of the first request, with a TTL of 30 s.
+func (s *script) granted(leaderTime, validity time.Duration) {
+	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":30000,"validity_ms":%d,"clock_ms":%d}`,
+		validity.Milliseconds(), leaderTime.Milliseconds())
+}
+
+// grantedForAnHour receives the grant of the first request at the leader's time 100 s, with a TTL of an hour.
+func (s *script) grantedForAnHour() {
+	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b",` +
+		`"ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
+}
+
+// sent returns the messages that the client has queued since the last call.
+func (s *script) sent() string {
+	text := fmt.Sprintf("%s", s.ch.conn.queue)
+	s.ch.conn.queue = nil
+	return text
+}
+
+// hold returns a lease that was granted at the leader's time 100 s, and is valid for 28 s.
+func (s *script) hold() *Lease {
+	s.ping(0, 100*time.Second)
+	l := s.acquire()
+	s.granted(100*time.Second, 28*time.Second)
+	s.sent()
+	return l
 }
 
 func near(got, want time.Duration) bool { return (got - want).Abs() <= 50*time.Millisecond }
@@ -69,7 +104,8 @@ func TestAValidityCountsFromWhenTheMessageWasSent(t *testing.T) {
 	if got := l.Validity(); !near(got, 25*time.Second) {
 		t.Errorf("validity after the grant: got %v, want about 25s", got)
 	}
-	s.now += 10 * time.Second
+
+	s.now += 10 * time.Second // The leader's time is now 113 s, so the renewal is a second old.
 	s.receive(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":112000}`)
 	if got := l.Validity(); !near(got, 27*time.Second) {
 		t.Errorf("validity after the renewal: got %v, want about 27s", got)
@@ -84,7 +120,7 @@ func TestARenewalThatIsReadAfterALongSleepIsNotBelieved(t *testing.T) {
 	s.now += time.Hour
 	s.receive(`{"type":"renewed","id":"a","validity_ms":28000,"clock_ms":110000}`)
 	if l.Validity() != 0 {
-		t.Error("a lease is trusted that others may have")
+		t.Errorf("got a validity of %v, want 0", l.Validity())
 	}
 	s.ch.mu.Lock()
 	s.ch.checkDeadlines(l, s.now)
@@ -105,11 +141,12 @@ func TestTheClockOfANewLeaderMayBeBehind(t *testing.T) {
 	s.granted(1000*time.Second, 28*time.Second)
 	select {
 	case err := <-l.answer:
-		t.Fatal("it was not asked how old the message is: ", err)
+		t.Fatalf("got the answer %v, want none until a pong has shown how old the grant is", err)
 	default:
 	}
 	s.receive(`{"type":"pong","ref":"ping","clock_ms":1000000}`)
-	if err := testenv.Receive(t, "the request is answered", l.answer); err != nil || !near(l.Validity(), 28*time.Second) {
+	err := testenv.Receive(t, "the request is answered", l.answer)
+	if err != nil || !near(l.Validity(), 28*time.Second) {
 		t.Errorf("after the pong: got %v and a validity of %v, want no error and about 28s", err, l.Validity())
 	}
 }
@@ -130,7 +167,7 @@ func TestALeaseIsTrustedNoLongerThanItOutlivesItsConnection(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
 	l := s.acquire()
-	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
+	s.grantedForAnHour()
 	const most = 570 * time.Second // of the ten minutes for which it outlives its connection
 	if got := l.Validity(); got > most {
 		t.Errorf("got a validity of %v, want at most %v", got, most)
@@ -157,7 +194,10 @@ func TestRenewalsAloneKeepAShortLease(t *testing.T) {
 }
 
 func TestAReleaseThatOvertakesAnAttachIsNoLoss(t *testing.T) {
-	for _, answer := range []string{`{"type":"lost","id":"a","reason":"released"}`, `{"type":"refused","ref":"1","status":410,"kind":"lease_released"}`} {
+	for _, answer := range []string{
+		`{"type":"lost","id":"a","reason":"released"}`,
+		`{"type":"refused","ref":"1","status":410,"kind":"lease_released"}`,
+	} {
 		s := newScript(t)
 		l := s.hold()
 		s.ch.cancelOrRelease(l)
@@ -175,10 +215,10 @@ func TestASilentServerIsLeftQuicklyOnlyWhenThatHelps(t *testing.T) {
 		asks            bool
 		roundTrip, want time.Duration
 	}{
-		"a call is outstanding":    {3, true, ms, 1400 * ms},
-		"the network is slow":      {3, true, 300 * ms, 3800 * ms},
-		"there is no other server": {1, true, ms, 7400 * ms},
-		"the connection is idle":   {3, false, ms, 12_000 * ms},
+		"a call is outstanding":    {servers: 3, asks: true, roundTrip: ms, want: 1400 * ms},
+		"the network is slow":      {servers: 3, asks: true, roundTrip: 300 * ms, want: 3800 * ms},
+		"there is no other server": {servers: 1, asks: true, roundTrip: ms, want: 7400 * ms},
+		"the connection is idle":   {servers: 3, asks: false, roundTrip: ms, want: 12_000 * ms},
 	} {
 		s := newScript(t)
 		s.ch.client.servers.count = test.servers
@@ -199,32 +239,20 @@ func TestASilentServerIsLeftQuicklyOnlyWhenThatHelps(t *testing.T) {
 
 func TestAServerThatAnnouncedItsRestartIsDialledOftenForAMinute(t *testing.T) {
 	const ms = time.Millisecond
-	for hint, want := range map[int]time.Duration{20: 100 * ms, 900: 900 * ms} { // the second has many clients
+	for name, test := range map[string]struct{ hint, wantPause time.Duration }{
+		"a server with few clients":  {hint: 20 * ms, wantPause: 100 * ms},
+		"a server with many clients": {hint: 900 * ms, wantPause: 900 * ms},
+	} {
 		s := newScript(t)
-		s.receive(`{"type":"draining","reconnect_after_ms":%d}`, hint)
-		for _, want := range []time.Duration{want, want, redialDelayMax} {
+		s.receive(`{"type":"draining","reconnect_after_ms":%d}`, test.hint.Milliseconds())
+		// These are the pauses after 25, 50 and 75 s.
+		for _, want := range []time.Duration{test.wantPause, test.wantPause, redialDelayMax} {
 			s.now += 25 * time.Second
 			if got := s.ch.redialAfter(redialDelayMax); got != want {
-				t.Errorf("told %d ms, it pauses for %v, want %v", hint, got, want)
+				t.Errorf("%s: got a pause of %v, want %v", name, got, want)
 			}
 		}
 	}
-}
-
-// sent returns what was queued since the last call.
-func (s *script) sent() string {
-	text := fmt.Sprintf("%s", s.ch.conn.queue)
-	s.ch.conn.queue = nil
-	return text
-}
-
-// hold gets a lease that is valid for 28 s.
-func (s *script) hold() *Lease {
-	s.ping(0, 100*time.Second)
-	l := s.acquire()
-	s.granted(100*time.Second, 28*time.Second)
-	s.sent()
-	return l
 }
 
 func TestAReleaseAfterTheValidityReportsTheLoss(t *testing.T) {
@@ -284,7 +312,8 @@ func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
 	for _, budgets := range []bool{false, true} {
 		s := newScript(t)
 		s.ch.conn.supportsBudgets = budgets
-		l, waiter := s.hold(), s.acquire()
+		l := s.hold()
+		waiter := s.acquire()
 		l.Settle(map[string]int64{"tokens": 0})
 		l.Backoff(time.Second)
 		s.ch.cancelOrRelease(l)
@@ -316,6 +345,7 @@ func TestAReleaseTimesOutAndGoesOnInTheBackground(t *testing.T) {
 	}
 }
 
+// A request is refused with 429, and times out later. Each case is what has happened since the refusal.
 func TestATimeoutReportsOnlyARefusalThatStillHolds(t *testing.T) {
 	for since, step := range map[string]func(*script){
 		"nothing": func(*script) {},
@@ -326,32 +356,34 @@ func TestATimeoutReportsOnlyARefusalThatStillHolds(t *testing.T) {
 		"a new connection": func(s *script) {
 			s.ch.conn = nil // it has no socket to close
 			s.ch.handleDisconnect(errSilent, false)
-			s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
+			s.reconnect()
 		},
 	} {
 		s := newScript(t)
 		l := s.acquire()
 		s.receive(`{"type":"refused","ref":"1","status":429,"kind":"too_many_requests"}`)
 		step(s)
-		if err := s.ch.timeOut(l); errors.Is(err, ErrUnavailable) != (since != "nothing") {
-			t.Errorf("after %s: got %v, want ErrUnavailable: %t", since, err, since != "nothing")
+		wantUnavailable := since != "nothing"
+		if err := s.ch.timeOut(l); errors.Is(err, ErrUnavailable) != wantUnavailable {
+			t.Errorf("after %s: got %v, want ErrUnavailable: %t", since, err, wantUnavailable)
 		}
 	}
 }
 
-// The server that the lease was attached to has seen the connection break, so the lease ends after the grace of 10 minutes.
+// The server that the lease was attached to has seen the connection break, so the lease ends after the grace of 10
+// minutes.
 func TestAPongExtendsOnlyTheLeasesThatAreAttachedToItsConnection(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 100*time.Second)
 	l := s.acquire()
-	s.receive(`{"type":"granted","ref":"1","id":"a","lease":"a.b","ttl_ms":3600000,"validity_ms":3400000,"clock_ms":100000}`)
-	s.ch.conn = &connection{wakeWriter: make(chan struct{}, 1), ended: make(chan struct{})}
+	s.grantedForAnHour()
+	s.reconnect()
 	s.ch.resume(l, s.now)
 	s.receive(`{"type":"refused","ref":"1","status":503,"kind":"no_leader"}`)
 	for minute := range time.Duration(10) {
 		s.ping(time.Minute, 160*time.Second+minute*time.Minute)
 	}
 	if left := l.Validity(); left > 0 {
-		t.Errorf("it is trusted for another %v", left)
+		t.Errorf("got a validity of %v, want 0", left)
 	}
 }

@@ -11,7 +11,8 @@ import (
 
 func TestTimePassesWithoutTheSystemsBootClock(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		now := systemClock(1000) // there is none of this number
+		const unknownClockID = 1000
+		now := systemClock(unknownClockID)
 		before := now()
 		time.Sleep(time.Minute)
 		if after := now(); before <= 0 || after-before != time.Minute {

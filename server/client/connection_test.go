@@ -12,6 +12,7 @@ import (
 	"github.com/permitd/permitd/server/internal/batch"
 )
 
+// During a burst of messages, batch.Conn holds writes back to send them together. ExpectMore(true) begins a burst.
 func TestACloseDuringABurstSendsTheHeldBackMessagesAndTheCloseFrame(t *testing.T) {
 	t.Parallel()
 	accepted := make(chan *websocket.Conn, 1)

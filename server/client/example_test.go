@@ -24,7 +24,9 @@ func exampleClient() (*client.Client, func()) {
 
 // With several servers, leases and places in line move to the next one when one fails.
 func ExampleNew() {
-	c, err := client.New(client.Config{URL: "https://permitd-a.example:7707,https://permitd-b.example:7707", Token: "…"})
+	c, err := client.New(client.Config{
+		URL: "https://permitd-a.example:7707,https://permitd-b.example:7707", Token: "…",
+	})
 	if err != nil {
 		log.Fatal(err)
 	}

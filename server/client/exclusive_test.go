@@ -12,6 +12,10 @@ import (
 	"github.com/permitd/permitd/server/internal/callopt"
 )
 
+// With ExclusiveKey, a second call with the same key may take the lease over only if its holder is gone.
+// These tests run in the simulated cluster of world_test.go, with the servers a, b and c. Anna holds the lease, and Ben
+// wants it. w.reset breaks a client's connections, w.cut holds up traffic one way, and w.separate both ways.
+
 func TestALiveHolderKeepsItsExclusiveKey(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(w *world){
@@ -41,15 +45,17 @@ func TestALiveHolderKeepsItsExclusiveKey(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				request := client.Request{Limit: 2, TTL: time.Minute, Key: "k", ExclusiveKey: true, Wait: time.Minute}
-				first, err := w.client("anna", "a,b,c", nil).Acquire(w.t.Context(), "db", request)
-				w.must(first, err)
-				// Between ben's first two attempts. One that is under way could still reach the leader, and rightly start anna's 3 s.
+				first := acquire(w.t, w.client("anna", "a,b,c", nil), "db", request)
+				// The fault falls between Ben's first two attempts. An attempt under way could still reach the leader,
+				// and rightly start the 3 s that Anna has to come back.
 				time.AfterFunc(time.Second/4, func() { fault(w) })
-				_, err = w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request)
+
+				_, err := w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request)
+
 				if p, ok := errors.AsType[*client.Problem](err); !ok || p.Kind != "key_in_use" {
-					w.t.Error("the second call ended with", err)
+					w.t.Errorf("Ben's call: got %v, want key_in_use", err)
 				}
-				w.must(nil, context.Cause(first.Context()))
+				w.checkStillHeld(first)
 			})
 		})
 	}
@@ -63,14 +69,15 @@ func TestALeaseOutlastsAResetWhileTheOtherServerIsFrozen(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
-				first, err := w.client("anna", "a,b", nil).Acquire(w.t.Context(), "db", request)
-				w.must(first, err)
+				first := acquire(w.t, w.client("anna", "a,b", nil), "db", request)
+
 				w.freeze("b", 20*time.Second)
 				w.reset("anna")
-				if _, err = w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request); err == nil {
-					w.t.Error("the second call got the permit")
+
+				if _, err := w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request); err == nil {
+					w.t.Error("Ben's call: got the permit, want an error")
 				}
-				w.must(nil, context.Cause(first.Context()))
+				w.checkStillHeld(first)
 			})
 		})
 	}
@@ -78,26 +85,28 @@ func TestALeaseOutlastsAResetWhileTheOtherServerIsFrozen(t *testing.T) {
 
 func TestTheLateReleaseOfAFormerHolderLeavesItsSuccessorAlone(t *testing.T) {
 	t.Parallel()
-	for name, outage := range map[string]time.Duration{"while it trusts its lease": 10 * time.Second, "after it gave its lease up": 40 * time.Second} {
+	for name, outage := range map[string]time.Duration{
+		"while it trusts its lease": 10 * time.Second, "after it gave its lease up": 40 * time.Second,
+	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				request := client.Request{Limit: 1, Key: "k", ExclusiveKey: true, Wait: time.Minute}
-				first, err := w.client("anna", "a", nil).Acquire(w.t.Context(), "db", request)
-				w.must(first, err)
+				first := acquire(w.t, w.client("anna", "a", nil), "db", request)
 				w.reset("anna")
 				time.Sleep(latency + time.Millisecond) // The server learns of it.
 				w.separate("anna", outage, "a")
-				second, err := w.client("ben", "a", nil).Acquire(w.t.Context(), "db", request)
-				w.must(second, err)
+				second := acquire(w.t, w.client("ben", "a", nil), "db", request)
 				if second.ID != first.ID {
 					w.t.Fatal("the second call did not take the lease over")
 				}
+
 				first.Backoff(time.Second) // With something to report, even a lease that is lost is released.
 				if first.Release() == nil {
 					w.t.Error("the former holder's release was confirmed")
 				}
 				time.Sleep(time.Minute)
-				w.must(nil, context.Cause(second.Context()))
+
+				w.checkStillHeld(second)
 				w.must(nil, second.Release())
 			})
 		})

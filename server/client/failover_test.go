@@ -22,6 +22,9 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
+// A client with a list of servers moves on when one fails. From client_test.go, start runs a real server, connect
+// returns a client of a list of addresses, and acquire must get a lease.
+
 // mock returns the address of a server with this handler.
 func mock(t *testing.T, h http.HandlerFunc) string {
 	s := httptest.NewServer(h)
@@ -29,6 +32,21 @@ func mock(t *testing.T, h http.HandlerFunc) string {
 	return s.Listener.Addr().String()
 }
 
+// clientOfStubs returns a client of the servers a:1 and b:1. The transport answers for both, without a network.
+func clientOfStubs(t *testing.T, transport testio.RoundTripperFunc) *client.Client {
+	t.Helper()
+	c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: transport}})
+	testenv.NoError(t, err)
+	return c
+}
+
+// stubResponse reads as a grant with this ID if the status is 200, and otherwise as a problem of this kind.
+func stubResponse(status int, id, kind string) *http.Response {
+	body := `{"id":"` + id + `","kind":"` + kind + `"}`
+	return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(body))}
+}
+
+// leaderless is a server that refuses every request with no_leader, over REST and on the lease channel.
 func leaderless(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path != "/v1/ws" {
 		http.Error(w, `{"kind":"no_leader"}`, http.StatusServiceUnavailable)
@@ -39,8 +57,9 @@ func leaderless(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer func() { _ = ws.Close() }()
-	for m := map[string]any{"type": "welcome"}; ws.WriteJSON(m) == nil && ws.ReadJSON(&m) == nil; {
-		m = map[string]any{"type": "refused", "ref": m["ref"], "status": 503, "kind": "no_leader"}
+	message := map[string]any{"type": "welcome"}
+	for ws.WriteJSON(message) == nil && ws.ReadJSON(&message) == nil {
+		message = map[string]any{"type": "refused", "ref": message["ref"], "status": 503, "kind": "no_leader"}
 	}
 }
 
@@ -58,34 +77,44 @@ func TestEveryCallMovesOnToAHealthyServer(t *testing.T) {
 			t.Parallel()
 			list := mock(t, h) + "," + permitdtest.Start(t).URL
 			acquire(t, connect(t, list), "db", client.Request{Limit: 1, Wait: client.NoWait})
-			if s, err := connect(t, list).Patch(t.Context(), "db", map[string]any{"limit": "+1"}); err != nil || s.Definition.Limit != 2 {
+			s, err := connect(t, list).Patch(t.Context(), "db", map[string]any{"limit": "+1"})
+			if err != nil || s.Definition.Limit != 2 {
 				t.Errorf("Patch: got %+v, %v; want the limit 2", s, err)
 			}
 		})
 	}
 }
 
+// The first server passes each call on, and drops the response. The client may repeat a grant at the second server,
+// but not "+1", which would count twice.
 func TestALostAnswerDoesNothingTwice(t *testing.T) {
 	t.Parallel()
 	addr := start(t).addr
 	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
-	list := mock(t, func(_ http.ResponseWriter, r *http.Request) {
+	dropsResponses := mock(t, func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/readyz" {
 			forward.ServeHTTP(httptest.NewRecorder(), r)
 			panic(http.ErrAbortHandler)
 		}
-	}) + "," + addr
+	})
+	list := dropsResponses + "," + addr
+
 	if _, err := connect(t, list).Grant(t.Context(), "db", client.Request{Limit: 2}); err != nil {
 		t.Error(err)
 	}
-	if _, err := connect(t, list).Patch(t.Context(), "db", map[string]any{"limit": "+1"}); !errors.Is(err, client.ErrUnavailable) {
+	_, err := connect(t, list).Patch(t.Context(), "db", map[string]any{"limit": "+1"})
+	if !errors.Is(err, client.ErrUnavailable) {
 		t.Errorf("Patch: got %v, want ErrUnavailable", err)
 	}
-	if s, err := connect(t, list).Semaphore(t.Context(), "db"); err != nil || s.Definition.Limit != 3 || s.Status.InUse != 1 {
+
+	s, err := connect(t, list).Semaphore(t.Context(), "db")
+	if err != nil || s.Definition.Limit != 3 || s.Status.InUse != 1 {
 		t.Errorf("got %+v, %v; want the limit 3 and 1 permit in use", s, err)
 	}
 }
 
+// A call waits at the server a, which grants after a minute. The server b would grant immediately. Each case says
+// how the two answer the client's health checks meanwhile.
 func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 	type readiness struct {
 		after time.Duration
@@ -96,20 +125,25 @@ func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 		took      time.Duration
 		grantedBy string
 	}{
-		"frozen":       {a: readiness{after: time.Hour}, took: 1600 * time.Millisecond, grantedBy: "b:1"},
-		"cut off":      {a: readiness{kind: "quorum_unavailable"}, took: 400 * time.Millisecond, grantedBy: "b:1"},
-		"no leader":    {a: readiness{kind: "no_leader"}, took: 400 * time.Millisecond, grantedBy: "b:1"},
-		"slow":         {a: readiness{after: time.Second}, took: time.Minute, grantedBy: "a:1"},
-		"stopping":     {a: readiness{kind: "draining"}, took: time.Minute, grantedBy: "a:1"},
-		"nobody leads": {a: readiness{kind: "no_leader"}, b: readiness{kind: "no_leader"}, took: time.Minute, grantedBy: "a:1"},
+		"frozen":    {a: readiness{after: time.Hour}, took: 1600 * time.Millisecond, grantedBy: "b:1"},
+		"cut off":   {a: readiness{kind: "quorum_unavailable"}, took: 400 * time.Millisecond, grantedBy: "b:1"},
+		"no leader": {a: readiness{kind: "no_leader"}, took: 400 * time.Millisecond, grantedBy: "b:1"},
+		"slow":      {a: readiness{after: time.Second}, took: time.Minute, grantedBy: "a:1"},
+		"stopping":  {a: readiness{kind: "draining"}, took: time.Minute, grantedBy: "a:1"},
+		"nobody leads": {
+			a: readiness{kind: "no_leader"}, b: readiness{kind: "no_leader"}, took: time.Minute, grantedBy: "a:1",
+		},
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			began := time.Now()
-			answers := map[string]readiness{"a:1/readyz": test.a, "b:1/readyz": test.b, "a:1/v1/semaphores/db/acquire": {after: time.Minute}}
-			c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: testio.RoundTripperFunc(func(r *http.Request) (*http.Response, error) {
-				answer, status := answers[r.Host+r.URL.Path], http.StatusOK
+			answers := map[string]readiness{
+				"a:1/readyz": test.a, "b:1/readyz": test.b, "a:1/v1/semaphores/db/acquire": {after: time.Minute},
+			}
+			c := clientOfStubs(t, func(r *http.Request) (*http.Response, error) {
+				answer := answers[r.Host+r.URL.Path]
+				status := http.StatusOK
 				if r.URL.Path == "/readyz" && time.Since(began) == 0 {
-					answer = readiness{}
+					answer = readiness{} // Both servers are healthy when the call begins.
 				} else if answer.kind != "" {
 					status = http.StatusServiceUnavailable
 				}
@@ -117,13 +151,12 @@ func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 				case <-r.Context().Done():
 					return nil, r.Context().Err()
 				case <-time.After(answer.after):
-					return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(`{"id":"` + r.Host + `","kind":"` + answer.kind + `"}`))}, nil
+					return stubResponse(status, r.Host, answer.kind), nil
 				}
-			})}})
-			if err != nil {
-				t.Fatal(err)
-			}
+			})
+
 			g, err := c.Grant(t.Context(), "db", client.Request{Wait: time.Minute})
+
 			if err != nil || g.ID != test.grantedBy || time.Since(began) != test.took {
 				t.Errorf("%s: got the grant %q, %v after %v; want %q after %v",
 					name, g.ID, err, time.Since(began), test.grantedBy, test.took)
@@ -132,11 +165,13 @@ func TestACallOverRESTLeavesItsServerOnlyForABetterOne(t *testing.T) {
 	}
 }
 
+// The first four attempts are refused with "draining". If each has waited first, the servers restart in turn, and the
+// call goes on. If they are refused immediately, all servers are stopping.
 func TestAWaitOverRESTOutlastsARollingRestart(t *testing.T) {
-	for waits, want := range map[time.Duration]error{time.Second: nil, 0: client.ErrUnavailable} { // at once: all are stopping
+	for waits, want := range map[time.Duration]error{time.Second: nil, 0: client.ErrUnavailable} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			calls := 0
-			c, err := client.New(client.Config{URL: "a:1,b:1", HTTP: &http.Client{Transport: testio.RoundTripperFunc(func(r *http.Request) (*http.Response, error) {
+			c := clientOfStubs(t, func(r *http.Request) (*http.Response, error) {
 				status := http.StatusOK
 				if r.Method == http.MethodPost {
 					time.Sleep(waits)
@@ -145,11 +180,8 @@ func TestAWaitOverRESTOutlastsARollingRestart(t *testing.T) {
 						status = http.StatusServiceUnavailable
 					}
 				}
-				return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(`{"id":"a","kind":"draining"}`))}, nil
-			})}})
-			if err != nil {
-				t.Fatal(err)
-			}
+				return stubResponse(status, "a", "draining"), nil
+			})
 			if _, err := c.Grant(t.Context(), "db", client.Request{}); !errors.Is(err, want) {
 				t.Errorf("after waits of %v: got %v, want %v", waits, err, want)
 			}
@@ -163,9 +195,12 @@ func TestALeaseMovesToTheNextServer(t *testing.T) {
 	first := newProxy(t, p.addr)
 	c := connect(t, first.Addr().String()+","+p.addr)
 	l := acquire(t, c, "db", client.Request{Limit: 1})
+
 	_ = first.Close()
 	first.cut()
-	if _, err := c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait}); !errors.Is(err, client.ErrNoPermit) {
+
+	_, err := c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait})
+	if !errors.Is(err, client.ErrNoPermit) {
 		t.Errorf("Acquire after the first server was cut off: got %v, want ErrNoPermit", err)
 	}
 	if err := errors.Join(context.Cause(l.Context()), l.Release()); err != nil {
@@ -184,7 +219,8 @@ func TestErrorsThatRetryingCannotCureEndAWaitOfADay(t *testing.T) {
 		untrusted.URL:                      "certificate",
 		untrusted.Listener.Addr().String(): "400",
 		"https://me:secret@" + plain:       "TLS",
-		untrusted.URL + "," + plain:        "404|certificate", // whichever is the second in a row: a slow handshake times out
+		// Either error may come last, because a slow handshake times out.
+		untrusted.URL + "," + plain: "404|certificate",
 	} {
 		c, err := client.New(client.Config{URL: url})
 		if err != nil {
@@ -202,7 +238,12 @@ func TestABadRequestFailsAlone(t *testing.T) {
 	t.Parallel()
 	c := permitdtest.Start(t).Client
 	l := acquire(t, c, "db", client.Request{Limit: 1, Holder: "not UTF-8: \xff"})
-	for _, r := range []client.Request{{Attributes: map[string]string{"a": strings.Repeat("x", 70_000)}}, {Priority: 1000}, {Permits: 2}, {Key: "\xff"}} {
+	for _, r := range []client.Request{
+		{Attributes: map[string]string{"a": strings.Repeat("x", 70_000)}},
+		{Priority: 1000},
+		{Permits: 2},
+		{Key: "\xff"},
+	} {
 		if _, err := c.Acquire(t.Context(), "db", r); !errors.Is(err, client.ErrInvalid) {
 			t.Errorf("Acquire: got %v, want ErrInvalid", err)
 		}
@@ -215,12 +256,20 @@ func TestABadRequestFailsAlone(t *testing.T) {
 func TestInvalidUTF8IsRefusedAndNotReplaced(t *testing.T) {
 	t.Parallel()
 	c := permitdtest.Start(t).Client
-	for text, want := range map[string]error{"M\xfcller": client.ErrInvalid, "M\ufffdller": nil, `M\ufffdller`: nil, "\\\xff": client.ErrInvalid} {
-		if _, err := c.Put(t.Context(), "named", client.Definition{Limits: &client.Limits{Slots: []string{text}}}, 0); !errors.Is(err, want) {
+	for text, want := range map[string]error{
+		"M\xfcller":   client.ErrInvalid, // Latin-1
+		"M\ufffdller": nil,               // the replacement character itself
+		`M\ufffdller`: nil,               // a text that looks like its escape in JSON
+		"\\\xff":      client.ErrInvalid, // an invalid byte after a backslash
+	} {
+		definition := client.Definition{Limits: &client.Limits{Slots: []string{text}}}
+		if _, err := c.Put(t.Context(), "named", definition, 0); !errors.Is(err, want) {
 			t.Errorf("slot %q: got %v, want %v", text, err, want)
 		}
 		for _, r := range []client.Request{
-			{Attributes: map[string]string{"tenant": text}}, {Attributes: map[string]string{text: "a"}}, {Cost: map[string]int64{text: 1}},
+			{Attributes: map[string]string{"tenant": text}},
+			{Attributes: map[string]string{text: "a"}},
+			{Cost: map[string]int64{text: 1}},
 		} {
 			r.Limit = 100
 			if _, err := c.Acquire(t.Context(), "db", r); !errors.Is(err, want) {

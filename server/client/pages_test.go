@@ -21,6 +21,7 @@ func counter[T any](t *testing.T, list iter.Seq2[T, error]) func() int {
 	}
 }
 
+// Every list of the stub has two items on its first page, and one on its second.
 func TestEachRangeOverAListStartsAtItsFirstPage(t *testing.T) {
 	c := clientOfHandler(t, "http://a.test", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")

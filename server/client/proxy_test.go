@@ -19,8 +19,11 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// forwardProxy speaks HTTP and SOCKS 5, with TLS if it has a config. It passes every connection to one server, whatever name is asked
-// for, and reports the login of each as "user:password".
+// These tests put a forward proxy between the client and its server. start, of client_test.go, runs a real server,
+// and mock, of failover_test.go, returns the address of a handler.
+
+// forwardProxy speaks HTTP and SOCKS 5, with TLS if it has a config. It passes every connection to one server, whatever
+// name is asked for, and reports the login of each as "user:password".
 func forwardProxy(t *testing.T, config *tls.Config, server string) (address string, logins <-chan string) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -31,7 +34,10 @@ func forwardProxy(t *testing.T, config *tls.Config, server string) (address stri
 	}
 	seen := make(chan string, 100)
 	var work sync.WaitGroup
-	t.Cleanup(func() { _ = listener.Close(); work.Wait() })
+	t.Cleanup(func() {
+		_ = listener.Close()
+		work.Wait()
+	})
 	work.Go(func() {
 		for {
 			conn, err := listener.Accept()
@@ -46,12 +52,16 @@ func forwardProxy(t *testing.T, config *tls.Config, server string) (address stri
 					return
 				}
 				in := bufio.NewReader(conn)
-				if first, _ := in.Peek(1); string(first) == "\x05" {
+				const socksVersion = "\x05"
+				if first, _ := in.Peek(1); string(first) == socksVersion {
 					seen <- greetSOCKS(in, conn)
 				} else {
 					seen <- greetHTTP(in, conn, upstream)
 				}
-				work.Go(func() { _, _ = io.Copy(upstream, in); _ = upstream.Close() })
+				work.Go(func() {
+					_, _ = io.Copy(upstream, in)
+					_ = upstream.Close()
+				})
 				_, _ = io.Copy(conn, upstream)
 			})
 		}
@@ -61,6 +71,12 @@ func forwardProxy(t *testing.T, config *tls.Config, server string) (address stri
 
 // greetSOCKS follows RFC 1928 and 1929, for a client that has a login and names a host.
 func greetSOCKS(in *bufio.Reader, out io.Writer) (login string) {
+	var (
+		useLogin      = []byte{5, 2}
+		loginAccepted = []byte{1, 0}
+		connected     = []byte{5, 0, 0, 1, 0, 0, 0, 0, 0, 0}
+	)
+	// field skips some bytes, and reads a text that begins with its length.
 	field := func(skip int) string {
 		_, _ = in.Discard(skip)
 		size, _ := in.ReadByte()
@@ -68,15 +84,16 @@ func greetSOCKS(in *bufio.Reader, out io.Writer) (login string) {
 		return string(text)
 	}
 	field(1) // the methods
-	_, _ = out.Write([]byte{5, 2})
+	_, _ = out.Write(useLogin)
 	login = field(1) + ":" + field(0)
-	_, _ = out.Write([]byte{1, 0})
+	_, _ = out.Write(loginAccepted)
 	field(4)             // the host
 	_, _ = in.Discard(2) // the port
-	_, _ = out.Write([]byte{5, 0, 0, 1, 0, 0, 0, 0, 0, 0})
+	_, _ = out.Write(connected)
 	return login
 }
 
+// greetHTTP accepts a CONNECT, and passes any other request upstream.
 func greetHTTP(in *bufio.Reader, out, upstream io.Writer) (login string) {
 	request, err := http.ReadRequest(in)
 	if err != nil {
@@ -87,19 +104,23 @@ func greetHTTP(in *bufio.Reader, out, upstream io.Writer) (login string) {
 	} else {
 		_ = request.Write(upstream)
 	}
-	decoded, _ := base64.StdEncoding.DecodeString(strings.TrimPrefix(request.Header.Get("Proxy-Authorization"), "Basic "))
+	encoded := strings.TrimPrefix(request.Header.Get("Proxy-Authorization"), "Basic ")
+	decoded, _ := base64.StdEncoding.DecodeString(encoded)
 	return string(decoded)
 }
 
 func TestTheLeaseChannelTakesEveryProxyThatRequestsTake(t *testing.T) {
 	t.Parallel()
 	server := start(t)
-	certificates := httptest.NewTLSServer(nil)
+	certificates := httptest.NewTLSServer(nil) // Only its certificate is used.
 	certificates.Close()
 	trust := certificates.Client().Transport.(*http.Transport).TLSClientConfig
 	for prefix, login := range map[string]string{
-		"http://ann:secret@": "ann:secret", "http://ann@": "ann:", "https://ann:secret@": "ann:secret",
-		"socks5://ann:secret@": "ann:secret", "socks5h://ann:secret@": "ann:secret",
+		"http://ann:secret@":    "ann:secret",
+		"http://ann@":           "ann:",
+		"https://ann:secret@":   "ann:secret",
+		"socks5://ann:secret@":  "ann:secret",
+		"socks5h://ann:secret@": "ann:secret",
 	} {
 		t.Run(prefix, func(t *testing.T) {
 			var config *tls.Config
@@ -119,10 +140,12 @@ func TestTheLeaseChannelTakesEveryProxyThatRequestsTake(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer c.Close()
+
 			if _, err := c.Health(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			acquire(t, c, "db", client.Request{Limit: 5})
+
 			if len(logins) < 2 {
 				t.Fatalf("%d connections went through the proxy, want the request and the channel", len(logins))
 			}
@@ -153,7 +176,8 @@ func TestTheRefusalOfAProxyIsToldByItsStatus(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = c.Acquire(t.Context(), "db", client.Request{Wait: client.NoWait})
-		if err == nil || !strings.Contains(err.Error(), "the proxy refused the connection with the status 403 Forbidden;") {
+		const want = "the proxy refused the connection with the status 403 Forbidden;"
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want an error that says the proxy refused with 403 Forbidden", status, err)
 		}
 		c.Close()
@@ -174,15 +198,23 @@ func TestATransportWithoutAProxyIgnoresThatOfTheEnvironment(t *testing.T) {
 	}
 	// The environment's proxy is never used for 127.0.0.1 or localhost, but it is for this spelling.
 	server := strings.Replace(start(t).addr, "127.0.0.1", "LOCALHOST", 1)
-	for config, proxied := range map[*http.Client]bool{nil: true, {}: true, {Transport: &http.Transport{}}: false} {
-		c, err := client.New(client.Config{URL: server, HTTP: config})
+	for name, test := range map[string]struct {
+		http    *http.Client
+		proxied bool // The proxy refuses everything, so a proxied call fails.
+	}{
+		"no HTTP client":              {http: nil, proxied: true},
+		"the default transport":       {http: &http.Client{}, proxied: true},
+		"a transport without a proxy": {http: &http.Client{Transport: &http.Transport{}}, proxied: false},
+	} {
+		c, err := client.New(client.Config{URL: server, HTTP: test.http})
 		if err != nil {
 			t.Fatal(err)
 		}
 		_, overREST := c.Health(t.Context())
 		_, overChannel := c.Acquire(t.Context(), "db", client.Request{Limit: 5, Wait: client.NoWait})
-		if (overREST != nil) != proxied || (overChannel != nil) != proxied {
-			t.Errorf("%+v: a request ended with %v, and the channel with %v", config, overREST, overChannel)
+		if (overREST != nil) != test.proxied || (overChannel != nil) != test.proxied {
+			t.Errorf("%s: got %v over REST and %v over the channel, want errors: %t",
+				name, overREST, overChannel, test.proxied)
 		}
 		c.Close()
 	}

@@ -3,7 +3,6 @@ package client
 import (
 	"net/http"
 	"net/http/httptest"
-	"strings"
 	"testing"
 	"time"
 
@@ -21,6 +20,7 @@ func (h handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
+// clientOfHandler returns a client whose requests all go to h. It sends the extra header Access-Secret: s3c.
 func clientOfHandler(t *testing.T, url string, h handlerTransport) *Client {
 	c, err := New(Config{URL: url, Headers: "Access-Secret: s3c", HTTP: &http.Client{Transport: h}})
 	if err != nil {
@@ -32,8 +32,8 @@ func clientOfHandler(t *testing.T, url string, h handlerTransport) *Client {
 
 func TestHeadersFollowNoRedirectToAnotherServer(t *testing.T) {
 	for _, test := range []struct {
-		hops []string
-		want string
+		hops []string // The first is the client's URL, and each redirects to the next.
+		want string   // This is the Access-Secret that the last hop gets.
 	}{
 		{[]string{"http://a.test", "http://a.test/moved"}, "s3c"},
 		{[]string{"http://a.test", "https://A.test"}, "s3c"},
@@ -59,17 +59,20 @@ func TestHeadersFollowNoRedirectToAnotherServer(t *testing.T) {
 	}
 }
 
+// A 404 that is not permitd's means a wrong URL, unless an earlier call has worked. Only then does Grant retry.
 func TestGrantRetriesAMissingRouteWithinItsWaitOnceTheURLHasWorked(t *testing.T) {
-	for _, test := range []struct {
+	for name, test := range map[string]struct {
 		worked  bool
 		request Request
 		want    time.Duration
 	}{
-		{false, Request{Wait: time.Minute}, 0},
-		{true, Request{Wait: time.Minute}, 30 * time.Second},
-		{true, Request{Wait: 3 * time.Second}, 3 * time.Second},
-		{true, Request{Wait: time.Minute, Timeout: 10 * time.Second}, 9 * time.Second},
-		{true, Request{Wait: NoWait}, 0},
+		"a wrong URL":  {worked: false, request: Request{Wait: time.Minute}, want: 0},
+		"a long wait":  {worked: true, request: Request{Wait: time.Minute}, want: 30 * time.Second},
+		"a short wait": {worked: true, request: Request{Wait: 3 * time.Second}, want: 3 * time.Second},
+		"no wait":      {worked: true, request: Request{Wait: NoWait}, want: 0},
+		"a timeout": {
+			worked: true, request: Request{Wait: time.Minute, Timeout: 10 * time.Second}, want: 9 * time.Second,
+		},
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			c := clientOfHandler(t, "http://a.test", func(w http.ResponseWriter, r *http.Request) {
@@ -79,28 +82,31 @@ func TestGrantRetriesAMissingRouteWithinItsWaitOnceTheURLHasWorked(t *testing.T)
 					http.NotFound(w, r)
 				}
 			})
-			_ = c.DeletePolicy(t.Context(), "p")
+			_ = c.DeletePolicy(t.Context(), "p") // This is the earlier call.
 			began := time.Now()
 			_, err := c.Grant(t.Context(), "db", test.request)
 			if took := time.Since(began); took != test.want || !isMissingRoute(err) || IsUnavailable(err) {
-				t.Errorf("got %v after %v, want the 404 after %v", err, took, test.want)
+				t.Errorf("%s: got %v after %v, want the 404 after %v", name, err, took, test.want)
 			}
 		})
 	}
 }
 
 func TestTheTokenNeverFollowsFromHTTPSToHTTP(t *testing.T) {
-	for route, want := range map[string]string{
-		"http://a.test http://a.test:81":               "Bearer t",
-		"http://a.test https://a.test":                 "Bearer t",
-		"https://a.test https://sub.a.test:8443":       "Bearer t",
-		"https://a.test http://a.test":                 "",
-		"https://a.test HTTP://a.test http://a.test/b": "",
-		"https://a.test http://a.test https://a.test":  "",
-		"http://a.test https://a.test http://a.test":   "",
+	for _, test := range []struct {
+		hops []string // The first is the client's URL, and each redirects to the next.
+		want string   // This is the Authorization that the last hop gets.
+	}{
+		{[]string{"http://a.test", "http://a.test:81"}, "Bearer t"},
+		{[]string{"http://a.test", "https://a.test"}, "Bearer t"},
+		{[]string{"https://a.test", "https://sub.a.test:8443"}, "Bearer t"},
+		{[]string{"https://a.test", "http://a.test"}, ""},
+		{[]string{"https://a.test", "HTTP://a.test", "http://a.test/b"}, ""},
+		{[]string{"https://a.test", "http://a.test", "https://a.test"}, ""},
+		{[]string{"http://a.test", "https://a.test", "http://a.test"}, ""},
 	} {
 		var got string
-		hops := strings.Fields(route)
+		hops := test.hops
 		c := clientOfHandler(t, hops[0], func(w http.ResponseWriter, r *http.Request) {
 			got = r.Header.Get("Authorization")
 			hops = hops[1:]
@@ -111,8 +117,8 @@ func TestTheTokenNeverFollowsFromHTTPSToHTTP(t *testing.T) {
 			}
 		})
 		c.servers.token.last.Store(new("t"))
-		if err := c.DeletePolicy(t.Context(), "p"); err != nil || got != want {
-			t.Errorf("%s: got the header %q and the error %v, want %q and none", route, got, err, want)
+		if err := c.DeletePolicy(t.Context(), "p"); err != nil || got != test.want {
+			t.Errorf("%v: got the header %q and the error %v, want %q and none", test.hops, got, err, test.want)
 		}
 	}
 }

@@ -58,16 +58,22 @@ func TestTheEnvironmentCountsOnlyWithoutAURL(t *testing.T) {
 			t.Errorf("got %s with the headers %v, want %s with the Authorization %q", e.url, header, url, authorization)
 		}
 	}
+
+	// Each value is named for where it comes from: env, code or file.
 	t.Setenv("PERMITD_URL", "env:1")
 	t.Setenv("PERMITD_TOKEN", "env\n")
 	check(Config{}, "http://env:1", "Bearer env")
 	check(Config{Token: "code"}, "http://env:1", "Bearer code")
+
+	// A token file wins over PERMITD_TOKEN.
 	file := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(file, []byte("file\r\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PERMITD_TOKEN_FILE", file)
 	check(Config{}, "http://env:1", "Bearer file")
+
+	// The file is no certificate, which matters only to a client that reads the environment.
 	t.Setenv("PERMITD_CA", file)
 	check(Config{URL: "code:1"}, "http://code:1", "")
 	if _, err := New(Config{}); err == nil || !strings.Contains(err.Error(), "PERMITD_CA") {

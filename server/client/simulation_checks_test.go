@@ -1,6 +1,8 @@
 package client_test
 
-// This file has what the simulation checks.
+// This file has the checks of TestSimulation. Its callers, in simulation_test.go, record each call and its outcome in
+// s.calls, and simulation_faults_test.go records each fault. checkOutcome compares those records with the cluster once
+// all is calm. A "try" is an acquire with client.NoWait, and a call has "worked" if its caller got the grant.
 
 import (
 	"errors"
@@ -22,7 +24,9 @@ func (s *simulation) queueUp(random *rand.Rand) (check func()) {
 	s.must(held, err)
 	var waiters sync.WaitGroup
 	fences := make([]int64, len(clientNames))
-	for turn, i := range random.Perm(len(clientNames))[:random.IntN(len(clientNames)+1)] {
+	order := random.Perm(len(clientNames))
+	count := random.IntN(len(clientNames) + 1)
+	for turn, i := range order[:count] {
 		waiters.Go(func() {
 			l, err := s.hosts[clientNames[i]].Acquire(ctx, queued, client.Request{Permits: 2, Wait: 10 * time.Minute})
 			if err != nil {
@@ -30,7 +34,7 @@ func (s *simulation) queueUp(random *rand.Rand) (check func()) {
 				return
 			}
 			fences[turn] = l.Fence
-			_ = l.Release() // or the next is not served
+			_ = l.Release() // A failure shows as the next waiter not being served.
 		})
 		time.Sleep(20 * latency)
 	}
@@ -40,8 +44,9 @@ func (s *simulation) queueUp(random *rand.Rand) (check func()) {
 		time.Sleep(15 * time.Second) // until all have reconnected
 		s.must(s.operator.Release(ctx, held.Secret, 0))
 		waiters.Wait()
-		if !slices.IsSorted(slices.DeleteFunc(fences, func(fence int64) bool { return fence == 0 })) {
-			s.t.Errorf("the waiters are served out of order: %v", fences)
+		served := slices.DeleteFunc(fences, func(fence int64) bool { return fence == 0 })
+		if !slices.IsSorted(served) {
+			s.t.Errorf("got the fences %v in the order of arrival, want them to rise", served)
 		}
 	}
 }
@@ -62,7 +67,8 @@ func (s *simulation) awaitCancel(c *call) bool {
 	if len(faults) == 0 {
 		return true
 	}
-	onlyAnEarlierStall := len(faults) == 1 && strings.HasPrefix(faults[0].kind, "stall") && faults[0].began.Before(c.ended)
+	onlyAnEarlierStall := len(faults) == 1 && strings.HasPrefix(faults[0].kind, "stall") &&
+		faults[0].began.Before(c.ended)
 	return onlyAnEarlierStall
 }
 
@@ -79,6 +85,7 @@ func (s *simulation) missedServer(c *call) string {
 	if !isTry || !failedEarly {
 		return ""
 	}
+	// A server would have answered unless its recent faults add up to slowWelcome. Being down is always enough.
 	for server := range strings.SplitSeq(c.by.servers, ",") {
 		affectsRoute := func(f *fault) bool { return f.server == server || f.host == c.by.name }
 		var delay time.Duration
@@ -101,7 +108,8 @@ func (s *simulation) mayBeLate(c *call, from, to time.Time) bool {
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.veryLateWrites, func(w write) bool {
 		betweenServers := slices.Contains(s.servers, w.from) && slices.Contains(s.servers, w.to)
-		return (users[w.from] == users[c.by.name] || betweenServers) && !w.at.Before(from) && !w.at.After(to)
+		onItsPath := users[w.from] == users[c.by.name] || betweenServers
+		return onItsPath && !w.at.Before(from) && !w.at.After(to)
 	})
 }
 
@@ -149,9 +157,9 @@ func (s *simulation) checkLeases(name string) {
 	for l, err := range s.operator.Leases(s.t.Context(), client.LeaseFilter{Semaphore: name}) {
 		s.must(l, err)
 		calls := slices.DeleteFunc(slices.Clone(s.calls), func(c *call) bool { return c.Holder != l.Holder })
-		// REST has no cancel.
+		// REST has no cancel, so a grant whose response was lost stays taken.
 		answerLost := calls[0].way == "grant" && !calls[0].worked
-		// Another call may have such a lease by now, so the client does not release it late.
+		// Another call with the same key may have a lost lease by now, so the client does not release it late.
 		lostWithKey := slices.ContainsFunc(calls, func(c *call) bool {
 			outage := s.callsEnd.Sub(c.ended) > 10*time.Minute
 			return c.Key != "" && c.worked && (c.err != nil || c.unconfirmed && outage)
@@ -164,6 +172,8 @@ func (s *simulation) checkLeases(name string) {
 }
 
 // checkCost checks that each budget was charged for all calls that worked, and for none that cannot have been granted.
+// Each call costs 1 of one budget. "exact" is for acquires whose cancel must bring a refund, and "consumed" for
+// Consume. All other calls pay from "loose", which has no upper bound because their leases may end unseen.
 func (s *simulation) checkCost(name string) {
 	for _, budget := range []string{"exact", "loose", "consumed"} {
 		var least, most int64

@@ -1,6 +1,8 @@
 package client_test
 
-// This file has what goes wrong in the simulation.
+// This file injects the random faults of TestSimulation, beginning at disturb, and records them for its checks.
+// world_test.go implements the faults of the network and the servers. pick draws one of its arguments, so a repeated
+// argument is more likely. upTo draws a duration, and fork makes a random source for another goroutine.
 
 import (
 	"fmt"
@@ -12,7 +14,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// fault is an entry in the books.
+// fault records an injected fault. While it lasts, ended is zero.
 type fault struct {
 	kind         string
 	host, server string // that it concerns, or ""
@@ -28,7 +30,8 @@ func (f *fault) concernsServers() bool {
 	return f.server != "" && (f.host == "" || f.kind == "cut off")
 }
 
-// faultFamilies are the kinds of faults. A seed has only some families: a rare bug of one would drown in the noise of the others.
+// faultFamilies are the kinds of faults. A seed has only some families: a rare bug of one would drown in the noise of
+// the others.
 var faultFamilies = [][]string{
 	{"stall to", "stall to", "stall to", "stall from"},
 	{"stall to", "stall to", "fill memory"},
@@ -38,10 +41,13 @@ var faultFamilies = [][]string{
 	{"rolling restart"},
 }
 
-// disturb makes faults, and returns when the last is over.
+// disturb injects overlapping faults for faultyTime, and returns when the last is over. Unless outage is 0, one fault
+// in the second half lasts that long.
 func (s *simulation) disturb(random *rand.Rand, outage time.Duration) {
 	kinds := []string{"edit template", "delete template"}
-	for _, i := range random.Perm(len(faultFamilies))[:pick(random, 1, 1, 2, 3, len(faultFamilies))] {
+	families := random.Perm(len(faultFamilies))
+	count := pick(random, 1, 1, 2, 3, len(faultFamilies))
+	for _, i := range families[:count] {
 		kinds = slices.Concat(kinds, faultFamilies[i], faultFamilies[i])
 	}
 	for end := time.Now().Add(faultyTime); time.Now().Before(end); time.Sleep(upTo(random, 6*time.Second)) {
@@ -51,10 +57,14 @@ func (s *simulation) disturb(random *rand.Rand, outage time.Duration) {
 		}
 		kind := pick(random, kinds...)
 		if outage > 0 && time.Until(end) < faultyTime/2 {
-			kind, d, outage = pick(random, "cut off", "cut off", "freeze"), outage, 0
+			kind = pick(random, "cut off", "cut off", "freeze")
+			d = outage
+			outage = 0
 		}
 		random := fork(random)
-		s.disturbing.Go(func() { s.inject(random, kind, pick(random, clientNames...), pick(random, s.servers...), d) })
+		host := pick(random, clientNames...)
+		server := pick(random, s.servers...)
+		s.disturbing.Go(func() { s.inject(random, kind, host, server, d) })
 	}
 	s.disturbing.Wait()
 }
@@ -113,7 +123,8 @@ func (s *simulation) disturbNetwork(kind, host, server string, d time.Duration) 
 		s.reset(host)
 		time.Sleep(2 * latency)
 		s.isolate(server, d)
-		s.separate(host, d, slices.DeleteFunc(slices.Clone(s.servers), func(other string) bool { return other == server })...)
+		others := slices.DeleteFunc(slices.Clone(s.servers), func(other string) bool { return other == server })
+		s.separate(host, d, others...)
 	}
 	time.Sleep(d)
 }
@@ -134,14 +145,16 @@ func (s *simulation) restart(kind, server string, d time.Duration) {
 	s.start(server)
 }
 
-// restartInTurn restarts all servers, with pauses of up to d. The next one is slow meanwhile, since all clients come to it at once.
+// restartInTurn restarts all servers, with pauses of up to d. The next one is slow meanwhile, since all clients come to
+// it at once.
 func (s *simulation) restartInTurn(random *rand.Rand, d time.Duration) {
 	if !s.occupy("rollout", true) {
 		return
 	}
 	defer s.occupy("rollout", false)
 	for i, server := range s.servers {
-		next, slow := s.servers[(i+1)%len(s.servers)], upTo(random, 4*time.Second)
+		next := s.servers[(i+1)%len(s.servers)]
+		slow := upTo(random, 4*time.Second)
 		servers := pick(random, server+","+next, next+","+server)
 		s.disturbing.Go(func() { s.disturbNetwork("freeze", "", next, slow) })
 		s.disturbing.Go(func() {
@@ -153,8 +166,8 @@ func (s *simulation) restartInTurn(random *rand.Rand, d time.Duration) {
 	}
 }
 
-// fillMemory has the team declare semaphores until it is refused, and deletes them after d. The guest adds one from the reserve, so that
-// not even a few bytes are left for the team.
+// fillMemory has the operator declare semaphores until it is refused, and deletes them after d. Cleo is another user,
+// and adds one from the server's reserve, so that not even a few bytes are left for the operator's user.
 func (s *simulation) fillMemory(d time.Duration) {
 	if !s.occupy("memory", true) {
 		return

@@ -19,26 +19,32 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// This file has the callers of the simulation. They run in the cluster of world_test.go, on virtual time.
+// simulation_faults_test.go disturbs them, and simulation_checks_test.go checks the outcome.
+
 var simSeeds = testenv.SeedFlags("./server/client", 1, 4)
 
 const (
-	faultyTime  = time.Minute      // without a long outage
-	calmTime    = 70 * time.Second // after the last fault and the last call: short leases and kept places are over by then
-	outageEvery = 20               // one of so many seeds has an outage of up to an hour
+	// faultyTime is how long new faults are injected.
+	faultyTime = time.Minute
+	// calmTime follows the last fault and the last call. Short leases and kept places in a queue are over by then.
+	calmTime    = 70 * time.Second
+	outageEvery = 20 // one of so many seeds has an outage of up to an hour
 	quota       = 1_000_000
 	memoryBytes = 1 << 20 // of each server
 )
 
-// TestSimulation has callers of every kind work while the network and the servers fail, and keeps its own books:
+// TestSimulation has callers of every kind work while the network and the servers fail, and checks these rules:
 //
 //   - Two callers never work with the same permit. There is no exception.
 //   - A call is never superseded, moved or revoked by one that was given up, or by another user's.
-//   - A failover changes no answer: waiters are served, in their order, and no try fails while one of its servers works.
+//   - A failover changes no answer: waiters are served in order, and no try fails while one of its servers works.
 //   - Once the faults have ended, no permit stays taken by nobody.
 //   - Cost is charged for work alone.
 //
-// They exempt attempts that came over a minute late, leases that their holder may have heard of, and a consume that was granted.
-// A seed decides the calls and the faults, but not how goroutines are scheduled, so a failure may need -count to come again.
+// They exempt attempts that came over a minute late, leases that their holder may have heard of, and a consume that was
+// granted. A seed decides the calls and the faults, but not how goroutines are scheduled, so a failure may need -count
+// to come again.
 func TestSimulation(t *testing.T) {
 	testenv.Long(t)
 	simSeeds.Run(t, func(t *testing.T, seed uint64) {
@@ -88,13 +94,15 @@ type call struct {
 }
 
 func (c *call) String() string {
-	return fmt.Sprintf("%s: %s of %s by %s (%s) from %s to %s (%v), wait %v, timeout %v, ttl %v, key %q, supersede %q, release on disconnect %v",
-		c.Holder, c.way, c.semaphore, c.by.name, c.by.servers, clock(c.began), clock(c.ended), c.err, c.Wait, c.Timeout, c.TTL, c.Key, c.Supersede,
-		c.ReleaseOnDisconnect)
+	return fmt.Sprintf("%s: %s of %s by %s (%s) from %s to %s (%v), "+
+		"wait %v, timeout %v, ttl %v, key %q, supersede %q, release on disconnect %v",
+		c.Holder, c.way, c.semaphore, c.by.name, c.by.servers, clock(c.began), clock(c.ended), c.err,
+		c.Wait, c.Timeout, c.TTL, c.Key, c.Supersede, c.ReleaseOnDisconnect)
 }
 
 func clock(t time.Time) string { return t.UTC().Format("15:04:05.000") }
 
+// pick draws one of the choices. Repeat a choice to make it more likely.
 func pick[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
 
 func upTo(random *rand.Rand, d time.Duration) time.Duration {
@@ -116,27 +124,40 @@ const (
 	queued    = "tenant/queued" // see queueUp
 )
 
-func simulate(w *world, seed uint64) {
-	random := rand.New(rand.NewPCG(seed, 0))
-	s := &simulation{world: w, pace: time.Second, hosts: map[string]*host{}, working: map[permit]*call{}, busy: map[string]bool{}}
-	var outage time.Duration
-	if seed%outageEvery == 0 {
-		outage, s.pace = 11*time.Minute+upTo(random, pick(random, time.Minute, time.Minute, 49*time.Minute)), 5*time.Second
-	}
+func (s *simulation) declareSemaphores() {
 	budget := client.Budget{Quota: quota, Per: "month"}
 	limits := &client.Limits{Budgets: map[string]client.Budget{"exact": budget, "loose": budget, "consumed": budget}}
-	w.declare("plain", client.Definition{Limit: 4, Limits: limits})
-	w.declare("cooling", client.Definition{Limit: 3, MinHold: "2s", Limits: limits})
-	w.must(w.operator.PutTemplate(w.t.Context(), template, client.Definition{Limit: 2}, 0))
-	for name, servers := range map[string]string{"anna": "a,b,c", "ben": pick(random, w.servers...), "cleo": pick(random, "b,c,a", "c,a", "b")} {
-		balancer := w.repeating(repeats(seed + uint64(name[0])))
-		s.hosts[name] = &host{
-			Client:  w.client(name, servers, balancer),
-			name:    name,
-			servers: servers,
-			rest:    balancer(w.transport(name)),
-		}
+	s.declare("plain", client.Definition{Limit: 4, Limits: limits})
+	s.declare("cooling", client.Definition{Limit: 3, MinHold: "2s", Limits: limits})
+	s.must(s.operator.PutTemplate(s.t.Context(), template, client.Definition{Limit: 2}, 0))
+}
+
+// addHost starts a client of these servers, behind a load balancer that repeats some requests.
+func (s *simulation) addHost(name, servers string, seed uint64) {
+	balancer := s.repeating(repeats(seed + uint64(name[0])))
+	s.hosts[name] = &host{
+		Client:  s.client(name, servers, balancer),
+		name:    name,
+		servers: servers,
+		rest:    balancer(s.transport(name)),
 	}
+}
+
+// simulate runs one seed: it starts the callers, injects faults, waits for calm, and checks the outcome.
+func simulate(w *world, seed uint64) {
+	random := rand.New(rand.NewPCG(seed, 0))
+	s := &simulation{
+		world: w, pace: time.Second, hosts: map[string]*host{}, working: map[permit]*call{}, busy: map[string]bool{},
+	}
+	var outage time.Duration
+	if seed%outageEvery == 0 {
+		outage = 11*time.Minute + upTo(random, pick(random, time.Minute, time.Minute, 49*time.Minute))
+		s.pace = 5 * time.Second
+	}
+	s.declareSemaphores()
+	s.addHost("anna", "a,b,c", seed)
+	s.addHost("ben", pick(random, w.servers...), seed)
+	s.addHost("cleo", pick(random, "b,c,a", "c,a", "b"), seed)
 
 	checkQueue := func() {}
 	if outage == 0 {
@@ -148,8 +169,11 @@ func simulate(w *world, seed uint64) {
 		random := fork(random)
 		callers.Go(func() { s.keepTrying(random) })
 	}
-	// The two users have the same names for their keys and groups. The first two jobs of the team move between its machines.
-	for i, names := range [][]string{{"ben", "anna"}, {"anna", "ben"}, {"anna"}, {"anna"}, {"ben"}, {"cleo"}, {"cleo"}} {
+	// Each entry has the hosts between which one job moves. Anna and Ben are one user, and Cleo is another. Her jobs
+	// are job0 and job1 again, so the two users have the same names for their keys and groups.
+	for i, names := range [][]string{
+		{"ben", "anna"}, {"anna", "ben"}, {"anna"}, {"anna"}, {"ben"}, {"cleo"}, {"cleo"},
+	} {
 		random := fork(random)
 		callers.Go(func() { s.keepCalling(random, fmt.Sprint("job", i%5), names) })
 	}
@@ -160,6 +184,7 @@ func simulate(w *world, seed uint64) {
 			callers.Go(func() { s.do(long, faultyTime+outage) })
 		}
 	}
+
 	s.disturb(random, outage)
 	callers.Wait()
 	checkQueue()
@@ -182,7 +207,9 @@ func repeats(seed uint64) func() (delay, timeout time.Duration) {
 		if random.IntN(5) > 0 {
 			return 0, 0
 		}
-		return upTo(random, pick(random, 10*time.Millisecond, 5*time.Second)), upTo(random, pick(random, 10*time.Millisecond, time.Second))
+		delay = upTo(random, pick(random, 10*time.Millisecond, 5*time.Second))
+		timeout = upTo(random, pick(random, 10*time.Millisecond, time.Second))
+		return delay, timeout
 	}
 }
 
@@ -193,13 +220,14 @@ func costOf(budget string) map[string]int64 {
 	return cost
 }
 
-// keepCalling is one job, which runs on some hosts in turn. It makes one call at a time, so whatever supersedes or moves that call
-// was given up. It leaves a host only once the cancels of that host must have arrived.
+// keepCalling is one job, which runs on some hosts in turn. It makes one call at a time, so whatever supersedes or
+// moves that call was given up. It leaves a host only once the cancels of that host must have arrived.
 func (s *simulation) keepCalling(random *rand.Rand, job string, hosts []string) {
 	var last *call
 	for n, turn := 0, 0; time.Now().Before(s.callsEnd); n++ {
 		next := newCall(random, s.hosts[hosts[turn%len(hosts)]], job, n, len(hosts) > 1)
-		if last != nil && last.way == "acquire" && last.Key != "" && !last.worked && random.IntN(4) > 0 { // it tries again with its key
+		failedWithKey := last != nil && last.way == "acquire" && last.Key != "" && !last.worked
+		if failedWithKey && random.IntN(4) > 0 { // The job usually tries again with that key.
 			next.way, next.semaphore, next.Request = last.way, last.semaphore, last.Request
 		}
 		s.do(next, upTo(random, pick(random, s.pace, 4*s.pace)))
@@ -219,30 +247,40 @@ func newCall(random *rand.Rand, by *host, job string, n int, moves bool) *call {
 		way: pick(random, "acquire", "acquire", "acquire", "acquire", "grant", "consume", "hedge", "hedge"),
 	}
 	c.Request = client.Request{
-		Holder:  fmt.Sprint(users[by.name], "/", job, "/", n),
-		Wait:    pick(random, client.NoWait, time.Second, 20*time.Second, 20*time.Second),
-		Timeout: pick(random, 0, 0, upTo(random, 20*time.Millisecond), upTo(random, 3*time.Second), upTo(random, 10*time.Second)),
-		TTL:     pick(random, time.Second, 5*time.Second, 30*time.Second, time.Hour, time.Hour),
-		Cost:    costOf("loose"),
+		Holder: fmt.Sprint(users[by.name], "/", job, "/", n),
+		Wait:   pick(random, client.NoWait, time.Second, 20*time.Second, 20*time.Second),
+		Timeout: pick(random, 0, 0, upTo(random, 20*time.Millisecond), upTo(random, 3*time.Second),
+			upTo(random, 10*time.Second)),
+		TTL:  pick(random, time.Second, 5*time.Second, 30*time.Second, time.Hour, time.Hour),
+		Cost: costOf("loose"),
 	}
 	if moves {
-		c.way, c.semaphore, c.Wait, c.Timeout = "acquire", "plain", 20*time.Second, upTo(random, 2*time.Second)
+		c.way = "acquire"
+		c.semaphore = "plain"
+		c.Wait = 20 * time.Second
+		c.Timeout = upTo(random, 2*time.Second)
 	}
 	if c.way != "acquire" || random.IntN(3) == 0 {
 		c.Key = fmt.Sprint(job, "/", n)
 	}
 	switch c.way {
-	case "grant": // only REST has leases without a TTL. They are rare here, since one whose answer is lost blocks its permit for good
+	case "grant":
+		// Only REST has leases without a TTL. They are rare here, since a lost response blocks the permit for good.
 		c.TTL = pick(random, time.Second, time.Second, 5*time.Second, 5*time.Second, client.Forever)
 	case "hedge":
-		c.TTL, c.Timeout = 5*time.Second, cmp.Or(c.Timeout, 30*time.Second)
-		c.hedges = []time.Duration{0, upTo(random, pick(random, 4*latency, 4*latency, time.Second)), upTo(random, 5*time.Second)}
+		c.TTL = 5 * time.Second
+		c.Timeout = cmp.Or(c.Timeout, 30*time.Second)
+		c.hedges = []time.Duration{
+			0, upTo(random, pick(random, 4*latency, 4*latency, time.Second)), upTo(random, 5*time.Second),
+		}
 	case "consume":
-		c.TTL, c.Cost = 0, costOf("consumed")
+		c.TTL = 0
+		c.Cost = costOf("consumed")
 	default:
 		c.ReleaseOnDisconnect = random.IntN(5) == 0
 		if c.Wait > 0 && (moves || random.IntN(3) == 0) {
-			c.Supersede, c.SupersedeHolders = job, moves || random.IntN(2) == 0
+			c.Supersede = job
+			c.SupersedeHolders = moves || random.IntN(2) == 0
 		}
 		if c.outlivesFaults() {
 			c.Cost = costOf("exact")
@@ -263,13 +301,18 @@ func (s *simulation) keepTrying(random *rand.Rand) {
 func (s *simulation) try(servers string) {
 	by := &host{Client: s.client("dora", servers, nil), name: "dora", servers: servers}
 	defer by.Close()
-	s.do(&call{by: by, semaphore: "roomy", way: "acquire", Request: client.Request{Holder: "try", Limit: 100, Wait: client.NoWait, TTL: 5 * time.Second}}, latency)
+	s.do(&call{
+		by: by, semaphore: "roomy", way: "acquire",
+		Request: client.Request{Holder: "try", Limit: 100, Wait: client.NoWait, TTL: 5 * time.Second},
+	}, latency)
 }
 
-// outlivesFaults reports whether a lease is still there when its cancel arrives. Any other may end unseen, and then stays charged.
+// outlivesFaults reports whether a lease is still there when its cancel arrives. Any other may end unseen, and then
+// stays charged.
 func (c *call) outlivesFaults() bool { return c.longLived() && !c.ReleaseOnDisconnect }
 
-// wasRefused reports whether the leader said no. A timeout in the queue is an ErrNoPermit too, but a grant may have crossed it.
+// wasRefused reports whether the leader said no. A timeout in the queue is an ErrNoPermit too, but a grant may have
+// crossed it.
 func (c *call) wasRefused() bool { return errors.Is(c.err, client.ErrNoPermit) && !c.timedOut() }
 
 func (c *call) timedOut() bool { return c.Timeout > 0 && c.ended.Sub(c.began) >= c.Timeout }
@@ -278,7 +321,8 @@ func (c *call) longLived() bool { return c.TTL == time.Hour || c.TTL == client.F
 
 // do makes a call, and works for a while if it is granted.
 func (s *simulation) do(c *call, work time.Duration) {
-	ctx, by := s.t.Context(), c.by
+	ctx := s.t.Context()
+	by := c.by
 	c.began = time.Now()
 	switch c.way {
 	case "consume":
@@ -296,8 +340,10 @@ func (s *simulation) do(c *call, work time.Duration) {
 				work = min(work, time.Duration(g.ValidityMS)*time.Millisecond-time.Since(c.began))
 			}
 			s.work(ctx, c, g, work)
-			for _, err := by.Release(ctx, g.Secret, 0); c.TTL == client.Forever && client.IsUnavailable(err); time.Sleep(s.pace) {
+			_, err := by.Release(ctx, g.Secret, 0)
+			for c.TTL == client.Forever && client.IsUnavailable(err) {
 				_, err = by.Release(ctx, g.Secret, 0)
+				time.Sleep(s.pace)
 			}
 		}
 	default:
@@ -332,8 +378,8 @@ func (s *simulation) work(ctx context.Context, c *call, g client.Grant, d time.D
 	<-ctx.Done()
 }
 
-// hedge asks over REST without a library. It sends each attempt to the next server while earlier ones are under way, takes the first
-// grant, and hangs up on the rest.
+// hedge asks over REST without a library. It sends each attempt to the next server while earlier ones are under way,
+// takes the first grant, and hangs up on the rest.
 func (s *simulation) hedge(c *call) (client.Grant, error) {
 	var attempts sync.WaitGroup
 	defer attempts.Wait()
@@ -361,11 +407,16 @@ func (s *simulation) hedge(c *call) (client.Grant, error) {
 
 // attempt returns nil unless it is granted.
 func (s *simulation) attempt(ctx context.Context, c *call, server string, number int) (g *client.Grant) {
-	body, err := json.Marshal(map[string]any{"holder": c.Holder, "wait": max(0, c.Wait).String(), "ttl": c.TTL.String(), "cost": c.Cost})
+	body, err := json.Marshal(map[string]any{
+		"holder": c.Holder, "wait": max(0, c.Wait).String(), "ttl": c.TTL.String(), "cost": c.Cost,
+	})
 	s.must(body, err)
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+server+":1/v1/semaphores/"+url.PathEscape(c.semaphore)+"/acquire", bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost,
+		"http://"+server+":1/v1/semaphores/"+url.PathEscape(c.semaphore)+"/acquire", bytes.NewReader(body))
 	s.must(r, err)
-	r.Header = http.Header{"Authorization": {"Bearer " + users[c.by.name]}, "Permitd-Call": {fmt.Sprint(c.Key, " ", number)}}
+	r.Header = http.Header{
+		"Authorization": {"Bearer " + users[c.by.name]}, "Permitd-Call": {fmt.Sprint(c.Key, " ", number)},
+	}
 	response, err := c.by.rest.RoundTrip(r)
 	if err != nil {
 		return nil

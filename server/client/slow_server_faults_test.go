@@ -2,10 +2,14 @@ package client_test
 
 // This file combines faults of the client's own server, of the next server in its list, and of the node. Virtual time
 // has no CPU, so only `make bench` shows what staying with a slow server gains in a crowd.
+//
+// The cluster is that of world_test.go, with the servers a, b and c. A frozen server answers nobody, and an isolated
+// one only its clients. A holder's stop grace is the validity that it needs to end its work in time.
 
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -41,13 +45,15 @@ func (o outage) inject(w *world) {
 			w.isolate(server, 30*time.Second)
 		}
 	}
-	fail(o.servers[2:3], o.next)
-	fail(o.servers[:1], o.own)
+	servers := strings.Split(o.servers, ",")
+	fail(servers[1], o.next)
+	fail(servers[0], o.own)
 }
 
 const holdersPerWorld = 10
 
-// stoppedHolders counts the holders whose validity falls to their stop grace. Their renewals are spread evenly.
+// stoppedHolders starts holders whose renewals are spread evenly, and injects the outage. It counts the holders whose
+// validity falls to their stop grace.
 func (o outage) stoppedHolders(w *world, request client.Request) int {
 	request.Limit = holdersPerWorld
 	end := time.Now().Add(o.stall + 2*request.TTL)
@@ -97,6 +103,7 @@ func TestHoldersWorkOnThroughSeveralFaults(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	const s = time.Second
+	// A user of the library has no stop grace by default. `permitd run` stops its job when a third of the TTL is left.
 	library := func(ttl time.Duration) client.Request { return client.Request{TTL: ttl} }
 	run := func(ttl time.Duration) client.Request { return client.Request{TTL: ttl, StopGrace: ttl / 3} }
 	for _, test := range []struct {
@@ -160,7 +167,7 @@ func TestAWaiterKeepsItsPlaceWhenTheLeaderFailsAndTheNextServerIsFrozen(t *testi
 	}
 }
 
-// Half of its spare time would leave too little for the frozen server that may come next.
+// If the client waited for half of the lease's spare time, too little would be left for a frozen next server.
 func TestAShortLeaseLeavesASilentServerWithASecondToSpare(t *testing.T) {
 	t.Parallel()
 	inWorld(t, func(w *world) {

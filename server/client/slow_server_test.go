@@ -1,7 +1,6 @@
 package client_test
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -9,6 +8,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
+
+// A client must be patient with a slow server, but leave a frozen one before a lease is lost. These tests run in the
+// simulated cluster of world_test.go, where a leads, and b and c follow. "b,c,a" is the order in which a client tries
+// them. w.cut holds up traffic from one host to another, and w.reset breaks a client's connections.
 
 // hold acquires a permit of db with a new client on a host.
 func (w *world) hold(host, servers string, ttl time.Duration) *client.Lease {
@@ -39,7 +42,8 @@ func TestAClientWhoseServerWasKilledStaysWithABusyOne(t *testing.T) {
 				time.Sleep(delay - time.Millisecond)
 				w.cut("anna", "b", delay) // So are the pong and the answer to the attach.
 				time.Sleep(time.Minute)
-				w.must(nil, context.Cause(lease.Context()))
+
+				w.checkStillHeld(lease)
 				if got := w.dialsOf("anna", "b", "c"); got != 1 {
 					w.t.Errorf("got %d handshakes, want 1", got)
 				}
@@ -71,14 +75,16 @@ func TestPatienceWithAFrozenServerCostsNoLease(t *testing.T) {
 			w.freeze("c", time.Minute)
 		},
 	} {
-		for _, ttl := range []time.Duration{2 * time.Second, 3 * time.Second, 6 * time.Second, 10 * time.Second, 30 * time.Second} {
+		for _, ttl := range []time.Duration{
+			2 * time.Second, 3 * time.Second, 6 * time.Second, 10 * time.Second, 30 * time.Second,
+		} {
 			t.Run(fmt.Sprint(name, ", TTL ", ttl), func(t *testing.T) {
 				inWorld(t, func(w *world) {
 					lease := w.hold("anna", "b,c,a", ttl)
 					time.Sleep(ttl * 3 / 10) // A renewal is nearly due.
 					fault(w)
 					time.Sleep(2 * ttl)
-					w.must(nil, context.Cause(lease.Context()))
+					w.checkStillHeld(lease)
 				})
 			})
 		}
@@ -88,7 +94,9 @@ func TestPatienceWithAFrozenServerCostsNoLease(t *testing.T) {
 // `permitd run` stops its job when a third of the TTL is left.
 func TestPatienceWithAFrozenServerLeavesTheStopGraceUntouched(t *testing.T) {
 	t.Parallel()
-	for _, ttl := range []time.Duration{4 * time.Second, 6 * time.Second, 10 * time.Second, 15 * time.Second, 20 * time.Second, 30 * time.Second} {
+	for _, ttl := range []time.Duration{
+		4 * time.Second, 6 * time.Second, 10 * time.Second, 15 * time.Second, 20 * time.Second, 30 * time.Second,
+	} {
 		t.Run(ttl.String(), func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				request := client.Request{Limit: 1, TTL: ttl, StopGrace: 10 * time.Second}

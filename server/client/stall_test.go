@@ -11,6 +11,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// The far end of the pipe reads everything and never answers, not even the pings of HTTP/2.
 func TestASilentHTTP2ConnectionIsGivenUp(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		near, far := net.Pipe()

@@ -12,7 +12,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// callEveryMethod calls each method that takes a context against a stub, and returns their names by outcome.
+// Users test their programs against stubs of permitd. These tests fix which empty responses the client accepts.
+
+// callEveryMethod calls the client's REST methods against a stub, and returns their names by outcome.
+// Each argument is a sample of its type, or else the zero value.
 func callEveryMethod(t *testing.T, stub handlerTransport) (worked, failed []string) {
 	samples := map[reflect.Type]any{
 		reflect.TypeFor[context.Context](): t.Context(),
@@ -33,6 +36,7 @@ func callEveryMethod(t *testing.T, stub handlerTransport) (worked, failed []stri
 			args = append(args, arg)
 		}
 		results := function.Call(args)
+		// The last result is an error, or an iterator over items and errors.
 		last := results[len(results)-1]
 		ok := last.IsNil()
 		if last.Kind() == reflect.Func {

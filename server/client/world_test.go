@@ -379,7 +379,8 @@ func (c *socket) Read(b []byte) (int, error) {
 func (c *socket) tryRead(b []byte) (n int, retry time.Time, err error) {
 	c.w.mu.Lock()
 	defer c.w.mu.Unlock()
-	s, now := c.in, time.Now()
+	s := c.in
+	now := time.Now()
 	retry = now.Add(24 * time.Hour)
 	if len(s.packets) > 0 {
 		retry = later(s.packets[0].sent.Add(latency), later(s.stalled, c.w.cuts[s.route]))

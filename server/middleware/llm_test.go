@@ -9,6 +9,9 @@ import (
 	"testing"
 )
 
+// To find the model of a call, the limiter buffers its JSON body. One body may have 64 MiB, and all bodies together
+// have a limit too.
+
 // prepareCall reads r as a limiter does before it asks for a permit. others is the number of bytes that other requests
 // have buffered. The status is that of the refusal, or 0.
 func prepareCall(t *testing.T, r *http.Request, others int64) (s *requestState, status int) {

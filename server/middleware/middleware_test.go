@@ -26,10 +26,17 @@ import (
 
 func TestRetryAfterIsSecondsOrADate(t *testing.T) {
 	for value, want := range map[string]time.Duration{
-		"20": 20 * time.Second, "0.5": time.Second / 2, "99999999999999999999": backoffMax, "": 0, "-1": 0, "NaN": 0,
-		"Mon, 01 Jan 2024 10:00:30 GMT": 30 * time.Second, "Mon, 01 Jan 2024 09:00:00 GMT": 0,
+		"20":                            20 * time.Second,
+		"0.5":                           time.Second / 2,
+		"99999999999999999999":          backoffMax,
+		"":                              0,
+		"-1":                            0,
+		"NaN":                           0,
+		"Mon, 01 Jan 2024 10:00:30 GMT": 30 * time.Second,
+		"Mon, 01 Jan 2024 09:00:00 GMT": 0,
 	} {
-		if got := retryAfter(http.Header{"Retry-After": {value}, "Date": {"Mon, 01 Jan 2024 10:00:00 GMT"}}); got != want {
+		got := retryAfter(http.Header{"Retry-After": {value}, "Date": {"Mon, 01 Jan 2024 10:00:00 GMT"}})
+		if got != want {
 			t.Errorf("Retry-After %q: got %v, want %v", value, got, want)
 		}
 	}
@@ -45,11 +52,16 @@ func TestAttributesAreValidAndHoldNoCredential(t *testing.T) {
 	}
 	odd := "\t\xff" + strings.Repeat("ü", 1000)
 	r := httptest.NewRequest("POST", "/a/..//v1/%63hat?key=abc", strings.NewReader("hello"))
-	r.Header = http.Header{"Authorization": {"abc"}, "X-Api-Key": {"abc"}, "X-Session": {"abc"}, "Cookie": {"abc"}, "X-Max-Tokens": {"9"}, "X-Odd": {odd}}
-	const abc = "ba7816bf8f01cfea"
+	r.Header = http.Header{
+		"Authorization": {"abc"}, "X-Api-Key": {"abc"}, "X-Session": {"abc"}, "Cookie": {"abc"},
+		"X-Max-Tokens": {"9"}, "X-Odd": {odd},
+	}
+	const abc = "ba7816bf8f01cfea" // This is the hash of abc.
 	want := map[string]string{
-		"method": "POST", "path": "/v1/chat", "content_length": "5", "client_address": "192.0.2.1", "client_network": "192.0.2.1", "host": "example.com",
-		"authorization": abc, "x-api-key": abc, "x-session": abc, "x-max-tokens": "9", "x-odd": strings.Repeat("ü", 90) + "~" + hash(odd),
+		"method": "POST", "path": "/v1/chat", "content_length": "5", "client_address": "192.0.2.1",
+		"client_network": "192.0.2.1", "host": "example.com",
+		"authorization": abc, "x-api-key": abc, "x-session": abc, "x-max-tokens": "9",
+		"x-odd": strings.Repeat("ü", 90) + "~" + hash(odd),
 	}
 	if diff := cmp.Diff(want, l.attributes(r)); diff != "" {
 		t.Errorf("attributes (-want +got):\n%s", diff)
@@ -59,8 +71,12 @@ func TestAttributesAreValidAndHoldNoCredential(t *testing.T) {
 func TestAClientsNetworkIsItsIPv4AddressOrItsSlash64(t *testing.T) {
 	r := httptest.NewRequest("GET", "/", nil)
 	for peer, want := range map[string]string{
-		"192.0.2.7:80": "192.0.2.7", "[::ffff:192.0.2.7]:80": "192.0.2.7", "[2001:db8:0:1:a:b:c:d]:80": "2001:db8:0:1::/64",
-		"2001:DB8:0:1::9": "2001:db8:0:1::/64", "[fe80::1%eth0]:80": "fe80::/64", "@": "@",
+		"192.0.2.7:80":              "192.0.2.7",
+		"[::ffff:192.0.2.7]:80":     "192.0.2.7",
+		"[2001:db8:0:1:a:b:c:d]:80": "2001:db8:0:1::/64",
+		"2001:DB8:0:1::9":           "2001:db8:0:1::/64",
+		"[fe80::1%eth0]:80":         "fe80::/64",
+		"@":                         "@",
 	} {
 		r.RemoteAddr = peer
 		if got := new(Limiter).attributes(r)["client_network"]; got != want {
@@ -103,15 +119,16 @@ func TestClientNetworkGivesWayToTheUsersAttributes(t *testing.T) {
 	for i := range attributesMax - len(builtinAttributes) {
 		most[strconv.Itoa(i)] = "x"
 	}
-	for _, test := range []struct {
+	office := map[string]string{"client_network": "office"}
+	for name, test := range map[string]struct {
 		cfg          Config
 		header, want string
 	}{
-		{Config{Request: client.Request{Attributes: map[string]string{"client_network": "office"}}}, "", "office"},
-		{Config{Headers: []string{"client_network"}}, "vpn", "vpn"},
-		{Config{Headers: []string{"client_network"}}, "", ""},
-		{Config{Request: client.Request{Attributes: most}}, "", ""},
-		{Config{}, "vpn", "192.0.2.1"},
+		"a fixed attribute":         {cfg: Config{Request: client.Request{Attributes: office}}, want: "office"},
+		"a configured header":       {cfg: Config{Headers: []string{"client_network"}}, header: "vpn", want: "vpn"},
+		"that header is empty":      {cfg: Config{Headers: []string{"client_network"}}, want: ""},
+		"no room is left":           {cfg: Config{Request: client.Request{Attributes: most}}, want: ""},
+		"a header nobody asked for": {header: "vpn", want: "192.0.2.1"},
 	} {
 		test.cfg.Client, test.cfg.Semaphore = &client.Client{}, "s"
 		l, err := New(test.cfg)
@@ -121,7 +138,7 @@ func TestClientNetworkGivesWayToTheUsersAttributes(t *testing.T) {
 		r := httptest.NewRequest("GET", "/", nil)
 		r.Header.Set("client_network", test.header)
 		if got := l.attributes(r)["client_network"]; got != test.want {
-			t.Errorf("%+v: got the client_network %q, want %q", test, got, test.want)
+			t.Errorf("%s: got the client_network %q, want %q", name, got, test.want)
 		}
 	}
 }
@@ -137,6 +154,7 @@ func TestAChunkedBodyHasTheConfiguredContentLength(t *testing.T) {
 	}
 }
 
+// The caller sends three bytes, with a pause before each. In a duplex exchange, the response begins after a second.
 func TestAnUploadMayBeSlowButMayStallOnlyOnceTheResponseHasBegun(t *testing.T) {
 	for name, test := range map[string]struct {
 		pause           time.Duration
@@ -156,17 +174,22 @@ func TestAnUploadMayBeSlowButMayStallOnlyOnceTheResponseHasBegun(t *testing.T) {
 				_ = caller.Close()
 			}()
 			r, body := readAhead(t.Context(), httptest.NewRequest("POST", "/", source))
-			w := &responseWriter{ResponseWriter: httptest.NewRecorder(), state: &requestState{request: r, body: body}, begun: make(chan struct{})}
+			w := &responseWriter{
+				ResponseWriter: httptest.NewRecorder(), state: &requestState{request: r, body: body},
+				begun: make(chan struct{}),
+			}
 			if err := body.await(); err != nil {
 				t.Fatal(err)
 			}
 			if test.duplex {
 				time.AfterFunc(time.Second, w.Flush)
 			}
+
 			text, err := io.ReadAll(r.Body)
 			_ = source.Close()
 			time.Sleep(4 * test.pause)
 			synctest.Wait()
+
 			if errors.Is(err, ErrIncompleteBody) != test.aborted {
 				t.Errorf("%s: got the error %v; want ErrIncompleteBody: %v", name, err, test.aborted)
 			}
@@ -188,9 +211,12 @@ func TestNoSpellingOfAPathMakesAnotherRoutePass(t *testing.T) {
 	for want, requests := range map[bool][]string{
 		true: {"GET /health", "HEAD /health?full=1", "POST /static/a/b.css", "GET /jobs/7"},
 		false: {
-			"POST /health", "GET /health/", "GET //health", "GET /Health", "GET /work/../health", "GET /static", "GET /static/../work",
-			"GET /static/%2e%2e/work", "GET /static/%252e%252e/work", "GET /static/..;/work", "GET /jobs/7%2Frun", "GET /jobs/7%5Crun",
-			"GET /jobs/%2e", "GET /jobs/;", "GET /jobs/%00", "GET /static/%C0%AE%C0%AE/work", "GET /work?/health", "CONNECT /static//a",
+			"POST /health", "GET /health/", "GET //health", "GET /Health", "GET /work/../health",
+			"GET /static", "GET /static/../work",
+			"GET /static/%2e%2e/work", "GET /static/%252e%252e/work", "GET /static/..;/work",
+			"GET /jobs/7%2Frun", "GET /jobs/7%5Crun",
+			"GET /jobs/%2e", "GET /jobs/;", "GET /jobs/%00", "GET /static/%C0%AE%C0%AE/work",
+			"GET /work?/health", "CONNECT /static//a",
 		},
 	} {
 		for _, request := range requests {
@@ -202,6 +228,7 @@ func TestNoSpellingOfAPathMakesAnotherRoutePass(t *testing.T) {
 	}
 }
 
+// A server of release 0.3 names the burst only in the text of its refusal.
 func TestAnEstimateIsCutToTheBurstThatRelease03Names(t *testing.T) {
 	l := &Limiter{cfg: Config{Estimate: map[string]string{"a": "llm", "b": "llm"}}}
 	cost := map[string]int64{"a": 90, "b": 90}
@@ -249,6 +276,8 @@ func TestReadingAWholeRequestIsBounded(t *testing.T) {
 	}
 }
 
+// The stub of permitd answers 503 up to its first health check. One request makes the limiter bypass permitd, and
+// the limiter's own health checks must end that.
 func TestTheLocalLimitEndsWhenPermitdIsBackEvenWithoutRequests(t *testing.T) {
 	testenv.Long(t)
 	var ready atomic.Bool
@@ -269,11 +298,17 @@ func TestTheLocalLimitEndsWhenPermitdIsBackEvenWithoutRequests(t *testing.T) {
 	defer c.Close()
 	l, _ := New(Config{Client: c, Semaphore: "s", LocalLimit: 1, UnavailableAfter: 200 * time.Millisecond, Log: log})
 	defer l.Wait()
-	l.Handler(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
+	handler := l.Handler(http.NotFoundHandler())
+
+	handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
+
 	testenv.Receive(t, "/readyz is probed", probed)
 	testenv.AwaitEqual(t, "the bypass ends", false, l.Bypassing)
 }
 
+// While a request waits, only readAheadBytesMax of its body are read, so a disconnect is stuck behind the rest.
+// checkCallerLeft reads up to socketBytesMax more to find it, unless memory is short. The handler must still get the
+// whole body, and the extra bytes count as buffered until the body is closed.
 func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing.T) {
 	for _, test := range []struct {
 		size            int
@@ -305,17 +340,21 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 			var total atomic.Int64
 			total.Store(test.others)
 			began := time.Now()
-			if err := body.checkCallerLeft(&total); (err != nil) != test.noticed || time.Since(began) > halfCloseWait+closeWait {
+
+			err := body.checkCallerLeft(&total)
+
+			if (err != nil) != test.noticed || time.Since(began) > halfCloseWait+closeWait {
 				t.Errorf("%+v: checkCallerLeft returned %v after %v, want an error exactly if noticed, within %v",
 					test, err, time.Since(began), halfCloseWait+closeWait)
 			}
 			if counted := total.Load() - test.others; (counted >= 2*readAheadBytesMax) != (test.others == 0) {
-				t.Errorf("%+v: %d bytes are counted, want at least %d exactly if others is 0", test, counted, 2*readAheadBytesMax)
+				t.Errorf("%+v: %d bytes are counted, want at least %d exactly if others is 0",
+					test, counted, 2*readAheadBytesMax)
 			}
 			if n, err := io.Copy(io.Discard, r.Body); int(n) != test.size || err != nil {
 				t.Errorf("%+v: read %d bytes, %v, want %d and no error", test, n, err, test.size)
 			}
-			_ = errors.Join(body.Close(), body.Close())
+			_ = errors.Join(body.Close(), body.Close()) // The second Close must not subtract the bytes again.
 			if total.Load() != test.others {
 				t.Errorf("%+v: %d bytes stay counted, want %d", test, total.Load(), test.others)
 			}
@@ -323,6 +362,7 @@ func TestACallerThatLeftBehindALargeBodyIsNoticedBeforeTheHandlerRuns(t *testing
 	}
 }
 
+// Counting tokens is free. A real call must not become free by a path that resembles such a route.
 func TestNoPathMakesACallFree(t *testing.T) {
 	for _, test := range []struct {
 		path, body string
@@ -338,9 +378,12 @@ func TestNoPathMakesACallFree(t *testing.T) {
 		{"/v1/messages/count_tokens", `{"Stream":1,"stream":false}`, false},
 	} {
 		tokens := map[string]string{"tokens": "llm"}
-		for _, cfg := range []Config{{Estimate: tokens}, {Used: tokens, Request: client.Request{Cost: map[string]int64{"tokens": 9}}}} {
+		for _, cfg := range []Config{
+			{Estimate: tokens}, {Used: tokens, Request: client.Request{Cost: map[string]int64{"tokens": 9}}},
+		} {
 			l, state := &Limiter{cfg: cfg}, &requestState{acquire: client.Request{Attributes: map[string]string{}}}
-			state.request, state.body = readAhead(t.Context(), httptest.NewRequest("POST", test.path, strings.NewReader(test.body)))
+			r := httptest.NewRequest("POST", test.path, strings.NewReader(test.body))
+			state.request, state.body = readAhead(t.Context(), r)
 
 			err := errors.Join(l.parseCosts(), l.readCall(state))
 			if err != nil {

@@ -9,18 +9,34 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// The middleware passes the detail of permitd's refusal on to end users. It leaves out commands, and the limit of
+// 1000000 that a semaphore with only a rate has.
 func TestCallersAreNotToldTheCommandsOfOperators(t *testing.T) {
 	t.Parallel()
-	for detail, want := range map[string]string{
-		"db is full; it is paused; `permitd resume` ends a pause": "db is full; it is paused",
-		"db is full; wait that long":                              "db is full; wait that long",
-
-		"0 of 1000000 permits of db are in use, 2 requests wait; it is paused":                            "db grants nothing now; it is paused",
-		"db has the limit 1000000, and the request takes 2000000 permits; raise it with `permitd resize`": "db cannot grant 2000000 permits to one request",
+	for name, test := range map[string]struct{ detail, want string }{
+		"a command": {
+			detail: "db is full; it is paused; `permitd resume` ends a pause",
+			want:   "db is full; it is paused",
+		},
+		"no command": {
+			detail: "db is full; wait that long",
+			want:   "db is full; wait that long",
+		},
+		"the limit of a rate": {
+			detail: "0 of 1000000 permits of db are in use, 2 requests wait; it is paused",
+			want:   "db grants nothing now; it is paused",
+		},
+		"that limit and a command": {
+			detail: "db has the limit 1000000, and the request takes 2000000 permits; raise it with `permitd resize`",
+			want:   "db cannot grant 2000000 permits to one request",
+		},
 	} {
-		got, _ := new(Limiter).refusalFor(nil, &client.Problem{Status: http.StatusLocked, Kind: "no_permit", Detail: detail})
-		if got.detail != want {
-			t.Errorf("got %q, want %q", got.detail, want)
+		problem := &client.Problem{Status: http.StatusLocked, Kind: "no_permit", Detail: test.detail}
+
+		got, _ := new(Limiter).refusalFor(nil, problem)
+
+		if got.detail != test.want {
+			t.Errorf("%s: got %q, want %q", name, got.detail, test.want)
 		}
 	}
 }

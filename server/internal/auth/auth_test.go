@@ -25,29 +25,33 @@ var (
 	team  = entry("team", `scopes: [lease, read], semaphores: ["team/*"], priority_max: 5`)
 )
 
-// newAuthority returns that of a new cluster, with the users admin and team.
+// newAuthority returns the authority of a new cluster, with the users admin and team.
 func newAuthority(t *testing.T) *auth.Authority {
 	t.Helper()
 	e, err := engine.Open(engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}})
-	expect(t, "", err)
+	testenv.NoError(t, err)
 	t.Cleanup(e.Close)
-	expect(t, "", e.Ready(t.Context()))
+	testenv.NoError(t, e.Ready(t.Context()))
 	a := &auth.Authority{Tokens: &auth.Tokens{}, Engine: e}
-	expect(t, "", a.Tokens.Replace([]byte(admin+team)))
+	testenv.NoError(t, a.Tokens.Replace([]byte(admin+team)))
 	return a
 }
 
-// expect ends the test unless err has this kind; "" stands for no error.
+// allowed stands for no error where a helper takes the kind of an error.
+const allowed = ""
+
+// expect ends the test unless err has this kind, or is nil and the kind is allowed.
 func expect(t *testing.T, kind string, err error) {
 	t.Helper()
-	if kind == "" && err != nil {
+	if kind == allowed && err != nil {
 		t.Fatalf("got %v, want no error", err)
 	}
-	if e, ok := errors.AsType[*engine.Error](err); kind != "" && (!ok || e.Kind != kind) {
+	if e, ok := errors.AsType[*engine.Error](err); kind != allowed && (!ok || e.Kind != kind) {
 		t.Fatalf("got %v, want the kind %s", err, kind)
 	}
 }
 
+// login authenticates a token, and checks the outcome as expect does.
 func login(t *testing.T, a *auth.Authority, token, kind string) *auth.Principal {
 	t.Helper()
 	who, err := a.PrincipalOf(token)
@@ -60,10 +64,11 @@ func guest() auth.Principal {
 	return auth.Principal{Name: "guest", Scopes: []string{auth.ScopeLease}, Semaphores: []string{"team/a*"}}
 }
 
+// issue returns a signed token with the rights of guest. issuer is the token of the user who asks for it.
 func issue(t *testing.T, a *auth.Authority, issuer string, ttl time.Duration) string {
 	t.Helper()
-	token, _, err := a.Issue(login(t, a, issuer, ""), guest(), ttl)
-	expect(t, "", err)
+	token, _, err := a.Issue(login(t, a, issuer, allowed), guest(), ttl)
+	testenv.NoError(t, err)
 	return token
 }
 
@@ -72,21 +77,24 @@ func TestATokenHasTheRightsOfItsEntry(t *testing.T) {
 		a := newAuthority(t)
 		login(t, a, "", "unauthenticated")
 		login(t, a, "stranger", "unauthenticated")
-		who := login(t, a, "team", "")
-		expect(t, "", who.MayAcquire([]engine.Want{{Semaphore: "team/db"}}))
+		who := login(t, a, "team", allowed)
+		expect(t, allowed, who.MayAcquire([]engine.Want{{Semaphore: "team/db"}}))
 		expect(t, "forbidden", who.MayAcquire([]engine.Want{{Semaphore: "team/db"}, {Semaphore: "other"}}))
 		expect(t, "forbidden", who.May(auth.ScopeOperate))
-		expect(t, "", a.StillReads(who, []string{"team/a*"}))
+		expect(t, allowed, a.StillReads(who, []string{"team/a*"}))
 		expect(t, "forbidden", a.StillReads(who, []string{"team*"}))
 		expect(t, "forbidden", a.StillReads(who, nil))
-		expect(t, "", login(t, &auth.Authority{}, "", "").May(auth.ScopeOperate))
+
+		// A server without a tokens file lets everybody do everything.
+		anybody := login(t, &auth.Authority{}, "", allowed)
+		expect(t, allowed, anybody.May(auth.ScopeOperate))
 	})
 }
 
 func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
-		who := login(t, a, issue(t, a, "team", time.Hour), "")
+		who := login(t, a, issue(t, a, "team", time.Hour), allowed)
 		if who.Name != "guest" || who.Issuer != "team" || who.Realm != "team" {
 			t.Errorf("got %+v, want the name guest, and the issuer and realm team", who)
 		}
@@ -102,7 +110,7 @@ func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
 		} {
 			made := guest()
 			widen(&made)
-			_, _, err := a.Issue(login(t, a, "team", ""), made, time.Hour)
+			_, _, err := a.Issue(login(t, a, "team", allowed), made, time.Hour)
 			expect(t, "forbidden", err)
 		}
 	})
@@ -111,12 +119,14 @@ func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
 func TestATokenExpiresWithItsIssuersButAWaitingRequestGoesOn(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
-		token := issue(t, a, issue(t, a, "team", time.Minute), time.Hour)
+		issuer := issue(t, a, "team", time.Minute)
+		token := issue(t, a, issuer, time.Hour)
+
 		time.Sleep(59 * time.Second)
-		who := login(t, a, token, "")
+		who := login(t, a, token, allowed)
 		time.Sleep(2 * time.Second)
 		login(t, a, token, "unauthenticated")
-		expect(t, "", a.StillAcquires(who, []engine.Want{{Semaphore: "team/a"}}))
+		expect(t, allowed, a.StillAcquires(who, []engine.Want{{Semaphore: "team/a"}}))
 	})
 }
 
@@ -124,31 +134,43 @@ func TestASignatureHoldsOnlyForItsTextItsUseAndItsCluster(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
 		token := issue(t, a, "team", time.Hour)
-		login(t, newAuthority(t), token, "unauthenticated")
+		otherCluster := newAuthority(t)
+		login(t, otherCluster, token, "unauthenticated")
+
 		forwarded, err := a.Sign(auth.Everyone, "forward")
-		expect(t, "", err)
+		testenv.NoError(t, err)
 		login(t, a, forwarded, "unauthenticated")
-		login(t, a, forwarded[:strings.LastIndex(forwarded, ".")]+token[strings.LastIndex(token, "."):], "unauthenticated")
+
+		otherText := forwarded[:strings.LastIndex(forwarded, ".")]
+		signature := token[strings.LastIndex(token, "."):]
+		login(t, a, otherText+signature, "unauthenticated")
 		login(t, a, "permitd1.not base64", "unauthenticated")
 	})
 }
 
 func TestReplacingTheFileRevokesAndNarrowsTokensInUse(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		a, wants := newAuthority(t), []engine.Want{{Semaphore: "team/a"}}
-		who, issued, changed := login(t, a, "team", ""), login(t, a, issue(t, a, "team", time.Hour), ""), a.Changes()
-		expect(t, "", a.Tokens.Replace([]byte(entry("team", "scopes: [lease], semaphores: [team/b]"))))
+		a := newAuthority(t)
+		wants := []engine.Want{{Semaphore: "team/a"}}
+		who := login(t, a, "team", allowed)
+		issued := login(t, a, issue(t, a, "team", time.Hour), allowed)
+		changed := a.Changes()
+
+		// The team loses team/a, so it could no longer have issued its guest's token.
+		testenv.NoError(t, a.Tokens.Replace([]byte(entry("team", "scopes: [lease], semaphores: [team/b]"))))
 		<-changed
 		expect(t, "forbidden", a.StillAcquires(who, wants))
 		expect(t, "unauthenticated", a.StillAcquires(issued, wants))
-		expect(t, "", a.Tokens.Replace([]byte("[]")))
+
+		// The team is removed.
+		testenv.NoError(t, a.Tokens.Replace([]byte("[]")))
 		expect(t, "unauthenticated", a.StillAcquires(who, wants))
 	})
 }
 
 func TestABadFileIsExplainedAndChangesNothing(t *testing.T) {
 	var tokens auth.Tokens
-	expect(t, "", tokens.Replace([]byte(admin+team)))
+	testenv.NoError(t, tokens.Replace([]byte(admin+team)))
 	for text, want := range map[string]string{
 		"":            "empty",
 		admin + admin: "line 2: token 2: this sha256 is given twice",
@@ -175,7 +197,7 @@ func TestALineSeparatorIsNotPlainButATokensFileMayHaveItInAName(t *testing.T) {
 		if text, _ := strconv.Unquote(name); auth.Plain(text) {
 			t.Errorf("Plain(%s) is true, want false", name)
 		}
-		expect(t, "", new(auth.Tokens).Replace([]byte(entry(name, "scopes: [read]"))))
+		testenv.NoError(t, new(auth.Tokens).Replace([]byte(entry(name, "scopes: [read]"))))
 	}
 	if new(auth.Tokens).Replace([]byte(entry(`"a\u202eb"`, "scopes: [read]"))) == nil {
 		t.Error("a name with a bidirectional override was accepted, want an error")

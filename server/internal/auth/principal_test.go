@@ -18,6 +18,7 @@ func words(alphabet string, length int) []string {
 	return all
 }
 
+// Each pair of short patterns is compared with brute force: regular expressions try all short names.
 func TestATokenSeesSomeOfAPatternIfOneNameMatchesBoth(t *testing.T) {
 	patterns := map[string]*regexp.Regexp{}
 	for _, pattern := range words("ab*", 3) {
@@ -26,7 +27,9 @@ func TestATokenSeesSomeOfAPatternIfOneNameMatchesBoth(t *testing.T) {
 	names := words("ab", 4)
 	for own, a := range patterns {
 		for asked, b := range patterns {
-			want := slices.ContainsFunc(names, func(name string) bool { return a.MatchString(name) && b.MatchString(name) })
+			want := slices.ContainsFunc(names, func(name string) bool {
+				return a.MatchString(name) && b.MatchString(name)
+			})
 			token := Principal{Semaphores: []string{own}}
 			if got := token.SeesSome(asked); got != want {
 				t.Errorf("a token for %q sees some of %q: got %v, want %v", own, asked, got, want)

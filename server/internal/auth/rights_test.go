@@ -11,6 +11,9 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// From auth_test.go, entry is a line of the tokens file, and newAuthority has the user team, who may lease and read
+// team/*. login and expect take the kind of error that they want, or allowed.
+
 // Names that only resemble those of a token belong to somebody else.
 func TestATokenIsNotForANearMissOfItsNames(t *testing.T) {
 	who := auth.Principal{Semaphores: []string{"db", "team/*"}}
@@ -24,7 +27,11 @@ func TestATokenIsNotForANearMissOfItsNames(t *testing.T) {
 // A request hides a foreign semaphore before or behind one that its token is for.
 func TestOneForeignSemaphoreIsRefusedWhereverItStands(t *testing.T) {
 	who := auth.Principal{Scopes: []string{auth.ScopeLease}, Semaphores: []string{"a", "b"}}
-	for names, kind := range map[[2]string]string{{"a", "b"}: "", {"x", "b"}: "forbidden", {"a", "x"}: "forbidden"} {
+	for names, kind := range map[[2]string]string{
+		{"a", "b"}: allowed,
+		{"x", "b"}: "forbidden",
+		{"a", "x"}: "forbidden",
+	} {
 		t.Run(fmt.Sprint(names), func(t *testing.T) {
 			lease := &semaphore.Lease{Permits: []engine.Permits{{Semaphore: names[0]}, {Semaphore: names[1]}}}
 
@@ -39,9 +46,9 @@ func TestOneForeignSemaphoreIsRefusedWhereverItStands(t *testing.T) {
 func TestStreamsAndWaitersHaveOnlyThePresentRightsOfTheirToken(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
-		who := login(t, a, "team", "")
+		who := login(t, a, "team", allowed)
 		for _, rights := range []string{"scopes: [operate]", "scopes: [lease, read], semaphores: [team/b]"} {
-			expect(t, "", a.Tokens.Replace([]byte(entry("team", rights))))
+			testenv.NoError(t, a.Tokens.Replace([]byte(entry("team", rights))))
 
 			expect(t, "forbidden", a.StillReads(who, []string{"team/a"}))
 			expect(t, "forbidden", a.StillAcquires(who, []engine.Want{{Semaphore: "team/a"}}))

@@ -14,21 +14,25 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// A user of the tokens file can issue tokens, which the cluster signs with its secret. From auth_test.go, newAuthority
+// has the users admin and team, who is restricted to team/*. A user's token is the user's name. login and expect take
+// the kind of error that they want, or allowed.
+
 // loginAs has issuer sign a token with the rights of guest and the given name, and authenticates that token.
 func loginAs(t *testing.T, a *auth.Authority, issuer *auth.Principal, name string) *auth.Principal {
 	t.Helper()
 	made := guest()
 	made.Name = name
 	token, _, err := a.Issue(issuer, made, time.Minute)
-	expect(t, "", err)
-	return login(t, a, token, "")
+	testenv.NoError(t, err)
+	return login(t, a, token, allowed)
 }
 
 // The leader's clock goes back in a restore, and a wall clock can be wrong. Neither may prolong a token or its streams.
 func TestASignedTokenExpiresByEitherClock(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
-		who := loginAs(t, a, login(t, a, "team", ""), "guest")
+		who := loginAs(t, a, login(t, a, "team", allowed), "guest")
 		leaderBehind, wallBehind := *who, *who
 		leaderBehind.Expires += time.Hour
 		wallBehind.Until = time.Now().Add(time.Hour).UnixMilli()
@@ -44,13 +48,13 @@ func TestASignedTokenExpiresByEitherClock(t *testing.T) {
 func TestReplacingTheSecretRevokesSignedTokensInUse(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
-		team := login(t, a, "team", "")
+		team := login(t, a, "team", allowed)
 		signed := loginAs(t, a, team, "guest")
 
-		expect(t, "", a.Engine.RotateSecret(t.Context()))
+		testenv.NoError(t, a.Engine.RotateSecret(t.Context()))
 
 		expect(t, "unauthenticated", a.StillAcquires(signed, nil))
-		expect(t, "", a.StillAcquires(team, nil))
+		expect(t, allowed, a.StillAcquires(team, nil))
 	})
 }
 
@@ -59,6 +63,7 @@ func TestReplacingTheSecretRevokesSignedTokensInUse(t *testing.T) {
 func TestAChainOfTokensKeepsItsFirstIssuerAndItsRealm(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
+		// In a chain, each user issues the token of the next.
 		for chain, realm := range map[string]string{
 			"admin guest":       "",
 			"team team":         "",
@@ -66,7 +71,7 @@ func TestAChainOfTokensKeepsItsFirstIssuerAndItsRealm(t *testing.T) {
 			"team guest friend": "team",
 		} {
 			names := strings.Fields(chain)
-			who := login(t, a, names[0], "")
+			who := login(t, a, names[0], allowed)
 			for _, name := range names[1:] {
 				who = loginAs(t, a, who, name)
 			}
@@ -83,11 +88,12 @@ func TestAChainOfTokensKeepsItsFirstIssuerAndItsRealm(t *testing.T) {
 func TestANameThatARestrictedUserChoseEndsWhenTheFileGetsIt(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
-		ofAdminsGuest := loginAs(t, a, loginAs(t, a, login(t, a, "admin", ""), "guest"), "friend")
-		withoutRealm := loginAs(t, a, login(t, a, "team", ""), "friend")
+		adminsGuest := loginAs(t, a, login(t, a, "admin", allowed), "guest")
+		ofAdminsGuest := loginAs(t, a, adminsGuest, "friend")
+		withoutRealm := loginAs(t, a, login(t, a, "team", allowed), "friend")
 		withoutRealm.Realm = "" // Tokens have no realm before storage format 4.
 
-		expect(t, "", a.Tokens.Replace([]byte(admin+team+entry("friend", "scopes: [lease]"))))
+		testenv.NoError(t, a.Tokens.Replace([]byte(admin+team+entry("friend", "scopes: [lease]"))))
 
 		expect(t, "unauthenticated", a.StillAcquires(ofAdminsGuest, nil))
 		expect(t, "unauthenticated", a.StillAcquires(withoutRealm, nil))
@@ -98,15 +104,16 @@ func TestANameThatARestrictedUserChoseEndsWhenTheFileGetsIt(t *testing.T) {
 func TestAnyEntryOfItsIssuerKeepsATokenValid(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
+		// This entry has the name team and the token "second".
 		second := strings.Replace(entry("second", "scopes: [operate]"), "second", "team", 1)
-		expect(t, "", a.Tokens.Replace([]byte(team+second)))
+		testenv.NoError(t, a.Tokens.Replace([]byte(team+second)))
 		operator := auth.Principal{Name: "operator", Scopes: []string{auth.ScopeOperate}}
 
-		token, _, err := a.Issue(login(t, a, "second", ""), operator, time.Hour)
+		token, _, err := a.Issue(login(t, a, "second", allowed), operator, time.Hour)
 
-		expect(t, "", err)
-		login(t, a, token, "")
-		login(t, a, issue(t, a, "team", time.Hour), "")
+		testenv.NoError(t, err)
+		login(t, a, token, allowed)
+		login(t, a, issue(t, a, "team", time.Hour), allowed)
 	})
 }
 
@@ -115,11 +122,11 @@ func TestTheLeaderLeavesTheIssuerOfAForwardedRequestToTheFollower(t *testing.T) 
 	testenv.VirtualTime(t, func(t *testing.T) {
 		a := newAuthority(t)
 		signed, err := a.Sign(&auth.Principal{Name: "guest", Issuer: "new", For: "GET /v1/events"}, "forward")
-		expect(t, "", err)
+		testenv.NoError(t, err)
 
 		_, err = a.Verify(signed, "forward")
 
-		expect(t, "", err)
+		testenv.NoError(t, err)
 	})
 }
 
@@ -130,7 +137,7 @@ func TestEveryScopeOfAnIssuedTokenIsChecked(t *testing.T) {
 		made := guest()
 		made.Scopes = []string{auth.ScopeLease, auth.ScopeOperate}
 
-		_, _, err := a.Issue(login(t, a, "team", ""), made, time.Hour)
+		_, _, err := a.Issue(login(t, a, "team", allowed), made, time.Hour)
 
 		expect(t, "forbidden", err)
 	})
@@ -143,11 +150,11 @@ func TestATokenThatIsTooLongIsNeitherIssuedNorAccepted(t *testing.T) {
 		made := guest()
 		made.Semaphores = slices.Repeat([]string{strings.Repeat("x", 100)}, 100)
 
-		_, _, err := a.Issue(login(t, a, "admin", ""), made, time.Hour)
+		_, _, err := a.Issue(login(t, a, "admin", allowed), made, time.Hour)
 		expect(t, "invalid", err)
 
 		token, err := a.Sign(&made, "token")
-		expect(t, "", err)
+		testenv.NoError(t, err)
 		login(t, a, token, "unauthenticated")
 	})
 }
@@ -159,7 +166,7 @@ func TestAServerWithoutTheSecretNeitherSignsNorRefusesATokenForGood(t *testing.T
 		node := quorumtest.NewWire(quorum.NewMemory("memory"))
 		node.Set(quorumtest.Silence)
 		e, err := engine.Open(engine.Config{Nodes: []engine.Node{node}})
-		expect(t, "", err)
+		testenv.NoError(t, err)
 		defer e.Close()
 		a := &auth.Authority{Engine: e}
 

@@ -15,8 +15,15 @@ type loopback struct {
 	reads, writes int
 }
 
-func (l *loopback) Read(b []byte) (int, error)  { l.reads++; return l.data.Read(b) }
-func (l *loopback) Write(b []byte) (int, error) { l.writes++; return l.data.Write(b) }
+func (l *loopback) Read(b []byte) (int, error) {
+	l.reads++
+	return l.data.Read(b)
+}
+
+func (l *loopback) Write(b []byte) (int, error) {
+	l.writes++
+	return l.data.Write(b)
+}
 
 // burst writes frames of these sizes, and reads them back in pieces of 512 bytes.
 func burst(t *testing.T, c *Conn, sizes []int) {
@@ -56,11 +63,12 @@ func TestABurstTakesOneWriteAndTwoReads(t *testing.T) {
 }
 
 func TestBytesArriveInOrderWhateverTheirSizes(t *testing.T) {
-	c, random := &Conn{Conn: &loopback{}}, rand.New(rand.NewPCG(1, 2))
+	c := &Conn{Conn: &loopback{}}
+	random := rand.New(rand.NewPCG(1, 2))
 	for range 200 {
 		sizes := make([]int, 1+random.IntN(20))
 		for i := range sizes {
-			sizes[i] = 1<<random.IntN(16) + random.IntN(2)
+			sizes[i] = 1<<random.IntN(16) + random.IntN(2) // A size is a power of two, or one more.
 		}
 		burst(t, c, sizes)
 	}

@@ -15,7 +15,8 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// The tests in deploy/tests/compat migrate what the released program writes. These cover what it cannot be made to write.
+// These tests read the stored data of release 0.1. Those in deploy/tests/compat migrate what that release really
+// writes. These cover what it cannot be made to write, such as damaged files and nodes that disagree.
 
 // fixture copies a directory that release 0.1 wrote: a policy, and db with a lease of an hour and one without an end.
 func fixture(t *testing.T) (dir, bootID string) {
@@ -36,6 +37,8 @@ func write(t *testing.T, path string, content []byte) {
 	}
 }
 
+// The journal's times count from the machine's boot. After a reboot they cannot show that a lease has expired, and
+// the last writes may be missing, so grants pause for the longest TTL.
 func TestTheJournalsClockCountsOnlyWithinOneBoot(t *testing.T) {
 	dir, bootID := fixture(t)
 	const later = 10_000 * time.Hour
@@ -55,7 +58,10 @@ func TestTheJournalsClockCountsOnlyWithinOneBoot(t *testing.T) {
 	}
 }
 
+// Each file is cut short, and has single bits flipped. Reading may then fail. If it succeeds with other records, only
+// the lease of an hour may be missing, and grants must pause for that hour.
 func TestDamageIsAnErrorOrAPauseAndNeverASilentLoss(t *testing.T) {
+	const metaPagesBytes = 8192 // A bbolt file begins with two meta pages.
 	dir, bootID := fixture(t)
 	want, err := readDirectory(dir, bootID, 0)
 	if err != nil {
@@ -69,15 +75,16 @@ func TestDamageIsAnErrorOrAPauseAndNeverASilentLoss(t *testing.T) {
 			got, err := readDirectory(dir, bootID, 0)
 			lostRecords := err == nil && !maps.Equal(got.Records, want.Records)
 			if lostRecords && (got.Pause != time.Hour || got.Leases != 1 || got.Semaphores != 1) {
-				t.Errorf("%s %s: got %d leases, %d semaphores and the pause %v, want 1, 1 and 1h", filepath.Base(path), what, got.Leases, got.Semaphores, got.Pause)
+				t.Errorf("%s %s: got %d leases, %d semaphores and the pause %v, want 1, 1 and 1h",
+					filepath.Base(path), what, got.Leases, got.Semaphores, got.Pause)
 			}
 		}
-		for _, size := range []int{0, 100, min(8192, len(sound)/2)} {
+		for _, size := range []int{0, 100, min(metaPagesBytes, len(sound)/2)} {
 			try(fmt.Sprint("cut to ", size), sound[:size])
 		}
 		from := 0
 		if strings.HasSuffix(path, registersFile) {
-			from = 8192 // to bbolt, a damaged meta page is an unfinished commit
+			from = metaPagesBytes // To bbolt, a damaged meta page is an unfinished commit.
 		}
 		for i := from; i < len(sound); i += 13 {
 			if sound[i] != 0 {
@@ -88,27 +95,42 @@ func TestDamageIsAnErrorOrAPauseAndNeverASilentLoss(t *testing.T) {
 	}
 }
 
-func TestAJournalContinuesInASecondFile(t *testing.T) {
-	put := func(serial byte) string { return string([]byte{'P', serial, 1, 0, 0, 0, 'x'}) }
-	file := func(number uint64, frames ...string) (content []byte, crc uint32) {
-		crc = checksum(0, binary.LittleEndian.AppendUint64(nil, number))
-		for _, frame := range frames {
-			length := binary.LittleEndian.AppendUint32(nil, uint32(len(frame)))
-			content = binary.LittleEndian.AppendUint32(append(content, length...), checksum(crc, length))
-			crc = checksum(crc, length, []byte(frame))
-			content = append(binary.LittleEndian.AppendUint32(append(content, frame...), crc), 0xFF)
-		}
-		return append(content, make([]byte, journalBlock-len(content))...), crc
+// encodeJournal returns the journal file with this number, and the checksum of its last frame. readFrames describes
+// the format.
+func encodeJournal(number uint64, frames ...string) (content []byte, crc uint32) {
+	crc = checksum(0, binary.LittleEndian.AppendUint64(nil, number))
+	for _, frame := range frames {
+		length := binary.LittleEndian.AppendUint32(nil, uint32(len(frame)))
+		content = append(content, length...)
+		content = binary.LittleEndian.AppendUint32(content, checksum(crc, length))
+		crc = checksum(crc, length, []byte(frame))
+		content = append(content, frame...)
+		content = binary.LittleEndian.AppendUint32(content, crc)
+		content = append(content, 0xFF)
 	}
-	frames := []string{"H\x02\x00\x00\x00", put(1), put(2), "N"}
-	first, _ := file(1, frames...)
-	short, _ := file(1, frames[:2]...)
-	_, crc := file(1, frames[:3]...)
-	header := string(binary.AppendUvarint([]byte("H\x02\x00\x01"), uint64(crc)))
-	second, _ := file(2, header, "G\x01", put(3))
-	whole, _ := file(2, header, put(2)+"O")
+	padding := make([]byte, journalBlock-len(content))
+	return append(content, padding...), crc
+}
+
+// The first file puts the entries 1 and 2. The second deletes 1 and puts 3, so it needs the first.
+func TestAJournalContinuesInASecondFile(t *testing.T) {
+	const (
+		firstHeader  = "H\x02\x00\x00\x00"
+		laterHeader  = "H\x02\x00\x01" // The checksum of the previous file follows.
+		deleteEntry1 = "G\x01"
+		nextFile     = "N"
+		allCopied    = "O"
+	)
+	put := func(serial byte) string { return string([]byte{'P', serial, 1, 0, 0, 0, 'x'}) }
+	first, _ := encodeJournal(1, firstHeader, put(1), put(2), nextFile)
+	short, _ := encodeJournal(1, firstHeader, put(1))
+	_, crc := encodeJournal(1, firstHeader, put(1), put(2))
+	header := string(binary.AppendUvarint([]byte(laterHeader), uint64(crc)))
+	second, _ := encodeJournal(2, header, deleteEntry1, put(3))
+	whole, _ := encodeJournal(2, header, put(2)+allCopied)
 	torn := slices.Clone(second)
-	torn[bytes.LastIndexByte(torn, 0xFF)] = 0
+	torn[bytes.LastIndexByte(torn, 0xFF)] = 0 // The last frame lacks its end mark.
+
 	for name, c := range map[string]struct {
 		files [2][]byte
 		want  []uint64 // nil: an error
@@ -133,35 +155,52 @@ func TestAJournalContinuesInASecondFile(t *testing.T) {
 	}
 }
 
+func leaseOf(name, id string, fence int64, slots []int) lease {
+	return lease{
+		attempt: attempt{semaphore: name, id: id, nonce: "n"},
+		slots:   slots, fence: fence, left: time.Minute, info: "{}",
+	}
+}
+
+// intactNode returns the data of a node that has lost no write. Its semaphores db and gpu have the limit 2.
+func intactNode(leases ...lease) *snapshot {
+	s := newSnapshot()
+	s.complete = true
+	s.leases = leases
+	s.definitions["db"] = register{ballot: version{counter: 1}, data: `{"definition":{"Limit":2,"TTL":30000000000}}`}
+	s.definitions["gpu"] = s.definitions["db"]
+	return s
+}
+
+// lossyNode is like intactNode, but the node may have lost writes.
+func lossyNode(leases ...lease) *snapshot {
+	s := intactNode(leases...)
+	s.complete = false
+	return s
+}
+
 func TestEveryLeaseThatMayBeHeldSurvivesAMerge(t *testing.T) {
-	held := func(name, id string, fence, revision int64, slots ...int) lease {
-		return lease{
-			attempt: attempt{semaphore: name, id: id, nonce: "n"},
-			slots:   slots, fence: fence, revision: revision, left: time.Minute, info: "{}",
-		}
-	}
-	node := func(complete bool, leases ...lease) *snapshot {
-		s := newSnapshot()
-		s.complete, s.leases = complete, leases
-		s.definitions["db"] = register{ballot: version{counter: 1}, data: `{"definition":{"Limit":2,"TTL":30000000000}}`}
-		s.definitions["gpu"] = s.definitions["db"]
-		return s
-	}
-	a := held("db", "a", 100, 0, 0, 1)
-	sawRelease := node(false)
+	a := leaseOf("db", "a", 100, []int{0, 1})
+	aShrunk := leaseOf("db", "a", 100, []int{0})
+	aShrunk.revision = 1
+	aElsewhere := leaseOf("db", "a", 101, []int{2, 3})
+	sameSlot := leaseOf("db", "b", 101, []int{0})
+	sameFence := leaseOf("gpu", "b", 100, []int{0})
+	sawRelease := lossyNode()
 	sawRelease.released[a.attempt] = version{}
+
 	for name, c := range map[string]struct {
 		nodes []*snapshot
-		want  string
+		want  string // Each lease is "ID SLOTS FENCE;".
 	}{
-		"on a majority":          {[]*snapshot{node(true, a), node(true, a), node(true)}, "a 0-1 100;"},
-		"left on a minority":     {[]*snapshot{node(true, a), node(true), node(true)}, ""},
-		"a node may have had it": {[]*snapshot{node(true, a), node(false), node(true)}, "a 0-1 100;"},
-		"released":               {[]*snapshot{node(true, a), node(false), sawRelease}, ""},
-		"partly released":        {[]*snapshot{node(true, a), node(false, a), node(true, held("db", "a", 100, 1, 0))}, "a 0 100;"},
-		"outvoted slots":         {[]*snapshot{node(true, held("db", "a", 101, 0, 2, 3)), node(true, a), node(true, a)}, "a 0-1 100;"},
-		"two on one slot":        {[]*snapshot{node(true, a), node(false), node(true, held("db", "b", 101, 0, 0))}, "a 1-2 100;b 0 101;"},
-		"two with one fence":     {[]*snapshot{node(true, a, held("gpu", "b", 100, 0, 0))}, "a 0-1 100;b 0 101;"},
+		"on a majority":          {[]*snapshot{intactNode(a), intactNode(a), intactNode()}, "a 0-1 100;"},
+		"left on a minority":     {[]*snapshot{intactNode(a), intactNode(), intactNode()}, ""},
+		"a node may have had it": {[]*snapshot{intactNode(a), lossyNode(), intactNode()}, "a 0-1 100;"},
+		"released":               {[]*snapshot{intactNode(a), lossyNode(), sawRelease}, ""},
+		"partly released":        {[]*snapshot{intactNode(a), lossyNode(a), intactNode(aShrunk)}, "a 0 100;"},
+		"outvoted slots":         {[]*snapshot{intactNode(aElsewhere), intactNode(a), intactNode(a)}, "a 0-1 100;"},
+		"two on one slot":        {[]*snapshot{intactNode(a), lossyNode(), intactNode(sameSlot)}, "a 1-2 100;b 0 101;"},
+		"two with one fence":     {[]*snapshot{intactNode(a, sameFence)}, "a 0-1 100;b 0 101;"},
 	} {
 		converted, err := convert(merge(c.nodes))
 		if err != nil {
@@ -185,10 +224,10 @@ func TestEveryLeaseThatMayBeHeldSurvivesAMerge(t *testing.T) {
 func TestMalformedRedisRecordsAreNoticed(t *testing.T) {
 	for record, malformed := range map[string]bool{
 		"never 7 0 0-3,7 n 1 o 1 r 0 0 5 5 {}":         false,
-		"never 7 0 3-0 n 1 o 1 r 0 0 5 5 {}":           true,
-		"never 7 0 0-99999999999 n 1 o 1 r 0 0 5 5 {}": true,
-		"soon 7 0 0 n 1 o 1 r 0 0 5 5 {}":              true,
-		"never 7":                                      true,
+		"never 7 0 3-0 n 1 o 1 r 0 0 5 5 {}":           true, // The slots run backwards.
+		"never 7 0 0-99999999999 n 1 o 1 r 0 0 5 5 {}": true, // There are too many slots.
+		"soon 7 0 0 n 1 o 1 r 0 0 5 5 {}":              true, // The first field is no time.
+		"never 7":                                      true, // Fields are missing.
 	} {
 		r := &redisReader{snapshot: newSnapshot()}
 		r.addSemaphore("db", map[string]string{"lease:a": record})

@@ -10,9 +10,12 @@ import (
 	_ "github.com/permitd/permitd/engine/testenv" // It isolates the tests from the terminal.
 )
 
+// filter returns the processes that end with a job. With KeepDaemons, it spares those that have left for a session of
+// their own. The session -1 is one that could not be read.
 func TestOnlyAProcessThatIsKnownToBeInAnotherSessionIsKept(t *testing.T) {
 	t.Parallel()
-	tree := Spec{KeepDaemons: true}.tree(10, 11, 5)
+	const supervisorPID, commandPID, callersSession = 10, 11, 5
+	tree := Spec{KeepDaemons: true}.tree(supervisorPID, commandPID, callersSession)
 	var got []string
 	for _, p := range tree.filter([]processInfo{
 		{name: "command", pid: 11, parent: 10, session: 11, started: "1"},

@@ -6,6 +6,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// A user has paused eu/*, but overlapping templates such as */db still grant some of its names. The warning names
+// those that the user's token may read (Shown), and only hints at the others (Hidden).
 func TestAUserIsAskedToPauseOnlyTemplatesThatTheTokenMayRead(t *testing.T) {
 	t.Parallel()
 	const (

@@ -5,23 +5,46 @@ import (
 	"testing/fstest"
 )
 
+// Each case is a file system with the files of /proc and /sys from which the limit in bytes is read.
 func TestTheLowestLimitOfTheSystemCounts(t *testing.T) {
-	const own, groups, limits = "proc/self/cgroup", "sys/fs/cgroup/", "proc/self/limits"
 	for name, test := range map[string]struct {
 		files map[string]string
 		want  int64
 	}{
-		"not Linux":           {nil, unlimited},
-		"the machine":         {map[string]string{"proc/meminfo": "MemTotal:  4 kB\nMemFree: 1 kB\n", own: "0::/\n", groups + "memory.max": "max\n"}, 4096},
-		"container":           {map[string]string{own: "0::/\n", groups + "memory.max": "500\n"}, 500},
-		"parent slice":        {map[string]string{own: "0::/a/b\n", groups + "a/b/memory.max": "900\n", groups + "a/memory.high": "700\n"}, 700},
-		"container in v1":     {map[string]string{own: "5:cpu:/x\n4:memory:/docker/1\n0::/\n", groups + "memory/memory.limit_in_bytes": "600\n"}, 600},
-		"hidden parent in v1": {map[string]string{own: "4:memory:/x\n", groups + "memory/memory.stat": "rss 1\nhierarchical_memory_limit 400\n"}, 400},
-		"garbage":             {map[string]string{own: "what\n0::/../..\n", groups + "memory.max": "-1", groups + "memory.high": ""}, unlimited},
-		"rlimit": {map[string]string{
-			limits:             "Max data size  unlimited  unlimited  bytes\nMax address space  4294967296  unlimited  bytes\n",
+		"not Linux": {want: unlimited},
+		"the machine": {want: 4096, files: map[string]string{
+			"proc/meminfo":             "MemTotal:  4 kB\nMemFree: 1 kB\n",
+			"proc/self/cgroup":         "0::/\n",
+			"sys/fs/cgroup/memory.max": "max\n",
+		}},
+		"container": {want: 500, files: map[string]string{
+			"proc/self/cgroup":         "0::/\n",
+			"sys/fs/cgroup/memory.max": "500\n",
+		}},
+		"parent slice": {want: 700, files: map[string]string{
+			"proc/self/cgroup":             "0::/a/b\n",
+			"sys/fs/cgroup/a/b/memory.max": "900\n",
+			"sys/fs/cgroup/a/memory.high":  "700\n",
+		}},
+		"container in v1": {want: 600, files: map[string]string{
+			"proc/self/cgroup":                           "5:cpu:/x\n4:memory:/docker/1\n0::/\n",
+			"sys/fs/cgroup/memory/memory.limit_in_bytes": "600\n",
+		}},
+		"hidden parent in v1": {want: 400, files: map[string]string{
+			"proc/self/cgroup":                 "4:memory:/x\n",
+			"sys/fs/cgroup/memory/memory.stat": "rss 1\nhierarchical_memory_limit 400\n",
+		}},
+		"garbage": {want: unlimited, files: map[string]string{
+			"proc/self/cgroup":          "what\n0::/../..\n",
+			"sys/fs/cgroup/memory.max":  "-1",
+			"sys/fs/cgroup/memory.high": "",
+		}},
+		// Of 4 GiB of address space, 1 GiB is mapped already, and a third of the rest is a reserve.
+		"rlimit": {want: 2 << 30, files: map[string]string{
+			"proc/self/limits": "Max data size  unlimited  unlimited  bytes\n" +
+				"Max address space  4294967296  unlimited  bytes\n",
 			"proc/self/status": "VmSize:\t1048576 kB\n",
-		}, 2 << 30},
+		}},
 	} {
 		root := fstest.MapFS{}
 		for file, text := range test.files {

@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// Memory becomes low at 70% of the limit, and stays low until the use is below 60%. From 80%, load is shed.
 func TestLowMemoryDoesNotFlap(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
@@ -39,17 +40,30 @@ func TestLowMemoryDoesNotFlap(t *testing.T) {
 	})
 }
 
+// The process uses 700 MB while its cgroup's limit goes from 2 GB to 1 GB and back. The limit is read every 2 s, and
+// Go's memory limit is set to 90% of it.
 func TestALimitThatChangesIsFollowed(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(unlimited))
 	testenv.VirtualTime(t, func(t *testing.T) {
 		ctx, stop := context.WithTimeout(t.Context(), 5*time.Second)
 		defer stop()
-		file, limits, reports := &fstest.MapFile{}, []string{"2000000000", "1000000000", "2000000000"}, ""
+		file := &fstest.MapFile{}
 		l := newLimit(fstest.MapFS{"proc/self/cgroup": {Data: []byte("0::/\n")}, "sys/fs/cgroup/memory.max": file})
-		watch(ctx, slog.New(slog.DiscardHandler), func() int {
-			file.Data, limits = []byte(limits[0]), limits[1:]
+		limits := []string{"2000000000", "1000000000", "2000000000"}
+		applyNextLimit := func() int {
+			file.Data = []byte(limits[0])
+			limits = limits[1:]
 			return l.Apply()
-		}, func() int { return 700e6 }, func(low bool) { reports += fmt.Sprint(low, debug.SetMemoryLimit(-1), "; ") }, nil)
+		}
+		used := func() int { return 700e6 }
+		var reports string
+		onChange := func(low bool) {
+			goLimit := debug.SetMemoryLimit(-1) // A negative argument only reads the limit.
+			reports += fmt.Sprint(low, goLimit, "; ")
+		}
+
+		watch(ctx, slog.New(slog.DiscardHandler), applyNextLimit, used, onChange, nil)
+
 		if want := "true 900000000; false 1800000000; "; reports != want {
 			t.Errorf("reports (low, limit): got %q, want %q", reports, want)
 		}

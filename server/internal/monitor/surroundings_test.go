@@ -11,11 +11,12 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// Warnings begin 14 days before a certificate expires, or in the last fifth of a short life.
 func TestWarningsOfACertificateBeginLateInItsLifeAndComeOnceADay(t *testing.T) {
 	const day = 24 * time.Hour
 	for _, test := range []struct {
-		life, watched time.Duration
-		soon, expired int
+		life, watched time.Duration // Both count from when the certificate was issued.
+		soon, expired int           // These are the wanted numbers of each warning.
 	}{
 		{life: 90 * day, watched: 76*day - time.Hour},
 		{life: 90 * day, watched: 76*day + time.Hour, soon: 1},

@@ -2,6 +2,9 @@ package parse
 
 import "testing"
 
+// Files are parsed as YAML, which would take a // or /* */ comment in JSON for a value. RefuseJSONComments refuses such
+// comments, but must tell them from unquoted names such as 2024/* and //nas/a.
+
 // Release 0.8 read all of these as they are meant.
 func TestNamesWithoutQuotesBeginNoComment(t *testing.T) {
 	for _, text := range []string{
@@ -25,7 +28,12 @@ func TestNamesWithoutQuotesBeginNoComment(t *testing.T) {
 
 func TestCommentsThatResembleNamesAreRefused(t *testing.T) {
 	for _, slots := range []string{
-		`1/*one*/, 2`, `1/* one */`, `1/*, 2*/`, "1,\n//2,\n3", "\"a\", //prod/eu\n\"b\"", "\"a\",\n//\"b/c\",\n",
+		`1/*one*/, 2`,
+		`1/* one */`,
+		`1/*, 2*/`,
+		"1,\n//2,\n3",
+		"\"a\", //prod/eu\n\"b\"",
+		"\"a\",\n//\"b/c\",\n",
 		"\"a\", //first, fast\n\"b\"",
 	} {
 		if RefuseJSONComments(`{"slots": [`+slots+`]}`) == nil {

@@ -7,14 +7,24 @@ import (
 )
 
 func TestAnAliasFindsWhatHasBeenDecodedBefore(t *testing.T) {
+	const text = `a: &a {x: [1]}
+b: {y: &y [2]}
+c: {<<: *a, z: *y}
+d: *a
+---
+e: *a`
 	var got map[string]map[string][]int
-	_, err := YAML([]byte("a: &a {x: [1]}\nb: {y: &y [2]}\nc: {<<: *a, z: *y}\nd: *a\n---\ne: *a"), &got)
+
+	_, err := YAML([]byte(text), &got)
+
 	want := "map[a:map[x:[1]] b:map[y:[2]] c:map[x:[1] z:[2]] d:map[x:[1]] e:map[x:[1]]]"
 	if err != nil || fmt.Sprint(got) != want {
 		t.Errorf("got %v and the error %v, want %s", got, err, want)
 	}
 }
 
+// The decoder calls CheckMemory several times. The first round fails the first call, the second round the second, and
+// so on, until a round ends before its call. There must be at least five calls.
 func TestALackOfMemoryAtAnyStepIsTheOnlyError(t *testing.T) {
 	full := errors.New("full")
 	for failAt := 1; ; failAt++ {

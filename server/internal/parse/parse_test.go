@@ -9,6 +9,7 @@ import (
 	"time"
 )
 
+// check wants read to return the value of each good text, and for each bad text an error that quotes it.
 func check[T comparable](t *testing.T, read func(string) (T, error), good map[string]T, bad ...string) {
 	t.Helper()
 	for text, want := range good {
@@ -24,15 +25,33 @@ func check[T comparable](t *testing.T, read func(string) (T, error), good map[st
 }
 
 func TestIntegersAreDecimalAndNeverRounded(t *testing.T) {
-	check(t, Int64, map[string]int64{"010": 10, "0_10": 10, "08": 8, " +5\r": 5, "-3": -3, "2_000": 2000, "1e+06": 1e6, "1.5e3": 1500, "5.0": 5, "0x10": 16},
-		"", "2.5", "0.5", "1.000", "1,000", "1 000", "1.25e1", "1e99", "9223372036854775808", "ten", "4/2", "_1", ".inf")
+	good := map[string]int64{
+		"010": 10, "0_10": 10, "08": 8, " +5\r": 5, "-3": -3, "2_000": 2000, "1e+06": 1e6,
+		"1.5e3": 1500, "5.0": 5, "0x10": 16,
+	}
+	bad := []string{
+		"", "2.5", "0.5", "1.000", "1,000", "1 000", "1.25e1", "1e99",
+		"9223372036854775808", "ten", "4/2", "_1", ".inf",
+	}
+	check(t, Int64, good, bad...)
 }
 
 func TestDurationsNeedAUnit(t *testing.T) {
-	check(t, Duration, map[string]time.Duration{
-		"0": 0, "1d": 24 * time.Hour, "5 min": 5 * time.Minute, "5\u00a0Min": 5 * time.Minute, "PT2S": 2 * time.Second, "P1DT1M": 1441 * time.Minute,
-		"PT0.1S": 100 * time.Millisecond, "1 hour 30 minutes": 90 * time.Minute, "1.5d": 36 * time.Hour, "-1w": -168 * time.Hour,
-	}, "", "30", "1h30", "1M", "P1M", "P1Y", "P", "PT", "1,5h", "1:30", "s", "999999d", "1 000 s")
+	good := map[string]time.Duration{
+		"0":                 0,
+		"1d":                24 * time.Hour,
+		"5 min":             5 * time.Minute,
+		"5\u00a0Min":        5 * time.Minute,
+		"PT2S":              2 * time.Second,
+		"P1DT1M":            24*time.Hour + time.Minute,
+		"PT0.1S":            100 * time.Millisecond,
+		"1 hour 30 minutes": 90 * time.Minute,
+		"1.5d":              36 * time.Hour,
+		"-1w":               -168 * time.Hour,
+	}
+	bad := []string{"", "30", "1h30", "1M", "P1M", "P1Y", "P", "PT", "1,5h", "1:30", "s", "999999d", "1 000 s"}
+	check(t, Duration, good, bad...)
+
 	want := `unit, such as "25s" or "1h", not "30"`
 	if _, err := Duration("30"); !strings.Contains(err.Error(), want) {
 		t.Errorf("got the error %q, want it to contain %q", err, want)
@@ -40,14 +59,19 @@ func TestDurationsNeedAUnit(t *testing.T) {
 }
 
 func TestRatesAreAnAmountPerDuration(t *testing.T) {
-	check(t, func(text string) (string, error) {
+	normalize := func(text string) (string, error) {
 		amount, per, err := Rate(text)
 		return FormatRate(amount, per), err
-	}, map[string]string{
+	}
+	good := map[string]string{
 		"500/m": "500/1m", "2e6 / 30 s": "2000000/30s", "010/day": "10/24h", "1/PT2S": "1/2s",
 		"2M/1m": "2000000/1m", "1.5k/h": "1500/1h", "0.5/s": "1/2s", "2.5/s": "2/800ms", "0.125/s": "1/8s",
-	},
-		"500", "500/", "/m", "0/m", "-1/m", "0,5/s", "1.500/s", "2m/s", "0.0/s", "0.0000001/1w", "99999999T/s", "5/0s", "5/-1s", "5/60", "5/M", "1/s/s")
+	}
+	bad := []string{
+		"500", "500/", "/m", "0/m", "-1/m", "0,5/s", "1.500/s", "2m/s", "0.0/s", "0.0000001/1w",
+		"99999999T/s", "5/0s", "5/-1s", "5/60", "5/M", "1/s/s",
+	}
+	check(t, normalize, good, bad...)
 }
 
 func TestPrintableShowsWhatATerminalWouldObey(t *testing.T) {
@@ -64,9 +88,25 @@ type item struct {
 }
 
 func TestYAMLReadsEveryDocumentAndKeepsText(t *testing.T) {
+	const text = `010: &a {limit: 010, paused: yes}
+null: {<<: *a, limit: 2}
+---
+---
+no:
+  names: [no, 1e3, 1.10, ~, 2026-01-02]
+1e3:
+  names:
+`
 	var got map[string]item
-	lines, err := YAML([]byte("010: &a {limit: 010, paused: yes}\nnull: {<<: *a, limit: 2}\n---\n---\nno:\n  names: [no, 1e3, 1.10, ~, 2026-01-02]\n1e3:\n  names:\n"), &got)
-	want := map[string]item{"010": {10, true, nil}, "null": {2, true, nil}, "no": {Names: []string{"no", "1e3", "1.10", "~", "2026-01-02"}}, "1e3": {Names: []string{}}}
+
+	lines, err := YAML([]byte(text), &got)
+
+	want := map[string]item{
+		"010":  {Limit: 10, Paused: true},
+		"null": {Limit: 2, Paused: true},
+		"no":   {Names: []string{"no", "1e3", "1.10", "~", "2026-01-02"}},
+		"1e3":  {Names: []string{}},
+	}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %#v and the error %v, want %#v", got, err, want)
 	}
@@ -77,7 +117,8 @@ func TestYAMLReadsEveryDocumentAndKeepsText(t *testing.T) {
 
 func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
 	for text, want := range map[string]string{
-		"a:\n  limit: 2.5":                    `line 2: limit must be an integer without a fraction or separators, not "2.5"`,
+		"a:\n  limit: 2.5": `line 2: limit must be an integer without a fraction or separators, not "2.5"`,
+
 		"// ours\r\n{\"a\": {}}":              `remove the comments, such as "// ours"`,
 		"{\n\t// ours\n\t\"a\": {}\n}":        `remove the comments, such as "// ours"`,
 		`{"http://a": {}, "b": {/* ours */}}`: `remove the comments, such as "/* ours */"`,
@@ -101,14 +142,18 @@ func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
 }
 
 func TestWrittenYAMLReadsBackTheSame(t *testing.T) {
-	pieces := []string{"a", "010", "no", "null", "<<", " ", "\t", "\n", "\n", "\r", "#", ":", "---", "*", "!", `"`, "'", "\x00", "\x1b", "\u0085", "\u2028", "\ufeff", "😀"}
+	pieces := []string{
+		"a", "010", "no", "null", "<<", " ", "\t", "\n", "\n", "\r", "#", ":", "---", "*", "!", `"`,
+		"'", "\x00", "\x1b", "\u0085", "\u2028", "\ufeff", "😀",
+	}
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 5000 {
 		var text, file strings.Builder
 		for range random.IntN(5) {
 			text.WriteString(pieces[random.IntN(len(pieces))])
 		}
-		want, got := map[string]item{text.String(): {1, true, []string{text.String()}}}, map[string]item{}
+		want := map[string]item{text.String(): {Limit: 1, Paused: true, Names: []string{text.String()}}}
+		got := map[string]item{}
 		if err := WriteYAML(&file, want); err != nil {
 			t.Fatal(err)
 		}
@@ -121,7 +166,8 @@ func TestWrittenYAMLReadsBackTheSame(t *testing.T) {
 func TestAgesKeepTheFormThatScriptsRead(t *testing.T) {
 	t.Parallel()
 	for d, want := range map[time.Duration]string{
-		0: "0s", 1234 * time.Millisecond: "1.2s", time.Minute: "1m0s", 125400 * time.Millisecond: "2m5s", time.Hour: "1h0m", 76 * time.Hour: "3d4h",
+		0: "0s", 1234 * time.Millisecond: "1.2s", time.Minute: "1m0s", 125400 * time.Millisecond: "2m5s",
+		time.Hour: "1h0m", 76 * time.Hour: "3d4h",
 	} {
 		if got := FormatAge(d); got != want {
 			t.Errorf("%v: got %s, want %s", d, got, want)
@@ -129,7 +175,8 @@ func TestAgesKeepTheFormThatScriptsRead(t *testing.T) {
 	}
 }
 
-// In a tokens file, the comment would give a right to c.
+// YAML has no such comments, so it would read what follows a comma as a value. In a tokens file, that would give a
+// right to c.
 func TestACommentThatWouldTakeEffectIsRefusedInEveryFile(t *testing.T) {
 	for _, comment := range []string{
 		`// "b", "c"`, "/* \"b\",\n\"c\",\n*/", `// no longer b, c`, `//b,c`, `// b, 'c'`, `// b, // and, c`,

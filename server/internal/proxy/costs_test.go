@@ -11,11 +11,15 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// Config.Used says where the proxy finds the real cost of a call in its response. startFleet, of overload_test.go,
+// starts a permitd and an upstream on virtual time, and tokenBudget begins with 1,000 tokens.
+
 func answerWithUsage(w http.ResponseWriter, r *http.Request) {
 	must(io.Copy(io.Discard, r.Body))
 	must(io.WriteString(w, `{"usage":{"prompt_tokens":70,"cost":0.000123}}`))
 }
 
+// Three calls cost 0.000123 each. Budgets count whole units, so a factor of 100,000 makes that 12.3, and then 13.
 func TestAFractionIsScaledByItsFactorOrRoundedUpWithOneWarning(t *testing.T) {
 	t.Parallel()
 	for source, want := range map[string]struct{ paid, warnings int64 }{
@@ -44,6 +48,8 @@ func TestAFractionIsScaledByItsFactorOrRoundedUpWithOneWarning(t *testing.T) {
 	}
 }
 
+// A POST of only metadata to a stored completion returns the usage of the earlier call, which has been paid for.
+// Anything that merely resembles such a POST pays the 70 tokens in its response.
 func TestAPostThatOnlyLabelsAStoredCompletionPaysNoTokens(t *testing.T) {
 	t.Parallel()
 	const label = `{"metadata":{"team":"a"}}`

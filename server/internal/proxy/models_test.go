@@ -14,16 +14,22 @@ import (
 	"github.com/gorilla/websocket"
 )
 
+// These tests put the proxy in front of a language model. From proxy_test.go, start runs a permitd and a proxy, and
+// withModelLimits charges each call's tokens to the semaphore svc/MODEL. The upstream scripted echoes the request's
+// body, so a request carries the usage that its response reports.
+
 func acceptWebSocket(w http.ResponseWriter, r *http.Request) {
 	if ws, err := (&websocket.Upgrader{}).Upgrade(w, r, nil); err == nil {
 		_ = ws.Close()
 	}
 }
 
-func (r *fixture) dial(path string) (status int) {
-	ws, response, err := websocket.DefaultDialer.DialContext(r.Context(), "ws"+strings.TrimPrefix(r.url, "http")+path, nil)
+// dial opens a WebSocket through the proxy, and returns the status of the handshake.
+func (f *fixture) dial(path string) (status int) {
+	url := "ws" + strings.TrimPrefix(f.url, "http") + path
+	ws, response, err := websocket.DefaultDialer.DialContext(f.Context(), url, nil)
 	if response == nil {
-		r.Fatal(err)
+		f.Fatal(err)
 	} else if err == nil {
 		_ = ws.Close()
 	}
@@ -35,13 +41,19 @@ func TestAWebSocketToAModelIsCountedAndLoggedAsMissingUsage(t *testing.T) {
 	for _, used := range []map[string]string{{"tokens": "llm"}, nil} {
 		log := must(os.Create(filepath.Join(t.TempDir(), "log")))
 		t.Cleanup(func() { _ = log.Close() })
-		r := start(t, serve(t, acceptWebSocket), withModelLimits, func(c *Config) { c.Used, c.Log = used, slog.New(slog.NewTextHandler(log, nil)) })
-		r.expectStatus(400, "GET", r.url+"/v1/responses", "")
-		r.awaitMetrics(`requests_total{outcome="served"} 1`, `missing_usage_total{budget="tokens"} 0`)
-		if status := r.dial("/v1/responses"); status != 101 {
+		f := start(t, serve(t, acceptWebSocket), withModelLimits, func(c *Config) {
+			c.Used = used
+			c.Log = slog.New(slog.NewTextHandler(log, nil))
+		})
+
+		// The upstream refuses a plain GET, which lacks no usage.
+		f.expectStatus(400, "GET", f.url+"/v1/responses", "")
+		f.awaitMetrics(`requests_total{outcome="served"} 1`, `missing_usage_total{budget="tokens"} 0`)
+
+		if status := f.dial("/v1/responses"); status != 101 {
 			t.Fatalf("the WebSocket handshake got status %d, want 101", status)
 		}
-		r.awaitMetrics(`missing_usage_total{budget="tokens"} 1`)
+		f.awaitMetrics(`missing_usage_total{budget="tokens"} 1`)
 		if text := string(must(os.ReadFile(log.Name()))); !strings.Contains(text, "--refuse-websockets") {
 			t.Errorf("got the log %q, want it to name --refuse-websockets", text)
 		}
@@ -50,11 +62,15 @@ func TestAWebSocketToAModelIsCountedAndLoggedAsMissingUsage(t *testing.T) {
 
 func TestARefusedWebSocketGets426WithoutWaitingUnlessItsRoutePasses(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, acceptWebSocket), withModelLimits, func(c *Config) { c.RefuseWebSockets, c.Pass = true, []string{"GET /events"} })
-	if refused, passed := r.dial("/v1/responses"), r.dial("/events"); refused != 426 || passed != 101 {
+	f := start(t, serve(t, acceptWebSocket), withModelLimits, func(c *Config) {
+		c.RefuseWebSockets = true
+		c.Pass = []string{"GET /events"}
+	})
+	if refused, passed := f.dial("/v1/responses"), f.dial("/events"); refused != 426 || passed != 101 {
 		t.Errorf("WebSockets got %d on a limited route and %d on a passed one, want 426 and 101", refused, passed)
 	}
-	r.awaitMetrics(`requests_total{outcome="invalid"} 1`, `wait_seconds_count 0`, `missing_usage_total{budget="tokens"} 0`)
+	f.awaitMetrics(`requests_total{outcome="invalid"} 1`, `wait_seconds_count 0`,
+		`missing_usage_total{budget="tokens"} 0`)
 }
 
 func TestAStreamThatReportsAnErrorPaysTheCountsSeen(t *testing.T) {
@@ -64,13 +80,16 @@ func TestAStreamThatReportsAnErrorPaysTheCountsSeen(t *testing.T) {
 		events []string
 		cost   int64
 	}{
-		"anthropic":    {[]string{began, `{"type":"error","error":{"type":"overloaded_error"}}`}, 10},
-		"responses":    {[]string{`{"type":"response.failed","response":{"usage":null}}`}, 0},
-		"chat":         {[]string{`{"choices":[{}]}`, `{"error":{"message":"overloaded"}}`}, 0},
-		"ollama":       {[]string{`{"error":"out of memory"}`}, 0},
-		"interactions": {[]string{`{"event_type":"step.delta","metadata":{"total_usage":{"total_input_tokens":7}}}`, `{"event_type":"error"}`}, 7},
+		"anthropic": {cost: 10, events: []string{began, `{"type":"error","error":{"type":"overloaded_error"}}`}},
+		"responses": {cost: 0, events: []string{`{"type":"response.failed","response":{"usage":null}}`}},
+		"chat":      {cost: 0, events: []string{`{"choices":[{}]}`, `{"error":{"message":"overloaded"}}`}},
+		"ollama":    {cost: 0, events: []string{`{"error":"out of memory"}`}},
+		"interactions": {cost: 7, events: []string{
+			`{"event_type":"step.delta","metadata":{"total_usage":{"total_input_tokens":7}}}`,
+			`{"event_type":"error"}`,
+		}},
 	}
-	r := start(t, serve(t, func(w http.ResponseWriter, r *http.Request) {
+	upstream := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		must(io.ReadAll(r.Body))
 		w.Header().Set("Content-Type", "text/event-stream")
 		for _, event := range tests[r.URL.Query().Get("of")].events {
@@ -80,48 +99,59 @@ func TestAStreamThatReportsAnErrorPaysTheCountsSeen(t *testing.T) {
 		if r.URL.Path == "/cut" {
 			panic(http.ErrAbortHandler)
 		}
-	}), withModelLimits)
+	})
+	f := start(t, upstream, withModelLimits)
 	for name, test := range tests {
 		for _, end := range []string{"/closed", "/cut"} {
-			if response, err := send(t.Context(), "POST", r.url+end+"?of="+name, `{"max_tokens":32000,"model":"`+name+end+`"}`); err == nil {
+			body := `{"max_tokens":32000,"model":"` + name + end + `"}`
+			response, err := send(t.Context(), "POST", f.url+end+"?of="+name, body)
+			if err == nil {
 				_, _ = io.Copy(io.Discard, response.Body)
 			}
-			r.expectSpent("svc/"+name+end, test.cost)
+			f.expectSpent("svc/"+name+end, test.cost)
 		}
 	}
-	r.awaitMetrics(`requests_total{outcome="served"} 10`, `missing_usage_total{budget="tokens"} 0`)
+	f.awaitMetrics(`requests_total{outcome="served"} 10`, `missing_usage_total{budget="tokens"} 0`)
 }
 
+// The first call uses the whole budget. The second must be refused, although it names no max_tokens to estimate from.
 func TestABudgetOfOutputLimitsCallersThatNameNoMaximum(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), noWait, func(c *Config) {
-		c.Estimate, c.Used = map[string]string{"tokens": "llm:output"}, map[string]string{"tokens": "llm:output"}
+	f := start(t, serve(t, scripted), noWait, func(c *Config) {
+		c.Estimate = map[string]string{"tokens": "llm:output"}
+		c.Used = map[string]string{"tokens": "llm:output"}
 	})
-	r.expectStatus(200, "POST", r.url, `{"usage":{"completion_tokens":100000}}`)
-	r.awaitFree("svc")
-	r.expectStatus(429, "POST", r.url, `{}`)
+	f.expectStatus(200, "POST", f.url, `{"usage":{"completion_tokens":100000}}`)
+	f.awaitFree("svc")
+	f.expectStatus(429, "POST", f.url, `{}`)
 }
 
 func TestAzuresDeploymentNamesTheSemaphore(t *testing.T) {
 	t.Parallel()
 	byDeployment := func(c *Config) { c.NameBy = "deployment" }
-	r := start(t, serve(t, scripted), byDeployment)
+	f := start(t, serve(t, scripted), byDeployment)
 	for path, name := range map[string]string{
-		"/openai/deployments/a/chat/completions": "a", "/deployments/b/embeddings": "b", "/OpenAI//Deployments/x/../c/embeddings": "c",
-		"/openai/v1/responses": "in-body",
+		"/openai/deployments/a/chat/completions": "a",
+		"/deployments/b/embeddings":              "b",
+		"/OpenAI//Deployments/x/../c/embeddings": "c",
+		"/openai/v1/responses":                   "in-body",
 	} {
-		r.expectStatus(200, "POST", r.url+path, `{"model":"in-body"}`)
-		r.expectSpent("svc/"+name, 1)
+		f.expectStatus(200, "POST", f.url+path, `{"model":"in-body"}`)
+		f.expectSpent("svc/"+name, 1)
 	}
-	r = start(t, serve(t, scripted), byDeployment, func(c *Config) { c.Request.Attributes = map[string]string{"deployment": "fixed"} })
-	r.expectStatus(200, "POST", r.url+"/openai/deployments/a/embeddings", `{"model":"m"}`)
-	r.expectSpent("svc/fixed", 1)
+
+	// A configured attribute wins over the path.
+	f = start(t, serve(t, scripted), byDeployment, func(c *Config) {
+		c.Request.Attributes = map[string]string{"deployment": "fixed"}
+	})
+	f.expectStatus(200, "POST", f.url+"/openai/deployments/a/embeddings", `{"model":"m"}`)
+	f.expectSpent("svc/fixed", 1)
 }
 
 func TestTheAlertsAndTheDashboardNameMetricsThatTheProxyHas(t *testing.T) {
 	t.Parallel()
-	r := start(t, serve(t, scripted), withModelLimits)
-	_, metrics := r.expectStatus(200, "GET", r.admin+"/metrics", "")
+	f := start(t, serve(t, scripted), withModelLimits)
+	_, metrics := f.expectStatus(200, "GET", f.admin+"/metrics", "")
 	var names []string
 	for _, file := range []string{"prometheus/permitd.rules.yml", "grafana/permitd.json"} {
 		text := string(must(os.ReadFile("../../../deploy/" + file)))

@@ -13,6 +13,11 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// The proxy has two ways to react when its upstream refuses a call. It keeps the call's permit for a while, which
+// lowers the concurrency, or it asks for a backoff, which pauses all grants. These tests show which refusal causes
+// which. The fleet, in overload_test.go, runs on virtual time, and its proxies keep a permit until the test ends.
+
+// expectBackoff checks whether a semaphore backs off, by trying to acquire it.
 func (f *fleet) expectBackoff(name string, want bool) {
 	f.Helper()
 	_, err := f.operator.Grant(f.Context(), name, client.Request{Wait: client.NoWait})
@@ -28,6 +33,7 @@ func mustCall(t *testing.T, method, url, body string) {
 
 func TestA429KeepsNoPermitIfItNamesACauseOtherThanLoad(t *testing.T) {
 	t.Parallel()
+	// The fields of the upstream's error decide how many permits each call keeps.
 	for fields, kept := range map[string]int{
 		`"type":"insufficient_quota"`:           0,
 		`"code":"billing_not_active"`:           0,
@@ -178,7 +184,8 @@ func TestARateThatGetsALimitBeginsToKeepPermits(t *testing.T) {
 
 func TestOneKeysQuotaMakesNoOtherKeyBackOff(t *testing.T) {
 	t.Parallel()
-	const key, ofKey = "authorization", "svc/ba7816bf8f01cfea"
+	const key = "authorization"
+	const ofKey = "svc/ba7816bf8f01cfea" // This has the hash of the key abc.
 	for name, test := range map[string]struct {
 		header, nameBy, quota string
 		also                  map[string]int
@@ -212,7 +219,8 @@ func TestOneKeysQuotaMakesNoOtherKeyBackOff(t *testing.T) {
 				request := must(http.NewRequest("POST", proxy.url+"?status=429", strings.NewReader(refusal)))
 				request.Header.Set(test.header, "abc")
 
-				got := string(must(io.ReadAll(must(f.RoundTrip(request)).Body)))
+				response := must(f.RoundTrip(request))
+				got := string(must(io.ReadAll(response.Body)))
 
 				if got != refusal {
 					t.Fatalf("got the response %s, want the upstream's refusal", got)
@@ -237,6 +245,7 @@ func overloadedStream(w http.ResponseWriter, r *http.Request) {
 	must(io.WriteString(body, "event: error\ndata: "+`{"type":"error","error":{"type":"overloaded_error"}}`+"\n\n"))
 }
 
+// To see an overload in a stream, the proxy must ask for it uncompressed. It does so only on the routes of models.
 func TestOnlyAModelsStreamLosesItsCompressionToAHold(t *testing.T) {
 	t.Parallel()
 	for route, kept := range map[string]int{

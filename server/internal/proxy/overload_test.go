@@ -28,6 +28,9 @@ import (
 	"github.com/permitd/permitd/server/middleware"
 )
 
+// With Config.OverloadHold, a request that the upstream refuses as overloaded keeps its permit for a random time up to
+// that long. This "hold" lowers the concurrency until it fits the upstream's capacity.
+
 // endlessHold is so long that a random part of it does not end within a test: the chance is below one in a million.
 const endlessHold = 200 * 365 * 24 * time.Hour
 
@@ -41,6 +44,7 @@ type fleet struct {
 	stopLeader              func()
 }
 
+// startFleet starts a permitd whose semaphore svc has this definition, and the upstream.
 func startFleet(t *testing.T, svc client.Definition, upstream http.HandlerFunc) *fleet {
 	f := &fleet{T: t, began: time.Now(), node: quorum.NewMemory("memory")}
 	f.permitdURL, f.stopLeader = f.startServer()
@@ -161,6 +165,7 @@ func (f *fleet) expectInUseAfter(d time.Duration, want int) {
 	}
 }
 
+// expectKept checks the proxy's metric of the permits that it keeps after overloads.
 func (p fleetProxy) expectKept(t *testing.T, want int) {
 	t.Helper()
 	synctest.Wait()
@@ -264,7 +269,10 @@ func TestHoldsEndEvenlySpreadOverTheDuration(t *testing.T) {
 		const calls, quarter = 200, 15 * time.Second
 		f := startFleet(t, client.Definition{Limit: calls}, answerAsAsked)
 		// A kept permit must not take the only place.
-		proxy := f.startProxy(func(c *Config) { c.OverloadHold, c.MaxWaiting = 4*quarter, 1 })
+		proxy := f.startProxy(func(c *Config) {
+			c.OverloadHold = 4 * quarter
+			c.MaxWaiting = 1
+		})
 		began := time.Now()
 
 		for range calls {
@@ -302,7 +310,10 @@ func TestAHoldFollowsTheAbortGraceWhichNothingShortens(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
-				proxy := f.startProxy(func(c *Config) { c.OverloadHold, c.AbortGrace = test.hold, grace })
+				proxy := f.startProxy(func(c *Config) {
+					c.OverloadHold = test.hold
+					c.AbortGrace = grace
+				})
 
 				call(t.Context(), proxy.url+"/hang")
 				proxy.expectKept(t, 0)
@@ -478,7 +489,8 @@ func TestAKeptPermitKeepsNeitherRequestNorResponseInMemory(t *testing.T) {
 		f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
 		proxy := f.startProxy(nil)
 		serve := func() (weak.Pointer[http.Request], weak.Pointer[httptest.ResponseRecorder]) {
-			request, response := httptest.NewRequest("POST", "/429", strings.NewReader("body")), httptest.NewRecorder()
+			request := httptest.NewRequest("POST", "/429", strings.NewReader("body"))
+			response := httptest.NewRecorder()
 			proxy.limiter.Handler(http.HandlerFunc(answerAsAsked)).ServeHTTP(response, request)
 			return weak.Make(request), weak.Make(response)
 		}
@@ -533,7 +545,8 @@ func startLoad(t *testing.T, service *limitedService, hold time.Duration, floor 
 	var callers sync.WaitGroup
 	for range 2 {
 		proxy := f.startProxy(func(c *Config) {
-			c.OverloadHold, c.OverloadFloor = hold, floor
+			c.OverloadHold = hold
+			c.OverloadFloor = floor
 			c.FinishTimeout = time.Minute
 		})
 		for range 20 {

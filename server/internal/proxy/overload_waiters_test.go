@@ -1,6 +1,11 @@
 package proxy
 
-// These tests show that kept permits do not shut other requests out: with a floor, at a stop, and after an outage.
+// After an overload of its upstream, the proxy keeps the request's permit for a while, which is called a hold. These
+// tests show that holds do not shut other requests out: with a floor, at a stop, and after an outage. The floor is the
+// number of lowest slots that holds spare. The local limit applies while permitd is unavailable.
+//
+// The fleet is in overload_test.go, and runs on virtual time. Its holds outlast a test, and its upstream answerAsAsked
+// responds with the status in the path.
 
 import (
 	"maps"
@@ -65,7 +70,7 @@ func TestTheFloorLeavesPlacesUnderTheLocalLimit(t *testing.T) {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			f := startFleet(t, client.Definition{Limit: 9}, answerAsAsked)
 			proxy := f.startProxy(func(c *Config) {
-				c.Client = f.newClient("http://" + testenv.Address(t))
+				c.Client = f.newClient("http://" + testenv.Address(t)) // No permitd listens there.
 				c.LocalLimit = localLimit
 				c.OverloadFloor = 2
 			})
@@ -83,7 +88,8 @@ func TestTheCapacityIsAlsoFoundWithAFloor(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		service := &limitedService{refusalTime: 50 * time.Millisecond}
 		service.capacity.Store(8)
-		startLoad(t, service, 3*time.Minute, 2)
+		const hold, floor = 3 * time.Minute, 2
+		startLoad(t, service, hold, floor)
 
 		used, refused := service.measure(8, 5*time.Minute)
 
@@ -154,7 +160,7 @@ func TestLocalWaitersAskPermitdAsSoonAsItIsBack(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 8, Paused: test.paused}, answerAsAsked)
 				address := f.permitdURL[len("http://"):]
-				listener, _ := pipeListeners.LoadAndDelete(address)
+				listener, _ := pipeListeners.LoadAndDelete(address) // This makes permitd unreachable.
 				proxy := f.startProxy(func(c *Config) { c.LocalLimit = 2 })
 				callTogether(t, 2, proxy.url+"/503")
 				time.AfterFunc(outage, func() { pipeListeners.Store(address, listener) })
@@ -273,6 +279,8 @@ func TestTheFloorServesAllHealthyCallsBesideABrokenRoute(t *testing.T) {
 	}
 }
 
+// After eight overloads in a row, even a slot of the floor is kept, for a second. Each case sends one request between
+// the eighth overload and the ninth.
 func TestOnlyASuccessWithAPermitEndsThePausesOfTheFloor(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {

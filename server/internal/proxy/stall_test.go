@@ -18,6 +18,9 @@ import (
 	"github.com/permitd/permitd/server/internal/exchange"
 )
 
+// These tests cover what can stall without an error: an HTTP/2 connection to the upstream, which the proxy checks with
+// pings, and the log. listenOnPipe and dial, of timeouts_test.go, connect in memory so that time can be virtual.
+
 // lossyConn loses all that is written to it once it is silent.
 type lossyConn struct {
 	net.Conn
@@ -59,12 +62,16 @@ func TestASilentHTTP2ConnectionIsReplacedAndASlowAnswerIsNotCut(t *testing.T) {
 			}
 			return response.Body.Close()
 		}
+
+		// The upstream works for ten minutes, and answers pings meanwhile.
 		if err := post(); err != nil {
 			t.Fatalf("a slow answer was cut: %v", err)
 		}
 		if got := conn.pings.Load(); got == 0 || got >= 20 {
 			t.Errorf("%d pings in ten minutes, want some, but more than 30s apart", got)
 		}
+
+		// The connection falls silent. One call fails, and the next gets a new connection.
 		conn.silent.Store(true)
 		began := time.Now()
 		if err := post(); err == nil || time.Since(began) > 45*time.Second {
@@ -92,6 +99,7 @@ func (l deafListener) Accept() (net.Conn, error) {
 	return lossy, nil
 }
 
+// The upstream falls silent a second into a call, so the proxy's ping gets no response.
 func TestACallThatAPingCutsIsExplainedInTheLog(t *testing.T) {
 	for _, path := range []string{"/before-the-response", "/in-a-stream"} {
 		testenv.VirtualTime(t, func(t *testing.T) {
@@ -118,7 +126,9 @@ func TestACallThatAPingCutsIsExplainedInTheLog(t *testing.T) {
 			transport.Protocols = &http2
 			ctx := exchange.With(t.Context(), &exchange.Exchange{})
 			request := httptest.NewRequestWithContext(ctx, "POST", path, nil)
+
 			newUpstream(t.Context(), cfg, transport).ServeHTTP(httptest.NewRecorder(), request)
+
 			for _, want := range []string{"did not answer the proxy's HTTP/2 ping", "GODEBUG=http2client=0"} {
 				if !strings.Contains(log.String(), want) {
 					t.Errorf("%s: the log has %q, want %q in it", path, log.String(), want)
@@ -128,14 +138,15 @@ func TestACallThatAPingCutsIsExplainedInTheLog(t *testing.T) {
 	}
 }
 
+// The response lacks the header with its usage, which causes a warning. Nobody reads the log, so that write blocks.
 func TestTheMiddlewareFreesPermitsWhileItsLogBlocks(t *testing.T) {
 	t.Parallel()
 	unread, log := io.Pipe()
 	defer func() { _ = unread.Close() }()
-	r := start(t, serve(t, func(http.ResponseWriter, *http.Request) {}), func(cfg *Config) {
+	f := start(t, serve(t, func(http.ResponseWriter, *http.Request) {}), func(cfg *Config) {
 		cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 		cfg.Used = map[string]string{"tokens": "header:X-Missing"}
 	})
-	r.expectStatus(http.StatusOK, "GET", r.url, "")
-	r.awaitFree("svc")
+	f.expectStatus(http.StatusOK, "GET", f.url, "")
+	f.awaitFree("svc")
 }

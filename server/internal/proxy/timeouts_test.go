@@ -42,7 +42,8 @@ func listenOnPipe(t *testing.T) (_ net.Listener, url string) {
 	return l, "http://" + address
 }
 
-// startInBubble starts a proxy with a local limit of 1 and without a permitd. It returns its URL, once it uses that limit.
+// startInBubble starts a proxy on virtual time, with a local limit of 1 and without a permitd. It returns the proxy's
+// URL once that limit is in force.
 func startInBubble(t *testing.T, upstream *http.Server, cfg Config) string {
 	upstreamListener, upstreamURL := listenOnPipe(t)
 	go func() { _ = upstream.Serve(upstreamListener) }()
@@ -50,7 +51,8 @@ func startInBubble(t *testing.T, upstream *http.Server, cfg Config) string {
 	c := must(client.New(client.Config{URL: testenv.Address(t), Log: log}))
 	cfg.Upstream = must(url.Parse(upstreamURL))
 	cfg.Config = middleware.Config{
-		Client: c, Semaphore: "svc", Request: client.Request{Wait: client.NoWait}, LocalLimit: 1, MaxWaiting: 10, UnavailableAfter: time.Second, Log: log,
+		Client: c, Semaphore: "svc", Request: client.Request{Wait: client.NoWait}, LocalLimit: 1,
+		MaxWaiting: 10, UnavailableAfter: time.Second, Log: log,
 	}
 	listener, proxyURL := listenOnPipe(t)
 	signals := make(chan os.Signal)
@@ -63,7 +65,7 @@ func startInBubble(t *testing.T, upstream *http.Server, cfg Config) string {
 		_ = upstream.Close()
 	})
 	if status := statusOf(t.Context(), proxyURL); status != http.StatusOK {
-		t.Fatal("the first request got ", status)
+		t.Fatalf("the first request got the status %d, want 200", status)
 	}
 	synctest.Wait() // until that request has given back its permit
 	return proxyURL
@@ -78,43 +80,64 @@ func statusOf(ctx context.Context, url string) int {
 	return response.StatusCode
 }
 
+// stuckUpstream never finishes the request for path, and closes cancelled when the proxy cancels it. If that path is
+// /flood, it sends 1 MiB after a second. Other requests get 200.
+func stuckUpstream(path string, cancelled chan<- struct{}) *http.Server {
+	return &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != path {
+			return
+		}
+		if path == "/flood" {
+			w.(http.Flusher).Flush()
+			// Without this pause, the proxy's flush of the header might wait for a mutex, which stops virtual time.
+			time.Sleep(time.Second)
+			_, _ = w.Write(make([]byte, 1<<20))
+		}
+		<-r.Context().Done()
+		close(cancelled)
+	})}
+}
+
+// A stuck request has the only permit. Another is refused a millisecond before the timeout, and served right after.
 func TestATimeoutCancelsTheUpstreamRequestAndFreesItsPermitExactlyWhenItIsDue(t *testing.T) {
 	t.Parallel()
 	const timeout, leavesAfter, long = 30 * time.Second, 5 * time.Second, time.Hour
 	for name, test := range map[string]struct {
-		cfg    Config
-		path   string
-		stays  time.Duration // the caller
-		due    time.Duration
-		status int
+		cfg        Config
+		path       string
+		stays, due time.Duration // These are when the caller leaves, and when the timeout must strike.
+		status     int
 	}{
-		"the upstream does not answer":          {Config{HeaderTimeout: timeout, SendTimeout: long}, "/hang", long, timeout, http.StatusGatewayTimeout},
-		"nor does it after the caller left":     {Config{HeaderTimeout: timeout, FinishTimeout: long, SendTimeout: long}, "/hang", leavesAfter, timeout, 0},
-		"it works on after the caller left":     {Config{FinishTimeout: timeout, SendTimeout: long}, "/hang", leavesAfter, leavesAfter + timeout, 0},
-		"the caller stops reading the response": {Config{SendTimeout: timeout}, "/flood", long, time.Second + timeout, http.StatusOK},
+		"the upstream does not answer": {
+			cfg:  Config{HeaderTimeout: timeout, SendTimeout: long},
+			path: "/hang", stays: long, due: timeout, status: http.StatusGatewayTimeout,
+		},
+		"nor does it after the caller left": {
+			cfg:  Config{HeaderTimeout: timeout, FinishTimeout: long, SendTimeout: long},
+			path: "/hang", stays: leavesAfter, due: timeout,
+		},
+		"it works on after the caller left": {
+			cfg:  Config{FinishTimeout: timeout, SendTimeout: long},
+			path: "/hang", stays: leavesAfter, due: leavesAfter + timeout,
+		},
+		"the caller stops reading the response": {
+			cfg:  Config{SendTimeout: timeout},
+			path: "/flood", stays: long, due: time.Second + timeout, status: http.StatusOK,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				cancelled := make(chan struct{})
-				proxy := startInBubble(t, &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-					if r.URL.Path != test.path {
-						return
-					}
-					if r.URL.Path == "/flood" {
-						w.(http.Flusher).Flush()
-						time.Sleep(time.Second) // or the proxy's flush of the header might wait for a mutex, which stops virtual time
-						_, _ = w.Write(make([]byte, 1<<20))
-					}
-					<-r.Context().Done()
-					close(cancelled)
-				})}, test.cfg)
+				proxy := startInBubble(t, stuckUpstream(test.path, cancelled), test.cfg)
 				caller, leave := context.WithTimeout(t.Context(), test.stays)
 				defer leave()
-				began, status := time.Now(), make(chan int, 1)
+				began := time.Now()
+				status := make(chan int, 1)
 				go func() { status <- statusOf(caller, proxy+test.path) }()
+
 				time.Sleep(test.due - time.Millisecond)
 				if got := statusOf(t.Context(), proxy); got != http.StatusTooManyRequests {
-					t.Errorf("just before the timeout, another request got %d", got)
+					t.Errorf("just before the timeout, another request got %d, want 429", got)
 				}
 				select {
 				case <-cancelled:
@@ -139,11 +162,14 @@ func TestIdleConnectionsToTheUpstreamAreClosed(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		closed := make(chan struct{})
-		startInBubble(t, &http.Server{Handler: http.HandlerFunc(scripted), ConnState: func(_ net.Conn, s http.ConnState) {
-			if s == http.StateClosed {
-				close(closed)
-			}
-		}}, Config{IdleTimeout: 30 * time.Second, SendTimeout: time.Minute})
+		startInBubble(t, &http.Server{
+			Handler: http.HandlerFunc(scripted),
+			ConnState: func(_ net.Conn, s http.ConnState) {
+				if s == http.StateClosed {
+					close(closed)
+				}
+			},
+		}, Config{IdleTimeout: 30 * time.Second, SendTimeout: time.Minute})
 		began := time.Now()
 		select {
 		case <-closed:

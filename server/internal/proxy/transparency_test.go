@@ -16,9 +16,13 @@ import (
 	"github.com/permitd/permitd/server/middleware"
 )
 
+// Neither the proxy nor the middleware may change an exchange. Unusual requests are sent as raw bytes to the handler
+// mirror, directly and through each of them, and the transcripts must be equal. The fixture is in proxy_test.go.
+
 // mirror does what the path says, and by default tells the caller what a handler sees.
 func mirror(w http.ResponseWriter, r *http.Request) {
-	h, control := w.Header(), http.NewResponseController(w)
+	h := w.Header()
+	control := http.NewResponseController(w)
 	switch r.URL.Path {
 	case "/hints":
 		h.Set("Link", "</a.css>")
@@ -62,9 +66,12 @@ func mirror(w http.ResponseWriter, r *http.Request) {
 	}
 	body, err := io.ReadAll(r.Body)
 	fmt.Fprintln(w, r.Method, r.Host, r.RequestURI, r.ContentLength, crc32.ChecksumIEEE(body), err, r.Trailer)
-	_ = r.Header.WriteSubset(w, map[string]bool{"X-Forwarded-For": true, "X-Forwarded-Host": true, "X-Forwarded-Proto": true, "Accept-Encoding": true})
+	_ = r.Header.WriteSubset(w, map[string]bool{
+		"X-Forwarded-For": true, "X-Forwarded-Host": true, "X-Forwarded-Proto": true, "Accept-Encoding": true,
+	})
 }
 
+// rawRequest is a request as it is on the wire. With halfClose, the caller closes its sending side after it.
 type rawRequest struct {
 	line, headers, body string
 	halfClose           bool
@@ -95,11 +102,13 @@ func (q rawRequest) transcript(url string) string {
 		if r.StatusCode == http.StatusSwitchingProtocols {
 			fmt.Fprint(conn, " and late")
 			_ = conn.CloseWrite()
-			r.Body, r.Close = io.NopCloser(in), true
+			r.Body = io.NopCloser(in)
+			r.Close = true
 		}
 		body, err := io.ReadAll(r.Body)
 		r.Header.Del("Date")
-		fmt.Fprintf(&seen, "%s %v %v %q %v %v, close %v\n", r.Status, r.Header, r.TransferEncoding, body, err, r.Trailer, r.Close)
+		fmt.Fprintf(&seen, "%s %v %v %q %v %v, close %v\n",
+			r.Status, r.Header, r.TransferEncoding, body, err, r.Trailer, r.Close)
 		switch {
 		case r.StatusCode == http.StatusContinue:
 			fmt.Fprint(conn, q.body)
@@ -116,20 +125,15 @@ func (q rawRequest) transcript(url string) string {
 // halfCloseWait is the middleware's: a request that gets a free permit sooner has not waited.
 const halfCloseWait = 250 * time.Millisecond
 
-func TestExchangesLookTheSameDirectlyAndThroughProxyAndMiddleware(t *testing.T) {
-	temporary := t.TempDir()
-	t.Setenv("TMPDIR", temporary)
-	direct, host := serve(t, mirror), func(c *Config) { c.PreserveHost = true }
-	r, models := start(t, direct, host), start(t, direct, host, withModelLimits)
-	limiter := must(middleware.New(middleware.Config{Client: r.client, Semaphore: "svc"}))
-	ways := map[string]string{
-		"proxy": r.url, "middleware": serve(t, limiter.Handler(http.HandlerFunc(mirror)).ServeHTTP), "llm": models.url,
-	}
-	sized := func(line, headers, body string) rawRequest {
-		return rawRequest{line: line, headers: fmt.Sprintf("%sContent-Length: %d\n", headers, len(body)), body: body}
-	}
-	const chunked, chunks = "Transfer-Encoding: chunked\n", "1\r\n{\r\n1\r\n}\r\n0\r\n"
-	for _, q := range []rawRequest{
+// withLength returns a request whose body has a Content-Length.
+func withLength(line, headers, body string) rawRequest {
+	return rawRequest{line: line, headers: fmt.Sprintf("%sContent-Length: %d\n", headers, len(body)), body: body}
+}
+
+func unusualRequests() []rawRequest {
+	const chunked = "Transfer-Encoding: chunked\n"
+	const chunks = "1\r\n{\r\n1\r\n}\r\n0\r\n"
+	return []rawRequest{
 		{line: "GET /a%2Fb//../c?x=1;y&%zz", headers: "A: 1\nA: 2\nEmpty:\nTe: trailers\n"},
 		{line: "GET /?"},
 		{line: "GET / HTTP/1.0"},
@@ -145,24 +149,45 @@ func TestExchangesLookTheSameDirectlyAndThroughProxyAndMiddleware(t *testing.T) 
 		{line: "GET /cut"},
 		{line: "GET /silent"},
 		{line: "DELETE /empty"},
-		sized("POST /", "", ""), sized("GET /", "", "body"), sized("POST /", "", "{} and more"), sized("PUT /", "", strings.Repeat("x", 2<<20)),
-		sized("POST /refuse", "", "unread"), sized("POST /", "Expect: 100-continue\n", "{}"), sized("DELETE /refuse", "Expect: 100-continue\n", "never sent"),
-		sized("POST /form", "Content-Type: multipart/form-data; boundary=b\n", "--b\r\nContent-Disposition: form-data; name=f; filename=f\r\n\r\nfile\r\n--b--\r\n"),
+		withLength("POST /", "", ""),
+		withLength("GET /", "", "body"),
+		withLength("POST /", "", "{} and more"),
+		withLength("PUT /", "", strings.Repeat("x", 2<<20)),
+		withLength("POST /refuse", "", "unread"),
+		withLength("POST /", "Expect: 100-continue\n", "{}"),
+		withLength("DELETE /refuse", "Expect: 100-continue\n", "never sent"),
+		withLength("POST /form", "Content-Type: multipart/form-data; boundary=b\n",
+			"--b\r\nContent-Disposition: form-data; name=f; filename=f\r\n\r\nfile\r\n--b--\r\n"),
 		{line: "POST /", headers: chunked, body: chunks + "\r\n"},
 		{line: "POST /", headers: chunked + "Trailer: Sum\n", body: chunks + "Sum: 1\r\n\r\n"},
 		{line: "POST /", headers: chunked, body: chunks + "Surprise: 1\r\n\r\n"},
 		{line: "GET /tunnel", headers: "Connection: Upgrade\nUpgrade: echo\n", body: "early"},
 		{line: "GET /", halfClose: true},
 		{line: "POST /", headers: "Content-Length: 2\n", body: "{}", halfClose: true},
-	} {
+	}
+}
+
+func TestExchangesLookTheSameDirectlyAndThroughProxyAndMiddleware(t *testing.T) {
+	temporary := t.TempDir()
+	t.Setenv("TMPDIR", temporary)
+	direct := serve(t, mirror)
+	preserveHost := func(c *Config) { c.PreserveHost = true }
+	f := start(t, direct, preserveHost)
+	models := start(t, direct, preserveHost, withModelLimits)
+	limiter := must(middleware.New(middleware.Config{Client: f.client, Semaphore: "svc"}))
+	limited := limiter.Handler(http.HandlerFunc(mirror))
+	ways := map[string]string{"proxy": f.url, "middleware": serve(t, limited.ServeHTTP), "llm": models.url}
+
+	for _, q := range unusualRequests() {
 		want := q.transcript(direct)
 		for way, url := range ways {
-			// A request that has to wait is watched for its caller's leaving: its body is asked for, and a half-close ends it.
-			// That wait is what the middleware measures, and the sockets must be real. So a request that took so long is sent again.
+			// Two kinds of request rightly differ if they have to wait for a permit: the middleware then asks for the
+			// body, and takes a half-close for the caller's leaving. A slow machine looks like such a wait, and the
+			// sockets must be real. So such a request is sent again if it took that long.
 			mustNotWait := q.halfClose || q.body == "never sent"
 			got := testenv.Await(t, way+" answers "+q.line+" without a wait", func() (string, bool) {
 				if mustNotWait {
-					r.awaitFree("svc")
+					f.awaitFree("svc")
 					models.awaitFree("svc/default")
 				}
 				began := time.Now()
@@ -174,7 +199,7 @@ func TestExchangesLookTheSameDirectlyAndThroughProxyAndMiddleware(t *testing.T) 
 			}
 		}
 	}
-	r.awaitFree("svc")
+	f.awaitFree("svc")
 	testenv.Await(t, "no temporary file is left", func() ([]os.DirEntry, bool) {
 		files := must(os.ReadDir(temporary))
 		return files, len(files) == 0

@@ -15,6 +15,9 @@ import (
 	"github.com/permitd/permitd/server/internal/exchange"
 )
 
+// HeaderTimeout also covers an upstream that stops reading an upload, but not one that makes progress, or a slow
+// caller. listenOnPipe, of timeouts_test.go, listens in memory so that time can be virtual.
+
 // slowReader pauses before each read.
 type slowReader struct {
 	io.Reader
@@ -57,7 +60,8 @@ func TestAnUpstreamThatStopsReadingTimesOut(t *testing.T) {
 			t.Cleanup(func() { time.Sleep(time.Second) })
 			began := time.Now()
 
-			got := uploadTo(t, func(http.ResponseWriter, *http.Request) { <-t.Context().Done() }, http2, 0)
+			neverReads := func(http.ResponseWriter, *http.Request) { <-t.Context().Done() }
+			got := uploadTo(t, neverReads, http2, 0)
 
 			if took := time.Since(began); got.Code != 504 || took != 10*time.Second {
 				t.Errorf("HTTP/2 %t: got %d after %v, want 504 after 10s", http2, got.Code, took)

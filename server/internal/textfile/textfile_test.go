@@ -7,20 +7,36 @@ import (
 )
 
 func TestATokenSurvivesEditorsAndShells(t *testing.T) {
-	for _, text := range []string{"ab\r", "\ufeffab\r\n", "\xff\xfea\x00b\x00\r\x00\n\x00", "\xfe\xff\x00a\x00b", "a\x00b\x00"} {
+	for _, text := range []string{
+		"ab\r",
+		"\ufeffab\r\n",                   // UTF-8 with a byte order mark
+		"\xff\xfea\x00b\x00\r\x00\n\x00", // UTF-16LE with a mark
+		"\xfe\xff\x00a\x00b",             // UTF-16BE with a mark
+		"a\x00b\x00",                     // UTF-16LE without a mark
+	} {
 		if token, err := Token([]byte(text)); token != "ab" || err != nil {
 			t.Errorf(`%q: got the token %q and the error %v, want "ab"`, text, token, err)
 		}
 	}
-	for _, text := range []string{"secret\nsecret", "secret\xe9", "\xff\xfea", "\xff\xfe\x00\xd8"} {
+	for _, text := range []string{
+		"secret\nsecret",   // two lines
+		"secret\xe9",       // Latin-1
+		"\xff\xfea",        // UTF-16 with an odd length
+		"\xff\xfe\x00\xd8", // half of a surrogate pair
+	} {
 		if _, err := Token([]byte(text)); err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%q: got %v, want an error that does not show the secret", text, err)
 		}
 	}
 }
 
+// Read checks that the first headSize bytes are text. Leading letters shift that border into the middle of an emoji.
 func TestALargeDocumentIsReadWholeWhereverItsHeadEnds(t *testing.T) {
-	for _, encoding := range []struct{ letter, emoji string }{{"a", "😀"}, {"a\x00", "\x3d\xd8\x00\xde"}, {"\x00a", "\xd8\x3d\xde\x00"}} {
+	for _, encoding := range []struct{ letter, emoji string }{
+		{"a", "😀"},                    // UTF-8
+		{"a\x00", "\x3d\xd8\x00\xde"}, // UTF-16LE
+		{"\x00a", "\xd8\x3d\xde\x00"}, // UTF-16BE
+	} {
 		for shift := range 4 {
 			want := strings.Repeat(encoding.letter, shift+1) + strings.Repeat(encoding.emoji, headSize/4)
 			if got, err := Read(strings.NewReader(want), "file", DocumentMax); err != nil || string(got) != want {

@@ -7,7 +7,7 @@ import (
 )
 
 func TestAnEscapedSlashStaysBesideAnyByte(t *testing.T) {
-	for b := byte('!'); b != 0; b++ {
+	for b := byte('!'); b != 0; b++ { // The loop ends when b wraps around after 0xFF.
 		if b == '%' || b == '?' || b == 0x7f { // These cannot stand for themselves in a request's path.
 			continue
 		}

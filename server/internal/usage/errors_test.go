@@ -7,6 +7,9 @@ import (
 	"testing"
 )
 
+// The Cause of a provider's error says whether less load would help (CauseLoad), or the caller's own account or request
+// is at fault (CauseCaller).
+
 func TestAnErrorsCodeAndMessageTogetherGiveItsCause(t *testing.T) {
 	const tokenLimit = `"message":"See https://www.alibabacloud.com/help/en/model-studio/error-code#token-limit"`
 	for fields, want := range map[string]Cause{
@@ -14,6 +17,7 @@ func TestAnErrorsCodeAndMessageTogetherGiveItsCause(t *testing.T) {
 		`"type":"rate_limit_error","details":{"error_code":"linked_organization_spend_limit_reached"}`: CauseCaller,
 		`"type":"rate_limit_error","details":{"error_code":"ramp_limit_exceeded"}`:                     CauseLoad,
 
+		// With this message, insufficient_quota means a rate limit, whichever of the two comes first.
 		tokenLimit + `,"code":"insufficient_quota"`:    CauseLoad,
 		`"code":"insufficient_quota",` + tokenLimit:    CauseLoad,
 		`"type":"invalid_request_error",` + tokenLimit: CauseNone,
@@ -24,6 +28,7 @@ func TestAnErrorsCodeAndMessageTogetherGiveItsCause(t *testing.T) {
 	}
 }
 
+// A bare error is plain JSON without "data:" in a stream of events. It counts only if it ends the stream.
 func TestABareErrorInAStreamIsFoundHoweverItIsSplit(t *testing.T) {
 	const (
 		text = "data: {\"candidates\":[]}\r\n\r\n"

@@ -8,6 +8,8 @@ import (
 	"testing"
 )
 
+// A factor turns dollars into millionths, and floating point must not make that one too many. The header has a
+// seventh decimal, which is rounded up. The field is named "a*b", since only the last star begins the factor.
 func TestAFactorGivesExactMillionths(t *testing.T) {
 	sources, err := ParseSources(map[string]string{"field": "json:a*b*1000000", "header": "header:X-Cost*1e6"})
 	if err != nil {

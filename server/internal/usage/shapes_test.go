@@ -13,6 +13,8 @@ import (
 	"testing/iotest"
 )
 
+// Callers and upstreams choose the JSON that this package reads, so no shape of it may cost much memory or time.
+
 // shapes generates documents by name. Each repeats a small value up to size bytes, inside some nesting, in a field that
 // has a meaning.
 func shapes(size int) map[string][]byte {
@@ -89,6 +91,7 @@ func BenchmarkShapes(b *testing.B) {
 	}
 }
 
+// A prompt is estimated at one token for four decoded bytes, rounded up. encoding/json is the reference.
 func TestTheEstimateCountsTextAsADecoderWould(t *testing.T) {
 	pieces := []string{"u", " ", "ü", `\n`, `\\`, `\"`, `\u0041`, `\u00fc`, `\u20AC`, `\ud83d\ude00`}
 	random := rand.New(rand.NewPCG(1, 1))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -14,36 +15,60 @@ import (
 	"time"
 )
 
+// A Meter passes a response on, and finds in it what the call has used. Its sources say where to look for each budget,
+// and Finish returns the amounts by budget. ReadCall reads a request, for its model and an estimate of its tokens.
+
+// amounts is the result of Meter.Finish. It lacks the budgets for which nothing was found.
+type amounts = map[string]int64
+
 func TestUsageIsFoundHoweverAResponseIsSplit(t *testing.T) {
 	const events = "text/event-stream; charset=utf-8"
 	huge := `{"usage":{"total":1},"text":"` + strings.Repeat("x", 2<<20) + `"}`
 	sources, _ := ParseSources(map[string]string{"n": "json:usage.total"})
-	for _, test := range []struct{ contentType, body, want string }{
-		{"application/json", "{\n\"usage\": {\"total\": 12}\n}", "n:12"},
-		{"", `{"usage":{"total":0}}`, "n:0"},
-		{"", `{"usage":{"total":"1.5"}}`, "n:2"},
-		{"", `{"usage":{"total":-1}}`, ""},
-		{"", `{"usage":{"total":1e99}}`, ""},
-		{"", `{"usage":{"total":null},"total":3}`, ""},
-		{"", `{"usage":{"total":12`, ""},
-		{"", huge, "n:1"},
-		{"", `{"usage.total":1,"a":{"usage":{"total":2}},"b":"\"usage\":{\"total\":3}\\"}`, ""},
-		{"", `{"a":` + strings.Repeat(`[{"b":1,"c":`, 999) + "0" + strings.Repeat("}]", 999) + `,"us\u0061ge":{"total":6}}`, "n:6"},
-		{events, "data: {\"usage\":{\"total\":1}}\n\ndata:{\"usage\":{\"total\":2}}\n\ndata: {\"usage\":null}\n\ndata: [DONE]\n\n", "n:2"},
-		{events, "event: end\r\ndata: {\"usage\":\r\n: comment\r\ndata: {\"total\":3}}\r\n\r\n", "n:3"},
-		{events, "data: " + huge + "\r\rdata: {\"usage\":{\"total\":4}}", "n:4"},
-		{"application/x-ndjson", "{}\n{\"usage\":{\"total\":5}}\n{}\n", "n:5"},
+	deep := strings.Repeat(`[{"b":1,"c":`, 999) + "0" + strings.Repeat("}]", 999)
+	for name, test := range map[string]struct {
+		contentType, body string
+		want              amounts
+	}{
+		"JSON": {contentType: "application/json", body: "{\n\"usage\": {\"total\": 12}\n}", want: amounts{"n": 12}},
+
+		"zero":               {body: `{"usage":{"total":0}}`, want: amounts{"n": 0}},
+		"a quoted fraction":  {body: `{"usage":{"total":"1.5"}}`, want: amounts{"n": 2}},
+		"a huge body":        {body: huge, want: amounts{"n": 1}},
+		"after deep nesting": {body: `{"a":` + deep + `,"us\u0061ge":{"total":6}}`, want: amounts{"n": 6}},
+		"negative":           {body: `{"usage":{"total":-1}}`},
+		"too large":          {body: `{"usage":{"total":1e99}}`},
+		"null":               {body: `{"usage":{"total":null},"total":3}`},
+		"cut short":          {body: `{"usage":{"total":12`},
+		"similar paths":      {body: `{"usage.total":1,"a":{"usage":{"total":2}},"b":"\"usage\":{\"total\":3}\\"}`},
+		"the last count of a stream": {
+			contentType: events, want: amounts{"n": 2},
+			body: "data: {\"usage\":{\"total\":1}}\n\ndata:{\"usage\":{\"total\":2}}\n\n" +
+				"data: {\"usage\":null}\n\ndata: [DONE]\n\n",
+		},
+		"an event of several lines": {
+			contentType: events, want: amounts{"n": 3},
+			body: "event: end\r\ndata: {\"usage\":\r\n: comment\r\ndata: {\"total\":3}}\r\n\r\n",
+		},
+		"after a huge event": {
+			contentType: events, want: amounts{"n": 4},
+			body: "data: " + huge + "\r\rdata: {\"usage\":{\"total\":4}}",
+		},
+		"lines of JSON": {
+			contentType: "application/x-ndjson", want: amounts{"n": 5},
+			body: "{}\n{\"usage\":{\"total\":5}}\n{}\n",
+		},
 	} {
 		for _, size := range []int{1 + len(test.body)/1000, len(test.body)} {
 			m := NewMeter(io.Discard, http.Header{"Content-Type": {test.contentType}}, "", sources, true)
 			for part := range slices.Chunk([]byte(test.body), size) {
 				_, _ = m.Write(part)
-				if max(len(m.line), len(m.held), len(m.scanner.token), len(m.scanner.path)) > heldMax {
-					t.Fatal("the buffer is not bounded")
+				if got := max(len(m.line), len(m.held), len(m.scanner.token), len(m.scanner.path)); got > heldMax {
+					t.Fatalf("%s: got a buffer of %d bytes, want at most %d", name, got, heldMax)
 				}
 			}
-			if got := fmt.Sprint(m.Finish(nil, false)); got != "map["+test.want+"]" {
-				t.Errorf("%.60q in parts of %d: got %s, want map[%s]", test.body, size, got, test.want)
+			if got := m.Finish(nil, false); !maps.Equal(got, test.want) {
+				t.Errorf("%s, in parts of %d: got %v, want %v", name, size, got, test.want)
 			}
 		}
 	}
@@ -52,7 +77,8 @@ func TestUsageIsFoundHoweverAResponseIsSplit(t *testing.T) {
 func TestUsageIsFoundInHeadersAndTrailers(t *testing.T) {
 	sources, _ := ParseSources(map[string]string{"a": "header:x-a", "b": "header:x-b", "c": "header:x-c"})
 	m := NewMeter(io.Discard, nil, "", sources, false)
-	if got := fmt.Sprint(m.Finish(http.Header{"X-A": {"1"}, "Trailer:X-B": {"2"}, "X-C": {"NaN"}}, false)); got != "map[a:1 b:2]" {
+	got := fmt.Sprint(m.Finish(http.Header{"X-A": {"1"}, "Trailer:X-B": {"2"}, "X-C": {"NaN"}}, false))
+	if got != "map[a:1 b:2]" {
 		t.Errorf("got the usage %s, want map[a:1 b:2]", got)
 	}
 }
@@ -60,34 +86,59 @@ func TestUsageIsFoundInHeadersAndTrailers(t *testing.T) {
 // The providers' usual replies are tested with their SDKs, in package proxy.
 func TestTheTokensOfUnusualRepliesCountOnce(t *testing.T) {
 	sources, _ := ParseSources(map[string]string{"in": "llm:input", "out": "llm:output"})
-	for body, want := range map[string]string{
-		`{"usage":{"prompt_tokens":30,"completion_tokens":5,"cache_read_input_tokens":20}}`: "in:30 out:5",
-		`{"usage":{"prompt_tokens":30,"completion_tokens":5,"total_tokens":50}}`:            "in:30 out:20",
+	const started = `{"type":"message_start","message":{"usage":{"input_tokens":9,"output_tokens":1}}}`
+	for name, test := range map[string]struct {
+		body string
+		want amounts
+	}{
+		"cached tokens are part of the prompt": {
+			body: `{"usage":{"prompt_tokens":30,"completion_tokens":5,"cache_read_input_tokens":20}}`,
+			want: amounts{"in": 30, "out": 5},
+		},
+		"the rest of the total is output": {
+			body: `{"usage":{"prompt_tokens":30,"completion_tokens":5,"total_tokens":50}}`,
+			want: amounts{"in": 30, "out": 20},
+		},
+		"an array repeats its counts": {
+			body: `[{"usageMetadata":{"promptTokenCount":3}},` +
+				`{"usageMetadata":{"promptTokenCount":3,"thoughtsTokenCount":4}}]`,
+			want: amounts{"in": 3, "out": 4},
+		},
+		"an array ends in an error": {
+			body: `[{"usageMetadata":{"promptTokenCount":3}},{"error":{"message":"overloaded"}}]`,
+			want: amounts{"in": 3, "out": 0},
+		},
+		"tools are input, and thoughts are output": {
+			body: `{"interaction":{"usage":{"total_input_tokens":8,"total_cached_tokens":5,` +
+				`"total_tool_use_tokens":1,"total_output_tokens":2,"total_thought_tokens":4}}}`,
+			want: amounts{"in": 9, "out": 6},
+		},
+		"only a total":         {body: `{"usage":{"total_tokens":12}}`, want: amounts{"in": 12, "out": 0}},
+		"a start and an error": {body: started + ` {"type":"error"}`, want: amounts{"in": 9, "out": 1}},
+		"an error and a stop":  {body: `{"type":"error"} {"type":"message_stop"}`, want: amounts{"in": 0, "out": 0}},
 
-		`{"usage":{"total_tokens":12}}`: "in:12 out:0",
-
-		`[{"usageMetadata":{"promptTokenCount":3}},{"usageMetadata":{"promptTokenCount":3,"thoughtsTokenCount":4}}]`: "in:3 out:4",
-		`{"type":"message_start","message":{"usage":{"input_tokens":9,"output_tokens":1}}} {"type":"error"}`:         "in:9 out:1",
-		`{"type":"message_start","message":{"usage":{"input_tokens":9,"output_tokens":1}}}`:                          "",
-		`{"status":"queued","error":null,"usage":null}`:                                                              "",
-		`{"error":"slow"} {"choices":[{}]}`:                                                                          "",
-		`{"type":"error"} {"type":"message_stop"}`:                                                                   "in:0 out:0",
-		`[{"usageMetadata":{"promptTokenCount":3}},{"error":{"message":"overloaded"}}]`:                              "in:3 out:0",
-		`{"error":""}`: "",
-		`{"interaction":{"usage":{"total_input_tokens":8,"total_cached_tokens":5,"total_tool_use_tokens":1,"total_output_tokens":2,"total_thought_tokens":4}}}`: "in:9 out:6",
-		`{"content":[{"input":{"usage":{"input_tokens":1}}}],"usage":null}`:                                                                                     "",
+		"only a start":            {body: started},
+		"a queued call":           {body: `{"status":"queued","error":null,"usage":null}`},
+		"output after an error":   {body: `{"error":"slow"} {"choices":[{}]}`},
+		"an empty error":          {body: `{"error":""}`},
+		"usage in a tool's input": {body: `{"content":[{"input":{"usage":{"input_tokens":1}}}],"usage":null}`},
 	} {
 		m := NewMeter(io.Discard, nil, "", sources, false)
-		_, _ = io.WriteString(m, body)
-		if got := fmt.Sprint(m.Finish(nil, false)); got != "map["+want+"]" {
-			t.Errorf("%s: got %s, want map[%s]", body, got, want)
+		_, _ = io.WriteString(m, test.body)
+		if got := m.Finish(nil, false); !maps.Equal(got, test.want) {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
 		}
 	}
 }
 
+// If the proxy has asked for a stream's usage, the caller does not expect that event, so the meter drops it.
 func TestOnlyTheEventWithNothingButUsageIsHidden(t *testing.T) {
-	before := ": ping\n\ndata: {\"choices\":[],\"usage\":null}\n\ndata: " + strings.Repeat("x", heldMax+9) + "\n\ndata: {\"choices\":[{}],\"usage\":{\"total_tokens\":1}}\n\n"
-	const hidden, after = "data: {\"choices\":[],\"usage\":{\"total_tokens\":2}}\n\n", "data: [DONE]\n"
+	before := ": ping\n\n" +
+		"data: {\"choices\":[],\"usage\":null}\n\n" +
+		"data: " + strings.Repeat("x", heldMax+9) + "\n\n" +
+		"data: {\"choices\":[{}],\"usage\":{\"total_tokens\":1}}\n\n"
+	const hidden = "data: {\"choices\":[],\"usage\":{\"total_tokens\":2}}\n\n"
+	const after = "data: [DONE]\n"
 	for _, newline := range []string{"\n", "\r\n", "\r"} {
 		for _, size := range []int{1, 7, 1 << 20} {
 			var out strings.Builder
@@ -104,6 +155,8 @@ func TestOnlyTheEventWithNothingButUsageIsHidden(t *testing.T) {
 	}
 }
 
+// The input is estimated at one token for four bytes of text, and at least 1. Encoded data, here AAAA, is no text.
+// The output is the maximum that the request names.
 func TestARequestGivesItsModelAndAnEstimate(t *testing.T) {
 	const gemini = "/v1beta/models/g:generateContent"
 	for name, test := range map[string]struct {
@@ -118,7 +171,8 @@ func TestARequestGivesItsModelAndAnEstimate(t *testing.T) {
 			wantTokens: Tokens{Input: 2, Output: 20},
 		},
 		"escapes count once, and an inline image not at all": {
-			body:       `{"input":[{"text":"\u00fc\u00fc1"},{"image_url":{"url":"data:image/png;base64,AAAA"}}],"max_output_tokens":7}`,
+			body: `{"input":[{"text":"\u00fc\u00fc1"},{"image_url":{"url":"data:image/png;base64,AAAA"}}],` +
+				`"max_output_tokens":7}`,
 			wantTokens: Tokens{Input: 2, Output: 7},
 		},
 		"base64 data does not count, but plain text does": {
@@ -195,7 +249,9 @@ func TestARequestGivesItsModelAndAnEstimate(t *testing.T) {
 }
 
 func FuzzAskingForUsageChangesNothingElse(f *testing.F) {
-	for _, options := range []string{`"a":1e3`, `"stream_options":null `, `"stream_options":{"include_usage":false,"b":1}`, `"stream_options":7`} {
+	for _, options := range []string{
+		`"a":1e3`, `"stream_options":null `, `"stream_options":{"include_usage":false,"b":1}`, `"stream_options":7`,
+	} {
 		f.Add([]byte(`{"stream": true,` + options + "}\n"))
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
@@ -208,7 +264,8 @@ func FuzzAskingForUsageChangesNothingElse(f *testing.F) {
 		if !ok {
 			options = map[string]any{}
 		}
-		want["stream_options"], options["include_usage"] = options, true
+		options["include_usage"] = true
+		want["stream_options"] = options
 		edited := bytes.Join(c.Body, nil)
 		if c.Size != len(edited) {
 			t.Errorf("got the size %d, want %d", c.Size, len(edited))
@@ -241,22 +298,56 @@ func TestTokensOutsideTheTotalsAreChargedOnce(t *testing.T) {
 		extra  = `"input_tokens":200,"output_tokens":20`
 		svg    = `{"type":"image_generation_call","svg_usage":{` + extra + `}}`
 	)
-	for body, want := range map[string]string{
-		`{"usage":{` + totals + `,"iterations":[{"type":"message",` + totals + `}]}}`:                                               "in:10 out:1",
-		`{"usage":{` + totals + `,"iterations":[{"type":"advisor_message",` + extra + `}]}}`:                                        "in:210 out:21",
-		`{"usage":{` + totals + `,"iterations":[{"type":"message",` + totals + `},{"type":"advisor_message",` + extra + `}]}}`:      "in:210 out:21",
-		`{"usage":{` + totals + `,"iterations":[{"type":"message",` + extra + `},{"type":"fallback_message",` + totals + `}]}}`:     "in:210 out:21",
-		`{"usage":{` + totals + `,"total_tokens":11},"tool_usage":{"image_gen":{` + extra + `},"web_search":{"num_requests":3}}}`:   "in:210 out:21",
-		`{"usage":{` + totals + `,"total_tokens":11},"svg_usage":{` + extra + `}}`:                                                  "in:210 out:21",
-		`{"item":` + svg + `} {"response":{"output":[` + svg + `,` + svg + `],"usage":{` + totals + `}}}`:                           "in:410 out:41",
-		`{"predictions":[{"embeddings":{"statistics":{"token_count":7}}},{"embeddings":{"statistics":{"token_count":5.0}}}]}`:       "in:12 out:0",
-		`{"usage":{"total_input_tokens":10,"total_output_tokens":1,"total_tokens":15},"step_usage":{"total_input_tokens":9000000}}`: "in:10 out:5",
+	withIterations := func(list string) string { return `{"usage":{` + totals + `,"iterations":[` + list + `]}}` }
+	for name, test := range map[string]struct {
+		body string
+		want amounts
+	}{
+		"an iteration that the totals include": {
+			body: withIterations(`{"type":"message",` + totals + `}`),
+			want: amounts{"in": 10, "out": 1},
+		},
+		"an advisor": {
+			body: withIterations(`{"type":"advisor_message",` + extra + `}`),
+			want: amounts{"in": 210, "out": 21},
+		},
+		"a message and an advisor": {
+			body: withIterations(`{"type":"message",` + totals + `},{"type":"advisor_message",` + extra + `}`),
+			want: amounts{"in": 210, "out": 21},
+		},
+		"a message before a fallback": {
+			body: withIterations(`{"type":"message",` + extra + `},{"type":"fallback_message",` + totals + `}`),
+			want: amounts{"in": 210, "out": 21},
+		},
+		"tools": {
+			body: `{"usage":{` + totals + `,"total_tokens":11},` +
+				`"tool_usage":{"image_gen":{` + extra + `},"web_search":{"num_requests":3}}}`,
+			want: amounts{"in": 210, "out": 21},
+		},
+		"an SVG": {
+			body: `{"usage":{` + totals + `,"total_tokens":11},"svg_usage":{` + extra + `}}`,
+			want: amounts{"in": 210, "out": 21},
+		},
+		"two SVGs, of which one was streamed before": {
+			body: `{"item":` + svg + `} {"response":{"output":[` + svg + `,` + svg + `],"usage":{` + totals + `}}}`,
+			want: amounts{"in": 410, "out": 41},
+		},
+		"two embeddings": {
+			body: `{"predictions":[{"embeddings":{"statistics":{"token_count":7}}},` +
+				`{"embeddings":{"statistics":{"token_count":5.0}}}]}`,
+			want: amounts{"in": 12, "out": 0},
+		},
+		"the usage of a step is not added": {
+			body: `{"usage":{"total_input_tokens":10,"total_output_tokens":1,"total_tokens":15},` +
+				`"step_usage":{"total_input_tokens":9000000}}`,
+			want: amounts{"in": 10, "out": 5},
+		},
 	} {
 		for _, repeats := range []int{1, 2} { // A stream repeats its counts.
 			m := NewMeter(io.Discard, nil, "", sources, false)
-			_, _ = io.WriteString(m, strings.Repeat(body, repeats))
-			if got := fmt.Sprint(m.Finish(nil, false)); got != "map["+want+"]" {
-				t.Errorf("%d times %s: got %s, want map[%s]", repeats, body, got, want)
+			_, _ = io.WriteString(m, strings.Repeat(test.body, repeats))
+			if got := m.Finish(nil, false); !maps.Equal(got, test.want) {
+				t.Errorf("%s, %d times: got %v, want %v", name, repeats, got, test.want)
 			}
 		}
 	}
@@ -264,11 +355,16 @@ func TestTokensOutsideTheTotalsAreChargedOnce(t *testing.T) {
 
 func TestADelayIsReadAsProvidersWriteIt(t *testing.T) {
 	for text, want := range map[string]time.Duration{
-		"Please try again in 2.512s. Visit": 2512 * time.Millisecond, "try again in 20ms.": 20 * time.Millisecond,
-		"Try again in 1h2m3s": time.Hour + 123*time.Second, "Please retry after 6 seconds.": 6 * time.Second, "retry in 1 minute": time.Minute,
+		"Please try again in 2.512s. Visit": 2512 * time.Millisecond,
+		"try again in 20ms.":                20 * time.Millisecond,
+		"Try again in 1h2m3s":               time.Hour + 123*time.Second,
+		"Please retry after 6 seconds.":     6 * time.Second,
+		"retry in 1 minute":                 time.Minute,
+
 		strings.Repeat("Quota exceeded. ", 100) + `\nPlease retry in 49.5s.`: 49500 * time.Millisecond,
 
-		"try again later": 0, "retry in 5": 0, "retry in -5s": 0, "retry in 1.2.3s": 0, "retry in 2 months": 0, "retry in 99999999999999h": 0,
+		"try again later": 0, "retry in 5": 0, "retry in -5s": 0, "retry in 1.2.3s": 0,
+		"retry in 2 months": 0, "retry in 99999999999999h": 0,
 	} {
 		if _, got := ReadError([]byte(`{"error":{"message":"` + text + `"}}`)); got != want {
 			t.Errorf("%.60s: got the delay %v, want %v", text, got, want)

@@ -18,9 +18,13 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
+// These tests check the commands that `permitd why` advises. A scene, of scene_test.go, is a leader's state.
+// s.acquire(holder, "gpu=3") returns the IDs id1, id2 and so on, and s.why asks with the token s.asker.
+// From generator_test.go, s.follow runs advised commands, and s.obstacle is "" once a request no longer waits.
+
 // crowd generates a scene in which a large request waits for holders of many sizes, and returns its id.
 func (s *scene) crowd(r *rand.Rand) string {
-	d := engine.Definition{Limit: 8, ShareBy: []string{"", "tenant"}[r.IntN(2)], MinHold: time.Duration(r.IntN(4)/3) * 3 * time.Minute}
+	d := engine.Definition{Limit: 8, ShareBy: pick(r, "", "tenant"), MinHold: pick(r, 0, 0, 0, 3*time.Minute)}
 	s.put("s0", d)
 	for free := d.Limit; free > 0; {
 		weight := min(free, 1+r.IntN(2)*r.IntN(4))
@@ -35,17 +39,22 @@ func (s *scene) crowd(r *rand.Rand) string {
 	return id
 }
 
-// fewerWouldDo tries each set of holders that has one member fewer than the offered one. Only a set with other holders can be excused.
+// fewerWouldDo returns an error if stopping one holder fewer than e advises would also end the wait. It tries each such
+// set on a new copy of the scene. A set is excused if it has a holder that the text says is not offered.
 func fewerWouldDo(build func() *scene, id string, e Explanation) error {
 	stops := slices.DeleteFunc(slices.Clone(e.Actions), func(a Action) bool { return a.Kind != "revoke_lease" })
 	if len(e.Steps) > 1 || len(stops) < 2 {
 		return nil
 	}
-	step, s := e.Steps[0], build()
+	step := e.Steps[0]
+	s := build()
 	if !strings.Contains(step.Text, fmt.Sprintf("so %d holders", len(stops))) {
 		return fmt.Errorf("the text does not tell of %d holders", len(stops))
 	}
 	leases, _, _ := s.state.Leases(s.now, step.Semaphore, "", 0, 0, pageSize)
+	// follow refuses side effects that an action's text does not mention, so this text mentions them all.
+	const allSideEffects = "s0 s1 s2 s3 may not read"
+	// Each bit of set stands for one lease.
 	for set := range uint(1) << len(leases) {
 		if bits.OnesCount(set) != len(stops)-1 {
 			continue
@@ -54,7 +63,8 @@ func fewerWouldDo(build func() *scene, id string, e Explanation) error {
 		excused := false
 		for i, l := range leases {
 			if set>>i&1 == 1 {
-				fewer = append(fewer, Action{Text: "s0 s1 s2 s3 may not read", Command: cmdline.Format("revoke", step.Semaphore, l.ID)})
+				command := cmdline.Format("revoke", step.Semaphore, l.ID)
+				fewer = append(fewer, Action{Text: allSideEffects, Command: command})
 				offered := slices.ContainsFunc(stops, func(a Action) bool { return a.ID == l.ID })
 				excused = excused || !offered && strings.Contains(step.Text, "Others are not offered")
 			}
@@ -90,7 +100,8 @@ func TestNoMoreHoldersAreStoppedThanNeeded(t *testing.T) {
 			several++
 			s.must(nil, s.follow(e.Actions))
 			if s.obstacle(id) != "" {
-				t.Fatalf("crowd %d: the request still waits, want it granted after this advice:\n%s", seed, textOf(answer))
+				t.Fatalf("crowd %d: the request still waits, want it granted after this advice:\n%s",
+					seed, textOf(answer))
 			}
 		}
 	}
@@ -101,27 +112,37 @@ func TestNoMoreHoldersAreStoppedThanNeeded(t *testing.T) {
 
 func TestTheFewestHoldersAreStoppedAndOfEqualOnesTheOldest(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ held, wanted, stopped string }{{"11114", "4", "id5"}, {"11213", "4", "id5 id1"}, {"1124", "2", "id3"}} {
+	for _, c := range []struct {
+		held    []int // These are the weights of the holders id1, id2 and so on.
+		wanted  int
+		stopped string
+	}{
+		{held: []int{1, 1, 1, 1, 4}, wanted: 4, stopped: "id5"},
+		{held: []int{1, 1, 2, 1, 3}, wanted: 4, stopped: "id5 id1"},
+		{held: []int{1, 1, 2, 4}, wanted: 2, stopped: "id3"},
+	} {
 		for _, shareBy := range []string{"", "tenant"} {
 			s := newScene(t)
 			s.put("gpu", engine.Definition{Limit: 8, ShareBy: shareBy})
 			for _, weight := range c.held {
-				s.acquire("job", "gpu="+string(weight), tenant("acme"))
+				s.acquire("job", fmt.Sprint("gpu=", weight), tenant("acme"))
 			}
-			id := s.acquire("large", "gpu="+c.wanted, tenant("beta"))
+			id := s.acquire("large", fmt.Sprint("gpu=", c.wanted), tenant("beta"))
 			s.acquire("rival", "gpu", tenant("acme"))
 			var stopped []string
 			for _, a := range s.why(id).Items[0].Actions {
 				stopped = append(stopped, a.ID)
 			}
 			if strings.Join(stopped, " ") != c.stopped {
-				t.Errorf("weights %s held, %s asked, share_by %q: the advice stops %v, want [%s]",
+				t.Errorf("weights %v held, %d asked, share_by %q: the advice stops %v, want [%s]",
 					c.held, c.wanted, shareBy, stopped, c.stopped)
 			}
 		}
 	}
 }
 
+// One call leaves too little of a budget of 100 tokens, which is the common one or the tenant's own. Nobody waits, so
+// the note says what a new request would meet. It offers a command only to a token that may run it.
 func TestAForecastOffersTheRefillThatLetsACallerThrough(t *testing.T) {
 	t.Parallel()
 	own := map[string]map[string]semaphore.Budget{"*": tokens()}
@@ -133,22 +154,29 @@ func TestAForecastOffersTheRefillThatLetsACallerThrough(t *testing.T) {
 	}{
 		{semaphore.Limits{Budgets: tokens()}, 100, "permitd refill mail tokens"},
 		{semaphore.Limits{Budgets: tokens()}, 60, "permitd refill mail tokens"},
-		{semaphore.Limits{Budgets: tokens(), ShareBudgets: map[string]map[string]semaphore.Budget{"*": ample}}, 100, "permitd refill --common mail tokens"},
+		{
+			semaphore.Limits{Budgets: tokens(), ShareBudgets: map[string]map[string]semaphore.Budget{"*": ample}},
+			100, "permitd refill --common mail tokens",
+		},
 		{semaphore.Limits{Budgets: ample, ShareBudgets: own}, 100, "permitd refill --share acme mail tokens"},
 	} {
 		s := newScene(t)
 		s.put("mail", engine.Definition{ShareBy: "tenant", Limits: &c.limits})
 		try := func() bool {
-			_, granted := s.state.HeldLease(s.acquire("mailer", "mail", tenant("acme"), cost(c.cost), func(a *engine.Acquire) { a.Wait = 0 }))
+			id := s.acquire("mailer", "mail", tenant("acme"), cost(c.cost), noWait)
+			_, granted := s.state.HeldLease(id)
 			return granted
 		}
 		if !try() || try() {
 			t.Fatal("the budget should last for one call")
 		}
+
 		s.asker = &auth.Principal{Scopes: []string{auth.ScopeRead}}
-		if note := s.why("mail").Note; strings.Contains(note, "permitd refill") || !strings.Contains(note, "are left out") {
-			t.Error("to a reader:", note)
+		got := s.why("mail").Note
+		if strings.Contains(got, "permitd refill") || !strings.Contains(got, "are left out") {
+			t.Errorf("to a reader: got %q, want the commands left out", got)
 		}
+
 		s.asker = operatorOf("mail")
 		note := s.why("mail").Note
 		offered := regexp.MustCompile("permitd refill[^`]+").FindAllString(note, -1)
@@ -175,6 +203,8 @@ func TestAnEmptyAnswerSaysWhatElseToTry(t *testing.T) {
 	}
 }
 
+// Two holders each wait for the other's semaphore. known is how many of the two requests name the lease that they are
+// nested in. For the others, only the holder's name suggests it, so the text must say "If their".
 func TestADeadlockIsHedgedOnlyIfANestingIsGuessedFromAName(t *testing.T) {
 	t.Parallel()
 	for _, known := range []int{0, 1, 2} {
@@ -184,7 +214,10 @@ func TestADeadlockIsHedgedOnlyIfANestingIsGuessedFromAName(t *testing.T) {
 		outer := []string{s.acquire("left", "a"), s.acquire("right", "b")}
 		clear(outer[known:])
 		s.acquire("left", "b", nestedIn(outer[0]))
-		got := textOf(s.why(s.acquire("right", "a", nestedIn(outer[1]))))
+		id := s.acquire("right", "a", nestedIn(outer[1]))
+
+		got := textOf(s.why(id))
+
 		if !strings.Contains(got, "is a deadlock") || strings.Contains(got, "If their") != (known < 2) {
 			t.Errorf("%d known: got %q, want a deadlock, with \"If their\" only if fewer than 2 are known", known, got)
 		}
@@ -200,12 +233,14 @@ func TestABreakIsNamedWhereARevokeMayFreeNothing(t *testing.T) {
 		asker              *auth.Principal
 		want               []string
 	}{
-		"no connection":              {want: []string{unheard, broken}},
-		"no connection, revoked":     {revoked: true, want: []string{unheard, broken}},
-		"connected":                  {connected: true},
-		"connected, revoked":         {connected: true, revoked: true, want: []string{broken}},
-		"within min_hold":            {revoked: true, minHold: time.Hour, want: []string{unheard}},
-		"a reader":                   {asker: &auth.Principal{Scopes: []string{auth.ScopeRead}}, want: []string{unheard}},
+		"no connection":          {want: []string{unheard, broken}},
+		"no connection, revoked": {revoked: true, want: []string{unheard, broken}},
+		"connected":              {connected: true},
+		"connected, revoked":     {connected: true, revoked: true, want: []string{broken}},
+		"within min_hold":        {revoked: true, minHold: time.Hour, want: []string{unheard}},
+		"a reader": {
+			asker: &auth.Principal{Scopes: []string{auth.ScopeRead}}, want: []string{unheard},
+		},
 		"a token for half the lease": {asker: operatorOf("deploy"), want: []string{unheard}},
 	} {
 		s := newScene(t)
@@ -230,13 +265,17 @@ func TestABreakIsNamedWhereARevokeMayFreeNothing(t *testing.T) {
 func TestCommandsForOneWaiterAndTopUpsAreNamedButAreNoActions(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
-	s.put("api", engine.Definition{Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"tokens": {Amount: 100, Window: "day"}}}})
+	s.put("api", engine.Definition{
+		Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"tokens": {Amount: 100, Window: "day"}}},
+	})
 	s.must(s.state.TopUp(s.now, "api", semaphore.TopUp{Budget: "tokens", Amount: 50}))
 	s.state.EmptyBudgets()
 	s.acquire("runaway", "api", cost(10))
 	s.acquire("other", "api", cost(10))
 	answer := s.why("runaway")
-	for _, want := range []string{"`permitd promote api id1`", "`permitd revoke api id1`", "`permitd topup api tokens AMOUNT`"} {
+	for _, want := range []string{
+		"`permitd promote api id1`", "`permitd revoke api id1`", "`permitd topup api tokens AMOUNT`",
+	} {
 		if !strings.Contains(textOf(answer), want) {
 			t.Errorf("got %q, want %s in it", textOf(answer), want)
 		}
@@ -253,6 +292,7 @@ func TestCommandsForOneWaiterAndTopUpsAreNamedButAreNoActions(t *testing.T) {
 	}
 }
 
+// The promoted waiter is disconnected when the permit becomes free, so the permit is reserved for it.
 func TestAReservationUnderATenantsCapIsExplained(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
@@ -264,7 +304,8 @@ func TestAReservationUnderATenantsCapIsExplained(t *testing.T) {
 	s.must(nil, err)
 	s.state.Away(s.now, urgent)
 	s.release(held)
-	if got := textOf(s.why("backlog")); !strings.Contains(got, "1 is reserved for urgent") || strings.Contains(got, "passed over") {
+	got := textOf(s.why("backlog"))
+	if !strings.Contains(got, "1 is reserved for urgent") || strings.Contains(got, "passed over") {
 		t.Errorf("got %q, want it to name the reservation for urgent, which is not passed over", got)
 	}
 }

@@ -20,16 +20,23 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// These are property tests of `permitd why`. generate builds a random scene of semaphores, holders and waiters (see
+// scene_test.go). A test asks why each request waits, and checks the explanation against the state, for example by
+// running the advised commands. An explanation is a chain of steps: the request, whom it waits for, and so on.
+
 var (
 	seeds     = flag.Uint64("seeds", 150, "how many scenes each test generates")
 	firstSeed = flag.Uint64("first-seed", 0, "the seed of the first scene with waiters")
 )
 
-// The first has shares, and the last comes from a template.
+// The semaphore s0 is shared by tenants, and s3 comes from a template.
 var (
 	sceneSemaphores = []string{"s0", "s1", "s2", "s3"}
 	sceneTenants    = []string{"", "t1", "t2"}
 )
+
+// pick draws one of the choices. Repeat a choice to make it more likely.
+func pick[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
 
 // generate builds a scene in which all kinds of limits and of callers meet.
 func (s *scene) generate(r *rand.Rand) {
@@ -37,12 +44,14 @@ func (s *scene) generate(r *rand.Rand) {
 		s.define(r, name)
 	}
 	for range 6 + r.IntN(25) {
-		name, earlier := sceneSemaphores[r.IntN(5)%4], fmt.Sprint("id", 1+r.IntN(s.asked+1))
+		name := pick(r, "s0", "s1", "s2", "s3", "s0")
+		earlier := fmt.Sprint("id", 1+r.IntN(s.asked+1))
 		switch n := r.IntN(100); {
 		case n < 78:
 			s.randomAcquire(r, name, earlier)
-		case n < 91: // it may be no lease, which is as good
-			_, _ = s.state.ReleaseWith(s.now, semaphore.Ref{ID: earlier}, 0, semaphore.Usage{Backoff: time.Duration(r.IntN(4)/3) * time.Minute})
+		case n < 91: // The earlier request may hold no lease, and then nothing happens.
+			usage := semaphore.Usage{Backoff: pick(r, 0, 0, 0, time.Minute)}
+			_, _ = s.state.ReleaseWith(s.now, semaphore.Ref{ID: earlier}, 0, usage)
 		case n < 92:
 			_, _ = s.state.Revoke(s.now, "", earlier, "")
 		case n < 95:
@@ -52,18 +61,19 @@ func (s *scene) generate(r *rand.Rand) {
 		case n < 99:
 			s.disable(name, "0")
 		default:
-			s.state.Rest(s.now + time.Hour)
+			s.state.Rest(s.now + time.Hour) // This is a recovery pause.
 		}
 		s.advanceWithPolls(time.Duration(1+r.IntN(20)) * time.Second)
 	}
 	if r.IntN(3) == 0 {
 		s.advanceWithPolls(sceneMinHold - time.Minute)
 	}
-	s.asker = []*auth.Principal{auth.Everyone, auth.Everyone, operatorOf("s0", "s2", "s3")}[r.IntN(3)]
+	s.asker = pick(r, auth.Everyone, auth.Everyone, operatorOf("s0", "s2", "s3"))
 }
 
 const sceneMinHold = 10 * time.Minute
 
+// define declares a semaphore with random limits.
 func (s *scene) define(r *rand.Rand, name string) {
 	d := engine.Definition{Limit: 1 + r.IntN(5), TTL: 24 * time.Hour, Limits: &semaphore.Limits{}}
 	if r.IntN(3) == 0 {
@@ -76,11 +86,13 @@ func (s *scene) define(r *rand.Rand, name string) {
 		d.Limits.DisabledSlots = []string{"0"}
 	}
 	if name == "s0" {
-		d.ShareBy, d.ShareMax = "tenant", r.IntN(d.Limit+1)
+		d.ShareBy = "tenant"
+		d.ShareMax = r.IntN(d.Limit + 1)
 	}
 	if name == "s0" && r.IntN(3) > 0 {
 		quota := semaphore.Budget{Amount: 60, Window: "day"}
-		d.Limit, d.Limits.Budgets = d.Limit+r.IntN(2)*20, tokens()
+		d.Limit += pick(r, 0, 20)
+		d.Limits.Budgets = tokens()
 		d.Limits.ShareBudgets = map[string]map[string]semaphore.Budget{"*": {"tokens": quota}}
 	}
 	if name != "s3" {
@@ -93,8 +105,9 @@ func (s *scene) define(r *rand.Rand, name string) {
 
 // randomAcquire makes a request as one of the kinds of programs do, and waits in one of the ways that the API has.
 func (s *scene) randomAcquire(r *rand.Rand, name, earlier string) {
-	wants := fmt.Sprint(name, "=", 1+r.IntN(3)/2+r.IntN(5)/4*2)
-	if other := sceneSemaphores[1+r.IntN(3)]; name != "s0" && other != name && r.IntN(3) == 0 {
+	permits := pick(r, 1, 1, 2) + pick(r, 0, 0, 0, 0, 2)
+	wants := fmt.Sprint(name, "=", permits)
+	if other := pick(r, "s1", "s2", "s3"); name != "s0" && other != name && r.IntN(3) == 0 {
 		wants += " " + other
 	}
 	id := fmt.Sprint("id", s.asked+1)
@@ -102,35 +115,40 @@ func (s *scene) randomAcquire(r *rand.Rand, name, earlier string) {
 	outer, held := s.state.HeldLease(earlier)
 	switch n := r.IntN(10); {
 	case n < 3: // a program with a name of its own, which may hold one semaphore while it waits for another
-		holder, nested = fmt.Sprint("job", r.IntN(3)), ""
+		holder = fmt.Sprint("job", r.IntN(3))
+		nested = ""
 		program = holder
 	case n < 4: // a job that is started again and again
 		holder, nested, wants = "cron "+name, "", name
-	case n < 5:
+	case n < 5: // a program without a name
 		holder, nested = "anonymous@127.0.0.1", ""
-	case n < 7 && held && outer.Holder.Name == holder:
+	case n < 7 && held && outer.Holder.Name == holder: // permitd run inside another run
 		program, nested = s.programs[earlier], earlier
 	}
 	s.programs[id] = program
-	way := r.IntN(12)
-	s.acquire(holder, wants, tenant(sceneTenants[r.IntN(3)]), cost(r.Int64N(60)), nestedIn(nested), func(a *engine.Acquire) {
-		a.Priority, a.Holder.Principal, a.Holder.Address = r.IntN(3), "anonymous", "127.0.0.1"
+	way := pick(r, "supersede", "consume", "long poll", "short polls", "connected", "no TTL", "away",
+		"plain", "plain", "plain", "plain", "plain")
+	inThatWay := func(a *engine.Acquire) {
+		a.Priority = r.IntN(3)
+		a.Holder.Principal = "anonymous"
+		a.Holder.Address = "127.0.0.1"
 		switch way {
-		case 0:
+		case "supersede":
 			superseding(a)
-		case 1:
+		case "consume":
 			a.Consume = true
-		case 2: // a long poll
+		case "long poll":
 			a.Key = id
-		case 3: // a poll that is away between its calls
+		case "short polls": // The caller is away between its calls.
 			a.Key, a.Wait = id, 2*time.Second
-		case 4:
+		case "connected":
 			a.Keep = true
-		case 5:
+		case "no TTL":
 			a.TTL = engine.Never
 		}
-	})
-	if way == 6 {
+	}
+	s.acquire(holder, wants, tenant(pick(r, sceneTenants...)), cost(r.Int64N(60)), nestedIn(nested), inThatWay)
+	if way == "away" {
 		s.state.Away(s.now, id)
 	}
 }
@@ -165,10 +183,13 @@ func (s *scene) disable(name string, slots ...string) {
 	})
 }
 
-// run runs a printed command with the asker's token, and checks that token as the server does. The names of scenes need no quotes.
+// run runs a printed command with the asker's token, and checks that token as the server does. The names of scenes need
+// no quotes.
 func (s *scene) run(line string) error {
 	flags := pflag.NewFlagSet("permitd", pflag.ContinueOnError)
-	share, common, slots := flags.String("share", "", ""), flags.Bool("common", false, ""), flags.String("disabled-slots", "", "")
+	share := flags.String("share", "", "")
+	common := flags.Bool("common", false, "")
+	slots := flags.String("disabled-slots", "", "")
 	s.must(nil, flags.Parse(strings.Fields(line)[1:]))
 	verb, name, last := flags.Arg(0), flags.Arg(1), flags.Arg(2)
 	if verb == "nodes" && name == "resume" {
@@ -197,7 +218,8 @@ func (s *scene) run(line string) error {
 	return err
 }
 
-// facts has what no command may change unless its text says so, under the words that say it.
+// facts measures the side effects that a command can have: a semaphore leaves its template, a tenant's balance rises,
+// or a semaphore loses a holder. Each key is the words that an action must have if it raises that number.
 func (s *scene) facts() map[string]int64 {
 	facts := map[string]int64{}
 	for _, name := range sceneSemaphores {
@@ -207,7 +229,7 @@ func (s *scene) facts() map[string]int64 {
 		}
 		for _, sh := range cmp.Or(sem.Status.Detail, &semaphore.Detail{}).Shares {
 			if sh.Budgets != nil {
-				facts["--share "+sh.Name+" "] = sh.Budgets.Budgets[0].Balance - 60
+				facts["--share "+sh.Name+" "] = sh.Budgets.Budgets[0].Balance - 60 // A full quota counts as 0.
 			}
 		}
 	}
@@ -223,7 +245,8 @@ func (s *scene) facts() map[string]int64 {
 	return facts
 }
 
-// follow runs the commands of some actions. Then the holders that were told to stop release.
+// follow runs the commands of some actions, and fails on a side effect that an action does not mention. Then the
+// holders that were told to stop release.
 func (s *scene) follow(actions []Action) error {
 	for _, a := range actions {
 		before := s.facts()
@@ -254,7 +277,8 @@ func (s *scene) obstacle(id string) string {
 	if !waits {
 		return ""
 	}
-	return fmt.Sprint(w.BlockedAt, w.Obstacle.Cause, w.OwnBudget, ", behind ", behind.FirstID, ", reserved for ", claimant.FirstID)
+	return fmt.Sprint(w.BlockedAt, w.Obstacle.Cause, w.OwnBudget, ", behind ",
+		behind.FirstID, ", reserved for ", claimant.FirstID)
 }
 
 func (s *scene) anyWaitsFor(cause string) bool {
@@ -301,21 +325,30 @@ func eachWaiter(t *testing.T, test func(build func() *scene, id string, e Explan
 	}
 }
 
+// actionsOfFirstStep leaves out the actions of the further steps, which are alternatives. It keeps one that stops a
+// holder who is in the way of both.
+func (s *scene) actionsOfFirstStep(e Explanation) []Action {
+	if len(e.Steps) == 1 || e.Cycle {
+		return e.Actions
+	}
+	further := s.why(e.Steps[1].ID).Items[0].Actions
+	return slices.DeleteFunc(slices.Clone(e.Actions), func(a Action) bool {
+		blocksFirst := len(e.Steps[0].Holders) > 0 && strings.Contains(a.Text, e.Steps[0].Semaphore)
+		return slices.Contains(further, a) && !blocksFirst
+	})
+}
+
 func TestTheCommandsOfAStepRemoveItsObstacleAndChangeNothingElse(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	kinds := map[string]int{}
 	eachWaiter(t, func(build func() *scene, id string, e Explanation) error {
-		if len(e.Actions) == 0 || !e.Cycle && strings.HasSuffix(e.Steps[0].Text, "is waiting itself.") { // then all commands are of further steps
+		onlyFurtherSteps := !e.Cycle && strings.HasSuffix(e.Steps[0].Text, "is waiting itself.")
+		if len(e.Actions) == 0 || onlyFurtherSteps {
 			return nil
 		}
-		s, actions := build(), e.Actions
-		if len(e.Steps) > 1 && !e.Cycle { // the commands of the further steps are alternatives, but a holder may be in the way of both
-			further := s.why(e.Steps[1].ID).Items[0].Actions
-			actions = slices.DeleteFunc(slices.Clone(actions), func(a Action) bool {
-				return slices.Contains(further, a) && (len(e.Steps[0].Holders) == 0 || !strings.Contains(a.Text, e.Steps[0].Semaphore))
-			})
-		}
+		s := build()
+		actions := s.actionsOfFirstStep(e)
 		before := s.obstacle(id)
 		s.advanceWithPolls(3 * time.Second)
 		if len(actions) == 0 || s.obstacle(id) != before {
@@ -324,29 +357,36 @@ func TestTheCommandsOfAStepRemoveItsObstacleAndChangeNothingElse(t *testing.T) {
 		for _, a := range actions {
 			kinds[a.Kind]++
 		}
-		superseded := strings.Contains(e.Steps[0].Text, "is revoked, and ends") && s.anyWaitsFor(semaphore.CauseRevoking)
-		err := s.follow(actions)
-		if err != nil {
+		superseded := strings.Contains(e.Steps[0].Text, "is revoked, and ends") &&
+			s.anyWaitsFor(semaphore.CauseRevoking)
+
+		if err := s.follow(actions); err != nil {
 			return err
 		}
-		if e.Cycle && !slices.ContainsFunc(s.why(id).Items, func(now Explanation) bool { return now.Cycle && slices.Equal(idsOf(now), idsOf(e)) }) {
+
+		sameCycle := func(now Explanation) bool { return now.Cycle && slices.Equal(idsOf(now), idsOf(e)) }
+		if e.Cycle && !slices.ContainsFunc(s.why(id).Items, sameCycle) {
 			return nil // that deadlock has ended, and the request may have to queue as any other
 		}
 		if superseded {
-			return nil // the request that supersedes is passed over until that holder has stopped, and may then take the permits first
+			// A superseding request is passed over until the holder has stopped, and may then take the permits first.
+			return nil
 		}
 		w, waits := s.state.Waiter(s.now, id)
-		stillFull := actions[0].Kind == "revoke_lease" && w.BlockedAt == e.Steps[0].Semaphore && w.Obstacle.Cause == e.Steps[0].Cause
+		stillFull := actions[0].Kind == "revoke_lease" && w.BlockedAt == e.Steps[0].Semaphore &&
+			w.Obstacle.Cause == e.Steps[0].Cause
 		if waits && !w.Away && (stillFull || s.obstacle(id) == before) {
 			return fmt.Errorf("in vain: afterwards, %safter the advice", textOf(s.why(id)))
 		}
 		return nil
 	})
 	if len(kinds) != 6 {
-		t.Errorf("the scenes do not lead to each kind of action: %v", kinds)
+		t.Errorf("the scenes led to the actions %v, want all 6 kinds", kinds)
 	}
 }
 
+// Two claims are checked. A budget that is said to be short has less than the request needs. And if a holder is said to
+// be waiting itself, its program has really made the next request of the chain.
 func TestTheSentencesAreTrue(t *testing.T) {
 	t.Parallel()
 	causes := map[string]int{}
@@ -360,7 +400,8 @@ func TestTheSentencesAreTrue(t *testing.T) {
 				return errors.Join(err, errors.New("that budget is not short"))
 			}
 		}
-		if step.Next == "" || !strings.Contains(step.Text, "itself") && !strings.Contains(step.Text, "each other") || len(step.Holders) == 0 {
+		saysHolderWaits := strings.Contains(step.Text, "itself") || strings.Contains(step.Text, "each other")
+		if step.Next == "" || !saysHolderWaits || len(step.Holders) == 0 {
 			return nil
 		}
 		causes["nested"]++
@@ -369,13 +410,14 @@ func TestTheSentencesAreTrue(t *testing.T) {
 		}
 		s := build()
 		leases, _, _ := s.state.Leases(s.now, step.Semaphore, "", 0, 0, pageSize)
-		if !slices.ContainsFunc(leases, func(l engine.LeaseInfo) bool { return s.programs[l.ID] == s.programs[step.Next] }) {
+		madeNext := func(l engine.LeaseInfo) bool { return s.programs[l.ID] == s.programs[step.Next] }
+		if !slices.ContainsFunc(leases, madeNext) {
 			return errors.New("no holder has made the next request")
 		}
 		return nil
 	})
 	if len(causes) != 11 {
-		t.Errorf("the scenes do not have each cause, a nested request and a cycle: %v", causes)
+		t.Errorf("the scenes had %v, want all 9 causes, a nested request and a cycle", causes)
 	}
 }
 
@@ -423,9 +465,11 @@ func TestFollowingTheExplanationsEndsTheWait(t *testing.T) {
 	})
 }
 
+// All waiters are removed. A request that does not wait must then be granted exactly if the note has promised that.
 func TestWithoutWaitersWhySaysWhatATryWouldMeet(t *testing.T) {
 	t.Parallel()
-	outcomes, blocked := map[bool]int{}, regexp.MustCompile(`The tenant t1 (is at its cap|has its own budget tokens, which has 0 left)`)
+	outcomes := map[bool]int{}
+	blocked := regexp.MustCompile(`The tenant t1 (is at its cap|has its own budget tokens, which has 0 left)`)
 	for seed := range *seeds {
 		s := newScene(t)
 		s.generate(rand.New(rand.NewPCG(seed, 0)))
@@ -438,7 +482,8 @@ func TestWithoutWaitersWhySaysWhatATryWouldMeet(t *testing.T) {
 		for _, name := range sceneSemaphores {
 			note := s.why(name).Note
 			promised := strings.Contains(note, "would be granted") && !blocked.MatchString(note)
-			_, granted := s.state.HeldLease(s.acquire("try", name, tenant("t1"), func(a *engine.Acquire) { a.Wait = 0 }))
+			id := s.acquire("try", name, tenant("t1"), noWait)
+			_, granted := s.state.HeldLease(id)
 			outcomes[granted]++
 			if granted != promised || !granted && strings.Count(note, ".") < 3 {
 				t.Fatalf("seed %d: granted is %v after %q, want %v, and at least 3 sentences for a refusal",
@@ -462,7 +507,8 @@ func TestANarrowTokenLearnsNothingOfOtherSemaphores(t *testing.T) {
 				t.Fatalf("seed %d: why %q tells of s1: %s", seed, text, answer)
 			}
 		}
-		if hidden, unknown := fmt.Sprintf("%+v", s.why("s1")), fmt.Sprintf("%+v", s.why("s9")); strings.ReplaceAll(hidden, "s1", "s9") != unknown {
+		hidden, unknown := fmt.Sprintf("%+v", s.why("s1")), fmt.Sprintf("%+v", s.why("s9"))
+		if strings.ReplaceAll(hidden, "s1", "s9") != unknown {
 			t.Fatalf("seed %d: a hidden semaphore is answered otherwise than an unknown one: %s", seed, hidden)
 		}
 	}

@@ -1,8 +1,10 @@
 package why
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -12,15 +14,16 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// scene is the leader's state with a clock of its own, as a Source.
+// scene is the fixture of this package's tests: a leader's state with a clock of its own. A test sets it up with put
+// and acquire, and then asks why. The exported methods make it the Source that Explain reads.
 type scene struct {
 	*testing.T
 	state   *semaphore.State
 	now     time.Duration
-	asked   int
-	largest int // of the listings
+	asked   int // how many requests acquire has made
+	largest int // the length of the longest listing that Explain has read
 
-	asker    *auth.Principal
+	asker    *auth.Principal   // the token with which why asks
 	programs map[string]string // who really made each request, by its first id
 	pollers  []engine.Acquire  // the first calls of those that ask again and again with a key
 }
@@ -45,7 +48,9 @@ func (s *scene) Leases(_ context.Context, f engine.LeaseFilter) ([]engine.LeaseI
 	return list, more, err
 }
 
-func (s *scene) WaitersAfter(_ context.Context, name string, after engine.WaiterInfo, count int) ([]engine.WaiterInfo, error) {
+func (s *scene) WaitersAfter(
+	_ context.Context, name string, after engine.WaiterInfo, count int,
+) ([]engine.WaiterInfo, error) {
 	list, err := s.state.WaitersAfter(s.now, name, after, count)
 	s.largest = max(s.largest, len(list))
 	return list, err
@@ -63,12 +68,16 @@ func (s *scene) must(_ any, err error) {
 	}
 }
 
+// advance lets d pass, and stops at each deadline of the state on the way.
 func (s *scene) advance(d time.Duration) {
-	for end := s.now + d; s.now < end; s.state.Expire(s.now) {
+	end := s.now + d
+	for s.now < end {
 		s.now = min(end, max(s.now, s.state.Next()))
+		s.state.Expire(s.now)
 	}
 }
 
+// put declares a semaphore with a TTL of a day, as if the user ops had done so three hours ago.
 func (s *scene) put(name string, d engine.Definition) {
 	s.Helper()
 	d.TTL = 24 * time.Hour
@@ -82,13 +91,16 @@ func (s *scene) edit(name string, change func(*engine.Definition)) {
 	s.put(name, d)
 }
 
-// acquire makes a request, such as "gpu=3 licence", and returns its id.
+// acquire makes a request that waits for up to a day, and returns its ID: id1, id2 and so on. The wants "gpu=3 licence"
+// are three permits of gpu and one of licence.
 func (s *scene) acquire(holder, wants string, change ...func(*engine.Acquire)) string {
 	s.asked++
 	a := engine.Acquire{ID: fmt.Sprint("id", s.asked), Holder: engine.Holder{Name: holder}, Wait: 24 * time.Hour}
 	for want := range strings.FieldsSeq(wants) {
-		name, permits, _ := strings.Cut(want, "=")
-		a.Wants = append(a.Wants, engine.Want{Semaphore: name, Permits: int((permits + "1")[0] - '0')})
+		name, count, _ := strings.Cut(want, "=")
+		permits, err := strconv.Atoi(cmp.Or(count, "1"))
+		s.must(permits, err)
+		a.Wants = append(a.Wants, engine.Want{Semaphore: name, Permits: permits})
 	}
 	for _, change := range change {
 		change(&a)
@@ -99,6 +111,8 @@ func (s *scene) acquire(holder, wants string, change ...func(*engine.Acquire)) s
 	s.state.Acquire(s.now, a)
 	return a.ID
 }
+
+func noWait(a *engine.Acquire) { a.Wait = 0 }
 
 func tenant(name string) func(*engine.Acquire) {
 	return func(a *engine.Acquire) { a.Attributes = map[string]string{"tenant": name} }
@@ -123,6 +137,7 @@ func tokens() map[string]semaphore.Budget {
 
 func (s *scene) release(id string) { s.must(s.state.Release(s.now, semaphore.Ref{ID: id}, 0)) }
 
+// why returns what `permitd why text` tells s.asker.
 func (s *scene) why(text string) Answer {
 	s.Helper()
 	answer, err := Explain(s.Context(), s, s.asker, text)

@@ -16,6 +16,10 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
+// These tests check the sentences of `permitd why`. A scene, of scene_test.go, is a leader's state.
+// s.acquire(holder, "gpu=3 licence") makes a request that holds or waits, and returns its ID: id1, id2 and so on.
+// s.why asks about an ID, a holder or a semaphore, and tokens() is a budget of 100 an hour.
+
 func textOf(answer Answer) string {
 	var b strings.Builder
 	for _, e := range answer.Items {
@@ -29,15 +33,22 @@ func textOf(answer Answer) string {
 	return b.String() + answer.Note
 }
 
+// examples are the scenes of TestTheSentences. The questions and the wanted answers are in testdata/sentences.
 var examples = map[string]func(s *scene){
 	"pattern": func(s *scene) {
-		for _, name := range []string{"deploy/a", "deploy/b", "deploy/c", "deploy/d", "deploy/e", "deploy/f", "deploy/g", "deployed"} {
+		for _, name := range []string{
+			"deploy/a", "deploy/b", "deploy/c", "deploy/d", "deploy/e", "deploy/f", "deploy/g", "deployed",
+		} {
 			s.put(name, engine.Definition{Limit: 1})
 			s.acquire("job", name)
 		}
 		s.put("deploy/idle", engine.Definition{Limit: 1})
 		s.acquire("hotfix", "deploy/b")
-		s.put("key/a", engine.Definition{Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"tokens": {Amount: 10, Per: semaphore.ForecastMax, Burst: 10_000}}}})
+		s.put("key/a", engine.Definition{
+			Limits: &semaphore.Limits{
+				Budgets: map[string]semaphore.Budget{"tokens": {Amount: 10, Per: semaphore.ForecastMax, Burst: 10_000}},
+			},
+		})
 		s.release(s.acquire("first", "key/a", cost(10_000)))
 		s.acquire("second", "key/a", cost(10_000))
 	},
@@ -67,7 +78,8 @@ var examples = map[string]func(s *scene){
 	},
 	"budget": func(s *scene) {
 		s.put("llm", engine.Definition{Limits: &semaphore.Limits{Budgets: tokens()}})
-		s.must(s.state.ReleaseWith(s.now, semaphore.Ref{ID: s.acquire("first", "llm")}, 0, semaphore.Usage{Used: map[string]int64{"tokens": 150}}))
+		first := semaphore.Ref{ID: s.acquire("first", "llm")}
+		s.must(s.state.ReleaseWith(s.now, first, 0, semaphore.Usage{Used: map[string]int64{"tokens": 150}}))
 		s.acquire("big-job", "llm", cost(80))
 		s.acquire("my-job", "llm", cost(1))
 	},
@@ -81,7 +93,10 @@ var examples = map[string]func(s *scene){
 	},
 	"shares": func(s *scene) {
 		s.put("ci", engine.Definition{Limit: 4, ShareBy: "tenant", ShareMax: 2})
-		s.put("llm", engine.Definition{ShareBy: "tenant", Limits: &semaphore.Limits{ShareBudgets: map[string]map[string]semaphore.Budget{"*": tokens()}}})
+		s.put("llm", engine.Definition{
+			ShareBy: "tenant",
+			Limits:  &semaphore.Limits{ShareBudgets: map[string]map[string]semaphore.Budget{"*": tokens()}},
+		})
 		for i := range 3 {
 			s.acquire(fmt.Sprint("build-", i), "ci", tenant("acme"))
 		}
@@ -97,14 +112,18 @@ var examples = map[string]func(s *scene){
 	},
 	"timed": func(s *scene) {
 		s.put("api", engine.Definition{Limit: 1, Limits: &semaphore.Limits{BackoffMax: new(time.Hour)}})
-		s.must(s.state.ReleaseWith(s.now, semaphore.Ref{ID: s.acquire("first", "api")}, 0, semaphore.Usage{Backoff: time.Hour}))
+		first := semaphore.Ref{ID: s.acquire("first", "api")}
+		s.must(s.state.ReleaseWith(s.now, first, 0, semaphore.Usage{Backoff: time.Hour}))
 		s.acquire("caller", "api")
+
 		s.put("reboot", engine.Definition{Limit: 1, MinHold: time.Hour})
 		s.release(s.acquire("node-1", "reboot"))
 		s.acquire("node-2", "reboot")
+
 		s.put("deploy", engine.Definition{Limit: 1})
 		s.acquire("commit-1", "deploy", superseding)
 		s.acquire("commit-2", "deploy", superseding)
+
 		s.put("db", engine.Definition{Limit: 1})
 		s.must(s.state.Revoke(s.now, "db", s.acquire("backup", "db"), ""))
 		s.acquire("migration", "db")
@@ -154,7 +173,9 @@ var examples = map[string]func(s *scene){
 			return map[string]semaphore.Budget{"tokens": {Amount: n, Window: "day"}}
 		}
 		for name, common := range map[string]int64{"short": 150, "ample": 1_000_000, "idle": 1_000_000} {
-			limits := &semaphore.Limits{Budgets: daily(common), ShareBudgets: map[string]map[string]semaphore.Budget{"*": daily(100)}}
+			limits := &semaphore.Limits{
+				Budgets: daily(common), ShareBudgets: map[string]map[string]semaphore.Budget{"*": daily(100)},
+			}
 			s.put(name, engine.Definition{ShareBy: "tenant", Limits: limits})
 		}
 		s.acquire("chat-1", "short", tenant("acme"), cost(100))
@@ -166,9 +187,12 @@ var examples = map[string]func(s *scene){
 	"idle": func(s *scene) {
 		s.put("db", engine.Definition{Limit: 1})
 		s.acquire("backup", "db")
-		s.put("mails", engine.Definition{Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"daily": {Amount: 1, Window: "day"}}}})
+		s.put("mails", engine.Definition{
+			Limits: &semaphore.Limits{Budgets: map[string]semaphore.Budget{"daily": {Amount: 1, Window: "day"}}},
+		})
 		s.acquire("mailer", "mails", func(a *engine.Acquire) { a.Consume = true })
-		_, _, err := s.state.PutTemplate(s.now, time.Now().Add(-time.Hour), "ci/*", engine.Definition{Limit: 1, Paused: true}, engine.Condition{}, "ops")
+		_, _, err := s.state.PutTemplate(s.now, time.Now().Add(-time.Hour), "ci/*",
+			engine.Definition{Limit: 1, Paused: true}, engine.Condition{}, "ops")
 		s.must(nil, err)
 	},
 	"long": func(s *scene) {
@@ -182,11 +206,13 @@ var examples = map[string]func(s *scene){
 	},
 }
 
-// Each command of the file names an example, which is 20 minutes old when it is asked about. Run with -rewrite to write the answers anew.
+// Each command of the file names an example, which is 20 minutes old when it is asked about. Run with -rewrite to write
+// the answers anew.
 func TestTheSentences(t *testing.T) {
 	t.Parallel()
 	datadriven.RunTest(t, "testdata/sentences", func(t *testing.T, d *datadriven.TestData) string {
-		s, pattern := newScene(t), ""
+		s := newScene(t)
+		pattern := ""
 		examples[d.Cmd](s)
 		s.advance(20 * time.Minute)
 		if d.MaybeScanArgs(t, "token", &pattern) {
@@ -199,6 +225,7 @@ func TestTheSentences(t *testing.T) {
 	})
 }
 
+// The waiter "needle" is behind four pages of waiters, and its semaphore behind two pages of semaphores.
 func TestTheLastOfManyWaitersIsFoundInShortListings(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
@@ -232,7 +259,8 @@ func TestAWaiterThatIsAwayIsNotBlamedOnHolders(t *testing.T) {
 	holder, id := s.acquire("holder", "db"), s.acquire("my-job", "db")
 	s.state.Away(s.now, id)
 	s.release(holder)
-	const want = "my-job has waited 0ms for db. Its client is not connected, so it is passed over, and loses its place within 15s.\n" +
+	const want = "my-job has waited 0ms for db. " +
+		"Its client is not connected, so it is passed over, and loses its place within 15s.\n" +
 		"To serve my-job next, run `permitd promote db id2`. To remove the request, run `permitd revoke db id2`."
 	if got := textOf(s.why(id)); got != want {
 		t.Errorf("got the explanation %q, want %q", got, want)
@@ -247,7 +275,8 @@ func TestALeaseOfSeveralSemaphoresIsFoundAtTheCapOfItsShare(t *testing.T) {
 	holder := s.acquire("holder", "a db", tenant("acme"))
 	s.edit("db", func(d *engine.Definition) { d.ShareBy, d.ShareMax = "tenant", 1 })
 	answer := s.why(s.acquire("my-job", "db", tenant("acme")))
-	if step := answer.Items[0].Steps[0]; step.Cause != "share" || len(step.Holders) != 1 || step.Holders[0].ID != holder {
+	step := answer.Items[0].Steps[0]
+	if step.Cause != "share" || len(step.Holders) != 1 || step.Holders[0].ID != holder {
 		t.Errorf("got %q, want the cause share, with %s as the only holder", textOf(answer), holder)
 	}
 }
@@ -275,7 +304,8 @@ func TestProgramsWithoutAHolderNameAreNotTakenForOneThatWaitsForItself(t *testin
 	}
 }
 
-// Otherwise the explanation for my-job would go on to db, and offer to stop the bystander.
+// Anna's training holds the GPU. A request for db claims to come from it, by its lease's ID or by its name. If another
+// user were believed, the explanation for my-job would go on to db, and offer to stop the bystander.
 func TestOnlyTheUserOfALeaseCanSayThatItsHolderWaits(t *testing.T) {
 	t.Parallel()
 	as := func(user, realm string) func(*engine.Acquire) {
@@ -284,7 +314,11 @@ func TestOnlyTheUserOfALeaseCanSayThatItsHolderWaits(t *testing.T) {
 	for _, c := range []struct {
 		user, realm string
 		believed    bool
-	}{{"anna", "", true}, {"bob", "", false}, {"anna", "bob", false}} {
+	}{
+		{user: "anna", believed: true},
+		{user: "bob"},
+		{user: "anna", realm: "bob"},
+	} {
 		for _, byID := range []bool{true, false} {
 			s := newScene(t)
 			s.put("gpu", engine.Definition{Limit: 1})
@@ -297,8 +331,9 @@ func TestOnlyTheUserOfALeaseCanSayThatItsHolderWaits(t *testing.T) {
 				s.acquire("training", "db", as(c.user, c.realm))
 			}
 			got := textOf(s.why(s.acquire("my-job", "gpu")))
-			if strings.Contains(got, "training is waiting itself") != c.believed || strings.Contains(got, "revoke db") != c.believed {
-				t.Errorf("%+v, by id %v: got %q, want the holder's own wait and \"revoke db\" exactly if it is believed",
+			if strings.Contains(got, "training is waiting itself") != c.believed ||
+				strings.Contains(got, "revoke db") != c.believed {
+				t.Errorf("%+v, by id %v: got %q, want the holder's wait and \"revoke db\" exactly if it is believed",
 					c, byID, got)
 			}
 		}
@@ -327,8 +362,14 @@ func TestAForecastPromisesNothingThatAPolicyMayDeny(t *testing.T) {
 func TestAShellReadsEachArgumentOfACommandAsItWas(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "sh")
-	args := []string{"", "-x", "a b", "it's", `"`, `\`, `\'`, "$HOME", "$(echo x)", "`echo x`", "a;b", "a&b", "a|b", "*", "~", "#", "!", "{a,b}", "é", "a\n"}
-	out, err := exec.Command("sh", "-c", `permitd() { printf '<%s>' "$@"; }; `+cmdline.Format("get", args...)).Output()
+	args := []string{
+		"", "-x", "a b", "it's", `"`, `\`, `\'`, "$HOME", "$(echo x)", "`echo x`", "a;b",
+		"a&b", "a|b", "*", "~", "#", "!", "{a,b}", "é", "a\n",
+	}
+	script := `permitd() { printf '<%s>' "$@"; }; ` + cmdline.Format("get", args...)
+
+	out, err := exec.Command("sh", "-c", script).Output()
+
 	if want := "<get><--><" + strings.Join(args, "><") + ">"; err != nil || string(out) != want {
 		t.Errorf("the shell printed %q, %v, want %q and no error", out, err, want)
 	}
