@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"mime"
 	"net/http"
 	"path"
 	"regexp"
@@ -82,7 +81,10 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 	if !needsBody {
 		return nil
 	}
-	reader := &callReader{state: s, total: &l.buffered, began: time.Now(), declared: documentLength(r)}
+	reader := &callReader{state: s, total: &l.buffered, began: time.Now()}
+	if r.ContentLength > readAheadBytesMax && usage.TakesOneDocument(cleaned) {
+		reader.declared = r.ContentLength
+	}
 	call, err := usage.ReadCall(cleaned, reader)
 	s.body.shrink()
 	originalLength := call.Size
@@ -133,19 +135,6 @@ func (l *Limiter) waiveTokens(s *requestState) {
 	}
 }
 
-// documentLength returns the declared length of a large body that must be one JSON document, and otherwise 0. Any
-// other body may be a file of JSON lines, of which only the first line is read.
-func documentLength(r *http.Request) int64 {
-	if r.ContentLength <= readAheadBytesMax {
-		return 0
-	}
-	mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
-	if mediaType != "application/json" && !usage.Generates(r) {
-		return 0
-	}
-	return r.ContentLength
-}
-
 // callReader bounds the time and the memory that reading a whole request takes.
 type callReader struct {
 	state *requestState
@@ -153,7 +142,8 @@ type callReader struct {
 	total *atomic.Int64
 	began time.Time
 	read  int
-	// declared is the result of documentLength. It counts once the document has outlasted readAheadBytesMax.
+	// declared is the Content-Length of a large call to a model. It counts once the JSON document has outlasted
+	// readAheadBytesMax. It is 0 for other bodies, which may be JSON lines, of which only the first is read.
 	declared int64
 }
 

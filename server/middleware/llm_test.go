@@ -1,7 +1,6 @@
 package middleware
 
 import (
-	"cmp"
 	"net/http"
 	"net/http/httptest"
 	"runtime"
@@ -29,23 +28,27 @@ func prepareCall(t *testing.T, r *http.Request, others int64) (s *requestState, 
 
 // Only the first 2 MiB of each body exist, so a refusal cannot have waited for the rest.
 func TestADeclaredLengthRefusesOnlyADocumentThatCannotFit(t *testing.T) {
-	const json, huge = "application/json; charset=utf-8", 70 << 20
+	const chat = "/v1/messages"
+	const huge = 70 << 20
 	document := `{"text":"` + strings.Repeat("x", 2<<20)
+	lines := document + "\"}\n"
 	for name, test := range map[string]struct {
-		path, contentType, start string
-		length, others           int64
-		status                   int
+		path, start    string
+		length, others int64
+		status         int
 	}{
-		"JSON":               {contentType: json, start: document, length: 64<<20 + 1, status: 413},
-		"a model's endpoint": {path: "/v1/messages", start: document, length: huge, status: 413},
-		"too little room":    {contentType: json, start: document, length: 60 << 20, others: 200 << 20, status: 429},
-		"the largest JSON":   {contentType: json, start: document, length: 64 << 20},
-		"no JSON after all":  {contentType: json, start: "RIFF" + document, length: huge},
-		"lines sent as JSON": {contentType: json, start: "{}\n" + document, length: huge},
-		"a long first line":  {start: document + "\"}\n", length: huge, others: 200 << 20},
+		"a chat":              {path: chat, start: document, length: 64<<20 + 1, status: 413},
+		"a model in the path": {path: "/v1beta/models/g:generateContent", start: document, length: huge, status: 413},
+		"embeddings":          {path: "/v1/embeddings", start: document, length: huge, status: 413},
+		"too little room":     {path: chat, start: document, length: 60 << 20, others: 200 << 20, status: 429},
+		"the largest JSON":    {path: chat, start: document, length: 64 << 20},
+		"no JSON after all":   {path: chat, start: "RIFF" + document, length: huge},
+		"JSON lines":          {path: "/upload", start: "{}\n" + document, length: huge},
+		"a long first line":   {path: "/upload", start: lines, length: huge},
+		"room for one line":   {path: "/upload", start: lines, length: 60 << 20, others: 200 << 20},
 	} {
-		r := httptest.NewRequest("POST", cmp.Or(test.path, "/upload"), strings.NewReader(test.start))
-		r.Header.Set("Content-Type", test.contentType)
+		r := httptest.NewRequest("POST", test.path, strings.NewReader(test.start))
+		r.Header.Set("Content-Type", "application/json")
 		r.ContentLength = test.length
 
 		_, status := prepareCall(t, r, test.others)

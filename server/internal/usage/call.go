@@ -157,6 +157,11 @@ func Generates(r *http.Request) bool {
 	return r.Method == http.MethodPost && generatingPath.MatchString(path.Clean(r.URL.Path))
 }
 
+// TakesOneDocument reports whether a cleaned path is a model's endpoint, whose body is never a file of JSON lines.
+func TakesOneDocument(path string) bool {
+	return generatingPath.MatchString(path) || modelInPath.MatchString(path) || strings.HasSuffix(path, "/v1/embeddings")
+}
+
 // OnlyCounts reports whether sent, an uncleaned path, is an endpoint that counts a prompt's tokens without running it.
 // A path with a semicolon never is, since some servers ignore what follows the semicolon.
 func OnlyCounts(sent string) bool {
