@@ -5,18 +5,11 @@ package usage
 
 import (
 	"bytes"
-	"cmp"
-	"encoding/hex"
 	"errors"
 	"io"
 	"net"
-	"net/http"
-	"path"
-	"regexp"
 	"slices"
 	"strings"
-	"unicode/utf16"
-	"unicode/utf8"
 )
 
 const (
@@ -25,9 +18,6 @@ const (
 	choicesMax = 128
 	// chunkBytesMax is the largest piece of Call.Body.
 	chunkBytesMax = 64 << 10
-
-	// vertexCounting ends the path that counts tokens for Claude on Vertex. The model is in the body.
-	vertexCounting = "/models/count-tokens:rawPredict"
 )
 
 var (
@@ -50,18 +40,6 @@ var (
 		"thoughtSignature", "thought_signature", "continuationToken", "continuation_token",
 		"role", "type", "model", "media_type", "mimeType", "mime_type", "encoding_format",
 	}
-
-	// modelInPath matches the paths of Gemini, and of Claude on Vertex.
-	modelInPath  = regexp.MustCompile(`/models/([^/]+):[A-Za-z]+$`)
-	countingPath = regexp.MustCompile(
-		`(/messages/count_tokens|/responses/input_tokens|/models/[^/]+:countTokens|` + vertexCounting + `)$`)
-	storedCompletionPath = regexp.MustCompile(`/chat/completions/[\w-]+$`)
-	// generatingPath matches the endpoints at which OpenAI, Azure, Anthropic and Gemini can stream a model's reply.
-	generatingPath = regexp.MustCompile(`(/(v1|v1beta1?|openai)/(messages|responses|completions|interactions)|` +
-		`/chat/completions|:streamGenerateContent|:streamRawPredict)$`)
-
-	// deploymentInPath matches the paths of Azure. The upstream's URL may end in /openai.
-	deploymentInPath = regexp.MustCompile(`(?i)(?:^|/openai)/deployments/([^/]+)/`)
 )
 
 // ErrTwoModels means that the upstream might use another model than the one whose limit applies.
@@ -89,103 +67,17 @@ type Call struct {
 	// beyondMetadata means that the document has a field other than metadata.
 	beyondMetadata bool
 	// text measures the current string.
-	text textSize
-	// usageEdit makes stream_options ask for the usage. It is zero if the request has no stream_options.
-	usageEdit edit
-	// memberEdit sets the last include_usage in stream_options to true.
-	memberEdit edit
-	// lastMember is the offset of the last other value in stream_options.
-	lastMember int
+	text    textSize
+	options streamOptions
 	// end is the offset at which the JSON document ends, or 0 if there is none.
 	end int
-}
-
-// edit replaces the bytes of Call.Body from start to end by text. Without a text, nothing is to be changed.
-type edit struct {
-	start, end int
-	text       string
-}
-
-// textSize measures a JSON string that arrives in pieces, as it would be after decoding.
-type textSize struct {
-	bytes    int
-	hasSpace bool
-	// escape has the bytes of an unfinished escape sequence.
-	escape []byte
-}
-
-func (t *textSize) write(p []byte) {
-	t.hasSpace = t.hasSpace || bytes.IndexByte(p, ' ') >= 0
-	for _, c := range p {
-		switch {
-		case len(t.escape) == 0 && c != '\\', len(t.escape) == 1 && c != 'u':
-			t.bytes++
-			t.escape = t.escape[:0]
-		case len(t.escape) < len(`\u000`):
-			t.escape = append(t.escape, c)
-		default:
-			t.bytes += encodedSize(append(t.escape[len(`\u`):], c))
-			t.escape = t.escape[:0]
-		}
-	}
-}
-
-// encodedSize returns how many bytes of UTF-8 the four hex digits of an escape sequence stand for.
-func encodedSize(digits []byte) int {
-	var code [2]byte
-	_, _ = hex.Decode(code[:], digits) // The upstream will refuse invalid digits.
-	if r := rune(code[0])<<8 | rune(code[1]); !utf16.IsSurrogate(r) {
-		return utf8.RuneLen(r)
-	}
-	return utf8.UTFMax / 2
 }
 
 // tokensIn estimates the tokens in size bytes of text.
 func tokensIn(size int64) int64 { return (size + bytesPerToken - 1) / bytesPerToken }
 
-// Free reports whether requests with this method use no tokens.
-func Free(method string) bool {
-	switch method {
-	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodDelete:
-		return true
-	}
-	return false
-}
-
-// Generates reports whether the head of r shows a call to a model whose reply can be a stream.
-func Generates(r *http.Request) bool {
-	return r.Method == http.MethodPost && generatingPath.MatchString(path.Clean(r.URL.Path))
-}
-
-// TakesOneDocument reports whether a cleaned path is a model's endpoint, whose body is never a file of JSON lines.
-func TakesOneDocument(path string) bool {
-	return generatingPath.MatchString(path) || modelInPath.MatchString(path) || strings.HasSuffix(path, "/v1/embeddings")
-}
-
-// OnlyCounts reports whether sent, an uncleaned path, is an endpoint that counts a prompt's tokens without running it.
-// A path with a semicolon never is, since some servers ignore what follows the semicolon.
-func OnlyCounts(sent string) bool {
-	return !strings.Contains(sent, ";") && countingPath.MatchString(path.Clean(sent))
-}
-
-// IsStoredCompletion reports whether a path, as it was sent, has the form /chat/completions/ID.
-func IsStoredCompletion(sent string) bool {
-	return !strings.Contains(sent, ";") && storedCompletionPath.MatchString(sent)
-}
-
 // OnlyLabels reports whether the body is JSON with nothing but metadata, so that it has no prompt to run.
 func (c *Call) OnlyLabels() bool { return c.end > 0 && !c.beyondMetadata }
-
-// OmitsUsage reports whether streams at a cleaned path report their usage only with stream_options.include_usage.
-func OmitsUsage(path string) bool { return strings.HasSuffix(path, "/completions") }
-
-// Deployment returns the deployment of Azure OpenAI that a cleaned path names, or "".
-func Deployment(path string) string {
-	if m := deploymentInPath.FindStringSubmatch(path); m != nil {
-		return m[1]
-	}
-	return ""
-}
 
 // ReadCall reads the body of a request for a cleaned path, until the JSON document ends or the body proves not to be
 // JSON. It cannot stop earlier, because OpenAI's SDK sends the model after the messages, and a second model can stand
@@ -195,7 +87,7 @@ func ReadCall(path string, body io.Reader) (*Call, error) {
 	s := scanner{visitText: c.text.write}
 	s.visit = func(v value) {
 		c.visit(v)
-		c.visitOptions(v)
+		c.options.visit(v)
 		c.text = textSize{escape: c.text.escape[:0]}
 		s.stopped = c.end > 0
 	}
@@ -257,50 +149,4 @@ func (c *Call) visit(v value) {
 	case v.quoted && (c.text.hasSpace || !slices.ContainsFunc(notText, v.hasKey)):
 		c.textBytes += int64(c.text.bytes)
 	}
-}
-
-// visitOptions works out the edit that makes stream_options ask for the usage. The members of an object are visited
-// before the object. If a key is repeated, the last one counts.
-func (c *Call) visitOptions(v value) {
-	switch {
-	case string(v.path) == ".stream_options.include_usage" && v.is("true"):
-		c.memberEdit = edit{start: v.start, end: v.start}
-	case string(v.path) == ".stream_options.include_usage":
-		c.memberEdit = edit{start: v.start, end: v.end, text: "true"}
-	case bytes.HasPrefix(v.path, []byte(".stream_options.")):
-		c.lastMember = v.start
-	case string(v.path) != ".stream_options":
-	case c.memberEdit.start > v.start:
-		c.usageEdit = c.memberEdit
-	case c.lastMember > v.start:
-		c.usageEdit = edit{start: v.end - 1, end: v.end - 1, text: `,"include_usage":true`}
-	case v.object, v.is("null"):
-		c.usageEdit = edit{start: v.start, end: v.end, text: `{"include_usage":true}`}
-	default: // The upstream will refuse options of any other type.
-		c.usageEdit = edit{start: v.start, end: v.start}
-	}
-}
-
-// AskForUsage sets stream_options.include_usage in the Body of a stream that lacks it, and reports whether it did. The
-// other fields keep their bytes. Call it at most once.
-func (c *Call) AskForUsage() bool {
-	e := cmp.Or(c.usageEdit, edit{start: c.end - 1, end: c.end - 1, text: `,"stream_options":{"include_usage":true}`})
-	if !c.streamIsTrue || c.end == 0 || e.text == "" {
-		return false
-	}
-	c.Body = slices.Concat(c.slice(0, e.start), net.Buffers{[]byte(e.text)}, c.slice(e.end, c.Size))
-	c.Size += len(e.text) - (e.end - e.start)
-	return true
-}
-
-// slice returns the bytes of Body from start to end, without copying them.
-func (c *Call) slice(start, end int) (chunks net.Buffers) {
-	for _, chunk := range c.Body {
-		if start < len(chunk) && end > 0 {
-			chunks = append(chunks, chunk[max(0, start):min(end, len(chunk))])
-		}
-		start -= len(chunk)
-		end -= len(chunk)
-	}
-	return chunks
 }

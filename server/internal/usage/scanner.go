@@ -2,8 +2,11 @@ package usage
 
 import (
 	"bytes"
+	"encoding/hex"
 	"encoding/json"
 	"slices"
+	"unicode/utf16"
+	"unicode/utf8"
 )
 
 const (
@@ -202,6 +205,41 @@ func unescape(text []byte) []byte {
 		return text
 	}
 	return []byte(decoded)
+}
+
+// textSize measures a JSON string that arrives in pieces, as it would be after decoding. A JSON library would
+// need the whole string in one slice, and another for the result.
+type textSize struct {
+	bytes    int
+	hasSpace bool
+	// escape has the bytes of an unfinished escape sequence.
+	escape []byte
+}
+
+func (t *textSize) write(p []byte) {
+	t.hasSpace = t.hasSpace || bytes.IndexByte(p, ' ') >= 0
+	for _, c := range p {
+		switch {
+		case len(t.escape) == 0 && c != '\\', len(t.escape) == 1 && c != 'u':
+			t.bytes++
+			t.escape = t.escape[:0]
+		case len(t.escape) < len(`\u000`):
+			t.escape = append(t.escape, c)
+		default:
+			t.bytes += encodedSize(append(t.escape[len(`\u`):], c))
+			t.escape = t.escape[:0]
+		}
+	}
+}
+
+// encodedSize returns how many bytes of UTF-8 the four hex digits of an escape sequence stand for.
+func encodedSize(digits []byte) int {
+	var code [2]byte
+	_, _ = hex.Decode(code[:], digits) // The upstream will refuse invalid digits.
+	if r := rune(code[0])<<8 | rune(code[1]); !utf16.IsSurrogate(r) {
+		return utf8.RuneLen(r)
+	}
+	return utf8.UTFMax / 2
 }
 
 func appendBounded(buffer, p []byte, limit int) []byte {
