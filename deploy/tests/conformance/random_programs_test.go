@@ -80,6 +80,7 @@ type randomProgram struct {
 
 func newRandomProgram(t *testing.T, a *actor, seed uint64) *randomProgram {
 	s := start(t, "--data", ":memory:")
+	must(s.Put(t.Context(), "gpu", client.Definition{Limit: programLimit}, 0))
 	p := &randomProgram{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), actor: a, server: s, link: s.link(programLatency),
 		clients: [2]string{"anna", "ben"}, callsByKey: map[string]int{}, abandonedKeys: map[string]bool{},
