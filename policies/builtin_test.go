@@ -130,3 +130,14 @@ func TestPoliciesReadAndSetCostsInAllLanguages(t *testing.T) {
 		})
 	}
 }
+
+func TestABuiltinPolicyWithoutItsPrefixIsSuggested(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{})
+
+	err := h.CheckBinding(t.Context(), engine.Binding{Name: "hours"})
+
+	if want := "did you mean builtin:hours?"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want an error with %q", err, want)
+	}
+}

@@ -571,5 +571,8 @@ func (h *Host) Get(ctx context.Context, name string) (Policy, error) {
 }
 
 func errUnknownPolicy(name string) error {
+	if builtins["builtin:"+name] != nil {
+		return errorf(ErrUnknown, "there is no policy %q; did you mean builtin:%s?", name, name)
+	}
 	return errorf(ErrUnknown, "there is no policy %q; `permitd policy ls --all` lists them", name)
 }

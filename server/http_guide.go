@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/policies/wasm"
 	"github.com/permitd/permitd/server/internal/params"
@@ -101,13 +103,20 @@ func (s *Server) serveWeb(w *responseWriter, r *http.Request) {
 	}
 }
 
-// withBodyAdvice adds the right call to an error about the body of r, where the error alone would not lead to it.
-func withBodyAdvice(r *http.Request, err error) error {
+// withAdvice adds the right call to an error of the request r, where the error alone would not lead to it.
+func withAdvice(r *http.Request, err error) error {
 	if e, ok := errors.AsType[*policies.Refusal](err); ok && e.Stage == wasm.StageHeader {
 		sentAsForm := r.Header.Get("Content-Type") == "application/x-www-form-urlencoded"
 		if sentAsForm {
 			advised := *e
 			advised.Hint += "; with curl, use -T FILE, because -d drops bytes of a binary file"
+			return &advised
+		}
+	}
+	if e, ok := errors.AsType[*engine.Error](err); ok && e.Kind == rules.ErrUnknownSemaphore.Kind {
+		if r.Method == http.MethodPatch { // The engine's advice, to name a limit, helps only an acquire.
+			advised := *e
+			advised.Detail = fmt.Sprintf("there is no semaphore %s; `permitd create` or %s", e.Semaphore, howToCreate)
 			return &advised
 		}
 	}

@@ -86,6 +86,13 @@ func TestAPathOutsideTheAPIIsAnsweredInPlainText(t *testing.T) {
 	assertLacks(t, got.Body.String(), kindNotFound)
 }
 
+func TestAPatchOfAnUnknownSemaphoreIsToldHowToCreateIt(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+
+	assertContains(t, s.expectStatus(404, "PATCH", db, `{"limit":20}`), "PUT /v1/semaphores/{name}")
+}
+
 func TestAWebSocketAtAWrongPathIsToldTheRightOne(t *testing.T) {
 	t.Parallel()
 	s := serve(t)

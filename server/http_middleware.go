@@ -140,7 +140,7 @@ func (s *Server) handleError(err error, c echo.Context) {
 		s.fail(w, r, newProblem(kindMethodNotAllowed,
 			"method %s is not allowed here, only %s; %s", r.Method, allowed, routeAdvice(r)))
 	default:
-		s.fail(w, r, withBodyAdvice(r, err))
+		s.fail(w, r, withAdvice(r, err))
 	}
 }
 

@@ -54,7 +54,7 @@ func (o *proxyOptions) warnOfOverloadHold(cmd *cobra.Command) {
 				"it spares the lowest slot numbers, which may be granted late or never", name)
 		}
 		if d.Limit > 0 && floor >= d.Limit {
-			cli.Warn(cmd, "%s has the limit %d, so no permit is kept: lower --overload-floor", name, d.Limit)
+			cli.Warn(cmd, "%s has the limit %d, so the limit cannot adapt: lower --overload-floor", name, d.Limit)
 		}
 	}
 }
