@@ -72,7 +72,7 @@ var moved = map[string]string{
 	"readers-writer":    "scripts#readers-and-one-writer",
 	"interactive-first": "tenants#interactive-work-first",
 	"upgrading-older":   "upgrading",
-	"messages":          "troubleshooting#error-messages-and-warnings",
+	"messages":          "troubleshooting",
 }
 
 // handleDocs adds the routes of the manual and of search.json to mux. Both are rendered on the first request, so that a
