@@ -16,7 +16,8 @@ import (
 // A body with very many small entries could take far more memory once it is decoded. These tests send such bodies, and
 // measure what the server allocates.
 //
-// s.expectStatus sends a request, checks the status of the response, and returns its body.
+// s.expectStatus sends a request, checks the status of the response, and returns its body. s.doRequest checks nothing.
+// bodyMax is the most bytes of an ordinary request, and definitionMax the most of a definition.
 
 // numbered repeats an entry n times, with commas between, and with its number in place of #.
 func numbered(entry string, n int) string {
@@ -44,6 +45,7 @@ func overfilled(t reflect.Type, size int) (values []string) {
 		if element.Kind() == reflect.Pointer {
 			element = element.Elem()
 		}
+		// First the map itself is filled, with small values. Then it gets one entry, whose value is overfilled.
 		samples := map[reflect.Kind]string{
 			reflect.Int:    "1",
 			reflect.Int64:  "1",
@@ -56,7 +58,7 @@ func overfilled(t reflect.Type, size int) (values []string) {
 			values = append(values, `{"a":`+inner+"}")
 		}
 	case reflect.Struct:
-		if t == reflect.TypeFor[permits]() {
+		if t == reflect.TypeFor[permits]() { // In JSON, this struct can be a map from names to numbers.
 			return overfilled(reflect.TypeFor[map[string]int](), size)
 		}
 		for _, f := range reflect.VisibleFields(t) {
@@ -184,6 +186,8 @@ func TestAPatchCanReplaceEveryEntryOfAFullDefinition(t *testing.T) {
 	const form = `{"limit":2000,"share_by":"tenant",` +
 		`"budgets":{%s},"share_overrides":{%s},"share_budgets":{%s},"disabled_slots":[%s]}`
 	join := func(entries ...string) string { return strings.Join(entries, ",") }
+
+	// In a patch, null removes an entry of a map. "+7" adds the slot 7 to a list, and "-7" removes it.
 	var upperSlots []string
 	for i := range 1000 {
 		upperSlots = append(upperSlots, fmt.Sprintf(`"+%d"`, 1000+i))
@@ -218,6 +222,7 @@ func TestAPatchCanReplaceEveryEntryOfAFullDefinition(t *testing.T) {
 	}
 }
 
+// The request removes budgets of 5,000 tenants that have none, and gets warnings about only 1,000.
 func TestRemovalsOfWhatIsNotThereAreNotAllKept(t *testing.T) {
 	t.Parallel()
 	var got struct {

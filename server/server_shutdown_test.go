@@ -89,7 +89,7 @@ func TestALeaderThatLostTheNodesSendsItsClientsAwayAtIntervals(t *testing.T) {
 	}
 	s.open().awaitCloseCode()
 	if took := time.Since(lost); took < 4*time.Second {
-		t.Errorf("a client was sent away twice in %v, want at least 4s in between", took)
+		t.Errorf("a client was sent away twice within %v of the cut, want at least 4s", took)
 	}
 }
 

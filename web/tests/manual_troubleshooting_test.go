@@ -10,8 +10,11 @@ import (
 	"github.com/permitd/permitd/policies"
 )
 
-// provokedInGo lists the messages that a transcript cannot provoke quickly. Each has the test that does, and a piece of
-// that test's check.
+// troubleshooting.md must quote only messages that permitd really prints. Most are proven by a transcript: a Markdown
+// block of commands and their output, which TestEveryCommandInTheDocumentationWorks runs.
+
+// provokedInGo lists the messages that a transcript cannot provoke quickly. Each names the Go test that does. The
+// source of that test must contain the text in check.
 var provokedInGo = []struct{ message, file, test, check string }{
 	{
 		"the lease was not renewed for", "server/command/tests/run_test.go", "TestRunSaysWhyItStopsTheCommand",
@@ -86,8 +89,8 @@ var (
 		`^(db|gpu|my-job|big-job|render-7)$`)
 )
 
-// Whatever else troubleshooting.md has in backticks, the program must have printed in a transcript, or a Go test must
-// provoke it.
+// Each text in backticks counts as a message, unless noMessage matches it. It must be in the output of a transcript, or
+// in provokedInGo.
 func TestEveryMessageThatTroubleshootingQuotesIsProvokedByATest(t *testing.T) {
 	t.Parallel()
 	read := func(file string) string { return string(readPage(t, file)) }
@@ -101,6 +104,8 @@ func TestEveryMessageThatTroubleshootingQuotesIsProvokedByATest(t *testing.T) {
 		}
 		printed = append(printed, p.message)
 	}
+
+	// Numbers and durations vary, so both sides have 0 in their place.
 	all := number.ReplaceAllString(strings.Join(printed, "\n"), "0")
 	quotes := codeSpan.FindAllStringSubmatch(blockOrComment.ReplaceAllString(page, ""), -1)
 	for _, quote := range quotes {

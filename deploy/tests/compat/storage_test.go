@@ -2,6 +2,10 @@ package compat
 
 // In this file, the populate functions have a released server store something. The verify functions then look for it on
 // a server of this tree, which has opened the same store.
+//
+// start runs a server, and current is this tree's binary. s.expect sends a request, checks the status of the response,
+// and returns its JSON as a document: a map from paths such as "items.0.id" to values. Its method has checks pairs of
+// the form "path=value", where <nil> stands for an absent field.
 
 import (
 	"encoding/binary"
@@ -102,12 +106,15 @@ func populate(s *server, r released.Release) answers {
 		s.expect(201, "PUT "+semaphores+name, definition)
 	}
 	s.expect(204, "DELETE "+semaphores+"deleted", "")
+
+	// db stays full. oddName keeps 3 permits in use, which is one more than its lowered limit.
 	a["db"] = s.expect(200, "POST "+semaphores+"db/acquire", "ttl=0&holder=nightly")
 	a["released"] = s.expect(200, "POST "+semaphores+oddName+"/acquire", "ttl=0&permits=2")
 	a["partial"] = s.expect(200, "POST "+semaphores+oddName+"/acquire", "ttl=0&permits=5")
 	s.expect(200, "POST "+semaphores+oddName+"/release", "lease="+a["released"].text("lease"))
 	s.expect(200, "POST "+semaphores+oddName+"/release", "keep=3&lease="+a["partial"].text("lease"))
 	a["definition"] = s.expect(200, "PATCH "+semaphores+oddName, `{"limit":2}`)
+
 	if r.Since(released.V03) {
 		populateLimits(s, a)
 	}
@@ -356,6 +363,7 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		}
 		old.kill()
 
+		// The first start does any migration, so the second needs no confirmation.
 		start(t, current, data.flags(oldServersStopped)...).kill()
 		s := start(t, current, data.flags()...)
 		rate := s.expect(200, "GET "+semaphores+"rate", "")
@@ -380,6 +388,8 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 	})
 }
 
+// Format 1 is that of release 0.1. The migration is refused while the old server runs, and on Redis also until the
+// operator confirms its end. Then it is interrupted several times, and must still bring all data over.
 func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testing.T) {
 	released.Need(t)
 	eachStore(t, releases[:1], func(t *testing.T, r released.Release, kind string) {
@@ -470,6 +480,8 @@ func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 	verify(s, released.V01, a)
 }
 
+// Two of three nodes are emptied before the migration. The lease survives on the third, but the free permit of db must
+// not be granted.
 func TestGrantsPauseIfMostNodesOfFormat1MayHaveLostLeases(t *testing.T) {
 	t.Parallel()
 	released.Need(t)

@@ -9,6 +9,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// current is this tree's binary, and expect runs it and checks its exit code and a part of its output. s.restart starts
+// a binary at the address of s, in place of any earlier one. grant takes the only permit of a semaphore for an hour.
+// assertHolds checks that such a lease still has its permit, and assertRefuses that a semaphore grants nothing.
+
 // The data goes from a file to Redis and back. Each restore keeps the lease, pauses grants and empties the quota.
 func TestABackupOfEitherStoreIsRestoredOnTheOther(t *testing.T) {
 	t.Parallel()
@@ -28,10 +32,10 @@ func TestABackupOfEitherStoreIsRestoredOnTheOther(t *testing.T) {
 			store = append(store, "--recovery-pause-max", "0s") // This flag must not shorten the pause of a restore.
 		}
 		s.restart(current, store...)
-		s.assertRefuses("other")
+		s.assertRefuses("other") // The recovery pause covers even a new semaphore.
 		expect(t, 0, "", "nodes", "resume", "--yes", "--url", s.URL)
 		s.assertHolds(held)
-		s.assertRefuses("api") // its quota is empty
+		s.assertRefuses("api") // Its quota is empty.
 	}
 
 	info, err := os.Stat(file)
@@ -73,6 +77,7 @@ func TestABackupDuringAnUpgradeCanStillBeRolledBack(t *testing.T) {
 	}
 }
 
+// Each new node starts from the dump.rdb of an old one. Without a file, restore takes the data that the nodes have.
 func TestRedisSnapshotsAreRestoredAtNewAddresses(t *testing.T) {
 	t.Parallel()
 	s := newServer(t)

@@ -48,8 +48,10 @@ func all(l *Log, name string) ([]Entry, time.Time) {
 
 // value pins the storage format. Its first 7 bytes are the chunk's two times, so each later cut falls within the entry.
 func TestAStoredChunkStaysReadableAndACutOneIsNotCalledComplete(t *testing.T) {
-	const key, value = "h/l/1/a/b", "\x00\x84\xc0\xe2\x85\xe3h\x0e\x84\xa0\xc9\xa8\xc5\x89\x1d\x02\xd0\x0f\x02\x02\x04id" +
-		"\x02\x06n\xc3\xa9\x02\x04ci\x02\x06\x3a\x3a\x31\x02\x08acme\x02\x0cbroken\x02\x0astuck\x02\x02\x02\x04\x02x\x02y\x02\x0ctokens\x12"
+	const key = "h/l/1/a/b"
+	const value = "\x00\x84\xc0\xe2\x85\xe3h\x0e\x84\xa0\xc9\xa8\xc5\x89\x1d\x02\xd0\x0f\x02\x02\x04id" +
+		"\x02\x06n\xc3\xa9\x02\x04ci\x02\x06\x3a\x3a\x31\x02\x08acme\x02\x0cbroken" +
+		"\x02\x0astuck\x02\x02\x02\x04\x02x\x02y\x02\x0ctokens\x12"
 	want := Entry{
 		Semaphore: "a/b", ID: "id", Fence: 7, Slots: semaphore.Slots{{First: 1, Last: 2}},
 		SlotNames: []string{"x", "y"}, Holder: "né", Principal: "ci",

@@ -445,7 +445,7 @@ func TestControlCEndsACommandAndTheLoopAroundIt(t *testing.T) {
 		`done; echo the loop went on`
 	shell := exec.Command("bash", "-c", loop, self, url)
 	if shell.Err != nil {
-		testenv.Missing(t, "bash") // Need would leave the test to make test-all.
+		testenv.Missing(t, "bash") // With testenv.Need, only `make test-all` would run this test.
 	}
 	terminal, err := pty.Start(shell)
 	if err != nil {

@@ -67,8 +67,10 @@ func TestLocalChecksAgreeWithTheServerOnBindings(t *testing.T) {
 	)
 	pin := "version: " + versionOf(policies.BuiltinModule("builtin:hours")) + ", "
 	for _, c := range []struct {
-		name, binding, module string
-		valid                 bool
+		name    string
+		binding string // This is YAML: the name of the policy, and then the binding's other fields.
+		module  string // The file also declares a policy of this name, if there is one.
+		valid   bool
 	}{
 		{"names of days", "builtin:hours, " + shorthand, "", true},
 		{"a percent sign", `builtin:shares, config: "attribute tenant\n* 5%"`, "", true},
