@@ -57,9 +57,11 @@ trap 'exit 0' HUP INT TERM
 
 nodes=
 for port in $node_ports; do
-	mkdir -p "$dir/node-$port"
+	# A cluster is tied to its list of nodes, so each list of ports has its own data.
+	data=$dir/data-${node_ports// /-}/$port
+	mkdir -p "$data"
 	start "node-$port" 'Ready to accept' \
-		redis-server --bind 127.0.0.1 --port "$port" --dir "$dir/node-$port" --appendonly yes --appendfsync always
+		redis-server --bind 127.0.0.1 --port "$port" --dir "$data" --appendonly yes --appendfsync always
 	nodes=${nodes:+$nodes,}127.0.0.1:$port
 done
 

@@ -91,3 +91,17 @@ func TestTheQuorumLeavesAnotherRedisAlone(t *testing.T) {
 		}
 	}
 }
+
+// A port is taken on the second start, and the user passes another one, as the error advises. The old data of the
+// two other nodes belongs to the old list of nodes, so a server would never become ready on it.
+func TestTheQuorumStartsAgainWithOneOtherNodePort(t *testing.T) {
+	t.Parallel()
+	testenv.Extended(t)
+	r := newReader(t, build(t))
+	r.mustRun(0, "make quorum")
+	_, r.ports["6383"], _ = net.SplitHostPort(testenv.Address(t))
+
+	r.mustRun(0, "make quorum")
+
+	r.mustRun(0, "permitd run db --limit 1 -- true")
+}
