@@ -136,8 +136,9 @@ export const readCaps = text => Object.fromEntries(items(text).map(item => {
   return [readName(tenant), integer(cap)]
 }))
 
-/** @type {(word: string) => string} writes a word as a POSIX shell needs it */
-export const shellQuote = word => /^[\w./:@+,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`
+// Backslashes go outside the quotes too, because fish reads them as escapes even between single quotes.
+/** @type {(word: string) => string} writes a word as POSIX shells and fish need it */
+export const shellQuote = word => /^[\w./:@+,-]+$/.test(word) ? word : `'${word.replace(/['\\]/g, "'\\$&'")}'`
 
 /** @type {(verb: string, name: string) => string} writes a command that can be pasted, whatever the name is */
 export const commandFor = (verb, name) => `permitd ${verb} ${name.startsWith("-") ? "-- " : ""}${shellQuote(name)}`

@@ -33,7 +33,7 @@ export const {format: compact} = new Intl.NumberFormat("en", {notation: "compact
 export const plural = (n, one, many = one + "s") => `${count(n)} ${n === 1 ? one : many}`
 export const sentence = text => text[0].toUpperCase() + text.slice(1).replace(/\.?$/, ".") // of what a server says
 // Names may have backticks too. So a backtick ends no code if a command has it in quotes, or begins after it.
-const codeSpan = /`(permitd (?:'[^']*'|\\'|[^`'\\])+|[^`]+)`(?!permitd )/
+const codeSpan = /`(permitd (?:'[^']*'|\\['\\]|[^`'\\])+|[^`]+)`(?!permitd )/
 /** @type {(text: string) => unknown[]} sets the `commands` in a text of the server as code */
 export const withCode = text => text.split(codeSpan).map((part, i) => i % 2 ? html`<code>${part}</code>` : part)
 export const bytes = n => n < 1e6 ? `${Math.ceil(n / 1e3)} kB` : `${(n / 1e6).toFixed(1)} MB`

@@ -25,7 +25,7 @@ func TestASuggestedCommandKeepsAnyNameWhole(t *testing.T) {
 		return sentence.querySelector("code:last-of-type").innerText
 	})(%q)`
 	for _, name := range []string{
-		"db", "Bob's report", "two  spaces", "$(echo x)", "a`b", "`echo x`", `a\`, "*", "-x",
+		"db", "Bob's report", "two  spaces", "$(echo x)", "a`b", "`echo x`", `a\`, "a\\`b", "*", "-x",
 	} {
 		shown, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](fmt.Sprintf(show, name), chromedp.EvalAwaitPromise))
 		testenv.NoError(t, err)
@@ -38,6 +38,9 @@ func TestASuggestedCommandKeepsAnyNameWhole(t *testing.T) {
 		}
 		if string(got) != want {
 			t.Errorf("%s passes %s (error: %v), want %s", shown, got, err, want)
+		}
+		if strings.Contains(name, `\`) && !strings.Contains(shown, `'\\'`) {
+			t.Errorf("got %s, want the backslash outside the quotes, as fish needs it", shown)
 		}
 	}
 }
