@@ -36,3 +36,25 @@ func TestRestoreRefusesABackupThatUnpacksToMoreThanItsMemory(t *testing.T) {
 		})
 	}
 }
+
+// The backup unpacks to 120 MB, so it fits into 256 MiB only if the garbage of writing it is collected in time.
+func TestRestoreWritesABackupThatTakesMostOfItsMemory(t *testing.T) {
+	t.Parallel()
+	restore := newProcess(t, "restore", "-", "--data", t.TempDir())
+	capMemory(t, restore)
+	restore.Env = append(restore.Env, "GOMAXPROCS=2")
+	image := quorum.Image{Record: quorum.Record{Last: quorum.Last{Term: 1, Number: 1}}, State: map[string]string{}}
+	value := strings.Repeat("x", 64<<10)
+	for i := range 120e6 / len(value) {
+		image.State[fmt.Sprint("module/", i)] = value
+	}
+	var backup, stderr bytes.Buffer
+	testenv.NoError(t, quorum.WriteBackup(&backup, image))
+	restore.Stdin = &backup
+	restore.Stderr = &stderr
+
+	err := restore.Run()
+	if err != nil {
+		t.Errorf("got %v and %.300q, want the exit code 0", err, stderr.String())
+	}
+}

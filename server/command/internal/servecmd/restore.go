@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"runtime/debug"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -27,7 +28,11 @@ var errBackupTooLarge = errors.New("the unpacked backup is too large")
 
 // unpackBackup reads a backup. It fails with errBackupTooLarge before the process runs out of memory.
 func unpackBackup(r io.Reader) (quorum.Image, error) {
-	guard := memlimit.NewGuard(memlimit.New().Ceiling())
+	ceiling := memlimit.New().Ceiling()
+	// Without a limit, the garbage of writing the backup would double the heap. The limit is above the ceiling, or the
+	// collector would never pause. The argument -1 only reads the present limit.
+	debug.SetMemoryLimit(min(debug.SetMemoryLimit(-1), ceiling+ceiling/8))
+	guard := memlimit.NewGuard(ceiling)
 	return quorum.ReadBackupWithin(r, func(bytes int) error {
 		if err := guard.Check(bytes); err != nil {
 			return fmt.Errorf("%w: %w. Check where it came from, or give this command more memory",
