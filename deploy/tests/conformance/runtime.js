@@ -162,10 +162,11 @@ const cases = {
 
   async testAReleaseAtTheLossLeavesTheLeaseToItsNewHolder() {
     const first = await permits.acquire("gpu", {limit: 1, key: "job"})
-    const release = new Promise(resolve => first.signal.onabort = () => resolve(first.release()))
-    const reported = assert.rejects(release, {reason: "moved"})
+    first.signal.onabort = () => first.release() // Node would end the process if this were rejected.
+    const aborted = once(first.signal, "abort")
     const second = await new Permitd(url, {token}).acquire("gpu", {limit: 1, key: "job"})
-    await reported
+    await aborted
+    await assert.rejects(first.release(), {reason: "moved"})
     await assert.rejects(permits.acquire("gpu", {wait: 0}), {kind: "no_permit"})
     await second.release()
   },
