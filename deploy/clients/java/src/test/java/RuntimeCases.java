@@ -77,6 +77,7 @@ final class RuntimeCases {
         anEmptyTrustStoreFailsAtOnce();
         loopbackSkipsTheProxy();
         aReleasePassesACrowdOfAcquires();
+        aClosedClientSendsNoMoreAcquires();
         renewalsThatWaitedForAPausedJvmCount();
         theJvmExitsWithALeaseAWaiterAndASilentServer();
     }
@@ -505,6 +506,26 @@ final class RuntimeCases {
 
             assert tries.stream().anyMatch(each -> each.join().isPresent()) : "no try got the permit, want one";
         }
+    }
+
+    /** The last acquire is still in the client when that is closed. If it were sent, it would take a lease over. */
+    static void aClosedClientSendsNoMoreAcquires() throws Exception {
+        Lease ofOtherClient = declare("unsent", 1).acquire(ONE.key("unsent"));
+        Permitd client = connect(URL);
+        RemoteSemaphore s = client.semaphore("closing");
+        Lease lease = s.acquire(ONE.limit(1));
+        shell("kill -STOP $0", System.getenv("SERVER_PID"));
+        for (int i = 0; i < 10_000; i++) {
+            s.tryAcquireAsync();
+        }
+        client.semaphore("unsent").acquireAsync(ONE.key("unsent"));
+
+        CompletableFuture<Void> closed = CompletableFuture.runAsync(client::close);
+        lease.onLost().join();
+        shell("kill -CONT $0", System.getenv("SERVER_PID"));
+        closed.join();
+
+        ofOtherClient.close(); // This throws if the lease has moved.
     }
 
     static void renewalsThatWaitedForAPausedJvmCount() throws Exception {

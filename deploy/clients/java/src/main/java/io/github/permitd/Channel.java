@@ -103,7 +103,9 @@ final class Channel implements Liveness.Traffic {
                 state = State.CLOSED;
                 closeDeadline = loop.now() + RELEASE_TIMEOUT_MS;
             }
-            List.copyOf(waiters).forEach(waiter -> waiter.fail(PermitdException.closed()));
+            // All calls fail before the first cancel, which would let the next request out of the SendWindow.
+            waiters.forEach(waiter -> waiter.result().completeExceptionally(PermitdException.closed()));
+            List.copyOf(waiters).forEach(Waiter::withdraw);
             grantsById.values().forEach(Grant::clientClosed);
             startTicking();
         });
