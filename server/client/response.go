@@ -152,7 +152,7 @@ func refusalOf(response *http.Response, body []byte) *Problem {
 	if location, err := response.Location(); err == nil {
 		p.Detail += ": redirected to " + withoutSecrets(location)
 	} else if wasRedirected(response) && (p.Kind == "unexpected" || p.Kind == "unauthenticated") {
-		// A redirect to another host drops the token.
+		// A redirect to another domain drops the token.
 		p.Detail += "; the request was redirected to " + withoutSecrets(response.Request.URL)
 	} else if p.Status == http.StatusRequestHeaderFieldsTooLarge {
 		p.Detail += "; the token or a header is too long"

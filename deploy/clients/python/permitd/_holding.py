@@ -91,7 +91,7 @@ class _Leases(Generic[L]):
     """Keeps the lease of each open block of one holding."""
 
     def __init__(self) -> None:
-        # _without_cell has the leases of direct calls of __enter__, oldest first, each after its thread or task.
+        # _without_cell has a pair of thread or task and lease for each direct call of __enter__, oldest first.
         self._without_cell: list[tuple[object, L]] = []
 
     def put(self, cell: _Cell | None, lease: L) -> None:

@@ -1,7 +1,7 @@
 """Decides when to ping a server, and when its silence means that it is frozen. All times are in seconds.
 
 A frozen server keeps its connections open. Say it freezes just before a call, and there is a second server. After 0.4 s
-of silence the client pings, and after another second it moves on. Without a call, the same can take 5 s and 7 s.
+of silence the client pings, and after another second it moves on. Without a call, these steps take 5 s and 7 s.
 """
 
 import math

@@ -5,8 +5,12 @@ import java.util.HashMap;
 import java.util.Map;
 
 /**
- * What remains of a budget, which gets its quota in each window. Below zero it is debt. There is more after refill,
- * unless it is full.
+ * What remains of a budget.
+ *
+ * @param remaining the balance, which is negative while the budget is in debt
+ * @param quota the amount that the budget gets in each window
+ * @param window the length of that window
+ * @param refill the time until the balance grows, or zero if the budget is full
  */
 public record Balance(long remaining, long quota, Duration window, Duration refill) {
     static Map<String, Balance> of(Message answer) {

@@ -232,8 +232,7 @@ final class Connection implements Socket.Owner {
         boolean permanent =
                 rejectionsInARow >= servers.count() || lastError.kind().equals("unauthenticated");
         if (permanent && lastError.isMissingRoute() && servers.wereReached()) {
-            // Some proxies drop the route to a server that restarts. It may come back, so each waiter ends its own
-            // wait.
+            // Some proxies drop the route while a server restarts, so each waiter decides when to give up.
             routeMissingSince = OptionalDouble.of(routeMissingSince.orElse(loop.now()));
             return false;
         }

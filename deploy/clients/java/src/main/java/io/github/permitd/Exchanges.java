@@ -16,7 +16,7 @@ final class Exchanges {
     private static final Set<String> RESPONSE_TYPES =
             Set.of("waiting", "granted", "consumed", "refused", "error", "released", "cancelled", "pong");
 
-    /** A request without a final response. For the duration patience, that is no reason to doubt the server. */
+    /** A request without a final response. Its patience is how long it may take before the server is pinged. */
     private record Pending(String type, double sentAt, double patience, Consumer<Message> handler) {}
 
     private final Clock clock;
@@ -57,7 +57,11 @@ final class Exchanges {
      */
     void release(String holderRef, Map<String, Object> fields, Consumer<Message> handler) {
         String ref = "-" + holderRef;
-        write(pendingByRef.containsKey(ref) ? nextRef() : ref, fields, new Pending("release", clock.now(), 0, handler));
+        if (pendingByRef.containsKey(ref)) {
+            // An earlier release of this lease is unanswered, and its response must still reach its own handler.
+            ref = nextRef();
+        }
+        write(ref, fields, new Pending("release", clock.now(), 0, handler));
     }
 
     /** Cancels the request with this ref, whose own responses are ignored from now on. */

@@ -60,8 +60,8 @@ final class Socket implements WebSocket.Listener {
     }
 
     /**
-     * The JDK allows one write at a time. A failed write is left to the reader, which may get a close code, or to a
-     * ping.
+     * Writes one frame and then schedules itself, because the JDK allows one write at a time. It ignores a failed
+     * write, so that the reader can still get the close code. Otherwise an unanswered ping ends the connection.
      */
     private void writeFrame() {
         writing = !outbox.isEmpty();

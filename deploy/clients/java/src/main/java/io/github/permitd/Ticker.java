@@ -40,7 +40,7 @@ final class Ticker {
         return state == State.CATCHING_UP;
     }
 
-    /** Returns when this tick began. A later reading of the clock could lie behind a pause that nobody has noticed. */
+    /** Returns when this tick began. Use it for deadlines, since the JVM may be paused during the tick. */
     double tickedAt() {
         return tickedAt;
     }

@@ -35,14 +35,14 @@ final class Waiter<R> {
     private enum State {
         /** No attempt is under way. The waiter needs a connection, or waits for retryAt. */
         UNSENT,
-        /** An attempt is on its way, and has had no response. */
+        /** An attempt waits in the {@link SendWindow} or is on its way, and has had no response. */
         SENT,
         /** The server has responded with "waiting". */
         QUEUED,
         /** The grant has arrived, but the program does not have it yet. */
         VERIFYING,
-        /** The call is over for good. Only its cancel may still need to be sent. */
-        WITHDRAWN
+        /** The call has succeeded or failed. Only its cancel may still need to be sent. */
+        ENDED
     }
 
     private final Channel channel;
@@ -104,7 +104,7 @@ final class Waiter<R> {
 
     /** Returns how long a new server may take to welcome the client, or to respond to this request. */
     double patience() {
-        return state != State.WITHDRAWN && fields.containsKey("place") ? PATIENCE_MS : 0;
+        return state != State.ENDED && fields.containsKey("place") ? PATIENCE_MS : 0;
     }
 
     private boolean consumes() {
@@ -126,7 +126,7 @@ final class Waiter<R> {
         if (!channel.connection().isOpen()) {
             return;
         }
-        if (state == State.WITHDRAWN) {
+        if (state == State.ENDED) {
             channel.exchanges().cancel(refToCancel, call.cancelFields(channel.features()), this::cancelAnswered);
         } else {
             state = State.SENT;
@@ -236,7 +236,7 @@ final class Waiter<R> {
         boolean delivered = result.complete(resultType.cast(lease));
         if (delivered) {
             grant.delivered();
-            state = State.WITHDRAWN;
+            state = State.ENDED;
             channel.forget(this);
         } else {
             withdraw();
@@ -253,7 +253,7 @@ final class Waiter<R> {
     }
 
     private void attemptFailed(PermitdException error) {
-        if (state == State.WITHDRAWN) {
+        if (state == State.ENDED) {
             return;
         }
         if (state == State.VERIFYING) {
@@ -266,11 +266,11 @@ final class Waiter<R> {
     }
 
     void tick(double now) {
-        if (state == State.WITHDRAWN && now >= cancelDeadline) {
+        if (state == State.ENDED && now >= cancelDeadline) {
             channel.forget(this);
         } else if (state == State.UNSENT && now >= waitDeadline && haveAllServersRefused()) {
             fail(lastError);
-        } else if (state != State.WITHDRAWN && now >= responseDeadline()) {
+        } else if (state != State.ENDED && now >= responseDeadline()) {
             fail(unansweredError());
         } else if (now >= retryAt) {
             send();
@@ -316,14 +316,14 @@ final class Waiter<R> {
 
     /** Gives up whatever a server may still have of this call. The cancel is repeated until it is confirmed. */
     void withdraw() {
-        if (state == State.WITHDRAWN) {
+        if (state == State.ENDED) {
             return;
         }
         if (state == State.VERIFYING) {
             // No work has begun, so the cancel can undo the grant.
             grant.abandon();
         }
-        state = State.WITHDRAWN;
+        state = State.ENDED;
         cancelDeadline = loop.now() + (channel.waiterCount() < MANY_WAITERS ? CANCEL_MS : SHORT_CANCEL_MS);
         if (refToCancel == null) {
             channel.forget(this);
