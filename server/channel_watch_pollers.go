@@ -104,9 +104,13 @@ func (ts *topics) dueWatches(topic string) (due []*watch, watched bool) {
 }
 
 // runSharedPoller polls semaphores until the server drains. It reads an incoming topic immediately.
+//
+// If rounds stay slow, the poller pauses for as long as they take, so that it uses at most half a core. A single slow
+// round, as when many leases were renewed together, does not delay the next one.
 func (s *Server) runSharedPoller() {
 	shared := map[string]bool{}
 	var nextRound <-chan time.Time // It is nil while there is nothing to poll.
+	var lastTook time.Duration
 	for {
 		pause := topicEvery
 		select {
@@ -118,8 +122,11 @@ func (s *Server) runSharedPoller() {
 			_ = s.pollShared(incoming, shared) // The next round tries again.
 		case <-nextRound:
 			start := time.Now()
-			err := s.pollShared(slices.Collect(maps.Keys(shared)), shared)
-			pause = pauseAfterPoll(start, 1, err)
+			if s.pollShared(slices.Collect(maps.Keys(shared)), shared) == nil {
+				took := time.Since(start)
+				pause = max(topicEvery-took, min(took, lastTook))
+				lastTook = took
+			}
 			nextRound = nil
 		case <-s.draining:
 			return
@@ -221,17 +228,11 @@ func (s *Server) pollTopic(topic string) (pause time.Duration, goOn bool) {
 		return 0, false
 	}
 	start := time.Now()
-	err := s.updateWatches(topic, due)
-	return pauseAfterPoll(start, topicPauseFactor, err), true
-}
-
-// pauseAfterPoll returns the rest of topicEvery, but at least factor times as long as the poll took.
-func pauseAfterPoll(start time.Time, factor time.Duration, err error) time.Duration {
-	if err != nil {
-		return topicEvery // The time went into waiting for a leader, and not into work.
+	if err := s.updateWatches(topic, due); err != nil {
+		return topicEvery, true // The time went into waiting for a leader, and not into work.
 	}
 	took := time.Since(start)
-	return max(topicEvery-took, took*factor)
+	return max(topicEvery-took, took*topicPauseFactor), true
 }
 
 // sleepUnlessDraining returns true after the pause, or false as soon as the server drains.
