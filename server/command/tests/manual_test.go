@@ -275,7 +275,7 @@ func endpointTable(t *testing.T) string {
 		}
 	}
 	table := tableHeader("call", "meaning")
-	for _, tag := range strings.Fields("leases semaphores policies tokens cluster fleetlock health about") {
+	for tag := range strings.FieldsSeq("leases semaphores policies tokens cluster fleetlock health about") {
 		for _, summary := range summariesByTag[tag] {
 			table += tableRow(strings.Join(callsBySummary[summary], ", "), summary)
 		}
