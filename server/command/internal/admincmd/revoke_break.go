@@ -31,7 +31,7 @@ func NewRevoke() *cobra.Command {
 // NewBreak returns the command permitd break.
 func NewBreak() *cobra.Command {
 	cmd := endCommand("break NAME ID", (*client.Client).Break)
-	cmd.Short = "End somebody's lease at once, even if the holder still works"
+	cmd.Short = "End somebody's lease immediately, even if the holder still works"
 	cmd.Long = "Ends somebody's lease. Its permits are free at once, and its holder is told; " +
 		"but one that does not listen goes on working.\n" +
 		"permitd revoke keeps the permits taken until the holder has stopped."

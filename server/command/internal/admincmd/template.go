@@ -55,7 +55,7 @@ func newTemplatePut() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:        "put PATTERN [LIMIT]",
 		SuggestFor: []string{"create"},
-		Short:      "Create or replace a template; it applies to existing semaphores at once",
+		Short:      "Create or replace a template; it applies to existing semaphores immediately",
 		Example:    "  permitd template put 'deploy/*' 1 --hold-max 30m",
 		Args:       cobra.RangeArgs(1, 2),
 	}

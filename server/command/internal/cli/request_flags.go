@@ -18,7 +18,7 @@ func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]stri
 	flags.IntVar(&r.Limit, "limit", 0,
 		"create the semaphore with this limit if it does not exist")
 	flags.DurationVar(&r.Wait, "wait", wait,
-		"how long to wait in the queue; 0 gives up at once if no permit is free")
+		"how long to wait in the queue; 0 gives up immediately if no permit is free")
 	flags.DurationVar(&r.TTL, "ttl", 0,
 		"how long the lease lasts without a renewal (default: the semaphore's, usually 30s)")
 	flags.StringVar(&r.Holder, "holder", "",

@@ -95,7 +95,7 @@ func (o *proxyOptions) addFlags(cmd *cobra.Command) {
 	flags.BoolVar(&o.cfg.PreserveHost, "preserve-host", false,
 		"send the caller's Host header instead of the upstream's host name")
 	flags.BoolVar(&o.cfg.Request.ReleaseOnDisconnect, "release-on-disconnect", false,
-		"if the connection to permitd breaks, free the permits at once and cancel the HTTP requests that hold them")
+		"if the connection to permitd breaks, free the permits immediately and cancel the HTTP requests that hold them")
 	flags.StringSliceVar(&o.cfg.Headers, "header", nil,
 		"request header that becomes an attribute; the usual credentials are hashed")
 	flags.StringSliceVar(&o.cfg.SecretHeaders, "secret-header", nil,
@@ -112,7 +112,7 @@ func (o *proxyOptions) addFlags(cmd *cobra.Command) {
 	flags.DurationVar(&o.cfg.UnavailableAfter, "unavailable-after", 5*time.Second,
 		"how long requests wait for a permitd server that cannot be reached")
 	flags.DurationVar(&o.cfg.FinishTimeout, "finish-timeout", 5*time.Minute,
-		"how long a request runs on with its permit after its caller has left; 0 cancels the request at once. "+
+		"how long a request runs on with its permit after its caller has left; 0 cancels the request immediately. "+
 			"Setting --abort-grace changes the default to 0")
 	flags.DurationVar(&o.cfg.AbortGrace, "abort-grace", 250*time.Millisecond,
 		"how long a request keeps its permit after it was cancelled or cut off, so that the upstream can notice")
