@@ -292,17 +292,17 @@ final class Channel implements Liveness.Traffic {
     }
 
     /** Returns how long the most urgent call or lease lets a new server take for its welcome. */
-    double patience() {
-        DoubleStream ofGrants = grantsById.values().stream().mapToDouble(Grant::patience);
+    double patience(double now) {
+        DoubleStream ofGrants = grantsById.values().stream().mapToDouble(grant -> grant.patience(now));
         DoubleStream ofWaiters = waiters.stream().mapToDouble(Waiter::patience);
         return DoubleStream.concat(ofGrants, ofWaiters).min().orElse(0);
     }
 
     /** Returns the {@link #patience} of the held leases alone. */
-    double holderPatience() {
+    double holderPatience(double now) {
         return grantsById.values().stream()
                 .filter(grant -> !grant.isReleasing())
-                .mapToDouble(Grant::patience)
+                .mapToDouble(grant -> grant.patience(now))
                 .min()
                 .orElse(Clock.NEVER);
     }

@@ -104,7 +104,8 @@ final class Connection implements Socket.Owner {
     }
 
     private void connect() {
-        redial.dialing(channel.patience(), channel.holderPatience(), warmJvm);
+        double now = loop.now(); // The two durations are compared, so they must count from the same moment.
+        redial.dialing(channel.patience(now), channel.holderPatience(now), warmJvm);
         state = State.DIALING;
         current = new Socket(loop, this);
         dialedWithToken = servers.token();

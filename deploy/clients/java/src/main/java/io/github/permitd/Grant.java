@@ -160,8 +160,8 @@ final class Grant {
     }
 
     /** Returns how long a new server may take to welcome the client, or to attach the lease. */
-    double patience() {
-        return isReleasing() ? 0 : validity.patience(loop.now());
+    double patience(double now) {
+        return isReleasing() ? 0 : validity.patience(now);
     }
 
     boolean isRenewalOverdue(double now) {
@@ -373,7 +373,7 @@ final class Grant {
         noteSocket();
         Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "grace", grace));
         fields.putAll(call.nextAttempt(channel.features()));
-        ref = channel.exchanges().send("attach", fields, patience(), response -> {
+        ref = channel.exchanges().send("attach", fields, patience(loop.now()), response -> {
             // Once the program has released the lease, the response to that release decides.
             if (!isReleasing()) {
                 answered(response);
