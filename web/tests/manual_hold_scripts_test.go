@@ -190,6 +190,7 @@ func TestTheManualsHoldScriptStopsItsWorkAndFreesItsPermitAfterKill9(t *testing.
 				"http://127.0.0.1:7707", s.url,
 				`echo "exporting"`, work,
 				waiting, "echo waiting; "+waiting,
+				"{ read -r; finish; }", "{ echo guarding; read -r; finish; }",
 			)
 			cmd := exec.Command("bash", "-c", edit.Replace(restExample(t, "bash hold.sh")))
 			cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -212,6 +213,7 @@ func TestTheManualsHoldScriptStopsItsWorkAndFreesItsPermitAfterKill9(t *testing.
 			}
 			testenv.AwaitText(t, "working", said)
 			testenv.AwaitText(t, "waiting", said)
+			testenv.AwaitText(t, "guarding", said) // Only now has the pipe's reader left the script's process group.
 
 			// A negative pid names the process group.
 			if err := syscall.Kill(sign*cmd.Process.Pid, syscall.SIGKILL); err != nil {
