@@ -2,7 +2,6 @@ package chaos
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -59,15 +58,12 @@ func (w *world) judgeTopUps(results map[string]error) {
 	}
 	counts := map[string]int{}
 	for tenant, err := range results {
-		_, refused := errors.AsType[*client.Problem](err)
 		outcome, least, most := "failed", 0, 0
 		switch {
 		case err == nil:
 			outcome, least, most = "succeeded", 1, 1
 		case strings.Contains(err.Error(), "may have been applied"):
 			outcome, most = "warned", 1
-		case refused && *mixed: // Release 0.14 does not warn.
-			most = 1
 		}
 		counts[fmt.Sprintf("%s and applied %d times", outcome, applied[tenant])]++
 		if applied[tenant] < least || applied[tenant] > most {

@@ -231,6 +231,12 @@ var commandScripts = map[released.Release][]commandStep{
 		{"run db --timeout 0 -- echo granted", "granted", 0},
 		{"create db 2", "db", 78},
 	},
+	released.V15: {
+		{"lock db", "permitd run", 64},
+		{"pause db", "db", 0},
+		{"run db --wait 0 -- true", "permitd resume db", 75},
+		{"resume db", "db", 0},
+	},
 }
 
 func TestReleasedCommandLinesWork(t *testing.T) {
