@@ -361,7 +361,7 @@ func TestTheOnlyFollowerGoesBackWithItsConfigurationAndStillFollows(t *testing.T
 	s.assertDecisions(map[string]string{"db": "101"})
 }
 
-// This is the way that console.md describes.
+// The operator takes the steps of "Replacing a policy" in policy-writing.md, but in the console.
 func TestAnOperatorRollsOutAVersionAndTakesItBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
