@@ -244,12 +244,19 @@ type PauseChange struct {
 // grant. What is paused already keeps its reason. It is safe to repeat. A server or a leader before 0.12 answers with
 // a *Problem of the kind not_found.
 func (c *Client) PauseAll(ctx context.Context, pattern, reason string) (PauseAllResult, error) {
-	to := resourcePath("templates", pattern, "/pause-all", nil)
-	return doJSON[PauseAllResult](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
+	return c.freeze(ctx, resourcePath("templates", pattern, "/pause-all", nil), map[string]string{"reason": reason})
 }
 
 // ResumeAll is the reverse of PauseAll. It also ends the pauses that others have set.
 func (c *Client) ResumeAll(ctx context.Context, pattern string) (PauseAllResult, error) {
-	to := resourcePath("templates", pattern, "/resume-all", nil)
-	return doJSON[PauseAllResult](ctx, c, http.MethodPost, to, nil, nil)
+	return c.freeze(ctx, resourcePath("templates", pattern, "/resume-all", nil), nil)
+}
+
+// freeze makes the request of PauseAll or ResumeAll.
+func (c *Client) freeze(ctx context.Context, path string, body any) (PauseAllResult, error) {
+	result, err := doJSON[PauseAllResult](ctx, c, http.MethodPost, path, nil, body)
+	if result.Failure != nil {
+		result.Failure.inferMayBeApplied()
+	}
+	return result, err
 }

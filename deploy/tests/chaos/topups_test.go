@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"sync"
 	"time"
 
@@ -62,7 +61,7 @@ func (w *world) judgeTopUps(results map[string]error) {
 		switch {
 		case err == nil:
 			outcome, least, most = "succeeded", 1, 1
-		case strings.Contains(err.Error(), "may have been applied"):
+		case errors.Is(err, client.ErrMayBeApplied):
 			outcome, most = "warned", 1
 		}
 		counts[fmt.Sprintf("%s and applied %d times", outcome, applied[tenant])]++

@@ -12,10 +12,11 @@ import (
 var ErrUnfinished = errors.New("the work was interrupted")
 
 type (
-	strictKey  struct{}
-	retryKey   struct{}
-	privateKey struct{}
-	reasonKey  struct{}
+	strictKey   struct{}
+	retryKey    struct{}
+	privateKey  struct{}
+	reasonKey   struct{}
+	validateKey struct{}
 )
 
 // WithStrict makes a call fail if it expects a result and gets 204 No Content. By default the client accepts that
@@ -46,6 +47,15 @@ func PauseReason(ctx context.Context) string {
 	reason, _ := ctx.Value(reasonKey{}).(string)
 	return reason
 }
+
+// WithOnlyValidation declares that a change has a condition that cannot hold, and is only sent to have it validated.
+// Its error then never says that it may have been applied.
+func WithOnlyValidation(ctx context.Context) context.Context {
+	return context.WithValue(ctx, validateKey{}, true)
+}
+
+// OnlyValidates reports whether ctx comes from WithOnlyValidation.
+func OnlyValidates(ctx context.Context) bool { return ctx.Value(validateKey{}) != nil }
 
 // Retry decides whether a call that failed with err is repeated. If so, it waits and returns true. attempt starts at 1.
 type Retry func(ctx context.Context, err error, attempt int) bool

@@ -7,11 +7,9 @@ import (
 	"strings"
 )
 
-// Warning is what an error says of a change that was sent, but whose outcome is unknown.
+// Warning is what an error says of a change that was sent, but whose outcome is unknown. Scripts of 0.15 search for
+// these words, so they must stay.
 const Warning = "the change may have been applied, so check before you repeat it"
-
-// Warns reports whether the text of err, which must not be nil, has the Warning.
-func Warns(err error) bool { return strings.Contains(err.Error(), Warning) }
 
 // IsChange reports whether a request to permitd's API may change what is stored. uri is its path with its query.
 func IsChange(method, uri string) bool {

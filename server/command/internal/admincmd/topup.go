@@ -16,7 +16,6 @@ import (
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/parse"
-	"github.com/permitd/permitd/server/internal/resend"
 )
 
 // topUpAttemptTimeout is how long a top-up with a key waits for one answer before it is sent again.
@@ -99,7 +98,7 @@ func sendTopUp(
 ) (client.ToppedUp, error) {
 	if t.Key == "" {
 		result, err := c.TopUp(ctx, name, t)
-		if topUpUnanswered(err) && !resend.Warns(err) { // A server before 0.15 does not warn.
+		if topUpUnanswered(err) && !errors.Is(err, client.ErrMayBeApplied) { // A server before 0.15 does not warn.
 			return result, fmt.Errorf("%w\nthe top-up may have been applied, so check the balance before you repeat it", err)
 		}
 		return result, explainRefusedTopUp(err, name)

@@ -237,6 +237,9 @@ func TemplateFor(templates []client.Template, name string) (best *client.Templat
 func (e *definitionEntry) put(
 	ctx context.Context, c *client.Client, d client.Definition, ifRev int64,
 ) (rev int64, err error) {
+	if ifRev == impossibleRev {
+		ctx = callopt.WithOnlyValidation(ctx)
+	}
 	if e.section == sectionTemplates {
 		if d.Paused && e.pausedBy != nil {
 			ctx = callopt.WithPauseReason(ctx, e.pausedBy.Pause.Reason)

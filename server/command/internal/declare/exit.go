@@ -4,13 +4,13 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
-	"github.com/permitd/permitd/server/internal/resend"
 )
 
 // WithExitCode gives an error of an import its exit code, and advice if a change went unanswered.
 func WithExitCode(err error) error {
-	if err != nil && resend.Warns(err) {
+	if errors.Is(err, client.ErrMayBeApplied) {
 		err = fmt.Errorf("%w\nrepeating the import is safe, because it makes that check itself", err)
 	}
 	problems, ok := errors.AsType[*Problems](err)

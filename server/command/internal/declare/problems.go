@@ -24,6 +24,11 @@ type Problems struct {
 
 func (p *Problems) Error() string { return errors.Join(p.all...).Error() }
 
+// Is matches client.ErrMayBeApplied if one of the problems does.
+func (p *Problems) Is(target error) bool {
+	return target == client.ErrMayBeApplied && errors.Is(errors.Join(p.all...), target)
+}
+
 // add records err with its line in the file. path has a section, a name and optionally a field, such as "semaphores",
 // "db", "limit". If err is an answer of the server that names a field, add uses the line of that field.
 func (p *Problems) add(err error, path ...string) {

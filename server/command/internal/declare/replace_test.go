@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -15,6 +16,8 @@ import (
 	wasm "github.com/permitd/permitd/policies/wasm/wasmtest"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/resend"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -341,6 +344,35 @@ func TestAnImportWithAnUnansweredChangeSaysThatARepetitionIsSafe(t *testing.T) {
 	_, err := importText(t, c, Importer{}, "semaphores: {db: {limit: 1}}")
 	if got, want := fmt.Sprint(WithExitCode(err)), "repeating the import is safe"; !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q in it", got, want)
+	}
+}
+
+// An import validates each definition with a PUT that cannot succeed, so the failure of that PUT has changed nothing.
+func TestAFailedValidationDoesNotSayThatAChangeMayHaveBeenApplied(t *testing.T) {
+	t.Parallel()
+	for name, failure := range map[string]struct {
+		status int
+		body   string
+	}{
+		"a proxy":  {http.StatusBadGateway, "Bad Gateway"},
+		"a server": {http.StatusServiceUnavailable, `{"kind":"no_leader","detail":"down; ` + resend.Warning + `"}`},
+	} {
+		c := clientThrough(t, permitdtest.Start(t), func(r *http.Request) (*http.Response, error) {
+			answer, err := http.DefaultTransport.RoundTrip(r)
+			if err != nil || r.Method != http.MethodPut {
+				return answer, err
+			}
+			body := io.NopCloser(strings.NewReader(failure.body))
+			return &http.Response{StatusCode: failure.status, Body: body}, answer.Body.Close()
+		})
+		for _, dryRun := range []bool{true, false} {
+			_, err := importText(t, c, Importer{DryRun: dryRun}, "semaphores: {db: {limit: 1}}")
+
+			got := WithExitCode(err)
+			if cli.ExitCode(got) != cli.ExitUnavailable || strings.Contains(got.Error(), "applied") {
+				t.Errorf("the failure of %s, dry run %t: got %q, want an outage and no warning", name, dryRun, got)
+			}
+		}
 	}
 }
 
