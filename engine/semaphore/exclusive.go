@@ -55,13 +55,14 @@ func (s *State) failKeyInUse(r *request, a *Acquire) {
 }
 
 // waysToEnd returns advice for an error message: when l expires, and how to break it. The holder's machine may have
-// died, which the leader cannot tell.
+// died, which the leader cannot tell. After a break, the key's next call gets the end of l as its answer.
 func (s *State) waysToEnd(l *Lease) string {
 	expiry := "never expires"
 	if l.End != Never {
 		expiry = fmt.Sprintf("expires in %v unless it is renewed", max(time.Second, (l.End-s.now).Round(time.Second)))
 	}
-	return fmt.Sprintf("its lease %s %s, and `permitd break` ends it if its machine is known to be dead", l.ID, expiry)
+	return fmt.Sprintf("its lease %s %s; a break also ends this call and blocks its key for a minute, "+
+		"but `permitd break` frees its permits if its machine is known to be dead", l.ID, expiry)
 }
 
 // raiseFence gives a lease that another job has taken over the next fence, since the former job may still be working.

@@ -57,6 +57,7 @@ func TestAGuessedCommandLeadsToTheRightOne(t *testing.T) {
 		"stauts db":                 "  permitd get NAME\n",
 		"acl token list":            "!token new",
 		"acquire db --nonblock":     "did you mean --wait 0?",
+		"get leases --jsno":         "!permitd ps",
 		"release lock":              "!did you mean",
 		"get queue-7":               "!did you mean",
 		"create quota 5 --rtae 1/s": "did you mean --rate?\n",

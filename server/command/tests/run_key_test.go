@@ -62,8 +62,7 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 	}
 	for _, stderr := range printed {
 		testenv.AwaitText(t, `the key "v42" is in use by first, which may still be working; its lease `, stderr.String)
-		testenv.AwaitText(t, "unless it is renewed, and `permitd break` ends it if its machine is known to be dead",
-			stderr.String)
+		testenv.AwaitText(t, "`permitd break` frees its permits", stderr.String)
 	}
 
 	// The key stays in use across a crash of the server.
@@ -90,6 +89,25 @@ func TestRunsWithOneKeyLeaveTheFirstAloneThroughARestartAndExitAsBusy(t *testing
 		}
 	}
 	expectContains(t, "a waiting run", printed[0].String(), "has ended, so the command was not run again")
+}
+
+// The first holder of the key is silent, as if its machine had died. The second run follows its own advice.
+func TestARunThatWaitsForItsKeySaysFirstWhatABreakDoesToIt(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	first, _, _ := startKeyedRun(t, url, "echo $$; cat")
+	codes := make(chan int, 1)
+	stderr := startRivalRun(t, url, codes, "--", "true")
+	testenv.AwaitText(t, "a break also ends this call and blocks its key for a minute, but `permitd break`",
+		stderr.String)
+
+	mustRun(t, "break", "migrate", firstLeaseID(t, url, "migrate"), "--yes", "--url", url)
+
+	if code := testenv.Receive(t, "the waiting run ends", codes); code != cli.ExitLost {
+		t.Errorf("the waiting run exited with %d, want %d", code, cli.ExitLost)
+	}
+	expectContains(t, "the waiting run", stderr.String(), "lease_broken", "wait a minute, or pass another --key")
+	awaitEnd(t, first)
 }
 
 // The first run is killed, and its job ignores SIGTERM. A second run takes over with a larger fence.

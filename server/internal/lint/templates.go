@@ -15,8 +15,12 @@ import (
 // file has the warnings for changes that move names between definitions, or that miss some names.
 
 // Detached is the warning for a name that is declared although a template defines it.
-func Detached(name, pattern string) string {
-	return fmt.Sprintf("once declared, %s no longer follows the template %s; permitd delete returns it", name, pattern)
+func Detached(name, pattern string, paused bool) string {
+	advice := "permitd delete returns it"
+	if paused {
+		advice = "deleting it would end its own pause, but " + advice
+	}
+	return fmt.Sprintf("once declared, %s no longer follows the template %s; %s", name, pattern, advice)
 }
 
 // Dropped returns a warning if a name is declared without some settings that its template has. defaults, template and

@@ -46,7 +46,9 @@ func NewAcquire() *cobra.Command {
 				request.TTL = client.Forever
 			}
 			return r.CallServer(cmd, timeout, func(ctx context.Context, c *client.Client) error {
-				return acquireAndPrint(ctx, r, cmd, c, semaphore, request)
+				err := acquireAndPrint(ctx, r, cmd, c, semaphore, request)
+				cli.ExplainUnknownName(ctx, cmd, c, &request, err)
+				return err
 			})
 		},
 	}

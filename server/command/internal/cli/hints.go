@@ -2,14 +2,17 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"regexp"
+	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -23,10 +26,6 @@ import (
 // none. args is the whole command line.
 func ErrorText(cmd *cobra.Command, args []string, err error) string {
 	text := redact(mistakeText(cmd, args, err))
-	takesPermits := cmd.Flag("cost") != nil
-	if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == "unknown_semaphore" && takesPermits {
-		return strings.TrimSuffix(text, "; declare it, or name a limit to create it") + creationHint(cmd, p.Semaphore)
-	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.HeldBy.ID != "" {
 		return text + "\n" + heldByLine(p.HeldBy)
 	}
@@ -106,13 +105,39 @@ func connectionFailure(err error) string {
 	return err.Error()
 }
 
-// creationHint returns advice on how to create the semaphore that a request has asked for.
-func creationHint(cmd *cobra.Command, name string) string {
+// lookUpTimeout bounds a read that only improves the advice of an error.
+const lookUpTimeout = 2 * time.Second
+
+// ExplainUnknownName rewords the error unknown_semaphore of a request for permits, in place. It advises creating the
+// semaphore. But if Backup is unknown and backup exists, that would let two jobs run under two locks. So then it asks
+// whether backup was meant.
+func ExplainUnknownName(
+	ctx context.Context, cmd *cobra.Command, c *client.Client, request *client.Request, err error,
+) {
+	p, ok := errors.AsType[*client.Problem](err)
+	if !ok || p.Kind != "unknown_semaphore" {
+		return
+	}
+	advice := creationHint(cmd, p.Semaphore, request)
+	if lower := strings.ToLower(p.Semaphore); lower != p.Semaphore {
+		ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
+		defer cancel()
+		if _, err := c.Semaphore(ctx, lower); err == nil {
+			advice = "did you mean " + lower + "? Names are case-sensitive"
+		}
+	}
+	p.Detail = "there is no semaphore " + p.Semaphore + "\n" + advice
+}
+
+// creationHint returns advice on how to create the semaphore name, large enough for the request.
+func creationHint(cmd *cobra.Command, name string, request *client.Request) string {
+	limit := strconv.Itoa(max(1, cmp.Or(request.Also[name], request.Permits)))
 	switch {
 	case cmd.Name() == "consume":
-		return "\ndeclare it with a rate, such as: " + cmdline.Format("create --rate 10/s", name)
-	case cmd.Flags().Changed("limit"):
-		return "\ndeclare it first: " + cmdline.Format("create", name, "1")
+		create := fmt.Sprintf("create --rate %d/s", max(10, request.Cost["requests"]))
+		return "declare it with a rate, such as: " + cmdline.Format(create, name)
+	case cmd.Flags().Changed("limit"), len(request.Also) > 0: // --limit would apply to the other names too.
+		return "declare it first: " + cmdline.Format("create", name, limit)
 	}
-	return "\npass --limit 1, or declare it first: " + cmdline.Format("create", name, "1")
+	return "pass --limit " + limit + ", or declare it first: " + cmdline.Format("create", name, limit)
 }

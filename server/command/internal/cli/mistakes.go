@@ -36,15 +36,21 @@ func mistakeText(cmd *cobra.Command, args []string, err error) string {
 	}
 	switch {
 	case isUnknownFlag:
-		text += flagHint(cmd, args, cmp.Or(flag.GetSpecifiedShortnames(), flag.GetSpecifiedName()))
+		name := cmp.Or(flag.GetSpecifiedShortnames(), flag.GetSpecifiedName())
+		if lacksDashes(cmd, args) {
+			text += "\nput -- before the command: permitd run NAME [flags] -- COMMAND"
+		} else if similar := similarFlags(cmd, name); len(similar) > 0 {
+			return text + "; did you mean --" + strings.Join(similar, " or --") + "?"
+		} else {
+			text += overview(cmd)
+		}
 	case strings.Contains(text, " arg(s), "): // This is cobra's "accepts 2 arg(s), received 1".
 		text = usage(cmd)
 	case strings.HasPrefix(text, "unknown command"): // Cobra also says so if a command takes no arguments.
 		text += overview(cmd)
 	}
 	// In "delete policy gold", the second word is probably not the name of a semaphore.
-	hasSuggestion := strings.Contains(text, "did you mean")
-	if hint := pairHint(cmd, newGuess(words)); hint != "" && depth == 1 && !hasSuggestion {
+	if hint := pairHint(cmd, newGuess(words)); hint != "" && depth == 1 {
 		text += "\n" + hint
 	}
 	return text
@@ -142,19 +148,21 @@ func usage(cmd *cobra.Command) string {
 	return line
 }
 
-// flagHint returns advice on an unknown flag. name lacks the dashes.
-func flagHint(cmd *cobra.Command, args []string, name string) string {
-	if cmd.Name() == "run" && cmd.Flags().NArg() > 1 && !slices.Contains(args, "--") && !cmd.Flags().Changed("shell") {
-		return "\nput -- before the command: permitd run NAME [flags] -- COMMAND"
+// lacksDashes reports whether an unknown flag probably belongs to the command that permitd run is to start.
+func lacksDashes(cmd *cobra.Command, args []string) bool {
+	hasCommand := cmd.Name() == "run" && cmd.Flags().NArg() > 1
+	return hasCommand && !slices.Contains(args, "--") && !cmd.Flags().Changed("shell")
+}
+
+// similarFlags returns the flags that an unknown one may mean. name and the results lack the dashes.
+func similarFlags(cmd *cobra.Command, name string) []string {
+	switch {
+	case hasWord("nonblock nb no-wait nowait", name) && cmd.Flag("wait") != nil:
+		return []string{"wait 0"}
+	case len(name) <= 2: // So short a name would resemble too many flags.
+		return nil
 	}
-	if hasWord("nonblock nb no-wait nowait", name) && cmd.Flag("wait") != nil {
-		return "; did you mean --wait 0?"
-	}
-	// A shorter name would resemble too many flags.
-	if similar := similarNames(name, flagNames(cmd)); len(similar) > 0 && len(name) > 2 {
-		return "; did you mean --" + strings.Join(similar, " or --") + "?"
-	}
-	return overview(cmd)
+	return similarNames(name, flagNames(cmd))
 }
 
 // overview lists the arguments and flags of a command, for the end of an error.

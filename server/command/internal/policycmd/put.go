@@ -145,7 +145,7 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, act
 	case len(p.UsedBy) > 0:
 		cli.Warn(cmd, "this changes no decision, because the policy is only a shadow")
 	default:
-		cli.Warn(cmd, "this changes no decision until you bind the policy: %s",
+		cli.Warn(cmd, "this changes no decision until you bind the policy. A bind replaces the present policy: %s",
 			cmdline.Format("policy bind", "NAME", p.Name))
 	}
 }
@@ -224,7 +224,9 @@ func describeInactive(p *client.Policy, version string) string {
 		return "stored, and decides where it is pinned: " + strings.Join(pinned, ", ")
 	}
 	flags := fmt.Sprintf("--version %.12s%s", version, keepFlag)
-	return "stored, but not active. Try it with: " + cmdline.FormatWithFlags("policy shadow", flags, "NAME", p.Name)
+	// UsedBy lacks the shadows of other policies, so any semaphore may have one.
+	return "stored, but not active. A new shadow replaces any that is running. Try it with: " +
+		cmdline.FormatWithFlags("policy shadow", flags, "NAME", p.Name)
 }
 
 // usersOf lists the semaphores and templates that use a version of p, such as "db" or "db (shadow, pinned)".

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -258,6 +259,7 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 		cancel(callopt.ErrUnfinished)
 	}
 	if err != nil {
+		cli.ExplainUnknownName(ctx, cmd, c, &r.request, err)
 		cancel(nil)
 		c.Close() // This leaves the queue.
 		return err
@@ -426,7 +428,7 @@ func (r *runOptions) acquireError(err error, waitedForKey bool) error {
 	switch {
 	case kind == "lease_released" && waitedForKey:
 		err = fmt.Errorf("the other run with the key %q has ended, so the command was not run again", r.request.Key)
-	case kind == "lease_released" && r.request.Key != "":
+	case slices.Contains([]string{"lease_released", "lease_broken", "lease_revoked"}, kind) && r.request.Key != "":
 		const advice = "The key %q was used within the last minute, so the command was not run: wait a minute, or pass another --key"
 		return cli.WithExitCode(fmt.Errorf("%w. "+advice, err, r.request.Key))
 	case kind != "no_permit" && kind != "key_in_use":
