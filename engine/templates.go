@@ -14,15 +14,7 @@ import (
 func (e *Engine) PutTemplate(
 	ctx context.Context, pattern string, d Definition, c Condition, by string,
 ) (t semaphore.Template, created bool, err error) {
-	type put struct {
-		template semaphore.Template
-		created  bool
-	}
-	p, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (p put, err error) {
-		p.template, p.created, err = l.state.PutTemplate(now, time.Now(), pattern, d, c, by)
-		return p, err
-	})
-	return p.template, p.created, err
+	return e.UpdateTemplate(ctx, pattern, c, by, func(*semaphore.Template) (Definition, error) { return d, nil })
 }
 
 // DeleteTemplate removes a template and ends no lease; see semaphore.State.DeleteTemplate.

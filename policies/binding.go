@@ -2,6 +2,7 @@ package policies
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -96,6 +97,30 @@ func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
 	}
 	defer r.release()
 	return r.program.checkBinding(b)
+}
+
+// Bind checks new bindings as CheckBinding does, and then calls store, which must write them to the engine. Until store
+// returns, no policy is deleted or uploaded, since that could break a binding which it does not see yet. Calls of Bind
+// run side by side. store must not call the Host. The error is that of CheckBinding or of store.
+func (h *Host) Bind(ctx context.Context, bindings []engine.Binding, store func() error) error {
+	for {
+		// A check may have to wait for the compiler, so it runs without the lock, and again if a policy has changed.
+		changes := h.changeCount.Load()
+		var err error
+		for _, b := range bindings {
+			err = cmp.Or(err, h.CheckBinding(ctx, b))
+		}
+		h.changeMu.RLock()
+		if h.changeCount.Load() != changes {
+			h.changeMu.RUnlock()
+			continue
+		}
+		if err == nil {
+			err = store()
+		}
+		h.changeMu.RUnlock()
+		return err
+	}
 }
 
 // CheckModuleBinding is CheckBinding for a module that is not stored. It ignores the binding's name and version, unless

@@ -70,7 +70,10 @@ type Host struct {
 	warnedAt atomic.Int64
 
 	// changeMu is held while the store is changed, so that the version written last is the one that runs.
-	changeMu sync.Mutex
+	// Bind holds it for reading, so that no policy changes between the check of a binding and its write.
+	changeMu sync.RWMutex
+	// changeCount grows whenever a policy's record is set or removed here. That happens only under changeMu and mu.
+	changeCount atomic.Int64
 
 	// mu guards the fields that follow.
 	mu sync.RWMutex
@@ -287,6 +290,7 @@ func (h *Host) setRecord(name string, r *record) *policy {
 		h.policies[name] = p
 	}
 	p.record = r
+	h.changeCount.Add(1)
 	return p
 }
 
@@ -473,6 +477,7 @@ func (h *Host) unload(name string) {
 		ended = p.removeVersions(nil)
 		delete(h.policies, name)
 		h.decisions.drop(name)
+		h.changeCount.Add(1)
 	}
 	if b := builtins[name]; b != nil {
 		h.setRecord(name, b.record)

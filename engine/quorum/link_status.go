@@ -78,6 +78,7 @@ func (l *link) updateStatus() {
 	}
 	l.status.State = state
 	l.status.Reason = reason
+	l.status.Refused = state == "down" && errors.Is(l.err, ErrRefused)
 	signal(l.r.wake)
 }
 

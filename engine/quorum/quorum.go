@@ -75,6 +75,8 @@ type NodeStatus struct {
 	ClockOffset time.Duration
 	// HostsDown counts its Sentinels or listed cluster members that failed when they were last asked.
 	HostsDown int
+	// Refused says that the node is down only because it has refused a call, as after its vote for another replica.
+	Refused bool
 }
 
 const (

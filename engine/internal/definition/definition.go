@@ -186,6 +186,14 @@ func (d Definition) WithDefaults() Definition {
 	return d
 }
 
+// WithPause returns the definition paused for a reason, or resumed. If it is paused already, an empty reason keeps the
+// stored one.
+func (d Definition) WithPause(paused bool, reason string) Definition {
+	d.Paused = paused
+	d.Pause.Reason = reason
+	return d
+}
+
 // Equal reports whether two definitions with their defaults say the same. It is fast if they share their Limits.
 func Equal(d Definition, other *Definition) bool {
 	a, b := d.LimitsOrNone(), other.LimitsOrNone()
