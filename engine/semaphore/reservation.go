@@ -7,23 +7,44 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// Two kinds of waiters are passed over although it is their turn, and could starve.
+// Two kinds of waiters are passed over although it is their turn, and could starve. One is a request for several
+// semaphores, while it waits for one of them. The other is a request that is away, which means that its caller polls
+// without a Stay and is between two calls. So such a waiter reserves what it needs.
 //
-// One is a request for several semaphores. Say a job wants 2 of 4 GPUs and the licence, and waits for the licence.
-// Later jobs that want only GPUs could keep all 4 busy whenever the licence is free. So once the job is the first
-// candidate at licence, which means that it is next to be served there, it reserves 2 GPUs. A later request for 2 is
-// still granted, and one for 3 waits.
+// A reservation takes nothing. It only makes other requests leave enough: semaphore.room subtracts reserved permits,
+// and semaphore.payableAt adds reserved tokens to a request's cost. These are the rules:
 //
-// The other is a caller that polls, which cannot be granted anything between its calls. If it wants 3 permits, those
-// behind it could take each permit as it gets free. So it reserves 3 until its next call.
+//  1. A request for several semaphores reserves at the others once it is the first candidate, that is, next in turn, at
+//     the one that it waits for (updateReservations).
+//  2. A request that is away reserves until its next call, from its second timeout on (pollerReservations). If an
+//     operator has promoted it, it reserves sooner and more (promotedReservations).
+//  3. Of the reservations of one resource, only the oldest is in force, and only against younger requests. A priority
+//     counts as age. So the oldest request waits for no reservation, and there is no deadlock (priorReserver).
+//  4. Shares (tenants) take turns whatever the age of their requests. So there, a reservation of what all shares have
+//     in common is in force against older requests too, unless those are promoted (priorReserver).
+//  5. A request that waits for a refill or a backoff reserves no permits, which would only idle (updateReservations).
+//  6. A request reserves no permits while an older reservation would keep it out even if all holders released.
+//     Otherwise reservations would form a chain (mayReservePermits).
+//  7. A budget is reserved as late as possible, which is when it could no longer refill in time
+//     (appendCostReservations).
+//  8. If a budget cannot hold both the reserved cost and that of a younger request, the younger one is served whenever
+//     the budget is full. But if the reservation is firm, the younger one waits (payableAt). A reservation is firm if
+//     its request is promoted, waits for a refill or a backoff, or has lost its turn to a drained budget before.
+//  9. A request reserves nothing while the semaphore that it waits for is paused or has no enabled slot.
 //
-// A reservation takes no permits or tokens. semaphore.room and semaphore.payableAt subtract it when they check another
-// request. Of the reservations of a resource only the oldest is in force, and only against younger requests, where a
-// priority counts as age. So the oldest request waits for no reservation, and there is no deadlock. Shares have an
-// exception, see priorReserver.
+// Permits (rules 1, 3 and 6). A job wants 2 of 4 GPUs and the licence, and is first in the queue of the licence. It
+// reserves 2 GPUs. A later request for 2 GPUs is granted, and one for 3 waits. Or say the lock 0 is stuck, and requests
+// wait for the locks {0,1}, {1,2}, {2,3} and so on. The first reserves 1. The second does not reserve 2, or in the end
+// all locks would idle.
 //
-// Reservations must not form a chain. Say the lock 0 is stuck, and requests wait for {0,1}, {1,2}, {2,3} and so on. The
-// first reserves 1. If the second reserved 2 in turn, all locks would idle. See mayReservePermits.
+// Budgets (rules 5, 7 and 8). A job costs 80 tokens of the rate A and 80 of the rate B. A can pay in 60 s. B holds 100
+// tokens, and refills in 10 s. For 50 s the job reserves nothing, and others use B freely. Then it reserves 80 tokens
+// of B. A later request that costs 20 is granted if B is full. One that costs 30 waits until the job has been served.
+//
+// Shares (rules 2 and 4). The tenants acme and beta share 4 permits. It is the turn of acme, whose request wants 3
+// permits, but only 2 are free when its second wait ends. The request reserves 3 permits until its next call. A request
+// of beta for 1 permit waits, even if it is older. If acme also has a budget of its own, the reservation of that budget
+// holds back only the younger requests of acme.
 
 // resource is a part of a semaphore that can be reserved: its permits or one of its budgets, or those of a share.
 type resource struct {
@@ -45,10 +66,13 @@ type reservation struct {
 	sem *semaphore
 	resource
 
-	// firm decides a conflict over a budget. Say the burst is 100, 80 are reserved, and a younger request costs 30, so
-	// the bucket can never hold both. Usually the younger one is served whenever the bucket is full. If the reservation
-	// is firm, it has to wait.
+	// firm makes a younger request wait even while the budget is full, if the budget cannot hold both costs (rule 8).
 	firm bool
+}
+
+// permitsOf returns a reservation of the permits of sem.
+func permitsOf(sem *semaphore) reservation {
+	return reservation{sem: sem, resource: resource{kind: resourcePermits}}
 }
 
 func (res reservation) isOfPermits() bool { return res.kind == resourcePermits }
@@ -77,14 +101,13 @@ func (t *reservationTable) remove(res resource, r *request) {
 }
 
 // priorReserver returns the other request that has reserved res ahead of r, or nil if there is none. r must leave
-// enough of res for that request.
+// enough of res for that request (rules 3 and 4).
 func (sem *semaphore) priorReserver(res resource, r *request) *request {
 	reservers := sem.queue.reservations.byResource[res]
 	if reservers == nil || sem.observeOnlyFor(r) {
 		return nil
 	}
-	// Between shares, age does not decide. Whoever reserved a common resource was next in turn, so even older requests
-	// respect that, unless they are promoted.
+	// The share that has reserved a common resource was next in turn, so the age of r does not matter.
 	common := res.kind == resourcePermits || res.kind == resourceBudget
 	if sem.shares != nil && common && !r.promoted() {
 		if first, _ := reservers.Min(); first.r != r {
@@ -94,15 +117,15 @@ func (sem *semaphore) priorReserver(res resource, r *request) *request {
 	return firstBefore(reservers, r.waiter.entry)
 }
 
-// mayReservePermits reports whether r, the first candidate of sem, may reserve permits of its other semaphores. It may
-// not while an older reservation would exclude it even with every permit of sem free, since no release can help it.
+// mayReservePermits reports whether r, the first candidate of sem, may reserve permits of its other semaphores (rule
+// 6). It may not if sem is too small for both r and an older reservation, since no release can help r then.
 //
 // If r reserves permits already, it keeps them until only the older reservation is in its way. In a chain of held
 // locks, each change at the front would otherwise switch the reservations of all requests behind it.
 func (s *State) mayReservePermits(sem *semaphore, r *request) bool {
 	older := sem.priorReserver(resource{kind: resourcePermits}, r)
-	excluded := older != nil && older.permits(sem).Weight+r.permits(sem).Weight > sem.def.EnabledSlots()
-	if !excluded {
+	bothFit := older == nil || older.permits(sem).Weight+r.permits(sem).Weight <= sem.def.EnabledSlots()
+	if bothFit {
 		return true
 	}
 	reservesAlready := slices.ContainsFunc(r.waiter.reservations, reservation.isOfPermits)
@@ -131,8 +154,8 @@ func (sem *semaphore) payableAt(
 			if b.ReadyAt(need) == 0 { // After a top-up, a quota may hold both although they exceed its capacity.
 				continue
 			}
-			firm := reservation{sem: sem, resource: res, firm: true}
-			if need > burst && slices.Contains(older.waiter.reservations, firm) {
+			isFirm := slices.Contains(older.waiter.reservations, reservation{sem: sem, resource: res, firm: true})
+			if need > burst && isFirm {
 				return Never, b
 			}
 		}
@@ -145,11 +168,7 @@ func (sem *semaphore) payableAt(
 }
 
 // updateReservations makes the first candidate of sem reserve what it needs of its other semaphores, and ends the
-// reservations of the previous first candidate.
-//
-// While the candidate waits for a refill or a backoff at sem, it reserves only budgets, so that the permits of the
-// other semaphores do not idle. Those reservations are firm, since it is known when the wait ends. If sem is paused or
-// has no enabled slot, the candidate reserves nothing.
+// reservations of the previous first candidate (rules 1, 5 and 9).
 func (s *State) updateReservations(sem *semaphore) {
 	r := sem.firstCandidate()
 	if r != nil && (len(r.semaphores) == 1 || sem.pausedOrDisabled()) {
@@ -165,15 +184,16 @@ func (s *State) updateReservations(sem *semaphore) {
 		return
 	}
 	due, _ := sem.budgetsReadyAt(r)
-	firm := due > s.now || r.waiter.budgetWasDrained
-	withPermits := due <= s.now && s.mayReservePermits(sem, r)
+	awaitsRefill := due > s.now // It is known when that wait ends, so a firm reservation holds others up only briefly.
+	firm := awaitsRefill || r.waiter.budgetWasDrained
+	withPermits := !awaitsRefill && s.mayReservePermits(sem, r)
 	var reservations []reservation
 	for _, other := range r.semaphores {
 		if other == sem {
 			continue
 		}
 		if withPermits {
-			reservations = append(reservations, reservation{sem: other, resource: resource{kind: resourcePermits}})
+			reservations = append(reservations, permitsOf(other))
 		}
 		var next time.Duration
 		reservations, next = other.appendCostReservations(reservations, s.now, due, firm)
@@ -183,8 +203,7 @@ func (s *State) updateReservations(sem *semaphore) {
 }
 
 // appendCostReservations appends a reservation to list for each budget of sem that could not refill between now and
-// due, the time when the request can be served. If that is in 60 s, and a bucket refills in 10 s, other requests may
-// use that bucket for 50 s more. next is when the next budget has to be reserved, or Never.
+// due, the time when the request can be served (rule 7). next is when the next budget has to be reserved, or Never.
 func (sem *semaphore) appendCostReservations(
 	list []reservation, now, due time.Duration, firm bool,
 ) (_ []reservation, next time.Duration) {
@@ -203,9 +222,9 @@ func (sem *semaphore) appendCostReservations(
 	return list, next
 }
 
-// pollerReservations returns what stays reserved for r, whose wait is over, until its next call. A request reserves
-// only from its second timeout on, when it is known to poll. Clients send a key even if they will not ask again, and
-// each of those requests would otherwise hold up the queue for the duration PlaceKept.
+// pollerReservations returns what stays reserved for r, whose wait is over, until its next call (rule 2). Only a second
+// timeout shows that the caller polls. Clients send a key even if they will not ask again, and each of those requests
+// would otherwise hold up the queue for the duration PlaceKept.
 //
 // r reserves the budgets of its share, and the common resources only if it is the first candidate. A request for one
 // permit of one semaphore reserves no permit, since the next one that gets free is enough for it.
@@ -228,7 +247,7 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	for _, sem := range r.semaphores {
 		reservations, _ = sem.appendCostReservations(reservations, s.now, due, firm)
 		if due <= s.now && withPermits {
-			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: resourcePermits}})
+			reservations = append(reservations, permitsOf(sem))
 		}
 	}
 	return reservations
@@ -268,7 +287,8 @@ func (s *State) promotedReservations(r *request) (reservations []reservation) {
 		reservations = s.shareBudgetReservations(sem, r, firm)
 		own := resource{kind: resourceSharePermits, share: r.permits(sem).Share}
 		reservations = append(reservations, reservation{sem: sem, resource: own})
-		if ready, _ := s.shareBudgetsReadyAt(sem, r); ready > keptUntil || sem.exceedsShareCap(r) {
+		ready, _ := s.shareBudgetsReadyAt(sem, r)
+		if ready > keptUntil || sem.exceedsShareCap(r) {
 			return reservations
 		}
 	}
@@ -280,7 +300,7 @@ func (s *State) promotedReservations(r *request) (reservations []reservation) {
 	for _, sem := range r.semaphores {
 		reservations, _ = sem.appendCostReservations(reservations, keptUntil, due, firm)
 		if due <= keptUntil {
-			reservations = append(reservations, reservation{sem: sem, resource: resource{kind: resourcePermits}})
+			reservations = append(reservations, permitsOf(sem))
 		}
 	}
 	return reservations
@@ -316,8 +336,8 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 			s.updateCandidate(&sem.shares.open(r.permits(sem).Share).subqueue)
 		}
 	}
-	// A younger request that r has excluded may reserve now. It must do so before another queue is served, or the
-	// permits that it needs could be taken each time.
+	// If r has given up reserved permits, a younger request may no longer fall under rule 6. That request must reserve
+	// before another queue is served, or the permits that it needs could be taken each time.
 	for _, res := range old {
 		if !res.isOfPermits() || slices.Contains(reservations, res) {
 			continue
@@ -330,7 +350,7 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 
 // reviseReservations updates the reservations after the definition of sem has changed. It looks at the head of each
 // subqueue that wants sem, wherever that head waits. If sem is now paused or has no enabled slot, the heads wait at sem
-// from now on, so that they hold up nobody at their other semaphores.
+// from now on, so that they hold up nobody at their other semaphores (rule 9).
 func (s *State) reviseReservations(sem *semaphore) {
 	if sem.shares != nil { // A request for a semaphore with shares names no other semaphore.
 		return
