@@ -237,7 +237,7 @@ func (w *world) healAll() {
 func semaphoreKey(n int) string { return fmt.Sprintf("s/s%d", n) }
 
 // runClient acquires, holds and releases permits until ctx ends. Like the client libraries, it gives each request a
-// key, and repeats the request at any replica if the answer is lost.
+// key, and repeats the request at any replica if the answer is lost. A third of the requests poll with a Stay.
 func (w *world) runClient(ctx context.Context) {
 	for ctx.Err() == nil {
 		n := 1 + w.pick(simSemaphores) // n is both the number and the limit of the semaphore.
@@ -247,6 +247,10 @@ func (w *world) runClient(ctx context.Context) {
 			Limit: n, Revocable: autoRenew,
 			Wait: time.Duration(w.pick(20)) * time.Second, TTL: time.Second + w.random(5*time.Second),
 		}
+		if w.pick(3) == 0 {
+			a.Stay = time.Second + w.random(a.TTL-time.Second+1)
+			a.Wait = time.Duration(w.pick(2)) * time.Second
+		}
 		endLostCall := func() {}
 		if w.pick(3) == 0 { // The answer to a first call is lost, and its replica notices that late.
 			endLostCall = w.anyReplica().Ask(a, "", autoRenew, func(Event) {}).Untold
@@ -254,6 +258,12 @@ func (w *world) runClient(ctx context.Context) {
 		}
 		e := w.anyReplica()
 		r, lease := w.awaitLease(func(onEvent func(Event)) *Request { return e.Ask(a, "", autoRenew, onEvent) })
+		// A poller asks again at any replica. Now and then it is too late, or never comes back.
+		for a.Stay > 0 && lease == nil && ctx.Err() == nil && w.pick(10) > 0 {
+			time.Sleep(w.random(a.Stay + a.Stay/10))
+			e = w.anyReplica()
+			r, lease = w.awaitLease(func(onEvent func(Event)) *Request { return e.Ask(a, "", autoRenew, onEvent) })
+		}
 		time.Sleep(w.random(2 * time.Second))
 		endLostCall()
 		if lease == nil {

@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/permitd/permitd/engine/internal/overload"
@@ -42,9 +43,7 @@ func (a *Acquire) Footprint() int {
 	for _, want := range a.Wants {
 		n += wantBytes + len(want.Semaphore) + 2*len(want.Note.Reason)
 	}
-	for name := range a.Cost {
-		n += entryBytes + len(name)
-	}
+	n += costFootprint(a.Cost)
 	if a.Create != nil {
 		n += definitionFootprint(a.Create)
 	}
@@ -61,6 +60,13 @@ func (h *Holder) callFootprint() int {
 	return callBytes
 }
 
+func costFootprint(cost map[string]int64) (n int) {
+	for name := range cost {
+		n += entryBytes + len(name)
+	}
+	return n
+}
+
 func attributesFootprint(attributes map[string]string) int {
 	if len(attributes) == 0 {
 		return 0
@@ -72,7 +78,8 @@ func attributesFootprint(attributes map[string]string) int {
 	return n
 }
 
-// footprint estimates the bytes of a request that was granted. Texts count twice, since the stored record has a copy.
+// footprint estimates the bytes of a request that was granted, or waits without a caller. Texts count twice, since the
+// stored record has a copy.
 func (r *request) footprint() int {
 	if r.lease == nil {
 		return endedBytes
@@ -84,6 +91,9 @@ func (r *request) footprint() int {
 	}
 	if r.lease.Kept {
 		n += r.lease.Holder.callFootprint()
+	}
+	if w := cmp.Or(r.waiter, r.formerWaiter); w != nil {
+		n += costFootprint(w.cost) + len(w.nestedIn)
 	}
 	return n
 }

@@ -87,7 +87,7 @@ func (s *State) checkDueCauses() {
 			if !take(sem, e) {
 				return false
 			}
-			if e.r.blockedAt() == sem && causeOf(s.obstacle(sem, e.r)) != e.r.waiter.lastCause {
+			if e.r.hasCaller() && e.r.blockedAt() == sem && causeOf(s.obstacle(sem, e.r)) != e.r.waiter.lastCause {
 				s.emitPosition(e.r)
 			}
 			return true

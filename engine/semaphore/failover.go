@@ -18,6 +18,8 @@ import (
 //     waiters, who have waited for ReturnMax (4 s) or more. The leader grants nothing of that semaphore until that
 //     number of long waiters is back, or ReturnMax has passed.
 //
+// No leader waits for a request with a Stay, since its next call may be minutes away.
+//
 // Say the record of db counts 2 long waiters, a and c. The new leader loads that as 2 missing. b comes back first, and
 // has to wait although a permit is free. a comes back, which leaves 1 missing. When c is back too, or after 4 s, grants
 // go on in the order of arrival.
@@ -75,9 +77,9 @@ func (s *State) Gather(gathering bool) {
 }
 
 // Premature reports whether a is a new request with Wait 0 that would be refused only because the leader gathers. The
-// caller should hold it back until Gather(false).
+// caller should hold it back until Gather(false). A request with a Stay is queued instead, and so keeps its position.
 func (s *State) Premature(a *Acquire) bool {
-	if !s.gathering || a.Wait != 0 {
+	if !s.gathering || a.Wait != 0 || a.Stay != 0 {
 		return false
 	}
 	r, _ := s.findRepeated(a)
@@ -116,6 +118,10 @@ func (s *State) countWaiter(sem *semaphore, r *request) {
 		s.markSemaphoreDirty(sem)
 		s.setAlarm(&sem.alarm, s.now+waitedLatelyKept)
 	}
+	if r.polls() {
+		sem.queue.pollers++
+		return
+	}
 	if r.state == stateAway || s.format < storage.FormatWaiterCounts {
 		return
 	}
@@ -132,6 +138,10 @@ func (s *State) countWaiter(sem *semaphore, r *request) {
 
 // uncountWaiter notes that r is about to leave the queue of sem.
 func (s *State) uncountWaiter(sem *semaphore, r *request) {
+	if r.polls() {
+		sem.queue.pollers--
+		return
+	}
 	if r.state == stateAway || s.format < storage.FormatWaiterCounts {
 		return
 	}
@@ -206,7 +216,7 @@ func (s *State) expectBack(r *request) {
 	if !s.draining || s.format < storage.FormatWaiterCounts {
 		return
 	}
-	present := r.inQueue() && r.state != stateAway
+	present := r.inQueue() && r.state != stateAway && !r.polls()
 	if !present || s.now < r.arrival+ReturnMax {
 		return
 	}

@@ -22,22 +22,23 @@ import (
 // line in edits_test.go.
 func TestSimulationOfEveryFeature(t *testing.T) {
 	testenv.Long(t)
-	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
-		g := newGenerator(t, random)
-		defer func() {
-			if t.Failed() {
-				g.printLog()
-			}
-		}()
-		for range 2 {
-			for range 300 {
-				pick(random, g.operations...)(g)
-				g.drainEvents()
-			}
-			g.checkNobodyStarves()
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) { newGenerator(t, random).run() })
+}
+
+func (g *generator) run() {
+	defer func() {
+		if g.Failed() {
+			g.printLog()
 		}
-		g.checkNothingIsLeft()
-	})
+	}()
+	for range 2 {
+		for range 300 {
+			pick(g.random, g.operations...)(g)
+			g.drainEvents()
+		}
+		g.checkNobodyStarves()
+	}
+	g.checkNothingIsLeft()
 }
 
 // operations has what the generator does, and how often. Only those with a weight of 10 or more are in every run.
@@ -98,6 +99,7 @@ type generator struct {
 	templates  map[string]Definition
 	ended      []*modelLease // These leases were broken or disconnected, and may report their usage late.
 	calls      int
+	hasPollers bool // Half of the requests have a Stay (pollers_test.go).
 
 	// backoffMax is the BackoffMax of all drawn definitions, and templateMinHold is the MinHold of those under t/. They
 	// are fixed for a run, because the model cannot tell at which instant a sweep would bring a name a new value.
@@ -176,12 +178,23 @@ func (g *generator) succeeded(err error, expected ...error) bool {
 
 func (g *generator) drawBook() *book { return g.books[pick(g.random, g.names...)] }
 
-// drawLease returns a random held lease, or nil if there is none.
+// drawLease returns a random lease that has a holder, or nil if there is none.
 func (g *generator) drawLease() *modelLease {
-	if len(g.held) == 0 {
+	leases := g.leases(false /* uncollected */)
+	if len(leases) == 0 {
 		return nil
 	}
-	return g.held[pick(g.random, slices.Sorted(maps.Keys(g.held))...)]
+	return pick(g.random, leases...)
+}
+
+// leases returns either the uncollected leases or the others, by ID.
+func (g *generator) leases(uncollected bool) (list []*modelLease) {
+	for _, id := range slices.Sorted(maps.Keys(g.held)) {
+		if g.held[id].Uncollected == uncollected {
+			list = append(list, g.held[id])
+		}
+	}
+	return list
 }
 
 func (g *generator) newID() string {
@@ -452,6 +465,7 @@ func (g *generator) checkNobodyStarves() {
 	}
 	for left := len(old()); left > 0; {
 		g.keepBusy()
+		g.pollAll()
 		g.releaseOldest()
 		g.passTime(time.Second)
 		if len(old()) < left {
@@ -466,8 +480,8 @@ func (g *generator) checkNobodyStarves() {
 // ObserveOnly semaphore grants to every newcomer. With only one release a call, its leases would pile up and delay the
 // releases that waiters need.
 func (g *generator) releaseOldest() {
-	for enforced := false; !enforced && len(g.held) > 0; {
-		first := slices.MinFunc(slices.Collect(maps.Values(g.held)), func(a, b *modelLease) int {
+	for enforced := false; !enforced && len(g.leases(false /* uncollected */)) > 0; {
+		first := slices.MinFunc(g.leases(false /* uncollected */), func(a, b *modelLease) int {
 			return int(a.Fence - b.Fence)
 		})
 		enforced = g.anySemaphore(first.request, func(_ Want, b *book) bool { return !b.ObserveOnly })
@@ -520,7 +534,7 @@ func (g *generator) checkNothingIsLeft() {
 	if memory, created := s.Quotas(); len(g.records)+memory.Used+created.Used > 0 || s.Next() != Never {
 		g.Fatalf("left: %q, %+v, %+v, and an alarm at %v", g.records, memory, created, s.Next())
 	}
-	inMaps := len(s.requests) + len(s.keys) + len(s.groups) + len(s.subqueues)
+	inMaps := len(s.requests) + len(s.keys) + len(s.firstIDs) + len(s.groups) + len(s.subqueues)
 	inTrees := s.leases.Len() + s.revoked.Len() + s.ttls.Len() + s.templates.evictable.Len()
 	if inMaps+inTrees > 0 {
 		g.Fatalf("an index is not empty: %+v", s)

@@ -106,6 +106,11 @@ func (s *State) supersede(r *request) bool {
 	if older := g.newest; older != nil && older.inQueue() {
 		s.endSuperseded(older)
 	}
+	// The caller of an uncollected lease is still waiting, and must not start its work after r has.
+	previous, ok := g.members.GetAt(g.members.Len() - 2)
+	if ok && previous.r.state == stateHeld && previous.r.lease.Uncollected {
+		s.lapse(previous.r, g.supersededReason())
+	}
 	g.newest = r
 	return true
 }
@@ -118,7 +123,7 @@ func (s *State) endSuperseded(r *request) {
 // EndedKept with endCause and reason, so that a retry gets the error too and does not queue again.
 func (s *State) endWaiter(r *request, endCause, reason string, err *Error) {
 	s.endPromotion(r)
-	if r.state != stateAway {
+	if r.hasCaller() {
 		s.fail(r.latestAcquireID, err)
 	}
 	if r.inQueue() {

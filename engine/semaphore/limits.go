@@ -45,6 +45,9 @@ const (
 	PlaceKept = 15 * time.Second
 	// PlaceValid is how long a client can get its place in the queue back by sending Acquire.Arrival.
 	PlaceValid = 10 * time.Minute
+	// StayMin and StayMax bound Acquire.Stay. A caller that polls within StayMax always has a valid place.
+	StayMin = time.Second
+	StayMax = PlaceValid
 	// ReturnMax is the longest that a new leader holds grants back so that the last leader's waiters can reconnect.
 	// Only a request that had been in the queue for at least ReturnMax is awaited that long.
 	ReturnMax = 4 * time.Second

@@ -29,6 +29,7 @@ type model struct {
 	books   map[string]*book
 	waiting []*modelRequest // in the order of the queue
 	away    []*modelRequest // their clients may come back
+	leaving []*modelRequest // Their stay ends at this instant, in which they may still be granted.
 	held    map[string]*modelLease
 	cooling []*modelLease // Each has released permits of one semaphore, which MinHold still keeps back.
 	fence   int64
@@ -49,6 +50,8 @@ type modelRequest struct {
 	Acquire
 	refusals   int
 	promotedAt time.Duration // It is 0 unless an operator has promoted the request.
+
+	absentUntil time.Duration // The request waits without a caller until then. It is 0 while a call is open.
 }
 
 // modelLease is what the model knows of a lease.
@@ -62,6 +65,7 @@ type modelLease struct {
 
 	confirmed bool // It was renewed or attached under this leader.
 	takenOver bool // Another call has asked for it, and is not answered yet.
+	frozen    bool // Its poller has come back while it must not be collected.
 
 	cancelledCall string // The lease has outlasted the cancel of this call, because another caller may have it.
 }
@@ -83,8 +87,8 @@ func (r *modelRequest) wants(name string) bool {
 }
 
 func (r *modelRequest) String() string {
-	return fmt.Sprintf("{%s %v of %s, cost %v, rank %v, wait %v, key %q, group %q}",
-		r.ID, r.Wants, r.tenant(), r.Cost, r.rank(), r.Wait, r.Key, r.Supersede)
+	return fmt.Sprintf("{%s %v of %s, cost %v, rank %v, wait %v, stay %v, key %q, group %q}",
+		r.ID, r.Wants, r.tenant(), r.Cost, r.rank(), r.Wait, r.Stay, r.Key, r.Supersede)
 }
 
 func (b *book) closed() bool { return b.Paused || len(b.LimitsOrNone().DisabledSlots) == b.Limit }
@@ -157,6 +161,7 @@ func (m *model) drainEvents() {
 func (m *model) handleEvents() {
 	m.markUncertainBalances()
 	m.dropCooled()
+	m.dropGonePollers()
 	for _, e := range takeAudited(m, m.state, m.records) {
 		m.handle(e)
 	}
@@ -197,6 +202,10 @@ func (m *model) handle(e Event) {
 	switch {
 	case e.Granted != nil && e.Granted.Replayed:
 		m.checkReplay(e.ID, e.Granted)
+	case e.Granted != nil && e.Granted.Uncollected:
+		m.checkUncollectedGrant(e)
+	case e.Granted != nil && m.held[e.Granted.ID] != nil:
+		m.checkCollection(e.ID, e.Granted)
 	case e.Granted != nil:
 		m.logStep("  %s is granted", e.ID)
 		m.checkGrant(m.dequeue(e.ID), *e.Granted)
@@ -204,9 +213,13 @@ func (m *model) handle(e Event) {
 		m.logStep("  %s is %s", e.Ended.Lease.ID, e.Ended.Why)
 		l := m.held[e.Ended.Lease.ID]
 		delete(m.held, l.ID)
-		if !l.undone {
+		if l.Uncollected {
+			m.checkUncollectedEnd(l, e.Ended)
+		} else if !l.undone {
 			m.free(l, l.Permits...)
 		}
+	case e.Refused != nil && e.Refused.Stay > 0:
+		m.checkPollRefusal(m.dequeue(e.ID), e.Refused)
 	case e.Refused != nil:
 		m.logStep("  %s is refused", e.ID)
 		m.handleRefusal(m.dequeue(e.ID))
@@ -243,6 +256,9 @@ func (m *model) checkReplay(caller string, got *Lease) {
 // handleRefusal remembers a refused request with a key, since its client may ask again. From the second refusal on, the
 // state reserves what the request needs.
 func (m *model) handleRefusal(r *modelRequest) {
+	if r.Stay > 0 {
+		m.Fatalf("%v was refused without a stay, want it to stay in the queue", r)
+	}
 	if r.Key == "" {
 		return
 	}
@@ -377,6 +393,9 @@ func (m *model) queueDecides() bool {
 func (m *model) checkGrant(r *modelRequest, l Lease) {
 	if r == nil {
 		m.Fatalf("got %+v, want no grant that nobody asked for", l)
+	}
+	if absent := r.absentUntil > 0; l.Uncollected != absent {
+		m.Fatalf("%v got %+v, want Uncollected to be %v", r, l, absent)
 	}
 	prepaid := r.mayBePrepaid() && l.Fence == 0
 	if l.Fence <= m.fence && !prepaid {
@@ -602,6 +621,7 @@ func (m *model) checkStatus(b *book, sem Semaphore) {
 	if s.Available+s.Disabled-s.OverCommitted != free {
 		m.Fatalf("%s shows %+v, want %d free permits of %+v", b.name, s, free, b.Definition)
 	}
+	m.checkPollerCounts(b, s)
 	if sem.Definition.Paused != b.Paused {
 		m.Fatalf("%s shows Paused as %v, want %v", b.name, sem.Definition.Paused, b.Paused)
 	}

@@ -198,6 +198,99 @@ var planted = []struct {
 		"case a.WaitLeft > 0:", "case !MUTANT && a.WaitLeft > 0:", suitesOfWithholding,
 	},
 	{
+		"stay: an uncollected lease lasts for its TTL", "lease.go",
+		"l.End = r.waiter.deadline", "if !MUTANT { l.End = r.waiter.deadline }", suitesOfPollers,
+	},
+	{
+		"stay: an uncollected lease keeps its cost", "stay.go",
+		"s.refund(r)", "if !MUTANT { s.refund(r) }", suitesOfPollers,
+	},
+	{
+		"stay: an uncollected lease cools", "stay.go",
+		"r.undone = true", "r.undone = !MUTANT", suitesOfPollers,
+	},
+	{
+		"stay: a collected lease still counts as uncollected", "stay.go",
+		"l.Uncollected = false", "l.Uncollected = MUTANT", suitesOfPollers,
+	},
+	{
+		"stay: min_hold and hold_max count from the turn", "stay.go",
+		"l.Granted = s.now", "if !MUTANT { l.Granted = s.now }", suitesOfPollers,
+	},
+	{
+		"stay: a collection keeps the fence", "stay.go",
+		"s.raiseFence(r)", "if MUTANT { s.scheduleExpiry(r) } else { s.raiseFence(r) }", suitesOfPollers,
+	},
+	{
+		"stay: a collection ignores a pause", "stay.go",
+		"return sem.pausedOrDisabled() ||", "return !MUTANT && sem.pausedOrDisabled() ||", suitesOfPollers,
+	},
+	{
+		"stay: a collection ignores a disabled slot", "stay.go",
+		"|| sem.pool.AnyDisabled(", "|| !MUTANT && sem.pool.AnyDisabled(", suitesOfPollers,
+	},
+	{
+		"stay: a freeze costs the position", "stay.go",
+		"again.Arrival = r.lease.arrival()", "if !MUTANT { again.Arrival = r.lease.arrival() }", suitesOfPollers,
+	},
+	{
+		"stay: a freeze costs a tenant its turn", "stay.go",
+		"delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Share)",
+		"if !MUTANT { delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Share) }", suitesOfPollers,
+	},
+	{
+		"stay: a freeze has the policy weigh again", "stay.go",
+		"if r.formerWaiter != nil &&", "if !MUTANT && r.formerWaiter != nil &&", suitesOfPollers,
+	},
+	{
+		"stay: a frozen lease takes a resent call along", "stay.go",
+		"if r.state == stateEnded {", "if !MUTANT && r.state == stateEnded {", suitesOfPollers,
+	},
+	{
+		"stay: a lease that is in use again ends at a revoke", "stay.go",
+		"if r.lease.Uncollected {", "if !MUTANT && r.lease.Uncollected {", suitesOfPollers,
+	},
+	{
+		"stay: an absent request keeps its exclusive key", "stay.go",
+		"r.exclusion = exclusion{}", "if !MUTANT { r.exclusion = exclusion{} }", suitesOfPollers,
+	},
+	{
+		"stay: an absent request counts with its connection", "stay.go",
+		"r.memory.Resize(r.footprint())\n\ts.stopAlarm(",
+		"if !MUTANT { r.memory.Resize(r.footprint()) }\n\ts.stopAlarm(", suitesOfPollers,
+	},
+	{
+		"stay: a late attempt of a poll outlasts a failover", "stay.go",
+		"s.voidAttemptsBefore(r.call, r.key.principal, r.memory.User())",
+		"if !MUTANT { s.voidAttemptsBefore(r.call, r.key.principal, r.memory.User()) }", suitesOfPollers,
+	},
+	{
+		"stay: a policy's TTL does not cut the stay", "request.go",
+		"min(a.Stay, l.TTL),", "map[bool]time.Duration{false: min(a.Stay, l.TTL), true: a.Stay}[MUTANT],",
+		suitesOfPollers,
+	},
+	{
+		"stay: a late hang-up undoes an uncollected lease", "request.go",
+		"&& keepPlace && r.lease.Uncollected:", "&& keepPlace && !MUTANT && r.lease.Uncollected:", suitesOfPollers,
+	},
+	{
+		"stay: a revoke waits for a holder that does not exist", "revoke.go",
+		"if r.lease.Uncollected {", "if !MUTANT && r.lease.Uncollected {", suitesOfPollers,
+	},
+	{
+		"stay: a superseded request collects its lease", "group.go",
+		"if ok && previous.r.state", "if !MUTANT && ok && previous.r.state", suitesOfPollers,
+	},
+	{
+		"stay: an older leader hands out a lease that stays uncollected", "record.go",
+		"if l.Uncollected &&", "if !MUTANT && l.Uncollected &&", suitesOfPollers,
+	},
+	{
+		"stay: a poll counts as a refusal", "../leader.go",
+		"|| staysQueued {", "|| !MUTANT && staysQueued {",
+		[]suite{{Dir: "..", Run: "WhatBecameOfPollers"}},
+	},
+	{
 		"an overtaken attempt is accepted", "call.go",
 		"return overtaken ||", "return !MUTANT && overtaken ||", suitesOfCalls,
 	},
@@ -344,6 +437,8 @@ var planted = []struct {
 type suite = mutation.Suite
 
 var suitesOfWithholding = []suite{{Dir: ".", Run: "TestScripts/withheld"}, {Dir: "..", Run: "In(A|The)Pause"}}
+
+var suitesOfPollers = []suite{{Dir: ".", Run: "TestScripts/stay"}, {Dir: ".", Run: "Uncollected|Absent|WithPollers"}}
 
 // suitesOfTheRules are in the order in which they are tried: the quickest first.
 var suitesOfTheRules = []suite{

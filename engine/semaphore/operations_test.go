@@ -55,6 +55,9 @@ func (g *generator) drawRequest() *modelRequest {
 		r.SupersedeHolders = g.random.oneIn(2)
 		r.Revocable = g.random.oneIn(2)
 	}
+	if g.hasPollers && !r.Consume && !r.AllFree && g.random.oneIn(2) {
+		g.drawStay(r)
+	}
 	if !g.anySemaphore(r, func(w Want, _ *book) bool { return isTemplateName(w.Semaphore) }) {
 		r.Limit = limitOnUse
 	}
@@ -80,6 +83,7 @@ func (g *generator) acquire() {
 // sendAcquire puts a request in the model's queue, sends it to the state, and checks the answers.
 func (g *generator) sendAcquire(r *modelRequest) {
 	g.logStep("acquire %v", r)
+	r.absentUntil = 0
 	g.enqueue(r)
 	if g.now < g.sweepUntil {
 		g.arriving = r
@@ -260,8 +264,12 @@ func (g *generator) goAway() {
 	}
 	r := g.dequeue(pick(g.random, g.waiting...).ID)
 	g.logStep("%s goes away", r.ID)
-	g.reserveIfPromoted(r)
-	g.away = append(g.away, r)
+	if r.Stay > 0 {
+		g.stayOn(r)
+	} else {
+		g.reserveIfPromoted(r)
+		g.away = append(g.away, r)
+	}
 	if g.random.oneIn(2) {
 		g.state.Away(g.now, r.ID)
 	} else {
@@ -580,7 +588,7 @@ func (g *generator) failOver() {
 	g.state.Gather(true)
 	g.random.Shuffle(len(returning), func(i, j int) { returning[i], returning[j] = returning[j], returning[i] })
 	for _, r := range returning {
-		if g.drawFeature("late returns", 8) {
+		if r.absentUntil > 0 || g.drawFeature("late returns", 8) {
 			g.away = append(g.away, r)
 		} else {
 			g.sendAcquire(r)

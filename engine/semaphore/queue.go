@@ -13,9 +13,9 @@ import (
 // them into subqueues, by the semaphores that they want or by their share. Only the head of a subqueue competes for a
 // grant. It is called a candidate of the semaphore that it waits for.
 //
-// Say a and b wait for db, c waits for db and licence while the licence is taken, and d polls for db and is between two
-// calls. In the queue of db, present has a, b and c, and away has d. subqueues has two: one with a and b, and one with
-// c. candidates has only a, since b is behind a, and c is a candidate at licence.
+// Say a and b wait for db, c waits for db and licence while the licence is taken, and d polls for db without a stay and
+// is between two calls. In the queue of db, present has a, b and c, and away has d. subqueues has two: one with a and
+// b, and one with c. candidates has only a, since b is behind a, and c is a candidate at licence.
 
 // waiter is the part of a request that is needed only until its grant.
 type waiter struct {
@@ -33,8 +33,11 @@ type waiter struct {
 	lastCause cause
 	// wait is the longest Acquire.Wait of the request's calls. A client that reconnects sends only what is left of it.
 	wait time.Duration
-	// deadline is the end of the latest call's wait. A request that supersedes holders may time out later.
+	// deadline is the end of the latest call's wait, or of the stay while the request is absent. A request that
+	// supersedes holders may time out later.
 	deadline time.Duration
+	// stay is Acquire.Stay of the latest call, cut to the lease's TTL.
+	stay time.Duration
 	// deferredAt is when the request began to wait for revoked leases, or 0. See resumeDeferred.
 	deferredAt time.Duration
 	// timeout ends the wait, or the time for which the place is kept.
@@ -57,6 +60,8 @@ type waiter struct {
 	paidInBatch int64
 	// allFree is Acquire.AllFree.
 	allFree bool
+	// absent says that the latest call is over, and that the request waits without a caller (stay.go).
+	absent bool
 
 	// supersedesHolders is Acquire.SupersedeHolders: the request revokes the older leases of its group (group.go), and
 	// waits in stateDeferred until they have ended.
@@ -105,6 +110,8 @@ type queue struct {
 	recent requestSet
 	// long counts the requests that have waited longer, and that the next leader would wait for. See failover.go.
 	long int
+	// pollers counts the requests with a stay, which are neither in recent nor in long.
+	pollers int
 
 	// lastGrants says when each share was last served while others waited. It outlasts the share, which is forgotten
 	// when it is idle. Otherwise a tenant could come back with the same old place after each release, and always be

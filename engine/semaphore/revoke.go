@@ -17,7 +17,8 @@ const graceMax = 10 * time.Minute
 // keeps it alive (Lease.Kept). Revoking a lease again changes nothing.
 //
 // If id names a request that still waits, the request leaves the queue instead, and the result has no Fence. Its caller
-// gets ErrRevoked, and so do retries for a minute (EndedKept).
+// gets ErrRevoked, and so do retries for a minute (EndedKept). An uncollected lease is broken, since it has no holder
+// who would have to stop first.
 //
 // Revoke returns the same errors as Release, and ErrUpgradeRequired.
 func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseInfo, error) {
@@ -32,6 +33,9 @@ func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseIn
 	r, err := s.findHeld(Ref{ID: s.latestID(id), Semaphore: semaphore})
 	if err != nil {
 		return LeaseInfo{}, err
+	}
+	if r.lease.Uncollected {
+		return s.Break(now, semaphore, id, reason)
 	}
 	if !r.lease.Revoked {
 		s.revoke(r, reason)

@@ -28,6 +28,7 @@ import (
 //	template db/* limit=1 rate=5/1s · untemplate db/* · pause db/1 · resume db/1 · revoke a · format 2 · data lost
 //	a: consume db cost=5 · put db quota=9/day zone=UTC · refill db · refill db/* · clock 2026-03-08T08:00:00Z
 //	promote a · topup db budget=quota amount=5 tenant=acme key=k
+//	a: acquire db key=k stay=10s
 //	release a unfinished used=5 backoff=1s
 func TestScripts(t *testing.T) {
 	t.Parallel()
@@ -268,7 +269,8 @@ func (w *scriptRunner) runLine(t *testing.T, line string) {
 	case "line":
 		list, _ := w.Waiters(w.now, first, 100)
 		for _, l := range list {
-			w.print("%s for %v%s%s", l.ID, l.Waited, textIf(l.Away, ", away"), textIf(l.Promoted, ", promoted"))
+			w.print("%s for %v%s%s%s", l.ID, l.Waited, textIf(l.Away, ", away"), textIf(l.Promoted, ", promoted"),
+				stayText(l.StaysFor))
 		}
 	default:
 		t.Fatalf("unknown command %q", line)
@@ -306,7 +308,7 @@ func (w *scriptRunner) put(verb, name string, o options) error {
 // acquire makes the request id. Each of the words that is no known option names a semaphore.
 func (w *scriptRunner) acquire(id string, words []string, o options) {
 	known := strings.Fields(`wait ttl key by realm priority limit all_free arrival told weight supersede holders tenant
-		cost call exclusive revocable`)
+		cost call exclusive revocable stay`)
 	_, revocable := o["revocable"]
 	_, allFree := o["all_free"]
 	_, exclusive := o["exclusive"]
@@ -317,6 +319,7 @@ func (w *scriptRunner) acquire(id string, words []string, o options) {
 		Wait: o.duration("wait"), TTL: o.duration("ttl"), Priority: o.int("priority"), Limit: o.int("limit"),
 		Holder: o.holder(), Arrival: o.duration("arrival"), Told: cmp.Or(o.duration("told"), Never),
 		Cost: o.tokens("cost"), Revocable: revocable, ExclusiveKey: exclusive, Consume: o["verb"] == "consume",
+		Stay: o.duration("stay"),
 	}
 	for _, word := range words {
 		name, permits, some := strings.Cut(word, "=")
@@ -349,6 +352,9 @@ func (w *scriptRunner) printStatus(name string) error {
 	s := sem.Status
 	w.print("%d in use, %d cooling, %d available, %d over, %d wait%s",
 		s.InUse, s.Cooling, s.Available, s.OverCommitted, s.Waiting, restText(s.Resting))
+	if s.Pollers+s.Uncollected != 0 {
+		w.print("%d poll, %d uncollected", s.Pollers, s.Uncollected)
+	}
 	if s.NextEnd > 0 {
 		w.print("next end in %v", s.NextEnd)
 	}
@@ -379,6 +385,8 @@ func topUpText(b BudgetStatus) string {
 	return textIf(b.TopUp != 0, fmt.Sprint(", raised by ", b.TopUp))
 }
 
+func stayText(d time.Duration) string { return textIf(d != 0, fmt.Sprint(", stays for ", d)) }
+
 func restText(d time.Duration) string { return textIf(d != 0, fmt.Sprint(", no grants for ", d)) }
 
 func (w *scriptRunner) leaseText(l *Lease) string {
@@ -397,7 +405,7 @@ func (w *scriptRunner) leaseText(l *Lease) string {
 	if l.Final {
 		text += ", final"
 	}
-	return text + overLimitText(l)
+	return text + textIf(l.Uncollected, ", uncollected") + overLimitText(l)
 }
 
 func overLimitText(l *Lease) string { return textIf(l.OverLimit, ", over the limit") }
@@ -427,12 +435,14 @@ func (w *scriptRunner) flush(t *testing.T) {
 				left += ", paid in advance"
 			}
 			w.print("%s < consumed%s%s", e.ID, textIf(e.Granted.Replayed, " before"), left+overLimitText(e.Granted))
+		case e.Granted != nil && e.ID == "":
+			w.print("granted %s", w.leaseText(e.Granted))
 		case e.Granted != nil:
 			w.print("%s < granted %s", e.ID, w.leaseText(e.Granted))
 		case e.Refused != nil:
 			r := e.Refused
-			w.print("%s < refused by %s: %d of %d in use, %d wait, %d ahead, retry after %v",
-				e.ID, r.Semaphore, r.InUse, r.Limit, r.Waiting, r.Ahead, r.RetryAfter)
+			w.print("%s < refused by %s: %d of %d in use, %d wait, %d ahead, retry after %v%s",
+				e.ID, r.Semaphore, r.InUse, r.Limit, r.Waiting, r.Ahead, r.RetryAfter, stayText(r.Stay))
 		case e.Revoked != nil:
 			w.print("revoked %s: %s", w.leaseText(e.Revoked), e.Revoked.RevokeReason)
 		case e.Failed != nil:

@@ -74,8 +74,11 @@ func (a *Acquire) Validate() error {
 	if err := ValidText("supersede", a.Supersede, 0, KeyMax); err != nil {
 		return err
 	}
-	if a.Supersede != "" && a.Wait == 0 {
-		return invalid("supersede", "is for requests that wait")
+	if err := a.validateStay(); err != nil {
+		return err
+	}
+	if a.Supersede != "" && a.Wait == 0 && a.Stay == 0 {
+		return invalid("supersede", "is for requests that wait; send a wait or a stay, or leave supersede out")
 	}
 	if a.SupersedeHolders && a.Supersede == "" {
 		return invalid("supersede_holders", "needs supersede, the name of a group")

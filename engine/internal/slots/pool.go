@@ -47,6 +47,11 @@ func (p *Pool) Parked() int { return p.parked.Len() }
 // DisabledTaken returns how many slots are disabled, but still held or cooling.
 func (p *Pool) DisabledTaken() int { return p.disabled.Len() - p.parked.Len() }
 
+// AnyDisabled reports whether one of these slots is disabled, or has a name that is no longer listed.
+func (p *Pool) AnyDisabled(slots Slots) bool {
+	return slots.Overlaps(p.disabled) || (p.Named() && len(slots.Minus(p.listed)) > 0)
+}
+
 func (p *Pool) isTaken(n int) bool { return !p.free.has(n) && !p.parked.has(n) }
 
 // Hold takes these very slots, which must be free.

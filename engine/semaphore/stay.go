@@ -1,0 +1,218 @@
+package semaphore
+
+import (
+	"slices"
+	"time"
+)
+
+// A caller that only polls has no call open when a permit gets free, so a waiter behind it would always get that
+// permit. With Acquire.Stay, its request goes on waiting between the calls, and is served like any other.
+//
+// Say a script asks for db at 0 s, with a Stay of 60 s and a TTL of 10 minutes. Its call is refused, and its request is
+// now absent: it is in stateWaiting, but no caller listens. At 20 s a holder releases, and the request is granted. That
+// lease is Uncollected, and ends at 60 s. If the script calls again at 45 s, it collects the lease, whose 10 minutes
+// begin then. Otherwise the lease lapses at 60 s, and its cost is refunded.
+//
+// The time counts from the last call, and not from the grant. So a thousand callers that have died together hold the
+// queue up for one Stay, and not for a thousand.
+//
+// Invariant: nobody has been told of an uncollected lease. Only for that reason may it end before its time, as it does
+// after a revoke, a freeze or a newer request of its group. leaseRecord.Uncollected says how the invariant survives an
+// older leader.
+
+// ReasonUncollected is the Ended.Reason of an uncollected lease that has expired because no call came for it.
+const ReasonUncollected = "its caller did not come back to collect it"
+
+// polls reports whether the latest call of the waiter r had a Stay.
+func (r *request) polls() bool { return r.waiter.stay > 0 }
+
+// hasCaller reports whether a call waits for the answer to r, which must not have been granted.
+func (r *request) hasCaller() bool { return r.state != stateAway && !r.waiter.absent }
+
+// validateStay is the part of Validate that concerns Stay.
+func (a *Acquire) validateStay() error {
+	switch {
+	case a.Stay == 0:
+		return nil
+	case a.Stay < StayMin || a.Stay > StayMax:
+		return invalid("stay", "must be %v to %v, not %v; poll more often than that", StayMin, StayMax, a.Stay)
+	case a.Key == "" || a.Key == a.Call.ID: // A library sends the ID of its call if its user has chosen no key.
+		return invalid("stay", "needs a key that is the same in each call, such as the id of your job")
+	case a.Consume:
+		return invalid("stay", "does not go with consume; send a wait, or acquire with stay and then release")
+	case a.AllFree:
+		return invalid("stay", "does not go with all_free, which never queues; ask for a number of permits")
+	case a.SupersedeHolders:
+		return invalid("stay", "does not go with supersede_holders; send a wait, or only supersede")
+	case a.Supersede != "" && a.Stay > EndedKept:
+		// A superseded request that came back after it was forgotten would pass for the newest of its group.
+		return invalid("stay",
+			"must be at most %v with supersede, not %v; poll more often than that", EndedKept, a.Stay)
+	}
+	return nil
+}
+
+// checkStay refuses a Stay that is longer than the lease's TTL. So a caller that never comes back blocks permits no
+// longer than a holder that dies. The caller cannot know which TTL a policy sets, so after a policy Stay is only cut.
+func checkStay(a *Acquire, semaphores []*semaphore) *Error {
+	if a.Stay == 0 || a.Weighed {
+		return nil
+	}
+	ttl := a.leaseTTL(semaphores)
+	if a.Stay > ttl {
+		return invalid("stay",
+			"must be at most the lease's ttl, which is %v; send a ttl of %v or more, or a shorter stay", ttl, a.Stay)
+	}
+	return nil
+}
+
+// setStay sets the Stay of a refusal, and shortens its RetryAfter so that following it cannot cost the place.
+func (r *Refusal) setStay(stay time.Duration) {
+	if stay > 0 {
+		r.Stay = stay
+		r.RetryAfter = min(r.RetryAfter, stay/2)
+	}
+}
+
+// stayOn lets the waiter r, whose call is over, wait without a caller. It drops all that belonged to that call, so that
+// any call with the key can go on with r.
+func (s *State) stayOn(r *request) {
+	r.waiter.absent = true
+	r.waiter.deadline = s.now + r.waiter.stay
+	// A failover forgets r, and a late attempt of this call must not take over from the next poll even then.
+	s.voidAttemptsBefore(r.call, r.key.principal, r.memory.User())
+	r.lease.Kept = false
+	r.revocable = false
+	r.exclusion = exclusion{}
+	r.memory.Resize(r.footprint())
+	s.stopAlarm(&r.waiter.timeout)
+	s.setAlarm(&r.waiter.timeout, r.waiter.deadline)
+}
+
+// setCaller gives r what stayOn has dropped. The call a may come from another machine than the last, so the holder
+// changes too. The lease of r must not be published.
+func (r *request) setCaller(a *Acquire) {
+	r.lease.Holder = a.Holder
+	r.lease.Kept = a.Keep
+	r.revocable = a.Revocable
+	r.exclusion = exclusion{on: a.exclusive()}
+}
+
+// resumeStay makes a the present call of the waiter r, and gives r the Stay of a, which may be 0.
+func (s *State) resumeStay(r *request, a *Acquire) {
+	if r.waiter.absent {
+		r.waiter.absent = false
+		r.setCaller(a)
+		r.memory.Resize(a.Footprint())
+	}
+	stay := min(a.Stay, r.lease.TTL)
+	if stay == r.waiter.stay || r.waiter.supersedesHolders { // Only an earlier call can have set supersedesHolders.
+		return
+	}
+	for _, sem := range r.semaphores { // Pollers and other waiters are counted separately.
+		s.uncountWaiter(sem, r)
+	}
+	r.waiter.stay = stay
+	for _, sem := range r.semaphores {
+		s.countWaiter(sem, r)
+	}
+}
+
+// collect hands the uncollected lease of r to the call a, as if it were granted now. HoldMax and MinHold are about the
+// time of the work, so the lease gets a new time of grant, and the fence that goes with it.
+func (s *State) collect(r *request, a *Acquire) {
+	if a.ID != r.latestAcquireID {
+		s.setLatestAcquire(r, a)
+		s.setCall(r, a.Call)
+		s.registerIDs(r)
+	}
+	l := s.unscheduleAndClone(r)
+	l.Uncollected = false
+	l.Waited += s.now - l.Granted
+	l.Granted = s.now
+	l.End = leaseEnd(s.now, l.TTL)
+	r.setCaller(a)
+	r.formerWaiter = nil
+	r.memory.Resize(r.footprint())
+	s.raiseFence(r) // This also schedules the expiry.
+
+	granted := *r.lease
+	granted.Report = s.report(r.semaphores, granted.Permits, a.Cost)
+	s.emit(Event{ID: a.ID, Granted: &granted})
+}
+
+// noteCollected is called when a holder renews, attaches or releases the lease of r. If that lease is uncollected, a
+// loss of data has undone its collection. It is an ordinary lease from now on, since somebody may be working under it.
+func (s *State) noteCollected(r *request) {
+	if r.lease.Uncollected {
+		s.unscheduleAndClone(r).Uncollected = false
+		r.formerWaiter = nil
+		s.scheduleExpiry(r)
+	}
+}
+
+// frozen reports whether an operator has paused a semaphore of the lease of r, or disabled one of its slots. A slot
+// counts as disabled if the semaphore lists its slots by name, and that one is not among them.
+func (r *request) frozen() bool {
+	return slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool {
+		p := r.permits(sem)
+		lacksNames := sem.pool.Named() && len(p.SlotNames) == 0
+		return sem.pausedOrDisabled() || sem.pool.AnyDisabled(p.Slots) || lacksNames
+	})
+}
+
+// queueAgain ends the uncollected lease of r, which is frozen, and makes a new request of a at the old position of r.
+// A policy has to weigh that request only if its first decision was lost in a failover. queueAgain then changes nothing
+// and returns true, as Acquire does.
+func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
+	again := *a
+	again.Arrival = r.lease.arrival()
+	again.Told = Never
+	again.Stay = min(a.Stay, r.lease.TTL)
+	if r.formerWaiter != nil && r.fingerprint&weighedBit != 0 {
+		r.copyPolicyDecision(&again)
+	}
+	if !again.Weighed && slices.ContainsFunc(r.semaphores, (*semaphore).hasPolicyOrShadow) {
+		return true
+	}
+	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Share) // The share has not had its turn after all.
+	s.lapse(r, "a semaphore was paused or a slot was disabled before its caller came back")
+	if r.state == stateEnded { // retire has kept r for retries, but the new request may have the same ID.
+		s.ended = s.ended[:len(s.ended)-1]
+		s.forget(r)
+	}
+	return s.acquireNew(&again)
+}
+
+// copyPolicyDecision sets in a what the policies decided for r, which has an uncollected lease.
+func (r *request) copyPolicyDecision(a *Acquire) {
+	a.Weighed = true
+	a.Policy = r.lease.Policy
+	a.TTL = r.lease.TTL
+	a.Priority = r.formerWaiter.priority
+	a.Cost = r.formerWaiter.cost
+	a.Wants = nil
+	for _, p := range r.lease.Permits {
+		a.Wants = append(a.Wants, Want{Semaphore: p.Semaphore, Permits: p.Requested, Weight: p.Weight, Note: p.Note})
+	}
+}
+
+// arrival returns when the request for l first joined a queue. Unlike request.arrival, it survives every failover.
+func (l *Lease) arrival() time.Duration { return l.Granted - l.Waited }
+
+// lapse ends an uncollected lease before its time, as if it had expired. The reason is for the history.
+func (s *State) lapse(r *request, reason string) {
+	r.reason = reason
+	s.endLease(r, EndExpired)
+}
+
+// refundUncollected is called before an uncollected lease ends. Nobody has worked under it, so it costs nothing, and
+// its permits do not cool.
+func (s *State) refundUncollected(r *request, endCause string) {
+	if endCause == EndExpired && r.reason == "" {
+		r.reason = ReasonUncollected
+	}
+	r.undone = true
+	r.formerWaiter = nil
+	s.refund(r)
+}
