@@ -73,7 +73,7 @@ func TestAForwardedSignatureHoldsOnlyForItsMethodAndURI(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	for _, request := range []string{"GET " + db, requestHash("GET " + db)} {
-		signed, err := s.auth.Sign(&principal{Name: "ann", Scopes: []string{auth.ScopeRead}, For: request}, "forward")
+		signed, err := s.auth.Sign(&auth.Principal{Name: "ann", Scopes: []string{auth.ScopeRead}, For: request}, "forward")
 		testenv.NoError(t, err)
 		header := forwardedHeader + ": " + signed
 
@@ -134,7 +134,7 @@ func TestHidingASemaphoreOfALeaseHidesTheShareAndChangesOnlyACopy(t *testing.T) 
 	t.Parallel()
 	shared := leaseInfo{Share: "acme", Permits: []leasePermits{{Semaphore: "gpu"}, {Semaphore: "db"}}}
 
-	got := visibleLease(shared, &principal{Semaphores: []string{"db"}})
+	got := visibleLease(shared, &auth.Principal{Semaphores: []string{"db"}})
 
 	assertEqual(t, "the visible share", got.Share, "")
 	assertEqual(t, "the first semaphore of the shared lease", shared.Permits[0].Semaphore, "gpu")
@@ -144,7 +144,7 @@ func TestHidingASemaphoreOfALeaseHidesTheShareAndChangesOnlyACopy(t *testing.T) 
 func TestAReaderSeesTheTextsOfNeitherAnswerInADifference(t *testing.T) {
 	t.Parallel()
 	answer := policies.Answer{Reason: "acme is late", Refused: "invalid: the share acme is too small"}
-	reader := &principal{Scopes: []string{auth.ScopeRead}}
+	reader := &auth.Principal{Scopes: []string{auth.ScopeRead}}
 
 	got := visibleDifferences([]policies.Difference{{Decided: answer, Shadow: answer}}, reader)[0]
 

@@ -23,17 +23,17 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 	return func(next echo.HandlerFunc) echo.HandlerFunc {
 		return func(c echo.Context) error {
 			rw, r := responseWriterOf(c), c.Request()
-			rw.buffers = &s.buffers
+			refusable := r.Method == http.MethodGet && scope != auth.ScopeNone
+			rw.CountBuffers(&s.buffers, refusable)
 			defer rw.endUpload()
-			rw.refusable = r.Method == http.MethodGet && scope != auth.ScopeNone
-			if err := s.admitConnection(rw, r, rw.who, scope); err != nil {
+			if err := s.admitConnection(rw, r, rw.Who(), scope); err != nil {
 				return err
 			}
 			if scope == auth.ScopeLease {
-				if err := s.permitRequests.Enter(rw.who.Name, s.cfg.MaxRequests); err != nil {
+				if err := s.permitRequests.Enter(rw.Who().Name, s.cfg.MaxRequests); err != nil {
 					return err
 				}
-				defer s.permitRequests.Leave(rw.who.Name)
+				defer s.permitRequests.Leave(rw.Who().Name)
 			}
 			return next(c)
 		}
@@ -42,7 +42,7 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 
 // admitConnection refuses a request whose user has too many connections. Renewals, releases, health checks and the
 // links between replicas are always served. The lease channel checks for itself, since it authenticates later.
-func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *principal, scope string) error {
+func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *auth.Principal, scope string) error {
 	isReplica := who.For == "GET "+replicaPath
 	if scope == auth.ScopeNone && !isReplica {
 		return nil
@@ -128,7 +128,7 @@ func (s *Server) quotas() map[string]rules.QuotaStatus {
 // at a time, and further requests wait for their turn. A turn starts after the request's body is read, and ends when
 // the response begins, so that a slow client does not hold up the user's other requests.
 func (s *Server) listing(h handler) handler {
-	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
+	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		body, err := readBody(w, r, bodyMax)
 		if err != nil {
 			return err
@@ -139,7 +139,7 @@ func (s *Server) listing(h handler) handler {
 			return errClientLeft
 		}
 		defer endTurn()
-		w.(*responseWriter).onWrite = endTurn
+		w.(*responseWriter).OnWrite(endTurn)
 		return h(w, r, who)
 	}
 }

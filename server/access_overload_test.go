@@ -20,6 +20,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // Near a limit of connections or memory, the server refuses the heaviest user, who takes the most, and serves the
@@ -252,7 +253,7 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 		var started atomic.Int32
 		// Each list waits twice: until it is built, and then until its client has read it.
 		built, clientHasRead := make(chan struct{}), make(chan struct{})
-		list := s.listing(func(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+		list := s.listing(func(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 			started.Add(1)
 			<-built
 			err := sendText(w, "a list")
@@ -260,8 +261,8 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 			return err
 		})
 		get := func(ctx context.Context, user string, body io.Reader) error {
-			w := &responseWriter{ResponseWriter: httptest.NewRecorder()}
-			return list(w, httptest.NewRequestWithContext(ctx, "GET", "/", body), &principal{Name: user})
+			w := NewResponseWriter(httptest.NewRecorder())
+			return list(w, httptest.NewRequestWithContext(ctx, "GET", "/", body), &auth.Principal{Name: user})
 		}
 
 		// Requests of ops whose bodies never arrive take no turn.

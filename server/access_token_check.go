@@ -18,8 +18,6 @@ import (
 // the signature to one method and URI (see signRequest).
 const forwardedHeader = "Permitd-Forwarded"
 
-type principal = auth.Principal
-
 // checkToken refuses a request whose token lacks the scope, and otherwise notes who sent it.
 func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
 	return func(next echo.HandlerFunc) echo.HandlerFunc {
@@ -28,7 +26,7 @@ func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
 			if err != nil {
 				return err
 			}
-			responseWriterOf(c).who = who
+			responseWriterOf(c).SetWho(who)
 			return next(c)
 		}
 	}
@@ -36,7 +34,7 @@ func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
 
 // unrestricted wraps a handler that concerns all semaphores, so that it refuses a token that is limited to some.
 func unrestricted(h handler) handler {
-	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
+	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		if err := who.MayUseAll(nil); err != nil {
 			return err
 		}
@@ -47,13 +45,20 @@ func unrestricted(h handler) handler {
 // principalKey is the key of the principal in the context of requests that this server makes itself.
 type principalKey struct{}
 
-func withPrincipal(ctx context.Context, who *principal) context.Context {
+// withPrincipal returns a context for a request that this server makes itself, on behalf of who.
+func withPrincipal(ctx context.Context, who *auth.Principal) context.Context {
 	return context.WithValue(ctx, principalKey{}, who)
 }
 
+// principalIn returns the principal that withPrincipal has put into ctx, or nil.
+func principalIn(ctx context.Context) *auth.Principal {
+	who, _ := ctx.Value(principalKey{}).(*auth.Principal)
+	return who
+}
+
 // authenticate returns who sent a request, and refuses it if their token does not have the scope.
-func (s *Server) authenticate(r *http.Request, scope string) (*principal, error) {
-	if who, ok := r.Context().Value(principalKey{}).(*principal); ok {
+func (s *Server) authenticate(r *http.Request, scope string) (*auth.Principal, error) {
+	if who := principalIn(r.Context()); who != nil {
 		return who, nil
 	}
 	if isForwarded(r) {
@@ -76,7 +81,7 @@ func (s *Server) authenticate(r *http.Request, scope string) (*principal, error)
 func isForwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "" }
 
 // verifyForwarded checks the signature of a request from another replica, and returns the request's original sender.
-func (s *Server) verifyForwarded(r *http.Request) (*principal, error) {
+func (s *Server) verifyForwarded(r *http.Request) (*auth.Principal, error) {
 	who, err := s.auth.Verify(r.Header.Get(forwardedHeader), "forward")
 	request := r.Method + " " + r.RequestURI
 	if err == nil && who.For != request && who.For != requestHash(request) {
@@ -109,3 +114,10 @@ func tokenOf(r *http.Request) string {
 	}
 	return ""
 }
+
+// These paths take a token in a way of their own, which tokenOf knows.
+const (
+	channelPath = "/v1/ws"
+	// fleetlockPath begins the routes of FleetLock.
+	fleetlockPath = "/fleetlock/v1/"
+)

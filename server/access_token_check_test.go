@@ -44,7 +44,7 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	}
 
 	// Every route refuses these tokens. The second has expired by the time of day, but not by the cluster's clock.
-	for status, who := range map[int]*principal{
+	for status, who := range map[int]*auth.Principal{
 		403: {Name: "no scopes"},
 		401: {
 			Name:    "restored",

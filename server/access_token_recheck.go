@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // A token is checked when a request begins, but it can later be revoked, or narrowed to fewer rights. This file then
@@ -38,7 +40,7 @@ func (c *channel) reauthenticate() {
 	c.mu.Unlock()
 	for r, err := range refused {
 		r.inEngine.Withdraw()
-		c.send(c.server.refusalOf(r.ref, err))
+		c.send(c.server.presenter.refusalOf(r.ref, err))
 	}
 }
 
@@ -49,7 +51,7 @@ func (w *watch) allowed() bool {
 	if err == nil {
 		return true
 	}
-	refusal := c.server.refusalOf(w.ref, err)
+	refusal := c.server.presenter.refusalOf(w.ref, err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.watches[w.topic] == w {
@@ -63,7 +65,7 @@ func (w *watch) allowed() bool {
 // whileReadable cancels an event stream when its token ends or is narrowed. It runs on the client's own replica, which
 // has checked the token, even if the leader produces the stream.
 func (s *Server) whileReadable(h handler) handler {
-	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
+	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		if !wantsEventStream(r) {
 			return h(w, r, who)
 		}

@@ -181,9 +181,9 @@ func (end tokenEnd) check(t *testing.T, count int) {
 
 	awaitEndOfEvents()
 	code := testenv.Receive(t, "the waiting call is answered", rest)
-	if m := hold.expect("error"); code != statuses[end.kind] || m["kind"] != end.kind {
+	if m := hold.expect("error"); code != StatusOf(end.kind) || m["kind"] != end.kind {
 		t.Errorf("got %d over REST and %v on the hold stream, want %d and the kind %s",
-			code, m, statuses[end.kind], end.kind)
+			code, m, StatusOf(end.kind), end.kind)
 	}
 	if end.kind == kindUnauthenticated {
 		waiter.expectClose(4401)
@@ -290,8 +290,8 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	// A read would wait until the follower has a leader again, so this one is forwarded without that wait.
 	elected, _ := leader.engine.Leader()
 	read := httptest.NewRequest("GET", db, nil)
-	err := follower.forward(httptest.NewRecorder(), read, &principal{Name: "ops"}, elected, nil)
-	assertEqual(t, "the status of a forwarded read", follower.problemOf(err).Status, 503)
+	err := follower.forward(httptest.NewRecorder(), read, &auth.Principal{Name: "ops"}, elected, nil)
+	assertEqual(t, "the status of a forwarded read", follower.presenter.problemOf(err).Status, 503)
 	follower.expectStatus(503, "GET", "/v1/nodes", "", token)
 	follower.expectStatus(503, "POST", "/v1/renew", "lease="+lease)
 	follower.expectStatus(503, "POST", db+"/acquire", "place="+place, ops)
@@ -306,7 +306,7 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	signed, err := s.auth.Sign(&principal{Name: "follower", For: "GET " + replicaPath}, "forward")
+	signed, err := s.auth.Sign(&auth.Principal{Name: "follower", For: "GET " + replicaPath}, "forward")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -346,7 +346,7 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 		s.ServeHTTP(interruptedUpgrade{w, func() { s.expectStatus(204, "POST", "/v1/secret/rotate", "") }}, r)
 	}))
 	defer front.Close()
-	signed, err := s.auth.Sign(&principal{Name: "follower", For: "GET " + replicaPath}, "forward")
+	signed, err := s.auth.Sign(&auth.Principal{Name: "follower", For: "GET " + replicaPath}, "forward")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -389,7 +389,7 @@ func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	early := s.mustAcquire("db", "limit=2&ttl=1h")
-	forged, _ := s.auth.Sign(&principal{Scopes: auth.Everyone.Scopes, For: "GET /v1/events"}, "forward")
+	forged, _ := s.auth.Sign(&auth.Principal{Scopes: auth.Everyone.Scopes, For: "GET /v1/events"}, "forward")
 	awaitEndOfEvents := s.eventStream(forwardedHeader + ": " + forged)
 
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")

@@ -15,6 +15,17 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
+// Limits of a request for permits.
+const (
+	// waitMax is the longest wait over REST.
+	waitMax = 10 * time.Minute
+	// waitMaxHeld is the longest wait over hold streams and the lease channel.
+	waitMaxHeld = 24 * time.Hour
+	waitDefault = 10 * time.Second
+	// graceMax limits the grace, which is how long a lease lives on after its client has closed the connection.
+	graceMax = 10 * time.Minute
+)
+
 // acquireRequest asks for permits. All fields may be left out.
 type acquireRequest struct {
 	// How many permits to take. The string `"all_free"` takes all that are free and never waits, but a semaphore with a
@@ -64,7 +75,7 @@ type holdRequest struct {
 // buildAcquire converts q to the engine's request, and checks it against the rights of who. name is the semaphore, or
 // "" if q.Permits names the semaphores. The engine checks whether their definitions allow the request.
 func (q *acquireRequest) buildAcquire(
-	name string, who *principal, holder engine.Holder, longestWait time.Duration,
+	name string, who *auth.Principal, holder engine.Holder, longestWait time.Duration,
 ) (engine.Acquire, error) {
 	a := engine.Acquire{
 		Key:              q.Key,
@@ -126,7 +137,7 @@ func (q *acquireRequest) buildAcquire(
 }
 
 // buildHeldAcquire is buildAcquire for a lease that lives as long as a connection.
-func (q *holdRequest) buildHeldAcquire(name string, who *principal, holder engine.Holder) (engine.Acquire, error) {
+func (q *holdRequest) buildHeldAcquire(name string, who *auth.Principal, holder engine.Holder) (engine.Acquire, error) {
 	acquire, err := q.buildAcquire(name, who, holder, waitMaxHeld)
 	switch {
 	case err != nil:
@@ -140,7 +151,7 @@ func (q *holdRequest) buildHeldAcquire(name string, who *principal, holder engin
 
 // ttlOf converts a request's TTL to the engine's. A missing TTL becomes 0, which means the default. An explicit 0
 // becomes engine.Never. Only operators may ask for that, since such a lease holds its permits for ever if forgotten.
-func ttlOf(ttl *duration, who *principal) (time.Duration, error) {
+func ttlOf(ttl *duration, who *auth.Principal) (time.Duration, error) {
 	switch {
 	case ttl == nil:
 		return 0, nil

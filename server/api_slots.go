@@ -82,3 +82,12 @@ func reenabledSlotWarnings(old, next *definition) (warnings []string) {
 	}
 	return warnings
 }
+
+// NamedPause reports whether d comes from a PATCH that has the field "paused", even with an unchanged value.
+func (d *definition) NamedPause() bool { return d.pausedGiven }
+
+// HadSlotChanges reports whether d comes from a PATCH that gave disabled_slots as changes, such as "+3".
+func (d *definition) HadSlotChanges() bool { return d.slotsChanged }
+
+// HadRelativeAmount reports whether d comes from a PATCH that gave an amount as a change, such as "+5".
+func (d *definition) HadRelativeAmount() bool { return d.relative }

@@ -92,8 +92,8 @@ func semaphoreOf(s *engine.Semaphore) semaphore {
 }
 
 // withDenials adds what the engine does not know of a semaphore: whether it denies everybody.
-func (s *Server) withDenials(v semaphore) semaphore {
-	v.Status.DeniesEverybody = s.denials.DeniesEverybody(cmp.Or(v.Status.Template, v.Name))
+func (pr *Presenter) withDenials(v semaphore) semaphore {
+	v.Status.DeniesEverybody = pr.denials.DeniesEverybody(cmp.Or(v.Status.Template, v.Name))
 	return v
 }
 

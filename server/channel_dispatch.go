@@ -33,11 +33,11 @@ func (c *channel) handle(text []byte) {
 	}
 	var h head
 	if err := unmarshalHead(text, &h); err != nil {
-		c.send(c.server.refusalOf(h.Ref, err))
+		c.send(c.server.presenter.refusalOf(h.Ref, err))
 		return
 	}
 	if err := c.dispatch(&h, text); err != nil {
-		c.send(c.server.refusalOf(h.Ref, err))
+		c.send(c.server.presenter.refusalOf(h.Ref, err))
 	}
 }
 
@@ -86,7 +86,7 @@ func tryDispatchAs[M any, P interface {
 		return false
 	}
 	if err := handle(m); err != nil {
-		c.send(c.server.refusalOf(h.Ref, err))
+		c.send(c.server.presenter.refusalOf(h.Ref, err))
 	}
 	return true
 }

@@ -12,8 +12,6 @@ const (
 	pingEvery = 10 * time.Second
 	// silenceTimeout is how long a client may send neither a message nor a pong.
 	silenceTimeout = 25 * time.Second
-	// aliveAfter is the longest time for which the server sends nothing over a lease channel or a stream.
-	aliveAfter = 15 * time.Second
 )
 
 // tickChannels runs every second, so that connections need no timers of their own. It also closes those whose token was

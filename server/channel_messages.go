@@ -43,6 +43,9 @@ const (
 	typeError     = "error"
 )
 
+// semaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
+const semaphoreTopicPrefix = "semaphore:"
+
 // Messages that clients send over the lease channel. Each has a type and a ref of up to 64 characters, which its
 // answers repeat.
 type (
@@ -298,7 +301,7 @@ func renewedOf(messageType, ref, id string, l *engine.Lease) renewedMessage {
 
 // messageOf returns the message about an event of the engine, for hold streams and the lease channel. id is that of the
 // lease.
-func (s *Server) messageOf(e *engine.Event, ref, id string) any {
+func (pr *Presenter) messageOf(e *engine.Event, ref, id string) any {
 	switch {
 	case e.Waiting != nil:
 		return waitingOf(ref, e.Waiting)
@@ -319,7 +322,7 @@ func (s *Server) messageOf(e *engine.Event, ref, id string) any {
 	case e.Refused != nil:
 		return refusedMessage{Type: typeRefused, Ref: ref, problem: noPermit(e.Refused)}
 	case e.Failed != nil:
-		return s.refusalOf(ref, e.Failed)
+		return pr.refusalOf(ref, e.Failed)
 	}
 	return lostMessage{
 		Type:           typeLost,
@@ -332,10 +335,10 @@ func (s *Server) messageOf(e *engine.Event, ref, id string) any {
 
 // refusalOf returns the message about an error. Its type is "error" if the client's message was invalid, and otherwise
 // "refused".
-func (s *Server) refusalOf(ref string, err error) any {
-	p := s.problemOf(err)
+func (pr *Presenter) refusalOf(ref string, err error) any {
+	p := pr.problemOf(err)
 	if p.Kind == kindInternal {
-		s.log.Error("request failed", "error", p.cause)
+		pr.log.Error("request failed", "error", p.Unwrap())
 	}
 	if p.Kind == kindBadRequest {
 		return errorMessage{Type: typeError, Ref: ref, Kind: p.Kind, Detail: p.Detail, Field: p.Field}

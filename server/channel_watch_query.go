@@ -11,6 +11,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // This file finds out which of many watched semaphores have changed. A server sends the leader their names, each with
@@ -50,22 +51,22 @@ func (s *Server) queryLeader(q digestQuery) (changes []*viewChange, err error) {
 		return s.findChanges(q)
 	}
 	r, _ := http.NewRequestWithContext(s.ctx, http.MethodPost, replicaPath, bytes.NewReader(encode(q)))
-	b := &responseBuffer{header: http.Header{}}
-	if err := s.forward(&responseWriter{ResponseWriter: b}, r, watcher, leader, leaderChanged); err != nil {
+	b := NewResponseBuffer()
+	if err := s.forward(NewResponseWriter(b), r, watcher, leader, leaderChanged); err != nil {
 		return nil, err
 	}
-	switch b.status {
+	switch b.Status() {
 	case http.StatusOK:
-		err = json.Unmarshal(b.body.Bytes(), &changes)
+		err = json.Unmarshal(b.Body(), &changes)
 		return changes, err
 	case http.StatusMethodNotAllowed, http.StatusNotFound: // A leader before 0.14 has only the REST API.
 		return slices.Repeat([]*viewChange{{}}, len(q.Names)), nil
 	}
-	return nil, fmt.Errorf("POST %s: %d %s", replicaPath, b.status, b.body.Bytes())
+	return nil, fmt.Errorf("POST %s: %d %s", replicaPath, b.Status(), b.Body())
 }
 
 // serveDigestQuery is the leader's side of queryLeader. No client can call it, since its route is never forwarded.
-func (s *Server) serveDigestQuery(w http.ResponseWriter, r *http.Request, _ *principal) error {
+func (s *Server) serveDigestQuery(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if !isForwarded(r) {
 		return errOnlyForReplicas()
 	}
@@ -115,7 +116,7 @@ func (s *Server) viewOf(found *engine.View) (view semaphoreView) {
 	if found == nil {
 		return view
 	}
-	view.Semaphore = new(s.detailedSemaphoreOf(&found.Semaphore))
+	view.Semaphore = new(s.presenter.detailedSemaphoreOf(&found.Semaphore))
 	for i := range found.Leases {
 		view.Leases = append(view.Leases, leaseInfoOf(&found.Leases[i], watcher))
 	}

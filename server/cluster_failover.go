@@ -10,6 +10,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/resend"
 )
 
@@ -37,7 +38,7 @@ func isRepeatable(err error) bool {
 
 // onLeader makes a handler run on the leader: other replicas forward the request.
 func (s *Server) onLeader(h handler) handler {
-	return s.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *principal) error {
+	return s.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		leader, changed := s.engine.Leader()
 		if leader.Self {
 			return s.explainInterruption(r, h(w, r, who))
@@ -49,7 +50,7 @@ func (s *Server) onLeader(h handler) handler {
 // onLeaderWithElection is onLeader for a handler that causes an election. That election must not cancel the forwarded
 // request, so only a timeout does.
 func (s *Server) onLeaderWithElection(h handler) handler {
-	return s.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *principal) error {
+	return s.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		leader, _ := s.engine.Leader()
 		if leader.Self {
 			return s.explainInterruption(r, h(w, r, who))
@@ -63,7 +64,7 @@ func (s *Server) onLeaderWithElection(h handler) handler {
 // acrossFailover delays attempt while the leader changes, and calls it again after a repeatableError. A request that
 // may not wait still gets one attempt, whose error names the cause.
 func (s *Server) acrossFailover(attempt handler) handler {
-	return func(w http.ResponseWriter, r *http.Request, who *principal) error {
+	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		deadline := time.Now().Add(failoverTimeout)
 		mayWait := func() bool { return time.Now().Before(deadline) && s.expectsLeader(r) }
 		for waited := false; ; waited = true {
@@ -95,7 +96,7 @@ func (s *Server) leaderServes() bool {
 // the cause or tries another replica.
 func (s *Server) expectsLeader(r *http.Request) bool {
 	// Only the requests that this server makes for a watch bring their principal along. A watch asks again by itself.
-	isWatch := r.Context().Value(principalKey{}) != nil
+	isWatch := principalIn(r.Context()) != nil
 	missedLeader := isForwarded(r) && !s.Leads()
 	if isWatch || missedLeader || s.isDraining() || s.engine.CutOff() || s.engine.Leaderless() {
 		return false
@@ -119,7 +120,7 @@ func (s *Server) explainInterruption(r *http.Request, err error) error {
 	}
 	// ErrNotLeader says only that one step did not run. The handler's earlier steps may have been applied.
 	reignEnded := errors.Is(err, engine.ErrNoLeader) || errors.Is(err, engine.ErrNotLeader)
-	p := s.problemOf(err)
+	p := s.presenter.problemOf(err)
 	switch {
 	case reignEnded && isPlainRead(r):
 		return repeatableError{p}

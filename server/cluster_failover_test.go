@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -161,7 +162,7 @@ func TestARequestWaitsOnlyWhereALeaderIsLikely(t *testing.T) {
 		}},
 		"a watch": {request: func(p *virtualPair) { _ = p.follower.get("/v1/semaphores", &struct{}{}) }},
 		"a forwarded request": {request: func(p *virtualPair) {
-			signature := p.leader.signRequest(&principal{Name: "ops"}, "GET /v1/semaphores")
+			signature := p.leader.signRequest(&auth.Principal{Name: "ops"}, "GET /v1/semaphores")
 			p.follower.expectStatus(503, "GET", "/v1/semaphores", "", forwardedHeader+": "+signature)
 		}},
 		"the routes for monitoring": {request: func(p *virtualPair) {

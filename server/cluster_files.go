@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // A server reads some files again when they change, such as that of --declare, and may find one unusable. Operators see
@@ -91,14 +93,14 @@ func (s *Server) reportFiles() {
 			// The report is in the query, which the signature covers. If it is lost, the next one follows.
 			query := url.Values{"server": {file.Server}, "flag": {file.Flag}}
 			r, _ := http.NewRequestWithContext(s.ctx, http.MethodPut, replicaPath+"?"+query.Encode(), nil)
-			ignored := &responseWriter{ResponseWriter: &responseBuffer{header: http.Header{}}}
-			_ = s.forward(ignored, r, &principal{Name: s.id}, leader, changed)
+			ignored := NewResponseWriter(NewResponseBuffer())
+			_ = s.forward(ignored, r, &auth.Principal{Name: s.id}, leader, changed)
 		}
 	}
 }
 
 // noteUnusableFile takes a follower's report. No client can send one, since its route is never forwarded.
-func (s *Server) noteUnusableFile(w http.ResponseWriter, r *http.Request, _ *principal) error {
+func (s *Server) noteUnusableFile(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if !isForwarded(r) {
 		return errOnlyForReplicas()
 	}

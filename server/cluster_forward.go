@@ -89,7 +89,7 @@ func (s *Server) newProxy(announced string, leader announcement, target *url.URL
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
 			r.SetURL(target)
-			who := r.In.Context().Value(principalKey{}).(*principal) // Server.forward made this copy for the request.
+			who := principalIn(r.In.Context()) // Server.forward made this copy for the request.
 			r.Out.Header.Set(forwardedHeader, s.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
 			resend.Prevent(r.Out.Header) // If net/http resent a change, it could be applied twice.
 			// A replica repeats its own requests when they fail.
@@ -141,7 +141,7 @@ func retryIfSilent(read *http.Request, transport *http.Transport) *http.Request 
 // signRequest returns a signature of who that is valid only for request, which is a method and a URI. It overwrites
 // who.For. If request is too long or is not valid UTF-8, its hash is signed instead. That is only the fallback, because
 // a leader before 0.12 accepts no hash.
-func (s *Server) signRequest(who *principal, request string) string {
+func (s *Server) signRequest(who *auth.Principal, request string) string {
 	who.For = request
 	signed, _ := s.auth.Sign(who, "forward")            // Without a secret it is empty, and the leader refuses it.
 	if auth.Fits(signed) && utf8.ValidString(request) { // JSON would replace invalid UTF-8.
@@ -200,10 +200,10 @@ var (
 // when changed is closed, normally by a change of leader, because a leader whose machine has vanished never answers.
 // After an error, nothing has been written to w. The error is a repeatableError if the request may be sent again.
 func (s *Server) forward(
-	w http.ResponseWriter, r *http.Request, who *principal, leader engine.Leader, changed <-chan struct{},
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, leader engine.Leader, changed <-chan struct{},
 ) error {
 	if leader.ID == "" || isForwarded(r) { // Only the client's own replica forwards a request.
-		return repeatableError{s.noLeader()}
+		return repeatableError{s.presenter.noLeader()}
 	}
 	to, err := s.proxies.forLeader(leader.Announce, s)
 	if err != nil {
@@ -227,7 +227,7 @@ func (s *Server) forward(
 		}
 	}()
 	sender := *who
-	sender.Address = s.addressOf(r, who)
+	sender.Address = s.trustedProxies.addressOf(r, who)
 	r = r.WithContext(withPrincipal(ctx, &sender))
 	r.Header.Set("X-Request-Id", w.Header().Get("X-Request-Id"))
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header)) // Without a span, this does nothing.

@@ -88,7 +88,7 @@ func (l *firewalledLeader) forward(method, query string) {
 	w := httptest.NewRecorder()
 	r := httptest.NewRequest(method, db+"?"+query, nil)
 	leader := engine.Leader{ID: "stub", Announce: "http://127.0.0.1:7707"}
-	err := l.follower.forward(&responseWriter{ResponseWriter: w}, r, auth.Everyone, leader, nil)
+	err := l.follower.forward(NewResponseWriter(w), r, auth.Everyone, leader, nil)
 	if err != nil || w.Body.String() != "headerbody" {
 		l.t.Errorf("got %d %q and the error %v, want the leader's whole answer", w.Code, w.Body, err)
 	}

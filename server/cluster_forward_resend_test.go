@@ -38,10 +38,10 @@ func TestAFollowerSendsAChangeOnlyOnceWhenItsConnectionBreaks(t *testing.T) {
 				w := httptest.NewRecorder()
 				r := httptest.NewRequest(method, target, nil)
 				r.Header.Set(test.header, "nightly")
-				err := s.forward(&responseWriter{ResponseWriter: w}, r, auth.Everyone,
+				err := s.forward(NewResponseWriter(w), r, auth.Everyone,
 					engine.Leader{ID: "stub", Announce: leader.URL}, nil)
 				if err != nil {
-					return s.problemOf(err).Status
+					return s.presenter.problemOf(err).Status
 				}
 				return w.Code
 			}

@@ -137,8 +137,8 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 	leader := engine.Leader{ID: "stub", Announce: "http://" + silent.Addr().String()}
 
 	request := httptest.NewRequest("GET", "/v1/semaphores", nil)
-	err = s.forward(&responseWriter{ResponseWriter: response}, request, auth.Everyone, leader, leaderChanged)
-	if p := s.problemOf(err); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "retry") {
+	err = s.forward(NewResponseWriter(response), request, auth.Everyone, leader, leaderChanged)
+	if p := s.presenter.problemOf(err); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "retry") {
 		t.Errorf("got %s: %s; want %s with the advice to retry", p.Kind, p.Detail, kindNoLeader)
 	}
 }
@@ -245,9 +245,9 @@ func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 		}))
 
 		w := httptest.NewRecorder()
-		rw := &responseWriter{ResponseWriter: w, who: &principal{}}
+		rw := NewResponseWriter(w)
 		r := httptest.NewRequest("GET", db+"/balances", nil)
-		err := s.forward(rw, r, rw.who, engine.Leader{ID: "stub", Announce: old.URL}, nil)
+		err := s.forward(rw, r, &auth.Principal{}, engine.Leader{ID: "stub", Announce: old.URL}, nil)
 		old.Close()
 		if err != nil {
 			s.fail(rw, r, err)

@@ -23,6 +23,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // This file connects a replica to the leader. The leader announces its address and its certificate on the nodes. Each
@@ -150,7 +151,7 @@ func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	signed, err := s.auth.Sign(&principal{Name: s.id, For: "GET " + replicaPath}, "forward")
+	signed, err := s.auth.Sign(&auth.Principal{Name: s.id, For: "GET " + replicaPath}, "forward")
 	if err != nil {
 		return nil, err
 	}
@@ -186,13 +187,13 @@ func errOnlyForReplicas() error {
 }
 
 // serveReplica is the leader's side of dial. It serves a follower's WebSocket until that connection ends.
-func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if who.For != "GET "+replicaPath {
 		return errOnlyForReplicas()
 	}
 	leader, _ := s.engine.Leader()
 	if !leader.Self {
-		return s.noLeader()
+		return s.presenter.noLeader()
 	}
 	// Since the request was authenticated, this reign may have begun with a new secret. A replica must not join without
 	// that secret.
@@ -201,7 +202,7 @@ func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *princ
 	}
 	s.work.Add(1) // net/http's Shutdown waits for this request only until the upgrade. s.work covers the rest.
 	defer s.work.Done()
-	socket, err := s.upgrade(w, r)
+	socket, err := upgrade(w, r)
 	if err != nil {
 		return err
 	}

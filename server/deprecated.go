@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"regexp"
 	"slices"
@@ -439,14 +438,9 @@ type deprecatedState struct {
 	Items []any `json:"items,omitzero" validate:"optional"`
 }
 
-// withDeprecated repeats the items in the old layout. That doubles the message, so it is skipped for a client that
-// understands "revoked", which must be newer than 0.1.
-func (m stateMessage) withDeprecated(w *watch) stateMessage {
-	if w.channel.revocable {
-		return m
-	}
-	w.seq++
-	m.Seq = w.seq
+// withDeprecated repeats the items in the old layout. seq counts the messages of the watch, from 1.
+func (m stateMessage) withDeprecated(seq int64) stateMessage {
+	m.Seq = seq
 	m.Items = []any{}
 	add := func(kind string, item any) {
 		if strings.HasPrefix(m.Topic, semaphoreTopicPrefix) {
@@ -629,7 +623,7 @@ func (s *Server) resolveIndexes(names []string) {
 	}
 }
 
-func (n nodes) withDeprecatedRecovery(without []string) any {
+func withDeprecatedRecovery(n nodes, without []string) any {
 	lost := "what only " + strings.Join(without, " and ") + " knew; nothing is granted until the longest TTL has passed"
 	return struct {
 		nodes
@@ -655,10 +649,10 @@ func (s *Server) deprecatedRoutes(handle func(pattern, scope string, h handler))
 //	@Produce	plain
 //	@Success	200	{string}	string	"One line for each kind, with its status and title."
 //	@Router		/problems [get]
-func listProblems(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+func listProblems(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	var text []byte
-	for _, kind := range slices.Sorted(maps.Keys(statuses)) {
-		text = fmt.Appendf(text, "%s\t%s\t%[2]s\n", kind, http.StatusText(statuses[kind]))
+	for _, kind := range Kinds() {
+		text = fmt.Appendf(text, "%s\t%s\t%[2]s\n", kind, http.StatusText(StatusOf(kind)))
 	}
 	return send(w, http.StatusOK, textType, text)
 }
@@ -673,7 +667,7 @@ func listProblems(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 //	@Produce	json
 //	@Success	200	{object}	object
 //	@Router		/swagger.json [get]
-func showSwagger(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+func showSwagger(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	return send(w, http.StatusOK, jsonType, openapi.Swagger)
 }
 
@@ -689,6 +683,6 @@ func showSwagger(w http.ResponseWriter, _ *http.Request, _ *principal) error {
 //	@Failure	409		{object}	problem	"not_needed"
 //	@Security	Bearer
 //	@Router		/v1/nodes/{node}/readmit [post]
-func readmitNode(http.ResponseWriter, *http.Request, *principal) error {
+func readmitNode(http.ResponseWriter, *http.Request, *auth.Principal) error {
 	return newProblem("not_needed", "the leader refills a node by itself; permitd nodes shows the progress")
 }

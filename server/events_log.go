@@ -14,6 +14,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // This file keeps the recent events in memory, for the list /v1/events and for event streams. There are three kinds:
@@ -80,6 +81,11 @@ type event struct {
 
 	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
 
+}
+
+// entry is an event as the log keeps it.
+type entry struct {
+	event
 	// audit is true if the event belongs to the audit log, because an operator caused it or it must outlast the leader.
 	audit bool
 	// unlisted says that the event goes only to the server's log and to streams. It is neither stored nor listed.
@@ -119,9 +125,9 @@ type events struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// kept has the listed events, the oldest first.
-	kept []event
+	kept []entry
 	// unlisted has the events that only streams get, the oldest first.
-	unlisted []event
+	unlisted []entry
 	// droppedAudit says that old audit events were dropped to make room, by this leader or an earlier one.
 	droppedAudit bool
 	// last is the number of the newest event.
@@ -134,8 +140,11 @@ func newEvents() *events {
 	return &events{prefix: strings.ToLower(rand.Text()[:8]) + "-", changed: make(chan struct{})}
 }
 
-// add gives v its id and time, appends it, and wakes the streams. It ignores a duplicate.
-func (e *events) add(v event) {
+// add adds an event that no operator has caused, such as an election. It is kept only in memory.
+func (e *events) add(v event) { e.insert(entry{event: v}) }
+
+// insert gives v its id and time, appends it, and wakes the streams. It ignores a duplicate.
+func (e *events) insert(v entry) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.isDuplicate(&v) {
@@ -161,7 +170,7 @@ func (e *events) add(v event) {
 //
 // The search ends at the subject's latest revision or deletion. Older events may be about an earlier subject of the
 // same name, whose revision numbers are now used again.
-func (e *events) isDuplicate(v *event) bool {
+func (e *events) isDuplicate(v *entry) bool {
 	if v.Rev == 0 || v.unlisted {
 		return false
 	}
@@ -200,7 +209,7 @@ func (e *events) trim(audit bool) {
 func (e *events) completeSince() *time.Time {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	oldest := slices.IndexFunc(e.kept, func(v event) bool { return v.audit })
+	oldest := slices.IndexFunc(e.kept, func(v entry) bool { return v.audit })
 	if !e.droppedAudit || oldest < 0 {
 		return nil
 	}
@@ -212,7 +221,11 @@ func (e *events) after(id string) []event {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	from, _ := e.locate(id)
-	return slices.Clone(e.kept[from:])
+	found := make([]event, 0, len(e.kept)-from)
+	for _, v := range e.kept[from:] {
+		found = append(found, v.event)
+	}
+	return found
 }
 
 // streamAfter is like after, but includes the unlisted events, in order. changed is closed by the next event.
@@ -226,19 +239,22 @@ func (e *events) streamAfter(id string) (found []event, changed <-chan struct{})
 	}
 	for _, v := range e.kept[from:] {
 		for len(unlisted) > 0 && unlisted[0].number < v.number {
-			found = append(found, unlisted[0])
+			found = append(found, unlisted[0].event)
 			unlisted = unlisted[1:]
 		}
-		found = append(found, v)
+		found = append(found, v.event)
 	}
-	return append(found, unlisted...), e.changed
+	for _, v := range unlisted {
+		found = append(found, v.event)
+	}
+	return found, e.changed
 }
 
 // locate finds where a reader goes on whose last event had this id. from is the index in kept of its next listed event.
 // seen is the highest event number that the reader has, so it still needs the unlisted events above that. Both are 0 if
 // the id is unknown. The caller must hold mu.
 func (e *events) locate(id string) (from int, seen int64) {
-	from = 1 + slices.IndexFunc(e.kept, func(v event) bool { return v.ID == id })
+	from = 1 + slices.IndexFunc(e.kept, func(v entry) bool { return v.ID == id })
 	listed := from > 0
 	text, fromThisProcess := strings.CutPrefix(id, e.prefix)
 	if number, err := strconv.ParseInt(text, 10, 64); err == nil && fromThisProcess && !listed {
@@ -256,13 +272,18 @@ func (e *events) locate(id string) (from int, seen int64) {
 
 // recordAudit writes what an operator did to the server's log and to the audit log. Call it before the request is
 // answered: an operator who got an answer should find the event after a failover.
-func (s *Server) recordAudit(r *http.Request, who *principal, actions ...event) {
-	_ = s.loadAuditLog() // If this fails, add cannot see the stored events, and a repeated request may be listed twice.
-	for _, v := range actions {
+func (s *Server) recordAudit(r *http.Request, who *auth.Principal, actions ...event) {
+	s.recordFirst(r, who, len(actions), actions)
+}
+
+// recordFirst is like recordAudit, but only the first listedMax actions go into the audit log. The others go only to
+// the server's log and to streams.
+func (s *Server) recordFirst(r *http.Request, who *auth.Principal, listedMax int, actions []event) {
+	_ = s.loadAuditLog() // If this fails, the stored events are unknown, and a repeated request may be listed twice.
+	for i, v := range actions {
 		v.By = who.Name
 		v.Issuer = who.Issuer
-		v.Address = s.addressOf(r, who)
-		v.audit = true
+		v.Address = s.trustedProxies.addressOf(r, who)
 		s.metrics.Acted(v.Type)
 		fields := []any{"act", v.Type, "by", v.By, issuerAttr(who), "address", v.Address}
 		for name, value := range map[string]string{
@@ -285,7 +306,7 @@ func (s *Server) recordAudit(r *http.Request, who *principal, actions ...event) 
 		s.log.Info("operator", fields...)
 		v.Reason = fmt.Sprintf("%.*s", auditTextMax, v.Reason)
 		v.Definition = fmt.Sprintf("%.*s", auditTextMax, v.Definition)
-		s.events.add(v)
+		s.events.insert(entry{event: v, audit: true, unlisted: i >= listedMax})
 	}
 	s.saveAuditLog()
 }
@@ -306,7 +327,7 @@ func eventsFor(l *rules.Lease, eventType, reason string) (result []event) {
 
 // issuerAttr names the issuer of a signed token in a line of the log. For other tokens it is empty, which slog leaves
 // out.
-func issuerAttr(who *principal) slog.Attr {
+func issuerAttr(who *auth.Principal) slog.Attr {
 	if who.Issuer == "" {
 		return slog.Attr{}
 	}

@@ -73,7 +73,7 @@ func (s *Server) saveAuditLog() {
 		err := s.engine.Change(s.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
 			count, _ := strconv.Atoi(read(auditCountKey)) // A missing count is 0.
 			for _, v := range batch {
-				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v}) // Strings and numbers cannot fail.
+				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v.event}) // Strings and numbers cannot fail.
 				key := engine.ActsPrefix + strconv.Itoa(count%eventsMax)
 				entries = append(entries, engine.Entry{Key: key, Value: string(value)})
 				count++
@@ -94,7 +94,7 @@ func (s *Server) retryAuditSave() {
 	}
 }
 
-func (e *events) unsavedAuditEvents() (unsaved []event) {
+func (e *events) unsavedAuditEvents() (unsaved []entry) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	saved := e.savedUpTo.Load()
@@ -118,7 +118,7 @@ func (e *events) merge(stored []auditRecord) {
 	for _, v := range e.kept {
 		known[v.ID] = true
 	}
-	var merged []event
+	var merged []entry
 	rest := e.kept
 	for _, a := range stored {
 		if known[a.Event.ID] {
@@ -129,8 +129,7 @@ func (e *events) merge(stored []auditRecord) {
 			rest = rest[1:]
 		}
 		known[a.Event.ID] = true
-		a.Event.audit = true
-		merged = append(merged, a.Event)
+		merged = append(merged, entry{event: a.Event, audit: true})
 	}
 	e.kept = slices.Concat(merged, rest)
 	const audit = true

@@ -91,7 +91,7 @@ func (s *Server) conditionOf(
 		}
 	}
 	rev, err := currentRev(name)
-	if err != nil && (!mayCreate || s.problemOf(err).Status != http.StatusNotFound) {
+	if err != nil && (!mayCreate || s.presenter.problemOf(err).Status != http.StatusNotFound) {
 		return engine.Condition{}, err
 	}
 	exists := err == nil

@@ -120,10 +120,10 @@ func TestATenantIsFirstToldToWaitAndThatAdviceAllocatesNothing(t *testing.T) {
 // The test finds the kinds of error in the source of the engine and of the policy host.
 func TestEveryErrorHasItsStatus(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
+	presenter := new(Presenter) // None of these errors depends on the state of a server.
 	kinds := regexp.MustCompile(`engine.Error\{Kind: "(\w+)"|Err\w+ += &Error\{Kind: "(\w+)"`)
 	found := 0
-	for _, file := range []string{"../engine/semaphore/error.go", "../policies/policy.go"} {
+	for _, file := range []string{"../../../engine/semaphore/error.go", "../../../policies/policy.go"} {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -131,7 +131,7 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 		for _, match := range kinds.FindAllStringSubmatch(string(text), -1) {
 			found++
 			kind := match[1] + match[2] // Only one of the two groups matches.
-			if p := s.problemOf(&engine.Error{Kind: kind}); p.Status == 0 || p.Kind == kindInternal {
+			if p := presenter.problemOf(&engine.Error{Kind: kind}); p.Status == 0 || p.Kind == kindInternal {
 				t.Errorf("%s has no status, want one in statuses", kind)
 			}
 		}
@@ -146,7 +146,7 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 		engine.ErrClosed:     kindDraining,
 		http.ErrNotSupported: kindInternal,
 	} {
-		if p := s.problemOf(err); p.Kind != want || p.Status != statuses[want] {
+		if p := presenter.problemOf(err); p.Kind != want || p.Status != statuses[want] {
 			t.Errorf("%v: got %d %s, want %d %s", err, p.Status, p.Kind, statuses[want], want)
 		}
 	}
@@ -154,7 +154,7 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 
 func TestEveryKindOfErrorIsDocumented(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../web/docs/api.md")
+	page, err := os.ReadFile("../../../web/docs/api.md")
 	if err != nil {
 		t.Fatal(err)
 	}

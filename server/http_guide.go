@@ -97,7 +97,7 @@ func pathNotFound(r *http.Request) *problem {
 func (s *Server) serveWeb(w *responseWriter, r *http.Request) {
 	s.cfg.Web.ServeHTTP(w, r)
 	h := w.Header()
-	refused := w.status == http.StatusNotFound || w.status == http.StatusMethodNotAllowed
+	refused := w.Status() == http.StatusNotFound || w.Status() == http.StatusMethodNotAllowed
 	isText := slices.Equal(h["Content-Type"], textType)
 	canAppend := isText && h.Get("Content-Length") == "" && h.Get("Content-Encoding") == ""
 	if refused && canAppend {

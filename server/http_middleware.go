@@ -101,12 +101,12 @@ func (s *Server) measureAndLog(next echo.HandlerFunc) echo.HandlerFunc {
 }
 
 func (s *Server) recordRequest(rw *responseWriter, r *http.Request, took time.Duration) {
-	s.metrics.Request(r, rw.status, took)
+	s.metrics.Request(r, rw.Status(), took)
 	if s.cfg.LogRequests && !isHealthCheck(r) {
 		path := withoutSecrets(r.URL.EscapedPath())
 		s.log.Info("request",
-			"method", r.Method, "path", path, "status", rw.status, "took", took, "by", rw.who.Name, issuerAttr(rw.who),
-			"address", s.addressOf(r, rw.who), "request_id", rw.Header().Get("X-Request-Id"))
+			"method", r.Method, "path", path, "status", rw.Status(), "took", took, "by", rw.Who().Name, issuerAttr(rw.Who()),
+			"address", s.trustedProxies.addressOf(r, rw.Who()), "request_id", rw.Header().Get("X-Request-Id"))
 	}
 }
 

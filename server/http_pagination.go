@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // These constants limit a page of a list. pageDefault and pageMax count items.
@@ -23,6 +24,7 @@ type pageQuery struct {
 	After string `json:"after"`
 }
 
+// count returns how many items the page may have, or a bad_request if Count is out of range.
 func (q *pageQuery) count() (int, error) {
 	if q.Count < 0 || q.Count > pageMax {
 		return 0, badRequest("count", "count must be from 1 to %d", pageMax)
@@ -53,6 +55,9 @@ type pager struct {
 	next string
 }
 
+// NewPager returns an empty page with room for count items.
+func NewPager(count int) *pager { return &pager{count: count} }
+
 // add adds an item, whose key may become the cursor. If the page is full, it adds nothing and returns false.
 func (p *pager) add(key string, item any) bool {
 	if len(p.items) == p.count || p.bytes >= pageBytesMax {
@@ -66,6 +71,7 @@ func (p *pager) add(key string, item any) bool {
 	return true
 }
 
+// send answers with the page.
 func (p *pager) send(w http.ResponseWriter) error {
 	return sendJSON(w, http.StatusOK, page(p.items, p.next))
 }
@@ -73,7 +79,7 @@ func (p *pager) send(w http.ResponseWriter) error {
 // sendSemaphores answers with a page of the semaphores that begin with prefix and that the user may see. describe
 // converts each semaphore to an item.
 func sendSemaphores[T any](
-	s *Server, w http.ResponseWriter, who *principal, q pageQuery, prefix string, describe func(*engine.Semaphore) T,
+	s *Server, w http.ResponseWriter, who *auth.Principal, q pageQuery, prefix string, describe func(*engine.Semaphore) T,
 ) error {
 	count, err := q.count()
 	if err != nil {
@@ -83,7 +89,7 @@ func sendSemaphores[T any](
 	if tokenPrefix := commonPrefix(who.Semaphores); strings.HasPrefix(tokenPrefix, prefix) {
 		prefix = tokenPrefix
 	}
-	p := pager{count: count}
+	p := NewPager(count)
 	after := q.After
 	// One extra item shows whether there is a next page. Further batches are needed only if some names are hidden.
 	for batch := count + 1; ; batch = pageMax {

@@ -11,7 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // These tests cover how the server reads a request. decode fills a struct from the query and the body.
@@ -42,8 +44,10 @@ func TestParametersComeAsJSONAFormOrInTheQuery(t *testing.T) {
 			t.Errorf("%s: got %v, want it to be decoded", test.name, err)
 			continue
 		}
+		acquire, err := q.buildAcquire("db", auth.Everyone, engine.Holder{}, waitMax)
+		testenv.NoError(t, err)
 		got := decoded{
-			Permits:    q.Permits.count,
+			Permits:    acquire.Wants[0].Permits,
 			Wait:       q.Wait.String(),
 			Holder:     q.Holder,
 			Priority:   q.Priority,
@@ -81,7 +85,7 @@ func TestWhatIsUnknownOrWrongIsRefusedWithItsField(t *testing.T) {
 	} {
 		r := httptest.NewRequest("POST", "/?"+test.query, strings.NewReader(test.body))
 		err := decode(httptest.NewRecorder(), r, &acquireRequest{})
-		p := new(Server).problemOf(err)
+		p := new(Presenter).problemOf(err)
 		if p.Kind != kindBadRequest || p.Field != test.field {
 			t.Errorf("%+v: got %s for the field %q, want bad_request for %q", test, p.Kind, p.Field, test.field)
 		}

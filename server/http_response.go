@@ -12,7 +12,17 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/parse"
+)
+
+const (
+	// writeTimeout is the longest time from the end of a request's header to the end of its answer.
+	writeTimeout = waitMax + time.Minute
+	// streamWriteTimeout is how long the client of a stream or a lease channel has to read what is written to it.
+	streamWriteTimeout = 10 * time.Second
+	// aliveAfter is the longest time for which the server sends nothing over a lease channel or a stream.
+	aliveAfter = 15 * time.Second
 )
 
 // errClientLeft is returned when there is nobody to answer.
@@ -21,28 +31,34 @@ var errClientLeft = errors.New("the client disconnected")
 // statusClientLeft is the status in metrics of a request whose client has left. nginx uses the same number.
 const statusClientLeft = 499
 
-// fail answers a request with err, either as a JSON problem (RFC 9457) or as one line of text.
-func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
-	rw, _ := w.(*responseWriter)
+// fail answers a request with err, and logs the cause of an internal error.
+func (s *Server) fail(w *responseWriter, r *http.Request, err error) {
 	if errors.Is(err, errClientLeft) {
-		rw.status = statusClientLeft
+		w.NoteClientLeft()
 		return
 	}
-	p := s.problemOf(err)
+	p := s.presenter.problemOf(err)
 	if p.Kind == kindInternal {
 		p.RequestID = w.Header().Get("X-Request-Id")
 		s.log.Error("request failed",
-			"request_id", p.RequestID, "method", r.Method, "route", r.Pattern, "error", p.cause)
-	}
-	if rw.headerSent { // It is too late for another answer.
-		return
-	}
-	if rw.allowsLargeBody {
-		discardBody(w, r)
+			"request_id", p.RequestID, "method", r.Method, "route", r.Pattern, "error", p.Unwrap())
 	}
 	if strings.HasPrefix(r.URL.Path, fleetlockPath) {
 		p.Value = cmp.Or(p.Detail, p.Title)
 	}
+	sendProblem(w, r, p)
+}
+
+// sendProblem answers with p, either as JSON (RFC 9457) or as one line of text. It does nothing if another answer has
+// begun.
+func sendProblem(w *responseWriter, r *http.Request, p *problem) {
+	if w.headerSent {
+		return
+	}
+	if w.allowsLargeBody {
+		discardBody(w, r)
+	}
+
 	h := w.Header()
 	p = p.withDeprecated(h)
 	switch p.Kind {
@@ -54,6 +70,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if seconds := p.retryAfter(); seconds > 0 {
 		h.Set("Retry-After", strconv.Itoa(seconds))
 	}
+
 	if wantsText(r) {
 		if p.Place != "" {
 			h.Set("Permitd-Place", p.Place)
@@ -71,7 +88,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 type responseWriter struct {
 	http.ResponseWriter
 	// who is auth.Nobody until the token has been checked.
-	who    *principal
+	who    *auth.Principal
 	status int
 	// headerSent is true once the final response has begun. A 1xx status does not count.
 	headerSent bool
@@ -83,8 +100,7 @@ type responseWriter struct {
 	buffers *admission.Buffers
 	// releaseUpload is nil unless the request has a large body; see awaitUploadSlot.
 	releaseUpload func()
-	// allowsLargeBody is set once a request with the scope operate is admitted. Only then is its body worth reading
-	// before a refusal: no other request may be large, and an unknown user must not keep the server reading.
+	// allowsLargeBody is true if the body is worth reading before a refusal.
 	allowsLargeBody bool
 	// refusable is true if send may replace the finished answer by an error, because the user has no buffers left. That
 	// is safe only for a request that changes nothing.
@@ -92,6 +108,37 @@ type responseWriter struct {
 	// onWrite is called before each write of the body. It may be nil.
 	onWrite func()
 }
+
+// NewResponseWriter wraps w for a request whose token has not been checked yet.
+func NewResponseWriter(w http.ResponseWriter) *responseWriter {
+	return &responseWriter{ResponseWriter: w, status: http.StatusOK, who: auth.Nobody}
+}
+
+// Who returns the request's user, which is auth.Nobody until SetWho is called.
+func (rw *responseWriter) Who() *auth.Principal { return rw.who }
+
+// SetWho notes whose token the request has.
+func (rw *responseWriter) SetWho(who *auth.Principal) { rw.who = who }
+
+// Status returns the status of the answer, which is statusClientLeft after NoteClientLeft.
+func (rw *responseWriter) Status() int { return rw.status }
+
+// NoteClientLeft records that there is nobody to answer.
+func (rw *responseWriter) NoteClientLeft() { rw.status = statusClientLeft }
+
+// CountBuffers makes a large body count against the user's quota of buffers. With refusable, so does a large answer,
+// which an error replaces if the quota is used up. Call endUpload when the handler has returned.
+func (rw *responseWriter) CountBuffers(buffers *admission.Buffers, refusable bool) {
+	rw.buffers = buffers
+	rw.refusable = refusable
+}
+
+// AllowLargeBody makes sendProblem read the rest of a large body first. Call it only for an admitted operator: no other
+// request may be large, and an unknown user must not keep the server reading.
+func (rw *responseWriter) AllowLargeBody() { rw.allowsLargeBody = true }
+
+// OnWrite has f called before each write of the body.
+func (rw *responseWriter) OnWrite(f func()) { rw.onWrite = f }
 
 func (rw *responseWriter) WriteHeader(status int) {
 	if status >= http.StatusOK {

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // backup sends all that is stored, as of one commit.
@@ -19,7 +20,7 @@ import (
 //	@Success		200	{file}	binary
 //	@Security		Bearer
 //	@Router			/v1/backup [get]
-func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if who.Expires > 0 {
 		return newProblem(kindForbidden,
 			"a backup has the signing secret, which would outlast a signed token; use a token of the tokens file")
@@ -33,7 +34,7 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *principal) 
 		return err
 	}
 	s.log.Info("operator", "act", "backup_taken",
-		"by", who.Name, issuerAttr(who), "address", s.addressOf(r, who), "bytes", file.Len())
+		"by", who.Name, issuerAttr(who), "address", s.trustedProxies.addressOf(r, who), "bytes", file.Len())
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.Itoa(file.Len()))
 	_, _ = w.Write(file.Bytes()) // the client notices a short answer

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -76,7 +77,7 @@ type balanceQuery struct {
 //	@Failure		404	{object}	problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/balances [get]
-func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		balanceQuery
 		Share  string `json:"share"`
@@ -111,7 +112,7 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *princ
 //	@Failure		404	{object}	problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/balances [get]
-func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	r.SetPathValue("name", r.PathValue("pattern")) // Both nameOf and decode read it there.
 	pattern := nameOf(r)
 	if !who.SeesSome(pattern) {

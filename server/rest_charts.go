@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -93,7 +94,7 @@ func recentUseOf(semaphore string, samples []monitor.Sample) recentUse {
 //	@Failure		404	{object}	problem											"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/history [get]
-func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		pageQuery
 		Semaphore string `json:"semaphore"`

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"slices"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // listOfEvent is the audit log.
@@ -36,7 +38,7 @@ type listOfEvent struct {
 //	@Success		200	{object}	listOfEvent
 //	@Security		Bearer
 //	@Router			/v1/events [get]
-func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		Semaphore string `json:"semaphore"`
 		After     string `json:"after"`
@@ -64,7 +66,7 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *princip
 // streamEvents sends server-sent events until the client leaves, its token loses rights or the server shuts down. after
 // is the id of the last event that the client has. In this format, a line that begins with a colon is a comment.
 func (s *Server) streamEvents(
-	w http.ResponseWriter, r *http.Request, who *principal, after string, hidden func(event) bool,
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, after string, hidden func(event) bool,
 ) error {
 	rc := http.NewResponseController(w)
 	w.Header().Set("Content-Type", "text/event-stream")

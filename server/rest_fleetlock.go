@@ -8,16 +8,13 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
 // FleetLock is the protocol by which machines with Zincati (Fedora CoreOS) ask before they reboot:
 // https://coreos.github.io/zincati/development/fleetlock/protocol/. A group of machines is a semaphore, with one permit
 // unless an operator declares more.
-const (
-	fleetlockPath = "/fleetlock/v1/"
-	fleetlockFull = "failed_lock_semaphore_full"
-)
 
 // fleetlockRequest is what a machine sends.
 type fleetlockRequest struct {
@@ -31,7 +28,7 @@ var fleetlockGroup = regexp.MustCompile(`^[a-zA-Z0-9.-]+$`)
 
 // machineOf returns the id of the machine that asks, and the semaphore of its group. Unlike the rest of the API, the
 // protocol allows unknown fields.
-func machineOf(w http.ResponseWriter, r *http.Request, who *principal) (id, semaphore string, err error) {
+func machineOf(w http.ResponseWriter, r *http.Request, who *auth.Principal) (id, semaphore string, err error) {
 	if r.Header.Get("fleet-lock-protocol") != "true" {
 		return "", "", badRequest("fleet-lock-protocol", "the header fleet-lock-protocol: true is missing")
 	}
@@ -79,7 +76,7 @@ func (s *Server) rebootLeases(id, semaphore string) (held []engine.LeaseInfo, er
 //	@Failure		409					{object}	problem	"failed_lock_semaphore_full: ask again later"
 //	@Security		Bearer
 //	@Router			/fleetlock/v1/pre-reboot [post]
-func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	id, semaphore, err := machineOf(w, r, who)
 	if err != nil {
 		return err
@@ -91,7 +88,7 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 	if held, err := s.rebootLeases(id, semaphore); err != nil || len(held) > 0 {
 		return err
 	}
-	holder := s.holderOf(r, who, "fleetlock")
+	holder := s.trustedProxies.holderOf(r, who, "fleetlock")
 	holder.Name = id
 	pending := newPendingAcquire([]engine.Want{{Semaphore: semaphore, Permits: 1}})
 	acquire := engine.Acquire{Wants: pending.wants, Limit: 1, TTL: engine.Never, Holder: holder}
@@ -118,7 +115,7 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *principa
 //	@Success		200					"The machine holds no permit now."
 //	@Security		Bearer
 //	@Router			/fleetlock/v1/steady-state [post]
-func (s *Server) steadyState(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) steadyState(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	id, semaphore, err := machineOf(w, r, who)
 	if err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 type health struct {
@@ -28,7 +29,7 @@ type health struct {
 //	@Produce		json,plain
 //	@Success		200	{object}	health
 //	@Router			/healthz [get]
-func (s *Server) healthz(w http.ResponseWriter, r *http.Request, _ *principal) error {
+func (s *Server) healthz(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	return s.sendHealth(w, r, "ok")
 }
 
@@ -56,12 +57,12 @@ func (s *Server) sendHealth(w http.ResponseWriter, r *http.Request, status strin
 //	@Success		200	{object}	health
 //	@Failure		503	{object}	problem	"draining, quorum_unavailable, no_leader"
 //	@Router			/readyz [get]
-func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) error {
+func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if s.isDraining() {
 		return engine.ErrClosed
 	}
 	if s.Ready(noWait) != nil {
-		return s.noLeader()
+		return s.presenter.noLeader()
 	}
 	if delay := s.cfg.Engine.DelayAcquires; delay != nil && delay() != nil {
 		p := newProblem(kindNoLeader, "")
@@ -82,7 +83,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *principal) er
 //	@Success		200	{object}	health
 //	@Failure		503	{object}	problem
 //	@Router			/leader [get]
-func (s *Server) isLeader(w http.ResponseWriter, r *http.Request, _ *principal) error {
+func (s *Server) isLeader(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if leader, _ := s.engine.Leader(); !leader.Self || s.isDraining() {
 		return newProblem(kindNoLeader, "this replica is not the leader")
 	}

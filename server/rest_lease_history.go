@@ -9,6 +9,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -95,7 +96,7 @@ type historyQuery struct {
 //	@Success		200	{object}	leaseHistory
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/history [get]
-func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q historyQuery
 	name := nameOf(r)
 	if err := cmp.Or(decode(w, r, &q), who.MayUse(name), rules.ValidName(name)); err != nil {

@@ -1,6 +1,10 @@
 package server
 
-import "net/http"
+import (
+	"net/http"
+
+	"github.com/permitd/permitd/server/internal/auth"
+)
 
 // showMetrics answers a scrape.
 //
@@ -12,7 +16,7 @@ import "net/http"
 //	@Success		200	{string}	string
 //	@Security		Bearer
 //	@Router			/metrics [get]
-func (s *Server) showMetrics(w http.ResponseWriter, r *http.Request, _ *principal) error {
+func (s *Server) showMetrics(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	s.metrics.ServeHTTP(w, r)
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // nodes describes the leader and the state of each node.
@@ -86,15 +87,23 @@ func (s *Server) nodes() nodes {
 // been corrected.
 const outdatedWarningLasts = 24 * time.Hour
 
-// noteSkippedPause is the engine's callback for a loss of data after which grants need not pause. Its event goes into
-// the stored audit log, so that it outlasts this leader.
+// noteSkippedPause is the engine's callback for a loss of data after which grants need not pause.
 func (s *Server) noteSkippedPause() {
-	s.events.add(event{Type: "pause_skipped", Reason: "the nodes lost data, but the leader had all of it", audit: true})
+	s.noteLoss("pause_skipped", "the nodes lost data, but the leader had all of it")
 }
 
-// noteOutdated is the engine's callback for a recovery that has found outdated data or none. Its event is stored too.
-func (s *Server) noteOutdated(warning string) {
-	s.events.add(event{Type: "data_outdated", Reason: warning, audit: true})
+// noteEmptied is the engine's callback for a loss of data that has emptied budgets.
+func (s *Server) noteEmptied() {
+	s.noteLoss("budgets_emptied", "recent grants may be lost; a refill also forgets what was spent since, "+
+		"so first check with permitd ls and permitd template ls which quotas are still empty")
+}
+
+// noteOutdated is the engine's callback for a recovery that has found outdated data or none.
+func (s *Server) noteOutdated(warning string) { s.noteLoss("data_outdated", warning) }
+
+// noteLoss adds an event about a loss of data. It goes into the stored audit log, so that it outlasts this leader.
+func (s *Server) noteLoss(eventType, reason string) {
+	s.events.insert(entry{event: event{Type: eventType, Reason: reason}, audit: true})
 }
 
 // outdatedWarning returns the newest warning that noteOutdated has recorded within outdatedWarningLasts, or "".
@@ -119,7 +128,7 @@ func (s *Server) outdatedWarning() string {
 //	@Success		200	{object}	nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes [get]
-func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if leader, changed := s.engine.Leader(); s.canForward(r, leader) {
 		err := s.forward(w, r, who, leader, changed)
 		if !isRepeatable(err) { // If the leader has just gone, this replica answers.
@@ -159,7 +168,7 @@ const recoverTimeout = 20 * time.Second
 //	@Success		200	{object}	nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes/recover [post]
-func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q recoverRequest
 	if err := decode(w, r, &q); err != nil {
 		return err
@@ -181,7 +190,7 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 		return err
 	}
 	if q.DryRun {
-		return sendJSON(w, http.StatusOK, s.nodes().withDeprecatedRecovery(q.Without))
+		return sendJSON(w, http.StatusOK, withDeprecatedRecovery(s.nodes(), q.Without))
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeout)
 	defer cancel()
@@ -202,7 +211,7 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *princ
 	s.recordAudit(r, who, event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
 	result := s.nodes()
 	result.Warning = s.recoveryWarning()
-	return sendJSON(w, http.StatusOK, result.withDeprecatedRecovery(q.Without))
+	return sendJSON(w, http.StatusOK, withDeprecatedRecovery(result, q.Without))
 }
 
 // recoveryWarning says what the recovery that has just ended may have lost, or returns "".
@@ -238,7 +247,7 @@ type resumeRequest struct {
 //	@Success		200	{object}	nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes/resume [post]
-func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q resumeRequest
 	if err := decode(w, r, &q); err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"github.com/permitd/permitd/openapi"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // showAPI answers with the OpenAPI document.
@@ -15,7 +16,7 @@ import (
 //	@Produce		json
 //	@Success		200	{object}	object
 //	@Router			/openapi.json [get]
-func (s *Server) showAPI(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+func (s *Server) showAPI(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	return send(w, http.StatusOK, jsonType, openapi.Document)
 }
 
@@ -28,7 +29,7 @@ func (s *Server) showAPI(w http.ResponseWriter, _ *http.Request, _ *principal) e
 //	@Produce		json
 //	@Success		200	{object}	object
 //	@Router			/channel.schema.json [get]
-func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	return send(w, http.StatusOK, jsonType, openapi.Channel)
 }
 
@@ -42,6 +43,6 @@ func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *principal
 //	@Produce		json
 //	@Success		200	{object}	object
 //	@Router			/import.schema.json [get]
-func (s *Server) showImportSchema(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+func (s *Server) showImportSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	return send(w, http.StatusOK, jsonType, openapi.Import)
 }

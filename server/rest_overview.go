@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -113,7 +114,7 @@ func (q *overviewQuery) includes(v *engine.Semaphore, summarized bool) bool {
 //	@Success		200	{object}	overview
 //	@Security		Bearer
 //	@Router			/v1/overview [get]
-func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q overviewQuery
 	err := decode(w, r, &q)
 	if err != nil {
@@ -181,7 +182,7 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 // readOverview builds an overview in one scan of all semaphores. Instead of sorting them all, it keeps those with the
 // highest scores in rankings: one up to the end of the requested page, one for trouble, and one for pauses.
 func (s *Server) readOverview(
-	q *overviewQuery, who *principal, score func(*engine.Semaphore) float64,
+	q *overviewQuery, who *auth.Principal, score func(*engine.Semaphore) float64,
 ) (*overview, error) {
 	s.scanning.Lock()
 	defer s.scanning.Unlock()
@@ -241,7 +242,7 @@ func (s *Server) readOverview(
 	o.Found = found.Offered
 	o.Troubled = trouble.Offered
 	describe := s.describer(q.Brief)
-	p := pager{count: q.Count} // The pager only says when the page is full.
+	p := NewPager(q.Count) // The pager only says when the page is full.
 	fromOffset := found.Best()[min(q.Offset, o.Found):]
 	for _, e := range fromOffset {
 		item := overviewItem{describe(e.Item), recentUseOf(e.Name, s.metrics.SamplesOf(e.Item))}

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
@@ -19,7 +20,7 @@ func (s *Server) needsPolicies(h handler) handler {
 	if s.cfg.Policies != nil {
 		return s.onLeader(h)
 	}
-	return func(http.ResponseWriter, *http.Request, *principal) error {
+	return func(http.ResponseWriter, *http.Request, *auth.Principal) error {
 		return newProblem(kindNotFound,
 			"this server runs no policies; the program that embeds it must set Config.Policies")
 	}
@@ -39,7 +40,7 @@ func (s *Server) needsPolicies(h handler) handler {
 //	@Success		200	{object}	list[policies.Policy]
 //	@Security		Bearer
 //	@Router			/v1/policies [get]
-func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		pageQuery
 		Builtin bool `json:"builtin"`
@@ -60,7 +61,7 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *princ
 		unwantedBuiltin := p.Builtin != nil && !q.Builtin
 		return onEarlierPage || unwantedBuiltin
 	})
-	p := pager{count: count}
+	p := NewPager(count)
 	for i := range found {
 		if !p.add(found[i].Name, withDeprecatedPolicy(visiblePolicy(found[i], who))) {
 			break
@@ -86,7 +87,7 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *princ
 //	@Failure		404	{object}	problem	"unknown_policy"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [get]
-func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if prefers(r, "application/wasm") {
 		module, err := s.cfg.Policies.Module(s.ctx, nameOf(r), r.URL.Query().Get("version"))
 		if err != nil {
@@ -101,13 +102,13 @@ func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *principa
 	return sendPolicy(w, http.StatusOK, &found, who)
 }
 
-func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *principal) error {
+func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *auth.Principal) error {
 	w.Header().Set("ETag", etag(p.Rev))
 	return sendJSON(w, status, withDeprecatedPolicy(visiblePolicy(*p, who)))
 }
 
 // policyChangeOf returns who changes a policy, and the condition from If-Match and If-None-Match.
-func (s *Server) policyChangeOf(r *http.Request, who *principal) (policies.Change, error) {
+func (s *Server) policyChangeOf(r *http.Request, who *auth.Principal) (policies.Change, error) {
 	c, err := s.conditionOf(r, nameOf(r), s.policyRev)
 	return policies.Change{By: who.Name, IfRev: c.IfRev, IfAbsent: c.IfAbsent}, err
 }
@@ -135,7 +136,7 @@ func (s *Server) policyChangeOf(r *http.Request, who *principal) (policies.Chang
 //	@Failure		422	{object}	problem	"invalid_module: the fields `stage`, `got`, `want` and `hint` say why"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [put]
-func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		DryRun   bool `json:"dry_run"`
 		Inactive bool `json:"inactive"`
@@ -214,7 +215,7 @@ func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, 
 
 // revertPolicy activates the stored version that the JSON in text names.
 func (s *Server) revertPolicy(
-	w http.ResponseWriter, r *http.Request, who *principal, text []byte, c policies.Change,
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, text []byte, c policies.Change,
 ) error {
 	var q struct {
 		SHA256 string `json:"sha256"`
@@ -231,7 +232,7 @@ func (s *Server) revertPolicy(
 
 // reportActivation records that a version has become the active one, and answers with the policy.
 func (s *Server) reportActivation(
-	w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *principal,
+	w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *auth.Principal,
 ) error {
 	v := event{
 		Type:           "policy_put",
@@ -262,7 +263,7 @@ func (s *Server) reportActivation(
 //	@Failure		412	{object}	problem	"rev_mismatch"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [delete]
-func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	c, err := s.policyChangeOf(r, who)
 	if err := cmp.Or(err, decode(w, r, &struct{}{})); err != nil {
 		return err
@@ -276,11 +277,11 @@ func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *princ
 }
 
 // withBindings extends the error policy_in_use with the bindings that the caller may see, and says how to end one.
-func (s *Server) withBindings(err error, name string, who *principal) error {
+func (s *Server) withBindings(err error, name string, who *auth.Principal) error {
 	if !errors.Is(err, policies.ErrInUse) {
 		return err
 	}
-	p := s.problemOf(err)
+	p := s.presenter.problemOf(err)
 	policy, _ := s.cfg.Policies.Get(s.ctx, name) // If this fails, the error only lacks the additions.
 	bindings := visiblePolicy(policy, who).UsedBy
 	for _, u := range bindings {
@@ -305,7 +306,7 @@ func (s *Server) withBindings(err error, name string, who *principal) error {
 //	@Failure		404	{object}	problem	"unknown_policy, unknown_policy_version"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name}/evaluate [post]
-func (s *Server) evaluatePolicy(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) evaluatePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q policies.Question
 	if err := decode(w, r, &q); err != nil {
 		return err

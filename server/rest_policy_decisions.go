@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // listDecisions answers with a policy's decision log. Attributes can be secrets, so its route needs the scope operate.
@@ -28,7 +29,7 @@ import (
 //	@Failure		404	{object}	problem	"unknown_policy"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name}/decisions [get]
-func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		pageQuery
 		Semaphore   string `json:"semaphore"`
@@ -62,5 +63,5 @@ func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *prin
 	if more {
 		next = strconv.FormatInt(found[len(found)-1].ID, 10)
 	}
-	return sendJSON(w, http.StatusOK, page(s.visibleDecisions(found, who), next))
+	return sendJSON(w, http.StatusOK, page(s.presenter.visibleDecisions(s.ctx, found, who), next))
 }

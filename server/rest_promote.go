@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // promotion is a request right after it was promoted.
@@ -33,7 +34,7 @@ type promotion struct {
 //	@Failure		429	{object}	problem	"too_many_waiters, if 100 requests are promoted already"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/waiters/{id}/promote [post]
-func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	name := nameOf(r)
 	reason, err := decodeReason(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
@@ -41,7 +42,7 @@ func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *prin
 	}
 	lease, granted, err := s.engine.Promote(s.ctx, name, r.PathValue("id"), who.MayEnd)
 	if errors.Is(err, rules.ErrTooManyWaiters) {
-		p := s.problemOf(err)
+		p := s.presenter.problemOf(err)
 		p.Detail = err.Error() // It lacks the usual advice, since max_waiters does not limit promotions.
 		return p
 	}

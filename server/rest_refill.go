@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -44,7 +45,7 @@ func (q refillRequest) String() string {
 //	@Failure		404	{object}	problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/refill [post]
-func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q refillRequest
 	name := nameOf(r)
 	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
@@ -71,7 +72,7 @@ func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *pr
 //	@Failure		404	{object}	problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/refill [post]
-func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q refillRequest
 	pattern, forbidden := patternOf(r, who)
 	if err := cmp.Or(forbidden, decode(w, r, &q)); err != nil {
@@ -89,7 +90,7 @@ func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *pri
 
 // warnOfUnfilled warns of the budgets that the refill of a template has not reached. They belong to names that match
 // the pattern, but have a definition of their own or follow another template.
-func (s *Server) warnOfUnfilled(who *principal, pattern string) []string {
+func (s *Server) warnOfUnfilled(who *auth.Principal, pattern string) []string {
 	found, _ := s.exceptionsTo(pattern) // The refill is done, so its answer must not fail for a warning.
 	found = found.filter((*rules.Definition).HasBudgets)
 	names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.declared())

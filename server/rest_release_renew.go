@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // release gives a lease back, or all of its permits except keep. It needs no token, only the lease string.
@@ -22,7 +23,7 @@ import (
 //	@Failure		410	{object}	problem		"lease_expired, lease_broken"
 //	@Router			/v1/semaphores/{name}/release [post]
 //	@Router			/v1/release [post]
-func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *principal) error {
+func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	var q releaseRequest
 	if err := decode(w, r, &q); err != nil {
 		return err
@@ -56,7 +57,7 @@ func (s *Server) release(w http.ResponseWriter, r *http.Request, _ *principal) e
 //	@Failure		410	{object}	problem	"lease_expired, lease_released, lease_broken, lease_revoked"
 //	@Router			/v1/semaphores/{name}/renew [post]
 //	@Router			/v1/renew [post]
-func (s *Server) renew(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) renew(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q renewRequest
 	if err := decode(w, r, &q); err != nil {
 		return err

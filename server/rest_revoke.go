@@ -6,6 +6,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // revokeLease tells the holder of a lease to stop, or removes a waiter.
@@ -29,7 +30,7 @@ import (
 //	@Failure		410	{object}	problem		"lease_released, lease_expired, lease_broken; lease_revoked if the waiter was removed before"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/leases/{id}/revoke [post]
-func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	name := nameOf(r)
 	reason, err := decodeReason(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {

@@ -89,7 +89,7 @@ func (e exceptions) missedByPause(paused bool) exceptions {
 }
 
 // namesFor returns the names of templates and semaphores for a warning. It hides the names that the user may not read.
-func namesFor(who *principal, templates []rules.Template, semaphores []engine.Semaphore) (names lint.Names) {
+func namesFor(who *auth.Principal, templates []rules.Template, semaphores []engine.Semaphore) (names lint.Names) {
 	add := func(label, name string) {
 		if who.May(auth.ScopeRead) == nil && who.Sees(name) {
 			names.Shown = append(names.Shown, label+name)
@@ -107,7 +107,7 @@ func namesFor(who *principal, templates []rules.Template, semaphores []engine.Se
 }
 
 // pauseWarnings names the exceptions that a pause or a resume of the template has missed.
-func (e exceptions) pauseWarnings(who *principal, pattern string, paused bool) []string {
+func (e exceptions) pauseWarnings(who *auth.Principal, pattern string, paused bool) []string {
 	missed := e.missedByPause(paused)
 	within := namesFor(who, missed.inner, missed.semaphores)
 	return lint.PauseMissed(pattern, paused, within, namesFor(who, missed.overlapping, nil))
@@ -152,7 +152,7 @@ type pauseChange struct {
 //	@Failure		404	{object}	problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/pause-all [post]
-func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q pauseAllRequest
 	pattern, forbidden := patternOf(r, who)
 	if err := cmp.Or(forbidden, decode(w, r, &q)); err != nil {
@@ -179,7 +179,7 @@ func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *principal
 //	@Failure		404	{object}	problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/resume-all [post]
-func (s *Server) resumeAll(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) resumeAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
 	if err := cmp.Or(forbidden, decode(w, r, &struct{}{})); err != nil {
 		return err
@@ -200,7 +200,7 @@ const (
 type freeze struct {
 	server  *Server
 	request *http.Request
-	who     *principal
+	who     *auth.Principal
 	pattern string
 	paused  bool
 	reason  string
@@ -231,7 +231,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 		return err
 	}
 	if err != nil {
-		f.result.Failure = f.server.problemOf(f.server.explainInterruption(f.request, err))
+		f.result.Failure = f.server.presenter.problemOf(f.server.explainInterruption(f.request, err))
 	}
 	if f.who.May(auth.ScopeRead) != nil {
 		f.result.Changed = []pauseChange{}
@@ -244,7 +244,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 func (f *freeze) apply() error {
 	own, err := f.server.engine.Template(f.server.ctx, f.pattern)
 	if f.paused && errors.Is(err, rules.ErrUnknownTemplate) {
-		refusal := f.server.problemOf(err)
+		refusal := f.server.presenter.problemOf(err)
 		if templates, err := f.server.engine.Templates(f.server.ctx); err == nil {
 			refusal.Detail = lint.FreezeNeedsTemplate(f.pattern, templates)
 		}
@@ -341,18 +341,20 @@ func (f *freeze) withPause(d engine.Definition) engine.Definition {
 // record adds changes to the events and to the result.
 func (f *freeze) record(changes ...*freezeChange) {
 	var auditEvents []event
+	listedMax := freezeListedMax - f.exceptionsChanged
 	for _, c := range changes {
 		entry := c.entry
 		entry.Reason = withPauseReason(describeChanges(&c.before, new(f.withPause(c.before))), f.reason)
-		if entry.Template != f.pattern {
+		if entry.Template == f.pattern {
+			listedMax = 1 // The change of the template itself comes alone, and is always listed.
+		} else {
 			f.exceptionsChanged++
-			entry.unlisted = f.exceptionsChanged > freezeListedMax
 		}
 		auditEvents = append(auditEvents, entry)
 		reported := pauseChange{Template: entry.Template, Semaphore: entry.Semaphore, Ended: pauseOf(&c.before)}
 		f.result.Changed = append(f.result.Changed, reported)
 	}
-	f.server.recordAudit(f.request, f.who, auditEvents...)
+	f.server.recordFirst(f.request, f.who, listedMax, auditEvents)
 }
 
 // recordUnlistedCount adds one event that counts the changes which the audit log does not list, if there are any.

@@ -56,7 +56,7 @@ func templateOf(t *rules.Template) template {
 
 // patternOf returns the pattern in the path, or the query parameter "name" if the path has "-". It returns an error
 // unless the token covers the pattern, which means that it is valid for every name that the pattern can match.
-func patternOf(r *http.Request, who *principal) (string, error) {
+func patternOf(r *http.Request, who *auth.Principal) (string, error) {
 	r.SetPathValue("name", r.PathValue("pattern")) // Both nameOf and decode read it there.
 	pattern := nameOf(r)
 	// Sees takes the pattern as a name, so a token for deploy/* covers deploy/eu/*, but not the other way round.
@@ -69,7 +69,7 @@ func patternOf(r *http.Request, who *principal) (string, error) {
 }
 
 // visibleTemplates returns the templates that the token covers, sorted by pattern.
-func (s *Server) visibleTemplates(who *principal) ([]template, error) {
+func (s *Server) visibleTemplates(who *auth.Principal) ([]template, error) {
 	all, err := s.engine.Templates(s.ctx)
 	var visible []template
 	for i := range all {
@@ -92,7 +92,7 @@ func (s *Server) visibleTemplates(who *principal) ([]template, error) {
 //	@Success		200	{object}	list[template]
 //	@Security		Bearer
 //	@Router			/v1/templates [get]
-func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q pageQuery
 	if err := decode(w, r, &q); err != nil {
 		return err
@@ -105,7 +105,7 @@ func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *prin
 	if err != nil {
 		return err
 	}
-	p := pager{count: count}
+	p := NewPager(count)
 	for i := range all {
 		pattern := all[i].Pattern
 		if pattern <= q.After || !who.Sees(pattern) {
@@ -131,7 +131,7 @@ func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *prin
 //	@Failure		404	{object}	problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [get]
-func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, err := patternOf(r, who)
 	if err != nil {
 		return err
@@ -164,7 +164,7 @@ func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *princi
 //	@Failure		422	{object}	problem	"invalid_definition"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [put]
-func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var d definition
 	pattern, forbidden := patternOf(r, who)
 	condition, err := s.conditionOf(r, pattern, s.templateRev)
@@ -176,7 +176,7 @@ func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *princi
 
 // storeTemplate creates or replaces a template, records that in the audit log, and answers with the template.
 func (s *Server) storeTemplate(
-	w http.ResponseWriter, r *http.Request, who *principal, pattern string, d *definition, c engine.Condition,
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, pattern string, d *definition, c engine.Condition,
 ) error {
 	want, err := s.checkDefinition(d)
 	if err != nil {
@@ -235,7 +235,7 @@ func (s *Server) searchForWarning(pattern string) []engine.Semaphore {
 
 // warnOfEndlessLeases names the template's semaphores that have a lease without expiry, which a new hold_max does not
 // end.
-func (s *Server) warnOfEndlessLeases(who *principal, pattern string) []string {
+func (s *Server) warnOfEndlessLeases(who *auth.Principal, pattern string) []string {
 	found := slices.DeleteFunc(s.searchForWarning(pattern), func(sem engine.Semaphore) bool {
 		return sem.Template != pattern || !sem.Status.HasEndlessLease
 	})
@@ -252,9 +252,9 @@ func (s *Server) warnOfEndlessLeases(who *principal, pattern string) []string {
 //   - Switching observe_only off names what still only observes, and so enforces no limit.
 //   - Any other PATCH names all overriding templates and declared semaphores.
 func (s *Server) warnOfExceptions(
-	r *http.Request, who *principal, pattern string, given *definition, before, after *engine.Definition,
+	r *http.Request, who *auth.Principal, pattern string, given *definition, before, after *engine.Definition,
 ) (warnings []string) {
-	setsPause := given.pausedGiven || before.Paused != after.Paused
+	setsPause := given.NamedPause() || before.Paused != after.Paused
 	endsTrial := before.ObserveOnly && !after.ObserveOnly
 	// A PUT does not count, because `permitd import` sends PUTs, and its file lists the exceptions itself.
 	edits := r.Method == http.MethodPatch && !setsPause && describeChanges(before, after) != ""
@@ -287,7 +287,7 @@ func (s *Server) warnOfExceptions(
 
 // warnOfCallerLimits returns the warning for a template with observe_only that is about to be created. Say callers pass
 // the limit 1 when they acquire ci/a. The new template ci/* overrides that limit, and enforces none itself.
-func (s *Server) warnOfCallerLimits(who *principal, pattern string) []string {
+func (s *Server) warnOfCallerLimits(who *auth.Principal, pattern string) []string {
 	all, _ := s.engine.Templates(s.ctx) // An error only affects the warning, so it must not fail the change.
 	coversPattern := func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }
 	if slices.ContainsFunc(all, coversPattern) {
@@ -328,7 +328,7 @@ func (s *Server) takesUsedNames(pattern string) bool {
 // warnOfTakenNames says which limits, pauses and balances end because the new template d takes names from other
 // templates. The token need not cover those templates. A token without the scope read learns only that something ends.
 func (s *Server) warnOfTakenNames(
-	who *principal, pattern string, d *definition, mayHaveSpent bool,
+	who *auth.Principal, pattern string, d *definition, mayHaveSpent bool,
 ) (warnings []string) {
 	all, _ := s.engine.Templates(s.ctx) // The change is made, so its answer must not fail.
 	var paused []string
@@ -380,7 +380,7 @@ func (s *Server) warnOfTakenNames(
 //	@Failure		422	{object}	problem	"invalid_definition"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [patch]
-func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
 	condition, invalid := s.conditionOf(r, pattern, s.templateRev)
 	patch, err := readParameters(w, r, &definition{})
@@ -417,7 +417,7 @@ func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *prin
 //	@Failure		412	{object}	problem	"rev_mismatch"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [delete]
-func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
 	condition, err := s.conditionOf(r, pattern, s.templateRev)
 	if err := cmp.Or(forbidden, err, decode(w, r, &struct{}{})); err != nil {

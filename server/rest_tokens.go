@@ -46,7 +46,7 @@ type signedToken struct {
 //	@Success		200	{object}	signedToken	"The token was made. In plain text, the answer is only the token."
 //	@Security		Bearer
 //	@Router			/v1/tokens [post]
-func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q tokenRequest
 	if err := decode(w, r, &q); err != nil {
 		return err
@@ -55,7 +55,7 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principa
 	if q.TTL != nil {
 		ttl = time.Duration(*q.TTL)
 	}
-	made := principal{Name: cmp.Or(q.Name, who.Name), Scopes: q.Scopes, Semaphores: q.Semaphores}
+	made := auth.Principal{Name: cmp.Or(q.Name, who.Name), Scopes: q.Scopes, Semaphores: q.Semaphores}
 	if made.Scopes == nil {
 		made.Scopes = []string{auth.ScopeLease}
 	}
@@ -91,7 +91,7 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *principa
 //	@Failure		409	{object}	problem	"upgrade_required"
 //	@Security		Bearer
 //	@Router			/v1/secret/rotate [post]
-func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	// An older storage format allows no rotation. This replica says so itself, since the leader may lack the route.
 	if format := s.engine.Format(); format > 0 && format < engine.FormatKeyring {
 		return s.rotateSecretHere(w, r, who)
@@ -99,7 +99,7 @@ func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *princ
 	return s.onLeaderWithElection(s.rotateSecretHere)(w, r, who)
 }
 
-func (s *Server) rotateSecretHere(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) rotateSecretHere(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeout)
 	defer cancel()
 	if err := decode(w, r, &struct{}{}); err != nil {

@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
@@ -52,7 +53,7 @@ type toppedUp struct {
 //	@Failure		404	{object}	problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/topup [post]
-func (s *Server) topUp(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) topUp(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	name := nameOf(r)
 	q, err := decodeTopUp(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {

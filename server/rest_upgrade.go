@@ -7,6 +7,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // upgradeStatus says which storage format the cluster uses.
@@ -29,9 +30,9 @@ func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
 //	@Success		200	{object}	upgradeStatus
 //	@Security		Bearer
 //	@Router			/v1/upgrade [get]
-func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *principal) error {
+func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	if s.engine.Format() == 0 {
-		return s.noLeader()
+		return s.presenter.noLeader()
 	}
 	return sendJSON(w, http.StatusOK, upgradeStatus{s.engine.Format(), quorum.NewestFormat()})
 }
@@ -47,7 +48,7 @@ func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *principa
 //	@Failure		409	{object}	problem	"upgrade_required: a server still runs an older release"
 //	@Security		Bearer
 //	@Router			/v1/upgrade/finish [post]
-func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeout)
 	defer cancel()
 	before := s.engine.Format()

@@ -20,7 +20,7 @@ import (
 //	@Success		200	{object}	why.Answer	"The explanations. The list is empty if nothing matches."
 //	@Security		Bearer
 //	@Router			/v1/why [get]
-func (s *Server) explainWaits(w http.ResponseWriter, r *http.Request, who *principal) error {
+func (s *Server) explainWaits(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		Text string `json:"q"`
 	}

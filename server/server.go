@@ -29,16 +29,9 @@ import (
 
 // Limits of connections and requests.
 const (
-	// waitMax is the longest wait over REST.
-	waitMax = 10 * time.Minute
-	// waitMaxHeld is the longest wait over hold streams and the lease channel.
-	waitMaxHeld     = 24 * time.Hour
-	waitDefault     = 10 * time.Second
 	requestsDefault = 10_000
 	headerBytesMax  = 16 << 10
 	headerTimeout   = 10 * time.Second
-	// writeTimeout is the longest time from the end of a request's header to the end of its answer.
-	writeTimeout = waitMax + time.Minute
 )
 
 // Config is what a Server needs. Zero fields take the default that their comment names.
@@ -115,10 +108,11 @@ type Config struct {
 
 // Server is one replica of a permitd cluster: an engine with its HTTP server. It is safe for concurrent use.
 type Server struct {
-	cfg    Config
-	log    *slog.Logger
-	engine *engine.Engine
-	auth   auth.Authority
+	cfg       Config
+	log       *slog.Logger
+	engine    *engine.Engine
+	auth      auth.Authority
+	presenter *Presenter
 	// leaderReady is closed once there is a leader. If this replica leads, its policies are read first.
 	leaderReady chan struct{}
 	// opened is closed once engine is set.
@@ -127,13 +121,14 @@ type Server struct {
 	id   string
 	echo *echo.Echo
 	// pipeline is the router behind its middleware.
-	pipeline echo.HandlerFunc
-	http     *http.Server
-	origins  map[string]bool
-	metrics  *monitor.Monitor
-	denials  monitor.Denials
-	events   *events
-	topics   topics
+	pipeline       echo.HandlerFunc
+	http           *http.Server
+	origins        map[string]bool
+	trustedProxies trustedProxies
+	metrics        *monitor.Monitor
+	denials        monitor.Denials
+	events         *events
+	topics         topics
 	// linkTLS is nil if replicas talk plain HTTP.
 	linkTLS *linkCertificate
 	proxies proxies
@@ -189,8 +184,9 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg, log: cfg.Log, id: rand.Text(), origins: origins, events: newEvents(),
-		audit:  auditStore{lock: make(chan struct{}, 1)},
-		opened: make(chan struct{}), leaderReady: make(chan struct{}),
+		trustedProxies: cfg.TrustedProxies,
+		audit:          auditStore{lock: make(chan struct{}, 1)},
+		opened:         make(chan struct{}), leaderReady: make(chan struct{}),
 		draining: make(chan struct{}), drained: make(chan struct{}),
 	}
 	s.listening, s.stopListening = context.WithCancel(context.Background())
@@ -221,6 +217,13 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.presenter = NewPresenter(PresenterConfig{
+		Engine:  s.engine,
+		Auth:    &s.auth,
+		Denials: &s.denials,
+		Ready:   func() error { return s.Ready(noWait) },
+		Log:     s.log,
+	})
 	s.metrics.Attach(s.ctx, monitor.Sources{
 		Engine:   s.engine,
 		Policies: cfg.Policies,
@@ -254,14 +257,7 @@ func (s *Server) openEngine() error {
 	}
 	cfg.Outdated = s.noteOutdated
 	cfg.SkippedPause = s.noteSkippedPause
-	cfg.Emptied = func() { // The event goes into the stored audit log, so that it outlasts this leader.
-		s.events.add(event{
-			Type: "budgets_emptied",
-			Reason: "recent grants may be lost; a refill also forgets what was spent since, " +
-				"so first check with permitd ls and permitd template ls which quotas are still empty",
-			audit: true,
-		})
-	}
+	cfg.Emptied = s.noteEmptied
 	e, err := engine.Open(cfg)
 	if err != nil {
 		s.leaseLog.Close(context.Background())

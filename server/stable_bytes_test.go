@@ -7,6 +7,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
 // One cluster can have servers built with Go 1.26 and with Go 1.27, whose encoding/json writes invalid UTF-8
@@ -17,7 +18,7 @@ func TestSignedStringsAndStoredEventsAreTheSameWithEveryGo(t *testing.T) {
 	const unusual, want = "a\xff\ufffd<ü\u2028", `"a\ufffd\ufffd\u003cü\u2028"`
 	s := serve(t)
 
-	signed, err := s.auth.Sign(&principal{Name: unusual}, "forward")
+	signed, err := s.auth.Sign(&auth.Principal{Name: unusual}, "forward")
 	testenv.NoError(t, err)
 	s.expectStatus(201, "PUT", "/v1/semaphores/a%EF%BF%BD", "limit=1") // This name ends in U+FFFD.
 
