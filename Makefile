@@ -118,7 +118,7 @@ docs: ## write the manual's tables of commands, flags, metrics and endpoints ane
 screenshots: ## take the manual's screenshots of the console anew, after a seeded scene of SCENETIME=2m (needs Chromium)
 	$(GO) test -count=1 -timeout 0 ./web/tests -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
 
-openapi: ## write the documents in openapi/ anew, from the comments and types of package server
+openapi: ## write the documents in openapi/ anew, from the comments and types under server/
 	$(SWAG) fmt -d server -g doc.go
 	@$(MAKE) -s openapi/into INTO=openapi
 

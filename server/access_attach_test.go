@@ -6,6 +6,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // serveTokens starts a server on which db has one permit. opsEntry and ciEntry are lines of its token file, and
@@ -34,5 +35,5 @@ func TestNarrowingATokenDoesNotEndAnAttachThatIsUnderWay(t *testing.T) {
 	hasFields(t, w.expect("refused"), message{"ref": "waiter"})
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	assertEqual(t, "the attach is still under way", c.requests[attach.ref] == attach, true)
+	assert.Equal(t, "the attach is still under way", c.requests[attach.ref] == attach, true)
 }

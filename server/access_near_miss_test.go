@@ -7,8 +7,10 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // These tests try requests that come close to what an access rule allows.
@@ -54,9 +56,9 @@ func TestAForeignPageIsRefusedOnTheSameSiteAndWithoutAnOrigin(t *testing.T) {
 	s.expectStatus(403, "POST", db+"/acquire", "limit=1", "Sec-Fetch-Site: cross-site")
 
 	link := s.doRequest("GET", "/v1/semaphores", "", "Sec-Fetch-Site: cross-site")
-	assertEqual(t, "the status of a link", link.Code, 200)
+	assert.Equal(t, "the status of a link", link.Code, 200)
 	// A cache must not give the answer for one origin to another.
-	assertContains(t, strings.Join(link.Header().Values("Vary"), ","), "Origin")
+	assert.Contains(t, strings.Join(link.Header().Values("Vary"), ","), "Origin")
 }
 
 // A proxy that allows only some paths may read these segments otherwise than the server.
@@ -64,7 +66,7 @@ func TestAPathWithAnEmptyOrADotSegmentIsRefused(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	for _, name := range []string{"", ".", ".."} {
-		assertContains(t, s.expectStatus(400, "POST", "/v1/semaphores/"+name+"/acquire", "limit=1"), "empty segment")
+		assert.Contains(t, s.expectStatus(400, "POST", "/v1/semaphores/"+name+"/acquire", "limit=1"), "empty segment")
 	}
 }
 
@@ -90,7 +92,7 @@ func TestOrdinaryRoutesTakeATokenOnlyAsBearer(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
 	basic := base64.StdEncoding.EncodeToString([]byte("ops:ops-token"))
-	protocol := tokenProtocol + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
+	protocol := httpio.TokenProtocol + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
 
 	s.expectStatus(401, "GET", db, "", "Authorization: Basic "+basic)
 	s.expectStatus(401, "GET", db, "", "Sec-WebSocket-Protocol: "+protocol)
@@ -123,33 +125,10 @@ func TestNarrowingATokenEndsAChannelsWaiterButNotItsLease(t *testing.T) {
 	ciWithoutDB := strings.Replace(ciEntry, ", db]", "]", 1)
 	testenv.NoError(t, tokens.Replace([]byte(opsEntry+ciWithoutDB)))
 
-	hasFields(t, w.expect("refused"), message{"ref": "waiter", "kind": kindForbidden})
+	hasFields(t, w.expect("refused"), message{"ref": "waiter", "kind": api.KindForbidden})
 	w.send(`{"type":"acquire","ref":"waiter","semaphore":"ci/a","limit":1}`) // The ref is free again.
 	w.expect("granted")
-	assertContains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`, `"waiting":0`)
-}
-
-// Watches share one copy of a lease. What is hidden from one token must still be there for the next.
-func TestHidingASemaphoreOfALeaseHidesTheShareAndChangesOnlyACopy(t *testing.T) {
-	t.Parallel()
-	shared := leaseInfo{Share: "acme", Permits: []leasePermits{{Semaphore: "gpu"}, {Semaphore: "db"}}}
-
-	got := visibleLease(shared, &auth.Principal{Semaphores: []string{"db"}})
-
-	assertEqual(t, "the visible share", got.Share, "")
-	assertEqual(t, "the first semaphore of the shared lease", shared.Permits[0].Semaphore, "gpu")
-}
-
-// A reason or a refusal may quote an attribute, in the enforced answer as well as in the shadow's.
-func TestAReaderSeesTheTextsOfNeitherAnswerInADifference(t *testing.T) {
-	t.Parallel()
-	answer := policies.Answer{Reason: "acme is late", Refused: "invalid: the share acme is too small"}
-	reader := &auth.Principal{Scopes: []string{auth.ScopeRead}}
-
-	got := visibleDifferences([]policies.Difference{{Decided: answer, Shadow: answer}}, reader)[0]
-
-	assertEqual(t, "the enforced answer", got.Decided, policies.Answer{Refused: "invalid"})
-	assertEqual(t, "the shadow's answer", got.Shadow, policies.Answer{Refused: "invalid"})
+	assert.Contains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`, `"waiting":0`)
 }
 
 // A client has replaced its watch of a topic, and the poller still has the old one, which the token does not allow.
@@ -163,9 +142,9 @@ func TestAReplacedWatchThatIsNotAllowedEndsAlone(t *testing.T) {
 	c := s.channels.all()[0]
 	old := &watch{channel: c, ref: "old", topic: "events", needs: []string{"db"}}
 
-	assertEqual(t, "the old watch is allowed", old.allowed(), false)
+	assert.Equal(t, "the old watch is allowed", old.allowed(), false)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	assertEqual(t, "the number of watches", len(c.watches), 1)
+	assert.Equal(t, "the number of watches", len(c.watches), 1)
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/labstack/echo/v4"
 
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
@@ -43,13 +44,13 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if !s.servesHost(r.Host) {
-		return newProblem(kindWrongHost, "this server does not serve the host name %s; --allow-host allows others",
+		return api.NewProblem(api.KindWrongHost, "this server does not serve the host name %s; --allow-host allows others",
 			r.Host)
 	}
 	p := r.URL.EscapedPath()
 	mayNeedCleaning := strings.Contains(p, "//") || strings.Contains(p, "/.")
 	if mayNeedCleaning && path.Clean(p) != strings.TrimSuffix(p, "/") {
-		return badRequest("name",
+		return api.BadRequest("name",
 			"the path has an empty segment, as from an empty name or id, or . or ..; for a semaphore named .. use - in the path and ?name=..")
 	}
 	return s.applyCORS(w, r)
@@ -81,7 +82,7 @@ func (s *Server) servesHost(host string) bool {
 // What pages of allowed origins may send and read (CORS).
 const (
 	corsMethods = "GET, HEAD, POST, PUT, PATCH, DELETE"
-	corsHeaders = "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID, " + callHeader
+	corsHeaders = "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID, " + api.CallHeader
 	corsExposes = "ETag, Retry-After, RateLimit, RateLimit-Policy, Permitd-Place, X-Request-Id"
 	// corsMaxAge is the number of seconds for which a browser may cache a preflight.
 	corsMaxAge = "600"
@@ -133,7 +134,7 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		advice = "--allow-origin cannot allow that origin, so serve the page over HTTP"
 	}
-	return newProblem(kindOriginRefused, "pages of %s may not use this server; %s", origin, advice)
+	return api.NewProblem(api.KindOriginRefused, "pages of %s may not use this server; %s", origin, advice)
 }
 
 // preflight reports whether a browser asks what a page may send.

@@ -7,6 +7,8 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -102,14 +104,14 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 				test, shared, test.needsCORS)
 		}
 
-		_, response, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+channelPath,
+		_, response, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+httpio.ChannelPath,
 			http.Header{"Origin": {test.origin}, "Host": {test.host}})
 		if (err == nil) != test.allowed {
 			t.Errorf("%+v: a channel got %v, %v; want it to open: %v", test, response, err, test.allowed)
 		}
 	}
-	assertContains(t, logged.String(), "--allow-origin", "https://evil.example")
-	assertContains(t, s.expectStatus(403, "POST", db+"/acquire", "", "Origin: null"), "cannot allow that origin")
+	assert.Contains(t, logged.String(), "--allow-origin", "https://evil.example")
+	assert.Contains(t, s.expectStatus(403, "POST", db+"/acquire", "", "Origin: null"), "cannot allow that origin")
 
 	// A server does not start with an invalid entry in AllowOrigins.
 	for _, origin := range []string{

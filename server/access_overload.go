@@ -12,7 +12,9 @@ import (
 
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // This file keeps one user from taking all connections or all memory of the server. Each shared resource has a quota.
@@ -25,7 +27,7 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 			rw, r := responseWriterOf(c), c.Request()
 			refusable := r.Method == http.MethodGet && scope != auth.ScopeNone
 			rw.CountBuffers(&s.buffers, refusable)
-			defer rw.endUpload()
+			defer rw.EndUpload()
 			if err := s.admitConnection(rw, r, rw.Who(), scope); err != nil {
 				return err
 			}
@@ -56,7 +58,7 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *au
 		w.Header().Set("Connection", "close")
 		return nil
 	}
-	return newProblem(kindTooManyConnections,
+	return api.NewProblem(api.KindTooManyConnections,
 		"the server is at its limit of connections and takes no more of %q; close some, or try again later", who.Name)
 }
 
@@ -127,19 +129,19 @@ func (s *Server) quotas() map[string]rules.QuotaStatus {
 // listing wraps a handler that returns a list. Lists are expensive, so only admission.ListingsMax are built for a user
 // at a time, and further requests wait for their turn. A turn starts after the request's body is read, and ends when
 // the response begins, so that a slow client does not hold up the user's other requests.
-func (s *Server) listing(h handler) handler {
+func (s *Server) listing(h httpio.Handler) httpio.Handler {
 	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-		body, err := readBody(w, r, bodyMax)
+		body, err := httpio.ReadBody(w, r, httpio.BodyMax)
 		if err != nil {
 			return err
 		}
 		r.Body = io.NopCloser(bytes.NewReader(body))
-		endTurn, ok := s.listings.Wait(who.Name, func() bool { return admission.Gone(r, disconnectProbe(w)) })
+		endTurn, ok := s.listings.Wait(who.Name, func() bool { return admission.Gone(r, httpio.DisconnectProbe(w)) })
 		if !ok {
-			return errClientLeft
+			return httpio.ErrClientLeft
 		}
 		defer endTurn()
-		w.(*responseWriter).OnWrite(endTurn)
+		w.(*httpio.ResponseWriter).OnWrite(endTurn)
 		return h(w, r, who)
 	}
 }

@@ -20,7 +20,10 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // Near a limit of connections or memory, the server refuses the heaviest user, who takes the most, and serves the
@@ -91,7 +94,7 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	// Another replica can connect too.
 	follower := serveOn(t, nodes, withUsers(t))
 	follower.expectStatus(200, "POST", db+"/acquire", "", ops)
-	assertContains(t, s.expectStatus(200, "GET", "/metrics", "", ops),
+	assert.Contains(t, s.expectStatus(200, "GET", "/metrics", "", ops),
 		fmt.Sprint(`permitd_quota_heaviest_user{resource="connections",user="ci"} `, maxConnections))
 }
 
@@ -104,8 +107,8 @@ func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
 	}
 
 	p := problemIn(t, s.expectStatus(429, "POST", db+"/acquire", "", ci))
-	assertEqual(t, "kind", p.Kind, kindTooManyRequests)
-	assertContains(t, p.Detail, `"ci" take 100%`)
+	assert.Equal(t, "kind", p.Kind, api.KindTooManyRequests)
+	assert.Contains(t, p.Detail, `"ci" take 100%`)
 	s.expectStatus(200, "POST", db+"/acquire", "", ops)
 }
 
@@ -132,7 +135,7 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	now := time.Now()
 	s.warnOfOverload(warned, now)
 	s.warnOfOverload(warned, now.Add(time.Second))
-	assertEqual(t, "times of the warnings", warned, map[string]time.Time{"connections": now, "memory": now})
+	assert.Equal(t, "times of the warnings", warned, map[string]time.Time{"connections": now, "memory": now})
 
 	s.SetLowMemory(false)
 	s.open(ci).expect("welcome")
@@ -216,7 +219,7 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 
 	// A half-sent chunked body counts as the largest possible one too.
 	s.dial("POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n" + padding)
-	awaitBuffered(bodyMax)
+	awaitBuffered(httpio.BodyMax)
 }
 
 func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
@@ -256,12 +259,12 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 		list := s.listing(func(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 			started.Add(1)
 			<-built
-			err := sendText(w, "a list")
+			err := httpio.SendText(w, "a list")
 			<-clientHasRead
 			return err
 		})
 		get := func(ctx context.Context, user string, body io.Reader) error {
-			w := NewResponseWriter(httptest.NewRecorder())
+			w := httpio.NewResponseWriter(httptest.NewRecorder())
 			return list(w, httptest.NewRequestWithContext(ctx, "GET", "/", body), &auth.Principal{Name: user})
 		}
 
@@ -284,15 +287,15 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 		}
 		impatient, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if err := get(impatient, "bug", nil); !errors.Is(err, errClientLeft) {
-			t.Errorf("got %v, want %v", err, errClientLeft)
+		if err := get(impatient, "bug", nil); !errors.Is(err, httpio.ErrClientLeft) {
+			t.Errorf("got %v, want %v", err, httpio.ErrClientLeft)
 		}
 
 		// A turn ends when the list is built, although no client has read yet.
 		close(built)
 		synctest.Wait()
-		assertEqual(t, "started lists", int(started.Load()), len(users))
-		assertEqual(t, "remembered users", s.listings.Users(), 0)
+		assert.Equal(t, "started lists", int(started.Load()), len(users))
+		assert.Equal(t, "remembered users", s.listings.Users(), 0)
 		close(clientHasRead)
 	})
 }

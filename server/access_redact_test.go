@@ -15,6 +15,8 @@ import (
 	"github.com/permitd/permitd/openapi"
 	"github.com/permitd/permitd/policies"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // To find leaks, a test plants marked texts wherever the server keeps a text. It then reads every route and topic with
@@ -199,7 +201,7 @@ func (s *replica) readEverything(token string) map[string]string {
 
 	topics := slices.Clone(listTopics)
 	for _, name := range names {
-		topics = append(topics, semaphoreTopicPrefix+name)
+		topics = append(topics, api.SemaphoreTopicPrefix+name)
 	}
 	w := s.open(token) // Its messages also have the fields of the first release.
 	for _, topic := range topics {
@@ -209,7 +211,7 @@ func (s *replica) readEverything(token string) map[string]string {
 		for m["ref"] != topic {
 			m = w.next(topic)
 		}
-		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), strings.TrimPrefix(topic, semaphoreTopicPrefix), "")
+		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), strings.TrimPrefix(topic, api.SemaphoreTopicPrefix), "")
 	}
 	return answers
 }
@@ -247,12 +249,12 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 
 	// A token for team/* sees its own part of a cost, and only the shadows' counts of its own semaphores.
 	narrow := s.signed(ops, `{"scopes":["read","operate"],"semaphores":["team/*"]}`)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/semaphores/team%2Fdb/waiters", "", narrow),
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/semaphores/team%2Fdb/waiters", "", narrow),
 		`"cost":{"team-budget":7}`)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/policies/tattler/decisions", "", narrow),
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/policies/tattler/decisions", "", narrow),
 		`"cost":{"team-budget":7}`)
 	var p policies.Policy
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/policies/tattler", "", narrow), &p)
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/policies/tattler", "", narrow), &p)
 	if got := fmt.Sprint(p.Differs, len(p.Differences), len(p.Comparisons)); got != "map[fail:1 weight:5] 6 2" {
 		t.Errorf("team/*: got %s, want the counts map[fail:1 weight:5], 6 differences and 2 comparisons", got)
 	}

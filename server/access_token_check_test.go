@@ -7,7 +7,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // These tests cover what the scopes and the semaphores of a token allow.
@@ -39,7 +42,7 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	s.expectStatus(403, "GET", "/v1/leases?semaphore=db", "", team)
 	s.expectStatus(403, "GET", "/v1/history?semaphore=db", "", team)
 	for _, route := range []string{"pre-reboot", "steady-state"} {
-		s.expectStatus(403, "POST", fleetlockPath+route, `{"client_params":{"id":"m","group":"g"}}`, team,
+		s.expectStatus(403, "POST", httpio.FleetLockPath+route, `{"client_params":{"id":"m","group":"g"}}`, team,
 			"fleet-lock-protocol: true")
 	}
 
@@ -77,7 +80,7 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 				needs = auth.ScopeRead
 			}
 			if needs == scope {
-				assertContains(t, s.expectStatus(403, method, path, "", token), "the scope "+scope)
+				assert.Contains(t, s.expectStatus(403, method, path, "", token), "the scope "+scope)
 			}
 		}
 
@@ -87,7 +90,7 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 		}
 		w := s.open(token)
 		for _, m := range messagesByScope[scope] {
-			w.refuses(m, kindForbidden)
+			w.refuses(m, api.KindForbidden)
 		}
 	}
 }
@@ -100,7 +103,7 @@ func TestARestrictedIssuerCannotActAsOthers(t *testing.T) {
 	s.expectStatus(403, "POST", "/v1/tokens", "name=ops", team)
 	s.expectStatus(403, "POST", "/v1/tokens", "name=ops", anna)
 	s.expectStatus(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", anna)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), `"by":"anna","issuer":"team"`,
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), `"by":"anna","issuer":"team"`,
 		`"definition":"limit 9"`)
 
 	// A repeated idempotency key gets the same lease only for an anna of the same issuer.
@@ -129,7 +132,7 @@ func TestEndingALeaseNeedsATokenForAllItsSemaphores(t *testing.T) {
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0", ops)
 
 	s.expectStatus(204, "DELETE", own+"?break=true", "", ops)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops), "lease_revoked", "lease_broken")
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops), "lease_revoked", "lease_broken")
 }
 
 func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // A token is checked when a request begins, but it can later be revoked, or narrowed to fewer rights. This file then
@@ -40,7 +41,7 @@ func (c *channel) reauthenticate() {
 	c.mu.Unlock()
 	for r, err := range refused {
 		r.inEngine.Withdraw()
-		c.send(c.server.presenter.refusalOf(r.ref, err))
+		c.send(c.server.presenter.RefusalOf(r.ref, err))
 	}
 }
 
@@ -51,7 +52,7 @@ func (w *watch) allowed() bool {
 	if err == nil {
 		return true
 	}
-	refusal := c.server.presenter.refusalOf(w.ref, err)
+	refusal := c.server.presenter.RefusalOf(w.ref, err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.watches[w.topic] == w {
@@ -64,9 +65,9 @@ func (w *watch) allowed() bool {
 
 // whileReadable cancels an event stream when its token ends or is narrowed. It runs on the client's own replica, which
 // has checked the token, even if the leader produces the stream.
-func (s *Server) whileReadable(h handler) handler {
+func (s *Server) whileReadable(h httpio.Handler) httpio.Handler {
 	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-		if !wantsEventStream(r) {
+		if !httpio.WantsEventStream(r) {
 			return h(w, r, who)
 		}
 		var watching sync.WaitGroup

@@ -23,6 +23,8 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/testio"
 )
@@ -46,21 +48,21 @@ type tokenEnd struct {
 }
 
 var ends = map[string]tokenEnd{
-	"removed":          {kind: kindUnauthenticated},
-	"other semaphores": {entry: strings.Replace(dbEntry, "[db]", "[other]", 1), kind: kindForbidden},
-	"other scopes":     {entry: strings.Replace(dbEntry, "lease, operate, read", "operate", 1), kind: kindForbidden},
-	"issuer removed":   {signed: true, kind: kindUnauthenticated},
+	"removed":          {kind: api.KindUnauthenticated},
+	"other semaphores": {entry: strings.Replace(dbEntry, "[db]", "[other]", 1), kind: api.KindForbidden},
+	"other scopes":     {entry: strings.Replace(dbEntry, "lease, operate, read", "operate", 1), kind: api.KindForbidden},
+	"issuer removed":   {signed: true, kind: api.KindUnauthenticated},
 	"issuer narrowed": {
 		signed: true,
 		entry:  strings.Replace(dbEntry, "[db]", "[other]", 1),
-		kind:   kindUnauthenticated,
+		kind:   api.KindUnauthenticated,
 	},
 	"name taken": {
 		signed: true,
 		entry:  dbEntry + strings.Replace(ciEntry, "name: ci", "name: page", 1),
-		kind:   kindUnauthenticated,
+		kind:   api.KindUnauthenticated,
 	},
-	"secret replaced": {signed: true, entry: dbEntry, rotate: true, kind: kindUnauthenticated},
+	"secret replaced": {signed: true, entry: dbEntry, rotate: true, kind: api.KindUnauthenticated},
 }
 
 var dbEntry = "- {name: dba, sha256: " + hashOf("db-token") + ", scopes: [lease, operate, read], semaphores: [db]}\n"
@@ -181,11 +183,11 @@ func (end tokenEnd) check(t *testing.T, count int) {
 
 	awaitEndOfEvents()
 	code := testenv.Receive(t, "the waiting call is answered", rest)
-	if m := hold.expect("error"); code != StatusOf(end.kind) || m["kind"] != end.kind {
+	if m := hold.expect("error"); code != api.StatusOf(end.kind) || m["kind"] != end.kind {
 		t.Errorf("got %d over REST and %v on the hold stream, want %d and the kind %s",
-			code, m, StatusOf(end.kind), end.kind)
+			code, m, api.StatusOf(end.kind), end.kind)
 	}
-	if end.kind == kindUnauthenticated {
+	if end.kind == api.KindUnauthenticated {
 		waiter.expectClose(4401)
 		watcher.expectClose(4401)
 		s.refusesRoutes(401, "", token)
@@ -197,7 +199,7 @@ func (end tokenEnd) check(t *testing.T, count int) {
 		}
 	}
 	awaitWaiting(0) // This also checks that the lease is still there.
-	assertContains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+lease), lease)
+	assert.Contains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+lease), lease)
 }
 
 // expectEndOfWatch skips messages up to an error of this kind.
@@ -222,14 +224,14 @@ func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 		waiter.expect("waiting")
 		watcher.send(`{"type":"watch","ref":"1","topic":"semaphores"}`)
 
-		watcher.expectEndOfWatch(kindUnauthenticated)
+		watcher.expectEndOfWatch(api.KindUnauthenticated)
 		awaitEndOfEvents()
 		if after := time.Since(start); after < 5*time.Second || after > 8*time.Second {
 			t.Errorf("the watch and the stream ended after %v, want 5s to 8s", after)
 		}
 		time.Sleep(time.Second) // The estimate of the leader's clock may be corrected backwards.
 		for _, m := range messagesOfDB {
-			watcher.refuses(m, kindUnauthenticated)
+			watcher.refuses(m, api.KindUnauthenticated)
 		}
 		s.expectStatus(200, "POST", "/v1/release", "lease="+lease, token)
 		waiter.expect("granted")
@@ -291,7 +293,7 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	elected, _ := leader.engine.Leader()
 	read := httptest.NewRequest("GET", db, nil)
 	err := follower.forward(httptest.NewRecorder(), read, &auth.Principal{Name: "ops"}, elected, nil)
-	assertEqual(t, "the status of a forwarded read", follower.presenter.problemOf(err).Status, 503)
+	assert.Equal(t, "the status of a forwarded read", follower.presenter.ProblemOf(err).Status, 503)
 	follower.expectStatus(503, "GET", "/v1/nodes", "", token)
 	follower.expectStatus(503, "POST", "/v1/renew", "lease="+lease)
 	follower.expectStatus(503, "POST", db+"/acquire", "place="+place, ops)
@@ -367,9 +369,11 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 // hungUp is the connection of a replica that has left.
 type hungUp struct{}
 
-func (hungUp) Send([]byte) error        { return io.EOF }
+func (hungUp) Send([]byte) error { return io.EOF }
+
 func (hungUp) Receive() ([]byte, error) { return nil, io.EOF }
-func (hungUp) Close() error             { return nil }
+
+func (hungUp) Close() error { return nil }
 
 func TestAReplicaJoinsOnlyTheReignThatAuthenticatedIt(t *testing.T) {
 	t.Parallel()
@@ -396,9 +400,9 @@ func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {
 	awaitEndOfEvents()
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
 
-	assertContains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+early), early)
+	assert.Contains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+early), early)
 	s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", ""))
-	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), "secret_rotated")
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", ""), "secret_rotated")
 }
 
 func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
@@ -423,5 +427,5 @@ func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
 	hasFields(t, stream.expect("error"), message{"kind": "unauthenticated"})
 	w.expectClose(4401)
 	s.open(ci).expectClose(4401)
-	assertContains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`)
+	assert.Contains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`)
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // A client that retries gives its call an id, and numbers the attempts, so that a late attempt takes no permit. Over
@@ -42,8 +44,8 @@ func TestAMalformedCallHeaderIsRefused(t *testing.T) {
 		"too long an id":          strings.Repeat("x", 65) + " 1",
 	} {
 		refusal := s.expectStatus(400, "POST", "/v1/semaphores/db/acquire", "limit=1", "Permitd-Call: "+header)
-		if p := problemIn(t, refusal); p.Field != callHeader {
-			t.Errorf("%s: got an error for the field %q, want %q", name, p.Field, callHeader)
+		if p := problemIn(t, refusal); p.Field != api.CallHeader {
+			t.Errorf("%s: got an error for the field %q, want %q", name, p.Field, api.CallHeader)
 		}
 	}
 }
@@ -117,6 +119,6 @@ func TestTheDefaultHolderFitsWhateverTheUserIsCalled(t *testing.T) {
 		"d" + strings.Repeat("ü", 63): "d" + strings.Repeat("ü", 58),
 	} {
 		granted := s.expectStatus(200, "POST", "/v1/semaphores/wide/acquire", "limit=9", s.signed(ops, "name="+user))
-		assertContains(t, granted, `"holder":"`+want+`@127.0.0.1"`)
+		assert.Contains(t, granted, `"holder":"`+want+`@127.0.0.1"`)
 	}
 }

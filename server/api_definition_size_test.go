@@ -11,13 +11,16 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // A body with very many small entries could take far more memory once it is decoded. These tests send such bodies, and
 // measure what the server allocates.
 //
 // s.expectStatus sends a request, checks the status of the response, and returns its body. s.doRequest checks nothing.
-// bodyMax is the most bytes of an ordinary request, and definitionMax the most of a definition.
+// httpio.BodyMax is the most bytes of an ordinary request, and httpio.DefinitionMax the most of a definition.
 
 // numbered repeats an entry n times, with commas between, and with its number in place of #.
 func numbered(entry string, n int) string {
@@ -58,7 +61,7 @@ func overfilled(t reflect.Type, size int) (values []string) {
 			values = append(values, `{"a":`+inner+"}")
 		}
 	case reflect.Struct:
-		if t == reflect.TypeFor[permits]() { // In JSON, this struct can be a map from names to numbers.
+		if t == reflect.TypeFor[api.Permits]() { // In JSON, this struct can be a map from names to numbers.
 			return overfilled(reflect.TypeFor[map[string]int](), size)
 		}
 		for _, f := range reflect.VisibleFields(t) {
@@ -91,7 +94,7 @@ func TestEachListAndMapOfADefinitionIsCountedBeforeItTakesMemory(t *testing.T) {
 	testenv.Long(t)
 	const size = 2 << 20
 	s := serve(t)
-	bodies := overfilled(reflect.TypeFor[definition](), size)
+	bodies := overfilled(reflect.TypeFor[api.Definition](), size)
 	longList := numbered("#", size/16)
 	bodies = append(bodies, "slots="+longList, "disabled_slots="+longList) // A form can have lists too.
 
@@ -105,7 +108,7 @@ func TestEachListAndMapOfADefinitionIsCountedBeforeItTakesMemory(t *testing.T) {
 					field, _, _ := strings.Cut(got.Field, ".")
 					namesField := field != "" && strings.Contains(what, field)
 					namesLimit := strings.Contains(got.Detail, "at most")
-					if got.Kind != kindInvalidDefinition || !namesField || !namesLimit {
+					if got.Kind != api.KindInvalidDefinition || !namesField || !namesLimit {
 						t.Errorf("%s: got %s in %q: %s, want an invalid_definition with the field and its limit",
 							what, got.Kind, got.Field, got.Detail)
 					}
@@ -127,11 +130,11 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 	s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=1000")
 	var bodies []string
 	for _, request := range []any{
-		holdRequest{}, releaseRequest{}, tokenRequest{}, recoverRequest{}, policies.Question{},
+		api.HoldRequest{}, api.ReleaseRequest{}, tokenRequest{}, recoverRequest{}, policies.Question{},
 	} {
-		bodies = append(bodies, overfilled(reflect.TypeOf(request), bodyMax)...)
+		bodies = append(bodies, overfilled(reflect.TypeOf(request), httpio.BodyMax)...)
 	}
-	tooLarge := overfilled(reflect.TypeFor[releaseRequest](), definitionMax)
+	tooLarge := overfilled(reflect.TypeFor[api.ReleaseRequest](), httpio.DefinitionMax)
 
 	names := strings.NewReplacer(":name", "db", ":", "")
 	for _, route := range s.echo.Routes() {
@@ -215,8 +218,8 @@ func TestAPatchCanReplaceEveryEntryOfAFullDefinition(t *testing.T) {
 	var got, want struct {
 		Definition map[string]any `json:"definition"`
 	}
-	mustUnmarshal(t, patched, &got)
-	mustUnmarshal(t, twin, &want)
+	assert.MustUnmarshal(t, patched, &got)
+	assert.MustUnmarshal(t, twin, &want)
 	if !reflect.DeepEqual(want, got) {
 		t.Errorf("definition (-want +got):\n%s", cmp.Diff(want, got))
 	}
@@ -230,7 +233,7 @@ func TestRemovalsOfWhatIsNotThereAreNotAllKept(t *testing.T) {
 	}
 	removals := `{"limit":1,"share_budgets":{` + numbered(`"#":{"a":null}`, 5000) + "}}"
 
-	mustUnmarshal(t, serve(t).expectStatus(201, "PUT", "/v1/semaphores/db", removals), &got)
+	assert.MustUnmarshal(t, serve(t).expectStatus(201, "PUT", "/v1/semaphores/db", removals), &got)
 
 	if len(got.Warnings) != 1000 {
 		t.Errorf("got %d warnings, want 1000", len(got.Warnings))

@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests cover budgets, shares, slots and templates as the API defines and shows them.
@@ -69,7 +71,7 @@ func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 		{"staging", "", 423, "1 of 3 slots are disabled"},
 	} {
 		got := s.expectStatus(step.status, "POST", at+step.semaphore+"/acquire?wait=0&ttl=10m", step.request)
-		assertContains(t, got, step.want)
+		assert.Contains(t, got, step.want)
 	}
 }
 
@@ -91,7 +93,7 @@ func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
 	w := s.open()
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","cost":{"tokens":60}}`)
 	granted := w.expect("granted")
-	assertContains(t, fmt.Sprint(granted["permits"]), "cost:map[tokens:60]", "slot_names:[a]")
+	assert.Contains(t, fmt.Sprint(granted["permits"]), "cost:map[tokens:60]", "slot_names:[a]")
 
 	// 40 tokens are left, so requests for more have to wait.
 	retry := s.doRequest("POST", db+"/acquire", "cost.tokens=41&wait=0").Header().Get("Retry-After")
@@ -99,18 +101,18 @@ func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
 		t.Errorf("got Retry-After %q, want 85000 to 86401, since a token takes a day", retry)
 	}
 	h := s.openHoldStream("cost.tokens=60&wait=1h")
-	assertContains(t, fmt.Sprint(h.expect("waiting")), "cause:budget", "budget:tokens", "detail:db has too little left")
-	assertContains(t, s.expectStatus(200, "GET", db, ""), `"blocked":{"cause":"budget","budget":"tokens"}`,
+	assert.Contains(t, fmt.Sprint(h.expect("waiting")), "cause:budget", "budget:tokens", "detail:db has too little left")
+	assert.Contains(t, s.expectStatus(200, "GET", db, ""), `"blocked":{"cause":"budget","budget":"tokens"}`,
 		`"balances":{"tokens":40}`)
-	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
+	assert.Contains(t, s.expectStatus(200, "GET", "/metrics", ""),
 		`permitd_budget_balance{budget="tokens",semaphore="db"} 40`)
 
 	// The release refunds 20 tokens, which makes the 60 that the hold stream waits for.
 	w.send(`{"type":"release","ref":"2","lease":"%s","used":{"tokens":40}}`, granted["lease"])
 	w.expect("released")
-	assertContains(t, fmt.Sprint(h.expect("granted")["permits"]), "cost:map[tokens:60]", "slot_names:[b]")
+	assert.Contains(t, fmt.Sprint(h.expect("granted")["permits"]), "cost:map[tokens:60]", "slot_names:[b]")
 	w.send(`{"type":"watch","ref":"3","topic":"semaphore:db"}`)
-	assertContains(t, fmt.Sprint(w.expect("state")), "balances:map[tokens:0]", "rate:1/24h")
+	assert.Contains(t, fmt.Sprint(w.expect("state")), "balances:map[tokens:0]", "rate:1/24h")
 }
 
 func TestAPatchMergesObjectsAndReplacesLists(t *testing.T) {
@@ -128,11 +130,11 @@ func TestAPatchMergesObjectsAndReplacesLists(t *testing.T) {
 		{patch: `slots=x,y&disabled_slots=`, want: `"limit":2,`},
 		{patch: `{"slots":["y","z","x"]}`, want: `"limit":3,`},
 	} {
-		assertContains(t, s.expectStatus(200, "PATCH", db, step.patch), step.want)
+		assert.Contains(t, s.expectStatus(200, "PATCH", db, step.patch), step.want)
 	}
 
 	text := s.expectStatus(200, "PATCH", db, `{"budgets":null,"slots":null,"share_overrides":{"a.com":null}}`)
-	assertLacks(t, text, "budgets", "slots", "overrides")
+	assert.Lacks(t, text, "budgets", "slots", "overrides")
 }
 
 func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
@@ -165,7 +167,7 @@ func TestInvalidLimitsAreRefusedAndChangeNothing(t *testing.T) {
 		{400, "POST", "/release", "used.t=-1&lease=" + lease, "must be 0 to"},
 		{400, "POST", "/release", "backoff=20&lease=" + lease, "backoff must be"},
 	} {
-		assertContains(t, s.expectStatus(test.status, test.method, db+test.path, test.body), test.want)
+		assert.Contains(t, s.expectStatus(test.status, test.method, db+test.path, test.body), test.want)
 	}
 
 	if after, st := definition(), s.status("db"); after != before || st.InUse != 1 || st.Balances["t"] != 4 {
@@ -193,7 +195,7 @@ func TestATemplateTakesATokenForAllThatItCanMatch(t *testing.T) {
 	s.expectStatus(412, "PUT", at+"team/a*", "limit=2", team, "If-None-Match: *")
 	s.expectStatus(412, "PATCH", at+"team/a*", "limit=2", team, `If-Match: "7"`)
 	s.expectStatus(422, "PUT", at+"team/a*", "ttl=1m", team, `If-Match: "7"`)
-	assertContains(t, s.expectStatus(200, "PATCH", at+"team/a*", `{"limit":"+2"}`, team), `"rev":2`, `"limit":3`)
+	assert.Contains(t, s.expectStatus(200, "PATCH", at+"team/a*", `{"limit":"+2"}`, team), `"rev":2`, `"limit":3`)
 
 	// Lists show team only its own template, and ops both.
 	for _, path := range []string{"/v1/templates", "/v1/events", "/v1/overview"} {
@@ -202,9 +204,9 @@ func TestATemplateTakesATokenForAllThatItCanMatch(t *testing.T) {
 			t.Errorf(`%s: got %s, want "team/a*" in it, but not "secret"`, path, text)
 		}
 	}
-	assertContains(t, s.expectStatus(200, "GET", "/v1/overview", "", team), `"total":0`)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/templates?count=1", "", ops), `"next":"secret/*"`)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/templates?count=1&after=secret/*", "", ops), "team/a*",
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/overview", "", team), `"total":0`)
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/templates?count=1", "", ops), `"next":"secret/*"`)
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/templates?count=1&after=secret/*", "", ops), "team/a*",
 		`"next":null`)
 	s.expectStatus(204, "DELETE", at+"team/a*", "", team)
 	s.expectStatus(404, "GET", at+"team/a*", "", team)
@@ -228,6 +230,6 @@ func TestACancelThatCrossesItsGrantIsRefundedUnlessAnotherCallHadTheLease(t *tes
 		w.send(`{"type":"cancel","ref":"2","of":"1"}`)
 		w.expect("cancelled")
 		s.awaitFree()
-		assertContains(t, s.expectStatus(200, "GET", db, ""), fmt.Sprintf(`"balances":{"tokens":%d}`, test.wantBalance))
+		assert.Contains(t, s.expectStatus(200, "GET", db, ""), fmt.Sprintf(`"balances":{"tokens":%d}`, test.wantBalance))
 	}
 }

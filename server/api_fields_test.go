@@ -1,9 +1,5 @@
 package server
 
-// These tests fail if a new field of an acquire gets lost on one of its ways to the leader: REST, the lease channel or
-// the Go client. They find the fields by reflection. For each field, they send a request without it and one with its
-// sample, and compare what arrives at the leader. A message is a JSON object as a map.
-
 import (
 	"encoding/json"
 	"fmt"
@@ -23,6 +19,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/api"
 )
 
 // fieldSample is one field of a request, together with the fields that it needs.
@@ -79,7 +76,7 @@ func fieldSamples(place string) map[string]fieldSample {
 			inGo:   &client.Request{Place: place},
 			effect: func(a *acquire) { a.Key = "placed" },
 		},
-		"ticket": {json: message{"ticket": ticketOf(place)}, effect: func(a *acquire) { a.Key = "placed" }},
+		"ticket": {json: message{"ticket": api.TicketOf(place)}, effect: func(a *acquire) { a.Key = "placed" }},
 		"key": {
 			json:   message{"key": "k"},
 			inGo:   &client.Request{Key: "k"},
@@ -139,7 +136,7 @@ func fieldSamples(place string) map[string]fieldSample {
 func fieldsForTheLeader(request any) (names []string) {
 	for _, field := range reflect.VisibleFields(reflect.TypeOf(request)) {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		if field.IsExported() && !slices.Contains([]string{"type", "ref", "grace"}, name) {
+		if field.IsExported() && !field.Anonymous && !slices.Contains([]string{"type", "ref", "grace"}, name) {
 			names = append(names, name)
 		}
 	}
@@ -239,7 +236,7 @@ func TestEveryFieldOfARequestArrivesOverREST(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	p := newFieldProbe(t)
-	requests := map[string]any{"acquire": acquireRequest{}, "hold": holdRequest{}, "consume": consumeRequest{}}
+	requests := map[string]any{"acquire": api.AcquireRequest{}, "hold": api.HoldRequest{}, "consume": api.ConsumeRequest{}}
 	for role, s := range p.replicas {
 		for verb, request := range requests {
 			for _, field := range fieldsForTheLeader(request) {
@@ -258,7 +255,7 @@ func TestEveryFieldOfARequestArrivesOverTheChannel(t *testing.T) {
 	p := newFieldProbe(t)
 	for role, s := range p.replicas {
 		w := s.open()
-		for verb, request := range map[string]any{"acquire": acquireMessage{}, "consume": consumeMessage{}} {
+		for verb, request := range map[string]any{"acquire": api.AcquireMessage{}, "consume": api.ConsumeMessage{}} {
 			for _, field := range fieldsForTheLeader(request) {
 				p.check(t, verb+" at "+role, field, func(sample fieldSample) any {
 					base := message{"type": verb, "ref": "1", "semaphore": "db", "wait": "5m"}
@@ -292,9 +289,9 @@ func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 		request any
 		call    func(client.Request) error
 	}{
-		{"Acquire", acquireMessage{}, func(r client.Request) error { return errorOf(c.Acquire(t.Context(), "db", r)) }},
-		{"Consume", consumeMessage{}, func(r client.Request) error { return errorOf(c.Consume(t.Context(), "db", r)) }},
-		{"Grant", acquireRequest{}, func(r client.Request) error { return errorOf(c.Grant(t.Context(), "db", r)) }},
+		{"Acquire", api.AcquireMessage{}, func(r client.Request) error { return errorOf(c.Acquire(t.Context(), "db", r)) }},
+		{"Consume", api.ConsumeMessage{}, func(r client.Request) error { return errorOf(c.Consume(t.Context(), "db", r)) }},
+		{"Grant", api.AcquireRequest{}, func(r client.Request) error { return errorOf(c.Grant(t.Context(), "db", r)) }},
 	} {
 		send := func(sample fieldSample) any {
 			r := *sample.inGo

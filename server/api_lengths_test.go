@@ -1,8 +1,5 @@
 package server
 
-// These tests find each maxLength in the API's documents. The server must accept a text of that length, and refuse a
-// longer one. A message is a JSON object as a map, and mergedJSON encodes several of them as one object.
-
 import (
 	"bufio"
 	"fmt"
@@ -16,6 +13,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/openapi"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // neededBeside has the fields without which a field is not valid.
@@ -146,7 +144,7 @@ func TestEveryMaxLengthOfRESTIsTrue(t *testing.T) {
 func channelSchemas(t *testing.T) openapi3.Schemas {
 	t.Helper()
 	var channel message
-	mustUnmarshal(t, strings.ReplaceAll(string(openapi.Channel), "#/$defs/", "#/components/schemas/"), &channel)
+	assert.MustUnmarshal(t, strings.ReplaceAll(string(openapi.Channel), "#/$defs/", "#/components/schemas/"), &channel)
 	asOpenAPI := mergedJSON(message{"openapi": "3.1.0", "components": message{"schemas": channel["$defs"]}})
 	doc, err := openapi3.NewLoader().LoadFromData([]byte(asOpenAPI))
 	if err != nil {

@@ -13,10 +13,13 @@ import (
 // nowhere is an http.ResponseWriter that discards the response.
 type nowhere struct{ header http.Header }
 
-func (n nowhere) Header() http.Header         { return n.header }
+func (n nowhere) Header() http.Header { return n.header }
+
 func (n nowhere) Write(b []byte) (int, error) { return len(b), nil }
-func (n nowhere) WriteHeader(int)             {}
-func (n nowhere) Flush()                      {}
+
+func (n nowhere) WriteHeader(int) {}
+
+func (n nowhere) Flush() {}
 
 // BenchmarkAcquire measures an acquire over REST, without a connection and with a node in memory.
 func BenchmarkAcquire(b *testing.B) {

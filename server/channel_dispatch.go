@@ -6,13 +6,14 @@ import (
 
 	"github.com/go-json-experiment/json"
 
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
 // This file decodes a client's message, and calls the handler of its type.
 //
 // Which fields a message may have depends on its type. So {"type":"renew","ref":"7","lease":"…"} is decoded twice:
-// first its head, which is the type and the ref, and then all of it as a renewMessage. The three most frequent types
+// first its head, which is the type and the ref, and then all of it as a api.RenewMessage. The three most frequent types
 // skip the first step where they can.
 
 // These texts lead from a guessed message to a valid one.
@@ -26,72 +27,70 @@ const (
 func (c *channel) handle(text []byte) {
 	c.serving.Lock()
 	defer c.serving.Unlock()
-	if tryDispatchAs(c, text, typeAcquire, c.acquire) ||
-		tryDispatchAs(c, text, typeRelease, c.release) ||
-		tryDispatchAs(c, text, typeConsume, c.consume) {
+	if tryDispatchAs(c, text, api.TypeAcquire, c.acquire) ||
+		tryDispatchAs(c, text, api.TypeRelease, c.release) ||
+		tryDispatchAs(c, text, api.TypeConsume, c.consume) {
 		return
 	}
-	var h head
+	var h api.Head
 	if err := unmarshalHead(text, &h); err != nil {
-		c.send(c.server.presenter.refusalOf(h.Ref, err))
+		c.send(c.server.presenter.RefusalOf(h.Ref, err))
 		return
 	}
 	if err := c.dispatch(&h, text); err != nil {
-		c.send(c.server.presenter.refusalOf(h.Ref, err))
+		c.send(c.server.presenter.RefusalOf(h.Ref, err))
 	}
 }
 
 // dispatch is the table of the messages that a client may send.
-func (c *channel) dispatch(h *head, text []byte) error {
+func (c *channel) dispatch(h *api.Head, text []byte) error {
 	switch h.Type {
-	case typeAcquire:
+	case api.TypeAcquire:
 		return decodeAndHandle(text, c.acquire)
-	case typeConsume:
+	case api.TypeConsume:
 		return decodeAndHandle(text, c.consume)
-	case typeAttach:
+	case api.TypeAttach:
 		return decodeAndHandle(text, c.attach)
-	case typeRelease:
+	case api.TypeRelease:
 		return decodeAndHandle(text, c.release)
-	case typeRenew:
+	case api.TypeRenew:
 		return decodeAndHandle(text, c.renew)
-	case typeCancel:
+	case api.TypeCancel:
 		return decodeAndHandle(text, c.cancel)
-	case typeWatch:
+	case api.TypeWatch:
 		return decodeAndHandle(text, c.watch)
-	case typeUnwatch:
+	case api.TypeUnwatch:
 		return decodeAndHandle(text, c.unwatch)
-	case typePing:
-		return decodeAndHandle(text, func(m *head) error {
-			c.send(pongMessage{Type: typePong, Ref: m.Ref, ClockMS: c.server.engine.Clock().Milliseconds()})
+	case api.TypePing:
+		return decodeAndHandle(text, func(m *api.Head) error {
+			c.send(api.PongMessage{Type: api.TypePong, Ref: m.Ref, ClockMS: c.server.engine.Clock().Milliseconds()})
 			return nil
 		})
 	}
-	return badRequest("type", "unknown type %.64q (known: %s); %s; everything else is done over REST, where %s",
-		h.Type, clientTypes, howToSend, howToCreate)
+	return api.BadRequest("type", "unknown type %.64q (known: %s); %s; everything else is done over REST, where %s",
+		h.Type, clientTypes, howToSend, api.HowToCreate)
 }
 
 // tryDispatchAs serves a valid message of a frequent type without decoding its head first. It returns false and does
 // nothing if the message is invalid, or does not name that type near its start.
 func tryDispatchAs[M any, P interface {
 	*M
-	header() *head
+	Header() *api.Head
 }](c *channel, text []byte, messageType string, handle func(P) error) bool {
 	const typeWithinBytes = 24
 	if !bytes.Contains(text[:min(typeWithinBytes, len(text))], []byte(messageType)) {
 		return false
 	}
 	m := P(new(M))
-	h := m.header()
+	h := m.Header()
 	if params.Unmarshal(text, m) != nil || h.Type != messageType || h.Ref == "" || len(h.Ref) > refMax {
 		return false
 	}
 	if err := handle(m); err != nil {
-		c.send(c.server.presenter.refusalOf(h.Ref, err))
+		c.send(c.server.presenter.RefusalOf(h.Ref, err))
 	}
 	return true
 }
-
-func (h *head) header() *head { return h }
 
 // decodeAndHandle decodes a whole message, and passes it to its handler.
 func decodeAndHandle[M any](text []byte, handle func(*M) error) error {
@@ -103,13 +102,13 @@ func decodeAndHandle[M any](text []byte, handle func(*M) error) error {
 }
 
 // unmarshalHead reads only the fields that all messages of the lease channel have.
-func unmarshalHead(text []byte, h *head) error {
+func unmarshalHead(text []byte, h *api.Head) error {
 	const advice = howToSend + "; the types are " + clientTypes
 	if e, ok := errors.AsType[*params.Error](params.Explain(json.Unmarshal(text, h))); ok {
-		return badRequest(e.Field, "%s; %s", e.Detail, advice)
+		return api.BadRequest(e.Field, "%s; %s", e.Detail, advice)
 	}
 	if h.Ref == "" || len(h.Ref) > refMax {
-		return badRequest("ref", "ref must be a string of 1 to %d bytes, which the response repeats; %s", refMax, advice)
+		return api.BadRequest("ref", "ref must be a string of 1 to %d bytes, which the response repeats; %s", refMax, advice)
 	}
 	return nil
 }

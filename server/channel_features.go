@@ -17,12 +17,7 @@ import (
 // lists that feature. In the other direction, an older client would ignore "revoked" and work on, so only a client that
 // announces it gets that message.
 
-// features are what the welcome message announces.
-var features = []string{
-	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished",
-}
-
-// understandsRevoke reports whether a client has announced that it handles revokedMessage. It does so outside its
+// understandsRevoke reports whether a client has announced that it handles api.RevokedMessage. It does so outside its
 // messages, since older servers refuse unknown fields.
 func understandsRevoke(r *http.Request) bool {
 	for feature := range strings.SplitSeq(strings.Join(r.Header.Values("Permitd-Features"), ","), ",") {

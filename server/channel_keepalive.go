@@ -1,6 +1,11 @@
 package server
 
-import "time"
+import (
+	"time"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/httpio"
+)
 
 // This file finds connections that broke silently, as when a laptop loses its network.
 //
@@ -50,7 +55,7 @@ func (c *channel) tick(now time.Time) {
 		c.pingDue = true
 		c.wakeWriterLocked()
 	}
-	if now.Sub(c.lastSent) >= aliveAfter-time.Second {
-		c.sendLocked(plainMessage{Type: typeAlive})
+	if now.Sub(c.lastSent) >= httpio.AliveAfter-time.Second {
+		c.sendLocked(api.PlainMessage{Type: api.TypeAlive})
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
@@ -107,20 +108,20 @@ func (r *channelRequest) ownsRelease(releaseRef string) bool {
 }
 
 // acquire asks the engine for permits. The answer comes through handleEvent.
-func (c *channel) acquire(m *acquireMessage) error {
+func (c *channel) acquire(m *api.AcquireMessage) error {
 	who, err := c.authorize(auth.ScopeLease)
 	if err != nil {
 		return err
 	}
-	acquire, err := m.buildHeldAcquire(m.Semaphore, who, c.holder)
+	acquire, err := m.BuildHeldAcquire(m.Semaphore, who, c.holder)
 	if err != nil {
 		return err
 	}
 	if m.ExclusiveKey && m.Call == "" {
-		return badRequest("exclusive_key",
+		return api.BadRequest("exclusive_key",
 			"exclusive_key needs call and attempt, which tell a retry from another caller")
 	}
-	m.addTo(&acquire)
+	m.AddTo(&acquire)
 	acquire.Revocable = c.revocable
 	acquire.ExclusiveKey = m.ExclusiveKey
 	acquire.NestedIn = m.NestedIn
@@ -137,21 +138,21 @@ func (c *channel) acquire(m *acquireMessage) error {
 	}
 	const autoRenew = true
 	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
-	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, m.deprecatedErrors(onEvent))
+	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, m.DeprecatedErrors(onEvent))
 	return nil
 }
 
 // consume is acquire for a request that only pays its cost, and holds nothing afterwards.
-func (c *channel) consume(m *consumeMessage) error {
+func (c *channel) consume(m *api.ConsumeMessage) error {
 	who, err := c.authorize(auth.ScopeLease)
 	if err != nil {
 		return err
 	}
-	acquire, err := m.buildAcquire(m.Semaphore, who, c.holder, waitMaxHeld)
+	acquire, err := m.BuildAcquire(m.Semaphore, who, c.holder, api.WaitMaxHeld)
 	if err != nil {
 		return err
 	}
-	m.addTo(&acquire)
+	m.AddTo(&acquire)
 	r := &channelRequest{ref: m.Ref, wants: acquire.Wants, state: stateConsuming}
 	if err := c.register(r); err != nil {
 		return err
@@ -163,8 +164,8 @@ func (c *channel) consume(m *consumeMessage) error {
 }
 
 // attach takes over a lease from wherever it is held.
-func (c *channel) attach(m *attachMessage) error {
-	if err := m.Grace.within("grace", graceMax); err != nil {
+func (c *channel) attach(m *api.AttachMessage) error {
+	if err := m.Grace.Within("grace", api.GraceMax); err != nil {
 		return err
 	}
 	r := &channelRequest{
@@ -178,7 +179,7 @@ func (c *channel) attach(m *attachMessage) error {
 		return err
 	}
 	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
-	r.inEngine = c.server.engine.AttachCall(m.Semaphore, m.Lease, c.revocable, m.call(), onEvent)
+	r.inEngine = c.server.engine.AttachCall(m.Semaphore, m.Lease, c.revocable, m.EngineCall(), onEvent)
 	return nil
 }
 
@@ -191,10 +192,10 @@ func (c *channel) register(r *channelRequest) error {
 		// The client will retry over a new connection. This request could arrive after that retry, and displace it.
 		return engine.ErrClosed
 	case c.requests[r.ref] != nil:
-		return badRequest("ref", "another request with the ref %q waits or has a lease; give each request its own ref",
+		return api.BadRequest("ref", "another request with the ref %q waits or has a lease; give each request its own ref",
 			r.ref)
 	case len(c.requests)+c.pendingCommits >= requestsMax:
-		return newProblem(kindTooManyRequests,
+		return api.NewProblem(api.KindTooManyRequests,
 			"a connection may have %d requests and leases; release some, or open another connection", requestsMax)
 	case c.requests == nil:
 		c.requests = map[string]*channelRequest{}
@@ -223,10 +224,10 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	switch {
 	case e.Granted != nil && r.state == stateConsuming:
 		c.forget(r)
-		c.sendLocked(consumedMessage{Type: typeConsumed, Ref: r.ref, consumed: consumedOf(e.Granted)})
+		c.sendLocked(api.ConsumedMessage{Type: api.TypeConsumed, Ref: r.ref, Consumed: api.ConsumedOf(e.Granted)})
 	case e.Refused != nil && r.state == stateConsuming:
 		c.forget(r)
-		c.sendLocked(refusedMessage{Type: typeRefused, Ref: r.ref, problem: rateLimited(noPermit(e.Refused))})
+		c.sendLocked(api.RefusedMessage{Type: api.TypeRefused, Ref: r.ref, Problem: api.RateLimited(api.NoPermit(e.Refused))})
 	case e.Granted != nil:
 		r.state = stateHeld
 		r.leaseID = e.Granted.ID
@@ -257,9 +258,9 @@ func (c *channel) forget(r *channelRequest) {
 }
 
 // release gives back a lease, or a part of it.
-func (c *channel) release(m *releaseMessage) error {
+func (c *channel) release(m *api.ReleaseMessage) error {
 	if len(m.Call) > rules.CallIDMax {
-		return badRequest("call", "call must have at most %d bytes", rules.CallIDMax)
+		return api.BadRequest("call", "call must have at most %d bytes", rules.CallIDMax)
 	}
 	state := stateReleasing
 	if m.Keep != 0 {
@@ -271,9 +272,9 @@ func (c *channel) release(m *releaseMessage) error {
 			if err != nil {
 				c.setLeaseState(m, stateHeld)
 			}
-			answer(releasedMessage{Type: typeReleased, Ref: m.Ref, released: releasedOf(done)}, err)
+			answer(api.ReleasedMessage{Type: api.TypeReleased, Ref: m.Ref, Released: api.ReleasedOf(done)}, err)
 		}
-		usage := m.usage()
+		usage := m.Usage()
 		usage.Unfinished = m.Unfinished
 		c.server.engine.ReleaseCallThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, m.Call, m.Keep, usage, onReleased)
 	})
@@ -281,7 +282,7 @@ func (c *channel) release(m *releaseMessage) error {
 
 // setLeaseState sets the state of the request whose caller has sent the release m. It ignores the leases of other
 // connections and of other calls.
-func (c *channel) setLeaseState(m *releaseMessage, state requestState) {
+func (c *channel) setLeaseState(m *api.ReleaseMessage, state requestState) {
 	id, _, _ := strings.Cut(m.Lease, ".")
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -291,15 +292,15 @@ func (c *channel) setLeaseState(m *releaseMessage, state requestState) {
 }
 
 // renew renews a lease now, perhaps with a new TTL. The engine renews the connection's own leases without being asked.
-func (c *channel) renew(m *renewMessage) error {
-	ttl, err := ttlOf(m.TTL, auth.Nobody) // With Nobody, a TTL of 0 is refused even for an operator.
+func (c *channel) renew(m *api.RenewMessage) error {
+	ttl, err := api.TtlOf(m.TTL, auth.Nobody) // With Nobody, a TTL of 0 is refused even for an operator.
 	if err != nil {
-		return badRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
+		return api.BadRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
 		c.server.engine.RenewThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
-			renewed := renewedOf(typeRenewed, m.Ref, l.ID, &l)
-			renewed.Warnings = renewalWarnings(&l, ttl)
+			renewed := api.RenewedOf(api.TypeRenewed, m.Ref, l.ID, &l)
+			renewed.Warnings = api.RenewalWarnings(&l, ttl)
 			answer(renewed, err)
 		})
 	})
@@ -315,7 +316,7 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 	}
 	c.mu.Unlock()
 	if full {
-		return newProblem(kindTooManyRequests,
+		return api.NewProblem(api.KindTooManyRequests,
 			"too many releases and renewals are in flight; wait for their answers, then retry")
 	}
 	c.server.channels.work.Add(1)
@@ -335,7 +336,7 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 // cancel ends a request, whether it waits or has a lease. After the answer, that request holds nothing. The message
 // may name a call, which is the id that all retries of one acquire share. Then the leader also ends what that call has
 // asked for over other connections.
-func (c *channel) cancel(m *cancelMessage) error {
+func (c *channel) cancel(m *api.CancelMessage) error {
 	c.mu.Lock()
 	r := c.requests[m.Of]
 	c.mu.Unlock()
@@ -352,11 +353,11 @@ func (c *channel) cancel(m *cancelMessage) error {
 	if r != nil {
 		c.forget(r)
 	}
-	cancelled := cancelledMessage{
-		Type:                typeCancelled,
+	cancelled := api.CancelledMessage{
+		Type:                api.TypeCancelled,
 		Ref:                 m.Ref,
 		Of:                  m.Of,
-		deprecatedCancelled: deprecatedCancelledOf(r),
+		DeprecatedCancelled: deprecatedCancelledOf(r),
 	}
 	c.mu.Unlock()
 	if m.Of == "" && m.Call == "" {

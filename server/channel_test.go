@@ -16,7 +16,10 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // These tests cover the lease channel, the WebSocket over which clients acquire and hold. A client names each request
@@ -47,7 +50,7 @@ func (s *replica) open(headers ...string) *wsClient {
 		h.Add(name, value)
 	}
 	dialer := websocket.Dialer{NetDialContext: s.dialContext}
-	conn, response, err := dialer.DialContext(s.t.Context(), "ws"+strings.TrimPrefix(s.url, "http")+channelPath, h)
+	conn, response, err := dialer.DialContext(s.t.Context(), "ws"+strings.TrimPrefix(s.url, "http")+httpio.ChannelPath, h)
 	if err != nil {
 		s.t.Fatal(err, response)
 	}
@@ -85,7 +88,7 @@ func (w *wsClient) next(awaited string) (m message) {
 		w.t.Fatalf("instead of %s: %v; last saw: %s", awaited, err, w.last)
 	}
 	w.last = text
-	mustUnmarshal(w.t, string(text), &m)
+	assert.MustUnmarshal(w.t, string(text), &m)
 	return m
 }
 
@@ -383,8 +386,8 @@ func TestAClientThatAnswersPingsStays(t *testing.T) {
 			if _, _, err := w.ReadMessage(); err != nil { // Reading answers the pings.
 				t.Fatal(err)
 			}
-			if quiet := time.Since(last); quiet > aliveAfter {
-				t.Errorf("nothing was heard for %v, want at most %v", quiet, aliveAfter)
+			if quiet := time.Since(last); quiet > httpio.AliveAfter {
+				t.Errorf("nothing was heard for %v, want at most %v", quiet, httpio.AliveAfter)
 			}
 		}
 		_ = w.Close() // the server notices
@@ -425,7 +428,7 @@ func TestWithoutALeaderClientsAreSentToOtherReplicas(t *testing.T) {
 				t.Errorf("%s: got %s, want %q in it", path, text, errDown)
 			}
 		}
-		assertContains(t, s.expectStatus(503, "POST", "/v1/nodes/recover", "without=memory"), errDown.Error())
+		assert.Contains(t, s.expectStatus(503, "POST", "/v1/nodes/recover", "without=memory"), errDown.Error())
 
 		node.Set(nil)
 		s.awaitOK("/readyz")
@@ -466,7 +469,7 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		follower := &replica{Server: s, t: t, url: "http://127.0.0.1:7707", dialContext: l.Dial}
 		w := follower.open()
 		w.send(`{"type":"release","ref":"1","lease":%q}`, lease)
-		hasFields(t, w.expect("refused"), message{"kind": kindNoLeader})
+		hasFields(t, w.expect("refused"), message{"kind": api.KindNoLeader})
 		if err := s.Shutdown(t.Context()); err != nil {
 			t.Error(err)
 		}
@@ -486,9 +489,9 @@ func TestSharesGroupsAndEstimatesWorkForClients(t *testing.T) {
 	// The tenant x is at its cap, so only y gets the free permit.
 	held := s.mustAcquire("db", "attr.tenant=x")
 	p := problemIn(t, s.expectStatus(423, "POST", db+"/acquire", "wait=0&attr.tenant=x"))
-	assertEqual(t, "kind", p.Kind, kindNoPermit)
-	assertEqual(t, "in_use", p.InUse, 1)
-	assertEqual(t, "limit", p.Limit, 2)
+	assert.Equal(t, "kind", p.Kind, api.KindNoPermit)
+	assert.Equal(t, "in_use", p.InUse, 1)
+	assert.Equal(t, "limit", p.Limit, 2)
 	s.mustAcquire("db", "attr.tenant=y")
 
 	// A newer waiter supersedes the older one of its group.

@@ -11,6 +11,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 )
 
 // This file decides when a watched topic is read, and by which goroutine.
@@ -173,7 +174,7 @@ func queryFor(byTopic [][]*watch) digestQuery {
 	for i, watches := range byTopic {
 		first := watches[0]
 		// A name that is too long could make the whole query too large. The empty name does not exist either.
-		if name := strings.TrimPrefix(first.topic, semaphoreTopicPrefix); len(name) <= rules.NameMax {
+		if name := strings.TrimPrefix(first.topic, api.SemaphoreTopicPrefix); len(name) <= rules.NameMax {
 			q.Names[i] = name
 		}
 		if !slices.ContainsFunc(watches, func(w *watch) bool { return w.digest != first.digest }) {

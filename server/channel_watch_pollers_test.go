@@ -13,6 +13,8 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -134,8 +136,8 @@ func TestAllWatchesOfAFollowerShareFourQueriesASecond(t *testing.T) {
 
 		time.Sleep(time.Second)
 
-		assertEqual(t, "queries", c.queries.Load(), 4)
-		assertEqual(t, "REST reads", c.restReads.Load(), 0)
+		assert.Equal(t, "queries", c.queries.Load(), 4)
+		assert.Equal(t, "REST reads", c.restReads.Load(), 0)
 
 		c.leader.expectStatus(200, "PATCH", "/v1/templates/lock-*", "limit=2")
 
@@ -164,7 +166,7 @@ func TestTimeAloneChangesNoDigest(t *testing.T) {
 		later, err := s.findChanges(q)
 
 		testenv.NoError(t, err)
-		assertEqual(t, "changes", later, []*viewChange{nil, nil, nil})
+		assert.Equal(t, "changes", later, []*viewChange{nil, nil, nil})
 	})
 }
 
@@ -187,7 +189,7 @@ func TestAQueryHasADigestOnlyIfAllWatchesOfTheTopicShareIt(t *testing.T) {
 
 	got := queryFor([][]*watch{same, different})
 
-	assertEqual(t, "query", got, digestQuery{Names: []string{"db", "gpu"}, Digests: []uint64{7, 0}})
+	assert.Equal(t, "query", got, digestQuery{Names: []string{"db", "gpu"}, Digests: []uint64{7, 0}})
 }
 
 // The status has only the earliest end of a lease, so it stays the same here.
@@ -217,8 +219,8 @@ func TestChangesOfOverAMegabyteComeInSeveralResponsesOfOneRound(t *testing.T) {
 		c.leader.expectStatus(200, "PUT", "/v1/templates/lock-*", definitionOfSize(25))
 
 		w.expectStates(60, topicEvery)
-		assertEqual(t, "queries for 1.5 MB", c.queries.Load(), 2)
-		assertEqual(t, "REST reads", c.restReads.Load(), 0)
+		assert.Equal(t, "queries for 1.5 MB", c.queries.Load(), 2)
+		assert.Equal(t, "REST reads", c.restReads.Load(), 0)
 	})
 }
 
@@ -286,7 +288,7 @@ func TestRESTReadsEndSoonAfterTheLeaderIsUpgraded(t *testing.T) {
 		c.leader.mustAcquire("db", "limit=1")
 
 		w.expectStates(1, topicEvery)
-		assertEqual(t, "REST reads", c.restReads.Load(), 0)
+		assert.Equal(t, "REST reads", c.restReads.Load(), 0)
 	})
 }
 
@@ -330,7 +332,7 @@ func TestAWatchThatWasBehindCatchesUp(t *testing.T) {
 
 		// The first state was being written, and the second was queued.
 		last := slow.expectStates(3, topicEvery)
-		assertEqual(t, "leases in the third state", len(last["leases"].([]any)), 3)
+		assert.Equal(t, "leases in the third state", len(last["leases"].([]any)), 3)
 	})
 }
 
@@ -342,6 +344,6 @@ func TestAnIdleWatchEndsWithItsToken(t *testing.T) {
 		w.send(`{"type":"watch","ref":"w","topic":"semaphore:db"}`)
 
 		w.expect("state")
-		hasFields(t, w.expect("refused"), message{"ref": "w", "kind": kindUnauthenticated})
+		hasFields(t, w.expect("refused"), message{"ref": "w", "kind": api.KindUnauthenticated})
 	})
 }

@@ -11,7 +11,9 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // This file finds out which of many watched semaphores have changed. A server sends the leader their names, each with
@@ -50,9 +52,9 @@ func (s *Server) queryLeader(q digestQuery) (changes []*viewChange, err error) {
 	if leader.Self {
 		return s.findChanges(q)
 	}
-	r, _ := http.NewRequestWithContext(s.ctx, http.MethodPost, replicaPath, bytes.NewReader(encode(q)))
-	b := NewResponseBuffer()
-	if err := s.forward(NewResponseWriter(b), r, watcher, leader, leaderChanged); err != nil {
+	r, _ := http.NewRequestWithContext(s.ctx, http.MethodPost, replicaPath, bytes.NewReader(api.Encode(q)))
+	b := httpio.NewResponseBuffer()
+	if err := s.forward(httpio.NewResponseWriter(b), r, watcher, leader, leaderChanged); err != nil {
 		return nil, err
 	}
 	switch b.Status() {
@@ -73,13 +75,13 @@ func (s *Server) serveDigestQuery(w http.ResponseWriter, r *http.Request, _ *aut
 	var q digestQuery
 	err := json.UnmarshalRead(io.LimitReader(r.Body, queryBytesMax), &q)
 	if err != nil || len(q.Names) != len(q.Digests) {
-		return incompleteBody()
+		return httpio.IncompleteBody()
 	}
 	changes, err := s.findChanges(q)
 	if err != nil {
 		return err
 	}
-	return sendJSON(w, http.StatusOK, changes)
+	return httpio.SendJSON(w, http.StatusOK, changes)
 }
 
 // findChanges returns an entry for each of the first names of q, at least one. An unchanged semaphore's entry is nil.
@@ -97,7 +99,7 @@ func (s *Server) findChanges(q digestQuery) (changes []*viewChange, _ error) {
 				changes = append(changes, nil)
 				continue
 			}
-			view := encode(s.viewOf(found))
+			view := api.Encode(s.viewOf(found))
 			size += len(view)
 			if len(view) > viewBytesMax {
 				view = nil
@@ -116,12 +118,12 @@ func (s *Server) viewOf(found *engine.View) (view semaphoreView) {
 	if found == nil {
 		return view
 	}
-	view.Semaphore = new(s.presenter.detailedSemaphoreOf(&found.Semaphore))
+	view.Semaphore = new(s.presenter.DetailedSemaphoreOf(&found.Semaphore))
 	for i := range found.Leases {
-		view.Leases = append(view.Leases, leaseInfoOf(&found.Leases[i], watcher))
+		view.Leases = append(view.Leases, api.LeaseInfoOf(&found.Leases[i], watcher))
 	}
 	for i := range found.Waiters {
-		view.Waiters = append(view.Waiters, waiterInfoOf(&found.Waiters[i], i))
+		view.Waiters = append(view.Waiters, api.WaiterInfoOf(&found.Waiters[i], i))
 	}
 	return view
 }

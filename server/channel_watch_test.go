@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // A client watches a topic over the lease channel, and gets state messages: first everything, and then what changes.
@@ -36,7 +38,7 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	w.send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
 	full := w.expect("state")
 	hasFields(t, full, message{"full": true, "ref": "w"})
-	assertEqual(t, "semaphores in the first state", len(full["semaphores"].([]any)), 2)
+	assert.Equal(t, "semaphores in the first state", len(full["semaphores"].([]any)), 2)
 
 	s.mustAcquire("db", "")
 	change := w.expect("state")
@@ -61,7 +63,7 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 func TestTimeAloneChangesNoWatchedSemaphore(t *testing.T) {
 	now := time.Now()
 	read := func(after time.Duration, nextEndMS int64) *topicItem {
-		var v semaphore
+		var v api.Semaphore
 		v.Status.NextEndMS = nextEndMS
 		return semaphoreItem(v, now.Add(after))
 	}
@@ -75,7 +77,7 @@ func TestTimeAloneChangesNoWatchedSemaphore(t *testing.T) {
 		"a lease was renewed":    {firstMS: 30_000, secondMS: 30_000, wantChanged: true},
 	} {
 		first, second := read(0, test.firstMS), read(5*time.Second, test.secondMS)
-		assertEqual(t, name+": changed", second.differs(first), test.wantChanged)
+		assert.Equal(t, name+": changed", second.differs(first), test.wantChanged)
 	}
 }
 
@@ -89,7 +91,7 @@ func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
 		w.send(`{"type":"watch","ref":"w","topic":"semaphore:db"}`)
 		state := w.expect("state")
 		hasFields(t, firstIn(state, "leases"), message{"holder": "anna"})
-		assertEqual(t, "semaphores in the state", len(state["semaphores"].([]any)), 1)
+		assert.Equal(t, "semaphores in the state", len(state["semaphores"].([]any)), 1)
 
 		go s.doRequest("POST", db+"/acquire", "wait=1m&holder=bert&ttl=1s")
 		m := w.awaitState("it has waiters", func(m message) bool { return m["waiters"] != nil })

@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 var simSeeds = testenv.SeedFlags("./server", 1, 1)
@@ -97,7 +98,7 @@ func (m *mirror) readREST(s *replica, name string) topicCopy {
 			break
 		}
 		var body message
-		mustUnmarshal(s.t, response.Body.String(), &body)
+		assert.MustUnmarshal(s.t, response.Body.String(), &body)
 		if suffix == "" {
 			found.put([]any{body})
 		}

@@ -10,7 +10,9 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/resend"
 )
 
@@ -27,9 +29,9 @@ const (
 
 // repeatableError is the problem of an attempt that has changed nothing and has read nothing of the request's body. So
 // the request can go to the next leader.
-type repeatableError struct{ *problem }
+type repeatableError struct{ *api.Problem }
 
-func (e repeatableError) Unwrap() error { return e.problem }
+func (e repeatableError) Unwrap() error { return e.Problem }
 
 func isRepeatable(err error) bool {
 	_, ok := errors.AsType[repeatableError](err)
@@ -37,7 +39,7 @@ func isRepeatable(err error) bool {
 }
 
 // onLeader makes a handler run on the leader: other replicas forward the request.
-func (s *Server) onLeader(h handler) handler {
+func (s *Server) onLeader(h httpio.Handler) httpio.Handler {
 	return s.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		leader, changed := s.engine.Leader()
 		if leader.Self {
@@ -49,7 +51,7 @@ func (s *Server) onLeader(h handler) handler {
 
 // onLeaderWithElection is onLeader for a handler that causes an election. That election must not cancel the forwarded
 // request, so only a timeout does.
-func (s *Server) onLeaderWithElection(h handler) handler {
+func (s *Server) onLeaderWithElection(h httpio.Handler) httpio.Handler {
 	return s.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		leader, _ := s.engine.Leader()
 		if leader.Self {
@@ -63,15 +65,15 @@ func (s *Server) onLeaderWithElection(h handler) handler {
 
 // acrossFailover delays attempt while the leader changes, and calls it again after a repeatableError. A request that
 // may not wait still gets one attempt, whose error names the cause.
-func (s *Server) acrossFailover(attempt handler) handler {
+func (s *Server) acrossFailover(attempt httpio.Handler) httpio.Handler {
 	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		deadline := time.Now().Add(failoverTimeout)
 		mayWait := func() bool { return time.Now().Before(deadline) && s.expectsLeader(r) }
 		for waited := false; ; waited = true {
 			if s.leaderServes() || !mayWait() {
 				// A client that has given up may have sent its change to another replica.
-				if waited && admission.Gone(r, disconnectProbe(w)) {
-					return errClientLeft
+				if waited && admission.Gone(r, httpio.DisconnectProbe(w)) {
+					return httpio.ErrClientLeft
 				}
 				err := attempt(w, r, who)
 				if !isRepeatable(err) || !mayWait() {
@@ -96,7 +98,7 @@ func (s *Server) leaderServes() bool {
 // the cause or tries another replica.
 func (s *Server) expectsLeader(r *http.Request) bool {
 	// Only the requests that this server makes for a watch bring their principal along. A watch asks again by itself.
-	isWatch := principalIn(r.Context()) != nil
+	isWatch := httpio.PrincipalIn(r.Context()) != nil
 	missedLeader := isForwarded(r) && !s.Leads()
 	if isWatch || missedLeader || s.isDraining() || s.engine.CutOff() || s.engine.Leaderless() {
 		return false
@@ -120,15 +122,15 @@ func (s *Server) explainInterruption(r *http.Request, err error) error {
 	}
 	// ErrNotLeader says only that one step did not run. The handler's earlier steps may have been applied.
 	reignEnded := errors.Is(err, engine.ErrNoLeader) || errors.Is(err, engine.ErrNotLeader)
-	p := s.presenter.problemOf(err)
+	p := s.presenter.ProblemOf(err)
 	switch {
 	case reignEnded && isPlainRead(r):
 		return repeatableError{p}
 	case !resend.IsChange(r.Method, r.URL.RequestURI()):
 		return err
-	case reignEnded || p.Kind == kindDraining:
+	case reignEnded || p.Kind == api.KindDraining:
 		return outcomeUnknown(p.Kind, "the leader lost its quorum or stopped")
-	case p.Kind == kindInternal:
+	case p.Kind == api.KindInternal:
 		p.Detail += "; " + resend.Warning
 		return p
 	}
@@ -136,11 +138,18 @@ func (s *Server) explainInterruption(r *http.Request, err error) error {
 }
 
 // outcomeUnknown returns the problem of a change that a leader may have committed.
-func outcomeUnknown(kind, cause string) *problem {
-	return newProblem(kind, "%s; %s", cause, resend.Warning)
+func outcomeUnknown(kind, cause string) *api.Problem {
+	return api.NewProblem(kind, "%s; %s", cause, resend.Warning)
 }
 
 // isPlainRead reports whether r can be served any number of times, because it changes nothing and has no body.
 func isPlainRead(r *http.Request) bool {
 	return (r.Method == http.MethodGet || r.Method == http.MethodHead) && r.ContentLength == 0
 }
+
+// noWait is a context that is already cancelled, for calls that must not wait.
+var noWait = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()

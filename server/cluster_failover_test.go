@@ -16,7 +16,9 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -46,27 +48,27 @@ func (p *virtualPair) prepareRequest(t *testing.T, route string) func(*replica) 
 	s.expectStatus(201, "PUT", "/v1/templates/t*", definition, ops)
 	var lease struct{ ID string }
 	if strings.Contains(route, ":id") {
-		mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "ttl=1h", ops), &lease)
+		assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "ttl=1h", ops), &lease)
 	}
 	switch {
 	case strings.HasSuffix(route, "/promote"):
 		lease.ID = p.queueAtFollower(t)
 	case strings.HasSuffix(route, "/steady-state"):
-		s.expectStatus(200, "POST", fleetlockPath+"pre-reboot", machine, ops, fleetlock)
+		s.expectStatus(200, "POST", httpio.FleetLockPath+"pre-reboot", machine, ops, fleetlock)
 	case strings.HasSuffix(route, "/resume-all"):
 		s.expectStatus(200, "POST", "/v1/templates/t*/pause-all", "", ops)
 	case strings.Contains(route, "/policies/") && !strings.HasPrefix(route, "PUT"):
 		s.expectStatus(201, "PUT", "/v1/policies/db", gold(t), ops)
 	}
 	body := map[string]string{
-		"PUT /v1/semaphores/:name":               `{"limit":2,"policy":{"name":"builtin:size","config":"bytes 10"}}`,
-		"PATCH /v1/semaphores/:name":             "limit=%2B1",
-		"POST /v1/semaphores/:name/topup":        "budget=tokens&amount=50",
-		"PUT /v1/templates/:pattern":             "limit=2",
-		"PATCH /v1/templates/:pattern":           "limit=2",
-		"PUT /v1/policies/:name":                 gold(t),
-		"POST " + fleetlockPath + "pre-reboot":   machine,
-		"POST " + fleetlockPath + "steady-state": machine,
+		"PUT /v1/semaphores/:name":                      `{"limit":2,"policy":{"name":"builtin:size","config":"bytes 10"}}`,
+		"PATCH /v1/semaphores/:name":                    "limit=%2B1",
+		"POST /v1/semaphores/:name/topup":               "budget=tokens&amount=50",
+		"PUT /v1/templates/:pattern":                    "limit=2",
+		"PATCH /v1/templates/:pattern":                  "limit=2",
+		"PUT /v1/policies/:name":                        gold(t),
+		"POST " + httpio.FleetLockPath + "pre-reboot":   machine,
+		"POST " + httpio.FleetLockPath + "steady-state": machine,
 	}[route]
 	method, pattern, _ := strings.Cut(route, " ")
 	path := strings.NewReplacer(":name", "db", ":pattern", "t*", ":id", lease.ID).Replace(pattern)
@@ -78,7 +80,7 @@ func (p *virtualPair) queueAtFollower(t *testing.T) string {
 	go p.follower.doRequest("POST", db+"/acquire", "wait=5m", ops)
 	synctest.Wait()
 	var waiters struct{ Items []struct{ ID string } }
-	mustUnmarshal(t, p.leader.expectStatus(200, "GET", db+"/waiters", "", ops), &waiters)
+	assert.MustUnmarshal(t, p.leader.expectStatus(200, "GET", db+"/waiters", "", ops), &waiters)
 	return waiters.Items[0].ID
 }
 
@@ -120,12 +122,12 @@ func TestEveryChangeAtAFrozenLeaderWarnsThatItMayBeApplied(t *testing.T) {
 
 			switch {
 			case strings.HasSuffix(route, "/evaluate"):
-				assertLacks(t, w.Body.String(), mayBeApplied)
+				assert.Lacks(t, w.Body.String(), mayBeApplied)
 			case strings.HasPrefix(route, "GET"), strings.HasPrefix(route, "HEAD"), route == "POST /v1/tokens":
-				assertEqual(t, "the status of "+w.Body.String(), w.Code, 200)
+				assert.Equal(t, "the status of "+w.Body.String(), w.Code, 200)
 			default:
-				assertContains(t, w.Body.String(), `"status":503,"kind":"no_leader"`, mayBeApplied)
-				assertLacks(t, w.Body.String(), "retry")
+				assert.Contains(t, w.Body.String(), `"status":503,"kind":"no_leader"`, mayBeApplied)
+				assert.Lacks(t, w.Body.String(), "retry")
 			}
 		})
 	}
@@ -144,8 +146,8 @@ func TestEveryChangeOnStalledNodesWarnsThatItMayBeApplied(t *testing.T) {
 
 			body := send(p.leader).Body.String()
 
-			assertContains(t, body, `"status":503`, mayBeApplied)
-			assertLacks(t, body, "retry")
+			assert.Contains(t, body, `"status":503`, mayBeApplied)
+			assert.Lacks(t, body, "retry")
 		})
 	}
 }
@@ -181,7 +183,7 @@ func TestARequestWaitsOnlyWhereALeaderIsLikely(t *testing.T) {
 			began := time.Now()
 			test.request(p)
 
-			assertEqual(t, "the wait", time.Since(began), 0)
+			assert.Equal(t, "the wait", time.Since(began), 0)
 		})
 	}
 }
@@ -198,7 +200,7 @@ func TestARequestDoesNotWaitAtAServerThatIsCutOff(t *testing.T) {
 		began := time.Now()
 		p.follower.expectStatus(503, "GET", "/v1/semaphores", "", ops)
 
-		assertEqual(t, "the wait", time.Since(began), 0)
+		assert.Equal(t, "the wait", time.Since(began), 0)
 	})
 }
 
@@ -212,8 +214,8 @@ func TestARequestWaitsForALeaderForFiveSecondsAtMost(t *testing.T) {
 		began := time.Now()
 		body := p.follower.expectStatus(503, "PUT", db, "limit=1", ops)
 
-		assertEqual(t, "the wait", time.Since(began), 5*time.Second)
-		assertLacks(t, body, mayBeApplied)
+		assert.Equal(t, "the wait", time.Since(began), 5*time.Second)
+		assert.Lacks(t, body, mayBeApplied)
 	})
 }
 
@@ -267,8 +269,8 @@ func TestAStoppingServerRefusesNewConnectionsAndServesTheOpenOnes(t *testing.T) 
 		if err != nil || response.StatusCode != http.StatusCreated || !response.Close {
 			t.Errorf("got %+v and %v, want 201 with Connection: close", response, err)
 		}
-		assertEqual(t, "Serve has returned after 90 ms", returned.Load(), false)
+		assert.Equal(t, "Serve has returned after 90 ms", returned.Load(), false)
 		time.Sleep(time.Second)
-		assertEqual(t, "Serve has returned nil in the end", returned.Load(), true)
+		assert.Equal(t, "Serve has returned nil in the end", returned.Load(), true)
 	})
 }

@@ -9,7 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // A server reads some files again when they change, such as that of --declare, and may find one unusable. Operators see
@@ -22,28 +24,20 @@ const (
 	fileReportLasts = 4 * fileReportEvery
 )
 
-// unusableFile is a file that has changed since its server started, so that the server cannot use it.
-type unusableFile struct {
-	// The server's address. It is left out with the embedded store.
-	Server string `json:"server,omitempty"`
-	// The flag that names the file, such as `--declare`.
-	Flag string `json:"flag"`
-}
-
 // fileReports has what followers have reported to this server.
 type fileReports struct {
 	mu     sync.Mutex
-	lastAt map[unusableFile]time.Time
+	lastAt map[api.UnusableFile]time.Time
 }
 
-func (f *fileReports) add(file unusableFile) {
+func (f *fileReports) add(file api.UnusableFile) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	maps.DeleteFunc(f.lastAt, func(_ unusableFile, at time.Time) bool { return time.Since(at) > fileReportLasts })
+	maps.DeleteFunc(f.lastAt, func(_ api.UnusableFile, at time.Time) bool { return time.Since(at) > fileReportLasts })
 	f.lastAt[file] = time.Now()
 }
 
-func (f *fileReports) recent() (files []unusableFile) {
+func (f *fileReports) recent() (files []api.UnusableFile) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for file, at := range f.lastAt {
@@ -55,20 +49,20 @@ func (f *fileReports) recent() (files []unusableFile) {
 }
 
 // unusableFiles returns the files of this server and those that were reported to it, sorted.
-func (s *Server) unusableFiles() []unusableFile {
+func (s *Server) unusableFiles() []api.UnusableFile {
 	files := append(s.ownUnusableFiles(), s.fileReports.recent()...)
-	slices.SortFunc(files, func(a, b unusableFile) int {
+	slices.SortFunc(files, func(a, b api.UnusableFile) int {
 		return cmp.Or(cmp.Compare(a.Server, b.Server), cmp.Compare(a.Flag, b.Flag))
 	})
 	return files
 }
 
-func (s *Server) ownUnusableFiles() (files []unusableFile) {
+func (s *Server) ownUnusableFiles() (files []api.UnusableFile) {
 	for name, unusable := range s.cfg.WatchedFiles {
 		if !unusable() {
 			continue
 		}
-		file := unusableFile{Flag: "--" + name}
+		file := api.UnusableFile{Flag: "--" + name}
 		if s.cfg.Advertise != "" {
 			file.Server = addressIn(s.announcement())
 		}
@@ -93,7 +87,7 @@ func (s *Server) reportFiles() {
 			// The report is in the query, which the signature covers. If it is lost, the next one follows.
 			query := url.Values{"server": {file.Server}, "flag": {file.Flag}}
 			r, _ := http.NewRequestWithContext(s.ctx, http.MethodPut, replicaPath+"?"+query.Encode(), nil)
-			ignored := NewResponseWriter(NewResponseBuffer())
+			ignored := httpio.NewResponseWriter(httpio.NewResponseBuffer())
 			_ = s.forward(ignored, r, &auth.Principal{Name: s.id}, leader, changed)
 		}
 	}
@@ -105,7 +99,7 @@ func (s *Server) noteUnusableFile(w http.ResponseWriter, r *http.Request, _ *aut
 		return errOnlyForReplicas()
 	}
 	query := r.URL.Query()
-	s.fileReports.add(unusableFile{Server: query.Get("server"), Flag: query.Get("flag")})
+	s.fileReports.add(api.UnusableFile{Server: query.Get("server"), Flag: query.Get("flag")})
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

@@ -18,7 +18,9 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/resend"
 )
 
@@ -89,7 +91,7 @@ func (s *Server) newProxy(announced string, leader announcement, target *url.URL
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
 			r.SetURL(target)
-			who := principalIn(r.In.Context()) // Server.forward made this copy for the request.
+			who := httpio.PrincipalIn(r.In.Context()) // Server.forward made this copy for the request.
 			r.Out.Header.Set(forwardedHeader, s.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
 			resend.Prevent(r.Out.Header) // If net/http resent a change, it could be applied twice.
 			// A replica repeats its own requests when they fail.
@@ -174,7 +176,7 @@ func checkPathKnown(r *http.Response) error {
 	text, err := io.ReadAll(r.Body)
 	_ = r.Body.Close() // It has been read to its end.
 	r.Body = io.NopCloser(bytes.NewReader(text))
-	if bytes.Contains(text, []byte(`"kind":"`+kindNotFound+`","detail":"path not found`)) {
+	if bytes.Contains(text, []byte(`"kind":"`+api.KindNotFound+`","detail":"path not found`)) {
 		return errLeaderLacksPath
 	}
 	return err
@@ -203,16 +205,16 @@ func (s *Server) forward(
 	w http.ResponseWriter, r *http.Request, who *auth.Principal, leader engine.Leader, changed <-chan struct{},
 ) error {
 	if leader.ID == "" || isForwarded(r) { // Only the client's own replica forwards a request.
-		return repeatableError{s.presenter.noLeader()}
+		return repeatableError{s.presenter.NoLeader()}
 	}
 	to, err := s.proxies.forLeader(leader.Announce, s)
 	if err != nil {
-		return newProblem(kindNoLeader, "%v", err)
+		return api.NewProblem(api.KindNoLeader, "%v", err)
 	}
 	// net/http cancels the context when a client closes only its sending half, but that client still wants its answer.
 	// So only an event stream, which would otherwise never end, follows the cancellation.
 	ctx := r.Context()
-	if !wantsEventStream(r) {
+	if !httpio.WantsEventStream(r) {
 		ctx = context.WithoutCancel(ctx)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -227,8 +229,8 @@ func (s *Server) forward(
 		}
 	}()
 	sender := *who
-	sender.Address = s.trustedProxies.addressOf(r, who)
-	r = r.WithContext(withPrincipal(ctx, &sender))
+	sender.Address = s.trustedProxies.AddressOf(r, who)
+	r = r.WithContext(httpio.WithPrincipal(ctx, &sender))
 	r.Header.Set("X-Request-Id", w.Header().Get("X-Request-Id"))
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header)) // Without a span, this does nothing.
 	// ReverseProxy would drop the headers that Connection names, which the leader obeys when it is asked directly.
@@ -261,17 +263,17 @@ func (p *proxy) relay(w http.ResponseWriter, r *http.Request) (connected bool, e
 func (p *proxy) explainFailure(r *http.Request, connected bool, err error) error {
 	switch {
 	case errors.Is(err, errBodyBrokeOff):
-		return incompleteBody()
+		return httpio.IncompleteBody()
 	case errors.Is(err, errLeaderLacksPath):
-		return newProblem(kindNotFound, "%v", err)
+		return api.NewProblem(api.KindNotFound, "%v", err)
 	case errors.Is(err, errSignatureRefused):
-		return newProblem(kindNoLeader, "%v", err)
+		return api.NewProblem(api.KindNoLeader, "%v", err)
 	case connected && resend.IsChange(r.Method, r.URL.RequestURI()):
-		return outcomeUnknown(kindNoLeader, "the leader at "+p.leaderURL+" did not answer")
+		return outcomeUnknown(api.KindNoLeader, "the leader at "+p.leaderURL+" did not answer")
 	case !errors.Is(err, errLeaderChanged):
 		err = fmt.Errorf("the leader at %s cannot be reached: %w", p.leaderURL, err)
 	}
-	failure := newProblem(kindNoLeader, "%v", err)
+	failure := api.NewProblem(api.KindNoLeader, "%v", err)
 	if !connected || isPlainRead(r) {
 		return repeatableError{failure}
 	}

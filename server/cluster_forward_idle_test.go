@@ -14,6 +14,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -88,7 +89,7 @@ func (l *firewalledLeader) forward(method, query string) {
 	w := httptest.NewRecorder()
 	r := httptest.NewRequest(method, db+"?"+query, nil)
 	leader := engine.Leader{ID: "stub", Announce: "http://127.0.0.1:7707"}
-	err := l.follower.forward(NewResponseWriter(w), r, auth.Everyone, leader, nil)
+	err := l.follower.forward(httpio.NewResponseWriter(w), r, auth.Everyone, leader, nil)
 	if err != nil || w.Body.String() != "headerbody" {
 		l.t.Errorf("got %d %q and the error %v, want the leader's whole answer", w.Code, w.Body, err)
 	}

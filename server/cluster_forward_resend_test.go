@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // Go's HTTP client resends a request with an idempotency header when its connection breaks. These changes ignore that
@@ -38,10 +39,10 @@ func TestAFollowerSendsAChangeOnlyOnceWhenItsConnectionBreaks(t *testing.T) {
 				w := httptest.NewRecorder()
 				r := httptest.NewRequest(method, target, nil)
 				r.Header.Set(test.header, "nightly")
-				err := s.forward(NewResponseWriter(w), r, auth.Everyone,
+				err := s.forward(httpio.NewResponseWriter(w), r, auth.Everyone,
 					engine.Leader{ID: "stub", Announce: leader.URL}, nil)
 				if err != nil {
-					return s.presenter.problemOf(err).Status
+					return s.presenter.ProblemOf(err).Status
 				}
 				return w.Code
 			}

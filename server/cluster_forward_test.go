@@ -17,7 +17,10 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // These tests cover what a follower passes on to the leader, and what its clients see of that.
@@ -64,7 +67,7 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	a.expectStatus(201, "PUT", "/v1/semaphores/team%2Fdb", `{"limit":2}`)
 	for _, s := range []*replica{leader, a, b} {
 		text := s.expectStatus(200, "GET", "/v1/semaphores/team%2Fdb?x=a%20b", "")
-		assertContains(t, text, `"name":"team/db"`)
+		assert.Contains(t, text, `"name":"team/db"`)
 		for _, path := range []string{"/v1/nodes", "/v1/events", "/v1/leases", "/v1/history?semaphore=team%2Fdb"} {
 			s.expectStatus(200, "GET", path, "")
 		}
@@ -75,15 +78,15 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	lease := a.expectStatus(200, "POST", "/v1/semaphores/team%2Fdb/acquire", "permits=2", "Accept: text/plain",
 		"X-Request-Id: mine")
 	text := b.expectStatus(200, "GET", "/v1/leases", "")
-	assertContains(t, text, `"address":"127.0.0.1"`)
+	assert.Contains(t, text, `"address":"127.0.0.1"`)
 	b.expectStatus(200, "POST", "/v1/release", "lease="+lease)
 
 	// Headers and the client's address survive the forwarding.
 	w := a.doRequest("PATCH", "/v1/semaphores/team%2Fdb", `{"limit":"+5"}`, "X-Request-Id: mine", `If-Match: W/"1"`)
-	assertEqual(t, "status", w.Code, 200)
-	assertEqual(t, "ETag", w.Header().Get("ETag"), `"2"`)
-	assertEqual(t, "X-Request-Id", w.Header()["X-Request-Id"], []string{"mine"})
-	assertContains(t, leader.expectStatus(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
+	assert.Equal(t, "status", w.Code, 200)
+	assert.Equal(t, "ETag", w.Header().Get("ETag"), `"2"`)
+	assert.Equal(t, "X-Request-Id", w.Header()["X-Request-Id"], []string{"mine"})
+	assert.Contains(t, leader.expectStatus(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
 
 	// A client cannot pass for a replica, with a forged signature or without one.
 	leader.expectStatus(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30")
@@ -137,9 +140,9 @@ func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
 	leader := engine.Leader{ID: "stub", Announce: "http://" + silent.Addr().String()}
 
 	request := httptest.NewRequest("GET", "/v1/semaphores", nil)
-	err = s.forward(NewResponseWriter(response), request, auth.Everyone, leader, leaderChanged)
-	if p := s.presenter.problemOf(err); p.Kind != kindNoLeader || !strings.Contains(p.Detail, "retry") {
-		t.Errorf("got %s: %s; want %s with the advice to retry", p.Kind, p.Detail, kindNoLeader)
+	err = s.forward(httpio.NewResponseWriter(response), request, auth.Everyone, leader, leaderChanged)
+	if p := s.presenter.ProblemOf(err); p.Kind != api.KindNoLeader || !strings.Contains(p.Detail, "retry") {
+		t.Errorf("got %s: %s; want %s with the advice to retry", p.Kind, p.Detail, api.KindNoLeader)
 	}
 }
 
@@ -245,7 +248,7 @@ func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 		}))
 
 		w := httptest.NewRecorder()
-		rw := NewResponseWriter(w)
+		rw := httpio.NewResponseWriter(w)
 		r := httptest.NewRequest("GET", db+"/balances", nil)
 		err := s.forward(rw, r, &auth.Principal{}, engine.Leader{ID: "stub", Announce: old.URL}, nil)
 		old.Close()
@@ -256,6 +259,6 @@ func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
 		if w.Code != 404 || p.Kind != test.kind {
 			t.Errorf("got %d %s, want 404 %s", w.Code, w.Body, test.kind)
 		}
-		assertContains(t, p.Detail, test.want)
+		assert.Contains(t, p.Detail, test.want)
 	}
 }

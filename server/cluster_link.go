@@ -23,7 +23,9 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // This file connects a replica to the leader. The leader announces its address and its certificate on the nodes. Each
@@ -183,7 +185,7 @@ func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error
 }
 
 func errOnlyForReplicas() error {
-	return newProblem(kindForbidden, "this is for replicas of the cluster; clients use the paths in /openapi.json")
+	return api.NewProblem(api.KindForbidden, "this is for replicas of the cluster; clients use the paths in /openapi.json")
 }
 
 // serveReplica is the leader's side of dial. It serves a follower's WebSocket until that connection ends.
@@ -193,7 +195,7 @@ func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *auth.
 	}
 	leader, _ := s.engine.Leader()
 	if !leader.Self {
-		return s.presenter.noLeader()
+		return s.presenter.NoLeader()
 	}
 	// Since the request was authenticated, this reign may have begun with a new secret. A replica must not join without
 	// that secret.
@@ -202,7 +204,7 @@ func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *auth.
 	}
 	s.work.Add(1) // net/http's Shutdown waits for this request only until the upgrade. s.work covers the rest.
 	defer s.work.Done()
-	socket, err := upgrade(w, r)
+	socket, err := httpio.Upgrade(w, r)
 	if err != nil {
 		return err
 	}

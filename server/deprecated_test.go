@@ -9,6 +9,8 @@ import (
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests cover the fields, routes and metrics that the server keeps for clients of release 0.1.
@@ -82,7 +84,7 @@ func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	refused, _ := json.Marshal(s.presenter.refusalOf("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
+	refused, _ := json.Marshal(s.presenter.RefusalOf("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
 	text := string(refused)
 	if !strings.HasPrefix(text, `{"type":"refused","ref":"1"`) || !strings.Contains(text, `"limit":9`) {
 		t.Errorf("got %s, want the type refused and the ref 1 first, and then the limit 9", text)
@@ -90,8 +92,8 @@ func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
 
 	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
 	s.expectStatus(201, "PUT", db, `{"limit":9,"policy":{"name":"gold","timeout":"500ms"}}`)
-	var held lease
-	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", ""), &held)
+	var held api.Grant
+	assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", ""), &held)
 	s.expectStatus(200, "DELETE", db+"/leases/"+held.ID, "")
 	events := s.expectStatus(200, "GET", "/v1/events", "")
 	if !regexp.MustCompile(`"lease_broken"[^}]*"generation":1`).MatchString(events) {
@@ -114,31 +116,11 @@ func TestATicketFromTheHeaderKeepsThePlaceInLine(t *testing.T) {
 
 	for _, want := range []string{"first", "later"} {
 		s.expectStatus(200, "POST", db+"/release", "lease="+held)
-		var l lease
-		mustUnmarshal(t, testenv.Receive(t, want+" is granted", granted), &l)
+		var l api.Grant
+		assert.MustUnmarshal(t, testenv.Receive(t, want+" is granted", granted), &l)
 		held = l.Lease
 		if l.Holder != want {
 			t.Errorf("%s was granted, want %s", l.Holder, want)
 		}
-	}
-}
-
-func BenchmarkDeprecatedFieldsOfAGrant(b *testing.B) {
-	permits := engine.Permits{Semaphore: "db", Requested: 1, Weight: 1, Slots: rules.Slots{{First: 3, Last: 3}}}
-	l := &engine.Lease{
-		Secret: strings.Repeat("x", 41),
-		Lease:  rules.Lease{ID: strings.Repeat("x", 16), Permits: []engine.Permits{permits}},
-	}
-	for _, variant := range []string{"filled", "empty"} {
-		b.Run(variant, func(b *testing.B) {
-			b.ReportAllocs()
-			for b.Loop() {
-				grant := leaseOf(l)
-				if variant == "empty" {
-					grant.deprecatedLease = deprecatedLease{}
-				}
-				encode(&grant)
-			}
-		})
 	}
 }

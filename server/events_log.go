@@ -14,6 +14,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
@@ -30,62 +31,9 @@ const eventsMax = 1000
 // unlistedMax is how many unlisted events the leader keeps for streams that lag behind.
 const unlistedMax = 5000
 
-// event is something that operators did, or may want to know. Acquiring and releasing are no events.
-type event struct {
-	// The event's id. Pass it as `after` to get the events that follow.
-	ID string `json:"id"`
-	// When it happened.
-	At time.Time `json:"at"`
-	// What happened. Later releases may add types.
-	Type string `json:"type" enums:"semaphore_declared,semaphore_changed,semaphore_deleted,template_put,template_deleted,budgets_refilled,budget_topped_up,lease_revoked,waiter_revoked,waiter_promoted,lease_broken,leases_expired,policy_put,policy_deleted,nodes_recovered,grants_resumed,node_changed,leader_elected,tokens_changed,secret_rotated,budgets_emptied,upgrade_finished,data_outdated,pause_skipped"`
-	// The user who did it.
-	By string `json:"by,omitempty"`
-	// Who made that user's signed token.
-	Issuer string `json:"issuer,omitempty"`
-	// The address from which that user's request came.
-	Address string `json:"address,omitempty"`
-	// The semaphore that the event is about.
-	Semaphore string `json:"semaphore,omitempty"`
-	// The pattern of the template that the event is about.
-	Template string `json:"template,omitempty"`
-	// The revision of the semaphore, the template or the policy.
-	Rev int64 `json:"rev,omitempty"`
-	// The id of the lease that the event is about.
-	Lease string `json:"lease,omitempty"`
-	// The name of that lease's holder.
-	Holder string `json:"holder,omitempty"`
-	// How many leases expired within one second, or were broken by deleting their semaphore. For a `template_put`,
-	// how many further changes of a `pause-all` or `resume-all` the list leaves out.
-	Count int `json:"count,omitempty"`
-	// The node that the event is about.
-	Node string `json:"node,omitempty"`
-	// That node's new state.
-	State string `json:"state,omitempty"`
-	// The policy that the event is about.
-	Policy string `json:"policy,omitempty"`
-	// The SHA-256 of that policy's module.
-	SHA256 string `json:"sha256,omitempty"`
-	// The reason that the operator gave. For a change, it has the old and the new values, and for a top-up the amount.
-	Reason string `json:"reason,omitempty"`
-
-	// The settings that were declared or deleted, without those that have their default.
-	Definition string `json:"definition,omitempty"`
-	// The policy that the semaphore or template had before, if the change replaced that policy or its configuration.
-	PreviousPolicy *previousPolicy `json:"previous_policy,omitempty"`
-
-	// What a `policy_put` did with the version in `sha256`. It `uploaded` and activated it, only stored it
-	// (`uploaded_inactive`), or `switched` to it from another stored version, as a rollback does.
-	Action string `json:"action,omitempty" enums:"uploaded,uploaded_inactive,switched"`
-	// The version that was active before a `policy_put`. It is left out for a new policy and for an inactive upload.
-	PreviousSHA256 string `json:"previous_sha256,omitempty"`
-
-	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
-
-}
-
 // entry is an event as the log keeps it.
 type entry struct {
-	event
+	api.Event
 	// audit is true if the event belongs to the audit log, because an operator caused it or it must outlast the leader.
 	audit bool
 	// unlisted says that the event goes only to the server's log and to streams. It is neither stored nor listed.
@@ -94,16 +42,8 @@ type entry struct {
 	number int64
 }
 
-// previousPolicy is the policy that a semaphore or a template had before a change.
-type previousPolicy struct {
-	// The policy's name. It is empty if there was no policy.
-	Name string `json:"name"`
-	// Its configuration. One of more than 2,000 characters is cut there, and ends with `…`.
-	Config string `json:"config,omitempty"`
-}
-
 // previousPolicyOf returns nil unless a change has replaced the policy or its configuration.
-func previousPolicyOf(before, after *engine.Definition) *previousPolicy {
+func previousPolicyOf(before, after *engine.Definition) *api.PreviousPolicy {
 	old := before.Policy
 	if old.Name == after.Policy.Name && old.Config == after.Policy.Config {
 		return nil
@@ -112,7 +52,7 @@ func previousPolicyOf(before, after *engine.Definition) *previousPolicy {
 	if config != old.Config {
 		config += "…"
 	}
-	return &previousPolicy{Name: old.Name, Config: config}
+	return &api.PreviousPolicy{Name: old.Name, Config: config}
 }
 
 // events holds the most recent events. It is safe for concurrent use.
@@ -141,7 +81,7 @@ func newEvents() *events {
 }
 
 // add adds an event that no operator has caused, such as an election. It is kept only in memory.
-func (e *events) add(v event) { e.insert(entry{event: v}) }
+func (e *events) add(v api.Event) { e.insert(entry{Event: v}) }
 
 // insert gives v its id and time, appends it, and wakes the streams. It ignores a duplicate.
 func (e *events) insert(v entry) {
@@ -217,19 +157,19 @@ func (e *events) completeSince() *time.Time {
 }
 
 // after returns the listed events after an id, or all of them if the id is unknown.
-func (e *events) after(id string) []event {
+func (e *events) after(id string) []api.Event {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	from, _ := e.locate(id)
-	found := make([]event, 0, len(e.kept)-from)
+	found := make([]api.Event, 0, len(e.kept)-from)
 	for _, v := range e.kept[from:] {
-		found = append(found, v.event)
+		found = append(found, v.Event)
 	}
 	return found
 }
 
 // streamAfter is like after, but includes the unlisted events, in order. changed is closed by the next event.
-func (e *events) streamAfter(id string) (found []event, changed <-chan struct{}) {
+func (e *events) streamAfter(id string) (found []api.Event, changed <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	from, seen := e.locate(id)
@@ -239,13 +179,13 @@ func (e *events) streamAfter(id string) (found []event, changed <-chan struct{})
 	}
 	for _, v := range e.kept[from:] {
 		for len(unlisted) > 0 && unlisted[0].number < v.number {
-			found = append(found, unlisted[0].event)
+			found = append(found, unlisted[0].Event)
 			unlisted = unlisted[1:]
 		}
-		found = append(found, v.event)
+		found = append(found, v.Event)
 	}
 	for _, v := range unlisted {
-		found = append(found, v.event)
+		found = append(found, v.Event)
 	}
 	return found, e.changed
 }
@@ -272,18 +212,18 @@ func (e *events) locate(id string) (from int, seen int64) {
 
 // recordAudit writes what an operator did to the server's log and to the audit log. Call it before the request is
 // answered: an operator who got an answer should find the event after a failover.
-func (s *Server) recordAudit(r *http.Request, who *auth.Principal, actions ...event) {
+func (s *Server) recordAudit(r *http.Request, who *auth.Principal, actions ...api.Event) {
 	s.recordFirst(r, who, len(actions), actions)
 }
 
 // recordFirst is like recordAudit, but only the first listedMax actions go into the audit log. The others go only to
 // the server's log and to streams.
-func (s *Server) recordFirst(r *http.Request, who *auth.Principal, listedMax int, actions []event) {
+func (s *Server) recordFirst(r *http.Request, who *auth.Principal, listedMax int, actions []api.Event) {
 	_ = s.loadAuditLog() // If this fails, the stored events are unknown, and a repeated request may be listed twice.
 	for i, v := range actions {
 		v.By = who.Name
 		v.Issuer = who.Issuer
-		v.Address = s.trustedProxies.addressOf(r, who)
+		v.Address = s.trustedProxies.AddressOf(r, who)
 		s.metrics.Acted(v.Type)
 		fields := []any{"act", v.Type, "by", v.By, issuerAttr(who), "address", v.Address}
 		for name, value := range map[string]string{
@@ -306,15 +246,15 @@ func (s *Server) recordFirst(r *http.Request, who *auth.Principal, listedMax int
 		s.log.Info("operator", fields...)
 		v.Reason = fmt.Sprintf("%.*s", auditTextMax, v.Reason)
 		v.Definition = fmt.Sprintf("%.*s", auditTextMax, v.Definition)
-		s.events.insert(entry{event: v, audit: true, unlisted: i >= listedMax})
+		s.events.insert(entry{Event: v, audit: true, unlisted: i >= listedMax})
 	}
 	s.saveAuditLog()
 }
 
 // eventsFor returns an event for each semaphore of a lease.
-func eventsFor(l *rules.Lease, eventType, reason string) (result []event) {
+func eventsFor(l *rules.Lease, eventType, reason string) (result []api.Event) {
 	for _, p := range l.Permits {
-		result = append(result, event{
+		result = append(result, api.Event{
 			Type:      eventType,
 			Semaphore: p.Semaphore,
 			Lease:     l.ID,

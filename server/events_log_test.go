@@ -5,6 +5,9 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // A semaphore and a template go through the same changes. The event of a change has previous_policy only if the policy
@@ -20,19 +23,19 @@ func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 		s.expectStatus(201, "PUT", path, "limit=1")
 		for _, step := range []struct {
 			name, method, body string
-			want               *previousPolicy
+			want               *api.PreviousPolicy
 		}{
-			{"first policy", "PUT", withConfig("rows 1"), &previousPolicy{}},
+			{"first policy", "PUT", withConfig("rows 1"), &api.PreviousPolicy{}},
 			{"another setting", "PATCH", "limit=2", nil},
-			{"patched configuration", "PATCH", withConfig("rows 2"), &previousPolicy{"builtin:size", "rows 1"}},
-			{"replaced configuration", "PUT", withConfig(long), &previousPolicy{"builtin:size", "rows 2"}},
-			{"long one removed", "PUT", "limit=1", &previousPolicy{"builtin:size", long[:auditTextMax] + "…"}},
+			{"patched configuration", "PATCH", withConfig("rows 2"), &api.PreviousPolicy{"builtin:size", "rows 1"}},
+			{"replaced configuration", "PUT", withConfig(long), &api.PreviousPolicy{"builtin:size", "rows 2"}},
+			{"long one removed", "PUT", "limit=1", &api.PreviousPolicy{"builtin:size", long[:auditTextMax] + "…"}},
 		} {
 			s.expectStatus(200, step.method, path, step.body)
 
-			var events list[event]
-			mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events", ""), &events)
-			var got *previousPolicy
+			var events api.List[api.Event]
+			assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events", ""), &events)
+			var got *api.PreviousPolicy
 			for _, e := range events.Items {
 				if e.By != "" { // The last event that names a user is that of the change.
 					got = e.PreviousPolicy

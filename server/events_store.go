@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/stablejson"
 )
 
@@ -24,8 +25,8 @@ const (
 
 // auditRecord is an audit event in the storage format. Number counts from 0, across all leaders.
 type auditRecord struct {
-	Number int   `json:"number"`
-	Event  event `json:"event"`
+	Number int       `json:"number"`
+	Event  api.Event `json:"event"`
 }
 
 // auditStore lets only one goroutine at a time load or save the audit log.
@@ -73,7 +74,7 @@ func (s *Server) saveAuditLog() {
 		err := s.engine.Change(s.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
 			count, _ := strconv.Atoi(read(auditCountKey)) // A missing count is 0.
 			for _, v := range batch {
-				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v.event}) // Strings and numbers cannot fail.
+				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v.Event}) // Strings and numbers cannot fail.
 				key := engine.ActsPrefix + strconv.Itoa(count%eventsMax)
 				entries = append(entries, engine.Entry{Key: key, Value: string(value)})
 				count++
@@ -129,7 +130,7 @@ func (e *events) merge(stored []auditRecord) {
 			rest = rest[1:]
 		}
 		known[a.Event.ID] = true
-		merged = append(merged, entry{event: a.Event, audit: true})
+		merged = append(merged, entry{Event: a.Event, audit: true})
 	}
 	e.kept = slices.Concat(merged, rest)
 	const audit = true

@@ -8,6 +8,8 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // An act is an event of the audit log, which keeps eventsMax of them. The test declares five semaphores more than that,
@@ -27,11 +29,11 @@ func TestOnlyTheLatestActsAreStored(t *testing.T) {
 	text := s.expectStatus(200, "GET", "/v1/events", "")
 	stored, err := s.engine.Read(t.Context(), engine.ActsPrefix)
 	testenv.NoError(t, err)
-	assertEqual(t, "listed declarations", strings.Count(text, "semaphore_declared"), eventsMax)
-	assertEqual(t, "stored records, of which one is a counter", len(stored), eventsMax+1)
-	assertLacks(t, text, `"db4"`)
+	assert.Equal(t, "listed declarations", strings.Count(text, "semaphore_declared"), eventsMax)
+	assert.Equal(t, "stored records, of which one is a counter", len(stored), eventsMax+1)
+	assert.Lacks(t, text, `"db4"`)
 
-	var oldest list[event]
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db5", ""), &oldest)
-	assertContains(t, text, `"complete_since":"`+oldest.Items[0].At.Format(time.RFC3339Nano))
+	var oldest api.List[api.Event]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db5", ""), &oldest)
+	assert.Contains(t, text, `"complete_since":"`+oldest.Items[0].At.Format(time.RFC3339Nano))
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests cover what callers learn of a holder: from held_by in a refusal, which needs the scope read, and from the
@@ -19,7 +20,7 @@ import (
 func (s *replica) onlyLease(headers ...string) message {
 	s.t.Helper()
 	var list struct{ Items []message }
-	mustUnmarshal(s.t, s.expectStatus(200, "GET", db+"/leases", "", headers...), &list)
+	assert.MustUnmarshal(s.t, s.expectStatus(200, "GET", db+"/leases", "", headers...), &list)
 	if len(list.Items) != 1 {
 		s.t.Fatalf("got the leases %v, want one", list.Items)
 	}
@@ -30,8 +31,8 @@ func (s *replica) onlyLease(headers ...string) message {
 func (s *replica) refusalsOfEachWay(token string) map[string]message {
 	s.t.Helper()
 	var rest, hold message
-	mustUnmarshal(s.t, s.expectStatus(423, "POST", db+"/acquire", "wait=0", token), &rest)
-	mustUnmarshal(s.t, s.expectStatus(423, "POST", db+"/hold", "wait=0", token), &hold)
+	assert.MustUnmarshal(s.t, s.expectStatus(423, "POST", db+"/acquire", "wait=0", token), &rest)
+	assert.MustUnmarshal(s.t, s.expectStatus(423, "POST", db+"/hold", "wait=0", token), &hold)
 	w := s.open(token)
 	w.expect("welcome")
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"0s"}`)
@@ -48,14 +49,14 @@ func TestARefusalNamesTheHolderOnlyToReadersAtAFollowerAndAfterAFailover(t *test
 	check := func() {
 		for way, refusal := range s.refusalsOfEachWay(ops) {
 			got, named := refusal["held_by"].(message)
-			assertEqual(t, way+" names the holder", named, true)
+			assert.Equal(t, way+" names the holder", named, true)
 			hasFields(t, got, want)
-			assertLacks(t, refusal["detail"].(string), "nightly")
+			assert.Lacks(t, refusal["detail"].(string), "nightly")
 		}
 		for way, refusal := range s.refusalsOfEachWay(ci) {
-			assertEqual(t, "held_by without the scope read, over "+way, refusal["held_by"], nil)
+			assert.Equal(t, "held_by without the scope read, over "+way, refusal["held_by"], nil)
 		}
-		assertLacks(t, s.expectStatus(429, "POST", db+"/consume", "", ops), "held_by")
+		assert.Lacks(t, s.expectStatus(429, "POST", db+"/consume", "", ops), "held_by")
 	}
 
 	check()
@@ -85,7 +86,7 @@ func TestARefusalNamesTheHolderOnlyIfTheWaiterStillMayRead(t *testing.T) {
 			testenv.NoError(t, s.cfg.Tokens.Replace([]byte(entry+ciEntry)))
 
 			var overREST message
-			mustUnmarshal(t, <-rest, &overREST)
+			assert.MustUnmarshal(t, <-rest, &overREST)
 			refusals := map[string]message{
 				"REST":    overREST,
 				"hold":    hold.expect("refused"),
@@ -93,7 +94,7 @@ func TestARefusalNamesTheHolderOnlyIfTheWaiterStillMayRead(t *testing.T) {
 			}
 			for way, refusal := range refusals {
 				hasFields(t, refusal, message{"kind": "no_permit"})
-				assertEqual(t, way+" names the holder", refusal["held_by"] != nil, wantNamed)
+				assert.Equal(t, way+" names the holder", refusal["held_by"] != nil, wantNamed)
 			}
 		})
 	}
@@ -115,8 +116,8 @@ func TestTheListOfLeasesKeepsTheTimeOfAGrantThroughAnOutage(t *testing.T) {
 
 		listed := s.onlyLease()
 		var revoked, broken message
-		mustUnmarshal(t, s.expectStatus(200, "POST", db+"/leases/"+listed["id"].(string)+"/revoke", ""), &revoked)
-		mustUnmarshal(t, s.expectStatus(200, "DELETE", db+"/leases/"+listed["id"].(string), ""), &broken)
+		assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/leases/"+listed["id"].(string)+"/revoke", ""), &revoked)
+		assert.MustUnmarshal(t, s.expectStatus(200, "DELETE", db+"/leases/"+listed["id"].(string), ""), &broken)
 		for _, got := range []message{listed, revoked, broken} {
 			hasFields(t, got, want)
 		}

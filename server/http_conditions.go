@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 )
 
 // This file reads If-Match and If-None-Match (RFC 9110). With them, a client changes a semaphore, a template or a
@@ -51,7 +52,7 @@ func tagsOf(r *http.Request, header string) (tags []string, err error) {
 		m := firstTag.FindStringSubmatch(list)
 		switch {
 		case m == nil:
-			return nil, badRequest(header, `%s must be * or the ETags of revisions, such as "3"`, header)
+			return nil, api.BadRequest(header, `%s must be * or the ETags of revisions, such as "3"`, header)
 		case m[1] != "":
 			tags = append(tags, m[1])
 		case m[2] != "":
@@ -91,7 +92,7 @@ func (s *Server) conditionOf(
 		}
 	}
 	rev, err := currentRev(name)
-	if err != nil && (!mayCreate || s.presenter.problemOf(err).Status != http.StatusNotFound) {
+	if err != nil && (!mayCreate || s.presenter.ProblemOf(err).Status != http.StatusNotFound) {
 		return engine.Condition{}, err
 	}
 	exists := err == nil
@@ -100,12 +101,12 @@ func (s *Server) conditionOf(
 	}
 	switch {
 	case match != nil && !exists:
-		return engine.Condition{}, newProblem(errRevMismatch.Kind, "%s does not exist, but If-Match requires it", name)
+		return engine.Condition{}, api.NewProblem(errRevMismatch.Kind, "%s does not exist, but If-Match requires it", name)
 	case match != nil && !matches(match):
-		return engine.Condition{}, newProblem(errRevMismatch.Kind,
+		return engine.Condition{}, api.NewProblem(errRevMismatch.Kind,
 			"%s has revision %d, which If-Match does not name; read it again", name, rev)
 	case matches(noneMatch):
-		return engine.Condition{}, newProblem(errRevMismatch.Kind, "%s has revision %d, which If-None-Match excludes",
+		return engine.Condition{}, api.NewProblem(errRevMismatch.Kind, "%s has revision %d, which If-None-Match excludes",
 			name, rev)
 	case !mayCreate && noneMatch == nil && slices.Contains(match, "*"):
 		// Any revision will do, and the change fails if there is none.

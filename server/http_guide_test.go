@@ -3,12 +3,12 @@ package server
 import (
 	"fmt"
 	"net/http"
-	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/openapi"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests guess at the API as a newcomer does, and check that each error leads to the right call.
@@ -58,8 +58,8 @@ func TestAWrongGuessOverRESTLeadsToTheRightCall(t *testing.T) {
 
 			got := s.doRequest(method, path, guess.body, "Accept: text/plain")
 
-			assertEqual(t, "status", got.Code, guess.status)
-			assertContains(t, got.Body.String(), guess.want)
+			assert.Equal(t, "status", got.Code, guess.status)
+			assert.Contains(t, got.Body.String(), guess.want)
 		})
 	}
 }
@@ -68,10 +68,10 @@ func TestAnErrorGivesNoAdviceThatMisleads(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 
-	assertLacks(t, s.expectStatus(400, "POST", db+"/acquire", "limit=1&ttl=30ms"), "ttl-max")
-	assertLacks(t, s.expectStatus(400, "POST", db+"/acquire", "owner=me"), "ticket", "create")
-	assertLacks(t, s.expectStatus(400, "PUT", db, "size=1"), "priority_step")
-	assertLacks(t, s.expectStatus(400, "PUT", db, `{"policy":{"id":"a"}}`), "mode")
+	assert.Lacks(t, s.expectStatus(400, "POST", db+"/acquire", "limit=1&ttl=30ms"), "ttl-max")
+	assert.Lacks(t, s.expectStatus(400, "POST", db+"/acquire", "owner=me"), "ticket", "create")
+	assert.Lacks(t, s.expectStatus(400, "PUT", db, "size=1"), "priority_step")
+	assert.Lacks(t, s.expectStatus(400, "PUT", db, `{"policy":{"id":"a"}}`), "mode")
 }
 
 // Clients take the kind not_found for a server of an older release, and a plain 404 for a wrong URL.
@@ -81,23 +81,23 @@ func TestAPathOutsideTheAPIIsAnsweredInPlainText(t *testing.T) {
 
 	got := s.doRequest("GET", "/api/v1/nodes", "", "Accept: application/json")
 
-	assertContains(t, got.Header().Get("Content-Type"), "text/plain")
-	assertContains(t, got.Body.String(), "/openapi.json")
-	assertLacks(t, got.Body.String(), kindNotFound)
+	assert.Contains(t, got.Header().Get("Content-Type"), "text/plain")
+	assert.Contains(t, got.Body.String(), "/openapi.json")
+	assert.Lacks(t, got.Body.String(), api.KindNotFound)
 }
 
 func TestAPatchOfAnUnknownSemaphoreIsToldHowToCreateIt(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 
-	assertContains(t, s.expectStatus(404, "PATCH", db, `{"limit":20}`), "PUT /v1/semaphores/{name}")
+	assert.Contains(t, s.expectStatus(404, "PATCH", db, `{"limit":20}`), "PUT /v1/semaphores/{name}")
 }
 
 func TestAWebSocketAtAWrongPathIsToldTheRightOne(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 
-	assertContains(t, s.expectStatus(405, "GET", db+"/acquire", "", "Upgrade: websocket"), "GET /v1/ws")
+	assert.Contains(t, s.expectStatus(405, "GET", db+"/acquire", "", "Upgrade: websocket"), "GET /v1/ws")
 }
 
 func TestAWrongGuessOverTheChannelLeadsToTheRightMessage(t *testing.T) {
@@ -138,7 +138,7 @@ func TestAChannelSaysWhyItsTokenIsRefused(t *testing.T) {
 
 		_, _, err := w.ReadMessage()
 
-		assertContains(t, fmt.Sprint(err), want)
+		assert.Contains(t, fmt.Sprint(err), want)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestACancelThatNamesNoRequestWarns(t *testing.T) {
 	w.send(`{"type":"cancel","ref":"1"}`)
 	w.expect("cancelled")
 
-	assertContains(t, string(w.last), `"warnings":["nothing was cancelled`)
+	assert.Contains(t, string(w.last), `"warnings":["nothing was cancelled`)
 }
 
 func TestAWrongUseOfAPolicyIsExplained(t *testing.T) {
@@ -164,22 +164,8 @@ func TestAWrongUseOfAPolicyIsExplained(t *testing.T) {
 	withoutZeros := s.expectStatus(422, "PUT", policy, strings.ReplaceAll(gold(t), "\x00", ""), asCurlSends)
 	inJSON := s.expectStatus(400, "PUT", policy, `{"wasm":"AGFzbQ=="}`)
 
-	assertContains(t, doubled, "the policy gold made 2 of the 1 that you asked for")
-	assertContains(t, atFaceValue, "ask for fewer")
-	assertContains(t, withoutZeros, "-T FILE")
-	assertContains(t, inJSON, "-T FILE")
-}
-
-func TestEveryCallThatAHintNamesExists(t *testing.T) {
-	t.Parallel()
-	var document struct{ Paths map[string]map[string]any }
-	mustUnmarshal(t, string(openapi.Document), &document)
-	calls := regexp.MustCompile(`([A-Z]+) (/\S+)`)
-	for _, topic := range routeHints {
-		for _, call := range calls.FindAllStringSubmatch(topic.hint, -1) {
-			if document.Paths[call[2]][strings.ToLower(call[1])] == nil {
-				t.Errorf("a hint names %s, want only calls of the OpenAPI document", call[0])
-			}
-		}
-	}
+	assert.Contains(t, doubled, "the policy gold made 2 of the 1 that you asked for")
+	assert.Contains(t, atFaceValue, "ask for fewer")
+	assert.Contains(t, withoutZeros, "-T FILE")
+	assert.Contains(t, inJSON, "-T FILE")
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -14,6 +15,9 @@ import (
 	"time"
 
 	"github.com/labstack/echo/v4"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // This file has the middleware that does not decide on access. routes.go puts it in order.
@@ -28,7 +32,9 @@ func chain(middleware ...echo.MiddlewareFunc) echo.MiddlewareFunc {
 	}
 }
 
-func responseWriterOf(c echo.Context) *responseWriter { return c.Response().Writer.(*responseWriter) }
+func responseWriterOf(c echo.Context) *httpio.ResponseWriter {
+	return c.Response().Writer.(*httpio.ResponseWriter)
+}
 
 // countInFlight counts the requests that Shutdown waits for.
 func (s *Server) countInFlight(next echo.HandlerFunc) echo.HandlerFunc {
@@ -83,8 +89,8 @@ func requestID(r *http.Request) string {
 func setSecurityHeaders(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) error {
 		h := c.Response().Header()
-		h["Cache-Control"] = noStore
-		h["X-Content-Type-Options"] = noSniff
+		h["Cache-Control"] = httpio.NoStore
+		h["X-Content-Type-Options"] = httpio.NoSniff
 		return next(c)
 	}
 }
@@ -100,13 +106,13 @@ func (s *Server) measureAndLog(next echo.HandlerFunc) echo.HandlerFunc {
 	}
 }
 
-func (s *Server) recordRequest(rw *responseWriter, r *http.Request, took time.Duration) {
+func (s *Server) recordRequest(rw *httpio.ResponseWriter, r *http.Request, took time.Duration) {
 	s.metrics.Request(r, rw.Status(), took)
 	if s.cfg.LogRequests && !isHealthCheck(r) {
 		path := withoutSecrets(r.URL.EscapedPath())
 		s.log.Info("request",
 			"method", r.Method, "path", path, "status", rw.Status(), "took", took, "by", rw.Who().Name, issuerAttr(rw.Who()),
-			"address", s.trustedProxies.addressOf(r, rw.Who()), "request_id", rw.Header().Get("X-Request-Id"))
+			"address", s.trustedProxies.AddressOf(r, rw.Who()), "request_id", rw.Header().Get("X-Request-Id"))
 	}
 }
 
@@ -117,7 +123,7 @@ func recoverPanics(next echo.HandlerFunc) echo.HandlerFunc {
 			switch v := recover(); v {
 			case nil:
 			case http.ErrAbortHandler: // The leader's answer to a forwarded request broke off.
-				c.Error(errClientLeft)
+				c.Error(httpio.ErrClientLeft)
 			default:
 				c.Error(fmt.Errorf("panic: %v\n%s", v, debug.Stack()))
 			}
@@ -144,13 +150,13 @@ func (s *Server) handleError(err error, c echo.Context) {
 	case errors.Is(err, echo.ErrNotFound) && s.cfg.Web != nil && !strings.HasPrefix(r.URL.Path, "/v1/"):
 		s.serveWeb(w, r)
 	case errors.Is(err, echo.ErrNotFound):
-		s.fail(w, r, pathNotFound(r))
+		s.fail(w, r, api.PathNotFound(r))
 	case errors.Is(err, echo.ErrMethodNotAllowed):
 		allowed := strings.TrimPrefix(w.Header().Get("Allow"), "OPTIONS, ")
-		s.fail(w, r, newProblem(kindMethodNotAllowed,
-			"method %s is not allowed here, only %s; %s", r.Method, allowed, routeAdvice(r)))
+		s.fail(w, r, api.NewProblem(api.KindMethodNotAllowed,
+			"method %s is not allowed here, only %s; %s", r.Method, allowed, api.RouteAdvice(r)))
 	default:
-		s.fail(w, r, withAdvice(r, err))
+		s.fail(w, r, api.WithAdvice(r, err))
 	}
 }
 
@@ -178,7 +184,38 @@ func pathValue(r *http.Request, part string) (string, error) {
 	}
 	value, err := url.PathUnescape(part)
 	if err != nil {
-		return "", badRequest("", "the path has an invalid escape; %% is written %%25")
+		return "", api.BadRequest("", "the path has an invalid escape; %% is written %%25")
 	}
 	return value, nil
+}
+
+// fail answers a request with err, and logs the cause of an internal error.
+func (s *Server) fail(w *httpio.ResponseWriter, r *http.Request, err error) {
+	if errors.Is(err, httpio.ErrClientLeft) {
+		w.NoteClientLeft()
+		return
+	}
+	p := s.presenter.ProblemOf(err)
+	if p.Kind == api.KindInternal {
+		p.RequestID = w.Header().Get("X-Request-Id")
+		s.log.Error("request failed",
+			"request_id", p.RequestID, "method", r.Method, "route", r.Pattern, "error", p.Unwrap())
+	}
+	if strings.HasPrefix(r.URL.Path, httpio.FleetLockPath) {
+		p.Value = cmp.Or(p.Detail, p.Title)
+	}
+	httpio.SendProblem(w, r, p)
+}
+
+// serveWeb passes a request to Config.Web, and adds api.RouteAdvice to a refusal in plain text. That refusal must not
+// become a problem, because clients take the kind not_found for a server of an older release.
+func (s *Server) serveWeb(w *httpio.ResponseWriter, r *http.Request) {
+	s.cfg.Web.ServeHTTP(w, r)
+	h := w.Header()
+	refused := w.Status() == http.StatusNotFound || w.Status() == http.StatusMethodNotAllowed
+	isText := slices.Equal(h["Content-Type"], httpio.TextType)
+	canAppend := isText && h.Get("Content-Length") == "" && h.Get("Content-Encoding") == ""
+	if refused && canAppend {
+		_, _ = fmt.Fprintln(w, api.RouteAdvice(r)) // A client that has left needs no advice.
+	}
 }

@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // A list comes in pages: count limits the items, and the field next of one page is the parameter after of the following
@@ -50,18 +53,18 @@ func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 	}
 
 	for _, path := range []string{"/v1/semaphores", "/v1/history", "/v1/leases", "/v1/templates"} {
-		var first, second list[message]
+		var first, second api.List[message]
 		firstText := s.expectStatus(200, "GET", path+"?count=1", "", narrow)
-		mustUnmarshal(t, firstText, &first)
+		assert.MustUnmarshal(t, firstText, &first)
 		if first.Next == nil {
 			t.Fatalf("%s: got %s, want a next page", path, firstText)
 		}
 		secondText := s.expectStatus(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "", narrow)
-		mustUnmarshal(t, secondText, &second)
+		assert.MustUnmarshal(t, secondText, &second)
 
-		assertContains(t, firstText, `"a/1`)
-		assertContains(t, secondText, `"z/1`)
-		assertLacks(t, firstText+secondText, "foreign")
+		assert.Contains(t, firstText, `"a/1`)
+		assert.Contains(t, secondText, `"z/1`)
+		assert.Lacks(t, firstText+secondText, "foreign")
 		if second.Next != nil {
 			t.Errorf("%s: got %s, want no third page", path, secondText)
 		}
@@ -92,25 +95,25 @@ func TestPagesAreBoundedInBytes(t *testing.T) {
 		s.mustAcquire(fmt.Sprint("m", i), "ttl=1h")
 	}
 
-	var first list[struct{}]
+	var first api.List[struct{}]
 	text := s.expectStatus(200, "GET", "/v1/semaphores", "")
-	mustUnmarshal(t, text, &first)
-	if most := pageBytesMax + 300_000; len(text) > most { // The last item may exceed the bound.
+	assert.MustUnmarshal(t, text, &first)
+	if most := httpio.PageBytesMax + 300_000; len(text) > most { // The last item may exceed the bound.
 		t.Errorf("got %d bytes with %d items, want at most %d bytes", len(text), len(first.Items), most)
 	}
 	if first.Next == nil {
 		t.Fatalf("got %d items and no next page, want one", len(first.Items))
 	}
 
-	var second list[struct{}]
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/semaphores?after="+*first.Next, ""), &second)
-	assertEqual(t, "items on both pages", len(first.Items)+len(second.Items), names)
-	assertEqual(t, "next of the second page", second.Next, nil)
+	var second api.List[struct{}]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/semaphores?after="+*first.Next, ""), &second)
+	assert.Equal(t, "items on both pages", len(first.Items)+len(second.Items), names)
+	assert.Equal(t, "next of the second page", second.Next, nil)
 
-	var brief list[struct{}]
+	var brief api.List[struct{}]
 	text = s.expectStatus(200, "GET", "/v1/semaphores?brief=true", "")
-	mustUnmarshal(t, text, &brief)
-	assertEqual(t, "items on a brief page", len(brief.Items), names)
+	assert.MustUnmarshal(t, text, &brief)
+	assert.Equal(t, "items on a brief page", len(brief.Items), names)
 	if len(text) > names*1000 {
 		t.Errorf("got a brief page of %d bytes, want at most %d", len(text), names*1000)
 	}
@@ -124,7 +127,7 @@ func TestAMisspeltParameterOfAListGetsAWarning(t *testing.T) {
 		var got struct {
 			Warnings []string `json:"warnings"`
 		}
-		mustUnmarshal(t, s.expectStatus(200, "GET", path, ""), &got)
+		assert.MustUnmarshal(t, s.expectStatus(200, "GET", path, ""), &got)
 		return strings.Join(got.Warnings, "")
 	}
 
@@ -162,8 +165,8 @@ func TestListsComeInPages(t *testing.T) {
 	} {
 		seen, after := 0, ""
 		for {
-			var page list[message]
-			mustUnmarshal(t, s.expectStatus(200, "GET", path+"&count=3&after="+after, ""), &page)
+			var page api.List[message]
+			assert.MustUnmarshal(t, s.expectStatus(200, "GET", path+"&count=3&after="+after, ""), &page)
 			seen += len(page.Items)
 			if page.Next == nil {
 				break
@@ -175,16 +178,16 @@ func TestListsComeInPages(t *testing.T) {
 		}
 	}
 
-	var ofHolder list[leaseInfo]
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/leases?holder=h1", ""), &ofHolder)
+	var ofHolder api.List[api.LeaseInfo]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/leases?holder=h1", ""), &ofHolder)
 	if len(ofHolder.Items) != 3 {
 		t.Fatalf("got %+v, want 3 leases of h1", ofHolder.Items)
 	}
-	assertEqual(t, "holder", ofHolder.Items[0].Holder, "h1")
-	assertEqual(t, "via", ofHolder.Items[0].Via, "http")
+	assert.Equal(t, "holder", ofHolder.Items[0].Holder, "h1")
+	assert.Equal(t, "via", ofHolder.Items[0].Via, "http")
 
-	var old list[leaseInfo]
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/leases?older_than=1h", ""), &old)
+	var old api.List[api.LeaseInfo]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/leases?older_than=1h", ""), &old)
 	if len(old.Items) != 0 {
 		t.Errorf("got %+v, want no lease that is older than 1h", old.Items)
 	}

@@ -10,6 +10,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests record the server's OpenTelemetry spans. s.mustAcquire returns a lease string, which has the form
@@ -55,7 +56,7 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 	})
 	want := map[string]string{route: "the client's", "acquire": route, "wait": "acquire", "commit": "acquire"}
 	for span, parent := range want {
-		assertEqual(t, "parent of the span "+span, parents[span], parent)
+		assert.Equal(t, "parent of the span "+span, parents[span], parent)
 	}
 }
 
@@ -88,7 +89,7 @@ func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 		text, _ := json.Marshal(tracetest.SpanStubsFromReadOnlySpans(spans.Ended()))
 		return string(text), strings.Count(string(text), "/"+id) == 2
 	})
-	assertLacks(t, exported, secret)
+	assert.Lacks(t, exported, secret)
 }
 
 func TestNoSpanHasASecretThatACallerHasMisplaced(t *testing.T) {

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net"
 	"net/http"
@@ -16,6 +15,8 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // This file has the helpers that most tests of the package use. Those for the lease channel are in channel_test.go,
@@ -125,47 +126,19 @@ func (s *replica) mustAcquire(name, parameters string) string {
 }
 
 // status returns the status of a semaphore.
-func (s *replica) status(name string) semaphoreStatus {
+func (s *replica) status(name string) api.SemaphoreStatus {
 	s.t.Helper()
-	var found semaphore
-	mustUnmarshal(s.t, s.doRequest("GET", "/v1/semaphores/"+name, "").Body.String(), &found)
+	var found api.Semaphore
+	assert.MustUnmarshal(s.t, s.doRequest("GET", "/v1/semaphores/"+name, "").Body.String(), &found)
 	return found.Status
 }
 
-// mustUnmarshal decodes JSON, or ends the test.
-func mustUnmarshal(t *testing.T, text string, into any) {
-	t.Helper()
-	if err := json.Unmarshal([]byte(text), into); err != nil {
-		t.Fatalf("%s: %v", text, err)
-	}
-}
-
 // problemIn decodes the body of an error response.
-func problemIn(t *testing.T, text string) problem {
+func problemIn(t *testing.T, text string) api.Problem {
 	t.Helper()
-	p := problem{busy: &busy{}} // encoding/json cannot allocate an unexported embedded struct.
-	mustUnmarshal(t, text, &p)
+	p := api.Problem{Busy: &api.Busy{}} // A test may read the fields of Busy in any problem.
+	assert.MustUnmarshal(t, text, &p)
 	return p
-}
-
-// assertContains checks that a text has all the parts.
-func assertContains(t *testing.T, text string, parts ...string) {
-	t.Helper()
-	for _, part := range parts {
-		if !strings.Contains(text, part) {
-			t.Errorf("got %.2000s, want %#q in it", text, part)
-		}
-	}
-}
-
-// assertLacks checks that a text has none of the parts.
-func assertLacks(t *testing.T, text string, parts ...string) {
-	t.Helper()
-	for _, part := range parts {
-		if strings.Contains(text, part) {
-			t.Errorf("got %s, want no %#q in it", text, part)
-		}
-	}
 }
 
 // hasFields compares those fields of a message that want names. Numbers are float64.
@@ -196,18 +169,10 @@ func assertAtLeast(t *testing.T, m message, field string, least float64) {
 	}
 }
 
-// assertEqual compares a value with the wanted one. what names the value in a failure.
-func assertEqual[T any](t *testing.T, what string, got, want T) {
-	t.Helper()
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", what, diff)
-	}
-}
-
 // awaitWaiting waits until n requests wait for db.
 func (s *replica) awaitWaiting(n int) {
 	s.t.Helper()
-	testenv.Await(s.t, fmt.Sprint(n, " wait for db"), func() (semaphoreStatus, bool) {
+	testenv.Await(s.t, fmt.Sprint(n, " wait for db"), func() (api.SemaphoreStatus, bool) {
 		status := s.status("db")
 		return status, status.Waiting == n
 	})
@@ -216,7 +181,7 @@ func (s *replica) awaitWaiting(n int) {
 // awaitFree waits until no permit of db is in use.
 func (s *replica) awaitFree() {
 	s.t.Helper()
-	testenv.Await(s.t, "db is free", func() (semaphoreStatus, bool) {
+	testenv.Await(s.t, "db is free", func() (api.SemaphoreStatus, bool) {
 		status := s.status("db")
 		return status, status.InUse == 0
 	})

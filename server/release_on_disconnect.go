@@ -10,6 +10,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // This file decides what becomes of a permit when its lease channel or its hold stream ends.
@@ -107,7 +108,7 @@ func (st *holdStream) causeOfDisconnect(err error) disconnectCause {
 	switch {
 	case errors.Is(err, errClientSilent):
 		return clientSilent
-	case !errors.Is(err, errClientLeft):
+	case !errors.Is(err, httpio.ErrClientLeft):
 		return serverClosed
 	case st.closedByClient():
 		return clientClosed

@@ -17,6 +17,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // If a holder closes its connection, its permit is free immediately. If the network fails, the holder may still be at
@@ -207,9 +208,9 @@ func TestALeaseEndsEarlyOnlyIfTheErrorsOfItsSocketProveAClose(t *testing.T) {
 						if test.kept && held != 5*time.Minute {
 							t.Errorf("the next holder came after %v, want the TTL of 5m to pass first", held)
 						}
-						if !test.kept && held > aliveAfter {
+						if !test.kept && held > httpio.AliveAfter {
 							t.Errorf("the next holder came after %v, want it by the next write, within %v",
-								held, aliveAfter)
+								held, httpio.AliveAfter)
 						}
 					})
 				})

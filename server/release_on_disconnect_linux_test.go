@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
 )
 
 // These tests break real sockets, to check what the server concludes from the errors of Linux. Each of holderKinds
@@ -184,7 +185,7 @@ func TestReleasesAreServedAlthoughTheirAnswersCannotBeWritten(t *testing.T) {
 
 			_ = w.Close()
 			testenv.AwaitEqual(t, "a write has failed", true, func() bool {
-				c.send(plainMessage{Type: "alive"})
+				c.send(api.PlainMessage{Type: "alive"})
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				return c.closeReason != nil

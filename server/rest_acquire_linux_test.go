@@ -1,10 +1,5 @@
 package server
 
-// Only on Linux does the server ask the kernel whether a client is still there.
-//
-// s.dial sends raw HTTP over a new connection, and waitingRequest is an acquire that waits up to a minute for db.
-// s.awaitWaiting waits until db has so many waiters, and s.awaitFree until no permit of db is in use.
-
 import (
 	"bufio"
 	"errors"

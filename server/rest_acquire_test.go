@@ -18,6 +18,9 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // These tests cover acquiring, renewing and releasing over REST.
@@ -30,9 +33,9 @@ const db = "/v1/semaphores/db"
 func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	var got lease
+	var got api.Grant
 	granted := s.expectStatus(200, "POST", db+"/acquire", `{"permits":2,"limit":3,"ttl":"1m","holder":"anna"}`)
-	mustUnmarshal(t, granted, &got)
+	assert.MustUnmarshal(t, granted, &got)
 	if !strings.HasPrefix(got.Lease, got.ID+".") {
 		t.Errorf("got the lease string %q, want it to begin with %q", got.Lease, got.ID+".")
 	}
@@ -48,13 +51,13 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	if got.Fence < 1 {
 		t.Errorf("got the fence %d, want at least 1", got.Fence)
 	}
-	assertEqual(t, "permits", got.Permits,
-		[]leasePermits{{Semaphore: "db", Requested: 2, Weight: 2, Slots: []int{0, 1}}})
+	assert.Equal(t, "permits", got.Permits,
+		[]api.LeasePermits{{Semaphore: "db", Requested: 2, Weight: 2, Slots: []int{0, 1}}})
 
-	var renewed lease
-	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/renew", "ttl=2m&lease="+got.Lease), &renewed)
-	assertEqual(t, "id after the renewal", renewed.ID, got.ID)
-	assertEqual(t, "fence after the renewal", renewed.Fence, got.Fence)
+	var renewed api.Grant
+	assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/renew", "ttl=2m&lease="+got.Lease), &renewed)
+	assert.Equal(t, "id after the renewal", renewed.ID, got.ID)
+	assert.Equal(t, "fence after the renewal", renewed.Fence, got.Fence)
 	if *renewed.ValidityMS <= 60_000 {
 		t.Errorf("got validity_ms %d after the renewal, want over 60000", *renewed.ValidityMS)
 	}
@@ -84,9 +87,9 @@ func TestALeaseMayHavePermitsOfSeveralSemaphores(t *testing.T) {
 	s := serve(t)
 	s.expectStatus(201, "PUT", "/v1/semaphores/gpu", "limit=2")
 	s.expectStatus(201, "PUT", "/v1/semaphores/licence", "limit=1")
-	var got lease
-	mustUnmarshal(t, s.expectStatus(200, "POST", "/v1/acquire", `{"permits":{"licence":1,"gpu":2}}`), &got)
-	assertEqual(t, "permits", got.Permits, []leasePermits{
+	var got api.Grant
+	assert.MustUnmarshal(t, s.expectStatus(200, "POST", "/v1/acquire", `{"permits":{"licence":1,"gpu":2}}`), &got)
+	assert.Equal(t, "permits", got.Permits, []api.LeasePermits{
 		{Semaphore: "gpu", Requested: 2, Weight: 2, Slots: []int{0, 1}},
 		{Semaphore: "licence", Requested: 1, Weight: 1, Slots: []int{0}},
 	})
@@ -109,8 +112,8 @@ func TestAllThatIsFreeIsTakenOrNothing(t *testing.T) {
 	s := serve(t)
 	s.mustAcquire("db", "limit=5")
 	for _, body := range []string{"permits=all_free", `{"permits":"all_free","wait":"1m"}`} { // all_free never waits.
-		var got lease
-		mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", body), &got)
+		var got api.Grant
+		assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", body), &got)
 		if got.Permits[0].Weight != 4 {
 			t.Errorf("got the weight %d, want 4", got.Permits[0].Weight)
 		}
@@ -139,7 +142,7 @@ func TestARequestWithAKeyIsTheSameWhenItIsMadeAgain(t *testing.T) {
 	for range 2 {
 		go func() { answers <- s.doRequest("POST", db+"/acquire", "key=k&wait=1m").Body.String() }()
 	}
-	assertContains(t, testenv.Receive(t, "one call is superseded", answers), `"superseded"`)
+	assert.Contains(t, testenv.Receive(t, "one call is superseded", answers), `"superseded"`)
 	s.expectStatus(204, "DELETE", db+"?break=true", "")
 	testenv.Receive(t, "the other call ends", answers)
 }
@@ -167,7 +170,7 @@ func TestAGrantThatCannotBeWrittenIsGivenBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.missGrant("limit=1&ttl=1h")
-	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
+	assert.Contains(t, s.expectStatus(200, "GET", "/metrics", ""),
 		`permitd_acquires_total{outcome="granted",semaphore="db"} 1`)
 	s.awaitFree()
 }
@@ -208,7 +211,7 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 		{404, "DELETE", db + "/leases/nobody", "", "unknown_lease", ""},
 		{404, "GET", "/v1/nothing", "", "not_found", ""},
 		{405, "GET", acquire, "", "method_not_allowed", "only POST"},
-		{413, "POST", acquire, strings.Repeat("x", bodyMax+1), "too_large", "65536"},
+		{413, "POST", acquire, strings.Repeat("x", httpio.BodyMax+1), "too_large", "65536"},
 	} {
 		request := fmt.Sprintf("%s %s %.80s", test.method, test.path, test.body)
 		text := s.expectStatus(test.status, test.method, test.path, test.body)
@@ -235,7 +238,7 @@ func TestALimitThatDiffersIsNamedBesideTheExistingOne(t *testing.T) {
 	s := serve(t)
 	s.mustAcquire("exports", "limit=5")
 	text := s.expectStatus(409, "POST", "/v1/semaphores/exports/acquire", "limit=2", "Accept: text/plain")
-	assertContains(t, text, "5", "2")
+	assert.Contains(t, text, "5", "2")
 	p := problemIn(t, s.expectStatus(409, "POST", "/v1/semaphores/exports/acquire", "limit=2"))
 	if p.Yours != 2 || p.Existing != 5 {
 		t.Errorf("got yours %v and existing %v, want 2 and 5", p.Yours, p.Existing)
@@ -253,8 +256,8 @@ func TestEveryNameIsServedAsGiven(t *testing.T) {
 		if strings.Trim(name, ".") == "" || name == "-" { // Clients resolve dots, so these names go in the query.
 			target = "/v1/semaphores/-/acquire?name=" + url.QueryEscape(name)
 		}
-		var got lease
-		mustUnmarshal(t, s.expectStatus(200, "POST", target, "limit=1"), &got)
+		var got api.Grant
+		assert.MustUnmarshal(t, s.expectStatus(200, "POST", target, "limit=1"), &got)
 		if len(got.Permits) != 1 || got.Permits[0].Semaphore != name {
 			t.Errorf("got %+v, want only permits of %q", got.Permits, name)
 		}
@@ -348,8 +351,8 @@ func TestAStoppedServerTellsWhoWaitsItsPlace(t *testing.T) {
 	}
 
 	p := problemIn(t, testenv.Receive(t, "the waiter is answered", answer))
-	if p.Kind != kindDraining || p.Place == "" {
-		t.Errorf("got %s with the place %q, want %s with a place", p.Kind, p.Place, kindDraining)
+	if p.Kind != api.KindDraining || p.Place == "" {
+		t.Errorf("got %s with the place %q, want %s with a place", p.Kind, p.Place, api.KindDraining)
 	}
 	for _, path := range []string{"/readyz", db} {
 		s.expectStatus(503, "GET", path, "")
@@ -379,8 +382,8 @@ func TestWhoWaitsKeepsThePlaceThroughARestartOfTheOnlyServer(t *testing.T) {
 	go second.doRequest("POST", db+"/acquire", "wait=1m&holder=earlier&place="+place)
 	second.awaitWaiting(2)
 
-	var waiters list[waiterInfo]
-	mustUnmarshal(t, second.expectStatus(200, "GET", db+"/waiters", ""), &waiters)
+	var waiters api.List[api.WaiterInfo]
+	assert.MustUnmarshal(t, second.expectStatus(200, "GET", db+"/waiters", ""), &waiters)
 	if waiters.Items[0].Holder != "earlier" {
 		t.Errorf(`got the waiters %+v, want the holder "earlier" first`, waiters.Items)
 	}

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
@@ -22,7 +23,7 @@ import (
 //	@Router			/v1/backup [get]
 func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if who.Expires > 0 {
-		return newProblem(kindForbidden,
+		return api.NewProblem(api.KindForbidden,
 			"a backup has the signing secret, which would outlast a signed token; use a token of the tokens file")
 	}
 	image, err := s.engine.Snapshot(s.ctx)
@@ -34,7 +35,7 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *auth.Princi
 		return err
 	}
 	s.log.Info("operator", "act", "backup_taken",
-		"by", who.Name, issuerAttr(who), "address", s.trustedProxies.addressOf(r, who), "bytes", file.Len())
+		"by", who.Name, issuerAttr(who), "address", s.trustedProxies.AddressOf(r, who), "bytes", file.Len())
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.Itoa(file.Len()))
 	_, _ = w.Write(file.Bytes()) // the client notices a short answer

@@ -6,7 +6,9 @@ import (
 	"time"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -34,13 +36,13 @@ type shareBalance struct {
 
 // ownBalance is what remains of one budget of a tenant.
 type ownBalance struct {
-	balance
+	api.Balance
 	Capacity int64 `json:"capacity"`         // How much the budget holds when it is full, which includes `top_up`.
 	TopUp    int64 `json:"top_up,omitempty"` // By how much the quota is raised until its period ends.
 }
 
 func ownBalanceOf(b rules.BudgetStatus) ownBalance {
-	return ownBalance{balance: balanceOf(b), Capacity: b.Capacity(), TopUp: b.TopUp}
+	return ownBalance{Balance: api.BalanceOf(b), Capacity: b.Capacity(), TopUp: b.TopUp}
 }
 
 // balanceList is a page of balances.
@@ -55,7 +57,7 @@ type balanceList struct {
 
 // balanceQuery asks for a page of balances.
 type balanceQuery struct {
-	pageQuery
+	httpio.PageQuery
 	Sort string `json:"sort"`
 }
 
@@ -74,7 +76,7 @@ type balanceQuery struct {
 //	@Param			after	query	string	false	"The value of `next` from the previous page."
 //	@Produce		json
 //	@Success		200	{object}	balanceList
-//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/balances [get]
 func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
@@ -83,12 +85,12 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *auth.
 		Share  string `json:"share"`
 		Prefix string `json:"prefix"`
 	}
-	name := nameOf(r)
-	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
+	name := httpio.NameOf(r)
+	if err := cmp.Or(who.MayUse(name), httpio.Decode(w, r, &q)); err != nil {
 		return err
 	}
 	if q.Share != "" && q.Prefix+q.After != "" {
-		return badRequest("share", "share names one tenant, so leave out prefix and after")
+		return api.BadRequest("share", "share names one tenant, so leave out prefix and after")
 	}
 	return sendBalances(w, q.balanceQuery, func(after string) ([]rules.ShareBalance, error) {
 		filter := rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: after}
@@ -109,17 +111,17 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *auth.
 //	@Param			after	query	string	false	"The value of `next` from the previous page."
 //	@Produce		json
 //	@Success		200	{object}	balanceList
-//	@Failure		404	{object}	problem	"unknown_template"
+//	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/balances [get]
 func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	r.SetPathValue("name", r.PathValue("pattern")) // Both nameOf and decode read it there.
-	pattern := nameOf(r)
+	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and decode read it there.
+	pattern := httpio.NameOf(r)
 	if !who.SeesSome(pattern) {
 		return who.MayUse(pattern) // This returns the usual error for a forbidden name.
 	}
 	var q balanceQuery
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
 	return sendBalances(w, q, func(after string) ([]rules.ShareBalance, error) {
@@ -136,15 +138,15 @@ func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, wh
 // sendBalances answers with the page that q asks for. read returns the next balancesAtOnce entries, or fewer at the
 // end. Entries without budgets are skipped.
 func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string) ([]rules.ShareBalance, error)) error {
-	count, err := q.count()
+	count, err := q.Size()
 	byLeft := q.Sort == "left"
 	switch {
 	case err != nil:
 		return err
 	case !byLeft && q.Sort != "" && q.Sort != "name":
-		return badRequest("sort", "sort must be name or left")
+		return api.BadRequest("sort", "sort must be name or left")
 	case byLeft && q.After != "":
-		return badRequest("after", "sort=left has only one page; raise count, or read all pages by name")
+		return api.BadRequest("after", "sort=left has only one page; raise count, or read all pages by name")
 	}
 
 	after := q.After
@@ -182,7 +184,7 @@ func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string)
 	} else if ranking.Offered > count {
 		answer.Next = &best[count-1].Item.Cursor
 	}
-	return sendJSON(w, http.StatusOK, answer)
+	return httpio.SendJSON(w, http.StatusOK, answer)
 }
 
 func shareBalanceOf(b rules.ShareBalance) shareBalance {

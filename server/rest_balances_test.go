@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests cover the lists of what tenants have left of their budgets, and top-ups. An item's left is the smallest
@@ -31,7 +32,7 @@ func (s *replica) balances(target string, headers ...string) (items []string) {
 	s.t.Helper()
 	for after := ""; ; {
 		var page balanceList
-		mustUnmarshal(s.t, s.expectStatus(200, "GET", target+"&after="+url.QueryEscape(after), "", headers...), &page)
+		assert.MustUnmarshal(s.t, s.expectStatus(200, "GET", target+"&after="+url.QueryEscape(after), "", headers...), &page)
 		for _, b := range page.Items {
 			items = append(items, fmt.Sprint(b.Semaphore+b.Share, " ", b.Left))
 		}
@@ -93,11 +94,11 @@ func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 		}
 	}
 
-	assertContains(t, s.expectStatus(200, "GET", api+"/balances?sort=left&count=2", ""), `"hashed":true`,
+	assert.Contains(t, s.expectStatus(200, "GET", api+"/balances?sort=left&count=2", ""), `"hashed":true`,
 		fmt.Sprintf(`"total":%d`, len(left)))
 
 	// A tenant that has spent nothing has full budgets.
-	assertContains(t, s.expectStatus(200, "GET", api+"/balances?share=new", ""), `"left":1,`, `"remaining":1000,`,
+	assert.Contains(t, s.expectStatus(200, "GET", api+"/balances?share=new", ""), `"left":1,`, `"remaining":1000,`,
 		`"capacity":1000`)
 
 	s.expectStatus(200, "PATCH", "/v1/templates/api%2F*", `{"share_budgets":{"*":null}}`)
@@ -116,10 +117,10 @@ func TestBalancesAreRefusedForBadInputAndForeignTokens(t *testing.T) {
 		"sort=left&after=a": "after",
 		"share=a&prefix=a":  "share",
 	} {
-		assertContains(t, s.expectStatus(400, "GET", db+"/balances?"+query, "", ops), `"field":"`+field+`"`)
+		assert.Contains(t, s.expectStatus(400, "GET", db+"/balances?"+query, "", ops), `"field":"`+field+`"`)
 	}
 	s.expectStatus(403, "GET", db+"/balances", "", narrow)
-	assertContains(t, s.expectStatus(404, "GET", pathOfName("a/none")+"/balances", "", narrow), "unknown_semaphore")
+	assert.Contains(t, s.expectStatus(404, "GET", pathOfName("a/none")+"/balances", "", narrow), "unknown_semaphore")
 }
 
 func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
@@ -142,10 +143,10 @@ func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
 		}
 	}
 
-	assertContains(t, s.expectStatus(200, "GET", template+"/balances?sort=left", "", narrow), `"total":2`)
-	assertContains(t, s.expectStatus(200, "GET", template+"/balances?count=2", "", narrow), `"next":null`)
-	assertContains(t, s.expectStatus(400, "GET", template+"/balances?sort=size", "", ops), `"field":"sort"`)
-	assertContains(t, s.expectStatus(404, "GET", "/v1/templates/secret%2A/balances", "", ops), "unknown_template")
+	assert.Contains(t, s.expectStatus(200, "GET", template+"/balances?sort=left", "", narrow), `"total":2`)
+	assert.Contains(t, s.expectStatus(200, "GET", template+"/balances?count=2", "", narrow), `"next":null`)
+	assert.Contains(t, s.expectStatus(400, "GET", template+"/balances?sort=size", "", ops), `"field":"sort"`)
+	assert.Contains(t, s.expectStatus(404, "GET", "/v1/templates/secret%2A/balances", "", ops), "unknown_template")
 	s.expectStatus(403, "GET", "/v1/templates/secret%2A/balances", "", narrow)
 }
 
@@ -170,26 +171,26 @@ func TestATopUpChecksItsRequestAndIsShownAndLogged(t *testing.T) {
 			s.expectStatus(400, "POST", db+"/topup", bad)
 		}
 		s.expectStatus(404, "POST", "/v1/semaphores/other/topup", "budget=tokens&amount=5")
-		assertLacks(t, s.expectStatus(200, "GET", db, ""), "top_ups")
+		assert.Lacks(t, s.expectStatus(200, "GET", db, ""), "top_ups")
 
 		// One top-up goes to the common budget, and one to the tenant 42.
-		assertContains(t, s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=1k"),
+		assert.Contains(t, s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=1k"),
 			`"added":1000,"remaining":1200,"quota":1200`, `"capacity":1200,"top_up":1000`)
-		assertContains(t, s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=50&share=42"), `"added":50`,
+		assert.Contains(t, s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=50&share=42"), `"added":50`,
 			"had no balance")
-		assertContains(t, s.expectStatus(200, "GET", db, ""), `"rev":1,`,
+		assert.Contains(t, s.expectStatus(200, "GET", db, ""), `"rev":1,`,
 			`"balances":{"tokens":1200},"top_ups":{"tokens":1000}`,
 			`"balances":{"tokens":250},"top_ups":{"tokens":50}`)
-		assertContains(t, s.expectStatus(200, "GET", db+"/balances", ""), `"share":"42","left":1`,
+		assert.Contains(t, s.expectStatus(200, "GET", db+"/balances", ""), `"share":"42","left":1`,
 			`"capacity":250,"top_up":50`)
-		assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), `"type":"budget_topped_up"`, `"tokens: +1000"`,
+		assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", ""), `"type":"budget_topped_up"`, `"tokens: +1000"`,
 			`"tokens of the share \"42\": +50"`)
 
 		// The libraries' protocol has no new field, and they get what was used by subtracting. So do the RateLimit
 		// headers.
 		consumed := s.expectStatus(200, "POST", db+"/consume", "attr.tenant=42")
-		assertLacks(t, consumed, "top_up")
-		assertContains(t, consumed, `"remaining":249,"quota":250`)
+		assert.Lacks(t, consumed, "top_up")
+		assert.Contains(t, consumed, `"remaining":249,"quota":250`)
 	})
 }
 

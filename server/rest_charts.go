@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -90,21 +92,21 @@ func recentUseOf(semaphore string, samples []monitor.Sample) recentUse {
 //	@Param			count		query	int		false	"Without `semaphore`, the most items on a page, from 1 to 1,000. Default: 100."
 //	@Param			after		query	string	false	"Without `semaphore`, the value of `next` from the previous page."
 //	@Produce		json
-//	@Success		200	{object}	object{one=historyColumns,all=list[recentUse]}	"The numbers of one semaphore, or a list of all semaphores."
-//	@Failure		404	{object}	problem											"unknown_semaphore"
+//	@Success		200	{object}	object{one=historyColumns,all=api.List[recentUse]}	"The numbers of one semaphore, or a list of all semaphores."
+//	@Failure		404	{object}	api.Problem											"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/history [get]
 func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
-		pageQuery
+		httpio.PageQuery
 		Semaphore string `json:"semaphore"`
 	}
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
 	if q.Semaphore == "" {
 		describe := func(sem *engine.Semaphore) recentUse { return recentUseOf(sem.Name, s.metrics.SamplesOf(sem)) }
-		return sendSemaphores(s, w, who, q.pageQuery, "", describe)
+		return sendSemaphores(s, w, who, q.PageQuery, "", describe)
 	}
 	if err := who.MayUse(q.Semaphore); err != nil {
 		return err
@@ -140,8 +142,8 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *auth.P
 		h.Grants = append(h.Grants, v.Grants)
 		h.Refusals = append(h.Refusals, v.Refusals)
 		h.Denials = append(h.Denials, v.Denials)
-		h.WaitP50MS = append(h.WaitP50MS, milliseconds(v.WaitP50))
-		h.WaitP99MS = append(h.WaitP99MS, milliseconds(v.WaitP99))
+		h.WaitP50MS = append(h.WaitP50MS, api.Milliseconds(v.WaitP50))
+		h.WaitP99MS = append(h.WaitP99MS, api.Milliseconds(v.WaitP99))
 	}
-	return sendJSON(w, http.StatusOK, h)
+	return httpio.SendJSON(w, http.StatusOK, h)
 }

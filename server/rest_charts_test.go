@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -27,25 +29,25 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 	}
 
 	var h historyColumns
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
-	assertEqual(t, "samples of the time", len(h.At), monitor.SamplesMax)
-	assertEqual(t, "samples of the wait", len(h.WaitP99MS), monitor.SamplesMax)
-	assertEqual(t, "first sample of the use", h.InUse[0], 1)
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
+	assert.Equal(t, "samples of the time", len(h.At), monitor.SamplesMax)
+	assert.Equal(t, "samples of the wait", len(h.WaitP99MS), monitor.SamplesMax)
+	assert.Equal(t, "first sample of the use", h.InUse[0], 1)
 
 	// The list of all semaphores has a coarser series.
-	var all list[recentUse]
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history", ""), &all)
+	var all api.List[recentUse]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history", ""), &all)
 	use := all.Items[0]
-	assertEqual(t, "samples in the list", len(use.InUse), monitor.SamplesMax/monitor.SamplesOfUse)
-	assertEqual(t, "first use in the list", use.InUse[0], 1)
-	assertEqual(t, "first limit in the list", use.Limit[0], 1)
+	assert.Equal(t, "samples in the list", len(use.InUse), monitor.SamplesMax/monitor.SamplesOfUse)
+	assert.Equal(t, "first use in the list", use.InUse[0], 1)
+	assert.Equal(t, "first limit in the list", use.Limit[0], 1)
 	s.expectStatus(404, "GET", "/v1/history?semaphore=none", "")
 
 	// A deleted semaphore leaves the metrics with the next sample.
 	s.expectStatus(204, "DELETE", db+"?break=true", "")
 	s.metrics.Track(nil)
 	metrics := s.expectStatus(200, "GET", "/metrics", "")
-	assertLacks(t, metrics, `permitd_acquires_total{outcome="granted",semaphore="db"}`)
+	assert.Lacks(t, metrics, `permitd_acquires_total{outcome="granted",semaphore="db"}`)
 }
 
 func TestATickThatComesAMomentEarlyTakesItsSample(t *testing.T) {
@@ -77,9 +79,9 @@ func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
 		}
 
 		var h historyColumns
-		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
+		assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 		var o overview
-		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview", ""), &o)
+		assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview", ""), &o)
 		recent := o.Items[0].Recent
 		spans := slices.Concat(h.SpanMS[1:], recent.SpanMS[1:]) // The first ones began before the traffic.
 		for i, grants := range slices.Concat(h.Grants[1:], recent.Grants[1:]) {
@@ -104,16 +106,16 @@ func TestDenialsAreCountedApartFromRefusals(t *testing.T) {
 	s.expectStatus(201, "PUT", db,
 		`{"limit":8000,"budgets":{"tokens":{"rate":"9/1h"}},"policy":{"name":"gold","timeout":"500ms"}}`)
 
-	assertContains(t, s.expectStatus(422, "POST", db+"/acquire", "permits=4001"), "weight_exceeds_limit")
-	assertContains(t, s.expectStatus(422, "POST", db+"/acquire", "cost.tokens=10"), "cost_exceeds_burst")
-	assertContains(t, s.expectStatus(500, "POST", db+"/acquire", "permits=6000"), "policy_failed")
+	assert.Contains(t, s.expectStatus(422, "POST", db+"/acquire", "permits=4001"), "weight_exceeds_limit")
+	assert.Contains(t, s.expectStatus(422, "POST", db+"/acquire", "cost.tokens=10"), "cost_exceeds_burst")
+	assert.Contains(t, s.expectStatus(500, "POST", db+"/acquire", "permits=6000"), "policy_failed")
 	s.mustAcquire("db", "permits=4000") // This takes all 8,000 permits.
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0&attr.tier=gold")
-	assertContains(t, s.expectStatus(403, "POST", db+"/acquire", ""), "denied_by_policy")
+	assert.Contains(t, s.expectStatus(403, "POST", db+"/acquire", ""), "denied_by_policy")
 	s.metrics.Track(nil)
 
 	var h struct{ Grants, Refusals, Denials []int }
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 	var got [3]int
 	for i, series := range [][]int{h.Grants, h.Refusals, h.Denials} {
 		for _, n := range series {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -18,42 +20,42 @@ import (
 func TestConsumeIsARateLimitInOneCall(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	assertContains(t, s.expectStatus(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/240h"}}}`), `"limit":1000000`)
+	assert.Contains(t, s.expectStatus(201, "PUT", db, `{"budgets":{"tokens":{"rate":"10/240h"}}}`), `"limit":1000000`)
 
 	first := s.doRequest("POST", db+"/consume", "cost.tokens=6&key=k")
-	assertContains(t, first.Body.String(), `{"cost":{"tokens":6},`+
+	assert.Contains(t, first.Body.String(), `{"cost":{"tokens":6},`+
 		`"budgets":{"tokens":{"remaining":4,"quota":10,"window_ms":864000000,"refill_ms":86400000}}}`)
-	assertContains(t, fmt.Sprint(first.Header()), `Ratelimit:["tokens";a=4;r=4;w=86400;t=86400]`,
+	assert.Contains(t, fmt.Sprint(first.Header()), `Ratelimit:["tokens";a=4;r=4;w=86400;t=86400]`,
 		`Ratelimit-Policy:["tokens";q=10;w=864000]`)
 
 	// The same key is not charged again, and fits no acquire.
-	assertContains(t, s.expectStatus(200, "POST", db+"/consume", "cost.tokens=6&key=k"), `"repeated":true`,
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/consume", "cost.tokens=6&key=k"), `"repeated":true`,
 		`"remaining":4`)
-	assertContains(t, s.expectStatus(422, "POST", db+"/acquire", "cost.tokens=6&key=k"), "key_reused")
-	assertContains(t, s.expectStatus(422, "POST", db+"/consume", "cost.tokens=11"), `"burst":10`)
+	assert.Contains(t, s.expectStatus(422, "POST", db+"/acquire", "cost.tokens=6&key=k"), "key_reused")
+	assert.Contains(t, s.expectStatus(422, "POST", db+"/consume", "cost.tokens=11"), `"burst":10`)
 
 	// Two tokens are missing, so Retry-After is about 172,800 s.
 	refused := s.doRequest("POST", "/v1/consume", `{"permits":{"db":1},"cost":{"tokens":6}}`)
-	assertEqual(t, "status", refused.Code, 429)
-	assertContains(t, fmt.Sprint(refused.Header()), `"tokens";a=4`, "Retry-After:[17")
-	assertContains(t, refused.Body.String(), `"status":429,"kind":"no_permit"`, `"remaining":4`)
+	assert.Equal(t, "status", refused.Code, 429)
+	assert.Contains(t, fmt.Sprint(refused.Header()), `"tokens";a=4`, "Retry-After:[17")
+	assert.Contains(t, refused.Body.String(), `"status":429,"kind":"no_permit"`, `"remaining":4`)
 
-	assertContains(t, s.expectStatus(200, "GET", db, ""), `"in_use":0`, `"leases":0`, `"throttled":"tokens"`)
-	assertContains(t, s.expectStatus(200, "GET", db+"/history", ""), `"items":[]`)
-	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
+	assert.Contains(t, s.expectStatus(200, "GET", db, ""), `"in_use":0`, `"leases":0`, `"throttled":"tokens"`)
+	assert.Contains(t, s.expectStatus(200, "GET", db+"/history", ""), `"items":[]`)
+	assert.Contains(t, s.expectStatus(200, "GET", "/metrics", ""),
 		`permitd_cost_total{budget="tokens",semaphore="db"} 6`, `permitd_semaphore_throttled{semaphore="db"} 1`)
 }
 
 func TestAConsumeWarnsOfWhatLimitsLessThanIntended(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	assertContains(t, s.expectStatus(200, "POST", db+"/consume", "limit=3"), "db has neither budgets nor min_hold")
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/consume", "limit=3"), "db has neither budgets nor min_hold")
 
 	s.expectStatus(200, "PUT", db, `{"share_by":"tenant","share_budgets":{"*":{"t":{"rate":"9/240h"}}}}`)
 	misspelt := s.expectStatus(200, "POST", db+"/consume", "attr.tennant=a")
-	assertContains(t, misspelt, `the attribute \"tenant\" is missing`)
-	assertLacks(t, s.expectStatus(200, "POST", db+"/consume", "attr.tenant=a"), "warnings")
-	assertContains(t, s.expectStatus(200, "GET", db, ""),
+	assert.Contains(t, misspelt, `the attribute \"tenant\" is missing`)
+	assert.Lacks(t, s.expectStatus(200, "POST", db+"/consume", "attr.tenant=a"), "warnings")
+	assert.Contains(t, s.expectStatus(200, "GET", db, ""),
 		`"shares":[{"name":"","permits":0,"waiting":0,"max":0,"balances":{"t":8}},{"name":"a",`)
 }
 
@@ -65,9 +67,9 @@ func TestARefusalNamesMinHold(t *testing.T) {
 
 	refused := s.doRequest("POST", db+"/consume", "")
 
-	assertEqual(t, "status", refused.Code, 429)
-	assertContains(t, fmt.Sprint(refused.Header()), "Retry-After:[3") // About 3,600 s are left.
-	assertContains(t, refused.Body.String(), "min_hold keeps 1 from being granted again; wait longer, or shorten it")
+	assert.Equal(t, "status", refused.Code, 429)
+	assert.Contains(t, fmt.Sprint(refused.Header()), "Retry-After:[3") // About 3,600 s are left.
+	assert.Contains(t, refused.Body.String(), "min_hold keeps 1 from being granted again; wait longer, or shorten it")
 }
 
 // The budget allows one request a day. Once it is spent, two more wait. One cancels, and a refill serves the other.
@@ -78,7 +80,7 @@ func TestAConsumeOnTheChannelWaitsItsTurn(t *testing.T) {
 	w := s.open()
 	for _, answer := range []string{"consumed", "refused"} {
 		w.send(`{"type":"consume","ref":"1","semaphore":"db"}`)
-		assertContains(t, fmt.Sprint(w.expect(answer)), "remaining:0")
+		assert.Contains(t, fmt.Sprint(w.expect(answer)), "remaining:0")
 	}
 	for _, ref := range []string{"cancelled", "served"} {
 		w.send(`{"type":"consume","ref":%q,"semaphore":"db","wait":"1h"}`, ref)
@@ -87,10 +89,10 @@ func TestAConsumeOnTheChannelWaitsItsTurn(t *testing.T) {
 
 	w.send(`{"type":"cancel","ref":"2","of":"cancelled"}`)
 	w.expect("cancelled")
-	assertContains(t, s.expectStatus(400, "POST", db+"/refill", "budget=tokens"), "db has no budget tokens")
-	assertContains(t, s.expectStatus(200, "POST", db+"/refill", ""), `"waiting":0`, `"granted_total":2`,
+	assert.Contains(t, s.expectStatus(400, "POST", db+"/refill", "budget=tokens"), "db has no budget tokens")
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/refill", ""), `"waiting":0`, `"granted_total":2`,
 		`"balances":{"requests":0}`)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), "budgets_refilled")
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", ""), "budgets_refilled")
 }
 
 // A client misspells its cost, and later reports 50,000 tokens. The budget is charged its 1,000 tokens and as much
@@ -101,19 +103,19 @@ func TestWhatIsNotChargedIsToldAndCounted(t *testing.T) {
 	s := serve(t, func(c *Config) { c.Log = log.Logger() })
 	s.expectStatus(201, "PUT", db, `{"share_by":"tenant","budgets":{"tokens":{"rate":"1/24h","burst":1000}}}`)
 
-	var l lease
-	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "cost.token=5000&attr.tenant=acme"), &l)
-	assertContains(t, fmt.Sprint(l.Warnings), `[cost "token" is ignored: the budgets of db count tokens]`)
+	var l api.Grant
+	assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "cost.token=5000&attr.tenant=acme"), &l)
+	assert.Contains(t, fmt.Sprint(l.Warnings), `[cost "token" is ignored: the budgets of db count tokens]`)
 
 	released := s.expectStatus(200, "POST", db+"/release", "used.tokens=50000&used.bytes=1&backoff=1h&lease="+l.Lease)
-	assertContains(t, released, `used \"bytes\" is ignored`, "backoff is cut to 1m0s, the backoff_max of db")
+	assert.Contains(t, released, `used \"bytes\" is ignored`, "backoff is cut to 1m0s, the backoff_max of db")
 
-	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""),
+	assert.Contains(t, s.expectStatus(200, "GET", "/metrics", ""),
 		`permitd_cost_total{budget="tokens",semaphore="db"} 50000`,
 		`permitd_cost_uncharged_total{budget="tokens",semaphore="db"} 48000`)
-	assertContains(t, log.String(), "cost was not charged", "share=acme", "tokens:48000")
+	assert.Contains(t, log.String(), "cost was not charged", "share=acme", "tokens:48000")
 	s.metrics.Track(nil)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), `"cost":{"tokens":[`,
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), `"cost":{"tokens":[`,
 		`"share_cost":{"acme":{"tokens":50000}}`)
 }
 
@@ -175,8 +177,8 @@ func TestAQuotaFollowsTheWallClock(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.expectStatus(201, "PUT", db, `{"budgets":{"daily":{"quota":5,"per":"day"}}}`)
-	var c consumed
-	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/consume", ""), &c)
+	var c api.Consumed
+	assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/consume", ""), &c)
 	full := time.Now().Add(time.Duration(c.Budgets["daily"].RefillMS) * time.Millisecond)
 	if full.Sub(full.Round(24*time.Hour)).Abs() > time.Minute {
 		t.Errorf("it is full again at %v, want midnight in UTC", full.UTC())
@@ -190,9 +192,9 @@ func TestAPolicyDecidesOnAConsume(t *testing.T) {
 	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
 	s.expectStatus(201, "PUT", db, `{"limit":1,"policy":{"name":"gold","timeout":"500ms"}}`)
 	s.expectStatus(200, "POST", db+"/consume", "attr.tier=gold&key=k")
-	assertContains(t, s.expectStatus(200, "POST", db+"/consume", "attr.tier=gold&key=k"), `"repeated":true`)
-	assertContains(t, s.expectStatus(422, "POST", db+"/consume", "attr.tier=bronze"), "weight_exceeds_limit")
-	assertContains(t, s.expectStatus(200, "GET", db, ""), `"in_use":0`, `"granted_total":1`)
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/consume", "attr.tier=gold&key=k"), `"repeated":true`)
+	assert.Contains(t, s.expectStatus(422, "POST", db+"/consume", "attr.tier=bronze"), "weight_exceeds_limit")
+	assert.Contains(t, s.expectStatus(200, "GET", db, ""), `"in_use":0`, `"granted_total":1`)
 }
 
 func TestARefusedConsumeOnTheChannelHasTheStatus429(t *testing.T) {

@@ -7,13 +7,15 @@ import (
 	"slices"
 	"time"
 
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // listOfEvent is the audit log.
 type listOfEvent struct {
 	// The events, the oldest first.
-	Items []event `json:"items"`
+	Items []api.Event `json:"items"`
 	// It is always null, since the list has one page.
 	Next *string `json:"next" extensions:"x-nullable"`
 	// The time of the oldest action of an operator that is still kept. It is left out until an older one was dropped.
@@ -43,19 +45,19 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *auth.Pr
 		Semaphore string `json:"semaphore"`
 		After     string `json:"after"`
 	}
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
 	if err := s.loadAuditLog(); err != nil {
 		return err
 	}
-	hidden := func(v event) bool {
+	hidden := func(v api.Event) bool {
 		aboutAnother := q.Semaphore != "" && v.Semaphore != q.Semaphore
-		return aboutAnother || !v.visibleTo(who)
+		return aboutAnother || !v.VisibleTo(who)
 	}
-	if !wantsEventStream(r) {
-		found := page(slices.DeleteFunc(s.events.after(q.After), hidden), "")
-		return sendJSON(w, http.StatusOK, listOfEvent{Items: found.Items, CompleteSince: s.events.completeSince()})
+	if !httpio.WantsEventStream(r) {
+		found := httpio.Page(slices.DeleteFunc(s.events.after(q.After), hidden), "")
+		return httpio.SendJSON(w, http.StatusOK, listOfEvent{Items: found.Items, CompleteSince: s.events.completeSince()})
 	}
 	if last := r.Header.Get("Last-Event-ID"); last != "" {
 		q.After = last
@@ -66,7 +68,7 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *auth.Pr
 // streamEvents sends server-sent events until the client leaves, its token loses rights or the server shuts down. after
 // is the id of the last event that the client has. In this format, a line that begins with a colon is a comment.
 func (s *Server) streamEvents(
-	w http.ResponseWriter, r *http.Request, who *auth.Principal, after string, hidden func(event) bool,
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, after string, hidden func(api.Event) bool,
 ) error {
 	rc := http.NewResponseController(w)
 	w.Header().Set("Content-Type", "text/event-stream")
@@ -74,7 +76,7 @@ func (s *Server) streamEvents(
 	if r.Method == http.MethodHead {
 		return nil
 	}
-	keepalive := time.NewTicker(aliveAfter)
+	keepalive := time.NewTicker(httpio.AliveAfter)
 	defer keepalive.Stop()
 	tokensChanged := s.auth.Changes()
 	text := []byte(": events\n\n") // Proxies pass on the header only with the first byte of the body.
@@ -84,7 +86,7 @@ func (s *Server) streamEvents(
 			return nil
 		}
 		if r.Context().Err() != nil {
-			return errClientLeft
+			return httpio.ErrClientLeft
 		}
 		for _, v := range found {
 			after = v.ID
@@ -94,9 +96,9 @@ func (s *Server) streamEvents(
 			}
 		}
 		if len(text) > 0 {
-			_ = rc.SetWriteDeadline(time.Now().Add(streamWriteTimeout)) // This fails only without a connection.
+			_ = rc.SetWriteDeadline(time.Now().Add(httpio.StreamWriteTimeout)) // This fails only without a connection.
 			if _, err := w.Write(text); err != nil || rc.Flush() != nil {
-				return errClientLeft
+				return httpio.ErrClientLeft
 			}
 		}
 		text = text[:0]

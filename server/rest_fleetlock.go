@@ -8,7 +8,9 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
@@ -30,9 +32,9 @@ var fleetlockGroup = regexp.MustCompile(`^[a-zA-Z0-9.-]+$`)
 // protocol allows unknown fields.
 func machineOf(w http.ResponseWriter, r *http.Request, who *auth.Principal) (id, semaphore string, err error) {
 	if r.Header.Get("fleet-lock-protocol") != "true" {
-		return "", "", badRequest("fleet-lock-protocol", "the header fleet-lock-protocol: true is missing")
+		return "", "", api.BadRequest("fleet-lock-protocol", "the header fleet-lock-protocol: true is missing")
 	}
-	body, err := readBody(w, r, bodyMax)
+	body, err := httpio.ReadBody(w, r, httpio.BodyMax)
 	if err != nil {
 		return "", "", err
 	}
@@ -41,9 +43,9 @@ func machineOf(w http.ResponseWriter, r *http.Request, who *auth.Principal) (id,
 	case err != nil:
 		return "", "", params.Explain(err)
 	case q.Client.ID == "":
-		return "", "", badRequest("id", "client_params.id is missing")
+		return "", "", api.BadRequest("id", "client_params.id is missing")
 	case !fleetlockGroup.MatchString(q.Client.Group):
-		return "", "", badRequest("group", "client_params.group must consist of letters, digits, dots and hyphens")
+		return "", "", api.BadRequest("group", "client_params.group must consist of letters, digits, dots and hyphens")
 	}
 	semaphore = "fleetlock/" + q.Client.Group
 	return q.Client.ID, semaphore, who.MayUse(semaphore)
@@ -73,7 +75,7 @@ func (s *Server) rebootLeases(id, semaphore string) (held []engine.LeaseInfo, er
 //	@Param			fleet-lock-protocol	header	string				true	"It must be `true`."
 //	@Param			request				body	fleetlockRequest	true	"The machine that wants to reboot."
 //	@Success		200					"The machine may reboot."
-//	@Failure		409					{object}	problem	"failed_lock_semaphore_full: ask again later"
+//	@Failure		409					{object}	api.Problem	"failed_lock_semaphore_full: ask again later"
 //	@Security		Bearer
 //	@Router			/fleetlock/v1/pre-reboot [post]
 func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
@@ -88,7 +90,7 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *auth.Pri
 	if held, err := s.rebootLeases(id, semaphore); err != nil || len(held) > 0 {
 		return err
 	}
-	holder := s.trustedProxies.holderOf(r, who, "fleetlock")
+	holder := s.trustedProxies.HolderOf(r, who, "fleetlock")
 	holder.Name = id
 	pending := newPendingAcquire([]engine.Want{{Semaphore: semaphore, Permits: 1}})
 	acquire := engine.Acquire{Wants: pending.wants, Limit: 1, TTL: engine.Never, Holder: holder}
@@ -98,8 +100,8 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *auth.Pri
 	if err != nil {
 		request.Cancel()
 	}
-	if p, ok := errors.AsType[*problem](err); ok && p.Kind == kindNoPermit {
-		return newProblem(fleetlockFull, "%s", p.Detail)
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Kind == api.KindNoPermit {
+		return api.NewProblem(api.KindFleetLockFull, "%s", p.Detail)
 	}
 	return err
 }

@@ -6,6 +6,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // FleetLock is the protocol by which machines take turns to reboot: pre-reboot takes a permit of the machine's group,
@@ -39,9 +42,9 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 	s.expectStatus(200, "PATCH", "/v1/semaphores/fleetlock%2Fworkers", "limit=2")
 	ask(200, "pre-reboot", "b")
 	var refused struct{ Kind, Value string }
-	mustUnmarshal(t, ask(409, "pre-reboot", "c"), &refused)
-	if refused.Kind != fleetlockFull || !strings.Contains(refused.Value, "2 of 2") {
-		t.Errorf(`got %+v, want %s with "2 of 2"`, refused, fleetlockFull)
+	assert.MustUnmarshal(t, ask(409, "pre-reboot", "c"), &refused)
+	if refused.Kind != api.KindFleetLockFull || !strings.Contains(refused.Value, "2 of 2") {
+		t.Errorf(`got %+v, want %s with "2 of 2"`, refused, api.KindFleetLockFull)
 	}
 
 	// A machine can repeat its release, and reboot again immediately.
@@ -54,8 +57,8 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 
 	// The leases never expire.
 	leases := s.expectStatus(200, "GET", "/v1/leases", "")
-	assertContains(t, leases, `"via":"fleetlock"`)
-	assertLacks(t, leases, "ends_in_ms")
+	assert.Contains(t, leases, `"via":"fleetlock"`)
+	assert.Lacks(t, leases, "ends_in_ms")
 }
 
 func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
@@ -66,14 +69,14 @@ func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
 		token, body, header, kind string
 	}{
 		"a valid request":  {200, "ops-token", machine("a"), fromMachine, ""},
-		"an unknown token": {401, "other", machine("a"), fromMachine, kindUnauthenticated},
-		"a narrow token":   {403, "ci-token", machine("a"), fromMachine, kindForbidden},
-		"a wrong header":   {400, "ops-token", machine("a"), "fleet-lock-protocol: yes", kindBadRequest},
-		"no id":            {400, "ops-token", machine(""), fromMachine, kindBadRequest},
+		"an unknown token": {401, "other", machine("a"), fromMachine, api.KindUnauthenticated},
+		"a narrow token":   {403, "ci-token", machine("a"), fromMachine, api.KindForbidden},
+		"a wrong header":   {400, "ops-token", machine("a"), "fleet-lock-protocol: yes", api.KindBadRequest},
+		"no id":            {400, "ops-token", machine(""), fromMachine, api.KindBadRequest},
 		"an invalid group": {
-			400, "ops-token", `{"client_params":{"id":"a","group":"a/b"}}`, fromMachine, kindBadRequest,
+			400, "ops-token", `{"client_params":{"id":"a","group":"a/b"}}`, fromMachine, api.KindBadRequest,
 		},
-		"a form": {400, "ops-token", "id=a", fromMachine, kindBadRequest},
+		"a form": {400, "ops-token", "id=a", fromMachine, api.KindBadRequest},
 	} {
 		// A machine has its token in the URL, http://zincati:TOKEN@HOST/fleetlock, and so sends it as a password.
 		inURL := base64.StdEncoding.EncodeToString([]byte("zincati:" + test.token))
@@ -83,7 +86,7 @@ func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
 			continue
 		}
 		var refusal struct{ Kind, Value string }
-		mustUnmarshal(t, text, &refusal)
+		assert.MustUnmarshal(t, text, &refusal)
 		if refusal.Kind != test.kind || refusal.Value == "" {
 			t.Errorf("%s: got %s, want the kind %s and a value", name, text, test.kind)
 		}

@@ -4,7 +4,9 @@ import (
 	"net/http"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 type health struct {
@@ -34,10 +36,10 @@ func (s *Server) healthz(w http.ResponseWriter, r *http.Request, _ *auth.Princip
 }
 
 func (s *Server) sendHealth(w http.ResponseWriter, r *http.Request, status string) error {
-	if wantsText(r) {
-		return sendText(w, "%s", status)
+	if httpio.WantsText(r) {
+		return httpio.SendText(w, "%s", status)
 	}
-	return sendJSON(w, http.StatusOK, health{
+	return httpio.SendJSON(w, http.StatusOK, health{
 		Status:           status,
 		Version:          s.cfg.Version,
 		RestingMS:        s.engine.Resting().Milliseconds(),
@@ -55,17 +57,17 @@ func (s *Server) sendHealth(w http.ResponseWriter, r *http.Request, status strin
 //	@Tags			health
 //	@Produce		json,plain
 //	@Success		200	{object}	health
-//	@Failure		503	{object}	problem	"draining, quorum_unavailable, no_leader"
+//	@Failure		503	{object}	api.Problem	"draining, quorum_unavailable, no_leader"
 //	@Router			/readyz [get]
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if s.isDraining() {
 		return engine.ErrClosed
 	}
 	if s.Ready(noWait) != nil {
-		return s.presenter.noLeader()
+		return s.presenter.NoLeader()
 	}
 	if delay := s.cfg.Engine.DelayAcquires; delay != nil && delay() != nil {
-		p := newProblem(kindNoLeader, "")
+		p := api.NewProblem(api.KindNoLeader, "")
 		p.Detail = "the first definitions are being imported; retry" // The usual advice is about a missing leader.
 		return p
 	}
@@ -81,11 +83,11 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *auth.Principa
 //	@Tags			health
 //	@Produce		json,plain
 //	@Success		200	{object}	health
-//	@Failure		503	{object}	problem
+//	@Failure		503	{object}	api.Problem
 //	@Router			/leader [get]
 func (s *Server) isLeader(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if leader, _ := s.engine.Leader(); !leader.Self || s.isDraining() {
-		return newProblem(kindNoLeader, "this replica is not the leader")
+		return api.NewProblem(api.KindNoLeader, "this replica is not the leader")
 	}
 	return s.sendHealth(w, r, "leader")
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -252,8 +253,8 @@ func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {
 			if !h.lines.Scan() {
 				t.Fatalf("the stream ended with %v, want another line", h.lines.Err())
 			}
-			if quiet := time.Since(last); quiet > aliveAfter {
-				t.Errorf("nothing was heard for %v, want at most %v", quiet, aliveAfter)
+			if quiet := time.Since(last); quiet > httpio.AliveAfter {
+				t.Errorf("nothing was heard for %v, want at most %v", quiet, httpio.AliveAfter)
 			}
 			last = time.Now()
 		}

@@ -9,7 +9,9 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -74,7 +76,7 @@ type historyEntry struct {
 }
 
 type historyQuery struct {
-	pageQuery
+	httpio.PageQuery
 	At    string `json:"at"`
 	Since string `json:"since"`
 	Until string `json:"until"`
@@ -98,8 +100,8 @@ type historyQuery struct {
 //	@Router			/v1/semaphores/{name}/history [get]
 func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q historyQuery
-	name := nameOf(r)
-	if err := cmp.Or(decode(w, r, &q), who.MayUse(name), rules.ValidName(name)); err != nil {
+	name := httpio.NameOf(r)
+	if err := cmp.Or(httpio.Decode(w, r, &q), who.MayUse(name), rules.ValidName(name)); err != nil {
 		return err
 	}
 	filter, err := q.filter(name, time.Now())
@@ -126,24 +128,24 @@ func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *a
 	if h.More {
 		result.Next = new(strconv.FormatInt(h.Entries[len(h.Entries)-1].Fence, 10))
 	}
-	return sendJSON(w, http.StatusOK, result)
+	return httpio.SendJSON(w, http.StatusOK, result)
 }
 
 func (q *historyQuery) filter(name string, now time.Time) (engine.HistoryFilter, error) {
 	at, atErr := pastTime("at", q.At, now)
 	since, sinceErr := pastTime("since", q.Since, now)
 	until, untilErr := pastTime("until", q.Until, now)
-	count, countErr := q.count()
+	count, countErr := q.Size()
 	before, err := strconv.ParseInt(cmp.Or(q.After, "0"), 10, 64)
 	switch {
 	case err != nil || before < 0:
-		err = badRequest("after", "after must be next of the previous page")
+		err = api.BadRequest("after", "after must be next of the previous page")
 	case q.At != "" && q.Since+q.Until != "":
-		err = badRequest("at", "give at, or since and until, not both")
+		err = api.BadRequest("at", "give at, or since and until, not both")
 	case q.At != "":
 		since, until = at, at
 	case q.Until != "" && until.Before(since):
-		err = badRequest("until", "until must not be before since")
+		err = api.BadRequest("until", "until must not be before since")
 	}
 	filter := engine.HistoryFilter{Semaphore: name, Since: since, Until: until, Before: before, Count: count}
 	return filter, cmp.Or(atErr, sinceErr, untilErr, countErr, err)
@@ -157,7 +159,7 @@ func pastTime(field, text string, now time.Time) (time.Time, error) {
 	if ago, err := parse.Duration(text); err == nil && ago >= 0 {
 		return now.Add(-ago), nil
 	}
-	return time.Time{}, badRequest(field,
+	return time.Time{}, api.BadRequest(field,
 		"%s must be a time such as 2026-03-01T03:00:00Z (in a URL, + is %%2B), or a duration before now such as 2h",
 		field)
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/testio"
 )
@@ -34,40 +36,40 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	secret := s.mustAcquire("db", "holder=ann&permits=3&attr.tenant=acme&cost.tokens=12")
 	s.expectStatus(200, "POST", "/v1/release", "keep=1&lease="+secret)
 	s.expectStatus(200, "POST", "/v1/release", "used.tokens=9&lease="+secret)
-	var held lease
-	mustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "holder=bob&ttl=1h&attr.tenant=acme"), &held)
+	var held api.Grant
+	assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "holder=bob&ttl=1h&attr.tenant=acme"), &held)
 	s.revoke(held.ID)
-	var events list[event]
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &events)
+	var events api.List[api.Event]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &events)
 
 	failOver(t, leader, s)
 
-	assertContains(t, log.String(), "msg=lease semaphore=db", "outcome=shrunk slot_names=b,c",
+	assert.Contains(t, log.String(), "msg=lease semaphore=db", "outcome=shrunk slot_names=b,c",
 		"outcome=released slot_names=a share=acme cost.tokens=9")
-	assertLacks(t, log.String(), secret)
+	assert.Lacks(t, log.String(), secret)
 
 	// The first page has bob's lease, and the second ann's.
 	var first leaseHistory
-	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/history?since=1h&count=1", ""), &first)
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", db+"/history?since=1h&count=1", ""), &first)
 	if len(first.Items) != 1 || first.Next == nil {
 		t.Fatalf("got %+v, want one lease and a next page", first)
 	}
-	assertEqual(t, "outcome", first.Items[0].Outcome, "held")
-	assertEqual(t, "reason", first.Items[0].Reason, "repair")
-	assertContains(t, s.expectStatus(200, "GET", db+"/history?count=1&after="+*first.Next, ""),
+	assert.Equal(t, "outcome", first.Items[0].Outcome, "held")
+	assert.Equal(t, "reason", first.Items[0].Reason, "repair")
+	assert.Contains(t, s.expectStatus(200, "GET", db+"/history?count=1&after="+*first.Next, ""),
 		`"slots":[1,2],"slot_names":["b","c"],"holder":"ann"`, `"cost":{"tokens":9}`,
 		`"next":null`, `"gaps":[],"stored":true`)
-	assertContains(t, s.expectStatus(200, "GET", db+"/history?at=1h", ""), `"items":[]`)
+	assert.Contains(t, s.expectStatus(200, "GET", db+"/history?at=1h", ""), `"items":[]`)
 
 	// A PUT that changes nothing adds no act, and a flood of other events pushes none out.
 	s.expectStatus(200, "PUT", db, definition)
-	s.events.add(event{Type: "leases_expired"})
+	s.events.add(api.Event{Type: "leases_expired"})
 	before := s.events.after("")
 	for range eventsMax {
-		s.events.add(event{Type: "leases_expired"})
+		s.events.add(api.Event{Type: "leases_expired"})
 	}
-	var kept list[event]
-	mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &kept)
+	var kept api.List[api.Event]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &kept)
 	if len(kept.Items) != 2 || !slices.Equal(kept.Items, events.Items) {
 		t.Errorf("got the events %+v, want the two from before the failover: %+v", kept.Items, events.Items)
 	}
@@ -76,7 +78,7 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	ofFormerLeader := events.Items[1].ID
 	dropped := before[len(before)-1].ID
 	for _, id := range []string{ofFormerLeader, dropped} {
-		assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db&after="+id, ""), `"items":[]`)
+		assert.Contains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db&after="+id, ""), `"items":[]`)
 	}
 }
 
@@ -105,7 +107,7 @@ func TestTheLeaseLogHasTheMarkAndTheCostOfALeaseOverTheLimit(t *testing.T) {
 	s.expectStatus(200, "POST", "/v1/release", "used.tokens=70&lease="+over)
 
 	testenv.AwaitText(t, "outcome=released over_limit=true cost.tokens=70\n", log.String)
-	assertContains(t, log.String(), "outcome=released cost.tokens=9\n", "outcome=shrunk over_limit=true\n")
+	assert.Contains(t, log.String(), "outcome=released cost.tokens=9\n", "outcome=shrunk over_limit=true\n")
 }
 
 // The log goes to a pipe that nobody empties, and its queue is full. Three leases then end, and their lines are
@@ -129,7 +131,7 @@ func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
 		s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "limit=1"))
 	}
 	s.mustAcquire("db", "limit=1")
-	assertContains(t, s.expectStatus(200, "GET", "/metrics", ""), "permitd_lease_log_dropped_total 3")
+	assert.Contains(t, s.expectStatus(200, "GET", "/metrics", ""), "permitd_lease_log_dropped_total 3")
 }
 
 // a/1 has leases of its own, and leases that also span the semaphore foreign, one ended and one held. Neither a page
@@ -145,8 +147,8 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 		s.expectStatus(200, "POST", pathOfName("a/1")+"/acquire", "holder=own&ttl=1h", narrow)
 		var both, other struct{ Lease string }
 		const spanning = `{"permits":{"foreign":1,"a/1":1},"holder":"both","ttl":"1h"}`
-		mustUnmarshal(t, s.expectStatus(200, "POST", "/v1/acquire", spanning, ops), &both)
-		mustUnmarshal(t, s.expectStatus(200, "POST", pathOfName("foreign")+"/acquire", "holder=foreign", ops), &other)
+		assert.MustUnmarshal(t, s.expectStatus(200, "POST", "/v1/acquire", spanning, ops), &both)
+		assert.MustUnmarshal(t, s.expectStatus(200, "POST", pathOfName("foreign")+"/acquire", "holder=foreign", ops), &other)
 		s.expectStatus(200, "POST", "/v1/release", "lease="+other.Lease)
 		if !held {
 			s.expectStatus(200, "POST", "/v1/release", "lease="+both.Lease)
@@ -158,8 +160,8 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 	for after := new("0"); after != nil; {
 		var page leaseHistory
 		text := s.expectStatus(200, "GET", pathOfName("a/1")+"/history?count=1&after="+*after, "", narrow)
-		mustUnmarshal(t, text, &page)
-		assertLacks(t, text, "foreign")
+		assert.MustUnmarshal(t, text, &page)
+		assert.Lacks(t, text, "foreign")
 		if len(page.Items) != 1 {
 			t.Fatalf("got %s, want one lease", text)
 		}
@@ -169,6 +171,6 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 		holders = append(holders, page.Items[0].Holder)
 		after = page.Next
 	}
-	assertEqual(t, "holders, the newest first", holders, want)
+	assert.Equal(t, "holders, the newest first", holders, want)
 	s.expectStatus(403, "GET", pathOfName("foreign")+"/history", "", narrow)
 }

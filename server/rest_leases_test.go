@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -23,13 +25,13 @@ func TestWhoWaitsIsListedInOrder(t *testing.T) {
 		s.awaitWaiting(i + 1)
 	}
 
-	var line list[waiterInfo]
-	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", ""), &line)
+	var line api.List[api.WaiterInfo]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", ""), &line)
 	var got []string
 	for _, w := range line.Items {
 		got = append(got, fmt.Sprintf("holder %s wants %v, %d ahead", w.Holder, w.Permits, w.Ahead))
 	}
-	assertEqual(t, "waiters", got, []string{
+	assert.Equal(t, "waiters", got, []string{
 		"holder 2 wants map[db:1], 0 ahead",
 		"holder 0 wants map[db:1], 1 ahead",
 		"holder 1 wants map[db:1], 2 ahead",
@@ -54,7 +56,7 @@ func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
 	go s.doRequest("POST", db+"/acquire", "permits=5&wait=1m")
 	s.awaitWaiting(1)
 
-	assertContains(t, s.expectStatus(200, "GET", db+"/waiters", ""), `"permits":{"db":1}`)
+	assert.Contains(t, s.expectStatus(200, "GET", db+"/waiters", ""), `"permits":{"db":1}`)
 	s.expectStatus(204, "DELETE", db+"?break=true", "")
 }
 
@@ -73,7 +75,7 @@ func TestAWholeLeaseStringEndsItsLeaseAndIsNotLogged(t *testing.T) {
 	}
 	for _, lease := range []string{broken, revoked} {
 		id, secret, _ := strings.Cut(lease, ".")
-		assertContains(t, log.String(), "/leases/"+id)
-		assertLacks(t, log.String(), secret)
+		assert.Contains(t, log.String(), "/leases/"+id)
+		assert.Lacks(t, log.String(), secret)
 	}
 }

@@ -10,77 +10,39 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
-// nodes describes the leader and the state of each node.
-type nodes struct {
-	// The address at which other servers reach the leader. It is left out while there is no leader.
-	Leader string `json:"leader,omitempty"`
-	// The number of the leader's term, which grows with each election.
-	Term int64 `json:"term"`
-	// How many servers are connected, including the leader. It is left out while this server cannot reach a leader.
-	Servers int `json:"servers,omitempty"`
-	// How many nodes must work.
-	Quorum int `json:"quorum"`
-	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
-	// meanwhile.
-	RestingMS int64 `json:"resting_ms,omitempty"`
-	// For a day after a recovery has found outdated data or none, it says what to do. The answer to a recovery also
-	// warns if ended tokens may work again.
-	Warning string `json:"warning,omitempty"`
-	// The files that servers watch and cannot use. The log of each server says why.
-	UnusableFiles []unusableFile `json:"unusable_files,omitempty"`
-	// The nodes that store the data.
-	Items []node `json:"items"`
-}
-
-// node is a Redis server, or the local file.
-type node struct {
-	// The node's name.
-	Name string `json:"name"`
-	// A node that is `loading` is being brought up to date. One that is `out` has lost its data or cannot be used, and
-	// one that is `down` does not answer.
-	State string `json:"state" enums:"up,loading,out,down"`
-	// Why the node is not up, or a warning about it.
-	Reason string `json:"reason,omitempty"`
-	// When the node entered this state.
-	Since time.Time `json:"since"`
-	// How many batches of changes the node has not acknowledged yet.
-	Behind int `json:"behind"`
-	// How long the node's last answer took, in milliseconds.
-	LatencyMS float64 `json:"latency_ms"`
-	deprecatedNode
-}
-
-func (s *Server) nodes() nodes {
+func (s *Server) nodes() api.Nodes {
 	leader, _ := s.engine.Leader()
 	found := s.engine.Nodes()
-	result := nodes{
+	result := api.Nodes{
 		Leader:    addressIn(leader.Announce),
 		Term:      leader.Term,
 		Servers:   s.engine.ConnectedReplicas(),
 		Quorum:    len(found)/2 + 1,
 		RestingMS: s.engine.Resting().Milliseconds(),
-		Items:     make([]node, len(found)),
+		Items:     make([]api.Node, len(found)),
 	}
 	if leader.Self && result.Leader == "" {
 		result.Leader = "this server"
 	}
 	for i, n := range found {
-		result.Items[i] = node{
+		result.Items[i] = api.Node{
 			Name:           n.Name,
 			State:          n.State,
 			Reason:         n.Reason,
 			Since:          n.Since.UTC().Truncate(time.Millisecond),
 			Behind:         n.Behind,
-			LatencyMS:      milliseconds(n.Latency),
-			deprecatedNode: deprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()},
+			LatencyMS:      api.Milliseconds(n.Latency),
+			DeprecatedNode: api.DeprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()},
 		}
 	}
 	result.Warning = s.outdatedWarning()
 	result.UnusableFiles = s.unusableFiles()
-	return result.withDeprecated()
+	return result.WithDeprecated()
 }
 
 // outdatedWarningLasts is how long the list of nodes warns of outdated data. The server cannot tell when all of it has
@@ -103,7 +65,7 @@ func (s *Server) noteOutdated(warning string) { s.noteLoss("data_outdated", warn
 
 // noteLoss adds an event about a loss of data. It goes into the stored audit log, so that it outlasts this leader.
 func (s *Server) noteLoss(eventType, reason string) {
-	s.events.insert(entry{event: event{Type: eventType, Reason: reason}, audit: true})
+	s.events.insert(entry{Event: api.Event{Type: eventType, Reason: reason}, audit: true})
 }
 
 // outdatedWarning returns the newest warning that noteOutdated has recorded within outdatedWarningLasts, or "".
@@ -125,7 +87,7 @@ func (s *Server) outdatedWarning() string {
 //	@ID				nodes
 //	@Tags			cluster
 //	@Produce		json
-//	@Success		200	{object}	nodes
+//	@Success		200	{object}	api.Nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes [get]
 func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
@@ -135,7 +97,7 @@ func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *auth.Pri
 			return err
 		}
 	}
-	return sendJSON(w, http.StatusOK, s.nodes())
+	return httpio.SendJSON(w, http.StatusOK, s.nodes())
 }
 
 // canForward reports whether another replica leads and is reachable, and r has not been forwarded already.
@@ -165,16 +127,16 @@ const recoverTimeout = 20 * time.Second
 //	@Tags			cluster
 //	@Param			request	body	recoverRequest	true	"The nodes to give up."
 //	@Produce		json
-//	@Success		200	{object}	nodes
+//	@Success		200	{object}	api.Nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes/recover [post]
 func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q recoverRequest
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
 	if len(q.Without) == 0 {
-		return badRequest("without", "without must name the nodes that are lost for good")
+		return api.BadRequest("without", "without must name the nodes that are lost for good")
 	}
 	s.resolveIndexes(q.Without)
 	known := map[string]bool{}
@@ -183,24 +145,24 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *auth.
 	}
 	for _, name := range q.Without {
 		if !known[name] {
-			return badRequest("without", "unknown node %q; GET /v1/nodes lists them", name)
+			return api.BadRequest("without", "unknown node %q; GET /v1/nodes lists them", name)
 		}
 	}
 	if err := checkReason(q.Reason); err != nil {
 		return err
 	}
 	if q.DryRun {
-		return sendJSON(w, http.StatusOK, withDeprecatedRecovery(s.nodes(), q.Without))
+		return httpio.SendJSON(w, http.StatusOK, withDeprecatedRecovery(s.nodes(), q.Without))
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeout)
 	defer cancel()
 	if err := s.engine.Recover(ctx, q.Without); err != nil {
-		return newProblem(kindQuorumUnavailable, "%v", err)
+		return api.NewProblem(api.KindQuorumUnavailable, "%v", err)
 	}
 	// Only the leader stores events and knows what was lost, so it must give the answer. Repeating the recovery there
 	// changes nothing. decode has consumed the body, so the request is rebuilt from q.
 	if leader, changed := s.engine.Leader(); s.canForward(r, leader) {
-		body := encode(q)
+		body := api.Encode(q)
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		r.ContentLength = int64(len(body))
 		r.URL.RawQuery = ""
@@ -208,10 +170,10 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *auth.
 			return nil
 		}
 	}
-	s.recordAudit(r, who, event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
+	s.recordAudit(r, who, api.Event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
 	result := s.nodes()
 	result.Warning = s.recoveryWarning()
-	return sendJSON(w, http.StatusOK, withDeprecatedRecovery(result, q.Without))
+	return httpio.SendJSON(w, http.StatusOK, withDeprecatedRecovery(result, q.Without))
 }
 
 // recoveryWarning says what the recovery that has just ended may have lost, or returns "".
@@ -244,12 +206,12 @@ type resumeRequest struct {
 //	@Tags			cluster
 //	@Param			request	body	resumeRequest	false	"Why you end the pause."
 //	@Produce		json
-//	@Success		200	{object}	nodes
+//	@Success		200	{object}	api.Nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes/resume [post]
 func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q resumeRequest
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
 	if err := checkReason(q.Reason); err != nil {
@@ -260,7 +222,7 @@ func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *auth.
 		return err
 	}
 	if skipped > 0 {
-		s.recordAudit(r, who, event{Type: "grants_resumed", Reason: q.Reason})
+		s.recordAudit(r, who, api.Event{Type: "grants_resumed", Reason: q.Reason})
 	}
-	return sendJSON(w, http.StatusOK, s.nodes())
+	return httpio.SendJSON(w, http.StatusOK, s.nodes())
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -112,8 +114,8 @@ func (s *recoveryScene) rotateAfterSnapshot() quorum.Snapshot {
 // recoverAt asks r to recover without node a, checks the event of that, and returns the response's warning.
 func (s *recoveryScene) recoverAt(r *replica) string {
 	s.t.Helper()
-	var got nodes
-	mustUnmarshal(s.t, r.expectStatus(200, "POST", "/v1/nodes/recover?reason=fire", "without=a"), &got)
+	var got api.Nodes
+	assert.MustUnmarshal(s.t, r.expectStatus(200, "POST", "/v1/nodes/recover?reason=fire", "without=a"), &got)
 	events := r.expectStatus(200, "GET", "/v1/events", "")
 	want := `"type":"nodes_recovered","by":"anonymous","address":"127.0.0.1","node":"a","reason":"fire"`
 	if strings.Count(events, want) != 1 {
@@ -126,23 +128,23 @@ func TestARecoveryWithoutDataSaysThatTheClusterIsEmpty(t *testing.T) {
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
 		s.lose(quorum.Snapshot{}, s.leader)
 
-		assertContains(t, s.recoverAt(s.follower), "empty", "`permitd restore`")
+		assert.Contains(t, s.recoverAt(s.follower), "empty", "`permitd restore`")
 
 		s.follower.expectStatus(404, "GET", "/v1/semaphores/db", "")
 		later := s.start("later:1")
-		assertContains(t, later.expectStatus(200, "GET", "/v1/nodes", ""), "empty", "`permitd restore`")
+		assert.Contains(t, later.expectStatus(200, "GET", "/v1/nodes", ""), "empty", "`permitd restore`")
 	})
 }
 
 func TestARecoveryThatLooksLikeAFirstStartSaysThatTheClusterIsEmpty(t *testing.T) {
 	playRecovery(t, func(t *testing.T, s *recoveryScene) {
-		assertLacks(t, s.leader.expectStatus(200, "GET", "/v1/nodes", ""), "warning")
+		assert.Lacks(t, s.leader.expectStatus(200, "GET", "/v1/nodes", ""), "warning")
 		s.lose(quorum.Snapshot{}, s.leader, s.follower)
 
 		warning := s.recoverAt(s.start("restarted:1"))
 
-		assertContains(t, warning, "empty", "`permitd restore`")
-		assertLacks(t, warning, "rotate-secret") // The secret is new.
+		assert.Contains(t, warning, "empty", "`permitd restore`")
+		assert.Lacks(t, warning, "rotate-secret") // The secret is new.
 	})
 }
 
@@ -155,10 +157,10 @@ func TestARecoveryFromASnapshotWarnsOfEndedTokens(t *testing.T) {
 
 		warning := s.recoverAt(restarted)
 
-		assertContains(t, warning, "`permitd token rotate-secret`")
-		assertLacks(t, warning, "empty")
+		assert.Contains(t, warning, "`permitd token rotate-secret`")
+		assert.Lacks(t, warning, "empty")
 		restarted.expectStatus(200, "GET", "/v1/semaphores/db", "")
-		assertLacks(t, restarted.expectStatus(200, "GET", "/v1/events", ""), "data_outdated")
+		assert.Lacks(t, restarted.expectStatus(200, "GET", "/v1/events", ""), "data_outdated")
 	})
 }
 
@@ -183,6 +185,6 @@ func TestARecoveryThatCannotAskTheLeaderSucceedsAndSaysSo(t *testing.T) {
 		s.listeners.Delete("leader:1")
 
 		response := s.follower.expectStatus(200, "POST", "/v1/nodes/recover", "without=a")
-		assertContains(t, response, "cannot tell", "rotate-secret")
+		assert.Contains(t, response, "cannot tell", "rotate-secret")
 	})
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/permitd/permitd/openapi"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // showAPI answers with the OpenAPI document.
@@ -17,7 +18,7 @@ import (
 //	@Success		200	{object}	object
 //	@Router			/openapi.json [get]
 func (s *Server) showAPI(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
-	return send(w, http.StatusOK, jsonType, openapi.Document)
+	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Document)
 }
 
 // showSchema answers with the schema of the lease channel.
@@ -30,7 +31,7 @@ func (s *Server) showAPI(w http.ResponseWriter, _ *http.Request, _ *auth.Princip
 //	@Success		200	{object}	object
 //	@Router			/channel.schema.json [get]
 func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
-	return send(w, http.StatusOK, jsonType, openapi.Channel)
+	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Channel)
 }
 
 // showImportSchema answers with the schema of the file of definitions.
@@ -44,5 +45,5 @@ func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Prin
 //	@Success		200	{object}	object
 //	@Router			/import.schema.json [get]
 func (s *Server) showImportSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
-	return send(w, http.StatusOK, jsonType, openapi.Import)
+	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Import)
 }

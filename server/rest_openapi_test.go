@@ -19,6 +19,8 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/openapi"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests compare the server with its OpenAPI document, and with the JSON Schema of the lease channel.
@@ -29,7 +31,7 @@ import (
 func TestEveryRouteIsDocumentedAndNoOther(t *testing.T) {
 	t.Parallel()
 	var doc struct{ Paths map[string]map[string]any }
-	mustUnmarshal(t, string(openapi.Document), &doc)
+	assert.MustUnmarshal(t, string(openapi.Document), &doc)
 	var documented, served []string
 	for path, methods := range doc.Paths {
 		for method := range methods {
@@ -101,7 +103,7 @@ func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) 
 			Properties map[string]struct{ Description string }
 		} `json:"$defs"`
 	}
-	mustUnmarshal(t, string(openapi.Channel), &channel)
+	assert.MustUnmarshal(t, string(openapi.Channel), &channel)
 	for name, message := range channel.Defs {
 		for field, property := range message.Properties {
 			if doc.Components.Schemas[name] == nil {
@@ -194,8 +196,8 @@ func TestAnswersFitTheirSchemas(t *testing.T) {
 	s.expectStatus(201, "PUT", db, `{"limit":2,"policy":{"name":"gold","timeout":"500ms"},`+
 		`"shadow":{"name":"gold","config":"other","timeout":"500ms"}}`)
 	held := s.expectStatus(200, "POST", db+"/acquire", "attr.tier=gold")
-	var l lease
-	mustUnmarshal(t, held, &l)
+	var l api.Grant
+	assert.MustUnmarshal(t, held, &l)
 	responsesBySchema := map[string]string{
 		"lease":           held,
 		"problem":         s.expectStatus(423, "POST", db+"/acquire", "permits=2&attr.tier=gold&wait=0"),
@@ -215,7 +217,7 @@ func TestAnswersFitTheirSchemas(t *testing.T) {
 	doc := apiDocument(t)
 	for name, text := range responsesBySchema {
 		var v any
-		mustUnmarshal(t, text, &v)
+		assert.MustUnmarshal(t, text, &v)
 		if err := doc.Components.Schemas[name].Value.VisitJSON(v); err != nil {
 			t.Errorf("%s: %s: got %v, want it to fit the schema", name, text, err)
 		}
@@ -237,7 +239,7 @@ func TestMessagesOfClientsFitTheSchema(t *testing.T) {
 		`{"type":"ping","ref":"1"}`,
 	} {
 		var m any
-		mustUnmarshal(t, text, &m)
+		assert.MustUnmarshal(t, text, &m)
 		if err := clientMessages.Validate(m); err != nil {
 			t.Errorf("%s: got %v, want it to fit the schema", text, err)
 		}
@@ -252,7 +254,7 @@ func TestHistoryFitsItsSchemaWithANameAndWithout(t *testing.T) {
 	schema := doc.Paths.Find("/v1/history").Get.Responses.Value("200").Value.Content["application/json"].Schema.Value
 	for _, query := range []string{"", "?semaphore=db"} {
 		var v any
-		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history"+query, ""), &v)
+		assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history"+query, ""), &v)
 		if err := schema.VisitJSON(v); err != nil {
 			t.Errorf("%q: got %v, want it to fit the schema", query, err)
 		}

@@ -8,7 +8,9 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -33,12 +35,12 @@ type overview struct {
 	// throttled for long, emptied, or denying everybody.
 	Troubled int `json:"troubled"`
 	// The semaphores in trouble, the worst first. The filters do not apply to this list.
-	Trouble []semaphore `json:"trouble"`
+	Trouble []api.Semaphore `json:"trouble"`
 	// How many semaphores have a pause of their own, which none of the `freezes` includes.
 	Paused int `json:"paused" validate:"optional"`
 	// The semaphores with a pause of their own, those with the most waiters first. The filters do not apply to this
 	// list, but the parameter `trouble` limits its length.
-	Pauses []semaphore `json:"pauses" validate:"optional"`
+	Pauses []api.Semaphore `json:"pauses" validate:"optional"`
 	// The paused templates. Each includes the matching templates and semaphores that were paused later, or by the same
 	// user for the same reason.
 	Freezes []freezeSummary `json:"freezes" validate:"optional"`
@@ -47,7 +49,7 @@ type overview struct {
 }
 
 type overviewItem struct {
-	semaphore
+	api.Semaphore
 	Recent recentUse `json:"recent"`
 }
 
@@ -66,10 +68,10 @@ type templateSummary struct {
 
 // freezeSummary adds up the paused semaphores that match a paused template.
 type freezeSummary struct {
-	Pattern  string `json:"pattern"`         // The template's pattern.
-	Pause    *pause `json:"pause,omitempty"` // Who paused the template, when and why.
-	Waiting  int    `json:"waiting"`         // The requests that wait, in all of these semaphores together.
-	Troubled int    `json:"troubled"`        // How many of these semaphores are in trouble.
+	Pattern  string     `json:"pattern"`         // The template's pattern.
+	Pause    *api.Pause `json:"pause,omitempty"` // Who paused the template, when and why.
+	Waiting  int        `json:"waiting"`         // The requests that wait, in all of these semaphores together.
+	Troubled int        `json:"troubled"`        // How many of these semaphores are in trouble.
 }
 
 type overviewQuery struct {
@@ -116,18 +118,18 @@ func (q *overviewQuery) includes(v *engine.Semaphore, summarized bool) bool {
 //	@Router			/v1/overview [get]
 func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q overviewQuery
-	err := decode(w, r, &q)
+	err := httpio.Decode(w, r, &q)
 	if err != nil {
 		return err
 	}
-	if q.Count, err = (&pageQuery{Count: q.Count}).count(); err != nil {
+	if q.Count, err = (&httpio.PageQuery{Count: q.Count}).Size(); err != nil {
 		return err
 	}
 	if q.Offset < 0 || q.Offset > offsetMax {
-		return badRequest("offset", "offset must be from 0 to %d", offsetMax)
+		return api.BadRequest("offset", "offset must be from 0 to %d", offsetMax)
 	}
-	if q.Trouble < 0 || q.Trouble > pageMax {
-		return badRequest("trouble", "trouble must be from 1 to %d", pageMax)
+	if q.Trouble < 0 || q.Trouble > httpio.PageMax {
+		return api.BadRequest("trouble", "trouble must be from 1 to %d", httpio.PageMax)
 	}
 	score, err := s.sortScore(q.Sort)
 	if err != nil {
@@ -137,7 +139,7 @@ func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *auth.
 	if err != nil {
 		return err
 	}
-	return sendJSON(w, http.StatusOK, o)
+	return httpio.SendJSON(w, http.StatusOK, o)
 }
 
 // sortScore returns a function that scores semaphores for the parameter "sort". The highest score is listed first. The
@@ -170,7 +172,7 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 		grants := s.metrics.RecentGrants()
 		value = func(v *engine.Semaphore) float64 { return float64(grants[v.Name]) }
 	default:
-		return nil, badRequest("sort",
+		return nil, api.BadRequest("sort",
 			"sort must be name, use, waiting, oldest_wait or grants, with a - before it for descending order")
 	}
 	if descending {
@@ -192,8 +194,8 @@ func (s *Server) readOverview(
 	}
 	o := &overview{
 		Items:     []overviewItem{},
-		Trouble:   []semaphore{},
-		Pauses:    []semaphore{},
+		Trouble:   []api.Semaphore{},
+		Pauses:    []api.Semaphore{},
 		Freezes:   freezesOf(templates),
 		Templates: make([]templateSummary, len(templates)),
 	}
@@ -216,7 +218,7 @@ func (s *Server) readOverview(
 		severity := s.denials.Severity(v)
 		var frozen *freezeSummary
 		if v.Definition.Paused {
-			frozen = findFreeze(o.Freezes, v.Name, pauseOf(&v.Definition))
+			frozen = findFreeze(o.Freezes, v.Name, api.PauseOf(&v.Definition))
 		}
 		if severity > 0 {
 			rank := severity
@@ -242,11 +244,11 @@ func (s *Server) readOverview(
 	o.Found = found.Offered
 	o.Troubled = trouble.Offered
 	describe := s.describer(q.Brief)
-	p := NewPager(q.Count) // The pager only says when the page is full.
+	p := httpio.NewPager(q.Count) // The pager only says when the page is full.
 	fromOffset := found.Best()[min(q.Offset, o.Found):]
 	for _, e := range fromOffset {
 		item := overviewItem{describe(e.Item), recentUseOf(e.Name, s.metrics.SamplesOf(e.Item))}
-		if !p.add(e.Name, item) {
+		if !p.Add(e.Name, item) {
 			break
 		}
 		o.Items = append(o.Items, item)
@@ -276,9 +278,9 @@ func freezesOf(templates []template) []freezeSummary {
 
 // findFreeze returns the freeze that includes the pause p of a name or pattern, or nil. A template that was paused
 // before its freeze keeps its user and reason, so all later pauses count too. Old storage formats have a nil p.
-func findFreeze(freezes []freezeSummary, name string, p *pause) *freezeSummary {
+func findFreeze(freezes []freezeSummary, name string, p *api.Pause) *freezeSummary {
 	for i, f := range freezes {
-		own, shared := cmp.Or(p, &pause{}), cmp.Or(f.Pause, &pause{})
+		own, shared := cmp.Or(p, &api.Pause{}), cmp.Or(f.Pause, &api.Pause{})
 		sameCause := own.By == shared.By && own.Reason == shared.Reason
 		if (sameCause || own.At.After(shared.At)) && rules.Matches(f.Pattern, name) {
 			return &freezes[i]

@@ -12,6 +12,8 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -85,15 +87,15 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 			{"a search within a template", "template=deploy-*&search=z", 0, nil},
 		} {
 			var o overview
-			mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview?"+c.query, ""), &o)
-			assertEqual(t, c.name+": items", namesIn(&o), c.want)
-			assertEqual(t, c.name+": found", o.Found, c.found)
+			assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview?"+c.query, ""), &o)
+			assert.Equal(t, c.name+": items", namesIn(&o), c.want)
+			assert.Equal(t, c.name+": found", o.Found, c.found)
 
 			// The summary does not depend on the query.
-			assertEqual(t, c.name+": total", o.Total, total)
-			assertEqual(t, c.name+": waiting", o.Waiting, stalled)
-			assertEqual(t, c.name+": semaphores in trouble", len(o.Trouble), stalled)
-			assertEqual(t, c.name+": the template's names in trouble", o.Templates[0].Troubled, ofTemplate)
+			assert.Equal(t, c.name+": total", o.Total, total)
+			assert.Equal(t, c.name+": waiting", o.Waiting, stalled)
+			assert.Equal(t, c.name+": semaphores in trouble", len(o.Trouble), stalled)
+			assert.Equal(t, c.name+": the template's names in trouble", o.Templates[0].Troubled, ofTemplate)
 		}
 		for _, query := range []string{"sort=size", "offset=-1", "count=1001"} {
 			s.expectStatus(400, "GET", "/v1/overview?"+query, "")
@@ -101,18 +103,18 @@ func TestTroubleAndActivityStandOutAmongIdleSemaphores(t *testing.T) {
 
 		// The active semaphores have taken charts and labels from the idle ones.
 		var h historyColumns
-		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
+		assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)
 		if len(h.At) < busySamples || int(slices.Max(h.Grants)) < grantsPerSample {
 			t.Errorf("the chart of db has %d samples with the grants %v, want at least %d, and a peak of at least %d",
 				len(h.At), h.Grants, busySamples, grantsPerSample)
 		}
 		text := s.expectStatus(200, "GET", "/metrics", "")
-		assertContains(t, text,
+		assert.Contains(t, text,
 			`stalled{semaphore="zzz"} 1`, `stalled{semaphore="deploy-*"} 2`, `stalled{semaphore="_other"} 0`,
 			`{outcome="granted",semaphore="db"}`, `{outcome="granted",semaphore="deploy-*"} 2`,
 			fmt.Sprint(`permitd_semaphores{semaphore="_other"} `, listed-labelled))
 		// Neither a template's name nor one that was used once gets a label.
-		assertLacks(t, text, `"deploy-a"`, `"once"`)
+		assert.Lacks(t, text, `"deploy-a"`, `"once"`)
 	})
 }
 
@@ -139,8 +141,8 @@ func TestTheOverviewListsATemplatesNamesWithWaitersIfAsked(t *testing.T) {
 			{"with a template", "&include_waiting=true&template=deploy-*", []string{"deploy-shop", "deploy-blog"}},
 		} {
 			var o overview
-			mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview?sort=-oldest_wait"+c.query, ""), &o)
-			assertEqual(t, c.name, namesIn(&o), c.want)
+			assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview?sort=-oldest_wait"+c.query, ""), &o)
+			assert.Equal(t, c.name, namesIn(&o), c.want)
 		}
 	})
 }
@@ -184,8 +186,8 @@ func BenchmarkScan(b *testing.B) {
 				}
 			}
 			slices.Sort(waits)
-			b.ReportMetric(milliseconds(waits[len(waits)*99/100]), "ms/p99-wait")
-			b.ReportMetric(milliseconds(waits[len(waits)-1]), "ms/longest-wait")
+			b.ReportMetric(api.Milliseconds(waits[len(waits)*99/100]), "ms/p99-wait")
+			b.ReportMetric(api.Milliseconds(waits[len(waits)-1]), "ms/longest-wait")
 		})
 	}
 }
@@ -207,7 +209,7 @@ func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 	current := func() trouble {
 		s.observe(&observer{leads: true}, time.Now()) // This is a tick of the leader's monitoring.
 		var o overview
-		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview", ""), &o)
+		assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview", ""), &o)
 		return trouble{
 			troubled:       o.Troubled,
 			listed:         len(o.Trouble),

@@ -11,17 +11,19 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
 // needsPolicies wraps h so that it runs on the leader. If this server runs no policies, the answer is 404 instead.
-func (s *Server) needsPolicies(h handler) handler {
+func (s *Server) needsPolicies(h httpio.Handler) httpio.Handler {
 	if s.cfg.Policies != nil {
 		return s.onLeader(h)
 	}
 	return func(http.ResponseWriter, *http.Request, *auth.Principal) error {
-		return newProblem(kindNotFound,
+		return api.NewProblem(api.KindNotFound,
 			"this server runs no policies; the program that embeds it must set Config.Policies")
 	}
 }
@@ -37,18 +39,18 @@ func (s *Server) needsPolicies(h handler) handler {
 //	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
 //	@Param			after	query	string	false	"The value of `next` from the previous page."
 //	@Produce		json
-//	@Success		200	{object}	list[policies.Policy]
+//	@Success		200	{object}	api.List[policies.Policy]
 //	@Security		Bearer
 //	@Router			/v1/policies [get]
 func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
-		pageQuery
+		httpio.PageQuery
 		Builtin bool `json:"builtin"`
 	}
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
-	count, err := q.count()
+	count, err := q.Size()
 	if err != nil {
 		return err
 	}
@@ -61,13 +63,13 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *auth.
 		unwantedBuiltin := p.Builtin != nil && !q.Builtin
 		return onEarlierPage || unwantedBuiltin
 	})
-	p := NewPager(count)
+	p := httpio.NewPager(count)
 	for i := range found {
-		if !p.add(found[i].Name, withDeprecatedPolicy(visiblePolicy(found[i], who))) {
+		if !p.Add(found[i].Name, api.WithDeprecatedPolicy(api.VisiblePolicy(found[i], who))) {
 			break
 		}
 	}
-	return p.send(w)
+	return p.Send(w)
 }
 
 // getPolicy answers with a policy.
@@ -83,19 +85,19 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *auth.
 //	@Param			version	query	string	false	"Which module to download: at least the first 8 digits of its SHA-256. Default: the active version."
 //	@Produce		json,application/wasm
 //	@Success		200	{object}	policies.Policy
-//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
-//	@Failure		404	{object}	problem	"unknown_policy"
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	api.Problem	"unknown_policy"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [get]
 func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	if prefers(r, "application/wasm") {
-		module, err := s.cfg.Policies.Module(s.ctx, nameOf(r), r.URL.Query().Get("version"))
+	if httpio.Prefers(r, "application/wasm") {
+		module, err := s.cfg.Policies.Module(s.ctx, httpio.NameOf(r), r.URL.Query().Get("version"))
 		if err != nil {
 			return err
 		}
-		return send(w, http.StatusOK, wasmType, module)
+		return httpio.Send(w, http.StatusOK, httpio.WasmType, module)
 	}
-	found, err := s.cfg.Policies.Get(s.ctx, nameOf(r))
+	found, err := s.cfg.Policies.Get(s.ctx, httpio.NameOf(r))
 	if err != nil {
 		return err
 	}
@@ -104,12 +106,12 @@ func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *auth.Pri
 
 func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *auth.Principal) error {
 	w.Header().Set("ETag", etag(p.Rev))
-	return sendJSON(w, status, withDeprecatedPolicy(visiblePolicy(*p, who)))
+	return httpio.SendJSON(w, status, api.WithDeprecatedPolicy(api.VisiblePolicy(*p, who)))
 }
 
 // policyChangeOf returns who changes a policy, and the condition from If-Match and If-None-Match.
 func (s *Server) policyChangeOf(r *http.Request, who *auth.Principal) (policies.Change, error) {
-	c, err := s.conditionOf(r, nameOf(r), s.policyRev)
+	c, err := s.conditionOf(r, httpio.NameOf(r), s.policyRev)
 	return policies.Change{By: who.Name, IfRev: c.IfRev, IfAbsent: c.IfAbsent}, err
 }
 
@@ -130,10 +132,10 @@ func (s *Server) policyChangeOf(r *http.Request, who *auth.Principal) (policies.
 //	@Produce		json
 //	@Success		200	{object}	policies.Policy	"The policy was changed. With `dry_run`, the answer describes only the module, as an item of `versions` does."
 //	@Success		201	{object}	policies.Policy
-//	@Failure		404	{object}	problem	"unknown_policy_version"
-//	@Failure		412	{object}	problem	"rev_mismatch"
-//	@Failure		413	{object}	problem	"too_large"
-//	@Failure		422	{object}	problem	"invalid_module: the fields `stage`, `got`, `want` and `hint` say why"
+//	@Failure		404	{object}	api.Problem	"unknown_policy_version"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Failure		413	{object}	api.Problem	"too_large"
+//	@Failure		422	{object}	api.Problem	"invalid_module: the fields `stage`, `got`, `want` and `hint` say why"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [put]
 func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
@@ -142,7 +144,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Pri
 		Inactive bool `json:"inactive"`
 	}
 	if strings.HasPrefix(r.Header.Get("Content-Type"), "multipart/") {
-		return badRequest("", "multipart forms are not supported; send the module itself as the body (curl -T FILE)")
+		return api.BadRequest("", "multipart forms are not supported; send the module itself as the body (curl -T FILE)")
 	}
 	query, err := params.ObjectOf(r, nil, &q) // Only the query has parameters, since the body may be a module.
 	if err == nil {
@@ -155,29 +157,29 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Pri
 	if err != nil {
 		return err
 	}
-	body, err := readBody(w, r, policies.ModuleMax)
+	body, err := httpio.ReadBody(w, r, policies.ModuleMax)
 	if err != nil {
 		return err
 	}
 	if text := params.Trim(body); bytes.HasPrefix(text, []byte("{")) { // This is JSON: a module begins with \0asm.
 		if q.DryRun {
-			return badRequest("dry_run", "dry_run checks a module that is uploaded; a stored version has been checked")
+			return api.BadRequest("dry_run", "dry_run checks a module that is uploaded; a stored version has been checked")
 		}
 		if q.Inactive {
-			return badRequest("inactive", "inactive is for a module that is uploaded")
+			return api.BadRequest("inactive", "inactive is for a module that is uploaded")
 		}
 		return s.revertPolicy(w, r, who, text, c)
 	}
 	if q.DryRun {
-		return s.checkPolicy(w, nameOf(r), body, q.Inactive)
+		return s.checkPolicy(w, httpio.NameOf(r), body, q.Inactive)
 	}
 	if q.Inactive {
-		put, err := s.cfg.Policies.AddVersion(s.ctx, nameOf(r), body, c)
+		put, err := s.cfg.Policies.AddVersion(s.ctx, httpio.NameOf(r), body, c)
 		if err != nil {
 			return err
 		}
 		sum := fmt.Sprintf("%x", sha256.Sum256(body))
-		s.recordAudit(r, who, event{
+		s.recordAudit(r, who, api.Event{
 			Type:   "policy_put",
 			Action: "uploaded_inactive",
 			Policy: put.Name,
@@ -187,7 +189,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Pri
 		})
 		return sendPolicy(w, http.StatusOK, &put, who)
 	}
-	put, created, err := s.cfg.Policies.Put(s.ctx, nameOf(r), body, c)
+	put, created, err := s.cfg.Policies.Put(s.ctx, httpio.NameOf(r), body, c)
 	if err != nil {
 		return err
 	}
@@ -210,7 +212,7 @@ func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, 
 	if err != nil {
 		return err
 	}
-	return sendJSON(w, http.StatusOK, withDeprecatedReport(name, report))
+	return httpio.SendJSON(w, http.StatusOK, withDeprecatedReport(name, report))
 }
 
 // revertPolicy activates the stored version that the JSON in text names.
@@ -223,7 +225,7 @@ func (s *Server) revertPolicy(
 	if err := params.Unmarshal(text, &q); err != nil {
 		return err
 	}
-	put, err := s.cfg.Policies.Revert(s.ctx, nameOf(r), q.SHA256, c)
+	put, err := s.cfg.Policies.Revert(s.ctx, httpio.NameOf(r), q.SHA256, c)
 	if err != nil {
 		return err
 	}
@@ -234,7 +236,7 @@ func (s *Server) revertPolicy(
 func (s *Server) reportActivation(
 	w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *auth.Principal,
 ) error {
-	v := event{
+	v := api.Event{
 		Type:           "policy_put",
 		Action:         action,
 		Policy:         put.Name,
@@ -258,20 +260,20 @@ func (s *Server) reportActivation(
 //	@Param			name		path	string	true	"The policy's name."
 //	@Param			If-Match	header	string	false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
 //	@Success		204
-//	@Failure		404	{object}	problem	"unknown_policy"
-//	@Failure		409	{object}	problem	"policy_in_use"
-//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Failure		404	{object}	api.Problem	"unknown_policy"
+//	@Failure		409	{object}	api.Problem	"policy_in_use"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [delete]
 func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	c, err := s.policyChangeOf(r, who)
-	if err := cmp.Or(err, decode(w, r, &struct{}{})); err != nil {
+	if err := cmp.Or(err, httpio.Decode(w, r, &struct{}{})); err != nil {
 		return err
 	}
-	if err := s.cfg.Policies.Delete(s.ctx, nameOf(r), c); err != nil {
-		return s.withBindings(err, nameOf(r), who)
+	if err := s.cfg.Policies.Delete(s.ctx, httpio.NameOf(r), c); err != nil {
+		return s.withBindings(err, httpio.NameOf(r), who)
 	}
-	s.recordAudit(r, who, event{Type: "policy_deleted", Policy: nameOf(r)})
+	s.recordAudit(r, who, api.Event{Type: "policy_deleted", Policy: httpio.NameOf(r)})
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
@@ -281,14 +283,14 @@ func (s *Server) withBindings(err error, name string, who *auth.Principal) error
 	if !errors.Is(err, policies.ErrInUse) {
 		return err
 	}
-	p := s.presenter.problemOf(err)
+	p := s.presenter.ProblemOf(err)
 	policy, _ := s.cfg.Policies.Get(s.ctx, name) // If this fails, the error only lacks the additions.
-	bindings := visiblePolicy(policy, who).UsedBy
+	bindings := api.VisiblePolicy(policy, who).UsedBy
 	for _, u := range bindings {
 		p.UsedBy = append(p.UsedBy, u.Semaphore)
 	}
 	if len(bindings) > 0 {
-		p.Detail += "; " + unbindAdvice(bindings[0])
+		p.Detail += "; " + api.UnbindAdvice(bindings[0])
 	}
 	return p
 }
@@ -303,20 +305,20 @@ func (s *Server) withBindings(err error, name string, who *auth.Principal) error
 //	@Param			request	body	policies.Question	false	"What the policy sees of the request. All fields are optional."
 //	@Produce		json
 //	@Success		200	{object}	policies.Answer
-//	@Failure		404	{object}	problem	"unknown_policy, unknown_policy_version"
+//	@Failure		404	{object}	api.Problem	"unknown_policy, unknown_policy_version"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name}/evaluate [post]
 func (s *Server) evaluatePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q policies.Question
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
 	if q.Client == "" {
 		q.Client = who.Name
 	}
-	answer, err := s.cfg.Policies.Evaluate(s.ctx, nameOf(r), q)
+	answer, err := s.cfg.Policies.Evaluate(s.ctx, httpio.NameOf(r), q)
 	if err != nil {
 		return err
 	}
-	return sendJSON(w, http.StatusOK, s.withDeprecatedAnswer(nameOf(r), q.Version, answer))
+	return httpio.SendJSON(w, http.StatusOK, s.withDeprecatedAnswer(httpio.NameOf(r), q.Version, answer))
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // A shadow is a policy on trial: it sees each request and logs what it would change, but decides nothing. The tests
@@ -162,8 +164,8 @@ func (now treatment) change(then treatment) string {
 func (s *replica) shadowed(policy, name string) policies.Decision {
 	s.t.Helper()
 	return testenv.Await(s.t, "the shadow is logged", func() ([]policies.Decision, bool) {
-		var log list[policies.Decision]
-		mustUnmarshal(s.t, s.expectStatus(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""),
+		var log api.List[policies.Decision]
+		assert.MustUnmarshal(s.t, s.expectStatus(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""),
 			&log)
 		return log.Items, len(log.Items) > 0 && log.Items[0].Shadow
 	})[0]
@@ -264,7 +266,7 @@ func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 					Differences []any
 				}
 			}
-			mustUnmarshal(t, s.doRequest("GET", "/v1/policies/builtin:size", "").Body.String(), &p)
+			assert.MustUnmarshal(t, s.doRequest("GET", "/v1/policies/builtin:size", "").Body.String(), &p)
 			got := ""
 			for _, c := range p.Comparisons {
 				fresh := !c.Since.Before(since.Truncate(time.Millisecond))

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests cover uploading, binding and deleting policies, which are WebAssembly modules. s.expectStatus sends a
@@ -44,10 +46,10 @@ func TestAPolicyWeighsRequests(t *testing.T) {
 	s := servePolicies(t)
 
 	// A dry run stores nothing, so no semaphore can use the policy yet.
-	assertContains(t, s.expectStatus(200, "PUT", "/v1/policies/gold?dry_run=true", gold(t)), `"sha256"`)
+	assert.Contains(t, s.expectStatus(200, "PUT", "/v1/policies/gold?dry_run=true", gold(t)), `"sha256"`)
 	s.expectStatus(404, "GET", "/v1/policies/gold", "")
 	refusal := s.expectStatus(422, "PUT", db, `{"limit":100,"policy":{"name":"gold"}}`)
-	assertEqual(t, "kind", problemIn(t, refusal).Kind, kindInvalidDefinition)
+	assert.Equal(t, "kind", problemIn(t, refusal).Kind, api.KindInvalidDefinition)
 
 	// Once it is uploaded and bound, the policy weighs requests.
 	s.expectStatus(201, "PUT", "/v1/policies/gold", gold(t))
@@ -55,21 +57,21 @@ func TestAPolicyWeighsRequests(t *testing.T) {
 		t.Error("the download differs, want the uploaded module")
 	}
 	s.expectStatus(201, "PUT", db, `{"limit":100,"policy":{"name":"gold","timeout":"500ms"}}`)
-	assertContains(t, s.expectStatus(200, "POST", db+"/acquire", "permits=3&attr.tier=gold"), `"weight":3`)
-	assertContains(t, s.expectStatus(200, "POST", db+"/acquire", "permits=3"), `"weight":6`)
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/acquire", "permits=3&attr.tier=gold"), `"weight":3`)
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/acquire", "permits=3"), `"weight":6`)
 	s.expectStatus(400, "POST", db+"/acquire", "attr.permitd.client=root") // Only the server sets permitd.*.
 
 	// The weight 12,000 is more than a policy may return, although it fits the limit.
 	s.expectStatus(201, "PUT", "/v1/semaphores/huge", `{"limit":1000000,"policy":{"name":"gold","timeout":"500ms"}}`)
 	fault := s.expectStatus(500, "POST", "/v1/semaphores/huge/acquire", "permits=6000")
-	assertContains(t, fault, "policy_failed", "12000")
+	assert.Contains(t, fault, "policy_failed", "12000")
 	s.expectStatus(204, "DELETE", "/v1/semaphores/huge", "")
 
 	evaluated := s.expectStatus(200, "POST", "/v1/policies/gold/evaluate", `{"requested":2,"limit":10,"available":1}`)
-	assertContains(t, evaluated, `"deny"`)
+	assert.Contains(t, evaluated, `"deny"`)
 
 	// A policy can be deleted only when no semaphore uses it.
-	assertContains(t, s.expectStatus(200, "GET", "/v1/policies", ""), `"semaphore":"db"`)
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/policies", ""), `"semaphore":"db"`)
 	s.expectStatus(409, "DELETE", "/v1/policies/gold", "")
 	s.expectStatus(200, "PATCH", db, `{"policy":null}`)
 	s.expectStatus(204, "DELETE", "/v1/policies/gold", "")
@@ -80,8 +82,8 @@ func TestWhatIsNoPolicyIsRefusedWithItsReason(t *testing.T) {
 	s := servePolicies(t)
 	const emptyModule = "\x00asm\x01\x00\x00\x00"
 	p := problemIn(t, s.expectStatus(422, "PUT", "/v1/policies/x", emptyModule))
-	if p.Kind != kindInvalidModule || p.Refusal == nil || p.Stage == "" {
-		t.Errorf("got %+v, want %s with the stage that refused it", p, kindInvalidModule)
+	if p.Kind != api.KindInvalidModule || p.Refusal == nil || p.Stage == "" {
+		t.Errorf("got %+v, want %s with the stage that refused it", p, api.KindInvalidModule)
 	}
 	s.expectStatus(413, "PUT", "/v1/policies/x", strings.Repeat("x", policies.ModuleMax+1))
 	s.expectStatus(404, "PUT", "/v1/policies/x", `{"sha256":"abc"}`)
@@ -102,7 +104,7 @@ func TestAModuleInAMultipartFormIsToldHowToUpload(t *testing.T) {
 
 	text := s.expectStatus(400, "PUT", "/v1/policies/x", "--b\r\n", "Content-Type: multipart/form-data; boundary=b")
 
-	assertContains(t, text, "curl -T")
+	assert.Contains(t, text, "curl -T")
 }
 
 // If the server closed the connection with the body unread, such a client would see a failed write and no status.

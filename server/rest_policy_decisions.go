@@ -6,7 +6,9 @@ import (
 	"strconv"
 
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // listDecisions answers with a policy's decision log. Attributes can be secrets, so its route needs the scope operate.
@@ -25,23 +27,23 @@ import (
 //	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
 //	@Param			after		query	string	false	"The value of `next` from the previous page."
 //	@Produce		json
-//	@Success		200	{object}	list[policies.Decision]
-//	@Failure		404	{object}	problem	"unknown_policy"
+//	@Success		200	{object}	api.List[policies.Decision]
+//	@Failure		404	{object}	api.Problem	"unknown_policy"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name}/decisions [get]
 func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
-		pageQuery
+		httpio.PageQuery
 		Semaphore   string `json:"semaphore"`
 		Faults      bool   `json:"faults"`
 		Denials     bool   `json:"denials"`
 		Differences bool   `json:"differences"`
 		Version     string `json:"version"`
 	}
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
-	count, err := q.count()
+	count, err := q.Size()
 	if err == nil && q.Semaphore != "" {
 		err = who.MayUse(q.Semaphore)
 	}
@@ -50,9 +52,9 @@ func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *auth
 	}
 	before, err := strconv.ParseInt(cmp.Or(q.After, "0"), 10, 64)
 	if err != nil {
-		return badRequest("after", "after must be next of the previous page")
+		return api.BadRequest("after", "after must be next of the previous page")
 	}
-	found, more, err := s.cfg.Policies.Decisions(s.ctx, nameOf(r), policies.LogFilter{
+	found, more, err := s.cfg.Policies.Decisions(s.ctx, httpio.NameOf(r), policies.LogFilter{
 		Faults: q.Faults, Denials: q.Denials, Differences: q.Differences, Version: q.Version, Before: before, Count: count,
 		Semaphore: func(name string) bool { return who.Sees(name) && (q.Semaphore == "" || name == q.Semaphore) },
 	})
@@ -63,5 +65,5 @@ func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *auth
 	if more {
 		next = strconv.FormatInt(found[len(found)-1].ID, 10)
 	}
-	return sendJSON(w, http.StatusOK, page(s.presenter.visibleDecisions(s.ctx, found, who), next))
+	return httpio.SendJSON(w, http.StatusOK, httpio.Page(s.presenter.VisibleDecisions(s.ctx, found, who), next))
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // A policy's reasons and panics can quote the attributes of a request, so they need the scope operate for the
@@ -33,11 +34,11 @@ func TestOnlyOperatorsOfASemaphoreSeeWhatItsPolicySaid(t *testing.T) {
 
 	// The caller learns the weight and the kind of a fault, but no text of the policy.
 	doubled := s.expectStatus(200, "POST", db+"/acquire", "permits=2&attr.key=secret", reader)
-	assertContains(t, doubled, `"weight":4`)
-	assertLacks(t, doubled, reason)
+	assert.Contains(t, doubled, `"weight":4`)
+	assert.Lacks(t, doubled, reason)
 	faulted := s.expectStatus(200, "POST", other+"/acquire", "permits=2", reader)
-	assertContains(t, faulted, `"policy_fault":"trap"`)
-	assertLacks(t, faulted, "panicked")
+	assert.Contains(t, faulted, `"policy_fault":"trap"`)
+	assert.Lacks(t, faulted, "panicked")
 
 	s.awaitText("secret", log+"?differences=true", dba) // The shadow of db runs in the background.
 	s.expectStatus(403, "GET", log, "", reader)
@@ -53,8 +54,8 @@ func TestOnlyOperatorsOfASemaphoreSeeWhatItsPolicySaid(t *testing.T) {
 		{token: dba, path: "/v1/policies/crash", has: panicked, lacks: `"other"`},
 	} {
 		got := s.expectStatus(200, "GET", read.path, "", read.token)
-		assertContains(t, got, read.has)
-		assertLacks(t, got, read.lacks)
+		assert.Contains(t, got, read.has)
+		assert.Lacks(t, got, read.lacks)
 	}
 
 	// The same holds for watches on the lease channel.

@@ -7,6 +7,7 @@ import (
 
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // promotion is a request right after it was promoted.
@@ -30,19 +31,19 @@ type promotion struct {
 //	@Param			reason	query	string	false	"A text of up to 200 bytes for the audit log."
 //	@Produce		json
 //	@Success		200	{object}	promotion
-//	@Failure		404	{object}	problem	"unknown_lease"
-//	@Failure		429	{object}	problem	"too_many_waiters, if 100 requests are promoted already"
+//	@Failure		404	{object}	api.Problem	"unknown_lease"
+//	@Failure		429	{object}	api.Problem	"too_many_waiters, if 100 requests are promoted already"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/waiters/{id}/promote [post]
 func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	name := nameOf(r)
+	name := httpio.NameOf(r)
 	reason, err := decodeReason(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
 	}
 	lease, granted, err := s.engine.Promote(s.ctx, name, r.PathValue("id"), who.MayEnd)
 	if errors.Is(err, rules.ErrTooManyWaiters) {
-		p := s.presenter.problemOf(err)
+		p := s.presenter.ProblemOf(err)
 		p.Detail = err.Error() // It lacks the usual advice, since max_waiters does not limit promotions.
 		return p
 	}
@@ -50,5 +51,5 @@ func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *auth
 		return err
 	}
 	s.recordAudit(r, who, eventsFor(&lease, "waiter_promoted", reason)...)
-	return sendJSON(w, http.StatusOK, promotion{ID: lease.ID, Holder: lease.Holder.Name, Granted: granted})
+	return httpio.SendJSON(w, http.StatusOK, promotion{ID: lease.ID, Holder: lease.Holder.Name, Granted: granted})
 }

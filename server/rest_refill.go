@@ -7,7 +7,9 @@ import (
 	"slices"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -41,22 +43,22 @@ func (q refillRequest) String() string {
 //	@Param			name	path	string			true	"The semaphore's name."
 //	@Param			request	body	refillRequest	false	"Which budgets to fill."
 //	@Produce		json
-//	@Success		200	{object}	semaphore
-//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Success		200	{object}	api.Semaphore
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/refill [post]
 func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q refillRequest
-	name := nameOf(r)
-	if err := cmp.Or(who.MayUse(name), decode(w, r, &q)); err != nil {
+	name := httpio.NameOf(r)
+	if err := cmp.Or(who.MayUse(name), httpio.Decode(w, r, &q)); err != nil {
 		return err
 	}
 	filled, err := s.engine.Refill(s.ctx, name, rules.Refill(q))
 	if err != nil {
 		return err
 	}
-	s.recordAudit(r, who, event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
-	return sendSemaphore(w, http.StatusOK, &filled, warnOfIgnoredKey(r, "a refill")...)
+	s.recordAudit(r, who, api.Event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
+	return sendSemaphore(w, http.StatusOK, &filled, httpio.WarnOfIgnoredKey(r, "a refill")...)
 }
 
 // refillTemplate fills the budgets of all semaphores of a template.
@@ -69,23 +71,23 @@ func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *au
 //	@Param			request	body	refillRequest	false	"Which budgets to fill."
 //	@Produce		json
 //	@Success		200	{object}	template
-//	@Failure		404	{object}	problem	"unknown_template"
+//	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/refill [post]
 func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q refillRequest
 	pattern, forbidden := patternOf(r, who)
-	if err := cmp.Or(forbidden, decode(w, r, &q)); err != nil {
+	if err := cmp.Or(forbidden, httpio.Decode(w, r, &q)); err != nil {
 		return err
 	}
 	filled, err := s.engine.RefillTemplate(s.ctx, pattern, rules.Refill(q))
 	if err != nil {
 		return err
 	}
-	s.recordAudit(r, who, event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
+	s.recordAudit(r, who, api.Event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
 	answer := templateOf(&filled)
-	answer.Warnings = append(warnOfIgnoredKey(r, "a refill"), s.warnOfUnfilled(who, pattern)...)
-	return sendJSON(w, http.StatusOK, answer)
+	answer.Warnings = append(httpio.WarnOfIgnoredKey(r, "a refill"), s.warnOfUnfilled(who, pattern)...)
+	return httpio.SendJSON(w, http.StatusOK, answer)
 }
 
 // warnOfUnfilled warns of the budgets that the refill of a template has not reached. They belong to names that match

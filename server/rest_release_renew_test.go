@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests cover what a renewal says when it cannot do as asked.
@@ -27,10 +28,10 @@ func TestARenewalBeyondHoldMaxSaysThatTheLeaseEnds(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		ended := s.expectStatus(410, "POST", "/v1/renew", renewal)
 
-		assertContains(t, early, "the lease was not extended, because it has reached hold_max; it ends in 10s")
-		assertContains(t, late, `"validity_ms":0`)
-		assertContains(t, ended, "lease_expired", "because it had reached hold_max")
-		assertLacks(t, ended, "not renewed", "longer ttl")
+		assert.Contains(t, early, "the lease was not extended, because it has reached hold_max; it ends in 10s")
+		assert.Contains(t, late, `"validity_ms":0`)
+		assert.Contains(t, ended, "lease_expired", "because it had reached hold_max")
+		assert.Lacks(t, ended, "not renewed", "longer ttl")
 	})
 }
 
@@ -41,7 +42,7 @@ func TestALeaseThatNeverExpiresHasNoValidity(t *testing.T) {
 
 	renewed := s.expectStatus(200, "POST", "/v1/renew", "lease="+lease)
 
-	assertLacks(t, renewed, "validity_ms", "warnings")
+	assert.Lacks(t, renewed, "validity_ms", "warnings")
 }
 
 func TestARenewalWarnsThatItCannotShortenALeaseThatAConnectionKeeps(t *testing.T) {
@@ -54,9 +55,9 @@ func TestARenewalWarnsThatItCannotShortenALeaseThatAConnectionKeeps(t *testing.T
 	shorter := s.expectStatus(200, "POST", "/v1/renew", "ttl=1m&lease="+lease)
 	longer := s.expectStatus(200, "POST", "/v1/renew", "ttl=1h&lease="+lease)
 
-	assertContains(t, shorter, `"ttl_ms":1800000`, "the TTL was not shortened, because a connection keeps the lease")
-	assertContains(t, longer, `"ttl_ms":3600000`)
-	assertLacks(t, longer, "warnings")
+	assert.Contains(t, shorter, `"ttl_ms":1800000`, "the TTL was not shortened, because a connection keeps the lease")
+	assert.Contains(t, longer, `"ttl_ms":3600000`)
+	assert.Lacks(t, longer, "warnings")
 }
 
 func TestARenewalOverTheChannelWarnsAsOneOverRESTDoes(t *testing.T) {

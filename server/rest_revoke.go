@@ -6,7 +6,9 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // revokeLease tells the holder of a lease to stop, or removes a waiter.
@@ -24,14 +26,14 @@ import (
 //	@Param			id		path	string	true	"The id of the lease or the waiting request."
 //	@Param			reason	query	string	false	"A text of up to 200 bytes that is passed on to the holder."
 //	@Produce		json
-//	@Success		200	{object}	leaseInfo	"The lease was revoked, now or earlier, or the request was removed."
-//	@Failure		404	{object}	problem		"unknown_lease"
-//	@Failure		409	{object}	problem		"upgrade_required"
-//	@Failure		410	{object}	problem		"lease_released, lease_expired, lease_broken; lease_revoked if the waiter was removed before"
+//	@Success		200	{object}	api.LeaseInfo	"The lease was revoked, now or earlier, or the request was removed."
+//	@Failure		404	{object}	api.Problem		"unknown_lease"
+//	@Failure		409	{object}	api.Problem		"upgrade_required"
+//	@Failure		410	{object}	api.Problem		"lease_released, lease_expired, lease_broken; lease_revoked if the waiter was removed before"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/leases/{id}/revoke [post]
 func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	name := nameOf(r)
+	name := httpio.NameOf(r)
 	reason, err := decodeReason(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
@@ -53,7 +55,7 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *auth.P
 		eventType = "waiter_revoked"
 	}
 	s.recordAudit(r, who, eventsFor(&revoked.Lease, eventType, reason)...)
-	return sendJSON(w, http.StatusOK, leaseInfoOf(&revoked, who))
+	return httpio.SendJSON(w, http.StatusOK, api.LeaseInfoOf(&revoked, who))
 }
 
 // isWaiter reports whether l stands for a request that still waits. Only a grant sets the fence.

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // An operator can revoke a lease, which asks its holder to stop, and can remove or promote a waiter.
@@ -21,7 +23,7 @@ const revocable = "Sec-WebSocket-Protocol: permitd.v1, permitd.revoke"
 func (s *replica) revoke(id any) {
 	s.t.Helper()
 	response := s.expectStatus(200, "POST", fmt.Sprintf("%s/leases/%s/revoke", db, id), "reason=repair")
-	assertContains(s.t, response, `"revoked":true`)
+	assert.Contains(s.t, response, `"revoked":true`)
 }
 
 func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
@@ -30,21 +32,21 @@ func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 	leader, others := awaitLeader(t, serveReplicas(t, 2))
 	s := others[0]
 	w := s.open(revocable)
-	assertContains(t, fmt.Sprint(w.expect("welcome")["features"]), "revoke", "budgets")
+	assert.Contains(t, fmt.Sprint(w.expect("welcome")["features"]), "revoke", "budgets")
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"1h"}`)
 	granted := w.expect("granted")
-	assertContains(t, s.expectStatus(200, "GET", db+"/leases", ""), `"kept":true`)
+	assert.Contains(t, s.expectStatus(200, "GET", db+"/leases", ""), `"kept":true`)
 
 	s.revoke(granted["id"])
 	s.revoke(granted["id"]) // A revocation can be repeated.
 	revoked := w.expect("revoked")
 	hasFields(t, revoked, message{"id": granted["id"], "detail": "repair"})
 	assertAtLeast(t, revoked, "validity_ms", 1)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""), `"type":"lease_revoked"`, `"reason":"repair"`)
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", ""), `"type":"lease_revoked"`, `"reason":"repair"`)
 
 	// Under the next leader, the lease is still revoked, and still has its permit.
 	failOver(t, leader, s)
-	assertContains(t, s.expectStatus(410, "POST", "/v1/renew", fmt.Sprint("lease=", granted["lease"])), "lease_revoked")
+	assert.Contains(t, s.expectStatus(410, "POST", "/v1/renew", fmt.Sprint("lease=", granted["lease"])), "lease_revoked")
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0")
 
 	// A holder that reconnects is told again.
@@ -85,13 +87,13 @@ func TestSupersedingWaitsForARevokedHoldStream(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	old := s.openHoldStream("limit=1&ttl=1h&supersede=main", "Permitd-Features: other, Revoke", "Accept: text/plain")
-	assertContains(t, old.line(), "granted ")
+	assert.Contains(t, old.line(), "granted ")
 
 	next := s.openHoldStream("supersede=main&supersede_holders=true&wait=1ms")
 	if m := next.expect("waiting"); m["cause"] != "revoking" || m["revoking_ms"].(float64) < 3e6 {
 		t.Errorf("got %v, want the cause revoking and a revoking_ms of at least 3000000", m)
 	}
-	assertContains(t, old.line(), "revoked ")
+	assert.Contains(t, old.line(), "revoked ")
 
 	old.leave()
 	next.expect("granted")
@@ -132,14 +134,14 @@ func TestRemovingAWaiterNeedsAllItsSemaphoresAndIsFinal(t *testing.T) {
 	s.expectStatus(404, "DELETE", db+"/leases/"+id, "", ops)
 	s.expectStatus(404, "POST", "/v1/semaphores/other/leases/"+id+"/revoke", "", ops)
 
-	assertContains(t, s.expectStatus(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
+	assert.Contains(t, s.expectStatus(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
 	hasFields(t, w.expect("refused"), message{"kind": "lease_revoked", "reason": "too large"})
 
 	// A retry with the same key does not get back in line.
 	const retry = `{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`
-	assertContains(t, s.expectStatus(410, "POST", "/v1/acquire", retry, ops), "too large")
-	assertContains(t, s.expectStatus(200, "GET", db, "", ops), `"waiting":0`)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops),
+	assert.Contains(t, s.expectStatus(410, "POST", "/v1/acquire", retry, ops), "too large")
+	assert.Contains(t, s.expectStatus(200, "GET", db, "", ops), `"waiting":0`)
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops),
 		`"type":"waiter_revoked","by":"ops"`, id, `"reason":"too large"`)
 }
 
@@ -153,14 +155,14 @@ func TestPromotingNeedsOperateForAllSemaphoresAndIsLogged(t *testing.T) {
 	s.expectStatus(400, "POST", path, "reason=a%0Ab", ops)
 	s.expectStatus(404, "POST", "/v1/semaphores/other/waiters/"+id+"/promote", "", ops)
 	s.expectStatus(400, "POST", db+"/acquire", `{"promoted":true}`, ci)
-	assertLacks(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), "promoted")
-	assertLacks(t, s.expectStatus(200, "GET", "/v1/why?q=big-job", "", team), "permitd promote", "permitd revoke")
+	assert.Lacks(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), "promoted")
+	assert.Lacks(t, s.expectStatus(200, "GET", "/v1/why?q=big-job", "", team), "permitd promote", "permitd revoke")
 
-	assertContains(t, s.expectStatus(200, "POST", path, "reason=hotfix", ops), `"holder":"big-job","granted":false`)
-	assertContains(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), `"first_id":"`+id,
+	assert.Contains(t, s.expectStatus(200, "POST", path, "reason=hotfix", ops), `"holder":"big-job","granted":false`)
+	assert.Contains(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), `"first_id":"`+id,
 		`"priority":0,"promoted":true`)
 	for _, name := range []string{"db", "team%2Fgpu"} {
-		assertContains(t, s.expectStatus(200, "GET", "/v1/events?semaphore="+name, "", ops),
+		assert.Contains(t, s.expectStatus(200, "GET", "/v1/events?semaphore="+name, "", ops),
 			`"type":"waiter_promoted","by":"ops"`, id, `"reason":"hotfix"`)
 	}
 }
@@ -177,8 +179,8 @@ func TestAPromotionThroughAFollowerSurvivesAFailover(t *testing.T) {
 	urgent.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","holder":"urgent"}`)
 	urgent.expect("waiting")
 
-	var waiters list[waiterInfo]
-	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", ""), &waiters)
+	var waiters api.List[api.WaiterInfo]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", ""), &waiters)
 	s.expectStatus(200, "POST", db+"/waiters/"+waiters.Items[1].FirstID+"/promote", "")
 
 	failOver(t, leader, s)
@@ -196,14 +198,14 @@ func TestOnePromotionTooManyDoesNotAdviseMaxWaiters(t *testing.T) {
 		w.send(`{"type":"acquire","ref":"%d","semaphore":"db","wait":"1h"}`, i)
 	}
 	s.awaitWaiting(101)
-	var waiters list[waiterInfo]
-	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters?count=101", ""), &waiters)
+	var waiters api.List[api.WaiterInfo]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters?count=101", ""), &waiters)
 	for _, waiter := range waiters.Items[:100] {
 		s.expectStatus(200, "POST", db+"/waiters/"+waiter.ID+"/promote", "")
 	}
 
 	refusal := s.expectStatus(429, "POST", db+"/waiters/"+waiters.Items[100].ID+"/promote", "")
 
-	assertContains(t, refusal, "too_many_waiters", "100 requests are promoted already")
-	assertLacks(t, refusal, "--max-waiters")
+	assert.Contains(t, refusal, "too_many_waiters", "100 requests are promoted already")
+	assert.Lacks(t, refusal, "--max-waiters")
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests cover declaring and editing semaphores.
@@ -39,7 +41,7 @@ func TestChangesAreTold(t *testing.T) {
 	s.expectStatus(200, "PUT", "/v1/semaphores/db", "limit=1")
 	s.expectStatus(200, "PATCH", "/v1/semaphores/db", "paused=true")
 	text := s.expectStatus(200, "GET", "/v1/events?semaphore=db", "")
-	assertContains(t, text, `"reason":"limit 5 → 1"`, `"reason":"paused"`)
+	assert.Contains(t, text, `"reason":"limit 5 → 1"`, `"reason":"paused"`)
 }
 
 func TestADefinitionAsReadCanBePutBack(t *testing.T) {
@@ -47,13 +49,13 @@ func TestADefinitionAsReadCanBePutBack(t *testing.T) {
 	s := serve(t)
 	s.expectStatus(201, "PUT", db,
 		`{"limit":3,"ttl":"90s","ttl_max":"1h30m","min_hold":"250ms","hold_max":"12h","description":"x"}`)
-	var before struct{ Definition definition }
+	var before struct{ Definition api.Definition }
 	text := s.expectStatus(200, "GET", db, "")
-	mustUnmarshal(t, text, &before)
+	assert.MustUnmarshal(t, text, &before)
 
-	again := s.expectStatus(200, "PUT", db, string(encode(before.Definition)))
+	again := s.expectStatus(200, "PUT", db, string(api.Encode(before.Definition)))
 
-	assertContains(t, again, `"rev":1,`,
+	assert.Contains(t, again, `"rev":1,`,
 		`"ttl":"1m30s","ttl_max":"1h30m","max_waiters":100000,"min_hold":"250ms","hold_max":"12h"`)
 }
 
@@ -96,8 +98,8 @@ func TestAPatchChangesWhatItNames(t *testing.T) {
 	// These patches are well-formed, but make an invalid definition.
 	for _, patch := range []string{`{"limit":1000001}`, `{"ttl":"2h"}`, `{"ttl_max":"1000h"}`} {
 		p := problemIn(t, s.expectStatus(422, "PATCH", db, patch))
-		if p.Kind != kindInvalidDefinition || p.Field == "" {
-			t.Errorf("%s: got %s for the field %q, want %s with a field", patch, p.Kind, p.Field, kindInvalidDefinition)
+		if p.Kind != api.KindInvalidDefinition || p.Field == "" {
+			t.Errorf("%s: got %s for the field %q, want %s with a field", patch, p.Kind, p.Field, api.KindInvalidDefinition)
 		}
 	}
 }
@@ -125,7 +127,7 @@ func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 		},
 	} {
 		var got template
-		mustUnmarshal(t, s.doRequest("PUT", c.path, c.body, narrow).Body.String(), &got)
+		assert.MustUnmarshal(t, s.doRequest("PUT", c.path, c.body, narrow).Body.String(), &got)
 		if got.Rev == 0 || got.Definition.Paused != c.paused {
 			t.Errorf("%s %s: got the rev %d and paused %v, want a rev and %v",
 				c.path, c.body, got.Rev, got.Definition.Paused, c.paused)
@@ -148,9 +150,9 @@ func TestAPauseHasItsReasonInTheStatusAndTheEvents(t *testing.T) {
 
 		reason := fmt.Sprint("repair ", i)
 		s.expectStatus(200, "PATCH", path, "paused=true&pause_reason="+reason, ops)
-		assertContains(t, s.expectStatus(200, "PATCH", path, "limit=2", ops), `"pause":{"by":"ops"`, reason)
-		assertContains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), "paused, reason for the pause: "+reason)
+		assert.Contains(t, s.expectStatus(200, "PATCH", path, "limit=2", ops), `"pause":{"by":"ops"`, reason)
+		assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), "paused, reason for the pause: "+reason)
 
-		assertLacks(t, s.expectStatus(200, "PATCH", path, "paused=false", ops), reason)
+		assert.Lacks(t, s.expectStatus(200, "PATCH", path, "paused=false", ops), reason)
 	}
 }

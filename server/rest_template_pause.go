@@ -11,7 +11,9 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -127,14 +129,14 @@ type pauseAllResult struct {
 	// True if all names of the pattern are now paused, or all are resumed. Otherwise `warnings` or `failure` says why.
 	Complete bool `json:"complete"`
 	// The error that stopped the request halfway. It is safe to repeat the request.
-	Failure *problem `json:"failure,omitempty"`
+	Failure *api.Problem `json:"failure,omitempty"`
 }
 
 // pauseChange is a template or a semaphore that was paused or resumed.
 type pauseChange struct {
-	Template  string `json:"template,omitempty"`  // The pattern, if it is a template.
-	Semaphore string `json:"semaphore,omitempty"` // The name, if it is a semaphore.
-	Ended     *pause `json:"ended,omitempty"`     // The pause that a resume has ended.
+	Template  string     `json:"template,omitempty"`  // The pattern, if it is a template.
+	Semaphore string     `json:"semaphore,omitempty"` // The name, if it is a semaphore.
+	Ended     *api.Pause `json:"ended,omitempty"`     // The pause that a resume has ended.
 }
 
 // pauseAll pauses a template and the exceptions to it.
@@ -149,13 +151,13 @@ type pauseChange struct {
 //	@Param			request	body	pauseAllRequest	false	"Why you pause."
 //	@Produce		json
 //	@Success		200	{object}	pauseAllResult
-//	@Failure		404	{object}	problem	"unknown_template"
+//	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/pause-all [post]
 func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q pauseAllRequest
 	pattern, forbidden := patternOf(r, who)
-	if err := cmp.Or(forbidden, decode(w, r, &q)); err != nil {
+	if err := cmp.Or(forbidden, httpio.Decode(w, r, &q)); err != nil {
 		return err
 	}
 	if err := checkReason(q.Reason); err != nil {
@@ -176,12 +178,12 @@ func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *auth.Prin
 //	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
 //	@Produce		json
 //	@Success		200	{object}	pauseAllResult
-//	@Failure		404	{object}	problem	"unknown_template"
+//	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/resume-all [post]
 func (s *Server) resumeAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
-	if err := cmp.Or(forbidden, decode(w, r, &struct{}{})); err != nil {
+	if err := cmp.Or(forbidden, httpio.Decode(w, r, &struct{}{})); err != nil {
 		return err
 	}
 	f := &freeze{server: s, request: r, who: who, pattern: pattern, paused: false}
@@ -211,7 +213,7 @@ type freeze struct {
 
 // freezeChange is a change that a freeze has made, with the definition before it.
 type freezeChange struct {
-	entry  event
+	entry  api.Event
 	before engine.Definition
 }
 
@@ -231,12 +233,12 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 		return err
 	}
 	if err != nil {
-		f.result.Failure = f.server.presenter.problemOf(f.server.explainInterruption(f.request, err))
+		f.result.Failure = f.server.presenter.ProblemOf(f.server.explainInterruption(f.request, err))
 	}
 	if f.who.May(auth.ScopeRead) != nil {
 		f.result.Changed = []pauseChange{}
 	}
-	return sendJSON(w, http.StatusOK, f.result)
+	return httpio.SendJSON(w, http.StatusOK, f.result)
 }
 
 // apply changes the templates first, and then the semaphores that still differ. So a name that follows a template gets
@@ -244,7 +246,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 func (f *freeze) apply() error {
 	own, err := f.server.engine.Template(f.server.ctx, f.pattern)
 	if f.paused && errors.Is(err, rules.ErrUnknownTemplate) {
-		refusal := f.server.presenter.problemOf(err)
+		refusal := f.server.presenter.ProblemOf(err)
 		if templates, err := f.server.engine.Templates(f.server.ctx); err == nil {
 			refusal.Detail = lint.FreezeNeedsTemplate(f.pattern, templates)
 		}
@@ -314,7 +316,7 @@ func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
 		return nil, err
 	}
 	*t = put
-	return &freezeChange{event{Type: "template_put", Template: t.Pattern, Rev: put.Rev}, before}, nil
+	return &freezeChange{api.Event{Type: "template_put", Template: t.Pattern, Rev: put.Rev}, before}, nil
 }
 
 // changeSemaphore pauses or resumes a semaphore. One that follows a template goes on following it.
@@ -328,7 +330,7 @@ func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &freezeChange{event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, sem.Definition}, nil
+	return &freezeChange{api.Event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, sem.Definition}, nil
 }
 
 // withPause returns d, paused or resumed as the request asks.
@@ -340,7 +342,7 @@ func (f *freeze) withPause(d engine.Definition) engine.Definition {
 
 // record adds changes to the events and to the result.
 func (f *freeze) record(changes ...*freezeChange) {
-	var auditEvents []event
+	var auditEvents []api.Event
 	listedMax := freezeListedMax - f.exceptionsChanged
 	for _, c := range changes {
 		entry := c.entry
@@ -351,7 +353,7 @@ func (f *freeze) record(changes ...*freezeChange) {
 			f.exceptionsChanged++
 		}
 		auditEvents = append(auditEvents, entry)
-		reported := pauseChange{Template: entry.Template, Semaphore: entry.Semaphore, Ended: pauseOf(&c.before)}
+		reported := pauseChange{Template: entry.Template, Semaphore: entry.Semaphore, Ended: api.PauseOf(&c.before)}
 		f.result.Changed = append(f.result.Changed, reported)
 	}
 	f.server.recordFirst(f.request, f.who, listedMax, auditEvents)
@@ -368,6 +370,6 @@ func (f *freeze) recordUnlistedCount() {
 		verb = "paused"
 	}
 	reason := withPauseReason(fmt.Sprintf("%s %d more", verb, count), f.reason)
-	entry := event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
+	entry := api.Event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
 	f.server.recordAudit(f.request, f.who, entry)
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -39,10 +41,10 @@ func TestAFreezeThroughAFollowerSurvivesAFailover(t *testing.T) {
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0")
 	resumed := s.expectStatus(200, "POST", template+"/resume-all", "")
 
-	assertContains(t, warned, `"warnings":["still granting under d*: db;`)
-	assertContains(t, paused, `"changed":[{"semaphore":"db"}]`, `"complete":true`)
-	assertContains(t, resumed, `{"semaphore":"db","ended":{"by":"anonymous"`, `"reason":"freeze"`)
-	assertContains(t, s.expectStatus(200, "GET", db, ""), `"limit":3`, `"hold_max":"1h"`, `"paused":false`)
+	assert.Contains(t, warned, `"warnings":["still granting under d*: db;`)
+	assert.Contains(t, paused, `"changed":[{"semaphore":"db"}]`, `"complete":true`)
+	assert.Contains(t, resumed, `{"semaphore":"db","ended":{"by":"anonymous"`, `"reason":"freeze"`)
+	assert.Contains(t, s.expectStatus(200, "GET", db, ""), `"limit":3`, `"hold_max":"1h"`, `"paused":false`)
 }
 
 const (
@@ -87,8 +89,8 @@ func TestTheChangesOfAFreezeShareWrites(t *testing.T) {
 		if took := time.Since(start); took > time.Second {
 			t.Errorf("the freeze took %v, want at most 1s", took)
 		}
-		assertContains(t, answer, `"changed":[{"template":"d*"},{"semaphore":"d0000"},{"semaphore":"d0001"},`)
-		assertEqual(t, "changed semaphores", strings.Count(answer, `{"semaphore":`), 1000)
+		assert.Contains(t, answer, `"changed":[{"template":"d*"},{"semaphore":"d0000"},{"semaphore":"d0001"},`)
+		assert.Equal(t, "changed semaphores", strings.Count(answer, `{"semaphore":`), 1000)
 	})
 }
 
@@ -113,9 +115,9 @@ func TestAnEditBetweenTheReadAndTheWriteOfAFreezeSurvives(t *testing.T) {
 
 				edited := s.expectStatus(200, "PATCH", last, "limit=2")
 
-				assertContains(t, edited, `"paused":false`)
-				assertContains(t, <-answer, `"complete":true`)
-				assertContains(t, s.expectStatus(200, "GET", last, ""), `"limit":2`, `"paused":true`)
+				assert.Contains(t, edited, `"paused":false`)
+				assert.Contains(t, <-answer, `"complete":true`)
+				assert.Contains(t, s.expectStatus(200, "GET", last, ""), `"limit":2`, `"paused":true`)
 			})
 		})
 	}
@@ -131,7 +133,7 @@ func TestAFreezeReachesANameBehind250Others(t *testing.T) {
 
 	answer := s.expectStatus(200, "POST", "/v1/templates/d*z/pause-all", "")
 
-	assertContains(t, answer, `"changed":[{"template":"d*z"},{"semaphore":"dz"}]`)
+	assert.Contains(t, answer, `"changed":[{"template":"d*z"},{"semaphore":"dz"}]`)
 	s.expectStatus(423, "POST", "/v1/semaphores/dz/acquire", "wait=0")
 }
 
@@ -153,13 +155,13 @@ func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
 	}
 	stored := serveOn(t, s.cfg.Engine.Nodes).expectStatus(200, "GET", "/v1/events", "")
 	for _, text := range []string{listed, stored} {
-		assertEqual(t, "events of semaphores", strings.Count(text, "semaphore_changed"), 2*50)
-		assertContains(t, text, `"semaphore":"earlier"`,
+		assert.Equal(t, "events of semaphores", strings.Count(text, "semaphore_changed"), 2*50)
+		assert.Contains(t, text, `"semaphore":"earlier"`,
 			`"template":"d*","count":450,"reason":"paused 450 more, reason for the pause: release"`,
 			`"template":"d*","count":450,"reason":"resumed 450 more"`)
-		assertLacks(t, text, "complete_since")
+		assert.Lacks(t, text, "complete_since")
 	}
-	assertEqual(t, "changes in the server's log", strings.Count(log.String(), "act=semaphore_changed"), 2*500)
+	assert.Equal(t, "changes in the server's log", strings.Count(log.String(), "act=semaphore_changed"), 2*500)
 }
 
 // streamDuring returns what the stream of events sends after an id, until do has returned. It needs virtual time.
@@ -168,7 +170,7 @@ func (s *replica) streamDuring(after string, do func()) string {
 	r := httptest.NewRequestWithContext(ctx, "GET", "/v1/events", nil)
 	w := httptest.NewRecorder()
 	var stream sync.WaitGroup
-	stream.Go(func() { _ = s.streamEvents(w, r, watcher, after, func(event) bool { return false }) })
+	stream.Go(func() { _ = s.streamEvents(w, r, watcher, after, func(api.Event) bool { return false }) })
 	do()
 	synctest.Wait()
 	stop()
@@ -194,9 +196,9 @@ func TestTheStreamOfEventsHasEveryChangeOfAFreezeOnceAndInOrder(t *testing.T) {
 			s.expectStatus(200, "POST", thawPath, "")
 		})
 
-		assertEqual(t, "the live stream", names.FindAllString(live, -1), want)
+		assert.Equal(t, "the live stream", names.FindAllString(live, -1), want)
 		id := regexp.MustCompile(`id: (.*)\n.*"d0099"`).FindStringSubmatch(live)[1]
 		resumed := s.streamDuring(id, func() {})
-		assertEqual(t, "a stream that resumes after d0099", names.FindAllString(resumed, -1), want[100:])
+		assert.Equal(t, "a stream that resumes after d0099", names.FindAllString(resumed, -1), want[100:])
 	})
 }

@@ -10,7 +10,9 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -27,10 +29,10 @@ type template struct {
 	// When the definition was last changed.
 	ChangedAt time.Time `json:"changed_at"`
 	// The user who last changed the definition.
-	ChangedBy  string     `json:"changed_by,omitempty"`
-	Definition definition `json:"definition"`
+	ChangedBy  string         `json:"changed_by,omitempty"`
+	Definition api.Definition `json:"definition"`
 	// Who paused the template, when and why. It is left out unless the template is paused.
-	Pause *pause `json:"pause,omitempty"`
+	Pause *api.Pause `json:"pause,omitempty"`
 	// True if a loss of data or a restore has emptied the quotas of its semaphores. A refill of the template or the
 	// next calendar period ends that.
 	Emptied bool `json:"emptied,omitempty"`
@@ -38,7 +40,7 @@ type template struct {
 	Warnings []string `json:"warnings,omitempty"`
 
 	// What a template with `observe_only` has seen, in all its semaphores together.
-	Observed *observation `json:"observed,omitempty"`
+	Observed *api.Observation `json:"observed,omitempty"`
 }
 
 func templateOf(t *rules.Template) template {
@@ -47,21 +49,21 @@ func templateOf(t *rules.Template) template {
 		Rev:        t.Rev,
 		ChangedAt:  t.ChangedAt.UTC().Truncate(time.Millisecond),
 		ChangedBy:  t.ChangedBy,
-		Definition: definitionOf(&t.Definition),
-		Pause:      pauseOf(&t.Definition),
+		Definition: api.DefinitionOf(&t.Definition),
+		Pause:      api.PauseOf(&t.Definition),
 		Emptied:    t.Emptied,
-		Observed:   observationOf(t.Observed),
+		Observed:   api.ObservationOf(t.Observed),
 	}
 }
 
 // patternOf returns the pattern in the path, or the query parameter "name" if the path has "-". It returns an error
 // unless the token covers the pattern, which means that it is valid for every name that the pattern can match.
 func patternOf(r *http.Request, who *auth.Principal) (string, error) {
-	r.SetPathValue("name", r.PathValue("pattern")) // Both nameOf and decode read it there.
-	pattern := nameOf(r)
+	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and decode read it there.
+	pattern := httpio.NameOf(r)
 	// Sees takes the pattern as a name, so a token for deploy/* covers deploy/eu/*, but not the other way round.
 	if !who.Sees(pattern) {
-		return "", newProblem(kindForbidden,
+		return "", api.NewProblem(api.KindForbidden,
 			"the token of %s is not for all semaphores that %s can match; use a narrower pattern, or a token that is for all of them",
 			who.Name, pattern)
 	}
@@ -89,15 +91,15 @@ func (s *Server) visibleTemplates(who *auth.Principal) ([]template, error) {
 //	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
 //	@Param			after	query	string	false	"The value of `next` from the previous page."
 //	@Produce		json
-//	@Success		200	{object}	list[template]
+//	@Success		200	{object}	api.List[template]
 //	@Security		Bearer
 //	@Router			/v1/templates [get]
 func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	var q pageQuery
-	if err := decode(w, r, &q); err != nil {
+	var q httpio.PageQuery
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
-	count, err := q.count()
+	count, err := q.Size()
 	if err != nil {
 		return err
 	}
@@ -105,17 +107,17 @@ func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *auth
 	if err != nil {
 		return err
 	}
-	p := NewPager(count)
+	p := httpio.NewPager(count)
 	for i := range all {
 		pattern := all[i].Pattern
 		if pattern <= q.After || !who.Sees(pattern) {
 			continue
 		}
-		if !p.add(pattern, templateOf(&all[i])) {
+		if !p.Add(pattern, templateOf(&all[i])) {
 			break
 		}
 	}
-	return p.send(w)
+	return p.Send(w)
 }
 
 // getTemplate reads a template.
@@ -127,8 +129,8 @@ func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *auth
 //	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
 //	@Produce		json
 //	@Success		200	{object}	template
-//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
-//	@Failure		404	{object}	problem	"unknown_template"
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [get]
 func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
@@ -141,7 +143,7 @@ func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *auth.P
 		return err
 	}
 	w.Header().Set("ETag", etag(found.Rev))
-	return sendJSON(w, http.StatusOK, templateOf(&found))
+	return httpio.SendJSON(w, http.StatusOK, templateOf(&found))
 }
 
 // putTemplate creates or replaces a template.
@@ -151,24 +153,24 @@ func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *auth.P
 //	@Description	those that exist already.
 //	@ID				put-template
 //	@Tags			semaphores
-//	@Param			pattern			path	string		true	"The template's pattern, in which `*` matches any text."
-//	@Param			definition		body	definition	true	"The whole definition. Settings that you leave out get their defaults."
-//	@Param			If-Match		header	string		false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
-//	@Param			If-None-Match	header	string		false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
+//	@Param			pattern			path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			definition		body	api.Definition	true	"The whole definition. Settings that you leave out get their defaults."
+//	@Param			If-Match		header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			If-None-Match	header	string			false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
 //	@Produce		json
 //	@Success		200	{object}	template
 //	@Success		201	{object}	template
-//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
-//	@Failure		409	{object}	problem	"upgrade_required"
-//	@Failure		412	{object}	problem	"rev_mismatch"
-//	@Failure		422	{object}	problem	"invalid_definition"
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		409	{object}	api.Problem	"upgrade_required"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Failure		422	{object}	api.Problem	"invalid_definition"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [put]
 func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	var d definition
+	var d api.Definition
 	pattern, forbidden := patternOf(r, who)
 	condition, err := s.conditionOf(r, pattern, s.templateRev)
-	if err := cmp.Or(forbidden, err, decode(w, r, &d)); err != nil {
+	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &d)); err != nil {
 		return err
 	}
 	return s.storeTemplate(w, r, who, pattern, &d, condition)
@@ -176,7 +178,7 @@ func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *auth.P
 
 // storeTemplate creates or replaces a template, records that in the audit log, and answers with the template.
 func (s *Server) storeTemplate(
-	w http.ResponseWriter, r *http.Request, who *auth.Principal, pattern string, d *definition, c engine.Condition,
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, pattern string, d *api.Definition, c engine.Condition,
 ) error {
 	want, err := s.checkDefinition(d)
 	if err != nil {
@@ -192,10 +194,10 @@ func (s *Server) storeTemplate(
 	mayHaveSpent := !existed && s.takesUsedNames(pattern) // The change may drop the balances that show this.
 	put, created, err := s.engine.PutTemplate(s.ctx, pattern, want, c, who.Name)
 	if err != nil {
-		return invalidDefinition(err)
+		return api.InvalidDefinition(err)
 	}
 	status := http.StatusOK
-	auditEvent := event{Type: "template_put", Template: pattern, Rev: put.Rev}
+	auditEvent := api.Event{Type: "template_put", Template: pattern, Rev: put.Rev}
 	if created {
 		status = http.StatusCreated
 		auditEvent.Definition = describeSettings(&put.Definition)
@@ -222,7 +224,7 @@ func (s *Server) storeTemplate(
 	}
 	missed := s.warnOfExceptions(r, who, pattern, d, &before.Definition, &put.Definition)
 	answer.Warnings = append(answer.Warnings, missed...)
-	return sendJSON(w, status, answer)
+	return httpio.SendJSON(w, status, answer)
 }
 
 // searchForWarning returns up to lint.SearchMax semaphores whose names begin with the text before the pattern's first
@@ -252,7 +254,7 @@ func (s *Server) warnOfEndlessLeases(who *auth.Principal, pattern string) []stri
 //   - Switching observe_only off names what still only observes, and so enforces no limit.
 //   - Any other PATCH names all overriding templates and declared semaphores.
 func (s *Server) warnOfExceptions(
-	r *http.Request, who *auth.Principal, pattern string, given *definition, before, after *engine.Definition,
+	r *http.Request, who *auth.Principal, pattern string, given *api.Definition, before, after *engine.Definition,
 ) (warnings []string) {
 	setsPause := given.NamedPause() || before.Paused != after.Paused
 	endsTrial := before.ObserveOnly && !after.ObserveOnly
@@ -328,7 +330,7 @@ func (s *Server) takesUsedNames(pattern string) bool {
 // warnOfTakenNames says which limits, pauses and balances end because the new template d takes names from other
 // templates. The token need not cover those templates. A token without the scope read learns only that something ends.
 func (s *Server) warnOfTakenNames(
-	who *auth.Principal, pattern string, d *definition, mayHaveSpent bool,
+	who *auth.Principal, pattern string, d *api.Definition, mayHaveSpent bool,
 ) (warnings []string) {
 	all, _ := s.engine.Templates(s.ctx) // The change is made, so its answer must not fail.
 	var paused []string
@@ -338,9 +340,9 @@ func (s *Server) warnOfTakenNames(
 			continue
 		}
 		if mayHaveSpent {
-			warnings = append(warnings, lint.Forgotten(pattern, definitionOf(&t.Definition), d, nil)...)
+			warnings = append(warnings, lint.Forgotten(pattern, api.DefinitionOf(&t.Definition), d, nil)...)
 		}
-		warnings = append(warnings, lint.Lifted(pattern, definitionOf(&t.Definition), d)...)
+		warnings = append(warnings, lint.Lifted(pattern, api.DefinitionOf(&t.Definition), d)...)
 		if t.Definition.Paused && !d.Paused {
 			paused = append(paused, t.Pattern)
 		}
@@ -350,8 +352,8 @@ func (s *Server) warnOfTakenNames(
 		}
 	}
 	if wider != nil && who.Sees(wider.Pattern) {
-		defaults := definitionOf(new(engine.Definition{}.WithDefaults()))
-		before := definitionOf(&wider.Definition)
+		defaults := api.DefinitionOf(new(engine.Definition{}.WithDefaults()))
+		before := api.DefinitionOf(&wider.Definition)
 		warnings = append(warnings, lint.DroppedFromWider(pattern, wider.Pattern, defaults, before, d)...)
 	}
 	if paused != nil {
@@ -369,21 +371,21 @@ func (s *Server) warnOfTakenNames(
 //	@Description	Changes only the settings that you name, in the same way as a PATCH of a semaphore.
 //	@ID				patch-template
 //	@Tags			semaphores
-//	@Param			pattern		path	string		true	"The template's pattern, in which `*` matches any text."
-//	@Param			definition	body	definition	true	"The settings to change. With `null`, a setting returns to its default."
-//	@Param			If-Match	header	string		false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			pattern		path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			definition	body	api.Definition	true	"The settings to change. With `null`, a setting returns to its default."
+//	@Param			If-Match	header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
 //	@Produce		json
 //	@Success		200	{object}	template
-//	@Header			200	{string}	ETag	"The revision, which you can send in `If-Match`."
-//	@Failure		404	{object}	problem	"unknown_template"
-//	@Failure		412	{object}	problem	"rev_mismatch"
-//	@Failure		422	{object}	problem	"invalid_definition"
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Failure		422	{object}	api.Problem	"invalid_definition"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [patch]
 func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
 	condition, invalid := s.conditionOf(r, pattern, s.templateRev)
-	patch, err := readParameters(w, r, &definition{})
+	patch, err := httpio.ReadParameters(w, r, &api.Definition{})
 	if err := cmp.Or(forbidden, invalid, err); err != nil {
 		return err
 	}
@@ -392,7 +394,7 @@ func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *auth
 		if err != nil {
 			return err
 		}
-		d, err := applyPatch(&before.Definition, patch)
+		d, err := api.ApplyPatch(&before.Definition, patch)
 		if err != nil {
 			return err
 		}
@@ -413,14 +415,14 @@ func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *auth
 //	@Param			pattern		path	string	true	"The template's pattern, in which `*` matches any text."
 //	@Param			If-Match	header	string	false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
 //	@Success		204
-//	@Failure		404	{object}	problem	"unknown_template"
-//	@Failure		412	{object}	problem	"rev_mismatch"
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [delete]
 func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
 	condition, err := s.conditionOf(r, pattern, s.templateRev)
-	if err := cmp.Or(forbidden, err, decode(w, r, &struct{}{})); err != nil {
+	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &struct{}{})); err != nil {
 		return err
 	}
 	before, err := s.engine.Template(s.ctx, pattern)
@@ -430,7 +432,7 @@ func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *aut
 	if err := s.engine.DeleteTemplate(s.ctx, pattern, condition); err != nil {
 		return err
 	}
-	auditEvent := event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
+	auditEvent := api.Event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
 	s.recordAudit(r, who, auditEvent)
 	w.WriteHeader(http.StatusNoContent)
 	return nil

@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 const (
@@ -26,7 +28,7 @@ type tokenRequest struct {
 	// The highest priority that the token may ask for.
 	PriorityMax *int `json:"priority_max,omitempty" default:"0"`
 	// How long the token is valid, at most a day.
-	TTL *duration `json:"ttl,omitempty" swaggertype:"string" default:"10m" example:"1h"`
+	TTL *api.Duration `json:"ttl,omitempty" swaggertype:"string" default:"10m" example:"1h"`
 }
 
 type signedToken struct {
@@ -48,7 +50,7 @@ type signedToken struct {
 //	@Router			/v1/tokens [post]
 func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q tokenRequest
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
 	ttl := signedTTLDefault
@@ -66,19 +68,19 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *auth.Pri
 		made.PriorityMax = *q.PriorityMax
 	}
 	if ttl <= 0 || ttl > signedTTLMax {
-		return badRequest("ttl", "ttl must be more than 0 and at most %s", duration(signedTTLMax))
+		return api.BadRequest("ttl", "ttl must be more than 0 and at most %s", api.Duration(signedTTLMax))
 	}
 	if err := made.Check(); err != nil {
-		return badRequest("", "%v", err)
+		return api.BadRequest("", "%v", err)
 	}
 	token, ttl, err := s.auth.Issue(who, made, ttl)
 	if err != nil {
 		return err
 	}
-	if wantsText(r) {
-		return sendText(w, "%s", token)
+	if httpio.WantsText(r) {
+		return httpio.SendText(w, "%s", token)
 	}
-	return sendJSON(w, http.StatusOK, signedToken{token, ttl.Milliseconds()})
+	return httpio.SendJSON(w, http.StatusOK, signedToken{token, ttl.Milliseconds()})
 }
 
 // rotateSecret replaces the cluster's signing secret.
@@ -88,7 +90,7 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *auth.Pri
 //	@ID				rotate-secret
 //	@Tags			tokens
 //	@Success		204
-//	@Failure		409	{object}	problem	"upgrade_required"
+//	@Failure		409	{object}	api.Problem	"upgrade_required"
 //	@Security		Bearer
 //	@Router			/v1/secret/rotate [post]
 func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
@@ -102,7 +104,7 @@ func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *auth.
 func (s *Server) rotateSecretHere(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeout)
 	defer cancel()
-	if err := decode(w, r, &struct{}{}); err != nil {
+	if err := httpio.Decode(w, r, &struct{}{}); err != nil {
 		return err
 	}
 	if err := s.engine.RotateSecret(ctx); err != nil {
@@ -111,8 +113,8 @@ func (s *Server) rotateSecretHere(w http.ResponseWriter, r *http.Request, who *a
 		}
 		return err
 	}
-	s.recordAudit(r, who, event{Type: "secret_rotated"})
-	for _, warning := range warnOfIgnoredKey(r, "a rotation of the secret") {
+	s.recordAudit(r, who, api.Event{Type: "secret_rotated"})
+	for _, warning := range httpio.WarnOfIgnoredKey(r, "a rotation of the secret") {
 		s.log.Warn(warning, "by", who.Name) // The answer has no body.
 	}
 	w.WriteHeader(http.StatusNoContent)

@@ -5,6 +5,9 @@ import (
 	"encoding/base64"
 	"fmt"
 	"testing"
+
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // This file has the tokens that the package's tests share, and the tests of signed tokens, which POST /v1/tokens
@@ -52,9 +55,9 @@ func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 	s.expectStatus(403, "POST", db+"/acquire", "", page)
 	s.expectStatus(403, "POST", "/v1/tokens", "", page)
 	text := s.expectStatus(200, "GET", "/v1/semaphores", "", page)
-	assertContains(t, text, "pages/1")
-	assertLacks(t, text, `"db"`)
-	assertContains(t, s.expectStatus(200, "GET", "/v1/leases", "", page), `"principal":"shop"`)
+	assert.Contains(t, text, "pages/1")
+	assert.Lacks(t, text, `"db"`)
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/leases", "", page), `"principal":"shop"`)
 
 	// An altered token, an issuer without the scope operate, and invalid rights are refused.
 	s.expectStatus(401, "GET", "/v1/semaphores", "", page+"x")
@@ -72,7 +75,7 @@ func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 func TestSubprotocolsMayComeOnSeveralHeaderLines(t *testing.T) {
 	t.Parallel()
 	s, _ := serveTokens(t)
-	token := tokenProtocol + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
+	token := httpio.TokenProtocol + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
 	for _, lines := range [][]string{
 		{"permitd.v1", token},
 		{token, "permitd.revoke", "permitd.v1"},
@@ -84,8 +87,8 @@ func TestSubprotocolsMayComeOnSeveralHeaderLines(t *testing.T) {
 		}
 		w := s.open(headers...)
 		hasFields(t, w.expect("welcome"), message{"principal": "ops"})
-		if got := w.Subprotocol(); got != channelProtocol {
-			t.Errorf("%q: got the subprotocol %q, want %q", lines, got, channelProtocol)
+		if got := w.Subprotocol(); got != httpio.ChannelProtocol {
+			t.Errorf("%q: got the subprotocol %q, want %q", lines, got, httpio.ChannelProtocol)
 		}
 	}
 }

@@ -6,7 +6,9 @@ import (
 	"net/http"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
@@ -50,11 +52,11 @@ type toppedUp struct {
 //	@Param			Idempotency-Key	header	string			false	"An idempotency key. It does the same as the field `key`, but a leader of release 0.11 ignores it."
 //	@Produce		json
 //	@Success		200	{object}	toppedUp
-//	@Failure		404	{object}	problem	"unknown_semaphore"
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/topup [post]
 func (s *Server) topUp(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	name := nameOf(r)
+	name := httpio.NameOf(r)
 	q, err := decodeTopUp(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
@@ -73,8 +75,8 @@ func (s *Server) topUp(w http.ResponseWriter, r *http.Request, who *auth.Princip
 	if q.Key != nil && t.Key == "" {
 		result.Warnings = append(result.Warnings, "key is empty, so a repetition adds the amount again")
 	}
-	s.recordAudit(r, who, event{Type: "budget_topped_up", Semaphore: name, Reason: describeTopUp(t, result, q.Reason)})
-	return sendJSON(w, http.StatusOK, toppedUp{
+	s.recordAudit(r, who, api.Event{Type: "budget_topped_up", Semaphore: name, Reason: describeTopUp(t, result, q.Reason)})
+	return httpio.SendJSON(w, http.StatusOK, toppedUp{
 		Added:      result.Added,
 		Repeated:   result.Repeated,
 		ownBalance: ownBalanceOf(result.Status),
@@ -87,14 +89,14 @@ func decodeTopUp(w http.ResponseWriter, r *http.Request) (q topUpRequest, err er
 	// The header may have any bytes, but decode would refuse those that are not UTF-8.
 	header := params.IdempotencyKey(r)
 	r.Header.Del("Idempotency-Key")
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return q, err
 	}
 	switch {
 	case q.Share != nil && *q.Share == "": // An unset variable gives an empty value.
-		return q, badRequest("share", "share is empty; leave it out for the common budget")
+		return q, api.BadRequest("share", "share is empty; leave it out for the common budget")
 	case header != "" && q.Key != nil && *q.Key != header:
-		return q, badRequest("key", "key differs from the header Idempotency-Key; send only one of them")
+		return q, api.BadRequest("key", "key differs from the header Idempotency-Key; send only one of them")
 	case header != "":
 		q.Key = &header
 	}

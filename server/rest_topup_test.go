@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -41,9 +42,9 @@ func TestATopUpWithAKeyIsAppliedOnce(t *testing.T) {
 				first := s.expectStatus(200, "POST", db+"/topup", requests[0].body, requests[0].headers...)
 				second := s.expectStatus(200, "POST", db+"/topup", requests[1].body, requests[1].headers...)
 
-				assertContains(t, first, `"added":50,"remaining":250`)
-				assertLacks(t, first, "warnings")
-				assertContains(t, second, `"added":0,"repeated":true,"remaining":250`,
+				assert.Contains(t, first, `"added":50,"remaining":250`)
+				assert.Lacks(t, first, "warnings")
+				assert.Contains(t, second, `"added":0,"repeated":true,"remaining":250`,
 					"already applied with the same key")
 			})
 		})
@@ -59,8 +60,8 @@ func TestATopUpLogsItsReasonAndItsRepetition(t *testing.T) {
 	s.expectStatus(204, "DELETE", db, "")
 	repeated := s.expectStatus(200, "POST", db+"/topup", "budget=tokens&amount=50&key=a")
 
-	assertContains(t, repeated, `"added":0`, "no longer exists")
-	assertContains(t, s.expectStatus(200, "GET", "/v1/events", ""),
+	assert.Contains(t, repeated, `"added":0`, "no longer exists")
+	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", ""),
 		`"tokens: +50, reason: invoice 42"`, `"tokens: +0, a repetition of +50"`)
 }
 
@@ -71,11 +72,11 @@ func TestAKeyOfATopUpHoldsForEachUserWhoMayTopUp(t *testing.T) {
 	const body = "budget=tokens&amount=50&key=a"
 	s.expectStatus(200, "PUT", db, dailyTokens, ops)
 	var made signedToken
-	mustUnmarshal(t, s.expectStatus(200, "POST", "/v1/tokens", `{"name":"billing","scopes":["operate"]}`, ops), &made)
+	assert.MustUnmarshal(t, s.expectStatus(200, "POST", "/v1/tokens", `{"name":"billing","scopes":["operate"]}`, ops), &made)
 
 	s.expectStatus(200, "POST", db+"/topup", body, ops)
 
-	assertContains(t, s.expectStatus(200, "POST", db+"/topup", body, "Authorization: Bearer "+made.Token),
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/topup", body, "Authorization: Bearer "+made.Token),
 		`"repeated":true`)
 	s.expectStatus(403, "POST", db+"/topup", body, team)
 }
@@ -86,12 +87,12 @@ func TestADoubtfulKeyOrReasonOfATopUpIsNamed(t *testing.T) {
 	s.expectStatus(201, "PUT", db, dailyTokens)
 	const form = "budget=tokens&amount=50"
 
-	assertContains(t, s.expectStatus(400, "POST", db+"/topup", form+"&key=a", "Idempotency-Key: b"),
+	assert.Contains(t, s.expectStatus(400, "POST", db+"/topup", form+"&key=a", "Idempotency-Key: b"),
 		"key differs from the header")
-	assertContains(t, s.expectStatus(400, "POST", db+"/topup", form+"&key=a&reason=two%0Alines"),
+	assert.Contains(t, s.expectStatus(400, "POST", db+"/topup", form+"&key=a&reason=two%0Alines"),
 		"reason must be a line")
-	assertContains(t, s.expectStatus(200, "POST", db+"/topup", form+"&key="), "key is empty")
-	assertContains(t, s.expectStatus(200, "POST", db+"/topup", form+"&key=a"), `"added":50`)
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/topup", form+"&key="), "key is empty")
+	assert.Contains(t, s.expectStatus(200, "POST", db+"/topup", form+"&key=a"), `"added":50`)
 }
 
 func TestChangesThatAreUnsafeToRepeatWarnThatTheyIgnoreTheKey(t *testing.T) {
@@ -120,9 +121,9 @@ func TestChangesThatAreUnsafeToRepeatWarnThatTheyIgnoreTheKey(t *testing.T) {
 		if strings.Contains(with, warning) != c.unsafe {
 			t.Errorf("%s: got %s, want the warning: %t", name, with, c.unsafe)
 		}
-		assertLacks(t, without, warning)
+		assert.Lacks(t, without, warning)
 	}
 
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "", "Idempotency-Key: a")
-	assertContains(t, log.String(), warning+": a rotation of the secret")
+	assert.Contains(t, log.String(), warning+": a rotation of the secret")
 }

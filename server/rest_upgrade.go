@@ -7,7 +7,9 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // upgradeStatus says which storage format the cluster uses.
@@ -32,9 +34,9 @@ func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
 //	@Router			/v1/upgrade [get]
 func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	if s.engine.Format() == 0 {
-		return s.presenter.noLeader()
+		return s.presenter.NoLeader()
 	}
-	return sendJSON(w, http.StatusOK, upgradeStatus{s.engine.Format(), quorum.NewestFormat()})
+	return httpio.SendJSON(w, http.StatusOK, upgradeStatus{s.engine.Format(), quorum.NewestFormat()})
 }
 
 // finishUpgrade switches to the newest storage format. It can be repeated.
@@ -45,7 +47,7 @@ func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *auth.Pri
 //	@Tags			cluster
 //	@Produce		json
 //	@Success		200	{object}	upgradeStatus
-//	@Failure		409	{object}	problem	"upgrade_required: a server still runs an older release"
+//	@Failure		409	{object}	api.Problem	"upgrade_required: a server still runs an older release"
 //	@Security		Bearer
 //	@Router			/v1/upgrade/finish [post]
 func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
@@ -60,7 +62,7 @@ func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *auth
 	}
 	if s.engine.Format() != before {
 		reason := fmt.Sprintf("storage format %d → %d", before, s.engine.Format())
-		s.recordAudit(r, who, event{Type: "upgrade_finished", Reason: reason})
+		s.recordAudit(r, who, api.Event{Type: "upgrade_finished", Reason: reason})
 	}
 	return s.showUpgrade(w, r, who)
 }

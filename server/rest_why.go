@@ -4,7 +4,9 @@ import (
 	"net/http"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/why"
 )
 
@@ -24,16 +26,16 @@ func (s *Server) explainWaits(w http.ResponseWriter, r *http.Request, who *auth.
 	var q struct {
 		Text string `json:"q"`
 	}
-	if err := decode(w, r, &q); err != nil {
+	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
 	if len(q.Text) > rules.NameMax || !auth.Plain(q.Text) {
-		return badRequest("q", "q must be a line of up to %d bytes: an id, a semaphore, a holder or a part of one",
+		return api.BadRequest("q", "q must be a line of up to %d bytes: an id, a semaphore, a holder or a part of one",
 			rules.NameMax)
 	}
 	answer, err := why.Explain(s.ctx, s.engine, who, q.Text)
 	if err != nil {
 		return err
 	}
-	return sendJSON(w, http.StatusOK, answer)
+	return httpio.SendJSON(w, http.StatusOK, answer)
 }

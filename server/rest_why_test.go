@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // /v1/why explains why a request waits.
@@ -21,8 +24,8 @@ func waitsForTwo(t *testing.T, s *replica) (w *wsClient, id string) {
 	w = s.open(ops)
 	w.send(`{"type":"acquire","ref":"1","permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`)
 	w.expect("waiting")
-	var waiters list[waiterInfo]
-	mustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), &waiters)
+	var waiters api.List[api.WaiterInfo]
+	assert.MustUnmarshal(t, s.expectStatus(200, "GET", db+"/waiters", "", ops), &waiters)
 	return w, waiters.Items[0].ID
 }
 
@@ -36,16 +39,16 @@ func TestTheBlockingSemaphoreIsNamedOnlyToATokenForIt(t *testing.T) {
 		gpu + "/waiters":  `"blocked_at":"db"`,
 		"/v1/why?q=" + id: "db (1 of 1) is held by backup",
 	} {
-		assertContains(t, s.expectStatus(200, "GET", path, "", ops), want)
-		assertLacks(t, s.expectStatus(200, "GET", path, "", team), `"db"`, "backup")
+		assert.Contains(t, s.expectStatus(200, "GET", path, "", ops), want)
+		assert.Lacks(t, s.expectStatus(200, "GET", path, "", team), `"db"`, "backup")
 	}
 
 	// A watch on the lease channel hides it too.
 	w := s.open(team)
 	w.send(`{"type":"watch","ref":"1","topic":"semaphore:team/gpu"}`)
 	state := fmt.Sprint(w.expect("state"))
-	assertContains(t, state, "big-job")
-	assertLacks(t, state, "blocked_at")
+	assert.Contains(t, state, "big-job")
+	assert.Lacks(t, state, "blocked_at")
 }
 
 func TestWhyChecksItsRequestAndFitsItsSchema(t *testing.T) {
@@ -59,7 +62,7 @@ func TestWhyChecksItsRequestAndFitsItsSchema(t *testing.T) {
 	doc := apiDocument(t)
 	for _, text := range []string{"", "nobody"} {
 		var v any
-		mustUnmarshal(t, s.expectStatus(200, "GET", "/v1/why?q="+text, "", ops), &v)
+		assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/why?q="+text, "", ops), &v)
 		if err := doc.Components.Schemas["whyAnswer"].Value.VisitJSON(v); err != nil {
 			t.Errorf("%q: got %v, want it to fit the schema", text, err)
 		}

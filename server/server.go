@@ -22,7 +22,9 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/stall"
 )
@@ -112,7 +114,7 @@ type Server struct {
 	log       *slog.Logger
 	engine    *engine.Engine
 	auth      auth.Authority
-	presenter *Presenter
+	presenter *api.Presenter
 	// leaderReady is closed once there is a leader. If this replica leads, its policies are read first.
 	leaderReady chan struct{}
 	// opened is closed once engine is set.
@@ -124,7 +126,7 @@ type Server struct {
 	pipeline       echo.HandlerFunc
 	http           *http.Server
 	origins        map[string]bool
-	trustedProxies trustedProxies
+	trustedProxies httpio.TrustedProxies
 	metrics        *monitor.Monitor
 	denials        monitor.Denials
 	events         *events
@@ -190,7 +192,7 @@ func New(cfg Config) (*Server, error) {
 		draining: make(chan struct{}), drained: make(chan struct{}),
 	}
 	s.listening, s.stopListening = context.WithCancel(context.Background())
-	s.fileReports.lastAt = map[unusableFile]time.Time{}
+	s.fileReports.lastAt = map[api.UnusableFile]time.Time{}
 	s.channels.needsWriter = make(chan *channel)
 	s.buffers.SetMemoryLimit(cfg.MemoryLimit)
 	s.gate.SetLimit(admission.MaxConnections(cfg.MaxConnections, cfg.MemoryLimit))
@@ -206,8 +208,8 @@ func New(cfg Config) (*Server, error) {
 	s.setUpEcho()
 	s.http = &http.Server{
 		Handler:           s.traced(s),
-		ReadHeaderTimeout: headerTimeout, // idleTimeoutReader limits the time for a body.
-		WriteTimeout:      writeTimeout,
+		ReadHeaderTimeout: headerTimeout, // httpio.idleTimeoutReader limits the time for a body.
+		WriteTimeout:      httpio.WriteTimeout,
 		IdleTimeout:       stall.IdleTimeout,
 		MaxHeaderBytes:    headerBytesMax,
 		ConnContext:       admission.WithConn,
@@ -217,7 +219,7 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	s.presenter = NewPresenter(PresenterConfig{
+	s.presenter = api.NewPresenter(api.PresenterConfig{
 		Engine:  s.engine,
 		Auth:    &s.auth,
 		Denials: &s.denials,

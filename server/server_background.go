@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -67,7 +68,7 @@ type observer struct {
 func (s *Server) observe(o *observer, now time.Time) {
 	leader, _ := s.engine.Leader()
 	if leader.Self && !o.leads {
-		s.events.add(event{Type: "leader_elected", Node: addressIn(leader.Announce)})
+		s.events.add(api.Event{Type: "leader_elected", Node: addressIn(leader.Announce)})
 		o.states = nil
 	}
 	o.leads = leader.Self
@@ -82,11 +83,11 @@ func (s *Server) observe(o *observer, now time.Time) {
 	for _, n := range s.engine.Nodes() {
 		o.states[n.Name] = n.State
 		if previous != nil && previous[n.Name] != n.State {
-			s.events.add(event{Type: "node_changed", Node: n.Name, State: n.State, Reason: n.Reason})
+			s.events.add(api.Event{Type: "node_changed", Node: n.Name, State: n.State, Reason: n.Reason})
 		}
 	}
 	for semaphore, count := range s.metrics.TakeExpired() {
-		s.events.add(event{Type: "leases_expired", Semaphore: semaphore, Count: count})
+		s.events.add(api.Event{Type: "leases_expired", Semaphore: semaphore, Count: count})
 	}
 	// A sample is due every fifth tick. Ticks jitter, so without the rounding many samples would wait for a sixth.
 	if now.Sub(o.sampled).Round(time.Second) < monitor.SampleEvery {

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/api"
 )
 
 // This file sends clients to other replicas: when the server stops, and when it is cut off from its cluster.
@@ -97,9 +99,9 @@ func (s *Server) drainChannels(ctx context.Context) {
 }
 
 // newDraining returns the message that tells a client when to reconnect. clients is how many are sent away together.
-func newDraining(clients int) drainingMessage {
+func newDraining(clients int) api.DrainingMessage {
 	spread := min(reconnectMin+time.Duration(clients)*reconnectPerClient, reconnectMax-reconnectMin)
-	return drainingMessage{Type: typeDraining, ReconnectAfterMS: (reconnectMin + rand.N(spread)).Milliseconds()}
+	return api.DrainingMessage{Type: api.TypeDraining, ReconnectAfterMS: (reconnectMin + rand.N(spread)).Milliseconds()}
 }
 
 // lingerTime is how long a client has to read why its channel was closed. It is shorter during a shutdown, because a

@@ -9,6 +9,7 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // These tests cover health checks and common headers. s.dial opens a TCP connection and sends a text over it, and
@@ -43,10 +44,10 @@ func TestHEADAndRequestIDs(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	w := s.doRequest("HEAD", "/healthz", "", "X-Request-Id: mine")
-	assertEqual(t, "status", w.Code, 200)
-	assertEqual(t, "X-Request-Id", w.Header().Get("X-Request-Id"), "mine")
-	assertEqual(t, "Cache-Control", w.Header().Get("Cache-Control"), "no-store")
-	assertEqual(t, "X-Content-Type-Options", w.Header().Get("X-Content-Type-Options"), "nosniff")
+	assert.Equal(t, "status", w.Code, 200)
+	assert.Equal(t, "X-Request-Id", w.Header().Get("X-Request-Id"), "mine")
+	assert.Equal(t, "Cache-Control", w.Header().Get("Cache-Control"), "no-store")
+	assert.Equal(t, "X-Content-Type-Options", w.Header().Get("X-Content-Type-Options"), "nosniff")
 
 	w = s.doRequest("GET", "/healthz", "", "X-Request-Id: a b")
 	if id := w.Header().Get("X-Request-Id"); id == "a b" || id == "" {

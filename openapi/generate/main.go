@@ -71,15 +71,21 @@ func generate(swagger, dir string) error {
 	return write(dir, "openapi.json", doc)
 }
 
-// swagTypeName matches a type as swag names it: server.acquireRequest, or server.list-policies_Policy for a generic
-// list.
-var swagTypeName = regexp.MustCompile(`\b(server|policies)\.(list-(?:server|policies)_)?(\w+)`)
+// packageName matches the packages whose types are in the API. Package channel has none, and must stay out, or the
+// route /channel.schema.json would lose its first word.
+const packageName = `(?:server|api|operator|policies)`
+
+// swagTypeName matches a type as swag names it: api.AcquireRequest, or api.List-policies_Policy for a generic list.
+var swagTypeName = regexp.MustCompile(`\b` + packageName + `\.(List-` + packageName + `_)?(\w+)`)
 
 // renameTypes replaces swag's names in text with names that suit clients, such as acquireRequest and listOfPolicy.
 func renameTypes(text string) string {
 	return swagTypeName.ReplaceAllStringFunc(text, func(name string) string {
 		parts := swagTypeName.FindStringSubmatch(name)
-		listPrefix, typeName := parts[2], parts[3]
+		listPrefix, typeName := parts[1], parts[2]
+		if typeName == "Grant" { // In Go, a type Lease could not be embedded beside its own field Lease.
+			return "lease"
+		}
 		if listPrefix != "" {
 			return "listOf" + strings.ToUpper(typeName[:1]) + typeName[1:]
 		}

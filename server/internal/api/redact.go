@@ -1,12 +1,9 @@
-package server
+package api
 
 import (
 	"cmp"
 	"context"
 	"maps"
-	"net/http"
-	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -24,13 +21,13 @@ import (
 
 func mayOperate(who *auth.Principal) bool { return who.May(auth.ScopeOperate) == nil }
 
-func (v *event) visibleTo(who *auth.Principal) bool {
+func (v *Event) VisibleTo(who *auth.Principal) bool {
 	return (v.Semaphore == "" || who.Sees(v.Semaphore)) && (v.Template == "" || who.Sees(v.Template))
 }
 
-// visibleRefusal hides who holds the permits, unless the token may list leases now. The token may have lost that right
+// VisibleRefusal hides who holds the permits, unless the token may list leases now. The token may have lost that right
 // while the request waited.
-func (pr *Presenter) visibleRefusal(r *engine.Refusal, who *auth.Principal) *engine.Refusal {
+func (pr *Presenter) VisibleRefusal(r *engine.Refusal, who *auth.Principal) *engine.Refusal {
 	if r == nil || r.HeldBy == nil || pr.auth.StillReads(who, []string{r.Semaphore}) == nil {
 		return r
 	}
@@ -39,17 +36,17 @@ func (pr *Presenter) visibleRefusal(r *engine.Refusal, who *auth.Principal) *eng
 	return &visible
 }
 
-// visibleSemaphore hides which other semaphore blocks the queue of s, unless the token is for that semaphore too.
-func visibleSemaphore(s semaphore, who *auth.Principal) semaphore {
+// VisibleSemaphore hides which other semaphore blocks the queue of s, unless the token is for that semaphore too.
+func VisibleSemaphore(s Semaphore, who *auth.Principal) Semaphore {
 	if !who.Sees(s.Status.BlockedAt) {
 		s.Status.BlockedAt = ""
 	}
 	return s
 }
 
-// visibleLease keeps only the permits of the semaphores that the token is for, which may be none.
-func visibleLease(l leaseInfo, who *auth.Principal) leaseInfo {
-	permits := onlyVisible(l.Permits, who, func(p leasePermits) string { return p.Semaphore })
+// VisibleLease keeps only the permits of the semaphores that the token is for, which may be none.
+func VisibleLease(l LeaseInfo, who *auth.Principal) LeaseInfo {
+	permits := onlyVisible(l.Permits, who, func(p LeasePermits) string { return p.Semaphore })
 	if len(permits) < len(l.Permits) { // The tenant's name may come from a hidden semaphore.
 		l.Share = ""
 	}
@@ -62,8 +59,8 @@ func visibleLease(l leaseInfo, who *auth.Principal) leaseInfo {
 	return l
 }
 
-// visibleWaiter removes what a waiter asks of hidden semaphores. queueLimits belong to the semaphore that lists w.
-func visibleWaiter(w waiterInfo, queueLimits *limits, who *auth.Principal) waiterInfo {
+// VisibleWaiter removes what a waiter asks of hidden semaphores. queueLimits belong to the semaphore that lists w.
+func VisibleWaiter(w WaiterInfo, queueLimits *Limits, who *auth.Principal) WaiterInfo {
 	permits := maps.Clone(w.Permits)
 	maps.DeleteFunc(permits, func(name string, _ int) bool { return !who.Sees(name) })
 	if len(permits) < len(w.Permits) {
@@ -78,7 +75,7 @@ func visibleWaiter(w waiterInfo, queueLimits *limits, who *auth.Principal) waite
 
 // countedCosts returns the entries of cost that a budget of l charges. The other entries could reveal the names of a
 // hidden semaphore's budgets.
-func (l *limits) countedCosts(cost map[string]int64) map[string]int64 {
+func (l *Limits) countedCosts(cost map[string]int64) map[string]int64 {
 	counted := map[string]int64{}
 	for _, budgets := range append(slices.Collect(maps.Values(l.ShareBudgets)), l.Budgets) {
 		for name, b := range budgets {
@@ -91,33 +88,33 @@ func (l *limits) countedCosts(cost map[string]int64) map[string]int64 {
 	return counted
 }
 
-// limitsOfSemaphore returns a semaphore's limits. They are empty if it is gone, so that countedCosts hides all costs.
-func (pr *Presenter) limitsOfSemaphore(ctx context.Context, name string) *limits {
+// LimitsOfSemaphore returns a semaphore's limits. They are empty if it is gone, so that countedCosts hides all costs.
+func (pr *Presenter) LimitsOfSemaphore(ctx context.Context, name string) *Limits {
 	found, _ := pr.engine.Semaphore(ctx, name)
 	return new(limitsOf(found.Definition.Limits))
 }
 
-// visibleDecisions removes the costs for hidden semaphores from a policy's decisions. The caller must have checked that
+// VisibleDecisions removes the costs for hidden semaphores from a policy's decisions. The caller must have checked that
 // the token may operate the semaphore that each decision is about.
-func (pr *Presenter) visibleDecisions(
+func (pr *Presenter) VisibleDecisions(
 	ctx context.Context, all []policies.Decision, who *auth.Principal,
 ) []policies.Decision {
 	visible := slices.Clone(all) // The copy lets a caller share its list.
-	limitsByName := map[string]*limits{}
+	limitsByName := map[string]*Limits{}
 	for i, d := range visible {
 		if who.MayUseAll(d.Semaphores) == nil {
 			continue
 		}
 		name := d.Request.Semaphore
 		if limitsByName[name] == nil {
-			limitsByName[name] = pr.limitsOfSemaphore(ctx, name)
+			limitsByName[name] = pr.LimitsOfSemaphore(ctx, name)
 		}
 		visible[i].Request.Cost = limitsByName[name].countedCosts(d.Request.Cost)
 	}
 	return visible
 }
 
-func visiblePolicy(p policies.Policy, who *auth.Principal) policies.Policy {
+func VisiblePolicy(p policies.Policy, who *auth.Principal) policies.Policy {
 	p.UsedBy = onlyVisible(p.UsedBy, who, func(u policies.Use) string { return u.Semaphore })
 	p.Differences = visibleDifferences(p.Differences, who)
 	p.Comparisons = onlyVisible(p.Comparisons, who, func(c policies.Comparison) string { return c.Semaphore })
@@ -168,26 +165,4 @@ func withoutTexts(a policies.Answer) policies.Answer {
 // onlyVisible copies the items whose semaphore the token is for.
 func onlyVisible[T any](items []T, who *auth.Principal, semaphoreOf func(T) string) []T {
 	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return !who.Sees(semaphoreOf(item)) })
-}
-
-// leaseString matches the ID and the secret of a lease as a whole part of a path.
-var leaseString = regexp.MustCompile(`(/[0-9a-z]{16})\.[0-9a-z]{24}(/|$)`)
-
-// secretString matches a lease string or a signed token anywhere in a text. Its groups are the harmless beginnings.
-var secretString = regexp.MustCompile(`([0-9a-z]{16})\.[0-9a-z]{24}\b|(permitd1)\.[\w-]+\.[\w-]{20,}`)
-
-// withoutSecrets cuts each lease string in a caller's text down to its ID, and each signed token down to its prefix.
-// Logs and traces must use it.
-func withoutSecrets(text string) string { return secretString.ReplaceAllString(text, "$1$2") }
-
-// dropLeaseSecret rewrites the path of a request before it is routed, so that a caller may give a whole lease string
-// in place of the ID: /leases/ID.SECRET becomes /leases/ID.
-func dropLeaseSecret(r *http.Request) {
-	path := r.URL.EscapedPath()
-	at := strings.LastIndex(path, "/leases/")
-	if at < 0 || !leaseString.MatchString(path[at:]) {
-		return
-	}
-	r.URL.RawPath = path[:at] + leaseString.ReplaceAllString(path[at:], "$1$2")
-	r.URL.Path, _ = url.PathUnescape(r.URL.RawPath) // EscapedPath is valid
 }

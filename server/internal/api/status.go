@@ -1,7 +1,6 @@
-package server
+package api
 
 import (
-	"cmp"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -9,8 +8,8 @@ import (
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
-// semaphore is a semaphore with its definition and its status.
-type semaphore struct {
+// Semaphore is a semaphore with its definition and its status.
+type Semaphore struct {
 	// The semaphore's name.
 	Name string `json:"name"`
 	// The revision of the definition, which is also the `ETag`. It grows with each change, and need not start at 1.
@@ -21,15 +20,15 @@ type semaphore struct {
 	ChangedAt time.Time `json:"changed_at,omitzero" validate:"optional"`
 	// The user who last changed the definition.
 	ChangedBy  string          `json:"changed_by,omitempty"`
-	Definition definition      `json:"definition"`
-	Status     semaphoreStatus `json:"status"`
+	Definition Definition      `json:"definition"`
+	Status     SemaphoreStatus `json:"status"`
 	// After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// semaphoreStatus is the present state of a semaphore: limit = in_use + cooling + disabled + available -
+// SemaphoreStatus is the present state of a semaphore: limit = in_use + cooling + disabled + available -
 // over_committed.
-type semaphoreStatus struct {
+type SemaphoreStatus struct {
 	// Permits that are held.
 	InUse int `json:"in_use"`
 	// Permits that were released, but stay unavailable until the semaphore's `min_hold` is over.
@@ -56,23 +55,23 @@ type semaphoreStatus struct {
 	Stalled bool `json:"stalled"`
 
 	// Who paused the semaphore, when and why. It is left out unless the semaphore is paused.
-	Pause *pause `json:"pause,omitempty"`
+	Pause *Pause `json:"pause,omitempty"`
 	// The semaphore that keeps the first waiter waiting, if your token may read it. Lists of semaphores leave this out.
 	BlockedAt string `json:"blocked_at,omitempty"`
-	limitsStatus
-	deprecatedStatus
+	LimitsStatus
+	DeprecatedStatus
 } //	@Description	The present state of a semaphore. Its limit is always `in_use` + `available` + `cooling` + `disabled` - `over_committed`.
 
-func semaphoreOf(s *engine.Semaphore) semaphore {
+func SemaphoreOf(s *engine.Semaphore) Semaphore {
 	st := &s.Status
-	return semaphore{
+	return Semaphore{
 		Name:       s.Name,
 		Rev:        s.Rev,
 		Declared:   s.Declared,
 		ChangedAt:  s.ChangedAt.UTC().Truncate(time.Millisecond),
 		ChangedBy:  s.ChangedBy,
-		Definition: definitionOf(&s.Definition),
-		Status: semaphoreStatus{
+		Definition: DefinitionOf(&s.Definition),
+		Status: SemaphoreStatus{
 			InUse:            st.InUse,
 			Cooling:          st.Cooling,
 			Available:        st.Available,
@@ -84,35 +83,29 @@ func semaphoreOf(s *engine.Semaphore) semaphore {
 			GrantedTotal:     st.GrantedTotal,
 			RestingMS:        st.Resting.Milliseconds(),
 			Stalled:          st.Stalled,
-			limitsStatus:     limitsStatusOf(s),
-			Pause:            pauseOf(&s.Definition),
-			deprecatedStatus: deprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
+			LimitsStatus:     LimitsStatusOf(s),
+			Pause:            PauseOf(&s.Definition),
+			DeprecatedStatus: DeprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
 		},
 	}
 }
 
-// withDenials adds what the engine does not know of a semaphore: whether it denies everybody.
-func (pr *Presenter) withDenials(v semaphore) semaphore {
-	v.Status.DeniesEverybody = pr.denials.DeniesEverybody(cmp.Or(v.Status.Template, v.Name))
-	return v
-}
-
-// pause says who paused a semaphore or a template, when and why.
-type pause struct {
+// Pause says who paused a semaphore or a template, when and why.
+type Pause struct {
 	By     string    `json:"by,omitempty"`     // The user who paused it.
 	At     time.Time `json:"at"`               // When it was paused.
 	Reason string    `json:"reason,omitempty"` // The reason that this user gave.
 }
 
-func pauseOf(d *engine.Definition) *pause {
+func PauseOf(d *engine.Definition) *Pause {
 	if d.Pause.At == 0 {
 		return nil
 	}
-	return &pause{By: d.Pause.By, At: time.UnixMilli(d.Pause.At).UTC(), Reason: d.Pause.Reason}
+	return &Pause{By: d.Pause.By, At: time.UnixMilli(d.Pause.At).UTC(), Reason: d.Pause.Reason}
 }
 
-// limitsStatus is the state of a semaphore's budgets, shares and slots.
-type limitsStatus struct {
+// LimitsStatus is the state of a semaphore's budgets, shares and slots.
+type LimitsStatus struct {
 	// The pattern of the template that defines the semaphore.
 	Template string `json:"template,omitempty"`
 	// True if a holder is alive but seems to hang: somebody waits, and a lease has lasted over three times as long as
@@ -123,7 +116,7 @@ type limitsStatus struct {
 	// For how many more milliseconds nothing is granted, because a holder asked for a backoff.
 	BackoffMS int64 `json:"backoff_ms,omitempty"`
 	// Why the first waiter waits.
-	Blocked *obstacle `json:"blocked,omitempty"`
+	Blocked *Obstacle `json:"blocked,omitempty"`
 	// The budget that the first waiter waits for, or that refused a request in the last minute.
 	Throttled string `json:"throttled,omitempty"`
 	// About how many more milliseconds the first waiter must wait for the budget in `throttled`.
@@ -141,19 +134,19 @@ type limitsStatus struct {
 	ShareCount int `json:"share_count,omitempty"`
 	// Up to 100 tenants, those with the most waiters first, and then those with the most permits. Lists of semaphores
 	// leave this out.
-	Shares []shareStatus `json:"shares,omitempty"`
+	Shares []ShareStatus `json:"shares,omitempty"`
 	// The slots that are named or disabled. Lists of semaphores leave this out.
-	Slots []slotStatus `json:"slots,omitempty"`
+	Slots []SlotStatus `json:"slots,omitempty"`
 
 	// The number of disabled slots that are still held or cooling.
 	DisabledTaken int `json:"disabled_taken,omitempty"`
 	// What a semaphore with `observe_only` has seen. Lists leave this out, and a template counts for all its
 	// semaphores.
-	Observed *observation `json:"observed,omitempty"`
+	Observed *Observation `json:"observed,omitempty"`
 }
 
-// shareStatus is a share that holds permits, waits, or has spent of its own budgets.
-type shareStatus struct {
+// ShareStatus is a share that holds permits, waits, or has spent of its own budgets.
+type ShareStatus struct {
 	Name    string `json:"name"`    // The tenant's name.
 	Permits int    `json:"permits"` // The tenant's permits that are held or cooling.
 	Waiting int    `json:"waiting"` // The number of the tenant's waiting requests.
@@ -163,17 +156,17 @@ type shareStatus struct {
 	TopUps   map[string]int64 `json:"top_ups,omitempty"`  // By how much each of the tenant's own quotas is raised.
 }
 
-// slotStatus is a slot that is named or disabled.
-type slotStatus struct {
+// SlotStatus is a slot that is named or disabled.
+type SlotStatus struct {
 	Number   int    `json:"number"`         // The slot's number, from 0.
 	Name     string `json:"name,omitempty"` // The slot's name, if it has one.
 	Taken    bool   `json:"taken"`          // True if the slot is held or cooling.
 	Disabled bool   `json:"disabled"`       // True if the slot was taken out of service.
 }
 
-func limitsStatusOf(s *engine.Semaphore) limitsStatus {
+func LimitsStatusOf(s *engine.Semaphore) LimitsStatus {
 	st := &s.Status
-	out := limitsStatus{
+	out := LimitsStatus{
 		Template:   s.Template,
 		HeldLong:   st.HeldLong,
 		Disabled:   st.Disabled,
@@ -184,13 +177,13 @@ func limitsStatusOf(s *engine.Semaphore) limitsStatus {
 	out.ShortMS = monitor.ShortFor(s).Milliseconds()
 	out.Emptied = st.Emptied
 	out.DisabledTaken = st.DisabledTaken
-	out.Observed = observationOf(st.Observed)
+	out.Observed = ObservationOf(st.Observed)
 	switch {
 	case st.Obstacle.Cause == "":
 	case st.Obstacle.Semaphore == s.Name:
 		out.Blocked = new(obstacleOf(st.Obstacle))
 	default: // The obstacle is at another semaphore, which the reader's token may have no right to see.
-		out.Blocked = &obstacle{Cause: "other_semaphore"}
+		out.Blocked = &Obstacle{Cause: "other_semaphore"}
 	}
 	if st.Detail == nil {
 		return out
@@ -198,7 +191,7 @@ func limitsStatusOf(s *engine.Semaphore) limitsStatus {
 	out.Balances = balancesOf(st.Detail.Budgets)
 	out.TopUps = topUpsOf(st.Detail.Budgets)
 	for _, share := range st.Detail.Shares {
-		status := shareStatus{Name: share.Name, Permits: share.Permits, Waiting: share.Waiting, Max: share.Max}
+		status := ShareStatus{Name: share.Name, Permits: share.Permits, Waiting: share.Waiting, Max: share.Max}
 		if share.Budgets != nil {
 			status.Balances = balancesOf(share.Budgets.Budgets)
 			status.TopUps = topUpsOf(share.Budgets.Budgets)
@@ -206,7 +199,7 @@ func limitsStatusOf(s *engine.Semaphore) limitsStatus {
 		out.Shares = append(out.Shares, status)
 	}
 	for _, slot := range st.Detail.Slots {
-		out.Slots = append(out.Slots, slotStatus(slot))
+		out.Slots = append(out.Slots, SlotStatus(slot))
 	}
 	return out
 }
@@ -229,8 +222,8 @@ func topUpsOf(budgets []rules.BudgetStatus) map[string]int64 {
 	return topUps
 }
 
-// observation is what a semaphore or a template with observe_only has seen.
-type observation struct {
+// Observation is what a semaphore or a template with observe_only has seen.
+type Observation struct {
 	// The milliseconds that the counts cover: since observing began, or since this leader was elected.
 	ForMS int64 `json:"for_ms"`
 	// How many requests were granted.
@@ -240,37 +233,47 @@ type observation struct {
 	// That number for each cause: `permits`, `budget`, `share` and `share_budget`.
 	ByCause map[string]int64 `json:"by_cause"`
 	// The ten tenants, or semaphores of a template, that were over the limit most often.
-	Top []nameCount `json:"top"`
+	Top []NameCount `json:"top"`
 
 	// For a template with `share_by`, the ten tenants that were over the limit most often, in all its semaphores
 	// together.
-	TopShares []nameCount `json:"top_shares,omitempty"`
+	TopShares []NameCount `json:"top_shares,omitempty"`
 }
 
-// nameCount says how often a share or a name was over the limit. Once more than 64 have been, count may be too low.
-type nameCount struct {
+// NameCount says how often a share or a name was over the limit. Once more than 64 have been, count may be too low.
+type NameCount struct {
 	// The name of the tenant or semaphore.
 	Name string `json:"name"`
 	// How often it was over the limit. Once more than 64 names were over the limit, this may be too low.
 	Count int64 `json:"count"`
 }
 
-func observationOf(o *rules.Observation) *observation {
+func ObservationOf(o *rules.Observation) *Observation {
 	if o == nil {
 		return nil
 	}
-	out := &observation{
+	out := &Observation{
 		ForMS:     o.For.Milliseconds(),
 		Requests:  o.Requests,
 		OverLimit: o.OverLimit,
 		ByCause:   o.ByCause,
-		Top:       []nameCount{},
+		Top:       []NameCount{},
 	}
 	for _, top := range o.Top {
-		out.Top = append(out.Top, nameCount(top))
+		out.Top = append(out.Top, NameCount(top))
 	}
 	for _, top := range o.TopShares {
-		out.TopShares = append(out.TopShares, nameCount(top))
+		out.TopShares = append(out.TopShares, NameCount(top))
 	}
 	return out
+}
+
+// BriefOf is like SemaphoreOf, but leaves out the budgets, slots and other Limits that come from a template. They are
+// the same for all of the template's semaphores, and may be large.
+func BriefOf(s *engine.Semaphore) Semaphore {
+	brief := *s
+	if s.Template != "" {
+		brief.Definition.Limits = nil
+	}
+	return SemaphoreOf(&brief)
 }

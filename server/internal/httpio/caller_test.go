@@ -1,4 +1,4 @@
-package server
+package httpio
 
 import (
 	"fmt"
@@ -13,7 +13,7 @@ import (
 
 func TestAddressesAreThoseThatTrustedProxiesTell(t *testing.T) {
 	t.Parallel()
-	trusted := trustedProxies{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}
+	trusted := TrustedProxies{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}
 	for name, test := range map[string]struct{ remote, forwarded, want string }{
 		"no proxy":             {remote: "192.0.2.7:5000", want: "192.0.2.7"},
 		"an untrusted proxy":   {remote: "192.0.2.7:5000", forwarded: "198.51.100.1", want: "192.0.2.7"},
@@ -34,7 +34,7 @@ func TestAddressesAreThoseThatTrustedProxiesTell(t *testing.T) {
 		if test.forwarded != "" {
 			r.Header.Set("X-Forwarded-For", test.forwarded)
 		}
-		if got := trusted.addressOf(r, auth.Nobody); got != test.want {
+		if got := trusted.AddressOf(r, auth.Nobody); got != test.want {
 			t.Errorf("%s: got %s, want %s", name, got, test.want)
 		}
 	}

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"github.com/permitd/permitd/engine"
@@ -11,55 +11,55 @@ import (
 
 // These are the types of the messages that clients send.
 const (
-	typeAcquire = "acquire"
-	typeConsume = "consume"
-	typeAttach  = "attach"
-	typeRelease = "release"
-	typeRenew   = "renew"
-	typeCancel  = "cancel"
-	typeWatch   = "watch"
-	typeUnwatch = "unwatch"
-	typePing    = "ping"
+	TypeAcquire = "acquire"
+	TypeConsume = "consume"
+	TypeAttach  = "attach"
+	TypeRelease = "release"
+	TypeRenew   = "renew"
+	TypeCancel  = "cancel"
+	TypeWatch   = "watch"
+	TypeUnwatch = "unwatch"
+	TypePing    = "ping"
 )
 
 // These are the types of the messages that the server sends.
 const (
-	typeWelcome   = "welcome"
-	typeWaiting   = "waiting"
-	typeGranted   = "granted"
-	typeConsumed  = "consumed"
-	typeRefused   = "refused"
-	typeReleased  = "released"
-	typeRenewed   = "renewed"
-	typeExpiring  = "expiring"
-	typeRevoked   = "revoked"
-	typeLost      = "lost"
-	typeCancelled = "cancelled"
-	typePong      = "pong"
-	typeState     = "state"
-	typeUnwatched = "unwatched"
-	typeAlive     = "alive"
-	typeDraining  = "draining"
-	typeError     = "error"
+	TypeWelcome   = "welcome"
+	TypeWaiting   = "waiting"
+	TypeGranted   = "granted"
+	TypeConsumed  = "consumed"
+	TypeRefused   = "refused"
+	TypeReleased  = "released"
+	TypeRenewed   = "renewed"
+	TypeExpiring  = "expiring"
+	TypeRevoked   = "revoked"
+	TypeLost      = "lost"
+	TypeCancelled = "cancelled"
+	TypePong      = "pong"
+	TypeState     = "state"
+	TypeUnwatched = "unwatched"
+	TypeAlive     = "alive"
+	TypeDraining  = "draining"
+	TypeError     = "error"
 )
 
-// semaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
-const semaphoreTopicPrefix = "semaphore:"
+// SemaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
+const SemaphoreTopicPrefix = "semaphore:"
 
 // Messages that clients send over the lease channel. Each has a type and a ref of up to 64 characters, which its
 // answers repeat.
 type (
-	head struct {
+	Head struct {
 		// The type of the message.
 		Type string `json:"type" validate:"required"`
 		// A text of your choice, which the answers to this message repeat.
 		Ref string `json:"ref" validate:"required" maxLength:"64"`
 	}
-	acquireMessage struct {
-		head
+	AcquireMessage struct {
+		Head
 		// The semaphore's name. Leave it out if `permits` names several semaphores.
 		Semaphore string `json:"semaphore,omitempty"`
-		holdRequest
+		HoldRequest
 		// The ids of the leases that you keep while you wait, separated by commas, or `none`. They are used only to
 		// find deadlocks.
 		NestedIn string `json:"nested_in,omitempty" maxLength:"512"`
@@ -68,19 +68,19 @@ type (
 		// needs `key` and `call`.
 		ExclusiveKey bool `json:"exclusive_key,omitempty"`
 	}
-	attachMessage struct {
-		head
+	AttachMessage struct {
+		Head
 		// The name of the lease's semaphore. You can leave it out.
 		Semaphore string `json:"semaphore,omitempty"`
 		// The lease string, which is the field `lease` of the grant.
 		Lease string `json:"lease" validate:"required"`
 		// How long the lease is kept after the connection has closed, up to `10m`.
-		Grace duration `json:"grace,omitempty" swaggertype:"string" default:"0s"`
+		Grace Duration `json:"grace,omitempty" swaggertype:"string" default:"0s"`
 		attempt
 	}
-	releaseMessage struct {
-		head
-		releaseRequest
+	ReleaseMessage struct {
+		Head
+		ReleaseRequest
 		// The id of your call with `exclusive_key`. If another call has taken the lease over, the release is refused
 		// with `lease_moved`.
 		Call string `json:"call,omitempty" maxLength:"64"`
@@ -88,12 +88,12 @@ type (
 		// if the lease is revoked, or if its `acquire` had no `call`.
 		Unfinished bool `json:"unfinished,omitempty"`
 	}
-	renewMessage struct {
-		head
-		renewRequest
+	RenewMessage struct {
+		Head
+		RenewRequest
 	}
-	cancelMessage struct {
-		head
+	CancelMessage struct {
+		Head
 		// The `ref` of the `acquire` or `attach` to withdraw.
 		Of string `json:"of" validate:"required"`
 		// The id of a call. What that call has asked for over other connections is withdrawn too.
@@ -101,8 +101,8 @@ type (
 		// The key of that call, unless it is the same as `call`.
 		Key string `json:"key,omitempty" maxLength:"128"`
 	}
-	watchMessage struct { // The type "unwatch" has the same fields.
-		head
+	WatchMessage struct { // The type "unwatch" has the same fields.
+		Head
 		// The topic: `semaphores`, `semaphore:NAME`, `nodes`, `policies` or `events`.
 		Topic string `json:"topic" validate:"required" example:"semaphore:db"`
 	}
@@ -110,10 +110,10 @@ type (
 
 // Messages that the server sends. Ref is that of the request that they answer.
 type (
-	plainMessage struct { // Its only type is "alive".
+	PlainMessage struct { // Its only type is "alive".
 		Type string `json:"type"` // The type of the message.
 	}
-	welcomeMessage struct {
+	WelcomeMessage struct {
 		// The type of the message.
 		Type string `json:"type"`
 		// The server's release.
@@ -127,9 +127,9 @@ type (
 		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call` and
 		// `unfinished` the server supports.
 		Features []string `json:"features"`
-		deprecatedWelcome
+		DeprecatedWelcome
 	}
-	waitingMessage struct {
+	WaitingMessage struct {
 		// The type of the message.
 		Type string `json:"type"`
 		// The `ref` of the message that this one answers.
@@ -145,29 +145,29 @@ type (
 		// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases
 		// work meanwhile.
 		RestingMS int64 `json:"resting_ms,omitempty"`
-		estimate
-		obstacle
+		Estimate
+		Obstacle
 		// Why you wait, as a sentence for people.
 		Detail string `json:"detail,omitempty"`
 		// How many milliseconds the holders that you supersede may take to stop. Your wait is extended by that time.
 		RevokingMS int64 `json:"revoking_ms,omitempty"`
 	}
-	grantedMessage struct {
+	GrantedMessage struct {
 		Type string `json:"type"`          // The type of the message.
 		Ref  string `json:"ref,omitempty"` // The `ref` of the message that this one answers.
-		lease
+		Grant
 	}
-	refusedMessage struct {
+	RefusedMessage struct {
 		Type string `json:"type"`          // The type of the message.
 		Ref  string `json:"ref,omitempty"` // The `ref` of the message that this one answers.
-		*problem
+		*Problem
 	}
-	releasedMessage struct {
+	ReleasedMessage struct {
 		Type string `json:"type"` // The type of the message.
 		Ref  string `json:"ref"`  // The `ref` of the message that this one answers.
-		released
+		Released
 	}
-	renewedMessage struct { // Its type is "expiring" if this was the last renewal, since hold_max is reached.
+	RenewedMessage struct { // Its type is "expiring" if this was the last renewal, since hold_max is reached.
 		// The type of the message.
 		Type string `json:"type"`
 		// The `ref` of your `renew`. The server's own renewals have none.
@@ -183,7 +183,7 @@ type (
 		Warnings []string `json:"warnings,omitempty"`
 		deprecatedRenewed
 	}
-	lostMessage struct {
+	LostMessage struct {
 		// The type of the message.
 		Type string `json:"type"`
 		// The lease's id.
@@ -194,15 +194,15 @@ type (
 		Detail string `json:"detail,omitempty"`
 		deprecatedLost
 	}
-	cancelledMessage struct {
+	CancelledMessage struct {
 		Type string `json:"type"` // The type of the message.
 		Ref  string `json:"ref"`  // The `ref` of the message that this one answers.
 		Of   string `json:"of"`   // The `ref` of the request that was withdrawn.
 		// Why nothing was withdrawn, if your message named no request.
 		Warnings []string `json:"warnings,omitempty"`
-		deprecatedCancelled
+		DeprecatedCancelled
 	}
-	pongMessage struct {
+	PongMessage struct {
 		// The type of the message.
 		Type string `json:"type"`
 		// The `ref` of the message that this one answers.
@@ -210,21 +210,21 @@ type (
 		// The leader's clock, in milliseconds. It is left out while there is no leader.
 		ClockMS int64 `json:"clock_ms,omitempty"`
 	}
-	drainingMessage struct {
+	DrainingMessage struct {
 		// The type of the message.
 		Type string `json:"type"`
 		// The server is shutting down. Connect again after this many milliseconds.
 		ReconnectAfterMS int64 `json:"reconnect_after_ms"`
 	}
-	unwatchedMessage struct {
+	UnwatchedMessage struct {
 		Type  string `json:"type"`  // The type of the message.
 		Ref   string `json:"ref"`   // The `ref` of the message that this one answers.
 		Topic string `json:"topic"` // The topic that you no longer watch.
 	}
 )
 
-// revokedMessage tells a holder to stop its work, and then to release. The lease is not renewed any more.
-type revokedMessage struct {
+// RevokedMessage tells a holder to stop its work, and then to release. The lease is not renewed any more.
+type RevokedMessage struct {
 	// The type of the message.
 	Type string `json:"type"`
 	// The lease's id.
@@ -237,32 +237,32 @@ type revokedMessage struct {
 	ClockMS int64 `json:"clock_ms"`
 }
 
-// stateMessage has the state of a watched topic, and later its changes. The items are the same as over REST.
-type stateMessage struct {
+// StateMessage has the state of a watched topic, and later its changes. The items are the same as over REST.
+type StateMessage struct {
 	Type  string `json:"type"`  // The type of the message.
 	Ref   string `json:"ref"`   // The `ref` of the message that this one answers.
 	Topic string `json:"topic"` // The topic that you watch.
 	Full  bool   `json:"full"`  // True if the message has all items. Otherwise it has only those that changed.
 
 	// The semaphores, for the topics `semaphores` and `semaphore:NAME`.
-	Semaphores []semaphore `json:"semaphores,omitempty"`
+	Semaphores []Semaphore `json:"semaphores,omitempty"`
 	// The leases, for the topic `semaphore:NAME`.
-	Leases []leaseInfo `json:"leases,omitempty"`
+	Leases []LeaseInfo `json:"leases,omitempty"`
 	// The waiting requests, for the topic `semaphore:NAME`.
-	Waiters []waiterInfo `json:"waiters,omitempty"`
+	Waiters []WaiterInfo `json:"waiters,omitempty"`
 	// The policies, for the topic `policies`.
 	Policies []policies.Policy `json:"policies,omitempty"`
 	// The leader and the nodes, for the topic `nodes`.
-	Nodes *nodes `json:"nodes,omitempty"`
+	Nodes *Nodes `json:"nodes,omitempty"`
 	// The events, for the topic `events`.
-	Events []event `json:"events,omitempty"`
+	Events []Event `json:"events,omitempty"`
 	// The names of semaphores and policies, and the ids of leases and waiters, that have left the topic.
 	Gone []string `json:"gone,omitempty"`
 	deprecatedState
 }
 
-// errorMessage answers a message that is not valid. Nothing else changes: the connection and its leases stay.
-type errorMessage struct {
+// ErrorMessage answers a message that is not valid. Nothing else changes: the connection and its leases stay.
+type ErrorMessage struct {
 	Type   string `json:"type"`            // The type of the message.
 	Ref    string `json:"ref,omitempty"`   // The `ref` of the message that this one answers.
 	Kind   string `json:"kind"`            // The kind of error, which programs can test.
@@ -270,17 +270,17 @@ type errorMessage struct {
 	Field  string `json:"field,omitempty"` // The field that is wrong.
 }
 
-func waitingOf(ref string, w *engine.Waiting) waitingMessage {
-	m := waitingMessage{
-		Type:       typeWaiting,
+func waitingOf(ref string, w *engine.Waiting) WaitingMessage {
+	m := WaitingMessage{
+		Type:       TypeWaiting,
 		Ref:        ref,
 		Ahead:      w.Ahead,
 		AheadTotal: w.AheadTotal,
 		Place:      w.Place,
 		Paused:     w.Paused,
 		RestingMS:  w.Resting.Milliseconds(),
-		estimate:   estimateOf(w.Estimate),
-		obstacle:   obstacleOf(w.Obstacle),
+		Estimate:   estimateOf(w.Estimate),
+		Obstacle:   obstacleOf(w.Obstacle),
 		Detail:     explainObstacle(w.Obstacle),
 	}
 	if m.Cause == rules.CauseRevoking {
@@ -289,8 +289,8 @@ func waitingOf(ref string, w *engine.Waiting) waitingMessage {
 	return m
 }
 
-func renewedOf(messageType, ref, id string, l *engine.Lease) renewedMessage {
-	return renewedMessage{
+func RenewedOf(messageType, ref, id string, l *engine.Lease) RenewedMessage {
+	return RenewedMessage{
 		Type:       messageType,
 		Ref:        ref,
 		ID:         id,
@@ -299,49 +299,9 @@ func renewedOf(messageType, ref, id string, l *engine.Lease) renewedMessage {
 	}.withDeprecated()
 }
 
-// messageOf returns the message about an event of the engine, for hold streams and the lease channel. id is that of the
-// lease.
-func (pr *Presenter) messageOf(e *engine.Event, ref, id string) any {
-	switch {
-	case e.Waiting != nil:
-		return waitingOf(ref, e.Waiting)
-	case e.Granted != nil:
-		return grantedMessage{Type: typeGranted, Ref: ref, lease: leaseOf(e.Granted)}
-	case e.Revoked != nil:
-		return revokedMessage{
-			Type:       typeRevoked,
-			ID:         id,
-			Detail:     e.Revoked.RevokeReason,
-			ValidityMS: e.Revoked.Validity.Milliseconds(),
-			ClockMS:    e.Revoked.Clock.Milliseconds(),
-		}
-	case e.Renewed != nil && e.Renewed.Final:
-		return renewedOf(typeExpiring, "", id, e.Renewed)
-	case e.Renewed != nil:
-		return renewedOf(typeRenewed, "", id, e.Renewed)
-	case e.Refused != nil:
-		return refusedMessage{Type: typeRefused, Ref: ref, problem: noPermit(e.Refused)}
-	case e.Failed != nil:
-		return pr.refusalOf(ref, e.Failed)
-	}
-	return lostMessage{
-		Type:           typeLost,
-		ID:             id,
-		Reason:         e.Lost,
-		Detail:         e.Reason,
-		deprecatedLost: deprecatedLost{e.Semaphore},
-	}
-}
+func (h *Head) Header() *Head { return h }
 
-// refusalOf returns the message about an error. Its type is "error" if the client's message was invalid, and otherwise
-// "refused".
-func (pr *Presenter) refusalOf(ref string, err error) any {
-	p := pr.problemOf(err)
-	if p.Kind == kindInternal {
-		pr.log.Error("request failed", "error", p.Unwrap())
-	}
-	if p.Kind == kindBadRequest {
-		return errorMessage{Type: typeError, Ref: ref, Kind: p.Kind, Detail: p.Detail, Field: p.Field}
-	}
-	return refusedMessage{Type: typeRefused, Ref: ref, problem: p}.withDeprecatedLimit()
+// Features are what the welcome message announces.
+var Features = []string{
+	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished",
 }

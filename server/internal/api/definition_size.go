@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"errors"
@@ -16,7 +16,7 @@ import (
 // This file bounds the memory that decoding a definition takes. The request's body has room for a million entries,
 // which would take hundreds of MiB once decoded. So the entries of lists and maps are counted while they are read. The
 // engine still checks the result, which after a PATCH includes the stored entries. Other requests need no counting,
-// because bodyMax and messageBytesMax keep them small.
+// because httpio.BodyMax and server.messageBytesMax keep them small.
 //
 // The entries cannot be counted before decoding. A valid PATCH may remove a thousand tenants and add a thousand, or
 // send null for every customer without an override. Only the decoder, which merges the PATCH into the stored
@@ -24,15 +24,15 @@ import (
 
 // countEntries has the decoders for budgets, share_overrides, share_budgets and the lists of slots, in that order.
 var countEntries = json.WithUnmarshalers(json.JoinUnmarshalers(
-	countedMap(rules.BudgetsMax, "must be at most %d", func(b *budget) bool { return b == nil }),
+	countedMap(rules.BudgetsMax, "must be at most %d", func(b *Budget) bool { return b == nil }),
 	countedMap(rules.ShareOverridesMax, "must name at most %d shares", func(n *int) bool { return n == nil }),
 	countedMap(rules.ShareOverridesMax, "must name at most %d shares", removesShare),
 	json.UnmarshalFromFunc(decodeSlots),
 ))
 
 // UnmarshalJSONFrom decodes a definition, and fails as soon as a list or map has too many entries.
-func (d *definition) UnmarshalJSONFrom(in *jsontext.Decoder) error {
-	type fields definition // This type has no UnmarshalJSONFrom, so the call below does not recurse.
+func (d *Definition) UnmarshalJSONFrom(in *jsontext.Decoder) error {
+	type fields Definition // This type has no UnmarshalJSONFrom, so the call below does not recurse.
 	return json.UnmarshalDecode(in, (*fields)(d), countEntries)
 }
 
@@ -81,7 +81,7 @@ func countedMap[V any](maxEntries int, errorFormat string, isRemoval func(V) boo
 
 // decodeSlots reads a list of up to SlotNamesMax slots. Changes in disabled_slots, such as "-2", do not count against
 // that. They may name every slot that a semaphore can have, so only LimitMax bounds them.
-func decodeSlots(in *jsontext.Decoder, slots *[]slotName) error {
+func decodeSlots(in *jsontext.Decoder, slots *[]SlotName) error {
 	if in.PeekKind() != '[' {
 		return errors.ErrUnsupported // The usual decoder takes over.
 	}
@@ -89,9 +89,9 @@ func decodeSlots(in *jsontext.Decoder, slots *[]slotName) error {
 		return err
 	}
 	takesChanges := in.StackPointer().LastToken() == "disabled_slots"
-	*slots = []slotName{}
+	*slots = []SlotName{}
 	for names := 0; in.PeekKind() != ']'; {
-		var slot slotName
+		var slot SlotName
 		if err := json.UnmarshalDecode(in, &slot); err != nil {
 			return err
 		}
@@ -111,5 +111,5 @@ func decodeSlots(in *jsontext.Decoder, slots *[]slotName) error {
 func tooManyEntries(in *jsontext.Decoder, errorFormat string, maxEntries int) error {
 	field := strings.Join(slices.Collect(in.StackPointer().Parent().Tokens()), ".")
 	detail := field + ": " + fmt.Sprintf(errorFormat, maxEntries)
-	return &engine.Error{Kind: kindInvalidDefinition, Field: field, Detail: detail}
+	return &engine.Error{Kind: KindInvalidDefinition, Field: field, Detail: detail}
 }

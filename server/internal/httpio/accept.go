@@ -1,4 +1,4 @@
-package server
+package httpio
 
 import (
 	"math"
@@ -47,9 +47,9 @@ func qOf(parameters string) float64 {
 	return 1
 }
 
-// prefers reports whether Accept names mediaType and ranks it above JSON. With equal weights, the type that is named
+// Prefers reports whether Accept names mediaType and ranks it above JSON. With equal weights, the type that is named
 // first wins. Nothing is refused with 406: a client that accepts neither gets JSON.
-func prefers(r *http.Request, mediaType string) bool {
+func Prefers(r *http.Request, mediaType string) bool {
 	weight, position := weightOf(r, mediaType)
 	if weight <= 0 || position == notNamed {
 		return false
@@ -60,12 +60,12 @@ func prefers(r *http.Request, mediaType string) bool {
 	})
 }
 
-// wantsText reports whether a client prefers text/plain to JSON, as scripts do.
-func wantsText(r *http.Request) bool { return prefers(r, "text/plain") }
+// WantsText reports whether a client prefers text/plain to JSON, as scripts do.
+func WantsText(r *http.Request) bool { return Prefers(r, "text/plain") }
 
-// wantsEventStream reports whether Accept names text/event-stream, and does not give JSON more weight. A wildcard is
+// WantsEventStream reports whether Accept names text/event-stream, and does not give JSON more weight. A wildcard is
 // not enough, because the stream never ends.
-func wantsEventStream(r *http.Request) bool {
+func WantsEventStream(r *http.Request) bool {
 	weight, position := weightOf(r, "text/event-stream")
 	json, _ := weightOf(r, "application/json")
 	return position != notNamed && weight > 0 && weight >= json

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"errors"
@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/permitd/permitd/server/internal/params"
 	"github.com/permitd/permitd/server/internal/parse"
@@ -16,10 +15,10 @@ import (
 // This file has the types of JSON values that have their own syntax. The text of a params.ValueError says what the
 // value must be.
 
-// duration is written with its unit: "25s", "1h30m". Only 0 needs none.
-type duration time.Duration
+// Duration is written with its unit: "25s", "1h30m". Only 0 needs none.
+type Duration time.Duration
 
-func (d *duration) UnmarshalJSON(text []byte) error {
+func (d *Duration) UnmarshalJSON(text []byte) error {
 	v, err := parse.Duration(params.Unquote(text))
 	invalid, _ := errors.AsType[*parse.Error](err)
 	switch {
@@ -29,45 +28,45 @@ func (d *duration) UnmarshalJSON(text []byte) error {
 	case v < 0:
 		return params.ValueError("a duration that is not negative")
 	}
-	*d = duration(v)
+	*d = Duration(v)
 	return nil
 }
 
-func (d duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
+func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
 // String writes 1h where time.Duration writes 1h0m0s.
-func (d duration) String() string { return parse.FormatDuration(time.Duration(d)) }
+func (d Duration) String() string { return parse.FormatDuration(time.Duration(d)) }
 
-// within refuses a duration above a limit.
-func (d duration) within(field string, most time.Duration) error {
+// Within refuses a duration above a limit.
+func (d Duration) Within(field string, most time.Duration) error {
 	if time.Duration(d) > most {
-		return badRequest(field, "%s may be up to %s", field, duration(most))
+		return BadRequest(field, "%s may be up to %s", field, Duration(most))
 	}
 	return nil
 }
 
-// lifetime is a duration that refuses an explicit 0. The engine takes 0 for the default, while a user who writes 0
+// Lifetime is a duration that refuses an explicit 0. The engine takes 0 for the default, while a user who writes 0
 // probably means "at once" or "for ever".
-type lifetime duration
+type Lifetime Duration
 
-func (l *lifetime) UnmarshalJSON(text []byte) error {
-	if err := (*duration)(l).UnmarshalJSON(text); err != nil || *l > 0 || string(text) == "null" {
+func (l *Lifetime) UnmarshalJSON(text []byte) error {
+	if err := (*Duration)(l).UnmarshalJSON(text); err != nil || *l > 0 || string(text) == "null" {
 		return err
 	}
 	return params.ValueError("more than 0; leave it out for the default")
 }
 
-func (l lifetime) MarshalText() ([]byte, error) { return duration(l).MarshalText() }
+func (l Lifetime) MarshalText() ([]byte, error) { return Duration(l).MarshalText() }
 
-// permits is how many permits a request asks for: a number, "all_free", or of several semaphores {"gpu":2,"licence":1}.
+// Permits is how many permits a request asks for: a number, "all_free", or of several semaphores {"gpu":2,"licence":1}.
 // The zero value is one permit.
-type permits struct {
+type Permits struct {
 	count       int
 	allFree     bool
 	bySemaphore map[string]int
 }
 
-func (p *permits) UnmarshalJSON(text []byte) error {
+func (p *Permits) UnmarshalJSON(text []byte) error {
 	switch {
 	case string(text) == `"all_free"`:
 		p.allFree = true
@@ -81,10 +80,10 @@ func (p *permits) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// amount is a number of at least 1. In a PATCH, a string with a sign, such as "+5", is added to the stored value.
-type amount uint
+// Amount is a number of at least 1. In a PATCH, a string with a sign, such as "+5", is added to the stored value.
+type Amount uint
 
-func (a *amount) UnmarshalJSON(text []byte) error {
+func (a *Amount) UnmarshalJSON(text []byte) error {
 	if string(text) == "null" {
 		*a = 0 // the default
 		return nil
@@ -102,29 +101,18 @@ func (a *amount) UnmarshalJSON(text []byte) error {
 	if n < 1 {
 		return params.ValueError(fmt.Sprintf("at least 1, not %d", n))
 	}
-	*a = amount(n)
+	*a = Amount(n)
 	return nil
 }
 
-// hasRelativeAmount reports whether the body of a valid PATCH changes an amount by a difference, such as "+5".
-func hasRelativeAmount(patch []byte) bool {
-	var amounts struct {
-		Limit      jsontext.Value `json:"limit"`
-		MaxWaiters jsontext.Value `json:"max_waiters"`
-	}
-	// The body was checked already, so the decoder need not remember each name to find duplicates.
-	_ = json.Unmarshal(patch, &amounts, jsontext.AllowDuplicateNames(true))
-	return amounts.Limit.Kind() == '"' || amounts.MaxWaiters.Kind() == '"'
-}
-
-// costs has an amount for each budget. A null amount is refused: JavaScript encodes NaN as null, so a caller's
+// Costs has an amount for each budget. A null amount is refused: JavaScript encodes NaN as null, so a caller's
 // miscalculation would otherwise make the request free.
-type costs map[string]int64
+type Costs map[string]int64
 
-func (c *costs) UnmarshalJSON(text []byte) error {
+func (c *Costs) UnmarshalJSON(text []byte) error {
 	var amounts map[string]*int64
 	valid := json.Unmarshal(text, &amounts) == nil
-	*c = make(costs, len(amounts))
+	*c = make(Costs, len(amounts))
 	for name, n := range amounts {
 		valid = valid && n != nil
 		if valid {
@@ -137,5 +125,5 @@ func (c *costs) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// milliseconds converts d to milliseconds with three decimals, since a node may answer within microseconds.
-func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
+// Milliseconds converts d to milliseconds with three decimals, since a node may answer within microseconds.
+func Milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

@@ -1,8 +1,7 @@
-package server
+package api
 
 import (
 	"cmp"
-	"context"
 	"maps"
 	"net/http"
 	"slices"
@@ -17,26 +16,26 @@ import (
 
 // Limits of a request for permits.
 const (
-	// waitMax is the longest wait over REST.
-	waitMax = 10 * time.Minute
-	// waitMaxHeld is the longest wait over hold streams and the lease channel.
-	waitMaxHeld = 24 * time.Hour
+	// WaitMax is the longest wait over REST.
+	WaitMax = 10 * time.Minute
+	// WaitMaxHeld is the longest wait over hold streams and the lease channel.
+	WaitMaxHeld = 24 * time.Hour
 	waitDefault = 10 * time.Second
-	// graceMax limits the grace, which is how long a lease lives on after its client has closed the connection.
-	graceMax = 10 * time.Minute
+	// GraceMax limits the grace, which is how long a lease lives on after its client has closed the connection.
+	GraceMax = 10 * time.Minute
 )
 
-// acquireRequest asks for permits. All fields may be left out.
-type acquireRequest struct {
+// AcquireRequest asks for permits. All fields may be left out.
+type AcquireRequest struct {
 	// How many permits to take. The string `"all_free"` takes all that are free and never waits, but a semaphore with a
 	// policy refuses it. For several semaphores, send an object such as `{"gpu":2,"licence":1}`.
-	Permits permits `json:"permits,omitzero" validate:"optional" swaggertype:"integer" minimum:"1" maximum:"10000" default:"1"`
+	Permits Permits `json:"permits,omitzero" validate:"optional" swaggertype:"integer" minimum:"1" maximum:"10000" default:"1"`
 	// How long to wait in the queue, up to `10m`, or `24h` on a hold stream or the lease channel. With `0`, the request
 	// is granted or refused at once.
-	Wait *duration `json:"wait,omitempty" swaggertype:"string" default:"10s" example:"25s"`
+	Wait *Duration `json:"wait,omitempty" swaggertype:"string" default:"10s" example:"25s"`
 	// How long the lease lives without renewal, from `1s` to the semaphore's `ttl_max`. Default: the semaphore's `ttl`.
 	// With `0`, which needs the scope `operate`, the lease never expires.
-	TTL *duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"`
+	TTL *Duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"`
 	// Your name in lists and logs. Default: your user and address.
 	Holder string `json:"holder,omitempty" maxLength:"128" example:"db7/nightly"`
 	// A head start in the queue. Each point is worth 10 s. Your token may limit it.
@@ -54,7 +53,7 @@ type acquireRequest struct {
 	Attributes map[string]string `json:"attributes,omitempty"`
 	// What the work takes from each budget, such as `{"tokens":12000}`, or in a form `cost.tokens=12000`. Default: 1 of
 	// each budget. An unknown name is ignored with a warning.
-	Cost costs `json:"cost,omitempty" swaggertype:"object,integer"`
+	Cost Costs `json:"cost,omitempty" swaggertype:"object,integer"`
 	// A group name of your choice. The request replaces older waiters that have the same group name, user and
 	// semaphores.
 	Supersede string `json:"supersede,omitempty" maxLength:"128" example:"main"`
@@ -64,17 +63,17 @@ type acquireRequest struct {
 	deprecatedAcquire
 }
 
-// holdRequest asks for permits that are held as long as the connection is open.
-type holdRequest struct {
-	acquireRequest
+// HoldRequest asks for permits that are held as long as the connection is open.
+type HoldRequest struct {
+	AcquireRequest
 	// How long the lease is kept after the connection has closed, up to `10m`. It does not extend the lease beyond its
 	// TTL or `hold_max`.
-	Grace duration `json:"grace,omitempty" swaggertype:"string" default:"0s" example:"30s"`
+	Grace Duration `json:"grace,omitempty" swaggertype:"string" default:"0s" example:"30s"`
 }
 
-// buildAcquire converts q to the engine's request, and checks it against the rights of who. name is the semaphore, or
+// BuildAcquire converts q to the engine's request, and checks it against the rights of who. name is the semaphore, or
 // "" if q.Permits names the semaphores. The engine checks whether their definitions allow the request.
-func (q *acquireRequest) buildAcquire(
+func (q *AcquireRequest) BuildAcquire(
 	name string, who *auth.Principal, holder engine.Holder, longestWait time.Duration,
 ) (engine.Acquire, error) {
 	a := engine.Acquire{
@@ -96,9 +95,9 @@ func (q *acquireRequest) buildAcquire(
 	switch {
 	// A priority above the token's limit is lowered. Only one outside the general range is refused.
 	case q.Priority < -auth.PriorityMax || q.Priority > auth.PriorityMax:
-		return a, badRequest("priority", "priority must be from %d to %d", -auth.PriorityMax, auth.PriorityMax)
+		return a, BadRequest("priority", "priority must be from %d to %d", -auth.PriorityMax, auth.PriorityMax)
 	case name != "" && q.Permits.bySemaphore != nil:
-		return a, badRequest("permits", "permits of several semaphores are for /v1/acquire, without a name, "+
+		return a, BadRequest("permits", "permits of several semaphores are for /v1/acquire, without a name, "+
 			"or on the lease channel for a message without the field semaphore")
 	case name != "":
 		a.Wants = []engine.Want{{Semaphore: name, Permits: max(q.Permits.count, 1)}}
@@ -107,7 +106,7 @@ func (q *acquireRequest) buildAcquire(
 			a.Wait = 0
 		}
 	case q.Permits.bySemaphore == nil:
-		return a, badRequest("permits", "no semaphore is named: put it in the path, as in "+
+		return a, BadRequest("permits", "no semaphore is named: put it in the path, as in "+
 			"POST /v1/semaphores/{name}/acquire, or on the lease channel in the field semaphore; "+
 			`for several, permits must name the semaphores: {"gpu":2,"licence":1}`)
 	default:
@@ -122,12 +121,12 @@ func (q *acquireRequest) buildAcquire(
 	}
 	if q.Wait != nil && !a.AllFree {
 		a.Wait = time.Duration(*q.Wait)
-		if err := q.Wait.within("wait", longestWait); err != nil {
+		if err := q.Wait.Within("wait", longestWait); err != nil {
 			return a, err
 		}
 	}
 	var err error
-	if a.TTL, err = ttlOf(q.TTL, who); err != nil {
+	if a.TTL, err = TtlOf(q.TTL, who); err != nil {
 		return a, err
 	}
 	if err := q.applyDeprecated(&a); err != nil {
@@ -136,44 +135,36 @@ func (q *acquireRequest) buildAcquire(
 	return a, policies.CheckAttributes(q.Attributes)
 }
 
-// buildHeldAcquire is buildAcquire for a lease that lives as long as a connection.
-func (q *holdRequest) buildHeldAcquire(name string, who *auth.Principal, holder engine.Holder) (engine.Acquire, error) {
-	acquire, err := q.buildAcquire(name, who, holder, waitMaxHeld)
+// BuildHeldAcquire is buildAcquire for a lease that lives as long as a connection.
+func (q *HoldRequest) BuildHeldAcquire(name string, who *auth.Principal, holder engine.Holder) (engine.Acquire, error) {
+	acquire, err := q.BuildAcquire(name, who, holder, WaitMaxHeld)
 	switch {
 	case err != nil:
 		return acquire, err
 	case acquire.TTL == engine.Never:
-		return acquire, badRequest("ttl",
+		return acquire, BadRequest("ttl",
 			"ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}
-	return acquire, q.Grace.within("grace", graceMax)
+	return acquire, q.Grace.Within("grace", GraceMax)
 }
 
-// ttlOf converts a request's TTL to the engine's. A missing TTL becomes 0, which means the default. An explicit 0
+// TtlOf converts a request's TTL to the engine's. A missing TTL becomes 0, which means the default. An explicit 0
 // becomes engine.Never. Only operators may ask for that, since such a lease holds its permits for ever if forgotten.
-func ttlOf(ttl *duration, who *auth.Principal) (time.Duration, error) {
+func TtlOf(ttl *Duration, who *auth.Principal) (time.Duration, error) {
 	switch {
 	case ttl == nil:
 		return 0, nil
 	case *ttl > 0:
 		return time.Duration(*ttl), nil
 	case who.May(auth.ScopeOperate) != nil:
-		return 0, newProblem(kindForbidden, "a lease that never expires (ttl=0) needs a token with the scope operate")
+		return 0, NewProblem(KindForbidden, "a lease that never expires (ttl=0) needs a token with the scope operate")
 	}
 	return engine.Never, nil
 }
 
-// requestPermits hands a request for permits to the engine, for REST, hold streams and the lease channel. With
-// autoRenew, the engine renews the lease until the request ends.
-func (s *Server) requestPermits(
-	ctx context.Context, a engine.Acquire, place string, autoRenew bool, onEvent func(engine.Event),
-) *engine.Request {
-	return s.engine.Ask(a, place, autoRenew, s.withSpan(ctx, a.Wants, onEvent))
-}
-
-// callHeader has the two fields of attempt in a REST request, as in "Permitd-Call: k3v9 2". They are in a header
+// CallHeader has the two fields of attempt in a REST request, as in "Permitd-Call: k3v9 2". They are in a header
 // because older servers ignore an unknown header, but refuse an unknown field.
-const callHeader = "Permitd-Call"
+const CallHeader = "Permitd-Call"
 
 // attempt identifies one try of a call, which is an acquire together with all its retries. Attempts are numbered, so
 // that a delayed attempt changes nothing when it arrives after a newer one.
@@ -184,27 +175,27 @@ type attempt struct {
 	Attempt uint32 `json:"attempt,omitempty" minimum:"1" maximum:"2147483647"`
 }
 
-func (t attempt) call() engine.Call { return engine.Call{ID: t.Call, Attempt: t.Attempt} }
+func (t attempt) EngineCall() engine.Call { return engine.Call{ID: t.Call, Attempt: t.Attempt} }
 
-// addTo copies the call's id and the attempt's number into the request. The engine validates them.
-func (t attempt) addTo(a *engine.Acquire) {
-	a.Call = t.call()
+// AddTo copies the call's id and the attempt's number into the request. The engine validates them.
+func (t attempt) AddTo(a *engine.Acquire) {
+	a.Call = t.EngineCall()
 	a.Key = cmp.Or(a.Key, t.Call)
 }
 
-// addCallHeader parses the callHeader of r, if there is one, and adds that attempt to the engine's request.
-func addCallHeader(r *http.Request, a *engine.Acquire) error {
-	text := r.Header.Get(callHeader)
+// AddCallHeader parses the CallHeader of r, if there is one, and adds that attempt to the engine's request.
+func AddCallHeader(r *http.Request, a *engine.Acquire) error {
+	text := r.Header.Get(CallHeader)
 	if text == "" {
 		return nil
 	}
 	id, number, _ := strings.Cut(text, " ")
 	n, err := strconv.ParseUint(number, 10, 32)
 	t := attempt{id, uint32(n)}
-	if err != nil || t.call().Validate() != nil {
-		return badRequest(callHeader,
-			"%s must be a random id of up to 64 bytes, a space, and the number of the attempt from 1", callHeader)
+	if err != nil || t.EngineCall().Validate() != nil {
+		return BadRequest(CallHeader,
+			"%s must be a random id of up to 64 bytes, a space, and the number of the attempt from 1", CallHeader)
 	}
-	t.addTo(a)
+	t.AddTo(a)
 	return nil
 }

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"fmt"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/assert"
 )
 
 // Each kind of error must have an HTTP status in statuses, a row in the manual, and advice on what to do. The advice is
@@ -21,9 +22,9 @@ func TestEveryKindOfRefusalHasAWayOut(t *testing.T) {
 	t.Parallel()
 	// Each text of these kinds names its own way out, or the rule that the input has to follow.
 	inTheText := []string{
-		kindBadRequest, kindForbidden, kindOriginRefused, kindNotFound, kindMethodNotAllowed, kindWrongHost,
-		kindInvalidDefinition, kindInvalidModule, kindNoPermit, kindTooManyRequests, kindInternal, kindDraining,
-		kindTooManyConnections, fleetlockFull, "unknown_semaphore", "unknown_policy", "limit_mismatch",
+		KindBadRequest, KindForbidden, KindOriginRefused, KindNotFound, KindMethodNotAllowed, KindWrongHost,
+		KindInvalidDefinition, KindInvalidModule, KindNoPermit, KindTooManyRequests, KindInternal, KindDraining,
+		KindTooManyConnections, KindFleetLockFull, "unknown_semaphore", "unknown_policy", "limit_mismatch",
 		"semaphore_in_use", "too_many_policies", "upgrade_required", "lease_revoked", "weight_exceeds_limit",
 		"key_reused", "nodes_full", "machine_busy", "definition_conflict", "not_needed", "bad_ticket", "policy_in_use",
 	}
@@ -56,7 +57,7 @@ func TestARequestThatGotNoPermitIsToldWhatWouldHelp(t *testing.T) {
 		var r engine.Refusal
 		r.Limit = 1
 		r.Obstacle.Cause = cause
-		if detail := noPermit(&r).Detail; !strings.Contains(detail, want) {
+		if detail := NoPermit(&r).Detail; !strings.Contains(detail, want) {
 			t.Errorf("%q: got %q, want %q in it", cause, detail, want)
 		}
 	}
@@ -76,7 +77,7 @@ func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 		obstacle.Cause = rules.CauseBudget
 		obstacle.Semaphore = "sms"
 		obstacle.Budget = "daily"
-		got := noPermit(&engine.Refusal{Refusal: rules.Refusal{Obstacle: obstacle}}).Detail
+		got := NoPermit(&engine.Refusal{Refusal: rules.Refusal{Obstacle: obstacle}}).Detail
 		advice, found := strings.CutPrefix(got, want+"; ")
 		if !found || strings.Contains(advice, "; ") || !strings.Contains(advice, "`permitd ") {
 			t.Errorf("got %q, want %q and one clause with a command", got, want)
@@ -87,7 +88,7 @@ func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 	}
 
 	oneWaiter := &engine.Refusal{Refusal: rules.Refusal{Waiting: 1}}
-	assertContains(t, noPermit(oneWaiter).Detail, ", 1 request waits; ")
+	assert.Contains(t, NoPermit(oneWaiter).Detail, ", 1 request waits; ")
 }
 
 func TestANameThatWouldEndTheAdvisedCommandGetsNone(t *testing.T) {
@@ -99,7 +100,7 @@ func TestANameThatWouldEndTheAdvisedCommandGetsNone(t *testing.T) {
 		"a\nb":       "see `permitd get`",
 	} {
 		paused := rules.Refusal{Semaphore: name, Limit: 1, Obstacle: rules.Obstacle{Cause: rules.CausePaused}}
-		assertContains(t, refusalAdvice(&engine.Refusal{Refusal: paused}), want)
+		assert.Contains(t, refusalAdvice(&engine.Refusal{Refusal: paused}), want)
 	}
 }
 
@@ -131,7 +132,7 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 		for _, match := range kinds.FindAllStringSubmatch(string(text), -1) {
 			found++
 			kind := match[1] + match[2] // Only one of the two groups matches.
-			if p := presenter.problemOf(&engine.Error{Kind: kind}); p.Status == 0 || p.Kind == kindInternal {
+			if p := presenter.ProblemOf(&engine.Error{Kind: kind}); p.Status == 0 || p.Kind == KindInternal {
 				t.Errorf("%s has no status, want one in statuses", kind)
 			}
 		}
@@ -142,11 +143,11 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 
 	// The API has other names for these errors.
 	for err, want := range map[error]string{
-		&engine.Error{Kind: "invalid", Field: "x"}: kindBadRequest,
-		engine.ErrClosed:     kindDraining,
-		http.ErrNotSupported: kindInternal,
+		&engine.Error{Kind: "invalid", Field: "x"}: KindBadRequest,
+		engine.ErrClosed:     KindDraining,
+		http.ErrNotSupported: KindInternal,
 	} {
-		if p := presenter.problemOf(err); p.Kind != want || p.Status != statuses[want] {
+		if p := presenter.ProblemOf(err); p.Kind != want || p.Status != statuses[want] {
 			t.Errorf("%v: got %d %s, want %d %s", err, p.Status, p.Kind, statuses[want], want)
 		}
 	}
@@ -161,7 +162,7 @@ func TestEveryKindOfErrorIsDocumented(t *testing.T) {
 	for kind, status := range statuses {
 		_, row, _ := strings.Cut(string(page), fmt.Sprintf("\n| %d |", status))
 		row, _, _ = strings.Cut(row, "\n")
-		if kind != fleetlockFull && !strings.Contains(row, "`"+kind+"`") {
+		if kind != KindFleetLockFull && !strings.Contains(row, "`"+kind+"`") {
 			t.Errorf("%d %s is not in web/docs/api.md", status, kind)
 		}
 	}

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"errors"
@@ -22,7 +22,7 @@ const (
 	howToAcquire = "POST /v1/semaphores/{name}/acquire takes a permit"
 	howToRelease = `POST /v1/release with {"lease":LEASE} gives the permits of a lease back`
 	howToRenew   = `POST /v1/renew with {"lease":LEASE} extends a lease`
-	howToCreate  = `PUT /v1/semaphores/{name} with {"limit":3} creates a semaphore, or replaces all its settings`
+	HowToCreate  = `PUT /v1/semaphores/{name} with {"limit":3} creates a semaphore, or replaces all its settings`
 	howToUpload  = "PUT /v1/policies/{name} uploads a policy, with the .wasm file as the body (curl -T FILE)"
 	howToConnect = "GET /v1/ws opens the WebSocket, whose messages name the semaphore"
 	howToSetRate = `PATCH /v1/semaphores/{name} with {"budgets":{"requests":{"rate":"10/s"}}} sets a rate ` +
@@ -39,7 +39,7 @@ var routeHints = []struct{ words, hint string }{
 		"; GET /v1/semaphores/{name}/leases lists the holders"},
 	{"waiter queue", "GET /v1/semaphores/{name}/waiters lists the queue"},
 	{"revoke break cancel", "POST /v1/semaphores/{name}/leases/{id}/revoke ends a lease or a waiting request"},
-	{"semaphore sem locks create", howToCreate + "; GET reads it, PATCH changes it and DELETE removes it; " +
+	{"semaphore sem locks create", HowToCreate + "; GET reads it, PATCH changes it and DELETE removes it; " +
 		howToAcquire + "; GET /v1/semaphores lists all"},
 	{"limit resize capacity", `PATCH /v1/semaphores/{name} with {"limit":5} changes the limit`},
 	{"pause resume drain", `PATCH /v1/semaphores/{name} with {"paused":true} or false pauses or resumes grants`},
@@ -64,9 +64,9 @@ var routeHints = []struct{ words, hint string }{
 	{"token auth login", "POST /v1/tokens makes a token, which callers send as Authorization: Bearer TOKEN"},
 }
 
-// routeAdvice says which calls a request without a route may have meant, and where all routes are listed. The last
+// RouteAdvice says which calls a request without a route may have meant, and where all routes are listed. The last
 // segment of the path that names a topic decides, in the singular or the plural.
-func routeAdvice(r *http.Request) string {
+func RouteAdvice(r *http.Request) string {
 	if strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
 		return howToConnect + "; " + whereRoutes
 	}
@@ -83,30 +83,17 @@ func routeAdvice(r *http.Request) string {
 	return whereRoutes
 }
 
-// pathNotFound returns the problem of an unknown path. Other servers match the first three words of its detail.
-func pathNotFound(r *http.Request) *problem {
+// PathNotFound returns the problem of an unknown path. Other servers match the first three words of its detail.
+func PathNotFound(r *http.Request) *Problem {
 	slashes := "a / within a name is written %2F"
 	if strings.HasSuffix(r.URL.Path, "/") {
 		slashes = "no route ends with a /"
 	}
-	return newProblem(kindNotFound, "path not found; %s; %s", slashes, routeAdvice(r))
+	return NewProblem(KindNotFound, "path not found; %s; %s", slashes, RouteAdvice(r))
 }
 
-// serveWeb passes a request to Config.Web, and adds routeAdvice to a refusal in plain text. That refusal must not
-// become a problem, because clients take the kind not_found for a server of an older release.
-func (s *Server) serveWeb(w *responseWriter, r *http.Request) {
-	s.cfg.Web.ServeHTTP(w, r)
-	h := w.Header()
-	refused := w.Status() == http.StatusNotFound || w.Status() == http.StatusMethodNotAllowed
-	isText := slices.Equal(h["Content-Type"], textType)
-	canAppend := isText && h.Get("Content-Length") == "" && h.Get("Content-Encoding") == ""
-	if refused && canAppend {
-		_, _ = fmt.Fprintln(w, routeAdvice(r)) // A client that has left needs no advice.
-	}
-}
-
-// withAdvice adds the right call to an error of the request r, where the error alone would not lead to it.
-func withAdvice(r *http.Request, err error) error {
+// WithAdvice adds the right call to an error of the request r, where the error alone would not lead to it.
+func WithAdvice(r *http.Request, err error) error {
 	if e, ok := errors.AsType[*policies.Refusal](err); ok && e.Stage == wasm.StageHeader {
 		sentAsForm := r.Header.Get("Content-Type") == "application/x-www-form-urlencoded"
 		if sentAsForm {
@@ -118,7 +105,7 @@ func withAdvice(r *http.Request, err error) error {
 	if e, ok := errors.AsType[*engine.Error](err); ok && e.Kind == rules.ErrUnknownSemaphore.Kind {
 		if r.Method == http.MethodPatch { // The engine's advice, to name a limit, helps only an acquire.
 			advised := *e
-			advised.Detail = fmt.Sprintf("there is no semaphore %s; `permitd create` or %s", e.Semaphore, howToCreate)
+			advised.Detail = fmt.Sprintf("there is no semaphore %s; `permitd create` or %s", e.Semaphore, HowToCreate)
 			return &advised
 		}
 	}
@@ -143,5 +130,5 @@ func withAdvice(r *http.Request, err error) error {
 	if advice == "" {
 		return err
 	}
-	return badRequest(e.Field, "%s; %s", e.Detail, advice)
+	return BadRequest(e.Field, "%s; %s", e.Detail, advice)
 }

@@ -1,47 +1,49 @@
-package server
+package api
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// releaseRequest gives a lease back.
-type releaseRequest struct {
+// ReleaseRequest gives a lease back.
+type ReleaseRequest struct {
 	// The lease string, which is the field `lease` of the grant.
 	Lease string `json:"lease" validate:"required"`
 	// How many of the permits to keep.
 	Keep int `json:"keep,omitempty" minimum:"0" default:"0"`
 	// What the work really cost, such as `{"tokens":9000}`, or in a form `used.tokens=9000`. The difference is refunded
 	// or becomes debt.
-	Used costs `json:"used,omitempty" swaggertype:"object,integer"`
+	Used Costs `json:"used,omitempty" swaggertype:"object,integer"`
 	// For how long the semaphore should grant nothing, for example because the service that you call is overloaded. Its
 	// `backoff_max` caps this.
-	Backoff duration `json:"backoff,omitempty" swaggertype:"string" example:"20s"`
+	Backoff Duration `json:"backoff,omitempty" swaggertype:"string" example:"20s"`
 }
 
-func (q *releaseRequest) usage() rules.Usage {
+func (q *ReleaseRequest) Usage() rules.Usage {
 	return rules.Usage{Used: q.Used, Backoff: time.Duration(q.Backoff)}
 }
 
-// renewRequest makes a lease live longer.
-type renewRequest struct {
+// RenewRequest makes a lease live longer.
+type RenewRequest struct {
 	// The lease string, which is the field `lease` of the grant.
 	Lease string `json:"lease" validate:"required"`
 	// A new TTL for the lease, counted from now. Default: the TTL that the lease has.
-	TTL *duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"`
+	TTL *Duration `json:"ttl,omitempty" swaggertype:"string" example:"1m"`
 }
 
-// lease is a grant, as its holder sees it. A lease that lives until it is released has no times.
-type lease struct {
+// Grant is a grant, as its holder sees it. A lease that lives until it is released has no times.
+type Grant struct {
 	// The lease string. Keep it secret, because whoever has it can renew, release or take over the lease.
 	Lease string `json:"lease" example:"7q3m2k9d.k3v9…"`
 	// The public name of the lease, as lists and logs show it.
 	ID string `json:"id" example:"7q3m2k9d"`
 	// One item for each semaphore. Find an item by its `semaphore`, not by its position.
-	Permits []leasePermits `json:"permits"`
+	Permits []LeasePermits `json:"permits"`
 	// A number that is larger than that of every earlier grant. With it, your database can refuse the writes of a
 	// former holder.
 	Fence int64 `json:"fence"`
@@ -58,12 +60,12 @@ type lease struct {
 	ClockMS int64 `json:"clock_ms"`
 	// True if a semaphore that only observes would have held the request back.
 	OverLimit bool `json:"over_limit,omitempty"`
-	report
+	Report
 	deprecatedLease
 }
 
-// leasePermits are the permits of one semaphore in a lease.
-type leasePermits struct {
+// LeasePermits are the permits of one semaphore in a lease.
+type LeasePermits struct {
 	// The semaphore's name.
 	Semaphore string `json:"semaphore"`
 	// How many permits the request asked for.
@@ -84,8 +86,8 @@ type leasePermits struct {
 	PolicyReason string `json:"policy_reason,omitempty"`
 }
 
-func leaseOf(l *engine.Lease) lease {
-	result := lease{
+func GrantOf(l *engine.Lease) Grant {
+	result := Grant{
 		Lease:           l.Secret,
 		ID:              l.ID,
 		Permits:         permitsOf(l.Permits),
@@ -93,7 +95,7 @@ func leaseOf(l *engine.Lease) lease {
 		Holder:          l.Holder.Name,
 		ClockMS:         l.Clock.Milliseconds(),
 		OverLimit:       l.OverLimit,
-		report:          reportOf(l.Report),
+		Report:          reportOf(l.Report),
 		deprecatedLease: deprecatedLeaseOf(l),
 	}
 	if l.TTL != engine.Never {
@@ -104,14 +106,14 @@ func leaseOf(l *engine.Lease) lease {
 	return result
 }
 
-func permitsOf(list []engine.Permits) []leasePermits {
-	result := make([]leasePermits, len(list))
+func permitsOf(list []engine.Permits) []LeasePermits {
+	result := make([]LeasePermits, len(list))
 	for i, p := range list {
 		slots := make([]int, 0, p.Weight)
 		for slot := range p.Slots.All() {
 			slots = append(slots, slot)
 		}
-		result[i] = leasePermits{
+		result[i] = LeasePermits{
 			Semaphore: p.Semaphore,
 			Requested: p.Requested,
 			Weight:    p.Weight,
@@ -124,8 +126,22 @@ func permitsOf(list []engine.Permits) []leasePermits {
 	return result
 }
 
-// released is the result of a release.
-type released struct {
+// RenewalWarnings explains why a renewal has not set the TTL that was asked for. ttl is 0 if the request named none.
+func RenewalWarnings(l *engine.Lease, ttl time.Duration) []string {
+	switch {
+	case l.Final && l.End != engine.Never:
+		left := Duration(max(0, l.End-l.Clock).Round(time.Second))
+		return []string{fmt.Sprintf("the lease was not extended, because it has reached hold_max; it ends in %s", left)}
+	case ttl == 0 || ttl == l.TTL:
+		return nil
+	case l.Final:
+		return []string{"the lease still never expires: it has reached hold_max, so a renewal does not change its TTL"}
+	}
+	return []string{"the TTL was not shortened, because a connection keeps the lease"}
+}
+
+// Released is the result of a release.
+type Released struct {
 	// The lease's id.
 	ID string `json:"id"`
 	// It is `held` if you kept some permits, and otherwise `released`.
@@ -137,16 +153,16 @@ type released struct {
 	deprecatedReleased
 }
 
-func releasedOf(r engine.Released) released {
+func ReleasedOf(r engine.Released) Released {
 	if r.Weight > 0 {
-		return released{
+		return Released{
 			ID:                 r.ID,
 			State:              "held",
 			Weight:             r.Weight,
 			deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()},
 		}
 	}
-	return released{
+	return Released{
 		ID:                 r.ID,
 		State:              "released",
 		Warnings:           reportOf(r.Report).Warnings,
@@ -154,14 +170,14 @@ func releasedOf(r engine.Released) released {
 	}
 }
 
-// leaseInfo is a lease, as lists show it.
-type leaseInfo struct {
+// LeaseInfo is a lease, as lists show it.
+type LeaseInfo struct {
 	// The public name of the lease. It is not the lease string, so you cannot renew or release with it.
 	ID string `json:"id"`
 	// The id that the queue listed for the request, if it differs from `id`. It is known until the leader changes.
 	FirstID string `json:"first_id,omitempty"`
 	// One item for each semaphore.
-	Permits []leasePermits `json:"permits"`
+	Permits []LeasePermits `json:"permits"`
 	// The lease's fencing token, which is larger than that of every earlier grant.
 	Fence int64 `json:"fence"`
 	// The holder's name, as lists and logs show it.
@@ -190,11 +206,39 @@ type leaseInfo struct {
 	Share string `json:"share,omitempty"`
 	// True if a semaphore that only observes would have held the request back.
 	OverLimit bool `json:"over_limit,omitempty"`
-	deprecatedLeaseInfo
+	DeprecatedLeaseInfo
 }
 
-// waiterInfo is a request in line, as lists show it.
-type waiterInfo struct {
+// LeaseInfoOf returns what the token may see of a lease.
+func LeaseInfoOf(l *engine.LeaseInfo, who *auth.Principal) LeaseInfo {
+	result := LeaseInfo{
+		ID:        l.ID,
+		FirstID:   l.FirstID,
+		Permits:   permitsOf(l.Permits),
+		Fence:     l.Fence,
+		Holder:    l.Holder.Name,
+		Principal: l.Holder.Principal,
+		Address:   l.Holder.Address,
+		Via:       l.Holder.Via,
+		GrantedAt: l.GrantedAt.UTC().Truncate(time.Millisecond),
+		AgeMS:     l.Age.Milliseconds(),
+		Cooling:   l.Cooling,
+		Kept:      l.Kept && !l.Final && !l.Cooling && !l.Disconnected,
+		Revoked:   l.Revoked,
+		OverLimit: l.OverLimit,
+	}
+	for i, p := range l.Permits {
+		result.Share = cmp.Or(result.Share, p.Share)
+		result.Permits[i].PolicyReason = p.Note.Reason
+	}
+	if l.EndsIn != engine.Never {
+		result.EndsInMS = new(l.EndsIn.Milliseconds())
+	}
+	return VisibleLease(result.withDeprecated(l), who)
+}
+
+// WaiterInfo is a request in line, as lists show it.
+type WaiterInfo struct {
 	// The request's id, which its lease will have too. It changes each time the client asks again.
 	ID string `json:"id"`
 	// The id of the request's first call, which names the request until the leader changes.
@@ -225,81 +269,30 @@ type waiterInfo struct {
 	Cost map[string]int64 `json:"cost,omitempty"`
 	// The semaphore that keeps the request waiting, if your token may read it.
 	BlockedAt string `json:"blocked_at,omitempty"`
-	deprecatedWaiter
+	DeprecatedWaiter
 }
 
-// estimate predicts a request's wait from how long recent leases were held. It is empty until some leases have ended.
-type estimate struct {
-	// An estimate of the wait, in milliseconds. It is left out until the leader has seen some leases end.
-	ExpectedMS int64 `json:"expected_ms,omitempty"`
-	// An estimate of the milliseconds within which nine in ten such waits end.
-	MostMS int64 `json:"most_ms,omitempty"`
-}
-
-func estimateOf(e engine.Estimate) estimate {
-	return estimate{e.Expected.Milliseconds(), e.Most.Milliseconds()}
-}
-
-// obstacle says why a request waits. If other requests are ahead of it, it says why the first of them waits.
-type obstacle struct {
-	// Why the request waits, or why the first request ahead of it waits. The manual's page on the queue explains each
-	// cause.
-	Cause string `json:"cause,omitempty" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"`
-	// The budget that has too little left, or that is too small for the cost.
-	Budget string `json:"budget,omitempty"`
-	// The tenant that has reached its cap, or whose own budget has too little left.
-	Share string `json:"share,omitempty"`
-	// The most permits that this tenant may hold.
-	ShareMax int `json:"share_max,omitempty"`
-}
-
-func obstacleOf(o rules.Obstacle) obstacle {
-	return obstacle{Cause: o.Cause, Budget: o.Budget, Share: o.Share, ShareMax: o.ShareMax}
-}
-
-// explainObstacle returns a sentence on why a request waits, or "" if the leader sent no cause.
-func explainObstacle(o rules.Obstacle) string {
-	left := timeLeft(o)
-	switch o.Cause {
-	case rules.CausePermits:
-		return fmt.Sprintf("too few permits of %s are free", o.Semaphore)
-	case rules.CauseBudget:
-		text := explainBudget(o, "the wait is")
-		if o.Lost {
-			text += "; see `permitd why`" // A status line could cut off the flags that make a refill safe.
-		}
-		return text
-	case rules.CauseBackoff:
-		return fmt.Sprintf("%s grants nothing for another %s: a holder asked for a backoff", o.Semaphore, left)
-	case rules.CauseShare:
-		return fmt.Sprintf("the tenant %q of %s would exceed its cap of %d", o.Share, o.Semaphore, o.ShareMax)
-	case rules.CauseReserved:
-		return fmt.Sprintf(
-			"what is free of %s is reserved for an older request, which polls or needs other semaphores too",
-			o.Semaphore)
-	case rules.CauseRevoking:
-		return fmt.Sprintf("the superseded holders of %s are stopping, for at most %s", o.Semaphore, left)
-	case rules.CauseRecovering:
-		return fmt.Sprintf("%s grants nothing while the cluster recovers", o.Semaphore)
-	case rules.CausePaused:
-		return o.Semaphore + " is paused, or all its slots are disabled"
+func WaiterInfoOf(waiter *engine.WaiterInfo, ahead int) WaiterInfo {
+	permits := make(map[string]int, len(waiter.Wants))
+	for _, want := range waiter.Wants {
+		permits[want.Semaphore] = want.Weight
 	}
-	return ""
+	return WaiterInfo{
+		ID:               waiter.ID,
+		FirstID:          waiter.FirstID,
+		Ahead:            ahead,
+		Permits:          permits,
+		Holder:           waiter.Holder.Name,
+		Principal:        waiter.Holder.Principal,
+		Address:          waiter.Holder.Address,
+		Via:              waiter.Holder.Via,
+		Priority:         waiter.Priority,
+		Promoted:         waiter.Promoted,
+		WaitedMS:         waiter.Waited.Milliseconds(),
+		Away:             waiter.Away,
+		Share:            waiter.Share,
+		Cost:             waiter.Cost,
+		BlockedAt:        waiter.BlockedAt,
+		DeprecatedWaiter: deprecatedWaiterOf(waiter),
+	}
 }
-
-// explainBudget describes which budget cannot pay, and for how long. waitWords introduce that time.
-func explainBudget(o rules.Obstacle, waitWords string) string {
-	text := fmt.Sprintf("%s has too little left in its budget %q", o.Semaphore, o.Budget)
-	if o.Share != "" {
-		text = fmt.Sprintf("the tenant %q of %s", o.Share, text)
-	}
-	if o.Lost {
-		text += ", which was emptied after a loss of data"
-	}
-	if o.For >= rules.ForecastMax {
-		return text + "; it refills too slowly to wait for"
-	}
-	return fmt.Sprintf("%s; %s about %s", text, waitWords, timeLeft(o))
-}
-
-func timeLeft(o rules.Obstacle) duration { return duration(max(time.Second, o.For.Round(time.Second))) }

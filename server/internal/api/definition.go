@@ -1,32 +1,30 @@
-package server
+package api
 
 import (
-	"errors"
 	"time"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/server/internal/params"
 )
 
-// definition is what operators can set. A field that is left out gets its default in a PUT, and is not changed by a
+// Definition is what operators can set. A field that is left out gets its default in a PUT, and is not changed by a
 // PATCH.
-type definition struct {
+type Definition struct {
 	// The number of permits. It is required unless you set `slots` or `budgets`. A PATCH can also change it by an
 	// amount, such as `"+5"`.
-	Limit amount `json:"limit" swaggertype:"integer" validate:"optional" minimum:"1" maximum:"1000000"`
+	Limit Amount `json:"limit" swaggertype:"integer" validate:"optional" minimum:"1" maximum:"1000000"`
 	// How long a lease lasts without a renewal, if the request names no TTL. It goes from `1s` to `ttl_max`.
-	TTL lifetime `json:"ttl" swaggertype:"string" default:"30s"`
+	TTL Lifetime `json:"ttl" swaggertype:"string" default:"30s"`
 	// The longest TTL that a request may ask for, up to `7d`.
-	TTLMax lifetime `json:"ttl_max" swaggertype:"string" default:"1h"`
+	TTLMax Lifetime `json:"ttl_max" swaggertype:"string" default:"1h"`
 	// When this many requests wait, further requests are refused at once.
-	MaxWaiters amount `json:"max_waiters" swaggertype:"integer" default:"100000"`
+	MaxWaiters Amount `json:"max_waiters" swaggertype:"integer" default:"100000"`
 	// The shortest time between two grants of the same permit, up to `24h`.
-	MinHold duration `json:"min_hold" swaggertype:"string" default:"0s"`
+	MinHold Duration `json:"min_hold" swaggertype:"string" default:"0s"`
 	// A lease older than this is no longer renewed, so it ends when its TTL runs out. With `0s`, renewals never stop.
-	HoldMax duration `json:"hold_max" swaggertype:"string" default:"0s"`
+	HoldMax Duration `json:"hold_max" swaggertype:"string" default:"0s"`
 	// The semaphore is deleted when nobody has used it for this long. With `0s`, a declared semaphore is never deleted.
-	ExpiresIn duration `json:"expires_in" swaggertype:"string" default:"0s"`
+	ExpiresIn Duration `json:"expires_in" swaggertype:"string" default:"0s"`
 	// The attribute that names a request's tenant, or `user` for the name of the caller's token. A free permit goes to
 	// the tenant that holds the fewest.
 	ShareBy string `json:"share_by" example:"tenant"`
@@ -38,22 +36,22 @@ type definition struct {
 	// `over_limit`.
 	ObserveOnly bool `json:"observe_only,omitempty" default:"false"`
 	// The policy that decides on each request.
-	Policy *binding `json:"policy,omitempty"`
+	Policy *Binding `json:"policy,omitempty"`
 	// A second policy whose answers are only compared and recorded, for testing.
-	Shadow *binding `json:"shadow,omitempty"`
+	Shadow *Binding `json:"shadow,omitempty"`
 	// A note for people.
 	Description string `json:"description" maxLength:"1000"`
 	// Why you pause the semaphore. Send it together with `paused`. Answers have the reason in `pause`.
 	PauseReason string `json:"pause_reason,omitempty" maxLength:"200"`
-	limits
+	Limits
 	deprecatedDefinition
 
 	// pausedGiven is true if the body of a PATCH has the field "paused", even with an unchanged value.
 	pausedGiven bool
 } //	@Description	The settings of a semaphore or template. A setting that you leave out gets its default in a PUT, and is not changed by a PATCH.
 
-// binding ties a semaphore to a policy.
-type binding struct {
+// Binding ties a semaphore to a policy.
+type Binding struct {
 	// The policy's name.
 	Name string `json:"name" validate:"required"`
 	// Pins the binding to a version: the SHA-256 of its module, or the first 8 digits. Default: the active version.
@@ -64,35 +62,35 @@ type binding struct {
 	// (`unavailable`). Default: `deny`.
 	OnFault string `json:"on_fault,omitempty" enums:"deny,allow_requested,unavailable"`
 	// How long the policy may take for one request, from `20ms` to `500ms`.
-	Timeout duration `json:"timeout,omitempty" swaggertype:"string" default:"50ms"`
+	Timeout Duration `json:"timeout,omitempty" swaggertype:"string" default:"50ms"`
 	// With `pooled`, one instance of the module serves many requests. With `fresh`, each request gets a new instance.
 	// Default: `pooled`.
 	Isolation string `json:"isolation,omitempty" enums:"pooled,fresh"`
 	deprecatedBinding
 }
 
-func definitionOf(d *engine.Definition) definition {
-	return definition{
-		Limit:                amount(d.Limit),
-		TTL:                  lifetime(d.TTL),
-		TTLMax:               lifetime(d.TTLMax),
-		MaxWaiters:           amount(d.MaxWaiters),
-		MinHold:              duration(d.MinHold),
-		HoldMax:              duration(d.HoldMax),
-		ExpiresIn:            duration(d.ExpiresIn),
+func DefinitionOf(d *engine.Definition) Definition {
+	return Definition{
+		Limit:                Amount(d.Limit),
+		TTL:                  Lifetime(d.TTL),
+		TTLMax:               Lifetime(d.TTLMax),
+		MaxWaiters:           Amount(d.MaxWaiters),
+		MinHold:              Duration(d.MinHold),
+		HoldMax:              Duration(d.HoldMax),
+		ExpiresIn:            Duration(d.ExpiresIn),
 		Paused:               d.Paused,
 		ShareBy:              d.ShareBy,
 		ShareMax:             d.ShareMax,
-		limits:               limitsOf(d.Limits),
+		Limits:               limitsOf(d.Limits),
 		ObserveOnly:          d.ObserveOnly,
 		Policy:               bindingOf(&d.Policy),
 		Shadow:               bindingOf(&d.Shadow),
 		Description:          d.Description,
-		deprecatedDefinition: deprecatedDefinition{lifetime(d.PriorityStep)},
+		deprecatedDefinition: deprecatedDefinition{Lifetime(d.PriorityStep)},
 	}
 }
 
-func (d *definition) engine() engine.Definition {
+func (d *Definition) toEngine() engine.Definition {
 	return engine.Definition{
 		Limit:        int(d.Limit),
 		TTL:          time.Duration(d.TTL),
@@ -104,30 +102,30 @@ func (d *definition) engine() engine.Definition {
 		Paused:       d.Paused,
 		ShareBy:      d.ShareBy,
 		ShareMax:     d.ShareMax,
-		Limits:       d.limits.engine(),
+		Limits:       d.Limits.toEngine(),
 		ObserveOnly:  d.ObserveOnly,
-		Policy:       d.Policy.engine(),
-		Shadow:       d.Shadow.engine(),
+		Policy:       d.Policy.toEngine(),
+		Shadow:       d.Shadow.toEngine(),
 		Description:  d.Description,
 		PriorityStep: time.Duration(d.PriorityStep),
 	}
 }
 
-func bindingOf(b *engine.Binding) *binding {
+func bindingOf(b *engine.Binding) *Binding {
 	if *b == (engine.Binding{}) {
 		return nil
 	}
-	return &binding{
+	return &Binding{
 		Name:      b.Name,
 		Version:   b.Version,
 		Config:    b.Config,
 		OnFault:   b.OnFault,
-		Timeout:   duration(b.Timeout),
+		Timeout:   Duration(b.Timeout),
 		Isolation: b.Isolation,
 	}
 }
 
-func (b *binding) engine() engine.Binding {
+func (b *Binding) toEngine() engine.Binding {
 	if b == nil {
 		return engine.Binding{}
 	}
@@ -141,24 +139,24 @@ func (b *binding) engine() engine.Binding {
 	}
 }
 
-// limits are the budgets, share overrides and slots of a definition. A PATCH merges the objects, where null removes an
+// Limits are the budgets, share overrides and slots of a definition. A PATCH merges the objects, where null removes an
 // entry, and replaces the lists.
-type limits struct {
+type Limits struct {
 	// The rates and quotas that every request pays, by name. There can be up to 8.
-	Budgets map[string]*budget `json:"budgets,omitempty"`
+	Budgets map[string]*Budget `json:"budgets,omitempty"`
 	// The longest backoff that a release may ask for, up to `24h`. Default: `1m` with budgets, and otherwise `0s`,
 	// which ignores backoffs.
-	BackoffMax *duration `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"`
+	BackoffMax *Duration `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"`
 	// Caps for up to 1,000 single tenants, which replace `share_max`.
 	ShareOverrides map[string]*int `json:"share_overrides,omitempty"`
 	// Up to 1,000 names for the permits. Leave `limit` out, because the limit is the number of names.
-	Slots []slotName `json:"slots,omitempty" swaggertype:"array,string"`
+	Slots []SlotName `json:"slots,omitempty" swaggertype:"array,string"`
 	// Slots that are not granted, by name, or by number if they have no names. A PATCH can also add one with `"+3"` or
 	// remove one with `"-2"`.
-	DisabledSlots []slotName `json:"disabled_slots,omitempty" swaggertype:"array,string"`
+	DisabledSlots []SlotName `json:"disabled_slots,omitempty" swaggertype:"array,string"`
 
 	// Budgets for up to 1,000 single tenants. The entry `"*"` applies to each tenant that is not listed.
-	ShareBudgets map[string]map[string]*budget `json:"share_budgets,omitempty"`
+	ShareBudgets map[string]map[string]*Budget `json:"share_budgets,omitempty"`
 
 	// slotsChanged says that a PATCH gave DisabledSlots as changes such as "+3", and not as a whole list.
 	slotsChanged bool
@@ -167,16 +165,16 @@ type limits struct {
 }
 
 // limitsOf converts the engine's limits. The result shares no memory with l, because a PATCH is decoded into it.
-func limitsOf(l *rules.Limits) limits {
+func limitsOf(l *rules.Limits) Limits {
 	if l == nil {
-		return limits{}
+		return Limits{}
 	}
-	out := limits{
-		Budgets: budgetsOf(l.Budgets), ShareBudgets: map[string]map[string]*budget{}, ShareOverrides: map[string]*int{},
-		Slots: convertNames[slotName](l.Slots), DisabledSlots: convertNames[slotName](l.DisabledSlots),
+	out := Limits{
+		Budgets: budgetsOf(l.Budgets), ShareBudgets: map[string]map[string]*Budget{}, ShareOverrides: map[string]*int{},
+		Slots: convertNames[SlotName](l.Slots), DisabledSlots: convertNames[SlotName](l.DisabledSlots),
 	}
 	if l.BackoffMax != nil {
-		out.BackoffMax = new(duration(*l.BackoffMax))
+		out.BackoffMax = new(Duration(*l.BackoffMax))
 	}
 	for share, budgets := range l.ShareBudgets {
 		out.ShareBudgets[share] = budgetsOf(budgets)
@@ -187,8 +185,8 @@ func limitsOf(l *rules.Limits) limits {
 	return out
 }
 
-// engine converts l to the engine's type, without the entries that a PATCH set to null. It returns nil if l is empty.
-func (l *limits) engine() *rules.Limits {
+// toEngine converts l to the engine's type, without the entries that a PATCH set to null. It returns nil if l is empty.
+func (l *Limits) toEngine() *rules.Limits {
 	out := &rules.Limits{
 		Budgets: engineBudgets(l.Budgets), ShareBudgets: map[string]map[string]rules.Budget{},
 		BackoffMax: (*time.Duration)(l.BackoffMax), ShareOverrides: map[string]int{},
@@ -214,7 +212,7 @@ func (l *limits) engine() *rules.Limits {
 
 // removesShare reports whether a tenant's entry in share_budgets asks for its removal, by being null or having only
 // nulls. The tenant then falls back to the entry "*". An empty object is kept, and exempts the tenant from "*".
-func removesShare(given map[string]*budget) bool {
+func removesShare(given map[string]*Budget) bool {
 	exempt := given != nil && len(given) == 0
 	return !exempt && len(engineBudgets(given)) == 0
 }
@@ -230,47 +228,16 @@ func convertNames[To, From ~string](names []From) (out []To) {
 	return out
 }
 
-// convert turns the definition of a request into the engine's. It drops a shadow policy that has the same name, version
+// Convert turns the definition of a request into the engine's. It drops a shadow policy that has the same name, version
 // and configuration as the enforced policy, since there would be nothing to compare.
-func (d *definition) convert() (engine.Definition, error) {
+func (d *Definition) Convert() (engine.Definition, error) {
 	if err := d.applyDeprecated(); err != nil {
 		return engine.Definition{}, err
 	}
-	want := d.engine()
+	want := d.toEngine()
 	policy, shadow := want.Policy, want.Shadow
 	if policy.Name == shadow.Name && policy.Version == shadow.Version && policy.Config == shadow.Config {
 		want.Shadow = engine.Binding{}
 	}
 	return want, nil
-}
-
-// NormalizeDefinition returns the JSON with which a server would answer a PUT of a definition: with all defaults, and
-// with each value in one spelling. Two definitions mean the same if their results are equal. It needs no server, so it
-// does not check the policies that the definition names. If the definition is invalid, the error is an *engine.Error
-// that names the field.
-func NormalizeDefinition(text []byte) ([]byte, error) {
-	var given definition
-	err := params.Unmarshal(text, &given)
-	if err != nil {
-		return nil, asInvalid(err)
-	}
-	d, err := given.convert()
-	if err != nil {
-		return nil, asInvalid(err)
-	}
-	if err := d.Validate(); err != nil {
-		return nil, err
-	}
-	return encode(definitionOf(new(d.WithDefaults()))), nil
-}
-
-// asInvalid turns an error in the parameters of a request into a type that other packages know.
-func asInvalid(err error) error {
-	invalid := &engine.Error{Kind: "invalid", Detail: err.Error()}
-	if e, ok := errors.AsType[*params.Error](err); ok {
-		invalid.Field = e.Field
-	} else if e, ok := errors.AsType[*engine.Error](err); ok {
-		invalid.Field = e.Field
-	}
-	return invalid
 }

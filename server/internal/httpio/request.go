@@ -1,4 +1,4 @@
-package server
+package httpio
 
 import (
 	"bytes"
@@ -8,15 +8,16 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
 // Limits of what a client may send.
 const (
-	// bodyMax is the largest body, in bytes. Definitions and modules of policies may be larger.
-	bodyMax = 64 << 10
-	// definitionMax has room for the bytes of the largest valid definition, which a series of PATCHes can build.
-	definitionMax = 12 << 20
+	// BodyMax is the largest body, in bytes. Definitions and modules of policies may be larger.
+	BodyMax = 64 << 10
+	// DefinitionMax has room for the bytes of the largest valid definition, which a series of PATCHes can build.
+	DefinitionMax = 12 << 20
 	// bodyIdleTimeout is the longest pause between two pieces of a body.
 	bodyIdleTimeout = 20 * time.Second
 	// discardMax is how many bytes of a refused request's body are read and dropped, for at most discardTimeout.
@@ -24,57 +25,57 @@ const (
 	discardTimeout = 10 * time.Second
 )
 
-// decode reads the parameters of a request into the struct that documents them. They come in the query and in the body,
+// Decode reads the parameters of a request into the struct that documents them. They come in the query and in the body,
 // which may be a JSON object or a form, whatever its content type is. A parameter that is unknown, given twice or of
 // the wrong type is a bad_request that names it. Only a GET ignores unknown parameters in the query, and its answer
 // warns of them.
-func decode(w http.ResponseWriter, r *http.Request, into any) error {
-	text, err := readParameters(w, r, into)
+func Decode(w http.ResponseWriter, r *http.Request, into any) error {
+	text, err := ReadParameters(w, r, into)
 	if err != nil {
 		return err
 	}
 	return params.Unmarshal(text, into)
 }
 
-// readParameters returns the parameters of a request as one JSON object.
-func readParameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, error) {
-	maxBytes := int64(bodyMax)
-	if _, ok := into.(*definition); ok {
-		maxBytes = definitionMax
+// ReadParameters returns the parameters of a request as one JSON object.
+func ReadParameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, error) {
+	maxBytes := int64(BodyMax)
+	if _, ok := into.(*api.Definition); ok {
+		maxBytes = DefinitionMax
 	}
-	body, err := readBody(w, r, maxBytes)
+	body, err := ReadBody(w, r, maxBytes)
 	if err != nil {
 		return nil, err
 	}
-	if rw, ok := w.(*responseWriter); ok {
+	if rw, ok := w.(*ResponseWriter); ok {
 		rw.warnings = params.Ignored(r, into)
 	}
 	return params.ObjectOf(r, body, into)
 }
 
-// warnOfIgnoredKey returns a warning if the request has the header Idempotency-Key. Call it for an operation that is
+// WarnOfIgnoredKey returns a warning if the request has the header Idempotency-Key. Call it for an operation that is
 // unsafe to repeat and supports no key. change names that operation, as in "a refill".
-func warnOfIgnoredKey(r *http.Request, change string) []string {
+func WarnOfIgnoredKey(r *http.Request, change string) []string {
 	if params.IdempotencyKey(r) == "" {
 		return nil
 	}
 	return []string{"the header Idempotency-Key is ignored: " + change + " is applied each time that you send it"}
 }
 
-// readBody reads a body of up to maxBytes. It reads to the end, because only then does net/http notice a disconnect.
+// ReadBody reads a body of up to maxBytes. It reads to the end, because only then does net/http notice a disconnect.
 //
 // Larger bodies pass more checks, so that they cannot use up the memory. The first 4 KiB are simply read. Beyond that,
-// the body counts against its user's quota of buffers. Beyond bodyMax, it also waits in awaitUploadSlot.
-func readBody(w http.ResponseWriter, r *http.Request, maxBytes int64) ([]byte, error) {
+// the body counts against its user's quota of buffers. Beyond BodyMax, it also waits in awaitUploadSlot.
+func ReadBody(w http.ResponseWriter, r *http.Request, maxBytes int64) ([]byte, error) {
 	if r.ContentLength == 0 || r.Body == nil {
 		return nil, nil
 	}
-	tooLarge := newProblem(kindTooLarge, "the body may have up to %d bytes", maxBytes)
+	tooLarge := api.NewProblem(api.KindTooLarge, "the body may have up to %d bytes", maxBytes)
 	if r.ContentLength > maxBytes {
 		return nil, tooLarge
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
-		return nil, badRequest("Content-Encoding", "send the body uncompressed")
+		return nil, api.BadRequest("Content-Encoding", "send the body uncompressed")
 	}
 	rc := http.NewResponseController(w)
 	var body bytes.Buffer
@@ -83,7 +84,7 @@ func readBody(w http.ResponseWriter, r *http.Request, maxBytes int64) ([]byte, e
 	rest := io.LimitReader(idleTimeoutReader{Reader: r.Body, rc: rc}, maxBytes+1)
 	n, err := body.ReadFrom(io.LimitReader(rest, admission.BufferUncounted))
 	if err == nil && n == admission.BufferUncounted {
-		if rw, ok := w.(*responseWriter); ok && rw.buffers != nil {
+		if rw, ok := w.(*ResponseWriter); ok && rw.buffers != nil {
 			// Reserve the maximum, since a chunked body does not announce its length.
 			release, err := rw.buffers.Reserve(rw.who.Name, int(maxBytes))
 			if err != nil {
@@ -98,13 +99,13 @@ func readBody(w http.ResponseWriter, r *http.Request, maxBytes int64) ([]byte, e
 	}
 	switch {
 	case err != nil:
-		return nil, incompleteBody()
+		return nil, IncompleteBody()
 	case int64(body.Len()) > maxBytes:
 		return nil, tooLarge
 	}
 	_ = rc.SetReadDeadline(time.Time{}) // This clears the deadline that idleTimeoutReader has set.
 	if body.Len() > largeAnswerBytes {
-		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeout)) // A slow upload may have used up the time for the answer.
+		_ = rc.SetWriteDeadline(time.Now().Add(WriteTimeout)) // A slow upload may have used up the time for the answer.
 	}
 	return body.Bytes(), nil
 }
@@ -112,7 +113,7 @@ func readBody(w http.ResponseWriter, r *http.Request, maxBytes int64) ([]byte, e
 // discardBody reads and drops the rest of a large body before its request is refused. Closing a connection with unread
 // data resets it, and a client that sends everything before it reads, such as Python's urllib, would miss the refusal.
 func discardBody(w http.ResponseWriter, r *http.Request) {
-	isSmall := 0 <= r.ContentLength && r.ContentLength <= bodyMax
+	isSmall := 0 <= r.ContentLength && r.ContentLength <= BodyMax
 	waitsForAnswer := r.Header.Get("Expect") != ""
 	if isSmall || waitsForAnswer || r.ContentLength > discardMax {
 		return
@@ -125,29 +126,31 @@ func discardBody(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func incompleteBody() error { return badRequest("", "incomplete request body; send the request again") }
+func IncompleteBody() error {
+	return api.BadRequest("", "incomplete request body; send the request again")
+}
 
-// awaitUploadSlot makes a body of more than bodyMax wait until memory is reserved for it, and then grows its buffer in
+// awaitUploadSlot makes a body of more than BodyMax wait until memory is reserved for it, and then grows its buffer in
 // one step. body has the bytes read so far, and rest has the remainder. The reservation lasts until the handler
 // returns, because decoding takes more memory than reading.
 //
 // Sixteen bodies of 12 MiB need more memory than a small server has, but refusing them would fail a script that uploads
 // in parallel. So uploads queue for a sixteenth of the memory limit. A slow sender can delay the others, but only a
 // token with the scope operate may send such a large body.
-func (rw *responseWriter) awaitUploadSlot(
+func (rw *ResponseWriter) awaitUploadSlot(
 	r *http.Request, body *bytes.Buffer, rest io.Reader, maxBytes int64,
 ) (err error) {
 	size := r.ContentLength
 	if size < 0 {
 		// Only reading shows whether a chunked body is large.
-		if _, err := body.ReadFrom(io.LimitReader(rest, int64(bodyMax+1-body.Len()))); err != nil {
-			return incompleteBody()
+		if _, err := body.ReadFrom(io.LimitReader(rest, int64(BodyMax+1-body.Len()))); err != nil {
+			return IncompleteBody()
 		}
-		if body.Len() > bodyMax {
+		if body.Len() > BodyMax {
 			size = maxBytes
 		}
 	}
-	if size <= bodyMax {
+	if size <= BodyMax {
 		return nil
 	}
 	rw.releaseUpload, err = rw.buffers.AwaitUpload(r.Context(), size)
@@ -158,8 +161,8 @@ func (rw *responseWriter) awaitUploadSlot(
 	return nil
 }
 
-// endUpload releases the memory that awaitUploadSlot has reserved, if any.
-func (rw *responseWriter) endUpload() {
+// EndUpload releases the memory that awaitUploadSlot has reserved, if any.
+func (rw *ResponseWriter) EndUpload() {
 	if rw.releaseUpload != nil {
 		rw.releaseUpload()
 	}
@@ -177,9 +180,9 @@ func (r idleTimeoutReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// nameOf returns the name of the semaphore or policy in the path, or "" if the route has no name. If the path has "-"
+// NameOf returns the name of the semaphore or policy in the path, or "" if the route has no name. If the path has "-"
 // as the name, the query parameter "name" replaces it. That is for names such as "..", which a path cannot carry.
-func nameOf(r *http.Request) string {
+func NameOf(r *http.Request) string {
 	name := r.PathValue("name")
 	if name == "-" {
 		if query := r.URL.Query(); query.Has("name") {
@@ -187,4 +190,10 @@ func nameOf(r *http.Request) string {
 		}
 	}
 	return name
+}
+
+// DisconnectProbe returns a probe for admission.Gone. It sends the status 102, which clients ignore while they wait for
+// the final response.
+func DisconnectProbe(w http.ResponseWriter) func() {
+	return func() { w.WriteHeader(http.StatusProcessing) }
 }

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"cmp"
@@ -12,10 +12,10 @@ import (
 
 // This file has the JSON forms of budgets and their balances, and converts them to and from the engine's types.
 
-// budget is either a token bucket, which has Rate, or a calendar quota, which has Quota and Per.
-type budget struct {
+// Budget is either a token bucket, which has Rate, or a calendar quota, which has Quota and Per.
+type Budget struct {
 	// How fast the budget refills, as an amount for a duration from `1ms` to `366d`. It is empty for a quota.
-	Rate rate `json:"rate" swaggertype:"string" validate:"optional" example:"500/1m"`
+	Rate Rate `json:"rate" swaggertype:"string" validate:"optional" example:"500/1m"`
 	// The most that a budget with a rate can hold. Default: the amount in `rate`.
 	Burst *int64 `json:"burst,omitempty" minimum:"1"`
 	// The amount that is available in each calendar period. Set either `rate`, or `quota` and `per`.
@@ -34,13 +34,13 @@ type budget struct {
 	before rules.Budget
 }
 
-// rate is written as "500/1m". The zero value means that the budget has no rate.
-type rate struct {
+// Rate is written as "500/1m". The zero value means that the budget has no rate.
+type Rate struct {
 	amount int64
 	per    time.Duration
 }
 
-func (r *rate) UnmarshalJSON(text []byte) (err error) {
+func (r *Rate) UnmarshalJSON(text []byte) (err error) {
 	r.amount, r.per, err = parse.Rate(params.Unquote(text))
 	if err != nil && string(text) != "null" && string(text) != `""` {
 		return params.ValueError(fmt.Sprintf(`AMOUNT/DURATION, such as "500/1m", not %.64s`, text))
@@ -48,23 +48,23 @@ func (r *rate) UnmarshalJSON(text []byte) (err error) {
 	return nil
 }
 
-func (r rate) MarshalText() ([]byte, error) {
+func (r Rate) MarshalText() ([]byte, error) {
 	if r.per == 0 {
 		return nil, nil
 	}
 	return []byte(parse.FormatRate(r.amount, r.per)), nil
 }
 
-func budgetsOf(defined map[string]rules.Budget) map[string]*budget {
+func budgetsOf(defined map[string]rules.Budget) map[string]*Budget {
 	optional := func(n int64) *int64 {
 		if n == 0 {
 			return nil
 		}
 		return &n
 	}
-	out := map[string]*budget{}
+	out := map[string]*Budget{}
 	for name, b := range defined {
-		out[name] = &budget{
+		out[name] = &Budget{
 			Burst:   optional(b.Burst),
 			Per:     b.Window,
 			Zone:    b.Zone,
@@ -73,7 +73,7 @@ func budgetsOf(defined map[string]rules.Budget) map[string]*budget {
 			before:  b,
 		}
 		if b.Window == "" {
-			out[name].Rate = rate{b.Amount, b.Per}
+			out[name].Rate = Rate{b.Amount, b.Per}
 		} else {
 			out[name].Quota = &b.Amount
 		}
@@ -82,22 +82,22 @@ func budgetsOf(defined map[string]rules.Budget) map[string]*budget {
 }
 
 // engineBudgets converts budgets to the engine's type. It skips nil entries, since null in a PATCH removes a budget.
-func engineBudgets(budgets map[string]*budget) map[string]rules.Budget {
+func engineBudgets(budgets map[string]*Budget) map[string]rules.Budget {
 	out := map[string]rules.Budget{}
 	for name, b := range budgets {
 		if b != nil {
-			out[name] = b.engine()
+			out[name] = b.toEngine()
 		}
 	}
 	return out
 }
 
-// engine converts b to the engine's type, and leaves the validation to the engine.
+// toEngine converts b to the engine's type, and leaves the validation to the engine.
 //
 // A PATCH may turn a rate into a quota, or the reverse. Say the stored budget has the rate 500/1m, and the PATCH is
 // {"quota":1000,"per":"day"}. After decoding, b has both. The rate is unchanged, so it is the old kind and is dropped.
 // If both are new, both stay, and the engine refuses the budget.
-func (b budget) engine() rules.Budget {
+func (b Budget) toEngine() rules.Budget {
 	// The engine takes 0 for the default, which a user who writes 0 does not mean. So given turns an explicit 0 into
 	// -1, which the engine refuses.
 	given := func(n *int64) int64 {
@@ -109,8 +109,8 @@ func (b budget) engine() rules.Budget {
 	r := b.Rate
 	hasBoth := b.Quota != nil && r.per != 0
 	switch {
-	case hasBoth && r == rate{b.before.Amount, b.before.Per}: // A quota replaces the rate.
-		r = rate{}
+	case hasBoth && r == Rate{b.before.Amount, b.before.Per}: // A quota replaces the rate.
+		r = Rate{}
 		b.Burst = nil
 	case hasBoth && b.before.Window != "" && *b.Quota == b.before.Amount: // A rate replaces the quota.
 		b.Quota = nil
@@ -134,55 +134,55 @@ func (b budget) engine() rules.Budget {
 	return out
 }
 
-// report is the part of a grant or a refusal that describes the budgets.
-type report struct {
+// Report is the part of a grant or a refusal that describes the budgets.
+type Report struct {
 	// What is left of each budget, by its name. If several budgets have the same name, this is the lowest.
-	Budgets map[string]balance `json:"budgets,omitempty"`
+	Budgets map[string]Balance `json:"budgets,omitempty"`
 	// Sentences about the parts of your request that were ignored.
 	Warnings []string `json:"warnings,omitempty"`
 	// It comes with `budgets` if a semaphore of the request only observes.
-	Trial *trial `json:"trial,omitempty"`
+	Trial *Trial `json:"trial,omitempty"`
 }
 
-// trial separates the budgets of semaphores with observe_only from the budgets that are enforced.
-type trial struct {
+// Trial separates the budgets of semaphores with observe_only from the budgets that are enforced.
+type Trial struct {
 	// The same as `budgets`, but without the semaphores that only observe.
-	Enforced map[string]balance `json:"enforced,omitempty"`
+	Enforced map[string]Balance `json:"enforced,omitempty"`
 	// The largest cost that the observing budgets would allow, by the name of the cost.
 	Bursts map[string]int64 `json:"bursts,omitempty"`
 	// The attribute on which `bursts` depends, if tenants have budgets of their own.
 	ShareBy string `json:"share_by,omitempty"`
 }
 
-// balance is what remains of a budget.
-type balance struct {
+// Balance is what remains of a budget.
+type Balance struct {
 	Remaining int64 `json:"remaining"` // How much is left. A negative number is debt.
 	Quota     int64 `json:"quota"`     // How much the budget gives in each `window_ms`, with its present top-up.
 	WindowMS  int64 `json:"window_ms"` // The period of the rate or quota, in milliseconds. A month counts as 30 days.
 	RefillMS  int64 `json:"refill_ms"` // The milliseconds until there is more to spend. It is 0 if the budget is full.
 }
 
-func reportOf(r *rules.Report) report {
+func reportOf(r *rules.Report) Report {
 	if r == nil {
-		return report{}
+		return Report{}
 	}
-	out := report{Budgets: balancesByName(r.Budgets), Warnings: r.Warnings}
+	out := Report{Budgets: balancesByName(r.Budgets), Warnings: r.Warnings}
 	if t := r.Trial; t != nil {
-		out.Trial = &trial{Enforced: balancesByName(t.Enforced), Bursts: t.Bursts, ShareBy: t.ShareBy}
+		out.Trial = &Trial{Enforced: balancesByName(t.Enforced), Bursts: t.Bursts, ShareBy: t.ShareBy}
 	}
 	return out
 }
 
-func balancesByName(budgets []rules.BudgetStatus) map[string]balance {
-	out := make(map[string]balance, len(budgets))
+func balancesByName(budgets []rules.BudgetStatus) map[string]Balance {
+	out := make(map[string]Balance, len(budgets))
 	for _, b := range budgets {
-		out[b.Name] = balanceOf(b)
+		out[b.Name] = BalanceOf(b)
 	}
 	return out
 }
 
-func balanceOf(b rules.BudgetStatus) balance {
-	return balance{
+func BalanceOf(b rules.BudgetStatus) Balance {
+	return Balance{
 		Remaining: b.Balance,
 		Quota:     b.Budget.Amount + b.TopUp,
 		WindowMS:  b.Budget.Period().Milliseconds(),

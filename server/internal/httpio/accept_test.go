@@ -1,4 +1,4 @@
-package server
+package httpio
 
 import (
 	"net/http"
@@ -31,9 +31,9 @@ func TestAcceptIsReadWithItsWeights(t *testing.T) {
 		"application/json\nTEXT/event-stream": stream,
 	} {
 		r := &http.Request{Header: http.Header{"Accept": strings.Split(accept, "\n")}}
-		if wantsText(r) != (want == text) || wantsEventStream(r) != (want == stream) {
+		if WantsText(r) != (want == text) || WantsEventStream(r) != (want == stream) {
 			t.Errorf("%q: got text %v and stream %v, want %v and %v",
-				accept, wantsText(r), wantsEventStream(r), want == text, want == stream)
+				accept, WantsText(r), WantsEventStream(r), want == text, want == stream)
 		}
 	}
 }

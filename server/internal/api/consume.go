@@ -1,0 +1,68 @@
+package api
+
+import (
+	"maps"
+	"net/http"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/auth"
+)
+
+// ConsumeRequest asks for a grant that is released at once. All fields may be left out.
+type ConsumeRequest struct {
+	AcquireRequest
+	// How long to wait in the queue, up to `10m` over REST and `24h` on the lease channel.
+	Wait Duration `json:"wait,omitempty" swaggertype:"string" default:"0s" example:"5s"`
+}
+
+// Consumed is the result of a consume.
+type Consumed struct {
+	// What was charged to each budget.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// True if an earlier request with this key was charged, so that this one was not.
+	Repeated bool `json:"repeated,omitempty"`
+	// True if a semaphore that only observes would have held the request back.
+	OverLimit bool `json:"over_limit,omitempty"`
+	Report
+}
+
+// These are a consume and its answer on the lease channel.
+type (
+	ConsumeMessage struct {
+		Head
+		// The semaphore's name. Leave it out if `permits` names several semaphores.
+		Semaphore string `json:"semaphore,omitempty"`
+		ConsumeRequest
+		attempt
+	}
+	ConsumedMessage struct {
+		Type string `json:"type"` // The type of the message.
+		Ref  string `json:"ref"`  // The `ref` of the message that this one answers.
+		Consumed
+	}
+)
+
+func (q *ConsumeRequest) BuildAcquire(
+	name string, who *auth.Principal, holder engine.Holder, maxWait time.Duration,
+) (engine.Acquire, error) {
+	q.AcquireRequest.Wait = &q.Wait // Decoding fills only the outer Wait, whose default is 0.
+	a, err := q.AcquireRequest.BuildAcquire(name, who, holder, maxWait)
+	a.Consume = true
+	return a, err
+}
+
+func ConsumedOf(l *engine.Lease) Consumed {
+	c := Consumed{Cost: map[string]int64{}, Repeated: l.Replayed, OverLimit: l.OverLimit, Report: reportOf(l.Report)}
+	for _, p := range l.Permits {
+		maps.Copy(c.Cost, p.Cost)
+	}
+	return c
+}
+
+// RateLimited gives the no_permit of a consume the status that clients of a rate limit expect.
+func RateLimited(p *Problem) *Problem {
+	p.Status = http.StatusTooManyRequests
+	p.Title = http.StatusText(http.StatusTooManyRequests)
+	return p
+}

@@ -1,0 +1,51 @@
+package api
+
+import "time"
+
+// Nodes describes the leader and the state of each node.
+type Nodes struct {
+	// The address at which other servers reach the leader. It is left out while there is no leader.
+	Leader string `json:"leader,omitempty"`
+	// The number of the leader's term, which grows with each election.
+	Term int64 `json:"term"`
+	// How many servers are connected, including the leader. It is left out while this server cannot reach a leader.
+	Servers int `json:"servers,omitempty"`
+	// How many nodes must work.
+	Quorum int `json:"quorum"`
+	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
+	// meanwhile.
+	RestingMS int64 `json:"resting_ms,omitempty"`
+	// For a day after a recovery has found outdated data or none, it says what to do. The answer to a recovery also
+	// warns if ended tokens may work again.
+	Warning string `json:"warning,omitempty"`
+	// The files that servers watch and cannot use. The log of each server says why.
+	UnusableFiles []UnusableFile `json:"unusable_files,omitempty"`
+	// The nodes that store the data.
+	Items []Node `json:"items"`
+}
+
+// Node is a Redis server, or the local file.
+type Node struct {
+	// The node's name.
+	Name string `json:"name"`
+	// A node that is `loading` is being brought up to date. One that is `out` has lost its data or cannot be used, and
+	// one that is `down` does not answer.
+	State string `json:"state" enums:"up,loading,out,down"`
+	// Why the node is not up, or a warning about it.
+	Reason string `json:"reason,omitempty"`
+	// When the node entered this state.
+	Since time.Time `json:"since"`
+	// How many batches of changes the node has not acknowledged yet.
+	Behind int `json:"behind"`
+	// How long the node's last answer took, in milliseconds.
+	LatencyMS float64 `json:"latency_ms"`
+	DeprecatedNode
+}
+
+// UnusableFile is a file that has changed since its server started, so that the server cannot use it.
+type UnusableFile struct {
+	// The server's address. It is left out with the embedded store.
+	Server string `json:"server,omitempty"`
+	// The flag that names the file, such as `--declare`.
+	Flag string `json:"flag"`
+}

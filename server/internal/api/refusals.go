@@ -1,0 +1,263 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cmdline"
+)
+
+// This file says why a request waits or was refused, and what its caller can do. CONTRIBUTING.md has the rules for
+// advice.
+
+// NoPermit is the problem of a request that was not granted in time.
+func NoPermit(r *engine.Refusal) *Problem {
+	waiting := fmt.Sprintf("%d requests wait", r.Waiting)
+	if r.Waiting == 1 {
+		waiting = "1 request waits"
+	}
+	p := NewProblem(KindNoPermit, "%d of %d permits of %s are in use, %s", r.InUse, r.Limit, r.Semaphore, waiting)
+	if r.Limit == rules.LimitMax { // A semaphore that only limits a rate has this limit by default, so hide it.
+		p.Detail = fmt.Sprintf("%d permits of %s are in use, %s", r.InUse, r.Semaphore, waiting)
+	}
+	switch {
+	case r.Paused && hasEnabledSlots(r):
+		p.Detail += "; the semaphore is paused"
+	case r.Returning:
+		p.Detail += "; whoever waited before the restart comes first, if they come back within seconds"
+	case r.Resting > 0:
+		p.Detail += fmt.Sprintf(
+			"; nothing is granted for another %s: after the nodes lost their data, earlier leases must end first",
+			max(time.Second, r.Resting.Round(time.Second)))
+	case r.InUse > r.Limit:
+		p.Detail += "; the limit was lowered, and nothing is granted until use fits"
+	case r.Obstacle.Cause == rules.CauseBudget && !r.Paused:
+		p.Detail = explainBudget(r.Obstacle, "try again in")
+	case r.Obstacle.Cause != "" && r.Obstacle.Cause != rules.CausePermits && !r.Paused:
+		p.Detail = explainObstacle(r.Obstacle)
+	case r.Cooling > 0:
+		p.Detail += fmt.Sprintf("; min_hold keeps %d from being granted again", r.Cooling)
+	case r.Disabled > 0:
+		p.Detail += fmt.Sprintf("; %d of %d slots are disabled", r.Disabled, r.Limit)
+	}
+	p.Detail += "; " + refusalAdvice(r)
+	p.Semaphore = r.Semaphore
+	p.Place = r.Place
+	p.Obstacle = obstacleOf(r.Obstacle)
+	p.Report = reportOf(r.Report)
+	p.deprecatedProblem = deprecatedProblemOf(p)
+	p.Busy = &Busy{
+		Limit:        r.Limit,
+		InUse:        r.InUse,
+		Waiting:      r.Waiting,
+		Ahead:        r.Ahead,
+		RetryAfterMS: r.RetryAfter.Milliseconds(),
+		Estimate:     estimateOf(r.Estimate),
+	}
+	if h := r.HeldBy; h != nil {
+		p.HeldBy = &HeldBy{ID: h.ID, Holder: h.Holder, Principal: h.Principal, AgeMS: h.Age.Milliseconds()}
+	}
+	return p
+}
+
+// Busy describes the semaphore when no permit was free in time.
+type Busy struct {
+	Limit        int   `json:"limit"`          // With `no_permit`, the semaphore's limit.
+	InUse        int   `json:"in_use"`         // With `no_permit`, how many permits are held.
+	Waiting      int   `json:"waiting"`        // With `no_permit`, how many requests wait.
+	Ahead        int   `json:"ahead"`          // With `no_permit`, how many requests were ahead of yours.
+	RetryAfterMS int64 `json:"retry_after_ms"` // With `no_permit`, after how many milliseconds you should try again.
+	// With `no_permit`, the oldest lease that was in the way. It is left out unless your token may list the
+	// semaphore's leases. It is also left out for `consume`, and if no held lease was the cause.
+	HeldBy *HeldBy `json:"held_by,omitempty"`
+	Estimate
+}
+
+// HeldBy is a lease that kept a request from its permits. The detail never names it, because the proxy and many
+// programs show that text to their own callers.
+type HeldBy struct {
+	ID        string `json:"id"`        // The lease's public id.
+	Holder    string `json:"holder"`    // The holder's name, which the holder chose.
+	Principal string `json:"principal"` // The holder's user, which is the name of its token.
+	AgeMS     int64  `json:"age_ms"`    // The milliseconds since the grant.
+}
+
+// Estimate predicts a request's wait from how long recent leases were held. It is empty until some leases have ended.
+type Estimate struct {
+	// An estimate of the wait, in milliseconds. It is left out until the leader has seen some leases end.
+	ExpectedMS int64 `json:"expected_ms,omitempty"`
+	// An estimate of the milliseconds within which nine in ten such waits end.
+	MostMS int64 `json:"most_ms,omitempty"`
+}
+
+func estimateOf(e engine.Estimate) Estimate {
+	return Estimate{e.Expected.Milliseconds(), e.Most.Milliseconds()}
+}
+
+// Obstacle says why a request waits. If other requests are ahead of it, it says why the first of them waits.
+type Obstacle struct {
+	// Why the request waits, or why the first request ahead of it waits. The manual's page on the queue explains each
+	// cause.
+	Cause string `json:"cause,omitempty" enums:"permits,budget,backoff,share,reserved,paused,recovering,revoking,other_semaphore"`
+	// The budget that has too little left, or that is too small for the cost.
+	Budget string `json:"budget,omitempty"`
+	// The tenant that has reached its cap, or whose own budget has too little left.
+	Share string `json:"share,omitempty"`
+	// The most permits that this tenant may hold.
+	ShareMax int `json:"share_max,omitempty"`
+}
+
+func obstacleOf(o rules.Obstacle) Obstacle {
+	return Obstacle{Cause: o.Cause, Budget: o.Budget, Share: o.Share, ShareMax: o.ShareMax}
+}
+
+// explainObstacle returns a sentence on why a request waits, or "" if the leader sent no cause.
+func explainObstacle(o rules.Obstacle) string {
+	left := timeLeft(o)
+	switch o.Cause {
+	case rules.CausePermits:
+		return fmt.Sprintf("too few permits of %s are free", o.Semaphore)
+	case rules.CauseBudget:
+		text := explainBudget(o, "the wait is")
+		if o.Lost {
+			text += "; see `permitd why`" // A status line could cut off the flags that make a refill safe.
+		}
+		return text
+	case rules.CauseBackoff:
+		return fmt.Sprintf("%s grants nothing for another %s: a holder asked for a backoff", o.Semaphore, left)
+	case rules.CauseShare:
+		return fmt.Sprintf("the tenant %q of %s would exceed its cap of %d", o.Share, o.Semaphore, o.ShareMax)
+	case rules.CauseReserved:
+		return fmt.Sprintf(
+			"what is free of %s is reserved for an older request, which polls or needs other semaphores too",
+			o.Semaphore)
+	case rules.CauseRevoking:
+		return fmt.Sprintf("the superseded holders of %s are stopping, for at most %s", o.Semaphore, left)
+	case rules.CauseRecovering:
+		return fmt.Sprintf("%s grants nothing while the cluster recovers", o.Semaphore)
+	case rules.CausePaused:
+		return o.Semaphore + " is paused, or all its slots are disabled"
+	}
+	return ""
+}
+
+// explainBudget describes which budget cannot pay, and for how long. waitWords introduce that time.
+func explainBudget(o rules.Obstacle, waitWords string) string {
+	text := fmt.Sprintf("%s has too little left in its budget %q", o.Semaphore, o.Budget)
+	if o.Share != "" {
+		text = fmt.Sprintf("the tenant %q of %s", o.Share, text)
+	}
+	if o.Lost {
+		text += ", which was emptied after a loss of data"
+	}
+	if o.For >= rules.ForecastMax {
+		return text + "; it refills too slowly to wait for"
+	}
+	return fmt.Sprintf("%s; %s about %s", text, waitWords, timeLeft(o))
+}
+
+func timeLeft(o rules.Obstacle) Duration { return Duration(max(time.Second, o.For.Round(time.Second))) }
+
+// RetryAfter returns the seconds for the header Retry-After, or 0 if waiting does not help. Unless the right time is
+// known, the result has jitter, so that not all clients come back at once.
+func (p *Problem) RetryAfter() int {
+	const least, most = time.Second, 30 * time.Second
+	// releaseGuessMax is the longest wait that the engine advises when it can only guess the time of a release. So a
+	// longer wait is one that no release can shorten, as with min_hold or an empty budget.
+	const releaseGuessMax = 5 * time.Second
+	hint := 2 * time.Second
+	lacksPermits := p.Cause == rules.CausePermits || p.Cause == rules.CauseShare || p.Cause == rules.CauseReserved
+	waitIsCertain := p.Busy != nil && lacksPermits && p.RetryAfterMS > releaseGuessMax.Milliseconds()
+	switch {
+	case p.Cause == rules.CauseBudget, p.Cause == rules.CauseBackoff, waitIsCertain:
+		// The time is known, and an earlier retry is useless, so round up.
+		return int(max(1, (p.RetryAfterMS+999)/1000))
+	case p.Busy != nil:
+		hint = min(max(time.Duration(p.RetryAfterMS)*time.Millisecond, least), most)
+	case p.Status != http.StatusTooManyRequests && p.Status != http.StatusServiceUnavailable:
+		return 0
+	}
+	jittered := (hint/2 + rand.N(hint)).Round(time.Second)
+	return int(min(max(jittered, least), most).Seconds())
+}
+
+// adviceByCause says what to do about no_permit, for each cause, unless refusalAdvice knows better.
+var adviceByCause = map[string]string{
+	rules.CausePermits:    "wait longer, or raise the limit with `permitd resize`",
+	rules.CauseReserved:   "wait longer, or find that request with `permitd why`",
+	rules.CauseBackoff:    "wait that long, or shorten future backoffs with `permitd edit --backoff-max`",
+	rules.CauseShare:      "wait longer, or see `permitd why`",
+	rules.CauseRecovering: "wait longer, or see `permitd nodes` for how long this lasts",
+	rules.CauseRevoking:   "wait that long",
+}
+
+// quotaWaitMax exceeds the period of any quota. A budget that takes longer to refill is in effect a fixed allowance, so
+// the advice is to fill it by hand.
+const quotaWaitMax = 32 * 24 * time.Hour
+
+// refusalAdvice returns the last clause of the error no_permit. A busy server refuses many requests, so the texts are
+// constants, except during a pause.
+func refusalAdvice(r *engine.Refusal) string {
+	o := r.Obstacle
+	cause := cmp.Or(o.Cause, rules.CausePermits)
+	switch {
+	case cause == rules.CausePaused && hasEnabledSlots(r):
+		return advise("to end the pause, even if it is part of a freeze", cmdline.Format("resume", r.Semaphore))
+	case cause == rules.CausePermits && r.Cooling > 0:
+		return "wait longer, or shorten it with `permitd edit --min-hold`"
+	case cause == rules.CausePaused, cause == rules.CausePermits && r.Disabled > 0:
+		return "to see the disabled slots, run `permitd get NAME`"
+	case cause == rules.CauseBudget:
+		return budgetAdvice(o)
+	case cause == rules.CauseShare && o.Share != "" && !strings.Contains(o.Share, "="): // The flag ends a name at "=".
+		return "wait longer, or detach the name from any template and raise this tenant's cap with " +
+			"`permitd edit NAME --share-override TENANT=PERMITS`"
+	}
+	return adviceByCause[cause]
+}
+
+// hasEnabledSlots tells a real pause from a semaphore whose slots are all disabled. The engine reports both as paused.
+func hasEnabledSlots(r *engine.Refusal) bool { return r.Disabled < r.Limit }
+
+// budgetAdvice says what to do about a budget that has too little left.
+func budgetAdvice(o rules.Obstacle) string {
+	const refillTenant = "refill only this tenant's budget with `permitd refill NAME BUDGET --share TENANT`"
+	needsRefill := o.Lost || o.For > quotaWaitMax
+	switch {
+	case o.Share != "" && needsRefill:
+		return refillTenant
+	case o.Share != "":
+		return "wait that long, or " + refillTenant
+	case needsRefill:
+		// The budget is either the common one or that of the requests without a tenant, and o does not say which.
+		return "to refill it early, see `permitd why NAME` and /docs/stepping-in#refilling-a-budget"
+	}
+	return "to allow more, raise the budget with `permitd edit`"
+}
+
+// UnbindAdvice says how to end one binding of a policy.
+func UnbindAdvice(u policies.Use) string {
+	if u.Shadow {
+		return advise("to stop using the policy as a shadow, one binding at a time",
+			cmdline.FormatWithFlags("policy shadow", "--none", u.Semaphore))
+	}
+	return advise("to stop enforcing the policy, one binding at a time",
+		cmdline.FormatWithFlags("policy bind", "--none", u.Semaphore))
+}
+
+// advise returns a clause with a command to paste. Callers choose the names in the command, so it is left out if a name
+// would seem to end the command or the clause. The middleware hides only the last clause from its own callers.
+func advise(purpose, command string) string {
+	if !auth.Plain(command) || strings.ContainsAny(command, ";`") {
+		return "see `permitd get`"
+	}
+	return purpose + ", run `" + command + "`"
+}

@@ -1,0 +1,69 @@
+package httpio
+
+import (
+	"bufio"
+	"errors"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/batch"
+)
+
+// The subprotocols of the lease channel.
+const (
+	ChannelProtocol = "permitd.v1"
+	// LinesProtocol is ChannelProtocol with several messages in a frame, one a line. The WebSocket libraries of Java
+	// and Python make a system call for each frame.
+	LinesProtocol = "permitd.lines"
+)
+
+const handshakeTimeout = 10 * time.Second
+
+// upgrader has small buffers, because most connections are idle holders, and messages are short.
+var upgrader = websocket.Upgrader{
+	HandshakeTimeout: handshakeTimeout,
+	ReadBufferSize:   512,
+	WriteBufferSize:  1 << 10,
+	WriteBufferPool:  &sync.Pool{},
+	Subprotocols:     []string{LinesProtocol, ChannelProtocol},
+	CheckOrigin:      func(*http.Request) bool { return true }, // The middleware checkOrigin has done that.
+	Error:            func(http.ResponseWriter, *http.Request, int, error) {},
+}
+
+// JoinSubprotocols puts all offered subprotocols on one header line. RFC 6455 allows several lines, but package
+// websocket reads only the first.
+func JoinSubprotocols(h http.Header) {
+	const name = "Sec-WebSocket-Protocol"
+	if lines := h.Values(name); len(lines) > 1 {
+		h.Set(name, strings.Join(lines, ", "))
+	}
+}
+
+// batchHijacker puts a batch.Conn between the WebSocket and the network, so that frames can share a system call.
+type batchHijacker struct{ http.ResponseWriter }
+
+func (h batchHijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := http.NewResponseController(h.ResponseWriter).Hijack()
+	return &batch.Conn{Conn: conn}, buffered, err
+}
+
+// Upgrade turns a request's connection into a WebSocket.
+func Upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, error) {
+	rw := w.(*ResponseWriter)
+	socket, err := upgrader.Upgrade(batchHijacker{rw.ResponseWriter}, r, nil)
+	if err == nil {
+		rw.status = http.StatusSwitchingProtocols
+		rw.headerSent = true
+		return socket, nil
+	}
+	if _, ok := errors.AsType[websocket.HandshakeError](err); ok {
+		return nil, api.BadRequest("", "%v; if a proxy is in between, make it pass WebSockets on", err)
+	}
+	return nil, ErrClientLeft
+}
