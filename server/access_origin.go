@@ -40,7 +40,7 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	if isForwarded(r) {
-		_, err := s.verifyForwarded(r) // The replica that forwarded the request has checked its Host and Origin.
+		_, err := s.cluster.verifyForwarded(r) // The replica that forwarded the request has checked its Host and Origin.
 		return err
 	}
 	if !s.servesHost(r.Host) {

@@ -36,13 +36,13 @@ func TestHostsAreServedAsAllowed(t *testing.T) {
 		},
 		"public": {local: false, serves: []string{"permitd.example", "10.0.0.1:80"}},
 	} {
-		s := &Server{cfg: Config{LocalOnly: test.local, AllowHosts: test.allow}}
+		cfg := Config{LocalOnly: test.local, AllowHosts: test.allow}
 		for _, host := range test.serves {
-			if !s.servesHost(host) {
+			if !ServesHost(cfg, host) {
 				t.Errorf("%s: %s is refused, want it served", name, host)
 			}
 		}
-		if test.refuses != "" && s.servesHost(test.refuses) {
+		if test.refuses != "" && ServesHost(cfg, test.refuses) {
 			t.Errorf("%s: %s is served, want it refused", name, test.refuses)
 		}
 	}

@@ -84,14 +84,7 @@ func (s *Server) SetLowMemory(low bool) {
 // (WebSockets without a request, a lease or a watch) of the user who has the most connections.
 func (s *Server) CloseIdleConnections() {
 	user := s.gate.Status().Heaviest
-	closed := 0
-	address := ""
-	for _, c := range s.channels.all() {
-		if c.holder.Principal == user && c.dropIfIdle() {
-			closed++
-			address = c.holder.Address
-		}
-	}
+	closed, address := s.channels.DropIdle(user)
 	s.http.SetKeepAlivesEnabled(false) // As a side effect, net/http closes its idle connections.
 	s.http.SetKeepAlivesEnabled(true)
 	s.log.Warn("memory is nearly used up: closed idle connections",

@@ -133,8 +133,8 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	// A second check within a minute warns of nothing again.
 	warned := map[string]time.Time{}
 	now := time.Now()
-	s.warnOfOverload(warned, now)
-	s.warnOfOverload(warned, now.Add(time.Second))
+	s.WarnOfOverload(warned, now)
+	s.WarnOfOverload(warned, now.Add(time.Second))
 	assert.Equal(t, "times of the warnings", warned, map[string]time.Time{"connections": now, "memory": now})
 
 	s.SetLowMemory(false)
@@ -180,7 +180,7 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	}
 	awaitBuffered := func(bytes int) {
 		t.Helper()
-		testenv.AwaitEqual(t, "the buffers' bytes are counted", bytes, func() int { return s.buffers.Status().Used })
+		testenv.AwaitEqual(t, "the buffers' bytes are counted", bytes, func() int { return s.Buffers().Status().Used })
 	}
 	padding := strings.Repeat(" ", 5*admission.BufferUncounted)
 
@@ -224,29 +224,26 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 
 func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 	t.Parallel()
-	s := serve(t, withUsers(t))
-	holder, waiter, idle, other := s.open(ci), s.open(ci), s.open(ci), s.open(ops)
-	const acquire = `{"type":"acquire","ref":"1","semaphore":"db","limit":1,"wait":"1h"}`
-	holder.send(acquire)
-	holder.expect("granted")
-	waiter.send(acquire)
-	waiter.expect("waiting")
-	idle.expect("welcome")
-	for _, c := range s.channels.all() {
-		testenv.AwaitEqual(t, "the welcome's writer has ended", false, func() bool {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			return c.writing
-		})
-	}
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := serveOnVirtualTime(t, withUsers(t))
+		holder, waiter, idle, other := s.open(ci), s.open(ci), s.open(ci), s.open(ops)
+		const acquire = `{"type":"acquire","ref":"1","semaphore":"db","limit":1,"wait":"1h"}`
+		holder.send(acquire)
+		holder.expect("granted")
+		waiter.send(acquire)
+		waiter.expect("waiting")
+		idle.expect("welcome")
+		other.expect("welcome")
+		synctest.Wait() // The writers of the welcomes end.
 
-	s.CloseIdleConnections()
+		time.AfterFunc(time.Millisecond, s.CloseIdleConnections) // A pipe takes no deadline once it is closed.
 
-	idle.expectClose(websocket.CloseAbnormalClosure)
-	for _, w := range []*wsClient{holder, waiter, other} {
-		w.send(`{"type":"ping","ref":"2"}`)
-		w.expect("pong")
-	}
+		idle.expectClose(websocket.CloseAbnormalClosure)
+		for _, w := range []*wsClient{holder, waiter, other} {
+			w.send(`{"type":"ping","ref":"2"}`)
+			w.expect("pong")
+		}
+	})
 }
 
 // The server builds only admission.ListingsMax lists for a user at a time. That user's other lists wait for a turn.
@@ -256,7 +253,7 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 		var started atomic.Int32
 		// Each list waits twice: until it is built, and then until its client has read it.
 		built, clientHasRead := make(chan struct{}), make(chan struct{})
-		list := s.listing(func(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
+		list := s.Listing(func(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 			started.Add(1)
 			<-built
 			err := httpio.SendText(w, "a list")
@@ -295,7 +292,7 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 		close(built)
 		synctest.Wait()
 		assert.Equal(t, "started lists", int(started.Load()), len(users))
-		assert.Equal(t, "remembered users", s.listings.Users(), 0)
+		assert.Equal(t, "remembered users", s.Listings().Users(), 0)
 		close(clientHasRead)
 	})
 }

@@ -168,7 +168,7 @@ func takes(route, query string) bool {
 
 // readEverything returns the answers of all routes and topics by request, for each name of the scene. The names that a
 // request has itself are taken out of its answer.
-func (s *replica) readEverything(token string) map[string]string {
+func readEverything(s *replica, token string) map[string]string {
 	answers := map[string]string{}
 	names := []string{
 		"team/db", "team/tenants", "team/jobs-*", "team/jobs-one",
@@ -184,7 +184,7 @@ func (s *replica) readEverything(token string) map[string]string {
 		for _, parameter := range []string{"semaphore", "q", "search", "prefix", "template", "holder"} {
 			queries = append(queries, parameter+"="+url.QueryEscape(name))
 		}
-		for _, route := range s.echo.Routes() {
+		for _, route := range s.Routes() {
 			if route.Method != "GET" || strings.HasSuffix(route.Path, ".json") { // The JSON documents are constant.
 				continue
 			}
@@ -199,7 +199,7 @@ func (s *replica) readEverything(token string) map[string]string {
 		}
 	}
 
-	topics := slices.Clone(listTopics)
+	topics := ListTopics()
 	for _, name := range names {
 		topics = append(topics, api.SemaphoreTopicPrefix+name)
 	}
@@ -232,7 +232,7 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 		`{"scopes":["read"],"semaphores":["team/*"]}`:           "",
 	} {
 		missing := strings.Fields(visible)
-		for request, answer := range s.readEverything(s.signed(ops, rights)) {
+		for request, answer := range readEverything(s, s.signed(ops, rights)) {
 			seen := markers.FindAllString(answer, -1)
 			slices.Sort(seen)
 			for _, marker := range slices.Compact(seen) {

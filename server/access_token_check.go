@@ -46,7 +46,7 @@ func (s *Server) authenticate(r *http.Request, scope string) (*auth.Principal, e
 		return who, nil
 	}
 	if isForwarded(r) {
-		return s.verifyForwarded(r)
+		return s.cluster.verifyForwarded(r)
 	}
 	if scope == auth.ScopeNone {
 		return auth.Nobody, nil
@@ -65,8 +65,8 @@ func (s *Server) authenticate(r *http.Request, scope string) (*auth.Principal, e
 func isForwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "" }
 
 // verifyForwarded checks the signature of a request from another replica, and returns the request's original sender.
-func (s *Server) verifyForwarded(r *http.Request) (*auth.Principal, error) {
-	who, err := s.auth.Verify(r.Header.Get(forwardedHeader), "forward")
+func (m *member) verifyForwarded(r *http.Request) (*auth.Principal, error) {
+	who, err := m.auth.Verify(r.Header.Get(forwardedHeader), "forward")
 	request := r.Method + " " + r.RequestURI
 	if err == nil && who.For != request && who.For != requestHash(request) {
 		err = api.NewProblem(api.KindUnauthenticated, "the signature does not match the request")

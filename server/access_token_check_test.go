@@ -25,12 +25,12 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	s, _ := serveTokens(t)
 
 	// team may touch neither db nor what concerns all semaphores. No signed token gets a backup.
-	s.refusesRoutes(403, "/semaphores/db", team)
-	s.refusesRoutes(403, "/templates/db", team)
+	refusesRoutes(s, 403, "/semaphores/db", team)
+	refusesRoutes(s, 403, "/templates/db", team)
 	for _, part := range []string{"/backup", "/secret/", "/metrics", "/nodes/", "/upgrade/"} {
-		s.refusesRoutes(403, part, team)
+		refusesRoutes(s, 403, part, team)
 	}
-	s.refusesRoutes(403, "/backup", s.signed(ops, "scopes=lease,read,operate"))
+	refusesRoutes(s, 403, "/backup", s.signed(ops, "scopes=lease,read,operate"))
 	for _, method := range []string{"PUT", "DELETE"} {
 		s.expectStatus(403, method, "/v1/policies/p", "", team)
 	}
@@ -52,12 +52,12 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 		401: {
 			Name:    "restored",
 			Scopes:  auth.Everyone.Scopes,
-			Expires: s.engine.Clock() + time.Hour,
+			Expires: s.Engine().Clock() + time.Hour,
 			Until:   time.Now().UnixMilli() - 1,
 		},
 	} {
-		token, _ := s.auth.Sign(who, "token")
-		s.refusesRoutes(status, "", "Authorization: Bearer "+token)
+		token, _ := s.Auth().Sign(who, "token")
+		refusesRoutes(s, status, "", "Authorization: Bearer "+token)
 	}
 }
 
@@ -70,7 +70,7 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 		others := slices.DeleteFunc(slices.Clone(auth.Everyone.Scopes),
 			func(other string) bool { return other == scope })
 		token := s.signed(ops, "scopes="+strings.Join(others, ","))
-		for method, path := range s.guardedRoutes() {
+		for method, path := range guardedRoutes(s) {
 			reads := method == "GET" || method == "HEAD"
 			onlyForOperators := path == "/v1/backup" || strings.HasSuffix(path, "/decisions")
 			needs := auth.ScopeOperate
@@ -90,7 +90,7 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 		}
 		w := s.open(token)
 		for _, m := range messagesByScope[scope] {
-			w.refuses(m, api.KindForbidden)
+			refuses(w, m, api.KindForbidden)
 		}
 	}
 }

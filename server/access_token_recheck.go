@@ -16,7 +16,7 @@ import (
 // reauthenticate closes the channel if its token was revoked. If the token was narrowed, it refuses the waiting
 // requests that are no longer allowed. Leases and attaches stay, because their lease string alone authorises them.
 func (c *channel) reauthenticate() {
-	who, err := c.server.auth.CheckRevocation(c.who.Load())
+	who, err := c.hub.auth.CheckRevocation(c.who.Load())
 	if err != nil {
 		c.close(closeUnauthenticated(err))
 		return
@@ -41,26 +41,8 @@ func (c *channel) reauthenticate() {
 	c.mu.Unlock()
 	for r, err := range refused {
 		r.inEngine.Withdraw()
-		c.send(c.server.presenter.RefusalOf(r.ref, err))
+		c.send(c.hub.presenter.RefusalOf(r.ref, err))
 	}
-}
-
-// allowed reports whether a watch may go on, and otherwise ends it with a refusal.
-func (w *watch) allowed() bool {
-	c := w.channel
-	err := c.server.auth.StillReads(c.who.Load(), w.needs)
-	if err == nil {
-		return true
-	}
-	refusal := c.server.presenter.RefusalOf(w.ref, err)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.watches[w.topic] == w {
-		c.server.topics.leave(w)
-		delete(c.watches, w.topic)
-		c.sendLocked(refusal)
-	}
-	return false
 }
 
 // whileReadable cancels an event stream when its token ends or is narrowed. It runs on the client's own replica, which

@@ -75,7 +75,7 @@ func (s *replica) signed(issuer, parameters string) string {
 }
 
 // eventStream opens the stream of events, and returns a function that waits for its end.
-func (s *replica) eventStream(header string) func() {
+func eventStream(s *replica, header string) func() {
 	r, _ := http.NewRequestWithContext(s.t.Context(), "GET", s.url+"/v1/events", nil)
 	name, value, _ := strings.Cut(header, ": ")
 	r.Header = http.Header{"Accept": {"text/event-stream"}, name: {value}}
@@ -108,9 +108,9 @@ var (
 )
 
 // guardedRoutes yields the method and the path of each route that needs a token, with db for every name.
-func (s *replica) guardedRoutes() iter.Seq2[string, string] {
+func guardedRoutes(s *replica) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
-		for _, route := range s.echo.Routes() {
+		for _, route := range s.Routes() {
 			path := pathNames.ReplaceAllString(route.Path, "db")
 			if !openRoutes.MatchString(route.Path) && !yield(route.Method, path) {
 				return
@@ -120,8 +120,8 @@ func (s *replica) guardedRoutes() iter.Seq2[string, string] {
 }
 
 // refusesRoutes expects status from each guarded route that has part in its path.
-func (s *replica) refusesRoutes(status int, part, token string) {
-	for method, path := range s.guardedRoutes() {
+func refusesRoutes(s *replica, status int, part, token string) {
+	for method, path := range guardedRoutes(s) {
 		if strings.Contains(path, part) {
 			s.expectStatus(status, method, path, "", token)
 		}
@@ -129,7 +129,7 @@ func (s *replica) refusesRoutes(status int, part, token string) {
 }
 
 // refuses sends one of messagesOfDB, and expects a refusal of this kind.
-func (w *wsClient) refuses(message, kind string) {
+func refuses(w *wsClient, message, kind string) {
 	w.t.Helper()
 	w.send(`{"ref":"2","type":%s}`, message)
 	if m := w.expect("refused"); m["kind"] != kind {
@@ -160,7 +160,7 @@ func (end tokenEnd) check(t *testing.T, count int) {
 	lease := s.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h", token, asText)
 	waiter, watcher := s.open(token), s.open(token)
 	hold := s.openHoldStream("wait=1h", token)
-	awaitEndOfEvents := s.eventStream(token)
+	awaitEndOfEvents := eventStream(s, token)
 	waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 	rest := make(chan int, 1)
 	go func() { rest <- s.doRequest("POST", db+"/acquire", "wait=1m", token).Code }()
@@ -173,7 +173,7 @@ func (end tokenEnd) check(t *testing.T, count int) {
 	watcher.send(`{"type":"watch","ref":"1","topic":"events"}`)
 	watcher.expect("state")
 
-	if err := s.cfg.Tokens.Replace([]byte(opsEntry + end.entry)); err != nil {
+	if err := s.config.Tokens.Replace([]byte(opsEntry + end.entry)); err != nil {
 		t.Fatal(err)
 	}
 	if end.rotate {
@@ -190,12 +190,12 @@ func (end tokenEnd) check(t *testing.T, count int) {
 	if end.kind == api.KindUnauthenticated {
 		waiter.expectClose(4401)
 		watcher.expectClose(4401)
-		s.refusesRoutes(401, "", token)
+		refusesRoutes(s, 401, "", token)
 	} else {
-		watcher.expectEndOfWatch(end.kind)
+		expectEndOfWatch(watcher, end.kind)
 		hasFields(t, waiter.expect("refused"), message{"kind": end.kind})
 		for _, m := range messagesOfDB {
-			waiter.refuses(m, end.kind)
+			refuses(waiter, m, end.kind)
 		}
 	}
 	awaitWaiting(0) // This also checks that the lease is still there.
@@ -203,7 +203,7 @@ func (end tokenEnd) check(t *testing.T, count int) {
 }
 
 // expectEndOfWatch skips messages up to an error of this kind.
-func (w *wsClient) expectEndOfWatch(kind string) {
+func expectEndOfWatch(w *wsClient, kind string) {
 	w.t.Helper()
 	w.startWait()
 	for w.next(kind)["kind"] != kind {
@@ -219,19 +219,19 @@ func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 		lease := s.expectStatus(200, "POST", db+"/acquire", "limit=1", token, asText)
 		waiter := s.open(token)
 		watcher := s.open(token)
-		awaitEndOfEvents := s.eventStream(token)
+		awaitEndOfEvents := eventStream(s, token)
 		waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 		waiter.expect("waiting")
 		watcher.send(`{"type":"watch","ref":"1","topic":"semaphores"}`)
 
-		watcher.expectEndOfWatch(api.KindUnauthenticated)
+		expectEndOfWatch(watcher, api.KindUnauthenticated)
 		awaitEndOfEvents()
 		if after := time.Since(start); after < 5*time.Second || after > 8*time.Second {
 			t.Errorf("the watch and the stream ended after %v, want 5s to 8s", after)
 		}
 		time.Sleep(time.Second) // The estimate of the leader's clock may be corrected backwards.
 		for _, m := range messagesOfDB {
-			watcher.refuses(m, api.KindUnauthenticated)
+			refuses(watcher, m, api.KindUnauthenticated)
 		}
 		s.expectStatus(200, "POST", "/v1/release", "lease="+lease, token)
 		waiter.expect("granted")
@@ -282,7 +282,7 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	frozen.Store(true)
 	leader.expectStatus(204, "POST", "/v1/secret/rotate", "", ops)
 	testenv.Await(t, "its connection has ended", func() (any, bool) {
-		err := follower.engine.Ready(noWait)
+		err := follower.Engine().Ready(noWait)
 		return err, err != nil
 	})
 	token := leader.signed(ops, "scopes=read")
@@ -290,10 +290,10 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 	place := leader.doRequest("POST", db+"/acquire", "wait=1ms", ops, asText).Header().Get("Permitd-Place")
 
 	// A read would wait until the follower has a leader again, so this one is forwarded without that wait.
-	elected, _ := leader.engine.Leader()
+	elected, _ := leader.Engine().Leader()
 	read := httptest.NewRequest("GET", db, nil)
-	err := follower.forward(httptest.NewRecorder(), read, &auth.Principal{Name: "ops"}, elected, nil)
-	assert.Equal(t, "the status of a forwarded read", follower.presenter.ProblemOf(err).Status, 503)
+	err := follower.Cluster().forward(httptest.NewRecorder(), read, &auth.Principal{Name: "ops"}, elected, nil)
+	assert.Equal(t, "the status of a forwarded read", new(api.Presenter).ProblemOf(err).Status, 503)
 	follower.expectStatus(503, "GET", "/v1/nodes", "", token)
 	follower.expectStatus(503, "POST", "/v1/renew", "lease="+lease)
 	follower.expectStatus(503, "POST", db+"/acquire", "place="+place, ops)
@@ -308,20 +308,20 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	signed, err := s.auth.Sign(&auth.Principal{Name: "follower", For: "GET " + replicaPath}, "forward")
+	signed, err := s.Auth().Sign(&auth.Principal{Name: "follower", For: "GET " + replicaPath}, "forward")
 	if err != nil {
 		t.Fatal(err)
 	}
 	request := httptest.NewRequest("GET", replicaPath, nil)
 	request.Header.Set(forwardedHeader, signed)
-	who, err := s.authenticate(request, auth.ScopeNone)
+	who, err := s.Authenticate(request, auth.ScopeNone)
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
 
-	_, want := s.authenticate(request, auth.ScopeNone)
-	got := s.serveReplica(httptest.NewRecorder(), request, who)
+	_, want := s.Authenticate(request, auth.ScopeNone)
+	got := s.Cluster().serveReplica(httptest.NewRecorder(), request, who)
 	if want == nil || got == nil || got.Error() != want.Error() {
 		t.Errorf("the handler answers %v, want the refusal %v", got, want)
 	}
@@ -348,7 +348,7 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 		s.ServeHTTP(interruptedUpgrade{w, func() { s.expectStatus(204, "POST", "/v1/secret/rotate", "") }}, r)
 	}))
 	defer front.Close()
-	signed, err := s.auth.Sign(&auth.Principal{Name: "follower", For: "GET " + replicaPath}, "forward")
+	signed, err := s.Auth().Sign(&auth.Principal{Name: "follower", For: "GET " + replicaPath}, "forward")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -378,12 +378,12 @@ func (hungUp) Close() error { return nil }
 func TestAReplicaJoinsOnlyTheReignThatAuthenticatedIt(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	before, _ := s.engine.Leader()
+	before, _ := s.Engine().Leader()
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
-	after, _ := s.engine.Leader()
+	after, _ := s.Engine().Leader()
 
 	for term, want := range map[int64]error{before.Term: engine.ErrNotLeader, after.Term: io.EOF} {
-		if err := s.engine.ServeTerm(hungUp{}, "follower", term); !errors.Is(err, want) {
+		if err := s.Engine().ServeTerm(hungUp{}, "follower", term); !errors.Is(err, want) {
 			t.Errorf("term %d, with a leader of term %d: %v, want %v", term, after.Term, err, want)
 		}
 	}
@@ -393,8 +393,8 @@ func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	early := s.mustAcquire("db", "limit=2&ttl=1h")
-	forged, _ := s.auth.Sign(&auth.Principal{Scopes: auth.Everyone.Scopes, For: "GET /v1/events"}, "forward")
-	awaitEndOfEvents := s.eventStream(forwardedHeader + ": " + forged)
+	forged, _ := s.Auth().Sign(&auth.Principal{Scopes: auth.Everyone.Scopes, For: "GET /v1/events"}, "forward")
+	awaitEndOfEvents := eventStream(s, forwardedHeader+": "+forged)
 
 	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
 	awaitEndOfEvents()

@@ -137,7 +137,7 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 	tooLarge := overfilled(reflect.TypeFor[api.ReleaseRequest](), httpio.DefinitionMax)
 
 	names := strings.NewReplacer(":name", "db", ":", "")
-	for _, route := range s.echo.Routes() {
+	for _, route := range s.Routes() {
 		sent := bodies
 		if route.Method != "PUT" && route.Method != "PATCH" { // Only definitions and modules may be large.
 			sent = append(tooLarge, bodies...)

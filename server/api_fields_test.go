@@ -181,7 +181,7 @@ func newFieldProbe(t *testing.T) *fieldProbe {
 
 	// Binding a policy makes the leader call Weigh.
 	recording := engine.Definition{Limit: 9, Policy: engine.Binding{Name: "recorder"}}
-	if _, _, err := leader.engine.Put(t.Context(), "db", recording, engine.Condition{}, "test"); err != nil {
+	if _, _, err := leader.Engine().Put(t.Context(), "db", recording, engine.Condition{}, "test"); err != nil {
 		t.Fatal(err)
 	}
 	return &fieldProbe{

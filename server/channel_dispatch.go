@@ -34,11 +34,11 @@ func (c *channel) handle(text []byte) {
 	}
 	var h api.Head
 	if err := unmarshalHead(text, &h); err != nil {
-		c.send(c.server.presenter.RefusalOf(h.Ref, err))
+		c.send(c.hub.presenter.RefusalOf(h.Ref, err))
 		return
 	}
 	if err := c.dispatch(&h, text); err != nil {
-		c.send(c.server.presenter.RefusalOf(h.Ref, err))
+		c.send(c.hub.presenter.RefusalOf(h.Ref, err))
 	}
 }
 
@@ -63,7 +63,7 @@ func (c *channel) dispatch(h *api.Head, text []byte) error {
 		return decodeAndHandle(text, c.unwatch)
 	case api.TypePing:
 		return decodeAndHandle(text, func(m *api.Head) error {
-			c.send(api.PongMessage{Type: api.TypePong, Ref: m.Ref, ClockMS: c.server.engine.Clock().Milliseconds()})
+			c.send(api.PongMessage{Type: api.TypePong, Ref: m.Ref, ClockMS: c.hub.engine.Clock().Milliseconds()})
 			return nil
 		})
 	}
@@ -87,7 +87,7 @@ func tryDispatchAs[M any, P interface {
 		return false
 	}
 	if err := handle(m); err != nil {
-		c.send(c.server.presenter.RefusalOf(h.Ref, err))
+		c.send(c.hub.presenter.RefusalOf(h.Ref, err))
 	}
 	return true
 }

@@ -21,9 +21,8 @@ const (
 
 // tickChannels runs every second, so that connections need no timers of their own. It also closes those whose token was
 // revoked, and all of them if this replica finds no leader.
-func (s *Server) tickChannels(now time.Time) {
-	cs := &s.channels
-	leaderless := s.engine.Leaderless()
+func (cs *channels) tickChannels(now time.Time) {
+	leaderless := cs.engine.Leaderless()
 	for _, c := range cs.all() {
 		c.reauthenticate()
 		if leaderless {

@@ -138,7 +138,7 @@ func (c *channel) acquire(m *api.AcquireMessage) error {
 	}
 	const autoRenew = true
 	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
-	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, m.DeprecatedErrors(onEvent))
+	r.inEngine = c.hub.requestPermits(context.Background(), acquire, m.Place, autoRenew, m.DeprecatedErrors(onEvent))
 	return nil
 }
 
@@ -159,7 +159,7 @@ func (c *channel) consume(m *api.ConsumeMessage) error {
 	}
 	const autoRenew = false
 	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
-	r.inEngine = c.server.requestPermits(context.Background(), acquire, m.Place, autoRenew, onEvent)
+	r.inEngine = c.hub.requestPermits(context.Background(), acquire, m.Place, autoRenew, onEvent)
 	return nil
 }
 
@@ -179,7 +179,7 @@ func (c *channel) attach(m *api.AttachMessage) error {
 		return err
 	}
 	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
-	r.inEngine = c.server.engine.AttachCall(m.Semaphore, m.Lease, c.revocable, m.EngineCall(), onEvent)
+	r.inEngine = c.hub.engine.AttachCall(m.Semaphore, m.Lease, c.revocable, m.EngineCall(), onEvent)
 	return nil
 }
 
@@ -276,7 +276,7 @@ func (c *channel) release(m *api.ReleaseMessage) error {
 		}
 		usage := m.Usage()
 		usage.Unfinished = m.Unfinished
-		c.server.engine.ReleaseCallThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, m.Call, m.Keep, usage, onReleased)
+		c.hub.engine.ReleaseCallThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, m.Call, m.Keep, usage, onReleased)
 	})
 }
 
@@ -298,7 +298,7 @@ func (c *channel) renew(m *api.RenewMessage) error {
 		return api.BadRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
-		c.server.engine.RenewThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
+		c.hub.engine.RenewThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
 			renewed := api.RenewedOf(api.TypeRenewed, m.Ref, l.ID, &l)
 			renewed.Warnings = api.RenewalWarnings(&l, ttl)
 			answer(renewed, err)
@@ -319,9 +319,9 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 		return api.NewProblem(api.KindTooManyRequests,
 			"too many releases and renewals are in flight; wait for their answers, then retry")
 	}
-	c.server.channels.work.Add(1)
+	c.hub.work.Add(1)
 	start(func(message any, err error) {
-		defer c.server.channels.work.Done()
+		defer c.hub.work.Done()
 		if err != nil {
 			message = queuedEvent{Event: engine.Event{Failed: err}, ref: ref}
 		}
@@ -371,6 +371,6 @@ func (c *channel) cancel(m *api.CancelMessage) error {
 		return err
 	}
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
-		c.server.engine.CancelCall(c.holder, cmp.Or(m.Key, m.Call), m.Call, func(err error) { answer(cancelled, err) })
+		c.hub.engine.CancelCall(c.holder, cmp.Or(m.Key, m.Call), m.Call, func(err error) { answer(cancelled, err) })
 	})
 }

@@ -37,13 +37,13 @@ func TestAReleaseIsALossOnlyForAnotherCallWithTheSameKey(t *testing.T) {
 				w = s.open()
 			}
 			test.move(w, lease)
-			w.typesBefore("granted")
+			typesBefore(w, "granted")
 
 			w.send(`{"type":"release","ref":%q,"lease":%q}`, test.releaseRef, lease)
-			got := w.typesBefore("released")
+			got := typesBefore(w, "released")
 			// A later grant shows that all messages about the release have arrived.
 			w.send(`{"type":"acquire","ref":"next","semaphore":"db"}`)
-			got = append(got, w.typesBefore("granted")...)
+			got = append(got, typesBefore(w, "granted")...)
 
 			if slices.Contains(got, "lost") != test.wantLost {
 				t.Errorf(`got the messages %v beside "released", want "lost": %t`, got, test.wantLost)
@@ -53,7 +53,7 @@ func TestAReleaseIsALossOnlyForAnotherCallWithTheSameKey(t *testing.T) {
 }
 
 // typesBefore reads up to a message of the type last, and returns the types of the earlier messages.
-func (w *wsClient) typesBefore(last string) (types []any) {
+func typesBefore(w *wsClient, last string) (types []any) {
 	w.t.Helper()
 	w.startWait()
 	for m := w.next(last); m["type"] != last; m = w.next(last) {

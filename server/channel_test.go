@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"strings"
 	"sync"
 	"testing"
@@ -44,18 +43,7 @@ type message = map[string]any
 // open opens a lease channel, which is closed with the test. Headers are "Name: value".
 func (s *replica) open(headers ...string) *wsClient {
 	s.t.Helper()
-	h := http.Header{}
-	for _, header := range headers {
-		name, value, _ := strings.Cut(header, ": ")
-		h.Add(name, value)
-	}
-	dialer := websocket.Dialer{NetDialContext: s.dialContext}
-	conn, response, err := dialer.DialContext(s.t.Context(), "ws"+strings.TrimPrefix(s.url, "http")+httpio.ChannelPath, h)
-	if err != nil {
-		s.t.Fatal(err, response)
-	}
-	s.t.Cleanup(func() { _ = conn.Close() }) // most tests have closed it
-	return &wsClient{Conn: conn, t: s.t}
+	return openChannel(s.t, s.dialContext, s.url, headers...)
 }
 
 // send formats a message and sends it.
@@ -293,31 +281,6 @@ func TestARestartTellsItsChannelsAndLeavesTheirLeases(t *testing.T) {
 	if err := testenv.Receive(t, "Shutdown returns", stopped); err != nil {
 		t.Error(err)
 	}
-}
-
-func TestAConnectionHasOnlySoManyRequests(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	w := s.open()
-	w.expect("welcome") // by then the server lists the channel
-	s.mustAcquire("db", "limit=1")
-	// The connection is made to look full, except for so many requests.
-	const room = 100
-	c := s.channels.all()[0]
-	c.mu.Lock()
-	c.pendingCommits = requestsMax - room
-	c.mu.Unlock()
-
-	go func() {
-		for i := range room + 1 {
-			w.trySend(`{"type":"acquire","ref":"%d","semaphore":"db","wait":"1h"}`, i)
-		}
-	}()
-	hasFields(t, w.expect("refused"), message{"kind": "too_many_requests", "ref": fmt.Sprint(room)})
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
-	s.awaitWaiting(0)
 }
 
 // Over 10,000 requests of a channel wait for jobs. The same channel must still be able to acquire db.

@@ -1,8 +1,10 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -10,8 +12,11 @@ import (
 
 	"github.com/go-json-experiment/json"
 
+	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/monitor"
 )
 
 // This file decides when a watched topic is read, and by which goroutine.
@@ -33,33 +38,78 @@ const (
 	ownReadsMax = 32
 )
 
-// topics are what lease channels watch.
-type topics struct {
-	mu sync.Mutex
-	// open has the watches of each topic. Only a topic's poller removes the topic.
-	open map[string]map[*watch]struct{}
-	// incoming has the topics that the shared poller has yet to take over, and wake tells it of them.
-	incoming []string
-	wake     chan struct{}
-	// ownReads has an element for each read that counts against ownReadsMax.
-	ownReads chan struct{}
+// topicsConfig is what Topics needs. All fields are required.
+type topicsConfig struct {
+	Engine    *engine.Engine
+	Auth      *auth.Authority
+	Presenter *api.Presenter
+	Denials   *monitor.Denials
+	// Cluster takes a follower's queries to the leader.
+	Cluster *member
+	// Router serves the REST API without the middleware, so that polls stay out of the metrics and the log.
+	Router http.Handler
+	// Draining ends when the server begins to shut down, and ends the pollers.
+	Draining context.Context
 }
 
+// topics polls what the lease channels of one server watch. It is safe for concurrent use.
+type topics struct {
+	ctx       context.Context
+	engine    *engine.Engine
+	auth      *auth.Authority
+	presenter *api.Presenter
+	denials   *monitor.Denials
+	cluster   *member
+	router    http.Handler
+	draining  context.Context
+
+	// work counts the pollers.
+	work sync.WaitGroup
+	// wake tells the shared poller of incoming topics.
+	wake chan struct{}
+	// ownReads has an element for each read that counts against ownReadsMax.
+	ownReads chan struct{}
+
+	// mu guards the fields below.
+	mu sync.Mutex
+	// open has the watches of each topic, and is nil until the first watch. Only a topic's poller removes the topic.
+	open map[string]map[*watch]struct{}
+	// incoming has the topics that the shared poller has yet to take over.
+	incoming []string
+}
+
+// newTopics returns Topics that nobody watches yet. Its reads end with ctx.
+func newTopics(ctx context.Context, cfg topicsConfig) *topics {
+	return &topics{
+		ctx:       ctx,
+		engine:    cfg.Engine,
+		auth:      cfg.Auth,
+		presenter: cfg.Presenter,
+		denials:   cfg.Denials,
+		cluster:   cfg.Cluster,
+		router:    cfg.Router,
+		draining:  cfg.Draining,
+		wake:      make(chan struct{}, 1),
+		ownReads:  make(chan struct{}, ownReadsMax),
+	}
+}
+
+// Wait returns when all pollers have ended. Call it after Config.Draining has ended, and after the last Join.
+func (ts *topics) Wait() { ts.work.Wait() }
+
 // join adds the watch w, and removes replaced unless that is nil. It gives the topic a poller if it has none.
-func (ts *topics) join(s *Server, w, replaced *watch) {
+func (ts *topics) join(w, replaced *watch) {
 	ts.leave(replaced)
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	if ts.open == nil {
 		ts.open = map[string]map[*watch]struct{}{}
-		ts.wake = make(chan struct{}, 1)
-		ts.ownReads = make(chan struct{}, ownReadsMax)
-		s.channels.work.Go(s.runSharedPoller)
+		ts.work.Go(ts.runSharedPoller)
 	}
 	if ts.open[w.topic] == nil {
 		ts.open[w.topic] = map[*watch]struct{}{}
 		if slices.Contains(listTopics, w.topic) {
-			s.channels.work.Go(func() { s.runListPoller(w.topic) })
+			ts.work.Go(func() { ts.runListPoller(w.topic) })
 		} else {
 			ts.shareLocked(w.topic)
 		}
@@ -67,6 +117,7 @@ func (ts *topics) join(s *Server, w, replaced *watch) {
 	ts.open[w.topic][w] = struct{}{}
 }
 
+// leave ends the polling for w, which may be nil.
 func (ts *topics) leave(w *watch) {
 	if w == nil {
 		return
@@ -102,35 +153,35 @@ func (ts *topics) dueWatches(topic string) (due []*watch, watched bool) {
 		delete(ts.open, topic)
 	}
 	ts.mu.Unlock()
-	return slices.DeleteFunc(all, func(w *watch) bool { return !w.allowed() || w.isBehind() }), all != nil
+	return slices.DeleteFunc(all, func(w *watch) bool { return !w.allowed() || w.conn.IsBehind(topic) }), all != nil
 }
 
 // runSharedPoller polls semaphores until the server drains. It reads an incoming topic immediately.
 //
 // If rounds stay slow, the poller pauses for as long as they take, so that it uses at most half a core. A single slow
 // round, as when many leases were renewed together, does not delay the next one.
-func (s *Server) runSharedPoller() {
+func (ts *topics) runSharedPoller() {
 	shared := map[string]bool{}
 	var nextRound <-chan time.Time // It is nil while there is nothing to poll.
 	var lastTook time.Duration
 	for {
 		pause := topicEvery
 		select {
-		case <-s.topics.wake:
-			incoming := s.topics.takeIncoming()
+		case <-ts.wake:
+			incoming := ts.takeIncoming()
 			for _, topic := range incoming {
 				shared[topic] = true
 			}
-			_ = s.pollShared(incoming, shared) // The next round tries again.
+			_ = ts.pollShared(incoming, shared) // The next round tries again.
 		case <-nextRound:
 			start := time.Now()
-			if s.pollShared(slices.Collect(maps.Keys(shared)), shared) == nil {
+			if ts.pollShared(slices.Collect(maps.Keys(shared)), shared) == nil {
 				took := time.Since(start)
 				pause = max(topicEvery-took, min(took, lastTook))
 				lastTook = took
 			}
 			nextRound = nil
-		case <-s.draining:
+		case <-ts.draining.Done():
 			return
 		}
 		if nextRound == nil && len(shared) > 0 {
@@ -141,17 +192,17 @@ func (s *Server) runSharedPoller() {
 
 // pollShared sends the changes of some topics of the shared poller to their watches. It deletes from shared the topics
 // that nobody watches, and those that get their own poller.
-func (s *Server) pollShared(topics []string, shared map[string]bool) error {
+func (ts *topics) pollShared(topics []string, shared map[string]bool) error {
 	pending := make([][]*watch, 0, len(topics))
 	for _, topic := range topics {
-		if due, watched := s.topics.dueWatches(topic); !watched {
+		if due, watched := ts.dueWatches(topic); !watched {
 			delete(shared, topic)
 		} else if len(due) > 0 {
 			pending = append(pending, due)
 		}
 	}
 	for len(pending) > 0 {
-		changes, err := s.queryLeader(queryFor(pending[:min(len(pending), queryNamesMax)]))
+		changes, err := ts.queryLeader(queryFor(pending[:min(len(pending), queryNamesMax)]))
 		if err != nil {
 			return err
 		}
@@ -160,7 +211,7 @@ func (s *Server) pollShared(topics []string, shared map[string]bool) error {
 			if change != nil && !change.sendTo(pending[i], readAt) {
 				topic := pending[i][0].topic
 				delete(shared, topic)
-				s.channels.work.Go(func() { s.runOwnPoller(topic) })
+				ts.work.Go(func() { ts.runOwnPoller(topic) })
 			}
 		}
 		pending = pending[len(changes):]
@@ -199,38 +250,38 @@ func (c *viewChange) sendTo(watches []*watch, readAt time.Time) bool {
 
 // runOwnPoller polls one semaphore for a while. Then the shared poller tries again, because the semaphore may have
 // shrunk, or the leader may have been upgraded.
-func (s *Server) runOwnPoller(topic string) {
+func (ts *topics) runOwnPoller(topic string) {
 	for range ownPollsMax {
-		s.topics.ownReads <- struct{}{}
-		pause, goOn := s.pollTopic(topic)
-		<-s.topics.ownReads
-		if !goOn || !s.sleepUnlessDraining(pause) {
+		ts.ownReads <- struct{}{}
+		pause, goOn := ts.pollTopic(topic)
+		<-ts.ownReads
+		if !goOn || !ts.sleepUnlessDraining(pause) {
 			return
 		}
 	}
-	s.topics.mu.Lock()
-	defer s.topics.mu.Unlock()
-	s.topics.shareLocked(topic)
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	ts.shareLocked(topic)
 }
 
 // runListPoller polls one of listTopics until nobody watches it.
-func (s *Server) runListPoller(topic string) {
+func (ts *topics) runListPoller(topic string) {
 	for {
-		pause, goOn := s.pollTopic(topic)
-		if !goOn || !s.sleepUnlessDraining(pause) {
+		pause, goOn := ts.pollTopic(topic)
+		if !goOn || !ts.sleepUnlessDraining(pause) {
 			return
 		}
 	}
 }
 
 // pollTopic polls a topic once through the REST API. It returns the pause before the next poll, if there is to be one.
-func (s *Server) pollTopic(topic string) (pause time.Duration, goOn bool) {
-	due, watched := s.topics.dueWatches(topic)
-	if !watched || s.isDraining() {
+func (ts *topics) pollTopic(topic string) (pause time.Duration, goOn bool) {
+	due, watched := ts.dueWatches(topic)
+	if !watched || ts.draining.Err() != nil {
 		return 0, false
 	}
 	start := time.Now()
-	if err := s.updateWatches(topic, due); err != nil {
+	if err := ts.updateWatches(topic, due); err != nil {
 		return topicEvery, true // The time went into waiting for a leader, and not into work.
 	}
 	took := time.Since(start)
@@ -238,11 +289,11 @@ func (s *Server) pollTopic(topic string) (pause time.Duration, goOn bool) {
 }
 
 // sleepUnlessDraining returns true after the pause, or false as soon as the server drains.
-func (s *Server) sleepUnlessDraining(pause time.Duration) bool {
+func (ts *topics) sleepUnlessDraining(pause time.Duration) bool {
 	select {
 	case <-time.After(pause):
 		return true
-	case <-s.draining:
+	case <-ts.draining.Done():
 		return false
 	}
 }
@@ -251,8 +302,8 @@ func (s *Server) sleepUnlessDraining(pause time.Duration) bool {
 //
 // One read is not enough if the list of semaphores is truncated. Say there are 5,000, and a token may see only "ci/*".
 // The first 1,000 may have no such name. So the list is then read again for each distinct set of the tokens' patterns.
-func (s *Server) updateWatches(topic string, watches []*watch) error {
-	all, truncated, err := s.readTopic(topic, nil)
+func (ts *topics) updateWatches(topic string, watches []*watch) error {
+	all, truncated, err := ts.readTopic(topic, nil)
 	if err != nil && !errors.Is(err, errNotFound) {
 		return err
 	}
@@ -260,11 +311,11 @@ func (s *Server) updateWatches(topic string, watches []*watch) error {
 	for _, w := range watches {
 		var patterns []string
 		if truncated {
-			patterns = w.channel.who.Load().Semaphores
+			patterns = w.conn.Who().Semaphores
 		}
 		key := strings.Join(patterns, "\n")
 		if _, read := byPatterns[key]; !read {
-			byPatterns[key], _, err = s.readTopic(topic, patterns)
+			byPatterns[key], _, err = ts.readTopic(topic, patterns)
 			if err != nil {
 				return err
 			}

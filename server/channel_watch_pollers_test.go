@@ -83,7 +83,7 @@ func (c *watchClusterConn) Write(p []byte) (int, error) {
 }
 
 // watchAll opens a channel that watches the semaphores, and reads their first states.
-func (s *replica) watchAll(names ...string) *wsClient {
+func watchAll(s *replica, names ...string) *wsClient {
 	w := s.open(revocable)
 	w.skipSchema = true
 	w.expect("welcome")
@@ -97,7 +97,7 @@ func (s *replica) watchAll(names ...string) *wsClient {
 }
 
 // expectStates reads count states, checks that they come within limit, and returns the last.
-func (w *wsClient) expectStates(count int, limit time.Duration) (last message) {
+func expectStates(w *wsClient, count int, limit time.Duration) (last message) {
 	w.t.Helper()
 	start := time.Now()
 	for range count {
@@ -110,7 +110,7 @@ func (w *wsClient) expectStates(count int, limit time.Duration) (last message) {
 }
 
 // declareLocks declares a template, and returns count names that match it.
-func (s *replica) declareLocks(count int, definition string) (names []string) {
+func declareLocks(s *replica, count int, definition string) (names []string) {
 	s.expectStatus(201, "PUT", "/v1/templates/lock-*", definition)
 	for i := range count {
 		names = append(names, fmt.Sprint("lock-", i))
@@ -130,7 +130,7 @@ func definitionOfSize(kilobytes int) string {
 func TestAllWatchesOfAFollowerShareFourQueriesASecond(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newWatchCluster(t)
-		w := c.follower.watchAll(c.leader.declareLocks(100, "limit=1")...)
+		w := watchAll(c.follower, declareLocks(c.leader, 100, "limit=1")...)
 		time.Sleep(100 * time.Millisecond)
 		c.queries.Store(0)
 
@@ -141,55 +141,8 @@ func TestAllWatchesOfAFollowerShareFourQueriesASecond(t *testing.T) {
 
 		c.leader.expectStatus(200, "PATCH", "/v1/templates/lock-*", "limit=2")
 
-		w.expectStates(100, topicEvery)
+		expectStates(w, 100, topicEvery)
 	})
-}
-
-func TestTimeAloneChangesNoDigest(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveOnVirtualTime(t)
-		const quota = `{"tokens":{"quota":9,"per":"month"}}`
-		s.expectStatus(201, "PUT", "/v1/templates/d*",
-			`{"limit":1,"share_by":"tenant","budgets":`+quota+`,"share_budgets":{"acme":`+quota+`}}`)
-		const request = `{"wait":"1m","cost":{"tokens":1},"attributes":{"tenant":"acme"}}`
-		s.mustAcquire("db", request)
-		go s.doRequest("POST", db+"/acquire", request)
-		s.awaitWaiting(1)
-		q := digestQuery{Names: []string{"db", "disk", "unknown"}, Digests: make([]uint64, 3)}
-		first, err := s.findChanges(q)
-		testenv.NoError(t, err)
-		for i, change := range first {
-			q.Digests[i] = change.Digest
-		}
-
-		time.Sleep(3*time.Second + time.Microsecond)
-		later, err := s.findChanges(q)
-
-		testenv.NoError(t, err)
-		assert.Equal(t, "changes", later, []*viewChange{nil, nil, nil})
-	})
-}
-
-// The leader's clock stands still during a failover. So the same view means later ends of its leases in the next term.
-func TestANewTermChangesTheDigest(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveOnVirtualTime(t)
-		view := &engine.View{}
-
-		if digest := s.digestOf(view, 1); digest == s.digestOf(view, 2) {
-			t.Errorf("got the digest %d in both terms, want two digests", digest)
-		}
-	})
-}
-
-// A watch that is new or behind needs the semaphore, even if the first watch of its topic is up to date.
-func TestAQueryHasADigestOnlyIfAllWatchesOfTheTopicShareIt(t *testing.T) {
-	same := []*watch{{topic: "semaphore:db", digest: 7}, {topic: "semaphore:db", digest: 7}}
-	different := []*watch{{topic: "semaphore:gpu", digest: 7}, {topic: "semaphore:gpu", digest: 6}}
-
-	got := queryFor([][]*watch{same, different})
-
-	assert.Equal(t, "query", got, digestQuery{Names: []string{"db", "gpu"}, Digests: []uint64{7, 0}})
 }
 
 // The status has only the earliest end of a lease, so it stays the same here.
@@ -198,12 +151,12 @@ func TestAWatchHearsOfTheRenewalOfALaterLease(t *testing.T) {
 		s := serveOnVirtualTime(t)
 		s.mustAcquire("db", "limit=2&ttl=10s")
 		later := s.mustAcquire("db", "ttl=1m")
-		w := s.watchAll("db")
+		w := watchAll(s, "db")
 		time.Sleep(2 * time.Second)
 
 		s.expectStatus(200, "POST", "/v1/renew", "lease="+later)
 
-		state := w.expectStates(1, topicEvery)
+		state := expectStates(w, 1, topicEvery)
 		hasFields(t, state, message{"semaphores": nil})
 		assertAtLeast(t, state["leases"].([]any)[0].(message), "ends_in_ms", 59_000)
 	})
@@ -212,13 +165,13 @@ func TestAWatchHearsOfTheRenewalOfALaterLease(t *testing.T) {
 func TestChangesOfOverAMegabyteComeInSeveralResponsesOfOneRound(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newWatchCluster(t)
-		w := c.follower.watchAll(c.leader.declareLocks(60, "limit=1")...)
+		w := watchAll(c.follower, declareLocks(c.leader, 60, "limit=1")...)
 		time.Sleep(100 * time.Millisecond)
 		c.queries.Store(0)
 
 		c.leader.expectStatus(200, "PUT", "/v1/templates/lock-*", definitionOfSize(25))
 
-		w.expectStates(60, topicEvery)
+		expectStates(w, 60, topicEvery)
 		assert.Equal(t, "queries for 1.5 MB", c.queries.Load(), 2)
 		assert.Equal(t, "REST reads", c.restReads.Load(), 0)
 	})
@@ -228,7 +181,7 @@ func TestChangesOfOverAMegabyteComeInSeveralResponsesOfOneRound(t *testing.T) {
 func TestAHugeSemaphoreDelaysNoOtherWatch(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newWatchCluster(t)
-		w := c.follower.watchAll("huge", "db")
+		w := watchAll(c.follower, "huge", "db")
 		c.restDelay.Store(int64(500 * time.Millisecond))
 
 		c.leader.expectStatus(201, "PUT", "/v1/semaphores/huge", definitionOfSize(90))
@@ -236,7 +189,7 @@ func TestAHugeSemaphoreDelaysNoOtherWatch(t *testing.T) {
 			c.leader.mustAcquire("huge", "")
 			c.leader.mustAcquire("db", "limit=3")
 
-			hasFields(t, w.expectStates(1, topicEvery), message{"topic": "semaphore:db"})
+			hasFields(t, expectStates(w, 1, topicEvery), message{"topic": "semaphore:db"})
 		}
 		hasFields(t, w.expect("state"), message{"topic": "semaphore:huge"})
 	})
@@ -247,14 +200,14 @@ func TestAHugeSemaphoreDelaysNoOtherWatch(t *testing.T) {
 func TestADigestIsForgottenWhileASemaphoreHasItsOwnPoller(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveOnVirtualTime(t)
-		w := s.watchAll("db")
+		w := watchAll(s, "db")
 		s.expectStatus(201, "PUT", db, definitionOfSize(35))
 		w.expect("state")
 		time.Sleep(ownPollsMax*topicEvery - time.Millisecond)
 
 		s.expectStatus(204, "DELETE", db, "")
 
-		hasFields(t, w.expectStates(1, topicEvery), message{"gone": []any{"db"}})
+		hasFields(t, expectStates(w, 1, topicEvery), message{"gone": []any{"db"}})
 	})
 }
 
@@ -263,11 +216,11 @@ func TestAnOldLeaderIsReadOverFewConnections(t *testing.T) {
 		c := newWatchCluster(t)
 		c.oldLeader.Store(true)
 		c.restDelay.Store(int64(time.Millisecond))
-		w := c.follower.watchAll(c.leader.declareLocks(100, "limit=1")...)
+		w := watchAll(c.follower, declareLocks(c.leader, 100, "limit=1")...)
 
 		c.leader.mustAcquire("lock-7", "")
 
-		hasFields(t, w.expectStates(1, topicEvery), message{"topic": "semaphore:lock-7"})
+		hasFields(t, expectStates(w, 1, topicEvery), message{"topic": "semaphore:lock-7"})
 		// net/http may dial for a request that then gets another connection.
 		if got := c.connections.Load(); got > 2*ownReadsMax {
 			t.Errorf("got %d connections for 100 watches, want at most %d", got, 2*ownReadsMax)
@@ -280,14 +233,14 @@ func TestRESTReadsEndSoonAfterTheLeaderIsUpgraded(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newWatchCluster(t)
 		c.oldLeader.Store(true)
-		w := c.follower.watchAll("db")
+		w := watchAll(c.follower, "db")
 
 		c.oldLeader.Store(false)
 		time.Sleep(11 * time.Second)
 		c.restReads.Store(0)
 		c.leader.mustAcquire("db", "limit=1")
 
-		w.expectStates(1, topicEvery)
+		expectStates(w, 1, topicEvery)
 		assert.Equal(t, "REST reads", c.restReads.Load(), 0)
 	})
 }
@@ -295,12 +248,12 @@ func TestRESTReadsEndSoonAfterTheLeaderIsUpgraded(t *testing.T) {
 func TestALostQueryDelaysWatchesByAFewSeconds(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newWatchCluster(t)
-		w := c.follower.watchAll("db")
+		w := watchAll(c.follower, "db")
 
 		c.dropQuery.Store(true)
 		c.leader.mustAcquire("db", "limit=1")
 
-		w.expectStates(1, 4*time.Second)
+		expectStates(w, 1, 4*time.Second)
 	})
 }
 
@@ -311,11 +264,11 @@ func TestBadNamesDisturbNoOtherWatch(t *testing.T) {
 		for i := range 8 { // JSON has six bytes for each "<", so these names would exceed queryBytesMax.
 			names = append(names, fmt.Sprint(strings.Repeat("<", 60_000), i))
 		}
-		w := c.follower.watchAll(names...)
+		w := watchAll(c.follower, names...)
 
 		c.leader.mustAcquire("db", "limit=1")
 
-		hasFields(t, w.expectStates(1, topicEvery), message{"topic": "semaphore:db"})
+		hasFields(t, expectStates(w, 1, topicEvery), message{"topic": "semaphore:db"})
 	})
 }
 
@@ -323,15 +276,15 @@ func TestBadNamesDisturbNoOtherWatch(t *testing.T) {
 func TestAWatchThatWasBehindCatchesUp(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveOnVirtualTime(t)
-		slow, fast := s.watchAll("db"), s.watchAll("db")
+		slow, fast := watchAll(s, "db"), watchAll(s, "db")
 
 		for range 5 {
 			s.mustAcquire("db", "limit=5")
-			fast.expectStates(1, topicEvery)
+			expectStates(fast, 1, topicEvery)
 		}
 
 		// The first state was being written, and the second was queued.
-		last := slow.expectStates(3, topicEvery)
+		last := expectStates(slow, 3, topicEvery)
 		assert.Equal(t, "leases in the third state", len(last["leases"].([]any)), 3)
 	})
 }

@@ -47,14 +47,14 @@ type viewChange struct {
 }
 
 // queryLeader returns the leader's result of findChanges.
-func (s *Server) queryLeader(q digestQuery) (changes []*viewChange, err error) {
-	leader, leaderChanged := s.engine.Leader()
+func (ts *topics) queryLeader(q digestQuery) (changes []*viewChange, err error) {
+	leader, leaderChanged := ts.engine.Leader()
 	if leader.Self {
-		return s.findChanges(q)
+		return ts.findChanges(q)
 	}
-	r, _ := http.NewRequestWithContext(s.ctx, http.MethodPost, replicaPath, bytes.NewReader(api.Encode(q)))
+	r, _ := http.NewRequestWithContext(ts.ctx, http.MethodPost, replicaPath, bytes.NewReader(api.Encode(q)))
 	b := httpio.NewResponseBuffer()
-	if err := s.forward(httpio.NewResponseWriter(b), r, watcher, leader, leaderChanged); err != nil {
+	if err := ts.cluster.forward(httpio.NewResponseWriter(b), r, watcher, leader, leaderChanged); err != nil {
 		return nil, err
 	}
 	switch b.Status() {
@@ -68,7 +68,7 @@ func (s *Server) queryLeader(q digestQuery) (changes []*viewChange, err error) {
 }
 
 // serveDigestQuery is the leader's side of queryLeader. No client can call it, since its route is never forwarded.
-func (s *Server) serveDigestQuery(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
+func (ts *topics) serveDigestQuery(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if !isForwarded(r) {
 		return errOnlyForReplicas()
 	}
@@ -77,7 +77,7 @@ func (s *Server) serveDigestQuery(w http.ResponseWriter, r *http.Request, _ *aut
 	if err != nil || len(q.Names) != len(q.Digests) {
 		return httpio.IncompleteBody()
 	}
-	changes, err := s.findChanges(q)
+	changes, err := ts.findChanges(q)
 	if err != nil {
 		return err
 	}
@@ -85,21 +85,21 @@ func (s *Server) serveDigestQuery(w http.ResponseWriter, r *http.Request, _ *aut
 }
 
 // findChanges returns an entry for each of the first names of q, at least one. An unchanged semaphore's entry is nil.
-func (s *Server) findChanges(q digestQuery) (changes []*viewChange, _ error) {
-	leader, _ := s.engine.Leader()
+func (ts *topics) findChanges(q digestQuery) (changes []*viewChange, _ error) {
+	leader, _ := ts.engine.Leader()
 	size := 0
 	for len(changes) < len(q.Names) {
-		views, err := s.engine.Views(s.ctx, q.Names[len(changes):], topicRequestsMax)
+		views, err := ts.engine.Views(ts.ctx, q.Names[len(changes):], topicRequestsMax)
 		if err != nil {
 			return nil, err
 		}
 		for _, found := range views {
-			digest := s.digestOf(found, leader.Term)
+			digest := ts.digestOf(found, leader.Term)
 			if digest == q.Digests[len(changes)] {
 				changes = append(changes, nil)
 				continue
 			}
-			view := api.Encode(s.viewOf(found))
+			view := api.Encode(ts.viewOf(found))
 			size += len(view)
 			if len(view) > viewBytesMax {
 				view = nil
@@ -114,11 +114,11 @@ func (s *Server) findChanges(q digestQuery) (changes []*viewChange, _ error) {
 }
 
 // viewOf converts found, which may be nil, as the REST API does.
-func (s *Server) viewOf(found *engine.View) (view semaphoreView) {
+func (ts *topics) viewOf(found *engine.View) (view semaphoreView) {
 	if found == nil {
 		return view
 	}
-	view.Semaphore = new(s.presenter.DetailedSemaphoreOf(&found.Semaphore))
+	view.Semaphore = new(ts.presenter.DetailedSemaphoreOf(&found.Semaphore))
 	for i := range found.Leases {
 		view.Leases = append(view.Leases, api.LeaseInfoOf(&found.Leases[i], watcher))
 	}

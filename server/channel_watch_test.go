@@ -4,10 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/assert"
 )
 
@@ -18,7 +16,7 @@ import (
 // and ci/*, and team has all scopes for team/*.
 
 // awaitState reads states until done accepts one, and returns it.
-func (w *wsClient) awaitState(what string, done func(message) bool) message {
+func awaitState(w *wsClient, what string, done func(message) bool) message {
 	w.t.Helper()
 	return testenv.Await(w.t, what, func() (message, bool) {
 		m := w.expect("state")
@@ -50,35 +48,13 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 	hasFields(t, changed[0].(message)["status"].(message), message{"in_use": 1.0})
 
 	s.expectStatus(204, "DELETE", "/v1/semaphores/idle", "")
-	deletion := w.awaitState("one is gone", func(m message) bool { return m["gone"] != nil })
+	deletion := awaitState(w, "one is gone", func(m message) bool { return m["gone"] != nil })
 	if fmt.Sprint(deletion["gone"]) != "[idle]" {
 		t.Errorf("got %v as gone, want [idle]", deletion["gone"])
 	}
 
 	w.send(`{"type":"unwatch","ref":"u","topic":"semaphores"}`)
 	w.expect("unwatched")
-}
-
-// The readings of a large topic are seconds apart.
-func TestTimeAloneChangesNoWatchedSemaphore(t *testing.T) {
-	now := time.Now()
-	read := func(after time.Duration, nextEndMS int64) *topicItem {
-		var v api.Semaphore
-		v.Status.NextEndMS = nextEndMS
-		return semaphoreItem(v, now.Add(after))
-	}
-	for name, test := range map[string]struct {
-		// These are the times until the next lease ends, in two readings that are 5 s apart.
-		firstMS, secondMS int64
-		wantChanged       bool
-	}{
-		"an idle semaphore":      {firstMS: 0, secondMS: 0, wantChanged: false},
-		"a lease only got older": {firstMS: 30_000, secondMS: 25_000, wantChanged: false},
-		"a lease was renewed":    {firstMS: 30_000, secondMS: 30_000, wantChanged: true},
-	} {
-		first, second := read(0, test.firstMS), read(5*time.Second, test.secondMS)
-		assert.Equal(t, name+": changed", second.differs(first), test.wantChanged)
-	}
 }
 
 func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
@@ -94,7 +70,7 @@ func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
 		assert.Equal(t, "semaphores in the state", len(state["semaphores"].([]any)), 1)
 
 		go s.doRequest("POST", db+"/acquire", "wait=1m&holder=bert&ttl=1s")
-		m := w.awaitState("it has waiters", func(m message) bool { return m["waiters"] != nil })
+		m := awaitState(w, "it has waiters", func(m message) bool { return m["waiters"] != nil })
 		hasFields(t, firstIn(m, "waiters"), message{"holder": "bert", "ahead": 0.0})
 
 		s.expectStatus(200, "POST", "/v1/release", "lease="+held)
@@ -114,7 +90,7 @@ func TestNodesAndEventsAreWatchedByThoseWhoMay(t *testing.T) {
 	w.send(`{"type":"watch","ref":"e","topic":"events"}`)
 	w.expect("state")
 	s.expectStatus(200, "PATCH", db, "limit=7", ops)
-	m := w.awaitState("an event comes", func(m message) bool { return m["topic"] == "events" })
+	m := awaitState(w, "an event comes", func(m message) bool { return m["topic"] == "events" })
 	hasFields(t, firstIn(m, "events"), message{"type": "semaphore_changed"})
 
 	other := s.open(ci)
@@ -137,7 +113,7 @@ func TestATokenHearsNothingOfSemaphoresThatItIsNotFor(t *testing.T) {
 
 	// The operator hears of the deletion. The page's next state has only the later change of db.
 	s.expectStatus(204, "DELETE", "/v1/semaphores/secret", "", ops)
-	operator.awaitState("the deletion is published", func(m message) bool { return m["gone"] != nil })
+	awaitState(operator, "the deletion is published", func(m message) bool { return m["gone"] != nil })
 	s.expectStatus(200, "PATCH", db, "limit=7", ops)
 	if m := w.expect("state"); m["gone"] != nil || len(m["semaphores"].([]any)) != 1 {
 		t.Errorf("got %v, want one semaphore, and none that is gone", m)

@@ -39,38 +39,38 @@ func isRepeatable(err error) bool {
 }
 
 // onLeader makes a handler run on the leader: other replicas forward the request.
-func (s *Server) onLeader(h httpio.Handler) httpio.Handler {
-	return s.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-		leader, changed := s.engine.Leader()
+func (m *member) onLeader(h httpio.Handler) httpio.Handler {
+	return m.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+		leader, changed := m.engine.Leader()
 		if leader.Self {
-			return s.explainInterruption(r, h(w, r, who))
+			return m.explainInterruption(r, h(w, r, who))
 		}
-		return s.forward(w, r, who, leader, changed)
+		return m.forward(w, r, who, leader, changed)
 	})
 }
 
 // onLeaderWithElection is onLeader for a handler that causes an election. That election must not cancel the forwarded
 // request, so only a timeout does.
-func (s *Server) onLeaderWithElection(h httpio.Handler) httpio.Handler {
-	return s.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-		leader, _ := s.engine.Leader()
+func (m *member) onLeaderWithElection(h httpio.Handler) httpio.Handler {
+	return m.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+		leader, _ := m.engine.Leader()
 		if leader.Self {
-			return s.explainInterruption(r, h(w, r, who))
+			return m.explainInterruption(r, h(w, r, who))
 		}
-		ctx, cancel := context.WithTimeout(s.ctx, recoverTimeout)
+		ctx, cancel := context.WithTimeout(m.ctx, recoverTimeout)
 		defer cancel()
-		return s.forward(w, r, who, leader, ctx.Done())
+		return m.forward(w, r, who, leader, ctx.Done())
 	})
 }
 
 // acrossFailover delays attempt while the leader changes, and calls it again after a repeatableError. A request that
 // may not wait still gets one attempt, whose error names the cause.
-func (s *Server) acrossFailover(attempt httpio.Handler) httpio.Handler {
+func (m *member) acrossFailover(attempt httpio.Handler) httpio.Handler {
 	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		deadline := time.Now().Add(failoverTimeout)
-		mayWait := func() bool { return time.Now().Before(deadline) && s.expectsLeader(r) }
+		mayWait := func() bool { return time.Now().Before(deadline) && m.expectsLeader(r) }
 		for waited := false; ; waited = true {
-			if s.leaderServes() || !mayWait() {
+			if m.leaderServes() || !mayWait() {
 				// A client that has given up may have sent its change to another replica.
 				if waited && admission.Gone(r, httpio.DisconnectProbe(w)) {
 					return httpio.ErrClientLeft
@@ -86,24 +86,24 @@ func (s *Server) acrossFailover(attempt httpio.Handler) httpio.Handler {
 }
 
 // leaderServes reports whether this replica is connected to the leader, or leads and has loaded the state.
-func (s *Server) leaderServes() bool {
-	if !s.Leads() {
-		return s.engine.Ready(noWait) == nil
+func (m *member) leaderServes() bool {
+	if !m.leads() {
+		return m.engine.Ready(noWait) == nil
 	}
-	hasState := s.engine.ConnectedReplicas() > 0 // A leader counts itself once it has loaded the state.
-	return hasState && (s.cfg.Policies == nil || s.cfg.Policies.HasLed())
+	hasState := m.engine.ConnectedReplicas() > 0 // A leader counts itself once it has loaded the state.
+	return hasState && (m.policies == nil || m.policies.HasLed())
 }
 
 // expectsLeader reports whether r should wait here for a leader. In an outage it should not, so that its client learns
 // the cause or tries another replica.
-func (s *Server) expectsLeader(r *http.Request) bool {
+func (m *member) expectsLeader(r *http.Request) bool {
 	// Only the requests that this server makes for a watch bring their principal along. A watch asks again by itself.
 	isWatch := httpio.PrincipalIn(r.Context()) != nil
-	missedLeader := isForwarded(r) && !s.Leads()
-	if isWatch || missedLeader || s.isDraining() || s.engine.CutOff() || s.engine.Leaderless() {
+	missedLeader := isForwarded(r) && !m.leads()
+	if isWatch || missedLeader || m.draining.Err() != nil || m.engine.CutOff() || m.engine.Leaderless() {
 		return false
 	}
-	nodes := s.engine.Nodes()
+	nodes := m.engine.Nodes()
 	answering := 0
 	for _, n := range nodes {
 		// When this replica loses an election, the nodes that voted for the winner are listed as down for a moment.
@@ -116,13 +116,13 @@ func (s *Server) expectsLeader(r *http.Request) bool {
 
 // explainInterruption takes the result of a handler that ran on this leader. If the handler could not finish, as when
 // the reign ended meanwhile, it returns what that means for r. It returns any other result unchanged.
-func (s *Server) explainInterruption(r *http.Request, err error) error {
+func (m *member) explainInterruption(r *http.Request, err error) error {
 	if err == nil {
 		return nil
 	}
 	// ErrNotLeader says only that one step did not run. The handler's earlier steps may have been applied.
 	reignEnded := errors.Is(err, engine.ErrNoLeader) || errors.Is(err, engine.ErrNotLeader)
-	p := s.presenter.ProblemOf(err)
+	p := m.presenter.ProblemOf(err)
 	switch {
 	case reignEnded && isPlainRead(r):
 		return repeatableError{p}

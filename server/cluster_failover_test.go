@@ -29,7 +29,7 @@ const mayBeApplied = "the change may have been applied"
 func operatorRoutes(t *testing.T) (routes []string) {
 	exempt := regexp.MustCompile(
 		`/(acquire|consume|hold|release|renew|ws|replica|readyz|leader|recover|readmit)$|\.json$`)
-	for _, r := range serve(t).echo.Routes() {
+	for _, r := range serve(t).Routes() {
 		if !exempt.MatchString(r.Path) && r.Method != http.MethodHead {
 			routes = append(routes, r.Method+" "+r.Path)
 		}
@@ -162,9 +162,12 @@ func TestARequestWaitsOnlyWhereALeaderIsLikely(t *testing.T) {
 			p.setFault(p.follower, func(context.Context, string, func() error) error { return errors.New("down") })
 			time.Sleep(time.Second)
 		}},
-		"a watch": {request: func(p *virtualPair) { _ = p.follower.get("/v1/semaphores", &struct{}{}) }},
+		"a watch": {request: func(p *virtualPair) {
+			asWatch := httpio.WithPrincipal(context.Background(), auth.Everyone)
+			p.follower.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(asWatch, "GET", "/v1/semaphores", nil))
+		}},
 		"a forwarded request": {request: func(p *virtualPair) {
-			signature := p.leader.signRequest(&auth.Principal{Name: "ops"}, "GET /v1/semaphores")
+			signature, _ := p.leader.Auth().Sign(&auth.Principal{Name: "ops", For: "GET /v1/semaphores"}, "forward")
 			p.follower.expectStatus(503, "GET", "/v1/semaphores", "", forwardedHeader+": "+signature)
 		}},
 		"the routes for monitoring": {request: func(p *virtualPair) {
@@ -195,7 +198,7 @@ func TestARequestDoesNotWaitAtAServerThatIsCutOff(t *testing.T) {
 		p := newVirtualPair(t)
 		p.refusing.Store(true)
 		p.muted.Store(true)
-		testenv.AwaitEqual(t, "the follower is cut off", true, p.follower.engine.CutOff)
+		testenv.AwaitEqual(t, "the follower is cut off", true, p.follower.Engine().CutOff)
 
 		began := time.Now()
 		p.follower.expectStatus(503, "GET", "/v1/semaphores", "", ops)

@@ -49,22 +49,22 @@ func (f *fileReports) recent() (files []api.UnusableFile) {
 }
 
 // unusableFiles returns the files of this server and those that were reported to it, sorted.
-func (s *Server) unusableFiles() []api.UnusableFile {
-	files := append(s.ownUnusableFiles(), s.fileReports.recent()...)
+func (m *member) unusableFiles() []api.UnusableFile {
+	files := append(m.ownUnusableFiles(), m.fileReports.recent()...)
 	slices.SortFunc(files, func(a, b api.UnusableFile) int {
 		return cmp.Or(cmp.Compare(a.Server, b.Server), cmp.Compare(a.Flag, b.Flag))
 	})
 	return files
 }
 
-func (s *Server) ownUnusableFiles() (files []api.UnusableFile) {
-	for name, unusable := range s.cfg.WatchedFiles {
+func (m *member) ownUnusableFiles() (files []api.UnusableFile) {
+	for name, unusable := range m.watchedFiles {
 		if !unusable() {
 			continue
 		}
 		file := api.UnusableFile{Flag: "--" + name}
-		if s.cfg.Advertise != "" {
-			file.Server = addressIn(s.announcement())
+		if m.advertise != "" {
+			file.Server = addressIn(m.announcement())
 		}
 		files = append(files, file)
 	}
@@ -72,34 +72,34 @@ func (s *Server) ownUnusableFiles() (files []api.UnusableFile) {
 }
 
 // reportFiles reports this server's unusable files to the leader, until the server stops.
-func (s *Server) reportFiles() {
+func (m *member) reportFiles() {
 	for {
 		select {
 		case <-time.After(fileReportEvery):
-		case <-s.ctx.Done():
+		case <-m.ctx.Done():
 			return
 		}
-		leader, changed := s.engine.Leader()
+		leader, changed := m.engine.Leader()
 		if leader.Self || leader.ID == "" {
 			continue
 		}
-		for _, file := range s.ownUnusableFiles() {
+		for _, file := range m.ownUnusableFiles() {
 			// The report is in the query, which the signature covers. If it is lost, the next one follows.
 			query := url.Values{"server": {file.Server}, "flag": {file.Flag}}
-			r, _ := http.NewRequestWithContext(s.ctx, http.MethodPut, replicaPath+"?"+query.Encode(), nil)
+			r, _ := http.NewRequestWithContext(m.ctx, http.MethodPut, replicaPath+"?"+query.Encode(), nil)
 			ignored := httpio.NewResponseWriter(httpio.NewResponseBuffer())
-			_ = s.forward(ignored, r, &auth.Principal{Name: s.id}, leader, changed)
+			_ = m.forward(ignored, r, &auth.Principal{Name: m.id}, leader, changed)
 		}
 	}
 }
 
 // noteUnusableFile takes a follower's report. No client can send one, since its route is never forwarded.
-func (s *Server) noteUnusableFile(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
+func (m *member) noteUnusableFile(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if !isForwarded(r) {
 		return errOnlyForReplicas()
 	}
 	query := r.URL.Query()
-	s.fileReports.add(api.UnusableFile{Server: query.Get("server"), Flag: query.Get("flag")})
+	m.fileReports.add(api.UnusableFile{Server: query.Get("server"), Flag: query.Get("flag")})
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

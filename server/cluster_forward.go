@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptrace"
 	"net/http/httputil"
@@ -29,6 +30,7 @@ import (
 // forwarded here: the engine sends them over one connection to replicaPath (cluster_link.go).
 
 const (
+	// replicaPath is the route that only other replicas may call.
 	replicaPath = "/v1/replica"
 	// replicaMessageBytesMax is the largest message between replicas, in bytes. After a change of leader, 100,000
 	// clients may ask at once.
@@ -62,7 +64,7 @@ type proxies struct {
 
 // forLeader returns the proxy for the leader that wrote announced. If that is a new leader, it replaces the previous
 // proxy, whose requests in flight go on.
-func (p *proxies) forLeader(announced string, s *Server) (*proxy, error) {
+func (p *proxies) forLeader(announced string, m *member) (*proxy, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.last != nil && p.last.announced == announced {
@@ -75,24 +77,24 @@ func (p *proxies) forLeader(announced string, s *Server) (*proxy, error) {
 	if p.last != nil {
 		p.last.transport.CloseIdleConnections()
 	}
-	p.last = s.newProxy(announced, leader, target)
+	p.last = m.newProxy(announced, leader, target)
 	return p.last, nil
 }
 
 // newProxy returns a proxy that forwards to target. leader and target are the parsed forms of announced.
-func (s *Server) newProxy(announced string, leader announcement, target *url.URL) *proxy {
+func (m *member) newProxy(announced string, leader announcement, target *url.URL) *proxy {
 	transport := &http.Transport{
 		TLSClientConfig:     leader.client(),
 		MaxIdleConnsPerHost: 100,
 		IdleConnTimeout:     forwardIdleTimeout,
-		DialContext:         s.dialReplica,
+		DialContext:         m.dialReplica,
 	}
 	reverse := httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
 			r.SetURL(target)
-			who := httpio.PrincipalIn(r.In.Context()) // Server.forward made this copy for the request.
-			r.Out.Header.Set(forwardedHeader, s.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
+			who := httpio.PrincipalIn(r.In.Context()) // forward made this copy for the request.
+			r.Out.Header.Set(forwardedHeader, m.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
 			resend.Prevent(r.Out.Header) // If net/http resent a change, it could be applied twice.
 			// A replica repeats its own requests when they fail.
 			if isPlainRead(r.In) || r.In.URL.Path == replicaPath {
@@ -112,7 +114,7 @@ func (s *Server) newProxy(announced string, leader announcement, target *url.URL
 			return checkPathKnown(r)
 		},
 		Transport: transport,
-		ErrorLog:  s.http.ErrorLog,
+		ErrorLog:  slog.NewLogLogger(m.log.Handler(), slog.LevelDebug),
 	}
 	return &proxy{announced: announced, leaderURL: leader.URL, reverse: reverse, transport: transport}
 }
@@ -143,14 +145,14 @@ func retryIfSilent(read *http.Request, transport *http.Transport) *http.Request 
 // signRequest returns a signature of who that is valid only for request, which is a method and a URI. It overwrites
 // who.For. If request is too long or is not valid UTF-8, its hash is signed instead. That is only the fallback, because
 // a leader before 0.12 accepts no hash.
-func (s *Server) signRequest(who *auth.Principal, request string) string {
+func (m *member) signRequest(who *auth.Principal, request string) string {
 	who.For = request
-	signed, _ := s.auth.Sign(who, "forward")            // Without a secret it is empty, and the leader refuses it.
+	signed, _ := m.auth.Sign(who, "forward")            // Without a secret it is empty, and the leader refuses it.
 	if auth.Fits(signed) && utf8.ValidString(request) { // JSON would replace invalid UTF-8.
 		return signed
 	}
 	who.For = requestHash(request)
-	signed, _ = s.auth.Sign(who, "forward")
+	signed, _ = m.auth.Sign(who, "forward")
 	return signed
 }
 
@@ -201,13 +203,13 @@ var (
 // forward sends a request to the leader, with a signature that names its user, and copies the answer to w. It gives up
 // when changed is closed, normally by a change of leader, because a leader whose machine has vanished never answers.
 // After an error, nothing has been written to w. The error is a repeatableError if the request may be sent again.
-func (s *Server) forward(
+func (m *member) forward(
 	w http.ResponseWriter, r *http.Request, who *auth.Principal, leader engine.Leader, changed <-chan struct{},
 ) error {
 	if leader.ID == "" || isForwarded(r) { // Only the client's own replica forwards a request.
-		return repeatableError{s.presenter.NoLeader()}
+		return repeatableError{m.presenter.NoLeader()}
 	}
-	to, err := s.proxies.forLeader(leader.Announce, s)
+	to, err := m.proxies.forLeader(leader.Announce, m)
 	if err != nil {
 		return api.NewProblem(api.KindNoLeader, "%v", err)
 	}
@@ -223,13 +225,13 @@ func (s *Server) forward(
 		select {
 		case <-changed:
 			cancel(errLeaderChanged)
-		case <-s.ctx.Done():
+		case <-m.ctx.Done():
 			cancel(engine.ErrClosed)
 		case <-ctx.Done():
 		}
 	}()
 	sender := *who
-	sender.Address = s.trustedProxies.AddressOf(r, who)
+	sender.Address = m.trustedProxies.AddressOf(r, who)
 	r = r.WithContext(httpio.WithPrincipal(ctx, &sender))
 	r.Header.Set("X-Request-Id", w.Header().Get("X-Request-Id"))
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header)) // Without a span, this does nothing.

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
@@ -24,7 +23,7 @@ import (
 // firewalledLeader is a stub of a leader, and a server that forwards to it through a firewall.
 type firewalledLeader struct {
 	t        *testing.T
-	follower *replica
+	follower *member
 	// requests counts what the leader has received.
 	requests atomic.Int32
 	// flushes counts how often the firewall has forgotten all connections.
@@ -56,12 +55,7 @@ func newFirewalledLeader(t *testing.T) *firewalledLeader {
 		flushes := l.flushes.Load()
 		return firewalledConn{conn, func() bool { return l.flushes.Load() > flushes }}, err
 	}
-	own := testio.NewPipeListener("127.0.0.1:7708")
-	began := time.Now()
-	l.follower = serveAt(t, own, own.Dial, []engine.Node{quorum.NewMemory("memory")}, func(cfg *Config) {
-		cfg.DialReplica = dial
-		cfg.Engine.Now = func() time.Duration { return time.Hour + time.Since(began) }
-	})
+	l.follower = newTestMember(t, dial)
 
 	// Five slow requests at the same time open five connections.
 	var requests sync.WaitGroup

@@ -6,10 +6,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -17,10 +14,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/assert"
-	"github.com/permitd/permitd/server/internal/auth"
-	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // These tests cover what a follower passes on to the leader, and what its clients see of that.
@@ -125,27 +119,6 @@ func TestAClientNoticesNothingWhenTheLeaderStops(t *testing.T) {
 	other.expect("granted")
 }
 
-// The leader's port takes connections and never responds. After 50 ms the follower learns of a change of leader.
-func TestARequestToALeaderThatHasVanishedEndsWithItsReign(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	silent, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = silent.Close() }()
-	leaderChanged := make(chan struct{})
-	response := httptest.NewRecorder()
-	time.AfterFunc(50*time.Millisecond, func() { close(leaderChanged) })
-	leader := engine.Leader{ID: "stub", Announce: "http://" + silent.Addr().String()}
-
-	request := httptest.NewRequest("GET", "/v1/semaphores", nil)
-	err = s.forward(httpio.NewResponseWriter(response), request, auth.Everyone, leader, leaderChanged)
-	if p := s.presenter.ProblemOf(err); p.Kind != api.KindNoLeader || !strings.Contains(p.Detail, "retry") {
-		t.Errorf("got %s: %s; want %s with the advice to retry", p.Kind, p.Detail, api.KindNoLeader)
-	}
-}
-
 // selfSigned returns a certificate for permitd.example.
 func selfSigned() tls.Certificate {
 	template := &x509.Certificate{DNSNames: []string{"permitd.example"}, NotAfter: time.Now().Add(time.Hour)}
@@ -227,38 +200,4 @@ func TestAFollowerTellsAWaiterThatAnotherTenantHasPassedIt(t *testing.T) {
 	w.send(`{"type":"acquire","ref":"b","semaphore":"db","attributes":{"tenant":"beta"},"priority":100}`)
 	hears("b: 0 ahead, 0 in total")
 	hears("a: 0 ahead, 1 in total")
-}
-
-// A stub of the leader responds with 404. The follower rewrites the text only if the leader does not know the path.
-func TestAFollowerSaysThatTheLeaderIsTooOldForAPath(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	for _, test := range []struct{ kind, detail, want string }{
-		{
-			kind:   "not_found",
-			detail: "path not found; a / within a name is written %2F",
-			want:   "the leader still runs an older release",
-		},
-		{kind: "not_found", detail: "this server runs no policies", want: "this server runs no policies"},
-		{kind: "unknown_semaphore", detail: "there is no semaphore path not found", want: "there is no semaphore"},
-	} {
-		old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			w.WriteHeader(http.StatusNotFound)
-			_, _ = io.WriteString(w, `{"status":404,"kind":"`+test.kind+`","detail":"`+test.detail+`"}`)
-		}))
-
-		w := httptest.NewRecorder()
-		rw := httpio.NewResponseWriter(w)
-		r := httptest.NewRequest("GET", db+"/balances", nil)
-		err := s.forward(rw, r, &auth.Principal{}, engine.Leader{ID: "stub", Announce: old.URL}, nil)
-		old.Close()
-		if err != nil {
-			s.fail(rw, r, err)
-		}
-		p := problemIn(t, w.Body.String())
-		if w.Code != 404 || p.Kind != test.kind {
-			t.Errorf("got %d %s, want 404 %s", w.Code, w.Body, test.kind)
-		}
-		assert.Contains(t, p.Detail, test.want)
-	}
 }

@@ -37,7 +37,7 @@ type oddRequest struct {
 var varying = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|_ms":[\d.]+|"replica":"\w+"`)
 
 // sendRaw returns the status, headers and body of the final answer, without what varies.
-func (s *replica) sendRaw(t *testing.T, method, path string, odd oddRequest) (head, body string) {
+func sendRaw(s *replica, t *testing.T, method, path string, odd oddRequest) (head, body string) {
 	t.Helper()
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	if err != nil {
@@ -71,9 +71,9 @@ func (s *replica) sendRaw(t *testing.T, method, path string, odd oddRequest) (he
 }
 
 // forwardedRoutes returns a method and a path for each route that a follower may forward, with deletions last.
-func (s *replica) forwardedRoutes() (routes []string) {
+func forwardedRoutes(s *replica) (routes []string) {
 	servedLocally := regexp.MustCompile(`/(acquire|consume|hold|release|renew|ws|replica|tokens)$|/policies`)
-	for _, r := range s.echo.Routes() {
+	for _, r := range s.Routes() {
 		if strings.HasPrefix(r.Path, "/v1/") && !servedLocally.MatchString(r.Path) {
 			routes = append(routes, r.Method+" "+r.Path)
 		}
@@ -98,7 +98,7 @@ var oddRequests = map[string]oddRequest{
 	"a query that is not UTF-8":      {query: "?share=\xff"},
 	"an empty query":                 {query: "?"},
 	"a repeated parameter":           {query: "?share=b&share=a&&#"},
-	"a long query":                   {query: "?share=" + strings.Repeat("a", headerBytesMax*3/4)},
+	"a long query":                   {query: "?share=" + strings.Repeat("a", HeaderBytesMax*3/4)},
 	"a query of 7 KB":                {query: "?share=" + strings.Repeat("a", 7000)},
 	"a query that JSON makes long":   {query: "?share=" + strings.Repeat("<", 1500)},
 	"a condition":                    {headers: "If-Match: \"99\"\nIf-None-Match: *\n"},
@@ -125,7 +125,7 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			semaphore := cmp.Or(odd.name, "db")
 			fill := strings.NewReplacer(":name", semaphore, ":pattern", semaphore+"*", ":id", "0123456789abcdef")
-			for _, route := range leader.forwardedRoutes() {
+			for _, route := range forwardedRoutes(leader) {
 				method, path, _ := strings.Cut(fill.Replace(route), " ")
 				sent := odd
 				if method == http.MethodPut || method == http.MethodPatch {
@@ -135,8 +135,8 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 					sent.body = "unknown=1" // A rotation would begin an election.
 				}
 
-				wantHead, wantBody := leader.sendRaw(t, method, path, sent)
-				gotHead, gotBody := followers[0].sendRaw(t, method, path, sent)
+				wantHead, wantBody := sendRaw(leader, t, method, path, sent)
+				gotHead, gotBody := sendRaw(followers[0], t, method, path, sent)
 
 				if ofCluster.MatchString(route) && strings.HasPrefix(wantHead, "200") {
 					wantBody, gotBody = "", ""
@@ -158,8 +158,8 @@ func TestAFollowerRefusesABodyThatBreaksOffAsTheLeaderDoes(t *testing.T) {
 		"a chunk is malformed":  {headers: "Transfer-Encoding: chunked\n", body: "1\r\n{\r\nzz\r\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, want := leader.sendRaw(t, http.MethodPut, db, odd)
-			head, got := followers[0].sendRaw(t, http.MethodPut, db, odd)
+			_, want := sendRaw(leader, t, http.MethodPut, db, odd)
+			head, got := sendRaw(followers[0], t, http.MethodPut, db, odd)
 
 			if !strings.HasPrefix(head, "400") || got != want {
 				t.Errorf("got %s with %s, want 400 with %s", head, got, want)

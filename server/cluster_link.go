@@ -33,9 +33,9 @@ import (
 // cluster_forward.go passes on the other requests.
 
 // dialReplica connects to another replica. The connection fails soon after the machine at its other end has vanished.
-func (s *Server) dialReplica(ctx context.Context, network, address string) (net.Conn, error) {
-	if s.cfg.DialReplica != nil {
-		return s.cfg.DialReplica(ctx, network, address)
+func (m *member) dialReplica(ctx context.Context, network, address string) (net.Conn, error) {
+	if m.customDial != nil {
+		return m.customDial(ctx, network, address)
 	}
 	dialer := net.Dialer{Timeout: replicaDialTimeout}
 	c, err := dialer.DialContext(ctx, network, address)
@@ -53,13 +53,13 @@ type announcement struct {
 }
 
 // announcement returns this server's announcement as text: "http://ADDRESS", or "https://ADDRESS FINGERPRINT".
-func (s *Server) announcement() string {
-	address := s.cfg.Advertise
-	if s.cfg.AdvertiseFunc != nil {
-		address = s.cfg.AdvertiseFunc()
+func (m *member) announcement() string {
+	address := m.advertise
+	if m.advertiseFunc != nil {
+		address = m.advertiseFunc()
 	}
-	if s.linkTLS != nil {
-		return "https://" + address + " " + s.linkTLS.fingerprint
+	if m.linkTLS != nil {
+		return "https://" + address + " " + m.linkTLS.fingerprint
 	}
 	return "http://" + address
 }
@@ -143,9 +143,9 @@ func (a *announcement) client() *tls.Config {
 }
 
 // dial opens the WebSocket to the leader that wrote announced. The engine calls it as engine.Config.Dial.
-func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error) {
+func (m *member) dial(ctx context.Context, announced string) (engine.Conn, error) {
 	select {
-	case <-s.opened: // The engine may dial before s.engine is set, which signing needs.
+	case <-m.attached: // The engine may dial before Attach, but signing needs the engine.
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -153,7 +153,7 @@ func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	signed, err := s.auth.Sign(&auth.Principal{Name: s.id, For: "GET " + replicaPath}, "forward")
+	signed, err := m.auth.Sign(&auth.Principal{Name: m.id, For: "GET " + replicaPath}, "forward")
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +166,7 @@ func (s *Server) dial(ctx context.Context, announced string) (engine.Conn, error
 	removeCloseHook := func() bool { return true }
 	defer func() { removeCloseHook() }()
 	d := websocket.Dialer{TLSClientConfig: a.client(), NetDial: func(network, address string) (net.Conn, error) {
-		c, err := s.dialReplica(ctx, network, address)
+		c, err := m.dialReplica(ctx, network, address)
 		if err == nil {
 			removeCloseHook = context.AfterFunc(ctx, func() { _ = c.Close() })
 		}
@@ -189,27 +189,27 @@ func errOnlyForReplicas() error {
 }
 
 // serveReplica is the leader's side of dial. It serves a follower's WebSocket until that connection ends.
-func (s *Server) serveReplica(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (m *member) serveReplica(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if who.For != "GET "+replicaPath {
 		return errOnlyForReplicas()
 	}
-	leader, _ := s.engine.Leader()
+	leader, _ := m.engine.Leader()
 	if !leader.Self {
-		return s.presenter.NoLeader()
+		return m.presenter.NoLeader()
 	}
 	// Since the request was authenticated, this reign may have begun with a new secret. A replica must not join without
 	// that secret.
-	if _, err := s.verifyForwarded(r); err != nil {
+	if _, err := m.verifyForwarded(r); err != nil {
 		return err
 	}
-	s.work.Add(1) // net/http's Shutdown waits for this request only until the upgrade. s.work covers the rest.
-	defer s.work.Done()
+	m.work.Add(1) // net/http's Shutdown waits for this request only until the upgrade. m.work covers the rest.
+	defer m.work.Done()
 	socket, err := httpio.Upgrade(w, r)
 	if err != nil {
 		return err
 	}
-	if err := s.engine.ServeTerm(newLink(socket), who.Name, leader.Term); err != nil {
-		s.log.Debug("the connection of a replica ended", "address", r.RemoteAddr, "error", err)
+	if err := m.engine.ServeTerm(newLink(socket), who.Name, leader.Term); err != nil {
+		m.log.Debug("the connection of a replica ended", "address", r.RemoteAddr, "error", err)
 	}
 	return nil
 }

@@ -27,8 +27,8 @@ var deprecatedLimits = map[string]int64{
 	"wait_ms": api.WaitMaxHeld.Milliseconds(),
 }
 
-func (s *Server) deprecatedWelcome() api.DeprecatedWelcome {
-	return api.DeprecatedWelcome{strings.TrimSuffix(s.events.prefix, "-"), deprecatedLimits}
+func (cs *channels) deprecatedWelcome() api.DeprecatedWelcome {
+	return api.DeprecatedWelcome{Replica: cs.replicaID, Limits: deprecatedLimits}
 }
 
 // deprecatedCancelledOf describes a request, which may be nil. channel.mu is held.
@@ -60,12 +60,12 @@ func (c *channel) semaphoreOfLegacyLease(lease string) string {
 
 // withDeprecatedWaiters adds the field "others", for the waiters at other replicas. It is always empty, since the
 // leader lists all waiters.
-func (s *Server) withDeprecatedWaiters(waiters api.List[api.WaiterInfo]) any {
+func (op *handlers) withDeprecatedWaiters(waiters api.List[api.WaiterInfo]) any {
 	return struct {
 		api.List[api.WaiterInfo]
 		Replica string `json:"replica"`
 		Others  [0]any `json:"others"`
-	}{List: waiters, Replica: s.deprecatedWelcome().Replica}
+	}{List: waiters, Replica: op.events.ReplicaID()}
 }
 
 // withDeprecatedReport extends the answer to a dry run, which had the shape of a policy.
@@ -80,8 +80,8 @@ func withDeprecatedReport(name string, r policies.Report) any {
 }
 
 // withDeprecatedAnswer adds the policy's revision and SHA-256 to an evaluation, unless the request named a version.
-func (s *Server) withDeprecatedAnswer(name, version string, a policies.Answer) any {
-	p, err := s.cfg.Policies.Get(s.ctx, name)
+func (op *handlers) withDeprecatedAnswer(name, version string, a policies.Answer) any {
+	p, err := op.policies.Get(op.ctx, name)
 	if err != nil || version != "" {
 		return a
 	}
@@ -118,8 +118,8 @@ type deprecatedRecover struct {
 }
 
 // resolveIndexes replaces each entry of names that is a node's index, such as "2", with that node's name.
-func (s *Server) resolveIndexes(names []string) {
-	for index, n := range s.engine.Nodes() {
+func (op *handlers) resolveIndexes(names []string) {
+	for index, n := range op.engine.Nodes() {
 		if i := slices.Index(names, strconv.Itoa(index)); i >= 0 {
 			names[i] = n.Name
 		}

@@ -84,7 +84,7 @@ func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
 	t.Parallel()
 	s := servePolicies(t)
-	refused, _ := json.Marshal(s.presenter.RefusalOf("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
+	refused, _ := json.Marshal(new(api.Presenter).RefusalOf("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
 	text := string(refused)
 	if !strings.HasPrefix(text, `{"type":"refused","ref":"1"`) || !strings.Contains(text, `"limit":9`) {
 		t.Errorf("got %s, want the type refused and the ref 1 first, and then the limit 9", text)

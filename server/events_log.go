@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"crypto/rand"
 	"fmt"
 	"log/slog"
@@ -16,6 +17,8 @@ import (
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/monitor"
 )
 
 // This file keeps the recent events in memory, for the list /v1/events and for event streams. There are three kinds:
@@ -55,8 +58,25 @@ func previousPolicyOf(before, after *engine.Definition) *api.PreviousPolicy {
 	return &api.PreviousPolicy{Name: old.Name, Config: config}
 }
 
+// eventsConfig is what a Log needs. All fields but TrustedProxies are required.
+type eventsConfig struct {
+	// Log gets a line for each action of an operator.
+	Log *slog.Logger
+	// Metrics counts those actions.
+	Metrics        *monitor.Monitor
+	TrustedProxies httpio.TrustedProxies
+}
+
 // events holds the most recent events. It is safe for concurrent use.
 type events struct {
+	log            *slog.Logger
+	metrics        *monitor.Monitor
+	trustedProxies httpio.TrustedProxies
+	// ctx and engine are set by Attach.
+	ctx    context.Context
+	engine *engine.Engine
+	audit  auditStore
+
 	// prefix begins each id. It distinguishes the ids from those of other replicas and of earlier runs.
 	prefix string
 	// savedUpTo is the number of the last audit event that is stored.
@@ -76,9 +96,26 @@ type events struct {
 	changed chan struct{}
 }
 
-func newEvents() *events {
-	return &events{prefix: strings.ToLower(rand.Text()[:8]) + "-", changed: make(chan struct{})}
+// newEvents returns an empty log. The engine may call its methods Note… at once. All others need Attach first.
+func newEvents(cfg eventsConfig) *events {
+	return &events{
+		log:            cfg.Log,
+		metrics:        cfg.Metrics,
+		trustedProxies: cfg.TrustedProxies,
+		audit:          auditStore{lock: make(chan struct{}, 1)},
+		prefix:         strings.ToLower(rand.Text()[:8]) + "-",
+		changed:        make(chan struct{}),
+	}
 }
+
+// Attach gives the log the engine that stores the audit events. Calls to that engine end with ctx.
+func (e *events) Attach(ctx context.Context, store *engine.Engine) {
+	e.ctx = ctx
+	e.engine = store
+}
+
+// ReplicaID returns the text with which the ids of this process's events begin. It differs for each start of a server.
+func (e *events) ReplicaID() string { return strings.TrimSuffix(e.prefix, "-") }
 
 // add adds an event that no operator has caused, such as an election. It is kept only in memory.
 func (e *events) add(v api.Event) { e.insert(entry{Event: v}) }
@@ -212,19 +249,19 @@ func (e *events) locate(id string) (from int, seen int64) {
 
 // recordAudit writes what an operator did to the server's log and to the audit log. Call it before the request is
 // answered: an operator who got an answer should find the event after a failover.
-func (s *Server) recordAudit(r *http.Request, who *auth.Principal, actions ...api.Event) {
-	s.recordFirst(r, who, len(actions), actions)
+func (e *events) recordAudit(r *http.Request, who *auth.Principal, actions ...api.Event) {
+	e.recordFirst(r, who, len(actions), actions)
 }
 
 // recordFirst is like recordAudit, but only the first listedMax actions go into the audit log. The others go only to
 // the server's log and to streams.
-func (s *Server) recordFirst(r *http.Request, who *auth.Principal, listedMax int, actions []api.Event) {
-	_ = s.loadAuditLog() // If this fails, the stored events are unknown, and a repeated request may be listed twice.
+func (e *events) recordFirst(r *http.Request, who *auth.Principal, listedMax int, actions []api.Event) {
+	_ = e.loadAuditLog() // If this fails, the stored events are unknown, and a repeated request may be listed twice.
 	for i, v := range actions {
 		v.By = who.Name
 		v.Issuer = who.Issuer
-		v.Address = s.trustedProxies.AddressOf(r, who)
-		s.metrics.Acted(v.Type)
+		v.Address = e.trustedProxies.AddressOf(r, who)
+		e.metrics.Acted(v.Type)
 		fields := []any{"act", v.Type, "by", v.By, issuerAttr(who), "address", v.Address}
 		for name, value := range map[string]string{
 			"semaphore":       v.Semaphore,
@@ -243,12 +280,12 @@ func (s *Server) recordFirst(r *http.Request, who *auth.Principal, listedMax int
 				fields = append(fields, name, value)
 			}
 		}
-		s.log.Info("operator", fields...)
+		e.log.Info("operator", fields...)
 		v.Reason = fmt.Sprintf("%.*s", auditTextMax, v.Reason)
 		v.Definition = fmt.Sprintf("%.*s", auditTextMax, v.Definition)
-		s.events.insert(entry{Event: v, audit: true, unlisted: i >= listedMax})
+		e.insert(entry{Event: v, audit: true, unlisted: i >= listedMax})
 	}
-	s.saveAuditLog()
+	e.saveAuditLog()
 }
 
 // eventsFor returns an event for each semaphore of a lease.

@@ -38,14 +38,14 @@ type auditStore struct {
 }
 
 // loadAuditLog adds the stored audit events to the events in memory, once in each term.
-func (s *Server) loadAuditLog() error {
-	s.audit.lock <- struct{}{}
-	defer func() { <-s.audit.lock }()
-	leader, _ := s.engine.Leader()
-	if leader.Term == s.audit.term {
+func (e *events) loadAuditLog() error {
+	e.audit.lock <- struct{}{}
+	defer func() { <-e.audit.lock }()
+	leader, _ := e.engine.Leader()
+	if leader.Term == e.audit.term {
 		return nil
 	}
-	values, err := s.engine.Read(s.ctx, engine.ActsPrefix)
+	values, err := e.engine.Read(e.ctx, engine.ActsPrefix)
 	if err != nil {
 		return err
 	}
@@ -57,21 +57,21 @@ func (s *Server) loadAuditLog() error {
 		}
 	}
 	slices.SortFunc(stored, func(a, b auditRecord) int { return cmp.Compare(a.Number, b.Number) })
-	s.events.merge(stored)
-	s.audit.term = leader.Term
+	e.merge(stored)
+	e.audit.term = leader.Term
 	return nil
 }
 
 // saveAuditLog writes the unsaved audit events to the nodes, and waits for that. They stay unsaved for a later call if
 // the write fails, the storage format is too old for an audit log, or the nodes are out of memory.
-func (s *Server) saveAuditLog() {
-	if s.engine.Format() < engine.FormatHistory || s.engine.Full() {
+func (e *events) saveAuditLog() {
+	if e.engine.Format() < engine.FormatHistory || e.engine.Full() {
 		return
 	}
-	s.audit.lock <- struct{}{}
-	defer func() { <-s.audit.lock }()
-	for batch := range slices.Chunk(s.events.unsavedAuditEvents(), auditEventsPerBatch) {
-		err := s.engine.Change(s.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
+	e.audit.lock <- struct{}{}
+	defer func() { <-e.audit.lock }()
+	for batch := range slices.Chunk(e.unsavedAuditEvents(), auditEventsPerBatch) {
+		err := e.engine.Change(e.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
 			count, _ := strconv.Atoi(read(auditCountKey)) // A missing count is 0.
 			for _, v := range batch {
 				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v.Event}) // Strings and numbers cannot fail.
@@ -84,15 +84,17 @@ func (s *Server) saveAuditLog() {
 		if err != nil {
 			return
 		}
-		s.events.savedUpTo.Store(batch[len(batch)-1].number)
+		e.savedUpTo.Store(batch[len(batch)-1].number)
 	}
 }
 
-// retryAuditSave stores the audit events that could not be stored when they happened.
-func (s *Server) retryAuditSave() {
-	if len(s.events.unsavedAuditEvents()) > 0 {
-		s.work.Go(s.saveAuditLog)
+// syncAuditLog stores the audit events that could not be stored when they happened, and loads those of earlier leaders.
+// The leader calls it regularly, so after an error the next call tries again.
+func (e *events) syncAuditLog() {
+	if len(e.unsavedAuditEvents()) > 0 {
+		e.saveAuditLog()
 	}
+	_ = e.loadAuditLog()
 }
 
 func (e *events) unsavedAuditEvents() (unsaved []entry) {

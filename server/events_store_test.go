@@ -24,10 +24,10 @@ func TestOnlyTheLatestActsAreStored(t *testing.T) {
 	if err := s.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	s = serveOn(t, s.cfg.Engine.Nodes)
+	s = serveOn(t, s.config.Engine.Nodes)
 
 	text := s.expectStatus(200, "GET", "/v1/events", "")
-	stored, err := s.engine.Read(t.Context(), engine.ActsPrefix)
+	stored, err := s.Engine().Read(t.Context(), engine.ActsPrefix)
 	testenv.NoError(t, err)
 	assert.Equal(t, "listed declarations", strings.Count(text, "semaphore_declared"), eventsMax)
 	assert.Equal(t, "stored records, of which one is a counter", len(stored), eventsMax+1)

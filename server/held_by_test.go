@@ -17,7 +17,7 @@ import (
 // db is the path /v1/semaphores/db.
 
 // onlyLease returns the one item in the list of db's leases.
-func (s *replica) onlyLease(headers ...string) message {
+func onlyLease(s *replica, headers ...string) message {
 	s.t.Helper()
 	var list struct{ Items []message }
 	assert.MustUnmarshal(s.t, s.expectStatus(200, "GET", db+"/leases", "", headers...), &list)
@@ -28,7 +28,7 @@ func (s *replica) onlyLease(headers ...string) message {
 }
 
 // refusalsOfEachWay asks for db, which must be full, over REST, hold streams and the lease channel.
-func (s *replica) refusalsOfEachWay(token string) map[string]message {
+func refusalsOfEachWay(s *replica, token string) map[string]message {
 	s.t.Helper()
 	var rest, hold message
 	assert.MustUnmarshal(s.t, s.expectStatus(423, "POST", db+"/acquire", "wait=0", token), &rest)
@@ -45,15 +45,15 @@ func TestARefusalNamesTheHolderOnlyToReadersAtAFollowerAndAfterAFailover(t *test
 	s := others[0]
 	leader.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1", ops)
 	s.expectStatus(200, "POST", db+"/acquire", "ttl=10m&holder=nightly", ci)
-	want := message{"id": leader.onlyLease(ops)["id"], "holder": "nightly", "principal": "ci"}
+	want := message{"id": onlyLease(leader, ops)["id"], "holder": "nightly", "principal": "ci"}
 	check := func() {
-		for way, refusal := range s.refusalsOfEachWay(ops) {
+		for way, refusal := range refusalsOfEachWay(s, ops) {
 			got, named := refusal["held_by"].(message)
 			assert.Equal(t, way+" names the holder", named, true)
 			hasFields(t, got, want)
 			assert.Lacks(t, refusal["detail"].(string), "nightly")
 		}
-		for way, refusal := range s.refusalsOfEachWay(ci) {
+		for way, refusal := range refusalsOfEachWay(s, ci) {
 			assert.Equal(t, "held_by without the scope read, over "+way, refusal["held_by"], nil)
 		}
 		assert.Lacks(t, s.expectStatus(429, "POST", db+"/consume", "", ops), "held_by")
@@ -83,7 +83,7 @@ func TestARefusalNamesTheHolderOnlyIfTheWaiterStillMayRead(t *testing.T) {
 			w.expect("waiting")
 			synctest.Wait()
 
-			testenv.NoError(t, s.cfg.Tokens.Replace([]byte(entry+ciEntry)))
+			testenv.NoError(t, s.config.Tokens.Replace([]byte(entry+ciEntry)))
 
 			var overREST message
 			assert.MustUnmarshal(t, <-rest, &overREST)
@@ -112,9 +112,9 @@ func TestTheListOfLeasesKeepsTheTimeOfAGrantThroughAnOutage(t *testing.T) {
 		testenv.NoError(t, first.Shutdown(t.Context()))
 
 		time.Sleep(time.Hour)
-		s := serveOnVirtualTime(t, func(c *Config) { c.Engine.Nodes = first.cfg.Engine.Nodes })
+		s := serveOnVirtualTime(t, func(c *Config) { c.Engine.Nodes = first.config.Engine.Nodes })
 
-		listed := s.onlyLease()
+		listed := onlyLease(s)
 		var revoked, broken message
 		assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/leases/"+listed["id"].(string)+"/revoke", ""), &revoked)
 		assert.MustUnmarshal(t, s.expectStatus(200, "DELETE", db+"/leases/"+listed["id"].(string), ""), &broken)
@@ -131,11 +131,11 @@ func TestTheListOfLeasesSaysKeptOnlyWhileTheHolderIsConnected(t *testing.T) {
 	w.expect("welcome")
 	w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"10m","grace":"10m"}`)
 	lease := w.expect("granted")["lease"]
-	hasFields(t, s.onlyLease(), message{"kept": true})
+	hasFields(t, onlyLease(s), message{"kept": true})
 
 	testenv.NoError(t, w.Close())
 	testenv.Await(t, "the lease is not kept", func() (message, bool) {
-		listed := s.onlyLease()
+		listed := onlyLease(s)
 		return listed, listed["kept"] == nil
 	})
 

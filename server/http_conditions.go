@@ -71,7 +71,7 @@ func tagsOf(r *http.Request, header string) (tags []string, err error) {
 // The engine itself checks the two usual forms, If-Match with one revision and a PUT with If-None-Match: *. It also
 // recognizes a retry of such a change. Any other form is checked here. For example, If-Match: "3", "4" at revision 4
 // becomes the condition that the revision is still 4.
-func (s *Server) conditionOf(
+func (op *handlers) conditionOf(
 	r *http.Request, name string, currentRev func(name string) (int64, error),
 ) (engine.Condition, error) {
 	match, err := tagsOf(r, "If-Match")
@@ -92,7 +92,7 @@ func (s *Server) conditionOf(
 		}
 	}
 	rev, err := currentRev(name)
-	if err != nil && (!mayCreate || s.presenter.ProblemOf(err).Status != http.StatusNotFound) {
+	if err != nil && (!mayCreate || op.presenter.ProblemOf(err).Status != http.StatusNotFound) {
 		return engine.Condition{}, err
 	}
 	exists := err == nil
@@ -115,17 +115,17 @@ func (s *Server) conditionOf(
 	return engine.Condition{IfRev: rev, IfAbsent: !exists}, nil
 }
 
-func (s *Server) semaphoreRev(name string) (int64, error) {
-	found, err := s.engine.Semaphore(s.ctx, name)
+func (op *handlers) semaphoreRev(name string) (int64, error) {
+	found, err := op.engine.Semaphore(op.ctx, name)
 	return found.Rev, err
 }
 
-func (s *Server) templateRev(pattern string) (int64, error) {
-	found, err := s.engine.Template(s.ctx, pattern)
+func (op *handlers) templateRev(pattern string) (int64, error) {
+	found, err := op.engine.Template(op.ctx, pattern)
 	return found.Rev, err
 }
 
-func (s *Server) policyRev(name string) (int64, error) {
-	found, err := s.cfg.Policies.Get(s.ctx, name)
+func (op *handlers) policyRev(name string) (int64, error) {
+	found, err := op.policies.Get(op.ctx, name)
 	return found.Rev, err
 }

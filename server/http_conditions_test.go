@@ -1,11 +1,8 @@
 package server
 
 import (
-	"net/http"
 	"strings"
 	"testing"
-
-	"github.com/permitd/permitd/engine"
 )
 
 // These tests cover If-Match and If-None-Match. The ETag of a definition is its revision, which begins at 1 and grows
@@ -54,32 +51,6 @@ func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 			if w.Code != step.status {
 				t.Errorf("%s %+v: got %d %s, want %d", path, step, w.Code, w.Body, step.status)
 			}
-		}
-	}
-}
-
-func TestIfMatchTakesWhatRelease03Took(t *testing.T) {
-	t.Parallel()
-	for tag, rev := range map[string]int64{
-		`""7""`: 7, `07`: 7, `"07"`: 7, `+7`: 7, `"7`: 7, `7"`: 7, `W/""+07`: 7,
-		`W/`: 0, ``: 0, // An empty tag sets no condition.
-	} {
-		r := &http.Request{Method: http.MethodPut, Header: http.Header{"If-Match": {tag}}}
-		if c, err := new(Server).conditionOf(r, "db", nil); err != nil || c != (engine.Condition{IfRev: rev}) {
-			t.Errorf("%s: got %+v, %v; want only IfRev %d", tag, c, err, rev)
-		}
-	}
-}
-
-// If-Match: * demands that the semaphore exists. Only a PUT could create it, so only a PUT needs a condition.
-func TestAStarTiesOnlyAPutToARevision(t *testing.T) {
-	t.Parallel()
-	currentRev := func(string) (int64, error) { return 7, nil }
-	for method, rev := range map[string]int64{"PUT": 7, "PATCH": 0, "DELETE": 0} {
-		r := &http.Request{Method: method, Header: http.Header{"If-Match": {"*"}}}
-		c, err := new(Server).conditionOf(r, "db", currentRev)
-		if err != nil || c != (engine.Condition{IfRev: rev}) {
-			t.Errorf("%s: got %+v, %v; want only IfRev %d", method, c, err, rev)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 	s := serveTeam(t)
 	for i := range topicItems + 1 {
 		name := fmt.Sprint("foreign/", i)
-		_, _, err := s.engine.Put(t.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, "")
+		_, _, err := s.Engine().Put(t.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, "")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -27,9 +27,12 @@ type replica struct {
 	*Server
 	t   *testing.T
 	url string
-
+	// config is what the server was started with.
+	config Config
+	// stopped is true once Shutdown has been called.
+	stopped atomic.Bool
 	// dialContext connects to the server. It is nil for TCP.
-	dialContext func(ctx context.Context, network, address string) (net.Conn, error)
+	dialContext dialFunc
 }
 
 // serve starts a server on a node in memory. It is stopped with the test.
@@ -50,8 +53,7 @@ func serveOn(t *testing.T, nodes []engine.Node, change ...func(*Config)) *replic
 
 // serveAt starts a server on a listener, and waits until it is ready. dial reaches that listener, and is nil for TCP.
 func serveAt(
-	t *testing.T, l net.Listener, dial func(context.Context, string, string) (net.Conn, error), nodes []engine.Node,
-	change ...func(*Config),
+	t *testing.T, l net.Listener, dial dialFunc, nodes []engine.Node, change ...func(*Config),
 ) *replica {
 	t.Helper()
 	cfg := Config{Engine: engine.Config{Nodes: nodes}, Version: "test", LocalOnly: true}
@@ -61,16 +63,21 @@ func serveAt(
 	for _, c := range change {
 		c(&cfg)
 	}
-	s, err := New(cfg)
+	started, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+	scheme := "http://"
+	if cfg.TLS != nil {
+		scheme = "https://"
+	}
+	s := &replica{Server: started, t: t, url: scheme + l.Addr().String(), config: cfg, dialContext: dial}
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(l) }()
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
-		if !s.isDraining() {
+		if !s.stopped.Load() {
 			if err := s.Shutdown(ctx); err != nil {
 				t.Error("shutdown:", err)
 			}
@@ -84,11 +91,13 @@ func serveAt(
 	if err := s.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}
-	scheme := "http://"
-	if cfg.TLS != nil {
-		scheme = "https://"
-	}
-	return &replica{Server: s, t: t, url: scheme + l.Addr().String(), dialContext: dial}
+	return s
+}
+
+// Shutdown stops the server before the test ends.
+func (s *replica) Shutdown(ctx context.Context) error {
+	s.stopped.Store(true)
+	return s.Server.Shutdown(ctx)
 }
 
 // doRequest passes a request to the handler, without a connection. Headers are "Name: value".
@@ -201,5 +210,3 @@ func (s *replica) awaitText(text, target string, headers ...string) {
 	s.t.Helper()
 	testenv.AwaitText(s.t, text, func() string { return s.expectStatus(200, "GET", target, "", headers...) })
 }
-
-var _ http.Handler = (*Server)(nil)

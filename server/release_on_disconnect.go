@@ -116,6 +116,9 @@ func (st *holdStream) causeOfDisconnect(err error) disconnectCause {
 	return clientSilent
 }
 
+// closeCheckTimeout is how long closedByClient reads to find the end of a stream's input.
+const closeCheckTimeout = time.Second
+
 // closedByClient reports whether there is proof of a close, for a stream whose client seems to have left. It closes the
 // socket.
 func (st *holdStream) closedByClient() bool {
@@ -126,7 +129,7 @@ func (st *holdStream) closedByClient() bool {
 		return errors.Is(err, http.ErrNotSupported)
 	}
 	defer func() { _ = conn.Close() }()
-	_ = conn.SetDeadline(time.Now().Add(lingerTime)) // If this fails, so does the read.
+	_ = conn.SetDeadline(time.Now().Add(closeCheckTimeout)) // If this fails, so does the read.
 	_, err = io.Copy(io.Discard, conn)
 	tcp := admission.ConnOf(st.r)
 	if tcp == nil && err == nil {

@@ -71,8 +71,6 @@ func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial dialFunc) *r
 	return s
 }
 
-type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
-
 func withTLS(dial dialFunc) dialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)

@@ -3,7 +3,6 @@ package server
 import (
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"net"
 	"sync"
@@ -122,63 +121,6 @@ func TestCancelsAndDisconnectsAtTheInstantOfTheGrantLeaveNothingBehind(t *testin
 	}
 }
 
-func TestAGrantThatComesTooLateToBeToldIsGivenBack(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	held := s.mustAcquire("db", "limit=1")
-	w := s.open()
-	const ask = `{"type":"acquire","ref":"1","semaphore":"db","wait":"1h","ttl":"10m","key":"once"}`
-	w.send(ask)
-	w.expect("waiting")
-
-	// The channel's lock holds the grant back until the channel is closed.
-	c := s.channels.all()[0]
-	c.mu.Lock()
-	go s.doRequest("POST", "/v1/release", "lease="+held)
-	s.awaitWaiting(0)
-	c.closeLocked(closeRestart)
-	c.mu.Unlock()
-
-	// The permit is free, and the key can be used again.
-	s.awaitFree()
-	again := s.open()
-	again.send(ask)
-	again.expect("granted")
-}
-
-// The server closes each channel as soon as it has the attach, which may be before the leader has answered.
-func TestALeaseSurvivesConnectionsThatEndWhileItIsAttached(t *testing.T) {
-	t.Parallel()
-	s := serve(t)
-	attach := fmt.Sprintf(`{"type":"attach","ref":"1","lease":%q}`, s.mustAcquire("db", "limit=1"))
-	for range 20 {
-		w := s.open()
-		w.expect("welcome")
-		c := s.channels.all()[0]
-		w.send("%s", attach)
-		closeIfAttaching := func() bool {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if len(c.requests) == 0 {
-				return false
-			}
-			c.closeLocked(closeRestart)
-			return true
-		}
-		for began := time.Now(); !closeIfAttaching(); {
-			if time.Since(began) > time.Minute {
-				t.Fatalf("the lease is not attached: %+v", s.status("db"))
-			}
-		}
-		_ = w.Close()
-		testenv.AwaitEqual(t, "no channel is open", 0, func() int { return len(s.channels.all()) })
-	}
-
-	w := s.open()
-	w.send("%s", attach)
-	w.expect("granted")
-}
-
 // The holder behind a link that drops everything may still trust its lease (bullmq 2857).
 func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
 	t.Parallel()
@@ -195,14 +137,4 @@ func TestWhatASilentConnectionHoldsIsLeftToItsTTL(t *testing.T) {
 			t.Errorf("the next holder came after %v, want the TTL of 10m to pass first", held)
 		}
 	})
-}
-
-// A client that only answers the server's close frame has not left, even if its answer has an invalid code.
-func TestAnInvalidCloseFrameEndsNoLeaseOnceTheServerIsClosing(t *testing.T) {
-	t.Parallel()
-	rejected := errors.New("websocket: bad close code 1005")
-
-	if got := new(channel).causeOfDisconnect(&closeRestart, rejected); got != serverClosed {
-		t.Errorf("got the cause %d, want serverClosed, which is %d", got, serverClosed)
-	}
 }

@@ -153,7 +153,7 @@ type unwritable struct{ *httptest.ResponseRecorder }
 func (unwritable) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 
 // missGrant acquires a permit of db for a client to which the answer cannot be written.
-func (s *replica) missGrant(query string) {
+func missGrant(s *replica, query string) {
 	defer func() { _ = recover() }() // The handler aborts with http.ErrAbortHandler.
 	request := httptest.NewRequest("POST", "http://localhost"+db+"/acquire?"+query, nil)
 	s.ServeHTTP(unwritable{httptest.NewRecorder()}, request)
@@ -162,14 +162,14 @@ func (s *replica) missGrant(query string) {
 func TestAClientThatMissedItsGrantMayAskAgain(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.missGrant("limit=1&key=nightly")
+	missGrant(s, "limit=1&key=nightly")
 	s.mustAcquire("db", "limit=1&key=nightly")
 }
 
 func TestAGrantThatCannotBeWrittenIsGivenBack(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.missGrant("limit=1&ttl=1h")
+	missGrant(s, "limit=1&ttl=1h")
 	assert.Contains(t, s.expectStatus(200, "GET", "/metrics", ""),
 		`permitd_acquires_total{outcome="granted",semaphore="db"} 1`)
 	s.awaitFree()

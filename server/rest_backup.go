@@ -21,12 +21,12 @@ import (
 //	@Success		200	{file}	binary
 //	@Security		Bearer
 //	@Router			/v1/backup [get]
-func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) backup(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if who.Expires > 0 {
 		return api.NewProblem(api.KindForbidden,
 			"a backup has the signing secret, which would outlast a signed token; use a token of the tokens file")
 	}
-	image, err := s.engine.Snapshot(s.ctx)
+	image, err := op.engine.Snapshot(op.ctx)
 	if err != nil {
 		return err
 	}
@@ -34,8 +34,8 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request, who *auth.Princi
 	if err := quorum.WriteBackup(&file, image); err != nil {
 		return err
 	}
-	s.log.Info("operator", "act", "backup_taken",
-		"by", who.Name, issuerAttr(who), "address", s.trustedProxies.AddressOf(r, who), "bytes", file.Len())
+	op.log.Info("operator", "act", "backup_taken",
+		"by", who.Name, issuerAttr(who), "address", op.trustedProxies.AddressOf(r, who), "bytes", file.Len())
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.Itoa(file.Len()))
 	_, _ = w.Write(file.Bytes()) // the client notices a short answer

@@ -79,7 +79,7 @@ type balanceQuery struct {
 //	@Failure		404	{object}	api.Problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/balances [get]
-func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) listBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		balanceQuery
 		Share  string `json:"share"`
@@ -94,7 +94,7 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *auth.
 	}
 	return sendBalances(w, q.balanceQuery, func(after string) ([]rules.ShareBalance, error) {
 		filter := rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: after}
-		return s.engine.ShareBalances(s.ctx, name, filter, balancesAtOnce)
+		return op.engine.ShareBalances(op.ctx, name, filter, balancesAtOnce)
 	})
 }
 
@@ -114,7 +114,7 @@ func (s *Server) listBalances(w http.ResponseWriter, r *http.Request, who *auth.
 //	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/balances [get]
-func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) listTemplateBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and decode read it there.
 	pattern := httpio.NameOf(r)
 	if !who.SeesSome(pattern) {
@@ -125,7 +125,7 @@ func (s *Server) listTemplateBalances(w http.ResponseWriter, r *http.Request, wh
 		return err
 	}
 	return sendBalances(w, q, func(after string) ([]rules.ShareBalance, error) {
-		found, err := s.engine.TemplateBalances(s.ctx, pattern, after, balancesAtOnce)
+		found, err := op.engine.TemplateBalances(op.ctx, pattern, after, balancesAtOnce)
 		for i, b := range found {
 			if !who.Sees(b.Semaphore) {
 				found[i].Budgets = nil // sendBalances skips the entry. Removing it would signal the end of the list.

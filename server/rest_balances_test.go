@@ -27,8 +27,8 @@ const plans = `{"share_by":"tenant","share_budgets":{
 	"big":{"tokens":{"rate":"1/366d","burst":8000}},
 	"ops":{}}}`
 
-// balances reads all pages of a list, and returns each item as "name left".
-func (s *replica) balances(target string, headers ...string) (items []string) {
+// readBalances reads all pages of a list, and returns each item as "name left".
+func readBalances(s *replica, target string, headers ...string) (items []string) {
 	s.t.Helper()
 	for after := ""; ; {
 		var page balanceList
@@ -89,7 +89,7 @@ func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 		for _, name := range names {
 			want = append(want, fmt.Sprint(strings.TrimSpace(name), " ", left[name]))
 		}
-		if got := s.balances(api + "/balances?" + query); !slices.Equal(got, want) {
+		if got := readBalances(s, api+"/balances?"+query); !slices.Equal(got, want) {
 			t.Errorf("%s: got %q, want %q", query, got, want)
 		}
 	}
@@ -102,7 +102,7 @@ func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 		`"capacity":1000`)
 
 	s.expectStatus(200, "PATCH", "/v1/templates/api%2F*", `{"share_budgets":{"*":null}}`)
-	if got := s.balances(api + "/balances?count=5"); !slices.Equal(got, []string{"big 0.875"}) {
+	if got := readBalances(s, api+"/balances?count=5"); !slices.Equal(got, []string{"big 0.875"}) {
 		t.Errorf(`without the budgets of *: got %q, want only "big 0.875"`, got)
 	}
 }
@@ -138,7 +138,7 @@ func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {
 		{narrow, "count=1", "a/1/eu 0.75, a/2/eu 0.25"},
 		{narrow, "sort=left", "a/2/eu 0.25, a/1/eu 0.75"},
 	} {
-		if got := strings.Join(s.balances(template+"/balances?"+test.query, test.token), ", "); got != test.want {
+		if got := strings.Join(readBalances(s, template+"/balances?"+test.query, test.token), ", "); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.query, got, test.want)
 		}
 	}

@@ -96,7 +96,7 @@ func recentUseOf(semaphore string, samples []monitor.Sample) recentUse {
 //	@Failure		404	{object}	api.Problem											"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/history [get]
-func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) showHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		httpio.PageQuery
 		Semaphore string `json:"semaphore"`
@@ -105,18 +105,18 @@ func (s *Server) showHistory(w http.ResponseWriter, r *http.Request, who *auth.P
 		return err
 	}
 	if q.Semaphore == "" {
-		describe := func(sem *engine.Semaphore) recentUse { return recentUseOf(sem.Name, s.metrics.SamplesOf(sem)) }
-		return sendSemaphores(s, w, who, q.PageQuery, "", describe)
+		describe := func(sem *engine.Semaphore) recentUse { return recentUseOf(sem.Name, op.metrics.SamplesOf(sem)) }
+		return sendSemaphores(op, w, who, q.PageQuery, "", describe)
 	}
 	if err := who.MayUse(q.Semaphore); err != nil {
 		return err
 	}
-	sem, err := s.engine.Semaphore(s.ctx, q.Semaphore)
+	sem, err := op.engine.Semaphore(op.ctx, q.Semaphore)
 	if err != nil {
 		return err
 	}
-	samples := s.metrics.SamplesOf(&sem)
-	totals, since := s.metrics.CostByShare(q.Semaphore)
+	samples := op.metrics.SamplesOf(&sem)
+	totals, since := op.metrics.CostByShare(q.Semaphore)
 	h := historyColumns{
 		Semaphore:   q.Semaphore,
 		Cost:        map[string][]float64{},

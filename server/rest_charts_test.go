@@ -13,7 +13,7 @@ import (
 
 // The leader samples its semaphores for the console's charts, which /v1/history returns.
 //
-// s.observe is one tick of the loop that does so, and s.metrics.Track takes a sample immediately. s.expectStatus sends
+// s.observe is one tick of the loop that does so, and s.Metrics().Track takes a sample immediately. s.expectStatus sends
 // a request, checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
 
 func TestTheLastMinutesAreRemembered(t *testing.T) {
@@ -23,9 +23,9 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0")
 
 	// Five samples more are taken than the history keeps.
-	var o observer
+	var sampled time.Time
 	for i := range monitor.SamplesMax + 5 {
-		s.observe(&o, time.Now().Add(time.Duration(i)*monitor.SampleEvery))
+		sampled = s.ObserveAsLeader(sampled, time.Now().Add(time.Duration(i)*monitor.SampleEvery))
 	}
 
 	var h historyColumns
@@ -45,7 +45,7 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 
 	// A deleted semaphore leaves the metrics with the next sample.
 	s.expectStatus(204, "DELETE", db+"?break=true", "")
-	s.metrics.Track(nil)
+	s.Metrics().Track(nil)
 	metrics := s.expectStatus(200, "GET", "/metrics", "")
 	assert.Lacks(t, metrics, `permitd_acquires_total{outcome="granted",semaphore="db"}`)
 }
@@ -53,13 +53,13 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 func TestATickThatComesAMomentEarlyTakesItsSample(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	o := observer{sampled: time.Now()}
-	tick := o.sampled.Add(monitor.SampleEvery - time.Millisecond)
+	before := time.Now()
+	tick := before.Add(monitor.SampleEvery - time.Millisecond)
 
-	s.observe(&o, tick)
+	sampled := s.ObserveAsLeader(before, tick)
 
-	if !o.sampled.Equal(tick) {
-		t.Errorf("got the last sample at %v, want %v", o.sampled, tick)
+	if !sampled.Equal(tick) {
+		t.Errorf("got the last sample at %v, want %v", sampled, tick)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestSamplesOfUnequalLengthGiveTheTrueRate(t *testing.T) {
 			s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", "limit=1"))
 			time.Sleep(every)
 			if i%77 == 76 {
-				s.metrics.Track(nil) // This sample is off the beat, like that of a late tick.
+				s.Metrics().Track(nil) // This sample is off the beat, like that of a late tick.
 			}
 		}
 
@@ -112,7 +112,7 @@ func TestDenialsAreCountedApartFromRefusals(t *testing.T) {
 	s.mustAcquire("db", "permits=4000") // This takes all 8,000 permits.
 	s.expectStatus(423, "POST", db+"/acquire", "wait=0&attr.tier=gold")
 	assert.Contains(t, s.expectStatus(403, "POST", db+"/acquire", ""), "denied_by_policy")
-	s.metrics.Track(nil)
+	s.Metrics().Track(nil)
 
 	var h struct{ Grants, Refusals, Denials []int }
 	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), &h)

@@ -114,7 +114,7 @@ func TestWhatIsNotChargedIsToldAndCounted(t *testing.T) {
 		`permitd_cost_total{budget="tokens",semaphore="db"} 50000`,
 		`permitd_cost_uncharged_total{budget="tokens",semaphore="db"} 48000`)
 	assert.Contains(t, log.String(), "cost was not charged", "share=acme", "tokens:48000")
-	s.metrics.Track(nil)
+	s.Metrics().Track(nil)
 	assert.Contains(t, s.expectStatus(200, "GET", "/v1/history?semaphore=db", ""), `"cost":{"tokens":[`,
 		`"share_cost":{"acme":{"tokens":50000}}`)
 }

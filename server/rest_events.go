@@ -40,7 +40,7 @@ type listOfEvent struct {
 //	@Success		200	{object}	listOfEvent
 //	@Security		Bearer
 //	@Router			/v1/events [get]
-func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) listEvents(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		Semaphore string `json:"semaphore"`
 		After     string `json:"after"`
@@ -48,7 +48,7 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *auth.Pr
 	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
-	if err := s.loadAuditLog(); err != nil {
+	if err := op.events.loadAuditLog(); err != nil {
 		return err
 	}
 	hidden := func(v api.Event) bool {
@@ -56,18 +56,18 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, who *auth.Pr
 		return aboutAnother || !v.VisibleTo(who)
 	}
 	if !httpio.WantsEventStream(r) {
-		found := httpio.Page(slices.DeleteFunc(s.events.after(q.After), hidden), "")
-		return httpio.SendJSON(w, http.StatusOK, listOfEvent{Items: found.Items, CompleteSince: s.events.completeSince()})
+		found := httpio.Page(slices.DeleteFunc(op.events.after(q.After), hidden), "")
+		return httpio.SendJSON(w, http.StatusOK, listOfEvent{Items: found.Items, CompleteSince: op.events.completeSince()})
 	}
 	if last := r.Header.Get("Last-Event-ID"); last != "" {
 		q.After = last
 	}
-	return s.streamEvents(w, r, who, q.After, hidden)
+	return op.streamEvents(w, r, who, q.After, hidden)
 }
 
 // streamEvents sends server-sent events until the client leaves, its token loses rights or the server shuts down. after
 // is the id of the last event that the client has. In this format, a line that begins with a colon is a comment.
-func (s *Server) streamEvents(
+func (op *handlers) streamEvents(
 	w http.ResponseWriter, r *http.Request, who *auth.Principal, after string, hidden func(api.Event) bool,
 ) error {
 	rc := http.NewResponseController(w)
@@ -78,11 +78,11 @@ func (s *Server) streamEvents(
 	}
 	keepalive := time.NewTicker(httpio.AliveAfter)
 	defer keepalive.Stop()
-	tokensChanged := s.auth.Changes()
+	tokensChanged := op.auth.Changes()
 	text := []byte(": events\n\n") // Proxies pass on the header only with the first byte of the body.
 	for {
-		found, changed := s.events.streamAfter(after)
-		if s.auth.StillReads(who, who.Semaphores) != nil {
+		found, changed := op.events.streamAfter(after)
+		if op.auth.StillReads(who, who.Semaphores) != nil {
 			return nil
 		}
 		if r.Context().Err() != nil {
@@ -107,12 +107,12 @@ func (s *Server) streamEvents(
 		case <-keepalive.C:
 			text = append(text, ":\n\n"...)
 		case <-tokensChanged:
-			tokensChanged = s.auth.Changes()
+			tokensChanged = op.auth.Changes()
 			// A follower of release 0.3 checks a token only when a request begins, so make its client ask again.
 			if forwarded := who.For != ""; forwarded {
 				return nil
 			}
-		case <-s.draining:
+		case <-op.draining.Done():
 			return nil
 		case <-r.Context().Done():
 		}

@@ -98,7 +98,7 @@ type historyQuery struct {
 //	@Success		200	{object}	leaseHistory
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/history [get]
-func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q historyQuery
 	name := httpio.NameOf(r)
 	if err := cmp.Or(httpio.Decode(w, r, &q), who.MayUse(name), rules.ValidName(name)); err != nil {
@@ -108,7 +108,7 @@ func (s *Server) showLeaseHistory(w http.ResponseWriter, r *http.Request, who *a
 	if err != nil {
 		return err
 	}
-	h, err := s.engine.History(s.ctx, filter)
+	h, err := op.engine.History(op.ctx, filter)
 	if err != nil {
 		return err
 	}

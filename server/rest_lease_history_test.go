@@ -63,10 +63,10 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 
 	// A PUT that changes nothing adds no act, and a flood of other events pushes none out.
 	s.expectStatus(200, "PUT", db, definition)
-	s.events.add(api.Event{Type: "leases_expired"})
-	before := s.events.after("")
+	s.Events().add(api.Event{Type: "leases_expired"})
+	before := s.Events().after("")
 	for range eventsMax {
-		s.events.add(api.Event{Type: "leases_expired"})
+		s.Events().add(api.Event{Type: "leases_expired"})
 	}
 	var kept api.List[api.Event]
 	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", ""), &kept)
@@ -117,14 +117,14 @@ func TestABlockedLeaseLogDelaysNoGrantAndCountsWhatItDrops(t *testing.T) {
 	out, in := io.Pipe()
 	defer func() { _ = out.Close() }()
 	s := serve(t, func(c *Config) { c.LeaseLog = slog.New(slog.NewTextHandler(in, nil)) })
-	s.leaseLog.Add(engine.HistoryEntry{})
+	s.LeaseLog().Add(engine.HistoryEntry{})
 	late := time.AfterFunc(testenv.Patience, func() { _ = out.Close() })
 	_, _ = out.Read(make([]byte, 1)) // The rest of this line blocks the log.
 	if !late.Stop() {
 		t.Fatal("timed out waiting for the first byte of the log")
 	}
 	for range monitor.LeaseLogMax {
-		s.leaseLog.Add(engine.HistoryEntry{})
+		s.LeaseLog().Add(engine.HistoryEntry{})
 	}
 
 	for range 3 {

@@ -49,7 +49,7 @@ func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
 		}
 	})
 	d := engine.Definition{Limit: 5, Paused: true, Policy: engine.Binding{Name: "light"}}
-	if _, _, err := s.engine.Put(t.Context(), "db", d, engine.Condition{}, ""); err != nil {
+	if _, _, err := s.Engine().Put(t.Context(), "db", d, engine.Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
 

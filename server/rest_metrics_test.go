@@ -80,7 +80,7 @@ func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
 	for _, name := range []string{"hung/x", "hung/x", "leaked/x", "short/x", "short/x", "paused/x"} {
 		const autoRenew = true
 		request := engine.Acquire{Wants: []engine.Want{{Semaphore: name, Permits: 1}}, Wait: 2 * time.Hour}
-		s.engine.Ask(request, "", autoRenew, func(engine.Event) {})
+		s.Engine().Ask(request, "", autoRenew, func(engine.Event) {})
 	}
 
 	// Each minute, a new name of each template is used without trouble.

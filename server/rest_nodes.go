@@ -15,15 +15,15 @@ import (
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
-func (s *Server) nodes() api.Nodes {
-	leader, _ := s.engine.Leader()
-	found := s.engine.Nodes()
+func (op *handlers) nodes() api.Nodes {
+	leader, _ := op.engine.Leader()
+	found := op.engine.Nodes()
 	result := api.Nodes{
 		Leader:    addressIn(leader.Announce),
 		Term:      leader.Term,
-		Servers:   s.engine.ConnectedReplicas(),
+		Servers:   op.engine.ConnectedReplicas(),
 		Quorum:    len(found)/2 + 1,
-		RestingMS: s.engine.Resting().Milliseconds(),
+		RestingMS: op.engine.Resting().Milliseconds(),
 		Items:     make([]api.Node, len(found)),
 	}
 	if leader.Self && result.Leader == "" {
@@ -40,8 +40,8 @@ func (s *Server) nodes() api.Nodes {
 			DeprecatedNode: api.DeprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()},
 		}
 	}
-	result.Warning = s.outdatedWarning()
-	result.UnusableFiles = s.unusableFiles()
+	result.Warning = op.events.outdatedWarning()
+	result.UnusableFiles = op.cluster.unusableFiles()
 	return result.WithDeprecated()
 }
 
@@ -50,27 +50,27 @@ func (s *Server) nodes() api.Nodes {
 const outdatedWarningLasts = 24 * time.Hour
 
 // noteSkippedPause is the engine's callback for a loss of data after which grants need not pause.
-func (s *Server) noteSkippedPause() {
-	s.noteLoss("pause_skipped", "the nodes lost data, but the leader had all of it")
+func (e *events) noteSkippedPause() {
+	e.noteLoss("pause_skipped", "the nodes lost data, but the leader had all of it")
 }
 
 // noteEmptied is the engine's callback for a loss of data that has emptied budgets.
-func (s *Server) noteEmptied() {
-	s.noteLoss("budgets_emptied", "recent grants may be lost; a refill also forgets what was spent since, "+
+func (e *events) noteEmptied() {
+	e.noteLoss("budgets_emptied", "recent grants may be lost; a refill also forgets what was spent since, "+
 		"so first check with permitd ls and permitd template ls which quotas are still empty")
 }
 
 // noteOutdated is the engine's callback for a recovery that has found outdated data or none.
-func (s *Server) noteOutdated(warning string) { s.noteLoss("data_outdated", warning) }
+func (e *events) noteOutdated(warning string) { e.noteLoss("data_outdated", warning) }
 
 // noteLoss adds an event about a loss of data. It goes into the stored audit log, so that it outlasts this leader.
-func (s *Server) noteLoss(eventType, reason string) {
-	s.events.insert(entry{Event: api.Event{Type: eventType, Reason: reason}, audit: true})
+func (e *events) noteLoss(eventType, reason string) {
+	e.insert(entry{Event: api.Event{Type: eventType, Reason: reason}, audit: true})
 }
 
 // outdatedWarning returns the newest warning that noteOutdated has recorded within outdatedWarningLasts, or "".
-func (s *Server) outdatedWarning() string {
-	all := s.events.after("")
+func (e *events) outdatedWarning() string {
+	all := e.after("")
 	for _, v := range slices.Backward(all) {
 		if v.Type == "data_outdated" && time.Since(v.At) < outdatedWarningLasts {
 			return v.Reason
@@ -90,19 +90,19 @@ func (s *Server) outdatedWarning() string {
 //	@Success		200	{object}	api.Nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes [get]
-func (s *Server) showNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	if leader, changed := s.engine.Leader(); s.canForward(r, leader) {
-		err := s.forward(w, r, who, leader, changed)
+func (op *handlers) showNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	if leader, changed := op.engine.Leader(); op.cluster.canForward(r, leader) {
+		err := op.cluster.forward(w, r, who, leader, changed)
 		if !isRepeatable(err) { // If the leader has just gone, this replica answers.
 			return err
 		}
 	}
-	return httpio.SendJSON(w, http.StatusOK, s.nodes())
+	return httpio.SendJSON(w, http.StatusOK, op.nodes())
 }
 
 // canForward reports whether another replica leads and is reachable, and r has not been forwarded already.
-func (s *Server) canForward(r *http.Request, leader engine.Leader) bool {
-	return !leader.Self && !isForwarded(r) && s.engine.Ready(noWait) == nil
+func (m *member) canForward(r *http.Request, leader engine.Leader) bool {
+	return !leader.Self && !isForwarded(r) && m.engine.Ready(noWait) == nil
 }
 
 // recoverRequest names nodes that are given up.
@@ -130,7 +130,7 @@ const recoverTimeout = 20 * time.Second
 //	@Success		200	{object}	api.Nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes/recover [post]
-func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) recoverNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q recoverRequest
 	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
@@ -138,9 +138,9 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *auth.
 	if len(q.Without) == 0 {
 		return api.BadRequest("without", "without must name the nodes that are lost for good")
 	}
-	s.resolveIndexes(q.Without)
+	op.resolveIndexes(q.Without)
 	known := map[string]bool{}
-	for _, n := range s.engine.Nodes() {
+	for _, n := range op.engine.Nodes() {
 		known[n.Name] = true
 	}
 	for _, name := range q.Without {
@@ -152,40 +152,40 @@ func (s *Server) recoverNodes(w http.ResponseWriter, r *http.Request, who *auth.
 		return err
 	}
 	if q.DryRun {
-		return httpio.SendJSON(w, http.StatusOK, withDeprecatedRecovery(s.nodes(), q.Without))
+		return httpio.SendJSON(w, http.StatusOK, withDeprecatedRecovery(op.nodes(), q.Without))
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeout)
 	defer cancel()
-	if err := s.engine.Recover(ctx, q.Without); err != nil {
+	if err := op.engine.Recover(ctx, q.Without); err != nil {
 		return api.NewProblem(api.KindQuorumUnavailable, "%v", err)
 	}
 	// Only the leader stores events and knows what was lost, so it must give the answer. Repeating the recovery there
 	// changes nothing. decode has consumed the body, so the request is rebuilt from q.
-	if leader, changed := s.engine.Leader(); s.canForward(r, leader) {
+	if leader, changed := op.engine.Leader(); op.cluster.canForward(r, leader) {
 		body := api.Encode(q)
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		r.ContentLength = int64(len(body))
 		r.URL.RawQuery = ""
-		if err := s.forward(w, r, who, leader, changed); err == nil { // Otherwise the recovery has still succeeded.
+		if err := op.cluster.forward(w, r, who, leader, changed); err == nil { // Otherwise the recovery has still succeeded.
 			return nil
 		}
 	}
-	s.recordAudit(r, who, api.Event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
-	result := s.nodes()
-	result.Warning = s.recoveryWarning()
+	op.events.recordAudit(r, who, api.Event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
+	result := op.nodes()
+	result.Warning = op.recoveryWarning()
 	return httpio.SendJSON(w, http.StatusOK, withDeprecatedRecovery(result, q.Without))
 }
 
 // recoveryWarning says what the recovery that has just ended may have lost, or returns "".
-func (s *Server) recoveryWarning() string {
+func (op *handlers) recoveryWarning() string {
 	var warnings []string
-	if leader, _ := s.engine.Leader(); !leader.Self {
+	if leader, _ := op.engine.Leader(); !leader.Self {
 		warnings = append(warnings,
 			"this server does not reach the new leader, so it cannot tell what was lost: run `permitd nodes` there")
-	} else if warning := s.outdatedWarning(); warning != "" {
+	} else if warning := op.events.outdatedWarning(); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	if s.engine.SecretMayBeOld() {
+	if op.engine.SecretMayBeOld() {
 		warnings = append(warnings, "signed tokens that you had ended may work again: "+
 			"if you have ever run `permitd token rotate-secret`, run it again")
 	}
@@ -209,7 +209,7 @@ type resumeRequest struct {
 //	@Success		200	{object}	api.Nodes
 //	@Security		Bearer
 //	@Router			/v1/nodes/resume [post]
-func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) resumeGrants(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q resumeRequest
 	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
@@ -217,12 +217,12 @@ func (s *Server) resumeGrants(w http.ResponseWriter, r *http.Request, who *auth.
 	if err := checkReason(q.Reason); err != nil {
 		return err
 	}
-	skipped, err := s.engine.Resume(s.ctx)
+	skipped, err := op.engine.Resume(op.ctx)
 	if err != nil {
 		return err
 	}
 	if skipped > 0 {
-		s.recordAudit(r, who, api.Event{Type: "grants_resumed", Reason: q.Reason})
+		op.events.recordAudit(r, who, api.Event{Type: "grants_resumed", Reason: q.Reason})
 	}
-	return httpio.SendJSON(w, http.StatusOK, s.nodes())
+	return httpio.SendJSON(w, http.StatusOK, op.nodes())
 }

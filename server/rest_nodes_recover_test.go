@@ -105,7 +105,7 @@ func (s *recoveryScene) rotateAfterSnapshot() quorum.Snapshot {
 	old := s.nodes[1].Snapshot()
 	s.leader.expectStatus(204, "POST", "/v1/secret/rotate", "")
 	time.Sleep(5 * time.Second)
-	if leader, _ := s.follower.engine.Leader(); leader.Self {
+	if s.follower.Leads() {
 		s.leader, s.follower = s.follower, s.leader
 	}
 	return old

@@ -60,18 +60,26 @@ func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
 
 		// The warning survives another failover.
 		firstWire.Set(quorumtest.Silence)
-		third, _ := start()
+		third, thirdWire := start()
 		time.Sleep(3 * time.Second)
 		expectWarning("the nodes after a failover", third.expectStatus(200, "GET", "/v1/nodes", ""))
 		expectWarning("the events after a failover", third.expectStatus(200, "GET", "/v1/events", ""))
 
-		// The warning ends after a day. A day of heartbeats is slow even in virtual time, so the events are backdated.
-		third.events.mu.Lock()
-		for i := range third.events.kept {
-			third.events.kept[i].At = time.Now().Add(-24 * time.Hour)
-		}
-		third.events.mu.Unlock()
-		if got := third.expectStatus(200, "GET", "/v1/nodes", ""); strings.Contains(got, "warning") {
+		// The warning ends after a day. A day of heartbeats is slow even in virtual time, so the stored events are
+		// backdated for the next leader.
+		stored, err := third.Engine().Read(t.Context(), engine.ActsPrefix)
+		testenv.NoError(t, err)
+		testenv.NoError(t, third.Engine().Change(t.Context(), func(func(string) string) (older []engine.Entry, _ error) {
+			for key, value := range stored {
+				older = append(older, engine.Entry{Key: key, Value: strings.Replace(value, `"at":"2000-01-01`, `"at":"1999-12-31`, 1)})
+			}
+			return older, nil
+		}))
+		thirdWire.Set(quorumtest.Silence)
+		fourth, _ := start()
+		time.Sleep(3 * time.Second)
+		expectWarning("the events a day later", fourth.expectStatus(200, "GET", "/v1/events", ""))
+		if got := fourth.expectStatus(200, "GET", "/v1/nodes", ""); strings.Contains(got, "warning") {
 			t.Errorf("a day later: got %s, want no warning", got)
 		}
 	})

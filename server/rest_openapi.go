@@ -17,7 +17,7 @@ import (
 //	@Produce		json
 //	@Success		200	{object}	object
 //	@Router			/openapi.json [get]
-func (s *Server) showAPI(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
+func showAPI(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Document)
 }
 
@@ -30,7 +30,7 @@ func (s *Server) showAPI(w http.ResponseWriter, _ *http.Request, _ *auth.Princip
 //	@Produce		json
 //	@Success		200	{object}	object
 //	@Router			/channel.schema.json [get]
-func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
+func showSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Channel)
 }
 
@@ -44,6 +44,6 @@ func (s *Server) showSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Prin
 //	@Produce		json
 //	@Success		200	{object}	object
 //	@Router			/import.schema.json [get]
-func (s *Server) showImportSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
+func showImportSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Import)
 }

@@ -39,7 +39,7 @@ func TestEveryRouteIsDocumentedAndNoOther(t *testing.T) {
 		}
 	}
 
-	for _, route := range serve(t).echo.Routes() {
+	for _, route := range serve(t).Routes() {
 		path := regexp.MustCompile(`:(\w+)`).ReplaceAllString(route.Path, "{$1}")
 		if route.Method != http.MethodHead && path != replicaPath {
 			served = append(served, route.Method+" "+path)
@@ -187,6 +187,7 @@ func messagesOf(side string) *jsonschema.Schema {
 	return compiler.MustCompile("mem:///channel#/$defs/" + side)
 }
 
+// clientMessages and serverMessages are the schemas of what each side of the lease channel sends.
 var clientMessages, serverMessages = messagesOf("client"), messagesOf("server")
 
 func TestAnswersFitTheirSchemas(t *testing.T) {

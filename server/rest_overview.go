@@ -116,7 +116,7 @@ func (q *overviewQuery) includes(v *engine.Semaphore, summarized bool) bool {
 //	@Success		200	{object}	overview
 //	@Security		Bearer
 //	@Router			/v1/overview [get]
-func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) showOverview(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q overviewQuery
 	err := httpio.Decode(w, r, &q)
 	if err != nil {
@@ -131,11 +131,11 @@ func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *auth.
 	if q.Trouble < 0 || q.Trouble > httpio.PageMax {
 		return api.BadRequest("trouble", "trouble must be from 1 to %d", httpio.PageMax)
 	}
-	score, err := s.sortScore(q.Sort)
+	score, err := op.sortScore(q.Sort)
 	if err != nil {
 		return err
 	}
-	o, err := s.readOverview(&q, who, score)
+	o, err := op.readOverview(&q, who, score)
 	if err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (s *Server) showOverview(w http.ResponseWriter, r *http.Request, who *auth.
 
 // sortScore returns a function that scores semaphores for the parameter "sort". The highest score is listed first. The
 // function is good for only one scan of the semaphores.
-func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error) {
+func (op *handlers) sortScore(order string) (func(*engine.Semaphore) float64, error) {
 	by, descending := strings.CutPrefix(cmp.Or(order, "name"), "-")
 	use := func(v *engine.Semaphore) float64 { return float64(v.Status.InUse) / float64(v.Definition.Limit) }
 	var value func(*engine.Semaphore) float64
@@ -161,7 +161,7 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 		value = func(v *engine.Semaphore) float64 { return float64(v.Status.Waiting) }
 	case "oldest_wait":
 		// A semaphore without waiters ranks above the idle ones if it has granted permits lately, or has holders.
-		grants := s.metrics.RecentGrants()
+		grants := op.metrics.RecentGrants()
 		value = func(v *engine.Semaphore) float64 {
 			if grants[v.Name] > 0 || v.Status.InUse > 0 {
 				return float64(v.Status.OldestWait) + 1
@@ -169,7 +169,7 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 			return float64(v.Status.OldestWait)
 		}
 	case "grants":
-		grants := s.metrics.RecentGrants()
+		grants := op.metrics.RecentGrants()
 		value = func(v *engine.Semaphore) float64 { return float64(grants[v.Name]) }
 	default:
 		return nil, api.BadRequest("sort",
@@ -183,12 +183,12 @@ func (s *Server) sortScore(order string) (func(*engine.Semaphore) float64, error
 
 // readOverview builds an overview in one scan of all semaphores. Instead of sorting them all, it keeps those with the
 // highest scores in rankings: one up to the end of the requested page, one for trouble, and one for pauses.
-func (s *Server) readOverview(
+func (op *handlers) readOverview(
 	q *overviewQuery, who *auth.Principal, score func(*engine.Semaphore) float64,
 ) (*overview, error) {
-	s.scanning.Lock()
-	defer s.scanning.Unlock()
-	templates, err := s.visibleTemplates(who)
+	op.scanning.Lock()
+	defer op.scanning.Unlock()
+	templates, err := op.visibleTemplates(who)
 	if err != nil {
 		return nil, err
 	}
@@ -202,20 +202,20 @@ func (s *Server) readOverview(
 	groups := map[string]*templateSummary{}
 	for i, t := range templates {
 		o.Templates[i].template = t
-		o.Templates[i].DeniesEverybody = s.denials.DeniesEverybody(t.Pattern)
+		o.Templates[i].DeniesEverybody = op.denials.DeniesEverybody(t.Pattern)
 		groups[t.Pattern] = &o.Templates[i]
 	}
 	found := monitor.Ranking[*engine.Semaphore]{Size: q.Offset + q.Count}
 	trouble := monitor.Ranking[*engine.Semaphore]{Size: cmp.Or(q.Trouble, troubleDefault)}
 	pauses := monitor.Ranking[*engine.Semaphore]{Size: trouble.Size}
 	search := strings.ToLower(q.Search)
-	err = s.metrics.EachSemaphore(func(v *engine.Semaphore) {
+	err = op.metrics.EachSemaphore(func(v *engine.Semaphore) {
 		if !who.Sees(v.Name) {
 			return
 		}
 		o.Total++
 		o.Waiting += v.Status.Waiting
-		severity := s.denials.Severity(v)
+		severity := op.denials.Severity(v)
 		var frozen *freezeSummary
 		if v.Definition.Paused {
 			frozen = findFreeze(o.Freezes, v.Name, api.PauseOf(&v.Definition))
@@ -243,11 +243,11 @@ func (s *Server) readOverview(
 	})
 	o.Found = found.Offered
 	o.Troubled = trouble.Offered
-	describe := s.describer(q.Brief)
+	describe := op.describer(q.Brief)
 	p := httpio.NewPager(q.Count) // The pager only says when the page is full.
 	fromOffset := found.Best()[min(q.Offset, o.Found):]
 	for _, e := range fromOffset {
-		item := overviewItem{describe(e.Item), recentUseOf(e.Name, s.metrics.SamplesOf(e.Item))}
+		item := overviewItem{describe(e.Item), recentUseOf(e.Name, op.metrics.SamplesOf(e.Item))}
 		if !p.Add(e.Name, item) {
 			break
 		}

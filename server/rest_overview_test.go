@@ -159,7 +159,7 @@ func BenchmarkScan(b *testing.B) {
 	}
 	for i := range 100_000 {
 		name := fmt.Sprint("cust/", i)
-		_, _, err := s.engine.Put(b.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, "")
+		_, _, err := s.Engine().Put(b.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, "")
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -176,7 +176,7 @@ func BenchmarkScan(b *testing.B) {
 				}()
 				for ; len(status) == 0; time.Sleep(time.Millisecond) {
 					begun := time.Now()
-					if _, err := s.engine.Semaphore(b.Context(), "cust/0"); err != nil {
+					if _, err := s.Engine().Semaphore(b.Context(), "cust/0"); err != nil {
 						b.Fatal(err)
 					}
 					waits = append(waits, time.Since(begun))
@@ -207,7 +207,7 @@ func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 		dbDenies, templateDenies bool
 	}
 	current := func() trouble {
-		s.observe(&observer{leads: true}, time.Now()) // This is a tick of the leader's monitoring.
+		s.ObserveAsLeader(time.Time{}, time.Now()) // This is a tick of the leader's monitoring.
 		var o overview
 		assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/overview", ""), &o)
 		return trouble{

@@ -17,17 +17,6 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
-// needsPolicies wraps h so that it runs on the leader. If this server runs no policies, the answer is 404 instead.
-func (s *Server) needsPolicies(h httpio.Handler) httpio.Handler {
-	if s.cfg.Policies != nil {
-		return s.onLeader(h)
-	}
-	return func(http.ResponseWriter, *http.Request, *auth.Principal) error {
-		return api.NewProblem(api.KindNotFound,
-			"this server runs no policies; the program that embeds it must set Config.Policies")
-	}
-}
-
 // listPolicies lists all policies.
 //
 //	@Summary		List policies
@@ -42,7 +31,7 @@ func (s *Server) needsPolicies(h httpio.Handler) httpio.Handler {
 //	@Success		200	{object}	api.List[policies.Policy]
 //	@Security		Bearer
 //	@Router			/v1/policies [get]
-func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) listPolicies(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		httpio.PageQuery
 		Builtin bool `json:"builtin"`
@@ -54,7 +43,7 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *auth.
 	if err != nil {
 		return err
 	}
-	found, err := s.cfg.Policies.ListAll(s.ctx)
+	found, err := op.policies.ListAll(op.ctx)
 	if err != nil {
 		return err
 	}
@@ -89,15 +78,15 @@ func (s *Server) listPolicies(w http.ResponseWriter, r *http.Request, who *auth.
 //	@Failure		404	{object}	api.Problem	"unknown_policy"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [get]
-func (s *Server) getPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) getPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if httpio.Prefers(r, "application/wasm") {
-		module, err := s.cfg.Policies.Module(s.ctx, httpio.NameOf(r), r.URL.Query().Get("version"))
+		module, err := op.policies.Module(op.ctx, httpio.NameOf(r), r.URL.Query().Get("version"))
 		if err != nil {
 			return err
 		}
 		return httpio.Send(w, http.StatusOK, httpio.WasmType, module)
 	}
-	found, err := s.cfg.Policies.Get(s.ctx, httpio.NameOf(r))
+	found, err := op.policies.Get(op.ctx, httpio.NameOf(r))
 	if err != nil {
 		return err
 	}
@@ -110,8 +99,8 @@ func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *auth
 }
 
 // policyChangeOf returns who changes a policy, and the condition from If-Match and If-None-Match.
-func (s *Server) policyChangeOf(r *http.Request, who *auth.Principal) (policies.Change, error) {
-	c, err := s.conditionOf(r, httpio.NameOf(r), s.policyRev)
+func (op *handlers) policyChangeOf(r *http.Request, who *auth.Principal) (policies.Change, error) {
+	c, err := op.conditionOf(r, httpio.NameOf(r), op.policyRev)
 	return policies.Change{By: who.Name, IfRev: c.IfRev, IfAbsent: c.IfAbsent}, err
 }
 
@@ -138,7 +127,7 @@ func (s *Server) policyChangeOf(r *http.Request, who *auth.Principal) (policies.
 //	@Failure		422	{object}	api.Problem	"invalid_module: the fields `stage`, `got`, `want` and `hint` say why"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [put]
-func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		DryRun   bool `json:"dry_run"`
 		Inactive bool `json:"inactive"`
@@ -153,7 +142,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Pri
 	if err != nil {
 		return err
 	}
-	c, err := s.policyChangeOf(r, who)
+	c, err := op.policyChangeOf(r, who)
 	if err != nil {
 		return err
 	}
@@ -168,18 +157,18 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Pri
 		if q.Inactive {
 			return api.BadRequest("inactive", "inactive is for a module that is uploaded")
 		}
-		return s.revertPolicy(w, r, who, text, c)
+		return op.revertPolicy(w, r, who, text, c)
 	}
 	if q.DryRun {
-		return s.checkPolicy(w, httpio.NameOf(r), body, q.Inactive)
+		return op.checkPolicy(w, httpio.NameOf(r), body, q.Inactive)
 	}
 	if q.Inactive {
-		put, err := s.cfg.Policies.AddVersion(s.ctx, httpio.NameOf(r), body, c)
+		put, err := op.policies.AddVersion(op.ctx, httpio.NameOf(r), body, c)
 		if err != nil {
 			return err
 		}
 		sum := fmt.Sprintf("%x", sha256.Sum256(body))
-		s.recordAudit(r, who, api.Event{
+		op.events.recordAudit(r, who, api.Event{
 			Type:   "policy_put",
 			Action: "uploaded_inactive",
 			Policy: put.Name,
@@ -189,7 +178,7 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Pri
 		})
 		return sendPolicy(w, http.StatusOK, &put, who)
 	}
-	put, created, err := s.cfg.Policies.Put(s.ctx, httpio.NameOf(r), body, c)
+	put, created, err := op.policies.Put(op.ctx, httpio.NameOf(r), body, c)
 	if err != nil {
 		return err
 	}
@@ -197,17 +186,17 @@ func (s *Server) putPolicy(w http.ResponseWriter, r *http.Request, who *auth.Pri
 	if created {
 		status = http.StatusCreated
 	}
-	return s.reportActivation(w, r, status, "uploaded", &put, who)
+	return op.reportActivation(w, r, status, "uploaded", &put, who)
 }
 
 // checkPolicy answers the dry run of an upload. A module that would become active must also accept the configurations
 // with which semaphores use the policy now.
-func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, inactive bool) (err error) {
+func (op *handlers) checkPolicy(w http.ResponseWriter, name string, module []byte, inactive bool) (err error) {
 	var report policies.Report
 	if inactive {
-		report, err = s.cfg.Policies.Check(s.ctx, module)
+		report, err = op.policies.Check(op.ctx, module)
 	} else {
-		report, err = s.cfg.Policies.CheckPut(s.ctx, name, module)
+		report, err = op.policies.CheckPut(op.ctx, name, module)
 	}
 	if err != nil {
 		return err
@@ -216,7 +205,7 @@ func (s *Server) checkPolicy(w http.ResponseWriter, name string, module []byte, 
 }
 
 // revertPolicy activates the stored version that the JSON in text names.
-func (s *Server) revertPolicy(
+func (op *handlers) revertPolicy(
 	w http.ResponseWriter, r *http.Request, who *auth.Principal, text []byte, c policies.Change,
 ) error {
 	var q struct {
@@ -225,15 +214,15 @@ func (s *Server) revertPolicy(
 	if err := params.Unmarshal(text, &q); err != nil {
 		return err
 	}
-	put, err := s.cfg.Policies.Revert(s.ctx, httpio.NameOf(r), q.SHA256, c)
+	put, err := op.policies.Revert(op.ctx, httpio.NameOf(r), q.SHA256, c)
 	if err != nil {
 		return err
 	}
-	return s.reportActivation(w, r, http.StatusOK, "switched", &put, who)
+	return op.reportActivation(w, r, http.StatusOK, "switched", &put, who)
 }
 
 // reportActivation records that a version has become the active one, and answers with the policy.
-func (s *Server) reportActivation(
+func (op *handlers) reportActivation(
 	w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *auth.Principal,
 ) error {
 	v := api.Event{
@@ -247,7 +236,7 @@ func (s *Server) reportActivation(
 	if len(put.Versions) > 0 {
 		v.SHA256 = put.Versions[0].SHA256
 	}
-	s.recordAudit(r, who, v)
+	op.events.recordAudit(r, who, v)
 	return sendPolicy(w, status, put, who)
 }
 
@@ -265,26 +254,26 @@ func (s *Server) reportActivation(
 //	@Failure		412	{object}	api.Problem	"rev_mismatch"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name} [delete]
-func (s *Server) deletePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	c, err := s.policyChangeOf(r, who)
+func (op *handlers) deletePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	c, err := op.policyChangeOf(r, who)
 	if err := cmp.Or(err, httpio.Decode(w, r, &struct{}{})); err != nil {
 		return err
 	}
-	if err := s.cfg.Policies.Delete(s.ctx, httpio.NameOf(r), c); err != nil {
-		return s.withBindings(err, httpio.NameOf(r), who)
+	if err := op.policies.Delete(op.ctx, httpio.NameOf(r), c); err != nil {
+		return op.withBindings(err, httpio.NameOf(r), who)
 	}
-	s.recordAudit(r, who, api.Event{Type: "policy_deleted", Policy: httpio.NameOf(r)})
+	op.events.recordAudit(r, who, api.Event{Type: "policy_deleted", Policy: httpio.NameOf(r)})
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
 // withBindings extends the error policy_in_use with the bindings that the caller may see, and says how to end one.
-func (s *Server) withBindings(err error, name string, who *auth.Principal) error {
+func (op *handlers) withBindings(err error, name string, who *auth.Principal) error {
 	if !errors.Is(err, policies.ErrInUse) {
 		return err
 	}
-	p := s.presenter.ProblemOf(err)
-	policy, _ := s.cfg.Policies.Get(s.ctx, name) // If this fails, the error only lacks the additions.
+	p := op.presenter.ProblemOf(err)
+	policy, _ := op.policies.Get(op.ctx, name) // If this fails, the error only lacks the additions.
 	bindings := api.VisiblePolicy(policy, who).UsedBy
 	for _, u := range bindings {
 		p.UsedBy = append(p.UsedBy, u.Semaphore)
@@ -308,7 +297,7 @@ func (s *Server) withBindings(err error, name string, who *auth.Principal) error
 //	@Failure		404	{object}	api.Problem	"unknown_policy, unknown_policy_version"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name}/evaluate [post]
-func (s *Server) evaluatePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) evaluatePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q policies.Question
 	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
@@ -316,9 +305,9 @@ func (s *Server) evaluatePolicy(w http.ResponseWriter, r *http.Request, who *aut
 	if q.Client == "" {
 		q.Client = who.Name
 	}
-	answer, err := s.cfg.Policies.Evaluate(s.ctx, httpio.NameOf(r), q)
+	answer, err := op.policies.Evaluate(op.ctx, httpio.NameOf(r), q)
 	if err != nil {
 		return err
 	}
-	return httpio.SendJSON(w, http.StatusOK, s.withDeprecatedAnswer(httpio.NameOf(r), q.Version, answer))
+	return httpio.SendJSON(w, http.StatusOK, op.withDeprecatedAnswer(httpio.NameOf(r), q.Version, answer))
 }

@@ -101,25 +101,25 @@ type treatment struct {
 }
 
 // treats declares a paused semaphore, and sees what becomes of a request in its queue and at its grant.
-func (s *replica) treats(name string, d engine.Definition, a engine.Acquire, permits int) treatment {
+func treats(s *replica, name string, d engine.Definition, a engine.Acquire, permits int) treatment {
 	s.t.Helper()
 	put := func(paused bool) {
 		d.Paused = paused
-		if _, _, err := s.engine.Put(s.ctx, name, d, engine.Condition{}, ""); err != nil {
+		if _, _, err := s.Engine().Put(s.t.Context(), name, d, engine.Condition{}, ""); err != nil {
 			s.t.Fatal(err)
 		}
 	}
 	put(true)
 	events := make(chan engine.Event, 100)
 	a.Wants, a.Wait = []engine.Want{{Semaphore: name, Permits: permits}}, time.Minute
-	defer s.engine.Ask(a, "", false, func(e engine.Event) { events <- e }).Cancel()
+	defer s.Engine().Ask(a, "", false, func(e engine.Event) { events <- e }).Cancel()
 	e := testenv.Receive(s.t, "the request is answered", events)
 	if e.Failed != nil {
 		return treatment{refused: true}
 	}
 
 	// The priority is read from the queue, before the pause ends.
-	waiters, err := s.engine.Waiters(s.ctx, name, 1)
+	waiters, err := s.Engine().Waiters(s.t.Context(), name, 1)
 	put(false)
 	for e.Waiting != nil {
 		e = testenv.Receive(s.t, fmt.Sprintf("the request ends after %+v", *e.Waiting), events)
@@ -161,7 +161,7 @@ func (now treatment) change(then treatment) string {
 }
 
 // shadowed waits for the entry of a shadow about a semaphore.
-func (s *replica) shadowed(policy, name string) policies.Decision {
+func shadowed(s *replica, policy, name string) policies.Decision {
 	s.t.Helper()
 	return testenv.Await(s.t, "the shadow is logged", func() ([]policies.Decision, bool) {
 		var log api.List[policies.Decision]
@@ -205,9 +205,9 @@ func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 			Cost:       oneOf(r, nil, map[string]int64{"tokens": oneOf[int64](r, 1, 10, 200)}),
 		}
 
-		now, then := s.treats(name, tried, a, permits), s.treats(name+"-enforced", enforced, a, permits)
+		now, then := treats(s, name, tried, a, permits), treats(s, name+"-enforced", enforced, a, permits)
 
-		entry := s.shadowed(tried.Shadow.Name, name)
+		entry := shadowed(s, tried.Shadow.Name, name)
 		want := now.change(then)
 		if entry.Answer.Fault != nil {
 			want = policies.WouldFail
@@ -236,7 +236,7 @@ func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 	s.expectStatus(201, "PUT", db, `{"limit":5,"shadow":{"name":"p","timeout":"500ms"}}`)
 
 	s.mustAcquire("db", "permits=all_free")
-	if entry := s.shadowed("p", "db"); entry.Difference != policies.WouldDeny {
+	if entry := shadowed(s, "p", "db"); entry.Difference != policies.WouldDeny {
 		t.Errorf("got %+v, want the difference %v", entry, policies.WouldDeny)
 	}
 

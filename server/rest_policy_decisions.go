@@ -31,7 +31,7 @@ import (
 //	@Failure		404	{object}	api.Problem	"unknown_policy"
 //	@Security		Bearer
 //	@Router			/v1/policies/{name}/decisions [get]
-func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) listDecisions(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		httpio.PageQuery
 		Semaphore   string `json:"semaphore"`
@@ -54,7 +54,7 @@ func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *auth
 	if err != nil {
 		return api.BadRequest("after", "after must be next of the previous page")
 	}
-	found, more, err := s.cfg.Policies.Decisions(s.ctx, httpio.NameOf(r), policies.LogFilter{
+	found, more, err := op.policies.Decisions(op.ctx, httpio.NameOf(r), policies.LogFilter{
 		Faults: q.Faults, Denials: q.Denials, Differences: q.Differences, Version: q.Version, Before: before, Count: count,
 		Semaphore: func(name string) bool { return who.Sees(name) && (q.Semaphore == "" || name == q.Semaphore) },
 	})
@@ -65,5 +65,5 @@ func (s *Server) listDecisions(w http.ResponseWriter, r *http.Request, who *auth
 	if more {
 		next = strconv.FormatInt(found[len(found)-1].ID, 10)
 	}
-	return httpio.SendJSON(w, http.StatusOK, httpio.Page(s.presenter.VisibleDecisions(s.ctx, found, who), next))
+	return httpio.SendJSON(w, http.StatusOK, httpio.Page(op.presenter.VisibleDecisions(op.ctx, found, who), next))
 }

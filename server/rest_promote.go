@@ -35,21 +35,21 @@ type promotion struct {
 //	@Failure		429	{object}	api.Problem	"too_many_waiters, if 100 requests are promoted already"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/waiters/{id}/promote [post]
-func (s *Server) promoteWaiter(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) promoteWaiter(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	name := httpio.NameOf(r)
 	reason, err := decodeReason(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
 	}
-	lease, granted, err := s.engine.Promote(s.ctx, name, r.PathValue("id"), who.MayEnd)
+	lease, granted, err := op.engine.Promote(op.ctx, name, r.PathValue("id"), who.MayEnd)
 	if errors.Is(err, rules.ErrTooManyWaiters) {
-		p := s.presenter.ProblemOf(err)
+		p := op.presenter.ProblemOf(err)
 		p.Detail = err.Error() // It lacks the usual advice, since max_waiters does not limit promotions.
 		return p
 	}
 	if err != nil {
 		return err
 	}
-	s.recordAudit(r, who, eventsFor(&lease, "waiter_promoted", reason)...)
+	op.events.recordAudit(r, who, eventsFor(&lease, "waiter_promoted", reason)...)
 	return httpio.SendJSON(w, http.StatusOK, promotion{ID: lease.ID, Holder: lease.Holder.Name, Granted: granted})
 }

@@ -47,17 +47,17 @@ func (q refillRequest) String() string {
 //	@Failure		404	{object}	api.Problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/refill [post]
-func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) refillSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q refillRequest
 	name := httpio.NameOf(r)
 	if err := cmp.Or(who.MayUse(name), httpio.Decode(w, r, &q)); err != nil {
 		return err
 	}
-	filled, err := s.engine.Refill(s.ctx, name, rules.Refill(q))
+	filled, err := op.engine.Refill(op.ctx, name, rules.Refill(q))
 	if err != nil {
 		return err
 	}
-	s.recordAudit(r, who, api.Event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
+	op.events.recordAudit(r, who, api.Event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
 	return sendSemaphore(w, http.StatusOK, &filled, httpio.WarnOfIgnoredKey(r, "a refill")...)
 }
 
@@ -74,26 +74,26 @@ func (s *Server) refillSemaphore(w http.ResponseWriter, r *http.Request, who *au
 //	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/refill [post]
-func (s *Server) refillTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) refillTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q refillRequest
 	pattern, forbidden := patternOf(r, who)
 	if err := cmp.Or(forbidden, httpio.Decode(w, r, &q)); err != nil {
 		return err
 	}
-	filled, err := s.engine.RefillTemplate(s.ctx, pattern, rules.Refill(q))
+	filled, err := op.engine.RefillTemplate(op.ctx, pattern, rules.Refill(q))
 	if err != nil {
 		return err
 	}
-	s.recordAudit(r, who, api.Event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
+	op.events.recordAudit(r, who, api.Event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
 	answer := templateOf(&filled)
-	answer.Warnings = append(httpio.WarnOfIgnoredKey(r, "a refill"), s.warnOfUnfilled(who, pattern)...)
+	answer.Warnings = append(httpio.WarnOfIgnoredKey(r, "a refill"), op.warnOfUnfilled(who, pattern)...)
 	return httpio.SendJSON(w, http.StatusOK, answer)
 }
 
 // warnOfUnfilled warns of the budgets that the refill of a template has not reached. They belong to names that match
 // the pattern, but have a definition of their own or follow another template.
-func (s *Server) warnOfUnfilled(who *auth.Principal, pattern string) []string {
-	found, _ := s.exceptionsTo(pattern) // The refill is done, so its answer must not fail for a warning.
+func (op *handlers) warnOfUnfilled(who *auth.Principal, pattern string) []string {
+	found, _ := op.exceptionsTo(pattern) // The refill is done, so its answer must not fail for a warning.
 	found = found.filter((*rules.Definition).HasBudgets)
 	names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.declared())
 	return lint.Missed("refill", pattern, names)

@@ -32,7 +32,7 @@ import (
 //	@Failure		410	{object}	api.Problem		"lease_released, lease_expired, lease_broken; lease_revoked if the waiter was removed before"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/leases/{id}/revoke [post]
-func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) revokeLease(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	name := httpio.NameOf(r)
 	reason, err := decodeReason(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
@@ -46,7 +46,7 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *auth.P
 		}
 		return who.MayEnd(l)
 	}
-	revoked, err := s.engine.RevokeIf(s.ctx, name, r.PathValue("id"), reason, mayRevoke)
+	revoked, err := op.engine.RevokeIf(op.ctx, name, r.PathValue("id"), reason, mayRevoke)
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (s *Server) revokeLease(w http.ResponseWriter, r *http.Request, who *auth.P
 	if isWaiter(&revoked.Lease) {
 		eventType = "waiter_revoked"
 	}
-	s.recordAudit(r, who, eventsFor(&revoked.Lease, eventType, reason)...)
+	op.events.recordAudit(r, who, eventsFor(&revoked.Lease, eventType, reason)...)
 	return httpio.SendJSON(w, http.StatusOK, api.LeaseInfoOf(&revoked, who))
 }
 

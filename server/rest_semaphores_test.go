@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/assert"
 )
@@ -15,34 +13,6 @@ import (
 //
 // s.expectStatus sends a request, checks the status of the response, and returns its body. The header ops carries a
 // token for everything, and narrow one for a/* and z/*. The constant db is the path /v1/semaphores/db.
-
-func TestChangesAreTold(t *testing.T) {
-	t.Parallel()
-	before := engine.Definition{Limit: 5, TTL: 30 * time.Second, Shadow: engine.Binding{Name: "gold"}}
-	after := engine.Definition{
-		Limit:       1,
-		TTL:         time.Minute,
-		Policy:      engine.Binding{Name: "gold"},
-		Description: "long",
-		Paused:      true,
-	}
-	const want = "description none → long, limit 5 → 1, paused, policy.name none → gold, " +
-		"shadow.name gold → none, ttl 30s → 1m"
-	if got := describeChanges(&before, &after); got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-	if got := describeChanges(&after, &after); got != "" {
-		t.Errorf("got %q, want no changes between equal definitions", got)
-	}
-
-	// The event of a change has such a description as its reason.
-	s := serve(t)
-	s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=5")
-	s.expectStatus(200, "PUT", "/v1/semaphores/db", "limit=1")
-	s.expectStatus(200, "PATCH", "/v1/semaphores/db", "paused=true")
-	text := s.expectStatus(200, "GET", "/v1/events?semaphore=db", "")
-	assert.Contains(t, text, `"reason":"limit 5 → 1"`, `"reason":"paused"`)
-}
 
 func TestADefinitionAsReadCanBePutBack(t *testing.T) {
 	t.Parallel()
@@ -155,4 +125,14 @@ func TestAPauseHasItsReasonInTheStatusAndTheEvents(t *testing.T) {
 
 		assert.Lacks(t, s.expectStatus(200, "PATCH", path, "paused=false", ops), reason)
 	}
+}
+
+func TestTheEventOfAChangeDescribesIt(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=5")
+	s.expectStatus(200, "PUT", "/v1/semaphores/db", "limit=1")
+	s.expectStatus(200, "PATCH", "/v1/semaphores/db", "paused=true")
+	text := s.expectStatus(200, "GET", "/v1/events?semaphore=db", "")
+	assert.Contains(t, text, `"reason":"limit 5 → 1"`, `"reason":"paused"`)
 }

@@ -34,8 +34,8 @@ type exceptions struct {
 }
 
 // exceptionsTo returns the exceptions to a template.
-func (s *Server) exceptionsTo(pattern string) (exceptions, error) {
-	templates, err := s.engine.Templates(s.ctx)
+func (op *handlers) exceptionsTo(pattern string) (exceptions, error) {
+	templates, err := op.engine.Templates(op.ctx)
 	if err != nil {
 		return exceptions{}, err
 	}
@@ -55,7 +55,7 @@ func (s *Server) exceptionsTo(pattern string) (exceptions, error) {
 	const pageSize = 250
 	prefix, _, _ := strings.Cut(pattern, "*")
 	for after := ""; ; {
-		page, more, err := s.engine.Exceptions(s.ctx, prefix, after, pageSize)
+		page, more, err := op.engine.Exceptions(op.ctx, prefix, after, pageSize)
 		for _, sem := range page {
 			differs := sem.Declared || sem.Definition.Paused != templatePaused[sem.Template]
 			if differs && rules.Matches(pattern, sem.Name) {
@@ -154,7 +154,7 @@ type pauseChange struct {
 //	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/pause-all [post]
-func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) pauseAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q pauseAllRequest
 	pattern, forbidden := patternOf(r, who)
 	if err := cmp.Or(forbidden, httpio.Decode(w, r, &q)); err != nil {
@@ -163,7 +163,7 @@ func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *auth.Prin
 	if err := checkReason(q.Reason); err != nil {
 		return err
 	}
-	f := &freeze{server: s, request: r, who: who, pattern: pattern, paused: true, reason: q.Reason}
+	f := &freeze{op: op, request: r, who: who, pattern: pattern, paused: true, reason: q.Reason}
 	return f.serve(w)
 }
 
@@ -181,12 +181,12 @@ func (s *Server) pauseAll(w http.ResponseWriter, r *http.Request, who *auth.Prin
 //	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/resume-all [post]
-func (s *Server) resumeAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) resumeAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
 	if err := cmp.Or(forbidden, httpio.Decode(w, r, &struct{}{})); err != nil {
 		return err
 	}
-	f := &freeze{server: s, request: r, who: who, pattern: pattern, paused: false}
+	f := &freeze{op: op, request: r, who: who, pattern: pattern, paused: false}
 	return f.serve(w)
 }
 
@@ -200,7 +200,7 @@ const (
 
 // freeze is one request that pauses all names of a pattern, or resumes them.
 type freeze struct {
-	server  *Server
+	op      *handlers
 	request *http.Request
 	who     *auth.Principal
 	pattern string
@@ -233,7 +233,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 		return err
 	}
 	if err != nil {
-		f.result.Failure = f.server.presenter.ProblemOf(f.server.explainInterruption(f.request, err))
+		f.result.Failure = f.op.presenter.ProblemOf(f.op.cluster.explainInterruption(f.request, err))
 	}
 	if f.who.May(auth.ScopeRead) != nil {
 		f.result.Changed = []pauseChange{}
@@ -244,10 +244,10 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 // apply changes the templates first, and then the semaphores that still differ. So a name that follows a template gets
 // no pause of its own. It returns errRevMismatch if somebody else has changed one of them meanwhile.
 func (f *freeze) apply() error {
-	own, err := f.server.engine.Template(f.server.ctx, f.pattern)
+	own, err := f.op.engine.Template(f.op.ctx, f.pattern)
 	if f.paused && errors.Is(err, rules.ErrUnknownTemplate) {
-		refusal := f.server.presenter.ProblemOf(err)
-		if templates, err := f.server.engine.Templates(f.server.ctx); err == nil {
+		refusal := f.op.presenter.ProblemOf(err)
+		if templates, err := f.op.engine.Templates(f.op.ctx); err == nil {
 			refusal.Detail = lint.FreezeNeedsTemplate(f.pattern, templates)
 		}
 		return refusal
@@ -267,7 +267,7 @@ func (f *freeze) apply() error {
 	}
 	f.result.template = templateOf(&own)
 
-	found, err := f.server.exceptionsTo(f.pattern)
+	found, err := f.op.exceptionsTo(f.pattern)
 	if err != nil {
 		return err
 	}
@@ -276,7 +276,7 @@ func (f *freeze) apply() error {
 	}
 
 	// The inner templates have changed, so other semaphores may differ from their template now.
-	if found, err = f.server.exceptionsTo(f.pattern); err != nil {
+	if found, err = f.op.exceptionsTo(f.pattern); err != nil {
 		return err
 	}
 	if err := changeInBatches(f, found.missedByPause(f.paused).semaphores, f.changeSemaphore); err != nil {
@@ -308,10 +308,10 @@ func changeInBatches[T any](f *freeze, items []T, change func(*T) (*freezeChange
 
 // changeTemplate pauses or resumes a template, and updates t.
 func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
-	s := f.server
+	op := f.op
 	before := t.Definition
 	unchanged := engine.Condition{IfRev: t.Rev}
-	put, _, err := s.engine.PutTemplate(s.ctx, t.Pattern, f.withPause(before), unchanged, f.who.Name)
+	put, _, err := op.engine.PutTemplate(op.ctx, t.Pattern, f.withPause(before), unchanged, f.who.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -321,11 +321,11 @@ func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
 
 // changeSemaphore pauses or resumes a semaphore. One that follows a template goes on following it.
 func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
-	s := f.server
+	op := f.op
 	unchanged := engine.Condition{IfRev: sem.Rev}
-	put, followsTemplate, err := s.engine.SetPausedWith(s.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
+	put, followsTemplate, err := op.engine.SetPausedWith(op.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
 	if err == nil && !followsTemplate {
-		put, _, err = s.engine.Put(s.ctx, sem.Name, f.withPause(sem.Definition), unchanged, f.who.Name)
+		put, _, err = op.engine.Put(op.ctx, sem.Name, f.withPause(sem.Definition), unchanged, f.who.Name)
 	}
 	if err != nil {
 		return nil, err
@@ -356,7 +356,7 @@ func (f *freeze) record(changes ...*freezeChange) {
 		reported := pauseChange{Template: entry.Template, Semaphore: entry.Semaphore, Ended: api.PauseOf(&c.before)}
 		f.result.Changed = append(f.result.Changed, reported)
 	}
-	f.server.recordFirst(f.request, f.who, listedMax, auditEvents)
+	f.op.events.recordFirst(f.request, f.who, listedMax, auditEvents)
 }
 
 // recordUnlistedCount adds one event that counts the changes which the audit log does not list, if there are any.
@@ -371,5 +371,5 @@ func (f *freeze) recordUnlistedCount() {
 	}
 	reason := withPauseReason(fmt.Sprintf("%s %d more", verb, count), f.reason)
 	entry := api.Event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
-	f.server.recordAudit(f.request, f.who, entry)
+	f.op.events.recordAudit(f.request, f.who, entry)
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/testio"
 )
@@ -53,11 +52,11 @@ const (
 )
 
 // declareNumbered declares the semaphores d0000, d0001 and so on, and leaves nothing in the audit log.
-func (s *replica) declareNumbered(count int) {
+func declareNumbered(s *replica, count int) {
 	s.t.Helper()
 	for i := range count {
 		name := fmt.Sprintf("d%04d", i)
-		if _, _, err := s.engine.Put(s.ctx, name, engine.Definition{Limit: 1}, engine.Condition{}, ""); err != nil {
+		if _, _, err := s.Engine().Put(s.t.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, ""); err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -81,7 +80,7 @@ func TestTheChangesOfAFreezeShareWrites(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveFarFromItsNode(t)
-		s.declareNumbered(1000)
+		declareNumbered(s, 1000)
 		start := time.Now()
 
 		answer := s.expectStatus(200, "POST", freezePath, "")
@@ -127,7 +126,7 @@ func TestAnEditBetweenTheReadAndTheWriteOfAFreezeSurvives(t *testing.T) {
 func TestAFreezeReachesANameBehind250Others(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.declareNumbered(250)
+	declareNumbered(s, 250)
 	s.expectStatus(201, "PUT", "/v1/semaphores/dz", "limit=1")
 	s.expectStatus(201, "PUT", "/v1/templates/d*z", "limit=1")
 
@@ -144,7 +143,7 @@ func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
 	s := serve(t, func(c *Config) { c.Log = log.Logger() })
 	s.expectStatus(201, "PUT", "/v1/semaphores/earlier", "limit=1")
 	s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
-	s.declareNumbered(500)
+	declareNumbered(s, 500)
 
 	s.expectStatus(200, "POST", freezePath, "reason=release")
 	s.expectStatus(200, "POST", thawPath, "")
@@ -153,7 +152,7 @@ func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
 	if err := s.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	stored := serveOn(t, s.cfg.Engine.Nodes).expectStatus(200, "GET", "/v1/events", "")
+	stored := serveOn(t, s.config.Engine.Nodes).expectStatus(200, "GET", "/v1/events", "")
 	for _, text := range []string{listed, stored} {
 		assert.Equal(t, "events of semaphores", strings.Count(text, "semaphore_changed"), 2*50)
 		assert.Contains(t, text, `"semaphore":"earlier"`,
@@ -165,12 +164,18 @@ func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
 }
 
 // streamDuring returns what the stream of events sends after an id, until do has returned. It needs virtual time.
-func (s *replica) streamDuring(after string, do func()) string {
+func streamDuring(s *replica, after string, do func()) string {
 	ctx, stop := context.WithCancel(s.t.Context())
 	r := httptest.NewRequestWithContext(ctx, "GET", "/v1/events", nil)
+	r.Host = "localhost"
+	r.Header.Set("Accept", "text/event-stream")
+	r.Header.Set("Last-Event-ID", after)
 	w := httptest.NewRecorder()
 	var stream sync.WaitGroup
-	stream.Go(func() { _ = s.streamEvents(w, r, watcher, after, func(api.Event) bool { return false }) })
+	stream.Go(func() {
+		defer func() { _ = recover() }() // A handler whose client has left ends with http.ErrAbortHandler.
+		s.ServeHTTP(w, r)
+	})
 	do()
 	synctest.Wait()
 	stop()
@@ -183,7 +188,7 @@ func TestTheStreamOfEventsHasEveryChangeOfAFreezeOnceAndInOrder(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := serveOnVirtualTime(t)
 		s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
-		s.declareNumbered(1200)
+		declareNumbered(s, 1200)
 		var want []string
 		// Each name comes once for the freeze, and once for the thaw.
 		for i := range 2 * 1200 {
@@ -191,14 +196,14 @@ func TestTheStreamOfEventsHasEveryChangeOfAFreezeOnceAndInOrder(t *testing.T) {
 		}
 		names := regexp.MustCompile(`"d\d{4}"`)
 
-		live := s.streamDuring("", func() {
+		live := streamDuring(s, "", func() {
 			s.expectStatus(200, "POST", freezePath, "")
 			s.expectStatus(200, "POST", thawPath, "")
 		})
 
 		assert.Equal(t, "the live stream", names.FindAllString(live, -1), want)
 		id := regexp.MustCompile(`id: (.*)\n.*"d0099"`).FindStringSubmatch(live)[1]
-		resumed := s.streamDuring(id, func() {})
+		resumed := streamDuring(s, id, func() {})
 		assert.Equal(t, "a stream that resumes after d0099", names.FindAllString(resumed, -1), want[100:])
 	})
 }

@@ -71,8 +71,8 @@ func patternOf(r *http.Request, who *auth.Principal) (string, error) {
 }
 
 // visibleTemplates returns the templates that the token covers, sorted by pattern.
-func (s *Server) visibleTemplates(who *auth.Principal) ([]template, error) {
-	all, err := s.engine.Templates(s.ctx)
+func (op *handlers) visibleTemplates(who *auth.Principal) ([]template, error) {
+	all, err := op.engine.Templates(op.ctx)
 	var visible []template
 	for i := range all {
 		if who.Sees(all[i].Pattern) {
@@ -94,7 +94,7 @@ func (s *Server) visibleTemplates(who *auth.Principal) ([]template, error) {
 //	@Success		200	{object}	api.List[template]
 //	@Security		Bearer
 //	@Router			/v1/templates [get]
-func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) listTemplates(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q httpio.PageQuery
 	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
@@ -103,7 +103,7 @@ func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *auth
 	if err != nil {
 		return err
 	}
-	all, err := s.engine.Templates(s.ctx)
+	all, err := op.engine.Templates(op.ctx)
 	if err != nil {
 		return err
 	}
@@ -133,12 +133,12 @@ func (s *Server) listTemplates(w http.ResponseWriter, r *http.Request, who *auth
 //	@Failure		404	{object}	api.Problem	"unknown_template"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [get]
-func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) getTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, err := patternOf(r, who)
 	if err != nil {
 		return err
 	}
-	found, err := s.engine.Template(s.ctx, pattern)
+	found, err := op.engine.Template(op.ctx, pattern)
 	if err != nil {
 		return err
 	}
@@ -166,33 +166,33 @@ func (s *Server) getTemplate(w http.ResponseWriter, r *http.Request, who *auth.P
 //	@Failure		422	{object}	api.Problem	"invalid_definition"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [put]
-func (s *Server) putTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) putTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var d api.Definition
 	pattern, forbidden := patternOf(r, who)
-	condition, err := s.conditionOf(r, pattern, s.templateRev)
+	condition, err := op.conditionOf(r, pattern, op.templateRev)
 	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &d)); err != nil {
 		return err
 	}
-	return s.storeTemplate(w, r, who, pattern, &d, condition)
+	return op.storeTemplate(w, r, who, pattern, &d, condition)
 }
 
 // storeTemplate creates or replaces a template, records that in the audit log, and answers with the template.
-func (s *Server) storeTemplate(
+func (op *handlers) storeTemplate(
 	w http.ResponseWriter, r *http.Request, who *auth.Principal, pattern string, d *api.Definition, c engine.Condition,
 ) error {
-	want, err := s.checkDefinition(d)
+	want, err := op.checkDefinition(d)
 	if err != nil {
 		return err
 	}
-	before, lookupErr := s.engine.Template(s.ctx, pattern)
+	before, lookupErr := op.engine.Template(op.ctx, pattern)
 	existed := lookupErr == nil
 	var callerLimitWarnings []string
 	if !existed && want.ObserveOnly {
 		// This must come before the change, which replaces the callers' limits by that of the template.
-		callerLimitWarnings = s.warnOfCallerLimits(who, pattern)
+		callerLimitWarnings = op.warnOfCallerLimits(who, pattern)
 	}
-	mayHaveSpent := !existed && s.takesUsedNames(pattern) // The change may drop the balances that show this.
-	put, created, err := s.engine.PutTemplate(s.ctx, pattern, want, c, who.Name)
+	mayHaveSpent := !existed && op.takesUsedNames(pattern) // The change may drop the balances that show this.
+	put, created, err := op.engine.PutTemplate(op.ctx, pattern, want, c, who.Name)
 	if err != nil {
 		return api.InvalidDefinition(err)
 	}
@@ -206,39 +206,39 @@ func (s *Server) storeTemplate(
 		auditEvent.PreviousPolicy = previousPolicyOf(&before.Definition, &put.Definition)
 	}
 	auditEvent.Reason = withPauseReason(auditEvent.Reason, d.PauseReason)
-	s.recordAudit(r, who, auditEvent)
+	op.events.recordAudit(r, who, auditEvent)
 	w.Header().Set("ETag", etag(put.Rev))
 	answer := templateOf(&put)
 	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
 	const isTemplate = true
 	answer.Warnings = warningsOf(r, isTemplate, d, &engine.Semaphore{Definition: before.Definition}, after)
 	if created {
-		takenWarnings := s.warnOfTakenNames(who, pattern, &answer.Definition, mayHaveSpent)
+		takenWarnings := op.warnOfTakenNames(who, pattern, &answer.Definition, mayHaveSpent)
 		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, callerLimitWarnings)
 	}
 	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
 		answer.Warnings = append(answer.Warnings, lint.PauseReplaced(pattern))
 	}
 	if setsHoldMax(&before.Definition, &put.Definition) {
-		answer.Warnings = append(answer.Warnings, s.warnOfEndlessLeases(who, pattern)...)
+		answer.Warnings = append(answer.Warnings, op.warnOfEndlessLeases(who, pattern)...)
 	}
-	missed := s.warnOfExceptions(r, who, pattern, d, &before.Definition, &put.Definition)
+	missed := op.warnOfExceptions(r, who, pattern, d, &before.Definition, &put.Definition)
 	answer.Warnings = append(answer.Warnings, missed...)
 	return httpio.SendJSON(w, status, answer)
 }
 
 // searchForWarning returns up to lint.SearchMax semaphores whose names begin with the text before the pattern's first
 // *. It returns none after an error, since a change must not fail just because a warning cannot be built.
-func (s *Server) searchForWarning(pattern string) []engine.Semaphore {
+func (op *handlers) searchForWarning(pattern string) []engine.Semaphore {
 	prefix, _, _ := strings.Cut(pattern, "*")
-	found, _, _ := s.engine.Semaphores(s.ctx, prefix, "", lint.SearchMax)
+	found, _, _ := op.engine.Semaphores(op.ctx, prefix, "", lint.SearchMax)
 	return found
 }
 
 // warnOfEndlessLeases names the template's semaphores that have a lease without expiry, which a new hold_max does not
 // end.
-func (s *Server) warnOfEndlessLeases(who *auth.Principal, pattern string) []string {
-	found := slices.DeleteFunc(s.searchForWarning(pattern), func(sem engine.Semaphore) bool {
+func (op *handlers) warnOfEndlessLeases(who *auth.Principal, pattern string) []string {
+	found := slices.DeleteFunc(op.searchForWarning(pattern), func(sem engine.Semaphore) bool {
 		return sem.Template != pattern || !sem.Status.HasEndlessLease
 	})
 	if len(found) == 0 {
@@ -253,7 +253,7 @@ func (s *Server) warnOfEndlessLeases(who *auth.Principal, pattern string) []stri
 //   - A pause or a resume names what is still in the opposite state.
 //   - Switching observe_only off names what still only observes, and so enforces no limit.
 //   - Any other PATCH names all overriding templates and declared semaphores.
-func (s *Server) warnOfExceptions(
+func (op *handlers) warnOfExceptions(
 	r *http.Request, who *auth.Principal, pattern string, given *api.Definition, before, after *engine.Definition,
 ) (warnings []string) {
 	setsPause := given.NamedPause() || before.Paused != after.Paused
@@ -263,7 +263,7 @@ func (s *Server) warnOfExceptions(
 	if !setsPause && !endsTrial && !edits {
 		return nil
 	}
-	found, err := s.exceptionsTo(pattern)
+	found, err := op.exceptionsTo(pattern)
 	if err != nil { // The change is made, so its answer must not fail.
 		return []string{"the server could not check whether the change has reached all names of " + pattern}
 	}
@@ -289,8 +289,8 @@ func (s *Server) warnOfExceptions(
 
 // warnOfCallerLimits returns the warning for a template with observe_only that is about to be created. Say callers pass
 // the limit 1 when they acquire ci/a. The new template ci/* overrides that limit, and enforces none itself.
-func (s *Server) warnOfCallerLimits(who *auth.Principal, pattern string) []string {
-	all, _ := s.engine.Templates(s.ctx) // An error only affects the warning, so it must not fail the change.
+func (op *handlers) warnOfCallerLimits(who *auth.Principal, pattern string) []string {
+	all, _ := op.engine.Templates(op.ctx) // An error only affects the warning, so it must not fail the change.
 	coversPattern := func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }
 	if slices.ContainsFunc(all, coversPattern) {
 		return nil // A wider template overrides the callers' limits already.
@@ -299,7 +299,7 @@ func (s *Server) warnOfCallerLimits(who *auth.Principal, pattern string) []strin
 		return []string{lint.CallerLimitsLifted(pattern, nil)}
 	}
 	limits := map[string]int{}
-	for _, sem := range s.searchForWarning(pattern) {
+	for _, sem := range op.searchForWarning(pattern) {
 		hasCallerLimit := !sem.Declared && sem.Template == ""
 		if hasCallerLimit && rules.Matches(pattern, sem.Name) {
 			limits[sem.Name] = sem.Definition.Limit
@@ -310,29 +310,29 @@ func (s *Server) warnOfCallerLimits(who *auth.Principal, pattern string) []strin
 
 // takesUsedNames reports whether a new template would take a name from another template that is in use or has a
 // balance. If it cannot tell, it reports true.
-func (s *Server) takesUsedNames(pattern string) bool {
-	all, err := s.engine.Templates(s.ctx)
+func (op *handlers) takesUsedNames(pattern string) bool {
+	all, err := op.engine.Templates(op.ctx)
 	all = slices.DeleteFunc(all, func(t rules.Template) bool { return !lint.TakesNames(pattern, t.Pattern) })
 	if len(all) == 0 {
 		return err != nil
 	}
 	declared := map[string]bool{}
-	for _, sem := range s.searchForWarning(pattern) {
+	for _, sem := range op.searchForWarning(pattern) {
 		declared[sem.Name] = sem.Declared
 	}
 	isTaken := func(b rules.ShareBalance) bool { return rules.Matches(pattern, b.Semaphore) && !declared[b.Semaphore] }
 	return slices.ContainsFunc(all, func(t rules.Template) bool {
-		names, err := s.engine.TemplateBalances(s.ctx, t.Pattern, "", lint.SearchMax)
+		names, err := op.engine.TemplateBalances(op.ctx, t.Pattern, "", lint.SearchMax)
 		return err != nil || len(names) == lint.SearchMax || slices.ContainsFunc(names, isTaken)
 	})
 }
 
 // warnOfTakenNames says which limits, pauses and balances end because the new template d takes names from other
 // templates. The token need not cover those templates. A token without the scope read learns only that something ends.
-func (s *Server) warnOfTakenNames(
+func (op *handlers) warnOfTakenNames(
 	who *auth.Principal, pattern string, d *api.Definition, mayHaveSpent bool,
 ) (warnings []string) {
-	all, _ := s.engine.Templates(s.ctx) // The change is made, so its answer must not fail.
+	all, _ := op.engine.Templates(op.ctx) // The change is made, so its answer must not fail.
 	var paused []string
 	var wider *rules.Template // This is the most specific other template that covers the whole pattern.
 	for _, t := range all {
@@ -382,15 +382,15 @@ func (s *Server) warnOfTakenNames(
 //	@Failure		422	{object}	api.Problem	"invalid_definition"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [patch]
-func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) patchTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
-	condition, invalid := s.conditionOf(r, pattern, s.templateRev)
+	condition, invalid := op.conditionOf(r, pattern, op.templateRev)
 	patch, err := httpio.ReadParameters(w, r, &api.Definition{})
 	if err := cmp.Or(forbidden, invalid, err); err != nil {
 		return err
 	}
 	for try := 1; ; try++ {
-		before, err := s.engine.Template(s.ctx, pattern)
+		before, err := op.engine.Template(op.ctx, pattern)
 		if err != nil {
 			return err
 		}
@@ -398,7 +398,7 @@ func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *auth
 		if err != nil {
 			return err
 		}
-		err = s.storeTemplate(w, r, who, pattern, &d, engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)})
+		err = op.storeTemplate(w, r, who, pattern, &d, engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)})
 		// Try again after a concurrent change, unless the client has asked for a particular revision.
 		if !errors.Is(err, errRevMismatch) || condition.IfRev > 0 || try == patchTries {
 			return err
@@ -419,21 +419,21 @@ func (s *Server) patchTemplate(w http.ResponseWriter, r *http.Request, who *auth
 //	@Failure		412	{object}	api.Problem	"rev_mismatch"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern} [delete]
-func (s *Server) deleteTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) deleteTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
-	condition, err := s.conditionOf(r, pattern, s.templateRev)
+	condition, err := op.conditionOf(r, pattern, op.templateRev)
 	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &struct{}{})); err != nil {
 		return err
 	}
-	before, err := s.engine.Template(s.ctx, pattern)
+	before, err := op.engine.Template(op.ctx, pattern)
 	if err != nil {
 		return err
 	}
-	if err := s.engine.DeleteTemplate(s.ctx, pattern, condition); err != nil {
+	if err := op.engine.DeleteTemplate(op.ctx, pattern, condition); err != nil {
 		return err
 	}
 	auditEvent := api.Event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
-	s.recordAudit(r, who, auditEvent)
+	op.events.recordAudit(r, who, auditEvent)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

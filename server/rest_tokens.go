@@ -48,7 +48,7 @@ type signedToken struct {
 //	@Success		200	{object}	signedToken	"The token was made. In plain text, the answer is only the token."
 //	@Security		Bearer
 //	@Router			/v1/tokens [post]
-func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) makeToken(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q tokenRequest
 	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *auth.Pri
 	if err := made.Check(); err != nil {
 		return api.BadRequest("", "%v", err)
 	}
-	token, ttl, err := s.auth.Issue(who, made, ttl)
+	token, ttl, err := op.auth.Issue(who, made, ttl)
 	if err != nil {
 		return err
 	}
@@ -93,29 +93,29 @@ func (s *Server) makeToken(w http.ResponseWriter, r *http.Request, who *auth.Pri
 //	@Failure		409	{object}	api.Problem	"upgrade_required"
 //	@Security		Bearer
 //	@Router			/v1/secret/rotate [post]
-func (s *Server) rotateSecret(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) rotateSecret(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	// An older storage format allows no rotation. This replica says so itself, since the leader may lack the route.
-	if format := s.engine.Format(); format > 0 && format < engine.FormatKeyring {
-		return s.rotateSecretHere(w, r, who)
+	if format := op.engine.Format(); format > 0 && format < engine.FormatKeyring {
+		return op.rotateSecretHere(w, r, who)
 	}
-	return s.onLeaderWithElection(s.rotateSecretHere)(w, r, who)
+	return op.cluster.onLeaderWithElection(op.rotateSecretHere)(w, r, who)
 }
 
-func (s *Server) rotateSecretHere(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	ctx, cancel := context.WithTimeout(s.ctx, recoverTimeout)
+func (op *handlers) rotateSecretHere(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	ctx, cancel := context.WithTimeout(op.ctx, recoverTimeout)
 	defer cancel()
 	if err := httpio.Decode(w, r, &struct{}{}); err != nil {
 		return err
 	}
-	if err := s.engine.RotateSecret(ctx); err != nil {
+	if err := op.engine.RotateSecret(ctx); err != nil {
 		if ctx.Err() != nil {
 			return engine.ErrNoLeader
 		}
 		return err
 	}
-	s.recordAudit(r, who, api.Event{Type: "secret_rotated"})
+	op.events.recordAudit(r, who, api.Event{Type: "secret_rotated"})
 	for _, warning := range httpio.WarnOfIgnoredKey(r, "a rotation of the secret") {
-		s.log.Warn(warning, "by", who.Name) // The answer has no body.
+		op.log.Warn(warning, "by", who.Name) // The answer has no body.
 	}
 	w.WriteHeader(http.StatusNoContent)
 	return nil

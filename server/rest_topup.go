@@ -55,7 +55,7 @@ type toppedUp struct {
 //	@Failure		404	{object}	api.Problem	"unknown_semaphore"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/topup [post]
-func (s *Server) topUp(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) topUp(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	name := httpio.NameOf(r)
 	q, err := decodeTopUp(w, r)
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
@@ -68,14 +68,14 @@ func (s *Server) topUp(w http.ResponseWriter, r *http.Request, who *auth.Princip
 	if q.Key != nil {
 		t.Key = *q.Key
 	}
-	result, err := s.engine.TopUp(s.ctx, name, t)
+	result, err := op.engine.TopUp(op.ctx, name, t)
 	if err != nil {
 		return err
 	}
 	if q.Key != nil && t.Key == "" {
 		result.Warnings = append(result.Warnings, "key is empty, so a repetition adds the amount again")
 	}
-	s.recordAudit(r, who, api.Event{Type: "budget_topped_up", Semaphore: name, Reason: describeTopUp(t, result, q.Reason)})
+	op.events.recordAudit(r, who, api.Event{Type: "budget_topped_up", Semaphore: name, Reason: describeTopUp(t, result, q.Reason)})
 	return httpio.SendJSON(w, http.StatusOK, toppedUp{
 		Added:      result.Added,
 		Repeated:   result.Repeated,

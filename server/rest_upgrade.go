@@ -18,10 +18,6 @@ type upgradeStatus struct {
 	Newest int `json:"newest"` // The newest format that this server's release knows.
 }
 
-// Failed is closed when the server cannot use its store until an operator acts, as when the data is damaged. Ready
-// returns the reason.
-func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
-
 // showUpgrade answers on every replica, since the leader may run an older release.
 //
 //	@Summary		Show the storage format
@@ -32,11 +28,11 @@ func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
 //	@Success		200	{object}	upgradeStatus
 //	@Security		Bearer
 //	@Router			/v1/upgrade [get]
-func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
-	if s.engine.Format() == 0 {
-		return s.presenter.NoLeader()
+func (op *handlers) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
+	if op.engine.Format() == 0 {
+		return op.presenter.NoLeader()
 	}
-	return httpio.SendJSON(w, http.StatusOK, upgradeStatus{s.engine.Format(), quorum.NewestFormat()})
+	return httpio.SendJSON(w, http.StatusOK, upgradeStatus{op.engine.Format(), quorum.NewestFormat()})
 }
 
 // finishUpgrade switches to the newest storage format. It can be repeated.
@@ -50,19 +46,19 @@ func (s *Server) showUpgrade(w http.ResponseWriter, _ *http.Request, _ *auth.Pri
 //	@Failure		409	{object}	api.Problem	"upgrade_required: a server still runs an older release"
 //	@Security		Bearer
 //	@Router			/v1/upgrade/finish [post]
-func (s *Server) finishUpgrade(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) finishUpgrade(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	ctx, cancel := context.WithTimeout(r.Context(), recoverTimeout)
 	defer cancel()
-	before := s.engine.Format()
-	if err := s.engine.FinishUpgrade(ctx); err != nil {
+	before := op.engine.Format()
+	if err := op.engine.FinishUpgrade(ctx); err != nil {
 		if ctx.Err() != nil {
 			return engine.ErrNoLeader
 		}
 		return err
 	}
-	if s.engine.Format() != before {
-		reason := fmt.Sprintf("storage format %d → %d", before, s.engine.Format())
-		s.recordAudit(r, who, api.Event{Type: "upgrade_finished", Reason: reason})
+	if op.engine.Format() != before {
+		reason := fmt.Sprintf("storage format %d → %d", before, op.engine.Format())
+		op.events.recordAudit(r, who, api.Event{Type: "upgrade_finished", Reason: reason})
 	}
-	return s.showUpgrade(w, r, who)
+	return op.showUpgrade(w, r, who)
 }

@@ -22,7 +22,7 @@ import (
 //	@Success		200	{object}	why.Answer	"The explanations. The list is empty if nothing matches."
 //	@Security		Bearer
 //	@Router			/v1/why [get]
-func (s *Server) explainWaits(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+func (op *handlers) explainWaits(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q struct {
 		Text string `json:"q"`
 	}
@@ -33,7 +33,7 @@ func (s *Server) explainWaits(w http.ResponseWriter, r *http.Request, who *auth.
 		return api.BadRequest("q", "q must be a line of up to %d bytes: an id, a semaphore, a holder or a part of one",
 			rules.NameMax)
 	}
-	answer, err := why.Explain(s.ctx, s.engine, who, q.Text)
+	answer, err := why.Explain(op.ctx, op.engine, who, q.Text)
 	if err != nil {
 		return err
 	}

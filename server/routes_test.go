@@ -27,7 +27,7 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 		c.Web = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("a bug") })
 	})
 	// This takes the one request that ops may have under way.
-	if err := s.permitRequests.Enter("ops", 1); err != nil {
+	if err := s.PermitRequests().Enter("ops", 1); err != nil {
 		t.Fatal(err)
 	}
 	const foreign = "Origin: https://other.example"

@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -110,32 +109,30 @@ type Config struct {
 
 // Server is one replica of a permitd cluster: an engine with its HTTP server. It is safe for concurrent use.
 type Server struct {
-	cfg       Config
-	log       *slog.Logger
-	engine    *engine.Engine
-	auth      auth.Authority
-	presenter *api.Presenter
+	cfg    Config
+	log    *slog.Logger
+	engine *engine.Engine
+	auth   auth.Authority
 	// leaderReady is closed once there is a leader. If this replica leads, its policies are read first.
 	leaderReady chan struct{}
-	// opened is closed once engine is set.
-	opened chan struct{}
-	// id identifies this process to other replicas.
-	id   string
+
+	// These parts have their own packages under internal.
+	presenter *api.Presenter
+	events    *events
+	cluster   *member
+	topics    *topics
+	channels  *channels
+	operator  *handlers
+	metrics   *monitor.Monitor
+	denials   monitor.Denials
+	leaseLog  monitor.LeaseLog
+
 	echo *echo.Echo
 	// pipeline is the router behind its middleware.
 	pipeline       echo.HandlerFunc
 	http           *http.Server
 	origins        map[string]bool
 	trustedProxies httpio.TrustedProxies
-	metrics        *monitor.Monitor
-	denials        monitor.Denials
-	events         *events
-	topics         topics
-	// linkTLS is nil if replicas talk plain HTTP.
-	linkTLS *linkCertificate
-	proxies proxies
-	// fileReports is used while this replica leads.
-	fileReports fileReports
 
 	// These four fields limit each user's connections, large messages, requests for permits and requests for lists.
 	gate           admission.Gate
@@ -143,23 +140,18 @@ type Server struct {
 	permitRequests admission.Inflight
 	listings       admission.Listings
 
-	audit    auditStore
-	leaseLog monitor.LeaseLog
-
 	// rebooting is held during a FleetLock request for a reboot, so that a machine that asks twice gets one permit.
 	rebooting sync.Mutex
-	// scanning is held during an overview, so that any number of consoles use at most one core.
-	scanning sync.Mutex
 
-	channels channels
 	// inFlight counts the requests under way, except health checks and those of replicas.
 	inFlight atomic.Int64
 	// inFlightLate counts the requests under way that came during Shutdown, which inFlight leaves out.
 	inFlightLate atomic.Int64
 	// wasReady is set once Ready has returned nil.
 	wasReady atomic.Bool
-	// draining is closed when Shutdown begins.
-	draining chan struct{}
+	// draining ends when Shutdown begins, and calls startDraining.
+	draining      context.Context
+	startDraining context.CancelFunc
 	// listening ends when Shutdown calls stopListening, which closes the listeners before their connections.
 	listening     context.Context
 	stopListening context.CancelFunc
@@ -184,41 +176,72 @@ func New(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Server{
-		cfg: cfg, log: cfg.Log, id: rand.Text(), origins: origins, events: newEvents(),
+		cfg:            cfg,
+		log:            cfg.Log,
+		leaderReady:    make(chan struct{}),
+		echo:           echo.New(),
+		origins:        origins,
 		trustedProxies: cfg.TrustedProxies,
-		audit:          auditStore{lock: make(chan struct{}, 1)},
-		opened:         make(chan struct{}), leaderReady: make(chan struct{}),
-		draining: make(chan struct{}), drained: make(chan struct{}),
+		drained:        make(chan struct{}),
 	}
+	s.draining, s.startDraining = context.WithCancel(context.Background())
 	s.listening, s.stopListening = context.WithCancel(context.Background())
-	s.fileReports.lastAt = map[api.UnusableFile]time.Time{}
-	s.channels.needsWriter = make(chan *channel)
+	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.buffers.SetMemoryLimit(cfg.MemoryLimit)
 	s.gate.SetLimit(admission.MaxConnections(cfg.MaxConnections, cfg.MemoryLimit))
-	if cfg.TLS != nil {
-		if s.linkTLS, err = newLinkCertificate(); err != nil {
-			return nil, err
-		}
+
+	if err := s.buildPartsForEngine(); err != nil {
+		return nil, err
 	}
-	s.metrics = monitor.New(monitor.Config{
-		Version: cfg.Version, Semaphores: cfg.MetricsSemaphores, LeaseLog: &s.leaseLog,
-		Collectors: append([]prometheus.Collector{monitor.Files(cfg.WatchedFiles)}, cfg.Collectors...),
-	})
+	if err := s.openEngine(); err != nil {
+		return nil, err
+	}
+	s.buildPartsOnEngine()
 	s.setUpEcho()
 	s.http = &http.Server{
 		Handler:           s.traced(s),
-		ReadHeaderTimeout: headerTimeout, // httpio.idleTimeoutReader limits the time for a body.
+		ReadHeaderTimeout: headerTimeout, // Package httpio limits the time for a body.
 		WriteTimeout:      httpio.WriteTimeout,
 		IdleTimeout:       stall.IdleTimeout,
 		MaxHeaderBytes:    headerBytesMax,
 		ConnContext:       admission.WithConn,
 		ErrorLog:          slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // These are mostly clients' faults.
 	}
-	if err := s.openEngine(); err != nil {
-		return nil, err
-	}
-	s.ctx, s.stop = context.WithCancel(context.Background())
+
+	s.work.Go(s.watchLeadership)
+	s.work.Go(s.tick)
+	s.work.Go(func() { s.channels.shedWhileCutOff(s.ctx) })
+	return s, nil
+}
+
+// buildPartsForEngine builds the parts that the engine may call before engine.Open has returned.
+func (s *Server) buildPartsForEngine() (err error) {
+	s.metrics = monitor.New(monitor.Config{
+		Version:    s.cfg.Version,
+		Semaphores: s.cfg.MetricsSemaphores,
+		LeaseLog:   &s.leaseLog,
+		Collectors: append([]prometheus.Collector{monitor.Files(s.cfg.WatchedFiles)}, s.cfg.Collectors...),
+	})
+	s.events = newEvents(eventsConfig{Log: s.log, Metrics: s.metrics, TrustedProxies: s.trustedProxies})
+	s.cluster, err = newMember(memberConfig{
+		Advertise:      s.cfg.Advertise,
+		AdvertiseFunc:  s.cfg.AdvertiseFunc,
+		Dial:           s.cfg.DialReplica,
+		TLS:            s.cfg.TLS != nil,
+		Auth:           &s.auth,
+		Policies:       s.cfg.Policies,
+		WatchedFiles:   s.cfg.WatchedFiles,
+		TrustedProxies: s.trustedProxies,
+		Draining:       s.draining,
+		Log:            s.log,
+	})
+	return err
+}
+
+// buildPartsOnEngine builds the parts that need the engine, and hands the engine to the earlier parts.
+func (s *Server) buildPartsOnEngine() {
 	s.presenter = api.NewPresenter(api.PresenterConfig{
 		Engine:  s.engine,
 		Auth:    &s.auth,
@@ -226,17 +249,49 @@ func New(cfg Config) (*Server, error) {
 		Ready:   func() error { return s.Ready(noWait) },
 		Log:     s.log,
 	})
+	s.events.Attach(s.ctx, s.engine)
+	s.cluster.Attach(s.ctx, s.engine, s.presenter)
+	s.topics = newTopics(s.ctx, topicsConfig{
+		Engine:    s.engine,
+		Auth:      &s.auth,
+		Presenter: s.presenter,
+		Denials:   &s.denials,
+		Cluster:   s.cluster,
+		Router:    s.echo,
+		Draining:  s.draining,
+	})
+	s.channels = newChannels(channelsConfig{
+		Engine:         s.engine,
+		RequestPermits: s.requestPermits,
+		Auth:           &s.auth,
+		Presenter:      s.presenter,
+		Topics:         s.topics,
+		Metrics:        s.metrics,
+		Buffers:        &s.buffers,
+		TrustedProxies: s.trustedProxies,
+		Version:        s.cfg.Version,
+		ReplicaID:      s.events.ReplicaID(),
+		Draining:       s.draining,
+	})
+	s.operator = newHandlers(s.ctx, handlersConfig{
+		Engine:         s.engine,
+		Policies:       s.cfg.Policies,
+		Auth:           &s.auth,
+		Presenter:      s.presenter,
+		Events:         s.events,
+		Cluster:        s.cluster,
+		Metrics:        s.metrics,
+		Denials:        &s.denials,
+		TrustedProxies: s.trustedProxies,
+		Draining:       s.draining,
+		Log:            s.log,
+	})
 	s.metrics.Attach(s.ctx, monitor.Sources{
 		Engine:   s.engine,
-		Policies: cfg.Policies,
+		Policies: s.cfg.Policies,
 		Quotas:   s.quotas,
-		Channels: func() int { return len(s.channels.all()) },
+		Channels: s.channels.Count,
 	})
-	s.work.Go(s.watchLeadership)
-	s.work.Go(s.tick)
-	s.work.Go(s.shedWhileCutOff)
-	s.work.Go(s.reportFiles)
-	return s, nil
 }
 
 func (s *Server) openEngine() error {
@@ -246,9 +301,9 @@ func (s *Server) openEngine() error {
 	}
 	cfg.Meter = s.metrics.Meter()
 	if s.cfg.Advertise != "" {
-		cfg.Announce = s.announcement()
-		cfg.Dial = s.dial
-		cfg.AnnounceFunc = s.announcement
+		cfg.Announce = s.cluster.announcement()
+		cfg.Dial = s.cluster.dial
+		cfg.AnnounceFunc = s.cluster.announcement
 	}
 	if s.cfg.Policies != nil {
 		cfg.Weigh = s.cfg.Policies.Weigh
@@ -257,9 +312,9 @@ func (s *Server) openEngine() error {
 		s.leaseLog.Start(s.cfg.LeaseLog)
 		cfg.Ended = s.leaseLog.Add
 	}
-	cfg.Outdated = s.noteOutdated
-	cfg.SkippedPause = s.noteSkippedPause
-	cfg.Emptied = s.noteEmptied
+	cfg.Outdated = s.events.noteOutdated
+	cfg.SkippedPause = s.events.noteSkippedPause
+	cfg.Emptied = s.events.noteEmptied
 	e, err := engine.Open(cfg)
 	if err != nil {
 		s.leaseLog.Close(context.Background())
@@ -270,7 +325,6 @@ func (s *Server) openEngine() error {
 	if s.cfg.Tokens != nil {
 		s.auth.Tokens = &s.cfg.Tokens.entries
 	}
-	close(s.opened)
 	return nil
 }
 
@@ -301,6 +355,10 @@ func (s *Server) awaitReady(ctx context.Context) error {
 	}
 }
 
+// Failed is closed when the server cannot use its store until an operator acts, as when the data is damaged. Ready
+// returns the reason.
+func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
+
 // Leads reports whether this server is the leader at the moment.
 func (s *Server) Leads() bool {
 	leader, _ := s.engine.Leader()
@@ -321,7 +379,7 @@ func (s *Server) Serve(l net.Listener) error {
 	defer unregister()
 	l = s.gate.Listener(closeOnceListener{l, closeListener})
 	if s.cfg.TLS != nil {
-		l = tls.NewListener(l, s.linkTLS.config(s.cfg.TLS))
+		l = tls.NewListener(l, s.cluster.ServerTLS(s.cfg.TLS))
 	}
 	err := s.http.Serve(l)
 	if s.listening.Err() != nil {

@@ -44,7 +44,7 @@ func (s *Server) tick() {
 	for {
 		select {
 		case now := <-ticker.C:
-			s.tickChannels(now)
+			s.channels.tickChannels(now)
 			s.observe(&o, now)
 			s.warnOfOverload(warned, now)
 		case <-s.ctx.Done():
@@ -75,9 +75,7 @@ func (s *Server) observe(o *observer, now time.Time) {
 	if !o.leads {
 		return
 	}
-	s.retryAuditSave()
-	// outdatedWarning needs the stored audit log. After an error, the next tick tries again.
-	s.work.Go(func() { _ = s.loadAuditLog() })
+	s.work.Go(s.events.syncAuditLog)
 	previous := o.states
 	o.states = map[string]string{}
 	for _, n := range s.engine.Nodes() {

@@ -13,18 +13,24 @@ import (
 // This file sends clients to other replicas: when the server stops, and when it is cut off from its cluster.
 
 const (
-	// A client that is sent away is told a random delay between reconnectMin and reconnectMax, so that not all clients
-	// come back at once. Each client widens the range by reconnectPerClient, so 1,000 spread over about 250 ms.
-	reconnectMin       = 10 * time.Millisecond
-	reconnectPerClient = 250 * time.Microsecond
-	reconnectMax       = 2500 * time.Millisecond
-
 	// drainAnswerTimeout is how long a shutdown waits for the leader's answer to an acquire that is not queued.
 	drainAnswerTimeout = time.Second
 	// drainLinger is how long a shutdown waits for requests and answers that are still in transit.
 	drainLinger          = 100 * time.Millisecond
 	drainPoll            = 5 * time.Millisecond
 	leaseLogFlushTimeout = 500 * time.Millisecond
+)
+
+const (
+	// A client that is sent away is told a random delay between reconnectMin and reconnectMax, so that not all clients
+	// come back at once. Each client widens the range by reconnectPerClient, so 1,000 spread over about 250 ms.
+	reconnectMin       = 10 * time.Millisecond
+	reconnectPerClient = 250 * time.Microsecond
+	reconnectMax       = 2500 * time.Millisecond
+
+	// lingerWhileDraining replaces lingerTime during a shutdown.
+	lingerWhileDraining = 100 * time.Millisecond
+
 	// cutOffCheckEvery is how often a replica checks whether it has lost contact with the leader.
 	cutOffCheckEvery = 200 * time.Millisecond
 	// shedEvery is how often a replica that stays cut off closes its lease channels. If all replicas are cut off, this
@@ -40,14 +46,14 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	unregister := context.AfterFunc(ctx, s.stop)
 	defer unregister()
 	s.engine.Drain()
-	close(s.draining)
-	s.drainChannels(ctx)
+	s.startDraining()
+	s.channels.drainChannels(ctx)
 	err := s.drainRequests(ctx)
 	close(s.drained)
 	s.engine.Close() // A leader hands over here. Until now it has served the clients of other replicas.
 	s.stop()
 	s.work.Wait()
-	s.proxies.close()
+	s.cluster.Close()
 	flushing, cancel := context.WithTimeout(context.Background(), leaseLogFlushTimeout)
 	defer cancel()
 	s.leaseLog.Close(flushing)
@@ -57,19 +63,11 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return err
 }
 
-func (s *Server) isDraining() bool {
-	select {
-	case <-s.draining:
-		return true
-	default:
-		return false
-	}
-}
+func (s *Server) isDraining() bool { return s.draining.Err() != nil }
 
-// drainChannels asks all lease channels to reconnect, and waits until they have ended. When ctx ends first, it cuts the
-// connections and returns.
-func (s *Server) drainChannels(ctx context.Context) {
-	cs := &s.channels
+// drainChannels asks all lease channels to reconnect, and waits until they and their watches have ended. When ctx ends
+// first, it cuts the connections and returns. Call it after Config.Draining has ended.
+func (cs *channels) drainChannels(ctx context.Context) {
 	cs.mu.Lock()
 	cs.closed = true
 	cs.mu.Unlock()
@@ -88,6 +86,7 @@ func (s *Server) drainChannels(ctx context.Context) {
 	go func() {
 		defer close(done)
 		cs.work.Wait()
+		cs.topics.Wait()
 	}()
 	select {
 	case <-done:
@@ -106,9 +105,9 @@ func newDraining(clients int) api.DrainingMessage {
 
 // lingerTime is how long a client has to read why its channel was closed. It is shorter during a shutdown, because a
 // client that waits for the server to hang up would delay the handover.
-func (s *Server) lingerTime() time.Duration {
-	if s.isDraining() {
-		return drainLinger
+func (cs *channels) lingerTime() time.Duration {
+	if cs.draining.Err() != nil {
+		return lingerWhileDraining
 	}
 	return lingerTime
 }
@@ -143,18 +142,18 @@ func (s *Server) drainRequests(ctx context.Context) error {
 }
 
 // shedWhileCutOff closes the lease channels while this replica has no contact with a leader, so that their clients try
-// another replica. It runs until the server stops.
-func (s *Server) shedWhileCutOff() {
+// another replica. It runs until ctx ends.
+func (cs *channels) shedWhileCutOff(ctx context.Context) {
 	for pause := cutOffCheckEvery; ; {
 		select {
 		case <-time.After(pause):
-		case <-s.ctx.Done():
+		case <-ctx.Done():
 			return
 		}
 		pause = cutOffCheckEvery
-		if s.engine.CutOff() {
+		if cs.engine.CutOff() {
 			pause = shedEvery
-			for _, c := range s.channels.all() {
+			for _, c := range cs.all() {
 				c.close(closeRestart)
 			}
 		}

@@ -3,8 +3,6 @@ package server
 import (
 	"bufio"
 	"context"
-	"errors"
-	"net"
 	"net/http"
 	"testing"
 	"testing/synctest"
@@ -51,18 +49,6 @@ func TestAStoppingServerAnswersTriesAndWaitsForNoIdleConnection(t *testing.T) {
 	})
 }
 
-// The delays of 10,000 clients must be spread over 2.5 s, so that each tenth of a second gets some.
-func TestManyClientsAreToldToComeBackAtDifferentTimes(t *testing.T) {
-	t.Parallel()
-	tenths := map[int64]bool{}
-	for range 10_000 {
-		tenths[newDraining(10_000).ReconnectAfterMS/100] = true
-	}
-	if len(tenths) != 25 {
-		t.Errorf("they come in %d tenths of a second, want 25", len(tenths))
-	}
-}
-
 // The leader is cut off from all nodes, while a second server still reaches them. After about three seconds the leader
 // closes its channel, so that the client tries another server. A client that comes back is not sent away again
 // immediately.
@@ -83,35 +69,13 @@ func TestALeaderThatLostTheNodesSendsItsClientsAwayAtIntervals(t *testing.T) {
 	}
 	lost := time.Now()
 
-	if code := w.awaitCloseCode(); code != websocket.CloseServiceRestart || s.engine.Leaderless() {
+	if code := w.awaitCloseCode(); code != websocket.CloseServiceRestart || s.Engine().Leaderless() {
 		t.Errorf("got the close code %d with Leaderless %v, want %d before the long wait for a leader is over",
-			code, s.engine.Leaderless(), websocket.CloseServiceRestart)
+			code, s.Engine().Leaderless(), websocket.CloseServiceRestart)
 	}
 	s.open().awaitCloseCode()
 	if took := time.Since(lost); took < 4*time.Second {
 		t.Errorf("a client was sent away twice within %v of the cut, want at least 4s", took)
-	}
-}
-
-// The leader accepts the connection, and never responds. The context is cancelled once the handshake has begun.
-func TestADialToAFrozenLeaderEndsWithItsContext(t *testing.T) {
-	t.Parallel()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = l.Close() }()
-	ctx, cancel := context.WithCancel(t.Context())
-	go func() {
-		if c, err := l.Accept(); err == nil {
-			t.Cleanup(func() { _ = c.Close() })
-			_, _ = c.Read(make([]byte, 1))
-		}
-		cancel()
-	}()
-
-	if _, err := serve(t).Server.dial(ctx, "http://"+l.Addr().String()); err == nil || isTimeout(err) {
-		t.Errorf("got %v, want an error that is no timeout", err)
 	}
 }
 
@@ -120,9 +84,7 @@ func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		const allowed = 50 * time.Millisecond
 		s := serveOnVirtualTime(t)
-		stuck := make(chan struct{})
-		defer close(stuck)
-		s.channels.work.Go(func() { <-stuck })
+		s.open() // This client reads nothing, so the server cannot write its close frame.
 		ctx, cancel := context.WithTimeout(t.Context(), allowed)
 		defer cancel()
 
@@ -133,9 +95,4 @@ func TestAShutdownWaitsNoLongerThanItIsAllowed(t *testing.T) {
 			t.Errorf("Shutdown took %v and returned %v, want %v to %v", took, err, allowed, 2*allowed)
 		}
 	})
-}
-
-func isTimeout(err error) bool {
-	e, ok := errors.AsType[net.Error](err)
-	return ok && e.Timeout()
 }

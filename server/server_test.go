@@ -64,11 +64,11 @@ func TestAServerThatStopsIsHealthyButNotReadyUntilItsLastRequestIsDone(t *testin
 	s := serve(t)
 	// This request stays under way, since only 3 of its 7 bytes are sent.
 	upload := s.dial("POST /v1/semaphores/db/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: 7\r\n\r\nlim")
-	testenv.AwaitEqual(t, "one request has begun", 1, s.inFlight.Load)
+	testenv.AwaitEqual(t, "one request has begun", 1, s.InFlight)
 
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.Shutdown(t.Context()) }()
-	testenv.AwaitEqual(t, "it drains", true, s.isDraining)
+	testenv.AwaitEqual(t, "it drains", true, s.IsDraining)
 
 	client := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	for path, want := range map[string]int{"/healthz": 200, "/readyz": 503} {

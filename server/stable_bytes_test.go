@@ -18,7 +18,7 @@ func TestSignedStringsAndStoredEventsAreTheSameWithEveryGo(t *testing.T) {
 	const unusual, want = "a\xff\ufffd<ü\u2028", `"a\ufffd\ufffd\u003cü\u2028"`
 	s := serve(t)
 
-	signed, err := s.auth.Sign(&auth.Principal{Name: unusual}, "forward")
+	signed, err := s.Auth().Sign(&auth.Principal{Name: unusual}, "forward")
 	testenv.NoError(t, err)
 	s.expectStatus(201, "PUT", "/v1/semaphores/a%EF%BF%BD", "limit=1") // This name ends in U+FFFD.
 
@@ -29,7 +29,7 @@ func TestSignedStringsAndStoredEventsAreTheSameWithEveryGo(t *testing.T) {
 
 	// The declaration is one of the first two records of the audit log. This Change only reads them.
 	testenv.AwaitEqual(t, "a stored event escapes U+FFFD", true, func() (found bool) {
-		err := s.engine.Change(t.Context(), func(read func(string) string) ([]engine.Entry, error) {
+		err := s.Engine().Change(t.Context(), func(read func(string) string) ([]engine.Entry, error) {
 			found = strings.Contains(read(engine.ActsPrefix+"0")+read(engine.ActsPrefix+"1"), `"a\ufffd"`)
 			return nil, nil
 		})

@@ -1,0 +1,53 @@
+package server
+
+import (
+	"net/http"
+	"time"
+
+	"github.com/labstack/echo/v4"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/monitor"
+)
+
+// This file lets the tests in this folder reach into a Server. They are in package server_test, because package
+// servertest, which starts their servers, imports this one.
+
+const HeaderBytesMax = headerBytesMax
+
+func (s *Server) Auth() *auth.Authority                   { return &s.auth }
+func (s *Server) Buffers() *admission.Buffers             { return &s.buffers }
+func (s *Server) Channels() *channels                     { return s.channels }
+func (s *Server) Cluster() *member                        { return s.cluster }
+func (s *Server) Engine() *engine.Engine                  { return s.engine }
+func (s *Server) Events() *events                         { return s.events }
+func (s *Server) InFlight() int64                         { return s.inFlight.Load() }
+func (s *Server) IsDraining() bool                        { return s.isDraining() }
+func (s *Server) LeaseLog() *monitor.LeaseLog             { return &s.leaseLog }
+func (s *Server) Listing(h httpio.Handler) httpio.Handler { return s.listing(h) }
+func (s *Server) Listings() *admission.Listings           { return &s.listings }
+func (s *Server) Metrics() *monitor.Monitor               { return s.metrics }
+func (s *Server) PermitRequests() *admission.Inflight     { return &s.permitRequests }
+func (s *Server) Routes() []*echo.Route                   { return s.echo.Routes() }
+
+func (s *Server) Authenticate(r *http.Request, scope string) (*auth.Principal, error) {
+	return s.authenticate(r, scope)
+}
+
+func (s *Server) WarnOfOverload(warned map[string]time.Time, now time.Time) {
+	s.warnOfOverload(warned, now)
+}
+
+// ObserveAsLeader is one tick of a server that has led for a while. It takes the time of the last sample, and returns it.
+func (s *Server) ObserveAsLeader(sampled, now time.Time) time.Time {
+	o := observer{leads: true, sampled: sampled}
+	s.observe(&o, now)
+	return o.sampled
+}
+
+func ServesHost(cfg Config, host string) bool { return (&Server{cfg: cfg}).servesHost(host) }
+
+var _ http.Handler = (*Server)(nil)
