@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"encoding/base64"
@@ -7,15 +7,19 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // These tests try requests that come close to what an access rule allows.
 //
-// serveTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
+// servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
 // everything, ci may only lease db and ci/*, and team has all scopes for team/*. The constant db is the path
 // /v1/semaphores/db.
 
@@ -23,12 +27,12 @@ import (
 func TestAHostThatOnlyResemblesAnAllowedOneIsNotServed(t *testing.T) {
 	t.Parallel()
 	for _, local := range []bool{true, false} {
-		cfg := Config{LocalOnly: local, AllowHosts: []string{"permitd.example"}}
+		cfg := server.Config{LocalOnly: local, AllowHosts: []string{"permitd.example"}}
 		for _, host := range []string{
 			"notlocalhost", "localhost.other.example", "127.0.0.1.other.example", "192.0.2.1",
 			"notpermitd.example", "a.permitd.example", "permitd.example.other.example",
 		} {
-			if ServesHost(cfg, host) {
+			if server.ServesHost(cfg, host) {
 				t.Errorf("with LocalOnly=%t: %s is served, want it refused", local, host)
 			}
 		}
@@ -38,24 +42,24 @@ func TestAHostThatOnlyResemblesAnAllowedOneIsNotServed(t *testing.T) {
 // Health checks and signed requests of replicas may have any Host. These requests only look like them.
 func TestOnlyHealthChecksAndReplicasSkipTheCheckOfTheHost(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
+	s := servertest.Serve(t)
 
-	s.expectStatus(421, "PUT", "/v1/semaphores/healthz", "limit=1", "Host: other.example")
+	s.ExpectStatus(421, "PUT", "/v1/semaphores/healthz", "limit=1", "Host: other.example")
 	// The signature is forged.
-	s.expectStatus(401, "GET", "/", "", "Host: other.example", forwardedHeader+": permitd1.e30.e30")
+	s.ExpectStatus(401, "GET", "/", "", "Host: other.example", cluster.ForwardedHeader+": permitd1.e30.e30")
 }
 
 // A page of a sibling domain is on the same site, and a browser may leave out the Origin. Neither page may change
 // anything, but a link from another site works.
 func TestAForeignPageIsRefusedOnTheSameSiteAndWithoutAnOrigin(t *testing.T) {
 	t.Parallel()
-	s := serve(t, func(c *Config) { c.AllowOrigins = []string{"https://app.example"} })
+	s := servertest.Serve(t, func(c *server.Config) { c.AllowOrigins = []string{"https://app.example"} })
 
-	s.expectStatus(403, "PUT", db, "limit=1", "Sec-Fetch-Site: same-site", "Origin: https://blog.app.example")
-	s.expectStatus(403, "PUT", db, "limit=1", "Origin: https://other.example@app.example")
-	s.expectStatus(403, "POST", db+"/acquire", "limit=1", "Sec-Fetch-Site: cross-site")
+	s.ExpectStatus(403, "PUT", db, "limit=1", "Sec-Fetch-Site: same-site", "Origin: https://blog.app.example")
+	s.ExpectStatus(403, "PUT", db, "limit=1", "Origin: https://other.example@app.example")
+	s.ExpectStatus(403, "POST", db+"/acquire", "limit=1", "Sec-Fetch-Site: cross-site")
 
-	link := s.doRequest("GET", "/v1/semaphores", "", "Sec-Fetch-Site: cross-site")
+	link := s.DoRequest("GET", "/v1/semaphores", "", "Sec-Fetch-Site: cross-site")
 	assert.Equal(t, "the status of a link", link.Code, 200)
 	// A cache must not give the answer for one origin to another.
 	assert.Contains(t, strings.Join(link.Header().Values("Vary"), ","), "Origin")
@@ -64,25 +68,25 @@ func TestAForeignPageIsRefusedOnTheSameSiteAndWithoutAnOrigin(t *testing.T) {
 // A proxy that allows only some paths may read these segments otherwise than the server.
 func TestAPathWithAnEmptyOrADotSegmentIsRefused(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
+	s := servertest.Serve(t)
 	for _, name := range []string{"", ".", ".."} {
-		assert.Contains(t, s.expectStatus(400, "POST", "/v1/semaphores/"+name+"/acquire", "limit=1"), "empty segment")
+		assert.Contains(t, s.ExpectStatus(400, "POST", "/v1/semaphores/"+name+"/acquire", "limit=1"), "empty segment")
 	}
 }
 
 // The leader does not check the scope of a forwarded request again. So the signature of a read must not delete.
 func TestAForwardedSignatureHoldsOnlyForItsMethodAndURI(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
-	for _, request := range []string{"GET " + db, hashOf("GET " + db)} {
+	s, _ := servertest.ServeTokens(t)
+	for _, request := range []string{"GET " + db, apitest.HashOf("GET " + db)} {
 		signed, err := s.Auth().Sign(&auth.Principal{Name: "ann", Scopes: []string{auth.ScopeRead}, For: request}, "forward")
 		testenv.NoError(t, err)
-		header := forwardedHeader + ": " + signed
+		header := cluster.ForwardedHeader + ": " + signed
 
-		s.expectStatus(200, "GET", db, "", header)
-		s.expectStatus(401, "DELETE", db, "", header)
-		s.expectStatus(401, "GET", db+"2", "", header)
-		s.expectStatus(401, "GET", db+"?name=other", "", header)
+		s.ExpectStatus(200, "GET", db, "", header)
+		s.ExpectStatus(401, "DELETE", db, "", header)
+		s.ExpectStatus(401, "GET", db+"2", "", header)
+		s.ExpectStatus(401, "GET", db+"?name=other", "", header)
 	}
 }
 
@@ -90,18 +94,18 @@ func TestAForwardedSignatureHoldsOnlyForItsMethodAndURI(t *testing.T) {
 // the subprotocol is only for the lease channel.
 func TestOrdinaryRoutesTakeATokenOnlyAsBearer(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
+	s, _ := servertest.ServeTokens(t)
 	basic := base64.StdEncoding.EncodeToString([]byte("ops:ops-token"))
 	protocol := httpio.TokenProtocol + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
 
-	s.expectStatus(401, "GET", db, "", "Authorization: Basic "+basic)
-	s.expectStatus(401, "GET", db, "", "Sec-WebSocket-Protocol: "+protocol)
+	s.ExpectStatus(401, "GET", db, "", "Authorization: Basic "+basic)
+	s.ExpectStatus(401, "GET", db, "", "Sec-WebSocket-Protocol: "+protocol)
 }
 
 // Some routes need no token, but ask for a scope in special cases, such as a renewal without an end.
 func TestARequestWithoutATokenHasNoScopes(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
+	s, _ := servertest.ServeTokens(t)
 	for _, scope := range []string{auth.ScopeNone, auth.ScopeHolder} {
 		who, err := s.Authenticate(httptest.NewRequest("POST", "/", nil), scope)
 
@@ -115,18 +119,18 @@ func TestARequestWithoutATokenHasNoScopes(t *testing.T) {
 // so its permit must stay taken.
 func TestNarrowingATokenEndsAChannelsWaiterButNotItsLease(t *testing.T) {
 	t.Parallel()
-	s, tokens := serveTokens(t)
-	w := s.open(ci)
-	w.send(`{"type":"acquire","ref":"holder","semaphore":"db","ttl":"1h"}`)
-	w.expect("granted")
-	w.send(`{"type":"acquire","ref":"waiter","semaphore":"db","wait":"1h"}`)
-	w.expect("waiting")
+	s, tokens := servertest.ServeTokens(t)
+	w := s.Open(ci)
+	w.Send(`{"type":"acquire","ref":"holder","semaphore":"db","ttl":"1h"}`)
+	w.Expect("granted")
+	w.Send(`{"type":"acquire","ref":"waiter","semaphore":"db","wait":"1h"}`)
+	w.Expect("waiting")
 
-	ciWithoutDB := strings.Replace(ciEntry, ", db]", "]", 1)
-	testenv.NoError(t, tokens.Replace([]byte(opsEntry+ciWithoutDB)))
+	ciWithoutDB := strings.Replace(apitest.CIEntry, ", db]", "]", 1)
+	testenv.NoError(t, tokens.Replace([]byte(apitest.OpsEntry+ciWithoutDB)))
 
-	hasFields(t, w.expect("refused"), message{"ref": "waiter", "kind": api.KindForbidden})
-	w.send(`{"type":"acquire","ref":"waiter","semaphore":"ci/a","limit":1}`) // The ref is free again.
-	w.expect("granted")
-	assert.Contains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`, `"waiting":0`)
+	assert.HasFields(t, w.Expect("refused"), message{"ref": "waiter", "kind": api.KindForbidden})
+	w.Send(`{"type":"acquire","ref":"waiter","semaphore":"ci/a","limit":1}`) // The ref is free again.
+	w.Expect("granted")
+	assert.Contains(t, s.ExpectStatus(200, "GET", db, "", ops), `"in_use":1`, `"waiting":0`)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/labstack/echo/v4"
 
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
@@ -39,8 +40,8 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 	if isHealthCheck(r) {
 		return nil
 	}
-	if isForwarded(r) {
-		_, err := s.cluster.verifyForwarded(r) // The replica that forwarded the request has checked its Host and Origin.
+	if cluster.IsForwarded(r) {
+		_, err := s.cluster.VerifyForwarded(r) // The replica that forwarded the request has checked its Host and Origin.
 		return err
 	}
 	if !s.servesHost(r.Host) {

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"net/http"
@@ -7,12 +7,15 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/servertest"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// These tests cover the checks of the headers Host and Origin, which keep foreign web pages out. s.expectStatus sends a
+// These tests cover the checks of the headers Host and Origin, which keep foreign web pages out. s.ExpectStatus sends a
 // request, checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
 
 func TestHostsAreServedAsAllowed(t *testing.T) {
@@ -36,29 +39,29 @@ func TestHostsAreServedAsAllowed(t *testing.T) {
 		},
 		"public": {local: false, serves: []string{"permitd.example", "10.0.0.1:80"}},
 	} {
-		cfg := Config{LocalOnly: test.local, AllowHosts: test.allow}
+		cfg := server.Config{LocalOnly: test.local, AllowHosts: test.allow}
 		for _, host := range test.serves {
-			if !ServesHost(cfg, host) {
+			if !server.ServesHost(cfg, host) {
 				t.Errorf("%s: %s is refused, want it served", name, host)
 			}
 		}
-		if test.refuses != "" && ServesHost(cfg, test.refuses) {
+		if test.refuses != "" && server.ServesHost(cfg, test.refuses) {
 			t.Errorf("%s: %s is served, want it refused", name, test.refuses)
 		}
 	}
 
-	s := serve(t)
-	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example")
-	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: a.localhost.other.example")
+	s := servertest.Serve(t)
+	s.ExpectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example")
+	s.ExpectStatus(421, "GET", "/v1/semaphores", "", "Host: a.localhost.other.example")
 
 	// A request does not pass for a replica's with an empty or a forged signature.
-	s.expectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": ")
-	s.expectStatus(401, "GET", "/v1/semaphores", "", "Host: evil.example", forwardedHeader+": permitd1.e30.e30")
+	s.ExpectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example", cluster.ForwardedHeader+": ")
+	s.ExpectStatus(401, "GET", "/v1/semaphores", "", "Host: evil.example", cluster.ForwardedHeader+": permitd1.e30.e30")
 
 	// A health check may have a pod's address as its Host, or none.
 	for _, path := range []string{"/healthz", "/readyz", "/leader"} {
-		s.expectStatus(200, "GET", path, "", "Host: 10.0.0.7:7707")
-		s.expectStatus(200, "GET", path, "", "Host: ")
+		s.ExpectStatus(200, "GET", path, "", "Host: 10.0.0.7:7707")
+		s.ExpectStatus(200, "GET", path, "", "Host: ")
 	}
 }
 
@@ -66,7 +69,7 @@ func TestHostsAreServedAsAllowed(t *testing.T) {
 func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 	t.Parallel()
 	logged := &testio.Buffer{}
-	s := serve(t, func(c *Config) {
+	s := servertest.Serve(t, func(c *server.Config) {
 		c.AllowOrigins = []string{"https://App.example:443", "tauri://localhost", "chrome-extension://abc/"}
 		c.LocalOnly = false
 		c.Log = logged.Logger()
@@ -92,9 +95,9 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 		{origin: "capacitor://localhost", host: "localhost", allowed: false},
 		{origin: "null", host: "permitd.example", allowed: false},
 	} {
-		preflight := s.doRequest("OPTIONS", db+"/acquire", "", "Host: "+test.host, "Origin: "+test.origin,
+		preflight := s.DoRequest("OPTIONS", db+"/acquire", "", "Host: "+test.host, "Origin: "+test.origin,
 			"Access-Control-Request-Method: POST")
-		request := s.doRequest("POST", db+"/acquire", "limit=100", "Host: "+test.host, "Origin: "+test.origin)
+		request := s.DoRequest("POST", db+"/acquire", "limit=100", "Host: "+test.host, "Origin: "+test.origin)
 		if (preflight.Code == 204) != test.allowed || (request.Code == 200) != test.allowed {
 			t.Errorf("%+v: got %d for the preflight and %d for the request; want 204 and 200: %v",
 				test, preflight.Code, request.Code, test.allowed)
@@ -104,14 +107,14 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 				test, shared, test.needsCORS)
 		}
 
-		_, response, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.url, "http")+httpio.ChannelPath,
+		_, response, err := websocket.DefaultDialer.Dial("ws"+strings.TrimPrefix(s.URL, "http")+httpio.ChannelPath,
 			http.Header{"Origin": {test.origin}, "Host": {test.host}})
 		if (err == nil) != test.allowed {
 			t.Errorf("%+v: a channel got %v, %v; want it to open: %v", test, response, err, test.allowed)
 		}
 	}
 	assert.Contains(t, logged.String(), "--allow-origin", "https://evil.example")
-	assert.Contains(t, s.expectStatus(403, "POST", db+"/acquire", "", "Origin: null"), "cannot allow that origin")
+	assert.Contains(t, s.ExpectStatus(403, "POST", db+"/acquire", "", "Origin: null"), "cannot allow that origin")
 
 	// A server does not start with an invalid entry in AllowOrigins.
 	for _, origin := range []string{
@@ -119,7 +122,7 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 		"ftp://app.example", "htp://app.example", "htttps://app.example", "ws://app.example", "WSS://app.example",
 		"file://app.example", "//app.example", "localhost:3000",
 	} {
-		if _, err := New(Config{AllowOrigins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
+		if _, err := server.New(server.Config{AllowOrigins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
 			t.Errorf("got the error %v, want one that names %q", err, origin)
 		}
 	}
@@ -127,7 +130,7 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 
 func TestCredentialsAreAllowedOnlyWhereTheLeaseStringAuthorises(t *testing.T) {
 	t.Parallel()
-	s := serve(t, func(c *Config) { c.AllowOrigins = []string{"https://app.example"} })
+	s := servertest.Serve(t, func(c *server.Config) { c.AllowOrigins = []string{"https://app.example"} })
 	for path, want := range map[string]string{
 		"/v1/release":                      "true",
 		"/v1/renew":                        "true",
@@ -142,7 +145,7 @@ func TestCredentialsAreAllowedOnlyWhereTheLeaseStringAuthorises(t *testing.T) {
 	} {
 		for origin, want := range map[string]string{"https://app.example": want, "https://other.example": ""} {
 			for _, method := range []string{"OPTIONS", "POST"} {
-				w := s.doRequest(method, path, "", "Origin: "+origin, "Access-Control-Request-Method: POST")
+				w := s.DoRequest(method, path, "", "Origin: "+origin, "Access-Control-Request-Method: POST")
 				if got := w.Header().Get("Access-Control-Allow-Credentials"); got != want {
 					t.Errorf("%s %s from %s: got Access-Control-Allow-Credentials %q, want %q",
 						method, path, origin, got, want)

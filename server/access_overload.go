@@ -14,6 +14,7 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
@@ -45,7 +46,7 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 // admitConnection refuses a request whose user has too many connections. Renewals, releases, health checks and the
 // links between replicas are always served. The lease channel checks for itself, since it authenticates later.
 func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *auth.Principal, scope string) error {
-	isReplica := who.For == "GET "+replicaPath
+	isReplica := who.For == "GET "+cluster.Path
 	if scope == auth.ScopeNone && !isReplica {
 		return nil
 	}

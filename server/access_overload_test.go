@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -19,17 +19,21 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/channel"
 	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // Near a limit of connections or memory, the server refuses the heaviest user, who takes the most, and serves the
 // others.
 //
-// withUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease. s.open opens a
+// servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease. s.open opens a
 // lease channel, on which expect awaits a message of the given type. The constant db is the path /v1/semaphores/db.
 
 const (
@@ -42,29 +46,19 @@ const (
 // leasesIn returns about how many leases fit a server with this memory limit.
 func leasesIn(memoryLimit int) int { return admission.StateBytes(memoryLimit, false) / leaseBytes }
 
-// withUsers gives a server the tokens of two users, ops and ci.
-func withUsers(t *testing.T) func(*Config) {
-	t.Helper()
-	tokens, err := ReadTokens([]byte(opsEntry + ciEntry))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return func(c *Config) { c.Tokens = tokens }
-}
-
 // ci takes all connections. It can then acquire nothing more, but can still renew and release, and ops is served.
 func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	const maxConnections = 32 // Other users may exceed it by an eighth, which is 4.
-	s := serveOn(t, nodes, withUsers(t), func(c *Config) { c.MaxConnections = maxConnections })
-	lease := s.expectStatus(200, "POST", db+"/acquire", "limit=9&ttl=1h", ci, "Accept: text/plain")
+	s := servertest.ServeOn(t, nodes, servertest.WithUsers(t), func(c *server.Config) { c.MaxConnections = maxConnections })
+	lease := s.ExpectStatus(200, "POST", db+"/acquire", "limit=9&ttl=1h", ci, "Accept: text/plain")
 	for range maxConnections {
-		s.open(ci).expect("welcome")
+		s.Open(ci).Expect("welcome")
 	}
-	s.open(ci).expectClose(websocket.CloseTryAgainLater)
-	s.open(ops).expect("welcome")
+	s.Open(ci).ExpectClose(websocket.CloseTryAgainLater)
+	s.Open(ops).Expect("welcome")
 
 	// Like a proxy, this client sends the requests of several users over one connection.
 	proxy := &http.Client{Timeout: testenv.Patience, Transport: &http.Transport{}}
@@ -78,7 +72,7 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 		{"ci-token", "/renew", "lease=" + lease, 200},
 		{"", "/release", "lease=" + lease, 200},
 	} {
-		r, _ := http.NewRequest("POST", s.url+db+step.path, strings.NewReader(step.body))
+		r, _ := http.NewRequest("POST", s.URL+db+step.path, strings.NewReader(step.body))
 		r.Header.Set("Authorization", "Bearer "+step.token)
 		response, err := proxy.Do(r)
 		if err != nil {
@@ -92,43 +86,43 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	}
 
 	// Another replica can connect too.
-	follower := serveOn(t, nodes, withUsers(t))
-	follower.expectStatus(200, "POST", db+"/acquire", "", ops)
-	assert.Contains(t, s.expectStatus(200, "GET", "/metrics", "", ops),
+	follower := servertest.ServeOn(t, nodes, servertest.WithUsers(t))
+	follower.ExpectStatus(200, "POST", db+"/acquire", "", ops)
+	assert.Contains(t, s.ExpectStatus(200, "GET", "/metrics", "", ops),
 		fmt.Sprint(`permitd_quota_heaviest_user{resource="connections",user="ci"} `, maxConnections))
 }
 
 func TestNearTheMemoryLimitOnlyTheHeaviestUserIsRefused(t *testing.T) {
 	t.Parallel()
 	const memoryLimit = 1 << 20
-	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })
+	s := servertest.Serve(t, servertest.WithUsers(t), func(c *server.Config) { c.MemoryLimit = memoryLimit })
 	for range leasesIn(memoryLimit) * 6 / 5 { // The last ones are refused.
-		s.doRequest("POST", db+"/acquire", "limit=999&ttl=1h", ci)
+		s.DoRequest("POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 
-	p := problemIn(t, s.expectStatus(429, "POST", db+"/acquire", "", ci))
+	p := apitest.ProblemIn(t, s.ExpectStatus(429, "POST", db+"/acquire", "", ci))
 	assert.Equal(t, "kind", p.Kind, api.KindTooManyRequests)
 	assert.Contains(t, p.Detail, `"ci" take 100%`)
-	s.expectStatus(200, "POST", db+"/acquire", "", ops)
+	s.ExpectStatus(200, "POST", db+"/acquire", "", ops)
 }
 
 func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	t.Parallel()
 	// ci has more than the thirty-second of each limit that even the heaviest user keeps, and is far from both limits.
 	const memoryLimit, maxConnections = 20 << 20, 100
-	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit, c.MaxConnections = memoryLimit, maxConnections })
+	s := servertest.Serve(t, servertest.WithUsers(t), func(c *server.Config) { c.MemoryLimit, c.MaxConnections = memoryLimit, maxConnections })
 	for range leasesIn(memoryLimit) / 8 {
-		s.expectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
+		s.ExpectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	for range maxConnections / 3 { // These come last, because the server closes them after 25 s of silence.
-		s.open(ci).expect("welcome")
+		s.Open(ci).Expect("welcome")
 	}
 
 	s.SetLowMemory(true)
-	s.open(ci).expectClose(websocket.CloseTryAgainLater)
-	s.expectStatus(429, "POST", db+"/acquire", "", ci)
-	s.open(ops).expect("welcome")
-	s.expectStatus(200, "POST", db+"/acquire", "", ops)
+	s.Open(ci).ExpectClose(websocket.CloseTryAgainLater)
+	s.ExpectStatus(429, "POST", db+"/acquire", "", ci)
+	s.Open(ops).Expect("welcome")
+	s.ExpectStatus(200, "POST", db+"/acquire", "", ops)
 
 	// A second check within a minute warns of nothing again.
 	warned := map[string]time.Time{}
@@ -138,8 +132,8 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	assert.Equal(t, "times of the warnings", warned, map[string]time.Time{"connections": now, "memory": now})
 
 	s.SetLowMemory(false)
-	s.open(ci).expect("welcome")
-	s.expectStatus(200, "POST", db+"/acquire", "", ci)
+	s.Open(ci).Expect("welcome")
+	s.ExpectStatus(200, "POST", db+"/acquire", "", ci)
 }
 
 func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T) {
@@ -150,18 +144,18 @@ func TestConnectionsThatFillTheMemoryDoNotCostAnotherUserItsLeases(t *testing.T)
 		// The leases of ops take less memory than the channels of ci, so ci is the heaviest user.
 		leases = channels * idleChannelBytes / leaseBytes * 3 / 5
 	)
-	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })
+	s := servertest.Serve(t, servertest.WithUsers(t), func(c *server.Config) { c.MemoryLimit = memoryLimit })
 	for range channels {
-		s.open(ci).expect("welcome")
+		s.Open(ci).Expect("welcome")
 	}
 	for range leases {
-		s.expectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ops)
+		s.ExpectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ops)
 	}
 
 	s.SetLowMemory(true)
-	s.expectStatus(429, "POST", db+"/acquire", "", ci)
+	s.ExpectStatus(429, "POST", db+"/acquire", "", ci)
 	for range leasesIn(memoryLimit) / 24 { // While memory is low, other users may add a sixteenth of the limit.
-		s.expectStatus(200, "POST", db+"/acquire", "ttl=1h", ops)
+		s.ExpectStatus(200, "POST", db+"/acquire", "ttl=1h", ops)
 	}
 }
 
@@ -170,13 +164,13 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	t.Parallel()
 	const (
 		stuckMessages = 16
-		bufferBytes   = stuckMessages * messageBytesMax // A half-sent message counts as the largest possible one.
-		memoryLimit   = 16 * bufferBytes                // The buffers get a sixteenth, which these messages fill.
-		leases        = 100                             // They make the list of leases too large to go uncounted.
+		bufferBytes   = stuckMessages * channel.MessageBytesMax // A half-sent message counts as the largest possible one.
+		memoryLimit   = 16 * bufferBytes                        // The buffers get a sixteenth, which these messages fill.
+		leases        = 100                                     // They make the list of leases too large to go uncounted.
 	)
-	s := serve(t, withUsers(t), func(c *Config) { c.MemoryLimit = memoryLimit })
+	s := servertest.Serve(t, servertest.WithUsers(t), func(c *server.Config) { c.MemoryLimit = memoryLimit })
 	for range leases {
-		s.expectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
+		s.ExpectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
 	awaitBuffered := func(bytes int) {
 		t.Helper()
@@ -185,9 +179,9 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	padding := strings.Repeat(" ", 5*admission.BufferUncounted)
 
 	// ops fills the buffers with messages that it never finishes.
-	var stuck []*wsClient
+	var stuck []*apitest.Channel
 	for range stuckMessages {
-		w := s.open(ops)
+		w := s.Open(ops)
 		half, _ := w.NextWriter(websocket.TextMessage)
 		_, _ = half.Write([]byte(padding))
 		stuck = append(stuck, w)
@@ -195,53 +189,53 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	awaitBuffered(bufferBytes)
 
 	// Small messages and requests still work for everybody. Large ones work only for ci.
-	heavy, light := s.open(ops), s.open(ci)
-	heavy.send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"1h"}`)
-	held := heavy.expect("granted")["lease"].(string)
-	for _, w := range []*wsClient{heavy, light} {
-		w.send(`{"type":"ping","ref":"small"}`)
-		w.expect("pong")
-		w.trySend(`{"type":"ping",%s"ref":"large"}`, padding)
+	heavy, light := s.Open(ops), s.Open(ci)
+	heavy.Send(`{"type":"acquire","ref":"1","semaphore":"db","ttl":"1h"}`)
+	held := heavy.Expect("granted")["lease"].(string)
+	for _, w := range []*apitest.Channel{heavy, light} {
+		w.Send(`{"type":"ping","ref":"small"}`)
+		w.Expect("pong")
+		w.TrySend(`{"type":"ping",%s"ref":"large"}`, padding)
 	}
-	light.expect("pong")
-	heavy.expectClose(websocket.CloseTryAgainLater)
-	s.expectStatus(200, "POST", db+"/renew", "lease="+held)
-	s.expectStatus(429, "GET", "/v1/leases", "", ops)
-	s.expectStatus(429, "POST", db+"/acquire", "{"+padding+"}", ops)
-	s.expectStatus(200, "POST", db+"/acquire", "", ops)
+	light.Expect("pong")
+	heavy.ExpectClose(websocket.CloseTryAgainLater)
+	s.ExpectStatus(200, "POST", db+"/renew", "lease="+held)
+	s.ExpectStatus(429, "GET", "/v1/leases", "", ops)
+	s.ExpectStatus(429, "POST", db+"/acquire", "{"+padding+"}", ops)
+	s.ExpectStatus(200, "POST", db+"/acquire", "", ops)
 
 	// Closing the connections frees the buffers.
 	for _, w := range stuck {
 		_ = w.Close()
 	}
 	awaitBuffered(0)
-	s.expectStatus(200, "GET", "/v1/leases", "", ops)
+	s.ExpectStatus(200, "GET", "/v1/leases", "", ops)
 
 	// A half-sent chunked body counts as the largest possible one too.
-	s.dial("POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n" + padding)
+	s.Dial("POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n" + padding)
 	awaitBuffered(httpio.BodyMax)
 }
 
 func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveOnVirtualTime(t, withUsers(t))
-		holder, waiter, idle, other := s.open(ci), s.open(ci), s.open(ci), s.open(ops)
+		s := servertest.ServeOnVirtualTime(t, servertest.WithUsers(t))
+		holder, waiter, idle, other := s.Open(ci), s.Open(ci), s.Open(ci), s.Open(ops)
 		const acquire = `{"type":"acquire","ref":"1","semaphore":"db","limit":1,"wait":"1h"}`
-		holder.send(acquire)
-		holder.expect("granted")
-		waiter.send(acquire)
-		waiter.expect("waiting")
-		idle.expect("welcome")
-		other.expect("welcome")
+		holder.Send(acquire)
+		holder.Expect("granted")
+		waiter.Send(acquire)
+		waiter.Expect("waiting")
+		idle.Expect("welcome")
+		other.Expect("welcome")
 		synctest.Wait() // The writers of the welcomes end.
 
 		time.AfterFunc(time.Millisecond, s.CloseIdleConnections) // A pipe takes no deadline once it is closed.
 
-		idle.expectClose(websocket.CloseAbnormalClosure)
-		for _, w := range []*wsClient{holder, waiter, other} {
-			w.send(`{"type":"ping","ref":"2"}`)
-			w.expect("pong")
+		idle.ExpectClose(websocket.CloseAbnormalClosure)
+		for _, w := range []*apitest.Channel{holder, waiter, other} {
+			w.Send(`{"type":"ping","ref":"2"}`)
+			w.Expect("pong")
 		}
 	})
 }
@@ -249,7 +243,7 @@ func TestOnlyTheHeaviestUsersIdleChannelsAreClosed(t *testing.T) {
 // The server builds only admission.ListingsMax lists for a user at a time. That user's other lists wait for a turn.
 func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		var s Server
+		var s server.Server
 		var started atomic.Int32
 		// Each list waits twice: until it is built, and then until its client has read it.
 		built, clientHasRead := make(chan struct{}), make(chan struct{})
@@ -299,19 +293,19 @@ func TestAUsersListsWaitOnlyForItsOwnAndNotForSlowClients(t *testing.T) {
 
 func TestAPrincipalHasOnlySoManyRequestsUnderWay(t *testing.T) {
 	t.Parallel()
-	tokens, err := ReadTokens([]byte(opsEntry))
+	tokens, err := server.ReadTokens([]byte(apitest.OpsEntry))
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := serve(t, func(c *Config) { c.Tokens, c.MaxRequests = tokens, 1 })
-	signed := s.signed(ops, "scopes=lease,read")
-	held := s.expectStatus(200, "POST", db+"/acquire", "limit=1", signed, "Accept: text/plain")
+	s := servertest.Serve(t, func(c *server.Config) { c.Tokens, c.MaxRequests = tokens, 1 })
+	signed := s.Signed(ops, "scopes=lease,read")
+	held := s.ExpectStatus(200, "POST", db+"/acquire", "limit=1", signed, "Accept: text/plain")
 	waited := make(chan int, 1)
-	go func() { waited <- s.doRequest("POST", db+"/acquire", "wait=1m", signed).Code }()
-	s.awaitText(`"waiting":1`, db, signed)
+	go func() { waited <- s.DoRequest("POST", db+"/acquire", "wait=1m", signed).Code }()
+	s.AwaitText(`"waiting":1`, db, signed)
 
-	s.expectStatus(429, "POST", db+"/acquire", "", signed)
-	s.expectStatus(200, "POST", db+"/release", "lease="+held) // The limit does not apply to a release.
+	s.ExpectStatus(429, "POST", db+"/acquire", "", signed)
+	s.ExpectStatus(200, "POST", db+"/release", "lease="+held) // The limit does not apply to a release.
 	if code := testenv.Receive(t, "the waiting call is answered", waited); code != 200 {
 		t.Errorf("the waiting call got %d, want 200", code)
 	}

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"encoding/json"
@@ -11,12 +11,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/openapi"
 	"github.com/permitd/permitd/policies"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/servertest"
+	"github.com/permitd/permitd/server/internal/watch"
 )
 
 // To find leaks, a test plants marked texts wherever the server keeps a text. It then reads every route and topic with
@@ -62,7 +67,7 @@ func leakingPolicy() string {
 
 // plantMarkers fills the semaphores whose names begin with prefix: with definitions, leases, events and a waiter on w.
 // In its requests, side replaces SIDE, note replaces NOTE, and the other capitals stand for names.
-func plantMarkers(s *replica, w *wsClient, side, prefix, note string) {
+func plantMarkers(s *servertest.Replica, w *apitest.Channel, side, prefix, note string) {
 	fillIn := strings.NewReplacer(
 		"SIDE", side,
 		"NOTE", note,
@@ -72,7 +77,7 @@ func plantMarkers(s *replica, w *wsClient, side, prefix, note string) {
 		"JOB", url.PathEscape(prefix+"jobs-one"),
 	).Replace
 	do := func(status int, method, path, body string) string {
-		return s.expectStatus(status, method, fillIn("/v1/"+path), fillIn(body), ops, asText)
+		return s.ExpectStatus(status, method, fillIn("/v1/"+path), fillIn(body), ops, asText)
 	}
 	const common = `"description":"SIDE-description","budgets":{"SIDE-budget":{"rate":"1000/1h"}},`
 	const binding = `{"name":"tattler","config":"SIDE-config","timeout":"500ms"}`
@@ -108,14 +113,14 @@ func plantMarkers(s *replica, w *wsClient, side, prefix, note string) {
 	do(200, "POST", "templates/PATTERN/refill", "")
 	do(200, "PATCH", "semaphores/SHARED", "paused=true&pause_reason=SIDE-pause")
 	const waiter = `{"type":"acquire","ref":"SIDE","wait":"1h","semaphore":%q,` + request + `,"permits":1}`
-	w.send(fillIn(waiter), prefix+"tenants")
-	w.expect("waiting")
+	w.Send(fillIn(waiter), prefix+"tenants")
+	w.Expect("waiting")
 }
 
 // markedScene plants markers in team/* and in foreign semaphores, and adds a lease and a waiter that span both sides.
-func markedScene(s *replica) {
-	s.expectStatus(201, "PUT", "/v1/policies/tattler", leakingPolicy(), ops)
-	w := s.open(ops)
+func markedScene(s *servertest.Replica) {
+	s.ExpectStatus(201, "PUT", "/v1/policies/tattler", leakingPolicy(), ops)
+	w := s.Open(ops)
 	sides := map[string]struct{ prefix, note string }{
 		"team":    {prefix: "team/", note: "private-note"},
 		"foreign": {prefix: "foreign-", note: "foreign-note"},
@@ -125,9 +130,9 @@ func markedScene(s *replica) {
 	}
 
 	const both = `"holder":"both","ttl":"1h","cost":{"foreign-budget":7,"team-budget":7}`
-	s.expectStatus(200, "POST", "/v1/acquire", `{"permits":{"foreign-db":1,"team/db":1},`+both+`}`, ops)
-	w.send(`{"type":"acquire","ref":"both","wait":"1h","permits":{"foreign-db":4,"team/db":1},%s}`, both)
-	w.expect("waiting")
+	s.ExpectStatus(200, "POST", "/v1/acquire", `{"permits":{"foreign-db":1,"team/db":1},`+both+`}`, ops)
+	w.Send(`{"type":"acquire","ref":"both","wait":"1h","permits":{"foreign-db":4,"team/db":1},%s}`, both)
+	w.Expect("waiting")
 
 	// Reading answers the server's pings, without which it would drop the waiters on a slow machine.
 	go func() {
@@ -135,8 +140,8 @@ func markedScene(s *replica) {
 			_, _, err = w.ReadMessage()
 		}
 	}()
-	testenv.Await(s.t, "the shadows have answered", func() (string, bool) {
-		log := s.doRequest("GET", "/v1/policies/tattler/decisions", "", ops).Body.String()
+	testenv.Await(s.T, "the shadows have answered", func() (string, bool) {
+		log := s.DoRequest("GET", "/v1/policies/tattler/decisions", "", ops).Body.String()
 		return log, strings.Count(log, `"shadow":true`) == 12 // Six requests of each side have a shadow.
 	})
 }
@@ -168,7 +173,7 @@ func takes(route, query string) bool {
 
 // readEverything returns the answers of all routes and topics by request, for each name of the scene. The names that a
 // request has itself are taken out of its answer.
-func readEverything(s *replica, token string) map[string]string {
+func readEverything(s *servertest.Replica, token string) map[string]string {
 	answers := map[string]string{}
 	names := []string{
 		"team/db", "team/tenants", "team/jobs-*", "team/jobs-one",
@@ -193,23 +198,23 @@ func readEverything(s *replica, token string) map[string]string {
 				if _, asked := answers[path+"?"+query]; asked || query != "" && !takes(route.Path, query) {
 					continue
 				}
-				w := s.doRequest("GET", path+"?"+query, "", token)
+				w := s.DoRequest("GET", path+"?"+query, "", token)
 				answers[path+"?"+query] = strings.ReplaceAll(fmt.Sprint(w.Header(), w.Body), name, "")
 			}
 		}
 	}
 
-	topics := ListTopics()
+	topics := watch.ListTopics()
 	for _, name := range names {
 		topics = append(topics, api.SemaphoreTopicPrefix+name)
 	}
-	w := s.open(token) // Its messages also have the fields of the first release.
+	w := s.Open(token) // Its messages also have the fields of the first release.
 	for _, topic := range topics {
-		w.send(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic)
+		w.Send(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic)
 		var m message
-		w.startWait()
+		w.StartWait()
 		for m["ref"] != topic {
-			m = w.next(topic)
+			m = w.Next(topic)
 		}
 		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), strings.TrimPrefix(topic, api.SemaphoreTopicPrefix), "")
 	}
@@ -219,7 +224,7 @@ func readEverything(s *replica, token string) map[string]string {
 func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	s := serve(t, withPolicies(t), func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry)) })
+	s := servertest.Serve(t, servertest.WithPolicies(t), func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry)) })
 	markedScene(s)
 	const private = "private-log private-note private-panic private-reason"
 	const foreign = "foreign-break foreign-budget foreign-config foreign-db foreign-description foreign-holder " +
@@ -232,7 +237,7 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 		`{"scopes":["read"],"semaphores":["team/*"]}`:           "",
 	} {
 		missing := strings.Fields(visible)
-		for request, answer := range readEverything(s, s.signed(ops, rights)) {
+		for request, answer := range readEverything(s, s.Signed(ops, rights)) {
 			seen := markers.FindAllString(answer, -1)
 			slices.Sort(seen)
 			for _, marker := range slices.Compact(seen) {
@@ -248,13 +253,13 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 	}
 
 	// A token for team/* sees its own part of a cost, and only the shadows' counts of its own semaphores.
-	narrow := s.signed(ops, `{"scopes":["read","operate"],"semaphores":["team/*"]}`)
-	assert.Contains(t, s.expectStatus(200, "GET", "/v1/semaphores/team%2Fdb/waiters", "", narrow),
+	narrow := s.Signed(ops, `{"scopes":["read","operate"],"semaphores":["team/*"]}`)
+	assert.Contains(t, s.ExpectStatus(200, "GET", "/v1/semaphores/team%2Fdb/waiters", "", narrow),
 		`"cost":{"team-budget":7}`)
-	assert.Contains(t, s.expectStatus(200, "GET", "/v1/policies/tattler/decisions", "", narrow),
+	assert.Contains(t, s.ExpectStatus(200, "GET", "/v1/policies/tattler/decisions", "", narrow),
 		`"cost":{"team-budget":7}`)
 	var p policies.Policy
-	assert.MustUnmarshal(t, s.expectStatus(200, "GET", "/v1/policies/tattler", "", narrow), &p)
+	assert.MustUnmarshal(t, s.ExpectStatus(200, "GET", "/v1/policies/tattler", "", narrow), &p)
 	if got := fmt.Sprint(p.Differs, len(p.Differences), len(p.Comparisons)); got != "map[fail:1 weight:5] 6 2" {
 		t.Errorf("team/*: got %s, want the counts map[fail:1 weight:5], 6 differences and 2 comparisons", got)
 	}
@@ -264,14 +269,59 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 // that its user has used before gets the same lease.
 func TestATokenMadeByATokenKeepsItsRealm(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
-	s.expectStatus(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", ops)
+	s, _ := servertest.ServeTokens(t)
+	s.ExpectStatus(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", ops)
 	take := func(token string) string {
-		return s.expectStatus(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
+		return s.ExpectStatus(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
 	}
-	anna := s.signed(team, "name=anna&scopes=lease,operate")
-	own, others := take(anna), take(s.signed(ops, "name=anna"))
-	if got := take(s.signed(anna, "")); got != own || got == others {
+	anna := s.Signed(team, "name=anna&scopes=lease,operate")
+	own, others := take(anna), take(s.Signed(ops, "name=anna"))
+	if got := take(s.Signed(anna, "")); got != own || got == others {
 		t.Error("the token must share its keys with the token that made it, and not with the anna of another issuer")
+	}
+}
+
+// More foreign semaphores than a watch can show lie between a/1 and z/1. They must neither appear nor crowd out z/1.
+func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
+	t.Parallel()
+	s := servertest.ServeTeam(t)
+	for i := range watch.ItemsMax + 1 {
+		name := fmt.Sprint("foreign/", i)
+		_, _, err := s.Engine().Put(t.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, name := range []string{"a/1", "foreign/1", "foreign/2", "z/1", "zz-foreign"} {
+		s.ExpectStatus(200, "POST", apitest.PathOfName(name)+"/acquire", "limit=1&ttl=1h", ops)
+		s.ExpectStatus(201, "PUT", "/v1/templates/"+url.PathEscape(name+"/*"), "limit=1", ops)
+	}
+
+	for _, path := range []string{"/v1/semaphores", "/v1/history", "/v1/leases", "/v1/templates"} {
+		var first, second api.List[message]
+		firstText := s.ExpectStatus(200, "GET", path+"?count=1", "", servertest.Narrow)
+		assert.MustUnmarshal(t, firstText, &first)
+		if first.Next == nil {
+			t.Fatalf("%s: got %s, want a next page", path, firstText)
+		}
+		secondText := s.ExpectStatus(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "", servertest.Narrow)
+		assert.MustUnmarshal(t, secondText, &second)
+
+		assert.Contains(t, firstText, `"a/1`)
+		assert.Contains(t, secondText, `"z/1`)
+		assert.Lacks(t, firstText+secondText, "foreign")
+		if second.Next != nil {
+			t.Errorf("%s: got %s, want no third page", path, secondText)
+		}
+	}
+
+	w := s.Open(servertest.Narrow)
+	w.Send(`{"type":"watch","ref":"w","topic":"semaphores"}`)
+	var names []string
+	for _, v := range w.Expect("state")["semaphores"].([]any) {
+		names = append(names, v.(message)["name"].(string))
+	}
+	if !slices.Equal(names, []string{"a/1", "z/1"}) {
+		t.Errorf("the watch has %q, want a/1 and z/1", names)
 	}
 }

@@ -1,20 +1,19 @@
 package server
 
 import (
+	"context"
 	"net/http"
+	"sync"
+	"time"
 
 	"github.com/labstack/echo/v4"
 
-	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
 // This file finds out whose token a request has, and refuses it if the token lacks the scope of the route.
-
-// forwardedHeader authenticates a request from another replica. Its value is a signed principal, whose field For ties
-// the signature to one method and URI (see signRequest).
-const forwardedHeader = "Permitd-Forwarded"
 
 // checkToken refuses a request whose token lacks the scope, and otherwise notes who sent it.
 func (s *Server) checkToken(scope string) echo.MiddlewareFunc {
@@ -45,8 +44,8 @@ func (s *Server) authenticate(r *http.Request, scope string) (*auth.Principal, e
 	if who := httpio.PrincipalIn(r.Context()); who != nil {
 		return who, nil
 	}
-	if isForwarded(r) {
-		return s.cluster.verifyForwarded(r)
+	if cluster.IsForwarded(r) {
+		return s.cluster.VerifyForwarded(r)
 	}
 	if scope == auth.ScopeNone {
 		return auth.Nobody, nil
@@ -61,15 +60,32 @@ func (s *Server) authenticate(r *http.Request, scope string) (*auth.Principal, e
 	return nil, err
 }
 
-// isForwarded reports whether a request claims to come from another replica.
-func isForwarded(r *http.Request) bool { return r.Header.Get(forwardedHeader) != "" }
-
-// verifyForwarded checks the signature of a request from another replica, and returns the request's original sender.
-func (m *member) verifyForwarded(r *http.Request) (*auth.Principal, error) {
-	who, err := m.auth.Verify(r.Header.Get(forwardedHeader), "forward")
-	request := r.Method + " " + r.RequestURI
-	if err == nil && who.For != request && who.For != requestHash(request) {
-		err = api.NewProblem(api.KindUnauthenticated, "the signature does not match the request")
+// whileReadable cancels an event stream when its token ends or is narrowed. It runs on the client's own replica, which
+// has checked the token, even if the leader produces the stream.
+func (s *Server) whileReadable(h httpio.Handler) httpio.Handler {
+	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+		if !httpio.WantsEventStream(r) {
+			return h(w, r, who)
+		}
+		var watching sync.WaitGroup
+		defer watching.Wait()
+		ctx, cancel := context.WithCancel(r.Context())
+		defer cancel()
+		watching.Go(func() {
+			defer cancel()
+			for {
+				tokensChanged := s.auth.Changes() // Subscribe before the check, so that no change is missed.
+				if s.auth.StillReads(who, who.Semaphores) != nil {
+					return
+				}
+				select {
+				case <-tokensChanged:
+				case <-time.After(clientCheckEvery):
+				case <-ctx.Done():
+					return
+				}
+			}
+		})
+		return h(w, r.WithContext(ctx), who)
 	}
-	return who, err
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"regexp"
@@ -11,18 +11,19 @@ import (
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // These tests cover what the scopes and the semaphores of a token allow.
 //
-// serveTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
+// servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
 // everything, ci may only lease db and ci/*, and team has all scopes for team/*. s.signed(issuer, rights) returns the
 // header of a new signed token. s.refusesRoutes expects a status from each route that needs a token and has the given
 // text in its path.
 
 func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
+	s, _ := servertest.ServeTokens(t)
 
 	// team may touch neither db nor what concerns all semaphores. No signed token gets a backup.
 	refusesRoutes(s, 403, "/semaphores/db", team)
@@ -30,19 +31,19 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	for _, part := range []string{"/backup", "/secret/", "/metrics", "/nodes/", "/upgrade/"} {
 		refusesRoutes(s, 403, part, team)
 	}
-	refusesRoutes(s, 403, "/backup", s.signed(ops, "scopes=lease,read,operate"))
+	refusesRoutes(s, 403, "/backup", s.Signed(ops, "scopes=lease,read,operate"))
 	for _, method := range []string{"PUT", "DELETE"} {
-		s.expectStatus(403, method, "/v1/policies/p", "", team)
+		s.ExpectStatus(403, method, "/v1/policies/p", "", team)
 	}
 
 	// These requests name a foreign semaphore outside of their path.
 	for _, route := range []string{"acquire", "hold", "consume"} {
-		s.expectStatus(403, "POST", "/v1/"+route, `{"permits":{"team/x":1,"db":1}}`, team)
+		s.ExpectStatus(403, "POST", "/v1/"+route, `{"permits":{"team/x":1,"db":1}}`, team)
 	}
-	s.expectStatus(403, "GET", "/v1/leases?semaphore=db", "", team)
-	s.expectStatus(403, "GET", "/v1/history?semaphore=db", "", team)
+	s.ExpectStatus(403, "GET", "/v1/leases?semaphore=db", "", team)
+	s.ExpectStatus(403, "GET", "/v1/history?semaphore=db", "", team)
 	for _, route := range []string{"pre-reboot", "steady-state"} {
-		s.expectStatus(403, "POST", httpio.FleetLockPath+route, `{"client_params":{"id":"m","group":"g"}}`, team,
+		s.ExpectStatus(403, "POST", httpio.FleetLockPath+route, `{"client_params":{"id":"m","group":"g"}}`, team,
 			"fleet-lock-protocol: true")
 	}
 
@@ -64,12 +65,12 @@ func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 // For each scope, a token with all other scopes tries the routes and the channel messages that need the missing one.
 func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
+	s, _ := servertest.ServeTokens(t)
 	leaseRoutes := regexp.MustCompile(`/(acquire|consume|hold)$|^/fleetlock/`)
 	for _, scope := range auth.Everyone.Scopes {
 		others := slices.DeleteFunc(slices.Clone(auth.Everyone.Scopes),
 			func(other string) bool { return other == scope })
-		token := s.signed(ops, "scopes="+strings.Join(others, ","))
+		token := s.Signed(ops, "scopes="+strings.Join(others, ","))
 		for method, path := range guardedRoutes(s) {
 			reads := method == "GET" || method == "HEAD"
 			onlyForOperators := path == "/v1/backup" || strings.HasSuffix(path, "/decisions")
@@ -80,7 +81,7 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 				needs = auth.ScopeRead
 			}
 			if needs == scope {
-				assert.Contains(t, s.expectStatus(403, method, path, "", token), "the scope "+scope)
+				assert.Contains(t, s.ExpectStatus(403, method, path, "", token), "the scope "+scope)
 			}
 		}
 
@@ -88,7 +89,7 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 			auth.ScopeLease: messagesOfDB[:2], // These are acquire and consume.
 			auth.ScopeRead:  messagesOfDB[2:], // This is watch.
 		}
-		w := s.open(token)
+		w := s.Open(token)
 		for _, m := range messagesByScope[scope] {
 			refuses(w, m, api.KindForbidden)
 		}
@@ -98,46 +99,46 @@ func TestEachRouteAndMessageNeedsItsScope(t *testing.T) {
 // team issues a token for anna. Neither can take the name ops, and the audit log names both.
 func TestARestrictedIssuerCannotActAsOthers(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
-	anna := s.signed(team, "name=anna&scopes=lease,operate")
-	s.expectStatus(403, "POST", "/v1/tokens", "name=ops", team)
-	s.expectStatus(403, "POST", "/v1/tokens", "name=ops", anna)
-	s.expectStatus(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", anna)
-	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", "", ops), `"by":"anna","issuer":"team"`,
+	s, _ := servertest.ServeTokens(t)
+	anna := s.Signed(team, "name=anna&scopes=lease,operate")
+	s.ExpectStatus(403, "POST", "/v1/tokens", "name=ops", team)
+	s.ExpectStatus(403, "POST", "/v1/tokens", "name=ops", anna)
+	s.ExpectStatus(201, "PUT", "/v1/semaphores/team%2Fx", "limit=9", anna)
+	assert.Contains(t, s.ExpectStatus(200, "GET", "/v1/events", "", ops), `"by":"anna","issuer":"team"`,
 		`"definition":"limit 9"`)
 
 	// A repeated idempotency key gets the same lease only for an anna of the same issuer.
 	take := func(token string) string {
-		return s.expectStatus(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
+		return s.ExpectStatus(200, "POST", "/v1/semaphores/team%2Fx/acquire", "key=k&ttl=1h", token, asText)
 	}
 	own := take(anna)
-	s.expectStatus(204, "POST", "/v1/secret/rotate", "", ops) // This makes a new leader load the stored keys.
-	if take(s.signed(ops, "name=anna")) == own || take(s.signed(team, "name=anna")) != own {
+	s.ExpectStatus(204, "POST", "/v1/secret/rotate", "", ops) // This makes a new leader load the stored keys.
+	if take(s.Signed(ops, "name=anna")) == own || take(s.Signed(team, "name=anna")) != own {
 		t.Error("keys must be shared by the tokens of one issuer, and by no others")
 	}
 }
 
 func TestEndingALeaseNeedsATokenForAllItsSemaphores(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
+	s, _ := servertest.ServeTokens(t)
 	const own = "/v1/semaphores/team%2Fx"
-	lease := s.expectStatus(200, "POST", "/v1/acquire",
+	lease := s.ExpectStatus(200, "POST", "/v1/acquire",
 		`{"permits":{"db":1,"team/x":1},"limit":1,"ttl":"1h"}`, ops, asText)
 	id, _, _ := strings.Cut(lease, ".")
 
 	// team may not break the lease. It may revoke it, which leaves the permit of db taken.
-	s.expectStatus(403, "DELETE", own+"/leases/"+id, "", team)
-	s.expectStatus(403, "DELETE", own+"?break=true", "", team)
-	s.expectStatus(200, "POST", own+"/leases/"+id+"/revoke", "", team)
-	s.expectStatus(423, "POST", db+"/acquire", "wait=0", ops)
+	s.ExpectStatus(403, "DELETE", own+"/leases/"+id, "", team)
+	s.ExpectStatus(403, "DELETE", own+"?break=true", "", team)
+	s.ExpectStatus(200, "POST", own+"/leases/"+id+"/revoke", "", team)
+	s.ExpectStatus(423, "POST", db+"/acquire", "wait=0", ops)
 
-	s.expectStatus(204, "DELETE", own+"?break=true", "", ops)
-	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events?semaphore=db", "", ops), "lease_revoked", "lease_broken")
+	s.ExpectStatus(204, "DELETE", own+"?break=true", "", ops)
+	assert.Contains(t, s.ExpectStatus(200, "GET", "/v1/events?semaphore=db", "", ops), "lease_revoked", "lease_broken")
 }
 
 func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {
 	t.Parallel()
-	s, _ := serveTokens(t)
+	s, _ := servertest.ServeTokens(t)
 	const noToken = "X: y"
 	for _, test := range []struct {
 		status            int
@@ -163,10 +164,10 @@ func TestATokenAllowsWhatItsScopesAndSemaphoresSay(t *testing.T) {
 		{403, "GET", "/v1/backup", ci},
 		{403, "GET", "/metrics", team},
 	} {
-		s.expectStatus(test.status, test.method, test.path, "", test.who)
+		s.ExpectStatus(test.status, test.method, test.path, "", test.who)
 	}
 
-	lease := s.expectStatus(200, "POST", db+"/acquire", "priority=100", ci, "Accept: text/plain")
-	s.expectStatus(200, "POST", db+"/renew", "lease="+lease) // Whoever has the lease string needs no token.
-	s.expectStatus(200, "POST", db+"/release", "lease="+lease)
+	lease := s.ExpectStatus(200, "POST", db+"/acquire", "priority=100", ci, "Accept: text/plain")
+	s.ExpectStatus(200, "POST", db+"/renew", "lease="+lease) // Whoever has the lease string needs no token.
+	s.ExpectStatus(200, "POST", db+"/release", "lease="+lease)
 }

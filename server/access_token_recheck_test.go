@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"bufio"
@@ -23,23 +23,27 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cluster"
+	"github.com/permitd/permitd/server/internal/servertest"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // These tests cover what happens to open waits, watches and streams when a token loses its rights, or when the
 // cluster's secret is rotated.
 //
-// opsEntry, ciEntry and dbEntry are lines of a token file, and the headers ops, ci and dba carry their tokens. A lease
+// apitest.OpsEntry, apitest.CIEntry and apitest.DBEntry are lines of a token file, and the headers ops, ci and dba carry their tokens. A lease
 // channel is closed with the code 4401 if its token is invalid. The constant db is the path /v1/semaphores/db.
 
 // tokenEnd is a way in which the token of a user of db stops being enough.
 type tokenEnd struct {
 	// signed says that the user has a token named page, which dba has signed. Otherwise the user is dba.
 	signed bool
-	// entry replaces dbEntry in the token file.
+	// entry replaces apitest.DBEntry in the token file.
 	entry string
 	// rotate says that the cluster's secret is replaced too.
 	rotate bool
@@ -49,41 +53,32 @@ type tokenEnd struct {
 
 var ends = map[string]tokenEnd{
 	"removed":          {kind: api.KindUnauthenticated},
-	"other semaphores": {entry: strings.Replace(dbEntry, "[db]", "[other]", 1), kind: api.KindForbidden},
-	"other scopes":     {entry: strings.Replace(dbEntry, "lease, operate, read", "operate", 1), kind: api.KindForbidden},
+	"other semaphores": {entry: strings.Replace(apitest.DBEntry, "[db]", "[other]", 1), kind: api.KindForbidden},
+	"other scopes":     {entry: strings.Replace(apitest.DBEntry, "lease, operate, read", "operate", 1), kind: api.KindForbidden},
 	"issuer removed":   {signed: true, kind: api.KindUnauthenticated},
 	"issuer narrowed": {
 		signed: true,
-		entry:  strings.Replace(dbEntry, "[db]", "[other]", 1),
+		entry:  strings.Replace(apitest.DBEntry, "[db]", "[other]", 1),
 		kind:   api.KindUnauthenticated,
 	},
 	"name taken": {
 		signed: true,
-		entry:  dbEntry + strings.Replace(ciEntry, "name: ci", "name: page", 1),
+		entry:  apitest.DBEntry + strings.Replace(apitest.CIEntry, "name: ci", "name: page", 1),
 		kind:   api.KindUnauthenticated,
 	},
-	"secret replaced": {signed: true, entry: dbEntry, rotate: true, kind: api.KindUnauthenticated},
-}
-
-var dbEntry = "- {name: dba, sha256: " + hashOf("db-token") + ", scopes: [lease, operate, read], semaphores: [db]}\n"
-
-const dba, asText = "Authorization: Bearer db-token", "Accept: text/plain"
-
-// signed requests a signed token with the header issuer, and returns the header that carries the new token.
-func (s *replica) signed(issuer, parameters string) string {
-	return "Authorization: Bearer " + s.expectStatus(200, "POST", "/v1/tokens", parameters, issuer, asText)
+	"secret replaced": {signed: true, entry: apitest.DBEntry, rotate: true, kind: api.KindUnauthenticated},
 }
 
 // eventStream opens the stream of events, and returns a function that waits for its end.
-func eventStream(s *replica, header string) func() {
-	r, _ := http.NewRequestWithContext(s.t.Context(), "GET", s.url+"/v1/events", nil)
+func eventStream(s *servertest.Replica, header string) func() {
+	r, _ := http.NewRequestWithContext(s.T.Context(), "GET", s.URL+"/v1/events", nil)
 	name, value, _ := strings.Cut(header, ": ")
 	r.Header = http.Header{"Accept": {"text/event-stream"}, name: {value}}
-	transport := &http.Transport{DialContext: s.dialContext, DisableKeepAlives: true}
+	transport := &http.Transport{DialContext: s.DialContext, DisableKeepAlives: true}
 	client := &http.Client{Timeout: time.Hour, Transport: transport}
 	response, err := client.Do(r)
 	if err != nil || response.StatusCode != 200 {
-		s.t.Fatalf("got %v, %v; want the status 200", response, err)
+		s.T.Fatalf("got %v, %v; want the status 200", response, err)
 	}
 	return func() {
 		// After a failed read, the transport of Go 1.27 keeps a goroutine until the body is closed.
@@ -91,7 +86,7 @@ func eventStream(s *replica, header string) func() {
 		late := time.AfterFunc(time.Minute, func() { _ = response.Body.Close() })
 		_, _ = io.Copy(io.Discard, response.Body)
 		if !late.Stop() {
-			s.t.Error("the event stream goes on, want it to end")
+			s.T.Error("the event stream goes on, want it to end")
 		}
 	}
 }
@@ -108,7 +103,7 @@ var (
 )
 
 // guardedRoutes yields the method and the path of each route that needs a token, with db for every name.
-func guardedRoutes(s *replica) iter.Seq2[string, string] {
+func guardedRoutes(s *servertest.Replica) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for _, route := range s.Routes() {
 			path := pathNames.ReplaceAllString(route.Path, "db")
@@ -120,20 +115,20 @@ func guardedRoutes(s *replica) iter.Seq2[string, string] {
 }
 
 // refusesRoutes expects status from each guarded route that has part in its path.
-func refusesRoutes(s *replica, status int, part, token string) {
+func refusesRoutes(s *servertest.Replica, status int, part, token string) {
 	for method, path := range guardedRoutes(s) {
 		if strings.Contains(path, part) {
-			s.expectStatus(status, method, path, "", token)
+			s.ExpectStatus(status, method, path, "", token)
 		}
 	}
 }
 
 // refuses sends one of messagesOfDB, and expects a refusal of this kind.
-func refuses(w *wsClient, message, kind string) {
-	w.t.Helper()
-	w.send(`{"ref":"2","type":%s}`, message)
-	if m := w.expect("refused"); m["kind"] != kind {
-		w.t.Errorf("%s: got %v, want the kind %s", message, m, kind)
+func refuses(w *apitest.Channel, message, kind string) {
+	w.T.Helper()
+	w.Send(`{"ref":"2","type":%s}`, message)
+	if m := w.Expect("refused"); m["kind"] != kind {
+		w.T.Errorf("%s: got %v, want the kind %s", message, m, kind)
 	}
 }
 
@@ -151,78 +146,78 @@ func TestRoutesMessagesAndStreamsEndWithTheirToken(t *testing.T) {
 // check starts count servers. At the last one, the user holds db, waits for it in three ways, and follows the events in
 // two. When the token ends, all of that must end except the lease.
 func (end tokenEnd) check(t *testing.T, count int) {
-	servers := serveReplicas(t, count, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry + dbEntry)) })
+	servers := servertest.ServeReplicas(t, count, func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry + apitest.DBEntry)) })
 	s := servers[count-1]
 	token := dba
 	if end.signed {
-		token = s.signed(dba, "name=page&scopes=lease,read,operate")
+		token = s.Signed(dba, "name=page&scopes=lease,read,operate")
 	}
-	lease := s.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h", token, asText)
-	waiter, watcher := s.open(token), s.open(token)
-	hold := s.openHoldStream("wait=1h", token)
+	lease := s.ExpectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h", token, asText)
+	waiter, watcher := s.Open(token), s.Open(token)
+	hold := s.OpenHoldStream("wait=1h", token)
 	awaitEndOfEvents := eventStream(s, token)
-	waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
+	waiter.Send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
 	rest := make(chan int, 1)
-	go func() { rest <- s.doRequest("POST", db+"/acquire", "wait=1m", token).Code }()
+	go func() { rest <- s.DoRequest("POST", db+"/acquire", "wait=1m", token).Code }()
 	awaitWaiting := func(n int) {
 		t.Helper()
 		testenv.AwaitText(t, fmt.Sprintf(`"leases":1,"waiting":%d,`, n),
-			func() string { return s.doRequest("GET", db, "", ops).Body.String() })
+			func() string { return s.DoRequest("GET", db, "", ops).Body.String() })
 	}
 	awaitWaiting(3)
-	watcher.send(`{"type":"watch","ref":"1","topic":"events"}`)
-	watcher.expect("state")
+	watcher.Send(`{"type":"watch","ref":"1","topic":"events"}`)
+	watcher.Expect("state")
 
-	if err := s.config.Tokens.Replace([]byte(opsEntry + end.entry)); err != nil {
+	if err := s.Config.Tokens.Replace([]byte(apitest.OpsEntry + end.entry)); err != nil {
 		t.Fatal(err)
 	}
 	if end.rotate {
-		s.expectStatus(403, "POST", "/v1/secret/rotate", "", dba)
-		s.expectStatus(204, "POST", "/v1/secret/rotate", "", ops)
+		s.ExpectStatus(403, "POST", "/v1/secret/rotate", "", dba)
+		s.ExpectStatus(204, "POST", "/v1/secret/rotate", "", ops)
 	}
 
 	awaitEndOfEvents()
 	code := testenv.Receive(t, "the waiting call is answered", rest)
-	if m := hold.expect("error"); code != api.StatusOf(end.kind) || m["kind"] != end.kind {
+	if m := hold.Expect("error"); code != api.StatusOf(end.kind) || m["kind"] != end.kind {
 		t.Errorf("got %d over REST and %v on the hold stream, want %d and the kind %s",
 			code, m, api.StatusOf(end.kind), end.kind)
 	}
 	if end.kind == api.KindUnauthenticated {
-		waiter.expectClose(4401)
-		watcher.expectClose(4401)
+		waiter.ExpectClose(4401)
+		watcher.ExpectClose(4401)
 		refusesRoutes(s, 401, "", token)
 	} else {
 		expectEndOfWatch(watcher, end.kind)
-		hasFields(t, waiter.expect("refused"), message{"kind": end.kind})
+		assert.HasFields(t, waiter.Expect("refused"), message{"kind": end.kind})
 		for _, m := range messagesOfDB {
 			refuses(waiter, m, end.kind)
 		}
 	}
 	awaitWaiting(0) // This also checks that the lease is still there.
-	assert.Contains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+lease), lease)
+	assert.Contains(t, s.ExpectStatus(200, "POST", "/v1/renew", "lease="+lease), lease)
 }
 
 // expectEndOfWatch skips messages up to an error of this kind.
-func expectEndOfWatch(w *wsClient, kind string) {
-	w.t.Helper()
-	w.startWait()
-	for w.next(kind)["kind"] != kind {
+func expectEndOfWatch(w *apitest.Channel, kind string) {
+	w.T.Helper()
+	w.StartWait()
+	for w.Next(kind)["kind"] != kind {
 	}
 }
 
 func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveOnVirtualTime(t, func(c *Config) { c.Tokens, _ = ReadTokens([]byte(dbEntry)) })
+		s := servertest.ServeOnVirtualTime(t, func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.DBEntry)) })
 		start := time.Now()
-		token := s.signed(dba, "ttl=5s&scopes=lease,read")
-		lease := s.expectStatus(200, "POST", db+"/acquire", "limit=1", token, asText)
-		waiter := s.open(token)
-		watcher := s.open(token)
+		token := s.Signed(dba, "ttl=5s&scopes=lease,read")
+		lease := s.ExpectStatus(200, "POST", db+"/acquire", "limit=1", token, asText)
+		waiter := s.Open(token)
+		watcher := s.Open(token)
 		awaitEndOfEvents := eventStream(s, token)
-		waiter.send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
-		waiter.expect("waiting")
-		watcher.send(`{"type":"watch","ref":"1","topic":"semaphores"}`)
+		waiter.Send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"1h"}`)
+		waiter.Expect("waiting")
+		watcher.Send(`{"type":"watch","ref":"1","topic":"semaphores"}`)
 
 		expectEndOfWatch(watcher, api.KindUnauthenticated)
 		awaitEndOfEvents()
@@ -233,8 +228,8 @@ func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 		for _, m := range messagesOfDB {
 			refuses(watcher, m, api.KindUnauthenticated)
 		}
-		s.expectStatus(200, "POST", "/v1/release", "lease="+lease, token)
-		waiter.expect("granted")
+		s.ExpectStatus(200, "POST", "/v1/release", "lease="+lease, token)
+		waiter.Expect("granted")
 	})
 }
 
@@ -276,52 +271,52 @@ func TestAFollowerThatLacksTheNewSecretCallsNothingInvalid(t *testing.T) {
 		nodes = append(nodes, node)
 		lagging = append(lagging, stale{node, &frozen})
 	}
-	tokens := func(c *Config) { c.Tokens, _ = ReadTokens([]byte(opsEntry)) }
-	leader, follower := serveOn(t, nodes, tokens), serveOn(t, lagging, tokens)
+	tokens := func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry)) }
+	leader, follower := servertest.ServeOn(t, nodes, tokens), servertest.ServeOn(t, lagging, tokens)
 
 	frozen.Store(true)
-	leader.expectStatus(204, "POST", "/v1/secret/rotate", "", ops)
+	leader.ExpectStatus(204, "POST", "/v1/secret/rotate", "", ops)
 	testenv.Await(t, "its connection has ended", func() (any, bool) {
-		err := follower.Engine().Ready(noWait)
+		err := follower.Engine().Ready(cluster.NoWait)
 		return err, err != nil
 	})
-	token := leader.signed(ops, "scopes=read")
-	lease := leader.expectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h", ops, asText)
-	place := leader.doRequest("POST", db+"/acquire", "wait=1ms", ops, asText).Header().Get("Permitd-Place")
+	token := leader.Signed(ops, "scopes=read")
+	lease := leader.ExpectStatus(200, "POST", db+"/acquire", "limit=1&ttl=1h", ops, asText)
+	place := leader.DoRequest("POST", db+"/acquire", "wait=1ms", ops, asText).Header().Get("Permitd-Place")
 
 	// A read would wait until the follower has a leader again, so this one is forwarded without that wait.
 	elected, _ := leader.Engine().Leader()
 	read := httptest.NewRequest("GET", db, nil)
-	err := follower.Cluster().forward(httptest.NewRecorder(), read, &auth.Principal{Name: "ops"}, elected, nil)
+	err := follower.Cluster().Forward(httptest.NewRecorder(), read, &auth.Principal{Name: "ops"}, elected, nil)
 	assert.Equal(t, "the status of a forwarded read", new(api.Presenter).ProblemOf(err).Status, 503)
-	follower.expectStatus(503, "GET", "/v1/nodes", "", token)
-	follower.expectStatus(503, "POST", "/v1/renew", "lease="+lease)
-	follower.expectStatus(503, "POST", db+"/acquire", "place="+place, ops)
-	follower.open(token).expectClose(websocket.CloseServiceRestart)
+	follower.ExpectStatus(503, "GET", "/v1/nodes", "", token)
+	follower.ExpectStatus(503, "POST", "/v1/renew", "lease="+lease)
+	follower.ExpectStatus(503, "POST", db+"/acquire", "place="+place, ops)
+	follower.Open(token).ExpectClose(websocket.CloseServiceRestart)
 
 	frozen.Store(false)
-	follower.awaitOK(db, token)
+	follower.AwaitOK(db, token)
 }
 
 // A follower dials again as soon as a rotation ends the reign, so the election can fall between its authentication and
 // the handler.
 func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
-	signed, err := s.Auth().Sign(&auth.Principal{Name: "follower", For: "GET " + replicaPath}, "forward")
+	s := servertest.Serve(t)
+	signed, err := s.Auth().Sign(&auth.Principal{Name: "follower", For: "GET " + cluster.Path}, "forward")
 	if err != nil {
 		t.Fatal(err)
 	}
-	request := httptest.NewRequest("GET", replicaPath, nil)
-	request.Header.Set(forwardedHeader, signed)
+	request := httptest.NewRequest("GET", cluster.Path, nil)
+	request.Header.Set(cluster.ForwardedHeader, signed)
 	who, err := s.Authenticate(request, auth.ScopeNone)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
+	s.ExpectStatus(204, "POST", "/v1/secret/rotate", "")
 
 	_, want := s.Authenticate(request, auth.ScopeNone)
-	got := s.Cluster().serveReplica(httptest.NewRecorder(), request, who)
+	got := s.Cluster().ServeReplica(httptest.NewRecorder(), request, who)
 	if want == nil || got == nil || got.Error() != want.Error() {
 		t.Errorf("the handler answers %v, want the refusal %v", got, want)
 	}
@@ -341,19 +336,19 @@ func (w interruptedUpgrade) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 	t.Parallel()
 	var log testio.Buffer
-	s := serve(t, func(c *Config) {
+	s := servertest.Serve(t, func(c *server.Config) {
 		c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.ServeHTTP(interruptedUpgrade{w, func() { s.expectStatus(204, "POST", "/v1/secret/rotate", "") }}, r)
+		s.ServeHTTP(interruptedUpgrade{w, func() { s.ExpectStatus(204, "POST", "/v1/secret/rotate", "") }}, r)
 	}))
 	defer front.Close()
-	signed, err := s.Auth().Sign(&auth.Principal{Name: "follower", For: "GET " + replicaPath}, "forward")
+	signed, err := s.Auth().Sign(&auth.Principal{Name: "follower", For: "GET " + cluster.Path}, "forward")
 	if err != nil {
 		t.Fatal(err)
 	}
-	socket, _, err := websocket.DefaultDialer.Dial("ws://"+front.Listener.Addr().String()+replicaPath,
-		http.Header{forwardedHeader: {signed}})
+	socket, _, err := websocket.DefaultDialer.Dial("ws://"+front.Listener.Addr().String()+cluster.Path,
+		http.Header{cluster.ForwardedHeader: {signed}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -377,9 +372,9 @@ func (hungUp) Close() error { return nil }
 
 func TestAReplicaJoinsOnlyTheReignThatAuthenticatedIt(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
+	s := servertest.Serve(t)
 	before, _ := s.Engine().Leader()
-	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
+	s.ExpectStatus(204, "POST", "/v1/secret/rotate", "")
 	after, _ := s.Engine().Leader()
 
 	for term, want := range map[int64]error{before.Term: engine.ErrNotLeader, after.Term: io.EOF} {
@@ -391,41 +386,41 @@ func TestAReplicaJoinsOnlyTheReignThatAuthenticatedIt(t *testing.T) {
 
 func TestLeasesOutliveSeveralSecretsAndSignedStreamsDoNot(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
-	early := s.mustAcquire("db", "limit=2&ttl=1h")
+	s := servertest.Serve(t)
+	early := s.MustAcquire("db", "limit=2&ttl=1h")
 	forged, _ := s.Auth().Sign(&auth.Principal{Scopes: auth.Everyone.Scopes, For: "GET /v1/events"}, "forward")
-	awaitEndOfEvents := eventStream(s, forwardedHeader+": "+forged)
+	awaitEndOfEvents := eventStream(s, cluster.ForwardedHeader+": "+forged)
 
-	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
+	s.ExpectStatus(204, "POST", "/v1/secret/rotate", "")
 	awaitEndOfEvents()
-	s.expectStatus(204, "POST", "/v1/secret/rotate", "")
+	s.ExpectStatus(204, "POST", "/v1/secret/rotate", "")
 
-	assert.Contains(t, s.expectStatus(200, "POST", "/v1/renew", "lease="+early), early)
-	s.expectStatus(200, "POST", "/v1/release", "lease="+s.mustAcquire("db", ""))
-	assert.Contains(t, s.expectStatus(200, "GET", "/v1/events", ""), "secret_rotated")
+	assert.Contains(t, s.ExpectStatus(200, "POST", "/v1/renew", "lease="+early), early)
+	s.ExpectStatus(200, "POST", "/v1/release", "lease="+s.MustAcquire("db", ""))
+	assert.Contains(t, s.ExpectStatus(200, "GET", "/v1/events", ""), "secret_rotated")
 }
 
 func TestATokenThatIsRevokedEndsWhatItHasOpen(t *testing.T) {
 	t.Parallel()
-	s, tokens := serveTokens(t)
-	w := s.open(ci)
-	w.send(`{"type":"acquire","ref":"1","semaphore":"db"}`)
-	w.expect("granted")
-	stream := s.openHoldStream("wait=1h", ci)
-	stream.expect("waiting")
+	s, tokens := servertest.ServeTokens(t)
+	w := s.Open(ci)
+	w.Send(`{"type":"acquire","ref":"1","semaphore":"db"}`)
+	w.Expect("granted")
+	stream := s.OpenHoldStream("wait=1h", ci)
+	stream.Expect("waiting")
 	waiting := make(chan int, 1)
-	go func() { waiting <- s.doRequest("POST", db+"/acquire", "wait=1m", ci).Code }()
-	s.awaitText(`"waiting":2`, db, ops)
+	go func() { waiting <- s.DoRequest("POST", db+"/acquire", "wait=1m", ci).Code }()
+	s.AwaitText(`"waiting":2`, db, ops)
 
-	if err := tokens.Replace([]byte(opsEntry)); err != nil {
+	if err := tokens.Replace([]byte(apitest.OpsEntry)); err != nil {
 		t.Fatal(err)
 	}
 
 	if code := testenv.Receive(t, "the waiting call is answered", waiting); code != 401 {
 		t.Errorf("the waiting call got %d, want 401", code)
 	}
-	hasFields(t, stream.expect("error"), message{"kind": "unauthenticated"})
-	w.expectClose(4401)
-	s.open(ci).expectClose(4401)
-	assert.Contains(t, s.expectStatus(200, "GET", db, "", ops), `"in_use":1`)
+	assert.HasFields(t, stream.Expect("error"), message{"kind": "unauthenticated"})
+	w.ExpectClose(4401)
+	s.Open(ci).ExpectClose(4401)
+	assert.Contains(t, s.ExpectStatus(200, "GET", db, "", ops), `"in_use":1`)
 }

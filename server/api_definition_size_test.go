@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -11,15 +11,19 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/operator"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // A body with very many small entries could take far more memory once it is decoded. These tests send such bodies, and
 // measure what the server allocates.
 //
-// s.expectStatus sends a request, checks the status of the response, and returns its body. s.doRequest checks nothing.
+// s.ExpectStatus sends a request, checks the status of the response, and returns its body. s.DoRequest checks nothing.
 // httpio.BodyMax is the most bytes of an ordinary request, and httpio.DefinitionMax the most of a definition.
 
 // numbered repeats an entry n times, with commas between, and with its number in place of #.
@@ -93,18 +97,18 @@ func allocatesAtMost(t *testing.T, most uint64, what string, do func()) {
 func TestEachListAndMapOfADefinitionIsCountedBeforeItTakesMemory(t *testing.T) {
 	testenv.Long(t)
 	const size = 2 << 20
-	s := serve(t)
+	s := servertest.Serve(t)
 	bodies := overfilled(reflect.TypeFor[api.Definition](), size)
 	longList := numbered("#", size/16)
 	bodies = append(bodies, "slots="+longList, "disabled_slots="+longList) // A form can have lists too.
 
 	for _, path := range []string{"/v1/semaphores/db", "/v1/templates/ci*?share_by=tenant"} {
-		s.expectStatus(201, "PUT", path, "limit=1")
+		s.ExpectStatus(201, "PUT", path, "limit=1")
 		for _, method := range []string{"PUT", "PATCH"} {
 			for _, body := range bodies {
 				what := fmt.Sprintf("%s %s %.40s", method, path, body)
 				allocatesAtMost(t, 12*size, what, func() {
-					got := problemIn(t, s.doRequest(method, path, body).Body.String())
+					got := apitest.ProblemIn(t, s.DoRequest(method, path, body).Body.String())
 					field, _, _ := strings.Cut(got.Field, ".")
 					namesField := field != "" && strings.Contains(what, field)
 					namesLimit := strings.Contains(got.Detail, "at most")
@@ -126,11 +130,11 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := serve(t, func(c *Config) { c.Policies = host })
-	s.expectStatus(201, "PUT", "/v1/semaphores/db", "limit=1000")
+	s := servertest.Serve(t, func(c *server.Config) { c.Policies = host })
+	s.ExpectStatus(201, "PUT", "/v1/semaphores/db", "limit=1000")
 	var bodies []string
 	for _, request := range []any{
-		api.HoldRequest{}, api.ReleaseRequest{}, tokenRequest{}, recoverRequest{}, policies.Question{},
+		api.HoldRequest{}, api.ReleaseRequest{}, operator.TokenRequest{}, operator.RecoverRequest{}, policies.Question{},
 	} {
 		bodies = append(bodies, overfilled(reflect.TypeOf(request), httpio.BodyMax)...)
 	}
@@ -145,17 +149,17 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 		for _, body := range sent {
 			path := names.Replace(route.Path)
 			allocatesAtMost(t, most, route.Method+" "+path+" "+body[:20],
-				func() { s.doRequest(route.Method, path, body) })
+				func() { s.DoRequest(route.Method, path, body) })
 		}
 	}
 
-	w := s.open()
-	w.expect("welcome")
+	w := s.Open()
+	w.Expect("welcome")
 	for _, kind := range []string{"acquire", "consume", "attach", "release", "cancel", "watch"} {
 		for _, body := range bodies {
 			allocatesAtMost(t, most, kind+" "+body[:20], func() {
-				w.send(`{"type":%q,"ref":"r",%s`, kind, body[1:]) // The body's own opening brace is dropped.
-				if got := w.next("an answer")["type"]; got != "error" && got != "refused" {
+				w.Send(`{"type":%q,"ref":"r",%s`, kind, body[1:]) // The body's own opening brace is dropped.
+				if got := w.Next("an answer")["type"]; got != "error" && got != "refused" {
 					t.Errorf("%s %.20s: got %v, want a refusal", kind, body, got)
 				}
 			})
@@ -166,13 +170,13 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 func TestALongTextInADefinitionIsNotMultiplied(t *testing.T) {
 	testenv.Long(t)
 	const size = 2 << 20
-	s := serve(t)
+	s := servertest.Serve(t)
 	zeros := strings.Repeat("\x00", size)
 	longName := strings.Repeat("a", size/2-2)
 	removalsUnderLongName := `{"limit":1,"share_budgets":{"` + longName + `":{` + numbered(`"#":null`, 8) + "}}}"
 	for body, want := range map[string]int{zeros: 400, removalsUnderLongName: 201} {
 		allocatesAtMost(t, 12*size, fmt.Sprintf("%.40q", body), func() {
-			if got := s.doRequest("PUT", "/v1/semaphores/db", body).Code; got != want {
+			if got := s.DoRequest("PUT", "/v1/semaphores/db", body).Code; got != want {
 				t.Errorf("%.40q: got %d, want %d", body, got, want)
 			}
 		})
@@ -209,11 +213,11 @@ func TestAPatchCanReplaceEveryEntryOfAFullDefinition(t *testing.T) {
 	)
 	newDisabled := strings.ReplaceAll(disableUpper, "+", "")
 	after := fmt.Sprintf(form, budgets("new"), shares("new", "2"), newShareBudgets, newDisabled)
-	s := serve(t)
-	s.expectStatus(201, "PUT", "/v1/semaphores/db", before)
+	s := servertest.Serve(t)
+	s.ExpectStatus(201, "PUT", "/v1/semaphores/db", before)
 
-	patched := s.expectStatus(200, "PATCH", "/v1/semaphores/db", patch)
-	twin := s.expectStatus(201, "PUT", "/v1/semaphores/twin", after)
+	patched := s.ExpectStatus(200, "PATCH", "/v1/semaphores/db", patch)
+	twin := s.ExpectStatus(201, "PUT", "/v1/semaphores/twin", after)
 
 	var got, want struct {
 		Definition map[string]any `json:"definition"`
@@ -233,7 +237,7 @@ func TestRemovalsOfWhatIsNotThereAreNotAllKept(t *testing.T) {
 	}
 	removals := `{"limit":1,"share_budgets":{` + numbered(`"#":{"a":null}`, 5000) + "}}"
 
-	assert.MustUnmarshal(t, serve(t).expectStatus(201, "PUT", "/v1/semaphores/db", removals), &got)
+	assert.MustUnmarshal(t, servertest.Serve(t).ExpectStatus(201, "PUT", "/v1/semaphores/db", removals), &got)
 
 	if len(got.Warnings) != 1000 {
 		t.Errorf("got %d warnings, want 1000", len(got.Warnings))
@@ -242,7 +246,7 @@ func TestRemovalsOfWhatIsNotThereAreNotAllKept(t *testing.T) {
 
 func TestAValueInNeedlessQuotesIsToldSo(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
+	s := servertest.Serve(t)
 	for _, test := range []struct{ method, path, body, want string }{
 		{"PUT", "db", `{"limit": "1"}`, `limit must be written without quotes: 1, not "1"`},
 		{"PUT", "db", `{"paused":"true"}`, `paused must be written without quotes: true, not "true"`},
@@ -255,8 +259,8 @@ func TestAValueInNeedlessQuotesIsToldSo(t *testing.T) {
 		{"PUT", "db", `{"ttl":"5"}`, `ttl must be a duration with its unit`},
 		{"PUT", "db", `{"limit":"0"}`, `limit must be an integer of at least 1`},
 	} {
-		refusal := s.expectStatus(400, test.method, "/v1/semaphores/"+test.path, test.body)
-		if got := problemIn(t, refusal).Detail; !strings.HasPrefix(got, test.want) {
+		refusal := s.ExpectStatus(400, test.method, "/v1/semaphores/"+test.path, test.body)
+		if got := apitest.ProblemIn(t, refusal).Detail; !strings.HasPrefix(got, test.want) {
 			t.Errorf("%s %s %s: got %q, want %q", test.method, test.path, test.body, got, test.want)
 		}
 	}

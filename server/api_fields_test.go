@@ -1,7 +1,6 @@
-package server
+package server_test
 
 import (
-	"encoding/json"
 	"fmt"
 	"maps"
 	"net/http"
@@ -18,8 +17,11 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/apitest"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // fieldSample is one field of a request, together with the fields that it needs.
@@ -143,41 +145,31 @@ func fieldsForTheLeader(request any) (names []string) {
 	return names
 }
 
-// mergedJSON returns one JSON object with the fields of all parts. Later parts win.
-func mergedJSON(parts ...message) string {
-	all := message{}
-	for _, part := range parts {
-		maps.Copy(all, part)
-	}
-	text, _ := json.Marshal(all) // Samples have only what JSON can hold.
-	return string(text)
-}
-
 // fieldProbe is a cluster whose policy records each request for db, and then denies it, so that no request affects the
 // next.
 type fieldProbe struct {
-	replicas map[string]*replica
+	replicas map[string]*servertest.Replica
 	samples  map[string]fieldSample
 	arrived  chan engine.Acquire
 }
 
 func newFieldProbe(t *testing.T) *fieldProbe {
 	arrived := make(chan engine.Acquire, 100)
-	leader, others := awaitLeader(t, serveReplicas(t, 2, func(c *Config) {
+	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, func(c *server.Config) {
 		c.Engine.Weigh = func(a engine.Acquire, _ []engine.Semaphore) (engine.Acquire, error) {
 			arrived <- a
 			return a, &engine.Error{Kind: "denied_by_policy", Detail: "recorded"}
 		}
 	}))
-	leader.expectStatus(201, "PUT", "/v1/semaphores/gpu", "limit=9")
+	leader.ExpectStatus(201, "PUT", "/v1/semaphores/gpu", "limit=9")
 
 	// The samples need a valid place in line, so one request waits for the paused db, and cancels.
-	leader.expectStatus(201, "PUT", db, "limit=9&paused=true")
-	w := leader.open()
-	w.send(`{"type":"acquire","ref":"1","semaphore":"db","key":"placed","wait":"1h"}`)
-	place := w.expect("waiting")["place"].(string)
-	w.send(`{"type":"cancel","ref":"2","of":"1"}`)
-	leader.awaitWaiting(0)
+	leader.ExpectStatus(201, "PUT", db, "limit=9&paused=true")
+	w := leader.Open()
+	w.Send(`{"type":"acquire","ref":"1","semaphore":"db","key":"placed","wait":"1h"}`)
+	place := w.Expect("waiting")["place"].(string)
+	w.Send(`{"type":"cancel","ref":"2","of":"1"}`)
+	leader.AwaitWaiting(0)
 
 	// Binding a policy makes the leader call Weigh.
 	recording := engine.Definition{Limit: 9, Policy: engine.Binding{Name: "recorder"}}
@@ -185,7 +177,7 @@ func newFieldProbe(t *testing.T) *fieldProbe {
 		t.Fatal(err)
 	}
 	return &fieldProbe{
-		replicas: map[string]*replica{"the leader": leader, "a follower": others[0]},
+		replicas: map[string]*servertest.Replica{"the leader": leader, "a follower": others[0]},
 		samples:  fieldSamples(place),
 		arrived:  arrived,
 	}
@@ -241,7 +233,7 @@ func TestEveryFieldOfARequestArrivesOverREST(t *testing.T) {
 		for verb, request := range requests {
 			for _, field := range fieldsForTheLeader(request) {
 				p.check(t, verb+" at "+role, field, func(sample fieldSample) any {
-					_, line := s.firstLine("POST", db+"/"+verb, mergedJSON(message{"wait": "5m"}, sample.json))
+					_, line := s.FirstLine("POST", db+"/"+verb, apitest.MergedJSON(message{"wait": "5m"}, sample.json))
 					return line
 				})
 			}
@@ -254,13 +246,13 @@ func TestEveryFieldOfARequestArrivesOverTheChannel(t *testing.T) {
 	testenv.Long(t)
 	p := newFieldProbe(t)
 	for role, s := range p.replicas {
-		w := s.open()
+		w := s.Open()
 		for verb, request := range map[string]any{"acquire": api.AcquireMessage{}, "consume": api.ConsumeMessage{}} {
 			for _, field := range fieldsForTheLeader(request) {
 				p.check(t, verb+" at "+role, field, func(sample fieldSample) any {
 					base := message{"type": verb, "ref": "1", "semaphore": "db", "wait": "5m"}
-					w.send("%s", mergedJSON(base, sample.json))
-					return w.expect("refused")
+					w.Send("%s", apitest.MergedJSON(base, sample.json))
+					return w.Expect("refused")
 				})
 			}
 		}
@@ -283,7 +275,7 @@ func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	p := newFieldProbe(t)
-	c := newGoClient(t, p.replicas["a follower"].url)
+	c := newGoClient(t, p.replicas["a follower"].URL)
 	for _, method := range []struct {
 		name    string
 		request any

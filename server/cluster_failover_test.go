@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"bufio"
@@ -18,7 +18,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/servertest"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -29,7 +31,7 @@ const mayBeApplied = "the change may have been applied"
 func operatorRoutes(t *testing.T) (routes []string) {
 	exempt := regexp.MustCompile(
 		`/(acquire|consume|hold|release|renew|ws|replica|readyz|leader|recover|readmit)$|\.json$`)
-	for _, r := range serve(t).Routes() {
+	for _, r := range servertest.Serve(t).Routes() {
 		if !exempt.MatchString(r.Path) && r.Method != http.MethodHead {
 			routes = append(routes, r.Method+" "+r.Path)
 		}
@@ -39,26 +41,26 @@ func operatorRoutes(t *testing.T) (routes []string) {
 }
 
 // prepareRequest gives the cluster what a route needs, and returns a function that sends a valid request to a server.
-func (p *virtualPair) prepareRequest(t *testing.T, route string) func(*replica) *httptest.ResponseRecorder {
+func (p *virtualPair) prepareRequest(t *testing.T, route string) func(*servertest.Replica) *httptest.ResponseRecorder {
 	const machine = `{"client_params":{"id":"m1","group":"default"}}`
 	const fleetlock = "fleet-lock-protocol: true"
 	const definition = `{"limit":1,"budgets":{"tokens":{"quota":200,"per":"day"}}}`
 	s := p.leader
-	s.expectStatus(201, "PUT", db, definition, ops)
-	s.expectStatus(201, "PUT", "/v1/templates/t*", definition, ops)
+	s.ExpectStatus(201, "PUT", db, definition, ops)
+	s.ExpectStatus(201, "PUT", "/v1/templates/t*", definition, ops)
 	var lease struct{ ID string }
 	if strings.Contains(route, ":id") {
-		assert.MustUnmarshal(t, s.expectStatus(200, "POST", db+"/acquire", "ttl=1h", ops), &lease)
+		assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", db+"/acquire", "ttl=1h", ops), &lease)
 	}
 	switch {
 	case strings.HasSuffix(route, "/promote"):
 		lease.ID = p.queueAtFollower(t)
 	case strings.HasSuffix(route, "/steady-state"):
-		s.expectStatus(200, "POST", httpio.FleetLockPath+"pre-reboot", machine, ops, fleetlock)
+		s.ExpectStatus(200, "POST", httpio.FleetLockPath+"pre-reboot", machine, ops, fleetlock)
 	case strings.HasSuffix(route, "/resume-all"):
-		s.expectStatus(200, "POST", "/v1/templates/t*/pause-all", "", ops)
+		s.ExpectStatus(200, "POST", "/v1/templates/t*/pause-all", "", ops)
 	case strings.Contains(route, "/policies/") && !strings.HasPrefix(route, "PUT"):
-		s.expectStatus(201, "PUT", "/v1/policies/db", gold(t), ops)
+		s.ExpectStatus(201, "PUT", "/v1/policies/db", servertest.Gold(t), ops)
 	}
 	body := map[string]string{
 		"PUT /v1/semaphores/:name":                      `{"limit":2,"policy":{"name":"builtin:size","config":"bytes 10"}}`,
@@ -66,21 +68,23 @@ func (p *virtualPair) prepareRequest(t *testing.T, route string) func(*replica) 
 		"POST /v1/semaphores/:name/topup":               "budget=tokens&amount=50",
 		"PUT /v1/templates/:pattern":                    "limit=2",
 		"PATCH /v1/templates/:pattern":                  "limit=2",
-		"PUT /v1/policies/:name":                        gold(t),
+		"PUT /v1/policies/:name":                        servertest.Gold(t),
 		"POST " + httpio.FleetLockPath + "pre-reboot":   machine,
 		"POST " + httpio.FleetLockPath + "steady-state": machine,
 	}[route]
 	method, pattern, _ := strings.Cut(route, " ")
 	path := strings.NewReplacer(":name", "db", ":pattern", "t*", ":id", lease.ID).Replace(pattern)
-	return func(to *replica) *httptest.ResponseRecorder { return to.doRequest(method, path, body, ops, fleetlock) }
+	return func(to *servertest.Replica) *httptest.ResponseRecorder {
+		return to.DoRequest(method, path, body, ops, fleetlock)
+	}
 }
 
 // queueAtFollower has a request wait for db, and returns its id.
 func (p *virtualPair) queueAtFollower(t *testing.T) string {
-	go p.follower.doRequest("POST", db+"/acquire", "wait=5m", ops)
+	go p.follower.DoRequest("POST", db+"/acquire", "wait=5m", ops)
 	synctest.Wait()
 	var waiters struct{ Items []struct{ ID string } }
-	assert.MustUnmarshal(t, p.leader.expectStatus(200, "GET", db+"/waiters", "", ops), &waiters)
+	assert.MustUnmarshal(t, p.leader.ExpectStatus(200, "GET", db+"/waiters", "", ops), &waiters)
 	return waiters.Items[0].ID
 }
 
@@ -154,7 +158,7 @@ func TestEveryChangeOnStalledNodesWarnsThatItMayBeApplied(t *testing.T) {
 
 func TestARequestWaitsOnlyWhereALeaderIsLikely(t *testing.T) {
 	t.Parallel()
-	list := func(p *virtualPair) { p.follower.expectStatus(503, "GET", "/v1/semaphores", "", ops) }
+	list := func(p *virtualPair) { p.follower.ExpectStatus(503, "GET", "/v1/semaphores", "", ops) }
 	for name, test := range map[string]struct{ prepare, request func(*virtualPair) }{
 		"no leader for 10 s": {request: list, prepare: func(*virtualPair) { time.Sleep(11 * time.Second) }},
 		"a stopping server":  {request: list, prepare: func(p *virtualPair) { beginShutdown(p.follower) }},
@@ -168,11 +172,11 @@ func TestARequestWaitsOnlyWhereALeaderIsLikely(t *testing.T) {
 		}},
 		"a forwarded request": {request: func(p *virtualPair) {
 			signature, _ := p.leader.Auth().Sign(&auth.Principal{Name: "ops", For: "GET /v1/semaphores"}, "forward")
-			p.follower.expectStatus(503, "GET", "/v1/semaphores", "", forwardedHeader+": "+signature)
+			p.follower.ExpectStatus(503, "GET", "/v1/semaphores", "", cluster.ForwardedHeader+": "+signature)
 		}},
 		"the routes for monitoring": {request: func(p *virtualPair) {
 			for path, status := range map[string]int{"/readyz": 503, "/healthz": 200, "/metrics": 200, "/v1/nodes": 200} {
-				p.follower.expectStatus(status, "GET", path, "", ops)
+				p.follower.ExpectStatus(status, "GET", path, "", ops)
 			}
 		}},
 	} {
@@ -201,7 +205,7 @@ func TestARequestDoesNotWaitAtAServerThatIsCutOff(t *testing.T) {
 		testenv.AwaitEqual(t, "the follower is cut off", true, p.follower.Engine().CutOff)
 
 		began := time.Now()
-		p.follower.expectStatus(503, "GET", "/v1/semaphores", "", ops)
+		p.follower.ExpectStatus(503, "GET", "/v1/semaphores", "", ops)
 
 		assert.Equal(t, "the wait", time.Since(began), 0)
 	})
@@ -215,7 +219,7 @@ func TestARequestWaitsForALeaderForFiveSecondsAtMost(t *testing.T) {
 		p.refusing.Store(true)
 
 		began := time.Now()
-		body := p.follower.expectStatus(503, "PUT", db, "limit=1", ops)
+		body := p.follower.ExpectStatus(503, "PUT", db, "limit=1", ops)
 
 		assert.Equal(t, "the wait", time.Since(began), 5*time.Second)
 		assert.Lacks(t, body, mayBeApplied)
@@ -231,7 +235,7 @@ func TestARequestWaitsOnAfterItsServerHasLostAnElection(t *testing.T) {
 		time.AfterFunc(500*time.Millisecond, func() { p.abstaining.Store(false) })
 		p.killLeader()
 
-		p.follower.expectStatus(201, "PUT", db, "limit=1", ops)
+		p.follower.ExpectStatus(201, "PUT", db, "limit=1", ops)
 	})
 }
 
@@ -242,13 +246,13 @@ func TestAChangeWhoseClientHasLeftIsNotApplied(t *testing.T) {
 		p := newVirtualPair(t)
 		p.killLeader()
 
-		conn, _ := p.follower.dialContext(t.Context(), "", "")
+		conn, _ := p.follower.DialContext(t.Context(), "", "")
 		_, _ = io.WriteString(conn, "PUT "+db+"?limit=1 HTTP/1.1\r\nHost: localhost\r\n"+ops+"\r\n\r\n")
 		synctest.Wait()
 		_ = conn.Close()
 		time.Sleep(10 * time.Second)
 
-		p.follower.expectStatus(404, "GET", db, "", ops)
+		p.follower.ExpectStatus(404, "GET", db, "", ops)
 	})
 }
 

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"bufio"
@@ -16,6 +16,8 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // A client must not notice whether it talks to the leader or to a follower, which forwards its request. These tests
@@ -37,9 +39,9 @@ type oddRequest struct {
 var varying = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|_ms":[\d.]+|"replica":"\w+"`)
 
 // sendRaw returns the status, headers and body of the final answer, without what varies.
-func sendRaw(s *replica, t *testing.T, method, path string, odd oddRequest) (head, body string) {
+func sendRaw(s *servertest.Replica, t *testing.T, method, path string, odd oddRequest) (head, body string) {
 	t.Helper()
-	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
+	conn, err := net.Dial("tcp", strings.TrimPrefix(s.URL, "http://"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +73,7 @@ func sendRaw(s *replica, t *testing.T, method, path string, odd oddRequest) (hea
 }
 
 // forwardedRoutes returns a method and a path for each route that a follower may forward, with deletions last.
-func forwardedRoutes(s *replica) (routes []string) {
+func forwardedRoutes(s *servertest.Replica) (routes []string) {
 	servedLocally := regexp.MustCompile(`/(acquire|consume|hold|release|renew|ws|replica|tokens)$|/policies`)
 	for _, r := range s.Routes() {
 		if strings.HasPrefix(r.Path, "/v1/") && !servedLocally.MatchString(r.Path) {
@@ -98,7 +100,7 @@ var oddRequests = map[string]oddRequest{
 	"a query that is not UTF-8":      {query: "?share=\xff"},
 	"an empty query":                 {query: "?"},
 	"a repeated parameter":           {query: "?share=b&share=a&&#"},
-	"a long query":                   {query: "?share=" + strings.Repeat("a", HeaderBytesMax*3/4)},
+	"a long query":                   {query: "?share=" + strings.Repeat("a", server.HeaderBytesMax*3/4)},
 	"a query of 7 KB":                {query: "?share=" + strings.Repeat("a", 7000)},
 	"a query that JSON makes long":   {query: "?share=" + strings.Repeat("<", 1500)},
 	"a condition":                    {headers: "If-Match: \"99\"\nIf-None-Match: *\n"},
@@ -116,9 +118,9 @@ var oddRequests = map[string]oddRequest{
 func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	allowOrigin := func(c *Config) { c.AllowOrigins = []string{"https://app.example"} }
-	leader, _ := awaitLeader(t, serveReplicas(t, 2, allowOrigin))
-	_, followers := awaitLeader(t, serveReplicas(t, 2, allowOrigin))
+	allowOrigin := func(c *server.Config) { c.AllowOrigins = []string{"https://app.example"} }
+	leader, _ := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, allowOrigin))
+	_, followers := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, allowOrigin))
 	// These answers describe the cluster, so only their heads are the same.
 	ofCluster := regexp.MustCompile(` /v1/(nodes|upgrade|backup|events|overview|history)`)
 	for name, odd := range oddRequests {
@@ -152,7 +154,7 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 func TestAFollowerRefusesABodyThatBreaksOffAsTheLeaderDoes(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, followers := awaitLeader(t, serveReplicas(t, 2))
+	leader, followers := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
 	for name, odd := range map[string]oddRequest{
 		"the body is too short": {headers: "Content-Length: 99\n", body: `{"limit"`, halfClose: true},
 		"a chunk is malformed":  {headers: "Transfer-Encoding: chunked\n", body: "1\r\n{\r\nzz\r\n"},

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -15,14 +15,17 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/internal/apitest"
+	"github.com/permitd/permitd/server/internal/servertest"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // virtualPair is a cluster of two servers on virtual time, with policies and with the token ops.
 type virtualPair struct {
-	leader, follower *replica
+	leader, follower *servertest.Replica
 	// wires connect each server to the three nodes.
-	wires map[*replica][]*quorumtest.Wire
+	wires map[*servertest.Replica][]*quorumtest.Wire
 	// refusing makes the servers refuse each other's connections, and muted drops the answers on those connections.
 	refusing, muted atomic.Bool
 	// abstaining makes the nodes answer a candidate without voting for it.
@@ -36,14 +39,14 @@ type virtualPair struct {
 
 func newVirtualPair(t *testing.T) *virtualPair {
 	t.Helper()
-	p := &virtualPair{wires: map[*replica][]*quorumtest.Wire{}, listeners: map[string]*testio.PipeListener{}}
+	p := &virtualPair{wires: map[*servertest.Replica][]*quorumtest.Wire{}, listeners: map[string]*testio.PipeListener{}}
 	addresses := []string{"127.0.0.1:7707", "127.0.0.1:7708"}
 	for _, address := range addresses {
 		p.listeners[address] = testio.NewPipeListener(address)
 	}
 	stores := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	began := time.Now()
-	start := func(l *testio.PipeListener) *replica {
+	start := func(l *testio.PipeListener) *servertest.Replica {
 		var wires []*quorumtest.Wire
 		var nodes []engine.Node
 		for _, store := range stores {
@@ -51,9 +54,9 @@ func newVirtualPair(t *testing.T) *virtualPair {
 			wires = append(wires, wire)
 			nodes = append(nodes, abstainingNode{wire, &p.abstaining})
 		}
-		tokens, err := ReadTokens([]byte(opsEntry))
+		tokens, err := server.ReadTokens([]byte(apitest.OpsEntry))
 		testenv.NoError(t, err)
-		s := serveAt(t, l, l.Dial, nodes, withPolicies(t), func(c *Config) {
+		s := servertest.ServeAt(t, l, l.Dial, nodes, servertest.WithPolicies(t), func(c *server.Config) {
 			c.Tokens = tokens
 			c.LocalOnly = false
 			c.DialReplica = p.dial
@@ -124,7 +127,7 @@ func (c abstainingConn) Promise(ctx context.Context, p quorum.Promise, cluster q
 }
 
 // setFault applies a fault to all calls from one server to the nodes.
-func (p *virtualPair) setFault(s *replica, fault quorumtest.Fault) {
+func (p *virtualPair) setFault(s *servertest.Replica, fault quorumtest.Fault) {
 	for _, wire := range p.wires[s] {
 		wire.Set(fault)
 	}
@@ -146,7 +149,7 @@ func (p *virtualPair) killLeader() {
 func (p *virtualPair) freezeLeader() {
 	p.setFault(p.leader, quorumtest.Silence)
 	p.muted.Store(true)
-	p.leader.t.Cleanup(func() { // The leader's requests must end before it can stop.
+	p.leader.T.Cleanup(func() { // The leader's requests must end before it can stop.
 		p.setFault(p.leader, nil)
 		p.muted.Store(false)
 	})
@@ -164,9 +167,9 @@ func (p *virtualPair) stallNodes() {
 func (p *virtualPair) stopLeader() { beginShutdown(p.leader) }
 
 // beginShutdown returns once the shutdown of a server on virtual time has got as far as it can without waiting.
-func beginShutdown(s *replica) {
+func beginShutdown(s *servertest.Replica) {
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.Shutdown(context.Background()) }()
-	s.t.Cleanup(func() { testenv.NoError(s.t, <-stopped) })
+	s.T.Cleanup(func() { testenv.NoError(s.T, <-stopped) })
 	synctest.Wait()
 }

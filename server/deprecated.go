@@ -3,94 +3,12 @@ package server
 import (
 	"fmt"
 	"net/http"
-	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/permitd/permitd/openapi"
-	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
 )
-
-type deprecatedLeaseFilter struct {
-	Principal string `json:"principal"`
-}
-
-func (f deprecatedLeaseFilter) matchesPrincipal(l *api.LeaseInfo) bool {
-	return f.Principal == "" || f.Principal == l.Principal
-}
-
-var deprecatedLimits = map[string]int64{
-	"frame_bytes": messageBytesMax, "requests": requestsMax, "watches": watchesMax,
-	"wait_ms": api.WaitMaxHeld.Milliseconds(),
-}
-
-func (cs *channels) deprecatedWelcome() api.DeprecatedWelcome {
-	return api.DeprecatedWelcome{Replica: cs.replicaID, Limits: deprecatedLimits}
-}
-
-// deprecatedCancelledOf describes a request, which may be nil. channel.mu is held.
-func deprecatedCancelledOf(r *channelRequest) api.DeprecatedCancelled {
-	switch {
-	case r == nil:
-		return api.DeprecatedCancelled{"unknown"}
-	case !r.granted():
-		return api.DeprecatedCancelled{"waiting"}
-	}
-	return api.DeprecatedCancelled{"granted"}
-}
-
-// semaphoreOfLegacyLease returns the semaphore under which this connection attached a lease string of release 0.1. Such
-// a string cannot be verified without the semaphore's name. It returns "" for other lease strings.
-func (c *channel) semaphoreOfLegacyLease(lease string) string {
-	const oldSignatureLen = 26
-	id, signature, _ := strings.Cut(lease, ".")
-	if len(signature) != oldSignatureLen {
-		return ""
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if r := c.leases[id]; r != nil {
-		return r.semaphore
-	}
-	return ""
-}
-
-// withDeprecatedWaiters adds the field "others", for the waiters at other replicas. It is always empty, since the
-// leader lists all waiters.
-func (op *handlers) withDeprecatedWaiters(waiters api.List[api.WaiterInfo]) any {
-	return struct {
-		api.List[api.WaiterInfo]
-		Replica string `json:"replica"`
-		Others  [0]any `json:"others"`
-	}{List: waiters, Replica: op.events.ReplicaID()}
-}
-
-// withDeprecatedReport extends the answer to a dry run, which had the shape of a policy.
-func withDeprecatedReport(name string, r policies.Report) any {
-	return struct {
-		policies.Report
-		Name    string          `json:"name"`
-		Nested  policies.Report `json:"report"`
-		Rev     int64           `json:"rev"` // It is always 0, since a dry run stores nothing.
-		HereRev int64           `json:"here_rev"`
-	}{Report: r, Name: name, Nested: r}
-}
-
-// withDeprecatedAnswer adds the policy's revision and SHA-256 to an evaluation, unless the request named a version.
-func (op *handlers) withDeprecatedAnswer(name, version string, a policies.Answer) any {
-	p, err := op.policies.Get(op.ctx, name)
-	if err != nil || version != "" {
-		return a
-	}
-	return struct {
-		policies.Answer
-		Generation int64  `json:"generation"`
-		SHA256     string `json:"sha256"`
-	}{a, p.Rev, api.WithDeprecatedPolicy(p).SHA256}
-}
 
 type deprecatedHealth struct {
 	Nodes  int `json:"nodes,omitempty"`  // Deprecated. Use `/v1/nodes`.
@@ -110,28 +28,6 @@ func (s *Server) deprecatedHealth(status string) (d deprecatedHealth) {
 	}
 	d.Quorum = d.Nodes/2 + 1
 	return d
-}
-
-type deprecatedRecover struct {
-	// Deprecated. If true, the request is only checked, and the answer has the field `gives_up`.
-	DryRun bool `json:"dry_run,omitempty"`
-}
-
-// resolveIndexes replaces each entry of names that is a node's index, such as "2", with that node's name.
-func (op *handlers) resolveIndexes(names []string) {
-	for index, n := range op.engine.Nodes() {
-		if i := slices.Index(names, strconv.Itoa(index)); i >= 0 {
-			names[i] = n.Name
-		}
-	}
-}
-
-func withDeprecatedRecovery(n api.Nodes, without []string) any {
-	lost := "what only " + strings.Join(without, " and ") + " knew; nothing is granted until the longest TTL has passed"
-	return struct {
-		api.Nodes
-		GivesUp []string `json:"gives_up"`
-	}{n, []string{lost}}
 }
 
 func (s *Server) deprecatedRoutes(handle func(pattern, scope string, h httpio.Handler)) {

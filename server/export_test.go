@@ -9,6 +9,9 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/channel"
+	"github.com/permitd/permitd/server/internal/cluster"
+	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
@@ -18,20 +21,33 @@ import (
 
 const HeaderBytesMax = headerBytesMax
 
-func (s *Server) Auth() *auth.Authority                   { return &s.auth }
-func (s *Server) Buffers() *admission.Buffers             { return &s.buffers }
-func (s *Server) Channels() *channels                     { return s.channels }
-func (s *Server) Cluster() *member                        { return s.cluster }
-func (s *Server) Engine() *engine.Engine                  { return s.engine }
-func (s *Server) Events() *events                         { return s.events }
-func (s *Server) InFlight() int64                         { return s.inFlight.Load() }
-func (s *Server) IsDraining() bool                        { return s.isDraining() }
-func (s *Server) LeaseLog() *monitor.LeaseLog             { return &s.leaseLog }
+func (s *Server) Auth() *auth.Authority { return &s.auth }
+
+func (s *Server) Buffers() *admission.Buffers { return &s.buffers }
+
+func (s *Server) Channels() *channel.Hub { return s.channels }
+
+func (s *Server) Cluster() *cluster.Member { return s.cluster }
+
+func (s *Server) Engine() *engine.Engine { return s.engine }
+
+func (s *Server) Events() *eventlog.Log { return s.events }
+
+func (s *Server) InFlight() int64 { return s.inFlight.Load() }
+
+func (s *Server) IsDraining() bool { return s.isDraining() }
+
+func (s *Server) LeaseLog() *monitor.LeaseLog { return &s.leaseLog }
+
 func (s *Server) Listing(h httpio.Handler) httpio.Handler { return s.listing(h) }
-func (s *Server) Listings() *admission.Listings           { return &s.listings }
-func (s *Server) Metrics() *monitor.Monitor               { return s.metrics }
-func (s *Server) PermitRequests() *admission.Inflight     { return &s.permitRequests }
-func (s *Server) Routes() []*echo.Route                   { return s.echo.Routes() }
+
+func (s *Server) Listings() *admission.Listings { return &s.listings }
+
+func (s *Server) Metrics() *monitor.Monitor { return s.metrics }
+
+func (s *Server) PermitRequests() *admission.Inflight { return &s.permitRequests }
+
+func (s *Server) Routes() []*echo.Route { return s.echo.Routes() }
 
 func (s *Server) Authenticate(r *http.Request, scope string) (*auth.Principal, error) {
 	return s.authenticate(r, scope)

@@ -17,6 +17,8 @@ import (
 	"github.com/labstack/echo/v4"
 
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/cluster"
+	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
@@ -39,7 +41,7 @@ func responseWriterOf(c echo.Context) *httpio.ResponseWriter {
 // countInFlight counts the requests that Shutdown waits for.
 func (s *Server) countInFlight(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) error {
-		if r := c.Request(); isHealthCheck(r) || r.URL.Path == replicaPath {
+		if r := c.Request(); isHealthCheck(r) || r.URL.Path == cluster.Path {
 			return next(c)
 		}
 		counter := &s.inFlight
@@ -111,7 +113,7 @@ func (s *Server) recordRequest(rw *httpio.ResponseWriter, r *http.Request, took 
 	if s.cfg.LogRequests && !isHealthCheck(r) {
 		path := withoutSecrets(r.URL.EscapedPath())
 		s.log.Info("request",
-			"method", r.Method, "path", path, "status", rw.Status(), "took", took, "by", rw.Who().Name, issuerAttr(rw.Who()),
+			"method", r.Method, "path", path, "status", rw.Status(), "took", took, "by", rw.Who().Name, eventlog.IssuerAttr(rw.Who()),
 			"address", s.trustedProxies.AddressOf(r, rw.Who()), "request_id", rw.Header().Get("X-Request-Id"))
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
@@ -30,7 +31,7 @@ func (s *Server) traced(h http.Handler) http.Handler {
 		otelhttp.WithTracerProvider(s.cfg.Traces),
 		otelhttp.WithPropagators(propagation.TraceContext{}),
 		otelhttp.WithFilter(func(r *http.Request) bool {
-			return !isHealthCheck(r) && r.URL.Path != replicaPath && r.URL.Path != httpio.ChannelPath
+			return !isHealthCheck(r) && r.URL.Path != cluster.Path && r.URL.Path != httpio.ChannelPath
 		}))
 }
 

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -17,53 +17,56 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // If a holder closes its connection, its permit is free immediately. If the network fails, the holder may still be at
 // work, so its lease must last for the TTL. These tests check that the server tells the two apart by the errors of the
-// socket. s.awaitFree waits until no permit of db is in use.
+// socket. s.AwaitFree waits until no permit of db is in use.
 
 // holderKinds are the two ways to tie a lease to a connection. Each takes the only permit of db, with a TTL of 5
 // minutes.
-var holderKinds = map[string]func(*replica){
-	"channel": func(s *replica) {
-		w := s.open()
-		w.send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"5m"}`)
-		w.expect("granted")
+var holderKinds = map[string]func(*servertest.Replica){
+	"channel": func(s *servertest.Replica) {
+		w := s.Open()
+		w.Send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"5m"}`)
+		w.Expect("granted")
 	},
-	"stream": func(s *replica) { s.openHoldStream("limit=1&ttl=5m").expect("granted") },
+	"stream": func(s *servertest.Replica) { s.OpenHoldStream("limit=1&ttl=5m").Expect("granted") },
 }
 
 // transports names whether a test uses TLS.
 var transports = map[string]bool{"TCP": false, "TLS": true}
 
-// serveOver is serveAt on a node in memory. With TLS, the test's clients do the handshake as part of their dial.
-func serveOver(t *testing.T, overTLS bool, l net.Listener, dial dialFunc) *replica {
+// serveOver is servertest.ServeAt on a node in memory. With TLS, the test's clients do the handshake as part of their dial.
+func serveOver(t *testing.T, overTLS bool, l net.Listener, dial apitest.DialFunc) *servertest.Replica {
 	t.Helper()
 	start := time.Now()
-	s := serveAt(t, l, dial, []engine.Node{quorum.NewMemory("memory")}, func(c *Config) {
+	s := servertest.ServeAt(t, l, dial, []engine.Node{quorum.NewMemory("memory")}, func(c *server.Config) {
 		c.Engine.Now = func() time.Duration { return time.Since(start) + time.Second }
 		if overTLS {
-			c.TLS = &tls.Config{Certificates: []tls.Certificate{selfSigned()}, SessionTicketsDisabled: true}
+			c.TLS = &tls.Config{Certificates: []tls.Certificate{servertest.SelfSigned()}, SessionTicketsDisabled: true}
 		}
 	})
 	if overTLS {
-		s.url = "http://" + l.Addr().String()
-		s.dialContext = withTLS(dial)
+		s.URL = "http://" + l.Addr().String()
+		s.DialContext = withTLS(dial)
 	}
 	return s
 }
 
 // serveEmbedded is like serveOver, but another http.Server accepts the connections and calls ServeHTTP.
-func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial dialFunc) *replica {
+func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial apitest.DialFunc) *servertest.Replica {
 	t.Helper()
-	s := serve(t)
-	s.url = "http://" + l.Addr().String()
-	s.dialContext = dial
+	s := servertest.Serve(t)
+	s.URL = "http://" + l.Addr().String()
+	s.DialContext = dial
 	if overTLS {
-		l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{selfSigned()}, SessionTicketsDisabled: true})
-		s.dialContext = withTLS(dial)
+		l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{servertest.SelfSigned()}, SessionTicketsDisabled: true})
+		s.DialContext = withTLS(dial)
 	}
 	front := &httptest.Server{Listener: l, Config: &http.Server{Handler: s.Server}}
 	front.Start()
@@ -71,7 +74,7 @@ func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial dialFunc) *r
 	return s
 }
 
-func withTLS(dial dialFunc) dialFunc {
+func withTLS(dial apitest.DialFunc) apitest.DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
 		return tls.Client(conn, &tls.Config{InsecureSkipVerify: true}), err
@@ -192,7 +195,7 @@ func TestALeaseEndsEarlyOnlyIfTheErrorsOfItsSocketProveAClose(t *testing.T) {
 			for transport, overTLS := range transports {
 				t.Run(name+"/"+kind+"/"+transport, func(t *testing.T) {
 					testenv.VirtualTime(t, func(t *testing.T) {
-						p := listenOnPipe()
+						p := servertest.ListenOnPipe()
 						l := &faultyListener{Listener: p, fault: test.fault}
 						s := serveOver(t, overTLS, l, p.Dial)
 						hold(s)
@@ -200,7 +203,7 @@ func TestALeaseEndsEarlyOnlyIfTheErrorsOfItsSocketProveAClose(t *testing.T) {
 						time.Sleep(time.Second)
 
 						l.armed.Store(true)
-						s.mustAcquire("db", "wait=10m")
+						s.MustAcquire("db", "wait=10m")
 
 						held := time.Since(granted).Round(time.Second)
 						if test.kept && held != 5*time.Minute {
@@ -255,7 +258,7 @@ func TestThePermitOfAKilledHolderIsFreeAtOnce(t *testing.T) {
 
 					_ = client.last.Close()
 
-					s.awaitFree()
+					s.AwaitFree()
 				})
 			}
 		}
@@ -274,7 +277,7 @@ func TestAClosedConnectionFreesItsPermitBehindAnotherHTTPServer(t *testing.T) {
 
 				_ = client.last.Close()
 
-				s.awaitFree()
+				s.AwaitFree()
 			})
 		}
 	}

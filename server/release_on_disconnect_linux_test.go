@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"cmp"
@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/apitest"
 )
 
 // These tests break real sockets, to check what the server concludes from the errors of Linux. Each of holderKinds
@@ -48,20 +49,6 @@ func runIP(t *testing.T, args ...string) {
 	output, err := testenv.Command(ipProgram(), args...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("ip %v: %v\n%s", args, err, output)
-	}
-}
-
-// control calls do with the file descriptor of conn.
-func control(t *testing.T, conn *net.TCPConn, do func(fd int) error) {
-	t.Helper()
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		t.Fatal(err)
-	}
-	var doErr error
-	err = raw.Control(func(fd uintptr) { doErr = do(int(fd)) })
-	if err != nil || doErr != nil {
-		t.Fatal(err, doErr)
 	}
 }
 
@@ -114,12 +101,12 @@ func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 				s := start(t, overTLS, l, client.dial)
 				holderKinds[test.kind](s)
 				accepted := <-l.accepted
-				control(t, accepted, func(fd int) error { // The kernel gives up after 1.5 s, and not 25 s.
+				apitest.Control(t, accepted, func(fd int) error { // The kernel gives up after 1.5 s, and not 25 s.
 					return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 1500)
 				})
 
 				// The client drops all packets from now on, so it acknowledges nothing.
-				control(t, client.last, func(fd int) error {
+				apitest.Control(t, client.last, func(fd int) error {
 					dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
 					return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll)
 				})
@@ -132,7 +119,7 @@ func TestAHolderThatBecomesUnreachableKeepsItsLease(t *testing.T) {
 					return s.Channels().Count() + int(s.InFlight())
 				})
 
-				s.expectStatus(423, "POST", db+"/acquire", "wait=0s")
+				s.ExpectStatus(423, "POST", db+"/acquire", "wait=0s")
 			})
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
@@ -63,7 +64,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *auth.Principa
 	if s.isDraining() {
 		return engine.ErrClosed
 	}
-	if s.Ready(noWait) != nil {
+	if s.Ready(cluster.NoWait) != nil {
 		return s.presenter.NoLeader()
 	}
 	if delay := s.cfg.Engine.DelayAcquires; delay != nil && delay() != nil {

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -10,6 +10,8 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // alertMinutes is for how long the metrics are scraped, in virtual time.
@@ -53,7 +55,7 @@ tests:
 
 // scrapeTroubledTemplates gets the name x of each template into trouble, and returns the metrics of each minute.
 func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
-	s := serveOnVirtualTime(t, func(c *Config) { c.Engine.MaxSemaphores = 40 })
+	s := servertest.ServeOnVirtualTime(t, func(c *server.Config) { c.Engine.MaxSemaphores = 40 })
 	const daily = `{"budgets":{"requests":{"rate":"1/24h"}}}`
 	templates := map[string]string{
 		"hung":     "limit=1", // A holder renews for ever, and a request waits.
@@ -65,16 +67,16 @@ func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
 		"refusing": daily,     // The budget refuses requests, but nobody waits, so no alert fires.
 	}
 	for name, definition := range templates {
-		s.expectStatus(201, "PUT", "/v1/templates/"+name+"%2F*", definition)
+		s.ExpectStatus(201, "PUT", "/v1/templates/"+name+"%2F*", definition)
 	}
-	s.expectStatus(200, "POST", "/v1/semaphores/leaked%2Fx/acquire", "ttl=0")
-	s.expectStatus(200, "POST", "/v1/semaphores/lost%2Fx/acquire", "ttl=3m")
-	s.expectStatus(200, "POST", "/v1/semaphores/lowered%2Fx/acquire", "ttl=0&permits=2")
-	s.expectStatus(200, "PATCH", "/v1/templates/lowered%2F*", "limit=1")
-	s.expectStatus(200, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
-	s.expectStatus(200, "PATCH", "/v1/semaphores/paused%2Fx", "paused=true")
+	s.ExpectStatus(200, "POST", "/v1/semaphores/leaked%2Fx/acquire", "ttl=0")
+	s.ExpectStatus(200, "POST", "/v1/semaphores/lost%2Fx/acquire", "ttl=3m")
+	s.ExpectStatus(200, "POST", "/v1/semaphores/lowered%2Fx/acquire", "ttl=0&permits=2")
+	s.ExpectStatus(200, "PATCH", "/v1/templates/lowered%2F*", "limit=1")
+	s.ExpectStatus(200, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
+	s.ExpectStatus(200, "PATCH", "/v1/semaphores/paused%2Fx", "paused=true")
 	// Nobody waits for this name, so its pause is not to blame for the queue of hung/x.
-	s.expectStatus(200, "PATCH", "/v1/semaphores/hung%2Fretired", "paused=true")
+	s.ExpectStatus(200, "PATCH", "/v1/semaphores/hung%2Fretired", "paused=true")
 
 	// The first requests for hung/x and short/x are granted, and the others wait.
 	for _, name := range []string{"hung/x", "hung/x", "leaked/x", "short/x", "short/x", "paused/x"} {
@@ -86,10 +88,10 @@ func scrapeTroubledTemplates(t *testing.T) (scrapes []string) {
 	// Each minute, a new name of each template is used without trouble.
 	for minute := range alertMinutes {
 		for name := range templates {
-			s.expectStatus(200, "POST", fmt.Sprintf("/v1/semaphores/%s%%2F%d/consume", name, minute), "")
+			s.ExpectStatus(200, "POST", fmt.Sprintf("/v1/semaphores/%s%%2F%d/consume", name, minute), "")
 		}
-		s.expectStatus(429, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
-		scrapes = append(scrapes, s.expectStatus(200, "GET", "/metrics", ""))
+		s.ExpectStatus(429, "POST", "/v1/semaphores/refusing%2Fx/consume", "")
+		scrapes = append(scrapes, s.ExpectStatus(200, "GET", "/metrics", ""))
 		time.Sleep(time.Minute)
 	}
 	return scrapes
@@ -119,13 +121,13 @@ func inputSeries(scrapes []string) string {
 // Only two of the four semaphores get a label of their own. The rest are counted as _other.
 func TestMetricsTellWhatHappens(t *testing.T) {
 	t.Parallel()
-	s := serve(t, func(c *Config) { c.MetricsSemaphores = 2 })
+	s := servertest.Serve(t, func(c *server.Config) { c.MetricsSemaphores = 2 })
 	for i := range 4 {
-		s.mustAcquire(fmt.Sprint("s", i), "limit=1")
+		s.MustAcquire(fmt.Sprint("s", i), "limit=1")
 	}
-	s.expectStatus(423, "POST", "/v1/semaphores/s0/acquire", "wait=0")
+	s.ExpectStatus(423, "POST", "/v1/semaphores/s0/acquire", "wait=0")
 
-	text := s.expectStatus(200, "GET", "/metrics", "")
+	text := s.ExpectStatus(200, "GET", "/metrics", "")
 	for _, line := range []string{
 		`permitd_acquires_total{outcome="granted",semaphore="s0"} 1`,
 		`permitd_acquires_total{outcome="granted",semaphore="_other"} 2`,

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"cmp"
@@ -12,23 +12,15 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // A shadow is a policy on trial: it sees each request and logs what it would change, but decides nothing. The tests
 // assemble their policies from WebAssembly instructions, such as Const64 and Call, which Cat concatenates. The
 // arguments of a call come before it.
-
-// withPolicies lets a server run policies.
-func withPolicies(t *testing.T) func(*Config) {
-	return func(c *Config) {
-		var err error
-		if c.Policies, err = policies.New(policies.Config{Engine: policies.Interpreter}); err != nil {
-			t.Fatal(err)
-		}
-	}
-}
 
 // policyModule returns a policy whose evaluate has the code that build returns.
 func policyModule(build func(*Builder) []byte) string {
@@ -101,31 +93,31 @@ type treatment struct {
 }
 
 // treats declares a paused semaphore, and sees what becomes of a request in its queue and at its grant.
-func treats(s *replica, name string, d engine.Definition, a engine.Acquire, permits int) treatment {
-	s.t.Helper()
+func treats(s *servertest.Replica, name string, d engine.Definition, a engine.Acquire, permits int) treatment {
+	s.T.Helper()
 	put := func(paused bool) {
 		d.Paused = paused
-		if _, _, err := s.Engine().Put(s.t.Context(), name, d, engine.Condition{}, ""); err != nil {
-			s.t.Fatal(err)
+		if _, _, err := s.Engine().Put(s.T.Context(), name, d, engine.Condition{}, ""); err != nil {
+			s.T.Fatal(err)
 		}
 	}
 	put(true)
 	events := make(chan engine.Event, 100)
 	a.Wants, a.Wait = []engine.Want{{Semaphore: name, Permits: permits}}, time.Minute
 	defer s.Engine().Ask(a, "", false, func(e engine.Event) { events <- e }).Cancel()
-	e := testenv.Receive(s.t, "the request is answered", events)
+	e := testenv.Receive(s.T, "the request is answered", events)
 	if e.Failed != nil {
 		return treatment{refused: true}
 	}
 
 	// The priority is read from the queue, before the pause ends.
-	waiters, err := s.Engine().Waiters(s.t.Context(), name, 1)
+	waiters, err := s.Engine().Waiters(s.T.Context(), name, 1)
 	put(false)
 	for e.Waiting != nil {
-		e = testenv.Receive(s.t, fmt.Sprintf("the request ends after %+v", *e.Waiting), events)
+		e = testenv.Receive(s.T, fmt.Sprintf("the request ends after %+v", *e.Waiting), events)
 	}
 	if err != nil || e.Granted == nil {
-		s.t.Fatalf("got %+v, %v; want a grant", e, err)
+		s.T.Fatalf("got %+v, %v; want a grant", e, err)
 	}
 	p := e.Granted.Permits[0]
 	cost := p.Cost["tokens"]
@@ -161,11 +153,11 @@ func (now treatment) change(then treatment) string {
 }
 
 // shadowed waits for the entry of a shadow about a semaphore.
-func shadowed(s *replica, policy, name string) policies.Decision {
-	s.t.Helper()
-	return testenv.Await(s.t, "the shadow is logged", func() ([]policies.Decision, bool) {
+func shadowed(s *servertest.Replica, policy, name string) policies.Decision {
+	s.T.Helper()
+	return testenv.Await(s.T, "the shadow is logged", func() ([]policies.Decision, bool) {
 		var log api.List[policies.Decision]
-		assert.MustUnmarshal(s.t, s.expectStatus(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""),
+		assert.MustUnmarshal(s.T, s.ExpectStatus(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""),
 			&log)
 		return log.Items, len(log.Items) > 0 && log.Items[0].Shadow
 	})[0]
@@ -177,10 +169,10 @@ func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	const modules, cases = 20, 200
-	s := serve(t, withPolicies(t))
+	s := servertest.Serve(t, servertest.WithPolicies(t))
 	r := rand.New(rand.NewPCG(1, 2))
 	for i := range modules {
-		s.expectStatus(201, "PUT", fmt.Sprint("/v1/policies/p", i), randomPolicy(r))
+		s.ExpectStatus(201, "PUT", fmt.Sprint("/v1/policies/p", i), randomPolicy(r))
 	}
 	binding := func() engine.Binding {
 		return engine.Binding{
@@ -231,17 +223,17 @@ func TestWhatAShadowPredictsIsWhatEnforcingDoes(t *testing.T) {
 
 func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 	t.Parallel()
-	s := serve(t, withPolicies(t))
-	s.expectStatus(201, "PUT", "/v1/policies/p", policyModule(func(*Builder) []byte { return Const64(0) }))
-	s.expectStatus(201, "PUT", db, `{"limit":5,"shadow":{"name":"p","timeout":"500ms"}}`)
+	s := servertest.Serve(t, servertest.WithPolicies(t))
+	s.ExpectStatus(201, "PUT", "/v1/policies/p", policyModule(func(*Builder) []byte { return Const64(0) }))
+	s.ExpectStatus(201, "PUT", db, `{"limit":5,"shadow":{"name":"p","timeout":"500ms"}}`)
 
-	s.mustAcquire("db", "permits=all_free")
+	s.MustAcquire("db", "permits=all_free")
 	if entry := shadowed(s, "p", "db"); entry.Difference != policies.WouldDeny {
 		t.Errorf("got %+v, want the difference %v", entry, policies.WouldDeny)
 	}
 
-	s.expectStatus(200, "PATCH", db, `{"policy":{"name":"p","timeout":"500ms"}}`)
-	s.expectStatus(400, "POST", db+"/acquire", "permits=all_free")
+	s.ExpectStatus(200, "PATCH", db, `{"policy":{"name":"p","timeout":"500ms"}}`)
+	s.ExpectStatus(400, "POST", db+"/acquire", "permits=all_free")
 }
 
 // The shadow would make a request weigh as much as its rows. 90 rows fit the template's limit, and exceed that of db.
@@ -249,11 +241,11 @@ func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	servers := serveReplicas(t, 2, withPolicies(t))
+	servers := servertest.ServeReplicas(t, 2, servertest.WithPolicies(t))
 	s := servers[0]
 	const shadow = `{"limit":%d,"shadow":{"name":"builtin:size","config":"rows 1","timeout":"500ms"}}`
-	s.expectStatus(201, "PUT", "/v1/templates/jobs-*", fmt.Sprintf(shadow, 100))
-	s.expectStatus(201, "PUT", db, fmt.Sprintf(shadow, 5))
+	s.ExpectStatus(201, "PUT", "/v1/templates/jobs-*", fmt.Sprintf(shadow, 100))
+	s.ExpectStatus(201, "PUT", db, fmt.Sprintf(shadow, 5))
 	expect := func(want string, since time.Time) {
 		t.Helper()
 		testenv.AwaitEqual(t, "the comparisons are counted", want, func() string {
@@ -266,7 +258,7 @@ func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 					Differences []any
 				}
 			}
-			assert.MustUnmarshal(t, s.doRequest("GET", "/v1/policies/builtin:size", "").Body.String(), &p)
+			assert.MustUnmarshal(t, s.DoRequest("GET", "/v1/policies/builtin:size", "").Body.String(), &p)
 			got := ""
 			for _, c := range p.Comparisons {
 				fresh := !c.Since.Before(since.Truncate(time.Millisecond))
@@ -279,17 +271,38 @@ func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 
 	began := time.Now()
 	for _, name := range []string{"db", "jobs-a", "jobs-b"} {
-		s.mustAcquire(name, "attr.rows=90")
+		s.MustAcquire(name, "attr.rows=90")
 	}
-	s.mustAcquire("db", "attr.rows=1")
+	s.MustAcquire("db", "attr.rows=1")
 	expect("jobs-*: 2 requests, map[weight:2], 2 examples, fresh true; "+
 		"db: 2 requests, map[deny:1], 1 examples, fresh true; ", began)
 
-	leader, others := awaitLeader(t, servers)
+	leader, others := servertest.AwaitLeader(t, servers)
 	s = others[0]
 	began = time.Now()
 	if err := leader.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	expect("jobs-*: 0 requests, map[], 0 examples, fresh true; db: 0 requests, map[], 0 examples, fresh true; ", began)
+}
+
+func TestAWaiterIsListedWithTheWeightThatAPolicyGaveIt(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t, func(c *server.Config) {
+		// This stands for a policy that gives 5 permits the weight 1.
+		c.Engine.Weigh = func(a engine.Acquire, _ []engine.Semaphore) (engine.Acquire, error) {
+			a.Wants, a.Weighed = []engine.Want{{Semaphore: "db", Permits: 5, Weight: 1}}, true
+			return a, nil
+		}
+	})
+	d := engine.Definition{Limit: 5, Paused: true, Policy: engine.Binding{Name: "light"}}
+	if _, _, err := s.Engine().Put(t.Context(), "db", d, engine.Condition{}, ""); err != nil {
+		t.Fatal(err)
+	}
+
+	go s.DoRequest("POST", db+"/acquire", "permits=5&wait=1m")
+	s.AwaitWaiting(1)
+
+	assert.Contains(t, s.ExpectStatus(200, "GET", db+"/waiters", ""), `"permits":{"db":1}`)
+	s.ExpectStatus(204, "DELETE", db+"?break=true", "")
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -15,35 +15,37 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/servertest"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // A freeze (pause-all) pauses a template, and also the semaphores and templates that are declared under its pattern. A
 // thaw (resume-all) resumes them.
 //
-// s.expectStatus sends a request, checks the status of the response, and returns its body. The constant db is the path
+// s.ExpectStatus sends a request, checks the status of the response, and returns its body. The constant db is the path
 // /v1/semaphores/db.
 
 func TestAFreezeThroughAFollowerSurvivesAFailover(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := awaitLeader(t, serveReplicas(t, 2))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
 	s := others[0]
 	const template = "/v1/templates/d*"
-	s.expectStatus(201, "PUT", template, "limit=1")
-	s.expectStatus(201, "PUT", db, "limit=3&hold_max=1h")
+	s.ExpectStatus(201, "PUT", template, "limit=1")
+	s.ExpectStatus(201, "PUT", db, "limit=3&hold_max=1h")
 
-	warned := s.expectStatus(200, "PATCH", template, "paused=true&pause_reason=freeze")
-	paused := s.expectStatus(200, "POST", template+"/pause-all", "")
-	failOver(t, leader, s)
-	s.expectStatus(423, "POST", db+"/acquire", "wait=0")
-	resumed := s.expectStatus(200, "POST", template+"/resume-all", "")
+	warned := s.ExpectStatus(200, "PATCH", template, "paused=true&pause_reason=freeze")
+	paused := s.ExpectStatus(200, "POST", template+"/pause-all", "")
+	servertest.FailOver(t, leader, s)
+	s.ExpectStatus(423, "POST", db+"/acquire", "wait=0")
+	resumed := s.ExpectStatus(200, "POST", template+"/resume-all", "")
 
 	assert.Contains(t, warned, `"warnings":["still granting under d*: db;`)
 	assert.Contains(t, paused, `"changed":[{"semaphore":"db"}]`, `"complete":true`)
 	assert.Contains(t, resumed, `{"semaphore":"db","ended":{"by":"anonymous"`, `"reason":"freeze"`)
-	assert.Contains(t, s.expectStatus(200, "GET", db, ""), `"limit":3`, `"hold_max":"1h"`, `"paused":false`)
+	assert.Contains(t, s.ExpectStatus(200, "GET", db, ""), `"limit":3`, `"hold_max":"1h"`, `"paused":false`)
 }
 
 const (
@@ -52,26 +54,26 @@ const (
 )
 
 // declareNumbered declares the semaphores d0000, d0001 and so on, and leaves nothing in the audit log.
-func declareNumbered(s *replica, count int) {
-	s.t.Helper()
+func declareNumbered(s *servertest.Replica, count int) {
+	s.T.Helper()
 	for i := range count {
 		name := fmt.Sprintf("d%04d", i)
-		if _, _, err := s.Engine().Put(s.t.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, ""); err != nil {
-			s.t.Fatal(err)
+		if _, _, err := s.Engine().Put(s.T.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, ""); err != nil {
+			s.T.Fatal(err)
 		}
 	}
 }
 
 // serveFarFromItsNode starts a server on virtual time that has the template d*, and whose node is 20 ms away.
-func serveFarFromItsNode(t *testing.T) *replica {
+func serveFarFromItsNode(t *testing.T) *servertest.Replica {
 	t.Helper()
 	wire := quorumtest.NewWire(quorum.NewMemory("memory"))
-	s := serveOnVirtualTime(t, func(c *Config) { c.Engine.Nodes = []engine.Node{wire} })
+	s := servertest.ServeOnVirtualTime(t, func(c *server.Config) { c.Engine.Nodes = []engine.Node{wire} })
 	wire.Set(func(_ context.Context, _ string, deliver func() error) error {
 		time.Sleep(20 * time.Millisecond)
 		return deliver()
 	})
-	s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
+	s.ExpectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
 	return s
 }
 
@@ -83,7 +85,7 @@ func TestTheChangesOfAFreezeShareWrites(t *testing.T) {
 		declareNumbered(s, 1000)
 		start := time.Now()
 
-		answer := s.expectStatus(200, "POST", freezePath, "")
+		answer := s.ExpectStatus(200, "POST", freezePath, "")
 
 		if took := time.Since(start); took > time.Second {
 			t.Errorf("the freeze took %v, want at most 1s", took)
@@ -103,20 +105,20 @@ func TestAnEditBetweenTheReadAndTheWriteOfAFreezeSurvives(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				s := serveFarFromItsNode(t)
 				for i := range 300 {
-					s.expectStatus(201, "PUT", fmt.Sprintf(format, i), "limit=9")
+					s.ExpectStatus(201, "PUT", fmt.Sprintf(format, i), "limit=9")
 				}
 				first, last := fmt.Sprintf(format, 0), fmt.Sprintf(format, 299)
 				answer := make(chan string, 1)
-				go func() { answer <- s.doRequest("POST", freezePath, "").Body.String() }()
-				for len(answer) == 0 && strings.Contains(s.expectStatus(200, "GET", first, ""), `"paused":false`) {
+				go func() { answer <- s.DoRequest("POST", freezePath, "").Body.String() }()
+				for len(answer) == 0 && strings.Contains(s.ExpectStatus(200, "GET", first, ""), `"paused":false`) {
 					time.Sleep(time.Millisecond)
 				}
 
-				edited := s.expectStatus(200, "PATCH", last, "limit=2")
+				edited := s.ExpectStatus(200, "PATCH", last, "limit=2")
 
 				assert.Contains(t, edited, `"paused":false`)
 				assert.Contains(t, <-answer, `"complete":true`)
-				assert.Contains(t, s.expectStatus(200, "GET", last, ""), `"limit":2`, `"paused":true`)
+				assert.Contains(t, s.ExpectStatus(200, "GET", last, ""), `"limit":2`, `"paused":true`)
 			})
 		})
 	}
@@ -125,34 +127,34 @@ func TestAnEditBetweenTheReadAndTheWriteOfAFreezeSurvives(t *testing.T) {
 // The first page of the names that begin with d has none that matches d*z.
 func TestAFreezeReachesANameBehind250Others(t *testing.T) {
 	t.Parallel()
-	s := serve(t)
+	s := servertest.Serve(t)
 	declareNumbered(s, 250)
-	s.expectStatus(201, "PUT", "/v1/semaphores/dz", "limit=1")
-	s.expectStatus(201, "PUT", "/v1/templates/d*z", "limit=1")
+	s.ExpectStatus(201, "PUT", "/v1/semaphores/dz", "limit=1")
+	s.ExpectStatus(201, "PUT", "/v1/templates/d*z", "limit=1")
 
-	answer := s.expectStatus(200, "POST", "/v1/templates/d*z/pause-all", "")
+	answer := s.ExpectStatus(200, "POST", "/v1/templates/d*z/pause-all", "")
 
 	assert.Contains(t, answer, `"changed":[{"template":"d*z"},{"semaphore":"dz"}]`)
-	s.expectStatus(423, "POST", "/v1/semaphores/dz/acquire", "wait=0")
+	s.ExpectStatus(423, "POST", "/v1/semaphores/dz/acquire", "wait=0")
 }
 
 // Of the 500 changes of a freeze or a thaw, the audit log lists 50, and only counts the other 450.
 func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
 	t.Parallel()
 	log := &testio.Buffer{}
-	s := serve(t, func(c *Config) { c.Log = log.Logger() })
-	s.expectStatus(201, "PUT", "/v1/semaphores/earlier", "limit=1")
-	s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
+	s := servertest.Serve(t, func(c *server.Config) { c.Log = log.Logger() })
+	s.ExpectStatus(201, "PUT", "/v1/semaphores/earlier", "limit=1")
+	s.ExpectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
 	declareNumbered(s, 500)
 
-	s.expectStatus(200, "POST", freezePath, "reason=release")
-	s.expectStatus(200, "POST", thawPath, "")
+	s.ExpectStatus(200, "POST", freezePath, "reason=release")
+	s.ExpectStatus(200, "POST", thawPath, "")
 
-	listed := s.expectStatus(200, "GET", "/v1/events", "")
+	listed := s.ExpectStatus(200, "GET", "/v1/events", "")
 	if err := s.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	stored := serveOn(t, s.config.Engine.Nodes).expectStatus(200, "GET", "/v1/events", "")
+	stored := servertest.ServeOn(t, s.Config.Engine.Nodes).ExpectStatus(200, "GET", "/v1/events", "")
 	for _, text := range []string{listed, stored} {
 		assert.Equal(t, "events of semaphores", strings.Count(text, "semaphore_changed"), 2*50)
 		assert.Contains(t, text, `"semaphore":"earlier"`,
@@ -164,8 +166,8 @@ func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
 }
 
 // streamDuring returns what the stream of events sends after an id, until do has returned. It needs virtual time.
-func streamDuring(s *replica, after string, do func()) string {
-	ctx, stop := context.WithCancel(s.t.Context())
+func streamDuring(s *servertest.Replica, after string, do func()) string {
+	ctx, stop := context.WithCancel(s.T.Context())
 	r := httptest.NewRequestWithContext(ctx, "GET", "/v1/events", nil)
 	r.Host = "localhost"
 	r.Header.Set("Accept", "text/event-stream")
@@ -186,8 +188,8 @@ func streamDuring(s *replica, after string, do func()) string {
 func TestTheStreamOfEventsHasEveryChangeOfAFreezeOnceAndInOrder(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := serveOnVirtualTime(t)
-		s.expectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
+		s := servertest.ServeOnVirtualTime(t)
+		s.ExpectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
 		declareNumbered(s, 1200)
 		var want []string
 		// Each name comes once for the freeze, and once for the thaw.
@@ -197,8 +199,8 @@ func TestTheStreamOfEventsHasEveryChangeOfAFreezeOnceAndInOrder(t *testing.T) {
 		names := regexp.MustCompile(`"d\d{4}"`)
 
 		live := streamDuring(s, "", func() {
-			s.expectStatus(200, "POST", freezePath, "")
-			s.expectStatus(200, "POST", thawPath, "")
+			s.ExpectStatus(200, "POST", freezePath, "")
+			s.ExpectStatus(200, "POST", thawPath, "")
 		})
 
 		assert.Equal(t, "the live stream", names.FindAllString(live, -1), want)

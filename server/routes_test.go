@@ -1,24 +1,34 @@
-package server
+package server_test
 
 import (
 	"fmt"
 	"net/http"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/permitd/permitd/openapi"
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/internal/apitest"
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/cluster"
+	"github.com/permitd/permitd/server/internal/servertest"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// Most requests here would fail at two steps of the middleware, so their status shows which step comes first. opsEntry
+// Most requests here would fail at two steps of the middleware, so their status shows which step comes first. apitest.OpsEntry
 // is a line of a token file, and the header ops carries its token.
 func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 	t.Parallel()
-	tokens, err := ReadTokens([]byte(opsEntry))
+	tokens, err := server.ReadTokens([]byte(apitest.OpsEntry))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var log testio.Buffer
-	s := serve(t, func(c *Config) {
+	s := servertest.Serve(t, func(c *server.Config) {
 		c.Tokens = tokens
 		c.MaxRequests = 1
 		c.AllowOrigins = []string{"https://app.example"}
@@ -48,7 +58,7 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 		id := fmt.Sprint("request-", i)
 		before := log.String()
 
-		w := s.doRequest(test.method, test.path, "", append(test.headers, "X-Request-Id: "+id)...)
+		w := s.DoRequest(test.method, test.path, "", append(test.headers, "X-Request-Id: "+id)...)
 
 		if w.Code != test.want {
 			t.Errorf("%s: got %d %s, want %d", test.name, w.Code, w.Body, test.want)
@@ -75,7 +85,7 @@ func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 func TestAnAbortedAnswerIsLoggedAndStillCutsTheConnection(t *testing.T) {
 	t.Parallel()
 	var log testio.Buffer
-	s := serve(t, func(c *Config) {
+	s := servertest.Serve(t, func(c *server.Config) {
 		c.Log = log.Logger()
 		c.LogRequests = true
 		c.Web = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
@@ -89,5 +99,30 @@ func TestAnAbortedAnswerIsLoggedAndStillCutsTheConnection(t *testing.T) {
 		}
 	}()
 
-	s.doRequest("GET", "/console", "")
+	s.DoRequest("GET", "/console", "")
+}
+
+func TestEveryRouteIsDocumentedAndNoOther(t *testing.T) {
+	t.Parallel()
+	var doc struct{ Paths map[string]map[string]any }
+	assert.MustUnmarshal(t, string(openapi.Document), &doc)
+	var documented, served []string
+	for path, methods := range doc.Paths {
+		for method := range methods {
+			documented = append(documented, strings.ToUpper(method)+" "+path)
+		}
+	}
+
+	for _, route := range servertest.Serve(t).Routes() {
+		path := regexp.MustCompile(`:(\w+)`).ReplaceAllString(route.Path, "{$1}")
+		if route.Method != http.MethodHead && path != cluster.Path {
+			served = append(served, route.Method+" "+path)
+		}
+	}
+
+	slices.Sort(documented)
+	slices.Sort(served)
+	if !slices.Equal(documented, served) {
+		t.Errorf("routes (-documented +served):\n%s", cmp.Diff(documented, served))
+	}
 }

@@ -23,9 +23,14 @@ import (
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/channel"
+	"github.com/permitd/permitd/server/internal/cluster"
+	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/monitor"
+	"github.com/permitd/permitd/server/internal/operator"
 	"github.com/permitd/permitd/server/internal/stall"
+	"github.com/permitd/permitd/server/internal/watch"
 )
 
 // Limits of connections and requests.
@@ -118,11 +123,11 @@ type Server struct {
 
 	// These parts have their own packages under internal.
 	presenter *api.Presenter
-	events    *events
-	cluster   *member
-	topics    *topics
-	channels  *channels
-	operator  *handlers
+	events    *eventlog.Log
+	cluster   *cluster.Member
+	topics    *watch.Topics
+	channels  *channel.Hub
+	operator  *operator.Handlers
 	metrics   *monitor.Monitor
 	denials   monitor.Denials
 	leaseLog  monitor.LeaseLog
@@ -212,7 +217,7 @@ func New(cfg Config) (*Server, error) {
 
 	s.work.Go(s.watchLeadership)
 	s.work.Go(s.tick)
-	s.work.Go(func() { s.channels.shedWhileCutOff(s.ctx) })
+	s.work.Go(func() { s.channels.ShedWhileCutOff(s.ctx) })
 	return s, nil
 }
 
@@ -224,8 +229,8 @@ func (s *Server) buildPartsForEngine() (err error) {
 		LeaseLog:   &s.leaseLog,
 		Collectors: append([]prometheus.Collector{monitor.Files(s.cfg.WatchedFiles)}, s.cfg.Collectors...),
 	})
-	s.events = newEvents(eventsConfig{Log: s.log, Metrics: s.metrics, TrustedProxies: s.trustedProxies})
-	s.cluster, err = newMember(memberConfig{
+	s.events = eventlog.New(eventlog.Config{Log: s.log, Metrics: s.metrics, TrustedProxies: s.trustedProxies})
+	s.cluster, err = cluster.New(cluster.Config{
 		Advertise:      s.cfg.Advertise,
 		AdvertiseFunc:  s.cfg.AdvertiseFunc,
 		Dial:           s.cfg.DialReplica,
@@ -246,12 +251,12 @@ func (s *Server) buildPartsOnEngine() {
 		Engine:  s.engine,
 		Auth:    &s.auth,
 		Denials: &s.denials,
-		Ready:   func() error { return s.Ready(noWait) },
+		Ready:   func() error { return s.Ready(cluster.NoWait) },
 		Log:     s.log,
 	})
 	s.events.Attach(s.ctx, s.engine)
 	s.cluster.Attach(s.ctx, s.engine, s.presenter)
-	s.topics = newTopics(s.ctx, topicsConfig{
+	s.topics = watch.New(s.ctx, watch.Config{
 		Engine:    s.engine,
 		Auth:      &s.auth,
 		Presenter: s.presenter,
@@ -260,7 +265,7 @@ func (s *Server) buildPartsOnEngine() {
 		Router:    s.echo,
 		Draining:  s.draining,
 	})
-	s.channels = newChannels(channelsConfig{
+	s.channels = channel.New(channel.Config{
 		Engine:         s.engine,
 		RequestPermits: s.requestPermits,
 		Auth:           &s.auth,
@@ -273,7 +278,7 @@ func (s *Server) buildPartsOnEngine() {
 		ReplicaID:      s.events.ReplicaID(),
 		Draining:       s.draining,
 	})
-	s.operator = newHandlers(s.ctx, handlersConfig{
+	s.operator = operator.New(s.ctx, operator.Config{
 		Engine:         s.engine,
 		Policies:       s.cfg.Policies,
 		Auth:           &s.auth,
@@ -301,9 +306,9 @@ func (s *Server) openEngine() error {
 	}
 	cfg.Meter = s.metrics.Meter()
 	if s.cfg.Advertise != "" {
-		cfg.Announce = s.cluster.announcement()
-		cfg.Dial = s.cluster.dial
-		cfg.AnnounceFunc = s.cluster.announcement
+		cfg.Announce = s.cluster.Announcement()
+		cfg.Dial = s.cluster.Dial
+		cfg.AnnounceFunc = s.cluster.Announcement
 	}
 	if s.cfg.Policies != nil {
 		cfg.Weigh = s.cfg.Policies.Weigh
@@ -312,9 +317,9 @@ func (s *Server) openEngine() error {
 		s.leaseLog.Start(s.cfg.LeaseLog)
 		cfg.Ended = s.leaseLog.Add
 	}
-	cfg.Outdated = s.events.noteOutdated
-	cfg.SkippedPause = s.events.noteSkippedPause
-	cfg.Emptied = s.events.noteEmptied
+	cfg.Outdated = s.events.NoteOutdated
+	cfg.SkippedPause = s.events.NoteSkippedPause
+	cfg.Emptied = s.events.NoteEmptied
 	e, err := engine.Open(cfg)
 	if err != nil {
 		s.leaseLog.Close(context.Background())

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -44,7 +45,7 @@ func (s *Server) tick() {
 	for {
 		select {
 		case now := <-ticker.C:
-			s.channels.tickChannels(now)
+			s.channels.Tick(now)
 			s.observe(&o, now)
 			s.warnOfOverload(warned, now)
 		case <-s.ctx.Done():
@@ -68,24 +69,24 @@ type observer struct {
 func (s *Server) observe(o *observer, now time.Time) {
 	leader, _ := s.engine.Leader()
 	if leader.Self && !o.leads {
-		s.events.add(api.Event{Type: "leader_elected", Node: addressIn(leader.Announce)})
+		s.events.Add(api.Event{Type: "leader_elected", Node: cluster.AddressIn(leader.Announce)})
 		o.states = nil
 	}
 	o.leads = leader.Self
 	if !o.leads {
 		return
 	}
-	s.work.Go(s.events.syncAuditLog)
+	s.work.Go(s.events.Sync)
 	previous := o.states
 	o.states = map[string]string{}
 	for _, n := range s.engine.Nodes() {
 		o.states[n.Name] = n.State
 		if previous != nil && previous[n.Name] != n.State {
-			s.events.add(api.Event{Type: "node_changed", Node: n.Name, State: n.State, Reason: n.Reason})
+			s.events.Add(api.Event{Type: "node_changed", Node: n.Name, State: n.State, Reason: n.Reason})
 		}
 	}
 	for semaphore, count := range s.metrics.TakeExpired() {
-		s.events.add(api.Event{Type: "leases_expired", Semaphore: semaphore, Count: count})
+		s.events.Add(api.Event{Type: "leases_expired", Semaphore: semaphore, Count: count})
 	}
 	// A sample is due every fifth tick. Ticks jitter, so without the rounding many samples would wait for a sixth.
 	if now.Sub(o.sampled).Round(time.Second) < monitor.SampleEvery {

@@ -3,11 +3,7 @@ package server
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
-	"runtime"
 	"time"
-
-	"github.com/permitd/permitd/server/internal/api"
 )
 
 // This file sends clients to other replicas: when the server stops, and when it is cut off from its cluster.
@@ -21,23 +17,6 @@ const (
 	leaseLogFlushTimeout = 500 * time.Millisecond
 )
 
-const (
-	// A client that is sent away is told a random delay between reconnectMin and reconnectMax, so that not all clients
-	// come back at once. Each client widens the range by reconnectPerClient, so 1,000 spread over about 250 ms.
-	reconnectMin       = 10 * time.Millisecond
-	reconnectPerClient = 250 * time.Microsecond
-	reconnectMax       = 2500 * time.Millisecond
-
-	// lingerWhileDraining replaces lingerTime during a shutdown.
-	lingerWhileDraining = 100 * time.Millisecond
-
-	// cutOffCheckEvery is how often a replica checks whether it has lost contact with the leader.
-	cutOffCheckEvery = 200 * time.Millisecond
-	// shedEvery is how often a replica that stays cut off closes its lease channels. If all replicas are cut off, this
-	// keeps clients from racing from one to the next.
-	shedEvery = 2 * time.Second
-)
-
 // Shutdown stops the server and the engine. Clients that wait are told to ask again, and keep their place in the queue.
 // Leases live on for their TTL. Shutdown waits until all requests have ended, and closes the remaining connections when
 // ctx ends. Meanwhile /readyz answers 503 and /healthz 200. A leader then hands over to another replica, which takes at
@@ -47,7 +26,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	defer unregister()
 	s.engine.Drain()
 	s.startDraining()
-	s.channels.drainChannels(ctx)
+	s.channels.Drain(ctx)
 	err := s.drainRequests(ctx)
 	close(s.drained)
 	s.engine.Close() // A leader hands over here. Until now it has served the clients of other replicas.
@@ -64,53 +43,6 @@ func (s *Server) Shutdown(ctx context.Context) error {
 }
 
 func (s *Server) isDraining() bool { return s.draining.Err() != nil }
-
-// drainChannels asks all lease channels to reconnect, and waits until they and their watches have ended. When ctx ends
-// first, it cuts the connections and returns. Call it after Config.Draining has ended.
-func (cs *channels) drainChannels(ctx context.Context) {
-	cs.mu.Lock()
-	cs.closed = true
-	cs.mu.Unlock()
-	all := cs.all()
-	for _, c := range all {
-		c.mu.Lock()
-		c.sendLocked(newDraining(len(all)))
-		c.closeLocked(closeRestart)
-		c.mu.Unlock()
-		if ctx.Err() == nil {
-			// Otherwise thousands of goroutines become runnable at once, and every grant waits behind them.
-			runtime.Gosched()
-		}
-	}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		cs.work.Wait()
-		cs.topics.Wait()
-	}()
-	select {
-	case <-done:
-	case <-ctx.Done():
-		for _, c := range cs.all() {
-			_ = c.conn.Close()
-		}
-	}
-}
-
-// newDraining returns the message that tells a client when to reconnect. clients is how many are sent away together.
-func newDraining(clients int) api.DrainingMessage {
-	spread := min(reconnectMin+time.Duration(clients)*reconnectPerClient, reconnectMax-reconnectMin)
-	return api.DrainingMessage{Type: api.TypeDraining, ReconnectAfterMS: (reconnectMin + rand.N(spread)).Milliseconds()}
-}
-
-// lingerTime is how long a client has to read why its channel was closed. It is shorter during a shutdown, because a
-// client that waits for the server to hang up would delay the handover.
-func (cs *channels) lingerTime() time.Duration {
-	if cs.draining.Err() != nil {
-		return lingerWhileDraining
-	}
-	return lingerTime
-}
 
 // drainRequests closes the listener when the requests from before Shutdown have ended, and the connections when all
 // requests have ended. If ctx ends first, it closes them anyway, and returns the error of ctx.
@@ -139,23 +71,4 @@ func (s *Server) drainRequests(ctx context.Context) error {
 		}
 	}
 	return errors.Join(ctx.Err(), s.http.Close())
-}
-
-// shedWhileCutOff closes the lease channels while this replica has no contact with a leader, so that their clients try
-// another replica. It runs until ctx ends.
-func (cs *channels) shedWhileCutOff(ctx context.Context) {
-	for pause := cutOffCheckEvery; ; {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return
-		}
-		pause = cutOffCheckEvery
-		if cs.engine.CutOff() {
-			pause = shedEvery
-			for _, c := range cs.all() {
-				c.close(closeRestart)
-			}
-		}
-	}
 }

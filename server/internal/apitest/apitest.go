@@ -1,0 +1,57 @@
+package apitest
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/url"
+	"testing"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
+)
+
+const DB = "/v1/semaphores/db"
+
+func PathOfName(name string) string { return "/v1/semaphores/" + url.PathEscape(name) }
+
+// ProblemIn decodes the body of an error response.
+func ProblemIn(t *testing.T, text string) api.Problem {
+	t.Helper()
+	p := api.Problem{Busy: &api.Busy{}} // A test may read the fields of Busy in any problem.
+	assert.MustUnmarshal(t, text, &p)
+	return p
+}
+
+func HashOf(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
+
+// These are lines of a token file.
+var (
+	OpsEntry = "- {name: ops, sha256: " + HashOf("ops-token") + ", scopes: [lease, operate, read]}\n"
+	CIEntry  = "- {name: ci, sha256: " + HashOf("ci-token") +
+		", scopes: [lease], semaphores: [\"ci/*\", db], priority_max: 10}\n"
+	TeamEntry = "- {name: team, sha256: " + HashOf("team-token") +
+		", scopes: [lease, operate, read], semaphores: [\"team/*\"]}\n"
+)
+
+// These headers carry the tokens of those lines.
+const (
+	Ops  = "Authorization: Bearer ops-token"
+	CI   = "Authorization: bearer ci-token" // The scheme may be in lower case.
+	Team = "Authorization: Bearer team-token"
+)
+
+var DBEntry = "- {name: dba, sha256: " + HashOf("db-token") + ", scopes: [lease, operate, read], semaphores: [db]}\n"
+
+const DBA, AsText = "Authorization: Bearer db-token", "Accept: text/plain"
+
+// MergedJSON returns one JSON object with the fields of all parts. Later parts win.
+func MergedJSON(parts ...Message) string {
+	all := Message{}
+	for _, part := range parts {
+		maps.Copy(all, part)
+	}
+	text, _ := json.Marshal(all) // Samples have only what JSON can hold.
+	return string(text)
+}

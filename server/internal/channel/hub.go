@@ -1,0 +1,208 @@
+package channel
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/admission"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/monitor"
+	"github.com/permitd/permitd/server/internal/watch"
+)
+
+// Config is what a Hub needs. All fields but TrustedProxies are required.
+type Config struct {
+	Engine *engine.Engine
+	// RequestPermits hands a request to the engine, as Engine.Ask does.
+	RequestPermits RequestFunc
+	Auth           *auth.Authority
+	Presenter      *api.Presenter
+	// Topics serves the watches.
+	Topics  *watch.Topics
+	Metrics *monitor.Monitor
+	// Buffers limits each user's memory for large messages.
+	Buffers        *admission.Buffers
+	TrustedProxies httpio.TrustedProxies
+	// Version is the release that the message "welcome" reports, and ReplicaID its deprecated field "replica".
+	Version, ReplicaID string
+	// Draining ends when the server begins to shut down.
+	Draining context.Context
+}
+
+// RequestFunc has the parameters of Engine.Ask, after a context for tracing.
+type RequestFunc func(
+	ctx context.Context, a engine.Acquire, place string, autoRenew bool, onEvent func(engine.Event),
+) *engine.Request
+
+// Hub has the open lease channels of one server. It is safe for concurrent use.
+type Hub struct {
+	engine         *engine.Engine
+	requestPermits RequestFunc
+	auth           *auth.Authority
+	presenter      *api.Presenter
+	topics         *watch.Topics
+	metrics        *monitor.Monitor
+	buffers        *admission.Buffers
+	trustedProxies httpio.TrustedProxies
+	version        string
+	replicaID      string
+	draining       context.Context
+
+	// work counts the readers, writers, releases and renewals.
+	work sync.WaitGroup
+	// needsWriter hands a channel that has something to write to an idle writer.
+	needsWriter chan *channel
+	idleWriters atomic.Int32
+
+	// mu guards the fields below.
+	mu     sync.Mutex
+	open   map[*channel]struct{}
+	closed bool
+}
+
+// New returns a hub without connections. Its owner calls Tick every second, runs ShedWhileCutOff, and ends with
+// Drain.
+func New(cfg Config) *Hub {
+	return &Hub{
+		engine:         cfg.Engine,
+		requestPermits: cfg.RequestPermits,
+		auth:           cfg.Auth,
+		presenter:      cfg.Presenter,
+		topics:         cfg.Topics,
+		metrics:        cfg.Metrics,
+		buffers:        cfg.Buffers,
+		trustedProxies: cfg.TrustedProxies,
+		version:        cfg.Version,
+		replicaID:      cfg.ReplicaID,
+		draining:       cfg.Draining,
+		needsWriter:    make(chan *channel),
+		open:           map[*channel]struct{}{},
+	}
+}
+
+// Open upgrades a request and returns, so that idle holders do not keep the goroutine and the buffers of the
+// HTTP server.
+//
+//	@Summary		Open the lease channel, a WebSocket
+//	@Description	The client libraries use this channel. `/channel.schema.json` describes its messages. A client \
+//	@Description	that understands the message `revoked` offers the subprotocol `permitd.revoke`.
+//	@Description	A browser sends its token as the subprotocol `permitd.token.BASE64URL`, together with `permitd.v1`.
+//	@ID				channel
+//	@Tags			leases
+//	@Success		101	{object}	object{client=object{acquire=api.AcquireMessage,consume=api.ConsumeMessage,attach=api.AttachMessage,release=api.ReleaseMessage,renew=api.RenewMessage,cancel=api.CancelMessage,watch=api.WatchMessage,unwatch=api.WatchMessage,ping=api.Head},server=object{welcome=api.WelcomeMessage,waiting=api.WaitingMessage,granted=api.GrantedMessage,consumed=api.ConsumedMessage,refused=api.RefusedMessage,released=api.ReleasedMessage,renewed=api.RenewedMessage,expiring=api.RenewedMessage,revoked=api.RevokedMessage,lost=api.LostMessage,cancelled=api.CancelledMessage,pong=api.PongMessage,state=api.StateMessage,unwatched=api.UnwatchedMessage,alive=api.PlainMessage,draining=api.DrainingMessage,error=api.ErrorMessage}}	"The connection is now a WebSocket."
+//	@Security		Bearer
+//	@Router			/v1/ws [get]
+func (cs *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
+	httpio.JoinSubprotocols(r.Header)
+	if offered := websocket.Subprotocols(r); len(offered) > 0 && !slices.Contains(offered, httpio.ChannelProtocol) {
+		return api.BadRequest("Sec-WebSocket-Protocol", "the only subprotocol is %s", httpio.ChannelProtocol)
+	}
+	who, tokenErr := cs.auth.PrincipalOf(httpio.TokenOf(r))
+	if who == nil {
+		who = auth.Nobody
+	}
+	if !cs.reserve() {
+		return engine.ErrClosed
+	}
+	socket, err := httpio.Upgrade(w, r)
+	if err != nil {
+		cs.work.Done()
+		return err
+	}
+	c := &channel{
+		hub:       cs,
+		conn:      socket,
+		tcp:       connBelow(socket, r),
+		holder:    cs.trustedProxies.HolderOf(r, who, "channel"),
+		revocable: UnderstandsRevoke(r),
+	}
+	c.who.Store(who)
+	c.writerProgress.L = &c.mu
+	const ignoreQuota = false
+	admitted := c.tcp.Assign(who.Name, ignoreQuota)
+	switch {
+	case !admitted:
+		c.close(closeOverloaded)
+	case errors.Is(tokenErr, engine.ErrNoLeader): // The token may well be valid.
+		c.close(closeRestart)
+	case tokenErr != nil:
+		c.close(closeUnauthenticated(tokenErr))
+	}
+	cs.start(c)
+	return nil
+}
+
+// reserve makes Drain wait for a new connection, or returns false if Drain has begun. After true, call start or
+// work.Done.
+func (cs *Hub) reserve() bool {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if !cs.closed {
+		cs.work.Add(1)
+	}
+	return !cs.closed
+}
+
+// start adds a reserved connection, and starts its reader.
+func (cs *Hub) start(c *channel) {
+	now := time.Now()
+	c.lastReceived = now
+	c.lastSent = now
+	c.lastPing = now
+	cs.mu.Lock()
+	cs.open[c] = struct{}{}
+	closed := cs.closed
+	cs.mu.Unlock()
+	if closed { // Drain has begun since reserve.
+		c.close(closeRestart)
+	}
+	// The runtime halves a stack of 8 KB only while less than 1,248 bytes are in use, and a waiting reader is close to
+	// that. So this stack frame must stay small, and has no defer. The row "idle" of make bench shows the effect.
+	go func() {
+		c.read()
+		cs.remove(c)
+	}()
+}
+
+func (cs *Hub) remove(c *channel) {
+	defer cs.work.Done()
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	delete(cs.open, c)
+}
+
+func (cs *Hub) all() []*channel {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return slices.Collect(maps.Keys(cs.open))
+}
+
+// Count returns the number of open connections.
+func (cs *Hub) Count() int {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return len(cs.open)
+}
+
+// DropIdle cuts the connections of a user that have no request, lease, watch or unsent message. It returns their
+// number, and the address of one of them.
+func (cs *Hub) DropIdle(user string) (dropped int, address string) {
+	for _, c := range cs.all() {
+		if c.holder.Principal == user && c.dropIfIdle() {
+			dropped++
+			address = c.holder.Address
+		}
+	}
+	return dropped, address
+}

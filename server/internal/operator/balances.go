@@ -1,0 +1,202 @@
+package operator
+
+import (
+	"cmp"
+	"net/http"
+	"time"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/monitor"
+)
+
+const (
+	// balancesAtOnce is how many balances the leader's loop reads in one step. It grants permits between the steps.
+	balancesAtOnce = 250
+	// balancesPause is the sleep between two steps. It leaves most of the leader's time to other callers, even while
+	// one request reads all balances to sort them.
+	balancesPause = 2 * time.Millisecond
+)
+
+// ShareBalance is what is left of the budgets of one tenant, or of one semaphore of a template.
+type ShareBalance struct {
+	// In the list of a template, the semaphore's name. `share` is then empty.
+	Semaphore string `json:"semaphore,omitempty"`
+	// The tenant's name. It is empty for the requests that name no tenant.
+	Share string `json:"share"`
+	// True if the name is over 200 bytes or has control characters. `share` is then its SHA-256.
+	Hashed bool `json:"hashed,omitempty"`
+	// The smallest fraction that is left of any of the budgets. It is 1 if all are full, and negative in debt.
+	Left float64 `json:"left"`
+	// What is left of each budget, by its name.
+	Budgets map[string]OwnBalance `json:"budgets"`
+}
+
+// OwnBalance is what remains of one budget of a tenant.
+type OwnBalance struct {
+	api.Balance
+	Capacity int64 `json:"capacity"`         // How much the budget holds when it is full, which includes `top_up`.
+	TopUp    int64 `json:"top_up,omitempty"` // By how much the quota is raised until its period ends.
+}
+
+func ownBalanceOf(b rules.BudgetStatus) OwnBalance {
+	return OwnBalance{Balance: api.BalanceOf(b), Capacity: b.Capacity(), TopUp: b.TopUp}
+}
+
+// BalanceList is a page of balances.
+type BalanceList struct {
+	// The items on this page.
+	Items []ShareBalance `json:"items"`
+	// Pass this value as `after` to get the next page. It is null on the last page, and with `sort=left`.
+	Next *string `json:"next" extensions:"x-nullable"`
+	// With `sort=left`, how many balances were compared.
+	Total int `json:"total,omitempty"`
+}
+
+// balanceQuery asks for a page of balances.
+type balanceQuery struct {
+	httpio.PageQuery
+	Sort string `json:"sort"`
+}
+
+// ListBalances lists what the tenants of a semaphore have left.
+//
+//	@Summary		List the balances of tenants
+//	@Description	Lists what each tenant has left of its own budgets, by name. A tenant is listed from its first \
+//	@Description	request until its budgets are full again.
+//	@ID				list-balances
+//	@Tags			semaphores
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			share	query	string	false	"Lists only this tenant, even if it has spent nothing."
+//	@Param			prefix	query	string	false	"Lists only names that begin with this text."
+//	@Param			sort	query	string	false	"With `left`, there is only one page, which has the tenants with the smallest fraction left. Default: `name`."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	BalanceList
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/balances [get]
+func (op *Handlers) ListBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q struct {
+		balanceQuery
+		Share  string `json:"share"`
+		Prefix string `json:"prefix"`
+	}
+	name := httpio.NameOf(r)
+	if err := cmp.Or(who.MayUse(name), httpio.Decode(w, r, &q)); err != nil {
+		return err
+	}
+	if q.Share != "" && q.Prefix+q.After != "" {
+		return api.BadRequest("share", "share names one tenant, so leave out prefix and after")
+	}
+	return sendBalances(w, q.balanceQuery, func(after string) ([]rules.ShareBalance, error) {
+		filter := rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: after}
+		return op.engine.ShareBalances(op.ctx, name, filter, balancesAtOnce)
+	})
+}
+
+// ListTemplateBalances lists what the semaphores of a template have left.
+//
+//	@Summary		List the balances of a template's semaphores
+//	@Description	Lists the template's semaphores whose budgets are topped up or not full, by name. It leaves out \
+//	@Description	those that your token is not for.
+//	@ID				list-template-balances
+//	@Tags			semaphores
+//	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Param			sort	query	string	false	"With `left`, there is only one page, which has the semaphores with the smallest fraction left. Default: `name`."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	BalanceList
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/balances [get]
+func (op *Handlers) ListTemplateBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and decode read it there.
+	pattern := httpio.NameOf(r)
+	if !who.SeesSome(pattern) {
+		return who.MayUse(pattern) // This returns the usual error for a forbidden name.
+	}
+	var q balanceQuery
+	if err := httpio.Decode(w, r, &q); err != nil {
+		return err
+	}
+	return sendBalances(w, q, func(after string) ([]rules.ShareBalance, error) {
+		found, err := op.engine.TemplateBalances(op.ctx, pattern, after, balancesAtOnce)
+		for i, b := range found {
+			if !who.Sees(b.Semaphore) {
+				found[i].Budgets = nil // sendBalances skips the entry. Removing it would signal the end of the list.
+			}
+		}
+		return found, err
+	})
+}
+
+// sendBalances answers with the page that q asks for. read returns the next balancesAtOnce entries, or fewer at the
+// end. Entries without budgets are skipped.
+func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string) ([]rules.ShareBalance, error)) error {
+	count, err := q.Size()
+	byLeft := q.Sort == "left"
+	switch {
+	case err != nil:
+		return err
+	case !byLeft && q.Sort != "" && q.Sort != "name":
+		return api.BadRequest("sort", "sort must be name or left")
+	case byLeft && q.After != "":
+		return api.BadRequest("after", "sort=left has only one page; raise count, or read all pages by name")
+	}
+
+	after := q.After
+	// The ranking keeps the count entries with the highest scores, and counts all that it is offered.
+	ranking := monitor.Ranking[rules.ShareBalance]{Size: count}
+	for {
+		found, err := read(after)
+		if err != nil {
+			return err
+		}
+		for _, b := range found {
+			score := 0.0 // Equal scores are ranked by name.
+			if byLeft {
+				score = -b.Left()
+			}
+			if len(b.Budgets) > 0 {
+				ranking.Offer(b.Cursor, score, b)
+			}
+			after = b.Cursor
+		}
+		pageIsFull := !byLeft && ranking.Offered > count
+		if pageIsFull || len(found) < balancesAtOnce {
+			break
+		}
+		time.Sleep(balancesPause)
+	}
+
+	answer := BalanceList{Items: []ShareBalance{}}
+	best := ranking.Best()
+	for _, ranked := range best {
+		answer.Items = append(answer.Items, shareBalanceOf(ranked.Item))
+	}
+	if byLeft {
+		answer.Total = ranking.Offered
+	} else if ranking.Offered > count {
+		answer.Next = &best[count-1].Item.Cursor
+	}
+	return httpio.SendJSON(w, http.StatusOK, answer)
+}
+
+func shareBalanceOf(b rules.ShareBalance) ShareBalance {
+	out := ShareBalance{
+		Semaphore: b.Semaphore,
+		Share:     b.Share,
+		Hashed:    b.Hashed,
+		Left:      b.Left(),
+		Budgets:   map[string]OwnBalance{},
+	}
+	for _, status := range b.Budgets {
+		out.Budgets[status.Name] = ownBalanceOf(status)
+	}
+	return out
+}

@@ -1,0 +1,375 @@
+package operator
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/lint"
+)
+
+// A template is one definition for all semaphores whose names match a pattern. But a change of the template deploy/*
+// does not reach every name that begins with deploy/. The name deploy/db may be declared with a definition of its own,
+// deploy/eu/web may follow deploy/eu/*, and deploy/shop may have been paused or resumed by name. This file finds those
+// exceptions, so that an answer can warn of them. It also has the "freeze", which pauses or resumes a template together
+// with its exceptions.
+
+// exceptions has the templates and semaphores that override a template for some of the names that it matches.
+type exceptions struct {
+	// inner has the templates that match only names of the pattern, as deploy/eu/* does.
+	inner []rules.Template
+	// overlapping has the templates that win for some names of the pattern and also match others, as */production does.
+	overlapping []rules.Template
+	// semaphores has the matching semaphores that are declared, or whose pause differs from that of their template.
+	semaphores []engine.Semaphore
+}
+
+// exceptionsTo returns the exceptions to a template.
+func (op *Handlers) exceptionsTo(pattern string) (exceptions, error) {
+	templates, err := op.engine.Templates(op.ctx)
+	if err != nil {
+		return exceptions{}, err
+	}
+	var found exceptions
+	templatePaused := map[string]bool{}
+	for _, t := range templates {
+		templatePaused[t.Pattern] = t.Definition.Paused
+		switch {
+		case !lint.TakesNames(t.Pattern, pattern): // t wins for none of the pattern's names.
+		case rules.Matches(pattern, t.Pattern): // The pattern matches all names that t does.
+			found.inner = append(found.inner, t)
+		default:
+			found.overlapping = append(found.overlapping, t)
+		}
+	}
+	// The leader goes on granting between pages.
+	const pageSize = 250
+	prefix, _, _ := strings.Cut(pattern, "*")
+	for after := ""; ; {
+		page, more, err := op.engine.Exceptions(op.ctx, prefix, after, pageSize)
+		for _, sem := range page {
+			differs := sem.Declared || sem.Definition.Paused != templatePaused[sem.Template]
+			if differs && rules.Matches(pattern, sem.Name) {
+				found.semaphores = append(found.semaphores, sem)
+			}
+			after = sem.Name
+		}
+		if !more || err != nil {
+			return found, err
+		}
+	}
+}
+
+// filter returns the exceptions for whose definition keep returns true.
+func (e exceptions) filter(keep func(*engine.Definition) bool) exceptions {
+	dropTemplate := func(t rules.Template) bool { return !keep(&t.Definition) }
+	dropSemaphore := func(sem engine.Semaphore) bool { return !keep(&sem.Definition) }
+	return exceptions{
+		inner:       slices.DeleteFunc(slices.Clone(e.inner), dropTemplate),
+		overlapping: slices.DeleteFunc(slices.Clone(e.overlapping), dropTemplate),
+		semaphores:  slices.DeleteFunc(slices.Clone(e.semaphores), dropSemaphore),
+	}
+}
+
+// declared returns the semaphores that have a definition of their own, rather than only a pause.
+func (e exceptions) declared() []engine.Semaphore {
+	return slices.DeleteFunc(slices.Clone(e.semaphores), func(sem engine.Semaphore) bool { return !sem.Declared })
+}
+
+// missedByPause returns the exceptions that a pause of the template leaves granting, or that a resume leaves paused.
+func (e exceptions) missedByPause(paused bool) exceptions {
+	return e.filter(func(d *engine.Definition) bool { return d.Paused != paused })
+}
+
+// namesFor returns the names of templates and semaphores for a warning. It hides the names that the user may not read.
+func namesFor(who *auth.Principal, templates []rules.Template, semaphores []engine.Semaphore) (names lint.Names) {
+	add := func(label, name string) {
+		if who.May(auth.ScopeRead) == nil && who.Sees(name) {
+			names.Shown = append(names.Shown, label+name)
+		} else {
+			names.Hidden = true
+		}
+	}
+	for _, t := range templates {
+		add("the template ", t.Pattern)
+	}
+	for _, sem := range semaphores {
+		add("", sem.Name)
+	}
+	return names
+}
+
+// pauseWarnings names the exceptions that a pause or a resume of the template has missed.
+func (e exceptions) pauseWarnings(who *auth.Principal, pattern string, paused bool) []string {
+	missed := e.missedByPause(paused)
+	within := namesFor(who, missed.inner, missed.semaphores)
+	return lint.PauseMissed(pattern, paused, within, namesFor(who, missed.overlapping, nil))
+}
+
+// PauseAllRequest gives the reason for a freeze.
+type PauseAllRequest struct {
+	// Why you pause, in up to 200 bytes. What is paused already keeps its reason. Default: the template's reason.
+	Reason string `json:"reason,omitempty"`
+}
+
+// PauseAllResult is a template after all names of its pattern were paused or resumed.
+type PauseAllResult struct {
+	Template
+	// The templates and semaphores that were paused or resumed. It is empty if your token lacks the scope `read`.
+	Changed []PauseChange `json:"changed"`
+	// True if all names of the pattern are now paused, or all are resumed. Otherwise `warnings` or `failure` says why.
+	Complete bool `json:"complete"`
+	// The error that stopped the request halfway. It is safe to repeat the request.
+	Failure *api.Problem `json:"failure,omitempty"`
+}
+
+// PauseChange is a template or a semaphore that was paused or resumed.
+type PauseChange struct {
+	Template  string     `json:"template,omitempty"`  // The pattern, if it is a template.
+	Semaphore string     `json:"semaphore,omitempty"` // The name, if it is a semaphore.
+	Ended     *api.Pause `json:"ended,omitempty"`     // The pause that a resume has ended.
+}
+
+// PauseAll pauses a template and the exceptions to it.
+//
+//	@Summary		Pause all names of a pattern
+//	@Description	Pauses the template, the templates that lie wholly within its pattern, and the matching semaphores \
+//	@Description	that would still grant. A template that also matches other names is left alone, so check \
+//	@Description	`complete`. It is safe to repeat.
+//	@ID				pause-all
+//	@Tags			semaphores
+//	@Param			pattern	path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			request	body	PauseAllRequest	false	"Why you pause."
+//	@Produce		json
+//	@Success		200	{object}	PauseAllResult
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/pause-all [post]
+func (op *Handlers) PauseAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q PauseAllRequest
+	pattern, forbidden := patternOf(r, who)
+	if err := cmp.Or(forbidden, httpio.Decode(w, r, &q)); err != nil {
+		return err
+	}
+	if err := checkReason(q.Reason); err != nil {
+		return err
+	}
+	f := &freeze{op: op, request: r, who: who, pattern: pattern, paused: true, reason: q.Reason}
+	return f.serve(w)
+}
+
+// ResumeAll resumes a template and the exceptions to it.
+//
+//	@Summary		Resume all names of a pattern
+//	@Description	Resumes the template, the templates that lie wholly within its pattern, and the matching \
+//	@Description	semaphores, whoever paused them. A template that also matches other names is left alone, so check \
+//	@Description	`complete`. It is safe to repeat.
+//	@ID				resume-all
+//	@Tags			semaphores
+//	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Produce		json
+//	@Success		200	{object}	PauseAllResult
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/resume-all [post]
+func (op *Handlers) ResumeAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	pattern, forbidden := patternOf(r, who)
+	if err := cmp.Or(forbidden, httpio.Decode(w, r, &struct{}{})); err != nil {
+		return err
+	}
+	f := &freeze{op: op, request: r, who: who, pattern: pattern, paused: false}
+	return f.serve(w)
+}
+
+const (
+	// freezeBatchMax is how many changes of a freeze are under way together, so that they share writes.
+	freezeBatchMax = 250
+	// freezeListedMax is how many changed exceptions the audit log lists for one freeze. The log only counts the rest,
+	// since listing them could push all older events out.
+	freezeListedMax = 50
+)
+
+// freeze is one request that pauses all names of a pattern, or resumes them.
+type freeze struct {
+	op      *Handlers
+	request *http.Request
+	who     *auth.Principal
+	pattern string
+	paused  bool
+	reason  string
+
+	result            PauseAllResult
+	exceptionsChanged int
+}
+
+// freezeChange is a change that a freeze has made, with the definition before it.
+type freezeChange struct {
+	entry  api.Event
+	before engine.Definition
+}
+
+// serve makes the changes and answers. After a failure halfway, the answer still lists the changes made so far. A retry
+// could not report them, and the reasons of the pauses that they have ended would be lost.
+func (f *freeze) serve(w http.ResponseWriter) error {
+	f.result.Changed = []PauseChange{}
+	err := f.apply()
+	for try := 1; try < patchTries && errors.Is(err, errRevMismatch); try++ {
+		err = f.apply()
+	}
+	f.recordUnlistedCount()
+	if errors.Is(err, errRevMismatch) {
+		err = errRevMismatch // The engine's error could reveal a name that the token may not read.
+	}
+	if err != nil && len(f.result.Changed) == 0 {
+		return err
+	}
+	if err != nil {
+		f.result.Failure = f.op.presenter.ProblemOf(f.op.cluster.ExplainInterruption(f.request, err))
+	}
+	if f.who.May(auth.ScopeRead) != nil {
+		f.result.Changed = []PauseChange{}
+	}
+	return httpio.SendJSON(w, http.StatusOK, f.result)
+}
+
+// apply changes the templates first, and then the semaphores that still differ. So a name that follows a template gets
+// no pause of its own. It returns errRevMismatch if somebody else has changed one of them meanwhile.
+func (f *freeze) apply() error {
+	own, err := f.op.engine.Template(f.op.ctx, f.pattern)
+	if f.paused && errors.Is(err, rules.ErrUnknownTemplate) {
+		refusal := f.op.presenter.ProblemOf(err)
+		if templates, err := f.op.engine.Templates(f.op.ctx); err == nil {
+			refusal.Detail = lint.FreezeNeedsTemplate(f.pattern, templates)
+		}
+		return refusal
+	}
+	if err != nil {
+		return err
+	}
+	if f.paused {
+		f.reason = cmp.Or(f.reason, own.Definition.Pause.Reason)
+	}
+	if own.Definition.Paused != f.paused {
+		change, err := f.changeTemplate(&own)
+		if err != nil {
+			return err
+		}
+		f.record(change)
+	}
+	f.result.Template = templateOf(&own)
+
+	found, err := f.op.exceptionsTo(f.pattern)
+	if err != nil {
+		return err
+	}
+	if err := changeInBatches(f, found.missedByPause(f.paused).inner, f.changeTemplate); err != nil {
+		return err
+	}
+
+	// The inner templates have changed, so other semaphores may differ from their template now.
+	if found, err = f.op.exceptionsTo(f.pattern); err != nil {
+		return err
+	}
+	if err := changeInBatches(f, found.missedByPause(f.paused).semaphores, f.changeSemaphore); err != nil {
+		return err
+	}
+	f.result.Warnings = exceptions{overlapping: found.overlapping}.pauseWarnings(f.who, f.pattern, f.paused)
+	f.result.Complete = len(f.result.Warnings) == 0
+	return nil
+}
+
+// changeInBatches calls change for many items at once, and records the changes in the order of the items. It stops
+// after the first batch in which a change has failed.
+func changeInBatches[T any](f *freeze, items []T, change func(*T) (*freezeChange, error)) error {
+	for batch := range slices.Chunk(items, freezeBatchMax) {
+		changes := make([]*freezeChange, len(batch))
+		errs := make([]error, len(batch))
+		var work sync.WaitGroup
+		for i := range batch {
+			work.Go(func() { changes[i], errs[i] = change(&batch[i]) })
+		}
+		work.Wait()
+		f.record(slices.DeleteFunc(changes, func(c *freezeChange) bool { return c == nil })...)
+		if err := cmp.Or(errs...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// changeTemplate pauses or resumes a template, and updates t.
+func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
+	op := f.op
+	before := t.Definition
+	unchanged := engine.Condition{IfRev: t.Rev}
+	put, _, err := op.engine.PutTemplate(op.ctx, t.Pattern, f.withPause(before), unchanged, f.who.Name)
+	if err != nil {
+		return nil, err
+	}
+	*t = put
+	return &freezeChange{api.Event{Type: "template_put", Template: t.Pattern, Rev: put.Rev}, before}, nil
+}
+
+// changeSemaphore pauses or resumes a semaphore. One that follows a template goes on following it.
+func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
+	op := f.op
+	unchanged := engine.Condition{IfRev: sem.Rev}
+	put, followsTemplate, err := op.engine.SetPausedWith(op.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
+	if err == nil && !followsTemplate {
+		put, _, err = op.engine.Put(op.ctx, sem.Name, f.withPause(sem.Definition), unchanged, f.who.Name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &freezeChange{api.Event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, sem.Definition}, nil
+}
+
+// withPause returns d, paused or resumed as the request asks.
+func (f *freeze) withPause(d engine.Definition) engine.Definition {
+	d.Paused = f.paused
+	d.Pause.Reason = f.reason
+	return d
+}
+
+// record adds changes to the events and to the result.
+func (f *freeze) record(changes ...*freezeChange) {
+	var auditEvents []api.Event
+	listedMax := freezeListedMax - f.exceptionsChanged
+	for _, c := range changes {
+		entry := c.entry
+		entry.Reason = withPauseReason(describeChanges(&c.before, new(f.withPause(c.before))), f.reason)
+		if entry.Template == f.pattern {
+			listedMax = 1 // The change of the template itself comes alone, and is always listed.
+		} else {
+			f.exceptionsChanged++
+		}
+		auditEvents = append(auditEvents, entry)
+		reported := PauseChange{Template: entry.Template, Semaphore: entry.Semaphore, Ended: api.PauseOf(&c.before)}
+		f.result.Changed = append(f.result.Changed, reported)
+	}
+	f.op.events.RecordFirst(f.request, f.who, listedMax, auditEvents)
+}
+
+// recordUnlistedCount adds one event that counts the changes which the audit log does not list, if there are any.
+func (f *freeze) recordUnlistedCount() {
+	count := f.exceptionsChanged - freezeListedMax
+	if count <= 0 {
+		return
+	}
+	verb := "resumed"
+	if f.paused {
+		verb = "paused"
+	}
+	reason := withPauseReason(fmt.Sprintf("%s %d more", verb, count), f.reason)
+	entry := api.Event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
+	f.op.events.Record(f.request, f.who, entry)
+}

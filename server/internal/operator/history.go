@@ -1,0 +1,190 @@
+package operator
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/parse"
+)
+
+// LeaseHistory is a page of the recent leases of a semaphore, the latest grant first.
+type LeaseHistory struct {
+	// The leases on this page, the latest grant first.
+	Items []HistoryEntry `json:"items"`
+	// Pass this value as `after` to get the next page. It is null on the last page.
+	Next *string `json:"next" extensions:"x-nullable"`
+	// The leader's time when it answered.
+	Now time.Time `json:"now"`
+	// Leases that ended before this time may be missing.
+	CompleteSince time.Time `json:"complete_since"`
+	// Leases that ended during these periods may be missing too, because a leader could not store them.
+	Gaps []HistoryGap `json:"gaps"`
+	// False if new entries are only in the leader's memory, so that a restart loses them.
+	Stored bool `json:"stored"`
+}
+
+// HistoryGap is a time for which a leader failed to store the leases that ended.
+type HistoryGap struct {
+	From time.Time `json:"from"` // When the period began.
+	To   time.Time `json:"to"`   // When the period ended.
+}
+
+// HistoryEntry is what a lease held of a semaphore, and when.
+type HistoryEntry struct {
+	// The lease's id.
+	ID string `json:"id"`
+	// The id that the queue listed for the request, if it differs from `id`. It is known until the leader changes.
+	FirstID string `json:"first_id,omitempty"`
+	// The lease's fencing token.
+	Fence int64 `json:"fence"`
+	// The numbers of the permits that the lease held, from 0.
+	Slots []int `json:"slots"`
+	// The names of those permits, if the semaphore has named slots.
+	SlotNames []string `json:"slot_names,omitempty"`
+	// The holder's name, as lists and logs show it.
+	Holder string `json:"holder"`
+	// The user who asked, which is the name of the request's token.
+	Principal string `json:"principal"`
+	// The network address from which the request came.
+	Address string `json:"address"`
+	// The tenant, if the semaphore has `share_by`.
+	Share string `json:"share,omitempty"`
+	// What the lease cost of each budget, after the correction by its release.
+	Cost map[string]int64 `json:"cost,omitempty"`
+	// How long the request waited for the grant, in milliseconds.
+	WaitedMS int64 `json:"waited_ms"`
+	// When the lease was granted.
+	GrantedAt time.Time `json:"granted_at"`
+	// When the lease ended. It is left out while the lease is held.
+	EndedAt *time.Time `json:"ended_at,omitempty"`
+	// How long the lease was held, or has been held so far, in milliseconds.
+	HeldMS int64 `json:"held_ms"`
+	// How the lease ended, or `held` if it has not. With `shrunk`, the holder gave these slots back and kept others.
+	Outcome string `json:"outcome" enums:"held,released,expired,broken,deleted,shrunk"`
+	// True if the holder was told to stop.
+	Revoked bool `json:"revoked,omitempty"`
+	// The reason that was given for revoking or breaking the lease.
+	Reason string `json:"reason,omitempty"`
+}
+
+type historyQuery struct {
+	httpio.PageQuery
+	At    string `json:"at"`
+	Since string `json:"since"`
+	Until string `json:"until"`
+}
+
+// ShowLeaseHistory tells who held a semaphore, also one that no longer exists.
+//
+//	@Summary		List who held a semaphore in the past
+//	@Description	Lists recent leases, whether they are held or have ended. The latest grant comes first.
+//	@ID				lease-history
+//	@Tags			leases
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			at		query	string	false	"Lists only the leases that were held at this time. Give a time in RFC 3339, or a duration before now, such as `2h`."
+//	@Param			since	query	string	false	"Lists only the leases that were held at or after this time, in the same format as `at`."
+//	@Param			until	query	string	false	"Lists only the leases that were held at or before this time, in the same format as `at`."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	LeaseHistory
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/history [get]
+func (op *Handlers) ShowLeaseHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q historyQuery
+	name := httpio.NameOf(r)
+	if err := cmp.Or(httpio.Decode(w, r, &q), who.MayUse(name), rules.ValidName(name)); err != nil {
+		return err
+	}
+	filter, err := q.filter(name, time.Now())
+	if err != nil {
+		return err
+	}
+	h, err := op.engine.History(op.ctx, filter)
+	if err != nil {
+		return err
+	}
+	result := LeaseHistory{
+		Items:         []HistoryEntry{},
+		Now:           h.Now.UTC(),
+		CompleteSince: h.CompleteSince.UTC(),
+		Gaps:          []HistoryGap{},
+		Stored:        h.Stored,
+	}
+	for i := range h.Entries {
+		result.Items = append(result.Items, historyEntryOf(&h.Entries[i], h.Now))
+	}
+	for _, g := range h.Gaps {
+		result.Gaps = append(result.Gaps, HistoryGap{g.From.UTC(), g.To.UTC().Truncate(time.Millisecond)})
+	}
+	if h.More {
+		result.Next = new(strconv.FormatInt(h.Entries[len(h.Entries)-1].Fence, 10))
+	}
+	return httpio.SendJSON(w, http.StatusOK, result)
+}
+
+func (q *historyQuery) filter(name string, now time.Time) (engine.HistoryFilter, error) {
+	at, atErr := pastTime("at", q.At, now)
+	since, sinceErr := pastTime("since", q.Since, now)
+	until, untilErr := pastTime("until", q.Until, now)
+	count, countErr := q.Size()
+	before, err := strconv.ParseInt(cmp.Or(q.After, "0"), 10, 64)
+	switch {
+	case err != nil || before < 0:
+		err = api.BadRequest("after", "after must be next of the previous page")
+	case q.At != "" && q.Since+q.Until != "":
+		err = api.BadRequest("at", "give at, or since and until, not both")
+	case q.At != "":
+		since, until = at, at
+	case q.Until != "" && until.Before(since):
+		err = api.BadRequest("until", "until must not be before since")
+	}
+	filter := engine.HistoryFilter{Semaphore: name, Since: since, Until: until, Before: before, Count: count}
+	return filter, cmp.Or(atErr, sinceErr, untilErr, countErr, err)
+}
+
+// pastTime reads a time, or a duration before now. "" is the zero time.
+func pastTime(field, text string, now time.Time) (time.Time, error) {
+	if t, err := time.Parse(time.RFC3339, text); err == nil || text == "" {
+		return t, nil
+	}
+	if ago, err := parse.Duration(text); err == nil && ago >= 0 {
+		return now.Add(-ago), nil
+	}
+	return time.Time{}, api.BadRequest(field,
+		"%s must be a time such as 2026-03-01T03:00:00Z (in a URL, + is %%2B), or a duration before now such as 2h",
+		field)
+}
+
+func historyEntryOf(e *engine.HistoryEntry, now time.Time) HistoryEntry {
+	result := HistoryEntry{
+		ID:        e.ID,
+		FirstID:   e.FirstID,
+		Fence:     e.Fence,
+		Slots:     slices.AppendSeq([]int{}, e.Slots.All()),
+		SlotNames: e.SlotNames,
+		Holder:    e.Holder,
+		Principal: e.Principal,
+		Address:   e.Address,
+		Share:     e.Share,
+		Cost:      e.Cost,
+		WaitedMS:  e.Waited.Milliseconds(),
+		GrantedAt: e.Start.UTC(),
+		HeldMS:    max(0, cmp.Or(e.End, now).Sub(e.Start).Milliseconds()),
+		Outcome:   e.Outcome,
+		Revoked:   e.Revoked,
+		Reason:    e.Reason,
+	}
+	if !e.End.IsZero() {
+		result.EndedAt = new(e.End.UTC())
+	}
+	return result
+}

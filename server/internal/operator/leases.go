@@ -1,0 +1,252 @@
+package operator
+
+import (
+	"cmp"
+	"errors"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/eventlog"
+	"github.com/permitd/permitd/server/internal/httpio"
+)
+
+// ListLeases lists leases.
+//
+//	@Summary		List leases
+//	@Description	Lists who holds what, since when and from which address. The oldest lease comes first.
+//	@Tags			leases
+//	@Param			name		path	string	true	"The semaphore's name."
+//	@Param			semaphore	query	string	false	"Lists only the leases of this semaphore, if the path names none."
+//	@Param			holder		query	string	false	"Lists only the leases of this holder."
+//	@Param			older_than	query	string	false	"Lists only the leases that have been held for longer than this duration, such as `10m`."
+//	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after		query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	api.List[api.LeaseInfo]
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/leases [get]
+//	@Router			/v1/leases [get]
+func (op *Handlers) ListLeases(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q struct {
+		httpio.PageQuery
+		Semaphore string       `json:"semaphore"`
+		Holder    string       `json:"holder"`
+		OlderThan api.Duration `json:"older_than"`
+		deprecatedLeaseFilter
+	}
+	if err := httpio.Decode(w, r, &q); err != nil {
+		return err
+	}
+	name := cmp.Or(httpio.NameOf(r), q.Semaphore)
+	count, err := q.Size()
+	if err == nil && name != "" {
+		err = who.MayUse(name)
+	}
+	if err != nil {
+		return err
+	}
+	after, err := strconv.ParseInt(cmp.Or(q.After, "0"), 10, 64)
+	if err != nil {
+		return api.BadRequest("after", "after must be next of the previous page")
+	}
+	filter := engine.LeaseFilter{
+		Semaphore: name,
+		Holder:    q.Holder,
+		OlderThan: time.Duration(q.OlderThan),
+		After:     after,
+		Count:     count + 1, // One extra lease shows whether there is a next page.
+	}
+	p := httpio.NewPager(count)
+	for {
+		found, more, err := op.engine.Leases(op.ctx, filter)
+		if err != nil {
+			return err
+		}
+		for i := range found {
+			l := api.LeaseInfoOf(&found[i], who)
+			filter.After = l.Fence
+			visible := len(l.Permits) > 0 // api.LeaseInfoOf drops the permits that the user may not see.
+			if !visible || !q.matchesPrincipal(&l) {
+				continue
+			}
+			if !p.Add(strconv.FormatInt(l.Fence, 10), l) {
+				return p.Send(w)
+			}
+		}
+		if !more {
+			return p.Send(w)
+		}
+		filter.Count = httpio.PageMax // Some leases were skipped, so read on in larger batches.
+	}
+}
+
+// BreakLease ends a lease, and tells its holder why.
+//
+//	@Summary		Break a lease
+//	@Description	Frees the permits at once. If the holder still works, the limit is exceeded, so prefer to revoke \
+//	@Description	the lease.
+//	@ID				break-lease
+//	@Tags			leases
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			id		path	string	true	"The lease's id."
+//	@Param			reason	query	string	false	"A text of up to 200 bytes that is passed on to the holder."
+//	@Produce		json
+//	@Success		200	{object}	api.LeaseInfo	"The lease was broken, now or earlier."
+//	@Failure		404	{object}	api.Problem		"unknown_lease"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/leases/{id} [delete]
+func (op *Handlers) BreakLease(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	name := httpio.NameOf(r)
+	reason, err := decodeReason(w, r)
+	if err := cmp.Or(who.MayUse(name), err); err != nil {
+		return err
+	}
+	broken, err := op.engine.BreakIf(op.ctx, name, r.PathValue("id"), reason, who.MayEnd)
+	if err != nil {
+		return err
+	}
+	auditEvents := eventlog.ForLease(&broken.Lease, "lease_broken", reason)
+	for i := range auditEvents {
+		auditEvents[i].Policy = broken.Policy.Name
+		auditEvents[i].Generation = broken.Policy.Generation
+	}
+	op.events.Record(r, who, auditEvents...)
+	return httpio.SendJSON(w, http.StatusOK, api.LeaseInfoOf(&broken, who).AsBroken())
+}
+
+// ListWaiters lists the requests in a semaphore's queue.
+//
+//	@Summary		List waiting requests
+//	@Description	Lists the semaphore's queue in the order of arrival, in which a priority counts as an earlier \
+//	@Description	arrival. Without `share_by`, that is the order of service. With it, the tenants take turns, so the \
+//	@Description	order holds only within each tenant. Promoted requests come first.
+//	@ID				list-waiters
+//	@Tags			semaphores
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			count	query	int		false	"The most requests to list, from 1 to 1,000. Default: 100."
+//	@Produce		json
+//	@Success		200	{object}	api.List[api.WaiterInfo]
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/waiters [get]
+func (op *Handlers) ListWaiters(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q httpio.PageQuery
+	name := httpio.NameOf(r)
+	if err := cmp.Or(who.MayUse(name), httpio.Decode(w, r, &q)); err != nil {
+		return err
+	}
+	count, err := q.Size()
+	if err != nil {
+		return err
+	}
+	found, err := op.engine.Waiters(op.ctx, name, count)
+	if err != nil {
+		return err
+	}
+	items := make([]api.WaiterInfo, len(found))
+	limits := op.presenter.LimitsOfSemaphore(op.ctx, name)
+	for i := range found {
+		items[i] = api.VisibleWaiter(api.WaiterInfoOf(&found[i], i), limits, who)
+	}
+	return httpio.SendJSON(w, http.StatusOK, op.withDeprecatedWaiters(httpio.Page(items, "")))
+}
+
+// RevokeLease tells the holder of a lease to stop, or removes a waiter.
+//
+//	@Summary		Revoke a lease, or remove a waiting request
+//	@Description	The holder is told to stop, and the lease is no longer renewed. The permits are free when the \
+//	@Description	holder releases them or the TTL ends.
+//	@Description	A lease that never expires gets the semaphore's TTL. If it is attached to a WebSocket, it gets at \
+//	@Description	least 10 minutes, because a holder whose connection has broken may work on for that long.
+//	@Description	A waiting request fails with `lease_revoked`. Your token must be valid for all semaphores that it \
+//	@Description	asked for. The answer has the `fence` 0, because nothing was granted.
+//	@ID				revoke-lease
+//	@Tags			leases
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			id		path	string	true	"The id of the lease or the waiting request."
+//	@Param			reason	query	string	false	"A text of up to 200 bytes that is passed on to the holder."
+//	@Produce		json
+//	@Success		200	{object}	api.LeaseInfo	"The lease was revoked, now or earlier, or the request was removed."
+//	@Failure		404	{object}	api.Problem		"unknown_lease"
+//	@Failure		409	{object}	api.Problem		"upgrade_required"
+//	@Failure		410	{object}	api.Problem		"lease_released, lease_expired, lease_broken; lease_revoked if the waiter was removed before"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/leases/{id}/revoke [post]
+func (op *Handlers) RevokeLease(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	name := httpio.NameOf(r)
+	reason, err := decodeReason(w, r)
+	if err := cmp.Or(who.MayUse(name), err); err != nil {
+		return err
+	}
+	// mayRevoke requires a token for all semaphores of a waiting request, or of a lease that never expires. For any
+	// other lease one semaphore is enough, since its permits stay taken for as long as its holder may trust it.
+	mayRevoke := func(l *rules.Lease) error {
+		if !isWaiter(l) && l.TTL != engine.Never {
+			return nil
+		}
+		return who.MayEnd(l)
+	}
+	revoked, err := op.engine.RevokeIf(op.ctx, name, r.PathValue("id"), reason, mayRevoke)
+	if err != nil {
+		return err
+	}
+	eventType := "lease_revoked"
+	if isWaiter(&revoked.Lease) {
+		eventType = "waiter_revoked"
+	}
+	op.events.Record(r, who, eventlog.ForLease(&revoked.Lease, eventType, reason)...)
+	return httpio.SendJSON(w, http.StatusOK, api.LeaseInfoOf(&revoked, who))
+}
+
+// isWaiter reports whether l stands for a request that still waits. Only a grant sets the fence.
+func isWaiter(l *rules.Lease) bool { return l.Fence == 0 }
+
+// Promotion is a request right after it was promoted.
+type Promotion struct {
+	ID     string `json:"id"`     // The request's id, which its lease has too if it was granted.
+	Holder string `json:"holder"` // The holder's name, as lists and logs show it.
+	// True if the request was granted at once. Otherwise `/v1/why` says what it waits for.
+	Granted bool `json:"granted"`
+}
+
+// PromoteWaiter moves a waiter to the front.
+//
+//	@Summary		Move a waiting request to the front
+//	@Description	The request is next at all its semaphores, before all priorities, tenants and earlier promotions. \
+//	@Description	No holder is stopped, and limits, budgets, caps and pauses still apply. Your token must be valid \
+//	@Description	for all semaphores that the request asks for.
+//	@ID				promote-waiter
+//	@Tags			leases
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			id		path	string	true	"The `id` or `first_id` of the waiting request."
+//	@Param			reason	query	string	false	"A text of up to 200 bytes for the audit log."
+//	@Produce		json
+//	@Success		200	{object}	Promotion
+//	@Failure		404	{object}	api.Problem	"unknown_lease"
+//	@Failure		429	{object}	api.Problem	"too_many_waiters, if 100 requests are promoted already"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/waiters/{id}/promote [post]
+func (op *Handlers) PromoteWaiter(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	name := httpio.NameOf(r)
+	reason, err := decodeReason(w, r)
+	if err := cmp.Or(who.MayUse(name), err); err != nil {
+		return err
+	}
+	lease, granted, err := op.engine.Promote(op.ctx, name, r.PathValue("id"), who.MayEnd)
+	if errors.Is(err, rules.ErrTooManyWaiters) {
+		p := op.presenter.ProblemOf(err)
+		p.Detail = err.Error() // It lacks the usual advice, since max_waiters does not limit promotions.
+		return p
+	}
+	if err != nil {
+		return err
+	}
+	op.events.Record(r, who, eventlog.ForLease(&lease, "waiter_promoted", reason)...)
+	return httpio.SendJSON(w, http.StatusOK, Promotion{ID: lease.ID, Holder: lease.Holder.Name, Granted: granted})
+}

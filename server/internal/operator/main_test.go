@@ -1,0 +1,11 @@
+package operator_test
+
+import "github.com/permitd/permitd/server/internal/apitest"
+
+// Nearly every test uses these names of package apitest.
+const (
+	db   = apitest.DB
+	ops  = apitest.Ops
+	ci   = apitest.CI
+	team = apitest.Team
+)

@@ -1,0 +1,371 @@
+package operator
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/params"
+)
+
+// ListPolicies lists all policies.
+//
+//	@Summary		List policies
+//	@Description	A policy is a WebAssembly module that allows or denies each request for a semaphore, and can \
+//	@Description	change how many permits it takes.
+//	@ID				list-policies
+//	@Tags			policies
+//	@Param			builtin	query	bool	false	"If true, the list also has the policies that come with permitd."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	api.List[policies.Policy]
+//	@Security		Bearer
+//	@Router			/v1/policies [get]
+func (op *Handlers) ListPolicies(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q struct {
+		httpio.PageQuery
+		Builtin bool `json:"builtin"`
+	}
+	if err := httpio.Decode(w, r, &q); err != nil {
+		return err
+	}
+	count, err := q.Size()
+	if err != nil {
+		return err
+	}
+	found, err := op.policies.ListAll(op.ctx)
+	if err != nil {
+		return err
+	}
+	found = slices.DeleteFunc(found, func(p policies.Policy) bool {
+		onEarlierPage := q.After != "" && p.Name <= q.After
+		unwantedBuiltin := p.Builtin != nil && !q.Builtin
+		return onEarlierPage || unwantedBuiltin
+	})
+	p := httpio.NewPager(count)
+	for i := range found {
+		if !p.Add(found[i].Name, api.WithDeprecatedPolicy(api.VisiblePolicy(found[i], who))) {
+			break
+		}
+	}
+	return p.Send(w)
+}
+
+// GetPolicy answers with a policy.
+//
+//	@Summary		Read a policy
+//	@Description	Returns the policy's versions, the semaphores that use it, and counts of its decisions. With \
+//	@Description	`Accept: application/wasm`, it returns the module itself.
+//	@Description	Reasons, log lines and the texts of faults may quote attributes, so only a token with the scope \
+//	@Description	`operate` sees them.
+//	@ID				get-policy
+//	@Tags			policies
+//	@Param			name	path	string	true	"The policy's name."
+//	@Param			version	query	string	false	"Which module to download: at least the first 8 digits of its SHA-256. Default: the active version."
+//	@Produce		json,application/wasm
+//	@Success		200	{object}	policies.Policy
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	api.Problem	"unknown_policy"
+//	@Security		Bearer
+//	@Router			/v1/policies/{name} [get]
+func (op *Handlers) GetPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	if httpio.Prefers(r, "application/wasm") {
+		module, err := op.policies.Module(op.ctx, httpio.NameOf(r), r.URL.Query().Get("version"))
+		if err != nil {
+			return err
+		}
+		return httpio.Send(w, http.StatusOK, httpio.WasmType, module)
+	}
+	found, err := op.policies.Get(op.ctx, httpio.NameOf(r))
+	if err != nil {
+		return err
+	}
+	return sendPolicy(w, http.StatusOK, &found, who)
+}
+
+func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *auth.Principal) error {
+	w.Header().Set("ETag", etag(p.Rev))
+	return httpio.SendJSON(w, status, api.WithDeprecatedPolicy(api.VisiblePolicy(*p, who)))
+}
+
+// policyChangeOf returns who changes a policy, and the condition from If-Match and If-None-Match.
+func (op *Handlers) policyChangeOf(r *http.Request, who *auth.Principal) (policies.Change, error) {
+	c, err := op.conditionOf(r, httpio.NameOf(r), op.policyRev)
+	return policies.Change{By: who.Name, IfRev: c.IfRev, IfAbsent: c.IfAbsent}, err
+}
+
+// PutPolicy uploads a module and uses it from now on, or goes back to a stored version.
+//
+//	@Summary		Upload a policy, or activate a stored version
+//	@Description	Uploads the module in the body and activates it, as in `curl -T policy.wasm`. The body \
+//	@Description	`{"sha256":"HASH"}` activates a version that is already stored.
+//	@ID				put-policy
+//	@Tags			policies
+//	@Param			name			path	string	true	"The policy's name."
+//	@Param			dry_run			query	bool	false	"If true, the module is only checked."
+//	@Param			inactive		query	bool	false	"If true, the module is only stored, for bindings that name its version."
+//	@Param			module			body	string	true	"The WebAssembly module, of up to 8 MiB."
+//	@Param			If-Match		header	string	false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			If-None-Match	header	string	false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
+//	@Accept			application/wasm,json
+//	@Produce		json
+//	@Success		200	{object}	policies.Policy	"The policy was changed. With `dry_run`, the answer describes only the module, as an item of `versions` does."
+//	@Success		201	{object}	policies.Policy
+//	@Failure		404	{object}	api.Problem	"unknown_policy_version"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Failure		413	{object}	api.Problem	"too_large"
+//	@Failure		422	{object}	api.Problem	"invalid_module: the fields `stage`, `got`, `want` and `hint` say why"
+//	@Security		Bearer
+//	@Router			/v1/policies/{name} [put]
+func (op *Handlers) PutPolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q struct {
+		DryRun   bool `json:"dry_run"`
+		Inactive bool `json:"inactive"`
+	}
+	if strings.HasPrefix(r.Header.Get("Content-Type"), "multipart/") {
+		return api.BadRequest("", "multipart forms are not supported; send the module itself as the body (curl -T FILE)")
+	}
+	query, err := params.ObjectOf(r, nil, &q) // Only the query has parameters, since the body may be a module.
+	if err == nil {
+		err = params.Unmarshal(query, &q)
+	}
+	if err != nil {
+		return err
+	}
+	c, err := op.policyChangeOf(r, who)
+	if err != nil {
+		return err
+	}
+	body, err := httpio.ReadBody(w, r, policies.ModuleMax)
+	if err != nil {
+		return err
+	}
+	if text := params.Trim(body); bytes.HasPrefix(text, []byte("{")) { // This is JSON: a module begins with \0asm.
+		if q.DryRun {
+			return api.BadRequest("dry_run", "dry_run checks a module that is uploaded; a stored version has been checked")
+		}
+		if q.Inactive {
+			return api.BadRequest("inactive", "inactive is for a module that is uploaded")
+		}
+		return op.revertPolicy(w, r, who, text, c)
+	}
+	if q.DryRun {
+		return op.checkPolicy(w, httpio.NameOf(r), body, q.Inactive)
+	}
+	if q.Inactive {
+		put, err := op.policies.AddVersion(op.ctx, httpio.NameOf(r), body, c)
+		if err != nil {
+			return err
+		}
+		sum := fmt.Sprintf("%x", sha256.Sum256(body))
+		op.events.Record(r, who, api.Event{
+			Type:   "policy_put",
+			Action: "uploaded_inactive",
+			Policy: put.Name,
+			Rev:    put.Rev,
+			SHA256: sum,
+			Reason: "inactive",
+		})
+		return sendPolicy(w, http.StatusOK, &put, who)
+	}
+	put, created, err := op.policies.Put(op.ctx, httpio.NameOf(r), body, c)
+	if err != nil {
+		return err
+	}
+	status := http.StatusOK
+	if created {
+		status = http.StatusCreated
+	}
+	return op.reportActivation(w, r, status, "uploaded", &put, who)
+}
+
+// checkPolicy answers the dry run of an upload. A module that would become active must also accept the configurations
+// with which semaphores use the policy now.
+func (op *Handlers) checkPolicy(w http.ResponseWriter, name string, module []byte, inactive bool) (err error) {
+	var report policies.Report
+	if inactive {
+		report, err = op.policies.Check(op.ctx, module)
+	} else {
+		report, err = op.policies.CheckPut(op.ctx, name, module)
+	}
+	if err != nil {
+		return err
+	}
+	return httpio.SendJSON(w, http.StatusOK, withDeprecatedReport(name, report))
+}
+
+// revertPolicy activates the stored version that the JSON in text names.
+func (op *Handlers) revertPolicy(
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, text []byte, c policies.Change,
+) error {
+	var q struct {
+		SHA256 string `json:"sha256"`
+	}
+	if err := params.Unmarshal(text, &q); err != nil {
+		return err
+	}
+	put, err := op.policies.Revert(op.ctx, httpio.NameOf(r), q.SHA256, c)
+	if err != nil {
+		return err
+	}
+	return op.reportActivation(w, r, http.StatusOK, "switched", &put, who)
+}
+
+// reportActivation records that a version has become the active one, and answers with the policy.
+func (op *Handlers) reportActivation(
+	w http.ResponseWriter, r *http.Request, status int, action string, put *policies.Policy, who *auth.Principal,
+) error {
+	v := api.Event{
+		Type:           "policy_put",
+		Action:         action,
+		Policy:         put.Name,
+		Rev:            put.Rev,
+		Generation:     put.Rev,
+		PreviousSHA256: put.PreviousSHA256,
+	}
+	if len(put.Versions) > 0 {
+		v.SHA256 = put.Versions[0].SHA256
+	}
+	op.events.Record(r, who, v)
+	return sendPolicy(w, status, put, who)
+}
+
+// DeletePolicy removes a policy that nobody uses.
+//
+//	@Summary		Delete a policy
+//	@Description	Deletes the policy with all its versions. That fails while a semaphore or template uses the policy.
+//	@ID				delete-policy
+//	@Tags			policies
+//	@Param			name		path	string	true	"The policy's name."
+//	@Param			If-Match	header	string	false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Success		204
+//	@Failure		404	{object}	api.Problem	"unknown_policy"
+//	@Failure		409	{object}	api.Problem	"policy_in_use"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Security		Bearer
+//	@Router			/v1/policies/{name} [delete]
+func (op *Handlers) DeletePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	c, err := op.policyChangeOf(r, who)
+	if err := cmp.Or(err, httpio.Decode(w, r, &struct{}{})); err != nil {
+		return err
+	}
+	if err := op.policies.Delete(op.ctx, httpio.NameOf(r), c); err != nil {
+		return op.withBindings(err, httpio.NameOf(r), who)
+	}
+	op.events.Record(r, who, api.Event{Type: "policy_deleted", Policy: httpio.NameOf(r)})
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}
+
+// withBindings extends the error policy_in_use with the bindings that the caller may see, and says how to end one.
+func (op *Handlers) withBindings(err error, name string, who *auth.Principal) error {
+	if !errors.Is(err, policies.ErrInUse) {
+		return err
+	}
+	p := op.presenter.ProblemOf(err)
+	policy, _ := op.policies.Get(op.ctx, name) // If this fails, the error only lacks the additions.
+	bindings := api.VisiblePolicy(policy, who).UsedBy
+	for _, u := range bindings {
+		p.UsedBy = append(p.UsedBy, u.Semaphore)
+	}
+	if len(bindings) > 0 {
+		p.Detail += "; " + api.UnbindAdvice(bindings[0])
+	}
+	return p
+}
+
+// EvaluatePolicy tries a policy with an invented request.
+//
+//	@Summary		Try a policy
+//	@Description	Returns what the policy would decide for a request that you describe. No permit is taken.
+//	@ID				evaluate-policy
+//	@Tags			policies
+//	@Param			name	path	string				true	"The policy's name."
+//	@Param			request	body	policies.Question	false	"What the policy sees of the request. All fields are optional."
+//	@Produce		json
+//	@Success		200	{object}	policies.Answer
+//	@Failure		404	{object}	api.Problem	"unknown_policy, unknown_policy_version"
+//	@Security		Bearer
+//	@Router			/v1/policies/{name}/evaluate [post]
+func (op *Handlers) EvaluatePolicy(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q policies.Question
+	if err := httpio.Decode(w, r, &q); err != nil {
+		return err
+	}
+	if q.Client == "" {
+		q.Client = who.Name
+	}
+	answer, err := op.policies.Evaluate(op.ctx, httpio.NameOf(r), q)
+	if err != nil {
+		return err
+	}
+	return httpio.SendJSON(w, http.StatusOK, op.withDeprecatedAnswer(httpio.NameOf(r), q.Version, answer))
+}
+
+// ListDecisions answers with a policy's decision log. Attributes can be secrets, so its route needs the scope operate.
+//
+//	@Summary		List a policy's latest decisions
+//	@Description	The newest comes first. The leader keeps each policy's last 1,000 decisions in memory, and also \
+//	@Description	its last 100 faults, 100 denials and 100 differences. It needs the scope `operate`.
+//	@ID				list-decisions
+//	@Tags			policies
+//	@Param			name		path	string	true	"The policy's name."
+//	@Param			semaphore	query	string	false	"Lists only the decisions for this semaphore."
+//	@Param			faults		query	bool	false	"If true, lists the calls in which the policy failed."
+//	@Param			denials		query	bool	false	"If true, lists the calls in which the policy denied the request."
+//	@Param			differences	query	bool	false	"If true, lists the calls in which the policy differed as a shadow. Without `version`, only the versions and configurations that are bound now count."
+//	@Param			version		query	string	false	"Lists only the decisions of the version whose SHA-256 begins with these digits."
+//	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after		query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	api.List[policies.Decision]
+//	@Failure		404	{object}	api.Problem	"unknown_policy"
+//	@Security		Bearer
+//	@Router			/v1/policies/{name}/decisions [get]
+func (op *Handlers) ListDecisions(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q struct {
+		httpio.PageQuery
+		Semaphore   string `json:"semaphore"`
+		Faults      bool   `json:"faults"`
+		Denials     bool   `json:"denials"`
+		Differences bool   `json:"differences"`
+		Version     string `json:"version"`
+	}
+	if err := httpio.Decode(w, r, &q); err != nil {
+		return err
+	}
+	count, err := q.Size()
+	if err == nil && q.Semaphore != "" {
+		err = who.MayUse(q.Semaphore)
+	}
+	if err != nil {
+		return err
+	}
+	before, err := strconv.ParseInt(cmp.Or(q.After, "0"), 10, 64)
+	if err != nil {
+		return api.BadRequest("after", "after must be next of the previous page")
+	}
+	found, more, err := op.policies.Decisions(op.ctx, httpio.NameOf(r), policies.LogFilter{
+		Faults: q.Faults, Denials: q.Denials, Differences: q.Differences, Version: q.Version, Before: before, Count: count,
+		Semaphore: func(name string) bool { return who.Sees(name) && (q.Semaphore == "" || name == q.Semaphore) },
+	})
+	if err != nil {
+		return err
+	}
+	next := ""
+	if more {
+		next = strconv.FormatInt(found[len(found)-1].ID, 10)
+	}
+	return httpio.SendJSON(w, http.StatusOK, httpio.Page(op.presenter.VisibleDecisions(op.ctx, found, who), next))
+}

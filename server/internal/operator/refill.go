@@ -1,0 +1,205 @@
+package operator
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"slices"
+
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/lint"
+	"github.com/permitd/permitd/server/internal/params"
+)
+
+// RefillRequest says which balances to fill. The zero value means all balances of the semaphore and of its tenants.
+type RefillRequest struct {
+	// Fills only the budgets with this name. Default: all budgets.
+	Budget string `json:"budget,omitempty"`
+	// Fills only the budgets of this tenant. It can also be the hash under which the tenant's balance is listed.
+	Share string `json:"share,omitempty"`
+	// If true, no tenant's budget is filled. You cannot combine it with `share`.
+	Common bool `json:"common,omitempty"`
+}
+
+func (q RefillRequest) String() string {
+	if q.Common {
+		return cmp.Or(q.Budget, "all") + " of the common budgets"
+	}
+	if q.Share != "" {
+		return fmt.Sprintf("%s of the share %.64q", cmp.Or(q.Budget, "all"), q.Share)
+	}
+	return cmp.Or(q.Budget, "all")
+}
+
+// RefillSemaphore fills budgets.
+//
+//	@Summary		Refill a semaphore's budgets
+//	@Description	Fills the budgets and cancels their debt. Without fields, it fills all budgets, including those of \
+//	@Description	tenants.
+//	@ID				refill-semaphore
+//	@Tags			semaphores
+//	@Param			name	path	string			true	"The semaphore's name."
+//	@Param			request	body	RefillRequest	false	"Which budgets to fill."
+//	@Produce		json
+//	@Success		200	{object}	api.Semaphore
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/refill [post]
+func (op *Handlers) RefillSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q RefillRequest
+	name := httpio.NameOf(r)
+	if err := cmp.Or(who.MayUse(name), httpio.Decode(w, r, &q)); err != nil {
+		return err
+	}
+	filled, err := op.engine.Refill(op.ctx, name, rules.Refill(q))
+	if err != nil {
+		return err
+	}
+	op.events.Record(r, who, api.Event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
+	return sendSemaphore(w, http.StatusOK, &filled, httpio.WarnOfIgnoredKey(r, "a refill")...)
+}
+
+// RefillTemplate fills the budgets of all semaphores of a template.
+//
+//	@Summary		Refill the budgets of a template's semaphores
+//	@Description	Fills the budgets of all semaphores that the template defines, and cancels their debt.
+//	@ID				refill-template
+//	@Tags			semaphores
+//	@Param			pattern	path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			request	body	RefillRequest	false	"Which budgets to fill."
+//	@Produce		json
+//	@Success		200	{object}	Template
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern}/refill [post]
+func (op *Handlers) RefillTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q RefillRequest
+	pattern, forbidden := patternOf(r, who)
+	if err := cmp.Or(forbidden, httpio.Decode(w, r, &q)); err != nil {
+		return err
+	}
+	filled, err := op.engine.RefillTemplate(op.ctx, pattern, rules.Refill(q))
+	if err != nil {
+		return err
+	}
+	op.events.Record(r, who, api.Event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
+	answer := templateOf(&filled)
+	answer.Warnings = append(httpio.WarnOfIgnoredKey(r, "a refill"), op.warnOfUnfilled(who, pattern)...)
+	return httpio.SendJSON(w, http.StatusOK, answer)
+}
+
+// warnOfUnfilled warns of the budgets that the refill of a template has not reached. They belong to names that match
+// the pattern, but have a definition of their own or follow another template.
+func (op *Handlers) warnOfUnfilled(who *auth.Principal, pattern string) []string {
+	found, _ := op.exceptionsTo(pattern) // The refill is done, so its answer must not fail for a warning.
+	found = found.filter((*rules.Definition).HasBudgets)
+	names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.declared())
+	return lint.Missed("refill", pattern, names)
+}
+
+// TopUpRequest names one balance, and an amount for it.
+type TopUpRequest struct {
+	// The budget's name.
+	Budget string `json:"budget"`
+	// The tenant whose own budget it is, in 1 to 1,024 bytes, or the hash under which its balance is listed. Default:
+	// the common budget.
+	Share *string `json:"share,omitempty"`
+	// How much to add. A negative amount takes back that much of a quota's top-ups in this period.
+	Amount int64 `json:"amount"`
+	// An idempotency key, such as the number of an invoice. For seven days, another top-up with the same key,
+	// semaphore, tenant, budget and amount adds nothing.
+	Key *string `json:"key,omitempty"`
+	// A line of up to 200 bytes for the audit log.
+	Reason string `json:"reason,omitempty"`
+}
+
+// ToppedUp is a budget right after a top-up, before any waiter was served.
+type ToppedUp struct {
+	// The part of the amount that was applied.
+	Added int64 `json:"added"`
+	// True if nothing was added, because this top-up was already applied with the same key. If the budget no longer
+	// exists, all numbers are 0.
+	Repeated bool `json:"repeated,omitempty"`
+	OwnBalance
+	// Sentences that say why less was added, that a quota is still spent, or that the name may be misspelled.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// TopUp adds an amount to one balance.
+//
+//	@Summary		Add an amount to a budget
+//	@Description	Raises a quota by the amount until its period ends. A rate gets the amount, up to its burst. The \
+//	@Description	definition stays as it is. Without a key, the amount is added each time that you send it.
+//	@ID				top-up
+//	@Tags			semaphores
+//	@Param			name			path	string			true	"The semaphore's name."
+//	@Param			request			body	TopUpRequest	true	"What to add to which budget."
+//	@Param			Idempotency-Key	header	string			false	"An idempotency key. It does the same as the field `key`, but a leader of release 0.11 ignores it."
+//	@Produce		json
+//	@Success		200	{object}	ToppedUp
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name}/topup [post]
+func (op *Handlers) TopUp(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	name := httpio.NameOf(r)
+	q, err := decodeTopUp(w, r)
+	if err := cmp.Or(who.MayUse(name), err); err != nil {
+		return err
+	}
+	t := rules.TopUp{Budget: q.Budget, Amount: q.Amount}
+	if q.Share != nil {
+		t.Share = *q.Share
+	}
+	if q.Key != nil {
+		t.Key = *q.Key
+	}
+	result, err := op.engine.TopUp(op.ctx, name, t)
+	if err != nil {
+		return err
+	}
+	if q.Key != nil && t.Key == "" {
+		result.Warnings = append(result.Warnings, "key is empty, so a repetition adds the amount again")
+	}
+	op.events.Record(r, who, api.Event{Type: "budget_topped_up", Semaphore: name, Reason: describeTopUp(t, result, q.Reason)})
+	return httpio.SendJSON(w, http.StatusOK, ToppedUp{
+		Added:      result.Added,
+		Repeated:   result.Repeated,
+		OwnBalance: ownBalanceOf(result.Status),
+		Warnings:   result.Warnings,
+	})
+}
+
+// decodeTopUp reads and checks a request. Its Key may come from the header Idempotency-Key.
+func decodeTopUp(w http.ResponseWriter, r *http.Request) (q TopUpRequest, err error) {
+	// The header may have any bytes, but decode would refuse those that are not UTF-8.
+	header := params.IdempotencyKey(r)
+	r.Header.Del("Idempotency-Key")
+	if err := httpio.Decode(w, r, &q); err != nil {
+		return q, err
+	}
+	switch {
+	case q.Share != nil && *q.Share == "": // An unset variable gives an empty value.
+		return q, api.BadRequest("share", "share is empty; leave it out for the common budget")
+	case header != "" && q.Key != nil && *q.Key != header:
+		return q, api.BadRequest("key", "key differs from the header Idempotency-Key; send only one of them")
+	case header != "":
+		q.Key = &header
+	}
+	return q, checkReason(q.Reason)
+}
+
+// describeTopUp returns the text of the audit event, such as "tokens: +500, reason: invoice 42".
+func describeTopUp(t rules.TopUp, result rules.ToppedUp, reason string) string {
+	text := fmt.Sprintf("%s: %+d", RefillRequest{Budget: t.Budget, Share: t.Share}, result.Added)
+	if result.Repeated {
+		// The first top-up has no event if its leader failed right after the commit, so this one names the amount.
+		text += fmt.Sprintf(", a repetition of %+d", t.Amount)
+	}
+	if reason != "" {
+		text += ", reason: " + reason
+	}
+	return text
+}

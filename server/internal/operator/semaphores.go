@@ -1,0 +1,444 @@
+package operator
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/diff"
+	"github.com/permitd/permitd/server/internal/eventlog"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/lint"
+	"github.com/permitd/permitd/server/internal/params"
+)
+
+// This file has the handlers that list, read, change and delete semaphores. A semaphore is "declared" if an operator
+// has given it a definition of its own. Otherwise it follows a template, which is one definition for all names that
+// match a pattern, or it has the limit that an acquire passed.
+
+// ListSemaphores lists the semaphores that the user may see. That includes the idle semaphores of templates, of which
+// only the balance of a budget is kept.
+//
+//	@Summary		List semaphores
+//	@Description	Lists the semaphores with their definitions and their status.
+//	@ID				list-semaphores
+//	@Tags			semaphores
+//	@Param			prefix	query	string	false	"Lists only names that begin with this text."
+//	@Param			brief	query	bool	false	"If true, the semaphores of a template are listed without the budgets, slots, `share_overrides` and `backoff_max` that they have from it."
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	api.List[api.Semaphore]
+//	@Security		Bearer
+//	@Router			/v1/semaphores [get]
+func (op *Handlers) ListSemaphores(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q struct {
+		httpio.PageQuery
+		Prefix string `json:"prefix"`
+		Brief  bool   `json:"brief"`
+	}
+	if err := httpio.Decode(w, r, &q); err != nil {
+		return err
+	}
+	return sendSemaphores(op, w, who, q.PageQuery, q.Prefix, op.describer(q.Brief))
+}
+
+// describer returns the function that makes an item of a list of semaphores.
+func (op *Handlers) describer(brief bool) func(*engine.Semaphore) api.Semaphore {
+	describe := api.SemaphoreOf
+	if brief {
+		describe = api.BriefOf
+	}
+	return func(v *engine.Semaphore) api.Semaphore { return op.presenter.WithDenials(describe(v)) }
+}
+
+// GetSemaphore reads a semaphore. That also works for an unused name, if a template matches it.
+//
+//	@Summary		Read a semaphore
+//	@Description	Returns the semaphore's definition and its status.
+//	@ID				get-semaphore
+//	@Tags			semaphores
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Produce		json
+//	@Success		200	{object}	api.Semaphore
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name} [get]
+func (op *Handlers) GetSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	name := httpio.NameOf(r)
+	if err := who.MayUse(name); err != nil {
+		return err
+	}
+	found, err := op.engine.Semaphore(op.ctx, name)
+	if err != nil {
+		return err
+	}
+	w.Header().Set("ETag", etag(found.Rev))
+	return httpio.SendJSON(w, http.StatusOK, api.VisibleSemaphore(op.presenter.DetailedSemaphoreOf(&found), who))
+}
+
+func sendSemaphore(w http.ResponseWriter, status int, found *engine.Semaphore, warnings ...string) error {
+	w.Header().Set("ETag", etag(found.Rev))
+	answer := api.SemaphoreOf(found)
+	answer.Warnings = warnings
+	return httpio.SendJSON(w, status, answer)
+}
+
+// PutSemaphore declares a semaphore.
+//
+//	@Summary		Create a semaphore, or replace its definition
+//	@Description	Settings that you leave out get their defaults. Send JSON if you set budgets. If the semaphore's \
+//	@Description	template is paused, the semaphore stays paused unless you send `"paused":false`.
+//	@ID				put-semaphore
+//	@Tags			semaphores
+//	@Param			name			path	string			true	"The semaphore's name."
+//	@Param			definition		body	api.Definition	true	"The whole definition. It needs `limit`, `slots` or `budgets`."
+//	@Param			If-Match		header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			If-None-Match	header	string			false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
+//	@Produce		json
+//	@Success		200	{object}	api.Semaphore
+//	@Success		201	{object}	api.Semaphore
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Failure		422	{object}	api.Problem	"invalid_definition"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name} [put]
+func (op *Handlers) PutSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var d api.Definition
+	name := httpio.NameOf(r)
+	condition, err := op.conditionOf(r, name, op.semaphoreRev)
+	text, readErr := httpio.ReadParameters(w, r, &d)
+	if err := cmp.Or(who.MayUse(name), err, readErr, params.Unmarshal(text, &d)); err != nil {
+		return err
+	}
+	before, lookupErr := op.engine.Semaphore(op.ctx, name)
+	if lookupErr != nil && !errors.Is(lookupErr, rules.ErrUnknownSemaphore) {
+		return lookupErr
+	}
+	var warnings []string
+	if !params.Names(text, "paused") {
+		// Declaring a semaphore must not end the pause that it has from its template, which the user may not even see.
+		d.Paused = !before.Declared && before.Definition.Paused
+		if d.Paused {
+			warnings = append(warnings, lint.StaysPaused(name))
+		} else if before.Definition.Paused {
+			warnings = append(warnings, name+" is no longer paused: PUT replaces the whole definition, PATCH keeps what it does not name")
+		}
+	}
+	put, created, err := op.storeSemaphore(name, &d, condition, who)
+	if err != nil {
+		return err
+	}
+	status := http.StatusOK
+	auditEvent := api.Event{Type: "semaphore_changed", Semaphore: name, Rev: put.Rev}
+	if created {
+		status = http.StatusCreated
+		auditEvent.Type = "semaphore_declared"
+		auditEvent.Definition = describeSettings(&put.Definition)
+	} else if lookupErr == nil {
+		auditEvent.Reason = describeChanges(&before.Definition, &put.Definition)
+		auditEvent.PreviousPolicy = eventlog.PreviousPolicyOf(&before.Definition, &put.Definition)
+	}
+	auditEvent.Reason = withPauseReason(auditEvent.Reason, d.PauseReason)
+	op.events.Record(r, who, auditEvent)
+	const isTemplate = false
+	warnings = append(warnings, warningsOf(r, isTemplate, &d, &before, &put)...)
+	return sendSemaphore(w, status, &put, warnings...)
+}
+
+// describeChanges returns what differs between two definitions: "limit 5 → 1, paused".
+func describeChanges(before, after *engine.Definition) string {
+	return strings.Join(diff.Changes(api.DefinitionOf(before), api.DefinitionOf(after)), ", ")
+}
+
+// describeSettings lists the values of a definition that differ from the defaults: "limit 5, ttl 1m".
+func describeSettings(d *engine.Definition) string {
+	return strings.Join(diff.Settings(api.DefinitionOf(new(engine.Definition{}.WithDefaults())), api.DefinitionOf(d)), ", ")
+}
+
+// checkDefinition converts a definition, and checks the policies that it names. The engine checks the rest.
+func (op *Handlers) checkDefinition(d *api.Definition) (engine.Definition, error) {
+	want, err := d.Convert()
+	if err := cmp.Or(err, checkPauseReason(d.Paused, d.PauseReason)); err != nil {
+		return engine.Definition{}, err
+	}
+	want.Pause.Reason = d.PauseReason
+	for field, b := range map[string]engine.Binding{"policy": want.Policy, "shadow": want.Shadow} {
+		if b == (engine.Binding{}) {
+			continue
+		}
+		if op.policies == nil {
+			return engine.Definition{}, api.BadRequest(field, "this server runs no policies")
+		}
+		if err := op.policies.CheckBinding(op.ctx, b); err != nil {
+			return engine.Definition{}, api.InvalidDefinition(err)
+		}
+		// The configuration of a built-in policy may use shorthands, but older servers read only its plain form.
+		plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain
+		if plain != b.Config && op.engine.Format() < engine.FormatLenientConfig {
+			return engine.Definition{}, &engine.Error{Kind: rules.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
+				"an older server could not read this configuration of %s; write it as %.300q, or upgrade all servers and run `permitd upgrade finish`",
+				b.Name, plain)}
+		}
+	}
+	return want, nil
+}
+
+// storeSemaphore checks d and declares the semaphore with it. The bool is true if the semaphore is new, or has followed
+// a template so far.
+func (op *Handlers) storeSemaphore(
+	name string, d *api.Definition, c engine.Condition, who *auth.Principal,
+) (engine.Semaphore, bool, error) {
+	want, err := op.checkDefinition(d)
+	if err != nil {
+		return engine.Semaphore{}, false, err
+	}
+	put, created, err := op.engine.Put(op.ctx, name, want, c, who.Name)
+	return put, created, api.InvalidDefinition(err)
+}
+
+var errRevMismatch = &engine.Error{Kind: "rev_mismatch", Detail: "too many concurrent updates of the semaphore; retry"}
+
+// patchTries is how often a change is tried when others change the semaphore at the same time.
+const patchTries = 8
+
+// PatchSemaphore changes the fields that are given, and leaves the others as they are.
+//
+//	@Summary		Change some settings of a semaphore
+//	@Description	Changes only the settings that you name. A list, such as `slots`, is replaced as a whole. An \
+//	@Description	object is merged, so `{"budgets":{"tokens":null}}` removes one budget and keeps the others.
+//	@Description	A relative change such as `{"limit":"+5"}` is applied each time that you send it, so do not retry \
+//	@Description	it blindly.
+//	@ID				patch-semaphore
+//	@Tags			semaphores
+//	@Param			name		path	string			true	"The semaphore's name."
+//	@Param			definition	body	api.Definition	true	"The settings to change. With `null`, a setting returns to its default."
+//	@Param			If-Match	header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Produce		json
+//	@Success		200	{object}	api.Semaphore
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Failure		422	{object}	api.Problem	"invalid_definition"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name} [patch]
+func (op *Handlers) PatchSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	name := httpio.NameOf(r)
+	condition, err := op.conditionOf(r, name, op.semaphoreRev)
+	if err := cmp.Or(who.MayUse(name), err); err != nil {
+		return err
+	}
+	patch, err := httpio.ReadParameters(w, r, &api.Definition{})
+	if err != nil {
+		return err
+	}
+	// A PATCH that only pauses or resumes lets a semaphore go on following its template. Unmarshal fails if the patch
+	// has any other field. SetPausedWith skips a semaphore without a template, which the loop below then patches.
+	var pauseOnly struct {
+		Paused *bool  `json:"paused"`
+		Reason string `json:"pause_reason"`
+	}
+	if params.Unmarshal(patch, &pauseOnly) == nil && pauseOnly.Paused != nil {
+		paused := *pauseOnly.Paused
+		if err := checkPauseReason(paused, pauseOnly.Reason); err != nil {
+			return err
+		}
+		after, applied, err := op.engine.SetPausedWith(op.ctx, name, paused, pauseOnly.Reason, condition, who.Name)
+		if err != nil {
+			return err
+		}
+		if applied {
+			verb := "resumed"
+			if paused {
+				verb = "paused"
+			}
+			op.events.Record(r, who, api.Event{
+				Type:      "semaphore_changed",
+				Semaphore: name,
+				Rev:       after.Rev,
+				Reason:    withPauseReason(verb, pauseOnly.Reason),
+			})
+			return sendSemaphore(w, http.StatusOK, &after)
+		}
+	}
+	// Read the definition, patch it, and store it if its revision is still the same. After a concurrent change, try
+	// again, unless the client has asked for a particular revision.
+	for range patchTries {
+		before, err := op.engine.Semaphore(op.ctx, name)
+		if err != nil {
+			return err
+		}
+		d, err := api.ApplyPatch(patchBase(&before, patch), patch)
+		if err != nil {
+			return err
+		}
+		unchanged := engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)}
+		after, _, err := op.storeSemaphore(name, &d, unchanged, who)
+		if errors.Is(err, errRevMismatch) && condition.IfRev == 0 {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		op.events.Record(r, who, api.Event{
+			Type:           "semaphore_changed",
+			Semaphore:      name,
+			Rev:            after.Rev,
+			Reason:         withPauseReason(describeChanges(&before.Definition, &after.Definition), d.PauseReason),
+			PreviousPolicy: eventlog.PreviousPolicyOf(&before.Definition, &after.Definition),
+		})
+		const isTemplate = false
+		return sendSemaphore(w, http.StatusOK, &after, warningsOf(r, isTemplate, &d, &before, &after)...)
+	}
+	return errRevMismatch
+}
+
+// patchBase returns the definition to which a PATCH is applied, which is normally the current one.
+//
+// The exception is a deleted trial. A trial is a template with observe_only, whose limits are not enforced. Say the
+// trial ci/* is deleted while ci/a is in use, so ci/a keeps the trial's settings. A PATCH would declare ci/a with those
+// settings, and its limits would never be enforced. So the PATCH starts from the defaults, unless it names
+// observe_only.
+func patchBase(sem *engine.Semaphore, patch []byte) *engine.Definition {
+	old := &sem.Definition
+	if !sem.HasDeletedTrial() || params.Names(patch, "observe_only") {
+		return old
+	}
+	base := engine.Definition{Paused: old.Paused, Pause: old.Pause}.WithDefaults()
+	if params.Names(patch, "limit") { // It may be relative, such as "+1".
+		base.Limit = old.Limit
+	}
+	return &base
+}
+
+// DeleteSemaphore removes a semaphore. With break=true it does so even if there are holders, whose leases then end.
+//
+//	@Summary		Delete a semaphore
+//	@Description	Deletes the semaphore and refuses its waiting requests. That fails while it has holders, unless \
+//	@Description	you pass `break`.
+//	@Description	If a template matches the name of a declared semaphore, the semaphore follows the template \
+//	@Description	instead. It then keeps its holders and waiting requests, unless you pass `break`.
+//	@ID				delete-semaphore
+//	@Tags			semaphores
+//	@Param			name	path	string	true	"The semaphore's name."
+//	@Param			break	query	bool	false	"If true, the semaphore is deleted even if it has holders, and their leases are broken."
+//	@Param			reason	query	string	false	"Why you delete it, in up to 200 bytes, for the list of events."
+//	@Success		204
+//	@Failure		404	{object}	api.Problem	"unknown_semaphore"
+//	@Failure		409	{object}	api.Problem	"semaphore_in_use"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Security		Bearer
+//	@Router			/v1/semaphores/{name} [delete]
+func (op *Handlers) DeleteSemaphore(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q struct {
+		Break  bool   `json:"break"`
+		Reason string `json:"reason"`
+	}
+	name := httpio.NameOf(r)
+	condition, err := op.conditionOf(r, name, op.semaphoreRev)
+	if err := cmp.Or(who.MayUse(name), err, httpio.Decode(w, r, &q)); err != nil {
+		return err
+	}
+	if err := checkReason(q.Reason); err != nil {
+		return err
+	}
+	before, err := op.engine.Semaphore(op.ctx, name)
+	if err != nil {
+		return err
+	}
+	var broken []*rules.Lease
+	err = op.engine.DeleteIf(op.ctx, name, condition, q.Break, func(l *rules.Lease) error {
+		broken = append(broken, l)
+		return who.MayEnd(l)
+	})
+	if err != nil {
+		return err
+	}
+	deleted := api.Event{
+		Type:       "semaphore_deleted",
+		Semaphore:  name,
+		Reason:     q.Reason,
+		Definition: describeSettings(&before.Definition),
+	}
+	op.events.Record(r, who, append(brokenLeaseEvents(deleted, broken), deleted)...)
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}
+
+// brokenLeaseEvents returns the audit events for the other semaphores that a delete affects. A lease may have permits
+// of both db and gpu, so deleting db also ends it on gpu. Each such semaphore gets one event, which names its newest
+// broken lease and counts them all. broken must have the newest lease first.
+func brokenLeaseEvents(deleted api.Event, broken []*rules.Lease) (auditEvents []api.Event) {
+	counts := map[string]int{}
+	reason := cmp.Or(deleted.Reason, "another of its semaphores was deleted")
+	for _, l := range broken {
+		for _, e := range eventlog.ForLease(l, "lease_broken", reason) {
+			counts[e.Semaphore]++
+			isNewest := counts[e.Semaphore] == 1
+			if isNewest && e.Semaphore != deleted.Semaphore {
+				auditEvents = append(auditEvents, e)
+			}
+		}
+	}
+	for i := range auditEvents {
+		auditEvents[i].Count = counts[auditEvents[i].Semaphore]
+	}
+	return auditEvents
+}
+
+// sendSemaphores answers with a page of the semaphores that begin with prefix and that the user may see. describe
+// converts each semaphore to an item.
+func sendSemaphores[T any](
+	op *Handlers, w http.ResponseWriter, who *auth.Principal, q httpio.PageQuery, prefix string, describe func(*engine.Semaphore) T,
+) error {
+	count, err := q.Size()
+	if err != nil {
+		return err
+	}
+	// A token for ci/* sees no other names, so the scan can skip them.
+	if tokenPrefix := commonPrefix(who.Semaphores); strings.HasPrefix(tokenPrefix, prefix) {
+		prefix = tokenPrefix
+	}
+	p := httpio.NewPager(count)
+	after := q.After
+	// One extra item shows whether there is a next page. Further batches are needed only if some names are hidden.
+	for batch := count + 1; ; batch = httpio.PageMax {
+		found, more, err := op.engine.AllSemaphores(op.ctx, prefix, after, batch)
+		if err != nil {
+			return err
+		}
+		for i := range found {
+			after = found[i].Name
+			if !who.Sees(after) {
+				continue
+			}
+			if !p.Add(after, describe(&found[i])) {
+				return p.Send(w)
+			}
+		}
+		if !more {
+			return p.Send(w)
+		}
+	}
+}
+
+// commonPrefix returns the prefix that all names which match any of the patterns share: "ci/" for ci/a* and ci/b.
+func commonPrefix(patterns []string) (prefix string) {
+	for i, pattern := range patterns {
+		if i == 0 {
+			prefix, _, _ = strings.Cut(pattern, "*")
+		}
+		for !strings.HasPrefix(pattern, prefix) {
+			prefix = prefix[:len(prefix)-1]
+		}
+	}
+	return prefix
+}

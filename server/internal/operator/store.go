@@ -1,0 +1,100 @@
+package operator
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/http"
+	"strconv"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/cluster"
+	"github.com/permitd/permitd/server/internal/eventlog"
+	"github.com/permitd/permitd/server/internal/httpio"
+)
+
+// UpgradeStatus says which storage format the cluster uses.
+type UpgradeStatus struct {
+	Format int `json:"format"` // The number of the storage format that the cluster uses.
+	Newest int `json:"newest"` // The newest format that this server's release knows.
+}
+
+// ShowUpgrade answers on every replica, since the leader may run an older release.
+//
+//	@Summary		Show the storage format
+//	@Description	If `format` is lower than `newest`, an upgrade has not been finished yet.
+//	@ID				upgrade-status
+//	@Tags			cluster
+//	@Produce		json
+//	@Success		200	{object}	UpgradeStatus
+//	@Security		Bearer
+//	@Router			/v1/upgrade [get]
+func (op *Handlers) ShowUpgrade(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
+	if op.engine.Format() == 0 {
+		return op.presenter.NoLeader()
+	}
+	return httpio.SendJSON(w, http.StatusOK, UpgradeStatus{op.engine.Format(), quorum.NewestFormat()})
+}
+
+// FinishUpgrade switches to the newest storage format. It can be repeated.
+//
+//	@Summary		Finish an upgrade
+//	@Description	Switches to the newest storage format. Servers of older releases cannot use the cluster afterwards.
+//	@ID				finish-upgrade
+//	@Tags			cluster
+//	@Produce		json
+//	@Success		200	{object}	UpgradeStatus
+//	@Failure		409	{object}	api.Problem	"upgrade_required: a server still runs an older release"
+//	@Security		Bearer
+//	@Router			/v1/upgrade/finish [post]
+func (op *Handlers) FinishUpgrade(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	ctx, cancel := context.WithTimeout(r.Context(), cluster.ElectionTimeout)
+	defer cancel()
+	before := op.engine.Format()
+	if err := op.engine.FinishUpgrade(ctx); err != nil {
+		if ctx.Err() != nil {
+			return engine.ErrNoLeader
+		}
+		return err
+	}
+	if op.engine.Format() != before {
+		reason := fmt.Sprintf("storage format %d → %d", before, op.engine.Format())
+		op.events.Record(r, who, api.Event{Type: "upgrade_finished", Reason: reason})
+	}
+	return op.ShowUpgrade(w, r, who)
+}
+
+// Backup sends all that is stored, as of one commit.
+//
+//	@Summary		Download a backup
+//	@Description	Returns a consistent copy of the store for `permitd restore`. Keep it safe, because it contains \
+//	@Description	the signing secret. It needs the scope `operate`.
+//	@ID				backup
+//	@Tags			cluster
+//	@Produce		octet-stream
+//	@Success		200	{file}	binary
+//	@Security		Bearer
+//	@Router			/v1/backup [get]
+func (op *Handlers) Backup(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	if who.Expires > 0 {
+		return api.NewProblem(api.KindForbidden,
+			"a backup has the signing secret, which would outlast a signed token; use a token of the tokens file")
+	}
+	image, err := op.engine.Snapshot(op.ctx)
+	if err != nil {
+		return err
+	}
+	var file bytes.Buffer
+	if err := quorum.WriteBackup(&file, image); err != nil {
+		return err
+	}
+	op.log.Info("operator", "act", "backup_taken",
+		"by", who.Name, eventlog.IssuerAttr(who), "address", op.trustedProxies.AddressOf(r, who), "bytes", file.Len())
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("Content-Length", strconv.Itoa(file.Len()))
+	_, _ = w.Write(file.Bytes()) // the client notices a short answer
+	return nil
+}

@@ -1,0 +1,301 @@
+package operator
+
+import (
+	"cmp"
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/eventlog"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/lint"
+)
+
+// This file has the handlers for templates. A semaphore that is not declared with a definition of its own follows the
+// most specific template that matches its name. So a new template deploy/eu/* "takes" the name deploy/eu/web from
+// deploy/*. Such effects are easy to overlook, so much of this file builds the warnings in the answer to a change.
+
+// Template defines every semaphore that matches its pattern and is not declared.
+type Template struct {
+	// The names that the template defines. `*` matches any text.
+	Pattern string `json:"pattern" example:"deploy/*"`
+	// The revision of the definition, which is also the `ETag`. It grows with each change.
+	Rev int64 `json:"rev"`
+	// When the definition was last changed.
+	ChangedAt time.Time `json:"changed_at"`
+	// The user who last changed the definition.
+	ChangedBy  string         `json:"changed_by,omitempty"`
+	Definition api.Definition `json:"definition"`
+	// Who paused the template, when and why. It is left out unless the template is paused.
+	Pause *api.Pause `json:"pause,omitempty"`
+	// True if a loss of data or a restore has emptied the quotas of its semaphores. A refill of the template or the
+	// next calendar period ends that.
+	Emptied bool `json:"emptied,omitempty"`
+	// After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
+	Warnings []string `json:"warnings,omitempty"`
+
+	// What a template with `observe_only` has seen, in all its semaphores together.
+	Observed *api.Observation `json:"observed,omitempty"`
+}
+
+func templateOf(t *rules.Template) Template {
+	return Template{
+		Pattern:    t.Pattern,
+		Rev:        t.Rev,
+		ChangedAt:  t.ChangedAt.UTC().Truncate(time.Millisecond),
+		ChangedBy:  t.ChangedBy,
+		Definition: api.DefinitionOf(&t.Definition),
+		Pause:      api.PauseOf(&t.Definition),
+		Emptied:    t.Emptied,
+		Observed:   api.ObservationOf(t.Observed),
+	}
+}
+
+// patternOf returns the pattern in the path, or the query parameter "name" if the path has "-". It returns an error
+// unless the token covers the pattern, which means that it is valid for every name that the pattern can match.
+func patternOf(r *http.Request, who *auth.Principal) (string, error) {
+	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and decode read it there.
+	pattern := httpio.NameOf(r)
+	// Sees takes the pattern as a name, so a token for deploy/* covers deploy/eu/*, but not the other way round.
+	if !who.Sees(pattern) {
+		return "", api.NewProblem(api.KindForbidden,
+			"the token of %s is not for all semaphores that %s can match; use a narrower pattern, or a token that is for all of them",
+			who.Name, pattern)
+	}
+	return pattern, nil
+}
+
+// visibleTemplates returns the templates that the token covers, sorted by pattern.
+func (op *Handlers) visibleTemplates(who *auth.Principal) ([]Template, error) {
+	all, err := op.engine.Templates(op.ctx)
+	var visible []Template
+	for i := range all {
+		if who.Sees(all[i].Pattern) {
+			visible = append(visible, templateOf(&all[i]))
+		}
+	}
+	return visible, err
+}
+
+// ListTemplates lists the templates that the token covers.
+//
+//	@Summary		List templates
+//	@Description	A template is one definition for all semaphores whose names match a pattern, such as `deploy/*`.
+//	@ID				list-templates
+//	@Tags			semaphores
+//	@Param			count	query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
+//	@Param			after	query	string	false	"The value of `next` from the previous page."
+//	@Produce		json
+//	@Success		200	{object}	api.List[Template]
+//	@Security		Bearer
+//	@Router			/v1/templates [get]
+func (op *Handlers) ListTemplates(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var q httpio.PageQuery
+	if err := httpio.Decode(w, r, &q); err != nil {
+		return err
+	}
+	count, err := q.Size()
+	if err != nil {
+		return err
+	}
+	all, err := op.engine.Templates(op.ctx)
+	if err != nil {
+		return err
+	}
+	p := httpio.NewPager(count)
+	for i := range all {
+		pattern := all[i].Pattern
+		if pattern <= q.After || !who.Sees(pattern) {
+			continue
+		}
+		if !p.Add(pattern, templateOf(&all[i])) {
+			break
+		}
+	}
+	return p.Send(w)
+}
+
+// GetTemplate reads a template.
+//
+//	@Summary		Read a template
+//	@Description	Returns the template's definition. `/v1/overview` has the totals of its semaphores.
+//	@ID				get-template
+//	@Tags			semaphores
+//	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Produce		json
+//	@Success		200	{object}	Template
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern} [get]
+func (op *Handlers) GetTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	pattern, err := patternOf(r, who)
+	if err != nil {
+		return err
+	}
+	found, err := op.engine.Template(op.ctx, pattern)
+	if err != nil {
+		return err
+	}
+	w.Header().Set("ETag", etag(found.Rev))
+	return httpio.SendJSON(w, http.StatusOK, templateOf(&found))
+}
+
+// PutTemplate creates or replaces a template.
+//
+//	@Summary		Create a template, or replace its definition
+//	@Description	The definition applies to all semaphores that match the pattern and are not declared, including \
+//	@Description	those that exist already.
+//	@ID				put-template
+//	@Tags			semaphores
+//	@Param			pattern			path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			definition		body	api.Definition	true	"The whole definition. Settings that you leave out get their defaults."
+//	@Param			If-Match		header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			If-None-Match	header	string			false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
+//	@Produce		json
+//	@Success		200	{object}	Template
+//	@Success		201	{object}	Template
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		409	{object}	api.Problem	"upgrade_required"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Failure		422	{object}	api.Problem	"invalid_definition"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern} [put]
+func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	var d api.Definition
+	pattern, forbidden := patternOf(r, who)
+	condition, err := op.conditionOf(r, pattern, op.templateRev)
+	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &d)); err != nil {
+		return err
+	}
+	return op.storeTemplate(w, r, who, pattern, &d, condition)
+}
+
+// storeTemplate creates or replaces a template, records that in the audit log, and answers with the template.
+func (op *Handlers) storeTemplate(
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, pattern string, d *api.Definition, c engine.Condition,
+) error {
+	want, err := op.checkDefinition(d)
+	if err != nil {
+		return err
+	}
+	before, lookupErr := op.engine.Template(op.ctx, pattern)
+	existed := lookupErr == nil
+	var callerLimitWarnings []string
+	if !existed && want.ObserveOnly {
+		// This must come before the change, which replaces the callers' limits by that of the template.
+		callerLimitWarnings = op.warnOfCallerLimits(who, pattern)
+	}
+	mayHaveSpent := !existed && op.takesUsedNames(pattern) // The change may drop the balances that show this.
+	put, created, err := op.engine.PutTemplate(op.ctx, pattern, want, c, who.Name)
+	if err != nil {
+		return api.InvalidDefinition(err)
+	}
+	status := http.StatusOK
+	auditEvent := api.Event{Type: "template_put", Template: pattern, Rev: put.Rev}
+	if created {
+		status = http.StatusCreated
+		auditEvent.Definition = describeSettings(&put.Definition)
+	} else if existed {
+		auditEvent.Reason = describeChanges(&before.Definition, &put.Definition)
+		auditEvent.PreviousPolicy = eventlog.PreviousPolicyOf(&before.Definition, &put.Definition)
+	}
+	auditEvent.Reason = withPauseReason(auditEvent.Reason, d.PauseReason)
+	op.events.Record(r, who, auditEvent)
+	w.Header().Set("ETag", etag(put.Rev))
+	answer := templateOf(&put)
+	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
+	const isTemplate = true
+	answer.Warnings = warningsOf(r, isTemplate, d, &engine.Semaphore{Definition: before.Definition}, after)
+	if created {
+		takenWarnings := op.warnOfTakenNames(who, pattern, &answer.Definition, mayHaveSpent)
+		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, callerLimitWarnings)
+	}
+	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
+		answer.Warnings = append(answer.Warnings, lint.PauseReplaced(pattern))
+	}
+	if setsHoldMax(&before.Definition, &put.Definition) {
+		answer.Warnings = append(answer.Warnings, op.warnOfEndlessLeases(who, pattern)...)
+	}
+	missed := op.warnOfExceptions(r, who, pattern, d, &before.Definition, &put.Definition)
+	answer.Warnings = append(answer.Warnings, missed...)
+	return httpio.SendJSON(w, status, answer)
+}
+
+// PatchTemplate changes the fields that are given.
+//
+//	@Summary		Change some settings of a template
+//	@Description	Changes only the settings that you name, in the same way as a PATCH of a semaphore.
+//	@ID				patch-template
+//	@Tags			semaphores
+//	@Param			pattern		path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			definition	body	api.Definition	true	"The settings to change. With `null`, a setting returns to its default."
+//	@Param			If-Match	header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Produce		json
+//	@Success		200	{object}	Template
+//	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Failure		422	{object}	api.Problem	"invalid_definition"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern} [patch]
+func (op *Handlers) PatchTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	pattern, forbidden := patternOf(r, who)
+	condition, invalid := op.conditionOf(r, pattern, op.templateRev)
+	patch, err := httpio.ReadParameters(w, r, &api.Definition{})
+	if err := cmp.Or(forbidden, invalid, err); err != nil {
+		return err
+	}
+	for try := 1; ; try++ {
+		before, err := op.engine.Template(op.ctx, pattern)
+		if err != nil {
+			return err
+		}
+		d, err := api.ApplyPatch(&before.Definition, patch)
+		if err != nil {
+			return err
+		}
+		err = op.storeTemplate(w, r, who, pattern, &d, engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)})
+		// Try again after a concurrent change, unless the client has asked for a particular revision.
+		if !errors.Is(err, errRevMismatch) || condition.IfRev > 0 || try == patchTries {
+			return err
+		}
+	}
+}
+
+// DeleteTemplate removes a template.
+//
+//	@Summary		Delete a template
+//	@Description	No lease ends. Each of the template's semaphores follows the next best template that matches it.
+//	@ID				delete-template
+//	@Tags			semaphores
+//	@Param			pattern		path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Param			If-Match	header	string	false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Success		204
+//	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
+//	@Security		Bearer
+//	@Router			/v1/templates/{pattern} [delete]
+func (op *Handlers) DeleteTemplate(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	pattern, forbidden := patternOf(r, who)
+	condition, err := op.conditionOf(r, pattern, op.templateRev)
+	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &struct{}{})); err != nil {
+		return err
+	}
+	before, err := op.engine.Template(op.ctx, pattern)
+	if err != nil {
+		return err
+	}
+	if err := op.engine.DeleteTemplate(op.ctx, pattern, condition); err != nil {
+		return err
+	}
+	auditEvent := api.Event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
+	op.events.Record(r, who, auditEvent)
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}

@@ -1,0 +1,224 @@
+package operator
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/lint"
+)
+
+// This file builds the warnings in the answer to a change that is valid, but may not do what the operator meant. Package
+// lint has their texts. The effects of a template are easy to overlook: a new template deploy/eu/* "takes" the name
+// deploy/eu/web from deploy/*, for example.
+
+// warningsOf returns warnings about a change that is valid, but may not do what the operator meant. given is the
+// definition from the request. A template is passed as two made-up semaphores, with its pattern as after.Name.
+func warningsOf(
+	r *http.Request, isTemplate bool, given *api.Definition, before, after *engine.Semaphore,
+) (warnings []string) {
+	old, next := api.DefinitionOf(&before.Definition), api.DefinitionOf(&after.Definition)
+	for _, w := range lint.Definition(after.Name, isTemplate, next) {
+		warnings = append(warnings, w.Text)
+	}
+	if after.Status.Emptied {
+		warnings = append(warnings, lint.Emptied(after.Name, isTemplate))
+	}
+	if after.Status.HasEndlessLease && setsHoldMax(&before.Definition, &after.Definition) {
+		warnings = append(warnings, lint.EndlessLeases(lint.Names{Shown: []string{after.Name}}))
+	}
+	status := api.LimitsStatusOf(before)
+	left := lint.WithoutTopUps(status.Balances, status.TopUps)
+	warnings = append(warnings, lint.Forgotten(after.Name, old, next, left)...)
+	warnings = append(warnings, lint.Lifted(after.Name, old, next)...)
+	if r.Method == http.MethodPatch {
+		warnings = append(warnings, lint.LimitAdded(after.Name, old, next)...)
+		warnings = append(warnings, lint.Edit(after.Name, old, next)...)
+	}
+	if r.Method == http.MethodPut && old.ObserveOnly && !next.ObserveOnly {
+		warnings = append(warnings, lint.Enforced(after.Name))
+	}
+	if r.Method == http.MethodPut && before.Template != "" {
+		defaults := api.DefinitionOf(new(engine.Definition{}.WithDefaults()))
+		warnings = append(warnings, lint.Dropped(after.Name, defaults, old, next)...)
+	}
+	// A whole new list of disabled slots may enable a slot by accident. A client that sends If-Match has read the old
+	// list, so it needs no warning.
+	if !given.HadSlotChanges() && r.Header.Get("If-Match") == "" {
+		warnings = append(warnings, api.ReenabledSlotWarnings(&old, &next)...)
+	}
+	if given.HadRelativeAmount() {
+		warnings = append(warnings, httpio.WarnOfIgnoredKey(r, "a relative change")...)
+	}
+	existing := old.Limits
+	warnings = slices.Concat(warnings,
+		warnOfUnknownRemovals("budget", given.Budgets, existing.Budgets),
+		warnOfUnknownRemovals("share override", given.ShareOverrides, existing.ShareOverrides))
+	for _, share := range slices.Sorted(maps.Keys(given.ShareBudgets)) {
+		what := "budget of the tenant " + share + " named"
+		warnings = append(warnings,
+			warnOfUnknownRemovals(what, given.ShareBudgets[share], existing.ShareBudgets[share])...)
+	}
+	return warnings
+}
+
+// setsHoldMax reports whether a change adds a hold_max or alters its value.
+func setsHoldMax(before, after *engine.Definition) bool {
+	return after.HoldMax > 0 && after.HoldMax != before.HoldMax
+}
+
+// warnOfUnknownRemovals warns of the entries that given removes with null, although existing lacks them. Their names
+// are probably misspelt. what is the kind of entry, such as "budget".
+func warnOfUnknownRemovals[T any](what string, given, existing map[string]*T) (warnings []string) {
+	for _, name := range slices.Sorted(maps.Keys(given)) {
+		if given[name] == nil && existing[name] == nil {
+			warnings = append(warnings, fmt.Sprintf("there is no %.300s %.300q to remove", what, name))
+		}
+	}
+	return warnings
+}
+
+// searchForWarning returns up to lint.SearchMax semaphores whose names begin with the text before the pattern's first
+// *. It returns none after an error, since a change must not fail just because a warning cannot be built.
+func (op *Handlers) searchForWarning(pattern string) []engine.Semaphore {
+	prefix, _, _ := strings.Cut(pattern, "*")
+	found, _, _ := op.engine.Semaphores(op.ctx, prefix, "", lint.SearchMax)
+	return found
+}
+
+// warnOfEndlessLeases names the template's semaphores that have a lease without expiry, which a new hold_max does not
+// end.
+func (op *Handlers) warnOfEndlessLeases(who *auth.Principal, pattern string) []string {
+	found := slices.DeleteFunc(op.searchForWarning(pattern), func(sem engine.Semaphore) bool {
+		return sem.Template != pattern || !sem.Status.HasEndlessLease
+	})
+	if len(found) == 0 {
+		return nil
+	}
+	return []string{lint.EndlessLeases(namesFor(who, nil, found))}
+}
+
+// warnOfExceptions warns of the semaphores and templates that override the template of pattern, so that its change has
+// not reached them. given is the definition from the request. The warnings depend on the change:
+//
+//   - A pause or a resume names what is still in the opposite state.
+//   - Switching observe_only off names what still only observes, and so enforces no limit.
+//   - Any other PATCH names all overriding templates and declared semaphores.
+func (op *Handlers) warnOfExceptions(
+	r *http.Request, who *auth.Principal, pattern string, given *api.Definition, before, after *engine.Definition,
+) (warnings []string) {
+	setsPause := given.NamedPause() || before.Paused != after.Paused
+	endsTrial := before.ObserveOnly && !after.ObserveOnly
+	// A PUT does not count, because `permitd import` sends PUTs, and its file lists the exceptions itself.
+	edits := r.Method == http.MethodPatch && !setsPause && describeChanges(before, after) != ""
+	if !setsPause && !endsTrial && !edits {
+		return nil
+	}
+	found, err := op.exceptionsTo(pattern)
+	if err != nil { // The change is made, so its answer must not fail.
+		return []string{"the server could not check whether the change has reached all names of " + pattern}
+	}
+	if setsPause {
+		warnings = found.pauseWarnings(who, pattern, after.Paused)
+	}
+	found.semaphores = found.declared()
+	if endsTrial {
+		found = found.filter(func(d *engine.Definition) bool { return d.ObserveOnly })
+		var names []string
+		for _, sem := range found.semaphores {
+			names = append(names, sem.Name)
+		}
+		warnings = append(warnings, lint.LeftObserving(pattern, names, who.May(auth.ScopeRead) == nil)...)
+		found.semaphores = nil // They have their warning, so only the templates are left to name.
+	}
+	if endsTrial || edits {
+		names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.semaphores)
+		warnings = append(warnings, lint.Missed("change", pattern, names)...)
+	}
+	return warnings
+}
+
+// warnOfCallerLimits returns the warning for a template with observe_only that is about to be created. Say callers pass
+// the limit 1 when they acquire ci/a. The new template ci/* overrides that limit, and enforces none itself.
+func (op *Handlers) warnOfCallerLimits(who *auth.Principal, pattern string) []string {
+	all, _ := op.engine.Templates(op.ctx) // An error only affects the warning, so it must not fail the change.
+	coversPattern := func(t rules.Template) bool { return rules.Matches(t.Pattern, pattern) }
+	if slices.ContainsFunc(all, coversPattern) {
+		return nil // A wider template overrides the callers' limits already.
+	}
+	if who.May(auth.ScopeRead) != nil {
+		return []string{lint.CallerLimitsLifted(pattern, nil)}
+	}
+	limits := map[string]int{}
+	for _, sem := range op.searchForWarning(pattern) {
+		hasCallerLimit := !sem.Declared && sem.Template == ""
+		if hasCallerLimit && rules.Matches(pattern, sem.Name) {
+			limits[sem.Name] = sem.Definition.Limit
+		}
+	}
+	return []string{lint.CallerLimitsLifted(pattern, limits)}
+}
+
+// takesUsedNames reports whether a new template would take a name from another template that is in use or has a
+// balance. If it cannot tell, it reports true.
+func (op *Handlers) takesUsedNames(pattern string) bool {
+	all, err := op.engine.Templates(op.ctx)
+	all = slices.DeleteFunc(all, func(t rules.Template) bool { return !lint.TakesNames(pattern, t.Pattern) })
+	if len(all) == 0 {
+		return err != nil
+	}
+	declared := map[string]bool{}
+	for _, sem := range op.searchForWarning(pattern) {
+		declared[sem.Name] = sem.Declared
+	}
+	isTaken := func(b rules.ShareBalance) bool { return rules.Matches(pattern, b.Semaphore) && !declared[b.Semaphore] }
+	return slices.ContainsFunc(all, func(t rules.Template) bool {
+		names, err := op.engine.TemplateBalances(op.ctx, t.Pattern, "", lint.SearchMax)
+		return err != nil || len(names) == lint.SearchMax || slices.ContainsFunc(names, isTaken)
+	})
+}
+
+// warnOfTakenNames says which limits, pauses and balances end because the new template d takes names from other
+// templates. The token need not cover those templates. A token without the scope read learns only that something ends.
+func (op *Handlers) warnOfTakenNames(
+	who *auth.Principal, pattern string, d *api.Definition, mayHaveSpent bool,
+) (warnings []string) {
+	all, _ := op.engine.Templates(op.ctx) // The change is made, so its answer must not fail.
+	var paused []string
+	var wider *rules.Template // This is the most specific other template that covers the whole pattern.
+	for _, t := range all {
+		if !lint.TakesNames(pattern, t.Pattern) {
+			continue
+		}
+		if mayHaveSpent {
+			warnings = append(warnings, lint.Forgotten(pattern, api.DefinitionOf(&t.Definition), d, nil)...)
+		}
+		warnings = append(warnings, lint.Lifted(pattern, api.DefinitionOf(&t.Definition), d)...)
+		if t.Definition.Paused && !d.Paused {
+			paused = append(paused, t.Pattern)
+		}
+		coversPattern := rules.Matches(t.Pattern, pattern)
+		if coversPattern && (wider == nil || rules.ComparePatterns(t.Pattern, wider.Pattern) < 0) {
+			wider = &t
+		}
+	}
+	if wider != nil && who.Sees(wider.Pattern) {
+		defaults := api.DefinitionOf(new(engine.Definition{}.WithDefaults()))
+		before := api.DefinitionOf(&wider.Definition)
+		warnings = append(warnings, lint.DroppedFromWider(pattern, wider.Pattern, defaults, before, d)...)
+	}
+	if paused != nil {
+		warnings = append(warnings, lint.NoLongerPaused(pattern, paused))
+	}
+	if len(warnings) > 0 && who.May(auth.ScopeRead) != nil {
+		return []string{pattern + " takes names from another template, whose pause, limits or balances no longer apply to them"}
+	}
+	return warnings
+}

@@ -1,0 +1,13 @@
+package watch_test
+
+import "github.com/permitd/permitd/server/internal/apitest"
+
+// Nearly every test uses these names of package apitest.
+const (
+	db     = apitest.DB
+	ops    = apitest.Ops
+	ci     = apitest.CI
+	asText = apitest.AsText
+)
+
+type message = apitest.Message

@@ -1,0 +1,95 @@
+package tests
+
+import (
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/servertest"
+)
+
+// FleetLock is the protocol by which machines take turns to reboot: pre-reboot takes a permit of the machine's group,
+// and steady-state gives it back.
+//
+// s.ExpectStatus sends a request, checks the status of the response, and returns its body.
+
+const fromMachine = "fleet-lock-protocol: true"
+
+// machine returns the body of a request from a machine of the group workers. Its field "later" is unknown to the
+// server, which must ignore it.
+func machine(id string) string {
+	return fmt.Sprintf(`{"client_params":{"id":%q,"group":"workers"},"later":1}`, id)
+}
+
+func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	ask := func(status int, what, id string) string {
+		t.Helper()
+		return s.ExpectStatus(status, "POST", "/fleetlock/v1/"+what, machine(id), fromMachine)
+	}
+	ask(200, "steady-state", "a") // This works before the semaphore exists.
+
+	// Five requests of one machine take one permit, so a limit of 2 leaves room for b, but not for c.
+	var asked sync.WaitGroup
+	for range 5 {
+		asked.Go(func() { ask(200, "pre-reboot", "a") })
+	}
+	asked.Wait()
+	s.ExpectStatus(200, "PATCH", "/v1/semaphores/fleetlock%2Fworkers", "limit=2")
+	ask(200, "pre-reboot", "b")
+	var refused struct{ Kind, Value string }
+	assert.MustUnmarshal(t, ask(409, "pre-reboot", "c"), &refused)
+	if refused.Kind != api.KindFleetLockFull || !strings.Contains(refused.Value, "2 of 2") {
+		t.Errorf(`got %+v, want %s with "2 of 2"`, refused, api.KindFleetLockFull)
+	}
+
+	// A machine can repeat its release, and reboot again immediately.
+	for range 3 {
+		ask(200, "steady-state", "a")
+		ask(200, "steady-state", "a")
+		ask(200, "pre-reboot", "a")
+	}
+	ask(409, "pre-reboot", "c")
+
+	// The leases never expire.
+	leases := s.ExpectStatus(200, "GET", "/v1/leases", "")
+	assert.Contains(t, leases, `"via":"fleetlock"`)
+	assert.Lacks(t, leases, "ends_in_ms")
+}
+
+func TestWhatIsNoFleetLockIsRefusedAsItsClientsReadIt(t *testing.T) {
+	t.Parallel()
+	s, _ := servertest.ServeTokens(t)
+	for name, test := range map[string]struct {
+		status                    int
+		token, body, header, kind string
+	}{
+		"a valid request":  {200, "ops-token", machine("a"), fromMachine, ""},
+		"an unknown token": {401, "other", machine("a"), fromMachine, api.KindUnauthenticated},
+		"a narrow token":   {403, "ci-token", machine("a"), fromMachine, api.KindForbidden},
+		"a wrong header":   {400, "ops-token", machine("a"), "fleet-lock-protocol: yes", api.KindBadRequest},
+		"no id":            {400, "ops-token", machine(""), fromMachine, api.KindBadRequest},
+		"an invalid group": {
+			400, "ops-token", `{"client_params":{"id":"a","group":"a/b"}}`, fromMachine, api.KindBadRequest,
+		},
+		"a form": {400, "ops-token", "id=a", fromMachine, api.KindBadRequest},
+	} {
+		// A machine has its token in the URL, http://zincati:TOKEN@HOST/fleetlock, and so sends it as a password.
+		inURL := base64.StdEncoding.EncodeToString([]byte("zincati:" + test.token))
+		text := s.ExpectStatus(test.status, "POST", "/fleetlock/v1/pre-reboot", test.body, test.header,
+			"Authorization: Basic "+inURL)
+		if test.status == 200 {
+			continue
+		}
+		var refusal struct{ Kind, Value string }
+		assert.MustUnmarshal(t, text, &refusal)
+		if refusal.Kind != test.kind || refusal.Value == "" {
+			t.Errorf("%s: got %s, want the kind %s and a value", name, text, test.kind)
+		}
+	}
+}

@@ -1,0 +1,62 @@
+package tests
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/server"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/apitest"
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/servertest"
+	"github.com/permitd/permitd/server/internal/testio"
+)
+
+// These tests cover the list of waiters, and ending a lease by its path.
+//
+// s.ExpectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
+// lease string, which has the form ID.SECRET. The constant db is the path /v1/semaphores/db.
+
+func TestWhoWaitsIsListedInOrder(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	s.MustAcquire("db", "limit=2&permits=2")
+	for i, priority := range []int{0, 0, 5} {
+		go s.DoRequest("POST", db+"/acquire", fmt.Sprintf("wait=1m&holder=%d&priority=%d", i, priority))
+		s.AwaitWaiting(i + 1)
+	}
+
+	var line api.List[api.WaiterInfo]
+	assert.MustUnmarshal(t, s.ExpectStatus(200, "GET", db+"/waiters", ""), &line)
+	var got []string
+	for _, w := range line.Items {
+		got = append(got, fmt.Sprintf("holder %s wants %v, %d ahead", w.Holder, w.Permits, w.Ahead))
+	}
+	assert.Equal(t, "waiters", got, []string{
+		"holder 2 wants map[db:1], 0 ahead",
+		"holder 0 wants map[db:1], 1 ahead",
+		"holder 1 wants map[db:1], 2 ahead",
+	})
+	s.ExpectStatus(204, "DELETE", db+"?break=true", "") // This ends the waiting requests.
+}
+
+func TestAWholeLeaseStringEndsItsLeaseAndIsNotLogged(t *testing.T) {
+	t.Parallel()
+	var log testio.Buffer
+	s := servertest.Serve(t, func(c *server.Config) { c.Log, c.LogRequests = log.Logger(), true })
+	broken, revoked := s.MustAcquire("a%2Fb", "limit=2"), s.MustAcquire("a%2Fb", "")
+
+	s.ExpectStatus(200, "DELETE", apitest.PathOfName("a/b")+"/leases/"+broken, "")
+	s.ExpectStatus(200, "POST", apitest.PathOfName("a/b")+"/leases/"+revoked+"/revoke", "")
+	s.ExpectStatus(404, "GET", apitest.PathOfName(revoked), "")
+
+	if held := s.Status("a%2Fb").Leases; held != 1 {
+		t.Errorf("got %d leases, want only the revoked one", held)
+	}
+	for _, lease := range []string{broken, revoked} {
+		id, secret, _ := strings.Cut(lease, ".")
+		assert.Contains(t, log.String(), "/leases/"+id)
+		assert.Lacks(t, log.String(), secret)
+	}
+}
