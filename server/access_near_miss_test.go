@@ -19,8 +19,8 @@ import (
 
 // These tests try requests that come close to what an access rule allows.
 //
-// servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
-// everything, ci may only lease db and ci/*, and team has all scopes for team/*. The constant db is the path
+// servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops
+// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*. The constant db is the path
 // /v1/semaphores/db.
 
 // Anybody can register a name that resembles an allowed one, and rebind it to the server's address.
@@ -79,7 +79,8 @@ func TestAForwardedSignatureHoldsOnlyForItsMethodAndURI(t *testing.T) {
 	t.Parallel()
 	s, _ := servertest.ServeTokens(t)
 	for _, request := range []string{"GET " + db, apitest.HashOf("GET " + db)} {
-		signed, err := s.Auth().Sign(&auth.Principal{Name: "ann", Scopes: []string{auth.ScopeRead}, For: request}, "forward")
+		signed, err := s.Auth().Sign(&auth.Principal{Name: "ann", Scopes: []string{auth.ScopeRead}, For: request},
+			"forward")
 		testenv.NoError(t, err)
 		header := cluster.ForwardedHeader + ": " + signed
 

@@ -41,12 +41,13 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	if cluster.IsForwarded(r) {
-		_, err := s.cluster.VerifyForwarded(r) // The replica that forwarded the request has checked its Host and Origin.
+		// The replica that forwarded the request has checked its Host and Origin.
+		_, err := s.cluster.VerifyForwarded(r)
 		return err
 	}
 	if !s.servesHost(r.Host) {
-		return api.NewProblem(api.KindWrongHost, "this server does not serve the host name %s; --allow-host allows others",
-			r.Host)
+		return api.NewProblem(api.KindWrongHost,
+			"this server does not serve the host name %s; --allow-host allows others", r.Host)
 	}
 	p := r.URL.EscapedPath()
 	mayNeedCleaning := strings.Contains(p, "//") || strings.Contains(p, "/.")
@@ -83,7 +84,8 @@ func (s *Server) servesHost(host string) bool {
 // What pages of allowed origins may send and read (CORS).
 const (
 	corsMethods = "GET, HEAD, POST, PUT, PATCH, DELETE"
-	corsHeaders = "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID, " + api.CallHeader
+	corsHeaders = "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID, " +
+		api.CallHeader
 	corsExposes = "ETag, Retry-After, RateLimit, RateLimit-Policy, Permitd-Place, X-Request-Id"
 	// corsMaxAge is the number of seconds for which a browser may cache a preflight.
 	corsMaxAge = "600"

@@ -122,7 +122,8 @@ func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 		"ftp://app.example", "htp://app.example", "htttps://app.example", "ws://app.example", "WSS://app.example",
 		"file://app.example", "//app.example", "localhost:3000",
 	} {
-		if _, err := server.New(server.Config{AllowOrigins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
+		_, err := server.New(server.Config{AllowOrigins: []string{origin}})
+		if err == nil || !strings.Contains(err.Error(), origin) {
 			t.Errorf("got the error %v, want one that names %q", err, origin)
 		}
 	}

@@ -33,8 +33,9 @@ import (
 // Near a limit of connections or memory, the server refuses the heaviest user, who takes the most, and serves the
 // others.
 //
-// servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease. s.open opens a
-// lease channel, on which expect awaits a message of the given type. The constant db is the path /v1/semaphores/db.
+// servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease.
+// s.Open opens a lease channel, on which Expect awaits a message of the given type. The constant db is the path
+// /v1/semaphores/db.
 
 const (
 	// leaseBytes is roughly what the engine counts for a lease of these tests, with its texts.
@@ -52,7 +53,8 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 	testenv.Long(t)
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	const maxConnections = 32 // Other users may exceed it by an eighth, which is 4.
-	s := servertest.ServeOn(t, nodes, servertest.WithUsers(t), func(c *server.Config) { c.MaxConnections = maxConnections })
+	s := servertest.ServeOn(t, nodes, servertest.WithUsers(t),
+		func(c *server.Config) { c.MaxConnections = maxConnections })
 	lease := s.ExpectStatus(200, "POST", db+"/acquire", "limit=9&ttl=1h", ci, "Accept: text/plain")
 	for range maxConnections {
 		s.Open(ci).Expect("welcome")
@@ -110,7 +112,8 @@ func TestWhileMemoryIsLowTheHeaviestUserGetsNoMoreOfAnything(t *testing.T) {
 	t.Parallel()
 	// ci has more than the thirty-second of each limit that even the heaviest user keeps, and is far from both limits.
 	const memoryLimit, maxConnections = 20 << 20, 100
-	s := servertest.Serve(t, servertest.WithUsers(t), func(c *server.Config) { c.MemoryLimit, c.MaxConnections = memoryLimit, maxConnections })
+	s := servertest.Serve(t, servertest.WithUsers(t),
+		func(c *server.Config) { c.MemoryLimit, c.MaxConnections = memoryLimit, maxConnections })
 	for range leasesIn(memoryLimit) / 8 {
 		s.ExpectStatus(200, "POST", db+"/acquire", "limit=999&ttl=1h", ci)
 	}
@@ -164,9 +167,12 @@ func TestHalfSentMessagesCountForTheirUser(t *testing.T) {
 	t.Parallel()
 	const (
 		stuckMessages = 16
-		bufferBytes   = stuckMessages * channel.MessageBytesMax // A half-sent message counts as the largest possible one.
-		memoryLimit   = 16 * bufferBytes                        // The buffers get a sixteenth, which these messages fill.
-		leases        = 100                                     // They make the list of leases too large to go uncounted.
+		// A half-sent message counts as the largest possible one.
+		bufferBytes = stuckMessages * channel.MessageBytesMax
+		// The buffers get a sixteenth, which these messages fill.
+		memoryLimit = 16 * bufferBytes
+		// They make the list of leases too large to go uncounted.
+		leases = 100
 	)
 	s := servertest.Serve(t, servertest.WithUsers(t), func(c *server.Config) { c.MemoryLimit = memoryLimit })
 	for range leases {

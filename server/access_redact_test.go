@@ -27,7 +27,7 @@ import (
 // To find leaks, a test plants marked texts wherever the server keeps a text. It then reads every route and topic with
 // tokens of different rights, and compares the markers that each token sees with those that it may see.
 //
-// The header ops carries a token for everything, and team one for team/*. s.signed(issuer, rights) returns the header
+// The header ops carries a token for everything, and team one for team/*. s.Signed(issuer, rights) returns the header
 // of a new signed token.
 
 // A text that begins with foreign- belongs to semaphores outside of team/*. One that begins with private- needs the
@@ -216,7 +216,8 @@ func readEverything(s *servertest.Replica, token string) map[string]string {
 		for m["ref"] != topic {
 			m = w.Next(topic)
 		}
-		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), strings.TrimPrefix(topic, api.SemaphoreTopicPrefix), "")
+		name := strings.TrimPrefix(topic, api.SemaphoreTopicPrefix)
+		answers["watch "+topic] = strings.ReplaceAll(fmt.Sprint(m), name, "")
 	}
 	return answers
 }
@@ -224,7 +225,8 @@ func readEverything(s *servertest.Replica, token string) map[string]string {
 func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	s := servertest.Serve(t, servertest.WithPolicies(t), func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry)) })
+	s := servertest.Serve(t, servertest.WithPolicies(t),
+		func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry)) })
 	markedScene(s)
 	const private = "private-log private-note private-panic private-reason"
 	const foreign = "foreign-break foreign-budget foreign-config foreign-db foreign-description foreign-holder " +
@@ -304,7 +306,8 @@ func TestANarrowTokenSeesAllOfItsOwnAndNothingElse(t *testing.T) {
 		if first.Next == nil {
 			t.Fatalf("%s: got %s, want a next page", path, firstText)
 		}
-		secondText := s.ExpectStatus(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "", servertest.Narrow)
+		secondText := s.ExpectStatus(200, "GET", path+"?count=1&after="+url.QueryEscape(*first.Next), "",
+			servertest.Narrow)
 		assert.MustUnmarshal(t, secondText, &second)
 
 		assert.Contains(t, firstText, `"a/1`)

@@ -36,8 +36,9 @@ import (
 // These tests cover what happens to open waits, watches and streams when a token loses its rights, or when the
 // cluster's secret is rotated.
 //
-// apitest.OpsEntry, apitest.CIEntry and apitest.DBEntry are lines of a token file, and the headers ops, ci and dba carry their tokens. A lease
-// channel is closed with the code 4401 if its token is invalid. The constant db is the path /v1/semaphores/db.
+// apitest.OpsEntry, apitest.CIEntry and apitest.DBEntry are lines of a token file, and the headers ops, ci and dba
+// carry their tokens. A lease channel is closed with the code 4401 if its token is invalid. The constant db is the path
+// /v1/semaphores/db.
 
 // tokenEnd is a way in which the token of a user of db stops being enough.
 type tokenEnd struct {
@@ -54,8 +55,11 @@ type tokenEnd struct {
 var ends = map[string]tokenEnd{
 	"removed":          {kind: api.KindUnauthenticated},
 	"other semaphores": {entry: strings.Replace(apitest.DBEntry, "[db]", "[other]", 1), kind: api.KindForbidden},
-	"other scopes":     {entry: strings.Replace(apitest.DBEntry, "lease, operate, read", "operate", 1), kind: api.KindForbidden},
-	"issuer removed":   {signed: true, kind: api.KindUnauthenticated},
+	"other scopes": {
+		entry: strings.Replace(apitest.DBEntry, "lease, operate, read", "operate", 1),
+		kind:  api.KindForbidden,
+	},
+	"issuer removed": {signed: true, kind: api.KindUnauthenticated},
 	"issuer narrowed": {
 		signed: true,
 		entry:  strings.Replace(apitest.DBEntry, "[db]", "[other]", 1),
@@ -146,7 +150,8 @@ func TestRoutesMessagesAndStreamsEndWithTheirToken(t *testing.T) {
 // check starts count servers. At the last one, the user holds db, waits for it in three ways, and follows the events in
 // two. When the token ends, all of that must end except the lease.
 func (end tokenEnd) check(t *testing.T, count int) {
-	servers := servertest.ServeReplicas(t, count, func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry + apitest.DBEntry)) })
+	servers := servertest.ServeReplicas(t, count,
+		func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry + apitest.DBEntry)) })
 	s := servers[count-1]
 	token := dba
 	if end.signed {
@@ -208,7 +213,8 @@ func expectEndOfWatch(w *apitest.Channel, kind string) {
 func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := servertest.ServeOnVirtualTime(t, func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.DBEntry)) })
+		s := servertest.ServeOnVirtualTime(t,
+			func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.DBEntry)) })
 		start := time.Now()
 		token := s.Signed(dba, "ttl=5s&scopes=lease,read")
 		lease := s.ExpectStatus(200, "POST", db+"/acquire", "limit=1", token, asText)

@@ -228,7 +228,9 @@ func TestEveryFieldOfARequestArrivesOverREST(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	p := newFieldProbe(t)
-	requests := map[string]any{"acquire": api.AcquireRequest{}, "hold": api.HoldRequest{}, "consume": api.ConsumeRequest{}}
+	requests := map[string]any{
+		"acquire": api.AcquireRequest{}, "hold": api.HoldRequest{}, "consume": api.ConsumeRequest{},
+	}
 	for role, s := range p.replicas {
 		for verb, request := range requests {
 			for _, field := range fieldsForTheLeader(request) {
@@ -281,8 +283,12 @@ func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 		request any
 		call    func(client.Request) error
 	}{
-		{"Acquire", api.AcquireMessage{}, func(r client.Request) error { return errorOf(c.Acquire(t.Context(), "db", r)) }},
-		{"Consume", api.ConsumeMessage{}, func(r client.Request) error { return errorOf(c.Consume(t.Context(), "db", r)) }},
+		{"Acquire", api.AcquireMessage{}, func(r client.Request) error {
+			return errorOf(c.Acquire(t.Context(), "db", r))
+		}},
+		{"Consume", api.ConsumeMessage{}, func(r client.Request) error {
+			return errorOf(c.Consume(t.Context(), "db", r))
+		}},
 		{"Grant", api.AcquireRequest{}, func(r client.Request) error { return errorOf(c.Grant(t.Context(), "db", r)) }},
 	} {
 		send := func(sample fieldSample) any {

@@ -168,7 +168,8 @@ func TestARequestWaitsOnlyWhereALeaderIsLikely(t *testing.T) {
 		}},
 		"a watch": {request: func(p *virtualPair) {
 			asWatch := httpio.WithPrincipal(context.Background(), auth.Everyone)
-			p.follower.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(asWatch, "GET", "/v1/semaphores", nil))
+			p.follower.ServeHTTP(httptest.NewRecorder(),
+				httptest.NewRequestWithContext(asWatch, "GET", "/v1/semaphores", nil))
 		}},
 		"a forwarded request": {request: func(p *virtualPair) {
 			signature, _ := p.leader.Auth().Sign(&auth.Principal{Name: "ops", For: "GET /v1/semaphores"}, "forward")

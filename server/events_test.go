@@ -26,8 +26,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// An act is an event of the audit log, which keeps eventlog.EventsMax of them. The test declares five semaphores more than that,
-// from db0 on. After a restart on the same node, the log must begin with db5.
+// An act is an event of the audit log, which keeps eventlog.EventsMax of them. The test declares five semaphores more
+// than that, from db0 on. After a restart on the same node, the log must begin with db5.
 func TestOnlyTheLatestActsAreStored(t *testing.T) {
 	t.Parallel()
 	s := servertest.Serve(t)
@@ -58,7 +58,8 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	log := &testio.Buffer{}
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, func(c *server.Config) { c.LeaseLog = log.Logger() }))
+	leader, others := servertest.AwaitLeader(t,
+		servertest.ServeReplicas(t, 2, func(c *server.Config) { c.LeaseLog = log.Logger() }))
 	s := others[0]
 	const definition = `{"slots":["a","b","c"],"share_by":"tenant","budgets":{"tokens":{"rate":"1000/1s"}}}`
 	s.ExpectStatus(201, "PUT", db, definition)
@@ -191,12 +192,13 @@ func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
 		// backdated for the next leader.
 		stored, err := third.Engine().Read(t.Context(), engine.ActsPrefix)
 		testenv.NoError(t, err)
-		testenv.NoError(t, third.Engine().Change(t.Context(), func(func(string) string) (older []engine.Entry, _ error) {
-			for key, value := range stored {
-				older = append(older, engine.Entry{Key: key, Value: strings.Replace(value, `"at":"2000-01-01`, `"at":"1999-12-31`, 1)})
-			}
-			return older, nil
-		}))
+		var older []engine.Entry
+		for key, value := range stored {
+			value = strings.Replace(value, `"at":"2000-01-01`, `"at":"1999-12-31`, 1)
+			older = append(older, engine.Entry{Key: key, Value: value})
+		}
+		backdate := func(func(string) string) ([]engine.Entry, error) { return older, nil }
+		testenv.NoError(t, third.Engine().Change(t.Context(), backdate))
 		thirdWire.Set(quorumtest.Silence)
 		fourth, _ := start()
 		time.Sleep(3 * time.Second)

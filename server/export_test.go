@@ -57,7 +57,8 @@ func (s *Server) WarnOfOverload(warned map[string]time.Time, now time.Time) {
 	s.warnOfOverload(warned, now)
 }
 
-// ObserveAsLeader is one tick of a server that has led for a while. It takes the time of the last sample, and returns it.
+// ObserveAsLeader is one tick of a server that has led for a while. It takes the time of the last sample, and returns
+// it.
 func (s *Server) ObserveAsLeader(sampled, now time.Time) time.Time {
 	o := observer{leads: true, sampled: sampled}
 	s.observe(&o, now)

@@ -113,7 +113,8 @@ func (s *Server) recordRequest(rw *httpio.ResponseWriter, r *http.Request, took 
 	if s.cfg.LogRequests && !isHealthCheck(r) {
 		path := withoutSecrets(r.URL.EscapedPath())
 		s.log.Info("request",
-			"method", r.Method, "path", path, "status", rw.Status(), "took", took, "by", rw.Who().Name, eventlog.IssuerAttr(rw.Who()),
+			"method", r.Method, "path", path, "status", rw.Status(), "took", took,
+			"by", rw.Who().Name, eventlog.IssuerAttr(rw.Who()),
 			"address", s.trustedProxies.AddressOf(r, rw.Who()), "request_id", rw.Header().Get("X-Request-Id"))
 	}
 }

@@ -41,7 +41,8 @@ var holderKinds = map[string]func(*servertest.Replica){
 // transports names whether a test uses TLS.
 var transports = map[string]bool{"TCP": false, "TLS": true}
 
-// serveOver is servertest.ServeAt on a node in memory. With TLS, the test's clients do the handshake as part of their dial.
+// serveOver is servertest.ServeAt on a node in memory. With TLS, the test's clients do the handshake as part of their
+// dial.
 func serveOver(t *testing.T, overTLS bool, l net.Listener, dial apitest.DialFunc) *servertest.Replica {
 	t.Helper()
 	start := time.Now()
@@ -65,7 +66,8 @@ func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial apitest.Dial
 	s.URL = "http://" + l.Addr().String()
 	s.DialContext = dial
 	if overTLS {
-		l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{servertest.SelfSigned()}, SessionTicketsDisabled: true})
+		l = tls.NewListener(l,
+			&tls.Config{Certificates: []tls.Certificate{servertest.SelfSigned()}, SessionTicketsDisabled: true})
 		s.DialContext = withTLS(dial)
 	}
 	front := &httptest.Server{Listener: l, Config: &http.Server{Handler: s.Server}}

@@ -23,8 +23,9 @@ import (
 
 // The leader samples its semaphores for the console's charts, which /v1/history returns.
 //
-// s.observe is one tick of the loop that does so, and s.Metrics().Track takes a sample immediately. s.ExpectStatus sends
-// a request, checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
+// s.ObserveAsLeader is one tick of the loop that does so, and s.Metrics().Track takes a sample immediately.
+// s.ExpectStatus sends a request, checks the status of the response, and returns its body. The constant db is the path
+// /v1/semaphores/db.
 
 func TestTheLastMinutesAreRemembered(t *testing.T) {
 	t.Parallel()

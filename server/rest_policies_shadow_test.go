@@ -157,7 +157,8 @@ func shadowed(s *servertest.Replica, policy, name string) policies.Decision {
 	s.T.Helper()
 	return testenv.Await(s.T, "the shadow is logged", func() ([]policies.Decision, bool) {
 		var log api.List[policies.Decision]
-		assert.MustUnmarshal(s.T, s.ExpectStatus(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""),
+		assert.MustUnmarshal(s.T,
+			s.ExpectStatus(200, "GET", "/v1/policies/"+policy+"/decisions?count=1&semaphore="+name, ""),
 			&log)
 		return log.Items, len(log.Items) > 0 && log.Items[0].Shadow
 	})[0]

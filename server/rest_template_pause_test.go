@@ -58,7 +58,8 @@ func declareNumbered(s *servertest.Replica, count int) {
 	s.T.Helper()
 	for i := range count {
 		name := fmt.Sprintf("d%04d", i)
-		if _, _, err := s.Engine().Put(s.T.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, ""); err != nil {
+		_, _, err := s.Engine().Put(s.T.Context(), name, engine.Definition{Limit: 1}, engine.Condition{}, "")
+		if err != nil {
 			s.T.Fatal(err)
 		}
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// Most requests here would fail at two steps of the middleware, so their status shows which step comes first. apitest.OpsEntry
-// is a line of a token file, and the header ops carries its token.
+// Most requests here would fail at two steps of the middleware, so their status shows which step comes first.
+// apitest.OpsEntry is a line of a token file, and the header ops carries its token.
 func TestMiddlewareRunsInOrderAndEveryAnswerIsLoggedWithItsID(t *testing.T) {
 	t.Parallel()
 	tokens, err := server.ReadTokens([]byte(apitest.OpsEntry))

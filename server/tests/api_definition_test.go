@@ -14,7 +14,7 @@ import (
 // These tests cover budgets, shares, slots and templates as the API defines and shows them.
 //
 // s.expectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
-// lease string. s.open opens a lease channel, on which expect awaits a message of the given type. The constant db is
+// lease string. s.Open opens a lease channel, on which Expect awaits a message of the given type. The constant db is
 // the path /v1/semaphores/db.
 
 // Five semaphores have one kind of limit each, and are partly used. After a failover, each must grant exactly what was
@@ -93,7 +93,8 @@ func TestCostsAndSlotNamesGoOverHoldStreamAndChannel(t *testing.T) {
 		t.Errorf("got Retry-After %q, want 85000 to 86401, since a token takes a day", retry)
 	}
 	h := s.OpenHoldStream("cost.tokens=60&wait=1h")
-	assert.Contains(t, fmt.Sprint(h.Expect("waiting")), "cause:budget", "budget:tokens", "detail:db has too little left")
+	assert.Contains(t, fmt.Sprint(h.Expect("waiting")), "cause:budget", "budget:tokens",
+		"detail:db has too little left")
 	assert.Contains(t, s.ExpectStatus(200, "GET", db, ""), `"blocked":{"cause":"budget","budget":"tokens"}`,
 		`"balances":{"tokens":40}`)
 	assert.Contains(t, s.ExpectStatus(200, "GET", "/metrics", ""),
@@ -222,6 +223,7 @@ func TestACancelThatCrossesItsGrantIsRefundedUnlessAnotherCallHadTheLease(t *tes
 		w.Send(`{"type":"cancel","ref":"2","of":"1"}`)
 		w.Expect("cancelled")
 		s.AwaitFree()
-		assert.Contains(t, s.ExpectStatus(200, "GET", db, ""), fmt.Sprintf(`"balances":{"tokens":%d}`, test.wantBalance))
+		assert.Contains(t, s.ExpectStatus(200, "GET", db, ""),
+			fmt.Sprintf(`"balances":{"tokens":%d}`, test.wantBalance))
 	}
 }

@@ -24,7 +24,8 @@ func (n nowhere) Flush() {}
 
 // BenchmarkAcquire measures an acquire over REST, without a connection and with a node in memory.
 func BenchmarkAcquire(b *testing.B) {
-	s, err := server.New(server.Config{Engine: engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}}, LocalOnly: true})
+	nodes := []engine.Node{quorum.NewMemory("memory")}
+	s, err := server.New(server.Config{Engine: engine.Config{Nodes: nodes}, LocalOnly: true})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -34,7 +34,8 @@ func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 	t.Parallel()
 	s := servertest.Serve(t)
 	w := s.Open()
-	assert.HasFields(t, w.Expect("welcome"), message{"version": "test", "principal": auth.Nobody.Name, "alive_ms": 15000.0})
+	assert.HasFields(t, w.Expect("welcome"),
+		message{"version": "test", "principal": auth.Nobody.Name, "alive_ms": 15000.0})
 
 	w.Send(`{"type":"acquire","ref":"1","semaphore":"db","permits":2,"limit":2,"holder":"anna"}`)
 	granted := w.Expect("granted")
@@ -327,7 +328,9 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 
 		// The follower never becomes ready, so servertest.ServeAt cannot start it.
 		l = servertest.ListenOnPipe()
-		s, err := server.New(server.Config{Engine: engine.Config{Nodes: nodes, Now: now}, Advertise: "127.0.0.1:2", LocalOnly: true})
+		s, err := server.New(server.Config{
+			Engine: engine.Config{Nodes: nodes, Now: now}, Advertise: "127.0.0.1:2", LocalOnly: true,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,6 +17,9 @@ import (
 func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 	t.Parallel()
 	s := servertest.ServePolicies(t)
+	sizeWith := func(config string) *api.PreviousPolicy {
+		return &api.PreviousPolicy{Name: "builtin:size", Config: config}
+	}
 	withConfig := func(config string) string {
 		return `{"limit":1,"policy":{"name":"builtin:size","config":"` + config + `"}}`
 	}
@@ -29,9 +32,9 @@ func TestAnEventHasThePolicyThatItsChangeReplaced(t *testing.T) {
 		}{
 			{"first policy", "PUT", withConfig("rows 1"), &api.PreviousPolicy{}},
 			{"another setting", "PATCH", "limit=2", nil},
-			{"patched configuration", "PATCH", withConfig("rows 2"), &api.PreviousPolicy{"builtin:size", "rows 1"}},
-			{"replaced configuration", "PUT", withConfig(long), &api.PreviousPolicy{"builtin:size", "rows 2"}},
-			{"long one removed", "PUT", "limit=1", &api.PreviousPolicy{"builtin:size", long[:eventlog.TextMax] + "…"}},
+			{"patched configuration", "PATCH", withConfig("rows 2"), sizeWith("rows 1")},
+			{"replaced configuration", "PUT", withConfig(long), sizeWith("rows 2")},
+			{"long one removed", "PUT", "limit=1", sizeWith(long[:eventlog.TextMax] + "…")},
 		} {
 			s.ExpectStatus(200, step.method, path, step.body)
 

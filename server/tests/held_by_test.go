@@ -16,8 +16,8 @@ import (
 // These tests cover what callers learn of a holder: from held_by in a refusal, which needs the scope read, and from the
 // list of leases.
 //
-// servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease. The constant
-// db is the path /v1/semaphores/db.
+// servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease. The
+// constant db is the path /v1/semaphores/db.
 
 // onlyLease returns the one item in the list of db's leases.
 func onlyLease(s *servertest.Replica, headers ...string) message {
@@ -119,7 +119,8 @@ func TestTheListOfLeasesKeepsTheTimeOfAGrantThroughAnOutage(t *testing.T) {
 
 		listed := onlyLease(s)
 		var revoked, broken message
-		assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", db+"/leases/"+listed["id"].(string)+"/revoke", ""), &revoked)
+		assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", db+"/leases/"+listed["id"].(string)+"/revoke", ""),
+			&revoked)
 		assert.MustUnmarshal(t, s.ExpectStatus(200, "DELETE", db+"/leases/"+listed["id"].(string), ""), &broken)
 		for _, got := range []message{listed, revoked, broken} {
 			assert.HasFields(t, got, want)

@@ -23,7 +23,8 @@ import (
 func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 	t.Parallel()
 	spans := tracetest.NewSpanRecorder()
-	s := servertest.Serve(t, func(c *server.Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
+	s := servertest.Serve(t,
+		func(c *server.Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
 	lease := s.MustAcquire("db", "limit=1")
 	go func() {
 		s.AwaitText(`"id"`, db+"/waiters")
@@ -65,7 +66,8 @@ func TestARequestHasASpanWithWhatItsTimeWentInto(t *testing.T) {
 func TestNoSpanHasTheSecretOfALeaseStringInAPath(t *testing.T) {
 	t.Parallel()
 	spans := tracetest.NewSpanRecorder()
-	s := servertest.Serve(t, func(c *server.Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
+	s := servertest.Serve(t,
+		func(c *server.Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
 	lease := s.MustAcquire("db", "limit=1&ttl=1h")
 	id, secret, _ := strings.Cut(lease, ".")
 
@@ -111,7 +113,8 @@ func TestNoSpanHasASecretThatACallerHasMisplaced(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			spans := tracetest.NewSpanRecorder()
-			s := servertest.Serve(t, func(c *server.Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
+			s := servertest.Serve(t,
+				func(c *server.Config) { c.Traces = trace.NewTracerProvider(trace.WithSpanProcessor(spans)) })
 			body := strings.NewReader("limit=1")
 			request, err := http.NewRequestWithContext(t.Context(), "POST", s.URL+c.target, body)
 			if err != nil {

@@ -1,3 +1,5 @@
+// Package tests has the tests that need only a running server. Those that look into a server are in package server,
+// and those of one part lie beside that part.
 package tests
 
 import "github.com/permitd/permitd/server/internal/apitest"

@@ -62,7 +62,8 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 		var both, other struct{ Lease string }
 		const spanning = `{"permits":{"foreign":1,"a/1":1},"holder":"both","ttl":"1h"}`
 		assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", "/v1/acquire", spanning, ops), &both)
-		assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", apitest.PathOfName("foreign")+"/acquire", "holder=foreign", ops), &other)
+		assert.MustUnmarshal(t,
+			s.ExpectStatus(200, "POST", apitest.PathOfName("foreign")+"/acquire", "holder=foreign", ops), &other)
 		s.ExpectStatus(200, "POST", "/v1/release", "lease="+other.Lease)
 		if !held {
 			s.ExpectStatus(200, "POST", "/v1/release", "lease="+both.Lease)
@@ -73,7 +74,8 @@ func TestANarrowTokenLearnsNothingForeignFromPagesOfTheLeaseHistory(t *testing.T
 	var holders []string
 	for after := new("0"); after != nil; {
 		var page operator.LeaseHistory
-		text := s.ExpectStatus(200, "GET", apitest.PathOfName("a/1")+"/history?count=1&after="+*after, "", servertest.Narrow)
+		text := s.ExpectStatus(200, "GET", apitest.PathOfName("a/1")+"/history?count=1&after="+*after, "",
+			servertest.Narrow)
 		assert.MustUnmarshal(t, text, &page)
 		assert.Lacks(t, text, "foreign")
 		if len(page.Items) != 1 {

@@ -38,7 +38,8 @@ func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 
 	// Under the next leader, the lease is still revoked, and still has its permit.
 	servertest.FailOver(t, leader, s)
-	assert.Contains(t, s.ExpectStatus(410, "POST", "/v1/renew", fmt.Sprint("lease=", granted["lease"])), "lease_revoked")
+	assert.Contains(t, s.ExpectStatus(410, "POST", "/v1/renew", fmt.Sprint("lease=", granted["lease"])),
+		"lease_revoked")
 	s.ExpectStatus(423, "POST", db+"/acquire", "wait=0")
 
 	// A holder that reconnects is told again.

@@ -72,7 +72,8 @@ func TestAPatchChangesWhatItNames(t *testing.T) {
 	for _, patch := range []string{`{"limit":1000001}`, `{"ttl":"2h"}`, `{"ttl_max":"1000h"}`} {
 		p := apitest.ProblemIn(t, s.ExpectStatus(422, "PATCH", db, patch))
 		if p.Kind != api.KindInvalidDefinition || p.Field == "" {
-			t.Errorf("%s: got %s for the field %q, want %s with a field", patch, p.Kind, p.Field, api.KindInvalidDefinition)
+			t.Errorf("%s: got %s for the field %q, want %s with a field", patch, p.Kind, p.Field,
+				api.KindInvalidDefinition)
 		}
 	}
 }

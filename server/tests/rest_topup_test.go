@@ -75,7 +75,8 @@ func TestAKeyOfATopUpHoldsForEachUserWhoMayTopUp(t *testing.T) {
 	const body = "budget=tokens&amount=50&key=a"
 	s.ExpectStatus(200, "PUT", db, dailyTokens, ops)
 	var made operator.SignedToken
-	assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", "/v1/tokens", `{"name":"billing","scopes":["operate"]}`, ops), &made)
+	assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", "/v1/tokens", `{"name":"billing","scopes":["operate"]}`, ops),
+		&made)
 
 	s.ExpectStatus(200, "POST", db+"/topup", body, ops)
 

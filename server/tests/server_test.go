@@ -13,8 +13,8 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// These tests cover health checks and common headers. s.dial opens a TCP connection and sends a text over it, and
-// s.open opens a lease channel.
+// These tests cover health checks and common headers. s.Dial opens a TCP connection and sends a text over it, and
+// s.Open opens a lease channel.
 
 // Silent connections fill the limit, and then the spare connections beyond it three times over.
 func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {

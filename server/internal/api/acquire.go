@@ -175,6 +175,7 @@ type attempt struct {
 	Attempt uint32 `json:"attempt,omitempty" minimum:"1" maximum:"2147483647"`
 }
 
+// EngineCall returns the attempt as the engine's type.
 func (t attempt) EngineCall() engine.Call { return engine.Call{ID: t.Call, Attempt: t.Attempt} }
 
 // AddTo copies the call's id and the attempt's number into the request. The engine validates them.

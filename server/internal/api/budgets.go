@@ -181,6 +181,7 @@ func balancesByName(budgets []rules.BudgetStatus) map[string]Balance {
 	return out
 }
 
+// BalanceOf converts the state of a budget. It rounds the time until the next refill up.
 func BalanceOf(b rules.BudgetStatus) Balance {
 	return Balance{
 		Remaining: b.Balance,

@@ -43,6 +43,7 @@ type (
 	}
 )
 
+// BuildAcquire is like AcquireRequest.BuildAcquire, for a request that holds nothing after its grant.
 func (q *ConsumeRequest) BuildAcquire(
 	name string, who *auth.Principal, holder engine.Holder, maxWait time.Duration,
 ) (engine.Acquire, error) {
@@ -52,6 +53,7 @@ func (q *ConsumeRequest) BuildAcquire(
 	return a, err
 }
 
+// ConsumedOf returns the answer to a consume that was granted as l.
 func ConsumedOf(l *engine.Lease) Consumed {
 	c := Consumed{Cost: map[string]int64{}, Repeated: l.Replayed, OverLimit: l.OverLimit, Report: reportOf(l.Report)}
 	for _, p := range l.Permits {

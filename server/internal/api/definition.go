@@ -69,6 +69,7 @@ type Binding struct {
 	deprecatedBinding
 }
 
+// DefinitionOf converts a stored definition. The result shares no memory with d, so a PATCH may be decoded into it.
 func DefinitionOf(d *engine.Definition) Definition {
 	return Definition{
 		Limit:                Amount(d.Limit),

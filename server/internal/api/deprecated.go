@@ -69,6 +69,7 @@ const oldTicketMin = 93
 // a header with [0-9a-z]*.
 const ticketPrefix = "t"
 
+// TicketOf returns the ticket that stands for a place, or "" for no place.
 func TicketOf(place string) string {
 	if place == "" {
 		return ""
@@ -262,6 +263,7 @@ type deprecatedReleased struct {
 	CoolingMS int64 `json:"cooling_ms" validate:"optional"`
 }
 
+// DeprecatedLeaseInfo extends LeaseInfo.
 type DeprecatedLeaseInfo struct {
 	deprecatedPermits
 	State       string `json:"state,omitempty" enums:"held,cooling,broken"` // Deprecated. Use `cooling`.
@@ -280,6 +282,7 @@ func (l LeaseInfo) withDeprecated(from *engine.LeaseInfo) LeaseInfo {
 	return l
 }
 
+// AsBroken returns l as the answer to a break shows it.
 func (l LeaseInfo) AsBroken() LeaseInfo {
 	l.State = "broken"
 	return l
@@ -346,6 +349,7 @@ func (p Problem) WithDeprecated(h http.Header) *Problem {
 
 // The lease channel
 
+// DeprecatedWelcome extends WelcomeMessage.
 type DeprecatedWelcome struct {
 	// Deprecated. It is an id that differs for each start of a server.
 	Replica string `json:"replica,omitempty"`
@@ -378,6 +382,7 @@ type deprecatedLost struct {
 	Semaphore string `json:"semaphore,omitempty"` // Deprecated. The grant with this id names the semaphore.
 }
 
+// DeprecatedCancelled extends CancelledMessage.
 type DeprecatedCancelled struct {
 	// Deprecated. Whatever the request's state was, it holds nothing now.
 	Was string `json:"was,omitempty" enums:"waiting,granted,unknown"`
@@ -433,11 +438,13 @@ func (m StateMessage) WithDeprecated(seq int64) StateMessage {
 
 // Semaphores, policies and nodes
 
+// DeprecatedStatus extends SemaphoreStatus.
 type DeprecatedStatus struct {
 	NextExpiryMS int64 `json:"next_expiry_ms,omitempty"` // Deprecated. Use `next_end_ms`.
 	GrantingInMS int64 `json:"granting_in_ms,omitempty"` // Deprecated. Use `resting_ms`.
 }
 
+// DeprecatedWaiter extends WaiterInfo.
 type DeprecatedWaiter struct {
 	Weight    int   `json:"weight,omitempty"`               // Deprecated. Use `permits`.
 	WaitingMS int64 `json:"waiting_ms" validate:"optional"` // Deprecated. Use `waited_ms`.
@@ -463,6 +470,7 @@ type policyWithDeprecated struct {
 	HereRev int64           `json:"here_rev"`
 }
 
+// WithDeprecatedPolicy adds the old fields to a policy.
 func WithDeprecatedPolicy(p policies.Policy) policyWithDeprecated {
 	// An idle policy counts as ready, because its first request loads it.
 	d := policyWithDeprecated{Policy: p, Here: "ready", HereRev: p.Rev}
@@ -480,6 +488,7 @@ func WithDeprecatedPolicy(p policies.Policy) policyWithDeprecated {
 	return d
 }
 
+// DeprecatedNode extends Node.
 type DeprecatedNode struct {
 	Node    string `json:"node,omitempty"`            // Deprecated. Use `name`.
 	Index   int    `json:"index" validate:"optional"` // Deprecated. Use `name`.
@@ -491,6 +500,7 @@ type DeprecatedNode struct {
 	GrantingAt time.Time `json:"granting_at,omitzero" validate:"optional"`
 }
 
+// WithDeprecated fills in the old fields of each node.
 func (n Nodes) WithDeprecated() Nodes {
 	for i := range n.Items {
 		item := &n.Items[i]

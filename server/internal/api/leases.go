@@ -24,6 +24,7 @@ type ReleaseRequest struct {
 	Backoff Duration `json:"backoff,omitempty" swaggertype:"string" example:"20s"`
 }
 
+// Usage returns what the release reports about the work.
 func (q *ReleaseRequest) Usage() rules.Usage {
 	return rules.Usage{Used: q.Used, Backoff: time.Duration(q.Backoff)}
 }
@@ -86,6 +87,7 @@ type LeasePermits struct {
 	PolicyReason string `json:"policy_reason,omitempty"`
 }
 
+// GrantOf converts a lease for its holder. The result has the lease string, so nobody else may see it.
 func GrantOf(l *engine.Lease) Grant {
 	result := Grant{
 		Lease:           l.Secret,
@@ -153,6 +155,7 @@ type Released struct {
 	deprecatedReleased
 }
 
+// ReleasedOf returns the answer to a release.
 func ReleasedOf(r engine.Released) Released {
 	if r.Weight > 0 {
 		return Released{
@@ -272,6 +275,7 @@ type WaiterInfo struct {
 	DeprecatedWaiter
 }
 
+// WaiterInfoOf converts a waiter that has ahead others before it. Pass the result through VisibleWaiter.
 func WaiterInfoOf(waiter *engine.WaiterInfo, ahead int) WaiterInfo {
 	permits := make(map[string]int, len(waiter.Wants))
 	for _, want := range waiter.Wants {

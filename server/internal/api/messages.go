@@ -289,6 +289,7 @@ func waitingOf(ref string, w *engine.Waiting) WaitingMessage {
 	return m
 }
 
+// RenewedOf returns a message of the type "renewed" or "expiring". ref is empty for the server's own renewals.
 func RenewedOf(messageType, ref, id string, l *engine.Lease) RenewedMessage {
 	return RenewedMessage{
 		Type:       messageType,
@@ -301,7 +302,8 @@ func RenewedOf(messageType, ref, id string, l *engine.Lease) RenewedMessage {
 
 func (h *Head) Header() *Head { return h }
 
-// Features are what the welcome message announces.
+// Features are what the welcome message announces. A server refuses fields that it does not know, so a client sends
+// nested_in, for example, only if that feature is listed.
 var Features = []string{
 	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished",
 }

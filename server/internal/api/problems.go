@@ -181,6 +181,7 @@ var adviceByField = map[string]string{
 	"budget": "`permitd get` lists a semaphore's budgets",
 }
 
+// NewProblem returns a problem of one of the Kinds. It formats the detail, and appends the kind's usual advice.
 func NewProblem(kind, format string, args ...any) *Problem {
 	status := statuses[kind]
 	detail := fmt.Sprintf(format, args...)

@@ -21,6 +21,7 @@ import (
 
 func mayOperate(who *auth.Principal) bool { return who.May(auth.ScopeOperate) == nil }
 
+// VisibleTo reports whether the token is for the event's semaphore or template.
 func (v *Event) VisibleTo(who *auth.Principal) bool {
 	return (v.Semaphore == "" || who.Sees(v.Semaphore)) && (v.Template == "" || who.Sees(v.Template))
 }
@@ -114,6 +115,7 @@ func (pr *Presenter) VisibleDecisions(
 	return visible
 }
 
+// VisiblePolicy removes the bindings, results and differences of the semaphores that the token is not for.
 func VisiblePolicy(p policies.Policy, who *auth.Principal) policies.Policy {
 	p.UsedBy = onlyVisible(p.UsedBy, who, func(u policies.Use) string { return u.Semaphore })
 	p.Differences = visibleDifferences(p.Differences, who)

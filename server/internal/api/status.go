@@ -62,6 +62,7 @@ type SemaphoreStatus struct {
 	DeprecatedStatus
 } //	@Description	The present state of a semaphore. Its limit is always `in_use` + `available` + `cooling` + `disabled` - `over_committed`.
 
+// SemaphoreOf converts a semaphore. The result has nothing that a token for that semaphore may not see.
 func SemaphoreOf(s *engine.Semaphore) Semaphore {
 	st := &s.Status
 	return Semaphore{
@@ -97,6 +98,7 @@ type Pause struct {
 	Reason string    `json:"reason,omitempty"` // The reason that this user gave.
 }
 
+// PauseOf returns nil unless d is paused, and its storage format has recorded by whom.
 func PauseOf(d *engine.Definition) *Pause {
 	if d.Pause.At == 0 {
 		return nil
@@ -164,6 +166,7 @@ type SlotStatus struct {
 	Disabled bool   `json:"disabled"`       // True if the slot was taken out of service.
 }
 
+// LimitsStatusOf converts the state of the budgets, tenants and slots of s.
 func LimitsStatusOf(s *engine.Semaphore) LimitsStatus {
 	st := &s.Status
 	out := LimitsStatus{
@@ -248,6 +251,7 @@ type NameCount struct {
 	Count int64 `json:"count"`
 }
 
+// ObservationOf converts o, and returns nil for nil.
 func ObservationOf(o *rules.Observation) *Observation {
 	if o == nil {
 		return nil

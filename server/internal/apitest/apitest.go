@@ -1,3 +1,6 @@
+// Package apitest has what the tests of the server and of its parts share: tokens, a client of the lease channel, and
+// an engine in memory. It does not import package server, so the tests inside a part can use it. Package servertest
+// starts whole servers.
 package apitest
 
 import (
@@ -12,8 +15,10 @@ import (
 	"github.com/permitd/permitd/server/internal/assert"
 )
 
+// DB is the path of the semaphore db, which most tests use.
 const DB = "/v1/semaphores/db"
 
+// PathOfName returns the path of a semaphore.
 func PathOfName(name string) string { return "/v1/semaphores/" + url.PathEscape(name) }
 
 // ProblemIn decodes the body of an error response.
@@ -24,6 +29,7 @@ func ProblemIn(t *testing.T, text string) api.Problem {
 	return p
 }
 
+// HashOf returns the SHA-256 of a text, as a tokens file has it.
 func HashOf(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
 
 // These are lines of a token file.
@@ -42,8 +48,10 @@ const (
 	Team = "Authorization: Bearer team-token"
 )
 
+// DBEntry is the line of a tokens file for the user dba, who may do everything with db.
 var DBEntry = "- {name: dba, sha256: " + HashOf("db-token") + ", scopes: [lease, operate, read], semaphores: [db]}\n"
 
+// DBA is the header with that user's token, and AsText asks for an answer in plain text.
 const DBA, AsText = "Authorization: Bearer db-token", "Accept: text/plain"
 
 // MergedJSON returns one JSON object with the fields of all parts. Later parts win.

@@ -15,19 +15,7 @@ import (
 	"github.com/permitd/permitd/server/internal/watch"
 )
 
-// This file opens and closes a connection of the lease channel, the WebSocket that client libraries use. Start here.
-//
-// A server has thousands of connections that are mostly idle, and no slow client may delay the engine. So a connection
-// has only one goroutine of its own, the reader, and everything for the client goes through a queue. Say a tab asks for
-// a permit of db:
-//
-//  1. openChannel upgrades its request, and starts the reader.
-//  2. The reader passes the "acquire" to the engine, and goes on reading.
-//  3. The engine reports the grant, which is queued. A writer sends the queue, and then turns to other connections.
-//  4. The tab closes, so the next read fails. The reader calls handleDisconnect, which applies ReleaseOnDisconnect.
-//
-// When the server ends a connection, it calls close. That makes the read fail too, so every connection ends in
-// handleDisconnect.
+// This file has one connection of the lease channel, and how it closes.
 
 const (
 	// MessageBytesMax is the most bytes that a client may send in one WebSocket message.

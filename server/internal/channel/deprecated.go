@@ -13,19 +13,19 @@ var deprecatedLimits = map[string]int64{
 	"wait_ms": api.WaitMaxHeld.Milliseconds(),
 }
 
-func (cs *Hub) deprecatedWelcome() api.DeprecatedWelcome {
-	return api.DeprecatedWelcome{Replica: cs.replicaID, Limits: deprecatedLimits}
+func (hub *Hub) deprecatedWelcome() api.DeprecatedWelcome {
+	return api.DeprecatedWelcome{Replica: hub.replicaID, Limits: deprecatedLimits}
 }
 
 // deprecatedCancelledOf describes a request, which may be nil. channel.mu is held.
 func deprecatedCancelledOf(r *channelRequest) api.DeprecatedCancelled {
 	switch {
 	case r == nil:
-		return api.DeprecatedCancelled{"unknown"}
+		return api.DeprecatedCancelled{Was: "unknown"}
 	case !r.granted():
-		return api.DeprecatedCancelled{"waiting"}
+		return api.DeprecatedCancelled{Was: "waiting"}
 	}
-	return api.DeprecatedCancelled{"granted"}
+	return api.DeprecatedCancelled{Was: "granted"}
 }
 
 // semaphoreOfLegacyLease returns the semaphore under which this connection attached a lease string of release 0.1. Such

@@ -13,8 +13,8 @@ import (
 // This file decodes a client's message, and calls the handler of its type.
 //
 // Which fields a message may have depends on its type. So {"type":"renew","ref":"7","lease":"…"} is decoded twice:
-// first its head, which is the type and the ref, and then all of it as a api.RenewMessage. The three most frequent types
-// skip the first step where they can.
+// first its head, which is the type and the ref, and then all of it as an api.RenewMessage. The three most frequent
+// types skip the first step where they can.
 
 // These texts lead from a guessed message to a valid one.
 const (
@@ -108,7 +108,8 @@ func unmarshalHead(text []byte, h *api.Head) error {
 		return api.BadRequest(e.Field, "%s; %s", e.Detail, advice)
 	}
 	if h.Ref == "" || len(h.Ref) > refMax {
-		return api.BadRequest("ref", "ref must be a string of 1 to %d bytes, which the response repeats; %s", refMax, advice)
+		return api.BadRequest("ref",
+			"ref must be a string of 1 to %d bytes, which the response repeats; %s", refMax, advice)
 	}
 	return nil
 }

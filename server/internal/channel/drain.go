@@ -30,11 +30,11 @@ const (
 
 // Drain asks all lease channels to reconnect, and waits until they and their watches have ended. When ctx ends
 // first, it cuts the connections and returns. Call it after Config.Draining has ended.
-func (cs *Hub) Drain(ctx context.Context) {
-	cs.mu.Lock()
-	cs.closed = true
-	cs.mu.Unlock()
-	all := cs.all()
+func (hub *Hub) Drain(ctx context.Context) {
+	hub.mu.Lock()
+	hub.closed = true
+	hub.mu.Unlock()
+	all := hub.all()
 	for _, c := range all {
 		c.mu.Lock()
 		c.sendLocked(NewDraining(len(all)))
@@ -48,13 +48,13 @@ func (cs *Hub) Drain(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		cs.work.Wait()
-		cs.topics.Wait()
+		hub.work.Wait()
+		hub.topics.Wait()
 	}()
 	select {
 	case <-done:
 	case <-ctx.Done():
-		for _, c := range cs.all() {
+		for _, c := range hub.all() {
 			_ = c.conn.Close()
 		}
 	}
@@ -68,8 +68,8 @@ func NewDraining(clients int) api.DrainingMessage {
 
 // lingerTime is how long a client has to read why its channel was closed. It is shorter during a shutdown, because a
 // client that waits for the server to hang up would delay the handover.
-func (cs *Hub) lingerTime() time.Duration {
-	if cs.draining.Err() != nil {
+func (hub *Hub) lingerTime() time.Duration {
+	if hub.draining.Err() != nil {
 		return lingerWhileDraining
 	}
 	return lingerTime
@@ -77,7 +77,7 @@ func (cs *Hub) lingerTime() time.Duration {
 
 // ShedWhileCutOff closes the lease channels while this replica has no contact with a leader, so that their clients try
 // another replica. It runs until ctx ends.
-func (cs *Hub) ShedWhileCutOff(ctx context.Context) {
+func (hub *Hub) ShedWhileCutOff(ctx context.Context) {
 	for pause := cutOffCheckEvery; ; {
 		select {
 		case <-time.After(pause):
@@ -85,9 +85,9 @@ func (cs *Hub) ShedWhileCutOff(ctx context.Context) {
 			return
 		}
 		pause = cutOffCheckEvery
-		if cs.engine.CutOff() {
+		if hub.engine.CutOff() {
 			pause = shedEvery
-			for _, c := range cs.all() {
+			for _, c := range hub.all() {
 				c.close(closeRestart)
 			}
 		}

@@ -197,11 +197,11 @@ func (c *channel) wakeWriterLocked() {
 		return
 	}
 	c.writing = true
-	cs := c.hub
+	hub := c.hub
 	select {
-	case cs.needsWriter <- c:
+	case hub.needsWriter <- c:
 	default:
-		cs.work.Go(func() { cs.runWriter(c) })
+		hub.work.Go(func() { hub.runWriter(c) })
 	}
 }
 
@@ -210,17 +210,17 @@ func (c *channel) wakeWriterLocked() {
 const idleWritersMax = 128
 
 // runWriter is the goroutine of a writer. It serves c, and then other connections until the server drains.
-func (cs *Hub) runWriter(c *channel) {
+func (hub *Hub) runWriter(c *channel) {
 	for c != nil {
 		c.flush()
 		c = nil
-		if cs.idleWriters.Add(1) <= idleWritersMax {
+		if hub.idleWriters.Add(1) <= idleWritersMax {
 			select {
-			case c = <-cs.needsWriter:
-			case <-cs.draining.Done():
+			case c = <-hub.needsWriter:
+			case <-hub.draining.Done():
 			}
 		}
-		cs.idleWriters.Add(-1)
+		hub.idleWriters.Add(-1)
 	}
 }
 

@@ -1,3 +1,35 @@
+// Package channel serves the lease channel, the WebSocket that client libraries use. A [Hub] has all connections of one
+// server. Package api has the messages.
+//
+// A server has thousands of connections that are mostly idle, and no slow client may delay the engine. So a connection
+// has only one goroutine of its own, the reader, and everything for the client goes through a queue. Say a tab asks for
+// a permit of db:
+//
+//  1. openChannel upgrades its request, and starts the reader.
+//  2. The reader passes the "acquire" to the engine, and goes on reading.
+//  3. The engine reports the grant, which is queued. A writer sends the queue, and then turns to other connections.
+//  4. The tab closes, so the next read fails. The reader calls handleDisconnect, which applies ReleaseOnDisconnect.
+//
+// When the server ends a connection, it calls close. That makes the read fail too, so every connection ends in
+// handleDisconnect.
+//
+//	hub.go                    the set of connections
+//	channel.go                one connection: its state, its lock, and how it closes
+//	frames.go                 its reader and its writer
+//	dispatch.go               the table of the messages that a client may send
+//	requests.go               acquires, attaches, releases, renewals and cancels, with the states of a request
+//	release_on_disconnect.go  what becomes of a permit when its connection ends, also for hold streams
+//	watches.go                a connection's side of its watches
+//	rights.go, revoke.go      tokens that end while a connection is open, and clients that know no "revoked"
+//	keepalive.go, drain.go    silent clients, and sending clients to other replicas
+//
+// # Adding a message
+//
+//  1. In api/messages.go, add its type and its struct, and those of its answer. Embed api.Head in a client's message.
+//  2. In dispatch.go, add a case to dispatch, and the type to clientTypes. The handler calls authorize if the message
+//     needs a scope, and answers with send. It must not call the engine while it holds channel.mu.
+//  3. Add both structs to the line @Success above [Hub.Open], and run "make openapi".
+//  4. Announce the message in api.Features, since an older server answers it with an error.
 package channel
 
 import (
@@ -103,28 +135,28 @@ func New(cfg Config) *Hub {
 //	@Success		101	{object}	object{client=object{acquire=api.AcquireMessage,consume=api.ConsumeMessage,attach=api.AttachMessage,release=api.ReleaseMessage,renew=api.RenewMessage,cancel=api.CancelMessage,watch=api.WatchMessage,unwatch=api.WatchMessage,ping=api.Head},server=object{welcome=api.WelcomeMessage,waiting=api.WaitingMessage,granted=api.GrantedMessage,consumed=api.ConsumedMessage,refused=api.RefusedMessage,released=api.ReleasedMessage,renewed=api.RenewedMessage,expiring=api.RenewedMessage,revoked=api.RevokedMessage,lost=api.LostMessage,cancelled=api.CancelledMessage,pong=api.PongMessage,state=api.StateMessage,unwatched=api.UnwatchedMessage,alive=api.PlainMessage,draining=api.DrainingMessage,error=api.ErrorMessage}}	"The connection is now a WebSocket."
 //	@Security		Bearer
 //	@Router			/v1/ws [get]
-func (cs *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
+func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	httpio.JoinSubprotocols(r.Header)
 	if offered := websocket.Subprotocols(r); len(offered) > 0 && !slices.Contains(offered, httpio.ChannelProtocol) {
 		return api.BadRequest("Sec-WebSocket-Protocol", "the only subprotocol is %s", httpio.ChannelProtocol)
 	}
-	who, tokenErr := cs.auth.PrincipalOf(httpio.TokenOf(r))
+	who, tokenErr := hub.auth.PrincipalOf(httpio.TokenOf(r))
 	if who == nil {
 		who = auth.Nobody
 	}
-	if !cs.reserve() {
+	if !hub.reserve() {
 		return engine.ErrClosed
 	}
 	socket, err := httpio.Upgrade(w, r)
 	if err != nil {
-		cs.work.Done()
+		hub.work.Done()
 		return err
 	}
 	c := &channel{
-		hub:       cs,
+		hub:       hub,
 		conn:      socket,
 		tcp:       connBelow(socket, r),
-		holder:    cs.trustedProxies.HolderOf(r, who, "channel"),
+		holder:    hub.trustedProxies.HolderOf(r, who, "channel"),
 		revocable: UnderstandsRevoke(r),
 	}
 	c.who.Store(who)
@@ -139,31 +171,31 @@ func (cs *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) e
 	case tokenErr != nil:
 		c.close(closeUnauthenticated(tokenErr))
 	}
-	cs.start(c)
+	hub.start(c)
 	return nil
 }
 
 // reserve makes Drain wait for a new connection, or returns false if Drain has begun. After true, call start or
 // work.Done.
-func (cs *Hub) reserve() bool {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	if !cs.closed {
-		cs.work.Add(1)
+func (hub *Hub) reserve() bool {
+	hub.mu.Lock()
+	defer hub.mu.Unlock()
+	if !hub.closed {
+		hub.work.Add(1)
 	}
-	return !cs.closed
+	return !hub.closed
 }
 
 // start adds a reserved connection, and starts its reader.
-func (cs *Hub) start(c *channel) {
+func (hub *Hub) start(c *channel) {
 	now := time.Now()
 	c.lastReceived = now
 	c.lastSent = now
 	c.lastPing = now
-	cs.mu.Lock()
-	cs.open[c] = struct{}{}
-	closed := cs.closed
-	cs.mu.Unlock()
+	hub.mu.Lock()
+	hub.open[c] = struct{}{}
+	closed := hub.closed
+	hub.mu.Unlock()
 	if closed { // Drain has begun since reserve.
 		c.close(closeRestart)
 	}
@@ -171,34 +203,34 @@ func (cs *Hub) start(c *channel) {
 	// that. So this stack frame must stay small, and has no defer. The row "idle" of make bench shows the effect.
 	go func() {
 		c.read()
-		cs.remove(c)
+		hub.remove(c)
 	}()
 }
 
-func (cs *Hub) remove(c *channel) {
-	defer cs.work.Done()
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	delete(cs.open, c)
+func (hub *Hub) remove(c *channel) {
+	defer hub.work.Done()
+	hub.mu.Lock()
+	defer hub.mu.Unlock()
+	delete(hub.open, c)
 }
 
-func (cs *Hub) all() []*channel {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	return slices.Collect(maps.Keys(cs.open))
+func (hub *Hub) all() []*channel {
+	hub.mu.Lock()
+	defer hub.mu.Unlock()
+	return slices.Collect(maps.Keys(hub.open))
 }
 
 // Count returns the number of open connections.
-func (cs *Hub) Count() int {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	return len(cs.open)
+func (hub *Hub) Count() int {
+	hub.mu.Lock()
+	defer hub.mu.Unlock()
+	return len(hub.open)
 }
 
 // DropIdle cuts the connections of a user that have no request, lease, watch or unsent message. It returns their
 // number, and the address of one of them.
-func (cs *Hub) DropIdle(user string) (dropped int, address string) {
-	for _, c := range cs.all() {
+func (hub *Hub) DropIdle(user string) (dropped int, address string) {
+	for _, c := range hub.all() {
 		if c.holder.Principal == user && c.dropIfIdle() {
 			dropped++
 			address = c.holder.Address

@@ -21,9 +21,9 @@ const (
 
 // Tick runs every second, so that connections need no timers of their own. It also closes those whose token was
 // revoked, and all of them if this replica finds no leader.
-func (cs *Hub) Tick(now time.Time) {
-	leaderless := cs.engine.Leaderless()
-	for _, c := range cs.all() {
+func (hub *Hub) Tick(now time.Time) {
+	leaderless := hub.engine.Leaderless()
+	for _, c := range hub.all() {
 		c.reauthenticate()
 		if leaderless {
 			c.close(closeRestart)

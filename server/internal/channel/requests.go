@@ -192,8 +192,8 @@ func (c *channel) register(r *channelRequest) error {
 		// The client will retry over a new connection. This request could arrive after that retry, and displace it.
 		return engine.ErrClosed
 	case c.requests[r.ref] != nil:
-		return api.BadRequest("ref", "another request with the ref %q waits or has a lease; give each request its own ref",
-			r.ref)
+		return api.BadRequest("ref",
+			"another request with the ref %q waits or has a lease; give each request its own ref", r.ref)
 	case len(c.requests)+c.pendingCommits >= requestsMax:
 		return api.NewProblem(api.KindTooManyRequests,
 			"a connection may have %d requests and leases; release some, or open another connection", requestsMax)
@@ -227,7 +227,8 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 		c.sendLocked(api.ConsumedMessage{Type: api.TypeConsumed, Ref: r.ref, Consumed: api.ConsumedOf(e.Granted)})
 	case e.Refused != nil && r.state == stateConsuming:
 		c.forget(r)
-		c.sendLocked(api.RefusedMessage{Type: api.TypeRefused, Ref: r.ref, Problem: api.RateLimited(api.NoPermit(e.Refused))})
+		problem := api.RateLimited(api.NoPermit(e.Refused))
+		c.sendLocked(api.RefusedMessage{Type: api.TypeRefused, Ref: r.ref, Problem: problem})
 	case e.Granted != nil:
 		r.state = stateHeld
 		r.leaseID = e.Granted.ID

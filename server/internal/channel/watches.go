@@ -61,6 +61,7 @@ func (c *channel) unwatchAll() {
 	c.watches = nil
 }
 
+// Who and the methods below implement watch.Conn.
 func (c *channel) Who() *auth.Principal { return c.who.Load() }
 
 func (c *channel) IsBehind(topic string) bool {

@@ -33,6 +33,7 @@ type repeatableError struct{ *api.Problem }
 
 func (e repeatableError) Unwrap() error { return e.Problem }
 
+// IsRepeatable reports whether a request that failed with err has changed nothing, and can be served again.
 func IsRepeatable(err error) bool {
 	_, ok := errors.AsType[repeatableError](err)
 	return ok

@@ -25,7 +25,7 @@ import (
 
 // Only the leader has the state, so this file makes the other replicas reverse proxies for it. A forwarded request
 // names its user in a header that is signed with the cluster's secret. Acquires, renewals and releases are not
-// forwarded here: the engine sends them over one connection to Path (cluster_link.go).
+// forwarded here: the engine sends them over one connection to Path (link.go).
 
 const (
 	// Path is the route that only other replicas may call.

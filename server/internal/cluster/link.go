@@ -29,7 +29,7 @@ import (
 
 // This file connects a replica to the leader. The leader announces its address and its certificate on the nodes. Each
 // other replica opens one WebSocket to that address, over which its engine sends all requests about leases.
-// cluster_forward.go passes on the other requests.
+// forward.go passes on the other requests.
 
 // dialReplica connects to another replica. The connection fails soon after the machine at its other end has vanished.
 func (m *Member) dialReplica(ctx context.Context, network, address string) (net.Conn, error) {

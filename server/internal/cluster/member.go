@@ -1,3 +1,13 @@
+// Package cluster lets each replica reach the leader, which alone has the state.
+//
+// Requests about leases go through the engine, over one WebSocket that [Member.Dial] opens. All other requests are
+// forwarded whole: a route that is wrapped in [Member.OnLeader] runs its handler on the leader.
+//
+//	link.go       the leader's announcement and certificate, and that WebSocket
+//	forward.go    the reverse proxy to the leader
+//	signature.go  how a replica proves whose request it forwards
+//	failover.go   what a request does while the leader changes, and when it may be repeated
+//	files.go      the reports of files that a replica cannot use
 package cluster
 
 import (

@@ -45,6 +45,8 @@ func (m *Member) VerifyForwarded(r *http.Request) (*auth.Principal, error) {
 	return who, err
 }
 
+// ErrOnlyForReplicas returns the problem for a client that calls Path.
 func ErrOnlyForReplicas() error {
-	return api.NewProblem(api.KindForbidden, "this is for replicas of the cluster; clients use the paths in /openapi.json")
+	return api.NewProblem(api.KindForbidden,
+		"this is for replicas of the cluster; clients use the paths in /openapi.json")
 }

@@ -17,19 +17,19 @@ import (
 
 // Record writes what an operator did to the server's log and to the audit log. Call it before the request is
 // answered: an operator who got an answer should find the event after a failover.
-func (e *Log) Record(r *http.Request, who *auth.Principal, actions ...api.Event) {
-	e.RecordFirst(r, who, len(actions), actions)
+func (l *Log) Record(r *http.Request, who *auth.Principal, actions ...api.Event) {
+	l.RecordFirst(r, who, len(actions), actions)
 }
 
 // RecordFirst is like Record, but only the first listedMax actions go into the audit log. The others go only to
 // the server's log and to streams.
-func (e *Log) RecordFirst(r *http.Request, who *auth.Principal, listedMax int, actions []api.Event) {
-	_ = e.Load() // If this fails, the stored events are unknown, and a repeated request may be listed twice.
+func (l *Log) RecordFirst(r *http.Request, who *auth.Principal, listedMax int, actions []api.Event) {
+	_ = l.Load() // If this fails, the stored events are unknown, and a repeated request may be listed twice.
 	for i, v := range actions {
 		v.By = who.Name
 		v.Issuer = who.Issuer
-		v.Address = e.trustedProxies.AddressOf(r, who)
-		e.metrics.Acted(v.Type)
+		v.Address = l.trustedProxies.AddressOf(r, who)
+		l.metrics.Acted(v.Type)
 		fields := []any{"act", v.Type, "by", v.By, IssuerAttr(who), "address", v.Address}
 		for name, value := range map[string]string{
 			"semaphore":       v.Semaphore,
@@ -48,12 +48,12 @@ func (e *Log) RecordFirst(r *http.Request, who *auth.Principal, listedMax int, a
 				fields = append(fields, name, value)
 			}
 		}
-		e.log.Info("operator", fields...)
+		l.log.Info("operator", fields...)
 		v.Reason = fmt.Sprintf("%.*s", TextMax, v.Reason)
 		v.Definition = fmt.Sprintf("%.*s", TextMax, v.Definition)
-		e.insert(entry{Event: v, audit: true, unlisted: i >= listedMax})
+		l.insert(entry{Event: v, audit: true, unlisted: i >= listedMax})
 	}
-	e.save()
+	l.save()
 }
 
 // IssuerAttr names the issuer of a signed token in a line of the log. For other tokens it is empty, which slog leaves
@@ -97,27 +97,27 @@ func PreviousPolicyOf(before, after *engine.Definition) *api.PreviousPolicy {
 const outdatedWarningLasts = 24 * time.Hour
 
 // NoteSkippedPause is the engine's callback for a loss of data after which grants need not pause.
-func (e *Log) NoteSkippedPause() {
-	e.noteLoss("pause_skipped", "the nodes lost data, but the leader had all of it")
+func (l *Log) NoteSkippedPause() {
+	l.noteLoss("pause_skipped", "the nodes lost data, but the leader had all of it")
 }
 
 // NoteEmptied is the engine's callback for a loss of data that has emptied budgets.
-func (e *Log) NoteEmptied() {
-	e.noteLoss("budgets_emptied", "recent grants may be lost; a refill also forgets what was spent since, "+
+func (l *Log) NoteEmptied() {
+	l.noteLoss("budgets_emptied", "recent grants may be lost; a refill also forgets what was spent since, "+
 		"so first check with permitd ls and permitd template ls which quotas are still empty")
 }
 
 // NoteOutdated is the engine's callback for a recovery that has found outdated data or none.
-func (e *Log) NoteOutdated(warning string) { e.noteLoss("data_outdated", warning) }
+func (l *Log) NoteOutdated(warning string) { l.noteLoss("data_outdated", warning) }
 
 // noteLoss adds an event about a loss of data. It goes into the stored audit log, so that it outlasts this leader.
-func (e *Log) noteLoss(eventType, reason string) {
-	e.insert(entry{Event: api.Event{Type: eventType, Reason: reason}, audit: true})
+func (l *Log) noteLoss(eventType, reason string) {
+	l.insert(entry{Event: api.Event{Type: eventType, Reason: reason}, audit: true})
 }
 
 // OutdatedWarning returns the newest warning that NoteOutdated has recorded within outdatedWarningLasts, or "".
-func (e *Log) OutdatedWarning() string {
-	all := e.After("")
+func (l *Log) OutdatedWarning() string {
+	all := l.After("")
 	for _, v := range slices.Backward(all) {
 		if v.Type == "data_outdated" && time.Since(v.At) < outdatedWarningLasts {
 			return v.Reason

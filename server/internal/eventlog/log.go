@@ -1,3 +1,12 @@
+// Package eventlog keeps what operators did and what happened to the cluster, for the list /v1/events and for event
+// streams. There are three kinds of event:
+//
+//   - An audit event, such as an operator's resize, is also stored on the nodes (store.go).
+//   - Other events, such as an election, are only in memory. They have their own limit, so they evict no audit event.
+//   - An unlisted event goes only to the server's log and to streams. Say pause-all changes 2,000 semaphores. Most of
+//     those events are unlisted, because they would evict the whole audit log.
+//
+// A handler calls [Log.Record] for each change that it has made. audit.go has that, and this file the events in memory.
 package eventlog
 
 import (
@@ -16,13 +25,6 @@ import (
 	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
-
-// This file keeps the recent events in memory, for the list /v1/events and for event streams. There are three kinds:
-//
-//   - An audit event, such as an operator's resize, is also stored on the nodes (events_store.go).
-//   - Other events, such as an election, are only in memory. They have their own limit, so they evict no audit event.
-//   - An unlisted event goes only to the server's log and to streams. Say pause-all changes 2,000 semaphores. Most of
-//     those events are unlisted, because they would evict the whole audit log.
 
 // EventsMax is how many audit events the leader keeps, and also how many other events.
 const EventsMax = 1000
@@ -79,7 +81,8 @@ type Log struct {
 	changed chan struct{}
 }
 
-// New returns an empty log. The engine may call its methods Note… at once. All others need Attach first.
+// New returns an empty log. The engine may call NoteEmptied, NoteOutdated and NoteSkippedPause at once. Call Attach
+// before any other method.
 func New(cfg Config) *Log {
 	return &Log{
 		log:            cfg.Log,
@@ -92,37 +95,37 @@ func New(cfg Config) *Log {
 }
 
 // Attach gives the log the engine that stores the audit events. Calls to that engine end with ctx.
-func (e *Log) Attach(ctx context.Context, store *engine.Engine) {
-	e.ctx = ctx
-	e.engine = store
+func (l *Log) Attach(ctx context.Context, e *engine.Engine) {
+	l.ctx = ctx
+	l.engine = e
 }
 
 // ReplicaID returns the text with which the ids of this process's events begin. It differs for each start of a server.
-func (e *Log) ReplicaID() string { return strings.TrimSuffix(e.prefix, "-") }
+func (l *Log) ReplicaID() string { return strings.TrimSuffix(l.prefix, "-") }
 
 // Add adds an event that no operator has caused, such as an election. It is kept only in memory.
-func (e *Log) Add(v api.Event) { e.insert(entry{Event: v}) }
+func (l *Log) Add(v api.Event) { l.insert(entry{Event: v}) }
 
 // insert gives v its id and time, appends it, and wakes the streams. It ignores a duplicate.
-func (e *Log) insert(v entry) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.isDuplicate(&v) {
+func (l *Log) insert(v entry) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.isDuplicate(&v) {
 		return
 	}
-	e.last++
-	v.number = e.last
-	v.ID = e.prefix + strconv.FormatInt(v.number, 10)
+	l.last++
+	v.number = l.last
+	v.ID = l.prefix + strconv.FormatInt(v.number, 10)
 	v.At = time.Now().UTC().Truncate(time.Millisecond)
 	if v.unlisted {
-		e.unlisted = append(e.unlisted, v)
-		e.unlisted = e.unlisted[max(0, len(e.unlisted)-unlistedMax):]
+		l.unlisted = append(l.unlisted, v)
+		l.unlisted = l.unlisted[max(0, len(l.unlisted)-unlistedMax):]
 	} else {
-		e.kept = append(e.kept, v)
-		e.trim(v.audit)
+		l.kept = append(l.kept, v)
+		l.trim(v.audit)
 	}
-	close(e.changed)
-	e.changed = make(chan struct{})
+	close(l.changed)
+	l.changed = make(chan struct{})
 }
 
 // isDuplicate reports whether v repeats the latest revision of its semaphore, template or policy. Say a script sends
@@ -130,11 +133,11 @@ func (e *Log) insert(v entry) {
 //
 // The search ends at the subject's latest revision or deletion. Older events may be about an earlier subject of the
 // same name, whose revision numbers are now used again.
-func (e *Log) isDuplicate(v *entry) bool {
+func (l *Log) isDuplicate(v *entry) bool {
 	if v.Rev == 0 || v.unlisted {
 		return false
 	}
-	for _, old := range slices.Backward(e.kept) {
+	for _, old := range slices.Backward(l.kept) {
 		sameSubject := old.Semaphore == v.Semaphore && old.Template == v.Template && old.Policy == v.Policy
 		if !sameSubject {
 			continue
@@ -151,53 +154,53 @@ func (e *Log) isDuplicate(v *entry) bool {
 
 // trim keeps only the newest EventsMax audit events, or, if audit is false, the newest EventsMax other events. The
 // caller must hold mu.
-func (e *Log) trim(audit bool) {
+func (l *Log) trim(audit bool) {
 	count := 0
-	for i := len(e.kept) - 1; i >= 0; i-- {
-		if e.kept[i].audit != audit {
+	for i := len(l.kept) - 1; i >= 0; i-- {
+		if l.kept[i].audit != audit {
 			continue
 		}
 		count++
 		if count > EventsMax {
-			e.kept = slices.Delete(e.kept, i, i+1)
-			e.droppedAudit = e.droppedAudit || audit
+			l.kept = slices.Delete(l.kept, i, i+1)
+			l.droppedAudit = l.droppedAudit || audit
 		}
 	}
 }
 
 // CompleteSince returns the time of the oldest audit event if older ones were dropped, and otherwise nil.
-func (e *Log) CompleteSince() *time.Time {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	oldest := slices.IndexFunc(e.kept, func(v entry) bool { return v.audit })
-	if !e.droppedAudit || oldest < 0 {
+func (l *Log) CompleteSince() *time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	oldest := slices.IndexFunc(l.kept, func(v entry) bool { return v.audit })
+	if !l.droppedAudit || oldest < 0 {
 		return nil
 	}
-	return new(e.kept[oldest].At)
+	return new(l.kept[oldest].At)
 }
 
 // After returns the listed events after an id, or all of them if the id is unknown.
-func (e *Log) After(id string) []api.Event {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	from, _ := e.locate(id)
-	found := make([]api.Event, 0, len(e.kept)-from)
-	for _, v := range e.kept[from:] {
+func (l *Log) After(id string) []api.Event {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	from, _ := l.locate(id)
+	found := make([]api.Event, 0, len(l.kept)-from)
+	for _, v := range l.kept[from:] {
 		found = append(found, v.Event)
 	}
 	return found
 }
 
 // StreamAfter is like after, but includes the unlisted events, in order. changed is closed by the next event.
-func (e *Log) StreamAfter(id string) (found []api.Event, changed <-chan struct{}) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	from, seen := e.locate(id)
-	unlisted := e.unlisted
+func (l *Log) StreamAfter(id string) (found []api.Event, changed <-chan struct{}) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	from, seen := l.locate(id)
+	unlisted := l.unlisted
 	for len(unlisted) > 0 && unlisted[0].number <= seen {
 		unlisted = unlisted[1:]
 	}
-	for _, v := range e.kept[from:] {
+	for _, v := range l.kept[from:] {
 		for len(unlisted) > 0 && unlisted[0].number < v.number {
 			found = append(found, unlisted[0].Event)
 			unlisted = unlisted[1:]
@@ -207,25 +210,25 @@ func (e *Log) StreamAfter(id string) (found []api.Event, changed <-chan struct{}
 	for _, v := range unlisted {
 		found = append(found, v.Event)
 	}
-	return found, e.changed
+	return found, l.changed
 }
 
 // locate finds where a reader goes on whose last event had this id. from is the index in kept of its next listed event.
 // seen is the highest event number that the reader has, so it still needs the unlisted events above that. Both are 0 if
 // the id is unknown. The caller must hold mu.
-func (e *Log) locate(id string) (from int, seen int64) {
-	from = 1 + slices.IndexFunc(e.kept, func(v entry) bool { return v.ID == id })
+func (l *Log) locate(id string) (from int, seen int64) {
+	from = 1 + slices.IndexFunc(l.kept, func(v entry) bool { return v.ID == id })
 	listed := from > 0
-	text, fromThisProcess := strings.CutPrefix(id, e.prefix)
+	text, fromThisProcess := strings.CutPrefix(id, l.prefix)
 	if number, err := strconv.ParseInt(text, 10, 64); err == nil && fromThisProcess && !listed {
 		// The event is unlisted or was dropped. kept may still have older events, which the reader has seen.
-		for from < len(e.kept) && e.kept[from].number <= number {
+		for from < len(l.kept) && l.kept[from].number <= number {
 			from++
 		}
 		return from, number
 	}
 	for i := range from {
-		seen = max(seen, e.kept[i].number)
+		seen = max(seen, l.kept[i].number)
 	}
 	return from, seen
 }

@@ -38,14 +38,14 @@ type auditStore struct {
 }
 
 // Load adds the stored audit events to the events in memory, once in each term.
-func (e *Log) Load() error {
-	e.audit.lock <- struct{}{}
-	defer func() { <-e.audit.lock }()
-	leader, _ := e.engine.Leader()
-	if leader.Term == e.audit.term {
+func (l *Log) Load() error {
+	l.audit.lock <- struct{}{}
+	defer func() { <-l.audit.lock }()
+	leader, _ := l.engine.Leader()
+	if leader.Term == l.audit.term {
 		return nil
 	}
-	values, err := e.engine.Read(e.ctx, engine.ActsPrefix)
+	values, err := l.engine.Read(l.ctx, engine.ActsPrefix)
 	if err != nil {
 		return err
 	}
@@ -57,24 +57,25 @@ func (e *Log) Load() error {
 		}
 	}
 	slices.SortFunc(stored, func(a, b auditRecord) int { return cmp.Compare(a.Number, b.Number) })
-	e.merge(stored)
-	e.audit.term = leader.Term
+	l.merge(stored)
+	l.audit.term = leader.Term
 	return nil
 }
 
 // save writes the unsaved audit events to the nodes, and waits for that. They stay unsaved for a later call if
 // the write fails, the storage format is too old for an audit log, or the nodes are out of memory.
-func (e *Log) save() {
-	if e.engine.Format() < engine.FormatHistory || e.engine.Full() {
+func (l *Log) save() {
+	if l.engine.Format() < engine.FormatHistory || l.engine.Full() {
 		return
 	}
-	e.audit.lock <- struct{}{}
-	defer func() { <-e.audit.lock }()
-	for batch := range slices.Chunk(e.unsavedAuditEvents(), auditEventsPerBatch) {
-		err := e.engine.Change(e.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
+	l.audit.lock <- struct{}{}
+	defer func() { <-l.audit.lock }()
+	for batch := range slices.Chunk(l.unsavedAuditEvents(), auditEventsPerBatch) {
+		err := l.engine.Change(l.ctx, func(read func(string) string) (entries []engine.Entry, _ error) {
 			count, _ := strconv.Atoi(read(auditCountKey)) // A missing count is 0.
 			for _, v := range batch {
-				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v.Event}) // Strings and numbers cannot fail.
+				// Strings and numbers cannot fail.
+				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v.Event})
 				key := engine.ActsPrefix + strconv.Itoa(count%EventsMax)
 				entries = append(entries, engine.Entry{Key: key, Value: string(value)})
 				count++
@@ -84,25 +85,25 @@ func (e *Log) save() {
 		if err != nil {
 			return
 		}
-		e.savedUpTo.Store(batch[len(batch)-1].number)
+		l.savedUpTo.Store(batch[len(batch)-1].number)
 	}
 }
 
 // Sync stores the audit events that could not be stored when they happened, and loads those of earlier leaders.
 // The leader calls it regularly, so after an error the next call tries again.
-func (e *Log) Sync() {
-	if len(e.unsavedAuditEvents()) > 0 {
-		e.save()
+func (l *Log) Sync() {
+	if len(l.unsavedAuditEvents()) > 0 {
+		l.save()
 	}
-	_ = e.Load()
+	_ = l.Load()
 }
 
-func (e *Log) unsavedAuditEvents() (unsaved []entry) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	saved := e.savedUpTo.Load()
-	for i := range e.kept {
-		if v := &e.kept[i]; v.audit && v.number > saved {
+func (l *Log) unsavedAuditEvents() (unsaved []entry) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	saved := l.savedUpTo.Load()
+	for i := range l.kept {
+		if v := &l.kept[i]; v.audit && v.number > saved {
 			unsaved = append(unsaved, *v)
 		}
 	}
@@ -111,18 +112,18 @@ func (e *Log) unsavedAuditEvents() (unsaved []entry) {
 
 // merge inserts the stored events that are not yet in memory, each at its time. It keeps the order within both
 // lists, even if the clocks of two leaders differed.
-func (e *Log) merge(stored []auditRecord) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
+func (l *Log) merge(stored []auditRecord) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	if len(stored) > 0 && stored[0].Number > 0 { // The ring has overwritten its first record.
-		e.droppedAudit = true
+		l.droppedAudit = true
 	}
 	known := map[string]bool{}
-	for _, v := range e.kept {
+	for _, v := range l.kept {
 		known[v.ID] = true
 	}
 	var merged []entry
-	rest := e.kept
+	rest := l.kept
 	for _, a := range stored {
 		if known[a.Event.ID] {
 			continue
@@ -134,7 +135,7 @@ func (e *Log) merge(stored []auditRecord) {
 		known[a.Event.ID] = true
 		merged = append(merged, entry{Event: a.Event, audit: true})
 	}
-	e.kept = slices.Concat(merged, rest)
+	l.kept = slices.Concat(merged, rest)
 	const audit = true
-	e.trim(audit)
+	l.trim(audit)
 }

@@ -126,6 +126,7 @@ func discardBody(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// IncompleteBody returns the problem of a request whose body broke off.
 func IncompleteBody() error {
 	return api.BadRequest("", "incomplete request body; send the request again")
 }

@@ -35,7 +35,8 @@ func readBalances(s *servertest.Replica, target string, headers ...string) (item
 	s.T.Helper()
 	for after := ""; ; {
 		var page operator.BalanceList
-		assert.MustUnmarshal(s.T, s.ExpectStatus(200, "GET", target+"&after="+url.QueryEscape(after), "", headers...), &page)
+		assert.MustUnmarshal(s.T, s.ExpectStatus(200, "GET", target+"&after="+url.QueryEscape(after), "", headers...),
+			&page)
 		for _, b := range page.Items {
 			items = append(items, fmt.Sprint(b.Semaphore+b.Share, " ", b.Left))
 		}
@@ -123,7 +124,8 @@ func TestBalancesAreRefusedForBadInputAndForeignTokens(t *testing.T) {
 		assert.Contains(t, s.ExpectStatus(400, "GET", db+"/balances?"+query, "", ops), `"field":"`+field+`"`)
 	}
 	s.ExpectStatus(403, "GET", db+"/balances", "", servertest.Narrow)
-	assert.Contains(t, s.ExpectStatus(404, "GET", apitest.PathOfName("a/none")+"/balances", "", servertest.Narrow), "unknown_semaphore")
+	assert.Contains(t, s.ExpectStatus(404, "GET", apitest.PathOfName("a/none")+"/balances", "", servertest.Narrow),
+		"unknown_semaphore")
 }
 
 func TestATemplateListsOnlyTheBalancesThatATokenMayRead(t *testing.T) {

@@ -101,13 +101,14 @@ func (op *Handlers) conditionOf(
 	}
 	switch {
 	case match != nil && !exists:
-		return engine.Condition{}, api.NewProblem(errRevMismatch.Kind, "%s does not exist, but If-Match requires it", name)
+		return engine.Condition{}, api.NewProblem(errRevMismatch.Kind,
+			"%s does not exist, but If-Match requires it", name)
 	case match != nil && !matches(match):
 		return engine.Condition{}, api.NewProblem(errRevMismatch.Kind,
 			"%s has revision %d, which If-Match does not name; read it again", name, rev)
 	case matches(noneMatch):
-		return engine.Condition{}, api.NewProblem(errRevMismatch.Kind, "%s has revision %d, which If-None-Match excludes",
-			name, rev)
+		return engine.Condition{}, api.NewProblem(errRevMismatch.Kind,
+			"%s has revision %d, which If-None-Match excludes", name, rev)
 	case !mayCreate && noneMatch == nil && slices.Contains(match, "*"):
 		// Any revision will do, and the change fails if there is none.
 		return engine.Condition{}, nil

@@ -57,7 +57,8 @@ func (op *Handlers) ListEvents(w http.ResponseWriter, r *http.Request, who *auth
 	}
 	if !httpio.WantsEventStream(r) {
 		found := httpio.Page(slices.DeleteFunc(op.events.After(q.After), hidden), "")
-		return httpio.SendJSON(w, http.StatusOK, ListOfEvent{Items: found.Items, CompleteSince: op.events.CompleteSince()})
+		answer := ListOfEvent{Items: found.Items, CompleteSince: op.events.CompleteSince()}
+		return httpio.SendJSON(w, http.StatusOK, answer)
 	}
 	if last := r.Header.Get("Last-Event-ID"); last != "" {
 		q.After = last

@@ -1,3 +1,15 @@
+// Package operator has the REST handlers with which operators read and change semaphores, templates, policies, leases,
+// nodes and tokens. Each file has the handlers of one subject, with the JSON types that only they use.
+//
+// The table in server/routes.go has checked the token's scope before a handler runs, and has taken the request to the
+// leader if it must run there. The handler then does what [Handlers.RefillSemaphore] does:
+//
+//  1. It checks that the token is for the semaphore, with who.MayUse, and decodes its parameters with httpio.Decode.
+//  2. It calls the engine. It returns an error of the engine as it is, and the server makes a problem of it.
+//  3. It records a change in the audit log, with op.events.Record.
+//  4. It answers with httpio.SendJSON, after hiding what the token may not see (api/redact.go).
+//
+// conditions.go, reasons.go and warnings.go have what several of the changes share.
 package operator
 
 import (
@@ -36,7 +48,7 @@ type Config struct {
 
 // Handlers serves the operators' routes. Each exported method is an httpio.Handler. It is safe for concurrent use.
 type Handlers struct {
-	// ctx is for the calls to the engine. A request's own context also ends when its client closes only its sending half.
+	// ctx is for calls to the engine. A request's own context also ends if its client closes only its sending half.
 	ctx            context.Context
 	engine         *engine.Engine
 	policies       *policies.Host

@@ -122,7 +122,8 @@ func (op *Handlers) RecoverNodes(w http.ResponseWriter, r *http.Request, who *au
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		r.ContentLength = int64(len(body))
 		r.URL.RawQuery = ""
-		if err := op.cluster.Forward(w, r, who, leader, changed); err == nil { // Otherwise the recovery has still succeeded.
+		// If the leader cannot be asked, the recovery has still succeeded.
+		if err := op.cluster.Forward(w, r, who, leader, changed); err == nil {
 			return nil
 		}
 	}

@@ -48,6 +48,7 @@ type Overview struct {
 	Templates []TemplateSummary `json:"templates"`
 }
 
+// OverviewItem is a semaphore with the data for its sparkline.
 type OverviewItem struct {
 	api.Semaphore
 	Recent RecentUse `json:"recent"`

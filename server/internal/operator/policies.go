@@ -134,7 +134,8 @@ func (op *Handlers) PutPolicy(w http.ResponseWriter, r *http.Request, who *auth.
 		Inactive bool `json:"inactive"`
 	}
 	if strings.HasPrefix(r.Header.Get("Content-Type"), "multipart/") {
-		return api.BadRequest("", "multipart forms are not supported; send the module itself as the body (curl -T FILE)")
+		return api.BadRequest("",
+			"multipart forms are not supported; send the module itself as the body (curl -T FILE)")
 	}
 	query, err := params.ObjectOf(r, nil, &q) // Only the query has parameters, since the body may be a module.
 	if err == nil {
@@ -153,7 +154,8 @@ func (op *Handlers) PutPolicy(w http.ResponseWriter, r *http.Request, who *auth.
 	}
 	if text := params.Trim(body); bytes.HasPrefix(text, []byte("{")) { // This is JSON: a module begins with \0asm.
 		if q.DryRun {
-			return api.BadRequest("dry_run", "dry_run checks a module that is uploaded; a stored version has been checked")
+			return api.BadRequest("dry_run",
+				"dry_run checks a module that is uploaded; a stored version has been checked")
 		}
 		if q.Inactive {
 			return api.BadRequest("inactive", "inactive is for a module that is uploaded")

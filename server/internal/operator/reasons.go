@@ -45,8 +45,8 @@ func checkPauseReason(paused bool, reason string) error {
 func refuseControlCharacter(field, reason string) error {
 	for _, r := range reason {
 		if rules.IsControl(r) {
-			return api.BadRequest(field, "%s must be a line of up to 200 bytes, and must not have the control character %U",
-				field, r)
+			return api.BadRequest(field,
+				"%s must be a line of up to 200 bytes, and must not have the control character %U", field, r)
 		}
 	}
 	return nil

@@ -14,6 +14,8 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
+// This file adds to budgets: a refill fills them, and a top-up adds an amount to one.
+
 // RefillRequest says which balances to fill. The zero value means all balances of the semaphore and of its tenants.
 type RefillRequest struct {
 	// Fills only the budgets with this name. Default: all budgets.
@@ -163,7 +165,8 @@ func (op *Handlers) TopUp(w http.ResponseWriter, r *http.Request, who *auth.Prin
 	if q.Key != nil && t.Key == "" {
 		result.Warnings = append(result.Warnings, "key is empty, so a repetition adds the amount again")
 	}
-	op.events.Record(r, who, api.Event{Type: "budget_topped_up", Semaphore: name, Reason: describeTopUp(t, result, q.Reason)})
+	reason := describeTopUp(t, result, q.Reason)
+	op.events.Record(r, who, api.Event{Type: "budget_topped_up", Semaphore: name, Reason: reason})
 	return httpio.SendJSON(w, http.StatusOK, ToppedUp{
 		Added:      result.Added,
 		Repeated:   result.Repeated,

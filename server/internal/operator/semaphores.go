@@ -161,7 +161,8 @@ func describeChanges(before, after *engine.Definition) string {
 
 // describeSettings lists the values of a definition that differ from the defaults: "limit 5, ttl 1m".
 func describeSettings(d *engine.Definition) string {
-	return strings.Join(diff.Settings(api.DefinitionOf(new(engine.Definition{}.WithDefaults())), api.DefinitionOf(d)), ", ")
+	defaults := api.DefinitionOf(new(engine.Definition{}.WithDefaults()))
+	return strings.Join(diff.Settings(defaults, api.DefinitionOf(d)), ", ")
 }
 
 // checkDefinition converts a definition, and checks the policies that it names. The engine checks the rest.
@@ -397,7 +398,8 @@ func brokenLeaseEvents(deleted api.Event, broken []*rules.Lease) (auditEvents []
 // sendSemaphores answers with a page of the semaphores that begin with prefix and that the user may see. describe
 // converts each semaphore to an item.
 func sendSemaphores[T any](
-	op *Handlers, w http.ResponseWriter, who *auth.Principal, q httpio.PageQuery, prefix string, describe func(*engine.Semaphore) T,
+	op *Handlers, w http.ResponseWriter, who *auth.Principal, q httpio.PageQuery, prefix string,
+	describe func(*engine.Semaphore) T,
 ) error {
 	count, err := q.Size()
 	if err != nil {

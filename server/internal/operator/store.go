@@ -16,6 +16,8 @@ import (
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
+// This file has the handlers for the store as a whole: its storage format, and backups.
+
 // UpgradeStatus says which storage format the cluster uses.
 type UpgradeStatus struct {
 	Format int `json:"format"` // The number of the storage format that the cluster uses.

@@ -17,8 +17,7 @@ import (
 )
 
 // This file has the handlers for templates. A semaphore that is not declared with a definition of its own follows the
-// most specific template that matches its name. So a new template deploy/eu/* "takes" the name deploy/eu/web from
-// deploy/*. Such effects are easy to overlook, so much of this file builds the warnings in the answer to a change.
+// most specific template that matches its name.
 
 // Template defines every semaphore that matches its pattern and is not declared.
 type Template struct {
@@ -294,8 +293,8 @@ func (op *Handlers) DeleteTemplate(w http.ResponseWriter, r *http.Request, who *
 	if err := op.engine.DeleteTemplate(op.ctx, pattern, condition); err != nil {
 		return err
 	}
-	auditEvent := api.Event{Type: "template_deleted", Template: pattern, Definition: describeSettings(&before.Definition)}
-	op.events.Record(r, who, auditEvent)
+	settings := describeSettings(&before.Definition)
+	op.events.Record(r, who, api.Event{Type: "template_deleted", Template: pattern, Definition: settings})
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }

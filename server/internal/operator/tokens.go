@@ -32,6 +32,7 @@ type TokenRequest struct {
 	TTL *api.Duration `json:"ttl,omitempty" swaggertype:"string" default:"10m" example:"1h"`
 }
 
+// SignedToken is a token that was just made.
 type SignedToken struct {
 	Token     string `json:"token"`         // The token. Send it in the header `Authorization: Bearer TOKEN`.
 	ExpiresMS int64  `json:"expires_in_ms"` // For how many milliseconds the token is valid.

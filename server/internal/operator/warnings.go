@@ -15,9 +15,9 @@ import (
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
-// This file builds the warnings in the answer to a change that is valid, but may not do what the operator meant. Package
-// lint has their texts. The effects of a template are easy to overlook: a new template deploy/eu/* "takes" the name
-// deploy/eu/web from deploy/*, for example.
+// This file builds the warnings in the answer to a change that is valid, but may not do what the operator meant.
+// Package lint has their texts. The effects of a template are easy to overlook: a new template deploy/eu/* "takes" the
+// name deploy/eu/web from deploy/*, for example.
 
 // warningsOf returns warnings about a change that is valid, but may not do what the operator meant. given is the
 // definition from the request. A template is passed as two made-up semaphores, with its pattern as after.Name.

@@ -1,3 +1,5 @@
+// Package servertest starts servers on nodes in memory for tests, and sends requests to them. Each server is stopped
+// with its test.
 package servertest
 
 import (
@@ -200,6 +202,7 @@ func WithPolicies(t *testing.T) func(*server.Config) {
 	}
 }
 
+// ServePolicies starts a server that runs policies.
 func ServePolicies(t *testing.T) *Replica {
 	t.Helper()
 	return Serve(t, func(c *server.Config) {

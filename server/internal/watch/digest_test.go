@@ -25,7 +25,8 @@ func TestTimeAloneChangesNoDigest(t *testing.T) {
 		ts := topicsOf(t, e)
 		const quota = `{"tokens":{"quota":9,"per":"month"}}`
 		var given api.Definition
-		assert.MustUnmarshal(t, `{"limit":1,"share_by":"tenant","budgets":`+quota+`,"share_budgets":{"acme":`+quota+`}}`, &given)
+		assert.MustUnmarshal(t,
+			`{"limit":1,"share_by":"tenant","budgets":`+quota+`,"share_budgets":{"acme":`+quota+`}}`, &given)
 		template, err := given.Convert()
 		testenv.NoError(t, err)
 		_, _, err = e.PutTemplate(t.Context(), "d*", template, engine.Condition{}, "")

@@ -18,7 +18,7 @@ import (
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
-// This file reads the items of a watched topic (see channel_watch.go), and decides which differences count as a change.
+// This file reads the items of a watched topic, and decides which differences count as a change.
 //
 // Time alone must cause no message. Say a lease is read twice, 250 ms apart. Its age_ms has grown and its ends_in_ms
 // has shrunk, but nothing has happened. So items are compared without such fields. A renewal does count, because it

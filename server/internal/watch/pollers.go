@@ -23,7 +23,7 @@ import (
 // This file decides when a watched topic is read, and by which goroutine.
 //
 // Thousands of pages may each watch their own lock. So the topics "semaphore:NAME" share one poller, which asks the
-// leader what has changed (channel_watch_query.go). Each of listTopics has its own poller, which reads the REST API.
+// leader what has changed (query.go). Each of listTopics has its own poller, which reads the REST API.
 // A semaphore gets such a poller too if it is so large that it would delay the others, or if the leader is too old to
 // know digests. A topic has only one poller at a time.
 

@@ -296,7 +296,8 @@ func TestAWatchThatWasBehindCatchesUp(t *testing.T) {
 
 func TestAnIdleWatchEndsWithItsToken(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := servertest.ServeOnVirtualTime(t, func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry)) })
+		s := servertest.ServeOnVirtualTime(t,
+			func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry)) })
 		w := s.Open(s.Signed(ops, "semaphores=db&scopes=read&ttl=2s"))
 
 		w.Send(`{"type":"watch","ref":"w","topic":"semaphore:db"}`)

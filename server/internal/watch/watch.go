@@ -1,3 +1,17 @@
+// Package watch lets a lease channel watch a topic, such as one semaphore, as the console does to stay up to date.
+//
+// A busy semaphore changes thousands of times a second, and watching must not slow it down. So a topic is polled, once
+// for all who watch it. Say ten consoles watch "semaphore:db". One poller reads db four times a second.
+// Each console first gets all items that its token may see, and from then on only those
+// that have changed or gone.
+//
+// A connection implements [Conn]. It makes a watch with [Topics.NewWatch], and begins it with [Topics.Join].
+//
+//	watch.go    one watch, and the changes that it sends
+//	pollers.go  when a topic is read, and by which goroutine
+//	items.go    how a topic is read, and what counts as a change
+//	query.go    the one query with which a server asks the leader about many semaphores
+//	digest.go   the hashes in that query
 package watch
 
 import (
@@ -9,13 +23,6 @@ import (
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 )
-
-// This file lets a lease channel watch a topic, such as one semaphore, as the console does to stay up to date.
-//
-// A busy semaphore changes thousands of times a second, and watching must not slow it down. So a topic is polled, once
-// for all who watch it. Say ten consoles watch "semaphore:db". One poller reads db four times a second
-// (channel_watch_pollers.go). Each console first gets all items that its token may see, and from then on only those
-// that have changed or gone.
 
 const (
 	// ItemsMax is the most semaphores or policies that a topic shows.
