@@ -21,22 +21,12 @@ func (e *Engine) ReleaseWith(
 	ctx context.Context, semaphoreName, secret string, keepPermits int, u Usage,
 ) (Released, error) {
 	return awaitCallback(ctx, nil, func(done func(Released, error)) {
-		e.ReleaseWithThen(semaphoreName, secret, keepPermits, u, done)
+		e.ReleaseCallThen(semaphoreName, secret, "", keepPermits, u, done)
 	})
 }
 
-// ReleaseThen is Release without the wait. done is called under locks of the engine: it must not block, nor call the
-// engine.
-func (e *Engine) ReleaseThen(semaphoreName, secret string, keepPermits int, done func(Released, error)) {
-	e.ReleaseWithThen(semaphoreName, secret, keepPermits, Usage{}, done)
-}
-
-// ReleaseWithThen is ReleaseWith without the wait. done is called as by ReleaseThen.
-func (e *Engine) ReleaseWithThen(semaphoreName, secret string, keepPermits int, u Usage, done func(Released, error)) {
-	e.ReleaseCallThen(semaphoreName, secret, "", keepPermits, u, done)
-}
-
-// ReleaseCallThen is ReleaseWithThen for a client that names the Call with which it acquired the lease. If another call
+// ReleaseCallThen is ReleaseWith without the wait. done is called under locks of the engine: it must not block, nor
+// call the engine. callID names the Call with which the client acquired the lease, and may be empty. If another call
 // with Acquire.ExclusiveKey has taken the lease over, nothing changes and the error is semaphore.ErrMoved.
 func (e *Engine) ReleaseCallThen(
 	semaphoreName, secret, callID string, keepPermits int, u Usage, done func(Released, error),

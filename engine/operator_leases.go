@@ -15,15 +15,8 @@ import (
 // returns an error, nothing changes and the operator gets that error.
 type Guard func(*semaphore.Lease) error
 
-func unguarded(*semaphore.Lease) error { return nil }
-
-// Delete removes a semaphore. If it has holders, Delete fails with semaphore.ErrInUse unless breaking is set, which
-// ends their leases.
-func (e *Engine) Delete(ctx context.Context, name string, c Condition, breaking bool) error {
-	return e.DeleteIf(ctx, name, c, breaking, unguarded)
-}
-
-// DeleteIf is Delete with a Guard.
+// DeleteIf removes a semaphore. If it has holders, DeleteIf fails with semaphore.ErrInUse unless breaking is set, which
+// ends their leases if guard allows each.
 func (e *Engine) DeleteIf(ctx context.Context, name string, c Condition, breaking bool, guard Guard) error {
 	_, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (none struct{}, _ error) {
 		if breaking {
@@ -39,12 +32,8 @@ func (e *Engine) DeleteIf(ctx context.Context, name string, c Condition, breakin
 	return err
 }
 
-// Break ends somebody's lease; the holder gets the reason. A repetition within a minute gets the same answer.
-func (e *Engine) Break(ctx context.Context, semaphoreName, id, reason string) (LeaseInfo, error) {
-	return e.BreakIf(ctx, semaphoreName, id, reason, unguarded)
-}
-
-// BreakIf is Break with a Guard.
+// BreakIf ends somebody's lease if guard allows it, and the holder gets the reason. A repetition within a minute gets
+// the same answer.
 func (e *Engine) BreakIf(ctx context.Context, semaphoreName, id, reason string, guard Guard) (LeaseInfo, error) {
 	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (LeaseInfo, error) {
 		if lease := l.state.Find(now, semaphoreName, id); lease != nil {
@@ -60,13 +49,8 @@ func (e *Engine) BreakIf(ctx context.Context, semaphoreName, id, reason string, 
 	})
 }
 
-// Revoke tells the holder of a lease to stop and renews it no more, or removes a request from the line; see
-// semaphore.State.Revoke.
-func (e *Engine) Revoke(ctx context.Context, semaphoreName, id, reason string) (LeaseInfo, error) {
-	return e.RevokeIf(ctx, semaphoreName, id, reason, unguarded)
-}
-
-// RevokeIf is Revoke with a Guard.
+// RevokeIf tells the holder of a lease to stop and renews it no more, or removes a request from the line, if guard
+// allows it. See semaphore.State.Revoke.
 func (e *Engine) RevokeIf(ctx context.Context, semaphoreName, id, reason string, guard Guard) (LeaseInfo, error) {
 	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (LeaseInfo, error) {
 		if lease := l.state.Find(now, semaphoreName, id); lease != nil {

@@ -57,15 +57,9 @@ func (l *leader) meterOf(name string) Meter {
 	return l.cfg.Meter
 }
 
-// SetPaused pauses or resumes a semaphore that a template defines, without declaring it. If ok is false, nothing has
-// changed and the caller must use Put. semaphore.State.SetPaused says when that happens, and lists the errors.
-func (e *Engine) SetPaused(
-	ctx context.Context, name string, paused bool, c Condition, by string,
-) (s Semaphore, ok bool, err error) {
-	return e.SetPausedWith(ctx, name, paused, "", c, by)
-}
-
-// SetPausedWith is SetPaused with a reason for the pause.
+// SetPausedWith pauses or resumes a semaphore that a template defines, without declaring it. reason is stored with a
+// pause. If ok is false, nothing has changed and the caller must use Put. semaphore.State.SetPaused says when that
+// happens, and lists the errors.
 func (e *Engine) SetPausedWith(
 	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
 ) (s Semaphore, ok bool, err error) {
