@@ -3,54 +3,67 @@
 //
 // # The files
 //
-// Start with routes.go, which has the middleware and the table of endpoints. release_on_disconnect.go decides what
-// becomes of a permit when its connection ends, and deprecated.go has what only the clients of release 0.1 need. The
-// prefix of every other file is its role:
+// Start with routes.go, which has the middleware and the table of endpoints. server.go builds the parts. The prefix of
+// most other files is their role:
 //
-//	server   configuration, start, background work and shutdown
-//	rest     the handlers of one resource or operation
-//	channel  the lease channel, which is the WebSocket that the client libraries use
-//	api      the JSON types that several handlers share, and their conversion to and from the engine's
-//	access   who is served and what they see: origins, tokens and overload
-//	http     what all handlers need: decoding, answers, errors and pagination
-//	cluster  how a replica reaches the leader
-//	events   the log of what operators did and what happened to the cluster
+//	server  background work and shutdown
+//	access  who is served: origins, tokens and overload
+//	http    the other middleware, and traces
+//	rest    the handlers for holders: acquire, consume, hold, renew, release and FleetLock, and those for monitoring
 //
-// The packages under internal are parts of the server, the commands and the Go libraries. They import neither this
-// package nor package command.
+// # The parts
+//
+// All else is in packages under internal. Each imports only those above it in this list, and none imports this package.
+//
+//	api       the JSON types and the channel's messages, errors, and what a token may not see
+//	httpio    what all handlers need: decoding, answers and pages
+//	eventlog  the log of what operators did and what happened to the cluster
+//	cluster   how a replica reaches the leader
+//	watch     the polling of what lease channels watch
+//	channel   the lease channel, which is the WebSocket that the client libraries use
+//	operator  the handlers that read and change semaphores, templates, policies, leases, nodes and tokens
+//
+// internal/channel/release_on_disconnect.go decides what becomes of a permit when its connection ends. The remaining
+// packages under internal are small libraries, which the commands and the Go libraries use too.
+//
+// A test that needs only a running server goes into the folder tests, and starts its server with internal/servertest.
+// The tests in this folder also reach into the server, through export_test.go. Those of one part lie beside it.
 //
 // # A REST acquire
 //
 //  1. POST /v1/semaphores/db/acquire enters ServeHTTP, and gets a request id (routes.go, http_middleware.go).
 //  2. Its origin, its token and its user's load are checked (access_origin.go, access_token_check.go,
 //     access_overload.go).
-//  3. The handler (rest_acquire.go) decodes the parameters (http_request.go), and makes an engine.Acquire of them
-//     (api_acquire.go).
-//  4. The engine asks the leader. If another replica leads, it uses the connection of cluster_link.go.
+//  3. The handler (rest_acquire.go) decodes the parameters (httpio/request.go), and makes an engine.Acquire of them
+//     (api/acquire.go).
+//  4. The engine asks the leader. If another replica leads, it uses the connection of cluster/link.go.
 //  5. If db has a policy, the leader runs it first (package policies). The policy weighs the request, which decides how
 //     many permits it takes, or denies it. Then the request waits in the queue until those permits are free.
 //  6. The handler waits for the engine's answer. If the client leaves meanwhile, the handler cancels the request.
-//  7. A grant is answered with the lease (api_leases.go). Anything else, such as the policy's denial, is answered with
-//     a problem (http_errors.go).
+//  7. A grant is answered with the lease (api/leases.go). Anything else, such as the policy's denial, is answered with
+//     a problem (api/problems.go).
 //  8. The lease does not depend on the connection. The client renews and releases it (rest_release_renew.go), or it
 //     expires.
 //
 // # A WebSocket lease
 //
-//  1. GET /v1/ws passes the same middleware. Its handler checks the token, and upgrades the connection (channel.go).
-//  2. The connection's reader (channel_frames.go) passes each message to the handler of its type (channel_dispatch.go).
-//  3. The handler of "acquire" asks the engine as above, but does not wait (channel_requests.go).
+// These files are in package channel, whose comment also says how to add a message.
+//
+//  1. GET /v1/ws passes the same middleware. Its handler checks the token, and upgrades the connection (hub.go).
+//  2. The connection's reader (frames.go) passes each message to the handler of its type (dispatch.go).
+//  3. The handler of "acquire" asks the engine as above, but does not wait (requests.go).
 //  4. The leader has the semaphore's policy weigh the request, and queues it. A denial becomes the message "refused".
-//  5. The engine's events become the messages "waiting" and "granted" (channel_messages.go), which a writer sends.
+//  5. The engine's events become the messages "waiting" and "granted" (api/messages.go), which a writer sends.
 //  6. The engine renews the lease while the connection is open. Pings show whether the client is still there
-//     (channel_keepalive.go).
+//     (keepalive.go).
 //  7. The client sends "release", or the connection ends (release_on_disconnect.go).
 //
 // # Adding an endpoint or an error
 //
-// An endpoint is a line in routes.go, and a handler with its comment for the API document. Then run "make openapi".
+// An endpoint is a line in routes.go, and a handler with its comment for the API document. Most handlers belong in
+// package operator, whose comment has their steps. Then run "make openapi docs".
 //
-// An error has its kind in http_errors.go. Kinds are stable, since programs rely on them. The text says what to do.
+// An error has its kind in api/problems.go. Kinds are stable, since programs rely on them. The text says what to do.
 //
 // # Adding a field of a request
 //
@@ -61,7 +74,7 @@
 // That fails while the field does not reach the leader, exceeds its maxLength, or is lost from a stored lease. It also
 // fails if the Go client's Acquire sends the field to an older server.
 //
-//  1. In api_acquire.go, add the field to acquireRequest and buildAcquire. Then run "make openapi".
+//  1. In api/acquire.go, add the field to AcquireRequest and BuildAcquire. Then run "make openapi".
 //  2. In engine/semaphore, add it to Acquire, check it in validate.go, and count its memory in admission.go.
 //  3. Decide whether a retry must have the same value (fingerprint.go there) or replaces it (repetition.go).
 //     Fingerprints are stored, so hash the field only if it is set.
@@ -72,8 +85,8 @@
 // # Announcing a feature
 //
 // A server refuses fields that it does not know, so a client sends a new one only if the message "welcome" announces
-// it. Add the feature's name to channel_features.go and to the comment in welcomeMessage, and run "make openapi". The
-// Go client reads the names in client/connection.go.
+// it. Add the feature's name to Features in api/messages.go and to the comment in WelcomeMessage, and run
+// "make openapi". The Go client reads the names in client/connection.go.
 //
 // REST has no "welcome". There a client uses a header, or asks again without the field, as it does for "cost".
 package server

@@ -88,7 +88,7 @@ var planted = []struct {
 		[]suite{{Dir: "..", Run: "ARenewalIsAnsweredOnlyAfter"}},
 	},
 	{
-		"a silent hold stream is released at once", "../../server/release_on_disconnect.go",
+		"a silent hold stream is released at once", "../../server/rest_hold_stream.go",
 		"case st.closedByClient():", "case MUTANT || st.closedByClient():",
 		[]suite{{Dir: "../../server", Run: "ALeaseEndsEarlyOnlyIf"}},
 	},
@@ -414,13 +414,13 @@ var planted = []struct {
 		"g.byHash[hash]; ok {", "g.byHash[hash]; ok || MUTANT {", suitesOfTombstones,
 	},
 	{
-		"read-only tokens see a module's logs", "../../server/access_redact.go",
+		"read-only tokens see a module's logs", "../../server/internal/api/redact.go",
 		"a.Logs = nil", "if !MUTANT { a.Logs = nil }", suitesOfRights,
 	},
 	{
-		"narrow tokens see other semaphores' differences", "../../server/access_redact.go",
+		"narrow tokens see other semaphores' differences", "../../server/internal/api/redact.go",
 		"visible := onlyVisible(all, who,",
-		"visible := onlyVisible(all, map[bool]*principal{false: who, true: auth.Everyone}[MUTANT],", suitesOfRights,
+		"visible := onlyVisible(all, map[bool]*auth.Principal{false: who, true: auth.Everyone}[MUTANT],", suitesOfRights,
 	},
 	{
 		"a token made by a token loses its realm", "../../server/internal/auth/authority.go",

@@ -20,8 +20,14 @@ var provokedInGo = []struct{ message, file, test, check string }{
 		"the lease was not renewed for", "server/command/tests/run_test.go", "TestRunSaysWhyItStopsTheCommand",
 		`"the lease was not renewed for "`,
 	},
-	{"no_leader", "server/channel_test.go", "TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached", "kindNoLeader"},
-	{"too_many_requests", "server/channel_test.go", "TestAConnectionHasOnlySoManyRequests", `"too_many_requests"`},
+	{
+		"no_leader", "server/tests/channel_test.go", "TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached",
+		"KindNoLeader",
+	},
+	{
+		"too_many_requests", "server/internal/channel/hub_test.go", "TestAConnectionHasOnlySoManyRequests",
+		`"too_many_requests"`,
+	},
 	{
 		"nodes_full", "server/command/tests/redis_test.go",
 		"TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire", `"nodes_full"`,
@@ -58,7 +64,7 @@ var provokedInGo = []struct{ message, file, test, check string }{
 		"denies everybody", "server/command/tests/policy_show_test.go",
 		"TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody", "denies everybody",
 	},
-	{"policy_failed", "server/rest_policies_test.go", "TestAPolicyWeighsRequests", `"policy_failed"`},
+	{"policy_failed", "server/tests/rest_policies_test.go", "TestAPolicyWeighsRequests", `"policy_failed"`},
 	{
 		"policy_unavailable", "policies/weigh_test.go", "TestARequestIsWeighedByThePoliciesOfItsSemaphores",
 		`"policy_unavailable"`,

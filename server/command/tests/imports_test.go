@@ -29,14 +29,30 @@ func TestImportsGoOneWay(t *testing.T) {
 	)
 	packages := listDependencies(t)
 
-	// The server's internal packages depend on neither the server nor the command line.
+	// The server's internal packages depend on neither the server nor the command line. The exception is servertest,
+	// which starts servers for tests.
 	for name, deps := range packages {
 		dependsUpward := slices.Contains(deps, own+"server") || slices.Contains(deps, own+"server/command")
-		if strings.HasPrefix(name, own+"server/internal/") && dependsUpward {
+		if strings.HasPrefix(name, own+"server/internal/") && dependsUpward && name != own+"server/internal/servertest" {
 			t.Errorf("%s depends on server or command", name)
 		}
 	}
 
+	// Each part of the server depends only on the parts before it, and on no helper of tests.
+	layers := []string{
+		"api", "httpio", "eventlog", "cluster", "watch", "channel", "operator", "assert", "apitest", "servertest",
+	}
+	for i, layer := range layers {
+		deps, known := packages[own+"server/internal/"+layer]
+		if !known {
+			t.Errorf("there is no package %s", layer)
+		}
+		for _, later := range layers[i+1:] {
+			if slices.Contains(deps, own+"server/internal/"+later) {
+				t.Errorf("%s depends on %s, but may only depend on %q", layer, later, layers[:i])
+			}
+		}
+	}
 	// The rules import nothing of permitd but their parts, and these parts never see the state or a request.
 	parts := []string{
 		"apierror", "budget", "codec", "definition", "observation", "overload", "shellword", "slots", "storage",
