@@ -44,7 +44,7 @@ func (e *Engine) Renew(ctx context.Context, semaphoreName, secret string, ttl ti
 	return awaitCallback(ctx, nil, func(done func(Lease, error)) { e.RenewThen(semaphoreName, secret, ttl, done) })
 }
 
-// RenewThen is Renew without the wait. done is called as by ReleaseThen.
+// RenewThen is Renew without the wait. done is called as by ReleaseCallThen.
 func (e *Engine) RenewThen(semaphoreName, secret string, ttl time.Duration, done func(Lease, error)) {
 	makeCommand := func(ref semaphore.Ref) command { return command{Renew: &renew{Ref: ref, TTL: ttl}} }
 	result := func(a *answer) Lease { return *e.clients.leaseForClient(a.Lease) }

@@ -134,7 +134,10 @@ func TestNoOtherRequestHasRoomForAListOrMapThatTakesMuchMemory(t *testing.T) {
 	s.ExpectStatus(201, "PUT", "/v1/semaphores/db", "limit=1000")
 	var bodies []string
 	for _, request := range []any{
-		api.HoldRequest{}, api.ReleaseRequest{}, operator.TokenRequest{}, operator.RecoverRequest{},
+		api.HoldRequest{},
+		api.ReleaseRequest{},
+		operator.TokenRequest{},
+		operator.RecoverRequest{},
 		policies.Question{},
 	} {
 		bodies = append(bodies, overfilled(reflect.TypeOf(request), httpio.BodyMax)...)

@@ -52,7 +52,6 @@ type Event struct {
 	PreviousSHA256 string `json:"previous_sha256,omitempty"`
 
 	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
-
 }
 
 // PreviousPolicy is the policy that a semaphore or a template had before a change.

@@ -22,7 +22,7 @@ import (
 	"github.com/permitd/permitd/server/internal/watch"
 )
 
-var simSeeds = testenv.SeedFlags("./server", 1, 1)
+var simSeeds = testenv.SeedFlags("./server/internal/watch", 1, 1)
 
 // mirroredNames are a semaphore with tenants and budgets, two names of a template, and one that is created on use.
 var mirroredNames = []string{"llm", "lock-0", "lock-1", "db"}
