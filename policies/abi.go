@@ -146,6 +146,8 @@ type call struct {
 	config  string
 	// now is in Unix milliseconds.
 	now int64
+	// zone is set only for builtin:hours with the line "zone". now_ms then returns the local time there.
+	zone *time.Location
 	// keys are the sorted keys of all attributes. They are listed only when the module asks for them.
 	keys    []string
 	effects effects
@@ -248,6 +250,7 @@ var hostFunctions = []hostFunction{
 	{"now_ms", signature("", "I"), nowMS, evaluating},
 	{"cost_get", signature("ii", "I"), costGet, evaluating},
 	{"set_cost", signature("iiI", ""), setCost, evaluating},
+	{"utc_offset", signature("iiI", "i"), utcOffset, configuring},
 }
 
 // signature builds a function type from strings with an i for each i32 and an I for each i64.
@@ -324,8 +327,6 @@ func writeLog(c *call, memory api.Memory, stack []uint64) {
 	level := int32(uint32(stack[0]))
 	c.log(level, c.memoryAt(memory, stack[1], stack[2]))
 }
-
-func nowMS(c *call, _ api.Memory, stack []uint64) { stack[0] = uint64(c.now) }
 
 func (c *call) attribute(key string) (string, bool) {
 	switch key {
@@ -449,8 +450,8 @@ var wasiLengthIndexes = map[string]int{
 	"random_get": 1, "fd_write": 2, "fd_read": 2, "fd_pwrite": 2, "fd_pread": 2, "fd_readdir": 2, "poll_oneoff": 2,
 }
 
-// instantiateWASI provides wazero's WASI, without files, environment, arguments, a real clock or real randomness. Each
-// call checks the deadline first.
+// instantiateWASI provides wazero's WASI, without files, environment, arguments or real randomness. Each call checks
+// the deadline first.
 func instantiateWASI(ctx context.Context, r wazero.Runtime) error {
 	listen := func(d api.FunctionDefinition) experimental.FunctionListener {
 		name := d.ExportNames()[0]

@@ -1,9 +1,10 @@
 package policies
 
 import (
-	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -130,20 +131,51 @@ func CheckModuleBinding(module []byte, b engine.Binding) error {
 	if err := checkBindingFields(b); err != nil {
 		return err
 	}
-	m, interruptible, err := inspect(module)
+	checker, err := NewModuleChecker(module)
 	if err != nil {
 		return err
+	}
+	defer checker.Close()
+	return checker.CheckBinding(b)
+}
+
+// ModuleChecker checks any number of bindings against a module that is not stored, and loads that module only once. It
+// takes about 30 times the module's size in memory. It is not safe for concurrent use.
+type ModuleChecker struct {
+	program *program
+	// sum is the SHA-256 of the module.
+	sum string
+}
+
+// NewModuleChecker fails if the module is unusable. Otherwise the caller must call Close.
+func NewModuleChecker(module []byte) (*ModuleChecker, error) {
+	m, interruptible, err := inspect(module)
+	if err != nil {
+		return nil, err
 	}
 	p, err := newProgram(Interpreter, "", m, interruptible)
 	if err != nil {
+		return nil, err
+	}
+	sum := fmt.Sprintf("%x", sha256.Sum256(module))
+	p.takesZone = isHours(sum)
+	return &ModuleChecker{program: p, sum: sum}, nil
+}
+
+// CheckBinding is CheckModuleBinding for the checker's module.
+func (c *ModuleChecker) CheckBinding(b engine.Binding) error {
+	if err := checkBindingFields(b); err != nil {
 		return err
 	}
-	defer p.close()
-	if bytes.Equal(module, BuiltinModule(b.Name)) {
-		p.builtin = b.Name
+	c.program.builtin = ""
+	if builtin := builtins[b.Name]; builtin != nil && builtin.record.has(c.sum) {
+		c.program.builtin = b.Name
 	}
-	return p.checkBinding(b)
+	return c.program.checkBinding(b)
 }
+
+// Close frees the module.
+func (c *ModuleChecker) Close() { c.program.close() }
 
 // checkBinding makes the checks of a binding that depend on its module.
 func (p *program) checkBinding(b engine.Binding) error {

@@ -43,7 +43,7 @@ var builtins = map[string]*builtin{
 	}),
 	"builtin:hours": newBuiltin("hours", Builtin{
 		Summary: "Denies requests outside office hours, or makes them weigh more.",
-		Config:  "utc +01:00\nopen Mon-Fri 08:00-18:00\noutside times 3",
+		Config:  "zone Europe/Paris\nopen Mon-Fri 08:00-18:00\noutside times 3",
 	}),
 	"builtin:shares": newBuiltin("shares", Builtin{
 		Summary:    "Denies or delays a request for more than its tenant's percentage of the free permits.",

@@ -49,6 +49,8 @@ type program struct {
 	cache wazero.CompilationCache
 	// builtin is the policy's name if the program is a built-in policy.
 	builtin string
+	// takesZone is true for the module of builtin:hours, under any name. See cutZone.
+	takesZone bool
 }
 
 // runtimeConfig returns wazero's settings. The child and the server must use the same, or the server misses the cache.

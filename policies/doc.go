@@ -34,11 +34,14 @@
 //	                                                     up to 8 budgets in each call
 //	log          : (level, ptr, len i32) -> ()           8 lines in each call, of 512 bytes; also in configure
 //	now_ms       : () -> i64                             the time when the call began
+//	utc_offset   : (zone, len i32, unix_ms i64) -> i32   seconds by which a zone such as Europe/Paris is ahead of UTC
+//	                                                     at that time, -2^31: unknown zone; also in configure
 //
 // It may also import env.abort and env.console.log (and debug, info, warn, error), for AssemblyScript, and
-// wasi_snapshot_preview1, where there are no files, environment, arguments, real clock or real randomness. Standard
-// output and standard error become log lines. If a module traps after a line of level 3 that begins with "panicked at "
-// or "panic: ", that line is the text of the fault. Pointers and lengths are unsigned, texts are UTF-8.
+// wasi_snapshot_preview1, where there are no files, environment, arguments or real randomness, and where the wall clock
+// shows the time of now_ms. Standard output and standard error become log lines. If a module traps after a line of
+// level 3 that begins with "panicked at " or "panic: ", that line is the text of the fault. Pointers and lengths are
+// unsigned, texts are UTF-8.
 //
 // The server sets the attributes permitd.semaphore, permitd.client, permitd.holder and permitd.request_id. Additions to
 // the ABI will be optional imports. A version that breaks it will be permitd_v2, served beside this one.

@@ -29,7 +29,7 @@ var goGuests = sync.OnceValues(func() (map[string][]byte, error) {
 	guests := map[string][]byte{}
 	for _, source := range []string{
 		"guests/go/gold", "guests/go/weights", "guests/go/shares", "guests/go/hours", "guests/go/estimate",
-		"guests/go/starter", "testdata/moody", "testdata/large", "testdata/hungry",
+		"guests/go/daytime", "guests/go/starter", "testdata/moody", "testdata/large", "testdata/hungry",
 	} {
 		name := filepath.Base(source)
 		build := testenv.Command("go", "build", "-trimpath", "-buildmode=c-shared", "-ldflags=-s -w",
@@ -180,6 +180,21 @@ var examples = []example{
 		"attribute tenant\nover priority 20",
 		"attribute tenant\nover priority -101", "attribute tenant\nover priority -0",
 		"attribute tenant\nover priority -",
+	}},
+	// The example in Go calls time.Now, and so also tests WASI's clock.
+	{name: "daytime", questions: map[string][]question{
+		"Europe/Paris": {
+			{2, 10, 10, "", "2026-01-05T06:59:59Z", "none 2"},
+			{2, 10, 10, "", "2026-01-05T07:00:00Z", "allow 4"},
+			{2, 10, 10, "", "2026-07-06T05:59:59Z", "none 2"},
+			{2, 10, 10, "", "2026-07-06T06:00:00Z", "allow 4"},
+		},
+		"America/St_Johns": { // It is three and a half hours behind in winter.
+			{2, 10, 10, "", "2026-01-05T21:29:59Z", "allow 4"},
+			{2, 10, 10, "", "2026-01-05T21:30:00Z", "none 2"},
+		},
+	}, wrong: []string{
+		"", "Europe/Pariss", "Europe", "Local", "Europe//Paris", "./Europe/Paris", strings.Repeat("Europe/", 100),
 	}},
 	{name: "hours", questions: map[string][]question{
 		"utc +60\nopen 1-5 08:00-18:00\nopen 6 9:30-12:00\noutside deny": {

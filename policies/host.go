@@ -403,6 +403,7 @@ func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l
 	if b := builtins[name]; b != nil && b.record.has(sum) {
 		program.builtin = name
 	}
+	program.takesZone = isHours(sum)
 	run := newRunner(sum, program, h.slots, h.background)
 	if old := h.acquireLoadedRunner(name, sum); old != nil {
 		run.warm(old)

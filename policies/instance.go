@@ -56,7 +56,14 @@ type instance struct {
 func (p *program) instantiate(config string) (*instance, []LogLine, error) {
 	i := &instance{config: config, createdAt: time.Now(), interpreted: p.cache == nil}
 	config = ReadBuiltinConfig(p.builtin, config, nil).Plain
-	i.call = call{deadline: newDeadline(startAndTrialTimeout), request: &request{}, config: config}
+	var zone *time.Location
+	if p.takesZone {
+		var err error
+		if config, zone, err = cutZone(config); err != nil {
+			return nil, []LogLine{{levelError, err.Error()}}, &Fault{FaultBadResult, "the time zone is invalid"}
+		}
+	}
+	i.call = call{deadline: newDeadline(startAndTrialTimeout), request: &request{}, config: config, zone: zone}
 	i.call.stdout = stream{call: &i.call, level: levelInfo}
 	i.call.stderr = stream{call: &i.call, level: levelError}
 	err := i.start(p)
@@ -87,6 +94,7 @@ func (i *instance) start(p *program) (err error) {
 	c := &i.call
 	// The empty name allows many instances in one runtime, and the empty list keeps wazero from calling _start.
 	config := wazero.NewModuleConfig().WithName("").WithStartFunctions().WithStdout(&c.stdout).WithStderr(&c.stderr)
+	config = config.WithWalltime(c.wallTime, sys.ClockResolution(time.Millisecond))
 	ctx := experimental.WithMemoryAllocator(c, &linearMemory{call: c})
 	i.module, err = p.runtime.InstantiateModule(ctx, p.compiled, config)
 	if err != nil {

@@ -74,6 +74,7 @@ func (h *Host) build(ctx context.Context, module []byte) (*program, Report, erro
 	if err != nil {
 		return nil, report, err
 	}
+	p.takesZone = isHours(report.SHA256)
 	report.CompileMS = time.Since(began).Milliseconds()
 	if err := p.runTrial(&report); err != nil {
 		p.close()

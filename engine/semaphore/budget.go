@@ -180,6 +180,10 @@ func (s *State) SetTime(now time.Duration, wall time.Time) {
 // until Refill.
 func (s *State) CalendarAhead(now time.Duration) time.Duration { return s.ledger.Ahead(now) }
 
+// ZoneOf returns the time zone that a quota means by a name such as Europe/Paris, or nil if this server lacks it. The
+// name "" is UTC. Each zone that it finds stays in memory. It is safe for concurrent use.
+func ZoneOf(name string) *time.Location { return budget.ZoneOf(name) }
+
 // UnknownZones returns the time zones of quotas that this server lacks, each with one semaphore or template that has
 // it. Another server has accepted them, and this one counts those quotas in UTC.
 func (s *State) UnknownZones() map[string]string {

@@ -1,14 +1,14 @@
 # Rebuilds the compiled guests from their sources. C needs clang and lld; Rust needs rustc with the standard library of
 # wasm32-unknown-unknown (Debian: rustc, libstd-rust-dev-wasm32); AssemblyScript needs npm. The tests build the Go examples,
 # and the Rust starter with cargo.
-# The built-in policies are c/weights, c/shares, c/hours and c/size.
+# The built-in policies are c/weights, c/shares, c/hours and c/size. Keep their modules as they are: ../RATIONALE.md says why.
 CLANG ?= clang
 RUSTC ?= /usr/bin/rustc
 ASC   ?= npm exec --yes --package=assemblyscript@0.28.20 -- asc
 
 RUSTFLAGS := --target wasm32-unknown-unknown -O -C panic=abort -C link-arg=-zstack-size=16384 -C strip=symbols --crate-type cdylib
 
-EXAMPLES := gold weights shares hours estimate starter
+EXAMPLES := gold weights shares hours daytime estimate starter
 C    := $(EXAMPLES:%=c/%.wasm) c/size.wasm
 RUST := $(filter-out rust/starter.wasm,$(EXAMPLES:%=rust/%.wasm))
 AS   := $(EXAMPLES:%=assemblyscript/%.wasm)

@@ -64,7 +64,7 @@ func (b *Balance) define(rules Rules) {
 	for _, name := range slices.Sorted(maps.Keys(rules.Budgets)) {
 		r := &rule{Budget: rules.Budgets[name], name: name, ledger: b.ledger}
 		if r.isQuota() {
-			r.zone = cmp.Or(zoneOf(r.Zone), time.UTC)
+			r.zone = cmp.Or(ZoneOf(r.Zone), time.UTC)
 			b.ledger.calendar.needed = true
 		}
 		next := r.newBucket(now, rules.Loss)

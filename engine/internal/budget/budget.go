@@ -107,7 +107,7 @@ func (b Budget) validate(field string) error {
 		return apierror.Invalid(field+".per", "must be hour, day or month")
 	case b.isQuota() && !amountValid:
 		return apierror.Invalid(field+".quota", "must be 1 to 2^53")
-	case zoneOf(b.Zone) == nil:
+	case ZoneOf(b.Zone) == nil:
 		return apierror.Invalid(field+".zone", "must be a time zone such as America/Los_Angeles or UTC, not %.64q",
 			b.Zone)
 	case !amountValid || b.Period() < time.Millisecond || b.Period() > PeriodMax:

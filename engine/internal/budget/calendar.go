@@ -80,7 +80,7 @@ func (l *Ledger) Rewind(others iter.Seq[*Balance]) {
 func (l *Ledger) BeginsEmpty(budgets map[string]Budget, lost int64) bool {
 	for _, b := range budgets {
 		if lost > 0 && b.isQuota() {
-			r := rule{Budget: b, zone: cmp.Or(zoneOf(b.Zone), time.UTC)}
+			r := rule{Budget: b, zone: cmp.Or(ZoneOf(b.Zone), time.UTC)}
 			if start, _ := r.window(l.calendar.date(l.host.Now())); lost >= start {
 				return true
 			}
@@ -114,10 +114,10 @@ func midnight(year int, month time.Month, day int, zone *time.Location) int64 {
 var zones sync.Map // by name, since time.LoadLocation reads a file each time
 
 // KnowsZone reports whether this server can load a time zone. A quota in any other zone counts in UTC.
-func KnowsZone(name string) bool { return zoneOf(name) != nil }
+func KnowsZone(name string) bool { return ZoneOf(name) != nil }
 
-// zoneOf returns the zone with an IANA name, UTC for "", and otherwise nil.
-func zoneOf(name string) *time.Location {
+// ZoneOf returns the zone with an IANA name, UTC for "", and otherwise nil.
+func ZoneOf(name string) *time.Location {
 	if zone, ok := zones.Load(name); ok {
 		return zone.(*time.Location)
 	}

@@ -15,6 +15,7 @@
 @external("permitd_v1", "set_cost") declare function set_cost(budget: usize, len: i32, cost: i64): void;
 @external("permitd_v1", "log") declare function log_line(level: i32, text: usize, len: i32): void;
 @external("permitd_v1", "now_ms") declare function now_ms(): i64;
+@external("permitd_v1", "utc_offset") declare function utc_offset(zone: usize, len: i32, unix_ms: i64): i32;
 
 // The request weighs what it asks for.
 export const NO_OPINION: i64 = 0;
@@ -29,7 +30,7 @@ export function attribute(key: string): string | null {
   return String.UTF8.decode(value);
 }
 
-// The binding's configuration, up to 16 KiB. configure may call this and log, nothing else.
+// The binding's configuration, up to 16 KiB. configure may call this, log and utcOffset, nothing else.
 export function config(): string {
   const value = new ArrayBuffer(config_get(0, 0));
   config_get(changetype<usize>(value), value.byteLength);
@@ -74,4 +75,12 @@ export function log(level: i32, line: string): void {
 
 export function now(): i64 {
   return now_ms();
+}
+
+export const UNKNOWN_ZONE: i32 = i32.MIN_VALUE;
+
+// The seconds by which a zone such as Europe/Paris is ahead of UTC at a time, or UNKNOWN_ZONE. It needs permitd 0.16.
+export function utcOffset(zone: string, unixMS: i64): i32 {
+  const name = String.UTF8.encode(zone);
+  return utc_offset(changetype<usize>(name), name.byteLength, unixMS);
 }

@@ -13,12 +13,13 @@
 
 #define PERMITD_NO_OPINION 0LL /* the request weighs what it asks for */
 #define PERMITD_DENY (-1LL)
+#define PERMITD_UNKNOWN_ZONE (-2147483647 - 1)
 
 /* The length of an attribute, -1 if absent; it is copied only if it fits. */
 PERMITD_IMPORT("attr_get") int permitd_attr_get(const char *key, int key_len, char *buf, int cap);
 /* All attributes, sorted by key: u16 key length, u16 value length, key, value, repeated. */
 PERMITD_IMPORT("attrs_all") int permitd_attrs_all(char *buf, int cap);
-/* The binding's configuration, up to 16 KiB. configure may call this and log, nothing else. */
+/* The binding's configuration, up to 16 KiB. configure may call this, log and utc_offset, nothing else. */
 PERMITD_IMPORT("config_get") int permitd_config_get(char *buf, int cap);
 PERMITD_IMPORT("set_reason") void permitd_set_reason(const char *text, int len);
 PERMITD_IMPORT("set_priority") void permitd_set_priority(int priority);
@@ -29,6 +30,8 @@ PERMITD_IMPORT("cost_get") long long permitd_cost_get(const char *budget, int le
 PERMITD_IMPORT("set_cost") void permitd_set_cost(const char *budget, int len, long long cost);
 PERMITD_IMPORT("log") void permitd_log(int level, const char *text, int len);
 PERMITD_IMPORT("now_ms") long long permitd_now_ms(void);
+/* The seconds by which a zone such as Europe/Paris is ahead of UTC at a time, or PERMITD_UNKNOWN_ZONE. It needs permitd 0.16. */
+PERMITD_IMPORT("utc_offset") int permitd_utc_offset(const char *zone, int len, long long unix_ms);
 
 /* Says for which ABI this was written. */
 PERMITD_EXPORT("permitd_abi_v1") void permitd_abi_v1(void) {}

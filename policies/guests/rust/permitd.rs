@@ -22,6 +22,7 @@ pub(crate) mod host {
         pub fn set_cost(budget: *const u8, len: usize, cost: i64);
         pub fn log(level: i32, text: *const u8, len: usize);
         pub fn now_ms() -> i64;
+        pub fn utc_offset(zone: *const u8, len: usize, unix_ms: i64) -> i32;
     }
 }
 
@@ -85,7 +86,7 @@ pub fn attributes(buf: &mut [u8]) -> Option<&[u8]> {
     filled(buf, len)
 }
 
-/// The binding's configuration, up to 16 KiB. configure may call this and log, nothing else.
+/// The binding's configuration, up to 16 KiB. configure may call this, log and utc_offset, nothing else.
 pub fn config(buf: &mut [u8]) -> Option<&[u8]> {
     let len = unsafe { host::config_get(buf.as_mut_ptr(), buf.len()) };
     filled(buf, len)
@@ -130,4 +131,10 @@ pub fn log_bytes(level: i32, text: &[u8]) {
 
 pub fn now_ms() -> i64 {
     unsafe { host::now_ms() }
+}
+
+/// The seconds by which a zone such as Europe/Paris is ahead of UTC at a time; None for an unknown zone. It needs permitd 0.16.
+pub fn utc_offset(zone: &str, unix_ms: i64) -> Option<i32> {
+    let seconds = unsafe { host::utc_offset(zone.as_ptr(), zone.len(), unix_ms) };
+    (seconds != i32::MIN).then_some(seconds)
 }

@@ -21,7 +21,7 @@
 //	GOOS=wasip1 GOARCH=wasm go build -trimpath -buildvcs=false -buildmode=c-shared -ldflags="-s -w" -o policy.wasm
 //
 // evaluate returns the weight, [NoOpinion], or [Deny]. A policy with a configuration may export configure, which returns 0 if the
-// configuration is fine. Only [Config] and [Log] may be called there.
+// configuration is fine. Only [Config], [Log] and [InZone] may be called there.
 //
 // Requests that are served by the same instance share its variables, unless the binding says isolation: fresh.
 // The package is built for GOOS=wasip1 only. TinyGo should work too, but has not been tried.

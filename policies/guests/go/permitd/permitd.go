@@ -3,6 +3,7 @@
 package permitd
 
 import (
+	"math"
 	"time"
 	"unsafe"
 )
@@ -47,6 +48,9 @@ func writeLog(level int32, text string)
 
 //go:wasmimport permitd_v1 now_ms
 func nowMS() int64
+
+//go:wasmimport permitd_v1 utc_offset
+func utcOffset(zone string, unixMS int64) int32
 
 // mark is never called. The name of its export tells the host which version of the ABI the module uses.
 //
@@ -121,5 +125,15 @@ func SetCost(budget string, cost int64) { setCost(budget, cost) }
 // Log writes a line of up to 512 bytes. The host keeps 8 lines of each evaluation.
 func Log(level int32, text string) { writeLog(level, text) }
 
-// Now is the time when the evaluation began. time.Now does not tell the real time.
+// Now is the time when the evaluation began. From permitd 0.16 on, time.Now tells the same time.
 func Now() time.Time { return time.UnixMilli(nowMS()) }
+
+// InZone returns t as the local time of a zone such as Europe/Paris, and reports whether the server knows that zone.
+// The result has a fixed offset, so call InZone again for any other time. A module that calls it needs permitd 0.16.
+func InZone(t time.Time, zone string) (local time.Time, known bool) {
+	seconds := utcOffset(zone, t.UnixMilli())
+	if seconds == math.MinInt32 {
+		return t, false
+	}
+	return t.In(time.FixedZone(zone, int(seconds))), true
+}
