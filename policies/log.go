@@ -67,7 +67,8 @@ type LogFilter struct {
 	// Faults selects the last calls in which the module failed.
 	Faults bool
 	// Differences selects the last calls in which the policy, as a shadow, differed from the enforced answer. Unless
-	// Version is set, it selects only the versions and configurations that are bound now.
+	// Version is set, it selects only the present trials. If the policy is no shadow now, it selects the versions and
+	// configurations that are enforced.
 	Differences bool
 	// Version selects a version by the first digits of its SHA-256.
 	Version string
@@ -102,7 +103,7 @@ func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found [
 		case f.Before > 0 && e.id >= f.Before,
 			!strings.HasPrefix(e.variant.sum, f.Version),
 			f.Semaphore != nil && !f.Semaphore(e.request.semaphore),
-			f.Differences && f.Version == "" && !p.bound[e.variant]:
+			f.Differences && f.Version == "" && !p.isPresent(&e):
 			continue // The filter excludes this entry.
 		}
 		pageIsFull := (f.Count > 0 && len(found) == f.Count) || size > pageBytesMax
@@ -113,6 +114,15 @@ func (h *Host) Decisions(ctx context.Context, name string, f LogFilter) (found [
 		size += e.size
 	}
 	return found, false, nil
+}
+
+// isPresent reports whether the difference e is from a present trial of p. Without any trial, it reports whether the
+// variant of e is still bound, so that a trial can be looked up after its shadow was enforced.
+func (p *Policy) isPresent(e *entry) bool {
+	if len(p.trials) == 0 {
+		return p.bound[e.variant]
+	}
+	return p.trials[tallyKey{variant: e.variant, shadow: true, shadowOf: e.request.definedBy}]
 }
 
 // variant is a version, whose SHA-256 is sum, with a configuration. Answers are counted for each variant, so that the
@@ -438,6 +448,7 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 	defer l.mu.Unlock()
 	log := cmp.Or(l.policies[p.Name], &policyLog{})
 	p.bound = map[variant]bool{}
+	p.trials = map[tallyKey]bool{}
 	resultIndex := map[tallyKey]int{}
 	for _, u := range uses {
 		sum, err := r.find(u.Version)
@@ -454,6 +465,7 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 		result.Semaphores = append(result.Semaphores, u.Semaphore)
 		if u.Shadow {
 			key.shadowOf = definer{u.Semaphore, u.Template}
+			p.trials[key] = true
 			since := slices.MaxFunc([]time.Time{ledAt, u.changedAt}, time.Time.Compare)
 			p.Comparisons = append(p.Comparisons, log.compare(key, since))
 		}

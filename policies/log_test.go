@@ -224,6 +224,37 @@ func TestACorrectedShadowDoesNotInheritDifferences(t *testing.T) {
 	}
 }
 
+// The shadow answers 4 where 1 permit is requested. Its first trial on db ends, and is enforced or goes on elsewhere.
+func TestTheDifferencesAreThoseOfThePresentTrial(t *testing.T) {
+	t.Parallel()
+	first := engine.Binding{Name: "p", Config: "first", Timeout: generousTimeout}
+	second := engine.Binding{Name: "p", Config: "second", Timeout: generousTimeout}
+	for name, c := range map[string]struct {
+		policy, shadow, otherShadow engine.Binding
+		want                        int
+	}{
+		"the same trial":            {shadow: first, want: 1},
+		"enforced, and a new trial": {policy: first, shadow: second},
+		"a trial elsewhere":         {otherShadow: first},
+		"enforced, and no trial":    {policy: first, want: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h, store := newHost(t, Config{Engine: Interpreter})
+			mustPut(t, h, "p", constantPolicy(4))
+			if _, err := weigh(t, h, store.bind("db", engine.Binding{}, first), engine.Acquire{}, 1); err != nil {
+				t.Fatal(err)
+			}
+
+			store.bind("db", c.policy, c.shadow)
+			store.bind("other", engine.Binding{}, c.otherShadow)
+
+			if got := decisions(t, h, "p", LogFilter{Differences: true}); len(got) != c.want {
+				t.Errorf("got %d differences, want %d", len(got), c.want)
+			}
+		})
+	}
+}
+
 // A policy allows one request for the semaphore a in 1 s. As the shadow of b, it traps twice, in 2 s each. When b later
 // enforces the policy, those traps must not appear in its results.
 func TestAShadowsCallsAndFaultsAreNotCountedAsEnforced(t *testing.T) {

@@ -117,6 +117,8 @@ type Policy struct {
 
 	// bound has the pairs of version and configuration that Differs and Differences cover.
 	bound map[variant]bool
+	// trials has a key for each item of Comparisons.
+	trials map[tallyKey]bool
 }
 
 // Result counts what one version of a policy has decided with one configuration, on this leader: either as a shadow or
