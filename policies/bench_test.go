@@ -1,6 +1,8 @@
 package policies
 
 import (
+	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/permitd/permitd/engine"
@@ -131,5 +133,24 @@ func BenchmarkWeighByTable(b *testing.B) {
 		if weighed, err := h.Weigh(a, semaphores); err != nil || weighed.Wants[0].Weight != 2 {
 			b.Fatalf("got %+v, %v; want the weight 2", weighed, err)
 		}
+	}
+}
+
+// BenchmarkWeighByList measures one policy alone, and lists of it. Each further step should add about the first's time.
+func BenchmarkWeighByList(b *testing.B) {
+	h, _ := newHost(b, Config{})
+	mustPut(b, h, "p", constantPolicy(2))
+	a := engine.Acquire{Wants: []engine.Want{{Semaphore: "db", Permits: 1}}}
+	for _, steps := range []int{1, 2, StepsMax} {
+		semaphores := []engine.Semaphore{semaphoreWith("", "")}
+		semaphores[0].Definition.Policy = chainOf(b, slices.Repeat([]string{"p"}, steps)...)
+		b.Run(fmt.Sprint("steps=", steps), func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				if weighed, err := h.Weigh(a, semaphores); err != nil || weighed.Wants[0].Weight != 2 {
+					b.Fatalf("got %+v, %v; want the weight 2", weighed, err)
+				}
+			}
+		})
 	}
 }

@@ -15,7 +15,8 @@ import (
 
 // This file finds and checks bindings. A binding is the setting that gives a semaphore or a template a policy and a
 // configuration for it. It follows the policy's active version, unless it pins a version by the first digits of its
-// SHA-256. A definition has up to two bindings: the enforced policy, and a shadow whose answers are only compared.
+// SHA-256. A definition has up to two bindings: the enforced policy, and a shadow whose answers are only compared. The
+// enforced one may be a list (chain.go), and each step of a list counts as a binding of its own policy.
 
 // use is a binding of a semaphore or a template.
 type use struct {
@@ -49,9 +50,10 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 	uses := map[string][]use{}
 	add := func(owner definer, d *engine.Definition, changedAt time.Time) {
 		for i, b := range []engine.Binding{d.Policy, d.Shadow} {
-			if b.Name != "" {
-				bound := Use{Semaphore: owner.name, Version: b.Version, Shadow: i == 1, Template: owner.template}
-				uses[b.Name] = append(uses[b.Name], use{Use: bound, config: b.Config, changedAt: changedAt})
+			steps, _ := Steps(b) // A chain that cannot be read runs no policy, and refuses all requests.
+			for _, step := range steps {
+				bound := Use{Semaphore: owner.name, Version: step.Version, Shadow: i == 1, Template: owner.template}
+				uses[step.Name] = append(uses[step.Name], use{Use: bound, config: step.Config, changedAt: changedAt})
 			}
 		}
 	}
@@ -86,6 +88,9 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 // module accepts the configuration. The error is semaphore.ErrInvalid with the name of the bad field, ErrUnknown,
 // ErrUnknownVersion or ErrUnavailable.
 func (h *Host) CheckBinding(ctx context.Context, b engine.Binding) error {
+	if b.IsChain() {
+		return h.checkChain(ctx, b)
+	}
 	if err := checkBindingFields(b); err != nil {
 		return err
 	}

@@ -1,7 +1,8 @@
 // Package policies runs the WebAssembly modules that decide how many permits a request takes, or deny it. Everybody who
 // may operate permitd may upload one, so every module is treated as hostile. RATIONALE.md explains the decisions.
 //
-// A semaphore gets its policy through a binding, a setting that names the policy and gives it a configuration.
+// A semaphore gets its policy through a binding, a setting that names the policy and gives it a configuration. A
+// semaphore can also have a list of bindings, which it asks in order (chain.go).
 //
 // # Writing a policy
 //

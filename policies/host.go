@@ -66,6 +66,7 @@ type Host struct {
 	work   sync.WaitGroup
 
 	decisions decisionLog
+	chains    chainCache
 	// warnedAt is when a fault was last written to log, in Unix seconds.
 	warnedAt atomic.Int64
 

@@ -38,7 +38,7 @@ func planUpload(
 ) (*uploadPlan, error) {
 	r := records[name]
 	switch {
-	case r == nil && builtins[name] != nil:
+	case r == nil && (builtins[name] != nil || name == ChainName):
 		return nil, errBuiltin(name)
 	case r == nil && len(records) >= PoliciesMax:
 		return nil, errorf(ErrTooMany, "there are %d policies, which is the maximum; delete one first", PoliciesMax)

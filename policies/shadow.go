@@ -43,6 +43,16 @@ type shadowed struct {
 	semaphore engine.Semaphore
 }
 
+// askShadowOf is askShadow for the shadow of s. enforced is the answer of the policy that the shadow stands in for.
+func (h *Host) askShadowOf(
+	acquire *engine.Acquire, s *engine.Semaphore, policy *engine.Binding, req *request, enforced Answer,
+) {
+	q := *req
+	q.shadowed = &shadowed{acquire: *acquire, semaphore: *s}
+	q.shadowed.semaphore.Definition.Policy = *policy
+	h.askShadow(s.Definition.Shadow, &q, enforced)
+}
+
 // askShadow asks the shadow b in the background, and records how its answer differs from the enforced one. When too
 // many calls are under way, it does nothing. The caller must not use q afterwards.
 func (h *Host) askShadow(b engine.Binding, q *request, enforced Answer) {

@@ -13,11 +13,12 @@ import (
 )
 
 // Weigh asks the policies of a request's semaphores, and returns the request with what they decided. The engine calls
-// it as engine.Config.Weigh, with semaphores in the order of acquire.Wants. If there are several policies, the highest
-// priority and cost and the shortest TTL count. A semaphore's shadow, a second policy that is on trial, is asked in the
-// background and changes nothing.
+// it as engine.Config.Weigh, with semaphores in the order of acquire.Wants. Among several semaphores, the highest
+// priority and cost and the shortest TTL count. A semaphore's shadow, a further policy that is on trial, is asked in
+// the background and changes nothing.
 //
-// The error is an *engine.Error: semaphore.ErrInvalid for bad attributes, ErrDenied, ErrFailed or ErrUnavailable.
+// The error is an *engine.Error: semaphore.ErrInvalid for bad attributes, ErrDenied, ErrFailed or ErrUnavailable. It is
+// semaphore.ErrWeight if a step of a list gives a weight above the limit.
 func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (engine.Acquire, error) {
 	if err := CheckAttributes(acquire.Attributes); err != nil {
 		return acquire, err
@@ -32,22 +33,19 @@ func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (eng
 	for i := range semaphores {
 		s := &semaphores[i]
 		req := h.newRequest(&acquire, s, acquire.Wants[i].Permits, ttlMax)
-		answer := Answer{Decision: NoOpinion, Weight: req.requested}
+		var answer Answer
+		var version engine.Version
 		var err error
-		if b := &s.Definition.Policy; b.Name != "" {
-			var sum string
-			answer, sum, err = h.decide(b, req)
-			if weighed.Policy.Name == "" { // The request records only the first of its policies.
-				weighed.Policy = engine.Version{Name: b.Name, SHA256: sum, Generation: h.generation(b.Name, sum)}
-			}
-		}
-		if b := &s.Definition.Shadow; b.Name != "" {
-			shadowReq := *req
-			shadowReq.shadowed = &shadowed{acquire: acquire, semaphore: *s}
-			h.askShadow(*b, &shadowReq, answer)
+		if s.Definition.Policy.IsChain() {
+			answer, version, err = h.decideChain(&acquire, s, req)
+		} else {
+			answer, version, err = h.decideSingle(&acquire, s, req)
 		}
 		if err != nil {
 			return acquire, err
+		}
+		if weighed.Policy.Name == "" { // The request records only the first of its policies.
+			weighed.Policy = version
 		}
 		weighed.Wants[i].Note = semaphore.PolicyNote{Reason: answer.Reason}
 		if answer.Fault != nil {
@@ -72,6 +70,28 @@ func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (eng
 		weighed.TTL = ttl
 	}
 	return weighed, nil
+}
+
+// decideSingle asks the policy and the shadow of a semaphore, either of which may be missing. It also returns the
+// version that answered.
+func (h *Host) decideSingle(
+	acquire *engine.Acquire, s *engine.Semaphore, req *request,
+) (a Answer, version engine.Version, err error) {
+	a = Answer{Decision: NoOpinion, Weight: req.requested}
+	b := &s.Definition.Policy
+	if b.Name != "" {
+		var sum string
+		a, sum, err = h.decide(b, req)
+		version = h.versionOf(b.Name, sum)
+	}
+	if s.Definition.Shadow.Name != "" {
+		h.askShadowOf(acquire, s, b, req, a)
+	}
+	return a, version, err
+}
+
+func (h *Host) versionOf(policy, sum string) engine.Version {
+	return engine.Version{Name: policy, SHA256: sum, Generation: h.generation(policy, sum)}
 }
 
 // smallestTTLMax returns the longest TTL that all of the semaphores accept.

@@ -74,6 +74,7 @@ var rows = slices.Concat([]row{
 	{"held", "memory of 100,000 leases, lease channel", (*bench).leaseMemory},
 	{"queued", "memory of 100,000 waiters, lease channel", (*bench).waiterMemory},
 	{"policy", "a numeric policy, a call", (*bench).policy},
+	{"steps", "a numeric policy, each further step of a list", (*bench).furtherStep},
 	{"proxy", "latency that permitd proxy adds to a lone request, p50", func(b *bench) { b.proxyLatency() }},
 	{"proxysync", "the same, fsync", func(b *bench) { b.proxyLatency(fsync...) }},
 	{"adaptive", "two proxies with --overload-hold and a limit 4 times too high, worst phase", (*bench).overloadHold},

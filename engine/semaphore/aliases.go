@@ -54,3 +54,6 @@ type (
 
 // ParseSlots reads what Slots.String writes. Spans that are out of order, touch or overlap are an error.
 func ParseSlots(text string) (Slots, error) { return slots.Parse(text) }
+
+// ChainName is the name of the Binding that stands for a list of policies.
+const ChainName = definition.ChainName

@@ -90,8 +90,13 @@ func (s *State) shareBudgetsReadyAt(sem *semaphore, r *request) (time.Duration, 
 // Refuses returns an error if s would refuse the request a even with all permits free and all budgets full. weight is
 // the number of permits that a takes. Refuses looks at no other semaphore of the request.
 func Refuses(s *Semaphore, a *Acquire, weight int) *Error {
-	sem := &semaphore{name: s.Name, def: s.Definition}
+	sem := &semaphore{name: s.Name, def: s.Definition, declared: s.Declared, template: s.Template}
 	p := Permits{Weight: weight, Share: shareName(&sem.def, &a.Holder, a.Attributes)}
+	for _, want := range a.Wants {
+		if want.Semaphore == s.Name {
+			p.Requested = want.Permits
+		}
+	}
 	if a.AllFree {
 		p.Weight = 1
 	}
@@ -119,9 +124,13 @@ func (sem *semaphore) checkServable(p *Permits, wantsSeveral bool) *Error {
 	tooHeavy := func(limit int, why, howToRaise string) *Error {
 		howToLower := "ask for fewer"
 		if d.Policy.Name != "" && p.Weight > p.Requested {
+			who := "the policy " + d.Policy.Name
+			if d.Policy.IsChain() {
+				who = "the policies"
+			}
 			// This stays in the last clause, which the middleware hides from the callers of a protected service.
-			howToLower = fmt.Sprintf("the policy %s made %d of the %d that you asked for, so send a request that "+
-				"weighs less", d.Policy.Name, p.Weight, p.Requested)
+			howToLower = fmt.Sprintf("%s made %d of the %d that you asked for, so send a request that weighs less",
+				who, p.Weight, p.Requested)
 		}
 		if sem.template != "" {
 			howToRaise = "detach this name from its template and " + howToRaise

@@ -99,6 +99,12 @@ type Binding struct {
 	Isolation string        `json:"isolation,omitempty"`
 }
 
+// ChainName is the name of the binding that stands for a list of policies. Its Config has that list in JSON.
+const ChainName = "builtin:chain"
+
+// IsChain reports whether b stands for a list of policies. An upload to an earlier release may have the same name.
+func (b *Binding) IsChain() bool { return b.Name == ChainName && strings.HasPrefix(b.Config, "[") }
+
 // Limits are the parts of a Definition that need storage format 3, or 4 where they say so. They are shared, so never
 // change them: make a copy.
 type Limits struct {
