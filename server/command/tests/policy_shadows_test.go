@@ -70,3 +70,19 @@ func TestPolicyLogListsEveryDifferenceThatItCounts(t *testing.T) {
 		t.Errorf("got %d entries for %d counted differences, want an entry for each: %+v", listed, counted, r)
 	}
 }
+
+func TestPolicyLogPointsToAShadowOfAnotherName(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	mustRunAll(t, url, "create db 50", "create other 50",
+		"policy put gold "+guests+"c/gold.wasm", "policy put next "+guests+"c/starter.wasm",
+		"policy put unrelated "+guests+"c/starter.wasm",
+		"policy bind db gold", "policy shadow db next", "policy shadow other unrelated")
+
+	r := permitd(t, "", "policy", "log", "gold", "--differences", "--url", url)
+
+	const want = "the shadow of db is next, so see `permitd policy log next --differences`"
+	if !strings.Contains(r.stderr, want) || strings.Contains(r.stderr, "unrelated") {
+		t.Errorf("got %+v, want only the pointer %q", r, want)
+	}
+}

@@ -39,6 +39,8 @@ type definitionEntry struct {
 
 	// applied says that the server has confirmed the entry's new definition.
 	applied bool
+	// unpinned is the definition on the server before Importer.pin. It is nil until then, and in a dry run.
+	unpinned *client.Definition
 
 	// load sets the fields below.
 

@@ -50,6 +50,7 @@ func Export(ctx context.Context, c *client.Client, all bool, warn func(string)) 
 // because the server checks an upload only against the enforced bindings.
 func (f *File) completeBindings(ctx context.Context, c *client.Client, warn func(string)) error {
 	checker := newBindingChecker(c, f)
+	defer checker.close()
 	for _, definitions := range []map[string]client.Definition{f.Semaphores, f.Templates} {
 		for _, name := range slices.Sorted(maps.Keys(definitions)) {
 			definition := definitions[name]

@@ -64,10 +64,12 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 			return err
 		}
 	}
-	if err := im.check(ctx, c, entries, templates, problems); err != nil {
+	checker := newBindingChecker(c, f)
+	defer checker.close()
+	if err := im.check(ctx, checker, entries, templates, problems); err != nil {
 		return err
 	}
-	pins, err := im.checkReplacements(ctx, c, modules, entries, templates, problems)
+	pins, err := im.checkReplacements(ctx, checker, modules, entries, templates, problems)
 	if err != nil {
 		return err
 	}
@@ -77,6 +79,7 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 	case im.DryRun:
 		im.preview(ctx, c, f, modules.stored, entries)
 	default:
+		checker.close() // With serve --declare, the uploads need this process's memory.
 		im.apply(ctx, c, modules.stored, pins, entries, templates, problems)
 		if problems.all != nil {
 			im.warnOfPins(slices.Concat(entries, pins.pruned))
@@ -86,7 +89,7 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 		// Removals are planned only now, because a semaphore may have come into use during the changes.
 		removals, err := im.planRemovals(ctx, c, f, entries)
 		if err == nil {
-			err = im.remove(ctx, c, removals, pins.oldVersions)
+			err = im.remove(ctx, checker, removals, pins)
 		}
 		if err != nil {
 			im.warnOfPins(pins.pruned)
@@ -122,9 +125,10 @@ var errTooManyTemplates = invalid("the server keeps at most %d templates", semap
 // check merges each entry with the server's definition, validates it, and adds what is invalid to problems. It returns
 // an error if the token, the network or the server keeps it from checking.
 func (im *Importer) check(
-	ctx context.Context, c *client.Client, entries []*definitionEntry, templates []client.Template, problems *Problems,
+	ctx context.Context, checker *bindingChecker,
+	entries []*definitionEntry, templates []client.Template, problems *Problems,
 ) error {
-	checker := newBindingChecker(c, problems.file)
+	c := checker.client
 	templateCount := len(templates)
 	im.prefetch(ctx, c, problems.file, entries, templates)
 	for _, e := range entries {

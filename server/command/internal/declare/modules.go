@@ -52,16 +52,39 @@ type bindingChecker struct {
 	client  *client.Client
 	modules map[string]module
 	checked map[client.Binding]error
+	// compiled has the modules that were needed so far, by the name and the version in a binding.
+	compiled map[client.Binding]*policies.ModuleChecker
+	// memoryGuard is that of the file. It may be nil.
+	memoryGuard func(bytes int) error
 }
 
+// newBindingChecker returns a checker, which the caller must close. If c is nil, the checker knows only the modules of
+// the file and the built-in ones, and must not be asked about others.
 func newBindingChecker(c *client.Client, f *File) *bindingChecker {
-	return &bindingChecker{client: c, modules: f.Policies, checked: map[client.Binding]error{}}
+	return &bindingChecker{
+		client:      c,
+		modules:     f.Policies,
+		checked:     map[client.Binding]error{},
+		compiled:    map[client.Binding]*policies.ModuleChecker{},
+		memoryGuard: f.memoryGuard,
+	}
+}
+
+// close frees the compiled modules. The checker still works afterwards, and must then be closed again.
+func (c *bindingChecker) close() {
+	for _, m := range c.compiled {
+		m.Close()
+	}
+	clear(c.compiled)
 }
 
 // loadModule returns the module that b runs. If the file lacks that module, loadModule reads it from the server. If the
 // file has the policy and lacks only this version, loadModule also adds the version to the policy's Pinned.
 func (c *bindingChecker) loadModule(ctx context.Context, b client.Binding) ([]byte, error) {
 	m, inFile := c.modules[b.Name]
+	if !inFile && c.client == nil {
+		return policies.BuiltinModule(b.Name), nil
+	}
 	if !inFile {
 		return c.client.ModuleVersion(ctx, b.Name, b.Version)
 	}
@@ -79,21 +102,45 @@ func (c *bindingChecker) loadModule(ctx context.Context, b client.Binding) ([]by
 	return wasm, err
 }
 
-// check returns an error if the server would refuse a binding.
+// compiledBytesPerByte is about how much memory a policies.ModuleChecker takes for each byte of its module.
+const compiledBytesPerByte = 30
+
+// compile returns the module that b runs, and compiles it only once. If memory is short, it frees the other modules.
+func (c *bindingChecker) compile(ctx context.Context, b client.Binding) (*policies.ModuleChecker, error) {
+	key := client.Binding{Name: b.Name, Version: b.Version}
+	if m := c.compiled[key]; m != nil {
+		return m, nil
+	}
+	wasm, err := c.loadModule(ctx, b)
+	if err != nil {
+		return nil, err
+	}
+	if c.memoryGuard != nil && c.memoryGuard(compiledBytesPerByte*len(wasm)) != nil {
+		c.close()
+	}
+	m, err := policies.NewModuleChecker(wasm)
+	if err != nil {
+		return nil, invalidError{err}
+	}
+	c.compiled[key] = m
+	return m, nil
+}
+
+// check returns an error if the server would refuse the binding of one policy.
 func (c *bindingChecker) check(ctx context.Context, b client.Binding) error {
 	if err, ok := c.checked[b]; ok {
 		return err
 	}
-	wasm, err := c.loadModule(ctx, b)
+	m, err := c.compile(ctx, b)
 	if err != nil {
 		return err
 	}
-	c.checked[b] = checkBinding(wasm, b)
+	c.checked[b] = checkBinding(m, b)
 	return c.checked[b]
 }
 
-// checkBinding returns an error if the server would refuse a binding of this module.
-func checkBinding(wasm []byte, b client.Binding) error {
+// checkBinding returns an error if the server would refuse a binding of the module m.
+func checkBinding(m *policies.ModuleChecker, b client.Binding) error {
 	timeout, err := parse.Duration(cmp.Or(b.Timeout, "0"))
 	if err != nil {
 		return invalid("timeout %w", err)
@@ -102,7 +149,7 @@ func checkBinding(wasm []byte, b client.Binding) error {
 		Name: b.Name, Version: b.Version, Config: b.Config,
 		OnFault: b.OnFault, Timeout: timeout, Isolation: b.Isolation,
 	}
-	if err = policies.CheckModuleBinding(wasm, binding); err != nil {
+	if err = m.CheckBinding(binding); err != nil {
 		return invalidError{err}
 	}
 	return nil

@@ -144,6 +144,12 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	if d.Shadow != nil && d.Shadow.Name != "" && canonical(d).Shadow == nil {
 		add(lint.ShadowIgnored, "shadow")
 	}
+	for field, kept := range map[string]*client.Binding{"policy": e.merged.Policy, "shadow": e.merged.Shadow} {
+		if kept != nil && !e.hasField(field) {
+			const text = "the server has the %s %s, which the file lacks, and keeps it; to remove it, write `%[1]s: null`"
+			add(fmt.Sprintf(text, field, strings.Join(kept.PolicyNames(), ", then ")), field)
+		}
+	}
 	for _, field := range e.blanks {
 		text := " is blank, which counts as none or as the default; write null if you mean that"
 		if len(field) == 2 && field[0] == "share_budgets" {

@@ -123,10 +123,8 @@ func (im *Importer) planRemovals(
 	return removals, nil
 }
 
-// remove makes the removals, or in a dry run reports them. oldVersions is that of the pinPlan.
-func (im *Importer) remove(
-	ctx context.Context, c *client.Client, removals []removal, oldVersions map[string]string,
-) error {
+// remove makes the removals, or in a dry run reports them.
+func (im *Importer) remove(ctx context.Context, checker *bindingChecker, removals []removal, pins pinPlan) error {
 	for _, r := range removals {
 		name := displayName(r.section, r.name)
 		successor := ""
@@ -136,7 +134,7 @@ func (im *Importer) remove(
 		}
 		if r.skipReason == "" && !im.DryRun {
 			// Somebody else may have removed it meanwhile.
-			if err := r.delete(ctx, c); isUnknownName(err) {
+			if err := r.delete(ctx, checker.client); isUnknownName(err) {
 				continue
 			} else if err != nil {
 				return fmt.Errorf("remove %s: %w", name, err)
@@ -152,20 +150,38 @@ func (im *Importer) remove(
 		default:
 			im.Report("removed " + name + successor)
 		}
-		for _, b := range []*client.Binding{r.definition.Policy, r.definition.Shadow} {
-			b = pinIfChanging(b, nil /* after */, oldVersions) // A dry run has stored no pin.
-			if r.skipReason != "" && b != nil && b.Version != "" {
-				im.Warn(fmt.Sprintf("%s stays pinned to version %.12s of the policy %s until a later --prune removes it",
-					name, b.Version, b.Name))
+		if r.skipReason != "" {
+			if err := im.settlePins(ctx, checker, &r, pins); err != nil {
+				return fmt.Errorf("unpin %s: %w", name, err)
 			}
+			continue
 		}
-		if r.skipReason == "" && r.successor == nil {
+		if r.successor == nil {
 			im.Warn(fmt.Sprintf("once it is removed, a caller can create %s anew, with a limit of its own", r.name))
 		}
-		if r.skipReason == "" {
-			after := cmp.Or(r.successor, &client.Template{}).Definition
-			im.warnAll(lint.Forgotten(r.name, r.definition, after, r.balances))
-			im.warnAll(lint.Lifted(r.name, r.definition, after))
+		after := cmp.Or(r.successor, &client.Template{}).Definition
+		im.warnAll(lint.Forgotten(r.name, r.definition, after, r.balances))
+		im.warnAll(lint.Lifted(r.name, r.definition, after))
+	}
+	return nil
+}
+
+// settlePins removes the pins that this import gave a skipped name, and warns of the pins that the name had before.
+func (im *Importer) settlePins(ctx context.Context, checker *bindingChecker, r *removal, pins pinPlan) error {
+	before := &r.definition
+	for _, e := range pins.pruned {
+		if e.section != r.section || e.name != r.name {
+			continue
+		}
+		before = cmp.Or(e.unpinned, before)
+		if err := im.unpin(ctx, checker, e, pins.oldVersions); err != nil {
+			return err
+		}
+	}
+	for _, b := range append(before.Policy.Steps(), before.Shadow.Steps()...) {
+		if b.Version != "" {
+			im.Warn(fmt.Sprintf("%s stays pinned to version %.12s of the policy %s until a later --prune removes it",
+				displayName(r.section, r.name), b.Version, b.Name))
 		}
 	}
 	return nil

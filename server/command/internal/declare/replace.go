@@ -1,6 +1,7 @@
 package declare
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,8 @@ import (
 //  1. It pins each binding that will change or be pruned to the version that is active now. That changes no answer.
 //  2. It uploads the new module, which does not affect pinned bindings.
 //  3. It stores the file's definitions. Each of these writes removes a pin and sets the new configuration at once.
+//
+// If Prune then has to skip a name, the import takes back the pins that step 1 gave that name.
 
 // replacement is a policy of the server whose active version the file replaces.
 type replacement struct {
@@ -36,15 +39,14 @@ type pinPlan struct {
 // checkReplacements plans step 1, and checks each new module against the bindings that will run it with their present
 // configurations.
 func (im *Importer) checkReplacements(
-	ctx context.Context, c *client.Client, modules modulePlan,
+	ctx context.Context, checker *bindingChecker, modules modulePlan,
 	entries []*definitionEntry, templates []client.Template, problems *Problems,
 ) (pinPlan, error) {
 	f := problems.file
-	pruned, err := im.prunedUsers(ctx, c, f, modules.replacements, templates)
+	pruned, err := im.prunedUsers(ctx, checker.client, f, modules.replacements, templates)
 	if err != nil {
 		return pinPlan{}, err
 	}
-	checker := newBindingChecker(c, f)
 	bothFit := len(modules.replacements) == 0 || sizeWithPins(f, modules.stored, entries) <= policies.ModulesMax
 	plan := pinPlan{oldVersions: map[string]string{}, pruned: pruned}
 	for _, r := range modules.replacements {
@@ -165,6 +167,7 @@ func (im *Importer) pin(
 	ctx context.Context, c *client.Client, e *definitionEntry, oldVersions map[string]string,
 ) error {
 	d := e.withPins(oldVersions)
+	e.unpinned = new(e.before)
 	if d == e.before {
 		return nil
 	}
@@ -173,6 +176,7 @@ func (im *Importer) pin(
 		// An earlier upload may have broken the shadow. Then it compares nothing, and is not missed until step 3.
 		refusal := err
 		d.Shadow = nil
+		e.unpinned.Shadow = nil
 		rev, err = e.put(ctx, c, d, e.rev)
 		if err == nil {
 			im.Warn(fmt.Sprintf("removed the old shadow of %s, which was broken: %v",
@@ -190,6 +194,65 @@ func (im *Importer) pin(
 		im.Report("changed " + displayName(e.section, e.name))
 	}
 	return nil
+}
+
+// bindingsOf returns pointers to the policy and the shadow of d.
+func bindingsOf(d *client.Definition) [2]**client.Binding {
+	return [...]**client.Binding{&d.Policy, &d.Shadow}
+}
+
+// unpin takes back step 1 for an entry that Prune has skipped, so that the entry follows the new modules. A binding
+// keeps its pins if a new module refuses its configuration. A dry run only warns of that.
+func (im *Importer) unpin(
+	ctx context.Context, checker *bindingChecker, e *definitionEntry, oldVersions map[string]string,
+) error {
+	for i, field := range bindingsOf(cmp.Or(e.unpinned, &e.before)) {
+		unpinned := *field
+		pinned := pinIfChanging(unpinned, nil /* after */, oldVersions)
+		if pinned == unpinned {
+			continue
+		}
+		err := checker.check(ctx, *unpinned)
+		if isFailure(err) {
+			return err
+		}
+		if err != nil {
+			im.Warn(fmt.Sprintf("%s stays pinned to version %.12s of the policy %s until a later --prune removes it, "+
+				"because the new module refuses its configuration: %v",
+				displayName(e.section, e.name), pinned.Version, pinned.Name, err))
+		}
+		if err != nil || im.DryRun {
+			continue
+		}
+		if err := e.replaceBinding(ctx, checker.client, i, pinned, unpinned); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replaceBinding stores next as the binding of e that has this index in bindingsOf. It does nothing if somebody else
+// has changed that binding from old, or has removed e.
+func (e *definitionEntry) replaceBinding(
+	ctx context.Context, c *client.Client, index int, old, next *client.Binding,
+) (err error) {
+	for range putTries {
+		if err = e.read(ctx, c, nil /* templates */); isUnknownName(err) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		d := e.before
+		field := bindingsOf(&d)[index]
+		if !sameBinding(*field, old) {
+			return nil
+		}
+		*field = next
+		if _, err = e.put(ctx, c, d, e.rev); !isRevMismatch(err) {
+			break
+		}
+	}
+	return err
 }
 
 // warnOfPins names the pins that a failed import should have removed, even those that an earlier import has left.

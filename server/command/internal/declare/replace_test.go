@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -201,15 +202,20 @@ func TestTwoImportsOfOneFileLeaveNoPin(t *testing.T) {
 	}
 }
 
-// reviewAndImport makes a dry run as a reader, one as an operator, and the import. All three must agree.
-func reviewAndImport(t *testing.T, s *permitdtest.Server, f *File, wantWarning, wantErr string) {
-	t.Helper()
-	reader := clientThrough(t, s, func(r *http.Request) (*http.Response, error) {
+// readerOf returns a client whose token seems to have only the scope read.
+func readerOf(t *testing.T, s *permitdtest.Server) *client.Client {
+	return clientThrough(t, s, func(r *http.Request) (*http.Response, error) {
 		if r.Method != http.MethodGet {
 			return respond(http.StatusForbidden, `{"status":403,"kind":"forbidden"}`)
 		}
 		return http.DefaultTransport.RoundTrip(r)
 	})
+}
+
+// reviewAndImport makes a dry run as a reader, one as an operator, and the import. All three must agree.
+func reviewAndImport(t *testing.T, s *permitdtest.Server, f *File, wantWarning, wantErr string) {
+	t.Helper()
+	reader := readerOf(t, s)
 	writes := 0
 	operator := afterEachWrite(t, s, func() bool {
 		writes++
@@ -250,7 +256,8 @@ func TestBothDryRunsAgreeWithAnImportThatReplacesAModule(t *testing.T) {
 		"a binding that the file removes": {onServer: other("policy: " + old), inFile: other("policy: null")},
 		"a binding that the file pins":    {onServer: other("policy: " + old), inFile: other("policy: " + pinned)},
 		"a shadow that the file keeps": {
-			onServer: other("shadow: " + old), inFile: other("ttl: 1m"), err: "other: its shadow on the server",
+			onServer: other("shadow: " + old), inFile: other("ttl: 1m"),
+			warning: "the server has the shadow p, which the file lacks", err: "other: its shadow on the server",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -427,4 +434,78 @@ func TestARevertNeedsNoRoomForAVersionThatIsPinned(t *testing.T) {
 	reviewAndImport(t, s, twoPolicies(1), "", "")
 
 	expectWeights(t, s, 11)
+}
+
+// The names are busy, so --prune skips them. added had no pin before the import, and earlier had one.
+func TestASkippedNameGetsTheNewModuleUnlessItWasPinnedBefore(t *testing.T) {
+	t.Parallel()
+	s := permitdtest.Start(t)
+	mustImport(t, s.Client, commit(2, false)+additions)
+	pin := &client.Binding{Name: "p", Config: "2", Version: versionOf(numberedModule(2, false)), Timeout: "500ms"}
+	must(s.Client.Put(t.Context(), "earlier", client.Definition{Limit: 99, Policy: pin}, 0))
+	for _, name := range []string{"added", "added/a", "earlier"} {
+		must(s.Client.Acquire(t.Context(), name, client.Request{}))
+	}
+
+	for _, dryRun := range []bool{true, false} {
+		got := runImport(t, s.Client, Importer{Prune: true, DryRun: dryRun}, fileOf(commit(1, false)))
+		if got.err != "" || strings.Count(got.warnings, "\n") != 1 || !strings.HasPrefix(got.warnings, "earlier stays") {
+			t.Errorf("dryRun=%t: got %+v, want only a warning that earlier stays pinned", dryRun, got)
+		}
+	}
+
+	if got := pinnedNames(t, s.Client); !slices.Equal(got, []string{"earlier"}) {
+		t.Errorf("got the pins %q, want only that of earlier", got)
+	}
+	if got := weightOf(t, s.Client, "added/b"); got != 12 {
+		t.Errorf("got the weight %d, want 12: the new module with the old configuration", got)
+	}
+}
+
+func TestAnImportNamesTheBindingsThatItsFileLacks(t *testing.T) {
+	t.Parallel()
+	s := permitdtest.Start(t)
+	mustImport(t, s.Client, commit(1, false))
+	const reverted = "semaphores:\n  db: {limit: 99%s}\n  trial: {limit: 99%s}\n"
+	const want = "line 2: db: the server has the policy p, which the file lacks, and keeps it; " +
+		"to remove it, write `policy: null`\n" +
+		"line 3: trial: the server has the shadow p, which the file lacks, and keeps it; " +
+		"to remove it, write `shadow: null`\n"
+
+	for _, dryRun := range []bool{true, false} {
+		got := runImport(t, s.Client, Importer{DryRun: dryRun}, fileOf(fmt.Sprintf(reverted, "", "")))
+		if got != (importResult{warnings: want}) {
+			t.Errorf("dryRun=%t: got %+v, want only the warnings\n%s", dryRun, got, want)
+		}
+	}
+
+	mustImport(t, s.Client, fmt.Sprintf(reverted, ", policy: null", ", shadow: null"))
+	if got := must(s.Client.Policy(t.Context(), "p")).UsedBy; len(got) != 1 || got[0].Semaphore != "ci/*" {
+		t.Errorf("after following the advice: got the uses %+v, want only ci/*", got)
+	}
+}
+
+// The checker asks the file's memory guard before each compilation, which is how this test counts them.
+func TestAReadersDryRunCompilesAModuleOnce(t *testing.T) {
+	t.Parallel()
+	s := permitdtest.Start(t)
+	mustImport(t, s.Client, commit(1, false))
+	for n := range 24 {
+		outside := client.Definition{Limit: 1, Policy: &client.Binding{Name: "p", Timeout: fmt.Sprint(100+n, "ms")}}
+		must(s.Client.Put(t.Context(), fmt.Sprint("outside", n), outside, 0))
+	}
+	f := fileOf(commit(2, false))
+	var compilations atomic.Int64
+	f.memoryGuard = func(bytes int) error {
+		if bytes > 0 {
+			compilations.Add(1)
+		}
+		return nil
+	}
+
+	got := runImport(t, readerOf(t, s), Importer{DryRun: true}, f)
+
+	if got.err != "" || compilations.Load() != 1 {
+		t.Errorf("got %+v and %d compilations, want no error and 1", got, compilations.Load())
+	}
 }

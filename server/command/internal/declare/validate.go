@@ -26,7 +26,8 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 			problems.add(invalidError{err}, sectionPolicies, name)
 		}
 	}
-	checked := map[client.Binding]bool{}
+	checker := newBindingChecker(nil, f)
+	defer checker.close()
 	templates := 0
 	for _, e := range f.entries() {
 		if f.checkMemory() != nil {
@@ -37,10 +38,10 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 			problems.add(err, e.section, e.name)
 			continue
 		}
-		if err := f.validateBinding(d.Policy, checked); err != nil {
+		if err := f.validateBinding(ctx, checker, d.Policy); err != nil {
 			problems.add(err, e.section, e.name, "policy")
 		}
-		if err := f.validateBinding(d.Shadow, checked); err != nil {
+		if err := f.validateBinding(ctx, checker, d.Shadow); err != nil {
 			problems.add(err, e.section, e.name, "shadow")
 		}
 		if e.section == sectionTemplates {
@@ -53,22 +54,22 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 	return problems.orNil()
 }
 
-// validateBinding checks a binding, which may be nil, if its module is built in or in the file. It skips the bindings
-// in checked, and adds this one.
-func (f *File) validateBinding(b *client.Binding, checked map[client.Binding]bool) error {
-	if b == nil || checked[*b] {
+// validateBinding checks a binding, which may be nil, if its module is built in or in the file. It skips a binding
+// that it has seen before, so that a mistake in an anchor is reported once.
+func (f *File) validateBinding(ctx context.Context, checker *bindingChecker, b *client.Binding) error {
+	if b == nil {
 		return nil
 	}
-	checked[*b] = true
-	if wasm := f.Policies[b.Name].find(b.Version); wasm != nil {
-		return checkBinding(wasm, *b)
+	if _, seen := checker.checked[*b]; seen {
+		return nil
 	}
-	if wasm := policies.BuiltinModule(b.Name); wasm != nil {
-		return checkBinding(wasm, *b)
+	isBuiltin := slices.Contains(policies.BuiltinNames(), b.Name) && !f.hasModule(b)
+	if isBuiltin || f.Policies[b.Name].find(b.Version) != nil {
+		return checker.check(ctx, *b)
 	}
 	if strings.HasPrefix(b.Name, "builtin:") && !f.hasModule(b) {
-		return invalid("there is no policy %q; the built-in policies are %s",
+		checker.checked[*b] = invalid("there is no policy %q; the built-in policies are %s",
 			b.Name, strings.Join(policies.BuiltinNames(), ", "))
 	}
-	return nil
+	return checker.checked[*b]
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -35,10 +36,9 @@ func newPolicyLog() *cobra.Command {
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
 				// A comparison counts how often a shadow, a policy on trial, has differed from the enforced decision.
 				// The counts are read before the log, so that they include no difference that is newer than the log.
-				var comparisons []client.Comparison
+				var all []client.Policy
 				if filter.Differences && filter.Version == "" {
-					p, _ := c.Policy(ctx, args[0]) // A token without the scope read gets only the entries.
-					comparisons = p.Comparisons
+					all, _ = cli.Collect(c.AllPolicies(ctx)) // A token without the scope read gets only the entries.
 				}
 				decisions, err := cli.Collect(c.Decisions(ctx, args[0], filter))
 				if err != nil {
@@ -48,7 +48,12 @@ func newPolicyLog() *cobra.Command {
 					decisions = decisions[:last] // The server lists the newest first.
 				}
 				slices.Reverse(decisions)
-				printComparisons(cmd.ErrOrStderr(), comparisons)
+				for _, p := range all {
+					if p.Name == args[0] {
+						printComparisons(cmd.ErrOrStderr(), p.Comparisons)
+						printOtherShadows(cmd.ErrOrStderr(), &p, all)
+					}
+				}
 				if r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), decisions)
 				}
@@ -66,7 +71,7 @@ func newPolicyLog() *cobra.Command {
 	flags.StringVar(&filter.Semaphore, "semaphore", "", "only decisions for this semaphore")
 	flags.BoolVar(&filter.Faults, "faults", false, "only calls in which the module failed")
 	flags.BoolVar(&filter.Differences, "differences", false,
-		"only where it differs as a shadow, with the version and configuration that are bound now")
+		"only where it differs as a shadow, in the trials that are running now")
 	flags.StringVar(&filter.Version, "version", "", "only decisions of this version: the first digits of its SHA-256")
 	flags.IntVar(&last, "last", 0, "only so many entries (default: all)")
 	cmd.MarkFlagsMutuallyExclusive("faults", "differences")
@@ -84,6 +89,22 @@ func printComparisons(out io.Writer, comparisons []client.Comparison) {
 		}
 		fmt.Fprintf(out, "permitd: the shadow of %s differed on %d of %d requests since %s\n",
 			parse.Printable(c.Semaphore), differed, c.Requests, c.Since.Format(time.RFC3339))
+	}
+}
+
+// printOtherShadows points to the shadows that are compared with p under another name. Their logs have the differences.
+func printOtherShadows(out io.Writer, p *client.Policy, all []client.Policy) {
+	enforcedBy := map[string]bool{}
+	for _, u := range p.UsedBy {
+		enforcedBy[u.Semaphore] = enforcedBy[u.Semaphore] || !u.Shadow
+	}
+	for _, other := range all {
+		at := slices.IndexFunc(other.Comparisons, func(c client.Comparison) bool { return enforcedBy[c.Semaphore] })
+		if at >= 0 && other.Name != p.Name {
+			fmt.Fprintln(out, parse.Printable(fmt.Sprintf("permitd: the shadow of %s is %s, so see `%s`",
+				other.Comparisons[at].Semaphore, other.Name,
+				cmdline.FormatWithFlags("policy log", "--differences", other.Name))))
+		}
 	}
 }
 
