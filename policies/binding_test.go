@@ -12,8 +12,10 @@ import (
 func TestOfABindAndADeletionAtOnceExactlyOneSucceeds(t *testing.T) {
 	t.Parallel()
 	h, store := newHost(t, Config{Engine: Interpreter})
-	b := engine.Binding{Name: "p"}
-	for range 200 {
+	mustPut(t, h, "other", constantPolicy(1))
+	aloneAndInAList := []engine.Binding{{Name: "p"}, {Name: ChainName, Config: `[{"name":"other"},{"name":"p"}]`}}
+	for round := range 200 {
+		b := aloneAndInAList[round%2]
 		store.bind("db", engine.Binding{}, engine.Binding{})
 		mustPut(t, h, "p", constantPolicy(1))
 

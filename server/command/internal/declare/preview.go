@@ -145,7 +145,11 @@ func (e *definitionEntry) warnings() []lint.Warning {
 		add(lint.ShadowIgnored, "shadow")
 	}
 	for field, kept := range map[string]*client.Binding{"policy": e.merged.Policy, "shadow": e.merged.Shadow} {
-		if kept != nil && !e.hasField(field) {
+		if kept == nil || e.hasField(field) {
+			continue
+		}
+		isEnforcedNow := field == "shadow" && canonical(e.merged).Shadow == nil // The server then ends the shadow.
+		if !isEnforcedNow {
 			const text = "the server has the %s %s, which the file lacks, and keeps it; to remove it, write `%[1]s: null`"
 			add(fmt.Sprintf(text, field, strings.Join(kept.PolicyNames(), ", then ")), field)
 		}

@@ -479,6 +479,11 @@ func TestAnImportNamesTheBindingsThatItsFileLacks(t *testing.T) {
 		}
 	}
 
+	const enforced = `semaphores: {trial: {limit: 99, policy: {name: p, config: "1"}}}`
+	if got := runImport(t, s.Client, Importer{DryRun: true}, fileOf(enforced)); got.warnings != "" {
+		t.Errorf("a shadow that becomes the policy: got %+v, want no warning", got)
+	}
+
 	mustImport(t, s.Client, fmt.Sprintf(reverted, ", policy: null", ", shadow: null"))
 	if got := must(s.Client.Policy(t.Context(), "p")).UsedBy; len(got) != 1 || got[0].Semaphore != "ci/*" {
 		t.Errorf("after following the advice: got the uses %+v, want only ci/*", got)
