@@ -13,15 +13,13 @@ import (
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cluster"
-	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
 // These tests try requests that come close to what an access rule allows.
 //
 // servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops
-// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*. The constant db is the path
-// /v1/semaphores/db.
+// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*.
 
 // Anybody can register a name that resembles an allowed one, and rebind it to the server's address.
 func TestAHostThatOnlyResemblesAnAllowedOneIsNotServed(t *testing.T) {
@@ -97,7 +95,7 @@ func TestOrdinaryRoutesTakeATokenOnlyAsBearer(t *testing.T) {
 	t.Parallel()
 	s, _ := servertest.ServeTokens(t)
 	basic := base64.StdEncoding.EncodeToString([]byte("ops:ops-token"))
-	protocol := httpio.TokenProtocol + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
+	protocol := "permitd.token." + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
 
 	s.ExpectStatus(401, "GET", db, "", "Authorization: Basic "+basic)
 	s.ExpectStatus(401, "GET", db, "", "Sec-WebSocket-Protocol: "+protocol)

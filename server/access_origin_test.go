@@ -15,8 +15,7 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// These tests cover the checks of the headers Host and Origin, which keep foreign web pages out. s.ExpectStatus sends a
-// request, checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
+// These tests cover the checks of the headers Host and Origin, which keep foreign web pages out.
 
 func TestHostsAreServedAsAllowed(t *testing.T) {
 	t.Parallel()

@@ -34,8 +34,6 @@ import (
 // others.
 //
 // servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease.
-// s.Open opens a lease channel, on which Expect awaits a message of the given type. The constant db is the path
-// /v1/semaphores/db.
 
 const (
 	// leaseBytes is roughly what the engine counts for a lease of these tests, with its texts.

@@ -27,8 +27,7 @@ import (
 // To find leaks, a test plants marked texts wherever the server keeps a text. It then reads every route and topic with
 // tokens of different rights, and compares the markers that each token sees with those that it may see.
 //
-// The header ops carries a token for everything, and team one for team/*. s.Signed(issuer, rights) returns the header
-// of a new signed token.
+// The header ops carries a token for everything, and team one for team/*.
 
 // A text that begins with foreign- belongs to semaphores outside of team/*. One that begins with private- needs the
 // scope operate.

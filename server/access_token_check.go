@@ -13,7 +13,8 @@ import (
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
-// This file finds out whose token a request has, and refuses it if the token lacks the scope of the route.
+// This file finds out whose token a request has, and refuses it if the token lacks the scope of the route. It also
+// ends an event stream whose token ends.
 
 // checkToken refuses a request whose token lacks the scope, and otherwise notes who sent it.
 func (s *Server) checkToken(scope string) echo.MiddlewareFunc {

@@ -17,9 +17,8 @@ import (
 // These tests cover what the scopes and the semaphores of a token allow.
 //
 // servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops
-// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*. s.Signed(issuer, rights)
-// returns the header of a new signed token. refusesRoutes expects a status from each route that needs a token and has
-// the given text in its path.
+// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*. refusesRoutes expects a status
+// from each route that needs a token and has the given text in its path.
 
 func TestNoRouteServesATokenThatIsTooNarrowOrHasExpired(t *testing.T) {
 	t.Parallel()

@@ -37,8 +37,7 @@ import (
 // cluster's secret is rotated.
 //
 // apitest.OpsEntry, apitest.CIEntry and apitest.DBEntry are lines of a token file, and the headers ops, ci and dba
-// carry their tokens. A lease channel is closed with the code 4401 if its token is invalid. The constant db is the path
-// /v1/semaphores/db.
+// carry their tokens. A lease channel is closed with the code 4401 if its token is invalid.
 
 // tokenEnd is a way in which the token of a user of db stops being enough.
 type tokenEnd struct {

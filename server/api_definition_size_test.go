@@ -23,7 +23,6 @@ import (
 // A body with very many small entries could take far more memory once it is decoded. These tests send such bodies, and
 // measure what the server allocates.
 //
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. s.DoRequest checks nothing.
 // httpio.BodyMax is the most bytes of an ordinary request, and httpio.DefinitionMax the most of a definition.
 
 // numbered repeats an entry n times, with commas between, and with its number in place of #.

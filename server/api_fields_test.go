@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"encoding/hex"
 	"fmt"
 	"maps"
 	"net/http"
@@ -78,7 +79,10 @@ func fieldSamples(place string) map[string]fieldSample {
 			inGo:   &client.Request{Place: place},
 			effect: func(a *acquire) { a.Key = "placed" },
 		},
-		"ticket": {json: message{"ticket": api.TicketOf(place)}, effect: func(a *acquire) { a.Key = "placed" }},
+		"ticket": {
+			json:   message{"ticket": "t" + hex.EncodeToString([]byte(place))},
+			effect: func(a *acquire) { a.Key = "placed" },
+		},
 		"key": {
 			json:   message{"key": "k"},
 			inGo:   &client.Request{Key: "k"},

@@ -65,7 +65,7 @@ func listProblems(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) err
 //	@Success	200	{object}	object
 //	@Router		/swagger.json [get]
 func showSwagger(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
-	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Swagger)
+	return httpio.Send(w, http.StatusOK, httpio.JSONType, openapi.Swagger)
 }
 
 // readmitNode answers as the old release did for a node that needed no help, which now is every node.

@@ -24,7 +24,7 @@
 //	operator  the handlers that read and change semaphores, templates, policies, leases, nodes and tokens
 //
 // internal/channel/release_on_disconnect.go decides what becomes of a permit when its connection ends. The remaining
-// packages under internal are small libraries, which the commands and the Go libraries use too.
+// packages under internal are small libraries, which the commands and the Go libraries use too, or helpers of tests.
 //
 // A test that needs only a running server goes into the folder tests, and starts its server with internal/servertest.
 // The tests in this folder also reach into the server, through export_test.go. Those of one part lie beside it.
@@ -69,7 +69,7 @@
 //
 // Add a sample to api_fields_test.go, and run
 //
-//	go test ./server ./engine/semaphore -run 'EveryField|EveryMaxLength'
+//	go test ./server ./server/tests ./engine/semaphore -run 'EveryField|EveryMaxLength'
 //
 // That fails while the field does not reach the leader, exceeds its maxLength, or is lost from a stored lease. It also
 // fails if the Go client's Acquire sends the field to an older server.

@@ -57,14 +57,14 @@ func (s *Server) WarnOfOverload(warned map[string]time.Time, now time.Time) {
 	s.warnOfOverload(warned, now)
 }
 
-// ObserveAsLeader is one tick of a server that has led for a while. It takes the time of the last sample, and returns
-// it.
-func (s *Server) ObserveAsLeader(sampled, now time.Time) time.Time {
+// Observer returns the tick of a server that has led for a while, and has taken its last sample at the time sampled.
+// Each tick returns the time of the last sample.
+func (s *Server) Observer(sampled time.Time) (tick func(now time.Time) time.Time) {
 	o := observer{leads: true, sampled: sampled}
-	s.observe(&o, now)
-	return o.sampled
+	return func(now time.Time) time.Time {
+		s.observe(&o, now)
+		return o.sampled
+	}
 }
 
 func ServesHost(cfg Config, host string) bool { return (&Server{cfg: cfg}).servesHost(host) }
-
-var _ http.Handler = (*Server)(nil)

@@ -25,7 +25,7 @@ import (
 
 // If a holder closes its connection, its permit is free immediately. If the network fails, the holder may still be at
 // work, so its lease must last for the TTL. These tests check that the server tells the two apart by the errors of the
-// socket. s.AwaitFree waits until no permit of db is in use.
+// socket.
 
 // holderKinds are the two ways to tie a lease to a connection. Each takes the only permit of db, with a TTL of 5
 // minutes.

@@ -23,9 +23,7 @@ import (
 
 // The leader samples its semaphores for the console's charts, which /v1/history returns.
 //
-// s.ObserveAsLeader is one tick of the loop that does so, and s.Metrics().Track takes a sample immediately.
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. The constant db is the path
-// /v1/semaphores/db.
+// s.Observer returns the tick of the loop that does so, and s.Metrics().Track takes a sample immediately.
 
 func TestTheLastMinutesAreRemembered(t *testing.T) {
 	t.Parallel()
@@ -34,9 +32,9 @@ func TestTheLastMinutesAreRemembered(t *testing.T) {
 	s.ExpectStatus(423, "POST", db+"/acquire", "wait=0")
 
 	// Five samples more are taken than the history keeps.
-	var sampled time.Time
+	tick := s.Observer(time.Time{})
 	for i := range monitor.SamplesMax + 5 {
-		sampled = s.ObserveAsLeader(sampled, time.Now().Add(time.Duration(i)*monitor.SampleEvery))
+		tick(time.Now().Add(time.Duration(i) * monitor.SampleEvery))
 	}
 
 	var h operator.HistoryColumns
@@ -67,7 +65,7 @@ func TestATickThatComesAMomentEarlyTakesItsSample(t *testing.T) {
 	before := time.Now()
 	tick := before.Add(monitor.SampleEvery - time.Millisecond)
 
-	sampled := s.ObserveAsLeader(before, tick)
+	sampled := s.Observer(before)(tick)
 
 	if !sampled.Equal(tick) {
 		t.Errorf("got the last sample at %v, want %v", sampled, tick)
@@ -222,7 +220,7 @@ func TestWhatDeniesEverybodyIsInTroubleUntilItGrants(t *testing.T) {
 		dbDenies, templateDenies bool
 	}
 	current := func() trouble {
-		s.ObserveAsLeader(time.Time{}, time.Now()) // This is a tick of the leader's monitoring.
+		s.Observer(time.Time{})(time.Now()) // This is a tick of the leader's monitoring.
 		var o operator.Overview
 		assert.MustUnmarshal(t, s.ExpectStatus(200, "GET", "/v1/overview", ""), &o)
 		return trouble{

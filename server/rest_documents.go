@@ -18,7 +18,7 @@ import (
 //	@Success		200	{object}	object
 //	@Router			/openapi.json [get]
 func showAPI(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
-	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Document)
+	return httpio.Send(w, http.StatusOK, httpio.JSONType, openapi.Document)
 }
 
 // showSchema answers with the schema of the lease channel.
@@ -31,7 +31,7 @@ func showAPI(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
 //	@Success		200	{object}	object
 //	@Router			/channel.schema.json [get]
 func showSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
-	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Channel)
+	return httpio.Send(w, http.StatusOK, httpio.JSONType, openapi.Channel)
 }
 
 // showImportSchema answers with the schema of the file of definitions.
@@ -45,7 +45,7 @@ func showSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error
 //	@Success		200	{object}	object
 //	@Router			/import.schema.json [get]
 func showImportSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal) error {
-	return httpio.Send(w, http.StatusOK, httpio.JsonType, openapi.Import)
+	return httpio.Send(w, http.StatusOK, httpio.JSONType, openapi.Import)
 }
 
 // showMetrics answers a scrape.

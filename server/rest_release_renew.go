@@ -64,7 +64,7 @@ func (s *Server) renew(w http.ResponseWriter, r *http.Request, who *auth.Princip
 	if q.Lease == "" {
 		return api.BadRequest("lease", "lease is missing; send the lease string of the grant in the body")
 	}
-	ttl, err := api.TtlOf(q.TTL, who)
+	ttl, err := api.TTLOf(q.TTL, who)
 	if err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package server_test
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/http/httptest"
 	"regexp"
 	"strings"
@@ -23,9 +24,6 @@ import (
 
 // A freeze (pause-all) pauses a template, and also the semaphores and templates that are declared under its pattern. A
 // thaw (resume-all) resumes them.
-//
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. The constant db is the path
-// /v1/semaphores/db.
 
 func TestAFreezeThroughAFollowerSurvivesAFailover(t *testing.T) {
 	t.Parallel()
@@ -176,7 +174,12 @@ func streamDuring(s *servertest.Replica, after string, do func()) string {
 	w := httptest.NewRecorder()
 	var stream sync.WaitGroup
 	stream.Go(func() {
-		defer func() { _ = recover() }() // A handler whose client has left ends with http.ErrAbortHandler.
+		defer func() {
+			// A handler whose client has left ends with http.ErrAbortHandler.
+			if v := recover(); v != nil && v != http.ErrAbortHandler {
+				panic(v)
+			}
+		}()
 		s.ServeHTTP(w, r)
 	})
 	do()

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// This file sends clients to other replicas: when the server stops, and when it is cut off from its cluster.
+// This file stops the server without losing a request.
 
 const (
 	// drainAnswerTimeout is how long a shutdown waits for the leader's answer to an acquire that is not queued.

@@ -13,9 +13,6 @@ import (
 
 // A client that retries gives its call an id, and numbers the attempts, so that a late attempt takes no permit. Over
 // REST it sends "Permitd-Call: ID ATTEMPT".
-//
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. s.Open opens a lease
-// channel, on which Expect awaits a message of the given type.
 
 func TestAnAttemptOverRESTIsRefusedOnceALaterOneHasArrived(t *testing.T) {
 	t.Parallel()

@@ -12,10 +12,6 @@ import (
 )
 
 // These tests cover budgets, shares, slots and templates as the API defines and shows them.
-//
-// s.expectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
-// lease string. s.Open opens a lease channel, on which Expect awaits a message of the given type. The constant db is
-// the path /v1/semaphores/db.
 
 // Five semaphores have one kind of limit each, and are partly used. After a failover, each must grant exactly what was
 // left.

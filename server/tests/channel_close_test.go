@@ -11,8 +11,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// These tests cover how the server closes a lease channel. s.Open returns the client's end of a new channel, and
-// s.channels has the server's ends.
+// These tests cover how the server closes a lease channel.
 
 // unmaskedFrame is an empty text frame, which a client must not send without a mask.
 var unmaskedFrame = []byte{0x81, 0}

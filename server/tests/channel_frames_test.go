@@ -6,8 +6,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// These tests cover how messages are read from WebSocket frames, and packed into them. s.Open opens a lease channel, on
-// which expect awaits a message of the given type.
+// These tests cover how messages are read from WebSocket frames, and packed into them.
 
 // Each message has the name of another type in a field that comes before its own type.
 func TestTheOrderOfFieldsDoesNotMatter(t *testing.T) {

@@ -26,9 +26,6 @@ import (
 
 // These tests cover the lease channel, the WebSocket over which clients acquire and hold. A client names each request
 // with a ref, which the server's messages repeat.
-//
-// hasFields compares only the fields that it is given. s.expectStatus sends a request, checks the status of the
-// response, and returns its body. The constant db is the path /v1/semaphores/db.
 
 func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 	t.Parallel()

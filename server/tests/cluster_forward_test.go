@@ -19,9 +19,6 @@ import (
 )
 
 // These tests cover what a follower passes on to the leader, and what its clients see of that.
-//
-// s.expectStatus sends a request, checks the status of the response, and returns its body. s.Open opens a lease
-// channel, on which Expect awaits a message of the given type. The constant db is the path /v1/semaphores/db.
 
 func TestEveryReplicaAnswersEverything(t *testing.T) {
 	t.Parallel()

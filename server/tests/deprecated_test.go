@@ -16,9 +16,6 @@ import (
 
 // These tests cover the fields, routes and metrics that the server keeps for clients of release 0.1.
 // deploy/tests/compat compares all responses with those of the released binary.
-//
-// servertest.Gold returns a policy that doubles the weight of a request, unless its tier is gold. The constant db is
-// the path /v1/semaphores/db.
 
 // The rows run in order on one server, and build on each other.
 func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {

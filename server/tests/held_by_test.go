@@ -16,8 +16,7 @@ import (
 // These tests cover what callers learn of a holder: from held_by in a refusal, which needs the scope read, and from the
 // list of leases.
 //
-// servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease. The
-// constant db is the path /v1/semaphores/db.
+// servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease.
 
 // onlyLease returns the one item in the list of db's leases.
 func onlyLease(s *servertest.Replica, headers ...string) message {

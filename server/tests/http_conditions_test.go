@@ -8,8 +8,7 @@ import (
 )
 
 // These tests cover If-Match and If-None-Match. The ETag of a definition is its revision, which begins at 1 and grows
-// with each change. The steps of a table run in order, and the step that sets the limit N makes the revision N. The
-// constant db is the path /v1/semaphores/db.
+// with each change. The steps of a table run in order, and the step that sets the limit N makes the revision N.
 
 func TestConditionsTakeStarsListsAndForeignTags(t *testing.T) {
 	t.Parallel()

@@ -15,9 +15,6 @@ import (
 )
 
 // These tests guess at the API as a newcomer does, and check that each error leads to the right call.
-//
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. gold returns a policy that
-// doubles the weight of a request, unless its tier is gold. The constant db is the path /v1/semaphores/db.
 
 func TestAWrongGuessOverRESTLeadsToTheRightCall(t *testing.T) {
 	t.Parallel()

@@ -14,8 +14,7 @@ import (
 // A list comes in pages: count limits the items, and the field next of one page is the parameter after of the following
 // one.
 //
-// s.expectStatus sends a request, checks the status of the response, and returns its body. The header ops carries a
-// token for everything.
+// The header ops carries a token for everything.
 
 func TestPagesAreBoundedInBytes(t *testing.T) {
 	t.Parallel()

@@ -14,7 +14,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// These tests cover how the server reads a request. decode fills a struct from the query and the body.
+// These tests cover how the server reads a request.
 
 func TestAnUploadMayTakeAsLongAsBytesKeepComing(t *testing.T) {
 	t.Parallel()

@@ -15,8 +15,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// These tests record the server's OpenTelemetry spans. s.mustAcquire returns a lease string, which has the form
-// ID.SECRET. The constant db is the path /v1/semaphores/db.
+// These tests record the server's OpenTelemetry spans.
 
 // A request that belongs to a client's trace waits for db, until the holder releases. Its spans must form a tree below
 // the client's span.

@@ -18,9 +18,6 @@ import (
 )
 
 // These tests end a lease channel in different ways and at awkward moments, and check what becomes of its leases.
-//
-// s.Open returns the client's end of a new channel, and s.channels has the server's ends. s.awaitWaiting waits until db
-// has so many waiters, and s.AwaitFree until no permit of db is in use.
 
 // closeWithFrame sends a close frame, which need not be valid, and closes the socket.
 func closeWithFrame(code uint16, reason string) func(*apitest.Channel) error {

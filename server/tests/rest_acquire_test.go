@@ -27,9 +27,6 @@ import (
 )
 
 // These tests cover acquiring, renewing and releasing over REST.
-//
-// s.expectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
-// lease string. s.awaitWaiting waits until db has so many waiters, and s.awaitFree until no permit of db is in use.
 
 func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	t.Parallel()

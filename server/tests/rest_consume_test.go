@@ -12,9 +12,6 @@ import (
 )
 
 // A consume spends from a semaphore's budgets, and leaves no lease to release.
-//
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. s.Open opens a lease
-// channel, on which Expect awaits a message of the given type. The constant db is the path /v1/semaphores/db.
 
 // The budget holds 10 tokens, and gains one a day, which is 86,400 s.
 func TestConsumeIsARateLimitInOneCall(t *testing.T) {

@@ -14,8 +14,6 @@ import (
 
 // FleetLock is the protocol by which machines take turns to reboot: pre-reboot takes a permit of the machine's group,
 // and steady-state gives it back.
-//
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body.
 
 const fromMachine = "fleet-lock-protocol: true"
 

@@ -16,9 +16,6 @@ import (
 
 // A hold stream is a request whose response stays open, with one message a line. The server renews the lease for as
 // long as the client is connected.
-//
-// s.awaitWaiting waits until db has so many waiters, and s.awaitFree until no permit of db is in use. The constant db
-// is the path /v1/semaphores/db.
 
 func TestAHoldStreamHoldsAsLongAsItsClientIsThere(t *testing.T) {
 	t.Parallel()

@@ -16,9 +16,7 @@ import (
 // These tests cover the two records of past leases: the history that the API lists, and the lease log that the server
 // writes.
 //
-// s.expectStatus sends a request, checks the status of the response, and returns its body. The header ops carries a
-// token for everything, team one for team/*, and narrow one for a/* and z/*. The constant db is the path
-// /v1/semaphores/db.
+// The header ops carries a token for everything, team one for team/*, and narrow one for a/* and z/*.
 
 func TestLeaseHistoryRefusesBadTimesAndOtherPeoplesSemaphores(t *testing.T) {
 	t.Parallel()

@@ -14,9 +14,6 @@ import (
 )
 
 // These tests cover the list of waiters, and ending a lease by its path.
-//
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
-// lease string, which has the form ID.SECRET. The constant db is the path /v1/semaphores/db.
 
 func TestWhoWaitsIsListedInOrder(t *testing.T) {
 	t.Parallel()

@@ -22,9 +22,6 @@ import (
 )
 
 // These tests compare the server with its OpenAPI document, and with the JSON Schema of the lease channel.
-//
-// s.expectStatus sends a request, checks the status of the response, and returns its body. gold returns the module of a
-// sample policy. The constant db is the path /v1/semaphores/db.
 
 func apiDocument(t *testing.T) *openapi3.T {
 	t.Helper()

@@ -13,8 +13,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// /v1/overview sorts, searches and sums up all semaphores, and names those in trouble. s.ExpectStatus sends a request,
-// checks the status of the response, and returns its body. s.mustAcquire returns a lease string.
+// /v1/overview sorts, searches and sums up all semaphores, and names those in trouble.
 
 // namesIn returns the names of an overview's items, in their order.
 func namesIn(o *operator.Overview) (names []string) {

@@ -17,8 +17,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// These tests cover uploading, binding and deleting policies, which are WebAssembly modules. s.expectStatus sends a
-// request, checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
+// These tests cover uploading, binding and deleting policies, which are WebAssembly modules.
 
 func TestAPolicyWeighsRequests(t *testing.T) {
 	t.Parallel()

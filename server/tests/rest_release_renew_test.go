@@ -10,9 +10,6 @@ import (
 )
 
 // These tests cover what a renewal says when it cannot do as asked.
-//
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. s.mustAcquire returns a
-// lease string. The constant db is the path /v1/semaphores/db.
 
 // After its hold_max of 10 s, no renewal extends the lease. So it ends with its first TTL, at 30 s.
 func TestARenewalBeyondHoldMaxSaysThatTheLeaseEnds(t *testing.T) {

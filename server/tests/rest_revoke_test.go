@@ -14,9 +14,9 @@ import (
 
 // An operator can revoke a lease, which asks its holder to stop, and can remove or promote a waiter.
 //
-// serveTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do
-// everything, ci may only lease db and ci/*, and team has all scopes for team/*. waitsForTwo makes the holder big-job
-// wait for team/gpu and db, with the key k.
+// servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops
+// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*. waitsForTwo makes the holder
+// big-job wait for team/gpu and db, with the key k.
 
 func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 	t.Parallel()

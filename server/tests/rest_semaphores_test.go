@@ -14,8 +14,7 @@ import (
 
 // These tests cover declaring and editing semaphores.
 //
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body. The header ops carries a
-// token for everything, and narrow one for a/* and z/*. The constant db is the path /v1/semaphores/db.
+// The header ops carries a token for everything, and narrow one for a/* and z/*.
 
 func TestADefinitionAsReadCanBePutBack(t *testing.T) {
 	t.Parallel()

@@ -9,8 +9,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// This file has the tokens that the package's tests share, and the tests of signed tokens, which POST /v1/tokens
-// issues. s.expectStatus sends a request, checks the status of the response, and returns its body.
+// These tests cover signed tokens, which POST /v1/tokens issues.
 
 func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 	t.Parallel()
@@ -44,7 +43,7 @@ func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 func TestSubprotocolsMayComeOnSeveralHeaderLines(t *testing.T) {
 	t.Parallel()
 	s, _ := servertest.ServeTokens(t)
-	token := httpio.TokenProtocol + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
+	token := "permitd.token." + base64.RawURLEncoding.EncodeToString([]byte("ops-token"))
 	for _, lines := range [][]string{
 		{"permitd.v1", token},
 		{token, "permitd.revoke", "permitd.v1"},

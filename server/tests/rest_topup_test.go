@@ -12,8 +12,7 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// A top-up adds tokens to a budget. One with an idempotency key is applied only once. s.ExpectStatus sends a request,
-// checks the status of the response, and returns its body. The constant db is the path /v1/semaphores/db.
+// A top-up adds tokens to a budget. One with an idempotency key is applied only once.
 
 const dailyTokens = `{"limit":5,"budgets":{"tokens":{"quota":200,"per":"day"}}}`
 

@@ -14,8 +14,7 @@ import (
 // /v1/why explains why a request waits.
 //
 // servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops
-// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*. s.ExpectStatus sends a request,
-// checks the status of the response, and returns its body.
+// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*.
 
 // waitsForTwo has a request wait for team/gpu, which is free, and db, which is not. It returns its connection and its
 // id.

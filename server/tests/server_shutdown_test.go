@@ -12,8 +12,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// These tests cover how a server sends its clients away, when it stops or loses its nodes. s.Open opens a lease
-// channel, and AwaitCloseCode reads it until the server closes it.
+// These tests cover how a server sends its clients away when it stops.
 
 // A try is an acquire that does not wait. One is half sent when the server stops, and must still be granted. Neither a
 // silent connection nor a channel whose client does not hang up may delay the shutdown.

@@ -13,8 +13,7 @@ import (
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
-// These tests cover health checks and common headers. s.Dial opens a TCP connection and sends a text over it, and
-// s.Open opens a lease channel.
+// These tests cover health checks and common headers.
 
 // Silent connections fill the limit, and then the spare connections beyond it three times over.
 func TestHealthChecksAreAnsweredWithAllConnectionsInUse(t *testing.T) {

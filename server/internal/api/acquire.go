@@ -126,7 +126,7 @@ func (q *AcquireRequest) BuildAcquire(
 		}
 	}
 	var err error
-	if a.TTL, err = TtlOf(q.TTL, who); err != nil {
+	if a.TTL, err = TTLOf(q.TTL, who); err != nil {
 		return a, err
 	}
 	if err := q.applyDeprecated(&a); err != nil {
@@ -135,7 +135,7 @@ func (q *AcquireRequest) BuildAcquire(
 	return a, policies.CheckAttributes(q.Attributes)
 }
 
-// BuildHeldAcquire is buildAcquire for a lease that lives as long as a connection.
+// BuildHeldAcquire is BuildAcquire for a lease that lives as long as a connection.
 func (q *HoldRequest) BuildHeldAcquire(name string, who *auth.Principal, holder engine.Holder) (engine.Acquire, error) {
 	acquire, err := q.BuildAcquire(name, who, holder, WaitMaxHeld)
 	switch {
@@ -148,9 +148,9 @@ func (q *HoldRequest) BuildHeldAcquire(name string, who *auth.Principal, holder 
 	return acquire, q.Grace.Within("grace", GraceMax)
 }
 
-// TtlOf converts a request's TTL to the engine's. A missing TTL becomes 0, which means the default. An explicit 0
+// TTLOf converts a request's TTL to the engine's. A missing TTL becomes 0, which means the default. An explicit 0
 // becomes engine.Never. Only operators may ask for that, since such a lease holds its permits for ever if forgotten.
-func TtlOf(ttl *Duration, who *auth.Principal) (time.Duration, error) {
+func TTLOf(ttl *Duration, who *auth.Principal) (time.Duration, error) {
 	switch {
 	case ttl == nil:
 		return 0, nil

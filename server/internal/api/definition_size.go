@@ -16,7 +16,7 @@ import (
 // This file bounds the memory that decoding a definition takes. The request's body has room for a million entries,
 // which would take hundreds of MiB once decoded. So the entries of lists and maps are counted while they are read. The
 // engine still checks the result, which after a PATCH includes the stored entries. Other requests need no counting,
-// because httpio.BodyMax and server.messageBytesMax keep them small.
+// because httpio.BodyMax and channel.MessageBytesMax keep them small.
 //
 // The entries cannot be counted before decoding. A valid PATCH may remove a thousand tenants and add a thousand, or
 // send null for every customer without an override. Only the decoder, which merges the PATCH into the stored

@@ -19,7 +19,7 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
-// This file has the fields and routes that only programs written for release 0.1 use. Each struct is embedded
+// This file has the fields that only programs written for release 0.1 use. Each struct is embedded
 // in the message that it extends. The OpenAPI generator marks a field whose comment starts with "Deprecated.", and
 // deploy/upgrade/README.md lists what could not be kept.
 
@@ -69,8 +69,8 @@ const oldTicketMin = 93
 // a header with [0-9a-z]*.
 const ticketPrefix = "t"
 
-// TicketOf returns the ticket that stands for a place, or "" for no place.
-func TicketOf(place string) string {
+// ticketOf returns the ticket that stands for a place, or "" for no place.
+func ticketOf(place string) string {
 	if place == "" {
 		return ""
 	}
@@ -114,7 +114,7 @@ func (q *AcquireRequest) applyDeprecated(a *engine.Acquire) error {
 	}
 	place, _ := hex.DecodeString(q.Ticket[len(ticketPrefix):])
 	q.Place = string(place)
-	if TicketOf(q.Place) != q.Ticket {
+	if ticketOf(q.Place) != q.Ticket {
 		return badTicket()
 	}
 	return nil
@@ -306,7 +306,7 @@ type deprecatedProblem struct {
 	exceeded int
 }
 
-// WithDeprecatedLimit adds the field "limit" to the error weight_exceeds_limit. That takes a wrapper, because problem
+// WithDeprecatedLimit adds the field "limit" to the error weight_exceeds_limit. That takes a wrapper, because Problem
 // already uses this JSON name among the fields that only the error no_permit has.
 func (p *Problem) WithDeprecatedLimit() any {
 	if p.Kind != rules.ErrWeight.Kind {
@@ -331,7 +331,7 @@ func (m RefusedMessage) withDeprecatedLimit() any {
 func deprecatedProblemOf(p *Problem) deprecatedProblem {
 	d := p.deprecatedProblem
 	d.Type = "/problems#" + p.Kind
-	d.Ticket = TicketOf(p.Place)
+	d.Ticket = ticketOf(p.Place)
 	if p.Place != "" {
 		d.PlaceKeptMS = rules.PlaceKept.Milliseconds()
 	}

@@ -43,6 +43,12 @@ const (
 	TypeError     = "error"
 )
 
+// Features are what the welcome message announces. A server refuses fields that it does not know, so a client sends
+// nested_in, for example, only if that feature is listed.
+var Features = []string{
+	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished",
+}
+
 // SemaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
 const SemaphoreTopicPrefix = "semaphore:"
 
@@ -107,6 +113,9 @@ type (
 		Topic string `json:"topic" validate:"required" example:"semaphore:db"`
 	}
 )
+
+// Header returns the Head of any message that embeds one.
+func (h *Head) Header() *Head { return h }
 
 // Messages that the server sends. Ref is that of the request that they answer.
 type (
@@ -298,12 +307,4 @@ func RenewedOf(messageType, ref, id string, l *engine.Lease) RenewedMessage {
 		ValidityMS: l.Validity.Milliseconds(),
 		ClockMS:    l.Clock.Milliseconds(),
 	}.withDeprecated()
-}
-
-func (h *Head) Header() *Head { return h }
-
-// Features are what the welcome message announces. A server refuses fields that it does not know, so a client sends
-// nested_in, for example, only if that feature is listed.
-var Features = []string{
-	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished",
 }

@@ -45,7 +45,7 @@ type Problem struct {
 	// With `cost_exceeds_burst`, the largest cost that the budget allows.
 	Burst int64 `json:"burst,omitempty"`
 
-	// The next three embedded structs are set for no_permit. obstacle.Budget is also set for cost_exceeds_burst.
+	// The next three embedded structs are set for no_permit. Obstacle.Budget is also set for cost_exceeds_burst.
 	Report
 	*Busy
 	Obstacle

@@ -61,7 +61,7 @@ func (w *Channel) Send(format string, args ...any) {
 	}
 }
 
-// TrySend is send for another goroutine than the test's, or for a write that may fail. The next read shows a failure.
+// TrySend is Send for another goroutine than the test's, or for a write that may fail. The next read shows a failure.
 func (w *Channel) TrySend(format string, args ...any) {
 	_ = w.WriteMessage(websocket.TextMessage, fmt.Appendf(nil, format, args...))
 }

@@ -5,7 +5,7 @@
 // has only one goroutine of its own, the reader, and everything for the client goes through a queue. Say a tab asks for
 // a permit of db:
 //
-//  1. openChannel upgrades its request, and starts the reader.
+//  1. [Hub.Open] upgrades its request, and starts the reader.
 //  2. The reader passes the "acquire" to the engine, and goes on reading.
 //  3. The engine reports the grant, which is queued. A writer sends the queue, and then turns to other connections.
 //  4. The tab closes, so the next read fails. The reader calls handleDisconnect, which applies ReleaseOnDisconnect.

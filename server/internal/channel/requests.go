@@ -294,7 +294,7 @@ func (c *channel) setLeaseState(m *api.ReleaseMessage, state requestState) {
 
 // renew renews a lease now, perhaps with a new TTL. The engine renews the connection's own leases without being asked.
 func (c *channel) renew(m *api.RenewMessage) error {
-	ttl, err := api.TtlOf(m.TTL, auth.Nobody) // With Nobody, a TTL of 0 is refused even for an operator.
+	ttl, err := api.TTLOf(m.TTL, auth.Nobody) // With Nobody, a TTL of 0 is refused even for an operator.
 	if err != nil {
 		return api.BadRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}

@@ -27,6 +27,10 @@ const (
 	failoverPoll    = 20 * time.Millisecond
 )
 
+// ElectionTimeout is how long a recovery, an upgrade or a rotation of the secret may wait for a leader. An election
+// takes two seconds.
+const ElectionTimeout = 20 * time.Second
+
 // repeatableError is the problem of an attempt that has changed nothing and has read nothing of the request's body. So
 // the request can go to the next leader.
 type repeatableError struct{ *api.Problem }
@@ -147,7 +151,3 @@ func outcomeUnknown(kind, cause string) *api.Problem {
 func isPlainRead(r *http.Request) bool {
 	return (r.Method == http.MethodGet || r.Method == http.MethodHead) && r.ContentLength == 0
 }
-
-// ElectionTimeout is how long a recovery, an upgrade or a rotation of the secret may wait for a leader. An election
-// takes two seconds.
-const ElectionTimeout = 20 * time.Second

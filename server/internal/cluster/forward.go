@@ -91,7 +91,7 @@ func (m *Member) newProxy(announced string, leader announcement, target *url.URL
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.RawQuery = r.In.URL.RawQuery // ReverseProxy has dropped the parameters that it cannot parse.
 			r.SetURL(target)
-			who := httpio.PrincipalIn(r.In.Context()) // forward made this copy for the request.
+			who := httpio.PrincipalIn(r.In.Context()) // Forward made this copy for the request.
 			r.Out.Header.Set(ForwardedHeader, m.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
 			resend.Prevent(r.Out.Header) // If net/http resent a change, it could be applied twice.
 			// A replica repeats its own requests when they fail.

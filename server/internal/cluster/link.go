@@ -183,7 +183,7 @@ func (m *Member) Dial(ctx context.Context, announced string) (engine.Conn, error
 	return newLink(socket), nil
 }
 
-// ServeReplica is the leader's side of dial. It serves a follower's WebSocket until that connection ends.
+// ServeReplica is the leader's side of Dial. It serves a follower's WebSocket until that connection ends.
 func (m *Member) ServeReplica(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if who.For != "GET "+Path {
 		return ErrOnlyForReplicas()

@@ -191,7 +191,7 @@ func (l *Log) After(id string) []api.Event {
 	return found
 }
 
-// StreamAfter is like after, but includes the unlisted events, in order. changed is closed by the next event.
+// StreamAfter is like After, but includes the unlisted events, in order. changed is closed by the next event.
 func (l *Log) StreamAfter(id string) (found []api.Event, changed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -23,8 +23,8 @@ const (
 	FleetLockPath = "/fleetlock/v1/"
 )
 
-// TokenProtocol begins the subprotocol in which a browser sends its token: a page cannot send headers with a WebSocket.
-const TokenProtocol = "permitd.token."
+// tokenProtocol begins the subprotocol in which a browser sends its token: a page cannot send headers with a WebSocket.
+const tokenProtocol = "permitd.token."
 
 // TokenOf returns the token of a request; "" if it has none.
 func TokenOf(r *http.Request) string {
@@ -40,7 +40,7 @@ func TokenOf(r *http.Request) string {
 		return ""
 	}
 	for _, protocol := range websocket.Subprotocols(r) {
-		if encoded, found := strings.CutPrefix(protocol, TokenProtocol); found {
+		if encoded, found := strings.CutPrefix(protocol, tokenProtocol); found {
 			token, _ := base64.RawURLEncoding.DecodeString(strings.TrimRight(encoded, "="))
 			return string(token)
 		}

@@ -41,9 +41,9 @@ func Page[T any](items []T, next string) api.List[T] {
 	return api.List[T]{Items: items, Next: &next}
 }
 
-// pager fills a page up to count items and PageBytesMax. Add only items that the user may see. The cursor is the key of
+// Pager fills a page up to count items and PageBytesMax. Add only items that the user may see. The cursor is the key of
 // an added item, so it then reveals nothing about hidden items.
-type pager struct {
+type Pager struct {
 	count int
 	items []json.RawMessage
 	bytes int
@@ -54,10 +54,10 @@ type pager struct {
 }
 
 // NewPager returns an empty page with room for count items.
-func NewPager(count int) *pager { return &pager{count: count} }
+func NewPager(count int) *Pager { return &Pager{count: count} }
 
 // Add adds an item, whose key may become the cursor. If the page is full, it adds nothing and returns false.
-func (p *pager) Add(key string, item any) bool {
+func (p *Pager) Add(key string, item any) bool {
 	if len(p.items) == p.count || p.bytes >= PageBytesMax {
 		p.next = p.last
 		return false
@@ -70,6 +70,6 @@ func (p *pager) Add(key string, item any) bool {
 }
 
 // Send answers with the page.
-func (p *pager) Send(w http.ResponseWriter) error {
+func (p *Pager) Send(w http.ResponseWriter) error {
 	return SendJSON(w, http.StatusOK, Page(p.items, p.next))
 }

@@ -1,5 +1,4 @@
-// Package httpio reads HTTP requests and writes their answers, in the same way for all handlers of the server. It knows
-// no route and no semaphore.
+// Package httpio reads HTTP requests and writes their answers, in the same way for all handlers of the server.
 //
 // A handler is a [Handler]. It calls [Decode] for its parameters, and then [SendJSON], or it returns an error.
 //
@@ -80,7 +79,7 @@ func SendProblem(w *ResponseWriter, r *http.Request, p *api.Problem) {
 
 // All responses share these header values, so nobody may change them.
 var (
-	JsonType    = []string{"application/json"}
+	JSONType    = []string{"application/json"}
 	problemType = []string{"application/problem+json"}
 	TextType    = []string{"text/plain; charset=utf-8"}
 	WasmType    = []string{"application/wasm"}
@@ -126,7 +125,7 @@ func SendJSON(w http.ResponseWriter, status int, v any) error {
 		unclosed := bytes.TrimSuffix(body, []byte("}\n"))
 		body = fmt.Appendf(unclosed, `,"warnings":%s}`+"\n", warnings)
 	}
-	return Send(w, status, JsonType, body)
+	return Send(w, status, JSONType, body)
 }
 
 // SendText answers with a line of text, for scripts.

@@ -27,7 +27,7 @@ type ResponseWriter struct {
 	releaseUpload func()
 	// allowsLargeBody is true if the body is worth reading before a refusal.
 	allowsLargeBody bool
-	// refusable is true if send may replace the finished answer by an error, because the user has no buffers left. That
+	// refusable is true if Send may replace the finished answer by an error, because the user has no buffers left. That
 	// is safe only for a request that changes nothing.
 	refusable bool
 	// onWrite is called before each write of the body. It may be nil.

@@ -115,7 +115,7 @@ func (op *Handlers) ListBalances(w http.ResponseWriter, r *http.Request, who *au
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/balances [get]
 func (op *Handlers) ListTemplateBalances(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and decode read it there.
+	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and httpio.Decode read it there.
 	pattern := httpio.NameOf(r)
 	if !who.SeesSome(pattern) {
 		return who.MayUse(pattern) // This returns the usual error for a forbidden name.

@@ -21,7 +21,6 @@ import (
 // fraction that remains of any of its budgets.
 //
 // On a server of servertest.ServeTeam, the header ops carries a token for everything, and narrow one for a/* and z/*.
-// s.ExpectStatus sends a request, checks the status of the response, and returns its body.
 
 // plans gives each tenant 1,000 tokens and 4 calls, except big and ops. The budgets refill by less than one token
 // during a test.

@@ -116,7 +116,7 @@ func (op *Handlers) RecoverNodes(w http.ResponseWriter, r *http.Request, who *au
 		return api.NewProblem(api.KindQuorumUnavailable, "%v", err)
 	}
 	// Only the leader stores events and knows what was lost, so it must give the answer. Repeating the recovery there
-	// changes nothing. decode has consumed the body, so the request is rebuilt from q.
+	// changes nothing. httpio.Decode has consumed the body, so the request is rebuilt from q.
 	if leader, changed := op.engine.Leader(); op.cluster.CanForward(r, leader) {
 		body := api.Encode(q)
 		r.Body = io.NopCloser(bytes.NewReader(body))

@@ -177,7 +177,7 @@ func (op *Handlers) TopUp(w http.ResponseWriter, r *http.Request, who *auth.Prin
 
 // decodeTopUp reads and checks a request. Its Key may come from the header Idempotency-Key.
 func decodeTopUp(w http.ResponseWriter, r *http.Request) (q TopUpRequest, err error) {
-	// The header may have any bytes, but decode would refuse those that are not UTF-8.
+	// The header may have any bytes, but httpio.Decode would refuse those that are not UTF-8.
 	header := params.IdempotencyKey(r)
 	r.Header.Del("Idempotency-Key")
 	if err := httpio.Decode(w, r, &q); err != nil {

@@ -58,7 +58,7 @@ func templateOf(t *rules.Template) Template {
 // patternOf returns the pattern in the path, or the query parameter "name" if the path has "-". It returns an error
 // unless the token covers the pattern, which means that it is valid for every name that the pattern can match.
 func patternOf(r *http.Request, who *auth.Principal) (string, error) {
-	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and decode read it there.
+	r.SetPathValue("name", r.PathValue("pattern")) // Both httpio.NameOf and httpio.Decode read it there.
 	pattern := httpio.NameOf(r)
 	// Sees takes the pattern as a name, so a token for deploy/* covers deploy/eu/*, but not the other way round.
 	if !who.Sees(pattern) {

@@ -22,7 +22,7 @@ type HoldStream struct {
 	Last string // the last line, for a wait that fails
 }
 
-// OpenHoldStream opens a hold stream for db. Its client disconnects on leave, or when the test ends.
+// OpenHoldStream opens a hold stream for db. Its client disconnects on Leave, or when the test ends.
 func (s *Replica) OpenHoldStream(parameters string, headers ...string) *HoldStream {
 	s.T.Helper()
 	ctx, leave := context.WithCancel(s.T.Context())

@@ -103,7 +103,7 @@ func (s *Replica) Shutdown(ctx context.Context) error {
 // ListenOnPipe returns a listener for a server on virtual time.
 func ListenOnPipe() *testio.PipeListener { return testio.NewPipeListener("127.0.0.1:7707") }
 
-// ServeOnVirtualTime is serve with the time of a synctest bubble.
+// ServeOnVirtualTime is Serve with the time of a synctest bubble.
 func ServeOnVirtualTime(t *testing.T, change ...func(*server.Config)) *Replica {
 	t.Helper()
 	start := time.Now()

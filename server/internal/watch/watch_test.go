@@ -13,9 +13,8 @@ import (
 
 // A client watches a topic over the lease channel, and gets state messages: first everything, and then what changes.
 //
-// s.Open opens a lease channel, on which Expect awaits a message of the given type. servertest.ServeTokens starts a
-// server on which db has one permit. The headers ops, ci and team carry its tokens: ops may do everything, ci may only
-// lease db and ci/*, and team has all scopes for team/*.
+// servertest.ServeTokens starts a server on which db has one permit. The headers ops, ci and team carry its tokens: ops
+// may do everything, ci may only lease db and ci/*, and team has all scopes for team/*.
 
 // awaitState reads states until done accepts one, and returns it.
 func awaitState(w *apitest.Channel, what string, done func(message) bool) message {
