@@ -61,7 +61,8 @@
 // # Adding an endpoint or an error
 //
 // An endpoint is a line in routes.go, and a handler with its comment for the API document. Most handlers belong in
-// package operator, whose comment has their steps. Then run "make openapi docs".
+// package operator, whose comment has their steps. A new type of request also needs an example in
+// openapi/generate/examples.go. Then run "make openapi docs".
 //
 // An error has its kind in api/problems.go. Kinds are stable, since programs rely on them. The text says what to do.
 //

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"path"
 	"strings"
 
@@ -31,7 +32,7 @@ var examples = map[string]string{
 }
 
 // addExamples gives an example to each request body, and to the required parameters that can have one.
-func addExamples(doc *openapi3.T) {
+func addExamples(doc *openapi3.T) error {
 	for route, item := range doc.Paths.Map() {
 		for method, op := range item.Operations() {
 			values := map[string]any{"name": "demo", "pattern": "demo/*", "fleet-lock-protocol": "true"}
@@ -45,10 +46,15 @@ func addExamples(doc *openapi3.T) {
 				continue
 			}
 			body := op.RequestBody.Value.Content["application/json"]
-			body.Example = json.RawMessage(examples[path.Base(body.Schema.Ref)])
-			if op.OperationID == "put-policy" { // its schema is a string
+			switch request := path.Base(body.Schema.Ref); {
+			case op.OperationID == "put-policy": // Its schema is a string.
 				body.Example = `{"sha256":"HASH"}`
+			case examples[request] == "":
+				return fmt.Errorf("%s has no example; add one to openapi/generate/examples.go", request)
+			default:
+				body.Example = json.RawMessage(examples[request])
 			}
 		}
 	}
+	return nil
 }

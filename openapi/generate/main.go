@@ -64,7 +64,9 @@ func generate(swagger, dir string) error {
 	}
 	completeV3(doc)
 	correctSchemas(doc)
-	addExamples(doc)
+	if err := addExamples(doc); err != nil {
+		return err
+	}
 	if err := validate(doc); err != nil {
 		return err
 	}

@@ -29,13 +29,18 @@ func TestEveryExportedFieldHasAJSONTag(t *testing.T) {
 			if spec, ok := node.(*ast.TypeSpec); ok && spec.Name.Name == "PresenterConfig" {
 				return false
 			}
-			field, ok := node.(*ast.Field)
-			if !ok || !slices.ContainsFunc(field.Names, (*ast.Ident).IsExported) {
+			structure, ok := node.(*ast.StructType)
+			if !ok {
 				return true
 			}
-			checked++
-			if field.Tag == nil || !strings.HasPrefix(field.Tag.Value, "`json:") {
-				t.Errorf("%s: the field %s has no json tag, want a tag or a private name", path, field.Names[0])
+			for _, field := range structure.Fields.List {
+				if !slices.ContainsFunc(field.Names, (*ast.Ident).IsExported) {
+					continue
+				}
+				checked++
+				if field.Tag == nil || !strings.HasPrefix(field.Tag.Value, "`json:") {
+					t.Errorf("%s: the field %s has no json tag, want a tag or a private name", path, field.Names[0])
+				}
 			}
 			return true
 		})

@@ -28,8 +28,10 @@
 //  1. In api/messages.go, add its type and its struct, and those of its answer. Embed api.Head in a client's message.
 //  2. In dispatch.go, add a case to dispatch, and the type to clientTypes. The handler calls authorize if the message
 //     needs a scope, and answers with send. It must not call the engine while it holds channel.mu.
-//  3. Add both structs to the line @Success above [Hub.Open], and run "make openapi".
-//  4. Announce the message in api.Features, since an older server answers it with an error.
+//  3. Announce the message in api.Features and in the comment in api.WelcomeMessage, since an older server answers it
+//     with an error.
+//  4. Add both structs to the line @Success above [Hub.Open], and run "make openapi".
+//  5. Add the message and the feature to web/docs/channel.md. Test it in server/tests, with Replica.Open of servertest.
 package channel
 
 import (
