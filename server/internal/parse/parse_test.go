@@ -141,6 +141,33 @@ func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
 	}
 }
 
+func TestASyntaxErrorEndsWithItsCause(t *testing.T) {
+	const (
+		version = "; remove the %YAML line"
+		anchor  = "; the name of an anchor may have only a-z, A-Z, 0-9, - and _"
+		quotes  = "; put a name that begins with * in quotes"
+	)
+	for text, want := range map[string]string{
+		"%YAML 1.2\n---\na: {}":                  version,
+		"%YAML 1.2\na: {}":                       version,
+		"%YAML 1.1\na: {}":                       version,
+		"\ufeff# Limits\r\n%YAML 1.2\r\n---\r\n": version,
+		"a: {}\n...\n%YAML 1.2\n---\nb: {}":      version,
+		"%YAML 1.1\n---\na:\n\tlimit: 1":         "not tabs",
+		"a: &db.small {}\nb: *db.small":          anchor,
+		"a: {}\nb: &größe\n  limit: 1":           anchor,
+		"a: {names: [&db/small x]}":              anchor,
+		"a: &db {} # for R &D.\n*.eu: {}":        quotes,
+		"*.eu: &db {}":                           quotes,
+		"*-eu: {}":                               quotes,
+	} {
+		_, err := YAML([]byte(text), new(map[string]item))
+		if err == nil || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("%q: got the error %v, want it to end with %q", text, err, want)
+		}
+	}
+}
+
 func TestWrittenYAMLReadsBackTheSame(t *testing.T) {
 	pieces := []string{
 		"a", "010", "no", "null", "<<", " ", "\t", "\n", "\n", "\r", "#", ":", "---", "*", "!", `"`,

@@ -173,12 +173,26 @@ func yamlEscape(escape string) string {
 }
 
 func syntaxError(text string, err error) error {
+	problem := strings.TrimPrefix(err.Error(), "yaml: ")
+	// suspect is the line with the mistake, or the whole text if that line is unknown.
+	suspect := text
+	if m := misplacedError.FindStringSubmatch(problem); m != nil && len(text) <= searchedBytesMax {
+		lines := strings.SplitAfter(text, "\n")
+		number := firstFailingLine(lines, err)
+		problem = fmt.Sprintf("line %d: %s", number, m[1])
+		suspect = lines[number-1]
+	}
+	badAnchorOrAlias := strings.Contains(problem, "alphabetic or numeric character")
 	hint := ""
 	switch {
 	case strings.HasPrefix(text, "```"):
 		hint = "; remove the ``` lines"
-	case strings.Contains(err.Error(), "alphabetic or numeric character"),
-		strings.Contains(err.Error(), "unknown anchor"):
+	case strings.Contains(problem, "incompatible YAML"),
+		strings.HasPrefix(text, "%YAML") && !strings.Contains(text, "\n---"):
+		hint = "; remove the %YAML line"
+	case badAnchorOrAlias && invalidAnchor.MatchString(suspect):
+		hint = "; the name of an anchor may have only a-z, A-Z, 0-9, - and _"
+	case badAnchorOrAlias, strings.Contains(problem, "unknown anchor"):
 		hint = "; put a name that begins with * in quotes"
 	case strings.HasPrefix(text, "{") && (strings.Contains(text, " //") || strings.Contains(text, "\n//")):
 		hint = "; remove the // comments"
@@ -187,20 +201,18 @@ func syntaxError(text string, err error) error {
 	case strings.Contains(text, "\u00a0"):
 		hint = "; replace the no-break spaces (U+00A0) with plain ones"
 	}
-	problem := strings.TrimPrefix(err.Error(), "yaml: ")
-	if m := misplacedError.FindStringSubmatch(problem); m != nil && len(text) <= searchedBytesMax {
-		problem = fmt.Sprintf("line %d: %s", firstFailingLine(text, err), m[1])
-	}
 	return fmt.Errorf("invalid YAML: %s%s", problem, hint)
 }
 
 // misplacedError matches the errors for which the parser names the line at which the surrounding map, list or value
 // begins. That can be far above the mistake.
-var misplacedError = regexp.MustCompile(`^(?:line \d+: )?((?:did not find expected|found a tab) .*)`)
+var misplacedError = regexp.MustCompile(`^(?:line \d+: )?((?:did not find expected|found a tab|found incompatible) .*)`)
 
-// firstFailingLine finds the line that causes wholeErr, by bisecting for the shortest prefix of text with that error.
-func firstFailingLine(text string, wholeErr error) int {
-	lines := strings.SplitAfter(text, "\n")
+// invalidAnchor matches an anchor such as &db.small, which YAML 1.2 allows but the parser refuses.
+var invalidAnchor = regexp.MustCompile(`(^|[\s\[{,])&[\w-]*[^\w\s-]`)
+
+// firstFailingLine finds the line that causes wholeErr, by bisecting for the fewest lines that have that error.
+func firstFailingLine(lines []string, wholeErr error) int {
 	return sort.Search(len(lines), func(count int) bool {
 		documents := yaml.NewDecoder(strings.NewReader(strings.Join(lines[:count], "")))
 		for {
