@@ -3,6 +3,7 @@
 package tests
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"strings"
@@ -65,6 +66,73 @@ func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *t
 					}
 				}
 			}
+		})
+	}
+}
+
+// nginx keeps its connections to a server from 1.29.7 on. If that machine dies, a request over such a connection hangs,
+// whereas a new connection would time out after a second and go to the other machine.
+func TestNginxOpensANewConnectionForEachRequest(t *testing.T) {
+	t.Parallel()
+	forEachNginx(t, func(t *testing.T, start func(server string) string) {
+		url := start(startMockProxy(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Peer", r.RemoteAddr)
+		}))
+
+		const requests = 5
+		peers := map[string]bool{}
+		for range requests {
+			response, err := testenv.HTTP.Get(url + "/v1/semaphores")
+			testenv.NoError(t, err)
+			testenv.NoError(t, response.Body.Close())
+			peers[response.Header.Get("Peer")] = true
+		}
+
+		if len(peers) != requests {
+			t.Errorf("got %d requests over the connections %v, want one connection for each", requests, peers)
+		}
+	})
+}
+
+// The server refuses the upload without reading it. If nginx sent "Connection: close", the server would then reset the
+// connection at once, and nginx would often answer 502.
+func TestNginxPassesOnTheRefusalOfALargeUpload(t *testing.T) {
+	t.Parallel()
+	forEachNginx(t, func(t *testing.T, start func(server string) string) {
+		tokens := testenv.TempFile(t, "- {name: anna, sha256: "+strings.Repeat("a", 64)+", scopes: [operate]}")
+		url := start(serve(t, "--data", inMemory, "--tokens", tokens))
+
+		for range 5 {
+			request, err := http.NewRequest(http.MethodPut, url+"/v1/policies/large", bytes.NewReader(make([]byte, 5<<20)))
+			testenv.NoError(t, err)
+			request.Header.Set("Authorization", "Bearer wrong")
+			response, err := testenv.HTTP.Do(request)
+			testenv.NoError(t, err)
+			testenv.NoError(t, response.Body.Close())
+			if response.StatusCode != http.StatusUnauthorized {
+				t.Fatalf("got %s, want 401", response.Status)
+			}
+		}
+	})
+}
+
+// forEachNginx runs a subtest for the shipped file and for the manual's block. start takes the URL of a server, and
+// returns that of nginx once nginx listens.
+func forEachNginx(t *testing.T, test func(t *testing.T, start func(server string) string)) {
+	testenv.Need(t, "nginx")
+	for name, startProxy := range map[string]func(*testing.T, string) string{
+		"nginx.conf": startShippedNginx, "operating.md": startNginxOfTheManual,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, func(server string) string {
+				url := startProxy(t, strings.TrimPrefix(server, "http://"))
+				testenv.Await(t, "nginx listens", func() (any, bool) {
+					_, err := statusOnNewConnection(http.MethodGet, url+"/healthz")
+					return err, err == nil
+				})
+				return url
+			})
 		})
 	}
 }
