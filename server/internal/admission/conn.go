@@ -3,6 +3,7 @@ package admission
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"net"
 	"net/http"
 	"slices"
@@ -156,6 +157,15 @@ func (c *Conn) Close() error {
 	c.gate.remove(c)
 	c.gate.mu.Unlock()
 	return c.Conn.Close()
+}
+
+// CloseWrite closes the sending half. net/http does that when it refuses a request that it has not read whole, such as
+// one with oversized headers. Otherwise a reset would end the response, and clients would take that for an outage.
+func (c *Conn) CloseWrite() error {
+	if inner, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return inner.CloseWrite()
+	}
+	return errors.ErrUnsupported
 }
 
 type connKey struct{}
