@@ -323,6 +323,11 @@ func Explain(err error) error {
 		field := e.JSONPointer.LastToken()
 		return badRequest(field, "%s is given twice", field)
 	}
+	if e, ok := errors.AsType[*jsontext.SyntacticError](err); ok && strings.Contains(e.Error(), "surrogate pair") {
+		field := strings.Join(slices.Collect(e.JSONPointer.Tokens()), ".")
+		return badRequest(field, "invalid JSON: %s has half of a surrogate pair, as when a text is cut inside an emoji",
+			cmp.Or(field, "the name of a field"))
+	}
 	return badRequest("", `invalid JSON: %s; write one object with double quotes, as in {"a":"text","b":3}`,
 		strings.TrimPrefix(err.Error(), "jsontext: "))
 }

@@ -89,6 +89,9 @@ func TestARefusalNamesTheFieldAndSaysWhatIsWrong(t *testing.T) {
 		{body: "paused=perhaps"}:  {Field: "paused", Detail: "must be true or false"},
 		{body: "size=huge"}:       {Field: "size", Detail: "size must be small or large"},
 
+		{body: `{"holder":"hello\ud83d"}`}: {Field: "holder", Detail: "holder has half of a surrogate pair"},
+		{body: `{"cost":{"\ude00":1}}`}:    {Field: "cost", Detail: "cost has half of a surrogate pair"},
+
 		{line: "POST /?permits=1", body: `{"permits":2}`}:            {Field: "permits", Detail: "given twice"},
 		{header: "Idempotency-Key: a", body: "key=b"}:                {Field: "key", Detail: "given twice"},
 		{line: "POST /?lease=secret"}:                                {Field: "lease", Detail: "belongs in the body"},
