@@ -1,4 +1,4 @@
-# Runs .ci/run, make test on Go 1.27 and macOS, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
+# Runs .ci/run, make test on Go 1.27 and macOS, the clients and the balancers on their newest versions, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
 name: CI
 on:
   push:
@@ -32,6 +32,39 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: make test
+
+  newest-runtimes:
+    runs-on: ubuntu-latest
+    container:
+      image: golang:1.26-bookworm
+      options: --init --cap-add SYS_ADMIN
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v5
+        with: {fetch-depth: 0}
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: actions/setup-java@v5
+        with: {distribution: temurin, java-version: "27"}
+      - uses: mamba-org/setup-micromamba@v3
+        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
+      - run: micromamba create -q -y -p /opt/newest --override-channels -c conda-forge python nodejs
+      - run: /opt/newest/bin/python -m venv deploy/clients/.venv
+      - run: .ci/tools.sh all
+      - run: ln -sf /opt/newest/bin/node deploy/clients/.venv/bin/node
+      - run: go test -timeout 30m -parallel 4 ./deploy/tests/conformance
+
+  newest-balancers:
+    runs-on: ubuntu-latest
+    container:
+      image: debian:sid
+      options: --init
+    timeout-minutes: 20
+    steps:
+      - run: apt-get -qq update && apt-get -qq -y install ca-certificates curl git haproxy nginx redis-server
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.26", check-latest: true}
+      - run: go test -run 'Nginx|Balancers|BehindEachProxy' ./server/command/tests ./deploy/tests/platforms
 
   race:
     runs-on: ubuntu-latest
@@ -109,7 +142,7 @@ jobs:
   # CONTRIBUTING.md says what a maintainer must set up.
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [ci, newest-go, race, model-check, mutate, govulncheck, platforms, image]
+    needs: [ci, newest-go, newest-runtimes, newest-balancers, race, model-check, mutate, govulncheck, platforms, image]
     runs-on: ubuntu-latest
     permissions:
       contents: write
