@@ -14,6 +14,41 @@ function drain(byName) { // empties it, and returns what it had
   return values
 }
 
+/**
+ * Makes one call that has an odd value in one field, and gives back what it is granted.
+ * @param {Permitd} client
+ * @param {{url: string, semaphore: string, probe: {call: string, field: string, value?: any, number?: string}}} order
+ */
+async function runProbe(client, {url, semaphore, probe: {call, field, value, number}}) {
+  const isDuration = ["wait", "ttl", "timeout", "backoff"].includes(field)
+  const odd = number ? Number(number) * (isDuration ? 1000 : 1) : value
+  const name = field === "semaphore" ? odd : semaphore
+  const options = {
+    semaphore: {}, path: {},
+    attribute_name: {attributes: {[odd]: "x"}}, attribute: {attributes: {tenant: odd}},
+    also_name: {also: {[odd]: 1}}, also: {also: {other: odd}},
+    cost_name: {cost: {[odd]: 1}}, cost: {cost: {tokens: odd}},
+    used_name: {[odd]: 1}, used: {tokens: odd},
+    header_name: {headers: {[odd]: "x"}}, header: {headers: {"Access-Id": odd}},
+  }[field] ?? {[field]: odd}
+  switch (call) {
+    case "acquire":
+      return client.holding(name, options, () => {})
+    case "consume":
+      return client.consume(name, options)
+    case "release":
+      return client.holding(name, lease => field === "backoff" ? lease.backoff(odd) : lease.settle(options))
+    case "watch": {
+      const {promise, resolve, reject} = Promise.withResolvers()
+      return promise.finally(client.watch(field === "topic" ? odd : `semaphore:${odd}`, resolve, reject))
+    }
+    case "connect": {
+      const other = new Permitd(field === "path" ? `${url}/${odd}` : url, options)
+      return other.consume(name).finally(() => other.close())
+    }
+  }
+}
+
 function actor({tell, append, read, describe}) {
   const fail = (as, error) => tell({as, is: "failed", kind: error.kind ?? error.name, unavailable: isUnavailable(error), detail: describe(error), budgets: error.budgets,
     held_by: error.held_by})
@@ -57,6 +92,8 @@ function actor({tell, append, read, describe}) {
     acquire,
     consume: ({client, as, semaphore, request}) => clients[client].consume(semaphore, request)
       .then(done => tell({as, is: "consumed", ...done, over_limit: done.overLimit}), ({kind, budgets}) => fail(as, {kind, budgets})),
+    probe: ({client, as, ...order}) => runProbe(clients[client], order)
+      .then(() => tell({as, is: "succeeded"}), error => fail(as, error)),
     nest: ({client, as, count}) => Promise.all(Array.from({length: count}, async () => {
       const outer = await clients[client].acquire("jobs", {limit: 10})
       await (await clients[client].acquire("db", {limit: 10})).release().catch(throwLoss)

@@ -120,6 +120,70 @@ class Job:
             self.failed(error)
 
 
+class Probe(Job):
+    """One call that has an odd value in one field. It gives back what it is granted."""
+
+    def __init__(self, order: dict) -> None:
+        super().__init__(order)
+        probe = order["probe"]
+        self.client, self.verb, self.field = clients[order["client"]], probe["call"], probe["field"]
+        self.odd = json.loads(probe["number"]) if "number" in probe else probe["value"]
+        self.semaphore = self.odd if self.field == "semaphore" else order["semaphore"]
+
+    def options(self) -> dict:
+        odd = self.odd
+        key = str(odd) if isinstance(odd, list | dict) else odd
+        return {
+            "semaphore": {}, "path": {},
+            "attribute_name": {"attributes": {key: "x"}}, "attribute": {"attributes": {"tenant": odd}},
+            "also_name": {"also": {key: 1}}, "also": {"also": {"other": odd}},
+            "cost_name": {"cost": {key: 1}}, "cost": {"cost": {"tokens": odd}},
+            "used_name": {key: 1}, "used": {"tokens": odd},
+            "header_name": {"headers": {key: "x"}}, "header": {"headers": {"Access-Id": odd}},
+        }.get(self.field, {self.field: odd})
+
+    def call(self) -> object:
+        return self.client.acquire(self.semaphore, **(self.options() if self.verb == "acquire" else {}))
+
+    def granted(self, lease: permitd.Lease | permitd.AsyncLease) -> None:
+        if self.field == "backoff":
+            lease.backoff(self.odd)
+        elif self.verb == "release":
+            lease.settle(**self.options())
+
+    def new_client(self) -> permitd.Client | permitd.AsyncClient:
+        path = f"/{self.odd}" if self.field == "path" else ""
+        return type(self.client)(self.order["url"] + path, **self.options())
+
+    def in_thread(self) -> None:
+        try:
+            if self.verb == "connect":
+                with self.new_client() as client:
+                    client.consume(self.semaphore)
+            elif self.verb == "consume":
+                self.client.consume(self.semaphore, **self.options())
+            else:
+                with self.call() as lease:
+                    self.granted(lease)
+            tell(self.name, "succeeded")
+        except Exception as error:
+            self.failed(error)
+
+    async def in_task(self) -> None:
+        try:
+            if self.verb == "connect":
+                async with self.new_client() as client:
+                    await client.consume(self.semaphore)
+            elif self.verb == "consume":
+                await self.client.consume(self.semaphore, **self.options())
+            else:
+                async with self.call() as lease:
+                    self.granted(lease)
+            tell(self.name, "succeeded")
+        except Exception as error:
+            self.failed(error)
+
+
 async def nest(client):
     with contextlib.suppress(TimeoutError):  # of a release on a slow machine
         async with client.acquire("jobs", limit=10), client.acquire("db", limit=10):
@@ -159,6 +223,8 @@ def with_threads():
         match order["do"]:
             case "acquire" | "consume":
                 threading.Thread(target=Job(order).in_thread, daemon=True).start()
+            case "probe":
+                threading.Thread(target=Probe(order).in_thread, daemon=True).start()
             case "close":
                 clients[order["client"]].close()
                 tell(order["as"], "closed")
@@ -177,6 +243,8 @@ async def with_tasks():
         match order["do"]:
             case "acquire" | "consume":
                 tasks[order["as"]] = asyncio.create_task(Job(order).in_task())
+            case "probe":
+                tasks[order["as"]] = asyncio.create_task(Probe(order).in_task())
             case "nest":
                 await asyncio.gather(*(nest(clients[order["client"]]) for _ in range(order["count"])))
                 tell(order["as"], "released")

@@ -61,6 +61,8 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 			work.Go(func() { j.hold(ctx, from) })
 		case "consume":
 			work.Go(func() { o.consume(from) })
+		case "probe":
+			work.Go(func() { o.probe(from, base) })
 		case "nest":
 			work.Go(func() { o.nest(from) })
 		case "cancel":

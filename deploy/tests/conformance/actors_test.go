@@ -43,7 +43,7 @@ type actor struct {
 
 // order is what a scenario tells an actor to do.
 type order struct {
-	Do        string           `json:"do"` // connect, acquire, consume, nest, cancel, settle, release, close or reset
+	Do        string           `json:"do"` // deploy/clients/README.md lists the orders.
 	Client    string           `json:"client,omitempty"`
 	As        string           `json:"as,omitempty"`
 	URL       string           `json:"url,omitempty"`
@@ -58,6 +58,7 @@ type order struct {
 	Count     int              `json:"count,omitempty"`
 
 	Headers map[string]string `json:"headers,omitempty"`
+	Probe   probe             `json:"probe,omitzero"`
 
 	events io.Writer // to which the Go actor reports
 }
@@ -82,7 +83,7 @@ type request struct {
 // event is what an actor tells of an ask.
 type event struct {
 	As string `json:"as"`
-	// Is can be waiting, unreachable, granted, consumed, failed, stopping, lost, released, unconfirmed or closed.
+	// Is can be waiting, unreachable, granted, consumed, succeeded, failed, stopping, lost, released, unconfirmed or closed.
 	Is     string `json:"is"`
 	Ahead  int    `json:"ahead"`
 	ID     string `json:"id"`
@@ -301,7 +302,7 @@ func inGo(t *testing.T, env ...string) *actor {
 	}()
 	var reader sync.WaitGroup
 	reader.Go(func() {
-		for lines := bufio.NewScanner(out); lines.Scan(); {
+		for lines := eventLines(out); lines.Scan(); {
 			a.read(lines.Bytes())
 		}
 	})
@@ -312,6 +313,14 @@ func inGo(t *testing.T, env ...string) *actor {
 	}
 	t.Cleanup(a.finish)
 	return a
+}
+
+// eventLines splits an actor's output into events. An error may quote a long value.
+func eventLines(out io.Reader) *bufio.Scanner {
+	const eventBytesMax = 16 << 20
+	lines := bufio.NewScanner(out)
+	lines.Buffer(nil, eventBytesMax)
+	return lines
 }
 
 func (a *actor) read(text []byte) {

@@ -95,6 +95,7 @@ var commonScenarios = []scenario{
 	{"accept the same spellings of a URL", 0, acceptSpellings},
 	{"fail at once when a retry cannot help", native, failAtOnce},
 	{"fail only the call that is too large", library, failOversizedCall},
+	{"take no odd input for an outage", library, survivesOddInput},
 	{"keep secrets out of errors and logs", 0, keepSecrets},
 	{"fail a call whose answer they cannot read", 0, failOnUnreadableAnswer},
 

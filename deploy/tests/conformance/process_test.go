@@ -4,7 +4,6 @@ package conformance
 // a process that has passed one scenario is reset and takes another.
 
 import (
-	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -108,7 +107,7 @@ func startProcess(a *actor, env []string, name string, args []string) *actorProc
 	}
 	go func() {
 		defer close(p.eof)
-		for lines := bufio.NewScanner(out); lines.Scan(); {
+		for lines := eventLines(out); lines.Scan(); {
 			p.withUser(func(a *actor) { a.read(lines.Bytes()) })
 		}
 	}()

@@ -59,6 +59,29 @@ func TestClientsFitTheirRuntime(t *testing.T) {
 	}
 }
 
+// A dependency's undici replaces the objects with which Node's own fetch and WebSocket connect. Which ones it replaces
+// depends on whether Node has made its own by then.
+func TestNodeTrustsItsCAFileInAProgramThatImportsUndici(t *testing.T) {
+	t.Parallel()
+	const undici = "../../clients/.venv/node_modules/undici/index.js"
+	testenv.Need(t, node)
+	if _, err := os.Stat(undici); err != nil {
+		testenv.Missing(t, "undici")
+	}
+	const acquire = `
+		const {Permitd} = await import("../../../web/static/permitd.js")
+		await new Permitd().holding("gpu", {limit: 1, wait: 0}, () => {})`
+	s, ca := startSecure(t)
+	env := []string{"PERMITD_URL=" + s.url, "PERMITD_CA=" + ca, "PERMITD_TOKEN=" + token}
+	for _, setUp := range []string{
+		`await import(%q)`,
+		`new Headers(); await import(%q)`,
+		`const {Agent, setGlobalDispatcher} = await import(%q); setGlobalDispatcher(new Agent())`,
+	} {
+		succeeds(t, "", env, node, "--input-type=module", "--eval", fmt.Sprintf(setUp, undici)+acquire)
+	}
+}
+
 // npmProject has the files of a project that uses the client from TypeScript and from Jest.
 var npmProject = map[string]string{
 	"package.json": `{"type": "module"}`,

@@ -64,7 +64,8 @@ def seconds(duration: Duration) -> float:
         return float(duration)
     if not isinstance(duration, str) or not re.fullmatch(r"([\d.]+(ms|s|m|h))+", duration):
         raise ValueError(f'{duration!r} is not a duration such as "90s" or "1h30m"')
-    return sum(float(n) * _UNITS[unit] for n, unit in re.findall(r"([\d.]+)([a-z]+)", duration))
+    total = sum(float(n) * _UNITS[unit] for n, unit in re.findall(r"([\d.]+)([a-z]+)", duration))
+    return min(total, 1e300)  # Hundreds of digits add up to infinity, which could not be sent.
 
 
 def duration(seconds: float) -> str:

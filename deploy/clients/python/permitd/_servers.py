@@ -185,7 +185,8 @@ def _channel_url(text: str) -> SplitResult:
     lacks_scheme = re.fullmatch(r"[^/]+:\d+(/.*)?", text)
     try:
         url = urlsplit("http://" + text if lacks_scheme else text)
-        url = SplitResult(SCHEMES[url.scheme], url.netloc, url.path.rstrip("/") + "/v1/ws", query="", fragment="")
+        # Python 3.15 cannot pickle a SplitResult that was built by hand.
+        url = url._replace(scheme=SCHEMES[url.scheme], path=url.path.rstrip("/") + "/v1/ws", query="", fragment="")
         # This raises for a host or a port that every dial would fail on.
         host = parse_uri(url.geturl()).host.encode("idna")
         if host and not re.search(r"\s", text):

@@ -52,6 +52,7 @@ final class Actor {
             String backoff,
             int count,
             Map<String, String> headers,
+            Probe probe,
             @SerializedName("do") String verb) {}
 
     record Options(
@@ -100,7 +101,7 @@ final class Actor {
                                         .headers(order.headers)
                                         .ca(order.ca == null ? null : Path.of(order.ca))::build,
                                 Runnable::run));
-            case "acquire", "consume" ->
+            case "acquire", "consume", "probe" ->
                 JOBS.computeIfAbsent(order.as, name -> new Actor(order, CLIENTS.get(order.client)))
                         .thread
                         .start();
@@ -173,6 +174,11 @@ final class Actor {
 
     private void run(CompletableFuture<Permitd> client) {
         try {
+            if (order.verb.equals("probe")) {
+                order.probe.run(client.join(), order.url, order.semaphore);
+                tell(order, "succeeded", Map.of());
+                return;
+            }
             if (order.verb.equals("consume")) {
                 Consumed consumed = client.join().semaphore(order.semaphore).consume(request(order.request));
                 tell(order, "consumed", Map.of("cost", consumed.cost(), "budgets", remaining(consumed.budgets())));

@@ -1,7 +1,5 @@
 package io.github.permitd;
 
-import java.util.ArrayList;
-import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -10,7 +8,8 @@ import java.util.concurrent.ConcurrentHashMap;
  * Makes the futures that {@link Lease#onLost} returns. It is safe for concurrent use.
  *
  * <p>Each caller gets its own future. A callback may block, so each future with a listener completes on its own thread.
- * A program that polls {@code onLost().isDone()} can leave a million futures without one, and those share a thread.
+ * A program that polls {@code onLost().isDone()} can leave a million futures without one. Those share a thread and an
+ * exception, so that the loss needs no memory for them.
  */
 final class LossSignal {
     private final CompletableFuture<LeaseLostException> loss;
@@ -37,21 +36,18 @@ final class LossSignal {
         return future;
     }
 
+    /** The listeners come first. A future that gains one in the meantime still gets its own thread. */
     private void signal(LeaseLostException error) {
-        List<CompletableFuture<LeaseLostException>> withoutListener = new ArrayList<>();
         for (CompletableFuture<LeaseLostException> future : pending) {
             if (hasListener(future)) {
+                pending.remove(future);
                 future.completeAsync(error::copy, Futures.POOL);
-            } else {
-                withoutListener.add(future);
             }
         }
-        withoutListener.forEach(future -> complete(future, error.copy()));
-    }
-
-    /** Completes a future on this thread, unless it has gained a listener since the loss. */
-    private static void complete(CompletableFuture<LeaseLostException> future, LeaseLostException error) {
-        future.completeAsync(() -> error, hasListener(future) ? Futures.POOL : Runnable::run);
+        LeaseLostException shared = error.copy();
+        for (CompletableFuture<LeaseLostException> future : pending) {
+            future.completeAsync(() -> shared, hasListener(future) ? Futures.POOL : Runnable::run);
+        }
     }
 
     /** One dependent is that of {@link #subscribe}. Any other is a callback, or a thread that waits. */

@@ -57,7 +57,7 @@ record Message(JsonObject json, String type) {
     /** Throws in the caller's thread for what would otherwise break the connection of all leases. */
     static void checkSendable(Map<String, ?> fields) {
         String text = encode(fields);
-        if (!StandardCharsets.UTF_8.newEncoder().canEncode(text)) {
+        if (!isUnicode(text)) {
             throw new IllegalArgumentException("the request has a string that is not valid Unicode");
         }
         int size = text.getBytes(StandardCharsets.UTF_8).length;
@@ -65,6 +65,11 @@ record Message(JsonObject json, String type) {
             throw new IllegalArgumentException("the request has " + size + " bytes, the limit is " + MAX_BYTES
                     + "; send fewer or shorter attributes");
         }
+    }
+
+    /** Returns false for a text with half of a surrogate pair, which the JDK would send as a question mark. */
+    static boolean isUnicode(String text) {
+        return StandardCharsets.UTF_8.newEncoder().canEncode(text);
     }
 
     /** Rounds up, since zero has a meaning of its own. */

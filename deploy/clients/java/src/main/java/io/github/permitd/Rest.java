@@ -14,6 +14,9 @@ import java.util.concurrent.TimeUnit;
 final class Rest {
     private static final Duration TIMEOUT = Duration.ofSeconds(10);
 
+    /** The server's limit. A name of many kilobytes would end the connection, which looks like an outage. */
+    private static final int MAX_NAME_BYTES = 200;
+
     private final Servers servers;
 
     /** The index of the server that responded last. */
@@ -47,6 +50,9 @@ final class Rest {
         if (closed) {
             return CompletableFuture.failedFuture(PermitdException.closed());
         }
+        if (name.length() > MAX_NAME_BYTES || !Message.isUnicode(name)) {
+            return CompletableFuture.failedFuture(invalidName());
+        }
         String url = servers.url(index);
         URI uri = URI.create(url + "/v1/semaphores/-?name=" + URLEncoder.encode(name, StandardCharsets.UTF_8));
         HttpRequest.Builder request = HttpRequest.newBuilder(uri).timeout(TIMEOUT);
@@ -72,6 +78,12 @@ final class Rest {
                             return CompletableFuture.failedFuture(method.equals("PATCH") ? error.ofChange() : error);
                         },
                         Futures.POOL);
+    }
+
+    private static PermitdException invalidName() {
+        String detail = "a semaphore's name must be valid Unicode of at most " + MAX_NAME_BYTES + " bytes";
+        Map<String, ?> refusal = Map.of("status", 400, "kind", "bad_request", "field", "name", "detail", detail);
+        return new PermitdException(Message.parse(Message.encode(refusal)));
     }
 
     private Message read(HttpResponse<String> response, int index) {

@@ -129,6 +129,7 @@ final class Servers {
         }
         String scheme = String.valueOf(uri.getScheme()).toLowerCase(Locale.ROOT).replaceFirst("^ws", "http");
         if (!scheme.matches("https?")
+                || !Message.isUnicode(url)
                 || uri.getHost() == null
                 || uri.getPort() > 65535
                 || uri.getQuery() != null

@@ -61,14 +61,31 @@ class LossSignalTest {
         long before = pool.getTaskCount();
 
         lose();
-        // A thread that waited in get would be a listener.
-        while (!futures.stream().allMatch(CompletableFuture::isDone)) {
-            Thread.sleep(1);
-        }
+        awaitWithoutListening(futures);
 
         // The pool's count is approximate while the workers of another test end.
         long tasks = pool.getTaskCount() - before;
         assertTrue(tasks <= 1 + WORKERS, "got " + tasks + " tasks, want about 1");
+    }
+
+    /** An exception has a stack trace, so one for each poll of a long loop would fill the heap. */
+    @Test
+    void futuresWithoutAListenerShareOneException() throws Exception {
+        List<CompletableFuture<LeaseLostException>> futures = subscribe(2000);
+
+        lose();
+        awaitWithoutListening(futures);
+
+        long exceptions =
+                futures.stream().map(CompletableFuture::join).distinct().count();
+        assertEquals(1, exceptions, "distinct exceptions");
+    }
+
+    /** A thread that waited in get would be a listener. */
+    private static void awaitWithoutListening(List<CompletableFuture<LeaseLostException>> futures) throws Exception {
+        while (!futures.stream().allMatch(CompletableFuture::isDone)) {
+            Thread.sleep(1);
+        }
     }
 
     private List<CompletableFuture<LeaseLostException>> subscribe(int count) {
