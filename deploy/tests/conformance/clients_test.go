@@ -95,7 +95,8 @@ var commonScenarios = []scenario{
 	{"accept the same spellings of a URL", 0, acceptSpellings},
 	{"fail at once when a retry cannot help", native, failAtOnce},
 	{"fail only the call that is too large", library, failOversizedCall},
-	{"take no odd input for an outage", library, survivesOddInput},
+	{"take no odd input for an outage", library, surviveOddInput},
+	{"take no odd duration for an outage when answers are slow", library, surviveOddDurations},
 	{"keep secrets out of errors and logs", 0, keepSecrets},
 	{"fail a call whose answer they cannot read", 0, failOnUnreadableAnswer},
 

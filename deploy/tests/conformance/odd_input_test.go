@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
@@ -123,15 +124,47 @@ func (p probe) wants() []string {
 	return []string{"succeeded", "failed"}
 }
 
-// Each probe has a new semaphore with free permits, so none has a reason to wait. Meanwhile the same client holds a
-// lease that would end with its connection, and waits for another.
-func survivesOddInput(t *testing.T, a *actor) {
+// probesOf returns all probes for the actor of a test.
+func probesOf(t *testing.T) (probes []probe) {
+	hasTypes := strings.Contains(t.Name(), "/Go_") || strings.Contains(t.Name(), "/Java_")
+	for _, call := range oddCalls {
+		if regexp.MustCompile(call.only).MatchString(t.Name()) {
+			probes = append(probes, call.probes(hasTypes)...)
+		}
+	}
+	return probes
+}
+
+// startForProbes starts a server on which each name is a semaphore with free permits, so no probe has a reason to wait.
+func startForProbes(t *testing.T) *permitd {
 	file := testenv.TempFile(t, `templates: {"*": {limit: 2, budgets: {tokens: {rate: 1000/1s}}}}`)
 	s := start(t, "--data", ":memory:", "--declare", file)
 	testenv.Await(t, "the template is declared", func() (any, bool) {
 		_, err := s.Template(t.Context(), "*")
 		return err, err == nil
 	})
+	return s
+}
+
+// probe has the client anna make a call at a new semaphore. url is for a call that needs a new client.
+func (a *actor) probe(p probe, url string) *ask {
+	name := fmt.Sprint("odd-", askCount.Add(1))
+	return a.ask(order{Do: "probe", Client: "anna", URL: url, Semaphore: name, Probe: p})
+}
+
+// answers fails the test unless a probe ends as it may, and without an outage.
+func (k *ask) answers(p probe) {
+	k.actor.t.Helper()
+	e, _ := k.wait("succeeded")
+	if !slices.Contains(p.wants(), e.Is) || e.Unavailable {
+		k.actor.t.Fatalf("%v: got %q, unavailable: %t, %.300q; want %q and no outage",
+			p, e.Is, e.Unavailable, e.Detail, p.wants())
+	}
+}
+
+// During the probes, the same client holds a lease that would end with its connection, and waits for another.
+func surviveOddInput(t *testing.T, a *actor) {
+	s := startForProbes(t)
 	l := s.link(0)
 	a.connect("anna", l.url, "")
 	holder := a.request("anna", "held", request{Permits: "all_free", TTL: anHour, ReleaseOnDisconnect: true})
@@ -139,21 +172,10 @@ func survivesOddInput(t *testing.T, a *actor) {
 	waiter := a.request("anna", "held", request{})
 	waiter.expect("waiting")
 
-	hasTypes := strings.Contains(t.Name(), "/Go_") || strings.Contains(t.Name(), "/Java_")
-	for i, call := range oddCalls {
-		if !regexp.MustCompile(call.only).MatchString(t.Name()) {
-			continue
-		}
-		for j, p := range call.probes(hasTypes) {
-			name := fmt.Sprint("odd-", i, "-", j)
-			e, _ := a.ask(order{Do: "probe", Client: "anna", URL: s.url, Semaphore: name, Probe: p}).wait("succeeded")
-			if !slices.Contains(p.wants(), e.Is) || e.Unavailable {
-				t.Fatalf("%v: got %q, unavailable: %t, %.300q; want %q and no outage",
-					p, e.Is, e.Unavailable, e.Detail, p.wants())
-			}
-			holder.isUndisturbedBy(p)
-			waiter.isUndisturbedBy(p)
-		}
+	for _, p := range probesOf(t) {
+		a.probe(p, s.url).answers(p)
+		holder.isUndisturbedBy(p)
+		waiter.isUndisturbedBy(p)
 	}
 
 	holder.release()
@@ -178,5 +200,24 @@ func (k *ask) isUndisturbedBy(p probe) {
 		if e := <-k.events; e.Is != "waiting" {
 			k.actor.t.Errorf("%v: another request of the client got %+v, want no event", p, e)
 		}
+	}
+}
+
+// An odd duration can put a deadline into the past, by its sign or by an overflow. That shows only if the client looks
+// at its clock before the answer arrives, so the link is slow.
+func surviveOddDurations(t *testing.T, a *actor) {
+	a.connect("anna", startForProbes(t).link(200*time.Millisecond).url, "")
+	durations := []string{"wait", "ttl", "timeout", "stop_grace", "lease_time"}
+	probes := slices.DeleteFunc(probesOf(t), func(p probe) bool {
+		return p.Number == "" || !slices.Contains(durations, p.Field)
+	})
+
+	var asks []*ask
+	for _, p := range probes {
+		asks = append(asks, a.probe(p, ""))
+	}
+
+	for i, p := range probes {
+		asks[i].answers(p)
 	}
 }
