@@ -20,7 +20,7 @@ import (
 // that with a proxy. connectAndLoad shows that a node works, by storing an empty state on it.
 
 // want is the database and the key of the state, or else a part of the error.
-func TestAPrefixMayHaveOneHashTag(t *testing.T) {
+func TestAPrefixMayHaveColonsAndOneHashTag(t *testing.T) {
 	for _, c := range []struct{ addr, prefix, want string }{
 		{"r", "", "0 permitd:state"},
 		{"r", "{permitd}", "0 {permitd}:state"},
@@ -28,6 +28,18 @@ func TestAPrefixMayHaveOneHashTag(t *testing.T) {
 		{"redis+sentinel://s/m", "{a}", "0 {a}:state"},
 		{"redis+cluster://c/a", "p", "0 p:{a}:state"},
 		{"redis+cluster://c/a", "{p}", "redis+cluster:// has its hash tag in the URL"},
+		{"r", "shop:prod", "0 shop:prod:state"},
+		{"r", "shop:state", "0 shop:state:state"},
+		{"r", "shop:{prod}", "0 shop:{prod}:state"},
+		{"r", "{shop:prod}:reg", "0 {shop:prod}:reg:state"},
+		{"redis+cluster://c/a", "shop:prod", "0 shop:prod:{a}:state"},
+		{"redis+cluster://c/a", "shop:{b}", "redis+cluster:// has its hash tag in the URL"},
+		{"r", "shop:prod:", "put colons only between words"},
+		{"r", ":shop", "put colons only between words"},
+		{"r", "shop::prod", "put colons only between words"},
+		{"r", "shop:prod:*", "invalid prefix"},
+		{"r", "permitd:sem:1", "release 0.1 has keys"},
+		{"r", "permitd:gone:12:x", "release 0.1 has keys"},
 		{"r", "{}", "invalid prefix"},
 		{"r", "a{}b", "invalid prefix"},
 		{"r", "{a", "invalid prefix"},

@@ -31,6 +31,7 @@ import (
 	"fmt"
 	"net"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -54,9 +55,10 @@ type Config struct {
 	// below it the password, in at most 64 KiB. It must be readable in New, and is read again for each connection. If
 	// that fails or Redis refuses the login, the node tries the last one that Redis accepted, and its record warns.
 	Addr string
-	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -. Some of them may be in braces, as in
-	// "{permitd}". That is a hash tag, which keeps the keys together if one address has several shards behind it. It is
-	// refused in cluster mode, where Addr has the tag. Default: "permitd".
+	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -, and may have colons between them, as in
+	// "shop:prod". Some of them may be in braces, as in "{permitd}". That is a hash tag, which keeps the keys together
+	// if one address has several shards behind it. It is refused in cluster mode, where Addr has the tag.
+	// Default: "permitd".
 	Prefix string
 	// CA is a file of PEM certificates that may sign the server's, for rediss://. It is read for each connection.
 	// Default: the system's certificates.
@@ -70,7 +72,32 @@ type Config struct {
 
 // validPrefix does not bound the length, since compiling such an expression would take half a millisecond at each
 // start.
-var validPrefix = regexp.MustCompile(`^[\w.-]*(\{[\w.-]+\}[\w.-]*)?$`)
+var validPrefix = regexp.MustCompile(`^[\w.:-]*(\{[\w.:-]+\}[\w.:-]*)?$`)
+
+// format1Keys matches a prefix that lies among the keys of release 0.1. There, the prefix "a" kept a semaphore called
+// "state" under a:sem:1:state.
+var format1Keys = regexp.MustCompile(`:(sem|reg|cool|gone):\d+(:|$)`)
+
+// checkPrefix refuses a prefix that is malformed, or could share a key with another one. The keys PREFIX:state and
+// PREFIX:reload differ for any two prefixes. The prefix a:{b} has the keys that the prefix a has in cluster mode, but
+// Connect refuses a server of the other mode.
+func checkPrefix(prefix string, inClusterMode bool) error {
+	switch {
+	case len(prefix) > 64 || !validPrefix.MatchString(prefix):
+		return fmt.Errorf("invalid prefix %q: use 1 to 64 of A-Z a-z 0-9 . _ - :, "+
+			"with at most one hash tag such as {permitd}, which must be closed and not empty", prefix)
+	case slices.Contains(strings.Split(prefix, ":"), ""):
+		return fmt.Errorf("invalid prefix %q: put colons only between words, as in shop:prod. "+
+			"permitd adds the colon after the prefix", prefix)
+	case format1Keys.MatchString(prefix):
+		return fmt.Errorf("invalid prefix %q: release 0.1 has keys with %q in them, so choose another word there",
+			prefix, format1Keys.FindString(prefix))
+	case inClusterMode && strings.Contains(prefix, "{"):
+		return fmt.Errorf("invalid prefix %q: redis+cluster:// has its hash tag in the URL, "+
+			"so choose a prefix without braces", prefix)
+	}
+	return nil
+}
 
 // Node is a Redis server. It is safe for concurrent use.
 type Node struct {
@@ -100,13 +127,8 @@ func New(c Config) (*Node, error) {
 		}
 	}
 	prefix := cmp.Or(c.Prefix, "permitd")
-	if len(prefix) > 64 || !validPrefix.MatchString(prefix) {
-		return nil, fmt.Errorf("invalid prefix %q: use 1 to 64 of A-Z a-z 0-9 . _ -, "+
-			"with at most one hash tag such as {permitd}, which must be closed and not empty", prefix)
-	}
-	if address.mode == cluster && strings.Contains(prefix, "{") {
-		return nil, fmt.Errorf("invalid prefix %q: redis+cluster:// has its hash tag in the URL, "+
-			"so choose a prefix without braces", prefix)
+	if err := checkPrefix(prefix, address.mode == cluster); err != nil {
+		return nil, err
 	}
 	if address.mode == cluster {
 		prefix += ":{" + address.group + "}"
