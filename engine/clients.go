@@ -52,7 +52,9 @@ type clients struct {
 	disconnectedFor time.Duration
 	// silentFor is how long this replica has been connected since the leader's last answer. Reconnecting within a term
 	// does not reset it: on a network that drops only large packets, each new connection opens and then stalls.
-	silentFor   time.Duration
+	silentFor time.Duration
+	// failed says that the replica has stopped for good, so that no leader will come. See Engine.Failed.
+	failed      bool
 	pingTimer   *time.Timer
 	closed      bool
 	leaderClock leaderClockBound
@@ -173,7 +175,17 @@ func (c *clients) awaitLeader(ctx context.Context) error {
 }
 
 // leaderless reports whether this replica has given up on the leader. The caller holds mu.
-func (c *clients) leaderless() bool { return max(c.disconnectedFor, c.silentFor) >= noLeaderTimeout }
+func (c *clients) leaderless() bool {
+	return c.failed || max(c.disconnectedFor, c.silentFor) >= noLeaderTimeout
+}
+
+// fail gives up on a leader at once. After a move, the callers can then go on at a server that has the new nodes.
+func (c *clients) fail() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.failed = true
+	c.endAll(ErrNoLeader)
+}
 
 // countSilence is called every contactEvery, and adds that time to silentFor and disconnectedFor where they apply. When
 // either reaches noLeaderTimeout, it fails everything that waits for an answer with ErrNoLeader. Releases are still

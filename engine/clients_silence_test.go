@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
 )
@@ -156,5 +157,24 @@ func TestAReleaseDuringALongOutageTakesEffectAfterwards(t *testing.T) {
 		time.Sleep(10 * time.Second)
 
 		requestLease(e, request, notRenewed).awaitGrant(t)
+	})
+}
+
+// A move locks the leader out for good. Its callers should go on at a server with the new nodes, and not wait here for
+// the 10 s of noLeaderTimeout.
+func TestRequestsEndAtOnceWhenTheClusterHasMovedAway(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		nodes := newMemoryNodes(2)
+		e := open(t, Config{Nodes: nodes[:1]})
+		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
+		testenv.NoError(t, quorum.Move(t.Context(), quorum.MoveConfig{From: nodes[:1], To: nodes[1:]}))
+
+		for _, when := range []string{"before the replica has noticed", "afterwards"} {
+			began := time.Now()
+			_, err := e.Release(t.Context(), "db", lease.Secret, 0)
+			if took := time.Since(began); !errors.Is(err, ErrNoLeader) || took > time.Second {
+				t.Errorf("Release %s: got %v after %v, want ErrNoLeader within 1s", when, err, took)
+			}
+		}
 	})
 }
