@@ -77,13 +77,14 @@ func (l label) check(nodes string) error {
 		return nil
 	case l.nodes != nodes:
 		return fmt.Errorf("%w: it belongs to %s (correct this list of nodes; to change the cluster's list instead, "+
-			"first stop all its servers, then use `permitd move`, or for snapshots `permitd restore`)",
+			"first stop all its servers, then use `permitd move`, or for snapshots `permitd restore`); "+
+			"see /docs/moving",
 			ErrOtherCluster, l)
 	case l.format > newestFormat:
 		return fmt.Errorf("%w (storage format %d, this release reads up to %d): run the newer release",
 			ErrNewerFormat, l.format, newestFormat)
 	case l.status.isMoved():
-		return fmt.Errorf("%w to %s: start permitd there, after `permitd move` has succeeded",
+		return fmt.Errorf("%w to %s: start permitd there, after `permitd move` has succeeded; see /docs/moving",
 			ErrMoved, strings.TrimPrefix(string(l.status), movedPrefix))
 	case l.status != statusInService:
 		return fmt.Errorf("%w: it is %s; if that command was interrupted, run it again", ErrInvalidNode, l.status)

@@ -38,18 +38,9 @@ var ErrNoState = errors.New("there is no data to move")
 //
 // The labels are the only record of how far a move has come. A second call reads them, and goes on from there.
 func Move(ctx context.Context, cfg MoveConfig) error {
-	oldList, errFrom := listName(cfg.From)
-	newList, errTo := listName(cfg.To)
-	if err := errors.Join(errFrom, errTo); err != nil {
+	m, err := newMove(ctx, cfg)
+	if err != nil {
 		return err
-	}
-	m := &move{
-		session:     newSession(ctx, cfg.Durable),
-		cfg:         cfg,
-		quorum:      len(cfg.From)/2 + 1,
-		oldList:     oldList,
-		newList:     newList,
-		destination: strings.TrimSpace(strings.Join(sortedNames(cfg.To), " ") + " " + cfg.Note),
 	}
 	defer m.close()
 	if err := m.findNodes(); err != nil {
@@ -101,6 +92,23 @@ type move struct {
 	targets    []*member // targets are the new nodes.
 	renamed    []*member // renamed are the targets that findRenamed has added to the sources.
 	connectErr error     // connectErr has the errors of the old nodes that do not answer.
+}
+
+// newMove validates the two lists. It makes no connection yet.
+func newMove(ctx context.Context, cfg MoveConfig) (*move, error) {
+	oldList, errFrom := listName(cfg.From)
+	newList, errTo := listName(cfg.To)
+	if err := errors.Join(errFrom, errTo); err != nil {
+		return nil, err
+	}
+	return &move{
+		session:     newSession(ctx, cfg.Durable),
+		cfg:         cfg,
+		quorum:      len(cfg.From)/2 + 1,
+		oldList:     oldList,
+		newList:     newList,
+		destination: strings.TrimSpace(strings.Join(sortedNames(cfg.To), " ") + " " + cfg.Note),
+	}, nil
 }
 
 // oldLabel returns the label of the old list with a status.
