@@ -370,6 +370,13 @@ func (s *Server) Leads() bool {
 	return leader.Self
 }
 
+// LeaderURL returns the URL that the present leader advertises. It is "" if there is no leader, or the leader has no
+// Config.Advertise.
+func (s *Server) LeaderURL() string {
+	leader, _ := s.engine.Leader()
+	return cluster.AddressIn(leader.Announce)
+}
+
 // firstAcceptTimeout is how long Serve waits for a leader before it accepts connections. Without a leader, the engine
 // cannot check the lease strings and queue positions that reconnecting clients bring.
 const firstAcceptTimeout = 500 * time.Millisecond

@@ -1,6 +1,7 @@
 package servecmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/coreos/go-systemd/v22/daemon"
 
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
@@ -49,6 +51,16 @@ func waitUntilReady(ctx context.Context, ready func(context.Context) error, log 
 		case <-time.After(quorumPollInterval):
 		}
 	}
+}
+
+// logReady logs that the server is ready. On Redis it names the cluster, so that an operator can see if a server has
+// joined the wrong one.
+func (s *serveOptions) logReady(srv *server.Server, log *slog.Logger) {
+	if len(s.redis) == 0 {
+		log.Info("ready")
+		return
+	}
+	log.Info("ready", "leader", srv.LeaderURL(), "prefix", cmp.Or(s.prefix, "permitd"))
 }
 
 // notifySystemd reports a state to a unit of type notify. Elsewhere it does nothing.

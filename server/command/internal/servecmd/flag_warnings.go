@@ -59,7 +59,7 @@ func (s *serveOptions) flagWarnings(listenAt netip.AddrPort, proxies []netip.Pre
 	warnIf(s.advertise != "" && !isDialable(s.advertise, listenAt.Port() == defaultPort),
 		"--advertise %q does not say where other servers reach this one: give its host:port or its IP address",
 		s.advertise)
-	usesTLS := slices.ContainsFunc(s.redis, tlsScheme.MatchString)
+	usesTLS := slices.ContainsFunc(slices.Concat(s.redis, s.from.redis), tlsScheme.MatchString)
 	const notEncrypted = "%s has no effect, and the traffic to Redis is not encrypted: no node begins with rediss://"
 	warnIf(s.redisCA != "" && !usesTLS, notEncrypted, "--redis-ca")
 	warnIf(s.redisCert != "" && !usesTLS, notEncrypted, "--redis-cert")

@@ -30,6 +30,9 @@ type serveOptions struct {
 	origins, hosts    []string
 	proxies           []string
 
+	// from is the store out of which the server moves the data, if a flag names one.
+	from oldStore
+
 	failoverRisk  bool
 	pauseMax      time.Duration
 	pauseMaxGiven bool
@@ -108,6 +111,7 @@ func (s *serveOptions) addFlags(cmd *cobra.Command) {
 	flags.StringVar(&s.advertise, "advertise", "",
 		"the host:port, URL or IP address at which other servers reach this one "+
 			"(default: the IP from which it connects to Redis, with the port of --listen)")
+	s.from.addFlags(flags)
 
 	flags.StringVar(&s.declare, "declare", "",
 		"YAML file of semaphores, templates and policies; the server imports it at the start and whenever it changes")
@@ -161,8 +165,9 @@ func (s *serveOptions) validate(given func(flag string) bool) error {
 		check(host != "" && !strings.ContainsAny(host, "/*: "),
 			"--allow-host %q: give a plain name, without a port", host)
 	}
-	if len(errs) > 0 {
-		return cli.ExitWith(cli.ExitConfiguration, errors.Join(errs...))
+	errs = append(errs, s.from.validate(given, &s.storeOptions))
+	if err := errors.Join(errs...); err != nil {
+		return cli.ExitWith(cli.ExitConfiguration, err)
 	}
 	return nil
 }

@@ -41,7 +41,8 @@ func NewMove() *cobra.Command {
 			"servers, move, and start them on the new store; the old one never grants again. " +
 			"If it is interrupted, run it again.\n" +
 			"The new list may also name the same nodes in a new way, " +
-			"as after you have replaced their Sentinels or listed members.",
+			"as after you have replaced their Sentinels or listed members.\n" +
+			"To avoid the stop, restart the servers in turn with permitd serve --from-redis or --from-data.",
 		Example: "  permitd move --data ./permitd-data --to-redis r1,r2,r3\n" +
 			"  permitd move --redis r1,r2,r3 --to-redis r1,r2,r3,r4,r5 --dry-run",
 		Args: cobra.NoArgs,
@@ -113,7 +114,7 @@ func (o *moveOptions) move(ctx context.Context) (done string, _ error) {
 
 	cfg := quorum.MoveConfig{From: from, To: to, Durable: o.from.durable, Check: semaphore.CheckRecord, DryRun: o.dryRun}
 	if !o.toEmbedded() {
-		cfg.Note = "(prefix " + o.toPrefix + ")"
+		cfg.Note = prefixNote(o.toPrefix)
 	}
 	if err := quorum.Move(ctx, cfg); err != nil {
 		return "", withStoreExitCode(err)
@@ -123,6 +124,10 @@ func (o *moveOptions) move(ctx context.Context) (done string, _ error) {
 	}
 	return "moved: start the servers on the new store", nil
 }
+
+// prefixNote returns the quorum.MoveConfig.Note of a move to Redis. It is stored in the labels, by which move and serve
+// recognize each other's unfinished moves.
+func prefixNote(prefix string) string { return "(prefix " + cmp.Or(prefix, "permitd") + ")" }
 
 // checkOnlyNewStore is the dry run for an embedded store that a running server has locked.
 func (o *moveOptions) checkOnlyNewStore(ctx context.Context) (done string, _ error) {

@@ -119,20 +119,27 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 	cfg.Advertise = cfg.AdvertiseFunc()
 	cfg.Engine.Seed = s.migrateFormat1(cfg.Engine.Nodes, log)
 
-	// 5. Create the server.
+	// 5. Create the server. A move locks the other servers out, so it comes after all that can fail.
 	if cfg.Policies, err = policies.New(policies.Config{Engine: s.deprecated.wasmEngine.Engine, Log: log}); err != nil {
 		return cli.ExitWith(cli.ExitInternal, fmt.Errorf("policies: %w", err))
 	}
 	defer func() { _ = cfg.Policies.Close() }() // The server has closed it, unless the start failed.
 	cfg.Engine.Seed = s.withDeclareCheck(cfg.Engine.Seed, cfg.Policies)
 	cfg.Engine.DelayAcquires = s.firstImport.underWay
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if s.from.flag != "" {
+		cfg.Engine.Seed = s.from.refuseEmptyCluster
+		if err := s.moveIn(ctx, cfg, l); err != nil || ctx.Err() != nil {
+			return err
+		}
+	}
 	srv, err := server.New(cfg)
 	if err != nil {
 		return cli.Misconfigured("%w", err)
 	}
 
 	// 6. Serve until a signal comes, and then shut down.
-	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	var work sync.WaitGroup
 	work.Go(func() { files.watch(ctx, log) })
 	work.Go(func() { s.certificates.Watch(ctx, log) })
@@ -149,7 +156,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 }
 
 // openListener takes the port. An address beyond this machine needs tokens or --insecure.
-func (s *serveOptions) openListener() (net.Listener, error) {
+func (s *serveOptions) openListener() (*net.TCPListener, error) {
 	addr, err := net.ResolveTCPAddr("tcp", s.listen)
 	if err != nil {
 		return nil, cli.Misconfigured("--listen: %w", err)
@@ -234,7 +241,7 @@ func (s *serveOptions) serveUntilStopped(
 		case <-ready:
 			ready = nil
 			if !s.isInteractive(s.stderr) { // On a terminal, the line "Try it" shows that the server is ready.
-				log.Info("ready")
+				s.logReady(srv, log)
 			}
 			s.stderr.Flush()
 			fmt.Fprintln(stdout, tryIt)
