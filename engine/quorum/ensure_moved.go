@@ -111,20 +111,20 @@ func (m *move) runWithoutSilent(from *listSurvey) error {
 	cfg.From = slices.Clone(cfg.From)
 	for i, node := range cfg.From {
 		if err := from.errs[i]; err != nil {
-			cfg.From[i] = silentNode{node, err}
+			cfg.From[i] = skippedNode{node, err}
 		}
 	}
 	return Move(m.ctx, cfg)
 }
 
-// silentNode stands in for a node that has just failed to answer.
-type silentNode struct {
+// skippedNode stands in for a node that has just failed to answer.
+type skippedNode struct {
 	Node
 	err error
 }
 
-func (n silentNode) Connect(context.Context) (Conn, error) { return nil, n.err }
-func (n silentNode) Location() string                      { return locationOf(n.Node) }
+func (n skippedNode) Connect(context.Context) (Conn, error) { return nil, n.err }
+func (n skippedNode) Location() string                      { return locationOf(n.Node) }
 
 // listSurvey is what the nodes of one list have answered.
 type listSurvey struct {
