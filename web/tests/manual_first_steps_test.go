@@ -38,7 +38,7 @@ func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
 	}
 
 	// The README's first semaphore is not declared, so it is sure to exist only while its permits are held.
-	firstCall := regexp.MustCompile(`(?m)^curl .*`).Find(readPage(t, "../../README.md"))
+	firstCall := regexp.MustCompile(`curl .*/acquire [^)]*`).Find(readPage(t, "../../README.md"))
 	for range 2 {
 		r.mustRun(0, string(firstCall)+" -d ttl=1h")
 	}

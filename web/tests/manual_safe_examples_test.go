@@ -183,16 +183,21 @@ func literalText(expression ast.Expr) string {
 func TestTheScriptsForNewcomersStopAndSayWhyWhenTheyAreRefused(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "curl")
-	bin := build(t)
-	for file, name := range map[string]string{"../../README.md": "exports", "../docs/tutorial.md": "database"} {
-		r := newReader(t, bin)
-		r.save(file, "export.sh", "/acquire", "/acquire -d wait=0")
-		said := r.mustRun(0, "permitd acquire "+name+`=5 --limit 5 --ttl 1h >/dev/null; sh export.sh; echo "exit $?"`)
-		if want := "5 of 5 permits of " + name + " are in use"; !strings.Contains(said, want) {
-			t.Errorf("%s: on a full semaphore, got\n%s\nwant %q in it", file, said, want)
-		}
-		if !strings.HasSuffix(said, "exit 1") || strings.Contains(said, "exporting") {
-			t.Errorf("%s: on a full semaphore, got\n%s\nwant exit 1 without exporting", file, said)
-		}
+	r := newReader(t, build(t))
+
+	r.save("../docs/tutorial.md", "export.sh", "/acquire", "/acquire -d wait=0")
+	said := r.mustRun(0, `permitd acquire database=5 --limit 5 --ttl 1h >/dev/null; sh export.sh; echo "exit $?"`)
+	if want := "5 of 5 permits of database are in use"; !strings.Contains(said, want) {
+		t.Errorf("the tutorial: on a full semaphore, got\n%s\nwant %q in it", said, want)
+	}
+	if !strings.HasSuffix(said, "exit 1") || strings.Contains(said, "exporting") {
+		t.Errorf("the tutorial: on a full semaphore, got\n%s\nwant exit 1 without exporting", said)
+	}
+
+	acquire := string(regexp.MustCompile(`(?m)^lease=.*`).Find(readPage(t, "../../README.md")))
+	acquire = strings.Replace(acquire, "/acquire", "/acquire -d wait=0", 1)
+	said = r.mustRun(0, "permitd acquire hello=2 --limit 2 --ttl 1h >/dev/null; "+acquire+`; echo "exit $?"`)
+	if !strings.Contains(said, "2 of 2 permits of hello are in use") || !strings.HasSuffix(said, "exit 1") {
+		t.Errorf("the README: on a full semaphore, got\n%s\nwant the reason and exit 1", said)
 	}
 }
