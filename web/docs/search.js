@@ -6,7 +6,7 @@ const resultsMax = 20
 /** These words say nothing about a question's topic. */
 const fillers = new Set(`a an the i my me we our us you your he she it its they them their this that these those there
 	am is are was were be been do does did don doesn isn won have has had can could should would will s t m ve
-	how what when which if to of in into on at by as from for with about than then and or but so up out
+	how what when which if to of in into on at by as from for per with about than then and or but so up out
 	any some something anything everything somebody someone just ever really still now instead sure everyone anyone
 	use using way possible get gets got getting make want let`.split(/\s+/))
 /** Each key is a term of the manual. A query with one of the everyday words after it also searches for that term. */
@@ -137,6 +137,7 @@ const renamedHeadings = {
 	"#from-release-05": "upgrading#from-release-05-or-older",
 	"#history": "history#history-and-audit-log",
 	"#if-you-forgot-old-names": "upgrading#from-release-05-or-older",
+	"#installing-from-release-files": "./#a-library-from-release-files",
 	"#keeping-and-changing-limits": "limits-in-git#keeping-limits-in-git",
 	"#leases-nodes-and-events": "console#the-other-pages",
 	"#one-job-holds-one-waits": "tutorial#tutorial",
@@ -151,6 +152,7 @@ const renamedHeadings = {
 	"#the-pause-after-a-loss-of-data": "data-loss#data-loss-and-the-recovery-pause",
 	"#the-pause-after-a-restore": "backups#the-recovery-pause-after-a-restore",
 	"#when-a-job-or-permitd-fails": "run#stopping-a-job",
+	"operating#docker": "docker#docker",
 }
 
 // A link from an older release may name a heading that has moved to another page, or is gone. If the link's whole page is gone, the server

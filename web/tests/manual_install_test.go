@@ -19,6 +19,7 @@ type languagePage struct {
 	emptyProject string // makes the project in which the page is followed
 	more         string // a transcript that is followed after the page, in the same project
 	uninstall    string // removes the library, if it has a release file
+	installer    string // the program with which installPage installs that release file
 	checkRelease string // runs when the release file is installed
 }
 
@@ -29,6 +30,7 @@ var languagePages = []languagePage{
 		more:         "../testdata/projects/java.md",
 		// Maven's local repository keeps both jars.
 		uninstall:    "sed -i.bak -E '/io.github.permitd/s/<version>[^<]+/<version>0.0.1/' pom.xml",
+		installer:    "mvn",
 		checkRelease: `cmp "$DIST"/permitd_0.0.1_java_sources.jar "${installed%/*/*}"/0.0.1/permitd-0.0.1-sources.jar`,
 	},
 	{file: "../docs/go.md", emptyProject: "go mod init example/export"},
@@ -36,11 +38,13 @@ var languagePages = []languagePage{
 		file:         "../docs/python.md",
 		emptyProject: "python -m venv --without-pip .env && . .env/bin/activate && export PIP_PYTHON=$PWD/.env/bin/python",
 		uninstall:    "rm -r .env/lib/python*/site-packages/permitd*",
+		installer:    "pip",
 	},
 	{
 		file:         "../docs/javascript.md",
 		emptyProject: "echo {} >package.json",
 		uninstall:    "rm -r node_modules package-lock.json && echo {} >package.json",
+		installer:    "npm",
 	},
 }
 
@@ -84,7 +88,9 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 	machine.script(`"$SRC/deploy/release.sh" --host "$DIST" v0.0.1
 		(cd "$DIST" && sha256sum -c checksums.txt)
 		(cd "$DIST" && test "$(grep -cE 'permitd-0.0.1[-.]|_java_sources.jar' checksums.txt)" = 4)`)
-	install, introduction := splitSection(t, installPage, "From a checkout", "From release files")
+	install, others := splitSection(t, installPage, "From a checkout", "From release files")
+	libraries, _ := splitSection(t, installPage, "A library from release files")
+	introduction := slices.DeleteFunc(others, func(b block) bool { return slices.Contains(libraries, b) })
 	for _, b := range install {
 		machine.script(strings.ReplaceAll(b.text, "linux_amd64", runtime.GOOS+"_"+runtime.GOARCH))
 	}
@@ -103,28 +109,31 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 			t.Parallel()
 			r := newProject(t)
 			r.script(page.emptyProject)
+			r.followFile(page.file)
 			if page.uninstall == "" {
-				r.followFile(page.file)
 				return
 			}
-			install, others := splitSection(t, page.file, "Installing from release files")
-			r.followAll(page.file, others)
 			if page.more != "" {
 				r.followAll(page.more, blocksOf(readPage(t, page.more)))
 			}
 
 			// Change to the release files, and repeat the commands of the section Testing.
 			r.script(page.uninstall + "\n" + useRelease)
+			i := slices.IndexFunc(libraries, func(b block) bool { return strings.HasPrefix(b.text, page.installer+" ") })
+			if i < 0 {
+				t.Fatalf("%s has no command that installs the release file with %s", installPage, page.installer)
+			}
+			r.followAll(installPage, libraries[i:i+1])
 			tests, _ := splitSection(t, page.file, "Testing")
 			testCommands := slices.DeleteFunc(tests, func(b block) bool { return b.language != "console" })
-			r.followAll(page.file, append(install, testCommands...))
+			r.followAll(page.file, testCommands)
 			r.script(page.checkRelease)
 		})
 	}
 }
 
-// splitSection separates the blocks under the given second-level headings from the page's other blocks. Each heading
-// must have a block.
+// splitSection separates the blocks directly under the given headings from the page's other blocks. Each heading must
+// have a block.
 func splitSection(t *testing.T, file string, headings ...string) (inside, outside []block) {
 	t.Helper()
 	page := readPage(t, file)
@@ -133,8 +142,8 @@ func splitSection(t *testing.T, file string, headings ...string) (inside, outsid
 	for _, b := range blocksOf(page) {
 		heading := ""
 		for _, line := range lines[:b.line] {
-			if text, ok := strings.CutPrefix(line, "## "); ok {
-				heading = text
+			if strings.HasPrefix(line, "##") {
+				heading = strings.TrimLeft(line, "# ")
 			}
 		}
 		if slices.Contains(headings, heading) {

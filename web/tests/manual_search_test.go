@@ -42,6 +42,8 @@ var newcomersQuestions = map[string]string{
 	"split brain":     "faq#what-happens-in-a-network-partition-is-split-brain-possible",
 	"extend a lock":   "faq#how-do-i-extend-a-lock-or-keep-it-alive",
 	"FIFO":            "queue#the-queue",
+
+	"limit openai tokens per minute across workers": "model-apis#openai-and-other-model-apis",
 }
 
 // If this test fails, put the question's words into the passage or its heading.
