@@ -29,9 +29,6 @@ func TestAllClientsSurviveBadTiming(t *testing.T) {
 // Two calls of one client share a key. The first releases after the second has taken the lease over, but before the
 // client has heard of that.
 func reportReleaseByOtherCall(t *testing.T, a *actor) {
-	if *useRelease {
-		t.Skip("servers before 0.14 do not tell the second call")
-	}
 	s := start(t, "--data", ":memory:")
 	url, moved := s.delayLossUntilRelease()
 	a.connect("anna", url, "")
