@@ -64,7 +64,8 @@ func TestTheBrowserFollowsEveryReleasedHeadingThatMoved(t *testing.T) {
 	for _, h := range releasedHeadings(t) {
 		if h.old != h.now {
 			v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+h.old)))
-			v.waitUntil(fmt.Sprintf(`location.href === %q && document.querySelector(":target")`, docs+h.now))
+			want := docs + strings.TrimPrefix(h.now, "./")
+			v.waitUntil(fmt.Sprintf(`location.href === %q && document.querySelector(":target")`, want))
 		}
 	}
 }
