@@ -24,7 +24,11 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-const mayBeApplied = "the change may have been applied"
+// An error whose outcome is unknown has both this sentence and this field.
+const (
+	mayBeApplied      = "the change may have been applied, so check before you repeat it"
+	mayBeAppliedField = `"may_be_applied":true`
+)
 
 // operatorRoutes returns the method and pattern of each route in the server's table, except those that never wait for
 // a leader or that the engine takes through a failover. A new route is tested unless it is listed here.
@@ -126,11 +130,11 @@ func TestEveryChangeAtAFrozenLeaderWarnsThatItMayBeApplied(t *testing.T) {
 
 			switch {
 			case strings.HasSuffix(route, "/evaluate"):
-				assert.Lacks(t, w.Body.String(), mayBeApplied)
+				assert.Lacks(t, w.Body.String(), mayBeApplied, mayBeAppliedField)
 			case strings.HasPrefix(route, "GET"), strings.HasPrefix(route, "HEAD"), route == "POST /v1/tokens":
 				assert.Equal(t, "the status of "+w.Body.String(), w.Code, 200)
 			default:
-				assert.Contains(t, w.Body.String(), `"status":503,"kind":"no_leader"`, mayBeApplied)
+				assert.Contains(t, w.Body.String(), `"status":503,"kind":"no_leader"`, mayBeApplied, mayBeAppliedField)
 				assert.Lacks(t, w.Body.String(), "retry")
 			}
 		})
@@ -150,7 +154,7 @@ func TestEveryChangeOnStalledNodesWarnsThatItMayBeApplied(t *testing.T) {
 
 			body := send(p.leader).Body.String()
 
-			assert.Contains(t, body, `"status":503`, mayBeApplied)
+			assert.Contains(t, body, `"status":503`, mayBeApplied, mayBeAppliedField)
 			assert.Lacks(t, body, "retry")
 		})
 	}
@@ -223,7 +227,7 @@ func TestARequestWaitsForALeaderForFiveSecondsAtMost(t *testing.T) {
 		body := p.follower.ExpectStatus(503, "PUT", db, "limit=1", ops)
 
 		assert.Equal(t, "the wait", time.Since(began), 5*time.Second)
-		assert.Lacks(t, body, mayBeApplied)
+		assert.Lacks(t, body, mayBeApplied, mayBeAppliedField)
 	})
 }
 

@@ -144,9 +144,25 @@ var adviceCases = []adviceCase{
 			"create db --share-by tenant --budget calls=5/300d --share-budget *:calls=1/300d", "consume db",
 		},
 		provoke: "consume db --wait 0",
-		says:    "`permitd why NAME`",
-		follow:  followWhy,
+		says:    `name your tenant in the attribute "tenant"`,
 		solved:  "consume db" + asAcme, // No command refills only that balance, so the caller names its tenant.
+	},
+	{
+		name: "a spent rate of the requests without a tenant, beside a common one",
+		setup: []string{
+			"create db --share-by tenant --budget calls=5/300d --share-budget *:calls=1/1h", "consume db",
+		},
+		provoke: "consume db --wait 0",
+		says:    `its budget "calls" for requests without a tenant; try again in about`,
+		solved:  "consume db" + asAcme,
+	},
+	{
+		name:    "named slots that are all taken",
+		setup:   []string{"create db --slots a", "acquire db"},
+		provoke: "acquire db --wait 0",
+		bare:    "edit --slots",
+		byHand:  []string{"edit db --slots a,b"},
+		changes: "db limit, db slots",
 	},
 	{
 		name:    "a cost above one of a tenant's two budgets",

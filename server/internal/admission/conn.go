@@ -223,3 +223,10 @@ func Gone(r *http.Request, probe func()) bool {
 	}
 	return false
 }
+
+// HalfClosed reports whether the client of a request sends no more. It may have left, or may still wait for its answer.
+// It is always false on systems other than Linux.
+func HalfClosed(r *http.Request) bool {
+	c := ConnOf(r)
+	return c != nil && c.state(r.Context().Err() != nil) == tcpHalfClosed
+}

@@ -26,6 +26,9 @@ type Problem struct {
 	Detail string `json:"detail,omitempty"`
 	// The parameter that is wrong.
 	Field string `json:"field,omitempty"`
+	// True if your change may have been applied in spite of this error, so check before you repeat it. A proxy and a
+	// server before 0.16 never send this field.
+	MayBeApplied bool `json:"may_be_applied,omitempty"`
 
 	// The semaphore that the error is about.
 	Semaphore string `json:"semaphore,omitempty"`
@@ -162,7 +165,7 @@ var adviceByKind = map[string]string{
 	"key_in_use":             "jobs that should all run need different keys, or none",
 	"lease_moved":            "use that connection, or attach the lease again",
 	"lease_released":         "acquire a new lease, and give it a new key if this one had a key",
-	"lease_broken":           "stop the work, and acquire a new lease",
+	"lease_broken":           "stop the work, and acquire a new lease, with a new key if this one had a key",
 	"lease_expired":          "ask for a longer ttl next time",
 	"rev_mismatch":           "a request without If-Match and If-None-Match has no such condition",
 	KindTooLarge:             "send less, since no setting raises this limit",

@@ -155,6 +155,9 @@ func explainBudget(o rules.Obstacle, waitWords string) string {
 	if o.Share != "" {
 		text = fmt.Sprintf("the tenant %q of %s", o.Share, text)
 	}
+	if o.MissingAttribute != "" {
+		text += " for requests without a tenant"
+	}
 	if o.Lost {
 		text += ", which was emptied after a loss of data"
 	}
@@ -215,6 +218,8 @@ func refusalAdvice(r *engine.Refusal) string {
 		return "wait longer, or shorten it with `permitd edit --min-hold`"
 	case cause == rules.CausePaused, cause == rules.CausePermits && r.Disabled > 0:
 		return "to see the disabled slots, run `permitd get NAME`"
+	case cause == rules.CausePermits && r.NamedSlots:
+		return "wait longer, or pass a longer list to `permitd edit --slots`"
 	case cause == rules.CauseBudget:
 		return budgetAdvice(o)
 	case cause == rules.CauseShare && o.Share != "" && !strings.Contains(o.Share, "="): // The flag ends a name at "=".
@@ -236,8 +241,11 @@ func budgetAdvice(o rules.Obstacle) string {
 		return refillTenant
 	case o.Share != "":
 		return "wait that long, or " + refillTenant
+	case o.MissingAttribute != "":
+		const advice = "name your tenant in the attribute %q, or see /docs/tenants for the budgets of *"
+		return fmt.Sprintf(advice, o.MissingAttribute)
 	case needsRefill:
-		// The budget is either the common one or that of the requests without a tenant, and o does not say which.
+		// A leader before 0.16 does not say whether this is the budget of the requests without a tenant.
 		return "to refill it early, see `permitd why NAME` and /docs/stepping-in#refilling-a-budget"
 	}
 	return "to allow more, raise the budget with `permitd edit`"

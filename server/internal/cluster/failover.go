@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -75,6 +73,11 @@ func (m *Member) acrossFailover(attempt httpio.Handler) httpio.Handler {
 		deadline := time.Now().Add(failoverTimeout)
 		mayWait := func() bool { return time.Now().Before(deadline) && m.expectsLeader(r) }
 		for waited := false; ; waited = true {
+			// When its client gives up, a TCP balancer passes on only a half-close, which Gone takes for a client that
+			// still waits. That client may repeat its change, so the change is refused.
+			if waited && resend.IsChange(r.Method, r.URL.RequestURI()) && admission.HalfClosed(r) {
+				return m.presenter.NoLeader()
+			}
 			if m.leaderServes() || !mayWait() {
 				// A client that has given up may have sent its change to another replica.
 				if waited && admission.Gone(r, httpio.DisconnectProbe(w)) {
@@ -112,7 +115,7 @@ func (m *Member) expectsLeader(r *http.Request) bool {
 	answering := 0
 	for _, n := range nodes {
 		// When this replica loses an election, the nodes that voted for the winner are listed as down for a moment.
-		if n.State != "down" || strings.Contains(n.Reason, quorum.ErrRefused.Error()) {
+		if n.State != "down" || n.Refused {
 			answering++
 		}
 	}
@@ -137,6 +140,7 @@ func (m *Member) ExplainInterruption(r *http.Request, err error) error {
 		return outcomeUnknown(p.Kind, "the leader lost its quorum or stopped")
 	case p.Kind == api.KindInternal:
 		p.Detail += "; " + resend.Warning
+		p.MayBeApplied = true
 		return p
 	}
 	return err
@@ -144,7 +148,9 @@ func (m *Member) ExplainInterruption(r *http.Request, err error) error {
 
 // outcomeUnknown returns the problem of a change that a leader may have committed.
 func outcomeUnknown(kind, cause string) *api.Problem {
-	return api.NewProblem(kind, "%s; %s", cause, resend.Warning)
+	p := api.NewProblem(kind, "%s; %s", cause, resend.Warning)
+	p.MayBeApplied = true
+	return p
 }
 
 // isPlainRead reports whether r can be served any number of times, because it changes nothing and has no body.

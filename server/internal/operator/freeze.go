@@ -222,13 +222,7 @@ type freezeChange struct {
 func (f *freeze) serve(w http.ResponseWriter) error {
 	f.result.Changed = []PauseChange{}
 	err := f.apply()
-	for try := 1; try < patchTries && errors.Is(err, errRevMismatch); try++ {
-		err = f.apply()
-	}
 	f.recordUnlistedCount()
-	if errors.Is(err, errRevMismatch) {
-		err = errRevMismatch // The engine's error could reveal a name that the token may not read.
-	}
 	if err != nil && len(f.result.Changed) == 0 {
 		return err
 	}
@@ -242,7 +236,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 }
 
 // apply changes the templates first, and then the semaphores that still differ. So a name that follows a template gets
-// no pause of its own. It returns errRevMismatch if somebody else has changed one of them meanwhile.
+// no pause of its own.
 func (f *freeze) apply() error {
 	own, err := f.op.engine.Template(f.op.ctx, f.pattern)
 	if f.paused && errors.Is(err, rules.ErrUnknownTemplate) {
@@ -306,38 +300,33 @@ func changeInBatches[T any](f *freeze, items []T, change func(*T) (*freezeChange
 	return nil
 }
 
-// changeTemplate pauses or resumes a template, and updates t.
+// changeTemplate pauses or resumes a template, and updates t. The change is nil for a deleted inner template.
 func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
-	op := f.op
-	before := t.Definition
-	unchanged := engine.Condition{IfRev: t.Rev}
-	put, _, err := op.engine.PutTemplate(op.ctx, t.Pattern, f.withPause(before), unchanged, f.who.Name)
+	var change templateChange
+	err := f.op.updateTemplate(&change, t.Pattern, engine.Condition{}, f.who, pausing(t.Pattern, f.paused, f.reason))
+	if errors.Is(err, rules.ErrUnknownTemplate) && t.Pattern != f.pattern {
+		return nil, nil
+	}
 	if err != nil {
 		return nil, err
 	}
-	*t = put
-	return &freezeChange{api.Event{Type: "template_put", Template: t.Pattern, Rev: put.Rev}, before}, nil
+	*t = change.after
+	entry := api.Event{Type: "template_put", Template: t.Pattern, Rev: t.Rev}
+	return &freezeChange{entry, change.before.Definition}, nil
 }
 
-// changeSemaphore pauses or resumes a semaphore. One that follows a template goes on following it.
+// changeSemaphore pauses or resumes a semaphore. The change is nil if the semaphore has been deleted.
 func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
 	op := f.op
-	unchanged := engine.Condition{IfRev: sem.Rev}
-	put, followsTemplate, err := op.engine.SetPausedWith(op.ctx, sem.Name, f.paused, f.reason, unchanged, f.who.Name)
-	if err == nil && !followsTemplate {
-		put, _, err = op.engine.Put(op.ctx, sem.Name, f.withPause(sem.Definition), unchanged, f.who.Name)
+	before, after, err := op.engine.Pause(op.ctx, sem.Name, f.paused, f.reason, engine.Condition{}, f.who.Name)
+	if errors.Is(err, rules.ErrUnknownSemaphore) {
+		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &freezeChange{api.Event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: put.Rev}, sem.Definition}, nil
-}
-
-// withPause returns d, paused or resumed as the request asks.
-func (f *freeze) withPause(d engine.Definition) engine.Definition {
-	d.Paused = f.paused
-	d.Pause.Reason = f.reason
-	return d
+	entry := api.Event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: after.Rev}
+	return &freezeChange{entry, before.Definition}, nil
 }
 
 // record adds changes to the events and to the result.
@@ -346,7 +335,7 @@ func (f *freeze) record(changes ...*freezeChange) {
 	listedMax := freezeListedMax - f.exceptionsChanged
 	for _, c := range changes {
 		entry := c.entry
-		entry.Reason = withPauseReason(describeChanges(&c.before, new(f.withPause(c.before))), f.reason)
+		entry.Reason = withPauseReason(describeChanges(&c.before, new(c.before.WithPause(f.paused, f.reason))), f.reason)
 		if entry.Template == f.pattern {
 			listedMax = 1 // The change of the template itself comes alone, and is always listed.
 		} else {

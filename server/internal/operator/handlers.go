@@ -12,7 +12,7 @@
 // A new type of event also goes into the enums of api.Event, into web/static/events.js, which words it for the console,
 // and into deploy/tests/compat/oasdiff-accepted.txt. Test a handler in server/tests, on a servertest.Serve.
 //
-// conditions.go, reasons.go and warnings.go have what several of the changes share.
+// changes.go, conditions.go, reasons.go and warnings.go have what several of the changes share.
 package operator
 
 import (
@@ -67,6 +67,8 @@ type Handlers struct {
 
 	// scanning is held during an overview, so that any number of consoles use at most one core.
 	scanning sync.Mutex
+	// retryLocks orders the changes that have to begin again.
+	retryLocks retryLocks
 }
 
 // New returns the handlers of one server. Their calls to the engine end with ctx.

@@ -3,13 +3,11 @@ package operator
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"net/http"
 	"strings"
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/diff"
@@ -119,23 +117,40 @@ func (op *Handlers) PutSemaphore(w http.ResponseWriter, r *http.Request, who *au
 	if err := cmp.Or(who.MayUse(name), err, readErr, params.Unmarshal(text, &d)); err != nil {
 		return err
 	}
-	before, lookupErr := op.engine.Semaphore(op.ctx, name)
-	if lookupErr != nil && !errors.Is(lookupErr, rules.ErrUnknownSemaphore) {
-		return lookupErr
-	}
-	var warnings []string
-	if !params.Names(text, "paused") {
-		// Declaring a semaphore must not end the pause that it has from its template, which the user may not even see.
-		d.Paused = !before.Declared && before.Definition.Paused
-		if d.Paused {
-			warnings = append(warnings, lint.StaysPaused(name))
-		} else if before.Definition.Paused {
-			warnings = append(warnings, name+" is no longer paused: PUT replaces the whole definition, PATCH keeps what it does not name")
+	// Declaring a semaphore must not end the pause that it has from its template, which the user may not even see.
+	inheritsPause := !params.Names(text, "paused")
+	staysPaused := func(sem *engine.Semaphore) bool { return !sem.Declared && sem.Definition.Paused }
+	var before, put engine.Semaphore
+	var created bool
+	err = op.retryLocks.retryWhileStale(name, func() (err error) {
+		before, err = op.engine.Semaphore(op.ctx, name)
+		if err != nil && !errors.Is(err, rules.ErrUnknownSemaphore) {
+			return err
 		}
-	}
-	put, created, err := op.storeSemaphore(name, &d, condition, who)
+		if inheritsPause {
+			d.Paused = staysPaused(&before)
+		}
+		return op.storeDefinition(&d, engine.Definition{}, func(want engine.Definition) (err error) {
+			next := func(present *engine.Semaphore) (engine.Definition, error) {
+				if inheritsPause && staysPaused(present) != want.Paused {
+					return want, errStale
+				}
+				before = *present
+				return want, nil
+			}
+			put, created, err = op.engine.Update(op.ctx, name, condition, who.Name, next)
+			return err
+		})
+	})
 	if err != nil {
 		return err
+	}
+	var warnings []string
+	if inheritsPause && d.Paused {
+		warnings = append(warnings, lint.StaysPaused(name))
+	} else if inheritsPause && before.Definition.Paused {
+		warnings = append(warnings,
+			name+" is no longer paused: PUT replaces the whole api.Definition, PATCH keeps what it does not name")
 	}
 	status := http.StatusOK
 	auditEvent := api.Event{Type: "semaphore_changed", Semaphore: name, Rev: put.Rev}
@@ -143,7 +158,7 @@ func (op *Handlers) PutSemaphore(w http.ResponseWriter, r *http.Request, who *au
 		status = http.StatusCreated
 		auditEvent.Type = "semaphore_declared"
 		auditEvent.Definition = describeSettings(&put.Definition)
-	} else if lookupErr == nil {
+	} else {
 		auditEvent.Reason = describeChanges(&before.Definition, &put.Definition)
 		auditEvent.PreviousPolicy = eventlog.PreviousPolicyOf(&before.Definition, &put.Definition)
 	}
@@ -164,52 +179,6 @@ func describeSettings(d *engine.Definition) string {
 	defaults := api.DefinitionOf(new(engine.Definition{}.WithDefaults()))
 	return strings.Join(diff.Settings(defaults, api.DefinitionOf(d)), ", ")
 }
-
-// checkDefinition converts a definition, and checks the policies that it names. The engine checks the rest.
-func (op *Handlers) checkDefinition(d *api.Definition) (engine.Definition, error) {
-	want, err := d.Convert()
-	if err := cmp.Or(err, checkPauseReason(d.Paused, d.PauseReason)); err != nil {
-		return engine.Definition{}, err
-	}
-	want.Pause.Reason = d.PauseReason
-	for field, b := range map[string]engine.Binding{"policy": want.Policy, "shadow": want.Shadow} {
-		if b == (engine.Binding{}) {
-			continue
-		}
-		if op.policies == nil {
-			return engine.Definition{}, api.BadRequest(field, "this server runs no policies")
-		}
-		if err := op.policies.CheckBinding(op.ctx, b); err != nil {
-			return engine.Definition{}, api.InvalidDefinition(err)
-		}
-		// The configuration of a built-in policy may use shorthands, but older servers read only its plain form.
-		plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain
-		if plain != b.Config && op.engine.Format() < engine.FormatLenientConfig {
-			return engine.Definition{}, &engine.Error{Kind: rules.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
-				"an older server could not read this configuration of %s; write it as %.300q, or upgrade all servers and run `permitd upgrade finish`",
-				b.Name, plain)}
-		}
-	}
-	return want, nil
-}
-
-// storeSemaphore checks d and declares the semaphore with it. The bool is true if the semaphore is new, or has followed
-// a template so far.
-func (op *Handlers) storeSemaphore(
-	name string, d *api.Definition, c engine.Condition, who *auth.Principal,
-) (engine.Semaphore, bool, error) {
-	want, err := op.checkDefinition(d)
-	if err != nil {
-		return engine.Semaphore{}, false, err
-	}
-	put, created, err := op.engine.Put(op.ctx, name, want, c, who.Name)
-	return put, created, api.InvalidDefinition(err)
-}
-
-var errRevMismatch = &engine.Error{Kind: "rev_mismatch", Detail: "too many concurrent updates of the semaphore; retry"}
-
-// patchTries is how often a change is tried when others change the semaphore at the same time.
-const patchTries = 8
 
 // PatchSemaphore changes the fields that are given, and leaves the others as they are.
 //
@@ -241,65 +210,79 @@ func (op *Handlers) PatchSemaphore(w http.ResponseWriter, r *http.Request, who *
 	if err != nil {
 		return err
 	}
-	// A PATCH that only pauses or resumes lets a semaphore go on following its template. Unmarshal fails if the patch
-	// has any other field. SetPausedWith skips a semaphore without a template, which the loop below then patches.
-	var pauseOnly struct {
-		Paused *bool  `json:"paused"`
-		Reason string `json:"pause_reason"`
+	pause, err := asPausePatch(patch)
+	if err != nil {
+		return err
 	}
-	if params.Unmarshal(patch, &pauseOnly) == nil && pauseOnly.Paused != nil {
-		paused := *pauseOnly.Paused
-		if err := checkPauseReason(paused, pauseOnly.Reason); err != nil {
+	var before, after engine.Semaphore
+	var d api.Definition
+	if pause != nil {
+		before, after, err = op.engine.Pause(op.ctx, name, *pause.Paused, pause.Reason, condition, who.Name)
+		d = api.Definition{PauseReason: pause.Reason}
+	} else {
+		err = op.retryLocks.retryWhileStale(name, func() (err error) {
+			d, before, after, err = op.tryPatch(name, patch, condition, who)
 			return err
-		}
-		after, applied, err := op.engine.SetPausedWith(op.ctx, name, paused, pauseOnly.Reason, condition, who.Name)
-		if err != nil {
-			return err
-		}
-		if applied {
-			verb := "resumed"
-			if paused {
-				verb = "paused"
-			}
-			op.events.Record(r, who, api.Event{
-				Type:      "semaphore_changed",
-				Semaphore: name,
-				Rev:       after.Rev,
-				Reason:    withPauseReason(verb, pauseOnly.Reason),
-			})
-			return sendSemaphore(w, http.StatusOK, &after)
-		}
-	}
-	// Read the definition, patch it, and store it if its revision is still the same. After a concurrent change, try
-	// again, unless the client has asked for a particular revision.
-	for range patchTries {
-		before, err := op.engine.Semaphore(op.ctx, name)
-		if err != nil {
-			return err
-		}
-		d, err := api.ApplyPatch(patchBase(&before, patch), patch)
-		if err != nil {
-			return err
-		}
-		unchanged := engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)}
-		after, _, err := op.storeSemaphore(name, &d, unchanged, who)
-		if errors.Is(err, errRevMismatch) && condition.IfRev == 0 {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		op.events.Record(r, who, api.Event{
-			Type:           "semaphore_changed",
-			Semaphore:      name,
-			Rev:            after.Rev,
-			Reason:         withPauseReason(describeChanges(&before.Definition, &after.Definition), d.PauseReason),
-			PreviousPolicy: eventlog.PreviousPolicyOf(&before.Definition, &after.Definition),
 		})
-		const isTemplate = false
-		return sendSemaphore(w, http.StatusOK, &after, warningsOf(r, isTemplate, &d, &before, &after)...)
 	}
-	return errRevMismatch
+	if err != nil {
+		return err
+	}
+	auditEvent := api.Event{
+		Type:           "semaphore_changed",
+		Semaphore:      name,
+		Rev:            after.Rev,
+		Reason:         describeChanges(&before.Definition, &after.Definition),
+		PreviousPolicy: eventlog.PreviousPolicyOf(&before.Definition, &after.Definition),
+	}
+	var warnings []string
+	switch {
+	case after.Declared:
+		const isTemplate = false
+		warnings = warningsOf(r, isTemplate, &d, &before, &after)
+	case after.Definition.Paused: // A name of a template gets a pause of its own, even if it was paused already.
+		auditEvent.Reason = "paused"
+	default:
+		auditEvent.Reason = "resumed"
+	}
+	auditEvent.Reason = withPauseReason(auditEvent.Reason, d.PauseReason)
+	op.events.Record(r, who, auditEvent)
+	return sendSemaphore(w, http.StatusOK, &after, warnings...)
+}
+
+// tryPatch reads a semaphore, and stores the patched definition d. The error is errStale if the semaphore has changed in
+// between.
+func (op *Handlers) tryPatch(
+	name string, patch []byte, c engine.Condition, who *auth.Principal,
+) (d api.Definition, before, after engine.Semaphore, err error) {
+	before, err = op.engine.Semaphore(op.ctx, name)
+	if err == nil {
+		d, err = api.ApplyPatch(patchBase(&before, patch), patch)
+	}
+	if err != nil {
+		return d, before, after, err
+	}
+	checkFresh := func(present *engine.Semaphore) error {
+		// A name that moves to another template can keep its revision.
+		if present.Rev != before.Rev || present.Definition != before.Definition {
+			return errStale
+		}
+		return nil
+	}
+	var stored engine.Definition
+	if before.Declared {
+		stored = before.Definition
+	}
+	err = op.storeDefinition(&d, stored, func(want engine.Definition) (err error) {
+		next := func(present *engine.Semaphore) (engine.Definition, error) { return want, checkFresh(present) }
+		after, _, err = op.engine.Update(op.ctx, name, c, who.Name, next)
+		return err
+	})
+	if isRefusal(err) {
+		present, _ := op.engine.Semaphore(op.ctx, name)
+		err = cmp.Or(checkFresh(&present), err)
+	}
+	return d, before, after, err
 }
 
 // patchBase returns the definition to which a PATCH is applied, which is normally the current one.

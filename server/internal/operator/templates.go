@@ -2,7 +2,6 @@ package operator
 
 import (
 	"cmp"
-	"errors"
 	"net/http"
 	"slices"
 	"time"
@@ -172,35 +171,61 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &d)); err != nil {
 		return err
 	}
-	return op.storeTemplate(w, r, who, pattern, &d, condition)
-}
-
-// storeTemplate creates or replaces a template, records that in the audit log, and answers with the template.
-func (op *Handlers) storeTemplate(
-	w http.ResponseWriter, r *http.Request, who *auth.Principal, pattern string, d *api.Definition, c engine.Condition,
-) error {
-	want, err := op.checkDefinition(d)
+	_, lookupErr := op.engine.Template(op.ctx, pattern)
+	isNew := lookupErr != nil
+	change := templateChange{given: d}
+	if isNew && d.ObserveOnly {
+		// This must come before the change, which replaces the callers' limits by that of the template.
+		change.callerLimitWarnings = op.warnOfCallerLimits(who, pattern)
+	}
+	change.mayHaveSpent = isNew && op.takesUsedNames(pattern) // The change may drop the balances that show this.
+	err = op.storeDefinition(&change.given, engine.Definition{}, func(want engine.Definition) error {
+		next := func(*rules.Template) (engine.Definition, error) { return want, nil }
+		return op.updateTemplate(&change, pattern, condition, who, next)
+	})
 	if err != nil {
 		return err
 	}
-	before, lookupErr := op.engine.Template(op.ctx, pattern)
-	existed := lookupErr == nil
-	var callerLimitWarnings []string
-	if !existed && want.ObserveOnly {
-		// This must come before the change, which replaces the callers' limits by that of the template.
-		callerLimitWarnings = op.warnOfCallerLimits(who, pattern)
-	}
-	mayHaveSpent := !existed && op.takesUsedNames(pattern) // The change may drop the balances that show this.
-	put, created, err := op.engine.PutTemplate(op.ctx, pattern, want, c, who.Name)
-	if err != nil {
-		return api.InvalidDefinition(err)
-	}
+	return op.reportTemplateChange(w, r, who, &change)
+}
+
+// templateChange is what a PUT or a PATCH has done to a template.
+type templateChange struct {
+	// given is the definition from the request.
+	given api.Definition
+	// before is the zero value if the template was created.
+	before, after rules.Template
+	created       bool
+	// callerLimitWarnings and mayHaveSpent describe the names that a new template takes, as they were before.
+	callerLimitWarnings []string
+	mayHaveSpent        bool
+}
+
+// updateTemplate calls Engine.UpdateTemplate, and notes the result in change.
+func (op *Handlers) updateTemplate(
+	change *templateChange, pattern string, c engine.Condition, who *auth.Principal,
+	next func(*rules.Template) (engine.Definition, error),
+) (err error) {
+	change.after, change.created, err = op.engine.UpdateTemplate(op.ctx, pattern, c, who.Name,
+		func(present *rules.Template) (engine.Definition, error) {
+			change.before = *present
+			return next(present)
+		})
+	return err
+}
+
+// reportTemplateChange records a change in the audit log, and answers with the template.
+func (op *Handlers) reportTemplateChange(
+	w http.ResponseWriter, r *http.Request, who *auth.Principal, c *templateChange,
+) error {
+	d, before, put := &c.given, c.before, c.after
+	pattern := put.Pattern
 	status := http.StatusOK
 	auditEvent := api.Event{Type: "template_put", Template: pattern, Rev: put.Rev}
-	if created {
+	if c.created {
 		status = http.StatusCreated
 		auditEvent.Definition = describeSettings(&put.Definition)
-	} else if existed {
+	} else {
 		auditEvent.Reason = describeChanges(&before.Definition, &put.Definition)
 		auditEvent.PreviousPolicy = eventlog.PreviousPolicyOf(&before.Definition, &put.Definition)
 	}
@@ -211,9 +236,9 @@ func (op *Handlers) storeTemplate(
 	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
 	const isTemplate = true
 	answer.Warnings = warningsOf(r, isTemplate, d, &engine.Semaphore{Definition: before.Definition}, after)
-	if created {
-		takenWarnings := op.warnOfTakenNames(who, pattern, &answer.Definition, mayHaveSpent)
-		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, callerLimitWarnings)
+	if c.created {
+		takenWarnings := op.warnOfTakenNames(who, pattern, &answer.Definition, c.mayHaveSpent)
+		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, c.callerLimitWarnings)
 	}
 	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
 		answer.Warnings = append(answer.Warnings, lint.PauseReplaced(pattern))
@@ -250,21 +275,62 @@ func (op *Handlers) PatchTemplate(w http.ResponseWriter, r *http.Request, who *a
 	if err := cmp.Or(forbidden, invalid, err); err != nil {
 		return err
 	}
-	for try := 1; ; try++ {
-		before, err := op.engine.Template(op.ctx, pattern)
-		if err != nil {
-			return err
-		}
-		d, err := api.ApplyPatch(&before.Definition, patch)
-		if err != nil {
-			return err
-		}
-		err = op.storeTemplate(w, r, who, pattern, &d, engine.Condition{IfRev: cmp.Or(condition.IfRev, before.Rev)})
-		// Try again after a concurrent change, unless the client has asked for a particular revision.
-		if !errors.Is(err, errRevMismatch) || condition.IfRev > 0 || try == patchTries {
-			return err
-		}
+	pause, err := asPausePatch(patch)
+	if err != nil {
+		return err
 	}
+	var change templateChange
+	if pause != nil {
+		change.given, _ = api.ApplyPatch(&engine.Definition{}, patch) // asPausePatch has decoded it without an error.
+		err = op.updateTemplate(&change, pattern, condition, who, pausing(pattern, *pause.Paused, pause.Reason))
+	} else {
+		err = op.retryLocks.retryWhileStale(pattern, func() error {
+			return op.tryTemplatePatch(&change, pattern, patch, condition, who)
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return op.reportTemplateChange(w, r, who, &change)
+}
+
+// pausing returns the function with which Engine.UpdateTemplate pauses or resumes a template, and creates none.
+func pausing(pattern string, paused bool, reason string) func(*rules.Template) (engine.Definition, error) {
+	return func(present *rules.Template) (engine.Definition, error) {
+		if present.Rev == 0 {
+			detail := "there is no template " + pattern
+			return engine.Definition{}, &engine.Error{Kind: rules.ErrUnknownTemplate.Kind, Detail: detail}
+		}
+		return present.Definition.WithPause(paused, reason), nil
+	}
+}
+
+// tryTemplatePatch is tryPatch for a template. It notes the result in change.
+func (op *Handlers) tryTemplatePatch(
+	change *templateChange, pattern string, patch []byte, c engine.Condition, who *auth.Principal,
+) error {
+	before, err := op.engine.Template(op.ctx, pattern)
+	if err == nil {
+		change.given, err = api.ApplyPatch(&before.Definition, patch)
+	}
+	if err != nil {
+		return err
+	}
+	checkFresh := func(present *rules.Template) error {
+		if present.Rev != before.Rev || present.Definition != before.Definition {
+			return errStale
+		}
+		return nil
+	}
+	err = op.storeDefinition(&change.given, before.Definition, func(want engine.Definition) error {
+		next := func(present *rules.Template) (engine.Definition, error) { return want, checkFresh(present) }
+		return op.updateTemplate(change, pattern, c, who, next)
+	})
+	if isRefusal(err) {
+		present, _ := op.engine.Template(op.ctx, pattern)
+		err = cmp.Or(checkFresh(&present), err)
+	}
+	return err
 }
 
 // DeleteTemplate removes a template.

@@ -1,0 +1,119 @@
+package operator
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"sync"
+
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/params"
+)
+
+// This file keeps changes that overlap from undoing each other. A PATCH such as {"limit":"+1"} reads the definition,
+// patches it and checks its policies. That may be slow, so it happens outside the leader's loop. The loop then stores
+// the result only if the definition is still the one that was read. Otherwise the PATCH begins again.
+//
+// If 40 of them come at once, 39 begin again. Those take turns, or the next 38 would be in vain too. A first attempt
+// waits for nobody, and a pause needs no second one, because the loop applies it to whatever definition it finds.
+
+// errStale is the error of an attempt that has read a definition which is no longer the present one.
+var errStale = errors.New("the definition has changed since it was read")
+
+var errRevMismatch = &engine.Error{Kind: "rev_mismatch", Detail: "too many concurrent updates of the semaphore; retry"}
+
+// staleRetriesMax is how often a change may be overtaken while it has its turn.
+const staleRetriesMax = 100
+
+// retryLocks gives the changes of one name their turns. Names share the locks by their hash.
+type retryLocks [256]sync.Mutex
+
+// retryWhileStale calls attempt until it returns something other than errStale.
+func (l *retryLocks) retryWhileStale(name string, attempt func() error) error {
+	if err := attempt(); !errors.Is(err, errStale) {
+		return err
+	}
+	turn := &l[int(crc32.ChecksumIEEE([]byte(name)))%len(l)]
+	turn.Lock()
+	defer turn.Unlock()
+	for range staleRetriesMax {
+		if err := attempt(); !errors.Is(err, errStale) {
+			return err
+		}
+	}
+	return errRevMismatch
+}
+
+// isRefusal reports whether err says that a definition is invalid. If it was made from a stale one, it may be invalid
+// only for that reason, as when it still names a policy that has been unbound and deleted since.
+func isRefusal(err error) bool {
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && p.Kind == api.KindInvalidDefinition
+}
+
+// storeDefinition checks d, and passes it to store. No policy that d binds can be deleted meanwhile.
+//
+// stored is the definition that store replaces, if store makes sure of that, and otherwise the zero value. Its bindings
+// have been checked, and protect their policies. So a change that keeps them waits for no module and no upload.
+func (op *Handlers) storeDefinition(d *api.Definition, stored engine.Definition, store func(engine.Definition) error) error {
+	want, err := d.Convert()
+	if err := cmp.Or(err, checkPauseReason(d.Paused, d.PauseReason)); err != nil {
+		return err
+	}
+	want.Pause.Reason = d.PauseReason
+	var added []engine.Binding
+	for field, b := range map[string]struct{ old, next engine.Binding }{
+		"policy": {stored.Policy, want.Policy},
+		"shadow": {stored.Shadow, want.Shadow},
+	} {
+		if b.next == b.old || b.next == (engine.Binding{}) {
+			continue
+		}
+		if op.policies == nil {
+			return api.BadRequest(field, "this server runs no policies")
+		}
+		added = append(added, b.next)
+	}
+	if added == nil {
+		return api.InvalidDefinition(store(want))
+	}
+	return api.InvalidDefinition(op.policies.Bind(op.ctx, added, func() error {
+		for _, b := range added {
+			if err := op.checkReadable(b); err != nil {
+				return err
+			}
+		}
+		return store(want)
+	}))
+}
+
+// checkReadable refuses a shorthand in the configuration of a built-in policy while older servers may run, which read
+// only its plain form.
+func (op *Handlers) checkReadable(b engine.Binding) error {
+	plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain
+	if plain == b.Config || op.engine.Format() >= engine.FormatLenientConfig {
+		return nil
+	}
+	return &engine.Error{Kind: rules.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
+		"an older server could not read this configuration of %s; write it as %.300q, or upgrade all servers and run `permitd upgrade finish`",
+		b.Name, plain)}
+}
+
+// pausePatch is a PATCH that only pauses or resumes.
+type pausePatch struct {
+	Paused *bool  `json:"paused"`
+	Reason string `json:"pause_reason"`
+}
+
+// asPausePatch returns nil if the patch has any other field.
+func asPausePatch(patch []byte) (*pausePatch, error) {
+	var p pausePatch
+	if params.Unmarshal(patch, &p) != nil || p.Paused == nil {
+		return nil, nil
+	}
+	return &p, checkPauseReason(*p.Paused, p.Reason)
+}
