@@ -95,6 +95,7 @@ chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, r
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME) -one-redis
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=NoLoss -all-losses -parallel=8 -slack=15s
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=RollingMove -all-moves -parallel=4
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/linearizability -kills -rounds=90 -seed=$$$$
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=Restarted -clients=200 -time=$(CHAOSTIME)
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=AccountedFor -time=$(CHAOSTIME)
 	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=RandomPrograms -sim.seeds=20

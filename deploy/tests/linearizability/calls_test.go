@@ -36,7 +36,7 @@ var mixes = []mix{
 	},
 }
 
-// bindOrDelete has binds race with deletions of the policy. In a longer round, the policy is nearly always bound or gone.
+// bindOrDelete has binds race with deletions of the policy. In a long round, it is mostly bound or gone.
 var bindOrDelete = mix{1, []target{plain, template, policy, policy}, []verb{bind, bind, remove}}
 
 // mixOf returns the mix of a round. Two of three rounds are bindOrDelete, which are short.
@@ -78,9 +78,10 @@ func (n namespace) path(t target) string {
 
 func (n namespace) widerPath() string { return "/v1/templates/" + url.PathEscape(string(n)+"/*") }
 
-// definition returns the body of a PUT. binding is JSON.
+// definition returns the body of a PUT, which has a quota to top up. binding is JSON.
 func definition(limit int, binding string) string {
-	return fmt.Sprintf(`{"limit":%d,"policy":%s,"budgets":{"tokens":{"quota":%d,"per":"month"}}}`, limit, binding, quota)
+	const budgets = `{"tokens":{"quota":1000,"per":"month"}}`
+	return fmt.Sprintf(`{"limit":%d,"policy":%s,"budgets":%s}`, limit, binding, budgets)
 }
 
 // request is a call as HTTP.

@@ -63,6 +63,10 @@ func TestOverlappingCallsOfOperatorsAreLinearizable(t *testing.T) {
 		calls += len(history)
 		unknowns += len(slices.DeleteFunc(history, func(op porcupine.Operation) bool { return op.Output != unknown }))
 	}
+	// A history of nothing but outages would be linearizable too.
+	if known := calls - unknowns; known < *rounds*len(users) || unknowns > known {
+		t.Errorf("got %d answers and %d unknown outcomes in %d rounds, want mostly answers", known, unknowns, *rounds)
+	}
 	t.Logf("%d calls in %d rounds, and %d of them with an unknown outcome", calls, *rounds, unknowns)
 }
 
@@ -81,10 +85,11 @@ func startCluster(t *testing.T) *cluster {
 	}
 	module, err := os.ReadFile("../../../policies/guests/c/gold.wasm")
 	testenv.NoError(t, err)
+	tokensFile := testenv.TempFile(t, tokens.String())
 	c := &cluster{
 		t:       t,
 		servers: []*launch.Server{launch.NewServer(t), launch.NewServer(t)},
-		args:    []string{"serve", "--redis", redistest.Start(t).Addr, "--tokens", testenv.TempFile(t, tokens.String())},
+		args:    []string{"serve", "--redis", redistest.Start(t).Addr, "--tokens", tokensFile},
 		module:  string(module),
 	}
 	for _, s := range c.servers {
@@ -175,7 +180,7 @@ func (r *recorder) send(caller int, to *launch.Server, c call) {
 
 // check fails the test unless a history is linearizable.
 func check(t *testing.T, round int, history []porcupine.Operation) {
-	history = slices.Clone(history)
+	history = withoutUncommittedReads(history)
 	for i, op := range history {
 		if op.Output == unknown {
 			history[i].Return = math.MaxInt64
@@ -189,6 +194,17 @@ func check(t *testing.T, round int, history []porcupine.Operation) {
 	testenv.NoError(t, porcupine.VisualizePath(model, info, picture))
 	t.Errorf("round %d of seed %d: got the result %s, want %s. With -artifacts, %s shows the history.\n%s",
 		round, *seed, result, porcupine.Ok, picture, describeDeadEnd(history, info))
+}
+
+// withoutUncommittedReads drops the reads and refusals that overlap a change with an unknown outcome. The manual allows
+// them to show that change before it is stored, and the change may then have been lost with its leader.
+func withoutUncommittedReads(history []porcupine.Operation) []porcupine.Operation {
+	return slices.DeleteFunc(slices.Clone(history), func(op porcupine.Operation) bool {
+		changesNothing := op.Input.(call).verb == read || op.Output.(answer).status >= http.StatusBadRequest
+		return changesNothing && slices.ContainsFunc(history, func(other porcupine.Operation) bool {
+			return other.Output == unknown && other.Call <= op.Return && op.Call <= other.Return
+		})
+	})
 }
 
 // describeDeadEnd shows the end of the longest order that the model accepts, and the calls that cannot come next.

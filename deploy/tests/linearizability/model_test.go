@@ -56,8 +56,6 @@ const (
 	slotCount = 3
 	// widerLimit is the limit of the wider template.
 	widerLimit = 5
-	// quota is the size of the budget that every definition has.
-	quota = 1000
 )
 
 // settings are the parts of a definition that the calls change.

@@ -59,7 +59,9 @@ func isRefusal(err error) bool {
 //
 // stored is the definition that store replaces, if store makes sure of that, and otherwise the zero value. Its bindings
 // have been checked, and protect their policies. So a change that keeps them waits for no module and no upload.
-func (op *Handlers) storeDefinition(d *api.Definition, stored engine.Definition, store func(engine.Definition) error) error {
+func (op *Handlers) storeDefinition(
+	d *api.Definition, stored engine.Definition, store func(engine.Definition) error,
+) error {
 	want, err := d.Convert()
 	if err := cmp.Or(err, checkPauseReason(d.Paused, d.PauseReason)); err != nil {
 		return err

@@ -335,7 +335,8 @@ func (f *freeze) record(changes ...*freezeChange) {
 	listedMax := freezeListedMax - f.exceptionsChanged
 	for _, c := range changes {
 		entry := c.entry
-		entry.Reason = withPauseReason(describeChanges(&c.before, new(c.before.WithPause(f.paused, f.reason))), f.reason)
+		after := c.before.WithPause(f.paused, f.reason)
+		entry.Reason = withPauseReason(describeChanges(&c.before, &after), f.reason)
 		if entry.Template == f.pattern {
 			listedMax = 1 // The change of the template itself comes alone, and is always listed.
 		} else {

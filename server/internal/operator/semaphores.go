@@ -250,8 +250,8 @@ func (op *Handlers) PatchSemaphore(w http.ResponseWriter, r *http.Request, who *
 	return sendSemaphore(w, http.StatusOK, &after, warnings...)
 }
 
-// tryPatch reads a semaphore, and stores the patched definition d. The error is errStale if the semaphore has changed in
-// between.
+// tryPatch reads a semaphore, and stores the patched definition d. The error is errStale if the semaphore has changed
+// in between.
 func (op *Handlers) tryPatch(
 	name string, patch []byte, c engine.Condition, who *auth.Principal,
 ) (d api.Definition, before, after engine.Semaphore, err error) {
