@@ -56,11 +56,12 @@ jobs:
   newest-balancers:
     runs-on: ubuntu-latest
     container:
-      image: debian:sid
+      image: debian:experimental
       options: --init
     timeout-minutes: 20
     steps:
-      - run: apt-get -qq update && apt-get -qq -y install ca-certificates curl git haproxy nginx redis-server
+      - run: apt-get -qq update && apt-get -qq -y install ca-certificates curl git redis-server
+      - run: apt-get -qq -y -t experimental install haproxy nginx
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with: {go-version: "1.26", check-latest: true}

@@ -82,6 +82,10 @@ var provokedInGo = []struct{ message, file, test, check string }{
 		policies.FaultBreakerOpen, "policies/log_test.go", "TestTimeoutsOpenTheBreakerOnlyForTheirSemaphoreAndUser",
 		"FaultBreakerOpen",
 	},
+	{
+		"CA cert does not include key usage extension", "deploy/tests/conformance/tls_test.go",
+		"TestPythonNeedsACAWithAKeyUsage", `"CA cert does not include key usage extension"`,
+	},
 	{policies.FaultNotLoaded, "policies/host_test.go", "TestABoundPolicyIsNotDeleted", "FaultNotLoaded"},
 }
 
@@ -90,7 +94,7 @@ var (
 	codeSpan       = regexp.MustCompile("`([^`]+)`")
 	// noMessage matches the code spans that readers type: commands, flags, variables, columns, settings, and names in
 	// examples.
-	noMessage = regexp.MustCompile(`^(permitd|docker|journalctl|ulimit) |^--|^[A-Z_]+$|` +
+	noMessage = regexp.MustCompile(`^(permitd|docker|journalctl|ulimit|openssl) |^--|^[A-Z_]+$|` +
 		`^(why|run|ps|revoke|acquire|consume|hold_max|min_hold|maxmemory|nested_in|none|http://)$|` +
 		`^(db|gpu|my-job|big-job|render-7)$`)
 )

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -97,6 +98,40 @@ func keepLastCA(t *testing.T, begin starter) {
 			replaceFile(t, file, test.content)
 		}
 		a.request(test.name, "gpu", request{Limit: 9}).expect(test.want)
+	}
+}
+
+// troubleshooting.md quotes this error and this option. The strict check is the default from Python 3.13 on. The mended
+// CA keeps its key and its name, so the server keeps its certificate.
+func TestPythonNeedsACAWithAKeyUsage(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, python, "openssl")
+	dir := t.TempDir()
+	openssl := func(args string) { succeeds(t, dir, nil, must(exec.LookPath("openssl")), strings.Fields(args)...) }
+	const newKey = " -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "
+	openssl("req -x509 -subj /CN=ca -out plain.pem" + newKey + "ca.key")
+	openssl("req -x509 -subj /CN=ca -out mended.pem -key ca.key -addext keyUsage=critical,keyCertSign")
+	openssl("req -x509 -subj /CN=permitd -addext subjectAltName=IP:127.0.0.1 -CA plain.pem -CAkey ca.key " +
+		"-addext basicConstraints=CA:FALSE -out cert.pem" + newKey + "key.pem")
+	s := startFor(t, serverProgram(t), client.Config{URL: "https://", CAFile: dir + "/plain.pem"},
+		"--data", ":memory:", "--tls-cert", dir+"/cert.pem", "--tls-key", dir+"/key.pem")
+	const acquire = `
+import permitd, ssl, sys
+strict = ssl.create_default_context(cafile=sys.argv[2])
+strict.verify_flags |= ssl.VERIFY_X509_STRICT
+try:
+    permitd.Client(sys.argv[1], ssl=strict).acquire("gpu", limit=1).release()
+    print("granted")
+except ConnectionError as error:
+    print(error)`
+
+	for ca, want := range map[string]string{
+		"plain.pem": "CA cert does not include key usage extension", "mended.pem": "granted",
+	} {
+		got := succeeds(t, "", nil, python, "-c", acquire, s.url, filepath.Join(dir, ca))
+		if !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", ca, got, want)
+		}
 	}
 }
 
