@@ -73,6 +73,29 @@ func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 	s.AwaitFree()
 }
 
+// A client can match an error to its call only by the ref. Without one, the call hangs and then counts as an outage.
+// JavaScript libraries up to 0.15 write the ref after the program's own fields.
+func TestAnErrorRepeatsARefThatComesAfterTheMistake(t *testing.T) {
+	t.Parallel()
+	w := servertest.Serve(t).Open()
+
+	for text, want := range map[string]any{
+		`{"holder":"hello\ud83d","type":"acquire","ref":"7"}`:           "7",
+		`{"attributes":{"\ude00":"","\ud83d":""},"ref":"7"}`:            "7",
+		"{\"holder\":\"\xff\",\"type\":\"acquire\",\"ref\":\"7\"}":      "7",
+		`{"holder":"a","holder":"b","type":"acquire","ref":"7"}`:        "7",
+		`{"type":1,"ref":"7"}`:                                          "7",
+		`{"holder":"\ud83d","ref":"7","type":"acquire"`:                 "7",
+		`{"holder":"\ud83d","attributes":{"ref":"7"},"type":"acquire"}`: nil,
+		`{"type":"ping","ref":"7\ud83d"}`:                               nil,
+	} {
+		w.Send("%s", text)
+		if m := w.Expect("error"); m["ref"] != want {
+			t.Errorf("%s: got %v, want the ref %v", text, m, want)
+		}
+	}
+}
+
 // One channel holds a lease, and then sends invalid messages and requests that are refused. It must stay open.
 func TestAnInvalidMessageIsAnsweredAndCostsNoLease(t *testing.T) {
 	t.Parallel()

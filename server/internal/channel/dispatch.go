@@ -2,9 +2,11 @@ package channel
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 
 	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/params"
@@ -105,6 +107,10 @@ func decodeAndHandle[M any](text []byte, handle func(*M) error) error {
 func unmarshalHead(text []byte, h *api.Head) error {
 	const advice = howToSend + "; the types are " + clientTypes
 	if e, ok := errors.AsType[*params.Error](params.Explain(json.Unmarshal(text, h))); ok {
+		h.Ref = cmp.Or(h.Ref, readableRef(text))
+		if e.Field != "" && e.Field != "type" && e.Field != "ref" { // The advice would not help with that field.
+			return api.BadRequest(e.Field, "%s", e.Detail)
+		}
 		return api.BadRequest(e.Field, "%s; %s", e.Detail, advice)
 	}
 	if h.Ref == "" || len(h.Ref) > refMax {
@@ -112,4 +118,16 @@ func unmarshalHead(text []byte, h *api.Head) error {
 			"ref must be a string of 1 to %d bytes, which the response repeats; %s", refMax, advice)
 	}
 	return nil
+}
+
+// readableRef returns the ref of an invalid message, or "". The strict decoder stops at the first mistake, which may
+// come before the ref. A client cannot match an error without a ref to its call, and takes the silence for an outage.
+func readableRef(text []byte) (ref string) {
+	var lenient struct {
+		Ref jsontext.Value `json:"ref"`
+	}
+	// Whatever was read before an error counts. The ref itself must be valid, or it could name another request.
+	_ = json.Unmarshal(text, &lenient, jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
+	_ = json.Unmarshal(lenient.Ref, &ref)
+	return ref
 }
