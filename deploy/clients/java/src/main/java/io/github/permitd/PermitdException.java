@@ -57,6 +57,10 @@ public class PermitdException extends RuntimeException {
         if (cause instanceof PermitdException known) {
             return known;
         }
+        // Newer JDKs wrap the error of a response's body in an IOException.
+        if (cause.getCause() instanceof PermitdException wrapped) {
+            return wrapped;
+        }
         if (cause instanceof WebSocketHandshakeException refused) {
             return unexpected(url + ": the WebSocket upgrade", refused.getResponse(), cause);
         }
