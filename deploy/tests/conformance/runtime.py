@@ -27,6 +27,7 @@ import threading
 import time
 import urllib.request
 import uuid
+import warnings
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -38,6 +39,8 @@ URL, TOKEN, SERVER = os.environ["URL"].replace("127.0.0.1", "localhost"), os.env
 check = TestCase()
 permits, async_permits = permitd.Client(URL, token=TOKEN), permitd.AsyncClient(URL, token=TOKEN)
 logging.getLogger("permitd").addHandler(logging.NullHandler())
+# Some cases fork beside the library's thread on purpose, of which Python warns from 3.12 on.
+warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 faulthandler.register(signal.SIGQUIT)  # runtime_test.go sends it to a case that hangs
 
 

@@ -17,6 +17,7 @@ A subclass or a mock may replace acquire. So a lease here is whatever context ma
 
 import functools
 import inspect
+import sys
 import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
@@ -65,7 +66,10 @@ class _CellMethod:
 
     def __get__(self, holding: object, _class: type | None = None) -> Callable[..., Any]:
         is_exit = self._method.__name__ in ("__exit__", "__aexit__")
-        method = self._exit_with_new_cell(holding) if is_exit else self._enter_with_last_cell(holding)
+        # From Python 3.15 on, ExitStack looks on the instance, through inspect. That must count as on the class, or
+        # a direct call of __enter__ would claim the cell of an earlier push, and the two blocks would swap leases.
+        looked_up_on = None if sys._getframe(1).f_globals is vars(inspect) else holding
+        method = self._exit_with_new_cell(looked_up_on) if is_exit else self._enter_with_last_cell(looked_up_on)
         # As with any method, only a lookup on an instance binds self.
         return method if holding is None else functools.partial(method, holding)
 

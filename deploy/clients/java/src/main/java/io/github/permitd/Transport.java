@@ -7,6 +7,7 @@ import java.net.ProxySelector;
 import java.net.SocketAddress;
 import java.net.URI;
 import java.net.http.HttpClient;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.BasicFileAttributes;
@@ -46,13 +47,21 @@ final class Transport {
         String version = caVersion == null ? null : versionOf(caFile);
         if (version != null && !version.equals(caVersion)) {
             try {
-                http = newHttpClient(trusting(caFile));
-                caVersion = version;
-            } catch (IllegalArgumentException invalid) {
+                if (!isHalfWritten(caFile)) {
+                    http = newHttpClient(trusting(caFile));
+                    caVersion = version;
+                }
+            } catch (IOException | IllegalArgumentException invalid) {
                 // The file may be in the middle of being replaced.
             }
         }
         return http;
+    }
+
+    /** Newer JDKs read the whole certificates of such a file without an error, and leave out the last one. */
+    private static boolean isHalfWritten(Path pemFile) throws IOException {
+        String text = Files.readString(pemFile, StandardCharsets.ISO_8859_1);
+        return text.lastIndexOf("-----BEGIN") > text.lastIndexOf("-----END");
     }
 
     /** Returns what changes with a file's content. It is null for a missing file, and for a pipe, which could block. */
