@@ -550,10 +550,15 @@ def test_the_collector_may_release_in_a_thread_that_is_just_starting():
         permitd._log.warn("This starts a thread.")
         logged.set()
 
+    def start_a_thread():
+        logged.clear()
+        loop.call_soon_threadsafe(log)
+        check.assertTrue(logged.wait(60), "the loop and the finalizer wait for each other")
+        return len(generators)
+
     gc.callbacks.append(drop_in_the_new_thread)
     gc.set_threshold(1)
-    loop.call_soon_threadsafe(log)
-    check.assertTrue(logged.wait(60), "the loop and the finalizer wait for each other")
+    await_equal("generators", start_a_thread, 0)  # Python 3.15 does not collect in every new thread.
     await_equal("leases", held_ids, set())
     gc.callbacks.clear()
 
