@@ -83,7 +83,8 @@ type request struct {
 // event is what an actor tells of an ask.
 type event struct {
 	As string `json:"as"`
-	// Is can be waiting, unreachable, granted, consumed, succeeded, failed, stopping, lost, released, unconfirmed or closed.
+	// Is can be waiting, unreachable, granted, consumed, succeeded, failed, stopping, lost, released, unconfirmed or
+	// closed.
 	Is     string `json:"is"`
 	Ahead  int    `json:"ahead"`
 	ID     string `json:"id"`

@@ -103,7 +103,8 @@ func TestNginxPassesOnTheRefusalOfALargeUpload(t *testing.T) {
 		url := start(serve(t, "--data", inMemory, "--tokens", tokens))
 
 		for range 5 {
-			request, err := http.NewRequest(http.MethodPut, url+"/v1/policies/large", bytes.NewReader(make([]byte, 5<<20)))
+			module := bytes.NewReader(make([]byte, 5<<20))
+			request, err := http.NewRequest(http.MethodPut, url+"/v1/policies/large", module)
 			testenv.NoError(t, err)
 			request.Header.Set("Authorization", "Bearer wrong")
 			response, err := testenv.HTTP.Do(request)
