@@ -107,7 +107,7 @@ type series struct {
 
 var (
 	acquiresTotal = desc("acquires_total",
-		"Requests for permits, by outcome: granted, no_permit, cancelled, or another kind of error.",
+		"Requests for permits, by outcome: granted, no_permit, cancelled, or another kind of error. A poll that stays in the queue is not counted.",
 		"semaphore", "outcome")
 	overTotal = desc("over_limit_total",
 		"Requests that an observing semaphore would have held back, by cause: permits, budget, share (the cap of a tenant) or share_budget (the budget of a tenant).",
@@ -137,7 +137,8 @@ func New(cfg Config) *Monitor {
 		expired: map[string]int{},
 	}
 	m.totals = [2]shareTotals{newShareTotals(time.Now()), newShareTotals(time.Now())}
-	m.releases = counters("releases_total", "Leases that ended, by reason: released, expired, broken or deleted.",
+	m.releases = counters("releases_total", 
+		"Leases that ended, by reason: released, expired, broken, deleted, or uncollected if no poller came for the lease.",
 		"reason")
 	m.waits = histogram("acquire_wait_seconds", "A histogram of how long granted requests waited.")
 	m.holds = histogram("hold_seconds", "A histogram of how long leases were held.")
@@ -295,7 +296,9 @@ func (m meter) Refused(semaphore, kind string) {
 // Ended counts the end of a lease.
 func (m meter) Ended(semaphore, reason string, held time.Duration) {
 	m.releases.WithLabelValues(reason).Inc()
-	m.holds.Observe(held.Seconds())
+	if reason != engine.EndUncollected { // Nobody has held such a lease.
+		m.holds.Observe(held.Seconds())
+	}
 	if reason == rules.EndReleased {
 		return
 	}

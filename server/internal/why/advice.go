@@ -128,7 +128,7 @@ func (r *reader) offerStops(f *finding, leases []*engine.LeaseInfo, lacking int)
 	var hindrance string
 	for _, l := range leases {
 		switch {
-		case l.Age < f.sem.Definition.MinHold:
+		case l.Age < f.sem.Definition.MinHold && !l.Uncollected:
 			hindrance = "min_hold keeps each permit taken for " +
 				durationText(f.sem.Definition.MinHold) + " after its grant"
 		case l.Revoked:
@@ -185,7 +185,7 @@ func (r *reader) explainRevoked(f *finding, leases []*engine.LeaseInfo) {
 
 // explainUnconnected says which holders a revoke does not reach, such as a CI runner that ran permitd acquire and died.
 func (r *reader) explainUnconnected(f *finding, leases []*engine.LeaseInfo) {
-	leases = slices.DeleteFunc(slices.Clone(leases), func(l *engine.LeaseInfo) bool { return l.Kept })
+	leases = slices.DeleteFunc(slices.Clone(leases), func(l *engine.LeaseInfo) bool { return l.Kept || l.Uncollected })
 	if len(leases) == 0 {
 		return
 	}

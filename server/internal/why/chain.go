@@ -92,6 +92,7 @@ func (r *reader) examine(w *waiter) *finding {
 		WaitedMS: w.Waited.Milliseconds(),
 		Permits:  map[string]int{},
 		Away:     w.Away,
+		StayMS:   w.StaysFor.Milliseconds(),
 		Cause:    "other_semaphore",
 	}
 	for _, want := range w.Wants {
@@ -100,6 +101,9 @@ func (r *reader) examine(w *waiter) *finding {
 	f.say("%s has waited %s for %s.", f.Holder, durationText(w.Waited), wantsText(w.Wants))
 	if w.Promoted {
 		f.say("An operator has promoted it.")
+	}
+	if w.StaysFor > 0 {
+		f.say("Its client polls, and must ask again within %s.", durationText(w.StaysFor))
 	}
 	if w.Away && w.Promoted {
 		f.say("Its client is not connected, and its place is kept for at most %s.", durationText(semaphore.PlaceKept))
@@ -249,6 +253,7 @@ func (r *reader) explainPermits(f *finding) {
 	weight := f.Permits[f.Semaphore]
 	leases := r.collectHolders(f, anyLease)
 	f.sayFull()
+	r.explainUncollected(f, leases)
 	f.blockingLease = r.waitingHolder(f, leases, d.EnabledSlots())
 	if f.blockingLease != nil {
 		r.setNextWaiter(f, r.nestedIn(f.blockingLease))
@@ -275,6 +280,7 @@ func (r *reader) explainShareCap(f *finding) {
 	} else if d := f.sem.Definition.MinHold; d > 0 {
 		f.say("Its permits were released, but min_hold keeps each taken for %s after its grant.", durationText(d))
 	}
+	r.explainUncollected(f, leases)
 	f.blockingLease = r.waitingHolder(f, leases, f.ShareMax)
 	if f.blockingLease != nil {
 		r.setNextWaiter(f, r.nestedIn(f.blockingLease))
@@ -314,6 +320,8 @@ func (r *reader) collectHolders(f *finding, matches func(*engine.LeaseInfo) bool
 			Permits: heldOf(l, f.Semaphore).Weight,
 			AgeMS:   l.Age.Milliseconds(),
 			Revoked: l.Revoked,
+
+			Uncollected: l.Uncollected,
 		})
 	}
 	f.UsualMS = f.sem.Status.UsualHold.Milliseconds()
@@ -331,7 +339,7 @@ func heldOf(l *engine.LeaseInfo, name string) engine.Permits {
 func (r *reader) waitingHolder(f *finding, leases []*engine.LeaseInfo, capacity int) *engine.LeaseInfo {
 	var oldest *engine.LeaseInfo
 	for _, l := range slices.Backward(leases) {
-		if !l.Revoked && r.nestedIn(l) != "" {
+		if !l.Revoked && !l.Uncollected && r.nestedIn(l) != "" {
 			oldest = l
 			capacity -= heldOf(l, f.Semaphore).Weight
 		}

@@ -90,6 +90,10 @@ func (r *reader) describeHeld(text string) string {
 			held = append(held, engine.Want{Semaphore: p.Semaphore, Weight: p.Weight})
 		}
 		held = r.visible(held)
+		if len(held) > 0 && l.Uncollected {
+			return fmt.Sprintf("%s polls, and has been granted %s. It must collect that lease within %s.",
+				l.Holder.Name, wantsText(held), durationText(l.EndsIn))
+		}
 		if len(held) > 0 {
 			return fmt.Sprintf("%s does not wait. It has held %s for %s.",
 				l.Holder.Name, wantsText(held), durationText(l.Age))
@@ -105,8 +109,9 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	d, st := &sem.Definition, &sem.Status
 	f.sayPause()
 	if st.Available == 0 && d.EnabledSlots() > 0 && !d.ObserveOnly {
-		r.collectHolders(f, anyLease)
+		leases := r.collectHolders(f, anyLease)
 		f.sayFull()
+		r.explainUncollected(f, leases)
 	}
 	if st.Resting > 0 {
 		f.sayResting()

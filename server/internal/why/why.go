@@ -1,7 +1,7 @@
 // Package why explains why a request waits. It finds the requests that somebody asks about (search.go), follows each
 // from obstacle to obstacle (chain.go), chooses commands that would help (advice.go), and puts the result into words
 // (words.go). If nobody waits, it says what a request would meet (idle.go). It also says what a limit that only
-// observes would have held back (observed.go).
+// observes would have held back (observed.go), and which leases wait for a caller that polls (pollers.go).
 //
 // It only reads listings, a short page at a time, so the leader goes on granting in between. An explanation is
 // therefore no snapshot.
@@ -86,6 +86,8 @@ type Step struct {
 	Permits map[string]int `json:"permits"`
 	// True if the client has left. Its place is kept for a while, in case it asks again.
 	Away bool `json:"away,omitempty"`
+	// For a request with `stay`, the milliseconds within which its caller must ask again.
+	StayMS int64 `json:"stay_ms,omitempty"`
 
 	// The semaphore that keeps the request waiting. If your token may not read it, it is left out and the cause is
 	// `other_semaphore`.
@@ -121,6 +123,8 @@ type Holder struct {
 	Permits int    `json:"permits"`           // How many permits of the semaphore the lease holds.
 	AgeMS   int64  `json:"age_ms"`            // The milliseconds since the grant.
 	Revoked bool   `json:"revoked,omitempty"` // True if the holder was told to stop.
+	// True if the lease was granted between two polls, and its caller has not asked again yet.
+	Uncollected bool `json:"uncollected,omitempty"`
 } //	@name	whyHolder
 
 // Action is something that an operator can do about an obstacle. It is never to break a lease, which could exceed the
