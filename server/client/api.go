@@ -222,6 +222,8 @@ type LeaseInfo struct {
 	// Kept says that the lease is renewed as long as its holder is connected. It is false once a server has seen that
 	// connection end.
 	Kept bool `json:"kept,omitempty"`
+	// Uncollected says that the lease was granted between two calls with Request.Stay, and that no call has come since.
+	Uncollected bool `json:"uncollected,omitempty"`
 	// Revoked says that the holder was told to stop.
 	Revoked bool   `json:"revoked,omitempty"`
 	Share   string `json:"share,omitempty"`
@@ -312,6 +314,8 @@ type Waiter struct {
 	FirstID string `json:"first_id,omitempty"`
 	// Promoted says that an operator has moved the request to the front.
 	Promoted bool `json:"promoted,omitempty"`
+	// StayMS is set for a request with Request.Stay. Its caller must ask again within that many milliseconds.
+	StayMS int64 `json:"stay_ms,omitempty"`
 }
 
 // Waiters returns the first 1,000 requests that wait for a semaphore, by arrival and priority. With tenants, that is

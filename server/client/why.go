@@ -41,6 +41,8 @@ type WhyStep struct {
 	Permits  map[string]int `json:"permits"`
 	// Away says that the request's client is gone, and that its place is kept for a while.
 	Away bool `json:"away,omitempty"`
+	// StayMS is set for a request with Request.Stay. Its caller must ask again within that many milliseconds.
+	StayMS int64 `json:"stay_ms,omitempty"`
 
 	Obstacle
 	// Semaphore names the semaphore that keeps the request waiting, if the token may read it.
@@ -66,6 +68,8 @@ type WhyHolder struct {
 	Permits int    `json:"permits"`
 	AgeMS   int64  `json:"age_ms"`
 	Revoked bool   `json:"revoked,omitempty"`
+	// Uncollected means the same as in LeaseInfo.
+	Uncollected bool `json:"uncollected,omitempty"`
 }
 
 // WhyAction is something that an operator can do about an obstacle.

@@ -36,6 +36,9 @@ func NewAcquire() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if err := cli.CheckStay(&request); err != nil {
+				return err
+			}
 			timeout := request.Wait + cli.RequestTimeout
 			if request.SupersedeHolders {
 				// The superseded holders may keep their permits for a whole TTL, which by default is at most an hour.
@@ -53,6 +56,7 @@ func NewAcquire() *cobra.Command {
 		},
 	}
 	cli.AddRequestFlags(cmd.Flags(), &request, &attributes, 10*time.Second)
+	cli.AddStayFlag(cmd.Flags(), &request)
 	r.AddOutputFlags(cmd)
 	return cmd
 }

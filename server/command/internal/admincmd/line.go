@@ -22,9 +22,9 @@ func NewLine() *cobra.Command {
 		Long: "Lists the queue of a semaphore. " +
 			"PLACE counts by arrival, and a priority counts as an earlier arrival. Without tenants, that is the\n" +
 			"order of service. Tenants take turns, so a request can be served before earlier ones of other tenants.\n" +
-			"FROM is the caller's address. STATE is waits, or away while the caller is gone\n" +
-			"and keeps its place. WAITS_FOR is the semaphore that keeps a request waiting, " +
-			"which differs if it needs several.\n" +
+			"FROM is the caller's address. STATE is waits, or polls for a request with --stay,\n" +
+			"or away while the caller is gone and keeps its place.\n" +
+			"WAITS_FOR is the semaphore that keeps a request waiting, which differs if it needs several.\n" +
 			"permitd why ID explains its wait, permitd promote NAME ID moves it to the front,\n" +
 			"and permitd revoke NAME ID removes it. An ID works until the leader changes.",
 		Example: "  permitd line gpu",
@@ -43,6 +43,8 @@ func NewLine() *cobra.Command {
 					state := "waits"
 					if w.Away {
 						state = "away"
+					} else if w.StayMS > 0 {
+						state = "polls"
 					}
 					priority := strconv.Itoa(w.Priority)
 					if w.Promoted && cli.IsTerminal(cmd.OutOrStdout()) { // Scripts expect a number.

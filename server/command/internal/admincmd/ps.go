@@ -24,6 +24,7 @@ func NewPs() *cobra.Command {
 		Long: "Lists leases, the oldest first. " +
 			"ID is what revoke and break take, SLOTS says which permits are held, and FROM is the holder's address.\n" +
 			"ENDS_IN is the time left unless the lease is renewed. " +
+			"An uncollected lease waits for the next call of a request with --stay.\n" +
 			"TENANT, COST and the policy's REASON follow where they apply.",
 		Example: "  permitd ps gpu\n  permitd ps --older-than 1h",
 		Args:    cobra.MaximumNArgs(1),
@@ -68,6 +69,8 @@ func leaseRow(l *client.LeaseInfo, p *client.Permits) []string {
 	}
 	if l.Revoked && !l.Cooling {
 		ends += " (revoked)"
+	} else if l.Uncollected {
+		ends += " (uncollected)"
 	}
 	reason := p.PolicyReason
 	if p.PolicyFault != "" {

@@ -105,6 +105,10 @@ func printRevoked(cmd *cobra.Command, l *client.LeaseInfo, semaphore, minHold st
 		fmt.Fprintf(out, "Removed %s from the queue.\n", holder)
 		return
 	}
+	if l.Uncollected {
+		fmt.Fprintf(out, "Ended the lease of %s, who had not collected it. Its permits are free.\n", holder)
+		return
+	}
 	// Permits stay taken until min_hold has passed since their grant, even after a break.
 	minHoldTime, _ := parse.Duration(minHold) // It is 0 if there is no min_hold.
 	minHoldLeft := minHoldTime - cli.Millis(l.AgeMS)

@@ -39,6 +39,20 @@ func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]stri
 		AmountsFlag(&r.Cost))
 }
 
+// AddStayFlag adds --stay, for the commands that a script may call again and again.
+func AddStayFlag(flags *pflag.FlagSet, r *client.Request) {
+	flags.DurationVar(&r.Stay, "stay", 0,
+		"after --wait, stay in the queue this long; ask again with the same --key within that time to get your turn")
+}
+
+// CheckStay refuses --stay without --key. A key that the command makes up would differ in each call.
+func CheckStay(r *client.Request) error {
+	if r.Stay > 0 && r.Key == "" {
+		return errors.New("--stay needs a --key that is the same in each call, such as the id of your job")
+	}
+	return nil
+}
+
 // AmountsFlag returns the setter of a flag that adds BUDGET=AMOUNT pairs, separated by commas, to a map.
 func AmountsFlag(amounts *map[string]int64) func(string) error {
 	return func(pairs string) error {

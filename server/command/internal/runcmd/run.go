@@ -93,7 +93,8 @@ The exit code is that of the command, or
   127  the command was not found`,
 		Example: `  permitd run exports --limit 5 -- ./export.sh
   permitd run gpu=2 --limit 8 -c 'CUDA_VISIBLE_DEVICES=$PERMITD_SLOTS python train.py'
-  permitd run backup --limit 1 --wait 0 -q -- backup /srv || echo "another one runs"`,
+  permitd run backup --limit 1 --wait 0 -q -- backup /srv || echo "another one runs"
+  permitd run db --key job-7 --wait 0 --stay 2m --ttl 10m -- ./migrate.sh`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			names, command, err := r.splitArgs(args, cmd.ArgsLenAtDash())
 			if err != nil {
@@ -126,6 +127,7 @@ The exit code is that of the command, or
 func (r *runOptions) addFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	cli.AddRequestFlags(flags, &r.request, &r.attrs, 24*time.Hour)
+	cli.AddStayFlag(flags, &r.request)
 	flags.Lookup("key").Usage = "name of this job, so that a restarted run takes over from one that has died"
 	flags.FuncP("shell", "c",
 		"a `command` for /bin/sh, in place of the command after --",
@@ -183,7 +185,7 @@ func (r *runOptions) splitArgs(args []string, dash int) (names, command []string
 	return names, command, nil
 }
 
-// validate checks the flags that only run has.
+// validate checks the flags that the server cannot check.
 func (r *runOptions) validate() error {
 	if r.onLost != "term" && r.onLost != "kill" && r.onLost != "ignore" {
 		return errors.New("--on-lost must be term, kill or ignore")
@@ -200,7 +202,7 @@ func (r *runOptions) validate() error {
 	if r.reentrant && len(r.request.Cost) > 0 {
 		return errors.New("--reentrant does not go with --cost, because a run that shares permits pays nothing")
 	}
-	return nil
+	return cli.CheckStay(&r.request)
 }
 
 // run checks the command line, and then runs the job under a new lease or under that of an outer run.
