@@ -132,7 +132,9 @@ export const showLease = lease => ask({
       User: lease.principal,
       From: lease.address,
       Granted: html`<${Since} at=${heldSince(lease)} ago=" ago" />`,
-      State: lease.cooling ? "released, and kept by min_hold" : lease.revoked && "revoked",
+      State: lease.cooling ? "released, and kept by min_hold"
+        : lease.uncollected ? "uncollected: its client polls, and has not asked again yet"
+        : lease.revoked && "revoked",
       Tenant: lease.share,
       Id: html`<span class="mono">${lease.id}</span>`,
       Fence: html`<span class="mono">${lease.fence}</span>`,

@@ -71,6 +71,9 @@ function merge(old, m) {
 export const waitingSince = semaphore => semaphore.told - semaphore.status.oldest_wait_ms
 export const heldSince = lease => lease.told - lease.age_ms
 
+/** @type {(lease: {revoked?: boolean, uncollected?: boolean}) => string} the words after "ends in 5 s" */
+export const endsUnless = ({revoked, uncollected}) => revoked ? "at the latest" : `unless it is ${uncollected ? "collected" : "renewed"}`
+
 export const permitsOf = (lease, semaphore) => lease.permits.find(p => p.semaphore === semaphore)
 
 // at is the path of a semaphore or policy. Its name stands in the query: some proxies decode those in paths, and browsers take .. away.

@@ -37,6 +37,7 @@ function Holds({lease}) {
  * @param {{lease: any}} props
  */
 function AfterRevoke({lease}) {
+  if (lease.uncollected) return html`<p>It polls, and has not collected this lease yet. So nobody has to stop, and the permits are free immediately.</p>`
   if (lease.kept) return html`<p>It is told to stop. The permits are free when it has released them, or when its TTL ends.</p>`
   const end = lease.ends_in_ms === undefined ? "after the semaphore's TTL" : html`in <${Until} at=${lease.told + lease.ends_in_ms} />`
   return html`<p>No connection keeps this lease, so the holder learns of a revoke only when it renews. The permits are free ${end} at the latest.
@@ -52,8 +53,8 @@ export const revokeLease = (lease, name) => ask({
   title: "Revoke this lease?",
   body: html`<p><${Holds} lease=${lease} /></p><${AfterRevoke} lease=${lease} />
     <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200" />
-    <button type="button" class="link bad" onClick=${e => breakLease(lease, name, e.target.form.reason.value)}>
-      Break it at once instead…</button>`,
+    ${!lease.uncollected && html`<button type="button" class="link bad" onClick=${e => breakLease(lease, name, e.target.form.reason.value)}>
+      Break it at once instead…</button>`}`,
   verb: "Revoke the lease",
   run: ({reason}) => api("POST", path(name, `/leases/${lease.id}/revoke`), {reason}),
 })

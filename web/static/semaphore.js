@@ -5,7 +5,7 @@ import {toDecisions} from "./decisions.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
 import {Budgets, limitOf, lowestBudget, NamedSlots, Observed, whyWaiting} from "./limits.js"
-import {api, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
+import {api, endsUnless, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
 import {formatFor, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
 import {link, route} from "./route.js"
@@ -158,7 +158,7 @@ function NextEnd({leases, all}) {
   if (leases.every(l => l.kept)) return "The leases renew while their holders are connected."
   const end = l => l.told + l.ends_in_ms
   const [next] = leases.filter(l => !l.kept && l.ends_in_ms !== undefined).sort((a, b) => end(a) - end(b))
-  return next && html`The next lease ends in <${Until} at=${end(next)} /> ${next.revoked ? "at the latest" : "unless it is renewed"}.`
+  return next && html`The next lease ends in <${Until} at=${end(next)} /> ${endsUnless(next)}.`
 }
 
 /**
@@ -200,8 +200,9 @@ function Slots({of, n}) {
 const SlotNumbers = ({n}) => html`<span class="numbers" aria-label="Slots">
   ${Array.from({length: n}, (_, i) => html`<span>${n > 10 && i % 2 ? "" : i}</span>`)}</span>`
 
-/** @type {(of: {share?: string, revoked?: boolean, over_limit?: boolean}) => unknown} what stands behind the name of a holder or waiter */
-export const badges = ({share, revoked, over_limit: over}) => html`${share && html` <span class="shadow" title="Its tenant"><${Name} of=${share} /></span>`}
+/** @type {(of: {share?: string, revoked?: boolean, uncollected?: boolean, over_limit?: boolean}) => unknown} what stands behind the name of a holder or waiter */
+export const badges = ({share, revoked, uncollected, over_limit: over}) => html`${share && html` <span class="shadow" title="Its tenant"><${Name} of=${share} /></span>`}
+  ${uncollected && html` <span class="shadow" title="Its client polls, and has not asked again yet">uncollected</span>`}
   ${revoked && html` <span class="shadow">revoked</span>`}${over && html` <span class="shadow">over the limit</span>`}`
 
 const holderColumns = (name, n, named, usual, heldLong, mayBreak) => [
@@ -250,6 +251,7 @@ const lineColumns = (name, numbered) => [
     title: "Waiter", class: "name at-1",
     cell: w => html`<${Opens} holder=${w.holder} onClick=${() => showWaiter(w, name)} />${badges(w)}
       ${w.away && html` <span class="shadow" title="The client is gone; its place is kept">away</span>`}
+      ${w.stay_ms && html` <span class="shadow" title="The client asks from time to time, and is served in its turn">polls</span>`}
       ${w.promoted && html` <span class="shadow" title="An operator has moved it to the front">promoted</span>`}`,
   },
   ...numbered ? [{title: "Place", cell: w => w.ahead + 1}] : [],

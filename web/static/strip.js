@@ -1,7 +1,7 @@
 // Permits as marks: held, cooling, free, and over the limit. Each kind is one path, however many permits there are.
 import {signal} from "@preact/signals"
 import {useEffect} from "preact/hooks"
-import {api, at, permitsOf} from "./live.js"
+import {api, at, endsUnless, permitsOf} from "./live.js"
 import {grantRates, isRateLimit, limitMax} from "./rates.js"
 import {count, html, Name, span} from "./ui.js"
 
@@ -77,7 +77,7 @@ export function Tip() {
   return html`<div class="tip" role="tooltip" style=${{left: x + "px", top: y + "px"}}>
     <strong>Slot ${label}</strong> <${Name} of=${lease.holder} /><br />
     held ${span(lease.age_ms)}${lease.kept ? ", renews while its holder is connected"
-      : lease.ends_in_ms !== undefined && `, ends in ${span(lease.ends_in_ms)} ${lease.revoked ? "at the latest" : "unless it is renewed"}`}
+      : lease.ends_in_ms !== undefined && `, ends in ${span(lease.ends_in_ms)} ${endsUnless(lease)}`}
   </div>`
 }
 

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // big-job needs three GPUs and the licence, which is taken. Its reservation makes my-job wait until it is removed.
@@ -166,4 +168,29 @@ func TestAnOperatorPromotesAWaiterAndTopsUpQuotas(t *testing.T) {
 	v.click("Cancel")
 	v.click("Events")
 	v.waitForText("moved hotfix to the front of the queue", "outage", `tokens of the tenant "acme": +50000`)
+}
+
+// nightly has an uncollected lease, and weekly polls behind it. Revoking that lease gives weekly its turn at once.
+func TestAnOperatorTellsPollersAndUncollectedLeasesFromOthers(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	lease := leaseIn(s.mustRequest("POST", "semaphores/db/acquire", "limit=1&ttl=10m"))
+	for _, job := range []string{"nightly", "weekly"} {
+		form := strings.NewReader("wait=0&stay=10m&ttl=10m&key=" + job + "&holder=" + job)
+		response, err := testenv.HTTP.Post(s.url+"/v1/semaphores/db/acquire", "application/x-www-form-urlencoded", form)
+		testenv.NoError(t, err)
+		testenv.NoError(t, response.Body.Close())
+	}
+	s.mustRequest("POST", "release", "lease="+lease)
+
+	v := openTab(t, s.url+"/#/semaphores/db")
+	v.waitUntil(`/nightly\s*uncollected/.test(document.querySelector("[aria-label=Holders] tbody")?.innerText)`)
+	v.waitUntil(`/weekly\s*polls/.test(document.querySelector("[aria-label=Queue] tbody")?.innerText)`)
+	v.pictures("pollers")
+	v.click("Revoke…")
+	v.waitForText("has not collected this lease yet")
+	v.typeInto("reason", "wrong day")
+	v.pictures("revoke-uncollected")
+	v.click("Revoke the lease")
+	v.waitUntil(`/weekly\s*uncollected/.test(document.querySelector("[aria-label=Holders] tbody")?.innerText)`)
 }
