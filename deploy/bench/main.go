@@ -73,6 +73,7 @@ var rows = slices.Concat([]row{
 	{"idle", "memory of 10,000 idle connections with a lease each", (*bench).idle},
 	{"held", "memory of 100,000 leases, lease channel", (*bench).leaseMemory},
 	{"queued", "memory of 100,000 waiters, lease channel", (*bench).waiterMemory},
+	{"absent", "10,000 pollers between two calls, REST", (*bench).absentPollers},
 	{"policy", "a numeric policy, a call", (*bench).policy},
 	{"steps", "a numeric policy, each further step of a list", (*bench).furtherStep},
 	{"proxy", "latency that permitd proxy adds to a lone request, p50", func(b *bench) { b.proxyLatency() }},

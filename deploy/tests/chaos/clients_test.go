@@ -34,7 +34,7 @@ func (w *world) work(ctx context.Context, rng *rand.Rand, id int) {
 		if rng.IntN(20) == 0 {
 			hold = randomDuration(rng, 2*ttlMin) // Such a long hold needs renewals.
 		}
-		take := w.overREST
+		var take takeFunc = w.overREST
 		isStrict := name == strict
 		if isStrict || rng.IntN(2) == 0 {
 			take = w.overChannel
@@ -47,12 +47,45 @@ func (w *world) work(ctx context.Context, rng *rand.Rand, id int) {
 			request.TTL = time.Hour
 			request.Timeout = randomDuration(rng, 2*waitMax)
 		}
+		// A leader of release 0.15 takes a collection for a takeover, which no cancel undoes. That would strand a strict
+		// lease.
+		mayPoll := request.Key != "" && !(isStrict && *mixed)
+		if mayPoll && rng.IntN(2) == 0 {
+			take = w.polling(take)
+		}
 		if err := take(rng, l, request, hold); err != nil {
 			if isStrict && (errors.Is(err, client.ErrSuperseded) || errorKind(err) == "lost: moved") {
 				w.t.Errorf("a late attempt harmed a live request of client %d: %v", id, err)
 			}
 			w.history.fail(errorKind(err))
 			time.Sleep(randomDuration(rng, 50*time.Millisecond))
+		}
+	}
+}
+
+// takeFunc asks for a lease, works under it for the time hold, and adds it to the history.
+type takeFunc func(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error
+
+// polling returns a takeFunc that calls take again and again with a Stay, each time at any replica. Some polls leave out
+// their place, and some pollers never come back.
+func (w *world) polling(take takeFunc) takeFunc {
+	return func(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error {
+		request.Stay = time.Second
+		if rng.IntN(4) > 0 {
+			request.Wait = client.NoWait
+		}
+		for {
+			err := take(rng, l, request, hold)
+			p, refused := errors.AsType[*client.Problem](err)
+			if !refused || !p.Is(client.ErrNoPermit) || rng.IntN(20) == 0 {
+				return err
+			}
+			w.history.fail("poll")
+			request.Place = ""
+			if rng.IntN(4) > 0 {
+				request.Place = p.Place
+			}
+			time.Sleep(randomDuration(rng, request.Stay/4))
 		}
 	}
 }
