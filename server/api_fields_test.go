@@ -54,6 +54,14 @@ func fieldSamples(place string) map[string]fieldSample {
 			inGo:   &client.Request{Wait: 10 * time.Minute},
 			effect: func(a *acquire) { a.Wait = 10 * time.Minute },
 		},
+		"stay": {
+			json: message{"key": "k", "stay": "7s"},
+			inGo: &client.Request{Key: "k", Stay: 7 * time.Second},
+			effect: func(a *acquire) {
+				a.Key = "k"
+				a.Stay = 7 * time.Second
+			},
+		},
 		"ttl": {
 			json:   message{"ttl": "7s"},
 			inGo:   &client.Request{TTL: 7 * time.Second},
@@ -210,6 +218,9 @@ func (p *fieldProbe) check(
 	t *testing.T, way, field string, send func(fieldSample) (answer any), ignored ...cmp.Option,
 ) {
 	t.Helper()
+	if field == "stay" && strings.HasPrefix(strings.ToLower(way), "consume") { // A consume refuses that field.
+		return
+	}
 	what := field + " in " + way
 	sample, ok := p.samples[field]
 	if !ok {

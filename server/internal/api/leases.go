@@ -203,6 +203,8 @@ type LeaseInfo struct {
 	Cooling bool `json:"cooling,omitempty"`
 	// True if an open connection keeps the lease alive. It stays true if the server of that connection has crashed.
 	Kept bool `json:"kept,omitempty"`
+	// True if the lease was granted between two polls, and its caller has not asked again yet.
+	Uncollected bool `json:"uncollected,omitempty"`
 	// True if the holder was told to stop. The lease is no longer renewed.
 	Revoked bool `json:"revoked,omitempty"`
 	// The tenant, if the semaphore has `share_by`.
@@ -229,6 +231,8 @@ func LeaseInfoOf(l *engine.LeaseInfo, who *auth.Principal) LeaseInfo {
 		Kept:      l.Kept && !l.Final && !l.Cooling && !l.Disconnected,
 		Revoked:   l.Revoked,
 		OverLimit: l.OverLimit,
+
+		Uncollected: l.Uncollected,
 	}
 	for i, p := range l.Permits {
 		result.Share = cmp.Or(result.Share, p.Share)
@@ -266,6 +270,8 @@ type WaiterInfo struct {
 	WaitedMS int64 `json:"waited_ms"`
 	// True if the client has left. Its place is kept for a while, in case it asks again.
 	Away bool `json:"away,omitempty"`
+	// For a request with `stay`, the milliseconds within which its caller must ask again.
+	StayMS int64 `json:"stay_ms,omitempty"`
 	// The tenant, if the semaphore has `share_by`.
 	Share string `json:"share,omitempty"`
 	// What the request will take from each budget.
@@ -294,6 +300,7 @@ func WaiterInfoOf(waiter *engine.WaiterInfo, ahead int) WaiterInfo {
 		Promoted:         waiter.Promoted,
 		WaitedMS:         waiter.Waited.Milliseconds(),
 		Away:             waiter.Away,
+		StayMS:           (waiter.StaysFor + time.Millisecond - 1).Milliseconds(),
 		Share:            waiter.Share,
 		Cost:             waiter.Cost,
 		BlockedAt:        waiter.BlockedAt,

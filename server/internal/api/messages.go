@@ -46,7 +46,7 @@ const (
 // Features are what the welcome message announces. A server refuses fields that it does not know, so a client sends
 // nested_in, for example, only if that feature is listed.
 var Features = []string{
-	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished",
+	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay",
 }
 
 // SemaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
@@ -133,8 +133,8 @@ type (
 		Scopes []string `json:"scopes"`
 		// If the server is silent for more milliseconds than this, the connection is broken.
 		AliveMS int64 `json:"alive_ms"`
-		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call` and
-		// `unfinished` the server supports.
+		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call`,
+		// `unfinished` and `stay` the server supports.
 		Features []string `json:"features"`
 		DeprecatedWelcome
 	}

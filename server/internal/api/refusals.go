@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // This file says why a request waits or was refused, and what its caller can do. CONTRIBUTING.md has the rules for
@@ -60,6 +61,7 @@ func NoPermit(r *engine.Refusal) *Problem {
 		Waiting:      r.Waiting,
 		Ahead:        r.Ahead,
 		RetryAfterMS: r.RetryAfter.Milliseconds(),
+		StayMS:       r.Stay.Milliseconds(),
 		Estimate:     estimateOf(r.Estimate),
 	}
 	if h := r.HeldBy; h != nil {
@@ -75,6 +77,9 @@ type Busy struct {
 	Waiting      int   `json:"waiting"`        // With `no_permit`, how many requests wait.
 	Ahead        int   `json:"ahead"`          // With `no_permit`, how many requests were ahead of yours.
 	RetryAfterMS int64 `json:"retry_after_ms"` // With `no_permit`, after how many milliseconds you should try again.
+	// With `no_permit`, the milliseconds within which you must ask again with the same `key`. It is left out if you sent
+	// no `stay`, or if the leader runs a release before 0.16, which ignores `stay`.
+	StayMS int64 `json:"stay_ms,omitempty"`
 	// With `no_permit`, the oldest lease that was in the way. It is left out unless your token may list the
 	// semaphore's leases. It is also left out for `consume`, and if no held lease was the cause.
 	HeldBy *HeldBy `json:"held_by,omitempty"`
@@ -169,9 +174,18 @@ func explainBudget(o rules.Obstacle, waitWords string) string {
 
 func timeLeft(o rules.Obstacle) Duration { return Duration(max(time.Second, o.For.Round(time.Second))) }
 
-// RetryAfter returns the seconds for the header Retry-After, or 0 if waiting does not help. Unless the right time is
-// known, the result has jitter, so that not all clients come back at once.
+// RetryAfter returns the seconds for the header Retry-After, or 0 if there is to be none. For a poller it is at most
+// half of the stay, so that following it cannot cost the place in the queue.
 func (p *Problem) RetryAfter() int {
+	if p.Busy != nil && p.StayMS > 0 {
+		return min(p.secondsToWait(), int(p.StayMS/2/1000))
+	}
+	return p.secondsToWait()
+}
+
+// secondsToWait returns when to try again, or 0 if waiting does not help. Unless the right time is known, the result
+// has jitter, so that not all clients come back at once.
+func (p *Problem) secondsToWait() int {
 	const least, most = time.Second, 30 * time.Second
 	// releaseGuessMax is the longest wait that the engine advises when it can only guess the time of a release. So a
 	// longer wait is one that no release can shorten, as with min_hold or an empty budget.
@@ -209,6 +223,10 @@ const quotaWaitMax = 32 * 24 * time.Hour
 // refusalAdvice returns the last clause of the error no_permit. A busy server refuses many requests, so the texts are
 // constants, except during a pause.
 func refusalAdvice(r *engine.Refusal) string {
+	if r.Stay > 0 {
+		return fmt.Sprintf("yours stays in the queue with %d ahead: ask again with the same key within %s",
+			r.Ahead, parse.FormatDuration(r.Stay))
+	}
 	o := r.Obstacle
 	cause := cmp.Or(o.Cause, rules.CausePermits)
 	switch {

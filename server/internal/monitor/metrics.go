@@ -137,7 +137,7 @@ func New(cfg Config) *Monitor {
 		expired: map[string]int{},
 	}
 	m.totals = [2]shareTotals{newShareTotals(time.Now()), newShareTotals(time.Now())}
-	m.releases = counters("releases_total", 
+	m.releases = counters("releases_total",
 		"Leases that ended, by reason: released, expired, broken, deleted, or uncollected if no poller came for the lease.",
 		"reason")
 	m.waits = histogram("acquire_wait_seconds", "A histogram of how long granted requests waited.")

@@ -31,6 +31,7 @@ func (ts *Topics) digestOf(v *engine.View, term int64) uint64 {
 	}
 	for _, w := range v.Waiters {
 		w.Waited = 0
+		w.StaysFor = min(1, w.StaysFor)
 		sum = hashDeep(sum, reflect.ValueOf(w))
 	}
 	sem := v.Semaphore

@@ -31,15 +31,15 @@ func TestTimeAloneChangesNoDigest(t *testing.T) {
 		testenv.NoError(t, err)
 		_, _, err = e.PutTemplate(t.Context(), "d*", template, engine.Condition{}, "")
 		testenv.NoError(t, err)
-		for range 2 {
-			e.Ask(engine.Acquire{
-				Wants:      []engine.Want{{Semaphore: "db", Permits: 1}},
-				Wait:       time.Minute,
-				Cost:       map[string]int64{"tokens": 1},
-				Attributes: map[string]string{"tenant": "acme"},
-			}, "", false, func(engine.Event) {})
+		holder, waiter := engine.Acquire{}, engine.Acquire{Wait: time.Minute}
+		poller := engine.Acquire{Key: "job", Stay: 30 * time.Second}
+		for _, a := range []engine.Acquire{holder, waiter, poller} {
+			a.Wants = []engine.Want{{Semaphore: "db", Permits: 1}}
+			a.Cost = map[string]int64{"tokens": 1}
+			a.Attributes = map[string]string{"tenant": "acme"}
+			e.Ask(a, "", false, func(engine.Event) {})
 		}
-		testenv.AwaitEqual(t, "the holders and waiters of db", [2]int{1, 1}, func() [2]int {
+		testenv.AwaitEqual(t, "the holders and waiters of db", [2]int{1, 2}, func() [2]int {
 			found, _ := e.Semaphore(t.Context(), "db")
 			return [2]int{found.Status.Leases, found.Status.Waiting}
 		})

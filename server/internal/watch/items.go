@@ -126,6 +126,7 @@ func (v semaphoreView) items(readAt time.Time) []*topicItem {
 	for _, w := range v.Waiters {
 		value := queuedWaiter{w, &v.Semaphore.Definition.Limits}
 		w.WaitedMS = 0
+		w.StayMS = min(1, w.StayMS)
 		w.DeprecatedWaiter = api.DeprecatedWaiter{}
 		items = append(items, &topicItem{key: w.ID, value: value, stable: w})
 	}
