@@ -34,6 +34,12 @@ export interface Request {
   /** How long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter. */
   wait?: Duration
   /**
+   * For callers that poll. After no_permit, the request stays in line this long and can be granted, and the next call with the same key gets
+   * the lease. It needs a key, and is from 1s to 10m and at most the ttl. With a timeout, wait is cut to nine tenths of it. With a server or
+   * leader before 0.16, the client warns and goes on without it. consume refuses it. Default: 0.
+   */
+  stay?: Duration
+  /**
    * Bounds the whole call, connecting included. Default: none. The error has the kind no_permit if a server has the request in its
    * queue by then, or that of a refusal which was being retried; otherwise isUnavailable is true of it. A grant that comes later is given back.
    */
@@ -224,6 +230,8 @@ export class Problem extends Error {
   budgets?: Record<string, Balance>
   /** Of no_permit: the oldest lease in the way, if the server named one. The token needs the scope read. */
   held_by?: HeldBy
+  /** Of no_permit with the option stay: ask again within this many milliseconds. Missing if the server or its leader is too old. */
+  stay_ms?: number
   [field: string]: unknown
 }
 

@@ -111,6 +111,7 @@ func (p probe) request() client.Request {
 		"priority":       {Priority: number},
 		"wait":           {Wait: p.duration()},
 		"ttl":            {TTL: p.duration()},
+		"stay":           {Stay: p.duration()},
 		"timeout":        {Timeout: p.duration()},
 		"stop_grace":     {StopGrace: p.duration()},
 	}[p.Field]

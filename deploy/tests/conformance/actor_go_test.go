@@ -138,6 +138,7 @@ func (r request) forGo() client.Request {
 		Limit: r.Limit, Key: r.Key, Attributes: r.Attributes, Cost: r.Cost,
 		Supersede: r.Supersede, SupersedeHolders: r.SupersedeHolders, ReleaseOnDisconnect: r.ReleaseOnDisconnect,
 		Wait:    cmp.Or(duration(r.Wait, "24h"), client.NoWait),
+		Stay:    duration(r.Stay, "0"),
 		TTL:     duration(r.TTL, "0"),
 		Timeout: duration(r.Timeout, "0"),
 	}

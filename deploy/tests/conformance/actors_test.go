@@ -68,6 +68,7 @@ type request struct {
 	Permits    string            `json:"permits,omitempty"`
 	Limit      int               `json:"limit,omitempty"`
 	Wait       string            `json:"wait,omitempty"`
+	Stay       string            `json:"stay,omitempty"`
 	TTL        string            `json:"ttl,omitempty"`
 	Key        string            `json:"key,omitempty"`
 	Attributes map[string]string `json:"attributes,omitempty"`

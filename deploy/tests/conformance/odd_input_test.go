@@ -65,7 +65,7 @@ var (
 	requestTexts = []string{
 		"semaphore", "holder", "key", "place", "supersede", "attribute_name", "attribute", "also_name", "cost_name",
 	}
-	requestNumbers = []string{"permits", "limit", "priority", "also", "cost", "wait", "ttl", "timeout"}
+	requestNumbers = []string{"permits", "limit", "priority", "also", "cost", "wait", "stay", "ttl", "timeout"}
 )
 
 var oddCalls = []oddCall{
@@ -207,7 +207,7 @@ func (k *ask) isUndisturbedBy(p probe) {
 // at its clock before the answer arrives, so the link is slow.
 func surviveOddDurations(t *testing.T, a *actor) {
 	a.connect("anna", startForProbes(t).link(200*time.Millisecond).url, "")
-	durations := []string{"wait", "ttl", "timeout", "stop_grace", "lease_time"}
+	durations := []string{"wait", "stay", "ttl", "timeout", "stop_grace", "lease_time"}
 	probes := slices.DeleteFunc(probesOf(t), func(p probe) bool {
 		return p.Number == "" || !slices.Contains(durations, p.Field)
 	})

@@ -64,6 +64,7 @@ final class Actor {
             String supersede,
             boolean supersedeHolders,
             @SerializedName("wait") String maxWait,
+            String stay,
             String timeout,
             boolean releaseOnDisconnect,
             String key) {}
@@ -288,6 +289,7 @@ final class Actor {
         Request r = o.permits == null ? Request.permits(1) : Request.allFree();
         r = o.limit == 0 ? r : r.limit(o.limit);
         r = o.maxWait == null ? r : r.maxWait(duration(o.maxWait));
+        r = o.stay == null ? r : r.stay(duration(o.stay));
         r = o.timeout == null ? r : r.timeout(duration(o.timeout));
         r = o.releaseOnDisconnect ? r.releaseOnDisconnect() : r;
         r = o.key == null ? r : r.key(o.key);

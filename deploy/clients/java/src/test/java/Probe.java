@@ -43,6 +43,7 @@ record Probe(String call, String field, String value, String number) {
             case "priority" -> one.priority(count());
             case "wait" -> one.maxWait(duration());
             case "ttl" -> one.ttl(duration());
+            case "stay" -> one.stay(duration());
             case "timeout" -> one.timeout(duration());
             case "lease_time" -> one.leaseTime(duration());
             default -> throw new AssertionError(field);

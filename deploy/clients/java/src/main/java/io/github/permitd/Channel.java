@@ -366,6 +366,10 @@ final class Channel implements Liveness.Traffic {
     }
 
     /** Returns the optional parts of the protocol that the server has named in its welcome. */
+    Warnings warnings() {
+        return warnings;
+    }
+
     List<String> features() {
         return features;
     }

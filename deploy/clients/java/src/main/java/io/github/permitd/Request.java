@@ -1,7 +1,9 @@
 package io.github.permitd;
 
 import java.time.Duration;
+import java.util.Collections;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.TimeUnit;
@@ -11,6 +13,7 @@ import java.util.function.Consumer;
 public final class Request {
     private static final Duration MAX_WAIT = Duration.ofHours(24);
     private static final long MAX_AMOUNT = 1L << 53;
+    private static final String NO_STAY = "0ms";
 
     /** The options by their names in the protocol. {@link #message} takes out "also", "timeout" and "leaseTime". */
     private final Map<String, Object> fields;
@@ -46,6 +49,18 @@ public final class Request {
     public Request maxWait(Duration wait) {
         Duration capped = wait.compareTo(MAX_WAIT) > 0 ? MAX_WAIT : wait;
         return new Request(fields, wait.isNegative() ? Duration.ZERO : capped, listener);
+    }
+
+    /**
+     * Keeps the request in the queue this long after no_permit, for callers that poll. It can be granted meanwhile, and
+     * the next call with the same {@link #key} gets the lease. The stay needs a key, and is from 1 s to 10 minutes and
+     * at most the TTL. With a {@link #timeout}, the wait is cut to nine tenths of it. With a server or leader before
+     * 0.16, the client logs a warning and goes on without it. A consume refuses it. Default: zero.
+     *
+     * @throws IllegalArgumentException if stay is negative
+     */
+    public Request stay(Duration stay) {
+        return with("stay", Message.duration(stay));
     }
 
     /**
@@ -165,7 +180,16 @@ public final class Request {
     }
 
     Duration waitOf(boolean consumes) {
-        return Objects.requireNonNullElse(maxWait, consumes ? Duration.ZERO : MAX_WAIT);
+        Duration wait = Objects.requireNonNullElse(maxWait, consumes ? Duration.ZERO : MAX_WAIT);
+        if (stays() && fields.get("timeout") instanceof Duration timeout) {
+            // The server must end the wait, because a timeout cancels the request.
+            return Collections.min(List.of(wait, timeout.minus(timeout.dividedBy(10))));
+        }
+        return wait;
+    }
+
+    boolean stays() {
+        return !fields.getOrDefault("stay", NO_STAY).equals(NO_STAY);
     }
 
     Consumer<Waiting> listener() {
@@ -199,6 +223,7 @@ public final class Request {
         }
         message.remove("timeout");
         message.remove("leaseTime");
+        message.remove("stay", NO_STAY);
         message.putIfAbsent("grace", Grant.GRACE);
         Message.checkSendable(message);
         return message;

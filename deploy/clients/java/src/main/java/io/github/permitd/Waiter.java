@@ -31,6 +31,9 @@ final class Waiter<R> {
     /** A waiter with a place in the queue gives a new server this long, since a new leader keeps that place for 4 s. */
     private static final double PATIENCE_MS = 2500;
 
+    private static final String STAY_IGNORED = "stay is ignored, because the server or its leader runs a release"
+            + " before 0.16; the request is not served between calls";
+
     /** The states follow each other in this order, and any may be skipped. A failed attempt leads back to the first. */
     private enum State {
         /** No attempt is under way. The waiter needs a connection, or waits for retryAt. */
@@ -147,6 +150,10 @@ final class Waiter<R> {
         if (!channel.features().contains("budgets")) {
             message.remove("cost");
         }
+        if (request.stays() && !channel.features().contains("stay")) {
+            channel.warnings().logOnce(STAY_IGNORED);
+            message.remove("stay");
+        }
         message.putAll(call.nextAttempt(channel.features()));
         refToCancel = channel.exchanges().send(consumes() ? "consume" : "acquire", message, patience(), this::answered);
     }
@@ -190,6 +197,9 @@ final class Waiter<R> {
     }
 
     private void refused(Message refusal) {
+        if (request.stays() && refusal.text("kind").equals("no_permit") && !refusal.has("stay_ms")) {
+            channel.warnings().logOnce(STAY_IGNORED);
+        }
         // After any other refusal, an earlier attempt may have been granted, or may still arrive.
         if (refusal.text("kind").equals("no_permit") || !call.wasRepeated()) {
             refToCancel = null;
