@@ -47,8 +47,8 @@ func (w *world) work(ctx context.Context, rng *rand.Rand, id int) {
 			request.TTL = time.Hour
 			request.Timeout = randomDuration(rng, 2*waitMax)
 		}
-		// A leader of release 0.15 takes a collection for a takeover, which no cancel undoes. That would strand a strict
-		// lease.
+		// A leader of release 0.15 takes a collection for a takeover, which no cancel undoes. That would strand a
+		// strict lease.
 		mayPoll := request.Key != "" && !(isStrict && *mixed)
 		if mayPoll && rng.IntN(2) == 0 {
 			take = w.polling(take)
@@ -66,8 +66,8 @@ func (w *world) work(ctx context.Context, rng *rand.Rand, id int) {
 // takeFunc asks for a lease, works under it for the time hold, and adds it to the history.
 type takeFunc func(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error
 
-// polling returns a takeFunc that calls take again and again with a Stay, each time at any replica. Some polls leave out
-// their place, and some pollers never come back.
+// polling returns a takeFunc that calls take again and again with a Stay, each time at any replica. Some polls leave
+// out their place, and some pollers never come back.
 func (w *world) polling(take takeFunc) takeFunc {
 	return func(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error {
 		request.Stay = time.Second

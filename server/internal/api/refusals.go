@@ -77,8 +77,8 @@ type Busy struct {
 	Waiting      int   `json:"waiting"`        // With `no_permit`, how many requests wait.
 	Ahead        int   `json:"ahead"`          // With `no_permit`, how many requests were ahead of yours.
 	RetryAfterMS int64 `json:"retry_after_ms"` // With `no_permit`, after how many milliseconds you should try again.
-	// With `no_permit`, the milliseconds within which you must ask again with the same `key`. It is left out if you sent
-	// no `stay`, or if the leader runs a release before 0.16, which ignores `stay`.
+	// With `no_permit`, the milliseconds within which you must ask again with the same `key`. It is left out if you
+	// sent no `stay`, or if the leader runs a release before 0.16, which ignores `stay`.
 	StayMS int64 `json:"stay_ms,omitempty"`
 	// With `no_permit`, the oldest lease that was in the way. It is left out unless your token may list the
 	// semaphore's leases. It is also left out for `consume`, and if no held lease was the cause.

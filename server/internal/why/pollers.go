@@ -24,8 +24,8 @@ func (r *reader) explainUncollected(f *finding, leases []*engine.LeaseInfo) {
 }
 
 // explainChangingKeys points out a holder that seems to send a new key with each poll. Each of those polls is a request
-// of its own, whose lease blocks permits until its stay is over. The sign is an uncollected lease, and further leases or
-// requests of the same holder, none of which was asked for twice.
+// of its own, whose lease blocks permits until its stay is over. The sign is an uncollected lease, and further leases
+// or requests of the same holder, none of which was asked for twice.
 func (r *reader) explainChangingKeys(f *finding, uncollected []*engine.LeaseInfo) {
 	askedOnce := map[program]int{}
 	for _, l := range uncollected {

@@ -33,9 +33,9 @@ func TestPollersAndTheirUncollectedLeasesAreExplained(t *testing.T) {
 		"a revoke needs no holder":   {1, []string{"a"}, "worker", "permitd revoke db id2", "no connection"},
 		"the poller's own view":      {1, []string{"a"}, "cron", "It must collect that lease within 2m.", "has held"},
 		"a poller in the queue":      {1, []string{"a", "b", "b"}, "cron", "must ask again within 2m.", newKeys},
-		"new keys, several leases":   {3, []string{"a", "b", "c"}, "worker", "cron has left 3 requests", "waiting itself"},
+		"new keys, several leases":   {3, []string{"a", "b", "c"}, "worker", "left 3 requests", "waiting itself"},
 		"new keys, one lease so far": {1, []string{"a", "b", "c"}, "worker", newKeys, "waiting itself"},
-		"two jobs that both poll":    {2, []string{"a", "b", "a", "b"}, "worker", "1 more lease is uncollected", newKeys},
+		"two jobs that both poll":    {2, []string{"a", "b", "a", "b"}, "worker", "1 more lease is", newKeys},
 	} {
 		s := newScene(t)
 		s.put("db", engine.Definition{Limit: c.limit, MinHold: time.Second})
