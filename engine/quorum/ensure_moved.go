@@ -65,6 +65,10 @@ func EnsureMoved(ctx context.Context, cfg MoveConfig) (moved bool, _ error) {
 			"Otherwise choose an unused node or prefix", foreign[0].name, ErrOtherCluster, foreign[0].label())
 	case to.silence() != "":
 		return false, fmt.Errorf("%w: all new nodes must answer: %s", ErrTooFewAnswer, to.silence())
+	case to.most(isUnused) && slices.ContainsFunc(to.answers, to.saysInService):
+		// Move would take that node for proof that the move is done. But the node may have missed a later move.
+		return false, fmt.Errorf("%s: %w: most new nodes were emptied, and the data on the rest may be outdated. "+
+			"If the cluster has not moved on from them, start the server without the old store", to, ErrNoState)
 	case from.most(isUnused):
 		// A node that missed an earlier move may still have a state, but that is outdated.
 		return false, fmt.Errorf("%s: %w", from, ErrNoState)
@@ -145,10 +149,10 @@ func (s *listSurvey) most(matches func(*member) bool) bool {
 	return len(filter(s.answers, matches)) > len(s.nodes)/2
 }
 
-func (s *listSurvey) inService() bool {
-	return s.most(func(node *member) bool {
-		return node.label().nodes == s.list && node.label().status == statusInService
-	})
+func (s *listSurvey) inService() bool { return s.most(s.saysInService) }
+
+func (s *listSurvey) saysInService(node *member) bool {
+	return node.label().nodes == s.list && node.label().status == statusInService
 }
 
 // silence names the nodes that have not answered, with the reasons. It is "" if all have answered.

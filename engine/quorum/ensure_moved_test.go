@@ -129,6 +129,11 @@ func TestEnsureMovedMovesOnlyWhatIsInServiceAndChangesNothingElse(t *testing.T) 
 			name: "emptied since, but for a node that missed the move", past: "serve abc, move abc abd c, empty abd",
 			from: "abc", to: "abd", wantErr: quorum.ErrNoState,
 		},
+		{
+			name: "emptied since, but for a node that missed the next move",
+			past: moved + ", move def g f, empty de", from: "abc", to: "def",
+			wantErr: quorum.ErrNoState, wantText: "may be outdated",
+		},
 		{name: "moved elsewhere", past: moved, from: "abc", to: "g", wantErr: quorum.ErrMoved, wantText: "to d e f"},
 
 		{
