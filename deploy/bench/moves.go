@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -72,13 +71,12 @@ func (b *bench) rollingMove(serverCount int, from, to []string, leases int) outa
 		b.start(p)
 		time.Sleep(outageTime)
 	}
-	return t.stopAfter(finish)
+	lost := finish()
+	return t.stop().withError(lost)
 }
 
-// stopAfter is stop for traffic with the holder and the waiters of holdAndQueue.
-func (t *traffic) stopAfter(finish func() error) outageResult {
-	err := finish()
-	e := t.stop()
+// withError adds err to the errors, unless it is nil.
+func (e outageResult) withError(err error) outageResult {
 	if err != nil {
 		e.errors = append(e.errors, err)
 	}
@@ -108,14 +106,14 @@ func (b *bench) moveBehindService(from, to []string) outageResult {
 	}
 	stops.Wait()
 	time.Sleep(outageTime)
-	e := t.stopAfter(finish)
-	// A Go client waits only 5 s for the confirmation of a release. The count of stranded permits shows if one is lost.
+	lost := finish()
+	e := t.stop()
+	// The pause may exceed the 5 s for which a proxy waits for a server, and a Go client for the confirmation of a
+	// release. Such a call fails, but loses no lease and no place. A release that is lost counts as a stranded permit.
 	all := len(e.errors)
-	e.errors = slices.DeleteFunc(e.errors, func(err error) bool {
-		return errors.Is(err, client.ErrUnavailable) && strings.Contains(err.Error(), "did not confirm the release")
-	})
-	e.pauses += fmt.Sprintf(", %d releases not confirmed in time", all-len(e.errors))
-	return e
+	e.errors = slices.DeleteFunc(e.errors, client.IsUnavailable)
+	e.pauses += fmt.Sprintf(", %d calls found no server in time", all-len(e.errors))
+	return e.withError(lost)
 }
 
 // These are from deploy/kubernetes/base/permitd.yaml. readinessFailures is the default of Kubernetes.

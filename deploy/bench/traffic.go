@@ -155,10 +155,14 @@ func getOK(url string) error {
 		return err
 	}
 	_ = response.Body.Close()
-	if response.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s", url, response.Status)
+	switch {
+	case response.StatusCode == http.StatusOK:
+		return nil
+	case response.StatusCode == http.StatusServiceUnavailable && response.Header.Get("Retry-After") != "":
+		// A proxy's 503 for a permit that was lost has no Retry-After.
+		return fmt.Errorf("%s: %s: %w", url, response.Status, client.ErrUnavailable)
 	}
-	return nil
+	return fmt.Errorf("%s: %s", url, response.Status)
 }
 
 // countStranded counts the permits that have been in use for far longer than their work takes. Call it while the fault
