@@ -12,7 +12,6 @@ import (
 
 	"github.com/permitd/permitd/deploy/internal/judge"
 	"github.com/permitd/permitd/deploy/internal/launch"
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
@@ -39,9 +38,6 @@ func startMoveJobs(t *testing.T, servers []*launch.Server) *moveJobs {
 	}
 	j := &moveJobs{t: t, dir: t.TempDir()}
 	j.client = j.connect(strings.Join(urls, ","))
-	grant, err := j.client.Grant(t.Context(), "idle", client.Request{Limit: 1, TTL: time.Hour})
-	testenv.NoError(t, err)
-	j.idleLease = grant.Secret
 	for i := range runningJobs + queuedJobs {
 		// The jobs begin at different servers.
 		j.start(i, strings.Join(urls, ","))
@@ -51,8 +47,11 @@ func startMoveJobs(t *testing.T, servers []*launch.Server) *moveJobs {
 			testenv.AwaitText(t, fmt.Sprint(i), j.started)
 		}
 	}
-	// As in any failover, a waiter that has only just arrived may be overtaken; see web/docs/guarantees.md.
-	time.Sleep(semaphore.ReturnMax + time.Second)
+	// A new leader's clock goes on from the last write, and it accepts no place from a later time. That is so in any
+	// failover (web/docs/guarantees.md). So this write comes after the last waiter has arrived.
+	grant, err := j.client.Grant(t.Context(), "idle", client.Request{Limit: 1, TTL: time.Hour})
+	testenv.NoError(t, err)
+	j.idleLease = grant.Secret
 	return j
 }
 
