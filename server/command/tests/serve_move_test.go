@@ -67,7 +67,6 @@ func TestTheFlagsOfAMoveAreChecked(t *testing.T) {
 		redis + "--from-redis=":                              "--from-redis is empty",
 		redis + "--from-data=":                               "--from-data is empty",
 		redis + "--from-redis-prefix=":                       "--from-redis-prefix is empty",
-		redis + "--from-data :memory:":                       "stores nothing",
 		redis + "--from-data old --from-redis " + old:        "use --from-data without",
 		redis + "--from-data old --from-redis-prefix old":    "use --from-data without",
 		redis + "--from-redis-prefix a/b":                    "invalid prefix",
@@ -84,6 +83,7 @@ func TestAServerThatCannotStartMovesNothing(t *testing.T) {
 	redis := redistest.Start(t)
 	url := serve(t, "--redis", redis.Addr)
 	awaitExit(t, 0, "health", "--url", url)
+	move := []string{"--redis", redis.Addr, "--redis-prefix", "new", "--from-redis-prefix", "permitd"}
 	garbage := testenv.TempFile(t, "[garbage")
 	for _, flags := range [][]string{
 		{"--listen", strings.TrimPrefix(url, "http://")},
@@ -93,11 +93,24 @@ func TestAServerThatCannotStartMovesNothing(t *testing.T) {
 		{"--allow-origin", "no origin"},
 		{"--trusted-proxies", "no address"},
 	} {
-		move := []string{"--redis", redis.Addr, "--redis-prefix", "new", "--from-redis-prefix", "permitd"}
-		expectStartRefused(t, "permitd: ", append(move, flags...)...)
+		expectStartRefused(t, "permitd: ", slices.Concat(move, flags)...)
 		expectEqual(t, "the keys after a start with "+flags[0], fmt.Sprint(redis.Do("KEYS", "*")), "[permitd:state]")
 	}
-	mustRun(t, "run", "db", "--limit", "1", "--url", url, "--", "true")
+	mustRun(t, "create", "db", "1", "--url", url)
+	expectContains(t, "a start without a mistake", serveOnce(t, move, "get db"), "moved the data")
+}
+
+// The old and the new store are one, so the server starts without waiting for it. It then turns out to be empty.
+func TestAServerWithTheFlagRefusesAStoreThatComesUpEmpty(t *testing.T) {
+	t.Parallel()
+	redis := redistest.Start(t)
+	redis.Kill()
+	_, log := startWithLog(t, nil, "--listen", "127.0.0.1:0", "--redis", redis.Addr, "--from-redis", redis.Addr)
+	testenv.AwaitText(t, "remove --from-redis", log.String)
+
+	redis.Restart()
+
+	testenv.AwaitText(t, "with --from-redis a server starts no empty cluster", log.String)
 }
 
 // The stores are databases of one Redis. The test follows a move, a rollback and the mistakes that can come with them.

@@ -75,8 +75,6 @@ func (o *oldStore) validate(given func(flag string) bool, to *storeOptions) (err
 			"use `permitd move`; see /docs/moving", o.flag)
 	case o.data != "" && (len(o.redis) > 0 || o.prefix != ""):
 		return errors.New("use --from-data without --from-redis and --from-redis-prefix")
-	case o.data == inMemory:
-		return fmt.Errorf("--from-data %s stores nothing", inMemory)
 	case o.prefix != "" && len(o.redis) == 0:
 		o.redis = to.redis
 	}
