@@ -25,7 +25,7 @@ const (
 // These are errors of EnsureMoved.
 var (
 	// ErrTooFewAnswer means that silent nodes hide where the data is, or keep it from moving.
-	ErrTooFewAnswer = errors.New("too few nodes answer")
+	ErrTooFewAnswer = errors.New("too few nodes can be read")
 	// ErrBothInService means that the old and the new nodes are two clusters. Nothing was changed.
 	ErrBothInService = errors.New("two clusters are in service")
 )

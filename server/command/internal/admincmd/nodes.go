@@ -95,7 +95,7 @@ func checkServers(ctx context.Context, c *client.Client) (warnings []string) {
 			first = server
 		case !sameLeader(first.Nodes, server.Nodes):
 			const text = "%s and %s have different leaders, so both may grant the same permit; " +
-				"start all servers with the same --redis"
+				"start all servers with the same --redis and --redis-prefix"
 			warnings = append(warnings, fmt.Sprintf(text, first.URL, server.URL))
 		}
 	}

@@ -119,6 +119,8 @@ func (s *serveOptions) moveIn(ctx context.Context, cfg server.Config, l *net.TCP
 	case errors.Is(err, quorum.ErrBothInService):
 		return cli.Misconfigured("%s: %w. If the move is done, remove %[1]s, and stop any server that still uses the "+
 			"old store. Otherwise choose unused nodes or another --redis-prefix; see /docs/moving", s.from.flag, err)
+	case errors.Is(err, quorum.ErrNoState):
+		return cli.Misconfigured("%s: %w; check the old address and key prefix, and see /docs/moving", s.from.flag, err)
 	case err != nil:
 		return cli.Misconfigured("%s: %w", s.from.flag, err)
 	case moved:
