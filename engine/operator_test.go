@@ -67,6 +67,7 @@ func TestAnOperatorIsAnsweredOnlyAfterTheCommit(t *testing.T) {
 			{"PutTemplate", func() error { return errorOfPair(e.PutTemplate(ctx, "t/*", mutex, Condition{}, "")) }},
 			{"SetPaused", func() error { return errorOfPair(e.SetPaused(ctx, "t/a", true, Condition{}, "")) }},
 			{"Pause", func() error { return errorOfPair(e.Pause(ctx, "t/b", true, "", Condition{}, "")) }},
+			{"EnsurePause", func() error { return errorOfPair(e.EnsurePause(ctx, "t/c", true, "", "")) }},
 			{"DeleteTemplate", func() error { return e.DeleteTemplate(ctx, "t/*", Condition{}) }},
 			{"Refill", func() error { return errorOf(e.Refill(ctx, "api", semaphore.Refill{})) }},
 			{"RefillTemplate", func() error { return errorOf(e.RefillTemplate(ctx, "rate/*", semaphore.Refill{})) }},

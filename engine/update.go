@@ -57,9 +57,27 @@ func (e *Engine) UpdateTemplate(
 func (e *Engine) Pause(
 	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
 ) (before, after Semaphore, err error) {
+	const keepIfDone = false
+	return e.pause(ctx, name, paused, reason, c, by, keepIfDone)
+}
+
+// EnsurePause is Pause, but leaves a semaphore alone that is paused or resumed already. So a pause keeps its reason.
+func (e *Engine) EnsurePause(
+	ctx context.Context, name string, paused bool, reason, by string,
+) (before, after Semaphore, err error) {
+	const keepIfDone = true
+	return e.pause(ctx, name, paused, reason, Condition{}, by, keepIfDone)
+}
+
+func (e *Engine) pause(
+	ctx context.Context, name string, paused bool, reason string, c Condition, by string, keepIfDone bool,
+) (before, after Semaphore, err error) {
 	type change struct{ before, after Semaphore }
 	done, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (change, error) {
 		before, unknown := l.state.Semaphore(now, name)
+		if keepIfDone && before.Definition.Paused == paused {
+			return change{before, before}, unknown
+		}
 		after, followsTemplate, err := l.state.SetPausedWith(now, time.Now(), name, paused, reason, c, by)
 		if followsTemplate || err != nil {
 			return change{before, after}, err

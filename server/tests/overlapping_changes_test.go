@@ -1,10 +1,12 @@
 package tests
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/permitd/permitd/engine"
@@ -82,6 +84,38 @@ func TestAFreezeSucceedsWhileOthersResizeItsExceptions(t *testing.T) {
 
 	want := fmt.Sprintf(`"limit":%d,`, 1+callers*changesEach)
 	assert.Contains(t, s.ExpectStatus(200, "GET", db, ""), want, `"paused":true`)
+}
+
+// A freeze lists the exceptions, and then pauses them. One that has been paused in between must keep its reason.
+func TestOverlappingFreezesChangeEachExceptionOnce(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	const freezes, exceptions = 8, 20
+	s.ExpectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
+	for i := range exceptions / 2 {
+		s.ExpectStatus(201, "PUT", fmt.Sprint(db, i), "limit=1")
+		s.ExpectStatus(201, "PUT", fmt.Sprintf("/v1/templates/d%d*", i), "limit=1")
+	}
+
+	for _, verb := range []string{"pause", "resume"} {
+		var changed atomic.Int64
+		var callers sync.WaitGroup
+		for i := range freezes {
+			callers.Go(func() {
+				body := map[string]string{"pause": fmt.Sprint("reason=incident", i)}[verb]
+				answer := s.DoRequest("POST", "/v1/templates/d*/"+verb+"-all", body).Body.String()
+				assert.Contains(t, answer, `"complete":true`)
+				var result struct{ Changed []struct{} }
+				if err := json.Unmarshal([]byte(answer), &result); err != nil {
+					t.Errorf("got %s and the error %v, want JSON", answer, err)
+				}
+				changed.Add(int64(len(result.Changed)))
+			})
+		}
+		callers.Wait()
+
+		assert.Equal(t, "the changes of all calls of "+verb+"-all", changed.Load(), 1+exceptions)
+	}
 }
 
 // One change has sent only a part of its body. A bind is stuck in its write, and the deletion of a policy waits for it.

@@ -90,7 +90,10 @@ func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 	}{
 		{path: apitest.PathOfName("a/new"), body: "limit=5", warning: "a/new stays paused", paused: true},
 		{path: apitest.PathOfName("a/used"), body: "limit=5", warning: "a/used stays paused", paused: true},
-		{path: apitest.PathOfName("a/new"), body: "limit=6", warning: "a/new is no longer paused", paused: false},
+		{
+			path: apitest.PathOfName("a/new"), body: "limit=6", paused: false,
+			warning: "a/new is no longer paused: PUT replaces the whole definition,",
+		},
 		{path: apitest.PathOfName("a/meant"), body: "limit=5&paused=false", paused: false},
 		{
 			path:    "/v1/templates/z%2F*",

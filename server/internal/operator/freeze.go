@@ -292,7 +292,7 @@ func changeInBatches[T any](f *freeze, items []T, change func(*T) (*freezeChange
 			work.Go(func() { changes[i], errs[i] = change(&batch[i]) })
 		}
 		work.Wait()
-		f.record(slices.DeleteFunc(changes, func(c *freezeChange) bool { return c == nil })...)
+		f.record(changes...)
 		if err := cmp.Or(errs...); err != nil {
 			return err
 		}
@@ -300,10 +300,17 @@ func changeInBatches[T any](f *freeze, items []T, change func(*T) (*freezeChange
 	return nil
 }
 
-// changeTemplate pauses or resumes a template, and updates t. The change is nil for a deleted inner template.
+// changeTemplate pauses or resumes a template, and updates t. The change is nil if somebody else has done that since t
+// was read, or has deleted an inner template.
 func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
+	next := func(present *rules.Template) (engine.Definition, error) {
+		if present.Definition.Paused && f.paused {
+			return present.Definition, nil // The earlier pause keeps its reason.
+		}
+		return pausing(t.Pattern, f.paused, f.reason)(present)
+	}
 	var change templateChange
-	err := f.op.updateTemplate(&change, t.Pattern, engine.Condition{}, f.who, pausing(t.Pattern, f.paused, f.reason))
+	err := f.op.updateTemplate(&change, t.Pattern, engine.Condition{}, f.who, next)
 	if errors.Is(err, rules.ErrUnknownTemplate) && t.Pattern != f.pattern {
 		return nil, nil
 	}
@@ -311,29 +318,35 @@ func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
 		return nil, err
 	}
 	*t = change.after
+	if change.before.Definition.Paused == f.paused {
+		return nil, nil
+	}
 	entry := api.Event{Type: "template_put", Template: t.Pattern, Rev: t.Rev}
 	return &freezeChange{entry, change.before.Definition}, nil
 }
 
-// changeSemaphore pauses or resumes a semaphore. The change is nil if the semaphore has been deleted.
+// changeSemaphore pauses or resumes a semaphore. The change is nil if somebody else has done that since sem was read,
+// or has deleted the semaphore.
 func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
-	op := f.op
-	before, after, err := op.engine.Pause(op.ctx, sem.Name, f.paused, f.reason, engine.Condition{}, f.who.Name)
+	before, after, err := f.op.engine.EnsurePause(f.op.ctx, sem.Name, f.paused, f.reason, f.who.Name)
 	if errors.Is(err, rules.ErrUnknownSemaphore) {
 		return nil, nil
 	}
-	if err != nil {
+	if err != nil || before.Definition.Paused == f.paused {
 		return nil, err
 	}
 	entry := api.Event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: after.Rev}
 	return &freezeChange{entry, before.Definition}, nil
 }
 
-// record adds changes to the events and to the result.
+// record adds changes to the events and to the result. It skips those that are nil.
 func (f *freeze) record(changes ...*freezeChange) {
 	var auditEvents []api.Event
 	listedMax := freezeListedMax - f.exceptionsChanged
 	for _, c := range changes {
+		if c == nil {
+			continue
+		}
 		entry := c.entry
 		after := c.before.WithPause(f.paused, f.reason)
 		entry.Reason = withPauseReason(describeChanges(&c.before, &after), f.reason)

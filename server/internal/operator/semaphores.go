@@ -150,7 +150,7 @@ func (op *Handlers) PutSemaphore(w http.ResponseWriter, r *http.Request, who *au
 		warnings = append(warnings, lint.StaysPaused(name))
 	} else if inheritsPause && before.Definition.Paused {
 		warnings = append(warnings,
-			name+" is no longer paused: PUT replaces the whole api.Definition, PATCH keeps what it does not name")
+			name+" is no longer paused: PUT replaces the whole definition, PATCH keeps what it does not name")
 	}
 	status := http.StatusOK
 	auditEvent := api.Event{Type: "semaphore_changed", Semaphore: name, Rev: put.Rev}
