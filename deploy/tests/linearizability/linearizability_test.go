@@ -20,6 +20,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -52,22 +53,28 @@ func TestMain(m *testing.M) {
 func TestOverlappingCallsOfOperatorsAreLinearizable(t *testing.T) {
 	testenv.Need(t, "redis-server")
 	c := startCluster(t)
-	calls, unknowns := 0, 0
+	sent, answered, unknowns := 0, 0, 0
 	for round := range *rounds {
 		month := time.Now().UTC().Month()
-		history := c.runRound(round)
+		history, sentInRound := c.runRound(round)
 		if time.Now().UTC().Month() != month {
 			continue // The end of the month has ended the top-ups, which the model does not know.
 		}
 		check(t, round, history)
-		calls += len(history)
-		unknowns += len(slices.DeleteFunc(history, func(op porcupine.Operation) bool { return op.Output != unknown }))
+		sent += sentInRound
+		for _, op := range history {
+			if op.Output == unknown {
+				unknowns++
+			} else {
+				answered++
+			}
+		}
 	}
 	// A history of nothing but outages would be linearizable too.
-	if known := calls - unknowns; known < *rounds*len(users) || unknowns > known {
-		t.Errorf("got %d answers and %d unknown outcomes in %d rounds, want mostly answers", known, unknowns, *rounds)
+	if answered <= sent/2 {
+		t.Errorf("got answers to %d of %d calls, want them to most calls", answered, sent)
 	}
-	t.Logf("%d calls in %d rounds, and %d of them with an unknown outcome", calls, *rounds, unknowns)
+	t.Logf("%d calls in %d rounds: %d answers, and %d unknown outcomes", sent, *rounds, answered, unknowns)
 }
 
 // cluster is two servers on one Redis.
@@ -104,8 +111,9 @@ func (c *cluster) start(s *launch.Server) {
 	s.AwaitReady()
 }
 
-// runRound has all callers send their calls, with names that no other round uses. It returns the history.
-func (c *cluster) runRound(round int) []porcupine.Operation {
+// runRound has all callers send their calls, with names that no other round uses. sent also counts the calls that
+// the history lacks, because they met an outage and had no effect.
+func (c *cluster) runRound(round int) (history []porcupine.Operation, sent int) {
 	r := &recorder{cluster: c, names: namespace(fmt.Sprint("round", round)), began: time.Now()}
 	c.mustSend(request{http.MethodPut, r.names.widerPath(), definition(widerLimit, "null")})
 	m := mixOf(round)
@@ -140,7 +148,7 @@ func (c *cluster) runRound(round int) []porcupine.Operation {
 		}
 	}
 	c.mustSend(request{http.MethodDelete, r.names.widerPath(), ""})
-	return r.history
+	return r.history, int(r.sent.Load())
 }
 
 // mustSend sends a request that is not part of a history.
@@ -156,12 +164,14 @@ type recorder struct {
 	*cluster
 	names namespace
 	began time.Time
+	sent  atomic.Int64
 
 	mu      sync.Mutex
 	history []porcupine.Operation
 }
 
 func (r *recorder) send(caller int, to *launch.Server, c call) {
+	r.sent.Add(1)
 	op := porcupine.Operation{ClientId: caller, Input: c, Call: int64(time.Since(r.began))}
 	status, body, err := r.names.request(c, r.module).send(to.URL, users[caller])
 	op.Return = int64(time.Since(r.began))
