@@ -94,6 +94,7 @@ final class RuntimeCases {
     static void limitsCanBeReadAndChanged() {
         RemoteSemaphore s = connect(System.getenv("DEAD_URL") + "," + URL).semaphore("ci/a b+c&\u20ac");
         refused("unknown_semaphore", s::availablePermits);
+        refused("unknown_semaphore", connect(URL).semaphore("x".repeat(201))::availablePermits);
         assert s.trySetPermits(3) && !s.trySetPermits(9);
         s.addPermits(4);
         s.addPermits(0);

@@ -14,8 +14,8 @@ import java.util.concurrent.TimeUnit;
 final class Rest {
     private static final Duration TIMEOUT = Duration.ofSeconds(10);
 
-    /** The server's limit. A name of many kilobytes would end the connection, which looks like an outage. */
-    private static final int MAX_NAME_BYTES = 200;
+    /** The server's limit for all headers. A longer name could end the connection, which looks like an outage. */
+    private static final int MAX_ENCODED_NAME_BYTES = 16 << 10;
 
     private final Servers servers;
 
@@ -50,11 +50,12 @@ final class Rest {
         if (closed) {
             return CompletableFuture.failedFuture(PermitdException.closed());
         }
-        if (name.length() > MAX_NAME_BYTES || !Message.isUnicode(name)) {
+        String encodedName = URLEncoder.encode(name, StandardCharsets.UTF_8);
+        if (encodedName.length() > MAX_ENCODED_NAME_BYTES || !Message.isUnicode(name)) {
             return CompletableFuture.failedFuture(invalidName());
         }
         String url = servers.url(index);
-        URI uri = URI.create(url + "/v1/semaphores/-?name=" + URLEncoder.encode(name, StandardCharsets.UTF_8));
+        URI uri = URI.create(url + "/v1/semaphores/-?name=" + encodedName);
         HttpRequest.Builder request = HttpRequest.newBuilder(uri).timeout(TIMEOUT);
         servers.headers(index, servers.token()).forEach(request::header);
         if (limit != null) {
@@ -81,7 +82,7 @@ final class Rest {
     }
 
     private static PermitdException invalidName() {
-        String detail = "a semaphore's name must be valid Unicode of at most " + MAX_NAME_BYTES + " bytes";
+        String detail = "a semaphore's name must be valid Unicode of at most 200 bytes";
         Map<String, ?> refusal = Map.of("status", 400, "kind", "bad_request", "field", "name", "detail", detail);
         return new PermitdException(Message.parse(Message.encode(refusal)));
     }
