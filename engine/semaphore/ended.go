@@ -41,13 +41,20 @@ func (r *request) wasConsumed() bool {
 	return r.endCause == endConsumed || r.endCause == endConsumedOverLimit
 }
 
-// retire keeps what retries need of a lease that has just ended. That is only a tombstone, unless:
+// retire keeps what retries need of a lease that has just ended. If the lease has expired uncollected and has given up
+// its key, they need nothing: its caller was still waiting, so a call that is sent again must queue again. For any
+// other lease they need only a tombstone, unless:
 //
 //   - the storage format has no tombstones,
 //   - the error for a retry has a reason, for which a tombstone has no room,
 //   - the request is in a group, where it goes on superseding older requests (group.go), or
 //   - the holder may still report what it has used (usage.go).
 func (s *State) retire(r *request) {
+	if r.lease.Uncollected && r.endCause == EndExpired && r.key.name == "" {
+		r.state = stateForgotten
+		s.trimEnded(r)
+		return
+	}
 	hasReason := r.endCause == EndBroken || (r.endCause == EndExpired && r.reason != "")
 	if s.format >= storage.FormatTombstones && !hasReason && r.group == nil && !r.awaitsUsage {
 		s.forget(r)

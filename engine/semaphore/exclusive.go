@@ -66,7 +66,7 @@ func (s *State) waysToEnd(l *Lease) string {
 }
 
 // raiseFence gives a lease that another job has taken over the next fence, since the former job may still be working.
-// The lease keeps the time of its grant, so the order of fences is not always that of ages.
+// The lease keeps the time of its grant, so the order of fences is not always that of ages. collect uses it too.
 func (s *State) raiseFence(r *request) {
 	old := r.lease.Fence
 	oldCooling := r.coolingEntry()

@@ -243,8 +243,8 @@ var planted = []struct {
 		"if r.formerWaiter != nil &&", "if !MUTANT && r.formerWaiter != nil &&", suitesOfPollers,
 	},
 	{
-		"stay: a frozen lease takes a resent call along", "stay.go",
-		"if r.state == stateEnded {", "if !MUTANT && r.state == stateEnded {", suitesOfPollers,
+		"stay: a resent call finds a lease that has lapsed", "ended.go",
+		"if r.lease.Uncollected &&", "if !MUTANT && r.lease.Uncollected &&", suitesOfPollers,
 	},
 	{
 		"stay: a lease that is in use again ends at a revoke", "stay.go",

@@ -176,11 +176,9 @@ func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 		return true
 	}
 	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Share) // The share has not had its turn after all.
+	// The new request has the key of r, and may have its ID, so retire must keep nothing of r.
+	s.freeKey(r)
 	s.lapse(r, "a semaphore was paused or a slot was disabled before its caller came back")
-	if r.state == stateEnded { // retire has kept r for retries, but the new request may have the same ID.
-		s.ended = s.ended[:len(s.ended)-1]
-		s.forget(r)
-	}
 	return s.acquireNew(&again)
 }
 

@@ -365,11 +365,11 @@ final class Channel implements Liveness.Traffic {
         return leaderClock;
     }
 
-    /** Returns the optional parts of the protocol that the server has named in its welcome. */
     Warnings warnings() {
         return warnings;
     }
 
+    /** Returns the optional parts of the protocol that the server has named in its welcome. */
     List<String> features() {
         return features;
     }
