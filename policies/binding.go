@@ -51,8 +51,11 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 	add := func(owner definer, d *engine.Definition, changedAt time.Time) {
 		for i, b := range []engine.Binding{d.Policy, d.Shadow} {
 			steps, _ := Steps(b) // A chain that cannot be read runs no policy, and refuses all requests.
-			for _, step := range steps {
+			for at, step := range steps {
 				bound := Use{Semaphore: owner.name, Version: step.Version, Shadow: i == 1, Template: owner.template}
+				if b.IsChain() {
+					bound.Step = at + 1
+				}
 				uses[step.Name] = append(uses[step.Name], use{Use: bound, config: step.Config, changedAt: changedAt})
 			}
 		}

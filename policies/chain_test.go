@@ -167,7 +167,7 @@ func TestAStepIsAUseOfItsModule(t *testing.T) {
 	if !slices.ContainsFunc(p.Versions, func(v Version) bool { return v.SHA256 == old }) {
 		t.Errorf("got the versions %v, want the pinned one among them", p.Versions)
 	}
-	if want := []Use{{Semaphore: "db", Version: old}}; !slices.Equal(p.UsedBy, want) {
+	if want := []Use{{Semaphore: "db", Version: old, Step: 1}}; !slices.Equal(p.UsedBy, want) {
 		t.Errorf("got the uses %+v, want %+v", p.UsedBy, want)
 	}
 	next := newFollowerHost(t, Config{Engine: Interpreter})

@@ -158,6 +158,8 @@ type Use struct {
 	Shadow bool `json:"shadow,omitempty"`
 	// True if `semaphore` is the pattern of a template.
 	Template bool `json:"template,omitempty"`
+	// The policy's place in a list of policies, from 1. It is left out if there is no list.
+	Step int `json:"step,omitempty"`
 }
 
 // Question is all that a policy sees of a request: one from the decision log, or one invented to try the policy.

@@ -44,3 +44,24 @@ func (b *Binding) PolicyNames() (names []string) {
 	}
 	return names
 }
+
+// plainBinding is a Binding without its methods for YAML.
+type plainBinding Binding
+
+// MarshalYAML writes a Chain as a list. The usual YAML libraries call it.
+func (b Binding) MarshalYAML() (any, error) {
+	if steps := b.Steps(); len(steps) > 1 {
+		return steps, nil
+	}
+	return plainBinding(b), nil
+}
+
+// UnmarshalYAML reads a list as a Chain. The usual YAML libraries call it.
+func (b *Binding) UnmarshalYAML(unmarshal func(into any) error) error {
+	var steps []Binding
+	if unmarshal(&steps) != nil {
+		return unmarshal((*plainBinding)(b))
+	}
+	*b = *Chain(steps...)
+	return nil
+}

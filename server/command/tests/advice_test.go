@@ -65,6 +65,20 @@ var adviceCases = []adviceCase{
 		changes: "template d/* policy",
 	},
 	{
+		name:    "deleting a policy that is a step of a list",
+		setup:   []string{createDB, bindSize, putTrial, "policy bind db trial --add"},
+		provoke: "policy rm trial --yes",
+		says:    "db trial --remove",
+		changes: "db policy",
+	},
+	{
+		name:    "an upload with a pinned step",
+		setup:   []string{createDB, bindSize, putTrial, "policy bind " + pinTrial + " --add"},
+		provoke: putNextTrial,
+		solved:  "acquire db --attr rows=2",
+		changes: "db policy",
+	},
+	{
 		name:    "an upload with a pinned shadow",
 		setup:   []string{createDB, bindSize, putTrial, "policy shadow " + pinTrial},
 		provoke: putNextTrial,

@@ -183,7 +183,8 @@ would skip the template ci/one/*: ci/one/1 is paused
 	const anew = "permitd: warning: once it is removed, a caller can create NAME anew, with a limit of its own\n"
 	const kept = "permitd: warning: line 1: other: the server has the FIELD builtin:size, which the file lacks, " +
 		"and keeps it; to remove it, write `FIELD: null`\n"
-	want := strings.ReplaceAll(kept, "FIELD", "policy") + strings.ReplaceAll(kept, "FIELD", "shadow") +
+	want := "permitd: warning: line 1: ci/kept: ci/kept no longer asks the policy builtin:size\n" +
+		strings.ReplaceAll(kept, "FIELD", "policy") + strings.ReplaceAll(kept, "FIELD", "shadow") +
 		strings.Replace(anew, "NAME", "ci/old", 1) + strings.Replace(anew, "NAME", "ci/old/*", 1)
 	if r.code != 0 || r.stderr != want {
 		t.Errorf("got the exit code %d and %q, want 0 and %q", r.code, r.stderr, want)

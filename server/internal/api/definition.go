@@ -35,7 +35,8 @@ type Definition struct {
 	// While this is true, a request that the limit, a budget or a cap would hold back is granted, and marked with
 	// `over_limit`.
 	ObserveOnly bool `json:"observe_only,omitempty" default:"false"`
-	// The policy that decides on each request.
+	// The policy that decides on each request. You may also send a list of up to 8, which are asked in order. An answer
+	// has such a list as the policy `builtin:chain`, whose `config` is the list in JSON.
 	Policy *Binding `json:"policy,omitempty"`
 	// A second policy whose answers are only compared and recorded, for testing.
 	Shadow *Binding `json:"shadow,omitempty"`
@@ -48,6 +49,8 @@ type Definition struct {
 
 	// pausedGiven is true if the body of a PATCH has the field "paused", even with an unchanged value.
 	pausedGiven bool
+	// unbinds is what AskedToUnbind reports.
+	unbinds bool
 } //	@Description	The settings of a semaphore or template. A setting that you leave out gets its default in a PUT, and is not changed by a PATCH.
 
 // Binding ties a semaphore to a policy.
@@ -66,6 +69,9 @@ type Binding struct {
 	// With `pooled`, one instance of the module serves many requests. With `fresh`, each request gets a new instance.
 	// Default: `pooled`.
 	Isolation string `json:"isolation,omitempty" enums:"pooled,fresh"`
+	// Only for `policy` in a PATCH, which then keeps the other policies. `first` and `last` add this policy to the
+	// list, `same` changes it in its place, and `remove` removes it.
+	Step string `json:"step,omitempty" enums:"first,last,same,remove"`
 	deprecatedBinding
 }
 
@@ -235,9 +241,11 @@ func (d *Definition) Convert() (engine.Definition, error) {
 	if err := d.applyDeprecated(); err != nil {
 		return engine.Definition{}, err
 	}
+	if err := d.normalizeChain(); err != nil {
+		return engine.Definition{}, err
+	}
 	want := d.toEngine()
-	policy, shadow := want.Policy, want.Shadow
-	if policy.Name == shadow.Name && policy.Version == shadow.Version && policy.Config == shadow.Config {
+	if isEnforced(want.Shadow, want.Policy) {
 		want.Shadow = engine.Binding{}
 	}
 	return want, nil

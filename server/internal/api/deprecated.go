@@ -151,8 +151,13 @@ type deprecatedBinding struct {
 	Mode string `json:"mode,omitempty" enums:"enforce,shadow"`
 }
 
-// UnmarshalJSONFrom also accepts the name of the policy alone.
+// UnmarshalJSONFrom also accepts the name of the policy alone, or a list of bindings.
 func (b *Binding) UnmarshalJSONFrom(in *jsontext.Decoder) error {
+	if in.PeekKind() == '[' {
+		list, err := in.ReadValue() // Definition.normalizeChain checks the list.
+		*b = Binding{Name: policies.ChainName, Config: string(list)}
+		return err
+	}
 	if in.PeekKind() == '"' {
 		*b = Binding{}
 		if err := json.UnmarshalDecode(in, &b.Name); err != nil || b.Name != "" {

@@ -43,6 +43,7 @@ type Event struct {
 	// The settings that were declared or deleted, without those that have their default.
 	Definition string `json:"definition,omitempty"`
 	// The policy that the semaphore or template had before, if the change replaced that policy or its configuration.
+	// Of a list, it is the first such step.
 	PreviousPolicy *PreviousPolicy `json:"previous_policy,omitempty"`
 
 	// What a `policy_put` did with the version in `sha256`. It `uploaded` and activated it, only stored it

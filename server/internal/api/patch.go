@@ -20,7 +20,7 @@ import (
 // ApplyPatch applies the body of a PATCH to a copy of a definition.
 func ApplyPatch(before *engine.Definition, patch []byte) (Definition, error) {
 	d := DefinitionOf(before)
-	err := params.Unmarshal(patch, &d)
+	err := d.unmarshalPatch(patch)
 	d.pausedGiven = params.Names(patch, "paused")
 	d.relative = err == nil && hasRelativeAmount(patch)
 	// With named slots, the limit follows their number, unless the patch changes the limit itself.

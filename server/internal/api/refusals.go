@@ -270,13 +270,16 @@ func budgetAdvice(o rules.Obstacle) string {
 }
 
 // UnbindAdvice says how to end one binding of a policy.
-func UnbindAdvice(u policies.Use) string {
+func UnbindAdvice(policy string, u policies.Use) string {
 	if u.Shadow {
 		return advise("to stop using the policy as a shadow, one binding at a time",
 			cmdline.FormatWithFlags("policy shadow", "--none", u.Semaphore))
 	}
-	return advise("to stop enforcing the policy, one binding at a time",
-		cmdline.FormatWithFlags("policy bind", "--none", u.Semaphore))
+	command := cmdline.FormatWithFlags("policy bind", "--none", u.Semaphore)
+	if u.Step > 0 {
+		command = cmdline.FormatWithFlags("policy bind", "--remove", u.Semaphore, policy)
+	}
+	return advise("to stop enforcing the policy, one binding at a time", command)
 }
 
 // advise returns a clause with a command to paste. Callers choose the names in the command, so it is left out if a name

@@ -9,6 +9,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 )
@@ -79,12 +80,22 @@ func ForLease(l *rules.Lease, eventType, reason string) (result []api.Event) {
 	return result
 }
 
-// PreviousPolicyOf returns nil unless a change has replaced the policy or its configuration.
+// PreviousPolicyOf returns nil unless a change has replaced the policy or its configuration. Of a list, it returns the
+// first step that was replaced or removed.
 func PreviousPolicyOf(before, after *engine.Definition) *api.PreviousPolicy {
-	old := before.Policy
-	if old.Name == after.Policy.Name && old.Config == after.Policy.Config {
+	if before.Policy.Name == "" && after.Policy.Name != "" {
+		return &api.PreviousPolicy{}
+	}
+	was, _ := policies.Steps(before.Policy)
+	is, _ := policies.Steps(after.Policy)
+	gone := slices.DeleteFunc(was, func(old engine.Binding) bool {
+		isSame := func(step engine.Binding) bool { return step.Name == old.Name && step.Config == old.Config }
+		return slices.ContainsFunc(is, isSame)
+	})
+	if len(gone) == 0 {
 		return nil
 	}
+	old := gone[0]
 	config := fmt.Sprintf("%.*s", TextMax, old.Config)
 	if config != old.Config {
 		config += "…"

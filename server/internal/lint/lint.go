@@ -18,7 +18,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
@@ -38,8 +37,6 @@ type budget struct {
 	Counts, Rate, Zone string
 	Quota, Burst       int64
 }
-
-type binding struct{ Name, Config string }
 
 // definition has the fields that are checked.
 type definition struct {
@@ -161,19 +158,6 @@ func (d *definition) checkZones(w *warnings) {
 	for _, share := range slices.Sorted(maps.Keys(d.ShareBudgets)) {
 		check(d.ShareBudgets[share], "share_budgets", share)
 	}
-}
-
-// checkPolicies passes on the warnings of built-in policies, such as about a line that names no budget.
-func (d *definition) checkPolicies(w *warnings) {
-	costs := d.costs()
-	charged := func(cost string) bool { return slices.Contains(costs, cost) }
-	check := func(field string, b binding) {
-		for _, text := range policies.ReadBuiltinConfig(b.Name, b.Config, charged).Warnings {
-			w.add(b.Name+", "+text, field, "config")
-		}
-	}
-	check("policy", d.Policy)
-	check("shadow", d.Shadow)
 }
 
 // isPureRate reports whether d has budgets, but no limit on concurrent permits. LimitMax stands for no limit.

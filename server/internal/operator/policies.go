@@ -282,7 +282,7 @@ func (op *Handlers) withBindings(err error, name string, who *auth.Principal) er
 		p.UsedBy = append(p.UsedBy, u.Semaphore)
 	}
 	if len(bindings) > 0 {
-		p.Detail += "; " + api.UnbindAdvice(bindings[0])
+		p.Detail += "; " + api.UnbindAdvice(name, bindings[0])
 	}
 	return p
 }

@@ -38,6 +38,9 @@ func warningsOf(
 	left := lint.WithoutTopUps(status.Balances, status.TopUps)
 	warnings = append(warnings, lint.Forgotten(after.Name, old, next, left)...)
 	warnings = append(warnings, lint.Lifted(after.Name, old, next)...)
+	if !given.AskedToUnbind() {
+		warnings = append(warnings, lint.Unbound(after.Name, old, next)...)
+	}
 	if r.Method == http.MethodPatch {
 		warnings = append(warnings, lint.LimitAdded(after.Name, old, next)...)
 		warnings = append(warnings, lint.Edit(after.Name, old, next)...)

@@ -33,6 +33,10 @@ func encode(v reflect.Value) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.MappingNode}
 	switch v = reflect.Indirect(v); v.Kind() {
 	case reflect.Struct:
+		if m, ok := v.Interface().(yaml.Marshaler); ok {
+			value, _ := m.MarshalYAML() // A binding, which is the only such struct, cannot fail.
+			return encode(reflect.ValueOf(value))
+		}
 		for _, index := range slices.SortedFunc(maps.Values(fieldIndexes(v.Type())), slices.Compare) {
 			name, options, _ := strings.Cut(v.Type().FieldByIndex(index).Tag.Get("yaml"), ",")
 			// This fails inside an inline struct that is nil.

@@ -266,11 +266,21 @@ func (d *decoder) expect(n *yaml.Node, kind yaml.Kind, name string) bool {
 	return n.Kind == kind
 }
 
+// listReader is a struct that a file may also write as a list, such as a binding. The method gets only such a list.
+type listReader interface {
+	UnmarshalYAML(unmarshal func(into any) error) error
+}
+
 // decode reads n into v. name is what error messages call the value, and path is its place in d.lines.
 func (d *decoder) decode(n *yaml.Node, v reflect.Value, name string, path []string) {
 	switch n = cmp.Or(n.Alias, n); {
 	case v.Kind() == reflect.Pointer:
 		d.decode(n, allocate(v), name, path)
+	case n.Kind == yaml.SequenceNode && v.Addr().Type().Implements(reflect.TypeFor[listReader]()):
+		_ = v.Addr().Interface().(listReader).UnmarshalYAML(func(into any) error {
+			d.decode(n, reflect.ValueOf(into), name, path)
+			return nil // d has the problems, with their lines.
+		})
 	case v.Kind() == reflect.Struct:
 		d.decodeStruct(n, v, name, path)
 	case v.Kind() == reflect.Map:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
@@ -134,11 +135,14 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	default:
 		outcome = "A new one for 1 permit would be granted now."
 	}
-	if d.Policy.Name != "" {
-		f.say("The policy %s is asked first, and may deny it.", d.Policy.Name)
+	steps, _ := policies.Steps(d.Policy)
+	turn := "first"
+	for _, step := range steps {
+		f.say("The policy %s is asked %s, and may deny it.", step.Name, turn)
 		if r.asker.May(auth.ScopeOperate) == nil {
-			f.say("For its decisions, run `%s`.", cmdline.Format("policy log", d.Policy.Name))
+			f.say("For its decisions, run `%s`.", cmdline.Format("policy log", step.Name))
 		}
+		turn = "next"
 	}
 	for _, b := range st.Detail.Budgets {
 		f.say("The budget %s %s.", b.Name, refillText(b))

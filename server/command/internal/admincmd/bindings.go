@@ -39,9 +39,30 @@ func BindingIn(d *client.Definition, field string) *client.Binding {
 	return d.Policy
 }
 
+// StepFor returns the binding that a bind of a policy replaces. That is b itself, unless b is a list. Then it is the
+// step of that policy, or nil.
+func StepFor(b *client.Binding, policy string) *client.Binding {
+	steps := b.Steps()
+	for _, step := range steps {
+		if len(steps) == 1 || step.Name == policy {
+			return &step
+		}
+	}
+	return nil
+}
+
 // bindingDetails returns the settings of a binding. They are indented, so a script that looks for the line of the
 // policy finds only one.
 func bindingDetails(ctx context.Context, c *client.Client, b *client.Binding) (rows Details) {
+	if steps := b.Steps(); len(steps) > 1 {
+		for i, step := range steps {
+			rows.Add(fmt.Sprint("  step ", i+1), step.Name)
+			for _, row := range bindingDetails(ctx, c, &step) {
+				rows = append(rows, [2]string{"  " + row[0], row[1]})
+			}
+		}
+		return rows
+	}
 	rows.Add("  version", describeVersion(ctx, c, b))
 	lines := strings.FieldsFunc(b.Config, func(r rune) bool { return r == '\n' || r == '\r' })
 	for _, line := range lines[:min(len(lines), configLinesShown)] {
@@ -83,7 +104,7 @@ func (rows *Details) addBinding(ctx context.Context, c *client.Client, label str
 		rows.Add(label, "none")
 		return
 	}
-	*rows = append(*rows, [2]string{label, b.Name})
+	*rows = append(*rows, [2]string{label, strings.Join(b.PolicyNames(), ", ")})
 	*rows = append(*rows, bindingDetails(ctx, c, b)...)
 }
 

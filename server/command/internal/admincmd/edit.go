@@ -37,9 +37,17 @@ func editCommand(
 			if err := refuseSlotChanges(ctx, c, args[0], fields); err != nil {
 				return err
 			}
-			warnings := policyWarnings(ctx, c, args[0], fields)
+			var warnings []string
+			if next, binds := fields["policy"].(map[string]any); binds {
+				policy := next["name"].(string)
+				old := currentDefinition(ctx, c, args[0]).Policy
+				warnings = policyWarnings(args[0], StepFor(old, policy), policy)
+				if len(old.Steps()) > 1 {
+					next["step"] = "same" // Without it, a leader before 0.16 would replace the whole list.
+				}
+			}
 			if err := patch(ctx, cmd, c, args[0], fields); err != nil {
-				return err
+				return cli.ExplainOldLeader(err)
 			}
 			warnAll(cmd, warnings)
 			return nil
@@ -87,19 +95,14 @@ func refuseSlotChanges(ctx context.Context, c *client.Client, name string, field
 	return cli.ExitWith(cli.ExitUsage, fmt.Errorf(text, cmdline.Quote(strings.Join(slots, ","))))
 }
 
-// policyWarnings returns what --policy is about to do to the binding of a semaphore or a template, besides naming the
-// policy. It returns nothing if the token may not read the binding.
-func policyWarnings(ctx context.Context, c *client.Client, name string, fields definitionFields) []string {
-	next, binds := fields["policy"].(map[string]any)
-	if !binds {
-		return nil
-	}
-	old := currentDefinition(ctx, c, name).Policy
+// policyWarnings returns what --policy is about to do to the binding old of a semaphore or a template, besides naming
+// the policy. old is nil if there is no such binding, or if the token may not read it.
+func policyWarnings(name string, old *client.Binding, policy string) []string {
 	switch {
 	case old == nil:
-	case old.Name == next["name"] && old.Version != "":
+	case old.Name == policy && old.Version != "":
 		return []string{fmt.Sprintf("%s is no longer pinned to the version %.8s of %s", name, old.Version, old.Name)}
-	case old.Name != next["name"] && old.Config != "":
+	case old.Name != policy && old.Config != "":
 		const text = "%s keeps the configuration that it had for %s; permitd policy bind replaces it"
 		return []string{fmt.Sprintf(text, name, old.Name)}
 	}

@@ -144,7 +144,7 @@ func (rows *Details) addDefinition(d *client.Definition) {
 	if len(limits.DisabledSlots) > 0 {
 		*rows = append(*rows, [2]string{"disabled", strings.Join(limits.DisabledSlots, ",")})
 	}
-	rows.Add("policy", cmp.Or(d.Policy, &client.Binding{}).Name)
+	rows.Add("policy", strings.Join(d.Policy.PolicyNames(), ", "))
 	rows.Add("shadow", cmp.Or(d.Shadow, &client.Binding{}).Name)
 	rows.Add("description", d.Description)
 	if d.ObserveOnly {

@@ -72,7 +72,7 @@ func newTemplatePut() *cobra.Command {
 				return err
 			}
 			was := before.Definition
-			lostPolicy := was.Policy != nil && d.Policy == nil
+			lostPolicy := was.Policy != nil && d.Policy == nil || len(was.Policy.Steps()) > 1
 			if was.Paused || was.Shadow != nil || lostPolicy {
 				cli.Warn(cmd,
 					"%s was replaced as a whole, and lost its pause or policies; permitd template edit keeps them",

@@ -54,9 +54,12 @@ func (f *File) completeBindings(ctx context.Context, c *client.Client, warn func
 	for _, definitions := range []map[string]client.Definition{f.Semaphores, f.Templates} {
 		for _, name := range slices.Sorted(maps.Keys(definitions)) {
 			definition := definitions[name]
-			if f.hasModule(definition.Policy) {
+			for _, step := range definition.Policy.Steps() {
+				if !f.hasModule(&step) {
+					continue
+				}
 				// If the binding is pinned to a version that f lacks, this call adds that version to f.
-				if _, err := checker.loadModule(ctx, *definition.Policy); err != nil {
+				if _, err := checker.loadModule(ctx, step); err != nil {
 					return err
 				}
 			}

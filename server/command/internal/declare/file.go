@@ -96,20 +96,37 @@ func (f *File) TenantsWithBudgets() (count int) {
 	return count
 }
 
-// hasModule reports whether the file has the module of the policy that b names. b may be nil.
+// hasModule reports whether the file has the module of a policy that b runs. b may be nil.
 func (f *File) hasModule(b *client.Binding) bool {
-	return b != nil && f.Policies[b.Name].Module != nil
+	return slices.ContainsFunc(b.PolicyNames(), func(name string) bool { return f.Policies[name].Module != nil })
 }
 
 // withoutOwnModules returns a definition without the bindings whose policies are in the file.
 func (f *File) withoutOwnModules(d client.Definition) client.Definition {
-	if f.hasModule(d.Policy) {
-		d.Policy = nil
-	}
-	if f.hasModule(d.Shadow) {
-		d.Shadow = nil
-	}
+	d.Policy = f.withoutOwnSteps(d.Policy)
+	d.Shadow = f.withoutOwnSteps(d.Shadow)
 	return d
+}
+
+// standIn is a step that every server accepts.
+var standIn = client.Binding{Name: "builtin:size", Config: "standin 1"}
+
+// withoutOwnSteps is withoutOwnModules for one field. A list keeps its length, so that the server's errors have the
+// right numbers of steps, and so that a server which knows no lists refuses it.
+func (f *File) withoutOwnSteps(b *client.Binding) *client.Binding {
+	if !f.hasModule(b) {
+		return b
+	}
+	steps := b.Steps()
+	if len(steps) == 1 {
+		return nil
+	}
+	for i := range steps {
+		if f.hasModule(&steps[i]) {
+			steps[i] = standIn
+		}
+	}
+	return client.Chain(steps...)
 }
 
 // ResolvePath resolves a path that is written in a file, from that file's directory.

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/callopt"
 )
 
@@ -154,6 +156,9 @@ func (im *Importer) check(
 		if e.merged != e.written {
 			im.checkEntry(ctx, checker, e, e.merged, problems)
 		}
+		for _, text := range e.unbound() {
+			im.warned[text] = true // The server also warns of a null, which it cannot tell from a forgotten policy.
+		}
 		for _, w := range e.warnings() {
 			im.warned[w.Text] = true
 			im.Warn(fmt.Sprintf("line %d: %s: %s", e.line(w.Field), e.name, w.Text))
@@ -187,38 +192,46 @@ func (im *Importer) checkEntry(
 	ctx context.Context, checker *bindingChecker, e *definitionEntry, d client.Definition, problems *Problems,
 ) bool {
 	problemsBefore := len(problems.all)
-	checkLocally := func(field string, b *client.Binding) {
-		if b == nil || *b == (client.Binding{}) {
-			return
-		}
-		if err := checker.check(ctx, *b); err != nil {
-			if !e.hasField(field) {
+	f := problems.file
+	// checkLocally checks the steps whose modules are in the file, or else the other steps.
+	checkLocally := func(field string, b *client.Binding, inFile bool) {
+		for i, step := range b.Steps() {
+			if step.Name == "" || f.hasModule(&step) != inFile {
+				continue
+			}
+			err := inStep(b, i, checker.check(ctx, step))
+			if err != nil && !e.hasField(field) {
 				err = fmt.Errorf("its %s on the server, which the file leaves in place: %w", field, err)
 			}
-			problems.add(err, e.section, e.name, field)
+			if err != nil {
+				problems.add(err, e.section, e.name, field, strconv.Itoa(i))
+			}
+		}
+	}
+	// The server would not see the size of a list whose steps have stand-ins.
+	if len(d.Policy.Steps()) > 1 {
+		if _, err := normalize(d); err != nil {
+			problems.add(err, e.section, e.name)
+			return false
 		}
 	}
 	// The server may not have the module yet.
-	if problems.file.hasModule(d.Policy) {
-		checkLocally("policy", d.Policy)
-	}
-	if problems.file.hasModule(d.Shadow) {
-		checkLocally("shadow", d.Shadow)
-	}
-	d = problems.file.withoutOwnModules(d)
-	err, prefetched := e.checkResults[d]
+	checkLocally("policy", d.Policy, true /* inFile */)
+	checkLocally("shadow", d.Shadow, true /* inFile */)
+	forServer := f.withoutOwnModules(d)
+	err, prefetched := e.checkResults[forServer]
 	if !prefetched {
-		_, err = e.put(ctx, checker.client, d, impossibleRev)
+		_, err = e.put(ctx, checker.client, forServer, impossibleRev)
 	}
 	if isForbidden(err) && im.DryRun {
-		checkLocally("policy", d.Policy)
-		checkLocally("shadow", d.Shadow)
-		if _, err = normalize(d); err == nil {
+		checkLocally("policy", d.Policy, false /* inFile */)
+		checkLocally("shadow", d.Shadow, false /* inFile */)
+		if _, err = normalize(forServer); err == nil {
 			err = asProblem(semaphore.ValidName(e.name))
 		}
 	}
 	if err != nil && !isRevMismatch(err) {
-		problems.add(err, e.section, e.name)
+		problems.add(cli.ExplainOldLeader(err), e.section, e.name)
 	}
 	return len(problems.all) == problemsBefore
 }

@@ -139,6 +139,14 @@ func (c *bindingChecker) check(ctx context.Context, b client.Binding) error {
 	return c.checked[b]
 }
 
+// inStep adds the step with the index i to an error, if b is a list. nil stays nil.
+func inStep(b *client.Binding, i int, err error) error {
+	if steps := b.Steps(); err != nil && len(steps) > 1 {
+		return fmt.Errorf("step %d, %s: %w", i+1, steps[i].Name, err)
+	}
+	return err
+}
+
 // checkBinding returns an error if the server would refuse a binding of the module m.
 func checkBinding(m *policies.ModuleChecker, b client.Binding) error {
 	timeout, err := parse.Duration(cmp.Or(b.Timeout, "0"))
@@ -213,6 +221,9 @@ func (im *Importer) checkModules(
 				check = c.CheckPolicyVersion
 			}
 			_, err := check(ctx, name, bytes.NewReader(wasm))
+			if p.Name == "" && name == policies.ChainName { // An older leader would run that module for each list.
+				err = checkNewPolicyName(name)
+			}
 			serverAccepts := err == nil
 			if !isPinned && problemOf(err).Stage == policies.StageInstantiate {
 				// The module may refuse only configurations that the file replaces. checkReplacements finds that out.
@@ -254,7 +265,7 @@ func (im *Importer) checkModules(
 
 // checkNewPolicyName returns an error if the server would refuse to create a policy of this name.
 func checkNewPolicyName(name string) error {
-	if slices.Contains(policies.BuiltinNames(), name) {
+	if slices.Contains(policies.BuiltinNames(), name) || name == policies.ChainName {
 		return invalid("%s is built in and cannot be replaced", name)
 	}
 	return asProblem(semaphore.ValidText("name", name, 1, semaphore.NameMax))

@@ -49,6 +49,14 @@ func canonical(d client.Definition) client.Definition {
 	return d
 }
 
+// withCanonicalList spells a list of policies as the server stores it, which is the only form that package lint reads.
+func withCanonicalList(d client.Definition) client.Definition {
+	if len(d.Policy.Steps()) > 1 {
+		d.Policy = canonical(client.Definition{Limit: 1, Policy: d.Policy}).Policy
+	}
+	return d
+}
+
 // sameBinding reports whether two bindings differ at most in their spelling. Either may be nil.
 func sameBinding(a, b *client.Binding) bool {
 	withA := canonical(client.Definition{Limit: 1, Policy: a})

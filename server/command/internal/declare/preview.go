@@ -109,7 +109,7 @@ func (e *definitionEntry) changes() []string {
 
 // warnings returns what is valid in an entry but will not do what it seems to, in the order of the lines.
 func (e *definitionEntry) warnings() []lint.Warning {
-	d := e.written
+	d := withCanonicalList(e.written)
 	all := lint.Definition(e.name, e.section == sectionTemplates, d)
 	add := func(text string, field ...string) { all = append(all, lint.Warning{Field: field, Text: text}) }
 	if e.formerTemplate != "" {
@@ -124,6 +124,11 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	for _, old := range e.replaces {
 		for _, text := range lint.Lifted(e.name, old, d) {
 			add(text, "observe_only")
+		}
+	}
+	for _, text := range e.unbound() {
+		if !e.asksToUnbind() {
+			add(text, "policy")
 		}
 	}
 	if e.callerLimits != nil {
@@ -170,6 +175,19 @@ func (e *definitionEntry) warnings() []lint.Warning {
 		return cmp.Or(e.line(a.Field)-e.line(b.Field), slices.Compare(a.Field, b.Field))
 	})
 	return all
+}
+
+// unbound returns the warning of the policies that the import drops from an entry, in the server's words.
+func (e *definitionEntry) unbound() []string {
+	if e.replaces[0].Policy == nil { // This spares most entries the conversions.
+		return nil
+	}
+	return lint.Unbound(e.name, e.replaces[0], withCanonicalList(e.merged))
+}
+
+// asksToUnbind reports whether the file removes a single policy with null, which needs no warning.
+func (e *definitionEntry) asksToUnbind() bool {
+	return e.hasField("policy") && e.merged.Policy == nil && len(e.replaces[0].Policy.Steps()) == 1
 }
 
 // zeroFields returns the paths of d's numeric fields that are 0, and in which 0 stands for the default.

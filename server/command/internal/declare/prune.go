@@ -180,8 +180,7 @@ func (im *Importer) settlePins(ctx context.Context, checker *bindingChecker, r *
 	}
 	for _, b := range append(before.Policy.Steps(), before.Shadow.Steps()...) {
 		if b.Version != "" {
-			im.Warn(fmt.Sprintf("%s stays pinned to version %.12s of the policy %s until a later --prune removes it",
-				displayName(r.section, r.name), b.Version, b.Name))
+			im.Warn(staysPinned(r.section, r.name, b.Name, b.Version))
 		}
 	}
 	return nil

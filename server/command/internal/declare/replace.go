@@ -16,6 +16,7 @@ import (
 // new module never reads an old configuration, an import takes three steps:
 //
 //  1. It pins each binding that will change or be pruned to the version that is active now. That changes no answer.
+//     In a list of policies, it pins each step whose module changes, so that the whole list switches in one write.
 //  2. It uploads the new module, which does not affect pinned bindings.
 //  3. It stores the file's definitions. Each of these writes removes a pin and sets the new configuration at once.
 //
@@ -129,12 +130,14 @@ func (im *Importer) checkUser(ctx context.Context, checker *bindingChecker, poli
 		return err
 	}
 	check := func(field string, b *client.Binding) error {
-		if b == nil || b.Name != policy || b.Version != "" {
-			return nil
-		}
-		if err := checker.check(ctx, *b); err != nil {
-			return fmt.Errorf("the new module refuses the %s binding of %s, as the server has it: %w",
-				field, displayName(e.section, e.name), err)
+		for i, step := range b.Steps() {
+			if step.Name != policy || step.Version != "" {
+				continue
+			}
+			if err := checker.check(ctx, step); err != nil {
+				return fmt.Errorf("the new module refuses the %s binding of %s, as the server has it: %w",
+					field, displayName(e.section, e.name), inStep(b, i, err))
+			}
 		}
 		return nil
 	}
@@ -144,21 +147,36 @@ func (im *Importer) checkUser(ctx context.Context, checker *bindingChecker, poli
 	return check("policy", e.before.Policy)
 }
 
-// pinIfChanging returns the binding before. It is pinned if both the binding and its module are about to change.
-func pinIfChanging(before, after *client.Binding, oldVersions map[string]string) *client.Binding {
-	if before == nil || before.Version != "" || oldVersions[before.Name] == "" || sameBinding(before, after) {
-		return before
+// pinSteps pins the steps of b whose modules are about to change, and counts those modules. If there is none, it
+// returns b itself, which may be nil.
+func pinSteps(b *client.Binding, oldVersions map[string]string) (pinned *client.Binding, modules int) {
+	steps := b.Steps()
+	changing := map[string]bool{}
+	for i, step := range steps {
+		if step.Version == "" && oldVersions[step.Name] != "" {
+			steps[i].Version = oldVersions[step.Name]
+			changing[step.Name] = true
+		}
 	}
-	pinned := *before
-	pinned.Version = oldVersions[before.Name]
-	return &pinned
+	if len(changing) == 0 {
+		return b, 0
+	}
+	return client.Chain(steps...), len(changing)
 }
 
-// withPins returns the definition that step 1 gives e.
+// withPins returns the definition that step 1 gives e. A binding needs pins if it takes more than one write to change
+// it. That is so if its settings change together with a module, or if two modules of a list change.
 func (e *definitionEntry) withPins(oldVersions map[string]string) client.Definition {
+	pin := func(field string, before, after *client.Binding) *client.Binding {
+		pinned, modules := pinSteps(before, oldVersions)
+		if modules > 0 && !sameBinding(before, after) || modules > 1 && e.hasField(field) {
+			return pinned
+		}
+		return before
+	}
 	d := e.before
-	d.Policy = pinIfChanging(d.Policy, e.merged.Policy, oldVersions)
-	d.Shadow = pinIfChanging(d.Shadow, e.merged.Shadow, oldVersions)
+	d.Policy = pin("policy", d.Policy, e.merged.Policy)
+	d.Shadow = pin("shadow", d.Shadow, e.merged.Shadow)
 	return d
 }
 
@@ -208,20 +226,21 @@ func (im *Importer) unpin(
 ) error {
 	for i, field := range bindingsOf(cmp.Or(e.unpinned, &e.before)) {
 		unpinned := *field
-		pinned := pinIfChanging(unpinned, nil /* after */, oldVersions)
-		if pinned == unpinned {
-			continue
+		pinned, modules := pinSteps(unpinned, oldVersions)
+		refused := false
+		for _, step := range unpinned.Steps() {
+			if step.Version != "" || oldVersions[step.Name] == "" {
+				continue
+			}
+			if err := checker.check(ctx, step); isFailure(err) {
+				return err
+			} else if err != nil {
+				refused = true
+				im.Warn(fmt.Sprintf("%s, because the new module refuses its configuration: %v",
+					staysPinned(e.section, e.name, step.Name, oldVersions[step.Name]), err))
+			}
 		}
-		err := checker.check(ctx, *unpinned)
-		if isFailure(err) {
-			return err
-		}
-		if err != nil {
-			im.Warn(fmt.Sprintf("%s stays pinned to version %.12s of the policy %s until a later --prune removes it, "+
-				"because the new module refuses its configuration: %v",
-				displayName(e.section, e.name), pinned.Version, pinned.Name, err))
-		}
-		if err != nil || im.DryRun {
+		if modules == 0 || refused || im.DryRun {
 			continue
 		}
 		if err := e.replaceBinding(ctx, checker.client, i, pinned, unpinned); err != nil {
@@ -229,6 +248,11 @@ func (im *Importer) unpin(
 		}
 	}
 	return nil
+}
+
+func staysPinned(section, name, policy, version string) string {
+	return fmt.Sprintf("%s stays pinned to version %.12s of the policy %s until a later --prune removes it",
+		displayName(section, name), version, policy)
 }
 
 // replaceBinding stores next as the binding of e that has this index in bindingsOf. It does nothing if somebody else
@@ -258,7 +282,10 @@ func (e *definitionEntry) replaceBinding(
 // warnOfPins names the pins that a failed import should have removed, even those that an earlier import has left.
 func (im *Importer) warnOfPins(entries []*definitionEntry) {
 	isUnwanted := func(before, after *client.Binding) bool {
-		return before != nil && before.Version != "" && (after == nil || after.Version != before.Version)
+		return slices.ContainsFunc(before.Steps(), func(old client.Binding) bool {
+			keepsPin := func(step client.Binding) bool { return step.Version == old.Version }
+			return old.Version != "" && !slices.ContainsFunc(after.Steps(), keepsPin)
+		})
 	}
 	var names []string
 	for _, e := range entries {

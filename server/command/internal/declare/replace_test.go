@@ -514,3 +514,71 @@ func TestAReadersDryRunCompilesAModuleOnce(t *testing.T) {
 		t.Errorf("got %+v and %d compilations, want no error and 1", got, compilations.Load())
 	}
 }
+
+// listCommit has a list of the policies p and q. Both have module n, and the configuration "1" in each commit.
+func listCommit(n int64) string {
+	module := base64.StdEncoding.EncodeToString(numberedModule(n, false))
+	return fmt.Sprintf(`policies: {p: {module: !!binary %s}, q: {module: !!binary %[1]s}}
+semaphores: {db: {limit: 99, policy: [{name: p, config: "1", timeout: 500ms}, {name: q, config: "1", timeout: 500ms}]}}`,
+		module)
+}
+
+// The list itself is the same in both commits, but it takes two uploads to change its modules.
+func TestAnImportSwitchesAllStepsOfAListAtOnce(t *testing.T) {
+	t.Parallel()
+	s := permitdtest.Start(t)
+	mustImport(t, s.Client, listCommit(1))
+	var seen []string
+	c := afterEachWrite(t, s, func() bool {
+		weightOf(t, s.Client, "db")
+		var weights []int64
+		for _, policy := range []string{"p", "q"} {
+			for d, err := range s.Client.Decisions(t.Context(), policy, client.DecisionFilter{}) {
+				testenv.NoError(t, err)
+				weights = append(weights, d.Answer.Weight)
+				break
+			}
+		}
+		seen = append(seen, fmt.Sprint(weights))
+		return true
+	})
+
+	mustImport(t, c, listCommit(2))
+
+	if got, want := slices.Compact(seen), []string{"[11 11]", "[21 21]"}; !slices.Equal(got, want) {
+		t.Errorf("the steps gave the weights %v, want %v", got, want)
+	}
+	if pins := pinnedNames(t, s.Client); pins != nil {
+		t.Errorf("got the pins %q, want none", pins)
+	}
+}
+
+func TestBothDryRunsAgreeWithAnImportOfAList(t *testing.T) {
+	t.Parallel()
+	other := func(config string) string {
+		return `semaphores: {other: {limit: 1, policy: [{name: builtin:size, config: ` + config + `}, {name: p, config: "1"}]}}`
+	}
+	valid := strings.Replace(other("b 1"), `"1"`, `"2"`, 1)
+	for name, c := range map[string]struct{ onServer, inFile, warning, err string }{
+		"a list outside":      {onServer: other("b 1"), err: "binding of other, as the server has it: step 2, p:"},
+		"a list that changes": {onServer: other("b 1"), inFile: valid},
+		"a bad step, in file": {inFile: other("b 1"), err: "other: step 2, p: config:"},
+		"a bad built-in step": {inFile: strings.Replace(valid, "b 1", "b", 1), err: "step 1, builtin:size: config:"},
+		"too large together": {
+			inFile: strings.NewReplacer("b 1", "b 1 #"+strings.Repeat("x", 9000), `"2"`, strings.Repeat("2", 9000)).
+				Replace(strings.Replace(valid, "b 1", `"b 1"`, 1)),
+			err: "bytes together; at most 16384",
+		},
+		"a step that goes": {
+			onServer: other("b 1"), inFile: `semaphores: {other: {limit: 1, policy: [{name: p, config: "2"}]}}`,
+			warning: "other no longer asks the policy builtin:size",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := permitdtest.Start(t)
+			mustImport(t, s.Client, commit(1, true)+"\n---\n"+c.onServer)
+			reviewAndImport(t, s, fileOf(commit(2, true)+"\n---\n"+c.inFile), c.warning, c.err)
+		})
+	}
+}

@@ -53,9 +53,10 @@ func (im *Importer) uploadModules(
 func newPins(f *File, entries []*definitionEntry) map[client.Binding]bool {
 	pins := map[client.Binding]bool{}
 	add := func(b, before *client.Binding) {
-		isUnchanged := b != nil && before != nil && *b == *before
-		if b != nil && b.Version != "" && !isUnchanged && !f.hasModule(b) {
-			pins[client.Binding{Name: b.Name, Version: b.Version}] = true
+		for _, step := range b.Steps() {
+			if step.Version != "" && !slices.Contains(before.Steps(), step) && !f.hasModule(&step) {
+				pins[client.Binding{Name: step.Name, Version: step.Version}] = true
+			}
 		}
 	}
 	for _, e := range entries {

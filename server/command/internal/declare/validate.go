@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/permitd/permitd/engine/semaphore"
@@ -38,8 +39,10 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 			problems.add(err, e.section, e.name)
 			continue
 		}
-		if err := f.validateBinding(ctx, checker, d.Policy); err != nil {
-			problems.add(err, e.section, e.name, "policy")
+		for i, step := range d.Policy.Steps() {
+			if err := f.validateBinding(ctx, checker, &step); err != nil {
+				problems.add(inStep(d.Policy, i, err), e.section, e.name, "policy", strconv.Itoa(i))
+			}
 		}
 		if err := f.validateBinding(ctx, checker, d.Shadow); err != nil {
 			problems.add(err, e.section, e.name, "shadow")

@@ -26,7 +26,7 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 	r := &cli.Remote{}
 	var b client.Binding
 	var none bool
-	var keepSettings bool
+	var mode bindMode
 	var configFile string
 	cmd := &cobra.Command{
 		Use:   use + " NAME|PATTERN POLICY",
@@ -52,14 +52,14 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 				b.Name = args[1]
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				return bind(ctx, r, cmd, c, args[0], field, b, keepSettings)
+				return bind(ctx, r, cmd, c, args[0], field, b, mode)
 			})
 		},
 	}
 	flags := cmd.Flags()
 	flags.BoolVar(&none, "none", false, "unbind the policy")
 	flags.StringVar(&b.Version, "version", "", "SHA-256 of the module (default: the active version)")
-	flags.BoolVar(&keepSettings, "keep-settings", false,
+	flags.BoolVar(&mode.keepSettings, "keep-settings", false,
 		"take the settings that you leave out from the bound policy, except its version")
 	flags.StringVar(&b.OnFault, "on-fault", "",
 		"when the policy fails: deny, allow_requested or unavailable (default deny)")
@@ -67,63 +67,129 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 	flags.StringVar(&b.Isolation, "isolation", "", "pooled, or fresh: a new instance for each request (default pooled)")
 	addConfigFlags(flags, &b.Config, &configFile)
 	cmd.MarkFlagsMutuallyExclusive("none", "keep-settings")
+	if field == "policy" {
+		addListFlags(cmd, &mode)
+	}
 	r.AddOutputFlags(cmd)
 	return cmd
 }
 
+// addListFlags adds the flags that change a list of policies. A shadow is always one policy.
+func addListFlags(cmd *cobra.Command, mode *bindMode) {
+	flags := cmd.Flags()
+	flags.StringVar(&mode.add, "add", "", "keep the bound policies, and ask this one last, or first with --add=first")
+	flags.Lookup("add").NoOptDefVal = "last"
+	checkCount := cmd.Args
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		isPlace := mode.add == "first" || mode.add == "last"
+		if flags.Changed("add") && (!isPlace || len(args) == 3) { // "--add first" gives a third argument.
+			return errors.New("write --add, or --add=first")
+		}
+		return checkCount(cmd, args)
+	}
+	flags.BoolVar(&mode.remove, "remove", false, "unbind only this policy, and keep the others")
+	cmd.MarkFlagsMutuallyExclusive("add", "remove", "none")
+	for _, flag := range []string{"keep-settings", "version", "config", "config-file", "on-fault", "timeout", "isolation"} {
+		cmd.MarkFlagsMutuallyExclusive("remove", flag)
+	}
+	cmd.Example += "\n  permitd policy bind exports builtin:size --config 'bytes 1000' --add=first"
+}
+
+// bindMode says how a bind treats what is bound already.
+type bindMode struct {
+	// keepSettings takes the settings whose flags were left out from the enforced binding. That is not the default,
+	// because scripts rely on bind to replace the whole binding. The version is never kept, so that the same command
+	// pins a binding and, without --version, unpins it.
+	keepSettings bool
+	// add is "first" or "last" to add a step to the list of policies, and otherwise "".
+	add string
+	// remove takes a step out of that list.
+	remove bool
+}
+
 // bind sets field, which is "policy" or "shadow", to b in the semaphore or template called name. If b has no name, bind
-// removes the binding.
-//
-// With keepSettings, the settings whose flags were left out come from the enforced binding. That is not the default,
-// because scripts rely on bind to replace the whole binding. The version is never kept, so that the same command pins a
-// binding and, without --version, unpins it.
+// removes the binding. In a list of policies, it changes only the step of b's policy.
 func bind(
 	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client,
-	name, field string, b client.Binding, keepSettings bool,
+	name, field string, b client.Binding, mode bindMode,
 ) error {
-	// An error of this read matters only if a shadow has to copy the enforced binding's settings. In the other cases
-	// bind goes on, and a problem such as an unknown name shows when the patch is sent.
+	// A token may lack the right to read. That matters only if a shadow has to copy the enforced binding's settings.
+	// In the other cases bind goes on, and a problem such as an unknown name shows when the patch is sent.
 	before, err := currentDefinition(ctx, c, name)
-	var enforced *client.Binding
-	if before != nil {
-		enforced = before.Policy
+	if cli.ExitCode(cli.WithExitCode(err)) == cli.ExitUnavailable {
+		return err
 	}
+	known := cmp.Or(before, &client.Definition{})
+	enforced := admincmd.StepFor(known.Policy, b.Name)
+	isSamePolicy := enforced != nil && enforced.Name == b.Name
 	switch {
-	case keepSettings && field == "shadow" && err != nil:
+	case mode.keepSettings && field == "shadow" && err != nil:
 		return fmt.Errorf("--keep-settings cannot read the settings: %w", err)
-	case keepSettings && before != nil && enforced == nil:
+	case mode.keepSettings && before != nil && before.Policy == nil:
 		return cli.ExitWith(cli.ExitUsage, fmt.Errorf("%s has no policy yet: leave out --keep-settings", name))
-	case !keepSettings && field == "shadow" && enforced != nil && enforced.Name == b.Name:
+	case mode.keepSettings && before != nil && enforced == nil:
+		return cli.ExitWith(cli.ExitUsage, fmt.Errorf("%s is not among the policies of %s (%s): leave out --keep-settings",
+			b.Name, name, strings.Join(before.Policy.PolicyNames(), ", ")))
+	case !mode.keepSettings && field == "shadow" && isSamePolicy:
 		warnOfMissingSettings(cmd, *enforced)
 	}
 
-	patch := map[string]any{field: nil}
-	if keepSettings {
-		patch[field] = keptFields(cmd.Flags(), field, b, enforced)
-	} else if b.Name != "" {
-		patch[field] = fieldsOf(b)
+	fields := fieldsOf(b)
+	if mode.keepSettings {
+		fields = keptFields(cmd.Flags(), field, b, enforced)
 	}
+	switch {
+	case b.Name == "":
+		fields = nil
+	case mode.remove:
+		fields = map[string]string{"name": b.Name, "step": "remove"}
+	case mode.add != "":
+		fields["step"] = mode.add
+	case field == "policy" && len(known.Policy.Steps()) > 1:
+		fields["step"] = "same" // Without it, a leader before 0.16 would replace the whole list.
+	}
+	if err := sendBinding(ctx, r, cmd, c, name, field, fields, before); err != nil {
+		return err
+	}
+	switch {
+	case mode.keepSettings && field == "policy" && isSamePolicy && b.Version == "":
+		warnIfUnpinningSwitches(ctx, cmd, c, *enforced)
+	case mode == bindMode{} && b.Name != "":
+		replaced := admincmd.StepFor(admincmd.BindingIn(known, field), b.Name)
+		if dropped := droppedSettings(cmd.Flags(), replaced, b.Name); len(dropped) > 0 {
+			cli.Warn(cmd,
+				"without --keep-settings, %s replaces the whole binding, so these are back at their defaults: %s",
+				cmd.Name(), strings.Join(dropped, ", "))
+		}
+	}
+	return nil
+}
+
+// sendBinding patches a field of a definition, and prints the result. If fields is nil, it removes the binding. before
+// is nil if the token could not read the definition.
+func sendBinding(
+	ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client,
+	name, field string, fields map[string]string, before *client.Definition,
+) error {
+	patch := map[string]any{field: nil}
+	if fields != nil {
+		patch[field] = fields
+	}
+	var err error
 	if r.JSON || !cli.IsTerminal(cmd.OutOrStdout()) {
 		err = admincmd.PatchAndPrint(ctx, r, cmd, c, name, patch)
 	} else {
 		err = admincmd.BindAndExplain(ctx, cmd, c, name, field, patch, before)
 	}
-	bindsWithoutConfig := b.Config == "" && b.Name != ""
-	if p, ok := errors.AsType[*client.Problem](err); ok && p.Field == "config" && bindsWithoutConfig {
+	p, refused := errors.AsType[*client.Problem](err)
+	switch {
+	case refused && p.Field == "policy.step" && fields["step"] == "": // There is a list that the command has not seen.
+		fields["step"] = "same"
+		return sendBinding(ctx, r, cmd, c, name, field, fields, before)
+	case refused && p.Field == "config" && fields != nil && fields["config"] == "":
 		p.Detail += "; set the configuration with --config"
 	}
-	rebindsSamePolicy := field == "policy" && enforced != nil && enforced.Name == b.Name
-	if err == nil && keepSettings && rebindsSamePolicy && b.Version == "" {
-		warnIfUnpinningSwitches(ctx, cmd, c, *enforced)
-	}
-	if err != nil || keepSettings || b.Name == "" || before == nil {
-		return err
-	}
-	if dropped := droppedSettings(cmd.Flags(), admincmd.BindingIn(before, field), b.Name); len(dropped) > 0 {
-		cli.Warn(cmd, "without --keep-settings, %s replaces the whole binding, so these are back at their defaults: %s",
-			cmd.Name(), strings.Join(dropped, ", "))
-	}
-	return nil
+	return cli.ExplainOldLeader(err)
 }
 
 // fieldsOf returns b as the fields of a patch. It includes the empty fields, or their previous values would stay.

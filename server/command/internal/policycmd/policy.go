@@ -141,10 +141,10 @@ func newPolicyLs() *cobra.Command {
 // it has p as its shadow, whose decisions are not enforced.
 func boundNames(p *client.Policy, markShadows bool) (names []string) {
 	for i, u := range p.UsedBy {
-		// The server lists a shadow right after the policy of the same semaphore.
-		alsoEnforced := i > 0 && p.UsedBy[i-1].Semaphore == u.Semaphore && u.Shadow && !p.UsedBy[i-1].Shadow
+		// The server lists a shadow or a further step right after the policy of the same semaphore.
+		afterPolicy := i > 0 && p.UsedBy[i-1].Semaphore == u.Semaphore && !p.UsedBy[i-1].Shadow
 		mark := " (enforced and shadow)"
-		if !alsoEnforced {
+		if !afterPolicy {
 			names = append(names, u.Semaphore)
 			mark = " (shadow)"
 		}

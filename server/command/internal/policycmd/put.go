@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/admincmd"
 	"github.com/permitd/permitd/server/command/internal/cli"
@@ -44,6 +45,12 @@ func newPolicyPut() *cobra.Command {
 			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
 				if version != "" {
 					return activateVersion(ctx, r, cmd, c, args[0], version)
+				}
+				// A leader before 0.16 would accept this name, and then run the module in place of each list.
+				if args[0] == policies.ChainName {
+					if _, err := c.Policy(ctx, args[0]); err != nil {
+						return cli.ExitWith(cli.ExitUsage, fmt.Errorf("the name %s is reserved for lists", args[0]))
+					}
 				}
 				module, err := readModule(cmd, args[1], cli.ExitUsage)
 				if err != nil {

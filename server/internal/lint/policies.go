@@ -1,0 +1,102 @@
+package lint
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/policies"
+)
+
+// This file checks the policies of a definition. Its field policy may stand for a list, whose items are called steps.
+
+type binding struct{ Name, Config string }
+
+// steps returns the policies that b runs, in order. It returns none for an invalid list, which the server refuses.
+func (b binding) steps() []engine.Binding {
+	steps, _ := policies.Steps(engine.Binding{Name: b.Name, Config: b.Config})
+	return steps
+}
+
+// checkPolicies passes on the warnings of built-in policies, such as about a line that names no budget.
+func (d *definition) checkPolicies(w *warnings) {
+	costs := d.costs()
+	charged := func(cost string) bool { return slices.Contains(costs, cost) }
+	check := func(b engine.Binding, field ...string) {
+		for _, text := range policies.ReadBuiltinConfig(b.Name, b.Config, charged).Warnings {
+			w.add(b.Name+", "+text, append(field, "config")...)
+		}
+	}
+	steps := d.Policy.steps()
+	for i, step := range steps {
+		field := []string{"policy"}
+		if len(steps) > 1 {
+			field = []string{"policy", fmt.Sprint(i)}
+		}
+		check(step, field...)
+		w.add(checkOrder(steps[:i], step), field...)
+	}
+	for _, shadow := range d.Shadow.steps() {
+		check(shadow, "shadow")
+	}
+}
+
+// setsWeight has, for each built-in policy that can set a weight, the line of its plain configuration that does so.
+var setsWeight = map[string]*regexp.Regexp{
+	"builtin:size":    regexp.MustCompile(`(?m)^[ \t]*[^#\s]\S*[ \t]+\d+[ \t\r]*$`),
+	"builtin:weights": regexp.MustCompile(`(?m)^[ \t]*[^#\s]\S*[ \t]+0*([2-9]|[1-9]\d+)[ \t\r]*$`),
+	"builtin:hours":   regexp.MustCompile(`(?m)^[ \t]*outside[ \t]+times\b`),
+}
+
+// maySetWeight reports whether a step can change a request's weight. Any uploaded module can.
+func maySetWeight(step engine.Binding) bool {
+	if line := setsWeight[step.Name]; line != nil {
+		return line.MatchString(policies.ReadBuiltinConfig(step.Name, step.Config, nil).Plain)
+	}
+	return !slices.Contains(policies.BuiltinNames(), step.Name)
+}
+
+// checkOrder finds a builtin:size that throws the weight of an earlier step away. It returns a warning, or "".
+func checkOrder(earlier []engine.Binding, step engine.Binding) string {
+	at := slices.IndexFunc(earlier, maySetWeight)
+	if at < 0 || step.Name != "builtin:size" || !maySetWeight(step) {
+		return ""
+	}
+	text := "builtin:size ignores any weight that " + earlier[at].Name + " has set before it"
+	if earlier[at].Name == step.Name {
+		return text
+	}
+	return text + "; to build on the size, make builtin:size the first step, as --add=first does"
+}
+
+// Unbound returns a warning that names the policies which a change drops, since its author may have wanted to add one.
+// before and after are definitions, in the server's type or the client's.
+func Unbound(name string, before, after any) []string {
+	next := toDefinition(after).Policy.steps()
+	remaining := map[string]int{}
+	for _, step := range next {
+		remaining[step.Name]++
+	}
+	var dropped []string
+	for _, step := range toDefinition(before).Policy.steps() {
+		left, stays := remaining[step.Name]
+		switch {
+		case left > 0:
+			remaining[step.Name]--
+		case stays:
+			dropped = append(dropped, "one of its steps "+step.Name)
+		default:
+			dropped = append(dropped, "the policy "+step.Name)
+		}
+	}
+	if len(dropped) == 0 {
+		return nil
+	}
+	text := name + " no longer asks " + strings.Join(slices.Compact(dropped), " or ")
+	if len(next) == 1 {
+		text += "; to keep several policies, bind with --add, or write a list"
+	}
+	return []string{text}
+}
