@@ -4,6 +4,7 @@ import {pathOf, short} from "./decisions.js"
 import {api, may, useAnswer} from "./live.js"
 import {title, versionOf} from "./rollout.js"
 import {toSemaphore} from "./route.js"
+import {bindingOf} from "./steps.js"
 import {Table} from "./table.js"
 import {count, faint, html, micros, Name, plural, sum, Tag} from "./ui.js"
 
@@ -74,7 +75,7 @@ function Configuration({row: {user, definition}}) {
     const answer = definition ? null : await api("GET", pathOf(user))
     if (wanted()) setPolled(answer?.definition)
   }, 2000, `${Boolean(definition)} ${user.version}`)
-  const config = (definition ?? polled)?.[user.shadow ? "shadow" : "policy"]?.config ?? ""
+  const config = bindingOf(definition ?? polled, user)?.config ?? ""
   const line = config.trim().split(/\s*\n\s*/).join(" · ")
   return config ? html`<span class="mono" title=${config}><${Name} of=${line} /></span>` : faint("–")
 }
@@ -83,7 +84,8 @@ function Configuration({row: {user, definition}}) {
 function describeName({user}) {
   const name = html`<${Name} of=${title(user)} />`
   if (user.shadow) return html`${shadowMark} ${name}`
-  return user.template ? name : html`<a href=${toSemaphore(user.semaphore)}>${name}</a>`
+  return html`${user.step && html`<span class="shadow" title="Its place in the list of policies">step ${user.step}</span> `}
+    ${user.template ? name : html`<a href=${toSemaphore(user.semaphore)}>${name}</a>`}`
 }
 
 /** @type {Column[]} */
@@ -137,7 +139,7 @@ export function Bindings({policy, semaphores, actionsOf}) {
   })
   const head = html`<h2>Bindings</h2><p>The counts start again after a restart or a failover.</p>`
   return html`<section class="compact bindings">
-    <${Table} label="Bindings" items=${urgentFirst(rows)} id=${(/** @type {Row} */ r) => title(r.user) + r.user.shadow}
+    <${Table} label="Bindings" items=${urgentFirst(rows)} id=${(/** @type {Row} */ r) => title(r.user) + r.user.shadow + r.user.step}
       columns=${may("operate") ? withActions : columns} head=${head}>
       <input type="search" name="binding" aria-label="Find a binding" placeholder="Find a binding"
         onInput=${(/** @type {any} */ e) => setWanted(e.target.value)} />

@@ -17,7 +17,7 @@ const noLimit = new RegExp(`^(limit (?:\\d+ → )?)${limitMax}\\b`)
 /** @param {string} change */
 function simplify(change) {
   const text = change.replace(noLimit, "$1none").replace(/^(\S+) none → /, "$1 ")
-  return /^(policy|shadow)\.version /.test(text) ? text.replace(/[0-9a-f]{9,}/g, short) : text
+  return /^(policy(\[.+?\])?|shadow)\.version /.test(text) ? text.replace(/[0-9a-f]{9,}/g, short) : text
 }
 
 /**

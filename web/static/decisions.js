@@ -4,6 +4,7 @@ import {escapeControls} from "./bidi.js"
 import {api, at, useAnswer} from "./live.js"
 import {limitMax} from "./rates.js"
 import {link, route} from "./route.js"
+import {bindingOf} from "./steps.js"
 import {commandFor} from "./syntax.js"
 import {clock, count, exact, Field, html, micros, Name, Pairs, plural, Tag} from "./ui.js"
 
@@ -139,7 +140,7 @@ export function Decisions({policy, versions}) {
   const [user] = policy.used_by
   useAnswer(async (/** @type {() => boolean} */ wanted) => {
     const {definition: d} = user ? await api("GET", pathOf(user)) : {definition: null}
-    if (wanted()) setBound(d ? {semaphore: user.semaphore, limit: d.limit, config: d[user.shadow ? "shadow" : "policy"]?.config} : {})
+    if (wanted()) setBound(d ? {semaphore: user.semaphore, limit: d.limit, config: bindingOf(d, user)?.config} : {})
   }, 5000, JSON.stringify(user))
   useEffect(() => {
     if (logged) document.getElementById("trial")?.scrollIntoView()

@@ -9,6 +9,7 @@ import {create, createTemplate, editTemplate} from "./operate.js"
 import {grantRates, isRateLimit, limitMax} from "./rates.js"
 import {link, route, setQuery, toSemaphore} from "./route.js"
 import {Marks, pauseFacts} from "./semaphore.js"
+import {isList, policyNames} from "./steps.js"
 import {Legend, Spark, Strip, Tip} from "./strip.js"
 import {pageSize, Table} from "./table.js"
 import {run} from "./tryit.js"
@@ -60,7 +61,7 @@ const columns = [
   {
     title: "Policy", class: "policy", width: 180,
     cell: ({definition: {policy, shadow}}) => !policy && !shadow ? faint("–") : html`
-      ${policy && html`<div>${policy.name}</div>`}${shadow && html`<div><span class="shadow">shadow</span> ${shadow.name}</div>`}`,
+      ${policy && html`<div title=${policyNames(policy)}>${policyNames(policy)}</div>`}${shadow && html`<div><span class="shadow">shadow</span> ${shadow.name}</div>`}`,
   },
 ]
 
@@ -285,10 +286,15 @@ const denyingEverybody = (semaphores, templates) => [
   ...templates.filter(t => t.denies_everybody),
 ].map(({name, pattern, definition: {policy}}) => ({
   name: name ?? pattern, tag: "denies everybody",
-  text: `All requests of the last 10 minutes were denied ${policy ? `by the policy ${policy.name}, or ` : ""}as too large.`,
-  to: policy ? toDecisions(policy.name) : name ? toSemaphore(name) : link("", undefined, {template: pattern}),
-  toText: policy ? "See the policy" : "See the limits",
+  text: `All requests of the last 10 minutes were denied ${policy ? `by ${anyPolicyOf(policy)}, or ` : ""}as too large.`,
+  ...policy && !isList(policy) ? {to: toDecisions(policy.name), toText: "See the policy"} : {
+    to: name ? toSemaphore(name) : link("", undefined, {template: pattern}),
+    toText: policy ? "See the policies" : "See the limits",
+  },
 }))
+
+/** @param {import("./steps.js").Binding} policy */
+const anyPolicyOf = policy => (isList(policy) ? "one of the policies " : "the policy ") + policyNames(policy)
 
 /** denialsMin keeps a new policy from being reported for its first few requests. */
 const denialsMin = 10

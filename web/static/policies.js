@@ -10,6 +10,7 @@ import {
   isolations, isRollback, newestFirst, NoChange, onFault, title, usersOf, versionText,
 } from "./rollout.js"
 import {link, route} from "./route.js"
+import {bindingOf, isList, policyNames, stepFor, stepsOf} from "./steps.js"
 import {Table} from "./table.js"
 import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown} from "./ui.js"
 
@@ -144,30 +145,34 @@ async function askToBind(as, shownPolicy, sha256, semaphores, only) {
   ]
   const find = text => targets.find(t => title(t) === text)
   const active = policy.versions[0].sha256
-  const pinned = only ? targets[0].definition[as]?.version ?? "" : sha256 === active ? "" : sha256
+  const pinned = only ? bindingOf(targets[0].definition, only)?.version ?? "" : sha256 === active ? "" : sha256
   const pins = only ? policy.versions.map(v => pinned && v.sha256.startsWith(pinned) ? pinned : v.sha256) : [pinned || active]
   const versions = Object.fromEntries(["", ...pins].map(pin => [pin, versionText(pin)]))
   // A shadow or a pin is usually meant for where the policy decides already. For a new binding, any guess is a risk.
   const preselected = only ?? ((shadow || pinned) && policy.used_by.find(user => !user.shadow))
   const Settings = ({chosen}) => {
     const {definition, follows} = find(chosen)
-    const present = definition[as]
-    const own = [present, definition.policy, definition.shadow].find(binding => binding?.name === policy.name)
-    const {on_fault, timeout, isolation} = present ?? own ?? {}
+    const present = only ? bindingOf(definition, only) : stepFor(definition[as], policy.name)
+    const own = [present, ...stepsOf(definition.policy), definition.shadow].find(binding => binding?.name === policy.name)
+    const places = shadow ? undefined : placesFor(policy.name, definition.policy)
+    const [adds, setAdds] = useState(false)
+    const {on_fault, timeout, isolation} = (adds ? own : present ?? own) ?? {}
     const [edited, setEdited] = useState()
     const config = (own ?? policy.builtin)?.config
     const next = edited ?? {version: pinned, config, on_fault, timeout, isolation}
     return html`
+      ${places && html`<div onChange=${e => setAdds(e.target.value !== "")}>
+        <${Choice} name="step" label=${isList(definition.policy) ? "Its place in the list" : "It has a policy already"} options=${places} /></div>`}
       <div onInput=${e => setEdited(Object.fromEntries(new FormData(e.target.form)))}>
         <${Configuration} value=${config} />
-        <div class="fields">
+        <div class="fields" key=${[on_fault, timeout, isolation].join()}>
           ${!policy.builtin && html`<${Choice} name="version" label="Version" value=${pinned} options=${versions} />`}
           <${Choice} name="on_fault" label=${shadow ? "If it fails, once enforced" : "If the policy fails"} value=${on_fault} options=${onFault} />
           <${Field} name="timeout" label="Timeout" placeholder="50ms" defaultValue=${timeout} />
           <${Choice} name="isolation" label="Isolation" value=${isolation} options=${isolations} />
         </div></div>
-      ${present && !only && html`<p>This replaces the ${as} ${present.name} of ${chosen}.</p>`}
-      <div aria-live="polite">${decidesAlike(policy, definition.policy, next) && html`<${NoChange}>
+      ${present && !only && !adds && html`<p>This replaces the ${isList(definition[as]) ? "step" : as} ${present.name} of ${chosen}.</p>`}
+      <div aria-live="polite">${decidesAlike(policy, stepFor(definition.policy, policy.name), next) && html`<${NoChange}>
         The same version already decides on ${chosen}, with the same settings. Choose another version, or change a setting.<//>`}</div>
       <${Detaches} template=${follows} />`
   }
@@ -190,19 +195,34 @@ async function askToBind(as, shownPolicy, sha256, semaphores, only) {
       : shadow ? `Run ${policy.name} ${short(sha256)} as a shadow` : `${bind} ${policy.name} ${short(sha256)}`,
     verb: targets.length > 0 && verb,
     body: targets.length === 0 ? html`<p>There is no semaphore yet that could have a policy.</p>` : Body,
-    run: ({target, version = "", timeout, ...fields}) => change(find(target), {[as]: {name: policy.name, version, timeout: timeout || null, ...fields}}),
+    run: ({target, version = "", timeout, step, ...fields}) => change(find(target), {[as]: {
+      name: policy.name, version, timeout: timeout || null, ...fields,
+      step: step || (isList(find(target).definition[as]) ? "same" : undefined),
+    }}),
   })
 }
 
 /**
+ * Returns the texts for the values of the field step, with the default first, or nothing if there is no choice.
+ * @param {string} name of the policy to bind
+ * @param {import("./steps.js").Binding} [bound] the present policy or list
+ */
+function placesFor(name, bound) {
+  if (!bound || stepsOf(bound).some(step => step.name === name)) return undefined
+  const names = policyNames(bound)
+  return {...!isList(bound) && {"": `Replace ${names}`}, last: `Add this one after ${names}`, first: `Add this one before ${names}`}
+}
+
+/**
  * @param {any} policy
- * @param {{semaphore: string, template?: boolean, shadow?: boolean}} user an item of its used_by
+ * @param {{semaphore: string, template?: boolean, shadow?: boolean, step?: number}} user an item of its used_by
  */
 const askToUnbind = (policy, user) => ask({
   title: `Unbind ${policy.name} from ${title(user)}?`, verb: user.shadow ? "Remove the shadow" : "Unbind the policy", danger: !user.shadow,
-  body: html`<p>${user.shadow ? "New requests are no longer compared." : "New requests weigh what they ask for."} The configuration and the
+  body: html`<p>${user.shadow ? "New requests are no longer compared."
+    : user.step ? "The other policies of its list go on deciding." : "New requests weigh what they ask for."} The configuration and the
     settings of this binding are deleted.</p>`,
-  run: () => change(user, {[user.shadow ? "shadow" : "policy"]: null}),
+  run: () => change(user, {[user.shadow ? "shadow" : "policy"]: user.step ? {name: policy.name, step: "remove"} : null}),
 })
 
 /** @param {{policy: any, user: import("./rollout.js").User, semaphores: Map<string, any>}} props */

@@ -3,9 +3,10 @@
 import {Configuration, pathOf, short} from "./decisions.js"
 import {api, at, useTopic} from "./live.js"
 import {save} from "./operate.js"
+import {bindingOf, isList, policyNames, stepFor, stepsOf} from "./steps.js"
 import {ask, exact, html, Icon, Name, Pairs} from "./ui.js"
 
-/** @typedef {{semaphore: string, template?: boolean, shadow?: boolean, version?: string}} User an item of used_by */
+/** @typedef {{semaphore: string, template?: boolean, shadow?: boolean, version?: string, step?: number}} User an item of used_by */
 /** @typedef {{sha256: string, at: string, by?: string}} Version */
 /** @typedef {Record<string, number>} Tally */
 /**
@@ -18,12 +19,16 @@ import {ask, exact, html, Icon, Name, Pairs} from "./ui.js"
  */
 /** @typedef {Record<string, string | null | undefined>} Binding as a definition or a form has it */
 
-/** @type {(user: User, definition: object) => Promise<any>} */
-export const change = (user, definition) => api("PATCH", pathOf(user), definition)
+/** @type {(user: User, patch: any) => object} makes a patch of a step keep the other policies of its list */
+const keepingOthers = (user, patch) =>
+  user.step && patch.policy ? {...patch, policy: {...patch.policy, step: patch.policy.step ?? "same"}} : patch
 
-/** @type {(user: User, rev: number, definition: object) => Promise<any>} fails unless user still has that revision */
-const changeAt = ({semaphore, template}, rev, definition) =>
-  save({list: template ? "templates" : "semaphores", name: semaphore, rev}, "PATCH", definition)
+/** @type {(user: User, patch: object) => Promise<any>} */
+export const change = (user, patch) => api("PATCH", pathOf(user), keepingOthers(user, patch))
+
+/** @type {(user: User, rev: number, patch: object) => Promise<any>} fails unless user still has that revision */
+const changeAt = (user, rev, patch) =>
+  save({list: user.template ? "templates" : "semaphores", name: user.semaphore, rev}, "PATCH", keepingOthers(user, patch))
 
 /** @type {(user: User) => string} */
 export const title = user => user.semaphore + (user.template ? " (template)" : "")
@@ -156,7 +161,8 @@ function Reach({policy, user}) {
 function EarlierConfiguration({policy, user}) {
   const events = [...useTopic("events").events?.values() ?? []]
   const last = events.findLast(e => e[user.template ? "template" : "semaphore"] === user.semaphore &&
-    (e.previous_policy || /policy\.(config|name) /.test(e.reason)))
+    (user.step ? e.previous_policy?.name === policy.name || e.reason?.includes(`policy[${policy.name}].config `)
+      : e.previous_policy || /policy\.(config|name) /.test(e.reason)))
   const previous = last?.previous_policy
   // An event that release 0.11 stored has the earlier configuration only in its reason.
   const earlier = previous
@@ -194,7 +200,7 @@ export async function askToRollBack(policy, user, forAll) {
       <fieldset><legend>Version</legend>${versions.map((v, i) => html`<${Radio}
         name="version" value=${v.sha256} label=${label(v)} hint=${describeUpload(v)} chosen=${i === 0} />`)}
       </fieldset>
-      <${Configuration} value=${definition.policy?.config} />
+      <${Configuration} value=${bindingOf(definition, user)?.config} />
       <${EarlierConfiguration} policy=${policy} user=${user} />`,
     run: async ({version, config}) => {
       const saved = await changeAt(user, rev, {policy: {name: policy.name, version, config}}).catch(error => {
@@ -216,7 +222,7 @@ export async function askToRollBack(policy, user, forAll) {
  */
 async function refusedBy(policy, version, users) {
   const refuses = async (/** @type {User} */ user) => {
-    const {config} = (await api("GET", pathOf(user))).definition.policy
+    const config = bindingOf((await api("GET", pathOf(user))).definition, user)?.config
     const answer = await api("POST", at("policies", policy.name, "/evaluate"), {version, config})
     return answer.fault && !answer.evaluate_ns // It failed before it saw the request.
   }
@@ -242,7 +248,8 @@ async function movePins(policy, users, version) {
   const warnings = []
   for (const user of users) {
     try {
-      const {rev, definition: {policy: now}} = await api("GET", pathOf(user))
+      const {rev, definition} = await api("GET", pathOf(user))
+      const now = bindingOf(definition, user)
       if (now?.name !== policy.name || now.version !== user.version) throw new Error("Somebody has changed it meanwhile.")
       await changeAt(user, rev, {policy: {name: policy.name, version}})
     } catch (error) {
@@ -332,7 +339,9 @@ function activateAndUnpin(policy, user, sha256, rev) {
  * @param {User} comparison
  */
 export async function askToEnforce(policy, comparison) {
-  const {rev, definition: {policy: present, shadow}} = await api("GET", pathOf(comparison))
+  const {rev, definition: {policy: bound, shadow}} = await api("GET", pathOf(comparison))
+  const present = stepFor(bound, policy.name)
+  const step = isList(bound) ? present ? "same" : "last" : undefined
   const sha256 = shadow?.name === policy.name && versionOf(policy, shadow.version)?.sha256
   if (!sha256) return // Somebody has just removed or replaced the shadow.
   const {name, config = "", on_fault = "", timeout = null, isolation = ""} = shadow // A PATCH keeps what it does not name.
@@ -340,9 +349,11 @@ export async function askToEnforce(policy, comparison) {
   const version = staysPinned || sha256 !== policy.versions[0].sha256 ? sha256 : ""
   const activates = Boolean(version) && !staysPinned
   const replaced = present && `, in place of ${present.name === name ? "the present binding" : present.name}`
+  const role = step === "last" ? `the last policy, after ${policyNames(bound)}`
+    : step ? `the step ${name} of the list ${policyNames(bound)}` : `the policy${replaced ?? ""}`
   askAbout(policy, {
     title: `Enforce ${name} ${short(sha256)} on ${title(comparison)}?`, verb: "Enforce the version",
-    body: html`<p>The shadow ends and becomes the policy${replaced}. Leases keep the weight they have.</p>
+    body: html`<p>The shadow ends and becomes ${role}. Leases keep the weight they have.</p>
       <${Pairs} of=${{
         Version: !activates && versionText(version),
         Configuration: config && html`<span class="mono output">${config}</span>`,
@@ -354,10 +365,12 @@ export async function askToEnforce(policy, comparison) {
       ${decidesAlike(policy, present, shadow) && html`<${NoChange}>
         The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`,
     run: async ({reach}) => {
-      const binding = {name, version, config, on_fault, timeout, isolation}
+      const binding = {name, version, config, on_fault, timeout, isolation, step}
       if (reach === "all") await checkConfigurations(policy, sha256, otherFollowers(policy, comparison))
       const saved = await changeAt(comparison, rev, {policy: binding, shadow: null})
-      return activates && reach !== "pin" ? activateAndUnpin(policy, comparison, sha256, saved.rev) : saved
+      const place = stepsOf(saved.definition.policy).findIndex(each => each.name === name) + 1
+      const user = step ? {...comparison, step: place} : comparison
+      return activates && reach !== "pin" ? activateAndUnpin(policy, user, sha256, saved.rev) : saved
     },
   })
 }

@@ -9,6 +9,7 @@ import {api, endsUnless, heldSince, may, now, permitsOf, useAnswer, useTopic} fr
 import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
 import {formatFor, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
 import {link, route} from "./route.js"
+import {isList, stepsOf} from "./steps.js"
 import {Table} from "./table.js"
 import {Tenants} from "./tenants.js"
 import {clock, compact, count, Empty, faint, html, Icon, millis, Name, Pairs, plural, Since, span, sum, Tag, Unknown, Until} from "./ui.js"
@@ -52,7 +53,7 @@ function Current() {
   const leases = [...state.leases.values()].filter(lease => !lease.cooling)
   const {definition: d} = s
   const isRate = isRateLimit(d) // Its callers mostly consume, so it seldom has holders or waiters.
-  const policy = of => of && html`<a href=${link("policies", of.name)}>${of.name}</a>`
+  const policy = of => of && stepsOf(of).map(({name}, i) => html`${i > 0 && ", then "}<a href=${link("policies", name)}>${name}</a>`)
   return html`
     <header class="title">
       <div>
@@ -76,7 +77,7 @@ function Current() {
       min_hold: d.min_hold !== "0s" && words(d.min_hold),
       share_by: d.share_by,
       share_max: d.share_max > 0 && plural(d.share_max, "permit"),
-      Policy: policy(d.policy),
+      [isList(d.policy) ? "Policies" : "Policy"]: policy(d.policy),
       Shadow: policy(d.shadow),
       ...pauseFacts(s.status.pause),
       Changed: s.changed_at && html`<${Since} at=${new Date(s.changed_at)} ago=" ago" />${s.changed_by && ` by ${s.changed_by}`}`,
@@ -102,9 +103,16 @@ function Current() {
 function Denials({of: {at, denials = []}, policy}) {
   const last = at[denials.findLastIndex(n => n > 0)]
   return last && html`<p class="denials"><${Icon} of="warn" />
-    ${` ${plural(sum(denials), "request was", "requests were")} denied ${policy ? "by the policy, or " : ""}`}
+    ${` ${plural(sum(denials), "request was", "requests were")} denied ${policy ? `by ${isList(policy) ? "a" : "the"} policy, or ` : ""}`}
     as too large for the limit or a budget, the latest at about ${clock(last)}.${" "}
-    ${policy && may("operate") && html`<a href=${toDecisions(policy.name)}>See the policy's decisions</a>`}</p>`
+    ${policy && may("operate") && html`<${DecisionLinks} policy=${policy} />`}</p>`
+}
+
+/** @param {{policy: import("./steps.js").Binding}} props */
+function DecisionLinks({policy}) {
+  if (!isList(policy)) return html`<a href=${toDecisions(policy.name)}>See the policy's decisions</a>`
+  const names = [...new Set(stepsOf(policy).map(step => step.name))]
+  return html`See the decisions of ${names.map((name, i) => html`${i > 0 && " or "}<a href=${toDecisions(name)}>${name}</a>`)}.`
 }
 
 // Answer says in a sentence how a semaphore is.
