@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"sync"
 
 	"github.com/permitd/permitd/engine"
@@ -72,7 +73,7 @@ func (op *Handlers) storeDefinition(
 		"policy": {stored.Policy, want.Policy},
 		"shadow": {stored.Shadow, want.Shadow},
 	} {
-		if b.next == b.old || b.next == (engine.Binding{}) {
+		if b.next == b.old || b.next == (engine.Binding{}) || hasOnlyStepsOf(b.next, b.old) {
 			continue
 		}
 		if op.policies == nil {
@@ -85,12 +86,23 @@ func (op *Handlers) storeDefinition(
 	}
 	return api.InvalidDefinition(op.policies.Bind(op.ctx, added, func() error {
 		for _, b := range added {
-			if err := op.checkReadable(b); err != nil {
-				return err
+			steps, _ := policies.Steps(b) // Bind has refused a list that cannot be read.
+			for _, step := range steps {
+				if err := op.checkReadable(step); err != nil {
+					return err
+				}
 			}
 		}
 		return store(want)
 	}))
+}
+
+// hasOnlyStepsOf reports whether next merely removes or moves steps of the list old.
+func hasOnlyStepsOf(next, old engine.Binding) bool {
+	was, _ := policies.Steps(old)
+	is, _ := policies.Steps(next)
+	isNew := func(step engine.Binding) bool { return !slices.Contains(was, step) }
+	return len(is) > 0 && !slices.ContainsFunc(is, isNew)
 }
 
 // checkReadable refuses a shorthand in the configuration of a built-in policy while older servers may run, which read
