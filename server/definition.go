@@ -35,6 +35,9 @@ func asInvalid(err error) error {
 		invalid.Field = e.Field
 	} else if e, ok := errors.AsType[*engine.Error](err); ok {
 		invalid.Field = e.Field
+	} else if p, ok := errors.AsType[*api.Problem](err); ok {
+		invalid.Field = p.Field
+		invalid.Detail = p.Detail
 	}
 	return invalid
 }

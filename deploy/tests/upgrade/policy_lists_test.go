@@ -120,6 +120,8 @@ func TestALeaderOfTheLastReleaseNeverGrantsWhatAListHasClosed(t *testing.T) {
 		"policy shadow closed gold":                        needsUpgrade,
 		"edit closed --policy gold":                        needsUpgrade,
 		"template edit closed/* --policy gold":             needsUpgrade,
+		"resize closed 10":                                 needsUpgrade,
+		"acquire closed":                                   needsUpgrade,
 		"import " + file:                                   needsUpgrade,
 		"policy put builtin:chain " + starter:              reserved,
 		"import " + module:                                 reserved,
@@ -136,6 +138,30 @@ func TestALeaderOfTheLastReleaseNeverGrantsWhatAListHasClosed(t *testing.T) {
 		t.Errorf("after the next upgrade: got the export\n%s\nwant\n%s", after, before)
 	}
 	s.assertClosed("the next upgrade", "403 Forbidden")
+}
+
+func TestStepsWhoseModulesALeaderOfTheLastReleaseHasDeletedCanBeRemoved(t *testing.T) {
+	t.Parallel()
+	s, store, previous, _ := serveLists(t)
+	run := func(line string) {
+		t.Helper()
+		if out, ok := s.try(current, line); !ok {
+			t.Fatalf("%s: got %q, want success", line, out)
+		}
+	}
+	run("policy put silver " + starter)
+	run("policy bind closed silver --add")
+	s.stop()
+	s.restart(previous, store...)
+	run("policy rm gold --yes")
+	run("policy rm silver --yes")
+	s.stop()
+	s.restart(current, store...)
+
+	run("policy bind closed gold --remove")
+	run("policy bind closed silver --remove")
+
+	s.assertClosed("the removals", "403 Forbidden")
 }
 
 // A dry run with a read token runs the server's built-in modules in the command, so they must not change.

@@ -115,6 +115,7 @@ func TestPeopleSeeTheStepsAndNeverTheStoredText(t *testing.T) {
 		"step 2, builtin:size: config: the policy": importOther(strings.Replace(other, "bytes 4 KB", "bytes", 1)),
 		"a list of at most 8 policies":             importOther(other + strings.Repeat("\n      - name: gold", 7)),
 		"a list has 1 to 8 policies, not 0":        importOther("semaphores: {uploads: {limit: 20, policy: []}}"),
+		"uploads: invalid_definition: policy:":     importOther(other + "\n      - {}"),
 		"a shadow is one policy":                   importOther(strings.Replace(other, "policy:", "shadow:", 1)),
 		"line 6: unknown field konfig":             importOther(strings.Replace(other, "config: bytes 4", "konfig: ", 1)),
 	} {
@@ -142,6 +143,22 @@ func TestAnExportedListIsImportedWithItsPinsAndDecidesAlike(t *testing.T) {
 	}
 	expectContains(t, "the grant", mustRun(t, "acquire", "uploads", "--attr", "bytes=2500", "--json", "--url", twin),
 		`"weight": 6`)
+}
+
+func TestAStepThatMovesKeepsItsPin(t *testing.T) {
+	t.Parallel()
+	_, run := serveList(t)
+	old := printedVersion(run("policy put gold " + guests + "c/starter.wasm").out)
+	run("policy bind uploads gold --keep-settings --version "+old).expectCode(t, "pinning", 0)
+	run("policy put gold "+guests+"c/gold.wasm").expectCode(t, "the next version", 0)
+
+	r := run("policy bind uploads gold --add=first --keep-settings")
+
+	if r.code != 0 || strings.Contains(r.stderr, "pin") {
+		t.Errorf("got %+v, want the exit code 0 and no warning about the pin", r)
+	}
+	expectContains(t, "the semaphore", strings.Join(strings.Fields(run("get uploads").out), " "),
+		"step 1 gold version "+old[:12]+", pinned")
 }
 
 func TestATokenThatMayNotReadChangesOneStep(t *testing.T) {

@@ -47,7 +47,7 @@ func editCommand(
 				}
 			}
 			if err := patch(ctx, cmd, c, args[0], fields); err != nil {
-				return cli.ExplainOldLeader(err)
+				return err
 			}
 			warnAll(cmd, warnings)
 			return nil

@@ -120,7 +120,7 @@ func (r *Remote) CallServer(
 			p.Detail += ", and permitd template manages patterns"
 		}
 	}
-	return WithExitCode(err)
+	return WithExitCode(ExplainOldLeader(err))
 }
 
 // KindOf returns the Kind of the *client.Problem in err, or "" if err has none.

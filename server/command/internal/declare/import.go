@@ -219,7 +219,7 @@ func (im *Importer) checkEntry(
 	checkLocally("policy", d.Policy, true /* inFile */)
 	checkLocally("shadow", d.Shadow, true /* inFile */)
 	forServer := f.withoutOwnModules(d)
-	err, prefetched := e.checkResults[forServer]
+	err, prefetched := e.checkResults[d]
 	if !prefetched {
 		_, err = e.put(ctx, checker.client, forServer, impossibleRev)
 	}

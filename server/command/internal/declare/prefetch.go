@@ -44,10 +44,9 @@ func (im *Importer) prefetchEntry(
 		return err
 	}
 	e.checkResults = map[client.Definition]error{}
-	definitions := []client.Definition{f.withoutOwnModules(e.written), f.withoutOwnModules(e.merged)}
-	for _, d := range slices.Compact(definitions) {
+	for _, d := range slices.Compact([]client.Definition{e.written, e.merged}) {
 		// This PUT stores nothing. A valid definition fails only for its revision, as checkEntry explains.
-		_, err := e.put(ctx, c, d, impossibleRev)
+		_, err := e.put(ctx, c, f.withoutOwnModules(d), impossibleRev)
 		isInvalid := problemOf(err).Status == http.StatusUnprocessableEntity
 		isConclusive := isRevMismatch(err) || isInvalid || (isForbidden(err) && im.DryRun)
 		if !isConclusive {

@@ -90,3 +90,15 @@ func TestAnImportGoesOnAfterAGatewayRefusesItsBurst(t *testing.T) {
 	c, _ := throughGateway(t, func(n int64) bool { return n != 3 })
 	expectReportInOrder(t, c)
 }
+
+func TestAListWithModulesOfItsFileIsCheckedOnce(t *testing.T) {
+	t.Parallel()
+	c, puts := throughGateway(t, func(int64) bool { return true })
+
+	got := runImport(t, c, Importer{DryRun: true}, fileOf(listCommit(1)))
+
+	const modules, entries = 2, 1
+	if got.err != "" || puts.Load() != modules+entries {
+		t.Errorf("got %+v and %d PUTs, want no error and %d", got, puts.Load(), modules+entries)
+	}
+}

@@ -228,17 +228,25 @@ func (im *Importer) unpin(
 		unpinned := *field
 		pinned, modules := pinSteps(unpinned, oldVersions)
 		refused := false
+		var accepted []string
 		for _, step := range unpinned.Steps() {
 			if step.Version != "" || oldVersions[step.Name] == "" {
 				continue
 			}
-			if err := checker.check(ctx, step); isFailure(err) {
+			stays := staysPinned(e.section, e.name, step.Name, oldVersions[step.Name])
+			err := checker.check(ctx, step)
+			switch {
+			case isFailure(err):
 				return err
-			} else if err != nil {
+			case err != nil:
 				refused = true
-				im.Warn(fmt.Sprintf("%s, because the new module refuses its configuration: %v",
-					staysPinned(e.section, e.name, step.Name, oldVersions[step.Name]), err))
+				im.Warn(fmt.Sprintf("%s, because the new module refuses its configuration: %v", stays, err))
+			default:
+				accepted = append(accepted, stays+", because the steps of a list switch together")
 			}
+		}
+		if refused {
+			im.warnAll(accepted)
 		}
 		if modules == 0 || refused || im.DryRun {
 			continue

@@ -582,3 +582,24 @@ func TestBothDryRunsAgreeWithAnImportOfAList(t *testing.T) {
 		})
 	}
 }
+
+// The new module of p refuses the configuration of the busy name, and that of q accepts it.
+func TestASkippedListKeepsAllItsPinsAndNamesThem(t *testing.T) {
+	t.Parallel()
+	s := permitdtest.Start(t)
+	mustImport(t, s.Client, listCommit(1))
+	must(s.Client.Acquire(t.Context(), "db", client.Request{}))
+	next := fmt.Sprintf(`policies: {p: {module: !!binary %s}, q: {module: !!binary %s}}
+semaphores: {other: {limit: 1}}`,
+		base64.StdEncoding.EncodeToString(numberedModule(2, true)),
+		base64.StdEncoding.EncodeToString(numberedModule(2, false)))
+
+	got := runImport(t, s.Client, Importer{Prune: true}, fileOf(next))
+
+	for _, step := range must(s.Client.Semaphore(t.Context(), "db")).Definition.Policy.Steps() {
+		want := fmt.Sprintf("db stays pinned to version %.12s of the policy %s", step.Version, step.Name)
+		if got.err != "" || !strings.Contains(got.warnings, want) {
+			t.Errorf("got %+v, want no error and the warning %q", got, want)
+		}
+	}
+}

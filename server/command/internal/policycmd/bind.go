@@ -98,8 +98,8 @@ func addListFlags(cmd *cobra.Command, mode *bindMode) {
 // bindMode says how a bind treats what is bound already.
 type bindMode struct {
 	// keepSettings takes the settings whose flags were left out from the enforced binding. That is not the default,
-	// because scripts rely on bind to replace the whole binding. The version is never kept, so that the same command
-	// pins a binding and, without --version, unpins it.
+	// because scripts rely on bind to replace the whole binding. Except with add, the version is not kept, so that the
+	// same command pins a binding and, without --version, unpins it.
 	keepSettings bool
 	// add is "first" or "last" to add a step to the list of policies, and otherwise "".
 	add string
@@ -145,6 +145,9 @@ func bind(
 		fields = map[string]string{"name": b.Name, "step": "remove"}
 	case mode.add != "":
 		fields["step"] = mode.add
+		if mode.keepSettings && b.Version == "" {
+			delete(fields, "version") // A step that moves keeps its pin too.
+		}
 	case field == "policy" && len(known.Policy.Steps()) > 1:
 		fields["step"] = "same" // Without it, a leader before 0.16 would replace the whole list.
 	}
@@ -152,7 +155,7 @@ func bind(
 		return err
 	}
 	switch {
-	case mode.keepSettings && field == "policy" && isSamePolicy && b.Version == "":
+	case mode == bindMode{keepSettings: true} && field == "policy" && isSamePolicy && b.Version == "":
 		warnIfUnpinningSwitches(ctx, cmd, c, *enforced)
 	case mode == bindMode{} && b.Name != "":
 		replaced := admincmd.StepFor(admincmd.BindingIn(known, field), b.Name)
@@ -189,7 +192,7 @@ func sendBinding(
 	case refused && p.Field == "config" && fields != nil && fields["config"] == "":
 		p.Detail += "; set the configuration with --config"
 	}
-	return cli.ExplainOldLeader(err)
+	return err
 }
 
 // fieldsOf returns b as the fields of a patch. It includes the empty fields, or their previous values would stay.
