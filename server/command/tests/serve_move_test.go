@@ -81,7 +81,7 @@ func TestTheFlagsOfAMoveAreChecked(t *testing.T) {
 func TestAServerThatCannotStartMovesNothing(t *testing.T) {
 	t.Parallel()
 	redis := redistest.Start(t)
-	url := serve(t, "--redis", redis.Addr)
+	_, url := startServer(t, "--redis", redis.Addr) // The move at the end makes this server exit with 78.
 	awaitExit(t, 0, "health", "--url", url)
 	move := []string{"--redis", redis.Addr, "--redis-prefix", "new", "--from-redis-prefix", "permitd"}
 	garbage := testenv.TempFile(t, "[garbage")
