@@ -112,7 +112,7 @@ const (
 // awaitLockedOut waits until a server with the old flags has exited or is unready, and says why.
 func (c *moveCase) awaitLockedOut(s *launch.Server) {
 	s.AwaitLog(`(permitd: .*the cluster has moved|belongs to another cluster)`)
-	testenv.Eventually(c.t, s.URL+" is not ready", func() bool { return s.Probe("/readyz") != nil })
+	testenv.AwaitEqual(c.t, s.URL+" is ready", false, func() bool { return s.Probe("/readyz") == nil })
 }
 
 // finish checks the jobs. It then removes the flag as the manual says, and checks that the data is still there.
