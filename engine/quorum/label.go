@@ -77,7 +77,7 @@ func (l label) check(nodes string) error {
 		return nil
 	case l.nodes != nodes:
 		return fmt.Errorf("%w: it belongs to %s (correct this list of nodes; to change the cluster's list instead, "+
-			"first stop all its servers, then use `permitd move`, or for snapshots `permitd restore`); "+
+			"restart its servers with --from-redis; for snapshots, stop the servers and use `permitd restore`); "+
 			"see /docs/moving",
 			ErrOtherCluster, l)
 	case l.format > newestFormat:

@@ -241,8 +241,8 @@ var adviceCases = []adviceCase{
 		serve:   serveBesideAWrongList,
 		setup:   []string{"create db 1"},
 		provoke: "nodes --url $WRONG",
-		says:    "correct this list of nodes; to change the cluster's list instead, first stop all its servers",
-		bare:    "move, restore",
+		says:    "correct this list of nodes; to change the cluster's list instead, restart its servers with --from-redis",
+		bare:    "restore",
 		solved:  "acquire db",
 	},
 	{
