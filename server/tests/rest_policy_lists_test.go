@@ -57,7 +57,8 @@ func TestAChangeOfAListSaysWhatItMeans(t *testing.T) {
 			},
 			{"PATCH", `"policy":{"name":"gold","step":"remove"}`, 200, "", `"policy":` + sizeStep},
 			{"PATCH", `"policy":["gold"]`, 200, sizeGoes, `"policy":{"name":"gold"}`},
-			{"PUT", `"policy":` + sizeStep, 200, goldGoes, `"policy":` + sizeStep},
+			{"PUT", `"policy":` + sizeStep, 200, goldGoes + `"`, `"policy":` + sizeStep}, // No advice to add follows.
+			{"PUT", `"policy":` + hours, 200, "gold; to keep several policies", `"policy":` + hours},
 			{"PUT", `"ttl":"1m"`, 200, sizeGoes + " or the policy gold", `"paused":false,"description"`},
 			{"PATCH", `"policy":null`, 200, sizeGoes + " or the policy gold", `"paused":false,"description"`},
 			{"PATCH", `"shadow":{"name":"gold"}`, 200, "", storedList(sizeAndGold) + `,"description"`},

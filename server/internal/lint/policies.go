@@ -95,7 +95,8 @@ func Unbound(name string, before, after any) []string {
 		return nil
 	}
 	text := name + " no longer asks " + strings.Join(slices.Compact(dropped), " or ")
-	if len(next) == 1 {
+	replacedByAnother := len(next) == 1 && remaining[next[0].Name] == 1
+	if replacedByAnother {
 		text += "; to keep several policies, bind with --add, or write a list"
 	}
 	return []string{text}
