@@ -171,6 +171,8 @@ func TestPoliciesFromTheCommandLine(t *testing.T) {
 		{"policy eval " + gold + " --limit 100 --available 20", 0, "deny\nreason    less than a quarter is free\n"},
 		{"policy eval " + gold + " --attr tier=gold --permits 3", 0, "allow 3\npriority  10\n"},
 		{"policy eval " + gold + " --attr tier", 64, "KEY=VALUE"},
+		{"policy eval builtin:sizes", 64, "the built-in policies are builtin:hours, builtin:shares, builtin:size, builtin:weights"},
+		{"policy eval builtin:chain", 64, "try the steps of a list one by one"},
 		{"create db 8 --url URL", 0, ""},
 		{"policy put gold " + gold + " --dry-run --url URL", 0, "sha256"},
 		{"policy ls --url URL", 0, ""},

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"strings"
 	"time"
 
@@ -40,13 +41,28 @@ func readModule(cmd *cobra.Command, file string, exitIfTooLarge int) ([]byte, er
 	return module, err
 }
 
+// findModule returns the module of the built-in policy with that name, or else the module in that file.
+func findModule(cmd *cobra.Command, name string) ([]byte, error) {
+	if module := policies.BuiltinModule(name); module != nil {
+		return module, nil
+	}
+	module, err := readModule(cmd, name, cli.ExitData)
+	switch {
+	case !errors.Is(err, fs.ErrNotExist):
+		return module, err
+	case name == policies.ChainName:
+		return nil, fmt.Errorf("%s has no module; try the steps of a list one by one", name)
+	case strings.HasPrefix(name, "builtin:"):
+		return nil, fmt.Errorf("%w; the built-in policies are %s", err, strings.Join(policies.BuiltinNames(), ", "))
+	}
+	return nil, err
+}
+
 // tryModule runs a module or a built-in policy in this process, without a server.
 func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte) error) (err error) {
-	module := policies.BuiltinModule(file)
-	if module == nil {
-		if module, err = readModule(cmd, file, cli.ExitData); err != nil {
-			return err
-		}
+	module, err := findModule(cmd, file)
+	if err != nil {
+		return err
 	}
 	host, err := policies.New(policies.Config{Engine: wasmEngineOf(cmd)})
 	if err != nil {
