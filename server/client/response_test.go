@@ -1,8 +1,10 @@
 package client
 
 import (
+	"errors"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
@@ -119,6 +121,31 @@ func TestTheTokenNeverFollowsFromHTTPSToHTTP(t *testing.T) {
 		c.servers.token.last.Store(new("t"))
 		if err := c.DeletePolicy(t.Context(), "p"); err != nil || got != test.want {
 			t.Errorf("%v: got the header %q and the error %v, want %q and none", test.hops, got, err, test.want)
+		}
+	}
+}
+
+// A server refuses a holder's oversized body without reading it, so the connection can be reset before the refusal has
+// arrived. A program that fails open would take that for an outage.
+func TestAnOversizedCallOfAHolderIsNoOutage(t *testing.T) {
+	t.Parallel()
+	resetting := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		panic(http.ErrAbortHandler)
+	}))
+	defer resetting.Close()
+	c, err := New(Config{URL: resetting.URL})
+	testenv.NoError(t, err)
+	defer c.Close()
+	huge := strings.Repeat("x", 300_000)
+
+	_, grantErr := c.Grant(t.Context(), "db", Request{Key: huge})
+	_, renewErr := c.Renew(t.Context(), huge, 0)
+	_, releaseErr := c.ReleaseWith(t.Context(), "lease", ReleaseOptions{Used: map[string]int64{huge: 1}})
+
+	for call, err := range map[string]error{"Grant": grantErr, "Renew": renewErr, "ReleaseWith": releaseErr} {
+		p, refused := errors.AsType[*Problem](err)
+		if !refused || p.Kind != "too_large" || IsUnavailable(err) {
+			t.Errorf("%s: got %v, want too_large and no outage", call, err)
 		}
 	}
 }
