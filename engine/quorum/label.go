@@ -77,14 +77,14 @@ func (l label) check(nodes string) error {
 		return nil
 	case l.nodes != nodes:
 		return fmt.Errorf("%w: it belongs to %s (correct this list of nodes; to change the cluster's list instead, "+
-			"restart its servers with --from-redis; for snapshots, stop the servers and use `permitd restore`); "+
-			"see /docs/moving",
+			"restart its servers with the new list in --redis and the old list in --from-redis; "+
+			"for snapshots, stop the servers and use `permitd restore`); see /docs/moving",
 			ErrOtherCluster, l)
 	case l.format > newestFormat:
 		return fmt.Errorf("%w (storage format %d, this release reads up to %d): run the newer release",
 			ErrNewerFormat, l.format, newestFormat)
 	case l.status.isMoved():
-		return fmt.Errorf("%w to %s: start permitd there, after `permitd move` has succeeded; see /docs/moving",
+		return fmt.Errorf("%w to %s: start permitd there, once the move has succeeded; see /docs/moving",
 			ErrMoved, strings.TrimPrefix(string(l.status), movedPrefix))
 	case l.status != statusInService:
 		return fmt.Errorf("%w: it is %s; if that command was interrupted, run it again", ErrInvalidNode, l.status)

@@ -49,7 +49,8 @@ func explain(err error) error {
 	case "CROSSSLOT":
 		return fmt.Errorf("%w: it has several shards, so the keys need a hash tag: pass --redis-prefix '{permitd}', "+
 			"or --to-redis-prefix for the target of a move. Another prefix is an empty store, "+
-			"so bring existing data there with `permitd move` or `permitd restore` (%w); see /docs/moving",
+			"so bring existing data there with --from-redis-prefix, `permitd move` or `permitd restore` (%w); "+
+			"see /docs/moving",
 			quorum.ErrInvalidNode, err)
 	case "REFUSED":
 		return fmt.Errorf("%w: %s", quorum.ErrRefused, text)
