@@ -1,8 +1,12 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
+	"math"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 
 	"github.com/permitd/permitd/deploy/internal/released"
@@ -29,19 +33,23 @@ func (b *bench) checkTimeRegression(ours, old float64) {
 	b.slower = b.slower || ours/old > 1+lossMax
 }
 
+// asBaseline is the environment variable that tells the benchmark that it runs as another benchmark's baseline.
+const asBaseline = "BENCH_AS_BASELINE"
+
 // baselineResult stops all that the current benchmark has started. It then runs the benchmark of the same name in the
 // baseline's source tree, and returns the first result in the table row that this prints.
+//
+// Under asBaseline it returns NaN, which fails no comparison. Otherwise each release would measure its predecessor.
 func (b *bench) baselineResult() (result float64) {
 	b.End()
-	// The baseline's source tree has no git history, so it must find the earlier releases in the cache.
-	for _, r := range released.All {
-		_, err := r.Source()
-		b.check(err)
+	if os.Getenv(asBaseline) != "" {
+		return math.NaN()
 	}
 	source, err := baseline.Source()
 	b.check(err)
-	cmd := exec.Command("go", "run", "-C", source, "-buildvcs=false",
+	cmd := exec.Command("go", "run", "-C", source, "-buildvcs=false", "-overlay", b.baselineOverlay(source),
 		"./deploy/bench", "-time", b.length.String(), b.row)
+	cmd.Env = append(os.Environ(), asBaseline+"=1")
 	out, err := cmd.CombinedOutput()
 	_, line, _ := strings.Cut(string(out), "`"+b.row+"` | ")
 	_, results, _ := strings.Cut(line, " | ")
@@ -50,4 +58,17 @@ func (b *bench) baselineResult() (result float64) {
 		b.Fatalf("bench: release %s: %v\n%s", baseline, err, out)
 	}
 	return result
+}
+
+// baselineOverlay returns the path of a file for go's flag -overlay, which compiles the tree in source with this file
+// in place of its own. Only release 0.15 needs that, because it does not know asBaseline.
+func (b *bench) baselineOverlay(source string) string {
+	const file = "deploy/bench/baseline.go"
+	overlay, err := json.Marshal(map[string]any{
+		"Replace": map[string]string{filepath.Join(source, file): b.inCheckout(file)},
+	})
+	b.check(err)
+	path := filepath.Join(b.TempDir(), "overlay.json")
+	b.check(os.WriteFile(path, overlay, 0o600))
+	return path
 }
