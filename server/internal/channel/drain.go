@@ -93,3 +93,13 @@ func (hub *Hub) ShedWhileCutOff(ctx context.Context) {
 		}
 	}
 }
+
+// stoppedForGood reports whether this replica will never have a leader again, as after its data has moved away.
+func (hub *Hub) stoppedForGood() bool {
+	select {
+	case <-hub.engine.Failed():
+		return true
+	default:
+		return false
+	}
+}

@@ -3,6 +3,7 @@ package channel
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 //	waiting    the request is queued, or moves in the queue   waiting     "waiting"
 //	           it is granted                                  held        "granted"
 //	           it is refused, or the token loses its right    (ended)     "refused"
+//	           the replica stops for good, as after a move    (ended)     closeRestart
 //	consuming  it is granted (all else is as in waiting)      (ended)     "consumed"
 //	held       the lease is renewed                           held        "renewed" or "expiring"
 //	           it is revoked                                  held        "revoked"
@@ -240,6 +242,11 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	case e.Waiting != nil, e.Renewed != nil, e.Revoked != nil:
 		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
 	case e.Failed != nil && r.granted(): // No leader answered a renewal, but another replica may find one.
+		c.forget(r)
+		c.closeLocked(closeRestart)
+	case errors.Is(e.Failed, engine.ErrNoLeader) && c.hub.stoppedForGood():
+		// The request may have been granted, and no leader will get this replica's cancel. After a refusal, the client
+		// would not cancel either. After a close it asks again, and so collects or cancels the grant.
 		c.forget(r)
 		c.closeLocked(closeRestart)
 	case e.Lost == rules.EndReleased && r.state == stateReleasing: // The answer to the release reports the end.
