@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -70,6 +71,24 @@ func loseAnswersOfWrites(ctx context.Context, op string, deliver func() error) e
 		return ctx.Err()
 	}
 	return err
+}
+
+// A program that embeds the server may go on serving after a move. Its callers must learn why nothing is granted.
+func TestAServerThatIsLockedOutTellsNewChannelsWhy(t *testing.T) {
+	t.Parallel()
+	from, to := []engine.Node{quorum.NewMemory("old")}, []engine.Node{quorum.NewMemory("new")}
+	s := servertest.ServeOn(t, from)
+	testenv.NoError(t, quorum.Move(t.Context(), quorum.MoveConfig{From: from, To: to}))
+	testenv.Receive(t, "the server notices the move", s.Failed())
+	c, err := client.New(client.Config{URL: s.URL})
+	testenv.NoError(t, err)
+	defer c.Close()
+
+	_, err = c.Acquire(t.Context(), "db", client.Request{Limit: 1, Wait: client.NoWait})
+
+	if !client.IsUnavailable(err) || !strings.Contains(err.Error(), "the cluster has moved") {
+		t.Errorf("got %v, want an outage that says that the cluster has moved", err)
+	}
 }
 
 // virtualTransport puts a Go client and its lease channel on virtual time.

@@ -146,6 +146,9 @@ func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) 
 	if who == nil {
 		who = auth.Nobody
 	}
+	if hub.stoppedForGood() { // The channel would be closed at its first request, and a close code cannot say why.
+		return engine.ErrNoLeader
+	}
 	if !hub.reserve() {
 		return engine.ErrClosed
 	}

@@ -26,6 +26,7 @@ import (
 //	           it is refused, or the token loses its right    (ended)     "refused"
 //	           the replica stops for good, as after a move    (ended)     closeRestart
 //	consuming  it is granted (all else is as in waiting)      (ended)     "consumed"
+//	           the replica stops for good                     (ended)     "refused"
 //	held       the lease is renewed                           held        "renewed" or "expiring"
 //	           it is revoked                                  held        "revoked"
 //	           it is revoked, and the client knows no revoke  (ended)     "lost"
@@ -244,7 +245,7 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	case e.Failed != nil && r.granted(): // No leader answered a renewal, but another replica may find one.
 		c.forget(r)
 		c.closeLocked(closeRestart)
-	case errors.Is(e.Failed, engine.ErrNoLeader) && c.hub.stoppedForGood():
+	case errors.Is(e.Failed, engine.ErrNoLeader) && r.state == stateWaiting && c.hub.stoppedForGood():
 		// The request may have been granted, and no leader will get this replica's cancel. After a refusal, the client
 		// would not cancel either. After a close it asks again, and so collects or cancels the grant.
 		c.forget(r)
