@@ -242,12 +242,7 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
 	case e.Waiting != nil, e.Renewed != nil, e.Revoked != nil:
 		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
-	case e.Failed != nil && r.granted(): // No leader answered a renewal, but another replica may find one.
-		c.forget(r)
-		c.closeLocked(closeRestart)
-	case errors.Is(e.Failed, engine.ErrNoLeader) && r.state == stateWaiting && c.hub.stoppedForGood():
-		// The request may have been granted, and no leader will get this replica's cancel. After a refusal, the client
-		// would not cancel either. After a close it asks again, and so collects or cancels the grant.
+	case e.Failed != nil && c.needsAnotherReplica(r, e.Failed):
 		c.forget(r)
 		c.closeLocked(closeRestart)
 	case e.Lost == rules.EndReleased && r.state == stateReleasing: // The answer to the release reports the end.
@@ -256,6 +251,17 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 		c.forget(r)
 		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
 	}
+}
+
+// needsAnotherReplica reports whether a request that has failed with err should close the channel instead of being
+// refused. The caller holds mu.
+func (c *channel) needsAnotherReplica(r *channelRequest, err error) bool {
+	if r.granted() { // No leader answered a renewal, but another replica may find one.
+		return true
+	}
+	// The request may have been granted, and no leader will get this replica's cancel. After a refusal, the client
+	// would not cancel either. After a close it asks again, and so collects or cancels the grant.
+	return r.state == stateWaiting && errors.Is(err, engine.ErrNoLeader) && c.hub.stoppedForGood()
 }
 
 // forget removes a request that has ended. The caller holds mu.
