@@ -153,6 +153,11 @@ const renamedHeadings = {
 	"#the-pause-after-a-restore": "backups#the-recovery-pause-after-a-restore",
 	"#when-a-job-or-permitd-fails": "run#stopping-a-job",
 	"operating#docker": "docker#docker",
+	"upgrading#changes-during-a-failover": "upgrading#what-behaves-differently",
+	"upgrading#lists-of-policies-and-time-zones": "upgrading#rolling-back",
+	"upgrading#load-balancers": "upgrading#what-behaves-differently",
+	"upgrading#moves-and-prefixes": "upgrading#rolling-back",
+	"upgrading#polling-with-stay": "upgrading#rolling-back",
 }
 
 // A link from an older release may name a heading that has moved to another page, or is gone. If the link's whole page is gone, the server
