@@ -1,12 +1,10 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
 	"math"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 
 	"github.com/permitd/permitd/deploy/internal/released"
@@ -47,8 +45,7 @@ func (b *bench) baselineResult() (result float64) {
 	}
 	source, err := baseline.Source()
 	b.check(err)
-	cmd := exec.Command("go", "run", "-C", source, "-buildvcs=false", "-overlay", b.baselineOverlay(source),
-		"./deploy/bench", "-time", b.length.String(), b.row)
+	cmd := exec.Command("go", "run", "-C", source, "-buildvcs=false", "./deploy/bench", "-time", b.length.String(), b.row)
 	cmd.Env = append(os.Environ(), asBaseline+"=1")
 	out, err := cmd.CombinedOutput()
 	_, line, _ := strings.Cut(string(out), "`"+b.row+"` | ")
@@ -58,17 +55,4 @@ func (b *bench) baselineResult() (result float64) {
 		b.Fatalf("bench: release %s: %v\n%s", baseline, err, out)
 	}
 	return result
-}
-
-// baselineOverlay returns the path of a file for go's flag -overlay, which compiles the tree in source with this file
-// in place of its own. Only release 0.15 needs that, because it does not know asBaseline.
-func (b *bench) baselineOverlay(source string) string {
-	const file = "deploy/bench/baseline.go"
-	overlay, err := json.Marshal(map[string]any{
-		"Replace": map[string]string{filepath.Join(source, file): b.inCheckout(file)},
-	})
-	b.check(err)
-	path := filepath.Join(b.TempDir(), "overlay.json")
-	b.check(os.WriteFile(path, overlay, 0o600))
-	return path
 }

@@ -47,10 +47,7 @@ func (w *world) work(ctx context.Context, rng *rand.Rand, id int) {
 			request.TTL = time.Hour
 			request.Timeout = randomDuration(rng, 2*waitMax)
 		}
-		// A leader of release 0.15 takes a collection for a takeover, which no cancel undoes. That would strand a
-		// strict lease.
-		mayPoll := request.Key != "" && !(isStrict && *mixed)
-		if mayPoll && rng.IntN(2) == 0 {
+		if request.Key != "" && rng.IntN(2) == 0 {
 			take = w.polling(take)
 		}
 		if err := take(rng, l, request, hold); err != nil {

@@ -237,6 +237,16 @@ var commandScripts = map[released.Release][]commandStep{
 		{"run db --wait 0 -- true", "permitd resume db", 75},
 		{"resume db", "db", 0},
 	},
+	released.V16: {
+		{"pause db", "db", 0},
+		{"run db --key nightly --stay 1m --wait 0 -- true", "paused", 75},
+		{"resume db", "db", 0},
+		{"run db --key nightly --stay 1m --wait 0 -- echo collected", "collected", 0},
+		{"policy put gold MODULE", "sha256", 0},
+		{"policy bind db gold", "db", 0},
+		{"policy bind db builtin:size --add", "builtin:size", 0},
+		{"policy bind db gold --remove", "builtin:size", 0},
+	},
 }
 
 func TestReleasedCommandLinesWork(t *testing.T) {

@@ -19,11 +19,6 @@ func pollForTheirTurn(t *testing.T, a *actor) {
 	holder := must(s.Acquire(t.Context(), "db", client.Request{Limit: 1}))
 	a.connect("first run", s.url, "")
 	a.request("first run", "db", poll).failsAs("no_permit")
-	if *useRelease { // Release 0.15 does not know stay, so the poll is an ordinary try.
-		testenv.NoError(t, holder.Release())
-		a.request("first run", "db", poll).expect("granted")
-		return
-	}
 	a.close("first run")
 	a.connect("second run", s.url, "")
 	waiter := a.request("second run", "db", request{Limit: 1})
