@@ -119,7 +119,9 @@ async function showResults() {
  * @type {Record<string, string>}
  */
 const renamedHeadings = {
+	"#a-change-on-a-half-closed-connection": "api#during-a-restart",
 	"#a-deploy-lock-in-ci": "ci-locks#ci-pipelines",
+	"#a-retry-in-a-recovery-pause": "data-loss#recovering-from-data-loss",
 	"#a-waiting-room": "browser#a-waiting-room-for-visitors",
 	"#after-a-loss-of-data": "rates#changing-and-refilling-a-budget",
 	"#alerts": "alerts#alerts-and-overload",
@@ -131,6 +133,8 @@ const renamedHeadings = {
 	"#cron-jobs-ci-and-scripts": "scripts#cron-jobs-and-scripts",
 	"#during-an-upgrade": "upgrading#rolling-back",
 	"#error-messages": "troubleshooting#error-messages-and-warnings",
+	"#evicting-only-the-oldest-holder": "queue#stopping-the-running-job-too",
+	"#exclusive-keys": "retries#late-attempts",
 	"#freezing-a-template": "console#the-other-pages",
 	"#from-nginx-caddy-traefik-or-envoy": "forward-auth#forward-auth-at-a-gateway",
 	"#from-release-04": "upgrading#from-release-05-or-older",
@@ -143,11 +147,13 @@ const renamedHeadings = {
 	"#one-job-holds-one-waits": "tutorial#tutorial",
 	"#pausing": "stepping-in#pausing-a-semaphore",
 	"#redis-failures-and-maintenance": "redis-failures#redis-failures",
+	"#requests-that-a-restart-does-not-delay": "api#during-a-restart",
 	"#rolling-out-a-policy": "console#the-other-pages",
 	"#run": "run#permitd-run",
 	"#seeing-what-is-in-force": "policies#bindings",
 	"#servers": "upgrading#from-release-05-or-older",
 	"#shares": "tenants#a-queue-for-each-tenant",
+	"#short-calls-without-stay": "retries#keeping-your-place",
 	"#the-api": "upgrading#from-release-05-or-older",
 	"#the-pause-after-a-loss-of-data": "data-loss#data-loss-and-the-recovery-pause",
 	"#the-pause-after-a-restore": "backups#the-recovery-pause-after-a-restore",
