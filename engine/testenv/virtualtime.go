@@ -1,10 +1,14 @@
 package testenv
 
 import (
+	"context"
+	"net"
+	"net/http"
 	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 // VirtualTime is [synctest.Test], made safe for the race detector of Go 1.26. There, all timers of a bubble share one
@@ -18,6 +22,25 @@ func VirtualTime(t *testing.T, test func(*testing.T)) {
 		defer oneThread.leave()
 	}
 	synctest.Test(t, test)
+}
+
+// SimulatedTransport, as the transport of client.Config.HTTP, puts the Go client on a test's clock and network.
+type SimulatedTransport struct {
+	// RoundTripper makes the REST calls.
+	http.RoundTripper
+	Now func() time.Duration
+	// Dial opens the connections of the lease channel.
+	Dial dialFunc
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+// PermitdSimulation is the method that client.New looks for.
+func (s SimulatedTransport) PermitdSimulation() (func() time.Duration, dialFunc) { return s.Now, s.Dial }
+
+// CloseIdleConnections closes those of the RoundTripper.
+func (s SimulatedTransport) CloseIdleConnections() {
+	(&http.Client{Transport: s.RoundTripper}).CloseIdleConnections()
 }
 
 var oneThread threadLimit

@@ -190,7 +190,7 @@ func (w *world) client(name, servers string, balancer func(http.RoundTripper) ht
 	if balancer != nil {
 		transport = balancer(transport)
 	}
-	transport = simulatedTransport{RoundTripper: transport, world: w, host: name}
+	transport = testenv.SimulatedTransport{RoundTripper: transport, Now: w.now, Dial: w.dialer(name)}
 	c, err := client.New(client.Config{
 		URL:   strings.ReplaceAll(servers, ",", ":1,") + ":1",
 		Token: users[name],
@@ -200,19 +200,6 @@ func (w *world) client(name, servers string, balancer func(http.RoundTripper) ht
 	w.must(c, err)
 	w.t.Cleanup(c.Close)
 	return c
-}
-
-// simulatedTransport gives a client the world's clock, and the network of a host.
-type simulatedTransport struct {
-	http.RoundTripper
-	world *world
-	host  string
-}
-
-type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
-
-func (s simulatedTransport) PermitdSimulation() (now func() time.Duration, dial dialFunc) {
-	return s.world.now, s.world.dialer(s.host)
 }
 
 func (w *world) transport(host string) http.RoundTripper {
@@ -278,7 +265,7 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-func (w *world) dialer(from string) dialFunc {
+func (w *world) dialer(from string) func(context.Context, string, string) (net.Conn, error) {
 	return func(_ context.Context, _, address string) (net.Conn, error) {
 		to := strings.TrimSuffix(address, ":1")
 		out := &stream{route: route{from, to}, changed: make(chan struct{}, 1)}

@@ -36,7 +36,8 @@ func TestAGrantThatAMoveLeavesUnansweredIsNotStranded(t *testing.T) {
 		dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 			return behindBalancer.Load().DialContext(ctx, network, address)
 		}
-		transport := virtualTransport{&http.Transport{DialContext: dial, DisableKeepAlives: true}, now}
+		rest := &http.Transport{DialContext: dial, DisableKeepAlives: true}
+		transport := testenv.SimulatedTransport{RoundTripper: rest, Now: now, Dial: dial}
 		c, err := client.New(client.Config{URL: behindBalancer.Load().URL, HTTP: &http.Client{Transport: transport}})
 		testenv.NoError(t, err)
 		defer c.Close()
@@ -89,16 +90,4 @@ func TestAServerThatIsLockedOutTellsNewChannelsWhy(t *testing.T) {
 	if !client.IsUnavailable(err) || !strings.Contains(err.Error(), "the cluster has moved") {
 		t.Errorf("got %v, want an outage that says that the cluster has moved", err)
 	}
-}
-
-// virtualTransport puts a Go client and its lease channel on virtual time.
-type virtualTransport struct {
-	*http.Transport
-	now func() time.Duration
-}
-
-func (v virtualTransport) PermitdSimulation() (
-	now func() time.Duration, dial func(context.Context, string, string) (net.Conn, error),
-) {
-	return v.now, v.DialContext
 }

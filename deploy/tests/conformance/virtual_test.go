@@ -82,21 +82,10 @@ func dial(t *testing.T, addr string) (net.Conn, error) {
 // httpClient returns the Config.HTTP of a Go client in the test, which is nil in real time.
 func httpClient(t *testing.T) *http.Client {
 	if b := bubbleOf(t); b != nil {
-		return &http.Client{Transport: simulation{&http.Transport{DialContext: b.dial}, b}}
+		rest := &http.Transport{DialContext: b.dial}
+		return &http.Client{Transport: testenv.SimulatedTransport{RoundTripper: rest, Now: b.now, Dial: b.dial}}
 	}
 	return nil
-}
-
-// simulation is a transport that gives a Go client the clock and the network of a bubble.
-type simulation struct {
-	*http.Transport
-	bubble *bubble
-}
-
-type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
-
-func (s simulation) PermitdSimulation() (now func() time.Duration, dial dialFunc) {
-	return s.bubble.now, s.bubble.dial
 }
 
 // serveHTTP serves until the test ends.

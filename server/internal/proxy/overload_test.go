@@ -78,17 +78,14 @@ func (f *fleet) startServer() (url string, stop func()) {
 
 func (f *fleet) now() time.Duration { return time.Hour + time.Since(f.began) }
 
-// RoundTrip and PermitdSimulation put a client on the fleet's pipes and its clock.
+// RoundTrip makes a request over the fleet's pipes.
 func (f *fleet) RoundTrip(r *http.Request) (*http.Response, error) {
 	return (&http.Transport{DisableKeepAlives: true, DialContext: dial}).RoundTrip(r)
 }
 
-func (f *fleet) PermitdSimulation() (func() time.Duration, func(context.Context, string, string) (net.Conn, error)) {
-	return f.now, dial
-}
-
 func (f *fleet) newClient(url string) *client.Client {
-	c := must(client.New(client.Config{URL: url, HTTP: &http.Client{Transport: f}, Log: slog.New(slog.DiscardHandler)}))
+	simulated := &http.Client{Transport: testenv.SimulatedTransport{RoundTripper: f, Now: f.now, Dial: dial}}
+	c := must(client.New(client.Config{URL: url, HTTP: simulated, Log: slog.New(slog.DiscardHandler)}))
 	f.Cleanup(c.Close)
 	return c
 }

@@ -1,0 +1,42 @@
+package testenv_test
+
+import (
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestAnOvertakerGetsAsFarAsTheFirstLockThatIsHeld(t *testing.T) {
+	var mutex sync.Mutex
+	var readWrite sync.RWMutex
+	for name, c := range map[string]struct{ held, wanted sync.Locker }{
+		"a mutex":                 {&mutex, &mutex},
+		"a writer after a reader": {readWrite.RLocker(), &readWrite},
+		"a reader after a writer": {&readWrite, readWrite.RLocker()},
+	} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			const handovers = 10_000
+			var steps atomic.Int64
+			c.held.Lock()
+
+			done := testenv.Overtake(func() {
+				for range handovers {
+					var work sync.WaitGroup
+					work.Go(func() { steps.Add(1) })
+					work.Wait()
+				}
+				c.wanted.Lock()
+				defer c.wanted.Unlock()
+				steps.Add(1)
+			})
+
+			if got := steps.Load(); got != handovers {
+				t.Errorf("%s: got %d steps while the lock is held, want %d", name, got, handovers)
+			}
+			c.held.Unlock()
+			<-done
+		})
+	}
+}
