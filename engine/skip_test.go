@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -39,6 +40,7 @@ func mustAcquire(t *testing.T, r *replica, name string, ttl time.Duration) Lease
 // failOverToEmptyNode empties the only node, and gives the replicas 10 s to recover. That is twice as long as they
 // wait for each other.
 func (w *world) failOverToEmptyNode() {
+	synctest.Wait() // A poll that is due now must not come between the next two calls.
 	w.nodes[0].Restart(quorum.Snapshot{})
 	// Without this extra connection, the first replica to come back would conclude that there are no other replicas.
 	_, _ = w.nodes[0].Connect(w.t.Context())

@@ -68,7 +68,7 @@
 //  1. A leader knows its peers: the replicas in KeyFollowers, its predecessor, and those that campaign against it. A
 //     peer counts if it was known in the minute before the leader's last commit, or later. A follower that stops sends
 //     a Goodbye message, which says that it will not campaign, and has seen no other leader since this one took over.
-//     That follower is no peer after the next commit.
+//     That follower is no peer after the next commit. Nor is a successor whose clean stop this replica saw on a node.
 //  2. Each replica reports again when it sees that a node has voted. It adds its ID to that report, as a "witness" of
 //     the vote. It also names the newest term in which it saw a "rival" lead, which is any replica but the candidate.
 //  3. With one node, a replica that did not lead last waits five seconds before it campaigns. The candidate waits as

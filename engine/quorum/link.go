@@ -113,11 +113,11 @@ func (l *link) serve(ctx context.Context) error {
 			err = call(ctx, conn)
 		case <-l.extraPoll.C:
 			// An extra poll must not delay a write.
-			if len(l.wake) == 0 {
+			if len(l.wake) == 0 && !l.skipPollForElection() {
 				err = l.poll(ctx, conn)
 			}
 		case <-poll.C:
-			if !l.skipPollForWrite() {
+			if !l.skipPollForElection() && !l.skipPollForWrite() {
 				err = l.routinePoll(ctx, conn)
 			}
 		case <-ctx.Done():
@@ -136,6 +136,19 @@ func (l *link) routinePoll(ctx context.Context, conn Conn) error {
 		return err
 	}
 	return l.scrub(ctx, conn)
+}
+
+// skipPollForElection reports whether a poll is left out because an election needs the connection. On a distant node a
+// poll is nearly always due, and each one would delay the election by a round trip.
+//
+// A leader that takes a new term commits nothing until its voters have confirmed their votes. So it also keeps a voter's
+// connection free between the vote and that call. A node that has lost data is still polled, for its reports.
+func (l *link) skipPollForElection() bool {
+	r := l.r
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	votedInNewTerm := r.campaigning && r.reign != nil && l.ballot.term > r.reign.vote.Term
+	return len(l.calls) > 0 || (votedInNewTerm && l.ballot.keptData)
 }
 
 // skipPollForWrite reports whether a routine poll is left out because a write is waiting. The poll would delay that
@@ -280,6 +293,7 @@ func (l *link) observe(record Record) {
 		r.blockedAt = l.polledAt
 	}
 	r.observeState(record)
+	r.forgetStoppedLeader(record)
 	r.watchCommits(record)
 	l.updateStatus()
 	r.updateLeader()

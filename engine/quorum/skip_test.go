@@ -336,9 +336,7 @@ func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 		// The leader is cut off until the node has voted for the unlisted replica.
 		unlisted.hold("check", a)
 		leader.disconnect(a)
-		for record(s.T, s.nodes[a]).Promised.Replica != "unlisted" {
-			time.Sleep(10 * time.Millisecond)
-		}
+		s.awaitVoteFor(unlisted)
 
 		// The leader is back just long enough to see that vote, and cannot replace it with a vote for itself.
 		leader.allowReconnect(a)
@@ -354,6 +352,104 @@ func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 		leader.reconnect(a)
 		s.expectPauseAfterLoss(time.Hour)
 	})
+}
+
+// loseElectionTo has a leader see the node's vote for a rival, which makes that rival its peer. The rival then leads,
+// and the former leader follows it.
+func (p oneNodeReplica) loseElectionTo(rival oneNodeReplica) {
+	rival.hold("check", a)
+	p.disconnect(a)
+	p.s.awaitVoteFor(rival)
+	p.allowReconnect(a)
+	p.hold("promise", a)
+	p.s.awaitReconnects()
+	rival.deliverHeld("check", a)
+	rival.listFollowers(p.name)
+	p.disconnect(a)
+	p.reconnect(a)
+}
+
+func (s *scenario) awaitVoteFor(candidate oneNodeReplica) {
+	for record(s.T, s.nodes[a]).Promised.Replica != candidate.name {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// The first leader loses an election, and leads again within a minute. The winner has stopped meanwhile, as in a
+// rolling deploy, so it cannot vouch and need not.
+func TestTheWinnerOfAnElectionNeedNotVouchAfterItHasStoppedCleanly(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		first, winner := s.startOnOneNode("first"), s.startOnOneNode("winner")
+		first.listFollowers()
+		first.loseElectionTo(winner)
+		winner.Close()
+		time.Sleep(time.Second)
+		first.listFollowers()
+		first.mustCommit(quorum.Entry{"x", "new"}, ttl(time.Hour))
+
+		s.wipe(a)
+
+		s.expectSkippedPause(first.scriptedReplica)
+	})
+}
+
+// The first leader leads again after its successor has stopped cleanly. The state that it reads does not name the
+// stray replica, which is only cut off. That replica then leads unseen, and is lost together with the data.
+func TestAReplicaThatHasNotStoppedMustVouchAfterAnotherOneHas(t *testing.T) {
+	for name, strayThenStop := range map[string]func(s *scenario, first, stray oneNodeReplica){
+		"it was a follower": func(s *scenario, first, stray oneNodeReplica) {
+			first.listFollowers("stray")
+			stray.disconnect(a)
+			first.listFollowers()
+			successor := s.startOnOneNode("successor")
+			first.loseElectionTo(successor)
+			successor.Close()
+		},
+		"it has led": func(s *scenario, first, stray oneNodeReplica) {
+			first.loseElectionTo(stray)
+			first.disconnect(a)
+			stray.disconnect(a)
+			successor := s.startOnOneNode("successor")
+			successor.listFollowers()
+			successor.Close()
+			first.reconnect(a)
+		},
+		"it campaigns after the stop": func(s *scenario, first, stray oneNodeReplica) {
+			first.listFollowers("stray")
+			stray.disconnect(a)
+			first.listFollowers()
+			successor := s.startOnOneNode("successor")
+			first.loseElectionTo(successor)
+			first.disconnect(a)
+			successor.Close()
+			stray.allowReconnect(a)
+			stray.hold("check", a)
+			s.awaitVoteFor(stray)
+			stray.disconnect(a)
+			first.reconnect(a)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(s *scenario) {
+				first, stray := s.startOnOneNode("first"), s.startOnOneNode("stray")
+				first.listFollowers()
+				strayThenStop(s, first, stray)
+				time.Sleep(5 * time.Second)
+				first.listFollowers()
+				first.mustCommit(ttl(time.Hour))
+
+				first.disconnect(a)
+				stray.reconnect(a)
+				time.Sleep(5 * time.Second)
+				stray.mustCommit(quorum.Entry{"x", "lost"})
+				stray.crash()
+				s.wipe(a)
+				first.reconnect(a)
+
+				s.expectPauseAfterLoss(time.Hour)
+			})
+		})
+	}
 }
 
 func TestARecoveryWithoutANodeAlwaysPauses(t *testing.T) {

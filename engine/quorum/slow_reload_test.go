@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -30,6 +31,40 @@ func TestAReloadDoesNotDelayTheReturnOfAHealthyNode(t *testing.T) {
 
 		c.awaitFilled(0, time.Second)
 	})
+}
+
+// A node that returns is the first to vote, and nothing commits until it has confirmed that vote. On a distant node a
+// poll is often due at that moment, and each poll that went first would add a round trip.
+func TestTheReturnOfADistantNodeStopsCommitsForOneRoundTrip(t *testing.T) {
+	for _, roundTrip := range []time.Duration{80 * time.Millisecond, 200 * time.Millisecond, 300 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				leader := newCluster(t, 3).start("leader")
+				defer leader.Close()
+				reign := leader.awaitReign(t)
+				var reset atomic.Bool
+				leader.wires[0].Set(func(_ context.Context, _ string, deliver func() error) error {
+					time.Sleep(roundTrip)
+					if reset.Swap(false) {
+						return errDisconnected
+					}
+					return deliver()
+				})
+
+				// The node returns many times, so that its vote meets the polls at different moments.
+				for range 30 {
+					before := reign.Term()
+					reset.Store(true)
+					for began := time.Now(); time.Since(began) < 3*time.Second; time.Sleep(17 * time.Millisecond) {
+						testenv.NoError(t, commit(reign, roundTrip+time.Millisecond))
+					}
+					if reign.Term() == before {
+						t.Fatalf("the term is still %d, want a new one for the node that has returned", before)
+					}
+				}
+			})
+		})
+	}
 }
 
 // TestSimulationOfResetsDuringAReload checks that writes commit within a bound while the leader and a quorum of the
