@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// The recipe in adaptive-limit.md has 32 permits. When the service refuses a call with 429 or 503, the recipe holds
-// that call's permit for a while. newReader opens a shell with a permitd, and r.save writes a file of the manual there.
+// The recipe in adaptive-library.md has 32 permits. When the service refuses a call with 429 or 503, the recipe keeps
+// that call's permit for a while. newReader opens a shell with a permitd, and r.save writes a file of the page there.
 
 // adaptiveCalls calls the recipe against a service that answers with the status in the path. After each call it takes
 // all permits that should become free. The last hold must not keep the program from ending.
@@ -37,7 +37,7 @@ END`
 func TestTheRecipeForALimitThatAdaptsKeepsOnlyThePermitOfARefusedCall(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, build(t))
-	r.save("../docs/adaptive-limit.md", "adaptive.py")
+	r.save("../testdata/transcripts/adaptive-library.md", "adaptive.py")
 
 	got := strings.TrimSpace(r.mustRun(0, adaptiveCalls))
 

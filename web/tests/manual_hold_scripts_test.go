@@ -32,12 +32,21 @@ func restExample(t *testing.T, header string) string {
 }
 
 // renew.py runs behind a proxy that makes renewals fail. It has twelve steps here, each of 5 s on a clock of its own.
-// Its lease is valid for a good 28 s, and due for renewal after 10 s.
+// Its lease is valid for a good 28 s, and due for renewal after 10 s. Its list has two servers before the proxy.
+// One gives no response, and the other answers 503.
 func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
 	t.Parallel()
 	const python = "../../deploy/clients/.venv/bin/python"
 	testenv.Need(t, python)
 	const ownClock = "import time\nclock = [1000]\ntime.monotonic = lambda: clock[0]\n"
+	dead := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		panic(http.ErrAbortHandler)
+	}))
+	t.Cleanup(dead.Close)
+	draining := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}))
+	t.Cleanup(draining.Close)
 	for name, c := range map[string]struct {
 		outage int32 // so many renewals fail after the first
 		status int   // with which they fail
@@ -76,7 +85,8 @@ func TestTheManualsRESTCallerRenewsAndStopsBeforeItsLeaseRunsOut(t *testing.T) {
 			}))
 			defer front.Close()
 			edit := strings.NewReplacer(
-				"http://127.0.0.1:7707", front.URL,
+				"http://127.0.0.1:7707", dead.URL+`", "`+draining.URL,
+				"http://127.0.0.1:7708", front.URL,
 				"range(3)", "range(12)",
 				"timeout=2,", "timeout=60,",
 				`print("step", step)`, `print("step", step); clock[0] += 5`,

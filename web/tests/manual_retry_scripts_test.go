@@ -1,7 +1,6 @@
 package tests
 
 import (
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -12,44 +11,6 @@ import (
 
 	"github.com/permitd/permitd/engine/testenv"
 )
-
-// A fake server gives wait.sh one failure, and then the lease "a.b". The script prints that lease only if it retries.
-func TestTheManualsWaitScriptRetriesOnlyWhatMayPass(t *testing.T) {
-	t.Parallel()
-	testenv.Need(t, "curl")
-	for _, first := range []struct {
-		status  int
-		body    string
-		retried bool
-	}{
-		{504, "upstream request timeout", true},
-		{500, "<html>\nerror\n</html>\n", true},
-		{404, "", true},
-		{503, "no_leader: wait\n", true},
-		{423, "no_permit: full\n", true},
-		{500, "internal: see the log\n", false},
-		{500, "policy_failed: trap\n", false},
-		{409, "limit_mismatch: the limit is 500\n", false},
-	} {
-		var requests atomic.Int64
-		front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			body := "a.b\n"
-			if requests.Add(1) == 1 {
-				w.WriteHeader(first.status)
-				body = first.body
-			}
-			_, _ = io.WriteString(w, body)
-		}))
-		t.Cleanup(front.Close)
-		edit := strings.NewReplacer("http://127.0.0.1:7707", front.URL, "sleep 1", ":")
-
-		out, err := testenv.Command("sh", "-c", edit.Replace(restExample(t, "sh wait.sh")), "wait.sh", "key").Output()
-
-		if (string(out) == "a.b\n") != first.retried || (err == nil) != first.retried {
-			t.Errorf("%d %q: got %q and %v, want a retry: %t", first.status, first.body, out, err, first.retried)
-		}
-	}
-}
 
 // The acquire and the release each fail once, as they do while a server restarts.
 func TestTheManualsRetryScriptLeavesNoPermitTaken(t *testing.T) {

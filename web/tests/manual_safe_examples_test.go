@@ -44,7 +44,7 @@ func hazardsOf(script string) (hazards []string) {
 	syntax.Walk(file, func(node syntax.Node) bool {
 		switch node := node.(type) {
 		case *syntax.BinaryCmd:
-			tested[node.X.Cmd] = node.Op == syntax.OrStmt
+			tested[node.X.Cmd] = node.Op == syntax.OrStmt || node.Op == syntax.AndStmt && tested[node]
 		case *syntax.IfClause:
 			for _, condition := range node.Cond {
 				tested[condition.Cmd] = true
@@ -116,6 +116,7 @@ func TestTheHazardsOfAScriptAreFound(t *testing.T) {
 		`curl --fail-with-body -d lease=$lease URL`:    unquoted,
 		`permitd release $(cat "$file")`:               unquoted,
 		`lease=$(curl --fail-with-body URL) || exit`:   "",
+		`lease=$(curl -fsS URL) && work || exit`:       "",
 		`until lease=$(curl -fsS URL); do :; done`:     "",
 		`curl -si URL | grep HTTP`:                     "",
 		`a=$b; permitd release "$(cat "$a")" '$c' $?`:  "",
@@ -194,10 +195,23 @@ func TestTheScriptsForNewcomersStopAndSayWhyWhenTheyAreRefused(t *testing.T) {
 		t.Errorf("the tutorial: on a full semaphore, got\n%s\nwant exit 1 without exporting", said)
 	}
 
-	acquire := string(regexp.MustCompile(`(?m)^lease=.*`).Find(readPage(t, "../../README.md")))
+	acquire := string(regexp.MustCompile(`(?m)^lease=.*\\\n.*`).Find(readPage(t, "../../README.md")))
 	acquire = strings.Replace(acquire, "/acquire", "/acquire -d wait=0", 1)
 	said = r.mustRun(0, "permitd acquire hello=2 --limit 2 --ttl 1h >/dev/null; "+acquire+`; echo "exit $?"`)
 	if !strings.Contains(said, "2 of 2 permits of hello are in use") || !strings.HasSuffix(said, "exit 1") {
 		t.Errorf("the README: on a full semaphore, got\n%s\nwant the reason and exit 1", said)
+	}
+}
+
+func TestTheReadmesFirstCommandsPrintTheLeaseAndItsRelease(t *testing.T) {
+	t.Parallel()
+	r := newReader(t, build(t))
+	blocks := blocksOf(readPage(t, "../../README.md"))
+	first := slices.IndexFunc(blocks, func(b block) bool { return b.note != "unchecked" })
+
+	got := r.mustRun(blocks[first].line, blocks[first].text)
+
+	if want := "got vk35f139zj7pmqt1.hp3k0ve9fgf10hvm2sz8gw07\nreleased"; !fits(got, want, false) {
+		t.Errorf("got %q, want %q with any lease string", got, want)
 	}
 }

@@ -159,11 +159,24 @@ func TestEveryKindOfErrorIsDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	upgradeGuide, err := os.ReadFile("../../../deploy/upgrade/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, deprecated, _ := strings.Cut(string(upgradeGuide), "### Deprecated, and still working")
 	for kind, status := range statuses {
 		_, row, _ := strings.Cut(string(page), fmt.Sprintf("\n| %d |", status))
 		row, _, _ = strings.Cut(row, "\n")
-		if kind != KindFleetLockFull && !strings.Contains(row, "`"+kind+"`") {
-			t.Errorf("%d %s is not in web/docs/api.md", status, kind)
+		switch kind {
+		case KindFleetLockFull:
+		case "definition_conflict", "not_needed", "bad_ticket": // Only deprecated fields and routes give these.
+			if !strings.Contains(deprecated, "`"+kind+"`") {
+				t.Errorf("%s is not among the deprecated names in deploy/upgrade/README.md", kind)
+			}
+		default:
+			if !strings.Contains(row, "`"+kind+"`") {
+				t.Errorf("%d %s is not in web/docs/api.md", status, kind)
+			}
 		}
 	}
 }
