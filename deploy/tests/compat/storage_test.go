@@ -130,6 +130,9 @@ func populate(s *server, r released.Release) answers {
 	if r.Since(released.V12) {
 		populateKeyAndFreeze(s, a)
 	}
+	if r.Since(released.V16) {
+		populateList(s, a)
+	}
 	if r.Since(released.V04) {
 		populateQuotas(s, a)
 		s.expect(204, "POST /v1/secret/rotate", "") // the leases above keep their old secret
@@ -268,6 +271,19 @@ func verifyKeyAndFreeze(s *server) {
 	s.expect(200, "POST "+name+"/topup", keyedTopUp).has(s.t, "added=0", "repeated=true")
 }
 
+// populateList stores what release 0.16 added: a list of policies, and opening hours in a time zone.
+func populateList(s *server, a answers) {
+	a["list of policies"] = s.expect(201, "PUT "+semaphores+"listed", `{"limit":100,"policy":[
+		{"name":"builtin:hours","config":"zone Europe/Paris\nopen Mon-Sun 00:00-24:00"},
+		{"name":"builtin:size","config":"bytes 1000"},
+		{"name":"builtin:weights","config":"attribute tier\nfree 3"}]}`)
+}
+
+func verifyList(s *server) {
+	s.expect(200, "POST "+semaphores+"listed/acquire", `{"attributes":{"bytes":"2500","tier":"free"}}`).
+		has(s.t, "permits.0.weight=9")
+}
+
 // verify checks that a server has all that populate stored, and that the holders can go on.
 func verify(s *server, r released.Release, a answers) {
 	if r.Since(released.V03) {
@@ -287,6 +303,9 @@ func verify(s *server, r released.Release, a answers) {
 	}
 	if r.Since(released.V12) {
 		verifyKeyAndFreeze(s)
+	}
+	if r.Since(released.V16) {
+		verifyList(s)
 	}
 	verifyDefinitions(s, r, a)
 	verifyPolicy(s, a)

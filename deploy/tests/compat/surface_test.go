@@ -189,6 +189,11 @@ func (v *visitor) useLaterAdditions(r released.Release) {
 		populateKeyAndFreeze(v.server, v.seen)
 		v.rest(200, "POST /v1/templates/frozen-*/resume-all", "")
 	}
+	if r.Since(released.V16) {
+		populateList(v.server, v.seen)
+		v.expect(201, "PUT "+semaphores+"polled", `{"limit":1,"paused":true}`)
+		v.rest(423, "POST "+semaphores+"polled/acquire", "wait=0&key=poller&stay=1m")
+	}
 }
 
 func (v *visitor) listMetricsAndRoutes() {
