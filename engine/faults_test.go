@@ -40,6 +40,7 @@ func assertFree(t *testing.T, e *Engine, name string) {
 // The nodes are three real Redis servers. The first fails in one way after another, while clients keep working. Each
 // time, its status must name the cause, and it must rejoin by itself once the cause is gone.
 func TestARedisThatFailsIsNamedAndComesBackByItself(t *testing.T) {
+	testenv.Slow(t)
 	var servers []*redistest.Server
 	var nodes []Node
 	for range 3 {

@@ -18,8 +18,8 @@ import (
 // closes its channel, so that the client tries another server. A client that comes back is not sent away again
 // immediately.
 func TestALeaderThatLostTheNodesSendsItsClientsAwayAtIntervals(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
-	testenv.Long(t)
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	var wires []engine.Node
 	for _, node := range nodes {

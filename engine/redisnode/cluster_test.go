@@ -123,6 +123,7 @@ func TestAListedMemberOfAnotherClusterIsNotBelieved(t *testing.T) {
 }
 
 func TestAConnectionOnWhichAllMembersAgreedOutlastsAForeignOne(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ours, foreign, hosts := redistest.StartCluster(t, 1, 0)[0], redistest.StartCluster(t, 1, 0)[0], &fakeDNS{}
 	hosts.point("x", ours.Addr)
@@ -172,6 +173,7 @@ func TestACertificateForAListedNameCoversTheAnnouncedIP(t *testing.T) {
 }
 
 func TestAReplacedMemberIsForeignOnlyOnceItHasJoinedAnotherCluster(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ours, foreign, hosts := redistest.StartCluster(t, 1, 2), redistest.StartCluster(t, 1, 0)[0], &fakeDNS{}
 	master, replaced := ours[0], ours[1]
@@ -194,6 +196,7 @@ func TestAReplacedMemberIsForeignOnlyOnceItHasJoinedAnotherCluster(t *testing.T)
 
 // A foreign cluster looks empty, just like our own at the first start. Only the other member can tell them apart.
 func TestAnEmptyStoreIsUsedOnlyOnceEveryListedMemberHasAnswered(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	ours, foreign, hosts := redistest.StartCluster(t, 1, 0)[0], redistest.StartCluster(t, 1, 0)[0], &fakeDNS{}
 	start := func(x, y string) *quorum.Replica {

@@ -148,6 +148,7 @@ func TestARestoreWritesSmallerPiecesAfterRedisDroppedOne(t *testing.T) {
 
 // In a scrub, the leader reads a node's whole state to verify its checksum, and reloads the node if that is wrong.
 func TestNodesAreReloadedAndScrubbedDespiteRedisLimitsForAClient(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	limits := slices.Concat(clientLimits["client memory"], clientLimits["output buffer"])
 	damaged, emptied := redistest.Start(t, limits...), redistest.Start(t, limits...)

@@ -99,8 +99,7 @@ func TestARequestForTwoSemaphoresIsServedThoughOlderOnesWaitElsewhere(t *testing
 // A sweep applies a changed template in the order of names, so it reaches y and z last. A lower limit must hold for
 // them at once. A higher limit must serve the waiter y3 when the sweep gets there.
 func TestATemplateChangeHoldsAtOnceAndIsWrittenInSlices(t *testing.T) {
-	testenv.Long(t)
-	longIfRacing(t)
+	testenv.Slow(t)
 	t.Parallel()
 	w := newScriptRunner()
 	w.created.Limit = 10_000

@@ -186,8 +186,8 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 // Jobs take no time here, so waits can be computed. Each case prepares a backlog, and returns a client whose RetryAfter
 // and estimate must be within a factor of 2 of its real wait.
 func TestAdviceIsRightWhereTimeAloneDecides(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
-	testenv.Long(t)
 	one, both := client{cost: 1}, client{semaphores: []string{"api", "slow"}, cost: 1}
 	limited := Definition{Limit: 9, Limits: &Limits{Budgets: rate(1, time.Second, 0)}}
 	for name, prepare := range map[string]func(w *workload) client{

@@ -100,16 +100,26 @@ func Extended(t testing.TB) {
 	}
 }
 
+// Slow leaves the test to `make test-all` and `make race`. It is for a test of a less common case that takes over five
+// seconds, for example because it waits out a real TTL.
+func Slow(t testing.TB) {
+	t.Helper()
+	Long(t)
+	if !Racing() {
+		Extended(t)
+	}
+}
+
 // Racing reports whether the race detector is on, which makes computing ten times as slow.
 func Racing() bool {
 	info, ok := debug.ReadBuildInfo()
 	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
 
-// Seeds is the default number of seeds of a simulation: usual, or a fifth of it under the race detector. `make sim` has
-// all seeds.
+// Seeds is the default number of seeds of a simulation: usual, or a fifth of it in `make test` and under the race
+// detector.
 func Seeds(usual int) int {
-	if Racing() {
+	if os.Getenv("TESTENV_SIZE") == "core" || Racing() {
 		return usual / 5
 	}
 	return usual

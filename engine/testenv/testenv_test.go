@@ -56,6 +56,8 @@ func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessItBelongsToALargerSize(t *test
 		{"true", "", need("sh", "ls"), "ran", ""},
 		{"true", "core", Long, "ran", ""},
 		{"true", "short", Long, "skipped", "make test"},
+		{"true", "all", Slow, "ran", ""},
+		{"true", "short", Slow, "skipped", "make test"},
 		{"true", "all", Extended, "ran", ""},
 		{"true", "core", Extended, "skipped", "make test-all"},
 		{"true", "short", Extended, "skipped", "make test-all"},

@@ -10,6 +10,7 @@ import (
 
 // Containers on two hosts announce addresses that the other host cannot reach. Closed ports stand in for those.
 func TestNodesWarnsOfAServerThatCannotReachItsLeader(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	redis := redistest.Start(t)
 	first := serve(t, "--redis", redis.Addr, "--advertise", testenv.Address(t))

@@ -12,8 +12,8 @@ import (
 
 // The audit log keeps 1,000 actions. Creating db and 999 more semaphores fills it, and the next action drops db's.
 func TestEventsSaysHowFarBackAFullAuditLogReaches(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
-	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	mustRunAll(t, url, "create db 1")
 	var file strings.Builder

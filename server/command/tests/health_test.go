@@ -10,6 +10,7 @@ import (
 
 // Docker Swarm restarts a container that fails its check. In an outage of Redis, only the server remembers the leases.
 func TestTheLivenessCheckFailsOnlyBeforeAServerWasReadyOrWithoutAnAnswer(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	redis := redistest.Start(t)
 	redis.Kill()

@@ -19,8 +19,8 @@ import (
 // token new prints the entry for the tokens file to stdout, and the token itself to stderr.
 
 func TestADefinitionThatEditsMadeLargeCanBeExportedAndImported(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
-	testenv.Long(t)
 	url := serve(t, "--data", inMemory)
 	mustRun(t, "create", "llm", "5", "--share-by", "tenant", "--url", url)
 	for part := range 10 { // each is below the limit of an ordinary request

@@ -155,6 +155,7 @@ func awaitNoLeases(t *testing.T, url string) {
 // Sixteen callers send requests that succeed, stream, hang and crash through two proxies with a common limit of 6.
 // Meanwhile the leader is killed, and then one proxy. The upstream must never see more than 6, and no lease may stay.
 func TestTwoProxiesKeepTheLimitThroughAbortsFailuresAndFailover(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	redis := redistest.Start(t).Addr
 	leader, first := startServer(t, "--listen", "127.0.0.1:0", "--redis", redis)

@@ -50,6 +50,7 @@ func (l rotatingLogin) save(content string) {
 }
 
 func TestRedisPasswordsThatLastASecondCostNoLease(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	login := newRotatingLogin(t)
 	var log testio.Buffer

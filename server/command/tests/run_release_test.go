@@ -13,6 +13,7 @@ import (
 
 // Four jobs end while the only server is down. Only a run with a long TTL and without a signal waits until it is back.
 func TestRunWaitsForTheServerToReleaseALongLease(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	const waiting, gaveUp = "waiting for the server to confirm the release", "did not confirm the release"
 	flags := []string{"--listen", testenv.Address(t), "--data", t.TempDir()}

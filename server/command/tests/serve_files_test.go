@@ -50,8 +50,8 @@ func unusableFileNotice(server, flag string) string {
 }
 
 func TestEachBrokenFileOfAFollowerIsShownUntilItIsMended(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
-	testenv.Long(t)
 	redis := "redis://" + redistest.Start(t).Addr
 	ca := newAuthority()
 	caFile := testenv.TempFile(t, ca.pem)

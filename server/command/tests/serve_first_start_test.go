@@ -64,6 +64,7 @@ func TestAnInvalidFileStopsEveryStartUntilTheStoreWasUsed(t *testing.T) {
 }
 
 func TestAnInvalidFileStopsNoServerAfterALossOfData(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	node := redistest.Start(t)
 	leader, url := startServer(t, "--redis", node.Addr)

@@ -558,8 +558,8 @@ func startLoad(t *testing.T, service *limitedService, hold time.Duration, floor 
 }
 
 func TestTwoProxiesFollowTheCapacityOfTheirUpstream(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
-	testenv.Long(t)
 	testenv.VirtualTime(t, func(t *testing.T) {
 		service := &limitedService{}
 		service.capacity.Store(8)

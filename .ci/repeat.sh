@@ -1,0 +1,26 @@
+#!/bin/sh
+# Repeats the tests, to find those that fail by chance. It needs Linux, and takes about an hour of processor time.
+#
+#   repeat.sh [virtual|real]
+#
+# Without an argument, it runs both parts. REPEATS is the number of runs in each.
+set -u
+cd "$(dirname "$0")/.." || exit
+repeats=${REPEATS:-3}
+status=0
+
+# In virtual time, only the order of goroutines differs between runs, and that order depends on the number of threads.
+if [ "${1:-virtual}" = virtual ]; then
+	"${GO:-go}" test -vet=off -timeout 0 -count "$repeats" -cpu 2,4 \
+		./engine ./engine/quorum ./server/client ./server/tests ./server/internal/proxy ./server/internal/watch || status=1
+fi
+
+# Tests with real clocks share one core with a busy loop, as on an overloaded machine.
+if [ "${1:-real}" = real ]; then
+	core=$(taskset -cp $$ | sed 's/.*[ ,-]//')
+	taskset -c "$core" sh -c 'while :; do :; done' &
+	trap 'kill $!' EXIT
+	trap 'exit 130' HUP INT TERM
+	taskset -c "$core" .ci/test.sh core -count "$repeats" -timeout 0 || status=1
+fi
+exit $status

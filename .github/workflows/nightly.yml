@@ -1,0 +1,23 @@
+# Repeats the tests every night, to find those that fail by chance.
+name: Nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+
+jobs:
+  repeat:
+    strategy:
+      fail-fast: false
+      matrix:
+        clocks: [virtual, real]
+    runs-on: ubuntu-latest
+    container:
+      image: golang:1.26-bookworm
+      options: --init --cap-add SYS_ADMIN
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+      - run: make repeat CLOCKS=${{ matrix.clocks }}
