@@ -162,15 +162,19 @@ func (c *compiler) setCompiled(sum string, compiled bool) {
 // over.
 func (c *compiler) compile(ctx context.Context, sum string, m *wasm.Module, interruptible []byte) (*program, error) {
 	dir := filepath.Join(c.dir.path, sum)
-	for failedBefore := false; ; {
+	failedBefore := false
+	for {
 		if err := c.ensureCompiled(ctx, sum, dir, interruptible); err != nil {
 			return nil, err
 		}
 		p, err := c.load(sum, dir, m, interruptible)
-		if p != nil || (err != nil && failedBefore) {
+		if errors.Is(err, errCodeRemoved) {
+			continue
+		}
+		if err == nil || failedBefore {
 			return p, err
 		}
-		failedBefore = failedBefore || err != nil
+		failedBefore = true
 	}
 }
 
@@ -195,12 +199,14 @@ func (c *compiler) ensureCompiled(ctx context.Context, sum, dir string, interrup
 	return nil
 }
 
-// load loads a compiled module. It returns neither a program nor an error if the code was removed in the meantime.
+var errCodeRemoved = errors.New("the compiled code was removed")
+
+// load loads a compiled module. The error is errCodeRemoved if the code has been removed since ensureCompiled.
 func (c *compiler) load(sum, dir string, m *wasm.Module, interruptible []byte) (*program, error) {
 	c.loading.Lock()
 	defer c.loading.Unlock()
 	if !c.has(sum) {
-		return nil, nil
+		return nil, errCodeRemoved
 	}
 	p, err := newProgram(Compiler, dir, m, interruptible)
 	if err != nil {

@@ -1,6 +1,7 @@
 package policies
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -32,7 +33,7 @@ func TestAModuleWithoutCodeDoesNotCountAsCompiled(t *testing.T) {
 	c.setCompiled(sum, true)
 	testenv.NoError(t, os.MkdirAll(dir, 0o700))
 	testenv.NoError(t, c.removeAllExcept(nil))
-	if p, err := c.load(sum, dir, &wasm.Module{}, malformed); p != nil || err != nil {
-		t.Errorf("after a removal: got the program %v and the error %v, want neither", p, err)
+	if p, err := c.load(sum, dir, &wasm.Module{}, malformed); p != nil || !errors.Is(err, errCodeRemoved) {
+		t.Errorf("after a removal: got the program %v and the error %v, want only %v", p, err, errCodeRemoved)
 	}
 }
