@@ -424,17 +424,30 @@ func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l
 	return nil
 }
 
-// warm starts instances in run, a version that is about to become active. It starts one for each configuration that the
-// version will be enforced with, and returns a *Refusal if that fails. It then adds as many instances as the active
-// version has.
-func (h *Host) warm(run *runner, name string, uses []use) error {
-	seen := map[string]bool{}
+// warm starts instances in run, a version that is about to become active: one for each configuration that it will be
+// enforced with, and then as many as the active version has. It returns the configurations that the module accepted.
+// Starting them can take seconds, so the caller must not hold changeMu, for which every new binding waits.
+func (h *Host) warm(ctx context.Context, s Store, name string, run *runner) (accepted map[string]bool) {
+	accepted = map[string]bool{}
+	uses, err := readUses(ctx, s)
+	if err != nil || tryConfigs(run, uses[name], accepted) != nil {
+		return accepted // If the cause remains, admit reports it.
+	}
+	if old := h.acquireLoadedRunner(name, ""); old != nil {
+		run.warm(old)
+		old.release()
+	}
+	return accepted
+}
+
+// tryConfigs starts an instance for each configuration that run will be enforced with once it is active, and returns a
+// *Refusal if that fails. It skips the configurations in accepted, and adds the others.
+func tryConfigs(run *runner, uses []use, accepted map[string]bool) error {
 	for _, u := range uses {
 		pinned := u.Version != ""
-		if u.Shadow || pinned || seen[u.config] {
+		if u.Shadow || pinned || accepted[u.config] {
 			continue
 		}
-		seen[u.config] = true
 		if err := run.prepare(u.config); err != nil {
 			return refuse(
 				StageInstantiate,
@@ -443,10 +456,7 @@ func (h *Host) warm(run *runner, name string, uses []use) error {
 				"store it as inactive, and first pin each such binding to it, with a configuration that it accepts",
 			)
 		}
-	}
-	if old := h.acquireLoadedRunner(name, ""); old != nil {
-		run.warm(old)
-		old.release()
+		accepted[u.config] = true
 	}
 	return nil
 }

@@ -147,11 +147,12 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	if err != nil {
 		return Policy{}, false, err
 	}
+	run := newRunner(report.SHA256, program, h.slots, h.background)
+	accepted := h.warm(ctx, s, name, run)
 	h.changeMu.Lock()
 	defer h.changeMu.Unlock()
-	run := newRunner(report.SHA256, program, h.slots, h.background)
 	version := Version{Report: report, At: time.Now().UTC().Truncate(time.Millisecond), By: c.By}
-	plan, err := h.admit(ctx, s, name, run, version)
+	plan, err := admit(ctx, s, name, run, version, accepted)
 	if err != nil {
 		run.release()
 		return Policy{}, false, err
@@ -175,14 +176,16 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 }
 
 // admit checks that a version which is to become active has room, and that its module accepts the configurations of the
-// semaphores that will use it.
-func (h *Host) admit(ctx context.Context, s Store, name string, run *runner, v Version) (*uploadPlan, error) {
+// semaphores that will use it. accepted has the configurations that need no second try.
+func admit(
+	ctx context.Context, s Store, name string, run *runner, v Version, accepted map[string]bool,
+) (*uploadPlan, error) {
 	const activate = true
 	plan, err := readAndPlan(ctx, s, name, v, activate)
 	if err != nil {
 		return nil, err
 	}
-	return plan, h.warm(run, name, plan.uses[name])
+	return plan, tryConfigs(run, plan.uses[name], accepted)
 }
 
 // readAndPlan is planUpload for the policies and bindings that the store has.
@@ -226,7 +229,7 @@ func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report
 	}
 	run := newRunner(report.SHA256, program, h.slots, h.background)
 	defer run.release()
-	_, err = h.admit(ctx, s, name, run, Version{Report: report})
+	_, err = admit(ctx, s, name, run, Version{Report: report}, map[string]bool{})
 	return report, err
 }
 
