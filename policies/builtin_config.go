@@ -165,6 +165,9 @@ func (r *configReader) readHours(words []string) {
 		return
 	}
 	r.warnIfRepeated(words[0])
+	if text := ZoneWarning(words[1]); words[0] == "zone" && text != "" {
+		r.warn("%s", text)
+	}
 	if words[0] != "utc" {
 		return
 	}

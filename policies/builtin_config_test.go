@@ -27,6 +27,9 @@ func TestBuiltinPoliciesReadWhatPeopleWrite(t *testing.T) {
 		{"hours", "open sat-SUNDAY 23:00-1:00\nutc -03:30", "2026-01-12T04:29:00Z", "none 6"},
 		{"hours", "open Fri-Mon 18:00-00:00", "2026-01-05T23:59:00Z", "none 6"},
 		{"hours", "open Fri-Mon 18:00-00:00", "2026-01-06T19:00:00Z", closed},
+		{"hours", "open Mon 00:00-24:00", "2026-01-05T00:00:00Z", "none 6"},
+		{"hours", "open Mon 00:00-24:00", "2026-01-05T23:59:59Z", "none 6"},
+		{"hours", "open Mon 00:00-24:00", "2026-01-06T00:00:00Z", closed},
 		{"shares", "attribute a\n* 6%", "", "none 6"},
 		{"shares", "attribute a\n* 5 % # small\nover priority -2 #later", "", "none 6 priority -2"},
 		{"weights", "attribute a # why\n9 2 # double", "", "allow 12"},
@@ -84,7 +87,7 @@ func TestADoubtfulLineKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 		{"weights", "attribute tier", []string{"gold: 2", `"gold" 2`, "gold,silver 2", "release/* 1"}},
 		{"shares", "# quoted", []string{`attribute "tenant"`}},
 		{"size", "", []string{"bytes: 1000", "bytes 1 KB"}},
-		{"hours", "open 1 8:00-9:00", []string{"utc +2", "utc -0300"}},
+		{"hours", "open 1 8:00-9:00", []string{"utc +2", "utc -0300", "zone EST", "zone Etc/GMT+2"}},
 		{"hours", "utc +60", []string{"utc +120"}},
 	} {
 		for _, line := range c.doubtful {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
+	"regexp"
 	"strings"
 	"time"
 
@@ -63,6 +64,25 @@ func findZone(name []byte) *time.Location {
 	return semaphore.ZoneOf(string(name))
 }
 
+// offsetZone matches the zones such as Etc/GMT+2, whose names have the sign of POSIX.
+var offsetZone = regexp.MustCompile(`^Etc/GMT[+-][1-9]\d?$`)
+
+// ZoneWarning says how the name of a time zone misleads: EST is not the time of New York in summer, and Etc/GMT+2 is two
+// hours behind UTC. It returns "" for any other name, also for one that is unknown.
+func ZoneWarning(name string) string {
+	var why string
+	switch {
+	case name == "EST" || name == "MST" || name == "HST":
+		why = " all year, without daylight saving time; for local time, name your city, as in America/New_York"
+	case offsetZone.MatchString(name):
+		why = ", because such names have the opposite sign; for local time, name your city, as in Europe/Paris"
+	}
+	if why == "" || semaphore.ZoneOf(name) == nil {
+		return ""
+	}
+	return name + " is UTC" + time.Now().In(semaphore.ZoneOf(name)).Format("-07:00") + why
+}
+
 // isHours reports whether sum is the SHA-256 of the module of builtin:hours.
 func isHours(sum string) bool { return builtins["builtin:hours"].record.has(sum) }
 
@@ -91,4 +111,12 @@ func cutZone(config string) (rest string, zone *time.Location, _ error) {
 		}
 	}
 	return strings.Join(lines, "\n"), zone, nil
+}
+
+// suggestZone corrects the example lines with which builtin:hours refuses a configuration. The module knows only utc,
+// which is an hour wrong all summer for somebody who tried "timezone Europe/Paris".
+func suggestZone(logs []LogLine) {
+	for i := range logs {
+		logs[i].Text = strings.Replace(logs[i].Text, ", utc +60, outside deny", ", zone Europe/Paris, outside deny", 1)
+	}
 }

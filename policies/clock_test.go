@@ -59,6 +59,24 @@ func TestABadZoneIsRefusedAtTheBind(t *testing.T) {
 	}
 }
 
+// A fixed offset such as utc +60 would be an hour wrong all summer.
+func TestAGuessAtTheLineForAZoneLeadsToZone(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{Engine: Interpreter})
+	for _, line := range []string{
+		"timezone Europe/Paris", "time zone Europe/Paris", "tz Europe/Paris", "TZ=Europe/Paris", "Zone Europe/Paris",
+		"zone: Europe/Paris", "utc Europe/Paris", "Europe/Paris", "open Mon 08:00-18:00 Europe/Paris",
+	} {
+		b := engine.Binding{Name: "builtin:hours", Config: "open Mon 08:00-18:00\n" + line}
+		want := "line 2: " + line + "; expected a line such as: open 1-5 08:00-18:00, zone Europe/Paris, outside deny"
+		for _, err := range []error{h.CheckBinding(t.Context(), b), CheckModuleBinding(BuiltinModule(b.Name), b)} {
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want an error with %q", err, want)
+			}
+		}
+	}
+}
+
 // The module returns the nanoseconds of WASI's wall clock as its weight.
 func TestWASIsClockShowsTheTimeOfTheRequestAlsoInAReplay(t *testing.T) {
 	t.Parallel()

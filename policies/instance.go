@@ -75,6 +75,9 @@ func (p *program) instantiate(config string) (*instance, []LogLine, error) {
 		if i.module != nil {
 			i.close()
 		}
+		if p.takesZone {
+			suggestZone(i.call.effects.logs)
+		}
 		return nil, i.call.effects.logs, err
 	}
 	return i, i.call.effects.logs, nil

@@ -18,6 +18,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
@@ -143,14 +144,18 @@ func (d *definition) checkCosts(w *warnings) {
 var standardZone = regexp.MustCompile(`^((Africa|America|Antarctica|Arctic|Asia|Atlantic|Australia|Brazil|Canada|` +
 	`Chile|Etc|Europe|Indian|Mexico|Pacific|US)/([A-Z]\w*/)?)?[A-Z][\w+-]*$`)
 
-// checkZones finds time zones that another server may lack.
+// checkZones finds time zones that another server may lack, or whose names mislead.
 func (d *definition) checkZones(w *warnings) {
 	check := func(all budgets, field ...string) {
 		for _, name := range slices.Sorted(maps.Keys(all)) {
-			if zone := all[name].Zone; zone != "" && !standardZone.MatchString(zone) {
+			zone, path := all[name].Zone, slices.Concat(field, []string{name, "zone"})
+			if text := policies.ZoneWarning(zone); text != "" {
+				w.add("the quota "+name+": "+text, path...)
+			}
+			if zone != "" && !standardZone.MatchString(zone) {
 				const text = "the zone %.64q of the quota %s is no standard name such as Asia/Tokyo; " +
 					"a server that lacks its file counts the quota in UTC"
-				w.add(fmt.Sprintf(text, zone, name), slices.Concat(field, []string{name, "zone"})...)
+				w.add(fmt.Sprintf(text, zone, name), path...)
 			}
 		}
 	}
