@@ -40,7 +40,7 @@ func newPolicyLog() *cobra.Command {
 				if filter.Differences && filter.Version == "" {
 					all, _ = cli.Collect(c.AllPolicies(ctx)) // A token without the scope read gets only the entries.
 				}
-				decisions, err := cli.Collect(c.Decisions(ctx, args[0], filter))
+				decisions, err := readDecisions(ctx, c, args[0], filter)
 				if err != nil {
 					return err
 				}
@@ -68,7 +68,8 @@ func newPolicyLog() *cobra.Command {
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&filter.Semaphore, "semaphore", "", "only decisions for this semaphore")
+	flags.StringVar(&filter.Semaphore, "semaphore", "",
+		"only decisions for this semaphore, or for the names that match a pattern")
 	flags.BoolVar(&filter.Faults, "faults", false, "only calls in which the module failed")
 	flags.BoolVar(&filter.Differences, "differences", false,
 		"only where it differs as a shadow, in the trials that are running now")
@@ -77,6 +78,22 @@ func newPolicyLog() *cobra.Command {
 	cmd.MarkFlagsMutuallyExclusive("faults", "differences")
 	r.AddOutputFlags(cmd)
 	return cmd
+}
+
+// readDecisions returns the entries that filter selects, the newest first. The server reads a * in filter.Semaphore as
+// part of a name. If no entry has that name, it is a pattern such as uploads/*.
+func readDecisions(
+	ctx context.Context, c *client.Client, policy string, filter client.DecisionFilter,
+) ([]client.Decision, error) {
+	decisions, err := cli.Collect(c.Decisions(ctx, policy, filter))
+	pattern := filter.Semaphore
+	if err != nil || len(decisions) > 0 || !strings.Contains(pattern, "*") {
+		return decisions, err
+	}
+	filter.Semaphore = ""
+	decisions, err = cli.Collect(c.Decisions(ctx, policy, filter))
+	isOther := func(d client.Decision) bool { return !semaphore.Matches(pattern, d.Request.Semaphore) }
+	return slices.DeleteFunc(decisions, isOther), err
 }
 
 // printComparisons prints how many requests each shadow has seen, and on how many it differed. An empty log alone does
