@@ -46,5 +46,6 @@ func TestMutants(t *testing.T) {
 			Old: "unix.CLOCK_BOOTTIME", New: "unix.CLOCK_MONOTONIC", Suites: suites,
 		})
 	}
+	addPolicyListMutants(mutants)
 	mutants.Run()
 }
