@@ -32,8 +32,13 @@ func newPolicyPut() *cobra.Command {
 	var inactive bool
 	var version string
 	cmd := &cobra.Command{
-		Use:     "put POLICY [FILE]",
-		Short:   "Upload and activate a module, or activate a stored version",
+		Use:   "put POLICY [FILE]",
+		Short: "Upload and activate a module, or activate a stored version",
+		Long: "Uploads and activates a module, or activates a stored version.\n" +
+			"The server keeps the policy's last four old versions while the modules of all policies fit into 32 MiB. " +
+			"Up to 64 MiB, it keeps the version that you replace. " +
+			"Beyond that, it deletes that version too, and then old versions of other policies. " +
+			"A pinned version always stays, and a warning names each version that is deleted early.",
 		Example: "  permitd policy put gold gold.wasm",
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
