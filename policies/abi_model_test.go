@@ -103,7 +103,8 @@ func consoleAt(level int32) func(*abiModule) abiCall {
 func (s *abiState) attributes() map[string]string {
 	q := s.request
 	all := map[string]string{
-		"permitd.semaphore": q.semaphore, "permitd.client": q.client, "permitd.holder": q.holder, "permitd.request_id": q.id,
+		"permitd.semaphore": q.semaphore, "permitd.client": q.client,
+		"permitd.holder": q.holder, "permitd.request_id": q.id,
 	}
 	maps.Copy(all, q.attributes)
 	return all
@@ -164,7 +165,8 @@ var abiModels = map[string]func(m *abiModule) abiCall{
 	},
 	"set_priority": func(m *abiModule) abiCall {
 		priority := pick(m.random, 0, m.random.IntN(300)-150)
-		return setter([]int64{int64(priority)}, func(s *abiState) { s.answer.Priority = new(min(max(priority, -100), 100)) })
+		clamped := min(max(priority, -100), 100)
+		return setter([]int64{int64(priority)}, func(s *abiState) { s.answer.Priority = &clamped })
 	},
 	"set_ttl_ms": func(m *abiModule) abiCall {
 		ms := pick(m.random, 0, 999, 1+m.random.Int64N(100_000), 1<<32+5000)
@@ -235,7 +237,8 @@ func (m *abiModule) randomRequest() *request {
 	long := strings.Repeat("v", 300) // Its length needs both bytes in attrs_all.
 	return &request{
 		semaphore: m.word(), client: m.word(), holder: m.word(), id: m.word(),
-		requested: 1 + random.Int64N(99), limit: random.Int64N(1e6), available: random.Int64N(1e6), waiting: random.Int64N(1e6),
+		requested: 1 + random.Int64N(99), limit: random.Int64N(1e6),
+		available: random.Int64N(1e6), waiting: random.Int64N(1e6),
 		attributes: map[string]string{"tier": m.word(), pick(random, "a", "zone"): pick(random, "", long)},
 		cost:       map[string]int64{pick(random, "tokens", "token"): pick(random, 0, random.Int64N(1<<53))},
 		ttlMax:     pick(random, 40*time.Second, 2*time.Hour),

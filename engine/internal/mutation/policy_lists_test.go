@@ -35,7 +35,8 @@ var policyListBugs = []struct{ name, file, right, wrong string }{
 		"next.cost = overrideCosts(q.cost, a.Cost); if MUTANT && a.Cost != nil { next.cost = a.Cost }",
 	},
 	{
-		"a shadow is compared with the request's own priority", "chain.go", "next.priority = *cmp.Or(a.Priority, &q.priority)",
+		"a shadow is compared with the request's own priority", "chain.go",
+		"next.priority = *cmp.Or(a.Priority, &q.priority)",
 		"if !MUTANT { next.priority = *cmp.Or(a.Priority, &q.priority) }",
 	},
 	{
