@@ -54,3 +54,60 @@ func TestTheManualsRetryScriptLeavesNoPermitTaken(t *testing.T) {
 		})
 	}
 }
+
+// A poll that fails before the job has started must fail loudly, and leave the job to a later poll. Each case has a
+// script that sets the obstacle up and polls, and one that removes the obstacle.
+func TestTheManualsPollScriptRunsItsJobOnceAfterAFailedPoll(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	const closedToday = `--config "open $(date -u +%u | tr 1234567 4567123) 08:00-09:00"` // It opens in three days.
+	for name, c := range map[string]struct{ failedPoll, wantCode, mend string }{
+		"the token file is missing": {"PERMITD_TOKEN_FILE=missing sh poll.sh job", "64", ":"},
+		"permitd is not found":      {"PATH=/nowhere /bin/sh poll.sh job", "127", ":"},
+		"it is outside the opening hours": {
+			"permitd policy bind migrations builtin:hours " + closedToday + " >/dev/null; sh poll.sh job", "77",
+			`permitd policy bind migrations builtin:hours --config "open 1-7 00:00-24:00"`,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newPollingReader(t, "echo migrating")
+
+			if said, code := r.run(c.failedPoll); code != c.wantCode || said == "" {
+				t.Errorf("the first poll printed %q and ended with %s, want an error and %s", said, code, c.wantCode)
+			}
+			r.mustRun(0, c.mend)
+
+			if got := r.mustRun(0, "sh poll.sh job && sh poll.sh job"); got != "migrating" {
+				t.Errorf("two later polls printed %q, want the job's output once", got)
+			}
+		})
+	}
+}
+
+// The job's own exit code can be one that permitd has for a refusal.
+func TestTheManualsPollScriptReportsAFailedJobAndDoesNotRepeatIt(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	r := newPollingReader(t, "echo migrating; exit 75")
+
+	got := r.mustRun(0, "sh poll.sh job; echo $?; sh poll.sh job; echo $?")
+
+	if want := "migrating\n75\n0"; got != want {
+		t.Errorf("two polls and their exit codes gave %q, want %q", got, want)
+	}
+}
+
+// newPollingReader returns a shell with a server, the manual's poll.sh, and a migrate.sh that has the text job.
+func newPollingReader(t *testing.T, job string) *manualRunner {
+	t.Helper()
+	r := newReader(t, build(t))
+	for _, b := range blocksOf(readPage(t, "../docs/queue.md")) {
+		if b.note == "poll.sh" {
+			r.follow(b)
+		}
+	}
+	r.follow(block{language: "sh", note: "migrate.sh", text: job})
+	r.mustRun(0, "permitd create migrations 1")
+	return r
+}
