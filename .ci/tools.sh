@@ -91,7 +91,7 @@ install_packages() {
 # install_libraries downloads what the tests' Maven, Cargo and npm projects need, by building projects like theirs.
 install_libraries() {
 	scratch=$(mktemp -d)
-	generator=$(sed -n 's/.*const version = "\(.*\)"/\1/p' openapi/generated_test.go)
+	generator=$(sed -n 's/.*const version = "\(.*\)"/\1/p' deploy/tests/compat/generated_test.go)
 	mvn -B -q -f deploy/clients/java -Dpermitd.target="$scratch/client" -Dmaven.test.failure.ignore install dependency:copy-dependencies
 	for artifact in com.google.code.gson:gson:2.9.1 "org.openapitools:openapi-generator-cli:$generator"; do
 		mvn -B -q -f deploy/clients/java dependency:copy -Dartifact="$artifact" -DoutputDirectory="$scratch"

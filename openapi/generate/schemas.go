@@ -36,8 +36,10 @@ func correctSchemas(doc *openapi3.T) {
 	}
 	for name, schema := range schemas {
 		widenIntegers(schema)
-		// Later releases add fields to responses, and generated clients refuse unknown fields by default.
-		if !strings.HasSuffix(name, "Request") {
+		if strings.HasSuffix(name, "Request") {
+			describeDefaults(schema.Value)
+		} else {
+			// Later releases add fields to responses, and generated clients refuse unknown fields by default.
 			schema.Value.WithAnyAdditionalProperties()
 		}
 	}
@@ -96,7 +98,8 @@ func splitDefinition(doc *openapi3.T) {
 }
 
 // describeDefaults moves the fields' defaults into their descriptions. A generated client would send a declared default
-// for each field that its user has not set, so a PATCH would reset those fields.
+// for each field that its user has not set, so a PATCH would reset those fields, and an older server would refuse a new
+// field.
 func describeDefaults(s *openapi3.Schema) {
 	for name, ref := range s.Properties {
 		field := copyOf(ref.Value)

@@ -1,25 +1,28 @@
-package openapi_test
+package compat
 
 import (
 	"os"
 	"path/filepath"
 	"testing"
 
+	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/openapi"
-	"github.com/permitd/permitd/server/client/permitdtest"
 )
 
-// The test downloads OpenAPI Generator, and generates a Go client from the document. testdata/main.go then uses that
-// client against a server, and fails if a call goes wrong.
+// The test downloads OpenAPI Generator, and generates a Go client from the document. testdata/generated then uses
+// that client against a server, and fails if a call goes wrong. It must also work with a server of release 0.15, which
+// refuses the field stay, so the client must send no field that its user has not set.
 func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T) {
+	t.Parallel()
 	testenv.Need(t, "java", "mvn")
+	released.Need(t)
 	const version = "7.27.0"
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "openapi.json"), openapi.Document, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.CopyFS(dir, os.DirFS("testdata")); err != nil {
+	if err := os.CopyFS(dir, os.DirFS("testdata/generated")); err != nil {
 		t.Fatal(err)
 	}
 
@@ -35,7 +38,7 @@ func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T)
 		},
 		{"go", "mod", "init", "example.com/generated"},
 		{"go", "get", "gopkg.in/validator.v2@v2.0.1"},
-		{"go", "run", ".", permitdtest.Start(t).URL},
+		{"go", "build", "-o", "client", "."},
 	} {
 		cmd := testenv.Command(args[0], args[1:]...)
 		cmd.Dir = dir
@@ -45,5 +48,9 @@ func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("running %v: %v\n%s", cmd, err, out)
 		}
+	}
+
+	for _, program := range []string{current, must(released.V15.Program())} {
+		run(t, 0, filepath.Join(dir, "client"), start(t, program, newStore(t, "file").flags()...).url)
 	}
 }
