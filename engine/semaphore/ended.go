@@ -64,6 +64,22 @@ func (s *State) retire(r *request) {
 	s.trimEnded(r)
 }
 
+// keepEndedAnew lets EndedKept begin again for r, which was superseded and is still polled for. Once it was forgotten,
+// its next poll would pass for the newest request of its group. It does nothing if only a tombstone is left of r.
+func (s *State) keepEndedAnew(r *request) {
+	if s.requests[r.id] != r {
+		return
+	}
+	for i, ended := range slices.Backward(s.ended) { // Only what has ended since the last poll comes after r.
+		if ended == r {
+			s.ended = append(slices.Delete(s.ended, i, i+1), r)
+			r.endedAt = s.now
+			s.markLeaseDirty(r)
+			return
+		}
+	}
+}
+
 // trimEnded frees what an ended request no longer needs, once none of its permits is cooling, that is, blocked by
 // MinHold. A request in stateForgotten is removed. Any other loses its Lease, unless a repeated Break or a late report
 // of usage may need that.

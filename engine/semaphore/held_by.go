@@ -14,6 +14,8 @@ type HeldBy struct {
 	Principal string `json:"principal,omitempty"`
 	// Age is the time from the grant to the refusal.
 	Age time.Duration `json:"age"`
+	// Uncollected is Lease.Uncollected. A leader before 0.17 does not set it.
+	Uncollected bool `json:"uncollected,omitempty"`
 }
 
 // heldBy returns the held lease with the lowest fence: of the semaphore if o says that it is full, or of the share
@@ -37,7 +39,10 @@ func (s *State) heldBy(sem *semaphore, o Obstacle) (oldest *HeldBy) {
 			return true
 		}
 		l := r.lease
-		oldest = &HeldBy{ID: l.ID, Holder: l.Holder.Name, Principal: l.Holder.Principal, Age: s.now - l.Granted}
+		oldest = &HeldBy{
+			ID: l.ID, Holder: l.Holder.Name, Principal: l.Holder.Principal,
+			Age: s.now - l.Granted, Uncollected: l.Uncollected,
+		}
 		return false
 	})
 	return oldest

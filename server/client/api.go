@@ -147,6 +147,8 @@ type Status struct {
 
 	// DisabledTaken counts the slots that are disabled, but still held or cooling.
 	DisabledTaken int `json:"disabled_taken,omitempty"`
+	// Uncollected counts those of the Leases that wait for the next call of a request with Request.Stay.
+	Uncollected int `json:"uncollected,omitempty"`
 	// Observed is set with ObserveOnly, but not in lists. The semaphores of a template are counted in
 	// Template.Observed.
 	Observed *Observation `json:"observed,omitempty"`

@@ -45,6 +45,27 @@ func TestAPollerIsServedInItsTurnOverEveryWay(t *testing.T) {
 	s.OpenHoldStream(longStay + "c").Expect("granted")
 }
 
+// In a waiting room each visitor is a tenant, so nobody has anybody of the same tenant ahead.
+func TestARefusalCountsTheWaitersOfAllTenantsOverEveryWay(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	s.ExpectStatus(201, "PUT", db, `{"limit":1,"share_by":"tenant"}`)
+	s.MustAcquire("db", "ttl=1h")
+	poll := func(route, visitor string) string {
+		return s.ExpectStatus(423, "POST", db+route, longStay+visitor+"&attr.tenant="+visitor)
+	}
+	w := s.Open()
+
+	assert.Contains(t, poll("/acquire", "a"), `"ahead":0`, `"ahead_total":0`)
+	assert.Contains(t, poll("/hold", "b"), `"ahead":0`, `"ahead_total":1`)
+	assert.Contains(t, poll("/acquire", "c"), `"ahead":0`, `"ahead_total":2`, "stays in the queue with 2 ahead")
+	assert.Contains(t, poll("/acquire", "b"), `"ahead":0`, `"ahead_total":1`)
+	assert.Contains(t, s.ExpectStatus(423, "POST", db+"/acquire", "wait=0&attr.tenant=a"), `"ahead":1`, `"ahead_total":3`)
+	assert.Contains(t, s.ExpectStatus(429, "POST", db+"/consume", ""), `"ahead":0`, `"ahead_total":3`)
+	w.Send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"0s"}`)
+	assert.Equal(t, "ahead_total", fmt.Sprint(w.Expect("refused")["ahead_total"]), "3")
+}
+
 // The permit cools for an hour, so without a stay Retry-After would be that long.
 func TestRetryAfterIsAtMostHalfOfTheStay(t *testing.T) {
 	t.Parallel()

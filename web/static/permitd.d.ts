@@ -230,6 +230,8 @@ export class Problem extends Error {
   budgets?: Record<string, Balance>
   /** Of no_permit: the oldest lease in the way, if the server named one. The token needs the scope read. */
   held_by?: HeldBy
+  /** Of no_permit: the earlier requests of all tenants. Missing if the server or its leader is too old. */
+  ahead_total?: number
   /** Of no_permit with the option stay: ask again within this many milliseconds. Missing if the server or its leader is too old. */
   stay_ms?: number
   [field: string]: unknown
@@ -245,6 +247,8 @@ export interface HeldBy {
   principal: string
   /** The milliseconds from the grant to the refusal. */
   age_ms: number
+  /** True if the lease was granted to a poller that has not collected it yet. */
+  uncollected?: boolean
 }
 
 /** Whether a call failed because no server could decide about it in time. */

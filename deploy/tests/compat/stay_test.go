@@ -29,7 +29,7 @@ func TestUncollectedLeasesSurviveFailoversToAndFromRelease015(t *testing.T) {
 	next := start(t, current, flags...)
 	old.expect(400, acquire, pollOf("early")).has(t, "field=stay")
 	early := next.expect(200, acquire, pollOf("early"))
-	next.expect(423, acquire, pollOf("third")).has(t, "in_use=2", "stay_ms=<nil>")
+	next.expect(423, acquire, pollOf("third")).has(t, "in_use=2", "stay_ms=<nil>", "ahead_total=<nil>")
 	for _, url := range []string{old.url, next.url} {
 		for _, command := range []string{"acquire db", "run db -c true"} {
 			line := command + " --key third --wait 0 --stay 10m --ttl 1h --url " + url
@@ -46,5 +46,5 @@ func TestUncollectedLeasesSurviveFailoversToAndFromRelease015(t *testing.T) {
 		"items.0.id="+early.text("id"), "items.0.uncollected=<nil>", "items.1.uncollected=true")
 	next.expect(200, "POST "+semaphores+"db/leases/"+early.text("id")+"/revoke", "").has(t, "revoked=true")
 	next.expect(200, acquire, pollOf("late"))
-	next.expect(423, acquire, pollOf("third")).has(t, "in_use=2", "stay_ms=600000")
+	next.expect(423, acquire, pollOf("third")).has(t, "in_use=2", "stay_ms=600000", "ahead_total=0")
 }

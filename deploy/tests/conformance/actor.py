@@ -32,7 +32,8 @@ def held_by(error: BaseException) -> dict[str, object] | None:
     lease = getattr(error, "held_by", None)
     if lease is None:
         return None
-    return {"id": lease.id, "holder": lease.holder, "principal": lease.principal, "age_ms": round(lease.age * 1000)}
+    return {"id": lease.id, "holder": lease.holder, "principal": lease.principal, "age_ms": round(lease.age * 1000),
+            "uncollected": lease.uncollected}
 
 
 class Job:

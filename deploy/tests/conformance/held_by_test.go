@@ -14,6 +14,9 @@ func nameTheHolder(t *testing.T, a *actor) {
 		{ID: "7f", Holder: "nightly", Principal: "ops", AgeMS: 240_500}: {
 			"id": "7f", "holder": "nightly", "principal": "ops", "age_ms": 240_500,
 		},
+		{ID: "8a", Holder: "nightly", Principal: "ops", AgeMS: 500, Uncollected: true}: {
+			"id": "8a", "holder": "nightly", "principal": "ops", "age_ms": 500, "uncollected": true,
+		},
 	} {
 		url := fakeServer(t, func(message) message {
 			refusal := message{"type": "refused", "status": 423, "kind": "no_permit", "detail": "db is full"}

@@ -60,12 +60,14 @@ func NoPermit(r *engine.Refusal) *Problem {
 		InUse:        r.InUse,
 		Waiting:      r.Waiting,
 		Ahead:        r.Ahead,
+		AheadTotal:   r.AheadTotal,
 		RetryAfterMS: r.RetryAfter.Milliseconds(),
 		StayMS:       r.Stay.Milliseconds(),
 		Estimate:     estimateOf(r.Estimate),
 	}
 	if h := r.HeldBy; h != nil {
 		p.HeldBy = &HeldBy{ID: h.ID, Holder: h.Holder, Principal: h.Principal, AgeMS: h.Age.Milliseconds()}
+		p.HeldBy.Uncollected = h.Uncollected
 	}
 	return p
 }
@@ -75,8 +77,11 @@ type Busy struct {
 	Limit        int   `json:"limit"`          // With `no_permit`, the semaphore's limit.
 	InUse        int   `json:"in_use"`         // With `no_permit`, how many permits are held.
 	Waiting      int   `json:"waiting"`        // With `no_permit`, how many requests wait.
-	Ahead        int   `json:"ahead"`          // With `no_permit`, how many requests were ahead of yours.
+	Ahead        int   `json:"ahead"`          // With `no_permit`, how many requests of your tenant were ahead.
 	RetryAfterMS int64 `json:"retry_after_ms"` // With `no_permit`, after how many milliseconds you should try again.
+	// With `no_permit`, how many requests of all tenants came before yours. It is left out if the leader runs a release
+	// before 0.17.
+	AheadTotal *int `json:"ahead_total,omitempty"`
 	// With `no_permit`, the milliseconds within which you must ask again with the same `key`. It is left out if you
 	// sent no `stay`, or if the leader runs a release before 0.16, which ignores `stay`.
 	StayMS int64 `json:"stay_ms,omitempty"`
@@ -93,6 +98,8 @@ type HeldBy struct {
 	Holder    string `json:"holder"`    // The holder's name, which the holder chose.
 	Principal string `json:"principal"` // The holder's user, which is the name of its token.
 	AgeMS     int64  `json:"age_ms"`    // The milliseconds since the grant.
+	// True if nobody works under the lease yet: it was granted to a poller, whose next call collects it.
+	Uncollected bool `json:"uncollected,omitempty"`
 }
 
 // Estimate predicts a request's wait from how long recent leases were held. It is empty until some leases have ended.
@@ -225,7 +232,7 @@ const quotaWaitMax = 32 * 24 * time.Hour
 func refusalAdvice(r *engine.Refusal) string {
 	if r.Stay > 0 {
 		return fmt.Sprintf("yours stays in the queue with %d ahead: ask again with the same key within %s",
-			r.Ahead, parse.FormatDuration(r.Stay))
+			*cmp.Or(r.AheadTotal, &r.Ahead), parse.FormatDuration(r.Stay))
 	}
 	o := r.Obstacle
 	cause := cmp.Or(o.Cause, rules.CausePermits)

@@ -40,6 +40,8 @@ type SemaphoreStatus struct {
 	OverCommitted int `json:"over_committed"`
 	// The number of leases.
 	Leases int `json:"leases"`
+	// How many of the leases were granted to pollers that have not collected them yet.
+	Uncollected int `json:"uncollected,omitempty"`
 	// The number of waiting requests.
 	Waiting int `json:"waiting"`
 	// How long the oldest waiting request has waited, in milliseconds.
@@ -78,6 +80,7 @@ func SemaphoreOf(s *engine.Semaphore) Semaphore {
 			Available:        st.Available,
 			OverCommitted:    st.OverCommitted,
 			Leases:           st.Leases,
+			Uncollected:      st.Uncollected,
 			Waiting:          st.Waiting,
 			OldestWaitMS:     st.OldestWait.Milliseconds(),
 			NextEndMS:        st.NextEnd.Milliseconds(),

@@ -78,6 +78,7 @@ func semaphoreDetails(s *client.Semaphore, onTerminal bool) Details {
 	rows.addPause(st.Pause)
 	rows.addObserved(st.Observed)
 	rows.Add("template", st.Template)
+	rows.Add("uncollected", strconv.Itoa(st.Uncollected))
 	rows.Add("cooling", strconv.Itoa(st.Cooling))
 	rows.Add("above_limit", strconv.Itoa(st.OverCommitted))
 	rows.Add("oldest_wait", parse.FormatAge(cli.Millis(st.OldestWaitMS)))

@@ -59,7 +59,11 @@ func isUntrustedCertificate(err error) bool {
 // could otherwise fake a line of output.
 func heldByLine(lease client.HeldBy) string {
 	name := parse.Printable(cmp.Or(lease.Holder, lease.Principal))
-	return fmt.Sprintf("held by %s for %s", name, parse.FormatAge(Millis(lease.AgeMS)))
+	line := fmt.Sprintf("held by %s for %s", name, parse.FormatAge(Millis(lease.AgeMS)))
+	if lease.Uncollected {
+		line += " (uncollected)"
+	}
+	return line
 }
 
 // urlLogin matches the user and password of a URL, but not the redis://[[user]:password@] of our own advice.

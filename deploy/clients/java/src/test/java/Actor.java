@@ -154,7 +154,7 @@ final class Actor {
                         : CompletableFuture.failedFuture(error));
     }
 
-    private static Map<String, Object> fieldsOf(HeldBy by) {
+    private static Map<String, Object> fieldsOf(HeldBy by, PermitdException refusal) {
         return Map.of(
                 "id",
                 by.id(),
@@ -163,7 +163,9 @@ final class Actor {
                 "principal",
                 by.principal(),
                 "age_ms",
-                by.age().toMillis());
+                by.age().toMillis(),
+                "uncollected",
+                refusal.field("held_by").orElseThrow().contains("\"uncollected\":true"));
     }
 
     private static Map<String, ?> remaining(Map<String, Balance> budgets) {
@@ -209,7 +211,7 @@ final class Actor {
                             "budgets",
                             remaining(e.budgets()),
                             "held_by",
-                            e.heldBy().map(Actor::fieldsOf).orElse(Map.of())));
+                            e.heldBy().map(by -> fieldsOf(by, e)).orElse(Map.of())));
         } catch (IOException | InterruptedException | RuntimeException e) {
             tell(order, "failed", Map.of("detail", describe(e)));
         }

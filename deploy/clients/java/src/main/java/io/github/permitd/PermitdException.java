@@ -160,7 +160,7 @@ public class PermitdException extends RuntimeException {
         return (int) Message.parse(problem).number("status");
     }
 
-    /** Returns another field of a refusal, such as place, cause or stay_ms. */
+    /** Returns another field of a refusal, such as place, cause, ahead_total or stay_ms. */
     public Optional<String> field(String name) {
         return Optional.ofNullable(Message.parse(problem).json().get(name))
                 .map(v -> v.isJsonPrimitive() ? v.getAsString() : v.toString());
