@@ -113,10 +113,10 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	hasCommonBudgets := len(d.LimitsOrNone().Budgets) > 0
 	reorderShares := sem.shares != nil && sem.shares.hasCommonBudgets() != hasCommonBudgets
 	regroup := d.ShareBy != old.ShareBy || reorderShares
-	var present, away []entry
+	var present, placeKept []entry
 	if regroup {
-		present, away = sem.queue.present.Items(), sem.queue.away.Items()
-		for _, e := range slices.Concat(present, away) {
+		present, placeKept = sem.queue.present.Items(), sem.queue.placeKept.Items()
+		for _, e := range slices.Concat(present, placeKept) {
 			s.dequeue(e.r)
 		}
 	}
@@ -135,12 +135,12 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 			s.addSharePermits(sem, r, 0) // This adds no permits, but checks the share against its new cap.
 		}
 	}
-	for i, e := range slices.Concat(present, away) {
+	for i, e := range slices.Concat(present, placeKept) {
 		e.r.permits(sem).Share = shareName(&d, &e.r.lease.Holder, e.r.attributes)
 		e.r.waiter.turn = turn{}
 		if !s.rejectHopeless(sem, e.r) {
-			wasAway := i >= len(present) // Its caller is between two calls, and only its place is kept.
-			s.enqueue(e.r, wasAway)
+			onlyPlaceKept := i >= len(present)
+			s.enqueue(e.r, onlyPlaceKept)
 		}
 	}
 	if sem.queue != emptyQueue && !sem.meetsDemand() {
@@ -153,8 +153,8 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	}
 	s.reviseBudgets(sem, old.LimitsOrNone())
 	for _, p := range sem.promotions {
-		// A promoted waiter reserves permits and tokens while its caller is away. They depend on the definition.
-		if p.r != nil && p.r.state == stateAway {
+		// A promoted waiter reserves permits and tokens while its place is kept. They depend on the definition.
+		if p.r != nil && p.r.state == statePlaceKept {
 			s.requeue(p.r, p)
 		}
 	}

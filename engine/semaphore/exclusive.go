@@ -31,8 +31,8 @@ func (a *Acquire) exclusive() bool { return a.ExclusiveKey && a.Call.ID != "" }
 
 // keyInUse reports whether a must be refused, because r waits or holds with the same exclusive key for another call.
 func (s *State) keyInUse(r *request, a *Acquire) bool {
-	// A waiter in stateAway has no caller at the moment, so another call may take its key.
-	present := r.state == stateHeld || (r.inQueue() && r.state != stateAway)
+	// A waiter in statePlaceKept has no caller at the moment, so another call may take its key.
+	present := r.state == stateHeld || (r.inQueue() && r.state != statePlaceKept)
 	reconnectTimedOut := r.exclusion.takeoverAt > 0 && s.now >= r.exclusion.takeoverAt
 	return r.exclusion.on && present && !reconnectTimedOut && a.exclusive() && a.Call.ID != r.call.ID
 }

@@ -122,7 +122,7 @@ func (s *State) countWaiter(sem *semaphore, r *request) {
 		sem.queue.pollers++
 		return
 	}
-	if r.state == stateAway || s.format < storage.FormatWaiterCounts {
+	if r.state == statePlaceKept || s.format < storage.FormatWaiterCounts {
 		return
 	}
 	if h := &sem.handover; h.misses(r) && s.awaitable(sem, r) {
@@ -142,7 +142,7 @@ func (s *State) uncountWaiter(sem *semaphore, r *request) {
 		sem.queue.pollers--
 		return
 	}
-	if r.state == stateAway || s.format < storage.FormatWaiterCounts {
+	if r.state == statePlaceKept || s.format < storage.FormatWaiterCounts {
 		return
 	}
 	_, recent := sem.queue.recent.Delete(r.byArrival())
@@ -216,7 +216,7 @@ func (s *State) expectBack(r *request) {
 	if !s.draining || s.format < storage.FormatWaiterCounts {
 		return
 	}
-	present := r.inQueue() && r.state != stateAway && !r.polls()
+	present := r.inQueue() && r.state != statePlaceKept && !r.polls()
 	if !present || s.now < r.arrival+ReturnMax {
 		return
 	}

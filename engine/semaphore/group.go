@@ -89,7 +89,7 @@ func (s *State) leaveGroup(r *request) {
 }
 
 // supersede makes r the newest request of its group, ends the older request that waits, and reports whether r may go
-// on. If the older request's caller is away between two calls, its next call gets the error.
+// on. If the older request's caller is between two calls, its next call gets the error.
 //
 // r may itself be an older request that comes back with its original time of arrival, as after a failover. Then
 // supersede ends r and returns false. It does so even if the newer request has finished, or an old deployment would
@@ -205,7 +205,7 @@ func (s *State) stopSparing(r *request) {
 	s.supersedeHolders(r)
 	if r.group.revoked.Len() > 0 {
 		s.dequeue(r)
-		s.enqueue(r, false /* away */) // enqueue sees the revoked leases, and chooses stateDeferred.
+		s.enqueue(r, false /* placeKept */) // enqueue sees the revoked leases, and chooses stateDeferred.
 	}
 }
 
@@ -239,7 +239,7 @@ func (s *State) resumeDeferred(g *group) {
 		return
 	}
 	s.dequeue(r)
-	s.enqueue(r, false /* away */)
+	s.enqueue(r, false /* placeKept */)
 	refund := min(s.now-r.waiter.deferredAt, r.waiter.wait, waitRefundMax)
 	s.stopAlarm(&r.waiter.timeout)
 	s.setAlarm(&r.waiter.timeout, max(s.now, r.waiter.deadline)+refund)

@@ -51,7 +51,7 @@ type modelRequest struct {
 	refusals   int
 	promotedAt time.Duration // It is 0 unless an operator has promoted the request.
 
-	absentUntil time.Duration // The request waits without a caller until then. It is 0 while a call is open.
+	staysUntil time.Duration // The request waits without a caller until then. It is 0 while a call is open.
 }
 
 // modelLease is what the model knows of a lease.
@@ -394,8 +394,8 @@ func (m *model) checkGrant(r *modelRequest, l Lease) {
 	if r == nil {
 		m.Fatalf("got %+v, want no grant that nobody asked for", l)
 	}
-	if absent := r.absentUntil > 0; l.Uncollected != absent {
-		m.Fatalf("%v got %+v, want Uncollected to be %v", r, l, absent)
+	if betweenPolls := r.staysUntil > 0; l.Uncollected != betweenPolls {
+		m.Fatalf("%v got %+v, want Uncollected to be %v", r, l, betweenPolls)
 	}
 	prepaid := r.mayBePrepaid() && l.Fence == 0
 	if l.Fence <= m.fence && !prepaid {

@@ -49,7 +49,7 @@ var planted = []struct {
 		"sem.shares == nil || r.promoted() {", "sem.shares == nil || !MUTANT && r.promoted() {", suitesOfPromotions,
 	},
 	{
-		"a poller of another share keeps its reservation against a promoted request", "reservation.go",
+		"a kept place of another share keeps its reservation against a promoted request", "reservation.go",
 		"common && !r.promoted() {", "common && (MUTANT || !r.promoted()) {", suitesOfPromotions,
 	},
 	{

@@ -83,7 +83,7 @@ func (g *generator) acquire() {
 // sendAcquire puts a request in the model's queue, sends it to the state, and checks the answers.
 func (g *generator) sendAcquire(r *modelRequest) {
 	g.logStep("acquire %v", r)
-	r.absentUntil = 0
+	r.staysUntil = 0
 	g.enqueue(r)
 	if g.now < g.sweepUntil {
 		g.arriving = r
@@ -588,7 +588,7 @@ func (g *generator) failOver() {
 	g.state.Gather(true)
 	g.random.Shuffle(len(returning), func(i, j int) { returning[i], returning[j] = returning[j], returning[i] })
 	for _, r := range returning {
-		if r.absentUntil > 0 || g.drawFeature("late returns", 8) {
+		if r.staysUntil > 0 || g.drawFeature("late returns", 8) {
 			g.away = append(g.away, r)
 		} else {
 			g.sendAcquire(r)

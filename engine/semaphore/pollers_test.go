@@ -11,7 +11,7 @@ import (
 )
 
 // This file adds requests with a Stay to the generator (generator_test.go) and to the model (model_test.go). The model
-// keeps an absent request in its queue like any waiter, so its checks of order, limits and idling cover pollers too.
+// keeps them in its queue between their polls, so its checks of order, limits and idling cover pollers too.
 
 // TestSimulationOfEveryFeatureWithPollers is TestSimulationOfEveryFeature with a Stay in half of the requests. The
 // pollers come back at random, so some collect their leases and others let them lapse.
@@ -36,25 +36,25 @@ func (g *generator) drawStay(r *modelRequest) {
 	r.SupersedeHolders = false
 }
 
-// absent returns the requests that wait without a caller.
-func (g *generator) absent() []*modelRequest {
-	return slices.DeleteFunc(slices.Clone(g.waiting), func(r *modelRequest) bool { return r.absentUntil == 0 })
+// betweenPolls returns the requests that wait without a caller.
+func (g *generator) betweenPolls() []*modelRequest {
+	return slices.DeleteFunc(slices.Clone(g.waiting), func(r *modelRequest) bool { return r.staysUntil == 0 })
 }
 
 // poll has a random poller ask again.
 func (g *generator) poll() {
-	uncollected, absent := g.leases(true /* uncollected */), g.absent()
+	uncollected, waiters := g.leases(true /* uncollected */), g.betweenPolls()
 	if len(uncollected) > 0 && g.random.oneIn(2) {
 		g.collect(pick(g.random, uncollected...))
-	} else if len(absent) > 0 {
-		g.pollAbsent(pick(g.random, absent...))
+	} else if len(waiters) > 0 {
+		g.pollWaiter(pick(g.random, waiters...))
 	}
 }
 
 // pollAll has each poller ask again, so that none leaves the queue unless it is served.
 func (g *generator) pollAll() {
-	for _, r := range g.absent() {
-		g.pollAbsent(r)
+	for _, r := range g.betweenPolls() {
+		g.pollWaiter(r)
 	}
 	for _, l := range g.leases(true /* uncollected */) {
 		g.collect(l)
@@ -77,7 +77,7 @@ func (g *generator) newCall(r *modelRequest) {
 	}
 }
 
-func (g *generator) pollAbsent(r *modelRequest) {
+func (g *generator) pollWaiter(r *modelRequest) {
 	g.beforePoll(r)
 	if g.dequeue(r.ID) != nil {
 		g.newCall(r)
@@ -103,7 +103,7 @@ func (g *generator) collect(l *modelLease) {
 		g.sendAcquire(r)
 	} else {
 		g.logStep("%s collects %s", r.ID, l.ID)
-		r.absentUntil = 0
+		r.staysUntil = 0
 		g.state.Acquire(g.now, r.Acquire)
 		g.drainEvents()
 	}
@@ -151,17 +151,17 @@ func (b *book) freezes(p Permits) bool {
 
 // stayOn puts r, whose call is over, back in the queue.
 func (m *model) stayOn(r *modelRequest) {
-	r.absentUntil = cmp.Or(r.absentUntil, m.now+r.Stay)
+	r.staysUntil = cmp.Or(r.staysUntil, m.now+r.Stay)
 	m.enqueue(r)
 }
 
-// dropGonePollers takes the absent requests out of the queue whose stay is over, or that the state has superseded.
+// dropGonePollers takes the pollers out of the queue whose stay is over, or that the state has superseded.
 // Neither causes an event, since nobody listens.
 func (m *model) dropGonePollers() {
-	m.leaving = slices.DeleteFunc(m.leaving, func(r *modelRequest) bool { return r.absentUntil < m.now })
+	m.leaving = slices.DeleteFunc(m.leaving, func(r *modelRequest) bool { return r.staysUntil < m.now })
 	for _, r := range slices.Clone(m.waiting) {
-		superseded := r.absentUntil > 0 && r.Supersede != "" && m.state.Find(m.now, "", r.ID) == nil
-		if superseded || (r.absentUntil > 0 && r.absentUntil <= m.now) {
+		superseded := r.staysUntil > 0 && r.Supersede != "" && m.state.Find(m.now, "", r.ID) == nil
+		if superseded || (r.staysUntil > 0 && r.staysUntil <= m.now) {
 			m.leaving = append(m.leaving, m.dequeue(r.ID))
 		}
 	}
@@ -183,8 +183,8 @@ func (m *model) checkUncollectedGrant(e Event) {
 		r = m.leaving[i]
 	}
 	m.checkGrant(r, *l)
-	if e.ID != "" || l.End != r.absentUntil {
-		m.Fatalf("the call %q got %+v, want no call to get it, and an end at %v", e.ID, l, r.absentUntil)
+	if e.ID != "" || l.End != r.staysUntil {
+		m.Fatalf("the call %q got %+v, want no call to get it, and an end at %v", e.ID, l, r.staysUntil)
 	}
 }
 

@@ -69,7 +69,7 @@ func (s *State) Promote(now time.Duration, semaphore, id string) (l Lease, grant
 
 	lease := r.lease
 	s.servePending()
-	if r.inQueue() && r.state != stateAway {
+	if r.inQueue() && r.state != statePlaceKept {
 		s.emitPosition(r)
 	}
 	return *lease, r.state >= stateHeld, nil
@@ -86,11 +86,11 @@ func (s *State) notWaiting(semaphore, id string) *Error {
 
 // requeue gives the waiter r the promotion p, or none if p is nil, and moves r to the position that results.
 func (s *State) requeue(r *request, p *promotion) {
-	away := r.state == stateAway // No caller waits at the moment, and only the place of r is kept.
-	s.dequeue(r)                 // The queues find r by its position, so r must leave them before its position changes.
+	placeKept := r.state == statePlaceKept
+	s.dequeue(r) // The queues find r by its position, so r must leave them before its position changes.
 	r.setPromotion(p)
-	s.enqueue(r, away)
-	if away {
+	s.enqueue(r, placeKept)
+	if placeKept {
 		s.reserveForPromoted(r.semaphores[0])
 	}
 }

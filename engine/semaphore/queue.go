@@ -13,9 +13,18 @@ import (
 // them into subqueues, by the semaphores that they want or by their share. Only the head of a subqueue competes for a
 // grant. It is called a candidate of the semaphore that it waits for.
 //
-// Say a and b wait for db, c waits for db and licence while the licence is taken, and d polls for db without a stay and
-// is between two calls. In the queue of db, present has a, b and c, and away has d. subqueues has two: one with a and
-// b, and one with c. candidates has only a, since b is behind a, and c is a candidate at licence.
+// Say a and b wait for db, c waits for db and licence while the licence is taken, and d is between two short calls for
+// db. In the queue of db, present has a, b and c, and placeKept has d. subqueues has two: one with a and b, and one
+// with c. candidates has only a, since b is behind a, and c is a candidate at licence.
+//
+// A waiter is in one of four states. Only a request with a Stay is called a poller.
+//
+//	State                       A call is open  It can be granted  Its timeout is
+//	--------------------------  --------------  -----------------  ------------------------------------------------
+//	stateWaiting                yes             yes                the end of the call's Wait
+//	stateWaiting, betweenPolls  no              yes, uncollected   the end of its Stay (stay.go)
+//	stateDeferred               yes             no                 not before the leases that it revoked have ended
+//	statePlaceKept              no              no                 PlaceKept after the end of its call
 
 // waiter is the part of a request that is needed only until its grant.
 type waiter struct {
@@ -33,8 +42,8 @@ type waiter struct {
 	lastCause cause
 	// wait is the longest Acquire.Wait of the request's calls. A client that reconnects sends only what is left of it.
 	wait time.Duration
-	// deadline is the end of the latest call's wait, or of the stay while the request is absent. A request that
-	// supersedes holders may time out later.
+	// deadline is the end of the latest call's wait, or of the stay between two polls. A request that supersedes
+	// holders may time out later.
 	deadline time.Duration
 	// stay is Acquire.Stay of the latest call, cut to the lease's TTL.
 	stay time.Duration
@@ -60,8 +69,8 @@ type waiter struct {
 	paidInBatch int64
 	// allFree is Acquire.AllFree.
 	allFree bool
-	// absent says that the latest call is over, and that the request waits without a caller (stay.go).
-	absent bool
+	// betweenPolls says that the latest call is over, and that the request waits on without a caller (stay.go).
+	betweenPolls bool
 
 	// supersedesHolders is Acquire.SupersedeHolders: the request revokes the older leases of its group (group.go), and
 	// waits in stateDeferred until they have ended.
@@ -76,7 +85,7 @@ type waiter struct {
 	// budgetWasDrained says that, after lackedPermits was set, other requests drained a budget that this request needs.
 	// From then on it reserves budgets with reservation.firm, so that it does not starve.
 	budgetWasDrained bool
-	// timedOutBefore says that an earlier wait of the request has ended, so its caller polls. See pollerReservations.
+	// timedOutBefore says that an earlier wait of the request has ended. See keptPlaceReservations.
 	timedOutBefore bool
 
 	// countedAsBack keeps a new leader from counting the request twice while it waits for the last leader's waiters to
@@ -91,8 +100,8 @@ type waiter struct {
 type queue struct {
 	// present has the requests in stateWaiting or stateDeferred, by waiter.entry.
 	present requestSet
-	// away has the requests in stateAway, by waiter.entry.
-	away requestSet
+	// placeKept has the requests in statePlaceKept, by waiter.entry.
+	placeKept requestSet
 
 	// subqueues has every subqueue whose requests want this semaphore, even if they now wait for a different one.
 	subqueues btree.Map[string, *subqueue]
@@ -126,21 +135,23 @@ type queue struct {
 var emptyQueue = newQueue()
 
 func newQueue() *queue {
-	return &queue{present: newRequestSet(), away: newRequestSet(), recent: newRequestSet(), candidates: newRequestSet()}
+	return &queue{
+		present: newRequestSet(), placeKept: newRequestSet(), recent: newRequestSet(), candidates: newRequestSet(),
+	}
 }
 
-func (q *queue) len() int { return q.present.Len() + q.away.Len() }
+func (q *queue) len() int { return q.present.Len() + q.placeKept.Len() }
 
-// list returns the first n waiters, present or away.
+// list returns the first n waiters, in any state.
 func (q *queue) list(n int) []entry { return q.listFrom(queueStart, n) }
 
 // queueStart comes before every entry of a queue.
 var queueStart = entry{at: -Never}
 
-// listFrom returns the first n waiters, present or away, that do not come before from.
+// listFrom returns the first n waiters, in any state, that do not come before from.
 func (q *queue) listFrom(from entry, n int) []entry {
 	var list []entry
-	for _, set := range []requestSet{q.present, q.away} {
+	for _, set := range []requestSet{q.present, q.placeKept} {
 		end := len(list) + n
 		set.Ascend(from, func(e entry) bool {
 			list = append(list, e)
@@ -153,8 +164,8 @@ func (q *queue) listFrom(from entry, n int) []entry {
 
 // setOf returns the set that r belongs in by its state.
 func (q *queue) setOf(r *request) requestSet {
-	if r.state == stateAway {
-		return q.away
+	if r.state == statePlaceKept {
+		return q.placeKept
 	}
 	return q.present
 }
@@ -167,12 +178,12 @@ func firstBefore(set requestSet, e entry) *request {
 	return nil
 }
 
-// enqueue puts r into the queues of its semaphores. With away, no call waits for the answer, so r keeps its place but
-// is not served.
-func (s *State) enqueue(r *request, away bool) {
+// enqueue puts r into the queues of its semaphores. With placeKept, no call waits for the answer, so r keeps its place
+// but is not served.
+func (s *State) enqueue(r *request, placeKept bool) {
 	switch {
-	case away:
-		r.state = stateAway
+	case placeKept:
+		r.state = statePlaceKept
 	case r.waiter.supersedesHolders && r.group.revoked.Len() > 0:
 		r.state = stateDeferred
 		r.waiter.deferredAt = cmp.Or(r.waiter.deferredAt, s.now) // A promotion or an edit enqueues r again.
@@ -187,11 +198,11 @@ func (s *State) enqueue(r *request, away bool) {
 		s.countWaiter(sem, r)
 		sem.queue.setOf(r).Set(r.waiter.entry)
 		sem.queue.demand.add(r, i)
-		if last, _ := sem.queue.present.Max(); !away && last.r != r { // The waiters behind r have moved back.
+		if last, _ := sem.queue.present.Max(); !placeKept && last.r != r { // Those behind r have moved back.
 			s.schedulePositionUpdate(sem)
 		}
 	}
-	r.waiter.countedAsBack = r.waiter.countedAsBack || !away
+	r.waiter.countedAsBack = r.waiter.countedAsBack || !placeKept
 	if r.state == stateWaiting {
 		s.enterSubqueue(r)
 	}

@@ -8,16 +8,16 @@ import (
 )
 
 // Two kinds of waiters are passed over although it is their turn, and could starve. One is a request for several
-// semaphores, while it waits for one of them. The other is a request that is away, which means that its caller polls
-// without a Stay and is between two calls. So such a waiter reserves what it needs.
+// semaphores, while it waits for one of them. The other is a request in statePlaceKept, whose caller waits in short
+// calls without a Stay and is between two of them. So such a waiter reserves what it needs.
 //
 // A reservation takes nothing. It only makes other requests leave enough: semaphore.room subtracts reserved permits,
 // and semaphore.payableAt adds reserved tokens to a request's cost. These are the rules:
 //
 //  1. A request for several semaphores reserves at the others once it is the first candidate, that is, next in turn, at
 //     the one that it waits for (updateReservations).
-//  2. A request that is away reserves until its next call, from its second timeout on (pollerReservations). If an
-//     operator has promoted it, it reserves sooner and more (promotedReservations).
+//  2. A request whose place is kept reserves until its next call, from its second timeout on (keptPlaceReservations).
+//     If an operator has promoted it, it reserves sooner and more (promotedReservations).
 //  3. Of the reservations of one resource, only the oldest is in force, and only against younger requests. A priority
 //     counts as age. So the oldest request waits for no reservation, and there is no deadlock (priorReserver).
 //  4. Shares (tenants) take turns whatever the age of their requests. So there, a reservation of what all shares have
@@ -222,13 +222,13 @@ func (sem *semaphore) appendCostReservations(
 	return list, next
 }
 
-// pollerReservations returns what stays reserved for r, whose wait is over, until its next call (rule 2). Only a second
-// timeout shows that the caller polls. Clients send a key even if they will not ask again, and each of those requests
-// would otherwise hold up the queue for the duration PlaceKept.
+// keptPlaceReservations returns what stays reserved for r, whose wait is over, until its next call (rule 2). Only a
+// second timeout shows that the caller comes back. Clients send a key even if they will not ask again, and each of
+// those requests would otherwise hold up the queue for the duration PlaceKept.
 //
 // r reserves the budgets of its share, and the common resources only if it is the first candidate. A request for one
 // permit of one semaphore reserves no permit, since the next one that gets free is enough for it.
-func (s *State) pollerReservations(r *request) (reservations []reservation) {
+func (s *State) keptPlaceReservations(r *request) (reservations []reservation) {
 	sem := r.blockedAt()
 	if !r.waiter.timedOutBefore || r.state != stateWaiting || sem.pausedOrDisabled() {
 		return nil
@@ -253,11 +253,10 @@ func (s *State) pollerReservations(r *request) (reservations []reservation) {
 	return reservations
 }
 
-// reserveForPromoted updates the reservations of the requests for sem that an operator has promoted, and that are away,
-// which means between two calls. A top-up or a refund can end their waits early, so this runs whenever the queue is
-// served.
+// reserveForPromoted updates the reservations of the requests for sem that an operator has promoted, and whose places
+// are kept. A top-up or a refund can end their waits early, so this runs whenever the queue is served.
 func (s *State) reserveForPromoted(sem *semaphore) {
-	sem.queue.away.Scan(func(e entry) bool {
+	sem.queue.placeKept.Scan(func(e entry) bool {
 		if !e.r.promoted() { // Promoted requests come first.
 			return false
 		}
@@ -267,7 +266,7 @@ func (s *State) reserveForPromoted(sem *semaphore) {
 }
 
 // promotedReservations returns what is reserved for the promoted request r between two of its calls. An operator has
-// decided that r matters more than an idle permit, so r reserves more than other pollers do. It reserves after its
+// decided that r matters more than an idle permit, so r reserves more than rule 2 says. It reserves after its
 // first timeout already, it reserves even a single permit, and its reservations of budgets are firm. It also reserves
 // room under its share's cap, or the other waiters of that share would pass it.
 //

@@ -205,8 +205,8 @@ func (ss *shares) turnOf(sh *share, r *request) turn {
 	case sh.indexed.waiting > 0:
 		return sh.turn
 	case r.waiter.timedOutBefore:
-		// r polls, and gets the turn that it saved at its timeout, or else goes behind all other shares. If its arrival
-		// counted, a share with many old pollers would always be first.
+		// r waits in short calls. It gets the turn that it saved at its timeout, or else goes behind all other shares.
+		// If its arrival counted, a share with many such old requests would always be first.
 		return cmp.Or(r.waiter.turn, turn{ss.latest.at, next})
 	}
 	lastGrant := ss.sem.queue.lastGrants[r.lease.Permits[0].Share]

@@ -88,7 +88,7 @@ type State struct {
 	exceptions btree.Map[string, *semaphore]
 	// requests has each request by the ID of its lease, and by that of its latest call.
 	requests map[string]*request
-	// firstIDs has requests by request.firstID, so that an operator can name a waiter that polls.
+	// firstIDs has requests by request.firstID, so that an operator can name a waiter that asks again.
 	firstIDs map[string]*request
 	// keys has the requests that have a key.
 	keys   map[key]*request

@@ -9,7 +9,7 @@ import (
 // permit. With Acquire.Stay, its request goes on waiting between the calls, and is served like any other.
 //
 // Say a script asks for db at 0 s, with a Stay of 60 s and a TTL of 10 minutes. Its call is refused, and its request is
-// now absent: it is in stateWaiting, but no caller listens. At 20 s a holder releases, and the request is granted. That
+// now betweenPolls: it waits, but no caller listens. At 20 s a holder releases, and the request is granted. That
 // lease is Uncollected, and ends at 60 s. If the script calls again at 45 s, it collects the lease, whose 10 minutes
 // begin then. Otherwise the lease lapses at 60 s, and its cost is refunded.
 //
@@ -27,7 +27,7 @@ const ReasonUncollected = "its caller did not come back to collect it"
 func (r *request) polls() bool { return r.waiter.stay > 0 }
 
 // hasCaller reports whether a call waits for the answer to r, which must not have been granted.
-func (r *request) hasCaller() bool { return r.state != stateAway && !r.waiter.absent }
+func (r *request) hasCaller() bool { return r.state != statePlaceKept && !r.waiter.betweenPolls }
 
 // validateStay is the part of Validate that concerns Stay.
 func (a *Acquire) validateStay() error {
@@ -77,7 +77,7 @@ func (r *Refusal) setStay(stay time.Duration) {
 // stayOn lets the waiter r, whose call is over, wait without a caller. It drops all that belonged to that call, so that
 // any call with the key can go on with r.
 func (s *State) stayOn(r *request) {
-	r.waiter.absent = true
+	r.waiter.betweenPolls = true
 	r.waiter.deadline = s.now + r.waiter.stay
 	// A failover forgets r, and a late attempt of this call must not take over from the next poll even then.
 	s.voidAttemptsBefore(r.call, r.key.principal, r.memory.User())
@@ -100,8 +100,8 @@ func (r *request) setCaller(a *Acquire) {
 
 // resumeStay makes a the present call of the waiter r, and gives r the Stay of a, which may be 0.
 func (s *State) resumeStay(r *request, a *Acquire) {
-	if r.waiter.absent {
-		r.waiter.absent = false
+	if r.waiter.betweenPolls {
+		r.waiter.betweenPolls = false
 		r.setCaller(a)
 		r.memory.Resize(a.Footprint())
 	}

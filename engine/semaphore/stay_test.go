@@ -37,7 +37,7 @@ func TestAnOlderLeaderNeverHandsOutALeaseThatStaysStoredAsUncollected(t *testing
 	}
 }
 
-// A call over HTTP counts with the memory of its connection, which an absent request no longer has.
+// A call over HTTP counts with the memory of its connection, which a request between polls no longer has.
 func TestAbsentRequestsCountAgainstTheMemoryOfTheirUser(t *testing.T) {
 	t.Parallel()
 	const limit = 1 << 20
