@@ -84,7 +84,7 @@ func (s *State) Put(
 		sem.declared = true
 		sem.template = ""
 		sem.orphaned = false
-		sem.ownPause = nil
+		sem.overridesPause = false
 		s.indexException(sem)
 		sem.created.Release()
 		s.setSharedDefinition(sem, nil)

@@ -10,9 +10,9 @@ import (
 // warned that the change may not reach them. An index finds the exceptions without a walk over all semaphores.
 
 // isException reports whether a change of a template may fail to reach a semaphore that matches its pattern.
-func (sem *semaphore) isException() bool { return sem.declared || sem.ownPause != nil }
+func (sem *semaphore) isException() bool { return sem.declared || sem.overridesPause }
 
-// indexException must be called after a change of declared or ownPause in a semaphore of the state.
+// indexException must be called after a change of declared or overridesPause in a semaphore of the state.
 func (s *State) indexException(sem *semaphore) {
 	if sem.isException() {
 		s.exceptions.Set(sem.name, sem)

@@ -14,7 +14,7 @@ import (
 func auditExceptions(s *State, semaphores []*semaphore) error {
 	for _, sem := range semaphores {
 		_, indexed := s.exceptions.Get(sem.name)
-		if want := sem.declared || sem.ownPause != nil; indexed != want {
+		if want := sem.declared || sem.overridesPause; indexed != want {
 			return fmt.Errorf("%s is in the index of exceptions: got %t, want %t", sem.name, indexed, want)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // An operator may want to pause deploy/api alone, while it goes on taking its limit from the template deploy/*. So a
-// semaphore can override whether its template is paused, in semaphore.ownPause.
+// semaphore can override whether its template is paused, in semaphore.overridesPause.
 
 // pauseDetails returns the details of the pause (why, by whom and since when) for the definition d, which replaces old.
 // A pause that goes on keeps its details, unless d gives a new reason.
@@ -69,15 +69,16 @@ func (s *State) SetPausedWith(
 		s.add(sem)
 	}
 	pause := s.pauseDetails(&Definition{Paused: paused, Pause: Pause{Reason: reason}}, &sem.def, at, by)
-	becomesOwnPause := paused && sem.ownPause == nil // The semaphore then stays paused when its template is resumed.
+	becomesOwnPause := paused && !sem.overridesPause // The semaphore then stays paused when its template is resumed.
 	if sem.def.Paused != paused || becomesOwnPause || pause != sem.def.Pause {
+		t := s.templates.match(name)
 		sem.rev++
-		sem.ownPause = &paused
+		sem.overridesPause = paused || (t != nil && t.Definition.Paused)
 		s.indexException(sem)
 		sem.changedAt = at
 		sem.changedBy = by
 		sem.usedAt = s.now
-		d := s.inheritedDefinition(sem, s.templates.match(name))
+		d := sem.def
 		d.Paused, d.Pause = paused, pause
 		s.redefine(sem, d)
 		s.Expire(now)
@@ -85,28 +86,19 @@ func (s *State) SetPausedWith(
 	return s.describeInDetail(sem), true, nil
 }
 
-// inheritedDefinition returns the definition that the template t gives sem, with the semaphore's own pause applied. t
-// is nil if no template matches. If sem was exempt from a pause of the template that is over, the exemption ends here.
-func (s *State) inheritedDefinition(sem *semaphore, t *Template) Definition {
-	d := sem.def
-	if t != nil {
-		d = t.Definition
-	}
-	templatePaused := t != nil && d.Paused
-	switch {
-	case sem.ownPause == nil:
-	case *sem.ownPause || templatePaused:
-		d.Paused, d.Pause = *sem.ownPause, sem.def.Pause
-	default:
-		sem.ownPause = nil
+// endSpentExemption lets sem follow its template t again, if sem was exempt from a pause of t that is over. t is
+// nil if no template matches.
+func (s *State) endSpentExemption(sem *semaphore, t *Template) {
+	isExempt := sem.overridesPause && !sem.def.Paused
+	if isExempt && (t == nil || !t.Definition.Paused) {
+		sem.overridesPause = false
 		s.indexException(sem)
 		s.markSemaphoreDirty(sem)
 	}
-	return d
 }
 
 // mustStayLoaded reports whether sem must stay in memory, because it has state that its template and its stored
 // balances could not restore.
 func (sem *semaphore) mustStayLoaded() bool {
-	return sem.busy() || sem.ownPause != nil || len(sem.promotions) > 0
+	return sem.busy() || sem.overridesPause || len(sem.promotions) > 0
 }

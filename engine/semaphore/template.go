@@ -279,10 +279,16 @@ func (s *State) applyTemplates(semaphores ...*semaphore) (changed bool) {
 		t := s.templates.match(sem.name)
 		sem.generation = s.templates.generation
 		sem.orphaned = t == nil && sem.template != ""
+		s.endSpentExemption(sem, t)
+		var d Definition
 		if t != nil {
 			s.setSharedDefinition(sem, s.templates.shared[t.Pattern])
+			d = t.Definition
 		}
-		switch d := s.inheritedDefinition(sem, t); {
+		if sem.overridesPause {
+			d.Paused, d.Pause = sem.def.Paused, sem.def.Pause
+		}
+		switch {
 		case sem.orphaned:
 			s.redefine(sem, sem.def) // The definition stays, but a paused orphan must reject its waiters.
 			changed = true
