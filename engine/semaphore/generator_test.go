@@ -22,15 +22,11 @@ import (
 // line in edits_test.go.
 func TestSimulationOfEveryFeature(t *testing.T) {
 	testenv.Long(t)
-	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) { newGenerator(t, random).run() })
+	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) { newGenerator(t, random, map[string]bool{}).run() })
 }
 
 func (g *generator) run() {
-	defer func() {
-		if g.Failed() {
-			g.printLog()
-		}
-	}()
+	defer g.printLogIfFailed()
 	for range 2 {
 		for range 300 {
 			pick(g.random, g.operations...)(g)
@@ -99,14 +95,14 @@ type generator struct {
 	templates  map[string]Definition
 	ended      []*modelLease // These leases were broken or disconnected, and may report their usage late.
 	calls      int
-	hasPollers bool // Half of the requests have a Stay (pollers_test.go).
 
 	// backoffMax is the BackoffMax of all drawn definitions, and templateMinHold is the MinHold of those under t/. They
 	// are fixed for a run, because the model cannot tell at which instant a sweep would bring a name a new value.
 	backoffMax, templateMinHold time.Duration
 }
 
-func newGenerator(t *testing.T, random dice) *generator {
+// newGenerator begins a run. features has those features that are not left to chance.
+func newGenerator(t *testing.T, random dice, features map[string]bool) *generator {
 	g := &generator{
 		model: model{
 			T: t, state: New(createdMax), records: map[string]string{}, now: time.Minute,
@@ -114,13 +110,13 @@ func newGenerator(t *testing.T, random dice) *generator {
 			// The run begins shortly before midnight, when quotas are reset.
 			wallOffset: time.Duration(time.Date(2026, 3, 1, 23, 57, 0, 0, time.UTC).UnixNano()),
 		},
-		random: random, features: map[string]bool{}, templates: map[string]Definition{},
+		random: random, features: features, templates: map[string]Definition{},
 		names:      pick(random, names, names, templateNames, slices.Concat(names[:2], templateNames[:3])),
 		backoffMax: pick(random, 0, 2*time.Second, 20*time.Second), templateMinHold: pick(random, 0, 0, time.Second),
 	}
 	for _, o := range operations {
 		if o.weight >= 10 || !random.oneIn(3) {
-			g.operations = append(g.operations, slices.Repeat([]func(*generator){o.do}, o.weight)...)
+			g.addOperation(o.weight, o.do)
 		}
 	}
 	// Some runs use an old storage format, in which newer features, such as quotas, fail with ErrUpgradeRequired.
@@ -139,6 +135,10 @@ func newGenerator(t *testing.T, random dice) *generator {
 	}
 	g.setTemplate("t/*", g.drawDefinition("t/*", true /* quick */))
 	return g
+}
+
+func (g *generator) addOperation(weight int, do func(*generator)) {
+	g.operations = append(g.operations, slices.Repeat([]func(*generator){do}, weight)...)
 }
 
 // putFillers declares semaphores that no request names. The first has a quota: the model always remembers the latest
@@ -219,6 +219,9 @@ func (g *generator) drawDefinition(name string, quick bool) Definition {
 	}
 	if g.drawFeature("max_waiters", 4) {
 		d.MaxWaiters = 3
+	}
+	if g.hasPolicies() && !g.random.oneIn(4) {
+		d.Policy.Name = modelPolicy.Name
 	}
 	if g.drawFeature("hold_max", 3) {
 		d.HoldMax = 2 * time.Second

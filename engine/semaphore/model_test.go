@@ -47,11 +47,14 @@ type model struct {
 
 // modelRequest is what the model knows of a request.
 type modelRequest struct {
+	// Acquire has the values that count. If a policy has decided them, the Permits of its Wants are the weights.
 	Acquire
+	asked      *Acquire // It is nil unless a policy decides. See policies_test.go.
 	refusals   int
 	promotedAt time.Duration // It is 0 unless an operator has promoted the request.
 
 	staysUntil time.Duration // The request waits without a caller until then. It is 0 while a call is open.
+	omitsPlace bool          // The next call has no Arrival, like each poll of permitd run.
 }
 
 // modelLease is what the model knows of a lease.
@@ -64,6 +67,7 @@ type modelLease struct {
 	undone     bool // its call was cancelled, so its permits do not cool
 
 	confirmed bool // It was renewed or attached under this leader.
+	inherited bool // It was granted by an earlier leader.
 	takenOver bool // Another call has asked for it, and is not answered yet.
 	frozen    bool // Its poller has come back while it must not be collected.
 
@@ -408,6 +412,8 @@ func (m *model) checkGrant(r *modelRequest, l Lease) {
 		m.Fatalf("%v got %+v, want no grant beyond a budget", r, l)
 	}
 
+	m.checkTerms(r, &l)
+
 	protected := m.protectedFrom(r) // This must be decided before the grant is in the books.
 	overLimit, paidFromFullBucket := false, false
 	for _, p := range l.Permits {
@@ -650,8 +656,10 @@ func (m *model) checkBalances(b *book, tenant string, shown []BudgetStatus) {
 	}
 }
 
-// printLog logs the last operations, for a test that has failed.
-func (m *model) printLog() {
+// printLogIfFailed logs the last operations of a test that has failed.
+func (m *model) printLogIfFailed() {
 	const lines = 40
-	m.Logf("the last operations:\n%s", strings.Join(m.log[max(0, len(m.log)-lines):], "\n"))
+	if m.Failed() {
+		m.Logf("the last operations:\n%s", strings.Join(m.log[max(0, len(m.log)-lines):], "\n"))
+	}
 }

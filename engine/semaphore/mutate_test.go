@@ -291,6 +291,114 @@ var planted = []struct {
 		[]suite{{Dir: "..", Run: "WhatBecameOfPollers"}},
 	},
 	{
+		"collection: only the first semaphore can freeze a lease", "stay.go",
+		"func(sem *semaphore) bool {",
+		"func(sem *semaphore) bool { if MUTANT && sem != r.semaphores[0] { return false }",
+		suitesOfCollections,
+	},
+	{
+		"collection: only the last semaphore can freeze a lease", "stay.go",
+		"p := r.permits(sem)",
+		"p := r.permits(sem); if MUTANT && sem != r.semaphores[len(r.semaphores)-1] { return false }",
+		suitesOfCollections,
+	},
+	{
+		"collection: only the lowest slot can freeze a lease", "stay.go",
+		"(p.Slots) ||",
+		"(map[bool]Slots{false: p.Slots, true: p.Slots.Lowest(1)}[MUTANT]) ||",
+		suitesOfCollections,
+	},
+	{
+		"collection: a slot without a name is collected from a list of names", "stay.go",
+		"lacksNames := sem.pool.Named()",
+		"lacksNames := !MUTANT && sem.pool.Named()",
+		suitesOfCollections,
+	},
+	{
+		"collection: a lowered limit freezes a lease", "stay.go",
+		"len(p.SlotNames) == 0",
+		"len(p.SlotNames) == 0 || MUTANT && sem.inUse > sem.def.Limit",
+		suitesOfCollections,
+	},
+	{
+		"collection: queueing again forgets the weight", "stay.go",
+		"Weight: p.Weight,",
+		"Weight: map[bool]int{false: p.Weight}[MUTANT],",
+		suitesOfCollections,
+	},
+	{
+		"collection: queueing again forgets the note", "stay.go",
+		"Note: p.Note}",
+		"Note: map[bool]PolicyNote{false: p.Note}[MUTANT]}",
+		suitesOfCollections,
+	},
+	{
+		"collection: queueing again forgets the cost", "stay.go",
+		"a.Cost = r.formerWaiter.cost",
+		"if !MUTANT { a.Cost = r.formerWaiter.cost }",
+		suitesOfCollections,
+	},
+	{
+		"collection: queueing again forgets the priority", "stay.go",
+		"a.Priority = r.formerWaiter.priority",
+		"if !MUTANT { a.Priority = r.formerWaiter.priority }",
+		suitesOfCollections,
+	},
+	{
+		"collection: queueing again forgets the TTL", "stay.go",
+		"a.TTL = r.lease.TTL",
+		"if !MUTANT { a.TTL = r.lease.TTL }",
+		suitesOfCollections,
+	},
+	{
+		"collection: queueing again forgets the policy", "stay.go",
+		"a.Policy = r.lease.Policy",
+		"if !MUTANT { a.Policy = r.lease.Policy }",
+		suitesOfCollections,
+	},
+	{
+		"collection: a later poll outlasts the TTL of a policy", "stay.go",
+		"\tstay := min(a.Stay, r.lease.TTL)",
+		"stay := min(a.Stay, r.lease.TTL); if MUTANT { stay = a.Stay }",
+		suitesOfCollections,
+	},
+	{
+		"collection: a later poll keeps the holder of the first", "stay.go",
+		"r.setCaller(a)\n\t\tr.memory",
+		"if !MUTANT { r.setCaller(a) }\n\t\tr.memory",
+		suitesOfCollections,
+	},
+	{
+		"collection: a collection keeps the holder of the last poll", "stay.go",
+		"r.setCaller(a)\n\tr.formerWaiter",
+		"if !MUTANT { r.setCaller(a) }\n\tr.formerWaiter",
+		suitesOfCollections,
+	},
+	{
+		"collection: a collection takes the TTL of the definition", "stay.go",
+		"l.End = leaseEnd(s.now, l.TTL)",
+		"if MUTANT { l.TTL = a.leaseTTL(r.semaphores) }; l.End = leaseEnd(s.now, l.TTL)",
+		suitesOfCollections,
+	},
+	{
+		"collection: a collection does not count as waiting", "stay.go",
+		"l.Waited += s.now - l.Granted",
+		"if !MUTANT { l.Waited += s.now - l.Granted }",
+		suitesOfCollections,
+	},
+	{
+		"stay: a superseded poller is forgotten while it polls", "ended.go",
+		"r.endedAt = s.now", "if !MUTANT { r.endedAt = s.now }", suitesOfPollers,
+	},
+	{
+		"stay: a superseded call without a stay is remembered anew", "repetition.go",
+		"if a.Stay > 0 && err", "if (MUTANT || a.Stay > 0) && err", suitesOfPollers,
+	},
+	{
+		"stay: a poll with any error is remembered anew", "repetition.go",
+		".Kind == ErrSuperseded.Kind {", ".Kind == ErrSuperseded.Kind || MUTANT && a.Stay > 0 {", suitesOfPollers,
+	},
+	{
 		"an overtaken attempt is accepted", "call.go",
 		"return overtaken ||", "return !MUTANT && overtaken ||", suitesOfCalls,
 	},
@@ -439,6 +547,9 @@ type suite = mutation.Suite
 var suitesOfWithholding = []suite{{Dir: ".", Run: "TestScripts/withheld"}, {Dir: "..", Run: "In(A|The)Pause"}}
 
 var suitesOfPollers = []suite{{Dir: ".", Run: "TestScripts/stay"}, {Dir: ".", Run: "Uncollected|Absent|WithPollers"}}
+
+// suitesOfCollections has no scripts, because the model must notice these faults by itself.
+var suitesOfCollections = []suite{{Dir: ".", Run: "SimulationOfCollections"}}
 
 // suitesOfTheRules are in the order in which they are tried: the quickest first.
 var suitesOfTheRules = []suite{

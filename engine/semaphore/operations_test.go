@@ -46,7 +46,7 @@ func (g *generator) drawRequest() *modelRequest {
 	switch {
 	case g.drawFeature("consume", 5):
 		r.Consume = true
-	case g.drawFeature("all_free", 10):
+	case g.drawFeature("all_free", 10) && !g.hasPolicies():
 		r.AllFree = true
 		r.Wants = []Want{{Semaphore: r.Wants[0].Semaphore}}
 		r.Wait = 0
@@ -55,8 +55,11 @@ func (g *generator) drawRequest() *modelRequest {
 		r.SupersedeHolders = g.random.oneIn(2)
 		r.Revocable = g.random.oneIn(2)
 	}
-	if g.hasPollers && !r.Consume && !r.AllFree && g.random.oneIn(2) {
+	if g.features["pollers"] && !r.Consume && !r.AllFree && g.random.oneIn(2) {
 		g.drawStay(r)
+	}
+	if g.hasPolicies() {
+		g.drawDecision(r)
 	}
 	if !g.anySemaphore(r, func(w Want, _ *book) bool { return isTemplateName(w.Semaphore) }) {
 		r.Limit = limitOnUse
@@ -80,17 +83,19 @@ func (g *generator) acquire() {
 	}
 }
 
-// sendAcquire puts a request in the model's queue, sends it to the state, and checks the answers.
-func (g *generator) sendAcquire(r *modelRequest) {
+// sendAcquire puts a request in the model's queue, sends it to the state, and checks the answers. It reports whether
+// the state had the policy weigh the request.
+func (g *generator) sendAcquire(r *modelRequest) (weighed bool) {
 	g.logStep("acquire %v", r)
 	r.staysUntil = 0
 	g.enqueue(r)
 	if g.now < g.sweepUntil {
 		g.arriving = r
 	}
-	g.state.Acquire(g.now, r.Acquire)
+	weighed = g.call(r)
 	g.drainEvents()
 	g.arriving = nil
+	return weighed
 }
 
 // comeBack repeats a request whose client was away or polls.
@@ -121,16 +126,16 @@ func (g *generator) nextAttempt(r *modelRequest) {
 // repeat retries a request that waits or holds, with its key. If the request names a Call, a delayed copy of the
 // earlier attempt then arrives.
 func (g *generator) repeat() {
-	var earlier Acquire
+	var earlier modelRequest
 	if l := g.drawLease(); l != nil && l.request.Key != "" && g.random.oneIn(2) {
 		if g.withholds(l) {
 			g.repeatWithheld(l)
 			return
 		}
-		earlier = l.request.Acquire
+		earlier = *l.request
 		g.nextAttempt(l.request)
 		g.logStep("repeat %s as %s", l.ID, l.request.ID)
-		g.state.Acquire(g.now, l.request.Acquire)
+		g.call(l.request)
 		l.mayBeInUse = l.mayBeInUse || earlier.Call.ID == ""
 		g.drainEvents()
 	} else if i := slices.IndexFunc(g.waiting, func(r *modelRequest) bool { return r.Key != "" }); i >= 0 {
@@ -141,7 +146,7 @@ func (g *generator) repeat() {
 		if g.dequeue(r.ID) == nil {
 			return
 		}
-		earlier = r.Acquire
+		earlier = *r
 		g.nextAttempt(r)
 		g.sendAcquire(r)
 	}
@@ -159,7 +164,7 @@ func (g *generator) repeatWithheld(l *modelLease) {
 	again.Wait = WaitMax
 	g.logStep("repeat %s in vain as %s", l.ID, again.ID)
 	before, _ := g.state.HeldLease(l.ID)
-	g.state.Acquire(g.now, again.Acquire)
+	g.call(&again)
 	if after, held := g.state.HeldLease(l.ID); held && !cmp.Equal(before, after) {
 		g.Fatalf("a repetition in a rest changed the lease: %s", cmp.Diff(before, after))
 	}
@@ -178,7 +183,7 @@ func (g *generator) takeOver() {
 	l.mayBeInUse = true
 	l.takenOver = true
 	g.logStep("%s takes %s over", l.request.ID, l.ID)
-	g.state.Acquire(g.now, l.request.Acquire)
+	g.call(l.request)
 	g.drainEvents()
 }
 
@@ -197,13 +202,13 @@ func (g *generator) checkOlderThan(all []LeaseInfo) {
 }
 
 // arriveLate delivers an attempt that was overtaken or cancelled, if it names a call. The model fails if it is granted.
-func (g *generator) arriveLate(a Acquire) {
-	if a.Call.ID == "" {
+func (g *generator) arriveLate(r modelRequest) {
+	if r.Call.ID == "" {
 		return
 	}
-	a.ID = g.newID()
-	g.logStep("attempt %+v arrives late as %s", a.Call, a.ID)
-	g.state.Acquire(g.now, a)
+	r.ID = g.newID()
+	g.logStep("attempt %+v arrives late as %s", r.Call, r.ID)
+	g.call(&r)
 }
 
 // cancel ends a wait, or gives back a lease as if its client had never received it.
@@ -254,7 +259,7 @@ func (g *generator) sendCancel(r *modelRequest) {
 	if g.random.oneIn(8) {
 		g.failOver()
 	}
-	g.arriveLate(r.Acquire)
+	g.arriveLate(*r)
 }
 
 // goAway has the client of a random waiter lose its replica, or hang up.
@@ -317,7 +322,7 @@ func (g *generator) release() {
 		}
 	}
 	if u.Unfinished {
-		g.arriveLate(l.request.Acquire)
+		g.arriveLate(*l.request)
 	}
 }
 
@@ -574,6 +579,7 @@ func (g *generator) failOver() {
 	}
 	for _, l := range g.held {
 		l.confirmed = false
+		l.inherited = true
 	}
 	after, _, _ := g.state.Leases(g.now, "", "", 0, 0, 1000)
 	g.checkOlderThan(after)
