@@ -107,3 +107,24 @@ func BenchmarkConsume(b *testing.B) {
 		}
 	}
 }
+
+// BenchmarkRefusedTry refuses a try at a semaphore whose 1,000 waiters each belong to another tenant.
+func BenchmarkRefusedTry(b *testing.B) {
+	s := New(1)
+	if _, _, err := s.Put(0, time.Time{}, "db", Definition{Limit: 1, ShareBy: "user"}, Condition{}, ""); err != nil {
+		b.Fatal(err)
+	}
+	wants := []Want{{Semaphore: "db", Permits: 1}}
+	for i := range 1001 {
+		user := strconv.Itoa(i)
+		s.Acquire(0, Acquire{ID: user, Wants: wants, Wait: time.Hour, Holder: Holder{Principal: user}})
+	}
+	s.Take()
+	b.ReportAllocs()
+	for b.Loop() {
+		s.Acquire(1, Acquire{ID: "try", Wants: wants})
+		if _, events := s.Take(); events[0].Refused == nil {
+			b.Fatalf("the try got %+v, want a refusal", events[0])
+		}
+	}
+}

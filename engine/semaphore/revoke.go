@@ -59,7 +59,8 @@ func (s *State) revokeWaiter(r *request, reason string) LeaseInfo {
 
 func removedError(reason string) *Error {
 	removed := strings.TrimSuffix("an operator removed the request from the queue: "+reason, ": ")
-	return &Error{Kind: ErrRevoked.Kind, Reason: reason, Detail: removed + "; a request with a new key may queue again"}
+	detail := removed + "; a request with a new key and no place may queue again"
+	return &Error{Kind: ErrRevoked.Kind, Reason: reason, Detail: detail}
 }
 
 // revoke stops the renewals of the lease that r holds, makes sure that it will expire, and tells its holder.

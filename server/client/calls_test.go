@@ -296,6 +296,26 @@ func TestACallerWhoseWaitIsOverDoesNotCountAsWaiting(t *testing.T) {
 	})
 }
 
+// The server makes the first refusal, and the client makes the second from its latest position.
+func TestARefusalAndATimeoutCountTheWaitersOfAllTenants(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.declare("db", client.Definition{Limit: 1, ShareBy: "tenant"})
+		acquire(w.t, w.operator, "db", client.Request{})
+		poll := client.Request{Wait: client.NoWait, Key: "poll", Stay: 10 * time.Second}
+		poll.Attributes = map[string]string{"tenant": "other"}
+		_, _ = w.operator.Acquire(w.t.Context(), "db", poll) // It is refused, and stays in the queue.
+
+		for _, request := range []client.Request{{Wait: client.NoWait}, {Timeout: time.Second}} {
+			_, err := w.operator.Acquire(w.t.Context(), "db", request)
+
+			p, ok := errors.AsType[*client.Problem](err)
+			if !ok || p.Ahead != 0 || p.AheadTotal == nil || *p.AheadTotal != 1 {
+				w.t.Errorf("%+v: got %#v, want 0 ahead of its own tenant and 1 in all", request, err)
+			}
+		}
+	})
+}
+
 // permitd run --timeout 2s makes these two calls: an acquire with a timeout, and then Close.
 func TestATimeoutAndCloseTakeASecondMoreIfTheOnlyServerIsFrozen(t *testing.T) {
 	inWorld(t, func(w *world) {

@@ -60,10 +60,27 @@ func TestARefusalCountsTheWaitersOfAllTenantsOverEveryWay(t *testing.T) {
 	assert.Contains(t, poll("/hold", "b"), `"ahead":0`, `"ahead_total":1`)
 	assert.Contains(t, poll("/acquire", "c"), `"ahead":0`, `"ahead_total":2`, "stays in the queue with 2 ahead")
 	assert.Contains(t, poll("/acquire", "b"), `"ahead":0`, `"ahead_total":1`)
-	assert.Contains(t, s.ExpectStatus(423, "POST", db+"/acquire", "wait=0&attr.tenant=a"), `"ahead":1`, `"ahead_total":3`)
+	try := s.ExpectStatus(423, "POST", db+"/acquire", "wait=0&attr.tenant=a")
+	assert.Contains(t, try, `"ahead":1`, `"ahead_total":3`)
 	assert.Contains(t, s.ExpectStatus(429, "POST", db+"/consume", ""), `"ahead":0`, `"ahead_total":3`)
 	w.Send(`{"type":"acquire","ref":"1","semaphore":"db","wait":"0s"}`)
 	assert.Equal(t, "ahead_total", fmt.Sprint(w.Expect("refused")["ahead_total"]), "3")
+}
+
+// A place wins over a new key. So the advice after a turn must name both.
+func TestTheAdviceAfterATurnWorksForACallerThatSendsItsPlace(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	holder := s.MustAcquire("db", "limit=1&ttl=1h")
+	refusal := s.DoRequest("POST", db+"/acquire", longStay+"first", "Accept: text/plain")
+	place := "&place=" + refusal.Header().Get("Permitd-Place")
+	s.ExpectStatus(200, "POST", "/v1/release", "lease="+holder)
+	s.ExpectStatus(200, "POST", "/v1/release", "lease="+s.MustAcquire("db", longStay+"first"+place))
+
+	advice := s.ExpectStatus(410, "POST", db+"/acquire", longStay+"second"+place)
+
+	assert.Contains(t, advice, "new key", "without its place")
+	s.MustAcquire("db", longStay+"second")
 }
 
 // The permit cools for an hour, so without a stay Retry-After would be that long.

@@ -44,7 +44,7 @@ type AcquireRequest struct {
 	// `limit_mismatch`. If an operator has defined the semaphore, it is ignored.
 	Limit int `json:"limit,omitempty" minimum:"1" maximum:"1000000"`
 	// The `place` of an earlier refusal or `waiting` message. Within ten minutes, it gives you your position in the
-	// queue back.
+	// queue back. It also replaces `key`, so drop it once you are granted.
 	Place string `json:"place,omitempty"`
 	// An idempotency key, which makes it safe to retry: a request with the same key continues the first one.
 	Key string `json:"key,omitempty" maxLength:"128"`
