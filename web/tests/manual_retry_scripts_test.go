@@ -62,7 +62,7 @@ func TestTheManualsPollScriptRunsItsJobOnceAfterAFailedPoll(t *testing.T) {
 	testenv.Long(t)
 	const closedToday = `--config "open $(date -u +%u | tr 1234567 4567123) 08:00-09:00"` // It opens in three days.
 	for name, c := range map[string]struct{ failedPoll, wantCode, mend string }{
-		"the token file is missing": {"PERMITD_TOKEN_FILE=missing sh poll.sh job", "64", ":"},
+		"the token file is missing": {"PERMITD_TOKEN_FILE=missing sh poll.sh job", "78", ":"},
 		"permitd is not found":      {"PATH=/nowhere /bin/sh poll.sh job", "127", ":"},
 		"it is outside the opening hours": {
 			"permitd policy bind migrations builtin:hours " + closedToday + " >/dev/null; sh poll.sh job", "77",
