@@ -575,7 +575,7 @@ func (h *Host) Get(ctx context.Context, name string) (Policy, error) {
 
 func errUnknownPolicy(name string) error {
 	if name == ChainName {
-		return errorf(ErrUnknown, "%s stands for a list, so name one of its policies; `permitd get` shows them", name)
+		return errorf(ErrUnknown, "%s stands for a list, so name one of its policies; see `permitd get NAME`", name)
 	}
 	if builtins["builtin:"+name] != nil {
 		return errorf(ErrUnknown, "there is no policy %q; did you mean builtin:%s?", name, name)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/permitd/permitd/engine/internal/overload"
-	"github.com/permitd/permitd/engine/internal/shellword"
 )
 
 // The leader has all waiters, leases and semaphores in memory, so callers could exhaust that memory. This file
@@ -195,19 +194,15 @@ func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 	}
 	for _, sem := range semaphores {
 		owner := "this new name of " + sem.label()
-		remedy := "permitd refill " + shellword.Argument(sem.name)
-		if sem.template != "" {
-			remedy = "permitd template refill " + shellword.Argument(sem.template)
-		}
 		if share := shareName(&sem.def, &a.Holder, a.Attributes); s.isNewShare(sem, share) {
 			owner = fmt.Sprintf("the new share %.64q of %s", share, sem.name)
 		} else if !s.isNewName(sem) {
 			continue
 		}
 		return &Error{Kind: ErrOverloaded.Kind, Semaphore: sem.name, Detail: fmt.Sprintf(
-			"the balances of shares and names fill their part of the server's memory, so there is no room for %s; known ones are still served. "+
-				"A balance goes once its budgets have refilled. "+
-				"To drop them now, and forget what the known ones have spent, an operator can run `%s`", owner, remedy)}
+			"the balances of shares and names fill their part of the server's memory, so there is no room for %s; "+
+				"known ones are still served, and a balance goes once its budgets have refilled; "+
+				"see `permitd balances NAME` and /docs/alerts#too-many-balances", owner)}
 	}
 	return nil
 }

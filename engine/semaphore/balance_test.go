@@ -458,33 +458,11 @@ func TestAShareThatTheDefinitionNamesIsNeverNew(t *testing.T) {
 		ShareOverrides: map[string]int{"beta": 5},
 	}})
 	err := w.spendUntilRefused(func(i int) client { return client{name: fmt.Sprint(i), cost: 1} })
-	if !strings.Contains(err.Detail, "permitd refill api") {
-		t.Errorf("the refusal is %q, want it to suggest `permitd refill api`", err)
+	if !strings.Contains(err.Detail, "`permitd balances NAME`") {
+		t.Errorf("the refusal is %q, want it to point to permitd balances", err)
 	}
 	w.checkBalance(client{name: "acme"}, 1000)
 	w.checkBalance(client{name: "beta"}, 1000)
-}
-
-// An operator pastes the suggested command into a shell, which must read the name as one word.
-func TestTheRefusalOfANewBalanceQuotesTheNameToRefill(t *testing.T) {
-	t.Parallel()
-	for name, want := range map[string]string{
-		"eu api":   "permitd refill 'eu api'",
-		"acme's":   `permitd refill 'acme'\''s'`,
-		"api/eu-1": "permitd refill api/eu-1",
-	} {
-		w := newWorkload(t)
-		w.state.LimitMemory(100_000)
-		w.define(name, Definition{ShareBy: "tenant", Limits: &Limits{
-			ShareBudgets: map[string]map[string]Budget{"*": monthly},
-		}})
-		err := w.spendUntilRefused(func(i int) client {
-			return client{name: fmt.Sprint(i), semaphores: []string{name}, cost: 1}
-		})
-		if !strings.Contains(err.Detail, want) {
-			t.Errorf("the refusal is %q, want it to suggest %s", err, want)
-		}
-	}
 }
 
 func TestAQuotaCountsAsEmptiedUntilItsNextWindow(t *testing.T) {

@@ -121,30 +121,27 @@ func (sem *semaphore) checkAllFree(a *Acquire) *Error {
 // the request also names other semaphores.
 func (sem *semaphore) checkServable(p *Permits, wantsSeveral bool) *Error {
 	d := &sem.def
-	tooHeavy := func(limit int, why, howToRaise string) *Error {
+	tooHeavy := func(limit int, why string) *Error {
 		howToLower := "ask for fewer"
 		if d.Policy.Name != "" && p.Weight > p.Requested {
 			who := "the policy " + d.Policy.Name
 			if d.Policy.IsChain() {
 				who = "the policies"
 			}
-			// This stays in the last clause, which the middleware hides from the callers of a protected service.
 			howToLower = fmt.Sprintf("%s made %d of the %d that you asked for, so send a request that weighs less",
 				who, p.Weight, p.Requested)
 		}
-		if sem.template != "" {
-			howToRaise = "detach this name from its template and " + howToRaise
-		}
+		// The middleware hides what follows the last "; ", and matches the rest. So the advice is one clause, and lacks
+		// the semaphore's name, which may contain "; ".
 		return &Error{
 			Kind:      ErrWeight.Kind,
 			Semaphore: sem.name,
 			Limit:     limit,
 			Requested: p.Requested,
 			Weight:    p.Weight,
-			Detail:    fmt.Sprintf("%s %s; %s, or %s", sem.name, why, howToLower, howToRaise),
+			Detail:    fmt.Sprintf("%s %s; %s, or see `permitd get NAME`", sem.name, why, howToLower),
 		}
 	}
-	const howToRaiseCap = "raise this tenant's cap with `permitd edit NAME --share-override TENANT=PERMITS`"
 	switch shareCap := d.CapOf(p.Share); {
 	case sem.orphaned && sem.pausedOrDisabled(): // Its template was deleted, so nobody is going to resume it.
 		return unknownSemaphore(sem.name)
@@ -152,33 +149,18 @@ func (sem *semaphore) checkServable(p *Permits, wantsSeveral bool) *Error {
 		return invalid("permits", "%s has share_by: ask for it in a request of its own", sem.name)
 	case d.ObserveOnly: // The limits below are not enforced.
 	case p.Weight > d.Limit:
-		return tooHeavy(d.Limit, fmt.Sprintf("has the limit %d, and the request takes %d permits",
-			d.Limit, p.Weight), sem.howToRaiseLimit(p.Weight))
+		return tooHeavy(d.Limit, fmt.Sprintf("has the limit %d, and the request takes %d permits", d.Limit, p.Weight))
 	case p.Weight > d.EnabledSlots() && d.EnabledSlots() > 0:
 		return tooHeavy(d.EnabledSlots(), fmt.Sprintf("has %d of its %d slots enabled, and the request takes %d",
-			d.EnabledSlots(), d.Limit, p.Weight), "enable one with `permitd edit NAME --disabled-slots=-SLOT`")
+			d.EnabledSlots(), d.Limit, p.Weight))
 	case shareCap > 0 && p.Weight > shareCap && shareCap == d.ShareMax:
 		return tooHeavy(shareCap, fmt.Sprintf("gives at most %d permits to each %s, and the request takes %d",
-			shareCap, d.ShareBy, p.Weight), howToRaiseCap)
+			shareCap, d.ShareBy, p.Weight))
 	case shareCap > 0 && p.Weight > shareCap:
 		return tooHeavy(shareCap, fmt.Sprintf("gives at most %d permits to the %s %q, and the request takes %d",
-			shareCap, d.ShareBy, p.Share, p.Weight), howToRaiseCap)
+			shareCap, d.ShareBy, p.Share, p.Weight))
 	}
 	return nil
-}
-
-// howToRaiseLimit returns the advice for a request whose weight exceeds the limit. The advice leaves out the
-// semaphore's name, because the middleware hides only what follows the last "; ", and a name may contain that.
-func (sem *semaphore) howToRaiseLimit(weight int) string {
-	switch {
-	case sem.existsOnlyInRequest() && sem.setsMoreThanLimit():
-		return "raise create.limit in the request"
-	case sem.existsOnlyInRequest():
-		return fmt.Sprintf("declare a higher limit with `permitd create NAME %d`", weight)
-	case len(sem.def.LimitsOrNone().Slots) > 0:
-		return "pass a longer list to `permitd edit --slots`"
-	}
-	return "raise the limit with `permitd resize`"
 }
 
 // checkAffordable returns an error if cost exceeds what a budget of the semaphore or of the share holds when it is

@@ -47,6 +47,8 @@ func TestAWrongGuessOverRESTLeadsToTheRightCall(t *testing.T) {
 		{"PUT " + db, "{limit:3}", 400, "double quotes"},
 		{"PUT " + db, "limit: 3", 400, "send a JSON object"},
 		{acquire + "?timeout=5s", "", 400, "(known: permits, wait, ttl, holder, "},
+		{acquire + "?async=true", "", 400, "to poll, send stay and a key"},
+		{"DELETE " + db + "/policy/builtin:size", "", 404, `{"policy":{"name":NAME,"step":"remove"}} unbinds it`},
 		{acquire, "ttl=30ms", 400, "at least 1s, not 30ms"},
 		{acquire, "ttl=30h", 400, "--ttl-max"},
 		{"POST " + db + "/consume", "count=1", 400, "(known: permits, wait, ttl, "},

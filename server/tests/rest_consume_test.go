@@ -66,7 +66,7 @@ func TestARefusalNamesMinHold(t *testing.T) {
 
 	assert.Equal(t, "status", refused.Code, 429)
 	assert.Contains(t, fmt.Sprint(refused.Header()), "Retry-After:[3") // About 3,600 s are left.
-	assert.Contains(t, refused.Body.String(), "min_hold keeps 1 from being granted again; wait longer, or shorten it")
+	assert.Contains(t, refused.Body.String(), "min_hold keeps 1 from being granted again; wait longer, or see")
 }
 
 // The budget allows one request a day. Once it is spent, two more wait. One cancels, and a refill serves the other.

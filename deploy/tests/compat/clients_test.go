@@ -234,7 +234,7 @@ var commandScripts = map[released.Release][]commandStep{
 	released.V15: {
 		{"lock db", "permitd run", 64},
 		{"pause db", "db", 0},
-		{"run db --wait 0 -- true", "permitd resume db", 75},
+		{"run db --wait 0 -- true", "the semaphore is paused", 75},
 		{"resume db", "db", 0},
 	},
 	released.V16: {

@@ -19,12 +19,3 @@ func Quote(word string) string {
 	}
 	return "'" + escapes.Replace(word) + "'"
 }
-
-// Argument is Quote for the first positional argument of a command. It keeps a name such as --all from being read as a
-// flag. More arguments may follow it, but all flags must come before it.
-func Argument(name string) string {
-	if strings.HasPrefix(name, "-") {
-		return "-- " + Quote(name)
-	}
-	return Quote(name)
-}

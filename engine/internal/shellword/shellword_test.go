@@ -8,9 +8,8 @@ func TestANameStaysOneArgument(t *testing.T) {
 		"Bob's report": `'Bob'\''s report'`,
 		`a\b`:          `'a'\\'b'`,
 		"[::1]:6379":   `'[::1]:6379'`,
-		"--all":        `-- --all`,
 	} {
-		if got := Argument(name); got != want {
+		if got := Quote(name); got != want {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 	}

@@ -24,13 +24,11 @@ var (
 	advisedCommand = regexp.MustCompile("(?m)`permitd ([^`]+)`|: +permitd (.+)$|; permitd ([^;]+) fills")
 	// advisedRequest matches an HTTP request with its body.
 	advisedRequest = regexp.MustCompile(`([A-Z]+ /v1/\S+) with (\{"budgets\S+\})`)
-	// bareCommand matches a command that has no arguments to paste, such as "move" or "edit --slots".
-	bareCommand = regexp.MustCompile(`^(template )?(serve|move|restore|put|edit|resize|resume|refill)( --slots)?$`)
+	// bareCommand matches a command that has no arguments to paste, such as "move" or "template put".
+	bareCommand = regexp.MustCompile(`^(template )?(serve|move|restore|put|edit|resize|resume|refill)$`)
 
-	placeholders = strings.NewReplacer(
-		"{name}", "db", "NAME", "db", "TENANT", "acme", "BUDGET", "calls", "PERMITS", "2", "SLOT", "b",
-	)
-	shellWord = regexp.MustCompile(`'[^']*'|\S+`)
+	placeholders = strings.NewReplacer("{name}", "db", "NAME", "db")
+	shellWord    = regexp.MustCompile(`'[^']*'|\S+`)
 )
 
 // advisedLines returns the commands and requests of a message. It fills in the placeholders, confirms a deletion, and

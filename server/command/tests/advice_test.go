@@ -109,6 +109,15 @@ var adviceCases = []adviceCase{
 		says:    "only a shadow",
 	},
 	{
+		name:    "a guess at unbinding one step of a list",
+		setup:   []string{createDB, bindSize, putTrial, "policy bind db trial --add"},
+		provoke: "policy unbind db trial",
+		says:    "permitd policy bind NAME POLICY --remove",
+		byHand:  []string{"policy bind db trial --remove"},
+		solved:  "policy bind db builtin:size --keep-settings", // It fails unless that step is still bound.
+		changes: "db policy",
+	},
+	{
 		name:    "a guessed route for a rate",
 		setup:   []string{createDB, bindSize},
 		provoke: "PUT /v1/semaphores/db/rate",
@@ -140,6 +149,14 @@ var adviceCases = []adviceCase{
 		name:    "a tenant's spent budget",
 		setup:   []string{createTenants, "consume db --cost calls=2" + asAcme, "consume db" + asBeta},
 		provoke: "consume db" + asAcme,
+		follow:  followWhy,
+		changes: "db balance of acme",
+	},
+	{
+		name:    "a tenant's budget that is too low, but not empty",
+		setup:   []string{createTenants, "consume db" + asAcme},
+		provoke: "consume db --cost calls=2" + asAcme,
+		follow:  followWhy,
 		changes: "db balance of acme",
 	},
 	{
@@ -171,39 +188,12 @@ var adviceCases = []adviceCase{
 		solved:  "consume db" + asAcme,
 	},
 	{
-		name:    "named slots that are all taken",
-		setup:   []string{"create db --slots a", "acquire db"},
-		provoke: "acquire db --wait 0",
-		bare:    "edit --slots",
-		byHand:  []string{"edit db --slots a,b"},
-		changes: "db limit, db slots",
-	},
-	{
 		name:    "a cost above one of a tenant's two budgets",
 		setup:   []string{createTenants + " --share-budget *:tokens=9/20d"},
 		provoke: "consume db --cost calls=3" + asAcme,
 		says:    "/docs/tenants",
 		byHand:  []string{"edit db --share-budget acme:calls=3/20d --share-budget acme:tokens=9/20d"},
 		changes: "db share_budgets",
-	},
-	{
-		name:    "a weight above the cap of a template",
-		setup:   []string{"template put d* 4 --share-by tenant --share-max 1"},
-		provoke: "acquire db=2" + asAcme,
-		says:    "detach this name from its template",
-		changes: "db",
-	},
-	{
-		name:    "a tenant at its cap",
-		setup:   []string{createTenants, "acquire db --ttl 1h" + asAcme},
-		provoke: "acquire db" + asAcme,
-		changes: "db share_overrides",
-	},
-	{
-		name:    "a weight above a tenant's cap",
-		setup:   []string{createTenants},
-		provoke: "acquire db=2" + asAcme,
-		changes: "db share_overrides",
 	},
 	{
 		name:    "a freeze of another server",
@@ -221,12 +211,6 @@ var adviceCases = []adviceCase{
 		},
 		provoke: "why db --url $STAGING",
 		solved:  "acquire db --wait 0 --url $STAGING",
-	},
-	{
-		name:    "a refusal of another server",
-		serve:   serveWithStaging,
-		setup:   []string{"create db 1", "pause db", "create db 1 --url $STAGING", "pause db --url $STAGING"},
-		provoke: "acquire db --wait 0 --url $STAGING",
 	},
 	{
 		name:    "a warning of another server",
@@ -255,7 +239,8 @@ var adviceCases = []adviceCase{
 	{
 		name:    "a freeze without any template",
 		provoke: "pause d/* --all",
-		says:    "replaces the callers' --limit",
+		says:    "replace the callers' --limit: see /docs/stepping-in#freezing-all-deployments",
+		byHand:  []string{"template put d/* 1"},
 		changes: "template d/*",
 	},
 	{
@@ -286,30 +271,15 @@ var adviceCases = []adviceCase{
 		name:    "a paused semaphore with a disabled slot",
 		setup:   []string{"create db --slots a,b --disabled-slots b", "pause db"},
 		provoke: "acquire db --wait 0",
+		follow:  followWhy,
 		changes: "db paused",
 	},
 	{
 		name:    "all slots disabled",
 		setup:   []string{"create db --slots a,b --disabled-slots a,b"},
 		provoke: "acquire db --wait 0",
-		says:    "`permitd get NAME`",
-		byHand:  []string{"edit db --disabled-slots=-a"},
+		follow:  followWhy,
 		changes: "db disabled_slots",
-	},
-	{
-		name:    "a weight above the enabled slots",
-		setup:   []string{"create db --slots a,b,c --disabled-slots b,c"},
-		provoke: "acquire db=2",
-		changes: "db disabled_slots",
-	},
-	{
-		name:    "a weight above the named slots",
-		setup:   []string{"create db --slots a"},
-		provoke: "acquire db=2",
-		says:    "pass a longer list to `permitd edit --slots`",
-		bare:    "edit --slots",
-		byHand:  []string{"edit db --slots a,b"},
-		changes: "db limit, db slots",
 	},
 	{
 		name:    "a prefix that was meant as a filter",
@@ -340,46 +310,6 @@ var adviceCases = []adviceCase{
 		changes: "db balance",
 	},
 	{
-		name:    "a run of a name in the wrong case",
-		setup:   []string{"acquire backup --limit 2"},
-		provoke: "run Backup -- true",
-		says:    "did you mean backup?",
-		solved:  "run backup -- true",
-	},
-	{
-		name:    "a template's name in the wrong case, beside another name",
-		setup:   []string{createDB, putDeployments},
-		provoke: "consume db D/Shop",
-		says:    "did you mean d/shop?",
-		solved:  "consume db d/shop",
-	},
-	{
-		name:    "a name in the wrong case that the token may not read",
-		serve:   serveWithTokens,
-		setup:   []string{"create ci/build 1"},
-		provoke: "acquire ci/Build --token ci",
-		says:    "there is no semaphore ci/Build\npermitd: pass --limit 1",
-		changes: "ci/Build",
-	},
-	{name: "several permits of an unknown name", provoke: "acquire db=3", says: "pass --limit 3,", changes: "db"},
-	{
-		name:    "an unknown name beside one with another limit",
-		setup:   []string{"acquire api --limit 5"},
-		provoke: "acquire api db=2",
-		says:    "permitd: declare it first",
-		changes: "db",
-	},
-	{name: "a cost for an unknown name", provoke: "consume db --cost requests=50 --wait 0", changes: "db"},
-	{
-		name:    "a paused exception to a template",
-		setup:   []string{"template put d/* 1", "pause d/shop"},
-		provoke: "resize d/shop 2",
-		says:    "deleting it would end its own pause, but permitd delete returns it",
-		byHand:  []string{"delete d/shop --yes"},
-		solved:  "acquire d/shop --wait 0",
-		changes: "d/shop",
-	},
-	{
 		name: "an inactive version beside the shadow of another policy",
 		setup: []string{
 			createDB, putTrial, "policy bind " + pinTrial, "policy shadow db builtin:size --config 'bytes 10'",
@@ -387,27 +317,6 @@ var adviceCases = []adviceCase{
 		provoke: putNextTrial + " --inactive",
 		says:    "A new shadow replaces any that is running",
 		changes: "db shadow",
-	},
-	{
-		name:    "activating a policy beside another that is bound",
-		setup:   []string{createDB, bindSize, putTrial},
-		provoke: "policy put trial --version $STARTER",
-		says:    "A bind replaces the present policy",
-		changes: "db policy",
-	},
-	{name: "a long TTL for a new name", provoke: "acquire job --limit 1 --ttl 2h", changes: "job"},
-	{name: "a large weight for a new name", provoke: "acquire db=3 --limit 2", changes: "db"},
-	{
-		name:    "a long TTL for an old client's definition",
-		provoke: `POST /v1/semaphores/db/acquire {"ttl":"2h","create":{"limit":1,"max_waiters":5}}`,
-		says:    "raise create.ttl_max",
-		solved:  `POST /v1/semaphores/db/acquire {"ttl":"2h","create":{"limit":1,"max_waiters":5,"ttl_max":"2h"}}`,
-	},
-	{
-		name:    "a large weight for an old client's definition",
-		provoke: `POST /v1/semaphores/db/acquire {"permits":2,"create":{"limit":1,"max_waiters":5}}`,
-		says:    "raise create.limit",
-		solved:  `POST /v1/semaphores/db/acquire {"permits":2,"create":{"limit":2,"max_waiters":5}}`,
 	},
 }
 
@@ -439,6 +348,101 @@ func TestAdviceSolvesTheProblemAndChangesNothingElse(t *testing.T) {
 			mustEnter(t, cmp.Or(c.solved, c.provoke))
 		})
 	}
+}
+
+// The reader pastes each command of a refusal, which must change nothing. An operator then learns more from permitd why.
+// This test is not parallel, because a pasted command finds its server through PERMITD_URL.
+func TestFollowingARefusalNeverGetsAroundTheLimit(t *testing.T) {
+	testenv.Long(t)
+	const waitOrAsk, askForFewer = "; wait longer, or see `permitd why NAME`", "; ask for fewer, or see `permitd get NAME`"
+	for name, c := range map[string]struct{ setup, provoke, says, why string }{
+		"a held lock": {
+			"acquire db --limit 1 --ttl 1h", "acquire db --wait 0", waitOrAsk,
+			"To stop that holder, run `permitd revoke db ",
+		},
+		"too few free permits": {
+			createDB + "; acquire db=3 --ttl 1h --holder ann", "acquire db=2 --wait 0", waitOrAsk,
+			"db (3 of 4) is held by ann",
+		},
+		"a freeze": {
+			"template put d* 1; pause d* --all --reason incident", "acquire db --wait 0", "waiting does not help",
+			`"incident". To resume db for all callers, even during a freeze, run ` + "`permitd resume db`",
+		},
+		"a tenant's spent quota": {
+			"create db --share-by tenant --share-budget *:calls=1/300d; consume db" + asAcme, "consume db" + asAcme,
+			"try again in about", "forget what was spent, run `permitd refill --share acme db calls`",
+		},
+		"a tenant at its cap": {
+			createTenants + "; acquire db --ttl 1h" + asAcme, "acquire db" + asAcme, waitOrAsk, "acme is at its cap of 1",
+		},
+		"min_hold": {
+			"create db 1 --min-hold 1h; consume db", "acquire db --wait 0", waitOrAsk, "min_hold keeps each permit",
+		},
+		"a weight above a cap":       {createTenants, "acquire db=2" + asAcme, askForFewer, ""},
+		"a weight above a template":  {"template put d* 1", "acquire db=2", askForFewer, ""},
+		"a weight above the enabled": {"create db --slots a,b --disabled-slots b", "acquire db=2", askForFewer, ""},
+		"another limit": {
+			"acquire db --limit 1 --ttl 1h", "acquire db --limit 2", "all callers must name the same limit", "",
+		},
+		"a long TTL": {createDB, "acquire db --ttl 2h", "the --ttl-max of db", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv("PERMITD_URL", serveInMemory(t))
+			mustEnter(t, strings.Split(c.setup, "; ")...)
+			message, _ := enter(t, c.provoke)
+			before := readState(t)
+
+			advised, _ := advisedLines(message)
+			mustEnter(t, advised...)
+
+			expectContains(t, "the message", message, c.says)
+			expectEqual(t, "what has changed", changedKeys(before, readState(t)), "")
+			expectContains(t, "permitd why", mustRun(t, "why", "db"), c.why)
+			if _, granted := enter(t, c.provoke); granted {
+				t.Errorf("got a grant after following %q, want another refusal", message)
+			}
+		})
+	}
+}
+
+func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
+	t.Parallel()
+	url := serveInMemory(t)
+	mustRunAll(t, url, "create backup 1", "create gpu 4", "create job-17 1", "template put d/* 1")
+	for names, meant := range map[string]string{
+		"backup,gpu": "backup gpu",
+		"gpu 2":      "gpu=2",
+		"2 gpu":      "NAME=2",
+		"gpu:2":      "gpu=2",
+		"Backup":     "backup",
+		"bakup":      "backup",
+		"backup/":    "backup",
+		"gpu D/Shop": "d/shop",
+		"job-18":     "",
+		"exports":    "",
+	} {
+		want := "permitd: permitd ls lists the semaphores; a new name needs --limit, its number of permits\n"
+		if meant != "" {
+			want = "permitd: did you mean " + meant + "?\n" + want
+		}
+
+		r := runLine(t, url, "acquire "+names)
+
+		_, rest, _ := strings.Cut(r.stderr, "there is no semaphore ")
+		_, advice, _ := strings.Cut(rest, "\n")
+		expectEqual(t, "the advice for "+names, advice, want)
+	}
+}
+
+func TestAnUnknownNameRevealsNoNameThatTheTokenMayNotRead(t *testing.T) {
+	t.Setenv("PERMITD_URL", serveWithTokens(t))
+	mustEnter(t, "create ci/build 1", "create ci-build 1")
+
+	withoutRead, _ := enter(t, "acquire ci/Build --token ci")
+	withRead, _ := enter(t, "acquire ci/biuld --token ci-with-read")
+
+	expectContains(t, "without the scope read", withoutRead, "there is no semaphore ci/Build\npermitd: permitd ls")
+	expectContains(t, "with the scope read", withRead, "did you mean ci/build?")
 }
 
 func TestTheReminderOfTheURLComesOnceAndOnlyForAnotherServer(t *testing.T) {

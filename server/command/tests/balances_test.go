@@ -109,7 +109,7 @@ func TestARefillOfOverAYearIsNotToldAsAboutAYear(t *testing.T) {
 	url := "--url=" + serve(t, "--data", inMemory)
 	mustRun(t, "create", "api", "--rate", "1/366d,burst=10k", url)
 	mustRun(t, "consume", "api", "--cost", "requests=10k", url)
-	expectRun(t, 75, "its budget \"requests\"; it refills too slowly to wait for; to refill it early", "",
+	expectRun(t, 75, "its budget \"requests\"; it refills too slowly to wait for; see `permitd why", "",
 		"consume", "api", "--cost", "requests=10k", url)
 }
 

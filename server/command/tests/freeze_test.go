@@ -67,7 +67,7 @@ func TestAPauseOfATemplateNamesWhatItHasNotReached(t *testing.T) {
 		},
 		{
 			name: "resume", setUp: []string{"pause deploy/shop", "pause deploy/* --all"}, command: "resume deploy/*",
-			want: "still paused under deploy/*: the template deploy/eu/*, deploy/db, deploy/shop;",
+			want: "still paused under deploy/*: the template deploy/eu/*, deploy/db, deploy/shop\n",
 		},
 	}
 	for _, c := range cases {
@@ -99,7 +99,7 @@ func TestAFreezeLetsOneHotfixThroughAndLeavesNoTrace(t *testing.T) {
 	t.Parallel()
 	url := serveDeployments(t)
 	const everything = "ci/web deploy/db deploy/eu/web deploy/mail deploy/shop"
-	const thawHint = "to thaw, run: permitd resume --all 'deploy/*'\n"
+	const thawHint = "to end all pauses under it, also earlier ones, run: permitd resume --all 'deploy/*'\n"
 	steps := []struct{ command, stderr, granting string }{
 		{command: "pause deploy/db --reason migration", granting: "ci/web deploy/eu/web deploy/mail deploy/shop"},
 		{

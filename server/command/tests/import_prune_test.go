@@ -310,8 +310,8 @@ func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {
 	mustRunAll(t, url, "template put ci/* 1", "pause ci/*", "template put db/* 1")
 	const ends = "takes from the template ci/* are no longer paused"
 	for file, wantText := range map[string]string{
-		"semaphores: {ci/a: {limit: 1}}":                "permitd resume ci/a",
-		"semaphores: {ci/a: {limit: 1, paused: false}}": "permitd resume ci/a",
+		"semaphores: {ci/a: {limit: 1}}":                "ci/a stays paused",
+		"semaphores: {ci/a: {limit: 1, paused: false}}": "ci/a stays paused",
 		"semaphores: {ci/a: {limit: 1, paused: true}}":  "",
 		"semaphores: {db/a: {limit: 1}}":                "",
 		"templates: {ci/a/*: {limit: 1}}":               "ci/a/* begins paused",

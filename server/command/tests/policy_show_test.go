@@ -123,7 +123,7 @@ func TestAnActivationThatChangesNoDecisionSaysWhatWould(t *testing.T) {
 	first, second := upload("c/starter.wasm"), upload("c/gold.wasm")
 	mustRun(t, "create", "db", "9", "--url", url)
 	for _, step := range []struct{ before, version, want string }{
-		{"bind db --none", second, "A bind replaces the present policy: permitd policy bind NAME p"},
+		{"bind db --none", second, "this changes no decision until you bind the policy\n"},
 		{"shadow db p", first, "because the policy is only a shadow"},
 		{"bind db p", second, ""},
 		{"bind db p", second, "because version " + second + " decides already. `permitd policy versions p`"},

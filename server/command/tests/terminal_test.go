@@ -72,9 +72,8 @@ func TestAMistakeIsAnsweredWithTheNextStep(t *testing.T) {
 	s := newShell(t)
 	for command, want := range map[string]string{
 		"run backup -c true": "no semaphore backup\n" +
-			"permitd: pass --limit 1, or declare it first: permitd create backup 1\n",
-		"acquire a&b":                "permitd create 'a&b' 1\n",
-		"consume sms":                "permitd create --rate 10/s sms\n",
+			"permitd: permitd ls lists the semaphores; a new name needs --limit, its number of permits\n",
+		"consume sms":                "a new name needs a rate, see /docs/rates\n",
 		"run backup --limit 1 ls -l": "put -- before the command",
 		"run backup rsync --delete":  "put -- before the command",
 		"run a b --wiat 1s -- true":  "unknown flag: --wiat; did you mean --wait?\n",
@@ -97,7 +96,7 @@ func TestErrorsAndWarningsFitATerminalAndRowsEndWithoutPadding(t *testing.T) {
 	s.expectOutput("create db 1")
 	s.expectOutput("create sms --rate 2/h")
 	s.expectOnTerminal("ls", "ok\n", "! \n")
-	for _, command := range []string{"acquire db --ttl 2h", "resize sms 5"} {
+	for _, command := range []string{"acquire db=2", "resize sms 5"} {
 		shown := openWindow(t, append(strings.Fields(command), "--url", s.url)...).end()
 		got, _, _ := strings.Cut(shown, "SEMAPHORE")
 		if !regexp.MustCompile(`^permitd: .{1,71}\n(  .{1,78}\n)+permitd: add the same --url.{1,53}\n$`).MatchString(got) {

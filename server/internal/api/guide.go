@@ -48,9 +48,9 @@ var routeHints = []struct{ words, hint string }{
 		howToSetRate + "; POST /v1/semaphores/{name}/consume counts a call",
 	},
 	{
-		"policy policies plugin wasm bind",
-		howToUpload + `; PATCH /v1/semaphores/{name} with {"policy":{"name":NAME}} binds it, and null unbinds it` +
-			"; POST /v1/policies/{name}/evaluate tries it",
+		"policy policies plugin wasm bind unbind",
+		howToUpload + `; PATCH /v1/semaphores/{name} with {"policy":{"name":NAME}} binds it, and with ` +
+			`{"policy":{"name":NAME,"step":"remove"}} unbinds it; POST /v1/policies/{name}/evaluate tries it`,
 	},
 	{"template", `PUT /v1/templates/{pattern} with {"limit":3} creates a template, or replaces all its settings; ` +
 		"PATCH changes it"},
@@ -126,6 +126,9 @@ func WithAdvice(r *http.Request, err error) error {
 		if slices.Contains([]string{"rate", "rate_limit", "burst", "quota", "per", "window"}, e.Field) {
 			advice = howToSetRate
 		}
+	}
+	if path.Base(r.Pattern) == "acquire" && (e.Field == "async" || e.Field == "poll") {
+		advice = "to poll, send stay and a key; see /docs/queue#polling-for-your-turn"
 	}
 	if advice == "" {
 		return err

@@ -157,10 +157,10 @@ func StatusOf(kind string) int { return statuses[kind] }
 // the detail, because clients of earlier releases match the beginning of some details.
 var adviceByKind = map[string]string{
 	KindUnauthenticated:      "an operator can issue a token with `permitd token new`",
-	"denied_by_policy":       "`permitd policy log` shows the decision",
+	"denied_by_policy":       "`permitd policy log POLICY` shows the decision",
 	"unknown_lease":          "`permitd ps` lists the leases that are held",
 	"unknown_template":       "`permitd template ls` lists them",
-	"unknown_policy_version": "`permitd policy versions` lists them",
+	"unknown_policy_version": "`permitd policy versions POLICY` lists them",
 	"superseded":             "requests that should all be served need different keys and supersede groups",
 	"key_in_use":             "jobs that should all run need different keys, or none",
 	"lease_moved":            "use that connection, or attach the lease again",
@@ -170,9 +170,9 @@ var adviceByKind = map[string]string{
 	"rev_mismatch":           "a request without If-Match and If-None-Match has no such condition",
 	KindTooLarge:             "send less, since no setting raises this limit",
 	"cost_exceeds_burst":     "`permitd get NAME` shows the budgets, and /docs/rates and /docs/tenants explain them",
-	"too_many_waiters":       "`permitd edit --max-waiters` allows more",
+	"too_many_waiters":       "see `permitd why NAME`",
 	"too_many_semaphores":    "`permitd ls` lists them, and the server's --max-semaphores allows more",
-	"policy_failed":          "`permitd policy log` shows the fault, and /docs/troubleshooting says what to do",
+	"policy_failed":          "`permitd policy log POLICY` shows the fault, and /docs/troubleshooting says what to do",
 	"policy_unavailable":     "retry, and see `permitd policy ls` if it lasts",
 	KindQuorumUnavailable:    "`permitd nodes` shows which nodes to bring back",
 	KindNoLeader:             "`permitd nodes` shows when there is a leader again",
@@ -181,7 +181,7 @@ var adviceByKind = map[string]string{
 // adviceByField says what to do when the engine refuses the value of a field. The errors of other fields need no
 // advice, since they name the allowed values.
 var adviceByField = map[string]string{
-	"budget": "`permitd get` lists a semaphore's budgets",
+	"budget": "`permitd get NAME` lists a semaphore's budgets",
 }
 
 // NewProblem returns a problem of one of the Kinds. It formats the detail, and appends the kind's usual advice.

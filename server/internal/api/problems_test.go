@@ -12,6 +12,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/assert"
 )
 
@@ -41,24 +42,25 @@ func TestEveryKindOfRefusalHasAWayOut(t *testing.T) {
 	}
 }
 
-func TestARequestThatGotNoPermitIsToldWhatWouldHelp(t *testing.T) {
+func TestARequestThatGotNoPermitIsToldWhetherWaitingHelps(t *testing.T) {
 	t.Parallel()
+	const waitOrAsk = "; wait longer, or see `permitd why NAME`"
 	for cause, want := range map[string]string{
-		"":                    "permitd resize",
-		rules.CausePermits:    "permitd resize",
-		rules.CauseReserved:   "permitd why",
-		rules.CauseBudget:     "raise the budget",
-		rules.CauseBackoff:    "--backoff-max",
-		rules.CauseShare:      "permitd why",
-		rules.CausePaused:     "permitd resume",
-		rules.CauseRecovering: "permitd nodes",
-		rules.CauseRevoking:   "wait that long",
+		"":                    waitOrAsk,
+		rules.CausePermits:    waitOrAsk,
+		rules.CauseReserved:   waitOrAsk,
+		rules.CauseBackoff:    waitOrAsk,
+		rules.CauseShare:      waitOrAsk,
+		rules.CauseRevoking:   waitOrAsk,
+		rules.CauseBudget:     "; try again in about 1s; see `permitd why NAME`",
+		rules.CausePaused:     "; waiting does not help until an operator acts, so see `permitd why NAME`",
+		rules.CauseRecovering: "; wait longer, or see `permitd nodes` for how long this lasts",
 	} {
 		var r engine.Refusal
 		r.Limit = 1
 		r.Obstacle.Cause = cause
-		if detail := NoPermit(&r).Detail; !strings.Contains(detail, want) {
-			t.Errorf("%q: got %q, want %q in it", cause, detail, want)
+		if detail := NoPermit(&r).Detail; !strings.HasSuffix(detail, want) {
+			t.Errorf("%q: got %q, want %q at its end", cause, detail, want)
 		}
 	}
 }
@@ -94,17 +96,16 @@ func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 func TestANameThatWouldEndTheAdvisedCommandGetsNone(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]string{
-		"Ann's shop": `permitd resume 'Ann'\''s shop'`,
-		"a; b":       "see `permitd get`",
-		"a`b":        "see `permitd get`",
-		"a\nb":       "see `permitd get`",
+		"Ann's shop": `permitd policy bind 'Ann'\''s shop' --none`,
+		"a; b":       "see `permitd get NAME`",
+		"a`b":        "see `permitd get NAME`",
+		"a\nb":       "see `permitd get NAME`",
 	} {
-		paused := rules.Refusal{Semaphore: name, Limit: 1, Obstacle: rules.Obstacle{Cause: rules.CausePaused}}
-		assert.Contains(t, refusalAdvice(&engine.Refusal{Refusal: paused}), want)
+		assert.Contains(t, UnbindAdvice("gold", policies.Use{Semaphore: name}), want)
 	}
 }
 
-func TestATenantIsFirstToldToWaitAndThatAdviceAllocatesNothing(t *testing.T) {
+func TestTheAdviceForATenantAllocatesNothing(t *testing.T) {
 	for _, cause := range []string{rules.CauseBudget, rules.CauseShare} {
 		var r engine.Refusal
 		r.Obstacle = rules.Obstacle{Cause: cause, Semaphore: "sms", Share: "acme", For: time.Second}
@@ -112,8 +113,8 @@ func TestATenantIsFirstToldToWaitAndThatAdviceAllocatesNothing(t *testing.T) {
 
 		allocations := testing.AllocsPerRun(1000, func() { advice = refusalAdvice(&r) })
 
-		if allocations > 0 || !strings.HasPrefix(advice, "wait") {
-			t.Errorf("%s: got %q with %v allocations, want advice to wait with none", cause, advice, allocations)
+		if allocations > 0 || !strings.HasSuffix(advice, "see `permitd why NAME`") {
+			t.Errorf("%s: got %q with %v allocations, want a pointer to permitd why with none", cause, advice, allocations)
 		}
 	}
 }

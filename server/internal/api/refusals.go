@@ -30,7 +30,7 @@ func NoPermit(r *engine.Refusal) *Problem {
 		p.Detail = fmt.Sprintf("%d permits of %s are in use, %s", r.InUse, r.Semaphore, waiting)
 	}
 	switch {
-	case r.Paused && hasEnabledSlots(r):
+	case r.Paused && r.Disabled < r.Limit: // The engine also reports a pause if all slots are disabled.
 		p.Detail += "; the semaphore is paused"
 	case r.Returning:
 		p.Detail += "; whoever waited before the restart comes first, if they come back within seconds"
@@ -140,7 +140,7 @@ func explainObstacle(o rules.Obstacle) string {
 	case rules.CauseBudget:
 		text := explainBudget(o, "the wait is")
 		if o.Lost {
-			text += "; see `permitd why`" // A status line could cut off the flags that make a refill safe.
+			text += "; see `permitd why NAME`" // A status line could cut off the flags that make a refill safe.
 		}
 		return text
 	case rules.CauseBackoff:
@@ -213,67 +213,24 @@ func (p *Problem) secondsToWait() int {
 	return int(min(max(jittered, least), most).Seconds())
 }
 
-// adviceByCause says what to do about no_permit, for each cause, unless refusalAdvice knows better.
-var adviceByCause = map[string]string{
-	rules.CausePermits:    "wait longer, or raise the limit with `permitd resize`",
-	rules.CauseReserved:   "wait longer, or find that request with `permitd why`",
-	rules.CauseBackoff:    "wait that long, or shorten future backoffs with `permitd edit --backoff-max`",
-	rules.CauseShare:      "wait longer, or see `permitd why`",
-	rules.CauseRecovering: "wait longer, or see `permitd nodes` for how long this lasts",
-	rules.CauseRevoking:   "wait that long",
-}
-
-// quotaWaitMax exceeds the period of any quota. A budget that takes longer to refill is in effect a fixed allowance, so
-// the advice is to fill it by hand.
-const quotaWaitMax = 32 * 24 * time.Hour
-
-// refusalAdvice returns the last clause of the error no_permit. A busy server refuses many requests, so the texts are
-// constants, except during a pause.
+// refusalAdvice returns the last clause of the error no_permit. It says whether waiting helps, and leaves all commands
+// that change something to permitd why. A busy server refuses many requests, so the usual texts are constants.
 func refusalAdvice(r *engine.Refusal) string {
-	if r.Stay > 0 {
+	const seeWhy = "see `permitd why NAME`"
+	switch o := r.Obstacle; {
+	case r.Stay > 0:
 		return fmt.Sprintf("yours stays in the queue with %d ahead: ask again with the same key within %s",
 			*cmp.Or(r.AheadTotal, &r.Ahead), parse.FormatDuration(r.Stay))
-	}
-	o := r.Obstacle
-	cause := cmp.Or(o.Cause, rules.CausePermits)
-	switch {
-	case cause == rules.CausePaused && hasEnabledSlots(r):
-		return advise("to end the pause, even if it is part of a freeze", cmdline.Format("resume", r.Semaphore))
-	case cause == rules.CausePermits && r.Cooling > 0:
-		return "wait longer, or shorten it with `permitd edit --min-hold`"
-	case cause == rules.CausePaused, cause == rules.CausePermits && r.Disabled > 0:
-		return "to see the disabled slots, run `permitd get NAME`"
-	case cause == rules.CausePermits && r.NamedSlots:
-		return "wait longer, or pass a longer list to `permitd edit --slots`"
-	case cause == rules.CauseBudget:
-		return budgetAdvice(o)
-	case cause == rules.CauseShare && o.Share != "" && !strings.Contains(o.Share, "="): // The flag ends a name at "=".
-		return "wait longer, or detach the name from any template and raise this tenant's cap with " +
-			"`permitd edit NAME --share-override TENANT=PERMITS`"
-	}
-	return adviceByCause[cause]
-}
-
-// hasEnabledSlots tells a real pause from a semaphore whose slots are all disabled. The engine reports both as paused.
-func hasEnabledSlots(r *engine.Refusal) bool { return r.Disabled < r.Limit }
-
-// budgetAdvice says what to do about a budget that has too little left.
-func budgetAdvice(o rules.Obstacle) string {
-	const refillTenant = "refill only this tenant's budget with `permitd refill NAME BUDGET --share TENANT`"
-	needsRefill := o.Lost || o.For > quotaWaitMax
-	switch {
-	case o.Share != "" && needsRefill:
-		return refillTenant
-	case o.Share != "":
-		return "wait that long, or " + refillTenant
+	case r.Paused, o.Cause == rules.CausePaused:
+		return "waiting does not help until an operator acts, so " + seeWhy
+	case o.Cause == rules.CauseRecovering:
+		return "wait longer, or see `permitd nodes` for how long this lasts"
 	case o.MissingAttribute != "":
-		const advice = "name your tenant in the attribute %q, or see /docs/tenants for the budgets of *"
-		return fmt.Sprintf(advice, o.MissingAttribute)
-	case needsRefill:
-		// A leader before 0.16 does not say whether this is the budget of the requests without a tenant.
-		return "to refill it early, see `permitd why NAME` and /docs/stepping-in#refilling-a-budget"
+		return fmt.Sprintf("name your tenant in the attribute %q; %s", o.MissingAttribute, seeWhy)
+	case o.Cause == rules.CauseBudget: // The clause before this one says how long the wait is.
+		return seeWhy
 	}
-	return "to allow more, raise the budget with `permitd edit`"
+	return "wait longer, or " + seeWhy
 }
 
 // UnbindAdvice says how to end one binding of a policy.
@@ -293,7 +250,7 @@ func UnbindAdvice(policy string, u policies.Use) string {
 // would seem to end the command or the clause. The middleware hides only the last clause from its own callers.
 func advise(purpose, command string) string {
 	if !auth.Plain(command) || strings.ContainsAny(command, ";`") {
-		return "see `permitd get`"
+		return "see `permitd get NAME`"
 	}
 	return purpose + ", run `" + command + "`"
 }

@@ -13,13 +13,12 @@ import (
 // Emptied is the warning for a semaphore or a template whose quotas are empty after a loss of data. It does not suggest
 // refill --all, which would also fill the quotas that were refilled and spent since the loss.
 func Emptied(name string, template bool) string {
-	refill := "refill"
+	refill := cmdline.Format("refill", name)
 	if template {
-		refill = "template refill"
+		refill = cmdline.Format("template refill", name)
 	}
 	return fmt.Sprintf("a loss of data has emptied the quotas of %s until their next window; "+
-		"to fill all its budgets and forget what was spent since, run `%s`",
-		name, cmdline.Format(refill, name))
+		"to fill all its budgets and forget what was spent since, run `%s`", name, refill)
 }
 
 // Forgotten returns the warnings for a change of a semaphore or template that forgets what was spent of its budgets.

@@ -10,8 +10,7 @@ func TestASuggestedCommandCanBePastedWhateverTheName(t *testing.T) {
 	for want, warning := range map[string]string{
 		`permitd refill 'my db'`:               Emptied("my db", false),
 		`permitd template refill 'ann'\''s/*'`: Emptied("ann's/*", true),
-		`permitd resume -- '-a'\\'b'`:          StaysPaused(`-a\b`),
-		`permitd resume 'my db'`:               StaysPaused("my db"),
+		`permitd pause -- '-a'\\'b'`:           PauseReplaced(`-a\b`),
 		`permitd pause 'ann'\''s/*'`:           NoLongerPaused("ann's/*", []string{"*"}),
 	} {
 		if !strings.Contains(warning, want) {

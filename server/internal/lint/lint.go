@@ -13,6 +13,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -114,9 +115,15 @@ func (d *definition) checkShares(w *warnings) {
 	}
 }
 
-// checkSlots finds a list with the wrong separator, such as "gpu0 gpu1", which is read as one name.
+// checkSlots finds a list with the wrong separator, such as "gpu0 gpu1", or a count such as "8". Each is read as one
+// name. For 0 and 1, that is probably meant.
 func (d *definition) checkSlots(w *warnings) {
-	if len(d.Slots) == 1 && strings.ContainsAny(d.Slots[0], " ;") {
+	if len(d.Slots) != 1 {
+		return
+	}
+	if count, _ := strconv.Atoi(d.Slots[0]); count > 1 {
+		w.add(fmt.Sprintf("%q is one slot, not a count; name each slot, or give a limit instead", d.Slots[0]), "slots")
+	} else if strings.ContainsAny(d.Slots[0], " ;") {
 		w.add(fmt.Sprintf("%q is one slot; separate names with commas", d.Slots[0]), "slots")
 	}
 }
@@ -127,7 +134,7 @@ func (d *definition) checkCosts(w *warnings) {
 	costs := d.costs()
 	for i, cost := range costs {
 		later := costs[i+1:]
-		if j := slices.IndexFunc(later, func(other string) bool { return similar(cost, other) }); j >= 0 {
+		if j := slices.IndexFunc(later, func(other string) bool { return Similar(cost, other) }); j >= 0 {
 			w.add(fmt.Sprintf("%s and %s are two different costs; is one misspelt?", cost, later[j]), "budgets")
 		}
 	}
@@ -199,7 +206,7 @@ func checkShareBy(name string) string {
 			name, lower)
 	case credential.MatchString(name) && !strings.HasPrefix(name, "x-"): // The proxy hashes a header like x-api-key.
 		return fmt.Sprintf(
-			"share_by %s: the names of tenants appear in permitd get, the history and errors, so callers should send a hash or an ID, not a secret",
+			"share_by %s: the names of tenants appear in permitd get NAME, the history and errors, so callers should send a hash or an ID, not a secret",
 			name)
 	}
 	return ""
@@ -274,9 +281,9 @@ func (d *definition) hasRate(name string) bool {
 	return false
 }
 
-// similar reports whether one name looks like a typing error for the other, as Tokens, token and tokesn do for tokens.
+// Similar reports whether one name looks like a typing error for the other, as Tokens, token and tokesn do for tokens.
 // A different letter or digit does not count, because rpm and tpm, or gpt45 and gpt54, are different on purpose.
-func similar(a, b string) bool {
+func Similar(a, b string) bool {
 	a, b = strings.ToLower(a), strings.ToLower(b)
 	return a == b || swapsLetter(a, b) || lacksLetter(a, b) || lacksLetter(b, a)
 }

@@ -80,7 +80,7 @@ func checkOrder(earlier []engine.Binding, step engine.Binding) string {
 	if earlier[at].Name == step.Name {
 		return text
 	}
-	return text + "; to build on the size, make builtin:size the first step, as --add=first does"
+	return text + "; to build on the size, make builtin:size the first step"
 }
 
 // Unbound returns a warning that names the policies which a change drops, since its author may have wanted to add one.

@@ -15,12 +15,8 @@ import (
 // file has the warnings for changes that move names between definitions, or that miss some names.
 
 // Detached is the warning for a name that is declared although a template defines it.
-func Detached(name, pattern string, paused bool) string {
-	advice := "permitd delete returns it"
-	if paused {
-		advice = "deleting it would end its own pause, but " + advice
-	}
-	return fmt.Sprintf("once declared, %s no longer follows the template %s; %s", name, pattern, advice)
+func Detached(name, pattern string) string {
+	return fmt.Sprintf("once declared, %s no longer follows the template %s", name, pattern)
 }
 
 // Dropped returns a warning if a name is declared without some settings that its template has. defaults, template and
@@ -51,14 +47,12 @@ func PauseDeleted(name, fallback string) string {
 
 // StaysPaused is the warning for a name that is declared while it is paused through its template.
 func StaysPaused(name string) string {
-	return fmt.Sprintf("%s stays paused, also when its template is resumed; end that with %s",
-		name, cmdline.Format("resume", name))
+	return name + " stays paused, also when its template is resumed"
 }
 
 // BeginsPaused is the warning for a template that an import creates within the paused template wider.
 func BeginsPaused(pattern, wider string) string {
-	return fmt.Sprintf("%s begins paused, like the template %s; to end that whole freeze, run `%s`",
-		pattern, wider, cmdline.Format("resume --all", wider))
+	return fmt.Sprintf("%s begins paused, like the template %s", pattern, wider)
 }
 
 // PauseReplaced is the warning for a paused template that is replaced by a definition without a pause.
@@ -69,13 +63,12 @@ func PauseReplaced(pattern string) string {
 // FreezeNeedsTemplate is the error for pausing all names of a pattern that has no template. templates has
 // those that exist.
 func FreezeNeedsTemplate(pattern string, templates []semaphore.Template) string {
+	replaced := "the callers' --limit: see /docs/stepping-in#freezing-all-deployments"
 	if slices.ContainsFunc(templates, func(t semaphore.Template) bool { return TakesNames(pattern, t.Pattern) }) {
-		return fmt.Sprintf("there is no template %s, so nothing was paused. A new one would replace the settings "+
-			"that its names get from another template: see /docs/stepping-in#freezing-a-part-of-a-template", pattern)
+		replaced = "the settings that its names get from another template: " +
+			"see /docs/stepping-in#freezing-a-part-of-a-template"
 	}
-	return fmt.Sprintf("there is no template %s, so nothing was paused. Create it with `%s`, and pause again. "+
-		"A template replaces the callers' --limit, so write their limit in place of the 1",
-		pattern, cmdline.Format("template put", pattern, "1"))
+	return fmt.Sprintf("there is no template %s, so nothing was paused. A new one would replace %s", pattern, replaced)
 }
 
 // NoLongerPaused is the warning for a new template that takes names from paused templates.
@@ -115,25 +108,22 @@ func (n Names) String() string {
 
 // PauseMissed returns the warnings for a pause or a resume of a template that has not reached all names of its pattern.
 // within has the missed definitions that the flag --all would reach. overlapping has the templates that --all leaves
-// alone, because they also match names outside the pattern.
+// alone, because they also match names outside the pattern. A resume gets no advice, because a pause that it has missed
+// may have a reason of its own.
 func PauseMissed(pattern string, paused bool, within, overlapping Names) (warnings []string) {
-	verb, state := "resume", "still paused"
-	if paused {
-		verb, state = "pause", "still granting"
+	add := func(names Names, why, howToPause string) {
+		switch {
+		case names.String() == "":
+		case paused:
+			warnings = append(warnings, fmt.Sprintf("still granting under %s: %s%s%s", pattern, names, why, howToPause))
+		default:
+			warnings = append(warnings, fmt.Sprintf("still paused under %s: %s%s", pattern, names, why))
+		}
 	}
-	if names := within.String(); names != "" {
-		warnings = append(warnings, fmt.Sprintf("%s under %s: %s; `%s` includes them",
-			state, pattern, names, cmdline.Format(verb+" --all", pattern)))
-	}
-	const leftAlone = "%s under %s: %s; --all leaves a template alone that also matches other names, so %s"
-	if len(overlapping.Shown) > 0 {
-		names := Names{Shown: overlapping.Shown}
-		warnings = append(warnings, fmt.Sprintf(leftAlone, state, pattern, names, verb+" it yourself"))
-	}
-	if overlapping.Hidden {
-		advice := "ask somebody with more rights to " + verb + " it"
-		warnings = append(warnings, fmt.Sprintf(leftAlone, state, pattern, Names{Hidden: true}, advice))
-	}
+	const leftAlone = "; --all leaves a template alone that also matches other names"
+	add(within, "", "; `"+cmdline.Format("pause --all", pattern)+"` includes them")
+	add(Names{Shown: overlapping.Shown}, leftAlone, ", so pause it yourself")
+	add(Names{Hidden: overlapping.Hidden}, leftAlone, ", so ask somebody with more rights to pause it")
 	return warnings
 }
 

@@ -34,3 +34,18 @@ func TestAUserIsAskedToPauseOnlyTemplatesThatTheTokenMayRead(t *testing.T) {
 		}
 	}
 }
+
+// A pause that a resume has missed may have a reason of its own, such as a broken schema.
+func TestAResumeNamesWhatIsStillPausedAndAdvisesNothing(t *testing.T) {
+	t.Parallel()
+	want := []string{
+		"still paused under eu/*: eu/db",
+		"still paused under eu/*: the template */db; --all leaves a template alone that also matches other names",
+	}
+
+	got := PauseMissed("eu/*", false, Names{Shown: []string{"eu/db"}}, Names{Shown: []string{"the template */db"}})
+
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("warnings (-want +got):\n%s", diff)
+	}
+}

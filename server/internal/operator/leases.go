@@ -241,7 +241,7 @@ func (op *Handlers) PromoteWaiter(w http.ResponseWriter, r *http.Request, who *a
 	lease, granted, err := op.engine.Promote(op.ctx, name, r.PathValue("id"), who.MayEnd)
 	if errors.Is(err, rules.ErrTooManyWaiters) {
 		p := op.presenter.ProblemOf(err)
-		p.Detail = err.Error() // It lacks the usual advice, since max_waiters does not limit promotions.
+		p.Detail = err.Error() // It lacks the usual advice, since `permitd why` does not explain this limit.
 		return p
 	}
 	if err != nil {

@@ -44,7 +44,8 @@ func (r *reader) offerRemoval(f *finding, text, name string) {
 // Nothing is offered for the own budget of requests without a tenant. Their share is "", and permitd refill refuses
 // --share "" because that usually comes from an unset variable.
 func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
-	refill := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share, Text: "To refill it early"}
+	refill := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share}
+	refill.Text = "To refill it early, and forget what was spent"
 	budgets := f.sem.Definition.LimitsOrNone().Budgets
 	verb, topUp := "refill", "topup"
 	switch {
@@ -118,6 +119,17 @@ func (r *reader) offerStop(f *finding, holder string, l *engine.LeaseInfo) {
 // mayRevoke repeats the server's rule: revoking a lease without a TTL needs a token for all of the lease's semaphores.
 func (r *reader) mayRevoke(l *engine.LeaseInfo) bool {
 	return l.TTL != engine.Never || r.asker.MayEnd(&l.Lease) == nil
+}
+
+// offerRoom offers the commands that make room for weight permits at f's semaphore, whose holders have the leases.
+func (r *reader) offerRoom(f *finding, leases []*engine.LeaseInfo, weight int) {
+	d, st := &f.sem.Definition, &f.sem.Status
+	untaken := d.Limit - st.InUse - st.Cooling
+	idleButDisabled := d.Limit - d.EnabledSlots() - st.DisabledTaken
+	r.offerStops(f, leases, weight-(untaken-idleButDisabled))
+	if untaken >= weight {
+		r.offerEnabling(f)
+	}
 }
 
 // offerStops offers to stop holders that together free the permits which f's request lacks. If there are none, it says

@@ -166,7 +166,7 @@ func (r *reader) explainPaused(f *finding) {
 		resume := Action{
 			Kind:      "resume",
 			Semaphore: f.Semaphore,
-			Text:      "To resume " + f.Semaphore,
+			Text:      "To resume " + f.Semaphore + " for all callers, even during a freeze",
 			Command:   cmdline.Format("resume", f.Semaphore),
 		}
 		r.offer(f, resume, true /* allowed */)
@@ -249,23 +249,15 @@ func (r *reader) explainBudget(f *finding) {
 }
 
 func (r *reader) explainPermits(f *finding) {
-	d, st := &f.sem.Definition, &f.sem.Status
-	weight := f.Permits[f.Semaphore]
 	leases := r.collectHolders(f, anyLease)
 	f.sayFull()
 	r.explainUncollected(f, leases)
-	f.blockingLease = r.waitingHolder(f, leases, d.EnabledSlots())
+	f.blockingLease = r.waitingHolder(f, leases, f.sem.Definition.EnabledSlots())
 	if f.blockingLease != nil {
 		r.setNextWaiter(f, r.nestedIn(f.blockingLease))
 		return
 	}
-	untaken := d.Limit - st.InUse - st.Cooling
-	idleButDisabled := d.Limit - d.EnabledSlots() - st.DisabledTaken
-	lacking := weight - (untaken - idleButDisabled)
-	r.offerStops(f, leases, lacking)
-	if untaken >= weight {
-		r.offerEnabling(f)
-	}
+	r.offerRoom(f, leases, f.Permits[f.Semaphore])
 	if f.waiter.ReservedFor != "" {
 		r.explainReserved(f)
 	}

@@ -106,13 +106,16 @@ func (r *reader) describeHeld(text string) string {
 // forecast says what would happen to a new request at a semaphore for which nobody waits. An empty queue does not mean
 // that all is well, since callers of a rate limit are often refused instead of waiting.
 func (r *reader) forecast(sem *engine.Semaphore) string {
-	f := &finding{sem: sem, Step: Step{Semaphore: sem.Name}}
+	f := &finding{sem: sem, waiter: &waiter{}, Step: Step{Semaphore: sem.Name}}
 	d, st := &sem.Definition, &sem.Status
-	f.sayPause()
+	r.explainPaused(f)
+	f.sayActions()
 	if st.Available == 0 && d.EnabledSlots() > 0 && !d.ObserveOnly {
 		leases := r.collectHolders(f, anyLease)
 		f.sayFull()
 		r.explainUncollected(f, leases)
+		r.offerRoom(f, leases, 1)
+		f.sayActions()
 	}
 	if st.Resting > 0 {
 		f.sayResting()
@@ -135,6 +138,10 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	default:
 		outcome = "A new one for 1 permit would be granted now."
 	}
+	if st.Available > 0 && d.Limit < semaphore.LimitMax && !d.ObserveOnly { // A larger request may have been refused.
+		r.collectHolders(f, anyLease)
+		f.sayFull()
+	}
 	steps, _ := policies.Steps(d.Policy)
 	turn := "first"
 	for _, step := range steps {
@@ -146,9 +153,7 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	}
 	for _, b := range st.Detail.Budgets {
 		f.say("The budget %s %s.", b.Name, refillText(b))
-		// Throttled names the budget that has lately refused a request, but a tenant's budget may have the same name.
-		throttles := b.Name == st.Throttled && b.Refill > 0 && !f.hasShareBudgets()
-		if isSpent(b) || throttles {
+		if isShort(st, b) {
 			r.sayRefill(f, b.Name, "", false /* own */)
 		}
 	}
@@ -164,12 +169,27 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 
 func isSpent(b semaphore.BudgetStatus) bool { return b.Balance < 1 }
 
-// sayRefill is offerRefill for a forecast, which has only sentences.
-func (r *reader) sayRefill(f *finding, budget, share string, own bool) {
-	if f.sem.Definition.ObserveOnly {
-		return
+// isShort reports whether b is spent, or too low for a request that was lately refused. The status has only the name of
+// the budget that refused, which tenants' budgets may share. Of those, only the lowest is sure to be too low.
+func isShort(st *semaphore.Status, b semaphore.BudgetStatus) bool {
+	isLower := func(other semaphore.BudgetStatus) bool { return other.Name == b.Name && other.Balance < b.Balance }
+	hasLower := func(sh semaphore.ShareStatus) bool {
+		return sh.Budgets != nil && slices.ContainsFunc(sh.Budgets.Budgets, isLower)
 	}
-	r.offerRefill(f, budget, share, own)
+	isLowest := !slices.ContainsFunc(st.Detail.Budgets, isLower) && !slices.ContainsFunc(st.Detail.Shares, hasLower)
+	return isSpent(b) || b.Name == st.Throttled && b.Refill > 0 && isLowest
+}
+
+// sayRefill is offerRefill for a forecast.
+func (r *reader) sayRefill(f *finding, budget, share string, own bool) {
+	if !f.sem.Definition.ObserveOnly {
+		r.offerRefill(f, budget, share, own)
+		f.sayActions()
+	}
+}
+
+// sayActions turns the actions that were offered into sentences, because a forecast has only those.
+func (f *finding) sayActions() {
 	for _, a := range f.actions {
 		f.say("%s, run `%s`.", a.Text, a.Command)
 	}
@@ -180,8 +200,8 @@ func (r *reader) sayRefill(f *finding, budget, share string, own bool) {
 // request. The tenants with the least left come first.
 func (r *reader) sayShares(f *finding) {
 	type shortage struct {
-		left                int64
-		text, share, budget string
+		budget      semaphore.BudgetStatus
+		text, share string
 	}
 	var found []shortage
 	for _, sh := range f.sem.Status.Detail.Shares {
@@ -191,15 +211,15 @@ func (r *reader) sayShares(f *finding) {
 		for _, b := range cmp.Or(sh.Budgets, &semaphore.Report{}).Budgets {
 			if isSpent(b) || (b.Name == f.sem.Status.Throttled && b.Refill > 0) {
 				text := fmt.Sprintf("%s has its own budget %s, which %s.", f.shareName(sh.Name), b.Name, refillText(b))
-				found = append(found, shortage{left: b.Balance, text: text, share: sh.Name, budget: b.Name})
+				found = append(found, shortage{budget: b, text: text, share: sh.Name})
 			}
 		}
 	}
-	slices.SortStableFunc(found, func(a, b shortage) int { return cmp.Compare(a.left, b.left) })
+	slices.SortStableFunc(found, func(a, b shortage) int { return cmp.Compare(a.budget.Balance, b.budget.Balance) })
 	for _, s := range found[:min(len(found), sharesMax)] {
 		f.say("%s", s.text)
-		if s.budget != "" && s.left < 1 {
-			r.sayRefill(f, s.budget, s.share, true /* own */)
+		if s.budget.Name != "" && isShort(&f.sem.Status, s.budget) {
+			r.sayRefill(f, s.budget.Name, s.share, true /* own */)
 		}
 	}
 	if len(found) > sharesMax {

@@ -63,7 +63,7 @@ func NewBalances() *cobra.Command {
 					return nil
 				case len(list) == 0:
 					cli.PrintNotice(cmd.ErrOrStderr(),
-						"no tenant of %s has spent of a budget of its own; permitd get shows the common budgets",
+						"no tenant of %s has spent of a budget of its own; permitd get NAME shows the common budgets",
 						args[0])
 					return nil
 				case len(list) > balancesShown && !all && cli.IsTerminal(cmd.OutOrStdout()):

@@ -45,7 +45,7 @@ func NewCreate() *cobra.Command {
 			// "read".
 			templates, _ := cli.Collect(c.Templates(ctx))
 			if t := declare.TemplateFor(templates, args[0]); t != nil {
-				cli.Warn(cmd, "%s", lint.Detached(args[0], t.Pattern, s.Definition.Paused))
+				cli.Warn(cmd, "%s", lint.Detached(args[0], t.Pattern))
 			}
 			return printSemaphore(r, cmd, s)
 		})

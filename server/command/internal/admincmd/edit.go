@@ -165,7 +165,7 @@ func applyPatch(
 		cli.Warn(cmd, "%s is one name; %[1]s* is the template", name)
 	}
 	if after.Declared && before.Status.Template != "" {
-		cli.Warn(cmd, "%s", lint.Detached(name, before.Status.Template, after.Definition.Paused))
+		cli.Warn(cmd, "%s", lint.Detached(name, before.Status.Template))
 	} else if after.Declared && readErr == nil && !before.Declared {
 		cli.Warn(cmd, "%s is declared now, so import --prune removes it unless the file has it", name)
 	}

@@ -79,7 +79,7 @@ func setAllPaused(r *cli.Remote, cmd *cobra.Command, pattern string, paused bool
 		}
 		if paused {
 			thaw := cmdline.Format("resume --all", pattern)
-			cli.PrintNotice(cmd.ErrOrStderr(), "to thaw, run: %s", thaw)
+			cli.PrintNotice(cmd.ErrOrStderr(), "to end all pauses under it, also earlier ones, run: %s", thaw)
 			cli.RemindOfURL(cmd, thaw)
 		}
 		warnAll(cmd, result.Warnings)

@@ -75,7 +75,7 @@ func NewRefill() *cobra.Command {
 			before, err := c.Semaphore(ctx, name)
 			if err == nil && which.Share != "" && lacksShare(&before.Status, which.Share) &&
 				!hasSpent(ctx, c, name, which.Share) {
-				cli.Warn(cmd, "the tenant %q has no balance on record; permitd get lists those that do", which.Share)
+				cli.Warn(cmd, "the tenant %q has no balance on record; permitd get NAME lists those that do", which.Share)
 			}
 			s, err := c.Refill(ctx, name, which)
 			if err != nil {

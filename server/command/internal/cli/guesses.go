@@ -115,11 +115,18 @@ var guessedVerbs = []struct{ verbs, commands string }{
 	{"keygen", "token new"},
 }
 
+const howToRemovePolicy = "permitd policy bind NAME POLICY --remove stops enforcing one policy, " +
+	"and permitd policy rm POLICY deletes an unused one"
+
 // guessedTasks has advice for the tasks that have no command of their own. A row without nouns needs only its verb.
 var guessedTasks = []struct{ nouns, verbs, advice string }{
 	{policyNouns, "rollback revert undo", "use permitd policy put POLICY --version SHA256" +
 		" with an earlier version from permitd policy versions POLICY"},
-	{policyNouns, "unbind detach unset disable", "to stop enforcing a policy, use permitd policy bind NAME --none"},
+	{policyNouns, "unbind detach unset disable remove", howToRemovePolicy},
+	{"", "unbind", howToRemovePolicy},
+	{policyNouns, "add append", "permitd policy bind NAME POLICY --add adds a policy to those of a semaphore, " +
+		"and permitd policy put POLICY FILE uploads one"},
+	{"", "migrate", "to move the data to another store, see /docs/moving"},
 	{
 		tokenNouns, readVerbs + removeVerbs + "revoke rotate",
 		"tokens are entries of the server's tokens file; see /docs/security#the-tokens-file",

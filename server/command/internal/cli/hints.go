@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -19,6 +20,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -112,36 +114,58 @@ func connectionFailure(err error) string {
 // lookUpTimeout bounds a read that only improves the advice of an error.
 const lookUpTimeout = 2 * time.Second
 
-// ExplainUnknownName rewords the error unknown_semaphore of a request for permits, in place. It advises creating the
-// semaphore. But if Backup is unknown and backup exists, that would let two jobs run under two locks. So then it asks
-// whether backup was meant.
-func ExplainUnknownName(
-	ctx context.Context, cmd *cobra.Command, c *client.Client, request *client.Request, err error,
-) {
+// ExplainUnknownName rewords the error unknown_semaphore of a request for permits, in place. The likely spelling comes
+// first, because creating a mistyped name would let two jobs run under two locks.
+func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Client, err error) {
 	p, ok := errors.AsType[*client.Problem](err)
 	if !ok || p.Kind != "unknown_semaphore" {
 		return
 	}
-	advice := creationHint(cmd, p.Semaphore, request)
-	if lower := strings.ToLower(p.Semaphore); lower != p.Semaphore {
-		ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
-		defer cancel()
-		if _, err := c.Semaphore(ctx, lower); err == nil {
-			advice = "did you mean " + lower + "? Names are case-sensitive"
-		}
+	p.Detail = "there is no semaphore " + p.Semaphore
+	if meant := likelySpelling(ctx, c, p.Semaphore, cmd.Flags().Args()); meant != "" {
+		p.Detail += "\ndid you mean " + meant + "?"
 	}
-	p.Detail = "there is no semaphore " + p.Semaphore + "\n" + advice
+	needs := "--limit, its number of permits"
+	if cmd.Name() == "consume" { // A limit alone would let every call pass.
+		needs = "a rate, see /docs/rates"
+	}
+	p.Detail += "\npermitd ls lists the semaphores; a new name needs " + needs
 }
 
-// creationHint returns advice on how to create the semaphore name, large enough for the request.
-func creationHint(cmd *cobra.Command, name string, request *client.Request) string {
-	limit := strconv.Itoa(max(1, cmp.Or(request.Also[name], request.Permits)))
-	switch {
-	case cmd.Name() == "consume":
-		create := fmt.Sprintf("create --rate %d/s", max(10, request.Cost["requests"]))
-		return "declare it with a rate, such as: " + cmdline.Format(create, name)
-	case cmd.Flags().Changed("limit"), len(request.Also) > 0: // --limit would apply to the other names too.
-		return "declare it first: " + cmdline.Format("create", name, limit)
+var (
+	listSeparator = regexp.MustCompile(` *[,;] *`)
+	nameWithCount = regexp.MustCompile(`^(.+)[:* ](\d+)$`)
+	punctuation   = regexp.MustCompile(`[\pP\s]`)
+)
+
+// likelySpelling returns what an unknown name among a command's args may stand for, or "".
+func likelySpelling(ctx context.Context, c *client.Client, name string, args []string) string {
+	_, numberErr := strconv.Atoi(name)
+	args = append([]string{"NAME"}, args...) // A number is meant for the argument before it, if there is one.
+	switch at := slices.Index(args, name); {
+	case listSeparator.MatchString(name):
+		return strings.TrimSpace(listSeparator.ReplaceAllString(name, " "))
+	case nameWithCount.MatchString(name):
+		return nameWithCount.ReplaceAllString(name, "$1=$2")
+	case numberErr == nil && at > 0:
+		return args[at-1] + "=" + name
 	}
-	return "pass --limit " + limit + ", or declare it first: " + cmdline.Format("create", name, limit)
+	ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
+	defer cancel()
+	// No list has the unused names of a template.
+	if s, err := c.Semaphore(ctx, strings.ToLower(name)); err == nil && s.Name != name {
+		return cmdline.Quote(s.Name)
+	}
+	bare := func(name string) string { return punctuation.ReplaceAllString(name, "") }
+	searched := 0
+	for s, err := range c.BriefSemaphores(ctx, "") {
+		if err == nil && s.Name != name && lint.Similar(bare(name), bare(s.Name)) {
+			return cmdline.Quote(s.Name)
+		}
+		searched++
+		if searched == lint.SearchMax {
+			break
+		}
+	}
+	return ""
 }

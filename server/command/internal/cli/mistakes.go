@@ -136,12 +136,16 @@ func suggest(parent *cobra.Command, paths []string) string {
 
 func useLine(cmd *cobra.Command) string { return strings.TrimSuffix(cmd.UseLine(), " [flags]") }
 
-// usage returns the usage line of a command, and says where to find the ID if the command takes one.
+// usage returns the usage line of a command, and what people most often need to know beside it.
 func usage(cmd *cobra.Command) string {
 	line := "usage: " + useLine(cmd)
 	switch {
 	case cmd.Name() == "promote":
-		return line + "\npermitd line lists the ID of each waiter"
+		return line + "\npermitd line NAME lists the ID of each waiter"
+	case cmd.Name() == "renew":
+		return line + "\nto renew for another time, pass --ttl"
+	case cmd.Use == "rm POLICY":
+		return line + "\n" + howToRemovePolicy
 	case strings.HasSuffix(cmd.Use, " ID"):
 		return line + "\npermitd ps lists the ID of each lease"
 	}
@@ -159,6 +163,8 @@ func similarFlags(cmd *cobra.Command, name string) []string {
 	switch {
 	case hasWord("nonblock nb no-wait nowait", name) && cmd.Flag("wait") != nil:
 		return []string{"wait 0"}
+	case hasWord("poll async", name) && cmd.Flag("stay") != nil:
+		return []string{"stay"}
 	case len(name) <= 2: // So short a name would resemble too many flags.
 		return nil
 	}

@@ -113,7 +113,7 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	all := lint.Definition(e.name, e.section == sectionTemplates, d)
 	add := func(text string, field ...string) { all = append(all, lint.Warning{Field: field, Text: text}) }
 	if e.formerTemplate != "" {
-		add(lint.Detached(e.name, e.formerTemplate, e.merged.Paused))
+		add(lint.Detached(e.name, e.formerTemplate))
 		for _, text := range lint.Dropped(e.name, defaults(), e.replaces[0], canonical(e.merged)) {
 			add(text)
 		}

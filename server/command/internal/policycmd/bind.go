@@ -21,6 +21,12 @@ import (
 // definition has two fields for bindings. The decisions of "policy" are enforced, and those of "shadow" are only
 // compared with them. A binding runs its policy's active version, unless --version pins it to a particular one.
 
+// missingPolicy has the error for a wrong POLICY argument, by field. --none would drop a whole list of policies.
+var missingPolicy = map[string]string{
+	"policy": "give a POLICY; with --remove it is unbound",
+	"shadow": "give a POLICY, or --none to remove the shadow",
+}
+
 // newPolicyBind makes "policy bind" or "policy shadow". field is the JSON field of the definition that it sets.
 func newPolicyBind(use, field, short string) *cobra.Command {
 	r := &cli.Remote{}
@@ -39,7 +45,7 @@ func newPolicyBind(use, field, short string) *cobra.Command {
 			hasPolicy := len(args) == 2
 			bothOrNeither := hasPolicy == none
 			if bothOrNeither || (hasPolicy && args[1] == "") { // An unset shell variable gives an empty POLICY.
-				return errors.New("give a POLICY, or --none to unbind")
+				return errors.New(missingPolicy[field])
 			}
 			var err error
 			if b.Config, err = readConfig(b.Config, configFile); err != nil {

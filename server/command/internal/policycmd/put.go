@@ -157,8 +157,7 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, act
 	case len(p.UsedBy) > 0:
 		cli.Warn(cmd, "this changes no decision, because the policy is only a shadow")
 	default:
-		cli.Warn(cmd, "this changes no decision until you bind the policy. A bind replaces the present policy: %s",
-			cmdline.Format("policy bind", "NAME", p.Name))
+		cli.Warn(cmd, "this changes no decision until you bind the policy")
 	}
 }
 

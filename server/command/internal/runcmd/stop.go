@@ -212,7 +212,7 @@ func (r *runOptions) reportLoss(
 		cli.PrintNotice(stderr, "%v; %s", cause, action)
 	case lease.Expiring():
 		cli.PrintNotice(stderr, "the lease could not be renewed and ends in %s; %s; "+
-			"it reached hold_max, and `permitd edit --hold-max` allows longer", parse.FormatAge(left), action)
+			"it reached the semaphore's hold_max", parse.FormatAge(left), action)
 	case suspended:
 		cli.PrintNotice(stderr, "the lease could not be renewed while permitd run was suspended; %s", action)
 	case cause != nil && sinceRenewal < ttlOf(lease)/2:

@@ -1,0 +1,63 @@
+package compat
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/internal/launch"
+	"github.com/permitd/permitd/deploy/internal/released"
+)
+
+// proxyRefusals has a semaphore for each way to be refused. In the commands of setup, NAME stands for that semaphore.
+// The proxy asks for so many permits. detail is the beginning of what its caller reads.
+var proxyRefusals = []struct {
+	name, setup, permits string
+	status               int
+	detail               string
+}{
+	{"full", "create NAME 1; acquire NAME --ttl 1h", "1", 429, "1 of 1 permits of full are in use, 0 requests wait"},
+	{"paused", "create NAME 1; pause NAME", "1", 429, "0 of 1 permits of paused are in use, 0 requests wait; the semaphore is paused"},
+	{"disabled", "create NAME --slots a --disabled-slots a", "1", 429, "0 of 1 permits of disabled are in use"},
+	{"spent", "create NAME --rate 1/300d; consume NAME", "1", 429, `spent has too little left in its budget "requests"; try again in`},
+	{"heavy", "create NAME 1", "2", 422, "heavy has the limit 1, and the request takes 2 permits"},
+	{"rate", "create NAME --rate 1/s; policy bind NAME builtin:weights --config attribute\ttier\n*\t2", "1000000", 422, "rate cannot grant 2000000 permits to one request"},
+	{"denied", "create NAME 1; policy bind NAME builtin:weights --config attribute\ttier\n*\t0", "1", 403, `the policy "builtin:weights" denies it`},
+}
+
+// A proxy shows permitd's refusals to end users, without the last clause if that has a command. The proxy of 0.16 must
+// give the same answers in front of today's server as in front of its own, and so must today's proxy.
+func TestAProxyShowsEndUsersNoCommandAndTheSameStatuses(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	old := must(released.V16.Program())
+	upstream := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(upstream.Close)
+	for name, programs := range map[string]struct{ proxy, server string }{
+		"0.16 alone":   {old, old},
+		"an old proxy": {old, current},
+		"today":        {current, current},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			url := start(t, programs.server, "--data=:memory:").url
+			for _, c := range proxyRefusals {
+				for line := range strings.SplitSeq(strings.ReplaceAll(c.setup, "NAME", c.name), "; ") {
+					run(t, 0, programs.server, append(strings.Split(line, " "), "--url", url)...)
+				}
+				process := launch.Start(t, exec.Command(programs.proxy, "proxy", c.name+"="+c.permits, "--wait", "0",
+					"--listen", "127.0.0.1:0", "--upstream", upstream.URL, "--url", url))
+				proxy := &server{t: t, url: process.AwaitLog(`proxy on (http://[\d.:]+)`)}
+
+				detail := proxy.expect(c.status, "GET /", "").text("detail")
+
+				if !strings.HasPrefix(detail, c.detail) || strings.Contains(detail, "permitd") {
+					t.Errorf("%s: got %q, want %q at its beginning, and no command", c.name, detail, c.detail)
+				}
+				process.Kill()
+			}
+		})
+	}
+}
