@@ -71,6 +71,8 @@ func randomScript(random *rand.Rand, number int) script {
 		s.action, s.n = "set", semaphore.WeightMax+int64(number/40%2)
 	case 4:
 		s.cost["c"] = -1
+	case 5:
+		s.cost["c"] = 1<<53 + int64(number/40%2)
 	}
 	return s
 }
@@ -187,7 +189,7 @@ func (m *listModel) apply(q *modelRequest, p progress, step engine.Binding) prog
 	case s.action == "deny":
 		p.refusal = "denied_by_policy"
 		p.reason = s.reason
-	case p.weight > 10_000 || s.cost["c"] < 0:
+	case p.weight > 10_000 || s.cost["c"] < 0 || s.cost["c"] > 1<<53:
 		p.refusal = "policy_failed"
 	case p.weight > int64(d.Limit) && !d.ObserveOnly:
 		p.refusal = "weight_exceeds_limit"

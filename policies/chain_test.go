@@ -1,15 +1,11 @@
 package policies
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
@@ -34,78 +30,6 @@ func chainOf(t testing.TB, names ...string) engine.Binding {
 // timesPolicy returns a policy that multiplies the weight so far.
 func timesPolicy(factor int64) []byte {
 	return policyOf(func(*Builder) [][]byte { return [][]byte{Local(0), Const64(factor), Mul64} })
-}
-
-// The twin of a list is a caller who asks each policy alone, and passes on what it got. Both get random lists.
-func TestAListDecidesLikeItsPoliciesOneAfterAnother(t *testing.T) {
-	t.Parallel()
-	h, _ := newHost(t, Config{Engine: Interpreter})
-	modules := map[string][]byte{
-		"double": timesPolicy(2), "three": constantPolicy(3), "none": constantPolicy(answerNone),
-		"soon": policyWithEffects(answerNone, 5, 20_000), "late": policyWithEffects(1, -7, 10_000),
-		"no": constantPolicy(answerDeny), "estimate": guest(t, "c", "estimate"),
-	}
-	choices := []engine.Binding{
-		{Name: "builtin:size", Config: "bytes 1000"},
-		{Name: "builtin:size", Config: "bytes 4 tokens"},
-		{Name: "builtin:size", Config: "faulty", OnFault: OnFaultAllow},
-		{Name: "builtin:weights", Config: "faulty"},
-	}
-	for _, name := range slices.Sorted(maps.Keys(modules)) {
-		mustPut(t, h, name, modules[name])
-		choices = append(choices, engine.Binding{Name: name})
-	}
-	describe := func(a engine.Acquire) string {
-		want := a.Wants[0]
-		return fmt.Sprintf("weight %d, cost %v, priority %d, ttl %v, %+v",
-			cmp.Or(want.Weight, want.Permits), a.Cost, a.Priority, a.TTL, want.Note)
-	}
-	askOneByOne := func(steps []engine.Binding, s engine.Semaphore, a engine.Acquire) (want string) {
-		for _, step := range steps {
-			s.Definition.Policy = step
-			earlier := a.Wants[0].Note
-			var err error
-			if a, err = h.Weigh(a, []engine.Semaphore{s}); err != nil {
-				return err.Error()
-			}
-			w := a.Wants[0]
-			weight := cmp.Or(w.Weight, w.Permits)
-			if weight > s.Definition.Limit && !s.Definition.ObserveOnly {
-				return fmt.Sprintf("the policy %s made %d of the 2 that you asked for", step.Name, weight)
-			}
-			w.Note.Reason = cmp.Or(w.Note.Reason, earlier.Reason)
-			w.Note.Fault = cmp.Or(earlier.Fault, w.Note.Fault)
-			a.Wants = []engine.Want{{Semaphore: "db", Permits: weight, Note: w.Note}}
-		}
-		return describe(a)
-	}
-	random := rand.New(rand.NewPCG(1, 2))
-	for range 1000 {
-		steps := make([]engine.Binding, 2+random.IntN(StepsMax-1))
-		for i := range steps {
-			steps[i] = choices[random.IntN(len(choices))]
-			steps[i].Timeout = generousTimeout
-		}
-		s := semaphoreWith("", "")
-		s.Definition.ObserveOnly = random.IntN(3) == 0
-		var err error
-		s.Definition.Policy, err = Chain(steps...)
-		testenv.NoError(t, err)
-		request := engine.Acquire{
-			Wants: []engine.Want{{Semaphore: "db", Permits: 2}}, Priority: 1, TTL: time.Minute,
-			Attributes: map[string]string{"bytes": fmt.Sprint(random.IntN(12_000))},
-		}
-
-		weighed, err := h.Weigh(request, []engine.Semaphore{s})
-
-		got := describe(weighed)
-		if err != nil {
-			got = err.Error()
-		}
-		if want := askOneByOne(steps, s, request); !strings.Contains(got, want) {
-			t.Fatalf("%s\n got %s\nwant %s", s.Definition.Policy.Config, got, want)
-		}
-	}
 }
 
 // The list makes 2 of 1 permit, and then 6. The last one ends at its first step.
