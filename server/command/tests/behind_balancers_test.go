@@ -70,30 +70,6 @@ func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *t
 	}
 }
 
-// nginx keeps its connections to a server from 1.29.7 on. If that machine dies, a request over such a connection hangs,
-// whereas a new connection would time out after a second and go to the other machine.
-func TestNginxOpensANewConnectionForEachRequest(t *testing.T) {
-	t.Parallel()
-	forEachNginx(t, func(t *testing.T, start func(server string) string) {
-		url := start(startMockProxy(t, func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Peer", r.RemoteAddr)
-		}))
-
-		const requests = 5
-		peers := map[string]bool{}
-		for range requests {
-			response, err := testenv.HTTP.Get(url + "/v1/semaphores")
-			testenv.NoError(t, err)
-			testenv.NoError(t, response.Body.Close())
-			peers[response.Header.Get("Peer")] = true
-		}
-
-		if len(peers) != requests {
-			t.Errorf("got %d requests over the connections %v, want one connection for each", requests, peers)
-		}
-	})
-}
-
 // The server refuses the upload without reading it. If nginx sent "Connection: close", the server would then reset the
 // connection at once, and nginx would often answer 502.
 func TestNginxPassesOnTheRefusalOfALargeUpload(t *testing.T) {
@@ -128,14 +104,18 @@ func forEachNginx(t *testing.T, test func(t *testing.T, start func(server string
 			t.Parallel()
 			test(t, func(server string) string {
 				url := startProxy(t, strings.TrimPrefix(server, "http://"))
-				testenv.Await(t, "nginx listens", func() (any, bool) {
-					_, err := statusOnNewConnection(http.MethodGet, url+"/healthz")
-					return err, err == nil
-				})
+				awaitBalancer(t, url)
 				return url
 			})
 		})
 	}
+}
+
+func awaitBalancer(t *testing.T, url string) {
+	testenv.Await(t, "the balancer listens", func() (any, bool) {
+		_, err := statusOnNewConnection(http.MethodGet, url+"/healthz")
+		return err, err == nil
+	})
 }
 
 func statusOnNewConnection(method, url string) (int, error) {

@@ -123,9 +123,13 @@ func startShippedHAProxy(t *testing.T, server string) string {
 }
 
 func startNginxOfTheManual(t *testing.T, server string) string {
+	return startNginx(t, nginxSiteOfTheManual(t), server) + "/permitd"
+}
+
+func nginxSiteOfTheManual(t *testing.T) string {
 	_, example, _ := strings.Cut(readFile(t, manualDir+"operating.md"), "```nginx\n")
 	example, _, _ = strings.Cut(example, "```")
-	return startNginx(t, "server { listen 80;\n"+example+"}", server) + "/permitd"
+	return "server { listen 80;\n" + example + "}"
 }
 
 // startApacheMock acts as Apache 2.4 does with the manual's settings and mod_deflate. It notices that a caller has left
