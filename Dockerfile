@@ -9,9 +9,12 @@ RUN CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH go build -trimpath \
 	-ldflags="-s -w ${VERSION:+-X github.com/permitd/permitd/server/command.Version=$VERSION}" -o /out/permitd .
 RUN mkdir -p /out/data /out/licenses && cp LICENSE /out/licenses/ && \
 	CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH sh deploy/notices.sh >/out/licenses/THIRD_PARTY_NOTICES.txt
+# Go's own time zone rules are older than Debian's. A copy of Debian's zone files would lack old names such as Canada/Pacific.
+RUN /usr/sbin/zic -b fat -d /out/zoneinfo /usr/share/zoneinfo/tzdata.zi
 
 FROM scratch
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build /out/zoneinfo /usr/share/zoneinfo
 COPY --from=build /out/permitd /permitd
 COPY --from=build /out/licenses /licenses
 COPY --from=build --chown=65532:65532 /out/data /data

@@ -139,6 +139,7 @@ jobs:
       - run: timeout 60 sh -c 'until docker ps --filter health=healthy | grep -q permitd; do sleep 1; done'
       - run: docker exec permitd /permitd acquire exports --limit 1 --ttl 1h --url http://127.0.0.1:8000
       - run: docker cp permitd:/licenses/THIRD_PARTY_NOTICES.txt - | grep -a wazero
+      - run: docker cp permitd:/usr/share/zoneinfo/Canada/Pacific - | grep -ac TZif
 
   # CONTRIBUTING.md says what a maintainer must set up.
   release:

@@ -42,6 +42,7 @@ func TestTheClusterOfComposeYAML(t *testing.T) {
 	for _, name := range []string{"permitd1", "permitd2"} {
 		await(t, "http://"+c.addresses[name]+":7707/readyz")
 	}
+	t.Run("zones", c.testZones)
 	t.Run("proxies", c.testProxies)
 	t.Run("metrics", c.testMetrics)
 	t.Run("failures", c.testFailures)
@@ -92,6 +93,40 @@ func (c *cluster) permitd(t *testing.T, url string, args ...string) string {
 		t.Fatalf("permitd %s: %v", strings.Join(args, " "), err)
 	}
 	return strings.TrimSpace(string(said))
+}
+
+// testZones checks that the image has this machine's time zone rules, at the path where Go looks before it takes its
+// own, older rules. Canada/Pacific is an old name of America/Vancouver, for which Debian 13 installs no file.
+func (c *cluster) testZones(t *testing.T) {
+	const path = "/usr/share/zoneinfo"
+	dir, ok := c.image.files[path]
+	if !ok {
+		t.Fatalf("the image has the files %v, want %s too", c.image.files, path)
+	}
+	load := func(dir, name string) *time.Location {
+		data, err := os.ReadFile(filepath.Join(dir, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		zone, err := time.LoadLocationFromTZData(name, data)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return zone
+	}
+	for name, sameAs := range map[string]string{
+		"America/Vancouver": "America/Vancouver",
+		"Canada/Pacific":    "America/Vancouver",
+		"Africa/Casablanca": "Africa/Casablanca",
+	} {
+		inImage, onMachine := load(dir, name), load(path, sameAs)
+		for day := range 2 * 365 {
+			at := time.Now().AddDate(0, 0, day)
+			if got, want := at.In(inImage).Format(time.RFC3339), at.In(onMachine).Format(time.RFC3339); got != want {
+				t.Fatalf("%s: the image has %s, want %s", name, got, want)
+			}
+		}
+	}
 }
 
 // testProxies asks through nginx and HAProxy, configured as their files say, but for the addresses.

@@ -16,7 +16,11 @@ import (
 )
 
 // image is what the last stage of a Dockerfile says.
-type image struct{ env map[string]string }
+type image struct {
+	env map[string]string
+	// files has, for each destination of a COPY, the local path of its source.
+	files map[string]string
+}
 
 // build runs the commands of a Dockerfile's first stage in its directory, with dir instead of /out. What BuildKit's linter finds is an error.
 // It leaves out the two settings with which Go would compile every package anew, although its cache has them from the tests.
@@ -49,12 +53,15 @@ func build(ctx context.Context, dockerfile, dir string, log io.Writer) (*image, 
 			}
 		}
 	}
-	last := &image{env: map[string]string{}}
+	last := &image{env: map[string]string{}, files: map[string]string{}}
 	for _, c := range stages[len(stages)-1].Commands {
-		if env, ok := c.(*instructions.EnvCommand); ok {
-			for _, pair := range env.Env {
+		switch c := c.(type) {
+		case *instructions.EnvCommand:
+			for _, pair := range c.Env {
 				last.env[pair.Key] = pair.Value
 			}
+		case *instructions.CopyCommand:
+			last.files[c.DestPath] = local.Replace(c.SourcePaths[0])
 		}
 	}
 	return last, nil
