@@ -27,7 +27,9 @@ func (b *bench) absentPollers() {
 			b.Fatalf("bench: a poll got %v, want no permit", err)
 		}
 	})
-	b.atMost(30, float64(b.resident(crowded)-before)/(1<<20), "MiB")
+	// The server counts 1.6 KB for a poller, and lets its heap grow by 60% between collections, which makes 25 MiB. The
+	// rest is for the callers' connections, and for code that runs for the first time.
+	b.atMost(33, float64(b.resident(crowded)-before)/(1<<20), "MiB")
 
 	with, without := b.alternate(b.goDriver(crowded), b.goDriver(plain))
 	b.atLeast(0.9, with.rate()/without.rate(), "x for another semaphore")

@@ -185,7 +185,7 @@ func (b *bench) balanceMemory() {
 			changes, _ := r.Take()
 			keep(changes)
 		}
-		b.atMost(400, (liveHeap()-before)/count, unit)
+		b.atMost(420, (liveHeap()-before)/count, unit) // The server counts about as much for these balances.
 		runtime.KeepAlive(r)
 		runtime.KeepAlive(records)
 	}

@@ -23,6 +23,8 @@ const (
 	endedBytes = 500
 	// wantBytes is added for each semaphore of a request.
 	wantBytes = 200
+	// waiterBytes is added for a poller between its calls, which keeps its waiter but no call.
+	waiterBytes = 300
 	// callBytes is added while a replica waits for the grant, or renews the lease.
 	callBytes = 800
 	// handlerBytes replaces callBytes for a call with an HTTP connection of its own.
@@ -92,7 +94,7 @@ func (r *request) footprint() int {
 		n += r.lease.Holder.callFootprint()
 	}
 	if w := cmp.Or(r.waiter, r.formerWaiter); w != nil {
-		n += costFootprint(w.cost) + len(w.nestedIn)
+		n += waiterBytes + costFootprint(w.cost) + len(w.nestedIn)
 	}
 	return n
 }

@@ -19,7 +19,7 @@ const (
 )
 
 const (
-	balanceBytes = 250 // balanceBytes estimates a balance's memory, without its key and its buckets.
+	balanceBytes = 280 // balanceBytes estimates a balance's memory, without its key and its buckets.
 	bucketBytes  = 110
 	// balanceKept is how long a balance stays at least, so that a fast rate does not make and drop a record with each
 	// grant.
@@ -141,7 +141,8 @@ func (l *Ledger) keep(b *Balance, user string) {
 		l.byKey.Set(b.key, b)
 		b.memory = l.host.Memory.Charge(user, 0)
 	}
-	b.memory.Resize(balanceBytes + len(RecordPrefix) + len(b.key) + bucketBytes*len(b.buckets))
+	// The key counts twice, since the stored record has a copy.
+	b.memory.Resize(balanceBytes + 2*len(b.key) + bucketBytes*len(b.buckets))
 	for i := range b.buckets {
 		b.buckets[i].rule = l.internRule(b.buckets[i].rule)
 	}

@@ -1,0 +1,66 @@
+package semaphore
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+)
+
+// A server that counts less than it holds runs out of memory before it refuses anybody. This test fails when a struct
+// has outgrown its estimate. It measures the whole heap, so it must not run in parallel with other tests.
+func TestTheEstimatesOfPollersAndBalancesCoverTheirHeap(t *testing.T) {
+	const count = 25_000
+	daily := map[string]Budget{"tokens": {Amount: 1000, Per: 24 * time.Hour}}
+	perTenant := Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": daily}}}
+	consume := func(prefix string) func(id string) Acquire {
+		return func(id string) Acquire {
+			return Acquire{Consume: true, Attributes: map[string]string{"tenant": prefix + id}}
+		}
+	}
+	for name, test := range map[string]struct {
+		definition Definition
+		request    func(id string) Acquire
+	}{
+		"a balance":                  {perTenant, consume("tenant-")},
+		"a balance with a long name": {perTenant, consume(strings.Repeat("x", 100))},
+		"a poller": {Definition{Limit: 1, Paused: true}, func(id string) Acquire {
+			return Acquire{Key: "job-" + id, Stay: time.Minute, TTL: time.Hour}
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const now = 24 * time.Hour
+			s := New(1)
+			if _, _, err := s.Put(now, time.Time{}, "db", test.definition, Condition{}, ""); err != nil {
+				t.Fatal(err)
+			}
+			records := map[string]string{} // Each server has a copy of the stored records.
+			before := liveHeapBytes()
+
+			for i := range count {
+				a := test.request(fmt.Sprint(i))
+				a.ID = fmt.Sprintf("%016d", i)
+				a.Wants = []Want{{Semaphore: "db", Permits: 1}}
+				s.Acquire(now, a)
+				changes, _ := s.Take()
+				for _, c := range changes {
+					records[c.Key] = c.Value
+				}
+			}
+
+			heap, estimate := (liveHeapBytes()-before)/count, s.memory.Used()/count
+			runtime.KeepAlive(records)
+			if estimate < heap || estimate > heap*5/4 {
+				t.Errorf("got an estimate of %d bytes, want the real %d or up to a quarter more", estimate, heap)
+			}
+		})
+	}
+}
+
+func liveHeapBytes() int {
+	runtime.GC()
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
