@@ -31,28 +31,85 @@ func (b *bench) checkTimeRegression(ours, old float64) {
 	b.slower = b.slower || ours/old > 1+lossMax
 }
 
+// slowTime is a time that has missed its target.
+type slowTime struct {
+	// index is its position among the results of the row.
+	index int
+	value float64
+	unit  string
+}
+
+// checkTime reports a time, which depends on the machine. So a time above its target does not fail the row by itself,
+// and compareSlowTimes compares it with the baseline's.
+//
+// A time within its target is not compared. Most such times are the longest pause after one random election, and
+// differ by more than lossMax between two runs of the same program.
+func (b *bench) checkTime(target, got float64, unit string) {
+	if got > target {
+		b.slowTimes = append(b.slowTimes, slowTime{index: len(b.results), value: got, unit: unit})
+	}
+	b.report(got, unit)
+	b.bars = append(b.bars, fmt.Sprintf("<= %v or the release's", target))
+}
+
+// compareSlowTimes checks each of slowTimes against the baseline. It calls runBaseline only if there is such a time.
+func (b *bench) compareSlowTimes(runBaseline func() []string) {
+	if len(b.slowTimes) == 0 {
+		return
+	}
+	old := runBaseline()
+	if old == nil {
+		return
+	}
+	for _, ours := range b.slowTimes {
+		if ours.index >= len(old) || !strings.HasSuffix(old[ours.index], " "+ours.unit) {
+			b.Fatalf("bench: release %s has the results %q, want %q at index %d", baseline, old, ours.unit, ours.index)
+		}
+		b.checkTimeRegression(ours.value, b.number(old[ours.index]))
+	}
+}
+
 // asBaseline is the environment variable that tells the benchmark that it runs as another benchmark's baseline.
 const asBaseline = "BENCH_AS_BASELINE"
 
-// baselineResult stops all that the current benchmark has started. It then runs the benchmark of the same name in the
-// baseline's source tree, and returns the first result in the table row that this prints.
+// baselineResult returns the number in the first of baselineResults. Under asBaseline it returns NaN, which fails no
+// comparison.
+func (b *bench) baselineResult() float64 {
+	results := b.baselineResults()
+	if results == nil {
+		return math.NaN()
+	}
+	return b.number(results[0])
+}
+
+// baselineResults stops all that the current benchmark has started. It then runs the benchmark of the same name in the
+// baseline's source tree, and returns the results in the table row that this prints, such as "0.1 s" and "0 errors".
 //
-// Under asBaseline it returns NaN, which fails no comparison. Otherwise each release would measure its predecessor.
-func (b *bench) baselineResult() (result float64) {
+// Under asBaseline it returns nil. Otherwise each release would measure its predecessor.
+func (b *bench) baselineResults() []string {
 	b.End()
 	if os.Getenv(asBaseline) != "" {
-		return math.NaN()
+		return nil
 	}
 	source, err := baseline.Source()
 	b.check(err)
-	cmd := exec.Command("go", "run", "-C", source, "-buildvcs=false", "./deploy/bench", "-time", b.length.String(), b.row)
+	cmd := exec.Command("go", "run", "-C", source, "-buildvcs=false",
+		"./deploy/bench", "-time", b.length.String(), b.row)
 	cmd.Env = append(os.Environ(), asBaseline+"=1")
 	out, err := cmd.CombinedOutput()
 	_, line, _ := strings.Cut(string(out), "`"+b.row+"` | ")
-	_, results, _ := strings.Cut(line, " | ")
+	_, line, _ = strings.Cut(line, " | ") // This skips the description.
+	results, _, found := strings.Cut(line, " | ")
 	// An error alone is no failure, because the command also exits with 1 if it misses one of its own targets.
-	if n, _ := fmt.Sscan(results, &result); n == 0 {
+	if !found {
 		b.Fatalf("bench: release %s: %v\n%s", baseline, err, out)
 	}
-	return result
+	return strings.Split(results, ", ")
+}
+
+// number returns the number at the start of a result.
+func (b *bench) number(result string) (n float64) {
+	_, err := fmt.Sscan(result, &n)
+	b.check(err)
+	return n
 }

@@ -36,5 +36,5 @@ func (b *bench) disconnect() {
 		b.check(lease.Release())
 		_ = holder.Wait() // The error only says that the holder was killed.
 	}
-	b.atMost(100, slowest.Seconds()*1000, "ms")
+	b.checkTime(100, slowest.Seconds()*1000, "ms")
 }

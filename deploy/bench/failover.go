@@ -17,7 +17,7 @@ func (b *bench) policyFailover() {
 	addrs := b.startNodes()
 	replicas := [2]*process{b.startServer(addrs...), b.startServer(addrs...)}
 	b.bindGoPolicy(b.client(replicas[0].url), "bench0")
-	b.atMost(3.5, b.failovers(replicas, syscall.SIGKILL).quantile(1).Seconds(), "s")
+	b.checkTime(3.5, b.failovers(replicas, syscall.SIGKILL).quantile(1).Seconds(), "s")
 }
 
 // failovers sends signal to the current leader three times, and restarts that replica each time. For each failover, it

@@ -28,7 +28,7 @@ var holderRows = []row{
 		b.report(b.reconnects(syscall.SIGKILL, 10*time.Second).Seconds(), "s pause")
 	}},
 	{"crowdstopped", "the same with leases of 30 s: leader stopped", func(b *bench) {
-		b.atMost(1, b.reconnects(syscall.SIGTERM, usualTTL).Seconds(), "s pause")
+		b.checkTime(1, b.reconnects(syscall.SIGTERM, usualTTL).Seconds(), "s pause")
 	}},
 	{"shuffledkilled", "10,000 clients with a lease of 10 s each and shuffled URLs: leader killed", func(b *bench) {
 		b.report(b.reconnects(syscall.SIGKILL, 10*time.Second, "-shuffle").Seconds(), "s pause")

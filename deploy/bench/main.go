@@ -6,7 +6,8 @@
 //
 // It needs Linux, and starts its own redis-servers and permitd processes on free ports of 127.0.0.1. It fails on a
 // wrong result, a missed bar, or a loss against the release that a rerun confirms. A bar is the target that a result
-// must meet. Ratios to other products have no bar, since they move with the machine.
+// must meet. A time may miss its target as far as the release does on the same machine. Ratios to other products have
+// no bar, since they move with the machine.
 package main
 
 import (
@@ -147,6 +148,7 @@ func (r row) run(length time.Duration) *bench {
 	defer watchdog.Stop()
 	r.measure(b)
 	b.End()
+	b.compareSlowTimes(b.baselineResults)
 	fmt.Printf("| `%s` | %s | %s |\n", r.name, r.description, b)
 	debug.FreeOSMemory() // Otherwise the next row would pay for this row's garbage.
 	return b
@@ -192,6 +194,8 @@ type bench struct {
 	missedBar bool
 	// slower says that the row lost more than lossMax against the release.
 	slower bool
+	// slowTimes are the results of checkTime that are above their targets.
+	slowTimes []slowTime
 	// note gives the absolute numbers, for people to read.
 	note string
 }

@@ -45,7 +45,7 @@ type remoteFailover struct {
 	held, released int
 	// left is the number of servers that survive.
 	left int
-	// bar is the longest acceptable failover, in seconds.
+	// bar is the target for the failover, in seconds. See checkTime.
 	bar float64
 }
 
@@ -83,7 +83,7 @@ func (f remoteFailover) measure(b *bench) {
 	leader.end(syscall.SIGKILL)
 	stop()
 	b.grantThroughAll(slices.Delete(servers, leads, leads+1))
-	b.atMost(f.bar, time.Since(killed).Seconds(), "s")
+	b.checkTime(f.bar, time.Since(killed).Seconds(), "s")
 	load.Wait()
 }
 
@@ -109,7 +109,7 @@ func (b *bench) unreachableLeader() {
 	b.run("serve", "--advertise", deadEnd, "--redis", addrs[0], "--redis", addrs[1], "--redis", addrs[2])
 	began := time.Now()
 	b.grantThroughAll([]*process{b.startServer(addrs...)})
-	b.atMost(15, time.Since(began).Seconds(), "s")
+	b.checkTime(15, time.Since(began).Seconds(), "s")
 }
 
 func (b *bench) listen() net.Listener {

@@ -56,9 +56,9 @@ var outageRows = []row{
 	{"calm10k", "nothing fails: 150 ms to the nodes, 10,000 connections", func(b *bench) { b.calm(10_000, 0) }},
 }
 
-// checkOutage is checkNoFailures, and also fails the benchmark if a caller paused for more than maxSeconds.
-func (b *bench) checkOutage(maxSeconds float64, e outageResult) {
-	b.atMost(maxSeconds, e.pause.Seconds(), "s")
+// checkOutage is checkTime for the longest pause of a caller, and checkNoFailures.
+func (b *bench) checkOutage(targetSeconds float64, e outageResult) {
+	b.checkTime(targetSeconds, e.pause.Seconds(), "s")
 	b.note += e.pauses
 	b.checkNoFailures(e)
 }
@@ -171,7 +171,7 @@ func (b *bench) frozenWaiter() {
 	inParallel(len(held), len(held), func(i int) { b.check(held[i].Release()) })
 	waiters.Wait()
 	b.check(follower.Process.Signal(syscall.SIGCONT))
-	b.atMost(3, slices.MaxFunc(granted[twoURLs][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
+	b.checkTime(3, slices.MaxFunc(granted[twoURLs][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
 	b.report(slices.MaxFunc(granted[oneURL][:], time.Time.Compare).Sub(frozen).Seconds(), "s")
 }
 

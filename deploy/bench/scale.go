@@ -262,5 +262,5 @@ func (b *bench) longestStall(e *engine.Engine, unit string, work func()) {
 		b.check(err)
 		longest = max(longest, time.Since(began))
 	}
-	b.atMost(10, longest.Seconds()*1000, unit)
+	b.checkTime(10, longest.Seconds()*1000, unit)
 }

@@ -122,9 +122,9 @@ func (b *bench) idleWatches() {
 
 func (b *bench) renewedWatches() {
 	locks := b.holdLocks(b.startServer, b.startServer, 3000, usualTTL)
-	b.atMost(0.33, locks.addedCores(renewalCycle), "cores")
+	b.checkTime(0.33, locks.addedCores(renewalCycle), "cores")
 	mean, slowest := locks.measureDelays(renewalCycle)
-	b.atMost(0.5, slowest, "s")
+	b.checkTime(0.5, slowest, "s")
 	b.note = fmt.Sprintf("a change takes %.2f s on average", mean)
 }
 
@@ -152,7 +152,7 @@ func (b *bench) hugeWatch() {
 	locks.openPage("huge")
 
 	mean, slowest := locks.measureDelays(b.length / 2)
-	b.atMost(0.5, slowest, "s")
+	b.checkTime(0.5, slowest, "s")
 	b.note = fmt.Sprintf("a change takes %.2f s on average", mean)
 }
 
