@@ -50,8 +50,8 @@ import (
 //     what is left of the 60 s. So the request keeps its place. If the permit was granted meanwhile, it gets that lease
 //     and not a second one.
 //  5. If no server answers, checkDeadlines fails Acquire with ErrUnavailable. If all dials fail quickly (see
-//     countFailure), that happens when the 60 s are over. A dial of a frozen server is slow, so then it is 15 s later.
-//     Only Request.Timeout, the context or Close ends the wait earlier.
+//     countServersDown), that happens when the 60 s are over. A dial of a frozen server is slow, so then it is 15 s
+//     later. Only Request.Timeout, the context or Close ends the wait earlier.
 //  6. The state is then cancelling. The cancel goes over the next connection that works, so that a server which wakes
 //     up does not keep a permit for a caller who has left.
 //
