@@ -88,7 +88,7 @@ func (l *Limiter) readCall(s *requestState) (err error) {
 	call, err := usage.ReadCall(cleaned, reader)
 	s.body.shrink()
 	originalLength := call.Size
-	s.leastTokens.Input = call.Estimate.Input
+	s.estimatedInput = call.Estimate.Input
 	if err == nil && askForUsage {
 		s.hideUsage = call.AskForUsage()
 	}
@@ -200,7 +200,7 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 // the estimates.
 //
 // A request pays no tokens if it was not sent, got a status from 300 up, or ran no model. If the model's reply ended in
-// an error, s.leastTokens replaces the estimate. Any other request pays its estimate, or s.leastTokens if that is more.
+// an error, leastTokens replaces the estimate. Any other request pays its estimate, or leastTokens if that is more.
 // So a stream that was estimated at 500 tokens, and breaks off after about 800, pays 800.
 //
 // The result lists the budgets that the response did not report, although it succeeded or delivered output.
@@ -217,12 +217,12 @@ func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status i
 		if _, found := used[source.Budget]; found || failed {
 			continue
 		}
-		if !s.aborted || s.leastTokens.Output > 0 {
+		if !s.aborted || s.response.leastTokens.Output > 0 {
 			missing = append(missing, source.Budget)
 		}
 		// The estimate assumes the maximum output. A model that failed did not write that much, so it may pay less.
-		stopped := s.modelFailed && l.cfg.Estimate[source.Budget] != ""
-		least := source.Part.Of(s.leastTokens)
+		stopped := s.response.modelFailed && l.cfg.Estimate[source.Budget] != ""
+		least := source.Part.Of(s.response.leastTokens)
 		if source.Part != "" && (stopped || least > s.report.Cost[source.Budget]) {
 			used[source.Budget] = least
 		}

@@ -69,12 +69,12 @@ func (l *Limiter) refusalCause(s *requestState, w *responseWriter) usage.Cause {
 		// The proxy has written this response itself, so the status says nothing about the upstream's load.
 		return usage.CauseNone
 	case isOverload(w.status):
-		return max(usage.CauseLoad, s.cause) // A CauseCaller in the body overrides the status.
+		return max(usage.CauseLoad, s.response.cause) // A CauseCaller in the body overrides the status.
 	case w.status == http.StatusGatewayTimeout && l.cfg.OverloadFloor > 0:
 		// Without a floor, one slow route could take all permits.
 		return usage.CauseLoad
 	case w.status == http.StatusOK:
-		return s.cause // A model's stream can end in an error after the status is sent.
+		return s.response.cause // A model's stream can end in an error after the status is sent.
 	}
 	return usage.CauseNone
 }
@@ -127,7 +127,7 @@ func (l *Limiter) floorPause(s *requestState, overloadsInARow int64) time.Durati
 	if overloadsInARow <= floorPauseAfter {
 		return 0
 	}
-	return max(0, min(s.retryDelay, floorPauseMax, l.cfg.OverloadHold, l.cfg.Request.Wait/2-s.report.Wait))
+	return max(0, min(s.response.retryDelay, floorPauseMax, l.cfg.OverloadHold, l.cfg.Request.Wait/2-s.report.Wait))
 }
 
 // keepThenRelease releases a request's permit after a random time, or when the lease or all holds end. A slot or a

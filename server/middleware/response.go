@@ -133,29 +133,41 @@ func (w *responseWriter) cutShort(panicked bool) bool {
 	}
 }
 
-// finish ends the response, and returns the costs that it reports, by budget. It records in w.state how many tokens
-// were seen, whether the model failed, and the cause and the retry delay of a refusal.
-func (w *responseWriter) finish() map[string]int64 {
+// responseSummary is what a response that has ended reports in its headers and its body.
+type responseSummary struct {
+	// used has the costs, by budget, and roundedUp lists the budgets whose amount was between 0 and 1.
+	used      map[string]int64
+	roundedUp []string
+	// leastTokens is a lower bound of the call's tokens, in case the model's reply reports no usage.
+	leastTokens usage.Tokens
+	// modelFailed means that the model's reply has ended in an error.
+	modelFailed bool
+	// cause and retryDelay describe a refusal. Until Limiter.settle, the delay leaves out responseWriter.backoff.
+	cause      usage.Cause
+	retryDelay time.Duration
+}
+
+// finish ends the response, and returns what it reports.
+func (w *responseWriter) finish() (r responseSummary) {
 	meter := w.meter
 	if meter == nil {
 		meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, false /* hideUsage */)
 	}
-	s := w.state
 	seen := meter.Seen()
-	s.leastTokens = usage.Tokens{Input: max(s.leastTokens.Input, seen.Input), Output: seen.Output}
-	s.modelFailed = meter.Failed()
-	s.cause, s.retryDelay = readRefusal(w.overloadBody)
-	if !s.showsEarlierCall() {
+	r.leastTokens = usage.Tokens{Input: max(w.state.estimatedInput, seen.Input), Output: seen.Output}
+	r.modelFailed = meter.Failed()
+	r.cause, r.retryDelay = readRefusal(w.overloadBody)
+	if !w.state.showsEarlierCall() {
 		cause, delay := meter.Refusal()
 		if cause != usage.CauseNone && w.status == http.StatusOK {
 			delay = cmp.Or(retryAfter(w.Header()), delay) // Azure names the delay in the head of the stream.
 		}
-		s.cause = max(s.cause, cause)
-		s.retryDelay = cmp.Or(s.retryDelay, min(delay, backoffMax))
+		r.cause = max(r.cause, cause)
+		r.retryDelay = cmp.Or(r.retryDelay, min(delay, backoffMax))
 	}
-	used := meter.Finish(w.Header(), s.aborted)
-	s.roundedUp = meter.RoundedUp()
-	return used
+	r.used = meter.Finish(w.Header(), w.state.aborted)
+	r.roundedUp = meter.RoundedUp()
+	return r
 }
 
 // readRefusal reads the cause and the delay in the start of a body, which may be compressed with gzip. The delay is 0
