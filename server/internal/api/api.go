@@ -1,5 +1,6 @@
 // Package api has what clients see of the server: the JSON of requests, answers and the lease channel's messages, the
-// errors, and the conversion of all these to and from the engine's types. It serves no request, and keeps no state.
+// errors, and the conversion of all these to and from the engine's types. It serves no request. Only [Presenter] reads
+// the state of a running server, and it changes nothing.
 //
 // "make openapi" writes the API documents from the comments and tags of these types, so a field's comment is written
 // for users. Every exported field is public for ever. A type that only one handler uses stays with that handler.
