@@ -49,11 +49,41 @@ func (l *retryLocks) retryWhileStale(name string, attempt func() error) error {
 	return errRevMismatch
 }
 
-// isRefusal reports whether err says that a definition is invalid. If it was made from a stale one, it may be invalid
-// only for that reason, as when it still names a policy that has been unbound and deleted since.
-func isRefusal(err error) bool {
-	p, ok := errors.AsType[*api.Problem](err)
-	return ok && p.Kind == api.KindInvalidDefinition
+// nextDefinition returns the definition that replaces the present one. It runs in the leader's loop.
+type nextDefinition = func(present *engine.Semaphore) (engine.Definition, error)
+
+// tryPatch reads a semaphore or a template, and has update store the patched definition d. The error is errStale if
+// what it has read has changed in between.
+func (op *Handlers) tryPatch(
+	patch []byte, read func() (engine.Semaphore, error), update func(nextDefinition) error,
+) (d api.Definition, before engine.Semaphore, err error) {
+	before, err = read()
+	if err == nil {
+		d, err = api.ApplyPatch(patchBase(&before, patch), patch)
+	}
+	if err != nil {
+		return d, before, err
+	}
+	checkFresh := func(present *engine.Semaphore) error {
+		// A name that moves to another template can keep its revision.
+		if present.Rev != before.Rev || present.Definition != before.Definition {
+			return errStale
+		}
+		return nil
+	}
+	var stored engine.Definition
+	if before.Declared {
+		stored = before.Definition
+	}
+	err = op.storeDefinition(&d, stored, func(want engine.Definition) error {
+		return update(func(present *engine.Semaphore) (engine.Definition, error) { return want, checkFresh(present) })
+	})
+	// d may be invalid only because it is stale, as when it still names a policy that was unbound and deleted since.
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Kind == api.KindInvalidDefinition {
+		present, _ := read()
+		err = cmp.Or(checkFresh(&present), err)
+	}
+	return d, before, err
 }
 
 // storeDefinition checks d, and passes it to store. No policy that d binds can be deleted meanwhile.

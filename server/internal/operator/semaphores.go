@@ -220,8 +220,13 @@ func (op *Handlers) PatchSemaphore(w http.ResponseWriter, r *http.Request, who *
 		before, after, err = op.engine.Pause(op.ctx, name, *pause.Paused, pause.Reason, condition, who.Name)
 		d = api.Definition{PauseReason: pause.Reason}
 	} else {
+		read := func() (engine.Semaphore, error) { return op.engine.Semaphore(op.ctx, name) }
+		update := func(next nextDefinition) (err error) {
+			after, _, err = op.engine.Update(op.ctx, name, condition, who.Name, next)
+			return err
+		}
 		err = op.retryLocks.retryWhileStale(name, func() (err error) {
-			d, before, after, err = op.tryPatch(name, patch, condition, who)
+			d, before, err = op.tryPatch(patch, read, update)
 			return err
 		})
 	}
@@ -248,41 +253,6 @@ func (op *Handlers) PatchSemaphore(w http.ResponseWriter, r *http.Request, who *
 	auditEvent.Reason = withPauseReason(auditEvent.Reason, d.PauseReason)
 	op.events.Record(r, who, auditEvent)
 	return sendSemaphore(w, http.StatusOK, &after, warnings...)
-}
-
-// tryPatch reads a semaphore, and stores the patched definition d. The error is errStale if the semaphore has changed
-// in between.
-func (op *Handlers) tryPatch(
-	name string, patch []byte, c engine.Condition, who *auth.Principal,
-) (d api.Definition, before, after engine.Semaphore, err error) {
-	before, err = op.engine.Semaphore(op.ctx, name)
-	if err == nil {
-		d, err = api.ApplyPatch(patchBase(&before, patch), patch)
-	}
-	if err != nil {
-		return d, before, after, err
-	}
-	checkFresh := func(present *engine.Semaphore) error {
-		// A name that moves to another template can keep its revision.
-		if present.Rev != before.Rev || present.Definition != before.Definition {
-			return errStale
-		}
-		return nil
-	}
-	var stored engine.Definition
-	if before.Declared {
-		stored = before.Definition
-	}
-	err = op.storeDefinition(&d, stored, func(want engine.Definition) (err error) {
-		next := func(present *engine.Semaphore) (engine.Definition, error) { return want, checkFresh(present) }
-		after, _, err = op.engine.Update(op.ctx, name, c, who.Name, next)
-		return err
-	})
-	if isRefusal(err) {
-		present, _ := op.engine.Semaphore(op.ctx, name)
-		err = cmp.Or(checkFresh(&present), err)
-	}
-	return d, before, after, err
 }
 
 // patchBase returns the definition to which a PATCH is applied, which is normally the current one.

@@ -284,8 +284,17 @@ func (op *Handlers) PatchTemplate(w http.ResponseWriter, r *http.Request, who *a
 		change.given, _ = api.ApplyPatch(&engine.Definition{}, patch) // asPausePatch has decoded it without an error.
 		err = op.updateTemplate(&change, pattern, condition, who, pausing(pattern, *pause.Paused, pause.Reason))
 	} else {
-		err = op.retryLocks.retryWhileStale(pattern, func() error {
-			return op.tryTemplatePatch(&change, pattern, patch, condition, who)
+		read := func() (engine.Semaphore, error) {
+			found, err := op.engine.Template(op.ctx, pattern)
+			return *asSemaphore(&found), err
+		}
+		update := func(next nextDefinition) error {
+			nextOfTemplate := func(t *rules.Template) (engine.Definition, error) { return next(asSemaphore(t)) }
+			return op.updateTemplate(&change, pattern, condition, who, nextOfTemplate)
+		}
+		err = op.retryLocks.retryWhileStale(pattern, func() (err error) {
+			change.given, _, err = op.tryPatch(patch, read, update)
+			return err
 		})
 	}
 	if err != nil {
@@ -305,32 +314,9 @@ func pausing(pattern string, paused bool, reason string) func(*rules.Template) (
 	}
 }
 
-// tryTemplatePatch is tryPatch for a template. It notes the result in change.
-func (op *Handlers) tryTemplatePatch(
-	change *templateChange, pattern string, patch []byte, c engine.Condition, who *auth.Principal,
-) error {
-	before, err := op.engine.Template(op.ctx, pattern)
-	if err == nil {
-		change.given, err = api.ApplyPatch(&before.Definition, patch)
-	}
-	if err != nil {
-		return err
-	}
-	checkFresh := func(present *rules.Template) error {
-		if present.Rev != before.Rev || present.Definition != before.Definition {
-			return errStale
-		}
-		return nil
-	}
-	err = op.storeDefinition(&change.given, before.Definition, func(want engine.Definition) error {
-		next := func(present *rules.Template) (engine.Definition, error) { return want, checkFresh(present) }
-		return op.updateTemplate(change, pattern, c, who, next)
-	})
-	if isRefusal(err) {
-		present, _ := op.engine.Template(op.ctx, pattern)
-		err = cmp.Or(checkFresh(&present), err)
-	}
-	return err
+// asSemaphore returns a declared semaphore with the revision and the definition of t, for tryPatch.
+func asSemaphore(t *rules.Template) *engine.Semaphore {
+	return &engine.Semaphore{Rev: t.Rev, Definition: t.Definition, Declared: true}
 }
 
 // DeleteTemplate removes a template.
