@@ -33,7 +33,7 @@ func Overtake(f func()) (done <-chan struct{}) {
 
 var (
 	// bubbledGoroutine matches the first line of a stack trace. Its groups are the goroutine's state and its bubble.
-	bubbledGoroutine = regexp.MustCompile(`(?m)^goroutine \d+ \[(.*), synctest bubble (\d+)`)
+	bubbledGoroutine = regexp.MustCompile(`goroutine \d+ \[(.*), synctest bubble (\d+)`)
 	blockedState     = regexp.MustCompile(`\(durable\)|Mutex\.R?Lock`)
 )
 

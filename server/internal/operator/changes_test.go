@@ -1,0 +1,60 @@
+package operator
+
+import (
+	"errors"
+	"sync/atomic"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestAChangeBeginsAgainEachTimeThatItIsOvertakenUpToALimit(t *testing.T) {
+	t.Parallel()
+	errOwn := errors.New("the result of the last attempt")
+	for overtaken, want := range map[int]error{0: errOwn, 1: errOwn, 2: errOwn, 100: errOwn, 101: errRevMismatch} {
+		attempts := 0
+
+		err := new(retryLocks).retryWhileStale("db", func() error {
+			attempts++
+			if attempts <= overtaken {
+				return errStale
+			}
+			return errOwn
+		})
+
+		if wantAttempts := min(overtaken+1, 101); err != want || attempts != wantAttempts {
+			t.Errorf("overtaken %d times: got %q after %d attempts, want %q after %d",
+				overtaken, err, attempts, want, wantAttempts)
+		}
+	}
+}
+
+// While a change of db makes its second attempt, another change comes whose first attempt is stale too.
+func TestOnlyTheRetriesOfOneNameTakeTurns(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]int64{"db": 1, "gpu": 2} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			var locks retryLocks
+			change := func(name string, attempts *atomic.Int64, secondAttempt func()) {
+				_ = locks.retryWhileStale(name, func() error {
+					if attempts.Add(1) == 1 {
+						return errStale
+					}
+					secondAttempt()
+					return nil
+				})
+			}
+			var first, other atomic.Int64
+			var done <-chan struct{}
+
+			change("db", &first, func() {
+				done = testenv.Overtake(func() { change(name, &other, func() {}) })
+				if got := other.Load(); got != want {
+					t.Errorf("the change of %s has made %d attempts meanwhile, want %d", name, got, want)
+				}
+			})
+
+			<-done
+		})
+	}
+}
