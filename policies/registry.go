@@ -136,6 +136,11 @@ func (c Change) check(r *record) error {
 // The error is a *Refusal for an unusable module, semaphore.ErrInvalid for a bad name, semaphore.ErrRevMismatch,
 // ErrTooMany, ErrBusy, or an error of the engine.
 func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_ Policy, created bool, err error) {
+	return h.put(ctx, name, module, c, false /* mustBeStored */)
+}
+
+// put is Put. With mustBeStored, it fails unless the policy still has that module as a version.
+func (h *Host) put(ctx context.Context, name string, module []byte, c Change, mustBeStored bool) (Policy, bool, error) {
 	if err := semaphore.ValidText("name", name, 1, semaphore.NameMax); err != nil {
 		return Policy{}, false, err
 	}
@@ -153,11 +158,13 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	defer h.changeMu.Unlock()
 	version := Version{Report: report, At: time.Now().UTC().Truncate(time.Millisecond), By: c.By}
 	plan, err := admit(ctx, s, name, run, version, accepted)
-	if err != nil {
-		run.release()
-		return Policy{}, false, err
+	if err == nil && mustBeStored {
+		_, err = findVersion(ctx, s, name, report.SHA256)
 	}
-	records, err := writeVersion(ctx, s, name, report.SHA256, string(module), plan, c)
+	var records map[string]*record
+	if err == nil {
+		records, err = writeVersion(ctx, s, name, report.SHA256, string(module), plan, c)
+	}
 	if err != nil {
 		run.release()
 		return Policy{}, false, err
@@ -171,7 +178,7 @@ func (h *Host) Put(ctx context.Context, name string, module []byte, c Change) (_
 	if old := plan.before[name]; old != nil {
 		p.PreviousSHA256 = old.Versions[0].SHA256
 	}
-	created = p.PreviousSHA256 == ""
+	created := p.PreviousSHA256 == ""
 	return p, created, nil
 }
 
@@ -286,7 +293,7 @@ func (h *Host) Revert(ctx context.Context, name, version string, c Change) (Poli
 	if err != nil {
 		return Policy{}, err
 	}
-	p, _, err := h.Put(ctx, name, module, c)
+	p, _, err := h.put(ctx, name, module, c, true /* mustBeStored */)
 	return p, err
 }
 
@@ -297,19 +304,25 @@ func (h *Host) Module(ctx context.Context, name, version string) ([]byte, error)
 	if err != nil {
 		return nil, err
 	}
+	sum, err := findVersion(ctx, s, name, version)
+	if err != nil {
+		return nil, err
+	}
+	module, err := readModule(ctx, s, name, sum)
+	if err != nil { // The module also seems damaged if its version has just been deleted.
+		_, deleted := findVersion(ctx, s, name, sum)
+		return nil, cmp.Or(deleted, err)
+	}
+	return module, nil
+}
+
+// findVersion is record.find for the policy that the store has now.
+func findVersion(ctx context.Context, s Store, name, version string) (sum string, _ error) {
 	records, err := readAllRecords(ctx, s)
-	if err != nil {
-		return nil, err
+	if records[name] == nil {
+		return "", cmp.Or(err, errUnknownPolicy(name))
 	}
-	r := records[name]
-	if r == nil {
-		return nil, errUnknownPolicy(name)
-	}
-	sum, err := r.find(version)
-	if err != nil {
-		return nil, err
-	}
-	return readModule(ctx, s, name, sum)
+	return records[name].find(version)
 }
 
 // errLeaderChanged means that another leader has changed the policies since this one read them.
