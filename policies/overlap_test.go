@@ -24,7 +24,7 @@ import (
 // At first the policy p has five versions, with the weights 1 to 5, so the next upload deletes the first. The policy q
 // has the weight 9. Nothing is bound or loaded.
 
-// signalingStore calls signal before each of its calls, and after each change.
+// signalingStore calls signal after each of its calls. It also does so before a read, with which a load begins.
 type signalingStore struct {
 	*memoryStore
 	signal func()
@@ -32,11 +32,11 @@ type signalingStore struct {
 
 func (s *signalingStore) Read(ctx context.Context, prefix string) (map[string]string, error) {
 	s.signal()
+	defer s.signal()
 	return s.memoryStore.Read(ctx, prefix)
 }
 
 func (s *signalingStore) Change(ctx context.Context, next func(func(string) string) ([]engine.Entry, error)) error {
-	s.signal()
 	defer s.signal()
 	return s.memoryStore.Change(ctx, next)
 }
@@ -44,7 +44,7 @@ func (s *signalingStore) Change(ctx context.Context, next func(func(string) stri
 func (s *signalingStore) Semaphores(
 	ctx context.Context, prefix, after string, count int,
 ) ([]engine.Semaphore, bool, error) {
-	s.signal()
+	defer s.signal()
 	return s.memoryStore.Semaphores(ctx, prefix, after, count)
 }
 

@@ -36,7 +36,9 @@ type SimulatedTransport struct {
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
 // PermitdSimulation is the method that client.New looks for.
-func (s SimulatedTransport) PermitdSimulation() (func() time.Duration, dialFunc) { return s.Now, s.Dial }
+func (s SimulatedTransport) PermitdSimulation() (func() time.Duration, dialFunc) {
+	return s.Now, s.Dial
+}
 
 // CloseIdleConnections closes those of the RoundTripper.
 func (s SimulatedTransport) CloseIdleConnections() {

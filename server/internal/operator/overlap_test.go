@@ -103,7 +103,7 @@ func boundToP(path string) scene {
 		slow: []string{
 			"PUT " + path + " " + withP,
 			"PATCH " + path + ` {"limit":"+1"}`,
-			"PATCH " + path + ` {"policy":{"timeout":"90ms"}}`,
+			"PATCH " + path + ` {"policy":{"name":"builtin:size","config":"bytes 10","step":"last"}}`,
 		},
 		overtakers: []string{"PATCH " + path + ` {"policy":null} ; DELETE /policies/p`},
 	}
