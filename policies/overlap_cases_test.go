@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
@@ -134,6 +135,46 @@ func TestAnOverlappingDeletionLetsTheCallsUnderWayFinish(t *testing.T) {
 				weighed.Wants, err, r.refs.Load())
 		}
 	})
+}
+
+// A call has asked for a fresh instance in the background, and its policy is deleted before that begins.
+func TestAnOverlappingDeletionClosesARunnerOnlyAfterItsBackgroundWork(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{Engine: Interpreter})
+	sum := mustPut(t, h, "p", constantPolicy(1)).Versions[0].SHA256
+	r := h.policies["p"].versions[sum].runner
+	var work func()
+	r.background = func(f func()) bool {
+		work = f
+		return true
+	}
+	r.prepareNext("")
+
+	testenv.NoError(t, h.Delete(t.Context(), "p", Change{}))
+	closedBefore := r.closed
+	work()
+
+	if closedBefore || !r.closed {
+		t.Errorf("the runner is closed before the work: %t, and after it: %t; want false and true", closedBefore, r.closed)
+	}
+}
+
+func TestAnOverlappingCallThatBeganBeforeTheBreakerOpenedChangesNothing(t *testing.T) {
+	t.Parallel()
+	for _, late := range []bool{false, true} {
+		var b breaker
+		now := time.Now()
+		openBreaker(&b, now)
+		want := b.openUntil
+
+		for range breakerTimeouts {
+			b.recordResult(now.Add(time.Millisecond), late, ordinaryCall)
+		}
+
+		if !b.refuses(now) || !b.openUntil.Equal(want) {
+			t.Errorf("timed out %t: got open %t until %v, want true until %v", late, b.refuses(now), b.openUntil, want)
+		}
+	}
 }
 
 // newIdleCompiler returns a compiler for tests in which no child may start.

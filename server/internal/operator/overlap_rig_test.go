@@ -99,20 +99,19 @@ func (r *rig) callOthers(calls []string) {
 	}
 }
 
-// overtake makes the call slow, and the other calls after one of its steps. It returns false if slow has fewer steps.
-func (r *rig) overtake(slow string, stopAfter int, others []string) bool {
+// overtake makes the call slow, and the other calls after one of its steps.
+func (r *rig) overtake(slow string, stopAfter int64, others []string) {
 	var steps atomic.Int64
 	var done <-chan struct{}
 	r.callSlow(slow, func() {
-		if steps.Add(1) == int64(stopAfter) {
+		if steps.Add(1) == stopAfter {
 			done = testenv.Overtake(func() { r.callOthers(others) })
 		}
 	})
 	if done == nil {
-		return false
+		r.t.Fatalf("%s made %d steps, want at least %d", slow, steps.Load(), stopAfter)
 	}
 	<-done
-	return true
 }
 
 var handlers = map[string]func(*operator.Handlers, http.ResponseWriter, *http.Request, *auth.Principal) error{
@@ -126,6 +125,7 @@ var handlers = map[string]func(*operator.Handlers, http.ResponseWriter, *http.Re
 	"DELETE templates":          (*operator.Handlers).DeleteTemplate,
 	"POST templates/pause-all":  (*operator.Handlers).PauseAll,
 	"POST templates/resume-all": (*operator.Handlers).ResumeAll,
+	"POST policies/evaluate":    (*operator.Handlers).EvaluatePolicy,
 	"GET policies":              (*operator.Handlers).GetPolicy,
 	"PUT policies":              (*operator.Handlers).PutPolicy,
 	"DELETE policies":           (*operator.Handlers).DeletePolicy,
@@ -149,6 +149,9 @@ func (r *rig) call(ctx context.Context, call string) string {
 	request := httptest.NewRequest(method, path, strings.NewReader(body))
 	request.SetPathValue("name", parts[1])
 	request.SetPathValue("pattern", parts[1])
+	if _, isSlow := ctx.(signalingContext); isSlow {
+		request.RemoteAddr = "127.0.0.1:1" // So the audit log shows which call has made a change.
+	}
 	if name, value, found := strings.Cut(header, ": "); found {
 		request.Header.Set(name, value)
 	}
@@ -187,6 +190,7 @@ func summarize(body []byte) string {
 		Warnings   []string                               `json:",omitzero"`
 		Changed    []struct{ Template, Semaphore string } `json:",omitzero"`
 		Complete   bool                                   `json:",omitzero"`
+		Generation *int64                                 `json:",omitzero"`
 		Versions   []struct{ SHA256 string }              `json:",omitzero"`
 	}
 	if err := json.Unmarshal(body, &answer); err != nil {
@@ -201,7 +205,7 @@ func summarize(body []byte) string {
 // audit returns the sorted lines that the handlers have logged.
 func (r *rig) audit() (lines []string) {
 	for text := range strings.Lines(r.log.String()) {
-		var line struct{ Act, Semaphore, Template, Policy, Reason string }
+		var line struct{ Act, Address, Semaphore, Template, Policy, Reason string }
 		testenv.NoError(r.t, json.Unmarshal([]byte(text), &line))
 		lines = append(lines, fmt.Sprint(line))
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -37,16 +38,26 @@ func changesOf(path string) scene {
 	changes := []string{put + `{"limit":2}`, patch + `{"limit":"+1"}`, pause, remove}
 	return scene{
 		setUp: []string{put + `{"limit":5}`},
-		slow: slices.Concat(changes, []string{
-			patch + `{"ttl":"50s"}`,
+		// The TTL is invalid after the change of ttl_max, and the other way round.
+		slow:       slices.Concat(changes, []string{patch + `{"ttl":"50s"}`}),
+		overtakers: slices.Concat(changes, []string{patch + `{"ttl_max":"40s"}`, remove + " ; " + put + `{"limit":7}`}),
+	}
+}
+
+// conditionalChangesOf is changesOf for calls with a condition.
+func conditionalChangesOf(path string) scene {
+	put, patch, remove := "PUT "+path+" ", "PATCH "+path+" ", "DELETE "+path
+	return scene{
+		setUp: []string{put + `{"limit":5}`},
+		slow: []string{
 			patch + `{"max_waiters":3} | If-Match: "1"`,
 			patch + `{"max_waiters":3} | If-Match: *`,
 			patch + `{"max_waiters":3} | If-Match: "1", "9"`,
-			patch + `{"paused":true,"pause_reason":"b"} | If-Match: "1", "9"`,
+			patch + `{"paused":true} | If-Match: "1", "9"`,
 			put + `{"limit":3} | If-None-Match: "2"`,
 			remove + ` | If-Match: "1", "9"`,
-		}),
-		overtakers: slices.Concat(changes, []string{patch + `{"ttl_max":"40s"}`, remove + " ; " + put + `{"limit":7}`}),
+		},
+		overtakers: []string{patch + `{"limit":"+1"}`, remove},
 	}
 }
 
@@ -93,6 +104,7 @@ func freezeOf(call string, paused bool) scene {
 		s.setUp = append(s.setUp, "PUT "+path+" "+before)
 		s.overtakers = append(s.overtakers, "PATCH "+path+" "+sameChange, "PATCH "+path+` {"limit":"+1"}`, "DELETE "+path)
 	}
+	s.overtakers = append(s.overtakers, "DELETE /semaphores/da ; DELETE /templates/d*")
 	return s
 }
 
@@ -112,6 +124,8 @@ func boundToP(path string) scene {
 var scenes = map[string]scene{
 	"a semaphore":                 changesOf("/semaphores/db"),
 	"a template":                  changesOf("/templates/d*"),
+	"conditions of a semaphore":   conditionalChangesOf("/semaphores/db"),
+	"conditions of a template":    conditionalChangesOf("/templates/d*"),
 	"a new semaphore":             creationsOf("/semaphores/db"),
 	"a new template":              creationsOf("/templates/d*"),
 	"a name of a template":        nameOfTemplate(false),
@@ -165,29 +179,30 @@ func TestOverlappingCallsActAsIfOneCameAfterTheOther(t *testing.T) {
 // checkOverlap lets others overtake slow after each of its steps in turn.
 func checkOverlap(t *testing.T, setUp []string, slow string, others []string) {
 	var allowed []outcome
+	var steps atomic.Int64 // steps counts those of slow when it comes first.
 	for at := range len(others) + 1 {
 		allowed = append(allowed, play(t, setUp, func(r *rig) {
 			r.callOthers(others[:at])
-			r.callSlow(slow, func() {})
+			r.callSlow(slow, func() {
+				if at == 0 {
+					steps.Add(1)
+				}
+			})
 			r.callOthers(others[at:])
 		}))
 	}
-	// A list of revisions becomes the one that was read, so a change may be refused although the next one is listed too.
+	// A list of revisions becomes the one that was read, so any change in between may make the call fail.
 	if strings.Contains(slow, `If-None-Match: "`) || strings.Contains(slow, `", "`) {
 		refused := play(t, setUp, func(r *rig) { r.callOthers(others) })
 		refused.Slow = "412 rev_mismatch"
 		allowed = append(allowed, refused)
 	}
 
-	for stopAfter := 1; ; stopAfter++ {
-		overtaken := false
-		got := play(t, setUp, func(r *rig) { overtaken = r.overtake(slow, stopAfter, others) })
-		if !overtaken {
-			if stopAfter == 1 {
-				t.Errorf("%s made no step, want at least one", slow)
-			}
-			return
-		}
+	if steps.Load() == 0 {
+		t.Errorf("%s made no step, want at least one", slow)
+	}
+	for stopAfter := int64(1); stopAfter <= steps.Load(); stopAfter++ {
+		got := play(t, setUp, func(r *rig) { r.overtake(slow, stopAfter, others) })
 		if !slices.ContainsFunc(allowed, func(want outcome) bool { return cmp.Equal(want, got) }) {
 			t.Errorf("%s was overtaken after step %d by %q, and no order explains the outcome.\n"+
 				"Compared with the slow call first (-want +got):\n%s\nCompared with the slow call last:\n%s",
@@ -211,4 +226,16 @@ func TestAFreezeLooksForExceptionsAgainAfterItHasPausedTheInnerTemplates(t *test
 			r.t.Errorf("db1 is not paused after the answer %s, want it paused", r.outcome.Slow)
 		}
 	})
+}
+
+// An evaluation reads the policy again to name its revision, which release 0.1 called the generation.
+func TestAnEvaluationThatADeletionOverlapsNamesNoGeneration(t *testing.T) {
+	t.Parallel()
+	got := play(t, []string{"PUT /policies/p gold"}, func(r *rig) {
+		r.overtake("POST /policies/p/evaluate {}", 1, []string{"DELETE /policies/p"})
+	})
+
+	if !strings.HasPrefix(got.Slow, "200") || strings.Contains(got.Slow, "Generation") {
+		t.Errorf("got %s, want the status 200 and no generation", got.Slow)
+	}
 }
