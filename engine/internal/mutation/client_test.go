@@ -47,5 +47,7 @@ func TestMutants(t *testing.T) {
 		})
 	}
 	addPolicyListMutants(mutants)
+	addOverlapMutants(mutants)
+	addLostAnswerMutants(mutants)
 	mutants.Run()
 }

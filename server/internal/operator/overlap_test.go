@@ -239,3 +239,22 @@ func TestAnEvaluationThatADeletionOverlapsNamesNoGeneration(t *testing.T) {
 		t.Errorf("got %s, want the status 200 and no generation", got.Slow)
 	}
 }
+
+// The twin would also accept a PATCH that comes first. But what is complete before its write must be its base.
+func TestAPatchBuildsOnTheChangeThatHasOvertakenItsRead(t *testing.T) {
+	t.Parallel()
+	const patch = `PATCH /semaphores/db {"limit":"+1"}`
+	s := nameOfTemplate(false)
+	for _, other := range s.overtakers {
+		want := play(t, s.setUp, func(r *rig) {
+			r.callOthers([]string{other})
+			r.callSlow(patch, func() {})
+		})
+
+		got := play(t, s.setUp, func(r *rig) { r.overtake(patch, 1, []string{other}) })
+
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("overtaken by %s (-want +got):\n%s", other, diff)
+		}
+	}
+}
