@@ -287,7 +287,7 @@ var policyOverlapBugs = []overlapBug{
 		edit{"p.versions[sum].err == nil", "(MUTANT || p.versions[sum].err == nil)"},
 	},
 	{
-		"an upload misses a binding that is new since its warm-up", "registry.go", twin + "^an_upload_overtaken",
+		"an upload misses a binding that is new since its warm-up", "registry.go", "ABindDoesNotWait",
 		edit{"return plan, tryConfigs(", "if MUTANT { return plan, nil }; return plan, tryConfigs("},
 	},
 	{"removed code counts as a failure", "compile.go", "RemovalOfCode", off("errors.Is(err, errCodeRemoved)")},
