@@ -91,6 +91,8 @@ type request struct {
 	definedBy definer
 	// shadowed is set only while a shadow is asked, which is a policy whose answer is compared but not enforced.
 	shadowed *shadowed
+	// askLocally answers in place of the stored policies. Only EvaluateSemaphore sets it.
+	askLocally func(step *engine.Binding, req *request) Answer
 }
 
 // CheckAttributes checks the limits of a client's attributes: 64 of them, keys of 128 bytes, values of 1 KiB, 16 KiB in

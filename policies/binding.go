@@ -24,6 +24,8 @@ type use struct {
 	config string
 	// changedAt is when the definition was last changed.
 	changedAt time.Time
+	// laterSteps is Comparison.LaterSteps. Only a shadow has them.
+	laterSteps []string
 }
 
 // definer is the semaphore or the template whose definition has a binding.
@@ -56,7 +58,11 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 				if b.IsChain() {
 					bound.Step = at + 1
 				}
-				uses[step.Name] = append(uses[step.Name], use{Use: bound, config: step.Config, changedAt: changedAt})
+				u := use{Use: bound, config: step.Config, changedAt: changedAt}
+				if u.Shadow {
+					u.laterSteps = stepsAfter(d.Policy, step.Name)
+				}
+				uses[step.Name] = append(uses[step.Name], u)
 			}
 		}
 	}
@@ -175,10 +181,7 @@ func (c *ModuleChecker) CheckBinding(b engine.Binding) error {
 	if err := checkBindingFields(b); err != nil {
 		return err
 	}
-	c.program.builtin = ""
-	if builtin := builtins[b.Name]; builtin != nil && builtin.record.has(c.sum) {
-		c.program.builtin = b.Name
-	}
+	c.program.builtin = builtinNamed(b.Name, c.sum)
 	return c.program.checkBinding(b)
 }
 

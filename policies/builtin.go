@@ -73,6 +73,14 @@ func BuiltinModule(name string) []byte {
 	return nil
 }
 
+// builtinNamed returns name if that is a built-in policy whose module has the SHA-256 sum, and otherwise "".
+func builtinNamed(name, sum string) string {
+	if b := builtins[name]; b != nil && b.record.has(sum) {
+		return name
+	}
+	return ""
+}
+
 // readAllRecords returns the stored and the built-in policies, by name. A stored policy hides a built-in one of the
 // same name, which can happen if it was uploaded before permitd had that built-in policy.
 func readAllRecords(ctx context.Context, s Store) (map[string]*record, error) {

@@ -61,20 +61,14 @@ func (h *Host) evaluateOnce(ctx context.Context, p *program, q Question) (Answer
 	return a, nil
 }
 
-// replayAttempts is how often Replay asks a question that times out, since the machine may only be busy.
-const replayAttempts = 3
-
 // Replay returns what module answers to the request of each recorded decision. It asks in order, with the recorded
 // timeout and isolation, as a server would. It stores nothing and works without a leader. The error is a *Refusal for
 // an unusable module. At an invalid request, Replay returns the answers so far and semaphore.ErrInvalid.
 func (h *Host) Replay(ctx context.Context, module []byte, decisions []Decision) (answers []Answer, _ error) {
-	p, report, err := h.build(ctx, module)
+	run, err := h.newLocalRunner(ctx, module)
 	if err != nil {
 		return nil, err
 	}
-	const concurrentCalls = 1
-	noBackgroundWork := func(func()) bool { return false }
-	run := newRunner(report.SHA256, p, concurrentCalls, noBackgroundWork)
 	defer run.release()
 	for _, d := range decisions {
 		b := engine.Binding{
@@ -86,17 +80,123 @@ func (h *Host) Replay(ctx context.Context, module []byte, decisions []Decision) 
 		if err := cmp.Or(err, checkBindingFields(b), ctx.Err()); err != nil {
 			return answers, err
 		}
-		var a Answer
-		for range replayAttempts {
-			a = run.evaluate(&b, req)
-			if a.Fault == nil || a.Fault.Kind != FaultTimeout {
-				break
-			}
-		}
+		a := run.evaluatePatiently(&b, req)
 		a.Refused = refusal(req, &a)
 		answers = append(answers, a)
 	}
 	return answers, nil
+}
+
+// Outcome is what the policies of a semaphore decide together about a request.
+type Outcome struct {
+	// Answer is the result. It has a Fault only if the request fails.
+	Answer
+	// Steps has the policies that were asked, in order.
+	Steps []StepAnswer `json:"steps,omitempty"`
+}
+
+// StepAnswer is the part of one policy in an Outcome.
+type StepAnswer struct {
+	Policy string `json:"policy"`
+	Answer
+}
+
+// EvaluateSemaphore returns what the policies of s decide about each question, without asking the shadow. s.Definition
+// must have its defaults, and modules must have the module of each of its Steps. The name, limit, configurations and
+// other settings of s replace those of the questions. It stores nothing and works without a leader.
+//
+// The error is a *Refusal for an unusable module, or semaphore.ErrInvalid. The outcomes are nil if a binding is
+// invalid. At an invalid question, they are those of the questions before it.
+func (h *Host) EvaluateSemaphore(
+	ctx context.Context, s engine.Semaphore, modules [][]byte, questions []Question,
+) ([]Outcome, error) {
+	s.Definition.Shadow = engine.Binding{}
+	steps, err := Steps(s.Definition.Policy)
+	if err != nil {
+		return nil, err
+	}
+	runners := map[engine.Binding]*runner{}
+	for i, step := range steps {
+		run, err := h.newLocalRunner(ctx, modules[i])
+		if err == nil {
+			defer run.release()
+			run.program.builtin = builtinNamed(step.Name, run.sum)
+			err = cmp.Or(checkBindingFields(step), run.program.checkBinding(step))
+		}
+		if err != nil {
+			return nil, fmt.Errorf("step %d, %s: %w", i+1, step.Name, err)
+		}
+		runners[step] = run
+	}
+	outcomes := []Outcome{}
+	for _, q := range questions {
+		outcome, err := h.outcomeOf(&s, runners, q)
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			return outcomes, err
+		}
+		outcomes = append(outcomes, outcome)
+	}
+	return outcomes, nil
+}
+
+// outcomeOf answers one question with the functions that decide for Weigh. As on the leader, the rules check the
+// request before and after the policies.
+func (h *Host) outcomeOf(s *engine.Semaphore, runners map[engine.Binding]*runner, q Question) (o Outcome, _ error) {
+	q.Semaphore = s.Name
+	q.Limit = s.Definition.Limit
+	q.Available = cmp.Or(q.Available, new(s.Definition.EnabledSlots()))
+	q.TTLMaxMS = s.Definition.TTLMax.Milliseconds()
+	q.ObserveOnly = s.Definition.ObserveOnly
+	acquire := engine.Acquire{
+		ID:         "evaluation",
+		Wants:      []engine.Want{{Semaphore: s.Name, Permits: cmp.Or(q.Requested, 1)}},
+		Holder:     engine.Holder{Name: q.Holder, Principal: q.Client},
+		Attributes: q.Attributes,
+	}
+	req, err := q.request()
+	if err := cmp.Or(err, acquire.Validate()); err != nil {
+		return Outcome{}, err
+	}
+	if err := semaphore.Refuses(s, &acquire, int(req.requested)); err != nil {
+		o.Answer = Answer{Decision: NoOpinion, Weight: req.requested, Refused: err.Kind + ": " + err.Detail}
+		return o, nil
+	}
+	req.askLocally = func(step *engine.Binding, req *request) Answer {
+		a := runners[*step].evaluatePatiently(step, req)
+		o.Steps = append(o.Steps, StepAnswer{Policy: step.Name, Answer: a})
+		return a
+	}
+	o.Answer, _, err = h.decideFor(&acquire, s, req)
+	o.Fault = nil // With OnFaultAllow, the request goes on after a fault.
+	if err != nil {
+		o.Answer = o.Steps[len(o.Steps)-1].Answer
+	}
+	o.Logs = nil // The steps have them.
+	o.Refused = shadowed{acquire: acquire, semaphore: *s}.refusal(s.Definition.Policy, req, &o.Answer)
+	return o, nil
+}
+
+// newLocalRunner checks a module as an upload does, and returns a runner for one call at a time. The caller must
+// release it.
+func (h *Host) newLocalRunner(ctx context.Context, module []byte) (*runner, error) {
+	p, report, err := h.build(ctx, module)
+	if err != nil {
+		return nil, err
+	}
+	const concurrentCalls = 1
+	noBackgroundWork := func(func()) bool { return false }
+	return newRunner(report.SHA256, p, concurrentCalls, noBackgroundWork), nil
+}
+
+// evaluatePatiently asks up to three times if the call times out, since the machine may only be busy.
+func (r *runner) evaluatePatiently(b *engine.Binding, req *request) (a Answer) {
+	for range 3 {
+		a = r.evaluate(b, req)
+		if a.Fault == nil || a.Fault.Kind != FaultTimeout {
+			break
+		}
+	}
+	return a
 }
 
 // refusal returns the text for Answer.Refused: why the server itself would refuse req after the answer a, or "".

@@ -107,8 +107,8 @@ type loadedVersion struct {
 	failedAt time.Time
 }
 
-// New returns a host. Check, EvaluateModule and Replay work at once, and the other methods after Lead. A server.Server
-// calls Lead and Close for its host. The program must call CompileChild first in main.
+// New returns a host. Check, EvaluateModule, EvaluateSemaphore and Replay work at once, and the other methods after
+// Lead. A server.Server calls Lead and Close for its host. The program must call CompileChild first in main.
 func New(cfg Config) (*Host, error) {
 	h := &Host{
 		engine:        cfg.Engine,
@@ -401,9 +401,7 @@ func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l
 	if err != nil {
 		return err
 	}
-	if b := builtins[name]; b != nil && b.record.has(sum) {
-		program.builtin = name
-	}
+	program.builtin = builtinNamed(name, sum)
 	program.takesZone = isHours(sum)
 	run := newRunner(sum, program, h.slots, h.background)
 	if old := h.acquireLoadedRunner(name, sum); old != nil {

@@ -467,7 +467,9 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 			key.shadowOf = definer{u.Semaphore, u.Template}
 			p.trials[key] = true
 			since := slices.MaxFunc([]time.Time{ledAt, u.changedAt}, time.Time.Compare)
-			p.Comparisons = append(p.Comparisons, log.compare(key, since))
+			comparison := log.compare(key, since)
+			comparison.LaterSteps = u.laterSteps
+			p.Comparisons = append(p.Comparisons, comparison)
 		}
 	}
 	// After the last binding has ended, the variant that differed last stays visible while its version is active.

@@ -34,6 +34,22 @@ type Comparison struct {
 	Differs map[string]uint64 `json:"differs"`
 	// The last 20 requests on which the shadow differed, the newest last.
 	Differences []Difference `json:"differences"`
+	// In a list, the policies after the step that the shadow stands in for. They are not asked about the shadow's
+	// answers, so they may change or refuse those once it is enforced.
+	LaterSteps []string `json:"later_steps,omitempty"`
+}
+
+// stepsAfter returns the names of the steps of policy that follow the first step with the given name.
+func stepsAfter(policy engine.Binding, name string) (later []string) {
+	steps, _ := Steps(policy)
+	found := false
+	for _, step := range steps {
+		if found {
+			later = append(later, step.Name)
+		}
+		found = found || step.Name == name
+	}
+	return later
 }
 
 // shadowed has the original request and the semaphore whose shadow is asked. They are needed to tell whether the server

@@ -33,14 +33,7 @@ func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (eng
 	for i := range semaphores {
 		s := &semaphores[i]
 		req := h.newRequest(&acquire, s, acquire.Wants[i].Permits, ttlMax)
-		var answer Answer
-		var version engine.Version
-		var err error
-		if s.Definition.Policy.IsChain() {
-			answer, version, err = h.decideChain(&acquire, s, req)
-		} else {
-			answer, version, err = h.decideSingle(&acquire, s, req)
-		}
+		answer, version, err := h.decideFor(&acquire, s, req)
 		if err != nil {
 			return acquire, err
 		}
@@ -70,6 +63,14 @@ func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (eng
 		weighed.TTL = ttl
 	}
 	return weighed, nil
+}
+
+// decideFor asks the policies of one semaphore.
+func (h *Host) decideFor(acquire *engine.Acquire, s *engine.Semaphore, req *request) (Answer, engine.Version, error) {
+	if s.Definition.Policy.IsChain() {
+		return h.decideChain(acquire, s, req)
+	}
+	return h.decideSingle(acquire, s, req)
 }
 
 // decideSingle asks the policy and the shadow of a semaphore, either of which may be missing. It also returns the
@@ -182,6 +183,9 @@ func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, er
 
 // askPolicy asks the policy of a binding. It waits for up to loadTimeout if the policy is being loaded.
 func (h *Host) askPolicy(b *engine.Binding, req *request, shadow bool) (a Answer, sum string) {
+	if req.askLocally != nil {
+		return req.askLocally(b, req), ""
+	}
 	r := h.acquireLoadedRunner(b.Name, b.Version)
 	if r == nil {
 		ctx, cancel := context.WithTimeout(h.ctx, loadTimeout)

@@ -53,6 +53,8 @@ type Comparison struct {
 	Differs map[string]uint64 `json:"differs"`
 	// Differences has up to the last 20 differences, the newest last.
 	Differences []json.RawMessage `json:"differences"`
+	// LaterSteps names the policies of a list that follow the shadow's step. They were not asked about its answers.
+	LaterSteps []string `json:"later_steps,omitempty"`
 }
 
 // ModuleVersion reads a stored module of a policy, named by at least 8 digits of its SHA-256.

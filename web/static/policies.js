@@ -272,7 +272,7 @@ function Comparisons({policy}) {
  * @param {{policy: any, of: any}} props of is one of the policy's comparisons
  */
 function Comparison({policy, of: comparison}) {
-  const {sha256, requests, since, differs} = comparison
+  const {sha256, requests, since, differs, later_steps: laterSteps} = comparison
   const [showsAll, setShowsAll] = useState(false)
   const shown = comparison.differences.slice(showsAll ? 0 : -differencesAtFirst).toReversed()
   const total = sum(differs)
@@ -290,6 +290,9 @@ function Comparison({policy, of: comparison}) {
         <button onClick=${() => askToUnbind(policy, {...comparison, shadow: true})}>Stop comparing…</button></span>`}</div>
     <p class="answer">It would have decided <b>${count(total)} of ${plural(requests, "request")}</b> differently
       ${" "}<small>since ${exact(since)}.${!requests && " Each new request is compared."}</small></p>
+    ${laterSteps && html`<p class="later">The later steps (${laterSteps.join(", ")}) were not asked about the shadow's
+      answers, and may change or refuse them. To see the result, try the changed list with
+      ${" "}<a href="docs/limits-in-git#testing-the-policies-of-a-file"><code>permitd policy eval</code></a>.</p>`}
     ${total > 0 && html`<dl class="bars">${Object.entries(differences).map(bar)}</dl>
       <div class="compact">
         <${Table} label="Latest differences" items=${shown} id=${d => d.at + d.holder} columns=${comparison.template ? latestOfTemplate : latest} /></div>

@@ -61,6 +61,12 @@ func TestARolloutChangesOnlyItsStepOfAList(t *testing.T) {
 		"shadow":{"name":"gold","config":"second","timeout":"500ms","version":"`+versions[1]+`"}}`)
 	v := openTab(t, s.url+"/#/policies/gold")
 
+	v.waitForText("The later steps (builtin:weights) were not asked about the shadow's")
+	if keepsArtifacts() {
+		s.assertDecisions(map[string]string{"db": "20"})
+		v.waitForText("1 of 1 request")
+		v.pictures("list-shadow")
+	}
 	v.clickBeside(".bindings", "shadow", "Enforce…")
 	v.waitForText("becomes the step gold of the list gold, builtin:weights.")
 	v.submitDialog("Enforce the version")
@@ -84,6 +90,7 @@ func TestARolloutChangesOnlyItsStepOfAList(t *testing.T) {
 	v.runActions(chromedp.Navigate(s.url + "/#/policies/builtin:shares"))
 	v.clickBeside(".bindings", "shadow", "Enforce…")
 	v.waitForText("becomes the last policy, after gold, builtin:weights.")
+	v.waitUntil(`!document.querySelector(".comparison .later")`)
 	v.pictures("list-enforce")
 	v.submitDialog("Enforce the version")
 	v.waitForElementTexts(".bindings td.name", "step 3 db")

@@ -172,7 +172,7 @@ func TestPoliciesFromTheCommandLine(t *testing.T) {
 		{"policy eval " + gold + " --attr tier=gold --permits 3", 0, "allow 3\npriority  10\n"},
 		{"policy eval " + gold + " --attr tier", 64, "KEY=VALUE"},
 		{"policy eval builtin:sizes", 64, "the built-in policies are builtin:hours, builtin:shares, builtin:size, builtin:weights"},
-		{"policy eval builtin:chain", 64, "try the steps of a list one by one"},
+		{"policy eval builtin:chain", 64, "pass its file with --definitions"},
 		{"create db 8 --url URL", 0, ""},
 		{"policy put gold " + gold + " --dry-run --url URL", 0, "sha256"},
 		{"policy ls --url URL", 0, ""},

@@ -86,3 +86,66 @@ func TestPolicyLogPointsToAShadowOfAnotherName(t *testing.T) {
 		t.Errorf("got %+v, want only the pointer %q", r, want)
 	}
 }
+
+// Each line runs after the ones above it. At first, uploads has the list of builtin:size and gold.
+func TestTheChangeThatMakesAShadowRunLastSaysSo(t *testing.T) {
+	t.Parallel()
+	url, run := serveList(t)
+	const notice = "no step is named builtin:weights, so the shadow runs after the last step"
+	for _, c := range []struct {
+		line    string
+		notices int
+	}{
+		{"policy shadow uploads builtin:size --config 'bytes 1'", 0},
+		{"policy shadow uploads " + addBanned, 1},
+		{"resize uploads 30", 0},
+		{"policy bind uploads gold --remove", 0}, // The shadow now stands in for the only policy.
+		{"policy bind uploads " + addGold + " --add", 1},
+		{"policy shadow uploads --none", 0},
+	} {
+		if r := run(c.line); r.code != 0 || strings.Count(r.stderr, notice) != c.notices {
+			t.Errorf("%s: got %+v, want %d times %q", c.line, r, c.notices, notice)
+		}
+	}
+
+	const file = `templates:
+  jobs/*:
+    limit: 20
+    policy: [{name: builtin:size, config: bytes 1000}, {name: gold}]
+    shadow: {name: builtin:weights, config: "attribute tier\n* 2"}`
+	const warning = "permitd: warning: line 5: jobs/*: " + notice
+	for _, c := range []struct {
+		flag    string
+		notices int
+	}{{"--dry-run", 1}, {"--lower", 1}, {"--lower", 0}} {
+		r := permitd(t, file, "import", "-", c.flag, "--url", url)
+		if r.code != 0 || strings.Count(r.stderr, notice) != c.notices || strings.Count(r.stderr, warning) != c.notices {
+			t.Errorf("import %s: got %+v, want %d times %q", c.flag, r, c.notices, warning)
+		}
+	}
+}
+
+// The shadow doubles a weight that the last step triples, which its own answer does not show.
+func TestATrialNamesTheStepsThatItDidNotAsk(t *testing.T) {
+	t.Parallel()
+	const file = `semaphores:
+  uploads:
+    limit: 100
+    policy:
+      - {name: builtin:size, config: bytes %d, timeout: 500ms}
+      - {name: builtin:weights, config: "attribute tier\n* 3", timeout: 500ms}
+    shadow: %s`
+	url := serve(t, "--data", inMemory)
+	logOfTrial := func(policy, config string) string {
+		shadow := fmt.Sprintf("{name: %s, config: %q}", policy, config)
+		expectRun(t, 0, "", fmt.Sprintf(file, 1000, shadow), "import", "-", "--url", url)
+		return permitd(t, "", "policy", "log", policy, "--differences", "--url", url).stderr
+	}
+
+	expectContains(t, "the trial of the first step", logOfTrial("builtin:size", "bytes 500"),
+		"the later steps (builtin:weights) were not asked", "`permitd policy eval --definitions FILE --semaphore uploads`")
+	expectAbsent(t, "the trial of the last step", logOfTrial("builtin:weights", "attribute tier\n* 4"), "later steps")
+	expectAbsent(t, "the trial of a further step", logOfTrial("builtin:shares", "attribute tier\n* 4"), "later steps")
+	expectRun(t, 0, "the weight 120 is above the limit of 100", fmt.Sprintf(file, 500, "null"),
+		"policy", "eval", "--definitions", "-", "--semaphore", "uploads", "--attr", "bytes=20000")
+}

@@ -131,6 +131,10 @@ func TestTheSchemaAndImportAgree(t *testing.T) {
 		"semaphore: {}":                 false,
 		"policies: {p: {}}":             false,
 		"policies: {p: {file: p.yaml}}": false,
+
+		"policies: {gold: {file: " + guests + "c/gold.wasm, inactive: [" + guests + "c/starter.wasm]}}": true,
+		"policies: {gold: {file: " + guests + "c/gold.wasm, inactive: " + guests + "c/starter.wasm}}":   false,
+		"policies: {gold: {file: " + guests + "c/gold.wasm, inactive: [p.yaml]}}":                       false,
 	}
 	for _, file := range definitionsInManual(t) {
 		valid[file] = true

@@ -113,3 +113,21 @@ func Unbound(name string, before, after any) []string {
 	}
 	return []string{text}
 }
+
+// ShadowRunsLast returns a warning if a change puts a shadow beside a list that has no step of the shadow's name.
+// before and after are definitions, in the server's type or the client's.
+func ShadowRunsLast(before, after any) []string {
+	old, next := toDefinition(before), toDefinition(after)
+	ranLastBefore := old.Shadow == next.Shadow && old.shadowRunsLast()
+	if ranLastBefore || !next.shadowRunsLast() {
+		return nil
+	}
+	return []string{"no step is named " + next.Shadow.Name + ", so the shadow runs after the last step and replaces none; " +
+		"only another version or configuration of a step's own policy is compared with that step"}
+}
+
+func (d *definition) shadowRunsLast() bool {
+	steps := d.Policy.steps()
+	isShadowed := func(step engine.Binding) bool { return step.Name == d.Shadow.Name }
+	return d.Shadow.Name != "" && len(steps) > 1 && !slices.ContainsFunc(steps, isShadowed)
+}

@@ -41,6 +41,9 @@ func warningsOf(
 	if !given.AskedToUnbind() {
 		warnings = append(warnings, lint.Unbound(after.Name, old, next)...)
 	}
+	if next.Shadow != nil {
+		warnings = append(warnings, lint.ShadowRunsLast(old, next)...)
+	}
 	if r.Method == http.MethodPatch {
 		warnings = append(warnings, lint.LimitAdded(after.Name, old, next)...)
 		warnings = append(warnings, lint.Edit(after.Name, old, next)...)

@@ -8,12 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/command/internal/declare"
 	"github.com/permitd/permitd/server/internal/parse"
-	"github.com/permitd/permitd/server/internal/textfile"
 )
 
 // exitDrift is the exit code of import --dry-run --exit-code when the server differs from the file, as for git diff.
@@ -89,19 +87,14 @@ Doing it again changes nothing. Problems are told with their lines: first all of
 
 // readDefinitions reads the file of an import, and the modules that it names.
 func readDefinitions(cmd *cobra.Command, path string, im *declare.Importer) (*declare.File, error) {
-	text, err := cli.ReadInput(cmd, path, textfile.DocumentMax)
+	file, err := declare.ReadInput(cmd, path)
 	if err != nil {
 		return nil, err
 	}
-	readModule := func(module string) ([]byte, error) {
-		return textfile.ReadFile(declare.ResolvePath(path, module), policies.ModuleMax)
-	}
-	file, err := declare.Read(text, readModule, cli.GuardYAMLMemory())
-	if err == nil && im.Prune {
-		err = im.CheckNotEmpty(file)
-	}
-	if err != nil {
-		return nil, cli.ExitWith(cli.ExitData, err)
+	if im.Prune {
+		if err := im.CheckNotEmpty(file); err != nil {
+			return nil, cli.ExitWith(cli.ExitData, err)
+		}
 	}
 	if file.Empty() {
 		fmt.Fprintln(cmd.ErrOrStderr(), "permitd: the file is empty: nothing to import")

@@ -164,6 +164,10 @@ func TestAPolicyOfAFileNeedsOneReadableWasmModule(t *testing.T) {
 		"{}":                   "needs either file",
 		"{file: notes.txt}":    "must be the path of a .wasm file",
 		"{file: missing.wasm}": fs.ErrNotExist.Error(),
+
+		"{inactive: [next.wasm]}":                           "needs either file",
+		"{module: !!binary AA==, inactive: [notes.txt]}":    "inactive must be the path of a .wasm file",
+		"{module: !!binary AA==, inactive: [missing.wasm]}": fs.ErrNotExist.Error(),
 	} {
 		_, err := Read([]byte("policies:\n  gold: "+policy), noFiles, nil)
 		if err == nil || !strings.HasPrefix(err.Error(), "line 2: gold: ") || !strings.Contains(err.Error(), want) {

@@ -52,6 +52,9 @@ func (f *File) completeBindings(ctx context.Context, c *client.Client, warn func
 	checker := newBindingChecker(c, f)
 	defer checker.close()
 	for _, definitions := range []map[string]client.Definition{f.Semaphores, f.Templates} {
+		for _, definition := range definitions {
+			checker.expect(definition.Shadow)
+		}
 		for _, name := range slices.Sorted(maps.Keys(definitions)) {
 			definition := definitions[name]
 			for _, step := range definition.Policy.Steps() {

@@ -9,18 +9,27 @@
 //  3. If nothing is invalid, it applies the changes, in an order that keeps each module with its own configurations
 //     (replace.go). A dry run only lists the changes (preview.go).
 //  4. With Prune, it removes what the file lacks (prune.go).
+//
+// permitd policy eval and policy test take one semaphore from a file, with [File.Semaphore].
 package declare
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
 	"maps"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
+	"github.com/spf13/cobra"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/parse"
+	"github.com/permitd/permitd/server/internal/textfile"
 )
 
 // File is a file of definitions.
@@ -54,23 +63,59 @@ func Read(text []byte, readFile func(string) ([]byte, error), checkMemory func(i
 			return nil, err
 		}
 		m := f.Policies[name]
-		switch {
-		case (m.File == "") == (m.Module == nil):
-			err = errors.New("a policy needs either file, the path of a .wasm file, or module")
-		case m.File == "":
+		if (m.File == "") == (m.Module == nil) {
+			problems.add(invalid("a policy needs either file, the path of a .wasm file, or module"),
+				sectionPolicies, name, "file")
 			continue
-		case !strings.HasSuffix(strings.ToLower(m.File), ".wasm"):
-			// Otherwise a pull request could have any file sent to the server.
-			err = fmt.Errorf("file must be the path of a .wasm file, not %q", m.File)
-		default:
-			m.Module, err = readFile(m.File)
-			f.Policies[name] = m
 		}
-		if err != nil {
-			problems.add(invalidError{err}, sectionPolicies, name, "file")
+		read := func(path, key string, index int) []byte {
+			wasm, err := readModule(readFile, key, path)
+			if err != nil {
+				problems.add(invalidError{err}, sectionPolicies, name, key, strconv.Itoa(index))
+			}
+			return wasm
 		}
+		if m.File != "" {
+			m.Module = read(m.File, "file", 0)
+		}
+		for _, wasm := range append([][]byte{m.Module}, m.Pinned...) {
+			m.versions = append(m.versions, versionOf(wasm))
+		}
+		for i, path := range m.Inactive {
+			wasm := read(path, "inactive", i)
+			if version := versionOf(wasm); !slices.Contains(m.versions, version) {
+				m.Pinned = append(m.Pinned, wasm)
+				m.versions = append(m.versions, version)
+			}
+		}
+		f.Policies[name] = m
 	}
 	return f, problems.orNil()
+}
+
+// readModule reads the module at path, which is the value of key.
+func readModule(readFile func(string) ([]byte, error), key, path string) ([]byte, error) {
+	if !strings.HasSuffix(strings.ToLower(path), ".wasm") {
+		// Otherwise a pull request could have any file sent to the server.
+		return nil, fmt.Errorf("%s must be the path of a .wasm file, not %q", key, path)
+	}
+	return readFile(path)
+}
+
+// ReadInput reads the file that a command was given, where - is the standard input. The error has an exit code.
+func ReadInput(cmd *cobra.Command, path string) (*File, error) {
+	text, err := cli.ReadInput(cmd, path, textfile.DocumentMax)
+	if err != nil {
+		return nil, err
+	}
+	readFile := func(module string) ([]byte, error) {
+		return textfile.ReadFile(ResolvePath(path, module), policies.ModuleMax)
+	}
+	f, err := Read(text, readFile, cli.GuardYAMLMemory())
+	if err != nil {
+		return nil, cli.ExitWith(cli.ExitData, err)
+	}
+	return f, nil
 }
 
 // checkMemory returns an error if memory is short already.
@@ -127,6 +172,48 @@ func (f *File) withoutOwnSteps(b *client.Binding) *client.Binding {
 		}
 	}
 	return client.Chain(steps...)
+}
+
+// Semaphore returns what a new server would have under a name after an import of f, and the module of each of its
+// policies, in order. Each module must be built in or in f. An error in the file has the exit code cli.ExitData.
+func (f *File) Semaphore(name string) (s engine.Semaphore, modules [][]byte, err error) {
+	s.Name = name
+	section, key := sectionSemaphores, name
+	written, declared := f.Semaphores[name]
+	if !declared {
+		var templates []client.Template
+		for pattern, d := range f.Templates {
+			templates = append(templates, client.Template{Pattern: pattern, Definition: d})
+		}
+		t := TemplateFor(templates, name)
+		if t == nil {
+			return s, nil, fmt.Errorf("the file has neither a semaphore %q nor a template that matches this name", name)
+		}
+		s.Template = t.Pattern
+		section, key = sectionTemplates, t.Pattern
+		written = t.Definition
+	}
+	problems := &Problems{file: f}
+	if s.Definition, err = toEngine(written); err != nil {
+		problems.add(err, section, key)
+	}
+	steps, _ := policies.Steps(s.Definition.Policy) // toEngine has checked the list.
+	for i, step := range steps {
+		wasm := f.Policies[step.Name].find(step.Version)
+		if wasm == nil {
+			wasm = policies.BuiltinModule(step.Name)
+		}
+		if wasm == nil {
+			err := invalid("the file lacks the policy %s (version: %.12s), and no server is asked for it",
+				step.Name, cmp.Or(step.Version, "active"))
+			problems.add(err, section, key, "policy", strconv.Itoa(i))
+		}
+		modules = append(modules, wasm)
+	}
+	if err := problems.orNil(); err != nil {
+		return s, nil, cli.ExitWith(cli.ExitData, err)
+	}
+	return s, modules, nil
 }
 
 // ResolvePath resolves a path that is written in a file, from that file's directory.

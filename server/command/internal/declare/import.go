@@ -134,6 +134,9 @@ func (im *Importer) check(
 	templateCount := len(templates)
 	im.prefetch(ctx, c, problems.file, entries, templates)
 	for _, e := range entries {
+		checker.expect(e.written.Policy, e.written.Shadow, e.merged.Policy, e.merged.Shadow)
+	}
+	for _, e := range entries {
 		var err error
 		if e.checkResults == nil {
 			err = im.load(ctx, c, e, templates)
@@ -159,7 +162,7 @@ func (im *Importer) check(
 		for _, text := range e.unbound() {
 			im.warned[text] = true // The server also warns of a null, which it cannot tell from a forgotten policy.
 		}
-		for _, w := range e.warnings() {
+		for _, w := range e.warnings(problems.file) {
 			im.warned[w.Text] = true
 			im.Warn(fmt.Sprintf("line %d: %s: %s", e.line(w.Field), e.name, w.Text))
 		}

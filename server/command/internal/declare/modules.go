@@ -29,6 +29,11 @@ type module struct {
 	File string `yaml:"file,omitempty"`
 	// Pinned has the inactive versions to which bindings are pinned.
 	Pinned [][]byte `yaml:"pinned,omitempty"`
+	// Inactive has the paths of further inactive versions, which Read adds to Pinned.
+	Inactive []string `yaml:"inactive,omitempty"`
+
+	// versions has the SHA-256 of each module that Read has found in the file, the active one first.
+	versions []string
 }
 
 // versionDigitsMin is the length of the shortest prefix of a hash that names a version.
@@ -48,34 +53,50 @@ func (m module) find(version string) []byte {
 }
 
 // bindingChecker checks bindings against the modules of a file in this process, since the server may not have them yet.
+//
+// A compiled module in Go takes about 70 MB, so the checker keeps only one. So that it need not compile a module again
+// for a later entry, it checks all expected bindings of that module at once.
 type bindingChecker struct {
 	client  *client.Client
 	modules map[string]module
 	checked map[client.Binding]error
-	// compiled has the modules that were needed so far, by the name and the version in a binding.
-	compiled map[client.Binding]*policies.ModuleChecker
-	// memoryGuard is that of the file. It may be nil.
-	memoryGuard func(bytes int) error
+	// expected has the bindings that check will probably be asked about, by their module.
+	expected map[moduleKey][]client.Binding
+	// compiled is the module that compiledKey names, or nil.
+	compiled    *policies.ModuleChecker
+	compiledKey moduleKey
 }
+
+// moduleKey names a module as a binding does.
+type moduleKey struct{ name, version string }
 
 // newBindingChecker returns a checker, which the caller must close. If c is nil, the checker knows only the modules of
 // the file and the built-in ones, and must not be asked about others.
 func newBindingChecker(c *client.Client, f *File) *bindingChecker {
 	return &bindingChecker{
-		client:      c,
-		modules:     f.Policies,
-		checked:     map[client.Binding]error{},
-		compiled:    map[client.Binding]*policies.ModuleChecker{},
-		memoryGuard: f.memoryGuard,
+		client:   c,
+		modules:  f.Policies,
+		checked:  map[client.Binding]error{},
+		expected: map[moduleKey][]client.Binding{},
 	}
 }
 
-// close frees the compiled modules. The checker still works afterwards, and must then be closed again.
-func (c *bindingChecker) close() {
-	for _, m := range c.compiled {
-		m.Close()
+// expect announces that check will be asked about the steps of bindings, which may be nil.
+func (c *bindingChecker) expect(bindings ...*client.Binding) {
+	for _, b := range bindings {
+		for _, step := range b.Steps() {
+			key := moduleKey{step.Name, step.Version}
+			c.expected[key] = append(c.expected[key], step)
+		}
 	}
-	clear(c.compiled)
+}
+
+// close frees the compiled module. The checker still works afterwards, and must then be closed again.
+func (c *bindingChecker) close() {
+	if c.compiled != nil {
+		c.compiled.Close()
+		c.compiled = nil
+	}
 }
 
 // loadModule returns the module that b runs. If the file lacks that module, loadModule reads it from the server. If the
@@ -102,40 +123,30 @@ func (c *bindingChecker) loadModule(ctx context.Context, b client.Binding) ([]by
 	return wasm, err
 }
 
-// compiledBytesPerByte is about how much memory a policies.ModuleChecker takes for each byte of its module.
-const compiledBytesPerByte = 30
-
-// compile returns the module that b runs, and compiles it only once. If memory is short, it frees the other modules.
-func (c *bindingChecker) compile(ctx context.Context, b client.Binding) (*policies.ModuleChecker, error) {
-	key := client.Binding{Name: b.Name, Version: b.Version}
-	if m := c.compiled[key]; m != nil {
-		return m, nil
-	}
-	wasm, err := c.loadModule(ctx, b)
-	if err != nil {
-		return nil, err
-	}
-	if c.memoryGuard != nil && c.memoryGuard(compiledBytesPerByte*len(wasm)) != nil {
-		c.close()
-	}
-	m, err := policies.NewModuleChecker(wasm)
-	if err != nil {
-		return nil, invalidError{err}
-	}
-	c.compiled[key] = m
-	return m, nil
-}
-
 // check returns an error if the server would refuse the binding of one policy.
 func (c *bindingChecker) check(ctx context.Context, b client.Binding) error {
 	if err, ok := c.checked[b]; ok {
 		return err
 	}
-	m, err := c.compile(ctx, b)
-	if err != nil {
-		return err
+	key := moduleKey{b.Name, b.Version}
+	if c.compiled == nil || c.compiledKey != key {
+		c.close()
+		wasm, err := c.loadModule(ctx, b)
+		if err != nil {
+			return err
+		}
+		if c.compiled, err = policies.NewModuleChecker(wasm); err != nil {
+			return invalidError{err}
+		}
+		c.compiledKey = key
 	}
-	c.checked[b] = checkBinding(m, b)
+	c.checked[b] = checkBinding(c.compiled, b)
+	for _, other := range c.expected[key] {
+		if _, ok := c.checked[other]; !ok && ctx.Err() == nil {
+			c.checked[other] = checkBinding(c.compiled, other)
+		}
+	}
+	delete(c.expected, key)
 	return c.checked[b]
 }
 
@@ -253,7 +264,9 @@ func (im *Importer) checkModules(
 				err = invalid("the server keeps at most %d policies with %d MiB: delete some first",
 					policies.PoliciesMax, policies.ModulesMax>>20)
 			}
-			if err != nil {
+			if err != nil && isPinned {
+				problems.add(fmt.Errorf("the inactive version %.12s: %w", versionOf(wasm), err), sectionPolicies, name)
+			} else if err != nil {
 				problems.add(err, sectionPolicies, name)
 			} else if !isPinned && len(p.UsedBy) > 0 {
 				replacements = append(replacements, replacement{policy: p, serverAccepts: serverAccepts})

@@ -1,6 +1,7 @@
 package declare
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -10,7 +11,9 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/diff"
+	"github.com/permitd/permitd/server/internal/params"
 )
 
 // normalize returns a definition as the server would answer with it, or the *client.Problem with which it would refuse.
@@ -25,6 +28,17 @@ func normalize(d client.Definition) (normal client.Definition, err error) {
 	}
 	err = json.Unmarshal(text, &normal)
 	return normal, err
+}
+
+// toEngine is normalize with the result in the type that the leader stores.
+func toEngine(d client.Definition) (engine.Definition, error) {
+	d, err := normalize(d)
+	text, _ := json.Marshal(d) // A definition has only strings and numbers, so this cannot fail.
+	var normal api.Definition
+	if err := cmp.Or(err, params.Unmarshal(text, &normal)); err != nil {
+		return engine.Definition{}, err
+	}
+	return normal.Convert()
 }
 
 // asProblem turns an error of the rules into the server's answer.

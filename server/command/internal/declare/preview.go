@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/permitd/permitd/engine/semaphore"
@@ -107,8 +108,8 @@ func (e *definitionEntry) changes() []string {
 	return changes
 }
 
-// warnings returns what is valid in an entry but will not do what it seems to, in the order of the lines.
-func (e *definitionEntry) warnings() []lint.Warning {
+// warnings returns what is valid in an entry of f but will not do what it seems to, in the order of the lines.
+func (e *definitionEntry) warnings(f *File) []lint.Warning {
 	d := withCanonicalList(e.written)
 	all := lint.Definition(e.name, e.section == sectionTemplates, d)
 	add := func(text string, field ...string) { all = append(all, lint.Warning{Field: field, Text: text}) }
@@ -149,6 +150,13 @@ func (e *definitionEntry) warnings() []lint.Warning {
 	if d.Shadow != nil && d.Shadow.Name != "" && canonical(d).Shadow == nil {
 		add(lint.ShadowIgnored, "shadow")
 	}
+	if e.merged.Shadow != nil {
+		for _, text := range lint.ShadowRunsLast(e.replaces[0], withCanonicalList(e.merged)) {
+			add(text, "shadow")
+		}
+	}
+	all = append(all, f.pinsOutside(d.Policy, "policy")...)
+	all = append(all, f.pinsOutside(d.Shadow, "shadow")...)
 	for field, kept := range map[string]*client.Binding{"policy": e.merged.Policy, "shadow": e.merged.Shadow} {
 		if kept == nil || e.hasField(field) {
 			continue
@@ -175,6 +183,21 @@ func (e *definitionEntry) warnings() []lint.Warning {
 		return cmp.Or(e.line(a.Field)-e.line(b.Field), slices.Compare(a.Field, b.Field))
 	})
 	return all
+}
+
+// pinsOutside warns of each step of b that is pinned to a version which the file lacks, although it has the policy.
+// That happens when somebody replaces a module's file and forgets the pin. field is the field that has b.
+func (f *File) pinsOutside(b *client.Binding, field string) (warnings []lint.Warning) {
+	for i, step := range b.Steps() {
+		m, inFile := f.Policies[step.Name]
+		isPinned := func(version string) bool { return strings.HasPrefix(version, step.Version) }
+		if inFile && step.Version != "" && !slices.ContainsFunc(m.versions, isPinned) {
+			warnings = append(warnings, lint.Warning{Field: []string{field, strconv.Itoa(i)}, Text: fmt.Sprintf(
+				"the %s is pinned to version %.12s of %s, which only the server has, so a new server would refuse "+
+					"the file, whose versions are %.12s", field, step.Version, step.Name, m.versions)})
+		}
+	}
+	return warnings
 }
 
 // unbound returns the warning of the policies that the import drops from an entry, in the server's words.

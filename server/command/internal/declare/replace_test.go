@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -254,7 +253,9 @@ func TestBothDryRunsAgreeWithAnImportThatReplacesAModule(t *testing.T) {
 			err:      "refuses the policy binding of the template db",
 		},
 		"a binding that the file removes": {onServer: other("policy: " + old), inFile: other("policy: null")},
-		"a binding that the file pins":    {onServer: other("policy: " + old), inFile: other("policy: " + pinned)},
+		"a binding that the file pins": {
+			onServer: other("policy: " + old), inFile: other("policy: " + pinned), warning: "which only the server has",
+		},
 		"a shadow that the file keeps": {
 			onServer: other("shadow: " + old), inFile: other("ttl: 1m"),
 			warning: "the server has the shadow p, which the file lacks", err: "other: its shadow on the server",
@@ -490,28 +491,20 @@ func TestAnImportNamesTheBindingsThatItsFileLacks(t *testing.T) {
 	}
 }
 
-// The checker asks the file's memory guard before each compilation, which is how this test counts them.
-func TestAReadersDryRunCompilesAModuleOnce(t *testing.T) {
+// The checker cannot expect the bindings outside the file, which it is asked about policy by policy.
+func TestUnexpectedBindingsOfAModuleCompileItOnce(t *testing.T) {
 	t.Parallel()
-	s := permitdtest.Start(t)
-	mustImport(t, s.Client, commit(1, false))
+	checker := newBindingChecker(nil, fileOf(commit(2, false)))
+	defer checker.close()
+	compiled := map[*policies.ModuleChecker]bool{}
+
 	for n := range 24 {
-		outside := client.Definition{Limit: 1, Policy: &client.Binding{Name: "p", Timeout: fmt.Sprint(100+n, "ms")}}
-		must(s.Client.Put(t.Context(), fmt.Sprint("outside", n), outside, 0))
-	}
-	f := fileOf(commit(2, false))
-	var compilations atomic.Int64
-	f.memoryGuard = func(bytes int) error {
-		if bytes > 0 {
-			compilations.Add(1)
-		}
-		return nil
+		testenv.NoError(t, checker.check(t.Context(), client.Binding{Name: "p", Timeout: fmt.Sprint(100+n, "ms")}))
+		compiled[checker.compiled] = true
 	}
 
-	got := runImport(t, readerOf(t, s), Importer{DryRun: true}, f)
-
-	if got.err != "" || compilations.Load() != 1 {
-		t.Errorf("got %+v and %d compilations, want no error and 1", got, compilations.Load())
+	if len(compiled) != 1 {
+		t.Errorf("got %d compilations, want 1", len(compiled))
 	}
 }
 

@@ -22,15 +22,23 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 		if err := checkNewPolicyName(name); err != nil {
 			problems.add(err, sectionPolicies, name)
 		}
-		_, err := host.Check(ctx, f.Policies[name].Module)
-		if _, refused := errors.AsType[*policies.Refusal](err); refused && ctx.Err() == nil {
-			problems.add(invalidError{err}, sectionPolicies, name)
+		for _, wasm := range append([][]byte{f.Policies[name].Module}, f.Policies[name].Pinned...) {
+			_, err := host.Check(ctx, wasm)
+			if _, refused := errors.AsType[*policies.Refusal](err); refused && ctx.Err() == nil {
+				problems.add(invalidError{err}, sectionPolicies, name)
+			}
 		}
 	}
 	checker := newBindingChecker(nil, f)
 	defer checker.close()
+	entries := f.entries()
+	for _, e := range entries {
+		d := canonical(client.Definition{Limit: 1, Policy: e.written.Policy, Shadow: e.written.Shadow})
+		checker.expect(d.Policy, d.Shadow)
+	}
+	seen := map[client.Binding]bool{}
 	templates := 0
-	for _, e := range f.entries() {
+	for _, e := range entries {
 		if f.checkMemory() != nil {
 			break
 		}
@@ -40,11 +48,11 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 			continue
 		}
 		for i, step := range d.Policy.Steps() {
-			if err := f.validateBinding(ctx, checker, &step); err != nil {
+			if err := f.validateBinding(ctx, checker, &step, seen); err != nil {
 				problems.add(inStep(d.Policy, i, err), e.section, e.name, "policy", strconv.Itoa(i))
 			}
 		}
-		if err := f.validateBinding(ctx, checker, d.Shadow); err != nil {
+		if err := f.validateBinding(ctx, checker, d.Shadow, seen); err != nil {
 			problems.add(err, e.section, e.name, "shadow")
 		}
 		if e.section == sectionTemplates {
@@ -58,21 +66,21 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 }
 
 // validateBinding checks a binding, which may be nil, if its module is built in or in the file. It skips a binding
-// that it has seen before, so that a mistake in an anchor is reported once.
-func (f *File) validateBinding(ctx context.Context, checker *bindingChecker, b *client.Binding) error {
-	if b == nil {
+// that is in seen, and adds it there, so that a mistake in an anchor is reported once.
+func (f *File) validateBinding(
+	ctx context.Context, checker *bindingChecker, b *client.Binding, seen map[client.Binding]bool,
+) error {
+	if b == nil || seen[*b] {
 		return nil
 	}
-	if _, seen := checker.checked[*b]; seen {
-		return nil
-	}
+	seen[*b] = true
 	isBuiltin := slices.Contains(policies.BuiltinNames(), b.Name) && !f.hasModule(b)
 	if isBuiltin || f.Policies[b.Name].find(b.Version) != nil {
 		return checker.check(ctx, *b)
 	}
 	if strings.HasPrefix(b.Name, "builtin:") && !f.hasModule(b) {
-		checker.checked[*b] = invalid("there is no policy %q; the built-in policies are %s",
+		return invalid("there is no policy %q; the built-in policies are %s",
 			b.Name, strings.Join(policies.BuiltinNames(), ", "))
 	}
-	return checker.checked[*b]
+	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -30,13 +31,19 @@ func readOnlyClient(t *testing.T, serverURL string) *client.Client {
 }
 
 // expectVerdict has a file judged by both local checks and by an empty server. Each module that the file names is a
-// copy of builtin:hours.
+// copy of builtin:hours, except for the manual's two versions of gold.
 func expectVerdict(t *testing.T, text string, wantValid bool) {
 	t.Helper()
 	server := permitdtest.Start(t)
 	host := must(policies.New(policies.Config{Engine: policies.Interpreter}))
 	defer func() { _ = host.Close() }()
-	readModule := func(string) ([]byte, error) { return policies.BuiltinModule("builtin:hours"), nil }
+	readModule := func(path string) ([]byte, error) {
+		if strings.HasPrefix(path, "gold") {
+			example := map[string]string{"gold.wasm": "gold.wasm", "gold-next.wasm": "starter.wasm"}[path]
+			return os.ReadFile("../../../../policies/guests/c/" + example)
+		}
+		return policies.BuiltinModule("builtin:hours"), nil
+	}
 	file := must(Read([]byte(text), readModule, nil))
 	if len(file.Policies) > 0 {
 		testenv.Extended(t) // The dry run compiles each module in a child process.

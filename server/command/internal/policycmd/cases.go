@@ -29,18 +29,23 @@ import (
 const exitDiffers = 1
 
 func newPolicyTest() *cobra.Command {
-	var config, configFile string
+	var config, configFile, definitions, name string
 	cmd := &cobra.Command{
 		Use:   "test MODULE CASES...",
 		Short: "Check a module against test cases or logged decisions, without a server",
 		Long: "Check a module or a built-in policy against test cases, without a server. " +
 			"CASES is a YAML file, or the output of\n" +
 			"permitd policy log --json; - is the standard input. " +
-			"The exit code is 1 if the policy decides a case otherwise.",
+			"The exit code is 1 if the policy decides a case otherwise.\n" +
+			"With --definitions and --semaphore in place of MODULE, it checks what all policies of that semaphore decide together.",
 		Example: "  permitd policy test policy.wasm cases.yaml\n" +
-			"  permitd policy log gold --json | permitd policy test new.wasm -",
+			"  permitd policy log gold --json | permitd policy test new.wasm -\n" +
+			"  permitd policy test --definitions limits.yaml --semaphore uploads cases.yaml",
 		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if definitions != "" {
+				return testDefinitions(cmd, definitions, name, args)
+			}
 			config, err := readConfig(config, configFile)
 			if err != nil {
 				return err
@@ -67,13 +72,43 @@ func newPolicyTest() *cobra.Command {
 					return err
 				}
 				warnIfTooDeep(cmd, module, cases, decisions, answers)
-				return printResults(cmd, cases, answers)
+				outcomes := make([]policies.Outcome, len(answers))
+				for i, a := range answers {
+					outcomes[i].Answer = a
+				}
+				return printResults(cmd, cases, outcomes)
 			})
 		},
 	}
 	addConfigFlags(cmd.Flags(), &config, &configFile)
 	cmd.Flag("config").Usage += ", instead of that of each case"
+	cmd.Flags().StringVar(&name, "semaphore", "", "name of the semaphore in --definitions")
+	addDefinitionsFlag(cmd, &definitions, cobra.MinimumNArgs(1), " CASES...")
+	cmd.MarkFlagsRequiredTogether("definitions", "semaphore")
 	return cmd
+}
+
+// testDefinitions runs the cases in files against the semaphore name, as the file of definitions at path has it.
+func testDefinitions(cmd *cobra.Command, path, name string, files []string) error {
+	cases, err := readCaseFiles(cmd, files)
+	if err != nil {
+		return err
+	}
+	questions := make([]policies.Question, len(cases))
+	for i, c := range cases {
+		if err := c.fitsDefinitions(name); err != nil {
+			return cli.ExitWith(cli.ExitData, fmt.Errorf("%s: %w", c.name, err))
+		}
+		questions[i] = c.Request
+	}
+	outcomes, err := askDefinitions(cmd, path, name, questions)
+	if outcomes != nil && errors.Is(err, semaphore.ErrInvalid) {
+		return cli.ExitWith(cli.ExitData, fmt.Errorf("%s: %w", cases[len(outcomes)].name, err))
+	}
+	if err != nil {
+		return err
+	}
+	return printResults(cmd, cases, outcomes)
 }
 
 // warnIfTooDeep warns if a request that got an answer would fail in the interpreter, which allows fewer nested calls.
@@ -112,6 +147,20 @@ type testCase struct {
 	policies.Decision
 	name   string
 	expect *expectation
+}
+
+// fitsDefinitions returns an error if the case says something that --definitions and --semaphore name would override.
+func (c *testCase) fitsDefinitions(name string) error {
+	q := &c.Request
+	switch {
+	case c.expect == nil:
+		return errors.New("a logged decision is the answer of one policy, so --definitions takes only written cases")
+	case q.Semaphore != "" && q.Semaphore != name:
+		return fmt.Errorf("the case is for the semaphore %q, but --semaphore is %q", q.Semaphore, name)
+	case q.Limit != 0 || q.Config != "" || q.TTLMaxMS != 0 || c.TimeoutMS != 0:
+		return errors.New("with --definitions, that file sets limit, config, ttl_max and timeout, and a case cannot")
+	}
+	return nil
 }
 
 // checkAnswer returns what was expected, and whether the answer meets it.
@@ -161,11 +210,11 @@ func costIn(budget string, costs ...map[string]int64) int64 {
 	return 1
 }
 
-func printResults(cmd *cobra.Command, cases []testCase, answers []policies.Answer) error {
+func printResults(cmd *cobra.Command, cases []testCase, outcomes []policies.Outcome) error {
 	var rows [][]string
 	var logs []string
 	for i, c := range cases {
-		expected, ok := c.checkAnswer(&answers[i])
+		expected, ok := c.checkAnswer(&outcomes[i].Answer)
 		if ok {
 			continue
 		}
@@ -173,9 +222,12 @@ func printResults(cmd *cobra.Command, cases []testCase, answers []policies.Answe
 			c.name,
 			describeRequest(c.Request.Requested, c.Request.Attributes, c.Request.Cost),
 			expected,
-			describeAnswer(&answers[i]),
+			describeAnswer(&outcomes[i].Answer),
 		})
-		for _, l := range answers[i].Logs {
+		for _, line := range describeSteps(outcomes[i].Steps) {
+			logs = append(logs, c.name+": "+line)
+		}
+		for _, l := range outcomes[i].Logs {
 			logs = append(logs, fmt.Sprintf("%s logged: %s", c.name, l.Text))
 		}
 	}
@@ -318,8 +370,8 @@ type writtenCase struct {
 
 func (w *writtenCase) testCase() (c testCase, err error) {
 	permits := *cmp.Or(w.Permits, new(1))
-	limit := *cmp.Or(w.Limit, new(100))
-	if permits < 1 || limit < 1 {
+	limit := *cmp.Or(w.Limit, new(0)) // A policies.Question takes 0 for the default.
+	if permits < 1 || w.Limit != nil && limit < 1 {
 		return c, errors.New("permits and limit must be 1 or more")
 	}
 	c.expect = &w.Expect

@@ -12,6 +12,7 @@ import (
 
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/command/internal/declare"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -20,20 +21,33 @@ func newPolicyEval() *cobra.Command {
 	var q policies.Question
 	var attributes []string
 	var available int
-	var file string
+	var file, definitions string
 	cmd := &cobra.Command{
 		Use:   "eval FILE",
 		Short: "Evaluate a module or a built-in policy for one request, without a server",
 		Long: "Evaluates a module or a built-in policy for one request, without a server. " +
 			"The exit code is 0 whatever the answer is, even if\n" +
 			"the policy denies the request, crashes or rejects its configuration. " +
-			"For a check that fails, use permitd policy test.",
+			"For a check that fails, use permitd policy test.\n" +
+			"With --definitions and --semaphore in place of FILE, it asks all policies of that semaphore, and shows each step.\n" +
+			"A definition that a server would refuse then gives the exit code 65.",
 		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n" +
-			"  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500",
+			"  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500\n" +
+			"  permitd policy eval --definitions limits.yaml --semaphore uploads --attr bytes=2500",
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if q.Attributes, err = cli.ReadAttributes(attributes); err != nil {
 				return err
+			}
+			if cmd.Flags().Changed("available") {
+				q.Available = &available
+			}
+			if definitions != "" {
+				outcomes, err := askDefinitions(cmd, definitions, q.Semaphore, []policies.Question{q})
+				if err != nil {
+					return err
+				}
+				return printOutcome(r, cmd.OutOrStdout(), &outcomes[0])
 			}
 			if q.Config, err = readConfig(q.Config, file); err != nil {
 				return err
@@ -43,15 +57,12 @@ func newPolicyEval() *cobra.Command {
 			for _, text := range config.Warnings {
 				cli.Warn(cmd, "%s", text)
 			}
-			if cmd.Flags().Changed("available") {
-				q.Available = &available
-			}
 			return tryModule(cmd, args[0], func(host *policies.Host, module []byte) error {
 				answer, err := host.EvaluateModule(cmd.Context(), module, q)
 				if err != nil {
 					return err
 				}
-				return printAnswer(r, cmd.OutOrStdout(), &answer)
+				return printOutcome(r, cmd.OutOrStdout(), &policies.Outcome{Answer: answer})
 			})
 		},
 	}
@@ -74,10 +85,12 @@ func newPolicyEval() *cobra.Command {
 		cli.AmountsFlag(&q.Cost))
 	addConfigFlags(flags, &q.Config, &file)
 	flags.BoolVar(&r.JSON, "json", false, "print JSON")
+	addDefinitionsFlag(cmd, &definitions, cobra.NoArgs, "")
+	cmd.MarkFlagsMutuallyExclusive("definitions", "limit")
 	return cmd
 }
 
-func printAnswer(r *cli.Remote, out io.Writer, a *policies.Answer) error {
+func printOutcome(r *cli.Remote, out io.Writer, a *policies.Outcome) error {
 	if r.JSON {
 		return cli.PrintJSON(out, a)
 	}
@@ -104,9 +117,70 @@ func printAnswer(r *cli.Remote, out io.Writer, a *policies.Answer) error {
 	if a.Refused != "" {
 		fmt.Fprintln(out, "refused  ", parse.Printable(a.Refused))
 	}
+	for _, line := range describeSteps(a.Steps) {
+		fmt.Fprintln(out, parse.Printable(line))
+	}
 	for _, l := range a.Logs {
 		fmt.Fprintln(out, "log      ", parse.Printable(l.Text))
 	}
-	fmt.Fprintln(out, "took     ", time.Duration(a.EvaluateNS))
+	if a.Steps == nil {
+		fmt.Fprintln(out, "took     ", time.Duration(a.EvaluateNS))
+	}
 	return nil
+}
+
+// addDefinitionsFlag adds --definitions, with which the command asks the policies of a semaphore in a file, and takes no
+// module. checkArgs then checks the other arguments, which usage names.
+func addDefinitionsFlag(cmd *cobra.Command, path *string, checkArgs cobra.PositionalArgs, usage string) {
+	cmd.Flags().StringVar(path, "definitions", "",
+		"`FILE` of permitd import; ask all policies that --semaphore has there, in place of one module")
+	cmd.MarkFlagsMutuallyExclusive("definitions", "config")
+	cmd.MarkFlagsMutuallyExclusive("definitions", "config-file")
+	checkWithModule := cmd.Args
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		switch {
+		case !cmd.Flags().Changed("definitions"):
+			return checkWithModule(cmd, args)
+		case *path == "" || cmd.Flag("semaphore").Value.String() == "" || checkArgs(cmd, args) != nil:
+			return fmt.Errorf("usage: %s --definitions FILE --semaphore NAME%s", cmd.CommandPath(), usage)
+		}
+		return nil
+	}
+}
+
+// askDefinitions returns what the policies of the semaphore name, in the file at path, decide about each question.
+// If a question is invalid, it returns the outcomes before it, which are not nil, and an error without an exit code.
+func askDefinitions(
+	cmd *cobra.Command, path, name string, questions []policies.Question,
+) (outcomes []policies.Outcome, _ error) {
+	file, err := declare.ReadInput(cmd, path)
+	if err != nil {
+		return nil, err
+	}
+	s, modules, err := file.Semaphore(name)
+	if err != nil {
+		return nil, err
+	}
+	if len(modules) == 0 {
+		cli.Warn(cmd, "%s has no policy in the file", name)
+	}
+	err = withHost(cmd, func(host *policies.Host) error {
+		outcomes, err = host.EvaluateSemaphore(cmd.Context(), s, modules, questions)
+		if err != nil && outcomes == nil {
+			return cli.ExitWith(cli.ExitData, fmt.Errorf("%s: %w", name, err))
+		}
+		return err
+	})
+	return outcomes, err
+}
+
+// describeSteps returns a line for each step, such as "step 2    builtin:size: allow 3", and then those that it logged.
+func describeSteps(steps []policies.StepAnswer) (lines []string) {
+	for i, step := range steps {
+		lines = append(lines, fmt.Sprintf("step %d    %s: %s", i+1, step.Policy, describeAnswer(&step.Answer)))
+		for _, l := range step.Logs {
+			lines = append(lines, "  log     "+l.Text)
+		}
+	}
+	return lines
 }

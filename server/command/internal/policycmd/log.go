@@ -106,6 +106,12 @@ func printComparisons(out io.Writer, comparisons []client.Comparison) {
 		}
 		fmt.Fprintf(out, "permitd: the shadow of %s differed on %d of %d requests since %s\n",
 			parse.Printable(c.Semaphore), differed, c.Requests, c.Since.Format(time.RFC3339))
+		if len(c.LaterSteps) > 0 {
+			cli.PrintWrapped(out, parse.Printable(fmt.Sprintf(
+				"permitd: the later steps (%s) were not asked about the shadow's answers, and may change or refuse them. "+
+					"For a file that enforces the change, `permitd policy eval --definitions FILE --semaphore %s` "+
+					"shows the result", strings.Join(c.LaterSteps, ", "), cmdline.Quote(c.Semaphore))))
+		}
 	}
 }
 

@@ -51,7 +51,7 @@ func findModule(cmd *cobra.Command, name string) ([]byte, error) {
 	case !errors.Is(err, fs.ErrNotExist):
 		return module, err
 	case name == policies.ChainName:
-		return nil, fmt.Errorf("%s has no module; try the steps of a list one by one", name)
+		return nil, fmt.Errorf("%s has no module; to try a list, pass its file with --definitions", name)
 	case strings.HasPrefix(name, "builtin:"):
 		return nil, fmt.Errorf("%w; the built-in policies are %s", err, strings.Join(policies.BuiltinNames(), ", "))
 	}
@@ -59,17 +59,12 @@ func findModule(cmd *cobra.Command, name string) ([]byte, error) {
 }
 
 // tryModule runs a module or a built-in policy in this process, without a server.
-func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte) error) (err error) {
+func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte) error) error {
 	module, err := findModule(cmd, file)
 	if err != nil {
 		return err
 	}
-	host, err := policies.New(policies.Config{Engine: wasmEngineOf(cmd)})
-	if err != nil {
-		return cli.ExitWith(cli.ExitInternal, err)
-	}
-	defer func() { err = errors.Join(err, host.Close()) }()
-	err = try(host, module)
+	err = withHost(cmd, func(host *policies.Host) error { return try(host, module) })
 	if r, ok := errors.AsType[*policies.Refusal](err); ok {
 		return cli.ExitWith(cli.ExitData, &client.Problem{
 			Kind:  "invalid_module",
@@ -80,6 +75,16 @@ func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte)
 		})
 	}
 	return err
+}
+
+// withHost calls use with a host for policies in this process.
+func withHost(cmd *cobra.Command, use func(*policies.Host) error) (err error) {
+	host, err := policies.New(policies.Config{Engine: wasmEngineOf(cmd)})
+	if err != nil {
+		return cli.ExitWith(cli.ExitInternal, err)
+	}
+	defer func() { err = errors.Join(err, host.Close()) }()
+	return use(host)
 }
 
 // addConfigFlags adds the flags of a policy's configuration.
