@@ -18,7 +18,7 @@ import (
 const (
 	// stragglerTimeout is how long a survey waits for the remaining nodes once it has the answers that it needs.
 	stragglerTimeout = 250 * time.Millisecond
-	// oldListTimeout is how long a survey waits for the old nodes once the new ones are known to be in service.
+	// oldListTimeout is how long a survey waits for the old nodes once the cluster is known to be on the new ones.
 	oldListTimeout = 1500 * time.Millisecond
 )
 
@@ -28,11 +28,16 @@ var (
 	ErrTooFewAnswer = errors.New("too few nodes can be read")
 	// ErrBothInService means that the old and the new nodes are two clusters. Nothing was changed.
 	ErrBothInService = errors.New("two clusters are in service")
+
+	errNotMovedHere = errors.New("the data has not moved here")
 )
 
+// startsWithoutMove is logged if the new nodes are in service, but nothing shows that the old store was moved there.
+const startsWithoutMove = "starting without a move"
+
 // EnsureMoved prepares cfg.To for a replica. If the cluster is still on cfg.From, or on its way from there, it calls
-// Move, and moved is true. If the cluster is on cfg.To already, cfg.From need not answer. It refuses wherever a replica
-// on cfg.To would start an empty or a second cluster, and it never takes back a later move.
+// Move, and moved is true. If a cluster that has been used is on cfg.To already, cfg.From need not answer. It refuses
+// wherever a replica on cfg.To would start an empty or a second cluster, and it never takes back a later move.
 //
 // Call it again after ErrTooFewAnswer and ErrInterrupted. Another mover can also cause any other error, because the
 // nodes are not read at one instant. So an error is final only if the next call repeats it.
@@ -49,26 +54,34 @@ func EnsureMoved(ctx context.Context, cfg MoveConfig) (moved bool, _ error) {
 	case oneStore && to.most(isUnused):
 		return false, fmt.Errorf("%s: %w: the old and the new store are the same, and it is empty", to, ErrNoState)
 	case oneStore:
+		m.cfg.Log.Warn(startsWithoutMove, "reason", "the old and the new store are the same")
 		return false, nil
 	case to.inService() && from.inService():
-		return false, fmt.Errorf("%w: the old one on %s, and the new one on %s", ErrBothInService, from, to)
-	case to.inService():
+		return false, fmt.Errorf("%w: the old one on %s, and the new one on %s; %s",
+			ErrBothInService, from, to, seeFailedMoves)
+	case m.hasArrived(from, to):
 		// A mover that was killed in its last step has left some nodes locked out. The others serve even if this fails.
 		canFinish := slices.ContainsFunc(to.answers, m.isPartOfMove) && to.silence() == ""
-		return canFinish && m.runWithoutSilent(from) == nil, nil
+		moved = canFinish && m.runWithoutSilent(from) == nil
+		if !moved {
+			m.logOldStore(from, to)
+		}
+		return moved, nil
+	case to.inService():
+		finding, kind := describeUnmoved(from)
+		return false, fmt.Errorf("%w: the new store was never used, and %s", kind, finding)
 	case len(movedOn) > 0:
 		return false, fmt.Errorf("%s: %w on, and this new node says %q: start permitd there. "+
 			"Only `permitd move` brings the data back; see /docs/moving",
 			movedOn[0].name, ErrMoved, movedOn[0].label().status)
 	case len(foreign) > 0:
-		return false, fmt.Errorf("%s: %w (%s): if that is your cluster, correct the lists of nodes. "+
-			"Otherwise choose an unused node or prefix", foreign[0].name, ErrOtherCluster, foreign[0].label())
+		return false, fmt.Errorf("%s: %w (%s); %s", foreign[0].name, ErrOtherCluster, foreign[0].label(), seeFailedMoves)
 	case to.silence() != "":
 		return false, fmt.Errorf("%w: all new nodes must answer: %s", ErrTooFewAnswer, to.silence())
 	case to.most(isUnused) && slices.ContainsFunc(to.answers, to.saysInService):
 		// Move would take that node for proof that the move is done. But the node may have missed a later move.
-		return false, fmt.Errorf("%s: %w: most new nodes were emptied, and the data on the rest may be outdated. "+
-			"If the cluster has not moved on from them, start the server without the old store", to, ErrNoState)
+		return false, fmt.Errorf("%s: %w: most new nodes were emptied, and the data on the rest may be outdated",
+			to, ErrNoState)
 	case from.most(isUnused):
 		// A node that missed an earlier move may still have a state, but that is outdated.
 		return false, fmt.Errorf("%s: %w", from, ErrNoState)
@@ -82,6 +95,46 @@ func EnsureMoved(ctx context.Context, cfg MoveConfig) (moved bool, _ error) {
 		return false, fmt.Errorf("%w: %s", ErrTooFewAnswer, err.Error())
 	}
 	return err == nil, err
+}
+
+// hasArrived reports whether the cluster is on the new nodes. Their being in service does not prove that, because
+// somebody may have started a server there only to try the connection.
+func (m *move) hasArrived(from, to *listSurvey) bool {
+	hasBeenUsed := func(node *member) bool { return to.saysInService(node) && !node.record.NeverUsed }
+	return to.inService() && (slices.ContainsFunc(to.answers, hasBeenUsed) || m.saysMoved(from, to))
+}
+
+// saysMoved reports whether the old nodes say that their data has moved to the new ones. An old node that stays in the
+// list has the new list's label instead of the status "moved".
+func (m *move) saysMoved(from, to *listSurvey) bool {
+	hasLeft := func(node *member) bool { return node.label().status == statusMoved(m.destination) }
+	hasStayed := func(node *member) bool {
+		return to.saysInService(node) && slices.ContainsFunc(to.answers, node.isSameNode)
+	}
+	return slices.ContainsFunc(from.answers, hasLeft) || from.most(hasStayed)
+}
+
+// logOldStore tells the operator whether the old store was moved, which decides whether its data may be deleted.
+func (m *move) logOldStore(from, to *listSurvey) {
+	if m.saysMoved(from, to) {
+		m.cfg.Log.Info("the old store was moved to the new one; see /docs/moving#cleaning-up")
+		return
+	}
+	finding, _ := describeUnmoved(from)
+	m.cfg.Log.Warn(startsWithoutMove, "reason", finding)
+}
+
+// describeUnmoved says what an old store shows that is neither in service nor moved to the new nodes. kind is the error
+// that a refusal for this reason wraps.
+func describeUnmoved(from *listSurvey) (finding string, kind error) {
+	switch {
+	case from.most(isUnused):
+		return "the old store is empty", ErrNoState
+	case from.silence() != "":
+		return "the old store cannot be read: " + from.silence(), ErrTooFewAnswer
+	}
+	node := filter(from.answers, isUsed)[0]
+	return fmt.Sprintf("the old node %s says %q; %s", node.name, node.label(), seeFailedMoves), errNotMovedHere
 }
 
 // isPartOfMove reports whether a node has a label that this move gives before its last step.
@@ -207,17 +260,22 @@ func (m *move) survey() (from, to *listSurvey) {
 		}
 	}
 	reads.Wait()
-	slices.SortFunc(to.answers, func(a, b *member) int { return cmp.Compare(a.name, b.name) }) // Errors must repeat.
+	byName := func(a, b *member) int { return cmp.Compare(a.name, b.name) } // Errors must repeat.
+	slices.SortFunc(from.answers, byName)
+	slices.SortFunc(to.answers, byName)
 	return from, to
 }
 
 // timeForRest returns how much longer a survey waits for the nodes that have not answered yet.
 func (m *move) timeForRest(from, to *listSurvey) time.Duration {
 	canMove := to.silence() == "" && from.most(func(node *member) bool { return node.record.Remembers })
+	// If one old node is in service and one is empty, a slow third one decides whether there are two clusters.
+	outOfService := from.most(func(node *member) bool { return !from.saysInService(node) })
+	oldIsKnown := from.inService() || outOfService || (from.most(hasAnswered) && m.saysMoved(from, to))
 	switch {
-	case canMove, to.inService() && from.most(hasAnswered):
+	case canMove && !to.inService(), m.hasArrived(from, to) && oldIsKnown:
 		return stragglerTimeout
-	case to.inService():
+	case m.hasArrived(from, to):
 		return oldListTimeout
 	}
 	return offlineCallTimeout

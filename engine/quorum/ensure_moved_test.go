@@ -1,8 +1,10 @@
 package quorum_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -28,19 +30,24 @@ func (c *cluster) ensureMoved(from, to, silent string, fault quorumtest.Fault) (
 	return quorum.EnsureMoved(c.t.Context(), quorum.MoveConfig{From: wired(from), To: wired(to)})
 }
 
-// replay gives the nodes a past, from steps such as "serve abc, move abc def, empty de". A move may have a further
-// word, with the nodes that miss it. "begin" is a move that is killed when it has locked a single node out.
+// replay gives the nodes a past, from steps such as "serve abc, move abc def, empty de". "try" starts a server that is
+// never used. A move may have a further word, with the nodes that miss it. "begin" is a move that is killed after as
+// many changes as its last word says. By default, that is when it has locked a single node out.
 func (c *cluster) replay(steps string) {
 	for step := range strings.SplitSeq(steps, ", ") {
 		switch words := append(strings.Fields(step), ""); words[0] {
 		case "serve":
-			c.subset(words[1]).mustServe(heldLease...)
+			c.subset(words[1]).mustServe(usedState...)
+		case "try":
+			c.subset(words[1]).mustServe()
 		case "empty":
 			for _, node := range c.subset(words[1]).nodes {
 				node.Forget()
 			}
 		case "begin":
-			_ = move(c.subset(words[1]), c.subset(words[2]), killedAfter(2)) // It fails with errKilled.
+			changes, err := strconv.Atoi(cmp.Or(words[3], "2"))
+			testenv.NoError(c.t, err)
+			_ = move(c.subset(words[1]), c.subset(words[2]), killedAfter(changes)) // It may fail with errKilled.
 		case "move":
 			cfg := quorum.MoveConfig{From: c.subset(words[1]).wired(nil), To: c.subset(words[2]).wired(nil)}
 			for _, name := range words[3] {
@@ -108,6 +115,11 @@ func TestEnsureMovedMovesOnlyWhatIsInServiceAndChangesNothingElse(t *testing.T) 
 			wantErr: quorum.ErrBothInService,
 		},
 		{name: "two single nodes", past: "serve a, serve b", from: "a", to: "b", wantErr: quorum.ErrBothInService},
+
+		{
+			name: "only tried, and the old store has moved elsewhere", past: "serve a, move a c, try b",
+			from: "a", to: "b", wantErr: quorum.ErrNotMovedHere, wantText: "never used, and the old node a says",
+		},
 
 		{name: "due", past: "serve abc", from: "abc", to: "def", wantMoved: true},
 		{
@@ -184,6 +196,27 @@ func TestEnsureMovedMovesOnlyWhatIsInServiceAndChangesNothingElse(t *testing.T) 
 	}
 }
 
+// A mover is killed at any step, and a new node dies for good. An empty node at its address lets the move finish.
+func TestEnsureMovedFinishesAMoveAfterANewNodeWasReplacedByAnEmptyOne(t *testing.T) {
+	for steps, done := 0, false; !done && !t.Failed(); steps++ {
+		for _, replaced := range []string{"d", "f"} {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				nodes := newCluster(t, 6)
+				nodes.replay("serve abc")
+				done, _ = nodes.ensureMoved("abc", "def", "", killedAfter(steps))
+				nodes.subset(replaced).nodes[0].Restart(quorum.Snapshot{})
+
+				_, err := nodes.ensureMoved("abc", "def", "", nil)
+
+				testenv.NoError(t, err)
+				if state := nodes.subset("def").mustServe().State(); state["lease"] != "held" {
+					t.Errorf("%s replaced after %d steps: got %v, want the lease held", replaced, steps, state)
+				}
+			})
+		}
+	}
+}
+
 // A mover is killed after 0, 1, 2 and more changes. The next one must bring every new node into service, also where
 // most of them serve already. The cluster then survives the loss of its first node.
 func TestEnsureMovedFinishesAMoveThatWasKilledAtAnyStep(t *testing.T) {
@@ -193,7 +226,7 @@ func TestEnsureMovedFinishesAMoveThatWasKilledAtAnyStep(t *testing.T) {
 			for steps, done := 0, false; !done && !t.Failed(); steps++ {
 				testenv.VirtualTime(t, func(t *testing.T) {
 					nodes := newCluster(t, 6)
-					nodes.subset(from).mustServe(heldLease...)
+					nodes.subset(from).mustServe(usedState...)
 					done, _ = nodes.ensureMoved(from, to, "", killedAfter(steps))
 
 					moved, err := nodes.ensureMoved(from, to, "", nil)

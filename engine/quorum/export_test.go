@@ -21,3 +21,14 @@ func (r *Replica) PeersKept() int {
 	defer r.mu.Unlock()
 	return len(r.peers)
 }
+
+// ErrNotMovedHere is an error of EnsureMoved that no caller needs to tell from others.
+var ErrNotMovedHere = errNotMovedHere
+
+// Rewind returns the node to a snapshot, as if nothing had happened since. Unlike Restart, it counts as no loss.
+func (m *Memory) Rewind(to Snapshot) {
+	m.Restart(to)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.run--
+}

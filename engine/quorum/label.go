@@ -76,10 +76,7 @@ func (l label) check(nodes string) error {
 	case l.nodes == "":
 		return nil
 	case l.nodes != nodes:
-		return fmt.Errorf("%w: it belongs to %s (correct this list of nodes; to change the cluster's list instead, "+
-			"restart its servers with the new list in --redis and the old list in --from-redis; "+
-			"for snapshots, stop the servers and use `permitd restore`); see /docs/moving",
-			ErrOtherCluster, l)
+		return fmt.Errorf("%w: it belongs to %s: correct this list of nodes, or see /docs/moving", ErrOtherCluster, l)
 	case l.format > newestFormat:
 		return fmt.Errorf("%w (storage format %d, this release reads up to %d): run the newer release",
 			ErrNewerFormat, l.format, newestFormat)

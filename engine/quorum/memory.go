@@ -7,11 +7,13 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/bulk"
 	"github.com/permitd/permitd/engine/internal/millis"
+	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Memory is a Node in the memory of this process. It keeps to the same rules as a Redis server and can be restarted
@@ -98,16 +100,27 @@ func (m *Memory) Connect(ctx context.Context) (Conn, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.conns++
-	return &memoryConn{node: m, run: m.run}, ctx.Err()
+	return &memoryConn{node: m, run: m.run, neverUsed: !showsUse(m.kept.state)}, ctx.Err()
+}
+
+func showsUse(state map[string]string) bool {
+	for key := range state {
+		begins := func(prefix string) bool { return strings.HasPrefix(key, prefix) }
+		if slices.ContainsFunc(storage.PrefixesOfUse, begins) {
+			return true
+		}
+	}
+	return false
 }
 
 type memoryConn struct {
-	node   *Memory
-	run    int
-	closed bool
-	keys   []string  // keys are those of the state that is being read.
-	scale  int       // scale multiplies MergeMax and PartMax for the size of a page; see package bulk.
-	readAt time.Time // readAt is when the last page was read.
+	node      *Memory
+	run       int
+	closed    bool
+	neverUsed bool
+	keys      []string  // keys are those of the state that is being read.
+	scale     int       // scale multiplies MergeMax and PartMax for the size of a page; see package bulk.
+	readAt    time.Time // readAt is when the last page was read.
 }
 
 var errReset = errors.New("connection reset")
@@ -142,6 +155,7 @@ func (c *memoryConn) record(stored *Snapshot) Record {
 	return Record{
 		Cluster:   stored.cluster,
 		Remembers: c.remembers(stored),
+		NeverUsed: c.neverUsed,
 		Promised:  stored.promised,
 		Last:      stored.last,
 		Leader:    stored.state[KeyLeader],

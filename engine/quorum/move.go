@@ -1,9 +1,11 @@
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 )
@@ -12,7 +14,8 @@ import (
 type MoveConfig struct {
 	// From is the cluster's list of nodes. A quorum must answer, under these names or under new ones in To.
 	From []Node
-	// To is its new list. All of these nodes must answer, and be unused or part of From.
+	// To is its new list. All of these nodes must answer, and be unused or part of From. They must be
+	// different nodes, and have memory left.
 	To []Node
 	// Note distinguishes To from other stores with the same node names, such as "(prefix b)".
 	Note string
@@ -22,7 +25,12 @@ type MoveConfig struct {
 	Check func(key, value string) error
 	// DryRun only finds out whether the move would be refused, and changes nothing. Servers may be running.
 	DryRun bool
+	// Log is told what the old store shows if EnsureMoved succeeds without a move. Default: nothing is logged.
+	Log *slog.Logger
 }
+
+// seeFailedMoves ends the errors after which the right step depends on what the operator knows.
+const seeFailedMoves = "see /docs/moving#if-the-move-fails"
 
 // ErrNoState is the error of a move from nodes that have nothing.
 var ErrNoState = errors.New("there is no data to move")
@@ -101,6 +109,7 @@ func newMove(ctx context.Context, cfg MoveConfig) (*move, error) {
 	if err := errors.Join(errFrom, errTo); err != nil {
 		return nil, err
 	}
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &move{
 		session:     newSession(ctx, cfg.Durable),
 		cfg:         cfg,
@@ -192,13 +201,24 @@ func (m *move) checkNodes() error {
 	return m.checkQuorum(len(complete))
 }
 
-// checkTargets refuses a new node that another cluster uses. A node that a cluster has moved away from is free.
+// checkTargets refuses a new node that another cluster uses, or on which the cluster could not grant. A node that a
+// cluster has moved away from is free.
 func (m *move) checkTargets() error {
-	for _, target := range m.targets {
+	// The copy of an unfinished move may itself have filled the new nodes, and a refusal would leave nobody serving.
+	unfinished := slices.ContainsFunc(m.sources, m.isLockedOut)
+	for i, target := range m.targets {
 		l := target.label()
 		inUse := l.nodes != "" && l != m.movingLabel() && !l.status.isMoved()
-		if inUse && !m.isAlsoSource(target) {
-			return fmt.Errorf("%s: %w (%s): choose an unused node or prefix", target.name, ErrOtherCluster, l)
+		twin := slices.IndexFunc(m.targets[:i], target.isSameNode)
+		// A full node that stays does no more harm than before, unless the list shrinks.
+		staysAsItIs := m.isAlsoSource(target) && len(m.cfg.To) >= len(m.cfg.From)
+		switch {
+		case inUse && !m.isAlsoSource(target):
+			return fmt.Errorf("%s: %w (%s); %s", target.name, ErrOtherCluster, l, seeFailedMoves)
+		case twin >= 0 && target.record.Server != "":
+			return fmt.Errorf("a new node is listed twice, as %s and as %s", m.targets[twin].name, target.name)
+		case target.record.Full && !staysAsItIs && !unfinished:
+			return fmt.Errorf("%s: %w: its maxmemory is used up; %s", target.name, ErrInvalidNode, seeFailedMoves)
 		}
 	}
 	return nil
@@ -267,7 +287,7 @@ func (m *move) finish() error {
 	// A node of both lists passes step 3 as a source before it passes step 4 as a target.
 	waiting := filter(m.targets, func(target *member) bool { return m.isLockedOut(target) || m.isMoved(target) })
 	if len(waiting) == 0 && !slices.ContainsFunc(m.targets, m.servesNewList) {
-		return fmt.Errorf("%w already, and the new nodes do not have its data: check their prefix, or run `permitd restore` there", ErrMoved)
+		return fmt.Errorf("%w already, and the new nodes do not have its data; %s", ErrMoved, seeFailedMoves)
 	}
 	if m.cfg.DryRun {
 		return nil

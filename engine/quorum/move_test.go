@@ -73,6 +73,8 @@ func readable(_, value string) error {
 
 var (
 	heldLease = []quorum.Entry{{"lease", "held"}, {quorum.KeyLongest, "3600000"}} // This is a lease of an hour.
+	// usedState also has a fence, which shows that the cluster has been used.
+	usedState = append([]quorum.Entry{{"fence", "1"}}, heldLease...)
 	errKilled = errors.New("killed")
 )
 

@@ -66,6 +66,9 @@ type Record struct {
 	Cluster string
 	// Remembers says that nothing was lost since Last was written. A node that never had a state does not remember.
 	Remembers bool
+	// NeverUsed says that the state had no record of a fence, a revision, a semaphore, a template or a policy when the
+	// connection was made. It is false if that is unknown.
+	NeverUsed bool
 	// Promised is the node's vote: who may write here.
 	Promised Promise
 	// Last is the newest batch that the node has applied.

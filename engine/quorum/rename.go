@@ -40,8 +40,7 @@ func (m *member) isSameNode(other *member) bool {
 func (m *move) findRenamed() error {
 	// Every cluster of one node has the same label, so the label proves nothing.
 	if m.oldList == singleNode {
-		return fmt.Errorf("1 of the old nodes must answer (a single node that only has a new address needs no move): %w",
-			m.connectErr)
+		return fmt.Errorf("1 of the old nodes must answer: %w", m.connectErr)
 	}
 	// silentLocations has the locations of the old nodes that do not answer. Each can match one target.
 	var silentLocations []string
@@ -66,15 +65,15 @@ func (m *move) findRenamed() error {
 		m.sources = append(m.sources, target)
 		m.renamed = append(m.renamed, target)
 	}
-	lacksNewLabel := func(target *member) bool { return target.label().nodes != m.newList }
+	showsNoMove := func(target *member) bool { return target.label().nodes != m.newList || target.record.NeverUsed }
 	switch {
 	case len(m.sources) >= m.quorum:
 		return nil
 	case len(doubts) > 0:
-		return fmt.Errorf("%d of the old nodes must answer, and the new ones cannot be told from copies of them: %s. Make the old names "+
-			"answer, or stop all servers and run `permitd restore` with the new list, which pauses grants\n%s",
-			m.quorum, strings.Join(doubts, "; "), m.connectErr.Error())
-	case !slices.ContainsFunc(m.targets, lacksNewLabel):
+		return fmt.Errorf("%d of the old nodes must answer, and the new ones cannot be told from copies of them: %s. "+
+			"Make the old names answer; %s\n%s",
+			m.quorum, strings.Join(doubts, "; "), seeFailedMoves, m.connectErr.Error())
+	case !slices.ContainsFunc(m.targets, showsNoMove):
 		return fmt.Errorf("%d of the old nodes must answer, unless this move has succeeded before: the new nodes are in service (%w)",
 			m.quorum, m.connectErr)
 	}

@@ -66,7 +66,7 @@ func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testin
 			testenv.VirtualTime(t, func(t *testing.T) {
 				nodes := newCluster(t, 5)
 				from, to := nodes.subset("abc"), nodes.subset(list)
-				from.mustServe(heldLease...)
+				from.mustServe(usedState...)
 				if list == "abcde" { // After a restart, c cannot be told from a copy. Nodes a and b must suffice.
 					from.nodes[2].Restart(from.nodes[2].Snapshot())
 				}

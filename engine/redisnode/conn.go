@@ -16,6 +16,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/permitd/permitd/engine/internal/bulk"
+	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/quorum"
 )
 
@@ -38,6 +39,7 @@ var (
 	leaveScript   = embedded("leave.lua")
 	roomScript    = embedded("room.lua")
 	rightsScript  = embedded("rights.lua")
+	unusedScript  = embedded("unused.lua")
 )
 
 func embedded(name string) *script {
@@ -67,6 +69,7 @@ type conn struct {
 	durable         bool   // durable says that every write is on disk before it is answered.
 	replicated      bool   // replicated says that the server shows a sign of replication.
 	declaredDurable bool   // declaredDurable is quorum.Cluster.Durable, as of the last promise.
+	neverUsed       bool   // neverUsed is quorum.Record.NeverUsed.
 	lowMemory       bool
 	full            bool   // full says that the server was at maxmemory in the last call of Record.
 	warning         string // warning is what that call found wrong with the server.
@@ -88,12 +91,13 @@ func (c *conn) prepare(ctx context.Context) error {
 	var loaded []*redis.StringCmd
 	scripts := []*script{
 		rightsScript, roomScript, promiseScript, reportScript, readScript, writeScript, putScript, endScript,
-		leaveScript,
+		leaveScript, unusedScript,
 	}
 	for _, script := range scripts {
 		loaded = append(loaded, pipe.ScriptLoad(ctx, script.text))
 	}
 	missing := pipe.EvalSha(ctx, rightsScript.hash, []string{c.node.state, c.node.reload})
+	unused := pipe.EvalSha(ctx, unusedScript.hash, []string{c.node.state}, storage.PrefixesOfUse)
 	promised := pipe.HGet(ctx, c.node.state, ".promised")
 	_, err := pipe.Exec(ctx)
 	s, err := query.result(c.node.mode, err)
@@ -120,6 +124,7 @@ func (c *conn) prepare(ctx context.Context) error {
 	c.runID = s.info["run_id"]
 	c.limits = c.node.limitsOf(c.runID)
 	c.incarnationID = s.incarnationID(storedIncarnation)
+	c.neverUsed = unused.Val() == int64(1)
 	c.durable = s.durable
 	c.replicated = s.replicated()
 	return nil

@@ -207,6 +207,12 @@ var conditions = []condition{
 		"takes a part for an ID": "not string.find(ids, id, 1, true)",
 	}},
 
+	{"unused.lua", "large state", "cursor ~= '0'", map[string]string{
+		"removed":           "false",
+		"is never complete": "true",
+	}},
+	{"unused.lua", "key of use", "#found > 0", map[string]string{"removed": "false", "needs two keys": "#found > 2"}},
+
 	{"rights.lua", "missing right", "not redis.acl_check_cmd(unpack(call))", map[string]string{
 		"removed":        "false",
 		"skips the last": "call[1] ~= 'time' and not redis.acl_check_cmd(unpack(call))",
@@ -215,7 +221,7 @@ var conditions = []condition{
 
 // scriptTests are in the order in which they are tried: the quickest first.
 var scriptTests = []mutation.Suite{
-	{Dir: ".", Run: "TheReadScript"},
+	{Dir: ".", Run: "TheReadScript|NeverUsed"},
 	{Dir: ".", Run: "AreNodes/in_memory", Skip: "//(pages|large|256)"},
 	{Dir: ".", Run: "AReloadDoesNotEnd|ADeclaration|AnotherRun|ANodeKeeps|AMissingRight|AReportOnAnOlder"},
 	{Dir: ".", Run: "AreNodes/in_memory/(pages|large)"},

@@ -64,6 +64,7 @@ func (c *conn) decodeRecord(reply promiseReply) quorum.Record {
 		Left:      c.runID != "" && reply.left == c.runID, // Some services show no run_id.
 
 		Server:        c.runID,
+		NeverUsed:     c.neverUsed,
 		Durable:       c.durable,
 		Full:          c.full,
 		LowMemory:     c.lowMemory,

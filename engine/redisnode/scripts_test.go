@@ -41,6 +41,37 @@ func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
 	}
 }
 
+func TestAStateCountsAsNeverUsedOnlyIfNoKeyCanShowUse(t *testing.T) {
+	server := redistest.Start(t)
+	const addKeys = "for i = 1, ARGV[1] do redis.call('HSET', KEYS[1], 'other/' .. i, i) end"
+	for _, c := range []struct {
+		key       string
+		otherKeys int
+		want      bool
+	}{
+		{"leader", 0, true},
+		{"secret", 20, true},
+		{"rests", 0, true},
+		{"fence", 0, false},
+		{"r/7", 20, false},
+		{"s/db", 0, false},
+		{"t/ci/*", 0, false},
+		{"policy/", 0, false},
+		{"leader", 5000, false}, // A state of this size is not searched.
+	} {
+		server.Do("FLUSHALL")
+		server.Do("HSET", "permitd:state", c.key, "1")
+		server.Do("EVAL", addKeys+" return 1", 1, "permitd:state", c.otherKeys)
+
+		record, err := connect(t, nodeAt(t, server.Addr)).Record(t.Context())
+
+		testenv.NoError(t, err)
+		if record.NeverUsed != c.want {
+			t.Errorf("%s and %d other keys: got NeverUsed=%v, want %v", c.key, c.otherKeys, record.NeverUsed, c.want)
+		}
+	}
+}
+
 // The operator declares the node durable only after a restart, in which it may have lost writes.
 func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 	for name, wantReport := range map[string]bool{"the vote comes first": false, "a report comes first": true} {

@@ -106,7 +106,7 @@ func (c *moveCase) restartAndExpect(s *launch.Server, text string) {
 // These are parts of what a server logs if it has moved the data, and if another server has.
 const (
 	loggedMove     = "moved the data"
-	loggedFlagNote = "the data is on the new nodes: remove --from-"
+	loggedFlagNote = "the old store was moved to the new one"
 )
 
 // awaitLockedOut waits until a server with the old flags has exited or is unready, and says why.

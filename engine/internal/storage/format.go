@@ -27,6 +27,10 @@ const (
 	NewestFormat = 6
 )
 
+// PrefixesOfUse begin the keys of the fence, and of revisions, semaphores, templates and policies. A server that is only
+// started stores none of them, and a cluster that has been used keeps some even after its names have expired.
+var PrefixesOfUse = []string{"fence", "r/", "s/", "t/", "policy/"}
+
 // Format 3 came with release 0.3.
 const (
 	// FormatLimits means that definitions have budgets, caps for single tenants and named slots, and requests have

@@ -225,8 +225,7 @@ var adviceCases = []adviceCase{
 		serve:   serveBesideAWrongList,
 		setup:   []string{"create db 1"},
 		provoke: "nodes --url $WRONG",
-		says:    "correct this list of nodes; to change the cluster's list instead, restart its servers with the new list",
-		bare:    "restore",
+		says:    "correct this list of nodes, or see /docs/moving",
 		solved:  "acquire db",
 	},
 	{

@@ -149,7 +149,7 @@ func TestRedisDryRunOfAMoveWorksBesideAnEmbeddedServerAndCreatesNothing(t *testi
 	url := serve(t, "--redis", node.Addr)
 	awaitExit(t, 0, "health", "--url", url)
 	mustRun(t, "create", "db", "1", "--url", url)
-	expectMoveRefused(t, "choose an unused node", "--data", dir, "--to-redis", node.Addr, "--dry-run")
+	expectMoveRefused(t, "belongs to another cluster", "--data", dir, "--to-redis", node.Addr, "--dry-run")
 	expectMoveRefused(t, "is in use by", "--redis", node.Addr, "--to-data", dir, "--dry-run")
 	fresh := filepath.Join(dir, "new")
 	mustRun(t, "move", "--redis", node.Addr, "--to-data", fresh, "--dry-run")

@@ -106,7 +106,7 @@ func TestAServerWithTheFlagRefusesAStoreThatComesUpEmpty(t *testing.T) {
 	redis := redistest.Start(t)
 	redis.Kill()
 	_, log := startWithLog(t, nil, "--listen", "127.0.0.1:0", "--redis", redis.Addr, "--from-redis", redis.Addr)
-	testenv.AwaitText(t, "remove --from-redis", log.String)
+	testenv.AwaitText(t, "the old and the new store are the same", log.String)
 
 	redis.Restart()
 
@@ -125,16 +125,16 @@ func TestAServerWithTheFlagStartsNoEmptyOrSecondCluster(t *testing.T) {
 
 	serveOnce(t, []string{"--redis", old}, "create db 1")
 	sameStore := []string{"--redis", "redis://default:new@localhost:" + redis.Port(), "--from-redis", old}
-	expectContains(t, "one store under two names", serveOnce(t, sameStore, "get db"), "remove --from-redis")
+	expectContains(t, "one store under two names", serveOnce(t, sameStore, "get db"), "store are the same")
 	expectContains(t, "the first start", serveOnce(t, move, "get db"), "moved the data")
-	expectContains(t, "the second start", serveOnce(t, move, "get db"), "remove --from-redis")
+	expectContains(t, "the second start", serveOnce(t, move, "get db"), "the old store was moved")
 
 	mustRun(t, "move", "--redis", next, "--to-redis", old)
 	said := expectStartRefused(t, "moved to "+old+" (prefix permitd)", move...)
 	expectAbsent(t, "the error after a rollback", said, "restore")
 
 	serveOnce(t, []string{"--redis", third})
-	expectStartRefused(t, "If the move is done, remove --from-redis", "--redis", third, "--from-redis", old)
+	expectStartRefused(t, "two clusters are in service", "--redis", third, "--from-redis", old)
 }
 
 func TestFromDataCreatesNoStoreAndWaitsForOneThatIsInUse(t *testing.T) {
@@ -160,7 +160,7 @@ func TestFromDataCreatesNoStoreAndWaitsForOneThatIsInUse(t *testing.T) {
 	expectStartRefused(t, "the new nodes do not have its data", move...)
 	redis.Do("RENAME", "aside", "permitd:state")
 	testenv.NoError(t, os.RemoveAll(dir))
-	expectContains(t, "a start without the old store", serveOnce(t, move, "get db"), "remove --from-data")
+	expectContains(t, "a start without the old store", serveOnce(t, move, "get db"), "the old store is empty")
 }
 
 func TestAServerThatWaitsToMoveAnswersProbesAndSystemd(t *testing.T) {

@@ -66,7 +66,7 @@ func (o *oldStore) validate(given func(flag string) bool, to *storeOptions) (err
 		}
 		o.flag = "--" + flag.name
 		if flag.empty {
-			return fmt.Errorf("%s is empty: name the old store, or remove the flag if the move is done", o.flag)
+			return fmt.Errorf("%s is empty: name the old store, or see /docs/moving", o.flag)
 		}
 	}
 	switch {
@@ -77,6 +77,9 @@ func (o *oldStore) validate(given func(flag string) bool, to *storeOptions) (err
 		return errors.New("use --from-data without --from-redis and --from-redis-prefix")
 	case o.prefix != "" && len(o.redis) == 0:
 		o.redis = to.redis
+	case isRedisAddress(o.data):
+		// This counts as a missing store, like any other wrong path. But messages must not show a password.
+		o.data = "(a Redis address instead of a directory)"
 	}
 	o.prefix = cmp.Or(o.prefix, to.prefix)
 	return nil
@@ -104,31 +107,38 @@ func (s *serveOptions) moveIn(ctx context.Context, cfg server.Config, l *net.TCP
 		To: cfg.Engine.Nodes, Note: prefixNote(s.prefix), Durable: s.durable, Check: semaphore.CheckRecord,
 	}
 	attempt := func() (bool, error) { return ensureMovedFromDirectory(ctx, move, s.from.data) }
+	oldName := s.from.data
 	if s.from.data == "" {
 		var err error
 		if move.From, err = s.redisNodes(s.from.flag, s.from.redis, s.from.prefix); err != nil {
 			return err
 		}
 		attempt = func() (bool, error) { return quorum.EnsureMoved(ctx, move) }
+		oldName = redisStoreName(move.From, s.from.prefix)
 	}
-	cfg.Log.Info("looking for the data, and moving it if it is still in the old store")
+	move.Log = cfg.Log.With("old", oldName, "new", redisStoreName(move.To, s.prefix))
+	move.Log.Info("looking for the data, and moving it if it is still in the old store")
 	moved, err := retryMove(ctx, attempt, cfg.Log)
 	switch {
 	case ctx.Err() != nil:
 		cfg.Log.Info("stopping")
-	case errors.Is(err, quorum.ErrBothInService):
-		return cli.Misconfigured("%s: %w. If the move is done, remove %[1]s, and stop any server that still uses the "+
-			"old store. Otherwise choose unused nodes or another --redis-prefix; see /docs/moving", s.from.flag, err)
 	case errors.Is(err, quorum.ErrNoState):
-		return cli.Misconfigured("%s: %w; check the old address and key prefix, and see /docs/moving", s.from.flag, err)
+		return cli.Misconfigured("%s: %w; check the old address and key prefix, and see /docs/moving#if-the-move-fails",
+			s.from.flag, err)
 	case err != nil:
 		return cli.Misconfigured("%s: %w", s.from.flag, err)
 	case moved:
-		cfg.Log.Info("moved the data to the new nodes: restart the other servers with the same flags")
-	default:
-		cfg.Log.Info("the data is on the new nodes: remove " + s.from.flag + " once all servers use them")
+		move.Log.Info("moved the data to the new nodes: restart the other servers with the same flags")
 	}
 	return nil
+}
+
+// redisStoreName names a store for the log, without its logins.
+func redisStoreName(nodes []engine.Node, prefix string) (name string) {
+	for _, node := range nodes {
+		name += node.Name() + " "
+	}
+	return name + prefixNote(prefix)
 }
 
 // checkServerConfig returns the error that server.New would return, by starting a server on a store in memory.

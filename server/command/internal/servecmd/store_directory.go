@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 
 	"github.com/permitd/permitd/engine/localnode"
 	"github.com/permitd/permitd/server/command/internal/cli"
@@ -24,6 +25,12 @@ func hasStore(dir string) bool {
 	_, err := os.Stat(localnode.Path(dir))
 	return err == nil || format1.InDirectory(dir)
 }
+
+// urlOrLogin matches a URL, and the user:password@ of an address without a scheme.
+var urlOrLogin = regexp.MustCompile(`://|:.*@`)
+
+// isRedisAddress reports whether a flag that wants a directory was given the address of a node.
+func isRedisAddress(dir string) bool { return urlOrLogin.MatchString(dir) && !hasStore(dir) }
 
 // isStoreFile reports whether file, which may be nil, is the store's file in dir.
 func isStoreFile(file fs.FileInfo, dir string) bool {
