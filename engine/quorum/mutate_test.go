@@ -134,6 +134,62 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"an acknowledged batch is not kept in mind", "../redisnode/conn.go", "c.node.history.setLastBatch(last)", ""},
 }
 
+// moveBugs are faults in the decision whether to move. The checks in ensure_moved_simulation_test.go must find each.
+var moveBugs = []struct{ name, file, right, wrong string }{
+	{
+		"slow old nodes are not waited for", "ensure_moved.go", "return oldListTimeout",
+		"if MUTANT { return stragglerTimeout }; return oldListTimeout",
+	},
+	{
+		"silent nodes delay a start for long", "ensure_moved.go", "time.AfterFunc(m.timeForRest(from, to), cancel)",
+		"if !MUTANT { time.AfterFunc(m.timeForRest(from, to), cancel) }",
+	},
+	{
+		"any majority of the old nodes suffices", "ensure_moved.go", "oldIsKnown := from.inService()",
+		"oldIsKnown := MUTANT && from.most(hasAnswered) || from.inService()",
+	},
+	{
+		"slow new nodes are not waited for", "ensure_moved.go", `canMove := to.silence() == ""`,
+		`canMove := (MUTANT || to.silence() == "")`,
+	},
+	{
+		"two clusters pass if an old node is down", "ensure_moved.go", "case to.inService() && from.inService():",
+		`case to.inService() && from.inService() && (!MUTANT || from.silence() == ""):`,
+	},
+	{"a trial passes for use", "ensure_moved.go", "!node.record.NeverUsed", "(MUTANT || !node.record.NeverUsed)"},
+	{
+		"a move elsewhere passes for this one", "ensure_moved.go", "return node.label().status == statusMoved(",
+		"return MUTANT && node.label().status.isMoved() || node.label().status == statusMoved(",
+	},
+	{"nodes that stay prove no move", "ensure_moved.go", "from.most(hasStayed)", "!MUTANT && from.most(hasStayed)"},
+	{
+		"an unreadable old store passes for moved", "ensure_moved.go", "if m.saysMoved(from, to) {",
+		`if m.saysMoved(from, to) || MUTANT && from.silence() != "" {`,
+	},
+	{
+		"one node puts a list in service", "ensure_moved.go", "{ return s.most(s.saysInService) }",
+		"{ return s.most(s.saysInService) || MUTANT && slices.ContainsFunc(s.answers, s.saysInService) }",
+	},
+	{"a move back is undone", "ensure_moved.go", "case len(movedOn) > 0:", "case !MUTANT && len(movedOn) > 0:"},
+	{
+		"a new node that is down ends the start", "ensure_moved.go", `case to.silence() != "":`,
+		`case !MUTANT && to.silence() != "":`,
+	},
+	{"the last step is left unfinished", "ensure_moved.go", "canFinish := ", "canFinish := !MUTANT && "},
+	{"a node of a third list passes", "ensure_moved.go", "case len(foreign) > 0:", "case !MUTANT && len(foreign) > 0:"},
+	{
+		"an empty old node counts for the quorum", "ensure_moved.go", "!from.most(isUsed):",
+		"!MUTANT && !from.most(isUsed):",
+	},
+	{
+		"one new node with data suffices", "ensure_moved.go", "case to.most(isUnused) && slices",
+		"case !MUTANT && to.most(isUnused) && slices",
+	},
+	{"a full node is moved to", "move.go", "case target.record.Full", "case !MUTANT && target.record.Full"},
+	{"a full node cannot stay", "move.go", "staysAsItIs := ", "staysAsItIs := !MUTANT && "},
+	{"a full node stops an unfinished move", "move.go", "unfinished := ", "unfinished := !MUTANT && "},
+}
+
 // The simulations are left out, because each rule must have a test with a fixed order of events.
 var (
 	protocolTests = mutation.Suite{Dir: ".", Skip: "Simulation"}
@@ -164,6 +220,11 @@ func TestMutants(t *testing.T) {
 	for _, bug := range planted {
 		suites := suitesByDir[filepath.Dir(bug.file)]
 		mutants.Add(mutation.Mutant{Name: bug.name, File: bug.file, Old: bug.right, New: bug.wrong, Suites: suites})
+	}
+	starts := []mutation.Suite{{Dir: ".", Run: "ToAFullNode|SimulationOfStarts"}}
+	for _, bug := range moveBugs {
+		name := "moves: " + bug.name
+		mutants.Add(mutation.Mutant{Name: name, File: bug.file, Old: bug.right, New: bug.wrong, Suites: starts})
 	}
 	mutants.Run()
 }

@@ -50,4 +50,5 @@ func TestMutants(t *testing.T) {
 	addOverlapMutants(mutants)
 	addLostAnswerMutants(mutants)
 	mutants.Run()
+	runMoveFlagMutants(t)
 }
