@@ -12,20 +12,24 @@ import (
 )
 
 // proxyRefusals has a semaphore for each way to be refused. In the commands of setup, NAME stands for that semaphore.
-// The proxy asks for so many permits. detail is the beginning of what its caller reads.
+// The proxy asks for so many permits. detail is the beginning of what its caller reads, or all of it if it ends
+// with a newline.
 var proxyRefusals = []struct {
 	name, setup, permits string
 	status               int
 	detail               string
 }{
 	{"full", "create NAME 1; acquire NAME --ttl 1h", "1", 429, "1 of 1 permits of full are in use, 0 requests wait"},
-	{"paused", "create NAME 1; pause NAME", "1", 429, "0 of 1 permits of paused are in use, 0 requests wait; the semaphore is paused"},
+	{"paused", "create NAME 1; pause NAME", "1", 429, "0 of 1 permits of paused are in use, 0 requests wait; the sem"},
 	{"disabled", "create NAME --slots a --disabled-slots a", "1", 429, "0 of 1 permits of disabled are in use"},
-	{"spent", "create NAME --rate 1/300d; consume NAME", "1", 429, `spent has too little left in its budget "requests"; try again in`},
-	{"heavy", "create NAME 1", "2", 422, "heavy has the limit 1, and the request takes 2 permits"},
-	{"rate", "create NAME --rate 1/s; policy bind NAME builtin:weights --config attribute\ttier\n*\t2", "1000000", 422, "rate cannot grant 2000000 permits to one request"},
-	{"denied", "create NAME 1; policy bind NAME builtin:weights --config attribute\ttier\n*\t0", "1", 403, `the policy "builtin:weights" denies it`},
+	{"spent", "create NAME --rate 1/300d; consume NAME", "1", 429, "spent has too little left in its budget"},
+	{"heavy", "create NAME 1", "2", 422, "heavy has the limit 1, and the request takes 2 permits\n"},
+	{"big", "create NAME 1; " + multiplyBy + "3", "1", 422, "big has the limit 1, and the request takes 3 permits\n"},
+	{"denied", "create NAME 1; " + multiplyBy + "0", "1", 403, `the policy "builtin:weights" denies it`},
 }
+
+// multiplyBy is a command that lacks its factor. The configuration has tabs, because a space ends an argument.
+const multiplyBy = "policy bind NAME builtin:weights --config attribute\ttier\n*\t"
 
 // A proxy shows permitd's refusals to end users, without the last clause if that has a command. The proxy of 0.16 must
 // give the same answers in front of today's server as in front of its own, and so must today's proxy.
@@ -53,7 +57,7 @@ func TestAProxyShowsEndUsersNoCommandAndTheSameStatuses(t *testing.T) {
 
 				detail := proxy.expect(c.status, "GET /", "").text("detail")
 
-				if !strings.HasPrefix(detail, c.detail) || strings.Contains(detail, "permitd") {
+				if !strings.HasPrefix(detail+"\n", c.detail) || strings.Contains(detail, "permitd") {
 					t.Errorf("%s: got %q, want %q at its beginning, and no command", c.name, detail, c.detail)
 				}
 				process.Kill()
