@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run quorum .run/permitd cluster build test test-short test-all compat cold-test cold-test-all race repeat ci deploy-check redis-matrix platforms release tools sim model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
+.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all compat cold-test cold-test-all race repeat ci deploy-check redis-matrix platforms release tools sim model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -43,7 +43,10 @@ test: ## the tests of the Go program; installs Redis. TESTFLAGS go to go test
 test-short: ## the quick tests that need only Go, which is go test -short
 	@.ci/test.sh short $(TESTFLAGS)
 
-test-all: ## also the slow tests, all seeds, chaos, the browser, other languages, policies in Go, servers with little memory, the manual's transcripts, the deployment files and make compat; installs all that they need
+test-go: ## make test with the slow tests, all seeds and the suites of whole clusters; installs Redis
+	@.ci/test.sh go $(TESTFLAGS)
+
+test-all: ## also the browser, other languages, policies in Go, servers with little memory, the manual's transcripts, the deployment files and make compat; installs all that they need
 	@.ci/test.sh all $(TESTFLAGS)
 
 compat: ## the tests that need a released program or the git history
@@ -55,8 +58,8 @@ cold-test: ## make test with empty caches, in temporary folders (needs Linux)
 cold-test-all: ## make test-all with empty caches, in temporary folders (needs Linux)
 	@.ci/cold.sh test-all
 
-race: ## make test and the slow tests under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU
-	@.ci/test.sh core -race -shuffle=on -parallel 3 $(TESTFLAGS)
+race: ## make test-go under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU
+	@.ci/test.sh go -race -shuffle=on -parallel 3 $(TESTFLAGS)
 
 repeat: ## repeat the tests REPEATS=3 times, to find those that fail by chance (needs Linux, and about an hour); CLOCKS=virtual or real for one part
 	@.ci/tools.sh core

@@ -6,12 +6,13 @@
 # Without an argument, it runs both parts. REPEATS is the number of runs in each.
 set -u
 cd "$(dirname "$0")/.." || exit
+case ${1:-} in "" | virtual | real) ;; *) echo "usage: $0 [virtual|real]" >&2; exit 2 ;; esac
 repeats=${REPEATS:-3}
 status=0
 
 # In virtual time, only the order of goroutines differs between runs, and that order depends on the number of threads.
 if [ "${1:-virtual}" = virtual ]; then
-	"${GO:-go}" test -vet=off -timeout 0 -count "$repeats" -cpu 2,4 \
+	TESTENV_SIZE=go "${GO:-go}" test -vet=off -timeout 90m -count "$repeats" -cpu 2,4 \
 		./engine ./engine/quorum ./server/client ./server/tests ./server/internal/proxy ./server/internal/watch || status=1
 fi
 
@@ -21,6 +22,6 @@ if [ "${1:-real}" = real ]; then
 	taskset -c "$core" sh -c 'while :; do :; done' &
 	trap 'kill $!' EXIT
 	trap 'exit 130' HUP INT TERM
-	taskset -c "$core" .ci/test.sh core -count "$repeats" -timeout 0 || status=1
+	taskset -c "$core" .ci/test.sh go -count "$repeats" -timeout 90m || status=1
 fi
 exit $status

@@ -1,4 +1,4 @@
-# Runs .ci/run, make test on Go 1.27 and macOS, the clients and the balancers on their newest versions, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
+# Runs .ci/run, make test-go on Go 1.27 and macOS, the clients and the balancers on their newest versions, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
 name: CI
 on:
   push:
@@ -31,7 +31,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
-      - run: make test
+      - run: make test-go
 
   newest-runtimes:
     runs-on: ubuntu-latest
@@ -127,7 +127,7 @@ jobs:
       - run: go test -skip Nginx ${{ matrix.flags }} ./deploy/tests/platforms ./policies/wasm ./engine/internal/errno
       - run: go test -run DirectoriesOfKilledProcesses ./policies
       - if: runner.os == 'macOS'
-        run: CI=false make test # With CI=true, a test would fail for lack of a GNU tool.
+        run: CI=false make test-go # With CI=true, a test would fail for lack of a GNU tool.
 
   image:
     runs-on: ubuntu-latest

@@ -17,7 +17,7 @@ jobs:
     container:
       image: golang:1.26-bookworm
       options: --init --cap-add SYS_ADMIN
-    timeout-minutes: 120
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
       - run: make repeat CLOCKS=${{ matrix.clocks }}

@@ -141,8 +141,8 @@ func (l *link) routinePoll(ctx context.Context, conn Conn) error {
 // skipPollForElection reports whether a poll is left out because an election needs the connection. On a distant node a
 // poll is nearly always due, and each one would delay the election by a round trip.
 //
-// A leader that takes a new term commits nothing until its voters have confirmed their votes. So it also keeps a voter's
-// connection free between the vote and that call. A node that has lost data is still polled, for its reports.
+// A leader that takes a new term commits nothing until its voters have confirmed their votes. So it also keeps a
+// voter's connection free between the vote and that call. A node that has lost data is still polled, for its reports.
 func (l *link) skipPollForElection() bool {
 	r := l.r
 	r.mu.Lock()

@@ -60,8 +60,8 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"the predecessor need not vouch", "reign.go", "r.notePeers(predecessor.ID)", "_ = predecessor"},
 	{"a leader that still leads is no peer", "skip.go", ` && record.Leader == ""`, ""},
 	{"a candidate passes for the leader that stopped", "skip.go", " && record.Last.Term == record.Promised.Term", ""},
-	{"reading a state makes a replica forget its peers", "election.go", "r.history = read", "r.history = read\nclear(r.peers)"},
-	{"a poll goes before a voter's confirmation", "link.go", " || (votedInNewTerm && l.ballot.keptData)", " && votedInNewTerm"},
+	{"a read makes a replica forget its peers", "election.go", "r.history = read", "r.history = read\nclear(r.peers)"},
+	{"a poll delays a confirmation", "link.go", " || (votedInNewTerm && l.ballot.keptData)", " && votedInNewTerm"},
 	{"the candidate does not wait for late peers", "election.go", "r.awaitPeers(ctx, p, plan)", ""},
 	{"a candidate that waits for peers is silent", "skip.go", "setBusy(p)", ""},
 	{

@@ -52,12 +52,11 @@ func (r *Replica) notePeers(ids ...string) {
 	}
 }
 
-// forgetStoppedLeader drops a peer if record shows that it has led and then stopped cleanly. That peer cannot vouch, and
-// need not. It never campaigns again, and its batches are newer than the state in this replica's memory. So this replica
-// must first read a state from a node, or pause, before it can skip a pause. Call it after observeState. The caller must
-// hold Replica.mu.
+// forgetStoppedLeader drops a peer if record shows that it has led and then stopped cleanly. That peer cannot vouch,
+// and need not, because it never campaigns again. If it has committed anything, this replica must read that from a
+// node, or pause, before it can skip a pause. Call it after observeState. The caller must hold Replica.mu.
 func (r *Replica) forgetStoppedLeader(record Record) {
-	// Only the replica that has a node's vote writes to it in that term, and only handOver deletes KeyLeader.
+	// Only the holder of a node's vote writes to it in that term. Only handOver and the offline tools delete KeyLeader.
 	handedOver := record.Remembers && record.Last.Term == record.Promised.Term && record.Leader == ""
 	if handedOver && !r.snapshot().HoldsNewest() { // rule: a leader that has stopped cleanly is no peer
 		delete(r.peers, record.Promised.Replica)

@@ -546,7 +546,7 @@ type suite = mutation.Suite
 
 var suitesOfWithholding = []suite{{Dir: ".", Run: "TestScripts/withheld"}, {Dir: "..", Run: "In(A|The)Pause"}}
 
-var suitesOfPollers = []suite{{Dir: ".", Run: "TestScripts/stay"}, {Dir: ".", Run: "Uncollected|Absent|WithPollers"}}
+var suitesOfPollers = []suite{{Dir: ".", Run: "TestScripts/stay"}, {Dir: ".", Run: "Uncollected|BetweenPolls|WithPollers"}}
 
 // suitesOfCollections has no scripts, because the model must notice these faults by itself.
 var suitesOfCollections = []suite{{Dir: ".", Run: "SimulationOfCollections"}}

@@ -38,7 +38,7 @@ func TestAnOlderLeaderNeverHandsOutALeaseThatStaysStoredAsUncollected(t *testing
 }
 
 // A call over HTTP counts with the memory of its connection, which a request between polls no longer has.
-func TestAbsentRequestsCountAgainstTheMemoryOfTheirUser(t *testing.T) {
+func TestRequestsBetweenPollsCountAgainstTheMemoryOfTheirUser(t *testing.T) {
 	t.Parallel()
 	const limit = 1 << 20
 	s := New(1)

@@ -95,18 +95,17 @@ func Long(t testing.TB) {
 // test calls it only if it looks for its tool by itself, compiles for another target, or works at a large scale.
 func Extended(t testing.TB) {
 	t.Helper()
-	if testing.Short() || os.Getenv("TESTENV_SIZE") == "core" {
+	if size := os.Getenv("TESTENV_SIZE"); testing.Short() || size == "core" || size == "go" {
 		skip(t, "make test-all")
 	}
 }
 
-// Slow leaves the test to `make test-all` and `make race`. It is for a test of a less common case that takes over five
-// seconds, for example because it waits out a real TTL.
+// Slow leaves the test to `make test-go`. It is for a test of a less common case that takes over five seconds, for
+// example because it waits out a real TTL.
 func Slow(t testing.TB) {
 	t.Helper()
-	Long(t)
-	if !Racing() {
-		Extended(t)
+	if testing.Short() || os.Getenv("TESTENV_SIZE") == "core" {
+		skip(t, "make test-go")
 	}
 }
 

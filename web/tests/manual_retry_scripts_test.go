@@ -63,7 +63,9 @@ func TestTheManualsPollScriptRunsItsJobOnceAfterAFailedPoll(t *testing.T) {
 	const closedToday = `--config "open $(date -u +%u | tr 1234567 4567123) 08:00-09:00"` // It opens in three days.
 	for name, c := range map[string]struct{ failedPoll, wantCode, mend string }{
 		"the token file is missing": {"PERMITD_TOKEN_FILE=missing sh poll.sh job", "78", ":"},
-		"permitd is not found":      {"PATH=/nowhere /bin/sh poll.sh job", "127", ":"},
+		"permitd is not found": {
+			`mkdir only; ln -s "$(command -v touch)" only; PATH=$PWD/only /bin/sh poll.sh job`, "127", ":",
+		},
 		"it is outside the opening hours": {
 			"permitd policy bind migrations builtin:hours " + closedToday + " >/dev/null; sh poll.sh job", "77",
 			`permitd policy bind migrations builtin:hours --config "open 1-7 00:00-24:00"`,

@@ -321,7 +321,7 @@ var adviceCases = []adviceCase{
 
 // This test is not parallel, because a pasted command finds its server through PERMITD_URL.
 func TestAdviceSolvesTheProblemAndChangesNothingElse(t *testing.T) {
-	testenv.Long(t)
+	testenv.Slow(t)
 	t.Setenv("STARTER", sha256Hex(readFile(t, guests+"c/starter.wasm")))
 	t.Setenv("LIMITS", testenv.TempFile(t, "semaphores: {ci/new: {limit: 1}}"))
 	for _, c := range adviceCases {

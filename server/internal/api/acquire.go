@@ -50,8 +50,8 @@ type AcquireRequest struct {
 	Key string `json:"key,omitempty" maxLength:"128"`
 	// For callers that poll: how long the request stays in the queue after a refusal, from `1s` to `10m` and at most
 	// the TTL. It can be granted meanwhile. Ask again with the same `key` within that time, and you get the lease or
-	// your position. `consume` refuses it.
-	Stay Duration `json:"stay,omitempty" swaggertype:"string" default:"0s" example:"30s"`
+	// your position. `consume` refuses it. By default, a refused request does not stay.
+	Stay Duration `json:"stay,omitempty" swaggertype:"string" example:"30s"`
 	// Up to 64 strings that name the tenant or that a policy reads, such as `{"tier":"gold"}`. In a form, write
 	// `attr.tier=gold`.
 	Attributes map[string]string `json:"attributes,omitempty"`

@@ -165,7 +165,7 @@ final class Actor {
                 "age_ms",
                 by.age().toMillis(),
                 "uncollected",
-                refusal.field("held_by").orElseThrow().contains("\"uncollected\":true"));
+                refusal.heldByUncollected());
     }
 
     private static Map<String, ?> remaining(Map<String, Balance> budgets) {

@@ -145,6 +145,11 @@ public class PermitdException extends RuntimeException {
         return refusal.has("held_by") ? Optional.of(HeldBy.of(refusal.object("held_by"))) : Optional.empty();
     }
 
+    /** Returns whether the lease of {@link #heldBy} still waits for a poller's next call. */
+    public boolean heldByUncollected() {
+        return Message.parse(problem).object("held_by").text("uncollected").equals("true");
+    }
+
     /** Returns when to try again after a refusal, or zero if the server does not say. */
     public Duration retryAfter() {
         return Duration.ofMillis(Message.parse(problem).number("retry_after_ms"));
