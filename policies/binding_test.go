@@ -3,6 +3,7 @@ package policies
 import (
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -53,6 +54,19 @@ func TestBindsOfOnePolicyRunSideBySide(t *testing.T) {
 	})
 
 	testenv.NoError(t, err)
+}
+
+// A configuration can hang for seconds before it is refused. A second try would hold the lock for which binds wait.
+func TestAnUploadTriesARefusedConfigurationOnlyOnce(t *testing.T) {
+	t.Parallel()
+	uses := []use{{Use: Use{Semaphore: "db"}, config: "c"}}
+	var noRunner *runner // A try would panic.
+
+	err := tryConfigs(noRunner, uses, map[string]error{"c": errors.New("it hung")})
+
+	if refusal, ok := errors.AsType[*Refusal](err); !ok || !strings.Contains(refusal.Error(), "it hung") {
+		t.Errorf("got %v, want a refusal with the result of the first try", err)
+	}
 }
 
 // An upload starts an instance for each bound configuration, and then as many as the active version has. The test stops

@@ -142,6 +142,7 @@ func (h *Host) EvaluateSemaphore(
 // outcomeOf answers one question with the functions that decide for Weigh. As on the leader, the rules check the
 // request before and after the policies.
 func (h *Host) outcomeOf(s *engine.Semaphore, runners map[engine.Binding]*runner, q Question) (o Outcome, _ error) {
+	o.Steps = []StepAnswer{} // Nil would stand for the answer of a single module.
 	q.Semaphore = s.Name
 	q.Limit = s.Definition.Limit
 	q.Available = cmp.Or(q.Available, new(s.Definition.EnabledSlots()))

@@ -423,30 +423,33 @@ func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l
 }
 
 // warm starts instances in run, a version that is about to become active: one for each configuration that it will be
-// enforced with, and then as many as the active version has. It returns the configurations that the module accepted.
+// enforced with, and then as many as the active version has. It returns the result for each configuration it tried.
 // Starting them can take seconds, so the caller must not hold changeMu, for which every new binding waits.
-func (h *Host) warm(ctx context.Context, s Store, name string, run *runner) (accepted map[string]bool) {
-	accepted = map[string]bool{}
+func (h *Host) warm(ctx context.Context, s Store, name string, run *runner) (tried map[string]error) {
+	tried = map[string]error{}
 	uses, err := readUses(ctx, s)
-	if err != nil || tryConfigs(run, uses[name], accepted) != nil {
-		return accepted // If the cause remains, admit reports it.
+	if err != nil || tryConfigs(run, uses[name], tried) != nil {
+		return tried // If the refused configuration is still bound, admit reports it.
 	}
 	if old := h.acquireLoadedRunner(name, ""); old != nil {
 		run.warm(old)
 		old.release()
 	}
-	return accepted
+	return tried
 }
 
 // tryConfigs starts an instance for each configuration that run will be enforced with once it is active, and returns a
-// *Refusal if that fails. It skips the configurations in accepted, and adds the others.
-func tryConfigs(run *runner, uses []use, accepted map[string]bool) error {
+// *Refusal if that fails. It takes the results that tried has, and adds the others.
+func tryConfigs(run *runner, uses []use, tried map[string]error) error {
 	for _, u := range uses {
 		pinned := u.Version != ""
-		if u.Shadow || pinned || accepted[u.config] {
+		if u.Shadow || pinned {
 			continue
 		}
-		if err := run.prepare(u.config); err != nil {
+		if _, done := tried[u.config]; !done {
+			tried[u.config] = run.prepare(u.config)
+		}
+		if err := tried[u.config]; err != nil {
 			return refuse(
 				StageInstantiate,
 				err.Error(),
@@ -454,7 +457,6 @@ func tryConfigs(run *runner, uses []use, accepted map[string]bool) error {
 				"store it as inactive, and first pin each such binding to it, with a configuration that it accepts",
 			)
 		}
-		accepted[u.config] = true
 	}
 	return nil
 }

@@ -153,11 +153,11 @@ func (h *Host) put(ctx context.Context, name string, module []byte, c Change, mu
 		return Policy{}, false, err
 	}
 	run := newRunner(report.SHA256, program, h.slots, h.background)
-	accepted := h.warm(ctx, s, name, run)
+	tried := h.warm(ctx, s, name, run)
 	h.changeMu.Lock()
 	defer h.changeMu.Unlock()
 	version := Version{Report: report, At: time.Now().UTC().Truncate(time.Millisecond), By: c.By}
-	plan, err := admit(ctx, s, name, run, version, accepted)
+	plan, err := admit(ctx, s, name, run, version, tried)
 	if err == nil && mustBeStored {
 		_, err = findVersion(ctx, s, name, report.SHA256)
 	}
@@ -183,16 +183,16 @@ func (h *Host) put(ctx context.Context, name string, module []byte, c Change, mu
 }
 
 // admit checks that a version which is to become active has room, and that its module accepts the configurations of the
-// semaphores that will use it. accepted has the configurations that need no second try.
+// semaphores that will use it. tried has the results for the configurations that need no second try.
 func admit(
-	ctx context.Context, s Store, name string, run *runner, v Version, accepted map[string]bool,
+	ctx context.Context, s Store, name string, run *runner, v Version, tried map[string]error,
 ) (*uploadPlan, error) {
 	const activate = true
 	plan, err := readAndPlan(ctx, s, name, v, activate)
 	if err != nil {
 		return nil, err
 	}
-	return plan, tryConfigs(run, plan.uses[name], accepted)
+	return plan, tryConfigs(run, plan.uses[name], tried)
 }
 
 // readAndPlan is planUpload for the policies and bindings that the store has.
@@ -236,7 +236,7 @@ func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report
 	}
 	run := newRunner(report.SHA256, program, h.slots, h.background)
 	defer run.release()
-	_, err = admit(ctx, s, name, run, Version{Report: report}, map[string]bool{})
+	_, err = admit(ctx, s, name, run, Version{Report: report}, map[string]error{})
 	return report, err
 }
 

@@ -57,8 +57,8 @@ func EnsureMoved(ctx context.Context, cfg MoveConfig) (moved bool, _ error) {
 		m.cfg.Log.Warn(startsWithoutMove, "reason", "the old and the new store are the same")
 		return false, nil
 	case to.inService() && from.inService():
-		return false, fmt.Errorf("%w: the old one on %s, and the new one on %s; %s",
-			ErrBothInService, from, to, seeFailedMoves)
+		return false, fmt.Errorf("%w: the old one on %s%s, and the new one on %s%s; %s",
+			ErrBothInService, from, from.noteIfNeverUsed(), to, to.noteIfNeverUsed(), seeFailedMoves)
 	case m.hasArrived(from, to):
 		// A mover that was killed in its last step has left some nodes locked out. The others serve even if this fails.
 		canFinish := slices.ContainsFunc(to.answers, m.isPartOfMove) && to.silence() == ""
@@ -100,28 +100,46 @@ func EnsureMoved(ctx context.Context, cfg MoveConfig) (moved bool, _ error) {
 // hasArrived reports whether the cluster is on the new nodes. Their being in service does not prove that, because
 // somebody may have started a server there only to try the connection.
 func (m *move) hasArrived(from, to *listSurvey) bool {
-	hasBeenUsed := func(node *member) bool { return to.saysInService(node) && !node.record.NeverUsed }
-	return to.inService() && (slices.ContainsFunc(to.answers, hasBeenUsed) || m.saysMoved(from, to))
+	return to.inService() && (to.hasBeenUsed() || m.saysMoved(from, to))
+}
+
+// hasBeenUsed reports whether a node that is in service has a record of use.
+func (s *listSurvey) hasBeenUsed() bool {
+	showsUse := func(node *member) bool { return s.saysInService(node) && !node.record.NeverUsed }
+	return slices.ContainsFunc(s.answers, showsUse)
+}
+
+// noteIfNeverUsed returns words for an error, which tell the operator which of two clusters cannot have the data.
+func (s *listSurvey) noteIfNeverUsed() string {
+	if s.hasBeenUsed() || s.silence() != "" {
+		return ""
+	}
+	return " (never used)"
 }
 
 // saysMoved reports whether the old nodes say that their data has moved to the new ones. An old node that stays in the
 // list has the new list's label instead of the status "moved".
 func (m *move) saysMoved(from, to *listSurvey) bool {
-	hasLeft := func(node *member) bool { return node.label().status == statusMoved(m.destination) }
 	hasStayed := func(node *member) bool {
 		return to.saysInService(node) && slices.ContainsFunc(to.answers, node.isSameNode)
 	}
-	return slices.ContainsFunc(from.answers, hasLeft) || from.most(hasStayed)
+	return slices.ContainsFunc(from.answers, m.hasLeft) || from.most(hasStayed)
 }
+
+// hasLeft reports whether an old node has the mark of a finished move to the new nodes.
+func (m *move) hasLeft(node *member) bool { return node.label().status == statusMoved(m.destination) }
 
 // logOldStore tells the operator whether the old store was moved, which decides whether its data may be deleted.
 func (m *move) logOldStore(from, to *listSurvey) {
-	if m.saysMoved(from, to) {
+	switch {
+	case slices.ContainsFunc(from.answers, m.hasLeft):
 		m.cfg.Log.Info("the old store was moved to the new one; see /docs/moving#cleaning-up")
-		return
+	case m.saysMoved(from, to): // Swapped flags look like this too, if the lists overlap.
+		m.cfg.Log.Warn(startsWithoutMove, "reason", "most old nodes are part of the new store, and have its live data")
+	default:
+		finding, _ := describeUnmoved(from)
+		m.cfg.Log.Warn(startsWithoutMove, "reason", finding)
 	}
-	finding, _ := describeUnmoved(from)
-	m.cfg.Log.Warn(startsWithoutMove, "reason", finding)
 }
 
 // describeUnmoved says what an old store shows that is neither in service nor moved to the new nodes. kind is the error

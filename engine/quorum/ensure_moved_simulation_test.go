@@ -364,7 +364,7 @@ func (s *twoStores) checkStart() {
 		strings.Contains(s.past, "begin "+s.from+" "+s.to)
 	holdsUp := func(n nodeView) bool { return isDelayed(n) || n.status != "" } // A status has the move finished first.
 	pointsToCleaningUp := strings.Contains(log.String(), "cleaning-up")
-	wasMoved := s.from != s.to && old.hasMovedTo(next)
+	wasMoved := s.from != s.to && old.some(func(n nodeView) bool { return n.status == "moved to "+next.destination })
 	switch {
 	case twoClusters && !couldNotKnow:
 		fail("two clusters serve")

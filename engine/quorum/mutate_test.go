@@ -163,8 +163,12 @@ var moveBugs = []struct{ name, file, right, wrong string }{
 	},
 	{"nodes that stay prove no move", "ensure_moved.go", "from.most(hasStayed)", "!MUTANT && from.most(hasStayed)"},
 	{
-		"an unreadable old store passes for moved", "ensure_moved.go", "if m.saysMoved(from, to) {",
-		`if m.saysMoved(from, to) || MUTANT && from.silence() != "" {`,
+		"an unreadable old store passes for moved", "ensure_moved.go", "case slices.ContainsFunc(from.answers, m.hasLeft):",
+		`case slices.ContainsFunc(from.answers, m.hasLeft) || MUTANT && from.silence() != "":`,
+	},
+	{
+		"swapped flags pass for a move", "ensure_moved.go", "case slices.ContainsFunc(from.answers, m.hasLeft):",
+		"case slices.ContainsFunc(from.answers, m.hasLeft) || MUTANT && m.saysMoved(from, to):",
 	},
 	{
 		"one node puts a list in service", "ensure_moved.go", "{ return s.most(s.saysInService) }",

@@ -17,11 +17,8 @@ import (
 const causeRecovering = "recovering"
 
 // A semaphore that has only a rate gets the largest possible limit, 1,000,000 permits. That number would confuse
-// callers, so the messages that state it are rewritten. Only servers before 0.8 send largestLimitInUse.
-var (
-	largestLimitInUse    = regexp.MustCompile(`^\d+ of 1000000 permits of (.*) are in use, \d+ requests wait`)
-	largestLimitExceeded = regexp.MustCompile(`has the limit 1000000, and the request takes (\d+) permits$`)
-)
+// callers, so the message that states it is rewritten. Only servers before 0.8 send that message.
+var largestLimitInUse = regexp.MustCompile(`^\d+ of 1000000 permits of (.*) are in use, \d+ requests wait`)
 
 // ollamaRoute matches the paths whose clients expect an error as a string.
 var ollamaRoute = regexp.MustCompile(`^/api/(chat|generate|embed|embeddings|show|tags|ps)$`)
@@ -49,7 +46,6 @@ func (l *Limiter) refusalFor(s *requestState, err error) (refusal, Outcome) {
 		detail = detail[:at] // the callers of the protected service cannot run permitd's commands
 	}
 	detail = largestLimitInUse.ReplaceAllString(detail, "$1 grants nothing now")
-	detail = largestLimitExceeded.ReplaceAllString(detail, "cannot grant $1 permits to one request")
 	unavailable := refusal{
 		status: http.StatusServiceUnavailable,
 		kind:   "unavailable",

@@ -26,10 +26,6 @@ func TestCallersAreNotToldTheCommandsOfOperators(t *testing.T) {
 			detail: "0 of 1000000 permits of db are in use, 2 requests wait; it is paused",
 			want:   "db grants nothing now; it is paused",
 		},
-		"that limit and a command": {
-			detail: "db has the limit 1000000, and the request takes 2000000 permits; raise it with `permitd resize`",
-			want:   "db cannot grant 2000000 permits to one request",
-		},
 	} {
 		problem := &client.Problem{Status: http.StatusLocked, Kind: "no_permit", Detail: test.detail}
 

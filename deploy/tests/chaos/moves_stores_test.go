@@ -23,16 +23,18 @@ import (
 type moveKind struct {
 	name     string
 	embedded bool
-	setUp    func(*stores)
+	// noNodeLeaves says that every old node which answers stays in the list, so that none gets the mark of a move.
+	noNodeLeaves bool
+	setUp        func(*stores)
 }
 
 var moveKinds = []moveKind{
-	{name: "a dead node swapped", setUp: func(s *stores) {
+	{name: "a dead node swapped", noNodeLeaves: true, setUp: func(s *stores) {
 		nodes := s.startNodes(4)
 		s.dying = nodes[0].Server
 		s.moveBetween(nodes[:3], nodes[1:])
 	}},
-	{name: "one Redis to three", setUp: func(s *stores) {
+	{name: "one Redis to three", noNodeLeaves: true, setUp: func(s *stores) {
 		nodes := s.startNodes(3)
 		s.moveBetween(nodes[:1], nodes)
 	}},

@@ -103,11 +103,16 @@ func (c *moveCase) restartAndExpect(s *launch.Server, text string) {
 	testenv.AwaitText(c.t, text, s.Log)
 }
 
-// These are parts of what a server logs if it has moved the data, and if another server has.
-const (
-	loggedMove     = "moved the data"
-	loggedFlagNote = "the old store was moved to the new one"
-)
+// loggedMove is a part of what a server logs if it has moved the data.
+const loggedMove = "moved the data"
+
+// loggedFlagNote returns a part of what a server logs if another server has moved the data.
+func (kind moveKind) loggedFlagNote() string {
+	if kind.noNodeLeaves {
+		return "most old nodes are part of the new store"
+	}
+	return "the old store was moved to the new one"
+}
 
 // awaitLockedOut waits until a server with the old flags has exited or is unready, and says why.
 func (c *moveCase) awaitLockedOut(s *launch.Server) {
@@ -138,7 +143,7 @@ func moveTwoServers(t *testing.T, kind moveKind, leaderProgram string) {
 	c.restartAndExpect(follower, loggedMove)
 	c.awaitLockedOut(leader)
 	c.jobs.awaitAllAt(follower)
-	c.restartAndExpect(leader, loggedFlagNote)
+	c.restartAndExpect(leader, kind.loggedFlagNote())
 	c.finish()
 }
 
@@ -158,7 +163,7 @@ func moveBesideFrozenLeader(t *testing.T, kind moveKind) {
 	c.jobs.awaitAllAt(follower)
 	c.jobs.expectOneGrantOfAFreePermit(follower, leader, func() { testenv.NoError(t, leader.Signal(syscall.SIGCONT)) })
 	c.awaitLockedOut(leader)
-	c.restartAndExpect(leader, loggedFlagNote)
+	c.restartAndExpect(leader, kind.loggedFlagNote())
 	c.finish()
 }
 
@@ -202,7 +207,7 @@ func killMoverAtEachStep(t *testing.T, kind moveKind) {
 				t.Errorf("got the nodes %s, want all new ones in service", c.progress())
 			}
 			for _, s := range c.servers[:len(c.servers)-1] {
-				c.restartAndExpect(s, loggedFlagNote)
+				c.restartAndExpect(s, kind.loggedFlagNote())
 			}
 			c.finish()
 		})

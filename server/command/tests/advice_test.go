@@ -372,7 +372,8 @@ func TestFollowingARefusalNeverGetsAroundTheLimit(t *testing.T) {
 			"try again in about", "forget what was spent, run `permitd refill --share acme db calls`",
 		},
 		"a tenant at its cap": {
-			createTenants + "; acquire db --ttl 1h" + asAcme, "acquire db" + asAcme, waitOrAsk, "acme is at its cap of 1",
+			createTenants + "; acquire db --ttl 1h" + asAcme, "acquire db" + asAcme, waitOrAsk,
+			"acme is at its cap of 1. For the holders, run `permitd ps db`",
 		},
 		"min_hold": {
 			"create db 1 --min-hold 1h; consume db", "acquire db --wait 0", waitOrAsk, "min_hold keeps each permit",
@@ -404,10 +405,22 @@ func TestFollowingARefusalNeverGetsAroundTheLimit(t *testing.T) {
 	}
 }
 
+func TestWhyOffersNoCommandThatWouldNotHelp(t *testing.T) {
+	t.Parallel()
+	url := serveInMemory(t)
+	mustRunAll(t, url, "acquire frozen --limit 1 --ttl 1h", "pause frozen",
+		"create api --share-by tenant --share-budget *:tokens=100/300d",
+		"consume api --attr tenant=beta --cost tokens=95", "consume api --attr tenant=acme --cost tokens=40")
+	runLine(t, url, "consume api --attr tenant=acme --cost tokens=80")
+
+	expectAbsent(t, "a holder during a pause", mustRun(t, "why", "frozen", "--url", url), "revoke", "break")
+	expectAbsent(t, "a tenant that was not refused", mustRun(t, "why", "api", "--url", url), "--share beta")
+}
+
 func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 	t.Parallel()
 	url := serveInMemory(t)
-	mustRunAll(t, url, "create backup 1", "create gpu 4", "create job-17 1", "template put d/* 1")
+	mustRunAll(t, url, "create backup 1", "create gpu 4", "create job-17 1", "create db:5432 1", "template put d/* 1")
 	for names, meant := range map[string]string{
 		"backup,gpu": "backup gpu",
 		"gpu 2":      "gpu=2",
@@ -417,10 +430,17 @@ func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 		"bakup":      "backup",
 		"backup/":    "backup",
 		"gpu D/Shop": "d/shop",
+		"DB:5432":    "db:5432",
+		"user:12345": "",
+		"gpu=1 2":    "",
 		"job-18":     "",
 		"exports":    "",
 	} {
 		want := "permitd: permitd ls lists the semaphores; a new name needs --limit, its number of permits\n"
+		if strings.Contains(names, " ") { // --limit would apply to the other name too.
+			want = "permitd: permitd ls lists the semaphores; " +
+				"a new name needs to be declared, see /docs/semaphores#declaring-a-semaphore\n"
+		}
 		if meant != "" {
 			want = "permitd: did you mean " + meant + "?\n" + want
 		}

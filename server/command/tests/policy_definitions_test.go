@@ -200,7 +200,9 @@ semaphores:
   stale: {limit: 10, policy: {name: gold, version: STARTER}}
   invalid: {limit: 10, max_waiters: -1}
   refused: {limit: 10, policy: [{name: gold}, {name: builtin:size, config: nonsense}]}
-  unusable: {limit: 10, policy: {name: text}}`)
+  unusable: {limit: 10, policy: {name: text}}
+  tried: {limit: 10, policy: {name: gold}, shadow: {name: gold, version: STARTER}}
+  east: {limit: 10, policy: {name: builtin:hours, config: "zone EST\nopen 1-7 00:00-24:00"}}`)
 	const eval, test = "policy eval --definitions FILE --semaphore ", "policy test --definitions FILE --semaphore "
 	pin := sha256Hex(readFile(t, guests+"c/starter.wasm"))[:12]
 	const logged = `{"request":{},"answer":{"decision":"allow","weight":1}}`
@@ -213,6 +215,8 @@ semaphores:
 		{eval + "dB", "", cli.ExitUsage, `neither a semaphore "dB" nor a template`},
 		{eval + "remote", "", cli.ExitData, "line 7: remote: the file lacks the policy elsewhere (version: active)"},
 		{eval + "stale", "", cli.ExitData, "line 8: stale: the file lacks the policy gold (version: " + pin},
+		{eval + "tried", "", cli.ExitData, "line 12: tried: the file lacks the policy gold (version: " + pin},
+		{eval + "east", "", 0, "EST is UTC-05:00 all year"},
 		{eval + "invalid", "", cli.ExitData, "line 9: invalid: "},
 		{eval + "refused", "", cli.ExitData, "refused: step 2, builtin:size: "},
 		{eval + "unusable", "", cli.ExitData, "unusable: step 1, text: "},

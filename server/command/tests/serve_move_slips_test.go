@@ -128,6 +128,30 @@ func TestAStartWithoutAMoveNamesBothStoresAndWhatTheOldOneShows(t *testing.T) {
 	}
 }
 
+func TestTheErrorForTwoClustersSaysWhichWasNeverUsed(t *testing.T) {
+	t.Parallel()
+	redis := redistest.Start(t)
+	used, tried := redis.Addr+"/1", redis.Addr+"/2"
+	serveOnce(t, []string{"--redis", used}, "create db 1")
+	serveOnce(t, []string{"--redis", tried}, "ls")
+
+	expectStartRefused(t, used+", and the new one on "+tried+" (never used);", "--redis", tried, "--from-redis", used)
+	expectStartRefused(t, tried+" (never used), and the new one on "+used+";", "--redis", used, "--from-redis", tried)
+}
+
+// The operator wants to replace the third node, and swaps the flags. Cleaning up would then delete live data.
+func TestSwappedListsThatOverlapDoNotPassForAMove(t *testing.T) {
+	t.Parallel()
+	staying := redistest.Start(t).Addr + "," + redistest.Start(t).Addr
+	old, next := staying+","+redistest.Start(t).Addr, staying+","+redistest.Start(t).Addr
+	serveOnce(t, []string{"--redis", old}, "create db 1")
+
+	log := serveOnce(t, []string{"--redis", old, "--from-redis", next}, "get db")
+
+	expectContains(t, "the log", log, "most old nodes are part of the new store")
+	expectAbsent(t, "the log", log, "cleaning-up", "moved to the new", "moved the data")
+}
+
 func TestAMoveToNodesThatCouldNotGrantLocksNobodyOut(t *testing.T) {
 	t.Parallel()
 	old, full := redistest.Start(t), redistest.Start(t, "--maxmemory", "1")

@@ -101,17 +101,27 @@ func (r *rig) callOthers(calls []string) {
 
 // overtake makes the call slow, and the other calls after one of its steps.
 func (r *rig) overtake(slow string, stopAfter int64, others []string) {
-	var steps atomic.Int64
 	var done <-chan struct{}
+	r.interrupt(slow, stopAfter, func() { done = testenv.Overtake(func() { r.callOthers(others) }) })
+	<-done
+}
+
+// overtakeWhole is overtake for a call that needs no lock of the slow one, and so always ends before that goes on.
+func (r *rig) overtakeWhole(slow string, stopAfter int64, other string) {
+	r.interrupt(slow, stopAfter, func() { r.callOthers([]string{other}) })
+}
+
+// interrupt makes the call slow, and runs f after one of its steps.
+func (r *rig) interrupt(slow string, stopAfter int64, f func()) {
+	var steps atomic.Int64
 	r.callSlow(slow, func() {
 		if steps.Add(1) == stopAfter {
-			done = testenv.Overtake(func() { r.callOthers(others) })
+			f()
 		}
 	})
-	if done == nil {
+	if steps.Load() < stopAfter {
 		r.t.Fatalf("%s made %d steps, want at least %d", slow, steps.Load(), stopAfter)
 	}
-	<-done
 }
 
 var handlers = map[string]func(*operator.Handlers, http.ResponseWriter, *http.Request, *auth.Principal) error{

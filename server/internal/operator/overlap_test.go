@@ -218,7 +218,7 @@ func TestAFreezeLooksForExceptionsAgainAfterItHasPausedTheInnerTemplates(t *test
 	setUp := []string{`PUT /templates/d* {"limit":5}`, `PUT /templates/db* {"limit":5}`}
 	play(t, setUp, func(r *rig) {
 		// The freeze reads d*, pauses it, and lists the templates and the exceptions. Its fifth step pauses db*.
-		r.overtake("POST /templates/d*/pause-all", 5, []string{`PATCH /semaphores/db1 {"paused":false}`})
+		r.overtakeWhole("POST /templates/d*/pause-all", 5, `PATCH /semaphores/db1 {"paused":false}`)
 
 		db1, err := r.engine.Semaphore(r.t.Context(), "db1")
 		testenv.NoError(r.t, err)
@@ -232,7 +232,7 @@ func TestAFreezeLooksForExceptionsAgainAfterItHasPausedTheInnerTemplates(t *test
 func TestAnEvaluationThatADeletionOverlapsNamesNoGeneration(t *testing.T) {
 	t.Parallel()
 	got := play(t, []string{"PUT /policies/p gold"}, func(r *rig) {
-		r.overtake("POST /policies/p/evaluate {}", 1, []string{"DELETE /policies/p"})
+		r.overtakeWhole("POST /policies/p/evaluate {}", 1, "DELETE /policies/p")
 	})
 
 	if !strings.HasPrefix(got.Slow, "200") || strings.Contains(got.Slow, "Generation") {
@@ -251,7 +251,7 @@ func TestAPatchBuildsOnTheChangeThatHasOvertakenItsRead(t *testing.T) {
 			r.callSlow(patch, func() {})
 		})
 
-		got := play(t, s.setUp, func(r *rig) { r.overtake(patch, 1, []string{other}) })
+		got := play(t, s.setUp, func(r *rig) { r.overtakeWhole(patch, 1, other) })
 
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("overtaken by %s (-want +got):\n%s", other, diff)

@@ -114,7 +114,9 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 		leases := r.collectHolders(f, anyLease)
 		f.sayFull()
 		r.explainUncollected(f, leases)
-		r.offerRoom(f, leases, 1)
+		if !d.Paused && st.Resting == 0 && st.Backoff == 0 { // Otherwise stopping a holder would let nobody in.
+			r.offerRoom(f, leases, 1)
+		}
 		f.sayActions()
 	}
 	if st.Resting > 0 {
@@ -169,15 +171,16 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 
 func isSpent(b semaphore.BudgetStatus) bool { return b.Balance < 1 }
 
-// isShort reports whether b is spent, or too low for a request that was lately refused. The status has only the name of
-// the budget that refused, which tenants' budgets may share. Of those, only the lowest is sure to be too low.
+// isShort reports whether b is spent, or has lately refused a request. The status has only the name of the budget that
+// refused, which tenants' budgets may share. So b is known to have refused only if all others of that name are full.
 func isShort(st *semaphore.Status, b semaphore.BudgetStatus) bool {
-	isLower := func(other semaphore.BudgetStatus) bool { return other.Name == b.Name && other.Balance < b.Balance }
-	hasLower := func(sh semaphore.ShareStatus) bool {
-		return sh.Budgets != nil && slices.ContainsFunc(sh.Budgets.Budgets, isLower)
+	all := slices.Clone(st.Detail.Budgets)
+	for _, sh := range st.Detail.Shares {
+		all = append(all, cmp.Or(sh.Budgets, &semaphore.Report{}).Budgets...)
 	}
-	isLowest := !slices.ContainsFunc(st.Detail.Budgets, isLower) && !slices.ContainsFunc(st.Detail.Shares, hasLower)
-	return isSpent(b) || b.Name == st.Throttled && b.Refill > 0 && isLowest
+	isCleared := func(other semaphore.BudgetStatus) bool { return other.Name != b.Name || other.Refill == 0 }
+	suspects := slices.DeleteFunc(all, isCleared)
+	return isSpent(b) || b.Name == st.Throttled && b.Refill > 0 && len(suspects) == 1
 }
 
 // sayRefill is offerRefill for a forecast.
@@ -218,7 +221,9 @@ func (r *reader) sayShares(f *finding) {
 	slices.SortStableFunc(found, func(a, b shortage) int { return cmp.Compare(a.budget.Balance, b.budget.Balance) })
 	for _, s := range found[:min(len(found), sharesMax)] {
 		f.say("%s", s.text)
-		if s.budget.Name != "" && isShort(&f.sem.Status, s.budget) {
+		if s.budget.Name == "" {
+			f.say("For the holders, run `%s`.", cmdline.Format("ps", f.Semaphore))
+		} else if isShort(&f.sem.Status, s.budget) {
 			r.sayRefill(f, s.budget.Name, s.share, true /* own */)
 		}
 	}

@@ -50,7 +50,7 @@ func NewAcquire() *cobra.Command {
 			}
 			return r.CallServer(cmd, timeout, func(ctx context.Context, c *client.Client) error {
 				err := acquireAndPrint(ctx, r, cmd, c, semaphore, request)
-				cli.ExplainUnknownName(ctx, cmd, c, err)
+				cli.ExplainUnknownName(ctx, cmd, c, &request, err)
 				return err
 			})
 		},

@@ -42,7 +42,7 @@ func NewConsume() *cobra.Command {
 				stop := cli.ShowWait(cmd, describeWait(semaphore, &request))
 				consumed, err := c.Consume(ctx, semaphore, request)
 				stop()
-				cli.ExplainUnknownName(ctx, cmd, c, err)
+				cli.ExplainUnknownName(ctx, cmd, c, &request, err)
 				if err == nil && r.JSON {
 					return cli.PrintJSON(cmd.OutOrStdout(), consumed)
 				}

@@ -116,30 +116,32 @@ const lookUpTimeout = 2 * time.Second
 
 // ExplainUnknownName rewords the error unknown_semaphore of a request for permits, in place. The likely spelling comes
 // first, because creating a mistyped name would let two jobs run under two locks.
-func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Client, err error) {
+func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Client, request *client.Request, err error) {
 	p, ok := errors.AsType[*client.Problem](err)
 	if !ok || p.Kind != "unknown_semaphore" {
 		return
 	}
 	p.Detail = "there is no semaphore " + p.Semaphore
-	if meant := likelySpelling(ctx, c, p.Semaphore, cmd.Flags().Args()); meant != "" {
+	if meant := cmp.Or(similarName(ctx, c, p.Semaphore), likelyArguments(p.Semaphore, cmd.Flags().Args())); meant != "" {
 		p.Detail += "\ndid you mean " + meant + "?"
 	}
 	needs := "--limit, its number of permits"
 	if cmd.Name() == "consume" { // A limit alone would let every call pass.
 		needs = "a rate, see /docs/rates"
+	} else if len(request.Also) > 0 { // --limit would apply to the other names too.
+		needs = "to be declared, see /docs/semaphores#declaring-a-semaphore"
 	}
 	p.Detail += "\npermitd ls lists the semaphores; a new name needs " + needs
 }
 
 var (
 	listSeparator = regexp.MustCompile(` *[,;] *`)
-	nameWithCount = regexp.MustCompile(`^(.+)[:* ](\d+)$`)
+	nameWithCount = regexp.MustCompile(`^(.+)[:* ]([1-9]\d{0,3})$`)
 	punctuation   = regexp.MustCompile(`[\pP\s]`)
 )
 
-// likelySpelling returns what an unknown name among a command's args may stand for, or "".
-func likelySpelling(ctx context.Context, c *client.Client, name string, args []string) string {
+// likelyArguments returns how to write a name among a command's args that looks like a list or a count, or "".
+func likelyArguments(name string, args []string) string {
 	_, numberErr := strconv.Atoi(name)
 	args = append([]string{"NAME"}, args...) // A number is meant for the argument before it, if there is one.
 	switch at := slices.Index(args, name); {
@@ -147,9 +149,14 @@ func likelySpelling(ctx context.Context, c *client.Client, name string, args []s
 		return strings.TrimSpace(listSeparator.ReplaceAllString(name, " "))
 	case nameWithCount.MatchString(name):
 		return nameWithCount.ReplaceAllString(name, "$1=$2")
-	case numberErr == nil && at > 0:
+	case numberErr == nil && at > 0 && !strings.Contains(args[at-1], "="):
 		return args[at-1] + "=" + name
 	}
+	return ""
+}
+
+// similarName returns an existing name that nearly matches name, or "".
+func similarName(ctx context.Context, c *client.Client, name string) string {
 	ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
 	defer cancel()
 	// No list has the unused names of a template.

@@ -143,7 +143,7 @@ func usage(cmd *cobra.Command) string {
 	case cmd.Name() == "promote":
 		return line + "\npermitd line NAME lists the ID of each waiter"
 	case cmd.Name() == "renew":
-		return line + "\nto renew for another time, pass --ttl"
+		return line + "\nto renew with a different TTL, pass --ttl"
 	case cmd.Use == "rm POLICY":
 		return line + "\n" + howToRemovePolicy
 	case strings.HasSuffix(cmd.Use, " ID"):

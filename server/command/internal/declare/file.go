@@ -199,21 +199,34 @@ func (f *File) Semaphore(name string) (s engine.Semaphore, modules [][]byte, err
 	}
 	steps, _ := policies.Steps(s.Definition.Policy) // toEngine has checked the list.
 	for i, step := range steps {
-		wasm := f.Policies[step.Name].find(step.Version)
-		if wasm == nil {
-			wasm = policies.BuiltinModule(step.Name)
-		}
-		if wasm == nil {
-			err := invalid("the file lacks the policy %s (version: %.12s), and no server is asked for it",
-				step.Name, cmp.Or(step.Version, "active"))
+		wasm, err := f.moduleOf(step)
+		if err != nil {
 			problems.add(err, section, key, "policy", strconv.Itoa(i))
 		}
 		modules = append(modules, wasm)
+	}
+	if shadow := s.Definition.Shadow; shadow.Name != "" { // It is not asked, but a new server needs its module too.
+		if _, err := f.moduleOf(shadow); err != nil {
+			problems.add(err, section, key, "shadow")
+		}
 	}
 	if err := problems.orNil(); err != nil {
 		return s, nil, cli.ExitWith(cli.ExitData, err)
 	}
 	return s, modules, nil
+}
+
+// moduleOf returns the module that b runs, if that is built in or in f.
+func (f *File) moduleOf(b engine.Binding) ([]byte, error) {
+	wasm := f.Policies[b.Name].find(b.Version)
+	if wasm == nil {
+		wasm = policies.BuiltinModule(b.Name)
+	}
+	if wasm == nil {
+		return nil, invalid("the file lacks the policy %s (version: %.12s) under file or inactive, "+
+			"and --definitions asks no server", b.Name, cmp.Or(b.Version, "active"))
+	}
+	return wasm, nil
 }
 
 // ResolvePath resolves a path that is written in a file, from that file's directory.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -22,9 +23,12 @@ func (f *File) Validate(ctx context.Context, host *policies.Host) error {
 		if err := checkNewPolicyName(name); err != nil {
 			problems.add(err, sectionPolicies, name)
 		}
-		for _, wasm := range append([][]byte{f.Policies[name].Module}, f.Policies[name].Pinned...) {
+		for i, wasm := range append([][]byte{f.Policies[name].Module}, f.Policies[name].Pinned...) {
 			_, err := host.Check(ctx, wasm)
 			if _, refused := errors.AsType[*policies.Refusal](err); refused && ctx.Err() == nil {
+				if i > 0 {
+					err = fmt.Errorf("the inactive version %.12s: %w", versionOf(wasm), err)
+				}
 				problems.add(invalidError{err}, sectionPolicies, name)
 			}
 		}

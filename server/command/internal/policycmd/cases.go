@@ -37,7 +37,8 @@ func newPolicyTest() *cobra.Command {
 			"CASES is a YAML file, or the output of\n" +
 			"permitd policy log --json; - is the standard input. " +
 			"The exit code is 1 if the policy decides a case otherwise.\n" +
-			"With --definitions and --semaphore in place of MODULE, it checks what all policies of that semaphore decide together.",
+			"With --definitions and --semaphore in place of MODULE, " +
+			"it checks what all policies of that semaphore decide together.",
 		Example: "  permitd policy test policy.wasm cases.yaml\n" +
 			"  permitd policy log gold --json | permitd policy test new.wasm -\n" +
 			"  permitd policy test --definitions limits.yaml --semaphore uploads cases.yaml",

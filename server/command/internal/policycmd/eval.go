@@ -29,8 +29,9 @@ func newPolicyEval() *cobra.Command {
 			"The exit code is 0 whatever the answer is, even if\n" +
 			"the policy denies the request, crashes or rejects its configuration. " +
 			"For a check that fails, use permitd policy test.\n" +
-			"With --definitions and --semaphore in place of FILE, it asks all policies of that semaphore, and shows each step.\n" +
-			"A definition that a server would refuse then gives the exit code 65.",
+			"With --definitions and --semaphore in place of FILE, " +
+			"it asks all policies of that semaphore, and shows each step.\n" +
+			"An invalid definition or a missing module then gives the exit code 65. The shadow is not asked.",
 		Example: "  permitd policy eval gold.wasm --attr tier=gold --limit 100 --available 20\n" +
 			"  permitd policy eval builtin:size --config 'bytes 1000' --attr bytes=2500\n" +
 			"  permitd policy eval --definitions limits.yaml --semaphore uploads --attr bytes=2500",
@@ -129,8 +130,8 @@ func printOutcome(r *cli.Remote, out io.Writer, a *policies.Outcome) error {
 	return nil
 }
 
-// addDefinitionsFlag adds --definitions, with which the command asks the policies of a semaphore in a file, and takes no
-// module. checkArgs then checks the other arguments, which usage names.
+// addDefinitionsFlag adds --definitions, with which the command asks the policies of a semaphore in a file, and takes
+// no module. checkArgs then checks the other arguments, which usage names.
 func addDefinitionsFlag(cmd *cobra.Command, path *string, checkArgs cobra.PositionalArgs, usage string) {
 	cmd.Flags().StringVar(path, "definitions", "",
 		"`FILE` of permitd import; ask all policies that --semaphore has there, in place of one module")
@@ -160,6 +161,12 @@ func askDefinitions(
 	s, modules, err := file.Semaphore(name)
 	if err != nil {
 		return nil, err
+	}
+	steps, _ := policies.Steps(s.Definition.Policy) // Semaphore has checked the list.
+	for _, step := range steps {
+		for _, text := range policies.ReadBuiltinConfig(step.Name, step.Config, nil).Warnings {
+			cli.Warn(cmd, "%s: %s", step.Name, text)
+		}
 	}
 	if len(modules) == 0 {
 		cli.Warn(cmd, "%s has no policy in the file", name)

@@ -261,7 +261,7 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 		cancel(callopt.ErrUnfinished)
 	}
 	if err != nil {
-		cli.ExplainUnknownName(ctx, cmd, c, err)
+		cli.ExplainUnknownName(ctx, cmd, c, &r.request, err)
 		cancel(nil)
 		c.Close() // This leaves the queue.
 		return err

@@ -30,7 +30,9 @@ func hasStore(dir string) bool {
 var urlOrLogin = regexp.MustCompile(`://|:.*@`)
 
 // isRedisAddress reports whether a flag that wants a directory was given the address of a node.
-func isRedisAddress(dir string) bool { return urlOrLogin.MatchString(dir) && !hasStore(dir) }
+func isRedisAddress(dir string) bool {
+	return urlOrLogin.MatchString(dir) && !filepath.IsAbs(dir) && !hasStore(dir)
+}
 
 // isStoreFile reports whether file, which may be nil, is the store's file in dir.
 func isStoreFile(file fs.FileInfo, dir string) bool {
