@@ -214,7 +214,7 @@ func TestJSONIsThatOfTheAPI(t *testing.T) {
 
 func TestAnEmptyPolicyRemovesNone(t *testing.T) {
 	t.Parallel()
-	permitd(t, "", "policy", "bind", "db", "").expectStderr(t, "binding an empty name", cli.ExitUsage, "--none")
+	permitd(t, "", "policy", "bind", "db", "").expectStderr(t, "binding an empty name", cli.ExitUsage, "give a POLICY")
 }
 
 func TestBreakAsksWhoseLeaseShallEnd(t *testing.T) {

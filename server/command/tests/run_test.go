@@ -535,5 +535,5 @@ func TestRunSaysThatALeaseHasReachedHoldMax(t *testing.T) {
 	cmd := newProcess(t, "run", "job", "--url", url, "--", "sleep", "1000")
 	defer killIfLate(t, cmd, "end")()
 	out, _ := cmd.CombinedOutput()
-	expectContains(t, "run", string(out), "stopping the command; it reached hold_max")
+	expectContains(t, "run", string(out), "stopping the command; it reached the semaphore's hold_max")
 }
