@@ -239,9 +239,9 @@ var commandScripts = map[released.Release][]commandStep{
 	},
 	released.V16: {
 		{"pause db", "db", 0},
-		{"run db --key nightly --stay 1m --wait 0 -- true", "paused", 75},
+		{"run db --key nightly --stay 1m --ttl 1h --wait 0 -- true", "paused", 75},
 		{"resume db", "db", 0},
-		{"run db --key nightly --stay 1m --wait 0 -- echo collected", "collected", 0},
+		{"run db --key nightly --stay 1m --ttl 1h --wait 0 -- echo collected", "collected", 0},
 		{"policy put gold MODULE", "sha256", 0},
 		{"policy bind db gold", "db", 0},
 		{"policy bind db builtin:size --add", "builtin:size", 0},

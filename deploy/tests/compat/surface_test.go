@@ -192,7 +192,7 @@ func (v *visitor) useLaterAdditions(r released.Release) {
 	if r.Since(released.V16) {
 		populateList(v.server, v.seen)
 		v.expect(201, "PUT "+semaphores+"polled", `{"limit":1,"paused":true}`)
-		v.rest(423, "POST "+semaphores+"polled/acquire", "wait=0&key=poller&stay=1m")
+		v.rest(423, "POST "+semaphores+"polled/acquire", "wait=0&key=poller&stay=1m&ttl=1h")
 	}
 }
 
