@@ -244,8 +244,9 @@ var commandScripts = map[released.Release][]commandStep{
 		{"run db --key nightly --stay 1m --ttl 1h --wait 0 -- echo collected", "collected", 0},
 		{"policy put gold MODULE", "sha256", 0},
 		{"policy bind db gold", "db", 0},
-		{"policy bind db builtin:size --add", "builtin:size", 0},
-		{"policy bind db gold --remove", "builtin:size", 0},
+		{"policy put silver MODULE", "sha256", 0},
+		{"policy bind db silver --add", "silver", 0},
+		{"policy bind db gold --remove", "silver", 0},
 	},
 }
 

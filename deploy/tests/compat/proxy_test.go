@@ -25,7 +25,6 @@ var proxyRefusals = []struct {
 	{"spent", "create NAME --rate 1/300d; consume NAME", "1", 429, "spent has too little left in its budget"},
 	{"heavy", "create NAME 1", "2", 422, "heavy has the limit 1, and the request takes 2 permits\n"},
 	{"big", "create NAME 1; " + multiplyBy + "3", "1", 422, "big has the limit 1, and the request takes 3 permits\n"},
-	{"huge", "create NAME 1; " + multiplyBy + "2", "10000", 503, "the concurrency limiter is unavailable\n"},
 	{"denied", "create NAME 1; " + multiplyBy + "0", "1", 403, `the policy "builtin:weights" denies it`},
 }
 

@@ -119,7 +119,7 @@ func TestAFileDecidesAsAServerThatHasImportedIt(t *testing.T) {
 	defer c.Close()
 
 	decisions := map[any]bool{}
-	for _, name := range strings.Fields("uploads reversed single plain pinned observed capped slots lenient strict " +
+	for name := range strings.FieldsSeq("uploads reversed single plain pinned observed capped slots lenient strict " +
 		"metered jobs/declared jobs/a jobs/eu/a") {
 		var cases []map[string]any
 		for _, permits := range []int{2, 5} {
