@@ -264,8 +264,8 @@ func (m *listModel) callOf(q *modelRequest, p progress, b engine.Binding, differ
 func (m *listModel) fold(q *modelRequest, steps []engine.Binding, want *listOutcome) (p progress) {
 	shadow := q.semaphore.Definition.Shadow
 	askShadow := func(before, enforced progress) {
-		for _, call := range m.callOf(q, before, shadow, m.compare(q, before, enforced, shadow)) {
-			want.Shadows[q.semaphore.Name] = append(want.Shadows[q.semaphore.Name], call)
+		if calls := m.callOf(q, before, shadow, m.compare(q, before, enforced, shadow)); len(calls) > 0 {
+			want.Shadows[q.semaphore.Name] = append(want.Shadows[q.semaphore.Name], calls...)
 		}
 	}
 	shadowAt := slices.IndexFunc(steps, func(step engine.Binding) bool { return step.Name == shadow.Name })

@@ -245,8 +245,9 @@ var commandScripts = map[released.Release][]commandStep{
 		{"policy put gold MODULE", "sha256", 0},
 		{"policy bind db gold", "db", 0},
 		{"policy put silver MODULE", "sha256", 0},
-		{"policy bind db silver --add", "silver", 0},
-		{"policy bind db gold --remove", "silver", 0},
+		{"policy bind db silver --add", "db", 0},
+		{"export", "- name: silver", 0},
+		{"policy bind db gold --remove", "db", 0},
 	},
 }
 
