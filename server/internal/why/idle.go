@@ -221,9 +221,11 @@ func (r *reader) sayShares(f *finding) {
 	slices.SortStableFunc(found, func(a, b shortage) int { return cmp.Compare(a.budget.Balance, b.budget.Balance) })
 	for _, s := range found[:min(len(found), sharesMax)] {
 		f.say("%s", s.text)
-		if s.budget.Name == "" {
+		atCap := s.budget.Name == ""
+		if atCap && !f.sem.Definition.ObserveOnly {
 			f.say("For the holders, run `%s`.", cmdline.Format("ps", f.Semaphore))
-		} else if isShort(&f.sem.Status, s.budget) {
+		}
+		if !atCap && isShort(&f.sem.Status, s.budget) {
 			r.sayRefill(f, s.budget.Name, s.share, true /* own */)
 		}
 	}
