@@ -167,8 +167,8 @@ var moveBugs = []struct{ name, file, right, wrong string }{
 		`case slices.ContainsFunc(from.answers, m.hasLeft) || MUTANT && from.silence() != "":`,
 	},
 	{
-		"swapped flags pass for a move", "ensure_moved.go", "case slices.ContainsFunc(from.answers, m.hasLeft):",
-		"case slices.ContainsFunc(from.answers, m.hasLeft) || MUTANT && m.saysMoved(from, to):",
+		"swapped flags pass for a move", "ensure_moved.go", `"most old nodes are part of the new store,`,
+		`map[bool]string{true: "cleaning-up"}[MUTANT] + "most old nodes are part of the new store,`,
 	},
 	{
 		"one node puts a list in service", "ensure_moved.go", "{ return s.most(s.saysInService) }",

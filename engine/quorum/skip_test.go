@@ -420,8 +420,10 @@ func TestAReplicaThatHasNotStoppedMustVouchAfterAnotherOneHas(t *testing.T) {
 			first.listFollowers()
 			successor := s.startOnOneNode("successor")
 			first.loseElectionTo(successor)
-			first.disconnect(a)
+			first.hold("promise", a) // It sees the stop, but cannot take over yet.
 			successor.Close()
+			s.awaitReconnects()
+			first.disconnect(a)
 			stray.allowReconnect(a)
 			stray.hold("check", a)
 			s.awaitVoteFor(stray)

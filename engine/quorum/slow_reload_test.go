@@ -42,6 +42,12 @@ func TestTheReturnOfADistantNodeStopsCommitsForOneRoundTrip(t *testing.T) {
 				leader := newCluster(t, 3).start("leader")
 				defer leader.Close()
 				reign := leader.awaitReign(t)
+				for _, near := range leader.wires[1:] { // Their votes take time, in which a poll could begin.
+					near.Set(func(_ context.Context, _ string, deliver func() error) error {
+						time.Sleep(time.Millisecond)
+						return deliver()
+					})
+				}
 				var reset atomic.Bool
 				leader.wires[0].Set(func(_ context.Context, _ string, deliver func() error) error {
 					time.Sleep(roundTrip)
@@ -56,7 +62,7 @@ func TestTheReturnOfADistantNodeStopsCommitsForOneRoundTrip(t *testing.T) {
 					before := reign.Term()
 					reset.Store(true)
 					for began := time.Now(); time.Since(began) < 3*time.Second; time.Sleep(17 * time.Millisecond) {
-						testenv.NoError(t, commit(reign, roundTrip+time.Millisecond))
+						testenv.NoError(t, commit(reign, roundTrip+10*time.Millisecond))
 					}
 					if reign.Term() == before {
 						t.Fatalf("the term is still %d, want a new one for the node that has returned", before)
