@@ -21,7 +21,6 @@ import (
 
 // The first binding is refused, because its policy does not exist. That is uploaded while the second one is checked.
 func TestAnOverlappingUploadMakesARefusedBindingValid(t *testing.T) {
-	t.Parallel()
 	values := valuesWithPAndQ(t)
 	testenv.VirtualTime(t, func(t *testing.T) {
 		h := newLeading(t, &memoryStore{values: values})
@@ -55,7 +54,6 @@ func TestAnOverlappingRollbackKeepsTheVersionThatWasToMakeRoom(t *testing.T) {
 }
 
 func TestAnOverlappingCloseLeavesNoVersionLoaded(t *testing.T) {
-	t.Parallel()
 	values := valuesWithPAndQ(t)
 	calls := maps.Clone(storeChanges)
 	maps.Copy(calls, otherCalls)
@@ -110,7 +108,6 @@ func TestAnOverlappingChangeDiscardsTheRunnerThatIsBeingMade(t *testing.T) {
 
 // A request and a shadow wait for the only slot of their policy, which is deleted meanwhile.
 func TestAnOverlappingDeletionLetsTheCallsUnderWayFinish(t *testing.T) {
-	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		h, _ := newHost(t, Config{Engine: Interpreter, Slots: 1})
 		mustPut(t, h, "p", constantPolicy(3))
@@ -208,7 +205,6 @@ func (c signalingContext) Done() <-chan struct{} {
 
 // The code is removed twice while its load waits for another one. Each time, the module must wait for a child again.
 func TestAnOverlappingRemovalOfCodeMakesACompilationBeginAgain(t *testing.T) {
-	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newIdleCompiler(t)
 		m, interruptible, err := inspect(constantPolicy(1))
@@ -240,7 +236,6 @@ func TestAnOverlappingRemovalOfCodeMakesACompilationBeginAgain(t *testing.T) {
 
 // A child may be writing into the directory, and a load may be reading from it.
 func TestAnOverlappingCompilationOrLoadKeepsItsCode(t *testing.T) {
-	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newIdleCompiler(t)
 		c.setCompiled("sum", true)

@@ -292,7 +292,6 @@ func valuesWithPAndQ(t *testing.T) map[string]string {
 }
 
 func TestOverlappingCallsActAsIfOneCameAfterTheOther(t *testing.T) {
-	t.Parallel()
 	values := valuesWithPAndQ(t)
 	calls := maps.Clone(storeChanges)
 	maps.Copy(calls, otherCalls)
@@ -308,7 +307,6 @@ func TestOverlappingCallsActAsIfOneCameAfterTheOther(t *testing.T) {
 }
 
 func TestOverlappingChangesOfTwoLeadersLoseNothing(t *testing.T) {
-	t.Parallel()
 	values := valuesWithPAndQ(t)
 	for name, slow := range storeChanges {
 		for _, other := range []string{"an upload", "an upload of q with p's code", "a deletion"} {

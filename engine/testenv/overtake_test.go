@@ -1,6 +1,7 @@
 package testenv_test
 
 import (
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -39,4 +40,24 @@ func TestAnOvertakerGetsAsFarAsTheFirstLockThatIsHeld(t *testing.T) {
 			<-done
 		})
 	}
+}
+
+// A goroutine leaves its bubble while it starts a garbage collection, so its stack trace then names no bubble.
+func TestAnOvertakerThatCollectsGarbageDoesNotCountAsBlocked(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		const collections = 300
+		var steps atomic.Int64
+
+		done := testenv.Overtake(func() {
+			for range collections {
+				runtime.GC()
+				steps.Add(1)
+			}
+		})
+
+		if got := steps.Load(); got != collections {
+			t.Errorf("got %d collections when Overtake returned, want %d", got, collections)
+		}
+		<-done
+	})
 }

@@ -31,7 +31,6 @@ func TestAChangeBeginsAgainEachTimeThatItIsOvertakenUpToALimit(t *testing.T) {
 
 // While a change of db makes its second attempt, another change comes whose first attempt is stale too.
 func TestOnlyTheRetriesOfOneNameTakeTurns(t *testing.T) {
-	t.Parallel()
 	for name, want := range map[string]int64{"db": 1, "gpu": 2} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			var locks retryLocks

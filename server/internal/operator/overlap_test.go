@@ -163,10 +163,8 @@ var scenes = map[string]scene{
 }
 
 func TestOverlappingCallsActAsIfOneCameAfterTheOther(t *testing.T) {
-	t.Parallel()
 	for name, s := range scenes {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			for _, slow := range s.slow {
 				for _, overtaker := range s.overtakers {
 					checkOverlap(t, s.setUp, slow, strings.Split(overtaker, " ; "))
