@@ -412,8 +412,10 @@ func TestWhyOffersNoCommandThatWouldNotHelp(t *testing.T) {
 		"create api --share-by tenant --share-budget *:tokens=100/300d",
 		"consume api --attr tenant=beta --cost tokens=95", "consume api --attr tenant=acme --cost tokens=40")
 	runLine(t, url, "consume api --attr tenant=acme --cost tokens=80")
+	mustRunAll(t, url, "create spent 1 --rate 1/300d", "acquire spent --ttl 1h")
 
 	expectAbsent(t, "a holder during a pause", mustRun(t, "why", "frozen", "--url", url), "revoke", "break")
+	expectAbsent(t, "a holder while a budget is spent", mustRun(t, "why", "spent", "--url", url), "revoke", "break")
 	expectAbsent(t, "a tenant that was not refused", mustRun(t, "why", "api", "--url", url), "--share beta")
 }
 
@@ -421,6 +423,7 @@ func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 	t.Parallel()
 	url := serveInMemory(t)
 	mustRunAll(t, url, "create backup 1", "create gpu 4", "create job-17 1", "create db:5432 1", "template put d/* 1")
+	mustRunAll(t, url, "create backup-gpu 1", "create s2 1", "create gpu2 1") // These resemble a list or a count.
 	for names, meant := range map[string]string{
 		"backup,gpu": "backup gpu",
 		"gpu 2":      "gpu=2",
@@ -432,7 +435,7 @@ func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 		"gpu D/Shop": "d/shop",
 		"DB:5432":    "db:5432",
 		"user:12345": "",
-		"gpu=1 2":    "",
+		"gpu=1 3":    "",
 		"job-18":     "",
 		"exports":    "",
 	} {

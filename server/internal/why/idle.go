@@ -108,13 +108,15 @@ func (r *reader) describeHeld(text string) string {
 func (r *reader) forecast(sem *engine.Semaphore) string {
 	f := &finding{sem: sem, waiter: &waiter{}, Step: Step{Semaphore: sem.Name}}
 	d, st := &sem.Definition, &sem.Status
+	hasSpentBudget := !d.ObserveOnly && slices.ContainsFunc(st.Detail.Budgets, isSpent)
 	r.explainPaused(f)
 	f.sayActions()
 	if st.Available == 0 && d.EnabledSlots() > 0 && !d.ObserveOnly {
 		leases := r.collectHolders(f, anyLease)
 		f.sayFull()
 		r.explainUncollected(f, leases)
-		if !d.Paused && st.Resting == 0 && st.Backoff == 0 { // Otherwise stopping a holder would let nobody in.
+		// Stopping a holder lets somebody in only if nothing else is in the way.
+		if !d.Paused && st.Resting == 0 && st.Backoff == 0 && !hasSpentBudget {
 			r.offerRoom(f, leases, 1)
 		}
 		f.sayActions()
@@ -127,7 +129,7 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 	}
 	var outcome string
 	switch {
-	case len(f.sentences) > 0, !d.ObserveOnly && slices.ContainsFunc(st.Detail.Budgets, isSpent):
+	case len(f.sentences) > 0, hasSpentBudget:
 		outcome = "A new one would have to wait, or be refused."
 	case sem.HasDeletedTrial():
 		outcome = "Its template is deleted, so a new one must pass a limit. That defines the name anew, and the present holders count against it."
