@@ -36,10 +36,10 @@ var moveRows = []row{
 	}},
 	{"moveprobed", "the same behind a Kubernetes Service's probes: new nodes; one node swapped", func(b *bench) {
 		// A job of permitd run is stopped after as little as 8 s without a server.
-		b.checkOutage(8, b.moveBehindService(b.startNodes(fsync...), b.startNodes(fsync...)))
+		b.checkOutageAtMost(8, b.moveBehindService(b.startNodes(fsync...), b.startNodes(fsync...)))
 		b.note += "; "
 		from := b.startNodes(fsync...)
-		b.checkOutage(8, b.moveBehindService(from, b.swapOneNode(from)))
+		b.checkOutageAtMost(8, b.moveBehindService(from, b.swapOneNode(from)))
 	}},
 }
 

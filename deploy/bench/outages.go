@@ -63,6 +63,13 @@ func (b *bench) checkOutage(targetSeconds float64, e outageResult) {
 	b.checkNoFailures(e)
 }
 
+// checkOutageAtMost is checkOutage for a bar that the release's result cannot excuse.
+func (b *bench) checkOutageAtMost(maxSeconds float64, e outageResult) {
+	b.atMost(maxSeconds, e.pause.Seconds(), "s")
+	b.note += e.pauses
+	b.checkNoFailures(e)
+}
+
 // checkNoFailures fails the benchmark if a caller got an error, or a permit is stranded: taken, but without a holder.
 func (b *bench) checkNoFailures(e outageResult) {
 	b.atMost(0, float64(len(e.errors)), "errors")
@@ -92,7 +99,7 @@ func (b *bench) rolling() outageResult {
 func (b *bench) rollingUpgrade() {
 	nodes := b.startNodes(fsync...)
 	servers := []*process{b.startBaseline(nodes...), b.startBaseline(nodes...), b.startBaseline(nodes...)}
-	b.checkOutage(7, b.restartInTurn(servers, os.Args[0], servers[0].program))
+	b.checkOutageAtMost(7, b.restartInTurn(servers, os.Args[0], servers[0].program))
 }
 
 // restartInTurn does one rolling restart for each executable in programs. Even acquires that may not wait must succeed.
