@@ -238,8 +238,8 @@ func TestCommandsThatWaitSaySoAndEraseItAfterwards(t *testing.T) {
 		consume: `permitd: warning: consume limits no rate.*\n$`,
 		put:     `\w`,
 	} {
-		if got := w.end(); !regexp.MustCompile(`\r\x1b\[K` + want).MatchString(got) {
-			t.Errorf("got %q, want an erased line and then %s", got, want)
+		if got := w.end(); !regexp.MustCompile(`^` + want).MatchString(got) {
+			t.Errorf("got %q, want the status line erased, and then %s", got, want)
 		}
 	}
 }

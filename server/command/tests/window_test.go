@@ -3,6 +3,7 @@ package tests
 import (
 	"context"
 	"io"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -59,10 +60,13 @@ func openWindowOfSize(t *testing.T, size pty.Winsize, args ...string) *window {
 
 func (w *window) text() string { return strings.ReplaceAll(w.shown.String(), "\r\n", "\n") }
 
-// end waits for the command to end, and returns all that it has shown.
+// erasedStatus matches the status lines of a command that has waited for over a second, and has then erased them.
+var erasedStatus = regexp.MustCompile(`(\r\x1b\[K\x1b\[\?7l[^\r\n]*\x1b\[\?7h)+\r\x1b\[K`)
+
+// end waits for the command to end, and returns what remains on the screen.
 func (w *window) end() string {
 	testenv.Receive(w.t, "the command ends", w.done)
-	return w.text()
+	return erasedStatus.ReplaceAllString(w.text(), "")
 }
 
 // onTerminal runs a command that must work with a terminal as its output, and returns what that shows. The terminal
@@ -74,5 +78,5 @@ func onTerminal(t *testing.T, args ...string) string {
 	if code := <-w.code; code != 0 {
 		t.Fatalf("permitd %q exited with %d, want 0: %s", args, code, w.text())
 	}
-	return w.text()
+	return w.end()
 }
