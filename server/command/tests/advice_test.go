@@ -423,7 +423,7 @@ func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 	t.Parallel()
 	url := serveInMemory(t)
 	mustRunAll(t, url, "create backup 1", "create gpu 4", "create job-17 1", "create db:5432 1", "template put d/* 1")
-	mustRunAll(t, url, "create backup-gpu 1", "create s2 1", "create gpu2 1") // These resemble a list or a count.
+	mustRunAll(t, url, "create backup-gpu 1", "create s2 1") // These resemble a list and a number.
 	for names, meant := range map[string]string{
 		"backup,gpu": "backup gpu",
 		"gpu 2":      "gpu=2",
@@ -434,8 +434,10 @@ func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 		"backup/":    "backup",
 		"gpu D/Shop": "d/shop",
 		"DB:5432":    "db:5432",
+		"bd:5432":    "db:5432",
+		"job:17":     "job-17",
 		"user:12345": "",
-		"gpu=1 3":    "",
+		"gpu=1 2":    "",
 		"job-18":     "",
 		"exports":    "",
 	} {

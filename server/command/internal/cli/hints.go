@@ -122,7 +122,7 @@ func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Clien
 		return
 	}
 	p.Detail = "there is no semaphore " + p.Semaphore
-	if meant := likelySpelling(ctx, c, p.Semaphore, cmd.Flags().Args()); meant != "" {
+	if meant := cmp.Or(similarName(ctx, c, p.Semaphore), likelyArguments(p.Semaphore, cmd.Flags().Args())); meant != "" {
 		p.Detail += "\ndid you mean " + meant + "?"
 	}
 	needs := "--limit, its number of permits"
@@ -155,17 +155,17 @@ func likelyArguments(name string, args []string) string {
 	return ""
 }
 
-// likelySpelling returns what an unknown name among a command's args probably means, or "".
-func likelySpelling(ctx context.Context, c *client.Client, name string, args []string) string {
+// similarName returns an existing name that nearly matches name, or "".
+func similarName(ctx context.Context, c *client.Client, name string) string {
 	ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
 	defer cancel()
 	// No list has the unused names of a template.
 	if s, err := c.Semaphore(ctx, strings.ToLower(name)); err == nil && s.Name != name {
 		return cmdline.Quote(s.Name)
 	}
-	// A list or a count comes before a similar name, because db,cache does not mean db-cache.
-	if meant := likelyArguments(name, args); meant != "" {
-		return meant
+	// A list or a number is no misspelling: db,cache does not mean db-cache, and 3 does not mean s3.
+	if _, err := strconv.Atoi(name); err == nil || listSeparator.MatchString(name) {
+		return ""
 	}
 	bare := func(name string) string { return punctuation.ReplaceAllString(name, "") }
 	searched := 0
