@@ -46,7 +46,7 @@ var moveKinds = []moveKind{
 		s.newFlags = append(s.newFlags, "--redis-prefix", "shop:prod")
 		s.fromFlags = append(s.fromFlags, "--from-redis-prefix", "permitd")
 	}},
-	{name: "new passwords with TLS", setUp: (*stores).moveToTLS},
+	{name: "new passwords with TLS", noNodeLeaves: true, setUp: (*stores).moveToTLS},
 	{name: "the embedded store", embedded: true, setUp: func(s *stores) {
 		s.moveBetween(nil, s.startNodes(3))
 		dir := s.t.TempDir()
