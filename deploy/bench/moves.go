@@ -31,8 +31,7 @@ var moveRows = []row{
 	}},
 	{"move100k", "the same with two servers, new nodes and 100,000 leases", func(b *bench) {
 		e := b.rollingMove(2, b.startNodes(fsync...), b.startNodes(fsync...), 100_000)
-		b.report(e.pause.Seconds(), "s")
-		b.checkNoFailures(e)
+		b.checkOutage(callerTimeout.Seconds(), e)
 	}},
 	{"moveprobed", "the same behind a Kubernetes Service's probes: new nodes; one node swapped", func(b *bench) {
 		// A job of permitd run is stopped after as little as 8 s without a server.
@@ -72,7 +71,23 @@ func (b *bench) rollingMove(serverCount int, from, to []string, leases int) outa
 		time.Sleep(outageTime)
 	}
 	lost := finish()
-	return t.stop().withError(lost)
+	return t.stop().withoutTimeouts().withError(lost)
+}
+
+// callerTimeout is how long a proxy waits for a server, and a Go client for the confirmation of a release.
+const callerTimeout = 5 * time.Second
+
+// withoutTimeouts moves the calls that found no server from the errors to the note, if the pause was longer than
+// callerTimeout. The pause has a bar of its own. Such a call loses no lease and no place, and a release that is lost
+// counts as a stranded permit.
+func (e outageResult) withoutTimeouts() outageResult {
+	if e.pause <= callerTimeout {
+		return e
+	}
+	all := len(e.errors)
+	e.errors = slices.DeleteFunc(e.errors, client.IsUnavailable)
+	e.pauses += fmt.Sprintf(", %d calls found no server in time", all-len(e.errors))
+	return e
 }
 
 // withError adds err to the errors, unless it is nil.
@@ -107,13 +122,7 @@ func (b *bench) moveBehindService(from, to []string) outageResult {
 	stops.Wait()
 	time.Sleep(outageTime)
 	lost := finish()
-	e := t.stop()
-	// The pause may exceed the 5 s for which a proxy waits for a server, and a Go client for the confirmation of a
-	// release. Such a call fails, but loses no lease and no place. A release that is lost counts as a stranded permit.
-	all := len(e.errors)
-	e.errors = slices.DeleteFunc(e.errors, client.IsUnavailable)
-	e.pauses += fmt.Sprintf(", %d calls found no server in time", all-len(e.errors))
-	return e.withError(lost)
+	return t.stop().withoutTimeouts().withError(lost)
 }
 
 // These are from deploy/kubernetes/base/permitd.yaml. readinessFailures is the default of Kubernetes.
