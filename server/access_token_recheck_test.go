@@ -238,6 +238,35 @@ func TestAnExpiredTokenEndsStreamsAndWatchesButNoWaitOrLease(t *testing.T) {
 	})
 }
 
+// The server cancels a request whose token has ended, but an event can come first. This test calls the handler itself,
+// so that nothing cancels the request in time.
+func TestAStreamSendsNoEventAfterItsTokenIsRemoved(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := servertest.ServeOnVirtualTime(t,
+			func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry + apitest.DBEntry)) })
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		request := httptest.NewRequestWithContext(ctx, "GET", "/v1/events", nil)
+		name, value, _ := strings.Cut(dba, ": ")
+		request.Header = http.Header{"Accept": {"text/event-stream"}, name: {value}}
+		who, err := s.Authenticate(request, auth.ScopeRead)
+		testenv.NoError(t, err)
+		stream := httptest.NewRecorder()
+		ended := make(chan error, 1)
+		go func() { ended <- s.Operator().ListEvents(stream, request, who) }()
+		time.Sleep(time.Second)
+
+		testenv.NoError(t, s.Config.Tokens.Replace([]byte(apitest.OpsEntry)))
+		s.ExpectStatus(201, "PUT", db, "limit=1", ops)
+
+		err = <-ended
+		if err != nil || strings.Contains(stream.Body.String(), "semaphore_declared") {
+			t.Errorf("got the stream %q and the error %v, want a clean end before the event", stream.Body, err)
+		}
+	})
+}
+
 // stale is a node that reports no change of the leader's record while frozen is set.
 type stale struct {
 	engine.Node

@@ -14,6 +14,7 @@ import (
 	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/monitor"
+	"github.com/permitd/permitd/server/internal/operator"
 )
 
 // This file lets the tests in this folder reach into a Server. They are in package server_test, because package
@@ -44,6 +45,8 @@ func (s *Server) Listing(h httpio.Handler) httpio.Handler { return s.listing(h) 
 func (s *Server) Listings() *admission.Listings { return &s.listings }
 
 func (s *Server) Metrics() *monitor.Monitor { return s.metrics }
+
+func (s *Server) Operator() *operator.Handlers { return s.operator }
 
 func (s *Server) PermitRequests() *admission.Inflight { return &s.permitRequests }
 

@@ -330,6 +330,6 @@ func addOverlapMutants(mutants *Set) {
 	mutants.Add(Mutant{
 		Name: "overlaps: a stream of events outlasts its token", File: "../../../server/internal/operator/events.go",
 		Old: "if op.auth.StillReads(", New: "if !MUTANT && op.auth.StillReads(",
-		Suites: []Suite{{Dir: "../../../server", Run: "StreamsEndWithTheirToken|AnExpiredTokenEndsStreams"}},
+		Suites: []Suite{{Dir: "../../../server", Run: "AStreamSendsNoEventAfterItsTokenIsRemoved"}},
 	})
 }
