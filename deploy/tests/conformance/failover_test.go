@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"fmt"
 	"net/http"
 	"sync/atomic"
 	"syscall"
@@ -126,6 +127,27 @@ func hangUpAfterAMessage(t *testing.T, a *actor) {
 	l.hangUp.Store(true)
 	a.request("anna", "gpu", request{Wait: "0ms"}).expect("failed")
 	k.isLostAs("disconnected")
+}
+
+// After such an end, a client that waited 7 s for a pong would have given up its releases, for which close allows 5 s.
+func TestTheJavaClientReleasesAtCloseAfterAnUnreportedHangUp(t *testing.T) {
+	t.Parallel()
+	testenv.Extended(t)
+	a := actors["Java"].start(t)
+	s := start(t, "--data", ":memory:")
+	for i := range 5 { // The JDK misses only some of these ends.
+		name := fmt.Sprint("anna", i)
+		l := s.link(0)
+		a.connect(name, l.url, "")
+		a.request(name, "gpu", request{Limit: 1, TTL: anHour}).expect("granted")
+		l.hangUp.Store(true)
+		a.request(name, "gpu", request{Wait: "0ms"}).expect("failed")
+		l.hangUp.Store(false)
+
+		a.close(name)
+
+		s.await("gpu", 0, 0)
+	}
 }
 
 // The connection ends at the first call. A process meets that after it was frozen for longer than the server waits for

@@ -214,7 +214,8 @@ final class Channel implements Liveness.Traffic {
         }
         exchanges.tick();
         connection.closeParked();
-        connection.probe();
+        boolean closeWaits = state == State.CLOSED && !isDrained();
+        connection.probe(connection.isOpen() && (closeWaits || !liveness.isResponsive()));
         dialOrStop(now);
     }
 

@@ -271,12 +271,15 @@ final class Connection implements Socket.Owner {
         }
     }
 
-    /** Checks now and then that the sockets whose end would be the loss of a lease are still open. */
-    void probe() {
+    /**
+     * Checks now and then that the sockets whose end would be the loss of a lease are still open. If answerIsLate, it
+     * also checks the current socket, because a release gives up sooner than an unanswered ping ends the connection.
+     */
+    void probe(boolean answerIsLate) {
         if (loop.now() >= probeAt) {
             probeAt = loop.now() + PROBE_INTERVAL_MS;
             Stream.concat(parked.stream(), Stream.ofNullable(current))
-                    .filter(this::keepsLeases)
+                    .filter(socket -> keepsLeases(socket) || (answerIsLate && socket == current))
                     .forEach(Socket::probe);
         }
     }
