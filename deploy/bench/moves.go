@@ -71,19 +71,20 @@ func (b *bench) rollingMove(serverCount int, from, to []string, leases int) outa
 		time.Sleep(outageTime)
 	}
 	lost := finish()
-	return t.stop().withoutTimeouts().withError(lost)
+	e := t.stop()
+	if e.pause > callerTimeout {
+		e = e.withoutTimeouts()
+	}
+	return e.withError(lost)
 }
 
 // callerTimeout is how long a proxy waits for a server, and a Go client for the confirmation of a release.
 const callerTimeout = 5 * time.Second
 
-// withoutTimeouts moves the calls that found no server from the errors to the note, if the pause was longer than
-// callerTimeout. The pause has a bar of its own. Such a call loses no lease and no place, and a release that is lost
-// counts as a stranded permit.
+// withoutTimeouts moves the calls that found no server from the errors to the note. It is for a pause that may exceed
+// callerTimeout, and has a bar of its own. Such a call loses no lease and no place, and a release that is lost counts
+// as a stranded permit.
 func (e outageResult) withoutTimeouts() outageResult {
-	if e.pause <= callerTimeout {
-		return e
-	}
 	all := len(e.errors)
 	e.errors = slices.DeleteFunc(e.errors, client.IsUnavailable)
 	e.pauses += fmt.Sprintf(", %d calls found no server in time", all-len(e.errors))

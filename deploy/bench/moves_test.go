@@ -2,25 +2,29 @@ package main
 
 import (
 	"errors"
-	"slices"
 	"testing"
-	"time"
 
 	"github.com/permitd/permitd/server/client"
 )
 
-func TestOnlyALongPauseExcusesACallThatFoundNoServer(t *testing.T) {
-	other := errors.New("the lease was lost")
-	for pause, want := range map[time.Duration][]error{
-		4 * time.Second: {client.ErrUnavailable, other},
-		6 * time.Second: {other},
+func TestAPauseExcusesOnlyTheTimeoutsOfACallerThatRecovers(t *testing.T) {
+	for name, test := range map[string]struct {
+		outcomes   []error
+		wantErrors int
+	}{
+		"it recovers":         {outcomes: []error{client.ErrUnavailable, nil}},
+		"it does not recover": {outcomes: []error{nil, client.ErrUnavailable}, wantErrors: 1},
+		"it loses a lease":    {outcomes: []error{errors.New("the lease was lost"), nil}, wantErrors: 1},
 	} {
-		result := outageResult{pause: pause, errors: []error{client.ErrUnavailable, other}}
+		var caller callerLog
+		for _, outcome := range test.outcomes {
+			caller.record(outcome)
+		}
 
-		got := result.withoutTimeouts().errors
+		got := outageResult{errors: caller.failures()}.withoutTimeouts().errors
 
-		if !slices.Equal(got, want) {
-			t.Errorf("after a pause of %v: got the errors %q, want %q", pause, got, want)
+		if len(got) != test.wantErrors {
+			t.Errorf("%s: got the errors %q, want %d", name, got, test.wantErrors)
 		}
 	}
 }

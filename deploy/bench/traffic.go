@@ -63,12 +63,23 @@ type callerLog struct {
 	// longest is the longest time between two requests that were served.
 	longest time.Duration
 	errors  []error
+	// failing says that the last request has failed, so that longest leaves out a pause that has not ended.
+	failing bool
+}
+
+// failures returns the caller's errors, and one more if the caller has not recovered. Its workers must have ended.
+func (f *callerLog) failures() []error {
+	if f.failing {
+		return append(f.errors, errors.New("a caller has not recovered"))
+	}
+	return f.errors
 }
 
 func (f *callerLog) record(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err != nil {
+	f.failing = err != nil
+	if f.failing {
 		f.errors = append(f.errors, err)
 		return
 	}
@@ -233,7 +244,8 @@ func (t *traffic) stop() (e outageResult) {
 		e.errors = append(e.errors, fmt.Errorf("the held lease is not renewed: %v left", left))
 	}
 	if err := t.held.Release(); err != nil {
-		e.errors = append(e.errors, err)
+		// The error is not wrapped, because no pause excuses it.
+		e.errors = append(e.errors, errors.New("releasing the held lease: "+err.Error()))
 	}
 	time.Sleep(time.Second / 4) // the proxy releases in the background
 	var pauses []string
@@ -242,7 +254,7 @@ func (t *traffic) stop() (e outageResult) {
 		var longest time.Duration
 		for _, f := range t.logs[kind.name] {
 			longest = max(longest, f.longest)
-			e.errors = append(e.errors, f.errors...)
+			e.errors = append(e.errors, f.failures()...)
 		}
 		s, err := t.client.Semaphore(context.Background(), kind.name)
 		t.b.check(err)
