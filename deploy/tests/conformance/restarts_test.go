@@ -23,6 +23,10 @@ var (
 
 const restartEvery = 2 * time.Second
 
+// clientsPerPython is how many clients share one Python process. Its single thread competes with hundreds of Java's
+// threads. With too many clients, it cannot reconnect them between two restarts, and their leases rightly expire.
+const clientsPerPython = 25
+
 // crowd is what all clients know together.
 type crowd struct {
 	*testing.T
@@ -54,8 +58,12 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 	c := &crowd{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
 	var work sync.WaitGroup
 	for _, language := range []string{"Go", "Java", "JavaScript in Node", "Python with asyncio"} {
-		a := actors[language].start(t)
+		newest := actors[language].start(t)
 		for i := range *clients {
+			if language == "Python with asyncio" && i > 0 && i%clientsPerPython == 0 {
+				newest = actors[language].start(t)
+			}
+			a := newest
 			name := fmt.Sprint(language, " ", i)
 			url := replicas[i%2].url
 			if i%4 >= 2 {
