@@ -162,10 +162,11 @@ func (l *link) copyAnswers(client, server net.Conn, welcomed *atomic.Bool) {
 		l.mu.Lock()
 		l.answers = append(l.answers, buffer[:n]...)
 		l.mu.Unlock()
+		isLast := l.hangUp.Load() // Once the client has this answer, the test may change hangUp for the next one.
 		if !l.dropAnswers.Load() {
 			_, _ = client.Write(buffer[:n]) // its reader notices
 		}
-		if l.hangUp.Load() {
+		if isLast {
 			break
 		}
 	}
