@@ -129,11 +129,9 @@ func hangUpAfterAMessage(t *testing.T, a *actor) {
 	k.isLostAs("disconnected")
 }
 
-// After such an end, a client that waited 7 s for a pong would have given up its releases, for which close allows 5 s.
-func TestTheJavaClientReleasesAtCloseAfterAnUnreportedHangUp(t *testing.T) {
-	t.Parallel()
-	testenv.Extended(t)
-	a := actors["Java"].start(t)
+// The connection ends directly after a message, and the program closes its client. A close waits 5 s for its releases,
+// so the client must notice the end sooner than by a ping, which times out after 7 s.
+func closeAfterHangUp(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	for i := range 5 { // The JDK misses only some of these ends.
 		name := fmt.Sprint("anna", i)
