@@ -318,3 +318,73 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 		write(t, reign, fillerEntries(1)...)
 	})
 }
+
+// beginHandover stops a leader, and returns while its successor has the votes and reads the state. The follower
+// late has not polled since, so its next poll shows both the resignation and the new vote.
+func (c *cluster) beginHandover() (successor, late *replica) {
+	old := c.start("old")
+	old.awaitReign(c.t)
+	successor = c.start("successor", withLatency(time.Millisecond, time.Second))
+	late = c.start("late")
+	time.Sleep(time.Second)
+	resumesAt := time.Now().Add(600 * time.Millisecond)
+	for _, wire := range late.wires {
+		wire.Set(func(_ context.Context, _ string, deliver func() error) error {
+			time.Sleep(time.Until(resumesAt))
+			return deliver()
+		})
+	}
+	old.Close()
+	time.Sleep(500 * time.Millisecond)
+	return successor, late
+}
+
+func TestAFollowerThatSeesAResignationLateLeavesTheSuccessorAlone(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		successor, late := newCluster(t, 3).beginHandover()
+		defer successor.Close()
+		defer late.Close()
+
+		time.Sleep(10 * time.Second)
+
+		if len(successor.reigns) != 1 || len(late.reigns) != 0 {
+			t.Errorf("the successor led %d times and the late follower %d times, want 1 and 0",
+				len(successor.reigns), len(late.reigns))
+		}
+	})
+}
+
+// The successor dies before it leads. A follower waits one election timeout for it, and a new replica does not wait.
+func TestASuccessorThatDiesInAHandoverIsReplaced(t *testing.T) {
+	for name, test := range map[string]struct {
+		restarts bool
+		within   time.Duration
+	}{
+		"by a follower":    {within: 3 * time.Second},
+		"by a new replica": {restarts: true, within: 300 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				c := newCluster(t, 3)
+				successor, next := c.beginHandover()
+				defer successor.Close()
+				defer next.Close()
+
+				for _, wire := range successor.wires {
+					wire.Set(quorumtest.Silence)
+				}
+				if test.restarts {
+					next.Close()
+					next = c.start("new")
+					defer next.Close()
+				}
+				began := time.Now()
+				next.awaitReign(t)
+
+				if took := time.Since(began); took > test.within {
+					t.Errorf("the election took %v, want at most %v", took, test.within)
+				}
+			})
+		})
+	}
+}

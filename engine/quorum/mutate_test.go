@@ -33,6 +33,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	},
 	{"any newer batch shortens the longest TTL", "report.go", " && !r.snapshot().Cold()", ""},
 	{"a state whose term looks old is not seen", "report.go", "newer || record.Remembers", "newer"},
+	{"a new replica waits for a dead candidate", "report.go", "votedSinceBatch && r.sawState", "votedSinceBatch"},
 	{"a first start that no node took is reported", "report.go", "Seen: r.sawState", "Seen: true"},
 	{
 		"a longer history beats a later term", "internal/election/snapshot.go",

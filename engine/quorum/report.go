@@ -122,6 +122,12 @@ func (r *Replica) observeState(record Record) {
 		r.newestSeen = record.Last
 		r.newestSeenAt = time.Now()
 		r.failedTerms = 0
+		// One poll can show both a leader's resignation and the vote for its successor, which must not be interrupted.
+		// A replica that has just started ignores such a vote, because the candidate may have died long ago.
+		votedSinceBatch := record.Promised.Term > record.Last.Term
+		if votedSinceBatch && r.sawState { // rule: a vote counts even if the same poll shows a new batch
+			r.failedTerms = 1
+		}
 		r.sawState = true
 	}
 	if newer && record.Remembers && !r.snapshot().Cold() { // rule: a TTL that is no longer in use does not lengthen the pause
