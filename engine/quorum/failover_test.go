@@ -327,6 +327,7 @@ func (c *cluster) beginHandover() (successor, late *replica) {
 	successor = c.start("successor", withLatency(time.Millisecond, time.Second))
 	late = c.start("late")
 	time.Sleep(time.Second)
+	synctest.Wait()
 	resumesAt := time.Now().Add(600 * time.Millisecond)
 	for _, wire := range late.wires {
 		wire.Set(func(_ context.Context, _ string, deliver func() error) error {
@@ -354,7 +355,8 @@ func TestAFollowerThatSeesAResignationLateLeavesTheSuccessorAlone(t *testing.T) 
 	})
 }
 
-// The successor dies before it leads. A follower waits one election timeout for it, and a new replica does not wait.
+// The successor dies before it leads. Its votes delay a follower by at most one election timeout, and a new replica not
+// at all.
 func TestASuccessorThatDiesInAHandoverIsReplaced(t *testing.T) {
 	for name, test := range map[string]struct {
 		restarts bool

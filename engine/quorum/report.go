@@ -123,7 +123,8 @@ func (r *Replica) observeState(record Record) {
 		r.newestSeenAt = time.Now()
 		r.failedTerms = 0
 		// One poll can show both a leader's resignation and the vote for its successor, which must not be interrupted.
-		// A replica that has just started ignores such a vote, because the candidate may have died long ago.
+		// A vote that comes with the first batch that this replica sees does not count, because its age is unknown.
+		// A move, a restore or a dead candidate may have left it.
 		votedSinceBatch := record.Promised.Term > record.Last.Term
 		if votedSinceBatch && r.sawState { // rule: a vote counts even if the same poll shows a new batch
 			r.failedTerms = 1
