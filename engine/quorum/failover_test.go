@@ -330,10 +330,7 @@ func (c *cluster) beginHandover() (successor, late *replica) {
 	synctest.Wait()
 	resumesAt := time.Now().Add(600 * time.Millisecond)
 	for _, wire := range late.wires {
-		wire.Set(func(_ context.Context, _ string, deliver func() error) error {
-			time.Sleep(time.Until(resumesAt))
-			return deliver()
-		})
+		wire.Set(outage{hangs: true}.until(resumesAt))
 	}
 	old.Close()
 	time.Sleep(500 * time.Millisecond)
