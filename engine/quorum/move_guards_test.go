@@ -168,6 +168,47 @@ func TestThePauseOfAMoveCoversEachLeaseThatItHasSeen(t *testing.T) {
 	})
 }
 
+// Node a stays in the list, so it says "moved" only between the last two steps of the move. The old replica stops if it
+// polls during that time, and otherwise keeps running without a leader.
+func TestAMoveToAnOverlappingListStopsAnOldReplicaOrLeavesItUnready(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		markedFor   time.Duration
+		wantStopped bool
+		wantText    string
+	}{
+		{"no poll sees moved", 0, false, "it belongs to a b c"},
+		{"a poll sees moved", time.Second, true, "the cluster has moved to a b c"},
+	} {
+		onSevenNodes(t, c.name, func(t *testing.T, nodes *cluster) {
+			old := nodes.startWithLease("a")
+			delayWhileMarked := func(_ context.Context, op string, deliver func() error) error {
+				if op == "promise" && strings.Contains(record(t, nodes.nodes[a]).Cluster, "moved to") {
+					time.Sleep(c.markedFor)
+				}
+				return deliver()
+			}
+
+			testenv.NoError(t, move(nodes.subset("a"), nodes.subset("abc"), delayWhileMarked))
+
+			old.expectToLead(t, false)
+			stopped := false
+			select {
+			case <-old.Failed():
+				stopped = true
+			default:
+			}
+			if stopped != c.wantStopped {
+				t.Errorf("the old replica has stopped: got %t, want %t", stopped, c.wantStopped)
+			}
+			if err := old.Ready(t.Context()); !strings.Contains(fmt.Sprint(err), c.wantText) {
+				t.Errorf("Ready: got the error %v, want %q in it", err, c.wantText)
+			}
+			nodes.expectLease("abc")
+		})
+	}
+}
+
 func TestALockedOutReplicaRemembersAMoveThatItsNodeForgets(t *testing.T) {
 	for name, option := range map[string]func(*quorum.Config){
 		"the new list has the node's name": func(*quorum.Config) {},

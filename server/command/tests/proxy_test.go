@@ -346,12 +346,11 @@ func TestWithoutPermitdAProxyAnswers503OrUsesItsLocalLimit(t *testing.T) {
 	_, lenient := service.startProxy(t, url, "--unavailable-after", "1s", "--wait", "0", "--local-limit", "1")
 	_, mistaken := service.startProxy(t, url, "--limit", "0", "--local-limit", "1", "--unavailable-after", "1m")
 	expectStatus(t, 503, mistaken, nil) // an unknown semaphore is no outage
-	_ = server.Process.Signal(syscall.SIGSTOP)
-	_, _ = syscall.Wait4(server.Process.Pid, nil, syscall.WUNTRACED, nil) // until it has stopped
+	resume := suspend(t, server)
 	expectStatus(t, 503, strict, nil)
 	expectStatus(t, 200, lenient+"/stream", nil)
 	expectStatus(t, 429, lenient, nil)
-	_ = server.Process.Signal(syscall.SIGCONT)
+	resume()
 	testenv.Await(t, "permits come from permitd again", func() (string, bool) {
 		r, err := postOnNewConnection(t.Context(), lenient, nil)
 		return fmt.Sprint(r, err), err == nil && r.StatusCode == 200

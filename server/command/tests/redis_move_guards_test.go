@@ -66,7 +66,10 @@ func TestRedisThatForgetsItsMoveStartsNoSecondCluster(t *testing.T) {
 	mustRunAll(t, url, "create db 1")
 	nodes := func() string { return fmt.Sprint(permitd(t, "", "nodes", "--url", url)) }
 	old.Do("SAVE")
+	// The node says "moved" just before it joins the new list. A server that polled at that moment would exit.
+	resume := suspend(t, server)
 	mustRun(t, "move", "--redis", old.Addr, "--to-redis", three)
+	resume()
 	testenv.AwaitText(t, "it belongs to", nodes)
 
 	old.Restart()

@@ -49,6 +49,15 @@ func terminate(t *testing.T, cmd *exec.Cmd) {
 	}
 }
 
+// suspend sends SIGSTOP, and waits until all threads of the process have stopped.
+func suspend(t *testing.T, cmd *exec.Cmd) (resume func()) {
+	t.Helper()
+	testenv.NoError(t, cmd.Process.Signal(syscall.SIGSTOP))
+	_, err := syscall.Wait4(cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
+	testenv.NoError(t, err)
+	return func() { testenv.NoError(t, cmd.Process.Signal(syscall.SIGCONT)) }
+}
+
 // startAndReadLine starts a process, and returns the first line of its output.
 func startAndReadLine(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
@@ -339,16 +348,12 @@ func TestTheCommandIsStoppedBeforeThePermitCanBeGrantedAgain(t *testing.T) {
 	first := newProcess(t, "run", "job", "--limit", "1", "--ttl", "4s", "--url", url,
 		"-c", "trap '' TERM; echo on; while :; do echo first >>"+work+"; sleep 0.01; done")
 	startAndReadLine(t, first)
-	if err := server.Process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	resume := suspend(t, server)
 	status := awaitEnd(t, first)
 	if status.ExitStatus() != cli.ExitLost {
 		t.Errorf("the first run ended with %v, want exit status %d", first.ProcessState, cli.ExitLost)
 	}
-	if err := server.Process.Signal(syscall.SIGCONT); err != nil {
-		t.Fatal(err)
-	}
+	resume()
 	// The pause gives a first command that still runs the time to write again.
 	r := permitd(t, "", "run", "job", "--url", url, "-c", "echo second >>"+work+"; sleep 0.2")
 	if r.code != 0 {
