@@ -137,10 +137,10 @@ func TestAllClientsBehaveAlike(t *testing.T) {
 	forActors(t, native, " clients use no proxy on loopback", skipProxy)
 }
 
-func runScenarios(t *testing.T, scenarios []scenario) {
+func runScenarios(t *testing.T, scenarios []scenario, env ...string) {
 	for _, test := range scenarios {
 		forActors(t, test.needs, " clients "+test.name, func(t *testing.T, begin starter) {
-			a := begin(t)
+			a := begin(t, env...)
 			test.run(t, a)
 			if !t.Failed() {
 				a.finish()

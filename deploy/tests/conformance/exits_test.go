@@ -27,11 +27,14 @@ func TestAllClientsExitAlike(t *testing.T) {
 	runScenarios(t, []scenario{
 		{"release past a silent connection", timed, releasePastSilence},
 		{"cancel past a silent connection", cancels | timed, cancelPastSilence},
-		{"close past a silent connection", library | timed, closePastSilence},
 		{"keep a stalled connection that has other work than a release", library | timed, stayForOtherWork},
+	})
+	// These scenarios look for closeWarning, which a reused process may have logged at the end of its last scenario.
+	runScenarios(t, []scenario{
+		{"close past a silent connection", library | timed, closePastSilence},
 		{"warn once of a close that no server confirms", library | native | timed, warnOfUnconfirmedClose},
 		{"close immediately with nothing to give back", library | timed, closeWithoutWork},
-	})
+	}, newProcess)
 }
 
 // startBehindLink starts a server, and connects the clients of these names through one link.
@@ -136,6 +139,9 @@ func stayForOtherWork(t *testing.T, a *actor) {
 
 	s.await("gpu", 0, 0)
 	s.await("licence", 0, 0)
+	// This grant shows that the client has heard from the server again. Until then, releasing its last lease would
+	// make the client leave the connection.
+	a.holdLock("holder", "other")
 	holder.release()
 	waiter.expect("granted")
 	waiter.release()
