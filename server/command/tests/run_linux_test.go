@@ -276,9 +276,9 @@ func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 	j.Stderr = printed
 	j.start(false)
 	worker := j.awaitFile("a.pid")
-	j.must(j.Process.Signal(syscall.SIGSTOP))
+	resume := suspend(t, j.Cmd)
 	awaitGone(t, worker)
-	j.must(j.Process.Signal(syscall.SIGCONT))
+	resume()
 	status := awaitEnd(t, j.Cmd)
 	if status.ExitStatus() != cli.ExitLost {
 		t.Errorf("run ended with %v, want exit status %d", j.ProcessState, cli.ExitLost)
