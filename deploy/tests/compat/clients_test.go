@@ -256,6 +256,13 @@ var commandScripts = map[released.Release][]commandStep{
 		{"resume db", "db", 0},
 		{"get db", "uncollected", 0},
 	},
+	released.V18: {
+		{"acquire db --holder nightly --ttl 1h", "", 0},
+		{"run db --wait 0 -- true", "nightly", 75},
+		{"why db", "nightly", 0},
+		{"resize db 2", "db", 0},
+		{"run db --wait 0 -- echo granted", "granted", 0},
+	},
 }
 
 func TestReleasedCommandLinesWork(t *testing.T) {
