@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"regexp"
 	"runtime"
 	"strconv"
 	"sync"
@@ -167,10 +168,12 @@ func New(cfg Config) *Monitor {
 		m.elected.WithLabelValues(reason)
 	}
 	m.deprecated = newDeprecatedMetrics(m)
+	schedulerLatency := collectors.GoRuntimeMetricsRule{Matcher: regexp.MustCompile(`^/sched/latencies:seconds$`)}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
 		m.releases, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(m), m.deprecated,
-		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		collectors.NewGoCollector(collectors.WithGoCollectorRuntimeMetrics(schedulerLatency)),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		cfg.LeaseLog.collector(),
 	)
 	registry.MustRegister(cfg.Collectors...)
