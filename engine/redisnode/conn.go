@@ -211,7 +211,15 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	if s.hadReplicas() {
 		c.node.mayMove.Store(true)
 	}
-	record := c.decodeRecord(parsePromiseReply(values))
+	reply := parsePromiseReply(values)
+	// Connections that were made before and after Redis's first replica connected have different IDs for the same
+	// incarnation. As in prepare, the ID in the vote wins. Otherwise this connection would treat the node as out.
+	_, _, voted := cutPromised(reply.promised)
+	if voted != c.incarnationID && s.incarnationID(voted) == voted { // rule: all connections adopt the ID in the vote
+		c.incarnationID = voted
+		return c.Record(ctx)
+	}
+	record := c.decodeRecord(reply)
 	if record.Cluster == "" { // rule: the keys of a node without a label are checked again
 		foreign := c.redis.EvalSha(ctx, foreignScript.hash, []string{c.node.state, c.node.reload})
 		if err := refuseForeignKey(foreign); err != nil {

@@ -187,6 +187,20 @@ func TestBatchesThatRedisDropsTogetherAreWrittenApart(t *testing.T) {
 	})
 }
 
+func TestOneBatchThatRedisKeepsDroppingArrivesInAReload(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, "--maxmemory-clients", "300kb")
+	reign := testenv.Receive(t, "the first reign", startReplica(t, server).reigns)
+	var batch []quorum.Entry
+	for i := range 100 {
+		batch = append(batch, quorum.Entry{Key: fmt.Sprint("small/", i), Value: strings.Repeat("x", 8<<10)})
+	}
+
+	reign.Write(batch, nil)
+
+	server.Await("1", "HEXISTS", "permitd:state", "small/0")
+}
+
 func TestRedisLimitsAreNamedWhenEvenOneEntryIsTooLarge(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)

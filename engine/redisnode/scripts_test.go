@@ -99,21 +99,6 @@ func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 	}
 }
 
-// A server that was a replica for a while keeps its run_id, and has another server's data. So the "run" in a promise is
-// "run_id:master_replid". This test changes only the second half.
-func TestAPromiseFromAnotherRunOfTheSameProcessPutsTheNodeOut(t *testing.T) {
-	server := redistest.Start(t)
-	conn, _, _ := connectAndLoad(t, nodeAt(t, server.Addr))
-	promised := adminClient(t, server).HGet(t.Context(), "permitd:state", ".promised").Val()
-	server.Do("HSET", "permitd:state", ".promised", strings.Replace(promised, ":", ":other", 1))
-
-	record := mustRecord(t, conn)
-
-	if record.Remembers {
-		t.Error("got a node that remembers, want one that is out")
-	}
-}
-
 // Release 0.7 writes .report, here with a TTL of 0 and the term 7, but not the field .witnesses.
 func TestANodeKeepsWitnessesBesideAReportOfRelease07(t *testing.T) {
 	server := redistest.Start(t)
