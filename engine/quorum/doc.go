@@ -16,7 +16,7 @@
 //
 //   - quorum.go has Replica. node.go defines what a node must do, and memory.go is the simplest such node.
 //   - reign.go makes and commits batches, and history.go keeps the latest ones. link.go sends them to one node, and
-//     link_status.go has that node's status.
+//     link_status.go has that node's status. oversized.go gets a node past a batch that is too large for its link.
 //   - election.go carries out an election, whose decisions are pure functions in internal/election. failover.go,
 //     fastpath.go and slow.go delay an election or start it early.
 //   - report.go and loss.go recover from data loss. skip.go skips the recovery pause, or begins it late.

@@ -37,6 +37,7 @@ type link struct {
 	deadline     *time.Timer // deadline ends the connection when an answer does not come.
 	partsWritten int         // partsWritten counts the parts of a reload that were written since the vote.
 	putAt        time.Time   // putAt is when the last part was written, or else when the node voted.
+	oversized    oversizedWrites
 
 	// Replica.mu guards all fields from here on. These are what polls and failed calls have shown.
 	up          bool       // up is set if the node is connected, and record was read since.
@@ -454,7 +455,9 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 	}
 	p := reign.vote
 	missing, ok := r.history.after(l.last)
-	if !ok || !l.ballot.intact {
+	limit := l.writeBytesMax(conn)
+	stuck := len(missing) > 0 && l.needsReloadFor(missing[0], limit)
+	if !ok || !l.ballot.intact || stuck {
 		entries := r.history.entries()
 		last := r.history.newest()
 		l.loading = true
@@ -466,11 +469,13 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 		r.mu.Unlock()
 		return nil
 	}
-	last, entries := l.merger.merge(missing, bulk.Within(l.writeBytesMax(conn), PartMax))
+	first := missing[0]
+	last, entries := l.merger.merge(missing, bulk.Within(limit, PartMax))
 	r.mu.Unlock()
 
 	err := l.callWithTimeout(func() error { return conn.Write(ctx, p, l.last, last, entries) })
 	if err != nil {
+		l.oversized.noteFailure(first, l.writeBytesMax(conn))
 		return err
 	}
 	l.acknowledge(reign, p, last)

@@ -21,6 +21,9 @@ var planted = []struct{ name, file, right, wrong string }{
 		"a cold start waits only if a quorum may be foreign", "internal/election/campaign.go",
 		"s.count(s.MayBeForeign) == 0", "s.count(s.MayBeForeign) < s.quorum()",
 	},
+	{"an oversized batch is sent forever", "link.go", " || stuck {", " || (stuck && false) {"},
+	{"one failure of an oversized batch causes a reload", "oversized.go", ">= oversizedTries", ">= 1"},
+	{"one oversized entry causes a reload", "oversized.go", "total-largest > limit", "total > limit"},
 	{"the pause ignores reports", "internal/election/plan.go", "longest = max(longest, n.Report.Longest)", ""},
 	{"a report is forgotten with its node", "election.go", ".merge(l.ballot.confirmed.Report)", ""},
 	{
@@ -239,7 +242,7 @@ var (
 	decisionTests = mutation.Suite{Dir: "./internal/election"}
 	// These tests have a real clock, and one may wait for testenv.Patience before it fails.
 	redisTests = mutation.Suite{
-		Dir: "../redisnode", Run: "Primary|OlderBatch|InfoLacks|ForeignKey", Timeout: 5 * time.Minute,
+		Dir: "../redisnode", Run: "Primary|OlderBatch|InfoLacks|ForeignKey|RepairedNode", Timeout: 5 * time.Minute,
 	}
 )
 

@@ -1,0 +1,54 @@
+package quorum
+
+// A node applies a batch all at once, so a batch cannot be split. Say an operator refills 20,000 balances, and that
+// batch needs 4 s on the link. Each write of it times out, and no later batch can pass it. A reload comes in parts, so
+// it gets the node past that batch.
+//
+// But a reload doubles the node's data, and the node commits nothing meanwhile. So this file reserves it for a batch
+// that is oversized, which means that it exceeds the size limit that the link has learned.
+
+// oversizedTries is how many writes of an oversized batch must fail before a reload. One failure proves nothing,
+// because a brief stall of the node also lowers the limit.
+const oversizedTries = 2
+
+// oversizedWrites counts a link's failed writes of oversized batches. The count outlasts a reign, because another
+// replica often takes over during such a write, and each new leader may make the same changes again.
+type oversizedWrites struct {
+	failures int
+	// last is the batch of the latest failure.
+	last Last
+}
+
+// noteFailure counts a failed write that began with b. limit is the link's limit in bytes after that failure.
+func (o *oversizedWrites) noteFailure(b batch, limit int) {
+	if b.isOversized(limit) {
+		o.failures++
+		o.last = b.last
+	}
+}
+
+// needsReloadFor reports whether a reload must replace the write of next, which is the first batch that the node lacks.
+// It forgets the failures once their batch has arrived, or the limit has ended. The caller must hold Replica.mu.
+func (l *link) needsReloadFor(next batch, limit int) bool {
+	if l.oversized.failures == 0 {
+		return false
+	}
+	_, inHistory := l.r.history.after(l.oversized.last)
+	hasArrived := inHistory && l.last.Number >= l.oversized.last.Number
+	if hasArrived || limit == 0 { // rule: separate stalls do not add up to a reload
+		l.oversized = oversizedWrites{}
+	}
+	return l.oversized.failures >= oversizedTries && next.isOversized(limit)
+}
+
+// isOversized reports whether the batch exceeds limit, in bytes, even without its largest entry. A reload cannot split
+// an entry either, so it would not help with one large value. A limit of 0 means none.
+func (b batch) isOversized(limit int) bool {
+	total, largest := 0, 0
+	for _, e := range b.entries {
+		size := len(e.Key) + len(e.Value)
+		total += size
+		largest = max(largest, size)
+	}
+	return limit > 0 && total-largest > limit
+}
