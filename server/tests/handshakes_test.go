@@ -3,11 +3,13 @@ package tests
 // The number of turns for handshakes depends on GOMAXPROCS. These tests set it, so they are not parallel.
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"runtime"
 	"strings"
 	"sync"
@@ -232,8 +234,7 @@ func TestEachKindOfHandshakeTakesItsTurnsAndReturnsThem(t *testing.T) {
 	}
 }
 
-func TestWebSocketsWithoutTLSTakeTurnsToo(t *testing.T) {
-	useOneThread(t)
+func TestWebSocketsWithoutTLSCountAsHandshakes(t *testing.T) {
 	s := servertest.Serve(t)
 
 	for range 5 {
@@ -241,4 +242,62 @@ func TestWebSocketsWithoutTLSTakeTurnsToo(t *testing.T) {
 	}
 
 	s.AwaitText(`permitd_handshakes_total{outcome="computed"} 5`, "/metrics")
+}
+
+func TestTheSchedulersLatencyIsAMetric(t *testing.T) {
+	servertest.Serve(t).AwaitText("go_sched_latencies_seconds_bucket", "/metrics")
+}
+
+// roundTrip sends a request, and returns the status of its response, or 0 after an error.
+func roundTrip(conn net.Conn, request string) int {
+	if _, err := io.WriteString(conn, request); err != nil {
+		return 0
+	}
+	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil || response.Body.Close() != nil {
+		return 0
+	}
+	return response.StatusCode
+}
+
+func TestBusyCallersDoNotStarveNewWebSockets(t *testing.T) {
+	const (
+		callers, webSockets, callsMax = 600, 300, 7500
+
+		acquire = "POST /v1/semaphores/db/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Length: 13\r\n\r\nlimit=1000000"
+		upgrade = "GET /v1/ws HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
+			"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+	)
+	testenv.Long(t)
+	useOneThread(t)
+	testenv.VirtualTime(t, func(t *testing.T) {
+		s := servertest.ServeOnVirtualTime(t)
+		var calls, admitted atomic.Int64
+		var clients sync.WaitGroup
+		start := make(chan struct{})
+		for i := range callers + webSockets {
+			conn := connectBelowTLS(t, s)
+			clients.Go(func() {
+				<-start
+				if i >= callers && roundTrip(conn, upgrade) == http.StatusSwitchingProtocols && calls.Load() < callsMax {
+					admitted.Add(1)
+				}
+				for i < callers && admitted.Load() < webSockets && calls.Load() < callsMax {
+					if got := roundTrip(conn, acquire); got != http.StatusOK {
+						t.Errorf("a caller got the status %d, want 200", got)
+						return
+					}
+					calls.Add(1)
+				}
+			})
+		}
+
+		close(start)
+		clients.Wait()
+
+		t.Logf("%d calls were answered", calls.Load())
+		if got := admitted.Load(); got != webSockets {
+			t.Errorf("%d WebSockets got in within %d calls, want all %d", got, callsMax, webSockets)
+		}
+	})
 }

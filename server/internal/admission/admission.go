@@ -1,7 +1,7 @@
 // Package admission keeps one user from using up a server. Each limit is enforced in one place:
 //
 //   - connections: [Gate], when a connection is accepted and again when a request shows its user
-//   - concurrent handshakes: [QueueHandshakes] with TLS, and [Conn.AwaitUpgrade] without
+//   - concurrent TLS handshakes: [QueueHandshakes]
 //   - bytes of large messages that are half sent or half received: [Buffers]
 //   - HTTP requests for permits in flight: [Inflight]
 //   - concurrent requests for lists: [Listings]

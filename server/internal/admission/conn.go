@@ -46,8 +46,8 @@ type Conn struct {
 	gate *Gate
 	// broken is set when the connection fails for another reason than a close: see conn_errors.go.
 	broken atomic.Bool
-	// hasTurn is set while the server computes the handshake: see handshakes.go.
-	hasTurn atomic.Bool
+	// turn is set while the server computes the handshake: see handshakes.go.
+	turn atomic.Pointer[turnTimes]
 
 	// What follows is guarded by gate.mu.
 

@@ -26,12 +26,12 @@ func TestAHandshakeIsComputedIfTheKernelReportsNoTCPState(t *testing.T) {
 	testenv.NoError(t, err)
 	c := Uncounted(connWithoutTCPInfo{file: file})
 
-	if !c.AwaitUpgrade() {
+	if !c.BeginHandshake() {
 		t.Error("the handshake of an open connection was abandoned, want it computed")
 	}
 
 	testenv.NoError(t, file.Close())
-	if c.AwaitUpgrade() {
+	if c.BeginHandshake() {
 		t.Error("the handshake of a closed connection was computed, want it abandoned")
 	}
 }

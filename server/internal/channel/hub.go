@@ -138,7 +138,7 @@ func New(cfg Config) *Hub {
 //	@Security		Bearer
 //	@Router			/v1/ws [get]
 func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
-	if r.TLS == nil && !admission.ConnOf(r).AwaitUpgrade() { // A connection with TLS has had its turn.
+	if r.TLS == nil && !admission.ConnOf(r).BeginHandshake() { // A TLS handshake is already counted.
 		return httpio.ErrClientLeft
 	}
 	httpio.JoinSubprotocols(r.Header)
