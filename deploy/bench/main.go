@@ -84,7 +84,7 @@ var rows = slices.Concat([]row{
 		b.proxyMemory(streamSize, jsonFlags)
 	}},
 	{"proxyllm", "the same with llm, a reply of 100 MB", func(b *bench) { b.proxyMemory(replySize, llmFlags) }},
-}, outageRows, moveRows, holderRows, stormRows, watchRows, networkRows, scaleRows, tenantRows)
+}, outageRows, moveRows, holderRows, stormRows, busyRows, watchRows, networkRows, scaleRows, tenantRows)
 
 // soakRow comes after all others, since it takes about as long as they do together.
 var soakRow = row{
@@ -175,7 +175,7 @@ func selectRows(names []string) (selected []row) {
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: bench [-time 10s] [-holders N] [-program PERMITD] [row…]")
+	fmt.Fprintln(os.Stderr, "usage: bench [-time 10s] [-holders N] [-callers N] [-threads N] [-program PERMITD] [row…]")
 	fmt.Fprintln(os.Stderr,
 		"quick stands for the rows above the floods, peers for those below soak. The default is: quick floods soak")
 	for _, r := range allRows() {

@@ -161,7 +161,7 @@ func (b *bench) newConnections() {
 	b.checkRateRegression(alone[0], alone[1])
 	connections, pairs := b.saturate(servers[0])
 	oldConnections, oldPairs := b.saturate(servers[1])
-	b.atLeast(0.35, connections/oldConnections, "x its connections when saturated")
+	b.atLeast(0.9, connections/oldConnections, "x its connections when saturated")
 	b.report(pairs/oldPairs, "x its pairs")
 	b.note = fmt.Sprintf("alone %.0f/s beside %.0f; saturated %.0f/s beside %.0f, and %.0f pairs/s beside %.0f",
 		alone[0], alone[1], connections, oldConnections, pairs, oldPairs)
