@@ -23,7 +23,10 @@ type workload struct {
 	callers    map[string]func(Event) // These callbacks get the events, by Acquire.ID.
 	grants     []loggedGrant
 
-	auditedAt time.Duration
+	// auditsEachStep is set only in simulations. Other tests have thousands of waiters or names, where that would take
+	// minutes.
+	auditsEachStep bool
+	auditedAt      time.Duration
 }
 
 // client is a tenant whose workers ask, hold, release and ask again.
@@ -46,6 +49,7 @@ const workloadStart = time.Minute
 func newWorkload(t *testing.T) *workload {
 	return &workload{
 		T: t, state: New(1000), records: map[string]string{}, now: workloadStart, callers: map[string]func(Event){},
+		auditsEachStep: strings.HasPrefix(t.Name(), "TestSimulation"),
 	}
 }
 
@@ -127,8 +131,7 @@ func (w *workload) deliver() {
 			w.after(0, func() { onEvent(e) })
 		}
 	}
-	// Only simulations are audited. Other tests have thousands of waiters or names, where that would take minutes.
-	if strings.HasPrefix(w.Name(), "TestSimulation") && (len(changes)+len(events) > 0 || w.now > w.auditedAt) {
+	if w.auditsEachStep && (len(changes)+len(events) > 0 || w.now > w.auditedAt) {
 		w.auditedAt = w.now
 		takeAudited(w, w.state, w.records)
 	}

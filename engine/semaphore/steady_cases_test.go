@@ -1,0 +1,125 @@
+package semaphore
+
+import (
+	"testing"
+	"time"
+)
+
+// Each test here runs a workload that users would configure, under the oracles of steady_oracles_test.go. A rule that
+// helps one caller usually costs another, so several tests show who would lose by a more eager rule.
+
+func newSteadyCase(t *testing.T) *steadyLoad {
+	t.Helper()
+	longIfRacing(t)
+	t.Parallel()
+	return newSteadyLoad(t, newDice(0))
+}
+
+func calendarQuota(amount int64, window string) *Limits {
+	return &Limits{Budgets: map[string]Budget{"tokens": {Amount: amount, Window: window}}}
+}
+
+func (w *steadyLoad) wantGrants(s *stream, least int) {
+	w.Helper()
+	if s.grants < least {
+		w.Errorf("%s got %d grants, want at least %d", s.name, s.grants, least)
+	}
+}
+
+func (w *steadyLoad) wantWaitsWithin(s *stream, most time.Duration) {
+	w.Helper()
+	if s.longestWait > most {
+		w.Errorf("%s waited for %v, want at most %v", s.name, s.longestWait, most)
+	}
+}
+
+// Each of Acme's jobs saves the tenant's turn at its timeout. If each could use that turn, or if Acme's reservations
+// always kept Beta from reserving, Beta would wait for all 60 jobs.
+func TestSteadyShortCallsOfOneTenantLeaveAnotherItsTurns(t *testing.T) {
+	w := newSteadyCase(t)
+	w.put("gpu", Definition{Limit: 4, ShareBy: "tenant"})
+	w.add(stream{
+		name: "acme", tenant: "acme", wants: "gpu=2", workers: 60, hold: 20 * time.Second,
+		style: shortCalls, call: 10 * time.Second, gap: 10 * time.Second,
+	})
+	beta := w.add(stream{
+		name: "beta", tenant: "beta", wants: "gpu=3", workers: 1, hold: 20 * time.Second,
+		style: shortCalls, call: 10 * time.Second, gap: 10 * time.Second,
+	})
+
+	w.watch(30 * time.Minute)
+
+	w.wantGrants(beta, 24)
+}
+
+// If the lock stayed reserved during the refill, its other jobs would wait for most of an hour.
+func TestSteadyJobsOfALockDoNotWaitForTheSlowRateOfAnother(t *testing.T) {
+	w := newSteadyCase(t)
+	w.starvesAfter = 4 * time.Hour
+	w.put("api", Definition{Limits: &Limits{Budgets: rate(1, time.Hour, 0)}})
+	w.put("lock", Definition{Limit: 1})
+	w.add(stream{name: "calls", wants: "api", workers: 1, cost: 1, style: consuming})
+	jobs := w.add(stream{name: "jobs", wants: "lock", workers: 2, hold: 5 * time.Minute})
+	both := w.add(stream{name: "both", wants: "lock api", workers: 1, cost: 1, hold: time.Minute, start: time.Minute})
+
+	w.watch(12 * time.Hour)
+
+	w.wantWaitsWithin(jobs, 9*time.Minute)
+	w.wantGrants(both, 3)
+}
+
+// The first render job holds the slot p, which is then disabled. If the second counted on inheriting that slot,
+// training jobs would take all others for hours.
+func TestSteadyRenderJobsDoNotCountOnADisabledSlot(t *testing.T) {
+	w := newSteadyCase(t)
+	slots := []string{"p", "q", "r", "s"}
+	w.put("gpu", Definition{Limit: 4, Limits: &Limits{Slots: slots}})
+	w.put("licence", Definition{Limit: 1})
+	render := w.add(stream{name: "render", wants: "gpu=2 licence", workers: 20, hold: 5 * time.Minute})
+	w.add(stream{name: "training", wants: "gpu", workers: 2, hold: 4 * time.Hour, start: time.Minute})
+	w.watch(30 * time.Second)
+
+	w.put("gpu", Definition{Limit: 4, Limits: &Limits{Slots: slots, DisabledSlots: []string{"p"}}})
+	w.watch(time.Hour)
+
+	w.wantGrants(render, 11)
+}
+
+// The quota lacks tokens for the report only until the chats have reported their real costs.
+func TestSteadyRefundsPayACostlyTenant(t *testing.T) {
+	w := newSteadyCase(t)
+	w.put("llm", Definition{ShareBy: "tenant", Limits: calendarQuota(10_000, "day")})
+	w.add(stream{name: "chat", tenant: "beta", wants: "llm", workers: 8, hold: time.Minute, cost: 1000, used: 10})
+	report := w.add(stream{
+		name: "report", tenant: "acme", wants: "llm", workers: 1, hold: time.Minute, cost: 6000, used: 100,
+		start: time.Minute,
+	})
+
+	w.watch(30 * time.Minute)
+
+	w.wantGrants(report, 4)
+}
+
+// Beta would drain the quota within seconds of each reset. Acme has a long job too, so it holds more permits than Beta.
+func TestSteadyDemandAfterAResetDoesNotStarveACostlyTenant(t *testing.T) {
+	w := newSteadyCase(t)
+	w.put("api", Definition{ShareBy: "tenant", Limits: calendarQuota(100, "hour")})
+	w.submit(client{name: "acme", hold: 10 * time.Hour}, 1)
+	costly := w.add(stream{name: "costly", tenant: "acme", wants: "api", cost: 70})
+
+	for range 4 {
+		w.run(2*time.Hour - w.now%time.Hour - time.Minute)
+		w.submit(client{name: "beta", cost: 40}, 1)
+		w.beginJob(costly)
+		w.run(time.Second)
+		for range 9 {
+			a := client{name: "beta", cost: 20}.request(2 * time.Minute)
+			a.Consume = true
+			w.acquireNow(a)
+		}
+		w.watch(2 * time.Minute)
+	}
+
+	w.wantGrants(costly, 4)
+	w.wantWaitsWithin(costly, time.Minute)
+}
