@@ -171,8 +171,14 @@ func awaitsOtherBundle(l *subqueue) bool {
 // schedule is what a queue has decided about the future.
 type schedule struct {
 	candidates   []string // These are the IDs of the waiters that compete for the next grant, in order.
-	reservations int      // This counts what is set aside for waiters (reservation.go).
+	reservations []reservationOfWaiter
 	alarm        time.Duration
+}
+
+// reservationOfWaiter is a reservation with the ID of its waiter.
+type reservationOfWaiter struct {
+	id string
+	reservation
 }
 
 func scheduleOf(sem *semaphore) schedule {
@@ -184,15 +190,26 @@ func scheduleOf(sem *semaphore) schedule {
 		result.candidates = append(result.candidates, e.r.id)
 		return true
 	})
-	for _, reservations := range sem.queue.reservations.byResource {
-		result.reservations += reservations.Len()
+	for r := range sem.queue.allWaiters {
+		for _, res := range r.waiter.reservations {
+			result.reservations = append(result.reservations, reservationOfWaiter{r.id, res})
+		}
 	}
 	return result
 }
 
+// allWaiters yields the waiters in any state.
+func (q *queue) allWaiters(yield func(*request) bool) {
+	for _, e := range append(q.present.Items(), q.placeKept.Items()...) {
+		if !yield(e.r) {
+			return
+		}
+	}
+}
+
 // covers reports whether a schedule is as good as a fresh one. An alarm may fire too early.
 func (old schedule) covers(fresh schedule) bool {
-	return slices.Equal(old.candidates, fresh.candidates) && old.reservations == fresh.reservations &&
+	return slices.Equal(old.candidates, fresh.candidates) && slices.Equal(old.reservations, fresh.reservations) &&
 		old.alarm <= fresh.alarm
 }
 

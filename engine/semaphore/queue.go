@@ -85,7 +85,7 @@ type waiter struct {
 	// budgetWasDrained says that, after lackedPermits was set, other requests drained a budget that this request needs.
 	// From then on it reserves budgets with reservation.firm, so that it does not starve.
 	budgetWasDrained bool
-	// timedOutBefore says that an earlier wait of the request has ended. See keptPlaceReservations.
+	// timedOutBefore says that an earlier wait of the request has ended. See reservationsAtTimeout.
 	timedOutBefore bool
 
 	// countedAsBack keeps a new leader from counting the request twice while it waits for the last leader's waiters to
@@ -110,7 +110,7 @@ type queue struct {
 
 	// reservations says who has reserved this semaphore's permits and budgets.
 	reservations reservationTable
-	// reserver is the first candidate, if that one reserves at other semaphores.
+	// reserver is the first candidate, if that one wants other semaphores too.
 	reserver *request
 	// sparing has the requests that have put off revoking the leases of their groups. See wakeSparing.
 	sparing []*request

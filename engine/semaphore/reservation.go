@@ -16,13 +16,13 @@ import (
 //
 //  1. A request for several semaphores reserves at the others once it is the first candidate, that is, next in turn, at
 //     the one that it waits for (updateReservations).
-//  2. A request whose place is kept reserves until its next call, from its second timeout on (keptPlaceReservations).
+//  2. A request whose place is kept reserves until its next call, from its second timeout on (reservationsAtTimeout).
 //     If an operator has promoted it, it reserves sooner and more (promotedReservations).
 //  3. Of the reservations of one resource, only the oldest is in force, and only against younger requests. A priority
 //     counts as age. So the oldest request waits for no reservation, and there is no deadlock (priorReserver).
 //  4. Shares (tenants) take turns whatever the age of their requests. So there, a reservation of what all shares have
 //     in common is in force against older requests too, unless those are promoted (priorReserver).
-//  5. A request that waits for a refill or a backoff reserves no permits, which would only idle (updateReservations).
+//  5. A request that waits for a refill or a backoff reserves no permits, which would only idle (candidateReservations).
 //  6. A request reserves no permits while an older reservation would keep it out even if all holders released.
 //     Otherwise reservations would form a chain (mayReservePermits).
 //  7. A budget is reserved as late as possible, which is when it could no longer refill in time
@@ -30,7 +30,9 @@ import (
 //  8. If a budget cannot hold both the reserved cost and that of a younger request, the younger one is served whenever
 //     the budget is full. But if the reservation is firm, the younger one waits (payableAt). A reservation is firm if
 //     its request is promoted, waits for a refill or a backoff, or has lost its turn to a drained budget before.
-//  9. A request reserves nothing while the semaphore that it waits for is paused or has no enabled slot.
+//  9. A request reserves nothing while one of its semaphores is paused or has no enabled slot (waitsForOperator).
+//
+// reservationsFor decides what a waiter reserves, and State.reserve applies that.
 //
 // Permits (rules 1, 3 and 6). A job wants 2 of 4 GPUs and the licence, and is first in the queue of the licence. It
 // reserves 2 GPUs. A later request for 2 GPUs is granted, and one for 3 waits. Or say the lock 0 is stuck, and requests
@@ -167,39 +169,83 @@ func (sem *semaphore) payableAt(
 	return at, short
 }
 
+// reservationsFor returns what the waiter r should have reserved now, and changes nothing. next is when time alone
+// adds to that, or Never.
+func (s *State) reservationsFor(r *request) (list []reservation, next time.Duration) {
+	if r.waitsForOperator() {
+		return nil, Never
+	}
+	switch {
+	case r.state != statePlaceKept:
+		return s.candidateReservations(r)
+	case r.promoted():
+		return s.promotedReservations(r), Never
+	default:
+		// A kept place is no candidate, so nothing shows any more whether it is its turn. It can only keep or lose the
+		// result of reservationsAtTimeout.
+		return r.waiter.reservations, Never
+	}
+}
+
+// waitsForOperator reports whether a semaphore that is paused or has no enabled slot holds r back (rule 9).
+//
+// A candidate moves to such a semaphore (findBlocker), so only the one that it waits for counts. Its others may still
+// show the pause of a template that has just been resumed. A kept place does not move.
+func (r *request) waitsForOperator() bool {
+	if r.state == statePlaceKept {
+		return slices.ContainsFunc(r.semaphores, (*semaphore).pausedOrDisabled)
+	}
+	return r.awaitedAsHead().pausedOrDisabled()
+}
+
+// reserve brings the reservations of the waiter r up to date.
+func (s *State) reserve(r *request) {
+	list, next := s.reservationsFor(r)
+	s.setAlarm(&r.awaitedAsHead().alarm, next)
+	s.setReservations(r, list)
+}
+
 // updateReservations makes the first candidate of sem reserve what it needs of its other semaphores, and ends the
-// reservations of the previous first candidate (rules 1, 5 and 9).
+// reservations of the previous first candidate (rule 1).
 func (s *State) updateReservations(sem *semaphore) {
 	r := sem.firstCandidate()
-	if r != nil && (len(r.semaphores) == 1 || sem.pausedOrDisabled()) {
+	if r != nil && len(r.semaphores) == 1 {
 		r = nil
 	}
 	if former := sem.queue.reserver; former != r {
 		sem.queue.reserver = r
 		if former != nil {
-			s.setReservations(former, nil)
+			s.reserve(former)
 		}
 	}
-	if r == nil {
-		return
+	if r != nil {
+		s.reserve(r)
+	}
+}
+
+// candidateReservations is reservationsFor for a waiter that has a caller or a Stay (rules 1 and 5).
+func (s *State) candidateReservations(r *request) (list []reservation, next time.Duration) {
+	next = Never
+	sem := r.awaitedAsHead()
+	if sem.queue.reserver != r {
+		return nil, next
 	}
 	due, _ := sem.budgetsReadyAt(r)
 	awaitsRefill := due > s.now // It is known when that wait ends, so a firm reservation holds others up only briefly.
 	firm := awaitsRefill || r.waiter.budgetWasDrained
 	withPermits := !awaitsRefill && s.mayReservePermits(sem, r)
-	var reservations []reservation
 	for _, other := range r.semaphores {
 		if other == sem {
 			continue
 		}
 		if withPermits {
-			reservations = append(reservations, permitsOf(other))
+			list = append(list, permitsOf(other))
 		}
-		var next time.Duration
-		reservations, next = other.appendCostReservations(reservations, s.now, due, firm)
-		s.setAlarm(&sem.alarm, next)
+		var nextOfOther time.Duration
+		list, nextOfOther = other.appendCostReservations(list, s.now, due, firm)
+		next = min(next, nextOfOther)
 	}
-	s.setReservations(r, reservations)
+	return list, next
 }
 
 // appendCostReservations appends a reservation to list for each budget of sem that could not refill between now and
@@ -222,15 +268,15 @@ func (sem *semaphore) appendCostReservations(
 	return list, next
 }
 
-// keptPlaceReservations returns what stays reserved for r, whose wait is over, until its next call (rule 2). Only a
+// reservationsAtTimeout returns what stays reserved for r, whose wait is over, until its next call (rule 2). Only a
 // second timeout shows that the caller comes back. Clients send a key even if they will not ask again, and each of
 // those requests would otherwise hold up the queue for the duration PlaceKept.
 //
 // r reserves the budgets of its share, and the common resources only if it is the first candidate. A request for one
 // permit of one semaphore reserves no permit, since the next one that gets free is enough for it.
-func (s *State) keptPlaceReservations(r *request) (reservations []reservation) {
+func (s *State) reservationsAtTimeout(r *request) (reservations []reservation) {
 	sem := r.blockedAt()
-	if !r.waiter.timedOutBefore || r.state != stateWaiting || sem.pausedOrDisabled() {
+	if !r.waiter.timedOutBefore || r.state != stateWaiting || r.promoted() {
 		return nil
 	}
 	p := r.permits(sem)
@@ -260,7 +306,7 @@ func (s *State) reserveForPromoted(sem *semaphore) {
 		if !e.r.promoted() { // Promoted requests come first.
 			return false
 		}
-		s.setReservations(e.r, s.promotedReservations(e.r))
+		s.reserve(e.r)
 		return true
 	})
 }
@@ -277,7 +323,7 @@ func (s *State) reserveForPromoted(sem *semaphore) {
 // If its own share is at its cap, or cannot pay while the place is kept, r reserves only within that share.
 func (s *State) promotedReservations(r *request) (reservations []reservation) {
 	deferred := r.waiter.supersedesHolders && r.group.revoked.Len() > 0
-	if deferred || slices.ContainsFunc(r.semaphores, (*semaphore).pausedOrDisabled) {
+	if deferred {
 		return nil
 	}
 	const firm = true
