@@ -114,6 +114,9 @@ func recomputeQueues(s *State, semaphores []*semaphore) error {
 			}
 		}
 		s.updateReservations(sem)
+		for r := range sem.queue.allWaiters {
+			s.reserve(r)
+		}
 		s.markPending(sem)
 	}
 	s.servePending()

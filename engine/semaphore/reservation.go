@@ -395,8 +395,12 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 
 // reviseReservations updates the reservations after the definition of sem has changed. It looks at the head of each
 // subqueue that wants sem, wherever that head waits. If sem is now paused or has no enabled slot, the heads wait at sem
-// from now on, so that they hold up nobody at their other semaphores (rule 9).
+// from now on, so that they hold up nobody at their other semaphores, and kept places lose their reservations (rule 9).
 func (s *State) reviseReservations(sem *semaphore) {
+	sem.queue.placeKept.Scan(func(e entry) bool {
+		s.reserve(e.r)
+		return true
+	})
 	if sem.shares != nil { // A request for a semaphore with shares names no other semaphore.
 		return
 	}
