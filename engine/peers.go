@@ -43,12 +43,14 @@ func (l *leader) removePeer(p *peer) {
 		l.fastHeartbeats.Go(l.reign.Reassure)
 		delete(l.followers, p)
 		l.writeFollowers()
+		var away []string
 		for id, r := range l.requests {
 			if r.from == p {
-				l.state.Away(now, id)
+				away = append(away, id)
 				delete(l.requests, id)
 			}
 		}
+		l.state.AwayAll(now, away)
 	}})
 }
 

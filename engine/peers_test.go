@@ -41,6 +41,37 @@ func TestTheOldConnectionOfAReplicaIsCutAndItsCommandsAreIgnored(t *testing.T) {
 	})
 }
 
+// A large request and many small ones behind it wait through a follower, which dies. A grant to any of them would idle
+// until its TTL is over.
+func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		const limit = 200
+		e := open(t, Config{})
+		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: limit}, Condition{}, "")))
+		follower := &peer{replica: "b", send: func([]answer) {}, disconnect: func() {}}
+		leaderOf(e).addPeer(follower)
+		ask := func(permits int) {
+			a := onePermit("db", time.Minute)
+			a.ID = newID()
+			a.Wants[0].Permits = permits
+			leaderOf(e).enqueue(follower, command{N: 1, Acquire: &a})
+		}
+		ask(1) // This request is granted.
+		ask(limit)
+		for range limit {
+			ask(1)
+		}
+
+		leaderOf(e).removePeer(follower)
+
+		db, err := e.Semaphore(t.Context(), "db")
+		testenv.NoError(t, err)
+		if got := db.Status; got.InUse != 1 || got.Waiting != limit+1 {
+			t.Errorf("got %d permits in use and %d waiters, want 1 and %d", got.InUse, got.Waiting, limit+1)
+		}
+	})
+}
+
 // Somebody authenticates as a replica with a leaked secret, just before that secret is replaced.
 func TestAReplicaThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
