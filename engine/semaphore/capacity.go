@@ -70,7 +70,7 @@ func (sem *semaphore) available() int {
 func (sem *semaphore) room(r *request) int {
 	room := sem.available()
 	if older := sem.priorReserver(resource{kind: resourcePermits}, r); older != nil {
-		room -= older.permits(sem).Weight
+		room -= sem.permitsToLeave(older)
 	}
 	return min(room, sem.roomUnderCap(r))
 }

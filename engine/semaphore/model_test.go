@@ -468,11 +468,39 @@ func (m *model) checkReservationsAreKept(oldest, granted *modelRequest, paidFrom
 	}
 	tookPermits := m.anyEnforced(oldest, func(w Want, b *book) bool {
 		free, _ := m.freePermits(b, "")
-		return granted.wants(b.name) && free < w.Permits
+		return granted.wants(b.name) && free+m.inheritable(oldest, b) < w.Permits
 	})
 	if tookPermits {
 		m.Fatalf("%v took permits that the oldest waiter needs: %v", granted, oldest)
 	}
+}
+
+// inheritable returns how many permits of b are in each of the leases that keep r out of another of its semaphores.
+func (m *model) inheritable(r *modelRequest, b *book) (most int) {
+	if b.MinHold > 0 || len(b.LimitsOrNone().DisabledSlots) > 0 {
+		return 0
+	}
+	for _, w := range r.Wants {
+		other := m.books[w.Semaphore]
+		free, _ := m.freePermits(other, "")
+		if other == b || free-len(other.LimitsOrNone().DisabledSlots) >= w.Permits {
+			continue
+		}
+		var inEachLease []int
+		for _, l := range m.held {
+			weights := map[string]int{}
+			for _, p := range l.Permits {
+				weights[p.Semaphore] = p.Weight
+			}
+			if weights[other.name] > 0 {
+				inEachLease = append(inEachLease, weights[b.name])
+			}
+		}
+		if len(inEachLease) > 0 {
+			most = max(most, slices.Min(inEachLease))
+		}
+	}
+	return most
 }
 
 // checkOverLimit checks permits that an observing semaphore has granted beyond its limits. A limit must really be

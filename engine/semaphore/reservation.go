@@ -31,6 +31,7 @@ import (
 //     the budget is full. But if the reservation is firm, the younger one waits (payableAt). A reservation is firm if
 //     its request is promoted, waits for a refill or a backoff, or has lost its turn to a drained budget before.
 //  9. A request reserves nothing while one of its semaphores is paused or has no enabled slot (waitsForOperator).
+//  10. Permits that a request is sure to inherit from the leases in its way need not stay free (permitsToLeave).
 //
 // reservationsFor decides what a waiter reserves, and State.reserve applies that.
 //
@@ -38,6 +39,9 @@ import (
 // reserves 2 GPUs. A later request for 2 GPUs is granted, and one for 3 waits. Or say the lock 0 is stuck, and requests
 // wait for the locks {0,1}, {1,2}, {2,3} and so on. The first reserves 1. The second does not reserve 2, or in the end
 // all locks would idle.
+//
+// Inheritance (rule 10). Now the holder of the licence also has 2 GPUs. Its release gives the waiting job all that it
+// needs, so later requests may take the other 2.
 //
 // Budgets (rules 5, 7 and 8). A job costs 80 tokens of the rate A and 80 of the rate B. A can pay in 60 s. B holds 100
 // tokens, and refills in 10 s. For 50 s the job reserves nothing, and others use B freely. Then it reserves 80 tokens
@@ -70,6 +74,9 @@ type reservation struct {
 
 	// firm makes a younger request wait even while the budget is full, if the budget cannot hold both costs (rule 8).
 	firm bool
+	// inheritable is the result of request.inheritable, for a reservation of permits. It is recorded only so that
+	// setReservations sees it change, and has the queues served.
+	inheritable int
 }
 
 // permitsOf returns a reservation of the permits of sem.
@@ -117,6 +124,43 @@ func (sem *semaphore) priorReserver(res resource, r *request) *request {
 		}
 	}
 	return firstBefore(reservers, r.waiter.entry)
+}
+
+// permitsToLeave returns how many free permits of sem others must leave for r, which has reserved them (rule 10). r
+// counts on no inheritance if a released permit may have to cool, or may have a disabled slot.
+func (sem *semaphore) permitsToLeave(r *request) int {
+	weight := r.permits(sem).Weight
+	if sem.def.MinHold > 0 || sem.def.EnabledSlots() < sem.def.Limit {
+		return weight
+	}
+	return weight - r.inheritable(sem)
+}
+
+// inheritanceScanMax bounds the work of inheritable. A request that waits for more leases than this inherits nothing.
+const inheritanceScanMax = 16
+
+// inheritable returns how many of the permits that r wants of sem will be released together with those that r waits
+// for. Any lease of the awaited semaphore may be the first to end, so the lease with the fewest permits of sem decides.
+func (r *request) inheritable(sem *semaphore) int {
+	awaited := r.awaitedAsHead()
+	leases := awaited.holders.Len()
+	if r.state != stateWaiting || leases == 0 || leases > inheritanceScanMax {
+		return 0
+	}
+	waitsForRelease := awaited.available() < r.permits(awaited).Weight && awaited.def.MinHold == 0
+	if !waitsForRelease {
+		return 0
+	}
+	fewest := r.permits(sem).Weight
+	awaited.holders.Scan(func(_ int64, holder *request) bool {
+		held := 0
+		if i := slices.Index(holder.semaphores, sem); i >= 0 {
+			held = holder.heldOrCooling(i)
+		}
+		fewest = min(fewest, held)
+		return fewest > 0
+	})
+	return fewest
 }
 
 // mayReservePermits reports whether r, the first candidate of sem, may reserve permits of its other semaphores (rule
@@ -239,7 +283,9 @@ func (s *State) candidateReservations(r *request) (list []reservation, next time
 			continue
 		}
 		if withPermits {
-			list = append(list, permitsOf(other))
+			res := permitsOf(other)
+			res.inheritable = r.inheritable(other)
+			list = append(list, res)
 		}
 		var nextOfOther time.Duration
 		list, nextOfOther = other.appendCostReservations(list, s.now, due, firm)

@@ -123,3 +123,17 @@ func TestSteadyDemandAfterAResetDoesNotStarveACostlyTenant(t *testing.T) {
 	w.wantGrants(costly, 4)
 	w.wantWaitsWithin(costly, time.Minute)
 }
+
+// Each render job hands its two GPUs to the next, so the other two need not be reserved.
+func TestSteadyRenderJobsLeaveTheOtherGPUsToOthers(t *testing.T) {
+	w := newSteadyCase(t)
+	w.put("gpu", Definition{Limit: 4})
+	w.put("licence", Definition{Limit: 1})
+	render := w.add(stream{name: "render", wants: "gpu=2 licence", workers: 20, hold: 5 * time.Minute})
+	plain := w.add(stream{name: "plain", wants: "gpu", workers: 2, hold: time.Minute, start: time.Minute})
+
+	w.watch(8 * time.Hour)
+
+	w.wantGrants(plain, 900)
+	w.wantGrants(render, 92)
+}

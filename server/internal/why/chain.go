@@ -235,7 +235,7 @@ func (r *reader) explainReserved(f *finding) {
 		f.say("The budget %s of %s is reserved for %s.", f.Budget, f.Semaphore, f.next.Holder.Name)
 	default:
 		f.say("%s, but %s reserved for %s.",
-			f.freeText(), countText(min(weight, available), "is", "are"), f.next.Holder.Name)
+			f.freeText(), countText(min(f.waiter.ReservedPermits, available), "is", "are"), f.next.Holder.Name)
 	}
 	r.offerRemoval(f, "To remove ", f.Semaphore)
 }
