@@ -54,6 +54,7 @@ type waiter struct {
 
 	// reservations has what is reserved for the request now.
 	reservations []reservation
+	permitWait   permitWait
 
 	// promotion is nil unless an operator has put the request first.
 	promotion *promotion

@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 //  4. Shares (tenants) take turns whatever the age of their requests. So there, a reservation of what all shares have
 //     in common is in force against older requests too, unless those are promoted (priorReserver).
 //  5. A request that waits for a refill or a backoff reserves no permits, which would only idle (candidateReservations).
+//     But after a long wait for permits, it keeps them through a short refill (permitWait).
 //  6. A request reserves no permits while an older reservation would keep it out even if all holders released.
 //     Otherwise reservations would form a chain (mayReservePermits).
 //  7. A budget is reserved as late as possible, which is when it could no longer refill in time
@@ -277,7 +279,7 @@ func (s *State) candidateReservations(r *request) (list []reservation, next time
 	due, _ := sem.budgetsReadyAt(r)
 	awaitsRefill := due > s.now // It is known when that wait ends, so a firm reservation holds others up only briefly.
 	firm := awaitsRefill || r.waiter.budgetWasDrained
-	withPermits := !awaitsRefill && s.mayReservePermits(sem, r)
+	withPermits := due <= max(s.now, r.waiter.permitWait.keepUntil) && s.mayReservePermits(sem, r)
 	for _, other := range r.semaphores {
 		if other == sem {
 			continue
@@ -292,6 +294,36 @@ func (s *State) candidateReservations(r *request) (list []reservation, next time
 		next = min(next, nextOfOther)
 	}
 	return list, next
+}
+
+// permitWait measures how long a request for several semaphores has lacked permits as a first candidate (rule 5).
+//
+// Say a job needs a lock and a token of a busy rate. After 20 minutes the lock is released, but the next token is 1 s
+// away. If a later job took the lock, the firm reservation of that token would stop the rate for another 20 minutes. So
+// the lock stays reserved. It would not for a token that is an hour away: permits idle for at most half as long as the
+// request has waited for them.
+type permitWait struct {
+	// since is when the present wait for permits began, or 0 if there is none.
+	since time.Duration
+	// total is the length of the waits that have ended.
+	total time.Duration
+	// keepUntil is the time by which the budgets must be able to pay, for the permits to stay reserved.
+	keepUntil time.Duration
+}
+
+// begin records that the request lacks permits, which it may have done before.
+func (w *permitWait) begin(now time.Duration) { w.since = cmp.Or(w.since, now) }
+
+// end records that something other than permits holds the request back. cause is an Obstacle.Cause.
+func (w *permitWait) end(now time.Duration, cause string) {
+	if w.since == 0 {
+		return
+	}
+	w.total += now - w.since
+	w.since = 0
+	if cause == CauseBudget {
+		w.keepUntil = now + w.total/2
+	}
 }
 
 // appendCostReservations appends a reservation to list for each budget of sem that could not refill between now and
@@ -338,7 +370,7 @@ func (s *State) reservationsAtTimeout(r *request) (reservations []reservation) {
 	}
 	for _, wanted := range r.semaphores {
 		reservations, _ = wanted.appendCostReservations(reservations, s.now, due, firm)
-		if due <= s.now && withPermits {
+		if due <= max(s.now, r.waiter.permitWait.keepUntil) && withPermits {
 			reservations = append(reservations, permitsOf(wanted))
 		}
 	}

@@ -193,10 +193,14 @@ func (s *State) setAwaited(r *request, i int) {
 	if len(r.semaphores) == 1 {
 		return
 	}
-	switch s.shortageCause(r.awaitedAsHead(), r) {
-	case CausePermits, CauseReserved:
+	cause := s.shortageCause(r.awaitedAsHead(), r)
+	if cause == CausePermits || cause == CauseReserved {
 		w.lackedPermits = true
-	case CauseBudget:
+		w.permitWait.begin(s.now)
+		return
+	}
+	w.permitWait.end(s.now, cause)
+	if cause == CauseBudget {
 		w.budgetWasDrained = w.lackedPermits
 	}
 }

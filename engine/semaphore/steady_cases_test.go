@@ -137,3 +137,19 @@ func TestSteadyRenderJobsLeaveTheOtherGPUsToOthers(t *testing.T) {
 	w.wantGrants(plain, 900)
 	w.wantGrants(render, 92)
 }
+
+// The bucket is empty whenever the lock is released. If a backup took the lock then, the next token would stay reserved
+// for 20 minutes.
+func TestSteadyCallsContinueWhileARequestWaitsForTheirRateAndALock(t *testing.T) {
+	w := newSteadyCase(t)
+	w.put("api", Definition{Limits: &Limits{Budgets: rate(1, time.Second, 0)}})
+	w.put("lock", Definition{Limit: 1})
+	calls := w.add(stream{name: "calls", wants: "api", workers: 2, cost: 1, style: consuming})
+	w.add(stream{name: "backup", wants: "lock", workers: 2, hold: 20 * time.Minute})
+	both := w.add(stream{name: "both", wants: "lock api", workers: 1, cost: 1, hold: time.Minute, start: time.Minute})
+
+	w.watch(2 * time.Hour)
+
+	w.wantWaitsWithin(calls, 5*time.Second)
+	w.wantGrants(both, 2)
+}
