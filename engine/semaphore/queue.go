@@ -92,8 +92,8 @@ type waiter struct {
 	// countedAsBack keeps a new leader from counting the request twice while it waits for the last leader's waiters to
 	// come back. See handover.
 	countedAsBack bool
-	// turn saves the share's place in the round robin while its only waiter is between two calls. It is zero unless the
-	// request has timed out as that only waiter.
+	// turn saves the share's place in the round robin while the request is between two calls. It is zero until the
+	// request has timed out. See shares.savedTurn.
 	turn turn
 }
 

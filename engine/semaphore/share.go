@@ -207,10 +207,19 @@ func (ss *shares) turnOf(sh *share, r *request) turn {
 	case r.waiter.timedOutBefore:
 		// r waits in short calls. It gets the turn that it saved at its timeout, or else goes behind all other shares.
 		// If its arrival counted, a share with many such old requests would always be first.
-		return cmp.Or(r.waiter.turn, turn{ss.latest.at, next})
+		return cmp.Or(ss.savedTurn(r), turn{ss.latest.at, next})
 	}
 	lastGrant := ss.sem.queue.lastGrants[r.lease.Permits[0].Share]
 	return turn{at: max(r.arrival, lastGrant), sequence: next}
+}
+
+// savedTurn returns the turn that r saved at a timeout. Several requests can save the same turn, but only one may use
+// it. So the result is zero if the share of r has been served since.
+func (ss *shares) savedTurn(r *request) turn {
+	if ss.sem.queue.lastGrants[r.lease.Permits[0].Share] > r.waiter.turn.at {
+		return turn{}
+	}
+	return r.waiter.turn
 }
 
 // refreshShare brings a share's turn, alarm and indexes up to date, and returns the entry of its candidate. head is its

@@ -153,3 +153,23 @@ func TestSteadyCallsContinueWhileARequestWaitsForTheirRateAndALock(t *testing.T)
 	w.wantWaitsWithin(calls, 5*time.Second)
 	w.wantGrants(both, 2)
 }
+
+// Acme's two calls end together, so for a moment the tenant has no waiter.
+func TestSteadyShortCallsThatEndTogetherKeepTheirTenantsTurn(t *testing.T) {
+	w := newSteadyCase(t)
+	w.put("db", Definition{Limit: 1, ShareBy: "tenant"})
+	for _, name := range []string{"beta", "gamma", "delta"} {
+		w.add(stream{name: name, tenant: name, wants: "db", workers: 2, hold: time.Minute})
+	}
+	w.watch(time.Minute)
+	acme := w.add(stream{
+		name: "acme", tenant: "acme", wants: "db", hold: time.Minute,
+		style: shortCalls, call: 10 * time.Second,
+	})
+
+	w.beginJob(acme)
+	w.beginJob(acme)
+	w.watch(12 * time.Minute)
+
+	w.wantGrants(acme, 2)
+}
